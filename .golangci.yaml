@@ -1,5 +1,5 @@
 # What the linter looks at. The reasons stand in docs/ and in the package comments; the
-# depguard rules state who may import whom, and internal/deptest proves the same for
+# depguard rules state who may import whom, and test/deps proves the same for
 # whole dependency trees.
 version: "2"
 
@@ -162,8 +162,8 @@ linters:
             - "!$test"
             - "!**/cmd/**"
             - "!**/storage/backends/**"
-            - "!**/internal/testdb/**"
-            - "!**/internal/blackbox/**"
+            - "!**/test/testutil/testdb/**"
+            - "!**/test/e2e/**"
             - "!**/bench/**"
           deny:
             - pkg: github.com/queuebox/queuebox/storage/backends
@@ -171,7 +171,7 @@ linters:
         # A clock of clients and a fleet of programs: it speaks to the server as anybody does.
         bench-peers:
           files:
-            - "**/cmd/queuebox-bench/**"
+            - "**/bench/cmd/queuebox-bench/**"
             - "!$test"
           deny:
             - pkg: github.com/queuebox/queuebox/server
@@ -193,9 +193,9 @@ linters:
               desc: for tests
             - pkg: pgregory.net/rapid
               desc: for tests
-            - pkg: github.com/queuebox/queuebox/internal/testdb
+            - pkg: github.com/queuebox/queuebox/test/testutil/testdb
               desc: for tests
-            - pkg: github.com/queuebox/queuebox/storage/faults
+            - pkg: github.com/queuebox/queuebox/test/testutil/faults
               desc: for tests
             - pkg: github.com/queuebox/queuebox/storage/storagetest
               desc: for tests
@@ -261,7 +261,7 @@ linters:
     rules:
       # A test measures its own patience with the clock of the host, writes files that
       # anybody may read, and starts programs under names that it made up.
-      - path: (_test\.go$|^internal/testdb/|^storage/(storagetest|faults)/|^bench/)
+      - path: (_test\.go$|^test/testutil/testdb/|^storage/(storagetest|faults)/|^bench/)
         linters:
           - gosec
           - noctx

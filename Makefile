@@ -17,13 +17,13 @@ endif
 # The tests of one package more than there are cores run beside each other, since most of them wait:
 # for a database, for the end of a lease, for a process. What takes longest begins first.
 PACKAGES ?= $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
-LONGEST := ./internal/blackbox ./storage/mysql ./storage/postgres
+LONGEST := ./test/e2e ./storage/mysql ./storage/postgres
 # What starts the databases of the tests; empty where the environment names servers that run.
 WITH ?= scripts/with-databases
 # How many times each benchmark runs; benchstat wants 6 or more to say something.
 COUNT ?= 1
 # The benchmark against other queues is a module of its own, which keeps them out of this one.
-PEERS := cmd/queuebox-bench
+PEERS := bench/cmd/queuebox-bench
 # What `make bench-peers` adds to the command line: ARGS='--measures=throughput --rounds=5'.
 ARGS ?=
 # How long `make stress` loads each engine.
@@ -55,21 +55,21 @@ check: $(LINT) ## Check what is not a test: generated files, wire contract, vet,
 	scripts/step 'go mod tidy, queuebox-bench' $(GO) -C $(PEERS) mod tidy -diff
 	scripts/step 'go vet' $(GO) vet ./...
 	scripts/step 'go vet, queuebox-bench' $(GO) -C $(PEERS) vet ./...
-	scripts/step 'who depends on whom' $(GO) test -count=1 ./internal/deptest
+	scripts/step 'who depends on whom' $(GO) test -count=1 ./test/deps
 	scripts/step 'golangci-lint' $(LINT) run ./...
-	cd $(PEERS) && ../../scripts/step 'golangci-lint, queuebox-bench' ../../$(LINT) run ./...
+	cd $(PEERS) && $(CURDIR)/scripts/step 'golangci-lint, queuebox-bench' $(CURDIR)/$(LINT) run ./...
 
 generate: ## Make the generated files again (Python stubs: scripts/generate-python).
 	scripts/buf generate
-	$(GO) run ./internal/config/docgen docs/configuration.md
+	$(GO) run ./internal/config/docgen docs/reference/configuration.md
 
 lint: $(LINT) ## Run golangci-lint alone.
 	$(LINT) run ./...
-	cd $(PEERS) && ../../$(LINT) run ./...
+	cd $(PEERS) && $(CURDIR)/$(LINT) run ./...
 
 fmt: $(LINT) ## Format Go and proto files.
 	$(LINT) fmt ./...
-	cd $(PEERS) && ../../$(LINT) fmt ./...
+	cd $(PEERS) && $(CURDIR)/$(LINT) fmt ./...
 	scripts/buf format -w
 
 demo: ## Run the webhook demo from nothing on SQLite, in under a minute.
@@ -78,12 +78,12 @@ demo: ## Run the webhook demo from nothing on SQLite, in under a minute.
 bench: ## Run the benchmarks on every engine; COUNT=6 for benchstat.
 	$(WITH) $(GO) test -run '^$$' -bench . -count=$(COUNT) -timeout=60m ./bench/...
 
-bench-peers: ## Measure this server and other queues in turns on one PostgreSQL (docs/benchmarks.md); ARGS=--help.
-	$(GO) build -C $(PEERS) -o ../../bin/queuebox-bench .
-	bin/queuebox-bench --json=docs/benchmarks/peers.json --markdown=docs/benchmarks.md --charts=docs/benchmarks $(ARGS)
+bench-peers: ## Measure this server and other queues in turns on one PostgreSQL (docs/internals/benchmarks.md); ARGS=--help.
+	$(GO) build -C $(PEERS) -o $(CURDIR)/bin/queuebox-bench .
+	bin/queuebox-bench --json=docs/internals/benchmarks/peers.json --markdown=docs/internals/benchmarks.md --charts=docs/internals/benchmarks $(ARGS)
 
 stress: ## Run the stress test on every engine, STRESS (10m) each: order, leases, settlements over crashes.
-	$(WITH) $(GO) test -count=1 -timeout=120m -v -run TestStress ./internal/stress -stress=$(STRESS)
+	$(WITH) $(GO) test -count=1 -timeout=120m -v -run TestStress ./test/stress -stress=$(STRESS)
 
 tools: $(LINT) $(BENCHSTAT) ## Fetch or build buf, golangci-lint and benchstat under .tools/.
 	scripts/buf --version

@@ -132,7 +132,7 @@ services:
         condition: service_completed_successfully
 
   # The image makes no database, so this does, and ends. Readers that wait for nobody are worth
-  # their row versions: see docs/engines.md.
+  # their row versions: see docs/reference/engines.md.
   sqlserver-database:
     image: mcr.microsoft.com/mssql/server:2022-latest
     profiles: [sqlserver]

@@ -1,6 +1,6 @@
 // Package bench measures the full cycle of a message, enqueue, claim and complete, on
 // every engine: straight on the storage, and over gRPC against the real server. See
-// docs/benchmarks.md.
+// docs/internals/benchmarks.md.
 package bench
 
 import (
@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/internal/blackbox"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
-func TestMain(m *testing.M) { os.Exit(blackbox.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 
 // cycler runs the three steps of a cycle for n messages at once.
 type cycler interface {
@@ -39,7 +39,7 @@ var shapes = []struct{ batch, callers int }{
 // BenchmarkCycle runs cycles of one batch each. msg/s is the throughput of whole
 // cycles; the percentiles are those of single calls.
 func BenchmarkCycle(b *testing.B) {
-	for _, engine := range []string{blackbox.EngineSQLite, blackbox.EnginePostgres, blackbox.EngineMySQL, blackbox.EngineMSSQL} {
+	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL, e2e.EngineMSSQL} {
 		b.Run("engine="+engine, func(b *testing.B) {
 			for _, layer := range []string{"storage", "grpc", "grpc-alone"} {
 				b.Run("layer="+layer, func(b *testing.B) {
@@ -49,7 +49,7 @@ func BenchmarkCycle(b *testing.B) {
 					case "grpc":
 						connect = overGRPC
 					case "grpc-alone": // each call is a transaction of its own
-						connect = func(b *testing.B, db *blackbox.Database) func(int) cycler {
+						connect = func(b *testing.B, db *e2e.Database) func(int) cycler {
 							b.Helper()
 							return serverOver(b, db, "--no-join-calls")
 						}
@@ -66,9 +66,9 @@ func BenchmarkCycle(b *testing.B) {
 	}
 }
 
-func open(b *testing.B, engine string) *blackbox.Database {
+func open(b *testing.B, engine string) *e2e.Database {
 	b.Helper()
-	return blackbox.EngineNamed(engine).Make(b)
+	return e2e.EngineNamed(engine).Make(b)
 }
 
 // timings are the durations of the calls of one kind.
@@ -88,7 +88,7 @@ func (t *timings) time(call func() error) error {
 }
 
 // run does b.N cycles, shared by the callers.
-func run(b *testing.B, db *blackbox.Database, connect func(caller int) cycler, size, callers int) {
+func run(b *testing.B, db *e2e.Database, connect func(caller int) cycler, size, callers int) {
 	b.Helper()
 	var (
 		enqueue, claim, complete timings
@@ -138,8 +138,8 @@ func run(b *testing.B, db *blackbox.Database, connect func(caller int) cycler, s
 		wg.Wait()
 		b.StopTimer()
 	}
-	if db.Name == blackbox.EnginePostgres {
-		total, _ := blackbox.CountStatements(b, db).During(b, cycles)
+	if db.Name == e2e.EnginePostgres {
+		total, _ := e2e.CountStatements(b, db).During(b, cycles)
 		b.ReportMetric(float64(total)/float64(b.N*size), "stmts/msg")
 	} else {
 		cycles()
@@ -147,7 +147,7 @@ func run(b *testing.B, db *blackbox.Database, connect func(caller int) cycler, s
 	b.ReportMetric(float64(b.N*size)/b.Elapsed().Seconds(), "msg/s")
 	for name, t := range map[string]*timings{"enqueue": &enqueue, "claim": &claim, "complete": &complete} {
 		for p, q := range map[string]float64{"p50": 0.5, "p99": 0.99} {
-			b.ReportMetric(float64(blackbox.Percentile(t.all, q).Microseconds())/1000, name+"-"+p+"-ms")
+			b.ReportMetric(float64(e2e.Percentile(t.all, q).Microseconds())/1000, name+"-"+p+"-ms")
 		}
 	}
 }

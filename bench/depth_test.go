@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/internal/blackbox"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // depth is a queue with a lot in it that no claim may walk over (C12, O8).
@@ -19,7 +19,7 @@ type depth struct {
 
 // deep is a store with one queue.
 type deep struct {
-	db    *blackbox.Database
+	db    *e2e.Database
 	conn  *sql.DB
 	store storage.Store
 	queue int32
@@ -62,7 +62,7 @@ func settled(b *testing.B, d *deep) {
 	columns := `queue_id, finish_time, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes, content_type, payload`
 	text := `INSERT INTO queuebox.completed (position, ` + columns + `)
 		SELECT -g * 2, ` + columns + ` FROM queuebox.completed, generate_series(1, 1000000) g`
-	if d.db.Name == blackbox.EngineSQLite {
+	if d.db.Name == e2e.EngineSQLite {
 		columns += `, worker_id, last_error, reason_code, idempotency_key, ordering_key`
 		text = `WITH RECURSIVE g (n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM g WHERE n < 1000000)
 			INSERT INTO completed (position, ` + columns + `) SELECT -n, ` + columns + ` FROM completed, g`
@@ -133,7 +133,7 @@ func (d *deep) claim(b *testing.B, hint []storage.ScanHint) time.Duration {
 // tables that were analysed after the filling. rows/claim and buffers/claim are what the
 // claim statement read of the tables of messages, on PostgreSQL.
 func BenchmarkClaimDepth(b *testing.B) {
-	for _, engine := range []string{blackbox.EngineSQLite, blackbox.EnginePostgres} {
+	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(all *testing.B) {
 			for _, c := range depths() {
 				var d *deep // filled once, whatever b.N
@@ -141,7 +141,7 @@ func BenchmarkClaimDepth(b *testing.B) {
 					if d == nil {
 						d = deepen(all, engine) // lives on from one b.N to the next
 						c.fill(b, d)
-						if engine == blackbox.EnginePostgres {
+						if engine == e2e.EnginePostgres {
 							d.exec(b, `VACUUM ANALYZE`)
 						} else {
 							d.exec(b, `ANALYZE`)
@@ -187,9 +187,9 @@ func (d *deep) measure(b *testing.B, hinted bool) {
 		}
 	}
 	b.StopTimer()
-	b.ReportMetric(float64(blackbox.Percentile(all, 0.5).Microseconds())/1000, "claim-p50-ms")
-	b.ReportMetric(float64(blackbox.Percentile(all, 0.99).Microseconds())/1000, "claim-p99-ms")
-	if d.db.Name == blackbox.EnginePostgres {
+	b.ReportMetric(float64(e2e.Percentile(all, 0.5).Microseconds())/1000, "claim-p50-ms")
+	b.ReportMetric(float64(e2e.Percentile(all, 0.99).Microseconds())/1000, "claim-p99-ms")
+	if d.db.Name == e2e.EnginePostgres {
 		after := d.reads(b)
 		b.ReportMetric((after.buffers-before.buffers)/float64(b.N), "buffers/claim")
 		b.ReportMetric((after.rows-before.rows)/float64(b.N), "rows/claim")
@@ -202,7 +202,7 @@ type reads struct{ buffers, rows float64 }
 
 func (d *deep) reads(b *testing.B) reads {
 	b.Helper()
-	if d.db.Name != blackbox.EnginePostgres {
+	if d.db.Name != e2e.EnginePostgres {
 		return reads{}
 	}
 	d.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements`)

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/blackbox"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // payload has the size of a small job.
@@ -15,21 +15,21 @@ var payload = make([]byte, 100)
 const queueName = "bench"
 
 // overGRPC starts the real server.
-func overGRPC(b *testing.B, db *blackbox.Database) func(int) cycler {
+func overGRPC(b *testing.B, db *e2e.Database) func(int) cycler {
 	b.Helper()
 	return serverOver(b, db)
 }
 
 // serverOver starts the real server with some flags.
-func serverOver(b *testing.B, db *blackbox.Database, args ...string) func(int) cycler {
+func serverOver(b *testing.B, db *e2e.Database, args ...string) func(int) cycler {
 	b.Helper()
 	return callersOf(b, db.Start(b, args...))
 }
 
 // callersOf are callers of a server that share four connections.
-func callersOf(b *testing.B, s *blackbox.Server) func(int) cycler {
+func callersOf(b *testing.B, s *e2e.Server) func(int) cycler {
 	b.Helper()
-	conns := make([]*blackbox.Client, 4)
+	conns := make([]*e2e.Client, 4)
 	for i := range conns {
 		conns[i] = s.Client(b)
 	}
@@ -37,7 +37,7 @@ func callersOf(b *testing.B, s *blackbox.Server) func(int) cycler {
 }
 
 // grpcCycler uses the plain calls for one message and the batch calls for more.
-type grpcCycler struct{ c *blackbox.Client }
+type grpcCycler struct{ c *e2e.Client }
 
 func (g grpcCycler) enqueue(ctx context.Context, n int) error {
 	if n == 1 {
@@ -58,7 +58,7 @@ func (g grpcCycler) claim(ctx context.Context, n int) (batch, error) {
 }
 
 type grpcBatch struct {
-	c  *blackbox.Client
+	c  *e2e.Client
 	ms []*queueboxv1.ClaimedMessage
 }
 

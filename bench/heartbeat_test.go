@@ -10,7 +10,7 @@ import (
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/blackbox"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // BenchmarkHeartbeat renews 10,000 leases of a real server on PostgreSQL, each once in ten seconds,
@@ -25,14 +25,14 @@ func BenchmarkHeartbeat(b *testing.B) {
 	const leases, every = 10_000, 10 * time.Second
 	for _, streams := range []int{10, 100, 1000} {
 		b.Run(fmt.Sprintf("leases=%d/streams=%d", leases, streams), func(b *testing.B) {
-			db := open(b, blackbox.EnginePostgres)
+			db := open(b, e2e.EnginePostgres)
 			s := db.Start(b)
-			conns := make([]*blackbox.Client, min(streams, 10))
+			conns := make([]*e2e.Client, min(streams, 10))
 			for i := range conns {
 				conns[i] = s.Client(b)
 			}
 			renewals := holdLeases(b, conns[0], leases)
-			count := blackbox.CountStatements(b, db)
+			count := e2e.CountStatements(b, db)
 			watch := db.Open(b)
 			updates := func() (all, hot float64) {
 				// A session tells what it did when it is idle, a second later.
@@ -93,7 +93,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 
 // renewAll renews the leases over a stream of its own, whenever next says so, and counts those that
 // were refused.
-func renewAll(b *testing.B, c *blackbox.Client, renewals []*queueboxv1.RenewItem, next func(round int) bool) (lost int, err error) {
+func renewAll(b *testing.B, c *e2e.Client, renewals []*queueboxv1.RenewItem, next func(round int) bool) (lost int, err error) {
 	b.Helper()
 	stream, err := c.Heartbeat(b.Context())
 	if err != nil {
@@ -120,7 +120,7 @@ func renewAll(b *testing.B, c *blackbox.Client, renewals []*queueboxv1.RenewItem
 }
 
 // holdLeases enqueues messages and claims them.
-func holdLeases(b *testing.B, c *blackbox.Client, n int) (held []*queueboxv1.RenewItem) {
+func holdLeases(b *testing.B, c *e2e.Client, n int) (held []*queueboxv1.RenewItem) {
 	b.Helper()
 	g := grpcCycler{c}
 	for len(held) < n {

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/blackbox"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // heldFor says how long BenchmarkHeldSnapshot runs; without it the benchmark is left out, for it
@@ -46,7 +46,7 @@ const (
 
 func heldSnapshot(b *testing.B, held bool, length time.Duration) {
 	b.Helper()
-	db := open(b, blackbox.EnginePostgres)
+	db := open(b, e2e.EnginePostgres)
 	s := db.Start(b)
 	enqueuer, worker := s.Client(b), s.Client(b)
 	watch := db.Open(b)
@@ -144,14 +144,14 @@ func heldSnapshot(b *testing.B, held bool, length time.Duration) {
 		case <-time.After(time.Until(start.Add(time.Duration(k+1) * slice))):
 		}
 		// What a statement of each kind took and read in this part alone.
-		part := blackbox.Rows(b, watch, `SELECT format('%s calls, %s ms, %s buffers: %s', calls, round(mean_exec_time::numeric, 2),
+		part := e2e.Rows(b, watch, `SELECT format('%s calls, %s ms, %s buffers: %s', calls, round(mean_exec_time::numeric, 2),
 			(shared_blks_hit + shared_blks_read) / calls, left(regexp_replace(query, '\s+', ' ', 'g'), 70))
 			FROM pg_stat_statements WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
 			AND query NOT ILIKE '%pg_stat%' AND calls > 0 ORDER BY total_exec_time DESC LIMIT 12`)
 		exec(`SELECT pg_stat_statements_reset()`)
 		claims[k].mu.Lock()
 		lines = append(lines, fmt.Sprintf("%v: %.0f messages/s, claim p50 %v, p99 %v", time.Duration(k)*slice,
-			float64(done[k].Load())/slice.Seconds(), blackbox.Percentile(claims[k].all, 0.5), blackbox.Percentile(claims[k].all, 0.99)))
+			float64(done[k].Load())/slice.Seconds(), e2e.Percentile(claims[k].all, 0.5), e2e.Percentile(claims[k].all, 0.99)))
 		claims[k].mu.Unlock()
 		for _, p := range part {
 			lines = append(lines, "    "+p)
@@ -159,8 +159,8 @@ func heldSnapshot(b *testing.B, held bool, length time.Duration) {
 	}
 	wg.Wait()
 	first, last := &claims[0], &claims[max(0, int(length/slice)-1)]
-	b.ReportMetric(float64(blackbox.Percentile(last.all, 0.5))/float64(max(1, blackbox.Percentile(first.all, 0.5))), "claim-p50-last/first")
-	b.ReportMetric(float64(blackbox.Percentile(last.all, 0.99))/float64(max(1, blackbox.Percentile(first.all, 0.99))), "claim-p99-last/first")
+	b.ReportMetric(float64(e2e.Percentile(last.all, 0.5))/float64(max(1, e2e.Percentile(first.all, 0.5))), "claim-p50-last/first")
+	b.ReportMetric(float64(e2e.Percentile(last.all, 0.99))/float64(max(1, e2e.Percentile(first.all, 0.99))), "claim-p99-last/first")
 	var all int64
 	for k := range done {
 		all += done[k].Load()

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/blackbox"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // BenchmarkHotKeys works off messages of eight ordering keys with eight workers, each of them
@@ -15,12 +15,12 @@ import (
 // a server that joins calls and on one that does not.
 func BenchmarkHotKeys(b *testing.B) {
 	const keys = 8
-	for _, engine := range []string{blackbox.EngineSQLite, blackbox.EnginePostgres, blackbox.EngineMySQL} {
+	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL} {
 		for _, args := range [][]string{nil, {"--no-join-calls"}} {
 			b.Run(fmt.Sprintf("engine=%s/%v", engine, args), func(b *testing.B) {
 				db := open(b, engine)
 				s := db.Start(b, args...)
-				clients := []*blackbox.Client{s.Client(b), s.Client(b), s.Client(b), s.Client(b)}
+				clients := []*e2e.Client{s.Client(b), s.Client(b), s.Client(b), s.Client(b)}
 				for from := 0; from < b.N; from += 1000 {
 					req := &queueboxv1.BatchEnqueueRequest{}
 					for i := from; i < min(from+1000, b.N); i++ {

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/internal/blackbox"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // million is how many dead messages the queue of BenchmarkOperator has.
@@ -21,9 +21,9 @@ const million = 1_000_000
 // messages: the built program, over gRPC. client-MB is the most memory that the command
 // had, server-MB that of the server behind it after the command.
 func BenchmarkOperator(b *testing.B) {
-	for _, engine := range []string{blackbox.EngineSQLite, blackbox.EnginePostgres} {
+	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(all *testing.B) {
-			var server *blackbox.Server // filled once, whatever b.N
+			var server *e2e.Server // filled once, whatever b.N
 			for _, c := range []struct {
 				name  string
 				args  []string
@@ -66,7 +66,7 @@ func die(b *testing.B, d *deep) {
 	d.enqueue(b, 1, storage.NewMessage{})
 	d.claim(b, nil)
 	columns := `queue_id, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes, content_type, payload`
-	if d.db.Name == blackbox.EngineSQLite {
+	if d.db.Name == e2e.EngineSQLite {
 		columns += `, worker_id, reason_code, idempotency_key, ordering_key`
 		d.exec(b, `INSERT INTO dead (position, finish_time, state, action, dead_reason, wire_bytes, last_error, `+columns+`)
 			SELECT 10 + 2 * n, finish_time, 4, 3, 1, 300, 'connection refused', `+columns+` FROM (SELECT * FROM completed LIMIT 1),
@@ -97,10 +97,10 @@ func (o *operated) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func operate(b *testing.B, server *blackbox.Server, args []string) *operated {
+func operate(b *testing.B, server *e2e.Server, args []string) *operated {
 	b.Helper()
 	o, stderr := &operated{}, &operated{}
-	cmd := exec.CommandContext(b.Context(), blackbox.Binary(b), args...)
+	cmd := exec.CommandContext(b.Context(), e2e.Binary(b), args...)
 	cmd.Env = append(cmd.Environ(), "QUEUEBOX_SERVER="+server.Addr)
 	cmd.Stdout, cmd.Stderr = o, stderr
 	start := time.Now()

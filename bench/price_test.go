@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/internal/blackbox"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // BenchmarkPrice says what a message costs PostgreSQL and the program that calls it, in figures
@@ -37,7 +37,7 @@ func BenchmarkPrice(b *testing.B) {
 const priceBacklog = 20_000
 
 type price struct {
-	db    *blackbox.Database
+	db    *e2e.Database
 	conn  *sql.DB
 	store storage.Store
 	queue int32
@@ -54,7 +54,7 @@ type price struct {
 
 func newPrice(b *testing.B, keys, size int) *price {
 	b.Helper()
-	p := &price{db: open(b, blackbox.EnginePostgres), keys: keys, size: size}
+	p := &price{db: open(b, e2e.EnginePostgres), keys: keys, size: size}
 	p.store, p.queue = openQueue(b, p.db, 2, time.Hour)
 	p.conn = p.db.Open(b)
 	for left := priceBacklog; left > 0; left -= 1000 {
@@ -66,7 +66,7 @@ func newPrice(b *testing.B, keys, size int) *price {
 	p.exec(b, `VACUUM ANALYZE queuebox.message`)
 	p.exec(b, `VACUUM ANALYZE queuebox.ordering_key`)
 	p.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements`)
-	for _, row := range blackbox.Rows(b, p.conn, `SELECT pid::text FROM pg_stat_activity
+	for _, row := range e2e.Rows(b, p.conn, `SELECT pid::text FROM pg_stat_activity
 		WHERE datname = current_database() AND backend_type = 'client backend' AND application_name <> 'blackbox'`) {
 		pid, err := strconv.Atoi(row)
 		if err != nil {
@@ -216,7 +216,7 @@ func (p *price) measure(b *testing.B) {
 // statements lists what each statement cost a message.
 func (p *price) statements(b *testing.B, each float64) {
 	b.Helper()
-	all := blackbox.Rows(b, p.conn, `SELECT format('%s us %s WAL %s buffers %s calls  %s', round((total_exec_time * 1000)::numeric / `+fmt.Sprint(each)+`, 2),
+	all := e2e.Rows(b, p.conn, `SELECT format('%s us %s WAL %s buffers %s calls  %s', round((total_exec_time * 1000)::numeric / `+fmt.Sprint(each)+`, 2),
 		round(wal_bytes / `+fmt.Sprint(each)+`, 1), round((shared_blks_hit + shared_blks_read)::numeric / `+fmt.Sprint(each)+`, 2),
 		calls, left(regexp_replace(query, '\s+', ' ', 'g'), 110)) `+ours+` AND calls > 2 ORDER BY total_exec_time DESC LIMIT 12`)
 	b.Log(strings.Join(slices.Clip(all), "\n"))

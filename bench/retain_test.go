@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/internal/blackbox"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // BenchmarkRetain lets a million finished messages pass their retention: 500,000 dead ones,
@@ -15,7 +15,7 @@ import (
 // longest time for which a row was locked (D6: not over 100 ms on a machine that is not
 // loaded); cycle-p99 are those of the caller, once before it and once beside it.
 func BenchmarkRetain(b *testing.B) {
-	for _, engine := range []string{blackbox.EngineSQLite, blackbox.EnginePostgres} {
+	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(b *testing.B) {
 			for range b.N {
 				b.StopTimer()
@@ -51,7 +51,7 @@ func retain(b *testing.B, d *deep) {
 			}
 		}
 	})
-	if engine := d.db.Name; engine == blackbox.EnginePostgres {
+	if engine := d.db.Name; engine == e2e.EnginePostgres {
 		d.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements; SELECT pg_stat_statements_reset()`)
 	}
 	var calls []time.Duration
@@ -73,8 +73,8 @@ func retain(b *testing.B, d *deep) {
 		b.Fatalf("%d rows and %d partitions went", gone, dropped)
 	}
 	milli := func(t time.Duration) float64 { return float64(t.Microseconds()) / 1000 }
-	longest := milli(blackbox.Percentile(calls, 1)) // one call is one transaction on SQLite
-	if d.db.Name == blackbox.EnginePostgres {
+	longest := milli(e2e.Percentile(calls, 1)) // one call is one transaction on SQLite
+	if d.db.Name == e2e.EnginePostgres {
 		if err := d.conn.QueryRowContext(b.Context(), `SELECT max(max_exec_time) FROM pg_stat_statements
 			WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
 			  AND (query LIKE '%pg_try_advisory_xact_lock%' OR query LIKE 'DROP TABLE%')`).Scan(&longest); err != nil {
@@ -84,8 +84,8 @@ func retain(b *testing.B, d *deep) {
 	b.ReportMetric(longest, "lock-ms")
 	b.ReportMetric(float64(gone)/b.Elapsed().Seconds(), "rows/s")
 	b.ReportMetric(float64(dropped), "partitions")
-	b.ReportMetric(milli(blackbox.Percentile(before, 0.99)), "cycle-p99-before-ms")
-	b.ReportMetric(milli(blackbox.Percentile(beside, 0.99)), "cycle-p99-beside-ms")
+	b.ReportMetric(milli(e2e.Percentile(before, 0.99)), "cycle-p99-before-ms")
+	b.ReportMetric(milli(e2e.Percentile(beside, 0.99)), "cycle-p99-beside-ms")
 }
 
 // past writes the messages, all of them finished long ago.
@@ -104,7 +104,7 @@ func past(b *testing.B, d *deep) {
 	d.claim(b, nil)
 	completed := `queue_id, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes, content_type, payload`
 	dead := `queue_id, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes, content_type, payload`
-	if d.db.Name == blackbox.EngineSQLite {
+	if d.db.Name == e2e.EngineSQLite {
 		text := `, worker_id, last_error, reason_code, idempotency_key, ordering_key`
 		from := ` FROM (SELECT * FROM completed LIMIT 1), (WITH RECURSIVE g (n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM g WHERE n < 500000) SELECT n FROM g)`
 		d.exec(b, `INSERT INTO dead (position, finish_time, state, action, dead_reason, wire_bytes, `+dead+text+`)

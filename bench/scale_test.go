@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/internal/blackbox"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // scaleRows says how many rows BenchmarkScale fills a queue with; without it the benchmark is
@@ -60,7 +60,7 @@ func BenchmarkScale(b *testing.B) {
 		}},
 	} {
 		b.Run(fmt.Sprintf("%s=%d", c.name, c.rows), func(b *testing.B) {
-			two := []*deep{deepen(b, blackbox.EnginePostgres), deepen(b, blackbox.EnginePostgres)}
+			two := []*deep{deepen(b, e2e.EnginePostgres), deepen(b, e2e.EnginePostgres)}
 			for i, n := range []int{scaleSmall, c.rows} {
 				began := time.Now()
 				c.fill(b, two[i], n)
@@ -151,7 +151,7 @@ func scaleClaim(b *testing.B, layer string, over [2]func() time.Duration) {
 		}
 	}
 	for name, p := range map[string]float64{"p50": 0.5, "p99": 0.99} {
-		small, large := blackbox.Percentile(all[0], p), blackbox.Percentile(all[1], p)
+		small, large := e2e.Percentile(all[0], p), e2e.Percentile(all[1], p)
 		b.ReportMetric(float64(small.Microseconds())/1000, layer+"-small-"+name+"-ms")
 		b.ReportMetric(float64(large.Microseconds())/1000, layer+"-large-"+name+"-ms")
 		b.ReportMetric(float64(large)/float64(small), layer+"-"+name+"-ratio")
@@ -178,8 +178,8 @@ func scaleUpkeep(b *testing.B, d *deep) {
 			return err
 		}))
 	}
-	b.ReportMetric(milli(blackbox.Percentile(pages, 0.5)), "sweep-page-p50-ms")
-	b.ReportMetric(milli(blackbox.Percentile(pages, 1)), "sweep-page-max-ms")
+	b.ReportMetric(milli(e2e.Percentile(pages, 0.5)), "sweep-page-p50-ms")
+	b.ReportMetric(milli(e2e.Percentile(pages, 1)), "sweep-page-max-ms")
 	b.ReportMetric(milli(timed(func(ctx context.Context) error {
 		_, err := d.store.Retain(ctx, storage.RetainParams{Limit: 1000})
 		return err
@@ -197,8 +197,8 @@ func scaleUpkeep(b *testing.B, d *deep) {
 	}
 	d.exec(b, `UPDATE queuebox.queue SET completed_retention_us = 86400000000`)
 	if removed > 0 {
-		b.ReportMetric(milli(blackbox.Percentile(removals, 0.5)), "retain-1000-p50-ms")
-		b.ReportMetric(milli(blackbox.Percentile(removals, 1)), "retain-1000-max-ms")
+		b.ReportMetric(milli(e2e.Percentile(removals, 0.5)), "retain-1000-p50-ms")
+		b.ReportMetric(milli(e2e.Percentile(removals, 1)), "retain-1000-max-ms")
 	}
 	d.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements; SELECT pg_stat_statements_reset()`)
 	b.ReportMetric(timed(func(ctx context.Context) error {

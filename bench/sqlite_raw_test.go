@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/internal/blackbox"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // The raw program is the least that a queue on SQLite can be: one goroutine, one connection of
@@ -179,12 +179,12 @@ const backlog = 10_000
 
 func storageContender(b *testing.B) contender {
 	b.Helper()
-	return boxContender(b, "storage", overStorage(b, open(b, blackbox.EngineSQLite)))
+	return boxContender(b, "storage", overStorage(b, open(b, e2e.EngineSQLite)))
 }
 
 func grpcContender(b *testing.B) contender {
 	b.Helper()
-	s := open(b, blackbox.EngineSQLite).Start(b)
+	s := open(b, e2e.EngineSQLite).Start(b)
 	c := boxContender(b, "grpc", callersOf(b, s))
 	c.server = func() time.Duration {
 		seconds, _ := s.Metric(b, "process_cpu_seconds_total")

@@ -6,14 +6,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/internal/blackbox"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/backends"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // openQueue opens the storage in this process and makes the queue of the benchmark, whose
 // completed messages are kept for so long. The storage is closed with b.
-func openQueue(b *testing.B, db *blackbox.Database, conns int, kept time.Duration) (storage.Store, int32) {
+func openQueue(b *testing.B, db *e2e.Database, conns int, kept time.Duration) (storage.Store, int32) {
 	b.Helper()
 	store, err := backends.Open(b.Context(), db.URL, backends.Options{Migrate: true, MaxConns: conns})
 	if err != nil {
@@ -33,7 +33,7 @@ func openQueue(b *testing.B, db *blackbox.Database, conns int, kept time.Duratio
 
 // overStorage calls the storage in this process: what the server adds is left out, the
 // joining of calls, too.
-func overStorage(b *testing.B, db *blackbox.Database) func(int) cycler {
+func overStorage(b *testing.B, db *e2e.Database) func(int) cycler {
 	b.Helper()
 	store, queue := openQueue(b, db, 16, time.Hour)
 	return func(int) cycler { return storeCycler{store: store, queue: queue} }

@@ -8,13 +8,13 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/queuebox/queuebox/bench/stream"
-	"github.com/queuebox/queuebox/internal/blackbox"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // BenchmarkWorkStream runs the full cycle with Work streams: four streams of 512 messages in
 // flight complete what two producers enqueue in batches of 1000. An operation is a message.
 func BenchmarkWorkStream(b *testing.B) {
-	for _, engine := range []string{blackbox.EngineSQLite, blackbox.EnginePostgres, blackbox.EngineMySQL, blackbox.EngineMSSQL} {
+	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL, e2e.EngineMSSQL} {
 		b.Run("engine="+engine, func(b *testing.B) {
 			db := open(b, engine)
 			s := db.Start(b)
@@ -47,8 +47,8 @@ func BenchmarkWorkStream(b *testing.B) {
 				b.ReportMetric(delivered, "deliveries/frame")
 				b.ReportMetric(settled, "settlements/frame")
 			}
-			if db.Name == blackbox.EnginePostgres {
-				total, _ := blackbox.CountStatements(b, db).During(b, cycles)
+			if db.Name == e2e.EnginePostgres {
+				total, _ := e2e.CountStatements(b, db).During(b, cycles)
 				b.ReportMetric(float64(total)/float64(b.N), "stmts/msg")
 			} else {
 				cycles()

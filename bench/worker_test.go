@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/internal/blackbox"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // workers are the ways of a Go Worker to its messages and of its settlements back.
@@ -28,7 +28,7 @@ var workers = []struct {
 // producer that enqueues them in batches of 1000. msg/s is the throughput of whole cycles;
 // client-µs/msg is the processor time of this process, so of worker and producer.
 func BenchmarkWorker(b *testing.B) {
-	for _, engine := range []string{blackbox.EnginePostgres, blackbox.EngineSQLite} {
+	for _, engine := range []string{e2e.EnginePostgres, e2e.EngineSQLite} {
 		b.Run("engine="+engine, func(b *testing.B) {
 			for _, handlers := range []int{1, 256, 2000} {
 				for _, w := range workers {
@@ -43,7 +43,7 @@ func BenchmarkWorker(b *testing.B) {
 	}
 }
 
-func work(b *testing.B, db *blackbox.Database, config queuebox.WorkerConfig, options ...queuebox.Option) {
+func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options ...queuebox.Option) {
 	b.Helper()
 	s := db.Start(b)
 	wire := &wire{}

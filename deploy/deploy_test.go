@@ -14,8 +14,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/queuebox/queuebox/internal/config"
-	"github.com/queuebox/queuebox/internal/testdb"
 	"github.com/queuebox/queuebox/storage/backends"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 func read(t *testing.T, path ...string) string {
@@ -229,7 +229,7 @@ func TestImageAndWorkflowUseTheToolchainOfTheModule(t *testing.T) {
 			runs = append(runs, step.Run)
 		}
 		all := strings.Join(runs, "\n")
-		for _, what := range []string{"./storage/" + dir + "/...", "-run '/" + dir + "' ./internal/blackbox", "-run 'TestStress/" + dir + "' ./internal/stress"} {
+		for _, what := range []string{"./storage/" + dir + "/...", "-run '/" + dir + "' ./test/e2e", "-run 'TestStress/" + dir + "' ./test/stress"} {
 			require.Contains(t, all, what)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/storage/faults"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 var allDead = &queueboxv1.MessageFilter{States: []queueboxv1.MessageState{queueboxv1.MessageState_MESSAGE_STATE_DEAD}}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/dispatch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/dispatch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -57,7 +57,7 @@ func reasonString(r queueboxv1.ErrorReason) string {
 	return strings.TrimPrefix(r.String(), "ERROR_REASON_")
 }
 
-// codeOf is the table of docs/errors.md; a test compares the two.
+// codeOf is the table of docs/reference/errors.md; a test compares the two.
 func codeOf(r queueboxv1.ErrorReason) codes.Code {
 	switch r {
 	case queueboxv1.ErrorReason_ERROR_REASON_CLAIM_LOST,

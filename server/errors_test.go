@@ -18,15 +18,15 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/dispatch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/faults"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // TestEveryReasonIsDocumented compares the reasons of the wire, the codes that the
-// server gives them, the proto comments and the table of docs/errors.md.
+// server gives them, the proto comments and the table of docs/reference/errors.md.
 func TestEveryReasonIsDocumented(t *testing.T) {
-	page, err := os.ReadFile("../docs/errors.md")
+	page, err := os.ReadFile("../docs/reference/errors.md")
 	require.NoError(t, err)
 	rows := map[string]string{}
 	for _, m := range regexp.MustCompile("(?m)^\\| `([A-Z_]+)` \\| `([A-Z_]+)` \\|").FindAllStringSubmatch(string(page), -1) {
@@ -40,13 +40,13 @@ func TestEveryReasonIsDocumented(t *testing.T) {
 			continue
 		}
 		name, code := reasonString(r), upperSnake(codeOf(r))
-		require.Equal(t, code, rows[name], "docs/errors.md, %s", name)
+		require.Equal(t, code, rows[name], "docs/reference/errors.md, %s", name)
 		delete(rows, name)
 		require.Regexp(t, `// `+code+`\. (?:.*\n)(?:\s*//.*\n)*\s*ERROR_REASON_`+name+` =`, string(comments))
 		retries := codeOf(r) == codes.Unavailable || codeOf(r) == codes.ResourceExhausted
 		require.Equal(t, retries, retryDelay(r) > 0, "%s: RetryInfo", name)
 	}
-	require.Empty(t, rows, "docs/errors.md has reasons that the wire does not have")
+	require.Empty(t, rows, "docs/reference/errors.md has reasons that the wire does not have")
 }
 
 func upperSnake(c codes.Code) string {

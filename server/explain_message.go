@@ -8,12 +8,12 @@ import (
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // ExplainMessage says why a message is not claimable now. Its sentences are part of what
-// docs/operations.md promises.
+// docs/guides/deploy.md promises.
 func (a *api) ExplainMessage(ctx context.Context, req *queueboxv1.ExplainMessageRequest) (*queueboxv1.ExplainMessageResponse, error) {
 	c := &check{}
 	c.queue("queue", req.GetQueue())

@@ -7,11 +7,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// TestExplanations holds the sentences that docs/operations.md promises.
+// TestExplanations holds the sentences that docs/guides/deploy.md promises.
 func TestExplanations(t *testing.T) {
 	now := time.Date(2026, time.March, 1, 12, 0, 0, 0, time.UTC)
 	later, before := now.Add(90*time.Second+time.Millisecond), now.Add(-time.Second)

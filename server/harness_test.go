@@ -21,8 +21,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/storage/faults"
 	"github.com/queuebox/queuebox/storage/sqlite"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // harness is a server on a real SQLite file, served over loopback, with a store

@@ -11,7 +11,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/dispatch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/faults"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 func protoSize(m proto.Message) int { return proto.Size(m) }
@@ -80,7 +80,7 @@ func TestReflectionNamesTheServices(t *testing.T) {
 	require.NoError(t, stream.CloseSend())
 }
 
-// TestMetricsPage compares docs/metrics.md with a live scrape, both ways.
+// TestMetricsPage compares docs/reference/metrics.md with a live scrape, both ways.
 func TestMetricsPage(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
@@ -96,7 +96,7 @@ func TestMetricsPage(t *testing.T) {
 	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\S+) `).FindAllStringSubmatch(h.scrape(), -1) {
 		scraped = append(scraped, m[1])
 	}
-	page, err := os.ReadFile("../docs/metrics.md")
+	page, err := os.ReadFile("../docs/reference/metrics.md")
 	require.NoError(t, err)
 	var documented []string
 	for _, m := range regexp.MustCompile("(?m)^\\| `([a-z_]+)` \\|[^|]*\\|[^|]*\\| (.*) \\|$").FindAllStringSubmatch(string(page), -1) {
@@ -154,7 +154,7 @@ func TestConfigIsChecked(t *testing.T) {
 
 // TestServerKnowsNoBackend: no file of the server, tests apart, imports a database.
 func TestServerKnowsNoBackend(t *testing.T) {
-	for _, dir := range []string{".", "dispatch", "wireid", "../storage/observe"} {
+	for _, dir := range []string{".", "internal/dispatch", "../storage/wireid", "../storage/observe"} {
 		abs, err := filepath.Abs(dir)
 		require.NoError(t, err)
 		pkg, err := build.ImportDir(abs, 0)

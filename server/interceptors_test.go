@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/faults"
+	"github.com/queuebox/queuebox/storage/wireid"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // TestInterceptorOrder panics in a handler and looks at what each interceptor made of

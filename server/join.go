@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/peer"
 
-	"github.com/queuebox/queuebox/server/dispatch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
 

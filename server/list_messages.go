@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // bodyPage is the largest page with bodies: they are read before the answer is cut.

@@ -3,7 +3,7 @@ package server
 import (
 	"testing"
 
-	"github.com/queuebox/queuebox/internal/leaktest"
+	"github.com/queuebox/queuebox/test/testutil/leaktest"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }

@@ -6,14 +6,14 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/queuebox/queuebox/server/dispatch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
 
 // otherQueues is the label of all queues beyond Config.QueueLabels.
 const otherQueues = "(other)"
 
-// metrics are the server's own. docs/metrics.md says what to do when one moves.
+// metrics are the server's own. docs/reference/metrics.md says what to do when one moves.
 type metrics struct {
 	labels queueLabels
 

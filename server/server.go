@@ -28,7 +28,7 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/dispatch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/observe"
 )

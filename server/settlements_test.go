@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // TestS11ABatchIsCountedItemByItem settles messages of two queues in one batch, in many ways:

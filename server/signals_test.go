@@ -15,10 +15,10 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/faults"
 	"github.com/queuebox/queuebox/storage/sqlite"
+	"github.com/queuebox/queuebox/storage/wireid"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // pulse is a Heartbeat stream of a test.

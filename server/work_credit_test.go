@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/storage/faults"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // TestT3CreditGivenOneByOneIsClaimedTogether: a worker asks for many messages in as many frames.

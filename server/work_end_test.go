@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/worktest"
-	"github.com/queuebox/queuebox/storage/faults"
+	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
 // TestT3ReleaseOnCloseOfManyStreamsIsJoined: a connection breaks with many streams on it. The
@@ -54,7 +54,7 @@ func TestT3ReleaseOnCloseOfManyStreamsIsJoined(t *testing.T) {
 func TestD3AWorkStreamEndsWithoutItsDatabase(t *testing.T) {
 	const patience = 300 * time.Millisecond
 	h := serve(t, func(c *Config) { c.workPatience, c.MaxWait = patience, 50*time.Millisecond })
-	require.Equal(t, 30*time.Second, workPatience, "where no test says otherwise; docs/work-stream.md")
+	require.Equal(t, 30*time.Second, workPatience, "where no test says otherwise; docs/reference/work-stream.md")
 	h.enqueueMany(2)
 	w := h.work(h.ctx(), 1, func(s *queueboxv1.WorkStart) { s.ReleaseOnClose = true })
 	m := w.Take(1)[0]

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/worktest"
-	"github.com/queuebox/queuebox/storage/faults"
+	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
 // TestT3ReleaseOnCloseWhereAFrameWasUnderWay: a worker goes away while a settlement of its stream

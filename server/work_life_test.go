@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/worktest"
-	"github.com/queuebox/queuebox/storage/faults"
+	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
 func TestC15AFrameThatCannotBeSentGoesBack(t *testing.T) {

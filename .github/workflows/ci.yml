@@ -94,8 +94,8 @@ jobs:
         with:
           go-version-file: go.mod
       - run: go test -race -count=1 -timeout=60m ./storage/mysql/...
-      - run: go test -race -count=1 -timeout=40m -run '/mysql' ./internal/blackbox
-      - run: go test -count=1 -timeout=20m -v -run 'TestStress/mysql' ./internal/stress -stress=2m
+      - run: go test -race -count=1 -timeout=40m -run '/mysql' ./test/e2e
+      - run: go test -count=1 -timeout=20m -v -run 'TestStress/mysql' ./test/stress -stress=2m
 
   # The same on SQL Server. A new database there reads under locks; with
   # READ_COMMITTED_SNAPSHOT, as Azure SQL has it, it reads versions: both have to do.
@@ -135,8 +135,8 @@ jobs:
         with:
           go-version-file: go.mod
       - run: go test -race -count=1 -timeout=75m ./storage/mssql/...
-      - run: go test -race -count=1 -timeout=40m -run '/mssql' ./internal/blackbox
-      - run: go test -count=1 -timeout=20m -v -run 'TestStress/mssql' ./internal/stress -stress=2m
+      - run: go test -race -count=1 -timeout=40m -run '/mssql' ./test/e2e
+      - run: go test -count=1 -timeout=20m -v -run 'TestStress/mssql' ./test/stress -stress=2m
 
   image:
     runs-on: ubuntu-24.04

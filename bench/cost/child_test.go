@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/queuebox/queuebox/internal/garbage"
+	"github.com/queuebox/queuebox/internal/gctune"
 	"github.com/queuebox/queuebox/server"
 )
 
@@ -83,7 +83,7 @@ func child(role string) int {
 		cfg.Store = newMemory(pause)
 		cfg.DrainTimeout = time.Second
 		if os.Getenv(plainVariable) == "" {
-			garbage.Tune(garbage.Headroom)
+			gctune.Tune(gctune.Headroom)
 		}
 		s, err := server.New(cfg)
 		if err != nil {

@@ -28,6 +28,6 @@
 //
 // # Rules
 //
-// Doc comments name the rules of the contract that they carry, such as K2 or S5; docs/clients.md
+// Doc comments name the rules of the contract that they carry, such as K2 or S5; docs/guides/write-a-client.md
 // puts those for clients together.
 package queuebox

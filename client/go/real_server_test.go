@@ -13,11 +13,11 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/proxy"
-	"github.com/queuebox/queuebox/internal/testserver"
 	"github.com/queuebox/queuebox/server"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
+	"github.com/queuebox/queuebox/test/testutil/testserver"
 )
 
 // hooks is a Store that tells a test what was written, between the commit and the answer: the

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// serviceConfig is what gRPC does by itself. docs/clients.md prints it for other languages, and a
+// serviceConfig is what gRPC does by itself. docs/guides/write-a-client.md prints it for other languages, and a
 // test holds the two together.
 //
 // A call that is safe to repeat is repeated on UNAVAILABLE: a renewal only sets a lease again, a

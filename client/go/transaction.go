@@ -14,7 +14,7 @@ const TransactionContract = 1
 
 // TransactionSQL holds the statements with which a transaction of your own, in the database that
 // the server keeps its queues in, enqueues and settles (E12). The packages pgxtx and sqltx run
-// them; docs/own-transaction.md has their parameters and columns.
+// them; docs/guides/client-transactions.md has their parameters and columns.
 type TransactionSQL struct {
 	// Dialect is the database: "postgres", "sqlite", ….
 	Dialect string

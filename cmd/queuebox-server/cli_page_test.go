@@ -18,17 +18,17 @@ import (
 
 	"github.com/queuebox/queuebox/cmd/queuebox-server/ops"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/blackbox"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// pageBlock is a marked piece of docs/cli.md: commands, or what one of them prints.
+// pageBlock is a marked piece of docs/reference/cli.md: commands, or what one of them prints.
 type pageBlock struct {
 	mark, kind, text string
 }
 
 func cliPage(t *testing.T) (string, []pageBlock) {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/cli.md")
+	page, err := os.ReadFile("../../docs/reference/cli.md")
 	require.NoError(t, err)
 	blocks := markedBlocks(string(page))
 	require.Len(t, blocks, strings.Count(string(page), "```\n"), "every piece of the page is run or compared")
@@ -44,16 +44,16 @@ func markedBlocks(page string) []pageBlock {
 	return blocks
 }
 
-// TestTheCommandsOfThePage runs the lines of docs/cli.md as printed, in order, in one shell, and compares what
+// TestTheCommandsOfThePage runs the lines of docs/reference/cli.md as printed, in order, in one shell, and compares what
 // the page says that they print.
 func TestTheCommandsOfThePage(t *testing.T) {
 	_, blocks := cliPage(t)
 	runBlocks(t, blocks)
 }
 
-// TestTheRedriveAndPurgeOfTheOperationsPage does the same for the marked pieces of docs/operations.md.
+// TestTheRedriveAndPurgeOfTheOperationsPage does the same for the marked pieces of docs/guides/deploy.md.
 func TestTheRedriveAndPurgeOfTheOperationsPage(t *testing.T) {
-	page, err := os.ReadFile("../../docs/operations.md")
+	page, err := os.ReadFile("../../docs/guides/deploy.md")
 	require.NoError(t, err)
 	blocks := markedBlocks(string(page))
 	require.NotEmpty(t, blocks)
@@ -62,9 +62,9 @@ func TestTheRedriveAndPurgeOfTheOperationsPage(t *testing.T) {
 
 func runBlocks(t *testing.T, blocks []pageBlock) {
 	t.Helper()
-	server := blackbox.Start(t, blackbox.Options{Storage: "sqlite://" + filepath.Join(t.TempDir(), "queuebox.db")})
+	server := e2e.Start(t, e2e.Options{Storage: "sqlite://" + filepath.Join(t.TempDir(), "queuebox.db")})
 	dir := t.TempDir()
-	require.NoError(t, os.Symlink(blackbox.Binary(t), filepath.Join(dir, "queuebox-server")))
+	require.NoError(t, os.Symlink(e2e.Binary(t), filepath.Join(dir, "queuebox-server")))
 
 	// Each command's output goes to a file of its own, by way of a mark on standard output.
 	const mark = "##### "
@@ -110,7 +110,7 @@ func runBlocks(t *testing.T, blocks []pageBlock) {
 }
 
 // scenes plays the workers of the page: a block may say in its mark what has happened before it.
-func scenes(t *testing.T, cmd *exec.Cmd, c *blackbox.Client) {
+func scenes(t *testing.T, cmd *exec.Cmd, c *e2e.Client) {
 	t.Helper()
 	asked, ask, err := os.Pipe()
 	require.NoError(t, err)
@@ -137,7 +137,7 @@ func scenes(t *testing.T, cmd *exec.Cmd, c *blackbox.Client) {
 	})
 }
 
-func play(ctx context.Context, c *blackbox.Client, scene string) error {
+func play(ctx context.Context, c *e2e.Client, scene string) error {
 	claim := func(n int) ([]*queueboxv1.ClaimedMessage, error) {
 		for range n {
 			if _, err := c.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "jobs", Payload: []byte("x")}); err != nil {
@@ -196,6 +196,6 @@ func TestThePageNamesEveryCommand(t *testing.T) {
 	leaves := p.Model.Leaves(true)
 	require.NotEmpty(t, leaves)
 	for _, leaf := range leaves {
-		require.Contains(t, page, leaf.FullPath(), "docs/cli.md")
+		require.Contains(t, page, leaf.FullPath(), "docs/reference/cli.md")
 	}
 }

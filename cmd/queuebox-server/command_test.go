@@ -221,9 +221,9 @@ func TestHelpListsWhatErrorsSendTo(t *testing.T) {
 	}
 }
 
-// The table of docs/operations.md is what an operator searches for the message that he got.
+// The table of docs/guides/deploy.md is what an operator searches for the message that he got.
 func TestTheMessagesOfTheOperationsPageAreReal(t *testing.T) {
-	page, err := os.ReadFile("../../docs/operations.md")
+	page, err := os.ReadFile("../../docs/guides/deploy.md")
 	require.NoError(t, err)
 	t.Chdir(t.TempDir())
 	const url = "postgres://u@db/q"

@@ -1,6 +1,6 @@
 // Command queuebox-server serves queues over gRPC on a database that is already there.
 // Without any flag it keeps its messages in a SQLite file in the working directory and
-// listens on loopback addresses. docs/configuration.md lists the options.
+// listens on loopback addresses. docs/reference/configuration.md lists the options.
 package main
 
 import (

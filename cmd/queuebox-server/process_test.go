@@ -21,8 +21,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/blackbox"
-	"github.com/queuebox/queuebox/internal/testdb"
+	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 // patience is how long a test waits for something that takes a moment.
@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 		_, _ = os.Stdout.WriteString("draining\n")
 		select {}
 	}
-	os.Exit(blackbox.Main(m))
+	os.Exit(e2e.Main(m))
 }
 
 // process is a started program with its output.
@@ -158,7 +158,7 @@ var anyPort = []string{"QUEUEBOX_LISTEN=127.0.0.1:0", "QUEUEBOX_METRICS_LISTEN=1
 
 func TestServerWithoutFlags(t *testing.T) {
 	dir := t.TempDir()
-	p := start(t, dir, blackbox.Binary(t), nil, anyPort)
+	p := start(t, dir, e2e.Binary(t), nil, anyPort)
 	text, grpc, metrics := p.block(t)
 	require.Contains(t, text, "sqlite://queuebox.db")
 	require.Contains(t, text, "durability")
@@ -175,7 +175,7 @@ func TestServerWithoutFlags(t *testing.T) {
 	require.Contains(t, page, "\nqueuebox_")
 	require.Contains(t, page, "\ngo_goroutines ")
 
-	check := start(t, dir, blackbox.Binary(t), []string{"healthcheck"}, []string{"QUEUEBOX_LISTEN=" + grpc})
+	check := start(t, dir, e2e.Binary(t), []string{"healthcheck"}, []string{"QUEUEBOX_LISTEN=" + grpc})
 	require.Zero(t, check.wait(t), check.stderr)
 
 	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
@@ -183,13 +183,13 @@ func TestServerWithoutFlags(t *testing.T) {
 	require.Contains(t, p.stderr.String(), "stopping")
 	require.Contains(t, p.stderr.String(), "msg=stopped")
 
-	check = start(t, dir, blackbox.Binary(t), []string{"healthcheck"}, []string{"QUEUEBOX_LISTEN=" + grpc})
+	check = start(t, dir, e2e.Binary(t), []string{"healthcheck"}, []string{"QUEUEBOX_LISTEN=" + grpc})
 	require.Equal(t, exitFailure, check.wait(t), "nobody is there any more")
 }
 
 // TestAnInterruptEndsAWatch sends the signal that Ctrl-C sends to the real program.
 func TestAnInterruptEndsAWatch(t *testing.T) {
-	server := start(t, t.TempDir(), blackbox.Binary(t), []string{"serve", "--metrics-listen=off"}, anyPort[:1])
+	server := start(t, t.TempDir(), e2e.Binary(t), []string{"serve", "--metrics-listen=off"}, anyPort[:1])
 	var grpc string
 	for grpc == "" {
 		if line := strings.Fields(server.line(t)); len(line) > 1 && line[0] == "gRPC" {
@@ -197,9 +197,9 @@ func TestAnInterruptEndsAWatch(t *testing.T) {
 		}
 	}
 	environ := []string{"QUEUEBOX_SERVER=" + grpc}
-	made := start(t, t.TempDir(), blackbox.Binary(t), []string{"queues", "create", "jobs"}, environ)
+	made := start(t, t.TempDir(), e2e.Binary(t), []string{"queues", "create", "jobs"}, environ)
 	require.Zero(t, made.wait(t), made.stderr)
-	watch := start(t, t.TempDir(), blackbox.Binary(t), []string{"watch", "--every=10ms", "-o", "json"}, environ)
+	watch := start(t, t.TempDir(), e2e.Binary(t), []string{"watch", "--every=10ms", "-o", "json"}, environ)
 	require.Contains(t, watch.line(t), `{"queue":"jobs","readyCount":"0"`)
 	require.NoError(t, watch.cmd.Process.Signal(os.Interrupt))
 	require.Zero(t, watch.wait(t), watch.stderr)
@@ -224,7 +224,7 @@ func get(t *testing.T, url string) (int, string) {
 
 // TestProfilesAreServedWhereTheyWereAskedFor: the port of the metrics never has them.
 func TestProfilesAreServedWhereTheyWereAskedFor(t *testing.T) {
-	p := start(t, t.TempDir(), blackbox.Binary(t), []string{"serve", "--debug-listen=127.0.0.1:0"}, anyPort)
+	p := start(t, t.TempDir(), e2e.Binary(t), []string{"serve", "--debug-listen=127.0.0.1:0"}, anyPort)
 	var metrics string
 	for metrics == "" {
 		if line := strings.Fields(p.line(t)); len(line) > 1 && line[0] == "metrics" {
@@ -248,14 +248,14 @@ func TestProfilesAreServedWhereTheyWereAskedFor(t *testing.T) {
 }
 
 func TestInterruptDrainsToo(t *testing.T) {
-	p := start(t, t.TempDir(), blackbox.Binary(t), []string{"serve"}, anyPort)
+	p := start(t, t.TempDir(), e2e.Binary(t), []string{"serve"}, anyPort)
 	p.block(t)
 	require.NoError(t, p.cmd.Process.Signal(os.Interrupt))
 	require.Zero(t, p.wait(t), p.stderr)
 }
 
 func TestLogInJSONIsWholeJSON(t *testing.T) {
-	p := start(t, t.TempDir(), blackbox.Binary(t), []string{"--log-format=json", "--metrics-listen=off"}, anyPort[:1])
+	p := start(t, t.TempDir(), e2e.Binary(t), []string{"--log-format=json", "--metrics-listen=off"}, anyPort[:1])
 	require.Eventually(t, func() bool { return strings.Contains(p.stderr.String(), `"started"`) }, patience, 10*time.Millisecond)
 	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
 	require.Zero(t, p.wait(t), p.stderr)
@@ -313,7 +313,7 @@ func TestStartThatCannotSucceedEndsWithOneLine(t *testing.T) {
 			if tt.args[0] == "migrate" {
 				environ = nil
 			}
-			p := start(t, t.TempDir(), blackbox.Binary(t), tt.args, environ)
+			p := start(t, t.TempDir(), e2e.Binary(t), tt.args, environ)
 			require.Equal(t, max(tt.code, exitFailure), p.wait(t))
 			last := p.stderr.String()
 			// Log records may stand before it, such as that of a connection that is tried again.
@@ -344,7 +344,7 @@ func TestASignalBeforeTheDatabaseAnswersEndsTheStart(t *testing.T) {
 			if tt.command == "serve" {
 				environ = append(environ, anyPort...)
 			}
-			p := start(t, t.TempDir(), blackbox.Binary(t), []string{tt.command}, environ)
+			p := start(t, t.TempDir(), e2e.Binary(t), []string{tt.command}, environ)
 			conn, err := silent.Accept()
 			require.NoError(t, err)
 			defer func() { _ = conn.Close() }()
@@ -359,10 +359,10 @@ func TestASignalBeforeTheDatabaseAnswersEndsTheStart(t *testing.T) {
 
 func TestMigrateTwice(t *testing.T) {
 	dir := t.TempDir()
-	first := start(t, dir, blackbox.Binary(t), []string{"migrate"}, nil)
+	first := start(t, dir, e2e.Binary(t), []string{"migrate"}, nil)
 	require.Zero(t, first.wait(t), first.stderr)
 	require.Regexp(t, `^sqlite://queuebox\.db: schema version 0 -> [1-9]\d*$`, first.line(t))
-	second := start(t, dir, blackbox.Binary(t), []string{"migrate"}, nil)
+	second := start(t, dir, e2e.Binary(t), []string{"migrate"}, nil)
 	require.Zero(t, second.wait(t), second.stderr)
 	require.Regexp(t, `^sqlite://queuebox\.db: schema version [1-9]\d*, nothing to do$`, second.line(t))
 }
@@ -383,16 +383,16 @@ func migratedOnRequest(t *testing.T, engine, url string) {
 	require.NoError(t, os.WriteFile(secret, []byte(url+"\n"), 0o600))
 	environ := append([]string{"QUEUEBOX_STORAGE_FILE=" + secret}, anyPort...)
 
-	refused := start(t, t.TempDir(), blackbox.Binary(t), nil, environ)
+	refused := start(t, t.TempDir(), e2e.Binary(t), nil, environ)
 	require.Equal(t, exitFailure, refused.wait(t), refused.stderr)
 	require.Contains(t, refused.stderr.String(), "queuebox-server migrate")
 	requireOneLine(t, refused.stderr.String())
 
-	migrated := start(t, t.TempDir(), blackbox.Binary(t), []string{"migrate"}, environ[:1])
+	migrated := start(t, t.TempDir(), e2e.Binary(t), []string{"migrate"}, environ[:1])
 	require.Zero(t, migrated.wait(t), migrated.stderr)
 	require.Contains(t, migrated.line(t), "schema version 0 -> ")
 
-	p := start(t, t.TempDir(), blackbox.Binary(t), nil, environ)
+	p := start(t, t.TempDir(), e2e.Binary(t), nil, environ)
 	text, _, _ := p.block(t)
 	require.Contains(t, text, "database    "+engine+" ")
 	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))

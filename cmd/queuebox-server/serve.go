@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/queuebox/queuebox/internal/config"
-	"github.com/queuebox/queuebox/internal/garbage"
+	"github.com/queuebox/queuebox/internal/gctune"
 	"github.com/queuebox/queuebox/server"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/backends"
@@ -38,7 +38,7 @@ func (c *serveCmd) Run(a *app) error {
 	logger := newLogger(a.stderr, c.LogOptions)
 	ctx, stop := untilSignal(logger)
 	defer stop()
-	garbage.Tune(garbage.Headroom)
+	gctune.Tune(gctune.Headroom)
 	if c.DebugListen == "" {
 		// Nobody can ask for a profile of the memory, and its samples are a thirtieth of the work of
 		// batches, whose pieces of memory are large.

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/blackbox"
-	"github.com/queuebox/queuebox/internal/pythontest"
+	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/pythontest"
 )
 
 // interpreter finds a Python with a module.
@@ -34,12 +34,12 @@ func interpreter(t *testing.T, module, install string) string {
 func TestE12OwnTransactionFromPython(t *testing.T) {
 	for _, c := range []struct {
 		driver, install string
-		database        func(testing.TB) *blackbox.Database
+		database        func(testing.TB) *e2e.Database
 	}{
-		{"sqlite3", "python3", blackbox.SQLite},
-		{"psycopg2", "python3-psycopg2", blackbox.Postgres},
-		{"psycopg", "python3-psycopg", blackbox.Postgres},
-		{"pymysql", "python3-pymysql", blackbox.MySQL},
+		{"sqlite3", "python3", e2e.SQLite},
+		{"psycopg2", "python3-psycopg2", e2e.Postgres},
+		{"psycopg", "python3-psycopg", e2e.Postgres},
+		{"pymysql", "python3-pymysql", e2e.MySQL},
 	} {
 		t.Run(c.driver, func(t *testing.T) {
 			python := interpreter(t, c.driver, c.install)

@@ -1,10 +1,10 @@
 """A QueueBox worker over a Work stream, in the shortest form that is right.
 
-See docs/work-stream.md for the frames. One thread sends what the queue of requests holds, the
+See docs/reference/work-stream.md for the frames. One thread sends what the queue of requests holds, the
 main thread reads, and a pool runs the handlers. Leases are renewed here in the simplest way:
 everything that runs, at a third of the lease, in one frame. A worker for production also stops
 the work of a claim whose renewals get no answer until its lease is over: queuebox_worker.py
-shows that, and what else a client owes its user stands in docs/clients.md.
+shows that, and what else a client owes its user stands in docs/guides/write-a-client.md.
 
 It needs grpcio and protobuf (Debian: python3-grpcio python3-protobuf), and stops at Ctrl-C:
 

@@ -20,11 +20,11 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/internal/blackbox"
-	"github.com/queuebox/queuebox/internal/pythontest"
+	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/pythontest"
 )
 
-func TestMain(m *testing.M) { os.Exit(blackbox.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 
 // The stubs are those that the pinned compiler makes of proto/. Without that compiler the
 // test is skipped out loud; CI has it.
@@ -104,7 +104,7 @@ func TestStoppedWorkerLosesItsClaim(t *testing.T) {
 type fixture struct {
 	t      *testing.T
 	python string
-	server *blackbox.Server
+	server *e2e.Server
 	conn   *grpc.ClientConn
 	id     string
 }
@@ -112,7 +112,7 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{t: t, python: pythontest.Find(t)}
-	f.server = blackbox.Start(t, blackbox.Options{Storage: "sqlite://" + filepath.Join(t.TempDir(), "queuebox.db"), Args: []string{"--queue-retry-min", "100ms"}})
+	f.server = e2e.Start(t, e2e.Options{Storage: "sqlite://" + filepath.Join(t.TempDir(), "queuebox.db"), Args: []string{"--queue-retry-min", "100ms"}})
 	conn, err := grpc.NewClient(f.server.Addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, conn.Close()) })

@@ -307,7 +307,7 @@ func TestBytes(t *testing.T) {
 
 // TestDocsPage keeps the page and the table in step.
 func TestDocsPage(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "configuration.md"))
+	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference", "configuration.md"))
 	require.NoError(t, err)
 	require.Equal(t, config.Page(), string(page), "run make generate")
 }

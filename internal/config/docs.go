@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Page returns docs/configuration.md, made from the table.
+// Page returns docs/reference/configuration.md, made from the table.
 func Page() string {
 	var b strings.Builder
 	b.WriteString(pageHead)

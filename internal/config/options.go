@@ -1,6 +1,6 @@
 // Package config reads the settings of queuebox-server. The struct [Options] is the
 // one table of options: from its tags come the flag, the QUEUEBOX_ variable, the key
-// of the configuration file, the default, the help text and docs/configuration.md.
+// of the configuration file, the default, the help text and docs/reference/configuration.md.
 // A flag wins over a variable, a variable over the file, the file over the default.
 //
 // A stranger uses [NewLoader] as a kong resolver for a command that embeds Options,
@@ -72,7 +72,7 @@ type ServerOptions struct {
 	PollInterval     time.Duration `default:"1s" placeholder:"DURATION" group:"Server" help:"Longest time between two looks into a queue that somebody waits for, where no notification comes, 10ms to 1s."`
 	MaxWaiters       int           `default:"10000" placeholder:"N" group:"Server" help:"Most Claim calls that wait at the same time."`
 	MaxStreamBytes   Bytes         `default:"256MiB" placeholder:"SIZE" group:"Server" help:"Memory for the frames of all Work and Heartbeat streams that are not answered yet, and for deliveries that are not sent. From half of it on streams are not read until there is room, beyond it larger frames are refused and their streams end; half of it is for one connection at most. What is being received does not count, see operations.md."`
-	JoinCalls        bool          `default:"true" negatable:"" group:"Server" help:"Join concurrent calls that enqueue, settle or renew, and those that claim from one queue, into one statement of the database. Without it each call is a transaction of its own, several times slower with many callers; for comparisons, see docs/architecture.md. Clients that join settlements themselves, as client/go does, go on."`
+	JoinCalls        bool          `default:"true" negatable:"" group:"Server" help:"Join concurrent calls that enqueue, settle or renew, and those that claim from one queue, into one statement of the database. Without it each call is a transaction of its own, several times slower with many callers; for comparisons, see docs/internals/architecture.md. Clients that join settlements themselves, as client/go does, go on."`
 	MaxPayloadBytes  Bytes         `default:"1MiB" placeholder:"SIZE" group:"Server" help:"Largest payload of one message, at most 32MiB."`
 	CreateQueues     bool          `default:"true" negatable:"" group:"Queues" help:"Create a queue at its first Enqueue. Without it a queue is made by CreateQueue alone."`
 	MaxQueues        int           `default:"10000" placeholder:"N" group:"Queues" help:"Most queues that may exist. 0 sets no limit."`
@@ -89,7 +89,7 @@ type QueueOptions struct {
 	QueueRetryMax           time.Duration `default:"1h" placeholder:"DURATION" group:"Defaults of new queues" help:"Longest delay of a retry."`
 	QueueRetryMultiplier    float64       `default:"2" placeholder:"FACTOR" group:"Defaults of new queues" help:"Factor from one retry delay to the next, 1 to 10."`
 	QueueRetryJitter        float64       `default:"0.2" placeholder:"FRACTION" group:"Defaults of new queues" help:"Part of a retry delay that is drawn at random, 0 to 1."`
-	QueueCompletedRetention time.Duration `default:"1h" placeholder:"DURATION" group:"Defaults of new queues" help:"How long a completed message is kept, at least 10m. After it the message is hidden and its idempotency key is free; docs/operations.md says when the row is deleted."`
+	QueueCompletedRetention time.Duration `default:"1h" placeholder:"DURATION" group:"Defaults of new queues" help:"How long a completed message is kept, at least 10m. After it the message is hidden and its idempotency key is free; docs/guides/deploy.md says when the row is deleted."`
 	QueueDeadRetention      time.Duration `default:"0s" placeholder:"DURATION" group:"Defaults of new queues" help:"How long a dead message is kept, in the sense of --queue-completed-retention, in a queue that its first Enqueue makes; CreateQueue says it itself. 0 keeps it for ever."`
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// call is a place in storage/rowlock that runs a statement.
+// call is a place in storage/internal/sqlengine that runs a statement.
 type call struct {
 	at     string
 	method string   // change, one or each
@@ -53,7 +53,7 @@ func isRun(fn *ast.FuncDecl) bool {
 	return ok && id.Name == "session"
 }
 
-// goSource is package rowlock, read as text: nothing of it runs. A statement is a constant
+// goSource is package sqlengine, read as text: nothing of it runs. A statement is a constant
 // of type statement; it is run by session.change, one or each, and its arguments are made by
 // a("name", value). Where a call does not spell them itself they are followed to the variable
 // or function that makes them, within the package.
@@ -72,7 +72,7 @@ func readRowlock(t *testing.T) *goSource {
 		t: t, fset: token.NewFileSet(),
 		constants: map[string]string{}, calls: map[string][]call{},
 	}
-	files, err := filepath.Glob("../rowlock/*.go")
+	files, err := filepath.Glob("../internal/sqlengine/*.go")
 	require.NoError(t, err)
 	var parsed []*ast.File
 	for _, name := range files {

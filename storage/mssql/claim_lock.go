@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // What sp_getapplock returns where it does not grant. 0 and above is granted, 1 after a wait.
@@ -49,9 +49,9 @@ func (g *gates) of(queueID int32) chan struct{} {
 	return gate.(chan struct{}) //nolint:forcetypeassert // Nothing else is stored.
 }
 
-// lock implements rowlock.Engine.ClaimLock: an application lock of the transaction, which goes
+// lock implements sqlengine.Engine.ClaimLock: an application lock of the transaction, which goes
 // with its end. Readers that skip locked rows see no order, so claims of a queue take turns.
-func (g *gates) lock(ctx context.Context, tx rowlock.Transaction, queueID int32) error {
+func (g *gates) lock(ctx context.Context, tx sqlengine.Transaction, queueID int32) error {
 	gate := g.of(queueID)
 	patience := time.NewTimer(lockWait)
 	defer patience.Stop()
@@ -61,7 +61,7 @@ func (g *gates) lock(ctx context.Context, tx rowlock.Transaction, queueID int32)
 		select {
 		case gate <- struct{}{}:
 		case <-patience.C:
-			return rowlock.ErrBusy
+			return sqlengine.ErrBusy
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -80,7 +80,7 @@ func (g *gates) lock(ctx context.Context, tx rowlock.Transaction, queueID int32)
 	case code >= 0:
 		return nil
 	case code == lockBusy:
-		return rowlock.ErrBusy
+		return sqlengine.ErrBusy
 	case code == lockCancelled && ctx.Err() != nil:
 		return ctx.Err()
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
-	"github.com/queuebox/queuebox/storage/rowlock"
 )
 
 func TestClaimLock_WhatItAsks(t *testing.T) {
@@ -48,7 +48,7 @@ func TestClaimLock_Codes(t *testing.T) {
 		1: func(t *testing.T, err error) { t.Helper(); require.NoError(t, err) },
 		-1: func(t *testing.T, err error) {
 			t.Helper()
-			require.ErrorIs(t, err, rowlock.ErrBusy)
+			require.ErrorIs(t, err, sqlengine.ErrBusy)
 			require.ErrorIs(t, err, storage.ErrLocked)
 		},
 		-2: func(t *testing.T, err error) { t.Helper(); require.True(t, meaning{}.Unavailable(err)) },
@@ -149,7 +149,7 @@ func TestClaimLock_OneWaiterAQueue(t *testing.T) {
 	require.NoError(t, claim(8))
 	// Those who cannot get through the gate in time say that the queue is busy.
 	for range claims - 1 {
-		require.ErrorIs(t, <-failed, rowlock.ErrBusy)
+		require.ErrorIs(t, <-failed, sqlengine.ErrBusy)
 	}
 	close(hold)
 	require.NoError(t, <-failed)

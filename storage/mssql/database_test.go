@@ -16,10 +16,10 @@ import (
 	mssqldb "github.com/microsoft/go-mssqldb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/testdb"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mssql"
 	"github.com/queuebox/queuebox/storage/storagetest"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 // testName is the application name of the sessions of the tests, which tells them apart from

@@ -1,8 +1,8 @@
 // Package mssql is the backend for SQL Server 2019 and later and for Azure SQL, on
 // github.com/microsoft/go-mssqldb. The order of the steps of an operation is in
-// storage/rowlock; here are the layout (migrations/00001_layout.sql), the statements
+// storage/internal/sqlengine; here are the layout (migrations/00001_layout.sql), the statements
 // (queries), the connection and the meaning of its errors. No SQL Server runs where this
-// is built: docs/engines.md says what was proven where.
+// is built: docs/reference/engines.md says what was proven where.
 //
 // # Names and keys
 //

@@ -13,7 +13,7 @@ import (
 func TestTSQLOfThePagesParses(t *testing.T) {
 	block := regexp.MustCompile("(?s)<!-- tsql -->\n```sql\n(.*?)```")
 	var kinds []string
-	for _, page := range []string{"engines.md", "own-transaction.md", "operations.md"} {
+	for _, page := range []string{"reference/engines.md", "guides/client-transactions.md", "guides/deploy.md"} {
 		text, err := os.ReadFile("../../docs/" + page)
 		require.NoError(t, err)
 		for _, m := range block.FindAllStringSubmatch(string(text), -1) {

@@ -9,7 +9,7 @@ import (
 	mssqldb "github.com/microsoft/go-mssqldb"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // The numbers that mean something here; no other file knows one. The names are ours: the
@@ -117,12 +117,12 @@ type undone struct{ err error }
 func (u *undone) Error() string { return u.err.Error() }
 func (u *undone) Unwrap() error { return u.err }
 
-// meaning implements rowlock.Errors.
+// meaning implements sqlengine.Errors.
 type meaning struct{}
 
-var _ rowlock.Errors = meaning{}
+var _ sqlengine.Errors = meaning{}
 
-// RolledBack implements rowlock.Errors. It names what proves that a commit left nothing: it
+// RolledBack implements sqlengine.Errors. It names what proves that a commit left nothing: it
 // was never sent, the transaction had ended before, or it was a victim. Everything else may
 // come after the commit, as far as anybody knows.
 func (meaning) RolledBack(err error) bool {
@@ -137,7 +137,7 @@ func (meaning) RolledBack(err error) bool {
 	return false
 }
 
-// Again implements rowlock.Errors.
+// Again implements sqlengine.Errors.
 func (meaning) Again(err error) bool {
 	if e, ok := errors.AsType[*lockError](err); ok {
 		return e.code == lockVictim
@@ -150,24 +150,24 @@ func (meaning) Again(err error) bool {
 	return false
 }
 
-// Duplicate implements rowlock.Errors.
+// Duplicate implements sqlengine.Errors.
 func (meaning) Duplicate(err error) bool {
 	n := number(err)
 	return n == errDuplicateIndex || n == errDuplicateKey
 }
 
-// LockTimeout implements rowlock.Errors.
+// LockTimeout implements sqlengine.Errors.
 func (meaning) LockTimeout(err error) bool {
-	return number(err) == errLockTimeout || errors.Is(err, rowlock.ErrBusy)
+	return number(err) == errLockTimeout || errors.Is(err, sqlengine.ErrBusy)
 }
 
-// Schema implements rowlock.Errors.
+// Schema implements sqlengine.Errors.
 func (meaning) Schema(err error) bool {
 	n := number(err)
 	return n == errNoTable || n == errNoColumn
 }
 
-// Broken implements rowlock.Errors: the stream of the driver is out of step, the server ended
+// Broken implements sqlengine.Errors: the stream of the driver is out of step, the server ended
 // the session, or a gateway says so by a number.
 func (meaning) Broken(err error) bool {
 	if _, ok := errors.AsType[mssqldb.StreamError](err); ok {
@@ -184,7 +184,7 @@ func (meaning) Broken(err error) bool {
 	return errors.Is(err, driver.ErrBadConn)
 }
 
-// Unavailable implements rowlock.Errors.
+// Unavailable implements sqlengine.Errors.
 func (m meaning) Unavailable(err error) bool {
 	if e, ok := errors.AsType[*lockError](err); ok {
 		return e.code == lockCancelled
@@ -204,7 +204,7 @@ func (m meaning) Unavailable(err error) bool {
 	return m.Broken(err)
 }
 
-// Plain implements rowlock.Errors.
+// Plain implements sqlengine.Errors.
 func (meaning) Plain(err error) error {
 	if _, ok := errors.AsType[*lockError](err); ok {
 		return err
@@ -212,7 +212,7 @@ func (meaning) Plain(err error) error {
 	if e, ok := errors.AsType[mssqldb.Error](err); ok {
 		return &databaseError{answer: e}
 	}
-	return rowlock.ConnectCause(err, "check certificate and hostnameincertificate of the URL, or the host in it: see docs/operations.md")
+	return sqlengine.ConnectCause(err, "check certificate and hostnameincertificate of the URL, or the host in it: see docs/guides/deploy.md")
 }
 
 // databaseError shows what an error of the database says, without values of rows, logins and
@@ -234,11 +234,11 @@ func (e *databaseError) Error() string {
 func (e *databaseError) Advice() string {
 	switch e.answer.Number {
 	case errDenied, errDeniedColumn, errDeniedDatabase:
-		return `grant this login its rights: see "Rights" in docs/operations.md`
+		return `grant this login its rights: see "Rights" in docs/guides/deploy.md`
 	case errLoginFailed, errLoginUntrusted, errNoSuchLogin:
 		return "check the login and the password in the URL; the log of the database tells more"
 	case errNoAccess:
-		return "make a user for this login in the database of the URL: see \"Rights\" in docs/engines.md"
+		return "make a user for this login in the database of the URL: see \"Rights\" in docs/reference/engines.md"
 	case errLoginLocked, errPasswordExpired, errPasswordChange:
 		return "unlock the login in the database, or give it a new password and write that into the URL"
 	case errFirewall:

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // TestD8_WhatAnErrorMeans: what is not named here means nothing, so it is a defect.
@@ -65,7 +65,7 @@ func TestD8_WhatAnErrorMeans(t *testing.T) {
 	} {
 		require.Equal(t, want, judge(said(n)), n)
 	}
-	require.Equal(t, lockTimeout, judge(fmt.Errorf("claim: %w", rowlock.ErrBusy)))
+	require.Equal(t, lockTimeout, judge(fmt.Errorf("claim: %w", sqlengine.ErrBusy)))
 	require.Equal(t, again, judge(&lockError{code: lockVictim}))
 	require.Equal(t, unavailable, judge(&lockError{code: lockCancelled}))
 	require.Zero(t, judge(&lockError{code: -999}))
@@ -93,13 +93,13 @@ func TestPlain(t *testing.T) {
 		{said(208, "Invalid object name 'queuebox.queue'."), "Invalid object name 'queuebox.queue'. (error 208, state 2)"},
 		{
 			said(229, "The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'."),
-			`The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'. (error 229, state 2); grant this login its rights: see "Rights" in docs/operations.md`,
+			`The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'. (error 229, state 2); grant this login its rights: see "Rights" in docs/guides/deploy.md`,
 		},
 		{&net.DNSError{Name: "secret", IsNotFound: true}, "connection not made: no such host"},
 		{fmt.Errorf("dial secret: %w", os.NewSyscallError("connect", syscall.ECONNREFUSED)), "connection not made: connection refused"},
 		{
 			fmt.Errorf("secret: %w", &tls.CertificateVerificationError{Err: errors.New("secret")}),
-			"connection not made: the certificate of the database is not accepted; check certificate and hostnameincertificate of the URL, or the host in it: see docs/operations.md",
+			"connection not made: the certificate of the database is not accepted; check certificate and hostnameincertificate of the URL, or the host in it: see docs/guides/deploy.md",
 		},
 		{&net.OpError{Op: "read", Net: "tcp", Addr: &net.UnixAddr{Name: "secret"}, Err: io.EOF}, "connection broken: EOF"},
 		{context.DeadlineExceeded, "the database did not answer in time: context deadline exceeded"},

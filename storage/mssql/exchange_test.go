@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
-	"github.com/queuebox/queuebox/storage/rowlock"
 )
 
 // exchange is a fake that knows the statements by their names, and notes in which order they
@@ -32,7 +32,7 @@ var fakeNow = time.Date(2031, 2, 3, 4, 5, 6, 789123000, time.UTC)
 
 // play opens a store on a fake that answers by the names of statements: a change with the number
 // of the rows of its list, where nothing else is said, and everything else with no rows.
-func play(t *testing.T, answers map[string]func(r faketds.Request) faketds.Answer) (*rowlock.Store, *exchange) {
+func play(t *testing.T, answers map[string]func(r faketds.Request) faketds.Answer) (*sqlengine.Store, *exchange) {
 	t.Helper()
 	x := &exchange{names: map[string]string{}, answers: answers, last: map[string]faketds.Request{}}
 	e := engine(Config{})
@@ -43,7 +43,7 @@ func play(t *testing.T, answers map[string]func(r faketds.Request) faketds.Answe
 		if !ok {
 			continue
 		}
-		text, err := rowlock.Text(e, name)
+		text, err := sqlengine.Text(e, name)
 		require.NoError(t, err)
 		x.names[settings+text] = name
 	}

@@ -7,12 +7,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// insert implements rowlock.Engine.Insert: the rows are one list, and the payloads lie one
+// insert implements sqlengine.Engine.Insert: the rows are one list, and the payloads lie one
 // behind the other in a parameter of their own.
-func insert(ctx context.Context, q rowlock.Querier, st rowlock.Statement, rows []rowlock.MessageRow) (ids []int64, err error) {
+func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, rows []sqlengine.MessageRow) (ids []int64, err error) {
 	v := values{}
 	list := make([][]any, len(rows))
 	payloads := []byte{}
@@ -29,7 +29,7 @@ func insert(ctx context.Context, q rowlock.Querier, st rowlock.Statement, rows [
 	if err != nil {
 		return nil, err
 	}
-	found, err := q.QueryContext(ctx, st.Text, st.Bind([]rowlock.Arg{
+	found, err := q.QueryContext(ctx, st.Text, st.Bind([]sqlengine.Arg{
 		{Name: "list", Value: v.List(text)}, {Name: "payloads", Value: v.Bytes(payloads)},
 	})...)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/pressly/goose/v3"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 //go:embed migrations/*.sql
@@ -133,7 +133,7 @@ func prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
 			return 0, fmt.Errorf("read version: %w", err)
 		}
 		if version > schemaVersion {
-			return 0, rowlock.CheckSchema(version, schemaVersion)
+			return 0, sqlengine.CheckSchema(version, schemaVersion)
 		}
 	case others > 0:
 		return 0, fmt.Errorf("%w: the schema queuebox of the database belongs to another program", storage.ErrSchema)

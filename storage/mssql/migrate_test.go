@@ -169,7 +169,7 @@ func TestMigrate_FailsHalfway(t *testing.T) {
 		return d.answer(r)
 	})
 	_, _, err := Migrate(t.Context(), Config{URL: s.URL()})
-	require.ErrorContains(t, err, `see "Rights" in docs/operations.md`)
+	require.ErrorContains(t, err, `see "Rights" in docs/guides/deploy.md`)
 	require.NotContains(t, err.Error(), "secret")
 	require.NotEqual(t, -1, index(s.Requests(), "sp_releaseapplock"))
 	require.NotContains(t, kinds(s.Requests())[index(s.Requests(), "CREATE TABLE queuebox.message "):], faketds.Commit)

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 //go:embed queries
@@ -50,7 +50,7 @@ func (c Config) log() *slog.Logger {
 
 // Open connects, checks what the contract wants of the database (version, settings, D7,
 // D9), and returns the store.
-func Open(ctx context.Context, c Config) (*rowlock.Store, error) {
+func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
 		return nil, err
@@ -69,7 +69,7 @@ func Open(ctx context.Context, c Config) (*rowlock.Store, error) {
 	db.SetMaxIdleConns(conns)
 	db.SetConnMaxIdleTime(maxIdle)
 	db.SetConnMaxLifetime(maxLife)
-	s, err := func() (*rowlock.Store, error) {
+	s, err := func() (*sqlengine.Store, error) {
 		found, err := look(ctx, db)
 		if err != nil {
 			return nil, explain("open", err)
@@ -85,7 +85,7 @@ func Open(ctx context.Context, c Config) (*rowlock.Store, error) {
 			c.log().WarnContext(ctx, "THIS IS NOT MICROSOFT'S SQL SERVER: whether it keeps the promises of QueueBox, "+
 				"most of all that two workers never hold one message, is not known", "version", found.version)
 		}
-		s, err := rowlock.New(db, engine(c), rowlock.Options{
+		s, err := sqlengine.New(db, engine(c), sqlengine.Options{
 			Capabilities: storage.Capabilities{
 				Name:       "mssql",
 				ClockTick:  time.Microsecond,
@@ -110,12 +110,12 @@ func Open(ctx context.Context, c Config) (*rowlock.Store, error) {
 }
 
 // engine is what this package brings to rowlock.
-func engine(c Config) *rowlock.Engine {
+func engine(c Config) *sqlengine.Engine {
 	now := clockExpr
 	if c.ClockExpr != "" {
 		now = c.ClockExpr
 	}
-	return &rowlock.Engine{
+	return &sqlengine.Engine{
 		Name:       "mssql",
 		Queries:    queries,
 		Now:        now,
@@ -130,7 +130,7 @@ func engine(c Config) *rowlock.Engine {
 }
 
 // readVersion reads the version of the schema.
-func readVersion(ctx context.Context, q rowlock.Querier) (version int64, err error) {
+func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err error) {
 	text, err := checks.ReadFile("checks/schema.sql")
 	if err != nil {
 		return 0, err

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // mysqlStatement is what can be told of a statement of MySQL without a parser of its SQL.
@@ -28,7 +28,7 @@ var (
 
 func readMySQL(t *testing.T, name string) mysqlStatement {
 	t.Helper()
-	text, err := rowlock.Text(&rowlock.Engine{Queries: os.DirFS("../mysql"), Now: "sysdate(6)"}, name)
+	text, err := sqlengine.Text(&sqlengine.Engine{Queries: os.DirFS("../mysql"), Now: "sysdate(6)"}, name)
 	require.NoError(t, err, filepath.Join("../mysql/queries", name+".sql"))
 	var s mysqlStatement
 	for _, m := range parameter.FindAllStringSubmatch(quoted.ReplaceAllString(text, "''"), -1) {

@@ -15,14 +15,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestParameters_HaveOneTypeEach reads package rowlock, where an argument is made by
+// TestParameters_HaveOneTypeEach reads package sqlengine, where an argument is made by
 // a("name", value): its Go type has to be one that has a declared type here, which the drivers of
 // other engines do not ask for, and a name has the same type wherever it is used, so that a
 // statement has one plan.
 func TestParameters_HaveOneTypeEach(t *testing.T) {
 	t.Parallel()
 	fset := token.NewFileSet()
-	paths, err := filepath.Glob("../rowlock/*.go")
+	paths, err := filepath.Glob("../internal/sqlengine/*.go")
 	require.NoError(t, err)
 	var files []*ast.File
 	for _, path := range paths {
@@ -35,7 +35,7 @@ func TestParameters_HaveOneTypeEach(t *testing.T) {
 	}
 	info := &types.Info{Types: map[ast.Expr]types.TypeAndValue{}, Uses: map[*ast.Ident]types.Object{}, Defs: map[*ast.Ident]types.Object{}}
 	config := types.Config{Importer: importer.ForCompiler(fset, "source", nil)}
-	_, err = config.Check("github.com/queuebox/queuebox/storage/rowlock", fset, files, info)
+	_, err = config.Check("github.com/queuebox/queuebox/storage/internal/sqlengine", fset, files, info)
 	require.NoError(t, err)
 
 	declared := map[string][]string{}
@@ -120,5 +120,5 @@ func declaredBy(info *types.Info, e ast.Expr) string {
 }
 
 func isValues(t types.Type) bool {
-	return t != nil && strings.HasSuffix(t.String(), "rowlock.Values")
+	return t != nil && strings.HasSuffix(t.String(), "sqlengine.Values")
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // named is a column that has a name: no literal and no expression.
@@ -49,7 +49,7 @@ func newFile(t *testing.T, name, raw string) file {
 		require.NoError(t, err)
 		files[filepath.ToSlash(part)] = &fstest.MapFile{Data: data}
 	}
-	text, err := rowlock.Text(&rowlock.Engine{Queries: files, Now: clock}, name)
+	text, err := sqlengine.Text(&sqlengine.Engine{Queries: files, Now: clock}, name)
 	require.NoError(t, err)
 	return file{name: name, raw: raw, text: text, tree: parseBatch(t, text), clock: clock}
 }
@@ -70,7 +70,7 @@ func statementNames(t *testing.T, dir string) []string {
 // TestStatementsParse holds every statement against what was written down for it by hand
 // and against the rules that all of them keep. No SQL Server is asked: the text is
 // parsed, and the tree is looked at. That is what can be known here about T-SQL; locks,
-// plans and errors are for the suite on a real server (docs/engines.md).
+// plans and errors are for the suite on a real server (docs/reference/engines.md).
 func TestStatementsParse(t *testing.T) {
 	l := readLayout(t)
 	source := readRowlock(t)

@@ -9,7 +9,7 @@ import (
 
 	mssqldb "github.com/microsoft/go-mssqldb"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // commitGrace is how long the answer to a commit is waited for once the caller has left: cut
@@ -28,11 +28,11 @@ type transaction struct {
 	failed bool
 }
 
-var _ rowlock.Transaction = (*transaction)(nil)
+var _ sqlengine.Transaction = (*transaction)(nil)
 
 // begin starts a transaction at READ COMMITTED. One of 3 round trips where a transaction has a
 // single statement; the pool's reset of the session travels with it.
-func begin(ctx context.Context, conn *sql.Conn) (rowlock.Transaction, error) {
+func begin(ctx context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
 	own, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, end)
 	tx, err := conn.BeginTx(own, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
@@ -51,14 +51,14 @@ func begin(ctx context.Context, conn *sql.Conn) (rowlock.Transaction, error) {
 	return &transaction{tx: tx, end: end}, nil
 }
 
-// ExecContext implements rowlock.Querier.
+// ExecContext implements sqlengine.Querier.
 func (t *transaction) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
 	res, err := t.tx.ExecContext(ctx, query, args...)
 	t.failed = t.failed || err != nil
 	return res, err
 }
 
-// QueryContext implements rowlock.Querier.
+// QueryContext implements sqlengine.Querier.
 func (t *transaction) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	rows, err := t.tx.QueryContext(ctx, query, args...)
 	t.failed = t.failed || err != nil
@@ -68,7 +68,7 @@ func (t *transaction) QueryContext(ctx context.Context, query string, args ...an
 // errFailed tells a commit after a statement that failed.
 var errFailed = errors.New("a statement of the transaction failed, so it cannot be committed")
 
-// Commit implements rowlock.Transaction.
+// Commit implements sqlengine.Transaction.
 func (t *transaction) Commit(ctx context.Context) error {
 	if t.failed || ctx.Err() != nil {
 		err := ctx.Err()
@@ -92,7 +92,7 @@ func (t *transaction) Commit(ctx context.Context) error {
 	return t.tx.Commit()
 }
 
-// Rollback implements rowlock.Transaction. Where the server has rolled back already nothing is
+// Rollback implements sqlengine.Transaction. Where the server has rolled back already nothing is
 // sent.
 func (t *transaction) Rollback(ctx context.Context) error {
 	defer t.end()
@@ -104,7 +104,7 @@ func (t *transaction) Rollback(ctx context.Context) error {
 }
 
 // single reads one row outside the store.
-func single(ctx context.Context, q rowlock.Querier, text string, dest ...any) (err error) {
+func single(ctx context.Context, q sqlengine.Querier, text string, dest ...any) (err error) {
 	query, bind, err := compile(text)
 	if err != nil {
 		return err
@@ -125,7 +125,7 @@ func single(ctx context.Context, q rowlock.Querier, text string, dest ...any) (e
 
 // call runs a stored procedure by RPC, so that its parameters have the types that the procedure
 // declares, and gives its return code.
-func call(ctx context.Context, q rowlock.Querier, procedure string, args ...any) (int, error) {
+func call(ctx context.Context, q sqlengine.Querier, procedure string, args ...any) (int, error) {
 	var code mssqldb.ReturnStatus
 	_, err := q.ExecContext(ctx, procedure, append(args, &code)...)
 	return int(code), err

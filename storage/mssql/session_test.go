@@ -14,8 +14,8 @@ import (
 	mssqldb "github.com/microsoft/go-mssqldb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
-	"github.com/queuebox/queuebox/storage/rowlock"
 )
 
 // connect gives a connection to a fake as the store has them.
@@ -34,7 +34,7 @@ func connect(t *testing.T, answer func(r faketds.Request) faketds.Answer) (*sql.
 }
 
 // run runs a statement as the store does.
-func run(ctx context.Context, q rowlock.Querier, text string, args ...rowlock.Arg) error {
+func run(ctx context.Context, q sqlengine.Querier, text string, args ...sqlengine.Arg) error {
 	query, bind, err := compile(text)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func TestD1_TheLevelAndTheSettingsHold(t *testing.T) {
 		s.Forget()
 		tx, err := begin(t.Context(), conn)
 		require.NoError(t, err)
-		require.NoError(t, run(t.Context(), tx, "UPDATE queuebox.t SET a = @a", rowlock.Arg{Name: "a", Value: int32(7)}))
+		require.NoError(t, run(t.Context(), tx, "UPDATE queuebox.t SET a = @a", sqlengine.Arg{Name: "a", Value: int32(7)}))
 		require.NoError(t, tx.Commit(t.Context()))
 		require.NoError(t, tx.Rollback(t.Context()), "after the commit it does nothing")
 		sent := s.Requests()
@@ -129,7 +129,7 @@ func TestWire_Types(t *testing.T) {
 		{0.0, faketds.Param{Type: "float", Value: make([]byte, 8)}, "float"},
 	} {
 		s.Forget()
-		require.NoError(t, run(t.Context(), conn, "SELECT @p", rowlock.Arg{Name: "p", Value: c.value}))
+		require.NoError(t, run(t.Context(), conn, "SELECT @p", sqlengine.Arg{Name: "p", Value: c.value}))
 		r := s.Requests()[0]
 		require.Equal(t, "@p "+c.decl, r.Declared)
 		c.want.Name = "p"
@@ -153,7 +153,7 @@ func TestWire_TokensComeBack(t *testing.T) {
 	query, bind, err := compile("SELECT @token")
 	require.NoError(t, err)
 	token := [16]byte{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
-	found, err := conn.QueryContext(t.Context(), query, bind([]rowlock.Arg{{Name: "token", Value: values{}.Token(token)}})...)
+	found, err := conn.QueryContext(t.Context(), query, bind([]sqlengine.Arg{{Name: "token", Value: values{}.Token(token)}})...)
 	require.NoError(t, err)
 	defer func() { _ = found.Close() }()
 	var got [][16]byte

@@ -7,7 +7,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // procedure runs a text with parameters that are declared beside it. The driver would call it
@@ -30,9 +30,9 @@ var variable = regexp.MustCompile(`'[^']*'|"[^"]*"|\[[^\]]*\]|@@\w+|@(\w+)`)
 // declaration is where a statement declares a variable of its own.
 var declaration = regexp.MustCompile(`(?i)\bDECLARE\s+@(\w+)`)
 
-// compile implements rowlock.Engine.Compile: the text goes to sp_executesql with the arguments
+// compile implements sqlengine.Engine.Compile: the text goes to sp_executesql with the arguments
 // that stand in it, each once, in the order of their first place.
-func compile(text string) (string, func([]rowlock.Arg) []any, error) {
+func compile(text string) (string, func([]sqlengine.Arg) []any, error) {
 	own := map[string]bool{}
 	for _, found := range declaration.FindAllStringSubmatch(text, -1) {
 		own[found[1]] = true
@@ -45,7 +45,7 @@ func compile(text string) (string, func([]rowlock.Arg) []any, error) {
 		}
 	}
 	text = settings + text
-	bind := func(args []rowlock.Arg) []any {
+	bind := func(args []sqlengine.Arg) []any {
 		out := make([]any, 0, len(names)+2)
 		var declarations []string
 		for _, name := range names {
@@ -65,7 +65,7 @@ func compile(text string) (string, func([]rowlock.Arg) []any, error) {
 	return procedure, bind, nil
 }
 
-func argument(name string, args []rowlock.Arg) (typed, error) {
+func argument(name string, args []sqlengine.Arg) (typed, error) {
 	for _, a := range args {
 		if a.Name != name {
 			continue

@@ -11,7 +11,7 @@ import (
 	"github.com/golang-sql/civil"
 	mssqldb "github.com/microsoft/go-mssqldb"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // typed is a value with the type that its parameter is declared with, whatever its length.
@@ -20,10 +20,10 @@ type typed struct {
 	value    any
 }
 
-// values implements rowlock.Values.
+// values implements sqlengine.Values.
 type values struct{}
 
-var _ rowlock.Values = values{}
+var _ sqlengine.Values = values{}
 
 // The ends of what datetime2 and the zero of Go leave. The zero time is NULL.
 var (
@@ -31,7 +31,7 @@ var (
 	latest   = time.Date(9999, 12, 31, 23, 59, 59, 999999000, time.UTC)
 )
 
-// Time implements rowlock.Values. It is a datetime2, never a datetimeoffset, which would have
+// Time implements sqlengine.Values. It is a datetime2, never a datetimeoffset, which would have
 // the column converted to its type. What is finer than the column is cut off, since the
 // database would round it, perhaps up.
 func (values) Time(t time.Time) any {
@@ -53,7 +53,7 @@ func storable(t time.Time) time.Time {
 	return t
 }
 
-// Token implements rowlock.Values. On the wire the first three groups of a uniqueidentifier
+// Token implements sqlengine.Values. On the wire the first three groups of a uniqueidentifier
 // are little-endian: mssqldb.UniqueIdentifier turns them, and nothing else here does. (A NULL
 // is sent as a text, since v1.11.2 of the driver writes a NULL of its NullUniqueIdentifier
 // with 16 bytes too many.)
@@ -65,10 +65,10 @@ func (values) Token(t [16]byte) any {
 	return out
 }
 
-// Bytes implements rowlock.Values.
+// Bytes implements sqlengine.Values.
 func (values) Bytes(b []byte) any { return typed{declared: "varbinary(max)", value: b} }
 
-// Text implements rowlock.Values.
+// Text implements sqlengine.Values.
 func (values) Text(s string) any {
 	out := typed{declared: "nvarchar(2000)", value: sql.NullString{}}
 	if s != "" {
@@ -77,7 +77,7 @@ func (values) Text(s string) any {
 	return out
 }
 
-// Name implements rowlock.Values: a name is the bytes of its UTF-8; see the package comment.
+// Name implements sqlengine.Values: a name is the bytes of its UTF-8; see the package comment.
 func (values) Name(s string) any {
 	out := typed{declared: "varbinary(255)", value: []byte(nil)}
 	if s != "" {
@@ -86,7 +86,7 @@ func (values) Name(s string) any {
 	return out
 }
 
-// List implements rowlock.Values.
+// List implements sqlengine.Values.
 func (values) List(json []byte) any {
 	out := typed{declared: "nvarchar(max)", value: sql.NullString{}}
 	if json != nil {
@@ -95,13 +95,13 @@ func (values) List(json []byte) any {
 	return out
 }
 
-// TokenText implements rowlock.Values: OPENJSON reads it as a uniqueidentifier.
+// TokenText implements sqlengine.Values: OPENJSON reads it as a uniqueidentifier.
 func (values) TokenText(t [16]byte) string { return mssqldb.UniqueIdentifier(t).String() }
 
-// NameText implements rowlock.Values: OPENJSON decodes base64 for a varbinary.
+// NameText implements sqlengine.Values: OPENJSON decodes base64 for a varbinary.
 func (values) NameText(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 
-// ScanToken implements rowlock.Values.
+// ScanToken implements sqlengine.Values.
 func (values) ScanToken(into *[16]byte) sql.Scanner { return (*tokenScanner)(into) }
 
 type tokenScanner [16]byte

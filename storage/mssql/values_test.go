@@ -9,14 +9,14 @@ import (
 	mssqldb "github.com/microsoft/go-mssqldb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 func TestCompile(t *testing.T) {
 	query, bind, err := compile("DECLARE @own int = 1;\nSELECT @b, '@quoted', [@bracketed], @a, @b, @own, @@ROWCOUNT")
 	require.NoError(t, err)
 	require.Equal(t, procedure, query)
-	args := bind([]rowlock.Arg{{Name: "a", Value: int64(1)}, {Name: "unused", Value: 1}, {Name: "b", Value: values{}.Text("x")}})
+	args := bind([]sqlengine.Arg{{Name: "a", Value: int64(1)}, {Name: "unused", Value: 1}, {Name: "b", Value: values{}.Text("x")}})
 	require.Equal(t, []any{
 		settings + "DECLARE @own int = 1;\nSELECT @b, '@quoted', [@bracketed], @a, @b, @own, @@ROWCOUNT",
 		"@b nvarchar(2000), @a bigint",
@@ -30,7 +30,7 @@ func TestCompile(t *testing.T) {
 func TestCompile_RefusesWhatHasNoType(t *testing.T) {
 	_, bind, err := compile("SELECT @a")
 	require.NoError(t, err)
-	for want, args := range map[string][]rowlock.Arg{
+	for want, args := range map[string][]sqlengine.Arg{
 		"@a has no argument":         {{Name: "b", Value: 1}},
 		"@a: a bare nil has no type": {{Name: "a"}},
 		"@a: a []int has no":         {{Name: "a", Value: []int{1}}},

@@ -8,10 +8,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/leaktest"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/test/testutil/leaktest"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
@@ -51,7 +51,7 @@ func failing(number int32, message string) faketds.Answer {
 }
 
 // open opens a store on a fake, and forgets what Open asked.
-func open(t *testing.T, fn func(r faketds.Request) faketds.Answer) (*rowlock.Store, *faketds.Server) {
+func open(t *testing.T, fn func(r faketds.Request) faketds.Answer) (*sqlengine.Store, *faketds.Server) {
 	t.Helper()
 	s := faketds.Start(t, script(fn))
 	store, err := Open(t.Context(), Config{URL: s.URL()})

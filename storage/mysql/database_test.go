@@ -15,11 +15,11 @@ import (
 	driver "github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/leaktest"
-	"github.com/queuebox/queuebox/internal/testdb"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
 	"github.com/queuebox/queuebox/storage/storagetest"
+	"github.com/queuebox/queuebox/test/testutil/leaktest"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 func TestMain(m *testing.M) {

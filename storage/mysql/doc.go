@@ -1,5 +1,5 @@
 // Package mysql is the backend for MySQL 8 and MariaDB. The order of the steps of an
-// operation is in storage/rowlock; here are the statements, the connection and its errors.
+// operation is in storage/internal/sqlengine; here are the statements, the connection and its errors.
 //
 // Nothing of a role's or a server's defaults matters to the statements: each connection
 // sets its isolation level, time zone, character set, SQL mode and the bounds of its

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/proxy"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
 // D8: the INSERT of messages without keys is a transaction by itself. Where its answer never

@@ -10,7 +10,7 @@ import (
 	driversql "github.com/go-sql-driver/mysql"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // The numbers that mean something here; no other file knows one. The names are those of
@@ -84,10 +84,10 @@ func number(err error) int {
 	return 0
 }
 
-// meaning implements rowlock.Errors.
+// meaning implements sqlengine.Errors.
 type meaning struct{}
 
-// RolledBack implements rowlock.Errors. It names what proves that the transaction left
+// RolledBack implements sqlengine.Errors. It names what proves that the transaction left
 // nothing: an answer to COMMIT that the transaction was a victim (in a cluster that is told
 // at the commit), or waited in vain for the lock of a backup, or met a server that takes no
 // writes; that there was no room for what a statement writes; and a COMMIT that was never
@@ -103,7 +103,7 @@ func (meaning) RolledBack(err error) bool {
 	return false
 }
 
-// Again implements rowlock.Errors. MariaDB rolls a transaction back that would lock a row which
+// Again implements sqlengine.Errors. MariaDB rolls a transaction back that would lock a row which
 // has changed since the snapshot (innodb_snapshot_isolation). At READ COMMITTED that was not
 // met, and it would be no more than a deadlock.
 func (meaning) Again(err error) bool {
@@ -114,7 +114,7 @@ func (meaning) Again(err error) bool {
 	return false
 }
 
-// Duplicate implements rowlock.Errors.
+// Duplicate implements sqlengine.Errors.
 func (meaning) Duplicate(err error) bool {
 	switch number(err) {
 	case errDuplicateEntry, errDuplicateEntryKey, errDuplicateKey:
@@ -123,13 +123,13 @@ func (meaning) Duplicate(err error) bool {
 	return false
 }
 
-// LockTimeout implements rowlock.Errors.
+// LockTimeout implements sqlengine.Errors.
 func (meaning) LockTimeout(err error) bool {
 	n := number(err)
 	return n == errLockWaitTimeout || n == errLockNowait
 }
 
-// Schema implements rowlock.Errors.
+// Schema implements sqlengine.Errors.
 func (meaning) Schema(err error) bool {
 	switch number(err) {
 	case errNoSuchTable, errUnknownColumn, errUnknownDatabase:
@@ -138,7 +138,7 @@ func (meaning) Schema(err error) bool {
 	return false
 }
 
-// Broken implements rowlock.Errors: the connection is gone, and with it the transaction.
+// Broken implements sqlengine.Errors: the connection is gone, and with it the transaction.
 func (meaning) Broken(err error) bool {
 	switch number(err) {
 	case errServerShutdown, errConnectionKilled, errSessionKilled, errIdleClosed, errAborting, errNewAborting,
@@ -151,7 +151,7 @@ func (meaning) Broken(err error) bool {
 	return false
 }
 
-// Unavailable implements rowlock.Errors.
+// Unavailable implements sqlengine.Errors.
 func (m meaning) Unavailable(err error) bool {
 	switch number(err) {
 	case errReadOnlyOption, errReadOnlyMode, errReadOnlyTransaction, // a failover, mostly
@@ -166,7 +166,7 @@ func (m meaning) Unavailable(err error) bool {
 	return m.Broken(err)
 }
 
-// Plain implements rowlock.Errors.
+// Plain implements sqlengine.Errors.
 func (meaning) Plain(err error) error {
 	if e, ok := errors.AsType[*driversql.MySQLError](err); ok {
 		return &databaseError{answer: e}
@@ -196,9 +196,9 @@ func (e *databaseError) Error() string {
 func (e *databaseError) Advice() string {
 	switch int(e.answer.Number) {
 	case errDatabaseDenied:
-		return `check the name of the database in the URL, and grant this role its rights: see "Rights" in docs/operations.md`
+		return `check the name of the database in the URL, and grant this role its rights: see "Rights" in docs/guides/deploy.md`
 	case errTableDenied, errColumnDenied, errRoutineDenied, errNeedPrivilege:
-		return `grant this role its rights: see "Rights" in docs/operations.md`
+		return `grant this role its rights: see "Rights" in docs/guides/deploy.md`
 	case errAccessDenied, errNoPassword:
 		return "check the user and the password in the URL, from which hosts that user may log in, and whether it has to use TLS"
 	case errHostNotAllowed, errHostBlocked:
@@ -240,12 +240,12 @@ func harmless(number int, message string) string {
 // so that nothing of their texts, which name hosts and users, comes along.
 func connectCause(err error) error {
 	if errors.Is(err, driversql.ErrNoTLS) {
-		return &rowlock.AdvisedError{Err: errors.New("connection not made: the database does not encrypt connections"), Text: "set TLS up in the database, or leave tls out of the URL"}
+		return &sqlengine.AdvisedError{Err: errors.New("connection not made: the database does not encrypt connections"), Text: "set TLS up in the database, or leave tls out of the URL"}
 	}
 	if errors.Is(err, driversql.ErrInvalidConn) || errors.Is(err, driversql.ErrMalformPkt) {
 		return fmt.Errorf("connection broken, or what answers is neither MySQL nor MariaDB: %w", err)
 	}
-	return rowlock.ConnectCause(err, "check ca and server-name of the URL, or the host in it: see docs/operations.md")
+	return sqlengine.ConnectCause(err, "check ca and server-name of the URL, or the host in it: see docs/guides/deploy.md")
 }
 
 // explain puts the sentinel of package storage in front of an error of Open and Migrate,

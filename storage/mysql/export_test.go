@@ -4,17 +4,19 @@ import (
 	"context"
 	"database/sql"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // What the tests of this package look at from outside.
 
 // Errors is what the numbers of the database mean.
-var Errors rowlock.Errors = meaning{}
+var Errors sqlengine.Errors = meaning{}
 
 // Statement gives a statement as the driver takes it, with the clock of the database, and the
 // names of its arguments in their order.
-func Statement(name string) (text string, err error) { return rowlock.Text(engine(Config{}, ""), name) }
+func Statement(name string) (text string, err error) {
+	return sqlengine.Text(engine(Config{}, ""), name)
+}
 
 // Statements are the names of all statements.
 func Statements() ([]string, error) {
@@ -50,4 +52,6 @@ func Pool(url string) (*sql.DB, error) {
 }
 
 // Begin makes a transaction as the store has them.
-func Begin(ctx context.Context, conn *sql.Conn) (rowlock.Transaction, error) { return begin(ctx, conn) }
+func Begin(ctx context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
+	return begin(ctx, conn)
+}

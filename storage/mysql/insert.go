@@ -6,14 +6,14 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // insert puts several messages there in one statement, whose last part, a list of values, is
 // repeated for each. The server counts the ids of such a statement one after the other,
 // whatever innodb_autoinc_lock_mode says, since it knows the number of rows before; it tells
 // the first.
-func insert(ctx context.Context, q rowlock.Querier, st rowlock.Statement, rows []rowlock.MessageRow) ([]int64, error) {
+func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, rows []sqlengine.MessageRow) ([]int64, error) {
 	const before = "VALUES"
 	at := strings.LastIndex(st.Text, before)
 	if at < 0 {
@@ -48,14 +48,14 @@ func insert(ctx context.Context, q rowlock.Querier, st rowlock.Statement, rows [
 	return ids, nil
 }
 
-func rowArgs(m *rowlock.MessageRow) []rowlock.Arg {
+func rowArgs(m *sqlengine.MessageRow) []sqlengine.Arg {
 	v := values{}
-	a := func(name string, value any) rowlock.Arg { return rowlock.Arg{Name: name, Value: value} }
+	a := func(name string, value any) sqlengine.Arg { return sqlengine.Arg{Name: name, Value: value} }
 	payload := m.Payload
 	if payload == nil {
 		payload = []byte{}
 	}
-	return []rowlock.Arg{
+	return []sqlengine.Arg{
 		a("queue_id", m.QueueID), a("place", m.Place), a("urgency", -int64(m.Priority)),
 		a("ready_time", v.Time(m.ReadyTime)), a("create_time", v.Time(m.CreateTime)), a("expire_time", v.Time(m.ExpireTime)),
 		a("key_id", sql.NullInt64{Int64: m.KeyID, Valid: m.KeyID != 0}), a("max_attempts", m.MaxAttempts),

@@ -14,7 +14,7 @@ import (
 	"github.com/pressly/goose/v3"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 //go:embed migrations/*.sql
@@ -91,7 +91,7 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 		return 0, 0, fmt.Errorf("read version: %w", err)
 	}
 	if from > schemaVersion {
-		return 0, 0, rowlock.CheckSchema(from, schemaVersion)
+		return 0, 0, sqlengine.CheckSchema(from, schemaVersion)
 	}
 	if _, err := p.Up(ctx); err != nil {
 		return 0, 0, err
@@ -158,7 +158,7 @@ func refuseForeign(ctx context.Context, conn *sql.Conn) error {
 		return err
 	}
 	if tables > 0 && ours == 0 {
-		return &rowlock.AdvisedError{
+		return &sqlengine.AdvisedError{
 			Err:  fmt.Errorf("%w: the database of the URL has tables of another program", storage.ErrSchema),
 			Text: "QueueBox wants a database of its own: name one in the URL that is empty, or that is not there yet",
 		}

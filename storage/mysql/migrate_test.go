@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/testdb"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 // bare is an empty database.
@@ -121,7 +121,7 @@ func TestD7MigrateAfterABrokenMigration(t *testing.T) {
 func TestD7MigrateAfterARightWasMissing(t *testing.T) {
 	d := bare(t)
 	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: role(t, d.url, "GRANT CREATE, SELECT ON @.* TO %")})
-	require.ErrorContains(t, err, `see "Rights" in docs/operations.md`)
+	require.ErrorContains(t, err, `see "Rights" in docs/guides/deploy.md`)
 	require.Equal(t, []string{"queuebox_version"}, d.tables(t))
 	from, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 //go:embed queries
@@ -64,7 +64,7 @@ func (c Config) log() *slog.Logger {
 
 // Open connects, checks what the contract wants of the database (version, settings, D7,
 // D9), and returns the store.
-func Open(ctx context.Context, c Config) (*rowlock.Store, error) {
+func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
 		return nil, err
@@ -97,7 +97,7 @@ func Open(ctx context.Context, c Config) (*rowlock.Store, error) {
 	db.SetMaxIdleConns(conns)
 	db.SetConnMaxIdleTime(maxIdle)
 	db.SetConnMaxLifetime(maxLife)
-	s, err := rowlock.New(db, engine(c, t.config.DBName), rowlock.Options{
+	s, err := sqlengine.New(db, engine(c, t.config.DBName), sqlengine.Options{
 		Capabilities: storage.Capabilities{
 			Name:       "mysql",
 			ClockTick:  time.Microsecond,
@@ -130,7 +130,7 @@ func maxPayload(maxPacket int) int64 {
 }
 
 // engine is what this package brings to rowlock.
-func engine(c Config, database string) *rowlock.Engine {
+func engine(c Config, database string) *sqlengine.Engine {
 	now := clockExpr
 	if c.ClockExpr != "" {
 		now = c.ClockExpr
@@ -141,11 +141,11 @@ func engine(c Config, database string) *rowlock.Engine {
 		// their own into.
 		qualifier = "`" + database + "`."
 	}
-	return &rowlock.Engine{
+	return &sqlengine.Engine{
 		Name:    "mysql",
 		Queries: queries,
 		Now:     now,
-		Compile: rowlock.Positional,
+		Compile: sqlengine.Positional,
 		Begin:   begin,
 		Insert:  insert,
 		// With ClientFoundRows it counts as the driver does: what was found, changed or not.
@@ -157,7 +157,7 @@ func engine(c Config, database string) *rowlock.Engine {
 }
 
 // readVersion reads the version of the schema.
-func readVersion(ctx context.Context, q rowlock.Querier) (version int64, err error) {
+func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err error) {
 	rows, err := q.QueryContext(ctx, "SELECT COALESCE(MAX(version_id), 0) FROM "+versionTable)
 	if number(err) == errNoSuchTable {
 		return 0, storage.ErrNoSchema

@@ -11,9 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/proxy"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
 // through opens a store whose connections go through a proxy.

@@ -11,13 +11,13 @@ import (
 	drivermysql "github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/testdb"
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 // workers is what a role needs that settles and enqueues in transactions of its own;
-// docs/own-transaction.md shows the same.
+// docs/guides/client-transactions.md shows the same.
 var workers = []string{
 	"GRANT EXECUTE ON PROCEDURE @.queuebox_mark TO %",
 	"GRANT EXECUTE ON PROCEDURE @.queuebox_outcome TO %",

@@ -12,8 +12,8 @@ import (
 	drivermysql "github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/testdb"
 	"github.com/queuebox/queuebox/storage/storagetest"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 // ownClock is the clock of the procedures that a stranger calls. It may be read in a

@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 	"github.com/queuebox/queuebox/storage/mysql"
-	"github.com/queuebox/queuebox/storage/rowlock"
 )
 
 // numbers is a table of n numbers from 1 on.
@@ -73,12 +73,12 @@ var literals = map[string]string{
 // explained puts literals where a statement has arguments.
 func explained(t testing.TB, text string) string {
 	t.Helper()
-	compiled, bind, err := rowlock.Positional(text)
+	compiled, bind, err := sqlengine.Positional(text)
 	require.NoError(t, err)
 	// The names come back in their order by binding each to itself.
-	var args []rowlock.Arg
+	var args []sqlengine.Arg
 	for _, found := range argument.FindAllStringSubmatch(text, -1) {
-		args = append(args, rowlock.Arg{Name: found[1], Value: found[1]})
+		args = append(args, sqlengine.Arg{Name: found[1], Value: found[1]})
 	}
 	parts := strings.Split(compiled, "?")
 	var b strings.Builder

@@ -59,7 +59,7 @@ func TestD7LeastPrivilegeRole(t *testing.T) {
 	require.NoError(t, err)
 	_, _, err = mysql.Migrate(t.Context(), mysql.Config{URL: unable})
 	require.Error(t, err)
-	require.ErrorContains(t, err, `see "Rights" in docs/operations.md`)
+	require.ErrorContains(t, err, `see "Rights" in docs/guides/deploy.md`)
 	require.NotContains(t, err.Error(), "not-a-secret")
 	require.NotContains(t, err.Error(), u.User.Username())
 	_, to, err := mysql.Migrate(t.Context(), mysql.Config{URL: role(t, d.url, grants, migrators)})
@@ -75,5 +75,5 @@ func TestD7LeastPrivilegeRole(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrUnavailable, "no rights at all")
 	reader := open(t, mysql.Config{URL: role(t, d.url, "GRANT SELECT ON @.* TO %")})
 	_, err = reader.CreateQueue(t.Context(), "denied", settings(), 0)
-	require.ErrorContains(t, err, `see "Rights" in docs/operations.md`)
+	require.ErrorContains(t, err, `see "Rights" in docs/guides/deploy.md`)
 }

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/proxy"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
 // roundTrips counts the commands that a store sends, each of which is answered before the next.

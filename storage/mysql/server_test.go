@@ -16,9 +16,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/testdb"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 // private is a server of a test's own, which can be started with any option, stopped and

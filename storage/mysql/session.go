@@ -9,7 +9,7 @@ import (
 
 	driversql "github.com/go-sql-driver/mysql"
 
-	"github.com/queuebox/queuebox/storage/rowlock"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // The settings every connection runs under, whatever the defaults of the server and of
@@ -97,7 +97,7 @@ type transaction struct {
 	begun, done bool
 }
 
-var _ rowlock.Transaction = (*transaction)(nil)
+var _ sqlengine.Transaction = (*transaction)(nil)
 
 // startTransaction says READ WRITE because the default of a session is not ours alone.
 const startTransaction = "START TRANSACTION READ WRITE"
@@ -108,7 +108,7 @@ const startTransaction = "START TRANSACTION READ WRITE"
 const maxWithStart = 4 << 20
 
 // begin makes a transaction, which starts in one round trip with its first statement.
-func begin(_ context.Context, conn *sql.Conn) (rowlock.Transaction, error) {
+func begin(_ context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
 	return &transaction{Conn: conn}, nil
 }
 
@@ -135,7 +135,7 @@ func (t *transaction) start(ctx context.Context, query string, args []any) (stri
 	return query, err
 }
 
-// ExecContext implements rowlock.Querier.
+// ExecContext implements sqlengine.Querier.
 func (t *transaction) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
 	query, err := t.start(ctx, query, args)
 	if err != nil {
@@ -144,7 +144,7 @@ func (t *transaction) ExecContext(ctx context.Context, query string, args ...any
 	return t.Conn.ExecContext(ctx, query, args...)
 }
 
-// QueryContext implements rowlock.Querier.
+// QueryContext implements sqlengine.Querier.
 func (t *transaction) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	query, err := t.start(ctx, query, args)
 	if err != nil {
@@ -153,7 +153,7 @@ func (t *transaction) QueryContext(ctx context.Context, query string, args ...an
 	return t.Conn.QueryContext(ctx, query, args...)
 }
 
-// Commit implements rowlock.Transaction.
+// Commit implements sqlengine.Transaction.
 func (t *transaction) Commit(ctx context.Context) error {
 	if !t.begun {
 		t.done = true
@@ -173,7 +173,7 @@ func (t *transaction) Commit(ctx context.Context) error {
 	return err
 }
 
-// Rollback implements rowlock.Transaction.
+// Rollback implements sqlengine.Transaction.
 func (t *transaction) Rollback(ctx context.Context) error {
 	if t.done || !t.begun {
 		return nil

@@ -18,7 +18,7 @@ var latest = time.Date(9999, 12, 31, 23, 59, 59, 999999000, time.UTC)
 // earliest is where DATETIME begins.
 var earliest = time.Date(1000, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// Time implements rowlock.Values. What is finer than the column is cut off, since the
+// Time implements sqlengine.Values. What is finer than the column is cut off, since the
 // database would round it, perhaps up.
 func (values) Time(t time.Time) any {
 	switch {
@@ -32,7 +32,7 @@ func (values) Time(t time.Time) any {
 	return t.UTC().Truncate(time.Microsecond)
 }
 
-// Token implements rowlock.Values.
+// Token implements sqlengine.Values.
 func (values) Token(t [16]byte) any {
 	if t == ([16]byte{}) {
 		return []byte(nil)
@@ -40,10 +40,10 @@ func (values) Token(t [16]byte) any {
 	return t[:]
 }
 
-// Bytes implements rowlock.Values.
+// Bytes implements sqlengine.Values.
 func (values) Bytes(b []byte) any { return b }
 
-// Text implements rowlock.Values.
+// Text implements sqlengine.Values.
 func (values) Text(s string) any {
 	if s == "" {
 		return sql.NullString{}
@@ -51,13 +51,13 @@ func (values) Text(s string) any {
 	return s
 }
 
-// Name implements rowlock.Values.
+// Name implements sqlengine.Values.
 func (v values) Name(s string) any { return v.Text(s) }
 
-// NameText implements rowlock.Values.
+// NameText implements sqlengine.Values.
 func (values) NameText(s string) string { return s }
 
-// List implements rowlock.Values. It is text, since the database reads no JSON from bytes.
+// List implements sqlengine.Values. It is text, since the database reads no JSON from bytes.
 func (values) List(json []byte) any {
 	if json == nil {
 		return sql.NullString{}
@@ -65,10 +65,10 @@ func (values) List(json []byte) any {
 	return string(json)
 }
 
-// TokenText implements rowlock.Values: UNHEX reads it.
+// TokenText implements sqlengine.Values: UNHEX reads it.
 func (values) TokenText(t [16]byte) string { return hex.EncodeToString(t[:]) }
 
-// ScanToken implements rowlock.Values.
+// ScanToken implements sqlengine.Values.
 func (values) ScanToken(into *[16]byte) sql.Scanner { return &tokenScanner{into} }
 
 type tokenScanner struct{ into *[16]byte }

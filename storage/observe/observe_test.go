@@ -10,10 +10,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/leaktest"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/faults"
 	"github.com/queuebox/queuebox/storage/sqlite"
+	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/leaktest"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }

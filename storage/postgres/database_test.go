@@ -12,10 +12,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/proxy"
-	"github.com/queuebox/queuebox/internal/testdb"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 // grants is what a role needs to run a server, and nothing more; the ADR and the

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/slowlane"
+	"github.com/queuebox/queuebox/storage/internal/slowlane"
 )
 
 // keyTries bounds how often an Enqueue starts anew because a key went away between

@@ -112,7 +112,7 @@ func classify(what string, err error, write bool) error {
 	}
 	switch c {
 	case codeInsufficientPrivilege:
-		return fmt.Errorf("postgres: %s: %w; grant this role its rights: see \"Rights\" in docs/operations.md", what, plain(err))
+		return fmt.Errorf("postgres: %s: %w; grant this role its rights: see \"Rights\" in docs/guides/deploy.md", what, plain(err))
 	case codeLockNotAvailable:
 		return wrap(storage.ErrLocked)
 	case codeSerializationFailure, codeDeadlockDetected, codeQueryCanceled, codeReadOnlyTransaction,

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/slowlane"
+	"github.com/queuebox/queuebox/storage/internal/slowlane"
 )
 
 // settleWithFollowUps settles a call of which some items enqueue (S10). Those go in a lane of

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/slowlane"
+	"github.com/queuebox/queuebox/storage/internal/slowlane"
 )
 
 const (

@@ -63,7 +63,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 // warnDenied says what an operator has to do where a role may not make partitions.
 func warnDenied(ctx context.Context, log *slog.Logger) {
 	log.WarnContext(ctx, "this role may not make the partitions of the coming hours: rows go to the default partition, "+
-		"which is slower to clean; run 'queuebox-server migrate' daily with the role that owns the tables, see docs/operations.md")
+		"which is slower to clean; run 'queuebox-server migrate' daily with the role that owns the tables, see docs/guides/deploy.md")
 }
 
 // makePartitions makes the partitions of the coming hours that are missing. A role that

@@ -16,9 +16,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/storagetest"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // own gives the suite sessions outside the store.
@@ -215,7 +215,7 @@ func TestE12Plans(t *testing.T) {
 }
 
 // ownGrants is what a role needs that runs the statements of the own transaction beside its
-// own tables; docs/own-transaction.md shows the same.
+// own tables; docs/guides/client-transactions.md shows the same.
 const ownGrants = `
 GRANT USAGE ON SCHEMA queuebox TO %;
 GRANT INSERT ON queuebox.incoming, queuebox.marked TO %;
@@ -342,7 +342,7 @@ func TestE12TheMarkStaysHOT(t *testing.T) {
 // The page for users is true: its rights are those that the test above was run with, and its
 // table of parameters is that of the statements.
 func TestE12ThePageIsTrue(t *testing.T) {
-	raw, err := os.ReadFile("../../docs/own-transaction.md")
+	raw, err := os.ReadFile("../../docs/guides/client-transactions.md")
 	require.NoError(t, err)
 	page := string(raw)
 	require.Contains(t, page, "```sql"+strings.ReplaceAll(ownGrants, "%", "worker")+"\n```")

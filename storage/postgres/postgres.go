@@ -1,7 +1,7 @@
 // Package postgres keeps queues in PostgreSQL 14 to 18, through pgx, natively: no
 // database/sql on any path but migrations. Read queries/claim.sql and
 // queries/settle.sql first; the Go around them binds, runs and reads rows. The layout
-// and its reasons stand in docs/adr/0002-postgres-layout.md.
+// and its reasons stand in docs/internals/adr/0002-postgres-layout.md.
 //
 // All objects lie in the schema queuebox and every statement names it, so that the
 // role's search path does not matter. Isolation level, time zone and planner settings
@@ -20,7 +20,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/slowlane"
+	"github.com/queuebox/queuebox/storage/internal/slowlane"
 )
 
 // Config says how to open a store.

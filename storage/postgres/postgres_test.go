@@ -12,11 +12,11 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/leaktest"
-	"github.com/queuebox/queuebox/internal/testdb"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
 	"github.com/queuebox/queuebox/storage/storagetest"
+	"github.com/queuebox/queuebox/test/testutil/leaktest"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 func TestMain(m *testing.M) {

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/slowlane"
+	"github.com/queuebox/queuebox/storage/internal/slowlane"
 )
 
 // Settle implements storage.Store. Messages without ordering keys and messages with them go

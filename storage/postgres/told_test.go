@@ -17,9 +17,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/proxy"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
 // logText is a log that may be read while it is written.
@@ -74,7 +74,7 @@ func TestARoleWithoutRightsIsToldWhatToDo(t *testing.T) {
 	for _, migrate := range []bool{false, true} {
 		_, err := postgres.Open(t.Context(), postgres.Config{URL: u, Migrate: migrate})
 		require.ErrorContains(t, err, "SQLSTATE 42501")
-		require.ErrorContains(t, err, "docs/operations.md")
+		require.ErrorContains(t, err, "docs/guides/deploy.md")
 		require.NotContains(t, err.Error(), "not-a-secret")
 	}
 }

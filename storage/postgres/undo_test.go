@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/internal/proxy"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
 // C10: one call of a claim is a repeat, and its answer cannot be read; what the other call

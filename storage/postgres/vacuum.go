@@ -148,7 +148,7 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		}
 	})
 	if len(tables) == 0 && !v.barred {
-		s.log.InfoContext(ctx, "this role may vacuum no table of queuebox, so only autovacuum does; see docs/operations.md")
+		s.log.InfoContext(ctx, "this role may vacuum no table of queuebox, so only autovacuum does; see docs/guides/deploy.md")
 	}
 	v.barred = len(tables) == 0
 	now := time.Now //nolint:forbidigo // The pace of this process, not the time of a message.
@@ -227,7 +227,7 @@ func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t deadRows, now
 		attributes = append(attributes, "oldest_transaction", seconds(t.held).Round(time.Second))
 	}
 	s.log.WarnContext(ctx, "a vacuum removes little, since some session, prepared transaction or replication slot holds an old snapshot; "+
-		"dead rows pile up until it is gone; see docs/operations.md", attributes...)
+		"dead rows pile up until it is gone; see docs/guides/deploy.md", attributes...)
 }
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }

@@ -18,10 +18,10 @@ import (
 	"github.com/stretchr/testify/require"
 	driversqlite "modernc.org/sqlite"
 
-	"github.com/queuebox/queuebox/internal/leaktest"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/storage/storagetest"
+	"github.com/queuebox/queuebox/test/testutil/leaktest"
 )
 
 func TestMain(m *testing.M) {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/faults"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // followUpRules check S10: what a completion enqueues is there with it, or not at all. That a

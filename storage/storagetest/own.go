@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // ownRules check E12: what somebody does in a transaction of his own, by the very

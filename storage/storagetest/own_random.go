@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/wireid"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // ownOpenFor is how long the transaction of ownOpen stays open; environment-free, since the

@@ -23,10 +23,10 @@ func idsOf(name string) []string {
 	return ids
 }
 
-// TestThePageOfTheTestsIsTrue compares docs/testing.md with the names of the rules of
+// TestThePageOfTheTestsIsTrue compares docs/internals/testing.md with the names of the rules of
 // this suite, both ways.
 func TestThePageOfTheTestsIsTrue(t *testing.T) {
-	page, err := os.ReadFile("../../docs/testing.md")
+	page, err := os.ReadFile("../../docs/internals/testing.md")
 	require.NoError(t, err)
 	told := map[string]string{}
 	for line := range strings.Lines(string(page)) {
@@ -53,9 +53,9 @@ func TestThePageOfTheTestsIsTrue(t *testing.T) {
 		}
 	}
 	for id, in := range groups {
-		require.Contains(t, told, id, "docs/testing.md has no line for %s", id)
+		require.Contains(t, told, id, "docs/internals/testing.md has no line for %s", id)
 		for name := range in {
-			require.Contains(t, strings.Split(told[id], ", "), name, "docs/testing.md, %s", id)
+			require.Contains(t, strings.Split(told[id], ", "), name, "docs/internals/testing.md, %s", id)
 		}
 	}
 	for id, cell := range told {
@@ -63,7 +63,7 @@ func TestThePageOfTheTestsIsTrue(t *testing.T) {
 			if name == "-" {
 				continue
 			}
-			require.True(t, groups[id][name], "docs/testing.md says that %s is tested in %q; no test there names it", id, name)
+			require.True(t, groups[id][name], "docs/internals/testing.md says that %s is tested in %q; no test there names it", id, name)
 		}
 	}
 }

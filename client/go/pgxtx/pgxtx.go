@@ -8,7 +8,7 @@
 //	})
 //
 // An error that matches queuebox.ErrClaimLost says that somebody else has the message by now: the
-// transaction was rolled back, and none of your rows is there. docs/own-transaction.md tells the
+// transaction was rolled back, and none of your rows is there. docs/guides/client-transactions.md tells the
 // whole story, and what a savepoint must not do.
 package pgxtx
 
@@ -22,7 +22,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/client/go/internal/owntx"
+	"github.com/queuebox/queuebox/client/go/internal/clienttx"
 )
 
 // DB begins transactions: a *pgxpool.Pool, or a *pgx.Conn that nobody else uses meanwhile.
@@ -69,8 +69,8 @@ func WithoutNotify() Option { return func(s *options) { s.silent = true } }
 // came and the database could not be asked. The handle is settled otherwise.
 func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	mark := owntx.Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, Args: []any{o.bytes()}}
-	return owntx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	mark := clienttx.Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, Args: []any{o.bytes()}}
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
 }
 
 // Retry runs work and returns the message for another attempt in one transaction; otherwise as
@@ -78,22 +78,22 @@ func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ..
 // work was asked to stop.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	mark := owntx.Mark{
+	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.Retry },
-		Args:      []any{owntx.Milliseconds(r.Delay), r.Error},
+		Args:      []any{clienttx.Milliseconds(r.Delay), r.Error},
 	}
-	return owntx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
 }
 
 // DeadLetter runs work and sets the message aside for operators in one transaction; otherwise as
 // Complete.
 func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errText string, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	mark := owntx.Mark{
+	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.DeadLetter },
 		Args:      []any{reasonCode, errText},
 	}
-	return owntx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
 }
 
 // Enqueue appends messages to a queue in tx. They become messages once tx is committed: within a
@@ -122,7 +122,7 @@ func Enqueue(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string, m
 			payload = []byte{}
 		}
 		b.Queue(sql.Enqueue, payload, m.ContentType, attributes, m.IdempotencyKey, m.OrderingKey, m.Priority,
-			owntx.Milliseconds(m.Delay), nullTime(m.AvailableTime), m.MaxAttempts, nullTime(m.ExpireTime))
+			clienttx.Milliseconds(m.Delay), nullTime(m.AvailableTime), m.MaxAttempts, nullTime(m.ExpireTime))
 	}
 	return tx.SendBatch(ctx, b).Close()
 }
@@ -168,7 +168,7 @@ type database struct {
 	options pgx.TxOptions
 }
 
-func (d *database) Begin(ctx context.Context) (owntx.Tx, error) {
+func (d *database) Begin(ctx context.Context) (clienttx.Tx, error) {
 	tx, err := d.db.BeginTx(ctx, d.options)
 	if err != nil {
 		return nil, err
@@ -203,14 +203,14 @@ type transaction struct {
 	work Work
 }
 
-func (t *transaction) Query(ctx context.Context, sql string, args ...any) (*owntx.Row, error) {
+func (t *transaction) Query(ctx context.Context, sql string, args ...any) (*clienttx.Row, error) {
 	rows, err := t.tx.Query(ctx, sql, args...)
 	if err != nil {
 		return nil, err
 	}
-	row, err := pgx.CollectExactlyOneRow(rows, func(r pgx.CollectableRow) (*owntx.Row, error) {
+	row, err := pgx.CollectExactlyOneRow(rows, func(r pgx.CollectableRow) (*clienttx.Row, error) {
 		var (
-			row           owntx.Row
+			row           clienttx.Row
 			at, available *time.Time
 		)
 		err := r.Scan(&row.Outcome, &row.DeadReason, &at, &available)

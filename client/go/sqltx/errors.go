@@ -75,7 +75,7 @@ const (
 	serverNone        = 3902
 )
 
-// Again implements owntx.DB.
+// Again implements clienttx.DB.
 func (d *database) Again(err error) bool {
 	switch sqlState(err) {
 	case "40001", "40P01":

@@ -8,7 +8,7 @@
 //		return err
 //	})
 //
-// Package pgxtx does the same for pgx itself. docs/own-transaction.md tells the whole story.
+// Package pgxtx does the same for pgx itself. docs/guides/client-transactions.md tells the whole story.
 package sqltx
 
 import (
@@ -20,7 +20,7 @@ import (
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/client/go/internal/owntx"
+	"github.com/queuebox/queuebox/client/go/internal/clienttx"
 )
 
 // DB begins transactions: a *sql.DB, or a *sql.Conn that nobody else uses meanwhile.
@@ -56,30 +56,30 @@ func WithoutNotify() Option { return func(s *options) { s.silent = true } }
 // holds here too.
 func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	mark := owntx.Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, Args: []any{o.bytes()}}
-	return owntx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	mark := clienttx.Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, Args: []any{o.bytes()}}
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
 }
 
 // Retry runs work and returns the message for another attempt in one transaction; otherwise as
 // Complete. The outcome says what it came to.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	mark := owntx.Mark{
+	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.Retry },
-		Args:      []any{owntx.Milliseconds(r.Delay), r.Error},
+		Args:      []any{clienttx.Milliseconds(r.Delay), r.Error},
 	}
-	return owntx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
 }
 
 // DeadLetter runs work and sets the message aside for operators in one transaction; otherwise as
 // Complete.
 func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errText string, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	mark := owntx.Mark{
+	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.DeadLetter },
 		Args:      []any{reasonCode, errText},
 	}
-	return owntx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
 }
 
 // Enqueue appends messages to a queue in tx. They become messages once tx is committed. What is
@@ -104,7 +104,7 @@ func Enqueue(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string, 
 			payload = []byte{}
 		}
 		_, err := tx.ExecContext(ctx, statements.Enqueue, payload, m.ContentType, attributes, m.IdempotencyKey, m.OrderingKey, m.Priority,
-			owntx.Milliseconds(m.Delay), timeArg(statements.Dialect, m.AvailableTime), m.MaxAttempts, timeArg(statements.Dialect, m.ExpireTime))
+			clienttx.Milliseconds(m.Delay), timeArg(statements.Dialect, m.AvailableTime), m.MaxAttempts, timeArg(statements.Dialect, m.ExpireTime))
 		if err != nil {
 			return err
 		}
@@ -159,7 +159,7 @@ type database struct {
 	options *sql.TxOptions
 }
 
-func (d *database) Begin(ctx context.Context) (owntx.Tx, error) {
+func (d *database) Begin(ctx context.Context) (clienttx.Tx, error) {
 	tx, err := d.db.BeginTx(ctx, d.options)
 	if err != nil {
 		return nil, err
@@ -172,9 +172,9 @@ type transaction struct {
 	work Work
 }
 
-func (t *transaction) Query(ctx context.Context, text string, args ...any) (*owntx.Row, error) {
+func (t *transaction) Query(ctx context.Context, text string, args ...any) (*clienttx.Row, error) {
 	var (
-		row           owntx.Row
+		row           clienttx.Row
 		at, available moment
 	)
 	err := t.tx.QueryRowContext(ctx, text, args...).Scan(&row.Outcome, &row.DeadReason, &at, &available)

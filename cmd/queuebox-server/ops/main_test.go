@@ -21,10 +21,10 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/internal/config"
-	"github.com/queuebox/queuebox/internal/leaktest"
-	"github.com/queuebox/queuebox/internal/testserver"
 	"github.com/queuebox/queuebox/server"
 	"github.com/queuebox/queuebox/storage/sqlite"
+	"github.com/queuebox/queuebox/test/testutil/leaktest"
+	"github.com/queuebox/queuebox/test/testutil/testserver"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }

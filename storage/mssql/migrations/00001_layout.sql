@@ -1,4 +1,4 @@
--- The layout of QueueBox on SQL Server; docs/engines.md has the reasons. Everything lies in
+-- The layout of QueueBox on SQL Server; docs/reference/engines.md has the reasons. Everything lies in
 -- the schema queuebox, which Migrate makes first. Durations are microseconds, times are UTC.
 --
 -- Names and keys are varbinary(255), the bytes of their UTF-8: SQL Server pads texts before
@@ -311,7 +311,7 @@ ALTER TABLE queuebox.marked SET (LOCK_ESCALATION = DISABLE);
 
 -- What transactions of others run (E12). The procedures and the tables have one owner, so a
 -- role that may execute them needs no other right, and cannot read the tokens of others. They are
--- called in a transaction that is open, at any isolation level; docs/own-transaction.md tells
+-- called in a transaction that is open, at any isolation level; docs/guides/client-transactions.md tells
 -- the rest. Their hints make each read lock or not lock as READ COMMITTED does, so that at
 -- SERIALIZABLE nothing of a neighbour is held.
 

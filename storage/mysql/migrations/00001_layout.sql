@@ -1,4 +1,4 @@
--- The layout of QueueBox on MySQL and MariaDB; docs/engines.md has the reasons. {{bytes}}
+-- The layout of QueueBox on MySQL and MariaDB; docs/reference/engines.md has the reasons. {{bytes}}
 -- stands for the collation that compares by bytes and without padding, which has another
 -- name on each of the two, and {{utc}} for the time in a session of anybody. Durations are
 -- microseconds, times are UTC. The row format is named because older ones, which a server may
@@ -267,7 +267,7 @@ CREATE TABLE IF NOT EXISTS marked (
 
 -- What transactions of others run (E12). The procedures have the rights of who made them: a
 -- role that may execute them needs no other, and cannot read the tokens of others. They are
--- called in a transaction that is open, at any isolation level; docs/own-transaction.md tells
+-- called in a transaction that is open, at any isolation level; docs/guides/client-transactions.md tells
 -- the rest. The clock is the time of the statement and what has passed since, in UTC, whatever
 -- the time zone of the session is.
 

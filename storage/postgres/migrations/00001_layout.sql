@@ -1,4 +1,4 @@
--- The layout of QueueBox on PostgreSQL; docs/adr/0002-postgres-layout.md has the reasons.
+-- The layout of QueueBox on PostgreSQL; docs/internals/adr/0002-postgres-layout.md has the reasons.
 -- Everything lies in the schema queuebox, which Migrate makes first, since the table
 -- of versions lies there too.
 

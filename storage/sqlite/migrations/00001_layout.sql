@@ -1,4 +1,4 @@
--- The whole layout, final from the first migration: docs/adr/0003-sqlite.md gives
+-- The whole layout, final from the first migration: docs/internals/adr/0003-sqlite.md gives
 -- the reasons. Times are milliseconds since the epoch. Text compares by bytes.
 
 -- +goose Up

@@ -1,9 +1,0 @@
-package dispatch
-
-import (
-	"testing"
-
-	"github.com/queuebox/queuebox/internal/leaktest"
-)
-
-func TestMain(m *testing.M) { leaktest.Main(m) }

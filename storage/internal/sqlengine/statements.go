@@ -1,0 +1,6 @@
+package sqlengine
+
+// The statements that every engine brings, one file each.
+const (
+	qNow statement = "now"
+)

@@ -1,6 +1,0 @@
-package rowlock
-
-// The statements that every engine brings, one file each.
-const (
-	qNow statement = "now"
-)

@@ -1,0 +1,160 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// TestW7AMessageThatAnotherServerLeasedIsFound: a message was claimed through one server, whose
+// lease runs out. The other server, which never heard of it, has gone on meanwhile, so that its
+// claims start behind that message.
+func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
+	t.Parallel()
+	together(t, those(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
+		other, c := db.Start(t).Client(t), db.Start(t).Client(t)
+		id := enqueue(t, c, "q", "x")
+		const lease = 4 * time.Second
+		require.Equal(t, id, claimOne(t, other, "q", lease).GetMessage().GetMessageId())
+		claimed := time.Now()
+		for n := 0; ; n++ {
+			out := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 200, LeaseMs: 3_600_000})
+			if ms := out.GetMessages(); len(ms) > 0 && ms[0].GetMessage().GetMessageId() == id {
+				require.GreaterOrEqual(t, time.Since(claimed), lease-time.Second)
+				t.Logf("found %s after the end of its lease", time.Since(claimed)-lease)
+				return
+			}
+			// The pass over all messages finds it within about a second, the look below the hints not
+			// before 15; the rest is for a machine that does other things too.
+			require.Less(t, time.Since(claimed), lease+12*time.Second, "%d claims did not find it", n)
+			enqueue(t, c, "q", "y")
+		}
+	})
+}
+
+// claimCost reads how many blocks a claim has touched so far, and how many claims there were.
+func claimCost(t *testing.T, s *Statements) (blocks, claims float64) {
+	t.Helper()
+	require.NoError(t, s.conn.QueryRowContext(t.Context(), `
+		SELECT coalesce(sum(shared_blks_hit + shared_blks_read), 0)::float8, coalesce(sum(calls), 0)::float8 FROM pg_stat_statements
+		WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND query LIKE 'WITH gate AS%'`).
+		Scan(&blocks, &claims))
+	return blocks, claims
+}
+
+// costOf measures the blocks of each claim that do makes.
+func costOf(t *testing.T, s *Statements, do func()) float64 {
+	t.Helper()
+	blocks, claims := claimCost(t, s)
+	do()
+	more, n := claimCost(t, s)
+	require.Greater(t, n, claims, "no claim was counted")
+	return (more - blocks) / (n - claims)
+}
+
+// cycle sends messages through the queue, ten at a time.
+func cycle(t *testing.T, c *Client, queue string, rounds int) {
+	t.Helper()
+	for range rounds {
+		var in queueboxv1.BatchEnqueueRequest
+		for range 10 {
+			in.Requests = append(in.Requests, &queueboxv1.EnqueueRequest{Queue: queue})
+		}
+		_, err := c.BatchEnqueue(within(t), &in)
+		require.NoError(t, err)
+		var req queueboxv1.BatchSettleRequest
+		for _, m := range claim(t, c, queue, 10, time.Minute) {
+			req.Items = append(req.Items, &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Complete{
+				Complete: completion(queue, m),
+			}})
+		}
+		_, err = c.BatchSettle(within(t), &req)
+		require.NoError(t, err)
+	}
+}
+
+// cycleDelayed sends messages through the queue that are delayed for a moment, ten at a time.
+func cycleDelayed(t *testing.T, c *Client, queue string, rounds int) {
+	t.Helper()
+	for range rounds {
+		var in queueboxv1.BatchEnqueueRequest
+		for range 10 {
+			in.Requests = append(in.Requests, &queueboxv1.EnqueueRequest{Queue: queue, DelayMs: 20})
+		}
+		_, err := c.BatchEnqueue(within(t), &in)
+		require.NoError(t, err)
+		var req queueboxv1.BatchSettleRequest
+		for len(req.GetItems()) < 10 {
+			for _, m := range claimWith(t, c, &queueboxv1.ClaimRequest{Queue: queue, MaxMessages: 10, WaitMs: 1000}).GetMessages() {
+				req.Items = append(req.Items, &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Complete{
+					Complete: completion(queue, m),
+				}})
+			}
+		}
+		_, err = c.BatchSettle(within(t), &req)
+		require.NoError(t, err)
+	}
+}
+
+// TestC12W7ClaimsPassWhatOthersHaveLeased: 100,000 messages that others have leased cost a claim
+// through a server nothing, after its first one, whether the worker waits or asks again and again.
+func TestC12W7ClaimsPassWhatOthersHaveLeased(t *testing.T) {
+	db := Postgres(t)
+	counter := CountStatements(t, db)
+	c := db.Start(t).Client(t)
+	enqueue(t, c, "leased", "x")
+	conn := db.Open(t)
+	_, err := conn.ExecContext(t.Context(), `INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
+		wire_bytes, content_type, payload, place, state, ready_time, lease_end, token, priority, lease_ms, attempt)
+		SELECT (SELECT queue_id FROM queuebox.queue WHERE name = 'leased'), nextval('queuebox.message_position'), now(), 20, 100, 200, '', '\x00',
+			0, 1, now() - interval '1 hour' + g * interval '1 microsecond', now() + interval '1 hour', gen_random_uuid(), 0, 30000, 1
+		FROM generate_series(1, 100000) g`)
+	require.NoError(t, err)
+	_, err = conn.ExecContext(t.Context(), `VACUUM ANALYZE queuebox.message`)
+	require.NoError(t, err)
+	first := costOf(t, counter, func() { claimOne(t, c, "leased", time.Hour) })
+	alone := costOf(t, counter, func() { cycle(t, c, "alone", 30) })
+	behind := costOf(t, counter, func() { cycle(t, c, "leased", 30) })
+	empty := costOf(t, counter, func() {
+		for range 20 {
+			require.Empty(t, claim(t, c, "leased", 1, time.Minute))
+		}
+	})
+	t.Logf("blocks a claim: %.0f the first one, %.0f beside nothing, %.0f behind 100,000 leased, %.0f where nothing is ready", first, alone, behind, empty)
+	require.Greater(t, first, 1000.0, "the leased rows stand in the way, else this test proves nothing")
+	require.LessOrEqual(t, behind, 3*alone)
+	require.LessOrEqual(t, empty, 3*alone)
+}
+
+// TestC12W7AHeldSnapshotSlowsNoClaim: while somebody holds a snapshot, the dead rows at the front
+// of the index stay, more and more of them; a claim starts behind them.
+func TestC12W7AHeldSnapshotSlowsNoClaim(t *testing.T) {
+	db := Postgres(t)
+	counter := CountStatements(t, db)
+	c := db.Start(t).Client(t)
+	cycle(t, c, "q", 20)
+	conn := db.Open(t)
+	tx, err := conn.BeginTx(context.WithoutCancel(t.Context()), nil)
+	require.NoError(t, err)
+	defer func() { _ = tx.Rollback() }()
+	_, err = tx.ExecContext(t.Context(), `SET TRANSACTION ISOLATION LEVEL REPEATABLE READ`)
+	require.NoError(t, err)
+	_, err = tx.ExecContext(t.Context(), `SELECT count(*) FROM queuebox.message`)
+	require.NoError(t, err)
+	for name, do := range map[string]func(){
+		"of ten":             func() { cycle(t, c, "q", 150) },
+		"of what is delayed": func() { cycleDelayed(t, c, "d", 25) },
+	} {
+		var costs []float64
+		for range 5 {
+			costs = append(costs, costOf(t, counter, do))
+		}
+		t.Logf("blocks a claim %s, fifth by fifth: %s", name, fmt.Sprintf("%.0f", costs))
+		require.LessOrEqual(t, costs[4], 2*costs[0]+20)
+	}
+}

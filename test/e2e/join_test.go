@@ -1,0 +1,431 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+// joinedMost is what a message may cost the database, BEGIN and COMMIT counted, while 256 callers
+// enqueue, claim and complete one message a call. The target is 0.2, and docs/internals/benchmarks.md shows
+// how it stands; how many calls meet in a statement hangs on what else the machine does, so this
+// allows half as much again. Without joining it is above 2.
+const joinedMost = 0.3
+
+// TestStatementsOfManyCallers counts the statements of unary calls that come at the same time:
+// three calls a message, and far less than one statement.
+func TestStatementsOfManyCallers(t *testing.T) {
+	for name, tc := range map[string]struct {
+		args []string
+		key  func(caller int) string
+		most float64
+	}{
+		"plain":              {nil, func(int) string { return "" }, joinedMost},
+		"with ordering keys": {nil, func(n int) string { return fmt.Sprint("key ", n) }, 3 * joinedMost},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const callers, each = 256, 20
+			db := Postgres(t)
+			s := db.Start(t, tc.args...)
+			untilAlone(t, s)
+			clients := make([]*Client, 4)
+			for i := range clients {
+				clients[i] = s.Client(t)
+			}
+			enqueue(t, clients[0], "q", "so that the queue is known")
+			claimOne(t, clients[0], "q", time.Hour)
+			count := CountStatements(t, db)
+			total, what := count.During(t, func() {
+				var wg sync.WaitGroup
+				for caller := range callers {
+					wg.Go(func() {
+						c := clients[caller%len(clients)]
+						for range each {
+							if _, err := c.Enqueue(t.Context(), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: tc.key(caller)}); err != nil {
+								t.Error(err)
+								return
+							}
+							var got []*queueboxv1.ClaimedMessage
+							for len(got) == 0 {
+								out, err := c.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 10_000})
+								if err != nil {
+									t.Error(err)
+									return
+								}
+								got = out.GetMessages()
+							}
+							if _, err := c.Complete(t.Context(), completion("q", got[0])); err != nil {
+								t.Error(err)
+								return
+							}
+						}
+					})
+				}
+				wg.Wait()
+			})
+			require.False(t, t.Failed())
+			perMessage := float64(total) / (callers * each)
+			t.Logf("%.3f statements a message: %v", perMessage, what)
+			require.LessOrEqual(t, perMessage, tc.most)
+		})
+	}
+}
+
+// TestS11AmongConcurrentCallersEachHearsOfHisOwn: a stale, an unknown and a malformed one among
+// a hundred unary completions at the same time.
+func TestS11AmongConcurrentCallersEachHearsOfHisOwn(t *testing.T) {
+	EachParallel(t, func(t *testing.T, db *Database) {
+		c := db.Start(t).Client(t)
+		enqueueMany(t, c, "q", 99)
+		enqueue(t, c, "other", "of another queue")
+		got := claim(t, c, "q", 99, time.Hour)
+		require.Len(t, got, 99)
+		stale := completion("q", got[97])
+		_, err := c.Release(within(t), &queueboxv1.ReleaseRequest{Queue: "q", MessageId: stale.GetMessageId(), ClaimToken: stale.GetClaimToken()})
+		require.NoError(t, err)
+		claimOne(t, c, "q", time.Hour)
+		unknown := completion("q", got[98])
+		unknown.MessageId = wireid.Message(storage.Ref{QueueID: 1 << 20, Position: 2})
+		malformed := completion("q", got[98])
+		malformed.ClaimToken = "nobody made this"
+
+		reqs := []*queueboxv1.CompleteRequest{stale, unknown, malformed}
+		for _, m := range got[:97] {
+			reqs = append(reqs, completion("q", m))
+		}
+		errs := make([]error, len(reqs))
+		var wg sync.WaitGroup
+		for i, req := range reqs {
+			wg.Go(func() { _, errs[i] = c.Complete(within(t), req) })
+		}
+		wg.Wait()
+		RequireStatus(t, errs[0], Want{Code: codes.FailedPrecondition, Reason: "CLAIM_SETTLED"})
+		RequireStatus(t, errs[1], Want{Code: codes.NotFound, Reason: "MESSAGE_NOT_FOUND"})
+		RequireStatus(t, errs[2], Want{Code: codes.InvalidArgument, Reason: "INVALID_ARGUMENT", Field: "claim_token"})
+		for _, err := range errs[3:] {
+			require.NoError(t, err)
+		}
+		for _, m := range got[:97] {
+			require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, message(t, c, "q", m.GetMessage().GetMessageId()).GetState())
+		}
+		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, message(t, c, "q", got[98].GetMessage().GetMessageId()).GetState())
+	})
+}
+
+var reusedKey = Want{Code: codes.AlreadyExists, Reason: "IDEMPOTENCY_KEY_REUSED"}
+
+// TestE3AmongConcurrentCallers: idempotency keys that are reused among many that are not, so
+// that the statement that joins them inserts nothing at first.
+func TestE3AmongConcurrentCallers(t *testing.T) {
+	EachParallel(t, func(t *testing.T, db *Database) {
+		c := db.Start(t).Client(t)
+		request := func(key, content string) *queueboxv1.EnqueueRequest {
+			return &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte(content), IdempotencyKey: key}
+		}
+		old, err := c.Enqueue(within(t), request("old", "old"))
+		require.NoError(t, err)
+		var inserted, refused, duplicate atomic.Int32
+		var wg sync.WaitGroup
+		for i := range 128 {
+			wg.Go(func() {
+				// Of each key four calls, of which one has other content than the others.
+				content := "content"
+				if i%4 == 3 {
+					content = "other content"
+				}
+				out, err := c.Enqueue(within(t), request(fmt.Sprint("key ", i/4), content))
+				switch {
+				case err != nil:
+					if err := CheckStatus(err, reusedKey); err != nil {
+						t.Error(err)
+					}
+					refused.Add(1)
+				case out.GetDuplicate():
+					duplicate.Add(1)
+				default:
+					inserted.Add(1)
+				}
+			})
+			wg.Go(func() {
+				if i%2 == 0 {
+					_, err := c.BatchEnqueue(within(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{
+						request(fmt.Sprint("of a batch that is refused ", i), "x"), request("old", "new"),
+					}})
+					if err := CheckStatus(err, reusedKey); err != nil {
+						t.Error(err)
+					}
+					return
+				}
+				out, err := c.Enqueue(within(t), request("old", "old"))
+				if err != nil || !out.GetDuplicate() || out.GetMessageId() != old.GetMessageId() {
+					t.Errorf("a repeat: %v, %v", out, err)
+				}
+			})
+		}
+		wg.Wait()
+		require.EqualValues(t, 32, inserted.Load(), "one message for each key")
+		require.EqualValues(t, 96, refused.Load()+duplicate.Load())
+		require.GreaterOrEqual(t, refused.Load(), int32(32))
+		require.Len(t, claim(t, c, "q", 1000, time.Hour), 33, "and of the refused batches nothing")
+	})
+}
+
+// holders are the engines on which a session can hold one row while others go on.
+func holders(t *testing.T, test func(t *testing.T, db *Database)) {
+	for _, engine := range []string{EnginePostgres, EngineMySQL} {
+		t.Run(engine, func(t *testing.T) {
+			t.Parallel()
+			test(t, EngineNamed(engine).Make(t))
+		})
+	}
+}
+
+// heldFor is how long neighbours may take while somebody holds what another call needs: less than
+// the usual wait for a lock, which is two seconds, and on a busy machine some times as long as the
+// same calls took alone.
+func heldFor(alone time.Duration) time.Duration { return 1500*time.Millisecond + 4*alone }
+
+// TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp: another session has an idempotency key in its
+// open transaction. Whoever needs that one waits; those whose calls come at the same time do not.
+func TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp(t *testing.T) {
+	t.Parallel()
+	holders(t, func(t *testing.T, db *Database) {
+		c := db.Start(t).Client(t)
+		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "so that the queue is known"))
+		require.NoError(t, err)
+		keyed := func(key string) error {
+			_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: key})
+			return err
+		}
+		alone := slowestOf(t, 128, func(i int) error { return keyed(fmt.Sprint("alone ", i)) })
+		tx, err := db.Open(t).BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		defer func() { _ = tx.Rollback() }()
+		_, err = tx.ExecContext(t.Context(), fmt.Sprintf(db.Text(t, map[string]string{
+			EnginePostgres: `INSERT INTO queuebox.idempotency_key (queue_id, key, position, create_time, content_hash)
+				VALUES (%d, 'held', 1, now(), decode(repeat('00', 32), 'hex'))`,
+			EngineMySQL: `INSERT INTO idempotency_key (queue_id, name, position, create_time, content_hash)
+				VALUES (%d, 'held', 2, SYSDATE(6), REPEAT(CHAR(0), 32))`,
+		}), ref.QueueID))
+		require.NoError(t, err)
+		held := make(chan error, 1)
+		go func() { held <- keyed("held") }()
+		slowest := slowestOf(t, 128, func(i int) error {
+			if i%16 == 0 {
+				_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("plain")})
+				return err
+			}
+			return keyed(fmt.Sprint("key ", i))
+		})
+		require.Less(t, slowest, heldFor(alone))
+		select {
+		case err := <-held:
+			RequireStatus(t, err, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})
+		default:
+			require.NoError(t, tx.Rollback())
+			require.NoError(t, <-held, "the other session gave it up")
+		}
+	})
+}
+
+// TestE6HundredsOfHeldKeysHoldNoNeighbourUp: another session has very many idempotency keys in
+// its open transaction, and the callers who need those come together with others.
+func TestE6HundredsOfHeldKeysHoldNoNeighbourUp(t *testing.T) {
+	t.Parallel()
+	const n = 400
+	holders(t, func(t *testing.T, db *Database) {
+		c := db.Start(t).Client(t)
+		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "so that the queue is known"))
+		require.NoError(t, err)
+		keyed := func(ctx context.Context, key string) error {
+			_, err := c.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: key})
+			return err
+		}
+		alone := slowestOf(t, n, func(i int) error { return keyed(within(t), fmt.Sprint("alone ", i)) })
+		tx, err := db.Open(t).BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		defer func() { _ = tx.Rollback() }()
+		var rows []string
+		for i := range n {
+			rows = append(rows, fmt.Sprintf(db.Text(t, map[string]string{
+				EnginePostgres: `(%d, 'held %d', 1, now(), decode(repeat('00', 32), 'hex'))`,
+				EngineMySQL:    `(%d, 'held %d', 2, SYSDATE(6), REPEAT(CHAR(0), 32))`,
+			}), ref.QueueID, i))
+		}
+		_, err = tx.ExecContext(t.Context(), db.Text(t, map[string]string{
+			EnginePostgres: `INSERT INTO queuebox.idempotency_key (queue_id, key, position, create_time, content_hash) VALUES `,
+			EngineMySQL:    `INSERT INTO idempotency_key (queue_id, name, position, create_time, content_hash) VALUES `,
+		})+strings.Join(rows, ","))
+		require.NoError(t, err)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var held sync.WaitGroup
+		defer held.Wait()
+		defer cancel()
+		for i := range n {
+			held.Go(func() { _ = keyed(ctx, fmt.Sprint("held ", i)) })
+		}
+		first := slowestOf(t, n, func(i int) error { return keyed(within(t), fmt.Sprint("key ", i)) })
+		// Each held key costs a moment to find, on one connection of a few.
+		require.Less(t, first, 3*heldFor(alone), "those who come with them")
+		require.Less(t, slowestOf(t, n, func(i int) error {
+			if i%8 == 0 {
+				held.Go(func() { _ = keyed(ctx, fmt.Sprint("held ", i)) })
+			}
+			return keyed(within(t), fmt.Sprint("later key ", i))
+		}), heldFor(alone), "and those who come while they wait")
+	})
+}
+
+// TestE6AHeldOrderingKeyHoldsNoNeighbourUp: another session has locked an ordering key. Those who
+// enqueue or settle messages of other keys do not wait for it.
+func TestE6AHeldOrderingKeyHoldsNoNeighbourUp(t *testing.T) {
+	t.Parallel()
+	const n = 64
+	holders(t, func(t *testing.T, db *Database) {
+		c := db.Start(t).Client(t)
+		put := func(i int) error {
+			_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: fmt.Sprint("key", i)})
+			return err
+		}
+		for i := range n {
+			require.NoError(t, put(i))
+		}
+		got := claim(t, c, "q", n, time.Hour)
+		require.Len(t, got, n)
+		alone := slowestOf(t, n-1, func(i int) error { return put(i + 1) })
+		ref, err := wireid.ParseMessage(got[0].GetMessage().GetMessageId())
+		require.NoError(t, err)
+		tx, err := db.Open(t).BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		defer func() { _ = tx.Rollback() }()
+		_, err = tx.ExecContext(t.Context(), db.Text(t, map[string]string{
+			EnginePostgres: fmt.Sprintf(`SELECT 1 FROM queuebox.ordering_key WHERE queue_id = %d AND name = 'key0' FOR UPDATE`, ref.QueueID),
+			EngineMySQL:    fmt.Sprintf(`SELECT 1 FROM ordering_key WHERE queue_id = %d AND name = 'key0' FOR UPDATE`, ref.QueueID),
+		}))
+		require.NoError(t, err)
+		complete := func(i int) error {
+			_, err := c.Complete(within(t), completion("q", got[i]))
+			return err
+		}
+		held := make(chan error, 2)
+		go func() { held <- put(0) }()
+		require.Less(t, slowestOf(t, n-1, func(i int) error { return put(i + 1) }), heldFor(alone))
+		go func() { held <- complete(0) }()
+		require.Less(t, slowestOf(t, n-1, func(i int) error { return complete(i + 1) }), heldFor(alone))
+		require.NoError(t, tx.Rollback())
+		for range 2 {
+			// Whoever waited in vain before the other session gave it up repeats his call.
+			if err := <-held; err != nil {
+				RequireStatus(t, err, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})
+			}
+		}
+	})
+}
+
+// slowestOf runs calls at the same time and tells how long the slowest of them took.
+func slowestOf(t *testing.T, n int, call func(i int) error) time.Duration {
+	t.Helper()
+	took := make([]time.Duration, n)
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() {
+			start := time.Now()
+			if err := call(i); err != nil {
+				t.Errorf("call %d: %v", i, err)
+			}
+			took[i] = time.Since(start)
+		})
+	}
+	wg.Wait()
+	return Percentile(took, 1)
+}
+
+// TestS13AHeldRowHoldsNoNeighbourUp: another session has locked the row of a message. Whoever
+// settles or renews that one waits; those whose calls come at the same time do not.
+func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
+	for _, key := range []string{"", "key"} {
+		t.Run("ordering key "+key, func(t *testing.T) {
+			holders(t, func(t *testing.T, db *Database) {
+				c := db.Start(t).Client(t)
+				const n = 64
+				req := &queueboxv1.BatchEnqueueRequest{}
+				for i := range n {
+					r := &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x")}
+					if key != "" {
+						r.OrderingKey = fmt.Sprint(key, i)
+					}
+					req.Requests = append(req.Requests, r)
+				}
+				_, err := c.BatchEnqueue(within(t), req)
+				require.NoError(t, err)
+				got := claim(t, c, "q", n, time.Hour)
+				require.Len(t, got, n)
+				ref, err := wireid.ParseMessage(got[0].GetMessage().GetMessageId())
+				require.NoError(t, err)
+				renew := func(m *queueboxv1.ClaimedMessage) error {
+					_, err := c.Renew(within(t), &queueboxv1.RenewRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
+					return err
+				}
+				alone := slowestOf(t, n-1, func(i int) error { return renew(got[i+1]) })
+				tx, err := db.Open(t).BeginTx(t.Context(), nil)
+				require.NoError(t, err)
+				defer func() { _ = tx.Rollback() }()
+				_, err = tx.ExecContext(t.Context(), db.Text(t, map[string]string{
+					EnginePostgres: fmt.Sprintf(`SELECT 1 FROM queuebox.message WHERE queue_id = %d AND position = %d FOR UPDATE`, ref.QueueID, ref.Position),
+					EngineMySQL:    fmt.Sprintf(`SELECT 1 FROM message WHERE queue_id = %d AND id = %d FOR UPDATE`, ref.QueueID, ref.Position/2),
+				}))
+				require.NoError(t, err)
+				held := make(chan error, 2)
+				go func() { held <- renew(got[0]) }()
+				require.Less(t, slowestOf(t, n-1, func(i int) error { return renew(got[i+1]) }), heldFor(alone))
+				go func() {
+					_, err := c.Complete(within(t), completion("q", got[0]))
+					held <- err
+				}()
+				require.Less(t, slowestOf(t, n-1, func(i int) error {
+					_, err := c.Complete(within(t), completion("q", got[i+1]))
+					return err
+				}), heldFor(alone))
+				for range cap(held) {
+					RequireStatus(t, <-held, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})
+				}
+				require.NoError(t, tx.Rollback())
+				_, err = c.Complete(within(t), completion("q", got[0]))
+				require.NoError(t, err)
+			})
+		})
+	}
+}
+
+// TestNoJoinCalls: the switch that turns joining off, which is only slower.
+func TestNoJoinCalls(t *testing.T) {
+	EachParallel(t, func(t *testing.T, db *Database) {
+		c := db.Start(t, "--no-join-calls").Client(t)
+		slowestOf(t, 32, func(i int) error {
+			_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: fmt.Sprint(i % 2 * i)})
+			return err
+		})
+		done := 0
+		for done < 32 {
+			got := claim(t, c, "q", 32, time.Hour)
+			require.NotEmpty(t, got)
+			slowestOf(t, len(got), func(i int) error {
+				_, err := c.Complete(within(t), completion("q", got[i]))
+				return err
+			})
+			done += len(got)
+		}
+	})
+}

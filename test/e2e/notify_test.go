@@ -1,0 +1,303 @@
+package e2e
+
+import (
+	"database/sql"
+	"fmt"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
+)
+
+var tooManyWaiters = Want{Code: codes.ResourceExhausted, Reason: "TOO_MANY_WAITERS"}
+
+// TestW1TwoServers: a Claim that waits on one server is served by an Enqueue on the
+// other.
+func TestW1TwoServers(t *testing.T) {
+	db := Postgres(t)
+	a, b := db.Start(t, "--poll-interval=1s"), db.Start(t, "--poll-interval=1s")
+	enqueue(t, b.Client(t), "q", "so that the queue is there")
+	claimSoon(t, a.Client(t), "q", time.Hour)
+	all := deliveries(t, b.Client(t), a.Client(t), "q", 200)
+	t.Logf("enqueue answered to claim answered on the other server: p50 %v, p99 %v, worst %v", Percentile(all, 0.5), Percentile(all, 0.99), Percentile(all, 1))
+	require.Less(t, Percentile(all, 0.5), 100*time.Millisecond)
+	require.LessOrEqual(t, over(all, 300*time.Millisecond), 4, "of 200; a wake-up that was missed would show here")
+}
+
+// TestW1QueueMadeByAnotherServer: a Claim waits on a queue that does not exist; the
+// first Enqueue, on another server, makes it.
+func TestW1QueueMadeByAnotherServer(t *testing.T) {
+	db := Postgres(t)
+	a, b := db.Start(t, "--poll-interval=1s").Client(t), db.Start(t, "--poll-interval=1s").Client(t)
+	var all []time.Duration
+	for i := range 10 {
+		ch := waitFor(t, a, &queueboxv1.ClaimRequest{Queue: fmt.Sprint(i), WaitMs: 20_000, LeaseMs: 60_000})
+		time.Sleep(50 * time.Millisecond)
+		enqueue(t, b, fmt.Sprint(i), "x")
+		sent := time.Now()
+		got := <-ch
+		require.Len(t, got.out.GetMessages(), 1)
+		all = append(all, got.at.Sub(sent))
+	}
+	t.Logf("enqueue answered to claim answered: p50 %v, worst %v", Percentile(all, 0.5), Percentile(all, 1))
+	require.Less(t, Percentile(all, 0.5), 250*time.Millisecond, "a poll would take half a second on average")
+}
+
+// known is how many other servers a server knows.
+func known(t *testing.T, s *Server) float64 {
+	t.Helper()
+	n, ok := s.Metric(t, "queuebox_servers_known")
+	require.True(t, ok, "no such metric")
+	return n
+}
+
+// told is how many notifications a server has sent so far.
+func told(t *testing.T, s *Server) float64 {
+	t.Helper()
+	n, _ := s.Metric(t, "queuebox_notifications_sent_total", "result", "ok")
+	return n
+}
+
+// untilAlone waits until a server knows that nobody has to be told.
+func untilAlone(t *testing.T, s *Server) {
+	t.Helper()
+	c := s.Client(t)
+	eventually(t, "the server is alone and tells nobody", func() bool {
+		before := told(t, s)
+		enqueue(t, c, "alone", "x")
+		time.Sleep(50 * time.Millisecond)
+		return told(t, s) == before
+	})
+}
+
+// TestW1ServersStartedOneAfterTheOther: a server that is alone sends nothing, and from the moment
+// that another one is there it tells that one, and is told by it, also where the one before was
+// killed.
+func TestW1ServersStartedOneAfterTheOther(t *testing.T) {
+	db := Postgres(t)
+	a := db.Start(t, "--poll-interval=1s")
+	first := a.Client(t)
+	untilAlone(t, a)
+	before := told(t, a)
+	deliveries(t, first, first, "q", 50)
+	require.InDelta(t, before, told(t, a), 0, "nobody is there")
+
+	for range 2 {
+		b := db.Start(t, "--poll-interval=1s")
+		second := b.Client(t)
+		all := deliveries(t, first, second, "q", 60)
+		all = append(all, deliveries(t, second, first, "q", 60)...)
+		t.Logf("from the first second of the new server on: p50 %v, p99 %v, worst %v", Percentile(all, 0.5), Percentile(all, 0.99), Percentile(all, 1))
+		require.Less(t, Percentile(all, 0.5), 100*time.Millisecond)
+		require.LessOrEqual(t, over(all, 300*time.Millisecond), 4, "of 120; a wake-up that was missed would show here")
+		eventually(t, "they know of each other", func() bool { return known(t, a) >= 1 && known(t, b) >= 1 })
+		b.Kill()
+		deliveries(t, first, first, "q", 10)
+	}
+	require.Positive(t, known(t, a), "a server that was killed is remembered for a while")
+	t.Parallel() // what is left measures nothing and waits
+	require.Eventually(t, func() bool { return known(t, a) == 0 }, 90*time.Second, 200*time.Millisecond, "and then forgotten")
+	before = told(t, a)
+	deliveries(t, first, first, "q", 50)
+	require.InDelta(t, before, told(t, a), 0, "alone again")
+}
+
+// TestW1TwoServersWithoutNotifications: where the database cannot notify, the poll bounds it.
+func TestW1TwoServersWithoutNotifications(t *testing.T) {
+	withoutNotifications(t, func(t *testing.T, db *Database) {
+		a, b := db.Start(t), db.Start(t)
+		all := deliveries(t, b.Client(t), a.Client(t), "q", 5)
+		t.Logf("enqueue answered to claim answered on the other server: p50 %v, worst %v", Percentile(all, 0.5), Percentile(all, 1))
+		require.Less(t, Percentile(all, 1), 3*time.Second, "at most one poll, and room for a busy machine")
+	})
+}
+
+// withoutNotifications runs a test on the engines that cannot notify other servers.
+func withoutNotifications(t *testing.T, test func(t *testing.T, db *Database)) {
+	t.Helper()
+	t.Parallel()
+	together(t, those(func(e *Engine) bool { return !e.Notifies }), test)
+}
+
+// listening returns the process ids of the sessions that LISTEN on this database; in
+// between they ask whether the database still lives.
+func listening(t *testing.T, conn *sql.DB) []string {
+	t.Helper()
+	return Rows(t, conn, `SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND (query ILIKE 'listen%' OR query LIKE '-- ping%')`)
+}
+
+// TestW5ListenConnectionDies: the connection that listens is killed, kept away and
+// left half-open; a waiter is served all the same, and the connection comes back.
+func TestW5ListenConnectionDies(t *testing.T) {
+	db := Postgres(t)
+	conn := db.Open(t)
+	target, err := url.Parse(db.URL)
+	require.NoError(t, err)
+	p := proxy.New(t, target.Host)
+	through, err := p.URL(db.URL)
+	require.NoError(t, err)
+	a := db.Start(t, "--listen-url="+through, "--poll-interval=1s")
+	worker, producer := a.Client(t), db.Start(t, "--poll-interval=1s").Client(t)
+	up := func(t *testing.T) {
+		t.Helper()
+		eventually(t, "the server listens", func() bool {
+			return len(listening(t, conn)) >= 2 && listenUp(t, a) == 1
+		})
+	}
+	// served checks one delivery against the bound that W5 gives; a machine that is busy
+	// elsewhere may cost one of three tries.
+	served := func(t *testing.T, breakIt func()) {
+		t.Helper()
+		good := 0
+		var all []time.Duration
+		for range 3 {
+			if breakIt != nil {
+				breakIt()
+			}
+			d := deliveries(t, producer, worker, "q", 1)[0]
+			all = append(all, d)
+			if d < 1500*time.Millisecond {
+				good++
+			}
+		}
+		t.Logf("served after %v", all)
+		require.GreaterOrEqual(t, good, 2)
+	}
+
+	up(t)
+	t.Run("killed", func(t *testing.T) {
+		served(t, func() {
+			for _, pid := range listening(t, conn) {
+				Rows(t, conn, `SELECT pg_terminate_backend($1::int)`, pid)
+			}
+		})
+		up(t)
+	})
+	t.Run("kept away", func(t *testing.T) {
+		p.Refuse(true)
+		p.Cut()
+		eventually(t, "the metric tells", func() bool { return listenUp(t, a) == 0 })
+		served(t, nil)
+		p.Refuse(false)
+		up(t)
+	})
+	t.Run("half-open", func(t *testing.T) {
+		p.BlackHole(true)
+		served(t, nil)
+		eventually(t, "the metric tells", func() bool { return listenUp(t, a) == 0 })
+		p.BlackHole(false)
+		up(t)
+	})
+	all := deliveries(t, producer, worker, "q", 30)
+	require.Less(t, Percentile(all, 0.5), 100*time.Millisecond, "healed")
+}
+
+// listenUp reads the gauge of the listening connection.
+func listenUp(t *testing.T, s *Server) float64 {
+	t.Helper()
+	v, ok := s.Metric(t, "queuebox_listen_connected")
+	require.True(t, ok, "no such metric")
+	return v
+}
+
+// TestW6TransactionModePooler runs the server through PgBouncer.
+func TestW6TransactionModePooler(t *testing.T) {
+	path, err := exec.LookPath("pgbouncer")
+	if err != nil {
+		path = "/usr/sbin/pgbouncer"
+		if _, err := os.Stat(path); err != nil {
+			t.Skip("pgbouncer is not installed (Debian: apt-get install pgbouncer)")
+		}
+	}
+	db := Postgres(t)
+	pooled := startPgBouncer(t, path, db)
+	for name, args := range map[string][]string{
+		"alone":                           nil,
+		"with a direct address beside it": {"--listen-url=" + db.URL},
+	} {
+		t.Run(name, func(t *testing.T) {
+			a := Start(t, Options{Storage: pooled, Args: args}).Client(t)
+			b := Start(t, Options{Storage: pooled, Args: args}).Client(t)
+			all := deliveries(t, b, a, name, 10)
+			t.Logf("enqueue answered to claim answered on the other server: p50 %v, worst %v", Percentile(all, 0.5), Percentile(all, 1))
+			require.Less(t, Percentile(all, 1), 3*time.Second)
+			if args != nil {
+				require.Less(t, Percentile(all, 0.5), 100*time.Millisecond, "notified over the direct connection")
+			}
+			enqueueMany(t, a, name, 60)
+			for n := 0; n < 60; {
+				got := claim(t, b, name, 20, time.Minute)
+				require.NotEmpty(t, got)
+				n += len(got)
+				for _, m := range got {
+					_, err := complete(t, a, name, m)
+					require.NoError(t, err)
+				}
+			}
+		})
+	}
+}
+
+// startPgBouncer puts a pooler in transaction mode before a database and returns
+// the URL that leads through it.
+func startPgBouncer(t *testing.T, path string, db *Database) string {
+	t.Helper()
+	u, err := url.Parse(db.URL)
+	require.NoError(t, err)
+	addr := FreeAddr(t)
+	_, port, _ := strings.Cut(addr, ":")
+	dir := t.TempDir()
+	// The pooler refuses root and changes to this user, who must be able to read the
+	// file through the directories above it.
+	for d := dir; strings.HasPrefix(d, os.TempDir()) && d != os.TempDir(); d = filepath.Dir(d) {
+		require.NoError(t, os.Chmod(d, 0o755))
+	}
+	ini := filepath.Join(dir, "pgbouncer.ini")
+	require.NoError(t, os.WriteFile(ini, []byte(strings.Join([]string{
+		"[databases]",
+		"* = host=" + u.Hostname() + " port=" + u.Port() + " user=" + u.User.Username(),
+		"[pgbouncer]",
+		"listen_addr = 127.0.0.1",
+		"listen_port = " + port,
+		"unix_socket_dir =",
+		"auth_type = any",
+		"pool_mode = transaction",
+		"default_pool_size = 5",
+		"max_client_conn = 200",
+	}, "\n")+"\n"), 0o644))
+	args := []string{ini}
+	if os.Geteuid() == 0 {
+		args = []string{"-u", "nobody", ini}
+	}
+	cmd := exec.Command(path, args...)
+	out := &logs{}
+	cmd.Stdout, cmd.Stderr = out, out
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+		if t.Failed() {
+			t.Logf("log of the pooler:\n%s", out)
+		}
+	})
+	u.Host = addr
+	query := u.Query()
+	query.Set("pooler", "transaction")
+	u.RawQuery = query.Encode()
+	direct := *u
+	query.Del("pooler") // that one is ours
+	direct.RawQuery = query.Encode()
+	pooled := &Database{Engine: db.Engine, URL: direct.String()}
+	conn := pooled.Open(t)
+	eventually(t, "the pooler answers", func() bool { return conn.PingContext(t.Context()) == nil })
+	return u.String()
+}
