@@ -51,7 +51,7 @@ func BenchmarkCycle(b *testing.B) {
 					case "grpc-alone": // each call is a transaction of its own
 						connect = func(b *testing.B, db *e2e.Database) func(int) cycler {
 							b.Helper()
-							return serverOver(b, db, "--no-join-calls")
+							return serverOver(b, db, "--no-batching")
 						}
 					}
 					target := connect(b, db)

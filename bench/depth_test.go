@@ -110,7 +110,7 @@ func (d *deep) lease(b *testing.B, n int) {
 }
 
 // claim claims the one ready message and completes it; it returns the time of the claim.
-func (d *deep) claim(b *testing.B, hint []storage.ScanHint) time.Duration {
+func (d *deep) claim(b *testing.B, hint []storage.ScanCursor) time.Duration {
 	b.Helper()
 	start := time.Now()
 	out, err := d.store.Claim(b.Context(), storage.ClaimParams{
@@ -164,9 +164,9 @@ func deepen(b *testing.B, engine string) *deep {
 
 func (d *deep) measure(b *testing.B, hinted bool) {
 	b.Helper()
-	var hint []storage.ScanHint
+	var hint []storage.ScanCursor
 	if hinted {
-		hint = []storage.ScanHint{{Priority: 0, ReadyTime: d.filled.Add(d.store.Capabilities().ClockTick)}}
+		hint = []storage.ScanCursor{{Priority: 0, ReadyTime: d.filled.Add(d.store.Capabilities().ClockTick)}}
 	}
 	var all []time.Duration
 	var before reads

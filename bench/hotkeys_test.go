@@ -16,7 +16,7 @@ import (
 func BenchmarkHotKeys(b *testing.B) {
 	const keys = 8
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL} {
-		for _, args := range [][]string{nil, {"--no-join-calls"}} {
+		for _, args := range [][]string{nil, {"--no-batching"}} {
 			b.Run(fmt.Sprintf("engine=%s/%v", engine, args), func(b *testing.B) {
 				db := open(b, engine)
 				s := db.Start(b, args...)

@@ -46,7 +46,7 @@ type price struct {
 	next  int // the key of the next message
 	// from is what a server would give a claim: where its last one ended. Messages with keys come
 	// back before it, so they are claimed without.
-	from []storage.ScanHint
+	from []storage.ScanCursor
 	pids []int
 	// spent by each step: processor time of the sessions and of this process.
 	sessions, process map[string]time.Duration
@@ -120,7 +120,7 @@ func (p *price) cycle(b *testing.B) int {
 			b.Fatal("nothing is ready")
 		}
 		if last := held[len(held)-1].Message; p.keys == 0 {
-			p.from = []storage.ScanHint{{Priority: last.Priority, ReadyTime: last.ReadyTime, Position: last.Ref.Position}}
+			p.from = []storage.ScanCursor{{Priority: last.Priority, ReadyTime: last.ReadyTime, Position: last.Ref.Position}}
 		}
 		p.spend("complete", func() {
 			if err := (storeBatch{p.store, held}).complete(b.Context()); err != nil {

@@ -71,7 +71,7 @@ func BenchmarkScale(b *testing.B) {
 			scaleUpkeep(b, two[1])
 			var over [2]func() time.Duration
 			for i, d := range two {
-				var hint []storage.ScanHint
+				var hint []storage.ScanCursor
 				over[i] = func() time.Duration {
 					d.enqueue(b, 1, storage.NewMessage{})
 					var took time.Duration
@@ -99,7 +99,7 @@ func (d *deep) parts(b *testing.B, n int, text string) {
 }
 
 // claimFrom is claim with the hint that a server holds, and returns the next one.
-func (d *deep) claimFrom(b *testing.B, hint []storage.ScanHint) (time.Duration, []storage.ScanHint) {
+func (d *deep) claimFrom(b *testing.B, hint []storage.ScanCursor) (time.Duration, []storage.ScanCursor) {
 	b.Helper()
 	start := time.Now()
 	out, err := d.store.Claim(b.Context(), storage.ClaimParams{
@@ -117,7 +117,7 @@ func (d *deep) claimFrom(b *testing.B, hint []storage.ScanHint) (time.Duration, 
 		b.Fatal(err)
 	}
 	m := got[0].Message
-	return took, []storage.ScanHint{{Priority: m.Priority, ReadyTime: m.ReadyTime, Position: m.Ref.Position + 1}}
+	return took, []storage.ScanCursor{{Priority: m.Priority, ReadyTime: m.ReadyTime, Position: m.Ref.Position + 1}}
 }
 
 // scaleCycle sends one message around and returns the time of the claim.

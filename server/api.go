@@ -35,7 +35,7 @@ type api struct {
 	full     *fullness
 	blocked  *blockedCache
 	dispatch *dispatch.Dispatcher
-	join     *dispatch.Joiner
+	join     *dispatch.Batcher
 	errors   *errorMapper
 	metrics  *metrics
 	streams  *streams

@@ -39,7 +39,7 @@ func (a *api) Claim(ctx context.Context, req *queueboxv1.ClaimRequest) (*queuebo
 	}
 	if err != nil {
 		// Nobody will read the answer, so its leases go back (C15).
-		a.dispatch.GiveBack(answer) //nolint:contextcheck // the give-back outlives the caller
+		a.dispatch.Unclaim(answer) //nolint:contextcheck // the give-back outlives the caller
 		return nil, err
 	}
 	a.metrics.claimed(r.Name, len(resp.GetMessages()))
@@ -92,7 +92,7 @@ func (a *api) claimRequest(req *queueboxv1.ClaimRequest) (dispatch.Request, erro
 	}, nil
 }
 
-func (a *api) claimResponse(ctx context.Context, queue string, answer dispatch.Answer) (*queueboxv1.ClaimResponse, error) {
+func (a *api) claimResponse(ctx context.Context, queue string, answer dispatch.Result) (*queueboxv1.ClaimResponse, error) {
 	resp := &queueboxv1.ClaimResponse{Replayed: answer.Replayed}
 	if len(answer.Messages) == 0 {
 		// The last look may be as old as a poll, so the clock of its statement is not the
@@ -111,7 +111,7 @@ func (a *api) claimResponse(ctx context.Context, queue string, answer dispatch.A
 }
 
 // noteClaims remembers of the leases of an answer what this server does when they end.
-func (a *api) noteClaims(answer dispatch.Answer) {
+func (a *api) noteClaims(answer dispatch.Result) {
 	a.clock.seen(answer.Now, answer.Sent)
 	a.ends.claimed(answer.Messages, answer.Now, a.now())
 	for i := range answer.Messages {
@@ -123,7 +123,7 @@ func (a *api) noteClaims(answer dispatch.Answer) {
 }
 
 // emptyReason is worked out once, when the wait has ended (C17).
-func (a *api) emptyReason(ctx context.Context, queue string, answer dispatch.Answer) queueboxv1.EmptyReason {
+func (a *api) emptyReason(ctx context.Context, queue string, answer dispatch.Result) queueboxv1.EmptyReason {
 	switch answer.Empty {
 	case dispatch.Draining:
 		return queueboxv1.EmptyReason_EMPTY_REASON_DRAINING

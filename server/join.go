@@ -12,9 +12,9 @@ import (
 )
 
 // newJoiner makes what joins concurrent calls. It ends with the life of the api.
-func (a *api) newJoiner(store storage.Store) *dispatch.Joiner {
-	return dispatch.NewJoiner(a.life, dispatch.JoinConfig{
-		Store: store, Off: !a.cfg.JoinCalls, StatementTimeout: statementTimeout,
+func (a *api) newJoiner(store storage.Store) *dispatch.Batcher {
+	return dispatch.NewBatcher(a.life, dispatch.BatchConfig{
+		Store: store, Off: !a.cfg.Batching, StatementTimeout: statementTimeout,
 		Enqueued: func(ms []storage.NewMessage, res storage.EnqueueResult) {
 			a.clock.seen(res.Now, a.now())
 			a.announce(ms, res)
@@ -50,7 +50,7 @@ type joinMetrics struct {
 	refused *prometheus.CounterVec
 	split   *prometheus.CounterVec
 	waiting *prometheus.Desc
-	joiner  *dispatch.Joiner
+	joiner  *dispatch.Batcher
 	byLane  map[string]laneSeries
 }
 

@@ -166,7 +166,7 @@ func (m *metrics) zero() {
 	for _, o := range []string{"lease_expired", "expired", "cancelled"} {
 		m.sweptTotal.WithLabelValues(o)
 	}
-	m.placed(storage.PlaceResult{})
+	m.placed(storage.IngestResult{})
 	for _, o := range []storage.Outcome{storage.OutcomeCompleted, storage.OutcomeRetried, storage.OutcomeDead, storage.OutcomeCancelled} {
 		m.finishedTotal.WithLabelValues(outcomeLabel(o))
 	}
@@ -236,7 +236,7 @@ func (m *metrics) settled(queue string, status storage.ItemStatus, outcome stora
 		}
 	case storage.ItemSettled, storage.ItemLost, storage.ItemNotFound, storage.ItemUnknown, storage.ItemKeyReused:
 		s.refused[status].Add(float64(n))
-	case storage.ItemAlreadySettled, storage.ItemHeld:
+	case storage.ItemAlreadySettled, storage.ItemLocked:
 	}
 }
 
@@ -316,7 +316,7 @@ func statusLabel(s storage.ItemStatus) string {
 		return "claim_settled"
 	case storage.ItemNotFound:
 		return "message_not_found"
-	case storage.ItemUnknown, storage.ItemHeld:
+	case storage.ItemUnknown, storage.ItemLocked:
 		return "row_locked"
 	case storage.ItemKeyReused:
 		return "idempotency_key_reused"
@@ -413,8 +413,8 @@ func (l *queueLabels) series(name string, fresh func(label string) *queueSeries)
 }
 
 // placed counts what became of messages that transactions of others enqueued (E12).
-func (m *metrics) placed(res storage.PlaceResult) {
-	m.placedTotal.WithLabelValues("placed").Add(float64(res.Placed))
+func (m *metrics) placed(res storage.IngestResult) {
+	m.placedTotal.WithLabelValues("placed").Add(float64(res.Inserted))
 	m.placedTotal.WithLabelValues("duplicate").Add(float64(res.Duplicates))
 	m.placedTotal.WithLabelValues("key_reused").Add(float64(res.Reused))
 	m.placedTotal.WithLabelValues("refused").Add(float64(res.Refused))

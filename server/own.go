@@ -22,10 +22,10 @@ const (
 // own does for transactions of others what comes after their commit (E12): it places what
 // they enqueued and finishes what they marked. Every replica does, all of them at once.
 type own struct {
-	store  storage.Own
+	store  storage.ClientTx
 	upkeep *upkeep
 	// placed, finished take what was done.
-	placed   func(storage.PlaceResult)
+	placed   func(storage.IngestResult)
 	finished func(storage.FinishResult)
 	// place, finish are told that there is something.
 	place, finish chan struct{}
@@ -50,10 +50,10 @@ func (o *own) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		o.loop(ctx, "place", o.place, func(ctx context.Context) (did, more bool, err error) {
-			res, err := o.store.Place(ctx, storage.PlaceParams{Limit: ownRows})
+			res, err := o.store.Ingest(ctx, storage.IngestParams{Limit: ownRows})
 			// Where it fails half-way, what it placed before is there.
 			o.placed(res)
-			return res.Placed+res.Duplicates+res.Reused+res.Refused > 0, res.More, err
+			return res.Inserted+res.Duplicates+res.Reused+res.Refused > 0, res.More, err
 		})
 	})
 	wg.Go(func() {
@@ -105,7 +105,7 @@ func (o *own) loop(ctx context.Context, what string, told chan struct{}, look fu
 }
 
 // ownPlaced wakes those who wait for what was placed.
-func (a *api) ownPlaced(res storage.PlaceResult) {
+func (a *api) ownPlaced(res storage.IngestResult) {
 	a.metrics.placed(res)
 	for _, r := range res.Ready {
 		a.dispatch.ReadyAt(r.QueueID, r.ReadyTime, res.Now)

@@ -17,7 +17,7 @@ import (
 
 // shelf is a storage in which own transactions leave things.
 type shelf struct {
-	storage.Own
+	storage.ClientTx
 
 	mu    sync.Mutex
 	left  int // messages to place, one at a call
@@ -25,19 +25,19 @@ type shelf struct {
 	at    []time.Time
 }
 
-func (s *shelf) Place(context.Context, storage.PlaceParams) (storage.PlaceResult, error) {
+func (s *shelf) Ingest(context.Context, storage.IngestParams) (storage.IngestResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.at = append(s.at, time.Now())
 	if s.fails > 0 {
 		s.fails--
-		return storage.PlaceResult{}, errors.New("away")
+		return storage.IngestResult{}, errors.New("away")
 	}
 	if s.left == 0 {
-		return storage.PlaceResult{}, nil
+		return storage.IngestResult{}, nil
 	}
 	s.left--
-	return storage.PlaceResult{Placed: 1, More: s.left > 0}, nil
+	return storage.IngestResult{Inserted: 1, More: s.left > 0}, nil
 }
 
 func (s *shelf) Finish(context.Context, storage.FinishParams) (storage.FinishResult, error) {

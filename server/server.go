@@ -61,7 +61,7 @@ type Config struct {
 	MaxStreamBytes int64
 	// JoinCalls joins concurrent calls that enqueue, settle or renew, and those that wait to claim
 	// from one queue, into one statement.
-	JoinCalls bool
+	Batching bool
 	// MaxConnectionAge is about the longest life of a connection, so that clients spread
 	// over new servers; 0: no limit.
 	MaxConnectionAge time.Duration
@@ -101,7 +101,7 @@ func DefaultConfig() Config {
 		PollInterval:     time.Second,
 		MaxWaiters:       10_000,
 		MaxStreamBytes:   256 << 20,
-		JoinCalls:        true,
+		Batching:         true,
 		MaxConnectionAge: 30 * time.Minute,
 		QueueLabels:      100,
 	}
@@ -231,7 +231,7 @@ func newAPI(cfg Config, store storage.Store, m *metrics) *api {
 		Own:    a.own.wake,
 		Logger: cfg.Logger, Metrics: m,
 		PollInterval: cfg.PollInterval, MaxWait: cfg.MaxWait, MaxWaiters: cfg.MaxWaiters,
-		ClaimsAlone: !cfg.JoinCalls, StatementTimeout: statementTimeout, MaxWireBytes: a.answerBytes,
+		ClaimsAlone: !cfg.Batching, StatementTimeout: statementTimeout, MaxWireBytes: a.answerBytes,
 		Now: now, Jitter: a.jitter,
 	})
 	return a
@@ -359,7 +359,7 @@ func (s *Server) drain(ctx context.Context) {
 		<-stopped
 	}
 	// What was claimed for callers that were sent elsewhere goes back before the end (C15).
-	s.api.dispatch.Settle(ctx)
+	s.api.dispatch.Wait(ctx)
 	s.log.InfoContext(ctx, "drained")
 }
 

@@ -98,7 +98,7 @@ type watchedClaim struct {
 
 func newSignals(store storage.Store, m *metrics, log *slog.Logger, now func() time.Time) *signals {
 	return &signals{
-		look: store.Look, metrics: m, log: log, now: now, wake: make(chan struct{}, 1),
+		look: store.CheckClaims, metrics: m, log: log, now: now, wake: make(chan struct{}, 1),
 		watched: map[storage.Ref]*watchedClaim{}, wanted: map[storage.Ref]struct{}{},
 	}
 }

@@ -184,7 +184,7 @@ func TestT6TheDatabaseFails(t *testing.T) {
 	m := h.claim()
 	p := h.pulse()
 	p.beat(renewItem(m))
-	h.faults.Inject(faults.Look, faults.Fault{Refuse: true, Times: 4})
+	h.faults.Inject(faults.CheckClaims, faults.Fault{Refuse: true, Times: 4})
 	_, err := h.revoke(m.GetMessage().GetMessageId(), true)
 	require.NoError(t, err)
 	p.signal(true, m)

@@ -29,7 +29,7 @@ const (
 	// sweepRows bounds what a page of the pass over all messages looks at: it only reads them.
 	sweepRows = 2 * upkeepRows
 	// countPause lies between two counts; they are part of what a hundred queues may cost (W4).
-	countPause = 2 * storage.CountEvery
+	countPause = 2 * storage.CountInterval
 	// countTimeout bounds a count of everything, which is made of many small statements.
 	countTimeout = 5 * time.Minute
 	// keyIdle is how long what is kept of an ordering key outlives its last message, about.
@@ -43,7 +43,7 @@ const (
 // replica does it, all of them at once. Where the message that ended was the head of its
 // ordering key the next one is claimable, so those who wait are woken, on every server.
 type upkeep struct {
-	store storage.Upkeep
+	store storage.Maintenance
 	// ready wakes those who wait for messages of the queues; overdue those from whom a scan hint
 	// may hide a message whose lease is over.
 	ready   func(queueIDs []int32, since time.Time)

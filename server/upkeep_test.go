@@ -18,7 +18,7 @@ import (
 // keeper is an upkeep of a database whose keys fill three pages, and in which every call
 // makes a message claimable.
 type keeper struct {
-	storage.Upkeep
+	storage.Maintenance
 
 	mu    sync.Mutex
 	pages []int64
@@ -108,7 +108,7 @@ func TestUpkeep_O9_KeysGoPageByPage(t *testing.T) {
 // hanging is an upkeep of a database that hangs once, for as long as hang, in the first call of
 // each loop.
 type hanging struct {
-	storage.Upkeep
+	storage.Maintenance
 
 	hang time.Duration
 

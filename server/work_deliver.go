@@ -60,7 +60,7 @@ func (w *work) deliver(ctx context.Context) {
 		answer, err := w.claim(ctx, d)
 		switch {
 		case ctx.Err() != nil:
-			w.api.dispatch.GiveBack(answer) //nolint:contextcheck // the give-back outlives the stream
+			w.api.dispatch.Unclaim(answer) //nolint:contextcheck // the give-back outlives the stream
 			return
 		case err != nil:
 			if !w.patient(ctx, d, err) {
@@ -135,13 +135,13 @@ func pokedWithin(ctx context.Context, told <-chan struct{}, d time.Duration) boo
 }
 
 // claim makes one claim, with the settings of the queue as they are by now.
-func (w *work) claim(ctx context.Context, d *delivering) (dispatch.Answer, error) {
+func (w *work) claim(ctx context.Context, d *delivering) (dispatch.Result, error) {
 	q, err := w.api.catalog.get(ctx, d.req.Name)
 	switch {
 	case errors.Is(err, storage.ErrQueueNotFound):
 		d.req.Queue = storage.Queue{} // the claim waits: the queue may appear
 	case err != nil:
-		return dispatch.Answer{}, err
+		return dispatch.Result{}, err
 	default:
 		d.req.Queue = q
 	}
@@ -171,7 +171,7 @@ func (d *delivering) rest(ctx context.Context) {
 
 // tooLarge gives back the one message that does not fit beside what is outstanding: a claim
 // may always return one. It is asked for again when there is room.
-func (w *work) tooLarge(d *delivering, answer dispatch.Answer) bool {
+func (w *work) tooLarge(d *delivering, answer dispatch.Result) bool {
 	limit := w.start.GetMaxOutstandingBytes()
 	size := int64(len(answer.Messages[0].Message.Payload))
 	if limit == 0 || len(answer.Messages) > 1 {
@@ -181,12 +181,12 @@ func (w *work) tooLarge(d *delivering, answer dispatch.Answer) bool {
 		return false
 	}
 	d.need = size
-	w.api.dispatch.GiveBack(answer)
+	w.api.dispatch.Unclaim(answer)
 	return true
 }
 
 // send sends the messages of an answer. Those that could not be sent go back (C15).
-func (w *work) send(ctx context.Context, d *delivering, answer dispatch.Answer) bool {
+func (w *work) send(ctx context.Context, d *delivering, answer dispatch.Result) bool {
 	a, ms := w.api, answer.Messages
 	a.noteClaims(answer)
 	d.need = 0
@@ -207,7 +207,7 @@ func (w *work) send(ctx context.Context, d *delivering, answer dispatch.Answer) 
 	}})
 	w.watch.delivered(ms, answer.Now, answer.Sent, err)
 	if err != nil {
-		a.dispatch.GiveBack(answer) //nolint:contextcheck // the give-back outlives the stream
+		a.dispatch.Unclaim(answer) //nolint:contextcheck // the give-back outlives the stream
 		return false
 	}
 	a.metrics.claimed(d.req.Name, len(ms))

@@ -25,4 +25,4 @@ func (c *CountCost) Lap(now time.Time) {
 }
 
 // Rest is how long nobody counts after it.
-func (c *CountCost) Rest() time.Duration { return max(CountEvery, CountRest*c.sum) }
+func (c *CountCost) Pause() time.Duration { return max(CountInterval, CountPauseFactor*c.sum) }

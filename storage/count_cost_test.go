@@ -17,9 +17,9 @@ func TestL3ACountRestsForWhatItCostAndNotForAHang(t *testing.T) {
 			at = at.Add(d)
 			c.Lap(at)
 		}
-		return c.Rest()
+		return c.Pause()
 	}
-	require.Equal(t, CountEvery, rest(time.Millisecond))
-	require.Equal(t, CountRest*600*time.Millisecond, rest(200*time.Millisecond, 200*time.Millisecond, 200*time.Millisecond))
+	require.Equal(t, CountInterval, rest(time.Millisecond))
+	require.Equal(t, CountPauseFactor*600*time.Millisecond, rest(200*time.Millisecond, 200*time.Millisecond, 200*time.Millisecond))
 	require.LessOrEqual(t, rest(time.Millisecond, 9*time.Second, time.Millisecond), 6*time.Second, "the database hung")
 }

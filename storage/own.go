@@ -14,10 +14,10 @@ const TransactionContract = 1
 // commit. Both are safe on every replica at once, work in small transactions, whole or not
 // at all, and pass over what another replica is at. What one call leaves, the next one
 // takes up. The server calls each of them at least once a second.
-type Own interface {
+type ClientTx interface {
 	// Place makes messages of what was committed to incoming: positions, ready times,
 	// idempotency and ordering keys are decided here.
-	Place(ctx context.Context, p PlaceParams) (PlaceResult, error)
+	Ingest(ctx context.Context, p IngestParams) (IngestResult, error)
 	// Finish settles what committed transactions have marked, each as its mark says, with
 	// the same end as Settle has.
 	Finish(ctx context.Context, p FinishParams) (FinishResult, error)
@@ -27,17 +27,17 @@ type Own interface {
 }
 
 // PlaceParams bounds one call of Place.
-type PlaceParams struct {
+type IngestParams struct {
 	// Limit bounds the messages looked at; at least 1.
 	Limit int
 }
 
 // PlaceResult tells what one call of Place did.
-type PlaceResult struct {
+type IngestResult struct {
 	// Placed messages are there now; Duplicates vanished, since their idempotency key names
 	// a message of the same content (E1); Reused became dead messages that say so, since it
 	// names one of other content (E3).
-	Placed, Duplicates, Reused int
+	Inserted, Duplicates, Reused int
 	// Refused rows can never become messages, for example since their queue is gone. They
 	// stay where they are for an operator to look at, and are passed over from now on.
 	Refused int

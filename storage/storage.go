@@ -16,9 +16,9 @@ import (
 // run a write again after an error that does not prove its rollback (D8).
 type Store interface {
 	Admin
-	Upkeep
+	Maintenance
 	Operator
-	Own
+	ClientTx
 
 	// Capabilities never changes after Open.
 	Capabilities() Capabilities
@@ -44,14 +44,14 @@ type Store interface {
 	// GiveBack returns claims whose caller went away before it had them, attempt
 	// refunded, claimable at once (C15). Claims that a repeat of the same claim id has
 	// received in the meantime stay as they are, all of them; GivenBack tells.
-	GiveBack(ctx context.Context, p GiveBackParams) (GiveBackResult, error)
+	Unclaim(ctx context.Context, p UnclaimParams) (UnclaimResult, error)
 
 	// FirstReady looks for claimable messages that the hints of a claim would hide (W7): for
 	// each place of p.Below the first one of its priority that stands before it. It reads
 	// from the start of the ready set to those places, in time that grows with what lies
 	// there, and changes and locks nothing; what somebody has locked counts as it was before.
 	// Of the priorities that have no place it names some, with their first claimable message.
-	FirstReady(ctx context.Context, p FirstReadyParams) (FirstReadyResult, error)
+	ProbeReady(ctx context.Context, p ProbeReadyParams) (ProbeReadyResult, error)
 
 	// Renew sets lease ends anew, each item for itself (R1 to R7).
 	Renew(ctx context.Context, p RenewParams) (RenewResult, error)
@@ -64,7 +64,7 @@ type Store interface {
 	// is cheap where all of them are held, which ItemApplied says, without a LeaseEnd. A
 	// claim whose lease is over and that nobody has ended since is told as held, since a
 	// renewal of it may be about to commit; every other answer is final. T6.
-	Look(ctx context.Context, claims []HeldClaim) (RenewResult, error)
+	CheckClaims(ctx context.Context, claims []HeldClaim) (RenewResult, error)
 
 	// Notify tells the other servers what n says. It is sent after the commit and may be
 	// lost. Without Capabilities.Notifications it does nothing.
@@ -145,7 +145,7 @@ type EnqueueParams struct {
 	// answered EnqueueHeld. It is for calls that were locked out together (E6), and costs a
 	// statement more. A backend finds what it can without a wait worth naming; what it does not
 	// find is waited for as always, up to LockWait.
-	FindHeld bool
+	FindLocked bool
 }
 
 // NewMessage is a message to insert. At most one of Delay and AvailableTime is set;
@@ -182,7 +182,7 @@ const (
 	EnqueueKeyReused
 	// EnqueueHeld: another session holds a key of the message, and EnqueueParams.FindHeld is
 	// set; nothing of the whole call was inserted. E6.
-	EnqueueHeld
+	EnqueueLocked
 )
 
 // Enqueued answers one NewMessage.
@@ -215,7 +215,7 @@ type ClaimParams struct {
 	// is not found by this call. Nil scans everything. Where it is not nil, though it be empty,
 	// delayed messages that a claim moves to the ready set become ready now, since the hints
 	// of another server would hide them by their old time.
-	ScanFrom []ScanHint
+	ScanFrom []ScanCursor
 	// DueFrom is a ready time before which no delayed message is left, as far as the caller
 	// knows. Only a hint like ScanFrom; a backend may look at all of them.
 	DueFrom time.Time
@@ -223,16 +223,16 @@ type ClaimParams struct {
 
 // ScanHint is a place in the ready set: the row of a priority with this ready time and
 // position, or the first one after it. A backend may take the ready time alone.
-type ScanHint struct {
+type ScanCursor struct {
 	Priority  int32
 	ReadyTime time.Time
 	Position  int64
 }
 
 // FirstReadyParams names places of a queue, at most one of a priority.
-type FirstReadyParams struct {
+type ProbeReadyParams struct {
 	QueueID int32
-	Below   []ScanHint
+	Below   []ScanCursor
 	// DueBelow is the DueFrom of a claim.
 	DueBelow time.Time
 }
@@ -249,7 +249,7 @@ type FirstReady struct {
 
 // FirstReadyResult has all priorities that were named, and of those that the ready set has
 // besides some, the largest first.
-type FirstReadyResult struct {
+type ProbeReadyResult struct {
 	Priorities []FirstReady
 	// Due is the earliest ready time before DueBelow of a delayed message, zero where there
 	// is none.
@@ -337,15 +337,15 @@ type HeldClaim struct {
 }
 
 // GiveBackParams is one call of Claim whose caller went away.
-type GiveBackParams struct {
+type UnclaimParams struct {
 	QueueID int32
 	ClaimID ClaimID // zero where the call had none
 	Claims  []HeldClaim
 }
 
 // GiveBackResult tells what was given back.
-type GiveBackResult struct {
-	GivenBack int
+type UnclaimResult struct {
+	Unclaimed int
 	Now       time.Time
 }
 
@@ -359,7 +359,7 @@ type Notice struct {
 	Claims []Ref
 	// Own: a transaction of somebody's own was committed that has something to place or to
 	// finish (E12). It is only received: whoever commits sends it.
-	Own bool
+	ClientTx bool
 	// Hello tells of a server, where it has a number. The one that sends it hears it too.
 	Hello Hello
 }
@@ -396,7 +396,7 @@ const (
 	ItemKeyReused
 	// ItemHeld: another session holds the row and LockWait is set. Nothing changed by this
 	// call. Only the call without a LockWait finds out more.
-	ItemHeld
+	ItemLocked
 )
 
 // LostCause says why a claim is lost. S8.

@@ -9,7 +9,7 @@ import (
 // every replica at once, works in small transactions (no row is locked for longer than
 // 100 ms) and never waits for a row: what somebody else has locked is left for the next
 // time.
-type Upkeep interface {
+type Maintenance interface {
 	// Sweep ends messages that no claim may take any more.
 	Sweep(ctx context.Context, p SweepParams) (SweepResult, error)
 	// Retain deletes finished messages that have passed the retention of their queue.
@@ -128,9 +128,9 @@ type Vacuumer interface {
 type VacuumStats struct {
 	// Done removed most of what was dead. InVain removed little, since some session holds a snapshot
 	// in which it lives. TimedOut took too long and were given up, Failed failed in another way.
-	Done, InVain, TimedOut, Failed int64
+	Done, Ineffective, TimedOut, Failed int64
 	// Took is the time of all of them together.
-	Took time.Duration
+	Duration time.Duration
 	// Last is when the last one was done, on the clock of the process; zero where none was.
 	Last time.Time
 	// Tables is how many tables the role may vacuum, as was seen last, and Dead how many rows of
@@ -156,9 +156,9 @@ type CountResult struct {
 // The pace of counts, the same for every backend.
 const (
 	// CountEvery is the least time between two counts.
-	CountEvery = 2 * time.Second
+	CountInterval = 2 * time.Second
 	// CountRest is how many times as long as a count took is rested after it.
-	CountRest = 20
+	CountPauseFactor = 20
 )
 
 // CancelParams names a message by its reference, or by its idempotency key where Ref is

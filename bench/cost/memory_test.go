@@ -92,8 +92,8 @@ func (m *memory) Claim(_ context.Context, p storage.ClaimParams) (storage.ClaimR
 	return res, nil
 }
 
-func (m *memory) GiveBack(_ context.Context, p storage.GiveBackParams) (storage.GiveBackResult, error) {
-	return storage.GiveBackResult{GivenBack: len(p.Claims), Now: m.statement()}, nil
+func (m *memory) Unclaim(_ context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
+	return storage.UnclaimResult{Unclaimed: len(p.Claims), Now: m.statement()}, nil
 }
 
 func (m *memory) Renew(_ context.Context, p storage.RenewParams) (storage.RenewResult, error) {
@@ -130,7 +130,7 @@ func (m *memory) Settle(_ context.Context, p storage.SettleParams) (storage.Sett
 	return res, nil
 }
 
-func (m *memory) Look(_ context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
+func (m *memory) CheckClaims(_ context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	res := storage.RenewResult{Items: make([]storage.Renewed, len(claims)), Now: m.statement()}
 	for i := range res.Items {
 		res.Items[i].Status = storage.ItemApplied
@@ -191,8 +191,8 @@ func (m *memory) Count(context.Context, storage.CountParams) (storage.CountResul
 	return storage.CountResult{}, nil
 }
 
-func (m *memory) Place(context.Context, storage.PlaceParams) (storage.PlaceResult, error) {
-	return storage.PlaceResult{Now: time.Now()}, nil
+func (m *memory) Ingest(context.Context, storage.IngestParams) (storage.IngestResult, error) {
+	return storage.IngestResult{Now: time.Now()}, nil
 }
 
 func (m *memory) Finish(context.Context, storage.FinishParams) (storage.FinishResult, error) {

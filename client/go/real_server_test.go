@@ -86,7 +86,7 @@ func newWorld(t *testing.T) *world {
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queue.db")})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
-	w := &world{store: &hooks{Store: store}, addr: testserver.Anywhere}
+	w := &world{store: &hooks{Store: store}, addr: testserver.AnyPort}
 	w.start(t)
 	w.proxy = proxy.New(t, w.addr)
 	w.admin = queueboxv1.NewAdminServiceClient(w.dial(t, w.addr).Conn())

@@ -209,14 +209,14 @@ func (d *database) transaction(t require.TestingT, what, text string, args ...an
 }
 
 // hold locks a row in another session until release is called.
-func (d *database) hold(t require.TestingT, ref storage.Ref, how storagetest.HoldKind) func(t require.TestingT, commit bool) {
+func (d *database) hold(t require.TestingT, ref storage.Ref, how storagetest.LockKind) func(t require.TestingT, commit bool) {
 	text := "SELECT m.id FROM queuebox.message AS m WITH (UPDLOCK, ROWLOCK) WHERE m.queue_id = @p1 AND m.id = @p2"
 	switch how {
-	case storagetest.HoldLock:
-	case storagetest.HoldUpdate:
+	case storagetest.LockOnly:
+	case storagetest.LockAndUpdate:
 		text = `UPDATE queuebox.message WITH (ROWLOCK) SET wire_bytes = wire_bytes OUTPUT inserted.id
 			WHERE queue_id = @p1 AND id = @p2`
-	case storagetest.HoldExtend:
+	case storagetest.LockAndExtend:
 		text = `UPDATE queuebox.message WITH (ROWLOCK) SET lease_end = DATEADD(hour, 1, lease_end) OUTPUT inserted.id
 			WHERE queue_id = @p1 AND id = @p2`
 	}
@@ -300,25 +300,25 @@ func (d *database) instance() *storagetest.Instance {
 		}
 	}
 	in := &storagetest.Instance{
-		Store:   d.store,
-		Another: func(t *testing.T) storage.Store { t.Helper(); return open(t, d.config) },
-		Row:     func(t *testing.T, ref storage.Ref) map[string]string { t.Helper(); return d.row(t, ref) },
-		Dump:    func(t *testing.T) string { t.Helper(); return d.dump(t) },
-		Sever:   func(t *testing.T) { t.Helper(); d.sever(t) },
-		Waiting: func(t *testing.T) bool { t.Helper(); return d.waiting(t) },
-		Leased:  d.leased,
-		Own:     d.own(),
+		Store:       d.store,
+		OpenReplica: func(t *testing.T) storage.Store { t.Helper(); return open(t, d.config) },
+		Row:         func(t *testing.T, ref storage.Ref) map[string]string { t.Helper(); return d.row(t, ref) },
+		Dump:        func(t *testing.T) string { t.Helper(); return d.dump(t) },
+		Disconnect:  func(t *testing.T) { t.Helper(); d.sever(t) },
+		Waiting:     func(t *testing.T) bool { t.Helper(); return d.waiting(t) },
+		Leased:      d.leased,
+		ClientTx:    d.own(),
 	}
-	in.Hold = func(t *testing.T, ref storage.Ref, how storagetest.HoldKind) func() {
+	in.LockRow = func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 		t.Helper()
 		end := ends(t, d.hold(t, ref, how))
 		return func() { t.Helper(); end(true) }
 	}
-	in.HoldClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
+	in.BeginClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 		t.Helper()
 		return ends(t, d.holdClaim(t, ref, token, leaseEnd))
 	}
-	in.HoldIdempotencyKey = func(t *testing.T, queueID int32, key string) func(bool) {
+	in.LockIdempotencyKey = func(t *testing.T, queueID int32, key string) func(bool) {
 		t.Helper()
 		return ends(t, d.holdKey(t, queueID, key))
 	}

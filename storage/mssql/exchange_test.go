@@ -475,11 +475,11 @@ func TestC15_GiveBackOnTheWire(t *testing.T) {
 		"now":       always(rows([]string{"now"}, []any{fakeNow})),
 		"held_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
 	})
-	res, err := store.GiveBack(t.Context(), storage.GiveBackParams{
+	res, err := store.Unclaim(t.Context(), storage.UnclaimParams{
 		QueueID: 7, ClaimID: storage.ClaimID{1}, Claims: []storage.HeldClaim{{Ref: storage.Ref{QueueID: 7, Position: 20}, Token: token}},
 	})
 	require.NoError(t, err)
-	require.Equal(t, 1, res.GivenBack)
+	require.Equal(t, 1, res.Unclaimed)
 	require.Equal(t, []string{
 		"begin", "now", "claim_call_drop: @list nvarchar(max), @queue_id int", "held_lock" + declaredList, "give_back" + declaredList, "commit",
 	}, x.heard())

@@ -24,14 +24,14 @@ var levels = map[string]sql.IsolationLevel{
 }
 
 // own gives the suite sessions outside the store.
-func (d *database) own() *storagetest.OwnSessions {
+func (d *database) own() *storagetest.ClientSessions {
 	is := func(err error, numbers ...int32) bool {
 		e, ok := errors.AsType[mssqldb.Error](err)
 		return ok && slices.Contains(numbers, e.Number)
 	}
-	return &storagetest.OwnSessions{
+	return &storagetest.ClientSessions{
 		Levels: []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "SNAPSHOT"},
-		Begin: func(t require.TestingT, level string) storagetest.OwnSession {
+		Begin: func(t require.TestingT, level string) storagetest.ClientSession {
 			ctx := context.Background()
 			conn, err := d.db.Conn(ctx)
 			require.NoError(t, err)

@@ -264,17 +264,17 @@ func changed(res sql.Result, err error) (int64, error) {
 }
 
 // hold locks a row in another session until release is called.
-func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.HoldKind) func() {
+func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
 	end := d.transaction(t, "there is no row to hold", func(ctx context.Context, conn *sql.Conn) (n int64, err error) {
 		switch how {
-		case storagetest.HoldUpdate:
+		case storagetest.LockAndUpdate:
 			return changed(conn.ExecContext(ctx, "UPDATE message SET wire_bytes = wire_bytes WHERE queue_id = ? AND id = ?",
 				ref.QueueID, ref.Position/2))
-		case storagetest.HoldExtend:
+		case storagetest.LockAndExtend:
 			return changed(conn.ExecContext(ctx, "UPDATE message SET lease_end = lease_end + INTERVAL 1 HOUR WHERE queue_id = ? AND id = ?",
 				ref.QueueID, ref.Position/2))
-		case storagetest.HoldLock:
+		case storagetest.LockOnly:
 		}
 		err = conn.QueryRowContext(ctx, "SELECT 1 FROM message WHERE queue_id = ? AND id = ? FOR UPDATE", ref.QueueID, ref.Position/2).Scan(&n)
 		return n, err
@@ -374,23 +374,23 @@ func (d *database) waiting(t testing.TB) (n int) {
 func (d *database) instance(t testing.TB) *storagetest.Instance {
 	t.Helper()
 	in := &storagetest.Instance{
-		Store:   d.store,
-		Another: func(t *testing.T) storage.Store { t.Helper(); return open(t, d.config) },
-		Row:     func(t *testing.T, ref storage.Ref) map[string]string { t.Helper(); return d.row(t, ref) },
-		Dump:    func(t *testing.T) string { t.Helper(); return d.dump(t) },
-		Sever:   func(t *testing.T) { t.Helper(); d.sever(t) },
-		Waiting: func(t *testing.T) bool { t.Helper(); return d.waiting(t) > 0 },
-		Own:     d.ownSessions(t),
+		Store:       d.store,
+		OpenReplica: func(t *testing.T) storage.Store { t.Helper(); return open(t, d.config) },
+		Row:         func(t *testing.T, ref storage.Ref) map[string]string { t.Helper(); return d.row(t, ref) },
+		Dump:        func(t *testing.T) string { t.Helper(); return d.dump(t) },
+		Disconnect:  func(t *testing.T) { t.Helper(); d.sever(t) },
+		Waiting:     func(t *testing.T) bool { t.Helper(); return d.waiting(t) > 0 },
+		ClientTx:    d.ownSessions(t),
 	}
-	in.Hold = func(t *testing.T, ref storage.Ref, how storagetest.HoldKind) func() {
+	in.LockRow = func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 		t.Helper()
 		return d.hold(t, ref, how)
 	}
-	in.HoldClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
+	in.BeginClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 		t.Helper()
 		return d.holdClaim(t, ref, token, leaseEnd)
 	}
-	in.HoldIdempotencyKey = func(t *testing.T, queueID int32, key string) func(bool) {
+	in.LockIdempotencyKey = func(t *testing.T, queueID int32, key string) func(bool) {
 		t.Helper()
 		return d.holdKey(t, queueID, key)
 	}

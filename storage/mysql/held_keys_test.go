@@ -36,18 +36,18 @@ func TestE6AJoinedCallWaitsForNoHeldOrderingKey(t *testing.T) {
 	start := time.Now()
 	_, err = d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: wait})
 	require.ErrorIs(t, err, storage.ErrLocked)
-	res, err := d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: wait, FindHeld: true})
+	res, err := d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: wait, FindLocked: true})
 	require.NoError(t, err)
-	require.Equal(t, []storage.EnqueueStatus{storage.EnqueueHeld, 0, 0},
+	require.Equal(t, []storage.EnqueueStatus{storage.EnqueueLocked, 0, 0},
 		[]storage.EnqueueStatus{res.Items[0].Status, res.Items[1].Status, res.Items[2].Status})
 	settled, err := d.store.Settle(t.Context(), storage.SettleParams{Items: items, LockWait: wait})
 	require.NoError(t, err)
 	only, err := d.store.Settle(t.Context(), storage.SettleParams{Items: items[:1], LockWait: wait})
 	require.NoError(t, err)
 	require.Less(t, time.Since(start), soonest)
-	require.Equal(t, []storage.ItemStatus{storage.ItemHeld, storage.ItemApplied, storage.ItemApplied},
+	require.Equal(t, []storage.ItemStatus{storage.ItemLocked, storage.ItemApplied, storage.ItemApplied},
 		[]storage.ItemStatus{settled.Items[0].Status, settled.Items[1].Status, settled.Items[2].Status})
-	require.Equal(t, storage.ItemHeld, only.Items[0].Status)
+	require.Equal(t, storage.ItemLocked, only.Items[0].Status)
 	require.False(t, only.Now.IsZero())
 	require.Equal(t, "1", d.lines(t, "SELECT COUNT(*) FROM message")[0], "nothing was inserted")
 

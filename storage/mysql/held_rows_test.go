@@ -30,11 +30,11 @@ func TestS13AMomentIsNoWaitForAPlace(t *testing.T) {
 		var releases []func()
 		var waiting []<-chan result[storage.SettleResult]
 		for _, c := range claimed[:4] {
-			releases = append(releases, d.hold(t, c.Message.Ref, storagetest.HoldLock))
+			releases = append(releases, d.hold(t, c.Message.Ref, storagetest.LockOnly))
 			waiting = append(waiting, settling(c))
 		}
 		d.waits(t, 4, "the slow lane is full")
-		release := d.hold(t, claimed[4].Message.Ref, storagetest.HoldLock)
+		release := d.hold(t, claimed[4].Message.Ref, storagetest.LockOnly)
 		before := rolledBack()
 		fifth := settling(claimed[4])
 		require.Eventually(t, func() bool { return rolledBack() != before }, soon, pollEvery, "its first try has met the lock")

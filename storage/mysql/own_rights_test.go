@@ -83,9 +83,9 @@ func TestE12AWorkerNeedsExecuteAlone(t *testing.T) {
 	done, err := d.store.Finish(t.Context(), storage.FinishParams{Limit: 10})
 	require.NoError(t, err)
 	require.Len(t, done.Finished, 1)
-	placed, err := d.store.Place(t.Context(), storage.PlaceParams{Limit: 10})
+	placed, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
 	require.NoError(t, err)
-	require.Equal(t, 1, placed.Placed)
+	require.Equal(t, 1, placed.Inserted)
 
 	for _, text := range []string{"SELECT token FROM @.message", "SELECT payload FROM @.incoming", "UPDATE @.message SET state = 0"} {
 		_, err := db.ExecContext(t.Context(), inDatabase(text, d.name))
@@ -204,13 +204,13 @@ func TestE12AKeyThatSomebodyHasKeepsNoOtherMessageBack(t *testing.T) {
 		err = conn.QueryRowContext(ctx, "SELECT 1 FROM ordering_key FORCE INDEX (ordering_key_name) WHERE queue_id = ? AND name = 'a' FOR UPDATE", q.ID).Scan(&n)
 		return n, err
 	})
-	done, err := d.store.Place(t.Context(), storage.PlaceParams{Limit: 10})
+	done, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
 	require.NoError(t, err)
-	require.Equal(t, 2, done.Placed)
+	require.Equal(t, 2, done.Inserted)
 	end(true)
-	done, err = d.store.Place(t.Context(), storage.PlaceParams{Limit: 10})
+	done, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
 	require.NoError(t, err)
-	require.Equal(t, 2, done.Placed)
+	require.Equal(t, 2, done.Inserted)
 	require.Equal(t, []string{"2"}, d.lines(t, "SELECT COUNT(*) FROM message WHERE key_id IS NOT NULL AND place = 2"), "behind %v", claimed.Message.Ref)
 }
 

@@ -58,16 +58,16 @@ func (d *database) stranger(t require.TestingT, db *sql.DB) *sql.Conn {
 }
 
 // ownSessions gives the suite sessions outside the store.
-func (d *database) ownSessions(t testing.TB) *storagetest.OwnSessions {
+func (d *database) ownSessions(t testing.TB) *storagetest.ClientSessions {
 	t.Helper()
 	db := d.strangers(t)
 	number := func(err error, numbers ...uint16) bool {
 		e, ok := errors.AsType[*drivermysql.MySQLError](err)
 		return ok && slices.Contains(numbers, e.Number)
 	}
-	return &storagetest.OwnSessions{
+	return &storagetest.ClientSessions{
 		Levels: []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"},
-		Begin: func(t require.TestingT, level string) storagetest.OwnSession {
+		Begin: func(t require.TestingT, level string) storagetest.ClientSession {
 			conn := d.stranger(t, db)
 			for _, text := range []string{"SET SESSION TRANSACTION ISOLATION LEVEL " + level, "START TRANSACTION"} {
 				_, err := conn.ExecContext(context.Background(), text)

@@ -96,7 +96,7 @@ func TestD8RoundTripsOfEachCall(t *testing.T) {
 		require.Equal(t, storage.ItemApplied, r.Items[0].Status)
 	})
 	most("look", 1, func() {
-		r, err := s.Look(t.Context(), held())
+		r, err := s.CheckClaims(t.Context(), held())
 		require.NoError(t, err)
 		require.False(t, r.Now.IsZero())
 	})
@@ -110,9 +110,9 @@ func TestD8RoundTripsOfEachCall(t *testing.T) {
 	most("retry", 4, apply(storage.ActionRetry, storage.ItemApplied))
 	most("claim with a claim id", 5, take(10, 10, storage.ClaimID{2}))
 	most("give back", 3, func() {
-		r, err := s.GiveBack(t.Context(), storage.GiveBackParams{QueueID: q.ID, ClaimID: storage.ClaimID{2}, Claims: held()})
+		r, err := s.Unclaim(t.Context(), storage.UnclaimParams{QueueID: q.ID, ClaimID: storage.ClaimID{2}, Claims: held()})
 		require.NoError(t, err)
-		require.Equal(t, 10, r.GivenBack)
+		require.Equal(t, 10, r.Unclaimed)
 		require.False(t, r.Now.IsZero())
 	})
 	enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Delay = time.Microsecond }) // over before anybody can ask

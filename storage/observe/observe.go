@@ -108,15 +108,15 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (res storage.C
 }
 
 // GiveBack is measured.
-func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (res storage.GiveBackResult, err error) {
+func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (res storage.UnclaimResult, err error) {
 	defer s.observe("GiveBack", s.now(), &err)
-	return s.next.GiveBack(ctx, p)
+	return s.next.Unclaim(ctx, p)
 }
 
 // FirstReady is measured.
-func (s *Store) FirstReady(ctx context.Context, p storage.FirstReadyParams) (res storage.FirstReadyResult, err error) {
+func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (res storage.ProbeReadyResult, err error) {
 	defer s.observe("FirstReady", s.now(), &err)
-	return s.next.FirstReady(ctx, p)
+	return s.next.ProbeReady(ctx, p)
 }
 
 // Renew is measured.
@@ -132,9 +132,9 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (res storage
 }
 
 // Look is measured.
-func (s *Store) Look(ctx context.Context, claims []storage.HeldClaim) (res storage.RenewResult, err error) {
+func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (res storage.RenewResult, err error) {
 	defer s.observe("Look", s.now(), &err)
-	return s.next.Look(ctx, claims)
+	return s.next.CheckClaims(ctx, claims)
 }
 
 // Notify is measured.
@@ -282,9 +282,9 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (res storage.B
 }
 
 // Place is measured.
-func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (res storage.PlaceResult, err error) {
+func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (res storage.IngestResult, err error) {
 	defer s.observe("Place", s.now(), &err)
-	return s.next.Place(ctx, p)
+	return s.next.Ingest(ctx, p)
 }
 
 // Finish is measured.

@@ -40,10 +40,10 @@ func (v *vacuum) Collect(ch chan<- prometheus.Metric) {
 	if v.store != nil {
 		st = v.store.Vacuums()
 	}
-	for result, n := range map[string]int64{"done": st.Done, "in_vain": st.InVain, "timed_out": st.TimedOut, "failed": st.Failed} {
+	for result, n := range map[string]int64{"done": st.Done, "in_vain": st.Ineffective, "timed_out": st.TimedOut, "failed": st.Failed} {
 		ch <- prometheus.MustNewConstMetric(v.total, prometheus.CounterValue, float64(n), result)
 	}
-	ch <- prometheus.MustNewConstMetric(v.seconds, prometheus.CounterValue, st.Took.Seconds())
+	ch <- prometheus.MustNewConstMetric(v.seconds, prometheus.CounterValue, st.Duration.Seconds())
 	last := 0.0
 	if !st.Last.IsZero() {
 		last = float64(st.Last.UnixMilli()) / 1000

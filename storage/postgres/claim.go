@@ -24,9 +24,9 @@ type segments struct {
 	hinted          []bool
 }
 
-func segmentsOf(hints []storage.ScanHint) segments {
+func segmentsOf(hints []storage.ScanCursor) segments {
 	sorted := slices.Clone(hints)
-	slices.SortFunc(sorted, func(a, b storage.ScanHint) int {
+	slices.SortFunc(sorted, func(a, b storage.ScanCursor) int {
 		return cmp.Or(
 			cmp.Compare(b.Priority, a.Priority), a.ReadyTime.Compare(b.ReadyTime), cmp.Compare(a.Position, b.Position),
 		)
@@ -156,11 +156,11 @@ func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storag
 		if call.Status != storage.ClaimServed || len(call.Messages) == 0 {
 			continue
 		}
-		back := storage.GiveBackParams{QueueID: p.QueueID, ClaimID: p.Calls[i].ClaimID}
+		back := storage.UnclaimParams{QueueID: p.QueueID, ClaimID: p.Calls[i].ClaimID}
 		for _, m := range call.Messages {
 			back.Claims = append(back.Claims, storage.HeldClaim{Ref: m.Message.Ref, Token: m.Token})
 		}
-		if r, err := s.GiveBack(ctx, back); err != nil || r.GivenBack != len(back.Claims) {
+		if r, err := s.Unclaim(ctx, back); err != nil || r.Unclaimed != len(back.Claims) {
 			failed = fmt.Errorf("postgres: claim: %w: some messages stay leased: %w", storage.ErrOutcomeUnknown, failed)
 		}
 	}

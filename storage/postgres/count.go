@@ -225,7 +225,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 		}
 	}
 	cost.Lap(time.Now()) //nolint:forbidigo // the last one
-	err = s.write(ctx, "count", step{sql: s.sql.countDone, args: []any{me, cost.Rest().Microseconds()}})
+	err = s.write(ctx, "count", step{sql: s.sql.countDone, args: []any{me, cost.Pause().Microseconds()}})
 	return storage.CountResult{Counted: total}, err
 }
 

@@ -154,7 +154,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	if err != nil {
 		return storage.EnqueueResult{}, err
 	}
-	if p.FindHeld && p.LockWait > 0 {
+	if p.FindLocked && p.LockWait > 0 {
 		if out, some := s.findHeld(ctx, p.Messages); some {
 			return out, nil
 		}

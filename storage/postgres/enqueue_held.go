@@ -76,7 +76,7 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 			continue // what stands behind the last comma
 		}
 		for _, i := range users[k] {
-			out.Items[i].Status, some = storage.EnqueueHeld, true
+			out.Items[i].Status, some = storage.EnqueueLocked, true
 		}
 	}
 	return out, some

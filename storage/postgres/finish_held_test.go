@@ -26,7 +26,7 @@ func TestE12AHeldOrderingKeyKeepsItsOwnMarksAlone(t *testing.T) {
 	s.end(t, "BEGIN")
 	s.run(t, "lock_names", []int32{q.ID}, []string{"a"})
 	finished := func() (refs []storage.Ref) {
-		r, err := d.store.(storage.Own).Finish(context.WithoutCancel(t.Context()), storage.FinishParams{Limit: 100})
+		r, err := d.store.(storage.ClientTx).Finish(context.WithoutCancel(t.Context()), storage.FinishParams{Limit: 100})
 		require.NoError(t, err)
 		for _, f := range r.Finished {
 			refs = append(refs, f.Ref)

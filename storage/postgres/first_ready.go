@@ -13,9 +13,9 @@ import (
 const maxPresent = 64
 
 // FirstReady implements storage.Store. W7.
-func (s *Store) FirstReady(ctx context.Context, p storage.FirstReadyParams) (storage.FirstReadyResult, error) {
+func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	var (
-		out             storage.FirstReadyResult
+		out             storage.ProbeReadyResult
 		priorities      []int32
 		times           []time.Time
 		positions       []int64
@@ -32,7 +32,7 @@ func (s *Store) FirstReady(ctx context.Context, p storage.FirstReadyParams) (sto
 	err := s.read(ctx, "first ready", step{
 		sql: s.sql.firstReady, args: []any{p.QueueID, priorities, times, positions, highest, lowest, maxPresent, p.DueBelow},
 		scan: each(
-			func() { out = storage.FirstReadyResult{} },
+			func() { out = storage.ProbeReadyResult{} },
 			func(r pgx.Rows) error {
 				var priority *int32
 				var at, due *time.Time
@@ -54,7 +54,7 @@ func (s *Store) FirstReady(ctx context.Context, p storage.FirstReadyParams) (sto
 		),
 	})
 	if err != nil {
-		return storage.FirstReadyResult{}, err
+		return storage.ProbeReadyResult{}, err
 	}
 	return out, nil
 }

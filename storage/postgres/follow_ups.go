@@ -120,7 +120,7 @@ func (c *completions) wait(ctx context.Context) error {
 		return nil
 	}
 	if c.lockWait > 0 {
-		unknown(held, func(i int) { c.out.Items[i] = storage.Settled{Status: storage.ItemHeld} })
+		unknown(held, func(i int) { c.out.Items[i] = storage.Settled{Status: storage.ItemLocked} })
 		return nil
 	}
 	err := c.store.slow.Wait(ctx, held, func(ctx context.Context, i int) error {

@@ -117,7 +117,7 @@ func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
 	cost := func() int { return p.explain(t, "limit_state", fmt.Sprint(q.ID)).buffers() }
 	before := cost()
 	most := 0
-	var from []storage.ScanHint
+	var from []storage.ScanCursor
 	for i := range rounds {
 		enqueue(t, d.store, q.ID, 4)
 		r, err := d.store.Claim(t.Context(), storage.ClaimParams{
@@ -126,7 +126,7 @@ func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
 		require.NoError(t, err)
 		got := r.Calls[0].Messages
 		require.Len(t, got, 4)
-		from = []storage.ScanHint{{ReadyTime: got[3].Message.ReadyTime}}
+		from = []storage.ScanCursor{{ReadyTime: got[3].Message.ReadyTime}}
 		settle(t, d.store, completions(got)...)
 		if i%100 == 99 {
 			most = max(most, cost())

@@ -91,7 +91,7 @@ func noticeOf(payload string) storage.Notice {
 	var n storage.Notice
 	for word := range strings.SplitSeq(payload, ",") {
 		if word == ownWord {
-			n.Own = true
+			n.ClientTx = true
 			continue
 		}
 		if claim, ok := strings.CutPrefix(word, "c"); ok {
@@ -204,7 +204,7 @@ func (s *Store) await(ctx context.Context, conn *pgx.Conn, heard func(storage.No
 	n, err := conn.WaitForNotification(wait)
 	if err == nil {
 		said := noticeOf(n.Payload)
-		if len(said.Queues) > 0 || len(said.Claims) > 0 || said.Own || said.Hello.Server != 0 {
+		if len(said.Queues) > 0 || len(said.Claims) > 0 || said.ClientTx || said.Hello.Server != 0 {
 			heard(said)
 		}
 		return nil

@@ -11,7 +11,7 @@ import (
 
 // Look implements storage.Store: one statement that most often returns no row, and the facts
 // of those claims that are not held any more. T6.
-func (s *Store) Look(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
+func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	n := len(claims)
 	var (
 		out       = storage.RenewResult{Items: make([]storage.Renewed, n)}

@@ -22,7 +22,7 @@ import (
 )
 
 // own gives the suite sessions outside the store.
-func (d *database) own() *storagetest.OwnSessions {
+func (d *database) own() *storagetest.ClientSessions {
 	sqlstate := func(err error, codes ...string) bool {
 		pg, ok := errors.AsType[*pgconn.PgError](err)
 		if !ok {
@@ -30,9 +30,9 @@ func (d *database) own() *storagetest.OwnSessions {
 		}
 		return slices.Contains(codes, pg.Code)
 	}
-	return &storagetest.OwnSessions{
+	return &storagetest.ClientSessions{
 		Levels: []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"},
-		Begin: func(t require.TestingT, level string) storagetest.OwnSession {
+		Begin: func(t require.TestingT, level string) storagetest.ClientSession {
 			conn, err := pgx.Connect(context.Background(), d.url)
 			require.NoError(t, err)
 			tx, err := conn.BeginTx(context.Background(), pgx.TxOptions{IsoLevel: pgx.TxIsoLevel(level)})
@@ -242,9 +242,9 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 		require.NoError(t, err)
 	}
 	enqueue(t, d.store, q.ID, 2)
-	placed, err := d.store.Place(ctx, storage.PlaceParams{Limit: 10})
+	placed, err := d.store.Ingest(ctx, storage.IngestParams{Limit: 10})
 	require.NoError(t, err)
-	require.Equal(t, [2]int{1, 2}, [2]int{placed.Placed, placed.Duplicates})
+	require.Equal(t, [2]int{1, 2}, [2]int{placed.Inserted, placed.Duplicates})
 	claimed := claim(t, d.store, q.ID, 10, time.Minute)
 	require.Len(t, claimed, 3)
 	for i, name := range []string{storage.TransactionComplete, storage.TransactionRetry, storage.TransactionDeadLetter} {
@@ -288,12 +288,12 @@ func TestE12PoisonBlocksNobody(t *testing.T) {
 			put(q.ID, strings.ReplaceAll(keys, "ce'", fmt.Sprintf("ce%d'", time.Now().UnixNano())))
 		}
 	}
-	res, err := d.store.Place(t.Context(), storage.PlaceParams{Limit: 100})
+	res, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
 	require.NoError(t, err)
-	require.Equal(t, [2]int{12, 12}, [2]int{res.Placed, res.Refused})
-	res, err = d.store.Place(t.Context(), storage.PlaceParams{Limit: 100})
+	require.Equal(t, [2]int{12, 12}, [2]int{res.Inserted, res.Refused})
+	res, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
 	require.NoError(t, err)
-	require.Equal(t, [2]int{0, 0}, [2]int{res.Placed, res.Refused})
+	require.Equal(t, [2]int{0, 0}, [2]int{res.Inserted, res.Refused})
 	require.Equal(t, []string{"12"}, d.lines(t, "SELECT count(*)::text FROM queuebox.incoming WHERE refused = '23502'"))
 	// Somebody holds an ordering key for long: its messages wait, the others do not.
 	put(q.ID, "'held', NULL")
@@ -302,14 +302,14 @@ func TestE12PoisonBlocksNobody(t *testing.T) {
 	holder := d.connect(t)
 	_, err = holder.Exec(t.Context(), "BEGIN; SELECT 1 FROM queuebox.ordering_key WHERE name = 'held' FOR UPDATE")
 	require.NoError(t, err)
-	res, err = d.store.Place(t.Context(), storage.PlaceParams{Limit: 100})
+	res, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
-	require.Equal(t, 1, res.Placed)
+	require.Equal(t, 1, res.Inserted)
 	_, err = holder.Exec(t.Context(), "ROLLBACK")
 	require.NoError(t, err)
-	res, err = d.store.Place(t.Context(), storage.PlaceParams{Limit: 100})
+	res, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
 	require.NoError(t, err)
-	require.Equal(t, 1, res.Placed)
+	require.Equal(t, 1, res.Inserted)
 }
 
 // E12: nothing that the mark writes is indexed, so that it stays HOT beside claims.

@@ -29,8 +29,8 @@ func (r incoming) name() namedKey { return namedKey{queueID: r.queueID, name: r.
 // placing is one call of Place.
 type placing struct {
 	store *Store
-	out   *storage.PlaceResult
-	place func(context.Context, []incoming, *storage.PlaceResult) error
+	out   *storage.IngestResult
+	place func(context.Context, []incoming, *storage.IngestResult) error
 	// left are the ordering keys of rows that could not be placed: what comes behind one of them
 	// in its key waits with it for the next call, and so keeps its order (O5).
 	left map[namedKey]bool
@@ -39,7 +39,7 @@ type placing struct {
 // Place implements storage.Own: one look, then small transactions. A row that the database
 // refuses fails its transaction; those that stood in it are tried one by one, so that it
 // blocks nobody, and it is set aside.
-func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (storage.PlaceResult, error) {
+func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	rows, out, err := s.incoming(ctx, int64(max(p.Limit, 1)))
 	if err != nil {
 		s.incomingBound.forget()
@@ -56,7 +56,7 @@ func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (storage.Place
 	var first error
 	for _, lane := range []struct {
 		rows  []incoming
-		place func(context.Context, []incoming, *storage.PlaceResult) error
+		place func(context.Context, []incoming, *storage.IngestResult) error
 	}{{plain, s.placePlain}, {keyed, s.placeKeyed}} {
 		p := placing{store: s, out: &out, place: lane.place, left: map[namedKey]bool{}}
 		for left := lane.rows; len(left) > 0; {
@@ -67,7 +67,7 @@ func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (storage.Place
 			}
 		}
 	}
-	out.More = first == nil && len(rows) >= max(p.Limit, 1) && out.Placed+out.Duplicates+out.Reused+out.Refused > 0
+	out.More = first == nil && len(rows) >= max(p.Limit, 1) && out.Inserted+out.Duplicates+out.Reused+out.Refused > 0
 	return out, first
 }
 
@@ -84,7 +84,7 @@ func cutBytes(rows []incoming) (batch, left []incoming) {
 }
 
 // incoming looks for what committed transactions have enqueued.
-func (s *Store) incoming(ctx context.Context, limit int64) (rows []incoming, out storage.PlaceResult, err error) {
+func (s *Store) incoming(ctx context.Context, limit int64) (rows []incoming, out storage.IngestResult, err error) {
 	var bound string
 	err = s.read(ctx, "place: look", step{
 		sql: s.sql.own.incoming, args: []any{s.incomingBound.from(), limit},
@@ -171,7 +171,7 @@ func poison(err error) bool {
 }
 
 // placePlain places rows without any key in one statement.
-func (s *Store) placePlain(ctx context.Context, batch []incoming, out *storage.PlaceResult) error {
+func (s *Store) placePlain(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
 	xids, seqs := namesOf(batch, func(r incoming) ownRow { return r.ownRow })
 	var (
 		now    time.Time
@@ -200,7 +200,7 @@ func (s *Store) placePlain(ctx context.Context, batch []incoming, out *storage.P
 		return err
 	}
 	out.Now = now.UTC()
-	out.Placed += int(placed)
+	out.Inserted += int(placed)
 	for _, r := range ready {
 		out.Ready = earliest(out.Ready, r)
 	}

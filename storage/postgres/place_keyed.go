@@ -32,7 +32,7 @@ type taken struct {
 }
 
 // placeKeyed places rows with ordering or idempotency keys.
-func (s *Store) placeKeyed(ctx context.Context, batch []incoming, out *storage.PlaceResult) error {
+func (s *Store) placeKeyed(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
 	for range keyTries {
 		if again, err := s.placeKeyedOnce(ctx, batch, out); err != nil || !again {
 			return err
@@ -45,7 +45,7 @@ func (s *Store) placeKeyed(ctx context.Context, batch []incoming, out *storage.P
 // then the rows are taken (D12: the order of a key is that of the rows which are there once its
 // lock is held); positions are drawn and the idempotency keys taken; then what they say decides.
 // again says that nothing was placed, since an idempotency key went away between two statements.
-func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *storage.PlaceResult) (again bool, err error) {
+func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *storage.IngestResult) (again bool, err error) {
 	var keys []namedKey
 	for _, r := range batch {
 		if r.orderingKey != "" {
@@ -53,11 +53,11 @@ func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *stora
 		}
 	}
 	var (
-		res   storage.PlaceResult
+		res   storage.IngestResult
 		heads []int32
 	)
 	err = s.converse(ctx, "place", func(send func(...step) error) (bool, error) {
-		res, heads, again = storage.PlaceResult{}, nil, false
+		res, heads, again = storage.IngestResult{}, nil, false
 		rows, err := s.takeIncoming(send, keys, batch)
 		if err != nil || len(rows) == 0 {
 			return false, err
@@ -100,7 +100,7 @@ func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *stora
 	if err != nil || again {
 		return again, err
 	}
-	out.Placed += res.Placed
+	out.Inserted += res.Inserted
 	out.Duplicates += res.Duplicates
 	out.Reused += res.Reused
 	if !res.Now.IsZero() {
@@ -196,7 +196,7 @@ type keyTake struct {
 }
 
 // decideKeyed says what becomes of each row, and counts it.
-func decideKeyed(rows []taken, positions []int64, held map[queueKey]heldKey, res *storage.PlaceResult) (verdicts []int16, take keyTake, again bool) {
+func decideKeyed(rows []taken, positions []int64, held map[queueKey]heldKey, res *storage.IngestResult) (verdicts []int16, take keyTake, again bool) {
 	verdicts = make([]int16, len(rows))
 	mine := make(map[queueKey][]byte) // the content of the row of this batch that has the key
 	for i, r := range rows {
@@ -228,7 +228,7 @@ func decideKeyed(rows []taken, positions []int64, held map[queueKey]heldKey, res
 		}
 		switch verdicts[i] {
 		case verdictPlace:
-			res.Placed++
+			res.Inserted++
 		case verdictDuplicate:
 			res.Duplicates++
 		default:

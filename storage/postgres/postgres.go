@@ -88,9 +88,9 @@ type Store struct {
 }
 
 var (
-	_ storage.Store  = (*Store)(nil)
-	_ storage.Upkeep = (*Store)(nil)
-	_ storage.Own    = (*Store)(nil)
+	_ storage.Store       = (*Store)(nil)
+	_ storage.Maintenance = (*Store)(nil)
+	_ storage.ClientTx    = (*Store)(nil)
 
 	_ storage.Vacuumer = (*Store)(nil)
 )

@@ -137,13 +137,13 @@ func (d *database) dump(t testing.TB) string {
 }
 
 // hold locks a row in another session until release is called.
-func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.HoldKind) func() {
+func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
 	sql := "SELECT 1 FROM queuebox.message WHERE queue_id = $1 AND position = $2 FOR UPDATE"
-	if how == storagetest.HoldUpdate {
+	if how == storagetest.LockAndUpdate {
 		sql = "UPDATE queuebox.message SET wire_bytes = wire_bytes WHERE queue_id = $1 AND position = $2"
 	}
-	if how == storagetest.HoldExtend {
+	if how == storagetest.LockAndExtend {
 		sql = "UPDATE queuebox.message SET lease_end = lease_end + interval '1 hour' WHERE queue_id = $1 AND position = $2"
 	}
 	conn := d.connect(t)
@@ -218,30 +218,30 @@ func (d *database) sever(t testing.TB) {
 
 func (d *database) instance(clock bool) *storagetest.Instance {
 	in := &storagetest.Instance{
-		Store:   d.store,
-		Another: func(t *testing.T) storage.Store { t.Helper(); return open(t, d.config) },
-		Row:     func(t *testing.T, ref storage.Ref) map[string]string { t.Helper(); return d.row(t, ref) },
-		Dump:    func(t *testing.T) string { t.Helper(); return d.dump(t) },
-		HoldIdempotencyKey: func(t *testing.T, queueID int32, key string) func(bool) {
+		Store:       d.store,
+		OpenReplica: func(t *testing.T) storage.Store { t.Helper(); return open(t, d.config) },
+		Row:         func(t *testing.T, ref storage.Ref) map[string]string { t.Helper(); return d.row(t, ref) },
+		Dump:        func(t *testing.T) string { t.Helper(); return d.dump(t) },
+		LockIdempotencyKey: func(t *testing.T, queueID int32, key string) func(bool) {
 			t.Helper()
 			return d.holdKey(t, queueID, key)
 		},
-		Sever: func(t *testing.T) { t.Helper(); d.sever(t) },
+		Disconnect: func(t *testing.T) { t.Helper(); d.sever(t) },
 		Waiting: func(t *testing.T) bool {
 			t.Helper()
 			return len(d.lines(t, `SELECT 'x' FROM pg_stat_activity WHERE datname = current_database()
 				AND application_name = 'queuebox' AND wait_event_type = 'Lock'`)) > 0
 		},
-		Hold: func(t *testing.T, ref storage.Ref, how storagetest.HoldKind) func() {
+		LockRow: func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 			t.Helper()
 			return d.hold(t, ref, how)
 		},
 	}
-	in.HoldClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
+	in.BeginClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 		t.Helper()
 		return d.holdClaim(t, ref, token, leaseEnd)
 	}
-	in.Own = d.own()
+	in.ClientTx = d.own()
 	in.Leased = func(ctx context.Context, queueID int32) (n int, err error) {
 		d.lock.Lock()
 		defer d.lock.Unlock()

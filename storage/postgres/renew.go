@@ -84,7 +84,7 @@ func (s *Store) renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 		return out, nil
 	}
 	if p.LockWait > 0 {
-		unknown(held, func(i int) { out.Items[i] = storage.Renewed{Status: storage.ItemHeld} })
+		unknown(held, func(i int) { out.Items[i] = storage.Renewed{Status: storage.ItemLocked} })
 		return out, nil
 	}
 	var lock sync.Mutex

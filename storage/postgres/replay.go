@@ -61,7 +61,7 @@ func (s *Store) replay(ctx context.Context, queueID int32, call storage.ClaimCal
 }
 
 // GiveBack implements storage.Store. C15.
-func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (storage.GiveBackResult, error) {
+func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	positions := make([]int64, 0, len(p.Claims))
 	tokens := make([][16]byte, 0, len(p.Claims))
 	var ordered []storage.Ref
@@ -89,9 +89,9 @@ func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (storage
 		steps = s.withKeys(ordered, 0, nil, st)
 	}
 	if err := s.write(ctx, "give back", steps...); err != nil {
-		return storage.GiveBackResult{}, err
+		return storage.UnclaimResult{}, err
 	}
-	return storage.GiveBackResult{GivenBack: int(count), Now: now.UTC()}, nil
+	return storage.UnclaimResult{Unclaimed: int(count), Now: now.UTC()}, nil
 }
 
 // claimedColumns are the columns of a message that a replay returns.

@@ -115,7 +115,7 @@ func (s *Store) settleLane(ctx context.Context, p storage.SettleParams, all []in
 		return nil
 	}
 	if p.LockWait > 0 {
-		unknown(held, func(i int) { out.Items[i] = storage.Settled{Status: storage.ItemHeld} })
+		unknown(held, func(i int) { out.Items[i] = storage.Settled{Status: storage.ItemLocked} })
 		return nil
 	}
 	var lock sync.Mutex

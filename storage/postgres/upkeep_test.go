@@ -87,7 +87,7 @@ func TestC18SweepLeavesAHeldRow(t *testing.T) {
 	var first int64
 	require.NoError(t, d.beside.QueryRow(t.Context(), "SELECT min(position) FROM queuebox.message").Scan(&first))
 	held := storage.Ref{QueueID: q.ID, Position: first}
-	release := d.hold(t, held, storagetest.HoldLock)
+	release := d.hold(t, held, storagetest.LockOnly)
 	require.Equal(t, 1199, sweepAll(t, d.store, 2000).Dead)
 	require.NotNil(t, d.row(t, held))
 	release()
@@ -154,7 +154,7 @@ func TestS14CancelOfAHeldRowIsBounded(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "cancel")
 	ref := enqueue(t, d.store, q.ID, 1)[0].Ref
-	release := d.hold(t, ref, storagetest.HoldLock)
+	release := d.hold(t, ref, storagetest.LockOnly)
 	_, err := d.store.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: ref})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	release()

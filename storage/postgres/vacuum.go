@@ -167,7 +167,7 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		if err != nil {
 			if ctx.Err() == nil {
 				s.vacuums.add(func(st *storage.VacuumStats) {
-					st.Took += took
+					st.Duration += took
 					if took >= vacuumLongest || errors.Is(err, context.DeadlineExceeded) {
 						st.TimedOut++
 					} else {
@@ -183,9 +183,9 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		}
 		vain := t.prompt && len(left) == 1 && left[0].dead > t.dead/2
 		s.vacuums.add(func(st *storage.VacuumStats) {
-			st.Took += took
+			st.Duration += took
 			if vain {
-				st.InVain++
+				st.Ineffective++
 			} else {
 				st.Done++
 				st.Last = now()

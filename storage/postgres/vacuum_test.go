@@ -57,9 +57,9 @@ func TestVacuumIsPaced(t *testing.T) {
 
 	st := d.store.(*postgres.Store).Vacuums()
 	require.EqualValues(t, 2, st.Done)
-	require.Zero(t, st.InVain+st.TimedOut+st.Failed)
+	require.Zero(t, st.Ineffective+st.TimedOut+st.Failed)
 	require.Equal(t, 5, st.Tables)
-	require.Positive(t, st.Took)
+	require.Positive(t, st.Duration)
 	require.WithinDuration(t, time.Now(), st.Last, time.Minute)
 }
 
@@ -137,7 +137,7 @@ func TestVacuumBesideASnapshotThatTheRoleCannotSee(t *testing.T) {
 		require.Greater(t, v.Rests("message"), 9*time.Second<<n)
 		d.exec(t, "SELECT pg_current_xact_id()") // the next transaction is another one
 	}
-	require.EqualValues(t, 4, s.Vacuums().InVain)
+	require.EqualValues(t, 4, s.Vacuums().Ineffective)
 	require.Equal(t, 1, heard(&log, "a vacuum removes little"))
 	require.Contains(t, log.String(), "sees_all_sessions=false")
 	end()

@@ -77,7 +77,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 		return s
 	}
 	in.Store = open(t)
-	in.Another = open
+	in.OpenReplica = open
 	outside := openOutside(t, path)
 	in.Row = func(t *testing.T, ref storage.Ref) map[string]string {
 		t.Helper()
@@ -87,7 +87,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 		t.Helper()
 		return dump(t, outside)
 	}
-	in.Hold = func(t *testing.T, ref storage.Ref, how storagetest.HoldKind) func() {
+	in.LockRow = func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 		t.Helper()
 		return hold(t, outside, ref, how)
 	}
@@ -96,11 +96,11 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 			AND (state = 3 OR state = 1 AND lease_end > CAST(round(unixepoch('subsec') * 1000) AS INTEGER))`, queueID).Scan(&n)
 		return n, err
 	}
-	in.HoldClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
+	in.BeginClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 		t.Helper()
 		return holdClaim(t, outside, ref, token, leaseEnd)
 	}
-	in.Own = ownSessions(path)
+	in.ClientTx = ownSessions(path)
 	in.Mark = func(t *testing.T, ref storage.Ref, settleTime time.Time) {
 		t.Helper()
 		_, err := outside.ExecContext(t.Context(), `UPDATE message SET state = 3, lease_end = ?3, outcome = 1, mark_action = 1, settle_time = ?4
@@ -217,18 +217,18 @@ func holdClaim(t *testing.T, db *sql.DB, ref storage.Ref, token storage.Token, l
 }
 
 // hold takes the write lock of the file, and for HoldUpdate writes the row as it is.
-func hold(t *testing.T, db *sql.DB, ref storage.Ref, how storagetest.HoldKind) func() {
+func hold(t *testing.T, db *sql.DB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())
 	conn, err := db.Conn(ctx)
 	require.NoError(t, err)
 	_, err = conn.ExecContext(ctx, "BEGIN IMMEDIATE")
 	require.NoError(t, err)
-	if how == storagetest.HoldUpdate {
+	if how == storagetest.LockAndUpdate {
 		_, err = conn.ExecContext(ctx, "UPDATE message SET wire_bytes = wire_bytes WHERE position = ? AND queue_id = ?", ref.Position, ref.QueueID)
 		require.NoError(t, err)
 	}
-	if how == storagetest.HoldExtend {
+	if how == storagetest.LockAndExtend {
 		_, err = conn.ExecContext(ctx, "UPDATE message SET lease_end = lease_end + 3600000 WHERE position = ? AND queue_id = ?", ref.Position, ref.QueueID)
 		require.NoError(t, err)
 	}

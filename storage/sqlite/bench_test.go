@@ -64,7 +64,7 @@ func (c *cycle) claim() []storage.Claimed {
 	start := time.Now()
 	p := storage.ClaimParams{QueueID: c.queueID, Calls: []storage.ClaimCall{{Max: len(c.messages), Lease: time.Minute, WorkerID: "bench"}}}
 	if !c.hint.IsZero() {
-		p.ScanFrom = []storage.ScanHint{{ReadyTime: c.hint}}
+		p.ScanFrom = []storage.ScanCursor{{ReadyTime: c.hint}}
 	}
 	r, err := c.s.Claim(c.b.Context(), p)
 	require.NoError(c.b, err)

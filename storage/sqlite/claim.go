@@ -133,7 +133,7 @@ func (k *claiming) wanted() int {
 	return want
 }
 
-func scanHints(hints []storage.ScanHint) map[int32]int64 {
+func scanHints(hints []storage.ScanCursor) map[int32]int64 {
 	m := make(map[int32]int64, len(hints))
 	for _, h := range hints {
 		m[h.Priority] = h.ReadyTime.UnixMilli()
@@ -402,8 +402,8 @@ func (k *claiming) nextReady(ctx context.Context) error {
 
 // GiveBack implements storage.Store. A repeat of the claim that got the messages meanwhile
 // keeps them all (C15): both look at the same row of claim_call under the write lock.
-func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (storage.GiveBackResult, error) {
-	var res storage.GiveBackResult
+func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
+	var res storage.UnclaimResult
 	err := s.write(ctx, "give back", func(quiet context.Context, c *session) (verdict, error) {
 		var err error
 		if res.Now, err = c.now(quiet); err != nil {
@@ -430,7 +430,7 @@ func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (storage
 				if key.Valid {
 					keys[key.Int64] = struct{}{}
 				}
-				res.GivenBack++
+				res.Unclaimed++
 				return err
 			})
 			if err != nil {
@@ -438,10 +438,10 @@ func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (storage
 			}
 		}
 		_, err = c.promote(quiet, keys.sorted())
-		return verdict(res.GivenBack > 0), err
+		return verdict(res.Unclaimed > 0), err
 	})
 	if err != nil {
-		return storage.GiveBackResult{}, err
+		return storage.UnclaimResult{}, err
 	}
 	return res, nil
 }

@@ -120,8 +120,8 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 			return storage.CountResult{}, err
 		}
 	}
-	rest := storage.CountRest * time.Since(began)
-	if len(counts) == 0 && rest <= storage.CountEvery {
+	rest := storage.CountPauseFactor * time.Since(began)
+	if len(counts) == 0 && rest <= storage.CountInterval {
 		// Whoever asks next asks no sooner than that, so nothing is kept; but what has not changed
 		// may be what another server has counted just now.
 		if all {
@@ -131,7 +131,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 		}
 		return res, nil
 	}
-	kept, err := s.keepCounts(ctx, counts, all, max(rest, storage.CountEvery))
+	kept, err := s.keepCounts(ctx, counts, all, max(rest, storage.CountInterval))
 	if err != nil || !kept {
 		return storage.CountResult{}, err
 	}

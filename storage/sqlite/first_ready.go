@@ -13,11 +13,11 @@ import (
 const maxPresent = 64
 
 // FirstReady implements storage.Store, on one snapshot. W7.
-func (s *Store) FirstReady(ctx context.Context, p storage.FirstReadyParams) (storage.FirstReadyResult, error) {
-	var res storage.FirstReadyResult
+func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
+	var res storage.ProbeReadyResult
 	below := scanHints(p.Below)
 	err := s.read(ctx, "first ready", func(c *session) error {
-		res = storage.FirstReadyResult{}
+		res = storage.ProbeReadyResult{}
 		var err error
 		if res.Now, err = c.now(ctx); err != nil {
 			return err
@@ -62,7 +62,7 @@ func (s *Store) FirstReady(ctx context.Context, p storage.FirstReadyParams) (sto
 		return nil
 	})
 	if err != nil {
-		return storage.FirstReadyResult{}, err
+		return storage.ProbeReadyResult{}, err
 	}
 	return res, nil
 }

@@ -9,7 +9,7 @@ import (
 
 // Look implements storage.Store: one statement that most often returns no row, and on the same
 // snapshot the reasons of those claims that are not held any more. T6.
-func (s *Store) Look(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
+func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	res := storage.RenewResult{Items: make([]storage.Renewed, len(claims))}
 	positions := make([]int64, len(claims))
 	tokens := make([]byte, 0, tokenBytes*len(claims))

@@ -85,8 +85,8 @@ func (s *Store) some(ctx context.Context, noun string, q query) (some bool, now 
 
 // Place implements storage.Own. One transaction writes at a time, so the rows stand in the
 // order of their commits and are placed in it.
-func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (storage.PlaceResult, error) {
-	var res storage.PlaceResult
+func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
+	var res storage.IngestResult
 	some, now, err := s.some(ctx, "place", qOwnIncomingSome)
 	res.Now = now
 	if err != nil || !some {
@@ -94,7 +94,7 @@ func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (storage.Place
 	}
 	limit := min(max(p.Limit, 1), ownRows)
 	err = s.write(ctx, "place", func(quiet context.Context, c *session) (verdict, error) {
-		res = storage.PlaceResult{}
+		res = storage.IngestResult{}
 		rows, err := c.incoming(quiet, limit)
 		if err != nil {
 			return rollback, err
@@ -125,7 +125,7 @@ func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (storage.Place
 		return commit, err
 	})
 	if err != nil {
-		return storage.PlaceResult{Now: now}, err
+		return storage.IngestResult{Now: now}, err
 	}
 	return res, nil
 }
@@ -196,7 +196,7 @@ func (r *incomingRow) read() {
 }
 
 // refuse sets a row aside, so that it blocks nothing.
-func (b *placeBatch) refuse(ctx context.Context, r *incomingRow, why string, res *storage.PlaceResult) error {
+func (b *placeBatch) refuse(ctx context.Context, r *incomingRow, why string, res *storage.IngestResult) error {
 	if _, err := b.c.exec(ctx, qOwnRefuse, r.id, why); err != nil {
 		return err
 	}
@@ -215,7 +215,7 @@ type placeBatch struct {
 }
 
 // place makes a message of one row, or says why it cannot be one.
-func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.PlaceResult) error {
+func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.IngestResult) error {
 	if r.unreadable != nil {
 		return b.refuse(ctx, r, r.unreadable.Error(), res)
 	}
@@ -239,7 +239,7 @@ func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.Pla
 	}
 	switch item.Status {
 	case storage.EnqueueInserted:
-		res.Placed++
+		res.Inserted++
 		res.Ready = earliest(res.Ready, storage.QueueReady{QueueID: r.QueueID, ReadyTime: item.ReadyTime})
 	case storage.EnqueueDuplicate:
 		res.Duplicates++
@@ -248,7 +248,7 @@ func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.Pla
 		if err := b.reuse(ctx, r, attributes, position); err != nil {
 			return err
 		}
-	case storage.EnqueueHeld: // nobody else writes here
+	case storage.EnqueueLocked: // nobody else writes here
 	}
 	_, err = b.c.exec(ctx, qOwnIncomingDelete, r.id)
 	return err

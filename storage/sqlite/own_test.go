@@ -16,7 +16,7 @@ import (
 
 // ownSessions gives the suite sessions on the file beside the stores, each with a connection
 // of its own, as another process has them.
-func ownSessions(path string) *storagetest.OwnSessions {
+func ownSessions(path string) *storagetest.ClientSessions {
 	open := func(t require.TestingT) *sql.DB {
 		db, err := sql.Open("sqlite", "file:"+url.PathEscape(path)+"?_pragma=busy_timeout(20000)")
 		require.NoError(t, err)
@@ -29,9 +29,9 @@ func ownSessions(path string) *storagetest.OwnSessions {
 		}
 		return e.Code() & 0xff
 	}
-	return &storagetest.OwnSessions{
+	return &storagetest.ClientSessions{
 		Levels: []string{"IMMEDIATE"},
-		Begin: func(t require.TestingT, _ string) storagetest.OwnSession {
+		Begin: func(t require.TestingT, _ string) storagetest.ClientSession {
 			db := open(t)
 			conn, err := db.Conn(context.Background())
 			require.NoError(t, err)

@@ -256,14 +256,14 @@ func TestC12_CostOfAClaim(t *testing.T) {
 	now, err := s.Now(t.Context())
 	require.NoError(t, err)
 	warmUp := costOfClaim(t, s, q.ID, nil)
-	leased := costOfClaim(t, s, q.ID, []storage.ScanHint{{ReadyTime: now}})
+	leased := costOfClaim(t, s, q.ID, []storage.ScanCursor{{ReadyTime: now}})
 	t.Logf("claim of one: empty %v, 300k delayed %v, 100k leased with a hint %v, without %v", empty, delayed, leased, warmUp)
 	require.Less(t, delayed, 3*empty+20*time.Millisecond)
 	require.Less(t, leased, 3*empty+20*time.Millisecond)
 }
 
 // costOfClaim is the median of some claims of one message each.
-func costOfClaim(t *testing.T, s *Store, queueID int32, hints []storage.ScanHint) time.Duration {
+func costOfClaim(t *testing.T, s *Store, queueID int32, hints []storage.ScanCursor) time.Duration {
 	t.Helper()
 	var took []time.Duration
 	for range 11 {

@@ -77,8 +77,8 @@ type Store struct {
 }
 
 var (
-	_ storage.Store  = (*Store)(nil)
-	_ storage.Upkeep = (*Store)(nil)
+	_ storage.Store       = (*Store)(nil)
+	_ storage.Maintenance = (*Store)(nil)
 )
 
 // Open opens the file, makes it where it is missing, and migrates it to the schema of

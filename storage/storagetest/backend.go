@@ -29,7 +29,7 @@ type Backend struct {
 type Instance struct {
 	Store storage.Store
 	// Another opens one more store on the same database, as another server would.
-	Another func(t *testing.T) storage.Store
+	OpenReplica func(t *testing.T) storage.Store
 	// SetClock sets the storage clock for every store of the instance at once, also for
 	// statements that are waiting for a lock. Nil on the real clock.
 	SetClock func(t *testing.T, now time.Time)
@@ -43,14 +43,14 @@ type Instance struct {
 	// Hold locks the live row of a message in another session until release is called
 	// (which commits). Where the backend has no row locks it holds the write lock of the
 	// database.
-	Hold func(t *testing.T, ref storage.Ref, how HoldKind) (release func())
+	LockRow func(t *testing.T, ref storage.Ref, how LockKind) (release func())
 	// HoldClaim claims a ready message in another session, as Claim does, with this token and
 	// lease end, in a transaction that is open until end commits it or rolls it back (O2).
-	HoldClaim func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) (end func(commit bool))
+	BeginClaim func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) (end func(commit bool))
 	// HoldIdempotencyKey opens a transaction in another session that has inserted the
 	// key as an enqueue would (E6); end commits or rolls back. Nil where one writer at a
 	// time makes the case impossible.
-	HoldIdempotencyKey func(t *testing.T, queueID int32, key string) (end func(commit bool))
+	LockIdempotencyKey func(t *testing.T, queueID int32, key string) (end func(commit bool))
 	// Waiting tells whether a session of the instance's stores waits for a lock right
 	// now. It only makes the held-row tests quicker and surer; nil where the database
 	// cannot tell, and the tests give a waiting call a moment instead.
@@ -61,37 +61,37 @@ type Instance struct {
 	Mark func(t *testing.T, ref storage.Ref, settleTime time.Time)
 	// Own gives sessions outside the store, as a worker has them that shares the database
 	// (E12). Nil where TransactionSQL is not supported.
-	Own *OwnSessions
+	ClientTx *ClientSessions
 	// Leased counts the live leases of a queue at an instant, read outside the store: rows
 	// that are settling, or processing with a lease end ahead of the clock (L1). It is called
 	// on the real clock alone.
 	Leased func(ctx context.Context, queueID int32) (int, error)
 	// Sever breaks every connection of the instance's stores to the database, as a
 	// restart would. Nil where there is no connection.
-	Sever func(t *testing.T)
+	Disconnect func(t *testing.T)
 }
 
 // HoldKind says what the other session does to the row that it holds.
-type HoldKind int
+type LockKind int
 
 // The kinds.
 const (
 	// HoldLock only locks the row.
-	HoldLock HoldKind = iota + 1
+	LockOnly LockKind = iota + 1
 	// HoldUpdate really updates it, changing no value that a rule speaks of.
-	HoldUpdate
+	LockAndUpdate
 	// HoldExtend makes the lease one hour longer, as a renewal does that has not
 	// committed yet. Where the backend has no row locks it is the same in a transaction
 	// that holds the write lock.
-	HoldExtend
+	LockAndExtend
 )
 
 // OwnSessions are sessions outside the store.
-type OwnSessions struct {
+type ClientSessions struct {
 	// Levels are the isolation levels that the engine has, as Begin takes them.
 	Levels []string
 	// Begin opens a session and a transaction of a level in it, ready to write.
-	Begin func(t require.TestingT, level string) OwnSession
+	Begin func(t require.TestingT, level string) ClientSession
 	// Exec runs SQL of the test by itself, for example to make its table.
 	Exec func(t require.TestingT, sql string)
 	// Conflict tells an error that asks for the whole transaction to be run again.
@@ -101,7 +101,7 @@ type OwnSessions struct {
 }
 
 // OwnSession is one transaction in a session of its own. It ends with Commit, Rollback or Kill.
-type OwnSession interface {
+type ClientSession interface {
 	// Query runs a statement and returns its rows as text; null is empty.
 	Query(sql string, args ...any) ([][]string, error)
 	Commit() error

@@ -248,7 +248,7 @@ func cancelGivenBack(t *testing.T, e *env) {
 	ref := e.one(t)
 	c := e.claimOne(t)
 	require.Equal(t, storage.StateProcessing, e.cancel(t, ref))
-	e.giveBack(t, storage.GiveBackParams{Claims: held(c)})
+	e.giveBack(t, storage.UnclaimParams{Claims: held(c)})
 	require.Empty(t, e.claimN(t, 10), "never handed out again")
 	e.advance(t, 2*lease)
 	require.Empty(t, e.claimN(t, 10))
@@ -268,7 +268,7 @@ func cancelReplay(t *testing.T, e *env) {
 
 func cancelHeldRow(t *testing.T, e *env) {
 	ref := e.one(t)
-	release := e.in.Hold(t, ref, HoldLock)
+	release := e.in.LockRow(t, ref, LockOnly)
 	ctx, stop := context.WithTimeout(t.Context(), soon)
 	defer stop()
 	_, err := e.store.Cancel(ctx, storage.CancelParams{QueueID: e.queue.ID, Ref: ref})

@@ -219,10 +219,10 @@ func claimEmpty(t *testing.T, e *env) {
 }
 
 // hints names, for each priority, a ready time a little before the oldest.
-func hints(at time.Time, priorities ...int32) []storage.ScanHint {
-	var hs []storage.ScanHint
+func hints(at time.Time, priorities ...int32) []storage.ScanCursor {
+	var hs []storage.ScanCursor
 	for _, p := range priorities {
-		hs = append(hs, storage.ScanHint{Priority: p, ReadyTime: at})
+		hs = append(hs, storage.ScanCursor{Priority: p, ReadyTime: at})
 	}
 	return hs
 }
@@ -245,7 +245,7 @@ func claimWithHint(t *testing.T, e *env) {
 		place[refs[i]], place[others[i]] = i, i
 	}
 	e.advance(t, time.Second)
-	for name, scan := range map[string][]storage.ScanHint{
+	for name, scan := range map[string][]storage.ScanCursor{
 		"all priorities":   hints(start, -1, 0, 1),
 		"one of them":      hints(start, 0),
 		"one without rows": hints(start, 7),

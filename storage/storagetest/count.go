@@ -61,7 +61,7 @@ func countsKept(t *testing.T, e *env) {
 		require.Zero(t, e.count(t))
 		require.Zero(t, other.count(t))
 	})
-	e.advance(t, storage.CountEvery-e.tick)
+	e.advance(t, storage.CountInterval-e.tick)
 	require.Zero(t, other.count(t))
 	// After a rest, whoever comes first counts.
 	e.advance(t, time.Hour)

@@ -40,7 +40,7 @@ type world struct {
 func newWorld(t *testing.T, b Backend, testClock bool) *world {
 	t.Helper()
 	in := b.New(t, testClock)
-	w := &world{in: in, caps: in.Store.Capabilities(), other: in.Another(t)}
+	w := &world{in: in, caps: in.Store.Capabilities(), other: in.OpenReplica(t)}
 	require.Positive(t, w.caps.ClockTick, "Capabilities.ClockTick")
 	require.NotEmpty(t, w.caps.Name, "Capabilities.Name")
 	w.tick = w.caps.ClockTick
@@ -363,13 +363,13 @@ func (e *env) renew(t *testing.T, items ...storage.Renewal) []storage.Renewed {
 	return res.Items
 }
 
-func (e *env) giveBack(t *testing.T, p storage.GiveBackParams) int {
+func (e *env) giveBack(t *testing.T, p storage.UnclaimParams) int {
 	t.Helper()
 	p.QueueID = e.queue.ID
-	res, err := e.store.GiveBack(t.Context(), p)
+	res, err := e.store.Unclaim(t.Context(), p)
 	require.NoError(t, err, "give back")
 	e.checkNow(t, res.Now)
-	return res.GivenBack
+	return res.Unclaimed
 }
 
 // settlement makes a settlement of a claim by an action, with parameters that make

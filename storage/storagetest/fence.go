@@ -326,7 +326,7 @@ func marked(t *testing.T, e *env) {
 			require.Equal(t, storage.ItemLost, e.settle(t, settlementOf(ref, never, a.action))[0].Status, a.name)
 		}
 		require.Empty(t, e.claimN(t, 10))
-		require.Zero(t, e.giveBack(t, storage.GiveBackParams{Claims: held(c)}))
+		require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
 	})
 	again := e.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, storage.ClaimReplayed, again.Status)

@@ -27,12 +27,12 @@ func firstReadyRules() []rule {
 }
 
 // firstReady looks, and sees to it that the look changes nothing.
-func (e *env) firstReady(t *testing.T, below ...storage.ScanHint) []storage.FirstReady {
+func (e *env) firstReady(t *testing.T, below ...storage.ScanCursor) []storage.FirstReady {
 	t.Helper()
-	var res storage.FirstReadyResult
+	var res storage.ProbeReadyResult
 	e.unchanged(t, func() {
 		var err error
-		res, err = e.store.FirstReady(t.Context(), storage.FirstReadyParams{QueueID: e.queue.ID, Below: below})
+		res, err = e.store.ProbeReady(t.Context(), storage.ProbeReadyParams{QueueID: e.queue.ID, Below: below})
 		require.NoError(t, err, "first ready")
 	})
 	e.checkNow(t, res.Now)
@@ -53,7 +53,7 @@ func firstReadyFinds(t *testing.T, e *env) {
 	e.on(e.newQueue(t, settings())).one(t, priority(9))
 	e.advance(t, time.Second)
 
-	find := func(below ...storage.ScanHint) []storage.FirstReady {
+	find := func(below ...storage.ScanCursor) []storage.FirstReady {
 		t.Helper()
 		got := e.firstReady(t, below...)
 		for i := range got {
@@ -104,9 +104,9 @@ func firstReadyHeldRow(t *testing.T, e *env) {
 	ref := e.one(t)
 	e.claimOne(t)
 	e.advance(t, time.Second)
-	release := e.in.Hold(t, ref, HoldExtend)
+	release := e.in.LockRow(t, ref, LockAndExtend)
 	defer release()
-	res, err := e.store.FirstReady(t.Context(), storage.FirstReadyParams{QueueID: e.queue.ID, Below: hints(e.now, 0)})
+	res, err := e.store.ProbeReady(t.Context(), storage.ProbeReadyParams{QueueID: e.queue.ID, Below: hints(e.now, 0)})
 	require.NoError(t, err)
 	require.Len(t, res.Priorities, 1)
 }
@@ -118,7 +118,7 @@ func dueBelow(t *testing.T, e *env) {
 	e.one(t, delay(time.Hour))
 	e.advance(t, time.Minute)
 	look := func(below time.Time) time.Time {
-		res, err := e.store.FirstReady(t.Context(), storage.FirstReadyParams{QueueID: e.queue.ID, DueBelow: below})
+		res, err := e.store.ProbeReady(t.Context(), storage.ProbeReadyParams{QueueID: e.queue.ID, DueBelow: below})
 		require.NoError(t, err)
 		return res.Due
 	}
@@ -168,8 +168,8 @@ func claimDueEnd(t *testing.T, e *env) {
 }
 
 // after is the place behind a message.
-func after(m storage.Message) storage.ScanHint {
-	return storage.ScanHint{Priority: m.Priority, ReadyTime: m.ReadyTime, Position: m.Ref.Position + 1}
+func after(m storage.Message) storage.ScanCursor {
+	return storage.ScanCursor{Priority: m.Priority, ReadyTime: m.ReadyTime, Position: m.Ref.Position + 1}
 }
 
 // claimGoesOn: from the place behind the last message on, each claim finds the next one,
@@ -180,21 +180,21 @@ func claimGoesOn(t *testing.T, e *env) {
 		want = append(want, e.many(t, 20)...)
 		e.advance(t, time.Second)
 	}
-	var from []storage.ScanHint
+	var from []storage.ScanCursor
 	var got []storage.Ref
 	for range 20 {
 		res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 3, time.Hour)}, ScanFrom: from})
 		messages := res.Calls[0].Messages
 		require.Len(t, messages, 3)
 		got = append(got, refsOf(messages)...)
-		from = []storage.ScanHint{after(messages[2].Message)}
+		from = []storage.ScanCursor{after(messages[2].Message)}
 	}
 	require.Equal(t, want, got)
 	e.claimNothing(t)
 }
 
 func claimEnd(t *testing.T, e *env) {
-	look := func(n int, scan ...storage.ScanHint) storage.ClaimResult {
+	look := func(n int, scan ...storage.ScanCursor) storage.ClaimResult {
 		return e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", n, time.Hour)}, ScanFrom: scan})
 	}
 	require.True(t, look(1).End, "an empty queue")

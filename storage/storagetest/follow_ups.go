@@ -385,7 +385,7 @@ func followUpNoQueue(t *testing.T, e *env) {
 }
 
 func followUpKeyHeld(t *testing.T, e *env) {
-	end := e.in.HoldIdempotencyKey(t, e.queue.ID, "k")
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "k")
 	defer func() { end(false) }()
 	e.many(t, 2)
 	cs := e.claimAs(t, "A", 2, time.Hour)

@@ -27,7 +27,7 @@ func giveBack(t *testing.T, e *env) {
 	for _, id := range []storage.ClaimID{{}, claimID(1)} {
 		got := e.claimWithID(t, "A", id, 3)
 		require.Len(t, got.Messages, 3)
-		require.Equal(t, 3, e.giveBack(t, storage.GiveBackParams{ClaimID: id, Claims: held(got.Messages...)}))
+		require.Equal(t, 3, e.giveBack(t, storage.UnclaimParams{ClaimID: id, Claims: held(got.Messages...)}))
 		for _, ref := range refs {
 			m := e.get(t, ref)
 			require.Equal(t, storage.StatePending, m.State)
@@ -48,7 +48,7 @@ func giveBackAfterReplay(t *testing.T, e *env) {
 	again := e.through(e.other).claimWithID(t, "A", claimID(1), 2)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	rows := []map[string]string{e.liveRow(t, first.Messages[0].Message.Ref), e.liveRow(t, first.Messages[1].Message.Ref)}
-	require.Zero(t, e.giveBack(t, storage.GiveBackParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
+	require.Zero(t, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
 	for i, row := range rows {
 		require.Equal(t, row, e.liveRow(t, first.Messages[i].Message.Ref), "the repeat keeps its rows")
 	}
@@ -65,7 +65,7 @@ func giveBackAfterEmptyReplay(t *testing.T, e *env) {
 	again := e.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Empty(t, again.Messages)
-	require.Zero(t, e.giveBack(t, storage.GiveBackParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
+	require.Zero(t, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
 	require.Equal(t, storage.ClaimIDReused, e.claimWithID(t, "B", claimID(1), 1).Status, "its caller has had an answer")
 }
 
@@ -73,7 +73,7 @@ func replayAfterGiveBack(t *testing.T, e *env) {
 	e.many(t, 2)
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	require.Len(t, first.Messages, 2)
-	require.Equal(t, 2, e.giveBack(t, storage.GiveBackParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
+	require.Equal(t, 2, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
 	// Whether the repeat is empty or a claim of its own is the backend's choice; what
 	// was given back is nobody's.
 	again := e.claimWithID(t, "A", claimID(1), 2)
@@ -101,7 +101,7 @@ func giveBackFence(t *testing.T, e *env) {
 	next := e.claimOneAs(t, "B", time.Hour)
 	require.Equal(t, first[0].Message.Ref, next.Message.Ref)
 	row := e.liveRow(t, next.Message.Ref)
-	n := e.giveBack(t, storage.GiveBackParams{Claims: append(held(first[0], second[0], third[0]),
+	n := e.giveBack(t, storage.UnclaimParams{Claims: append(held(first[0], second[0], third[0]),
 		storage.HeldClaim{Ref: storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, Token: storage.Token{1}},
 		storage.HeldClaim{Ref: next.Message.Ref})})
 	require.Equal(t, 1, n, "the one that is still held")
@@ -116,14 +116,14 @@ func giveBackLate(t *testing.T, e *env) {
 	c := e.claimOne(t)
 	e.advance(t, lease)
 	row := e.liveRow(t, c.Message.Ref)
-	require.Zero(t, e.giveBack(t, storage.GiveBackParams{Claims: held(c)}))
+	require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
 	require.Equal(t, row, e.liveRow(t, c.Message.Ref))
 }
 
 func giveBackToken(t *testing.T, e *env) {
 	ref := e.one(t)
 	c := e.claimOne(t)
-	require.Equal(t, 1, e.giveBack(t, storage.GiveBackParams{Claims: held(c)}))
+	require.Equal(t, 1, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
 	e.unchanged(t, func() {
 		for _, a := range actions {
 			got := e.settle(t, settlement(c, a.action))[0]
@@ -131,7 +131,7 @@ func giveBackToken(t *testing.T, e *env) {
 			require.Equal(t, storage.LostNotClaimed, got.Cause, a.name)
 		}
 		require.Equal(t, storage.ItemLost, e.renew(t, renewal(c, lease))[0].Status)
-		require.Zero(t, e.giveBack(t, storage.GiveBackParams{Claims: held(c)}), "a second time")
+		require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}), "a second time")
 	})
 	again := e.claimOne(t)
 	require.Equal(t, ref, again.Message.Ref)

@@ -20,8 +20,8 @@ func heldRules() []rule {
 	for _, w := range heldWrites() {
 		for _, how := range []struct {
 			name string
-			kind HoldKind
-		}{{"only_locked", HoldLock}, {"really_updated", HoldUpdate}} {
+			kind LockKind
+		}{{"only_locked", LockOnly}, {"really_updated", LockAndUpdate}} {
 			for _, joined := range []bool{false, true} {
 				shape := "_single"
 				if joined {
@@ -40,7 +40,7 @@ func heldRules() []rule {
 			}
 		}
 		for _, arrives := range []string{"before", "after"} {
-			h := holding{write: w, kind: HoldExtend, joined: arrives == "after", late: arrives == "after"}
+			h := holding{write: w, kind: LockAndExtend, joined: arrives == "after", late: arrives == "after"}
 			rules = append(rules, rule{
 				name:   w.rules + "_S7_" + w.name + "/a_row_that_is_being_renewed_across_its_lease_end_is_not_lost_for_a_write_that_came_" + arrives + "_it",
 				clocks: settable, run: h.extended,
@@ -49,7 +49,7 @@ func heldRules() []rule {
 		if w.name != "renew" && w.name != "complete" {
 			continue // the four settlements wait in the same way, and each wait is long
 		}
-		h := holding{write: w, kind: HoldUpdate, joined: true}
+		h := holding{write: w, kind: LockAndUpdate, joined: true}
 		rules = append(rules, rule{
 			name:   w.rules + "_" + w.name + "_joined/a_row_held_the_whole_wait_is_unknown_and_nothing_happens_later",
 			clocks: settable, run: h.wholeWait, skip: needsRowLocks,
@@ -67,7 +67,7 @@ func heldRules() []rule {
 }
 
 func needsHeldKeys(in *Instance, _ storage.Capabilities) string {
-	if in.HoldIdempotencyKey == nil {
+	if in.LockIdempotencyKey == nil {
 		return "Instance.HoldIdempotencyKey is nil: one writer at a time makes the case impossible"
 	}
 	return ""
@@ -143,7 +143,7 @@ func heldWrites() []heldWrite {
 // neighbours.
 type holding struct {
 	write  heldWrite
-	kind   HoldKind
+	kind   LockKind
 	joined bool
 	// late starts the write after the lease end only.
 	late bool
@@ -162,7 +162,7 @@ func (h holding) start(t *testing.T, e *env, d time.Duration) *waiting {
 	w.ref = e.one(t)
 	// The lease is the last thing before the hold: on the real clock it is running out.
 	w.held = e.claimOneAs(t, "holder", d)
-	w.release = e.in.Hold(t, w.ref, h.kind)
+	w.release = e.in.LockRow(t, w.ref, h.kind)
 	t.Cleanup(func() { w.free() })
 	w.row = e.liveRow(t, w.ref)
 	if h.late {
@@ -338,7 +338,7 @@ func (h holding) wholeWait(t *testing.T, e *env) {
 
 func heldClaim(t *testing.T, e *env) {
 	refs := e.many(t, 3)
-	release := e.in.Hold(t, refs[0], HoldLock)
+	release := e.in.LockRow(t, refs[0], LockOnly)
 	defer func() { release() }()
 	require.Equal(t, refs[1:], refsOf(e.claimN(t, 10)), "it takes what is free")
 	require.Empty(t, e.claimN(t, 10))
@@ -351,7 +351,7 @@ func heldExpired(t *testing.T, e *env) {
 	ref := e.one(t)
 	e.claimOneAs(t, "A", 10*time.Second)
 	e.advance(t, 10*time.Second)
-	release := e.in.Hold(t, ref, HoldUpdate)
+	release := e.in.LockRow(t, ref, LockAndUpdate)
 	if e.caps.RowLocks {
 		require.Empty(t, e.claimN(t, 10))
 	}
@@ -376,7 +376,7 @@ func (e *env) enqueueLater(t *testing.T, m storage.NewMessage) (items *[]storage
 }
 
 func heldKeyRolledBack(t *testing.T, e *env) {
-	end := e.in.HoldIdempotencyKey(t, e.queue.ID, "key")
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	items, done := e.enqueueLater(t, e.message(keyed("key", "content")))
 	end(false)
 	require.NoError(t, receive(t, done, "the answer of the enqueue"))
@@ -385,7 +385,7 @@ func heldKeyRolledBack(t *testing.T, e *env) {
 }
 
 func heldKeyCommitted(t *testing.T, e *env) {
-	end := e.in.HoldIdempotencyKey(t, e.queue.ID, "key")
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	items, done := e.enqueueLater(t, e.message(keyed("key", "content")))
 	end(true)
 	require.NoError(t, receive(t, done, "the answer of the enqueue"))
@@ -395,7 +395,7 @@ func heldKeyCommitted(t *testing.T, e *env) {
 }
 
 func heldKey(t *testing.T, e *env) {
-	end := e.in.HoldIdempotencyKey(t, e.queue.ID, "key")
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	ended := false
 	defer func() {
 		if !ended {
@@ -447,7 +447,7 @@ func heldKeyFollowUp(t *testing.T, e *env) {
 // that may wait for anything like as long.
 func (e *env) keepsNobody(t *testing.T, write func() error, neighbour func()) {
 	t.Helper()
-	end := e.in.HoldIdempotencyKey(t, e.queue.ID, "key")
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	defer func() { end(false) }()
 	neighbour()
 	done := make(chan error, 1)

@@ -48,14 +48,14 @@ func joinedHeldRow(t *testing.T, e *env, w heldWrite, key string) {
 	e.many(t, 3)
 	neighbours := e.claimAs(t, "neighbour", 3, time.Hour)
 	require.Len(t, neighbours, 3)
-	release := e.in.Hold(t, ref, HoldLock)
+	release := e.in.LockRow(t, ref, LockOnly)
 	defer func() { release() }()
 	row := e.liveRow(t, ref)
 	got, err := w.do(t.Context(), e.store, []storage.Claimed{neighbours[0], held, neighbours[1], neighbours[2]}, joinedWait)
 	require.NoError(t, err)
 	for i, a := range got {
 		if i == 1 {
-			require.Equal(t, storage.ItemHeld, a.status)
+			require.Equal(t, storage.ItemLocked, a.status)
 			continue
 		}
 		require.Equal(t, storage.ItemApplied, a.status, "neighbour %d", i)
@@ -70,7 +70,7 @@ func joinedHeldRow(t *testing.T, e *env, w heldWrite, key string) {
 }
 
 func joinedHeldKey(t *testing.T, e *env) {
-	end := e.in.HoldIdempotencyKey(t, e.queue.ID, "key")
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	ended := false
 	defer func() {
 		if !ended {
@@ -95,7 +95,7 @@ func joinedHeldKey(t *testing.T, e *env) {
 // that has locked what was there before.
 func joinedFindHeld(t *testing.T, e *env) {
 	e.many(t, 1, keyed("old", "content"))
-	ends := []func(bool){e.in.HoldIdempotencyKey(t, e.queue.ID, "held 1"), e.in.HoldIdempotencyKey(t, e.queue.ID, "held 2 \u00e4\"'\\")}
+	ends := []func(bool){e.in.LockIdempotencyKey(t, e.queue.ID, "held 1"), e.in.LockIdempotencyKey(t, e.queue.ID, "held 2 \u00e4\"'\\")}
 	defer func() {
 		for _, end := range ends {
 			end(false)
@@ -106,16 +106,16 @@ func joinedFindHeld(t *testing.T, e *env) {
 		e.message(keyed("old", "content")), e.message(keyed("held 2 \u00e4\"'\\", "content")), e.message(keyed("held 1", "content")),
 	}
 	before := e.in.Dump(t)
-	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: joinedWait, FindHeld: true})
+	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: joinedWait, FindLocked: true})
 	require.NoError(t, err)
 	require.Len(t, res.Items, len(ms))
 	for i, item := range res.Items {
-		require.Equal(t, i == 2 || i == 4 || i == 5, item.Status == storage.EnqueueHeld, "item %d: %+v", i, item)
+		require.Equal(t, i == 2 || i == 4 || i == 5, item.Status == storage.EnqueueLocked, "item %d: %+v", i, item)
 		require.Zero(t, item.Ref, "item %d", i)
 	}
 	require.Equal(t, before, e.in.Dump(t), "nothing was inserted")
 	free := []storage.NewMessage{ms[0], ms[1], ms[3]}
-	res, err = e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: free, LockWait: joinedWait, FindHeld: true})
+	res, err = e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: free, LockWait: joinedWait, FindLocked: true})
 	require.NoError(t, err, "where none is held it inserts")
 	require.Equal(t, []storage.EnqueueStatus{storage.EnqueueInserted, storage.EnqueueInserted, storage.EnqueueDuplicate},
 		[]storage.EnqueueStatus{res.Items[0].Status, res.Items[1].Status, res.Items[2].Status})
@@ -126,7 +126,7 @@ func joinedHeldFollowUp(t *testing.T, e *env) {
 	e.many(t, 2)
 	cs := e.claimAs(t, "worker", 2, time.Hour)
 	require.Len(t, cs, 2)
-	end := e.in.HoldIdempotencyKey(t, e.queue.ID, "key")
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	ended := false
 	defer func() {
 		if !ended {
@@ -139,7 +139,7 @@ func joinedHeldFollowUp(t *testing.T, e *env) {
 	}
 	res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: items, LockWait: joinedWait})
 	require.NoError(t, err)
-	require.Equal(t, storage.ItemHeld, res.Items[0].Status)
+	require.Equal(t, storage.ItemLocked, res.Items[0].Status)
 	require.Equal(t, storage.ItemApplied, res.Items[1].Status)
 	end(false)
 	ended = true

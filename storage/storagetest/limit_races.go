@@ -39,7 +39,7 @@ func (e *env) claimAndEnd(ctx context.Context, s storage.Store) (int, error) {
 			case 1:
 				_, err = s.Renew(ctx, storage.RenewParams{Items: []storage.Renewal{renewal(c, 2*d)}})
 			case 2:
-				_, err = s.GiveBack(ctx, storage.GiveBackParams{QueueID: e.queue.ID, Claims: held(c)})
+				_, err = s.Unclaim(ctx, storage.UnclaimParams{QueueID: e.queue.ID, Claims: held(c)})
 			default:
 				a := actions[rand.IntN(len(actions))]
 				item := settlement(c, a.action)

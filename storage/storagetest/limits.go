@@ -274,7 +274,7 @@ func inFlightGivenBack(t *testing.T, e *env) {
 	e = e.limited(t, 2, 0)
 	e.many(t, 3)
 	got, _ := e.claimLimited(t, 2, 2, storage.LimitNone)
-	require.Equal(t, 1, e.giveBack(t, storage.GiveBackParams{Claims: held(got[0])}))
+	require.Equal(t, 1, e.giveBack(t, storage.UnclaimParams{Claims: held(got[0])}))
 	e.claimLimited(t, 2, 1, storage.LimitInFlight)
 }
 
@@ -292,7 +292,7 @@ func inFlightUncommitted(t *testing.T, e *env) {
 	e = e.limited(t, 1, 0)
 	e.many(t, 2)
 	c := e.claimOneAs(t, "A", time.Second)
-	release := e.in.Hold(t, c.Message.Ref, HoldExtend)
+	release := e.in.LockRow(t, c.Message.Ref, LockAndExtend)
 	e.waitClock(t, c.Message.LeaseEnd)
 	for range 3 {
 		e.claimLimited(t, 1, 0, storage.LimitInFlight)
@@ -303,7 +303,7 @@ func inFlightUncommitted(t *testing.T, e *env) {
 	q := e.limited(t, 1, 0)
 	q.many(t, 2)
 	c = q.claimOneAs(t, "A", time.Second)
-	release = q.in.Hold(t, c.Message.Ref, HoldLock)
+	release = q.in.LockRow(t, c.Message.Ref, LockOnly)
 	q.waitClock(t, c.Message.LeaseEnd)
 	q.claimLimited(t, 1, 0, storage.LimitInFlight)
 	release()
@@ -326,7 +326,7 @@ func inFlightManyRounds(t *testing.T, e *env) {
 		case 1:
 			e.advance(t, 10*time.Second)
 		default:
-			require.Equal(t, 2, e.giveBack(t, storage.GiveBackParams{Claims: held(got...)}))
+			require.Equal(t, 2, e.giveBack(t, storage.UnclaimParams{Claims: held(got...)}))
 		}
 		if i%100 == 99 {
 			require.NoError(t, e.store.Maintain(t.Context()))
@@ -394,7 +394,7 @@ func rateGivenBack(t *testing.T, e *env) {
 	e = e.limited(t, 0, 2)
 	e.many(t, 5)
 	got, _ := e.claimLimited(t, 5, 2, storage.LimitRate)
-	require.Equal(t, 2, e.giveBack(t, storage.GiveBackParams{Claims: held(got...)}))
+	require.Equal(t, 2, e.giveBack(t, storage.UnclaimParams{Claims: held(got...)}))
 	e.claimLimited(t, 5, 0, storage.LimitRate)
 }
 

@@ -27,7 +27,7 @@ func (e *env) look(t *testing.T, claims ...storage.HeldClaim) []storage.Renewed 
 	var res storage.RenewResult
 	e.unchanged(t, func() {
 		var err error
-		res, err = e.store.Look(t.Context(), claims)
+		res, err = e.store.CheckClaims(t.Context(), claims)
 		require.NoError(t, err, "look")
 	})
 	require.Len(t, res.Items, len(claims))
@@ -53,7 +53,7 @@ func lookTells(t *testing.T, e *env) {
 		want = append(want, storage.Renewed{Status: storage.ItemSettled, Outcome: act.outcome})
 	}
 	e.revoke(t, cs[4].Message.Ref, true)
-	e.giveBack(t, storage.GiveBackParams{Claims: held(cs[5])})
+	e.giveBack(t, storage.UnclaimParams{Claims: held(cs[5])})
 	want = append(want, isLost(storage.LostRevoked), isLost(storage.LostNotClaimed), isHeld, isHeld)
 	claims := held(cs...)
 	claims = append(claims,
@@ -118,9 +118,9 @@ func lookMany(t *testing.T, e *env) {
 func lookHeldRow(t *testing.T, e *env) {
 	ref := e.one(t)
 	c := e.claimOne(t)
-	release := e.in.Hold(t, ref, HoldExtend)
+	release := e.in.LockRow(t, ref, LockAndExtend)
 	defer release()
-	res, err := e.store.Look(t.Context(), held(c))
+	res, err := e.store.CheckClaims(t.Context(), held(c))
 	require.NoError(t, err)
 	require.Equal(t, []storage.Renewed{isHeld}, res.Items)
 }

@@ -224,7 +224,7 @@ func (m *model) byToken(token storage.Token) *modelClaim {
 }
 
 func (m *model) giveBack() {
-	var p storage.GiveBackParams
+	var p storage.UnclaimParams
 	var claims []*modelClaim
 	if id, call, ok := m.drawCallID(); ok && rapid.Bool().Draw(m.rt, "with id") {
 		p.ClaimID, claims = id, call.claims
@@ -243,7 +243,7 @@ func (m *model) giveBack() {
 		return
 	}
 	p.QueueID = m.e.queue.ID
-	res, err := m.store().GiveBack(m.t.Context(), p)
+	res, err := m.store().Unclaim(m.t.Context(), p)
 	require.NoError(m.rt, err)
 	m.e.checkNow(m.rt, res.Now)
 	n := 0
@@ -269,7 +269,7 @@ func (m *model) giveBack() {
 	for _, mm := range moved {
 		m.order.arrange(m, mm.key)
 	}
-	require.Equal(m.rt, n, res.GivenBack)
+	require.Equal(m.rt, n, res.Unclaimed)
 	m.order.promoted = nil // the answer does not tell
 }
 

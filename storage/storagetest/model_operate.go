@@ -64,7 +64,7 @@ func (m *model) lookAtClaims() {
 		cs = append(cs, c)
 		claims = append(claims, storage.HeldClaim{Ref: c.m.ref, Token: c.token})
 	}
-	res, err := m.store().Look(m.t.Context(), claims)
+	res, err := m.store().CheckClaims(m.t.Context(), claims)
 	require.NoError(m.rt, err)
 	m.e.checkNow(m.rt, res.Now)
 	require.Len(m.rt, res.Items, len(cs))

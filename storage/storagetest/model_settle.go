@@ -106,7 +106,7 @@ func (m *model) renew() {
 		mm.leaseLen, mm.leaseEnd = d, m.now().Add(d)
 		require.True(m.rt, mm.leaseEnd.Equal(got.LeaseEnd), "lease end")
 		require.Equal(m.rt, mm.cancel, got.CancelRequested, "R6")
-	case storage.ItemAlreadySettled, storage.ItemNotFound, storage.ItemUnknown, storage.ItemHeld, storage.ItemKeyReused:
+	case storage.ItemAlreadySettled, storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused:
 		// Nothing more is told.
 	}
 }
@@ -156,7 +156,7 @@ func (m *model) settle() {
 		require.Equal(m.rt, facts(want), facts(got))
 		c.action, c.settled = a, &want
 		m.order.requireReady(m, res.Ready)
-	case storage.ItemNotFound, storage.ItemUnknown, storage.ItemHeld, storage.ItemKeyReused:
+	case storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused:
 		// Nothing more is told.
 	}
 }

@@ -77,7 +77,7 @@ func notifications(t *testing.T, e *env) {
 		require.Equal(t, hello, receive(t, hellos, "its own hello"))
 	}
 
-	if e.in.Sever != nil {
+	if e.in.Disconnect != nil {
 		e.sever(t)
 		require.False(t, receive(t, up, "the loss of the connection"), "it tells that it is deaf")
 		require.True(t, receive(t, up, "the new connection"), "it heals by itself")

@@ -24,7 +24,7 @@ var openToken = storage.Token{15: 0x0C}
 // openClaim claims a head in another session; end ends that transaction, and so does the test.
 func (e *env) openClaim(t *testing.T, ref storage.Ref) (end func(commit bool)) {
 	t.Helper()
-	finish := e.in.HoldClaim(t, ref, openToken, e.now.Add(lease))
+	finish := e.in.BeginClaim(t, ref, openToken, e.now.Add(lease))
 	ended := false
 	end = func(commit bool) {
 		if !ended {

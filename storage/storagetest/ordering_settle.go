@@ -156,7 +156,7 @@ func orderingGiveBack(t *testing.T, e *env) {
 	for range 2 {
 		cs := e.claimN(t, 10)
 		require.ElementsMatch(t, []storage.Ref{a[0], b[0]}, refsOf(cs))
-		require.Equal(t, 2, e.giveBack(t, storage.GiveBackParams{Claims: held(cs...)}))
+		require.Equal(t, 2, e.giveBack(t, storage.UnclaimParams{Claims: held(cs...)}))
 		require.Zero(t, e.get(t, a[0]).Attempt, "attempt refunded")
 		e.checkKeys(t)
 	}

@@ -22,7 +22,7 @@ func outageRules() []rule {
 }
 
 func needsConnections(in *Instance, _ storage.Capabilities) string {
-	if in.Sever == nil {
+	if in.Disconnect == nil {
 		return "Instance.Sever is nil: the backend has no connections"
 	}
 	return ""
@@ -44,7 +44,7 @@ func heals(t *testing.T, what string, do func() error) {
 // the next one wants stores that answer.
 func (e *env) sever(t *testing.T) {
 	t.Helper()
-	e.in.Sever(t)
+	e.in.Disconnect(t)
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), soon)
 		defer cancel()
@@ -174,7 +174,7 @@ func ctxOver(t *testing.T, e *env) {
 				return err
 			},
 			"give back": func() error {
-				_, err := e.store.GiveBack(ctx, storage.GiveBackParams{QueueID: e.queue.ID, ClaimID: claimID(1), Claims: held(c)})
+				_, err := e.store.Unclaim(ctx, storage.UnclaimParams{QueueID: e.queue.ID, ClaimID: claimID(1), Claims: held(c)})
 				return err
 			},
 			"renew": func() error {
@@ -209,7 +209,7 @@ func reopened(t *testing.T, e *env) {
 	ref := e.enqueue(t, m)[0]
 	c := e.claimOneAs(t, "A", time.Hour)
 	other := e.one(t)
-	again := e.through(e.in.Another(t))
+	again := e.through(e.in.OpenReplica(t))
 	require.Equal(t, storage.EnqueueDuplicate, again.enqueueResult(t, m)[0].Status)
 	require.Equal(t, e.get(t, ref), again.get(t, ref))
 	again.complete(t, c)

@@ -48,7 +48,7 @@ func ownRules() []rule {
 				name: "E12_" + strings.ReplaceAll(strings.ToLower(level), " ", "_") + "/" + name, clocks: clocks,
 				run: func(t *testing.T, e *env) { t.Helper(); run(t, e, level) },
 				skip: func(in *Instance, _ storage.Capabilities) string {
-					if in.Own != nil && !slices.Contains(in.Own.Levels, level) {
+					if in.ClientTx != nil && !slices.Contains(in.ClientTx.Levels, level) {
 						return "the engine has no isolation level " + level
 					}
 					return ""
@@ -68,7 +68,7 @@ func ownRules() []rule {
 	for i := range rules {
 		skip := rules[i].skip
 		rules[i].skip = func(in *Instance, c storage.Capabilities) string {
-			if in.Own == nil {
+			if in.ClientTx == nil {
 				return "Instance.Own is nil: the backend has no statements for a transaction of somebody's own"
 			}
 			if skip == nil {
@@ -98,17 +98,19 @@ func (e *env) sqlOf(t require.TestingT, name string) string {
 	return ""
 }
 
-func (e *env) begin(t require.TestingT, level string) OwnSession { return e.in.Own.Begin(t, level) }
+func (e *env) begin(t require.TestingT, level string) ClientSession {
+	return e.in.ClientTx.Begin(t, level)
+}
 
 // anyLevel is the level of a test that does not care.
-func (e *env) anyLevel() string { return e.in.Own.Levels[0] }
+func (e *env) anyLevel() string { return e.in.ClientTx.Levels[0] }
 
 // mark runs a settling statement with the parameters that settlement uses.
-func (e *env) mark(s OwnSession, t require.TestingT, c storage.Claimed, a storage.Action) ([][]string, error) {
+func (e *env) mark(s ClientSession, t require.TestingT, c storage.Claimed, a storage.Action) ([][]string, error) {
 	return e.markAs(s, t, settlement(c, a))
 }
 
-func (e *env) markAs(s OwnSession, t require.TestingT, item storage.Settlement) ([][]string, error) {
+func (e *env) markAs(s ClientSession, t require.TestingT, item storage.Settlement) ([][]string, error) {
 	name, args := markArgs(item)
 	return s.Query(e.sqlOf(t, name), args...)
 }
@@ -141,7 +143,7 @@ func (e *env) marked(t *testing.T, item storage.Settlement) []string {
 }
 
 // appendOwn runs the enqueue statement for a message.
-func (e *env) appendOwn(s OwnSession, t require.TestingT, m storage.NewMessage) error {
+func (e *env) appendOwn(s ClientSession, t require.TestingT, m storage.NewMessage) error {
 	var attributes, delay, available, expire any
 	if m.Attributes != nil {
 		attributes = jsonOf(m.Attributes)
@@ -179,13 +181,13 @@ func (e *env) enqueueOwn(t *testing.T, ms ...storage.NewMessage) {
 }
 
 // place places until nothing is left, and returns the sums.
-func (e *env) place(t *testing.T) (sum storage.PlaceResult) {
+func (e *env) place(t *testing.T) (sum storage.IngestResult) {
 	t.Helper()
 	for {
-		res, err := e.store.Place(t.Context(), storage.PlaceParams{Limit: 100})
+		res, err := e.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
 		require.NoError(t, err, "place")
 		e.checkNow(t, res.Now)
-		sum.Placed += res.Placed
+		sum.Inserted += res.Inserted
 		sum.Duplicates += res.Duplicates
 		sum.Reused += res.Reused
 		sum.Refused += res.Refused

@@ -13,13 +13,13 @@ import (
 // ownHeldKeyOrder: a message cannot be placed yet, since a stranger has its idempotency key. What
 // was committed after it in the same ordering key stays behind it; other keys go on.
 func ownHeldKeyOrder(t *testing.T, e *env) {
-	end := e.in.HoldIdempotencyKey(t, e.queue.ID, "key")
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	release := sync.OnceFunc(func() { end(false) })
 	defer release()
 	e.enqueueOwn(t, e.message(ordered("order"), keyed("key", "content"), payload([]byte("first"))))
 	e.enqueueOwn(t, e.message(ordered("order"), payload([]byte("second"))), e.message(ordered("other"), payload([]byte("other"))))
 	for _, store := range []storage.Store{e.store, e.other} {
-		_, err := store.Place(t.Context(), storage.PlaceParams{Limit: 100})
+		_, err := store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
 		require.ErrorIs(t, err, storage.ErrUnavailable, "one of them waits still")
 	}
 	c := e.claimOne(t)
@@ -27,7 +27,7 @@ func ownHeldKeyOrder(t *testing.T, e *env) {
 	e.complete(t, c)
 	e.claimNothing(t)
 	release()
-	require.Equal(t, 2, e.place(t).Placed)
+	require.Equal(t, 2, e.place(t).Inserted)
 	for _, want := range []string{"first", "second"} {
 		c := e.claimOne(t)
 		require.Equal(t, want, string(c.Message.Payload))
@@ -40,7 +40,7 @@ func ownHeldKeyOrder(t *testing.T, e *env) {
 // does not wait with them.
 func ownHeldKey(t *testing.T, e *env) {
 	const slow = time.Second
-	end := e.in.HoldIdempotencyKey(t, e.queue.ID, "key")
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	release := sync.OnceFunc(func() { end(false) })
 	defer release()
 	e.enqueueOwn(t, e.message(ordered("order"), keyed("key", "content")))
@@ -54,7 +54,7 @@ func ownHeldKey(t *testing.T, e *env) {
 			case <-stopped:
 				return
 			default:
-				_, _ = e.store.Place(t.Context(), storage.PlaceParams{Limit: 100})
+				_, _ = e.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
 			}
 		}
 	})
@@ -69,5 +69,5 @@ func ownHeldKey(t *testing.T, e *env) {
 	stop()
 	placing.Wait()
 	release()
-	require.Equal(t, 1, e.place(t).Placed)
+	require.Equal(t, 1, e.place(t).Inserted)
 }

@@ -28,7 +28,7 @@ func ownOrder(t *testing.T, e *env) {
 		require.NoError(t, s.Commit())
 		// Some are placed meanwhile, by two servers.
 		for _, store := range []storage.Store{e.store, e.other} {
-			_, err := store.Place(t.Context(), storage.PlaceParams{Limit: 2})
+			_, err := store.Ingest(t.Context(), storage.IngestParams{Limit: 2})
 			require.NoError(t, err)
 		}
 	}
@@ -86,7 +86,7 @@ func ownBlocks(t *testing.T, e *env) {
 	e.finishMarks(t)
 	e.claimNothing(t)
 	e.enqueueOwn(t, e.message(ordered("key")), e.message(ordered("free")))
-	require.Equal(t, 2, e.place(t).Placed)
+	require.Equal(t, 2, e.place(t).Inserted)
 	require.Equal(t, "free", e.claimOne(t).Message.OrderingKey, "another key goes on")
 	// A reused key where nothing else of the ordering key is alive.
 	m := e.message(payload([]byte("first")), func(m *storage.NewMessage) { m.IdempotencyKey = "idem" })
@@ -96,7 +96,7 @@ func ownBlocks(t *testing.T, e *env) {
 	m.Payload, m.OrderingKey = []byte("second"), "third"
 	e.enqueueOwn(t, m, e.message(ordered("third")))
 	done := e.place(t)
-	require.Equal(t, [2]int{1, 1}, [2]int{done.Placed, done.Reused})
+	require.Equal(t, [2]int{1, 1}, [2]int{done.Inserted, done.Reused})
 	e.claimNothing(t)
 }
 
@@ -117,15 +117,15 @@ func ownLateCommit(t *testing.T, e *env) {
 		_, err := e.mark(s, t, c, storage.ActionComplete)
 		require.NoError(t, err)
 		require.NoError(t, s.Commit())
-		require.Equal(t, 1, e.place(t).Placed)
+		require.Equal(t, 1, e.place(t).Inserted)
 		require.Len(t, e.finishMarks(t).Finished, 1)
 	}
 	// Looks that find nothing move the bound too.
 	for range 3 {
-		require.Zero(t, e.place(t).Placed)
+		require.Zero(t, e.place(t).Inserted)
 		require.Empty(t, e.finishMarks(t).Finished)
 	}
 	require.NoError(t, late.Commit())
-	require.Equal(t, 2, e.place(t).Placed)
+	require.Equal(t, 2, e.place(t).Inserted)
 	require.Equal(t, claimed[0].Message.Ref, e.finishMarks(t).Finished[0].Ref)
 }

@@ -42,13 +42,13 @@ func ownEnqueue(t *testing.T, e *env) {
 	for _, m := range ms {
 		require.NoError(t, e.appendOwn(s, t, m))
 	}
-	require.Zero(t, e.place(t).Placed, "nothing before the commit")
+	require.Zero(t, e.place(t).Inserted, "nothing before the commit")
 	require.Empty(t, e.all(t))
 	require.NoError(t, s.Commit())
 	require.Empty(t, e.claimN(t, 10), "nothing before it is placed")
 	done := e.place(t)
-	require.Equal(t, 3, done.Placed)
-	require.Zero(t, e.place(t).Placed, "once")
+	require.Equal(t, 3, done.Inserted)
+	require.Zero(t, e.place(t).Inserted, "once")
 	got := e.all(t)
 	require.Len(t, got, 3)
 	// The same by Enqueue, in a queue of its own, is what they must be like.
@@ -102,7 +102,7 @@ func ownDelays(t *testing.T, e *env) {
 		e.message(payload([]byte("past")), func(m *storage.NewMessage) { m.AvailableTime = at.Add(-time.Hour) }),
 	)
 	e.advance(t, 10*time.Second)
-	require.Equal(t, 3, e.place(t).Placed)
+	require.Equal(t, 3, e.place(t).Inserted)
 	for _, m := range e.all(t) {
 		sameTime(t, at, m.CreateTime, "it was made by the statement")
 		want := e.now
@@ -151,7 +151,7 @@ func ownLimits(t *testing.T, e *env) {
 			s := e.begin(t, e.anyLevel())
 			err := e.appendOwn(s, t, e.message(mod))
 			require.Error(t, err, name)
-			require.True(t, e.in.Own.Refused(err), "%s: %v", name, err)
+			require.True(t, e.in.ClientTx.Refused(err), "%s: %v", name, err)
 			require.NoError(t, s.Rollback())
 		}
 		for _, attributes := range []string{
@@ -161,7 +161,7 @@ func ownLimits(t *testing.T, e *env) {
 			s := e.begin(t, e.anyLevel())
 			_, err := s.Query(e.sqlOf(t, storage.TransactionEnqueue), []byte("x"), nil, attributes, nil, nil, nil, nil, nil, nil, nil)
 			require.Error(t, err, attributes)
-			require.True(t, e.in.Own.Refused(err), "%s: %v", attributes, err)
+			require.True(t, e.in.ClientTx.Refused(err), "%s: %v", attributes, err)
 			require.NoError(t, s.Rollback())
 		}
 		gone, err := e.store.TransactionSQL(storage.TransactionSQLParams{QueueID: 1 << 30, QueueName: "gone", MaxPayloadBytes: 10})
@@ -169,7 +169,7 @@ func ownLimits(t *testing.T, e *env) {
 		s := e.begin(t, e.anyLevel())
 		_, err = s.Query(gone.Statements[0].SQL, []byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
 		require.Error(t, err, "no such queue")
-		require.True(t, e.in.Own.Refused(err), "%v", err)
+		require.True(t, e.in.ClientTx.Refused(err), "%v", err)
 		require.NoError(t, s.Rollback())
 	})
 	// The limits themselves, and nothing but a payload.
@@ -184,7 +184,7 @@ func ownLimits(t *testing.T, e *env) {
 	_, err = s.Query(e.sqlOf(t, storage.TransactionEnqueue), []byte("x"), nil, `{"a": "1", "b": "\\\\x", "a": "2"}`, nil, nil, nil, nil, nil, nil, nil)
 	require.NoError(t, err)
 	require.NoError(t, s.Commit())
-	require.Equal(t, 3, e.place(t).Placed)
+	require.Equal(t, 3, e.place(t).Inserted)
 	got := e.claimN(t, 10)
 	require.Len(t, got, 3)
 	for _, m := range got {
@@ -197,13 +197,13 @@ func ownLimits(t *testing.T, e *env) {
 
 func ownEnqueueRolledBack(t *testing.T, e *env) {
 	e.unchanged(t, func() {
-		for _, end := range []func(OwnSession){
-			func(s OwnSession) { require.NoError(t, s.Rollback()) }, func(s OwnSession) { s.Kill() },
+		for _, end := range []func(ClientSession){
+			func(s ClientSession) { require.NoError(t, s.Rollback()) }, func(s ClientSession) { s.Kill() },
 		} {
 			s := e.begin(t, e.anyLevel())
 			require.NoError(t, e.appendOwn(s, t, e.message(keyed("key", "content"))))
 			end(s)
-			require.Zero(t, e.place(t).Placed)
+			require.Zero(t, e.place(t).Inserted)
 		}
 	})
 }
@@ -220,7 +220,7 @@ func ownDuplicate(t *testing.T, e *env) {
 	e.enqueueOwn(t, m, m)
 	e.enqueueOwn(t, m)
 	done := e.place(t)
-	require.Equal(t, [3]int{0, 3, 0}, [3]int{done.Placed, done.Duplicates, done.Reused})
+	require.Equal(t, [3]int{0, 3, 0}, [3]int{done.Inserted, done.Duplicates, done.Reused})
 	require.Len(t, e.all(t), 1)
 	e.complete(t, e.claimOne(t))
 	e.enqueueOwn(t, m)
@@ -228,7 +228,7 @@ func ownDuplicate(t *testing.T, e *env) {
 	// The other way round: Enqueue meets what was placed.
 	m.IdempotencyKey = "other"
 	e.enqueueOwn(t, m)
-	require.Equal(t, 1, e.place(t).Placed)
+	require.Equal(t, 1, e.place(t).Inserted)
 	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 	require.NoError(t, err)
 	require.Equal(t, storage.EnqueueDuplicate, res.Items[0].Status, "both have the same content hash")
@@ -237,7 +237,7 @@ func ownDuplicate(t *testing.T, e *env) {
 	e.advance(t, 2*time.Hour)
 	m.IdempotencyKey = "key"
 	e.enqueueOwn(t, m)
-	require.Equal(t, 1, e.place(t).Placed)
+	require.Equal(t, 1, e.place(t).Inserted)
 }
 
 func ownReused(t *testing.T, e *env) {
@@ -256,7 +256,7 @@ func ownReused(t *testing.T, e *env) {
 		fine := e.message(payload([]byte("fine")))
 		e.enqueueOwn(t, fine, other)
 		done := e.place(t)
-		require.Equal(t, [3]int{1, 0, 1}, [3]int{done.Placed, done.Duplicates, done.Reused}, "it fails no neighbour")
+		require.Equal(t, [3]int{1, 0, 1}, [3]int{done.Inserted, done.Duplicates, done.Reused}, "it fails no neighbour")
 		dead := e.list(t, storage.ListMessagesParams{States: []storage.State{storage.StateDead}, Payload: true, Limit: 1})[0]
 		require.Equal(t, storage.DeadReasonKeyReused, dead.DeadReason)
 		require.Equal(t, "key", dead.IdempotencyKey)
@@ -288,7 +288,7 @@ func ownPlacedOnce(t *testing.T, e *env) {
 	for _, store := range []storage.Store{e.store, e.other, e.store, e.other} {
 		wg.Go(func() {
 			for range 30 {
-				_, _ = store.Place(t.Context(), storage.PlaceParams{Limit: 9})
+				_, _ = store.Ingest(t.Context(), storage.IngestParams{Limit: 9})
 			}
 		})
 	}

@@ -41,7 +41,7 @@ func ownOpen(t *testing.T, e *env) {
 	for began := time.Now(); time.Since(began) < ownOpenFor; rounds++ {
 		quick("enqueue", func() { e.enqueue(t, e.message(), e.message(ordered("k2"))) })
 		quick("own enqueue", func() { e.enqueueOwn(t, e.message(), e.message(ordered("k2")), e.message(ordered("k1"))) })
-		quick("place", func() { require.Equal(t, 3, e.place(t).Placed) })
+		quick("place", func() { require.Equal(t, 3, e.place(t).Inserted) })
 		var got []storage.Claimed
 		quick("claim", func() { got = e.claimN(t, 100) })
 		require.NotEmpty(t, got)
@@ -60,7 +60,7 @@ func ownOpen(t *testing.T, e *env) {
 	require.Greater(t, rounds, 3)
 	require.NoError(t, s.Commit())
 	require.Len(t, e.finishMarks(t).Finished, 1)
-	require.Equal(t, 2, e.place(t).Placed)
+	require.Equal(t, 2, e.place(t).Inserted)
 	found := map[string]bool{}
 	for _, c := range e.claimN(t, 100) {
 		found[c.Message.OrderingKey] = true
@@ -115,7 +115,7 @@ func ownRandom(t *testing.T, e *env) {
 	if !e.caps.RowLocks {
 		l.lease, l.late, l.long = 1200*time.Millisecond, 1300*time.Millisecond, 30*time.Millisecond
 	}
-	e.in.Own.Exec(t, "CREATE TABLE "+l.table+" (message_id TEXT NOT NULL, claim_token TEXT NOT NULL, outcome TEXT NOT NULL)")
+	e.in.ClientTx.Exec(t, "CREATE TABLE "+l.table+" (message_id TEXT NOT NULL, claim_token TEXT NOT NULL, outcome TEXT NOT NULL)")
 	var load, upkeep sync.WaitGroup
 	for p := range 3 {
 		load.Go(func() { l.produce(p) })
@@ -130,8 +130,8 @@ func ownRandom(t *testing.T, e *env) {
 	upkeep.Go(func() { l.check(&stopUpkeep) })
 	for range 8 {
 		time.Sleep(time.Second) // the load runs; nothing is waited for
-		if e.in.Sever != nil {
-			e.in.Sever(t)
+		if e.in.Disconnect != nil {
+			e.in.Disconnect(t)
 		}
 	}
 	l.stop.Store(true)
@@ -147,7 +147,7 @@ func ownRandom(t *testing.T, e *env) {
 }
 
 func (l *ownLoad) level() string {
-	levels := l.in.Own.Levels
+	levels := l.in.ClientTx.Levels
 	return levels[rand.IntN(len(levels))]
 }
 
@@ -185,7 +185,7 @@ func (l *ownLoad) produce(p int) {
 			l.count("enqueue killed")
 		default:
 			if err := s.Commit(); err != nil {
-				if !l.in.Own.Conflict(err) {
+				if !l.in.ClientTx.Conflict(err) {
 					l.fault("commit of an enqueue: %v", err)
 				}
 				l.count("enqueue conflict")
@@ -246,7 +246,7 @@ func (l *ownLoad) settleOwn(c storage.Claimed) {
 	}
 	if err != nil {
 		_ = s.Rollback()
-		if !l.in.Own.Conflict(err) {
+		if !l.in.ClientTx.Conflict(err) {
 			l.fault("mark: %v", err)
 		}
 		l.count("mark conflict")
@@ -269,7 +269,7 @@ func (l *ownLoad) settleOwn(c storage.Claimed) {
 		l.count("mark killed")
 	default:
 		if err := s.Commit(); err != nil {
-			if !l.in.Own.Conflict(err) {
+			if !l.in.ClientTx.Conflict(err) {
 				l.fault("commit of a mark: %v", err)
 			}
 			l.count("mark conflict")
@@ -284,7 +284,7 @@ func (l *ownLoad) serve(store storage.Store, stop *atomic.Bool) {
 	var after storage.Ref
 	for !stop.Load() {
 		ctx := l.t.Context()
-		_, _ = store.Place(ctx, storage.PlaceParams{Limit: 20})
+		_, _ = store.Ingest(ctx, storage.IngestParams{Limit: 20})
 		_, _ = store.Finish(ctx, storage.FinishParams{Limit: 10})
 		res, err := store.Sweep(ctx, storage.SweepParams{After: after, Limit: 200})
 		if err == nil {
@@ -324,7 +324,7 @@ func (l *ownLoad) drain() {
 	deadline := time.Now().Add(60 * time.Second)
 	for time.Now().Before(deadline) {
 		ctx := l.t.Context()
-		_, _ = l.store.Place(ctx, storage.PlaceParams{Limit: 1000})
+		_, _ = l.store.Ingest(ctx, storage.IngestParams{Limit: 1000})
 		_, _ = l.store.Finish(ctx, storage.FinishParams{Limit: 1000})
 		l.sweepAll(l.t, 1000)
 		_, _ = l.store.SweepKeys(ctx, storage.SweepKeysParams{Limit: 1000})

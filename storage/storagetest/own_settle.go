@@ -229,13 +229,13 @@ func ownKilled(t *testing.T, e *env, level string) {
 func ownHeld(t *testing.T, e *env, level string) {
 	for _, how := range []struct {
 		name string
-		kind HoldKind
-	}{{"only_locked", HoldLock}, {"really_updated", HoldUpdate}} {
+		kind LockKind
+	}{{"only_locked", LockOnly}, {"really_updated", LockAndUpdate}} {
 		t.Run(how.name, func(t *testing.T) {
 			e := e.on(e.newQueue(t, settings()))
 			e.one(t)
 			c := e.claimOneAs(t, "w", 400*time.Millisecond)
-			release := e.in.Hold(t, c.Message.Ref, how.kind)
+			release := e.in.LockRow(t, c.Message.Ref, how.kind)
 			var (
 				wg   sync.WaitGroup
 				rows [][]string
@@ -256,7 +256,7 @@ func ownHeld(t *testing.T, e *env, level string) {
 			wg.Wait()
 			require.Empty(t, rows, "refused")
 			if err != nil {
-				require.True(t, e.in.Own.Conflict(err), "lost, or a conflict that asks to begin again: %v", err)
+				require.True(t, e.in.ClientTx.Conflict(err), "lost, or a conflict that asks to begin again: %v", err)
 			}
 			require.Empty(t, e.finishMarks(t).Finished)
 			next := e.claimOne(t)
@@ -405,7 +405,7 @@ func ownErrorText(t *testing.T, e *env) {
 		s := e.begin(t, e.anyLevel())
 		_, err := e.markAs(s, t, storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionDeadLetter, ReasonCode: code})
 		require.Error(t, err)
-		require.True(t, e.in.Own.Refused(err), "%v", err)
+		require.True(t, e.in.ClientTx.Refused(err), "%v", err)
 		require.NoError(t, s.Rollback())
 	}
 }
@@ -456,7 +456,7 @@ func ownFinishHeld(t *testing.T, e *env) {
 	for _, c := range claimed {
 		e.marked(t, settlement(c, storage.ActionComplete))
 	}
-	release := e.in.Hold(t, claimed[1].Message.Ref, HoldLock)
+	release := e.in.LockRow(t, claimed[1].Message.Ref, LockOnly)
 	require.Len(t, e.finishMarks(t).Finished, 2, "the others are finished")
 	require.Equal(t, storage.StateCompleted, e.get(t, claimed[1].Message.Ref).State, "everybody sees the outcome all the same")
 	release()

@@ -203,9 +203,9 @@ func purgePages(t *testing.T, e *env) {
 }
 
 func purgeHeld(t *testing.T, e *env) {
-	for _, how := range []HoldKind{HoldLock, HoldUpdate} {
+	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.many(t, 3)
-		release := e.in.Hold(t, refs[1], how)
+		release := e.in.LockRow(t, refs[1], how)
 		freed := false
 		defer func() {
 			if !freed {

@@ -109,7 +109,7 @@ func purgeKeys(t *testing.T, e *env) {
 
 func purgeHeldHead(t *testing.T, e *env) {
 	refs := e.many(t, 3, ordered("a"))
-	release := e.in.Hold(t, refs[0], HoldUpdate)
+	release := e.in.LockRow(t, refs[0], LockAndUpdate)
 	freed := false
 	defer func() {
 		if !freed {

@@ -235,11 +235,11 @@ func raceGiveBack(t *testing.T, e *env) {
 		ref := e.one(t)
 		first := e.claimWithID(t, "A", claimID(round), 1)
 		require.Equal(t, []storage.Ref{ref}, refsOf(first.Messages))
-		var back storage.GiveBackResult
+		var back storage.UnclaimResult
 		var again storage.ClaimOutcome
 		err := together(2, func(i int) (err error) {
 			if i == round%2 {
-				back, err = stores[0].GiveBack(t.Context(), storage.GiveBackParams{
+				back, err = stores[0].Unclaim(t.Context(), storage.UnclaimParams{
 					QueueID: e.queue.ID, ClaimID: claimID(round), Claims: held(first.Messages...),
 				})
 				return err
@@ -252,14 +252,14 @@ func raceGiveBack(t *testing.T, e *env) {
 		require.NoError(t, err)
 		m := e.get(t, ref)
 		hasOld := len(again.Messages) == 1 && again.Messages[0].Token == first.Messages[0].Token
-		switch back.GivenBack {
+		switch back.Unclaimed {
 		case 0:
 			replayed++
 			require.True(t, hasOld, "round %d: what was not given back, the repeat has", round)
 			require.Equal(t, storage.StateProcessing, m.State)
 		default:
 			givenBack++
-			require.Equal(t, 1, back.GivenBack)
+			require.Equal(t, 1, back.Unclaimed)
 			require.False(t, hasOld, "round %d: what was given back, the repeat does not have", round)
 		}
 		// Leave the queue empty.

@@ -116,9 +116,9 @@ func redriveBeforeExpired(t *testing.T, e *env) {
 
 func redriveHeldHead(t *testing.T, e *env) {
 	// The lock of the row is all that is seen of a claim that has not committed yet.
-	for _, how := range []HoldKind{HoldLock, HoldUpdate} {
+	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.three(t)
-		release := e.in.Hold(t, refs[1], how)
+		release := e.in.LockRow(t, refs[1], how)
 		freed := false
 		defer func() {
 			if !freed {
@@ -138,7 +138,7 @@ func redriveHeldHead(t *testing.T, e *env) {
 // A claim locks more than it takes, for a moment. What it leaves is no head that somebody holds.
 func redriveLockedHead(t *testing.T, e *env) {
 	refs := e.three(t)
-	release := e.in.Hold(t, refs[1], HoldLock)
+	release := e.in.LockRow(t, refs[1], LockOnly)
 	done := make(chan error, 1)
 	go func() {
 		_, err := e.store.Redrive(t.Context(), storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID}, Limit: 10})
@@ -155,11 +155,11 @@ func redriveLockedHead(t *testing.T, e *env) {
 
 // A message waits behind an earlier one of its key, also where that cannot become the head yet.
 func redriveHeldEarlier(t *testing.T, e *env) {
-	for _, how := range []HoldKind{HoldLock, HoldUpdate} {
+	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.three(t)
 		c := e.claimKeyed(t, refs[1])[0]
 		e.redrive(t, 1, storage.RedriveParams{})
-		release := sync.OnceFunc(e.in.Hold(t, refs[0], how))
+		release := sync.OnceFunc(e.in.LockRow(t, refs[0], how))
 		defer release()
 		s := settlement(c, storage.ActionRetry)
 		s.Delay = 0
@@ -179,7 +179,7 @@ func redriveGivenBack(t *testing.T, e *env) {
 	got := e.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, refs[1:2], refsOf(got.Messages))
 	e.redrive(t, 1, storage.RedriveParams{})
-	require.Equal(t, 1, e.giveBack(t, storage.GiveBackParams{ClaimID: claimID(1), Claims: held(got.Messages...)}))
+	require.Equal(t, 1, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(got.Messages...)}))
 	e.checkKeys(t)
 	require.Equal(t, refs, e.drain(t))
 }

@@ -248,11 +248,11 @@ func revokeGivenBack(t *testing.T, e *env) {
 	c := e.claimOne(t)
 	e.revoked(t, c, true)
 	e.unchanged(t, func() {
-		require.Zero(t, e.giveBack(t, storage.GiveBackParams{Claims: held(c)}))
+		require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
 	})
 	fresh := e.claimOneAs(t, "B", lease)
 	e.unchanged(t, func() {
-		require.Zero(t, e.giveBack(t, storage.GiveBackParams{Claims: held(c)}))
+		require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
 	})
 	e.complete(t, fresh)
 }
@@ -285,7 +285,7 @@ func revokeRemembered(t *testing.T, e *env) {
 func revokeHeldRow(t *testing.T, e *env) {
 	ref := e.one(t)
 	c := e.claimOneAs(t, "A", time.Hour)
-	release := e.in.Hold(t, ref, HoldLock)
+	release := e.in.LockRow(t, ref, LockOnly)
 	ctx, stop := context.WithTimeout(t.Context(), soon)
 	defer stop()
 	_, err := e.store.Revoke(ctx, storage.RevokeParams{Ref: ref})
@@ -300,7 +300,7 @@ func revokeHeldRow(t *testing.T, e *env) {
 func revokeAcrossLeaseEnd(t *testing.T, e *env) {
 	ref := e.one(t)
 	c := e.claimOne(t)
-	release := e.in.Hold(t, ref, HoldUpdate)
+	release := e.in.LockRow(t, ref, LockAndUpdate)
 	type answer struct {
 		res storage.RevokeResult
 		err error
@@ -515,7 +515,7 @@ func revokeOrderedBlocks(t *testing.T, e *env) {
 func revokeOrderedHeld(t *testing.T, e *env) {
 	ref := e.one(t, ordered("a"))
 	c := e.claimOneAs(t, "A", time.Hour)
-	release := e.in.Hold(t, ref, HoldLock)
+	release := e.in.LockRow(t, ref, LockOnly)
 	done := make(chan error, 1)
 	go func() {
 		_, err := e.store.Revoke(t.Context(), storage.RevokeParams{Ref: ref})

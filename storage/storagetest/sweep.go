@@ -239,7 +239,7 @@ func sweepHeld(t *testing.T, e *env) {
 	refs := e.many(t, 3, maxAttempts(1))
 	cs := e.claimAs(t, "worker", 3, short)
 	e.waitClock(t, cs[0].Message.LeaseEnd)
-	release := e.in.Hold(t, refs[1], HoldUpdate)
+	release := e.in.LockRow(t, refs[1], LockAndUpdate)
 	ctx, cancel := context.WithTimeout(t.Context(), soon)
 	defer cancel()
 	res, err := e.store.Sweep(ctx, storage.SweepParams{Refs: refs, Limit: 3})

@@ -412,7 +412,7 @@ func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
 // TestNoJoinCalls: the switch that turns joining off, which is only slower.
 func TestNoJoinCalls(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		c := db.Start(t, "--no-join-calls").Client(t)
+		c := db.Start(t, "--no-batching").Client(t)
 		slowestOf(t, 32, func(i int) error {
 			_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: fmt.Sprint(i % 2 * i)})
 			return err

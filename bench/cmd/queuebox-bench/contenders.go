@@ -101,7 +101,7 @@ func measures() []measure {
 				batch1000("queuebox-batch-1000"),
 				{name: "queuebox-batch-1000-keyed", title: "QueueBox batch 1000, 10k ordering keys", settings: "4 callers; " + oursBatch, system: "queuebox", load: "queuebox-batch-1000", keys: 10_000},
 				{name: "queuebox-hot-keys", title: "QueueBox unary, 8 hot keys, 8 workers", settings: oursUnary, system: "queuebox", load: "queuebox-unary-8", keys: 8, backlog: 1000},
-				{name: "queuebox-hot-keys-unjoined", title: "the same with --no-join-calls", settings: "joining of calls switched off in the server; else as above", system: "queuebox-unjoined", load: "queuebox-unary-8", keys: 8, backlog: 1000},
+				{name: "queuebox-hot-keys-unjoined", title: "the same with --no-batching", settings: "joining of calls switched off in the server; else as above", system: "queuebox-unjoined", load: "queuebox-unary-8", keys: 8, backlog: 1000},
 			},
 		},
 		{

@@ -51,7 +51,7 @@ func (s *session) systems() map[string]system {
 	return map[string]system{
 		"queuebox": &queueboxSystem{session: s},
 		// The same server, each call a transaction of its own.
-		"queuebox-unjoined": &queueboxSystem{session: s, extra: []string{"--no-join-calls"}},
+		"queuebox-unjoined": &queueboxSystem{session: s, extra: []string{"--no-batching"}},
 		"echo":              &echoSystem{session: s},
 		"nats":              &natsSystem{session: s},
 		"graphile":          &nodeSystem{peers: node, program: "graphile.mjs", npmName: "graphile-worker"},

@@ -52,7 +52,7 @@ func serve(t *testing.T) *bench {
 	cfg.Registry = prometheus.NewRegistry()
 	cfg.DrainTimeout = 10 * time.Millisecond
 	cfg.Logger = slog.New(slog.DiscardHandler)
-	addr, _ := testserver.Serve(t, cfg, testserver.Anywhere)
+	addr, _ := testserver.Serve(t, cfg, testserver.AnyPort)
 	return at(t, addr)
 }
 

@@ -31,13 +31,13 @@ func (q *queue) lookBelow(now time.Time) {
 	// What asks for a look while this one is under way asks for another.
 	q.looksBelow, q.belowAt = true, now.Add(belowMost)
 	rest := q.belowAt
-	p := storage.FirstReadyParams{QueueID: q.info.ID, Below: q.fronts.hints(now), DueBelow: q.fronts.due}
+	p := storage.ProbeReadyParams{QueueID: q.info.ID, Below: q.fronts.hints(now), DueBelow: q.fronts.due}
 	q.fronts.beginLook()
 	q.d.work.begin()
 	go q.runBelow(p, rest)
 }
 
-func (q *queue) runBelow(p storage.FirstReadyParams, rest time.Time) {
+func (q *queue) runBelow(p storage.ProbeReadyParams, rest time.Time) {
 	defer q.d.work.end()
 	ctx, cancel := context.WithTimeout(q.d.base, q.d.cfg.StatementTimeout)
 	defer cancel()
@@ -68,7 +68,7 @@ func (q *queue) runBelow(p storage.FirstReadyParams, rest time.Time) {
 }
 
 // askBelow asks the store; a panic is an error like another.
-func (q *queue) askBelow(ctx context.Context, p storage.FirstReadyParams) (res storage.FirstReadyResult, err error) {
+func (q *queue) askBelow(ctx context.Context, p storage.ProbeReadyParams) (res storage.ProbeReadyResult, err error) {
 	defer func() {
 		if panicked := recover(); panicked != nil {
 			q.d.log.ErrorContext(ctx, "panic while looking below the scan hints", "queue", q.name,
@@ -76,7 +76,7 @@ func (q *queue) askBelow(ctx context.Context, p storage.FirstReadyParams) (res s
 			err = fmt.Errorf("first ready: panic: %v", panicked)
 		}
 	}()
-	return q.d.store.FirstReady(ctx, p)
+	return q.d.store.ProbeReady(ctx, p)
 }
 
 // overdue takes in the leases that have ended: their messages are looked for where they stand.

@@ -68,8 +68,8 @@ func (s *moody) Enqueue(_ context.Context, p storage.EnqueueParams) (storage.Enq
 	res := storage.EnqueueResult{Items: make([]storage.Enqueued, len(p.Messages)), Now: time.Now()}
 	some := false
 	for i := range held {
-		if held[i] && p.FindHeld {
-			res.Items[i].Status, some = storage.EnqueueHeld, true
+		if held[i] && p.FindLocked {
+			res.Items[i].Status, some = storage.EnqueueLocked, true
 		}
 	}
 	if some {
@@ -92,7 +92,7 @@ func (s *moody) Settle(_ context.Context, p storage.SettleParams) (storage.Settl
 		res.Items[i].Status = storage.ItemApplied
 		switch {
 		case held[i] && p.LockWait > 0:
-			res.Items[i].Status = storage.ItemHeld
+			res.Items[i].Status = storage.ItemLocked
 		case held[i]:
 			res.Items[i].Status = storage.ItemUnknown
 		default:
@@ -112,7 +112,7 @@ func (s *moody) Renew(_ context.Context, p storage.RenewParams) (storage.RenewRe
 		res.Items[i].Status = storage.ItemApplied
 		switch {
 		case held[i] && p.LockWait > 0:
-			res.Items[i].Status = storage.ItemHeld
+			res.Items[i].Status = storage.ItemLocked
 		case held[i]:
 			res.Items[i].Status = storage.ItemUnknown
 		default:
@@ -130,7 +130,7 @@ var errMoody = errors.New("a panic")
 func TestJoin_D8_a_crowd_before_a_moody_database(t *testing.T) {
 	const callers, rounds = 40, 60
 	s := &moody{done: map[int64]int{}}
-	j := NewJoiner(t.Context(), JoinConfig{
+	j := NewBatcher(t.Context(), BatchConfig{
 		Store: s, StatementTimeout: 10 * time.Second, Now: time.Now, Metrics: &laneCounts{},
 		Enqueued: func([]storage.NewMessage, storage.EnqueueResult) {},
 		Settled:  func(storage.SettleResult, time.Duration) {},
@@ -166,7 +166,7 @@ func TestJoin_D8_a_crowd_before_a_moody_database(t *testing.T) {
 }
 
 // crowdCall makes one call of n items, which have the positions from first on, and judges its answer.
-func crowdCall(ctx context.Context, t *testing.T, j *Joiner, s *moody, first int64, n int) {
+func crowdCall(ctx context.Context, t *testing.T, j *Batcher, s *moody, first int64, n int) {
 	t.Helper()
 	statuses := make([]storage.ItemStatus, n)
 	var err error

@@ -61,8 +61,8 @@ const (
 type Store interface {
 	Capabilities() storage.Capabilities
 	Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error)
-	FirstReady(ctx context.Context, p storage.FirstReadyParams) (storage.FirstReadyResult, error)
-	GiveBack(ctx context.Context, p storage.GiveBackParams) (storage.GiveBackResult, error)
+	ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error)
+	Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error)
 	Notify(ctx context.Context, n storage.Notice) error
 	Listen(ctx context.Context, heard func(storage.Notice), up func(bool)) error
 }
@@ -165,7 +165,7 @@ const (
 )
 
 // Answer is what a call got.
-type Answer struct {
+type Result struct {
 	Messages []storage.Claimed
 	Replayed bool
 	Empty    Empty
@@ -233,14 +233,14 @@ func New(cfg Config) *Dispatcher {
 
 // Claim waits for messages as the request says. An error of the storage is returned
 // as it is; the error of ctx where the caller went away, and then nothing is kept.
-func (d *Dispatcher) Claim(ctx context.Context, req Request) (Answer, error) {
+func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 	now := d.cfg.Now()
 	until := now.Add(min(req.Wait, d.cfg.MaxWait))
 	deadline, hasDeadline := ctx.Deadline()
 	if hasDeadline {
 		last := deadline.Add(-MinDeadline)
 		if last.Before(now) {
-			return Answer{Empty: DeadlineTooShort}, nil
+			return Result{Empty: DeadlineTooShort}, nil
 		}
 		if last.Before(until) {
 			until = last
@@ -252,10 +252,10 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Answer, error) {
 	}
 	q, entered, err := d.enter(w, until.After(now)) //nolint:contextcheck // the poller serves many callers and outlives each
 	if err != nil {
-		return Answer{}, err
+		return Result{}, err
 	}
 	if !entered {
-		return Answer{Empty: Draining}, nil
+		return Result{Empty: Draining}, nil
 	}
 	defer d.waiters.Add(-1)
 
@@ -265,17 +265,17 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Answer, error) {
 		select {
 		case r := <-w.answer:
 			if ctx.Err() != nil {
-				d.GiveBack(r.answer) //nolint:contextcheck // the give-back outlives the caller
-				return Answer{}, context.Cause(ctx)
+				d.Unclaim(r.answer) //nolint:contextcheck // the give-back outlives the caller
+				return Result{}, context.Cause(ctx)
 			}
 			return r.answer, r.err
 		case <-timer.C:
 			q.expire(w)
 		case <-ctx.Done():
 			if r, ok := q.leave(w); ok {
-				d.GiveBack(r.answer) //nolint:contextcheck // the give-back outlives the caller
+				d.Unclaim(r.answer) //nolint:contextcheck // the give-back outlives the caller
 			}
-			return Answer{}, context.Cause(ctx)
+			return Result{}, context.Cause(ctx)
 		}
 	}
 }
@@ -522,15 +522,15 @@ func (d *Dispatcher) Close() {
 }
 
 // Settle waits until running statements and give-backs have ended, or ctx has.
-func (d *Dispatcher) Settle(ctx context.Context) { d.work.wait(ctx) }
+func (d *Dispatcher) Wait(ctx context.Context) { d.work.wait(ctx) }
 
 // GiveBack returns the rows of an answer that could not be handed over (C15). It does
 // not wait. What a repeat of the claim received stays claimed.
-func (d *Dispatcher) GiveBack(a Answer) {
+func (d *Dispatcher) Unclaim(a Result) {
 	if len(a.Messages) == 0 || a.Replayed {
 		return
 	}
-	p := storage.GiveBackParams{QueueID: a.queueID, ClaimID: a.claimID}
+	p := storage.UnclaimParams{QueueID: a.queueID, ClaimID: a.claimID}
 	for _, m := range a.Messages {
 		p.Claims = append(p.Claims, storage.HeldClaim{Ref: m.Message.Ref, Token: m.Token})
 	}
@@ -548,14 +548,14 @@ func (d *Dispatcher) GiveBack(a Answer) {
 		ctx, cancel := context.WithTimeout(d.base, d.cfg.StatementTimeout)
 		defer cancel()
 		began := d.cfg.Now()
-		res, err := d.store.GiveBack(ctx, p)
-		d.cfg.Metrics.GaveBack(res.GivenBack, err)
+		res, err := d.store.Unclaim(ctx, p)
+		d.cfg.Metrics.GaveBack(res.Unclaimed, err)
 		if err != nil {
 			d.log.WarnContext(ctx, "claims of a caller that went away were not given back; their leases run out",
 				"queue_id", p.QueueID, "claims", len(p.Claims), "error", err)
 			return
 		}
-		if res.GivenBack > 0 {
+		if res.Unclaimed > 0 {
 			for _, c := range p.Claims {
 				d.Settled(p.QueueID, c.Ref.Position)
 			}

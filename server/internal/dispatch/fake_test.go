@@ -27,7 +27,7 @@ type fakeStore struct {
 	workers    map[storage.ClaimID]string
 	statements []storage.ClaimParams
 	at         []time.Time
-	gaveBack   []storage.GiveBackParams
+	gaveBack   []storage.UnclaimParams
 	sent       [][]int32
 	claims     []storage.Ref
 	failNotify int
@@ -196,11 +196,11 @@ func (f *fakeStore) call(c storage.ClaimCall, now time.Time) storage.ClaimOutcom
 	return out
 }
 
-func (f *fakeStore) FirstReady(context.Context, storage.FirstReadyParams) (storage.FirstReadyResult, error) {
-	return storage.FirstReadyResult{Now: time.Now()}, nil
+func (f *fakeStore) ProbeReady(context.Context, storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
+	return storage.ProbeReadyResult{Now: time.Now()}, nil
 }
 
-func (f *fakeStore) GiveBack(_ context.Context, p storage.GiveBackParams) (storage.GiveBackResult, error) {
+func (f *fakeStore) Unclaim(_ context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.gaveBack = append(f.gaveBack, p)
@@ -208,7 +208,7 @@ func (f *fakeStore) GiveBack(_ context.Context, p storage.GiveBackParams) (stora
 		f.taken[c.Ref.Position] = false
 		f.leases[c.Ref.Position] = time.Time{}
 	}
-	return storage.GiveBackResult{GivenBack: len(p.Claims), Now: time.Now()}, nil
+	return storage.UnclaimResult{Unclaimed: len(p.Claims), Now: time.Now()}, nil
 }
 
 func (f *fakeStore) Notify(_ context.Context, n storage.Notice) error {
@@ -327,7 +327,7 @@ func request(wait time.Duration) Request {
 
 // waiting starts a call and returns its answer to come.
 type call struct {
-	answer Answer
+	answer Result
 	err    error
 	took   time.Duration
 }

@@ -196,7 +196,7 @@ func (f *fronts) suspect(position int64, priority int32, p place, until time.Tim
 func (f *fronts) clear(position int64) { delete(f.suspects, position) }
 
 // hints are what a claim is given. They are never nil, which tells it that hints are in use.
-func (f *fronts) hints(now time.Time) []storage.ScanHint {
+func (f *fronts) hints(now time.Time) []storage.ScanCursor {
 	low := map[int32]place{}
 	for position, s := range f.suspects {
 		if !s.until.After(now) {
@@ -208,20 +208,20 @@ func (f *fronts) hints(now time.Time) []storage.ScanHint {
 		}
 		low[s.priority] = s.place
 	}
-	out := make([]storage.ScanHint, 0, len(f.at))
+	out := make([]storage.ScanCursor, 0, len(f.at))
 	for priority, at := range f.at {
 		p := at.place
 		if s, ok := low[priority]; ok {
 			p = p.min(s)
 		}
-		out = append(out, storage.ScanHint{Priority: priority, ReadyTime: time.UnixMicro(p.ready).UTC(), Position: p.position})
+		out = append(out, storage.ScanCursor{Priority: priority, ReadyTime: time.UnixMicro(p.ready).UTC(), Position: p.position})
 	}
 	return out
 }
 
 // begin says that a claim is under way from now on, and gives what it is told. Nobody tells of a
 // delayed message again when it is due; told says whether others tell of the rest.
-func (f *fronts) begin(now time.Time, told bool) (from []storage.ScanHint, due time.Time) {
+func (f *fronts) begin(now time.Time, told bool) (from []storage.ScanCursor, due time.Time) {
 	f.claim = &sunk{}
 	from, due = f.hints(now), f.due
 	if f.flyingFar = !now.Before(f.farAt); !f.flyingFar {
@@ -343,7 +343,7 @@ var lowest = placeAt(time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC))
 // endLook takes in what a paced look has found: it lowers the fronts to the rows that they
 // hide, and tells whether there were any. A priority that it met without anything claimable
 // becomes known, as if a claim had come to the end of it.
-func (f *fronts) endLook(res storage.FirstReadyResult) (found bool) {
+func (f *fronts) endLook(res storage.ProbeReadyResult) (found bool) {
 	meanwhile := f.look
 	f.look = nil
 	limit := placeAt(res.Now.Add(-nearMargin))

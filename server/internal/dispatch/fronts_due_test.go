@@ -21,7 +21,7 @@ func TestW7WhatALookFindsAmongTheDelayedIsNotLostToAClaim(t *testing.T) {
 		f.beginLook()
 		now = now.Add(time.Second)
 		f.begin(now, true)
-		require.True(t, f.endLook(storage.FirstReadyResult{Now: now, Due: hidden}), "the next claim must look")
+		require.True(t, f.endLook(storage.ProbeReadyResult{Now: now, Due: hidden}), "the next claim must look")
 		f.end(storage.ClaimResult{Now: now, DueEnd: true, End: true})
 		_, due := f.begin(now, true)
 		require.Equal(t, hidden, due)

@@ -66,7 +66,7 @@ var hiding = map[string]func(t *testing.T, h *house) (*row, time.Duration){
 	},
 	"a claim that is given back": func(t *testing.T, h *house) (*row, time.Duration) {
 		r := claimed(t, h, time.Hour)
-		h.a.GiveBack(Answer{
+		h.a.Unclaim(Result{
 			Messages: []storage.Claimed{{Message: storage.Message{Ref: storage.Ref{QueueID: 1, Position: r.position}}}}, queueID: 1,
 		})
 		return r, atOnce

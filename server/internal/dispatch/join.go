@@ -26,7 +26,7 @@ const (
 )
 
 // JoinStore is what a Joiner needs of a storage.Store.
-type JoinStore interface {
+type BatchStore interface {
 	Capabilities() storage.Capabilities
 	Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error)
 	Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error)
@@ -34,8 +34,8 @@ type JoinStore interface {
 }
 
 // JoinConfig of a Joiner. All fields but Off are needed.
-type JoinConfig struct {
-	Store JoinStore
+type BatchConfig struct {
+	Store BatchStore
 	// Off sends each call by itself, as it comes.
 	Off bool
 	// StatementTimeout is the deadline of a statement.
@@ -55,8 +55,8 @@ type JoinConfig struct {
 // Joiner makes joined statements of concurrent calls that enqueue, settle or renew, in lanes: a
 // queue on a relational database pays for each statement and commit, and not for each message.
 // Messages with keys have lanes of their own, so that plain ones never pay for them.
-type Joiner struct {
-	cfg     JoinConfig
+type Batcher struct {
+	cfg     BatchConfig
 	caps    storage.Capabilities
 	base    context.Context //nolint:containedctx // statements live with the server, not with a caller
 	cancel  context.CancelFunc
@@ -107,8 +107,8 @@ func LaneNames() []string {
 }
 
 // NewJoiner makes a Joiner. Its statements end with base.
-func NewJoiner(base context.Context, cfg JoinConfig) *Joiner {
-	j := &Joiner{cfg: cfg, caps: cfg.Store.Capabilities(), held: heldKeys{now: cfg.Now}}
+func NewBatcher(base context.Context, cfg BatchConfig) *Batcher {
+	j := &Batcher{cfg: cfg, caps: cfg.Store.Capabilities(), held: heldKeys{now: cfg.Now}}
 	j.base, j.cancel = context.WithCancel(base)
 	slowEnqueue := addLane(j, "enqueue_slow", slowFlights, 1, nil, j.runEnqueue)
 	j.enqueue[slowly] = slowEnqueue
@@ -127,7 +127,7 @@ func NewJoiner(base context.Context, cfg JoinConfig) *Joiner {
 // addLane adds a lane whose statements hold up to rows items. One without a slow lane is a slow
 // lane.
 func addLane[C any](
-	j *Joiner, name string, flights, rows int, slow *lane[C],
+	j *Batcher, name string, flights, rows int, slow *lane[C],
 	run func(ctx context.Context, calls []C, p patience) ([]verdict, error),
 ) *lane[C] {
 	var l *lane[C]
@@ -150,14 +150,14 @@ func addLane[C any](
 }
 
 // Waiting tells how many items wait for a statement in each lane.
-func (j *Joiner) Waiting(each func(lane string, items int)) {
+func (j *Batcher) Waiting(each func(lane string, items int)) {
 	for _, l := range j.lanes {
 		each(l.label(), l.waits())
 	}
 }
 
 // Close answers everybody who waits, ends the statements that run, and waits for them.
-func (j *Joiner) Close() {
+func (j *Batcher) Close() {
 	for _, l := range j.lanes {
 		l.close()
 	}
@@ -168,7 +168,7 @@ func (j *Joiner) Close() {
 }
 
 // direct runs a call by itself.
-func (j *Joiner) direct(ctx context.Context, run func(ctx context.Context) error) error {
+func (j *Batcher) direct(ctx context.Context, run func(ctx context.Context) error) error {
 	call, cancel := context.WithTimeout(context.WithoutCancel(ctx), j.cfg.StatementTimeout)
 	defer cancel()
 	stop := context.AfterFunc(j.base, cancel) //nolint:contextcheck // the joiner's end is not the caller's
@@ -177,7 +177,7 @@ func (j *Joiner) direct(ctx context.Context, run func(ctx context.Context) error
 }
 
 // through takes a call through a lane, or past it.
-func through[C any](ctx context.Context, j *Joiner, l *lane[C], key Share, size Size, call C, run func(context.Context, []C, patience) ([]verdict, error)) error {
+func through[C any](ctx context.Context, j *Batcher, l *lane[C], key Share, size Size, call C, run func(context.Context, []C, patience) ([]verdict, error)) error {
 	if j.cfg.Off {
 		return j.direct(ctx, func(ctx context.Context) error {
 			_, err := run(ctx, []C{call}, patience{})
@@ -194,7 +194,7 @@ type enqueueCall struct {
 }
 
 // Enqueue is storage.Store.Enqueue, joined with others. The messages are all inserted, or none.
-func (j *Joiner) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage) (storage.EnqueueResult, error) {
+func (j *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage) (storage.EnqueueResult, error) {
 	call := &enqueueCall{ms: ms}
 	key, size, way := Share{Conn: conn}, Size{Items: len(ms)}, plain
 	for i := range ms {
@@ -217,7 +217,7 @@ func (j *Joiner) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage)
 	return call.res, nil
 }
 
-func (j *Joiner) runEnqueue(ctx context.Context, calls []*enqueueCall, p patience) ([]verdict, error) {
+func (j *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p patience) ([]verdict, error) {
 	ms := calls[0].ms
 	if len(calls) > 1 {
 		n := 0
@@ -233,7 +233,7 @@ func (j *Joiner) runEnqueue(ctx context.Context, calls []*enqueueCall, p patienc
 	if wait == 0 {
 		wait = heldUpTo(p.crowd)
 	}
-	res, err := j.cfg.Store.Enqueue(ctx, storage.EnqueueParams{Messages: ms, LockWait: wait, FindHeld: p.find})
+	res, err := j.cfg.Store.Enqueue(ctx, storage.EnqueueParams{Messages: ms, LockWait: wait, FindLocked: p.find})
 	if err != nil {
 		if len(ms) == 1 && errors.Is(err, storage.ErrLocked) {
 			j.held.note(&ms[0]) // it is the one
@@ -251,7 +251,7 @@ func (j *Joiner) runEnqueue(ctx context.Context, calls []*enqueueCall, p patienc
 			switch c.res.Items[i].Status {
 			case storage.EnqueueKeyReused:
 				reused = true
-			case storage.EnqueueHeld:
+			case storage.EnqueueLocked:
 				j.held.note(&c.ms[i])
 				locked = heldUp(locked, len(calls), n)
 			default:
@@ -317,10 +317,10 @@ type settleCall struct {
 }
 
 // open tells whether an item waits for its answer yet.
-func open(s storage.ItemStatus) bool { return s == 0 || s == storage.ItemHeld }
+func open(s storage.ItemStatus) bool { return s == 0 || s == storage.ItemLocked }
 
 // Settle is storage.Store.Settle, joined with others. Now is that of the last statement.
-func (j *Joiner) Settle(ctx context.Context, conn any, items []storage.Settlement) ([]storage.Settled, time.Time, error) {
+func (j *Batcher) Settle(ctx context.Context, conn any, items []storage.Settlement) ([]storage.Settled, time.Time, error) {
 	if j.cfg.Off {
 		return j.settlePart(ctx, conn, plain, items) // the store keeps the kinds apart itself
 	}
@@ -344,7 +344,7 @@ func (j *Joiner) Settle(ctx context.Context, conn any, items []storage.Settlemen
 }
 
 // settleParts settles items of different kinds in their lanes beside each other.
-func (j *Joiner) settleParts(ctx context.Context, conn any, items []storage.Settlement, parts [3][]int) ([]storage.Settled, time.Time, error) {
+func (j *Batcher) settleParts(ctx context.Context, conn any, items []storage.Settlement, parts [3][]int) ([]storage.Settled, time.Time, error) {
 	type result struct {
 		part []int
 		out  []storage.Settled
@@ -402,7 +402,7 @@ func (j *Joiner) settleParts(ctx context.Context, conn any, items []storage.Sett
 	return out, now, nil
 }
 
-func (j *Joiner) settlePart(ctx context.Context, conn any, way int, items []storage.Settlement) ([]storage.Settled, time.Time, error) {
+func (j *Batcher) settlePart(ctx context.Context, conn any, way int, items []storage.Settlement) ([]storage.Settled, time.Time, error) {
 	call := &settleCall{items: items, out: make([]storage.Settled, len(items))}
 	size := Size{Items: len(items)}
 	for i := range items {
@@ -438,7 +438,7 @@ func some[T any](all []T, is func(*T) bool) bool {
 	return false
 }
 
-func (j *Joiner) runSettle(ctx context.Context, calls []*settleCall, p patience) ([]verdict, error) {
+func (j *Batcher) runSettle(ctx context.Context, calls []*settleCall, p patience) ([]verdict, error) {
 	items := joinOpen(calls, func(c *settleCall) ([]storage.Settlement, func(i int) bool) {
 		return c.items, func(i int) bool { return open(c.out[i].Status) }
 	})
@@ -483,7 +483,7 @@ func deal[C, A any](calls []C, answers []A, of func(C) ([]A, *time.Time), now ti
 				continue
 			}
 			out[i], answers = answers[0], answers[1:]
-			if status(&out[i]) == storage.ItemHeld {
+			if status(&out[i]) == storage.ItemLocked {
 				held = heldUp(held, len(calls), n)
 			}
 		}
@@ -508,7 +508,7 @@ type renewCall struct {
 }
 
 // Renew is storage.Store.Renew, joined with others.
-func (j *Joiner) Renew(ctx context.Context, conn any, items []storage.Renewal) (storage.RenewResult, error) {
+func (j *Batcher) Renew(ctx context.Context, conn any, items []storage.Renewal) (storage.RenewResult, error) {
 	call := &renewCall{items: items, out: make([]storage.Renewed, len(items))}
 	err := through(ctx, j, j.renew, Share{Queue: items[0].Ref.QueueID, Conn: conn}, Size{Items: len(items)}, call, j.runRenew)
 	if err != nil && (errors.Is(err, storage.ErrOutcomeUnknown) || !some(call.out, func(r *storage.Renewed) bool { return !open(r.Status) })) {
@@ -522,7 +522,7 @@ func (j *Joiner) Renew(ctx context.Context, conn any, items []storage.Renewal) (
 	return storage.RenewResult{Items: call.out, Now: call.now}, nil
 }
 
-func (j *Joiner) runRenew(ctx context.Context, calls []*renewCall, p patience) ([]verdict, error) {
+func (j *Batcher) runRenew(ctx context.Context, calls []*renewCall, p patience) ([]verdict, error) {
 	items := joinOpen(calls, func(c *renewCall) ([]storage.Renewal, func(i int) bool) {
 		return c.items, func(i int) bool { return open(c.out[i].Status) }
 	})

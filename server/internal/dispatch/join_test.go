@@ -57,12 +57,12 @@ func (f *joinFake) Enqueue(ctx context.Context, p storage.EnqueueParams) (storag
 	held := 0
 	for i, m := range p.Messages {
 		if m.IdempotencyKey != "" && f.heldKeys[m.IdempotencyKey] {
-			found.Items[i].Status = storage.EnqueueHeld
+			found.Items[i].Status = storage.EnqueueLocked
 			held++
 		}
 	}
 	f.mu.Unlock()
-	if held > 0 && p.FindHeld && !f.blind {
+	if held > 0 && p.FindLocked && !f.blind {
 		time.Sleep(time.Duration(held) * time.Millisecond)
 		return found, nil
 	}
@@ -118,7 +118,7 @@ func (f *joinFake) Settle(ctx context.Context, p storage.SettleParams) (storage.
 	for _, it := range p.Items {
 		out := storage.Settled{Status: storage.ItemApplied, Outcome: storage.Outcome(it.Action)}
 		if f.held[it.Ref.Position] {
-			out = storage.Settled{Status: storage.ItemHeld}
+			out = storage.Settled{Status: storage.ItemLocked}
 			if p.LockWait == 0 {
 				time.Sleep(3 * time.Second)
 				out.Status = storage.ItemUnknown
@@ -140,7 +140,7 @@ func (f *joinFake) Renew(ctx context.Context, p storage.RenewParams) (storage.Re
 	for _, it := range p.Items {
 		out := storage.Renewed{Status: storage.ItemApplied}
 		if f.held[it.Ref.Position] {
-			out.Status = storage.ItemHeld
+			out.Status = storage.ItemLocked
 			if p.LockWait == 0 {
 				time.Sleep(3 * time.Second)
 				out.Status = storage.ItemApplied // it was let go in time
@@ -155,9 +155,9 @@ func newJoinFake() *joinFake {
 	return &joinFake{keys: map[string]storage.NewMessage{}, held: map[int64]bool{}, heldKeys: map[string]bool{}}
 }
 
-func join(t *testing.T, f *joinFake, change ...func(*JoinConfig)) *Joiner {
+func join(t *testing.T, f *joinFake, change ...func(*BatchConfig)) *Batcher {
 	t.Helper()
-	cfg := JoinConfig{
+	cfg := BatchConfig{
 		Store: f, StatementTimeout: 10 * time.Second, Now: time.Now, Metrics: &laneCounts{},
 		Enqueued: func(_ []storage.NewMessage, res storage.EnqueueResult) {
 			f.mu.Lock()
@@ -170,7 +170,7 @@ func join(t *testing.T, f *joinFake, change ...func(*JoinConfig)) *Joiner {
 	for _, c := range change {
 		c(&cfg)
 	}
-	j := NewJoiner(t.Context(), cfg)
+	j := NewBatcher(t.Context(), cfg)
 	t.Cleanup(j.Close)
 	return j
 }
@@ -444,7 +444,7 @@ func TestS11_Join_a_batch_of_all_kinds_goes_through_the_lanes_of_each(t *testing
 func TestJoin_switched_off_sends_each_call_as_it_comes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newJoinFake()
-		j := join(t, f, func(c *JoinConfig) { c.Off = true })
+		j := join(t, f, func(c *BatchConfig) { c.Off = true })
 		settle := func() {
 			out, _, err := j.Settle(t.Context(), nil, []storage.Settlement{settlementAt(3), settlementAt(2)})
 			require.NoError(t, err)

@@ -184,9 +184,9 @@ func TestW7ALookThatIsForgottenRaisesNoFront(t *testing.T) {
 	f.beginLook()
 	f.forget()
 	behind := now.Add(10 * time.Second)
-	f.endLook(storage.FirstReadyResult{Now: behind.Add(time.Second), Priorities: []storage.FirstReady{{}}})
+	f.endLook(storage.ProbeReadyResult{Now: behind.Add(time.Second), Priorities: []storage.FirstReady{{}}})
 	require.False(t, f.hides(behind))
 	f.beginLook()
-	f.endLook(storage.FirstReadyResult{Now: behind.Add(time.Second), Priorities: []storage.FirstReady{{}}})
+	f.endLook(storage.ProbeReadyResult{Now: behind.Add(time.Second), Priorities: []storage.FirstReady{{}}})
 	require.True(t, f.hides(behind), "a look for all of a priority knows")
 }

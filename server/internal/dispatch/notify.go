@@ -45,7 +45,7 @@ func (d *Dispatcher) hear(n storage.Notice) {
 		// It may have known nothing of this server until a moment ago, and have told nothing.
 		d.wakeAll()
 	}
-	if len(n.Queues)+len(n.Claims) == 0 && !n.Own {
+	if len(n.Queues)+len(n.Claims) == 0 && !n.ClientTx {
 		return
 	}
 	d.cfg.Metrics.NotifyReceived()
@@ -55,7 +55,7 @@ func (d *Dispatcher) hear(n storage.Notice) {
 	if d.cfg.Claims != nil && len(n.Claims) > 0 {
 		d.cfg.Claims(n.Claims)
 	}
-	if d.cfg.Own != nil && n.Own {
+	if d.cfg.Own != nil && n.ClientTx {
 		d.cfg.Own()
 	}
 }

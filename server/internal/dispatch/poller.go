@@ -276,13 +276,13 @@ func (q *queue) endLate(w *waiter) {
 // meanwhile.
 func (q *queue) deal(f *flight, res storage.ClaimResult, err error) {
 	for _, a := range q.handOut(f, res, err) {
-		q.d.GiveBack(a) // not under the lock of the queue: it takes that of the dispatcher
+		q.d.Unclaim(a) // not under the lock of the queue: it takes that of the dispatcher
 	}
 }
 
 // handOut hands out the rows of a statement in the order of the calls. It returns the answers
 // of those who went away.
-func (q *queue) handOut(f *flight, res storage.ClaimResult, err error) (gone []Answer) {
+func (q *queue) handOut(f *flight, res storage.ClaimResult, err error) (gone []Result) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err != nil {
@@ -299,7 +299,7 @@ func (q *queue) handOut(f *flight, res storage.ClaimResult, err error) (gone []A
 	dealt, unfed := 0, 0
 	for i, w := range f.calls {
 		out := res.Calls[i]
-		a := Answer{
+		a := Result{
 			Messages: out.Messages, Replayed: out.Status == storage.ClaimReplayed, Now: res.Now, Sent: f.sent,
 			queueID: q.info.ID, claimID: w.req.ClaimID,
 		}

@@ -38,7 +38,7 @@ type waiter struct {
 }
 
 type reply struct {
-	answer Answer
+	answer Result
 	err    error
 }
 
@@ -213,7 +213,7 @@ func (q *queue) finishEmpty(w *waiter, why Empty) {
 	case q.limit == storage.LimitRate:
 		why = RateLimit
 	}
-	a := Answer{Empty: why}
+	a := Result{Empty: why}
 	if w.looked {
 		a.Now, a.Sent, a.Later = q.now, q.sent, q.later
 	}

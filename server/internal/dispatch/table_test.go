@@ -76,7 +76,7 @@ func (r *row) claimable(now time.Time) bool {
 	return !r.gone && !r.commit.After(now) && !r.ready.After(now) && !r.leaseEnd.After(now)
 }
 
-func (r *row) below(h storage.ScanHint) bool {
+func (r *row) below(h storage.ScanCursor) bool {
 	return r.priority == h.Priority && (place{r.ready.UnixMicro(), r.position}).before(place{h.ReadyTime.UnixMicro(), h.Position})
 }
 
@@ -156,18 +156,18 @@ func (s *table) Claim(_ context.Context, p storage.ClaimParams) (storage.ClaimRe
 	return res, nil
 }
 
-func (s *table) FirstReady(_ context.Context, p storage.FirstReadyParams) (storage.FirstReadyResult, error) {
+func (s *table) ProbeReady(_ context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.looks++
 	now := s.now()
-	res := storage.FirstReadyResult{Now: now}
+	res := storage.ProbeReadyResult{Now: now}
 	first := map[int32]*row{}
 	for _, h := range p.Below {
 		first[h.Priority] = nil
 	}
 	for _, r := range s.rows {
-		i := slices.IndexFunc(p.Below, func(h storage.ScanHint) bool { return h.Priority == r.priority })
+		i := slices.IndexFunc(p.Below, func(h storage.ScanCursor) bool { return h.Priority == r.priority })
 		if r.delayed && r.queue == p.QueueID && !r.commit.After(now) && r.ready.Before(p.DueBelow) {
 			res.Due = r.ready
 		}
@@ -196,7 +196,7 @@ func (s *table) FirstReady(_ context.Context, p storage.FirstReadyParams) (stora
 	return res, nil
 }
 
-func (s *table) GiveBack(_ context.Context, p storage.GiveBackParams) (storage.GiveBackResult, error) {
+func (s *table) Unclaim(_ context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.now()
@@ -204,7 +204,7 @@ func (s *table) GiveBack(_ context.Context, p storage.GiveBackParams) (storage.G
 		r := s.rows[c.Ref.Position-1]
 		r.ready, r.leaseEnd = now, time.Time{}
 	}
-	return storage.GiveBackResult{GivenBack: len(p.Claims), Now: now}, nil
+	return storage.UnclaimResult{Unclaimed: len(p.Claims), Now: now}, nil
 }
 
 func (s *table) Notify(_ context.Context, n storage.Notice) error {

@@ -114,9 +114,9 @@ type segment struct {
 var earliest = time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // segments are the parts of the ready set that a claim walks: all of it, or what hints leave.
-func segments(hints []storage.ScanHint) []segment {
+func segments(hints []storage.ScanCursor) []segment {
 	sorted := slices.Clone(hints)
-	slices.SortFunc(sorted, func(a, b storage.ScanHint) int {
+	slices.SortFunc(sorted, func(a, b storage.ScanCursor) int {
 		return cmp.Or(cmp.Compare(b.Priority, a.Priority), a.ReadyTime.Compare(b.ReadyTime))
 	})
 	all := []segment{{urgency: math.MinInt32 - 1, ready: earliest, last: math.MaxInt32 + 1}}

@@ -15,22 +15,22 @@ import (
 func TestC12SegmentsOfHints(t *testing.T) {
 	const first, last = math.MinInt32 - 1, math.MaxInt32 + 1
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	hint := func(priority int32, ready time.Time) storage.ScanHint {
-		return storage.ScanHint{Priority: priority, ReadyTime: ready}
+	hint := func(priority int32, ready time.Time) storage.ScanCursor {
+		return storage.ScanCursor{Priority: priority, ReadyTime: ready}
 	}
 	require.Equal(t, []segment{{first, earliest, last}}, segments(nil))
-	require.Equal(t, []segment{{first, earliest, -1}, {0, at, last}}, segments([]storage.ScanHint{hint(0, at)}))
+	require.Equal(t, []segment{{first, earliest, -1}, {0, at, last}}, segments([]storage.ScanCursor{hint(0, at)}))
 	require.Equal(
 		t, []segment{{first, earliest, -6}, {-5, at, 0}, {1, at, last}},
-		segments([]storage.ScanHint{hint(-1, at), hint(5, at)}), "the larger priority first",
+		segments([]storage.ScanCursor{hint(-1, at), hint(5, at)}), "the larger priority first",
 	)
 	require.Equal(
 		t, []segment{{first, earliest, -6}, {-5, at, last}},
-		segments([]storage.ScanHint{hint(5, at.Add(time.Second)), hint(5, at)}), "twice the same: the earlier one",
+		segments([]storage.ScanCursor{hint(5, at.Add(time.Second)), hint(5, at)}), "twice the same: the earlier one",
 	)
 	require.Equal(
 		t, []segment{{first, earliest, math.MinInt32}, {-math.MaxInt32, at, math.MaxInt32}, {math.MaxInt32 + 1, at, last}},
-		segments([]storage.ScanHint{hint(math.MaxInt32, at), hint(math.MinInt32, at)}), "the ends of the range",
+		segments([]storage.ScanCursor{hint(math.MaxInt32, at), hint(math.MinInt32, at)}), "the ends of the range",
 	)
 }
 

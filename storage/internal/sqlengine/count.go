@@ -400,7 +400,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 		return storage.CountResult{}, err
 	}
 	cost.Lap(time.Now()) //nolint:forbidigo // the last one
-	rest := cost.Rest()
+	rest := cost.Pause()
 	err = s.write(ctx, "count", func(c *session) (verdict, error) {
 		_, err := c.change(ctx, qTurnDone, a("holder", s.engine.Values.Token(me)), a("rest_us", rest.Microseconds()))
 		return commit, err

@@ -40,7 +40,7 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 	for i := range messages {
 		m := &messages[i]
 		if held[keyName{m.QueueID, m.IdempotencyKey}] || ordering[keyName{m.QueueID, m.OrderingKey}] {
-			out.Items[i].Status, some = storage.EnqueueHeld, true
+			out.Items[i].Status, some = storage.EnqueueLocked, true
 		}
 	}
 	return out, some, nil

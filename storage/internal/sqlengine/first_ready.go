@@ -21,10 +21,10 @@ const maxPresent = 64
 var latest = time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // FirstReady implements storage.Store. W7.
-func (s *Store) FirstReady(ctx context.Context, p storage.FirstReadyParams) (storage.FirstReadyResult, error) {
-	var out storage.FirstReadyResult
+func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
+	var out storage.ProbeReadyResult
 	err := s.read(ctx, "first ready", func(c *session) error {
-		out = storage.FirstReadyResult{}
+		out = storage.ProbeReadyResult{}
 		var err error
 		if out.Now, err = c.now(ctx); err != nil {
 			return err
@@ -61,7 +61,7 @@ func (s *Store) FirstReady(ctx context.Context, p storage.FirstReadyParams) (sto
 		return nil
 	})
 	if err != nil {
-		return storage.FirstReadyResult{}, err
+		return storage.ProbeReadyResult{}, err
 	}
 	storage.SortFirstReady(out.Priorities)
 	return out, nil

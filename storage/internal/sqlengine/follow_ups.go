@@ -131,7 +131,7 @@ func (c *completions) wait(ctx context.Context) error {
 	}
 	if c.lockWait > 0 {
 		for _, i := range held {
-			c.out.Items[i] = storage.Settled{Status: storage.ItemHeld}
+			c.out.Items[i] = storage.Settled{Status: storage.ItemLocked}
 		}
 		return nil
 	}

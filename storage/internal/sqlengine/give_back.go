@@ -11,7 +11,7 @@ const qGiveBack statement = "give_back"
 // GiveBack implements storage.Store. The row of a call with a claim id decides between it and a
 // repeat: who has it first excludes the other (C15). Messages that somebody else has locked stay
 // as they are.
-func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (storage.GiveBackResult, error) {
+func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	var claims []storage.HeldClaim
 	var refs []storage.Ref
 	for _, h := range p.Claims {
@@ -20,9 +20,9 @@ func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (storage
 			refs = append(refs, h.Ref)
 		}
 	}
-	var res storage.GiveBackResult
+	var res storage.UnclaimResult
 	err := s.write(ctx, "give back", func(c *session) (_ verdict, err error) {
-		res = storage.GiveBackResult{}
+		res = storage.UnclaimResult{}
 		// A head that is given back steps behind one that was redriven meanwhile (O7).
 		keys, err := c.lockKeys(ctx, refs, waitTaken)
 		if err != nil {
@@ -55,12 +55,12 @@ func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (storage
 		if err != nil {
 			return rollback, err
 		}
-		res.GivenBack = int(n)
+		res.Unclaimed = int(n)
 		_, _, err = c.promote(ctx, keys.ids)
 		return commit, err
 	})
 	if err != nil {
-		return storage.GiveBackResult{}, err
+		return storage.UnclaimResult{}, err
 	}
 	return res, nil
 }

@@ -12,7 +12,7 @@ const qLook statement = "look"
 
 // Look implements storage.Store: one statement that most often returns no row, and the facts of
 // those claims that are not held any more. T6.
-func (s *Store) Look(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
+func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	var (
 		items []storage.Renewed
 		gone  []int

@@ -41,9 +41,9 @@ func (r incoming) plain() bool { return r.orderingKey == "" && !r.idempotent }
 
 // Place implements storage.Own: one look, then small transactions. Messages with keys go by
 // themselves, so that a key which somebody has keeps nobody else back.
-func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (storage.PlaceResult, error) {
+func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	var (
-		out  storage.PlaceResult
+		out  storage.IngestResult
 		rows []incoming
 	)
 	limit := max(p.Limit, 1)
@@ -86,7 +86,7 @@ func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (storage.Place
 			}
 		}
 	}
-	out.More = err == nil && len(rows) >= limit && out.Placed+out.Duplicates+out.Reused+out.Refused > 0
+	out.More = err == nil && len(rows) >= limit && out.Inserted+out.Duplicates+out.Reused+out.Refused > 0
 	return out, err
 }
 
@@ -105,7 +105,7 @@ func cutIncoming(rows []incoming) (batch, left []incoming) {
 // placeOrSplit places a batch. Where it fails, since somebody has an idempotency key for long or
 // something is wrong with one of the rows, the others go on without it. A row whose queue is
 // gone can never be a message and is set aside.
-func (s *Store) placeOrSplit(ctx context.Context, first int64, batch []incoming, out *storage.PlaceResult) error {
+func (s *Store) placeOrSplit(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	err := s.placeSome(ctx, first, batch, out)
 	switch {
 	case err == nil, ctx.Err() != nil, errors.Is(err, storage.ErrOutcomeUnknown):
@@ -136,7 +136,7 @@ func (c *session) refuse(ctx context.Context, id int64, queueID int32, why strin
 
 // placeSome places what it can have of some rows. It waits for no ordering key while it holds
 // others: those that somebody has are tried again a few times, and left to the next call.
-func (s *Store) placeSome(ctx context.Context, first int64, batch []incoming, out *storage.PlaceResult) error {
+func (s *Store) placeSome(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	for n := 1; ; n++ {
 		busy, err := s.placeOnce(ctx, first, batch, out)
 		if err != nil || !busy || n == keyTries {
@@ -155,10 +155,10 @@ func (s *Store) placeSome(ctx context.Context, first int64, batch []incoming, ou
 // placeOnce places what it can have of some rows, in one transaction: the ordering keys that
 // nobody has are locked, then the rows are looked for once more and taken (D12), then their
 // idempotency keys decide what becomes of each. busy says that somebody has an ordering key.
-func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, out *storage.PlaceResult) (busy bool, err error) {
-	var res storage.PlaceResult
+func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) (busy bool, err error) {
+	var res storage.IngestResult
 	err = s.write(ctx, "place", func(c *session) (verdict, error) {
-		res, busy = storage.PlaceResult{}, false
+		res, busy = storage.IngestResult{}, false
 		var names []keyName
 		for _, r := range batch {
 			if r.orderingKey != "" {
@@ -186,7 +186,7 @@ func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, ou
 	if err != nil {
 		return false, err
 	}
-	out.Placed += res.Placed
+	out.Inserted += res.Inserted
 	out.Duplicates += res.Duplicates
 	out.Reused += res.Reused
 	out.Refused += res.Refused
@@ -321,7 +321,7 @@ func scanArrival(r *sql.Rows) (arrival, error) {
 }
 
 // placeRows makes messages of rows that the transaction has taken.
-func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys, res *storage.PlaceResult) error {
+func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys, res *storage.IngestResult) error {
 	b := &batch{c: c, tries: len(keys.named) > 0}
 	var gone []int64
 	for _, r := range rows {
@@ -355,7 +355,7 @@ func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys
 	b.fresh = append(b.fresh, reused...)
 	slices.Sort(b.fresh)
 	res.Reused = len(reused)
-	res.Placed = len(b.fresh) - len(reused)
+	res.Inserted = len(b.fresh) - len(reused)
 	res.Duplicates = len(b.messages) - len(b.fresh)
 	clear(b.first)
 	if err := b.put(ctx, keys.named); err != nil {

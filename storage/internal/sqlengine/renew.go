@@ -86,7 +86,7 @@ func (r *renewing) run(ctx context.Context) error {
 	}
 	if r.lockWait > 0 {
 		for _, i := range held {
-			r.answers[i] = storage.Renewed{Status: storage.ItemHeld}
+			r.answers[i] = storage.Renewed{Status: storage.ItemLocked}
 		}
 		return nil
 	}

@@ -95,7 +95,7 @@ func (s *Store) settleLane(ctx context.Context, p storage.SettleParams, all []in
 	}
 	if p.LockWait > 0 {
 		for _, i := range held {
-			out.Items[i] = storage.Settled{Status: storage.ItemHeld}
+			out.Items[i] = storage.Settled{Status: storage.ItemLocked}
 		}
 		return nil
 	}
@@ -157,13 +157,13 @@ func (s *Store) settleJoined(ctx context.Context, p storage.SettleParams, all []
 		}
 		if err != nil { // it did not happen: they are held as before, and who asks again for one hears of it
 			for _, i := range some {
-				out.Items[i] = storage.Settled{Status: storage.ItemHeld}
+				out.Items[i] = storage.Settled{Status: storage.ItemLocked}
 			}
 			return nil
 		}
 		left = append(left, unanswered...)
 		out.Now, out.Ready = once.Now, unite(out.Ready, once.Ready...)
-		some = slices.DeleteFunc(slices.Clone(some), func(i int) bool { return out.Items[i].Status != storage.ItemHeld })
+		some = slices.DeleteFunc(slices.Clone(some), func(i int) bool { return out.Items[i].Status != storage.ItemLocked })
 		if len(some) > 0 {
 			return errKeyTaken
 		}
@@ -223,7 +223,7 @@ func (s *Store) settleOnce(
 				free = nil
 				for _, i := range some {
 					if keys.missed[idOf(items[i].Ref.Position)] {
-						out.Items[i] = storage.Settled{Status: storage.ItemHeld}
+						out.Items[i] = storage.Settled{Status: storage.ItemLocked}
 					} else {
 						free = append(free, i)
 					}

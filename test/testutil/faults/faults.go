@@ -29,11 +29,11 @@ const (
 	Any          Method = "any"
 	Enqueue      Method = "enqueue"
 	Claim        Method = "claim"
-	GiveBack     Method = "give back"
-	FirstReady   Method = "first ready"
+	Unclaim      Method = "give back"
+	ProbeReady   Method = "first ready"
 	Renew        Method = "renew"
 	Settle       Method = "settle"
-	Look         Method = "look"
+	CheckClaims  Method = "look"
 	Notify       Method = "notify"
 	Listen       Method = "listen"
 	Now          Method = "now"
@@ -59,7 +59,7 @@ const (
 	Revoke       Method = "revoke"
 	Redrive      Method = "redrive"
 	Purge        Method = "purge"
-	Place        Method = "place"
+	Ingest       Method = "place"
 	Finish       Method = "finish"
 )
 

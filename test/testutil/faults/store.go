@@ -26,13 +26,13 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 }
 
 // GiveBack implements [storage.Store].
-func (s *Store) GiveBack(ctx context.Context, p storage.GiveBackParams) (storage.GiveBackResult, error) {
-	return through(ctx, s, GiveBack, func() (storage.GiveBackResult, error) { return s.inner.GiveBack(ctx, p) })
+func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
+	return through(ctx, s, Unclaim, func() (storage.UnclaimResult, error) { return s.inner.Unclaim(ctx, p) })
 }
 
 // FirstReady implements [storage.Store].
-func (s *Store) FirstReady(ctx context.Context, p storage.FirstReadyParams) (storage.FirstReadyResult, error) {
-	return through(ctx, s, FirstReady, func() (storage.FirstReadyResult, error) { return s.inner.FirstReady(ctx, p) })
+func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
+	return through(ctx, s, ProbeReady, func() (storage.ProbeReadyResult, error) { return s.inner.ProbeReady(ctx, p) })
 }
 
 // Renew implements [storage.Store].
@@ -46,8 +46,8 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 }
 
 // Look implements [storage.Store].
-func (s *Store) Look(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
-	return through(ctx, s, Look, func() (storage.RenewResult, error) { return s.inner.Look(ctx, claims) })
+func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
+	return through(ctx, s, CheckClaims, func() (storage.RenewResult, error) { return s.inner.CheckClaims(ctx, claims) })
 }
 
 // Notify implements [storage.Store].
@@ -181,8 +181,8 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.Batch
 }
 
 // Place implements [storage.Own].
-func (s *Store) Place(ctx context.Context, p storage.PlaceParams) (storage.PlaceResult, error) {
-	return through(ctx, s, Place, func() (storage.PlaceResult, error) { return s.inner.Place(ctx, p) })
+func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
+	return through(ctx, s, Ingest, func() (storage.IngestResult, error) { return s.inner.Ingest(ctx, p) })
 }
 
 // Finish implements [storage.Own].

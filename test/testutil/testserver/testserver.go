@@ -14,7 +14,7 @@ import (
 )
 
 // Anywhere is the address of a free port.
-const Anywhere = "127.0.0.1:0"
+const AnyPort = "127.0.0.1:0"
 
 // Serve starts a server at an address and returns the address, for [Anywhere] has none yet.
 // stop ends the server as SIGTERM would and waits for it; the end of the test does so by itself.

@@ -192,7 +192,7 @@ func serve(t *testing.T, config server.Config) *queuebox.Client {
 	config.QueueDefaults.MinLease = time.Millisecond
 	config.QueueDefaults.Retry.Min, config.QueueDefaults.Retry.Max = 10*time.Millisecond, 50*time.Millisecond
 	config.DrainTimeout = 5 * time.Second
-	addr, _ := testserver.Serve(t, config, testserver.Anywhere)
+	addr, _ := testserver.Serve(t, config, testserver.AnyPort)
 	c, err := queuebox.Dial(addr, queuebox.WithLogger(slog.New(slog.DiscardHandler)))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
