@@ -57,7 +57,7 @@ func (k *keyedQueues) has(id int32) bool {
 // blockedCache knows for a moment in which queues messages wait behind their ordering keys
 // (C17).
 type blockedCache struct {
-	store   storage.Admin
+	store   storage.Inspector
 	now     func() time.Time
 	keyed   *keyedQueues
 	flights singleflight.Group
@@ -71,7 +71,7 @@ type blockedEntry struct {
 	read    time.Time
 }
 
-func newBlockedCache(store storage.Admin, now func() time.Time, keyed *keyedQueues) *blockedCache {
+func newBlockedCache(store storage.Inspector, now func() time.Time, keyed *keyedQueues) *blockedCache {
 	return &blockedCache{store: store, now: now, keyed: keyed, byID: map[int32]blockedEntry{}}
 }
 

@@ -17,7 +17,7 @@ const catalogTTL = time.Second
 // catalog remembers the queues by name. A queue that does not exist is not
 // remembered: it may be made at any moment, by any server.
 type catalog struct {
-	store   storage.Admin
+	store   storage.Queues
 	now     func() time.Time
 	timeout time.Duration
 	flights singleflight.Group
@@ -31,7 +31,7 @@ type catalogEntry struct {
 	read  time.Time
 }
 
-func newCatalog(store storage.Admin, now func() time.Time, timeout time.Duration) *catalog {
+func newCatalog(store storage.Queues, now func() time.Time, timeout time.Duration) *catalog {
 	return &catalog{store: store, now: now, timeout: timeout, byName: map[string]catalogEntry{}}
 }
 

@@ -13,7 +13,7 @@ import (
 
 // lateLooks is a store in which a queue is made while a look is on its way that began before.
 type lateLooks struct {
-	storage.Admin
+	storage.Queues
 
 	looks    chan chan storage.Queue
 	creating chan struct{}
@@ -78,7 +78,7 @@ func TestE13AQueueThatAnotherCallerMadeIsFound(t *testing.T) {
 }
 
 // hungLooks is a store that does not answer.
-type hungLooks struct{ storage.Admin }
+type hungLooks struct{ storage.Queues }
 
 func (hungLooks) GetQueue(ctx context.Context, _ string) (storage.Queue, error) {
 	<-ctx.Done()

@@ -6,7 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Blocked implements storage.Admin.
+// Blocked implements storage.Inspector.
 func (s *Store) Blocked(ctx context.Context, queueID int32) (blocked bool, err error) {
 	err = s.read(ctx, "blocked", step{
 		sql: s.sql.blocked, args: []any{queueID},

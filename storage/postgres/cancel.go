@@ -15,7 +15,7 @@ func compareRefs(a, b storage.Ref) int {
 	return cmp.Or(cmp.Compare(a.QueueID, b.QueueID), cmp.Compare(a.Position, b.Position))
 }
 
-// Cancel implements storage.Upkeep: the live message in one statement, and in a second
+// Cancel implements storage.Operator: the live message in one statement, and in a second
 // one, of a later snapshot, what has become of a message that is not live (any more); both
 // in one round trip.
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {

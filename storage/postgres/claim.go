@@ -114,7 +114,7 @@ type rowPlace struct {
 // maxDue is the bound on delayed rows in claim.sql.
 const maxDue = 200
 
-// Claim implements storage.Store. Without claim ids it is one statement, with them two
+// Claim implements storage.Messages. Without claim ids it is one statement, with them two
 // in one round trip; more only where a claim id names an earlier call.
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
 	out := storage.ClaimResult{Calls: make([]storage.ClaimOutcome, len(p.Calls))}

@@ -128,7 +128,7 @@ func (s *Store) countPage(ctx context.Context, ids []int32, all map[int32]*tally
 	return err
 }
 
-// QueueStats implements storage.Admin.
+// QueueStats implements storage.Inspector.
 func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
 	all, err := s.countAll(ctx, []int32{queueID}, func() error { return nil })
 	if err != nil {
@@ -140,7 +140,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueSta
 	return all[queueID].stats, nil
 }
 
-// StoredStats implements storage.Admin.
+// StoredStats implements storage.Inspector.
 func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
 	var (
 		out          storage.QueueStats
@@ -170,7 +170,7 @@ func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueSt
 	}, nil
 }
 
-// Count implements storage.Upkeep. The turn to count is a row of its own: whoever has it
+// Count implements storage.Maintenance. The turn to count is a row of its own: whoever has it
 // says so every few seconds, and who takes it over when it was not heard of counts anew.
 func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
 	if len(p.Queues) > 0 {

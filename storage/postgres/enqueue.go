@@ -142,7 +142,7 @@ func scanInserted(into *[]inserted) func(pgx.Rows) error {
 	})
 }
 
-// Enqueue implements storage.Store. Messages with idempotency keys go another way, and those
+// Enqueue implements storage.Messages. Messages with idempotency keys go another way, and those
 // with ordering keys take the locks of their keys before, so that the others pay nothing for
 // either. A call goes one way as a whole, since it is atomic (E9).
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {

@@ -13,7 +13,7 @@ import (
 // maxAhead is how many messages in front of another are counted.
 const maxAhead = 10_000
 
-// Explain implements storage.Operator: the message and what keeps it back, on one snapshot.
+// Explain implements storage.Inspector: the message and what keeps it back, on one snapshot.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {
 	var (
 		out           storage.Explanation

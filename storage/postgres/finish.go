@@ -17,7 +17,7 @@ type mark struct {
 	ref storage.Ref
 }
 
-// Finish implements storage.Own: one look, then transactions of two round trips, the first
+// Finish implements storage.ClientTx: one look, then transactions of two round trips, the first
 // of which takes marks and the second of which settles what they name.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	marks, out, err := s.marked(ctx, int64(max(p.Limit, 1)))

@@ -32,7 +32,7 @@ const (
 	repeatEvery = 15
 )
 
-// Notify implements storage.Store: the payload is a list of the ids of the queues, as
+// Notify implements storage.Notifier: the payload is a list of the ids of the queues, as
 // <queue>@<microseconds> where a time belongs to them, and, as c<queue>:<position>, of the
 // messages whose claims may have ended. A hello is h<server>, in hexadecimal digits, with a
 // question mark where it asks.
@@ -135,7 +135,7 @@ func readyQueue(word string) (storage.QueueReady, bool) {
 	return q, true
 }
 
-// Listen implements storage.Store, on a connection of its own.
+// Listen implements storage.Notifier, on a connection of its own.
 func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(bool)) error {
 	if s.listen == nil {
 		return fmt.Errorf("postgres: listen: %w: a transaction-mode pooler passes no notifications on, and no listen URL is set", storage.ErrNotSupported)

@@ -9,7 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Look implements storage.Store: one statement that most often returns no row, and the facts
+// CheckClaims implements storage.Messages: one statement that most often returns no row, and the facts
 // of those claims that are not held any more. T6.
 func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	n := len(claims)

@@ -34,7 +34,7 @@ func scanMessage(r pgx.Rows) (storage.Message, error) {
 	return m, err
 }
 
-// GetMessage implements storage.Admin.
+// GetMessage implements storage.Inspector.
 func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
 	var (
 		out   storage.Message
@@ -57,7 +57,7 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 	return out, nil
 }
 
-// ListMessages implements storage.Admin. It asks for one row more than the page, to
+// ListMessages implements storage.Inspector. It asks for one row more than the page, to
 // know whether there is a next one.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	var out storage.ListMessagesResult

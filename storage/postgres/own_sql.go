@@ -38,7 +38,7 @@ func (o *ownStatements) fields(all map[string]*string) map[string]*string {
 	return all
 }
 
-// TransactionSQL implements storage.Own.
+// TransactionSQL implements storage.ClientTx.
 func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
 	if p.QueueID <= 0 || p.MaxPayloadBytes < 1 {
 		return storage.TransactionSQL{}, fmt.Errorf("postgres: transaction sql: queue %d, payload limit %d", p.QueueID, p.MaxPayloadBytes)

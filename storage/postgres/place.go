@@ -36,7 +36,7 @@ type placing struct {
 	left map[namedKey]bool
 }
 
-// Place implements storage.Own: one look, then small transactions. A row that the database
+// Ingest implements storage.ClientTx: one look, then small transactions. A row that the database
 // refuses fails its transaction; those that stood in it are tried one by one, so that it
 // blocks nobody, and it is set aside.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {

@@ -203,17 +203,17 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 // GoString keeps the inside of a store, statements and addresses, out of logs.
 func (s *Store) GoString() string { return "postgres.Store" }
 
-// Capabilities implements storage.Store.
+// Capabilities implements storage.Lifecycle.
 func (s *Store) Capabilities() storage.Capabilities { return s.caps }
 
-// Now implements storage.Store.
+// Now implements storage.Lifecycle.
 func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	var now time.Time
 	err := s.read(ctx, "now", step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&now) })})
 	return now.UTC(), err
 }
 
-// Ready implements storage.Store. D7.
+// Ready implements storage.Lifecycle. D7.
 func (s *Store) Ready(ctx context.Context) error {
 	var version *int64
 	err := s.read(ctx, "ready", step{sql: s.sql.ready, scan: one(func(r pgx.Rows) error { return r.Scan(&version) })})
@@ -230,7 +230,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	return nil
 }
 
-// Close implements storage.Store.
+// Close implements storage.Lifecycle.
 func (s *Store) Close() error {
 	s.vacuumOnce.Do(func() {}) // nothing is started any more
 	if s.stopVacuum != nil {

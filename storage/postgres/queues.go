@@ -50,7 +50,7 @@ func oneQueue(q *storage.Queue, found *bool) func(pgx.Rows) error {
 	})
 }
 
-// CreateQueue implements storage.Admin.
+// CreateQueue implements storage.Queues.
 func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.QueueSettings, maxQueues int) (storage.Queue, error) {
 	var (
 		made, old       storage.Queue
@@ -76,12 +76,12 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 	}
 }
 
-// GetQueue implements storage.Admin.
+// GetQueue implements storage.Queues.
 func (s *Store) GetQueue(ctx context.Context, name string) (storage.Queue, error) {
 	return s.getQueue(ctx, step{sql: s.sql.queueGet, args: []any{name}})
 }
 
-// GetQueueByID implements storage.Admin.
+// GetQueueByID implements storage.Queues.
 func (s *Store) GetQueueByID(ctx context.Context, id int32) (storage.Queue, error) {
 	return s.getQueue(ctx, step{sql: s.sql.queueGetByID, args: []any{id}})
 }
@@ -98,7 +98,7 @@ func (s *Store) getQueue(ctx context.Context, st step) (q storage.Queue, err err
 	return q, nil
 }
 
-// ListQueues implements storage.Admin.
+// ListQueues implements storage.Queues.
 func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]storage.Queue, error) {
 	var out []storage.Queue
 	err := s.read(ctx, "list queues", step{
@@ -115,7 +115,7 @@ func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]stor
 	return out, nil
 }
 
-// UpdateQueue implements storage.Admin.
+// UpdateQueue implements storage.Queues.
 func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.QueueSettings, version int64) (storage.Queue, error) {
 	args := append([]any{name, version}, settingsArgs(settings)...)
 	q, err := s.changeQueue(ctx, "update queue", step{sql: s.sql.queueUpdate, args: args}, step{sql: s.sql.limitSet, args: []any{name}})
@@ -129,7 +129,7 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 	return storage.Queue{}, fmt.Errorf("postgres: update queue: %w", storage.ErrVersionMismatch)
 }
 
-// SetPaused implements storage.Admin.
+// SetPaused implements storage.Queues.
 func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storage.Queue, error) {
 	return s.changeQueue(ctx, "pause queue", step{sql: s.sql.queuePause, args: []any{name, paused}})
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Renew implements storage.Store. A claim that stands in several items is renewed once,
+// Renew implements storage.Messages. A claim that stands in several items is renewed once,
 // as its last item says, and all of them are told so: an UPDATE touches a row once, and
 // the other items would look as if somebody held it.
 func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {

@@ -30,7 +30,7 @@ type hour struct {
 	queueID      *int32
 }
 
-// Retain implements storage.Upkeep. Each statement is a transaction of its own and tries
+// Retain implements storage.Maintenance. Each statement is a transaction of its own and tries
 // for the lock that makes one replica at a time do this; whoever has it not does nothing.
 func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.RetainResult, error) {
 	r := retention{store: s, limit: max(p.Limit, 1)}

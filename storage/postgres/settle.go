@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/slowlane"
 )
 
-// Settle implements storage.Store. Messages without ordering keys and messages with them go
+// Settle implements storage.Messages. Messages without ordering keys and messages with them go
 // in lanes of their own, so that the former pay nothing for the latter.
 func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
 	out := storage.SettleResult{Items: make([]storage.Settled, len(p.Items))}

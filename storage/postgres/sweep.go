@@ -18,7 +18,7 @@ const (
 	sweepBytes = 4 << 20
 )
 
-// Sweep implements storage.Upkeep. A page is one statement; messages that are named take
+// Sweep implements storage.Maintenance. A page is one statement; messages that are named take
 // more than one only where many large ones end at once, and messages with ordering keys end
 // in transactions of their own.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {

@@ -25,7 +25,7 @@ const (
 	keyCost = 50 * time.Microsecond
 )
 
-// SweepKeys implements storage.Upkeep: one look at the page, which is all where nothing is to
+// SweepKeys implements storage.Maintenance: one look at the page, which is all where nothing is to
 // be done, and then one transaction for some of the keys that need something.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	return s.sweepKeysAt(ctx, p, time.Now()) //nolint:forbidigo // The pace of this process, not the time of a message.

@@ -2,7 +2,7 @@ package sqlite
 
 import "context"
 
-// Blocked implements storage.Admin.
+// Blocked implements storage.Inspector.
 func (s *Store) Blocked(ctx context.Context, queueID int32) (bool, error) {
 	var blocked bool
 	err := s.read(ctx, "blocked", func(c *session) error {

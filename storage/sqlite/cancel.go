@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Cancel implements storage.Upkeep. The write lock is held from the first look on, so the
+// Cancel implements storage.Operator. The write lock is held from the first look on, so the
 // message is what the look saw until the commit.
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
 	var res storage.CancelResult

@@ -23,7 +23,7 @@ const tokenBytes = len(storage.Token{})
 // heldBytes is one message in claim_call.held: its position and its token.
 const heldBytes = 8 + tokenBytes
 
-// Claim implements storage.Store.
+// Claim implements storage.Messages.
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
 	// A first look on a snapshot keeps empty claims away from the write lock. Where the
 	// last claim found messages it would most likely be in vain.
@@ -400,7 +400,7 @@ func (k *claiming) nextReady(ctx context.Context) error {
 	})
 }
 
-// GiveBack implements storage.Store. A repeat of the claim that got the messages meanwhile
+// Unclaim implements storage.Messages. A repeat of the claim that got the messages meanwhile
 // keeps them all (C15): both look at the same row of claim_call under the write lock.
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	var res storage.UnclaimResult

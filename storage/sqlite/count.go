@@ -12,7 +12,7 @@ import (
 // countIdle is how old counts may be that have not changed: keeping them costs a write.
 const countIdle = 5 * time.Second
 
-// QueueStats implements storage.Admin.
+// QueueStats implements storage.Inspector.
 func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := s.read(ctx, "queue stats", func(c *session) (err error) {
@@ -61,7 +61,7 @@ func (c *session) count(ctx context.Context, queueID int32) (storage.QueueStats,
 	return st, nil
 }
 
-// StoredStats implements storage.Admin.
+// StoredStats implements storage.Inspector.
 func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := s.read(ctx, "stored stats", func(c *session) (err error) {
@@ -85,7 +85,7 @@ func (c *session) stored(ctx context.Context, queueID int32) (storage.QueueStats
 	}, err
 }
 
-// Count implements storage.Upkeep. It counts beside the writer, each queue on a snapshot of
+// Count implements storage.Maintenance. It counts beside the writer, each queue on a snapshot of
 // its own, and keeps what has changed in one write. The time of the next count stands in the
 // file, so that of several servers one counts and the others find that it is not time.
 func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {

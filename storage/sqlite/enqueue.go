@@ -16,7 +16,7 @@ const (
 	placeParked  = 2
 )
 
-// Enqueue implements storage.Store.
+// Enqueue implements storage.Messages.
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
 	attributes := make([]any, len(p.Messages))
 	for i, m := range p.Messages {

@@ -11,7 +11,7 @@ import (
 // maxAhead is how many messages in front of another are counted.
 const maxAhead = 10_000
 
-// Explain implements storage.Operator. All is read on one snapshot, and the clock after it was
+// Explain implements storage.Inspector. All is read on one snapshot, and the clock after it was
 // taken, so that nothing which it shows lies ahead of the clock by mistake.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {
 	var x storage.Explanation

@@ -12,7 +12,7 @@ import (
 // maxPresent bounds the priorities without a place that FirstReady names.
 const maxPresent = 64
 
-// FirstReady implements storage.Store, on one snapshot. W7.
+// ProbeReady implements storage.Messages, on one snapshot. W7.
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	var res storage.ProbeReadyResult
 	below := scanHints(p.Below)

@@ -7,7 +7,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Look implements storage.Store: one statement that most often returns no row, and on the same
+// CheckClaims implements storage.Messages: one statement that most often returns no row, and on the same
 // snapshot the reasons of those claims that are not held any more. T6.
 func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	res := storage.RenewResult{Items: make([]storage.Renewed, len(claims))}

@@ -14,7 +14,7 @@ const (
 	maintainBatches = 20
 )
 
-// Maintain implements storage.Store: it removes claim calls that are an hour old and of
+// Maintain implements storage.Maintenance: it removes claim calls that are an hour old and of
 // which nothing is held any more. They lie in the order of time, so the old ones come first; those that are still
 // held are stepped over.
 func (s *Store) Maintain(ctx context.Context) error {

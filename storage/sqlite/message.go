@@ -123,7 +123,7 @@ func withPayload(m storage.Message, wanted bool) storage.Message {
 	return m
 }
 
-// GetMessage implements storage.Admin.
+// GetMessage implements storage.Inspector.
 func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
 	var m storage.Message
 	err := s.read(ctx, "get message", func(c *session) (err error) {
@@ -160,7 +160,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 	return withPayload(m, payload), err
 }
 
-// ListMessages implements storage.Admin. A message is in one of three tables; all are
+// ListMessages implements storage.Inspector. A message is in one of three tables; all are
 // read on one snapshot and merged by position, which never changes, so that pages are
 // stable.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {

@@ -26,7 +26,7 @@ const (
 	ownRows = 200
 )
 
-// TransactionSQL implements storage.Own.
+// TransactionSQL implements storage.ClientTx.
 func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
 	if p.QueueID <= 0 || p.MaxPayloadBytes < 1 {
 		return storage.TransactionSQL{}, fmt.Errorf("transaction sql: queue %d, payload limit %d", p.QueueID, p.MaxPayloadBytes)
@@ -83,7 +83,7 @@ func (s *Store) some(ctx context.Context, noun string, q query) (some bool, now 
 	return some, now, err
 }
 
-// Place implements storage.Own. One transaction writes at a time, so the rows stand in the
+// Ingest implements storage.ClientTx. One transaction writes at a time, so the rows stand in the
 // order of their commits and are placed in it.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	var res storage.IngestResult
@@ -295,7 +295,7 @@ type markedRow struct {
 	token          []byte
 }
 
-// Finish implements storage.Own.
+// Finish implements storage.ClientTx.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	var res storage.FinishResult
 	some, now, err := s.some(ctx, "finish", qOwnMarkedSome)

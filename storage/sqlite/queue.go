@@ -44,7 +44,7 @@ func (c *session) queueBy(ctx context.Context, q query, key any) (storage.Queue,
 	return queue, err
 }
 
-// CreateQueue implements storage.Admin.
+// CreateQueue implements storage.Queues.
 func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.QueueSettings, maxQueues int) (storage.Queue, error) {
 	var q storage.Queue
 	err := s.write(ctx, "create queue", func(quiet context.Context, c *session) (verdict, error) {
@@ -73,12 +73,12 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 	return q, err
 }
 
-// GetQueue implements storage.Admin.
+// GetQueue implements storage.Queues.
 func (s *Store) GetQueue(ctx context.Context, name string) (storage.Queue, error) {
 	return s.getQueue(ctx, qQueueGet, name)
 }
 
-// GetQueueByID implements storage.Admin.
+// GetQueueByID implements storage.Queues.
 func (s *Store) GetQueueByID(ctx context.Context, id int32) (storage.Queue, error) {
 	return s.getQueue(ctx, qQueueGetByID, id)
 }
@@ -92,7 +92,7 @@ func (s *Store) getQueue(ctx context.Context, by query, key any) (storage.Queue,
 	return q, err
 }
 
-// ListQueues implements storage.Admin.
+// ListQueues implements storage.Queues.
 func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]storage.Queue, error) {
 	var queues []storage.Queue
 	err := s.read(ctx, "list queues", func(c *session) error {
@@ -105,7 +105,7 @@ func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]stor
 	return queues, err
 }
 
-// UpdateQueue implements storage.Admin.
+// UpdateQueue implements storage.Queues.
 func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.QueueSettings, version int64) (storage.Queue, error) {
 	var q storage.Queue
 	err := s.write(ctx, "update queue", func(quiet context.Context, c *session) (verdict, error) {
@@ -133,7 +133,7 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 	return q, err
 }
 
-// SetPaused implements storage.Admin.
+// SetPaused implements storage.Queues.
 func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storage.Queue, error) {
 	var q storage.Queue
 	err := s.write(ctx, "pause queue", func(quiet context.Context, c *session) (verdict, error) {

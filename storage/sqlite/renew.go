@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Renew implements storage.Store. The write lock is held before the first lease is
+// Renew implements storage.Messages. The write lock is held before the first lease is
 // judged, so there is no waiting inside (S13).
 func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
 	res := storage.RenewResult{Items: make([]storage.Renewed, len(p.Items))}

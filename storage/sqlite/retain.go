@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Retain implements storage.Upkeep: completed messages, then dead and cancelled ones, then
+// Retain implements storage.Maintenance: completed messages, then dead and cancelled ones, then
 // the settlement history, as far as Limit goes. Deleted counts the messages. Each kind is
 // looked for on a snapshot, so that a call that finds nothing keeps away from the write
 // lock. Where it fails, what it deleted before stays deleted.

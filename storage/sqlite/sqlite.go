@@ -244,10 +244,10 @@ func judgeDurability(journal string, synchronous int, allow bool) (string, error
 	return what + ": an acknowledged write may be lost at a power cut", nil
 }
 
-// Capabilities implements storage.Store.
+// Capabilities implements storage.Lifecycle.
 func (s *Store) Capabilities() storage.Capabilities { return s.caps }
 
-// Now implements storage.Store.
+// Now implements storage.Lifecycle.
 func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	var now time.Time
 	err := s.read(ctx, "now", func(c *session) (err error) {
@@ -257,7 +257,7 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	return now, err
 }
 
-// Ready implements storage.Store: the file answers, its schema is that of this build (D7),
+// Ready implements storage.Lifecycle: the file answers, its schema is that of this build (D7),
 // and it still lies at its path. SQLite itself goes on in a file that was deleted or
 // replaced, and nobody would ever find what is written there.
 func (s *Store) Ready(ctx context.Context) error {
@@ -283,16 +283,16 @@ func (s *Store) atItsPath() error {
 	return nil
 }
 
-// Notify implements storage.Store. Servers on one file find each other's messages by
+// Notify implements storage.Notifier. Servers on one file find each other's messages by
 // polling.
 func (s *Store) Notify(context.Context, storage.Notice) error { return nil }
 
-// Listen implements storage.Store; SQLite has no notifications.
+// Listen implements storage.Notifier; SQLite has no notifications.
 func (s *Store) Listen(context.Context, func(storage.Notice), func(bool)) error {
 	return fmt.Errorf("listen: %w", storage.ErrNotSupported)
 }
 
-// Close implements storage.Store. The last process to close the file moves the log
+// Close implements storage.Lifecycle. The last process to close the file moves the log
 // into it.
 func (s *Store) Close() error {
 	s.open.Lock()

@@ -77,7 +77,7 @@ func upkeepBreak(ctx context.Context) error {
 	}
 }
 
-// Sweep implements storage.Upkeep. The rows are looked at on a snapshot, so that a sweep
+// Sweep implements storage.Maintenance. The rows are looked at on a snapshot, so that a sweep
 // that finds nothing keeps away from the write lock; what it found is judged again under
 // the lock, by the clock of then. Where it fails, what it ended before stays ended.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {

@@ -6,7 +6,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// SweepKeys implements storage.Upkeep. A page is looked at on a snapshot, so that a call that
+// SweepKeys implements storage.Maintenance. A page is looked at on a snapshot, so that a call that
 // finds nothing to do keeps away from the write lock (C11); what it finds is looked at again
 // under the lock. Where it fails, what it did before stays done.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {

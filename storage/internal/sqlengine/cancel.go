@@ -14,7 +14,7 @@ const (
 	qKeyPosition statement = "key_position"
 )
 
-// Cancel implements storage.Upkeep. The row is locked before it is judged (S13).
+// Cancel implements storage.Operator. The row is locked before it is judged (S13).
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
 	ref := p.Ref
 	if ref == (storage.Ref{}) {

@@ -31,7 +31,7 @@ const maxDue = 200
 // claimTries bounds how often a claim looks anew because a claim id came up meanwhile.
 const claimTries = 5
 
-// Claim implements storage.Store. A look that takes no lock comes first: it answers where there
+// Claim implements storage.Messages. A look that takes no lock comes first: it answers where there
 // is nothing to do, and else tells where in the order of a claim the first message stands, so
 // that the locks begin there. The transaction that follows locks messages, writes their leases,
 // and reads what it has written.

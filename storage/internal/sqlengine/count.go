@@ -323,7 +323,7 @@ func (s *Store) take(ctx context.Context, ids []int32, between func() error) (*c
 	return k, nil
 }
 
-// QueueStats implements storage.Admin.
+// QueueStats implements storage.Inspector.
 func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
 	k, err := s.take(ctx, []int32{queueID}, func() error { return nil })
 	if err != nil {
@@ -335,7 +335,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueSta
 	return storage.QueueStats{}, s.classify("queue stats", storage.ErrQueueNotFound, false)
 }
 
-// StoredStats implements storage.Admin.
+// StoredStats implements storage.Inspector.
 func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := s.read(ctx, "stored stats", func(c *session) error {
@@ -359,7 +359,7 @@ func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueSt
 	return st, nil
 }
 
-// Count implements storage.Upkeep. The turn to count is a row of its own: whoever has it says
+// Count implements storage.Maintenance. The turn to count is a row of its own: whoever has it says
 // so every few seconds, and who takes it over when it was not heard of counts anew.
 func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
 	if len(p.Queues) > 0 {

@@ -16,7 +16,7 @@ const (
 	qEnqueueKeys   statement = "enqueue_keys"
 )
 
-// Enqueue implements storage.Store. Messages without keys are one INSERT, which is its own
+// Enqueue implements storage.Messages. Messages without keys are one INSERT, which is its own
 // transaction, after a look at the clock and the queues. Keys are locked in front of that, so
 // that messages without one pay nothing for them.
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {

@@ -18,7 +18,7 @@ const (
 // maxAhead is how many messages in front of another are counted.
 const maxAhead = 10_000
 
-// Explain implements storage.Operator. Each of its statements sees what is committed by then;
+// Explain implements storage.Inspector. Each of its statements sees what is committed by then;
 // the clock is read after the message, so that nothing which that shows lies ahead of the clock
 // by mistake.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {

@@ -33,7 +33,7 @@ func (m mark) ref() storage.Ref {
 	return storage.Ref{QueueID: m.queueID, Position: positionOf(m.id, m.key.Valid)}
 }
 
-// Finish implements storage.Own: one look, then transactions that take marks and settle what
+// Finish implements storage.ClientTx: one look, then transactions that take marks and settle what
 // they name, with the same end as Settle has.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	var (

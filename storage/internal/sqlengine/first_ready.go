@@ -20,7 +20,7 @@ const maxPresent = 64
 // latest is after every ready time.
 var latest = time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// FirstReady implements storage.Store. W7.
+// ProbeReady implements storage.Messages. W7.
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	var out storage.ProbeReadyResult
 	err := s.read(ctx, "first ready", func(c *session) error {

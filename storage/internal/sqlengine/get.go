@@ -37,7 +37,7 @@ const (
 	listNamed = 500
 )
 
-// GetMessage implements storage.Admin.
+// GetMessage implements storage.Inspector.
 func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
 	var m storage.Message
 	err := s.read(ctx, "get message", func(c *session) (err error) {
@@ -109,7 +109,7 @@ func kinds(p storage.ListMessagesParams) []kind {
 	return all
 }
 
-// ListMessages implements storage.Admin. A message is in one of three tables. Where the queue
+// ListMessages implements storage.Inspector. A message is in one of three tables. Where the queue
 // has few messages in one, they are found by the queue; else the table is walked downwards by
 // the id, in statements that look at a bounded number of rows. What is found is merged by
 // position, which never changes, so that pages are stable.

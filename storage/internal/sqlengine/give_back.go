@@ -8,7 +8,7 @@ import (
 
 const qGiveBack statement = "give_back"
 
-// GiveBack implements storage.Store. The row of a call with a claim id decides between it and a
+// Unclaim implements storage.Messages. The row of a call with a claim id decides between it and a
 // repeat: who has it first excludes the other (C15). Messages that somebody else has locked stay
 // as they are.
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {

@@ -10,7 +10,7 @@ import (
 
 const qLook statement = "look"
 
-// Look implements storage.Store: one statement that most often returns no row, and the facts of
+// CheckClaims implements storage.Messages: one statement that most often returns no row, and the facts of
 // those claims that are not held any more. T6.
 func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	var (

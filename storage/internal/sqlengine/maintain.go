@@ -30,7 +30,7 @@ type oldCall struct {
 	held    []byte
 }
 
-// Maintain implements storage.Store: it removes claim calls that are an hour old and of which
+// Maintain implements storage.Maintenance: it removes claim calls that are an hour old and of which
 // nothing is held any more. The old ones come first, in the order of time; those that are
 // still held are stepped over.
 func (s *Store) Maintain(ctx context.Context) error {

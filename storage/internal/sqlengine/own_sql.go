@@ -35,7 +35,7 @@ var ownTexts = []storage.TransactionStatement{
 	{Name: storage.TransactionOutcome, Parameters: []string{"message_id text", "claim_token text"}},
 }
 
-// TransactionSQL implements storage.Own.
+// TransactionSQL implements storage.ClientTx.
 func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
 	if p.QueueID <= 0 || p.MaxPayloadBytes < 1 {
 		return storage.TransactionSQL{}, fmt.Errorf("%s: transaction sql: queue %d, payload limit %d", s.engine.Name, p.QueueID, p.MaxPayloadBytes)

@@ -39,7 +39,7 @@ type incoming struct {
 
 func (r incoming) plain() bool { return r.orderingKey == "" && !r.idempotent }
 
-// Place implements storage.Own: one look, then small transactions. Messages with keys go by
+// Ingest implements storage.ClientTx: one look, then small transactions. Messages with keys go by
 // themselves, so that a key which somebody has keeps nobody else back.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	var (

@@ -81,7 +81,7 @@ func (c *session) holdQueue(ctx context.Context, name string) (storage.Queue, er
 	return c.queueBy(ctx, qQueueHold, a("name", c.s.engine.Values.Name(name)))
 }
 
-// CreateQueue implements storage.Admin.
+// CreateQueue implements storage.Queues.
 func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.QueueSettings, maxQueues int) (storage.Queue, error) {
 	var q storage.Queue
 	err := s.write(ctx, "create queue", func(c *session) (verdict, error) {
@@ -123,12 +123,12 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 	return q, nil
 }
 
-// GetQueue implements storage.Admin.
+// GetQueue implements storage.Queues.
 func (s *Store) GetQueue(ctx context.Context, name string) (storage.Queue, error) {
 	return s.getQueue(ctx, func(c *session) (storage.Queue, error) { return c.queueByName(ctx, name) })
 }
 
-// GetQueueByID implements storage.Admin.
+// GetQueueByID implements storage.Queues.
 func (s *Store) GetQueueByID(ctx context.Context, id int32) (storage.Queue, error) {
 	return s.getQueue(ctx, func(c *session) (storage.Queue, error) { return c.queueByID(ctx, id) })
 }
@@ -145,7 +145,7 @@ func (s *Store) getQueue(ctx context.Context, get func(c *session) (storage.Queu
 	return q, nil
 }
 
-// ListQueues implements storage.Admin.
+// ListQueues implements storage.Queues.
 func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]storage.Queue, error) {
 	var out []storage.Queue
 	by := args(a("after", s.engine.Values.Name(after)), a("limit", int64(max(limit, 0))))
@@ -163,7 +163,7 @@ func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]stor
 	return out, nil
 }
 
-// UpdateQueue implements storage.Admin.
+// UpdateQueue implements storage.Queues.
 func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.QueueSettings, version int64) (storage.Queue, error) {
 	return s.changeQueue(ctx, "update queue", name, func(c *session, q storage.Queue) (bool, error) {
 		if version != 0 && version != q.Version {
@@ -174,7 +174,7 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 	})
 }
 
-// SetPaused implements storage.Admin.
+// SetPaused implements storage.Queues.
 func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storage.Queue, error) {
 	return s.changeQueue(ctx, "pause queue", name, func(c *session, q storage.Queue) (bool, error) {
 		if q.Paused == paused {

@@ -14,7 +14,7 @@ const (
 	qRenewed statement = "renewed"
 )
 
-// Renew implements storage.Store. A claim that stands in several items is renewed once, as its
+// Renew implements storage.Messages. A claim that stands in several items is renewed once, as its
 // last item says, and all of them are told so.
 func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
 	var (

@@ -93,7 +93,7 @@ type floor struct {
 	kind    int
 }
 
-// Retain implements storage.Upkeep. Each batch is a small transaction of its own, which locks
+// Retain implements storage.Maintenance. Each batch is a small transaction of its own, which locks
 // only rows that nobody else has, and the lock of a row of count_turn makes one server at a
 // time do this; whoever has it not does nothing. There are no partitions to drop: rows are
 // deleted, the oldest first.

@@ -57,10 +57,10 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 // GoString keeps the inside of a store, statements and addresses, out of logs.
 func (s *Store) GoString() string { return s.engine.Name + ".Store" }
 
-// Capabilities implements storage.Store.
+// Capabilities implements storage.Lifecycle.
 func (s *Store) Capabilities() storage.Capabilities { return s.options.Capabilities }
 
-// Now implements storage.Store.
+// Now implements storage.Lifecycle.
 func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	var now time.Time
 	err := s.read(ctx, "now", func(c *session) (err error) {
@@ -70,7 +70,7 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	return now, err
 }
 
-// Ready implements storage.Store: the database answers and has the schema of this build (D7).
+// Ready implements storage.Lifecycle: the database answers and has the schema of this build (D7).
 func (s *Store) Ready(ctx context.Context) error {
 	return s.read(ctx, "ready", func(c *session) error {
 		have, err := s.options.SchemaVersion(ctx, c.q)
@@ -89,16 +89,16 @@ func CheckSchema(have, want int64) error {
 	return fmt.Errorf("%w: the database has version %d, this build works with %d", storage.ErrSchema, have, want)
 }
 
-// Notify implements storage.Store. These engines have no notifications: servers find each
+// Notify implements storage.Notifier. These engines have no notifications: servers find each
 // other's messages by polling.
 func (s *Store) Notify(context.Context, storage.Notice) error { return nil }
 
-// Listen implements storage.Store.
+// Listen implements storage.Notifier.
 func (s *Store) Listen(context.Context, func(storage.Notice), func(bool)) error {
 	return fmt.Errorf("%s: listen: %w", s.engine.Name, storage.ErrNotSupported)
 }
 
-// Close implements storage.Store.
+// Close implements storage.Lifecycle.
 func (s *Store) Close() error {
 	s.closeOnce.Do(func() { s.closed = s.db.Close() })
 	return s.closed

@@ -51,7 +51,7 @@ func inBatches(found []finding, fn func(refs []storage.Ref) error) error {
 	return nil
 }
 
-// Sweep implements storage.Upkeep. The rows are looked at without a lock; what is found is
+// Sweep implements storage.Maintenance. The rows are looked at without a lock; what is found is
 // judged again under one, by the clock of then, and messages with ordering keys in transactions
 // of their own that lock the keys first (D12). What somebody else has locked, row or key, is
 // left for the next time. Where it fails, what it ended before stays ended.

@@ -17,7 +17,7 @@ const (
 // keysAtOnce bounds the keys that one transaction of SweepKeys locks.
 const keysAtOnce = 200
 
-// SweepKeys implements storage.Upkeep. A page is looked at without locks, which is all where
+// SweepKeys implements storage.Maintenance. A page is looked at without locks, which is all where
 // nothing is to be done (C11), and then each key that needs something again under its lock; one
 // that somebody has is left for the next time. Where it fails, what it did before stays done.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
@@ -105,7 +105,7 @@ func (c *session) tidy(ctx context.Context, keys []int64) (removed int, ready []
 	return len(idle), ready, err
 }
 
-// Blocked implements storage.Admin.
+// Blocked implements storage.Inspector.
 func (s *Store) Blocked(ctx context.Context, queueID int32) (blocked bool, err error) {
 	err = s.read(ctx, "blocked", func(c *session) error {
 		return c.one(ctx, qBlocked, args(a("queue_id", queueID)), &blocked)

@@ -1,35 +1,8 @@
 package storage
 
 import (
-	"context"
 	"time"
 )
-
-// Operator is what an operator does to messages. None of it waits for a claimed message:
-// a call that would have to says so, or leaves the message out.
-type Operator interface {
-	// Explain tells everything that keeps a message from being claimed now.
-	// ErrMessageNotFound where the queue has no such message. It reads, and bounds what it
-	// reads.
-	Explain(ctx context.Context, ref Ref) (Explanation, error)
-	// Revoke takes a claim away at once. The old token is dead from then on and hears
-	// LostRevoked; the message is ready again, unless it ends. ErrMessageNotFound where
-	// the queue has no such message; ErrUnavailable where its row is locked for longer than
-	// the wait, and then nothing changed.
-	Revoke(ctx context.Context, p RevokeParams) (RevokeResult, error)
-	// Redrive returns dead messages to pending, each at the position that it has (O7), oldest
-	// first, in one small transaction. A call looks at a bounded number of messages, so it may
-	// move none and yet not be the last: the caller calls again until Next is 0.
-	//
-	// The attempts made stay counted and the last error stays; an expire time that has passed
-	// is dropped, since the message would die at once. What became of its old tokens stays
-	// told (S5, S6, S8). The idempotency key still names it (E1).
-	Redrive(ctx context.Context, p RedriveParams) (BatchResult, error)
-	// Purge deletes messages for good, with their idempotency keys and their history, in one
-	// small transaction; never one that is processing, whatever the filter says and even where
-	// its lease is over. The caller calls again until Next is 0, as for Redrive.
-	Purge(ctx context.Context, p PurgeParams) (BatchResult, error)
-}
 
 // Explanation is what Explain knows.
 type Explanation struct {

@@ -1,33 +1,8 @@
 package storage
 
 import (
-	"context"
 	"time"
 )
-
-// Upkeep is what a replica does by itself, with nobody calling. All of it is safe on
-// every replica at once, works in small transactions (no row is locked for longer than
-// 100 ms) and never waits for a row: what somebody else has locked is left for the next
-// time.
-type Maintenance interface {
-	// Sweep ends messages that no claim may take any more.
-	Sweep(ctx context.Context, p SweepParams) (SweepResult, error)
-	// Retain deletes finished messages that have passed the retention of their queue.
-	Retain(ctx context.Context, p RetainParams) (RetainResult, error)
-	// SweepKeys looks at ordering keys, a page at a time: it removes those that no message
-	// needs any more, and puts right a key that has no head or the wrong one, which can be
-	// where a row was locked by somebody while its key moved on (O9).
-	SweepKeys(ctx context.Context, p SweepKeysParams) (SweepKeysResult, error)
-	// Count takes the counts of queues and keeps them for StoredStats. Of all stores that
-	// are asked to count everything, on any server, one does it at a time, about every two
-	// seconds and resting twenty times as long as the last count took; the others do nothing.
-	// One that was killed is replaced within seconds.
-	Count(ctx context.Context, p CountParams) (CountResult, error)
-	// Cancel ends a message, or asks its holder to (S14). ErrMessageNotFound where the
-	// queue has no such message; ErrUnavailable where its row is locked for longer than the
-	// wait, and then nothing changed.
-	Cancel(ctx context.Context, p CancelParams) (CancelResult, error)
-}
 
 // SweepParams ends messages that no claim may take any more: those on their last
 // attempt whose lease is over become DEAD (LEASE_EXPIRED, C18), those asked to be

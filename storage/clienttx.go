@@ -1,30 +1,12 @@
 package storage
 
 import (
-	"context"
 	"time"
 )
 
 // TransactionContract is the version of the statements of [TransactionSQL]: it rises when a
 // statement, its parameters or its columns change.
 const TransactionContract = 1
-
-// Own is what a server does for those who enqueue and settle in transactions of their own
-// (E12). They run the statements of TransactionSQL; Place and Finish do the rest after their
-// commit. Both are safe on every replica at once, work in small transactions, whole or not
-// at all, and pass over what another replica is at. What one call leaves, the next one
-// takes up. The server calls each of them at least once a second.
-type ClientTx interface {
-	// Place makes messages of what was committed to incoming: positions, ready times,
-	// idempotency and ordering keys are decided here.
-	Ingest(ctx context.Context, p IngestParams) (IngestResult, error)
-	// Finish settles what committed transactions have marked, each as its mark says, with
-	// the same end as Settle has.
-	Finish(ctx context.Context, p FinishParams) (FinishResult, error)
-	// TransactionSQL gives the statements. It asks nobody. ErrNotSupported where the backend
-	// has none.
-	TransactionSQL(p TransactionSQLParams) (TransactionSQL, error)
-}
 
 // PlaceParams bounds one call of Place.
 type IngestParams struct {
