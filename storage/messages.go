@@ -34,6 +34,7 @@ type NewMessage struct {
 	Payload        []byte
 	ContentType    string
 	Attributes     map[string]string
+	Metadata       Metadata
 	IdempotencyKey string
 	// ContentHash covers what E3 compares; set where IdempotencyKey is.
 	ContentHash   [32]byte

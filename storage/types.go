@@ -132,6 +132,7 @@ type Message struct {
 	PayloadBytes   int64
 	ContentType    string
 	Attributes     map[string]string
+	Metadata       Metadata
 	OrderingKey    string
 	Priority       int32
 	State          State
