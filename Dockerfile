@@ -3,6 +3,8 @@
 FROM golang:1.26 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
+COPY gen/go.mod gen/go.sum gen/
+COPY client/go/go.mod client/go/go.sum client/go/
 RUN go mod download
 COPY . .
 ARG VERSION=dev

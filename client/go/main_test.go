@@ -3,10 +3,10 @@ package queuebox
 import (
 	"testing"
 
-	"github.com/queuebox/queuebox/test/testutil/leaktest"
+	"go.uber.org/goleak"
 )
 
-// TestMain holds every test to K9: what a client started has ended with it.
+// TestMain fails if any test leaks a goroutine (K9).
 func TestMain(m *testing.M) {
-	leaktest.Main(m)
+	goleak.VerifyTestMain(m)
 }

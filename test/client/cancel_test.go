@@ -1,4 +1,4 @@
-package queuebox_test
+package client_test
 
 import (
 	"testing"

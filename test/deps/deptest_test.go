@@ -121,7 +121,7 @@ func TestBackendsKnowNeitherWireNorEachOther(t *testing.T) {
 // TestClientLinksNothingElseOfOurs is for the programs of others: whoever imports the
 // client must not get a database driver or a server with it.
 func TestClientLinksNothingElseOfOurs(t *testing.T) {
-	for _, p := range list(t, "-deps", "./client/go") {
+	for _, p := range list(t, "-deps", ours("client/go")) {
 		if within(p.ImportPath, module) {
 			require.True(t, within(p.ImportPath, ours("client/go"), ours("gen")), "client/go reaches %s", p.ImportPath)
 			continue
@@ -135,11 +135,11 @@ func TestClientLinksNothingElseOfOurs(t *testing.T) {
 // TestHelpersOfOwnTransactionsLinkTheirDriverAlone: pgx comes with pgxtx and with nothing else,
 // and sqltx leaves the choice of a driver to the program.
 func TestHelpersOfOwnTransactionsLinkTheirDriverAlone(t *testing.T) {
-	requireNone(t, list(t, "./client/go/sqltx", "./client/go/internal/..."), "it knows no driver",
+	requireNone(t, list(t, ours("client/go/sqltx"), ours("client/go/internal/...")), "it knows no driver",
 		append(drivers(), ours("storage"), ours("server"))...)
-	requireNone(t, list(t, "./client/go/pgxtx"), "it knows pgx and the client",
+	requireNone(t, list(t, ours("client/go/pgxtx")), "it knows pgx and the client",
 		"modernc.org/sqlite", "github.com/go-sql-driver/mysql", "github.com/microsoft/go-mssqldb", "github.com/pressly/goose", ours("storage"), ours("server"))
-	for _, p := range list(t, "./client/go/...") {
+	for _, p := range list(t, ours("client/go/...")) {
 		if p.ImportPath != ours("client/go/pgxtx") {
 			require.NotContains(t, p.Deps, "github.com/jackc/pgx/v5", p.ImportPath)
 		}

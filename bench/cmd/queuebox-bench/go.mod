@@ -6,7 +6,8 @@ go 1.26.0
 require (
 	github.com/alecthomas/kong v1.17.0
 	github.com/jackc/pgx/v5 v5.13.0
-	github.com/queuebox/queuebox v0.0.0
+	github.com/queuebox/queuebox/client/go v0.0.0
+	github.com/queuebox/queuebox/gen v0.0.0
 	github.com/riverqueue/river v0.51.2
 	github.com/riverqueue/river/riverdriver/riverpgxv5 v0.51.2
 	github.com/stretchr/testify v1.12.1
@@ -41,4 +42,8 @@ require (
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20261110000943-09e21b237f2c // indirect
 )
 
-replace github.com/queuebox/queuebox => ../../..
+replace (
+	github.com/queuebox/queuebox => ../../..
+	github.com/queuebox/queuebox/client/go => ../../../client/go
+	github.com/queuebox/queuebox/gen => ../../../gen
+)
