@@ -1,0 +1,65 @@
+// Package retry paces retry loops with exponential backoff and jitter.
+//
+//	for range policy.Attempts(ctx) {
+//		if err = try(); !retryable(err) {
+//			break
+//		}
+//	}
+//
+// The loop body decides what to retry and keeps the last error. A cancelled context therefore
+// never hides whether a transaction committed.
+package retry
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	goretry "github.com/sethvargo/go-retry"
+)
+
+// Policy describes the delays between attempts.
+type Policy struct {
+	// Delay precedes the first retry and must be positive. It doubles with each retry, up to
+	// MaxDelay. If MaxDelay is zero, the delay is constant.
+	Delay, MaxDelay time.Duration
+	// JitterPercent randomizes each delay by up to this percentage in either direction.
+	JitterPercent uint64
+	// MaxRetries limits the attempts after the first. Zero means no limit.
+	MaxRetries int
+}
+
+// Attempts yields 0 immediately, even if ctx is done, and then continues like Retries.
+func (p Policy) Attempts(ctx context.Context) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		if yield(0) {
+			p.run(ctx, yield)
+		}
+	}
+}
+
+// Retries yields 1, 2, ..., sleeping before each, until MaxRetries is reached or ctx is done.
+func (p Policy) Retries(ctx context.Context) iter.Seq[int] {
+	return func(yield func(int) bool) { p.run(ctx, yield) }
+}
+
+func (p Policy) run(ctx context.Context, yield func(int) bool) {
+	backoff := goretry.WithJitterPercent(p.JitterPercent,
+		goretry.WithCappedDuration(max(p.Delay, p.MaxDelay), goretry.NewExponential(p.Delay)))
+	for n := 1; p.MaxRetries == 0 || n <= p.MaxRetries; n++ {
+		if delay, _ := backoff.Next(); Sleep(ctx, delay) != nil || !yield(n) {
+			return
+		}
+	}
+}
+
+// Sleep waits until d has passed or ctx is done, and returns ctx.Err().
+func Sleep(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}
