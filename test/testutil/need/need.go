@@ -1,0 +1,50 @@
+// Package need lets a test declare what it needs besides Go: a database server, another program,
+// or more time than "go test -short" allows.
+//
+// A test whose component is missing is skipped, unless [EnvRequire] requires the component. CI
+// sets that variable so that a broken installation cannot silently reduce coverage.
+package need
+
+import (
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// EnvRequire names the variable that lists required components, separated by commas. "all"
+// requires every component and "-name" exempts one, as in "all,-mssql".
+const EnvRequire = "QUEUEBOX_TEST_REQUIRE"
+
+// Missing skips the test, or fails it if component is required. The remedy tells the reader how
+// to provide the component.
+func Missing(tb testing.TB, component, remedy string) {
+	tb.Helper()
+	listed := strings.Split(os.Getenv(EnvRequire), ",")
+	if slices.Contains(listed, component) || slices.Contains(listed, "all") && !slices.Contains(listed, "-"+component) {
+		tb.Fatalf("%s requires %s, which is missing: %s", EnvRequire, component, remedy)
+	}
+	tb.Skipf("needs %s: %s", component, remedy)
+}
+
+// Program returns the path of the named executable, or calls [Missing]. It searches PATH and then
+// /usr/sbin, where Debian installs servers.
+func Program(tb testing.TB, name string) string {
+	tb.Helper()
+	for _, candidate := range []string{name, "/usr/sbin/" + name} {
+		if path, err := exec.LookPath(candidate); err == nil {
+			return path
+		}
+	}
+	Missing(tb, name, "install it on PATH")
+	return ""
+}
+
+// Slow skips the test under "go test -short". The reason says what takes the time.
+func Slow(tb testing.TB, reason string) {
+	tb.Helper()
+	if testing.Short() {
+		tb.Skip("slow: " + reason)
+	}
+}

@@ -1,0 +1,28 @@
+package need_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/test/testutil/need"
+)
+
+// recorder panics with the way the test would have ended.
+type recorder struct{ testing.TB }
+
+func (recorder) Fatalf(string, ...any) { panic("fail") }
+func (recorder) Skipf(string, ...any)  { panic("skip") }
+
+func TestMissingProgramFailsOnlyIfRequired(t *testing.T) {
+	for required, want := range map[string]string{
+		"":                "skip",
+		"postgres":        "skip",
+		"all,-absent":     "skip",
+		"postgres,absent": "fail",
+		"all,-mssql":      "fail",
+	} {
+		t.Setenv(need.EnvRequire, required)
+		require.PanicsWithValue(t, want, func() { need.Program(recorder{t}, "absent") }, required)
+	}
+}
