@@ -68,7 +68,7 @@ func BenchmarkCycle(b *testing.B) {
 
 func open(b *testing.B, engine string) *e2e.Database {
 	b.Helper()
-	return e2e.EngineNamed(engine).Make(b)
+	return e2e.EngineNamed(engine).NewDatabase(b)
 }
 
 // timings are the durations of the calls of one kind.

@@ -516,12 +516,12 @@ func TestBadInputsChangeNothing(t *testing.T) {
 		enqueue(t, c, "other", "x")
 		enqueue(t, c, "q", "x")
 		m := claimOne(t, c, "q", time.Hour)
-		_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "taken", Payload: []byte("pending")})
+		_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "taken", Payload: []byte("pending")})
 		require.NoError(t, err)
 		before := db.Dump(t, conn)
 		for _, tc := range append(badInputs(c, m, maxPayload), badFollowUps(c, m, maxPayload)...) {
 			t.Run(tc.name, func(t *testing.T) {
-				err := tc.call(within(t))
+				err := tc.call(callContext(t))
 				switch tc.want.Reason {
 				case "E13":
 					if CheckStatus(err, invalid(tc.want.Field)) != nil {
@@ -542,7 +542,7 @@ func TestBadInputsChangeNothing(t *testing.T) {
 
 // TestBadInputLimitsThatHold sends the largest input that must still be taken.
 func TestBadInputLimitsThatHold(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		const maxPayload = 64 << 10
 		c := db.Start(t, fmt.Sprintf("--max-payload-bytes=%d", maxPayload)).Client(t)
 		attributes := map[string]string{}
@@ -554,14 +554,14 @@ func TestBadInputLimitsThatHold(t *testing.T) {
 			Queue: name, Payload: make([]byte, maxPayload), ContentType: name, IdempotencyKey: name, Attributes: attributes,
 			AvailableTime: timestamppb.New(time.Unix(0, 0)), MaxAttempts: math.MaxInt32,
 		}
-		_, err := c.Enqueue(within(t), in)
+		_, err := c.Enqueue(callContext(t), in)
 		require.NoError(t, err)
 		got := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: name, MaxMessages: 1000, LeaseMs: 12 * 3_600_000, WorkerId: name, ClaimId: newClaimID(), MaxBytes: 1})
 		require.Len(t, got.GetMessages(), 1, "one message is always allowed")
 		m := got.GetMessages()[0]
 		require.Equal(t, attributes, m.GetMessage().GetAttributes())
 		require.Len(t, m.GetMessage().GetPayload(), maxPayload)
-		_, err = c.DeadLetter(within(t), &queueboxv1.DeadLetterRequest{
+		_, err = c.DeadLetter(callContext(t), &queueboxv1.DeadLetterRequest{
 			Queue: name, MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), ReasonCode: name, Error: strings.Repeat("é", 5000),
 		})
 		require.NoError(t, err)

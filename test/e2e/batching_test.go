@@ -21,7 +21,7 @@ import (
 // enqueue, claim and complete one message a call. The target is 0.2, and docs/internals/benchmarks.md shows
 // how it stands; how many calls meet in a statement hangs on what else the machine does, so this
 // allows half as much again. Without joining it is above 2.
-const joinedMost = 0.3
+const maxBatchedStatements = 0.3
 
 // TestStatementsOfManyCallers counts the statements of unary calls that come at the same time:
 // three calls a message, and far less than one statement.
@@ -31,8 +31,8 @@ func TestStatementsOfManyCallers(t *testing.T) {
 		key  func(caller int) string
 		most float64
 	}{
-		"plain":              {nil, func(int) string { return "" }, joinedMost},
-		"with ordering keys": {nil, func(n int) string { return fmt.Sprint("key ", n) }, 3 * joinedMost},
+		"plain":              {nil, func(int) string { return "" }, maxBatchedStatements},
+		"with ordering keys": {nil, func(n int) string { return fmt.Sprint("key ", n) }, 3 * maxBatchedStatements},
 	} {
 		t.Run(name, func(t *testing.T) {
 			const callers, each = 256, 20
@@ -92,7 +92,7 @@ func TestS11AmongConcurrentCallersEachHearsOfHisOwn(t *testing.T) {
 		got := claim(t, c, "q", 99, time.Hour)
 		require.Len(t, got, 99)
 		stale := completion("q", got[97])
-		_, err := c.Release(within(t), &queueboxv1.ReleaseRequest{Queue: "q", MessageId: stale.GetMessageId(), ClaimToken: stale.GetClaimToken()})
+		_, err := c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: "q", MessageId: stale.GetMessageId(), ClaimToken: stale.GetClaimToken()})
 		require.NoError(t, err)
 		claimOne(t, c, "q", time.Hour)
 		unknown := completion("q", got[98])
@@ -107,7 +107,7 @@ func TestS11AmongConcurrentCallersEachHearsOfHisOwn(t *testing.T) {
 		errs := make([]error, len(reqs))
 		var wg sync.WaitGroup
 		for i, req := range reqs {
-			wg.Go(func() { _, errs[i] = c.Complete(within(t), req) })
+			wg.Go(func() { _, errs[i] = c.Complete(callContext(t), req) })
 		}
 		wg.Wait()
 		RequireStatus(t, errs[0], Want{Code: codes.FailedPrecondition, Reason: "CLAIM_SETTLED"})
@@ -133,7 +133,7 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 		request := func(key, content string) *queueboxv1.EnqueueRequest {
 			return &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte(content), IdempotencyKey: key}
 		}
-		old, err := c.Enqueue(within(t), request("old", "old"))
+		old, err := c.Enqueue(callContext(t), request("old", "old"))
 		require.NoError(t, err)
 		var inserted, refused, duplicate atomic.Int32
 		var wg sync.WaitGroup
@@ -144,7 +144,7 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 				if i%4 == 3 {
 					content = "other content"
 				}
-				out, err := c.Enqueue(within(t), request(fmt.Sprint("key ", i/4), content))
+				out, err := c.Enqueue(callContext(t), request(fmt.Sprint("key ", i/4), content))
 				switch {
 				case err != nil:
 					if err := CheckStatus(err, reusedKey); err != nil {
@@ -159,7 +159,7 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 			})
 			wg.Go(func() {
 				if i%2 == 0 {
-					_, err := c.BatchEnqueue(within(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{
+					_, err := c.BatchEnqueue(callContext(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{
 						request(fmt.Sprint("of a batch that is refused ", i), "x"), request("old", "new"),
 					}})
 					if err := CheckStatus(err, reusedKey); err != nil {
@@ -167,7 +167,7 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 					}
 					return
 				}
-				out, err := c.Enqueue(within(t), request("old", "old"))
+				out, err := c.Enqueue(callContext(t), request("old", "old"))
 				if err != nil || !out.GetDuplicate() || out.GetMessageId() != old.GetMessageId() {
 					t.Errorf("a repeat: %v, %v", out, err)
 				}
@@ -182,11 +182,11 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 }
 
 // holders are the engines on which a session can hold one row while others go on.
-func holders(t *testing.T, test func(t *testing.T, db *Database)) {
+func onRowLockEngines(t *testing.T, test func(t *testing.T, db *Database)) {
 	for _, engine := range []string{EnginePostgres, EngineMySQL} {
 		t.Run(engine, func(t *testing.T) {
 			t.Parallel()
-			test(t, EngineNamed(engine).Make(t))
+			test(t, EngineNamed(engine).NewDatabase(t))
 		})
 	}
 }
@@ -200,19 +200,19 @@ func heldFor(alone time.Duration) time.Duration { return 1500*time.Millisecond +
 // open transaction. Whoever needs that one waits; those whose calls come at the same time do not.
 func TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp(t *testing.T) {
 	t.Parallel()
-	holders(t, func(t *testing.T, db *Database) {
+	onRowLockEngines(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "so that the queue is known"))
 		require.NoError(t, err)
 		keyed := func(key string) error {
-			_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: key})
+			_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: key})
 			return err
 		}
 		alone := slowestOf(t, 128, func(i int) error { return keyed(fmt.Sprint("alone ", i)) })
 		tx, err := db.Open(t).BeginTx(t.Context(), nil)
 		require.NoError(t, err)
 		defer func() { _ = tx.Rollback() }()
-		_, err = tx.ExecContext(t.Context(), fmt.Sprintf(db.Text(t, map[string]string{
+		_, err = tx.ExecContext(t.Context(), fmt.Sprintf(db.SQL(t, map[string]string{
 			EnginePostgres: `INSERT INTO queuebox.idempotency_key (queue_id, key, position, create_time, content_hash)
 				VALUES (%d, 'held', 1, now(), decode(repeat('00', 32), 'hex'))`,
 			EngineMySQL: `INSERT INTO idempotency_key (queue_id, name, position, create_time, content_hash)
@@ -223,7 +223,7 @@ func TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp(t *testing.T) {
 		go func() { held <- keyed("held") }()
 		slowest := slowestOf(t, 128, func(i int) error {
 			if i%16 == 0 {
-				_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("plain")})
+				_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("plain")})
 				return err
 			}
 			return keyed(fmt.Sprint("key ", i))
@@ -244,7 +244,7 @@ func TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp(t *testing.T) {
 func TestE6HundredsOfHeldKeysHoldNoNeighbourUp(t *testing.T) {
 	t.Parallel()
 	const n = 400
-	holders(t, func(t *testing.T, db *Database) {
+	onRowLockEngines(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "so that the queue is known"))
 		require.NoError(t, err)
@@ -252,18 +252,18 @@ func TestE6HundredsOfHeldKeysHoldNoNeighbourUp(t *testing.T) {
 			_, err := c.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: key})
 			return err
 		}
-		alone := slowestOf(t, n, func(i int) error { return keyed(within(t), fmt.Sprint("alone ", i)) })
+		alone := slowestOf(t, n, func(i int) error { return keyed(callContext(t), fmt.Sprint("alone ", i)) })
 		tx, err := db.Open(t).BeginTx(t.Context(), nil)
 		require.NoError(t, err)
 		defer func() { _ = tx.Rollback() }()
 		var rows []string
 		for i := range n {
-			rows = append(rows, fmt.Sprintf(db.Text(t, map[string]string{
+			rows = append(rows, fmt.Sprintf(db.SQL(t, map[string]string{
 				EnginePostgres: `(%d, 'held %d', 1, now(), decode(repeat('00', 32), 'hex'))`,
 				EngineMySQL:    `(%d, 'held %d', 2, SYSDATE(6), REPEAT(CHAR(0), 32))`,
 			}), ref.QueueID, i))
 		}
-		_, err = tx.ExecContext(t.Context(), db.Text(t, map[string]string{
+		_, err = tx.ExecContext(t.Context(), db.SQL(t, map[string]string{
 			EnginePostgres: `INSERT INTO queuebox.idempotency_key (queue_id, key, position, create_time, content_hash) VALUES `,
 			EngineMySQL:    `INSERT INTO idempotency_key (queue_id, name, position, create_time, content_hash) VALUES `,
 		})+strings.Join(rows, ","))
@@ -276,14 +276,14 @@ func TestE6HundredsOfHeldKeysHoldNoNeighbourUp(t *testing.T) {
 		for i := range n {
 			held.Go(func() { _ = keyed(ctx, fmt.Sprint("held ", i)) })
 		}
-		first := slowestOf(t, n, func(i int) error { return keyed(within(t), fmt.Sprint("key ", i)) })
+		first := slowestOf(t, n, func(i int) error { return keyed(callContext(t), fmt.Sprint("key ", i)) })
 		// Each held key costs a moment to find, on one connection of a few.
 		require.Less(t, first, 3*heldFor(alone), "those who come with them")
 		require.Less(t, slowestOf(t, n, func(i int) error {
 			if i%8 == 0 {
 				held.Go(func() { _ = keyed(ctx, fmt.Sprint("held ", i)) })
 			}
-			return keyed(within(t), fmt.Sprint("later key ", i))
+			return keyed(callContext(t), fmt.Sprint("later key ", i))
 		}), heldFor(alone), "and those who come while they wait")
 	})
 }
@@ -293,10 +293,10 @@ func TestE6HundredsOfHeldKeysHoldNoNeighbourUp(t *testing.T) {
 func TestE6AHeldOrderingKeyHoldsNoNeighbourUp(t *testing.T) {
 	t.Parallel()
 	const n = 64
-	holders(t, func(t *testing.T, db *Database) {
+	onRowLockEngines(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		put := func(i int) error {
-			_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: fmt.Sprint("key", i)})
+			_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: fmt.Sprint("key", i)})
 			return err
 		}
 		for i := range n {
@@ -310,13 +310,13 @@ func TestE6AHeldOrderingKeyHoldsNoNeighbourUp(t *testing.T) {
 		tx, err := db.Open(t).BeginTx(t.Context(), nil)
 		require.NoError(t, err)
 		defer func() { _ = tx.Rollback() }()
-		_, err = tx.ExecContext(t.Context(), db.Text(t, map[string]string{
+		_, err = tx.ExecContext(t.Context(), db.SQL(t, map[string]string{
 			EnginePostgres: fmt.Sprintf(`SELECT 1 FROM queuebox.ordering_key WHERE queue_id = %d AND name = 'key0' FOR UPDATE`, ref.QueueID),
 			EngineMySQL:    fmt.Sprintf(`SELECT 1 FROM ordering_key WHERE queue_id = %d AND name = 'key0' FOR UPDATE`, ref.QueueID),
 		}))
 		require.NoError(t, err)
 		complete := func(i int) error {
-			_, err := c.Complete(within(t), completion("q", got[i]))
+			_, err := c.Complete(callContext(t), completion("q", got[i]))
 			return err
 		}
 		held := make(chan error, 2)
@@ -357,7 +357,7 @@ func slowestOf(t *testing.T, n int, call func(i int) error) time.Duration {
 func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
 	for _, key := range []string{"", "key"} {
 		t.Run("ordering key "+key, func(t *testing.T) {
-			holders(t, func(t *testing.T, db *Database) {
+			onRowLockEngines(t, func(t *testing.T, db *Database) {
 				c := db.Start(t).Client(t)
 				const n = 64
 				req := &queueboxv1.BatchEnqueueRequest{}
@@ -368,21 +368,21 @@ func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
 					}
 					req.Requests = append(req.Requests, r)
 				}
-				_, err := c.BatchEnqueue(within(t), req)
+				_, err := c.BatchEnqueue(callContext(t), req)
 				require.NoError(t, err)
 				got := claim(t, c, "q", n, time.Hour)
 				require.Len(t, got, n)
 				ref, err := wireid.ParseMessage(got[0].GetMessage().GetMessageId())
 				require.NoError(t, err)
 				renew := func(m *queueboxv1.ClaimedMessage) error {
-					_, err := c.Renew(within(t), &queueboxv1.RenewRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
+					_, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 					return err
 				}
 				alone := slowestOf(t, n-1, func(i int) error { return renew(got[i+1]) })
 				tx, err := db.Open(t).BeginTx(t.Context(), nil)
 				require.NoError(t, err)
 				defer func() { _ = tx.Rollback() }()
-				_, err = tx.ExecContext(t.Context(), db.Text(t, map[string]string{
+				_, err = tx.ExecContext(t.Context(), db.SQL(t, map[string]string{
 					EnginePostgres: fmt.Sprintf(`SELECT 1 FROM queuebox.message WHERE queue_id = %d AND position = %d FOR UPDATE`, ref.QueueID, ref.Position),
 					EngineMySQL:    fmt.Sprintf(`SELECT 1 FROM message WHERE queue_id = %d AND id = %d FOR UPDATE`, ref.QueueID, ref.Position/2),
 				}))
@@ -391,18 +391,18 @@ func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
 				go func() { held <- renew(got[0]) }()
 				require.Less(t, slowestOf(t, n-1, func(i int) error { return renew(got[i+1]) }), heldFor(alone))
 				go func() {
-					_, err := c.Complete(within(t), completion("q", got[0]))
+					_, err := c.Complete(callContext(t), completion("q", got[0]))
 					held <- err
 				}()
 				require.Less(t, slowestOf(t, n-1, func(i int) error {
-					_, err := c.Complete(within(t), completion("q", got[i+1]))
+					_, err := c.Complete(callContext(t), completion("q", got[i+1]))
 					return err
 				}), heldFor(alone))
 				for range cap(held) {
 					RequireStatus(t, <-held, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})
 				}
 				require.NoError(t, tx.Rollback())
-				_, err = c.Complete(within(t), completion("q", got[0]))
+				_, err = c.Complete(callContext(t), completion("q", got[0]))
 				require.NoError(t, err)
 			})
 		})
@@ -414,7 +414,7 @@ func TestNoJoinCalls(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--no-batching").Client(t)
 		slowestOf(t, 32, func(i int) error {
-			_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: fmt.Sprint(i % 2 * i)})
+			_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: fmt.Sprint(i % 2 * i)})
 			return err
 		})
 		done := 0
@@ -422,7 +422,7 @@ func TestNoJoinCalls(t *testing.T) {
 			got := claim(t, c, "q", 32, time.Hour)
 			require.NotEmpty(t, got)
 			slowestOf(t, len(got), func(i int) error {
-				_, err := c.Complete(within(t), completion("q", got[i]))
+				_, err := c.Complete(callContext(t), completion("q", got[i]))
 				return err
 			})
 			done += len(got)

@@ -58,7 +58,7 @@ func TestClaim(t *testing.T) {
 		})
 
 		t.Run("C8 limits of the queue and its defaults", func(t *testing.T) {
-			_, err := c.Admin.CreateQueue(within(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "c8", DefaultLeaseMs: 7_000, MinLeaseMs: 5_000, MaxLeaseMs: 9_000}})
+			_, err := c.Admin.CreateQueue(callContext(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "c8", DefaultLeaseMs: 7_000, MinLeaseMs: 5_000, MaxLeaseMs: 9_000}})
 			require.NoError(t, err)
 			enqueueMany(t, c, "c8", 4)
 			for lease, want := range map[int64]int64{0: 7_000, 5_000: 5_000, 9_000: 9_000} {
@@ -69,18 +69,18 @@ func TestClaim(t *testing.T) {
 			conn := db.Open(t)
 			before := db.Dump(t, conn)
 			for _, lease := range []int64{4_999, 9_001} {
-				_, err = c.Claim(within(t), &queueboxv1.ClaimRequest{Queue: "c8", LeaseMs: lease})
+				_, err = c.Claim(callContext(t), &queueboxv1.ClaimRequest{Queue: "c8", LeaseMs: lease})
 				RequireStatus(t, err, leaseOutOfRange)
 			}
 			require.Equal(t, before, db.Dump(t, conn))
 
 			m := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "c8", LeaseMs: 9_000}).GetMessages()[0]
-			_, err = c.Admin.UpdateQueue(within(t), &queueboxv1.UpdateQueueRequest{
+			_, err = c.Admin.UpdateQueue(callContext(t), &queueboxv1.UpdateQueueRequest{
 				Queue: &queueboxv1.Queue{Queue: "c8", MaxLeaseMs: 8_000}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"max_lease_ms"}},
 			})
 			require.NoError(t, err)
 			eventually(t, "a Renew without a length is cut to the present maximum", func() bool {
-				out, err := c.Renew(within(t), &queueboxv1.RenewRequest{Queue: "c8", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
+				out, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "c8", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 				require.NoError(t, err)
 				return leaseLength(out).Round(time.Second) == 8*time.Second
 			})
@@ -92,7 +92,7 @@ func TestClaim(t *testing.T) {
 			for i := range 9 {
 				req.Requests = append(req.Requests, &queueboxv1.EnqueueRequest{Queue: "c9", Priority: int32(i % 3)})
 			}
-			out, err := c.BatchEnqueue(within(t), &req)
+			out, err := c.BatchEnqueue(callContext(t), &req)
 			require.NoError(t, err)
 			for p := 2; p >= 0; p-- {
 				for i, r := range out.GetResponses() {
@@ -111,7 +111,7 @@ func TestClaim(t *testing.T) {
 		t.Run("C13 an answer never exceeds what a client receives, and nothing is leased that it does not carry", func(t *testing.T) {
 			const n, size = 24, 1 << 20
 			for range n {
-				_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "c13", Payload: make([]byte, size), Attributes: map[string]string{"a": "b"}})
+				_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "c13", Payload: make([]byte, size), Attributes: map[string]string{"a": "b"}})
 				require.NoError(t, err)
 			}
 			seen := map[string]bool{}
@@ -145,7 +145,7 @@ func TestClaim(t *testing.T) {
 
 		t.Run("C13 max_bytes cuts before it leases", func(t *testing.T) {
 			for range 6 {
-				_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "c13b", Payload: make([]byte, 1000)})
+				_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "c13b", Payload: make([]byte, 1000)})
 				require.NoError(t, err)
 			}
 			get := func(limit int64) int {
@@ -174,13 +174,13 @@ func TestClaim(t *testing.T) {
 
 		t.Run("C17 an empty answer says why", func(t *testing.T) {
 			enqueue(t, c, "c17", "x")
-			_, err := c.Admin.PauseQueue(within(t), &queueboxv1.PauseQueueRequest{Queue: "c17"})
+			_, err := c.Admin.PauseQueue(callContext(t), &queueboxv1.PauseQueueRequest{Queue: "c17"})
 			require.NoError(t, err)
 			eventually(t, "paused", func() bool {
 				out := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "c17"})
 				return out.GetEmptyReason() == queueboxv1.EmptyReason_EMPTY_REASON_PAUSED
 			})
-			_, err = c.Admin.ResumeQueue(within(t), &queueboxv1.ResumeQueueRequest{Queue: "c17"})
+			_, err = c.Admin.ResumeQueue(callContext(t), &queueboxv1.ResumeQueueRequest{Queue: "c17"})
 			require.NoError(t, err)
 			out := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "c17", WaitMs: 10_000})
 			require.Len(t, out.GetMessages(), 1)
@@ -193,7 +193,7 @@ func TestClaim(t *testing.T) {
 
 		t.Run("C17 a queue that is resumed or made wakes its waiters", func(t *testing.T) {
 			enqueue(t, c, "resumed", "x")
-			_, err := c.Admin.PauseQueue(within(t), &queueboxv1.PauseQueueRequest{Queue: "resumed"})
+			_, err := c.Admin.PauseQueue(callContext(t), &queueboxv1.PauseQueueRequest{Queue: "resumed"})
 			require.NoError(t, err)
 			got := make(chan int, 2)
 			for _, queue := range []string{"resumed", "made later"} {
@@ -207,7 +207,7 @@ func TestClaim(t *testing.T) {
 			}
 			time.Sleep(100 * time.Millisecond)
 			start := time.Now()
-			_, err = c.Admin.ResumeQueue(within(t), &queueboxv1.ResumeQueueRequest{Queue: "resumed"})
+			_, err = c.Admin.ResumeQueue(callContext(t), &queueboxv1.ResumeQueueRequest{Queue: "resumed"})
 			require.NoError(t, err)
 			enqueue(t, c, "made later", "x")
 			require.Equal(t, 1, <-got)
@@ -237,18 +237,18 @@ func TestC15CallerThatVanished(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
-		type answer struct {
+		type response struct {
 			out *queueboxv1.ClaimResponse
 			err error
 		}
 		// leave starts a Claim on a connection of its own and returns ways to leave it.
-		leave := func(queue string) (cancel, hangUp func(), answers <-chan answer) {
+		leave := func(queue string) (cancel, disconnect func(), responses <-chan response) {
 			leaver := Dial(t, s.Addr)
 			ctx, stop := context.WithCancel(t.Context())
-			ch := make(chan answer, 1)
+			ch := make(chan response, 1)
 			go func() {
 				out, err := leaver.Claim(ctx, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 20_000, LeaseMs: 3_600_000})
-				ch <- answer{out, err}
+				ch <- response{out, err}
 			}()
 			return stop, func() { _ = leaver.Conn.Close(); stop() }, ch
 		}
@@ -257,14 +257,14 @@ func TestC15CallerThatVanished(t *testing.T) {
 			enqueue(t, c, "waits", "x")
 			claimOne(t, c, "waits", time.Hour)
 			for i := range 20 {
-				cancel, hangUp, answers := leave("waits")
+				cancel, disconnect, responses := leave("waits")
 				eventually(t, "it waits", func() bool { return waiting(t, c, "waits") == 1 })
 				if i%2 == 0 {
 					cancel()
 				} else {
-					hangUp()
+					disconnect()
 				}
-				require.Error(t, (<-answers).err)
+				require.Error(t, (<-responses).err)
 				eventually(t, "the server has noticed", func() bool { return waiting(t, c, "waits") == 0 })
 				cancel()
 				id := enqueue(t, c, "waits", "x")
@@ -276,12 +276,12 @@ func TestC15CallerThatVanished(t *testing.T) {
 
 		t.Run("at the hand-over", func(t *testing.T) {
 			const n = 40
-			onTheWire, givenBack := 0, 0
+			onTheWire, unclaimed := 0, 0
 			for i := range n {
 				queue := fmt.Sprintf("hand-over %d", i)
 				enqueue(t, c, queue, "so that the queue is known")
 				claimOne(t, c, queue, time.Hour)
-				cancel, hangUp, answers := leave(queue)
+				cancel, disconnect, responses := leave(queue)
 				eventually(t, "it waits", func() bool { return waiting(t, c, queue) == 1 })
 				left := make(chan struct{})
 				go func() {
@@ -290,12 +290,12 @@ func TestC15CallerThatVanished(t *testing.T) {
 					if i%2 == 0 {
 						cancel()
 					} else {
-						hangUp()
+						disconnect()
 					}
 				}()
 				id := enqueue(t, c, queue, "x")
 				<-left
-				a := <-answers
+				a := <-responses
 				if a.err == nil && len(a.out.GetMessages()) == 1 {
 					_, err := complete(t, c, queue, a.out.GetMessages()[0])
 					require.NoError(t, err, "the answer arrived, so the claim is good")
@@ -310,14 +310,14 @@ func TestC15CallerThatVanished(t *testing.T) {
 					require.EqualValues(t, 1, m.GetAttempt())
 					continue
 				}
-				givenBack++
+				unclaimed++
 				require.Len(t, got, 1)
 				require.Equal(t, id, got[0].GetMessage().GetMessageId())
 				require.EqualValues(t, 1, got[0].GetMessage().GetAttempt(), "the attempt is refunded")
 				_, err := complete(t, c, queue, got[0])
 				require.NoError(t, err)
 			}
-			t.Logf("of %d: %d claimable at once, %d on the wire already", n, givenBack, onTheWire)
+			t.Logf("of %d: %d claimable at once, %d on the wire already", n, unclaimed, onTheWire)
 			require.LessOrEqual(t, onTheWire, n/4)
 		})
 	})

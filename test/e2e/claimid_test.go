@@ -41,7 +41,7 @@ func TestC14ClaimID(t *testing.T) {
 			require.True(t, second.GetReplayed())
 			sameClaims(t, first, second)
 
-			_, err := c.Claim(within(t), &queueboxv1.ClaimRequest{Queue: "same", MaxMessages: 3, WorkerId: "other", ClaimId: req.GetClaimId()})
+			_, err := c.Claim(callContext(t), &queueboxv1.ClaimRequest{Queue: "same", MaxMessages: 3, WorkerId: "other", ClaimId: req.GetClaimId()})
 			RequireStatus(t, err, Want{Code: codes.FailedPrecondition, Reason: "CLAIM_ID_REUSED"})
 			require.Len(t, claim(t, c, "same", 10, 0), 2, "the refusal took nothing")
 
@@ -78,7 +78,7 @@ func TestC14ClaimID(t *testing.T) {
 			req := &queueboxv1.ClaimRequest{Queue: "empty", WorkerId: "w", ClaimId: newClaimID(), WaitMs: 50}
 			require.Empty(t, claimWith(t, c, req).GetMessages())
 			require.Equal(t, before, db.Dump(t, conn))
-			_, err := c.Release(within(t), &queueboxv1.ReleaseRequest{Queue: "empty", MessageId: held.GetMessage().GetMessageId(), ClaimToken: held.GetClaimToken()})
+			_, err := c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: "empty", MessageId: held.GetMessage().GetMessageId(), ClaimToken: held.GetClaimToken()})
 			require.NoError(t, err)
 			out := claimWith(t, c, req)
 			require.False(t, out.GetReplayed())
@@ -89,7 +89,7 @@ func TestC14ClaimID(t *testing.T) {
 			enqueue(t, c, "over", "x")
 			req := &queueboxv1.ClaimRequest{Queue: "over", WorkerId: "w", ClaimId: newClaimID(), LeaseMs: 300}
 			first := claimWith(t, c, req)
-			untilLeaseEnds(t, first.GetMessages()[0])
+			waitForExpiry(t, first.GetMessages()[0])
 			again := claimWith(t, c, req)
 			require.True(t, again.GetReplayed())
 			require.Empty(t, again.GetMessages())
@@ -98,19 +98,19 @@ func TestC14ClaimID(t *testing.T) {
 		t.Run("a repeat while the first call still waits", func(t *testing.T) {
 			for range 10 {
 				req := &queueboxv1.ClaimRequest{Queue: "both wait", WorkerId: "w", ClaimId: newClaimID(), WaitMs: 15_000, LeaseMs: 60_000, MaxMessages: 2}
-				answers := make(chan *queueboxv1.ClaimResponse, 2)
+				responses := make(chan *queueboxv1.ClaimResponse, 2)
 				for _, conn := range []*Client{c, s.Client(t)} {
 					go func() {
 						out, err := conn.Claim(t.Context(), req)
 						if err != nil {
 							t.Errorf("claim: %v", err)
 						}
-						answers <- out
+						responses <- out
 					}()
 				}
 				time.Sleep(20 * time.Millisecond)
 				enqueue(t, c, "both wait", "x")
-				a, b := <-answers, <-answers
+				a, b := <-responses, <-responses
 				require.Len(t, a.GetMessages(), 1)
 				sameClaims(t, a, b)
 				require.NotEqual(t, a.GetReplayed(), b.GetReplayed(), "one of them is the claim, the other its repeat")
@@ -165,7 +165,7 @@ func TestC14RepeatOnAnotherProcess(t *testing.T) {
 		second := claimWith(t, other, req)
 		require.True(t, second.GetReplayed())
 		sameClaims(t, first, second)
-		_, err := other.Claim(within(t), &queueboxv1.ClaimRequest{Queue: "q", WorkerId: "other", ClaimId: req.GetClaimId()})
+		_, err := other.Claim(callContext(t), &queueboxv1.ClaimRequest{Queue: "q", WorkerId: "other", ClaimId: req.GetClaimId()})
 		RequireStatus(t, err, Want{Code: codes.FailedPrecondition, Reason: "CLAIM_ID_REUSED"})
 		for _, m := range second.GetMessages() {
 			require.EqualValues(t, 1, m.GetMessage().GetAttempt())

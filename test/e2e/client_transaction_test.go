@@ -15,9 +15,9 @@ import (
 )
 
 // ownStatements asks the server for the statements of a queue, by name.
-func ownStatements(t *testing.T, c *Client) map[string]*queueboxv1.TransactionSql {
+func clientTxStatements(t *testing.T, c *Client) map[string]*queueboxv1.TransactionSql {
 	t.Helper()
-	got, err := c.Admin.GetTransactionSql(within(t), &queueboxv1.GetTransactionSqlRequest{Queue: "q"})
+	got, err := c.Admin.GetTransactionSql(callContext(t), &queueboxv1.GetTransactionSqlRequest{Queue: "q"})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, got.GetContractVersion())
 	out := map[string]*queueboxv1.TransactionSql{}
@@ -28,7 +28,7 @@ func ownStatements(t *testing.T, c *Client) map[string]*queueboxv1.TransactionSq
 }
 
 // ownDatabase opens the database as a worker does that shares it: with prepared statements.
-func ownDatabase(t *testing.T, db *Database) *sql.DB {
+func openAsClient(t *testing.T, db *Database) *sql.DB {
 	t.Helper()
 	return db.connect(t, true)
 }
@@ -39,11 +39,11 @@ func ownDatabase(t *testing.T, db *Database) *sql.DB {
 func TestE12OverTwoServers(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t, shortLeases).Client(t), db.Start(t, shortLeases).Client(t)
-		conn := ownDatabase(t, db)
+		conn := openAsClient(t, db)
 		_, err := conn.ExecContext(t.Context(), "CREATE TABLE business (id VARCHAR(100) PRIMARY KEY)")
 		require.NoError(t, err)
 		enqueue(t, a, "q", "first")
-		st := ownStatements(t, b)
+		st := clientTxStatements(t, b)
 		for round, notify := range []bool{true, false} {
 			tx, err := conn.BeginTx(t.Context(), nil)
 			require.NoError(t, err)
@@ -80,7 +80,7 @@ func TestE12OverTwoServers(t *testing.T) {
 				again, err := complete(t, b, "q", m)
 				require.NoError(t, err)
 				require.True(t, again.GetAlreadySettled(), "S5")
-				_, err = a.Retry(within(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
+				_, err = a.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 				RequireStatus(t, err, settledAs("COMPLETED"))
 			}
 		}
@@ -95,10 +95,10 @@ func TestD4AKilledServerLeavesMarksForTheNextOne(t *testing.T) {
 		first := db.Start(t, shortLeases)
 		c := first.Client(t)
 		ids := enqueueMany(t, c, "q", 20)
-		st := ownStatements(t, c)
+		st := clientTxStatements(t, c)
 		claimed := claim(t, c, "q", 20, time.Minute)
 		require.Len(t, claimed, 20)
-		conn := ownDatabase(t, db)
+		conn := openAsClient(t, db)
 		tx, err := conn.BeginTx(context.WithoutCancel(t.Context()), nil)
 		require.NoError(t, err)
 		for _, m := range claimed {
@@ -132,8 +132,8 @@ func TestE12TextThatIsNone(t *testing.T) {
 		c := db.Start(t, shortLeases).Client(t)
 		enqueue(t, c, "q", "first")
 		m := claimOne(t, c, "q", time.Minute)
-		st := ownStatements(t, c)
-		conn := ownDatabase(t, db)
+		st := clientTxStatements(t, c)
+		conn := openAsClient(t, db)
 		id, token := m.GetMessage().GetMessageId(), m.GetClaimToken()
 		for _, bad := range [][2]string{
 			{id[:5] + "!" + id[6:], token}, {id, token[:5] + "u" + token[6:]}, {id + "0", token}, {strings.ToUpper(id), token}, {token, id}, {"", ""},
@@ -141,13 +141,13 @@ func TestE12TextThatIsNone(t *testing.T) {
 			require.Empty(t, Rows(t, conn, st["outcome"].GetSql(), bad[0], bad[1]))
 			require.Empty(t, Rows(t, conn, st["complete"].GetSql(), bad[0], bad[1], nil), "names no claim: %q", bad)
 		}
-		const none = "a\xff\xfe"
-		rows := [][]any{{"settle", id, token, "code " + none, "error " + none}}
+		const invalidUTF8 = "a\xff\xfe"
+		rows := [][]any{{"settle", id, token, "code " + invalidUTF8, "error " + invalidUTF8}}
 		for column := 1; column <= 4; column++ {
 			row := []any{"append", []byte("poison"), nil, nil, nil, nil, nil, nil, nil, nil, nil}
-			row[column+1] = none
+			row[column+1] = invalidUTF8
 			if column == 2 {
-				row[column+1] = `{"a": "` + none + `"}`
+				row[column+1] = `{"a": "` + invalidUTF8 + `"}`
 			}
 			rows = append(rows, row)
 		}
@@ -170,7 +170,7 @@ func TestE12TextThatIsNone(t *testing.T) {
 				return Rows(t, conn, "SELECT count(*) FROM incoming WHERE refused IS NOT NULL")[0] == "4"
 			})
 		}
-		listed, err := c.Admin.ListMessages(within(t), &queueboxv1.ListMessagesRequest{Queue: "q", IncludePayload: true})
+		listed, err := c.Admin.ListMessages(callContext(t), &queueboxv1.ListMessagesRequest{Queue: "q", IncludePayload: true})
 		require.NoError(t, err)
 		require.Len(t, listed.GetMessages(), 2)
 	})
@@ -184,12 +184,12 @@ func TestE12AHeldClaimSaysWhoHoldsIt(t *testing.T) {
 	c := db.Start(t, shortLeases).Client(t)
 	id := enqueue(t, c, "q", "x")
 	m := claimOne(t, c, "q", time.Minute)
-	tx, err := ownDatabase(t, db).BeginTx(t.Context(), nil)
+	tx, err := openAsClient(t, db).BeginTx(t.Context(), nil)
 	require.NoError(t, err)
-	_, err = tx.ExecContext(t.Context(), ownStatements(t, c)["complete"].GetSql(), id, m.GetClaimToken(), nil)
+	_, err = tx.ExecContext(t.Context(), clientTxStatements(t, c)["complete"].GetSql(), id, m.GetClaimToken(), nil)
 	require.NoError(t, err)
-	_, cancelled := c.Cancel(within(t), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{MessageId: id}})
-	_, revoked := c.Admin.RevokeClaim(within(t), &queueboxv1.RevokeClaimRequest{Queue: "q", MessageId: id})
+	_, cancelled := c.Cancel(callContext(t), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{MessageId: id}})
+	_, revoked := c.Admin.RevokeClaim(callContext(t), &queueboxv1.RevokeClaimRequest{Queue: "q", MessageId: id})
 	require.NoError(t, tx.Rollback())
 	for _, err := range []error{cancelled, revoked} {
 		RequireStatus(t, err, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})

@@ -57,7 +57,7 @@ func (l *ledger) upAgain(at time.Time) {
 }
 
 // served is how much of the time between two moments a server ran. The lock is held.
-func (l *ledger) served(from, to time.Time) time.Duration {
+func (l *ledger) uptime(from, to time.Time) time.Duration {
 	d := to.Sub(from)
 	for _, o := range l.down {
 		start, end := o.from, o.to
@@ -85,7 +85,7 @@ func (l *ledger) problem(format string, args ...any) {
 	l.problems = append(l.problems, fmt.Sprintf(format, args...))
 }
 
-func (l *ledger) broken() bool {
+func (l *ledger) failed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.problems) > 0
@@ -174,14 +174,14 @@ type change struct {
 
 // watch makes the database itself write down every update of a live message, in the
 // transaction that makes it: an observer that no crash can fool.
-func watch(t *testing.T, db *Database) {
+func installAudit(t *testing.T, db *Database) {
 	t.Helper()
-	if !db.watched() {
+	if !db.audited() {
 		t.Logf("%s: nobody writes the changes down, so attempts and order are judged by what workers saw alone", db.Name)
 		return
 	}
 	conn := db.Open(t)
-	for _, s := range observers[db.Name] {
+	for _, s := range auditTriggers[db.Name] {
 		_, err := conn.ExecContext(t.Context(), s)
 		require.NoError(t, err)
 	}
@@ -189,7 +189,7 @@ func watch(t *testing.T, db *Database) {
 
 // observers are the statements that make the triggers of [watch]. SQL Server has none: a
 // statement with OUTPUT is refused on a table with a trigger (error 334).
-var observers = map[string][]string{
+var auditTriggers = map[string][]string{
 	EngineSQLite: {
 		`CREATE TABLE crash_log (seq INTEGER PRIMARY KEY AUTOINCREMENT, at_ms INTEGER, name TEXT, state INTEGER, token TEXT, old_token TEXT, attempt INTEGER, old_attempt INTEGER, lease_ms INTEGER)`,
 		`CREATE TRIGGER crash_log AFTER UPDATE ON message BEGIN
@@ -216,7 +216,7 @@ var observers = map[string][]string{
 }
 
 // watched tells whether the database writes its changes down.
-func (e *Engine) watched() bool { return observers[e.Name] != nil }
+func (e *Engine) audited() bool { return auditTriggers[e.Name] != nil }
 
 // history reads what watch wrote down, by message.
 func history(t *testing.T, db *Database) map[string][]change {
@@ -240,7 +240,7 @@ func history(t *testing.T, db *Database) map[string][]change {
 // finishedRows reads the completed messages: key -> attempt and token.
 func finishedRows(t *testing.T, db *Database) map[string][]string {
 	t.Helper()
-	query := db.Text(t, map[string]string{
+	query := db.SQL(t, map[string]string{
 		EngineSQLite:   `SELECT idempotency_key, attempt, lower(hex(token)) FROM completed`,
 		EnginePostgres: `SELECT idempotency_key, attempt, replace(token::text, '-', '') FROM queuebox.completed`,
 		EngineMySQL:    `SELECT idempotency_key, attempt, lower(hex(token)) FROM completed`,
@@ -281,7 +281,7 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 	if len(done) != len(l.ids) {
 		t.Errorf("%d messages were acknowledged and %d are completed", len(l.ids), len(done))
 	}
-	if !db.watched() {
+	if !db.audited() {
 		return
 	}
 	log := history(t, db)
@@ -290,7 +290,7 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 	for key := range l.ids {
 		var (
 			attempt  int32
-			mine     = map[string]int32{}
+			attempts = map[string]int32{}
 			lastOpen *change // the last claim or renewal, while its lease counts
 		)
 		for i, c := range log[key] {
@@ -303,17 +303,17 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 				if c.attempt != c.oldAttempt+1 {
 					t.Errorf("%s: a claim took attempt %d to %d", key, c.oldAttempt, c.attempt)
 				}
-				if _, again := mine[c.token]; again {
+				if _, again := attempts[c.token]; again {
 					t.Errorf("C4 %s: a token was drawn twice", key)
 				}
-				mine[c.token] = c.attempt
+				attempts[c.token] = c.attempt
 				if _, ok := l.tokens[c.token]; !ok {
 					unseen++
 				}
 				if lastOpen != nil {
 					expired++
 					wait := time.Duration(c.at-lastOpen.leaseEnd) * time.Millisecond
-					longest = max(longest, l.served(time.UnixMilli(lastOpen.leaseEnd), time.UnixMilli(c.at)))
+					longest = max(longest, l.uptime(time.UnixMilli(lastOpen.leaseEnd), time.UnixMilli(c.at)))
 					if wait < -5*time.Millisecond {
 						t.Errorf("C3 %s was claimed %v before its lease ended", key, -wait)
 					}
@@ -335,7 +335,7 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 		if got := done[key]; len(got) != 1 || got[0] != want {
 			t.Errorf("%s: completed rows %q, want one: %q", key, got, want)
 		}
-		for token, n := range mine {
+		for token, n := range attempts {
 			if d, ok := l.tokens[token]; ok && (d.key != key || d.attempt != n) {
 				t.Errorf("%s: the worker was told attempt %d of %s, the database says %d", key, d.attempt, d.key, n)
 			}

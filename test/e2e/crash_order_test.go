@@ -22,10 +22,10 @@ func crashKey(rnd *rand.Rand) string {
 // That every message has ended is for the ledger to say (O9).
 func checkOrder(t *testing.T, db *Database) {
 	t.Helper()
-	if !db.watched() {
+	if !db.audited() {
 		return
 	}
-	query := db.Text(t, map[string]string{
+	query := db.SQL(t, map[string]string{
 		EngineSQLite: `SELECT ordering_key, idempotency_key, finish_time FROM completed WHERE ordering_key <> '' ORDER BY ordering_key, position`,
 		EnginePostgres: `SELECT ordering_key, idempotency_key, floor(extract(epoch FROM finish_time) * 1000)::bigint FROM queuebox.completed
 			WHERE ordering_key IS NOT NULL ORDER BY ordering_key, position`,

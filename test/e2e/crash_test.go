@@ -21,11 +21,11 @@ import (
 )
 
 // setting reads a number from the environment of the tests.
-func setting(t *testing.T, name string, or uint64) uint64 {
+func envUint(t *testing.T, name string, fallback uint64) uint64 {
 	t.Helper()
 	text := os.Getenv(name)
 	if text == "" {
-		return or
+		return fallback
 	}
 	n, err := strconv.ParseUint(text, 10, 64)
 	require.NoError(t, err, name)
@@ -140,17 +140,17 @@ func (r *crashRun) worker(n int, clients []*Client) {
 func (r *crashRun) handle(rnd *rand.Rand, clients []*Client, m *queueboxv1.ClaimedMessage) {
 	id, token := m.GetMessage().GetMessageId(), m.GetClaimToken()
 	// lostWhenOver accepts that a claim is lost only when its lease can be over.
-	lostWhenOver := func(what string, err error) {
+	checkLost := func(what string, err error) {
 		if CheckStatus(err, Want{Code: codes.FailedPrecondition, Reason: "CLAIM_LOST"}) != nil {
 			r.ledger.problem("%s of %s: %v", what, m.GetMessage().GetIdempotencyKey(), err)
 		} else if left := time.Until(m.GetLeaseExpireTime().AsTime()); left > 100*time.Millisecond {
 			r.ledger.problem("%s of %s: lost with %v of the lease left: %v", what, m.GetMessage().GetIdempotencyKey(), left, err)
 		}
 	}
-	switch dice := rnd.IntN(100); {
-	case dice < 3: // the worker dies
+	switch roll := rnd.IntN(100); {
+	case roll < 3: // the worker dies
 		return
-	case dice < 6: // the worker sleeps past its lease, and says it is done
+	case roll < 6: // the worker sleeps past its lease, and says it is done
 		time.Sleep(time.Until(m.GetLeaseExpireTime().AsTime()) + 50*time.Millisecond)
 		_, err := call(r.work, r, rnd, clients, func(ctx context.Context, c *Client) (*queueboxv1.CompleteResponse, error) {
 			return c.Complete(ctx, completion(crashQueue, m))
@@ -159,32 +159,32 @@ func (r *crashRun) handle(rnd *rand.Rand, clients []*Client, m *queueboxv1.Claim
 			r.ledger.problem("S2: %s was settled by a lost claim: %v", m.GetMessage().GetIdempotencyKey(), err)
 		}
 		return
-	case dice < 11:
+	case roll < 11:
 		_, err := call(r.work, r, rnd, clients, func(ctx context.Context, c *Client) (*queueboxv1.RetryResponse, error) {
 			return c.Retry(ctx, &queueboxv1.RetryRequest{Queue: crashQueue, MessageId: id, ClaimToken: token, DelayMs: proto.Int64(0), Error: "again"})
 		})
 		if err != nil {
-			lostWhenOver("retry", err)
+			checkLost("retry", err)
 			return
 		}
 		r.ledger.settled(m, didRetry, time.Time{})
 		return
-	case dice < 16:
+	case roll < 16:
 		_, err := call(r.work, r, rnd, clients, func(ctx context.Context, c *Client) (*queueboxv1.ReleaseResponse, error) {
 			return c.Release(ctx, &queueboxv1.ReleaseRequest{Queue: crashQueue, MessageId: id, ClaimToken: token})
 		})
 		if err != nil {
-			lostWhenOver("release", err)
+			checkLost("release", err)
 			return
 		}
 		r.ledger.settled(m, didRelease, time.Time{})
 		return
-	case dice < 30: // the worker needs longer, and renews
+	case roll < 30: // the worker needs longer, and renews
 		out, err := call(r.work, r, rnd, clients, func(ctx context.Context, c *Client) (*queueboxv1.RenewResponse, error) {
 			return c.Renew(ctx, &queueboxv1.RenewRequest{Queue: crashQueue, MessageId: id, ClaimToken: token, LeaseMs: 1_000})
 		})
 		if err != nil {
-			lostWhenOver("renew", err)
+			checkLost("renew", err)
 			return
 		}
 		m.LeaseExpireTime = out.GetLeaseExpireTime()
@@ -200,7 +200,7 @@ func (r *crashRun) handle(rnd *rand.Rand, clients []*Client, m *queueboxv1.Claim
 		})
 		if err != nil {
 			if r.work.Err() == nil {
-				lostWhenOver("complete", err)
+				checkLost("complete", err)
 			}
 			return
 		}
@@ -246,10 +246,10 @@ func (r *crashRun) completeAll(rnd *rand.Rand, clients []*Client, ms []*queuebox
 
 // underLoad waits until messages are finished again: a server that is killed while it
 // starts, again and again, shows nothing but that nobody was served.
-func (r *crashRun) underLoad(t *testing.T) {
+func (r *crashRun) waitForProgress(t *testing.T) {
 	t.Helper()
 	before := r.ledger.progress()
-	require.Eventually(t, func() bool { return r.ledger.broken() || r.ledger.progress() >= before+5 }, time.Minute, time.Millisecond,
+	require.Eventually(t, func() bool { return r.ledger.failed() || r.ledger.progress() >= before+5 }, time.Minute, time.Millisecond,
 		"nobody is served after a kill")
 }
 
@@ -264,9 +264,9 @@ const maxOpen = 40
 // at a time and in order (O1, O5, O9). QUEUEBOX_TEST_KILLS and QUEUEBOX_TEST_SEED
 // make it longer or repeat it.
 func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would disturb the tests that measure times
-	kills := int(setting(t, "QUEUEBOX_TEST_KILLS", 50))
-	seed := setting(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
-	Together(t, func(t *testing.T, db *Database) {
+	kills := int(envUint(t, "QUEUEBOX_TEST_KILLS", 50))
+	seed := envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
+	EachConcurrently(t, func(t *testing.T, db *Database) {
 		t.Logf("QUEUEBOX_TEST_SEED=%d QUEUEBOX_TEST_KILLS=%d", seed, kills)
 		var (
 			servers []*Server
@@ -281,9 +281,9 @@ func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would disturb t
 			}
 			servers = append(servers, through.Start(t))
 		}
-		_, err := servers[0].Client(t).Admin.CreateQueue(within(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: crashQueue, MaxAttempts: 100_000}})
+		_, err := servers[0].Client(t).Admin.CreateQueue(callContext(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: crashQueue, MaxAttempts: 100_000}})
 		require.NoError(t, err)
-		watch(t, db)
+		installAudit(t, db)
 
 		produce, stopProducers := context.WithCancel(t.Context())
 		work, stopWorkers := context.WithCancel(t.Context())
@@ -309,8 +309,8 @@ func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would disturb t
 
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		inCommit := 0
-		for i := 0; i < kills && !r.ledger.broken(); i++ {
-			r.underLoad(t)
+		for i := 0; i < kills && !r.ledger.failed(); i++ {
+			r.waitForProgress(t)
 			if len(servers) == 1 && i > 0 {
 				r.ledger.upAgain(time.Now())
 			}
@@ -340,7 +340,7 @@ func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would disturb t
 		require.False(t, slices.ContainsFunc(servers, func(s *Server) bool { return s.WaitServing(20*time.Second) != nil }))
 		start := time.Now()
 		r.ledger.upAgain(start)
-		for r.ledger.open() > 0 && !r.ledger.broken() && time.Since(start) < 30*time.Second {
+		for r.ledger.open() > 0 && !r.ledger.failed() && time.Since(start) < 30*time.Second {
 			time.Sleep(10 * time.Millisecond)
 		}
 		open := r.ledger.open()

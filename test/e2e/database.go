@@ -23,15 +23,15 @@ type Database struct {
 func Each(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	for _, e := range Engines() {
-		t.Run(e.Name, func(t *testing.T) { test(t, e.Make(t)) })
+		t.Run(e.Name, func(t *testing.T) { test(t, e.NewDatabase(t)) })
 	}
 }
 
 // Together is Each with the engines beside each other: for tests that take long and
 // measure no times.
-func Together(t *testing.T, test func(t *testing.T, db *Database)) {
+func EachConcurrently(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
-	together(t, Engines(), test)
+	runOnEngines(t, Engines(), test)
 }
 
 // EachParallel is Together for tests that mostly wait, for leases to run out or the
@@ -39,59 +39,59 @@ func Together(t *testing.T, test func(t *testing.T, db *Database)) {
 func EachParallel(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	t.Parallel()
-	together(t, Engines(), test)
+	runOnEngines(t, Engines(), test)
 }
 
 // those are the engines that a test is for.
-func those(with func(e *Engine) bool) []*Engine {
+func enginesWhere(with func(e *Engine) bool) []*Engine {
 	return slices.DeleteFunc(Engines(), func(e *Engine) bool { return !with(e) })
 }
 
-func together(t *testing.T, engines []*Engine, test func(t *testing.T, db *Database)) {
+func runOnEngines(t *testing.T, engines []*Engine, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	for _, e := range engines {
 		t.Run(e.Name, func(t *testing.T) {
 			t.Parallel()
-			test(t, e.Make(t))
+			test(t, e.NewDatabase(t))
 		})
 	}
 }
 
 // Kinds is Each on one engine of each kind, a file and a server, for what a server does before
 // or after it asks its store: there is nothing in it that a third engine could do in another way.
-func Kinds(t *testing.T, test func(t *testing.T, db *Database)) {
+func SQLiteAndPostgres(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
-	for _, e := range kinds() {
-		t.Run(e.Name, func(t *testing.T) { test(t, e.Make(t)) })
+	for _, e := range sqliteAndPostgres() {
+		t.Run(e.Name, func(t *testing.T) { test(t, e.NewDatabase(t)) })
 	}
 }
 
 // KindsParallel is EachParallel on one engine of each kind.
-func KindsParallel(t *testing.T, test func(t *testing.T, db *Database)) {
+func SQLiteAndPostgresParallel(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	t.Parallel()
-	together(t, kinds(), test)
+	runOnEngines(t, sqliteAndPostgres(), test)
 }
 
-func kinds() []*Engine { return []*Engine{sqliteEngine, postgresEngine} }
+func sqliteAndPostgres() []*Engine { return []*Engine{sqliteEngine, postgresEngine} }
 
 // SQLite names a file that the server will make.
 func SQLite(tb testing.TB) *Database {
 	tb.Helper()
-	return sqliteEngine.Make(tb)
+	return sqliteEngine.NewDatabase(tb)
 }
 
 // Postgres makes a database and migrates it with the server's own command. Without a
 // PostgreSQL the test is skipped, out loud.
 func Postgres(tb testing.TB) *Database {
 	tb.Helper()
-	return postgresEngine.Make(tb)
+	return postgresEngine.NewDatabase(tb)
 }
 
 // MySQL is Postgres on MariaDB or MySQL.
 func MySQL(tb testing.TB) *Database {
 	tb.Helper()
-	return mysqlEngine.Make(tb)
+	return mysqlEngine.NewDatabase(tb)
 }
 
 // file is the file of a database of SQLite.
@@ -111,9 +111,9 @@ func (d *Database) Open(tb testing.TB) *sql.DB {
 	return conn
 }
 
-func (d *Database) connect(tb testing.TB, own bool) *sql.DB {
+func (d *Database) connect(tb testing.TB, asClient bool) *sql.DB {
 	tb.Helper()
-	conn, err := d.open(d, own)
+	conn, err := d.open(d, asClient)
 	if err != nil {
 		tb.Fatalf("the URL of the database of %s cannot be used", d.Name) // which may hold a password
 	}

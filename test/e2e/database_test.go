@@ -32,7 +32,7 @@ func proxied(t *testing.T, db *Database) (*proxy.Proxy, *Database) {
 // health asks the health service for the state of the whole server.
 func health(t *testing.T, c *Client) healthpb.HealthCheckResponse_ServingStatus {
 	t.Helper()
-	out, err := c.Health.Check(within(t), &healthpb.HealthCheckRequest{})
+	out, err := c.Health.Check(callContext(t), &healthpb.HealthCheckRequest{})
 	require.NoError(t, err)
 	return out.GetStatus()
 }
@@ -40,12 +40,12 @@ func health(t *testing.T, c *Client) healthpb.HealthCheckResponse_ServingStatus 
 // TestD3DatabaseAway cuts the database off in several ways and gives it back.
 func TestD3DatabaseAway(t *testing.T) {
 	t.Parallel()
-	together(t, those(func(e *Engine) bool { return e.Proxied }), databaseAway)
+	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Proxied }), databaseOutage)
 }
 
-func databaseAway(t *testing.T, db *Database) {
+func databaseOutage(t *testing.T, db *Database) {
 	t.Helper()
-	for name, away := range map[string]func(p *proxy.Proxy, on bool){
+	for name, setOutage := range map[string]func(p *proxy.Proxy, on bool){
 		"refused": func(p *proxy.Proxy, on bool) {
 			p.Refuse(on)
 			if on {
@@ -73,7 +73,7 @@ func databaseAway(t *testing.T, db *Database) {
 				waiter <- err
 			}()
 
-			away(p, true)
+			setOutage(p, true)
 			calls := map[string]func(ctx context.Context) error{
 				"Enqueue": func(ctx context.Context) error {
 					_, err := c.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: queue, IdempotencyKey: "key"})
@@ -109,7 +109,7 @@ func databaseAway(t *testing.T, db *Database) {
 			for call, do := range calls {
 				wg.Go(func() {
 					start := time.Now()
-					if problem := CheckStatus(do(within(t)), storageUnavailable); problem != nil {
+					if problem := CheckStatus(do(callContext(t)), storageUnavailable); problem != nil {
 						t.Errorf("%s after %v: %v", call, time.Since(start), problem)
 					}
 				})
@@ -120,17 +120,17 @@ func databaseAway(t *testing.T, db *Database) {
 			code, _ := s.Get(t, "/livez")
 			require.Equal(t, http.StatusOK, code, "the process is well: nobody should kill it")
 
-			away(p, false)
+			setOutage(p, false)
 			require.NoError(t, s.WaitServing(20*time.Second))
 			eventually(t, "serving", func() bool { return health(t, c) == healthpb.HealthCheckResponse_SERVING })
 			_, err := complete(t, c, queue, held)
 			require.NoError(t, err, "leases still count")
-			out, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: queue, IdempotencyKey: "key"})
+			out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: queue, IdempotencyKey: "key"})
 			require.NoError(t, err)
 			require.NotEmpty(t, out.GetMessageId())
 			// Four of the five, and the one with the key; whatever a lost Claim had taken comes
 			// back with its lease.
-			list, err := c.Admin.ListMessages(within(t), &queueboxv1.ListMessagesRequest{Queue: queue, PageSize: 100})
+			list, err := c.Admin.ListMessages(callContext(t), &queueboxv1.ListMessagesRequest{Queue: queue, PageSize: 100})
 			require.NoError(t, err)
 			require.Len(t, list.GetMessages(), 6, "none lost, none doubled")
 			err = <-waiter
@@ -145,7 +145,7 @@ func databaseAway(t *testing.T, db *Database) {
 // a restart of the database does, while messages go through.
 func TestD3SessionsKilledUnderLoad(t *testing.T) {
 	t.Parallel()
-	together(t, those(func(e *Engine) bool { return e.kill != nil }), sessionsKilled)
+	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.kill != nil }), sessionsKilled)
 }
 
 func sessionsKilled(t *testing.T, db *Database) {
@@ -257,10 +257,10 @@ func TestD7SchemaVersion(t *testing.T) {
 // TestD7UnmigratedDatabase: whatever is no file is migrated by a command of its own.
 func TestD7UnmigratedDatabase(t *testing.T) {
 	t.Parallel()
-	for _, e := range those(func(e *Engine) bool { return !e.Migrates }) {
+	for _, e := range enginesWhere(func(e *Engine) bool { return !e.AutoMigrates }) {
 		t.Run(e.Name, func(t *testing.T) {
 			t.Parallel()
-			unmigrated(t, e.empty(t))
+			unmigrated(t, e.newUnmigrated(t))
 		})
 	}
 }
@@ -303,7 +303,7 @@ func newRole(t *testing.T, db *Database) string {
 // it. It says UNAVAILABLE, never that it failed, and the repeat tells what happened.
 func TestD8AnswerOfCommitCut(t *testing.T) {
 	t.Parallel()
-	together(t, those(func(e *Engine) bool { return e.Proxied }), commitCut)
+	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Proxied }), commitCut)
 }
 
 func commitCut(t *testing.T, db *Database) {
@@ -348,8 +348,8 @@ func commitCut(t *testing.T, db *Database) {
 		}
 		t.Run("Enqueue "+name, func(t *testing.T) {
 			req := &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "enqueue " + name}
-			first := cut(t, "INSERT INTO "+db.Table("message"), func() error { _, err := c.Enqueue(within(t), req); return err })
-			out, err := c.Enqueue(within(t), req)
+			first := cut(t, "INSERT INTO "+db.Table("message"), func() error { _, err := c.Enqueue(callContext(t), req); return err })
+			out, err := c.Enqueue(callContext(t), req)
 			require.NoError(t, err)
 			check(t, first, out.GetDuplicate())
 			_, err = complete(t, c, "q", claimOne(t, c, "q", time.Minute))
@@ -359,7 +359,7 @@ func commitCut(t *testing.T, db *Database) {
 		t.Run("Claim "+name, func(t *testing.T) {
 			id := enqueue(t, c, "q", "x")
 			req := &queueboxv1.ClaimRequest{Queue: "q", WorkerId: "w", ClaimId: newClaimID(), LeaseMs: 3_600_000}
-			first := cut(t, "INSERT INTO "+db.Table("claim_call"), func() error { _, err := c.Claim(within(t), req); return err })
+			first := cut(t, "INSERT INTO "+db.Table("claim_call"), func() error { _, err := c.Claim(callContext(t), req); return err })
 			out := claimWith(t, c, req)
 			check(t, first, out.GetReplayed())
 			require.Len(t, out.GetMessages(), 1)
@@ -377,19 +377,19 @@ func commitCut(t *testing.T, db *Database) {
 		}
 		for _, tc := range []settlement{
 			{"Complete", func(m *queueboxv1.ClaimedMessage) (bool, error) {
-				out, err := c.Complete(within(t), completion("q", m))
+				out, err := c.Complete(callContext(t), completion("q", m))
 				return out.GetAlreadySettled(), err
 			}, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, "completed"},
 			{"Retry", func(m *queueboxv1.ClaimedMessage) (bool, error) {
-				out, err := c.Retry(within(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: proto.Int64(3_600_000)})
+				out, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: proto.Int64(3_600_000)})
 				return out.GetAlreadySettled(), err
 			}, queueboxv1.MessageState_MESSAGE_STATE_PENDING, "settlement"},
 			{"DeadLetter", func(m *queueboxv1.ClaimedMessage) (bool, error) {
-				out, err := c.DeadLetter(within(t), &queueboxv1.DeadLetterRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
+				out, err := c.DeadLetter(callContext(t), &queueboxv1.DeadLetterRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 				return out.GetAlreadySettled(), err
 			}, queueboxv1.MessageState_MESSAGE_STATE_DEAD, "settlement"},
 			{"Release", func(m *queueboxv1.ClaimedMessage) (bool, error) {
-				out, err := c.Release(within(t), &queueboxv1.ReleaseRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: 3_600_000})
+				out, err := c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: 3_600_000})
 				return out.GetAlreadySettled(), err
 			}, queueboxv1.MessageState_MESSAGE_STATE_PENDING, "settlement"},
 		} {

@@ -18,7 +18,7 @@ import (
 // TestDrainOnSIGTERM: the server answers who waits, ends streams in good order and
 // leaves with code 0.
 func TestDrainOnSIGTERM(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		for _, sig := range []os.Signal{syscall.SIGTERM, os.Interrupt} {
 			t.Run(sig.String(), func(t *testing.T) {
 				s := db.Start(t, "--drain-timeout=4s")
@@ -26,12 +26,12 @@ func TestDrainOnSIGTERM(t *testing.T) {
 				queue := "q " + sig.String()
 				enqueue(t, c, queue, "x")
 				m := claimOne(t, c, queue, time.Hour)
-				var chans []<-chan answered
+				var chans []<-chan claimResult
 				for range 5 {
-					chans = append(chans, waitFor(t, c, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 20_000}))
+					chans = append(chans, startClaim(t, c, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 20_000}))
 				}
 				eventually(t, "all wait", func() bool { return waiting(t, c, queue) == 5 })
-				stream := openHeartbeat(within(t), t, c)
+				stream := openHeartbeat(callContext(t), t, c)
 				beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: queue, Renewals: []*queueboxv1.RenewItem{{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()}}})
 
 				start := time.Now()
@@ -119,11 +119,11 @@ func TestHealthAndReadiness(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
-		out, err := c.Health.Check(within(t), &healthpb.HealthCheckRequest{})
+		out, err := c.Health.Check(callContext(t), &healthpb.HealthCheckRequest{})
 		require.NoError(t, err)
 		require.Equal(t, healthpb.HealthCheckResponse_SERVING, out.GetStatus())
 		for _, service := range []string{"queuebox.v1.WorkerService", "queuebox.v1.ProducerService", "queuebox.v1.AdminService"} {
-			out, err = c.Health.Check(within(t), &healthpb.HealthCheckRequest{Service: service})
+			out, err = c.Health.Check(callContext(t), &healthpb.HealthCheckRequest{Service: service})
 			require.NoError(t, err)
 			require.Equal(t, healthpb.HealthCheckResponse_SERVING, out.GetStatus(), service)
 		}
@@ -133,7 +133,7 @@ func TestHealthAndReadiness(t *testing.T) {
 		}
 		text, code := Run(t, nil, "healthcheck", "--listen="+s.Addr)
 		require.Zero(t, code, text)
-		info, err := c.Admin.GetServerInfo(within(t), &queueboxv1.GetServerInfoRequest{})
+		info, err := c.Admin.GetServerInfo(callContext(t), &queueboxv1.GetServerInfoRequest{})
 		require.NoError(t, err)
 		require.Equal(t, db.Name, info.GetStorage())
 		require.EqualValues(t, 1000, info.GetMaxClaimMessages())
@@ -148,7 +148,7 @@ func TestHealthAndReadiness(t *testing.T) {
 			require.NoError(t, err)
 			_, err = complete(t, c, "q", m)
 			require.NoError(t, err)
-			_, err = c.Retry(within(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
+			_, err = c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 			require.Error(t, err)
 			require.NotContains(t, err.Error(), m.GetClaimToken())
 			return m.GetClaimToken()

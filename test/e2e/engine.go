@@ -33,7 +33,7 @@ type Engine struct {
 	// that a server finds it by its next look, within a second (W1, T6).
 	Notifies bool
 	// Migrates: a server brings the schema up to date by itself.
-	Migrates bool
+	AutoMigrates bool
 	// Proxied: what lies between server and database is a connection that can be broken,
 	// of a protocol that package proxy reads.
 	Proxied bool
@@ -47,7 +47,7 @@ type Engine struct {
 	url func(tb testing.TB) string
 	// open opens connections of the test's own. own: as a program does that shares the
 	// database, not as one that looks at it from outside.
-	open func(d *Database, own bool) (*sql.DB, error)
+	open func(d *Database, asClient bool) (*sql.DB, error)
 	// tables is the statement that lists all tables of a database.
 	tables string
 	// kill ends the sessions of others on the database; nil where there are none.
@@ -70,10 +70,10 @@ func EngineNamed(name string) *Engine {
 }
 
 var sqliteEngine = &Engine{
-	Name:     EngineSQLite,
-	versions: "goose_db_version",
-	Servers:  1,
-	Migrates: true,
+	Name:         EngineSQLite,
+	versions:     "goose_db_version",
+	Servers:      1,
+	AutoMigrates: true,
 	url: func(tb testing.TB) string {
 		tb.Helper()
 		return "sqlite://" + filepath.Join(tb.TempDir(), "queuebox.db")
@@ -95,12 +95,12 @@ var postgresEngine = &Engine{
 	Proxied:  true,
 	Schema:   "queuebox.",
 	url:      testdb.Postgres,
-	open: func(d *Database, own bool) (*sql.DB, error) {
+	open: func(d *Database, asClient bool) (*sql.DB, error) {
 		u, err := url.Parse(d.URL)
 		if err != nil {
 			return nil, err
 		}
-		if !own {
+		if !asClient {
 			// Told apart from the sessions of the server by this name; the simple protocol works
 			// behind a pooler, too.
 			query := u.Query()
@@ -152,12 +152,12 @@ var mssqlEngine = &Engine{
 	Servers:  2,
 	Schema:   "queuebox.",
 	url:      testdb.MSSQL,
-	open: func(d *Database, own bool) (*sql.DB, error) {
+	open: func(d *Database, asClient bool) (*sql.DB, error) {
 		connector, err := mssql.NewConnector(d.URL)
 		if err != nil {
 			return nil, err
 		}
-		if !own {
+		if !asClient {
 			// A look under locks would see rows of many moments, and stand in the way.
 			connector.SessionInitSQL = "SET TRANSACTION ISOLATION LEVEL SNAPSHOT"
 		}
@@ -181,10 +181,10 @@ func killEach(tb testing.TB, conn *sql.DB, sessions string) {
 
 // Make makes an empty, migrated database for one test. Without a server of the engine the
 // test is skipped, out loud.
-func (e *Engine) Make(tb testing.TB) *Database {
+func (e *Engine) NewDatabase(tb testing.TB) *Database {
 	tb.Helper()
-	db := e.empty(tb)
-	if !e.Migrates {
+	db := e.newUnmigrated(tb)
+	if !e.AutoMigrates {
 		if out, code := Run(tb, nil, "migrate", "--storage", db.URL); code != 0 {
 			tb.Fatalf("migrate ended with %d:\n%s", code, out)
 		}
@@ -193,7 +193,7 @@ func (e *Engine) Make(tb testing.TB) *Database {
 }
 
 // empty makes a database without our tables, or names a file where one will be.
-func (e *Engine) empty(tb testing.TB) *Database {
+func (e *Engine) newUnmigrated(tb testing.TB) *Database {
 	tb.Helper()
 	return &Database{Engine: e, URL: e.url(tb)}
 }
@@ -206,7 +206,7 @@ func (e *Engine) String() string { return e.Name }
 
 // Text chooses the statement of the engine: a test that looks into the database has one for
 // each.
-func (e *Engine) Text(tb testing.TB, texts map[string]string) string {
+func (e *Engine) SQL(tb testing.TB, texts map[string]string) string {
 	tb.Helper()
 	text, ok := texts[e.Name]
 	if !ok {

@@ -18,7 +18,7 @@ import (
 
 func TestS10S5FollowUpsOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		a, b := everyServer(t, db, shortLeases)
+		a, b := startReplicas(t, db, shortLeases)
 		conn := db.Open(t)
 		enqueueOrdered(t, a, "key", "head")
 		earlier := enqueueOrdered(t, a, "key", "earlier")
@@ -31,14 +31,14 @@ func TestS10S5FollowUpsOverTheWire(t *testing.T) {
 			{Queue: "mail", Payload: []byte("mail"), IdempotencyKey: "once", Attributes: map[string]string{"a": "b"}},
 			{Queue: "mail", DelayMs: 3_600_000},
 		}
-		out, err := a.Complete(within(t), req)
+		out, err := a.Complete(callContext(t), req)
 		require.NoError(t, err)
 		ids := out.GetFollowUpMessageIds()
 		require.Len(t, ids, 4)
 		require.Equal(t, ids[1], ids[2], "E1")
 		before := db.Dump(t, conn)
 		for _, c := range []*Client{a, b} {
-			again, err := c.Complete(within(t), req)
+			again, err := c.Complete(callContext(t), req)
 			require.NoError(t, err)
 			require.True(t, again.GetAlreadySettled(), "S5")
 			require.Equal(t, ids, again.GetFollowUpMessageIds())
@@ -61,10 +61,10 @@ func TestS10S5FollowUpsOverTheWire(t *testing.T) {
 		// A lost claim enqueues nothing.
 		enqueue(t, a, "q", "lost")
 		m = claimOne(t, a, "q", 200*time.Millisecond)
-		untilLeaseEnds(t, m)
+		waitForExpiry(t, m)
 		req = completion("q", m)
 		req.FollowUps = []*queueboxv1.EnqueueRequest{{Queue: "mail", Payload: []byte("never")}}
-		_, err = b.Complete(within(t), req)
+		_, err = b.Complete(callContext(t), req)
 		RequireStatus(t, err, lost("LEASE_EXPIRED"))
 		require.Empty(t, claim(t, b, "mail", 10, time.Minute))
 	})
@@ -137,8 +137,8 @@ func (r *chainRun) worker(n int, clients []*Client) {
 // follow-up would end a chain, one whose follow-up is there twice would fork it. The answers of
 // commits are cut where a proxy can, so that completions are repeated that had happened.
 func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would disturb the tests that measure times
-	seed := setting(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
-	Together(t, func(t *testing.T, db *Database) {
+	seed := envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
+	EachConcurrently(t, func(t *testing.T, db *Database) {
 		t.Logf("QUEUEBOX_TEST_SEED=%d", seed)
 		var servers []*Server
 		var proxies []*proxy.Proxy
@@ -152,7 +152,7 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would d
 			servers = append(servers, through.Start(t))
 		}
 		admin := servers[0].Client(t)
-		_, err := admin.Admin.CreateQueue(within(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "chains", MaxAttempts: 100_000}})
+		_, err := admin.Admin.CreateQueue(callContext(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "chains", MaxAttempts: 100_000}})
 		require.NoError(t, err)
 		for chain := range chains {
 			enqueue(t, admin, "chains", fmt.Sprintf("%d/1", chain))
@@ -170,7 +170,7 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would d
 		}
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		kills, cuts := 0, 0
-		for end := time.Now().Add(90 * time.Second); r.ended.Load() < chains && !r.ledger.broken() && time.Now().Before(end); {
+		for end := time.Now().Add(90 * time.Second); r.ended.Load() < chains && !r.ledger.failed() && time.Now().Before(end); {
 			// Under load: a server that is killed while it starts shows nothing.
 			before := r.links.Load()
 			for r.ended.Load() < chains && r.links.Load() < before+5 && time.Now().Before(end) {
@@ -202,7 +202,7 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would d
 		t.Logf("%d kills, %d of them with the answer of a commit cut, %d links", kills, cuts, r.links.Load())
 		require.NotZero(t, kills)
 		require.EqualValues(t, chains, r.ended.Load(), "every chain has come to its end")
-		done := db.Text(t, map[string]string{
+		done := db.SQL(t, map[string]string{
 			EngineSQLite:   "SELECT CAST(payload AS TEXT), count(*) FROM completed GROUP BY 1",
 			EnginePostgres: "SELECT convert_from(payload, 'UTF8'), count(*) FROM queuebox.completed GROUP BY 1",
 			EngineMySQL:    "SELECT CONVERT(payload USING utf8mb4) AS link, count(*) FROM completed GROUP BY link",

@@ -42,7 +42,7 @@ func TestHeartbeat(t *testing.T) {
 		enqueueMany(t, c, "q", 20)
 
 		t.Run("T1 each request gets one answer, with its sequence", func(t *testing.T) {
-			stream := openHeartbeat(within(t), t, c)
+			stream := openHeartbeat(callContext(t), t, c)
 			require.Empty(t, beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 1}).GetResults(), "an empty request is a ping")
 			held := claim(t, c, "q", 3, time.Minute)
 			require.Len(t, held, 3)
@@ -106,7 +106,7 @@ func TestHeartbeat(t *testing.T) {
 				"worker_id with NUL":       {&queueboxv1.HeartbeatRequest{Sequence: 1, WorkerId: "a\x00b"}, "worker_id"},
 			} {
 				t.Run(name, func(t *testing.T) {
-					stream := openHeartbeat(within(t), t, c)
+					stream := openHeartbeat(callContext(t), t, c)
 					require.NoError(t, stream.Send(tc.req))
 					_, err := stream.Recv()
 					RequireStatus(t, err, invalid(tc.field))
@@ -117,8 +117,8 @@ func TestHeartbeat(t *testing.T) {
 		t.Run("T2 breaking the stream changes no lease", func(t *testing.T) {
 			m := claimOne(t, c, "q", time.Minute)
 			ctx, cancel := context.WithCancel(t.Context())
-			own := c // a connection that is cut with the stream
-			stream := openHeartbeat(ctx, t, own)
+			asClient := c // a connection that is cut with the stream
+			stream := openHeartbeat(ctx, t, asClient)
 			beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", WorkerId: "w", Renewals: []*queueboxv1.RenewItem{{
 				MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 45_000,
 			}}})
@@ -136,7 +136,7 @@ func TestHeartbeat(t *testing.T) {
 
 // TestT4SlowReaderIsCutOff sends renewals and never reads an answer.
 func TestT4SlowReaderIsCutOff(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
 		enqueue(t, c, "q", "x")
@@ -162,11 +162,11 @@ func TestT4SlowReaderIsCutOff(t *testing.T) {
 		// What fits into the windows of the connection is still there to be read. Then comes
 		// the reason, or the end of the connection.
 		var err error
-		answers := 0
-		for ; err == nil; answers++ {
+		responses := 0
+		for ; err == nil; responses++ {
 			_, err = stream.Recv()
 		}
-		require.Less(t, answers, 50, "buffered without bound")
+		require.Less(t, responses, 50, "buffered without bound")
 		if status.Code(err) != codes.Unavailable {
 			RequireStatus(t, err, tooManyWaiters)
 		}
@@ -182,16 +182,16 @@ func TestT4SlowReaderIsCutOff(t *testing.T) {
 // TestT5StreamsEndBeforeTheConnection: a connection has a maximum age; a stream hears
 // of it before and ends OK, and calls that wait are not torn.
 func TestT5StreamsEndBeforeTheConnection(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, "--max-connection-age=3s")
 		c := s.Client(t)
 		enqueue(t, c, "q", "x")
 		m := claimOne(t, c, "q", time.Hour)
-		chans := make([]<-chan answered, 4)
+		chans := make([]<-chan claimResult, 4)
 		for i := range chans {
-			chans[i] = waitFor(t, s.Client(t), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: int64(2_000 + i*1_500)})
+			chans[i] = startClaim(t, s.Client(t), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: int64(2_000 + i*1_500)})
 		}
-		stream := openHeartbeat(within(t), t, c)
+		stream := openHeartbeat(callContext(t), t, c)
 		start := time.Now()
 		beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []*queueboxv1.RenewItem{{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()}}})
 		out, err := stream.Recv()

@@ -35,7 +35,7 @@ func TestCase1StaleWorkerIsRefused(t *testing.T) {
 		require.EqualValues(t, 1, a.GetMessage().GetAttempt())
 
 		require.Empty(t, claim(t, c, "E", 1, 0), "B gets nothing while A holds the lease")
-		untilLeaseEnds(t, a)
+		waitForExpiry(t, a)
 		b := claimOne(t, c, "E", time.Minute)
 		require.Equal(t, id, b.GetMessage().GetMessageId())
 		require.EqualValues(t, 2, b.GetMessage().GetAttempt())
@@ -62,7 +62,7 @@ func TestWholePath(t *testing.T) {
 				Attributes: map[string]string{"traceparent": "00-1-2-01", "": "empty name", "ключ": "\U0001f600 \t\n"}, Priority: -7, MaxAttempts: 3,
 				IdempotencyKey: "key ä ",
 			}
-			out, err := c.Enqueue(within(t), in)
+			out, err := c.Enqueue(callContext(t), in)
 			require.NoError(t, err)
 			require.False(t, out.GetDuplicate())
 			require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PENDING, out.GetState())
@@ -87,7 +87,7 @@ func TestWholePath(t *testing.T) {
 			enqueue(t, c, "renew", "x")
 			m := claimOne(t, c, "renew", time.Minute)
 			before := message(t, c, "renew", m.GetMessage().GetMessageId())
-			out, err := c.Renew(within(t), &queueboxv1.RenewRequest{Queue: "renew", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 5_000})
+			out, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "renew", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 5_000})
 			require.NoError(t, err)
 			require.False(t, out.GetCancelRequested())
 			requireLease(t, 5*time.Second, out) // clock + lease: a shorter lease shortens
@@ -96,7 +96,7 @@ func TestWholePath(t *testing.T) {
 			after.LeaseExpireTime = before.GetLeaseExpireTime()
 			require.True(t, proto.Equal(before, after), "before %v\nafter  %v", before, after)
 
-			again, err := c.Renew(within(t), &queueboxv1.RenewRequest{Queue: "renew", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
+			again, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "renew", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 			require.NoError(t, err)
 			requireLease(t, 5*time.Second, again) // 0 repeats the last length
 		})
@@ -106,10 +106,10 @@ func TestWholePath(t *testing.T) {
 			m := claimOne(t, c, "complete", time.Minute)
 			req := completion("complete", m)
 			req.Result = []byte("the result")
-			first, err := c.Complete(within(t), req)
+			first, err := c.Complete(callContext(t), req)
 			require.NoError(t, err)
 			require.False(t, first.GetAlreadySettled())
-			second, err := c.Complete(within(t), req)
+			second, err := c.Complete(callContext(t), req)
 			require.NoError(t, err)
 			require.True(t, second.GetAlreadySettled())
 			require.True(t, proto.Equal(first.GetCompleteTime(), second.GetCompleteTime()))
@@ -117,21 +117,21 @@ func TestWholePath(t *testing.T) {
 			require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, kept.GetState())
 			require.Equal(t, "the result", string(kept.GetResult()))
 
-			_, err = c.Retry(within(t), &queueboxv1.RetryRequest{Queue: "complete", MessageId: id, ClaimToken: m.GetClaimToken()})
+			_, err = c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "complete", MessageId: id, ClaimToken: m.GetClaimToken()})
 			RequireStatus(t, err, settledAs("COMPLETED"))
-			_, err = c.Renew(within(t), &queueboxv1.RenewRequest{Queue: "complete", MessageId: id, ClaimToken: m.GetClaimToken()})
+			_, err = c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "complete", MessageId: id, ClaimToken: m.GetClaimToken()})
 			RequireStatus(t, err, settledAs("COMPLETED"))
 		})
 
 		t.Run("S3 S4 Retry counts, delays and ends", func(t *testing.T) {
-			_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "retry", MaxAttempts: 2})
+			_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "retry", MaxAttempts: 2})
 			require.NoError(t, err)
 			m := claimOne(t, c, "retry", time.Minute)
 			req := &queueboxv1.RetryRequest{Queue: "retry", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: proto.Int64(0), Error: "boom\x00 ☂"}
-			out, err := c.Retry(within(t), req)
+			out, err := c.Retry(callContext(t), req)
 			require.NoError(t, err)
 			require.Equal(t, queueboxv1.SettleOutcome_SETTLE_OUTCOME_RETRIED, out.GetOutcome())
-			again, err := c.Retry(within(t), req)
+			again, err := c.Retry(callContext(t), req)
 			require.NoError(t, err)
 			require.True(t, again.GetAlreadySettled())
 			require.True(t, proto.Equal(out.GetAvailableTime(), again.GetAvailableTime()))
@@ -140,7 +140,7 @@ func TestWholePath(t *testing.T) {
 			require.EqualValues(t, 2, m.GetMessage().GetAttempt())
 			require.Equal(t, "boom ☂", m.GetMessage().GetLastError(), "S9: without the NUL")
 			req.ClaimToken = m.GetClaimToken()
-			out, err = c.Retry(within(t), req)
+			out, err = c.Retry(callContext(t), req)
 			require.NoError(t, err)
 			require.Equal(t, queueboxv1.SettleOutcome_SETTLE_OUTCOME_DEAD, out.GetOutcome())
 			dead := message(t, c, "retry", m.GetMessage().GetMessageId())
@@ -150,13 +150,13 @@ func TestWholePath(t *testing.T) {
 		})
 
 		t.Run("S3 a Retry without a delay takes the policy of the queue", func(t *testing.T) {
-			_, err := c.Admin.CreateQueue(within(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{
+			_, err := c.Admin.CreateQueue(callContext(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{
 				Queue: "backoff", RetryPolicy: &queueboxv1.RetryPolicy{MinBackoffMs: 60_000, MaxBackoffMs: 600_000, Multiplier: 2},
 			}})
 			require.NoError(t, err)
 			enqueue(t, c, "backoff", "x")
 			m := claimOne(t, c, "backoff", time.Minute)
-			out, err := c.Retry(within(t), &queueboxv1.RetryRequest{Queue: "backoff", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
+			out, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "backoff", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 			require.NoError(t, err)
 			require.InDelta(t, 60, out.GetAvailableTime().AsTime().Sub(out.GetServerTime().AsTime()).Seconds(), 1)
 		})
@@ -165,10 +165,10 @@ func TestWholePath(t *testing.T) {
 			id := enqueue(t, c, "dead", "x")
 			m := claimOne(t, c, "dead", time.Minute)
 			req := &queueboxv1.DeadLetterRequest{Queue: "dead", MessageId: id, ClaimToken: m.GetClaimToken(), ReasonCode: "malformed", Error: "no such field"}
-			out, err := c.DeadLetter(within(t), req)
+			out, err := c.DeadLetter(callContext(t), req)
 			require.NoError(t, err)
 			require.False(t, out.GetAlreadySettled())
-			out, err = c.DeadLetter(within(t), req)
+			out, err = c.DeadLetter(callContext(t), req)
 			require.NoError(t, err)
 			require.True(t, out.GetAlreadySettled())
 			dead := message(t, c, "dead", id)
@@ -184,12 +184,12 @@ func TestWholePath(t *testing.T) {
 		t.Run("S3 Release gives the attempt back", func(t *testing.T) {
 			id := enqueue(t, c, "release", "x")
 			m := claimOne(t, c, "release", time.Minute)
-			out, err := c.Release(within(t), &queueboxv1.ReleaseRequest{Queue: "release", MessageId: id, ClaimToken: m.GetClaimToken()})
+			out, err := c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: "release", MessageId: id, ClaimToken: m.GetClaimToken()})
 			require.NoError(t, err)
 			require.Equal(t, queueboxv1.SettleOutcome_SETTLE_OUTCOME_RELEASED, out.GetOutcome())
 			m = claimOne(t, c, "release", time.Minute)
 			require.EqualValues(t, 1, m.GetMessage().GetAttempt())
-			out, err = c.Release(within(t), &queueboxv1.ReleaseRequest{Queue: "release", MessageId: id, ClaimToken: m.GetClaimToken(), DelayMs: 60_000})
+			out, err = c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: "release", MessageId: id, ClaimToken: m.GetClaimToken(), DelayMs: 60_000})
 			require.NoError(t, err)
 			require.InDelta(t, 60, out.GetAvailableTime().AsTime().Sub(out.GetServerTime().AsTime()).Seconds(), 1)
 			require.Empty(t, claim(t, c, "release", 1, 0))
@@ -206,7 +206,7 @@ func TestWholePath(t *testing.T) {
 			}
 			renew.Items[3].ClaimToken = got[4].GetClaimToken()
 			renew.Items[5].ClaimToken = "nonsense"
-			renewed, err := c.BatchRenew(within(t), &renew)
+			renewed, err := c.BatchRenew(callContext(t), &renew)
 			require.NoError(t, err)
 			require.Len(t, renewed.GetResults(), 10)
 			for i, r := range renewed.GetResults() {
@@ -229,7 +229,7 @@ func TestWholePath(t *testing.T) {
 			settle.Items[2].GetComplete().ClaimToken = got[1].GetClaimToken()
 			settle.Items[6].GetComplete().MessageId = "nonsense"
 			settle.Items[8].Action = nil
-			settled, err := c.BatchSettle(within(t), &settle)
+			settled, err := c.BatchSettle(callContext(t), &settle)
 			require.NoError(t, err)
 			require.Len(t, settled.GetResults(), 10)
 			for i, r := range settled.GetResults() {
@@ -248,30 +248,30 @@ func TestWholePath(t *testing.T) {
 
 		t.Run("E1 E3 E4 idempotency keys", func(t *testing.T) {
 			req := &queueboxv1.EnqueueRequest{Queue: "keys", IdempotencyKey: "order 7", Payload: []byte("a")}
-			first, err := c.Enqueue(within(t), req)
+			first, err := c.Enqueue(callContext(t), req)
 			require.NoError(t, err)
-			second, err := c.Enqueue(within(t), req)
+			second, err := c.Enqueue(callContext(t), req)
 			require.NoError(t, err)
 			require.True(t, second.GetDuplicate())
 			require.Equal(t, first.GetMessageId(), second.GetMessageId())
 			m := claimOne(t, c, "keys", time.Minute)
 			_, err = complete(t, c, "keys", m)
 			require.NoError(t, err)
-			second, err = c.Enqueue(within(t), req)
+			second, err = c.Enqueue(callContext(t), req)
 			require.NoError(t, err)
 			require.True(t, second.GetDuplicate())
 			require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, second.GetState())
 
 			reused := Want{Code: codes.AlreadyExists, Reason: "IDEMPOTENCY_KEY_REUSED"}
-			_, err = c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "keys", IdempotencyKey: "order 7", Payload: []byte("b")})
+			_, err = c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "keys", IdempotencyKey: "order 7", Payload: []byte("b")})
 			RequireStatus(t, err, reused)
-			_, err = c.BatchEnqueue(within(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{
+			_, err = c.BatchEnqueue(callContext(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{
 				{Queue: "keys", Payload: []byte("new")},
 				{Queue: "keys", IdempotencyKey: "order 7", Payload: []byte("b")},
 			}})
 			RequireStatus(t, err, reused)
 			require.Empty(t, claim(t, c, "keys", 1, 0), "E9: nothing of the batch went in")
-			other, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "keys 2", IdempotencyKey: "order 7", Payload: []byte("b")})
+			other, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "keys 2", IdempotencyKey: "order 7", Payload: []byte("b")})
 			require.NoError(t, err)
 			require.False(t, other.GetDuplicate())
 		})
@@ -282,10 +282,10 @@ func TestWholePath(t *testing.T) {
 				require.WithinDuration(t, time.Now(), got.AsTime(), 5*time.Second)
 			}
 			q := "clock"
-			e, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: q})
+			e, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: q})
 			require.NoError(t, err)
 			near(e.GetServerTime())
-			be, err := c.BatchEnqueue(within(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{{Queue: q}, {Queue: q}, {Queue: q}}})
+			be, err := c.BatchEnqueue(callContext(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{{Queue: q}, {Queue: q}, {Queue: q}}})
 			require.NoError(t, err)
 			near(be.GetServerTime())
 			got := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: q, MaxMessages: 4, LeaseMs: 60_000})
@@ -294,26 +294,26 @@ func TestWholePath(t *testing.T) {
 			near(claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "no such queue"}).GetServerTime())
 			ms := got.GetMessages()
 			require.Len(t, ms, 4)
-			renewed, err := c.Renew(within(t), &queueboxv1.RenewRequest{Queue: q, MessageId: ms[0].GetMessage().GetMessageId(), ClaimToken: ms[0].GetClaimToken()})
+			renewed, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: q, MessageId: ms[0].GetMessage().GetMessageId(), ClaimToken: ms[0].GetClaimToken()})
 			require.NoError(t, err)
 			near(renewed.GetServerTime())
-			br, err := c.BatchRenew(within(t), &queueboxv1.BatchRenewRequest{Queue: q, Items: []*queueboxv1.RenewItem{{MessageId: ms[0].GetMessage().GetMessageId(), ClaimToken: ms[0].GetClaimToken()}}})
+			br, err := c.BatchRenew(callContext(t), &queueboxv1.BatchRenewRequest{Queue: q, Items: []*queueboxv1.RenewItem{{MessageId: ms[0].GetMessage().GetMessageId(), ClaimToken: ms[0].GetClaimToken()}}})
 			require.NoError(t, err)
 			near(br.GetServerTime())
 			done, err := complete(t, c, q, ms[0])
 			require.NoError(t, err)
 			near(done.GetServerTime())
 			near(done.GetCompleteTime())
-			retried, err := c.Retry(within(t), &queueboxv1.RetryRequest{Queue: q, MessageId: ms[1].GetMessage().GetMessageId(), ClaimToken: ms[1].GetClaimToken()})
+			retried, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: q, MessageId: ms[1].GetMessage().GetMessageId(), ClaimToken: ms[1].GetClaimToken()})
 			require.NoError(t, err)
 			near(retried.GetServerTime())
-			dead, err := c.DeadLetter(within(t), &queueboxv1.DeadLetterRequest{Queue: q, MessageId: ms[2].GetMessage().GetMessageId(), ClaimToken: ms[2].GetClaimToken()})
+			dead, err := c.DeadLetter(callContext(t), &queueboxv1.DeadLetterRequest{Queue: q, MessageId: ms[2].GetMessage().GetMessageId(), ClaimToken: ms[2].GetClaimToken()})
 			require.NoError(t, err)
 			near(dead.GetServerTime())
-			released, err := c.Release(within(t), &queueboxv1.ReleaseRequest{Queue: q, MessageId: ms[3].GetMessage().GetMessageId(), ClaimToken: ms[3].GetClaimToken()})
+			released, err := c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: q, MessageId: ms[3].GetMessage().GetMessageId(), ClaimToken: ms[3].GetClaimToken()})
 			require.NoError(t, err)
 			near(released.GetServerTime())
-			bs, err := c.BatchSettle(within(t), &queueboxv1.BatchSettleRequest{Items: []*queueboxv1.SettleItem{{Action: &queueboxv1.SettleItem_Complete{Complete: completion(q, ms[0])}}}})
+			bs, err := c.BatchSettle(callContext(t), &queueboxv1.BatchSettleRequest{Items: []*queueboxv1.SettleItem{{Action: &queueboxv1.SettleItem_Complete{Complete: completion(q, ms[0])}}}})
 			require.NoError(t, err)
 			near(bs.GetServerTime())
 		})
@@ -327,20 +327,20 @@ func TestS8R3CausesOnTheWire(t *testing.T) {
 		// Every call that names a claim must answer alike.
 		check := func(t *testing.T, queue, id, token string, want Want) {
 			t.Helper()
-			_, err := c.Renew(within(t), &queueboxv1.RenewRequest{Queue: queue, MessageId: id, ClaimToken: token})
+			_, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: queue, MessageId: id, ClaimToken: token})
 			RequireStatus(t, err, want)
-			_, err = c.Complete(within(t), &queueboxv1.CompleteRequest{Queue: queue, MessageId: id, ClaimToken: token})
+			_, err = c.Complete(callContext(t), &queueboxv1.CompleteRequest{Queue: queue, MessageId: id, ClaimToken: token})
 			RequireStatus(t, err, want)
-			_, err = c.Retry(within(t), &queueboxv1.RetryRequest{Queue: queue, MessageId: id, ClaimToken: token})
+			_, err = c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: queue, MessageId: id, ClaimToken: token})
 			RequireStatus(t, err, want)
-			_, err = c.DeadLetter(within(t), &queueboxv1.DeadLetterRequest{Queue: queue, MessageId: id, ClaimToken: token})
+			_, err = c.DeadLetter(callContext(t), &queueboxv1.DeadLetterRequest{Queue: queue, MessageId: id, ClaimToken: token})
 			RequireStatus(t, err, want)
-			_, err = c.Release(within(t), &queueboxv1.ReleaseRequest{Queue: queue, MessageId: id, ClaimToken: token})
+			_, err = c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: queue, MessageId: id, ClaimToken: token})
 			RequireStatus(t, err, want)
-			renewed, err := c.BatchRenew(within(t), &queueboxv1.BatchRenewRequest{Queue: queue, Items: []*queueboxv1.RenewItem{{MessageId: id, ClaimToken: token}}})
+			renewed, err := c.BatchRenew(callContext(t), &queueboxv1.BatchRenewRequest{Queue: queue, Items: []*queueboxv1.RenewItem{{MessageId: id, ClaimToken: token}}})
 			require.NoError(t, err)
 			RequireItem(t, renewed.GetResults()[0].GetError(), want)
-			settled, err := c.BatchSettle(within(t), &queueboxv1.BatchSettleRequest{Items: []*queueboxv1.SettleItem{{Action: &queueboxv1.SettleItem_Complete{
+			settled, err := c.BatchSettle(callContext(t), &queueboxv1.BatchSettleRequest{Items: []*queueboxv1.SettleItem{{Action: &queueboxv1.SettleItem_Complete{
 				Complete: &queueboxv1.CompleteRequest{Queue: queue, MessageId: id, ClaimToken: token},
 			}}}})
 			require.NoError(t, err)
@@ -354,7 +354,7 @@ func TestS8R3CausesOnTheWire(t *testing.T) {
 		first := claimOne(t, c, "q", 300*time.Millisecond)
 		t.Run("a token of another message", func(t *testing.T) { check(t, "q", id, foreign.GetClaimToken(), lost("SUPERSEDED")) })
 		t.Run("the empty token", func(t *testing.T) { check(t, "q", id, "", lost("SUPERSEDED")) })
-		untilLeaseEnds(t, first)
+		waitForExpiry(t, first)
 		t.Run("S2 LEASE_EXPIRED though nobody claimed it since", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("LEASE_EXPIRED")) })
 		second := claimOne(t, c, "q", time.Minute)
 		t.Run("SUPERSEDED by a holder", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("SUPERSEDED")) })

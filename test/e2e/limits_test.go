@@ -18,9 +18,9 @@ import (
 // setLimits changes limits of the queue "q", which it makes where it is not there.
 func setLimits(t *testing.T, c *Client, q *queueboxv1.Queue, paths ...string) {
 	t.Helper()
-	_, _ = c.Admin.CreateQueue(within(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q"}})
+	_, _ = c.Admin.CreateQueue(callContext(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q"}})
 	q.Queue = "q"
-	out, err := c.Admin.UpdateQueue(within(t), &queueboxv1.UpdateQueueRequest{Queue: q, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}})
+	out, err := c.Admin.UpdateQueue(callContext(t), &queueboxv1.UpdateQueueRequest{Queue: q, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}})
 	require.NoError(t, err)
 	require.NotEmpty(t, out.GetQueue().GetEtag())
 }
@@ -40,7 +40,7 @@ func TestL1EmptyReasonAndWaiters(t *testing.T) {
 		out = claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10, WaitMs: 300})
 		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_CONCURRENCY_LIMIT, out.GetEmptyReason(), "C17")
 
-		ch := waitFor(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10, WaitMs: 20_000, LeaseMs: 500})
+		ch := startClaim(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10, WaitMs: 20_000, LeaseMs: 500})
 		time.Sleep(100 * time.Millisecond)
 		_, err := complete(t, c, "q", held[0])
 		require.NoError(t, err)
@@ -116,11 +116,11 @@ func TestL1TwoServersShareTheLimit(t *testing.T) {
 				}
 			})
 		}
-		looks := 0
+		samples := 0
 		for done.Load() < messages && ctx.Err() == nil {
 			for _, n := range Rows(t, conn, query) {
 				require.Contains(t, []string{"0", "1", "2", "3", "4"}, n, "L1: leases in the database")
-				looks++
+				samples++
 			}
 		}
 		wg.Wait()
@@ -128,7 +128,7 @@ func TestL1TwoServersShareTheLimit(t *testing.T) {
 		slices.Sort(seen)
 		require.Len(t, slices.Compact(seen), messages)
 		require.LessOrEqual(t, most.Load(), int64(limit))
-		t.Logf("%d messages, %d looks, at most %d in hand", messages, looks, most.Load())
+		t.Logf("%d messages, %d looks, at most %d in hand", messages, samples, most.Load())
 	})
 }
 
@@ -142,7 +142,7 @@ func TestL1AnotherServerSettles(t *testing.T) {
 		var all []time.Duration
 		m := claimSoon(t, b, "q", time.Hour)
 		for range 10 {
-			ch := waitFor(t, a, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 3_600_000})
+			ch := startClaim(t, a, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 3_600_000})
 			time.Sleep(50 * time.Millisecond)
 			_, err := complete(t, b, "q", m)
 			require.NoError(t, err)
@@ -168,13 +168,13 @@ func TestL3QueueFull(t *testing.T) {
 		setLimits(t, a, &queueboxv1.Queue{MaxMessages: 10}, "max_messages")
 		enqueueMany(t, a, "q", 10)
 		full := Want{Code: codes.ResourceExhausted, Reason: "QUEUE_FULL", Metadata: map[string]string{"queue": "q", "max_messages": "10"}}
-		_, err := a.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q"})
+		_, err := a.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q"})
 		RequireStatus(t, err, full)
-		_, err = a.BatchEnqueue(within(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{{Queue: "free"}, {Queue: "q"}}})
+		_, err = a.BatchEnqueue(callContext(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{{Queue: "free"}, {Queue: "q"}}})
 		RequireStatus(t, err, full)
 		require.Empty(t, claim(t, a, "free", 1, 0), "E9: nothing of the batch")
 		freshStats(t, b)
-		_, err = b.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q"})
+		_, err = b.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q"})
 		RequireStatus(t, err, full)
 		for _, m := range claim(t, b, "q", 4, time.Minute) {
 			_, err := complete(t, b, "q", m)

@@ -18,17 +18,17 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if addr := os.Getenv(workerOf); addr != "" {
+	if addr := os.Getenv(envWorkerServer); addr != "" {
 		os.Exit(workerProcess(addr))
 	}
-	widen()
+	raiseParallelism()
 	os.Exit(Main(m))
 }
 
 // widen lets more tests run beside each other than there are cores, unless the command line says
 // how many: nearly all that are parallel wait, for leases to run out or for processes to come and
 // go. What measures a time is not parallel.
-func widen() {
+func raiseParallelism() {
 	flag.Parse()
 	given := false
 	flag.Visit(func(f *flag.Flag) { given = given || f.Name == "test.parallel" })
@@ -41,7 +41,7 @@ func widen() {
 const shortLeases = "--queue-min-lease=50ms"
 
 // within gives a call an end that only a hanging server reaches.
-func within(t *testing.T) context.Context {
+func callContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
@@ -51,7 +51,7 @@ func within(t *testing.T) context.Context {
 // enqueue inserts one plain message and returns its id.
 func enqueue(t *testing.T, c *Client, queue, payload string) string {
 	t.Helper()
-	out, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: queue, Payload: []byte(payload)})
+	out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: queue, Payload: []byte(payload)})
 	require.NoError(t, err)
 	require.NotEmpty(t, out.GetMessageId())
 	return out.GetMessageId()
@@ -66,7 +66,7 @@ func enqueueMany(t *testing.T, c *Client, queue string, n int) []string {
 		for i := len(ids); i < n && len(req.GetRequests()) < 1000; i++ {
 			req.Requests = append(req.Requests, &queueboxv1.EnqueueRequest{Queue: queue, Payload: fmt.Appendf(nil, "%s %d", queue, i)})
 		}
-		out, err := c.BatchEnqueue(within(t), &req)
+		out, err := c.BatchEnqueue(callContext(t), &req)
 		require.NoError(t, err)
 		for _, r := range out.GetResponses() {
 			ids = append(ids, r.GetMessageId())
@@ -83,7 +83,7 @@ func claim(t *testing.T, c *Client, queue string, n int32, lease time.Duration) 
 
 func claimWith(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) *queueboxv1.ClaimResponse {
 	t.Helper()
-	out, err := c.Claim(within(t), req)
+	out, err := c.Claim(callContext(t), req)
 	require.NoError(t, err)
 	return out
 }
@@ -106,7 +106,7 @@ func claimSoon(t *testing.T, c *Client, queue string, lease time.Duration) *queu
 
 func complete(t *testing.T, c *Client, queue string, m *queueboxv1.ClaimedMessage) (*queueboxv1.CompleteResponse, error) {
 	t.Helper()
-	return c.Complete(within(t), completion(queue, m))
+	return c.Complete(callContext(t), completion(queue, m))
 }
 
 func completion(queue string, m *queueboxv1.ClaimedMessage) *queueboxv1.CompleteRequest {
@@ -116,14 +116,14 @@ func completion(queue string, m *queueboxv1.ClaimedMessage) *queueboxv1.Complete
 // message reads a message as an operator does.
 func message(t *testing.T, c *Client, queue, id string) *queueboxv1.Message {
 	t.Helper()
-	out, err := c.Admin.GetMessage(within(t), &queueboxv1.GetMessageRequest{Queue: queue, MessageId: id, IncludePayload: true})
+	out, err := c.Admin.GetMessage(callContext(t), &queueboxv1.GetMessageRequest{Queue: queue, MessageId: id, IncludePayload: true})
 	require.NoError(t, err)
 	return out.GetMessage()
 }
 
 // untilLeaseEnds waits until a lease is over by the clock of the database, which is
 // that of this machine.
-func untilLeaseEnds(t *testing.T, m *queueboxv1.ClaimedMessage) {
+func waitForExpiry(t *testing.T, m *queueboxv1.ClaimedMessage) {
 	t.Helper()
 	select {
 	case <-time.After(time.Until(m.GetLeaseExpireTime().AsTime()) + 20*time.Millisecond):
@@ -142,7 +142,7 @@ func eventually(t *testing.T, what string, condition func() bool) {
 // waiting tells how many Claims wait on a queue of a server.
 func waiting(t *testing.T, c *Client, queue string) int {
 	t.Helper()
-	out, err := c.Admin.GetQueueStats(within(t), &queueboxv1.GetQueueStatsRequest{Queue: queue})
+	out, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: queue})
 	require.NoError(t, err)
 	return int(out.GetWaitingClaims())
 }
@@ -150,11 +150,11 @@ func waiting(t *testing.T, c *Client, queue string) int {
 // freshStats waits for counts of the queue q that were taken after it was called.
 func freshStats(t *testing.T, c *Client) *queueboxv1.GetQueueStatsResponse {
 	t.Helper()
-	first, err := c.Admin.GetQueueStats(within(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
+	first, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 	require.NoError(t, err)
 	// A count rests twenty times as long as it took, which a busy machine makes long.
 	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
-		out, err := c.Admin.GetQueueStats(within(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
+		out, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 		require.NoError(t, err)
 		if out.GetAsOfTime().AsTime().After(first.GetServerTime().AsTime()) {
 			return out
@@ -174,10 +174,10 @@ type lease interface {
 // leaseOf is the lease of a claimed message.
 type leaseOf struct {
 	*queueboxv1.ClaimedMessage
-	answer *queueboxv1.ClaimResponse
+	response *queueboxv1.ClaimResponse
 }
 
-func (l leaseOf) GetServerTime() *timestamppb.Timestamp { return l.answer.GetServerTime() }
+func (l leaseOf) GetServerTime() *timestamppb.Timestamp { return l.response.GetServerTime() }
 
 func leaseLength(l lease) time.Duration {
 	return l.GetLeaseExpireTime().AsTime().Sub(l.GetServerTime().AsTime())

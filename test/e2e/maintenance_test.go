@@ -14,7 +14,7 @@ import (
 
 func cancelID(t *testing.T, c *Client, id string) queueboxv1.MessageState {
 	t.Helper()
-	out, err := c.Cancel(within(t), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{MessageId: id}})
+	out, err := c.Cancel(callContext(t), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{MessageId: id}})
 	require.NoError(t, err)
 	require.NotNil(t, out.GetServerTime(), "D11")
 	return out.GetState()
@@ -22,7 +22,7 @@ func cancelID(t *testing.T, c *Client, id string) queueboxv1.MessageState {
 
 // finished waits until a message is in its last state with nobody calling anything but
 // the look.
-func finished(t *testing.T, c *Client, id string, want queueboxv1.MessageState) *queueboxv1.Message {
+func waitForState(t *testing.T, c *Client, id string, want queueboxv1.MessageState) *queueboxv1.Message {
 	t.Helper()
 	var m *queueboxv1.Message
 	eventually(t, fmt.Sprint("the message is ", want), func() bool {
@@ -37,7 +37,7 @@ func finished(t *testing.T, c *Client, id string, want queueboxv1.MessageState) 
 func TestC18APoisonMessageEndsByItself(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
-		out, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 3, Payload: []byte("poison")})
+		out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 3, Payload: []byte("poison")})
 		require.NoError(t, err)
 		var m *queueboxv1.ClaimedMessage
 		for attempt := int32(1); attempt <= 3; attempt++ {
@@ -45,7 +45,7 @@ func TestC18APoisonMessageEndsByItself(t *testing.T) {
 			require.Equal(t, out.GetMessageId(), m.GetMessage().GetMessageId())
 			require.Equal(t, attempt, m.GetMessage().GetAttempt())
 		}
-		dead := finished(t, c, out.GetMessageId(), queueboxv1.MessageState_MESSAGE_STATE_DEAD)
+		dead := waitForState(t, c, out.GetMessageId(), queueboxv1.MessageState_MESSAGE_STATE_DEAD)
 		require.Equal(t, queueboxv1.DeadReason_DEAD_REASON_LEASE_EXPIRED, dead.GetDeadReason())
 		require.EqualValues(t, 3, dead.GetAttempt())
 		_, err = complete(t, c, "q", m)
@@ -59,12 +59,12 @@ func TestC18AnotherServerEndsWhatAKilledOneLeft(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first := db.Start(t, shortLeases)
 		c := first.Client(t)
-		out, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 1})
+		out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 1})
 		require.NoError(t, err)
 		claimOne(t, c, "q", 300*time.Millisecond)
 		first.Kill()
 		c = db.Start(t, shortLeases).Client(t)
-		dead := finished(t, c, out.GetMessageId(), queueboxv1.MessageState_MESSAGE_STATE_DEAD)
+		dead := waitForState(t, c, out.GetMessageId(), queueboxv1.MessageState_MESSAGE_STATE_DEAD)
 		require.Equal(t, queueboxv1.DeadReason_DEAD_REASON_LEASE_EXPIRED, dead.GetDeadReason())
 	})
 }
@@ -73,24 +73,24 @@ func TestE7ExpiredMessagesEndByThemselves(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		at := timestamppb.New(time.Now().Add(-time.Second))
-		out, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", ExpireTime: at, IdempotencyKey: "key"})
+		out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", ExpireTime: at, IdempotencyKey: "key"})
 		require.NoError(t, err)
 		require.Empty(t, claim(t, c, "q", 10, 0), "never delivered")
-		dead := finished(t, c, out.GetMessageId(), queueboxv1.MessageState_MESSAGE_STATE_DEAD)
+		dead := waitForState(t, c, out.GetMessageId(), queueboxv1.MessageState_MESSAGE_STATE_DEAD)
 		require.Equal(t, queueboxv1.DeadReason_DEAD_REASON_EXPIRED, dead.GetDeadReason())
 		require.Zero(t, dead.GetAttempt())
-		again, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "key"})
+		again, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "key"})
 		require.NoError(t, err, "E3: a time is no content")
 		require.True(t, again.GetDuplicate())
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_DEAD, again.GetState())
 
 		// A live lease outlives it; its retry does not bring the message back.
-		_, err = c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", ExpireTime: timestamppb.New(time.Now().Add(1500 * time.Millisecond))})
+		_, err = c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", ExpireTime: timestamppb.New(time.Now().Add(1500 * time.Millisecond))})
 		require.NoError(t, err)
 		m := claimOne(t, c, "q", time.Minute)
 		time.Sleep(time.Until(m.GetMessage().GetExpireTime().AsTime()) + 20*time.Millisecond)
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, message(t, c, "q", m.GetMessage().GetMessageId()).GetState())
-		retried, err := c.Retry(within(t), &queueboxv1.RetryRequest{
+		retried, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{
 			Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: proto.Int64(0),
 		})
 		require.NoError(t, err)
@@ -110,7 +110,7 @@ func TestS14CancelOverTheWire(t *testing.T) {
 		id = enqueue(t, c, "q", "held")
 		m := claimOne(t, c, "q", time.Minute)
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, cancelID(t, c, id))
-		renewed, err := c.Renew(within(t), &queueboxv1.RenewRequest{Queue: "q", MessageId: id, ClaimToken: m.GetClaimToken()})
+		renewed, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "q", MessageId: id, ClaimToken: m.GetClaimToken()})
 		require.NoError(t, err)
 		require.True(t, renewed.GetCancelRequested(), "R6")
 		_, err = complete(t, c, "q", m)
@@ -120,7 +120,7 @@ func TestS14CancelOverTheWire(t *testing.T) {
 		id = enqueue(t, c, "q", "retried")
 		m = claimOne(t, c, "q", time.Minute)
 		cancelID(t, c, id)
-		retried, err := c.Retry(within(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: id, ClaimToken: m.GetClaimToken()})
+		retried, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: id, ClaimToken: m.GetClaimToken()})
 		require.NoError(t, err)
 		require.Equal(t, queueboxv1.SettleOutcome_SETTLE_OUTCOME_CANCELLED, retried.GetOutcome())
 		_, err = complete(t, c, "q", m)
@@ -129,7 +129,7 @@ func TestS14CancelOverTheWire(t *testing.T) {
 		id = enqueue(t, c, "q", "left")
 		m = claimOne(t, c, "q", 500*time.Millisecond)
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, cancelID(t, c, id))
-		finished(t, c, id, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED)
+		waitForState(t, c, id, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED)
 		_, err = complete(t, c, "q", m)
 		RequireStatus(t, err, lost("CANCELLED"))
 	})

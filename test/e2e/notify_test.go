@@ -40,7 +40,7 @@ func TestW1QueueMadeByAnotherServer(t *testing.T) {
 	a, b := db.Start(t, "--poll-interval=1s").Client(t), db.Start(t, "--poll-interval=1s").Client(t)
 	var all []time.Duration
 	for i := range 10 {
-		ch := waitFor(t, a, &queueboxv1.ClaimRequest{Queue: fmt.Sprint(i), WaitMs: 20_000, LeaseMs: 60_000})
+		ch := startClaim(t, a, &queueboxv1.ClaimRequest{Queue: fmt.Sprint(i), WaitMs: 20_000, LeaseMs: 60_000})
 		time.Sleep(50 * time.Millisecond)
 		enqueue(t, b, fmt.Sprint(i), "x")
 		sent := time.Now()
@@ -125,7 +125,7 @@ func TestW1TwoServersWithoutNotifications(t *testing.T) {
 func withoutNotifications(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	t.Parallel()
-	together(t, those(func(e *Engine) bool { return !e.Notifies }), test)
+	runOnEngines(t, enginesWhere(func(e *Engine) bool { return !e.Notifies }), test)
 }
 
 // listening returns the process ids of the sessions that LISTEN on this database; in

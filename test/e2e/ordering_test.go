@@ -16,7 +16,7 @@ import (
 
 // everyServer starts as many servers as the engine is for: two, or one on SQLite.
 // It returns a client of each; where there is one, it is both.
-func everyServer(t *testing.T, db *Database, args ...string) (a, b *Client) {
+func startReplicas(t *testing.T, db *Database, args ...string) (a, b *Client) {
 	t.Helper()
 	a = db.Start(t, args...).Client(t)
 	if db.Servers == 1 {
@@ -27,7 +27,7 @@ func everyServer(t *testing.T, db *Database, args ...string) (a, b *Client) {
 
 func enqueueOrdered(t *testing.T, c *Client, key, payload string) string {
 	t.Helper()
-	out, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: key, Payload: []byte(payload)})
+	out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: key, Payload: []byte(payload)})
 	require.NoError(t, err)
 	return out.GetMessageId()
 }
@@ -46,12 +46,12 @@ const (
 
 func TestO1O5O6OverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		a, b := everyServer(t, db, shortLeases)
+		a, b := startReplicas(t, db, shortLeases)
 		var first []string
 		for i := range 3 {
 			first = append(first, enqueueOrdered(t, []*Client{a, b}[i%2], "first", fmt.Sprint(i)))
 		}
-		batch, err := b.BatchEnqueue(within(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{
+		batch, err := b.BatchEnqueue(callContext(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{
 			{Queue: "q", OrderingKey: "second"}, {Queue: "q", OrderingKey: "second"}, {Queue: "q"}, {Queue: "q"},
 		}})
 		require.NoError(t, err)
@@ -65,7 +65,7 @@ func TestO1O5O6OverTheWire(t *testing.T) {
 
 		// O6: the head holds its key through a retry with a delay, and a lease that runs out.
 		head := got[0]
-		_, err = a.Retry(within(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: first[0], ClaimToken: head.GetClaimToken(), DelayMs: proto.Int64(700)})
+		_, err = a.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: first[0], ClaimToken: head.GetClaimToken(), DelayMs: proto.Int64(700)})
 		require.NoError(t, err)
 		requireEmpty(t, b, noneReady)
 		head = claimSoon(t, a, "q", 300*time.Millisecond)
@@ -91,7 +91,7 @@ func TestO1O5O6OverTheWire(t *testing.T) {
 // a worker sees must be in order, and no two may have one key at a time.
 func TestO1O5UnderLoad(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		a, b := everyServer(t, db)
+		a, b := startReplicas(t, db)
 		clients := []*Client{a, b}
 		const keys, each = 7, 30
 		var producers sync.WaitGroup
@@ -177,15 +177,15 @@ func TestO1O5UnderLoad(t *testing.T) {
 // has gone, far below the poll, also on the other server where the database notifies it.
 func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 	Each(t, func(t *testing.T, db *Database) {
-		a, b := everyServer(t, db, shortLeases, "--poll-interval=1s")
+		a, b := startReplicas(t, db, shortLeases, "--poll-interval=1s")
 		cancel := func(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 			t.Helper()
 			// A cancel of a head that nobody holds ends it at once.
-			_, err := c.Retry(within(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: proto.Int64(3_600_000)})
+			_, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: proto.Int64(3_600_000)})
 			require.NoError(t, err)
 			cancelID(t, c, m.GetMessage().GetMessageId())
 		}
-		ways := map[string]func(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage){
+		methods := map[string]func(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage){
 			"complete": func(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 				t.Helper()
 				_, err := complete(t, c, "q", m)
@@ -193,7 +193,7 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 			},
 			"dead-letter": func(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 				t.Helper()
-				_, err := c.DeadLetter(within(t), &queueboxv1.DeadLetterRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
+				_, err := c.DeadLetter(callContext(t), &queueboxv1.DeadLetterRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 				require.NoError(t, err)
 			},
 			"cancel": cancel,
@@ -203,11 +203,11 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 				source := claimOne(t, c, "source", time.Minute)
 				req := completion("source", source)
 				req.FollowUps = []*queueboxv1.EnqueueRequest{{Queue: "q", Priority: 5}}
-				_, err := c.Complete(within(t), req)
+				_, err := c.Complete(callContext(t), req)
 				require.NoError(t, err)
 			},
 		}
-		for name, way := range ways {
+		for name, method := range methods {
 			for _, other := range []bool{false, true} {
 				waiter, where := a, "the same server"
 				if other {
@@ -227,9 +227,9 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 							enqueueOrdered(t, a, "key", "x")
 						}
 						head := claimSoon(t, a, "q", time.Hour)
-						ch := waitFor(t, waiter, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 15_000, LeaseMs: 60_000})
+						ch := startClaim(t, waiter, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 15_000, LeaseMs: 60_000})
 						eventually(t, "the claim waits", func() bool { return waiting(t, waiter, "q") == 1 })
-						way(t, a, head)
+						method(t, a, head)
 						at := time.Now()
 						got := <-ch
 						require.Len(t, got.out.GetMessages(), 1)
@@ -259,23 +259,23 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 // waits is then served without asking again.
 func TestO7BlockOnDead(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		a, b := everyServer(t, db)
+		a, b := startReplicas(t, db)
 		q := &queueboxv1.Queue{Queue: "q", OrderingMode: queueboxv1.OrderingMode_ORDERING_MODE_BLOCK_ON_DEAD}
-		made, err := a.Admin.CreateQueue(within(t), &queueboxv1.CreateQueueRequest{Queue: q})
+		made, err := a.Admin.CreateQueue(callContext(t), &queueboxv1.CreateQueueRequest{Queue: q})
 		require.NoError(t, err)
 		require.Equal(t, q.GetOrderingMode(), made.GetQueue().GetOrderingMode())
 		enqueueOrdered(t, a, "key", "head")
 		next := enqueueOrdered(t, b, "key", "next")
 		head := claimOne(t, b, "q", time.Minute)
-		_, err = a.DeadLetter(within(t), &queueboxv1.DeadLetterRequest{Queue: "q", MessageId: head.GetMessage().GetMessageId(), ClaimToken: head.GetClaimToken()})
+		_, err = a.DeadLetter(callContext(t), &queueboxv1.DeadLetterRequest{Queue: "q", MessageId: head.GetMessage().GetMessageId(), ClaimToken: head.GetClaimToken()})
 		require.NoError(t, err)
 		requireEmpty(t, a, orderingBlocked)
 		requireEmpty(t, b, orderingBlocked)
 		enqueueOrdered(t, b, "key", "last")
 		requireEmpty(t, b, orderingBlocked)
 
-		ch := waitFor(t, b, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 15_000, LeaseMs: 60_000})
-		_, err = a.Admin.UpdateQueue(within(t), &queueboxv1.UpdateQueueRequest{
+		ch := startClaim(t, b, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 15_000, LeaseMs: 60_000})
+		_, err = a.Admin.UpdateQueue(callContext(t), &queueboxv1.UpdateQueueRequest{
 			Queue:      &queueboxv1.Queue{Queue: "q", OrderingMode: queueboxv1.OrderingMode_ORDERING_MODE_SKIP_DEAD},
 			UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"ordering_mode"}},
 		})

@@ -19,7 +19,7 @@ import (
 
 // workerOf names the server that a worker process works for: the tests run themselves once
 // more, as a process that can be killed.
-const workerOf = "BLACKBOX_WORKER_OF"
+const envWorkerServer = "BLACKBOX_WORKER_OF"
 
 // delivery is what a worker process says of a message that it has got.
 type delivery struct {
@@ -56,12 +56,12 @@ func workerProcess(addr string) int {
 }
 
 // killedAtWork starts a worker process, waits for its delivery, and kills it with SIGKILL.
-func killedAtWork(t *testing.T, addr string) delivery {
+func killWorkerAfterDelivery(t *testing.T, addr string) delivery {
 	t.Helper()
 	self, err := os.Executable()
 	require.NoError(t, err)
 	cmd := exec.CommandContext(t.Context(), self)
-	cmd.Env = append(os.Environ(), workerOf+"="+addr)
+	cmd.Env = append(os.Environ(), envWorkerServer+"="+addr)
 	cmd.Stderr = t.Output()
 	stdout, err := cmd.StdoutPipe()
 	require.NoError(t, err)
@@ -86,14 +86,14 @@ func TestC18O9APoisonMessageThatKillsItsWorkers(t *testing.T) {
 		}
 		c := servers[0].Client(t)
 		const most = 3
-		poison, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: "key", MaxAttempts: most, Payload: []byte("poison")})
+		poison, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: "key", MaxAttempts: most, Payload: []byte("poison")})
 		require.NoError(t, err)
 		next := enqueueOrdered(t, c, "key", "next")
 		for attempt := int32(1); attempt <= most; attempt++ {
-			d := killedAtWork(t, servers[int(attempt)%len(servers)].Addr)
+			d := killWorkerAfterDelivery(t, servers[int(attempt)%len(servers)].Addr)
 			require.Equal(t, delivery{poison.GetMessageId(), "poison", attempt}, d)
 		}
-		dead := finished(t, c, poison.GetMessageId(), queueboxv1.MessageState_MESSAGE_STATE_DEAD)
+		dead := waitForState(t, c, poison.GetMessageId(), queueboxv1.MessageState_MESSAGE_STATE_DEAD)
 		require.Equal(t, queueboxv1.DeadReason_DEAD_REASON_LEASE_EXPIRED, dead.GetDeadReason())
 		require.EqualValues(t, most, dead.GetAttempt())
 		require.EqualValues(t, 0, message(t, c, "q", next).GetAttempt(), "the key was held until then")
@@ -107,8 +107,8 @@ func TestC18O9APoisonMessageThatKillsItsWorkers(t *testing.T) {
 // the next one, on every server.
 func TestW1APoisonMessageWakesTheWaiterOfItsKey(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		a, b := everyServer(t, db, shortLeases)
-		_, err := a.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: "key", MaxAttempts: 1})
+		a, b := startReplicas(t, db, shortLeases)
+		_, err := a.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: "key", MaxAttempts: 1})
 		require.NoError(t, err)
 		next := enqueueOrdered(t, a, "key", "next")
 		claimOne(t, a, "q", 300*time.Millisecond)

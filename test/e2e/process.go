@@ -245,7 +245,7 @@ func Run(tb testing.TB, env []string, args ...string) (output string, code int) 
 
 // handedOut remembers the ports of this process, so that tests that run beside each
 // other never get the same one.
-var handedOut sync.Map
+var reservedAddrs sync.Map
 
 // FreeAddr returns an address of 127.0.0.1 that nobody listens on. It stays below
 // the range from which the system takes the ports of outgoing connections, so that
@@ -254,7 +254,7 @@ func FreeAddr(tb testing.TB) string {
 	tb.Helper()
 	for range 1000 {
 		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(12000+rand.IntN(18000))) //nolint:gosec // any port will do
-		if _, taken := handedOut.LoadOrStore(addr, true); taken {
+		if _, taken := reservedAddrs.LoadOrStore(addr, true); taken {
 			continue
 		}
 		lis, err := new(net.ListenConfig).Listen(tb.Context(), "tcp", addr)

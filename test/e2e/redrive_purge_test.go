@@ -33,7 +33,7 @@ func deadLetter(t *testing.T, c *Client, queue string, n int, code string) {
 				},
 			}})
 		}
-		out, err := c.BatchSettle(within(t), req)
+		out, err := c.BatchSettle(callContext(t), req)
 		require.NoError(t, err)
 		for _, r := range out.GetResults() {
 			require.Nil(t, r.GetError())
@@ -44,7 +44,7 @@ func deadLetter(t *testing.T, c *Client, queue string, n int, code string) {
 
 func redriveAll(t *testing.T, c *Client, req *queueboxv1.RedriveMessagesRequest) int64 {
 	t.Helper()
-	out, err := c.Admin.RedriveMessages(within(t), req)
+	out, err := c.Admin.RedriveMessages(callContext(t), req)
 	require.NoError(t, err)
 	require.False(t, out.GetMore())
 	return out.GetMessageCount()
@@ -52,7 +52,7 @@ func redriveAll(t *testing.T, c *Client, req *queueboxv1.RedriveMessagesRequest)
 
 func purgeAll(t *testing.T, c *Client, req *queueboxv1.PurgeMessagesRequest) int64 {
 	t.Helper()
-	out, err := c.Admin.PurgeMessages(within(t), req)
+	out, err := c.Admin.PurgeMessages(callContext(t), req)
 	require.NoError(t, err)
 	require.False(t, out.GetMore())
 	return out.GetMessageCount()
@@ -63,12 +63,12 @@ func purgeAll(t *testing.T, c *Client, req *queueboxv1.PurgeMessagesRequest) int
 func TestO7RedriveOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
-		_, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), MaxAttempts: 1, IdempotencyKey: "key"})
+		_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), MaxAttempts: 1, IdempotencyKey: "key"})
 		require.NoError(t, err)
 		m := claimOne(t, c, "q", time.Minute)
 		id := m.GetMessage().GetMessageId()
 		settle := &queueboxv1.DeadLetterRequest{Queue: "q", MessageId: id, ClaimToken: m.GetClaimToken(), Error: "broken", ReasonCode: "BROKEN"}
-		_, err = c.DeadLetter(within(t), settle)
+		_, err = c.DeadLetter(callContext(t), settle)
 		require.NoError(t, err)
 
 		filter := &queueboxv1.MessageFilter{ReasonCodes: []string{"BROKEN"}, ErrorContains: "rok", MessageIds: []string{id}}
@@ -84,12 +84,12 @@ func TestO7RedriveOverTheWire(t *testing.T) {
 		require.Equal(t, "broken", got.GetLastError())
 		require.EqualValues(t, 0, redriveAll(t, c, &queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: filter}))
 
-		again, err := c.DeadLetter(within(t), settle)
+		again, err := c.DeadLetter(callContext(t), settle)
 		require.NoError(t, err)
 		require.True(t, again.GetAlreadySettled(), "S5")
 		_, err = complete(t, c, "q", m)
 		RequireStatus(t, err, settledAs("DEAD"))
-		twice, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), MaxAttempts: 1, IdempotencyKey: "key"})
+		twice, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), MaxAttempts: 1, IdempotencyKey: "key"})
 		require.NoError(t, err)
 		require.True(t, twice.GetDuplicate(), "E1")
 		next := claimOne(t, c, "q", time.Minute)
@@ -106,7 +106,7 @@ func TestW1RedriveOnAnotherServerWakesAWaiter(t *testing.T) {
 		operator, worker := db.Start(t).Client(t), db.Start(t).Client(t)
 		enqueue(t, operator, "q", "x")
 		deadLetter(t, operator, "q", 1, "R")
-		wait := waitFor(t, worker, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 15_000})
+		wait := startClaim(t, worker, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 15_000})
 		eventually(t, "the worker waits", func() bool { return waiting(t, worker, "q") == 1 })
 		require.EqualValues(t, 1, redriveAll(t, operator, &queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: states(dead)}))
 		got := <-wait
@@ -120,7 +120,7 @@ func TestD6PurgeOverTheWire(t *testing.T) {
 		c := db.Start(t).Client(t)
 		held := enqueue(t, c, "q", "held")
 		m := claimOne(t, c, "q", time.Minute)
-		out, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: "key"})
+		out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: "key"})
 		require.NoError(t, err)
 		all := states(
 			queueboxv1.MessageState_MESSAGE_STATE_PENDING, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED,
@@ -128,9 +128,9 @@ func TestD6PurgeOverTheWire(t *testing.T) {
 		)
 		require.EqualValues(t, 1, purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{Queue: "q", Filter: all, DryRun: true}))
 		require.EqualValues(t, 1, purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{Queue: "q", Filter: all}))
-		_, err = c.Admin.GetMessage(within(t), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: out.GetMessageId()})
+		_, err = c.Admin.GetMessage(callContext(t), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: out.GetMessageId()})
 		RequireStatus(t, err, messageNotFound)
-		fresh, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("other"), IdempotencyKey: "key"})
+		fresh, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("other"), IdempotencyKey: "key"})
 		require.NoError(t, err)
 		require.False(t, fresh.GetDuplicate(), "E5: its key is free")
 		require.EqualValues(t, 0, purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{
@@ -161,7 +161,7 @@ func TestO7RedriveAndPurgeOfMany(t *testing.T) {
 		var moved int64
 		for calls := 0; ; calls++ {
 			require.Less(t, calls, 10)
-			out, err := c.Admin.RedriveMessages(within(t), &queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: few, MaxMessages: 1700})
+			out, err := c.Admin.RedriveMessages(callContext(t), &queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: few, MaxMessages: 1700})
 			require.NoError(t, err)
 			require.LessOrEqual(t, out.GetMessageCount(), int64(1700))
 			moved += out.GetMessageCount()
@@ -179,7 +179,7 @@ func TestO7RedriveAndPurgeOfMany(t *testing.T) {
 		var errs [2]error
 		both := func(i int, do func(ctx context.Context) (int64, error)) *int64 {
 			sum := new(int64)
-			wg.Go(func() { *sum, errs[i] = do(within(t)) })
+			wg.Go(func() { *sum, errs[i] = do(callContext(t)) })
 			return sum
 		}
 		redriven = both(0, func(ctx context.Context) (int64, error) {

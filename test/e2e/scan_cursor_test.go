@@ -16,7 +16,7 @@ import (
 // claims start behind that message.
 func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 	t.Parallel()
-	together(t, those(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
+	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
 		other, c := db.Start(t).Client(t), db.Start(t).Client(t)
 		id := enqueue(t, c, "q", "x")
 		const lease = 4 * time.Second
@@ -65,7 +65,7 @@ func cycle(t *testing.T, c *Client, queue string, rounds int) {
 		for range 10 {
 			in.Requests = append(in.Requests, &queueboxv1.EnqueueRequest{Queue: queue})
 		}
-		_, err := c.BatchEnqueue(within(t), &in)
+		_, err := c.BatchEnqueue(callContext(t), &in)
 		require.NoError(t, err)
 		var req queueboxv1.BatchSettleRequest
 		for _, m := range claim(t, c, queue, 10, time.Minute) {
@@ -73,7 +73,7 @@ func cycle(t *testing.T, c *Client, queue string, rounds int) {
 				Complete: completion(queue, m),
 			}})
 		}
-		_, err = c.BatchSettle(within(t), &req)
+		_, err = c.BatchSettle(callContext(t), &req)
 		require.NoError(t, err)
 	}
 }
@@ -86,7 +86,7 @@ func cycleDelayed(t *testing.T, c *Client, queue string, rounds int) {
 		for range 10 {
 			in.Requests = append(in.Requests, &queueboxv1.EnqueueRequest{Queue: queue, DelayMs: 20})
 		}
-		_, err := c.BatchEnqueue(within(t), &in)
+		_, err := c.BatchEnqueue(callContext(t), &in)
 		require.NoError(t, err)
 		var req queueboxv1.BatchSettleRequest
 		for len(req.GetItems()) < 10 {
@@ -96,7 +96,7 @@ func cycleDelayed(t *testing.T, c *Client, queue string, rounds int) {
 				}})
 			}
 		}
-		_, err = c.BatchSettle(within(t), &req)
+		_, err = c.BatchSettle(callContext(t), &req)
 		require.NoError(t, err)
 	}
 }

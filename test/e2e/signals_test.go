@@ -22,7 +22,7 @@ func renewals(ms ...*queueboxv1.ClaimedMessage) []*queueboxv1.RenewItem {
 }
 
 // show renews claims over a stream and requires that they are held.
-func show(t *testing.T, stream heartbeat, sequence int64, ms ...*queueboxv1.ClaimedMessage) {
+func renewOnStream(t *testing.T, stream heartbeat, sequence int64, ms ...*queueboxv1.ClaimedMessage) {
 	t.Helper()
 	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: sequence, Queue: "q", WorkerId: "w", Renewals: renewals(ms...)})
 	for _, r := range out.GetResults() {
@@ -47,7 +47,7 @@ func nextSignal(t *testing.T, stream heartbeat, m *queueboxv1.ClaimedMessage, lo
 
 func revoke(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 	t.Helper()
-	out, err := c.Admin.RevokeClaim(within(t), &queueboxv1.RevokeClaimRequest{
+	out, err := c.Admin.RevokeClaim(callContext(t), &queueboxv1.RevokeClaimRequest{
 		Queue: "q", MessageId: m.GetMessage().GetMessageId(), RefundAttempt: true,
 	})
 	require.NoError(t, err)
@@ -57,7 +57,7 @@ func revoke(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 
 func cancelClaimed(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 	t.Helper()
-	out, err := c.Cancel(within(t), &queueboxv1.CancelRequest{
+	out, err := c.Cancel(callContext(t), &queueboxv1.CancelRequest{
 		Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{MessageId: m.GetMessage().GetMessageId()},
 	})
 	require.NoError(t, err)
@@ -66,15 +66,15 @@ func cancelClaimed(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 
 // signalsOf holds n claims over a stream of one server, and ends or asks for them through
 // another. It returns how long each signal took. Nobody else hears anything.
-func signalsOf(t *testing.T, holder, operator *Client, n int32) []time.Duration {
+func deliverSignals(t *testing.T, holder, operator *Client, n int32) []time.Duration {
 	t.Helper()
 	enqueueMany(t, operator, "q", int(n)+1)
 	held := claim(t, holder, "q", n+1, time.Hour)
 	require.Len(t, held, int(n)+1)
 	other, held := held[n], held[:n]
-	stream, stranger := openHeartbeat(within(t), t, holder), openHeartbeat(within(t), t, holder)
-	show(t, stream, 1, held...)
-	show(t, stranger, 1, other)
+	stream, otherStream := openHeartbeat(callContext(t), t, holder), openHeartbeat(callContext(t), t, holder)
+	renewOnStream(t, stream, 1, held...)
+	renewOnStream(t, otherStream, 1, other)
 	var took []time.Duration
 	for i, m := range held {
 		lost := i%2 == 0
@@ -87,7 +87,7 @@ func signalsOf(t *testing.T, holder, operator *Client, n int32) []time.Duration 
 		nextSignal(t, stream, m, lost)
 		took = append(took, time.Since(start))
 	}
-	show(t, stranger, 2, other)
+	renewOnStream(t, otherStream, 2, other)
 	_, err := complete(t, holder, "q", held[0])
 	RequireStatus(t, err, lost("REVOKED"))
 	if n > 1 {
@@ -108,7 +108,7 @@ func TestT6SignalsReachAnyServer(t *testing.T) {
 	db := Postgres(t)
 	a, b := db.Start(t), db.Start(t)
 	eventually(t, "both listen", func() bool { return listenUp(t, a) == 1 && listenUp(t, b) == 1 })
-	took := signalsOf(t, b.Client(t), a.Client(t), 40)
+	took := deliverSignals(t, b.Client(t), a.Client(t), 40)
 	require.Less(t, Percentile(took, 0.5), 300*time.Millisecond, "a look would take about a third of a second, and the next renewal 20 minutes")
 	n, ok := b.Metric(t, `queuebox_signals_total{signal="lost"}`)
 	require.True(t, ok)
@@ -117,9 +117,9 @@ func TestT6SignalsReachAnyServer(t *testing.T) {
 
 // TestT6OnTheSameServer: no other server, and no notification, is needed.
 func TestT6OnTheSameServer(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
-		took := signalsOf(t, c, c, 20)
+		took := deliverSignals(t, c, c, 20)
 		require.Less(t, Percentile(took, 0.5), 300*time.Millisecond)
 	})
 }
@@ -128,7 +128,7 @@ func TestT6OnTheSameServer(t *testing.T) {
 // second bounds it.
 func TestT6TwoServersWithoutNotifications(t *testing.T) {
 	withoutNotifications(t, func(t *testing.T, db *Database) {
-		took := signalsOf(t, db.Start(t).Client(t), db.Start(t).Client(t), 6)
+		took := deliverSignals(t, db.Start(t).Client(t), db.Start(t).Client(t), 6)
 		require.Less(t, Percentile(took, 0.5), 2*time.Second, "at most one look, and room for a busy machine")
 	})
 }
@@ -147,25 +147,25 @@ func TestT6WithoutTheListenConnection(t *testing.T) {
 	p.Refuse(true)
 	p.Cut()
 	eventually(t, "the metric tells", func() bool { return listenUp(t, b) == 0 })
-	took := signalsOf(t, b.Client(t), a.Client(t), 6)
+	took := deliverSignals(t, b.Client(t), a.Client(t), 6)
 	require.Less(t, Percentile(took, 0.5), 2*time.Second, "at most one look, and room for a busy machine")
 	p.Refuse(false)
 	eventually(t, "it listens again", func() bool { return listenUp(t, b) == 1 })
-	took = signalsOf(t, b.Client(t), a.Client(t), 20)
+	took = deliverSignals(t, b.Client(t), a.Client(t), 20)
 	require.Less(t, Percentile(took, 0.5), 300*time.Millisecond, "healed")
 }
 
 // TestT6AHostileStreamIsBounded shows 100,000 pairs of message and token that hold nothing, and
 // learns nothing.
 func TestT6AHostileStreamIsBounded(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
 		const n = 320
 		enqueueMany(t, c, "q", n)
 		held := claim(t, c, "q", n, time.Hour)
 		require.Len(t, held, n)
-		stream := openHeartbeat(within(t), t, c)
+		stream := openHeartbeat(callContext(t), t, c)
 		var items []*queueboxv1.RenewItem
 		sequence := int64(0)
 		pairs := 0
@@ -201,23 +201,23 @@ func TestRevokeClaimOverTheWire(t *testing.T) {
 		a, b := db.Start(t).Client(t), db.Start(t).Client(t)
 		var ids []string
 		for i := range 2 {
-			out, err := a.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte(fmt.Sprint(i)), OrderingKey: "k"})
+			out, err := a.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte(fmt.Sprint(i)), OrderingKey: "k"})
 			require.NoError(t, err)
 			ids = append(ids, out.GetMessageId())
 		}
 		m := claimOne(t, a, "q", time.Hour)
 		require.Equal(t, ids[0], m.GetMessage().GetMessageId())
-		explained, err := b.Admin.ExplainMessage(within(t), &queueboxv1.ExplainMessageRequest{Queue: "q", MessageId: ids[1]})
+		explained, err := b.Admin.ExplainMessage(callContext(t), &queueboxv1.ExplainMessageRequest{Queue: "q", MessageId: ids[1]})
 		require.NoError(t, err)
 		require.Equal(t, []string{"behind message " + ids[0] + " of its key"}, explained.GetBlockers())
 		require.Equal(t, ids[0], explained.GetBlockingMessageId())
-		explained, err = b.Admin.ExplainMessage(within(t), &queueboxv1.ExplainMessageRequest{Queue: "q", MessageId: ids[0]})
+		explained, err = b.Admin.ExplainMessage(callContext(t), &queueboxv1.ExplainMessageRequest{Queue: "q", MessageId: ids[0]})
 		require.NoError(t, err)
 		require.Len(t, explained.GetBlockers(), 1)
 		require.Contains(t, explained.GetBlockers()[0], "leased by ")
 		require.Equal(t, m.GetLeaseExpireTime().AsTime(), explained.GetEarliestClaimTime().AsTime())
 
-		wait := waitFor(t, b, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 60_000})
+		wait := startClaim(t, b, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 60_000})
 		eventually(t, "it waits", func() bool { return waiting(t, b, "q") == 1 })
 		revoke(t, a, m)
 		got := <-wait
@@ -227,7 +227,7 @@ func TestRevokeClaimOverTheWire(t *testing.T) {
 		require.NoError(t, err)
 		_, err = complete(t, b, "q", m)
 		RequireStatus(t, err, lost("REVOKED"))
-		_, err = a.Admin.RevokeClaim(within(t), &queueboxv1.RevokeClaimRequest{Queue: "q", MessageId: ids[0]})
+		_, err = a.Admin.RevokeClaim(callContext(t), &queueboxv1.RevokeClaimRequest{Queue: "q", MessageId: ids[0]})
 		RequireStatus(t, err, Want{Code: codes.FailedPrecondition, Reason: "MESSAGE_STATE", Metadata: map[string]string{"state": "COMPLETED"}})
 	})
 }

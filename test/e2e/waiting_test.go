@@ -13,21 +13,21 @@ import (
 )
 
 // answered is the answer of a Claim and when it came.
-type answered struct {
+type claimResult struct {
 	out *queueboxv1.ClaimResponse
 	at  time.Time
 }
 
 // waitFor starts a Claim that waits.
-func waitFor(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) <-chan answered {
+func startClaim(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) <-chan claimResult {
 	t.Helper()
-	ch := make(chan answered, 1)
+	ch := make(chan claimResult, 1)
 	go func() {
 		out, err := c.Claim(t.Context(), req)
 		if err != nil && t.Context().Err() == nil {
 			t.Errorf("claim: %v", err)
 		}
-		ch <- answered{out, time.Now()}
+		ch <- claimResult{out, time.Now()}
 	}()
 	return ch
 }
@@ -39,7 +39,7 @@ func deliveries(t *testing.T, producer, worker *Client, queue string, n int) []t
 	t.Helper()
 	var all []time.Duration
 	for i := range n {
-		ch := waitFor(t, worker, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 20_000, LeaseMs: 60_000})
+		ch := startClaim(t, worker, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 20_000, LeaseMs: 60_000})
 		time.Sleep(time.Duration(i%20) * 200 * time.Microsecond)
 		id := enqueue(t, producer, queue, "x")
 		sent := time.Now()
@@ -56,7 +56,7 @@ func deliveries(t *testing.T, producer, worker *Client, queue string, n int) []t
 // TestW1NoMissedWakeUp: the fallback poll would serve a waiter that was not woken
 // after half a second on average, so deliveries far below prove the wake-up.
 func TestW1NoMissedWakeUp(t *testing.T) {
-	Kinds(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, "--poll-interval=1s")
 		all := deliveries(t, s.Client(t), s.Client(t), "q", 300)
 		t.Logf("enqueue answered to claim answered: p50 %v, p99 %v", Percentile(all, 0.5), Percentile(all, 0.99))
@@ -66,7 +66,7 @@ func TestW1NoMissedWakeUp(t *testing.T) {
 }
 
 func TestW2AnEmptyWaitEndsWell(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-wait=2s").Client(t)
 		enqueue(t, c, "q", "x")
 		claimOne(t, c, "q", time.Hour)
@@ -79,7 +79,7 @@ func TestW2AnEmptyWaitEndsWell(t *testing.T) {
 			return time.Since(start)
 		}
 		t.Run("at wait_ms", func(t *testing.T) {
-			took := empty(within(t), 400*time.Millisecond)
+			took := empty(callContext(t), 400*time.Millisecond)
 			require.Greater(t, took, 390*time.Millisecond)
 			require.Less(t, took, 1900*time.Millisecond)
 		})
@@ -92,12 +92,12 @@ func TestW2AnEmptyWaitEndsWell(t *testing.T) {
 			}
 		})
 		t.Run("at the limit of the server", func(t *testing.T) {
-			took := empty(within(t), time.Hour)
+			took := empty(callContext(t), time.Hour)
 			require.Greater(t, took, 1900*time.Millisecond)
 			require.Less(t, took, 10*time.Second)
 		})
 		t.Run("wait_ms 0 at once", func(t *testing.T) {
-			require.Less(t, empty(within(t), 0), 1900*time.Millisecond)
+			require.Less(t, empty(callContext(t), 0), 1900*time.Millisecond)
 		})
 	})
 }
@@ -110,7 +110,7 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 		kinds := map[string]func(t *testing.T, queue string, d time.Duration) (ready time.Time){
 			"delayed": func(t *testing.T, queue string, d time.Duration) time.Time {
 				t.Helper()
-				out, err := c.Enqueue(within(t), &queueboxv1.EnqueueRequest{Queue: queue, DelayMs: d.Milliseconds()})
+				out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: queue, DelayMs: d.Milliseconds()})
 				require.NoError(t, err)
 				return message(t, c, queue, out.GetMessageId()).GetAvailableTime().AsTime()
 			},
@@ -118,7 +118,7 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 				t.Helper()
 				enqueue(t, c, queue, "x")
 				m := claimSoon(t, c, queue, time.Minute)
-				out, err := c.Retry(within(t), &queueboxv1.RetryRequest{Queue: queue, MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: new(d.Milliseconds())})
+				out, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: queue, MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: new(d.Milliseconds())})
 				require.NoError(t, err)
 				return out.GetAvailableTime().AsTime()
 			},
@@ -126,7 +126,7 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 				t.Helper()
 				enqueue(t, c, queue, "x")
 				m := claimSoon(t, c, queue, time.Minute)
-				out, err := c.Release(within(t), &queueboxv1.ReleaseRequest{Queue: queue, MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: d.Milliseconds()})
+				out, err := c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: queue, MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: d.Milliseconds()})
 				require.NoError(t, err)
 				return out.GetAvailableTime().AsTime()
 			},
@@ -171,7 +171,7 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 				queue := fmt.Sprintf("first %d", i)
 				enqueue(t, c, queue, "x")
 				claimSoon(t, c, queue, time.Hour)
-				ch := waitFor(t, c, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 15_000, LeaseMs: 60_000})
+				ch := startClaim(t, c, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 15_000, LeaseMs: 60_000})
 				time.Sleep(20 * time.Millisecond)
 				ready := kinds["delayed"](t, queue, 300*time.Millisecond)
 				a := <-ch
@@ -185,14 +185,14 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 }
 
 func TestW4WaitersAreServedInOrderAndOneByOne(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		enqueue(t, c, "q", "x")
 		claimOne(t, c, "q", time.Hour)
 		const n = 12
-		var chans []<-chan answered
+		var chans []<-chan claimResult
 		for i := range n {
-			chans = append(chans, waitFor(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 3_600_000, WorkerId: fmt.Sprint(i)}))
+			chans = append(chans, startClaim(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 3_600_000, WorkerId: fmt.Sprint(i)}))
 			eventually(t, "the waiter has arrived", func() bool { return waiting(t, c, "q") == i+1 })
 		}
 		for i, ch := range chans {
@@ -209,7 +209,7 @@ func TestW4WaitersAreServedInOrderAndOneByOne(t *testing.T) {
 
 // thousandWaiters starts n Claims that wait, spread over some queues and
 // connections, and returns once the server knows all of them.
-func thousandWaiters(t *testing.T, s *Server, queues []string, n int) <-chan answered {
+func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan claimResult {
 	t.Helper()
 	c := s.Client(t)
 	for _, q := range queues {
@@ -220,14 +220,14 @@ func thousandWaiters(t *testing.T, s *Server, queues []string, n int) <-chan ans
 	for i := range conns {
 		conns[i] = s.Client(t)
 	}
-	all := make(chan answered, n)
+	all := make(chan claimResult, n)
 	for i := range n {
 		go func() {
 			out, err := conns[i%len(conns)].Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: queues[i%len(queues)], WaitMs: 20_000, LeaseMs: 3_600_000})
 			if err != nil && t.Context().Err() == nil {
 				t.Errorf("claim: %v", err)
 			}
-			all <- answered{out, time.Now()}
+			all <- claimResult{out, time.Now()}
 		}()
 	}
 	eventually(t, "all Claims wait", func() bool {
@@ -242,7 +242,7 @@ func thousandWaiters(t *testing.T, s *Server, queues []string, n int) <-chan ans
 
 // TestW4AThousandWaiters counts what idle waiters cost the database, and serves them.
 func TestW4AThousandWaiters(t *testing.T) {
-	Kinds(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		for _, tc := range []struct {
 			name   string
 			queues int
@@ -260,7 +260,7 @@ func TestW4AThousandWaiters(t *testing.T) {
 					queues = append(queues, fmt.Sprintf("%d of %d", i, tc.queues))
 				}
 				const n = 1000
-				all := thousandWaiters(t, s, queues, n)
+				all := startWaiters(t, s, queues, n)
 				if db.Name == EnginePostgres { // which counts statements
 					t.Run("statements", func(t *testing.T) {
 						count := CountStatements(t, db)
@@ -280,7 +280,7 @@ func TestW4AThousandWaiters(t *testing.T) {
 				for i := range n {
 					req.Requests = append(req.Requests, &queueboxv1.EnqueueRequest{Queue: queues[i%len(queues)]})
 				}
-				_, err := c.BatchEnqueue(within(t), &req)
+				_, err := c.BatchEnqueue(callContext(t), &req)
 				require.NoError(t, err)
 				seen := map[string]bool{}
 				for range n {
@@ -295,16 +295,16 @@ func TestW4AThousandWaiters(t *testing.T) {
 }
 
 func TestTooManyWaiters(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-waiters=2").Client(t)
 		enqueue(t, c, "q", "x")
 		claimOne(t, c, "q", time.Hour)
-		var chans []<-chan answered
+		var chans []<-chan claimResult
 		for i := range 2 {
-			chans = append(chans, waitFor(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000}))
+			chans = append(chans, startClaim(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000}))
 			eventually(t, "the waiter has arrived", func() bool { return waiting(t, c, "q") == i+1 })
 		}
-		_, err := c.Claim(within(t), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
+		_, err := c.Claim(callContext(t), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 		RequireStatus(t, err, tooManyWaiters)
 		enqueueMany(t, c, "q", 2)
 		for _, ch := range chans {

@@ -82,8 +82,8 @@ func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 	}
 	err = stream.Send(&queueboxv1.WorkRequest{Start: start, Credit: int32(given)})
 	sequence := int64(0)
-	asked := map[int64][]*queueboxv1.SettleItem{}
-	half := false
+	pending := map[int64][]*queueboxv1.SettleItem{}
+	halfClosed := false
 	for err == nil {
 		var out *queueboxv1.WorkResponse
 		if out, err = stream.Recv(); err != nil {
@@ -94,17 +94,17 @@ func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 		}
 		r.delivered.Add(int64(len(out.GetDeliveries())))
 		if out.GetSequence() > 0 {
-			items, known := asked[out.GetSequence()]
+			items, known := pending[out.GetSequence()]
 			if !known {
 				r.problem("T1: an answer with sequence %d, which nothing waits for", out.GetSequence())
 			}
-			delete(asked, out.GetSequence())
-			r.answered(items, out.GetSettleResults())
+			delete(pending, out.GetSequence())
+			r.checkResults(items, out.GetSettleResults())
 		}
 		if out.GetDraining() {
 			break
 		}
-		if len(out.GetDeliveries()) == 0 || half {
+		if len(out.GetDeliveries()) == 0 || halfClosed {
 			continue
 		}
 		sequence++
@@ -129,30 +129,30 @@ func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 		}
 		req.Credit = int32(rnd.IntN(2 * len(out.GetDeliveries())))
 		given += int(req.GetCredit())
-		asked[sequence] = req.GetSettlements()
+		pending[sequence] = req.GetSettlements()
 		switch rnd.IntN(20) {
 		case 0:
 			r.cut.Add(1)
 			return // and the stream is cut, with what was asked for in it or not
 		case 1:
-			half = true
+			halfClosed = true
 			if err = stream.Send(req); err == nil {
 				err = stream.CloseSend()
 			}
 		default:
 			err = stream.Send(req)
 		}
-		if given == got && !half {
+		if given == got && !halfClosed {
 			given++
 			err = stream.Send(&queueboxv1.WorkRequest{Credit: 1})
 		}
 	}
-	if half && ended(err) && len(asked) > 0 {
-		r.problem("T1: the stream ended OK without the answers to %d frames", len(asked))
+	if halfClosed && ended(err) && len(pending) > 0 {
+		r.problem("T1: the stream ended OK without the answers to %d frames", len(pending))
 	}
 }
 
-func (r *streamRun) answered(items []*queueboxv1.SettleItem, results []*queueboxv1.SettleResult) {
+func (r *streamRun) checkResults(items []*queueboxv1.SettleItem, results []*queueboxv1.SettleResult) {
 	if len(items) != len(results) {
 		r.problem("S11: %d results for %d settlements", len(results), len(items))
 		return
@@ -179,7 +179,7 @@ func TestT3RandomWorkStreams(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const n, workers = 2_000, 6
 		var servers []*Server
-		r := &streamRun{seed: setting(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano())), completed: map[string]time.Time{}}
+		r := &streamRun{seed: envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano())), completed: map[string]time.Time{}}
 		for range db.Servers {
 			s := db.Start(t, shortLeases, "--queue-max-attempts=1000")
 			servers, r.clients = append(servers, s), append(r.clients, s.Client(t))
@@ -218,7 +218,7 @@ func TestT3RandomWorkStreams(t *testing.T) {
 // finished counts the messages that are completed, answered or not.
 func (r *streamRun) finished(t *testing.T) int {
 	t.Helper()
-	out, err := r.clients[0].Admin.GetQueueStats(within(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
+	out, err := r.clients[0].Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 	if err != nil {
 		return 0 // it was killed a moment ago
 	}

@@ -29,7 +29,7 @@ func TestWorkStream(t *testing.T) {
 		c := db.Start(t, shortLeases).Client(t)
 
 		t.Run("T3 what was asked for, settled in frames, and no more", func(t *testing.T) {
-			w := openWork(within(t), t, c, 30, minuteLease())
+			w := openWork(callContext(t), t, c, 30, minuteLease())
 			ids := enqueueMany(t, c, "q", 50)
 			ms := w.Take(30)
 			for i, m := range ms {
@@ -104,7 +104,7 @@ func TestWorkStream(t *testing.T) {
 				},
 			} {
 				t.Run(name, func(t *testing.T) {
-					stream, err := c.Work(within(t))
+					stream, err := c.Work(callContext(t))
 					require.NoError(t, err)
 					for _, f := range tc.frames {
 						require.NoError(t, stream.Send(f))
@@ -119,7 +119,7 @@ func TestWorkStream(t *testing.T) {
 
 		t.Run("T3 a cut stream leaves its leases to run out", func(t *testing.T) {
 			id := enqueue(t, c, "q", "x")
-			ctx, cancel := context.WithCancel(within(t))
+			ctx, cancel := context.WithCancel(callContext(t))
 			w := openWork(ctx, t, c, 5, &queueboxv1.WorkStart{LeaseMs: 1_500})
 			m := w.Take(1)[0]
 			cancel()
@@ -135,11 +135,11 @@ func TestWorkStream(t *testing.T) {
 
 		t.Run("T3 release_on_close ends them at once", func(t *testing.T) {
 			ids := enqueueMany(t, c, "q", 4)
-			ctx, cancel := context.WithCancel(within(t))
+			ctx, cancel := context.WithCancel(callContext(t))
 			w := openWork(ctx, t, c, 10, &queueboxv1.WorkStart{LeaseMs: 3_600_000, ReleaseOnClose: true})
 			ms := w.Take(4)
 			w.Ask(worktest.Completions(1, ms[0]))
-			_, err := c.Renew(within(t), &queueboxv1.RenewRequest{Queue: "q", MessageId: ids[1], ClaimToken: ms[1].GetClaimToken()})
+			_, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "q", MessageId: ids[1], ClaimToken: ms[1].GetClaimToken()})
 			require.NoError(t, err)
 			cancel()
 			for i := range 2 {
@@ -160,7 +160,7 @@ func TestWorkStream(t *testing.T) {
 				enqueue(t, c, "q", string(make([]byte, 400)))
 			}
 			enqueue(t, c, "q", string(make([]byte, 3_000)))
-			w := openWork(within(t), t, c, 100, &queueboxv1.WorkStart{LeaseMs: 60_000, MaxOutstandingBytes: 1_000})
+			w := openWork(callContext(t), t, c, 100, &queueboxv1.WorkStart{LeaseMs: 60_000, MaxOutstandingBytes: 1_000})
 			ms := w.Take(2)
 			w.Ask(worktest.Completions(1, ms[0]))
 			third := w.Take(1)[0]
@@ -178,7 +178,7 @@ func TestWorkStream(t *testing.T) {
 
 // TestT4SlowReaderOfDeliveriesIsCutOff: what it was sent is its own, the rest is not lost.
 func TestT4SlowReaderOfDeliveriesIsCutOff(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
 		body := string(make([]byte, 100_000))
@@ -208,10 +208,10 @@ func TestT4SlowReaderOfDeliveriesIsCutOff(t *testing.T) {
 
 // TestT5WorkStreamsAreToldToLeave before the connection is too old, and work on meanwhile.
 func TestT5WorkStreamsAreToldToLeave(t *testing.T) {
-	KindsParallel(t, func(t *testing.T, db *Database) {
+	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-connection-age=3s").Client(t)
 		enqueue(t, c, "q", "x")
-		w := openWork(within(t), t, c, 5, &queueboxv1.WorkStart{LeaseMs: 60_000, ReleaseOnClose: true})
+		w := openWork(callContext(t), t, c, 5, &queueboxv1.WorkStart{LeaseMs: 60_000, ReleaseOnClose: true})
 		m := w.Take(1)[0]
 		out := w.Next()
 		require.True(t, out.GetDraining())
@@ -226,11 +226,11 @@ func TestT5WorkStreamsAreToldToLeave(t *testing.T) {
 // TestT6RevocationsReachOnlyTheStreamThatWasDelivered: on another server than the operator's.
 func TestT6RevocationsReachOnlyTheStreamThatWasDelivered(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		a, b := everyServer(t, db)
+		a, b := startReplicas(t, db)
 		enqueueMany(t, a, "q", 2)
-		w := openWork(within(t), t, b, 1, minuteLease())
+		w := openWork(callContext(t), t, b, 1, minuteLease())
 		m := w.Take(1)[0]
-		other := openWork(within(t), t, b, 1, minuteLease())
+		other := openWork(callContext(t), t, b, 1, minuteLease())
 		other.Take(1)
 		revoke(t, a, m)
 		out := w.Next()
@@ -250,8 +250,8 @@ func TestT6RevocationsReachOnlyTheStreamThatWasDelivered(t *testing.T) {
 // TestW1WorkStreamsHearOfOtherServers: what is enqueued on one server is delivered by another.
 func TestW1WorkStreamsHearOfOtherServers(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		a, b := everyServer(t, db)
-		w := openWork(within(t), t, b, 1000, minuteLease())
+		a, b := startReplicas(t, db)
+		w := openWork(callContext(t), t, b, 1000, minuteLease())
 		var wg sync.WaitGroup
 		wg.Go(func() { enqueueMany(t, a, "q", 300) })
 		ms := w.Take(300)

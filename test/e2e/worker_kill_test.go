@@ -18,10 +18,10 @@ import (
 type workerLog struct {
 	mu sync.Mutex
 	// told counts the settlements that were answered as new, and attempts the runs.
-	told, attempts map[string]int
-	running        map[string]bool
-	beside         []string
-	done           int
+	completions, attempts map[string]int
+	running               map[string]bool
+	overlapping           []string
+	done                  int
 }
 
 // The server is killed again and again under a Go worker with 200 handlers, whose settlements are
@@ -29,14 +29,14 @@ type workerLog struct {
 // settled twice, no message runs beside itself in the process (K8), and the client ends with all it began.
 func TestD4_K7_KillUnderAWorkerWith200Handlers(t *testing.T) {
 	t.Parallel()
-	for name, way := range map[string]queuebox.Delivery{"stream": queuebox.DeliverStream, "poll": queuebox.DeliverPoll} {
+	for name, method := range map[string]queuebox.Delivery{"stream": queuebox.DeliverStream, "poll": queuebox.DeliverPoll} {
 		t.Run(name, func(t *testing.T) {
-			EachParallel(t, func(t *testing.T, db *Database) { killUnderWorker(t, db, way) })
+			EachParallel(t, func(t *testing.T, db *Database) { killUnderWorker(t, db, method) })
 		})
 	}
 }
 
-func killUnderWorker(t *testing.T, db *Database, way queuebox.Delivery) {
+func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery) {
 	t.Helper()
 	const (
 		messages = 3000
@@ -60,12 +60,12 @@ func killUnderWorker(t *testing.T, db *Database, way queuebox.Delivery) {
 		}
 	}
 
-	seen := &workerLog{told: map[string]int{}, attempts: map[string]int{}, running: map[string]bool{}}
+	seen := &workerLog{completions: map[string]int{}, attempts: map[string]int{}, running: map[string]bool{}}
 	progress := make(chan struct{}, 1)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	ended := make(chan error, 1)
-	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Queue: queue, Concurrency: 200, Lease: 3 * time.Second, Delivery: way})
+	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Queue: queue, Concurrency: 200, Lease: 3 * time.Second, Delivery: method})
 	go func() {
 		ended <- worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
 			id := h.Message().ID
@@ -106,12 +106,12 @@ func killUnderWorker(t *testing.T, db *Database, way queuebox.Delivery) {
 
 	seen.mu.Lock()
 	defer seen.mu.Unlock()
-	require.Empty(t, seen.beside, "K8")
+	require.Empty(t, seen.overlapping, "K8")
 	for id := range ids {
 		resp, err := admin.Admin.GetMessage(t.Context(), &queueboxv1.GetMessageRequest{Queue: queue, MessageId: id})
 		require.NoError(t, err)
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, resp.GetMessage().GetState())
-		require.LessOrEqual(t, seen.told[id], 1, "settled twice")
+		require.LessOrEqual(t, seen.completions[id], 1, "settled twice")
 		require.Positive(t, seen.attempts[id])
 	}
 	for id := range seen.attempts {
@@ -124,7 +124,7 @@ func (w *workerLog) begin(id string) {
 	defer w.mu.Unlock()
 	w.attempts[id]++
 	if w.running[id] {
-		w.beside = append(w.beside, id)
+		w.overlapping = append(w.overlapping, id)
 	}
 	w.running[id] = true
 }
@@ -139,7 +139,7 @@ func (w *workerLog) settled(id string, _ queuebox.Settled, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err == nil {
-		w.told[id]++
+		w.completions[id]++
 		w.done++
 	}
 }

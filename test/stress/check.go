@@ -14,17 +14,17 @@ const clockSlack = 5 * time.Millisecond
 
 // healed is how long a message that was redriven in front of a claimed one may have to
 // wait after the lease of that one has run out (O9).
-const healed = 5 * time.Second
+const repairDeadline = 5 * time.Second
 
 // Judge judges the whole history and returns the violations, and how many more there were.
-func (h *History) Judge() (problems []string, more int) {
+func (h *History) Check() (problems []string, more int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	keys := map[string][]*message{}
 	for _, m := range h.messages {
-		slices.SortFunc(m.deliveries, func(a, b Delivery) int { return a.Got.Compare(b.Got) })
-		h.judgeDeliveries(m)
-		h.judgeSettles(m)
+		slices.SortFunc(m.deliveries, func(a, b Delivery) int { return a.Received.Compare(b.Received) })
+		h.checkDeliveries(m)
+		h.checkSettles(m)
 		if m.key != "" {
 			k := fmt.Sprint(m.ref.QueueID, "/", m.key)
 			keys[k] = append(keys[k], m)
@@ -32,7 +32,7 @@ func (h *History) Judge() (problems []string, more int) {
 	}
 	for k, ms := range keys {
 		slices.SortFunc(ms, func(a, b *message) int { return int(a.ref.Position - b.ref.Position) })
-		h.judgeKey(k, ms)
+		h.checkKey(k, ms)
 	}
 	return h.problems, h.dropped
 }
@@ -46,7 +46,7 @@ func (m *message) earliestEnd(d Delivery) time.Time {
 		}
 	}
 	for _, c := range m.calls {
-		if (c.what == "revoke" || c.what == "close") && c.got.After(d.Sent) && c.sent.Before(end) {
+		if (c.what == "revoke" || c.what == "close") && c.received.After(d.Sent) && c.sent.Before(end) {
 			end = c.sent
 		}
 	}
@@ -55,7 +55,7 @@ func (m *message) earliestEnd(d Delivery) time.Time {
 
 // judgeDeliveries: no message is held twice at a time (C1), every delivery has its own token
 // (C4), and the attempts rise (S1, S3).
-func (h *History) judgeDeliveries(m *message) {
+func (h *History) checkDeliveries(m *message) {
 	tokens := map[string]bool{}
 	for i, d := range m.deliveries {
 		if tokens[d.Token] {
@@ -66,13 +66,13 @@ func (h *History) judgeDeliveries(m *message) {
 			continue
 		}
 		before := m.deliveries[i-1]
-		if d.Sent.After(before.Got) && d.Got.Before(m.earliestEnd(before)) {
-			h.fail("C1", "%v: delivered %v before its lease ended", m.ref, m.earliestEnd(before).Sub(d.Got))
-			h.tell(m)
+		if d.Sent.After(before.Received) && d.Received.Before(m.earliestEnd(before)) {
+			h.fail("C1", "%v: delivered %v before its lease ended", m.ref, m.earliestEnd(before).Sub(d.Received))
+			h.addTimeline(m)
 		}
-		if d.Sent.After(before.Got) && (d.Attempt < before.Attempt || d.Attempt == before.Attempt && !m.refunded(before)) {
+		if d.Sent.After(before.Received) && (d.Attempt < before.Attempt || d.Attempt == before.Attempt && !m.refunded(before)) {
 			h.fail("S3", "%v: attempt %d after %d", m.ref, d.Attempt, before.Attempt)
-			h.tell(m)
+			h.addTimeline(m)
 		}
 	}
 }
@@ -80,56 +80,56 @@ func (h *History) judgeDeliveries(m *message) {
 // refunded: the attempt of a delivery can have been given back.
 func (m *message) refunded(d Delivery) bool {
 	return slices.ContainsFunc(m.settles, func(s Settle) bool { return s.Token == d.Token && s.Action == "release" }) ||
-		slices.ContainsFunc(m.calls, func(c call) bool { return c.what == "revoke" && c.got.After(d.Sent) })
+		slices.ContainsFunc(m.calls, func(c call) bool { return c.what == "revoke" && c.received.After(d.Sent) })
 }
 
 // judgeSettles: one settlement a token wins (S7), and everybody is told the same (S5, S6).
-func (h *History) judgeSettles(m *message) {
-	type fate struct {
+func (h *History) checkSettles(m *message) {
+	type tokenState struct {
 		applied int
 		outcome string
 		facts   map[string]string
 	}
-	fates := map[string]*fate{}
+	byToken := map[string]*tokenState{}
 	for _, s := range m.settles {
-		if s.Verdict == Lost || s.Verdict == Unknown {
+		if s.Status == Lost || s.Status == Unknown {
 			continue
 		}
-		f := fates[s.Token]
+		f := byToken[s.Token]
 		if f == nil {
-			f = &fate{outcome: s.Outcome, facts: map[string]string{}}
-			fates[s.Token] = f
+			f = &tokenState{outcome: s.Outcome, facts: map[string]string{}}
+			byToken[s.Token] = f
 		}
-		if s.Verdict == Applied {
+		if s.Status == Applied {
 			f.applied++
 		}
 		if f.outcome != s.Outcome {
 			h.fail("S6", "%v: one token is told %s and %s", m.ref, f.outcome, s.Outcome)
-			h.tell(m)
+			h.addTimeline(m)
 		}
-		if s.Verdict == Settled {
+		if s.Status == Settled {
 			continue
 		}
 		if facts, ok := f.facts[s.Action]; ok && facts != s.Facts {
 			h.fail("S5", "%v: %s repeated: %s, then %s", m.ref, s.Action, facts, s.Facts)
-			h.tell(m)
+			h.addTimeline(m)
 		}
 		f.facts[s.Action] = s.Facts
 		if len(f.facts) > 1 {
 			h.fail("S7", "%v: two settlements of one token were accepted", m.ref)
-			h.tell(m)
+			h.addTimeline(m)
 		}
 	}
-	for _, f := range fates {
+	for _, f := range byToken {
 		if f.applied > 1 {
 			h.fail("S7", "%v: one token settled %d times", m.ref, f.applied)
-			h.tell(m)
+			h.addTimeline(m)
 		}
 	}
 }
 
 // judgeKey: one live lease a key (O1), and no message before one of an earlier place (O5).
-func (h *History) judgeKey(key string, ms []*message) {
+func (h *History) checkKey(key string, ms []*message) {
 	type held struct {
 		ref        storage.Ref
 		got, until time.Time
@@ -137,29 +137,29 @@ func (h *History) judgeKey(key string, ms []*message) {
 	var holds []held
 	for _, m := range ms {
 		for _, d := range m.deliveries {
-			holds = append(holds, held{m.ref, d.Got, m.earliestEnd(d)})
+			holds = append(holds, held{m.ref, d.Received, m.earliestEnd(d)})
 		}
 	}
 	slices.SortFunc(holds, func(a, b held) int { return a.got.Compare(b.got) })
 	for i, m := range ms {
 		for _, d := range m.deliveries {
 			// Leases are short, so only holds from shortly before can last until now.
-			from, _ := slices.BinarySearchFunc(holds, d.Got.Add(-2*d.Lease-time.Second), func(x held, t time.Time) int { return x.got.Compare(t) })
+			from, _ := slices.BinarySearchFunc(holds, d.Received.Add(-2*d.Lease-time.Second), func(x held, t time.Time) int { return x.got.Compare(t) })
 			for _, o := range holds[from:] {
 				if o.got.After(d.Sent) {
 					break
 				}
-				if o.ref != m.ref && d.Got.Before(o.until) {
-					h.fail("O1", "key %s: %v delivered while %v was held for %v more", key, m.ref, o.ref, o.until.Sub(d.Got))
-					h.tell(h.messages[o.ref])
-					h.tell(m)
+				if o.ref != m.ref && d.Received.Before(o.until) {
+					h.fail("O1", "key %s: %v delivered while %v was held for %v more", key, m.ref, o.ref, o.until.Sub(d.Received))
+					h.addTimeline(h.messages[o.ref])
+					h.addTimeline(m)
 				}
 			}
 			for _, r := range ms[:i] {
-				if h.jumped(m, d, r) {
-					h.fail("O5", "key %s: %v delivered at %v before %v", key, m.ref, d.Got.Format(clock), r.ref)
-					h.tell(r)
-					h.tell(m)
+				if h.overtook(m, d, r) {
+					h.fail("O5", "key %s: %v delivered at %v before %v", key, m.ref, d.Received.Format(clock), r.ref)
+					h.addTimeline(r)
+					h.addTimeline(m)
 				}
 			}
 		}
@@ -168,12 +168,12 @@ func (h *History) judgeKey(key string, ms []*message) {
 
 // jumped tells whether d, a delivery of m, passed over r, which has the earlier place and
 // was live for certain all the while.
-func (h *History) jumped(m *message, d Delivery, r *message) bool {
+func (h *History) overtook(m *message, d Delivery, r *message) bool {
 	from, redrive, ok := r.liveSince(d.Sent)
-	if !ok || r.mayEnd(from, d.Got, h.blocking[m.ref.QueueID]) {
+	if !ok || r.mayEnd(from, d.Received, h.blocking[m.ref.QueueID]) {
 		return false
 	}
-	return redrive.got.IsZero() || !m.keeps(d, redrive)
+	return redrive.received.IsZero() || !m.keepsKey(d, redrive)
 }
 
 // liveSince is the last moment before t at which the message was live for certain, and the
@@ -181,23 +181,23 @@ func (h *History) jumped(m *message, d Delivery, r *message) bool {
 func (m *message) liveSince(t time.Time) (from time.Time, redrive span, ok bool) {
 	// An answer can come after the message was delivered and has ended.
 	early := func(s span) bool {
-		return slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Got.After(s.sent) && d.Sent.Before(s.got) })
+		return slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Received.After(s.sent) && d.Sent.Before(s.received) })
 	}
 	// What was delivered before the enqueue was answered may have ended by then, also before the
 	// call that was answered was sent: a repeat of one whose answer was lost.
-	before := slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Sent.Before(m.enqueued.got) })
-	if got := m.enqueued.got; !got.IsZero() && got.Before(t) && !before {
+	before := slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Sent.Before(m.enqueued.received) })
+	if got := m.enqueued.received; !got.IsZero() && got.Before(t) && !before {
 		from, ok = got, true
 	}
 	for _, d := range m.deliveries {
-		if d.Got.Before(t) && d.Got.After(from) {
+		if d.Received.Before(t) && d.Received.After(from) {
 			// It was live when it was claimed; it may have ended since, which mayEnd asks.
 			from, redrive, ok = d.Sent, span{}, true
 		}
 	}
 	for _, x := range m.redrives {
-		if x.got.Before(t) && x.got.After(from) && !early(x) {
-			from, redrive, ok = x.got, x, true
+		if x.received.Before(t) && x.received.After(from) && !early(x) {
+			from, redrive, ok = x.received, x, true
 		}
 	}
 	return from, redrive, ok
@@ -206,17 +206,17 @@ func (m *message) liveSince(t time.Time) (from time.Time, redrive span, ok bool)
 // mayEnd tells whether the message can have ended between two moments, or have given its key
 // free: where the dead block, dying does not (O7).
 func (m *message) mayEnd(from, to time.Time, blocking bool) bool {
-	within := func(s span) bool { return s.got.After(from) && s.sent.Before(to) }
+	within := func(s span) bool { return s.received.After(from) && s.sent.Before(to) }
 	for _, s := range m.settles {
 		dies := s.Action == "dead_letter" || s.Outcome == "dead"
-		if s.Verdict != Lost && within(span{s.Sent, s.Got}) && (!blocking || !dies) {
+		if s.Status != Lost && within(span{s.Sent, s.Received}) && (!blocking || !dies) {
 			return true
 		}
 	}
 	// A cancel that was asked for while the message was held ends it with its next settlement
 	// or with its lease.
 	for _, c := range m.calls {
-		if c.what != "close" && c.got.After(from) && c.sent.Before(to) || c.what == "cancel" && c.sent.Before(to) {
+		if c.what != "close" && c.received.After(from) && c.sent.Before(to) || c.what == "cancel" && c.sent.Before(to) {
 			return true
 		}
 	}
@@ -233,10 +233,10 @@ func (m *message) mayEnd(from, to time.Time, blocking bool) bool {
 
 // latestEnd is the last moment at which the claim of a delivery can have held.
 func (m *message) latestEnd(d Delivery) time.Time {
-	end := d.Got.Add(d.Lease)
+	end := d.Received.Add(d.Lease)
 	for _, s := range m.settles {
-		if s.Token == d.Token && s.Verdict != Lost && s.Verdict != Unknown && s.Got.Before(end) {
-			end = s.Got
+		if s.Token == d.Token && s.Status != Lost && s.Status != Unknown && s.Received.Before(end) {
+			end = s.Received
 		}
 	}
 	return end
@@ -244,21 +244,21 @@ func (m *message) latestEnd(d Delivery) time.Time {
 
 // keeps tells whether m may be delivered though a message of an earlier place was redriven:
 // it held its key when that happened, and has not been put back since (O7).
-func (m *message) keeps(d Delivery, redrive span) bool {
+func (m *message) keepsKey(d Delivery, redrive span) bool {
 	// An attempt that nobody saw was a claim whose answer was lost: its lease may have held the
 	// key, and has run out.
 	unseen := d.Attempt > 1 && !slices.ContainsFunc(m.deliveries, func(o Delivery) bool { return o.Attempt == d.Attempt-1 })
-	if unseen && d.Sent.Before(redrive.got.Add(d.Lease+healed)) {
+	if unseen && d.Sent.Before(redrive.received.Add(d.Lease+repairDeadline)) {
 		return true
 	}
 	held := false
 	last := time.Time{}
 	for _, o := range m.deliveries {
-		if o.Sent.Before(redrive.got) && m.latestEnd(o).After(redrive.sent) {
+		if o.Sent.Before(redrive.received) && m.latestEnd(o).After(redrive.sent) {
 			held = true
 		}
-		if o.Got.Before(d.Got) || o.Token == d.Token {
-			if end := o.Got.Add(o.Lease); o.Token != d.Token && end.After(last) {
+		if o.Received.Before(d.Received) || o.Token == d.Token {
+			if end := o.Received.Add(o.Lease); o.Token != d.Token && end.After(last) {
 				last = end
 			}
 		}
@@ -267,9 +267,9 @@ func (m *message) keeps(d Delivery, redrive span) bool {
 		return false
 	}
 	for _, s := range m.settles {
-		if s.Verdict != Lost && s.Verdict != Unknown && s.Sent.After(redrive.got) && s.Got.Before(d.Sent) {
+		if s.Status != Lost && s.Status != Unknown && s.Sent.After(redrive.received) && s.Received.Before(d.Sent) {
 			return false
 		}
 	}
-	return last.IsZero() || d.Sent.Before(last.Add(healed))
+	return last.IsZero() || d.Sent.Before(last.Add(repairDeadline))
 }

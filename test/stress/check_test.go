@@ -17,10 +17,10 @@ func TestJudge(t *testing.T) {
 	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
 	ref := func(p int64) storage.Ref { return storage.Ref{QueueID: 1, Position: p} }
 	deliver := func(h *History, p int64, token string, attempt int32, sent, got int) {
-		h.Delivered([]Delivery{{Ref: ref(p), Key: "k", Token: token, Attempt: attempt, Sent: at(sent), Got: at(got), Lease: time.Second}})
+		h.Delivered([]Delivery{{Ref: ref(p), Key: "k", Token: token, Attempt: attempt, Sent: at(sent), Received: at(got), Lease: time.Second}})
 	}
-	settle := func(h *History, p int64, token, action, verdict, outcome, facts string, sent, got int) {
-		h.Settled(Settle{Ref: ref(p), Token: token, Action: action, Verdict: verdict, Outcome: outcome, Facts: facts, Sent: at(sent), Got: at(got)})
+	settle := func(h *History, p int64, token, action, result, outcome, facts string, sent, got int) {
+		h.Settled(Settle{Ref: ref(p), Token: token, Action: action, Status: result, Outcome: outcome, Facts: facts, Sent: at(sent), Received: at(got)})
 	}
 	two := func(h *History) {
 		h.Enqueued(ref(1), "k", at(0), at(1))
@@ -176,7 +176,7 @@ func TestJudge(t *testing.T) {
 			t.Parallel()
 			h := NewHistory(c.blocking...)
 			c.run(h)
-			problems, _ := h.Judge()
+			problems, _ := h.Check()
 			if c.want == "" {
 				require.Empty(t, problems)
 				return

@@ -19,8 +19,8 @@ type History struct {
 	blocking map[int32]bool
 	problems []string
 	// told are the messages whose story stands among the problems.
-	told    map[storage.Ref]bool
-	dropped int
+	hasTimeline map[storage.Ref]bool
+	dropped     int
 }
 
 // message is all that is known of one message.
@@ -36,7 +36,7 @@ type message struct {
 	deaths []time.Time
 }
 
-type span struct{ sent, got time.Time }
+type span struct{ sent, received time.Time }
 
 type call struct {
 	span
@@ -46,12 +46,12 @@ type call struct {
 
 // Delivery is a message in the answer of a claim.
 type Delivery struct {
-	Ref       storage.Ref
-	Key       string
-	Token     string
-	Attempt   int32
-	Sent, Got time.Time
-	Lease     time.Duration
+	Ref            storage.Ref
+	Key            string
+	Token          string
+	Attempt        int32
+	Sent, Received time.Time
+	Lease          time.Duration
 }
 
 // Settle is a settlement that was tried, and its answer.
@@ -60,10 +60,10 @@ type Settle struct {
 	Token  string
 	Action string
 	// Verdict is applied, already, settled, lost or unknown.
-	Verdict   string
-	Outcome   string
-	Facts     string // what S5 says must be the same in a repeat
-	Sent, Got time.Time
+	Status         string
+	Outcome        string
+	Facts          string // what S5 says must be the same in a repeat
+	Sent, Received time.Time
 }
 
 // The verdicts.
@@ -80,7 +80,7 @@ const maxProblems = 200
 
 // NewHistory makes an empty one. In the queues named a dead message blocks its key (O7).
 func NewHistory(blocking ...int32) *History {
-	h := &History{messages: map[storage.Ref]*message{}, blocking: map[int32]bool{}, told: map[storage.Ref]bool{}}
+	h := &History{messages: map[storage.Ref]*message{}, blocking: map[int32]bool{}, hasTimeline: map[storage.Ref]bool{}}
 	for _, id := range blocking {
 		h.blocking[id] = true
 	}
@@ -176,28 +176,28 @@ func (h *History) fail(rule, format string, args ...any) {
 }
 
 // maxTold bounds the messages whose story is told.
-const maxTold = 6
+const maxTimelines = 6
 
 // tell adds what is known of a message, in the order of time.
-func (h *History) tell(m *message) {
-	if h.told[m.ref] || len(h.told) >= maxTold {
+func (h *History) addTimeline(m *message) {
+	if h.hasTimeline[m.ref] || len(h.hasTimeline) >= maxTimelines {
 		return
 	}
-	h.told[m.ref] = true
+	h.hasTimeline[m.ref] = true
 	type line struct {
 		at   time.Time
 		text string
 	}
 	lines := []line{}
 	add := func(s span, format string, args ...any) {
-		lines = append(lines, line{s.sent, fmt.Sprintf("%s to %s ", s.sent.Format(clock), s.got.Format(clock)) + fmt.Sprintf(format, args...)})
+		lines = append(lines, line{s.sent, fmt.Sprintf("%s to %s ", s.sent.Format(clock), s.received.Format(clock)) + fmt.Sprintf(format, args...)})
 	}
 	add(m.enqueued, "enqueued")
 	for _, d := range m.deliveries {
-		add(span{d.Sent, d.Got}, "delivered, attempt %d, token %.6s", d.Attempt, d.Token)
+		add(span{d.Sent, d.Received}, "delivered, attempt %d, token %.6s", d.Attempt, d.Token)
 	}
 	for _, s := range m.settles {
-		add(span{s.Sent, s.Got}, "%s %s %s, token %.6s", s.Action, s.Verdict, s.Outcome, s.Token)
+		add(span{s.Sent, s.Received}, "%s %s %s, token %.6s", s.Action, s.Status, s.Outcome, s.Token)
 	}
 	for _, c := range m.calls {
 		add(c.span, "%s", c.what)
@@ -225,7 +225,7 @@ func (h *History) Acknowledged() []storage.Ref {
 	defer h.mu.Unlock()
 	var refs []storage.Ref
 	for ref, m := range h.messages {
-		if !m.enqueued.got.IsZero() {
+		if !m.enqueued.received.IsZero() {
 			refs = append(refs, ref)
 		}
 	}
@@ -241,7 +241,7 @@ func (h *History) Completed(ref storage.Ref) bool {
 		return false
 	}
 	return slices.ContainsFunc(m.settles, func(s Settle) bool {
-		return s.Action == "complete" && (s.Verdict == Applied || s.Verdict == Already)
+		return s.Action == "complete" && (s.Status == Applied || s.Status == Already)
 	})
 }
 
@@ -250,24 +250,24 @@ func (h *History) Counts() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var deliveries, redrives, calls int
-	verdicts := map[string]int{}
+	results := map[string]int{}
 	for _, m := range h.messages {
 		deliveries += len(m.deliveries)
 		redrives += len(m.redrives)
 		calls += len(m.calls)
 		for _, s := range m.settles {
-			verdicts[s.Action+" "+s.Verdict]++
+			results[s.Action+" "+s.Status]++
 		}
 	}
 	var out strings.Builder
 	fmt.Fprintf(&out, "%d messages, %d deliveries, %d cancels and revokes, %d redrives; settlements:", len(h.messages), deliveries, calls, redrives)
-	names := make([]string, 0, len(verdicts))
-	for n := range verdicts {
+	names := make([]string, 0, len(results))
+	for n := range results {
 		names = append(names, n)
 	}
 	slices.Sort(names)
 	for _, n := range names {
-		fmt.Fprintf(&out, " %s %d,", n, verdicts[n])
+		fmt.Fprintf(&out, " %s %d,", n, results[n])
 	}
 	return strings.TrimSuffix(out.String(), ",")
 }

@@ -43,9 +43,9 @@ type run struct {
 	ended                  time.Time
 	drained                time.Duration
 
-	kills, looks, abandoned, replays atomic.Int64
-	enqueued, finished               atomic.Int64
-	followUpsMade, streams           atomic.Int64
+	kills, samples, abandoned, replays atomic.Int64
+	enqueued, finished                 atomic.Int64
+	followUpsMade, streams             atomic.Int64
 
 	recentMu sync.Mutex
 	recent   []storage.Ref
@@ -81,7 +81,7 @@ func (r *run) random(kind, n int) *rand.Rand {
 func (r *run) client(rnd *rand.Rand) *e2e.Client { return r.clients[rnd.IntN(len(r.clients))] }
 
 // again tells whether the answer of a call was lost or says "not now".
-func again(err error) bool {
+func retryable(err error) bool {
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
 		return true
@@ -99,12 +99,12 @@ func reasonOf(err error) (reason string, metadata map[string]string) {
 	return "", nil
 }
 
-func short() (context.Context, context.CancelFunc) {
+func callContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), 3*time.Second)
 }
 
-func pause(rnd *rand.Rand, most time.Duration) {
-	time.Sleep(time.Duration(rnd.Int64N(int64(most) + 1)))
+func pause(rnd *rand.Rand, limit time.Duration) {
+	time.Sleep(time.Duration(rnd.Int64N(int64(limit) + 1)))
 }
 
 // producer enqueues small batches, most of them with keys, and repeats each one until it is
@@ -141,13 +141,13 @@ func (r *run) producer(n int) {
 
 func (r *run) enqueue(rnd *rand.Rand, req *queueboxv1.BatchEnqueueRequest, safe bool) {
 	for {
-		ctx, cancel := short()
+		ctx, cancel := callContext()
 		sent := time.Now()
 		out, err := r.client(rnd).BatchEnqueue(ctx, req)
 		got := time.Now()
 		cancel()
 		if err != nil {
-			if !again(err) {
+			if !retryable(err) {
 				r.history.Fail("enqueue", "%s", describe(err))
 				return
 			}
@@ -196,18 +196,18 @@ func (r *run) canceller() {
 		if id == (storage.Ref{}) {
 			continue
 		}
-		ctx, cancel := short()
+		ctx, cancel := callContext()
 		sent := time.Now()
 		if rnd.IntN(3) == 0 {
 			_, err := r.client(rnd).Admin.RevokeClaim(ctx, &queueboxv1.RevokeClaimRequest{Queue: r.queueOf(id), MessageId: wireid.Message(id), RefundAttempt: rnd.IntN(2) == 0})
 			r.history.Called(id, "revoke", sent, time.Now())
-			if err != nil && !again(err) && status.Code(err) != codes.FailedPrecondition {
+			if err != nil && !retryable(err) && status.Code(err) != codes.FailedPrecondition {
 				r.history.Fail("revoke", "%s", describe(err))
 			}
 		} else {
 			out, err := r.client(rnd).Cancel(ctx, &queueboxv1.CancelRequest{Queue: r.queueOf(id), Target: &queueboxv1.CancelRequest_MessageId{MessageId: wireid.Message(id)}})
 			r.history.Called(id, "cancel", sent, time.Now())
-			if err != nil && !again(err) {
+			if err != nil && !retryable(err) {
 				r.history.Fail("cancel", "%s", describe(err))
 			}
 			if out.GetState() == queueboxv1.MessageState_MESSAGE_STATE_CANCELLED {
@@ -224,19 +224,19 @@ func (r *run) redriver() {
 	rnd := r.random(3, 0)
 	for !r.work.over() {
 		pause(rnd, 100*time.Millisecond)
-		dead := r.someDead()
+		dead := r.sampleDead()
 		for _, id := range dead {
 			if r.queueOf(id) == skipQueue && (r.draining.Load() || rnd.IntN(4) > 0) {
 				continue
 			}
-			ctx, cancel := short()
+			ctx, cancel := callContext()
 			sent := time.Now()
 			out, err := r.client(rnd).Admin.RedriveMessages(ctx, &queueboxv1.RedriveMessagesRequest{
 				Queue: r.queueOf(id), Filter: &queueboxv1.MessageFilter{MessageIds: []string{wireid.Message(id)}}, MaxMessages: 1, MaxAttempts: 4,
 			})
 			got := time.Now()
 			cancel()
-			if err != nil && !again(err) {
+			if err != nil && !retryable(err) {
 				r.history.Fail("redrive", "%s", describe(err))
 			}
 			if out.GetMessageCount() == 1 {
@@ -248,7 +248,7 @@ func (r *run) redriver() {
 }
 
 // someDead reads some dead messages and notes when they died.
-func (r *run) someDead() []storage.Ref {
+func (r *run) sampleDead() []storage.Ref {
 	rows, err := r.db.QueryContext(r.t.Context(), r.sql().dead)
 	if err != nil {
 		r.history.Fail("look", "%v", err)
@@ -311,7 +311,7 @@ func (r *run) claimer(n int) {
 		pause(rnd, 3*time.Millisecond)
 		rnd.Shuffle(len(ds), func(a, b int) { ds[a], ds[b] = ds[b], ds[a] })
 		for _, d := range ds {
-			r.deal(rnd, req.GetQueue(), d, nil)
+			r.handle(rnd, req.GetQueue(), d, nil)
 		}
 	}
 }
@@ -322,12 +322,12 @@ func (r *run) claim(rnd *rand.Rand, req *queueboxv1.ClaimRequest) []Delivery {
 	sent := time.Now()
 	var first []Delivery
 	for {
-		ctx, cancel := short()
+		ctx, cancel := callContext()
 		out, err := r.client(rnd).Claim(ctx, req)
 		cancel()
 		got := time.Now()
 		if err != nil {
-			if !again(err) {
+			if !retryable(err) {
 				r.history.Fail("claim", "%s", describe(err))
 				return nil
 			}
@@ -340,24 +340,24 @@ func (r *run) claim(rnd *rand.Rand, req *queueboxv1.ClaimRequest) []Delivery {
 		for _, m := range out.GetMessages() {
 			first = append(first, Delivery{
 				Ref: refOf(r.t, m.GetMessage().GetMessageId()), Key: m.GetMessage().GetOrderingKey(), Token: m.GetClaimToken(),
-				Attempt: m.GetMessage().GetAttempt(), Sent: sent, Got: got, Lease: lease,
+				Attempt: m.GetMessage().GetAttempt(), Sent: sent, Received: got, Lease: lease,
 			})
 		}
 		break
 	}
 	r.history.Delivered(first)
 	if req.GetClaimId() != "" && len(first) > 0 && rnd.IntN(2) == 0 {
-		r.repeatClaim(rnd, req, first)
+		r.replayClaim(rnd, req, first)
 	}
 	return first
 }
 
-func (r *run) repeatClaim(rnd *rand.Rand, req *queueboxv1.ClaimRequest, first []Delivery) {
-	ctx, cancel := short()
+func (r *run) replayClaim(rnd *rand.Rand, req *queueboxv1.ClaimRequest, first []Delivery) {
+	ctx, cancel := callContext()
 	defer cancel()
 	out, err := r.client(rnd).Claim(ctx, req)
 	if err != nil {
-		if !again(err) {
+		if !retryable(err) {
 			r.history.Fail("C14", "%s", describe(err))
 		}
 		return
@@ -379,7 +379,7 @@ func (r *run) repeatClaim(rnd *rand.Rand, req *queueboxv1.ClaimRequest, first []
 
 // deal decides what becomes of a delivery. It settles over a stream where there is one, and by
 // a unary call where that has ended.
-func (r *run) deal(rnd *rand.Rand, queue string, d Delivery, over *stream) {
+func (r *run) handle(rnd *rand.Rand, queue string, d Delivery, via *stream) {
 	action := "complete"
 	if !r.draining.Load() {
 		switch x := rnd.IntN(100); {
@@ -399,14 +399,14 @@ func (r *run) deal(rnd *rand.Rand, queue string, d Delivery, over *stream) {
 		other := []string{"complete", "retry", "dead_letter", action}[rnd.IntN(4)]
 		var both sync.WaitGroup
 		seed := rnd.Uint64()
-		both.Go(func() { r.settle(rand.New(rand.NewPCG(seed, 1)), queue, d, other, over) })
-		r.settle(rnd, queue, d, action, over)
+		both.Go(func() { r.settle(rand.New(rand.NewPCG(seed, 1)), queue, d, other, via) })
+		r.settle(rnd, queue, d, action, via)
 		both.Wait()
 	} else {
-		r.settle(rnd, queue, d, action, over)
+		r.settle(rnd, queue, d, action, via)
 	}
 	if rnd.IntN(12) == 0 {
-		r.settle(rnd, queue, d, action, over) // and the same once more (S5)
+		r.settle(rnd, queue, d, action, via) // and the same once more (S5)
 	}
 }
 
@@ -435,7 +435,7 @@ func (r *run) followUps(d Delivery) []*queueboxv1.EnqueueRequest {
 }
 
 // followed notes the follow-ups of a completion that was answered.
-func (r *run) followed(next []*queueboxv1.EnqueueRequest, ids []string, sent time.Time) {
+func (r *run) recordFollowUps(next []*queueboxv1.EnqueueRequest, ids []string, sent time.Time) {
 	if len(next) == 0 || len(ids) != len(next) {
 		return
 	}
@@ -449,48 +449,48 @@ func (r *run) followed(next []*queueboxv1.EnqueueRequest, ids []string, sent tim
 }
 
 // settle settles and repeats it until it is answered.
-func (r *run) settle(rnd *rand.Rand, queue string, d Delivery, action string, over *stream) {
+func (r *run) settle(rnd *rand.Rand, queue string, d Delivery, action string, via *stream) {
 	var next []*queueboxv1.EnqueueRequest
 	if action == "complete" {
 		next = r.followUps(d)
 	}
 	first := time.Now()
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); pause(rnd, 20*time.Millisecond) {
-		ctx, cancel := short()
+		ctx, cancel := callContext()
 		s := Settle{Ref: d.Ref, Token: d.Token, Action: action, Sent: time.Now()}
 		send := r.send
-		if over != nil {
-			send = over.send
+		if via != nil {
+			send = via.send
 		}
 		ids, err := send(ctx, r.client(rnd), queue, &s, next)
 		if err != nil {
-			over = nil
+			via = nil
 		}
-		s.Got = time.Now()
+		s.Received = time.Now()
 		cancel()
 		if err != nil {
 			reason, metadata := reasonOf(err)
 			switch {
-			case again(err):
-				s.Verdict = Unknown
+			case retryable(err):
+				s.Status = Unknown
 			case reason == "CLAIM_LOST":
-				s.Verdict = Lost
+				s.Status = Lost
 			case reason == "CLAIM_SETTLED":
-				s.Verdict, s.Outcome = Settled, strings.ToLower(metadata["outcome"])
+				s.Status, s.Outcome = Settled, strings.ToLower(metadata["outcome"])
 			default:
 				r.history.Fail("settle", "%s: %s", action, describe(err))
 				return
 			}
 		}
 		r.history.Settled(s)
-		r.followed(next, ids, first)
-		if s.Verdict == Applied {
+		r.recordFollowUps(next, ids, first)
+		if s.Status == Applied {
 			r.enqueued.Add(int64(len(ids)))
 		}
-		if s.Verdict == Applied && (s.Outcome == "completed" || s.Outcome == "dead" || s.Outcome == "cancelled") {
+		if s.Status == Applied && (s.Outcome == "completed" || s.Outcome == "dead" || s.Outcome == "cancelled") {
 			r.finished.Add(1)
 		}
-		if s.Verdict != Unknown {
+		if s.Status != Unknown {
 			return
 		}
 	}
@@ -500,7 +500,7 @@ func (r *run) settle(rnd *rand.Rand, queue string, d Delivery, action string, ov
 // send sends a settlement once. It returns the follow-ups of a completion.
 func (r *run) send(ctx context.Context, c *e2e.Client, queue string, s *Settle, next []*queueboxv1.EnqueueRequest) (followUps []string, err error) {
 	id := wireid.Message(s.Ref)
-	verdict := func(already bool) string {
+	result := func(already bool) string {
 		if already {
 			return Already
 		}
@@ -515,7 +515,7 @@ func (r *run) send(ctx context.Context, c *e2e.Client, queue string, s *Settle, 
 		if err != nil {
 			return nil, err
 		}
-		s.Verdict, s.Outcome = verdict(out.GetAlreadySettled()), "completed"
+		s.Status, s.Outcome = result(out.GetAlreadySettled()), "completed"
 		s.Facts = fmt.Sprint(out.GetCompleteTime().AsTime(), out.GetFollowUpMessageIds())
 		return out.GetFollowUpMessageIds(), nil
 	case "retry":
@@ -524,20 +524,20 @@ func (r *run) send(ctx context.Context, c *e2e.Client, queue string, s *Settle, 
 		if err != nil {
 			return nil, err
 		}
-		s.Verdict, s.Outcome = verdict(out.GetAlreadySettled()), outcome(out.GetOutcome())
+		s.Status, s.Outcome = result(out.GetAlreadySettled()), outcome(out.GetOutcome())
 		s.Facts = s.Outcome + out.GetAvailableTime().AsTime().String()
 	case "dead_letter":
 		out, err := c.DeadLetter(ctx, &queueboxv1.DeadLetterRequest{Queue: queue, MessageId: id, ClaimToken: s.Token, ReasonCode: "stress"})
 		if err != nil {
 			return nil, err
 		}
-		s.Verdict, s.Outcome = verdict(out.GetAlreadySettled()), "dead"
+		s.Status, s.Outcome = result(out.GetAlreadySettled()), "dead"
 	case "release":
 		out, err := c.Release(ctx, &queueboxv1.ReleaseRequest{Queue: queue, MessageId: id, ClaimToken: s.Token})
 		if err != nil {
 			return nil, err
 		}
-		s.Verdict, s.Outcome = verdict(out.GetAlreadySettled()), outcome(out.GetOutcome())
+		s.Status, s.Outcome = result(out.GetAlreadySettled()), outcome(out.GetOutcome())
 		s.Facts = s.Outcome + out.GetAvailableTime().AsTime().String()
 	default:
 		require.Fail(r.t, "unknown action "+s.Action)

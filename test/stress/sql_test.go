@@ -3,24 +3,24 @@ package stress
 import "github.com/queuebox/queuebox/test/e2e"
 
 // looks are the statements with which the checker looks into a database.
-type looks struct {
+type queries struct {
 	// look finds keys with two heads or two live leases; stuck what no claim will ever find;
 	// live counts, left shows the live messages, finals tells every message's state and finish time.
-	look, stuck, live, left, finals string
+	conflicts, stuck, live, left, finals string
 	// dead finds some dead messages, with their finish time.
 	dead string
 	// deadlocks counts those that the database had to end so far, in this database or in all;
 	// empty where it does not tell.
 	deadlocks string
 	// neighbours: it counts those of other databases, too, and so of tests that run beside.
-	neighbours bool
+	serverWide bool
 	// perDeadlock is how many messages one deadlock may come in; 0 where there must be none.
 	perDeadlock int
 }
 
-var looksOf = map[string]looks{
+var queriesByEngine = map[string]queries{
 	e2e.EnginePostgres: {
-		look: `SELECT 'two heads', key_id, array_agg(position)::text FROM queuebox.message WHERE place < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
+		conflicts: `SELECT 'two heads', key_id, array_agg(position)::text FROM queuebox.message WHERE place < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
 				UNION ALL
 				SELECT 'two leases', key_id, array_agg(position)::text FROM queuebox.message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > clock_timestamp() GROUP BY key_id HAVING count(*) > 1`,
 		stuck: `SELECT 'no head', k.key_id, count(*) FROM queuebox.ordering_key k JOIN queuebox.message m ON m.key_id = k.key_id
@@ -40,7 +40,7 @@ var looksOf = map[string]looks{
 		deadlocks: `SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()`,
 	},
 	e2e.EngineSQLite: {
-		look: `SELECT 'two heads', key_id, group_concat(position) FROM message WHERE place < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
+		conflicts: `SELECT 'two heads', key_id, group_concat(position) FROM message WHERE place < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
 			UNION ALL
 			SELECT 'two leases', key_id, group_concat(position) FROM message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > unixepoch('subsec') * 1000 GROUP BY key_id HAVING count(*) > 1`,
 		stuck: `SELECT 'no head', k.id, count(*) FROM ordering_key k JOIN message m ON m.key_id = k.id
@@ -59,7 +59,7 @@ var looksOf = map[string]looks{
 		dead: `SELECT queue_id, position, finish_time / 1000.0 FROM dead WHERE state = 4 ORDER BY random() LIMIT 20`,
 	},
 	e2e.EngineMySQL: {
-		look: `SELECT 'two heads', key_id, group_concat(id) FROM message WHERE place < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
+		conflicts: `SELECT 'two heads', key_id, group_concat(id) FROM message WHERE place < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
 			UNION ALL
 			SELECT 'two leases', key_id, group_concat(id) FROM message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > sysdate(6) GROUP BY key_id HAVING count(*) > 1`,
 		stuck: `SELECT 'no head', k.key_id, count(*) FROM ordering_key k JOIN message m ON m.key_id = k.key_id
@@ -77,14 +77,14 @@ var looksOf = map[string]looks{
 			UNION ALL SELECT queue_id, id * 2 + (ordering_key <> ''), state, timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead`,
 		dead:       `SELECT queue_id, id * 2 + (ordering_key <> ''), timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead WHERE state = 4 ORDER BY rand() LIMIT 20`,
 		deadlocks:  `SELECT count FROM information_schema.innodb_metrics WHERE name = 'lock_deadlocks'`,
-		neighbours: true,
+		serverWide: true,
 		// A unique index is looked at around an entry before one is made, under locks of the
 		// neighbours; so two promotions of keys that stand side by side may meet there, and one of
 		// them is run again (D2). A wrong order of locks would be found by the hundreds.
 		perDeadlock: 500,
 	},
 	e2e.EngineMSSQL: {
-		look: `SELECT 'two heads', key_id, string_agg(CAST(id AS varchar(20)), ',') FROM queuebox.message WHERE place < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
+		conflicts: `SELECT 'two heads', key_id, string_agg(CAST(id AS varchar(20)), ',') FROM queuebox.message WHERE place < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
 			UNION ALL
 			SELECT 'two leases', key_id, string_agg(CAST(id AS varchar(20)), ',') FROM queuebox.message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > sysutcdatetime() GROUP BY key_id HAVING count(*) > 1`,
 		stuck: `SELECT 'no head', k.key_id, count(*) FROM queuebox.ordering_key k JOIN queuebox.message m ON m.key_id = k.key_id
@@ -104,4 +104,4 @@ var looksOf = map[string]looks{
 	},
 }
 
-func (r *run) sql() looks { return looksOf[r.engine.Name] }
+func (r *run) sql() queries { return queriesByEngine[r.engine.Name] }

@@ -29,7 +29,7 @@ type stream struct {
 	mu       sync.Mutex
 	sequence int64
 	given    int
-	answers  map[int64]chan *queueboxv1.WorkResponse
+	pending  map[int64]chan *queueboxv1.WorkResponse
 	closed   bool
 	// held are the messages that were delivered and not settled, by the tokens of the deliveries: a
 	// message can be delivered again before its last settlement, or a repeat of it, is answered.
@@ -40,18 +40,18 @@ type stream struct {
 func (r *run) streamer(n int) {
 	rnd := r.random(6, n)
 	for !r.work.over() {
-		r.overStream(rnd, fmt.Sprint("streamer-", n))
+		r.runStream(rnd, fmt.Sprint("streamer-", n))
 		pause(rnd, 20*time.Millisecond)
 	}
 }
 
 // overStream works until the stream ends, or is cut after some time.
-func (r *run) overStream(rnd *rand.Rand, worker string) {
+func (r *run) runStream(rnd *rand.Rand, worker string) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(1+rnd.IntN(6))*time.Second)
 	defer cancel()
 	s := &stream{
 		run: r, queue: skipQueue, cancel: cancel, given: 1 + rnd.IntN(20),
-		answers: map[int64]chan *queueboxv1.WorkResponse{}, held: map[string]storage.Ref{},
+		pending: map[int64]chan *queueboxv1.WorkResponse{}, held: map[string]storage.Ref{},
 	}
 	if rnd.IntN(3) == 0 {
 		s.queue = blockQueue
@@ -73,13 +73,13 @@ func (r *run) overStream(rnd *rand.Rand, worker string) {
 	for {
 		out, err := s.wire.Recv()
 		if err != nil {
-			if !again(err) && status.Code(err) != codes.Unknown { // io.EOF is Unknown to it
+			if !retryable(err) && status.Code(err) != codes.Unknown { // io.EOF is Unknown to it
 				r.history.Fail("work", "%s", describe(err))
 			}
 			break
 		}
 		if out.GetSequence() > 0 {
-			s.answered(out)
+			s.routeResponse(out)
 		}
 		ds := s.delivered(out)
 		if got += len(ds); got > s.credit(0) {
@@ -89,8 +89,8 @@ func (r *run) overStream(rnd *rand.Rand, worker string) {
 			seed := rnd.Uint64()
 			handlers.Go(func() {
 				rnd := rand.New(rand.NewPCG(seed, 1))
-				r.deal(rnd, s.queue, d, s)
-				s.more()
+				r.handle(rnd, s.queue, d, s)
+				s.addCredit()
 			})
 		}
 		if out.GetDraining() {
@@ -108,7 +108,7 @@ func (s *stream) delivered(out *queueboxv1.WorkResponse) []Delivery {
 	for i, m := range out.GetDeliveries() {
 		ds[i] = Delivery{
 			Ref: refOf(s.run.t, m.GetMessage().GetMessageId()), Key: m.GetMessage().GetOrderingKey(), Token: m.GetClaimToken(),
-			Attempt: m.GetMessage().GetAttempt(), Sent: m.GetLeaseExpireTime().AsTime().Add(-lease - clockSlack), Got: now, Lease: lease,
+			Attempt: m.GetMessage().GetAttempt(), Sent: m.GetLeaseExpireTime().AsTime().Add(-lease - clockSlack), Received: now, Lease: lease,
 		}
 	}
 	s.mu.Lock()
@@ -129,7 +129,7 @@ func (s *stream) credit(n int) int {
 }
 
 // more asks for another message.
-func (s *stream) more() {
+func (s *stream) addCredit() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.given++; !s.closed {
@@ -137,15 +137,15 @@ func (s *stream) more() {
 	}
 }
 
-func (s *stream) answered(out *queueboxv1.WorkResponse) {
+func (s *stream) routeResponse(out *queueboxv1.WorkResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	ch, ok := s.answers[out.GetSequence()]
+	ch, ok := s.pending[out.GetSequence()]
 	if !ok {
 		s.run.history.Fail("T1", "an answer with sequence %d, which nothing waits for", out.GetSequence())
 		return
 	}
-	delete(s.answers, out.GetSequence())
+	delete(s.pending, out.GetSequence())
 	ch <- out
 }
 
@@ -162,8 +162,8 @@ func (s *stream) close(release bool) {
 		}
 	}
 	s.cancel()
-	for sequence, ch := range s.answers {
-		delete(s.answers, sequence)
+	for sequence, ch := range s.pending {
+		delete(s.pending, sequence)
 		close(ch)
 	}
 }
@@ -180,7 +180,7 @@ func (s *stream) send(ctx context.Context, _ *e2e.Client, queue string, set *Set
 		return nil, errStreamEnded
 	}
 	s.sequence++
-	s.answers[s.sequence] = ch
+	s.pending[s.sequence] = ch
 	err := s.wire.Send(&queueboxv1.WorkRequest{Sequence: s.sequence, Settlements: []*queueboxv1.SettleItem{settleItem(queue, set, next)}})
 	s.mu.Unlock()
 	if err != nil {
@@ -197,7 +197,7 @@ func (s *stream) send(ctx context.Context, _ *e2e.Client, queue string, set *Set
 		s.mu.Lock()
 		delete(s.held, set.Token)
 		s.mu.Unlock()
-		return judged(set, out.GetSettleResults()[0])
+		return recordResult(set, out.GetSettleResults()[0])
 	case <-ctx.Done():
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
@@ -217,21 +217,21 @@ func settleItem(queue string, set *Settle, next []*queueboxv1.EnqueueRequest) *q
 }
 
 // judged notes the result of a settlement in the words of a unary answer.
-func judged(set *Settle, res *queueboxv1.SettleResult) ([]string, error) {
+func recordResult(set *Settle, res *queueboxv1.SettleResult) ([]string, error) {
 	if e := res.GetError(); e != nil {
 		switch reason := strings.TrimPrefix(e.GetReason().String(), "ERROR_REASON_"); reason {
 		case "CLAIM_LOST":
-			set.Verdict = Lost
+			set.Status = Lost
 		case "CLAIM_SETTLED":
-			set.Verdict, set.Outcome = Settled, strings.ToLower(e.GetMetadata()["outcome"])
+			set.Status, set.Outcome = Settled, strings.ToLower(e.GetMetadata()["outcome"])
 		default:
 			return nil, status.Error(codes.Code(e.GetCode()), reason)
 		}
 		return nil, nil
 	}
-	set.Verdict, set.Outcome = Applied, strings.ToLower(strings.TrimPrefix(res.GetOutcome().String(), "SETTLE_OUTCOME_"))
+	set.Status, set.Outcome = Applied, strings.ToLower(strings.TrimPrefix(res.GetOutcome().String(), "SETTLE_OUTCOME_"))
 	if res.GetAlreadySettled() {
-		set.Verdict = Already
+		set.Status = Already
 	}
 	switch set.Action {
 	case "complete":

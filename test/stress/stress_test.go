@@ -50,7 +50,7 @@ const (
 // on SQLite; each is killed now and then.
 func TestStress(t *testing.T) {
 	for _, e := range e2e.Engines() {
-		t.Run(e.Name, func(t *testing.T) { stress(t, e.Make(t)) })
+		t.Run(e.Name, func(t *testing.T) { stress(t, e.NewDatabase(t)) })
 	}
 }
 
@@ -73,16 +73,16 @@ func stress(t *testing.T, db *e2e.Database) {
 
 	started := time.Now()
 	r.load(*length)
-	r.lookAfterLoad()
+	r.checkNotStuck()
 	r.drain()
 	r.stopAll()
 	finals := r.finals()
 	finals.deadlocks = r.deadlocks() - before
-	problems, more := r.history.Judge()
+	problems, more := r.history.Check()
 	t.Logf("%s, %v of load: %s", db.Name, length.Round(time.Second), r.history.Counts())
 	t.Logf("%d answers named follow-ups; %d Work streams", r.followUpsMade.Load(), r.streams.Load())
 	t.Logf("%d kills of servers, %d looks, %d claims abandoned, %d repeats of a claim id, longest wait from the end of the load until empty %v",
-		r.kills.Load(), r.looks.Load(), r.abandoned.Load(), r.replays.Load(), r.drained.Round(time.Millisecond))
+		r.kills.Load(), r.samples.Load(), r.abandoned.Load(), r.replays.Load(), r.drained.Round(time.Millisecond))
 	t.Logf("at the end: %d completed, %d dead, %d cancelled, %d live; %d deadlocks; %d violations; %v in all",
 		finals.completed, finals.dead, finals.cancelled, finals.live, finals.deadlocks, len(problems)+more, time.Since(started).Round(time.Second))
 	for _, p := range problems {
@@ -92,14 +92,14 @@ func stress(t *testing.T, db *e2e.Database) {
 		t.Errorf("and %d more", more)
 	}
 	require.Zero(t, finals.live, "messages left")
-	if !r.sql().neighbours || *length > time.Minute { // such a run is alone
-		most := 0
+	if !r.sql().serverWide || *length > time.Minute { // such a run is alone
+		limit := 0
 		if per := r.sql().perDeadlock; per > 0 {
-			most = (finals.completed + finals.cancelled + finals.dead) / per
+			limit = (finals.completed + finals.cancelled + finals.dead) / per
 		}
-		require.LessOrEqual(t, finals.deadlocks, most, "deadlocks")
+		require.LessOrEqual(t, finals.deadlocks, limit, "deadlocks")
 	}
-	require.Positive(t, r.looks.Load())
+	require.Positive(t, r.samples.Load())
 	require.Positive(t, r.streams.Load())
 	require.Positive(t, finals.completed)
 	if *length > time.Minute {
@@ -151,13 +151,13 @@ func (r *run) load(d time.Duration) {
 		r.workers.Go(func() { r.streamer(i) })
 	}
 	r.workers.Go(r.redriver)
-	r.workers.Go(r.looker)
+	r.workers.Go(r.sampler)
 	load.Wait()
 	r.ended = time.Now()
 }
 
 // lookAfterLoad checks O9 five seconds after the load ended.
-func (r *run) lookAfterLoad() {
+func (r *run) checkNotStuck() {
 	time.Sleep(time.Until(r.ended.Add(stuckAfter)))
 	for _, line := range r.query(r.sql().stuck) {
 		r.history.Fail("O9", "%v after the load: %s", stuckAfter, line)
@@ -284,14 +284,14 @@ func (r *run) query(text string) []string {
 }
 
 // looker looks into the database every 10 ms: no key has two heads, or two live leases (O1).
-func (r *run) looker() {
+func (r *run) sampler() {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for !r.work.over() {
-		for _, line := range r.query(r.sql().look) {
+		for _, line := range r.query(r.sql().conflicts) {
 			r.history.Fail("O1", "seen in the database: %s", line)
 		}
-		r.looks.Add(1)
+		r.samples.Add(1)
 		<-tick.C
 	}
 }

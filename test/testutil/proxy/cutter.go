@@ -134,10 +134,10 @@ type protocol interface {
 	// statement that it runs, if any; false where no whole message is there.
 	next(pending []byte) (sql string, rest []byte, ok bool)
 	// hear looks at what the database sends, whatever is cut.
-	hear(answer []byte)
+	observe(response []byte)
 	// ended looks at the answer of a statement, piece by piece, and tells when it is whole:
 	// cutting only then proves that the database is through with the statement.
-	ended(answer []byte) bool
+	responseComplete(response []byte) bool
 }
 
 // tap reads along on one connection.
@@ -187,7 +187,7 @@ func (t *tap) request(b []byte) bool {
 			continue
 		}
 		if c.at == BeforeRequest {
-			t.strike(c)
+			t.fire(c)
 			return false
 		}
 		t.mu.Lock()
@@ -197,22 +197,22 @@ func (t *tap) request(b []byte) bool {
 }
 
 // answer looks at what the database sends.
-func (t *tap) answer(b []byte) bool {
+func (t *tap) response(b []byte) bool {
 	t.mu.Lock()
 	c := t.cutting
 	t.mu.Unlock()
 	if c == nil {
-		t.wire.hear(b)
+		t.wire.observe(b)
 		return true
 	}
-	if t.wire.ended(b) {
-		t.strike(c)
+	if t.wire.responseComplete(b) {
+		t.fire(c)
 	}
 	return false
 }
 
 // strike cuts the connection and tells whoever waits for it.
-func (t *tap) strike(c *Cutter) {
+func (t *tap) fire(c *Cutter) {
 	t.link.cut()
 	c.once.Do(func() { close(c.done) })
 }

@@ -11,9 +11,9 @@ import (
 type mysql struct {
 	mu sync.Mutex
 	// preparing is the text whose answer will tell its number.
-	preparing string
-	prepared  map[uint32]string
-	heard     []byte // of the answer that tells it
+	preparing       string
+	prepared        map[uint32]string
+	prepareResponse []byte // of the answer that tells it
 
 	tail []byte
 }
@@ -27,15 +27,15 @@ const (
 	comExecute = 0x17
 )
 
-const packetHead = 4
+const headerSize = 4
 
 // packet is the length of the packet that bytes begin with, head and all; false where it
 // is not whole.
 func packet(b []byte) (size int, whole bool) {
-	if len(b) < packetHead {
+	if len(b) < headerSize {
 		return 0, false
 	}
-	size = packetHead + int(b[0]) + int(b[1])<<8 + int(b[2])<<16
+	size = headerSize + int(b[0]) + int(b[1])<<8 + int(b[2])<<16
 	return size, len(b) >= size
 }
 
@@ -44,7 +44,7 @@ func (m *mysql) next(pending []byte) (sql string, rest []byte, ok bool) {
 	if !whole {
 		return "", pending, false
 	}
-	count, body := pending[3], pending[packetHead:size]
+	count, body := pending[3], pending[headerSize:size]
 	if count == 0 && len(body) > 0 {
 		sql = m.command(body[0], body[1:])
 	}
@@ -54,7 +54,7 @@ func (m *mysql) next(pending []byte) (sql string, rest []byte, ok bool) {
 func (m *mysql) command(kind byte, body []byte) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.preparing, m.heard = "", nil
+	m.preparing, m.prepareResponse = "", nil
 	switch kind {
 	case comQuery:
 		return string(body)
@@ -69,26 +69,26 @@ func (m *mysql) command(kind byte, body []byte) string {
 }
 
 // hear reads the number of a statement that was prepared: it follows the zero of the answer.
-func (m *mysql) hear(answer []byte) {
+func (m *mysql) observe(response []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.preparing == "" {
 		return
 	}
-	m.heard = append(m.heard, answer...)
-	if len(m.heard) < packetHead+5 {
+	m.prepareResponse = append(m.prepareResponse, response...)
+	if len(m.prepareResponse) < headerSize+5 {
 		return
 	}
-	if m.heard[packetHead] == 0 {
-		m.prepared[binary.LittleEndian.Uint32(m.heard[packetHead+1:])] = m.preparing
+	if m.prepareResponse[headerSize] == 0 {
+		m.prepared[binary.LittleEndian.Uint32(m.prepareResponse[headerSize+1:])] = m.preparing
 	}
-	m.preparing, m.heard = "", nil
+	m.preparing, m.prepareResponse = "", nil
 }
 
 // ended: the answer of a statement that commits is one packet, since nothing that writes
 // returns rows.
-func (m *mysql) ended(answer []byte) bool {
-	m.tail = append(m.tail, answer...)
+func (m *mysql) responseComplete(response []byte) bool {
+	m.tail = append(m.tail, response...)
 	_, whole := packet(m.tail)
 	return whole
 }

@@ -65,16 +65,16 @@ func cString(b []byte) (text string, rest []byte) {
 	return string(head), rest
 }
 
-func (*postgres) hear([]byte) {}
+func (*postgres) observe([]byte) {}
 
 // endOfAnswer begins the message ReadyForQuery, which ends every answer; one byte with
 // the state of the transaction follows.
-const endOfAnswer = "Z\x00\x00\x00\x05"
+const readyForQuery = "Z\x00\x00\x00\x05"
 
-func (p *postgres) ended(answer []byte) bool {
-	p.tail = append(p.tail, answer...)
-	if keep := len(endOfAnswer) + 1; len(p.tail) > keep {
+func (p *postgres) responseComplete(response []byte) bool {
+	p.tail = append(p.tail, response...)
+	if keep := len(readyForQuery) + 1; len(p.tail) > keep {
 		p.tail = p.tail[len(p.tail)-keep:]
 	}
-	return bytes.HasPrefix(p.tail, []byte(endOfAnswer))
+	return bytes.HasPrefix(p.tail, []byte(readyForQuery))
 }

@@ -217,13 +217,13 @@ func (p *Proxy) serve(client net.Conn) {
 	}()
 	var copiers sync.WaitGroup
 	copiers.Go(func() { p.copy(server, client, t.request, l) })
-	copiers.Go(func() { p.copy(client, server, t.answer, l) })
+	copiers.Go(func() { p.copy(client, server, t.response, l) })
 	copiers.Wait()
 }
 
 // copy forwards from src to dst. Before each piece is forwarded see looks at it;
 // where see says no, the piece is swallowed.
-func (p *Proxy) copy(dst, src net.Conn, see func([]byte) bool, l *link) {
+func (p *Proxy) copy(dst, src net.Conn, inspect func([]byte) bool, l *link) {
 	buf := make([]byte, 64<<10)
 	for {
 		n, err := src.Read(buf)
@@ -232,7 +232,7 @@ func (p *Proxy) copy(dst, src net.Conn, see func([]byte) bool, l *link) {
 				l.cut()
 				return
 			}
-			if see(buf[:n]) {
+			if inspect(buf[:n]) {
 				if _, werr := dst.Write(buf[:n]); werr != nil {
 					l.cut()
 					return

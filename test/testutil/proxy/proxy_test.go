@@ -51,7 +51,7 @@ func dial(t *testing.T, addr string) net.Conn {
 }
 
 // ask writes a text and reads as much back.
-func ask(t *testing.T, c net.Conn, text string) error {
+func roundTrip(t *testing.T, c net.Conn, text string) error {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(10*time.Second)))
 	if _, err := c.Write([]byte(text)); err != nil {
@@ -68,36 +68,36 @@ func ask(t *testing.T, c net.Conn, text string) error {
 func TestProxyForwardsAndCuts(t *testing.T) {
 	p := proxy.New(t, echo(t))
 	a, b := dial(t, p.Addr()), dial(t, p.Addr())
-	require.NoError(t, ask(t, a, "one"))
-	require.NoError(t, ask(t, b, "two"))
+	require.NoError(t, roundTrip(t, a, "one"))
+	require.NoError(t, roundTrip(t, b, "two"))
 	require.Equal(t, 2, p.Accepted())
 
 	p.Cut()
-	require.Error(t, ask(t, a, "three"))
-	require.Error(t, ask(t, b, "three"))
-	require.NoError(t, ask(t, dial(t, p.Addr()), "four"), "a cut must not keep new connections out")
+	require.Error(t, roundTrip(t, a, "three"))
+	require.Error(t, roundTrip(t, b, "three"))
+	require.NoError(t, roundTrip(t, dial(t, p.Addr()), "four"), "a cut must not keep new connections out")
 	require.Eventually(t, func() bool { return p.Open() == 1 }, 5*time.Second, time.Millisecond)
 }
 
 func TestProxyRefuses(t *testing.T) {
 	p := proxy.New(t, echo(t))
 	old := dial(t, p.Addr())
-	require.NoError(t, ask(t, old, "one"))
+	require.NoError(t, roundTrip(t, old, "one"))
 	p.Refuse(true)
 	// The reset may come so early that the connection is never made.
 	if c, err := new(net.Dialer).DialContext(t.Context(), "tcp", p.Addr()); err == nil {
-		require.Error(t, ask(t, c, "two"))
+		require.Error(t, roundTrip(t, c, "two"))
 		_ = c.Close()
 	}
-	require.NoError(t, ask(t, old, "three"))
+	require.NoError(t, roundTrip(t, old, "three"))
 	p.Refuse(false)
-	require.NoError(t, ask(t, dial(t, p.Addr()), "four"))
+	require.NoError(t, roundTrip(t, dial(t, p.Addr()), "four"))
 }
 
 func TestProxyBlackHoleHoldsBackAndLetsGo(t *testing.T) {
 	p := proxy.New(t, echo(t))
 	c := dial(t, p.Addr())
-	require.NoError(t, ask(t, c, "one"))
+	require.NoError(t, roundTrip(t, c, "one"))
 	p.BlackHole(true)
 	_, err := c.Write([]byte("two"))
 	require.NoError(t, err, "a half-open connection still takes writes")
@@ -178,11 +178,11 @@ func TestCutterCutsBetweenStatementAndAnswer(t *testing.T) {
 			_, err := c.Write(startup())
 			require.NoError(t, err)
 			require.NoError(t, c.SetDeadline(time.Now().Add(10*time.Second)))
-			var answer [6]byte
+			var response [6]byte
 
 			_, err = c.Write(message('Q', "select 1\x00"))
 			require.NoError(t, err)
-			_, err = io.ReadFull(c, answer[:])
+			_, err = io.ReadFull(c, response[:])
 			require.NoError(t, err, "a statement that does not match passes")
 			require.Equal(t, "Qselect 1\x00", <-got)
 
@@ -191,12 +191,12 @@ func TestCutterCutsBetweenStatementAndAnswer(t *testing.T) {
 				_, err = c.Write(m)
 				require.NoError(t, err)
 				if i < len(tc.send)-1 {
-					_, err = io.ReadFull(c, answer[:])
+					_, err = io.ReadFull(c, response[:])
 					require.NoError(t, err)
 					<-got
 				}
 			}
-			_, err = io.ReadFull(c, answer[:])
+			_, err = io.ReadFull(c, response[:])
 			require.Error(t, err, "the answer must not arrive")
 			<-cut.Done()
 			require.Equal(t, "COMMIT", strings.ToUpper(cut.SQL()))
@@ -210,7 +210,7 @@ func TestCutterCutsBetweenStatementAndAnswer(t *testing.T) {
 			_, err = c.Write(append(startup(), message('Q', "commit\x00")...))
 			require.NoError(t, err)
 			require.NoError(t, c.SetDeadline(time.Now().Add(10*time.Second)))
-			_, err = io.ReadFull(c, answer[:])
+			_, err = io.ReadFull(c, response[:])
 			require.NoError(t, err, "a cutter strikes once")
 		})
 	}
@@ -263,9 +263,9 @@ func mysqlDatabase(t *testing.T, got chan<- string) string {
 			}
 			got <- string(body)
 			// In two pieces: a packet need not come whole.
-			answer := mysqlPacket(head[3]+1, "\x00\x07\x00\x00\x00rest")
-			_, _ = c.Write(answer[:6])
-			_, _ = c.Write(answer[6:])
+			response := mysqlPacket(head[3]+1, "\x00\x07\x00\x00\x00rest")
+			_, _ = c.Write(response[:6])
+			_, _ = c.Write(response[6:])
 		}
 	})
 }
@@ -289,23 +289,23 @@ func TestCutterReadsMySQL(t *testing.T) {
 			require.Equal(t, "mysql://u:secret@"+p.Addr()+"/x", through)
 			c := dial(t, p.Addr())
 			require.NoError(t, c.SetDeadline(time.Now().Add(10*time.Second)))
-			say := func(count byte, body string) error {
+			send := func(count byte, body string) error {
 				_, err := c.Write(mysqlPacket(count, body))
 				require.NoError(t, err)
 				_, err = io.ReadFull(c, make([]byte, 13))
 				return err
 			}
 			cut := p.CutAt(tc.at, isCommit)
-			require.NoError(t, say(1, "\x03COMMIT"), "a packet of the login is no statement")
-			require.NoError(t, say(0, "\x03COMMIT"), "no transaction")
+			require.NoError(t, send(1, "\x03COMMIT"), "a packet of the login is no statement")
+			require.NoError(t, send(0, "\x03COMMIT"), "no transaction")
 			for _, body := range tc.send[:len(tc.send)-1] {
-				require.NoError(t, say(0, body))
+				require.NoError(t, send(0, body))
 			}
 			require.False(t, cut.Struck())
 			for range len(tc.send) + 1 {
 				<-got
 			}
-			require.Error(t, say(0, tc.send[len(tc.send)-1]), "the answer must not arrive")
+			require.Error(t, send(0, tc.send[len(tc.send)-1]), "the answer must not arrive")
 			<-cut.Done()
 			if tc.reaches != "" {
 				require.Equal(t, tc.reaches, <-got, "the database has carried it out")

@@ -37,7 +37,7 @@ func MSSQL(t testing.TB) string {
 
 func onMSSQL(t testing.TB, admin, text string) {
 	t.Helper()
-	ctx, cancel := patience()
+	ctx, cancel := adminContext()
 	defer cancel()
 	db, err := sql.Open("sqlserver", admin)
 	if err != nil {

@@ -83,7 +83,7 @@ func MySQLConfig(u *url.URL) *mysql.Config {
 
 func onMySQL(t testing.TB, admin *url.URL, do func(ctx context.Context, conn *sql.Conn) error) {
 	t.Helper()
-	ctx, cancel := patience()
+	ctx, cancel := adminContext()
 	defer cancel()
 	connector, err := mysql.NewConnector(MySQLConfig(admin))
 	if err != nil {

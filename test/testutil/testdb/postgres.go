@@ -23,7 +23,7 @@ func Postgres(t testing.TB) string {
 
 func onPostgres(t testing.TB, admin, sql string) {
 	t.Helper()
-	ctx, cancel := patience()
+	ctx, cancel := adminContext()
 	defer cancel()
 	conn, err := pgx.Connect(ctx, admin)
 	if err != nil {

@@ -64,6 +64,6 @@ func newName() string {
 }
 
 // patience bounds what the making and the removal of a database may take.
-func patience() (context.Context, context.CancelFunc) {
+func adminContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), time.Minute)
 }
