@@ -15,6 +15,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/config"
 	"github.com/queuebox/queuebox/storage/backends"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
@@ -220,7 +221,7 @@ func TestImageAndWorkflowUseTheToolchainOfTheModule(t *testing.T) {
 	require.Regexp(t, `sqlcmd.* -C `, mssql.Services["sqlserver"].Options)
 	for engine, dir := range map[string]string{"mysql": "mysql", "sqlserver": "mssql"} {
 		job := w.Jobs[engine]
-		require.Contains(t, job.Env[testdb.EnvRequire], dir, "a database that does not come fails the job")
+		require.Contains(t, job.Env[need.EnvRequire], dir, "a database that does not come fails the job")
 		for _, service := range job.Services {
 			require.Contains(t, service.Options, "SELECT 1", engine)
 		}

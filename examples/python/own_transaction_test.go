@@ -14,7 +14,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
-	"github.com/queuebox/queuebox/test/testutil/pythontest"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // interpreter finds a Python with a module.
@@ -25,7 +25,7 @@ func interpreter(t *testing.T, module, install string) string {
 			return candidate
 		}
 	}
-	pythontest.Missing(t, "no python3 with "+module+" here: apt-get install "+install)
+	need.Missing(t, "python", "no python3 with "+module+" here: apt-get install "+install)
 	return ""
 }
 

@@ -21,6 +21,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/pythontest"
 )
 
@@ -31,12 +32,12 @@ func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 func TestStubsAreCurrent(t *testing.T) {
 	for _, tool := range []string{"protoc", "grpc_python_plugin"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			pythontest.Missing(t, "no "+tool+" here: apt-get install protobuf-compiler libprotobuf-dev protobuf-compiler-grpc")
+			need.Missing(t, "python", "no "+tool+" here: apt-get install protobuf-compiler libprotobuf-dev protobuf-compiler-grpc")
 		}
 	}
 	out, err := exec.CommandContext(t.Context(), "../../scripts/generate-python", "--check").CombinedOutput()
 	if err != nil && strings.Contains(string(out), "needs protoc 3.21") {
-		pythontest.Missing(t, string(out))
+		need.Missing(t, "python", string(out))
 	}
 	require.NoError(t, err, "%s", out)
 }

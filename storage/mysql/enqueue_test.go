@@ -27,9 +27,9 @@ func TestD8TheInsertIsItsOwnTransaction(t *testing.T) {
 	}
 	require.ErrorIs(t, send(proxy.BeforeRequest, "INSERT INTO message"), storage.ErrOutcomeUnknown)
 	require.Equal(t, "0", stored())
-	require.ErrorIs(t, send(proxy.BeforeAnswer, "INSERT INTO message"), storage.ErrOutcomeUnknown)
+	require.ErrorIs(t, send(proxy.BeforeResponse, "INSERT INTO message"), storage.ErrOutcomeUnknown)
 	require.Equal(t, "2", stored(), "both or none (E9), and once")
-	require.NoError(t, send(proxy.BeforeAnswer, "STRAIGHT_JOIN queue"))
+	require.NoError(t, send(proxy.BeforeResponse, "STRAIGHT_JOIN queue"))
 	require.Equal(t, "4", stored())
 }
 

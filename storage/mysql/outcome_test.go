@@ -19,7 +19,7 @@ import (
 // through opens a store whose connections go through a proxy.
 func through(t *testing.T, d *database) (storage.Store, *proxy.Proxy) {
 	t.Helper()
-	p, by := proxy.Before(t, d.url)
+	p, by := proxy.ForURL(t, d.url)
 	return open(t, mysql.Config{URL: by}), p
 }
 
@@ -46,7 +46,7 @@ func TestD8LostAnswerToCommitIsUnknown(t *testing.T) {
 		at   proxy.Moment
 		then storage.ItemStatus
 	}{
-		{"committed", proxy.BeforeAnswer, storage.ItemAlreadySettled},
+		{"committed", proxy.BeforeResponse, storage.ItemAlreadySettled},
 		{"not committed", proxy.BeforeRequest, storage.ItemApplied},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -67,7 +67,7 @@ func TestD8LostAnswerToCommitIsUnknown(t *testing.T) {
 			_, err = s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, IdempotencyKey: "key"}}})
 			require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
 			struck(t, cut)
-			want := map[proxy.Moment]int{proxy.BeforeAnswer: 1, proxy.BeforeRequest: 0}[c.at]
+			want := map[proxy.Moment]int{proxy.BeforeResponse: 1, proxy.BeforeRequest: 0}[c.at]
 			require.Equal(t, strconv.Itoa(want), d.lines(t, "SELECT COUNT(*) FROM message WHERE queue_id = ?", q.ID)[0], "once at most")
 		})
 	}
@@ -79,7 +79,7 @@ func TestD8BrokenBeforeTheCommitIsRunAgain(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
 	q := queue(t, s, "broken")
-	for _, at := range []proxy.Moment{proxy.BeforeRequest, proxy.BeforeAnswer} {
+	for _, at := range []proxy.Moment{proxy.BeforeRequest, proxy.BeforeResponse} {
 		for _, text := range []string{"START TRANSACTION", "INSERT INTO message"} {
 			before := d.lines(t, "SELECT COUNT(*) FROM message")[0]
 			cut := p.CutAt(at, func(st proxy.Statement) bool { return strings.Contains(st.SQL, text) })
@@ -99,7 +99,7 @@ func TestD3Unreachable(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
 	q := queue(t, s, "away")
-	cut := p.CutAt(proxy.BeforeAnswer, func(st proxy.Statement) bool { return strings.Contains(st.SQL, "FROM queue") })
+	cut := p.CutAt(proxy.BeforeResponse, func(st proxy.Statement) bool { return strings.Contains(st.SQL, "FROM queue") })
 	_, err := s.GetQueueByID(t.Context(), q.ID)
 	require.NoError(t, err, "the read ran again on another connection")
 	struck(t, cut)

@@ -18,7 +18,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
-	"github.com/queuebox/queuebox/test/testutil/testdb"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // private is a server of a test's own, which can be started with any option, stopped and
@@ -35,10 +35,7 @@ func newPrivate(t *testing.T) *private {
 	t.Helper()
 	bin := os.Getenv("QUEUEBOX_TEST_MARIADBD")
 	if bin == "" {
-		if testdb.Required("mysql") && os.Getenv(testdb.EnvMySQL) == "" {
-			t.Fatal("mysql is required, but QUEUEBOX_TEST_MARIADBD is not set")
-		}
-		t.Skip("SKIPPED without QUEUEBOX_TEST_MARIADBD (run the tests under scripts/with-mariadb)")
+		need.Missing(t, "mariadbd", "set QUEUEBOX_TEST_MARIADBD or use scripts/with-mariadb")
 	}
 	install, err := exec.LookPath("mariadb-install-db")
 	require.NoError(t, err)

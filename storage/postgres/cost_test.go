@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // counter counts statements of a database by pg_stat_statements.
@@ -20,7 +21,7 @@ func newCounter(t *testing.T, d *database) counter {
 	t.Helper()
 	have := d.lines(t, "SELECT current_setting('shared_preload_libraries')")
 	if !strings.Contains(have[0], "pg_stat_statements") {
-		t.Skip("SKIPPED: the server has not loaded pg_stat_statements, so statements cannot be counted")
+		need.Missing(t, "pg_stat_statements", "add it to shared_preload_libraries")
 	}
 	d.exec(t, "CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
 	return counter{d: d}

@@ -289,7 +289,7 @@ func TestD8LostAnswerIsUnknown(t *testing.T) {
 	enqueue(t, s, q.ID, 1)
 	claimed := claim(t, s, q.ID, 1, time.Hour)
 	_ = settle(t, s, storage.Settlement{Ref: claimed[0].Message.Ref, Action: storage.ActionComplete}) // prepares the statement on the connection
-	cut := p.CutAt(proxy.BeforeAnswer, func(st proxy.Statement) bool { return strings.Contains(st.SQL, "removed AS") })
+	cut := p.CutAt(proxy.BeforeResponse, func(st proxy.Statement) bool { return strings.Contains(st.SQL, "removed AS") })
 	_, err := s.Settle(t.Context(), storage.SettleParams{Items: completions(claimed)})
 	require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
 	await(t, cut.Done(), "the cut")
@@ -302,7 +302,7 @@ func TestD3Unreachable(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
 	q := queue(t, s, "away")
-	p.CutAt(proxy.BeforeAnswer, func(st proxy.Statement) bool { return strings.Contains(st.SQL, "FROM queuebox.queue q") })
+	p.CutAt(proxy.BeforeResponse, func(st proxy.Statement) bool { return strings.Contains(st.SQL, "FROM queuebox.queue q") })
 	_, err := s.GetQueueByID(t.Context(), q.ID)
 	require.NoError(t, err, "the read ran again on another connection")
 	p.Disarm()

@@ -20,6 +20,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
 	"github.com/queuebox/queuebox/storage/storagetest"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // W6: everything works without a session, with the settings of each transaction inside it.
@@ -32,10 +33,7 @@ func TestW6TransactionModeWithoutPooler(t *testing.T) {
 // database of d, and returns the URL of it.
 func pgbouncer(t *testing.T, d *database) string {
 	t.Helper()
-	binary, err := exec.LookPath("pgbouncer")
-	if err != nil {
-		t.Skip("SKIPPED: pgbouncer is not installed, so the transaction-mode pooler is not tested")
-	}
+	binary := need.Program(t, "pgbouncer")
 	u, err := url.Parse(d.url)
 	require.NoError(t, err)
 	dir := t.TempDir()

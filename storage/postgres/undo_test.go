@@ -32,7 +32,7 @@ func TestC10AClaimThatFailsHalfwayLeavesNothingLeased(t *testing.T) {
 	cut := p.CutAt(proxy.BeforeRequest, func(st proxy.Statement) bool { return strings.Contains(st.SQL, "replayed = true") })
 	_, err = s.Claim(t.Context(), both)
 	require.Error(t, err)
-	require.True(t, cut.Struck())
+	require.True(t, cut.Fired())
 	for i, item := range items {
 		now := d.row(t, item.Ref)
 		require.Equal(t, "0", now["state"], "pending again")

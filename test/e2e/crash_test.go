@@ -317,7 +317,7 @@ func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would disturb t
 			time.Sleep(time.Duration(rnd.IntN(250)) * time.Millisecond)
 			victim := i % len(servers)
 			if db.Proxied && i%3 != 0 {
-				cut := proxies[victim].CutAt(proxy.BeforeAnswer, proxy.Statement.Commits)
+				cut := proxies[victim].CutAt(proxy.BeforeResponse, proxy.Statement.Commits)
 				select {
 				case <-cut.Done():
 					inCommit++

@@ -25,7 +25,7 @@ var storageUnavailable = Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILA
 // proxied puts a proxy before the database of a server.
 func proxied(t *testing.T, db *Database) (*proxy.Proxy, *Database) {
 	t.Helper()
-	p, through := proxy.Before(t, db.URL)
+	p, through := proxy.ForURL(t, db.URL)
 	return p, &Database{Engine: db.Engine, URL: through}
 }
 
@@ -315,13 +315,13 @@ func commitCut(t *testing.T, db *Database) {
 	_, err := complete(t, c, "q", claimOne(t, c, "q", time.Minute))
 	require.NoError(t, err)
 
-	for name, at := range map[string]proxy.Moment{"before the answer": proxy.BeforeAnswer, "before the request": proxy.BeforeRequest} {
+	for name, at := range map[string]proxy.Moment{"before the answer": proxy.BeforeResponse, "before the request": proxy.BeforeRequest} {
 		// cut arms the proxy, makes the call that it will strike and returns its error. The call
 		// is told by a text of its transaction: what the server writes by itself must not
 		// take the blow.
 		cut := func(t *testing.T, text string, call func() error) error {
 			t.Helper()
-			cutter := p.CutAt(at, func(s proxy.Statement) bool { return s.Commits() && s.Holds(text) })
+			cutter := p.CutAt(at, func(s proxy.Statement) bool { return s.Commits() && s.Contains(text) })
 			defer p.Disarm()
 			err := call()
 			select {
@@ -333,7 +333,7 @@ func commitCut(t *testing.T, db *Database) {
 		}
 		// committed tells what the repeat must say: whether the first call had been carried
 		// out. A request that was lost may have been sent again by the server itself.
-		committed := at == proxy.BeforeAnswer
+		committed := at == proxy.BeforeResponse
 		check := func(t *testing.T, first error, repeated bool) {
 			t.Helper()
 			if committed {

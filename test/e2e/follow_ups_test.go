@@ -182,7 +182,7 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would d
 			time.Sleep(time.Duration(rnd.IntN(200)) * time.Millisecond)
 			victim := kills % len(servers)
 			if db.Proxied && kills%3 != 0 {
-				cut := proxies[victim].CutAt(proxy.BeforeAnswer, proxy.Statement.Commits)
+				cut := proxies[victim].CutAt(proxy.BeforeResponse, proxy.Statement.Commits)
 				select {
 				case <-cut.Done():
 					cuts++

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
@@ -211,13 +212,7 @@ func listenUp(t *testing.T, s *Server) float64 {
 
 // TestW6TransactionModePooler runs the server through PgBouncer.
 func TestW6TransactionModePooler(t *testing.T) {
-	path, err := exec.LookPath("pgbouncer")
-	if err != nil {
-		path = "/usr/sbin/pgbouncer"
-		if _, err := os.Stat(path); err != nil {
-			t.Skip("pgbouncer is not installed (Debian: apt-get install pgbouncer)")
-		}
-	}
+	path := need.Program(t, "pgbouncer")
 	db := Postgres(t)
 	pooled := startPgBouncer(t, path, db)
 	for name, args := range map[string][]string{

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/test/testutil/testdb"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // Statements counts the statements that sessions of one database run, BEGIN and COMMIT
@@ -24,10 +24,7 @@ func CountStatements(tb testing.TB, db *Database) *Statements {
 	}
 	conn := db.Open(tb)
 	if loaded := Rows(tb, conn, `SHOW shared_preload_libraries`); !strings.Contains(loaded[0], "pg_stat_statements") {
-		if testdb.Required(EnginePostgres) {
-			tb.Fatal("pg_stat_statements is not in shared_preload_libraries")
-		}
-		tb.Skip("SKIPPED: pg_stat_statements is not in shared_preload_libraries")
+		need.Missing(tb, "pg_stat_statements", "add it to shared_preload_libraries")
 	}
 	if _, err := conn.ExecContext(tb.Context(), `CREATE EXTENSION IF NOT EXISTS pg_stat_statements`); err != nil {
 		tb.Fatal(err)

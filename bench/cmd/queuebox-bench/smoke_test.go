@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,16 +16,15 @@ import (
 
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/host"
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/report"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // programs are this one and the server, built once for all tests.
 func programs(t *testing.T) (bench, server string) {
 	t.Helper()
+	need.Slow(t, "runs the comparison benchmark")
 	if _, err := host.BinDir(); err != nil {
-		if slices.Contains(strings.Split(os.Getenv("QUEUEBOX_TEST_REQUIRE"), ","), "postgres") {
-			t.Fatalf("postgres is required by QUEUEBOX_TEST_REQUIRE, but %v", err)
-		}
-		t.Skipf("SKIPPED without postgres: %v", err)
+		need.Missing(t, "postgres", err.Error())
 	}
 	dir := t.TempDir()
 	bench = filepath.Join(dir, "queuebox-bench")

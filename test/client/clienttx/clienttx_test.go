@@ -258,7 +258,7 @@ func onMySQL(t *testing.T, test func(t *testing.T, w *world)) {
 			require.NoError(t, err)
 			return connector
 		}
-		cut, through := proxy.Before(t, databaseURL)
+		cut, through := proxy.ForURL(t, databaseURL)
 		w := onServer(t, store, connect(through), connect(databaseURL))
 		w.cut = cut
 		test(t, w)
@@ -521,7 +521,7 @@ func TestD8_ACommitWithoutAnAnswer(t *testing.T) {
 	for _, when := range []struct {
 		name  string
 		point proxy.Moment
-	}{{"it was committed", proxy.BeforeAnswer}, {"it was not", proxy.BeforeRequest}} {
+	}{{"it was committed", proxy.BeforeResponse}, {"it was not", proxy.BeforeRequest}} {
 		t.Run(when.name, func(t *testing.T) {
 			answered := func(t *testing.T, w *world) {
 				t.Helper()
@@ -536,8 +536,8 @@ func TestD8_ACommitWithoutAnAnswer(t *testing.T) {
 				})
 				require.NoError(t, err)
 				// The commit was cut off: the work ran again, or a second mark found that it must not.
-				require.Equal(t, map[proxy.Moment]int32{proxy.BeforeAnswer: 1, proxy.BeforeRequest: 2}[when.point], runs.Load())
-				require.Equal(t, when.point == proxy.BeforeAnswer, got.AlreadySettled)
+				require.Equal(t, map[proxy.Moment]int32{proxy.BeforeResponse: 1, proxy.BeforeRequest: 2}[when.point], runs.Load())
+				require.Equal(t, when.point == proxy.BeforeResponse, got.AlreadySettled)
 				require.Equal(t, 1, w.count(t, "invoice"))
 				require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, w.state(t, id))
 			}

@@ -14,9 +14,9 @@ type Moment int
 const (
 	// BeforeRequest: the statement never reaches the database.
 	BeforeRequest Moment = iota + 1
-	// BeforeAnswer: the database has carried the statement out, committed where it
+	// BeforeResponse: the database has carried the statement out, committed where it
 	// stands alone or is a COMMIT, and the client never hears of it.
-	BeforeAnswer
+	BeforeResponse
 )
 
 // Statement is one that a client sent.
@@ -29,7 +29,7 @@ type Statement struct {
 }
 
 // Holds tells whether a text stands in the statement, or in an earlier one of its transaction.
-func (s Statement) Holds(text string) bool {
+func (s Statement) Contains(text string) bool {
 	holds := func(sql string) bool { return strings.Contains(sql, text) }
 	return holds(s.SQL) || slices.ContainsFunc(s.Earlier, holds)
 }
@@ -86,7 +86,7 @@ type Cutter struct {
 func (c *Cutter) Done() <-chan struct{} { return c.done }
 
 // Struck tells whether the cut has been made.
-func (c *Cutter) Struck() bool {
+func (c *Cutter) Fired() bool {
 	select {
 	case <-c.done:
 		return true

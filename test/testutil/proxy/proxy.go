@@ -51,7 +51,7 @@ func (l *link) cut() {
 
 // Before starts a proxy before the database of a URL and returns the URL that leads through
 // it; the proxy ends with the test.
-func Before(tb testing.TB, raw string) (p *Proxy, through string) {
+func ForURL(tb testing.TB, raw string) (p *Proxy, through string) {
 	tb.Helper()
 	u, err := url.Parse(raw)
 	if err != nil {

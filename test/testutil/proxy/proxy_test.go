@@ -160,15 +160,15 @@ func database(t *testing.T, got chan<- string) string {
 	})
 }
 
-func TestCutterCutsBetweenStatementAndAnswer(t *testing.T) {
+func TestCutterCutsBetweenStatementAndResponse(t *testing.T) {
 	isCommit := func(s proxy.Statement) bool { return strings.EqualFold(s.SQL, "commit") }
 	for name, tc := range map[string]struct {
 		at      proxy.Moment
 		send    [][]byte
 		reaches string
 	}{
-		"a simple query, before its answer":       {proxy.BeforeAnswer, [][]byte{message('Q', "commit\x00")}, "Qcommit\x00"},
-		"a prepared statement, before its answer": {proxy.BeforeAnswer, [][]byte{message('P', "s1\x00COMMIT\x00\x00\x00"), message('B', "\x00s1\x00\x00\x00")}, "B\x00s1\x00\x00\x00"},
+		"a simple query, before its answer":       {proxy.BeforeResponse, [][]byte{message('Q', "commit\x00")}, "Qcommit\x00"},
+		"a prepared statement, before its answer": {proxy.BeforeResponse, [][]byte{message('P', "s1\x00COMMIT\x00\x00\x00"), message('B', "\x00s1\x00\x00\x00")}, "B\x00s1\x00\x00\x00"},
 		"a simple query, before the request":      {proxy.BeforeRequest, [][]byte{message('Q', "commit\x00")}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -216,11 +216,11 @@ func TestCutterCutsBetweenStatementAndAnswer(t *testing.T) {
 	}
 }
 
-func TestStatementHolds(t *testing.T) {
+func TestStatementContains(t *testing.T) {
 	st := proxy.Statement{SQL: "COMMIT", InTransaction: true, Earlier: []string{"SELECT 1", "INSERT INTO t VALUES (1)"}}
-	require.True(t, st.Holds("INSERT INTO t"))
-	require.True(t, st.Holds("COMMIT"))
-	require.False(t, st.Holds("INSERT INTO u"))
+	require.True(t, st.Contains("INSERT INTO t"))
+	require.True(t, st.Contains("COMMIT"))
+	require.False(t, st.Contains("INSERT INTO u"))
 }
 
 func TestStatementCommits(t *testing.T) {
@@ -272,20 +272,20 @@ func mysqlDatabase(t *testing.T, got chan<- string) string {
 
 func TestCutterReadsMySQL(t *testing.T) {
 	isCommit := func(s proxy.Statement) bool {
-		return strings.EqualFold(s.SQL, "commit") && s.InTransaction && s.Holds("INSERT")
+		return strings.EqualFold(s.SQL, "commit") && s.InTransaction && s.Contains("INSERT")
 	}
 	for name, tc := range map[string]struct {
 		at      proxy.Moment
 		send    []string
 		reaches string
 	}{
-		"a query, before its answer":              {proxy.BeforeAnswer, []string{"\x03START TRANSACTION", "\x03INSERT", "\x03COMMIT"}, "\x03COMMIT"},
+		"a query, before its answer":              {proxy.BeforeResponse, []string{"\x03START TRANSACTION", "\x03INSERT", "\x03COMMIT"}, "\x03COMMIT"},
 		"a query, before the request":             {proxy.BeforeRequest, []string{"\x03START TRANSACTION", "\x03INSERT", "\x03COMMIT"}, ""},
-		"a prepared statement, before its answer": {proxy.BeforeAnswer, []string{"\x03BEGIN", "\x03INSERT", "\x16commit", "\x17\x07\x00\x00\x00"}, "\x17\x07\x00\x00\x00"},
+		"a prepared statement, before its answer": {proxy.BeforeResponse, []string{"\x03BEGIN", "\x03INSERT", "\x16commit", "\x17\x07\x00\x00\x00"}, "\x17\x07\x00\x00\x00"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := make(chan string, 10)
-			p, through := proxy.Before(t, "mysql://u:secret@"+mysqlDatabase(t, got)+"/x")
+			p, through := proxy.ForURL(t, "mysql://u:secret@"+mysqlDatabase(t, got)+"/x")
 			require.Equal(t, "mysql://u:secret@"+p.Addr()+"/x", through)
 			c := dial(t, p.Addr())
 			require.NoError(t, c.SetDeadline(time.Now().Add(10*time.Second)))
@@ -301,7 +301,7 @@ func TestCutterReadsMySQL(t *testing.T) {
 			for _, body := range tc.send[:len(tc.send)-1] {
 				require.NoError(t, send(0, body))
 			}
-			require.False(t, cut.Struck())
+			require.False(t, cut.Fired())
 			for range len(tc.send) + 1 {
 				<-got
 			}

@@ -2,11 +2,10 @@
 package pythontest
 
 import (
-	"os"
 	"os/exec"
-	"slices"
-	"strings"
 	"testing"
+
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // Find returns an interpreter with grpcio and protobuf, or ends the test by Missing.
@@ -17,15 +16,6 @@ func Find(tb testing.TB) string {
 			return candidate
 		}
 	}
-	Missing(tb, "no python3 with grpcio here: apt-get install python3-grpcio")
+	need.Missing(tb, "python", "install python3 with grpcio (Debian: python3-grpcio)")
 	return ""
-}
-
-// Missing skips the test out loud, or fails it where QUEUEBOX_TEST_REQUIRE names python.
-func Missing(tb testing.TB, what string) {
-	tb.Helper()
-	if slices.Contains(strings.Split(os.Getenv("QUEUEBOX_TEST_REQUIRE"), ","), "python") {
-		tb.Fatal(what)
-	}
-	tb.Skip(what)
 }

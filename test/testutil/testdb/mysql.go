@@ -16,7 +16,7 @@ import (
 // returns its URL, in the form of --storage. The database goes away with t.
 func MySQL(t testing.TB) string {
 	t.Helper()
-	u := server(t, "mysql", EnvMySQL, " (run the tests under scripts/with-mariadb)")
+	u := server(t, "mysql", EnvMySQL, " or use scripts/with-mariadb")
 	admin, name := *u, newName()
 	onMySQL(t, &admin, func(ctx context.Context, conn *sql.Conn) error {
 		_, err := conn.ExecContext(ctx, "CREATE DATABASE "+name)

@@ -10,7 +10,7 @@ import (
 // it. The database goes away with t.
 func Postgres(t testing.TB) string {
 	t.Helper()
-	u := server(t, "postgres", EnvPostgres, " (run the tests under scripts/with-postgres)")
+	u := server(t, "postgres", EnvPostgres, " or use scripts/with-postgres")
 	admin, name := u.String(), newName()
 	onPostgres(t, admin, "CREATE DATABASE "+name+" TEMPLATE template0 ENCODING 'UTF8'")
 	t.Cleanup(func() {

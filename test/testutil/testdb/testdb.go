@@ -8,10 +8,10 @@ import (
 	"encoding/hex"
 	"net/url"
 	"os"
-	"slices"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // The environment that the tests read.
@@ -24,30 +24,14 @@ const (
 	EnvMySQL = "QUEUEBOX_TEST_MYSQL"
 	// EnvMSSQL holds the URL of a sysadmin of a SQL Server, in the form of --storage.
 	EnvMSSQL = "QUEUEBOX_TEST_MSSQL"
-	// EnvRequire lists the engines whose absence is a failure, not a skip.
-	EnvRequire = "QUEUEBOX_TEST_REQUIRE"
 )
-
-// Required tells whether the tests of an engine must not be skipped.
-func Required(engine string) bool {
-	return slices.Contains(strings.Split(os.Getenv(EnvRequire), ","), engine)
-}
-
-// missing skips the test out loud, or fails it where the engine is required.
-func missing(t testing.TB, engine, reason string) {
-	t.Helper()
-	if Required(engine) {
-		t.Fatalf("%s is required by %s, but %s", engine, EnvRequire, reason)
-	}
-	t.Skipf("SKIPPED without %s: %s", engine, reason)
-}
 
 // server reads the URL of the server of an engine. Without one the test ends here.
 func server(t testing.TB, engine, variable, hint string) *url.URL {
 	t.Helper()
 	raw := os.Getenv(variable)
 	if raw == "" {
-		missing(t, engine, variable+" is not set"+hint)
+		need.Missing(t, engine, "set "+variable+hint)
 	}
 	u, err := url.Parse(raw)
 	if err != nil {
