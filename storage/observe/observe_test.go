@@ -18,19 +18,19 @@ import (
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
-func open(t *testing.T) (*Store, *faults.Store, *prometheus.Registry) {
+func open(t *testing.T) (storage.Store, *faults.Store, *prometheus.Registry) {
 	t.Helper()
 	inner, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queuebox.db")})
 	require.NoError(t, err)
-	broken := faults.Wrap(inner)
+	faulty := faults.Wrap(inner)
 	reg := prometheus.NewRegistry()
-	s, err := New(broken, reg)
+	s, err := New(faulty, reg)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
-	return s, broken, reg
+	return s, faulty, reg
 }
 
-// count is the number of calls of a method with a result.
+// count returns the number of calls recorded with the given labels.
 func count(t *testing.T, reg *prometheus.Registry, method, result string) uint64 {
 	t.Helper()
 	families, err := reg.Gather()
@@ -44,8 +44,8 @@ func count(t *testing.T, reg *prometheus.Registry, method, result string) uint64
 	return 0
 }
 
-func TestResultsAreTold(t *testing.T) {
-	s, broken, reg := open(t)
+func TestResultLabels(t *testing.T) {
+	s, faulty, reg := open(t)
 	require.Zero(t, count(t, reg, "Now", "ok"), "series begin at zero")
 	_, err := s.Now(t.Context())
 	require.NoError(t, err)
@@ -58,18 +58,17 @@ func TestResultsAreTold(t *testing.T) {
 		"unknown":     {Cut: true, Times: 1},
 		"error":       {Err: errors.New("a defect"), Times: 1},
 	} {
-		broken.Inject(faults.Settle, fault)
+		faulty.Inject(faults.Settle, fault)
 		_, err = s.Settle(t.Context(), storage.SettleParams{})
 		require.Error(t, err)
 		require.EqualValues(t, 1, count(t, reg, "Settle", result))
 	}
 }
 
-// TestEveryMethodIsMeasured calls each method of the interface that can fail.
 func TestEveryMethodIsMeasured(t *testing.T) {
-	s, broken, reg := open(t)
-	broken.Inject(faults.Any, faults.Fault{Refuse: true})
-	v := reflect.ValueOf(storage.Store(s))
+	s, faulty, reg := open(t)
+	faulty.Inject(faults.Any, faults.Fault{Refuse: true})
+	v := reflect.ValueOf(s)
 	measured := 0
 	for i := range v.NumMethod() {
 		name := v.Type().Method(i).Name
@@ -87,7 +86,6 @@ func TestEveryMethodIsMeasured(t *testing.T) {
 		require.EqualValues(t, 1, count(t, reg, name, "unavailable"), name)
 		measured++
 	}
-	require.Len(t, methods, measured)
 	families, err := reg.Gather()
 	require.NoError(t, err)
 	require.Len(t, families[0].GetMetric(), 5*measured, "one series for each method and result")

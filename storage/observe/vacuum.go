@@ -6,22 +6,22 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// vacuum tells what the storage has vacuumed, where it does: asked when the metrics are read.
+// vacuum collects the store's vacuum statistics at scrape time.
 type vacuum struct {
-	store                                       storage.Vacuumer // nil where it does not
+	store                                       storage.Vacuumer // nil if the backend does not vacuum
 	total, seconds, last, allowed, dead, oldest *prometheus.Desc
 }
 
 func newVacuum(next storage.Store) *vacuum {
 	v := &vacuum{
-		total:   prometheus.NewDesc("queuebox_vacuums_total", "Vacuums of tables that this server made, by result.", []string{"result"}, nil),
-		seconds: prometheus.NewDesc("queuebox_vacuum_seconds_total", "Time that they took.", nil, nil),
+		total:   prometheus.NewDesc("queuebox_vacuums_total", "Table vacuums run by this replica, by result.", []string{"result"}, nil),
+		seconds: prometheus.NewDesc("queuebox_vacuum_seconds_total", "Time this replica spent vacuuming.", nil, nil),
 		last: prometheus.NewDesc("queuebox_vacuum_last_timestamp_seconds",
-			"When the last one was done, in seconds since 1970; 0 where none was.", nil, nil),
-		allowed: prometheus.NewDesc("queuebox_vacuum_tables", "Tables that the role of this server may vacuum.", nil, nil),
-		dead:    prometheus.NewDesc("queuebox_vacuum_dead_rows", "Dead rows of those tables, as was seen last.", nil, nil),
+			"Unix time of the last completed vacuum, or 0 if there was none.", nil, nil),
+		allowed: prometheus.NewDesc("queuebox_vacuum_tables", "Tables that the database role is allowed to vacuum.", nil, nil),
+		dead:    prometheus.NewDesc("queuebox_vacuum_dead_rows", "Dead rows in vacuumable tables at the last check.", nil, nil),
 		oldest: prometheus.NewDesc("queuebox_vacuum_oldest_snapshot_seconds",
-			"For how long the transaction has been open whose snapshot keeps dead rows, as was seen last; 0 where none is seen.", nil, nil),
+			"Age of the oldest transaction that prevents dead row removal, at the last check; 0 if none is visible.", nil, nil),
 	}
 	v.store, _ = next.(storage.Vacuumer)
 	return v
@@ -40,7 +40,7 @@ func (v *vacuum) Collect(ch chan<- prometheus.Metric) {
 	if v.store != nil {
 		st = v.store.Vacuums()
 	}
-	for result, n := range map[string]int64{"done": st.Done, "in_vain": st.Ineffective, "timed_out": st.TimedOut, "failed": st.Failed} {
+	for result, n := range map[string]int64{"done": st.Done, "ineffective": st.Ineffective, "timed_out": st.TimedOut, "failed": st.Failed} {
 		ch <- prometheus.MustNewConstMetric(v.total, prometheus.CounterValue, float64(n), result)
 	}
 	ch <- prometheus.MustNewConstMetric(v.seconds, prometheus.CounterValue, st.Duration.Seconds())

@@ -1,14 +1,11 @@
-// Package faults is a [storage.Store] around another one that breaks on purpose.
-// Tests use it to see what a caller does when the database is away, when the
-// answer to a commit is lost, or when a call is slow. It never reaches a binary.
-//
-// Nothing fails until a test says so:
+// Package faults injects failures into a [storage.Store], so that tests can simulate an outage, a
+// lost commit response or a slow call. For example,
 //
 //	s := faults.Wrap(inner)
 //	s.Inject(faults.Settle, faults.Fault{Lose: true, Times: 1})
 //
-// makes the next Settle do its work and then answer
-// [storage.ErrOutcomeUnknown], as a connection does that broke during COMMIT.
+// makes the next Settle commit and then return [storage.ErrOutcomeUnknown], as if the connection
+// had dropped during COMMIT.
 package faults
 
 import (
@@ -18,84 +15,83 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/intercept"
 )
 
-// Method names a method of [storage.Store].
+// Method is the name of a [storage.Store] method.
 type Method string
 
-// The methods that can be broken. [Any] stands for all of them; a fault of the
-// method itself goes first.
+// Methods that accept faults. [Any] matches all of them, but a fault injected for a specific
+// method takes precedence.
 const (
-	Any          Method = "any"
-	Enqueue      Method = "enqueue"
-	Claim        Method = "claim"
-	Unclaim      Method = "give back"
-	ProbeReady   Method = "first ready"
-	Renew        Method = "renew"
-	Settle       Method = "settle"
-	CheckClaims  Method = "look"
-	Notify       Method = "notify"
-	Listen       Method = "listen"
-	Now          Method = "now"
-	Ready        Method = "ready"
-	Maintain     Method = "maintain"
-	CreateQueue  Method = "create queue"
-	GetQueue     Method = "get queue"
-	GetQueueByID Method = "get queue by id"
-	ListQueues   Method = "list queues"
-	UpdateQueue  Method = "update queue"
-	SetPaused    Method = "set paused"
-	QueueStats   Method = "queue stats"
-	StoredStats  Method = "stored stats"
-	Count        Method = "count"
-	Blocked      Method = "blocked"
-	GetMessage   Method = "get message"
-	ListMessages Method = "list messages"
-	Sweep        Method = "sweep"
-	Retain       Method = "retain"
-	Cancel       Method = "cancel"
-	SweepKeys    Method = "sweep keys"
-	Explain      Method = "explain"
-	Revoke       Method = "revoke"
-	Redrive      Method = "redrive"
-	Purge        Method = "purge"
-	Ingest       Method = "place"
-	Finish       Method = "finish"
+	Any          Method = "Any"
+	Enqueue      Method = "Enqueue"
+	Claim        Method = "Claim"
+	Unclaim      Method = "Unclaim"
+	ProbeReady   Method = "ProbeReady"
+	Renew        Method = "Renew"
+	Settle       Method = "Settle"
+	CheckClaims  Method = "CheckClaims"
+	Notify       Method = "Notify"
+	Listen       Method = "Listen"
+	Now          Method = "Now"
+	Ready        Method = "Ready"
+	Maintain     Method = "Maintain"
+	CreateQueue  Method = "CreateQueue"
+	GetQueue     Method = "GetQueue"
+	GetQueueByID Method = "GetQueueByID"
+	ListQueues   Method = "ListQueues"
+	UpdateQueue  Method = "UpdateQueue"
+	SetPaused    Method = "SetPaused"
+	QueueStats   Method = "QueueStats"
+	StoredStats  Method = "StoredStats"
+	Count        Method = "Count"
+	Blocked      Method = "Blocked"
+	GetMessage   Method = "GetMessage"
+	ListMessages Method = "ListMessages"
+	Sweep        Method = "Sweep"
+	Retain       Method = "Retain"
+	Cancel       Method = "Cancel"
+	SweepKeys    Method = "SweepKeys"
+	Explain      Method = "Explain"
+	Revoke       Method = "Revoke"
+	Redrive      Method = "Redrive"
+	Purge        Method = "Purge"
+	Ingest       Method = "Ingest"
+	Finish       Method = "Finish"
 )
 
-// Fault is what happens to a call. The parts are applied in the order of the
-// fields; the zero Fault changes nothing.
+// Fault describes how a call fails. The zero Fault has no effect.
 type Fault struct {
-	// After lets that many calls pass first.
+	// After is the number of calls to let through before the fault applies.
 	After int
-	// Times is the number of calls that it strikes; 0 strikes until it is cleared.
+	// Times is the number of calls to affect; 0 means all calls until the fault is cleared.
 	Times int
-	// Delay waits before the real call, or until the ctx of the call ends.
+	// Delay sleeps before forwarding the call. The sleep ends early if the context is done.
 	Delay time.Duration
-	// Hang waits until the ctx of the call ends and makes no real call. The answer
-	// wraps ErrUnavailable and the cause of the ctx.
+	// Hang blocks until the context is done, without forwarding the call. The error wraps
+	// ErrUnavailable and the context's cause.
 	Hang bool
-	// Refuse answers ErrUnavailable and makes no real call: nothing changed.
+	// Refuse returns ErrUnavailable without forwarding the call.
 	Refuse bool
-	// Err, where set, takes the place of ErrUnavailable in Refuse and makes it happen.
+	// Err, if set, is returned without forwarding the call.
 	Err error
-	// DelayAfter waits after the real call, or until the ctx of the call ends.
+	// DelayAfter sleeps after forwarding the call. If the context is done first, a successful
+	// call returns ErrOutcomeUnknown.
 	DelayAfter time.Duration
-	// Lose makes the real call, throws its answer away and answers ErrOutcomeUnknown:
-	// what the call did, it did.
+	// Lose forwards the call, discards its result and returns ErrOutcomeUnknown.
 	Lose bool
-	// Cut makes no real call and answers ErrOutcomeUnknown: the other half of the same
-	// uncertainty, which no caller can tell from Lose.
+	// Cut returns ErrOutcomeUnknown without forwarding the call. Callers cannot distinguish it
+	// from Lose.
 	Cut bool
-	// Strike, where set, is called at the start of each call that the fault strikes, so
-	// that a test need not sleep to know that a call has arrived.
+	// Strike, if set, runs at the start of each affected call. Tests use it to synchronize with
+	// the call instead of sleeping.
 	Strike func()
 }
 
-// Store breaks the calls of the store inside it. All methods may be called at the
-// same time.
+// Store is a [storage.Store] that applies injected faults. It is safe for concurrent use.
 type Store struct {
-	inner storage.Store
+	storage.Store
 
 	mu     sync.Mutex
 	faults map[Method]*armed
@@ -105,24 +101,26 @@ type Store struct {
 type armed struct {
 	Fault
 
-	passed int
-	struck int
+	skipped   int
+	triggered int
 }
 
-// Wrap returns a store that passes every call on until a fault is injected.
+// Wrap returns a Store that forwards every call to inner until a fault is injected.
 func Wrap(inner storage.Store) *Store {
-	return &Store{inner: inner, faults: map[Method]*armed{}, calls: map[Method]int{}}
+	s := &Store{faults: map[Method]*armed{}, calls: map[Method]int{}}
+	s.Store = intercept.Wrap(inner, s.hook)
+	return s
 }
 
-// Inject arms a fault for a method, in place of the one that was armed before.
+// Inject sets the fault for a method, replacing any previous one.
 func (s *Store) Inject(m Method, f Fault) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.faults[m] = &armed{Fault: f}
 }
 
-// Clear takes away the faults of the methods, or all where none is named. Calls
-// that hang or wait already are not freed.
+// Clear removes the faults for the given methods, or all faults if none is given. It does not
+// unblock calls that are already hanging or delayed.
 func (s *Store) Clear(methods ...Method) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -135,15 +133,14 @@ func (s *Store) Clear(methods ...Method) {
 	}
 }
 
-// Calls returns how often a method was called, struck or not; with [Any], how often
-// any was.
+// Calls returns the number of calls to m, including failed ones. [Any] returns the total.
 func (s *Store) Calls(m Method) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.calls[m]
 }
 
-// pick counts the call and returns the fault that strikes it.
+// pick counts the call and returns the fault that applies to it, if any.
 func (s *Store) pick(m Method) (Fault, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -154,59 +151,58 @@ func (s *Store) pick(m Method) (Fault, bool) {
 		if !ok {
 			continue
 		}
-		if a.passed < a.After {
-			a.passed++
+		if a.skipped < a.After {
+			a.skipped++
 			continue
 		}
-		if a.Times > 0 && a.struck == a.Times {
+		if a.Times > 0 && a.triggered == a.Times {
 			continue
 		}
-		a.struck++
+		a.triggered++
 		return a.Fault, true
 	}
 	return Fault{}, false
 }
 
-// through runs a call with the fault that strikes it.
-func through[R any](ctx context.Context, s *Store, m Method, call func() (R, error)) (R, error) {
+func (s *Store) hook(ctx context.Context, method string, call func() error) error {
+	m := Method(method)
 	f, ok := s.pick(m)
 	if !ok {
 		return call()
 	}
-	var none R
 	if f.Strike != nil {
 		f.Strike()
 	}
 	if err := wait(ctx, f.Delay); err != nil {
-		return none, unavailable(m, err)
+		return unavailable(m, err)
 	}
 	switch {
 	case f.Hang:
 		<-ctx.Done()
-		return none, unavailable(m, context.Cause(ctx))
+		return unavailable(m, context.Cause(ctx))
 	case f.Err != nil:
-		return none, fmt.Errorf("%s: injected: %w", m, f.Err)
+		return fmt.Errorf("%s: injected: %w", m, f.Err)
 	case f.Refuse:
-		return none, fmt.Errorf("%s: injected: %w", m, storage.ErrUnavailable)
+		return fmt.Errorf("%s: injected: %w", m, storage.ErrUnavailable)
 	case f.Cut:
-		return none, fmt.Errorf("%s: injected: %w", m, storage.ErrOutcomeUnknown)
+		return fmt.Errorf("%s: injected: %w", m, storage.ErrOutcomeUnknown)
 	}
-	result, err := call()
-	if waited := wait(ctx, f.DelayAfter); waited != nil && err == nil {
-		// The work is done and the caller cannot know it.
-		return none, fmt.Errorf("%s: injected: %w: %w", m, storage.ErrOutcomeUnknown, waited)
+	err := call()
+	if waitErr := wait(ctx, f.DelayAfter); waitErr != nil && err == nil {
+		// The call committed, but the caller gave up before receiving the result.
+		return fmt.Errorf("%s: injected: %w: %w", m, storage.ErrOutcomeUnknown, waitErr)
 	}
 	if f.Lose {
-		return none, fmt.Errorf("%s: injected: %w", m, storage.ErrOutcomeUnknown)
+		return fmt.Errorf("%s: injected: %w", m, storage.ErrOutcomeUnknown)
 	}
-	return result, err
+	return err
 }
 
 func unavailable(m Method, cause error) error {
 	return fmt.Errorf("%s: injected: %w: %w", m, storage.ErrUnavailable, cause)
 }
 
-// wait returns nil after d, or the cause of ctx where that ends first.
+// wait sleeps for d. It returns the context's cause if ctx is done first.
 func wait(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return nil

@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// open returns a store that can be broken, on a database with one queue.
+// open returns a fault-injecting store that contains one queue.
 func open(t *testing.T) (*faults.Store, storage.Queue) {
 	t.Helper()
 	inner, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queuebox.db")})
@@ -41,7 +41,7 @@ func ready(t *testing.T, s storage.Store, q storage.Queue) int64 {
 	return stats.Ready
 }
 
-func TestNothingFailsUntilATestSaysSo(t *testing.T) {
+func TestForwardsByDefault(t *testing.T) {
 	s, q := open(t)
 	require.NoError(t, enqueue(t.Context(), s, q))
 	require.EqualValues(t, 1, ready(t, s, q))
@@ -50,7 +50,7 @@ func TestNothingFailsUntilATestSaysSo(t *testing.T) {
 	require.Equal(t, 3, s.Calls(faults.Any), "create queue, enqueue, stats")
 }
 
-func TestRefuse_MakesNoCall(t *testing.T) {
+func TestRefuseDoesNotForward(t *testing.T) {
 	s, q := open(t)
 	s.Inject(faults.Enqueue, faults.Fault{Refuse: true, Times: 2})
 	for range 2 {
@@ -59,15 +59,15 @@ func TestRefuse_MakesNoCall(t *testing.T) {
 		require.NotErrorIs(t, err, storage.ErrOutcomeUnknown)
 	}
 	require.EqualValues(t, 0, ready(t, s, q))
-	require.NoError(t, enqueue(t.Context(), s, q), "two calls were struck, the third passes")
+	require.NoError(t, enqueue(t.Context(), s, q), "the fault applies to two calls only")
 	require.EqualValues(t, 1, ready(t, s, q))
 }
 
-func TestLose_MakesTheCallAndCutDoesNot(t *testing.T) {
+func TestLoseForwardsAndCutDoesNot(t *testing.T) {
 	s, q := open(t)
 	s.Inject(faults.Enqueue, faults.Fault{Lose: true})
 	require.ErrorIs(t, enqueue(t.Context(), s, q), storage.ErrOutcomeUnknown)
-	require.EqualValues(t, 1, ready(t, s, q), "what the call did, it did")
+	require.EqualValues(t, 1, ready(t, s, q), "the enqueue committed")
 	s.Inject(faults.Enqueue, faults.Fault{Cut: true})
 	require.ErrorIs(t, enqueue(t.Context(), s, q), storage.ErrOutcomeUnknown)
 	require.EqualValues(t, 1, ready(t, s, q))
@@ -75,7 +75,7 @@ func TestLose_MakesTheCallAndCutDoesNot(t *testing.T) {
 	require.NoError(t, enqueue(t.Context(), s, q))
 }
 
-func TestErr_AndAfterAndAny(t *testing.T) {
+func TestErrWithAfterAndAny(t *testing.T) {
 	s, q := open(t)
 	broken := errors.New("broken")
 	s.Inject(faults.Any, faults.Fault{Err: broken, After: 1, Times: 1})
@@ -84,18 +84,18 @@ func TestErr_AndAfterAndAny(t *testing.T) {
 	require.NoError(t, s.Ready(t.Context()))
 	s.Inject(faults.Any, faults.Fault{Err: broken})
 	s.Inject(faults.Ready, faults.Fault{})
-	require.NoError(t, s.Ready(t.Context()), "the fault of the method itself goes first")
+	require.NoError(t, s.Ready(t.Context()), "a method-specific fault takes precedence")
 	require.ErrorIs(t, enqueue(t.Context(), s, q), broken)
 	s.Clear()
 	require.NoError(t, enqueue(t.Context(), s, q))
 }
 
-func TestHang_EndsWithItsContext(t *testing.T) {
+func TestHangEndsOnCancel(t *testing.T) {
 	s, q := open(t)
 	arrived := make(chan struct{})
 	s.Inject(faults.Settle, faults.Fault{Hang: true, Strike: func() { close(arrived) }})
 	ctx, cancel := context.WithCancelCause(t.Context())
-	gone := errors.New("the caller went away")
+	gone := errors.New("caller disconnected")
 	done := make(chan error, 1)
 	go func() {
 		_, err := s.Settle(ctx, storage.SettleParams{})
@@ -106,10 +106,10 @@ func TestHang_EndsWithItsContext(t *testing.T) {
 	err := <-done
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	require.ErrorIs(t, err, gone)
-	require.NoError(t, enqueue(t.Context(), s, q), "other methods go on")
+	require.NoError(t, enqueue(t.Context(), s, q), "other methods are unaffected")
 }
 
-func TestDelay_WaitsAndEndsWithItsContext(t *testing.T) {
+func TestDelayEndsOnDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := faults.Wrap(nil)
 		s.Inject(faults.Ready, faults.Fault{Delay: time.Minute, Refuse: true})
@@ -126,7 +126,7 @@ func TestDelay_WaitsAndEndsWithItsContext(t *testing.T) {
 	})
 }
 
-func TestDelayAfter_LosesTheAnswerWhenTheContextEnds(t *testing.T) {
+func TestDelayAfterLosesResultOnCancel(t *testing.T) {
 	s, q := open(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	s.Inject(faults.Enqueue, faults.Fault{DelayAfter: time.Hour})
@@ -134,5 +134,5 @@ func TestDelayAfter_LosesTheAnswerWhenTheContextEnds(t *testing.T) {
 	go func() { done <- enqueue(ctx, s, q) }()
 	require.Eventually(t, func() bool { return ready(t, s, q) == 1 }, 10*time.Second, 5*time.Millisecond)
 	cancel()
-	require.ErrorIs(t, <-done, storage.ErrOutcomeUnknown, "the work is done and the caller cannot know it")
+	require.ErrorIs(t, <-done, storage.ErrOutcomeUnknown, "cancelled after the commit")
 }

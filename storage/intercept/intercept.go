@@ -1,0 +1,198 @@
+// Package intercept runs a hook around the calls to a [storage.Store]. Decorators such as metrics
+// and fault injection use it so that they do not each have to forward every method.
+package intercept
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// A Hook runs around one call. The method argument is the Go method name, such as "Enqueue".
+// The hook invokes call to forward the request, or returns an error without doing so. If it
+// replaces the error from call with an unrelated one, the caller receives a zero result.
+// A Hook must be safe for concurrent use.
+type Hook func(ctx context.Context, method string, call func() error) error
+
+// Wrap returns a Store that forwards to next and runs hook around each of [Methods].
+func Wrap(next storage.Store, hook Hook) storage.Store { return &store{next: next, hook: hook} }
+
+// Methods returns the names of the intercepted methods: those that take a context.
+func Methods() []string {
+	var names []string
+	for m := range reflect.TypeFor[storage.Store]().Methods() {
+		if m.Type.NumIn() > 0 && m.Type.In(0) == reflect.TypeFor[context.Context]() {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}
+
+// store does not embed next, so that a new Store method cannot silently bypass the hook.
+type store struct {
+	next storage.Store
+	hook Hook
+}
+
+func forward[R any](ctx context.Context, s *store, method string, call func() (R, error)) (R, error) {
+	var out struct {
+		result R
+		err    error
+	}
+	err := s.hook(ctx, method, func() error {
+		out.result, out.err = call()
+		return out.err
+	})
+	if !errors.Is(err, out.err) {
+		var zero R
+		return zero, err
+	}
+	return out.result, err
+}
+
+func (s *store) Capabilities() storage.Capabilities { return s.next.Capabilities() }
+
+func (s *store) Close() error { return s.next.Close() }
+
+func (s *store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
+	return s.next.TransactionSQL(p)
+}
+
+func (s *store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
+	return forward(ctx, s, "Enqueue", func() (storage.EnqueueResult, error) { return s.next.Enqueue(ctx, p) })
+}
+
+func (s *store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
+	return forward(ctx, s, "Claim", func() (storage.ClaimResult, error) { return s.next.Claim(ctx, p) })
+}
+
+func (s *store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
+	return forward(ctx, s, "Unclaim", func() (storage.UnclaimResult, error) { return s.next.Unclaim(ctx, p) })
+}
+
+func (s *store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
+	return forward(ctx, s, "ProbeReady", func() (storage.ProbeReadyResult, error) { return s.next.ProbeReady(ctx, p) })
+}
+
+func (s *store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
+	return forward(ctx, s, "Renew", func() (storage.RenewResult, error) { return s.next.Renew(ctx, p) })
+}
+
+func (s *store) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
+	return forward(ctx, s, "Settle", func() (storage.SettleResult, error) { return s.next.Settle(ctx, p) })
+}
+
+func (s *store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
+	return forward(ctx, s, "CheckClaims", func() (storage.RenewResult, error) { return s.next.CheckClaims(ctx, claims) })
+}
+
+func (s *store) Notify(ctx context.Context, n storage.Notice) error {
+	return s.hook(ctx, "Notify", func() error { return s.next.Notify(ctx, n) })
+}
+
+func (s *store) Listen(ctx context.Context, onNotice func(storage.Notice), onConnected func(bool)) error {
+	return s.hook(ctx, "Listen", func() error { return s.next.Listen(ctx, onNotice, onConnected) })
+}
+
+func (s *store) Now(ctx context.Context) (time.Time, error) {
+	return forward(ctx, s, "Now", func() (time.Time, error) { return s.next.Now(ctx) })
+}
+
+func (s *store) Ready(ctx context.Context) error {
+	return s.hook(ctx, "Ready", func() error { return s.next.Ready(ctx) })
+}
+
+func (s *store) Maintain(ctx context.Context) error {
+	return s.hook(ctx, "Maintain", func() error { return s.next.Maintain(ctx) })
+}
+
+func (s *store) CreateQueue(ctx context.Context, name string, q storage.QueueSettings, maxQueues int) (storage.Queue, error) {
+	return forward(ctx, s, "CreateQueue", func() (storage.Queue, error) { return s.next.CreateQueue(ctx, name, q, maxQueues) })
+}
+
+func (s *store) GetQueue(ctx context.Context, name string) (storage.Queue, error) {
+	return forward(ctx, s, "GetQueue", func() (storage.Queue, error) { return s.next.GetQueue(ctx, name) })
+}
+
+func (s *store) GetQueueByID(ctx context.Context, id int32) (storage.Queue, error) {
+	return forward(ctx, s, "GetQueueByID", func() (storage.Queue, error) { return s.next.GetQueueByID(ctx, id) })
+}
+
+func (s *store) ListQueues(ctx context.Context, after string, limit int) ([]storage.Queue, error) {
+	return forward(ctx, s, "ListQueues", func() ([]storage.Queue, error) { return s.next.ListQueues(ctx, after, limit) })
+}
+
+func (s *store) UpdateQueue(ctx context.Context, name string, q storage.QueueSettings, version int64) (storage.Queue, error) {
+	return forward(ctx, s, "UpdateQueue", func() (storage.Queue, error) { return s.next.UpdateQueue(ctx, name, q, version) })
+}
+
+func (s *store) SetPaused(ctx context.Context, name string, paused bool) (storage.Queue, error) {
+	return forward(ctx, s, "SetPaused", func() (storage.Queue, error) { return s.next.SetPaused(ctx, name, paused) })
+}
+
+func (s *store) QueueStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+	return forward(ctx, s, "QueueStats", func() (storage.QueueStats, error) { return s.next.QueueStats(ctx, queueID) })
+}
+
+func (s *store) Blocked(ctx context.Context, queueID int32) (bool, error) {
+	return forward(ctx, s, "Blocked", func() (bool, error) { return s.next.Blocked(ctx, queueID) })
+}
+
+func (s *store) StoredStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+	return forward(ctx, s, "StoredStats", func() (storage.QueueStats, error) { return s.next.StoredStats(ctx, queueID) })
+}
+
+func (s *store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
+	return forward(ctx, s, "Count", func() (storage.CountResult, error) { return s.next.Count(ctx, p) })
+}
+
+func (s *store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
+	return forward(ctx, s, "GetMessage", func() (storage.Message, error) { return s.next.GetMessage(ctx, ref, payload) })
+}
+
+func (s *store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
+	return forward(ctx, s, "ListMessages", func() (storage.ListMessagesResult, error) { return s.next.ListMessages(ctx, p) })
+}
+
+func (s *store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
+	return forward(ctx, s, "Sweep", func() (storage.SweepResult, error) { return s.next.Sweep(ctx, p) })
+}
+
+func (s *store) Retain(ctx context.Context, p storage.RetainParams) (storage.RetainResult, error) {
+	return forward(ctx, s, "Retain", func() (storage.RetainResult, error) { return s.next.Retain(ctx, p) })
+}
+
+func (s *store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
+	return forward(ctx, s, "Cancel", func() (storage.CancelResult, error) { return s.next.Cancel(ctx, p) })
+}
+
+func (s *store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
+	return forward(ctx, s, "SweepKeys", func() (storage.SweepKeysResult, error) { return s.next.SweepKeys(ctx, p) })
+}
+
+func (s *store) Explain(ctx context.Context, p storage.Ref) (storage.Explanation, error) {
+	return forward(ctx, s, "Explain", func() (storage.Explanation, error) { return s.next.Explain(ctx, p) })
+}
+
+func (s *store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.RevokeResult, error) {
+	return forward(ctx, s, "Revoke", func() (storage.RevokeResult, error) { return s.next.Revoke(ctx, p) })
+}
+
+func (s *store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error) {
+	return forward(ctx, s, "Redrive", func() (storage.BatchResult, error) { return s.next.Redrive(ctx, p) })
+}
+
+func (s *store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BatchResult, error) {
+	return forward(ctx, s, "Purge", func() (storage.BatchResult, error) { return s.next.Purge(ctx, p) })
+}
+
+func (s *store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
+	return forward(ctx, s, "Ingest", func() (storage.IngestResult, error) { return s.next.Ingest(ctx, p) })
+}
+
+func (s *store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
+	return forward(ctx, s, "Finish", func() (storage.FinishResult, error) { return s.next.Finish(ctx, p) })
+}
