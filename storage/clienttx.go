@@ -4,52 +4,52 @@ import (
 	"time"
 )
 
-// TransactionContract is the version of the statements of [TransactionSQL]: it rises when a
-// statement, its parameters or its columns change.
+// TransactionContract is the version of the [TransactionSQL] statements. Increment it when a
+// statement, its parameters or its result columns change.
 const TransactionContract = 1
 
-// PlaceParams bounds one call of Place.
+// IngestParams is the input to [ClientTx.Ingest].
 type IngestParams struct {
-	// Limit bounds the messages looked at; at least 1.
+	// Limit is the maximum number of rows to process; at least 1.
 	Limit int
 }
 
-// PlaceResult tells what one call of Place did.
+// IngestResult is the result of [ClientTx.Ingest].
 type IngestResult struct {
-	// Placed messages are there now; Duplicates vanished, since their idempotency key names
-	// a message of the same content (E1); Reused became dead messages that say so, since it
-	// names one of other content (E3).
+	// Inserted counts new messages. Duplicates counts rows dropped because their idempotency key
+	// and content match an existing message (E1). Reused counts rows stored as dead messages
+	// because their key belongs to a message with different content (E3).
 	Inserted, Duplicates, Reused int
-	// Refused rows can never become messages, for example since their queue is gone. They
-	// stay where they are for an operator to look at, and are passed over from now on.
+	// Refused counts rows that can never be ingested, for example because their queue does not
+	// exist. They remain in the table for an operator to inspect, and later calls skip them.
 	Refused int
-	// Ready names the queues in which messages are claimable now or later.
+	// Ready lists the queues that received messages, including delayed ones.
 	Ready []QueueReady
-	// More: there may be more to place, so call again at once.
+	// More reports that rows may remain, so the caller should call again immediately.
 	More bool
 	Now  time.Time
 }
 
-// QueueReady says that a message of a queue is claimable from ReadyTime on.
+// QueueReady reports that a queue has a message that becomes claimable at ReadyTime.
 type QueueReady struct {
 	QueueID   int32
 	ReadyTime time.Time
 }
 
-// FinishParams bounds one call of Finish.
+// FinishParams is the input to [ClientTx.Finish].
 type FinishParams struct {
-	// Limit bounds the marks looked at; at least 1.
+	// Limit is the maximum number of settlement marks to process; at least 1.
 	Limit int
 }
 
-// FinishResult tells what one call of Finish did.
+// FinishResult is the result of [ClientTx.Finish].
 type FinishResult struct {
-	// Finished holds the messages whose marks are finished now, with what became of them.
+	// Finished lists the messages that this call settled.
 	Finished []FinishedMark
-	// Ready names the queues in which messages are claimable now or later: those that were
-	// retried, and the next ones of their keys. It may name one too many.
+	// Ready lists the queues in which a message was retried or an ordering key advanced. It may
+	// contain false positives.
 	Ready []QueueReady
-	// More: there may be more to finish, so call again at once.
+	// More reports that marks may remain, so the caller should call again immediately.
 	More bool
 	Now  time.Time
 }
@@ -60,39 +60,38 @@ type FinishedMark struct {
 	Outcome Outcome
 }
 
-// TransactionSQLParams asks for the statements of one queue.
+// TransactionSQLParams identifies the queue to generate statements for.
 type TransactionSQLParams struct {
 	QueueID int32
-	// QueueName and MaxPayloadBytes are written into the statement that enqueues: what a
-	// message takes in an answer, and what it may have at most.
+	// The enqueue statement uses QueueName to compute [NewMessage.WireBytes] and rejects payloads
+	// larger than MaxPayloadBytes.
 	QueueName       string
 	MaxPayloadBytes int64
 }
 
-// TransactionSQL holds the statements that a worker or a producer runs in a transaction of
-// his own, at any isolation level (E12).
+// TransactionSQL holds the statements that an application runs to enqueue or settle inside its own
+// transaction, at any isolation level (E12).
 type TransactionSQL struct {
 	Version    int
 	Statements []TransactionStatement
 }
 
-// Names of the statements. Each of the three that settle marks exactly one message and
-// returns one row, or returns no row: then the claim is lost and the whole transaction must
-// be rolled back.
+// Statement names. The complete, retry and dead_letter statements each mark one message and return
+// one row. If they return no row, the claim is lost and the application MUST roll back.
 const (
 	TransactionEnqueue    = "enqueue"
 	TransactionComplete   = "complete"
 	TransactionRetry      = "retry"
 	TransactionDeadLetter = "dead_letter"
-	// TransactionOutcome reads what a claim was settled as, by its token.
+	// TransactionOutcome reads the recorded outcome for a claim token.
 	TransactionOutcome = "outcome"
-	// TransactionNotify is optional: as the last statement before COMMIT it saves the
-	// server's poll. Only where the engine can.
+	// TransactionNotify may be run just before COMMIT to wake the server ahead of its next poll.
+	// Only engines with notifications provide it.
 	TransactionNotify = "notify"
 )
 
-// TransactionStatement is one statement: its text, with the placeholders of the engine, each
-// of which stands in it once and in order, and what each of them takes.
+// TransactionStatement is a SQL statement in the engine's placeholder syntax. Each placeholder
+// appears exactly once, in the order given by Parameters.
 type TransactionStatement struct {
 	Name       string
 	SQL        string

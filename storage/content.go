@@ -6,10 +6,10 @@ import (
 	"slices"
 )
 
-// ContentHash covers what a repeat of a message must have the same (E3): everything but the
-// times, the queue and the key. Each part is preceded by its length, so that no two contents
-// run together to the same bytes. A message that is placed from a transaction of somebody's
-// own (E12) has the same hash.
+// ContentHash returns the hash that distinguishes a retried enqueue from a reused idempotency key
+// (E3), including for messages enqueued in a client transaction (E12). It covers the payload,
+// content type, attributes, ordering key, priority and attempt limit. Variable-length fields are
+// length-prefixed so that the encoding is unambiguous.
 func ContentHash(m *NewMessage) [sha256.Size]byte {
 	h := sha256.New()
 	var n [8]byte

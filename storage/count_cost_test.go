@@ -7,9 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestL3ACountRestsForWhatItCostAndNotForAHang(t *testing.T) {
+func TestL3CountPauseIgnoresStalls(t *testing.T) {
 	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
-	rest := func(laps ...time.Duration) time.Duration {
+	pause := func(laps ...time.Duration) time.Duration {
 		var c CountCost
 		at := now
 		c.Lap(at)
@@ -19,7 +19,7 @@ func TestL3ACountRestsForWhatItCostAndNotForAHang(t *testing.T) {
 		}
 		return c.Pause()
 	}
-	require.Equal(t, CountInterval, rest(time.Millisecond))
-	require.Equal(t, CountPauseFactor*600*time.Millisecond, rest(200*time.Millisecond, 200*time.Millisecond, 200*time.Millisecond))
-	require.LessOrEqual(t, rest(time.Millisecond, 9*time.Second, time.Millisecond), 6*time.Second, "the database hung")
+	require.Equal(t, CountInterval, pause(time.Millisecond))
+	require.Equal(t, CountPauseFactor*600*time.Millisecond, pause(200*time.Millisecond, 200*time.Millisecond, 200*time.Millisecond))
+	require.LessOrEqual(t, pause(time.Millisecond, 9*time.Second, time.Millisecond), 6*time.Second, "a stall must not extend the pause")
 }

@@ -1,70 +1,60 @@
-// Package storage is the seam between the server and a database: the types of
-// the queue, the [Store] that every backend implements, and the rules that a
-// backend MUST keep. It imports the standard library only. A stranger reads
-// this page first, then [Store], then one backend (storage/sqlite is the
-// shortest) beside the conformance suite in storage/storagetest.
+// Package storage defines the interface between QueueBox and a database. A backend implements
+// [Store], follows the rules below and passes the conformance suite in storage/storagetest. Ids
+// such as C3 and E12 refer to docs/reference/contract.md.
 //
-// # Words
+// # Terms
 //
-// A queue holds messages. A claim leases a message to one worker and makes a
-// token; the token is the only proof of the claim. An attempt is one claim. To
-// settle is to complete, retry, dead-letter or release. A claim is lost when its
-// caller no longer holds it. The ready time is the moment at which a message
-// became, or becomes, claimable. The position is the immutable place of a
-// message in its queue, drawn at enqueue.
+// A claim leases a message to one worker and issues a token, which is the only proof of the claim.
+// Each claim counts as one attempt. The worker settles the claim by completing, retrying,
+// dead-lettering or releasing the message. A claim that the worker no longer holds is lost.
+//
+// A message's ready time is when it becomes claimable. Its position is an immutable sequence number
+// assigned at enqueue. Of the messages that share an ordering key, only the head can be claimed;
+// the others are parked.
 //
 // # Clock
 //
-// There is one clock, the database's, read in SQL. A backend MUST NOT compare a
-// column with a time that a host made, and MUST NOT store a host's time in a
-// column that is compared: durations go in, times come out. (SQLite runs inside
-// the server, so its clock is the host's; that is stated, not hidden.) Every
-// result carries Now, the database clock of the statement that made it.
+// The database clock is the only clock. A backend MUST read it in SQL, MUST NOT compare a column
+// with the host clock, and MUST NOT store the host clock in a column that it compares. (SQLite runs
+// in process, so its clock is the host's.) The Now field of a result is the database time of the
+// statement that produced it.
 //
-// # Lease
+// # Leases
 //
-// A claim writes in one statement a new random token for each row, the lease end
-// (clock + lease), the claim time, the worker and attempt + 1. A lease is live
-// iff lease end > clock, and over iff lease end <= clock; at no instant both or
-// neither. A renewal sets the lease end anew from the clock and touches nothing
-// else.
+// A claim atomically writes a new random token for each row, the lease end, the claim time, the
+// worker id and the incremented attempt count. A lease is live while lease end > clock and expired
+// otherwise. A renewal resets the lease end relative to the clock.
 //
-// # Fence
+// # Fencing
 //
-// Every later write of a claim matches four conditions in this order: id, state
-// processing, token, lease end > clock. It holds at a moment at which the lock
-// of the row is held: a backend MUST take the lock first and judge the lease that
-// the locked row has, since a plain UPDATE that waited for the lock of another
-// session is not always judged again when that session goes away (measured on
-// PostgreSQL: the write lands 1.5 s after the lease ended). When the fence does
-// not hold, nothing changes, not one column, and the outcome says why.
+// Every write on behalf of a claim MUST check four conditions, called the fence: the id matches,
+// the state is processing, the token matches and the lease is live. If the fence fails, the backend
+// MUST NOT change any column and MUST report the cause.
 //
-// # Zero rows
+// A backend MUST evaluate the fence while it holds the row lock. A WHERE clause alone is not
+// enough: PostgreSQL does not re-evaluate it after waiting for a session that locked the row
+// without changing it, so the write could succeed after the lease expired.
 //
-// A statement for many items never waits for a row: it skips what another session
-// has locked. "Not returned" therefore means unknown, never lost. What was not
-// returned goes to a slow lane, one item a statement, with a bounded wait; if the
-// lock cannot be had in that time the outcome is [ItemUnknown], and the caller
-// may ask again. A caller that joins the calls of many sets a [LockWait]: then the
-// store has no slow lane, such an item is [ItemHeld], and the caller asks for it
-// again by itself.
+// # Locked rows
+//
+// A statement that covers many items MUST skip rows locked by other sessions instead of waiting. A
+// row missing from its result therefore does not mean that the claim is lost. The backend retries
+// each such item separately with a lock timeout and reports [ItemUnknown] if that expires. If the
+// caller sets a [LockWait], the backend reports [ItemLocked] and leaves the retry to the caller.
 //
 // # Order
 //
-// A claim takes the larger priority first, then the earlier ready time, then the
-// smaller position, and returns messages in that order.
+// Claims select and return messages by descending priority, then ready time, then position.
 //
-// # Repeats
+// # Retries
 //
-// A client cannot know whether an answer that it did not get was given. So every
-// write can be repeated: an enqueue by its idempotency key, a claim by its claim
-// id, a settlement by its token. A repeat of the same answers the same facts; a
-// repeat that differs is refused and told what was recorded.
+// A client that receives no response cannot know whether its write committed, so writes are
+// idempotent: an enqueue by idempotency key, a claim by claim id and a settlement by token. An
+// identical retry returns the original result. A conflicting retry is rejected.
 //
-// # Outcomes and errors
+// # Results and errors
 //
-// Writes are batch-shaped. What became of an item is data in the result; an error
-// means that the whole call failed. [ErrUnavailable] promises that nothing
-// changed. [ErrOutcomeUnknown] says that the commit may or may not have happened:
-// the repeat is safe and tells.
+// Writes take batches and report a status for each item. An error means that the whole call failed.
+// [ErrUnavailable] guarantees that nothing changed. [ErrOutcomeUnknown] means that the call may
+// have committed; retry it to find out.
 package storage

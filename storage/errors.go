@@ -5,40 +5,40 @@ import (
 	"fmt"
 )
 
-// Sentinel errors. A backend wraps the driver's error behind one of them with %w;
-// callers use errors.Is and never read a text. Any other error is a defect, and proves nothing.
+// Sentinel errors. A backend MUST classify driver errors by wrapping them in one of these, and
+// callers MUST match them with errors.Is. Any other error indicates a bug and does not guarantee
+// that the transaction rolled back.
 var (
-	// ErrUnavailable: the database could not be reached or refused the transaction
-	// (down, failing over, read-only, deadlock or serialization after inner retries,
-	// a lock not had in time). Nothing changed. D3, D8.
+	// ErrUnavailable means that nothing changed and the call can be retried (D3, D8). Causes
+	// include an outage, a failover, a read-only database, a lock timeout, and repeated deadlocks
+	// or serialization failures.
 	ErrUnavailable = errors.New("storage: database unavailable")
-	// ErrLocked is the ErrUnavailable of a lock not had in time: another session, such as one
-	// with an own transaction (E12), holds what the call needs. The database is well.
-	ErrLocked = fmt.Errorf("%w: a lock was not had in time", ErrUnavailable)
-	// ErrRefused: the database refused what the call holds, such as a value that no column takes.
-	// Nothing changed, which is why the calls that a statement joins may be run apart after it
-	// (D8). To the caller it is a defect.
+	// ErrLocked wraps [ErrUnavailable]. The database is healthy, but another session, such as a
+	// client transaction (E12), held a required lock for longer than the lock timeout.
+	ErrLocked = fmt.Errorf("%w: timed out waiting for a lock", ErrUnavailable)
+	// ErrRefused means that the database rejected the input, for example a value that does not fit
+	// its column. Nothing changed, so the caller may split a batch and retry its parts (D8).
 	ErrRefused = errors.New("storage: refused by the database")
-	// ErrOutcomeUnknown: the connection broke, or a timeout struck, while the
-	// transaction was committing. It may or may not have happened; a repeat is safe. D8.
-	ErrOutcomeUnknown = errors.New("storage: outcome of the transaction unknown")
-	// ErrQueueNotFound: no queue has that name or id.
+	// ErrOutcomeUnknown means that the connection failed or timed out during commit. The
+	// transaction may have committed; an idempotent retry is safe (D8).
+	ErrOutcomeUnknown = errors.New("storage: commit outcome unknown")
+	// ErrQueueNotFound means that no queue has the given name or id.
 	ErrQueueNotFound = errors.New("storage: queue not found")
-	// ErrQueueExists: CreateQueue met a queue of that name.
+	// ErrQueueExists is returned by CreateQueue if the name is taken.
 	ErrQueueExists = errors.New("storage: queue exists")
-	// ErrQueueLimit: the server may not make more queues.
+	// ErrQueueLimit is returned by CreateQueue if the maximum number of queues already exists.
 	ErrQueueLimit = errors.New("storage: queue limit reached")
-	// ErrVersionMismatch: UpdateQueue named a version that is not the present one.
+	// ErrVersionMismatch is returned by UpdateQueue if the given version is not current.
 	ErrVersionMismatch = errors.New("storage: queue version mismatch")
-	// ErrMessageNotFound: no message, live or finished and kept, has that reference.
+	// ErrMessageNotFound means that the message never existed or has been deleted.
 	ErrMessageNotFound = errors.New("storage: message not found")
-	// ErrSchema: the schema of the database is not one that this build works with. D7.
+	// ErrSchema means that this build does not support the database's schema version (D7).
 	ErrSchema = errors.New("storage: schema version")
-	// ErrNoSchema is the ErrSchema of a database without tables of ours: migrate makes them.
-	ErrNoSchema = fmt.Errorf("%w: there is none in this database", ErrSchema)
-	// ErrUnsafeDurability: the database may lose what it acknowledged; the wrapped
-	// text names the setting. D9.
+	// ErrNoSchema wraps [ErrSchema]. The database has no QueueBox tables and must be migrated.
+	ErrNoSchema = fmt.Errorf("%w: the database has no QueueBox schema", ErrSchema)
+	// ErrUnsafeDurability means that the database is configured so that a crash can lose committed
+	// writes. The wrapping error names the setting (D9).
 	ErrUnsafeDurability = errors.New("storage: unsafe durability")
-	// ErrNotSupported: the backend does not have this ability; see [Capabilities].
+	// ErrNotSupported means that the backend lacks an optional feature; see [Capabilities].
 	ErrNotSupported = errors.New("storage: not supported by this backend")
 )

@@ -4,40 +4,35 @@ import (
 	"time"
 )
 
-// SweepParams ends messages that no claim may take any more: those on their last
-// attempt whose lease is over become DEAD (LEASE_EXPIRED, C18), those asked to be
-// cancelled whose lease is over become CANCELLED (S14), and those not claimed whose
-// expire time has passed become DEAD (EXPIRED, E7). The attempt stays counted.
+// SweepParams is the input to [Maintenance.Sweep].
 type SweepParams struct {
-	// Refs are messages to look at, where the caller knows which. Empty looks at the live
-	// messages in the order of their references, from After on.
+	// Refs lists the messages to check. If empty, Sweep scans a page of unfinished messages in Ref
+	// order.
 	Refs []Ref
-	// After is the Next of the sweep before; the zero Ref starts anew.
+	// After is Next from the previous page, or zero for the first page.
 	After Ref
-	// Limit bounds the rows looked at; at least 1.
+	// Limit is the maximum number of rows to scan; at least 1.
 	Limit int
 }
 
-// SweepResult tells what a sweep did.
+// SweepResult is the result of [Maintenance.Sweep].
 type SweepResult struct {
-	Dead      int // LEASE_EXPIRED
-	Expired   int // EXPIRED
+	Dead      int // dead with DeadReasonLeaseExpired
+	Expired   int // dead with DeadReasonExpired
 	Cancelled int
-	// Ready names the queues in which the next message of a key became claimable. It may
-	// name one too many.
+	// Ready lists the queues in which an ordering key advanced. It may contain false positives.
 	Ready []int32
-	// Overdue names the queues in which a page has met messages whose lease is over and which a
-	// claim may take, and on a backend that heeds ClaimParams.DueFrom those whose delay was over
-	// some seconds ago, each with the earliest ready time of them: whoever granted the lease may be
-	// gone, and a scan hint of somebody else may lie behind them (W7). In no order. A sweep of Refs
-	// need not tell.
+	// Overdue lists, in no particular order, queues with claimable messages that a scan cursor may
+	// already have passed, each with the earliest such ready time (W7). These are messages with an
+	// expired lease and, if the backend uses [ClaimParams.DueFrom], messages whose delay ended
+	// several seconds ago. A backend may omit Overdue if SweepParams.Refs is set.
 	Overdue []QueueReady
-	// Next is where to go on; the zero Ref says that the end was reached.
+	// Next is the cursor for the next page, or zero after the last page.
 	Next Ref
 	Now  time.Time
 }
 
-// AddOverdue adds a message to Overdue.
+// AddOverdue records an overdue message, keeping the earliest ready time for each queue.
 func (r *SweepResult) AddOverdue(queueID int32, ready time.Time) {
 	for i := range r.Overdue {
 		if o := &r.Overdue[i]; o.QueueID == queueID {
@@ -50,107 +45,104 @@ func (r *SweepResult) AddOverdue(queueID int32, ready time.Time) {
 	r.Overdue = append(r.Overdue, QueueReady{QueueID: queueID, ReadyTime: ready})
 }
 
-// SweepKeysParams is a page of ordering keys.
+// SweepKeysParams is the input to [Maintenance.SweepKeys].
 type SweepKeysParams struct {
-	// After is the Next of the page before; 0 starts anew.
+	// After is Next from the previous page, or 0 for the first page.
 	After int64
-	// Limit bounds the keys looked at; at least 1.
+	// Limit is the maximum number of keys to scan; at least 1.
 	Limit int
-	// IdleFor asks to leave what is kept of a key until nothing has used it for about so long:
-	// where the next message of the key has to make it anew, a database that keeps old versions
-	// of rows for somebody's snapshot has one more in its indexes each time. A backend to which
-	// that does not matter may remove it at once. With 0 every backend does.
+	// IdleFor is roughly how long to keep an unused key's row. Repeatedly deleting and recreating
+	// the row would bloat the indexes of an MVCC database while an old snapshot is open. Backends
+	// without that problem may ignore IdleFor. If it is 0, unused keys MUST be deleted immediately.
 	IdleFor time.Duration
 }
 
-// SweepKeysResult tells what became of them.
+// SweepKeysResult is the result of [Maintenance.SweepKeys].
 type SweepKeysResult struct {
 	Removed int
-	// Queues are those that the keys of the page belong to.
+	// Queues lists the queues that own the scanned keys.
 	Queues []int32
-	// Ready names the queues in which a message became claimable.
+	// Ready lists the queues in which a message became claimable.
 	Ready []int32
-	// Next is where to go on; 0 says that the end was reached.
+	// Next is the cursor for the next page, or 0 after the last page.
 	Next int64
 	Now  time.Time
 }
 
-// RetainParams deletes finished messages that have passed the retention of their queue,
-// counted from when they finished, with their idempotency keys and their history (D6).
+// RetainParams is the input to [Maintenance.Retain].
 type RetainParams struct {
-	// Limit bounds the rows deleted by this call; at least 1. Whole partitions are dropped
-	// besides where the backend has them.
+	// Limit is the maximum number of rows to delete; at least 1. Rows in dropped partitions do not
+	// count toward it.
 	Limit int
 }
 
-// RetainResult tells what went.
+// RetainResult is the result of [Maintenance.Retain].
 type RetainResult struct {
 	Deleted           int
 	PartitionsDropped int
-	// More: the limit was met, so call again soon.
+	// More reports that the limit was reached, so the caller should call again soon.
 	More bool
 	Now  time.Time
 }
 
-// Vacuumer is what a backend has besides that vacuums by itself: its database keeps what rows
-// were before they changed until somebody removes it.
+// Vacuumer is implemented by backends that vacuum their own tables to remove dead row versions.
 type Vacuumer interface {
-	// Vacuums tells what this process has done so far. It asks nobody.
+	// Vacuums returns this process's statistics without querying the database.
 	Vacuums() VacuumStats
 }
 
-// VacuumStats counts the vacuums of tables.
+// VacuumStats describes the table vacuums run by one process.
 type VacuumStats struct {
-	// Done removed most of what was dead. InVain removed little, since some session holds a snapshot
-	// in which it lives. TimedOut took too long and were given up, Failed failed in another way.
+	// Vacuum counts by result. A Done vacuum removed most dead rows. An Ineffective one removed
+	// few, because an open snapshot could still see them.
 	Done, Ineffective, TimedOut, Failed int64
-	// Took is the time of all of them together.
+	// Duration is the total time spent vacuuming.
 	Duration time.Duration
-	// Last is when the last one was done, on the clock of the process; zero where none was.
+	// Last is the host time of the last completed vacuum, or zero if there was none.
 	Last time.Time
-	// Tables is how many tables the role may vacuum, as was seen last, and Dead how many rows of
-	// them are dead.
+	// Tables is the number of tables that the role may vacuum, and Dead is the number of dead rows
+	// in them, as of the last check.
 	Tables int
 	Dead   int64
-	// OldestSnapshot is for how long the transaction has been open that keeps dead rows for the sake
-	// of its snapshot, as was seen last; 0 where there is none or its age is not known.
+	// OldestSnapshot is the age of the oldest transaction that prevents dead row removal, as of the
+	// last check. It is 0 if there is none or its age is unknown.
 	OldestSnapshot time.Duration
 }
 
-// CountParams says what to count.
+// CountParams is the input to [Maintenance.Count].
 type CountParams struct {
-	// Queues are counted now, whoever counts the others. Empty counts all, where it is time.
+	// Queues lists queues to count immediately. If empty, all queues are counted, but only if a
+	// count is due.
 	Queues []int32
 }
 
-// CountResult tells how many queues were counted.
+// CountResult reports how many queues were counted.
 type CountResult struct {
 	Counted int
 }
 
-// The pace of counts, the same for every backend.
+// Pacing for [Maintenance.Count].
 const (
-	// CountEvery is the least time between two counts.
+	// CountInterval is the minimum time between counts of all queues.
 	CountInterval = 2 * time.Second
-	// CountRest is how many times as long as a count took is rested after it.
+	// CountPauseFactor is the pause after a count, as a multiple of the count's duration.
 	CountPauseFactor = 20
 )
 
-// CancelParams names a message by its reference, or by its idempotency key where Ref is
-// zero.
+// CancelParams identifies a message by Ref or, if Ref is zero, by IdempotencyKey.
 type CancelParams struct {
 	QueueID        int32
 	Ref            Ref
 	IdempotencyKey string
 }
 
-// CancelResult tells the state after the call: StateCancelled, or StateProcessing where
-// a worker holds the message and was asked to stop (S14), or the final state of a
-// message that was finished before, which stays as it is.
+// CancelResult is the result of [Operator.Cancel]. State is StateCancelled if the message was
+// cancelled, or StateProcessing if its worker was asked to stop (S14). A message that had already
+// finished keeps its state.
 type CancelResult struct {
 	Ref   Ref
 	State State
-	// Ready: the next message of its key may be claimed now.
+	// Ready reports that the next message with the same ordering key may now be claimable.
 	Ready bool
 	Now   time.Time
 }

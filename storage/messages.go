@@ -6,29 +6,30 @@ import (
 	"time"
 )
 
-// LockWait is the longest time that a write of many callers waits for one lock of another
-// session, where it is set: an idempotency key (E6) or an ordering key that somebody holds. 0
-// is the bounded wait of the backend, about two seconds. No statement waits for the row of a
-// message then: a backend may look again for some milliseconds where many are held, and then the
-// item is answered ItemHeld, and the caller asks again for it alone, without a LockWait. The
-// bound may be rounded, to nothing too, and a backend that cannot bound the wait of a single
-// statement waits as always for an ordering key. A lock that was not had in time is ErrLocked.
+// LockWait is the lock timeout for a write that batches several callers' requests. Zero selects the
+// backend's default of about two seconds.
+//
+// A positive value limits each wait for an idempotency key (E6) or ordering key; on timeout the
+// call returns [ErrLocked]. A backend may round the value, even to no wait. If it cannot set a
+// per-statement timeout, it may use its default for ordering keys.
+//
+// With a positive value the backend MUST NOT wait for message rows, although it may retry for a few
+// milliseconds if many are locked. It reports them as [ItemLocked], and the caller retries those
+// items separately with a zero LockWait.
 type LockWait = time.Duration
 
-// EnqueueParams is one transaction.
+// EnqueueParams is the input to [Messages.Enqueue].
 type EnqueueParams struct {
 	Messages []NewMessage
 	LockWait LockWait
-	// FindHeld, where LockWait is set, asks to find out first which keys of the messages other
-	// sessions hold: nothing is inserted then, and the messages that need one of those are
-	// answered EnqueueHeld. It is for calls that were locked out together (E6), and costs a
-	// statement more. A backend finds what it can without a wait worth naming; what it does not
-	// find is waited for as always, up to LockWait.
+	// FindLocked, together with LockWait, spends an extra statement to check for keys locked by
+	// other sessions (E6). If there are any, nothing is inserted and the affected items report
+	// [EnqueueLocked]. The check is best effort; a lock that it misses is subject to LockWait.
 	FindLocked bool
 }
 
-// NewMessage is a message to insert. At most one of Delay and AvailableTime is set;
-// a time that has passed means now (E7).
+// NewMessage is a message to enqueue. At most one of Delay and AvailableTime may be set. An
+// AvailableTime in the past means now (E7).
 type NewMessage struct {
 	QueueID        int32
 	Payload        []byte
@@ -36,143 +37,145 @@ type NewMessage struct {
 	Attributes     map[string]string
 	Metadata       Metadata
 	IdempotencyKey string
-	// ContentHash covers what E3 compares; set where IdempotencyKey is.
+	// ContentHash MUST be set, using [ContentHash], if IdempotencyKey is set (E3).
 	ContentHash   [32]byte
 	OrderingKey   string
 	Priority      int32
 	Delay         time.Duration
 	AvailableTime time.Time
-	MaxAttempts   int32 // 0 takes the setting of the queue, and is stored so
+	MaxAttempts   int32 // 0 copies the queue's current setting
 	ExpireTime    time.Time
-	// WireBytes is the most that this message can take in an answer of Claim, payload
-	// and all; C13.
+	// WireBytes is an upper bound on the message's encoded size in a claim response, including the
+	// payload (C13).
 	WireBytes int64
 }
 
-// EnqueueStatus is what became of a NewMessage.
+// EnqueueStatus is the result of enqueuing one message.
 type EnqueueStatus int
 
-// The statuses.
+// Status values. Zero is not a valid status.
 const (
 	EnqueueInserted EnqueueStatus = iota + 1
-	// EnqueueDuplicate: the idempotency key names a message of the same content. E1.
+	// EnqueueDuplicate means that a message with this idempotency key and content exists (E1).
 	EnqueueDuplicate
-	// EnqueueKeyReused: the idempotency key names a message of other content; nothing
-	// of the whole call was inserted. E3.
+	// EnqueueKeyReused means that the idempotency key belongs to a message with different content.
+	// No message in the call was inserted (E3).
 	EnqueueKeyReused
-	// EnqueueHeld: another session holds a key of the message, and EnqueueParams.FindHeld is
-	// set; nothing of the whole call was inserted. E6.
+	// EnqueueLocked means that [EnqueueParams.FindLocked] found one of the message's keys locked.
+	// No message in the call was inserted (E6).
 	EnqueueLocked
 )
 
-// Enqueued answers one NewMessage.
+// Enqueued is the result for one [NewMessage].
 type Enqueued struct {
 	Status EnqueueStatus
-	// Ref of the new message, or of the one that holds the key.
+	// Ref identifies the new message, or the existing one with the same idempotency key.
 	Ref Ref
-	// State of that message.
+	// State is the state of the message identified by Ref.
 	State State
-	// ReadyTime of a message that was inserted.
+	// ReadyTime is set if the message was inserted.
 	ReadyTime time.Time
 }
 
-// EnqueueResult answers in the order of the messages.
+// EnqueueResult has one item per message, in request order.
 type EnqueueResult struct {
 	Items []Enqueued
 	Now   time.Time
 }
 
-// ClaimParams asks for messages of one queue, for one or more calls.
+// ClaimParams is a batch of claim requests for one queue.
 type ClaimParams struct {
 	QueueID int32
 	Calls   []ClaimCall
-	// MaxWireBytes bounds the sum of WireBytes over all rows taken; one row is always
-	// allowed. 0: no bound.
+	// MaxWireBytes limits the total [NewMessage.WireBytes] across all calls; 0 means no limit. The
+	// first message is always allowed.
 	MaxWireBytes int64
-	// ScanFrom tells, for some priorities, a place in the order of a claim before which
-	// nothing is ready as far as the caller knows, so that the scan may start there.
-	// Priorities without a hint are scanned from their start. Only a hint: a row before it
-	// is not found by this call. Nil scans everything. Where it is not nil, though it be empty,
-	// delayed messages that a claim moves to the ready set become ready now, since the hints
-	// of another server would hide them by their old time.
+	// ScanFrom holds at most one scan cursor per priority. The scan may start at the cursor and
+	// miss messages before it. Priorities without a cursor are scanned from the beginning.
+	//
+	// If ScanFrom is non-nil, even if empty, delayed messages that the claim moves to the ready set
+	// get the current time as their ready time. Otherwise they could land behind another replica's
+	// cursor.
 	ScanFrom []ScanCursor
-	// DueFrom is a ready time before which no delayed message is left, as far as the caller
-	// knows. Only a hint like ScanFrom; a backend may look at all of them.
+	// DueFrom is the scan cursor for delayed messages: the caller knows of none with an earlier
+	// ready time. A backend may ignore it.
 	DueFrom time.Time
 }
 
-// ScanHint is a place in the ready set: the row of a priority with this ready time and
-// position, or the first one after it. A backend may take the ready time alone.
+// ScanCursor is an inclusive lower bound, in claim order, on the ready messages of one priority. It
+// lets a claim skip index entries that the caller has already scanned. A backend may ignore
+// Position.
 type ScanCursor struct {
 	Priority  int32
 	ReadyTime time.Time
 	Position  int64
 }
 
-// FirstReadyParams names places of a queue, at most one of a priority.
+// ProbeReadyParams is the input to [Messages.ProbeReady]. Below holds at most one cursor per
+// priority.
 type ProbeReadyParams struct {
 	QueueID int32
 	Below   []ScanCursor
-	// DueBelow is the DueFrom of a claim.
+	// DueBelow is the caller's current [ClaimParams.DueFrom].
 	DueBelow time.Time
 }
 
-// FirstReady is what was found of one priority.
+// FirstReady is the probe result for one priority.
 type FirstReady struct {
 	Priority int32
-	// Found: some message is claimable, before the place that was named where one was;
-	// ReadyTime and Position are where the first of them stands.
+	// Found reports whether a claimable message exists (before the cursor, if one was given). If
+	// so, ReadyTime and Position identify the first one.
 	Found     bool
 	ReadyTime time.Time
 	Position  int64
 }
 
-// FirstReadyResult has all priorities that were named, and of those that the ready set has
-// besides some, the largest first.
+// ProbeReadyResult lists every requested priority, and possibly other priorities in the ready set,
+// in descending order.
 type ProbeReadyResult struct {
 	Priorities []FirstReady
-	// Due is the earliest ready time before DueBelow of a delayed message, zero where there
-	// is none.
+	// Due is the earliest ready time of any delayed message before DueBelow, or zero.
 	Due time.Time
-	// Now is not later than the moment that the answer is true for.
+	// Now MUST NOT be later than the snapshot that the probe read.
 	Now time.Time
 }
 
-// SortFirstReady puts them in the order of a FirstReadyResult.
+// SortFirstReady sorts list by descending priority.
 func SortFirstReady(list []FirstReady) {
 	slices.SortFunc(list, func(a, b FirstReady) int { return cmp.Compare(b.Priority, a.Priority) })
 }
 
-// ClaimCall is one caller of a Claim.
+// ClaimCall is one worker's request within a batched claim.
 type ClaimCall struct {
-	// Max is at least 1.
+	// Max is the maximum number of messages to claim; at least 1.
 	Max int
-	// Lease is above 0; the caller has checked the limits of the queue.
+	// Lease is the lease duration. The caller MUST ensure that it is positive and within the
+	// queue's limits.
 	Lease    time.Duration
 	WorkerID string
-	// ClaimID, where set, stands with a WorkerID. Two calls of one Claim MUST NOT have
-	// the same ClaimID.
+	// ClaimID makes the call idempotent (C14). It is optional, requires WorkerID and MUST be unique
+	// within the batch.
 	ClaimID ClaimID
-	// MaxPayloadBytes bounds the sum of the payloads of this call; one message is
-	// always allowed. 0: no bound. A call that sets it MUST be alone in its Claim.
+	// MaxPayloadBytes limits the total payload size; 0 means no limit. The first message is always
+	// allowed. A call that sets it MUST be the only call in the batch.
 	MaxPayloadBytes int64
 }
 
-// ClaimStatus is what became of a ClaimCall.
+// ClaimStatus is the status of one [ClaimCall].
 type ClaimStatus int
 
-// The statuses.
+// Status values. Zero is not a valid status.
 const (
-	// ClaimServed: Messages are newly leased; there may be none.
+	// ClaimServed means that Messages, which may be empty, are newly leased.
 	ClaimServed ClaimStatus = iota + 1
-	// ClaimReplayed: the claim id named an earlier call; Messages are those of it that
-	// are still held, and there may be none. C14.
+	// ClaimReplayed means that the claim id matches an earlier call. Messages contains that call's
+	// claims that are still held, if any (C14).
 	ClaimReplayed
-	// ClaimIDReused: the claim id belongs to another worker; nothing changed. C14.
+	// ClaimIDReused means that the claim id belongs to another worker. Nothing changed (C14).
 	ClaimIDReused
 )
 
-// ClaimOutcome answers one ClaimCall.
+// ClaimOutcome is the result for one [ClaimCall].
 type ClaimOutcome struct {
 	Status   ClaimStatus
 	Messages []Claimed
@@ -184,115 +187,115 @@ type Claimed struct {
 	Token   Token
 }
 
-// ClaimResult answers in the order of the calls.
+// ClaimResult has one outcome per call, in request order.
 type ClaimResult struct {
 	Calls []ClaimOutcome
 	Now   time.Time
-	// More: rows may be ready beyond those taken (a bound was met, or delayed rows
-	// became ready), so claim again at once if anybody still waits.
+	// More reports that further messages may be ready, because a batch limit was reached or delayed
+	// messages became due. Claim again immediately if workers are still waiting.
 	More bool
-	// End: the calls were answered from all that was ready from ScanFrom on, and nothing of it
-	// is left but what somebody else has locked. False where the queue is paused or a limit cut
-	// the answer, and where the last call was answered by a repeat.
+	// End reports that no ready message remains at or after ScanFrom, except rows locked by other
+	// sessions. It is false if the queue is paused, a limit truncated the result or the last call
+	// was replayed.
 	End bool
-	// DueEnd: no delayed message is left whose ready time is from DueFrom up to now, but what
-	// somebody else has locked.
+	// DueEnd reports that no delayed message remains with a ready time between DueFrom and Now,
+	// except rows locked by other sessions.
 	DueEnd bool
-	// NextReady is the earliest ready time of the delayed messages, zero where there is
-	// none; meaningful where some call came back without messages, or where End is set.
+	// NextReady is the earliest ready time of any delayed message, or zero if there is none. It is
+	// valid only if End is set or some call received no messages.
 	NextReady time.Time
-	// Limit says which limit of the queue kept messages back: the calls got fewer than they
-	// asked for, and all that it left. More is false then. L1, L2.
+	// Limit is the queue limit, if any, that caused the calls to receive fewer messages than
+	// requested (L1, L2). If it is set, More is false.
 	Limit Limit
-	// LimitEnd is when the limit lets the next message through, as far as the database
-	// knows: the time of the next token, or the earliest end of a lease, which a settlement
-	// may come before. Zero where there is none.
+	// LimitEnd is when Limit is expected to admit another claim: the next rate limit token or the
+	// earliest lease expiry. A settlement may free capacity sooner. It is zero if unknown.
 	LimitEnd time.Time
 }
 
-// HeldClaim names one claim.
+// HeldClaim identifies a claim by its message and token.
 type HeldClaim struct {
 	Ref   Ref
 	Token Token
 }
 
-// GiveBackParams is one call of Claim whose caller went away.
+// UnclaimParams lists the undelivered claims from one [ClaimCall].
 type UnclaimParams struct {
 	QueueID int32
-	ClaimID ClaimID // zero where the call had none
+	ClaimID ClaimID // zero if the call had no claim id
 	Claims  []HeldClaim
 }
 
-// GiveBackResult tells what was given back.
+// UnclaimResult reports how many claims were undone.
 type UnclaimResult struct {
 	Unclaimed int
 	Now       time.Time
 }
 
-// Notice is what servers tell each other.
+// Notice is a notification sent between replicas.
 type Notice struct {
-	// Queues of which messages may have become claimable, with a time before which none of
-	// them is ready; zero where only something else changed, as the end of a limit.
+	// Queues lists queues that may have newly claimable messages, with a lower bound on their ready
+	// time. The time is zero for other changes, such as freed capacity under a limit.
 	Queues []QueueReady
-	// Claims are messages whose holder may have lost his claim, or was asked to stop (T6).
-	// They name no token.
+	// Claims lists messages whose claim may have been revoked or whose cancellation was requested
+	// (T6). Tokens are never sent.
 	Claims []Ref
-	// Own: a transaction of somebody's own was committed that has something to place or to
-	// finish (E12). It is only received: whoever commits sends it.
+	// ClientTx reports that a client transaction committed work for Ingest or Finish (E12).
+	// Applications send it with [TransactionNotify]; replicas only receive it.
 	ClientTx bool
-	// Hello tells of a server, where it has a number. The one that sends it hears it too.
+	// Hello is a peer announcement if its Server is nonzero. The sender receives it too.
 	Hello Hello
 }
 
-// Hello is what a server says so that the others know of it.
+// Hello announces a replica to its peers.
 type Hello struct {
-	// Server is a random number, never zero, that tells servers apart. It is no secret.
+	// Server is the replica's random, nonzero id. It is not secret.
 	Server uint64
-	// Asks: the others shall say hello too.
+	// Asks requests that the other replicas announce themselves.
 	Asks bool
 }
 
-// ItemStatus is what became of an item of Renew or Settle.
+// ItemStatus is the status of one item in a Renew, Settle or CheckClaims call.
 type ItemStatus int
 
-// The statuses.
+// Status values. Zero is not a valid status.
 const (
-	// ItemApplied: done.
+	// ItemApplied means that the operation succeeded.
 	ItemApplied ItemStatus = iota + 1
-	// ItemAlreadySettled: the same settlement with the same token was recorded before;
-	// the facts are those of then. S5.
+	// ItemAlreadySettled means that the same settlement was already recorded for this token. The
+	// result repeats the original values (S5).
 	ItemAlreadySettled
-	// ItemSettled: this token was settled in another way; Outcome says how. S6, S12.
+	// ItemSettled means that the request conflicts with an earlier settlement of this token.
+	// Outcome holds the recorded outcome (S6, S12).
 	ItemSettled
-	// ItemLost: the caller does not hold the claim; Cause says why.
+	// ItemLost means that the caller does not hold the claim. Cause gives the reason.
 	ItemLost
-	// ItemNotFound: no such message. S8.
+	// ItemNotFound means that the message does not exist (S8).
 	ItemNotFound
-	// ItemUnknown: the row was locked for longer than the wait; nothing changed by this
-	// call, and the caller may ask again.
+	// ItemUnknown means that the wait for the row lock timed out. The item was not applied and can
+	// be retried.
 	ItemUnknown
-	// ItemKeyReused: the idempotency key of a follow-up names a message of other content, and
-	// nothing changed: the claim is held as before. S10, E3.
+	// ItemKeyReused means that a follow-up's idempotency key belongs to a message with different
+	// content. The item was not applied and the claim is still held (S10, E3).
 	ItemKeyReused
-	// ItemHeld: another session holds the row and LockWait is set. Nothing changed by this
-	// call. Only the call without a LockWait finds out more.
+	// ItemLocked means that the row was locked and was skipped because [LockWait] is set. Retry the
+	// item with a zero LockWait.
 	ItemLocked
 )
 
-// LostCause says why a claim is lost. S8.
+// LostCause is the reason that a claim was lost (S8).
 type LostCause int
 
-// The causes.
+// LostCause values.
 const (
-	// LostLeaseExpired: the lease ran out; nobody has claimed the message since.
+	// LostLeaseExpired means that the lease expired and the message has not been claimed since.
 	LostLeaseExpired LostCause = iota + 1
-	// LostSuperseded: another claim holds the message, or has finished it.
+	// LostSuperseded means that another claim holds the message or has finished it.
 	LostSuperseded
-	// LostRevoked: an operator took the claim away.
+	// LostRevoked means that an operator revoked the claim.
 	LostRevoked
-	// LostCancelled: the message was cancelled after the claim ended.
+	// LostCancelled means that the message was cancelled after the claim ended.
 	LostCancelled
-	// LostNotClaimed: the message is not claimed, and not by this token before.
+	// LostNotClaimed means that the message is unclaimed and has no record of this token.
 	LostNotClaimed
 )
 
@@ -300,129 +303,130 @@ const (
 type Renewal struct {
 	Ref   Ref
 	Token Token
-	// Lease is the new length from now; 0 repeats the last one, cut to MaxLease.
+	// Lease is the new duration, measured from now. 0 reuses the previous duration, capped at
+	// MaxLease.
 	Lease    time.Duration
 	MaxLease time.Duration
 }
 
-// RenewParams is a batch over any queues.
+// RenewParams is a batch of renewals, which may span queues.
 type RenewParams struct {
 	Items    []Renewal
 	LockWait LockWait
 }
 
-// Renewed answers one Renewal.
+// Renewed is the result for one [Renewal].
 type Renewed struct {
 	Status ItemStatus
 	Cause  LostCause
-	// Outcome where Status is ItemSettled.
+	// Outcome is set if Status is ItemSettled.
 	Outcome         Outcome
 	LeaseEnd        time.Time
 	CancelRequested bool
 }
 
-// RenewResult answers in the order of the items.
+// RenewResult has one item per renewal, in request order.
 type RenewResult struct {
 	Items []Renewed
 	Now   time.Time
 }
 
-// Settlement is one thing to settle.
+// Settlement is a request to complete, retry, dead-letter or release a claimed message.
 type Settlement struct {
 	Ref    Ref
 	Token  Token
 	Action Action
-	// Delay of a Release, and of a Retry where HasDelay is set; a Retry without it
-	// takes the retry policy of the queue.
+	// Delay postpones the next delivery after a release or retry. A retry uses it only if HasDelay
+	// is set, and otherwise uses the queue's [RetryPolicy].
 	Delay    time.Duration
 	HasDelay bool
-	// Error and ReasonCode of a Retry or DeadLetter; at most 2000 bytes, without NUL
-	// (S9: the caller has cut it).
+	// Error and ReasonCode describe a retry or dead-letter. The caller MUST remove NUL bytes and
+	// truncate to 2000 bytes (S9).
 	Error      string
 	ReasonCode string
-	// Result of a Complete.
+	// Result is stored with a completed message.
 	Result []byte
-	// FollowUps of a Complete are enqueued in its transaction, or not at all (S10). They are
-	// checked as those of Enqueue are. One whose idempotency key is there already is answered
-	// in place (E1); one that reuses a key for other content refuses the settlement (E3).
+	// FollowUps are enqueued atomically with a completion (S10). The caller MUST validate them as
+	// for Enqueue. A duplicate resolves to the existing message (E1); a reused idempotency key
+	// fails the settlement with [ItemKeyReused] (E3).
 	FollowUps []NewMessage
 }
 
-// SettleParams is a batch over any queues.
+// SettleParams is a batch of settlements, which may span queues.
 type SettleParams struct {
 	Items    []Settlement
 	LockWait LockWait
 }
 
-// Settled answers one Settlement.
+// Settled is the result for one [Settlement].
 type Settled struct {
 	Status ItemStatus
 	Cause  LostCause
-	// Outcome, DeadReason and the times are set for ItemApplied and ItemAlreadySettled;
-	// Outcome also for ItemSettled.
+	// Outcome, DeadReason and the times are set for ItemApplied and ItemAlreadySettled. Outcome is
+	// also set for ItemSettled.
 	Outcome    Outcome
 	DeadReason DeadReason
-	// SettleTime is when it was settled: the complete time of a completion.
+	// SettleTime is when the settlement was first applied.
 	SettleTime time.Time
 	// AvailableTime is the next ready time of a message that was retried or released.
 	AvailableTime time.Time
-	// FollowUps of a completion, in their order; those of then for ItemAlreadySettled. One
-	// whose idempotency key was there already (E1) is the message that holds the key, and
-	// Duplicates says so for ItemApplied.
+	// FollowUps identifies a completion's follow-ups in request order, also for ItemAlreadySettled.
+	// For ItemApplied, Duplicates[i] reports that FollowUps[i] is an existing message with the same
+	// idempotency key (E1).
 	FollowUps  []Ref
 	Duplicates []bool
-	// KeyReused is the index of the follow-up that ItemKeyReused is about.
+	// KeyReused is the index of the offending follow-up if Status is ItemKeyReused.
 	KeyReused int
 }
 
-// SettleResult answers in the order of the items.
+// SettleResult has one item per settlement, in request order.
 type SettleResult struct {
 	Items []Settled
-	// Ready names the queues in which another message became claimable: the next one of an
-	// ordering key, or a follow-up, a delayed one too, of whose time somebody has to know. It
-	// may name one too many.
+	// Ready lists the queues in which an ordering key advanced or a follow-up, possibly delayed,
+	// was enqueued. It may contain false positives.
 	Ready []int32
 	Now   time.Time
 }
 
-// QueueStats are the counts of a queue at AsOf.
+// QueueStats holds a queue's message counts at database time AsOf.
 type QueueStats struct {
 	Ready        int64 // claimable now
 	Delayed      int64 // pending, not ready yet
 	Blocked      int64 // pending behind the head of their ordering key
-	Leased       int64 // lease running
-	LeaseExpired int64 // processing, lease over
-	Completed    int64 // and kept
-	Dead         int64 // and kept
+	Leased       int64 // processing, lease live
+	LeaseExpired int64 // processing, lease expired
+	Completed    int64 // not yet deleted by retention
+	Dead         int64 // not yet deleted by retention
 	OldestReady  time.Time
 	AsOf         time.Time
 }
 
-// Live counts the messages that are not finished, which is what MaxMessages bounds (L3).
+// Live returns the number of unfinished messages, which [QueueSettings.MaxMessages] limits (L3).
 func (s QueueStats) Live() int64 {
 	return s.Ready + s.Delayed + s.Blocked + s.Leased + s.LeaseExpired
 }
 
-// ListMessagesParams picks messages of one queue; all set fields must match.
+// ListMessagesParams filters the messages in one queue. A message must match every filter that is
+// set.
 type ListMessagesParams struct {
 	QueueID       int32
-	States        []State // empty: all
+	States        []State // empty matches all
 	OrderingKey   string
 	DeadReasons   []DeadReason
 	ReasonCodes   []string
 	ErrorContains string
 	WorkerID      string
-	MinCreateTime time.Time // at or after
-	MaxCreateTime time.Time // before
-	Positions     []int64   // empty: all
+	MinCreateTime time.Time // inclusive
+	MaxCreateTime time.Time // exclusive
+	Positions     []int64   // empty matches all
 	Payload       bool
-	// Before is the position of the last message of the page before; 0 starts at the
-	// newest.
+	// Before is Next from the previous page, or 0 to start with the newest message.
 	Before int64
 	Limit  int
 }
 
-// ListMessagesResult is a page. Next is the Before of the next page, 0 on the last.
+// ListMessagesResult is one page of messages. Next is the cursor for the next page, or 0 after the
+// last page.
 type ListMessagesResult struct {
 	Messages []Message
 	Next     int64

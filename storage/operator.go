@@ -4,90 +4,91 @@ import (
 	"time"
 )
 
-// Explanation is what Explain knows.
+// Explanation lists the conditions that affect when a message can be claimed.
 type Explanation struct {
 	Message Message
-	// Paused: the queue is.
+	// Paused reports that the queue is paused.
 	Paused bool
-	// Settling: a transaction of its worker has marked the message (E12); its State is what the
-	// mark says.
+	// Settling reports that a client transaction settled the message and the server has not yet
+	// finished the mark (E12). Message.State already shows the outcome.
 	Settling bool
-	// Parked: it is the turn of another message of its key. Head is the one that stands in
-	// front, and HeadState its state: dead where it blocks the key (O7). The zero Ref where
-	// nothing does, which is so for a moment while the key moves on.
+	// Parked reports that the message is waiting behind Head, the head of its ordering key.
+	// HeadState is StateDead if a dead message blocks the key (O7). Head may briefly be zero while
+	// the key advances.
 	Parked    bool
 	Head      Ref
 	HeadState State
-	// MaxInFlight or MaxClaimsPerSecond of the queue is used up right now (L1, L2).
+	// InFlightLimit and RateLimit report that the queue is at its MaxInFlight (L1) or
+	// MaxClaimsPerSecond (L2) limit.
 	InFlightLimit, RateLimit bool
-	// CancelRequested and LastAttempt: the message ends with its lease.
+	// If CancelRequested or LastAttempt is set, the message is not redelivered after its lease
+	// expires.
 	CancelRequested, LastAttempt bool
-	// Ahead counts the messages that a claim would take first; -1 where there are more than
-	// 10,000. 0 where the message is not ready.
+	// Ahead is the number of messages that would be claimed first. It is -1 if there are more than
+	// 10,000, and 0 if the message is not ready.
 	Ahead int64
 	Now   time.Time
 }
 
-// RevokeParams names the claim that a message has right now.
+// RevokeParams identifies the message whose current claim to revoke.
 type RevokeParams struct {
 	Ref Ref
-	// Refund gives the attempt back. Without it a message on its last attempt becomes DEAD
-	// (ATTEMPTS_EXHAUSTED).
+	// Refund excludes the revoked claim from the attempt count. Without it, a message on its last
+	// attempt becomes dead with DeadReasonAttemptsExhausted.
 	Refund bool
 }
 
-// RevokeResult tells what became of the message.
+// RevokeResult is the result of [Operator.Revoke].
 type RevokeResult struct {
-	// Revoked is false where nobody held the message; nothing changed then.
+	// Revoked is false, and nothing changed, if no worker held the message.
 	Revoked bool
-	// Message after the call, without its payload.
+	// Message is the message after the call, without its payload.
 	Message Message
-	// WorkerID that lost the claim.
+	// WorkerID identifies the worker that lost the claim.
 	WorkerID string
-	// Ready: the message, or the next one of its key, may be claimed now.
+	// Ready reports that the message, or the next one with its ordering key, may now be claimable.
 	Ready bool
 	Now   time.Time
 }
 
-// RedriveParams picks dead messages.
+// RedriveParams is the input to [Operator.Redrive].
 type RedriveParams struct {
-	// Filter picks among the dead ones; States, Payload, Before and Limit are ignored.
+	// Filter selects dead messages. Its States, Payload, Before and Limit are ignored.
 	Filter ListMessagesParams
-	// After is the Next of the call before; 0 starts at the oldest.
+	// After is Next from the previous call, or 0 to start with the oldest message.
 	After int64
-	// Limit bounds the messages moved by this call; at least 1.
+	// Limit is the maximum number of messages to redrive; at least 1.
 	Limit int
-	// DryRun only counts.
+	// DryRun counts matching messages without changing them.
 	DryRun bool
-	// Delay of the first message moved and Step, what each following one waits longer.
+	// The i-th redriven message, counting from 0, becomes ready after Delay + i*Step.
 	Delay, Step time.Duration
-	// MaxAttempts allows that many on top of those made; 0 allows as many as the setting of
-	// the queue says, and no limit where it has none.
+	// MaxAttempts is the number of additional attempts to allow. 0 uses the queue's setting, which
+	// may be unlimited.
 	MaxAttempts int32
 }
 
-// PurgeParams picks messages that nobody holds.
+// PurgeParams is the input to [Operator.Purge].
 type PurgeParams struct {
-	// Filter picks; Payload, Before and Limit are ignored.
+	// Filter selects messages. Its Payload, Before and Limit are ignored.
 	Filter ListMessagesParams
-	// After is the Next of the call before; 0 starts anew.
+	// After is Next from the previous call, or 0 for the first call.
 	After int64
-	// Limit bounds the messages deleted by this call; at least 1.
+	// Limit is the maximum number of messages to delete; at least 1.
 	Limit int
-	// DryRun only counts.
+	// DryRun counts matching messages without changing them.
 	DryRun bool
 }
 
-// BatchResult tells what one call of Redrive or Purge did.
+// BatchResult is the result of one Redrive or Purge call.
 type BatchResult struct {
 	Count int
-	// Left counts messages that match and were passed over, since somebody else holds their
-	// row or their key at this moment. A pass from 0 finds them again.
+	// Left counts matching messages that were skipped because their row or ordering key was locked.
+	// Restart from 0 to retry them.
 	Left int
-	// Next is where the next call goes on, with the same filter; 0 says that the end was
-	// reached.
+	// Next is the cursor for the next call with the same filter, or 0 after the last page.
 	Next int64
-	// Ready: a message may have become claimable.
+	// Ready reports that a message may have become claimable.
 	Ready bool
 	Now   time.Time
 }

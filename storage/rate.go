@@ -5,39 +5,38 @@ import (
 	"time"
 )
 
-// Limit is what kept messages back from a claim. L1, L2.
+// Limit identifies the queue limit that restricted a claim.
 type Limit int
 
-// The limits.
+// Limit values.
 const (
 	LimitNone Limit = iota
-	// LimitInFlight: as many leases are live as the queue allows (L1).
+	// LimitInFlight means that the queue has MaxInFlight live leases (L1).
 	LimitInFlight
-	// LimitRate: as many messages were claimed as the queue allows for now (L2).
+	// LimitRate means that the queue has reached MaxClaimsPerSecond (L2).
 	LimitRate
 )
 
-// Bucket holds the tokens of QueueSettings.MaxClaimsPerSecond, one for each claim. It has
-// at most max(1, rate) of them, so that no window of length T sees more than rate * T +
-// max(1, rate) claims (L2). What is rounded is rounded against the caller. It stands here
-// so that all backends count alike; the zero Bucket is one from which nothing was taken.
+// Bucket is the token bucket that backends use to enforce [QueueSettings.MaxClaimsPerSecond]. Each
+// claimed message costs one token. The capacity is max(1, rate), so any window of length T admits
+// at most rate*T + max(1, rate) claims (L2). Rounding always favors fewer claims. Calling
+// [Bucket.At] on the zero Bucket yields a full one.
 type Bucket struct {
-	// Rate at which it fills, tokens a second.
+	// Rate is the refill rate in tokens per second.
 	Rate float64
-	// Full is when it is full again, in nanoseconds since the epoch on the clock of the
-	// database.
+	// Full is the database time, in Unix nanoseconds, at which the bucket will be full.
 	Full int64
 }
 
-// span is how long the bucket takes from empty to full.
+// span returns the nanoseconds needed to refill an empty bucket.
 func (b Bucket) span() int64 { return int64(math.Ceil(float64(time.Second) * max(1, 1/b.Rate))) }
 
-// debt is how far from full it is.
+// debt returns the nanoseconds until the bucket is full.
 func (b Bucket) debt(now time.Time) int64 { return max(0, b.Full-now.UnixNano()) }
 
-// At is the bucket at now for a queue whose rate may be another one by now: the tokens
-// that are missing stay missing. Where more is missing than a bucket holds, the clock went
-// back, and nobody waits until it has caught up.
+// At returns the bucket adjusted to the queue's current rate, preserving the number of spent
+// tokens. A deficit beyond the capacity means that the clock moved backward; At then returns a full
+// bucket so that claims do not stall.
 func (b Bucket) At(rate float64, now time.Time) Bucket {
 	out := Bucket{Rate: rate}
 	if b.Rate <= 0 || b.debt(now) > b.span()+int64(time.Second) {
@@ -50,19 +49,19 @@ func (b Bucket) At(rate float64, now time.Time) Bucket {
 	return out
 }
 
-// Tokens tells how many claims may go at now.
+// Tokens returns the number of whole tokens available at now.
 func (b Bucket) Tokens(now time.Time) int {
 	n := float64(max(0, b.span()-b.debt(now))) * b.Rate / float64(time.Second)
 	return int(min(n, math.MaxInt32))
 }
 
-// Take is the bucket after n claims at now, the time of the last of them.
+// Take returns the bucket after n claims, the last of which occurred at now.
 func (b Bucket) Take(now time.Time, n int) Bucket {
 	b.Full = max(b.Full, now.UnixNano()) + int64(math.Ceil(float64(n)*float64(time.Second)/b.Rate))
 	return b
 }
 
-// Next is when it holds a whole token again.
+// Next returns the time at which one whole token is available.
 func (b Bucket) Next() time.Time {
 	each := int64(math.Ceil(float64(time.Second) / b.Rate))
 	return time.Unix(0, b.Full-b.span()+each).UTC()

@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// L2: whatever is asked for and whenever, no window sees more than rate * T + max(1, rate).
-func TestL2NoWindowSeesMore(t *testing.T) {
+// For any request pattern, a window of length T admits at most rate*T + max(1, rate) claims.
+func TestL2RateHoldsInEveryWindow(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for _, rate := range []float64{0.001, 0.3, 0.5, 1, 1.5, 3, 7.25, 10, 999.9, 1000, 123456} {
 		b := storage.Bucket{Rate: rate}
@@ -28,11 +28,11 @@ func TestL2NoWindowSeesMore(t *testing.T) {
 			case 1:
 				if next := b.Next(); next.After(now) {
 					now = next.Add(time.Microsecond - 1).Truncate(time.Microsecond)
-					require.Positive(t, b.Tokens(now), "rate %g: the next token is there when it is said", rate)
+					require.Positive(t, b.Tokens(now), "rate %g: a token must be available at Next", rate)
 				}
 			}
 			n := min(b.Tokens(now), 1+rnd.IntN(20))
-			// The claim itself happens a little after the look.
+			// The claim happens slightly after the token check.
 			now = now.Add(time.Duration(rnd.IntN(3)) * time.Microsecond)
 			if n == 0 {
 				continue
@@ -52,7 +52,7 @@ func TestL2NoWindowSeesMore(t *testing.T) {
 	}
 }
 
-func TestL2ABucketFillsUp(t *testing.T) {
+func TestL2BucketRefills(t *testing.T) {
 	now := time.UnixMicro(1_900_000_000_000_000)
 	b := storage.Bucket{}.At(10, now)
 	require.Equal(t, 10, b.Tokens(now))
@@ -69,9 +69,8 @@ func TestL2ABucketFillsUp(t *testing.T) {
 	require.Equal(t, 1, slow.Tokens(now.Add(2*time.Second)))
 }
 
-// A rate that changes takes along the tokens that are missing, not the time for which the
-// old rate made them wait.
-func TestL2AnotherRate(t *testing.T) {
+// A rate change preserves the number of spent tokens, not the time until they refill.
+func TestL2RateChange(t *testing.T) {
 	now := time.UnixMicro(1_900_000_000_000_000)
 	slow := storage.Bucket{}.At(0.01, now).Take(now, 1)
 	require.Equal(t, slow, slow.At(0.01, now))
@@ -79,7 +78,7 @@ func TestL2AnotherRate(t *testing.T) {
 	fast := storage.Bucket{}.At(1000, now).Take(now, 1000)
 	require.Zero(t, fast.At(0.01, now).Tokens(now))
 	require.Equal(t, 1, fast.At(0.01, now.Add(time.Second)).Tokens(now.Add(time.Second)))
-	// A clock that went back by an hour stops nobody for an hour.
+	// Claims do not stall if the clock moves backward.
 	before := now.Add(-time.Hour)
 	require.Equal(t, 1000, fast.At(1000, before).Tokens(before))
 }

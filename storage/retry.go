@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// Backoff is the delay after an attempt; draw is from [0, 1). It lies in
-// [(1-Jitter) * delay, delay], and a backend cuts it to the tick of its clock.
+// Backoff returns the delay after the given attempt, counting from 1. draw is a random number in
+// [0, 1) that selects the jitter. A backend truncates the result to its clock resolution.
 func (p RetryPolicy) Backoff(attempt int32, draw float64) time.Duration {
 	d := float64(p.Min) * math.Pow(p.Multiplier, float64(attempt-1))
-	// Not d > Max: the power may have become infinite, or not a number.
+	// The negated comparison also catches NaN.
 	if !(d <= float64(p.Max)) {
 		d = float64(p.Max)
 	}

@@ -26,185 +26,183 @@ type Store interface {
 
 // Lifecycle describes, probes and closes a backend.
 type Lifecycle interface {
-	// Capabilities never changes after Open.
+	// Capabilities describes the backend. The result MUST NOT change while the store is open.
 	Capabilities() Capabilities
 
 	// Now reads the database clock.
 	Now(ctx context.Context) (time.Time, error)
 
-	// Ready tells whether the store can serve: the database answers and its schema is
-	// one that this build works with (ErrSchema otherwise, D7). Cheap enough to be
-	// called every second.
+	// Ready returns nil if the database is reachable and its schema is supported. It returns
+	// [ErrSchema] for an unsupported schema (D7). It MUST be cheap enough to call every second.
 	Ready(ctx context.Context) error
 
-	// Close waits for running calls and frees everything. No call may follow.
+	// Close waits for running calls and releases all resources. The caller MUST NOT use the store
+	// afterward.
 	Close() error
 }
 
 // Messages is the hot path: it moves messages from enqueue to settlement.
 type Messages interface {
-	// Enqueue inserts all messages in one transaction, or none (E9). Positions rise in
-	// the order of the messages. Where any item comes back EnqueueKeyReused nothing was
-	// inserted, and the items say which. The caller has checked names, limits and
-	// ranges.
+	// Enqueue MUST insert all messages or none (E9), assigning increasing positions in request
+	// order. If any item reports [EnqueueKeyReused], nothing was inserted. The caller MUST validate
+	// names, sizes and ranges first.
 	Enqueue(ctx context.Context, p EnqueueParams) (EnqueueResult, error)
 
-	// Claim leases ready messages of one queue to the calls, in the order of the calls:
-	// the first call gets up to its Max, then the second, and so on. It never waits for
-	// a row and never for a message. It MUST NOT take more rows than it returns (C19),
-	// writes nothing when nothing is ready (C11) and changes nothing when it fails
-	// (C10). A paused queue yields nothing.
+	// Claim leases ready messages from one queue, filling each call up to its Max before serving
+	// the next. A paused queue yields no messages.
 	//
-	// In a queue with MaxInFlight no more leases are live at any instant, whoever granted
-	// them (L1), and in one with MaxClaimsPerSecond no window sees more claims than Rate
-	// allows (L2); the database decides both. A repeat of a claim id counts for neither. A
-	// claim that is given back has spent its token.
+	// Claim MUST NOT wait for messages or locked rows, lease more rows than it returns (C19), write
+	// if nothing is ready (C11), or change anything if it fails (C10).
+	//
+	// It MUST enforce MaxInFlight (L1) and MaxClaimsPerSecond (L2) in the database, across all
+	// replicas. Replayed calls count toward neither limit. Unclaim does not refund rate limit
+	// tokens.
 	Claim(ctx context.Context, p ClaimParams) (ClaimResult, error)
 
-	// GiveBack returns claims whose caller went away before it had them, attempt
-	// refunded, claimable at once (C15). Claims that a repeat of the same claim id has
-	// received in the meantime stay as they are, all of them; GivenBack tells.
+	// Unclaim undoes claims that never reached their worker. It refunds the attempt and makes the
+	// messages claimable immediately (C15). If the claim id has been replayed in the meantime,
+	// Unclaim MUST NOT change any of them.
 	Unclaim(ctx context.Context, p UnclaimParams) (UnclaimResult, error)
 
-	// Renew sets lease ends anew, each item for itself (R1 to R7).
+	// Renew resets each lease to end at the database time plus its duration (R1 to R7). A lost
+	// claim MUST NOT affect other items.
 	Renew(ctx context.Context, p RenewParams) (RenewResult, error)
 
-	// Settle applies settlements, each item for itself (S1 to S13). The same message
-	// may stand in several items; at most one of them is applied.
+	// Settle applies each settlement independently (S1 to S13). If several items refer to the same
+	// message, it MUST NOT apply more than one.
 	Settle(ctx context.Context, p SettleParams) (SettleResult, error)
 
-	// Look tells what has become of claims, in the words of Renew, and changes nothing: it
-	// is cheap where all of them are held, which ItemApplied says, without a LeaseEnd. A
-	// claim whose lease is over and that nobody has ended since is told as held, since a
-	// renewal of it may be about to commit; every other answer is final. T6.
+	// CheckClaims returns the status of each claim without modifying it (T6). Statuses match
+	// Renew's, with [ItemApplied] meaning still held; LeaseEnd is not set. An expired claim that no
+	// later write has ended MUST be reported as held, because a renewal may be about to commit.
+	// Every other status is final. The call should be cheap if all claims are held.
 	CheckClaims(ctx context.Context, claims []HeldClaim) (RenewResult, error)
 
-	// FirstReady looks for claimable messages that the hints of a claim would hide (W7): for
-	// each place of p.Below the first one of its priority that stands before it. It reads
-	// from the start of the ready set to those places, in time that grows with what lies
-	// there, and changes and locks nothing; what somebody has locked counts as it was before.
-	// Of the priorities that have no place it names some, with their first claimable message.
+	// ProbeReady finds claimable messages that scan cursors would skip (W7). For each cursor in
+	// p.Below, it returns the first claimable message of that priority before the cursor. It also
+	// reports a bounded number of priorities that have no cursor. Its cost grows with the number of
+	// index entries before the cursors.
+	//
+	// ProbeReady MUST NOT write or lock. It sees locked rows in their last committed state.
 	ProbeReady(ctx context.Context, p ProbeReadyParams) (ProbeReadyResult, error)
 }
 
 // Queues stores queues and their settings.
 type Queues interface {
-	// CreateQueue makes a queue; ErrQueueExists where the name is taken. maxQueues > 0
-	// bounds the number of queues (ErrQueueLimit).
+	// CreateQueue creates a queue. It returns [ErrQueueExists] if the name is taken, and
+	// [ErrQueueLimit] if maxQueues is positive and that many queues already exist.
 	CreateQueue(ctx context.Context, name string, s QueueSettings, maxQueues int) (Queue, error)
 
-	// GetQueue reads a queue by name; ErrQueueNotFound.
+	// GetQueue returns the named queue or [ErrQueueNotFound]. Names MUST compare bytewise (E11).
 	GetQueue(ctx context.Context, name string) (Queue, error)
 
-	// GetQueueByID reads a queue by id; ErrQueueNotFound.
+	// GetQueueByID returns the queue with the given id or [ErrQueueNotFound].
 	GetQueueByID(ctx context.Context, id int32) (Queue, error)
 
-	// ListQueues returns up to limit queues with names after the given one, by bytes.
+	// ListQueues returns up to limit queues whose names sort after the given name, in byte order.
 	ListQueues(ctx context.Context, after string, limit int) ([]Queue, error)
 
-	// UpdateQueue stores all settings and raises the version. version 0 updates
-	// whatever is there; another one that is not the present one: ErrVersionMismatch.
+	// UpdateQueue replaces all settings and increments the version. It returns [ErrQueueNotFound],
+	// or [ErrVersionMismatch] if version is neither 0 nor the current version.
 	UpdateQueue(ctx context.Context, name string, s QueueSettings, version int64) (Queue, error)
 
-	// SetPaused pauses or resumes and raises the version where that changes something.
+	// SetPaused pauses or resumes a queue, incrementing the version only if the setting changes. It
+	// returns [ErrQueueNotFound] for an unknown queue.
 	SetPaused(ctx context.Context, name string, paused bool) (Queue, error)
 }
 
 // Inspector reads messages and statistics without modifying them.
 type Inspector interface {
-	// GetMessage reads a message, live or finished and kept; ErrMessageNotFound.
+	// GetMessage returns a message in any state, or [ErrMessageNotFound]. It loads the payload only
+	// if payload is true.
 	GetMessage(ctx context.Context, ref Ref, payload bool) (Message, error)
 
-	// ListMessages returns a page, newest first. Pages are stable under writes: a
-	// message that does not change is on exactly one page.
+	// ListMessages returns one page, newest first. A message that does not change MUST appear on
+	// exactly one page, regardless of concurrent writes.
 	ListMessages(ctx context.Context, p ListMessagesParams) (ListMessagesResult, error)
 
-	// Explain tells everything that keeps a message from being claimed now.
-	// ErrMessageNotFound where the queue has no such message. It reads, and bounds what it
-	// reads.
+	// Explain reports everything that currently prevents a message from being claimed, or returns
+	// [ErrMessageNotFound]. It MUST read a bounded number of rows.
 	Explain(ctx context.Context, ref Ref) (Explanation, error)
 
-	// Blocked tells whether a message of the queue waits behind the head of its ordering key.
-	// It bounds what it looks at, so where a queue has very many keys it may say no.
+	// Blocked reports whether any message in the queue is waiting behind the head of its ordering
+	// key. The scan is bounded, so a queue with very many keys may yield a false negative.
 	Blocked(ctx context.Context, queueID int32) (bool, error)
 
-	// QueueStats counts a queue now, in time proportional to what it holds and in small
-	// statements where it is large. No call of a user waits for it: Count takes the counts
-	// beside, and StoredStats reads them.
+	// QueueStats counts a queue's messages, using several short statements for a large queue. Its
+	// cost grows with the queue, so request handlers should use StoredStats instead.
 	QueueStats(ctx context.Context, queueID int32) (QueueStats, error)
 
-	// StoredStats reads the counts that Count took last; AsOf is zero where there are none
-	// yet. ErrQueueNotFound.
+	// StoredStats returns the statistics last saved by [Maintenance.Count], or [ErrQueueNotFound].
+	// AsOf is zero if the queue has not been counted yet.
 	StoredStats(ctx context.Context, queueID int32) (QueueStats, error)
 }
 
 // Operator changes messages without a claim token. No method waits for a lease to end.
 type Operator interface {
-	// Cancel ends a message, or asks its holder to (S14). ErrMessageNotFound where the
-	// queue has no such message; ErrUnavailable where its row is locked for longer than the
-	// wait, and then nothing changed.
+	// Cancel cancels an unclaimed message, or asks the worker holding a claimed one to stop (S14).
+	// It returns [ErrMessageNotFound], or [ErrUnavailable] on a lock timeout.
 	Cancel(ctx context.Context, p CancelParams) (CancelResult, error)
 
-	// Revoke takes a claim away at once. The old token is dead from then on and hears
-	// LostRevoked; the message is ready again, unless it ends. ErrMessageNotFound where
-	// the queue has no such message; ErrUnavailable where its row is locked for longer than
-	// the wait, and then nothing changed.
+	// Revoke ends a claim immediately. Later use of its token MUST report [LostRevoked]. The
+	// message becomes ready unless it is cancelled, expired or out of attempts. Revoke returns
+	// [ErrMessageNotFound], or [ErrUnavailable] on a lock timeout.
 	Revoke(ctx context.Context, p RevokeParams) (RevokeResult, error)
 
-	// Redrive returns dead messages to pending, each at the position that it has (O7), oldest
-	// first, in one small transaction. A call looks at a bounded number of messages, so it may
-	// move none and yet not be the last: the caller calls again until Next is 0.
+	// Redrive returns dead messages to pending, oldest first, in one short transaction. Each call
+	// scans a bounded number of messages and may match none; call again until Next is 0.
 	//
-	// The attempts made stay counted and the last error stays; an expire time that has passed
-	// is dropped, since the message would die at once. What became of its old tokens stays
-	// told (S5, S6, S8). The idempotency key still names it (E1).
+	// A redriven message MUST keep its position (O7), idempotency key (E1), attempt count, last
+	// error and settlement history (S5, S6, S8). An expire time in the past is cleared.
 	Redrive(ctx context.Context, p RedriveParams) (BatchResult, error)
 
-	// Purge deletes messages for good, with their idempotency keys and their history, in one
-	// small transaction; never one that is processing, whatever the filter says and even where
-	// its lease is over. The caller calls again until Next is 0, as for Redrive.
+	// Purge permanently deletes messages, with their idempotency keys and history, in one short
+	// transaction. It MUST NOT delete a processing message, even if its lease has expired. Call
+	// again until Next is 0.
 	Purge(ctx context.Context, p PurgeParams) (BatchResult, error)
 }
 
 // Maintenance holds the periodic jobs. Every method is safe to run on all replicas at once, uses
 // short transactions (under 100 ms) and leaves locked rows for the next run.
 type Maintenance interface {
-	// Sweep ends messages that no claim may take any more.
+	// Sweep finishes messages that can no longer be claimed, without refunding attempts:
+	//   - If the lease expired after a cancellation request, the message is cancelled (S14).
+	//   - If the lease expired on the last attempt, it is dead with DeadReasonLeaseExpired (C18).
+	//   - If it is past its expire time with no live lease, it is dead with DeadReasonExpired (E7).
 	Sweep(ctx context.Context, p SweepParams) (SweepResult, error)
 
-	// SweepKeys looks at ordering keys, a page at a time: it removes those that no message
-	// needs any more, and puts right a key that has no head or the wrong one, which can be
-	// where a row was locked by somebody while its key moved on (O9).
+	// SweepKeys scans one page of ordering keys. It deletes unused keys and repairs a missing or
+	// incorrect head, which can result from a row being locked while its key advanced (O9).
 	SweepKeys(ctx context.Context, p SweepKeysParams) (SweepKeysResult, error)
 
-	// Retain deletes finished messages that have passed the retention of their queue.
+	// Retain deletes finished messages, with their idempotency keys and history, once the queue's
+	// retention period has elapsed since they finished. It MUST NOT delete unfinished messages
+	// (D6).
 	Retain(ctx context.Context, p RetainParams) (RetainResult, error)
 
-	// Count takes the counts of queues and keeps them for StoredStats. Of all stores that
-	// are asked to count everything, on any server, one does it at a time, about every two
-	// seconds and resting twenty times as long as the last count took; the others do nothing.
-	// One that was killed is replaced within seconds.
+	// Count computes queue statistics and saves them for [Inspector.StoredStats]. Only one replica
+	// at a time counts all queues, paced by [CountInterval] and [CountPauseFactor]; on the others
+	// the call does nothing. If that replica dies, another MUST take over within seconds.
 	Count(ctx context.Context, p CountParams) (CountResult, error)
 
-	// Maintain does what a replica owes the database from time to time: rows of old
-	// claim calls, partitions ahead of time. Safe on all replicas at once, in small
-	// transactions. The server calls it about once a minute.
+	// Maintain performs backend-specific housekeeping, such as deleting old claim replay records
+	// and creating partitions in advance. The server calls it about once a minute.
 	Maintain(ctx context.Context) error
 }
 
 // Notifier carries best-effort notifications between replicas. It is optional; see
 // [Capabilities.Notifications].
 type Notifier interface {
-	// Notify tells the other servers what n says. It is sent after the commit and may be
-	// lost. Without Capabilities.Notifications it does nothing.
+	// Notify sends n to all replicas. Call it after the change has committed. Delivery is not
+	// guaranteed. Without Capabilities.Notifications, Notify does nothing.
 	Notify(ctx context.Context, n Notice) error
 
-	// Listen calls heard for everything that Notify tells, on any server, until ctx ends,
-	// and connects again by itself. It calls up with true whenever it is connected anew
-	// (what was sent before may have been missed) and with false when it lost the
-	// connection. It MUST notice a half-open connection within a second or so (W5).
-	// Without Capabilities.Notifications it returns ErrNotSupported at once.
-	Listen(ctx context.Context, heard func(Notice), up func(bool)) error
+	// Listen calls onNotice for notifications from any replica until ctx is done. It MUST reconnect
+	// automatically and detect a half-open connection within about a second (W5). It calls
+	// onConnected(false) when the connection is lost and onConnected(true) each time it connects;
+	// notifications sent in between are missed. Without Capabilities.Notifications, Listen returns
+	// [ErrNotSupported] immediately.
+	Listen(ctx context.Context, onNotice func(Notice), onConnected func(bool)) error
 }
 
 // ClientTx supports applications that enqueue and settle inside their own transactions (E12).
@@ -212,15 +210,15 @@ type Notifier interface {
 // at least once a second to process what was committed. Both are safe to run on all replicas at
 // once: they use short transactions and skip rows that another replica is processing.
 type ClientTx interface {
-	// Place makes messages of what was committed to incoming: positions, ready times,
-	// idempotency and ordering keys are decided here.
+	// Ingest turns rows committed to the incoming table into messages. It assigns positions and
+	// ready times and applies idempotency and ordering keys.
 	Ingest(ctx context.Context, p IngestParams) (IngestResult, error)
 
-	// Finish settles what committed transactions have marked, each as its mark says, with
-	// the same end as Settle has.
+	// Finish applies the settlement marks left by committed client transactions. The effect MUST
+	// match that of [Messages.Settle].
 	Finish(ctx context.Context, p FinishParams) (FinishResult, error)
 
-	// TransactionSQL gives the statements. It asks nobody. ErrNotSupported where the backend
-	// has none.
+	// TransactionSQL returns the statements for one queue without querying the database. It returns
+	// [ErrNotSupported] if the backend does not support client transactions.
 	TransactionSQL(p TransactionSQLParams) (TransactionSQL, error)
 }

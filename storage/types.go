@@ -2,41 +2,38 @@ package storage
 
 import "time"
 
-// Ref names a message: the id of its queue and its position. It is all that a
-// backend needs for a lookup.
+// Ref uniquely identifies a message by its queue and position.
 type Ref struct {
 	QueueID  int32
 	Position int64
 }
 
-// Token is the random 128-bit proof of a claim. It is a secret: never log it, never
-// put it in an error or a metric. The zero token matches no claim.
+// Token is the random 128-bit proof of a claim. It is a secret and MUST NOT appear in logs, errors
+// or metrics. The zero Token matches no claim.
 type Token [16]byte
 
-// ClaimID is the UUID that a client chose for one claim call. The zero value means
-// that it chose none.
+// ClaimID is a client-chosen UUID that makes a claim request idempotent. Zero means unset.
 type ClaimID [16]byte
 
-// State of a message.
+// State is a message's lifecycle state.
 type State int16
 
-// The states. Their numbers are stored.
+// State values. They are stored in the database and MUST NOT change.
 const (
 	StatePending    State = 0
 	StateProcessing State = 1
 	StateCompleted  State = 2
-	// StateSettling is a message marked by a transaction of its worker (E12). It is
-	// seen in the storage alone.
+	// StateSettling marks a message settled in a client transaction and awaiting [ClientTx.Finish]
+	// (E12). It is internal to backends, which report the resulting state instead.
 	StateSettling  State = 3
 	StateDead      State = 4
 	StateCancelled State = 5
 )
 
-// DeadReason says why a message is dead. The numbers are stored and are those of
-// the wire.
+// DeadReason is the reason that a message is dead.
 type DeadReason int16
 
-// The reasons.
+// DeadReason values. They are stored, match the protobuf enum and MUST NOT change.
 const (
 	DeadReasonNone              DeadReason = 0
 	DeadReasonRejected          DeadReason = 1
@@ -46,25 +43,25 @@ const (
 	DeadReasonKeyReused         DeadReason = 5
 )
 
-// Action is what a settlement asks for. The numbers are stored.
+// Action is the kind of settlement requested.
 type Action int16
 
-// The actions.
+// Action values. They are stored in the database and MUST NOT change.
 const (
 	ActionComplete   Action = 1
 	ActionRetry      Action = 2
 	ActionDeadLetter Action = 3
 	ActionRelease    Action = 4
-	// ActionRevoke stands in the history alone, where an operator took a claim away: its
-	// token is lost and not settled (S8).
+	// ActionRevoke appears only in the settlement history, to record a revoked claim. Its token is
+	// reported as lost rather than settled (S8).
 	ActionRevoke Action = 5
 )
 
-// Outcome is what became of a message at a settlement. The numbers are stored and
-// are those of the wire.
+// Outcome is a settlement's effect. It can differ from the [Action]: for example, a retry on the
+// last attempt yields OutcomeDead.
 type Outcome int16
 
-// The outcomes.
+// Outcome values. They are stored, match the protobuf enum and MUST NOT change.
 const (
 	OutcomeNone      Outcome = 0
 	OutcomeCompleted Outcome = 1
@@ -74,20 +71,18 @@ const (
 	OutcomeCancelled Outcome = 5
 )
 
-// OrderingMode says what a dead message does to its ordering key. The numbers are
-// stored and are those of the wire.
+// OrderingMode determines whether a dead message blocks its ordering key (O7).
 type OrderingMode int16
 
-// The modes.
+// OrderingMode values. They are stored, match the protobuf enum and MUST NOT change.
 const (
 	OrderingSkipDead    OrderingMode = 1
 	OrderingBlockOnDead OrderingMode = 2
 )
 
-// RetryPolicy gives the delay of a Retry that names none: Min times Multiplier to
-// the power of (attempt - 1), never above Max. Of that delay the part Jitter (0 to
-// 1) is drawn at random: the result lies in [(1-Jitter) * delay, delay], so never
-// above Max.
+// RetryPolicy is the exponential backoff for retries without an explicit delay. The base delay is d
+// = min(Max, Min * Multiplier^(attempt-1)). The actual delay is random in [(1-Jitter)*d, d], with
+// Jitter between 0 and 1.
 type RetryPolicy struct {
 	Min        time.Duration
 	Max        time.Duration
@@ -95,8 +90,8 @@ type RetryPolicy struct {
 	Jitter     float64
 }
 
-// QueueSettings are what an operator may change. The server checks ranges and fills
-// defaults; a backend stores them as they are.
+// QueueSettings holds a queue's mutable settings. The caller validates them and applies defaults; a
+// backend MUST store them unchanged.
 type QueueSettings struct {
 	Paused             bool
 	DefaultLease       time.Duration
@@ -108,12 +103,12 @@ type QueueSettings struct {
 	MaxClaimsPerSecond float64 // 0: no limit
 	Ordering           OrderingMode
 	CompletedRetention time.Duration
-	DeadRetention      time.Duration // 0: for ever
+	DeadRetention      time.Duration // 0: keep forever
 	MaxMessages        int64         // 0: no limit
 }
 
-// Queue is a queue as it is stored. ID and Name never change; Version rises with
-// every change of the settings and is the etag.
+// Queue is a stored queue. ID and Name are immutable. Version increases with every settings change
+// and serves as the etag.
 type Queue struct {
 	QueueSettings
 
@@ -123,12 +118,11 @@ type Queue struct {
 	Version    int64
 }
 
-// Message is a message as it is stored, live or finished. Times are UTC; a zero
-// time is one that is not set.
+// Message is a stored message in any state. Times are in UTC, and a zero time means unset.
 type Message struct {
 	Ref            Ref
 	IdempotencyKey string
-	Payload        []byte // nil where the call did not ask for it
+	Payload        []byte // nil unless requested
 	PayloadBytes   int64
 	ContentType    string
 	Attributes     map[string]string
@@ -146,34 +140,32 @@ type Message struct {
 	ReasonCode     string
 	WorkerID       string
 	LeaseEnd       time.Time
-	FinishTime     time.Time // completed, dead or cancelled since
+	FinishTime     time.Time // when it became completed, dead or cancelled
 	Result         []byte
 }
 
-// Capabilities says what a backend does in another way than the others. The suite
-// names a capability where it skips a group.
+// Capabilities describes a backend's optional features and limits.
 type Capabilities struct {
 	// Name is "sqlite", "postgres", "mssql" or "mysql".
 	Name string
-	// ClockTick is the resolution of stored times: "one tick earlier" in a rule.
+	// ClockTick is the resolution of stored timestamps, called a "tick" in the contract.
 	ClockTick time.Duration
-	// Notifications: Listen works, so that an enqueue on one server wakes another.
+	// Notifications reports that [Notifier] is supported, so one replica can wake another.
 	Notifications bool
-	// RowLocks: another session can hold one row while others go on. Without it a
-	// session that writes holds the whole database.
+	// RowLocks reports that the database locks individual rows. If false, a writer locks the whole
+	// database.
 	RowLocks bool
-	// OddKeyed: the position of a message is odd where it has an ordering key and even where it
-	// has none, so that whoever joins calls can keep the two apart.
+	// OddKeyed reports that a position is odd exactly if the message has an ordering key. Callers
+	// use this to batch keyed and unkeyed messages separately.
 	OddKeyed bool
-	// Durability is one line for the operator: what an acknowledged write survives.
+	// Durability is a one-line, human-readable description of what a committed write survives.
 	Durability string
-	// Version of the database, for the operator.
+	// Version is the human-readable database version.
 	Version string
-	// MaxPayload is the largest payload or result that the database takes, in bytes; 0 where
-	// that is beyond what a server may be set to.
+	// MaxPayload is the largest payload or result, in bytes, that the database accepts. It is 0 if
+	// that exceeds any configurable server limit.
 	MaxPayload int64
 }
 
-// Keyed tells whether a message is known to have an ordering key. Where the backend cannot
-// tell, none is.
+// Keyed reports whether ref is known to have an ordering key. It is always false without OddKeyed.
 func (c Capabilities) Keyed(ref Ref) bool { return c.OddKeyed && ref.Position&1 == 1 }

@@ -1,10 +1,11 @@
-// Package backends opens the store that a URL names. It is the one package that imports
-// all drivers; only cmd and tests import it.
+// Package backends opens a store from a URL. It links every database driver, so only commands and
+// tests should import it. The supported URL forms are:
 //
-// The URLs are sqlite:///absolute/path, sqlite://relative/path, postgres:// or
-// postgresql:// as PostgreSQL knows them, mysql:// or mariadb:// as
-// mysql://user:password@host:port/database, and
-// sqlserver://user:password@host:port?database=name.
+//	sqlite:///absolute/path
+//	sqlite://relative/path
+//	postgres://user:password@host:port/database (or postgresql://)
+//	mysql://user:password@host:port/database (or mariadb://)
+//	sqlserver://user:password@host:port?database=name
 package backends
 
 import (
@@ -23,34 +24,33 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-// ErrURL tells a storage URL that is not understood. Its text holds no secrets.
+// ErrURL indicates an invalid storage URL. Errors that wrap it never contain credentials.
 var ErrURL = errors.New("storage URL")
 
-// ErrNoSchema tells a database without tables of ours, where migrate has to be run first. It
-// matches storage.ErrSchema.
+// ErrNoSchema is [storage.ErrNoSchema]: the database must be migrated before use.
 var ErrNoSchema = storage.ErrNoSchema
 
-// Options of Open and Migrate.
+// Options configures [Open] and [Migrate].
 type Options struct {
-	// AllowUnsafeDurability opens a database that may lose what it acknowledged. D9.
+	// AllowUnsafeDurability accepts a database that may lose committed writes in a crash (D9).
 	AllowUnsafeDurability bool
-	// Migrate brings the schema up to date at Open. SQLite always does.
+	// Migrate makes Open apply pending migrations. SQLite always applies them.
 	Migrate bool
-	// ListenURL is a direct address for notifications, beside a pooler (W6).
+	// ListenURL is a direct PostgreSQL address for LISTEN, bypassing a connection pooler (W6).
 	ListenURL string
-	// MaxConns bounds the connections; 0 takes the default of the backend.
+	// MaxConns is the connection pool size; 0 selects the backend's default.
 	MaxConns int
-	// Logger gets what no caller can be told; nil discards it.
+	// Logger receives warnings and background errors; nil discards them.
 	Logger *slog.Logger
 }
 
-// MigrateResult tells the schema versions before and after.
+// MigrateResult holds the schema versions before and after a migration.
 type MigrateResult struct {
 	From int64
 	To   int64
 }
 
-// Open opens the store that the URL names.
+// Open connects to the database at storageURL. The caller must close the store.
 func Open(ctx context.Context, storageURL string, o Options) (storage.Store, error) {
 	switch scheme(storageURL) {
 	case "sqlite":
@@ -86,7 +86,7 @@ func Open(ctx context.Context, storageURL string, o Options) (storage.Store, err
 	}
 }
 
-// Migrate brings the schema of the database that the URL names up to date.
+// Migrate applies pending schema migrations to the database at storageURL.
 func Migrate(ctx context.Context, storageURL string, o Options) (MigrateResult, error) {
 	switch scheme(storageURL) {
 	case "sqlite":
@@ -110,7 +110,7 @@ func Migrate(ctx context.Context, storageURL string, o Options) (MigrateResult, 
 	}
 }
 
-// Check tells whether a URL can be opened, as far as its text tells; its error matches ErrURL.
+// Check validates storageURL without connecting. Any error wraps [ErrURL].
 func Check(storageURL string) error {
 	switch scheme(storageURL) {
 	case "sqlite":
@@ -136,8 +136,7 @@ func Check(storageURL string) error {
 	}
 }
 
-// File returns the path of the file that a URL of SQLite names, empty for other databases and
-// where Check finds a mistake.
+// File returns the database path in a valid SQLite URL, or "" for any other URL.
 func File(storageURL string) string {
 	if scheme(storageURL) != "sqlite" {
 		return ""
@@ -157,8 +156,8 @@ func scheme(storageURL string) string {
 	return strings.ToLower(s)
 }
 
-// unknownScheme names the scheme alone, since the rest may hold a password. What looks like
-// the name of a file is no secret, and the most common slip.
+// unknownScheme reports only the scheme, because the rest of the URL may contain a password. A bare
+// file name is a common mistake and is safe to echo, so it gets a specific hint.
 func unknownScheme(storageURL string) error {
 	if scheme(storageURL) == "" && !strings.ContainsAny(storageURL, " @=?") {
 		switch filepath.Ext(storageURL) {
@@ -167,7 +166,7 @@ func unknownScheme(storageURL string) error {
 		}
 	}
 	return fmt.Errorf("%w: scheme %q is not one of sqlite, postgres, postgresql, mysql, mariadb, sqlserver; "+
-		"write it as in mysql://user:password@host:port/database or sqlserver://user:password@host:port?database=name", ErrURL, scheme(storageURL))
+		"for example, mysql://user:password@host:port/database or sqlserver://user:password@host:port?database=name", ErrURL, scheme(storageURL))
 }
 
 func postgresConfig(storageURL string, o Options) postgres.Config {
@@ -201,9 +200,8 @@ func mssqlConfig(storageURL string, o Options) mssql.Config {
 	}
 }
 
-// sqliteConfig reads sqlite:///absolute/path and sqlite://relative/path. The path is
-// taken as it stands but for percent escapes, so that a host part is no special case. The
-// one parameter is synchronous.
+// sqliteConfig parses a SQLite URL. It avoids url.Parse, which would treat the first element of a
+// relative path as a host.
 func sqliteConfig(storageURL string, o Options) (sqlite.Config, error) {
 	rest, ok := strings.CutPrefix(storageURL[len("sqlite:"):], "//")
 	if !ok {
@@ -212,10 +210,10 @@ func sqliteConfig(storageURL string, o Options) (sqlite.Config, error) {
 	rawPath, rawQuery, _ := strings.Cut(rest, "?")
 	path, err := url.PathUnescape(rawPath)
 	if err != nil {
-		return sqlite.Config{}, fmt.Errorf("%w: path: %w; a %% that belongs to the name is written %%25", ErrURL, err)
+		return sqlite.Config{}, fmt.Errorf("%w: path: %w; write a literal %% as %%25", ErrURL, err)
 	}
 	if path == "" || strings.Contains(path, ":memory:") {
-		return sqlite.Config{}, fmt.Errorf("%w: sqlite needs a file; memory would lose what was acknowledged", ErrURL)
+		return sqlite.Config{}, fmt.Errorf("%w: sqlite needs a file path; in-memory databases are not durable", ErrURL)
 	}
 	query, err := url.ParseQuery(rawQuery)
 	if err != nil {
@@ -223,13 +221,13 @@ func sqliteConfig(storageURL string, o Options) (sqlite.Config, error) {
 	}
 	for key := range query {
 		if key != "synchronous" {
-			return sqlite.Config{}, fmt.Errorf("%w: parameter %q is not known; sqlite knows synchronous", ErrURL, key)
+			return sqlite.Config{}, fmt.Errorf("%w: unknown parameter %q; sqlite supports only synchronous", ErrURL, key)
 		}
 	}
 	switch strings.ToUpper(query.Get("synchronous")) {
 	case "", "EXTRA", "FULL", "NORMAL", "OFF":
 	default:
-		return sqlite.Config{}, fmt.Errorf("%w: synchronous is one of EXTRA, FULL, NORMAL, OFF", ErrURL)
+		return sqlite.Config{}, fmt.Errorf("%w: invalid synchronous value %q; use EXTRA, FULL, NORMAL or OFF", ErrURL, query.Get("synchronous"))
 	}
 	return sqlite.Config{
 		Path:                  path,

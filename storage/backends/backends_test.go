@@ -59,7 +59,7 @@ func TestOpen_RefusesOtherURLs(t *testing.T) {
 		"sqlite:queuebox.db":                "sqlite://",
 		"sqlite://":                         "needs a file",
 		"sqlite://:memory:":                 "needs a file",
-		"sqlite:///tmp/%zz":                 `invalid URL escape "%zz"; a % that belongs to the name is written %25`,
+		"sqlite:///tmp/%zz":                 `invalid URL escape "%zz"; write a literal % as %25`,
 		"sqlite:///tmp/q.db?mode=memory":    "mode",
 		"sqlite:///tmp/q.db?synchronous=no": "synchronous",
 	} {

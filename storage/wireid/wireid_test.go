@@ -44,25 +44,25 @@ func TestR3EmptyTokenIsTheZeroToken(t *testing.T) {
 	require.Equal(t, storage.Token{}, got)
 }
 
-func TestForeignStringsAreMalformed(t *testing.T) {
+func TestMalformedStrings(t *testing.T) {
 	id := Message(storage.Ref{QueueID: 3, Position: 99})
 	token := Token(storage.Token{1, 2, 3})
 	for name, s := range map[string]string{
-		"empty":             "",
-		"a token":           token,
-		"upper case":        strings.ToUpper(id),
-		"one letter less":   id[:len(id)-1],
-		"one letter more":   id + "0",
-		"line break inside": id[:5] + "\n" + id[6:],
-		"line break added":  id + "\n",
-		"a letter changed":  flip(id, 9),
-		"a spare bit set":   id[:len(id)-1] + string(alphabet[strings.IndexByte(alphabet, id[len(id)-1])|1]),
-		"no alphabet":       "m" + strings.Repeat("u", len(id)-1),
-		"a uuid":            "6f1c3c7a-25c6-4a53-9a94-4a54be1c5ab9",
+		"empty":              "",
+		"a token":            token,
+		"upper case":         strings.ToUpper(id),
+		"too short":          id[:len(id)-1],
+		"too long":           id + "0",
+		"line break inside":  id[:5] + "\n" + id[6:],
+		"line break added":   id + "\n",
+		"a letter changed":   flip(id, 9),
+		"a spare bit set":    id[:len(id)-1] + string(alphabet[strings.IndexByte(alphabet, id[len(id)-1])|1]),
+		"invalid characters": "m" + strings.Repeat("u", len(id)-1),
+		"a uuid":             "6f1c3c7a-25c6-4a53-9a94-4a54be1c5ab9",
 	} {
 		t.Run(name, func(t *testing.T) {
 			if s == id {
-				t.Fatal("the case does not differ from the good id")
+				t.Fatal("test input equals the valid id")
 			}
 			_, err := ParseMessage(s)
 			require.ErrorIs(t, err, ErrMalformed)
@@ -81,8 +81,7 @@ func TestNegativeNumbersAreMalformed(t *testing.T) {
 	}
 }
 
-// FuzzParse checks that what decodes encodes to the same string: one value, one
-// string.
+// FuzzParse checks that the encoding is canonical: any accepted string re-encodes to itself.
 func FuzzParse(f *testing.F) {
 	f.Add(Message(storage.Ref{QueueID: 1, Position: 2}))
 	f.Add(Token(storage.Token{9}))
@@ -106,9 +105,8 @@ func flip(s string, i int) string {
 	return s[:i] + string(c) + s[i+1:]
 }
 
-// TestTheStringsAreBase32 makes them in the plain way too: strings that were given out stay
-// valid for ever.
-func TestTheStringsAreBase32(t *testing.T) {
+// Issued ids must stay valid, so the format is pinned to a reference implementation.
+func TestEncodingMatchesBase32(t *testing.T) {
 	plain := func(kind byte, raw []byte) string {
 		sum := crc32.Checksum(append([]byte{kind}, raw...), crc32.MakeTable(crc32.Castagnoli))
 		data := binary.BigEndian.AppendUint32(append([]byte(nil), raw...), sum)
@@ -130,7 +128,7 @@ func TestTheStringsAreBase32(t *testing.T) {
 	}
 }
 
-// TestParsingAllocatesNothing: it is done for every message of every call.
+// Parsing is on the hot path: it runs for every message in every request.
 func TestParsingAllocatesNothing(t *testing.T) {
 	id, token := Message(storage.Ref{QueueID: 1, Position: 2}), Token(storage.Token{3})
 	require.Zero(t, testing.AllocsPerRun(100, func() {
