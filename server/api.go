@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	batching "github.com/queuebox/queuebox/server/internal/batch"
 	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -35,7 +36,7 @@ type api struct {
 	full     *fullness
 	blocked  *blockedCache
 	dispatch *dispatch.Dispatcher
-	join     *dispatch.Batcher
+	join     *batching.Batcher
 	errors   *errorMapper
 	metrics  *metrics
 	streams  *streams
@@ -53,7 +54,7 @@ type api struct {
 
 // statement is the context of a storage call for a caller.
 func (a *api) statement(ctx context.Context) (context.Context, context.CancelFunc) {
-	call, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), statementTimeout, dispatch.ErrNoAnswer)
+	call, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), statementTimeout, dispatch.ErrStatementTimeout)
 	stop := context.AfterFunc(a.life, cancel)
 	return call, func() {
 		stop()

@@ -145,7 +145,7 @@ func (a *api) emptyReason(ctx context.Context, queue string, answer dispatch.Res
 		return queueboxv1.EmptyReason_EMPTY_REASON_RATE_LIMIT
 	}
 	// A delayed message comes first by itself, whatever waits behind a key.
-	if err == nil && !answer.Later && !answer.Replayed && a.blocked.get(ctx, q.ID) {
+	if err == nil && !answer.HasDelayed && !answer.Replayed && a.blocked.get(ctx, q.ID) {
 		return queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED
 	}
 	return queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY

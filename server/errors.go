@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	batching "github.com/queuebox/queuebox/server/internal/batch"
 	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -158,7 +159,7 @@ func classify(err error) *apiError {
 			reason: queueboxv1.ErrorReason_ERROR_REASON_TOO_MANY_WAITERS,
 			text:   "too many claims wait on this server; claim more messages with fewer calls, or add a server",
 		}
-	case errors.Is(err, dispatch.ErrLaneFull):
+	case errors.Is(err, batching.ErrLaneFull):
 		return &apiError{
 			reason: queueboxv1.ErrorReason_ERROR_REASON_TOO_MANY_WAITERS,
 			text:   "too many calls wait for the database on this server, nothing changed; repeat the call later, put more messages into fewer calls, or add a server",

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	batching "github.com/queuebox/queuebox/server/internal/batch"
 	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
@@ -70,7 +71,7 @@ func TestStorageErrorsAreMapped(t *testing.T) {
 		{storage.ErrVersionMismatch, codes.Aborted, "ETAG_MISMATCH", nil},
 		{storage.ErrMessageNotFound, codes.NotFound, "MESSAGE_NOT_FOUND", nil},
 		{dispatch.ErrTooManyWaiters, codes.ResourceExhausted, "TOO_MANY_WAITERS", nil},
-		{dispatch.ErrLaneFull, codes.ResourceExhausted, "TOO_MANY_WAITERS", nil},
+		{batching.ErrLaneFull, codes.ResourceExhausted, "TOO_MANY_WAITERS", nil},
 		{dispatch.ErrClaimIDReused, codes.FailedPrecondition, "CLAIM_ID_REUSED", nil},
 		{errors.New("a defect"), codes.Internal, "INTERNAL", map[string]string{"error_id": "id-1"}},
 	} {

@@ -154,7 +154,7 @@ func TestConfigIsChecked(t *testing.T) {
 
 // TestServerKnowsNoBackend: no file of the server, tests apart, imports a database.
 func TestServerKnowsNoBackend(t *testing.T) {
-	for _, dir := range []string{".", "internal/dispatch", "../storage/wireid", "../storage/observe"} {
+	for _, dir := range []string{".", "internal/batch", "internal/dispatch", "../storage/wireid", "../storage/observe"} {
 		abs, err := filepath.Abs(dir)
 		require.NoError(t, err)
 		pkg, err := build.ImportDir(abs, 0)

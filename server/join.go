@@ -7,14 +7,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/peer"
 
-	"github.com/queuebox/queuebox/server/internal/dispatch"
+	batching "github.com/queuebox/queuebox/server/internal/batch"
 	"github.com/queuebox/queuebox/storage"
 )
 
 // newJoiner makes what joins concurrent calls. It ends with the life of the api.
-func (a *api) newJoiner(store storage.Store) *dispatch.Batcher {
-	return dispatch.NewBatcher(a.life, dispatch.BatchConfig{
-		Store: store, Off: !a.cfg.Batching, StatementTimeout: statementTimeout,
+func (a *api) newJoiner(store storage.Store) *batching.Batcher {
+	return batching.New(a.life, batching.Config{
+		Store: store, Disabled: !a.cfg.Batching, StatementTimeout: statementTimeout,
 		Enqueued: func(ms []storage.NewMessage, res storage.EnqueueResult) {
 			a.clock.seen(res.Now, a.now())
 			a.announce(ms, res)
@@ -24,7 +24,7 @@ func (a *api) newJoiner(store storage.Store) *dispatch.Batcher {
 			a.ready(res.Ready, since(res.Now, took))
 		},
 		Renewed: func(res storage.RenewResult) { a.clock.seen(res.Now, a.now()) },
-		Caught: func(p any) error {
+		Recovered: func(p any) error {
 			a.metrics.panics.Inc()
 			return caught(p)
 		},
@@ -50,7 +50,7 @@ type joinMetrics struct {
 	refused *prometheus.CounterVec
 	split   *prometheus.CounterVec
 	waiting *prometheus.Desc
-	joiner  *dispatch.Batcher
+	joiner  *batching.Batcher
 	byLane  map[string]laneSeries
 }
 
@@ -79,7 +79,7 @@ func newJoinMetrics() *joinMetrics {
 		waiting: prometheus.NewDesc("queuebox_joined_waiting", "Messages that wait for a joined statement, by lane.", []string{"lane"}, nil),
 		byLane:  map[string]laneSeries{},
 	}
-	for _, lane := range dispatch.LaneNames() {
+	for _, lane := range batching.LaneNames() {
 		m.byLane[lane] = laneSeries{items: m.items.WithLabelValues(lane), calls: m.calls.WithLabelValues(lane)}
 		m.refused.WithLabelValues(lane)
 		m.split.WithLabelValues(lane)
@@ -87,15 +87,15 @@ func newJoinMetrics() *joinMetrics {
 	return m
 }
 
-// Joined and the next ones make joinMetrics a dispatch.LaneMetrics.
-func (m *joinMetrics) Joined(lane string, calls, items int) {
+// Joined and the next ones make joinMetrics a batching.Metrics.
+func (m *joinMetrics) Batched(lane string, calls, items int) {
 	s := m.byLane[lane]
 	s.items.Observe(float64(items))
 	s.calls.Add(float64(calls))
 }
 
 // Refused counts a call for which there was no room.
-func (m *joinMetrics) Refused(lane string) { m.refused.WithLabelValues(lane).Inc() }
+func (m *joinMetrics) Rejected(lane string) { m.refused.WithLabelValues(lane).Inc() }
 
 // Split counts a statement that is run again in halves.
 func (m *joinMetrics) Split(lane string) { m.split.WithLabelValues(lane).Inc() }

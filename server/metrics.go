@@ -338,7 +338,7 @@ func (m *metrics) Limited(l storage.Limit) {
 }
 
 // GaveBack counts one give-back.
-func (m *metrics) GaveBack(n int, err error) {
+func (m *metrics) Unclaimed(n int, err error) {
 	switch {
 	case err != nil:
 		m.gaveBackTotal.WithLabelValues("failed").Inc()

@@ -228,10 +228,10 @@ func newAPI(cfg Config, store storage.Store, m *metrics) *api {
 			return q, err == nil, err
 		},
 		Claims: a.signals.changed, Listening: a.signals.listening,
-		Own:    a.own.wake,
-		Logger: cfg.Logger, Metrics: m,
+		ClientTx: a.own.wake,
+		Logger:   cfg.Logger, Metrics: m,
 		PollInterval: cfg.PollInterval, MaxWait: cfg.MaxWait, MaxWaiters: cfg.MaxWaiters,
-		ClaimsAlone: !cfg.Batching, StatementTimeout: statementTimeout, MaxWireBytes: a.answerBytes,
+		NoBatching: !cfg.Batching, StatementTimeout: statementTimeout, MaxWireBytes: a.answerBytes,
 		Now: now, Jitter: a.jitter,
 	})
 	return a

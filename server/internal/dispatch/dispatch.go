@@ -79,17 +79,17 @@ type Config struct {
 	// They must not wait.
 	Claims    func(refs []storage.Ref)
 	Listening func(up bool)
-	// Own, where set, is told that a transaction of somebody's own has something for this
+	// ClientTx, where set, is told that a transaction of somebody's own has something for this
 	// server (E12). It must not wait.
-	Own func()
+	ClientTx func()
 	// PollInterval is the longest pause between two looks while somebody waits.
 	PollInterval time.Duration
 	// MaxWait cuts the wait of a call.
 	MaxWait time.Duration
 	// MaxWaiters bounds the calls that wait at a time, over all queues.
 	MaxWaiters int
-	// ClaimsAlone gives every call a statement of its own.
-	ClaimsAlone bool
+	// NoBatching gives every call a statement of its own.
+	NoBatching bool
 	// StatementTimeout is the deadline of a storage call. It is not the caller's: a
 	// caller that leaves cancels nobody else.
 	StatementTimeout time.Duration
@@ -108,7 +108,7 @@ type Metrics interface {
 	// Limited counts storage claims that got less than they asked for by a limit.
 	Limited(limit storage.Limit)
 	// GaveBack counts claims returned for callers that went away.
-	GaveBack(n int, err error)
+	Unclaimed(n int, err error)
 	// NotifySent and NotifyReceived count notifications.
 	NotifySent(err error)
 	NotifyReceived()
@@ -169,8 +169,8 @@ type Result struct {
 	Messages []storage.Claimed
 	Replayed bool
 	Empty    Empty
-	// Later: the last look for an empty answer saw a delayed message.
-	Later bool
+	// HasDelayed: the last look for an empty answer saw a delayed message.
+	HasDelayed bool
 	// Now is the database clock of the statement, zero where there was none.
 	Now time.Time
 	// Sent is the local time just before the statement.
@@ -549,7 +549,7 @@ func (d *Dispatcher) Unclaim(a Result) {
 		defer cancel()
 		began := d.cfg.Now()
 		res, err := d.store.Unclaim(ctx, p)
-		d.cfg.Metrics.GaveBack(res.Unclaimed, err)
+		d.cfg.Metrics.Unclaimed(res.Unclaimed, err)
 		if err != nil {
 			d.log.WarnContext(ctx, "claims of a caller that went away were not given back; their leases run out",
 				"queue_id", p.QueueID, "claims", len(p.Claims), "error", err)

@@ -487,7 +487,7 @@ func TestClaimsAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, alone := range []bool{false, true} {
 			f := newFake()
-			d := start(t, f, func(c *Config) { c.ClaimsAlone = alone })
+			d := start(t, f, func(c *Config) { c.NoBatching = alone })
 			var calls []<-chan call
 			for range 10 {
 				calls = append(calls, begin(t.Context(), d, request(20*time.Second)))

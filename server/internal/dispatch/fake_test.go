@@ -273,7 +273,7 @@ type noMetrics struct{}
 
 func (noMetrics) Statement(Cause)       {}
 func (noMetrics) Limited(storage.Limit) {}
-func (noMetrics) GaveBack(int, error)   {}
+func (noMetrics) Unclaimed(int, error)  {}
 func (noMetrics) NotifySent(error)      {}
 func (noMetrics) NotifyReceived()       {}
 func (noMetrics) ListenUp(bool)         {}

@@ -55,8 +55,8 @@ func (d *Dispatcher) hear(n storage.Notice) {
 	if d.cfg.Claims != nil && len(n.Claims) > 0 {
 		d.cfg.Claims(n.Claims)
 	}
-	if d.cfg.Own != nil && n.ClientTx {
-		d.cfg.Own()
+	if d.cfg.ClientTx != nil && n.ClientTx {
+		d.cfg.ClientTx()
 	}
 }
 

@@ -141,9 +141,9 @@ func (q *queue) known() bool {
 	return q.info.ID != 0
 }
 
-// ErrNoAnswer is why the context of a look or a statement ends that takes too long: it is no deadline
+// ErrStatementTimeout is why the context of a look or a statement ends that takes too long: it is no deadline
 // of a caller, whose own may be later (D3).
-var ErrNoAnswer = fmt.Errorf("%w: the database did not answer in time", storage.ErrUnavailable)
+var ErrStatementTimeout = fmt.Errorf("%w: the database did not answer in time", storage.ErrUnavailable)
 
 // resolve looks whether the queue exists by now.
 func (q *queue) resolve(cause Cause) bool {
@@ -151,7 +151,7 @@ func (q *queue) resolve(cause Cause) bool {
 	q.begin()
 	present := q.all()
 	q.mu.Unlock()
-	ctx, cancel := context.WithTimeoutCause(q.d.base, q.d.cfg.StatementTimeout, ErrNoAnswer)
+	ctx, cancel := context.WithTimeoutCause(q.d.base, q.d.cfg.StatementTimeout, ErrStatementTimeout)
 	defer cancel()
 	info, ok, err := q.d.cfg.Resolve(ctx, q.name)
 
@@ -251,7 +251,7 @@ func (q *queue) pick(cause Cause) *flight {
 			Max: want, Lease: w.lease, WorkerID: w.req.WorkerID, ClaimID: id,
 			MaxPayloadBytes: w.req.MaxPayloadBytes,
 		})
-		if w.req.MaxPayloadBytes > 0 || q.d.cfg.ClaimsAlone {
+		if w.req.MaxPayloadBytes > 0 || q.d.cfg.NoBatching {
 			break
 		}
 	}
@@ -477,7 +477,7 @@ func (q *queue) failWaited() {
 	now := q.d.cfg.Now()
 	for _, w := range q.all() {
 		if w.state == stateWaiting && !w.looked && now.Sub(w.since) >= q.d.cfg.StatementTimeout {
-			q.finish(w, reply{err: errWaited})
+			q.finish(w, reply{err: ErrStatementTimeout})
 		}
 	}
 }

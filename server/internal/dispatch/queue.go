@@ -215,7 +215,7 @@ func (q *queue) finishEmpty(w *waiter, why Empty) {
 	}
 	a := Result{Empty: why}
 	if w.looked {
-		a.Now, a.Sent, a.Later = q.now, q.sent, q.later
+		a.Now, a.Sent, a.HasDelayed = q.now, q.sent, q.later
 	}
 	q.finish(w, reply{answer: a})
 }

@@ -1,4 +1,4 @@
-package dispatch
+package batch
 
 import (
 	"context"
@@ -16,16 +16,16 @@ import (
 // refused: nothing of it has happened.
 var ErrLaneFull = errors.New("dispatch: too many calls wait for the database")
 
-// Share is whose turn it is in a lane: the callers of one connection on one queue take turns
+// flowKey is whose turn it is in a lane: the callers of one connection on one queue take turns
 // with those of others, so that neither a queue nor a caller fills a statement.
-type Share struct {
+type flowKey struct {
 	Queue int32
 	// Conn tells connections apart; it must be comparable.
 	Conn any
 }
 
-// Size is what a call takes of a statement.
-type Size struct {
+// weight is what a call takes of a statement.
+type weight struct {
 	Items int
 	Bytes int64
 }
@@ -52,7 +52,7 @@ type laneConfig[C any] struct {
 	flights int
 	// statement bounds a statement, and waiting what waits for one. A call that is larger
 	// than either still goes, alone.
-	statement, waiting Size
+	statement, waiting weight
 	// timeout is the deadline of a statement. It is not the caller's: who leaves cancels
 	// nobody else.
 	timeout time.Duration
@@ -65,16 +65,16 @@ type laneConfig[C any] struct {
 	caught func(p any) error
 	// slow takes the calls that somebody holds up; nil where they wait here.
 	slow    *lane[C]
-	metrics LaneMetrics
+	metrics Metrics
 }
 
-// LaneMetrics is told what lanes do.
-type LaneMetrics interface {
+// Metrics is told what lanes do.
+type Metrics interface {
 	// Joined is told of every statement of a lane, with how many calls and items it holds.
-	Joined(lane string, calls, items int)
+	Batched(lane string, calls, items int)
 	// Refused counts the calls for which there was no room, Split the statements that were run
 	// again in parts.
-	Refused(lane string)
+	Rejected(lane string)
 	Split(lane string)
 }
 
@@ -92,17 +92,17 @@ type lane[C any] struct {
 	closed  bool
 	running int
 	work    sync.WaitGroup
-	shares  map[Share]*share[C]
+	shares  map[flowKey]*share[C]
 	// turn is the share whose turn is next, in a ring of all that have calls waiting.
 	turn  *share[C]
-	room  Size
+	room  weight
 	calls int
-	conns map[any]Size
+	conns map[any]weight
 }
 
-// share holds the waiting calls of one Share in the order of their arrival.
+// share holds the waiting calls of one flowKey in the order of their arrival.
 type share[C any] struct {
-	key         Share
+	key         flowKey
 	first, last *ticket[C]
 	prev, next  *share[C]
 }
@@ -110,8 +110,8 @@ type share[C any] struct {
 // ticket is a call on its way through a lane.
 type ticket[C any] struct {
 	call  C
-	key   Share
-	size  Size
+	key   flowKey
+	size  weight
 	since time.Time
 	// in is the lane where it waits, nil once it was taken. It changes under the lock of that
 	// lane, and so do the next ones.
@@ -124,13 +124,13 @@ type ticket[C any] struct {
 }
 
 func newLane[C any](base context.Context, cfg laneConfig[C]) *lane[C] {
-	return &lane[C]{laneConfig: cfg, base: base, shares: map[Share]*share[C]{}, conns: map[any]Size{}}
+	return &lane[C]{laneConfig: cfg, base: base, shares: map[flowKey]*share[C]{}, conns: map[any]weight{}}
 }
 
 // do takes a call through the lane. A caller that leaves before his call was taken into a
 // statement leaves no trace; one that leaves later has to wait for its end, so that what it
 // changed is known.
-func (l *lane[C]) do(ctx context.Context, key Share, size Size, call C) error {
+func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) error {
 	t := &ticket[C]{call: call, key: key, size: size, answer: make(chan error, 1)}
 	l.mu.Lock()
 	switch {
@@ -145,7 +145,7 @@ func (l *lane[C]) do(ctx context.Context, key Share, size Size, call C) error {
 		l.land()
 	case !l.fits(key, size):
 		l.mu.Unlock()
-		l.metrics.Refused(l.name)
+		l.metrics.Rejected(l.name)
 		return ErrLaneFull
 	default:
 		l.push(t)
@@ -170,7 +170,7 @@ var errWaited = fmt.Errorf("%w: the statements before it took too long", storage
 
 // fits tells whether there is room for another call to wait. One connection gets half of it
 // at most, so that it shuts nobody else out.
-func (l *lane[C]) fits(key Share, size Size) bool {
+func (l *lane[C]) fits(key flowKey, size weight) bool {
 	mine := l.conns[key.Conn]
 	if mine.Items == 0 && l.room.Items < l.waiting.Items && l.room.Bytes < l.waiting.Bytes {
 		return true // and so for one that is larger than all of it
@@ -237,12 +237,12 @@ func (l *lane[C]) drop(t *ticket[C]) {
 }
 
 func (l *lane[C]) count(t *ticket[C], sign int) {
-	add := func(s Size) Size {
-		return Size{Items: s.Items + sign*t.size.Items, Bytes: s.Bytes + int64(sign)*t.size.Bytes}
+	add := func(s weight) weight {
+		return weight{Items: s.Items + sign*t.size.Items, Bytes: s.Bytes + int64(sign)*t.size.Bytes}
 	}
 	l.room = add(l.room)
 	l.calls += sign
-	if mine := add(l.conns[t.key.Conn]); mine == (Size{}) {
+	if mine := add(l.conns[t.key.Conn]); mine == (weight{}) {
 		delete(l.conns, t.key.Conn)
 	} else {
 		l.conns[t.key.Conn] = mine
@@ -272,7 +272,7 @@ func (l *lane[C]) next() []*ticket[C] {
 	defer l.mu.Unlock()
 	var (
 		taken   []*ticket[C]
-		size    Size
+		size    weight
 		quantum = max(1, l.statement.Items/10)
 		now     = l.now()
 	)
@@ -342,7 +342,7 @@ func (l *lane[C]) fly(ts []*ticket[C], until time.Time) {
 		calls[i] = t.call
 		items += t.size.Items
 	}
-	l.metrics.Joined(l.name, len(calls), items)
+	l.metrics.Batched(l.name, len(calls), items)
 	verdicts, err := l.guarded(calls, !until.IsZero())
 	locked := errors.Is(err, storage.ErrLocked)
 	switch {
@@ -478,7 +478,7 @@ func (l *lane[C]) take(t *ticket[C]) {
 		return
 	case !l.fits(t.key, t.size):
 		l.mu.Unlock()
-		l.metrics.Refused(l.name)
+		l.metrics.Rejected(l.name)
 		t.answer <- ErrLaneFull
 		return
 	}

@@ -1,4 +1,4 @@
-package dispatch
+package batch
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 )
 
 const (
+	maxRows = 1000
 	// maxBytes bounds one statement, in bytes of payload.
 	maxBytes = 4 << 20
 	// waitItems and waitBytes bound what waits in one lane.
@@ -25,19 +26,19 @@ const (
 	followFlights = 4
 )
 
-// JoinStore is what a Joiner needs of a storage.Store.
-type BatchStore interface {
+// Store is what a Joiner needs of a storage.Store.
+type Store interface {
 	Capabilities() storage.Capabilities
 	Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error)
 	Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error)
 	Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error)
 }
 
-// JoinConfig of a Joiner. All fields but Off are needed.
-type BatchConfig struct {
-	Store BatchStore
-	// Off sends each call by itself, as it comes.
-	Off bool
+// Config of a Joiner. All fields but Disabled are needed.
+type Config struct {
+	Store Store
+	// Disabled sends each call by itself, as it comes.
+	Disabled bool
 	// StatementTimeout is the deadline of a statement.
 	StatementTimeout time.Duration
 	// Enqueued, Settled and Renewed are told of each statement, once and before its callers are
@@ -45,9 +46,9 @@ type BatchConfig struct {
 	Enqueued func(ms []storage.NewMessage, res storage.EnqueueResult)
 	Settled  func(res storage.SettleResult, took time.Duration)
 	Renewed  func(res storage.RenewResult)
-	// Caught makes an error of a panic in the store.
-	Caught  func(p any) error
-	Metrics LaneMetrics
+	// Recovered makes an error of a panic in the store.
+	Recovered func(p any) error
+	Metrics   Metrics
 	// Now is the local clock.
 	Now func() time.Time
 }
@@ -56,7 +57,7 @@ type BatchConfig struct {
 // queue on a relational database pays for each statement and commit, and not for each message.
 // Messages with keys have lanes of their own, so that plain ones never pay for them.
 type Batcher struct {
-	cfg     BatchConfig
+	cfg     Config
 	caps    storage.Capabilities
 	base    context.Context //nolint:containedctx // statements live with the server, not with a caller
 	cancel  context.CancelFunc
@@ -107,7 +108,7 @@ func LaneNames() []string {
 }
 
 // NewJoiner makes a Joiner. Its statements end with base.
-func NewBatcher(base context.Context, cfg BatchConfig) *Batcher {
+func New(base context.Context, cfg Config) *Batcher {
 	j := &Batcher{cfg: cfg, caps: cfg.Store.Capabilities(), held: heldKeys{now: cfg.Now}}
 	j.base, j.cancel = context.WithCancel(base)
 	slowEnqueue := addLane(j, "enqueue_slow", slowFlights, 1, nil, j.runEnqueue)
@@ -133,8 +134,8 @@ func addLane[C any](
 	var l *lane[C]
 	l = newLane(j.base, laneConfig[C]{
 		name: name, flights: flights, slow: slow,
-		statement: Size{Items: rows, Bytes: maxBytes}, waiting: Size{Items: waitItems, Bytes: waitBytes},
-		timeout: j.cfg.StatementTimeout, now: j.cfg.Now, caught: j.cfg.Caught, metrics: j.cfg.Metrics,
+		statement: weight{Items: rows, Bytes: maxBytes}, waiting: weight{Items: waitItems, Bytes: waitBytes},
+		timeout: j.cfg.StatementTimeout, now: j.cfg.Now, caught: j.cfg.Recovered, metrics: j.cfg.Metrics,
 		run: func(ctx context.Context, calls []C, brief bool) ([]verdict, error) {
 			switch {
 			case slow == nil:
@@ -177,8 +178,8 @@ func (j *Batcher) direct(ctx context.Context, run func(ctx context.Context) erro
 }
 
 // through takes a call through a lane, or past it.
-func through[C any](ctx context.Context, j *Batcher, l *lane[C], key Share, size Size, call C, run func(context.Context, []C, patience) ([]verdict, error)) error {
-	if j.cfg.Off {
+func through[C any](ctx context.Context, j *Batcher, l *lane[C], key flowKey, size weight, call C, run func(context.Context, []C, patience) ([]verdict, error)) error {
+	if j.cfg.Disabled {
 		return j.direct(ctx, func(ctx context.Context) error {
 			_, err := run(ctx, []C{call}, patience{})
 			return err
@@ -196,7 +197,7 @@ type enqueueCall struct {
 // Enqueue is storage.Store.Enqueue, joined with others. The messages are all inserted, or none.
 func (j *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage) (storage.EnqueueResult, error) {
 	call := &enqueueCall{ms: ms}
-	key, size, way := Share{Conn: conn}, Size{Items: len(ms)}, plain
+	key, size, way := flowKey{Conn: conn}, weight{Items: len(ms)}, plain
 	for i := range ms {
 		m := &ms[i]
 		key.Queue = m.QueueID
@@ -321,7 +322,7 @@ func open(s storage.ItemStatus) bool { return s == 0 || s == storage.ItemLocked 
 
 // Settle is storage.Store.Settle, joined with others. Now is that of the last statement.
 func (j *Batcher) Settle(ctx context.Context, conn any, items []storage.Settlement) ([]storage.Settled, time.Time, error) {
-	if j.cfg.Off {
+	if j.cfg.Disabled {
 		return j.settlePart(ctx, conn, plain, items) // the store keeps the kinds apart itself
 	}
 	var parts [3][]int
@@ -366,7 +367,7 @@ func (j *Batcher) settleParts(ctx context.Context, conn any, items []storage.Set
 			r := result{part: part}
 			defer func() {
 				if p := recover(); p != nil {
-					r.err = j.cfg.Caught(p)
+					r.err = j.cfg.Recovered(p)
 				}
 				results <- r
 			}()
@@ -404,7 +405,7 @@ func (j *Batcher) settleParts(ctx context.Context, conn any, items []storage.Set
 
 func (j *Batcher) settlePart(ctx context.Context, conn any, way int, items []storage.Settlement) ([]storage.Settled, time.Time, error) {
 	call := &settleCall{items: items, out: make([]storage.Settled, len(items))}
-	size := Size{Items: len(items)}
+	size := weight{Items: len(items)}
 	for i := range items {
 		it := &items[i]
 		size.Bytes += int64(len(it.Result) + len(it.Error))
@@ -413,7 +414,7 @@ func (j *Batcher) settlePart(ctx context.Context, conn any, way int, items []sto
 			size.Bytes += it.FollowUps[k].WireBytes
 		}
 	}
-	err := through(ctx, j, j.settle[way], Share{Queue: items[0].Ref.QueueID, Conn: conn}, size, call, j.runSettle)
+	err := through(ctx, j, j.settle[way], flowKey{Queue: items[0].Ref.QueueID, Conn: conn}, size, call, j.runSettle)
 	if err != nil && !some(call.out, func(s *storage.Settled) bool { return !open(s.Status) }) {
 		return nil, time.Time{}, err
 	}
@@ -510,7 +511,7 @@ type renewCall struct {
 // Renew is storage.Store.Renew, joined with others.
 func (j *Batcher) Renew(ctx context.Context, conn any, items []storage.Renewal) (storage.RenewResult, error) {
 	call := &renewCall{items: items, out: make([]storage.Renewed, len(items))}
-	err := through(ctx, j, j.renew, Share{Queue: items[0].Ref.QueueID, Conn: conn}, Size{Items: len(items)}, call, j.runRenew)
+	err := through(ctx, j, j.renew, flowKey{Queue: items[0].Ref.QueueID, Conn: conn}, weight{Items: len(items)}, call, j.runRenew)
 	if err != nil && (errors.Is(err, storage.ErrOutcomeUnknown) || !some(call.out, func(r *storage.Renewed) bool { return !open(r.Status) })) {
 		return storage.RenewResult{}, err
 	}

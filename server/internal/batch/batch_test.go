@@ -1,4 +1,4 @@
-package dispatch
+package batch
 
 import (
 	"context"
@@ -155,9 +155,9 @@ func newJoinFake() *joinFake {
 	return &joinFake{keys: map[string]storage.NewMessage{}, held: map[int64]bool{}, heldKeys: map[string]bool{}}
 }
 
-func join(t *testing.T, f *joinFake, change ...func(*BatchConfig)) *Batcher {
+func join(t *testing.T, f *joinFake, change ...func(*Config)) *Batcher {
 	t.Helper()
-	cfg := BatchConfig{
+	cfg := Config{
 		Store: f, StatementTimeout: 10 * time.Second, Now: time.Now, Metrics: &laneCounts{},
 		Enqueued: func(_ []storage.NewMessage, res storage.EnqueueResult) {
 			f.mu.Lock()
@@ -165,12 +165,12 @@ func join(t *testing.T, f *joinFake, change ...func(*BatchConfig)) *Batcher {
 			f.told += len(res.Items)
 		},
 		Settled: func(storage.SettleResult, time.Duration) {}, Renewed: func(storage.RenewResult) {},
-		Caught: func(p any) error { return fmt.Errorf("caught: %v", p) },
+		Recovered: func(p any) error { return fmt.Errorf("caught: %v", p) },
 	}
 	for _, c := range change {
 		c(&cfg)
 	}
-	j := NewBatcher(t.Context(), cfg)
+	j := New(t.Context(), cfg)
 	t.Cleanup(j.Close)
 	return j
 }
@@ -444,7 +444,7 @@ func TestS11_Join_a_batch_of_all_kinds_goes_through_the_lanes_of_each(t *testing
 func TestJoin_switched_off_sends_each_call_as_it_comes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newJoinFake()
-		j := join(t, f, func(c *BatchConfig) { c.Off = true })
+		j := join(t, f, func(c *Config) { c.Disabled = true })
 		settle := func() {
 			out, _, err := j.Settle(t.Context(), nil, []storage.Settlement{settlementAt(3), settlementAt(2)})
 			require.NoError(t, err)

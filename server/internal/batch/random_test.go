@@ -1,4 +1,4 @@
-package dispatch
+package batch
 
 import (
 	"context"
@@ -130,12 +130,12 @@ var errMoody = errors.New("a panic")
 func TestJoin_D8_a_crowd_before_a_moody_database(t *testing.T) {
 	const callers, rounds = 40, 60
 	s := &moody{done: map[int64]int{}}
-	j := NewBatcher(t.Context(), BatchConfig{
+	j := New(t.Context(), Config{
 		Store: s, StatementTimeout: 10 * time.Second, Now: time.Now, Metrics: &laneCounts{},
-		Enqueued: func([]storage.NewMessage, storage.EnqueueResult) {},
-		Settled:  func(storage.SettleResult, time.Duration) {},
-		Renewed:  func(storage.RenewResult) {},
-		Caught:   func(any) error { return errMoody },
+		Enqueued:  func([]storage.NewMessage, storage.EnqueueResult) {},
+		Settled:   func(storage.SettleResult, time.Duration) {},
+		Renewed:   func(storage.RenewResult) {},
+		Recovered: func(any) error { return errMoody },
 	})
 	var crowd sync.WaitGroup
 	for i := range callers {

@@ -1,4 +1,4 @@
-package dispatch
+package batch
 
 import (
 	"context"
@@ -22,9 +22,9 @@ type laneCounts struct {
 	refused, split int
 }
 
-func (*laneCounts) Joined(string, int, int) {}
+func (*laneCounts) Batched(string, int, int) {}
 
-func (c *laneCounts) Refused(string) {
+func (c *laneCounts) Rejected(string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.refused++
@@ -53,7 +53,7 @@ func newTestLane(t *testing.T, change ...func(*laneConfig[int])) *testLane {
 	l := &testLane{}
 	cfg := laneConfig[int]{
 		name: "test", flights: 1, timeout: 10 * time.Second, now: time.Now,
-		statement: Size{Items: 100, Bytes: 1000}, waiting: Size{Items: 1000, Bytes: 1 << 20},
+		statement: weight{Items: 100, Bytes: 1000}, waiting: weight{Items: 1000, Bytes: 1 << 20},
 		caught:  func(p any) error { return fmt.Errorf("caught: %v", p) },
 		metrics: &l.counts,
 		run: func(ctx context.Context, calls []int, _ bool) ([]verdict, error) {
@@ -96,27 +96,27 @@ func (l *testLane) busy(t *testing.T) (free func()) {
 		}
 		return nil, nil
 	}
-	go func() { _ = l.do(context.Background(), Share{}, Size{Items: 1}, 0) }()
+	go func() { _ = l.do(context.Background(), flowKey{}, weight{Items: 1}, 0) }()
 	synctest.Wait()
 	return func() { close(gate); synctest.Wait() }
 }
 
 // calls starts calls and collects their errors.
-func (l *testLane) call(ctx context.Context, key Share, size Size, call int) <-chan error {
+func (l *testLane) call(ctx context.Context, key flowKey, size weight, call int) <-chan error {
 	ch := make(chan error, 1)
 	go func() { ch <- l.do(ctx, key, size, call) }()
 	synctest.Wait()
 	return ch
 }
 
-func one(bytes int64) Size { return Size{Items: 1, Bytes: bytes} }
+func one(bytes int64) weight { return weight{Items: 1, Bytes: bytes} }
 
 func TestLane_an_idle_lane_sends_at_once_from_the_goroutine_of_the_caller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		start := time.Now()
 		for i := range 3 {
-			require.NoError(t, l.do(t.Context(), Share{}, one(1), i))
+			require.NoError(t, l.do(t.Context(), flowKey{}, one(1), i))
 		}
 		require.Equal(t, [][]int{{0}, {1}, {2}}, l.statements)
 		require.Zero(t, time.Since(start), "no timer and no lingering")
@@ -135,7 +135,7 @@ func TestLane_what_arrives_meanwhile_is_one_statement_in_the_order_of_arrival(t 
 		var answers []<-chan error
 		for i := range 50 {
 			want = append(want, i+1)
-			answers = append(answers, l.call(t.Context(), Share{}, one(1), i+1))
+			answers = append(answers, l.call(t.Context(), flowKey{}, one(1), i+1))
 		}
 		require.Equal(t, 50, l.waits())
 		free()
@@ -151,8 +151,8 @@ func TestLane_a_statement_is_bounded_and_a_call_larger_than_it_goes_alone(t *tes
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		free := l.busy(t)
-		for i, s := range []Size{{60, 1}, {40, 1}, {1, 1}, {1, 999}, {1, 1}, {1, 5000}, {300, 1}, {1, 1}} {
-			l.call(t.Context(), Share{}, s, i+1)
+		for i, s := range []weight{{60, 1}, {40, 1}, {1, 1}, {1, 999}, {1, 1}, {1, 5000}, {300, 1}, {1, 1}} {
+			l.call(t.Context(), flowKey{}, s, i+1)
 		}
 		free()
 		require.Equal(t, [][]int{{0}, {1, 2}, {3, 4}, {5}, {6}, {7}, {8}}, l.statements)
@@ -160,13 +160,13 @@ func TestLane_a_statement_is_bounded_and_a_call_larger_than_it_goes_alone(t *tes
 }
 
 func TestLane_neither_a_connection_nor_a_queue_fills_a_statement(t *testing.T) {
-	for name, other := range map[string]Share{"connection": {Queue: 1, Conn: "b"}, "queue": {Queue: 2, Conn: "a"}} {
+	for name, other := range map[string]flowKey{"connection": {Queue: 1, Conn: "b"}, "queue": {Queue: 2, Conn: "a"}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := newTestLane(t)
 				free := l.busy(t)
 				for i := range 300 {
-					l.call(t.Context(), Share{Queue: 1, Conn: "a"}, one(1), i+1)
+					l.call(t.Context(), flowKey{Queue: 1, Conn: "a"}, one(1), i+1)
 				}
 				for i := range 30 {
 					l.call(t.Context(), other, one(1), 1001+i)
@@ -191,10 +191,10 @@ func TestLane_large_calls_take_turns_with_small_ones_by_items(t *testing.T) {
 		l := newTestLane(t)
 		free := l.busy(t)
 		for i := range 5 {
-			l.call(t.Context(), Share{Conn: "batches"}, Size{Items: 90}, 1+i)
+			l.call(t.Context(), flowKey{Conn: "batches"}, weight{Items: 90}, 1+i)
 		}
 		for i := range 50 {
-			l.call(t.Context(), Share{Conn: "singles"}, one(0), 101+i)
+			l.call(t.Context(), flowKey{Conn: "singles"}, one(0), 101+i)
 		}
 		free()
 		require.Len(t, l.statements[1], 11, "a batch, and the share of the other")
@@ -204,19 +204,19 @@ func TestLane_large_calls_take_turns_with_small_ones_by_items(t *testing.T) {
 
 func TestLane_what_waits_is_bounded_and_one_connection_gets_half_of_it(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newTestLane(t, func(c *laneConfig[int]) { c.waiting = Size{Items: 10, Bytes: 100} })
+		l := newTestLane(t, func(c *laneConfig[int]) { c.waiting = weight{Items: 10, Bytes: 100} })
 		free := l.busy(t)
 		for i := range 5 {
-			l.call(t.Context(), Share{Conn: "a", Queue: int32(i)}, one(1), i+1)
+			l.call(t.Context(), flowKey{Conn: "a", Queue: int32(i)}, one(1), i+1)
 		}
-		require.ErrorIs(t, <-l.call(t.Context(), Share{Conn: "a"}, one(1), 6), ErrLaneFull)
-		b := l.call(t.Context(), Share{Conn: "b"}, Size{Items: 1, Bytes: 95}, 7)
-		require.ErrorIs(t, <-l.call(t.Context(), Share{Conn: "b"}, one(1), 8), ErrLaneFull, "bytes are bounded too")
-		require.ErrorIs(t, <-l.call(t.Context(), Share{Conn: "c"}, one(1), 9), ErrLaneFull)
+		require.ErrorIs(t, <-l.call(t.Context(), flowKey{Conn: "a"}, one(1), 6), ErrLaneFull)
+		b := l.call(t.Context(), flowKey{Conn: "b"}, weight{Items: 1, Bytes: 95}, 7)
+		require.ErrorIs(t, <-l.call(t.Context(), flowKey{Conn: "b"}, one(1), 8), ErrLaneFull, "bytes are bounded too")
+		require.ErrorIs(t, <-l.call(t.Context(), flowKey{Conn: "c"}, one(1), 9), ErrLaneFull)
 		require.Equal(t, 3, l.counts.refused)
 		free()
 		require.NoError(t, <-b)
-		require.NoError(t, <-l.call(t.Context(), Share{Conn: "a"}, one(1), 10), "there is room again")
+		require.NoError(t, <-l.call(t.Context(), flowKey{Conn: "a"}, one(1), 10), "there is room again")
 	})
 }
 
@@ -241,7 +241,7 @@ func TestD8_Lane_a_bad_call_fails_alone_after_an_error_that_proves_rollback(t *t
 				free := l.busy(t)
 				var answers []<-chan error
 				for i := range 64 {
-					answers = append(answers, l.call(t.Context(), Share{Conn: i % 7}, one(1), i+1))
+					answers = append(answers, l.call(t.Context(), flowKey{Conn: i % 7}, one(1), i+1))
 				}
 				free()
 				for i, a := range answers {
@@ -265,7 +265,7 @@ func TestD8_Lane_after_an_error_without_proof_nothing_is_run_again(t *testing.T)
 				l := newTestLane(t)
 				l.answer = func(context.Context, []int) ([]verdict, error) { return nil, err }
 				free := l.busy(t)
-				a, b := l.call(t.Context(), Share{}, one(1), 1), l.call(t.Context(), Share{}, one(1), 2)
+				a, b := l.call(t.Context(), flowKey{}, one(1), 1), l.call(t.Context(), flowKey{}, one(1), 2)
 				free()
 				require.ErrorIs(t, <-a, err)
 				require.ErrorIs(t, <-b, err)
@@ -280,10 +280,10 @@ func TestLane_a_caller_who_leaves_before_his_statement_leaves_no_trace(t *testin
 		l := newTestLane(t)
 		free := l.busy(t)
 		ctx, cancel := context.WithCancel(t.Context())
-		first := l.call(t.Context(), Share{}, one(1), 1)
-		gone := l.call(ctx, Share{}, one(1), 2)
-		only := l.call(ctx, Share{Conn: "alone in its share"}, one(1), 3)
-		last := l.call(t.Context(), Share{}, one(1), 4)
+		first := l.call(t.Context(), flowKey{}, one(1), 1)
+		gone := l.call(ctx, flowKey{}, one(1), 2)
+		only := l.call(ctx, flowKey{Conn: "alone in its share"}, one(1), 3)
+		last := l.call(t.Context(), flowKey{}, one(1), 4)
 		cancel()
 		require.ErrorIs(t, <-gone, context.Canceled)
 		require.ErrorIs(t, <-only, context.Canceled)
@@ -308,7 +308,7 @@ func TestLane_a_caller_who_leaves_later_cancels_nobody_and_learns_what_became_of
 		}
 		free := l.busy(t)
 		ctx, cancel := context.WithCancel(t.Context())
-		gone, stays := l.call(ctx, Share{}, one(1), 1), l.call(t.Context(), Share{}, one(1), 2)
+		gone, stays := l.call(ctx, flowKey{}, one(1), 1), l.call(t.Context(), flowKey{}, one(1), 2)
 		free()
 		cancel()
 		require.NoError(t, <-gone, "it has happened")
@@ -326,12 +326,12 @@ func TestLane_a_panic_answers_all_of_its_statement_and_the_lane_lives(t *testing
 			return nil, nil
 		}
 		free := l.busy(t)
-		a, b := l.call(t.Context(), Share{}, one(1), 1), l.call(t.Context(), Share{}, one(1), 2)
+		a, b := l.call(t.Context(), flowKey{}, one(1), 1), l.call(t.Context(), flowKey{}, one(1), 2)
 		free()
 		require.EqualError(t, <-a, "caught: boom")
 		require.EqualError(t, <-b, "caught: boom")
-		require.EqualError(t, l.do(t.Context(), Share{}, one(1), 1), "caught: boom", "of a call that runs its own statement too")
-		require.NoError(t, l.do(t.Context(), Share{}, one(1), 3))
+		require.EqualError(t, l.do(t.Context(), flowKey{}, one(1), 1), "caught: boom", "of a call that runs its own statement too")
+		require.NoError(t, l.do(t.Context(), flowKey{}, one(1), 3))
 	})
 }
 
@@ -343,16 +343,16 @@ func TestLane_a_hung_database_answers_everybody_in_time(t *testing.T) {
 			return nil, fmt.Errorf("%w: %w", storage.ErrOutcomeUnknown, ctx.Err())
 		}
 		start := time.Now()
-		first := l.call(t.Context(), Share{}, one(1), 1)
-		second := l.call(t.Context(), Share{}, one(1), 2)
+		first := l.call(t.Context(), flowKey{}, one(1), 1)
+		second := l.call(t.Context(), flowKey{}, one(1), 2)
 		require.ErrorIs(t, <-first, storage.ErrOutcomeUnknown)
 		require.ErrorIs(t, <-second, storage.ErrOutcomeUnknown, "it was sent")
 		require.Equal(t, 20*time.Second, time.Since(start))
 
-		l.call(t.Context(), Share{}, one(1), 3)
+		l.call(t.Context(), flowKey{}, one(1), 3)
 		free := make([]<-chan error, 0, 200)
 		for i := range 200 {
-			free = append(free, l.call(t.Context(), Share{}, one(1), 4+i))
+			free = append(free, l.call(t.Context(), flowKey{}, one(1), 4+i))
 		}
 		for i, a := range free {
 			err := <-a
@@ -375,13 +375,13 @@ func TestLane_the_end_of_the_server_answers_everybody(t *testing.T) {
 			<-ctx.Done()
 			return nil, storage.ErrOutcomeUnknown
 		}
-		runs, waits := l.call(t.Context(), Share{}, one(1), 1), l.call(t.Context(), Share{}, one(1), 2)
+		runs, waits := l.call(t.Context(), flowKey{}, one(1), 1), l.call(t.Context(), flowKey{}, one(1), 2)
 		l.close()
 		require.ErrorIs(t, <-waits, storage.ErrUnavailable)
 		end()
 		require.ErrorIs(t, <-runs, storage.ErrOutcomeUnknown)
 		l.wait()
-		require.ErrorIs(t, l.do(t.Context(), Share{}, one(1), 3), storage.ErrUnavailable)
+		require.ErrorIs(t, l.do(t.Context(), flowKey{}, one(1), 3), storage.ErrUnavailable)
 		require.Len(t, l.statements, 1)
 	})
 }
@@ -413,7 +413,7 @@ func TestE6_Lane_what_somebody_holds_waits_beside_the_lane(t *testing.T) {
 		start := time.Now()
 		var answers []<-chan error
 		for i := range 8 {
-			answers = append(answers, l.call(t.Context(), Share{}, one(1), i+1))
+			answers = append(answers, l.call(t.Context(), flowKey{}, one(1), i+1))
 		}
 		free()
 		for i, a := range answers {
@@ -422,7 +422,7 @@ func TestE6_Lane_what_somebody_holds_waits_beside_the_lane(t *testing.T) {
 			}
 		}
 		require.Zero(t, time.Since(start), "no neighbour waits")
-		require.NoError(t, l.do(t.Context(), Share{}, one(1), 9), "nor does who comes later")
+		require.NoError(t, l.do(t.Context(), flowKey{}, one(1), 9), "nor does who comes later")
 		require.Zero(t, time.Since(start))
 		require.NoError(t, <-answers[2])
 		require.ErrorIs(t, <-answers[6], storage.ErrLocked)
@@ -440,7 +440,7 @@ func TestE6_Lane_no_neighbour_waits_while_a_locked_statement_is_split(t *testing
 		free := l.busy(t)
 		var held []<-chan error
 		for i := 1; i <= 100; i++ {
-			held = append(held, l.call(t.Context(), Share{Queue: 1, Conn: i}, one(1), i))
+			held = append(held, l.call(t.Context(), flowKey{Queue: 1, Conn: i}, one(1), i))
 		}
 		l.mu.Lock()
 		l.answer = func(_ context.Context, calls []int) ([]verdict, error) {
@@ -455,7 +455,7 @@ func TestE6_Lane_no_neighbour_waits_while_a_locked_statement_is_split(t *testing
 		synctest.Wait()
 		began := time.Now()
 		time.Sleep(lockWait)
-		require.NoError(t, <-l.call(t.Context(), Share{Queue: 1, Conn: 101}, one(1), 101))
+		require.NoError(t, <-l.call(t.Context(), flowKey{Queue: 1, Conn: 101}, one(1), 101))
 		require.Less(t, time.Since(began), 2*lockWait)
 		for _, answer := range held {
 			require.NoError(t, <-answer) // by the slow lane
@@ -474,7 +474,7 @@ func TestLane_calls_are_run_again_in_the_order_that_the_verdicts_say(t *testing.
 		}
 		free := l.busy(t)
 		for i := range 4 {
-			l.call(t.Context(), Share{}, one(1), i+1)
+			l.call(t.Context(), flowKey{}, one(1), i+1)
 		}
 		free()
 		require.Equal(t, [][]int{{0}, {1, 2, 3, 4}, {1, 4}, {2}}, l.statements)
@@ -482,7 +482,7 @@ func TestLane_calls_are_run_again_in_the_order_that_the_verdicts_say(t *testing.
 }
 
 func TestLane_many_callers_come_and_go_and_each_is_answered_once(t *testing.T) {
-	l := newTestLane(t, func(c *laneConfig[int]) { c.waiting = Size{Items: 40, Bytes: 1 << 20} })
+	l := newTestLane(t, func(c *laneConfig[int]) { c.waiting = weight{Items: 40, Bytes: 1 << 20} })
 	ran := map[int]int{}
 	l.answer = func(_ context.Context, calls []int) ([]verdict, error) {
 		for _, c := range calls {
@@ -506,7 +506,7 @@ func TestLane_many_callers_come_and_go_and_each_is_answered_once(t *testing.T) {
 				if i%5 == 0 {
 					go cancel()
 				}
-				err := l.do(ctx, Share{Conn: caller % 8, Queue: int32(i % 3)}, one(int64(i)), n)
+				err := l.do(ctx, flowKey{Conn: caller % 8, Queue: int32(i % 3)}, one(int64(i)), n)
 				cancel()
 				mu.Lock()
 				answers[n] = err
