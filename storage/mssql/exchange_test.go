@@ -3,6 +3,7 @@ package mssql
 import (
 	"encoding/base64"
 	"encoding/json"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -35,17 +36,10 @@ var fakeNow = time.Date(2031, 2, 3, 4, 5, 6, 789123000, time.UTC)
 func play(t *testing.T, answers map[string]func(r faketds.Request) faketds.Answer) (*sqlengine.Store, *exchange) {
 	t.Helper()
 	x := &exchange{names: map[string]string{}, answers: answers, last: map[string]faketds.Request{}}
-	e := engine(Config{})
-	files, err := queries.ReadDir("queries")
+	rendered, err := engine(Config{}).Render()
 	require.NoError(t, err)
-	for _, f := range files {
-		name, ok := strings.CutSuffix(f.Name(), ".sql")
-		if !ok {
-			continue
-		}
-		text, err := sqlengine.Text(e, name)
-		require.NoError(t, err)
-		x.names[settings+text] = name
+	for _, name := range slices.Sorted(maps.Keys(rendered)) {
+		x.names[settings+rendered[name]] = name
 	}
 	store, s := open(t, x.answer)
 	// Rows that are closed before their end cancel their statement, and with XACT_ABORT perhaps

@@ -2,10 +2,10 @@ package mssql_test
 
 import (
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -26,10 +26,14 @@ var (
 	lastName   = regexp.MustCompile("^`?(?:\\w+`?\\.`?)?(\\w+)`?$")
 )
 
+var renderMySQL = sync.OnceValues((&sqlengine.Engine{Queries: os.DirFS("../mysql"), Now: "sysdate(6)"}).Render)
+
 func readMySQL(t *testing.T, name string) mysqlStatement {
 	t.Helper()
-	text, err := sqlengine.Text(&sqlengine.Engine{Queries: os.DirFS("../mysql"), Now: "sysdate(6)"}, name)
-	require.NoError(t, err, filepath.Join("../mysql/queries", name+".sql"))
+	rendered, err := renderMySQL()
+	require.NoError(t, err)
+	text := rendered[name]
+	require.NotEmpty(t, text, "MySQL has no %s.sql", name)
 	var s mysqlStatement
 	for _, m := range parameter.FindAllStringSubmatch(quoted.ReplaceAllString(text, "''"), -1) {
 		if !slices.Contains(s.parameters, m[1]) {

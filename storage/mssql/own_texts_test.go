@@ -6,8 +6,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // E12: what others run is one call of a procedure of the layout with as many arguments as it has.
@@ -17,8 +15,7 @@ func TestE12TextsForOthersParse(t *testing.T) {
 	names := statementNames(t, "queries/own")
 	require.Len(t, names, 5)
 	for _, name := range names {
-		text, err := sqlengine.Text(&sqlengine.Engine{Queries: os.DirFS("."), Now: clock}, "own/"+name)
-		require.NoError(t, err)
+		text := readFile(t, "own/"+name).text
 		kinds := strings.Join(parseBatch(t, text).kinds(), " ")
 		require.Contains(t, []string{"EXECUTE", "DECLAREVARIABLE EXECUTE"}, kinds, name)
 		_, call, ok := strings.Cut(text, "EXEC ")

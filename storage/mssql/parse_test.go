@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // named is a column that has a name: no literal and no expression.
@@ -49,8 +49,9 @@ func newFile(t *testing.T, name, raw string) file {
 		require.NoError(t, err)
 		files[filepath.ToSlash(part)] = &fstest.MapFile{Data: data}
 	}
-	text, err := sqlengine.Text(&sqlengine.Engine{Queries: files, Now: clock}, name)
+	rendered, err := sqlfile.Load(files, map[string]string{"now": clock})
 	require.NoError(t, err)
+	text := rendered[name]
 	return file{name: name, raw: raw, text: text, tree: parseBatch(t, text), clock: clock}
 }
 

@@ -3,6 +3,7 @@ package mysql
 import (
 	"context"
 	"database/sql"
+	"sync"
 
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
@@ -15,8 +16,11 @@ var Errors sqlengine.Errors = meaning{}
 // Statement gives a statement as the driver takes it, with the clock of the database, and the
 // names of its arguments in their order.
 func Statement(name string) (text string, err error) {
-	return sqlengine.Text(engine(Config{}, ""), name)
+	all, err := rendered()
+	return all[name], err
 }
+
+var rendered = sync.OnceValues(engine(Config{}, "").Render)
 
 // Statements are the names of all statements.
 func Statements() ([]string, error) {

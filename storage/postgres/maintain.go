@@ -54,7 +54,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 		return classify("maintain", err, false)
 	}
 	defer conn.Release()
-	err = makePartitions(ctx, conn.Conn(), partitionsAheadServe, s.log, func() {
+	err = makePartitions(ctx, conn.Conn(), s.sql.partitions, partitionsAheadServe, s.log, func() {
 		s.denied.Do(func() { warnDenied(ctx, s.log) })
 	})
 	return classify("maintain: partitions", err, true)
@@ -69,12 +69,7 @@ func warnDenied(ctx context.Context, log *slog.Logger) {
 // makePartitions makes the partitions of the coming hours that are missing. A role that
 // may not make tables is no error: the rows go to the default partition then, until
 // somebody runs migrate. denied is told of it.
-func makePartitions(ctx context.Context, conn *pgx.Conn, ahead int32, log *slog.Logger, denied func()) error {
-	raw, err := queryFiles.ReadFile("queries/partitions.sql")
-	if err != nil {
-		return err
-	}
-	list := bare(string(raw))
+func makePartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int32, log *slog.Logger, denied func()) error {
 	for _, table := range partitioned() {
 		rows, err := conn.Query(ctx, list, ahead, table)
 		if err != nil {

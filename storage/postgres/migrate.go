@@ -46,8 +46,12 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 		return 0, 0, classify("migrate: connect", err, false)
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
+	queries, err := loadStatements("")
+	if err != nil {
+		return 0, 0, err
+	}
 	log := loggerOf(c)
-	if err := makePartitions(ctx, conn, partitionsAheadMigrate, log, func() { warnDenied(ctx, log) }); err != nil {
+	if err := makePartitions(ctx, conn, queries.partitions, partitionsAheadMigrate, log, func() { warnDenied(ctx, log) }); err != nil {
 		return 0, 0, classify("migrate: make partitions", err, false)
 	}
 	return from, to, nil

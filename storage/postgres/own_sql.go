@@ -24,7 +24,7 @@ const (
 // run in theirs.
 type ownStatements struct {
 	incoming, place, take, insert, refuse, marked, markedTake, finish string
-	enqueue, complete, retry, deadLetter, mark, outcome, notify       string
+	enqueue, complete, retry, deadLetter, outcome, notify             string
 }
 
 // fields adds the statements to those of the hot path, by the names of their files.
@@ -33,7 +33,7 @@ func (o *ownStatements) fields(all map[string]*string) map[string]*string {
 		"own_incoming": &o.incoming, "own_place": &o.place, "own_take": &o.take, "own_insert": &o.insert, "own_refuse": &o.refuse,
 		"own_marked": &o.marked, "own_marked_take": &o.markedTake, "own_finish": &o.finish,
 		"own_enqueue": &o.enqueue, "own_complete": &o.complete, "own_retry": &o.retry, "own_dead_letter": &o.deadLetter,
-		"own_mark": &o.mark, "own_outcome": &o.outcome, "own_notify": &o.notify,
+		"own_outcome": &o.outcome, "own_notify": &o.notify,
 	})
 	return all
 }
@@ -56,15 +56,15 @@ func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.Transact
 			"expire_time timestamptz",
 		}},
 		{
-			Name: storage.TransactionComplete, SQL: s.sql.own.complete + "\n" + s.sql.own.mark,
+			Name: storage.TransactionComplete, SQL: s.sql.own.complete,
 			Parameters: []string{"message_id text", "claim_token text", "result bytea"},
 		},
 		{
-			Name: storage.TransactionRetry, SQL: s.sql.own.retry + "\n" + s.sql.own.mark,
+			Name: storage.TransactionRetry, SQL: s.sql.own.retry,
 			Parameters: []string{"message_id text", "claim_token text", "delay_ms bigint, null takes the retry policy of the queue", "error text"},
 		},
 		{
-			Name: storage.TransactionDeadLetter, SQL: s.sql.own.deadLetter + "\n" + s.sql.own.mark,
+			Name: storage.TransactionDeadLetter, SQL: s.sql.own.deadLetter,
 			Parameters: []string{"message_id text", "claim_token text", "reason_code text", "error text"},
 		},
 		{

@@ -2,13 +2,13 @@ package postgres
 
 import (
 	"embed"
-	"errors"
 	"fmt"
 	"regexp"
-	"strings"
+
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-//go:embed queries/*.sql queries/parts/*.sql
+//go:embed queries
 var queryFiles embed.FS
 
 // statements holds the text of every statement, one field a file of queries/.
@@ -41,9 +41,6 @@ type statements struct {
 	lockCompletion, completeFollowUps                                         string
 }
 
-// skipLocked is what a statement says to pass over rows that somebody else holds.
-const skipLocked = " SKIP LOCKED"
-
 var clockCall = regexp.MustCompile(`\b(clock_timestamp|statement_timestamp)\(\)`)
 
 var identifier = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
@@ -53,6 +50,10 @@ var identifier = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
 func loadStatements(testClock string) (statements, error) {
 	if testClock != "" && !identifier.MatchString(testClock) {
 		return statements{}, fmt.Errorf("postgres: test clock %q is no plain name", testClock)
+	}
+	rendered, err := sqlfile.Load(queryFiles, nil)
+	if err != nil {
+		return statements{}, fmt.Errorf("postgres: %w", err)
 	}
 	var s statements
 	for name, text := range s.own.fields(map[string]*string{
@@ -84,108 +85,14 @@ func loadStatements(testClock string) (statements, error) {
 		"retain_hours": &s.retainHours, "retain_keys": &s.retainKeys,
 		"pick_pending": &s.pickPending, "pick_completed": &s.pickCompleted, "pick_dead": &s.pickDead, "redrive": &s.redrive,
 		"purge_pending": &s.purgePending, "purge_completed": &s.purgeCompleted, "purge_dead": &s.purgeDead,
+		"renew_wait": &s.renewWait, "settle_wait": &s.settleWait, "lock_keys_free": &s.lockKeysFree, "lock_names_free": &s.lockNamesFree,
 	}) {
-		whole, err := statement(name)
-		if err != nil {
-			return statements{}, fmt.Errorf("postgres: statement %s: %w", name, err)
+		if *text = rendered[name]; *text == "" {
+			return statements{}, fmt.Errorf("postgres: queries/%s.sql is missing", name)
 		}
-		*text = whole
 		if testClock != "" {
 			*text = clockCall.ReplaceAllString(*text, testClock+".$1()")
 		}
 	}
-	// The slow lane runs the same text, but waits for the row: the conditions of the
-	// fence are then the same by construction.
-	var err error
-	if s.renewWait, err = waiting("renew", s.renew); err != nil {
-		return statements{}, err
-	}
-	if s.settleWait, err = waiting("settle", s.settle); err != nil {
-		return statements{}, err
-	}
-	if s.lockKeysFree, err = skipping("lock_keys", s.lockKeys); err != nil {
-		return statements{}, err
-	}
-	if s.lockNamesFree, err = skipping("lock_names", s.lockNames); err != nil {
-		return statements{}, err
-	}
-	if s.completeOrdered, err = ordering(s.complete, s.completeOrdered); err != nil {
-		return statements{}, err
-	}
-	s.claimLimited, err = limited(s.claim, s.claimLimited)
-	return s, err
-}
-
-// part is where a statement has a text of queries/parts, which others have too.
-var part = regexp.MustCompile(`\{\{([a-z_]+)\}\}`)
-
-// statement reads a file, with the parts that it names.
-func statement(name string) (string, error) {
-	raw, err := queryFiles.ReadFile("queries/" + name + ".sql")
-	if err != nil {
-		return "", err
-	}
-	text := part.ReplaceAllStringFunc(bare(string(raw)), func(name string) string {
-		raw, missing := queryFiles.ReadFile("queries/parts/" + part.FindStringSubmatch(name)[1] + ".sql")
-		err = errors.Join(err, missing)
-		return bare(string(raw))
-	})
-	return text, err
-}
-
-// skipping turns a statement that waits for rows into one that passes over held ones.
-func skipping(name, text string) (string, error) {
-	const lock = "FOR UPDATE"
-	if strings.Count(text, lock) != 1 || strings.Contains(text, skipLocked) {
-		return "", fmt.Errorf("postgres: statement %s: want %s exactly once", name, lock)
-	}
-	return strings.Replace(text, lock, lock+skipLocked, 1), nil
-}
-
-// limited makes the claim of a queue with a limit: the same text, whose gate is open for it
-// and which appends what the limit must know.
-func limited(claim, more string) (string, error) {
-	const closed, last = " AND NOT q.limited AS open", "\nSELECT gate.now"
-	if strings.Count(claim, closed) != 1 || strings.Count(claim, last) != 1 {
-		return "", fmt.Errorf("postgres: statement claim: want %q and %q exactly once", closed, last)
-	}
-	claim = strings.Replace(claim, closed, " AS open", 1)
-	return strings.Replace(claim, last, more+last, 1), nil
-}
-
-// ordering makes the completion of messages with ordering keys: the same text, so that the fence
-// is the same by construction, which hands the keys on and tells in which queues.
-func ordering(complete, more string) (string, error) {
-	const (
-		gone, last = "RETURNING m.position\n", "\nSELECT "
-		from       = "\nFROM removed r"
-		tells      = ", (SELECT array_agg(DISTINCT p.queue_id) FROM promoted p)"
-	)
-	for _, once := range []string{gone, last, from} {
-		if strings.Count(complete, once) != 1 {
-			return "", fmt.Errorf("postgres: statement complete: want %q exactly once", once)
-		}
-	}
-	complete = strings.Replace(complete, gone, "RETURNING m.position, m.key_id, m.place\n", 1)
-	complete = strings.Replace(complete, from, tells+from, 1)
-	return strings.Replace(complete, last, more+last, 1), nil
-}
-
-// waiting turns a statement that skips held rows into one that waits for them.
-func waiting(name, text string) (string, error) {
-	if strings.Count(text, skipLocked) != 1 {
-		return "", fmt.Errorf("postgres: statement %s: want%s exactly once", name, skipLocked)
-	}
-	return strings.Replace(text, skipLocked, "", 1), nil
-}
-
-// bare drops the lines that are comments: they are for readers of the file.
-func bare(text string) string {
-	var b strings.Builder
-	for line := range strings.Lines(text) {
-		if !strings.HasPrefix(strings.TrimSpace(line), "--") {
-			b.WriteString(line)
-		}
-	}
-	return strings.TrimSuffix(strings.TrimSpace(b.String()), ";")
+	return s, nil
 }

@@ -55,21 +55,10 @@ func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.Transact
 		{storage.TransactionOutcome, qOwnOutcome, []string{"message_id text", "claim_token text"}},
 	} {
 		out.Statements = append(out.Statements, storage.TransactionStatement{
-			Name: st.name, SQL: of.Replace(bare(s.queries[st.text])), Parameters: st.parameters,
+			Name: st.name, SQL: of.Replace(s.queries[st.text]), Parameters: st.parameters,
 		})
 	}
 	return out, nil
-}
-
-// bare drops the lines that are comments: they are for readers of the file.
-func bare(text string) string {
-	var b strings.Builder
-	for line := range strings.Lines(text) {
-		if !strings.HasPrefix(strings.TrimSpace(line), "--") {
-			b.WriteString(line)
-		}
-	}
-	return strings.TrimSpace(b.String())
 }
 
 // some asks on a snapshot, without the write lock, whether there is anything to do.

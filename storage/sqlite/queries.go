@@ -2,13 +2,11 @@ package sqlite
 
 import (
 	"embed"
-	"errors"
-	"fmt"
-	"regexp"
-	"strings"
+
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-//go:embed queries/*.sql queries/parts/*.sql
+//go:embed queries
 var queryFiles embed.FS
 
 // clockExpr is the storage clock as the statements spell it, in milliseconds. SQLite
@@ -172,50 +170,14 @@ const ownClockExpr = "CAST(round((julianday('now') - 2440587.5) * 86400000) AS I
 
 // loadQueries reads the statements, with the clock replaced where a test wants another.
 func loadQueries(clock string) (map[query]string, error) {
-	entries, err := queryFiles.ReadDir("queries")
-	if err != nil {
-		return nil, fmt.Errorf("read statements: %w", err)
+	vars := map[string]string{"now": clock, "client_now": clock}
+	if clock == clockExpr {
+		vars["client_now"] = ownClockExpr
 	}
-	queries := make(map[query]string, len(entries))
-	for _, e := range entries {
-		if e.IsDir() {
-			continue
-		}
-		text, err := queryFiles.ReadFile("queries/" + e.Name())
-		if err != nil {
-			return nil, fmt.Errorf("read statement %s: %w", e.Name(), err)
-		}
-		whole, err := withParts(string(text))
-		if err != nil {
-			return nil, fmt.Errorf("read statement %s: %w", e.Name(), err)
-		}
-		name := query(strings.TrimSuffix(e.Name(), ".sql"))
-		if clock != clockExpr {
-			whole = strings.ReplaceAll(whole, ownClockExpr, clock)
-		}
-		queries[name] = strings.ReplaceAll(whole, clockExpr, clock)
+	rendered, err := sqlfile.Load(queryFiles, vars)
+	queries := make(map[query]string, len(rendered))
+	for name, text := range rendered {
+		queries[query(name)] = text
 	}
-	return queries, nil
-}
-
-// part is where a statement has a text of queries/parts, which others have too.
-var part = regexp.MustCompile(`\{\{([a-z_]+)\}\}`)
-
-// withParts puts the parts in, without their comments.
-func withParts(text string) (string, error) {
-	var err error
-	for part.MatchString(text) && err == nil {
-		text = part.ReplaceAllStringFunc(text, func(name string) string {
-			raw, missing := queryFiles.ReadFile("queries/parts/" + part.FindStringSubmatch(name)[1] + ".sql")
-			err = errors.Join(err, missing)
-			var b strings.Builder
-			for line := range strings.Lines(string(raw)) {
-				if !strings.HasPrefix(line, "--") {
-					b.WriteString(line)
-				}
-			}
-			return strings.TrimSpace(b.String())
-		})
-	}
-	return text, err
+	return queries, err
 }

@@ -48,11 +48,7 @@ func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.Transact
 	)
 	out := storage.TransactionSQL{Version: storage.TransactionContract}
 	for _, st := range ownTexts {
-		text, err := Text(s.engine, "own/"+st.Name)
-		if err != nil {
-			return storage.TransactionSQL{}, fmt.Errorf("%s: transaction sql: %w", s.engine.Name, err)
-		}
-		st.SQL = of.Replace(text)
+		st.SQL = of.Replace(s.statements[statement("own/"+st.Name)].source)
 		out.Statements = append(out.Statements, st)
 	}
 	return out, nil

@@ -1,12 +1,10 @@
 package sqlengine
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
-	"path"
-	"regexp"
 	"strings"
+
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // statement is the name of a file of queries, without .sql.
@@ -14,67 +12,31 @@ type statement string
 
 // compiled is a statement as the driver takes it.
 type compiled struct {
-	text string
-	bind func([]Arg) []any
+	source string // the rendered SQL, before Engine.Compile
+	text   string
+	bind   func([]Arg) []any
 }
 
-// part is where a statement has a text of queries/parts, which others have too.
-var part = regexp.MustCompile(`\{\{([a-z_]+)\}\}`)
+// Render returns the SQL of every statement by name.
+func (e *Engine) Render() (map[string]string, error) {
+	return sqlfile.Load(e.Queries, map[string]string{"now": e.Now})
+}
 
-// load reads and compiles all statements of the engine.
+// load renders and compiles all statements of the engine.
 func load(e *Engine) (map[statement]compiled, error) {
-	files, err := fs.Glob(e.Queries, "queries/*.sql")
+	rendered, err := e.Render()
 	if err != nil {
 		return nil, err
 	}
-	all := make(map[statement]compiled, len(files))
-	for _, file := range files {
-		text, err := Text(e, strings.TrimSuffix(path.Base(file), ".sql"))
-		if err != nil {
-			return nil, err
-		}
-		c := compiled{}
+	all := make(map[statement]compiled, len(rendered))
+	for name, text := range rendered {
+		c := compiled{source: text}
 		if c.text, c.bind, err = e.Compile(text); err != nil {
-			return nil, fmt.Errorf("%s: %w", file, err)
+			return nil, fmt.Errorf("compile %s.sql: %w", name, err)
 		}
-		all[statement(strings.TrimSuffix(path.Base(file), ".sql"))] = c
+		all[statement(name)] = c
 	}
 	return all, nil
-}
-
-// Text gives a statement of the engine with its parts put in, and the comments left out.
-func Text(e *Engine, name string) (string, error) {
-	raw, err := fs.ReadFile(e.Queries, "queries/"+name+".sql")
-	if err != nil {
-		return "", fmt.Errorf("read statement %s: %w", name, err)
-	}
-	text := bare(string(raw))
-	for part.MatchString(text) && err == nil {
-		text = part.ReplaceAllStringFunc(text, func(found string) string {
-			name := part.FindStringSubmatch(found)[1]
-			if name == "now" {
-				return e.Now
-			}
-			raw, missing := fs.ReadFile(e.Queries, "queries/parts/"+name+".sql")
-			err = errors.Join(err, missing)
-			return bare(string(raw))
-		})
-	}
-	if err != nil {
-		return "", fmt.Errorf("read statement %s: %w", name, err)
-	}
-	return text, nil
-}
-
-// bare drops the lines that are comments: they are for readers of the file.
-func bare(text string) string {
-	var b strings.Builder
-	for line := range strings.Lines(text) {
-		if !strings.HasPrefix(strings.TrimSpace(line), "--") {
-			b.WriteString(line)
-		}
-	}
-	return strings.TrimSpace(b.String())
 }
 
 // Positional compiles for a driver whose placeholders are question marks: each :name

@@ -9,7 +9,7 @@
 -- takes longer to draw one than for all the rest of a row. A queue that has a limit is closed and says so: claim_limited.sql is its way.
 -- Leans on message_ready and message_delayed.
 WITH gate AS MATERIALIZED (
-    SELECT clock_timestamp() AS now, NOT q.paused AND NOT q.limited AS open, q.limited
+    SELECT clock_timestamp() AS now, NOT q.paused{{if ne . "limited"}} AND NOT q.limited{{end}} AS open, q.limited
     FROM (SELECT 1) one
     LEFT JOIN (SELECT g.paused, g.max_in_flight > 0 OR g.max_claims_per_second > 0 AS limited
         FROM queuebox.queue g WHERE g.queue_id = $1::integer) q ON true
@@ -98,6 +98,7 @@ calls AS (
     WHERE ($8::uuid[])[l.call] IS NOT NULL
     GROUP BY l.call
 )
+{{- if eq . "limited"}}, {{record_limits}}{{end}}
 SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked), (SELECT count(*) FROM due),
     (SELECT d.ready_time FROM queuebox.message d
         WHERE d.queue_id = $1 AND d.place = 1 AND d.ready_time > statement_timestamp()

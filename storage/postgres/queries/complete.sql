@@ -32,7 +32,7 @@ judged AS MATERIALIZED (
 removed AS (
     DELETE FROM queuebox.message m
     WHERE m.ctid = ANY ((SELECT j.tids FROM judged j)::tid[])
-    RETURNING m.position
+    RETURNING m.position{{if eq . "ordered"}}, m.key_id, m.place{{end}}
 ),
 completed AS (
     INSERT INTO queuebox.completed (queue_id, position, finish_time, create_time, ready_time, expire_time, token,
@@ -45,8 +45,10 @@ completed AS (
     FROM queuebox.message m
     WHERE m.ctid = ANY ((SELECT j.tids FROM judged j)::tid[])
 )
+{{- if eq . "ordered"}}, {{promote_next}}{{end}}
 SELECT clock_timestamp(), (SELECT j.now FROM judged j), count(*),
     CASE WHEN count(*) < cardinality($2) THEN array_agg(r.position) END,
     CASE WHEN count(*) < cardinality($2)
         THEN ARRAY(SELECT l.position FROM locked l WHERE l.lease_end <= (SELECT j.now FROM judged j)) END
+    {{- if eq . "ordered"}}, (SELECT array_agg(DISTINCT p.queue_id) FROM promoted p){{end}}
 FROM removed r

@@ -28,7 +28,7 @@ found AS MATERIALIZED (
 locked AS MATERIALIZED (
     SELECT k.key_id, k.blocked_by
     FROM found f CROSS JOIN LATERAL (
-        SELECT k.key_id, k.blocked_by FROM queuebox.ordering_key k WHERE k.key_id = f.key_id FOR UPDATE
+        SELECT k.key_id, k.blocked_by FROM queuebox.ordering_key k WHERE k.key_id = f.key_id FOR UPDATE{{if eq . "try"}} SKIP LOCKED{{end}}
     ) k
 )
 SELECT set_config('queuebox.keys', coalesce((SELECT string_agg(l.key_id::text, ',') FROM locked l), ''), true),

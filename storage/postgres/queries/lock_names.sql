@@ -13,7 +13,7 @@ locked AS MATERIALIZED (
     FROM named n CROSS JOIN LATERAL (
         SELECT k.key_id FROM queuebox.ordering_key k
         WHERE k.queue_id = n.queue_id AND k.name = n.name
-        FOR UPDATE
+        FOR UPDATE{{if eq . "try"}} SKIP LOCKED{{end}}
     ) k
 )
 SELECT set_config('queuebox.keys', coalesce((SELECT string_agg(l.key_id::text, ',') FROM locked l), ''), true)

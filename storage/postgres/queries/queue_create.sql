@@ -8,6 +8,4 @@ SELECT $1::text, clock_timestamp(), $3::boolean, $4::bigint, $5::bigint, $6::big
     $14::smallint, $15::bigint, $16::bigint, $17::bigint
 WHERE $2::bigint = 0 OR (SELECT count(*) FROM queuebox.queue) < $2::bigint
 ON CONFLICT (name) DO NOTHING
-RETURNING q.queue_id, q.name, q.version, q.create_time, q.paused, q.default_lease_us, q.min_lease_us, q.max_lease_us,
-    q.max_attempts, q.retry_min_us, q.retry_max_us, q.retry_multiplier, q.retry_jitter, q.max_in_flight,
-    q.max_claims_per_second, q.ordering_mode, q.completed_retention_us, q.dead_retention_us, q.max_messages
+RETURNING {{queue_columns}}

@@ -1,5 +1,3 @@
 -- Reads queues in the order of their names, by bytes. Leans on queue_name_key.
-SELECT q.queue_id, q.name, q.version, q.create_time, q.paused, q.default_lease_us, q.min_lease_us, q.max_lease_us,
-    q.max_attempts, q.retry_min_us, q.retry_max_us, q.retry_multiplier, q.retry_jitter, q.max_in_flight,
-    q.max_claims_per_second, q.ordering_mode, q.completed_retention_us, q.dead_retention_us, q.max_messages
+SELECT {{queue_columns}}
 FROM queuebox.queue q WHERE q.name > $1::text ORDER BY q.name LIMIT $2::bigint

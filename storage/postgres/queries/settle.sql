@@ -12,7 +12,7 @@ WITH locked AS MATERIALIZED (
         WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result, ord)
     JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END
-    FOR UPDATE OF m SKIP LOCKED
+    FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
 ),
 -- One clock for all that is judged of a row, read when its lock is held.
 timed AS MATERIALIZED (

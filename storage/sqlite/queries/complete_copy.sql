@@ -13,4 +13,4 @@ CROSS JOIN message AS m
 WHERE m.position = j.value AND m.queue_id = ?1
   AND m.state = 1
   AND m.token = substr(?3, 1 + 16 * j.key, 16)
-  AND m.lease_end > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND m.lease_end > {{now}}

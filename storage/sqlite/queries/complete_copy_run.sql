@@ -11,4 +11,4 @@ FROM message AS m
 WHERE m.position BETWEEN ?2 AND ?6 AND m.queue_id = ?1
   AND m.state = 1
   AND m.token = substr(?3, 1 + 16 * (m.position - ?2), 16)
-  AND m.lease_end > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND m.lease_end > {{now}}

@@ -1,2 +1,2 @@
 -- The next count may begin after ?1 milliseconds.
-UPDATE count_turn SET next_time = CAST(round(unixepoch('subsec') * 1000) AS INTEGER) + ?1 WHERE id = 1
+UPDATE count_turn SET next_time = {{now}} + ?1 WHERE id = 1

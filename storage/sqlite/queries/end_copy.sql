@@ -9,9 +9,9 @@ INSERT INTO dead (position, queue_id, state, finish_time, token, action, dead_re
                   ordering_key, wire_bytes, attributes, payload_bytes, payload)
 SELECT m.position, m.queue_id,
        CASE WHEN ?2 OR m.cancel_requested THEN 5 ELSE 4 END,
-       CAST(round(unixepoch('subsec') * 1000) AS INTEGER), m.token, 0,
+       {{now}}, m.token, 0,
        CASE WHEN ?2 OR m.cancel_requested THEN 0
-            WHEN m.expire_time <= CAST(round(unixepoch('subsec') * 1000) AS INTEGER) THEN 4
+            WHEN m.expire_time <= {{now}} THEN 4
             ELSE 3 END,
        m.attempt, m.max_attempts, m.priority, m.ready_time,
        m.create_time, m.expire_time, m.worker_id, m.last_error, m.reason_code, m.content_type, m.idempotency_key,
@@ -20,8 +20,8 @@ FROM json_each(?1) AS j
 CROSS JOIN message AS m
 WHERE m.position = j.value
   AND CASE m.state WHEN 0 THEN 1
-                   WHEN 1 THEN m.lease_end <= CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+                   WHEN 1 THEN m.lease_end <= {{now}}
                    ELSE 0 END
-  AND (?2 OR m.cancel_requested OR m.expire_time <= CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND (?2 OR m.cancel_requested OR m.expire_time <= {{now}}
        OR m.state = 1 AND m.max_attempts > 0 AND m.attempt >= m.max_attempts)
 RETURNING position, state, dead_reason

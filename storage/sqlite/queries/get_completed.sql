@@ -4,4 +4,4 @@ SELECT m.position, m.queue_id, m.idempotency_key, m.payload_bytes, m.content_typ
        CASE WHEN ?3 THEN m.payload END
 FROM completed AS m CROSS JOIN queue AS q ON q.id = m.queue_id
 WHERE m.position = ?2 AND m.queue_id = ?1
-  AND m.finish_time + q.completed_retention > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND m.finish_time + q.completed_retention > {{now}}

@@ -5,6 +5,6 @@ SELECT m.position, m.queue_id, m.idempotency_key, m.payload_bytes, m.content_typ
        CASE WHEN ?3 THEN m.payload END
 FROM dead AS m CROSS JOIN queue AS q ON q.id = m.queue_id
 WHERE m.position = ?2 AND m.queue_id = ?1
-  AND CASE WHEN m.state = 5 THEN m.finish_time + q.completed_retention > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND CASE WHEN m.state = 5 THEN m.finish_time + q.completed_retention > {{now}}
            WHEN q.dead_retention = 0 THEN 1
-           ELSE m.finish_time + q.dead_retention > CAST(round(unixepoch('subsec') * 1000) AS INTEGER) END
+           ELSE m.finish_time + q.dead_retention > {{now}} END

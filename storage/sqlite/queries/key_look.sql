@@ -5,7 +5,7 @@ SELECT k.id, k.queue_id, k.blocked_by,
        q.ordering = 2 AND EXISTS (SELECT 1 FROM dead AS d WHERE d.position = k.blocked_by AND d.state = 4),
        (SELECT m.position FROM message AS m WHERE m.key_id = k.id ORDER BY m.position LIMIT 1),
        h.position,
-       CASE h.state WHEN 1 THEN h.lease_end > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+       CASE h.state WHEN 1 THEN h.lease_end > {{now}}
                     WHEN 3 THEN 1
                     ELSE 0 END
 FROM json_each(?1) AS j

@@ -5,6 +5,6 @@ WHERE queue_id = ?1
   AND NOT EXISTS (
     SELECT 1 FROM message AS m
     WHERE m.position = claim_slot.position
-      AND CASE m.state WHEN 1 THEN m.lease_end > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+      AND CASE m.state WHEN 1 THEN m.lease_end > {{now}}
                        WHEN 3 THEN 1
                        ELSE 0 END)

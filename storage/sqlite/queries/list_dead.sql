@@ -5,9 +5,9 @@ SELECT m.position, m.queue_id, m.idempotency_key, m.payload_bytes, m.content_typ
        CASE WHEN ?11 THEN m.payload END
 FROM dead AS m CROSS JOIN queue AS q ON q.id = m.queue_id
 WHERE m.queue_id = ?1 AND m.position < ?2 AND m.position >= ?13
-  AND CASE WHEN m.state = 5 THEN m.finish_time + q.completed_retention > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND CASE WHEN m.state = 5 THEN m.finish_time + q.completed_retention > {{now}}
            WHEN q.dead_retention = 0 THEN 1
-           ELSE m.finish_time + q.dead_retention > CAST(round(unixepoch('subsec') * 1000) AS INTEGER) END
+           ELSE m.finish_time + q.dead_retention > {{now}} END
   AND (json_array_length(?3) = 0 OR m.state IN (SELECT value FROM json_each(?3)))
   AND (json_array_length(?14) = 0 OR m.dead_reason IN (SELECT value FROM json_each(?14)))
   AND (?4 = '' OR m.ordering_key = ?4)

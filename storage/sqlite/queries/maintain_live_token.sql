@@ -3,4 +3,4 @@ SELECT 1 FROM message
 WHERE position = ?2 AND queue_id = ?1
   AND state = 1
   AND token = ?3
-  AND lease_end > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND lease_end > {{now}}

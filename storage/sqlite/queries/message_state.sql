@@ -7,11 +7,11 @@ FROM message WHERE position = ?2 AND queue_id = ?1
 UNION ALL
 SELECT 2 FROM completed AS c CROSS JOIN queue AS q ON q.id = c.queue_id
 WHERE c.position = ?2 AND c.queue_id = ?1
-  AND c.finish_time + q.completed_retention > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND c.finish_time + q.completed_retention > {{now}}
 UNION ALL
 SELECT d.state FROM dead AS d CROSS JOIN queue AS q ON q.id = d.queue_id
 WHERE d.position = ?2 AND d.queue_id = ?1
-  AND CASE WHEN d.state = 5 THEN d.finish_time + q.completed_retention > CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND CASE WHEN d.state = 5 THEN d.finish_time + q.completed_retention > {{now}}
            WHEN q.dead_retention = 0 THEN 1
-           ELSE d.finish_time + q.dead_retention > CAST(round(unixepoch('subsec') * 1000) AS INTEGER) END
+           ELSE d.finish_time + q.dead_retention > {{now}} END
 LIMIT 1

@@ -1,6 +1,4 @@
 -- One queue by id. Leans on the primary key.
-SELECT id, name, create_time, version, paused, default_lease, min_lease, max_lease, max_attempts,
-       retry_min, retry_max, retry_multiplier, retry_jitter, max_in_flight, max_claims_per_second,
-       ordering, completed_retention, dead_retention, max_messages
+SELECT {{queue_columns}}
 FROM queue
 WHERE id = ?1

@@ -11,14 +11,14 @@ INSERT INTO message (position, queue_id, place, priority, ready_time, key_id, to
                      attributes, payload_bytes, payload)
 SELECT d.position, d.queue_id,
        CASE WHEN d.ordering_key <> '' THEN 2 WHEN (?2 + j.key * ?3) / 1000000 > 0 THEN 1 ELSE 0 END, d.priority,
-       CAST(round(unixepoch('subsec') * 1000) AS INTEGER) + (?2 + j.key * ?3) / 1000000,
+       {{now}} + (?2 + j.key * ?3) / 1000000,
        CASE WHEN d.ordering_key <> '' THEN (SELECT k.id FROM ordering_key AS k WHERE k.queue_id = d.queue_id AND k.key = d.ordering_key) END,
        iif(d.action = 0, d.token, NULL), d.attempt,
        CASE WHEN ?4 > 0 THEN min(d.attempt + ?4, 2147483647)
             WHEN q.max_attempts > 0 THEN min(d.attempt + q.max_attempts, 2147483647)
             ELSE 0 END,
        d.worker_id, d.create_time,
-       iif(d.expire_time > CAST(round(unixepoch('subsec') * 1000) AS INTEGER), d.expire_time, NULL),
+       iif(d.expire_time > {{now}}, d.expire_time, NULL),
        d.wire_bytes, d.last_error, d.reason_code, d.content_type, d.idempotency_key,
        d.attributes, d.payload_bytes, d.payload
 FROM json_each(?1) AS j CROSS JOIN dead AS d CROSS JOIN queue AS q ON q.id = d.queue_id

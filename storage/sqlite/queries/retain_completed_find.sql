@@ -4,5 +4,5 @@ SELECT c.position, c.payload_bytes
 FROM queue AS q
 CROSS JOIN completed AS c
 WHERE c.queue_id = q.id
-  AND c.finish_time <= CAST(round(unixepoch('subsec') * 1000) AS INTEGER) - q.completed_retention
+  AND c.finish_time <= {{now}} - q.completed_retention
 LIMIT ?1

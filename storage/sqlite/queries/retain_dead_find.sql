@@ -7,6 +7,6 @@ CROSS JOIN json_each('[4,5]') AS j
 CROSS JOIN dead AS d
 WHERE (j.value = 5 OR q.dead_retention > 0)
   AND d.queue_id = q.id AND d.state = j.value
-  AND d.finish_time <= CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+  AND d.finish_time <= {{now}}
       - CASE j.value WHEN 5 THEN q.completed_retention ELSE q.dead_retention END
 LIMIT ?1

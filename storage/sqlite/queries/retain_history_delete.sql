@@ -6,5 +6,5 @@ WHERE (position, token) IN (
     FROM queue AS q
     CROSS JOIN settlement AS s
     WHERE s.queue_id = q.id
-      AND s.settle_time <= CAST(round(unixepoch('subsec') * 1000) AS INTEGER) - max(q.completed_retention, 600000)
+      AND s.settle_time <= {{now}} - max(q.completed_retention, 600000)
     LIMIT ?1)

@@ -4,7 +4,7 @@
 INSERT INTO dead (position, queue_id, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
                   create_time, expire_time, worker_id, last_error, reason_code, content_type, idempotency_key,
                   ordering_key, wire_bytes, attributes, payload_bytes, payload)
-SELECT position, queue_id, ?3, CAST(round(unixepoch('subsec') * 1000) AS INTEGER), token, 5, ?4, attempt - iif(?5, 1, 0), max_attempts, priority, ready_time,
+SELECT position, queue_id, ?3, {{now}}, token, 5, ?4, attempt - iif(?5, 1, 0), max_attempts, priority, ready_time,
        create_time, expire_time, worker_id, last_error, reason_code, content_type, idempotency_key,
        coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = key_id), ''), wire_bytes, attributes, payload_bytes, payload
 FROM message

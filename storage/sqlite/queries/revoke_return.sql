@@ -2,6 +2,6 @@
 -- Leans on the primary key.
 UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL, attempt = attempt - iif(?3, 1, 0),
-    place = 0, ready_time = CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+    place = 0, ready_time = {{now}}
 WHERE position = ?2 AND queue_id = ?1
 RETURNING ready_time

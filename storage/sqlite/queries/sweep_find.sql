@@ -2,12 +2,12 @@
 -- more (ends), or whose lease is over and which a claim may take (W7). Walks the primary key
 -- between the two.
 SELECT position, payload_bytes, queue_id, ready_time,
-    cancel_requested OR coalesce(expire_time <= CAST(round(unixepoch('subsec') * 1000) AS INTEGER), 0)
+    cancel_requested OR coalesce(expire_time <= {{now}}, 0)
         OR state = 1 AND max_attempts > 0 AND attempt >= max_attempts AS ends
 FROM message
 WHERE position > ?1 AND position <= ?2
   AND CASE state WHEN 0 THEN 1
-                 WHEN 1 THEN lease_end <= CAST(round(unixepoch('subsec') * 1000) AS INTEGER)
+                 WHEN 1 THEN lease_end <= {{now}}
                  ELSE 0 END
   AND (ends OR state = 1 AND place = 0)
 ORDER BY position

@@ -3,16 +3,16 @@
 -- message to marked. No row: the claim is lost, roll back.
 {{own_named}},
 judged AS (
-    SELECT m.position AS at, m.attempt, n.action, n.delay_ms, n.error, n.reason_code, n.result, CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) AS now,
+    SELECT m.position AS at, m.attempt, n.action, n.delay_ms, n.error, n.reason_code, n.result, {{client_now}} AS now,
            CASE WHEN n.action = 1 THEN 1 WHEN n.action = 3 THEN 3 WHEN m.cancel_requested THEN 5
-                WHEN m.expire_time <= CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) THEN 3
+                WHEN m.expire_time <= {{client_now}} THEN 3
                 WHEN m.max_attempts > 0 AND m.attempt >= m.max_attempts THEN 3 ELSE 2 END AS outcome,
            CASE WHEN n.action = 1 THEN 0 WHEN n.action = 3 THEN 1 WHEN m.cancel_requested THEN 0
-                WHEN m.expire_time <= CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) THEN 4
+                WHEN m.expire_time <= {{client_now}} THEN 4
                 WHEN m.max_attempts > 0 AND m.attempt >= m.max_attempts THEN 2 ELSE 0 END AS dead_reason
     FROM named AS n CROSS JOIN message AS m
     WHERE m.position = n.position AND m.queue_id = 0 /* queue_id */
-      AND m.state = 1 AND hex(m.token) = n.token AND m.lease_end > CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)
+      AND m.state = 1 AND hex(m.token) = n.token AND m.lease_end > {{client_now}}
 ),
 -- The policy of the queue: min * multiplier ^ (attempt - 1), never above max.
 grown (n, v) AS (

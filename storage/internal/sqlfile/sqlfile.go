@@ -1,0 +1,73 @@
+// Package sqlfile renders the SQL files of a backend.
+//
+// Each file under queries/ is a [text/template] named after its path, without the directory and
+// the .sql extension. Comment lines are removed first. A file can use:
+//
+//	{{claimable}}                the fragment in queries/parts/claimable.sql
+//	{{now}}                      a variable passed to [Load]
+//	{{template "renew" "wait"}}  a variant of renew.sql, which tests {{if eq . "wait"}}
+//
+// Templates only assemble static text. Values are always bound as parameters.
+package sqlfile
+
+import (
+	"fmt"
+	"io/fs"
+	"strings"
+	"text/template"
+)
+
+// Load renders every statement under queries/ in fsys and returns them by name. Fragments in
+// queries/parts are not returned.
+func Load(fsys fs.FS, vars map[string]string) (map[string]string, error) {
+	root := template.New("")
+	render := func(name string) (string, error) {
+		var b strings.Builder
+		err := root.ExecuteTemplate(&b, name, "")
+		return b.String(), err
+	}
+	funcs := template.FuncMap{}
+	for name, value := range vars {
+		funcs[name] = func() string { return value }
+	}
+	sources, statements := map[string]string{}, map[string]string{}
+	err := fs.WalkDir(fsys, "queries", func(path string, _ fs.DirEntry, err error) error {
+		name, ok := strings.CutSuffix(strings.TrimPrefix(path, "queries/"), ".sql")
+		if err != nil || !ok {
+			return err
+		}
+		if part, ok := strings.CutPrefix(name, "parts/"); ok {
+			funcs[part] = func() (string, error) { return render(name) }
+		} else {
+			statements[name] = ""
+		}
+		data, err := fs.ReadFile(fsys, path)
+		sources[name] = stripComments(string(data))
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read SQL files: %w", err)
+	}
+	root.Funcs(funcs)
+	for name, source := range sources {
+		if _, err := root.New(name).Parse(source); err != nil {
+			return nil, fmt.Errorf("parse %s.sql: %w", name, err)
+		}
+	}
+	for name := range statements {
+		if statements[name], err = render(name); err != nil {
+			return nil, fmt.Errorf("render %s.sql: %w", name, err)
+		}
+	}
+	return statements, nil
+}
+
+func stripComments(text string) string {
+	var b strings.Builder
+	for line := range strings.Lines(text) {
+		if !strings.HasPrefix(strings.TrimSpace(line), "--") {
+			b.WriteString(line)
+		}
+	}
+	return strings.TrimSpace(b.String())
+}
