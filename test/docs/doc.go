@@ -1,3 +1,3 @@
-// Package docs proves that what the README tells a reader to paste works as printed.
-// It holds nothing but tests.
+// Package docs tests the documentation. It checks links and runs the code blocks that follow a
+// <!-- doctest: KIND --> comment against a real server.
 package docs

@@ -1,29 +1,67 @@
 package docs
 
 import (
+	"io/fs"
 	"os"
-	"path/filepath"
+	"path"
 	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-var link = regexp.MustCompile(`\]\(([^)#]+)[^)]*\)`)
+var (
+	markdownLink = regexp.MustCompile(`\]\(([^):\s]+)\)`)
+	markdownCode = regexp.MustCompile("(?s)```.*?```|`[^`\n]*`")
+	heading      = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	punctuation  = regexp.MustCompile(`[^\w -]`)
+	citedPage    = regexp.MustCompile(`\bdocs/[\w/-]+\.md`)
+)
 
-// Every relative link of the README leads somewhere.
-func TestLinksLeadSomewhere(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join(root, "README.md"))
-	require.NoError(t, err)
-	n := 0
-	for _, m := range link.FindAllStringSubmatch(string(page), -1) {
-		if strings.Contains(m[1], "://") {
-			continue
+// TestLinksResolve checks relative links in Markdown files and the pages that source files cite.
+func TestLinksResolve(t *testing.T) {
+	repo, checked := os.DirFS(root), 0
+	check := func(from, target, anchor string) {
+		checked++
+		_, err := fs.Stat(repo, target)
+		if assert.NoError(t, err, "link in %s", from) && anchor != "" {
+			assert.Contains(t, anchors(readFile(t, target)), anchor, "link from %s to %s", from, target)
 		}
-		n++
-		_, err := os.Stat(filepath.Join(root, filepath.FromSlash(m[1])))
-		require.NoError(t, err, "the README links to %s", m[1])
 	}
-	require.Positive(t, n)
+	require.NoError(t, fs.WalkDir(repo, ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || name == "." {
+			return err
+		}
+		if entry.IsDir() && (entry.Name() == "node_modules" || strings.HasPrefix(entry.Name(), ".")) {
+			return fs.SkipDir
+		}
+		switch path.Ext(name) {
+		case ".md":
+			prose := markdownCode.ReplaceAllString(readFile(t, name), "")
+			for _, link := range markdownLink.FindAllStringSubmatch(prose, -1) {
+				target, anchor, _ := strings.Cut(link[1], "#")
+				if target == "" {
+					target = entry.Name()
+				}
+				check(name, path.Join(path.Dir(name), target), anchor)
+			}
+		case ".go", ".sql", ".proto", ".py", ".yml":
+			for _, page := range citedPage.FindAllString(readFile(t, name), -1) {
+				check(name, page, "")
+			}
+		}
+		return nil
+	}))
+	require.Positive(t, checked)
+}
+
+// anchors returns the URL fragments of a page's headings.
+func anchors(page string) []string {
+	var fragments []string
+	for _, h := range heading.FindAllStringSubmatch(page, -1) {
+		fragments = append(fragments, strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-"))
+	}
+	return fragments
 }
