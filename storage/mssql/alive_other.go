@@ -4,5 +4,5 @@ package mssql
 
 import "net"
 
-// alive is not known here: a connection that was closed shows when it is used.
+// alive always reports true on this platform. A closed connection is detected on first use.
 func alive(net.Conn) bool { return true }

@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// alive tells, without a word to the other side, that it has not closed an idle connection. It
-// looks and takes nothing, since what is there may belong to TLS.
+// alive reports whether an idle connection is still open, without a round trip. It peeks rather
+// than reads, because pending bytes may belong to TLS.
 func alive(conn net.Conn) bool {
 	s, ok := conn.(syscall.Conn)
 	if !ok {

@@ -13,24 +13,23 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// call is a place in storage/internal/sqlengine that runs a statement.
+// call is a call site in package sqlengine that runs a statement.
 type call struct {
 	at     string
 	method string   // change, one or each
-	names  []string // of the arguments, sorted; nil where they cannot be told
-	opaque string   // why they cannot be told
-	shared bool     // the same arguments are for several statements, each of which may take fewer
-	dest   int      // how many values are scanned; -1 where that cannot be told
+	names  []string // sorted argument names
+	opaque string   // why the names could not be determined, if so
+	shared bool     // several statements share these arguments and may each use a subset
+	dest   int      // number of scanned values, or -1 if unknown
 }
 
-// runs are the methods of session that run a statement.
+// runMethods lists the session methods that run a statement.
 var runs = []string{"change", "one", "each"}
 
-// steps are the functions that make a step of session.together, with the method that it is run
-// by where it goes alone.
+// steps maps each pipeline step constructor to the equivalent session method.
 var steps = map[string]string{"reading": "each", "changing": "change", "matching": "change"}
 
-// runBy is the method that runs the statement of a call, empty where it runs none.
+// runBy returns the session method that runs c's statement, or "" if c runs no statement.
 func runBy(c *ast.CallExpr) string {
 	name := called(c)
 	if slices.Contains(runs, name) {
@@ -39,8 +38,8 @@ func runBy(c *ast.CallExpr) string {
 	return steps[name]
 }
 
-// isRun tells one of the methods from others of the name; together and oneByOne run the
-// statements of steps, which are told where a step is made.
+// isRun reports whether fn is a session method that runs statements or pipeline steps. The analysis
+// skips these and records their callers instead.
 func isRun(fn *ast.FuncDecl) bool {
 	if fn.Recv == nil || !slices.Contains(append([]string{"together", "oneByOne"}, runs...), fn.Name.Name) {
 		return false
@@ -53,14 +52,13 @@ func isRun(fn *ast.FuncDecl) bool {
 	return ok && id.Name == "session"
 }
 
-// goSource is package sqlengine, read as text: nothing of it runs. A statement is a constant
-// of type statement; it is run by session.change, one or each, and its arguments are made by
-// a("name", value). Where a call does not spell them itself they are followed to the variable
-// or function that makes them, within the package.
+// goSource is a static analysis of package sqlengine. It finds the call sites of each constant of
+// type statement and the argument names passed there, following variables and helper functions
+// within the package.
 type goSource struct {
 	t         *testing.T
 	fset      *token.FileSet
-	constants map[string]string // name of the constant -> file of the statement
+	constants map[string]string // constant name -> statement name
 	functions []*ast.FuncDecl
 	files     []*ast.File
 	calls     map[string][]call // by statement
@@ -103,7 +101,7 @@ func readRowlock(t *testing.T) *goSource {
 	return g
 }
 
-// declare notes the constants of type statement.
+// declare records the constants of type statement.
 func (g *goSource) declare(d *ast.GenDecl) {
 	if d.Tok != token.CONST {
 		return
@@ -118,7 +116,7 @@ func (g *goSource) declare(d *ast.GenDecl) {
 		}
 		for i, name := range v.Names {
 			lit, ok := v.Values[i].(*ast.BasicLit)
-			require.True(g.t, ok, "%s is no literal", name.Name)
+			require.True(g.t, ok, "%s is not a literal", name.Name)
 			text, err := strconv.Unquote(lit.Value)
 			require.NoError(g.t, err)
 			g.constants[name.Name] = text
@@ -126,7 +124,7 @@ func (g *goSource) declare(d *ast.GenDecl) {
 	}
 }
 
-// read notes the calls of one function.
+// read records the call sites in fn.
 func (g *goSource) read(fn *ast.FuncDecl) {
 	ast.Inspect(fn.Body, func(n ast.Node) bool {
 		c, ok := n.(*ast.CallExpr)
@@ -166,11 +164,10 @@ func (g *goSource) read(fn *ast.FuncDecl) {
 	})
 }
 
-// wrapper is a function that runs a statement which it is given, with the arguments that it is
-// given.
+// wrapper describes a function that takes a statement and its arguments and runs it.
 type wrapper struct {
 	method          string
-	statement, args int // which of its parameters they are
+	statement, args int // parameter indexes
 	variadic        bool
 }
 
@@ -225,8 +222,8 @@ func wraps(fn *ast.FuncDecl) *wrapper {
 	return w
 }
 
-// statements are what an expression of type statement may be: a constant, a variable to which
-// constants are assigned in the same function, or a field that literals of the package fill.
+// statements returns the possible values of e, which may be a constant, a local variable, a
+// parameter or a struct field.
 func (g *goSource) statements(fn *ast.FuncDecl, e ast.Expr) []string {
 	if sel, ok := e.(*ast.SelectorExpr); ok {
 		return g.field(fn, sel.Sel.Name)
@@ -255,8 +252,8 @@ func (g *goSource) statements(fn *ast.FuncDecl, e ast.Expr) []string {
 	return found
 }
 
-// field gives the constants that literals put into a field of type statement, by its name or by
-// its place: those of the function where the type is one of its own, else all of the package.
+// field returns the statements assigned to the named struct field. It searches fn if the struct is
+// declared there, and the whole package otherwise.
 func (g *goSource) field(fn *ast.FuncDecl, name string) []string {
 	var found []string
 	add := func(e ast.Expr) {
@@ -264,7 +261,7 @@ func (g *goSource) field(fn *ast.FuncDecl, name string) []string {
 			found = append(found, g.constants[id.Name])
 		}
 	}
-	places := map[[2]int]bool{} // which of how many fields
+	places := map[[2]int]bool{} // {field index, field count}
 	look := func(in ast.Node) {
 		ast.Inspect(in, func(n ast.Node) bool {
 			if s, ok := n.(*ast.StructType); ok {
@@ -322,7 +319,7 @@ func (g *goSource) field(fn *ast.FuncDecl, name string) []string {
 	return found
 }
 
-// passed are the constants that the callers of fn give for one of its parameters.
+// passed returns the statements that callers of fn pass for the given parameter.
 func (g *goSource) passed(fn *ast.FuncDecl, parameter string) []string {
 	at := parameterAt(fn, parameter)
 	if at < 0 {
@@ -349,7 +346,7 @@ func (g *goSource) passed(fn *ast.FuncDecl, parameter string) []string {
 	return found
 }
 
-// called is the name of the function or method of a call.
+// called returns the name of the function or method that c calls.
 func called(c *ast.CallExpr) string {
 	switch f := c.Fun.(type) {
 	case *ast.Ident:
@@ -361,7 +358,7 @@ func called(c *ast.CallExpr) string {
 	}
 }
 
-// assigned are the values that a function gives to a variable.
+// assigned returns the expressions that fn assigns to the named variable.
 func assigned(fn *ast.FuncDecl, name string) []ast.Expr {
 	var values []ast.Expr
 	ast.Inspect(fn.Body, func(n ast.Node) bool {
@@ -408,8 +405,8 @@ func (g *goSource) call(fn *ast.FuncDecl, method string, c *ast.CallExpr) call {
 	return out
 }
 
-// step is a call that a step stands for: the statement comes first, then the arguments and what
-// reads the rows, or how many rows it is to match and the arguments.
+// step analyzes a pipeline step constructor. Reads take (statement, arguments, scan function);
+// writes take (statement, row count, arguments...).
 func (g *goSource) step(fn *ast.FuncDecl, name string, c *ast.CallExpr) call {
 	out := call{at: g.fset.Position(c.Pos()).String(), method: steps[name], names: []string{}, dest: -1}
 	given := c.Args[2:]
@@ -425,7 +422,7 @@ func (g *goSource) step(fn *ast.FuncDecl, name string, c *ast.CallExpr) call {
 	return out
 }
 
-// scanned is the number of destinations of the one Scan in a function literal.
+// scanned returns the number of Scan destinations in a function literal, or -1 if unknown.
 func scanned(fn ast.Expr) int {
 	n := -1
 	ast.Inspect(fn, func(node ast.Node) bool {
@@ -440,7 +437,7 @@ func scanned(fn ast.Expr) int {
 	return n
 }
 
-// collect adds the names of the arguments that an expression makes.
+// collect adds the names of the arguments that e builds to out.
 func (g *goSource) collect(fn *ast.FuncDecl, e ast.Expr, out *call, seen map[string]bool) {
 	switch e := e.(type) {
 	case *ast.CallExpr:
@@ -474,15 +471,15 @@ func (g *goSource) collect(fn *ast.FuncDecl, e ast.Expr, out *call, seen map[str
 			g.collect(fn, x, out, seen)
 		}
 	default:
-		out.opaque = "an expression that is not followed"
+		out.opaque = "unsupported expression"
 	}
 }
 
-// name notes the literal name of an argument.
+// name records an argument name, which must be a string literal.
 func (g *goSource) name(e ast.Expr, out *call) {
 	lit, ok := e.(*ast.BasicLit)
 	if !ok {
-		out.opaque = "a name that is no literal"
+		out.opaque = "the name is not a literal"
 		return
 	}
 	text, err := strconv.Unquote(lit.Value)
@@ -490,7 +487,7 @@ func (g *goSource) name(e ast.Expr, out *call) {
 	out.names = append(out.names, text)
 }
 
-// maker is the function of a name that gives arguments of statements.
+// argBuilder returns the named function if it returns statement arguments, and nil otherwise.
 func (g *goSource) maker(name string) *ast.FuncDecl {
 	for _, fn := range g.functions {
 		if fn.Name.Name == name && makesArgs(fn) {
@@ -516,8 +513,8 @@ func makesArgs(fn *ast.FuncDecl) bool {
 	return false
 }
 
-// made adds the names that a function makes when it is called with these values: the name
-// itself may be one of them.
+// collectBuilt adds the names of the arguments that fn builds when called with values. A name may
+// itself be one of the values.
 func (g *goSource) made(fn *ast.FuncDecl, values []ast.Expr, out *call) {
 	value := func(e ast.Expr) ast.Expr {
 		if id, ok := e.(*ast.Ident); ok {
@@ -545,7 +542,7 @@ func (g *goSource) made(fn *ast.FuncDecl, values []ast.Expr, out *call) {
 	})
 }
 
-// parameterAt is the place of a parameter of a function, or -1.
+// parameterAt returns the index of the named parameter, or -1.
 func parameterAt(fn *ast.FuncDecl, parameter string) int {
 	i := 0
 	for _, field := range fn.Type.Params.List {
@@ -559,8 +556,8 @@ func parameterAt(fn *ast.FuncDecl, parameter string) int {
 	return -1
 }
 
-// fromCallers follows a parameter to those who call the function. Where a function hands it on
-// as a value, everything that it makes may be meant.
+// fromCallers collects the arguments that callers pass for a parameter of fn. If a caller uses fn
+// as a function value, every argument built in that caller is included.
 func (g *goSource) fromCallers(fn *ast.FuncDecl, parameter string, out *call, seen map[string]bool) bool {
 	at := parameterAt(fn, parameter)
 	if at < 0 {

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// server is what a database says of itself.
+// serverInfo holds the version and settings that the database reports.
 type server struct {
 	edition       int    // SERVERPROPERTY('EngineEdition')
 	product       string // such as 15.0.4188.2
@@ -21,8 +21,7 @@ type server struct {
 	options       int // @@OPTIONS
 }
 
-// The values of EngineEdition that are Azure SQL, always of the newest version, whatever
-// number ProductVersion has there.
+// EngineEdition values of Azure SQL, which is always current regardless of its ProductVersion.
 const (
 	editionAzureDatabase = 5
 	editionAzureManaged  = 8
@@ -30,23 +29,20 @@ const (
 )
 
 const (
-	// floorVersion is SQL Server 2019, which brought UTF-8 collations and
-	// OPTIMIZE_FOR_SEQUENTIAL_KEY.
+	// minVersion is SQL Server 2019, which added UTF-8 collations and OPTIMIZE_FOR_SEQUENTIAL_KEY.
 	floorVersion = 15
-	// floorCompatibility is that of OPENJSON.
+	// minCompatibility is the lowest compatibility level that supports OPENJSON.
 	floorCompatibility = 130
 	delayedForced      = 2
 )
 
-// The bits of @@OPTIONS that a session needs to write to a table with a filtered index, and
-// those that it must not have. The driver asks for them as ODBC does; "user options" of the
-// server can change them.
+// The @@OPTIONS bits that must be set or clear to write to a table with a filtered index. The
+// driver requests them, but the server's "user options" setting can override them.
 const (
 	optionsNeeded = 8 | 16 | 32 | 256 | 4096 // ANSI_WARNINGS, ANSI_PADDING, ANSI_NULLS, QUOTED_IDENTIFIER, CONCAT_NULL_YIELDS_NULL
 	optionsBad    = 2 | 8192                 // IMPLICIT_TRANSACTIONS, NUMERIC_ROUNDABORT
 )
 
-// look asks a database about itself.
 func look(ctx context.Context, db *sql.DB) (server, error) {
 	var s server
 	text, err := checks.ReadFile("checks/server.sql")
@@ -62,18 +58,18 @@ func look(ctx context.Context, db *sql.DB) (server, error) {
 	return s, err
 }
 
-// judgement is what follows from the settings of a database that can be worked with.
+// checkResult describes a database that passed checkServer.
 type judgement struct {
-	// unsafe names the setting by which the database may lose what it acknowledged (D9).
+	// unsafe names the setting that can lose acknowledged writes, if any (D9).
 	unsafe     string
 	durability string
-	// foreign: this is not Microsoft's SQL Server.
+	// thirdParty is set if the server is not Microsoft SQL Server.
 	foreign bool
 }
 
-// judge refuses what would break a promise. READ_COMMITTED_SNAPSHOT may be on or off: the
-// statements say by hints what they mean. A database that takes no writes right now is
-// unavailable: a failover may make it the one that does.
+// checkServer rejects versions and settings that would violate the contract. A read-only database
+// returns ErrUnavailable, because a failover may make it writable. READ_COMMITTED_SNAPSHOT is not
+// checked: the statements use explicit lock hints.
 func judge(s server) (judgement, error) {
 	var j judgement
 	if !strings.HasPrefix(s.version, "Microsoft") {
@@ -82,17 +78,17 @@ func judge(s server) (judgement, error) {
 		return j, err
 	}
 	if s.compatibility < floorCompatibility {
-		return j, fmt.Errorf("the compatibility level of the database is %d, want at least %d: ALTER DATABASE … SET COMPATIBILITY_LEVEL = 150",
+		return j, fmt.Errorf("database compatibility level is %d, want at least %d; run ALTER DATABASE … SET COMPATIBILITY_LEVEL = 150",
 			s.compatibility, floorCompatibility)
 	}
 	if s.readOnly {
-		return j, fmt.Errorf("%w: the database takes no writes (READ_ONLY): is it a secondary replica?", storage.ErrUnavailable)
+		return j, fmt.Errorf("%w: the database is read-only; connect to the primary, not a secondary replica", storage.ErrUnavailable)
 	}
 	if s.options&optionsNeeded != optionsNeeded || s.options&optionsBad != 0 {
-		return j, fmt.Errorf("the options of a session are %d: the server option 'user options' has to leave ANSI_WARNINGS, ANSI_PADDING, "+
+		return j, fmt.Errorf("unsupported session options (@@OPTIONS is %d); configure 'user options' to leave ANSI_WARNINGS, ANSI_PADDING, "+
 			"ANSI_NULLS, QUOTED_IDENTIFIER and CONCAT_NULL_YIELDS_NULL on, IMPLICIT_TRANSACTIONS and NUMERIC_ROUNDABORT off", s.options)
 	}
-	j.durability = "durable: an acknowledged write survives a crash of the database and a power cut (delayed durability is not forced)"
+	j.durability = "durable: acknowledged writes survive a database crash or power loss (delayed durability is not forced)"
 	if s.delayed == delayedForced {
 		j.unsafe = "DELAYED_DURABILITY is FORCED"
 		j.durability = "UNSAFE: an acknowledged write may be lost (" + j.unsafe + ")"
@@ -100,7 +96,7 @@ func judge(s server) (judgement, error) {
 	return j, nil
 }
 
-// floor refuses a version that lacks what the statements need.
+// checkVersion rejects versions that are too old.
 func (s server) floor() error {
 	switch s.edition {
 	case editionAzureDatabase, editionAzureManaged, editionFabric:
@@ -108,7 +104,7 @@ func (s server) floor() error {
 	}
 	major, _, _ := strings.Cut(s.product, ".")
 	if n, err := strconv.Atoi(major); err != nil || n < floorVersion {
-		return fmt.Errorf("the server is SQL Server version %s, want %d (SQL Server 2019) or later", s.product, floorVersion)
+		return fmt.Errorf("SQL Server version %s is not supported; upgrade to version %d (SQL Server 2019) or later", s.product, floorVersion)
 	}
 	return nil
 }

@@ -18,12 +18,12 @@ func TestJudge(t *testing.T) {
 		return s
 	}
 	for name, s := range map[string]server{
-		"SQL Server 2019":      goodServer,
-		"SQL Server 2025":      with(func(s *server) { s.product = "17.0.1000.7" }),
-		"Azure SQL":            with(func(s *server) { s.edition, s.product = editionAzureDatabase, "12.0.2000.8" }),
-		"a managed instance":   with(func(s *server) { s.edition, s.product = editionAzureManaged, "12.0.2000.8" }),
-		"level 130":            with(func(s *server) { s.compatibility = 130 }),
-		"durability by choice": with(func(s *server) { s.delayed = 1 }),
+		"SQL Server 2019":            goodServer,
+		"SQL Server 2025":            with(func(s *server) { s.product = "17.0.1000.7" }),
+		"Azure SQL":                  with(func(s *server) { s.edition, s.product = editionAzureDatabase, "12.0.2000.8" }),
+		"a managed instance":         with(func(s *server) { s.edition, s.product = editionAzureManaged, "12.0.2000.8" }),
+		"level 130":                  with(func(s *server) { s.compatibility = 130 }),
+		"delayed durability allowed": with(func(s *server) { s.delayed = 1 }),
 	} {
 		j, err := judge(s)
 		require.NoError(t, err, name)
@@ -76,7 +76,7 @@ func TestOpen_WarnsOfAnotherEngine(t *testing.T) {
 	store, err := Open(t.Context(), Config{URL: s.URL(), Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	require.NoError(t, err)
 	require.NoError(t, store.Close())
-	require.Contains(t, log.String(), "NOT MICROSOFT")
+	require.Contains(t, log.String(), "not Microsoft")
 	require.Contains(t, log.String(), "level=WARN")
 }
 
@@ -85,9 +85,9 @@ func TestD7_OpenRefusesOtherSchemas(t *testing.T) {
 		answer faketds.Answer
 		want   error
 	}{
-		"none":     {failing(errNoTable, "Invalid object name 'queuebox.goose_db_version'."), storage.ErrNoSchema},
-		"newer":    {rows([]string{"version"}, []any{int64(schemaVersion + 1)}), storage.ErrSchema},
-		"none yet": {rows([]string{"version"}, []any{int64(0)}), storage.ErrSchema},
+		"none":         {failing(errNoTable, "Invalid object name 'queuebox.goose_db_version'."), storage.ErrNoSchema},
+		"newer":        {rows([]string{"version"}, []any{int64(schemaVersion + 1)}), storage.ErrSchema},
+		"not migrated": {rows([]string{"version"}, []any{int64(0)}), storage.ErrSchema},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := faketds.Start(t, func(r faketds.Request) faketds.Answer {

@@ -11,37 +11,37 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// What sp_getapplock returns where it does not grant. 0 and above is granted, 1 after a wait.
+// Failure codes of sp_getapplock. A code of 0 or more means that the lock was granted.
 const (
 	lockBusy      = -1
 	lockCancelled = -2
 	lockVictim    = -3
 )
 
-// lockWait bounds a wait for an application lock. A waiter occupies a worker thread of the
-// server, so waits are short and few.
+// appLockTimeout limits the wait for an application lock. It is short because each waiter occupies
+// a SQL Server worker thread.
 const lockWait = time.Second
 
-// lockError is a code of sp_getapplock or sp_releaseapplock. A victim of a deadlock still has
-// its transaction, so the caller rolls back; -999 is a mistake of ours.
+// lockError is a failure code from sp_getapplock or sp_releaseapplock. A deadlock victim's
+// transaction stays open, so the caller must roll back. Code -999 means an invalid call.
 type lockError struct {
 	procedure string
 	code      int
 }
 
 func (e *lockError) Error() string {
-	what := "not a call that can be"
+	what := "invalid call"
 	switch e.code {
 	case lockCancelled:
 		what = "cancelled"
 	case lockVictim:
-		what = "victim of a deadlock"
+		what = "deadlock victim"
 	}
 	return fmt.Sprintf("%s: %s (code %d)", e.procedure, what, e.code)
 }
 
-// gates let one claim at a time of a queue wait for the lock of the queue, so that a server
-// with many callers has one waiter in the database. A gate is left as soon as the lock is had.
+// gates holds one semaphore per queue, so that a replica has at most one session waiting for that
+// queue's claim lock. The semaphore is released as soon as the lock is acquired.
 type gates struct{ byQueue sync.Map } // int32 -> chan struct{}
 
 func (g *gates) of(queueID int32) chan struct{} {
@@ -49,8 +49,8 @@ func (g *gates) of(queueID int32) chan struct{} {
 	return gate.(chan struct{}) //nolint:forcetypeassert // Nothing else is stored.
 }
 
-// lock implements sqlengine.Engine.ClaimLock: an application lock of the transaction, which goes
-// with its end. Readers that skip locked rows see no order, so claims of a queue take turns.
+// lock implements sqlengine.Engine.ClaimLock with a transaction-scoped application lock. Claims on
+// a queue are serialized because concurrent READPAST scans do not preserve order.
 func (g *gates) lock(ctx context.Context, tx sqlengine.Transaction, queueID int32) error {
 	gate := g.of(queueID)
 	patience := time.NewTimer(lockWait)
@@ -68,8 +68,8 @@ func (g *gates) lock(ctx context.Context, tx sqlengine.Transaction, queueID int3
 	}
 	defer func() { <-gate }()
 	code, err := call(ctx, tx, "sys.sp_getapplock",
-		// Short, so that it is seen whole in sys.dm_tran_locks, which shows 32 characters, and
-		// is never cut (at 255, silently). It is that of this database.
+		// The name is scoped to the database. It fits the 32 characters that sys.dm_tran_locks
+		// shows.
 		sql.Named("Resource", "queuebox:claim:"+strconv.Itoa(int(queueID))),
 		sql.Named("LockMode", "Exclusive"),
 		sql.Named("LockOwner", "Transaction"),
@@ -87,8 +87,8 @@ func (g *gates) lock(ctx context.Context, tx sqlengine.Transaction, queueID int3
 	return &lockError{procedure: "sp_getapplock", code: code}
 }
 
-// within is a wait that the server ends before the ctx does, so that it says what happened
-// instead of being cancelled.
+// capToDeadline shortens wait to end before ctx's deadline, so that the database reports a lock
+// timeout instead of the request being cancelled.
 func within(ctx context.Context, wait time.Duration) time.Duration {
 	const slack = 200 * time.Millisecond
 	if deadline, ok := ctx.Deadline(); ok {

@@ -20,7 +20,7 @@ func TestClaimLock_WhatItAsks(t *testing.T) {
 	require.NoError(t, err)
 	g := new(gates)
 	require.NoError(t, g.lock(t.Context(), tx, 7))
-	// A deadline that is near makes the wait in the server shorter than itself.
+	// A near deadline shortens the lock timeout.
 	ctx, cancel := context.WithTimeout(t.Context(), 1150*time.Millisecond)
 	defer cancel()
 	require.NoError(t, g.lock(ctx, tx, 8))
@@ -36,10 +36,10 @@ func TestClaimLock_WhatItAsks(t *testing.T) {
 	}, sent[1].Params)
 	require.NotZero(t, sent[1].Transaction)
 	wait, _ := sent[2].Param("LockTimeout")
-	require.LessOrEqual(t, wait.Value.(int64), int64(950)) //nolint:forcetypeassert // A test.
+	require.LessOrEqual(t, wait.Value.(int64), int64(950)) //nolint:forcetypeassert // A wrong type fails the test.
 	name, _ := sent[2].Param("Resource")
 	require.Equal(t, "queuebox:claim:8", name.Value)
-	require.LessOrEqual(t, len("queuebox:claim:-2147483648"), 32, "seen whole in sys.dm_tran_locks")
+	require.LessOrEqual(t, len("queuebox:claim:-2147483648"), 32, "the name must fit in sys.dm_tran_locks")
 }
 
 func TestClaimLock_Codes(t *testing.T) {
@@ -68,7 +68,7 @@ func TestClaimLock_Codes(t *testing.T) {
 		tx, err := begin(t.Context(), conn)
 		require.NoError(t, err)
 		check(t, new(gates).lock(t.Context(), tx, 7))
-		require.NoError(t, tx.Rollback(t.Context()), "a victim of a deadlock still has its transaction")
+		require.NoError(t, tx.Rollback(t.Context()), "a deadlock victim's transaction stays open")
 	}
 }
 
@@ -93,7 +93,7 @@ func TestClaimLock_Cancelled(t *testing.T) {
 	require.ErrorIs(t, g.lock(ctx, tx, 7), context.Canceled)
 	require.Equal(t, 1, s.Attentions())
 	require.NoError(t, tx.Rollback(t.Context()))
-	// The gate is open again.
+	// The cancelled call released the semaphore.
 	tx, err = begin(t.Context(), conn)
 	require.NoError(t, err)
 	close(hold)
@@ -101,8 +101,7 @@ func TestClaimLock_Cancelled(t *testing.T) {
 	require.NoError(t, tx.Rollback(t.Context()))
 }
 
-// TestClaimLock_OneWaiterAQueue: of many claims one at a time waits in the server, and those of
-// another queue do not wait for it.
+// Only one claim per queue waits in the database, and it does not delay other queues.
 func TestClaimLock_OneWaiterAQueue(t *testing.T) {
 	const claims = 8
 	var (
@@ -147,7 +146,7 @@ func TestClaimLock_OneWaiterAQueue(t *testing.T) {
 	}
 	<-asked
 	require.NoError(t, claim(8))
-	// Those who cannot get through the gate in time say that the queue is busy.
+	// Claims that time out on the semaphore return ErrBusy.
 	for range claims - 1 {
 		require.ErrorIs(t, <-failed, sqlengine.ErrBusy)
 	}

@@ -8,18 +8,17 @@ import (
 	"github.com/sqlc-dev/teesql/ast"
 )
 
-// source is what a name in a FROM clause stands for: a table of the layout, or columns.
+// source is the table or derived column list that a name in a FROM clause refers to.
 type source struct {
 	table   string
 	columns []string
 }
 
-// scope knows every name of one statement, subqueries included. A name that stands for two
-// things stands for both: the test is not to know T-SQL better than SQL Server does, it is to
-// find what was misspelt.
+// scope holds all names in a statement, including its subqueries. An ambiguous name resolves to
+// every candidate, which is precise enough to find misspellings.
 type scope struct {
 	byName map[string][]source
-	// free are names that stand by themselves: columns of a select list.
+	// free holds the column aliases of select lists.
 	free map[string]bool
 }
 
@@ -84,8 +83,7 @@ func (tr tree) scope(s ast.Statement) scope {
 	return sc
 }
 
-// find gives the columns of the layout that a reference may be, and whether it is anything
-// at all.
+// find returns the table columns that m may refer to and reports whether m resolves at all.
 func (sc scope) find(l layout, m *ast.MultiPartIdentifier) (found []column, known bool) {
 	name := last(m)
 	look := func(list []source) {
@@ -107,7 +105,7 @@ func (sc scope) find(l layout, m *ast.MultiPartIdentifier) (found []column, know
 	return found, known || sc.free[name]
 }
 
-// units are the first arguments of DATEADD and DATEDIFF, which look like columns.
+// units returns the datepart arguments of DATEADD and DATEDIFF, which parse as columns.
 func units(s ast.Statement) map[any]bool {
 	list := map[any]bool{}
 	for _, c := range all[*ast.FunctionCall](s) {
@@ -118,8 +116,7 @@ func units(s ast.Statement) map[any]bool {
 	return list
 }
 
-// columnsExist: every column that is named is one of the layout, or of the list, or made by the
-// statement itself.
+// columnsExist checks that every column is defined by the schema or by the statement.
 func columnsExist(f file, _ want, l layout) []string {
 	var found []string
 	for _, s := range f.tree.statements {
@@ -136,8 +133,8 @@ func columnsExist(f file, _ want, l layout) []string {
 	return found
 }
 
-// noTextCompared: SQL Server pads texts with blanks before it compares them, so N'a' = N'a '
-// (E11). What is compared, ordered or grouped are bytes.
+// noTextCompared forbids comparing, sorting or grouping by text columns. SQL Server ignores
+// trailing spaces, which would violate E11.
 func noTextCompared(f file, _ want, l layout) []string {
 	var found []string
 	for _, s := range f.tree.statements {
@@ -173,8 +170,8 @@ func noTextCompared(f file, _ want, l layout) []string {
 	return found
 }
 
-// lists: OPENJSON decodes base64 into varbinary(max) and is not known to do so for a length; an
-// index is not sought by a (max), so what is compared with a column is cast to its size.
+// lists checks OPENJSON column declarations. Base64 decoding is only known to work for
+// varbinary(max), but a (max) value prevents an index seek, so comparisons must cast it.
 func lists(f file, _ want, _ layout) []string {
 	var found []string
 	long := map[string]bool{} // columns of type (max)
@@ -185,7 +182,7 @@ func lists(f file, _ want, _ layout) []string {
 			case strings.HasPrefix(typ, "varbinary") && typ != "varbinary(max)", strings.HasPrefix(typ, "binary"):
 				found = append(found, name+" is base64 and "+typ)
 			case strings.HasPrefix(typ, "varchar"), strings.HasPrefix(typ, "char"):
-				found = append(found, name+" is "+typ+", which loses what is not in its code page")
+				found = append(found, name+" is "+typ+", which loses characters outside its code page")
 			}
 			if item.Mapping == nil {
 				found = append(found, name+" has no path")

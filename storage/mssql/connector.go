@@ -16,19 +16,19 @@ import (
 )
 
 const (
-	// maxIdle is shorter than what the gateway of Azure SQL leaves an idle connection.
+	// maxIdle is shorter than the idle timeout of the Azure SQL gateway.
 	maxIdle = 5 * time.Minute
-	// maxLife moves connections on to where a name leads by now.
+	// maxLife recycles connections so that they follow DNS changes.
 	maxLife = 30 * time.Minute
-	// connectTimeout bounds one attempt to connect and log in.
+	// connectTimeout limits one connection attempt, including the login.
 	connectTimeout = 5 * time.Second
 )
 
-// connector makes connections. It bounds the login too: the driver bounds the dialing alone,
-// and would wait for ever for a server that accepts connections and says nothing.
+// connector adds a login timeout. The driver limits only the dial and would wait forever for a
+// server that accepts the connection but never responds.
 type connector struct {
 	config  msdsn.Config
-	session string // run at each start of a session; empty but for migrations
+	session string // SQL run at the start of each session; used only by migrations
 }
 
 var _ driver.Connector = (*connector)(nil)
@@ -54,7 +54,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	}
 	own, ok := conn.(*mssqldb.Conn)
 	if !ok {
-		return nil, errors.Join(fmt.Errorf("the driver made a %T of a connection", conn), conn.Close())
+		return nil, errors.Join(fmt.Errorf("unexpected driver connection type %T", conn), conn.Close())
 	}
 	return &link{Conn: own, cut: d.cut, alive: d.alive}, nil
 }
@@ -62,7 +62,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 // Driver implements driver.Connector.
 func (c *connector) Driver() driver.Driver { return mssqldb.NewConnectorConfig(c.config).Driver() }
 
-// dialer keeps the connections of one login, to cut them off.
+// dialer tracks the sockets opened for one login so that they can be closed forcibly.
 type dialer struct {
 	keepAlive time.Duration
 
@@ -71,8 +71,8 @@ type dialer struct {
 	over  bool
 }
 
-// DialContext implements mssqldb.Dialer. A listener of an availability group has several
-// addresses, which the driver dials at once.
+// DialContext implements mssqldb.Dialer. The driver calls it concurrently for each address of an
+// availability group listener.
 func (d *dialer) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := (&net.Dialer{KeepAlive: d.keepAlive}).DialContext(ctx, network, address)
 	if err != nil {
@@ -88,9 +88,8 @@ func (d *dialer) DialContext(ctx context.Context, network, address string) (net.
 	return conn, nil
 }
 
-// alive tells whether one of the connections is: the driver closes those that it does not use,
-// the slower ones of a listener with several addresses, and the first one where Azure SQL
-// redirects.
+// alive reports whether any socket is open. The driver closes those it does not use, such as the
+// first one after an Azure SQL redirect.
 func (d *dialer) alive() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -106,7 +105,7 @@ func (d *dialer) cut() {
 	}
 }
 
-// pool makes a pool of the URL's database. session is run at each start of a session.
+// pool returns a connection pool that runs the given SQL at the start of each session.
 func (t target) pool(session string) *sql.DB {
 	return sql.OpenDB(&connector{config: t.config, session: session})
 }

@@ -22,14 +22,12 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// testName is the application name of the sessions of the tests, which tells them apart from
-// those of the stores.
+// testName is the application name that distinguishes test sessions from store sessions.
 const testName = "queuebox-test"
 
-// testClock is a function that stands in for the clock. Like the clock of the database it is
-// read as it stands when a statement begins to use it, at any isolation level and without a
-// lock, since strangers read it in transactions that stay open; it is not inlined, so that the
-// statements around it keep their shape.
+// testClock creates a settable replacement for the database clock. It uses NOLOCK so that open
+// client transactions do not block clock changes, and is not inlined so that plans keep their
+// shape.
 var testClock = []string{
 	"CREATE TABLE queuebox.test_clock (id int NOT NULL PRIMARY KEY, now datetime2(6) NOT NULL)",
 	"INSERT INTO queuebox.test_clock (id, now) VALUES (1, '2030-01-02T03:04:05.678901')",
@@ -37,7 +35,7 @@ var testClock = []string{
 		BEGIN RETURN (SELECT c.now FROM queuebox.test_clock AS c WITH (NOLOCK) WHERE c.id = 1) END`,
 }
 
-// database is a database of a test, with sessions of the test itself on it.
+// database is a test database with a store and a separate connection pool for the test.
 type database struct {
 	url    string
 	config mssql.Config
@@ -54,8 +52,8 @@ func open(t testing.TB, c mssql.Config) storage.Store {
 	return s
 }
 
-// newDatabase makes a migrated database with a store on it. Without a SQL Server the test is
-// skipped, out loud.
+// newDatabase creates a migrated database and opens a store on it. It skips the test if SQL Server
+// is not available.
 func newDatabase(t testing.TB, clock bool) *database {
 	t.Helper()
 	d := &database{url: testdb.MSSQL(t), clock: clock}
@@ -69,7 +67,7 @@ func newDatabase(t testing.TB, clock bool) *database {
 			d.exec(t, text)
 		}
 		d.config.ClockExpr = "queuebox.test_now()"
-		// The procedures that others call (E12) have the clock in their texts.
+		// The client transaction procedures (E12) hard-code the clock, so patch them too.
 		for _, procedure := range []string{"own_mark", "own_enqueue"} {
 			text := d.rows(t, "SELECT OBJECT_DEFINITION(OBJECT_ID(N'queuebox."+procedure+"')) AS text")[0]["text"]
 			require.Contains(t, text, "SYSUTCDATETIME()")
@@ -81,7 +79,7 @@ func newDatabase(t testing.TB, clock bool) *database {
 	return d
 }
 
-// sessions opens a pool of the test's own.
+// sessions opens a connection pool that is independent of the store.
 func sessions(t require.TestingT, raw string) *sql.DB {
 	u, err := url.Parse(raw)
 	require.NoError(t, err)
@@ -98,8 +96,8 @@ func (d *database) exec(t require.TestingT, text string, args ...any) {
 	require.NoError(t, err)
 }
 
-// rows reads rows as text; null is "NULL". It reads by versions, so that it waits for nobody
-// who holds a row, and sees nothing that is not committed.
+// rows returns query results as text, with "NULL" for null. It uses SNAPSHOT isolation to read
+// committed data without waiting for locks.
 func (d *database) rows(t require.TestingT, text string, args ...any) []map[string]string {
 	ctx := context.Background()
 	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSnapshot})
@@ -130,7 +128,7 @@ func collect(rows *sql.Rows) (out []map[string]string, err error) {
 			}
 			row := make(map[string]string, len(names))
 			for i, name := range names {
-				row[name] = asText(*values[i].(*any)) //nolint:forcetypeassert // It was put there above.
+				row[name] = asText(*values[i].(*any)) //nolint:forcetypeassert // Allocated as *any above.
 			}
 			out = append(out, row)
 		}
@@ -152,8 +150,8 @@ func asText(v any) string {
 	return fmt.Sprint(v)
 }
 
-// datetime is a time as a parameter that is cast to datetime2(6): the driver would send a
-// time.Time as a datetimeoffset.
+// datetime formats t for a cast to datetime2(6). The driver would send a time.Time as
+// datetimeoffset.
 func datetime(t time.Time) string {
 	return t.UTC().Truncate(time.Microsecond).Format("2006-01-02T15:04:05.000000")
 }
@@ -170,7 +168,7 @@ func (d *database) row(t require.TestingT, ref storage.Ref) map[string]string {
 	return rows[0]
 }
 
-// dump is the content of all tables but for the versions and the clock.
+// dump returns the contents of all tables except the schema versions and the test clock.
 func (d *database) dump(t require.TestingT) string {
 	var out []string
 	for _, table := range d.rows(t, `SELECT t.name FROM sys.tables AS t WHERE t.schema_id = SCHEMA_ID('queuebox')
@@ -188,8 +186,8 @@ func (d *database) dump(t require.TestingT) string {
 	return strings.Join(out, "\n")
 }
 
-// transaction runs a statement that changes or finds one row in a transaction of another
-// session, and leaves it open until end commits it or rolls it back.
+// transaction runs a single-row statement in another session and leaves the transaction open. The
+// returned function commits or rolls it back.
 func (d *database) transaction(t require.TestingT, what, text string, args ...any) func(t require.TestingT, commit bool) {
 	ctx := context.Background()
 	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
@@ -208,7 +206,7 @@ func (d *database) transaction(t require.TestingT, what, text string, args ...an
 	}
 }
 
-// hold locks a row in another session until release is called.
+// lockRow locks a message row in another session until the returned function is called.
 func (d *database) hold(t require.TestingT, ref storage.Ref, how storagetest.LockKind) func(t require.TestingT, commit bool) {
 	text := "SELECT m.id FROM queuebox.message AS m WITH (UPDLOCK, ROWLOCK) WHERE m.queue_id = @p1 AND m.id = @p2"
 	switch how {
@@ -220,12 +218,13 @@ func (d *database) hold(t require.TestingT, ref storage.Ref, how storagetest.Loc
 		text = `UPDATE queuebox.message WITH (ROWLOCK) SET lease_end = DATEADD(hour, 1, lease_end) OUTPUT inserted.id
 			WHERE queue_id = @p1 AND id = @p2`
 	}
-	return d.transaction(t, "there is no row to hold", text, ref.QueueID, ref.Position/2)
+	return d.transaction(t, "row to lock not found", text, ref.QueueID, ref.Position/2)
 }
 
-// holdClaim claims a message in another session until end is called.
+// beginClaim claims a message in a transaction that stays open until the returned function is
+// called.
 func (d *database) holdClaim(t require.TestingT, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(t require.TestingT, commit bool) {
-	return d.transaction(t, "there is no row to claim", `UPDATE queuebox.message WITH (ROWLOCK)
+	return d.transaction(t, "row to claim not found", `UPDATE queuebox.message WITH (ROWLOCK)
 		SET state = 1, token = @p1, lease_end = CAST(@p2 AS datetime2(6)), lease_us = 1000000, claim_time = CAST(@p2 AS datetime2(6)),
 			worker_id = N'other', attempt = attempt + 1
 		OUTPUT inserted.id
@@ -233,10 +232,10 @@ func (d *database) holdClaim(t require.TestingT, ref storage.Ref, token storage.
 		mssqldb.UniqueIdentifier(token), datetime(leaseEnd), ref.QueueID, ref.Position/2)
 }
 
-// holdKey inserts an idempotency key with its message, as an enqueue does. The message is
-// delayed, so that no claim of the test meets it.
+// lockIdempotencyKey inserts a key and its message in an open transaction. The message is delayed
+// so that the test cannot claim it.
 func (d *database) holdKey(t require.TestingT, queueID int32, key string) func(t require.TestingT, commit bool) {
-	return d.transaction(t, "there is a key already", `
+	return d.transaction(t, "idempotency key not inserted", `
 		INSERT INTO queuebox.message (queue_id, place, urgency, ready_time, create_time, max_attempts, payload_bytes,
 			wire_bytes, content_type, idempotency_key, payload)
 		VALUES (@p1, 1, 0, '2999-01-01T00:00:00', SYSUTCDATETIME(), 20, 0, 0, N'', @p2, 0x);
@@ -246,10 +245,10 @@ func (d *database) holdKey(t require.TestingT, queueID int32, key string) func(t
 		queueID, []byte(key))
 }
 
-// stores are the sessions of the stores, as a condition on sys.dm_exec_sessions.
+// stores is a condition on sys.dm_exec_sessions that selects the stores' sessions.
 const stores = "s.database_id = DB_ID() AND s.is_user_process = 1 AND s.program_name <> N'" + testName + "'"
 
-// sever breaks all connections of the stores, and waits until they are gone.
+// disconnect kills all store connections and waits for them to end.
 func (d *database) sever(t *testing.T) {
 	t.Helper()
 	others := func() []string {
@@ -261,22 +260,22 @@ func (d *database) sever(t *testing.T) {
 	}
 	killed := others()
 	for _, id := range killed {
-		_, _ = d.db.ExecContext(context.Background(), "KILL "+id) // It may have gone by itself.
+		_, _ = d.db.ExecContext(context.Background(), "KILL "+id) // The session may already have ended.
 	}
 	require.Eventually(t, func() bool {
 		return !slices.ContainsFunc(others(), func(id string) bool { return slices.Contains(killed, id) })
-	}, 20*time.Second, 5*time.Millisecond, "the connections end")
+	}, 20*time.Second, 5*time.Millisecond, "killed connections are still open")
 }
 
-// waiting tells whether a session of the stores waits for a lock.
+// waiting reports whether a store session is waiting for a lock.
 func (d *database) waiting(t require.TestingT) bool {
 	return len(d.rows(t, `SELECT r.session_id FROM sys.dm_exec_requests AS r
 		INNER JOIN sys.dm_exec_sessions AS s ON s.session_id = r.session_id
 		WHERE r.wait_type LIKE N'LCK%' AND `+stores)) > 0
 }
 
-// leased counts live leases. The clock is read by a later statement than that which fixes
-// what the transaction sees, so a lease that ended before another began is not counted with it.
+// leased counts live leases. It reads the clock after taking the snapshot, so that two consecutive
+// leases are never counted as overlapping.
 func (d *database) leased(ctx context.Context, queueID int32) (n int, err error) {
 	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSnapshot})
 	if err != nil {

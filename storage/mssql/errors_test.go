@@ -19,7 +19,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// TestD8_WhatAnErrorMeans: what is not named here means nothing, so it is a defect.
+// Each error number maps to exactly the listed classes. Unclassified errors are internal errors.
 func TestD8_WhatAnErrorMeans(t *testing.T) {
 	const (
 		rolledBack = 1 << iota
@@ -45,9 +45,9 @@ func TestD8_WhatAnErrorMeans(t *testing.T) {
 	}
 	for n, want := range map[int32]int{
 		0:    unavailable,
-		102:  0, // syntax
-		547:  0, // a constraint
-		2628: 0, // a text too long
+		102:  0, // syntax error
+		547:  0, // constraint violation
+		2628: 0, // string truncation
 		1205: rolledBack | again, 3960: rolledBack | again, 41302: rolledBack | again, 41305: rolledBack | again, 41325: rolledBack | again,
 		1222: rolledBack | lockTimeout,
 		2601: duplicate, 2627: duplicate,
@@ -76,7 +76,7 @@ func TestD8_WhatAnErrorMeans(t *testing.T) {
 	require.Zero(t, judge(errors.New("anything")))
 }
 
-// An error that reaches a log or a caller has no values, logins, hosts and names of databases.
+// Errors must not expose row values, logins, hosts or database names.
 func TestPlain(t *testing.T) {
 	said := func(n int32, text string) error { return mssqldb.Error{Number: n, State: 2, Message: text} }
 	for _, c := range []struct {
@@ -87,23 +87,23 @@ func TestPlain(t *testing.T) {
 			said(2627, "Violation of UNIQUE KEY constraint 'queue_name'. Cannot insert duplicate key in object 'queuebox.queue'. The duplicate key value is (0x736563726574)."),
 			"Violation of UNIQUE KEY constraint '…'. The duplicate key value is (…). (error 2627, state 2)",
 		},
-		{said(18456, "login error: Login failed for user 'secret'."), "login error: Login failed for user '…'. (error 18456, state 2); check the login and the password in the URL; the log of the database tells more"},
+		{said(18456, "login error: Login failed for user 'secret'."), "login error: Login failed for user '…'. (error 18456, state 2); check the login and password in the URL; the SQL Server log has details"},
 		{said(4060, `Cannot open database "secret" requested by the login. The login failed.`), `Cannot open database "…" requested by the login. The login failed. (error 4060, state 2)`},
 		{said(2628, "String or binary data would be truncated in table 't', column 'c'. Truncated value: 'it's secret'."), "String or binary data would be truncated in table '…'. (error 2628, state 2)"},
 		{said(208, "Invalid object name 'queuebox.queue'."), "Invalid object name 'queuebox.queue'. (error 208, state 2)"},
 		{
 			said(229, "The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'."),
-			`The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'. (error 229, state 2); grant this login its rights: see "Rights" in docs/guides/deploy.md`,
+			`The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'. (error 229, state 2); grant the missing privileges: see "Privileges" in docs/reference/sqlserver.md`,
 		},
 		{&net.DNSError{Name: "secret", IsNotFound: true}, "connection not made: no such host"},
 		{fmt.Errorf("dial secret: %w", os.NewSyscallError("connect", syscall.ECONNREFUSED)), "connection not made: connection refused"},
 		{
 			fmt.Errorf("secret: %w", &tls.CertificateVerificationError{Err: errors.New("secret")}),
-			"connection not made: the certificate of the database is not accepted; check certificate and hostnameincertificate of the URL, or the host in it: see docs/guides/deploy.md",
+			"connection not made: the certificate of the database is not accepted; check the URL's host, certificate and hostnameincertificate: see docs/reference/sqlserver.md",
 		},
 		{&net.OpError{Op: "read", Net: "tcp", Addr: &net.UnixAddr{Name: "secret"}, Err: io.EOF}, "connection broken: EOF"},
 		{context.DeadlineExceeded, "the database did not answer in time: context deadline exceeded"},
-		{&lockError{procedure: "sp_getapplock", code: lockVictim}, "sp_getapplock: victim of a deadlock (code -3)"},
+		{&lockError{procedure: "sp_getapplock", code: lockVictim}, "sp_getapplock: deadlock victim (code -3)"},
 	} {
 		got := meaning{}.Plain(c.err)
 		require.EqualError(t, got, c.want)
@@ -116,11 +116,11 @@ func TestExplain(t *testing.T) {
 	for _, n := range []int32{4060, 18456, 40613, 1222, 1205, 0} {
 		require.ErrorIs(t, explain("open", said(n)), storage.ErrUnavailable, n)
 	}
-	require.ErrorContains(t, explain("open", said(4060)), "make it first (CREATE DATABASE)")
+	require.ErrorContains(t, explain("open", said(4060)), "run CREATE DATABASE")
 	require.ErrorIs(t, explain("open", said(208)), storage.ErrSchema)
 	require.ErrorIs(t, explain("open", io.EOF), storage.ErrUnavailable)
 	err := explain("open", said(102))
 	require.NotErrorIs(t, err, storage.ErrUnavailable)
 	require.NotContains(t, err.Error(), "secret")
-	require.ErrorIs(t, explain("open", fmt.Errorf("look: %w", storage.ErrNoSchema)), storage.ErrNoSchema)
+	require.ErrorIs(t, explain("open", fmt.Errorf("check: %w", storage.ErrNoSchema)), storage.ErrNoSchema)
 }

@@ -18,8 +18,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// exchange is a fake that knows the statements by their names, and notes in which order they
-// come and how their parameters are declared.
+// exchange scripts a fake server by statement name. It records the order of the statements and
+// their parameter declarations.
 type exchange struct {
 	names   map[string]string // text -> name
 	answers map[string]func(r faketds.Request) faketds.Answer
@@ -31,8 +31,8 @@ type exchange struct {
 
 var fakeNow = time.Date(2031, 2, 3, 4, 5, 6, 789123000, time.UTC)
 
-// play opens a store on a fake that answers by the names of statements: a change with the number
-// of the rows of its list, where nothing else is said, and everything else with no rows.
+// openScripted opens a store on a fake server with the given responses. By default a write reports
+// one changed row per list element, and a query returns no rows.
 func play(t *testing.T, answers map[string]func(r faketds.Request) faketds.Answer) (*sqlengine.Store, *exchange) {
 	t.Helper()
 	x := &exchange{names: map[string]string{}, answers: answers, last: map[string]faketds.Request{}}
@@ -42,9 +42,8 @@ func play(t *testing.T, answers map[string]func(r faketds.Request) faketds.Answe
 		x.names[settings+rendered[name]] = name
 	}
 	store, s := open(t, x.answer)
-	// Rows that are closed before their end cancel their statement, and with XACT_ABORT perhaps
-	// the transaction.
-	t.Cleanup(func() { require.Zero(t, s.Attentions(), "all rows are read to their end") })
+	// Closing rows early cancels the statement, which can abort the transaction under XACT_ABORT.
+	t.Cleanup(func() { require.Zero(t, s.Attentions(), "every result must be read to the end") })
 	return store, x
 }
 
@@ -63,7 +62,7 @@ func (x *exchange) answer(r faketds.Request) faketds.Answer {
 	if r.Declared != "" {
 		line += ": " + r.Declared
 	}
-	// The answers are made under the lock too, so that they may keep something in mind.
+	// Response functions run under the mutex so that they can keep state.
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.said = append(x.said, line)
@@ -81,21 +80,21 @@ func (x *exchange) answer(r faketds.Request) faketds.Answer {
 	return faketds.Answer{}
 }
 
-// on sets another answer.
+// on replaces the response to the named statement.
 func (x *exchange) on(name string, fn func(r faketds.Request) faketds.Answer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.answers[name] = fn
 }
 
-// sent gives the last request for a statement.
+// sent returns the most recent request for the named statement.
 func (x *exchange) sent(name string) faketds.Request {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.last[name]
 }
 
-// heard gives what was said since the last time.
+// drain returns and clears the request log.
 func (x *exchange) heard() []string {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -104,7 +103,7 @@ func (x *exchange) heard() []string {
 	return out
 }
 
-// list reads a list that a statement was given.
+// list decodes a JSON list parameter.
 func list(r faketds.Request, name string) [][]any {
 	p, _ := r.Param(name)
 	text, ok := p.Value.(string)
@@ -118,7 +117,7 @@ func list(r faketds.Request, name string) [][]any {
 	return out
 }
 
-// guid is a token that stands in a list, as it would stand in a row.
+// guid converts a token from its JSON form to its wire form.
 func guid(text any) faketds.GUID {
 	var id mssqldb.UniqueIdentifier
 	if err := id.Scan(text); err != nil {
@@ -128,14 +127,14 @@ func guid(text any) faketds.GUID {
 	if err != nil {
 		panic(err)
 	}
-	return faketds.GUID(raw.([]byte)) //nolint:forcetypeassert // That is what it gives.
+	return faketds.GUID(raw.([]byte)) //nolint:forcetypeassert // Value always returns []byte.
 }
 
 func always(a faketds.Answer) func(faketds.Request) faketds.Answer {
 	return func(faketds.Request) faketds.Answer { return a }
 }
 
-// messageRow is message_columns and the payload.
+// messageRow returns a row that matches messageColumns.
 func messageRow(id int64, key any, token faketds.GUID, payload string) []any {
 	return []any{
 		id, int32(7), key, token, int32(1), nil, int64(-5), int32(1), int32(3), int32(len(payload)),
@@ -163,13 +162,13 @@ func claimAnswers() map[string]func(r faketds.Request) faketds.Answer {
 			leased = list(r, "list")
 			return rows([]string{"changed"}, []any{int32(len(leased))})
 		},
-		// The rows come in another order than they were asked for.
+		// Reverse the rows: the database guarantees no order.
 		"claim_taken": func(faketds.Request) faketds.Answer {
 			mu.Lock()
 			defer mu.Unlock()
 			var out [][]any
 			for _, row := range slices.Backward(leased) {
-				id := int64(row[0].(float64)) //nolint:forcetypeassert // A number of JSON.
+				id := int64(row[0].(float64)) //nolint:forcetypeassert // JSON numbers are float64.
 				out = append(out, messageRow(id, nil, guid(row[1]), "p"))
 			}
 			return rows(messageColumns, out...)
@@ -184,8 +183,8 @@ const (
 	declaredTaken = "claim_taken: @list nvarchar(max)"
 )
 
-// TestClaim_OnTheWire: a look without a transaction, and where there is something a transaction
-// that first takes the lock of the queue's claims. C11, C1.
+// A claim first polls outside a transaction (C11). If messages are ready, it begins a transaction
+// and takes the queue's claim lock (C1).
 func TestClaim_OnTheWire(t *testing.T) {
 	store, x := play(t, claimAnswers())
 	res, err := store.Claim(t.Context(), storage.ClaimParams{
@@ -194,16 +193,16 @@ func TestClaim_OnTheWire(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, res.Calls[0].Messages, 1)
 	require.Len(t, res.Calls[1].Messages, 1)
-	require.Equal(t, storage.Ref{QueueID: 7, Position: 20}, res.Calls[0].Messages[0].Message.Ref, "in the order of a claim, whatever that of the rows")
+	require.Equal(t, storage.Ref{QueueID: 7, Position: 20}, res.Calls[0].Messages[0].Message.Ref, "messages must be in claim order regardless of row order")
 	require.Equal(t, storage.Ref{QueueID: 7, Position: 22}, res.Calls[1].Messages[0].Message.Ref)
 	require.Equal(t, []string{declaredLook, "begin", "sys.sp_getapplock", declaredLock, declaredLease, declaredTaken, "commit"}, x.heard())
 	leased := list(x.sent("claim_lease"), "list")
 	require.Equal(t, []any{10.0, 30e6, "me"}, []any{leased[0][0], leased[0][2], leased[0][3]})
 	require.Equal(t, []any{11.0, 60e6, "you"}, []any{leased[1][0], leased[1][2], leased[1][3]})
-	require.Equal(t, values{}.TokenText(res.Calls[0].Messages[0].Token), leased[0][1], "the token that was sent is the one that was read")
+	require.Equal(t, values{}.TokenText(res.Calls[0].Messages[0].Token), leased[0][1], "the token must round-trip")
 	require.Equal(t, values{}.TokenText(res.Calls[1].Messages[0].Token), leased[1][1])
 
-	// Nothing to do: one statement, and no transaction.
+	// An empty claim runs one statement and no transaction.
 	x.on("claim_look", always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "next_ready", "urgency", "ready_time", "known"},
 		[]any{fakeNow, false, int32(0), 0.0, fakeNow.Add(time.Second), nil, nil, int32(0)})))
 	res, err = store.Claim(t.Context(), storage.ClaimParams{QueueID: 7, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Second, WorkerID: "me"}}})
@@ -212,7 +211,7 @@ func TestClaim_OnTheWire(t *testing.T) {
 	require.Equal(t, []string{declaredLook}, x.heard())
 }
 
-// A claim id adds a row, with the claims in it.
+// A claim with a claim id stores its claims in a claim_call row.
 func TestC14_ClaimIDOnTheWire(t *testing.T) {
 	store, x := play(t, claimAnswers())
 	id := storage.ClaimID{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
@@ -228,13 +227,12 @@ func TestC14_ClaimIDOnTheWire(t *testing.T) {
 	require.Equal(t, [][]any{{"00010203-0405-0607-0809-0A0B0C0D0E0F", "me"}}, list(x.sent("claim_call_add"), "list"))
 	call := list(x.sent("claim_call_held"), "list")[0]
 	require.Equal(t, "00010203-0405-0607-0809-0A0B0C0D0E0F", call[0])
-	held, err := base64.StdEncoding.DecodeString(call[1].(string)) //nolint:forcetypeassert // A text of JSON.
+	held, err := base64.StdEncoding.DecodeString(call[1].(string)) //nolint:forcetypeassert // The element is a JSON string.
 	require.NoError(t, err)
 	require.Len(t, held, 2*(8+16))
 }
 
-// A lock of the queue's claims that is busy is no error of the database, and the victim of a
-// deadlock over it starts again.
+// A busy claim lock returns ErrLocked. A deadlock on it is retried.
 func TestClaim_TheLockIsBusy(t *testing.T) {
 	answers := claimAnswers()
 	answers["sys.sp_getapplock"] = always(faketds.Answer{Return: lockBusy})
@@ -274,14 +272,14 @@ func TestRenew_OnTheWire(t *testing.T) {
 	require.Equal(t, []storage.Renewed{{Status: storage.ItemApplied, LeaseEnd: fakeNow.Add(time.Minute), CancelRequested: true}}, res.Items)
 	require.Equal(t, []string{
 		"begin", "held_lock: @list nvarchar(max)", "renew: @list nvarchar(max)", "renewed: @list nvarchar(max)", "commit",
-	}, x.heard(), "the lock is had by an earlier statement than the one that judges the lease (S13)")
+	}, x.heard(), "the row must be locked before the statement that checks the lease (S13)")
 	require.Equal(t, [][]any{{0.0, 7.0, 10.0, "00010203-0405-0607-0809-0A0B0C0D0E0F"}}, list(x.sent("held_lock"), "list"))
 }
 
 func TestEnqueue_OnTheWire(t *testing.T) {
 	store, x := play(t, map[string]func(r faketds.Request) faketds.Answer{
 		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int32(7), int32(3)})),
-		// OUTPUT gives the ids in any order.
+		// OUTPUT returns ids in no particular order.
 		"message_insert": always(rows([]string{"id"}, []any{int64(12)}, []any{int64(10)}, []any{int64(11)})),
 	})
 	res, err := store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{
@@ -295,7 +293,7 @@ func TestEnqueue_OnTheWire(t *testing.T) {
 	}
 	require.Equal(t, []string{
 		"enqueue_queues: @list nvarchar(max)", "message_insert: @payloads varbinary(max), @list nvarchar(max)",
-	}, x.heard(), "one INSERT is its own transaction")
+	}, x.heard(), "a single INSERT needs no explicit transaction")
 	insert := x.sent("message_insert")
 	require.Equal(t, [][]any{
 		{0.0, 7.0, 0.0, -5.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 1.0, 3.0, 3.0, "text/plain", "", nil},
@@ -306,8 +304,8 @@ func TestEnqueue_OnTheWire(t *testing.T) {
 	require.Equal(t, faketds.Param{Name: "payloads", Type: "varbinary(5)", Value: []byte("one\x00\xff")}, payloads)
 }
 
-// An INSERT that is its own transaction ends as a commit does: unknown where no answer came (D8),
-// and run again where the answer proves that nothing is left (D2).
+// An autocommit INSERT is handled like a commit. A lost response means an unknown outcome (D8), and
+// a deadlock is retried (D2).
 func TestEnqueue_TheEndOfAStatementThatCommits(t *testing.T) {
 	answers := map[string]func(r faketds.Request) faketds.Answer{
 		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int32(7), int32(3)})),
@@ -319,12 +317,12 @@ func TestEnqueue_TheEndOfAStatementThatCommits(t *testing.T) {
 		want  error
 		tries int
 	}{
-		"dropped":   {faketds.Answer{Drop: true}, storage.ErrOutcomeUnknown, 1},
-		"a victim":  {failing(errDeadlock, "deadlock"), nil, 2},
-		"no lock":   {failing(errLockTimeout, "time out"), storage.ErrLocked, 1},
-		"read-only": {failing(errReadOnly, "read-only"), storage.ErrUnavailable, 1},
-		// A result that begins and is not ended is none.
-		"in the middle": {faketds.Answer{
+		"dropped":      {faketds.Answer{Drop: true}, storage.ErrOutcomeUnknown, 1},
+		"deadlock":     {failing(errDeadlock, "deadlock"), nil, 2},
+		"lock timeout": {failing(errLockTimeout, "time out"), storage.ErrLocked, 1},
+		"read-only":    {failing(errReadOnly, "read-only"), storage.ErrUnavailable, 1},
+		// Rows received before an error are discarded.
+		"error after rows": {faketds.Answer{
 			Sets: []faketds.Set{faketds.Rows([]string{"id"}, []any{int64(10)})}, Error: faketds.Error{Number: errDeadlock, Message: "deadlock"},
 		}, nil, 2},
 	} {
@@ -343,7 +341,7 @@ func TestEnqueue_TheEndOfAStatementThatCommits(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, storage.Ref{QueueID: 7, Position: 24}, res.Items[0].Ref)
 			}
-			x.heard() // after which nothing is answered any more
+			x.heard() // synchronizes with the response function
 			require.Equal(t, c.tries, tries)
 		})
 	}
@@ -351,7 +349,8 @@ func TestEnqueue_TheEndOfAStatementThatCommits(t *testing.T) {
 
 const declaredList = ": @list nvarchar(max)"
 
-// Keys are locked before idempotency keys, and both before a message (D12); names are bytes.
+// Locks are taken in the order ordering keys, idempotency keys, messages (D12). Keys are sent as
+// bytes.
 func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 	made := false
 	store, x := play(t, map[string]func(r faketds.Request) faketds.Answer{
@@ -388,7 +387,7 @@ func settleAnswers() map[string]func(r faketds.Request) faketds.Answer {
 		"settle_lock": func(r faketds.Request) faketds.Answer {
 			var out [][]any
 			for _, row := range list(r, "list") {
-				i, id := int32(row[0].(float64)), int64(row[2].(float64)) //nolint:forcetypeassert // Numbers of JSON.
+				i, id := int32(row[0].(float64)), int64(row[2].(float64)) //nolint:forcetypeassert // JSON numbers are float64.
 				var key any
 				if id == 11 {
 					key = int64(5)
@@ -447,8 +446,8 @@ func TestSettle_OnTheWire(t *testing.T) {
 	require.Equal(t, "00010203-0405-0607-0809-0A0B0C0D0E0F", list(x.sent("complete_copy"), "list")[0][2])
 	require.Equal(t, "0001", list(x.sent("complete_copy"), "list")[0][3])
 
-	// A fence that does not hold any more in the statement that writes: nothing was written, and
-	// the transaction runs again. S2, S13.
+	// If the fence fails in the writing statement, the transaction rolls back and is retried (S2,
+	// S13).
 	x.heard()
 	tries := 0
 	x.on("complete_copy", func(faketds.Request) faketds.Answer {

@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// insert implements sqlengine.Engine.Insert: the rows are one list, and the payloads lie one
-// behind the other in a parameter of their own.
+// insert implements sqlengine.Engine.Insert. It sends the rows as one JSON list and the
+// concatenated payloads as a separate binary parameter.
 func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, rows []sqlengine.MessageRow) (ids []int64, err error) {
 	v := values{}
 	list := make([][]any, len(rows))
@@ -47,7 +47,7 @@ func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, ro
 	return ids, found.Err()
 }
 
-// timeText is a time as OPENJSON reads a datetime2.
+// timeText formats t as a datetime2 for OPENJSON. The zero time becomes null.
 func timeText(t time.Time) any {
 	return orNull(storable(t).Format("2006-01-02T15:04:05.000000"), !t.IsZero())
 }

@@ -13,20 +13,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// column is a column of the layout.
 type column struct {
 	name, typ, collation string
 	nullable             bool
-	// given says that an INSERT must name it: not null, no default, not counted up.
+	// required is set if an INSERT must supply the column: NOT NULL, with no default or identity.
 	given bool
 }
 
-// layout is what the migrations make.
+// dbSchema is the schema that the migrations create.
 type layout struct {
 	columns map[string][]column   // by table
 	indexes map[string]string     // name -> table
 	unique  map[string][][]string // the columns of each unique key of a table
-	// trees are those of the batches of the migrations; procedures are among them, by name.
+	// trees holds every parsed batch. procedures indexes the CREATE PROCEDURE batches by name.
 	trees      []tree
 	procedures map[string]tree
 }
@@ -40,12 +39,11 @@ func (l layout) column(table, name string) (column, bool) {
 	return column{}, false
 }
 
-// up is the part of a migration that goes forward, without its comments.
+// up returns the Up section of a migration without comments.
 func up(text string) string { return strings.Join(batches(text), "\n") }
 
-// batches are the texts that a migration sends, one after the other, as goose cuts them: at each
-// line that ends with a semicolon, but for what stands between StatementBegin and
-// StatementEnd, which is one.
+// batches splits a migration as goose does: after each line that ends with a semicolon, except
+// between StatementBegin and StatementEnd.
 func batches(text string) []string {
 	if at := strings.Index(text, "-- +goose Down"); at >= 0 {
 		text = text[:at]
@@ -86,7 +84,7 @@ func readLayout(t *testing.T) layout {
 	return layoutOf(t, migrations(t))
 }
 
-// migrations are the texts of all of them, one behind the other.
+// migrations returns the concatenated text of all migrations.
 func migrations(t *testing.T) string {
 	t.Helper()
 	files, err := filepath.Glob("migrations/*.sql")
@@ -101,14 +99,14 @@ func migrations(t *testing.T) string {
 	return b.String()
 }
 
-// layoutOf is what the text of migrations makes.
+// parseSchema returns the schema that the migration text creates.
 func layoutOf(t *testing.T, text string) layout {
 	t.Helper()
 	l := layout{columns: map[string][]column{}, indexes: map[string]string{}, unique: map[string][][]string{}, procedures: map[string]tree{}}
-	require.NotContains(t, text, "+goose NO TRANSACTION", "a migration that broke off leaves nothing")
+	require.NotContains(t, text, "+goose NO TRANSACTION", "migrations must be atomic")
 	for _, batch := range batches(text) {
 		tr := parseBatch(t, batch)
-		require.Len(t, tr.statements, 1, "one statement a batch: %s", batch)
+		require.Len(t, tr.statements, 1, "want one statement per batch: %s", batch)
 		l.trees = append(l.trees, tr)
 		switch s := tr.statements[0].(type) {
 		case *ast.CreateTableStatement:
@@ -123,7 +121,7 @@ func layoutOf(t *testing.T, text string) layout {
 			l.procedures[s.ProcedureReference.Name.BaseIdentifier.Value] = tr
 		case *ast.AlterTableSetStatement, *ast.InsertStatement:
 		default:
-			t.Errorf("a migration does %s", kind(s))
+			t.Errorf("unexpected %s statement in a migration", kind(s))
 		}
 	}
 	return l
@@ -160,7 +158,8 @@ func (l layout) addTable(tr tree, s *ast.CreateTableStatement) {
 	}
 }
 
-// addUnique notes a PRIMARY KEY or UNIQUE constraint; that of a column names no columns.
+// addUnique records a PRIMARY KEY or UNIQUE constraint. A column constraint has no column list and
+// applies to column.
 func (l layout) addUnique(table string, u *ast.UniqueConstraintDefinition, column string) {
 	columns := keyColumns(u.Columns)
 	if len(columns) == 0 {
@@ -180,15 +179,15 @@ func keyColumns(list []*ast.ColumnWithSortOrder) []string {
 	return names
 }
 
-// extraColumns and missingColumns are what the two layouts do not share, by table.
+// extraColumns and missingColumns list the expected differences from the MySQL schema, by table.
 var (
 	extraColumns   = map[string][]string{}
 	missingColumns = map[string][]string{
-		"message": {"head_of"}, // MySQL has no filtered index, so it says with a column what the index message_head says
+		"message": {"head_of"}, // emulates the filtered index message_head on MySQL
 	}
 )
 
-// layoutProblems are what every table and index of the layout keeps.
+// schemaProblems returns violations of the rules that apply to every table and index.
 func layoutProblems(l layout) []string {
 	var found []string
 	wrong := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
@@ -203,7 +202,7 @@ func layoutProblems(l layout) []string {
 	}
 	for table, columns := range l.columns {
 		if !strings.Contains(text, "ALTER TABLE queuebox."+table+" SET (LOCK_ESCALATION = DISABLE)") {
-			wrong("%s: many row locks may become one of the table", table)
+			wrong("%s: lock escalation is not disabled", table)
 		}
 		if len(l.unique[table]) == 0 {
 			wrong("%s has no key", table)
@@ -222,7 +221,7 @@ func layoutProblems(l layout) []string {
 	key := func(where, table string, columns []string) {
 		for _, name := range columns {
 			if c, ok := l.column(table, name); ok && strings.Contains(c.typ, "char") {
-				wrong("%s: %s is text, and trailing blanks do not count in a key", where, name)
+				wrong("%s: %s is text, so the key ignores trailing spaces", where, name)
 			}
 		}
 	}
@@ -246,7 +245,7 @@ func layoutProblems(l layout) []string {
 			}
 		}
 		if len(all[*ast.ForeignKeyConstraintDefinition](tr.statements)) > 0 {
-			wrong("a foreign key, which reads another table under every write")
+			wrong("a foreign key adds a lookup to every write")
 		}
 	}
 	return found
@@ -258,7 +257,7 @@ var (
 	mysqlIndex  = regexp.MustCompile(`^\s+(?:UNIQUE )?KEY (\w+)`)
 )
 
-// mysqlLayout is the layout of MySQL: its columns and indexes by table.
+// mysqlSchema returns the MySQL schema's columns by table, and the table of each index.
 func mysqlLayout(t *testing.T) (columns map[string][]string, indexes map[string]string) {
 	t.Helper()
 	columns, indexes = map[string][]string{}, map[string]string{}

@@ -10,12 +10,12 @@ import (
 	mssqldb "github.com/microsoft/go-mssqldb"
 )
 
-// cancelGrace is how long a database may take to confirm that a request is cancelled. The driver
-// alone would wait for 5 s, and a caller on a network that has gone silent with it.
+// cancelGrace is how long the database has to acknowledge a cancellation. Without it, the driver
+// blocks the caller for 5 s on an unresponsive network.
 const cancelGrace = time.Second
 
-// link is a connection of the driver that is cut off where a cancelled request is not confirmed
-// in time, and that is not used again where the database has closed it.
+// watchedConn wraps a driver connection. It closes the socket if a cancellation is not acknowledged
+// in time, and detects a closed socket before reuse.
 type link struct {
 	*mssqldb.Conn
 
@@ -31,9 +31,8 @@ var (
 	_ driver.Validator          = (*link)(nil)
 )
 
-// ResetSession implements driver.SessionResetter, which the pool calls when it hands a
-// connection out. One that was closed meanwhile is replaced without an error: after a failover or
-// behind a gateway that ends what is idle, all of the pool are.
+// ResetSession implements driver.SessionResetter. It makes the pool transparently replace a
+// connection that was closed while idle, for example by a failover.
 func (l *link) ResetSession(ctx context.Context) error {
 	if !l.alive() {
 		return driver.ErrBadConn
@@ -41,8 +40,8 @@ func (l *link) ResetSession(ctx context.Context) error {
 	return l.Conn.ResetSession(ctx)
 }
 
-// watch cuts the connection off where the request of ctx goes on for long after ctx has ended.
-// The request calls done when it has ended.
+// watch closes the socket if a request is still running cancelGrace after ctx ends. The caller must
+// call done when the request finishes.
 func (l *link) watch(ctx context.Context) (done func()) {
 	ended := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
@@ -60,7 +59,7 @@ func (l *link) watch(ctx context.Context) (done func()) {
 	})
 }
 
-// PrepareContext implements driver.ConnPrepareContext: database/sql runs everything by it.
+// PrepareContext implements driver.ConnPrepareContext. Every statement goes through it.
 func (l *link) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
 	s, err := l.Conn.PrepareContext(ctx, query)
 	if err != nil {
@@ -68,7 +67,7 @@ func (l *link) PrepareContext(ctx context.Context, query string) (driver.Stmt, e
 	}
 	inner, ok := s.(*mssqldb.Stmt)
 	if !ok {
-		return nil, fmt.Errorf("the driver made a %T of a statement", s)
+		return nil, fmt.Errorf("unexpected driver statement type %T", s)
 	}
 	return &request{Stmt: inner, link: l}, nil
 }
@@ -83,12 +82,11 @@ func (l *link) BeginTx(ctx context.Context, o driver.TxOptions) (driver.Tx, erro
 	return &ending{tx: tx, link: l, ctx: ctx}, nil
 }
 
-// ending is the end of a transaction, which the driver waits for as long as the ctx of the begin
-// lasts.
+// watchedTx applies watch to Commit and Rollback, which use the context passed to BeginTx.
 type ending struct {
 	tx   driver.Tx
 	link *link
-	ctx  context.Context //nolint:containedctx // driver.Tx takes none.
+	ctx  context.Context //nolint:containedctx // driver.Tx methods take no context.
 }
 
 // Commit implements driver.Tx.
@@ -103,7 +101,7 @@ func (e *ending) Rollback() error {
 	return e.tx.Rollback()
 }
 
-// request is a statement.
+// watchedStmt applies watch to each execution.
 type request struct {
 	*mssqldb.Stmt
 
@@ -121,7 +119,7 @@ func (r *request) ExecContext(ctx context.Context, args []driver.NamedValue) (dr
 	return r.Stmt.ExecContext(ctx, args)
 }
 
-// QueryContext implements driver.StmtQueryContext. Its request lasts until the rows are closed.
+// QueryContext implements driver.StmtQueryContext. The watch lasts until the rows are closed.
 func (r *request) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
 	done := r.link.watch(ctx)
 	found, err := r.Stmt.QueryContext(ctx, args)
@@ -132,12 +130,12 @@ func (r *request) QueryContext(ctx context.Context, args []driver.NamedValue) (d
 	inner, ok := found.(*mssqldb.Rows)
 	if !ok {
 		done()
-		return nil, fmt.Errorf("the driver answered with a %T", found)
+		return nil, fmt.Errorf("unexpected driver rows type %T", found)
 	}
 	return &result{Rows: inner, done: done}, nil
 }
 
-// result are the rows of a request.
+// watchedRows ends the watch on Close.
 type result struct {
 	*mssqldb.Rows
 

@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// A connection is cut off where its request goes on for long after the ctx, and never else.
+// The socket is closed only if a request outlives its context by cancelGrace.
 func TestWatch(t *testing.T) {
 	watched := func(t *testing.T, do func(cancel, done func())) (cut time.Duration) {
 		t.Helper()
@@ -31,16 +31,16 @@ func TestWatch(t *testing.T) {
 	require.Zero(t, watched(t, func(cancel, done func()) {
 		done()
 		cancel()
-	}), "the request has ended before its ctx")
+	}), "the request finished before its context ended")
 	require.Zero(t, watched(t, func(cancel, done func()) {
 		cancel()
 		time.Sleep(cancelGrace - time.Nanosecond)
 		done()
 		done() // rows may be closed twice
-	}), "the cancel was confirmed in time")
+	}), "the cancellation was acknowledged in time")
 }
 
-// Of the connections that were dialed for one login the driver uses one and closes the others.
+// The driver may dial several sockets for one login and keep only one.
 func TestDialer_OneOfThemIsAlive(t *testing.T) {
 	s := faketds.Start(t, nil)
 	target, err := parseURL(s.URL())

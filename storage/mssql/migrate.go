@@ -18,19 +18,18 @@ import (
 //go:embed migrations/*.sql
 var migrationFiles embed.FS
 
-// schemaVersion is the only version that this build works with. D7.
+// schemaVersion is the only schema version that this build supports (D7).
 const schemaVersion = 1
 
-// versionTable is where goose keeps the versions.
+// versionTable records the migrations that goose has applied.
 const versionTable = "queuebox.goose_db_version"
 
-// migrateSession is run at each start of a session of Migrate. Round trips are cheap there,
-// and the statements of goose have no settings in front.
+// migrateSession initializes migration sessions, because goose's statements do not get the
+// per-statement settings prefix.
 const migrateSession = "SET XACT_ABORT ON; SET LOCK_TIMEOUT 30000;"
 
-// Migrate brings the schema of a database that is there up to date and tells the versions
-// before and after. Each migration is one transaction, so one that broke off left nothing. Safe
-// to run beside servers and beside another Migrate.
+// Migrate updates the schema of an existing database and returns the old and new versions. Each
+// migration is atomic. It is safe to call while replicas or other migrations are running.
 func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
@@ -49,8 +48,8 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	// The lock is not given to goose as its SessionLocker: goose looks for something to do, and
-	// makes its table for that, before it asks for the lock.
+	// Lock here instead of using goose's SessionLocker, because goose creates its version table
+	// before it takes that lock.
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return 0, 0, err
@@ -74,12 +73,12 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 	return from, schemaVersion, nil
 }
 
-// migrationLock is an application lock of the session, so that one Migrate of a database runs
-// at a time: migrations have transactions of their own.
+// migrationLock names the application lock that serializes Migrate. It is session-scoped because it
+// spans several transactions.
 const migrationLock = "queuebox:migrate"
 
-// lockMigration waits for the turn, in short steps, since a waiter occupies a worker thread of
-// the server.
+// lockMigration acquires migrationLock. It uses repeated short waits, because a waiter occupies a
+// SQL Server worker thread.
 func lockMigration(ctx context.Context, conn *sql.Conn) error {
 	for {
 		code, err := call(ctx, conn, "sys.sp_getapplock",
@@ -89,7 +88,7 @@ func lockMigration(ctx context.Context, conn *sql.Conn) error {
 			err = &lockError{procedure: "sp_getapplock", code: code}
 		}
 		if err != nil {
-			discard(conn) // it may have the lock all the same
+			discard(conn) // the lock may have been granted despite the error
 			return fmt.Errorf("wait for another migration: %w", err)
 		}
 		if code >= 0 {
@@ -98,8 +97,8 @@ func lockMigration(ctx context.Context, conn *sql.Conn) error {
 	}
 }
 
-// unlockMigration gives the turn away. Where that fails the connection is closed, which does it
-// too: in a pool it would keep the lock, since a session is reset when it is used again.
+// unlockMigration releases migrationLock. On failure it closes the connection, which would
+// otherwise keep the lock while idle in the pool.
 func unlockMigration(ctx context.Context, conn *sql.Conn) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), connectTimeout)
 	defer cancel()
@@ -109,8 +108,8 @@ func unlockMigration(ctx context.Context, conn *sql.Conn) {
 	}
 }
 
-// prepare refuses a newer schema and one of another program, makes ours where there is none, and
-// tells the version.
+// prepare creates the queuebox schema if needed and returns its version. It rejects a schema that
+// is newer than this build or belongs to another program.
 func prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
 	var schema, ours, others int
 	err = single(ctx, conn, `
@@ -120,11 +119,11 @@ func prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
 		FROM sys.objects AS o
 		WHERE o.schema_id = SCHEMA_ID(N'queuebox') AND o.type IN ('U', 'V', 'P', 'FN', 'SN')`, &schema, &ours, &others)
 	if err != nil {
-		return 0, fmt.Errorf("look at the schema: %w", err)
+		return 0, fmt.Errorf("inspect schema: %w", err)
 	}
 	switch {
 	case schema == 0:
-		// By itself: it has to be the first of its batch.
+		// CREATE SCHEMA must be the first statement in its batch.
 		if _, err := conn.ExecContext(ctx, "CREATE SCHEMA queuebox"); err != nil {
 			return 0, fmt.Errorf("create schema: %w", err)
 		}
@@ -136,12 +135,12 @@ func prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
 			return 0, sqlengine.CheckSchema(version, schemaVersion)
 		}
 	case others > 0:
-		return 0, fmt.Errorf("%w: the schema queuebox of the database belongs to another program", storage.ErrSchema)
+		return 0, fmt.Errorf("%w: schema queuebox contains objects from another program; use a different database", storage.ErrSchema)
 	}
 	return version, nil
 }
 
-// discard sees to it that the pool closes a connection.
+// discard makes the pool close conn instead of reusing it.
 func discard(conn *sql.Conn) {
 	_ = conn.Raw(func(any) error { return driver.ErrBadConn })
 }

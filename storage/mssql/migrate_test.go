@@ -13,12 +13,12 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// database is what a fake knows of migrations.
+// database is the migration state of a fake server.
 type database struct {
 	schema, ours, others int64
 	version              int64
-	busy                 atomic.Int32 // how often the lock is busy
-	release              int32        // what sp_releaseapplock returns
+	busy                 atomic.Int32 // number of lock attempts left to fail
+	release              int32        // return code of sp_releaseapplock
 }
 
 func (d *database) answer(r faketds.Request) faketds.Answer {
@@ -57,7 +57,7 @@ func (d *database) migrate(t *testing.T) (from, to int64, sent []faketds.Request
 	return from, to, s.Requests(), err
 }
 
-// index tells where a text was sent first, -1 where it was not.
+// index returns the index of the first request that contains text, or -1.
 func index(sent []faketds.Request, text string) int {
 	return slices.IndexFunc(sent, func(r faketds.Request) bool {
 		return strings.Contains(r.Text, text) || strings.Contains(r.Procedure, text)
@@ -89,8 +89,8 @@ func TestMigrate_AnEmptyDatabase(t *testing.T) {
 			asked++
 		}
 	}
-	require.Equal(t, 3, asked, "a lock that is busy is asked for again, in short steps")
-	// The migration is one transaction, and the session rolls back at any error.
+	require.Equal(t, 3, asked, "a busy lock must be retried")
+	// The migration runs in one transaction with XACT_ABORT on.
 	require.NotZero(t, sent[tables].Transaction)
 	require.Equal(t, sent[lock].Conn, sent[release].Conn)
 	require.Equal(t, migrateSession, sent[0].Text)
@@ -134,7 +134,7 @@ func TestMigrate_ADatabaseThatIsNotThere(t *testing.T) {
 	require.ErrorContains(t, err, "CREATE DATABASE")
 }
 
-// A lock that could not be released goes with its connection, which is closed.
+// If the migration lock cannot be released, its connection is closed.
 func TestMigrate_AReleaseThatFails(t *testing.T) {
 	for _, answer := range []func(d *database, r faketds.Request) faketds.Answer{
 		func(d *database, r faketds.Request) faketds.Answer { d.release = -999; return d.answer(r) },
@@ -154,7 +154,7 @@ func TestMigrate_AReleaseThatFails(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, lockMigration(t.Context(), conn))
 		unlockMigration(t.Context(), conn)
-		require.Error(t, conn.PingContext(t.Context()), "it is closed")
+		require.Error(t, conn.PingContext(t.Context()), "the connection must be closed")
 		require.Zero(t, db.Stats().OpenConnections)
 		require.NoError(t, db.Close())
 	}
@@ -169,7 +169,7 @@ func TestMigrate_FailsHalfway(t *testing.T) {
 		return d.answer(r)
 	})
 	_, _, err := Migrate(t.Context(), Config{URL: s.URL()})
-	require.ErrorContains(t, err, `see "Rights" in docs/guides/deploy.md`)
+	require.ErrorContains(t, err, `see "Privileges" in docs/reference/sqlserver.md`)
 	require.NotContains(t, err.Error(), "secret")
 	require.NotEqual(t, -1, index(s.Requests(), "sp_releaseapplock"))
 	require.NotContains(t, kinds(s.Requests())[index(s.Requests(), "CREATE TABLE queuebox.message "):], faketds.Commit)

@@ -17,27 +17,26 @@ var queries embed.FS
 //go:embed checks/*.sql
 var checks embed.FS
 
-// clockExpr is the clock of the database; see the package comment.
+// clockExpr reads the database clock; see the package documentation.
 const clockExpr = "CAST(SYSUTCDATETIME() AS datetime2(6))"
 
 const defaultMaxConns = 10
 
-// Config says how to open a store.
+// Config configures Open and Migrate.
 type Config struct {
-	// URL of the database, sqlserver://user:password@host:port?database=name.
+	// URL has the form sqlserver://user:password@host:port?database=name.
 	URL string
-	// MaxConns bounds the pool; 0 takes 10.
+	// MaxConns is the maximum size of the connection pool. The default is 10.
 	MaxConns int
-	// AllowUnsafeDurability starts although the database may lose what it acknowledged. D9.
+	// AllowUnsafeDurability accepts database settings that can lose acknowledged writes (D9).
 	AllowUnsafeDurability bool
-	// Migrate brings the schema up to date before the store opens.
+	// Migrate makes Open apply pending migrations first.
 	Migrate bool
-	// Logger gets what no caller can be told; nil discards it.
+	// Logger receives warnings and background errors. If nil, they are discarded.
 	Logger *slog.Logger
-	// ClockExpr replaces the clock expression in every statement, such as dbo.test_clock(), a
-	// scalar function that gives a datetime2(6). For tests alone: it changes plans, and a
-	// process that serves a queue with another clock than its neighbours breaks leases. It has
-	// to be a function and not a subquery, which cannot stand in an aggregate.
+	// ClockExpr replaces the database clock in every statement. It must call a scalar function that
+	// returns datetime2(6), because aggregates cannot contain subqueries. Use it only in tests: it
+	// changes query plans, and leases are unsafe if replicas use different clocks.
 	ClockExpr string
 }
 
@@ -48,8 +47,7 @@ func (c Config) log() *slog.Logger {
 	return c.Logger
 }
 
-// Open connects, checks what the contract wants of the database (version, settings, D7,
-// D9), and returns the store.
+// Open connects to the database and checks its version, settings, schema (D7) and durability (D9).
 func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
@@ -82,8 +80,8 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 			return nil, fmt.Errorf("mssql: open: %w: %s", storage.ErrUnsafeDurability, j.unsafe)
 		}
 		if j.foreign {
-			c.log().WarnContext(ctx, "THIS IS NOT MICROSOFT'S SQL SERVER: whether it keeps the promises of QueueBox, "+
-				"most of all that two workers never hold one message, is not known", "version", found.version)
+			c.log().WarnContext(ctx, "the database is not Microsoft SQL Server; QueueBox's guarantees, "+
+				"including exclusive claims, are unverified on it", "version", found.version)
 		}
 		s, err := sqlengine.New(db, engine(c), sqlengine.Options{
 			Capabilities: storage.Capabilities{
@@ -109,7 +107,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	return s, nil
 }
 
-// engine is what this package brings to rowlock.
+// engine returns this package's dialect for sqlengine.
 func engine(c Config) *sqlengine.Engine {
 	now := clockExpr
 	if c.ClockExpr != "" {
@@ -129,7 +127,7 @@ func engine(c Config) *sqlengine.Engine {
 	}
 }
 
-// readVersion reads the version of the schema.
+// readVersion returns the schema version, or storage.ErrNoSchema.
 func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err error) {
 	text, err := checks.ReadFile("checks/schema.sql")
 	if err != nil {

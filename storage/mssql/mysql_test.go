@@ -13,10 +13,10 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// mysqlStatement is what can be told of a statement of MySQL without a parser of its SQL.
+// mysqlStatement holds the parameters and result columns extracted from a MySQL statement.
 type mysqlStatement struct {
 	parameters []string
-	columns    []string // of its rows; nil where it changes rows
+	columns    []string // nil for a write
 }
 
 var (
@@ -56,8 +56,7 @@ func readMySQL(t *testing.T, name string) mysqlStatement {
 	return s
 }
 
-// selectList is what stands between SELECT and FROM, where a statement begins with SELECT or
-// with a parenthesis and SELECT.
+// selectList returns the select list of a statement that starts with SELECT or "(SELECT".
 func selectList(text string) (string, bool) {
 	text = strings.TrimLeft(text, " \n\t(")
 	if !strings.HasPrefix(strings.ToUpper(text), "SELECT") {

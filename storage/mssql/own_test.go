@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
-// levels are those at which a worker may have his transaction (E12), SNAPSHOT among them.
+// levels lists the isolation levels that client transactions may use (E12).
 var levels = map[string]sql.IsolationLevel{
 	"READ COMMITTED":  sql.LevelReadCommitted,
 	"REPEATABLE READ": sql.LevelRepeatableRead,
@@ -23,7 +23,7 @@ var levels = map[string]sql.IsolationLevel{
 	"SNAPSHOT":        sql.LevelSnapshot,
 }
 
-// own gives the suite sessions outside the store.
+// clientSessions provides the sessions in which the conformance suite runs client transactions.
 func (d *database) own() *storagetest.ClientSessions {
 	is := func(err error, numbers ...int32) bool {
 		e, ok := errors.AsType[mssqldb.Error](err)
@@ -40,17 +40,17 @@ func (d *database) own() *storagetest.ClientSessions {
 			return &ownSession{conn: conn, tx: tx}
 		},
 		Exec: func(t require.TestingT, text string) { d.exec(t, text) },
-		// A victim of a deadlock, and a row that was changed since the snapshot.
+		// Deadlock or snapshot update conflict.
 		Conflict: func(err error) bool { return is(err, 1205, 3960) },
-		// A constraint, a null, a text that is too long or cannot be converted, JSON that is
-		// none, and what a statement says itself.
+		// Constraint violations, truncation, failed conversions, invalid JSON and errors raised by
+		// the procedures.
 		Refused: func(err error) bool {
 			return is(err, 547, 515, 2628, 8152, 8114, 8115, 8169, 245, 241, 242, 13608, 13609, 13614, 50000)
 		},
 	}
 }
 
-// ownSession is a session of a worker that shares the database.
+// clientSession is an application's open transaction.
 type ownSession struct {
 	conn *sql.Conn
 	tx   *sql.Tx
@@ -78,7 +78,7 @@ func (s *ownSession) Query(text string, args ...any) ([][]string, error) {
 			}
 			row := make([]string, len(names))
 			for i := range values {
-				switch v := (*values[i].(*any)).(type) { //nolint:forcetypeassert // It was put there above.
+				switch v := (*values[i].(*any)).(type) { //nolint:forcetypeassert // Allocated as *any above.
 				case nil:
 				case []byte:
 					row[i] = string(v)
@@ -106,9 +106,9 @@ func (s *ownSession) Rollback() error {
 	return s.tx.Rollback()
 }
 
-// Kill breaks the connection without a word to the database.
+// Kill closes the connection without ending the transaction.
 func (s *ownSession) Kill() {
-	_ = s.conn.Raw(func(conn any) error { return conn.(driver.Conn).Close() }) //nolint:forcetypeassert // It is the driver's.
-	_ = s.tx.Rollback()                                                        // of a connection that is gone
+	_ = s.conn.Raw(func(conn any) error { return conn.(driver.Conn).Close() }) //nolint:forcetypeassert // Raw passes a driver.Conn.
+	_ = s.tx.Rollback()                                                        // releases the sql.Tx
 	_ = s.conn.Close()
 }

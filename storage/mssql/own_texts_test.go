@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// E12: what others run is one call of a procedure of the layout with as many arguments as it has.
+// Each client statement calls one procedure with the right number of arguments (E12).
 func TestE12TextsForOthersParse(t *testing.T) {
 	migration, err := os.ReadFile("migrations/00001_layout.sql")
 	require.NoError(t, err)

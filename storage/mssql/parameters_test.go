@@ -15,10 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestParameters_HaveOneTypeEach reads package sqlengine, where an argument is made by
-// a("name", value): its Go type has to be one that has a declared type here, which the drivers of
-// other engines do not ask for, and a name has the same type wherever it is used, so that a
-// statement has one plan.
+// Every statement argument in package sqlengine must have a Go type that maps to a SQL Server type.
+// Each argument name must always have the same type, so that a statement has one cached plan.
 func TestParameters_HaveOneTypeEach(t *testing.T) {
 	t.Parallel()
 	fset := token.NewFileSet()
@@ -51,8 +49,8 @@ func TestParameters_HaveOneTypeEach(t *testing.T) {
 			at := fset.Position(call.Pos()).String()
 			literal, ok := call.Args[0].(*ast.BasicLit)
 			if !ok {
-				// named hands a list on, under a name that its caller gives.
-				require.Contains(t, at, "json.go", "the name is not spelled")
+				// Only the JSON list helper takes the name from its caller.
+				require.Contains(t, at, "json.go", "the argument name is not a literal")
 				return true
 			}
 			name, err := strconv.Unquote(literal.Value)
@@ -78,13 +76,13 @@ func TestParameters_HaveOneTypeEach(t *testing.T) {
 	require.Equal(t, []string{"datetime2(6)"}, declared["now"])
 }
 
-// ambiguous are the names that mean different things in different statements.
+// ambiguous lists the argument names whose type differs between statements.
 var ambiguous = map[string][]string{
-	"after": {"bigint", "int", "varbinary(255)"}, // a message or a key, a queue, the name of a queue
-	"from":  {"bigint", "datetime2(6)"},          // a row of incoming or marked, the end of a retention
+	"after": {"bigint", "int", "varbinary(255)"}, // message or key id, queue id, queue name
+	"from":  {"bigint", "datetime2(6)"},          // incoming or marked row id, retention cutoff
 }
 
-// declaredBy tells how a value is declared, empty where declare would refuse it.
+// declaredBy returns the SQL type that declare assigns to e, or "" if it would fail.
 func declaredBy(info *types.Info, e ast.Expr) string {
 	v := values{}
 	if call, ok := e.(*ast.CallExpr); ok {

@@ -16,21 +16,20 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-// named is a column that has a name: no literal and no expression.
+// named matches a column name, as opposed to a literal or an expression.
 var named = regexp.MustCompile(`^[a-z]`)
 
-// clock is what stands for {{now}} here; the tests look for it in the fences.
+// clock is the clock expression that these tests render into statements.
 const clock = "SYSUTCDATETIME()"
 
-// file is a statement of the engine: the text of its file, and that with the parts put in.
+// file holds a statement's source, rendered text and syntax tree.
 type file struct {
 	name, raw, text string
 	tree            tree
-	// clock is what the fence compares the lease with.
+	// clock is the expression that the fence must compare lease_end with.
 	clock string
 }
 
-// readFile reads a statement.
 func readFile(t *testing.T, name string) file {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join("queries", name+".sql"))
@@ -38,7 +37,7 @@ func readFile(t *testing.T, name string) file {
 	return newFile(t, name, string(raw))
 }
 
-// newFile puts the parts in as the store does.
+// newFile renders raw as the store would and parses the result.
 func newFile(t *testing.T, name, raw string) file {
 	t.Helper()
 	files := fstest.MapFS{"queries/" + name + ".sql": {Data: []byte(raw)}}
@@ -55,7 +54,7 @@ func newFile(t *testing.T, name, raw string) file {
 	return file{name: name, raw: raw, text: text, tree: parseBatch(t, text), clock: clock}
 }
 
-// statementNames are the names of the statements of an engine.
+// statementNames returns the names of the SQL files in dir, without the extension.
 func statementNames(t *testing.T, dir string) []string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(dir, "*.sql"))
@@ -68,10 +67,8 @@ func statementNames(t *testing.T, dir string) []string {
 	return names
 }
 
-// TestStatementsParse holds every statement against what was written down for it by hand
-// and against the rules that all of them keep. No SQL Server is asked: the text is
-// parsed, and the tree is looked at. That is what can be known here about T-SQL; locks,
-// plans and errors are for the suite on a real server (docs/reference/engines.md).
+// TestStatementsParse checks each statement's syntax tree against its entry in wants and the lint
+// rules. Actual locks, plans and errors can be tested only on a real server.
 func TestStatementsParse(t *testing.T) {
 	l := readLayout(t)
 	source := readRowlock(t)
@@ -87,7 +84,7 @@ func TestStatementsParse(t *testing.T) {
 			w, ok := wants[name]
 			if !ok {
 				w = describe(f)
-				t.Errorf("nobody has written down what it should be; it is\n\t%q: {does: %q, locks: %q, params: %q, gives: %s},",
+				t.Errorf("missing entry in wants; review and add\n\t%q: {does: %q, locks: %q, params: %q, gives: %s},",
 					name, w.does, w.locks, w.params, w.gives)
 			}
 			for _, problem := range problems(f, w, l, source.calls[name]) {
@@ -97,7 +94,7 @@ func TestStatementsParse(t *testing.T) {
 	}
 }
 
-// describe is an expectation that fits a statement as it is: to be judged, not to be copied.
+// describe derives an expectation from a statement, as a draft to review.
 func describe(f file) want {
 	w := want{does: strings.Join(f.tree.kinds(), " "), params: strings.Join(f.tree.parameters(), " "), gives: rows}
 	if strings.Contains(f.text, "@@ROWCOUNT AS changed") {
@@ -107,7 +104,7 @@ func describe(f file) want {
 	return w
 }
 
-// TestMigrationsParse: the layout is that of MySQL, table by table and column by column.
+// The schema must pass the lint rules and have the same tables and columns as MySQL's.
 func TestMigrationsParse(t *testing.T) {
 	l := readLayout(t)
 	for _, problem := range layoutProblems(l) {
@@ -129,8 +126,8 @@ func TestMigrationsParse(t *testing.T) {
 	}
 }
 
-// The same statements, the same parameters and the same columns on both engines: what runs
-// on MariaDB in the tests is the Go code that runs on SQL Server.
+// Both dialects must have the same statements, parameters and result columns, so that the MariaDB
+// tests also cover the Go code that runs on SQL Server.
 func TestStatementsOfBothEnginesAreAlike(t *testing.T) {
 	assert.Equal(t, statementNames(t, "../mysql/queries"), statementNames(t, "queries"))
 	for _, name := range statementNames(t, "queries") {
@@ -138,13 +135,13 @@ func TestStatementsOfBothEnginesAreAlike(t *testing.T) {
 			tsql := readFile(t, name)
 			other := readMySQL(t, name)
 			if wants[name].because["alike"] != "" {
-				require.NotEqual(t, other.parameters, tsql.tree.parameters(), "an exception that is not needed")
+				require.NotEqual(t, other.parameters, tsql.tree.parameters(), "unused exemption")
 				return
 			}
 			require.Equal(t, other.parameters, tsql.tree.parameters(), "parameters")
 			results := tsql.tree.results()
 			if wants[name].gives == change {
-				// On MySQL the driver counts; there is no row.
+				// MySQL reports the row count in the protocol, not as a result set.
 				require.Empty(t, other.columns)
 				require.Equal(t, [][]string{{"changed"}}, results)
 				return
@@ -152,7 +149,7 @@ func TestStatementsOfBothEnginesAreAlike(t *testing.T) {
 			require.Len(t, results, 1, "result sets")
 			require.Len(t, results[0], len(other.columns), "columns: %q", other.columns)
 			for i, name := range other.columns {
-				// What has no name on one engine is told by its place alone.
+				// Unnamed columns are matched by position only.
 				if named.MatchString(name) && named.MatchString(results[0][i]) {
 					require.Equal(t, name, results[0][i], "column %d", i)
 				}
@@ -161,7 +158,7 @@ func TestStatementsOfBothEnginesAreAlike(t *testing.T) {
 	}
 }
 
-// Every statement that the Go code names is there, and every file is run by it.
+// Every statement constant must have a file, and every file must be used.
 func TestStatementsAreThoseOfTheGoCode(t *testing.T) {
 	source := readRowlock(t)
 	require.ElementsMatch(t, slices.Collect(maps.Values(source.constants)), statementNames(t, "queries"))

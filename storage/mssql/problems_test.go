@@ -9,36 +9,36 @@ import (
 	"github.com/sqlc-dev/teesql/ast"
 )
 
-// How Go runs a statement.
+// Result kinds of a statement.
 const (
-	change = "change" // session.change: the count of the rows is the one result
-	rows   = "rows"   // session.one or each: rows of columns
+	change = "change" // the number of changed rows
+	rows   = "rows"   // a result set
 )
 
-// want is what a statement should be, written from the contract and not from the file.
+// want is the expected shape of a statement. Derive it from the contract, not from the SQL.
 type want struct {
-	// does are the kinds of the statements in their order.
+	// does lists the statement kinds in order.
 	does string
-	// locks has the hints of each table that is named, in the order of the text:
-	// "message UPDLOCK READPAST ROWLOCK, ordering_key". An INSERT into a table has none.
+	// locks lists each referenced table with its hints, in order, for example "message UPDLOCK
+	// READPAST ROWLOCK, ordering_key".
 	locks  string
 	params string
 	gives  string
-	// fenced: each write of the live messages matches id, state, token and lease (S1, S2).
+	// fenced requires each write of a live message to check id, state, token and lease (S1, S2).
 	fenced bool
-	// because has the reasons why a general rule does not hold here, by the name of the rule.
+	// because maps the name of a lint rule to the reason why the statement is exempt.
 	because map[string]string
 }
 
-// rule is a rule that all statements keep.
+// rule is a lint check that applies to every statement.
 type rule struct {
 	name  string
 	check func(f file, w want, l layout) []string
 }
 
-// rules are named, so that an exception has to name the one that it is from.
+// rules lists the lint checks under the names that exemptions use.
 var rules = []rule{
-	{"no surprise", noSurprise},
+	{"constructs", noSurprise},
 	{"schema", schemaPrefix},
 	{"hints", hints},
 	{"columns", columnsExist},
@@ -56,13 +56,13 @@ var rules = []rule{
 	{"index", namesAnIndex},
 }
 
-// problems are all that is wrong with a statement.
+// problems returns a statement's lint violations and its differences from w.
 func problems(f file, w want, l layout, calls []call) []string {
 	var found []string
 	wrong := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
 
 	if got := strings.Join(f.tree.kinds(), " "); got != w.does {
-		wrong("it does %s, not %s", got, w.does)
+		wrong("statement kinds are %s, want %s", got, w.does)
 	}
 	locks, expected := locksOf(f.tree), sortedHints(w.locks)
 	if !slices.Equal(locks, expected) {
@@ -76,14 +76,14 @@ func problems(f file, w want, l layout, calls []call) []string {
 	ofGo := rule{"go", func(f file, w want, _ layout) []string { return calledBy(f, w, calls) }}
 	for name := range w.because {
 		if name != "alike" && name != "go" && !slices.ContainsFunc(rules, func(r rule) bool { return r.name == name }) {
-			wrong("an exception from %q, which is no rule", name)
+			wrong("exemption from unknown rule %q", name)
 		}
 	}
 	for _, r := range append([]rule{ofGo}, rules...) {
 		list := r.check(f, w, l)
 		if w.because[r.name] != "" {
 			if len(list) == 0 {
-				wrong("%s: an exception that is not needed", r.name)
+				wrong("%s: unused exemption", r.name)
 			}
 			continue
 		}
@@ -94,7 +94,7 @@ func problems(f file, w want, l layout, calls []call) []string {
 	return found
 }
 
-// locksOf are the tables of a text with their hints, in order.
+// locksOf returns each referenced table with its sorted hints.
 func locksOf(tr tree) []string {
 	var locks []string
 	for _, tb := range tr.tables() {
@@ -103,7 +103,7 @@ func locksOf(tr tree) []string {
 	return locks
 }
 
-// sortedHints are the same of an expectation, which names hints in the order that people read.
+// sortedHints converts want.locks to the format of locksOf.
 func sortedHints(text string) []string {
 	var locks []string
 	for part := range strings.SplitSeq(text, ",") {
@@ -125,43 +125,43 @@ func calledBy(f file, w want, calls []call) []string {
 	results := f.tree.results()
 	for _, c := range calls {
 		if (c.method == "change") != (w.gives == change) {
-			found = append(found, fmt.Sprintf("%s: it is run by %s, and gives %s", c.at, c.method, w.gives))
+			found = append(found, fmt.Sprintf("%s: run with %s, but the result kind is %s", c.at, c.method, w.gives))
 		}
 		if c.opaque != "" {
-			found = append(found, fmt.Sprintf("%s: the arguments cannot be told: %s", c.at, c.opaque))
+			found = append(found, fmt.Sprintf("%s: cannot determine the arguments: %s", c.at, c.opaque))
 		} else if missing := slices.ContainsFunc(params, func(p string) bool { return !slices.Contains(c.names, p) }); missing || !c.shared && len(c.names) != len(params) {
-			found = append(found, fmt.Sprintf("%s: Go gives %q, the text takes %q", c.at, c.names, params))
+			found = append(found, fmt.Sprintf("%s: Go passes %q, the statement takes %q", c.at, c.names, params))
 		}
 		if c.dest >= 0 && len(results) == 1 && len(results[0]) != c.dest {
-			found = append(found, fmt.Sprintf("%s: Go scans %d columns, the text gives %q", c.at, c.dest, results[0]))
+			found = append(found, fmt.Sprintf("%s: Go scans %d columns, the statement returns %q", c.at, c.dest, results[0]))
 		}
 	}
 	if w.gives == rows && len(results) != 1 {
-		found = append(found, fmt.Sprintf("it gives %d result sets", len(results)))
+		found = append(found, fmt.Sprintf("got %d result sets, want 1", len(results)))
 	}
 	return found
 }
 
-// noSurprise: nothing that an engine which only speaks T-SQL might not have, that locks in
-// ways which are hard to foresee, or that reads what is not committed.
+// allowedConstructs rejects constructs that lock unpredictably or that other T-SQL implementations
+// may lack.
 func noSurprise(f file, _ want, _ layout) []string {
 	var found []string
 	for _, s := range all[ast.Statement](f.tree.statements) {
 		switch s.(type) {
 		case *ast.ExecuteStatement:
 			if !regexp.MustCompile(`(?i)\bEXEC(UTE)?\b`).MatchString(f.text) {
-				found = append(found, "a word was taken for the name of a procedure")
+				found = append(found, "a stray word was parsed as a procedure call")
 			}
 		case *ast.SelectStatement, *ast.InsertStatement, *ast.UpdateStatement, *ast.DeleteStatement,
 			*ast.DeclareVariableStatement, *ast.SetVariableStatement, *ast.IfStatement, *ast.BeginEndBlockStatement:
 		case *ast.SetTransactionIsolationLevelStatement:
-			// A batch that changes the level does so outside of a transaction, which would fail,
-			// and takes it back, whatever the pool does with the session.
+			// A batch may change the isolation level only outside a transaction, and must restore
+			// it before the session is reused.
 			if !strings.Contains(f.text, "IF @@TRANCOUNT = 0 AND ") {
-				found = append(found, "a level that is changed in a transaction")
+				found = append(found, "isolation level changed inside a transaction")
 			}
 			if level := f.tree.statements[len(f.tree.statements)-1]; f.tree.source(level) != "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;" {
-				found = append(found, "a level that is not taken back")
+				found = append(found, "isolation level not restored")
 			}
 		default:
 			found = append(found, kind(s))
@@ -195,13 +195,13 @@ func schemaPrefix(f file, _ want, l layout) []string {
 	return found
 }
 
-// tableHint is WITH (…) behind a table. That of OPENJSON stands behind a parenthesis.
+// tableHint matches "WITH (" and the preceding character, which is ")" for an OPENJSON schema.
 var (
 	tableHint = regexp.MustCompile(`(?i)([\w\])])\s+WITH\s*\(`)
 	blanks    = regexp.MustCompile(`\s+`)
 )
 
-// textHints are the hints that the text has, as hintWord spells them.
+// textHints extracts table hints from raw SQL, in the format of hintWord.
 func textHints(text string) []string {
 	var words []string
 	for _, at := range tableHint.FindAllStringSubmatchIndex(text, -1) {
@@ -226,8 +226,8 @@ func textHints(text string) []string {
 	return words
 }
 
-// hints: the parser drops what it does not know, so the text is compared with the tree; and
-// what a hint needs beside it.
+// hints checks for unsafe hint combinations. It also compares the text with the syntax tree,
+// because the parser silently drops unknown hints.
 func hints(f file, _ want, l layout) []string {
 	var found, onTree []string
 	for _, n := range all[*ast.NamedTableReference](f.tree.statements) {
@@ -241,7 +241,7 @@ func hints(f file, _ want, l layout) []string {
 			found = append(found, tb.name+": UPDLOCK without ROWLOCK may lock a page, which READPAST does not skip")
 		}
 		if has("READPAST") && !has("UPDLOCK") && !has("READCOMMITTEDLOCK") {
-			found = append(found, tb.name+": READPAST without READCOMMITTEDLOCK skips nothing, or fails, where READ_COMMITTED_SNAPSHOT is on")
+			found = append(found, tb.name+": READPAST without READCOMMITTEDLOCK is ignored or fails if READ_COMMITTED_SNAPSHOT is on")
 		}
 	}
 	slices.Sort(onTree)
@@ -259,8 +259,8 @@ func hints(f file, _ want, l layout) []string {
 	return found
 }
 
-// dirtyButOne: NOLOCK may only fetch one row by its unique key, of columns that never change,
-// so that nobody is waited for; a range could miss rows that move, or see them twice.
+// safeDirtyRead reports whether a NOLOCK read fetches only immutable columns of one row by a unique
+// key. A range scan could miss or repeat rows that move.
 func dirtyButOne(f file, n *ast.NamedTableReference, l layout) bool {
 	tb := namedTable(n)
 	columns, ok := steady[tb.name]
@@ -298,15 +298,15 @@ func dirtyButOne(f file, n *ast.NamedTableReference, l layout) bool {
 	return unique(l, tb.name, conditions)
 }
 
-// steady are the tables of which rows are read past the locks of others, with the columns that
-// never change. Of a queue every column is read so: a setting may change a moment later anyway.
+// dirtyReadable lists the immutable columns that may be read with NOLOCK. All queue columns are
+// allowed, because settings can change immediately after any read.
 var steady = map[string][]string{
 	"queue":        nil,
 	"ordering_key": {"key_id", "queue_id", "name"},
 	"message":      {"id", "queue_id", "key_id"},
 }
 
-// whereOnWrites: a condition on every write, in WHERE or in an inner join.
+// whereOnWrites requires a WHERE or inner join condition on every UPDATE and DELETE.
 func whereOnWrites(f file, _ want, _ layout) []string {
 	var found []string
 	for _, w := range f.tree.writes() {
@@ -317,12 +317,11 @@ func whereOnWrites(f file, _ want, _ layout) []string {
 	return found
 }
 
-// limited are the hints that may stand behind the target of a write itself, and not in FROM.
+// targetHints lists the hints allowed directly on the target of a write.
 var limited = []string{"HOLDLOCK", "NOWAIT", "READCOMMITTEDLOCK", "READPAST", "ROWLOCK", "UPDLOCK", "XLOCK"}
 
-// pinned: a list is joined to its rows by a loop of seeks. Of 50 rows that SQL Server guesses a
-// list to have and a small table it makes a hash join over a scan, and the scan of a write
-// waits for every row that somebody else has locked, needed or not.
+// pinned requires JSON lists to be joined by nested-loop seeks. SQL Server estimates 50 rows per
+// list and might otherwise scan a small table, blocking on unrelated locked rows.
 func pinned(f file, _ want, _ layout) []string {
 	var found []string
 	for _, w := range f.tree.writes() {
@@ -366,8 +365,8 @@ func pinned(f file, _ want, _ layout) []string {
 	return found
 }
 
-// boundedWrites: a write stays below the 5,000 locks at which SQL Server takes the table. It
-// says TOP, or it is held to a list that Go bounds, or to one row by a unique index.
+// boundedWrites requires each write to be limited by TOP, a JSON list or a unique key, to stay
+// below the lock escalation threshold of 5,000 locks.
 func boundedWrites(f file, _ want, l layout) []string {
 	var found []string
 	for _, w := range f.tree.writes() {
@@ -394,12 +393,12 @@ func boundedWrites(f file, _ want, l layout) []string {
 	return found
 }
 
-// bounded: there is a list or TOP below.
+// bounded reports whether v contains OPENJSON or TOP.
 func bounded(v any) bool {
 	return len(all[*ast.OpenJsonTableReference](v)) > 0 || len(all[*ast.TopRowFilter](v)) > 0
 }
 
-// oneRow: a query that reads no table, or one row of one.
+// oneRow reports whether a query reads no table or selects a row by a unique key.
 func oneRow(e ast.QueryExpression, l layout) bool {
 	q := query(e)
 	if q == nil {
@@ -416,7 +415,7 @@ func oneRow(e ast.QueryExpression, l layout) bool {
 	return slices.ContainsFunc(tables, func(n *ast.NamedTableReference) bool { return unique(l, namedTable(n).name, list) })
 }
 
-// unique: the conditions fix every column of some unique key of the table.
+// unique reports whether the conditions test every column of a unique key for equality.
 func unique(l layout, table string, conditions []ast.BooleanExpression) bool {
 	fixed := map[string]bool{}
 	for _, c := range conditions {
@@ -433,7 +432,7 @@ func unique(l layout, table string, conditions []ast.BooleanExpression) bool {
 	})
 }
 
-// closed are the columns that filtered indexes and readers want compared with literals.
+// literalColumns must be compared with literals, so that filtered indexes can be used.
 var closed = []string{"state", "place"}
 
 func literalStates(f file, _ want, l layout) []string {
@@ -456,8 +455,8 @@ func literalStates(f file, _ want, l layout) []string {
 	return found
 }
 
-// fences: each write of a row that a worker claims matches the whole fence itself; so does the
-// copy of such a row to where finished messages are, after which the row is deleted.
+// fences requires the complete fence on each statement that modifies a claimed message or copies it
+// to a table of finished messages.
 func fences(f file, want want, _ layout) []string {
 	if !want.fenced {
 		return nil
@@ -516,8 +515,7 @@ func fences(f file, want want, _ layout) []string {
 	return found
 }
 
-// topHasOrder: which rows TOP takes is nobody's choice without an order. Where any will do,
-// as in a purge, TOP of UPDATE and DELETE says so by itself.
+// topHasOrder requires ORDER BY with SELECT TOP, which is otherwise nondeterministic.
 func topHasOrder(f file, _ want, _ layout) []string {
 	var found []string
 	exists := map[any]bool{}
@@ -532,8 +530,8 @@ func topHasOrder(f file, _ want, _ layout) []string {
 	return found
 }
 
-// durations: DATEADD takes an int, so what counts microseconds is split into seconds and the
-// rest.
+// durations checks clock use and date arithmetic. DATEADD takes an int, so microseconds must be
+// split into seconds and a remainder.
 func durations(f file, _ want, _ layout) []string {
 	var found []string
 	for _, c := range all[*ast.FunctionCall](f.tree.statements) {
@@ -560,12 +558,12 @@ func durations(f file, _ want, _ layout) []string {
 		}
 	}
 	if strings.Contains(f.raw, "SYSUTCDATETIME") {
-		found = append(found, "the clock is spelt out, so tests cannot set it")
+		found = append(found, "the clock is hard-coded, so tests cannot set it")
 	}
 	return found
 }
 
-// countComesLast: the count of the rows is that of the statement right before it.
+// countComesLast requires a write to be followed directly by a final SELECT @@ROWCOUNT.
 func countComesLast(f file, w want, _ layout) []string {
 	if w.gives != change {
 		return nil
@@ -581,11 +579,11 @@ func countComesLast(f file, w want, _ layout) []string {
 	case *ast.InsertStatement, *ast.UpdateStatement, *ast.DeleteStatement:
 		return nil
 	default:
-		return []string{"what is counted is no write"}
+		return []string{"the row count does not follow a write"}
 	}
 }
 
-// inserts: as many values as columns, and every column that has to be given.
+// inserts checks that each INSERT supplies all required columns and one value per column.
 func inserts(f file, _ want, l layout) []string {
 	var found []string
 	for _, s := range all[*ast.InsertStatement](f.tree.statements) {
@@ -601,7 +599,7 @@ func inserts(f file, _ want, l layout) []string {
 		}
 		for _, c := range l.columns[name] {
 			if c.given && !slices.Contains(columns, c.name) {
-				found = append(found, fmt.Sprintf("%s.%s is not given", name, c.name))
+				found = append(found, fmt.Sprintf("%s.%s is required", name, c.name))
 			}
 		}
 		for _, c := range columns {
@@ -627,8 +625,7 @@ func inserts(f file, _ want, l layout) []string {
 	return found
 }
 
-// namesAnIndex: whoever reads the file finds the index that it leans on above it. What only
-// inserts, or reads no table, leans on none.
+// namesAnIndex requires the header comment to name an index if the statement reads a table.
 func namesAnIndex(f file, _ want, l layout) []string {
 	targets := 0
 	for _, w := range f.tree.writes() {
@@ -654,5 +651,5 @@ func namesAnIndex(f file, _ want, l layout) []string {
 			return nil
 		}
 	}
-	return []string{"the comment above names none"}
+	return []string{"the header comment names no index"}
 }

@@ -12,9 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// procedures says what the procedures of the layout have to be, which transactions of others
-// run (E12): their parameters in order, and the tables and hints as wants has them. Each hint
-// makes a read lock, or not lock, as READ COMMITTED does, at whatever level the caller is.
+// procedures lists the expected parameters and lock hints of the client transaction procedures
+// (E12). The hints give READ COMMITTED locking at any isolation level of the caller.
 var procedures = map[string]struct{ parameters, locks string }{
 	"own_named": {parameters: "message_id claim_token queue_id position token"},
 	"own_mark": {
@@ -33,14 +32,14 @@ var procedures = map[string]struct{ parameters, locks string }{
 
 func procedureNames(l layout) []string { return slices.Sorted(maps.Keys(l.procedures)) }
 
-// E12, S13: the procedures keep the rules of the statements, as far as they are of the same kind.
+// The procedures must pass the applicable lint rules (E12, S13).
 func TestE12ProceduresParse(t *testing.T) {
 	l := readLayout(t)
 	require.Equal(t, slices.Sorted(maps.Keys(procedures)), procedureNames(l))
 	for name, want := range procedures {
 		t.Run(name, func(t *testing.T) {
 			tr := l.procedures[name]
-			p := tr.statements[0].(*ast.CreateProcedureStatement) //nolint:forcetypeassert // It is among them as such.
+			p := tr.statements[0].(*ast.CreateProcedureStatement) //nolint:forcetypeassert // The map holds only procedures.
 			require.Equal(t, "queuebox", p.ProcedureReference.Name.SchemaIdentifier.Value)
 			var parameters []string
 			for _, x := range p.Parameters {
@@ -51,7 +50,7 @@ func TestE12ProceduresParse(t *testing.T) {
 			require.Equal(t, sortedHints(want.locks), locksOf(tr))
 			for _, r := range rules {
 				if r.name == "order" && name == "own_outcome" {
-					continue // TOP (1) of what all of them say alike
+					continue // every row that TOP (1) could choose is equivalent
 				}
 				if slices.Contains([]string{"schema", "hints", "columns", "text", "where", "pinned", "bounded", "literals", "order", "insert"}, r.name) {
 					require.Empty(t, r.check(f, wants[name], l), r.name)
@@ -61,18 +60,19 @@ func TestE12ProceduresParse(t *testing.T) {
 			for _, s := range all[ast.Statement](tr.statements) {
 				switch s := s.(type) {
 				case *ast.ExecuteStatement:
-					require.Regexp(t, `^EXEC queuebox\.own_named `, tr.source(s), "another procedure, or a word that was taken for one")
+					require.Regexp(t, `^EXEC queuebox\.own_named `, tr.source(s), "unexpected procedure call, or a stray word parsed as one")
 				case *ast.MergeStatement, *ast.TruncateTableStatement, *ast.BeginTransactionStatement, *ast.CommitTransactionStatement,
 					*ast.RollbackTransactionStatement:
-					t.Errorf("%s in a transaction of somebody else", kind(s))
+					t.Errorf("%s is not allowed in a client transaction", kind(s))
 				}
 			}
 		})
 	}
 }
 
-// E12, S13: own_mark locks the row, reads the clock then, and judges the whole fence by it; the
-// mark is there before the settlement, since a settlement without a mark is never finished.
+// The settlement procedure must lock the row before it reads the clock for the fence (E12, S13). It
+// must insert into marked before updating the message, because the server finishes only settlements
+// listed there.
 func TestE12S13TheMarkIsInOrder(t *testing.T) {
 	for _, problem := range markProblems(readLayout(t)) {
 		t.Error(problem)
@@ -108,13 +108,12 @@ func markProblems(l layout) []string {
 	return found
 }
 
-// The texts that are handed out call these procedures, with a value for each parameter, in
-// the order in which the answer of GetTransactionSql names them.
+// Client statements must use their placeholders in the order that GetTransactionSql documents.
 func TestE12TextsCallTheProcedures(t *testing.T) {
 	l := readLayout(t)
 	for name, want := range map[string]struct {
 		procedure string
-		given     int // by the caller
+		given     int // number of caller-supplied arguments
 	}{
 		"complete": {"own_mark", 3}, "retry": {"own_mark", 4}, "dead_letter": {"own_mark", 4}, "outcome": {"own_outcome", 2}, "enqueue": {"own_enqueue", 10},
 	} {
@@ -123,7 +122,8 @@ func TestE12TextsCallTheProcedures(t *testing.T) {
 		tr := parseBatch(t, string(raw))
 		kinds := tr.kinds()
 		if name == "enqueue" || name == "complete" {
-			// Bytes are converted before, since an argument of EXEC is no expression.
+			// Binary values are converted in a variable, because EXEC arguments cannot be
+			// expressions.
 			require.Equal(t, "DECLAREVARIABLE", kinds[0], name)
 			kinds = kinds[1:]
 		}
@@ -131,7 +131,7 @@ func TestE12TextsCallTheProcedures(t *testing.T) {
 		call := all[*ast.ExecutableProcedureReference](tr.statements)
 		require.Len(t, call, 1, name)
 		require.Contains(t, tr.text, "EXEC queuebox."+want.procedure+" ", name)
-		p := l.procedures[want.procedure].statements[0].(*ast.CreateProcedureStatement) //nolint:forcetypeassert // It is among them as such.
+		p := l.procedures[want.procedure].statements[0].(*ast.CreateProcedureStatement) //nolint:forcetypeassert // The map holds only procedures.
 		require.Len(t, call[0].Parameters, len(p.Parameters), name)
 		var given []string
 		for _, v := range all[*ast.VariableReference](tr.statements) {

@@ -12,32 +12,29 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// commitGrace is how long the answer to a commit is waited for once the caller has left: cut
-// off, it would be an outcome that nobody knows (D8).
+// commitGrace is how long a commit may continue after its context ends. Interrupting it would leave
+// the outcome unknown (D8).
 const commitGrace = time.Second
 
-// transaction is one transaction on one connection. It is begun by the driver and not by a
-// statement, so that the driver knows when the server has ended it: with XACT_ABORT every
-// error does, and a statement that came after it would commit by itself.
+// transaction uses the driver's transaction API instead of BEGIN TRANSACTION, so that the driver
+// notices when XACT_ABORT rolls back. Otherwise later statements would autocommit.
 type transaction struct {
 	tx *sql.Tx
-	// end cuts off what waits for the answer to a commit or a rollback: the driver knows no
-	// other ctx for them than that of the begin.
+	// end cancels the BeginTx context, which is the only way to interrupt Commit or Rollback.
 	end context.CancelFunc
-	// failed: a statement failed, so the server has rolled back or is to.
+	// failed is set after a statement error. The transaction can then only roll back.
 	failed bool
 }
 
 var _ sqlengine.Transaction = (*transaction)(nil)
 
-// begin starts a transaction at READ COMMITTED. One of 3 round trips where a transaction has a
-// single statement; the pool's reset of the session travels with it.
+// begin starts a READ COMMITTED transaction. The same round trip resets the pooled session.
 func begin(ctx context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
 	own, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, end)
 	tx, err := conn.BeginTx(own, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	if err == nil && !stop() {
-		// The ctx ended at the last moment, and database/sql rolls back by itself.
+		// ctx ended just as BeginTx succeeded, so database/sql is already rolling back.
 		err = errors.Join(ctx.Err(), tx.Rollback())
 	}
 	if err != nil {
@@ -65,8 +62,7 @@ func (t *transaction) QueryContext(ctx context.Context, query string, args ...an
 	return rows, err
 }
 
-// errFailed tells a commit after a statement that failed.
-var errFailed = errors.New("a statement of the transaction failed, so it cannot be committed")
+var errFailed = errors.New("cannot commit: an earlier statement in the transaction failed")
 
 // Commit implements sqlengine.Transaction.
 func (t *transaction) Commit(ctx context.Context) error {
@@ -92,8 +88,7 @@ func (t *transaction) Commit(ctx context.Context) error {
 	return t.tx.Commit()
 }
 
-// Rollback implements sqlengine.Transaction. Where the server has rolled back already nothing is
-// sent.
+// Rollback implements sqlengine.Transaction. It succeeds if the server has already rolled back.
 func (t *transaction) Rollback(ctx context.Context) error {
 	defer t.end()
 	defer context.AfterFunc(ctx, t.end)()
@@ -103,7 +98,7 @@ func (t *transaction) Rollback(ctx context.Context) error {
 	return nil
 }
 
-// single reads one row outside the store.
+// queryRow runs a query and scans its single row.
 func single(ctx context.Context, q sqlengine.Querier, text string, dest ...any) (err error) {
 	query, bind, err := compile(text)
 	if err != nil {
@@ -123,8 +118,7 @@ func single(ctx context.Context, q sqlengine.Querier, text string, dest ...any) 
 	return cmp.Or(rows.Err(), err)
 }
 
-// call runs a stored procedure by RPC, so that its parameters have the types that the procedure
-// declares, and gives its return code.
+// call runs a stored procedure by RPC and returns its return code.
 func call(ctx context.Context, q sqlengine.Querier, procedure string, args ...any) (int, error) {
 	var code mssqldb.ReturnStatus
 	_, err := q.ExecContext(ctx, procedure, append(args, &code)...)

@@ -18,7 +18,7 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// connect gives a connection to a fake as the store has them.
+// connect starts a fake server and connects to it as the store would.
 func connect(t *testing.T, answer func(r faketds.Request) faketds.Answer) (*sql.DB, *sql.Conn, *faketds.Server) {
 	t.Helper()
 	s := faketds.Start(t, answer)
@@ -57,8 +57,8 @@ func kinds(requests []faketds.Request) (out []faketds.Kind) {
 	return out
 }
 
-// TestD1_TheLevelAndTheSettingsHold: the level is asked for by each begin, and the settings
-// stand in each statement, so that they hold after the pool has reset a session too.
+// Every transaction sets its isolation level and every statement includes the settings, so both
+// survive a session reset.
 func TestD1_TheLevelAndTheSettingsHold(t *testing.T) {
 	db, conn, s := connect(t, nil)
 	for n := range 3 {
@@ -67,11 +67,11 @@ func TestD1_TheLevelAndTheSettingsHold(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, run(t.Context(), tx, "UPDATE queuebox.t SET a = @a", sqlengine.Arg{Name: "a", Value: int32(7)}))
 		require.NoError(t, tx.Commit(t.Context()))
-		require.NoError(t, tx.Rollback(t.Context()), "after the commit it does nothing")
+		require.NoError(t, tx.Rollback(t.Context()), "Rollback after Commit is a no-op")
 		sent := s.Requests()
 		require.Equal(t, []faketds.Kind{faketds.Begin, faketds.RPC, faketds.Commit}, kinds(sent))
 		require.Equal(t, byte(2), sent[0].Isolation, "READ COMMITTED")
-		require.True(t, sent[0].Reset, "the driver resets each session that the pool hands out, with its first request")
+		require.True(t, sent[0].Reset, "the first request must reset the pooled session")
 		require.Equal(t, settings+"UPDATE queuebox.t SET a = @a", sent[1].Text)
 		require.Equal(t, "@a int", sent[1].Declared)
 		require.Equal(t, []faketds.Param{{Name: "a", Type: "int", Value: int64(7)}}, sent[1].Params)
@@ -90,8 +90,8 @@ func TestD1_TheLevelAndTheSettingsHold(t *testing.T) {
 	require.NoError(t, conn.Close())
 }
 
-// TestWire_Types: what stands on the wire for each kind of value, and that a NULL and every
-// length are declared alike.
+// Each value has the expected wire encoding. Its declared type is the same for NULL and for every
+// length.
 func TestWire_Types(t *testing.T) {
 	_, conn, s := connect(t, nil)
 	v := values{}
@@ -134,7 +134,7 @@ func TestWire_Types(t *testing.T) {
 		require.Equal(t, "@p "+c.decl, r.Declared)
 		c.want.Name = "p"
 		require.Equal(t, []faketds.Param{c.want}, r.Params)
-		// What came behind it was read too: the stream is in step.
+		// The protocol stream is still synchronized.
 		require.NoError(t, conn.PingContext(t.Context()))
 	}
 }
@@ -146,7 +146,7 @@ func TestWire_AnArgumentThatIsMissingIsNeverSent(t *testing.T) {
 	require.NoError(t, conn.PingContext(t.Context()))
 }
 
-// The first three groups of a uniqueidentifier are turned on the wire, once each way.
+// The first three groups of a uniqueidentifier are byte-swapped once in each direction.
 func TestWire_TokensComeBack(t *testing.T) {
 	wire := faketds.GUID{3, 2, 1, 0, 5, 4, 7, 6, 8, 9, 10, 11, 12, 13, 14, 15}
 	_, conn, s := connect(t, func(faketds.Request) faketds.Answer { return rows([]string{"token"}, []any{wire}, []any{nil}) })
@@ -168,8 +168,7 @@ func TestWire_TokensComeBack(t *testing.T) {
 	require.Equal(t, wire[:], p.Value)
 }
 
-// After an error under XACT_ABORT the server has no transaction: nothing that follows is sent,
-// since it would commit by itself.
+// After XACT_ABORT rolls back, later statements must not be sent, because they would autocommit.
 func TestXactAbort_NothingFollowsAnError(t *testing.T) {
 	_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
 		if strings.Contains(r.Text, "FAIL") {
@@ -189,7 +188,7 @@ func TestXactAbort_NothingFollowsAnError(t *testing.T) {
 	require.NoError(t, tx.Rollback(t.Context()))
 	require.Equal(t, []faketds.Kind{faketds.Begin, faketds.RPC}, kinds(s.Requests()))
 
-	// The connection serves on.
+	// The connection is still usable.
 	tx, err = begin(t.Context(), conn)
 	require.NoError(t, err)
 	require.NoError(t, run(t.Context(), tx, "SELECT 1"))
@@ -197,7 +196,7 @@ func TestXactAbort_NothingFollowsAnError(t *testing.T) {
 	require.Equal(t, 1, s.Conns())
 }
 
-// A server that did not roll back (an error that XACT_ABORT leaves alone) is asked to.
+// After an error that does not trigger XACT_ABORT, Commit sends a rollback.
 func TestXactAbort_ACommitAfterAnErrorRollsBack(t *testing.T) {
 	_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
 		if strings.Contains(r.Text, "FAIL") {
@@ -212,15 +211,14 @@ func TestXactAbort_ACommitAfterAnErrorRollsBack(t *testing.T) {
 	require.Equal(t, []faketds.Kind{faketds.Begin, faketds.RPC, faketds.Rollback}, kinds(s.Requests()))
 }
 
-// results is what a batch goes on with after an error where XACT_ABORT is off.
+// results returns result sets like those that follow an error when XACT_ABORT is off.
 func results() []faketds.Set {
 	one := faketds.Rows([]string{"n"}, []any{int64(1)}, []any{int64(2)}, []any{int64(3)})
 	return []faketds.Set{one, one, one}
 }
 
-// TestDriverHang is microsoft/go-mssqldb#407, in v1.11.2: where a statement fails in a query and
-// two or more results follow, the next operation of the connection hangs and ignores its ctx.
-// With XACT_ABORT nothing follows an error, and every statement of ours has it.
+// In go-mssqldb v1.11.2, an error followed by two or more result sets hangs the connection's next
+// operation (microsoft/go-mssqldb#407). XACT_ABORT avoids this by ending the batch at the error.
 func TestDriverHang(t *testing.T) {
 	_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
 		if !strings.Contains(r.Text, "FAIL") {
@@ -245,9 +243,8 @@ func TestDriverHang(t *testing.T) {
 	require.Equal(t, 1, s.Conns())
 }
 
-// TestDriverHang_IsStillThere: without XACT_ABORT the driver hangs, so the test above tests
-// something. Once this fails the driver was mended, and this test can go. It runs in a process of
-// its own, since nothing ends what hangs.
+// This control for TestDriverHang shows that the driver hangs without XACT_ABORT. Delete it when
+// the driver is fixed. It runs in a subprocess because the hang cannot be interrupted.
 func TestDriverHang_IsStillThere(t *testing.T) {
 	t.Parallel()
 	const child = "QUEUEBOX_TEST_DRIVER_HANG"
@@ -282,10 +279,10 @@ func TestDriverHang_IsStillThere(t *testing.T) {
 	}
 }
 
-// hangs is how the process ends that shows the hang.
+// exitHung is the subprocess's exit code if the driver hung.
 const hangs = 42
 
-// TestCancel: a ctx that ends cancels the statement in the server, and the connection serves on.
+// Cancelling the context cancels the statement on the server and leaves the connection usable.
 func TestCancel(t *testing.T) {
 	running := make(chan struct{}, 1)
 	hold := make(chan struct{})
@@ -313,8 +310,7 @@ func TestCancel(t *testing.T) {
 	require.Equal(t, 1, s.Conns())
 }
 
-// A cancel that nobody confirms costs the connection, which is cut off long before the driver
-// would have given up, and no caller hangs: a statement, a begin or a commit.
+// If the server ignores a cancellation, the socket is closed before the driver's own timeout.
 func TestCancel_ThatNobodyConfirms(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -364,7 +360,7 @@ func TestCancel_ThatNobodyConfirms(t *testing.T) {
 				err := c.do(ctx, conn)
 				broken, ok := errors.AsType[mssqldb.StreamError](err)
 				require.True(t, ok, "%v", err)
-				require.ErrorIs(t, broken.InnerError, net.ErrClosed, "cut off, and not given up by the driver")
+				require.ErrorIs(t, broken.InnerError, net.ErrClosed, "the socket must be closed before the driver times out")
 				require.True(t, meaning{}.Broken(err))
 				require.True(t, meaning{}.Unavailable(err))
 			})
@@ -395,15 +391,14 @@ func TestBegin_ThatIsCancelled(t *testing.T) {
 	require.Equal(t, 1, s.Attentions())
 }
 
-// TestD8_CommitIsUnknown: a connection that breaks during a commit leaves an outcome that
-// nobody knows; one that broke before proves that nothing is left.
+// A failed commit has an unknown outcome unless it was never sent or was explicitly rejected.
 func TestD8_CommitIsUnknown(t *testing.T) {
 	for name, answer := range map[string]faketds.Answer{
-		"dropped":        {Drop: true},
-		"service error":  {Error: faketds.Error{Number: errServiceError, Message: "The service has encountered an error processing your request."}},
-		"fatal":          {Error: faketds.Error{Number: 3617, Class: 20, Message: "fatal", Fatal: true}},
-		"log full":       {Error: faketds.Error{Number: errLogFull, Message: "The transaction log is full."}},
-		"without reason": {Error: faketds.Error{Number: -1, Message: "?"}},
+		"dropped":       {Drop: true},
+		"service error": {Error: faketds.Error{Number: errServiceError, Message: "The service has encountered an error processing your request."}},
+		"fatal":         {Error: faketds.Error{Number: 3617, Class: 20, Message: "fatal", Fatal: true}},
+		"log full":      {Error: faketds.Error{Number: errLogFull, Message: "The transaction log is full."}},
+		"unknown error": {Error: faketds.Error{Number: -1, Message: "?"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
@@ -419,7 +414,7 @@ func TestD8_CommitIsUnknown(t *testing.T) {
 			require.False(t, meaning{}.RolledBack(err), err)
 		})
 	}
-	t.Run("the caller leaves", func(t *testing.T) {
+	t.Run("context cancelled", func(t *testing.T) {
 		running, hold := make(chan struct{}, 1), make(chan struct{})
 		_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
 			if r.Kind == faketds.Commit {
@@ -441,7 +436,7 @@ func TestD8_CommitIsUnknown(t *testing.T) {
 		require.False(t, meaning{}.RolledBack(err), err)
 		require.Equal(t, 1, s.Attentions())
 	})
-	t.Run("the caller leaves and the answer comes", func(t *testing.T) {
+	t.Run("response within the grace period", func(t *testing.T) {
 		running, hold := make(chan struct{}, 1), make(chan struct{})
 		_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
 			if r.Kind == faketds.Commit {
@@ -461,7 +456,7 @@ func TestD8_CommitIsUnknown(t *testing.T) {
 		}()
 		soon(t, func() { require.NoError(t, tx.Commit(ctx)) })
 	})
-	t.Run("it was never sent", func(t *testing.T) {
+	t.Run("commit not sent", func(t *testing.T) {
 		_, conn, s := connect(t, nil)
 		tx, err := begin(t.Context(), conn)
 		require.NoError(t, err)
@@ -472,7 +467,7 @@ func TestD8_CommitIsUnknown(t *testing.T) {
 		require.True(t, meaning{}.RolledBack(err))
 		require.NotContains(t, kinds(s.Requests()), faketds.Commit)
 	})
-	t.Run("it was refused", func(t *testing.T) {
+	t.Run("commit rejected", func(t *testing.T) {
 		_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
 			if r.Kind == faketds.Commit {
 				return failing(errUncommittable, "The current transaction cannot be committed.")
@@ -497,7 +492,7 @@ func TestRollback_ThatFails(t *testing.T) {
 	require.Error(t, tx.Rollback(t.Context()))
 }
 
-// RETURN codes of a procedure come by RPC, with the types that the procedure declares.
+// call sends an RPC and returns the procedure's return code.
 func TestCall(t *testing.T) {
 	_, conn, s := connect(t, func(faketds.Request) faketds.Answer { return faketds.Answer{Return: -999} })
 	code, err := call(t.Context(), conn, "sys.sp_getapplock", sql.Named("Resource", "r"), sql.Named("LockTimeout", int32(5)))

@@ -10,28 +10,24 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// procedure runs a text with parameters that are declared beside it. The driver would call it
-// too, but with declarations made from the lengths of the values, which is a plan for each
-// length.
+// procedure is called explicitly because the driver's own call declares parameters by value length,
+// which caches a separate plan for each length.
 const procedure = "sp_executesql"
 
-// settings stand in front of every statement and last as long as it does. XACT_ABORT rolls the
-// transaction back at any error, at a cancelled statement too, and makes it impossible that
-// more results follow an error, on which the driver hangs (microsoft/go-mssqldb#407).
-// LOCK_TIMEOUT bounds every wait for a lock. They are set here and not at the start of a
-// session, since the pool resets a session each time it hands it out, which would cost a round
-// trip each time.
+// settings is prepended to every statement. XACT_ABORT rolls back on any error or cancellation and
+// avoids a driver hang on results that follow an error (microsoft/go-mssqldb#407). Session-level
+// settings would cost a round trip, because the pool resets a session on every checkout.
 const settings = "SET NOCOUNT, XACT_ABORT ON; SET LOCK_TIMEOUT 2000;\n"
 
-// variable is a parameter or a variable of a statement. Strings and quoted names match too, so
-// that what is in them is skipped, and @@ROWCOUNT and its like.
+// variable captures @name. It also matches strings, quoted identifiers and @@functions in order to
+// skip them.
 var variable = regexp.MustCompile(`'[^']*'|"[^"]*"|\[[^\]]*\]|@@\w+|@(\w+)`)
 
-// declaration is where a statement declares a variable of its own.
+// declaration matches a local variable declaration.
 var declaration = regexp.MustCompile(`(?i)\bDECLARE\s+@(\w+)`)
 
-// compile implements sqlengine.Engine.Compile: the text goes to sp_executesql with the arguments
-// that stand in it, each once, in the order of their first place.
+// compile implements sqlengine.Engine.Compile. It builds an sp_executesql call that passes each
+// parameter once, in order of first use.
 func compile(text string) (string, func([]sqlengine.Arg) []any, error) {
 	own := map[string]bool{}
 	for _, found := range declaration.FindAllStringSubmatch(text, -1) {
@@ -51,7 +47,6 @@ func compile(text string) (string, func([]sqlengine.Arg) []any, error) {
 		for _, name := range names {
 			value, err := argument(name, args)
 			if err != nil {
-				// database/sql hands it to the driver, which refuses it: the statement fails.
 				return []any{refused{err}}
 			}
 			declarations = append(declarations, "@"+name+" "+value.declared)
@@ -79,8 +74,7 @@ func argument(name string, args []sqlengine.Arg) (typed, error) {
 	return typed{}, fmt.Errorf("@%s has no argument", name)
 }
 
-// refused is an argument list that cannot be made. It is a driver.Valuer, so that its error is
-// that of the statement.
+// invalidArg is a driver.Valuer that makes the statement fail with err before it is sent.
 type refused struct{ err error }
 
 // Value implements driver.Valuer.

@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// queueRow is a queue as queue_columns has it.
+// queueRow returns a response with one queue row.
 func queueRow(name string, paused bool) faketds.Answer {
 	return rows([]string{
 		"queue_id", "name", "version", "create_time", "paused", "default_lease_us", "min_lease_us", "max_lease_us",
@@ -27,7 +27,7 @@ func queueRow(name string, paused bool) faketds.Answer {
 	})
 }
 
-// queues answers the statements of a change of a queue.
+// queues responds to the statements that update a queue.
 func queues(r faketds.Request) faketds.Answer {
 	switch {
 	case strings.Contains(r.Text, "@@ROWCOUNT AS changed"):
@@ -38,7 +38,7 @@ func queues(r faketds.Request) faketds.Answer {
 	return faketds.Answer{}
 }
 
-// once gives an answer the first n times that a request matches.
+// firstN returns a for the first n matching requests and delegates the rest to queues.
 func once(n int32, match func(r faketds.Request) bool, a faketds.Answer) func(r faketds.Request) faketds.Answer {
 	var seen atomic.Int32
 	return func(r faketds.Request) faketds.Answer {
@@ -52,7 +52,7 @@ func once(n int32, match func(r faketds.Request) bool, a faketds.Answer) func(r 
 func isPause(r faketds.Request) bool  { return strings.Contains(r.Text, "SET version = version + 1") }
 func isCommit(r faketds.Request) bool { return r.Kind == faketds.Commit }
 
-// count tells how many requests are of a kind.
+// count returns the number of recorded requests of a kind.
 func count(s *faketds.Server, kind faketds.Kind) (n int) {
 	for _, k := range kinds(s.Requests()) {
 		if k == kind {
@@ -82,7 +82,7 @@ func TestStore_AChangeOnTheWire(t *testing.T) {
 	require.Equal(t, "@paused bit, @queue_id int", pause.Declared)
 }
 
-// TestD2: the victim of a deadlock is run again, as a transaction of its own, a few times.
+// A deadlock victim is retried in a new transaction, a limited number of times.
 func TestD2_ADeadlockIsRunAgain(t *testing.T) {
 	victim := failing(errDeadlock, "Transaction (Process ID 51) was deadlocked on lock resources with another process.")
 	store, s := open(t, once(2, isPause, victim))
@@ -97,7 +97,7 @@ func TestD2_ADeadlockIsRunAgain(t *testing.T) {
 			seen[r.Transaction] = true
 		}
 	}
-	require.Len(t, seen, 3, "each in a transaction of its own")
+	require.Len(t, seen, 3, "each attempt must use a new transaction")
 
 	store, s = open(t, once(1000, isPause, victim))
 	_, err = store.SetPaused(t.Context(), "a ", true)
@@ -116,15 +116,15 @@ func TestStore_WhatErrorsBecome(t *testing.T) {
 		want  error
 		not   error
 	}{
-		{"a lock not had", isPause, failing(errLockTimeout, "Lock request time out period exceeded."), 1000, storage.ErrLocked, storage.ErrOutcomeUnknown},
-		{"a table that is missing", isPause, failing(errNoTable, "Invalid object name."), 1000, storage.ErrSchema, storage.ErrUnavailable},
-		{"a database that reads alone", isPause, failing(errReadOnly, `Failed to update database "q" because the database is read-only.`), 1000, storage.ErrUnavailable, storage.ErrLocked},
-		{"a log that is full", isPause, failing(errLogFull, "The transaction log for database 'q' is full."), 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
-		{"a connection that breaks", isPause, faketds.Answer{Drop: true}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
-		{"a session that is ended", isPause, faketds.Answer{Error: faketds.Error{Number: errKilledSession, Class: 21, Message: "killed", Fatal: true}}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
-		{"a commit that breaks", isCommit, faketds.Answer{Drop: true}, 1, storage.ErrOutcomeUnknown, storage.ErrUnavailable},
-		{"a commit with an error of the service", isCommit, faketds.Answer{Error: faketds.Error{Number: errServiceError, Message: "error"}}, 1, storage.ErrOutcomeUnknown, nil},
-		{"a begin that breaks", func(r faketds.Request) bool { return r.Kind == faketds.Begin }, faketds.Answer{Drop: true}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
+		{"lock timeout", isPause, failing(errLockTimeout, "Lock request time out period exceeded."), 1000, storage.ErrLocked, storage.ErrOutcomeUnknown},
+		{"missing table", isPause, failing(errNoTable, "Invalid object name."), 1000, storage.ErrSchema, storage.ErrUnavailable},
+		{"read-only database", isPause, failing(errReadOnly, `Failed to update database "q" because the database is read-only.`), 1000, storage.ErrUnavailable, storage.ErrLocked},
+		{"log full", isPause, failing(errLogFull, "The transaction log for database 'q' is full."), 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
+		{"connection lost", isPause, faketds.Answer{Drop: true}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
+		{"session killed", isPause, faketds.Answer{Error: faketds.Error{Number: errKilledSession, Class: 21, Message: "killed", Fatal: true}}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
+		{"connection lost during commit", isCommit, faketds.Answer{Drop: true}, 1, storage.ErrOutcomeUnknown, storage.ErrUnavailable},
+		{"service error during commit", isCommit, faketds.Answer{Error: faketds.Error{Number: errServiceError, Message: "error"}}, 1, storage.ErrOutcomeUnknown, nil},
+		{"connection lost during begin", func(r faketds.Request) bool { return r.Kind == faketds.Begin }, faketds.Answer{Drop: true}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			store, _ := open(t, once(c.n, c.match, c.a))
@@ -134,13 +134,12 @@ func TestStore_WhatErrorsBecome(t *testing.T) {
 				require.NotErrorIs(t, err, c.not)
 			}
 			_, err = store.Now(t.Context())
-			require.NotErrorIs(t, err, storage.ErrUnavailable, "the pool serves on")
+			require.NotErrorIs(t, err, storage.ErrUnavailable, "the pool must remain usable")
 		})
 	}
 }
 
-// A connection that broke before the commit left nothing, so the transaction is run once more,
-// on another one.
+// A transaction that loses its connection before the commit is retried on another connection.
 func TestStore_ABrokenConnectionIsReplaced(t *testing.T) {
 	store, s := open(t, once(1, isPause, faketds.Answer{Drop: true}))
 	_, err := store.SetPaused(t.Context(), "a ", true)
@@ -149,7 +148,6 @@ func TestStore_ABrokenConnectionIsReplaced(t *testing.T) {
 	require.Equal(t, 1, count(s, faketds.Commit))
 }
 
-// A commit that may have happened is never run again by the store.
 func TestD8_AnUnknownCommitIsNotRunAgain(t *testing.T) {
 	store, s := open(t, once(1000, isCommit, faketds.Answer{Drop: true}))
 	_, err := store.SetPaused(t.Context(), "a ", true)
@@ -157,7 +155,7 @@ func TestD8_AnUnknownCommitIsNotRunAgain(t *testing.T) {
 	require.Equal(t, 1, count(s, faketds.Commit))
 }
 
-// An error in the middle of rows is one.
+// An error that follows result rows fails the call.
 func TestStore_AnErrorAfterRows(t *testing.T) {
 	store, _ := open(t, func(r faketds.Request) faketds.Answer {
 		if r.Kind != faketds.RPC {
@@ -171,7 +169,7 @@ func TestStore_AnErrorAfterRows(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 }
 
-// A caller that leaves gets his answer, and the statement is cancelled.
+// Cancelling the context ends the call and cancels the running statement.
 func TestStore_ACallerThatLeaves(t *testing.T) {
 	running, hold := make(chan struct{}, 1), make(chan struct{})
 	store, s := open(t, func(r faketds.Request) faketds.Answer {
@@ -196,8 +194,7 @@ func TestStore_ACallerThatLeaves(t *testing.T) {
 	require.Zero(t, count(s, faketds.Commit))
 }
 
-// Connections that were closed while they were idle, all of them as after a failover, are
-// replaced and nobody hears of it. D3.
+// Connections that were closed while idle, as in a failover, are replaced without an error (D3).
 func TestD3_ClosedWhileIdle(t *testing.T) {
 	store, s := open(t, queues)
 	const calls = 5
@@ -216,6 +213,6 @@ func TestD3_ClosedWhileIdle(t *testing.T) {
 			_, err := store.SetPaused(t.Context(), "a ", true)
 			require.NoError(t, err)
 		}
-		require.Equal(t, calls, count(s, faketds.Begin), "none was tried in vain")
+		require.Equal(t, calls, count(s, faketds.Begin), "no transaction may need a retry")
 	}
 }

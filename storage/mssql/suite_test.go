@@ -6,8 +6,7 @@ import (
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
-// TestConformance runs the suite that every backend runs, on the SQL Server of
-// QUEUEBOX_TEST_MSSQL. The statements and the driver are also tested without one.
+// TestConformance runs the conformance suite on the server in QUEUEBOX_TEST_MSSQL.
 func TestConformance(t *testing.T) {
 	storagetest.Run(t, storagetest.Backend{New: func(t *testing.T, testClock bool) *storagetest.Instance {
 		t.Helper()

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// tree is a batch of T-SQL as the parser understands it.
+// tree is a parsed T-SQL batch.
 type tree struct {
 	text       string
 	statements []ast.Statement
@@ -20,7 +20,7 @@ type tree struct {
 // parseBatch parses a text that must be exactly one batch.
 func parseBatch(t *testing.T, text string) tree {
 	t.Helper()
-	// The parser counts in UTF-16, Go in bytes: the same where all is ASCII.
+	// The parser's UTF-16 offsets equal byte offsets only for ASCII.
 	for i := range len(text) {
 		require.Less(t, text[i], byte(0x80), "not ASCII at %d", i)
 	}
@@ -30,10 +30,10 @@ func parseBatch(t *testing.T, text string) tree {
 	return tree{text: text, statements: script.Batches[0].Statements}
 }
 
-// spanned is every node that knows where it stands.
+// spanned is a node with a source position.
 type spanned interface{ Frag() *ast.Fragment }
 
-// source is the text of a node, with single blanks.
+// source returns a node's text with whitespace collapsed.
 func (tr tree) source(node any) string {
 	s, ok := node.(spanned)
 	if !ok || !s.Frag().HasSpan() {
@@ -43,9 +43,8 @@ func (tr tree) source(node any) string {
 	return strings.Join(strings.Fields(tr.text[f.StartOffset:f.EndOffset()]), " ")
 }
 
-// walk visits every node below and including v, from the outside in and in the order of the
-// fields; visit tells whether to go on below the node. Reflection sees all types of nodes,
-// also those that no statement has today.
+// walk visits v and its descendants in preorder, skipping a node's children if visit returns false.
+// It uses reflection to cover every node type.
 func walk(v any, visit func(node any) bool) {
 	walkValue(reflect.ValueOf(v), visit)
 }
@@ -81,7 +80,7 @@ func walkValue(v reflect.Value, visit func(node any) bool) {
 	}
 }
 
-// all gives the nodes of one type below v.
+// all returns the nodes of type T in v.
 func all[T any](v any) []T {
 	var found []T
 	walk(v, func(node any) bool {
@@ -93,13 +92,13 @@ func all[T any](v any) []T {
 	return found
 }
 
-// kind is the type of a statement in one word: SELECT, INSERT, UPDATE, DELETE, IF, …
+// kind returns the statement type, such as SELECT or IF.
 func kind(s ast.Statement) string {
 	name := strings.TrimSuffix(reflect.TypeOf(s).Elem().Name(), "Statement")
 	return strings.ToUpper(name)
 }
 
-// kinds are those of all statements, also those within IF and BEGIN … END.
+// kinds returns the types of all statements, including nested ones.
 func (tr tree) kinds() []string {
 	var kinds []string
 	for _, s := range all[ast.Statement](tr.statements) {
@@ -110,7 +109,7 @@ func (tr tree) kinds() []string {
 	return kinds
 }
 
-// last identifier of a name that may have several.
+// last returns the last part of a qualified name.
 func last(m *ast.MultiPartIdentifier) string {
 	if m == nil || len(m.Identifiers) == 0 {
 		return ""
@@ -118,7 +117,7 @@ func last(m *ast.MultiPartIdentifier) string {
 	return m.Identifiers[len(m.Identifiers)-1].Value
 }
 
-// hintWord is a hint as the text has it, in upper case and without blanks.
+// hintWord formats a hint in upper case without spaces.
 func hintWord(h ast.TableHintType) string {
 	values := func(list []*ast.IdentifierOrValueExpression) string {
 		var names []string
@@ -150,7 +149,7 @@ func hintWord(h ast.TableHintType) string {
 	}
 }
 
-// table is a table where a statement names it.
+// table is a table reference in a statement.
 type table struct {
 	schema, name, alias string
 	hints               []string // sorted
@@ -176,7 +175,7 @@ func namedTable(n *ast.NamedTableReference) table {
 	return tb
 }
 
-// aliases are the names that the FROM clauses below v give to what they read.
+// aliases returns the table aliases defined in v.
 func aliases(v any) map[string]bool {
 	names := map[string]bool{}
 	walk(v, func(node any) bool {
@@ -195,8 +194,8 @@ func aliases(v any) map[string]bool {
 	return names
 }
 
-// tables are the tables that the text names, in its order. The target of UPDATE m … FROM
-// queuebox.message AS m is left out: it stands there once more with its schema.
+// tables returns the table references in order. It omits references to aliases, such as the target
+// of UPDATE m … FROM queuebox.message AS m.
 func (tr tree) tables() []table {
 	var found []table
 	for _, s := range tr.statements {
@@ -212,7 +211,7 @@ func (tr tree) tables() []table {
 	return found
 }
 
-// parameters are the names of all variables that no DECLARE of the batch makes.
+// parameters returns the sorted names of variables that the batch uses but does not declare.
 func (tr tree) parameters() []string {
 	declared := map[string]bool{}
 	for _, d := range all[*ast.DeclareVariableElement](tr.statements) {
@@ -232,7 +231,7 @@ func (tr tree) parameters() []string {
 	return names
 }
 
-// conjuncts are the conditions of a WHERE or ON clause that all must hold.
+// conjuncts splits a condition at its top-level ANDs.
 func conjuncts(e ast.BooleanExpression) []ast.BooleanExpression {
 	switch e := e.(type) {
 	case nil:
@@ -258,7 +257,7 @@ type write struct {
 	output    *ast.OutputClause
 }
 
-// writes are the statements that change rows of tables of the schema.
+// writes returns the batch's INSERT, UPDATE and DELETE statements.
 func (tr tree) writes() []write {
 	var found []write
 	for _, s := range all[ast.Statement](tr.statements) {
@@ -277,7 +276,7 @@ func (tr tree) writes() []write {
 	return found
 }
 
-// on is the name of the table that is written, without its schema.
+// on returns the unqualified name of the target table.
 func (w write) on() string {
 	n, ok := w.target.(*ast.NamedTableReference)
 	if !ok {
@@ -294,7 +293,7 @@ func (w write) on() string {
 	return tb.name
 }
 
-// where and the ON clauses of the joins of a statement, as single conditions.
+// conditions returns the conjuncts of the WHERE clause and of all inner joins.
 func (w write) conditions() []ast.BooleanExpression {
 	var list []ast.BooleanExpression
 	if w.where != nil {
@@ -308,12 +307,12 @@ func (w write) conditions() []ast.BooleanExpression {
 	return list
 }
 
-// columnsOf names the columns of a select list or of OUTPUT; "?" where one has no name.
+// columnsOf returns the column names of a select list or OUTPUT clause, with "?" for unnamed ones.
 func columnsOf(elements []ast.SelectElement) []string {
 	var names []string
 	for _, e := range elements {
 		switch e := e.(type) {
-		case *ast.SelectSetVariable: // SELECT @x = … gives no row
+		case *ast.SelectSetVariable: // SELECT @x = … returns no rows
 		case *ast.SelectScalarExpression:
 			name := "?"
 			if c, ok := e.Expression.(*ast.ColumnReferenceExpression); ok {
@@ -330,7 +329,7 @@ func columnsOf(elements []ast.SelectElement) []string {
 	return names
 }
 
-// query is the part of a query expression that names its columns: of a UNION the first.
+// query returns the SELECT that determines the column names. For a UNION, that is the first.
 func query(e ast.QueryExpression) *ast.QuerySpecification {
 	switch e := e.(type) {
 	case *ast.QuerySpecification:
@@ -344,7 +343,7 @@ func query(e ast.QueryExpression) *ast.QuerySpecification {
 	}
 }
 
-// results are the columns of each result set of the batch.
+// results returns the column names of each result set.
 func (tr tree) results() [][]string {
 	var sets [][]string
 	add := func(elements []ast.SelectElement) {

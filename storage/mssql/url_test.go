@@ -27,8 +27,7 @@ func TestURL(t *testing.T) {
 	require.Equal(t, "mine", c.config.AppName)
 }
 
-// Whoever names a certificate means that it is checked, which is not what the driver does
-// without encrypt.
+// Certificate options are rejected if the driver would silently ignore them.
 func TestURL_CertificateThatNobodyWouldCheck(t *testing.T) {
 	ca := t.TempDir() + "/ca.pem"
 	require.NoError(t, os.WriteFile(ca, nil, 0o600))
@@ -47,7 +46,7 @@ func TestURL_CertificateThatNobodyWouldCheck(t *testing.T) {
 		if good {
 			require.NoError(t, err, query)
 		} else {
-			require.ErrorContains(t, err, "nobody would check it: add encrypt=true", query)
+			require.ErrorContains(t, err, "verification is off; add encrypt=true", query)
 		}
 	}
 }
@@ -59,14 +58,14 @@ func TestURL_SaysWhatIsWrongAndNoSecret(t *testing.T) {
 		"sqlserver://someone:secret@db:99999?database=q":                "check the port",
 		"sqlserver:someone:secret@db?database=q":                        "want sqlserver://",
 		"mssql://someone:secret@db?database=q":                          "want sqlserver://",
-		"sqlserver://db?database=q":                                     "names no user",
-		"sqlserver://someone:secret@?database=q":                        "names no host",
+		"sqlserver://db?database=q":                                     "has no user",
+		"sqlserver://someone:secret@?database=q":                        "has no host",
 		"sqlserver://someone:secret@db":                                 "add ?database=name",
 		"sqlserver://someone:secret@db/queuebox":                        "add ?database=name",
-		"sqlserver://someone:secret@db?database=q&database=r":           "stands twice",
+		"sqlserver://someone:secret@db?database=q&database=r":           "set more than once",
 		"sqlserver://someone:secret@db?database=q&Database=r":           "check the port",
 		"sqlserver://someone:secret@db?database=q&encrypt=secretly":     "encrypt",
-		"sqlserver://someone:secret@db?database=q&guid+conversion=1":    `parameter "guid conversion" of the URL is not known`,
+		"sqlserver://someone:secret@db?database=q&guid+conversion=1":    `unknown URL parameter "guid conversion"`,
 		"sqlserver://someone:secret@db?database=q&timezone=x":           `parameter "timezone"`,
 		"sqlserver://someone:secret@db?database=q&connection+timeout=1": `parameter "connection timeout"`,
 		"sqlserver://someone:secret@db?database=q&password=secret":      `parameter "password"`,

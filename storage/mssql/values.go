@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// typed is a value with the type that its parameter is declared with, whatever its length.
+// typed pairs a value with its declared SQL type, which is independent of the value's length.
 type typed struct {
 	declared string
 	value    any
@@ -25,15 +25,14 @@ type values struct{}
 
 var _ sqlengine.Values = values{}
 
-// The ends of what datetime2 and the zero of Go leave. The zero time is NULL.
+// The range of storable times. It excludes Go's zero time, which represents NULL.
 var (
 	earliest = time.Date(1, 1, 1, 0, 0, 0, 1000, time.UTC)
 	latest   = time.Date(9999, 12, 31, 23, 59, 59, 999999000, time.UTC)
 )
 
-// Time implements sqlengine.Values. It is a datetime2, never a datetimeoffset, which would have
-// the column converted to its type. What is finer than the column is cut off, since the
-// database would round it, perhaps up.
+// Time implements sqlengine.Values. It uses datetime2, because datetimeoffset would force a column
+// conversion, and truncates to microseconds, because the database could round up.
 func (values) Time(t time.Time) any {
 	out := typed{declared: "datetime2(6)", value: mssqldb.NullDateTime{}}
 	if !t.IsZero() {
@@ -53,10 +52,8 @@ func storable(t time.Time) time.Time {
 	return t
 }
 
-// Token implements sqlengine.Values. On the wire the first three groups of a uniqueidentifier
-// are little-endian: mssqldb.UniqueIdentifier turns them, and nothing else here does. (A NULL
-// is sent as a text, since v1.11.2 of the driver writes a NULL of its NullUniqueIdentifier
-// with 16 bytes too many.)
+// Token implements sqlengine.Values. mssqldb.UniqueIdentifier handles the wire byte order. NULL is
+// sent as a string, because driver v1.11.2 writes 16 extra bytes for a NULL NullUniqueIdentifier.
 func (values) Token(t [16]byte) any {
 	out := typed{declared: "uniqueidentifier", value: sql.NullString{}}
 	if t != ([16]byte{}) {
@@ -77,7 +74,7 @@ func (values) Text(s string) any {
 	return out
 }
 
-// Name implements sqlengine.Values: a name is the bytes of its UTF-8; see the package comment.
+// Name implements sqlengine.Values. Names are sent as UTF-8 bytes; see the package documentation.
 func (values) Name(s string) any {
 	out := typed{declared: "varbinary(255)", value: []byte(nil)}
 	if s != "" {
@@ -119,7 +116,7 @@ func (s *tokenScanner) Scan(v any) error {
 	return (*mssqldb.UniqueIdentifier)(s).Scan(raw)
 }
 
-// declare gives a plain value the type that its Go type stands for.
+// declare returns v with the SQL type that corresponds to its Go type.
 func declare(v any) (typed, error) {
 	switch v := v.(type) {
 	case typed:
@@ -144,7 +141,7 @@ func declare(v any) (typed, error) {
 	case reflect.Int16:
 		return typed{"smallint", int16(r.Int())}, nil
 	case reflect.Int8:
-		// tinyint knows no sign.
+		// tinyint is unsigned.
 		return typed{"smallint", int16(r.Int())}, nil
 	case reflect.Uint8:
 		return typed{"tinyint", uint8(r.Uint())}, nil

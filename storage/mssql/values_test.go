@@ -44,8 +44,7 @@ func TestCompile_RefusesWhatHasNoType(t *testing.T) {
 	}
 }
 
-// The declaration of a parameter depends on what it is for and never on its value, so that a
-// statement has one plan.
+// A parameter's declared type must not depend on its value, so that a statement has one plan.
 func TestValues_OneTypeEach(t *testing.T) {
 	v := values{}
 	at := time.Date(2031, 2, 3, 4, 5, 6, 789123999, time.FixedZone("", 3600))
@@ -88,7 +87,7 @@ func TestValues_TokensAndNamesInLists(t *testing.T) {
 	require.Equal(t, "YSA=", values{}.NameText("a "))
 	require.Empty(t, values{}.NameText(""))
 
-	// As it stands on the wire: the first three groups turned.
+	// On the wire, the first three groups are little-endian.
 	wire := []byte{0x3, 0x2, 0x1, 0x0, 0x5, 0x4, 0x7, 0x6, 0x8, 0x9, 0xa, 0xb, 0xc, 0xd, 0xe, 0xf}
 	var got [16]byte
 	require.NoError(t, values{}.ScanToken(&got).Scan(wire))

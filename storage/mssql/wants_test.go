@@ -1,17 +1,16 @@
 package mssql_test
 
-// wants says for every statement what it has to be, by hand and from the contract: a look at
-// this table tells which rows each statement locks and how, what it takes and what it gives.
+// wants specifies the lock hints, parameters and result kind of every statement. It is written by
+// hand from the contract.
 //
-// UPDLOCK is the lock of a row that a transaction is going to write; with READPAST it is had
-// only where nobody else has it. READPAST READCOMMITTEDLOCK reads what nobody is writing. NOLOCK
-// reads what never changes.
+// UPDLOCK locks a row for a later write; adding READPAST skips locked rows. READPAST
+// READCOMMITTEDLOCK skips rows that are being written. NOLOCK is for immutable columns unless an
+// exemption says otherwise.
 var wants = map[string]want{
-	// The clock.
 	"now": {does: "SELECT", gives: rows},
 
-	// Ordering keys: the lock of a key is that of its row (D12). Names and ids are looked for
-	// without a lock and looked at again under it.
+	// Ordering keys. A key's lock is its row lock (D12). Keys are looked up without a lock and
+	// rechecked under it.
 	"key_ids":       {does: "SELECT", locks: "ordering_key NOLOCK FORCESEEK", params: "list", gives: rows},
 	"key_names":     {does: "SELECT", locks: "ordering_key NOLOCK", params: "list", gives: rows},
 	"keys_of":       {does: "SELECT", locks: "message NOLOCK, ordering_key NOLOCK", params: "list", gives: rows},
@@ -21,7 +20,7 @@ var wants = map[string]want{
 	"key_look": {
 		does: "SELECT", params: "list", gives: rows,
 		locks:   "queue NOLOCK, dead NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK, ordering_key NOLOCK, message NOLOCK, message NOLOCK",
-		because: map[string]string{"hints": "who has the lock of the key is the only one to add, end or move its messages; who looks without it looks again under it"},
+		because: map[string]string{"hints": "only the holder of the key lock adds, removes or moves the key's messages; unlocked reads are rechecked"},
 	},
 	"key_heads":    {does: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", gives: rows},
 	"key_park":     {does: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", gives: change},
@@ -31,22 +30,22 @@ var wants = map[string]want{
 	"key_block":    {does: "UPDATE SELECT", locks: "ordering_key ROWLOCK", params: "list", gives: change},
 	"key_page": {
 		does: "SELECT", locks: "ordering_key NOLOCK", params: "after limit", gives: rows,
-		because: map[string]string{"hints": "what is found is looked at again under the lock of the key"},
+		because: map[string]string{"hints": "results are rechecked under the key lock"},
 	},
 	"key_delete": {does: "DELETE SELECT", locks: "ordering_key ROWLOCK", params: "list", gives: change},
 	"blocked": {
 		does: "SELECT", locks: "ordering_key NOLOCK, message NOLOCK", params: "queue_id", gives: rows,
-		because: map[string]string{"hints": "an answer for people, who ask again"},
+		because: map[string]string{"hints": "diagnostic output may be approximate"},
 	},
 
-	// Why a fence did not hold (S5, S6, S8): the live row if nobody is writing it, then what
-	// its token did, then its end, each waited for where it is being written.
+	// Diagnosis of a failed fence (S5, S6, S8). A live row that is being written is skipped. Reads
+	// of the history and of finished messages wait for writers.
 	"diagnose_live":     {does: "SELECT", locks: "message NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list", gives: rows},
 	"diagnose_history":  {does: "SELECT", locks: "settlement READCOMMITTEDLOCK, queue NOLOCK", params: "list", gives: rows},
 	"diagnose_finished": {does: "SELECT", locks: "completed READCOMMITTEDLOCK, queue NOLOCK, dead READCOMMITTEDLOCK, queue NOLOCK", params: "list", gives: rows},
 	"diagnose_others":   {does: "SELECT", locks: "queue NOLOCK, settlement READCOMMITTEDLOCK", params: "list", gives: rows},
 
-	// Ends without a settlement (C18, E7, S14): locked where nobody has the row, copied, removed.
+	// Termination without a settlement (C18, E7, S14): lock without waiting, copy, delete.
 	"end_lock":       {does: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list cancel", gives: rows},
 	"dead_copy":      {does: "INSERT SELECT", locks: "ordering_key, message ROWLOCK, dead", params: "list now", gives: change},
 	"message_delete": {does: "DELETE SELECT", locks: "message ROWLOCK", params: "list", gives: change},
@@ -54,8 +53,7 @@ var wants = map[string]want{
 	"message_try":    {does: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "queue_id id", gives: rows},
 	"message_there":  {does: "SELECT", locks: "message NOLOCK", params: "queue_id id", gives: rows},
 
-	// Settlements: the claims are locked where nobody else has the row, decided, and written by
-	// statements that test the fence again under the lock (S1, S2, S13).
+	// Settlement. Rows are locked without waiting, and each write rechecks the fence (S1, S2, S13).
 	"settle_lock":         {does: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", gives: rows},
 	"settle_policy":       {does: "SELECT", locks: "queue NOLOCK", params: "list", gives: rows},
 	"complete_copy":       {does: "INSERT SELECT", locks: "ordering_key, message ROWLOCK, completed", params: "list now", gives: change, fenced: true},
@@ -64,19 +62,18 @@ var wants = map[string]want{
 	"settle_history":      {does: "INSERT SELECT", locks: "settlement", params: "list now", gives: change},
 	"complete_follow_ups": {does: "UPDATE SELECT", locks: "completed ROWLOCK", params: "follow_ups id queue_id", gives: change},
 
-	// A stop that is asked for (S14), and a claim that is taken away (S8): the row is locked by
-	// message_wait or message_try before.
+	// Cancel (S14) and Revoke (S8). An earlier statement has locked the row.
 	"cancel_ask":    {does: "UPDATE SELECT", locks: "message ROWLOCK", params: "id queue_id", gives: change},
 	"key_position":  {does: "SELECT", locks: "idempotency_key", params: "name queue_id", gives: rows},
 	"revoke_hold":   {does: "SELECT", locks: "message UPDLOCK ROWLOCK", params: "id queue_id", gives: rows},
 	"revoke_return": {does: "UPDATE SELECT", locks: "message ROWLOCK", params: "id queue_id refund token now", gives: change, fenced: true},
 
-	// Enqueue: idempotency keys are locked where they are there, and else their primary key
-	// decides (E6). Under the lock of an ordering key its messages are read past their locks.
+	// Enqueue. Existing idempotency keys are locked, and the primary key resolves races on new ones
+	// (E6). The holder of an ordering key's lock reads its messages with NOLOCK.
 	"enqueue_queues": {does: "SELECT", locks: "queue NOLOCK", params: "list", gives: rows},
 	"enqueue_keys": {
 		does: "SELECT", locks: "message NOLOCK, queue NOLOCK, dead NOLOCK, ordering_key", params: "list", gives: rows,
-		because: map[string]string{"hints": "who has the lock of the key is the only one to add or end its messages"},
+		because: map[string]string{"hints": "only the holder of the key lock adds or removes the key's messages"},
 	},
 	"idempotency_lock": {does: "SELECT", locks: "idempotency_key UPDLOCK ROWLOCK FORCESEEK", params: "list", gives: rows},
 	"idempotency_add":  {does: "INSERT SELECT", locks: "idempotency_key", params: "list", gives: change},
@@ -85,16 +82,16 @@ var wants = map[string]want{
 	"message_states": {
 		does: "SELECT", params: "list", gives: rows,
 		locks:   "message NOLOCK, completed READCOMMITTEDLOCK, queue NOLOCK, dead READCOMMITTEDLOCK, queue NOLOCK, message NOLOCK",
-		because: map[string]string{"hints": "the lock of its idempotency key keeps the message; only the state may be a moment ahead (E1)"},
+		because: map[string]string{"hints": "the idempotency key lock prevents deletion; only the state may be uncommitted (E1)"},
 	},
 
-	// Claim: the look waits for nobody; the locks pass over what somebody has (C3); what is
-	// written and read then is locked already.
+	// Claim. Polling and locking skip locked rows (C3). Later statements use rows that the
+	// transaction has already locked.
 	"claim_look": {
 		does: "SELECT", params: "queue_id urgency ready_time last_urgency claim_ids", gives: rows,
 		locks: "claim_call, queue NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_DELAYED), message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)",
 	},
-	// W7 reads what nobody is writing.
+	// The ready probe (W7) skips rows that are being written.
 	"first_ready":         {does: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id urgency ready_time", gives: rows},
 	"first_urgency":       {does: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id urgency", gives: rows},
 	"claim_lock":          {does: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id urgency ready_time last_urgency limit", gives: rows},
@@ -110,7 +107,7 @@ var wants = map[string]want{
 	"claim_call_held":     {does: "UPDATE SELECT", locks: "claim_call ROWLOCK", params: "queue_id list", gives: change},
 	"claim_call_drop":     {does: "DELETE SELECT", locks: "claim_call ROWLOCK", params: "queue_id list", gives: change},
 
-	// Give back and renew: the lock first, the fence in a later statement (S13).
+	// Unclaim and Renew lock first and check the fence in a later statement (S13).
 	"held_lock": {does: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", gives: rows},
 	"held_wait": {does: "SELECT", locks: "message UPDLOCK ROWLOCK", params: "list", gives: rows},
 	"give_back": {does: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", gives: change, fenced: true},
@@ -118,7 +115,7 @@ var wants = map[string]want{
 	"renewed":   {does: "SELECT", locks: "message", params: "list", gives: rows},
 	"look":      {does: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list", gives: rows},
 
-	// Queues. queue_turn is the lock under which a queue is made.
+	// Queues. A row lock serializes queue creation.
 	"queue_turn":      {does: "SELECT", locks: "count_turn UPDLOCK ROWLOCK", gives: rows},
 	"queue_count":     {does: "SELECT", locks: "queue", gives: rows},
 	"queue_insert":    {does: "INSERT SELECT", locks: "queue", params: "name paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages", gives: change},
@@ -129,8 +126,7 @@ var wants = map[string]want{
 	"queue_update":    {does: "UPDATE SELECT", locks: "queue", params: "queue_id paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages", gives: change},
 	"queue_pause":     {does: "UPDATE SELECT", locks: "queue", params: "queue_id paused", gives: change},
 
-	// One message, and lists: what is committed. A list looks for the bounds of its pages past
-	// the locks of others, at ids alone.
+	// GetMessage and ListMessages read committed data. Only page boundaries use NOLOCK.
 	"message_live":         {does: byVersions, locks: "databases, ordering_key NOLOCK, message", params: "id queue_id payload", gives: rows},
 	"message_completed":    {does: byVersions, locks: "databases, completed, queue", params: "id queue_id payload", gives: rows},
 	"message_dead":         {does: byVersions, locks: "databases, dead, queue", params: "id queue_id payload", gives: rows},
@@ -147,13 +143,13 @@ var wants = map[string]want{
 	"ids_live": {
 		does: "SELECT", params: "queue_id limit", gives: rows,
 		locks:   "message NOLOCK INDEX(MESSAGE_READY), message NOLOCK INDEX(MESSAGE_DELAYED), message NOLOCK INDEX(MESSAGE_PARKED)",
-		because: map[string]string{"hints": pageBounds, "order": "whichever: where there are more, none of them is used"},
+		because: map[string]string{"hints": pageBounds, "order": "the result is discarded if it reaches the limit"},
 	},
 	"ids_completed": {does: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_FINISH)", params: "queue_id limit", gives: rows, because: map[string]string{"hints": pageBounds}},
 	"ids_marked":    {does: "SELECT", locks: "marked READPAST READCOMMITTEDLOCK ROWLOCK", params: "queue_id limit", gives: rows},
 
-	// Counts: past the locks of others, since whoever counts 20,000 rows would wait for some
-	// all the time, and hold up others.
+	// Counts use NOLOCK, because a locking scan of 20,000 rows would constantly conflict with
+	// writers.
 	"count_live":            {does: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "after limit now", gives: rows, because: map[string]string{"hints": counts}},
 	"count_live_queue":      {does: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_READY), message NOLOCK INDEX(MESSAGE_DELAYED), message NOLOCK INDEX(MESSAGE_PARKED)", params: "queue_id now", gives: rows, because: map[string]string{"hints": counts}},
 	"count_completed":       {does: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_FINISH), queue NOLOCK", params: "after limit", gives: rows, because: map[string]string{"hints": counts}},
@@ -164,12 +160,11 @@ var wants = map[string]want{
 	"stats_get":             {does: "SELECT", locks: "queue, queue_stats", params: "queue_id", gives: rows},
 	"stats_insert":          {does: "INSERT SELECT", locks: "queue_stats, queue_stats", params: "list as_of", gives: change},
 	"stats_update":          {does: "UPDATE SELECT", locks: "queue_stats ROWLOCK", params: "list as_of idle_time", gives: change},
-	// The turn to count is one row, taken and ended by one UPDATE each.
+	// One row elects the replica that counts. It is acquired and released with one UPDATE each.
 	"turn_take": {does: "UPDATE SELECT", locks: "count_turn", params: "holder", gives: change},
 	"turn_done": {does: "UPDATE SELECT", locks: "count_turn", params: "holder rest_us", gives: change},
 
-	// Retention: found and locked where nobody has them, the idempotency keys that name them
-	// too, then deleted (D6). What is oldest only says where to begin.
+	// Retention locks messages and their idempotency keys without waiting, then deletes them (D6).
 	"retain_turn":      {does: "SELECT", locks: "count_turn UPDLOCK READPAST ROWLOCK", gives: rows},
 	"retain_completed": {does: "SELECT", locks: "completed UPDLOCK READPAST ROWLOCK INDEX(COMPLETED_FINISH)", params: "queue_id from until limit", gives: rows},
 	"retain_dead":      {does: "SELECT", locks: "dead UPDLOCK READPAST ROWLOCK INDEX(DEAD_FINISH)", params: "queue_id from until limit", gives: rows},
@@ -190,30 +185,29 @@ var wants = map[string]want{
 	"retain_cancelled_oldest": {does: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id from", gives: rows, because: map[string]string{"hints": whereToBegin}},
 	"retain_history_oldest":   {does: "SELECT", locks: "settlement NOLOCK INDEX(SETTLEMENT_TIME)", params: "queue_id from", gives: rows, because: map[string]string{"hints": whereToBegin}},
 
-	// Claim calls go when they are old and none of their leases runs.
+	// Old claim_call rows are deleted once they have no live lease.
 	"maintain_calls": {does: "SELECT", locks: "claim_call READPAST READCOMMITTEDLOCK ROWLOCK INDEX(CLAIM_CALL_TIME)", params: "after_time after_queue_id until limit", gives: rows},
 	"maintain_held": {
 		does: "SELECT", locks: "message NOLOCK", params: "list", gives: rows,
-		because: map[string]string{"hints": "a lease of such a call ends and never begins, so one that is seen too long keeps the call a while"},
+		because: map[string]string{"hints": "an old call gains no new leases, so a stale read only delays deletion"},
 	},
 	"maintain_delete": {does: "DELETE SELECT", locks: "claim_call ROWLOCK", params: "list", gives: change},
 
-	// The sweep: what is over is found without waiting, and judged again under its lock by
-	// end_lock (C18, E7, S14).
+	// The sweep finds candidates without waiting and rechecks them under the row lock (C18, E7,
+	// S14).
 	"sweep_last":  {does: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "after rows", gives: rows, because: map[string]string{"hints": pageBounds}},
 	"sweep_page":  {does: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "after last now", gives: rows},
 	"sweep_named": {does: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list now", gives: rows},
 
-	// Messages that come in.
 	"message_insert": {
 		does: "INSERT", locks: "message", params: "list payloads", gives: rows,
 		because: map[string]string{
-			"go":    "it is run by insert of this package, which gives the two",
-			"alike": "MySQL has no list of bytes that big, so its rows are parameters of their own",
+			"go":    "this package's insert function runs it",
+			"alike": "MySQL binds each row's values as separate parameters",
 		},
 	},
 
-	// Limits: the row of claim_limit is the lock, so nothing else of them is locked.
+	// Queue limits. The claim_limit row lock protects all of a queue's limit state.
 	"limit_lock":   {does: "SELECT", locks: "claim_limit UPDLOCK ROWLOCK", params: "queue_id", gives: rows},
 	"limit_add":    {does: "INSERT SELECT", locks: "claim_limit UPDLOCK HOLDLOCK ROWLOCK, claim_limit", params: "queue_id in_flight", gives: change},
 	"limit_set":    {does: "UPDATE SELECT", locks: "claim_limit", params: "queue_id in_flight", gives: change},
@@ -221,36 +215,36 @@ var wants = map[string]want{
 	"limit_filled": {does: "UPDATE SELECT", locks: "claim_limit", params: "queue_id", gives: change},
 	"limit_leased": {
 		does: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_READY)", params: "queue_id", gives: rows,
-		because: map[string]string{"hints": "leases that are not committed yet have to be seen; one too many is removed again"},
+		because: map[string]string{"hints": "uncommitted leases must be counted; extra slots are removed later"},
 	},
 	"limit_slots": {
 		does: "SELECT", params: "queue_id", gives: rows,
 		locks:   "claim_slot, message READPAST READCOMMITTEDLOCK ROWLOCK, message NOLOCK, message READCOMMITTEDLOCK ROWLOCK",
-		because: map[string]string{"order": "TOP (1) of the one row of a primary key"},
+		because: map[string]string{"order": "a primary key lookup returns at most one row"},
 	},
 	"limit_over":     {does: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", gives: rows},
 	"limit_slot_add": {does: "INSERT SELECT", locks: "claim_slot", params: "queue_id list", gives: change},
 	"limit_slot_set": {does: "UPDATE SELECT", locks: "claim_slot ROWLOCK", params: "queue_id list", gives: change},
 	"limit_forget": {
 		does: "DELETE SELECT", locks: "claim_slot", params: "queue_id", gives: change,
-		because: map[string]string{"bounded": "as many as max_in_flight was, narrow rows that nobody else looks at under the lock of the limit; locks never escalate"},
+		because: map[string]string{"bounded": "at most max_in_flight rows, protected by the claim_limit lock; lock escalation is disabled"},
 	},
 
-	// What an operator does. He looks for messages without waiting; who moves them looks again
-	// under the lock. A message stays whose idempotency key somebody else has.
+	// Redrive and Purge find candidates without waiting and recheck them under the lock. Purge
+	// skips a message whose idempotency key is locked.
 	"pick_page_completed": {does: "SELECT", locks: "completed NOLOCK", params: "after look", gives: rows, because: map[string]string{"hints": judgedAgain}},
 	"pick_page_dead":      {does: "SELECT", locks: "dead NOLOCK INDEX(DEAD_QUEUE)", params: "queue_id after look", gives: rows, because: map[string]string{"hints": judgedAgain}},
 	"pick_page_pending":   {does: "SELECT", locks: "message NOLOCK", params: "after look", gives: rows, because: map[string]string{"hints": judgedAgain}},
 	"pick_completed":      {does: "SELECT", locks: "completed READPAST READCOMMITTEDLOCK ROWLOCK, queue NOLOCK", params: "queue_id list " + meant, gives: rows},
 	"pick_dead": {
 		does: "SELECT", locks: "ordering_key NOLOCK, dead READPAST READCOMMITTEDLOCK ROWLOCK, queue NOLOCK", params: "queue_id list " + meant, gives: rows,
-		because: map[string]string{"hints": "whether a key waits behind it says only which keys are locked; without the lock it is left"},
+		because: map[string]string{"hints": "the read only selects keys to lock; a message is skipped if its key was not locked"},
 	},
 	"pick_pending": {does: "SELECT", locks: "ordering_key NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK, ordering_key", params: "queue_id list " + meant, gives: rows},
 	"redrive_lock": {does: "SELECT", locks: "dead UPDLOCK READPAST ROWLOCK", params: "queue_id list", gives: rows},
 	"redrive_copy": {
 		does: "SETIDENTITYINSERT INSERT SELECT SETIDENTITYINSERT", locks: "dead, queue NOLOCK, message", params: "list max_attempts now", gives: change,
-		because: map[string]string{"no surprise": "a message comes back with the id that it had", "count": "the setting is taken back behind it"},
+		because: map[string]string{"constructs": "IDENTITY_INSERT restores the original id", "count": "IDENTITY_INSERT is turned off after the count"},
 	},
 	"dead_delete":            {does: "DELETE SELECT", locks: "dead ROWLOCK", params: "queue_id list", gives: change},
 	"purge_completed_lock":   {does: "SELECT", locks: "completed UPDLOCK READPAST ROWLOCK", params: "queue_id list", gives: rows},
@@ -262,7 +256,7 @@ var wants = map[string]want{
 	"purge_keys_lock":        {does: "SELECT", locks: "idempotency_key UPDLOCK READPAST ROWLOCK", params: "list", gives: rows},
 	"purge_keys_left": {
 		does: "SELECT", locks: "idempotency_key NOLOCK", params: "list", gives: rows,
-		because: map[string]string{"hints": "a key that somebody writes may name the message still, so the message stays"},
+		because: map[string]string{"hints": "a key that is being written may still refer to the message, which is therefore kept"},
 	},
 	"purge_keys_delete": {does: "DELETE SELECT", locks: "idempotency_key ROWLOCK", params: "list", gives: change},
 	"explain_message": {
@@ -272,15 +266,14 @@ var wants = map[string]want{
 	"explain_ahead": {
 		does: "SELECT", params: "id now queue_id ready_time urgency", gives: rows,
 		locks:   "message NOLOCK INDEX(MESSAGE_READY), message NOLOCK INDEX(MESSAGE_READY), message NOLOCK INDEX(MESSAGE_DELAYED)",
-		because: map[string]string{"hints": forPeople, "order": "whichever: no more than so many are counted"},
+		because: map[string]string{"hints": forPeople, "order": "TOP only caps a count"},
 	},
 	"explain_limit": {
 		does: "SELECT", locks: "claim_slot NOLOCK, message NOLOCK, claim_limit NOLOCK", params: "now queue_id", gives: rows,
 		because: map[string]string{"hints": forPeople},
 	},
 
-	// Transactions of others (E12). What is not committed yet is passed over; rows and marks are
-	// taken where no other server is at them.
+	// Client transactions (E12). Uncommitted rows and rows locked by another replica are skipped.
 	"own_incoming":        {does: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK INDEX(INCOMING_ID)", params: "from look", gives: rows},
 	"own_keyed":           {does: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK INDEX(INCOMING_ID)", params: "from last", gives: rows},
 	"own_incoming_first":  {does: "SELECT", locks: "incoming UPDLOCK ROWLOCK NOWAIT INDEX(INCOMING_ID)", params: "from", gives: rows},
@@ -302,17 +295,17 @@ var wants = map[string]want{
 }
 
 const (
-	// meant are the parameters by which lists, redrive and purge choose messages.
+	// filterParams lists the filter parameters of ListMessages, Redrive and Purge.
 	meant = "states dead_reasons ordering_key reason_codes error_contains worker_id min_create_time max_create_time"
 
-	// byVersions reads at SNAPSHOT where the database has it, so that a transaction of somebody
-	// else that is open for long keeps nobody waiting.
+	// snapshotRead is a read that uses SNAPSHOT isolation if available, so that it does not wait
+	// for long transactions.
 	byVersions = "IF SETTRANSACTIONISOLATIONLEVEL SELECT SETTRANSACTIONISOLATIONLEVEL"
 
-	judgedAgain  = "what is found is judged again, and locked before anything is done to it"
-	forPeople    = "an answer for people, who ask again"
-	lockedNext   = "what it finds is locked and looked at again before anything is deleted"
-	whereToBegin = "a hint for the next call, which looks from the start once an hour"
-	counts       = "counts are told with their time and may miss, or see, what is being committed right then"
-	pageBounds   = "where a page ends is nobody's promise: ids never change, and a row more or less makes a page longer or shorter"
+	judgedAgain  = "candidates are rechecked and locked before they are modified"
+	forPeople    = "diagnostic output may be approximate"
+	lockedNext   = "results are locked and rechecked before deletion"
+	whereToBegin = "only a cursor for the next call; a full scan runs hourly"
+	counts       = "counts are approximate and may include uncommitted rows"
+	pageBounds   = "ids are immutable, and a dirty read only changes the page size"
 )

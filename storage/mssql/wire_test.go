@@ -16,8 +16,7 @@ import (
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
-// script answers what Open asks, as a database does that can be worked with, and hands
-// everything else to fn.
+// script passes Open's startup checks and delegates other requests to fn.
 func script(fn func(r faketds.Request) faketds.Answer) func(faketds.Request) faketds.Answer {
 	return func(r faketds.Request) faketds.Answer {
 		switch {
@@ -45,12 +44,12 @@ func rows(columns []string, rows ...[]any) faketds.Answer {
 	return faketds.Answer{Sets: []faketds.Set{faketds.Rows(columns, rows...)}}
 }
 
-// failing is an error after which XACT_ABORT has rolled back.
+// failing returns an error response that rolls back the transaction, as XACT_ABORT does.
 func failing(number int32, message string) faketds.Answer {
 	return faketds.Answer{Error: faketds.Error{Number: number, State: 1, Message: message}, RolledBack: true}
 }
 
-// open opens a store on a fake, and forgets what Open asked.
+// open opens a store on a fake server and clears the recorded startup requests.
 func open(t *testing.T, fn func(r faketds.Request) faketds.Answer) (*sqlengine.Store, *faketds.Server) {
 	t.Helper()
 	s := faketds.Start(t, script(fn))
@@ -61,7 +60,7 @@ func open(t *testing.T, fn func(r faketds.Request) faketds.Answer) (*sqlengine.S
 	return store, s
 }
 
-// soon fails the test where fn hangs: the driver may ignore a ctx when it does.
+// mustNotHang fails the test if fn does not return. A hung driver may ignore its context.
 func soon(t *testing.T, fn func()) {
 	t.Helper()
 	done := make(chan struct{})
@@ -72,7 +71,7 @@ func soon(t *testing.T, fn func()) {
 	select {
 	case <-done:
 	case <-time.After(30 * time.Second):
-		t.Fatal("hangs")
+		t.Fatal("call did not return within 30s")
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// server is what a database says of itself.
+// serverInfo holds the version and settings that the database reports.
 type server struct {
 	version   string
 	mariadb   bool
@@ -96,7 +96,7 @@ func (s server) collation() string {
 	return "utf8mb4_0900_bin"
 }
 
-// floor refuses a version that lacks what the statements need.
+// checkVersion rejects versions that are too old.
 func (s server) floor() error {
 	least, name := floorMySQL, "MySQL"
 	if s.mariadb {
@@ -130,7 +130,7 @@ func numbers(version string) (out [3]int) {
 	return out
 }
 
-// judgement is what follows from the settings of a database that can be worked with.
+// checkResult describes a database that passed checkServer.
 type judgement struct {
 	// unsafe names the settings by which the database may lose what it acknowledged (D9).
 	unsafe     string

@@ -46,7 +46,7 @@ const (
 // infinity is the lease end of a message that is settling.
 const infinity = "9999-12-31 23:59:59"
 
-// database is a database of a test, with sessions of the test itself on it.
+// database is a test database with a store and a separate connection pool for the test.
 type database struct {
 	url    string
 	name   string
@@ -203,7 +203,7 @@ func (d *database) row(t testing.TB, ref storage.Ref) map[string]string {
 	return rows[0]
 }
 
-// dump is the content of all tables but for the versions and the clock.
+// dump returns the contents of all tables except the schema versions and the test clock.
 func (d *database) dump(t testing.TB) string {
 	t.Helper()
 	var out []string
@@ -263,10 +263,10 @@ func changed(res sql.Result, err error) (int64, error) {
 	return res.RowsAffected()
 }
 
-// hold locks a row in another session until release is called.
+// lockRow locks a message row in another session until the returned function is called.
 func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
-	end := d.transaction(t, "there is no row to hold", func(ctx context.Context, conn *sql.Conn) (n int64, err error) {
+	end := d.transaction(t, "row to lock not found", func(ctx context.Context, conn *sql.Conn) (n int64, err error) {
 		switch how {
 		case storagetest.LockAndUpdate:
 			return changed(conn.ExecContext(ctx, "UPDATE message SET wire_bytes = wire_bytes WHERE queue_id = ? AND id = ?",
@@ -285,10 +285,11 @@ func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind)
 	}
 }
 
-// holdClaim claims a message in another session until end is called.
+// beginClaim claims a message in a transaction that stays open until the returned function is
+// called.
 func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 	t.Helper()
-	return d.transaction(t, "there is no row to claim", func(ctx context.Context, conn *sql.Conn) (int64, error) {
+	return d.transaction(t, "row to claim not found", func(ctx context.Context, conn *sql.Conn) (int64, error) {
 		return changed(conn.ExecContext(ctx, `UPDATE message SET state = 1, token = ?, lease_end = ?, lease_us = 1000000, claim_time = ?,
 			worker_id = 'other', attempt = attempt + 1 WHERE queue_id = ? AND id = ? AND state = 0 AND place = 0`,
 			token[:], leaseEnd, leaseEnd, ref.QueueID, ref.Position/2))
@@ -298,7 +299,7 @@ func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token,
 // holdKey inserts an idempotency key with its message, as an enqueue does.
 func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
 	t.Helper()
-	return d.transaction(t, "there is a key already", func(ctx context.Context, conn *sql.Conn) (int64, error) {
+	return d.transaction(t, "idempotency key not inserted", func(ctx context.Context, conn *sql.Conn) (int64, error) {
 		// The message is delayed, so that no claim of the test meets it.
 		res, err := conn.ExecContext(ctx, `INSERT INTO message (queue_id, place, urgency, ready_time, create_time, max_attempts, payload_bytes,
 			wire_bytes, content_type, idempotency_key, payload) VALUES (?, 1, 0, '2999-01-01', SYSDATE(6), 20, 0, 0, '', ?, '')`, queueID, key)
@@ -314,7 +315,7 @@ func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
 	})
 }
 
-// sever breaks all connections of the stores, and waits until they are gone.
+// disconnect kills all store connections and waits for them to end.
 func (d *database) sever(t testing.TB) {
 	t.Helper()
 	ctx := context.Background()
@@ -334,11 +335,11 @@ func (d *database) sever(t testing.TB) {
 	}
 	killed := others()
 	for _, id := range killed {
-		_, _ = d.db.ExecContext(ctx, "KILL ?", id) // It may have gone by itself.
+		_, _ = d.db.ExecContext(ctx, "KILL ?", id) // The session may already have ended.
 	}
 	require.Eventually(t, func() bool {
 		return !slices.ContainsFunc(others(), func(id int64) bool { return slices.Contains(killed, id) })
-	}, soon, pollEvery, "the connections end")
+	}, soon, pollEvery, "killed connections are still open")
 }
 
 // waiting counts the sessions in the database that wait for a lock of a row; other tests may use

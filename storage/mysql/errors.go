@@ -84,7 +84,7 @@ func number(err error) int {
 	return 0
 }
 
-// meaning implements sqlengine.Errors.
+// classifier implements sqlengine.Errors.
 type meaning struct{}
 
 // RolledBack implements sqlengine.Errors. It names what proves that the transaction left
@@ -191,8 +191,7 @@ func (e *databaseError) Error() string {
 	return text
 }
 
-// Advice is what an operator can do about it, empty where nothing is known. It is part of the
-// text already.
+// Advice returns the remedy that Error includes in its message, or "" if there is none.
 func (e *databaseError) Advice() string {
 	switch int(e.answer.Number) {
 	case errDatabaseDenied:
@@ -248,8 +247,7 @@ func connectCause(err error) error {
 	return sqlengine.ConnectCause(err, "check ca and server-name of the URL, or the host in it: see docs/guides/deploy.md")
 }
 
-// explain puts the sentinel of package storage in front of an error of Open and Migrate,
-// which run outside a store.
+// wrapError wraps an error from Open or Migrate in the matching storage sentinel.
 func explain(what string, err error) error {
 	m := meaning{}
 	switch {

@@ -20,7 +20,7 @@ import (
 //go:embed migrations/*.sql
 var migrationFiles embed.FS
 
-// schemaVersion is the only version that this build works with. D7.
+// schemaVersion is the only schema version that this build supports (D7).
 const schemaVersion = 1
 
 // versionTable is where goose keeps the versions. Its name tells a database of ours from

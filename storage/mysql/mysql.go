@@ -17,7 +17,7 @@ import (
 //go:embed queries
 var queries embed.FS
 
-// clockExpr is the clock of the database; see the package comment.
+// clockExpr reads the database clock; see the package documentation.
 const clockExpr = "SYSDATE(6)"
 
 // ownClockExpr is the clock of the procedures that others call (E12), in a session whose time
@@ -29,17 +29,17 @@ const defaultMaxConns = 10
 
 var plainName = regexp.MustCompile(`^[A-Za-z0-9_]+$`)
 
-// Config says how to open a store.
+// Config configures Open and Migrate.
 type Config struct {
 	// URL of the database, mysql:// or mariadb://.
 	URL string
-	// MaxConns bounds the pool; 0 takes 10.
+	// MaxConns is the maximum size of the connection pool. The default is 10.
 	MaxConns int
-	// AllowUnsafeDurability starts although the database may lose what it acknowledged. D9.
+	// AllowUnsafeDurability accepts database settings that can lose acknowledged writes (D9).
 	AllowUnsafeDurability bool
-	// Migrate brings the schema up to date before the store opens.
+	// Migrate makes Open apply pending migrations first.
 	Migrate bool
-	// Logger gets what no caller can be told; nil discards it.
+	// Logger receives warnings and background errors. If nil, they are discarded.
 	Logger *slog.Logger
 	// ClockExpr replaces the clock expression in every statement. For tests alone: a
 	// process that serves a queue with another clock than its neighbours breaks leases.
@@ -62,8 +62,7 @@ func (c Config) log() *slog.Logger {
 	return c.Logger
 }
 
-// Open connects, checks what the contract wants of the database (version, settings, D7,
-// D9), and returns the store.
+// Open connects to the database and checks its version, settings, schema (D7) and durability (D9).
 func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
@@ -129,7 +128,7 @@ func maxPayload(maxPacket int) int64 {
 	return int64(maxPacket-beside) / 2
 }
 
-// engine is what this package brings to rowlock.
+// engine returns this package's dialect for sqlengine.
 func engine(c Config, database string) *sqlengine.Engine {
 	now := clockExpr
 	if c.ClockExpr != "" {
@@ -156,7 +155,7 @@ func engine(c Config, database string) *sqlengine.Engine {
 	}
 }
 
-// readVersion reads the version of the schema.
+// readVersion returns the schema version, or storage.ErrNoSchema.
 func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err error) {
 	rows, err := q.QueryContext(ctx, "SELECT COALESCE(MAX(version_id), 0) FROM "+versionTable)
 	if number(err) == errNoSuchTable {
@@ -174,7 +173,7 @@ func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err e
 	return version, rows.Err()
 }
 
-// single reads one row outside the store.
+// queryRow runs a query and scans its single row.
 func single(ctx context.Context, conn *sql.Conn, text string, args []any, dest ...any) error {
 	return conn.QueryRowContext(ctx, text, args...).Scan(dest...)
 }

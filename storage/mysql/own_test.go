@@ -88,7 +88,7 @@ func (d *database) ownSessions(t testing.TB) *storagetest.ClientSessions {
 	}
 }
 
-// ownSession is a session of a worker that shares the database.
+// clientSession is an application's open transaction.
 type ownSession struct{ conn *sql.Conn }
 
 func (s *ownSession) Query(text string, args ...any) ([][]string, error) {

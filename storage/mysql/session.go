@@ -40,7 +40,7 @@ const (
 	// maxIdle is well below wait_timeout, so that the pool closes a connection before the
 	// server does.
 	maxIdle = 30 * time.Second
-	// maxLife moves connections on to where a name leads by now.
+	// maxLife recycles connections so that they follow DNS changes.
 	maxLife = 30 * time.Minute
 	// connectTimeout bounds one attempt to connect, log in and set the session up.
 	connectTimeout = 5 * time.Second

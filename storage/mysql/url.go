@@ -22,15 +22,14 @@ type target struct {
 	oneWriter bool
 }
 
-// errURL says no more than that, since the text of a URL can hold a password.
+// errURL omits the URL and the parser's error, which could contain a password.
 var errURL = errors.New("mysql: the URL cannot be parsed (want mysql://user:password@host:port/database, " +
-	"where special characters of a name or a password are percent-encoded: %25 is %, %40 is @, %2F is /, %23 is #, %20 is a space)")
+	"special characters in the user name and password must be percent-encoded (%25 is %, %40 is @, %2F is /, %23 is #, %20 is a space)")
 
 // parameters are those that a URL may have.
 var parameters = []string{"tls", "ca", "cert", "key", "server-name", "socket", "cluster"}
 
-// CheckURL tells whether a URL can be opened, as far as its text tells. The error holds no
-// secrets.
+// CheckURL validates a URL without connecting. The error never contains credentials.
 func CheckURL(raw string) error {
 	_, err := parseURL(raw)
 	return err

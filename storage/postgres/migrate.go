@@ -16,10 +16,10 @@ import (
 //go:embed migrations/*.sql
 var migrationFiles embed.FS
 
-// schemaVersion is the only version that this build works with. D7.
+// schemaVersion is the only schema version that this build supports (D7).
 const schemaVersion = 1
 
-// versionTable is where goose keeps the versions.
+// versionTable records the migrations that goose has applied.
 const versionTable = "queuebox.goose_db_version"
 
 // migrateLock serializes migrations of one database. The number means nothing.

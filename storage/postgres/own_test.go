@@ -21,7 +21,7 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// own gives the suite sessions outside the store.
+// clientSessions provides the sessions in which the conformance suite runs client transactions.
 func (d *database) own() *storagetest.ClientSessions {
 	sqlstate := func(err error, codes ...string) bool {
 		pg, ok := errors.AsType[*pgconn.PgError](err)
@@ -52,7 +52,7 @@ func (d *database) own() *storagetest.ClientSessions {
 	}
 }
 
-// ownSession is a session of a worker that shares the database.
+// clientSession is an application's open transaction.
 type ownSession struct {
 	conn *pgx.Conn
 	tx   pgx.Tx
@@ -92,7 +92,7 @@ func (s *ownSession) Rollback() error {
 	return s.tx.Rollback(context.Background())
 }
 
-// Kill breaks the connection without a word to the database.
+// Kill closes the connection without ending the transaction.
 func (s *ownSession) Kill() { _ = s.conn.PgConn().Conn().Close() }
 
 // statement gives a statement of the own transaction for a queue.

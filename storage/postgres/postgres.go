@@ -23,18 +23,18 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/slowlane"
 )
 
-// Config says how to open a store.
+// Config configures Open and Migrate.
 type Config struct {
 	// URL of the database, postgres:// or postgresql://. The parameter
 	// pooler=transaction says that a transaction-mode pooler stands in front of it.
 	URL string
 	// ListenURL is a direct address for LISTEN, beside a pooler; empty takes URL.
 	ListenURL string
-	// MaxConns bounds the pool; 0 takes 10.
+	// MaxConns is the maximum size of the connection pool. The default is 10.
 	MaxConns int
-	// AllowUnsafeDurability starts although the database may lose what it acknowledged. D9.
+	// AllowUnsafeDurability accepts database settings that can lose acknowledged writes (D9).
 	AllowUnsafeDurability bool
-	// Migrate brings the schema up to date before the store opens.
+	// Migrate makes Open apply pending migrations first.
 	Migrate bool
 	// Logger, where set, hears of what goes on without a caller: lost notification
 	// connections, partitions that could not be made.

@@ -136,7 +136,7 @@ func (d *database) dump(t testing.TB) string {
 	return strings.Join(rows, "\n")
 }
 
-// hold locks a row in another session until release is called.
+// lockRow locks a message row in another session until the returned function is called.
 func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
 	sql := "SELECT 1 FROM queuebox.message WHERE queue_id = $1 AND position = $2 FOR UPDATE"
@@ -152,7 +152,7 @@ func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind)
 	require.NoError(t, err)
 	tag, err := tx.Exec(ctx, sql, ref.QueueID, ref.Position)
 	require.NoError(t, err)
-	require.EqualValues(t, 1, tag.RowsAffected(), "there is no row to hold")
+	require.EqualValues(t, 1, tag.RowsAffected(), "row to lock not found")
 	return func() {
 		t.Helper()
 		require.NoError(t, tx.Commit(ctx))
@@ -160,7 +160,8 @@ func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind)
 	}
 }
 
-// holdClaim claims a message in another session until end is called.
+// beginClaim claims a message in a transaction that stays open until the returned function is
+// called.
 func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 	t.Helper()
 	conn := d.connect(t)
@@ -171,7 +172,7 @@ func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token,
 		worker_id = 'other', attempt = attempt + 1 WHERE queue_id = $1 AND position = $2 AND state = 0 AND place = 0`,
 		ref.QueueID, ref.Position, [16]byte(token), leaseEnd)
 	require.NoError(t, err)
-	require.EqualValues(t, 1, tag.RowsAffected(), "there is no row to claim")
+	require.EqualValues(t, 1, tag.RowsAffected(), "row to claim not found")
 	return func(commit bool) {
 		t.Helper()
 		if commit {
@@ -209,7 +210,7 @@ func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
 	}
 }
 
-// sever breaks all connections of the stores, and waits until they are gone.
+// disconnect kills all store connections and waits for them to end.
 func (d *database) sever(t testing.TB) {
 	t.Helper()
 	d.lines(t, `SELECT pg_terminate_backend(pid, 5000)::text FROM pg_stat_activity

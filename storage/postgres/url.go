@@ -28,12 +28,11 @@ type target struct {
 	pooled bool
 }
 
-// errURL says no more than that, since the text of a URL can hold a password.
+// errURL omits the URL and the parser's error, which could contain a password.
 var errURL = errors.New("postgres: the URL cannot be parsed (want postgres://user:password@host:port/database, " +
 	"where special characters of a name or a password are percent-encoded: %25 is %, %40 is @, %2F is /)")
 
-// CheckURL tells whether a URL can be opened, as far as its text tells. The error holds no
-// secrets.
+// CheckURL validates a URL without connecting. The error never contains credentials.
 func CheckURL(raw string) error {
 	_, err := parseURL(raw)
 	return err

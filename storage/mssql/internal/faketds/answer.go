@@ -7,52 +7,52 @@ import (
 	"time"
 )
 
-// Answer is what the server does.
+// Response scripts how the server handles one request. The zero value succeeds with no rows.
 type Answer struct {
-	// Sets are the results, in their order.
+	// Sets holds the result sets, in order.
 	Sets []Set
-	// Error, where its number is set, stands after the rows of Sets and before More.
+	// Error is sent after Sets if its Number is nonzero.
 	Error Error
-	// More are the results that follow the error, as they do without XACT_ABORT.
+	// More holds result sets sent after Error, as happens without XACT_ABORT.
 	More []Set
 	// Return is the return code of a procedure.
 	Return int32
-	// RolledBack: the server ends the transaction, as XACT_ABORT does.
+	// RolledBack makes the server roll back the transaction, as XACT_ABORT does.
 	RolledBack bool
-	// Hold keeps the answer back until it is closed or the request is cancelled.
+	// Hold delays the response until the channel is closed or the request is cancelled.
 	Hold <-chan struct{}
-	// Deaf: a cancel is not confirmed.
+	// IgnoreCancel suppresses the acknowledgment of a cancellation.
 	Deaf bool
-	// Drop cuts the connection off instead of answering, after what was asked is done or not.
+	// Drop closes the connection instead of responding.
 	Drop bool
 }
 
-// Set is a result: columns and rows. Values are int64, int32, bool, string, []byte, GUID,
-// time.Time, float64 or nil; the first row that has none tells the type of a column.
+// Set is a result set. Values may be int64, int32, bool, string, []byte, GUID, time.Time, float64
+// or nil. A column's type is that of its first non-nil value.
 type Set struct {
 	Columns []string
 	Rows    [][]any
-	// Kinds has a value for each column whose rows are all nil, or where there are none.
+	// Kinds holds sample values that set the types of columns with no non-nil value.
 	Kinds []any
 }
 
-// Rows makes a result of a row.
+// Rows builds a result set.
 func Rows(columns []string, rows ...[]any) Set { return Set{Columns: columns, Rows: rows} }
 
-// GUID is a uniqueidentifier as it stands on the wire.
+// GUID is a uniqueidentifier in wire byte order.
 type GUID [16]byte
 
-// Error is an error of the database.
+// Error is a SQL Server error.
 type Error struct {
 	Number  int32
 	State   byte
-	Class   byte // 16 where it is not set
+	Class   byte // defaults to 16
 	Message string
 	// Fatal ends the session.
 	Fatal bool
 }
 
-// The tokens, and what stands in DONE.
+// TDS token types, DONE status flags and ENVCHANGE types.
 const (
 	tokenReturnStatus = 0x79
 	tokenColumns      = 0x81
@@ -81,7 +81,7 @@ func done(token byte, status uint16, count int) []byte {
 	return binary.LittleEndian.AppendUint64(out, uint64(count))
 }
 
-// transaction tells that one has begun or ended.
+// transaction encodes the ENVCHANGE token for the start or end of a transaction.
 func transaction(kind byte, id uint64) []byte {
 	var old, now []byte
 	raw := binary.LittleEndian.AppendUint64([]byte{8}, id)
@@ -101,7 +101,7 @@ func (c *connection) confirm() error {
 	return c.write(done(tokenDone, doneAttention, 0))
 }
 
-// reply sends an answer, or what follows from a cancel.
+// reply sends the response, or acknowledges a cancellation that arrives while it is delayed.
 func (c *connection) reply(r Request, a Answer) error {
 	if a.Hold != nil {
 		select {
@@ -111,7 +111,7 @@ func (c *connection) reply(r Request, a Answer) error {
 				return c.failed
 			}
 			if m.kind != packetAttention {
-				return fmt.Errorf("a message of type %d while a request runs", m.kind)
+				return fmt.Errorf("unexpected message of type %d during a request", m.kind)
 			}
 			if a.Deaf {
 				c.mu.Lock()
@@ -298,10 +298,10 @@ func encode(kind, v any) []byte {
 	case string:
 		return partly(ucs2(v))
 	}
-	panic(fmt.Sprintf("a value of type %T", v))
+	panic(fmt.Sprintf("unsupported value type %T", v))
 }
 
-// partly is how values of (max) types are written.
+// encodePLP encodes a value of a (max) type in the partially length-prefixed format.
 func partly(raw []byte) []byte {
 	out := binary.LittleEndian.AppendUint64(nil, uint64(len(raw)))
 	if len(raw) > 0 {
@@ -310,7 +310,8 @@ func partly(raw []byte) []byte {
 	return binary.LittleEndian.AppendUint32(out, 0)
 }
 
-// dateTime2 writes a datetime2(6): microseconds of the day in 5 bytes, days since year 1 in 3.
+// dateTime2 encodes a datetime2(6): 5 bytes of microseconds since midnight and 3 bytes of days
+// since year 1.
 func dateTime2(t time.Time) []byte {
 	t = t.UTC()
 	midnight := time.Date(t.Year(), t.Month(), t.Day(), 0, 0, 0, 0, time.UTC)

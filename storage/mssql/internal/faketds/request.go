@@ -9,16 +9,16 @@ import (
 // Param is a parameter of an RPC.
 type Param struct {
 	Name string
-	// Type is that on the wire, such as bigint, nvarchar(4), varbinary(max).
+	// Type is the wire type, such as bigint, nvarchar(4) or varbinary(max).
 	Type string
-	// Value is int64, float64, bool, string or []byte as it stood on the wire, nil for NULL.
+	// Value is an int64, bool, string or raw []byte, or nil for NULL.
 	Value any
 }
 
-// ExecuteSQL is sp_executesql, as the driver calls it by itself.
+// ExecuteSQL is the Procedure of a request that calls sp_executesql by its numeric id.
 const ExecuteSQL = "procedure 10"
 
-// The types that the driver sends.
+// TDS data types that the driver sends.
 const (
 	typeNull      = 0x1f
 	typeGUID      = 0x24
@@ -31,7 +31,7 @@ const (
 	typeNVarChar  = 0xe7
 )
 
-// scanner reads what the driver sent. After the first mistake it reads zeros.
+// scanner decodes a request. After the first error it returns zeros.
 type scanner struct {
 	data []byte
 	err  error
@@ -60,7 +60,7 @@ func parse(m message) (Request, error) {
 	switch m.kind {
 	case packetLogin:
 		r.Kind = Login
-		// The database stands in the ninth pair of offset and length, which begin at 36.
+		// The offset/length table starts at byte 36. Its ninth entry is the database name.
 		at := s.data[36+8*4:]
 		offset, length := int(binary.LittleEndian.Uint16(at)), int(binary.LittleEndian.Uint16(at[2:]))
 		r.Text = fromUCS2(s.data[offset : offset+2*length])
@@ -86,10 +86,10 @@ func parse(m message) (Request, error) {
 	case packetRPC:
 		return parseRPC(s, r)
 	}
-	return r, fmt.Errorf("a message of type %d", m.kind)
+	return r, fmt.Errorf("unsupported message type %d", m.kind)
 }
 
-// headers reads ALL_HEADERS: the one that is always there tells the transaction.
+// headers reads ALL_HEADERS and returns the transaction descriptor.
 func headers(s *scanner) uint64 {
 	all := &scanner{data: s.take(int(s.long()) - 4)}
 	all.take(4 + 2)
@@ -124,7 +124,7 @@ func parseRPC(s *scanner, r Request) (Request, error) {
 	if r.Procedure != "sp_executesql" && r.Procedure != ExecuteSQL {
 		return r, nil
 	}
-	// The first two have no names: the text and the declarations.
+	// The first two parameters are unnamed: the SQL text and the parameter declarations.
 	for i, into := range []*string{&r.Text, &r.Declared} {
 		if len(r.Params) == 0 || r.Params[0].Name != "" {
 			break
@@ -193,13 +193,13 @@ func value(s *scanner) (string, any) {
 		return sized("nvarchar", int(size), 2), nil
 	default:
 		if s.err == nil {
-			s.err = fmt.Errorf("a parameter of type %#x", kind)
+			s.err = fmt.Errorf("unsupported parameter type %#x", kind)
 		}
 		return "", nil
 	}
 }
 
-// short reads a value of a type of a fixed length, where none at all is NULL.
+// readFixed reads a value with a one-byte length. A length of zero means NULL.
 func short(s *scanner) any {
 	if raw := s.take(int(s.byte())); len(raw) > 0 {
 		return raw
@@ -207,7 +207,7 @@ func short(s *scanner) any {
 	return nil
 }
 
-// long reads a value of a type that may be (max), nil for NULL.
+// readVariable reads a variable-length value, possibly of a (max) type. It returns nil for NULL.
 func long(s *scanner, size uint16) []byte {
 	if size != 0xffff {
 		if n := s.short(); n != 0xffff {
@@ -227,7 +227,7 @@ func long(s *scanner, size uint16) []byte {
 		out = append(out, s.take(int(n))...)
 	}
 	if s.err == nil {
-		s.err = errors.New("a value without end")
+		s.err = errors.New("unterminated value")
 	}
 	return out
 }

@@ -1,7 +1,6 @@
-// Package faketds is a server that speaks TDS, the protocol of SQL Server, well enough for
-// the driver to work with it for real: it logs in, runs batches, procedures and transactions, and
-// is cancelled. It knows no SQL. A test scripts what is answered and reads what was sent. It is
-// for tests only.
+// Package faketds is a test server for TDS, the SQL Server protocol. It supports logins, batches,
+// procedure calls, transactions and cancellation with the real driver. It does not interpret SQL:
+// tests script the responses and inspect the requests.
 package faketds
 
 import (
@@ -16,10 +15,10 @@ import (
 	"unicode/utf16"
 )
 
-// Kind is what a request is.
+// Kind is the type of a request.
 type Kind string
 
-// The kinds.
+// Request kinds.
 const (
 	Login    Kind = "login"
 	Batch    Kind = "batch"
@@ -29,25 +28,25 @@ const (
 	Rollback Kind = "rollback"
 )
 
-// Request is what the driver sent.
+// Request is a decoded request from the driver.
 type Request struct {
-	Conn int // which connection, from 1
+	Conn int // connection number, starting at 1
 	Kind Kind
-	// Reset says that the session is reset before the request is run.
+	// Reset is true if the driver asked to reset the session first.
 	Reset bool
 	// Transaction is the descriptor of the transaction that the request belongs to, 0 if none.
 	Transaction uint64
-	// Text is that of a batch or of sp_executesql; of a login the database.
+	// Text is the SQL of a batch or sp_executesql call, or the database name of a login.
 	Text string
-	// Procedure is the name of an RPC, Declared what sp_executesql is told of its parameters.
+	// Procedure is the RPC name. Declared holds the parameter declarations of sp_executesql.
 	Procedure string
 	Declared  string
 	Params    []Param
-	// Isolation is the level that a begin asks for, as the protocol counts: 2 is READ COMMITTED.
+	// Isolation is the TDS isolation level of a Begin request; 2 is READ COMMITTED.
 	Isolation byte
 }
 
-// Param gives a parameter by name, without the @.
+// Param returns the named parameter. The name excludes the @.
 func (r Request) Param(name string) (Param, bool) {
 	for _, p := range r.Params {
 		if p.Name == name {
@@ -57,7 +56,7 @@ func (r Request) Param(name string) (Param, bool) {
 	return Param{}, false
 }
 
-// Server is a fake.
+// Server is a fake SQL Server that listens on the loopback interface.
 type Server struct {
 	t        testing.TB
 	listener net.Listener
@@ -73,12 +72,11 @@ type Server struct {
 	next       uint64 // descriptor of the next transaction
 }
 
-// Start starts a server that ends with t. answer is asked once for each request, from several
-// goroutines; nil or an empty answer is the usual one: what was asked is done, and there are no
-// rows.
+// Start starts a server that stops when the test ends. It calls respond for each request, possibly
+// concurrently. If respond is nil, every request succeeds with no rows.
 func Start(t testing.TB, answer func(Request) Answer) *Server {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // It ends with the test.
+	listener, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // Closed when the test ends.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,12 +86,12 @@ func Start(t testing.TB, answer func(Request) Answer) *Server {
 	return s
 }
 
-// URL is that of the server, in the form of --storage.
+// URL returns the server's storage URL.
 func (s *Server) URL() string {
 	return "sqlserver://someone:secret@" + s.listener.Addr().String() + "?database=queuebox&encrypt=disable"
 }
 
-// Requests gives what was sent so far, but for logins.
+// Requests returns the recorded requests, excluding logins.
 func (s *Server) Requests() []Request {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,28 +104,28 @@ func (s *Server) Requests() []Request {
 	return out
 }
 
-// Forget drops what was sent so far.
+// ClearRequests discards the recorded requests.
 func (s *Server) Forget() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.requests = nil
 }
 
-// Attentions tells how many requests were cancelled.
+// Attentions returns the number of cancelled requests.
 func (s *Server) Attentions() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.attentions
 }
 
-// Conns tells how many connections there have been.
+// Conns returns the number of connections accepted so far.
 func (s *Server) Conns() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.conns
 }
 
-// Cut cuts all connections off, as a failover does, and goes on.
+// Disconnect closes all connections, as a failover would. The server keeps listening.
 func (s *Server) Cut() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -136,7 +134,7 @@ func (s *Server) Cut() {
 	}
 }
 
-// Stop cuts all connections off and waits.
+// Stop closes the listener and all connections and waits for their goroutines.
 func (s *Server) Stop() {
 	_ = s.listener.Close()
 	s.Cut()
@@ -170,7 +168,7 @@ func (s *Server) accept() {
 	}
 }
 
-// The types of packets.
+// TDS packet types, status flags and sizes.
 const (
 	packetBatch       = 1
 	packetRPC         = 3
@@ -187,10 +185,10 @@ const (
 	packetSize = 4096
 )
 
-// errDropped is the end that a script asked for.
+// errDropped ends a connection as requested by Response.Drop.
 var errDropped = errors.New("dropped")
 
-// message is what one or more packets hold.
+// message is a TDS message reassembled from its packets.
 type message struct {
 	kind  byte
 	reset bool
@@ -202,8 +200,8 @@ type connection struct {
 	conn net.Conn
 	id   int
 	tran uint64
-	// incoming are the messages, read by a goroutine of their own, so that an attention is seen
-	// while a request is answered.
+	// incoming is filled by a separate goroutine, so that a cancellation can arrive while a request
+	// is being handled.
 	incoming chan message
 	failed   error // why incoming was closed
 }
@@ -244,7 +242,7 @@ func (c *connection) handle(m message) error {
 		// VERSION, and ENCRYPTION not supported.
 		return c.write([]byte{0, 0, 11, 0, 6, 1, 0, 17, 0, 1, 0xff, 15, 0, 0, 0, 0, 0, 2})
 	case packetAttention:
-		// It came after the answer: it is confirmed all the same.
+		// A cancellation must be acknowledged even if it arrives after the response.
 		return c.confirm()
 	}
 	r, err := parse(m)
@@ -262,7 +260,6 @@ func (c *connection) handle(m message) error {
 	return c.reply(r, a)
 }
 
-// read reads a message.
 func read(r io.Reader) (message, error) {
 	var m message
 	for first := true; ; first = false {
@@ -288,7 +285,7 @@ func read(r io.Reader) (message, error) {
 	}
 }
 
-// write sends a reply, cut into packets.
+// write splits a response into packets and sends them.
 func (c *connection) write(data []byte) error {
 	var out bytes.Buffer
 	for number := byte(1); ; number++ {
@@ -308,7 +305,7 @@ func (c *connection) write(data []byte) error {
 	return err
 }
 
-// ucs2 is how the protocol writes texts.
+// ucs2 encodes s as UTF-16LE.
 func ucs2(s string) []byte {
 	var out []byte
 	for _, unit := range utf16.Encode([]rune(s)) {
