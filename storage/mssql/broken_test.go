@@ -8,9 +8,9 @@ import (
 )
 
 // Each case introduces one defect into a statement and checks that the linter reports it.
-func TestBrokenStatementsAreNoticed(t *testing.T) {
-	l := readLayout(t)
-	source := readRowlock(t)
+func TestLintDetectsStatementDefects(t *testing.T) {
+	l := readSchema(t)
+	source := readEngineSource(t)
 	for _, c := range []struct{ what, name, old, broken, problem string }{
 		{"blocking lock", "claim_lock", "READPAST, ", "", "tables and hints are"},
 		{"missing lock", "claim_lock", "UPDLOCK, ", "", "READPAST without READCOMMITTEDLOCK"},
@@ -64,10 +64,10 @@ func TestBrokenStatementsAreNoticed(t *testing.T) {
 }
 
 // Each case introduces one defect into the migration and checks that the linter reports it.
-func TestBrokenLayoutsAreNoticed(t *testing.T) {
+func TestLintDetectsSchemaDefects(t *testing.T) {
 	whole := migrations(t)
-	require.Empty(t, layoutProblems(layoutOf(t, whole)), "the unmodified SQL must pass")
-	require.Empty(t, markProblems(layoutOf(t, whole)), "the unmodified SQL must pass")
+	require.Empty(t, schemaProblems(parseSchema(t, whole)), "the unmodified SQL must pass")
+	require.Empty(t, markProblems(parseSchema(t, whole)), "the unmodified SQL must pass")
 	for _, c := range []struct{ what, old, broken, problem string }{
 		{"lock escalation", "ALTER TABLE queuebox.message SET (LOCK_ESCALATION = DISABLE);", "", "message: lock escalation"},
 		{"an index with page locks", "(queue_id, urgency, ready_time, id)\n    WHERE place = 0 WITH (ALLOW_PAGE_LOCKS = OFF)", "(queue_id, urgency, ready_time, id)\n    WHERE place = 0", "message_ready may lock pages"},
@@ -83,8 +83,8 @@ func TestBrokenLayoutsAreNoticed(t *testing.T) {
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			require.Contains(t, whole, c.old)
-			l := layoutOf(t, strings.Replace(whole, c.old, c.broken, 1))
-			require.Contains(t, strings.Join(append(layoutProblems(l), markProblems(l)...), "\n"), c.problem)
+			l := parseSchema(t, strings.Replace(whole, c.old, c.broken, 1))
+			require.Contains(t, strings.Join(append(schemaProblems(l), markProblems(l)...), "\n"), c.problem)
 		})
 	}
 }

@@ -24,7 +24,7 @@ type call struct {
 }
 
 // runMethods lists the session methods that run a statement.
-var runs = []string{"change", "one", "each"}
+var runMethods = []string{"change", "one", "each"}
 
 // steps maps each pipeline step constructor to the equivalent session method.
 var steps = map[string]string{"reading": "each", "changing": "change", "matching": "change"}
@@ -32,7 +32,7 @@ var steps = map[string]string{"reading": "each", "changing": "change", "matching
 // runBy returns the session method that runs c's statement, or "" if c runs no statement.
 func runBy(c *ast.CallExpr) string {
 	name := called(c)
-	if slices.Contains(runs, name) {
+	if slices.Contains(runMethods, name) {
 		return name
 	}
 	return steps[name]
@@ -41,7 +41,7 @@ func runBy(c *ast.CallExpr) string {
 // isRun reports whether fn is a session method that runs statements or pipeline steps. The analysis
 // skips these and records their callers instead.
 func isRun(fn *ast.FuncDecl) bool {
-	if fn.Recv == nil || !slices.Contains(append([]string{"together", "oneByOne"}, runs...), fn.Name.Name) {
+	if fn.Recv == nil || !slices.Contains(append([]string{"together", "oneByOne"}, runMethods...), fn.Name.Name) {
 		return false
 	}
 	star, ok := fn.Recv.List[0].Type.(*ast.StarExpr)
@@ -64,7 +64,7 @@ type goSource struct {
 	calls     map[string][]call // by statement
 }
 
-func readRowlock(t *testing.T) *goSource {
+func readEngineSource(t *testing.T) *goSource {
 	t.Helper()
 	g := &goSource{
 		t: t, fset: token.NewFileSet(),
@@ -132,7 +132,7 @@ func (g *goSource) read(fn *ast.FuncDecl) {
 			return true
 		}
 		name := called(c)
-		if slices.Contains(runs, name) && len(c.Args) >= 2 {
+		if slices.Contains(runMethods, name) && len(c.Args) >= 2 {
 			list := g.statements(fn, c.Args[1])
 			for _, statement := range list {
 				one := g.call(fn, name, c)
@@ -261,8 +261,8 @@ func (g *goSource) field(fn *ast.FuncDecl, name string) []string {
 			found = append(found, g.constants[id.Name])
 		}
 	}
-	places := map[[2]int]bool{} // {field index, field count}
-	look := func(in ast.Node) {
+	positions := map[[2]int]bool{} // {field index, field count}
+	search := func(in ast.Node) {
 		ast.Inspect(in, func(n ast.Node) bool {
 			if s, ok := n.(*ast.StructType); ok {
 				i, at := 0, -1
@@ -276,18 +276,18 @@ func (g *goSource) field(fn *ast.FuncDecl, name string) []string {
 					}
 				}
 				if at >= 0 {
-					places[[2]int{at, i}] = true
+					positions[[2]int{at, i}] = true
 				}
 			}
 			return true
 		})
 	}
 	var in []ast.Node
-	if look(fn.Body); len(places) > 0 {
+	if search(fn.Body); len(positions) > 0 {
 		in = append(in, fn.Body)
 	} else {
 		for _, f := range g.files {
-			look(f)
+			search(f)
 			in = append(in, f)
 		}
 	}
@@ -309,7 +309,7 @@ func (g *goSource) field(fn *ast.FuncDecl, name string) []string {
 					if id, ok := kv.Key.(*ast.Ident); ok && id.Name == name {
 						add(kv.Value)
 					}
-				} else if places[[2]int{i, len(lit.Elts)}] {
+				} else if positions[[2]int{i, len(lit.Elts)}] {
 					add(e)
 				}
 			}
@@ -449,8 +449,8 @@ func (g *goSource) collect(fn *ast.FuncDecl, e ast.Expr, out *call, seen map[str
 			for _, x := range e.Args {
 				g.collect(fn, x, out, seen)
 			}
-		case g.maker(name) != nil:
-			g.made(g.maker(name), e.Args, out)
+		case g.argBuilder(name) != nil:
+			g.collectBuilt(g.argBuilder(name), e.Args, out)
 		default:
 			out.opaque = "a call of " + name
 		}
@@ -488,7 +488,7 @@ func (g *goSource) name(e ast.Expr, out *call) {
 }
 
 // argBuilder returns the named function if it returns statement arguments, and nil otherwise.
-func (g *goSource) maker(name string) *ast.FuncDecl {
+func (g *goSource) argBuilder(name string) *ast.FuncDecl {
 	for _, fn := range g.functions {
 		if fn.Name.Name == name && makesArgs(fn) {
 			return fn
@@ -515,7 +515,7 @@ func makesArgs(fn *ast.FuncDecl) bool {
 
 // collectBuilt adds the names of the arguments that fn builds when called with values. A name may
 // itself be one of the values.
-func (g *goSource) made(fn *ast.FuncDecl, values []ast.Expr, out *call) {
+func (g *goSource) collectBuilt(fn *ast.FuncDecl, values []ast.Expr, out *call) {
 	value := func(e ast.Expr) ast.Expr {
 		if id, ok := e.(*ast.Ident); ok {
 			if at := parameterAt(fn, id.Name); at >= 0 && at < len(values) {
@@ -531,12 +531,12 @@ func (g *goSource) made(fn *ast.FuncDecl, values []ast.Expr, out *call) {
 		}
 		if name := called(c); name == "a" {
 			g.name(value(c.Args[0]), out)
-		} else if name != fn.Name.Name && g.maker(name) != nil {
+		} else if name != fn.Name.Name && g.argBuilder(name) != nil {
 			passed := make([]ast.Expr, len(c.Args))
 			for i, x := range c.Args {
 				passed[i] = value(x)
 			}
-			g.made(g.maker(name), passed, out)
+			g.collectBuilt(g.argBuilder(name), passed, out)
 		}
 		return true
 	})
@@ -584,7 +584,7 @@ func (g *goSource) fromCallers(fn *ast.FuncDecl, parameter string, out *call, se
 		if mentioned && !direct {
 			found = true
 			ast.Inspect(other.Body, func(n ast.Node) bool {
-				if c, ok := n.(*ast.CallExpr); ok && (called(c) == "a" || g.maker(called(c)) != nil) {
+				if c, ok := n.(*ast.CallExpr); ok && (called(c) == "a" || g.argBuilder(called(c)) != nil) {
 					g.collect(other, c, out, seen)
 				}
 				return true

@@ -11,7 +11,7 @@ import (
 )
 
 // serverInfo holds the version and settings that the database reports.
-type server struct {
+type serverInfo struct {
 	edition       int    // SERVERPROPERTY('EngineEdition')
 	product       string // such as 15.0.4188.2
 	version       string // @@VERSION
@@ -30,10 +30,10 @@ const (
 
 const (
 	// minVersion is SQL Server 2019, which added UTF-8 collations and OPTIMIZE_FOR_SEQUENTIAL_KEY.
-	floorVersion = 15
+	minVersion = 15
 	// minCompatibility is the lowest compatibility level that supports OPENJSON.
-	floorCompatibility = 130
-	delayedForced      = 2
+	minCompatibility = 130
+	delayedForced    = 2
 )
 
 // The @@OPTIONS bits that must be set or clear to write to a table with a filtered index. The
@@ -43,8 +43,8 @@ const (
 	optionsBad    = 2 | 8192                 // IMPLICIT_TRANSACTIONS, NUMERIC_ROUNDABORT
 )
 
-func look(ctx context.Context, db *sql.DB) (server, error) {
-	var s server
+func readServerInfo(ctx context.Context, db *sql.DB) (serverInfo, error) {
+	var s serverInfo
 	text, err := checks.ReadFile("checks/server.sql")
 	if err != nil {
 		return s, err
@@ -54,57 +54,57 @@ func look(ctx context.Context, db *sql.DB) (server, error) {
 		return s, err
 	}
 	defer func() { _ = conn.Close() }()
-	err = single(ctx, conn, string(text), &s.edition, &s.product, &s.version, &s.compatibility, &s.delayed, &s.readOnly, &s.options)
+	err = queryRow(ctx, conn, string(text), &s.edition, &s.product, &s.version, &s.compatibility, &s.delayed, &s.readOnly, &s.options)
 	return s, err
 }
 
 // checkResult describes a database that passed checkServer.
-type judgement struct {
+type checkResult struct {
 	// unsafe names the setting that can lose acknowledged writes, if any (D9).
 	unsafe     string
 	durability string
 	// thirdParty is set if the server is not Microsoft SQL Server.
-	foreign bool
+	thirdParty bool
 }
 
 // checkServer rejects versions and settings that would violate the contract. A read-only database
 // returns ErrUnavailable, because a failover may make it writable. READ_COMMITTED_SNAPSHOT is not
 // checked: the statements use explicit lock hints.
-func judge(s server) (judgement, error) {
-	var j judgement
+func checkServer(s serverInfo) (checkResult, error) {
+	var res checkResult
 	if !strings.HasPrefix(s.version, "Microsoft") {
-		j.foreign = true
-	} else if err := s.floor(); err != nil {
-		return j, err
+		res.thirdParty = true
+	} else if err := s.checkVersion(); err != nil {
+		return res, err
 	}
-	if s.compatibility < floorCompatibility {
-		return j, fmt.Errorf("database compatibility level is %d, want at least %d; run ALTER DATABASE … SET COMPATIBILITY_LEVEL = 150",
-			s.compatibility, floorCompatibility)
+	if s.compatibility < minCompatibility {
+		return res, fmt.Errorf("database compatibility level is %d, want at least %d; run ALTER DATABASE … SET COMPATIBILITY_LEVEL = 150",
+			s.compatibility, minCompatibility)
 	}
 	if s.readOnly {
-		return j, fmt.Errorf("%w: the database is read-only; connect to the primary, not a secondary replica", storage.ErrUnavailable)
+		return res, fmt.Errorf("%w: the database is read-only; connect to the primary, not a secondary replica", storage.ErrUnavailable)
 	}
 	if s.options&optionsNeeded != optionsNeeded || s.options&optionsBad != 0 {
-		return j, fmt.Errorf("unsupported session options (@@OPTIONS is %d); configure 'user options' to leave ANSI_WARNINGS, ANSI_PADDING, "+
+		return res, fmt.Errorf("unsupported session options (@@OPTIONS is %d); configure 'user options' to leave ANSI_WARNINGS, ANSI_PADDING, "+
 			"ANSI_NULLS, QUOTED_IDENTIFIER and CONCAT_NULL_YIELDS_NULL on, IMPLICIT_TRANSACTIONS and NUMERIC_ROUNDABORT off", s.options)
 	}
-	j.durability = "durable: acknowledged writes survive a database crash or power loss (delayed durability is not forced)"
+	res.durability = "durable: acknowledged writes survive a database crash or power loss (delayed durability is not forced)"
 	if s.delayed == delayedForced {
-		j.unsafe = "DELAYED_DURABILITY is FORCED"
-		j.durability = "UNSAFE: an acknowledged write may be lost (" + j.unsafe + ")"
+		res.unsafe = "DELAYED_DURABILITY is FORCED"
+		res.durability = "UNSAFE: an acknowledged write may be lost (" + res.unsafe + ")"
 	}
-	return j, nil
+	return res, nil
 }
 
 // checkVersion rejects versions that are too old.
-func (s server) floor() error {
+func (s serverInfo) checkVersion() error {
 	switch s.edition {
 	case editionAzureDatabase, editionAzureManaged, editionFabric:
 		return nil
 	}
 	major, _, _ := strings.Cut(s.product, ".")
-	if n, err := strconv.Atoi(major); err != nil || n < floorVersion {
-		return fmt.Errorf("SQL Server version %s is not supported; upgrade to version %d (SQL Server 2019) or later", s.product, floorVersion)
+	if n, err := strconv.Atoi(major); err != nil || n < minVersion {
+		return fmt.Errorf("SQL Server version %s is not supported; upgrade to version %d (SQL Server 2019) or later", s.product, minVersion)
 	}
 	return nil
 }

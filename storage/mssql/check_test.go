@@ -11,44 +11,44 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-func TestJudge(t *testing.T) {
-	with := func(change func(s *server)) server {
+func TestCheckServer(t *testing.T) {
+	with := func(change func(s *serverInfo)) serverInfo {
 		s := goodServer
 		change(&s)
 		return s
 	}
-	for name, s := range map[string]server{
+	for name, s := range map[string]serverInfo{
 		"SQL Server 2019":            goodServer,
-		"SQL Server 2025":            with(func(s *server) { s.product = "17.0.1000.7" }),
-		"Azure SQL":                  with(func(s *server) { s.edition, s.product = editionAzureDatabase, "12.0.2000.8" }),
-		"a managed instance":         with(func(s *server) { s.edition, s.product = editionAzureManaged, "12.0.2000.8" }),
-		"level 130":                  with(func(s *server) { s.compatibility = 130 }),
-		"delayed durability allowed": with(func(s *server) { s.delayed = 1 }),
+		"SQL Server 2025":            with(func(s *serverInfo) { s.product = "17.0.1000.7" }),
+		"Azure SQL":                  with(func(s *serverInfo) { s.edition, s.product = editionAzureDatabase, "12.0.2000.8" }),
+		"a managed instance":         with(func(s *serverInfo) { s.edition, s.product = editionAzureManaged, "12.0.2000.8" }),
+		"level 130":                  with(func(s *serverInfo) { s.compatibility = 130 }),
+		"delayed durability allowed": with(func(s *serverInfo) { s.delayed = 1 }),
 	} {
-		j, err := judge(s)
+		res, err := checkServer(s)
 		require.NoError(t, err, name)
-		require.Empty(t, j.unsafe, name)
-		require.False(t, j.foreign, name)
-		require.True(t, strings.HasPrefix(j.durability, "durable"), name)
+		require.Empty(t, res.unsafe, name)
+		require.False(t, res.thirdParty, name)
+		require.True(t, strings.HasPrefix(res.durability, "durable"), name)
 	}
-	for want, s := range map[string]server{
-		"SQL Server 2019":       with(func(s *server) { s.product = "14.0.3456.2" }),
-		"want at least 130":     with(func(s *server) { s.compatibility = 120 }),
-		"QUOTED_IDENTIFIER":     with(func(s *server) { s.options &^= 256 }),
-		"IMPLICIT_TRANSACTIONS": with(func(s *server) { s.options |= 2 }),
-		"secondary replica":     with(func(s *server) { s.readOnly = true }),
+	for want, s := range map[string]serverInfo{
+		"SQL Server 2019":       with(func(s *serverInfo) { s.product = "14.0.3456.2" }),
+		"want at least 130":     with(func(s *serverInfo) { s.compatibility = 120 }),
+		"QUOTED_IDENTIFIER":     with(func(s *serverInfo) { s.options &^= 256 }),
+		"IMPLICIT_TRANSACTIONS": with(func(s *serverInfo) { s.options |= 2 }),
+		"secondary replica":     with(func(s *serverInfo) { s.readOnly = true }),
 	} {
-		_, err := judge(s)
+		_, err := checkServer(s)
 		require.ErrorContains(t, err, want)
 	}
-	_, err := judge(with(func(s *server) { s.readOnly = true }))
+	_, err := checkServer(with(func(s *serverInfo) { s.readOnly = true }))
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 }
 
 func TestD9_ForcedDelayedDurability(t *testing.T) {
 	forced := goodServer
 	forced.delayed = delayedForced
-	s := faketds.Start(t, func(r faketds.Request) faketds.Answer {
+	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 		if strings.Contains(r.Text, "SERVERPROPERTY") {
 			return serverRow(forced)
 		}
@@ -63,10 +63,10 @@ func TestD9_ForcedDelayedDurability(t *testing.T) {
 	require.NoError(t, store.Close())
 }
 
-func TestOpen_WarnsOfAnotherEngine(t *testing.T) {
+func TestOpen_WarnsOnThirdPartyServer(t *testing.T) {
 	other := goodServer
 	other.version, other.product = "Babelfish for PostgreSQL", "12.0.2000.8"
-	s := faketds.Start(t, func(r faketds.Request) faketds.Answer {
+	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 		if strings.Contains(r.Text, "SERVERPROPERTY") {
 			return serverRow(other)
 		}
@@ -82,17 +82,17 @@ func TestOpen_WarnsOfAnotherEngine(t *testing.T) {
 
 func TestD7_OpenRefusesOtherSchemas(t *testing.T) {
 	for name, c := range map[string]struct {
-		answer faketds.Answer
-		want   error
+		response faketds.Response
+		want     error
 	}{
 		"none":         {failing(errNoTable, "Invalid object name 'queuebox.goose_db_version'."), storage.ErrNoSchema},
 		"newer":        {rows([]string{"version"}, []any{int64(schemaVersion + 1)}), storage.ErrSchema},
 		"not migrated": {rows([]string{"version"}, []any{int64(0)}), storage.ErrSchema},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := faketds.Start(t, func(r faketds.Request) faketds.Answer {
+			s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 				if strings.Contains(r.Text, "goose_db_version") {
-					return c.answer
+					return c.response
 				}
 				return script(nil)(r)
 			})

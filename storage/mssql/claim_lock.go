@@ -20,7 +20,7 @@ const (
 
 // appLockTimeout limits the wait for an application lock. It is short because each waiter occupies
 // a SQL Server worker thread.
-const lockWait = time.Second
+const appLockTimeout = time.Second
 
 // lockError is a failure code from sp_getapplock or sp_releaseapplock. A deadlock victim's
 // transaction stays open, so the caller must roll back. Code -999 means an invalid call.
@@ -53,14 +53,14 @@ func (g *gates) of(queueID int32) chan struct{} {
 // a queue are serialized because concurrent READPAST scans do not preserve order.
 func (g *gates) lock(ctx context.Context, tx sqlengine.Transaction, queueID int32) error {
 	gate := g.of(queueID)
-	patience := time.NewTimer(lockWait)
-	defer patience.Stop()
+	timer := time.NewTimer(appLockTimeout)
+	defer timer.Stop()
 	select {
 	case gate <- struct{}{}:
 	default:
 		select {
 		case gate <- struct{}{}:
-		case <-patience.C:
+		case <-timer.C:
 			return sqlengine.ErrBusy
 		case <-ctx.Done():
 			return ctx.Err()
@@ -73,7 +73,7 @@ func (g *gates) lock(ctx context.Context, tx sqlengine.Transaction, queueID int3
 		sql.Named("Resource", "queuebox:claim:"+strconv.Itoa(int(queueID))),
 		sql.Named("LockMode", "Exclusive"),
 		sql.Named("LockOwner", "Transaction"),
-		sql.Named("LockTimeout", int32(within(ctx, lockWait).Milliseconds())))
+		sql.Named("LockTimeout", int32(capToDeadline(ctx, appLockTimeout).Milliseconds())))
 	switch {
 	case err != nil:
 		return fmt.Errorf("sp_getapplock: %w", err)
@@ -89,7 +89,7 @@ func (g *gates) lock(ctx context.Context, tx sqlengine.Transaction, queueID int3
 
 // capToDeadline shortens wait to end before ctx's deadline, so that the database reports a lock
 // timeout instead of the request being cancelled.
-func within(ctx context.Context, wait time.Duration) time.Duration {
+func capToDeadline(ctx context.Context, wait time.Duration) time.Duration {
 	const slack = 200 * time.Millisecond
 	if deadline, ok := ctx.Deadline(); ok {
 		return max(0, min(wait, time.Until(deadline)-slack))

@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-func TestClaimLock_WhatItAsks(t *testing.T) {
+func TestClaimLock_Parameters(t *testing.T) {
 	_, conn, s := connect(t, nil)
 	tx, err := begin(t.Context(), conn)
 	require.NoError(t, err)
@@ -51,19 +51,19 @@ func TestClaimLock_Codes(t *testing.T) {
 			require.ErrorIs(t, err, sqlengine.ErrBusy)
 			require.ErrorIs(t, err, storage.ErrLocked)
 		},
-		-2: func(t *testing.T, err error) { t.Helper(); require.True(t, meaning{}.Unavailable(err)) },
-		-3: func(t *testing.T, err error) { t.Helper(); require.True(t, meaning{}.Again(err)) },
+		-2: func(t *testing.T, err error) { t.Helper(); require.True(t, classifier{}.Unavailable(err)) },
+		-3: func(t *testing.T, err error) { t.Helper(); require.True(t, classifier{}.Again(err)) },
 		-999: func(t *testing.T, err error) {
 			t.Helper()
 			require.ErrorContains(t, err, "-999")
-			require.False(t, meaning{}.Again(err) || meaning{}.Unavailable(err) || meaning{}.LockTimeout(err))
+			require.False(t, classifier{}.Again(err) || classifier{}.Unavailable(err) || classifier{}.LockTimeout(err))
 		},
 	} {
-		_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
+		_, conn, _ := connect(t, func(r faketds.Request) faketds.Response {
 			if r.Kind == faketds.RPC {
-				return faketds.Answer{Return: code}
+				return faketds.Response{Return: code}
 			}
-			return faketds.Answer{}
+			return faketds.Response{}
 		})
 		tx, err := begin(t.Context(), conn)
 		require.NoError(t, err)
@@ -74,12 +74,12 @@ func TestClaimLock_Codes(t *testing.T) {
 
 func TestClaimLock_Cancelled(t *testing.T) {
 	running, hold := make(chan struct{}, 1), make(chan struct{})
-	_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
+	_, conn, s := connect(t, func(r faketds.Request) faketds.Response {
 		if r.Kind == faketds.RPC {
 			running <- struct{}{}
-			return faketds.Answer{Hold: hold}
+			return faketds.Response{Hold: hold}
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -102,18 +102,18 @@ func TestClaimLock_Cancelled(t *testing.T) {
 }
 
 // Only one claim per queue waits in the database, and it does not delay other queues.
-func TestClaimLock_OneWaiterAQueue(t *testing.T) {
+func TestClaimLock_OneWaiterPerQueue(t *testing.T) {
 	const claims = 8
 	var (
 		mu            sync.Mutex
-		waiting, most int
+		waiting, peak int
 	)
 	asked, hold := make(chan struct{}, claims), make(chan struct{})
-	s := faketds.Start(t, func(r faketds.Request) faketds.Answer {
+	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 		if name, ok := r.Param("Resource"); ok && name.Value == "queuebox:claim:7" {
 			mu.Lock()
 			waiting++
-			most = max(most, waiting)
+			peak = max(peak, waiting)
 			mu.Unlock()
 			asked <- struct{}{}
 			<-hold
@@ -121,7 +121,7 @@ func TestClaimLock_OneWaiterAQueue(t *testing.T) {
 			waiting--
 			mu.Unlock()
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	})
 	target, err := parseURL(s.URL())
 	require.NoError(t, err)
@@ -152,6 +152,6 @@ func TestClaimLock_OneWaiterAQueue(t *testing.T) {
 	}
 	close(hold)
 	require.NoError(t, <-failed)
-	require.Equal(t, 1, most)
+	require.Equal(t, 1, peak)
 	require.NoError(t, claim(7))
 }

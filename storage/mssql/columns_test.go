@@ -84,9 +84,9 @@ func (tr tree) scope(s ast.Statement) scope {
 }
 
 // find returns the table columns that m may refer to and reports whether m resolves at all.
-func (sc scope) find(l layout, m *ast.MultiPartIdentifier) (found []column, known bool) {
+func (sc scope) find(l dbSchema, m *ast.MultiPartIdentifier) (found []column, known bool) {
 	name := last(m)
-	look := func(list []source) {
+	search := func(list []source) {
 		for _, src := range list {
 			if c, ok := l.column(src.table, name); ok {
 				found = append(found, c)
@@ -96,11 +96,11 @@ func (sc scope) find(l layout, m *ast.MultiPartIdentifier) (found []column, know
 		}
 	}
 	if len(m.Identifiers) > 1 {
-		look(sc.byName[m.Identifiers[len(m.Identifiers)-2].Value])
+		search(sc.byName[m.Identifiers[len(m.Identifiers)-2].Value])
 		return found, known
 	}
 	for _, list := range sc.byName {
-		look(list)
+		search(list)
 	}
 	return found, known || sc.free[name]
 }
@@ -117,7 +117,7 @@ func units(s ast.Statement) map[any]bool {
 }
 
 // columnsExist checks that every column is defined by the schema or by the statement.
-func columnsExist(f file, _ want, l layout) []string {
+func columnsExist(f file, _ want, l dbSchema) []string {
 	var found []string
 	for _, s := range f.tree.statements {
 		sc, skip := f.tree.scope(s), units(s)
@@ -135,7 +135,7 @@ func columnsExist(f file, _ want, l layout) []string {
 
 // noTextCompared forbids comparing, sorting or grouping by text columns. SQL Server ignores
 // trailing spaces, which would violate E11.
-func noTextCompared(f file, _ want, l layout) []string {
+func noTextCompared(f file, _ want, l dbSchema) []string {
 	var found []string
 	for _, s := range f.tree.statements {
 		sc := f.tree.scope(s)
@@ -172,7 +172,7 @@ func noTextCompared(f file, _ want, l layout) []string {
 
 // lists checks OPENJSON column declarations. Base64 decoding is only known to work for
 // varbinary(max), but a (max) value prevents an index seek, so comparisons must cast it.
-func lists(f file, _ want, _ layout) []string {
+func lists(f file, _ want, _ dbSchema) []string {
 	var found []string
 	long := map[string]bool{} // columns of type (max)
 	for _, j := range all[*ast.OpenJsonTableReference](f.tree.statements) {

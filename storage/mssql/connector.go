@@ -38,7 +38,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	d := &dialer{keepAlive: c.config.KeepAlive}
-	stop := context.AfterFunc(ctx, d.cut)
+	stop := context.AfterFunc(ctx, d.abort)
 	inner := mssqldb.NewConnectorConfig(c.config)
 	inner.Dialer, inner.SessionInitSQL = d, c.session
 	conn, err := inner.Connect(ctx)
@@ -52,11 +52,11 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	own, ok := conn.(*mssqldb.Conn)
+	driverConn, ok := conn.(*mssqldb.Conn)
 	if !ok {
 		return nil, errors.Join(fmt.Errorf("unexpected driver connection type %T", conn), conn.Close())
 	}
-	return &link{Conn: own, cut: d.cut, alive: d.alive}, nil
+	return &watchedConn{Conn: driverConn, abort: d.abort, alive: d.alive}, nil
 }
 
 // Driver implements driver.Connector.
@@ -66,9 +66,9 @@ func (c *connector) Driver() driver.Driver { return mssqldb.NewConnectorConfig(c
 type dialer struct {
 	keepAlive time.Duration
 
-	mu    sync.Mutex
-	conns []net.Conn
-	over  bool
+	mu      sync.Mutex
+	conns   []net.Conn
+	aborted bool
 }
 
 // DialContext implements mssqldb.Dialer. The driver calls it concurrently for each address of an
@@ -80,7 +80,7 @@ func (d *dialer) DialContext(ctx context.Context, network, address string) (net.
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.over {
+	if d.aborted {
 		_ = conn.Close()
 		return nil, context.DeadlineExceeded
 	}
@@ -96,10 +96,10 @@ func (d *dialer) alive() bool {
 	return slices.ContainsFunc(d.conns, alive)
 }
 
-func (d *dialer) cut() {
+func (d *dialer) abort() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.over = true
+	d.aborted = true
 	for _, conn := range d.conns {
 		_ = conn.Close()
 	}

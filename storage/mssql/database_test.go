@@ -207,7 +207,7 @@ func (d *database) transaction(t require.TestingT, what, text string, args ...an
 }
 
 // lockRow locks a message row in another session until the returned function is called.
-func (d *database) hold(t require.TestingT, ref storage.Ref, how storagetest.LockKind) func(t require.TestingT, commit bool) {
+func (d *database) lockRow(t require.TestingT, ref storage.Ref, how storagetest.LockKind) func(t require.TestingT, commit bool) {
 	text := "SELECT m.id FROM queuebox.message AS m WITH (UPDLOCK, ROWLOCK) WHERE m.queue_id = @p1 AND m.id = @p2"
 	switch how {
 	case storagetest.LockOnly:
@@ -223,7 +223,7 @@ func (d *database) hold(t require.TestingT, ref storage.Ref, how storagetest.Loc
 
 // beginClaim claims a message in a transaction that stays open until the returned function is
 // called.
-func (d *database) holdClaim(t require.TestingT, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(t require.TestingT, commit bool) {
+func (d *database) beginClaim(t require.TestingT, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(t require.TestingT, commit bool) {
 	return d.transaction(t, "row to claim not found", `UPDATE queuebox.message WITH (ROWLOCK)
 		SET state = 1, token = @p1, lease_end = CAST(@p2 AS datetime2(6)), lease_us = 1000000, claim_time = CAST(@p2 AS datetime2(6)),
 			worker_id = N'other', attempt = attempt + 1
@@ -234,7 +234,7 @@ func (d *database) holdClaim(t require.TestingT, ref storage.Ref, token storage.
 
 // lockIdempotencyKey inserts a key and its message in an open transaction. The message is delayed
 // so that the test cannot claim it.
-func (d *database) holdKey(t require.TestingT, queueID int32, key string) func(t require.TestingT, commit bool) {
+func (d *database) lockIdempotencyKey(t require.TestingT, queueID int32, key string) func(t require.TestingT, commit bool) {
 	return d.transaction(t, "idempotency key not inserted", `
 		INSERT INTO queuebox.message (queue_id, place, urgency, ready_time, create_time, max_attempts, payload_bytes,
 			wire_bytes, content_type, idempotency_key, payload)
@@ -249,7 +249,7 @@ func (d *database) holdKey(t require.TestingT, queueID int32, key string) func(t
 const stores = "s.database_id = DB_ID() AND s.is_user_process = 1 AND s.program_name <> N'" + testName + "'"
 
 // disconnect kills all store connections and waits for them to end.
-func (d *database) sever(t *testing.T) {
+func (d *database) disconnect(t *testing.T) {
 	t.Helper()
 	others := func() []string {
 		var ids []string
@@ -303,23 +303,23 @@ func (d *database) instance() *storagetest.Instance {
 		OpenReplica: func(t *testing.T) storage.Store { t.Helper(); return open(t, d.config) },
 		Row:         func(t *testing.T, ref storage.Ref) map[string]string { t.Helper(); return d.row(t, ref) },
 		Dump:        func(t *testing.T) string { t.Helper(); return d.dump(t) },
-		Disconnect:  func(t *testing.T) { t.Helper(); d.sever(t) },
+		Disconnect:  func(t *testing.T) { t.Helper(); d.disconnect(t) },
 		Waiting:     func(t *testing.T) bool { t.Helper(); return d.waiting(t) },
 		Leased:      d.leased,
-		ClientTx:    d.own(),
+		ClientTx:    d.clientSessions(),
 	}
 	in.LockRow = func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 		t.Helper()
-		end := ends(t, d.hold(t, ref, how))
+		end := ends(t, d.lockRow(t, ref, how))
 		return func() { t.Helper(); end(true) }
 	}
 	in.BeginClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 		t.Helper()
-		return ends(t, d.holdClaim(t, ref, token, leaseEnd))
+		return ends(t, d.beginClaim(t, ref, token, leaseEnd))
 	}
 	in.LockIdempotencyKey = func(t *testing.T, queueID int32, key string) func(bool) {
 		t.Helper()
-		return ends(t, d.holdKey(t, queueID, key))
+		return ends(t, d.lockIdempotencyKey(t, queueID, key))
 	}
 	in.Mark = func(t *testing.T, ref storage.Ref, settleTime time.Time) {
 		t.Helper()

@@ -10,7 +10,7 @@ import (
 )
 
 // Every documentation block marked <!-- tsql --> must parse as T-SQL.
-func TestTSQLOfThePagesParses(t *testing.T) {
+func TestDocumentedTSQLParses(t *testing.T) {
 	block := regexp.MustCompile("(?s)<!-- tsql -->\n```sql\n(.*?)```")
 	var kinds []string
 	for _, page := range []string{"reference/sqlserver.md", "guides/client-transactions.md"} {

@@ -77,16 +77,16 @@ const (
 	errQuota            = 40544 // Azure, like the rest of this group
 	errLongTransaction  = 40549
 	errManyLocks        = 40550
-	errMuchTempdb       = 40551
-	errMuchLog          = 40552
-	errMuchMemory       = 40553
+	errTempdbLimit      = 40551
+	errLogLimit         = 40552
+	errMemoryLimit      = 40553
 	errResourceLimit    = 10928
 	errResourceMinimum  = 10929
 	errManyRequests     = 10936
 	errServiceError     = 40197
 	errServiceBusy      = 40501
 	errNotAvailable     = 40613
-	errNotEnough        = 49918
+	errNoResources      = 49918
 	errManyCreates      = 49919
 	errManyOperations   = 49920
 	errElasticPoolQuota = 1132
@@ -104,7 +104,7 @@ const (
 )
 
 // errorNumber returns the SQL Server error number of err, or -1 if it has none.
-func number(err error) int {
+func errorNumber(err error) int {
 	if e, ok := errors.AsType[mssqldb.Error](err); ok {
 		return int(e.Number)
 	}
@@ -112,23 +112,23 @@ func number(err error) int {
 }
 
 // rolledBackError is returned by Commit if it rolled back without sending COMMIT.
-type undone struct{ err error }
+type rolledBackError struct{ err error }
 
-func (u *undone) Error() string { return u.err.Error() }
-func (u *undone) Unwrap() error { return u.err }
+func (u *rolledBackError) Error() string { return u.err.Error() }
+func (u *rolledBackError) Unwrap() error { return u.err }
 
 // classifier implements sqlengine.Errors.
-type meaning struct{}
+type classifier struct{}
 
-var _ sqlengine.Errors = meaning{}
+var _ sqlengine.Errors = classifier{}
 
 // RolledBack reports whether err proves that the transaction did not commit. Any error not listed
 // here could have occurred after the commit (D8).
-func (meaning) RolledBack(err error) bool {
-	if _, ok := errors.AsType[*undone](err); ok {
+func (classifier) RolledBack(err error) bool {
+	if _, ok := errors.AsType[*rolledBackError](err); ok {
 		return true
 	}
-	switch number(err) {
+	switch errorNumber(err) {
 	case errDeadlock, errLockTimeout, errSnapshotConflict, errDependency, errUpdateConflict, errRepeatableRead,
 		errSerializable, errDependencies, errNoTransaction, errUncommittable, errUncommittableLeft, errReadOnly:
 		return true
@@ -137,11 +137,11 @@ func (meaning) RolledBack(err error) bool {
 }
 
 // Again implements sqlengine.Errors.
-func (meaning) Again(err error) bool {
+func (classifier) Again(err error) bool {
 	if e, ok := errors.AsType[*lockError](err); ok {
 		return e.code == lockVictim
 	}
-	switch number(err) {
+	switch errorNumber(err) {
 	case errDeadlock, errSnapshotConflict, errDependency, errUpdateConflict, errRepeatableRead, errSerializable, errDependencies,
 		errMoved:
 		return true
@@ -150,32 +150,32 @@ func (meaning) Again(err error) bool {
 }
 
 // Duplicate implements sqlengine.Errors.
-func (meaning) Duplicate(err error) bool {
-	n := number(err)
+func (classifier) Duplicate(err error) bool {
+	n := errorNumber(err)
 	return n == errDuplicateIndex || n == errDuplicateKey
 }
 
 // LockTimeout implements sqlengine.Errors.
-func (meaning) LockTimeout(err error) bool {
-	return number(err) == errLockTimeout || errors.Is(err, sqlengine.ErrBusy)
+func (classifier) LockTimeout(err error) bool {
+	return errorNumber(err) == errLockTimeout || errors.Is(err, sqlengine.ErrBusy)
 }
 
 // Schema implements sqlengine.Errors.
-func (meaning) Schema(err error) bool {
-	n := number(err)
+func (classifier) Schema(err error) bool {
+	n := errorNumber(err)
 	return n == errNoTable || n == errNoColumn
 }
 
 // Broken reports whether the connection is unusable: the protocol stream is corrupt, or the server
 // or a gateway ended the session.
-func (meaning) Broken(err error) bool {
+func (classifier) Broken(err error) bool {
 	if _, ok := errors.AsType[mssqldb.StreamError](err); ok {
 		return true
 	}
 	if _, ok := errors.AsType[mssqldb.ServerError](err); ok {
 		return true
 	}
-	switch number(err) {
+	switch errorNumber(err) {
 	case errInstance, errPipeBroken, errSemaphore, errNoProcess, errAborted, errReset, errNetTimeout,
 		errShutdown, errKilledSession, errServiceError:
 		return true
@@ -184,43 +184,43 @@ func (meaning) Broken(err error) bool {
 }
 
 // Unavailable implements sqlengine.Errors.
-func (m meaning) Unavailable(err error) bool {
+func (m classifier) Unavailable(err error) bool {
 	if e, ok := errors.AsType[*lockError](err); ok {
 		return e.code == lockCancelled
 	}
-	switch number(err) {
+	switch errorNumber(err) {
 	case errNone, errNoTransaction, errNoRollback, errUncommittable, errUncommittableLeft,
 		errNoDatabase, errNoAccess, errLoginFailed, errLoginUntrusted, errLoginLocked, errPasswordExpired, errPasswordChange,
 		errNoSuchLogin, errFirewall, errLoginTimeout, errPaused,
 		errReadOnly, errEmergency, errSingleUser, errDatabaseOffline, errDatabaseClosed, errTransition,
 		errSecondary, errSecondaryIntent, errSecondaryRole, errReplicaRole,
 		errNoSpaceOnDisk, errNoSpace, errLogFull, errNoLocks, errNoMemory, errNoBuffers, errMemoryWait, errMemoryLow,
-		errQuota, errElasticPoolQuota, errLongTransaction, errManyLocks, errMuchTempdb, errMuchLog, errMuchMemory,
+		errQuota, errElasticPoolQuota, errLongTransaction, errManyLocks, errTempdbLimit, errLogLimit, errMemoryLimit,
 		errResourceLimit, errResourceMinimum, errManyRequests, errServiceBusy, errNotAvailable,
-		errNotEnough, errManyCreates, errManyOperations:
+		errNoResources, errManyCreates, errManyOperations:
 		return true
 	}
 	return m.Broken(err)
 }
 
 // Plain implements sqlengine.Errors.
-func (meaning) Plain(err error) error {
+func (classifier) Plain(err error) error {
 	if _, ok := errors.AsType[*lockError](err); ok {
 		return err
 	}
 	if e, ok := errors.AsType[mssqldb.Error](err); ok {
-		return &databaseError{answer: e}
+		return &databaseError{cause: e}
 	}
 	return sqlengine.ConnectCause(err, "check the URL's host, certificate and hostnameincertificate: see docs/reference/sqlserver.md")
 }
 
 // databaseError formats a SQL Server error with row values, logins and database names redacted.
-type databaseError struct{ answer mssqldb.Error }
+type databaseError struct{ cause mssqldb.Error }
 
-func (e *databaseError) Unwrap() error { return e.answer }
+func (e *databaseError) Unwrap() error { return e.cause }
 
 func (e *databaseError) Error() string {
-	text := fmt.Sprintf("%s (error %d, state %d)", harmless(e.answer), e.answer.Number, e.answer.State)
+	text := fmt.Sprintf("%s (error %d, state %d)", redact(e.cause), e.cause.Number, e.cause.State)
 	if advice := e.Advice(); advice != "" {
 		text += "; " + advice
 	}
@@ -229,7 +229,7 @@ func (e *databaseError) Error() string {
 
 // Advice returns the remedy that Error includes in its message, or "" if there is none.
 func (e *databaseError) Advice() string {
-	switch e.answer.Number {
+	switch e.cause.Number {
 	case errDenied, errDeniedColumn, errDeniedDatabase:
 		return `grant the missing privileges: see "Privileges" in docs/reference/sqlserver.md`
 	case errLoginFailed, errLoginUntrusted, errNoSuchLogin:
@@ -252,7 +252,7 @@ var (
 	bracketed = regexp.MustCompile(`(?s)\(.*\)`)
 )
 
-func harmless(e mssqldb.Error) string {
+func redact(e mssqldb.Error) string {
 	switch e.Number {
 	case errNoTable, errNoColumn, errDenied, errDeniedColumn, errNoProcedure, errDeadlock, errLockTimeout:
 		return e.Message // contains only object names and process ids
@@ -263,9 +263,9 @@ func harmless(e mssqldb.Error) string {
 }
 
 // wrapError wraps an error from Open or Migrate in the matching storage sentinel.
-func explain(what string, err error) error {
-	m := meaning{}
-	n := number(err)
+func wrapError(what string, err error) error {
+	m := classifier{}
+	n := errorNumber(err)
 	switch {
 	case errors.Is(err, storage.ErrSchema), errors.Is(err, storage.ErrUnavailable), errors.Is(err, storage.ErrUnsafeDurability):
 		return fmt.Errorf("mssql: %s: %w", what, err)

@@ -20,7 +20,7 @@ import (
 )
 
 // Each error number maps to exactly the listed classes. Unclassified errors are internal errors.
-func TestD8_WhatAnErrorMeans(t *testing.T) {
+func TestD8_ErrorClassification(t *testing.T) {
 	const (
 		rolledBack = 1 << iota
 		again
@@ -30,9 +30,9 @@ func TestD8_WhatAnErrorMeans(t *testing.T) {
 		schema
 		unavailable
 	)
-	said := func(n int32) error { return fmt.Errorf("statement: %w", mssqldb.Error{Number: n, Message: "text"}) }
-	judge := func(err error) (out int) {
-		m := meaning{}
+	dbError := func(n int32) error { return fmt.Errorf("statement: %w", mssqldb.Error{Number: n, Message: "text"}) }
+	classify := func(err error) (out int) {
+		m := classifier{}
 		for bit, yes := range map[int]bool{
 			rolledBack: m.RolledBack(err), again: m.Again(err), duplicate: m.Duplicate(err), lockTimeout: m.LockTimeout(err),
 			broken: m.Broken(err), schema: m.Schema(err), unavailable: m.Unavailable(err),
@@ -63,36 +63,36 @@ func TestD8_WhatAnErrorMeans(t *testing.T) {
 		10053: unavailable | broken, 10054: unavailable | broken, 10060: unavailable | broken,
 		596: unavailable | broken, 6005: unavailable | broken, 40197: unavailable | broken,
 	} {
-		require.Equal(t, want, judge(said(n)), n)
+		require.Equal(t, want, classify(dbError(n)), n)
 	}
-	require.Equal(t, lockTimeout, judge(fmt.Errorf("claim: %w", sqlengine.ErrBusy)))
-	require.Equal(t, again, judge(&lockError{code: lockVictim}))
-	require.Equal(t, unavailable, judge(&lockError{code: lockCancelled}))
-	require.Zero(t, judge(&lockError{code: -999}))
-	require.Equal(t, unavailable|broken, judge(mssqldb.StreamError{InnerError: io.EOF}))
-	require.Equal(t, unavailable|broken, judge(mssqldb.ServerError{}))
-	require.Equal(t, unavailable|broken, judge(driver.ErrBadConn))
-	require.Equal(t, rolledBack, judge(&undone{err: errFailed}))
-	require.Zero(t, judge(errors.New("anything")))
+	require.Equal(t, lockTimeout, classify(fmt.Errorf("claim: %w", sqlengine.ErrBusy)))
+	require.Equal(t, again, classify(&lockError{code: lockVictim}))
+	require.Equal(t, unavailable, classify(&lockError{code: lockCancelled}))
+	require.Zero(t, classify(&lockError{code: -999}))
+	require.Equal(t, unavailable|broken, classify(mssqldb.StreamError{InnerError: io.EOF}))
+	require.Equal(t, unavailable|broken, classify(mssqldb.ServerError{}))
+	require.Equal(t, unavailable|broken, classify(driver.ErrBadConn))
+	require.Equal(t, rolledBack, classify(&rolledBackError{err: errFailed}))
+	require.Zero(t, classify(errors.New("anything")))
 }
 
 // Errors must not expose row values, logins, hosts or database names.
-func TestPlain(t *testing.T) {
-	said := func(n int32, text string) error { return mssqldb.Error{Number: n, State: 2, Message: text} }
+func TestErrorRedaction(t *testing.T) {
+	dbError := func(n int32, text string) error { return mssqldb.Error{Number: n, State: 2, Message: text} }
 	for _, c := range []struct {
 		err  error
 		want string
 	}{
 		{
-			said(2627, "Violation of UNIQUE KEY constraint 'queue_name'. Cannot insert duplicate key in object 'queuebox.queue'. The duplicate key value is (0x736563726574)."),
+			dbError(2627, "Violation of UNIQUE KEY constraint 'queue_name'. Cannot insert duplicate key in object 'queuebox.queue'. The duplicate key value is (0x736563726574)."),
 			"Violation of UNIQUE KEY constraint '…'. The duplicate key value is (…). (error 2627, state 2)",
 		},
-		{said(18456, "login error: Login failed for user 'secret'."), "login error: Login failed for user '…'. (error 18456, state 2); check the login and password in the URL; the SQL Server log has details"},
-		{said(4060, `Cannot open database "secret" requested by the login. The login failed.`), `Cannot open database "…" requested by the login. The login failed. (error 4060, state 2)`},
-		{said(2628, "String or binary data would be truncated in table 't', column 'c'. Truncated value: 'it's secret'."), "String or binary data would be truncated in table '…'. (error 2628, state 2)"},
-		{said(208, "Invalid object name 'queuebox.queue'."), "Invalid object name 'queuebox.queue'. (error 208, state 2)"},
+		{dbError(18456, "login error: Login failed for user 'secret'."), "login error: Login failed for user '…'. (error 18456, state 2); check the login and password in the URL; the SQL Server log has details"},
+		{dbError(4060, `Cannot open database "secret" requested by the login. The login failed.`), `Cannot open database "…" requested by the login. The login failed. (error 4060, state 2)`},
+		{dbError(2628, "String or binary data would be truncated in table 't', column 'c'. Truncated value: 'it's secret'."), "String or binary data would be truncated in table '…'. (error 2628, state 2)"},
+		{dbError(208, "Invalid object name 'queuebox.queue'."), "Invalid object name 'queuebox.queue'. (error 208, state 2)"},
 		{
-			said(229, "The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'."),
+			dbError(229, "The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'."),
 			`The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'. (error 229, state 2); grant the missing privileges: see "Privileges" in docs/reference/sqlserver.md`,
 		},
 		{&net.DNSError{Name: "secret", IsNotFound: true}, "connection not made: no such host"},
@@ -105,22 +105,22 @@ func TestPlain(t *testing.T) {
 		{context.DeadlineExceeded, "the database did not answer in time: context deadline exceeded"},
 		{&lockError{procedure: "sp_getapplock", code: lockVictim}, "sp_getapplock: deadlock victim (code -3)"},
 	} {
-		got := meaning{}.Plain(c.err)
+		got := classifier{}.Plain(c.err)
 		require.EqualError(t, got, c.want)
 		require.NotContains(t, got.Error(), "secret")
 	}
 }
 
-func TestExplain(t *testing.T) {
-	said := func(n int32) error { return mssqldb.Error{Number: n, Message: "text 'secret'"} }
+func TestWrapError(t *testing.T) {
+	dbError := func(n int32) error { return mssqldb.Error{Number: n, Message: "text 'secret'"} }
 	for _, n := range []int32{4060, 18456, 40613, 1222, 1205, 0} {
-		require.ErrorIs(t, explain("open", said(n)), storage.ErrUnavailable, n)
+		require.ErrorIs(t, wrapError("open", dbError(n)), storage.ErrUnavailable, n)
 	}
-	require.ErrorContains(t, explain("open", said(4060)), "run CREATE DATABASE")
-	require.ErrorIs(t, explain("open", said(208)), storage.ErrSchema)
-	require.ErrorIs(t, explain("open", io.EOF), storage.ErrUnavailable)
-	err := explain("open", said(102))
+	require.ErrorContains(t, wrapError("open", dbError(4060)), "run CREATE DATABASE")
+	require.ErrorIs(t, wrapError("open", dbError(208)), storage.ErrSchema)
+	require.ErrorIs(t, wrapError("open", io.EOF), storage.ErrUnavailable)
+	err := wrapError("open", dbError(102))
 	require.NotErrorIs(t, err, storage.ErrUnavailable)
 	require.NotContains(t, err.Error(), "secret")
-	require.ErrorIs(t, explain("open", fmt.Errorf("check: %w", storage.ErrNoSchema)), storage.ErrNoSchema)
+	require.ErrorIs(t, wrapError("open", fmt.Errorf("check: %w", storage.ErrNoSchema)), storage.ErrNoSchema)
 }

@@ -21,11 +21,11 @@ import (
 // exchange scripts a fake server by statement name. It records the order of the statements and
 // their parameter declarations.
 type exchange struct {
-	names   map[string]string // text -> name
-	answers map[string]func(r faketds.Request) faketds.Answer
+	names     map[string]string // text -> name
+	responses map[string]func(r faketds.Request) faketds.Response
 
 	mu   sync.Mutex
-	said []string
+	log  []string
 	last map[string]faketds.Request
 }
 
@@ -33,21 +33,21 @@ var fakeNow = time.Date(2031, 2, 3, 4, 5, 6, 789123000, time.UTC)
 
 // openScripted opens a store on a fake server with the given responses. By default a write reports
 // one changed row per list element, and a query returns no rows.
-func play(t *testing.T, answers map[string]func(r faketds.Request) faketds.Answer) (*sqlengine.Store, *exchange) {
+func openScripted(t *testing.T, responses map[string]func(r faketds.Request) faketds.Response) (*sqlengine.Store, *exchange) {
 	t.Helper()
-	x := &exchange{names: map[string]string{}, answers: answers, last: map[string]faketds.Request{}}
+	x := &exchange{names: map[string]string{}, responses: responses, last: map[string]faketds.Request{}}
 	rendered, err := engine(Config{}).Render()
 	require.NoError(t, err)
 	for _, name := range slices.Sorted(maps.Keys(rendered)) {
 		x.names[settings+rendered[name]] = name
 	}
-	store, s := open(t, x.answer)
+	store, s := open(t, x.respond)
 	// Closing rows early cancels the statement, which can abort the transaction under XACT_ABORT.
 	t.Cleanup(func() { require.Zero(t, s.Attentions(), "every result must be read to the end") })
 	return store, x
 }
 
-func (x *exchange) answer(r faketds.Request) faketds.Answer {
+func (x *exchange) respond(r faketds.Request) faketds.Response {
 	name := string(r.Kind)
 	if r.Kind == faketds.RPC {
 		name = r.Procedure
@@ -56,7 +56,7 @@ func (x *exchange) answer(r faketds.Request) faketds.Answer {
 		}
 	}
 	if r.Kind == faketds.Login {
-		return faketds.Answer{}
+		return faketds.Response{}
 	}
 	line := name
 	if r.Declared != "" {
@@ -65,9 +65,9 @@ func (x *exchange) answer(r faketds.Request) faketds.Answer {
 	// Response functions run under the mutex so that they can keep state.
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.said = append(x.said, line)
+	x.log = append(x.log, line)
 	x.last[name] = r
-	if fn := x.answers[name]; fn != nil {
+	if fn := x.responses[name]; fn != nil {
 		return fn(r)
 	}
 	if strings.HasSuffix(r.Text, "SELECT @@ROWCOUNT AS changed;") {
@@ -77,14 +77,14 @@ func (x *exchange) answer(r faketds.Request) faketds.Answer {
 		}
 		return rows([]string{"changed"}, []any{int32(n)})
 	}
-	return faketds.Answer{}
+	return faketds.Response{}
 }
 
 // on replaces the response to the named statement.
-func (x *exchange) on(name string, fn func(r faketds.Request) faketds.Answer) {
+func (x *exchange) on(name string, fn func(r faketds.Request) faketds.Response) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.answers[name] = fn
+	x.responses[name] = fn
 }
 
 // sent returns the most recent request for the named statement.
@@ -95,11 +95,11 @@ func (x *exchange) sent(name string) faketds.Request {
 }
 
 // drain returns and clears the request log.
-func (x *exchange) heard() []string {
+func (x *exchange) drain() []string {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	out := x.said
-	x.said = nil
+	out := x.log
+	x.log = nil
 	return out
 }
 
@@ -130,8 +130,8 @@ func guid(text any) faketds.GUID {
 	return faketds.GUID(raw.([]byte)) //nolint:forcetypeassert // Value always returns []byte.
 }
 
-func always(a faketds.Answer) func(faketds.Request) faketds.Answer {
-	return func(faketds.Request) faketds.Answer { return a }
+func always(a faketds.Response) func(faketds.Request) faketds.Response {
+	return func(faketds.Request) faketds.Response { return a }
 }
 
 // messageRow returns a row that matches messageColumns.
@@ -148,22 +148,22 @@ var messageColumns = strings.Fields(`id queue_id key_id token state outcome urge
 	idempotency_key content_type attributes ordering_key create_time ready_time expire_time lease_end last_error reason_code
 	worker_id payload`)
 
-func claimAnswers() map[string]func(r faketds.Request) faketds.Answer {
+func claimResponses() map[string]func(r faketds.Request) faketds.Response {
 	var mu sync.Mutex
 	var leased [][]any
-	return map[string]func(r faketds.Request) faketds.Answer{
+	return map[string]func(r faketds.Request) faketds.Response{
 		"claim_look": always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "next_ready", "urgency", "ready_time", "known"},
 			[]any{fakeNow, false, int32(0), 0.0, nil, int64(-5), fakeNow, int32(0)})),
 		"claim_lock": always(rows([]string{"id", "urgency", "ready_time", "payload_bytes", "wire_bytes", "claimable"},
 			[]any{int64(11), int64(-5), fakeNow, int32(1), int64(1), true}, []any{int64(10), int64(-5), fakeNow, int32(1), int64(1), true})),
-		"claim_lease": func(r faketds.Request) faketds.Answer {
+		"claim_lease": func(r faketds.Request) faketds.Response {
 			mu.Lock()
 			defer mu.Unlock()
 			leased = list(r, "list")
 			return rows([]string{"changed"}, []any{int32(len(leased))})
 		},
 		// Reverse the rows: the database guarantees no order.
-		"claim_taken": func(faketds.Request) faketds.Answer {
+		"claim_taken": func(faketds.Request) faketds.Response {
 			mu.Lock()
 			defer mu.Unlock()
 			var out [][]any
@@ -177,7 +177,7 @@ func claimAnswers() map[string]func(r faketds.Request) faketds.Answer {
 }
 
 const (
-	declaredLook  = "claim_look: @claim_ids nvarchar(max), @queue_id int, @urgency bigint, @last_urgency bigint, @ready_time datetime2(6)"
+	declaredPoll  = "claim_look: @claim_ids nvarchar(max), @queue_id int, @urgency bigint, @last_urgency bigint, @ready_time datetime2(6)"
 	declaredLock  = "claim_lock: @limit bigint, @queue_id int, @urgency bigint, @last_urgency bigint, @ready_time datetime2(6)"
 	declaredLease = "claim_lease: @list nvarchar(max), @queue_id int"
 	declaredTaken = "claim_taken: @list nvarchar(max)"
@@ -186,7 +186,7 @@ const (
 // A claim first polls outside a transaction (C11). If messages are ready, it begins a transaction
 // and takes the queue's claim lock (C1).
 func TestClaim_OnTheWire(t *testing.T) {
-	store, x := play(t, claimAnswers())
+	store, x := openScripted(t, claimResponses())
 	res, err := store.Claim(t.Context(), storage.ClaimParams{
 		QueueID: 7, Calls: []storage.ClaimCall{{Max: 1, Lease: 30 * time.Second, WorkerID: "me"}, {Max: 5, Lease: time.Minute, WorkerID: "you"}},
 	})
@@ -195,7 +195,7 @@ func TestClaim_OnTheWire(t *testing.T) {
 	require.Len(t, res.Calls[1].Messages, 1)
 	require.Equal(t, storage.Ref{QueueID: 7, Position: 20}, res.Calls[0].Messages[0].Message.Ref, "messages must be in claim order regardless of row order")
 	require.Equal(t, storage.Ref{QueueID: 7, Position: 22}, res.Calls[1].Messages[0].Message.Ref)
-	require.Equal(t, []string{declaredLook, "begin", "sys.sp_getapplock", declaredLock, declaredLease, declaredTaken, "commit"}, x.heard())
+	require.Equal(t, []string{declaredPoll, "begin", "sys.sp_getapplock", declaredLock, declaredLease, declaredTaken, "commit"}, x.drain())
 	leased := list(x.sent("claim_lease"), "list")
 	require.Equal(t, []any{10.0, 30e6, "me"}, []any{leased[0][0], leased[0][2], leased[0][3]})
 	require.Equal(t, []any{11.0, 60e6, "you"}, []any{leased[1][0], leased[1][2], leased[1][3]})
@@ -208,21 +208,21 @@ func TestClaim_OnTheWire(t *testing.T) {
 	res, err = store.Claim(t.Context(), storage.ClaimParams{QueueID: 7, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Second, WorkerID: "me"}}})
 	require.NoError(t, err)
 	require.Equal(t, fakeNow.Add(time.Second), res.NextReady)
-	require.Equal(t, []string{declaredLook}, x.heard())
+	require.Equal(t, []string{declaredPoll}, x.drain())
 }
 
 // A claim with a claim id stores its claims in a claim_call row.
 func TestC14_ClaimIDOnTheWire(t *testing.T) {
-	store, x := play(t, claimAnswers())
+	store, x := openScripted(t, claimResponses())
 	id := storage.ClaimID{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
 	_, err := store.Claim(t.Context(), storage.ClaimParams{
 		QueueID: 7, Calls: []storage.ClaimCall{{Max: 2, Lease: 30 * time.Second, WorkerID: "me", ClaimID: id}},
 	})
 	require.NoError(t, err)
 	require.Equal(t, []string{
-		declaredLook, "begin", "sys.sp_getapplock", "claim_call_add: @queue_id int, @list nvarchar(max)",
+		declaredPoll, "begin", "sys.sp_getapplock", "claim_call_add: @queue_id int, @list nvarchar(max)",
 		declaredLock, declaredLease, declaredTaken, "claim_call_held: @list nvarchar(max), @queue_id int", "commit",
-	}, x.heard())
+	}, x.drain())
 	require.Equal(t, [][]any{{"00010203-0405-0607-0809-0A0B0C0D0E0F"}}, list(x.sent("claim_look"), "claim_ids"))
 	require.Equal(t, [][]any{{"00010203-0405-0607-0809-0A0B0C0D0E0F", "me"}}, list(x.sent("claim_call_add"), "list"))
 	call := list(x.sent("claim_call_held"), "list")[0]
@@ -233,34 +233,34 @@ func TestC14_ClaimIDOnTheWire(t *testing.T) {
 }
 
 // A busy claim lock returns ErrLocked. A deadlock on it is retried.
-func TestClaim_TheLockIsBusy(t *testing.T) {
-	answers := claimAnswers()
-	answers["sys.sp_getapplock"] = always(faketds.Answer{Return: lockBusy})
-	store, x := play(t, answers)
+func TestClaim_LockBusy(t *testing.T) {
+	responses := claimResponses()
+	responses["sys.sp_getapplock"] = always(faketds.Response{Return: lockBusy})
+	store, x := openScripted(t, responses)
 	claim := storage.ClaimParams{QueueID: 7, Calls: []storage.ClaimCall{{Max: 2, Lease: time.Second, WorkerID: "me"}}}
 	_, err := store.Claim(t.Context(), claim)
 	require.ErrorIs(t, err, storage.ErrLocked)
-	require.Equal(t, []string{declaredLook, "begin", "sys.sp_getapplock", "rollback"}, x.heard())
+	require.Equal(t, []string{declaredPoll, "begin", "sys.sp_getapplock", "rollback"}, x.drain())
 
-	victim := once(1, func(faketds.Request) bool { return true }, faketds.Answer{Return: lockVictim})
-	x.on("sys.sp_getapplock", func(r faketds.Request) faketds.Answer {
+	victim := firstN(1, func(faketds.Request) bool { return true }, faketds.Response{Return: lockVictim})
+	x.on("sys.sp_getapplock", func(r faketds.Request) faketds.Response {
 		if a := victim(r); a.Return != 0 {
 			return a
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	})
 	res, err := store.Claim(t.Context(), claim)
 	require.NoError(t, err)
 	require.Len(t, res.Calls[0].Messages, 2)
 	require.Equal(t, []string{
-		declaredLook, "begin", "sys.sp_getapplock", "rollback",
+		declaredPoll, "begin", "sys.sp_getapplock", "rollback",
 		"begin", "sys.sp_getapplock", declaredLock, declaredLease, declaredTaken, "commit",
-	}, x.heard())
+	}, x.drain())
 }
 
 func TestRenew_OnTheWire(t *testing.T) {
 	token := storage.Token{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
-	store, x := play(t, map[string]func(r faketds.Request) faketds.Answer{
+	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
 		"held_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
 		"renewed": always(rows([]string{"now", "ord", "lease_end", "cancel_requested"},
 			[]any{fakeNow, int32(0), fakeNow.Add(time.Minute), true})),
@@ -272,12 +272,12 @@ func TestRenew_OnTheWire(t *testing.T) {
 	require.Equal(t, []storage.Renewed{{Status: storage.ItemApplied, LeaseEnd: fakeNow.Add(time.Minute), CancelRequested: true}}, res.Items)
 	require.Equal(t, []string{
 		"begin", "held_lock: @list nvarchar(max)", "renew: @list nvarchar(max)", "renewed: @list nvarchar(max)", "commit",
-	}, x.heard(), "the row must be locked before the statement that checks the lease (S13)")
+	}, x.drain(), "the row must be locked before the statement that checks the lease (S13)")
 	require.Equal(t, [][]any{{0.0, 7.0, 10.0, "00010203-0405-0607-0809-0A0B0C0D0E0F"}}, list(x.sent("held_lock"), "list"))
 }
 
 func TestEnqueue_OnTheWire(t *testing.T) {
-	store, x := play(t, map[string]func(r faketds.Request) faketds.Answer{
+	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
 		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int32(7), int32(3)})),
 		// OUTPUT returns ids in no particular order.
 		"message_insert": always(rows([]string{"id"}, []any{int64(12)}, []any{int64(10)}, []any{int64(11)})),
@@ -293,7 +293,7 @@ func TestEnqueue_OnTheWire(t *testing.T) {
 	}
 	require.Equal(t, []string{
 		"enqueue_queues: @list nvarchar(max)", "message_insert: @payloads varbinary(max), @list nvarchar(max)",
-	}, x.heard(), "a single INSERT needs no explicit transaction")
+	}, x.drain(), "a single INSERT needs no explicit transaction")
 	insert := x.sent("message_insert")
 	require.Equal(t, [][]any{
 		{0.0, 7.0, 0.0, -5.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 1.0, 3.0, 3.0, "text/plain", "", nil},
@@ -306,30 +306,30 @@ func TestEnqueue_OnTheWire(t *testing.T) {
 
 // An autocommit INSERT is handled like a commit. A lost response means an unknown outcome (D8), and
 // a deadlock is retried (D2).
-func TestEnqueue_TheEndOfAStatementThatCommits(t *testing.T) {
-	answers := map[string]func(r faketds.Request) faketds.Answer{
+func TestEnqueue_AutocommitErrors(t *testing.T) {
+	responses := map[string]func(r faketds.Request) faketds.Response{
 		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int32(7), int32(3)})),
 	}
-	store, x := play(t, answers)
+	store, x := openScripted(t, responses)
 	p := storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: 7, Payload: []byte("one")}}}
 	for name, c := range map[string]struct {
-		first faketds.Answer
+		first faketds.Response
 		want  error
 		tries int
 	}{
-		"dropped":      {faketds.Answer{Drop: true}, storage.ErrOutcomeUnknown, 1},
+		"dropped":      {faketds.Response{Drop: true}, storage.ErrOutcomeUnknown, 1},
 		"deadlock":     {failing(errDeadlock, "deadlock"), nil, 2},
 		"lock timeout": {failing(errLockTimeout, "time out"), storage.ErrLocked, 1},
 		"read-only":    {failing(errReadOnly, "read-only"), storage.ErrUnavailable, 1},
 		// Rows received before an error are discarded.
-		"error after rows": {faketds.Answer{
+		"error after rows": {faketds.Response{
 			Sets: []faketds.Set{faketds.Rows([]string{"id"}, []any{int64(10)})}, Error: faketds.Error{Number: errDeadlock, Message: "deadlock"},
 		}, nil, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			x.heard()
+			x.drain()
 			tries := 0
-			x.on("message_insert", func(faketds.Request) faketds.Answer {
+			x.on("message_insert", func(faketds.Request) faketds.Response {
 				if tries++; tries == 1 {
 					return c.first
 				}
@@ -341,7 +341,7 @@ func TestEnqueue_TheEndOfAStatementThatCommits(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, storage.Ref{QueueID: 7, Position: 24}, res.Items[0].Ref)
 			}
-			x.heard() // synchronizes with the response function
+			x.drain() // synchronizes with the response function
 			require.Equal(t, c.tries, tries)
 		})
 	}
@@ -353,12 +353,12 @@ const declaredList = ": @list nvarchar(max)"
 // bytes.
 func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 	made := false
-	store, x := play(t, map[string]func(r faketds.Request) faketds.Answer{
+	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
 		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int32(7), int32(3)})),
-		"key_ids": func(faketds.Request) faketds.Answer {
+		"key_ids": func(faketds.Request) faketds.Response {
 			if !made {
 				made = true
-				return faketds.Answer{}
+				return faketds.Response{}
 			}
 			return rows([]string{"key_id", "queue_id", "name"}, []any{int64(5), int32(7), []byte("k ")})
 		},
@@ -375,16 +375,16 @@ func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 		"begin", "key_ids" + declaredList, "key_add" + declaredList, "key_ids" + declaredList, "key_lock" + declaredList,
 		"idempotency_try" + declaredList, "enqueue_queues" + declaredList, "enqueue_keys" + declaredList,
 		"message_insert: @payloads varbinary(max), @list nvarchar(max)", "idempotency_add" + declaredList, "commit",
-	}, x.heard())
+	}, x.drain())
 	require.Equal(t, [][]any{{7.0, base64.StdEncoding.EncodeToString([]byte("k "))}}, list(x.sent("key_add"), "list"))
 	require.Equal(t, [][]any{{7.0, base64.StdEncoding.EncodeToString([]byte("ä "))}}, list(x.sent("idempotency_try"), "list"))
 	row := list(x.sent("message_insert"), "list")[0]
 	require.Equal(t, []any{5.0, base64.StdEncoding.EncodeToString([]byte("ä "))}, []any{row[7], row[13]})
 }
 
-func settleAnswers() map[string]func(r faketds.Request) faketds.Answer {
-	return map[string]func(r faketds.Request) faketds.Answer{
-		"settle_lock": func(r faketds.Request) faketds.Answer {
+func settleResponses() map[string]func(r faketds.Request) faketds.Response {
+	return map[string]func(r faketds.Request) faketds.Response{
+		"settle_lock": func(r faketds.Request) faketds.Response {
 			var out [][]any
 			for _, row := range list(r, "list") {
 				i, id := int32(row[0].(float64)), int64(row[2].(float64)) //nolint:forcetypeassert // JSON numbers are float64.
@@ -411,7 +411,7 @@ func TestSettle_OnTheWire(t *testing.T) {
 			Ref: storage.Ref{QueueID: 7, Position: position}, Token: token, Action: action, Error: "e", HasDelay: true, Result: []byte{0, 1},
 		}}}
 	}
-	store, x := play(t, settleAnswers())
+	store, x := openScripted(t, settleResponses())
 	const withNow = ": @now datetime2(6), @list nvarchar(max)"
 	for _, c := range []struct {
 		name string
@@ -433,12 +433,12 @@ func TestSettle_OnTheWire(t *testing.T) {
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			x.heard()
+			x.drain()
 			res, err := store.Settle(t.Context(), c.p)
 			require.NoError(t, err)
 			require.Equal(t, storage.ItemApplied, res.Items[0].Status)
 			require.Equal(t, fakeNow, res.Items[0].SettleTime)
-			require.Equal(t, c.want, x.heard())
+			require.Equal(t, c.want, x.drain())
 		})
 	}
 	now, _ := x.sent("complete_copy").Param("now")
@@ -448,9 +448,9 @@ func TestSettle_OnTheWire(t *testing.T) {
 
 	// If the fence fails in the writing statement, the transaction rolls back and is retried (S2,
 	// S13).
-	x.heard()
+	x.drain()
 	tries := 0
-	x.on("complete_copy", func(faketds.Request) faketds.Answer {
+	x.on("complete_copy", func(faketds.Request) faketds.Response {
 		tries++
 		return rows([]string{"changed"}, []any{int32(tries / 2)})
 	})
@@ -459,12 +459,12 @@ func TestSettle_OnTheWire(t *testing.T) {
 	require.Equal(t, []string{
 		"begin", "settle_lock" + declaredList, "complete_copy" + withNow, "rollback",
 		"begin", "settle_lock" + declaredList, "complete_copy" + withNow, "message_delete" + declaredList, "commit",
-	}, x.heard())
+	}, x.drain())
 }
 
-func TestC15_GiveBackOnTheWire(t *testing.T) {
+func TestC15_UnclaimOnTheWire(t *testing.T) {
 	token := storage.Token{15: 1}
-	store, x := play(t, map[string]func(r faketds.Request) faketds.Answer{
+	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
 		"now":       always(rows([]string{"now"}, []any{fakeNow})),
 		"held_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
 	})
@@ -475,6 +475,6 @@ func TestC15_GiveBackOnTheWire(t *testing.T) {
 	require.Equal(t, 1, res.Unclaimed)
 	require.Equal(t, []string{
 		"begin", "now", "claim_call_drop: @list nvarchar(max), @queue_id int", "held_lock" + declaredList, "give_back" + declaredList, "commit",
-	}, x.heard())
+	}, x.drain())
 	require.Equal(t, [][]any{{"01000000-0000-0000-0000-000000000000"}}, list(x.sent("claim_call_drop"), "list"))
 }

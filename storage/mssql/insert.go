@@ -52,8 +52,8 @@ func timeText(t time.Time) any {
 	return orNull(storable(t).Format("2006-01-02T15:04:05.000000"), !t.IsZero())
 }
 
-func orNull(v any, there bool) any {
-	if !there {
+func orNull(v any, valid bool) any {
+	if !valid {
 		return nil
 	}
 	return v

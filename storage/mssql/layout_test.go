@@ -17,11 +17,11 @@ type column struct {
 	name, typ, collation string
 	nullable             bool
 	// required is set if an INSERT must supply the column: NOT NULL, with no default or identity.
-	given bool
+	required bool
 }
 
 // dbSchema is the schema that the migrations create.
-type layout struct {
+type dbSchema struct {
 	columns map[string][]column   // by table
 	indexes map[string]string     // name -> table
 	unique  map[string][][]string // the columns of each unique key of a table
@@ -30,7 +30,7 @@ type layout struct {
 	procedures map[string]tree
 }
 
-func (l layout) column(table, name string) (column, bool) {
+func (l dbSchema) column(table, name string) (column, bool) {
 	for _, c := range l.columns[table] {
 		if c.name == name {
 			return c, true
@@ -53,7 +53,7 @@ func batches(text string) []string {
 		b     strings.Builder
 		whole bool
 	)
-	cut := func() {
+	flush := func() {
 		if strings.TrimSpace(b.String()) != "" {
 			list = append(list, b.String())
 		}
@@ -62,26 +62,26 @@ func batches(text string) []string {
 	for line := range strings.Lines(text) {
 		switch trimmed := strings.TrimSpace(line); {
 		case trimmed == "-- +goose StatementBegin":
-			cut()
+			flush()
 			whole = true
 		case trimmed == "-- +goose StatementEnd":
-			cut()
+			flush()
 			whole = false
 		case strings.HasPrefix(trimmed, "--"):
 		default:
 			b.WriteString(line)
 			if !whole && strings.HasSuffix(trimmed, ";") {
-				cut()
+				flush()
 			}
 		}
 	}
-	cut()
+	flush()
 	return list
 }
 
-func readLayout(t *testing.T) layout {
+func readSchema(t *testing.T) dbSchema {
 	t.Helper()
-	return layoutOf(t, migrations(t))
+	return parseSchema(t, migrations(t))
 }
 
 // migrations returns the concatenated text of all migrations.
@@ -100,9 +100,9 @@ func migrations(t *testing.T) string {
 }
 
 // parseSchema returns the schema that the migration text creates.
-func layoutOf(t *testing.T, text string) layout {
+func parseSchema(t *testing.T, text string) dbSchema {
 	t.Helper()
-	l := layout{columns: map[string][]column{}, indexes: map[string]string{}, unique: map[string][][]string{}, procedures: map[string]tree{}}
+	l := dbSchema{columns: map[string][]column{}, indexes: map[string]string{}, unique: map[string][][]string{}, procedures: map[string]tree{}}
 	require.NotContains(t, text, "+goose NO TRANSACTION", "migrations must be atomic")
 	for _, batch := range batches(text) {
 		tr := parseBatch(t, batch)
@@ -127,7 +127,7 @@ func layoutOf(t *testing.T, text string) layout {
 	return l
 }
 
-func (l layout) addTable(tr tree, s *ast.CreateTableStatement) {
+func (l dbSchema) addTable(tr tree, s *ast.CreateTableStatement) {
 	name := s.SchemaObjectName.BaseIdentifier.Value
 	for _, d := range s.Definition.ColumnDefinitions {
 		c := column{name: d.ColumnIdentifier.Value, typ: strings.ToLower(tr.source(d.DataType)), nullable: true}
@@ -148,7 +148,7 @@ func (l layout) addTable(tr tree, s *ast.CreateTableStatement) {
 			c.nullable = d.Nullable.Nullable
 		}
 		c.nullable = c.nullable && !key
-		c.given = !c.nullable && d.DefaultConstraint == nil && d.IdentityOptions == nil && d.ComputedColumnExpression == nil
+		c.required = !c.nullable && d.DefaultConstraint == nil && d.IdentityOptions == nil && d.ComputedColumnExpression == nil
 		l.columns[name] = append(l.columns[name], c)
 	}
 	for _, constraint := range s.Definition.TableConstraints {
@@ -160,7 +160,7 @@ func (l layout) addTable(tr tree, s *ast.CreateTableStatement) {
 
 // addUnique records a PRIMARY KEY or UNIQUE constraint. A column constraint has no column list and
 // applies to column.
-func (l layout) addUnique(table string, u *ast.UniqueConstraintDefinition, column string) {
+func (l dbSchema) addUnique(table string, u *ast.UniqueConstraintDefinition, column string) {
 	columns := keyColumns(u.Columns)
 	if len(columns) == 0 {
 		columns = []string{column}
@@ -188,40 +188,40 @@ var (
 )
 
 // schemaProblems returns violations of the rules that apply to every table and index.
-func layoutProblems(l layout) []string {
+func schemaProblems(l dbSchema) []string {
 	var found []string
-	wrong := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
+	report := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
 	text := ""
 	for _, tr := range l.trees {
 		text += strings.Join(strings.Fields(tr.text), " ") + "\n"
 		for _, n := range all[*ast.SchemaObjectName](tr.statements) {
 			if n.BaseIdentifier != nil && l.columns[n.BaseIdentifier.Value] != nil && (n.SchemaIdentifier == nil || n.SchemaIdentifier.Value != "queuebox") {
-				wrong("%s has no schema", n.BaseIdentifier.Value)
+				report("%s has no schema", n.BaseIdentifier.Value)
 			}
 		}
 	}
 	for table, columns := range l.columns {
 		if !strings.Contains(text, "ALTER TABLE queuebox."+table+" SET (LOCK_ESCALATION = DISABLE)") {
-			wrong("%s: lock escalation is not disabled", table)
+			report("%s: lock escalation is not disabled", table)
 		}
 		if len(l.unique[table]) == 0 {
-			wrong("%s has no key", table)
+			report("%s has no key", table)
 		}
 		for _, c := range columns {
 			switch {
 			case strings.HasPrefix(c.typ, "datetime2") && c.typ != "datetime2(6)", c.typ == "datetime", strings.HasPrefix(c.typ, "datetimeoffset"):
-				wrong("%s.%s is %s", table, c.name, c.typ)
+				report("%s.%s is %s", table, c.name, c.typ)
 			case strings.HasPrefix(c.typ, "varchar"), strings.HasPrefix(c.typ, "char"), strings.HasPrefix(c.typ, "text"), strings.HasPrefix(c.typ, "ntext"):
-				wrong("%s.%s is %s, and parameters are nvarchar", table, c.name, c.typ)
+				report("%s.%s is %s, and parameters are nvarchar", table, c.name, c.typ)
 			case strings.HasPrefix(c.typ, "nvarchar") && c.collation != "Latin1_General_100_BIN2":
-				wrong("%s.%s has the collation of the database", table, c.name)
+				report("%s.%s has the collation of the database", table, c.name)
 			}
 		}
 	}
 	key := func(where, table string, columns []string) {
 		for _, name := range columns {
 			if c, ok := l.column(table, name); ok && strings.Contains(c.typ, "char") {
-				wrong("%s: %s is text, so the key ignores trailing spaces", where, name)
+				report("%s: %s is text, so the key ignores trailing spaces", where, name)
 			}
 		}
 	}
@@ -234,18 +234,18 @@ func layoutProblems(l layout) []string {
 		for _, i := range all[*ast.CreateIndexStatement](tr.statements) {
 			key(i.Name.Value, i.OnName.BaseIdentifier.Value, keyColumns(i.Columns))
 			if !strings.Contains(strings.ToUpper(tr.source(i)), "ALLOW_PAGE_LOCKS = OFF") {
-				wrong("%s may lock pages, which READPAST does not skip", i.Name.Value)
+				report("%s may lock pages, which READPAST does not skip", i.Name.Value)
 			}
 		}
 		for _, i := range all[*ast.UniqueConstraintDefinition](tr.statements) {
 			if i.ConstraintIdentifier == nil {
-				wrong("a key without a name: %s", tr.source(i))
+				report("a key without a name: %s", tr.source(i))
 			} else if !strings.Contains(strings.ToUpper(tr.source(i)), "ALLOW_PAGE_LOCKS = OFF") {
-				wrong("%s may lock pages, which READPAST does not skip", i.ConstraintIdentifier.Value)
+				report("%s may lock pages, which READPAST does not skip", i.ConstraintIdentifier.Value)
 			}
 		}
 		if len(all[*ast.ForeignKeyConstraintDefinition](tr.statements)) > 0 {
-			wrong("a foreign key adds a lookup to every write")
+			report("a foreign key adds a lookup to every write")
 		}
 	}
 	return found
@@ -258,7 +258,7 @@ var (
 )
 
 // mysqlSchema returns the MySQL schema's columns by table, and the table of each index.
-func mysqlLayout(t *testing.T) (columns map[string][]string, indexes map[string]string) {
+func mysqlSchema(t *testing.T) (columns map[string][]string, indexes map[string]string) {
 	t.Helper()
 	columns, indexes = map[string][]string{}, map[string]string{}
 	files, err := filepath.Glob("../mysql/migrations/*.sql")

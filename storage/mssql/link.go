@@ -16,24 +16,24 @@ const cancelGrace = time.Second
 
 // watchedConn wraps a driver connection. It closes the socket if a cancellation is not acknowledged
 // in time, and detects a closed socket before reuse.
-type link struct {
+type watchedConn struct {
 	*mssqldb.Conn
 
-	cut   func()
+	abort func()
 	alive func() bool
 }
 
 var (
-	_ driver.ConnPrepareContext = (*link)(nil)
-	_ driver.ConnBeginTx        = (*link)(nil)
-	_ driver.NamedValueChecker  = (*link)(nil)
-	_ driver.SessionResetter    = (*link)(nil)
-	_ driver.Validator          = (*link)(nil)
+	_ driver.ConnPrepareContext = (*watchedConn)(nil)
+	_ driver.ConnBeginTx        = (*watchedConn)(nil)
+	_ driver.NamedValueChecker  = (*watchedConn)(nil)
+	_ driver.SessionResetter    = (*watchedConn)(nil)
+	_ driver.Validator          = (*watchedConn)(nil)
 )
 
 // ResetSession implements driver.SessionResetter. It makes the pool transparently replace a
 // connection that was closed while idle, for example by a failover.
-func (l *link) ResetSession(ctx context.Context) error {
+func (l *watchedConn) ResetSession(ctx context.Context) error {
 	if !l.alive() {
 		return driver.ErrBadConn
 	}
@@ -42,7 +42,7 @@ func (l *link) ResetSession(ctx context.Context) error {
 
 // watch closes the socket if a request is still running cancelGrace after ctx ends. The caller must
 // call done when the request finishes.
-func (l *link) watch(ctx context.Context) (done func()) {
+func (l *watchedConn) watch(ctx context.Context) (done func()) {
 	ended := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		grace := time.NewTimer(cancelGrace)
@@ -50,7 +50,7 @@ func (l *link) watch(ctx context.Context) (done func()) {
 		select {
 		case <-ended:
 		case <-grace.C:
-			l.cut()
+			l.abort()
 		}
 	})
 	return sync.OnceFunc(func() {
@@ -60,7 +60,7 @@ func (l *link) watch(ctx context.Context) (done func()) {
 }
 
 // PrepareContext implements driver.ConnPrepareContext. Every statement goes through it.
-func (l *link) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
+func (l *watchedConn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
 	s, err := l.Conn.PrepareContext(ctx, query)
 	if err != nil {
 		return nil, err
@@ -69,59 +69,59 @@ func (l *link) PrepareContext(ctx context.Context, query string) (driver.Stmt, e
 	if !ok {
 		return nil, fmt.Errorf("unexpected driver statement type %T", s)
 	}
-	return &request{Stmt: inner, link: l}, nil
+	return &watchedStmt{Stmt: inner, conn: l}, nil
 }
 
 // BeginTx implements driver.ConnBeginTx.
-func (l *link) BeginTx(ctx context.Context, o driver.TxOptions) (driver.Tx, error) {
+func (l *watchedConn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.Tx, error) {
 	defer l.watch(ctx)()
 	tx, err := l.Conn.BeginTx(ctx, o)
 	if err != nil {
 		return nil, err
 	}
-	return &ending{tx: tx, link: l, ctx: ctx}, nil
+	return &watchedTx{tx: tx, conn: l, ctx: ctx}, nil
 }
 
 // watchedTx applies watch to Commit and Rollback, which use the context passed to BeginTx.
-type ending struct {
+type watchedTx struct {
 	tx   driver.Tx
-	link *link
+	conn *watchedConn
 	ctx  context.Context //nolint:containedctx // driver.Tx methods take no context.
 }
 
 // Commit implements driver.Tx.
-func (e *ending) Commit() error {
-	defer e.link.watch(e.ctx)()
+func (e *watchedTx) Commit() error {
+	defer e.conn.watch(e.ctx)()
 	return e.tx.Commit()
 }
 
 // Rollback implements driver.Tx.
-func (e *ending) Rollback() error {
-	defer e.link.watch(e.ctx)()
+func (e *watchedTx) Rollback() error {
+	defer e.conn.watch(e.ctx)()
 	return e.tx.Rollback()
 }
 
 // watchedStmt applies watch to each execution.
-type request struct {
+type watchedStmt struct {
 	*mssqldb.Stmt
 
-	link *link
+	conn *watchedConn
 }
 
 var (
-	_ driver.StmtExecContext  = (*request)(nil)
-	_ driver.StmtQueryContext = (*request)(nil)
+	_ driver.StmtExecContext  = (*watchedStmt)(nil)
+	_ driver.StmtQueryContext = (*watchedStmt)(nil)
 )
 
 // ExecContext implements driver.StmtExecContext.
-func (r *request) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
-	defer r.link.watch(ctx)()
+func (r *watchedStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
+	defer r.conn.watch(ctx)()
 	return r.Stmt.ExecContext(ctx, args)
 }
 
 // QueryContext implements driver.StmtQueryContext. The watch lasts until the rows are closed.
-func (r *request) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
-	done := r.link.watch(ctx)
+func (r *watchedStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
+	done := r.conn.watch(ctx)
 	found, err := r.Stmt.QueryContext(ctx, args)
 	if err != nil {
 		done()
@@ -132,20 +132,20 @@ func (r *request) QueryContext(ctx context.Context, args []driver.NamedValue) (d
 		done()
 		return nil, fmt.Errorf("unexpected driver rows type %T", found)
 	}
-	return &result{Rows: inner, done: done}, nil
+	return &watchedRows{Rows: inner, done: done}, nil
 }
 
 // watchedRows ends the watch on Close.
-type result struct {
+type watchedRows struct {
 	*mssqldb.Rows
 
 	done func()
 }
 
-var _ driver.RowsNextResultSet = (*result)(nil)
+var _ driver.RowsNextResultSet = (*watchedRows)(nil)
 
 // Close implements driver.Rows.
-func (r *result) Close() error {
+func (r *watchedRows) Close() error {
 	defer r.done()
 	return r.Rows.Close()
 }

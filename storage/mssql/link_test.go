@@ -15,17 +15,17 @@ import (
 
 // The socket is closed only if a request outlives its context by cancelGrace.
 func TestWatch(t *testing.T) {
-	watched := func(t *testing.T, do func(cancel, done func())) (cut time.Duration) {
+	watched := func(t *testing.T, do func(cancel, done func())) (abort time.Duration) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
-			begun := time.Now()
-			l := &link{cut: func() { cut = time.Since(begun) }}
+			start := time.Now()
+			l := &watchedConn{abort: func() { abort = time.Since(start) }}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			do(cancel, l.watch(ctx))
 			time.Sleep(time.Hour)
 		})
-		return cut
+		return abort
 	}
 	require.Equal(t, cancelGrace, watched(t, func(cancel, _ func()) { cancel() }))
 	require.Zero(t, watched(t, func(cancel, done func()) {
@@ -41,7 +41,7 @@ func TestWatch(t *testing.T) {
 }
 
 // The driver may dial several sockets for one login and keep only one.
-func TestDialer_OneOfThemIsAlive(t *testing.T) {
+func TestDialer_AliveIfAnySocketIsOpen(t *testing.T) {
 	s := faketds.Start(t, nil)
 	target, err := parseURL(s.URL())
 	require.NoError(t, err)

@@ -36,7 +36,7 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 		return 0, 0, err
 	}
 	if from, to, err = migrate(ctx, t); err != nil {
-		return 0, 0, explain("migrate", err)
+		return 0, 0, wrapError("migrate", err)
 	}
 	return from, to, nil
 }
@@ -83,7 +83,7 @@ func lockMigration(ctx context.Context, conn *sql.Conn) error {
 	for {
 		code, err := call(ctx, conn, "sys.sp_getapplock",
 			sql.Named("Resource", migrationLock), sql.Named("LockMode", "Exclusive"),
-			sql.Named("LockOwner", "Session"), sql.Named("LockTimeout", int32(lockWait.Milliseconds())))
+			sql.Named("LockOwner", "Session"), sql.Named("LockTimeout", int32(appLockTimeout.Milliseconds())))
 		if err == nil && code < lockBusy {
 			err = &lockError{procedure: "sp_getapplock", code: code}
 		}
@@ -112,7 +112,7 @@ func unlockMigration(ctx context.Context, conn *sql.Conn) {
 // is newer than this build or belongs to another program.
 func prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
 	var schema, ours, others int
-	err = single(ctx, conn, `
+	err = queryRow(ctx, conn, `
 		SELECT CASE WHEN SCHEMA_ID(N'queuebox') IS NULL THEN 0 ELSE 1 END AS present,
 		    COALESCE(SUM(CASE WHEN o.name = N'goose_db_version' THEN 1 ELSE 0 END), 0) AS ours,
 		    COALESCE(SUM(CASE WHEN o.name = N'goose_db_version' THEN 0 ELSE 1 END), 0) AS others

@@ -21,22 +21,22 @@ type database struct {
 	release              int32        // return code of sp_releaseapplock
 }
 
-func (d *database) answer(r faketds.Request) faketds.Answer {
+func (d *database) respond(r faketds.Request) faketds.Response {
 	switch {
 	case r.Procedure == "sys.sp_getapplock":
 		if d.busy.Add(-1) >= 0 {
-			return faketds.Answer{Return: lockBusy}
+			return faketds.Response{Return: lockBusy}
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	case r.Procedure == "sys.sp_releaseapplock":
-		return faketds.Answer{Return: d.release}
+		return faketds.Response{Return: d.release}
 	case strings.Contains(r.Text, "sys.objects"):
 		return rows([]string{"present", "ours", "others"}, []any{d.schema, d.ours, d.others})
 	case strings.Contains(r.Text, "FROM queuebox.goose_db_version AS v"):
 		return rows([]string{"version"}, []any{d.version})
 	case strings.Contains(r.Text, "SELECT TOP 1 tstamp"):
 		if d.ours == 0 {
-			return faketds.Answer{Error: faketds.Error{Number: errNoTable, Message: "Invalid object name."}}
+			return faketds.Response{Error: faketds.Error{Number: errNoTable, Message: "Invalid object name."}}
 		}
 		return rows([]string{"tstamp", "is_applied"}, []any{time.Unix(0, 0), true})
 	case strings.Contains(r.Text, "SELECT version_id, is_applied"):
@@ -47,12 +47,12 @@ func (d *database) answer(r faketds.Request) faketds.Answer {
 	case strings.Contains(r.Text, "SELECT MAX(version_id)"):
 		return rows([]string{"version"}, []any{int64(schemaVersion)})
 	}
-	return faketds.Answer{}
+	return faketds.Response{}
 }
 
 func (d *database) migrate(t *testing.T) (from, to int64, sent []faketds.Request, err error) {
 	t.Helper()
-	s := faketds.Start(t, d.answer)
+	s := faketds.Start(t, d.respond)
 	from, to, err = Migrate(t.Context(), Config{URL: s.URL()})
 	return from, to, s.Requests(), err
 }
@@ -64,7 +64,7 @@ func index(sent []faketds.Request, text string) int {
 	})
 }
 
-func TestMigrate_AnEmptyDatabase(t *testing.T) {
+func TestMigrate_EmptyDatabase(t *testing.T) {
 	d := &database{}
 	d.busy.Store(2)
 	from, to, sent, err := d.migrate(t)
@@ -120,12 +120,12 @@ func TestMigrate_Refuses(t *testing.T) {
 	}
 }
 
-func TestMigrate_ADatabaseThatIsNotThere(t *testing.T) {
-	s := faketds.Start(t, func(r faketds.Request) faketds.Answer {
+func TestMigrate_MissingDatabase(t *testing.T) {
+	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 		if r.Kind == faketds.Login {
-			return faketds.Answer{Error: faketds.Error{Number: errNoDatabase, Message: `Cannot open database "queuebox" requested by the login. The login failed.`}}
+			return faketds.Response{Error: faketds.Error{Number: errNoDatabase, Message: `Cannot open database "queuebox" requested by the login. The login failed.`}}
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	})
 	_, _, err := Migrate(t.Context(), Config{URL: s.URL()})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
@@ -135,17 +135,17 @@ func TestMigrate_ADatabaseThatIsNotThere(t *testing.T) {
 }
 
 // If the migration lock cannot be released, its connection is closed.
-func TestMigrate_AReleaseThatFails(t *testing.T) {
-	for _, answer := range []func(d *database, r faketds.Request) faketds.Answer{
-		func(d *database, r faketds.Request) faketds.Answer { d.release = -999; return d.answer(r) },
-		func(*database, faketds.Request) faketds.Answer { return faketds.Answer{Drop: true} },
+func TestMigrate_UnlockFailure(t *testing.T) {
+	for _, response := range []func(d *database, r faketds.Request) faketds.Response{
+		func(d *database, r faketds.Request) faketds.Response { d.release = -999; return d.respond(r) },
+		func(*database, faketds.Request) faketds.Response { return faketds.Response{Drop: true} },
 	} {
 		d := &database{}
-		s := faketds.Start(t, func(r faketds.Request) faketds.Answer {
+		s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 			if r.Procedure == "sys.sp_releaseapplock" {
-				return answer(d, r)
+				return response(d, r)
 			}
-			return d.answer(r)
+			return d.respond(r)
 		})
 		target, err := parseURL(s.URL())
 		require.NoError(t, err)
@@ -162,11 +162,11 @@ func TestMigrate_AReleaseThatFails(t *testing.T) {
 
 func TestMigrate_FailsHalfway(t *testing.T) {
 	d := &database{}
-	s := faketds.Start(t, func(r faketds.Request) faketds.Answer {
+	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 		if strings.Contains(r.Text, "CREATE TABLE queuebox.dead ") {
 			return failing(errDeniedDatabase, "CREATE TABLE permission denied in database 'secret'.")
 		}
-		return d.answer(r)
+		return d.respond(r)
 	})
 	_, _, err := Migrate(t.Context(), Config{URL: s.URL()})
 	require.ErrorContains(t, err, `see "Privileges" in docs/reference/sqlserver.md`)

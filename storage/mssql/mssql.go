@@ -68,18 +68,18 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	db.SetConnMaxIdleTime(maxIdle)
 	db.SetConnMaxLifetime(maxLife)
 	s, err := func() (*sqlengine.Store, error) {
-		found, err := look(ctx, db)
+		found, err := readServerInfo(ctx, db)
 		if err != nil {
-			return nil, explain("open", err)
+			return nil, wrapError("open", err)
 		}
-		j, err := judge(found)
+		res, err := checkServer(found)
 		if err != nil {
 			return nil, fmt.Errorf("mssql: open: %w", err)
 		}
-		if j.unsafe != "" && !c.AllowUnsafeDurability {
-			return nil, fmt.Errorf("mssql: open: %w: %s", storage.ErrUnsafeDurability, j.unsafe)
+		if res.unsafe != "" && !c.AllowUnsafeDurability {
+			return nil, fmt.Errorf("mssql: open: %w: %s", storage.ErrUnsafeDurability, res.unsafe)
 		}
-		if j.foreign {
+		if res.thirdParty {
 			c.log().WarnContext(ctx, "the database is not Microsoft SQL Server; QueueBox's guarantees, "+
 				"including exclusive claims, are unverified on it", "version", found.version)
 		}
@@ -89,7 +89,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 				ClockTick:  time.Microsecond,
 				RowLocks:   true,
 				OddKeyed:   true,
-				Durability: j.durability,
+				Durability: res.durability,
 				Version:    found.product,
 			},
 			Schema:        schemaVersion,
@@ -123,7 +123,7 @@ func engine(c Config) *sqlengine.Engine {
 		ClaimLock:  new(gates).lock,
 		Insert:     insert,
 		Values:     values{},
-		Errors:     meaning{},
+		Errors:     classifier{},
 	}
 }
 
@@ -133,8 +133,8 @@ func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err e
 	if err != nil {
 		return 0, err
 	}
-	err = single(ctx, q, string(text), &version)
-	if number(err) == errNoTable {
+	err = queryRow(ctx, q, string(text), &version)
+	if errorNumber(err) == errNoTable {
 		return 0, storage.ErrNoSchema
 	}
 	return version, err

@@ -24,7 +24,7 @@ var levels = map[string]sql.IsolationLevel{
 }
 
 // clientSessions provides the sessions in which the conformance suite runs client transactions.
-func (d *database) own() *storagetest.ClientSessions {
+func (d *database) clientSessions() *storagetest.ClientSessions {
 	is := func(err error, numbers ...int32) bool {
 		e, ok := errors.AsType[mssqldb.Error](err)
 		return ok && slices.Contains(numbers, e.Number)
@@ -37,7 +37,7 @@ func (d *database) own() *storagetest.ClientSessions {
 			require.NoError(t, err)
 			tx, err := conn.BeginTx(ctx, &sql.TxOptions{Isolation: levels[level]})
 			require.NoError(t, err)
-			return &ownSession{conn: conn, tx: tx}
+			return &clientSession{conn: conn, tx: tx}
 		},
 		Exec: func(t require.TestingT, text string) { d.exec(t, text) },
 		// Deadlock or snapshot update conflict.
@@ -51,12 +51,12 @@ func (d *database) own() *storagetest.ClientSessions {
 }
 
 // clientSession is an application's open transaction.
-type ownSession struct {
+type clientSession struct {
 	conn *sql.Conn
 	tx   *sql.Tx
 }
 
-func (s *ownSession) Query(text string, args ...any) ([][]string, error) {
+func (s *clientSession) Query(text string, args ...any) ([][]string, error) {
 	rows, err := s.tx.QueryContext(context.Background(), text, args...)
 	if err != nil {
 		return nil, err
@@ -96,18 +96,18 @@ func (s *ownSession) Query(text string, args ...any) ([][]string, error) {
 	}
 }
 
-func (s *ownSession) Commit() error {
+func (s *clientSession) Commit() error {
 	defer func() { _ = s.conn.Close() }()
 	return s.tx.Commit()
 }
 
-func (s *ownSession) Rollback() error {
+func (s *clientSession) Rollback() error {
 	defer func() { _ = s.conn.Close() }()
 	return s.tx.Rollback()
 }
 
 // Kill closes the connection without ending the transaction.
-func (s *ownSession) Kill() {
+func (s *clientSession) Kill() {
 	_ = s.conn.Raw(func(conn any) error { return conn.(driver.Conn).Close() }) //nolint:forcetypeassert // Raw passes a driver.Conn.
 	_ = s.tx.Rollback()                                                        // releases the sql.Tx
 	_ = s.conn.Close()

@@ -9,7 +9,7 @@ import (
 )
 
 // Each client statement calls one procedure with the right number of arguments (E12).
-func TestE12TextsForOthersParse(t *testing.T) {
+func TestE12ClientStatementsParse(t *testing.T) {
 	migration, err := os.ReadFile("migrations/00001_layout.sql")
 	require.NoError(t, err)
 	names := statementNames(t, "queries/own")

@@ -70,8 +70,8 @@ func statementNames(t *testing.T, dir string) []string {
 // TestStatementsParse checks each statement's syntax tree against its entry in wants and the lint
 // rules. Actual locks, plans and errors can be tested only on a real server.
 func TestStatementsParse(t *testing.T) {
-	l := readLayout(t)
-	source := readRowlock(t)
+	l := readSchema(t)
+	source := readEngineSource(t)
 	names := statementNames(t, "queries")
 	for name := range wants {
 		if !slices.Contains(names, name) {
@@ -106,11 +106,11 @@ func describe(f file) want {
 
 // The schema must pass the lint rules and have the same tables and columns as MySQL's.
 func TestMigrationsParse(t *testing.T) {
-	l := readLayout(t)
-	for _, problem := range layoutProblems(l) {
+	l := readSchema(t)
+	for _, problem := range schemaProblems(l) {
 		t.Error(problem)
 	}
-	mysql, _ := mysqlLayout(t)
+	mysql, _ := mysqlSchema(t)
 	for table, columns := range mysql {
 		var have []string
 		for _, c := range l.columns[table] {
@@ -128,7 +128,7 @@ func TestMigrationsParse(t *testing.T) {
 
 // Both dialects must have the same statements, parameters and result columns, so that the MariaDB
 // tests also cover the Go code that runs on SQL Server.
-func TestStatementsOfBothEnginesAreAlike(t *testing.T) {
+func TestStatementsMatchMySQL(t *testing.T) {
 	assert.Equal(t, statementNames(t, "../mysql/queries"), statementNames(t, "queries"))
 	for _, name := range statementNames(t, "queries") {
 		t.Run(name, func(t *testing.T) {
@@ -159,8 +159,8 @@ func TestStatementsOfBothEnginesAreAlike(t *testing.T) {
 }
 
 // Every statement constant must have a file, and every file must be used.
-func TestStatementsAreThoseOfTheGoCode(t *testing.T) {
-	source := readRowlock(t)
+func TestStatementFilesMatchConstants(t *testing.T) {
+	source := readEngineSource(t)
 	require.ElementsMatch(t, slices.Collect(maps.Values(source.constants)), statementNames(t, "queries"))
 	for constant, name := range source.constants {
 		if wants[name].because["go"] == "" {

@@ -33,12 +33,12 @@ type want struct {
 // rule is a lint check that applies to every statement.
 type rule struct {
 	name  string
-	check func(f file, w want, l layout) []string
+	check func(f file, w want, l dbSchema) []string
 }
 
 // rules lists the lint checks under the names that exemptions use.
 var rules = []rule{
-	{"constructs", noSurprise},
+	{"constructs", allowedConstructs},
 	{"schema", schemaPrefix},
 	{"hints", hints},
 	{"columns", columnsExist},
@@ -57,38 +57,38 @@ var rules = []rule{
 }
 
 // problems returns a statement's lint violations and its differences from w.
-func problems(f file, w want, l layout, calls []call) []string {
+func problems(f file, w want, l dbSchema, calls []call) []string {
 	var found []string
-	wrong := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
+	report := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
 
 	if got := strings.Join(f.tree.kinds(), " "); got != w.does {
-		wrong("statement kinds are %s, want %s", got, w.does)
+		report("statement kinds are %s, want %s", got, w.does)
 	}
 	locks, expected := locksOf(f.tree), sortedHints(w.locks)
 	if !slices.Equal(locks, expected) {
-		wrong("tables and hints are %q, not %q", locks, expected)
+		report("tables and hints are %q, not %q", locks, expected)
 	}
 	params := strings.Fields(w.params)
 	slices.Sort(params)
 	if got := f.tree.parameters(); !slices.Equal(got, params) {
-		wrong("parameters are %q, not %q", got, params)
+		report("parameters are %q, not %q", got, params)
 	}
-	ofGo := rule{"go", func(f file, w want, _ layout) []string { return calledBy(f, w, calls) }}
+	ofGo := rule{"go", func(f file, w want, _ dbSchema) []string { return calledBy(f, w, calls) }}
 	for name := range w.because {
 		if name != "alike" && name != "go" && !slices.ContainsFunc(rules, func(r rule) bool { return r.name == name }) {
-			wrong("exemption from unknown rule %q", name)
+			report("exemption from unknown rule %q", name)
 		}
 	}
 	for _, r := range append([]rule{ofGo}, rules...) {
 		list := r.check(f, w, l)
 		if w.because[r.name] != "" {
 			if len(list) == 0 {
-				wrong("%s: unused exemption", r.name)
+				report("%s: unused exemption", r.name)
 			}
 			continue
 		}
 		for _, problem := range list {
-			wrong("%s: %s", r.name, problem)
+			report("%s: %s", r.name, problem)
 		}
 	}
 	return found
@@ -144,7 +144,7 @@ func calledBy(f file, w want, calls []call) []string {
 
 // allowedConstructs rejects constructs that lock unpredictably or that other T-SQL implementations
 // may lack.
-func noSurprise(f file, _ want, _ layout) []string {
+func allowedConstructs(f file, _ want, _ dbSchema) []string {
 	var found []string
 	for _, s := range all[ast.Statement](f.tree.statements) {
 		switch s.(type) {
@@ -181,7 +181,7 @@ func noSurprise(f file, _ want, _ layout) []string {
 	return found
 }
 
-func schemaPrefix(f file, _ want, l layout) []string {
+func schemaPrefix(f file, _ want, l dbSchema) []string {
 	var found []string
 	for _, tb := range f.tree.tables() {
 		switch {
@@ -228,13 +228,13 @@ func textHints(text string) []string {
 
 // hints checks for unsafe hint combinations. It also compares the text with the syntax tree,
 // because the parser silently drops unknown hints.
-func hints(f file, _ want, l layout) []string {
+func hints(f file, _ want, l dbSchema) []string {
 	var found, onTree []string
 	for _, n := range all[*ast.NamedTableReference](f.tree.statements) {
 		tb := namedTable(n)
 		onTree = append(onTree, tb.hints...)
 		has := func(h string) bool { return slices.Contains(tb.hints, h) }
-		if has("READUNCOMMITTED") || has("NOLOCK") && !dirtyButOne(f, n, l) {
+		if has("READUNCOMMITTED") || has("NOLOCK") && !safeDirtyRead(f, n, l) {
 			found = append(found, tb.name+" is read before it is committed")
 		}
 		if has("UPDLOCK") && !has("ROWLOCK") {
@@ -261,9 +261,9 @@ func hints(f file, _ want, l layout) []string {
 
 // safeDirtyRead reports whether a NOLOCK read fetches only immutable columns of one row by a unique
 // key. A range scan could miss or repeat rows that move.
-func dirtyButOne(f file, n *ast.NamedTableReference, l layout) bool {
+func safeDirtyRead(f file, n *ast.NamedTableReference, l dbSchema) bool {
 	tb := namedTable(n)
-	columns, ok := steady[tb.name]
+	columns, ok := dirtyReadable[tb.name]
 	if !ok {
 		return false
 	}
@@ -300,14 +300,14 @@ func dirtyButOne(f file, n *ast.NamedTableReference, l layout) bool {
 
 // dirtyReadable lists the immutable columns that may be read with NOLOCK. All queue columns are
 // allowed, because settings can change immediately after any read.
-var steady = map[string][]string{
+var dirtyReadable = map[string][]string{
 	"queue":        nil,
 	"ordering_key": {"key_id", "queue_id", "name"},
 	"message":      {"id", "queue_id", "key_id"},
 }
 
 // whereOnWrites requires a WHERE or inner join condition on every UPDATE and DELETE.
-func whereOnWrites(f file, _ want, _ layout) []string {
+func whereOnWrites(f file, _ want, _ dbSchema) []string {
 	var found []string
 	for _, w := range f.tree.writes() {
 		if w.kind != "INSERT" && len(w.conditions()) == 0 {
@@ -318,11 +318,11 @@ func whereOnWrites(f file, _ want, _ layout) []string {
 }
 
 // targetHints lists the hints allowed directly on the target of a write.
-var limited = []string{"HOLDLOCK", "NOWAIT", "READCOMMITTEDLOCK", "READPAST", "ROWLOCK", "UPDLOCK", "XLOCK"}
+var targetHints = []string{"HOLDLOCK", "NOWAIT", "READCOMMITTEDLOCK", "READPAST", "ROWLOCK", "UPDLOCK", "XLOCK"}
 
 // pinned requires JSON lists to be joined by nested-loop seeks. SQL Server estimates 50 rows per
 // list and might otherwise scan a small table, blocking on unrelated locked rows.
-func pinned(f file, _ want, _ layout) []string {
+func pinned(f file, _ want, _ dbSchema) []string {
 	var found []string
 	for _, w := range f.tree.writes() {
 		n, ok := w.target.(*ast.NamedTableReference)
@@ -330,7 +330,7 @@ func pinned(f file, _ want, _ layout) []string {
 			continue
 		}
 		for _, h := range namedTable(n).hints {
-			if !slices.Contains(limited, h) {
+			if !slices.Contains(targetHints, h) {
 				found = append(found, h+" is not allowed on the target of a write")
 			}
 		}
@@ -367,7 +367,7 @@ func pinned(f file, _ want, _ layout) []string {
 
 // boundedWrites requires each write to be limited by TOP, a JSON list or a unique key, to stay
 // below the lock escalation threshold of 5,000 locks.
-func boundedWrites(f file, _ want, l layout) []string {
+func boundedWrites(f file, _ want, l dbSchema) []string {
 	var found []string
 	for _, w := range f.tree.writes() {
 		if w.kind == "INSERT" {
@@ -399,7 +399,7 @@ func bounded(v any) bool {
 }
 
 // oneRow reports whether a query reads no table or selects a row by a unique key.
-func oneRow(e ast.QueryExpression, l layout) bool {
+func oneRow(e ast.QueryExpression, l dbSchema) bool {
 	q := query(e)
 	if q == nil {
 		return false
@@ -416,7 +416,7 @@ func oneRow(e ast.QueryExpression, l layout) bool {
 }
 
 // unique reports whether the conditions test every column of a unique key for equality.
-func unique(l layout, table string, conditions []ast.BooleanExpression) bool {
+func unique(l dbSchema, table string, conditions []ast.BooleanExpression) bool {
 	fixed := map[string]bool{}
 	for _, c := range conditions {
 		if b, ok := c.(*ast.BooleanComparisonExpression); ok && b.ComparisonType == "Equals" {
@@ -433,16 +433,16 @@ func unique(l layout, table string, conditions []ast.BooleanExpression) bool {
 }
 
 // literalColumns must be compared with literals, so that filtered indexes can be used.
-var closed = []string{"state", "place"}
+var literalColumns = []string{"state", "place"}
 
-func literalStates(f file, _ want, l layout) []string {
+func literalStates(f file, _ want, l dbSchema) []string {
 	var found []string
 	for _, s := range f.tree.statements {
 		sc := f.tree.scope(s)
 		for _, b := range all[*ast.BooleanComparisonExpression](s) {
 			for _, pair := range [][2]ast.ScalarExpression{{b.FirstExpression, b.SecondExpression}, {b.SecondExpression, b.FirstExpression}} {
 				c, ok := pair[0].(*ast.ColumnReferenceExpression)
-				if !ok || !slices.Contains(closed, last(c.MultiPartIdentifier)) {
+				if !ok || !slices.Contains(literalColumns, last(c.MultiPartIdentifier)) {
 					continue
 				}
 				_, variable := pair[1].(*ast.VariableReference)
@@ -457,7 +457,7 @@ func literalStates(f file, _ want, l layout) []string {
 
 // fences requires the complete fence on each statement that modifies a claimed message or copies it
 // to a table of finished messages.
-func fences(f file, want want, _ layout) []string {
+func fences(f file, want want, _ dbSchema) []string {
 	if !want.fenced {
 		return nil
 	}
@@ -516,7 +516,7 @@ func fences(f file, want want, _ layout) []string {
 }
 
 // topHasOrder requires ORDER BY with SELECT TOP, which is otherwise nondeterministic.
-func topHasOrder(f file, _ want, _ layout) []string {
+func topHasOrder(f file, _ want, _ dbSchema) []string {
 	var found []string
 	exists := map[any]bool{}
 	for _, e := range all[*ast.ExistsPredicate](f.tree.statements) {
@@ -532,7 +532,7 @@ func topHasOrder(f file, _ want, _ layout) []string {
 
 // durations checks clock use and date arithmetic. DATEADD takes an int, so microseconds must be
 // split into seconds and a remainder.
-func durations(f file, _ want, _ layout) []string {
+func durations(f file, _ want, _ dbSchema) []string {
 	var found []string
 	for _, c := range all[*ast.FunctionCall](f.tree.statements) {
 		if c.FunctionName == nil || !strings.EqualFold(c.FunctionName.Value, "DATEADD") || len(c.Parameters) != 3 {
@@ -564,7 +564,7 @@ func durations(f file, _ want, _ layout) []string {
 }
 
 // countComesLast requires a write to be followed directly by a final SELECT @@ROWCOUNT.
-func countComesLast(f file, w want, _ layout) []string {
+func countComesLast(f file, w want, _ dbSchema) []string {
 	if w.gives != change {
 		return nil
 	}
@@ -584,7 +584,7 @@ func countComesLast(f file, w want, _ layout) []string {
 }
 
 // inserts checks that each INSERT supplies all required columns and one value per column.
-func inserts(f file, _ want, l layout) []string {
+func inserts(f file, _ want, l dbSchema) []string {
 	var found []string
 	for _, s := range all[*ast.InsertStatement](f.tree.statements) {
 		spec := s.InsertSpecification
@@ -598,7 +598,7 @@ func inserts(f file, _ want, l layout) []string {
 			columns = append(columns, last(c.MultiPartIdentifier))
 		}
 		for _, c := range l.columns[name] {
-			if c.given && !slices.Contains(columns, c.name) {
+			if c.required && !slices.Contains(columns, c.name) {
 				found = append(found, fmt.Sprintf("%s.%s is required", name, c.name))
 			}
 		}
@@ -626,7 +626,7 @@ func inserts(f file, _ want, l layout) []string {
 }
 
 // namesAnIndex requires the header comment to name an index if the statement reads a table.
-func namesAnIndex(f file, _ want, l layout) []string {
+func namesAnIndex(f file, _ want, l dbSchema) []string {
 	targets := 0
 	for _, w := range f.tree.writes() {
 		if w.kind == "INSERT" {

@@ -30,11 +30,11 @@ var procedures = map[string]struct{ parameters, locks string }{
 	},
 }
 
-func procedureNames(l layout) []string { return slices.Sorted(maps.Keys(l.procedures)) }
+func procedureNames(l dbSchema) []string { return slices.Sorted(maps.Keys(l.procedures)) }
 
 // The procedures must pass the applicable lint rules (E12, S13).
 func TestE12ProceduresParse(t *testing.T) {
-	l := readLayout(t)
+	l := readSchema(t)
 	require.Equal(t, slices.Sorted(maps.Keys(procedures)), procedureNames(l))
 	for name, want := range procedures {
 		t.Run(name, func(t *testing.T) {
@@ -73,13 +73,13 @@ func TestE12ProceduresParse(t *testing.T) {
 // The settlement procedure must lock the row before it reads the clock for the fence (E12, S13). It
 // must insert into marked before updating the message, because the server finishes only settlements
 // listed there.
-func TestE12S13TheMarkIsInOrder(t *testing.T) {
-	for _, problem := range markProblems(readLayout(t)) {
+func TestE12S13MarkStatementOrder(t *testing.T) {
+	for _, problem := range markProblems(readSchema(t)) {
 		t.Error(problem)
 	}
 }
 
-func markProblems(l layout) []string {
+func markProblems(l dbSchema) []string {
 	tr := l.procedures["own_mark"]
 	found := fences(file{name: "own_mark", text: tr.text, tree: tr, clock: "@now"}, want{fenced: true}, l)
 	var order []string
@@ -109,8 +109,8 @@ func markProblems(l layout) []string {
 }
 
 // Client statements must use their placeholders in the order that GetTransactionSql documents.
-func TestE12TextsCallTheProcedures(t *testing.T) {
-	l := readLayout(t)
+func TestE12ClientStatementsCallProcedures(t *testing.T) {
+	l := readSchema(t)
 	for name, want := range map[string]struct {
 		procedure string
 		given     int // number of caller-supplied arguments

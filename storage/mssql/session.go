@@ -30,9 +30,9 @@ var _ sqlengine.Transaction = (*transaction)(nil)
 
 // begin starts a READ COMMITTED transaction. The same round trip resets the pooled session.
 func begin(ctx context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
-	own, end := context.WithCancel(context.WithoutCancel(ctx))
+	txCtx, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, end)
-	tx, err := conn.BeginTx(own, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+	tx, err := conn.BeginTx(txCtx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	if err == nil && !stop() {
 		// ctx ended just as BeginTx succeeded, so database/sql is already rolling back.
 		err = errors.Join(ctx.Err(), tx.Rollback())
@@ -71,17 +71,17 @@ func (t *transaction) Commit(ctx context.Context) error {
 		if err == nil {
 			err = errFailed
 		}
-		return &undone{err: errors.Join(err, t.Rollback(ctx))}
+		return &rolledBackError{err: errors.Join(err, t.Rollback(ctx))}
 	}
 	defer t.end()
 	ended := make(chan struct{})
 	defer close(ended)
 	defer context.AfterFunc(ctx, func() {
-		patience := time.NewTimer(commitGrace)
-		defer patience.Stop()
+		timer := time.NewTimer(commitGrace)
+		defer timer.Stop()
 		select {
 		case <-ended:
-		case <-patience.C:
+		case <-timer.C:
 			t.end()
 		}
 	})()
@@ -92,14 +92,14 @@ func (t *transaction) Commit(ctx context.Context) error {
 func (t *transaction) Rollback(ctx context.Context) error {
 	defer t.end()
 	defer context.AfterFunc(ctx, t.end)()
-	if err := t.tx.Rollback(); !errors.Is(err, sql.ErrTxDone) && number(err) != errNoRollback {
+	if err := t.tx.Rollback(); !errors.Is(err, sql.ErrTxDone) && errorNumber(err) != errNoRollback {
 		return err
 	}
 	return nil
 }
 
 // queryRow runs a query and scans its single row.
-func single(ctx context.Context, q sqlengine.Querier, text string, dest ...any) (err error) {
+func queryRow(ctx context.Context, q sqlengine.Querier, text string, dest ...any) (err error) {
 	query, bind, err := compile(text)
 	if err != nil {
 		return err

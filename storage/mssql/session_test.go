@@ -19,9 +19,9 @@ import (
 )
 
 // connect starts a fake server and connects to it as the store would.
-func connect(t *testing.T, answer func(r faketds.Request) faketds.Answer) (*sql.DB, *sql.Conn, *faketds.Server) {
+func connect(t *testing.T, response func(r faketds.Request) faketds.Response) (*sql.DB, *sql.Conn, *faketds.Server) {
 	t.Helper()
-	s := faketds.Start(t, answer)
+	s := faketds.Start(t, response)
 	target, err := parseURL(s.URL())
 	require.NoError(t, err)
 	db := target.pool("")
@@ -59,10 +59,10 @@ func kinds(requests []faketds.Request) (out []faketds.Kind) {
 
 // Every transaction sets its isolation level and every statement includes the settings, so both
 // survive a session reset.
-func TestD1_TheLevelAndTheSettingsHold(t *testing.T) {
+func TestD1_SettingsSurviveSessionReset(t *testing.T) {
 	db, conn, s := connect(t, nil)
 	for n := range 3 {
-		s.Forget()
+		s.ClearRequests()
 		tx, err := begin(t.Context(), conn)
 		require.NoError(t, err)
 		require.NoError(t, run(t.Context(), tx, "UPDATE queuebox.t SET a = @a", sqlengine.Arg{Name: "a", Value: int32(7)}))
@@ -128,7 +128,7 @@ func TestWire_Types(t *testing.T) {
 		{true, faketds.Param{Type: "bit", Value: true}, "bit"},
 		{0.0, faketds.Param{Type: "float", Value: make([]byte, 8)}, "float"},
 	} {
-		s.Forget()
+		s.ClearRequests()
 		require.NoError(t, run(t.Context(), conn, "SELECT @p", sqlengine.Arg{Name: "p", Value: c.value}))
 		r := s.Requests()[0]
 		require.Equal(t, "@p "+c.decl, r.Declared)
@@ -139,7 +139,7 @@ func TestWire_Types(t *testing.T) {
 	}
 }
 
-func TestWire_AnArgumentThatIsMissingIsNeverSent(t *testing.T) {
+func TestWire_MissingArgumentFailsLocally(t *testing.T) {
 	_, conn, s := connect(t, nil)
 	require.ErrorContains(t, run(t.Context(), conn, "SELECT @p"), "@p has no argument")
 	require.Empty(t, s.Requests())
@@ -147,9 +147,9 @@ func TestWire_AnArgumentThatIsMissingIsNeverSent(t *testing.T) {
 }
 
 // The first three groups of a uniqueidentifier are byte-swapped once in each direction.
-func TestWire_TokensComeBack(t *testing.T) {
+func TestWire_TokenRoundTrip(t *testing.T) {
 	wire := faketds.GUID{3, 2, 1, 0, 5, 4, 7, 6, 8, 9, 10, 11, 12, 13, 14, 15}
-	_, conn, s := connect(t, func(faketds.Request) faketds.Answer { return rows([]string{"token"}, []any{wire}, []any{nil}) })
+	_, conn, s := connect(t, func(faketds.Request) faketds.Response { return rows([]string{"token"}, []any{wire}, []any{nil}) })
 	query, bind, err := compile("SELECT @token")
 	require.NoError(t, err)
 	token := [16]byte{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
@@ -170,21 +170,21 @@ func TestWire_TokensComeBack(t *testing.T) {
 
 // After XACT_ABORT rolls back, later statements must not be sent, because they would autocommit.
 func TestXactAbort_NothingFollowsAnError(t *testing.T) {
-	_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
+	_, conn, s := connect(t, func(r faketds.Request) faketds.Response {
 		if strings.Contains(r.Text, "FAIL") {
 			return failing(errDuplicateKey, "Violation of PRIMARY KEY constraint.")
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	})
 	tx, err := begin(t.Context(), conn)
 	require.NoError(t, err)
-	require.True(t, meaning{}.Duplicate(run(t.Context(), tx, "FAIL 1")))
+	require.True(t, classifier{}.Duplicate(run(t.Context(), tx, "FAIL 1")))
 	err = run(t.Context(), tx, "SELECT 1")
-	require.Equal(t, errNone, number(err), err)
-	require.True(t, meaning{}.Unavailable(err))
+	require.Equal(t, errNone, errorNumber(err), err)
+	require.True(t, classifier{}.Unavailable(err))
 	err = tx.Commit(t.Context())
 	require.ErrorIs(t, err, errFailed)
-	require.True(t, meaning{}.RolledBack(err))
+	require.True(t, classifier{}.RolledBack(err))
 	require.NoError(t, tx.Rollback(t.Context()))
 	require.Equal(t, []faketds.Kind{faketds.Begin, faketds.RPC}, kinds(s.Requests()))
 
@@ -197,17 +197,17 @@ func TestXactAbort_NothingFollowsAnError(t *testing.T) {
 }
 
 // After an error that does not trigger XACT_ABORT, Commit sends a rollback.
-func TestXactAbort_ACommitAfterAnErrorRollsBack(t *testing.T) {
-	_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
+func TestXactAbort_CommitAfterErrorRollsBack(t *testing.T) {
+	_, conn, s := connect(t, func(r faketds.Request) faketds.Response {
 		if strings.Contains(r.Text, "FAIL") {
-			return faketds.Answer{Error: faketds.Error{Number: 50000, Message: "raised"}}
+			return faketds.Response{Error: faketds.Error{Number: 50000, Message: "raised"}}
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	})
 	tx, err := begin(t.Context(), conn)
 	require.NoError(t, err)
 	require.Error(t, run(t.Context(), tx, "FAIL 1"))
-	require.True(t, meaning{}.RolledBack(tx.Commit(t.Context())))
+	require.True(t, classifier{}.RolledBack(tx.Commit(t.Context())))
 	require.Equal(t, []faketds.Kind{faketds.Begin, faketds.RPC, faketds.Rollback}, kinds(s.Requests()))
 }
 
@@ -220,22 +220,22 @@ func results() []faketds.Set {
 // In go-mssqldb v1.11.2, an error followed by two or more result sets hangs the connection's next
 // operation (microsoft/go-mssqldb#407). XACT_ABORT avoids this by ending the batch at the error.
 func TestDriverHang(t *testing.T) {
-	_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
+	_, conn, s := connect(t, func(r faketds.Request) faketds.Response {
 		if !strings.Contains(r.Text, "FAIL") {
 			return rows([]string{"n"}, []any{int64(1)})
 		}
 		if !strings.Contains(strings.SplitN(r.Text, "\n", 2)[0], "XACT_ABORT ON") {
-			return faketds.Answer{Error: faketds.Error{Number: errLockTimeout, Message: "time out"}, More: results()}
+			return faketds.Response{Error: faketds.Error{Number: errLockTimeout, Message: "time out"}, More: results()}
 		}
 		a := failing(errLockTimeout, "time out")
 		a.Sets = results()[:1]
 		return a
 	})
-	soon(t, func() {
+	mustNotHang(t, func() {
 		for range 3 {
 			tx, err := begin(t.Context(), conn)
 			require.NoError(t, err)
-			require.True(t, meaning{}.LockTimeout(run(t.Context(), tx, "FAIL 1")))
+			require.True(t, classifier{}.LockTimeout(run(t.Context(), tx, "FAIL 1")))
 			require.NoError(t, tx.Rollback(t.Context()))
 		}
 		require.NoError(t, run(t.Context(), conn, "SELECT 1"))
@@ -245,22 +245,22 @@ func TestDriverHang(t *testing.T) {
 
 // This control for TestDriverHang shows that the driver hangs without XACT_ABORT. Delete it when
 // the driver is fixed. It runs in a subprocess because the hang cannot be interrupted.
-func TestDriverHang_IsStillThere(t *testing.T) {
+func TestDriverHang_WithoutXactAbort(t *testing.T) {
 	t.Parallel()
 	const child = "QUEUEBOX_TEST_DRIVER_HANG"
 	if os.Getenv(child) == "" {
-		c := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestDriverHang_IsStillThere$")
+		c := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestDriverHang_WithoutXactAbort$")
 		c.Env = append(os.Environ(), child+"=1")
 		out, err := c.CombinedOutput()
 		require.Error(t, err, "it did not hang: %s", out)
-		require.Equal(t, hangs, c.ProcessState.ExitCode(), string(out))
+		require.Equal(t, exitHung, c.ProcessState.ExitCode(), string(out))
 		return
 	}
-	_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
+	_, conn, _ := connect(t, func(r faketds.Request) faketds.Response {
 		if !strings.Contains(r.Text, "FAIL") {
-			return faketds.Answer{}
+			return faketds.Response{}
 		}
-		return faketds.Answer{Error: faketds.Error{Number: errLockTimeout, Message: "time out"}, More: results()}
+		return faketds.Response{Error: faketds.Error{Number: errLockTimeout, Message: "time out"}, More: results()}
 	})
 	var n int
 	if conn.QueryRowContext(t.Context(), "FAIL 1").Scan(&n) == nil {
@@ -275,25 +275,25 @@ func TestDriverHang_IsStillThere(t *testing.T) {
 	case <-done:
 		os.Exit(0)
 	case <-time.After(3 * time.Second):
-		os.Exit(hangs)
+		os.Exit(exitHung)
 	}
 }
 
 // exitHung is the subprocess's exit code if the driver hung.
-const hangs = 42
+const exitHung = 42
 
 // Cancelling the context cancels the statement on the server and leaves the connection usable.
 func TestCancel(t *testing.T) {
 	running := make(chan struct{}, 1)
 	hold := make(chan struct{})
-	_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
+	_, conn, s := connect(t, func(r faketds.Request) faketds.Response {
 		if strings.Contains(r.Text, "SLOW") {
 			running <- struct{}{}
-			return faketds.Answer{Hold: hold, RolledBack: true}
+			return faketds.Response{Hold: hold, RolledBack: true}
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	})
-	soon(t, func() {
+	mustNotHang(t, func() {
 		ctx, cancel := context.WithCancel(t.Context())
 		tx, err := begin(ctx, conn)
 		require.NoError(t, err)
@@ -311,7 +311,7 @@ func TestCancel(t *testing.T) {
 }
 
 // If the server ignores a cancellation, the socket is closed before the driver's own timeout.
-func TestCancel_ThatNobodyConfirms(t *testing.T) {
+func TestCancel_Unacknowledged(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		kind faketds.Kind
@@ -336,21 +336,21 @@ func TestCancel_ThatNobodyConfirms(t *testing.T) {
 				return err
 			}
 			err = tx.Commit(ctx)
-			require.False(t, meaning{}.RolledBack(err))
+			require.False(t, classifier{}.RolledBack(err))
 			return err
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			running := make(chan struct{}, 1)
-			_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
+			_, conn, _ := connect(t, func(r faketds.Request) faketds.Response {
 				if r.Kind == c.kind {
 					running <- struct{}{}
-					return faketds.Answer{Hold: make(chan struct{}), Deaf: true}
+					return faketds.Response{Hold: make(chan struct{}), IgnoreCancel: true}
 				}
-				return faketds.Answer{}
+				return faketds.Response{}
 			})
-			soon(t, func() {
+			mustNotHang(t, func() {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				go func() {
@@ -361,24 +361,24 @@ func TestCancel_ThatNobodyConfirms(t *testing.T) {
 				broken, ok := errors.AsType[mssqldb.StreamError](err)
 				require.True(t, ok, "%v", err)
 				require.ErrorIs(t, broken.InnerError, net.ErrClosed, "the socket must be closed before the driver times out")
-				require.True(t, meaning{}.Broken(err))
-				require.True(t, meaning{}.Unavailable(err))
+				require.True(t, classifier{}.Broken(err))
+				require.True(t, classifier{}.Unavailable(err))
 			})
 		})
 	}
 }
 
-func TestBegin_ThatIsCancelled(t *testing.T) {
+func TestBegin_Cancelled(t *testing.T) {
 	running := make(chan struct{}, 1)
 	hold := make(chan struct{})
-	_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
+	_, conn, s := connect(t, func(r faketds.Request) faketds.Response {
 		if r.Kind == faketds.Begin {
 			running <- struct{}{}
-			return faketds.Answer{Hold: hold}
+			return faketds.Response{Hold: hold}
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	})
-	soon(t, func() {
+	mustNotHang(t, func() {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go func() {
@@ -393,7 +393,7 @@ func TestBegin_ThatIsCancelled(t *testing.T) {
 
 // A failed commit has an unknown outcome unless it was never sent or was explicitly rejected.
 func TestD8_CommitIsUnknown(t *testing.T) {
-	for name, answer := range map[string]faketds.Answer{
+	for name, response := range map[string]faketds.Response{
 		"dropped":       {Drop: true},
 		"service error": {Error: faketds.Error{Number: errServiceError, Message: "The service has encountered an error processing your request."}},
 		"fatal":         {Error: faketds.Error{Number: 3617, Class: 20, Message: "fatal", Fatal: true}},
@@ -401,27 +401,27 @@ func TestD8_CommitIsUnknown(t *testing.T) {
 		"unknown error": {Error: faketds.Error{Number: -1, Message: "?"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
+			_, conn, _ := connect(t, func(r faketds.Request) faketds.Response {
 				if r.Kind == faketds.Commit {
-					return answer
+					return response
 				}
-				return faketds.Answer{}
+				return faketds.Response{}
 			})
 			tx, err := begin(t.Context(), conn)
 			require.NoError(t, err)
 			err = tx.Commit(t.Context())
 			require.Error(t, err)
-			require.False(t, meaning{}.RolledBack(err), err)
+			require.False(t, classifier{}.RolledBack(err), err)
 		})
 	}
 	t.Run("context cancelled", func(t *testing.T) {
 		running, hold := make(chan struct{}, 1), make(chan struct{})
-		_, conn, s := connect(t, func(r faketds.Request) faketds.Answer {
+		_, conn, s := connect(t, func(r faketds.Request) faketds.Response {
 			if r.Kind == faketds.Commit {
 				running <- struct{}{}
-				return faketds.Answer{Hold: hold}
+				return faketds.Response{Hold: hold}
 			}
-			return faketds.Answer{}
+			return faketds.Response{}
 		})
 		tx, err := begin(t.Context(), conn)
 		require.NoError(t, err)
@@ -431,19 +431,19 @@ func TestD8_CommitIsUnknown(t *testing.T) {
 			<-running
 			cancel()
 		}()
-		soon(t, func() { err = tx.Commit(ctx) })
+		mustNotHang(t, func() { err = tx.Commit(ctx) })
 		require.Error(t, err)
-		require.False(t, meaning{}.RolledBack(err), err)
+		require.False(t, classifier{}.RolledBack(err), err)
 		require.Equal(t, 1, s.Attentions())
 	})
 	t.Run("response within the grace period", func(t *testing.T) {
 		running, hold := make(chan struct{}, 1), make(chan struct{})
-		_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
+		_, conn, _ := connect(t, func(r faketds.Request) faketds.Response {
 			if r.Kind == faketds.Commit {
 				running <- struct{}{}
-				return faketds.Answer{Hold: hold}
+				return faketds.Response{Hold: hold}
 			}
-			return faketds.Answer{}
+			return faketds.Response{}
 		})
 		tx, err := begin(t.Context(), conn)
 		require.NoError(t, err)
@@ -454,7 +454,7 @@ func TestD8_CommitIsUnknown(t *testing.T) {
 			cancel()
 			close(hold)
 		}()
-		soon(t, func() { require.NoError(t, tx.Commit(ctx)) })
+		mustNotHang(t, func() { require.NoError(t, tx.Commit(ctx)) })
 	})
 	t.Run("commit not sent", func(t *testing.T) {
 		_, conn, s := connect(t, nil)
@@ -464,28 +464,28 @@ func TestD8_CommitIsUnknown(t *testing.T) {
 		cancel()
 		err = tx.Commit(ctx)
 		require.ErrorIs(t, err, context.Canceled)
-		require.True(t, meaning{}.RolledBack(err))
+		require.True(t, classifier{}.RolledBack(err))
 		require.NotContains(t, kinds(s.Requests()), faketds.Commit)
 	})
 	t.Run("commit rejected", func(t *testing.T) {
-		_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
+		_, conn, _ := connect(t, func(r faketds.Request) faketds.Response {
 			if r.Kind == faketds.Commit {
 				return failing(errUncommittable, "The current transaction cannot be committed.")
 			}
-			return faketds.Answer{}
+			return faketds.Response{}
 		})
 		tx, err := begin(t.Context(), conn)
 		require.NoError(t, err)
-		require.True(t, meaning{}.RolledBack(tx.Commit(t.Context())))
+		require.True(t, classifier{}.RolledBack(tx.Commit(t.Context())))
 	})
 }
 
-func TestRollback_ThatFails(t *testing.T) {
-	_, conn, _ := connect(t, func(r faketds.Request) faketds.Answer {
+func TestRollback_Failure(t *testing.T) {
+	_, conn, _ := connect(t, func(r faketds.Request) faketds.Response {
 		if r.Kind == faketds.Rollback {
-			return faketds.Answer{Drop: true}
+			return faketds.Response{Drop: true}
 		}
-		return faketds.Answer{}
+		return faketds.Response{}
 	})
 	tx, err := begin(t.Context(), conn)
 	require.NoError(t, err)
@@ -494,7 +494,7 @@ func TestRollback_ThatFails(t *testing.T) {
 
 // call sends an RPC and returns the procedure's return code.
 func TestCall(t *testing.T) {
-	_, conn, s := connect(t, func(faketds.Request) faketds.Answer { return faketds.Answer{Return: -999} })
+	_, conn, s := connect(t, func(faketds.Request) faketds.Response { return faketds.Response{Return: -999} })
 	code, err := call(t.Context(), conn, "sys.sp_getapplock", sql.Named("Resource", "r"), sql.Named("LockTimeout", int32(5)))
 	require.NoError(t, err)
 	require.Equal(t, -999, code)

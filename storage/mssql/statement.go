@@ -29,14 +29,14 @@ var declaration = regexp.MustCompile(`(?i)\bDECLARE\s+@(\w+)`)
 // compile implements sqlengine.Engine.Compile. It builds an sp_executesql call that passes each
 // parameter once, in order of first use.
 func compile(text string) (string, func([]sqlengine.Arg) []any, error) {
-	own := map[string]bool{}
+	seen := map[string]bool{}
 	for _, found := range declaration.FindAllStringSubmatch(text, -1) {
-		own[found[1]] = true
+		seen[found[1]] = true
 	}
 	var names []string
 	for _, found := range variable.FindAllStringSubmatch(text, -1) {
-		if name := found[1]; name != "" && !own[name] {
-			own[name] = true
+		if name := found[1]; name != "" && !seen[name] {
+			seen[name] = true
 			names = append(names, name)
 		}
 	}
@@ -47,7 +47,7 @@ func compile(text string) (string, func([]sqlengine.Arg) []any, error) {
 		for _, name := range names {
 			value, err := argument(name, args)
 			if err != nil {
-				return []any{refused{err}}
+				return []any{invalidArg{err}}
 			}
 			declarations = append(declarations, "@"+name+" "+value.declared)
 			out = append(out, sql.Named(name, value.value))
@@ -75,7 +75,7 @@ func argument(name string, args []sqlengine.Arg) (typed, error) {
 }
 
 // invalidArg is a driver.Valuer that makes the statement fail with err before it is sent.
-type refused struct{ err error }
+type invalidArg struct{ err error }
 
 // Value implements driver.Valuer.
-func (r refused) Value() (driver.Value, error) { return nil, r.err }
+func (r invalidArg) Value() (driver.Value, error) { return nil, r.err }

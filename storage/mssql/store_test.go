@@ -16,7 +16,7 @@ import (
 )
 
 // queueRow returns a response with one queue row.
-func queueRow(name string, paused bool) faketds.Answer {
+func queueRow(name string, paused bool) faketds.Response {
 	return rows([]string{
 		"queue_id", "name", "version", "create_time", "paused", "default_lease_us", "min_lease_us", "max_lease_us",
 		"max_attempts", "retry_min_us", "retry_max_us", "retry_multiplier", "retry_jitter", "max_in_flight",
@@ -28,20 +28,20 @@ func queueRow(name string, paused bool) faketds.Answer {
 }
 
 // queues responds to the statements that update a queue.
-func queues(r faketds.Request) faketds.Answer {
+func queues(r faketds.Request) faketds.Response {
 	switch {
 	case strings.Contains(r.Text, "@@ROWCOUNT AS changed"):
 		return rows([]string{"changed"}, []any{int32(1)})
 	case strings.Contains(r.Text, "FROM queuebox.queue AS q"):
 		return queueRow("a ", false)
 	}
-	return faketds.Answer{}
+	return faketds.Response{}
 }
 
 // firstN returns a for the first n matching requests and delegates the rest to queues.
-func once(n int32, match func(r faketds.Request) bool, a faketds.Answer) func(r faketds.Request) faketds.Answer {
+func firstN(n int32, match func(r faketds.Request) bool, a faketds.Response) func(r faketds.Request) faketds.Response {
 	var seen atomic.Int32
-	return func(r faketds.Request) faketds.Answer {
+	return func(r faketds.Request) faketds.Response {
 		if match(r) && seen.Add(1) <= n {
 			return a
 		}
@@ -62,7 +62,7 @@ func count(s *faketds.Server, kind faketds.Kind) (n int) {
 	return n
 }
 
-func TestStore_AChangeOnTheWire(t *testing.T) {
+func TestStore_UpdateOnTheWire(t *testing.T) {
 	store, s := open(t, queues)
 	q, err := store.SetPaused(t.Context(), "a ", true)
 	require.NoError(t, err)
@@ -83,9 +83,9 @@ func TestStore_AChangeOnTheWire(t *testing.T) {
 }
 
 // A deadlock victim is retried in a new transaction, a limited number of times.
-func TestD2_ADeadlockIsRunAgain(t *testing.T) {
+func TestD2_DeadlockIsRetried(t *testing.T) {
 	victim := failing(errDeadlock, "Transaction (Process ID 51) was deadlocked on lock resources with another process.")
-	store, s := open(t, once(2, isPause, victim))
+	store, s := open(t, firstN(2, isPause, victim))
 	_, err := store.SetPaused(t.Context(), "a ", true)
 	require.NoError(t, err)
 	require.Equal(t, 3, count(s, faketds.Begin))
@@ -99,7 +99,7 @@ func TestD2_ADeadlockIsRunAgain(t *testing.T) {
 	}
 	require.Len(t, seen, 3, "each attempt must use a new transaction")
 
-	store, s = open(t, once(1000, isPause, victim))
+	store, s = open(t, firstN(1000, isPause, victim))
 	_, err = store.SetPaused(t.Context(), "a ", true)
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	require.NotErrorIs(t, err, storage.ErrLocked)
@@ -107,11 +107,11 @@ func TestD2_ADeadlockIsRunAgain(t *testing.T) {
 	require.Zero(t, count(s, faketds.Commit))
 }
 
-func TestStore_WhatErrorsBecome(t *testing.T) {
+func TestStore_ErrorMapping(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		match func(r faketds.Request) bool
-		a     faketds.Answer
+		a     faketds.Response
 		n     int32
 		want  error
 		not   error
@@ -120,14 +120,14 @@ func TestStore_WhatErrorsBecome(t *testing.T) {
 		{"missing table", isPause, failing(errNoTable, "Invalid object name."), 1000, storage.ErrSchema, storage.ErrUnavailable},
 		{"read-only database", isPause, failing(errReadOnly, `Failed to update database "q" because the database is read-only.`), 1000, storage.ErrUnavailable, storage.ErrLocked},
 		{"log full", isPause, failing(errLogFull, "The transaction log for database 'q' is full."), 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
-		{"connection lost", isPause, faketds.Answer{Drop: true}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
-		{"session killed", isPause, faketds.Answer{Error: faketds.Error{Number: errKilledSession, Class: 21, Message: "killed", Fatal: true}}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
-		{"connection lost during commit", isCommit, faketds.Answer{Drop: true}, 1, storage.ErrOutcomeUnknown, storage.ErrUnavailable},
-		{"service error during commit", isCommit, faketds.Answer{Error: faketds.Error{Number: errServiceError, Message: "error"}}, 1, storage.ErrOutcomeUnknown, nil},
-		{"connection lost during begin", func(r faketds.Request) bool { return r.Kind == faketds.Begin }, faketds.Answer{Drop: true}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
+		{"connection lost", isPause, faketds.Response{Drop: true}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
+		{"session killed", isPause, faketds.Response{Error: faketds.Error{Number: errKilledSession, Class: 21, Message: "killed", Fatal: true}}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
+		{"connection lost during commit", isCommit, faketds.Response{Drop: true}, 1, storage.ErrOutcomeUnknown, storage.ErrUnavailable},
+		{"service error during commit", isCommit, faketds.Response{Error: faketds.Error{Number: errServiceError, Message: "error"}}, 1, storage.ErrOutcomeUnknown, nil},
+		{"connection lost during begin", func(r faketds.Request) bool { return r.Kind == faketds.Begin }, faketds.Response{Drop: true}, 1000, storage.ErrUnavailable, storage.ErrOutcomeUnknown},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			store, _ := open(t, once(c.n, c.match, c.a))
+			store, _ := open(t, firstN(c.n, c.match, c.a))
 			_, err := store.SetPaused(t.Context(), "a ", true)
 			require.ErrorIs(t, err, c.want)
 			if c.not != nil {
@@ -140,26 +140,26 @@ func TestStore_WhatErrorsBecome(t *testing.T) {
 }
 
 // A transaction that loses its connection before the commit is retried on another connection.
-func TestStore_ABrokenConnectionIsReplaced(t *testing.T) {
-	store, s := open(t, once(1, isPause, faketds.Answer{Drop: true}))
+func TestStore_ReplacesBrokenConnection(t *testing.T) {
+	store, s := open(t, firstN(1, isPause, faketds.Response{Drop: true}))
 	_, err := store.SetPaused(t.Context(), "a ", true)
 	require.NoError(t, err)
 	require.Equal(t, 2, s.Conns())
 	require.Equal(t, 1, count(s, faketds.Commit))
 }
 
-func TestD8_AnUnknownCommitIsNotRunAgain(t *testing.T) {
-	store, s := open(t, once(1000, isCommit, faketds.Answer{Drop: true}))
+func TestD8_UnknownCommitIsNotRetried(t *testing.T) {
+	store, s := open(t, firstN(1000, isCommit, faketds.Response{Drop: true}))
 	_, err := store.SetPaused(t.Context(), "a ", true)
 	require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
 	require.Equal(t, 1, count(s, faketds.Commit))
 }
 
 // An error that follows result rows fails the call.
-func TestStore_AnErrorAfterRows(t *testing.T) {
-	store, _ := open(t, func(r faketds.Request) faketds.Answer {
+func TestStore_ErrorAfterRows(t *testing.T) {
+	store, _ := open(t, func(r faketds.Request) faketds.Response {
 		if r.Kind != faketds.RPC {
-			return faketds.Answer{}
+			return faketds.Response{}
 		}
 		a := queueRow("a", false)
 		a.Error = faketds.Error{Number: errDeadlock, Message: "deadlock"}
@@ -170,12 +170,12 @@ func TestStore_AnErrorAfterRows(t *testing.T) {
 }
 
 // Cancelling the context ends the call and cancels the running statement.
-func TestStore_ACallerThatLeaves(t *testing.T) {
+func TestStore_ContextCancelled(t *testing.T) {
 	running, hold := make(chan struct{}, 1), make(chan struct{})
-	store, s := open(t, func(r faketds.Request) faketds.Answer {
+	store, s := open(t, func(r faketds.Request) faketds.Response {
 		if isPause(r) {
 			running <- struct{}{}
-			return faketds.Answer{Hold: hold, RolledBack: true}
+			return faketds.Response{Hold: hold, RolledBack: true}
 		}
 		return queues(r)
 	})
@@ -185,7 +185,7 @@ func TestStore_ACallerThatLeaves(t *testing.T) {
 		<-running
 		cancel()
 	}()
-	soon(t, func() {
+	mustNotHang(t, func() {
 		_, err := store.SetPaused(ctx, "a ", true)
 		require.ErrorIs(t, err, storage.ErrUnavailable)
 		require.NotErrorIs(t, err, storage.ErrOutcomeUnknown)
@@ -207,8 +207,8 @@ func TestD3_ClosedWhileIdle(t *testing.T) {
 			})
 		}
 		many.Wait()
-		s.Cut()
-		s.Forget()
+		s.Disconnect()
+		s.ClearRequests()
 		for range calls {
 			_, err := store.SetPaused(t.Context(), "a ", true)
 			require.NoError(t, err)

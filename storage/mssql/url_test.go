@@ -28,7 +28,7 @@ func TestURL(t *testing.T) {
 }
 
 // Certificate options are rejected if the driver would silently ignore them.
-func TestURL_CertificateThatNobodyWouldCheck(t *testing.T) {
+func TestURL_RejectsIgnoredCertificateOptions(t *testing.T) {
 	ca := t.TempDir() + "/ca.pem"
 	require.NoError(t, os.WriteFile(ca, nil, 0o600))
 	for query, good := range map[string]bool{
@@ -51,7 +51,7 @@ func TestURL_CertificateThatNobodyWouldCheck(t *testing.T) {
 	}
 }
 
-func TestURL_SaysWhatIsWrongAndNoSecret(t *testing.T) {
+func TestURL_ErrorsOmitCredentials(t *testing.T) {
 	for raw, want := range map[string]string{
 		"sqlserver://someone:%zzsecret@db?database=q":                   "%25 is %",
 		"sqlserver://someone:secret@db:port?database=q":                 "percent-encoded",

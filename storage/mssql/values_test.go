@@ -27,7 +27,7 @@ func TestCompile(t *testing.T) {
 	require.Equal(t, []any{settings + "SELECT 1"}, bind(nil))
 }
 
-func TestCompile_RefusesWhatHasNoType(t *testing.T) {
+func TestCompile_RejectsUntypedArguments(t *testing.T) {
 	_, bind, err := compile("SELECT @a")
 	require.NoError(t, err)
 	for want, args := range map[string][]sqlengine.Arg{
@@ -37,7 +37,7 @@ func TestCompile_RefusesWhatHasNoType(t *testing.T) {
 	} {
 		bound := bind(args)
 		require.Len(t, bound, 1)
-		v, ok := bound[0].(refused)
+		v, ok := bound[0].(invalidArg)
 		require.True(t, ok)
 		_, err := v.Value()
 		require.ErrorContains(t, err, want)

@@ -127,15 +127,15 @@ var wants = map[string]want{
 	"queue_pause":     {does: "UPDATE SELECT", locks: "queue", params: "queue_id paused", gives: change},
 
 	// GetMessage and ListMessages read committed data. Only page boundaries use NOLOCK.
-	"message_live":         {does: byVersions, locks: "databases, ordering_key NOLOCK, message", params: "id queue_id payload", gives: rows},
-	"message_completed":    {does: byVersions, locks: "databases, completed, queue", params: "id queue_id payload", gives: rows},
-	"message_dead":         {does: byVersions, locks: "databases, dead, queue", params: "id queue_id payload", gives: rows},
-	"list_live":            {does: byVersions, locks: "databases, ordering_key NOLOCK, message INDEX(MESSAGE_ID), ordering_key", params: "queue_id first last limit payload " + meant, gives: rows},
-	"list_completed":       {does: byVersions, locks: "databases, completed INDEX(COMPLETED_ID), queue", params: "queue_id first last limit payload " + meant, gives: rows},
-	"list_dead":            {does: byVersions, locks: "databases, dead INDEX(DEAD_QUEUE), queue", params: "queue_id first last limit payload " + meant, gives: rows},
-	"list_live_named":      {does: byVersions, locks: "databases, ordering_key NOLOCK, message, ordering_key", params: "queue_id list payload " + meant, gives: rows},
-	"list_completed_named": {does: byVersions, locks: "databases, completed, queue", params: "queue_id list payload " + meant, gives: rows},
-	"list_dead_named":      {does: byVersions, locks: "databases, dead, queue", params: "queue_id list payload " + meant, gives: rows},
+	"message_live":         {does: snapshotRead, locks: "databases, ordering_key NOLOCK, message", params: "id queue_id payload", gives: rows},
+	"message_completed":    {does: snapshotRead, locks: "databases, completed, queue", params: "id queue_id payload", gives: rows},
+	"message_dead":         {does: snapshotRead, locks: "databases, dead, queue", params: "id queue_id payload", gives: rows},
+	"list_live":            {does: snapshotRead, locks: "databases, ordering_key NOLOCK, message INDEX(MESSAGE_ID), ordering_key", params: "queue_id first last limit payload " + filterParams, gives: rows},
+	"list_completed":       {does: snapshotRead, locks: "databases, completed INDEX(COMPLETED_ID), queue", params: "queue_id first last limit payload " + filterParams, gives: rows},
+	"list_dead":            {does: snapshotRead, locks: "databases, dead INDEX(DEAD_QUEUE), queue", params: "queue_id first last limit payload " + filterParams, gives: rows},
+	"list_live_named":      {does: snapshotRead, locks: "databases, ordering_key NOLOCK, message, ordering_key", params: "queue_id list payload " + filterParams, gives: rows},
+	"list_completed_named": {does: snapshotRead, locks: "databases, completed, queue", params: "queue_id list payload " + filterParams, gives: rows},
+	"list_dead_named":      {does: snapshotRead, locks: "databases, dead, queue", params: "queue_id list payload " + filterParams, gives: rows},
 	"page_live":            {does: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "last rows", gives: rows, because: map[string]string{"hints": pageBounds}},
 	"page_completed":       {does: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_ID)", params: "last rows", gives: rows, because: map[string]string{"hints": pageBounds}},
 	"page_dead":            {does: "SELECT", locks: "dead NOLOCK INDEX(DEAD_QUEUE)", params: "last rows queue_id", gives: rows, because: map[string]string{"hints": pageBounds}},
@@ -180,10 +180,10 @@ var wants = map[string]want{
 	"retain_completed_delete": {does: "DELETE SELECT", locks: "completed ROWLOCK", params: "list", gives: change},
 	"retain_dead_delete":      {does: "DELETE SELECT", locks: "dead ROWLOCK", params: "list", gives: change},
 	"retain_history_delete":   {does: "DELETE SELECT", locks: "settlement ROWLOCK", params: "list", gives: change},
-	"retain_completed_oldest": {does: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_FINISH)", params: "queue_id from", gives: rows, because: map[string]string{"hints": whereToBegin}},
-	"retain_dead_oldest":      {does: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id from", gives: rows, because: map[string]string{"hints": whereToBegin}},
-	"retain_cancelled_oldest": {does: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id from", gives: rows, because: map[string]string{"hints": whereToBegin}},
-	"retain_history_oldest":   {does: "SELECT", locks: "settlement NOLOCK INDEX(SETTLEMENT_TIME)", params: "queue_id from", gives: rows, because: map[string]string{"hints": whereToBegin}},
+	"retain_completed_oldest": {does: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_FINISH)", params: "queue_id from", gives: rows, because: map[string]string{"hints": cursorOnly}},
+	"retain_dead_oldest":      {does: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id from", gives: rows, because: map[string]string{"hints": cursorOnly}},
+	"retain_cancelled_oldest": {does: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id from", gives: rows, because: map[string]string{"hints": cursorOnly}},
+	"retain_history_oldest":   {does: "SELECT", locks: "settlement NOLOCK INDEX(SETTLEMENT_TIME)", params: "queue_id from", gives: rows, because: map[string]string{"hints": cursorOnly}},
 
 	// Old claim_call rows are deleted once they have no live lease.
 	"maintain_calls": {does: "SELECT", locks: "claim_call READPAST READCOMMITTEDLOCK ROWLOCK INDEX(CLAIM_CALL_TIME)", params: "after_time after_queue_id until limit", gives: rows},
@@ -232,15 +232,15 @@ var wants = map[string]want{
 
 	// Redrive and Purge find candidates without waiting and recheck them under the lock. Purge
 	// skips a message whose idempotency key is locked.
-	"pick_page_completed": {does: "SELECT", locks: "completed NOLOCK", params: "after look", gives: rows, because: map[string]string{"hints": judgedAgain}},
-	"pick_page_dead":      {does: "SELECT", locks: "dead NOLOCK INDEX(DEAD_QUEUE)", params: "queue_id after look", gives: rows, because: map[string]string{"hints": judgedAgain}},
-	"pick_page_pending":   {does: "SELECT", locks: "message NOLOCK", params: "after look", gives: rows, because: map[string]string{"hints": judgedAgain}},
-	"pick_completed":      {does: "SELECT", locks: "completed READPAST READCOMMITTEDLOCK ROWLOCK, queue NOLOCK", params: "queue_id list " + meant, gives: rows},
+	"pick_page_completed": {does: "SELECT", locks: "completed NOLOCK", params: "after look", gives: rows, because: map[string]string{"hints": rechecked}},
+	"pick_page_dead":      {does: "SELECT", locks: "dead NOLOCK INDEX(DEAD_QUEUE)", params: "queue_id after look", gives: rows, because: map[string]string{"hints": rechecked}},
+	"pick_page_pending":   {does: "SELECT", locks: "message NOLOCK", params: "after look", gives: rows, because: map[string]string{"hints": rechecked}},
+	"pick_completed":      {does: "SELECT", locks: "completed READPAST READCOMMITTEDLOCK ROWLOCK, queue NOLOCK", params: "queue_id list " + filterParams, gives: rows},
 	"pick_dead": {
-		does: "SELECT", locks: "ordering_key NOLOCK, dead READPAST READCOMMITTEDLOCK ROWLOCK, queue NOLOCK", params: "queue_id list " + meant, gives: rows,
+		does: "SELECT", locks: "ordering_key NOLOCK, dead READPAST READCOMMITTEDLOCK ROWLOCK, queue NOLOCK", params: "queue_id list " + filterParams, gives: rows,
 		because: map[string]string{"hints": "the read only selects keys to lock; a message is skipped if its key was not locked"},
 	},
-	"pick_pending": {does: "SELECT", locks: "ordering_key NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK, ordering_key", params: "queue_id list " + meant, gives: rows},
+	"pick_pending": {does: "SELECT", locks: "ordering_key NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK, ordering_key", params: "queue_id list " + filterParams, gives: rows},
 	"redrive_lock": {does: "SELECT", locks: "dead UPDLOCK READPAST ROWLOCK", params: "queue_id list", gives: rows},
 	"redrive_copy": {
 		does: "SETIDENTITYINSERT INSERT SELECT SETIDENTITYINSERT", locks: "dead, queue NOLOCK, message", params: "list max_attempts now", gives: change,
@@ -249,7 +249,7 @@ var wants = map[string]want{
 	"dead_delete":            {does: "DELETE SELECT", locks: "dead ROWLOCK", params: "queue_id list", gives: change},
 	"purge_completed_lock":   {does: "SELECT", locks: "completed UPDLOCK READPAST ROWLOCK", params: "queue_id list", gives: rows},
 	"purge_dead_lock":        {does: "SELECT", locks: "dead UPDLOCK READPAST ROWLOCK", params: "queue_id list", gives: rows},
-	"purge_pending_lock":     {does: "SELECT", locks: "ordering_key NOLOCK, message UPDLOCK READPAST ROWLOCK, ordering_key", params: "queue_id list " + meant, gives: rows},
+	"purge_pending_lock":     {does: "SELECT", locks: "ordering_key NOLOCK, message UPDLOCK READPAST ROWLOCK, ordering_key", params: "queue_id list " + filterParams, gives: rows},
 	"purge_completed_delete": {does: "DELETE SELECT", locks: "completed ROWLOCK", params: "queue_id list", gives: change},
 	"purge_pending_delete":   {does: "DELETE SELECT", locks: "message ROWLOCK", params: "queue_id list", gives: change},
 	"purge_history":          {does: "DELETE SELECT", locks: "settlement ROWLOCK", params: "queue_id list", gives: change},
@@ -261,16 +261,16 @@ var wants = map[string]want{
 	"purge_keys_delete": {does: "DELETE SELECT", locks: "idempotency_key ROWLOCK", params: "list", gives: change},
 	"explain_message": {
 		does: "SELECT", locks: "ordering_key NOLOCK, dead NOLOCK, message NOLOCK, queue NOLOCK, message NOLOCK", params: "id now queue_id", gives: rows,
-		because: map[string]string{"hints": forPeople},
+		because: map[string]string{"hints": diagnosticOnly},
 	},
 	"explain_ahead": {
 		does: "SELECT", params: "id now queue_id ready_time urgency", gives: rows,
 		locks:   "message NOLOCK INDEX(MESSAGE_READY), message NOLOCK INDEX(MESSAGE_READY), message NOLOCK INDEX(MESSAGE_DELAYED)",
-		because: map[string]string{"hints": forPeople, "order": "TOP only caps a count"},
+		because: map[string]string{"hints": diagnosticOnly, "order": "TOP only caps a count"},
 	},
 	"explain_limit": {
 		does: "SELECT", locks: "claim_slot NOLOCK, message NOLOCK, claim_limit NOLOCK", params: "now queue_id", gives: rows,
-		because: map[string]string{"hints": forPeople},
+		because: map[string]string{"hints": diagnosticOnly},
 	},
 
 	// Client transactions (E12). Uncommitted rows and rows locked by another replica are skipped.
@@ -296,16 +296,16 @@ var wants = map[string]want{
 
 const (
 	// filterParams lists the filter parameters of ListMessages, Redrive and Purge.
-	meant = "states dead_reasons ordering_key reason_codes error_contains worker_id min_create_time max_create_time"
+	filterParams = "states dead_reasons ordering_key reason_codes error_contains worker_id min_create_time max_create_time"
 
 	// snapshotRead is a read that uses SNAPSHOT isolation if available, so that it does not wait
 	// for long transactions.
-	byVersions = "IF SETTRANSACTIONISOLATIONLEVEL SELECT SETTRANSACTIONISOLATIONLEVEL"
+	snapshotRead = "IF SETTRANSACTIONISOLATIONLEVEL SELECT SETTRANSACTIONISOLATIONLEVEL"
 
-	judgedAgain  = "candidates are rechecked and locked before they are modified"
-	forPeople    = "diagnostic output may be approximate"
-	lockedNext   = "results are locked and rechecked before deletion"
-	whereToBegin = "only a cursor for the next call; a full scan runs hourly"
-	counts       = "counts are approximate and may include uncommitted rows"
-	pageBounds   = "ids are immutable, and a dirty read only changes the page size"
+	rechecked      = "candidates are rechecked and locked before they are modified"
+	diagnosticOnly = "diagnostic output may be approximate"
+	lockedNext     = "results are locked and rechecked before deletion"
+	cursorOnly     = "only a cursor for the next call; a full scan runs hourly"
+	counts         = "counts are approximate and may include uncommitted rows"
+	pageBounds     = "ids are immutable, and a dirty read only changes the page size"
 )

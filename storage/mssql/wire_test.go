@@ -17,51 +17,51 @@ import (
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // script passes Open's startup checks and delegates other requests to fn.
-func script(fn func(r faketds.Request) faketds.Answer) func(faketds.Request) faketds.Answer {
-	return func(r faketds.Request) faketds.Answer {
+func script(fn func(r faketds.Request) faketds.Response) func(faketds.Request) faketds.Response {
+	return func(r faketds.Request) faketds.Response {
 		switch {
 		case strings.Contains(r.Text, "SERVERPROPERTY"):
 			return serverRow(goodServer)
 		case strings.Contains(r.Text, "goose_db_version"):
 			return rows([]string{"version"}, []any{int64(schemaVersion)})
 		case fn == nil:
-			return faketds.Answer{}
+			return faketds.Response{}
 		}
 		return fn(r)
 	}
 }
 
-var goodServer = server{
+var goodServer = serverInfo{
 	edition: 3, product: "15.0.4188.2", version: "Microsoft SQL Server 2019", compatibility: 150, options: optionsNeeded,
 }
 
-func serverRow(s server) faketds.Answer {
+func serverRow(s serverInfo) faketds.Response {
 	return rows([]string{"edition", "product", "version", "compatibility", "delayed_durability", "read_only", "options"},
 		[]any{int32(s.edition), s.product, s.version, int32(s.compatibility), int32(s.delayed), s.readOnly, int32(s.options)})
 }
 
-func rows(columns []string, rows ...[]any) faketds.Answer {
-	return faketds.Answer{Sets: []faketds.Set{faketds.Rows(columns, rows...)}}
+func rows(columns []string, rows ...[]any) faketds.Response {
+	return faketds.Response{Sets: []faketds.Set{faketds.Rows(columns, rows...)}}
 }
 
 // failing returns an error response that rolls back the transaction, as XACT_ABORT does.
-func failing(number int32, message string) faketds.Answer {
-	return faketds.Answer{Error: faketds.Error{Number: number, State: 1, Message: message}, RolledBack: true}
+func failing(number int32, message string) faketds.Response {
+	return faketds.Response{Error: faketds.Error{Number: number, State: 1, Message: message}, RolledBack: true}
 }
 
 // open opens a store on a fake server and clears the recorded startup requests.
-func open(t *testing.T, fn func(r faketds.Request) faketds.Answer) (*sqlengine.Store, *faketds.Server) {
+func open(t *testing.T, fn func(r faketds.Request) faketds.Response) (*sqlengine.Store, *faketds.Server) {
 	t.Helper()
 	s := faketds.Start(t, script(fn))
 	store, err := Open(t.Context(), Config{URL: s.URL()})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
-	s.Forget()
+	s.ClearRequests()
 	return store, s
 }
 
 // mustNotHang fails the test if fn does not return. A hung driver may ignore its context.
-func soon(t *testing.T, fn func()) {
+func mustNotHang(t *testing.T, fn func()) {
 	t.Helper()
 	done := make(chan struct{})
 	go func() {
@@ -75,9 +75,9 @@ func soon(t *testing.T, fn func()) {
 	}
 }
 
-func TestOpen_AsksAndReadsTheClock(t *testing.T) {
+func TestOpen_CapabilitiesAndClock(t *testing.T) {
 	at := time.Date(2031, 2, 3, 4, 5, 6, 789123000, time.UTC)
-	store, s := open(t, func(faketds.Request) faketds.Answer { return rows([]string{"now"}, []any{at}) })
+	store, s := open(t, func(faketds.Request) faketds.Response { return rows([]string{"now"}, []any{at}) })
 	require.Equal(t, "15.0.4188.2", store.Capabilities().Version)
 	require.True(t, store.Capabilities().RowLocks)
 	require.False(t, store.Capabilities().Notifications)
@@ -96,7 +96,7 @@ func TestOpen_AsksAndReadsTheClock(t *testing.T) {
 	require.Equal(t, settings+"SELECT "+clockExpr+" AS now", s.Requests()[0].Text)
 }
 
-func TestD3_NobodyListens(t *testing.T) {
+func TestD3_ConnectionRefused(t *testing.T) {
 	s := faketds.Start(t, nil)
 	s.Stop()
 	_, err := Open(t.Context(), Config{URL: s.URL()})
@@ -105,13 +105,13 @@ func TestD3_NobodyListens(t *testing.T) {
 	require.NotContains(t, err.Error(), "someone")
 }
 
-func TestD3_AServerThatSaysNothing(t *testing.T) {
+func TestD3_UnresponsiveServer(t *testing.T) {
 	hold := make(chan struct{})
-	s := faketds.Start(t, func(faketds.Request) faketds.Answer { return faketds.Answer{Hold: hold} })
+	s := faketds.Start(t, func(faketds.Request) faketds.Response { return faketds.Response{Hold: hold} })
 	defer s.Stop()
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	soon(t, func() {
+	mustNotHang(t, func() {
 		_, err := Open(ctx, Config{URL: s.URL()})
 		require.ErrorIs(t, err, storage.ErrUnavailable)
 		require.ErrorIs(t, err, context.DeadlineExceeded)

@@ -8,7 +8,7 @@ import (
 )
 
 // Response scripts how the server handles one request. The zero value succeeds with no rows.
-type Answer struct {
+type Response struct {
 	// Sets holds the result sets, in order.
 	Sets []Set
 	// Error is sent after Sets if its Number is nonzero.
@@ -22,7 +22,7 @@ type Answer struct {
 	// Hold delays the response until the channel is closed or the request is cancelled.
 	Hold <-chan struct{}
 	// IgnoreCancel suppresses the acknowledgment of a cancellation.
-	Deaf bool
+	IgnoreCancel bool
 	// Drop closes the connection instead of responding.
 	Drop bool
 }
@@ -94,7 +94,7 @@ func transaction(kind byte, id uint64) []byte {
 	return append(binary.LittleEndian.AppendUint16([]byte{tokenEnvChange}, uint16(len(body))), body...)
 }
 
-func (c *connection) confirm() error {
+func (c *connection) ackAttention() error {
 	c.mu.Lock()
 	c.attentions++
 	c.mu.Unlock()
@@ -102,7 +102,7 @@ func (c *connection) confirm() error {
 }
 
 // reply sends the response, or acknowledges a cancellation that arrives while it is delayed.
-func (c *connection) reply(r Request, a Answer) error {
+func (c *connection) reply(r Request, a Response) error {
 	if a.Hold != nil {
 		select {
 		case <-a.Hold:
@@ -113,7 +113,7 @@ func (c *connection) reply(r Request, a Answer) error {
 			if m.kind != packetAttention {
 				return fmt.Errorf("unexpected message of type %d during a request", m.kind)
 			}
-			if a.Deaf {
+			if a.IgnoreCancel {
 				c.mu.Lock()
 				c.attentions++
 				c.mu.Unlock()
@@ -139,7 +139,7 @@ func (c *connection) reply(r Request, a Answer) error {
 	return c.write(c.tokens(r, a))
 }
 
-func login(a Answer) []byte {
+func login(a Response) []byte {
 	if a.Error.Number != 0 {
 		return append(a.Error.token(), done(tokenDone, doneError, 0)...)
 	}
@@ -150,7 +150,7 @@ func login(a Answer) []byte {
 	return append(out, done(tokenDone, 0, 0)...)
 }
 
-func (c *connection) tokens(r Request, a Answer) []byte {
+func (c *connection) tokens(r Request, a Response) []byte {
 	var out []byte
 	failed := a.Error.Number != 0
 	status := uint16(0)
@@ -294,15 +294,15 @@ func encode(kind, v any) []byte {
 	case time.Time:
 		return append([]byte{8}, dateTime2(v)...)
 	case []byte:
-		return partly(v)
+		return encodePLP(v)
 	case string:
-		return partly(ucs2(v))
+		return encodePLP(ucs2(v))
 	}
 	panic(fmt.Sprintf("unsupported value type %T", v))
 }
 
 // encodePLP encodes a value of a (max) type in the partially length-prefixed format.
-func partly(raw []byte) []byte {
+func encodePLP(raw []byte) []byte {
 	out := binary.LittleEndian.AppendUint64(nil, uint64(len(raw)))
 	if len(raw) > 0 {
 		out = append(binary.LittleEndian.AppendUint32(out, uint32(len(raw))), raw...)

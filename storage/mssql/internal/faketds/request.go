@@ -145,7 +145,7 @@ func value(s *scanner) (string, any) {
 		return "null", nil
 	case typeGUID:
 		s.byte()
-		return "uniqueidentifier", short(s)
+		return "uniqueidentifier", readFixed(s)
 	case typeIntN:
 		size := s.byte()
 		name := map[byte]string{1: "tinyint", 2: "smallint", 4: "int", 8: "bigint"}[size]
@@ -169,25 +169,25 @@ func value(s *scanner) (string, any) {
 		return "bit", nil
 	case typeFloatN:
 		s.byte()
-		return "float", short(s)
+		return "float", readFixed(s)
 	case typeDateTime2:
 		scale := s.byte()
-		return fmt.Sprintf("datetime2(%d)", scale), short(s)
+		return fmt.Sprintf("datetime2(%d)", scale), readFixed(s)
 	case typeVarBinary:
 		size := s.short()
-		raw := long(s, size)
+		raw := readVariable(s, size)
 		return sized("varbinary", int(size), 1), orNil(raw)
 	case typeVarChar:
 		size := s.short()
 		s.take(5) // collation
-		if raw := long(s, size); raw != nil {
+		if raw := readVariable(s, size); raw != nil {
 			return sized("varchar", int(size), 1), string(raw)
 		}
 		return sized("varchar", int(size), 1), nil
 	case typeNVarChar:
 		size := s.short()
 		s.take(5)
-		if raw := long(s, size); raw != nil {
+		if raw := readVariable(s, size); raw != nil {
 			return sized("nvarchar", int(size), 2), fromUCS2(raw)
 		}
 		return sized("nvarchar", int(size), 2), nil
@@ -200,7 +200,7 @@ func value(s *scanner) (string, any) {
 }
 
 // readFixed reads a value with a one-byte length. A length of zero means NULL.
-func short(s *scanner) any {
+func readFixed(s *scanner) any {
 	if raw := s.take(int(s.byte())); len(raw) > 0 {
 		return raw
 	}
@@ -208,7 +208,7 @@ func short(s *scanner) any {
 }
 
 // readVariable reads a variable-length value, possibly of a (max) type. It returns nil for NULL.
-func long(s *scanner, size uint16) []byte {
+func readVariable(s *scanner, size uint16) []byte {
 	if size != 0xffff {
 		if n := s.short(); n != 0xffff {
 			return s.take(int(n))

@@ -60,7 +60,7 @@ func (r Request) Param(name string) (Param, bool) {
 type Server struct {
 	t        testing.TB
 	listener net.Listener
-	answer   func(Request) Answer
+	respond  func(Request) Response
 	wait     sync.WaitGroup
 
 	mu       sync.Mutex
@@ -74,13 +74,13 @@ type Server struct {
 
 // Start starts a server that stops when the test ends. It calls respond for each request, possibly
 // concurrently. If respond is nil, every request succeeds with no rows.
-func Start(t testing.TB, answer func(Request) Answer) *Server {
+func Start(t testing.TB, respond func(Request) Response) *Server {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // Closed when the test ends.
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &Server{t: t, listener: listener, answer: answer, open: map[net.Conn]bool{}, next: 0x100}
+	s := &Server{t: t, listener: listener, respond: respond, open: map[net.Conn]bool{}, next: 0x100}
 	s.wait.Go(s.accept)
 	t.Cleanup(s.Stop)
 	return s
@@ -105,7 +105,7 @@ func (s *Server) Requests() []Request {
 }
 
 // ClearRequests discards the recorded requests.
-func (s *Server) Forget() {
+func (s *Server) ClearRequests() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.requests = nil
@@ -126,7 +126,7 @@ func (s *Server) Conns() int {
 }
 
 // Disconnect closes all connections, as a failover would. The server keeps listening.
-func (s *Server) Cut() {
+func (s *Server) Disconnect() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for conn := range s.open {
@@ -137,7 +137,7 @@ func (s *Server) Cut() {
 // Stop closes the listener and all connections and waits for their goroutines.
 func (s *Server) Stop() {
 	_ = s.listener.Close()
-	s.Cut()
+	s.Disconnect()
 	s.wait.Wait()
 }
 
@@ -243,7 +243,7 @@ func (c *connection) handle(m message) error {
 		return c.write([]byte{0, 0, 11, 0, 6, 1, 0, 17, 0, 1, 0xff, 15, 0, 0, 0, 0, 0, 2})
 	case packetAttention:
 		// A cancellation must be acknowledged even if it arrives after the response.
-		return c.confirm()
+		return c.ackAttention()
 	}
 	r, err := parse(m)
 	if err != nil {
@@ -253,9 +253,9 @@ func (c *connection) handle(m message) error {
 	c.mu.Lock()
 	c.requests = append(c.requests, r)
 	c.mu.Unlock()
-	var a Answer
-	if c.answer != nil {
-		a = c.answer(r)
+	var a Response
+	if c.respond != nil {
+		a = c.respond(r)
 	}
 	return c.reply(r, a)
 }
