@@ -16,32 +16,31 @@ import (
 type server struct {
 	version   string
 	mariadb   bool
-	settings  map[string]string // by name in lower case
+	settings  map[string]string // keyed by lower-case name
 	maxPacket int
-	// clockStands: SYSDATE is but another name of NOW.
+	// sysdateIsNow is set if SYSDATE is an alias of NOW.
 	clockStands bool
 }
 
-// The versions from which on all that the statements need is there. MariaDB 10.6 brought
-// SKIP LOCKED and JSON_TABLE. MySQL had SKIP LOCKED in 8.0.1, a milestone release, enforces
-// CHECK constraints since 8.0.16, has the collation utf8mb4_0900_bin since 8.0.17, and lets
-// every session count its ids by one since 8.0.18.
+// Minimum versions. MariaDB 10.6 added SKIP LOCKED and JSON_TABLE. MySQL 8.0.16 enforces CHECK
+// constraints, 8.0.17 added utf8mb4_0900_bin, and 8.0.18 lets unprivileged sessions set
+// auto_increment_increment.
 var (
 	floorMariaDB = [3]int{10, 6, 0}
 	floorMySQL   = [3]int{8, 0, 18}
 )
 
-// minPacket is the smallest max_allowed_packet that serves: the default of MariaDB. A
-// message with the default of --max-payload-bytes fits with room to spare.
+// minPacket is the smallest supported max_allowed_packet. It is MariaDB's default and easily fits
+// the default --max-payload-bytes.
 const minPacket = 16 << 20
 
-// watchedSettings reads what judge looks at. Not every database has each.
+// watchedSettings reads the variables that checkServer uses. Some exist only on certain servers.
 const watchedSettings = `SHOW GLOBAL VARIABLES WHERE Variable_name IN (
  'max_allowed_packet', 'read_only', 'super_read_only', 'innodb_read_only', 'log_bin', 'binlog_format', 'sync_binlog',
  'innodb_flush_log_at_trx_commit', 'innodb_doublewrite', 'innodb_flush_method',
  'wsrep_on', 'group_replication_single_primary_mode', 'group_replication_group_name')`
 
-// look asks a database about itself, on a connection of its own.
+// inspectServer calls readServerInfo on a temporary connection.
 func look(ctx context.Context, t target) (server, error) {
 	db, err := t.pool(0)
 	if err != nil {
@@ -60,8 +59,7 @@ func lookAt(ctx context.Context, conn *sql.Conn) (server, error) {
 	s := server{settings: map[string]string{}}
 	var before, after time.Time
 	var slept int
-	// The pause stands between the two looks at the clock, since a list is worked off from
-	// left to right.
+	// The select list is evaluated left to right, so SLEEP separates the two clock readings.
 	err := single(ctx, conn, "SELECT VERSION(), SYSDATE(6), SLEEP(0.002), SYSDATE(6)", nil, &s.version, &before, &slept, &after)
 	if err != nil {
 		return s, err
@@ -88,7 +86,7 @@ func isMariaDB(version string) bool { return strings.Contains(strings.ToLower(ve
 
 func (s *server) readPacket() { s.maxPacket, _ = strconv.Atoi(s.settings["max_allowed_packet"]) }
 
-// collation compares by bytes and without padding.
+// collation returns a collation that compares bytes and does not ignore trailing spaces.
 func (s server) collation() string {
 	if s.mariadb {
 		return "utf8mb4_nopad_bin"
@@ -106,7 +104,7 @@ func (s server) floor() error {
 	for i := range have {
 		if have[i] != least[i] {
 			if have[i] < least[i] {
-				return fmt.Errorf("the server is %s %s, want %d.%d.%d or later", name, s.version, least[0], least[1], least[2])
+				return fmt.Errorf("%s %s is not supported; upgrade to %d.%d.%d or later", name, s.version, least[0], least[1], least[2])
 			}
 			break
 		}
@@ -114,8 +112,8 @@ func (s server) floor() error {
 	return nil
 }
 
-// numbers reads the first three numbers of a version. Old MariaDB puts 5.5.5- in front, for
-// clients that know no two digits.
+// parseVersion returns the major, minor and patch numbers. Older MariaDB versions add the prefix
+// "5.5.5-" for compatibility.
 func numbers(version string) (out [3]int) {
 	if rest, ok := strings.CutPrefix(version, "5.5.5-"); ok {
 		version = rest
@@ -132,29 +130,29 @@ func numbers(version string) (out [3]int) {
 
 // checkResult describes a database that passed checkServer.
 type judgement struct {
-	// unsafe names the settings by which the database may lose what it acknowledged (D9).
+	// unsafe names the settings that can lose acknowledged writes, if any (D9).
 	unsafe     string
 	durability string
 }
 
-// judge refuses what would break a promise. A server that only takes no writes right now is
-// unavailable: a failover may make it the one that does.
+// checkServer rejects versions and settings that would violate the contract. A read-only server
+// returns ErrUnavailable, because a failover may make it writable.
 func judge(s server, t target) (judgement, error) {
 	var j judgement
 	if err := s.floor(); err != nil {
 		return j, err
 	}
 	if s.clockStands {
-		return j, errors.New("the server runs with sysdate-is-now: SYSDATE stands still while a statement waits, and a lease that " +
-			"has run out would live on; start it without that option")
+		return j, errors.New("the database runs with sysdate-is-now, so an expired lease could be accepted after a lock wait; " +
+			"restart it without that option")
 	}
 	for _, name := range []string{"read_only", "super_read_only", "innodb_read_only"} {
 		if s.on(name) {
-			return j, fmt.Errorf("%w: the server takes no writes (%s is %s): is it a replica?", storage.ErrUnavailable, name, s.settings[name])
+			return j, fmt.Errorf("%w: the database is read-only (%s is %s); connect to the primary", storage.ErrUnavailable, name, s.settings[name])
 		}
 	}
 	if s.on("log_bin") && strings.EqualFold(s.settings["binlog_format"], "STATEMENT") {
-		return j, errors.New("binlog_format is STATEMENT: the server refuses writes at READ COMMITTED; set it to ROW or MIXED")
+		return j, errors.New("binlog_format is STATEMENT, which does not allow writes at READ COMMITTED; set it to ROW or MIXED")
 	}
 	if s.maxPacket < minPacket {
 		return j, fmt.Errorf("max_allowed_packet is %d bytes, want at least %d", s.maxPacket, minPacket)
@@ -164,7 +162,7 @@ func judge(s server, t target) (judgement, error) {
 	}
 	var unsafe []string
 	bad := func(name string) { unsafe = append(unsafe, name+" is "+s.settings[name]) }
-	// 3 is 1 with one more write to the disk, MariaDB alone has it.
+	// MariaDB's value 3 is 1 with an additional flush.
 	if v := s.settings["innodb_flush_log_at_trx_commit"]; v != "1" && v != "3" {
 		bad("innodb_flush_log_at_trx_commit")
 	}
@@ -180,7 +178,7 @@ func judge(s server, t target) (judgement, error) {
 		bad("innodb_flush_method")
 	}
 	j.unsafe = strings.Join(unsafe, ", ")
-	j.durability = "durable: an acknowledged write survives a crash of the database and a power cut (innodb_flush_log_at_trx_commit " +
+	j.durability = "durable: acknowledged writes survive a database crash or power loss (innodb_flush_log_at_trx_commit " +
 		s.settings["innodb_flush_log_at_trx_commit"] + ")"
 	if j.unsafe != "" {
 		j.durability = "UNSAFE: an acknowledged write may be lost (" + j.unsafe + ")"
@@ -188,22 +186,22 @@ func judge(s server, t target) (judgement, error) {
 	return j, nil
 }
 
-// cluster refuses a cluster in which several nodes take writes: a row that is only locked is
-// locked on one node, so two servers on two nodes would both hold the lock of an ordering
-// key or of a limit. Galera cannot tell how it is used, so the URL has to.
+// checkCluster rejects multi-writer clusters. Row locks are local to a node, so two replicas could
+// both lock the same ordering key or queue limit. Galera does not report whether it has one writer,
+// so the URL must confirm it.
 func (s server) cluster(t target) error {
 	if s.on("wsrep_on") && !t.oneWriter {
-		return errors.New("the server is a node of a Galera cluster: locks of rows hold on one node alone, so every QueueBox server has to " +
-			"write to the same node; where that is so, add cluster=one-writer to the URL")
+		return errors.New("the database is a Galera node, and row locks are not shared between nodes; " +
+			"connect all replicas to the same node and add cluster=one-writer to the URL")
 	}
 	if s.settings["group_replication_group_name"] != "" && !s.on("group_replication_single_primary_mode") {
-		return errors.New("group replication runs with several primaries: locks of rows hold on one node alone; " +
+		return errors.New("group replication is in multi-primary mode, and row locks are not shared between nodes; " +
 			"set group_replication_single_primary_mode to ON")
 	}
 	return nil
 }
 
-// on tells whether a setting is there and says anything but no.
+// on reports whether a setting exists and is enabled.
 func (s server) on(name string) bool {
 	switch strings.ToUpper(s.settings[name]) {
 	case "", "OFF", "0", "NO":

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// healthy are the settings of a server that is as it should be.
+// healthy returns valid server settings, overridden by the given name/value pairs.
 func healthy(change ...string) map[string]string {
 	s := map[string]string{
 		"max_allowed_packet": "16777216", "read_only": "OFF", "innodb_read_only": "OFF", "log_bin": "ON", "binlog_format": "ROW",
@@ -70,8 +70,7 @@ func TestD9UnsafeSettingsAreNamed(t *testing.T) {
 	}
 }
 
-// What would break a promise of the contract stops the start, with a text that tells what to
-// do.
+// Settings that would violate the contract fail startup with an error that names them.
 func TestRefusedSettings(t *testing.T) {
 	primary := map[string]string{"group_replication_group_name": "x", "group_replication_single_primary_mode": "ON"}
 	for _, c := range []struct {
@@ -79,24 +78,24 @@ func TestRefusedSettings(t *testing.T) {
 		settings    map[string]string
 		clockStands bool
 		url         string
-		want        string // empty: not refused
+		want        string // empty if the settings are accepted
 	}{
-		{why: "the clock", settings: healthy(), clockStands: true, want: "sysdate-is-now"},
+		{why: "frozen SYSDATE", settings: healthy(), clockStands: true, want: "sysdate-is-now"},
 		{why: "a replica", settings: healthy("read_only", "ON"), want: "read_only is ON"},
 		{why: "a replica of MariaDB 12", settings: healthy("read_only", "NO_LOCK"), want: "read_only is NO_LOCK"},
 		{why: "a replica of MySQL", settings: healthy("super_read_only", "1"), want: "super_read_only is 1"},
 		{why: "repair", settings: healthy("innodb_read_only", "ON"), want: "innodb_read_only is ON"},
-		{why: "the log of statements", settings: healthy("binlog_format", "STATEMENT"), want: "binlog_format is STATEMENT"},
-		{why: "no log", settings: healthy("binlog_format", "STATEMENT", "log_bin", "OFF")},
+		{why: "statement-based binary log", settings: healthy("binlog_format", "STATEMENT"), want: "binlog_format is STATEMENT"},
+		{why: "binary log off", settings: healthy("binlog_format", "STATEMENT", "log_bin", "OFF")},
 		{why: "packets", settings: healthy("max_allowed_packet", "1048576"), want: "max_allowed_packet is 1048576"},
 		{why: "Galera", settings: healthy("wsrep_on", "ON"), want: "cluster=one-writer"},
 		{why: "Galera with one writer", settings: healthy("wsrep_on", "ON"), url: anyURL + "?cluster=one-writer"},
-		{why: "a group with a primary", settings: merged(healthy(), primary)},
+		{why: "single-primary group", settings: merged(healthy(), primary)},
 		{
-			why: "a group with primaries", settings: merged(healthy(), primary, map[string]string{"group_replication_single_primary_mode": "OFF"}),
+			why: "multi-primary group", settings: merged(healthy(), primary, map[string]string{"group_replication_single_primary_mode": "OFF"}),
 			want: "group_replication_single_primary_mode",
 		},
-		{why: "a plugin that is not used", settings: healthy("group_replication_group_name", "", "group_replication_single_primary_mode", "OFF")},
+		{why: "group replication inactive", settings: healthy("group_replication_group_name", "", "group_replication_single_primary_mode", "OFF")},
 	} {
 		url := c.url
 		if url == "" {
@@ -108,10 +107,10 @@ func TestRefusedSettings(t *testing.T) {
 			continue
 		}
 		require.ErrorContains(t, err, c.want, c.why)
-		require.NotErrorIs(t, err, storage.ErrUnsafeDurability, "no flag lifts it")
+		require.NotErrorIs(t, err, storage.ErrUnsafeDurability, "--allow-unsafe-durability must not override it")
 	}
 	_, _, err := mysql.Judge("8.4.6", healthy("read_only", "ON"), false, anyURL)
-	require.ErrorIs(t, err, storage.ErrUnavailable, "a failover may end it")
+	require.ErrorIs(t, err, storage.ErrUnavailable, "a failover may make the server writable")
 }
 
 func merged(all ...map[string]string) map[string]string {

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// rowsRead is how many rows, index entries among them, the database reads for a statement of
-// the store; in one of the claim, place is where in the order of a claim it begins.
+// rowsRead returns the number of rows and index entries that a statement reads. cursor is the scan
+// start as SQL literals: "urgency, ready time".
 func (d *database) rowsRead(t testing.TB, name string, queueID int, place string) (n int) {
 	t.Helper()
 	text, err := mysql.Statement(name)
@@ -50,8 +50,8 @@ func (d *database) rowsRead(t testing.TB, name string, queueID int, place string
 
 const anywhere = "-9999999999, TIMESTAMP'1970-01-01 00:00:00'"
 
-// A claim reads as many rows as it takes, and a few: not what is delayed, not what stands behind
-// the last one, and what is leased in front of the first one only without a lock.
+// A claim reads little more than the rows it takes. It never scans delayed rows, and only its
+// non-locking poll scans past leased rows.
 func TestC12AClaimReadsWhatItTakes(t *testing.T) {
 	d := newDatabase(t, false)
 	for i := range 4 {
@@ -71,8 +71,8 @@ func TestC12AClaimReadsWhatItTakes(t *testing.T) {
 		require.LessOrEqual(t, d.rowsRead(t, "claim_due", 2, anywhere), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_next", 2, anywhere), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 3, "0, TIMESTAMP'1970-01-01 00:00:00'"), few)
-		require.Greater(t, d.rowsRead(t, "claim_look", 3, anywhere), 5000, "what the counters count")
-		// The same with what the optimizer knows now.
+		require.Greater(t, d.rowsRead(t, "claim_look", 3, anywhere), 5000, "control: the counters must detect a long scan")
+		// Repeat with fresh statistics.
 		d.rows(t, "ANALYZE TABLE message")
 	}
 	for name, index := range map[string]string{"claim_lock": "message_ready", "claim_due": "message_delayed", "claim_next": "message_delayed"} {
@@ -80,7 +80,7 @@ func TestC12AClaimReadsWhatItTakes(t *testing.T) {
 		require.NoError(t, err)
 		for _, row := range d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+explained(t, text)) {
 			require.Equal(t, index, row["key"], name)
-			require.NotContains(t, row["Extra"], "filesort", "%s: the index has the order (C9)", name)
+			require.NotContains(t, row["Extra"], "filesort", "%s: the index must provide the order (C9)", name)
 		}
 	}
 }

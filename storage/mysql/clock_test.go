@@ -9,8 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The clock of the tests does what that of the database does: it goes on while a statement
-// waits, and whoever holds it keeps nobody from setting it.
+// Like SYSDATE, the test clock must advance during a lock wait. Reading it must not block setClock.
 func TestTheTestClockMovesWhileAStatementWaits(t *testing.T) {
 	d := newDatabase(t, true)
 	at := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)

@@ -26,10 +26,8 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m)
 }
 
-// testClock is a function that stands in for the clock. It has to show a new time in the
-// middle of a statement that reads at a snapshot, so it reads with a lock: that sees the
-// newest row. Each new time is a row of its own, which nobody who holds a lock on an older
-// one keeps from being inserted.
+// testClock creates a settable replacement for the database clock. It uses a locking read to see
+// changes made during a statement. Each change inserts a row, so readers' locks do not block it.
 var testClock = []string{
 	"CREATE TABLE test_clock (id INT NOT NULL AUTO_INCREMENT PRIMARY KEY, now DATETIME(6) NOT NULL) ENGINE=InnoDB",
 	"INSERT INTO test_clock (now) VALUES ('2030-01-02 03:04:05.678901')",
@@ -37,13 +35,13 @@ var testClock = []string{
 		RETURN (SELECT now FROM test_clock ORDER BY id DESC LIMIT 1 LOCK IN SHARE MODE)`,
 }
 
-// soon only ends a broken run, and pollEvery is how often a condition is looked at.
+// hangTimeout bounds waits in a failing test. pollEvery is the interval for polling conditions.
 const (
 	soon      = 20 * time.Second
 	pollEvery = 5 * time.Millisecond
 )
 
-// infinity is the lease end of a message that is settling.
+// infinity is the lease end of a message with a settlement mark.
 const infinity = "9999-12-31 23:59:59"
 
 // database is a test database with a store and a separate connection pool for the test.
@@ -53,13 +51,13 @@ type database struct {
 	clock  bool
 	config mysql.Config
 	store  storage.Store
-	db     *sql.DB // of the server, without a database: sever tells by that whom it may kill
+	db     *sql.DB // has no default database, so disconnect ignores it
 
 	lookerLock sync.Mutex
 	looker     *sql.Conn
 
 	lock sync.Mutex
-	own  []int64 // sessions of the test that use the database
+	own  []int64 // connection ids that disconnect must not kill
 }
 
 func open(t testing.TB, c mysql.Config) storage.Store {
@@ -70,7 +68,7 @@ func open(t testing.TB, c mysql.Config) storage.Store {
 	return s
 }
 
-// newDatabase makes a migrated database with a store on it.
+// newDatabase creates a migrated database and opens a store on it.
 func newDatabase(t testing.TB, clock bool) *database {
 	t.Helper()
 	d := bare(t)
@@ -90,7 +88,7 @@ func newDatabase(t testing.TB, clock bool) *database {
 	return d
 }
 
-// server opens the server of a URL, without a database.
+// connectServer opens a pool on the URL's server with no default database.
 func server(t testing.TB, raw string) *sql.DB {
 	t.Helper()
 	u, err := url.Parse(raw)
@@ -107,8 +105,7 @@ func server(t testing.TB, raw string) *sql.DB {
 	return db
 }
 
-// session opens a session beside the store, in the database. It is known as one of the test
-// before it uses the database, so that sever leaves it alone.
+// session opens a test session in the database and exempts it from disconnect.
 func (d *database) session(t require.TestingT) *sql.Conn {
 	ctx := context.Background()
 	conn, err := d.db.Conn(ctx)
@@ -123,7 +120,7 @@ func (d *database) session(t require.TestingT) *sql.Conn {
 	return conn
 }
 
-// inside runs fn in the session of the test, one after the other.
+// withConn runs fn with exclusive use of the test's shared session.
 func (d *database) inside(_ testing.TB, fn func(conn *sql.Conn)) {
 	d.lookerLock.Lock()
 	defer d.lookerLock.Unlock()
@@ -138,7 +135,7 @@ func (d *database) exec(t testing.TB, text string, args ...any) {
 	})
 }
 
-// rows reads rows as text; null is "NULL".
+// rows returns query results as text, with "NULL" for null.
 func (d *database) rows(t testing.TB, text string, args ...any) (out []map[string]string) {
 	t.Helper()
 	d.inside(t, func(conn *sql.Conn) {
@@ -176,7 +173,7 @@ func asText(v any) string {
 	return fmt.Sprint(v)
 }
 
-// lines reads rows of one column.
+// lines returns the results of a single-column query.
 func (d *database) lines(t testing.TB, text string, args ...any) []string {
 	t.Helper()
 	var out []string
@@ -231,8 +228,8 @@ func sortedKeys(m map[string]string) []string {
 	return keys
 }
 
-// transaction runs a statement in a transaction of another session and leaves it open until
-// end commits it or rolls it back.
+// transaction calls run in another session's transaction and leaves it open. The returned function
+// commits or rolls it back.
 func (d *database) transaction(t testing.TB, what string, run func(ctx context.Context, conn *sql.Conn) (int64, error)) func(commit bool) {
 	t.Helper()
 	ctx := context.Background()
@@ -296,11 +293,11 @@ func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token,
 	})
 }
 
-// holdKey inserts an idempotency key with its message, as an enqueue does.
+// lockIdempotencyKey inserts a key and its message in an open transaction.
 func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
 	t.Helper()
 	return d.transaction(t, "idempotency key not inserted", func(ctx context.Context, conn *sql.Conn) (int64, error) {
-		// The message is delayed, so that no claim of the test meets it.
+		// Delay the message so that the test cannot claim it.
 		res, err := conn.ExecContext(ctx, `INSERT INTO message (queue_id, place, urgency, ready_time, create_time, max_attempts, payload_bytes,
 			wire_bytes, content_type, idempotency_key, payload) VALUES (?, 1, 0, '2999-01-01', SYSDATE(6), 20, 0, 0, '', ?, '')`, queueID, key)
 		if err != nil {
@@ -342,9 +339,8 @@ func (d *database) sever(t testing.TB) {
 	}, soon, pollEvery, "killed connections are still open")
 }
 
-// waiting counts the sessions in the database that wait for a lock of a row; other tests may use
-// the server too. The views of InnoDB are renewed ten times a second at most, and not at all while
-// somebody keeps reading them; its status is always of now.
+// waiting counts this database's sessions that are waiting for a row lock. It parses the InnoDB
+// status, because the information_schema lock tables are cached and never refresh while polled.
 func (d *database) waiting(t testing.TB) (n int) {
 	t.Helper()
 	ctx := context.Background()

@@ -1,31 +1,24 @@
-// Package mysql is the backend for MySQL 8 and MariaDB. The order of the steps of an
-// operation is in storage/internal/sqlengine; here are the statements, the connection and its errors.
+// Package mysql is the storage backend for MySQL 8 and MariaDB. It supplies the schema, statements,
+// connections and error classification for package sqlengine, which implements the operations.
 //
-// Nothing of a role's or a server's defaults matters to the statements: each connection
-// sets its isolation level, time zone, character set, SQL mode and the bounds of its
-// waits before it is used (see session.go). What a connection cannot set for itself is
-// checked when the store opens (see check.go), and what a database has that would break a
-// promise stops the start.
+// Each connection configures its own session, so server defaults have no effect. Open checks the
+// global settings that a session cannot override; see docs/reference/mysql.md.
 //
 // # Round trips
 //
-// The driver writes arguments into the text, escaped, so nothing is prepared, and takes several
-// statements in one text. A transaction starts in the text of its first statement, and
-// rowlock joins those that need nothing of each other (session.together). ROW_COUNT() tells how
-// many rows each of them matched, as the driver tells it of one alone. Only texts of this
-// package and placeholders go into a statement.
+// The driver escapes and interpolates arguments instead of preparing statements. Independent
+// statements share one multi-statement query, in which ROW_COUNT() reports the rows each one
+// matched. START TRANSACTION is sent with the first statement.
 //
-// # The clock
+// # Clock
 //
-// {{now}} is SYSDATE(6), which goes on while a statement waits; NOW(6) stands still from
-// the start of the statement on, and a fence judged by it would let a lease live that has
-// run out meanwhile (S13). SYSDATE is read anew for every row, so it bounds no range of
-// an index.
+// Statements use SYSDATE(6). NOW(6) is fixed at the start of a statement, so it would accept a
+// lease that expired during a lock wait (S13). SYSDATE is evaluated per row and cannot bound an
+// index range.
 //
-// # Where the two differ
+// # Dialect differences
 //
-// A locking SELECT that joins a list (JSON_TABLE) says on MySQL which tables it locks, or
-// MySQL refuses it with error 3569; MariaDB knows no such words. They stand in a comment
-// that MySQL alone runs: FOR UPDATE /*!80000 OF m */. MariaDB passes over comments of the
-// versions 50700 to 99999.
+// MySQL requires a locking SELECT that joins JSON_TABLE to name the tables it locks (error 3569),
+// and MariaDB does not support that syntax. Such statements use FOR UPDATE /*!80000 OF m */, a
+// versioned comment that MariaDB ignores.
 package mysql

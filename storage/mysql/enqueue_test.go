@@ -11,9 +11,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// D8: the INSERT of messages without keys is a transaction by itself. Where its answer never
-// came, nobody knows whether it happened, and it is not run again: that could be a second
-// message. The look in front of it is run again.
+// Unkeyed messages are inserted in autocommit mode. If the response is lost, the outcome is unknown
+// and a retry could create duplicates (D8). The preceding queue lookup is safe to retry.
 func TestD8TheInsertIsItsOwnTransaction(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
@@ -28,13 +27,13 @@ func TestD8TheInsertIsItsOwnTransaction(t *testing.T) {
 	require.ErrorIs(t, send(proxy.BeforeRequest, "INSERT INTO message"), storage.ErrOutcomeUnknown)
 	require.Equal(t, "0", stored())
 	require.ErrorIs(t, send(proxy.BeforeResponse, "INSERT INTO message"), storage.ErrOutcomeUnknown)
-	require.Equal(t, "2", stored(), "both or none (E9), and once")
+	require.Equal(t, "2", stored(), "both messages must be inserted exactly once (E9)")
 	require.NoError(t, send(proxy.BeforeResponse, "STRAIGHT_JOIN queue"))
 	require.Equal(t, "4", stored())
 }
 
-// E6, E2: many wait for a key whose holder rolls back. InnoDB lets all of them go on at once, and
-// those that meet then are told apart by the key, or as victims of a deadlock, and run again.
+// When the holder of an idempotency key rolls back, InnoDB wakes all waiters at once. One inserts;
+// the others hit a duplicate key or deadlock and retry (E6, E2).
 func TestE6ManyWaitForAKeyWhoseHolderRollsBack(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "many")
@@ -65,7 +64,7 @@ func TestE6ManyWaitForAKeyWhoseHolderRollsBack(t *testing.T) {
 				inserted++
 			}
 		}
-		require.Equal(t, 1, inserted, "one row, the others are duplicates")
-		require.Len(t, refs, 1, "of that row")
+		require.Equal(t, 1, inserted, "exactly one call must insert")
+		require.Len(t, refs, 1, "all calls must return the same message")
 	}
 }

@@ -13,23 +13,22 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// The numbers that mean something here; no other file knows one. The names are those of
-// the manuals of MySQL and MariaDB. Where the two give a number another meaning, it is not
-// used.
+// Server error numbers, with their names in the manuals. Numbers that have different meanings in
+// MySQL and MariaDB are not used.
 const (
 	errDuplicateKey        = 1022 // ER_DUP_KEY
 	errHostBlocked         = 1129 // ER_HOST_IS_BLOCKED
 	errHostNotAllowed      = 1130 // ER_HOST_NOT_PRIVILEGED
 	errRecordChanged       = 1020 // ER_CHECKREAD
 	errDiskFull            = 1021 // ER_DISK_FULL
-	errEngine              = 1030 // ER_GET_ERRNO, among others for a full disk
+	errEngine              = 1030 // ER_GET_ERRNO, for example a full disk
 	errOutOfMemory         = 1037 // ER_OUTOFMEMORY
 	errOutOfSortMemory     = 1038 // ER_OUT_OF_SORTMEMORY
 	errTooManyConnections  = 1040 // ER_CON_COUNT_ERROR
 	errOutOfResources      = 1041 // ER_OUT_OF_RESOURCES
 	errDatabaseDenied      = 1044 // ER_DBACCESS_DENIED_ERROR
 	errAccessDenied        = 1045 // ER_ACCESS_DENIED_ERROR
-	errNotReady            = 1047 // ER_UNKNOWN_COM_ERROR, which a Galera node says that is not ready
+	errNotReady            = 1047 // ER_UNKNOWN_COM_ERROR, from a Galera node that is not ready
 	errUnknownDatabase     = 1049 // ER_BAD_DB_ERROR
 	errServerShutdown      = 1053 // ER_SERVER_SHUTDOWN
 	errUnknownColumn       = 1054 // ER_BAD_FIELD_ERROR
@@ -67,16 +66,16 @@ const (
 	errConnectionKilled    = 1927 // MariaDB: ER_CONNECTION_KILLED
 	errStatementTimeout    = 1969 // MariaDB: ER_STATEMENT_TIMEOUT
 	errExecutionTimeout    = 3024 // MySQL: ER_QUERY_TIMEOUT
-	errHookFailed          = 3100 // MySQL: ER_RUN_HOOK_ERROR, of group replication
-	errHookRolledBack      = 3101 // MySQL: ER_TRANSACTION_ROLLBACK_DURING_COMMIT, of group replication
+	errHookFailed          = 3100 // MySQL group replication: ER_RUN_HOOK_ERROR
+	errHookRolledBack      = 3101 // MySQL group replication: ER_TRANSACTION_ROLLBACK_DURING_COMMIT
 	errAccountLocked       = 3118 // MySQL: ER_ACCOUNT_HAS_BEEN_LOCKED
 	errSessionKilled       = 3169 // MySQL: ER_SESSION_WAS_KILLED
-	errLockNowait          = 3572 // MySQL: ER_LOCK_NOWAIT; MariaDB says 1205
+	errLockNowait          = 3572 // MySQL: ER_LOCK_NOWAIT; MariaDB uses 1205
 	errIdleClosed          = 4031 // MySQL: ER_CLIENT_INTERACTION_TIMEOUT
 	errAccountBlocked      = 4151 // MariaDB: ER_ACCOUNT_HAS_BEEN_LOCKED
 )
 
-// number is that of an error which the database sent; 0 where it sent none.
+// errorNumber returns the server error number of err, or 0 if it has none.
 func number(err error) int {
 	if e, ok := errors.AsType[*driversql.MySQLError](err); ok {
 		return int(e.Number)
@@ -87,11 +86,9 @@ func number(err error) int {
 // classifier implements sqlengine.Errors.
 type meaning struct{}
 
-// RolledBack implements sqlengine.Errors. It names what proves that the transaction left
-// nothing: an answer to COMMIT that the transaction was a victim (in a cluster that is told
-// at the commit), or waited in vain for the lock of a backup, or met a server that takes no
-// writes; that there was no room for what a statement writes; and a COMMIT that was never
-// sent. Every other error may come after the commit.
+// RolledBack reports whether err proves that the transaction did not commit: a conflict, a lock
+// timeout, a read-only or full server, or an unsent COMMIT. Any other error could have occurred
+// after the commit (D8).
 func (meaning) RolledBack(err error) bool {
 	switch number(err) {
 	case errDeadlock, errRecordChanged, errLockWaitTimeout, errHookRolledBack, errReadOnlyOption, errReadOnlyMode, errReadOnlyTransaction,
@@ -103,9 +100,8 @@ func (meaning) RolledBack(err error) bool {
 	return false
 }
 
-// Again implements sqlengine.Errors. MariaDB rolls a transaction back that would lock a row which
-// has changed since the snapshot (innodb_snapshot_isolation). At READ COMMITTED that was not
-// met, and it would be no more than a deadlock.
+// Again implements sqlengine.Errors. MariaDB's snapshot conflict (innodb_snapshot_isolation) is not
+// expected at READ COMMITTED, but is as safe to retry as a deadlock.
 func (meaning) Again(err error) bool {
 	switch number(err) {
 	case errDeadlock, errRecordChanged, errHookRolledBack, errDefinitionChanged, errReprepare:
@@ -138,7 +134,7 @@ func (meaning) Schema(err error) bool {
 	return false
 }
 
-// Broken implements sqlengine.Errors: the connection is gone, and with it the transaction.
+// Broken reports whether the connection was lost.
 func (meaning) Broken(err error) bool {
 	switch number(err) {
 	case errServerShutdown, errConnectionKilled, errSessionKilled, errIdleClosed, errAborting, errNewAborting,
@@ -154,7 +150,7 @@ func (meaning) Broken(err error) bool {
 // Unavailable implements sqlengine.Errors.
 func (m meaning) Unavailable(err error) bool {
 	switch number(err) {
-	case errReadOnlyOption, errReadOnlyMode, errReadOnlyTransaction, // a failover, mostly
+	case errReadOnlyOption, errReadOnlyMode, errReadOnlyTransaction, // usually a failover
 		errDiskFull, errTableFull, errEngine, errOutOfMemory, errOutOfSortMemory, errOutOfResources, errLockTableFull,
 		errTooManyConnections, errUserConnections, errUserLimit, errHostBlocked, errHostNotAllowed,
 		errAccessDenied, errDatabaseDenied, errNoPassword, errAuthProtocol, errMustChangePassword, errPasswordExpired,
@@ -172,13 +168,12 @@ func (meaning) Plain(err error) error {
 		return &databaseError{answer: e}
 	}
 	if errors.Is(err, driversql.ErrPktTooLarge) {
-		return fmt.Errorf("%w: the statement is larger than max_allowed_packet of the database", driversql.ErrPktTooLarge)
+		return fmt.Errorf("%w: the statement exceeds max_allowed_packet; raise that setting or send less data", driversql.ErrPktTooLarge)
 	}
 	return connectCause(err)
 }
 
-// databaseError shows what an error of the database says, without what is no name of ours:
-// values of rows, user and host.
+// databaseError formats a server error with row values, users and hosts redacted.
 type databaseError struct{ answer *driversql.MySQLError }
 
 func (e *databaseError) Unwrap() error { return e.answer }
@@ -195,33 +190,32 @@ func (e *databaseError) Error() string {
 func (e *databaseError) Advice() string {
 	switch int(e.answer.Number) {
 	case errDatabaseDenied:
-		return `check the name of the database in the URL, and grant this role its rights: see "Rights" in docs/guides/deploy.md`
+		return `check the database name in the URL, and grant the missing privileges: see "Privileges" in docs/reference/mysql.md`
 	case errTableDenied, errColumnDenied, errRoutineDenied, errNeedPrivilege:
-		return `grant this role its rights: see "Rights" in docs/guides/deploy.md`
+		return `grant the missing privileges: see "Privileges" in docs/reference/mysql.md`
 	case errAccessDenied, errNoPassword:
-		return "check the user and the password in the URL, from which hosts that user may log in, and whether it has to use TLS"
+		return "check the user and password in the URL, and the account's host and TLS requirements"
 	case errHostNotAllowed, errHostBlocked:
-		return "the database takes no connection from this host: check the host part of the user in the database"
+		return "the database rejects connections from this host; check the host part of the account"
 	case errTooManyConnections, errUserConnections, errUserLimit:
-		return "lower --max-conns of the servers, or let the database take more connections"
+		return "lower --max-conns or raise the database's connection limit"
 	case errMustChangePassword, errPasswordExpired:
-		return "give the user a new password in the database, and write it into the URL"
+		return "reset the account's password and update the URL"
 	case errAccountLocked, errAccountBlocked:
-		return "unlock the user in the database, or name another one in the URL"
+		return "unlock the account or use another one"
 	}
 	return ""
 }
 
-// quoted is what a message of the database has between its first and its last quote: values
-// are written there as they are, quotes and all.
+// quoted is greedy because server messages do not escape quotes inside values.
 var quoted = regexp.MustCompile(`(?s)'.*'`)
 
 func harmless(number int, message string) string {
 	switch number {
 	case errNoSuchTable, errUnknownColumn:
-		return message // the quotes hold a name of ours
+		return message // quotes only table and column names
 	case errSyntax:
-		// The rest of the statement follows, up to a first value.
+		// Keep the statement excerpt up to its first string literal.
 		if before, rest, ok := strings.Cut(message, "near '"); ok {
 			rest, _, _ = strings.Cut(rest, "'")
 			return before + "near '" + strings.TrimSuffix(rest, "_binary") + "…"
@@ -235,16 +229,16 @@ func harmless(number int, message string) string {
 	})
 }
 
-// connectCause says why the database did not answer. It is told by the types of the errors,
-// so that nothing of their texts, which name hosts and users, comes along.
+// connectCause describes a connection failure by its error type, because the error text can contain
+// hosts and user names.
 func connectCause(err error) error {
 	if errors.Is(err, driversql.ErrNoTLS) {
-		return &sqlengine.AdvisedError{Err: errors.New("connection not made: the database does not encrypt connections"), Text: "set TLS up in the database, or leave tls out of the URL"}
+		return &sqlengine.AdvisedError{Err: errors.New("cannot connect: the database does not support TLS"), Text: "enable TLS on the database or remove tls from the URL"}
 	}
 	if errors.Is(err, driversql.ErrInvalidConn) || errors.Is(err, driversql.ErrMalformPkt) {
-		return fmt.Errorf("connection broken, or what answers is neither MySQL nor MariaDB: %w", err)
+		return fmt.Errorf("connection lost, or the server is not MySQL or MariaDB: %w", err)
 	}
-	return sqlengine.ConnectCause(err, "check ca and server-name of the URL, or the host in it: see docs/guides/deploy.md")
+	return sqlengine.ConnectCause(err, "check the URL's host, ca and server-name: see docs/reference/mysql.md")
 }
 
 // wrapError wraps an error from Open or Migrate in the matching storage sentinel.
@@ -254,7 +248,7 @@ func explain(what string, err error) error {
 	case errors.Is(err, storage.ErrSchema), errors.Is(err, storage.ErrUnavailable), errors.Is(err, storage.ErrUnsafeDurability):
 		return fmt.Errorf("mysql: %s: %w", what, err)
 	case number(err) == errUnknownDatabase:
-		return fmt.Errorf("mysql: %s: %w: the database of the URL does not exist", what, storage.ErrNoSchema)
+		return fmt.Errorf("mysql: %s: %w: the database in the URL does not exist", what, storage.ErrNoSchema)
 	case m.Schema(err):
 		return fmt.Errorf("mysql: %s: %w: %w", what, storage.ErrSchema, m.Plain(err))
 	case number(err) == 0, m.LockTimeout(err), m.Again(err), m.Unavailable(err):

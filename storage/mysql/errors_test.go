@@ -20,8 +20,7 @@ func answer(number uint16, message string) error {
 	return fmt.Errorf("statement: %w", &driversql.MySQLError{Number: number, Message: message})
 }
 
-// D8: only what proves a rollback is one. Whatever else comes in answer to a COMMIT may come
-// after it.
+// Only the listed errors prove a rollback. Any other response to COMMIT leaves the outcome unknown.
 func TestD8WhatProvesARollback(t *testing.T) {
 	proofs := []uint16{1020, 1021, 1114, 1205, 1206, 1213, 1290, 1412, 1615, 1792, 1836, 3101}
 	for n := range uint16(5000) {
@@ -63,7 +62,7 @@ func TestMeaningOfErrors(t *testing.T) {
 	}
 }
 
-// A password that is not encoded is told as what it is, and not as a database that is missing.
+// An unencoded password must be reported as an encoding error, not as a missing database.
 func TestPasswordThatIsNotEncoded(t *testing.T) {
 	for _, password := range []string{"se#cret", "se@cr#et/x", "se/cret", "se?cret", "se cret", "se%cret"} {
 		err := mysql.CheckURL("mysql://u:" + password + "@db/q")
@@ -73,31 +72,31 @@ func TestPasswordThatIsNotEncoded(t *testing.T) {
 	require.NoError(t, mysql.CheckURL("mysql://u:p%40ss%2Fw%23r%3Fd%25%20@db/q"))
 }
 
-// Whoever names a certificate means that it is checked.
+// Certificate options are rejected if the TLS mode would ignore them.
 func TestCertificateThatNobodyWouldCheck(t *testing.T) {
 	for _, query := range []string{"tls=preferred&ca=/x", "tls=skip-verify&server-name=db", "tls=false&ca=/x"} {
-		require.ErrorContains(t, mysql.CheckURL("mysql://u@db/q?"+query), "want tls=true, or no tls", query)
+		require.ErrorContains(t, mysql.CheckURL("mysql://u@db/q?"+query), "require tls=true", query)
 	}
-	require.ErrorContains(t, mysql.CheckURL("mysql://u@db/q?tls=false&cert=/x&key=/y"), "leave tls=false out")
+	require.ErrorContains(t, mysql.CheckURL("mysql://u@db/q?tls=false&cert=/x&key=/y"), "remove tls=false")
 	require.NoError(t, mysql.CheckURL("mysql://u@db/q?server-name=other"))
 }
 
-// A log learns what happened, and nothing of what stood in the rows, of users and hosts.
+// Errors must not expose row values, users or hosts.
 func TestPlainErrorsHoldNoSecrets(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want string
 	}{
 		{answer(1062, "Duplicate entry 'it's secret' for key 'queue_name'"), "Duplicate entry '…' (error 1062)"},
-		{answer(1045, "Access denied for user 'secret'@'secret.example' (using password: YES)"), "Access denied for user '…' (using password: YES) (error 1045); check the user and the password in the URL, from which hosts that user may log in, and whether it has to use TLS"},
-		{answer(1142, "INSERT command denied to user 'secret'@'secret' for table `q`.`message`"), "INSERT command denied to user '…' for table `q`.`message` (error 1142); grant this role its rights: see \"Rights\" in docs/guides/deploy.md"},
+		{answer(1045, "Access denied for user 'secret'@'secret.example' (using password: YES)"), "Access denied for user '…' (using password: YES) (error 1045); check the user and password in the URL, and the account's host and TLS requirements"},
+		{answer(1142, "INSERT command denied to user 'secret'@'secret' for table `q`.`message`"), "INSERT command denied to user '…' for table `q`.`message` (error 1142); grant the missing privileges: see \"Privileges\" in docs/reference/mysql.md"},
 		{answer(1366, "Incorrect string value: '\\xFFsecret\nsecret' for column"), "Incorrect string value: '…' for column (error 1366)"},
 		{answer(1064, "You have an error near 'FORM message WHERE name = 'secret' AND' at line 1"), "You have an error near 'FORM message WHERE name = … (error 1064)"},
 		{answer(1146, "Table 'q.message' doesn't exist"), "Table 'q.message' doesn't exist (error 1146)"},
 		{&net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "secret.example", IsNotFound: true}}, "connection not made: no such host"},
-		{fmt.Errorf("secret: %w", &tls.CertificateVerificationError{Err: errors.New("secret")}), "connection not made: the certificate of the database is not accepted; check ca and server-name of the URL, or the host in it: see docs/guides/deploy.md"},
-		{driversql.ErrNoTLS, "connection not made: the database does not encrypt connections; set TLS up in the database, or leave tls out of the URL"},
-		{driversql.ErrInvalidConn, "connection broken, or what answers is neither MySQL nor MariaDB: invalid connection"},
+		{fmt.Errorf("secret: %w", &tls.CertificateVerificationError{Err: errors.New("secret")}), "connection not made: the certificate of the database is not accepted; check the URL's host, ca and server-name: see docs/reference/mysql.md"},
+		{driversql.ErrNoTLS, "cannot connect: the database does not support TLS; enable TLS on the database or remove tls from the URL"},
+		{driversql.ErrInvalidConn, "connection lost, or the server is not MySQL or MariaDB: invalid connection"},
 		{&net.OpError{Op: "read", Net: "tcp", Addr: &net.TCPAddr{}, Err: errors.New("reset")}, "connection broken: reset"},
 	} {
 		got := mysql.Errors.Plain(c.err).Error()
@@ -105,5 +104,5 @@ func TestPlainErrorsHoldNoSecrets(t *testing.T) {
 		require.NotContains(t, got, "secret")
 	}
 	err := mysql.Errors.Plain(answer(1213, "Deadlock found when trying to get lock; try restarting transaction"))
-	require.True(t, mysql.Errors.Again(err), "the number stays")
+	require.True(t, mysql.Errors.Again(err), "redaction must preserve the error number")
 }

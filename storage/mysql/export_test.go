@@ -8,13 +8,10 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// What the tests of this package look at from outside.
-
-// Errors is what the numbers of the database mean.
+// Errors exposes the error classifier.
 var Errors sqlengine.Errors = meaning{}
 
-// Statement gives a statement as the driver takes it, with the clock of the database, and the
-// names of its arguments in their order.
+// Statement returns the rendered text of the named statement.
 func Statement(name string) (text string, err error) {
 	all, err := rendered()
 	return all[name], err
@@ -22,7 +19,7 @@ func Statement(name string) (text string, err error) {
 
 var rendered = sync.OnceValues(engine(Config{}, "").Render)
 
-// Statements are the names of all statements.
+// Statements returns the names of all statements.
 func Statements() ([]string, error) {
 	entries, err := queries.ReadDir("queries")
 	var names []string
@@ -34,7 +31,7 @@ func Statements() ([]string, error) {
 	return names, err
 }
 
-// Judge is what Open says of a server: what makes it unsafe, and why it is refused.
+// CheckServer runs Open's checks on the given version and settings.
 func Judge(version string, settings map[string]string, clockStands bool, url string) (unsafe, durability string, err error) {
 	t, err := parseURL(url)
 	if err != nil {
@@ -46,7 +43,7 @@ func Judge(version string, settings map[string]string, clockStands bool, url str
 	return j.unsafe, j.durability, err
 }
 
-// Pool makes a pool as the store has one.
+// Pool returns a connection pool configured like the store's.
 func Pool(url string) (*sql.DB, error) {
 	t, err := parseURL(url)
 	if err != nil {
@@ -55,7 +52,7 @@ func Pool(url string) (*sql.DB, error) {
 	return t.pool(minPacket)
 }
 
-// Begin makes a transaction as the store has them.
+// Begin starts a transaction as the store does.
 func Begin(ctx context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
 	return begin(ctx, conn)
 }

@@ -11,13 +11,12 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// joined is a table that is joined to what stands before it, and whether its index is named.
+// joined captures a joined table and its FORCE INDEX hint, if any.
 var joined = regexp.MustCompile(`(?i)\b(?:STRAIGHT_JOIN|JOIN)\s+([a-z_]+)\s+(?:AS\s+)?[a-z]+(\s+FORCE INDEX)?`)
 
-// A statement that locks rows names the index of every large table that it joins: where a
-// table has a few rows only, the database walks over all of it sooner than it seeks, and
-// locks, or waits for, the rows of others on its way. Statistics change by the minute, so no
-// plan that is looked at can prove that.
+// Locking statements must force an index on every large table they join. When a table is nearly
+// empty the optimizer prefers a scan, which locks or waits for unrelated rows. EXPLAIN cannot rule
+// this out, because statistics keep changing.
 func TestC12WhatLocksNamesItsIndexes(t *testing.T) {
 	names, err := mysql.Statements()
 	require.NoError(t, err)

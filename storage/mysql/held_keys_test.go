@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// E6: a statement of many callers waits for an ordering key that somebody holds no longer than
-// it was told, though the database counts such a wait in seconds, and tells who needs that key.
+// A batched call honors a LockWait shorter than InnoDB's whole-second timeout and reports which
+// items need the locked ordering key (E6).
 func TestE6AJoinedCallWaitsForNoHeldOrderingKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
@@ -30,7 +30,6 @@ func TestE6AJoinedCallWaitsForNoHeldOrderingKey(t *testing.T) {
 
 	holder := d.begin(t)
 	holder.lockKey(t, q.ID, "held")
-	// The database itself would wait two seconds.
 	const soonest = time.Second
 	const wait = 20 * time.Millisecond
 	start := time.Now()

@@ -12,9 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
-// TestS13AMomentIsNoWaitForAPlace: four settlements wait for rows that somebody holds for long, and
-// have all places of the slow lane. One whose row was held for a moment, as a claim of MariaDB does
-// that walks over it, is through while they wait.
+// While four settlements fill the slow lane, a fifth whose row is locked only briefly (as by a
+// concurrent claim) must succeed without waiting for a slot.
 func TestS13AMomentIsNoWaitForAPlace(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
@@ -37,23 +36,23 @@ func TestS13AMomentIsNoWaitForAPlace(t *testing.T) {
 		release := d.hold(t, claimed[4].Message.Ref, storagetest.LockOnly)
 		before := rolledBack()
 		fifth := settling(claimed[4])
-		require.Eventually(t, func() bool { return rolledBack() != before }, soon, pollEvery, "its first try has met the lock")
+		require.Eventually(t, func() bool { return rolledBack() != before }, soon, pollEvery, "the first attempt must hit the lock")
 		release()
-		r := await(t, fifth, "the settlement of the row that is free again")
+		r := await(t, fifth, "settlement of the unlocked row")
 		require.NoError(t, r.err)
 		require.Equal(t, storage.ItemApplied, r.value.Items[0].Status)
 		all := !slices.ContainsFunc(waiting, func(w <-chan result[storage.SettleResult]) bool { return len(w) > 0 })
 		for i, w := range waiting {
 			releases[i]()
-			require.NoError(t, await(t, w, "a settlement that waits").err)
+			require.NoError(t, await(t, w, "waiting settlement").err)
 		}
 		return all
 	}
-	// A machine that is busy elsewhere may let the row go too late for the tries.
+	// On a busy machine the lock may outlast the quick retries, so allow several rounds.
 	for range 5 {
 		if inTime() {
 			return
 		}
 	}
-	require.Fail(t, "it waited for a place each time")
+	require.Fail(t, "the settlement waited for a slow-lane slot in every round")
 }

@@ -43,7 +43,7 @@ func enqueue(t testing.TB, s storage.Store, queueID int32, n int, change ...func
 	return r.Items
 }
 
-// under gives messages an ordering key.
+// withKey sets a message's ordering key.
 func under(key string) func(int, *storage.NewMessage) {
 	return func(_ int, m *storage.NewMessage) { m.OrderingKey = key }
 }
@@ -74,7 +74,7 @@ func completions(claimed []storage.Claimed) []storage.Settlement {
 	return out
 }
 
-// story sends messages around once, in every way.
+// smokeTest runs each main store operation on a new queue.
 func story(t *testing.T, s storage.Store, name string) {
 	t.Helper()
 	q := queue(t, s, name)
@@ -120,7 +120,7 @@ func story(t *testing.T, s storage.Store, name string) {
 	page, err := s.ListMessages(t.Context(), storage.ListMessagesParams{QueueID: q.ID, Limit: 100})
 	require.NoError(t, err)
 	require.Len(t, page.Messages, 5)
-	// The messages of a key one after the other, then the row of the key goes.
+	// Messages of one key are delivered in order, and the unused key row is then removed.
 	ordered := enqueue(t, s, q.ID, 3, under("order"))
 	for _, it := range ordered[:2] {
 		next := completions(claim(t, s, q.ID, 10, time.Minute))
@@ -141,8 +141,8 @@ func story(t *testing.T, s storage.Store, name string) {
 	require.NoError(t, s.Ready(t.Context()))
 }
 
-// shared claims the messages of a queue from several sides at once: at an isolation level
-// other than READ COMMITTED they would fail one another by the dozen.
+// claimConcurrently drains a queue from several goroutines. The claims would conflict at any
+// isolation level above READ COMMITTED.
 func shared(t *testing.T, s storage.Store, name string) {
 	t.Helper()
 	q := queue(t, s, name)

@@ -9,15 +9,14 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// insert puts several messages there in one statement, whose last part, a list of values, is
-// repeated for each. The server counts the ids of such a statement one after the other,
-// whatever innodb_autoinc_lock_mode says, since it knows the number of rows before; it tells
-// the first.
+// insert adds all rows in one statement by repeating its VALUES tuple. InnoDB assigns consecutive
+// ids when the row count is known in advance, in every innodb_autoinc_lock_mode, and returns the
+// first.
 func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, rows []sqlengine.MessageRow) ([]int64, error) {
 	const before = "VALUES"
 	at := strings.LastIndex(st.Text, before)
 	if at < 0 {
-		return nil, errors.New("the statement has no list of values")
+		return nil, errors.New("the insert statement has no VALUES clause")
 	}
 	at += len(before)
 	list := st.Text[at:]

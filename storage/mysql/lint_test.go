@@ -9,9 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// A text in a list has the character set of the database unless the statement says another,
-// and whoever made the database may have chosen one that has not every letter. Tokens and
-// bytes are hexadecimal, in CHAR and LONGTEXT.
+// JSON_TABLE text columns must declare a character set, because the database default may not cover
+// Unicode. CHAR and LONGTEXT columns hold only hexadecimal data.
 func TestE11TextsOfListsNameTheirCharacterSet(t *testing.T) {
 	bare := regexp.MustCompile(`(?i)\b(VARCHAR\(\d+\)|MEDIUMTEXT|TINYTEXT|TEXT)\s+PATH`)
 	require.True(t, bare.MatchString("name VARCHAR(255) PATH '$[1]'"))
@@ -24,7 +23,7 @@ func TestE11TextsOfListsNameTheirCharacterSet(t *testing.T) {
 	}
 }
 
-// now() stands still while a statement waits (S13).
+// NOW() and its synonyms do not advance during a lock wait (S13).
 func TestS13StatementsReadTheClockThatGoesOn(t *testing.T) {
 	still := regexp.MustCompile(`(?i)\bnow\s*\(|\b(current_timestamp|utc_timestamp|localtime|localtimestamp)\b`)
 	require.True(t, still.MatchString("lease_end > NOW(6)"))

@@ -23,14 +23,13 @@ var migrationFiles embed.FS
 // schemaVersion is the only schema version that this build supports (D7).
 const schemaVersion = 1
 
-// versionTable is where goose keeps the versions. Its name tells a database of ours from
-// that of another program.
+// versionTable records applied migrations. Its name distinguishes a QueueBox database from that of
+// another program using goose.
 const versionTable = "queuebox_version"
 
-// Migrate brings the schema up to date and tells the versions before and after. It makes
-// the database of the URL where it is missing and the role may. Safe to run beside servers
-// and beside another Migrate. A migration that broke off in its middle is run again, since
-// neither MySQL nor MariaDB takes a change of a table back.
+// Migrate creates the database if needed, updates its schema and returns the old and new versions.
+// It is safe to call while replicas or other migrations are running. DDL is not transactional, so
+// an interrupted migration is rerun from the start.
 func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
@@ -51,7 +50,7 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 		return 0, 0, err
 	}
 	defer func() { _ = db.Close() }()
-	// The lock is that of a connection, so it goes away with its process.
+	// The lock belongs to this connection, so it is released if the process dies.
 	lock, err := db.Conn(ctx)
 	if err != nil {
 		return 0, 0, err
@@ -83,8 +82,7 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 		return 0, 0, err
 	}
 	if from, err = p.GetDBVersion(ctx); err != nil {
-		// goose tries its first row again and then speaks of a table without rows; what kept
-		// the row away is the cause.
+		// If goose cannot insert version 0, it reports only an empty table. Find the real cause.
 		if cause := countFromZero(ctx, lock); cause != nil {
 			err = cause
 		}
@@ -102,9 +100,8 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 	return from, to, nil
 }
 
-// createDatabase makes the database of the URL. It asks first whether it is there, since
-// CREATE DATABASE IF NOT EXISTS asks for the right to make one even where there is nothing
-// to do.
+// createDatabase creates the URL's database if it is missing. It checks first, because CREATE
+// DATABASE IF NOT EXISTS requires the CREATE privilege even if the database exists.
 func createDatabase(ctx context.Context, t target) error {
 	db, err := t.pool(0)
 	if err != nil {
@@ -124,17 +121,17 @@ func createDatabase(ctx context.Context, t target) error {
 	}
 	defer func() { _ = server.Close() }()
 	if _, err := server.ExecContext(ctx, "CREATE DATABASE IF NOT EXISTS `"+t.config.DBName+"` DEFAULT CHARACTER SET utf8mb4"); err != nil {
-		return fmt.Errorf("create the database of the URL: %w", err)
+		return fmt.Errorf("create database: %w", err)
 	}
 	return nil
 }
 
-// lockMigration waits for its turn. The name of a lock is that of the whole server and has
-// at most 64 characters.
+// lockMigration waits for the database's migration lock. Lock names are server-wide and limited to
+// 64 characters, so the name contains a hash of the database name.
 func lockMigration(ctx context.Context, conn *sql.Conn, database string) error {
 	sum := sha256.Sum256([]byte(database))
 	name := "queuebox-migrate-" + hex.EncodeToString(sum[:16])
-	// The connection is idle while the tables are made.
+	// This connection stays idle for the whole migration.
 	if _, err := conn.ExecContext(ctx, "SET SESSION wait_timeout = 28800"); err != nil {
 		return err
 	}
@@ -149,7 +146,7 @@ func lockMigration(ctx context.Context, conn *sql.Conn, database string) error {
 	}
 }
 
-// refuseForeign looks at what the database holds before anything is written to it.
+// refuseForeign rejects a database that contains another program's tables.
 func refuseForeign(ctx context.Context, conn *sql.Conn) error {
 	var tables, ours int
 	err := single(ctx, conn, `SELECT COUNT(*), COALESCE(SUM(table_name = '`+versionTable+`'), 0)
@@ -159,16 +156,16 @@ func refuseForeign(ctx context.Context, conn *sql.Conn) error {
 	}
 	if tables > 0 && ours == 0 {
 		return &sqlengine.AdvisedError{
-			Err:  fmt.Errorf("%w: the database of the URL has tables of another program", storage.ErrSchema),
-			Text: "QueueBox wants a database of its own: name one in the URL that is empty, or that is not there yet",
+			Err:  fmt.Errorf("%w: the database contains tables from another program", storage.ErrSchema),
+			Text: "QueueBox needs a dedicated database; name an empty or new one in the URL",
 		}
 	}
 	return nil
 }
 
-// countFromZero writes the first version, 0, where the table of versions is there without a
-// row: goose makes the table and then writes it, and a migration that was killed between the
-// two would leave a database that goose refuses for ever. It runs under the lock.
+// repairVersionTable inserts version 0 if the version table is empty. A migration killed just after
+// creating the table leaves it in that state, which goose rejects. The caller must hold the
+// migration lock.
 func countFromZero(ctx context.Context, conn *sql.Conn) error {
 	rows := 0
 	err := single(ctx, conn, "SELECT COUNT(*) FROM "+versionTable, nil, &rows)
@@ -182,8 +179,7 @@ func countFromZero(ctx context.Context, conn *sql.Conn) error {
 	return err
 }
 
-// layout gives the migrations with the collation of this database, and the clock of the
-// procedures, in them.
+// migrationFS substitutes the collation and clock expression into the migration files.
 type layout struct {
 	fs.FS
 	collation, clock string

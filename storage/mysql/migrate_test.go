@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// bare is an empty database.
+// emptyDatabase creates a database without a schema or store.
 func bare(t testing.TB) *database {
 	t.Helper()
 	d := &database{url: testdb.MySQL(t)}
@@ -27,7 +27,7 @@ func bare(t testing.TB) *database {
 	return d
 }
 
-// D7: checked at Open and while running.
+// The schema version is checked at Open and while running (D7).
 func TestD7SchemaVersion(t *testing.T) {
 	d := bare(t)
 	_, err := mysql.Open(t.Context(), d.config)
@@ -63,7 +63,7 @@ func TestD7SchemaVersion(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNoSchema, "no database any more")
 }
 
-// Two migrations at once: one migrates, the others find it done.
+// Exactly one of several concurrent migrations applies the schema.
 func TestD7MigrateBesideMigrate(t *testing.T) {
 	d := bare(t)
 	errs := make(chan error)
@@ -81,8 +81,7 @@ func TestD7MigrateBesideMigrate(t *testing.T) {
 	require.EqualValues(t, 1, migrated.Load())
 }
 
-// A change of a table is not taken back: a migration that broke off is run again from its
-// start, over what is there.
+// DDL does not roll back, so a migration must be able to rerun over a partial schema.
 func TestD7MigrateAfterABrokenMigration(t *testing.T) {
 	d := bare(t)
 	_, _, err := mysql.Migrate(t.Context(), d.config)
@@ -98,8 +97,7 @@ func TestD7MigrateAfterABrokenMigration(t *testing.T) {
 	}
 	require.Equal(t, turns, d.lines(t, "SELECT id FROM count_turn ORDER BY id"))
 
-	// Killed between the table of versions and its first row, in a new database and in one that
-	// lost its versions.
+	// Recover from an empty version table, first with and then without the other tables.
 	d.exec(t, "DELETE FROM queuebox_version")
 	_, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
@@ -117,11 +115,11 @@ func TestD7MigrateAfterABrokenMigration(t *testing.T) {
 	require.NoError(t, open(t, d.config).Ready(t.Context()))
 }
 
-// A role that may make tables and not write to them leaves a table of versions without a row.
+// An account with CREATE but not INSERT leaves an empty version table, which a later run repairs.
 func TestD7MigrateAfterARightWasMissing(t *testing.T) {
 	d := bare(t)
 	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: role(t, d.url, "GRANT CREATE, SELECT ON @.* TO %")})
-	require.ErrorContains(t, err, `see "Rights" in docs/guides/deploy.md`)
+	require.ErrorContains(t, err, `see "Privileges" in docs/reference/mysql.md`)
 	require.Equal(t, []string{"queuebox_version"}, d.tables(t))
 	from, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
@@ -135,7 +133,7 @@ func (d *database) tables(t testing.TB) []string {
 	return d.lines(t, "SELECT table_name FROM information_schema.tables WHERE table_schema = ? ORDER BY table_name", d.name)
 }
 
-// A database of another program is left alone, also one that counts its versions like us.
+// Another program's database is left untouched, even if that program also uses goose.
 func TestD7ForeignDatabase(t *testing.T) {
 	d := bare(t)
 	d.exec(t, "CREATE TABLE goose_db_version (id INT PRIMARY KEY)")
@@ -147,7 +145,6 @@ func TestD7ForeignDatabase(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNoSchema)
 }
 
-// The database of the URL is made where it is missing.
 func TestMigrateMakesTheDatabase(t *testing.T) {
 	d := bare(t)
 	d.exec(t, "DROP DATABASE "+d.name)
@@ -157,7 +154,7 @@ func TestMigrateMakesTheDatabase(t *testing.T) {
 	open(t, d.config)
 }
 
-// Every table says what decides about it, whatever the server would choose.
+// Every table sets its engine and collation instead of inheriting server defaults.
 func TestTablesAreInnoDBAndComparedByBytes(t *testing.T) {
 	d := newDatabase(t, false)
 	want := "utf8mb4_nopad_bin"
@@ -178,7 +175,7 @@ func TestErrorsHoldNoSecrets(t *testing.T) {
 	require.NoError(t, err)
 	u.User = url.UserPassword("queue", "hunter2")
 	for _, raw := range []string{
-		"mysql://queue:hunter2@127.0.0.1:1/none", // nobody listens on port 1
+		"mysql://queue:hunter2@127.0.0.1:1/none", // nothing listens on port 1
 		"mysql://queue:hunter2@127.0.0.1:port/none",
 		"postgres://queue:hunter2@127.0.0.1/none",
 		"mysql://queue:hunter2@127.0.0.1/none?pooler=maybe",
@@ -195,5 +192,5 @@ func TestErrorsHoldNoSecrets(t *testing.T) {
 	_, err = mysql.Open(t.Context(), mysql.Config{URL: "mysql://queue:hunter2@127.0.0.1:1/none"})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	_, err = mysql.Open(t.Context(), mysql.Config{URL: u.String()})
-	require.ErrorIs(t, err, storage.ErrUnavailable, "a password that is changed right now")
+	require.ErrorIs(t, err, storage.ErrUnavailable, "a failed login may be temporary, as during password rotation")
 }

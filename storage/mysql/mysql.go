@@ -20,9 +20,8 @@ var queries embed.FS
 // clockExpr reads the database clock; see the package documentation.
 const clockExpr = "SYSDATE(6)"
 
-// ownClockExpr is the clock of the procedures that others call (E12), in a session whose time
-// zone is theirs: the time of the statement in UTC, and what has passed since by the clock
-// that goes on.
+// procedureClockExpr is SYSDATE(6) in UTC. The client transaction procedures (E12) need it because
+// they run in the application's session, which can have any time zone.
 const ownClockExpr = "UTC_TIMESTAMP(6) + INTERVAL TIMESTAMPDIFF(MICROSECOND, NOW(6), SYSDATE(6)) MICROSECOND"
 
 const defaultMaxConns = 10
@@ -31,7 +30,7 @@ var plainName = regexp.MustCompile(`^[A-Za-z0-9_]+$`)
 
 // Config configures Open and Migrate.
 type Config struct {
-	// URL of the database, mysql:// or mariadb://.
+	// URL has the form mysql://user:password@host:port/database. The scheme may also be mariadb.
 	URL string
 	// MaxConns is the maximum size of the connection pool. The default is 10.
 	MaxConns int
@@ -41,10 +40,10 @@ type Config struct {
 	Migrate bool
 	// Logger receives warnings and background errors. If nil, they are discarded.
 	Logger *slog.Logger
-	// ClockExpr replaces the clock expression in every statement. For tests alone: a
-	// process that serves a queue with another clock than its neighbours breaks leases.
+	// ClockExpr replaces the database clock in every statement. Use it only in tests: leases are
+	// unsafe if replicas use different clocks.
 	ClockExpr string
-	// OwnClockExpr is the same for the procedures that Migrate makes. For tests alone.
+	// ProcedureClockExpr is like ClockExpr for the stored procedures that Migrate creates.
 	OwnClockExpr string
 }
 
@@ -120,9 +119,8 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	return s, nil
 }
 
-// maxPayload is the largest payload or result that fits into a packet. A value that the text of
-// a statement has no room for is sent as a packet of its own; a result is hexadecimal there,
-// in a list with the id and the token of its message.
+// maxPayload returns the size of the largest payload or result that fits in a packet. The worst
+// case is a result, which is hex-encoded in a JSON list with its message id and token.
 func maxPayload(maxPacket int) int64 {
 	const beside = 1 << 10
 	return int64(maxPacket-beside) / 2
@@ -136,8 +134,7 @@ func engine(c Config, database string) *sqlengine.Engine {
 	}
 	qualifier := ""
 	if plainName.MatchString(database) {
-		// A name of other characters could not stand in a text that clients put placeholders of
-		// their own into.
+		// Other characters could be mistaken for placeholders in client SQL.
 		qualifier = "`" + database + "`."
 	}
 	return &sqlengine.Engine{
@@ -147,7 +144,7 @@ func engine(c Config, database string) *sqlengine.Engine {
 		Compile: sqlengine.Positional,
 		Begin:   begin,
 		Insert:  insert,
-		// With ClientFoundRows it counts as the driver does: what was found, changed or not.
+		// With ClientFoundRows, this counts matched rows rather than changed rows.
 		MatchedRows: "SELECT ROW_COUNT()",
 		Qualifier:   qualifier,
 		Values:      values{},

@@ -16,7 +16,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// opened is a transaction of the test beside the store, which the test ends when it likes.
+// testTx is a transaction that the test keeps open while the store runs.
 type opened struct{ conn *sql.Conn }
 
 func (d *database) begin(t testing.TB) *opened {
@@ -43,13 +43,13 @@ func (o *opened) lockKey(t testing.TB, queueID int32, name string) (id int64) {
 	return id
 }
 
-// waits returns when the stores' sessions wait for so many locks.
+// awaitWaiters blocks until exactly n sessions are waiting for locks.
 func (d *database) waits(t testing.TB, n int, what string) {
 	t.Helper()
 	require.Eventually(t, func() bool { return d.waiting(t) == n }, soon, pollEvery, what)
 }
 
-// background runs f beside the test.
+// background runs f in a goroutine and delivers its result on the returned channel.
 func background[T any](f func() (T, error)) <-chan result[T] {
 	done := make(chan result[T], 1)
 	go func() {
@@ -70,7 +70,7 @@ func await[T any](t testing.TB, done <-chan result[T], what string) result[T] {
 	case r := <-done:
 		return r
 	case <-time.After(soon):
-		require.FailNow(t, "never ended: "+what)
+		require.FailNow(t, "timed out waiting for "+what)
 		return result[T]{}
 	}
 }
@@ -83,7 +83,7 @@ func claimedRefs(claimed []storage.Claimed) []storage.Ref {
 	return refs
 }
 
-// O1: the database itself refuses a second head of a key.
+// A unique index rejects a second head for an ordering key (O1).
 func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "heads")
@@ -96,8 +96,8 @@ func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	})
 }
 
-// O9: an enqueue that holds the key while its head is settled. The settlement waits for it, and
-// sees what it left.
+// Settling a head waits for an open enqueue on the same key, and promotes the new message if that
+// enqueue commits (O9).
 func TestO9ASettlementBesideAnOpenEnqueue(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
@@ -129,8 +129,7 @@ func TestO9ASettlementBesideAnOpenEnqueue(t *testing.T) {
 	}
 }
 
-// O9: the other way about. The message that is enqueued while the settlement of the head is
-// open becomes the head.
+// A message enqueued during the settlement of its key's head becomes the new head (O9).
 func TestO9AnEnqueueBesideAnOpenSettlement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "open")
@@ -149,8 +148,8 @@ func TestO9AnEnqueueBesideAnOpenSettlement(t *testing.T) {
 	require.Equal(t, []storage.Ref{r.value.Items[0].Ref}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
-// The sweep may remove an idle key between the statement of an enqueue that finds it and the
-// one that locks it. Then all is run again, with a new row.
+// If the sweep deletes an idle key after an enqueue has found it but before it is locked, the
+// enqueue retries and recreates the key.
 func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 	for _, idempotency := range []string{"", "once"} {
 		t.Run("idempotency key "+idempotency, func(t *testing.T) {
@@ -173,14 +172,14 @@ func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 			require.Len(t, r.value.Items, 3)
 			keys := d.lines(t, "SELECT key_id FROM ordering_key")
 			require.Len(t, keys, 1)
-			require.NotEqual(t, strconv.FormatInt(old, 10), keys[0], "else this test proves nothing")
+			require.NotEqual(t, strconv.FormatInt(old, 10), keys[0], "test precondition")
 			require.Equal(t, []storage.Ref{r.value.Items[0].Ref, r.value.Items[1].Ref}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 		})
 	}
 }
 
-// Two transactions make the row of one key at once: the second waits for the first, and uses
-// its row, or makes its own where the first one rolls back.
+// If two transactions create the same key, the second waits. It then reuses the row, or inserts it
+// if the first rolled back.
 func TestAKeyThatAnotherTransactionMakes(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
@@ -203,7 +202,7 @@ func TestAKeyThatAnotherTransactionMakes(t *testing.T) {
 	}
 }
 
-// Nobody who waits for the row of a message has the lock of its key meanwhile.
+// A call must not hold an ordering key's lock while it waits for a message row.
 func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 	for _, how := range []string{"settle", "settle with a follow-up", "cancel", "revoke"} {
 		t.Run(how, func(t *testing.T) {
@@ -233,7 +232,7 @@ func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 			})
 			d.waits(t, 1, "the call waits for the row")
 			enqueue(t, d.store, q.ID, 1, under("a"))
-			require.Empty(t, done, "else this test proves nothing")
+			require.Empty(t, done, "test precondition")
 			o.run(t, "ROLLBACK")
 			r := await(t, done, "the call")
 			require.NoError(t, r.err)
@@ -242,8 +241,8 @@ func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 	}
 }
 
-// Who waited for a row and lost it to the next one who waited goes on waiting: a settlement
-// that is told nothing of its claim would make its worker do the work again.
+// A settlement keeps waiting if a second transaction takes the row lock after the first. Giving up
+// would make the worker repeat its work.
 func TestAWaitForARowGoesOn(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
@@ -265,7 +264,7 @@ func TestAWaitForARowGoesOn(t *testing.T) {
 			_, err := second.conn.ExecContext(ctx, lock)
 			return 0, err
 		})
-		d.waits(t, 2, "and the other one behind it")
+		d.waits(t, 2, "the second transaction waits too")
 		first.run(t, "ROLLBACK")
 		require.NoError(t, await(t, has, "the row").err)
 		second.run(t, "ROLLBACK")
@@ -275,10 +274,9 @@ func TestAWaitForARowGoesOn(t *testing.T) {
 	}
 }
 
-// D12: keys are locked in one order, whatever the order of a call is. Were they not, calls would
-// fail here that have lost all their tries. A few deadlocks are InnoDB's own: to see that a key
-// has no second head it locks the entry behind that of the key as well, which may be that of a
-// key of which another transaction has just removed the head. They are run again.
+// Keys are locked in a fixed order regardless of request order (D12); otherwise these calls would
+// exhaust their retries. A few deadlocks remain, because InnoDB's uniqueness check on a new head
+// also locks the next index entry.
 func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 	const keys, rounds = 40, 20
 	d := newDatabase(t, false)

@@ -16,7 +16,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// through opens a store whose connections go through a proxy.
+// openProxied opens a store that connects through a fault-injecting proxy.
 func through(t *testing.T, d *database) (storage.Store, *proxy.Proxy) {
 	t.Helper()
 	p, by := proxy.ForURL(t, d.url)
@@ -25,7 +25,7 @@ func through(t *testing.T, d *database) (storage.Store, *proxy.Proxy) {
 
 func isUnknown(err error) bool { return errors.Is(err, storage.ErrOutcomeUnknown) }
 
-// struck waits until a cut has been made: the client may hear of it first.
+// awaitCut waits for the proxy to report the disconnect, which the client may notice first.
 func struck(t *testing.T, cut *proxy.Cutter) {
 	t.Helper()
 	select {
@@ -37,8 +37,8 @@ func struck(t *testing.T, cut *proxy.Cutter) {
 
 func isCommit(st proxy.Statement) bool { return strings.HasPrefix(st.SQL, "COMMIT") }
 
-// D8: an answer to COMMIT that never came is an unknown outcome, whether the commit happened
-// or not; nothing is run a second time, and the repeat tells.
+// A lost COMMIT response gives an unknown outcome whether or not the commit happened. The store
+// does not retry, and the caller's retry reveals the outcome (D8).
 func TestD8LostAnswerToCommitIsUnknown(t *testing.T) {
 	d := newDatabase(t, false)
 	for _, c := range []struct {
@@ -58,7 +58,7 @@ func TestD8LostAnswerToCommitIsUnknown(t *testing.T) {
 			_, err := s.Settle(t.Context(), storage.SettleParams{Items: completions(claimed)})
 			require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
 			struck(t, cut)
-			require.Eventually(t, func() bool { // The server may find out a moment later.
+			require.Eventually(t, func() bool { // The database may not have noticed the disconnect yet.
 				r, err := s.Settle(t.Context(), storage.SettleParams{Items: completions(claimed)})
 				return err == nil && r.Items[0].Status == c.then
 			}, soon, pollEvery)
@@ -68,13 +68,12 @@ func TestD8LostAnswerToCommitIsUnknown(t *testing.T) {
 			require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
 			struck(t, cut)
 			want := map[proxy.Moment]int{proxy.BeforeResponse: 1, proxy.BeforeRequest: 0}[c.at]
-			require.Equal(t, strconv.Itoa(want), d.lines(t, "SELECT COUNT(*) FROM message WHERE queue_id = ?", q.ID)[0], "once at most")
+			require.Equal(t, strconv.Itoa(want), d.lines(t, "SELECT COUNT(*) FROM message WHERE queue_id = ?", q.ID)[0], "the store must not retry the enqueue")
 		})
 	}
 }
 
-// D8, D2: a connection that breaks before the commit proves that nothing happened, and the
-// transaction is run again on another one.
+// A connection lost before COMMIT proves a rollback, so the transaction is retried (D8, D2).
 func TestD8BrokenBeforeTheCommitIsRunAgain(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
@@ -83,7 +82,7 @@ func TestD8BrokenBeforeTheCommitIsRunAgain(t *testing.T) {
 		for _, text := range []string{"START TRANSACTION", "INSERT INTO message"} {
 			before := d.lines(t, "SELECT COUNT(*) FROM message")[0]
 			cut := p.CutAt(at, func(st proxy.Statement) bool { return strings.Contains(st.SQL, text) })
-			// With a key it is a transaction of several statements.
+			// An idempotency key forces a multi-statement transaction.
 			enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.IdempotencyKey = fmt.Sprint(text, at) })
 			struck(t, cut)
 			n, err := strconv.Atoi(before)
@@ -93,8 +92,8 @@ func TestD8BrokenBeforeTheCommitIsRunAgain(t *testing.T) {
 	}
 }
 
-// D3, D8: a database that cannot be reached has certainly changed nothing; a read that
-// lost its connection is read again.
+// A read that loses its connection is retried. An unreachable database gives ErrUnavailable, not an
+// unknown outcome (D3, D8).
 func TestD3Unreachable(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
@@ -113,7 +112,7 @@ func TestD3Unreachable(t *testing.T) {
 	story(t, s, "back")
 }
 
-// D3: a route that is lost without a word ends with the ctx of the caller.
+// If the network silently drops packets, a call returns when its context ends (D3).
 func TestD3ABlackHoleEndsWithTheCaller(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
@@ -122,21 +121,22 @@ func TestD3ABlackHoleEndsWithTheCaller(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	_, err := s.Enqueue(ctx, storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID}}})
-	require.ErrorIs(t, err, storage.ErrUnavailable, "no commit was sent, so nothing is unknown")
+	require.ErrorIs(t, err, storage.ErrUnavailable, "the outcome is known because no commit was sent")
 	p.Cut()
 	p.BlackHole(false)
 	require.Eventually(t, func() bool { return s.Ready(t.Context()) == nil }, soon, pollEvery)
 	require.Equal(t, "0", d.lines(t, "SELECT COUNT(*) FROM message")[0])
 }
 
-// D8: a caller that leaves during the COMMIT still hears of it where the answer comes soon.
+// A call cancelled during COMMIT still succeeds if the response arrives within the grace period
+// (D8).
 func TestD8ACallerThatLeavesDuringTheCommit(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
 	q := queue(t, s, "leaving")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	// The caller leaves while the COMMIT is on its way.
+	// Cancel while COMMIT is in flight.
 	p.CutAt(proxy.BeforeRequest, func(st proxy.Statement) bool {
 		if isCommit(st) {
 			cancel()
@@ -146,12 +146,11 @@ func TestD8ACallerThatLeavesDuringTheCommit(t *testing.T) {
 	_, err := s.Enqueue(ctx, storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, IdempotencyKey: "key"}}})
 	p.Disarm()
 	require.NoError(t, err)
-	require.Error(t, ctx.Err(), "the caller has left, else this test proves nothing")
+	require.Error(t, ctx.Err(), "test precondition: the context was cancelled")
 	require.Equal(t, "1", d.lines(t, "SELECT COUNT(*) FROM message")[0])
 }
 
-// A caller that leaves while its statement waits gets an answer soon, and nothing of the
-// call happens later.
+// A call whose context ends during a lock wait returns and has no later effect.
 func TestALeavingCallerLeavesNothing(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "leaving")
@@ -167,15 +166,15 @@ func TestALeavingCallerLeavesNothing(t *testing.T) {
 		require.ErrorIs(t, err, storage.ErrUnavailable)
 	}
 	release()
-	require.Eventually(t, func() bool { // The statement that was left may hold the row a moment longer.
+	require.Eventually(t, func() bool { // The abandoned statement may briefly keep the row locked.
 		r, err := d.store.Settle(t.Context(), storage.SettleParams{Items: completions(claimed)})
 		require.False(t, isUnknown(err))
 		return err == nil && r.Items[0].Status == storage.ItemApplied
 	}, soon, pollEvery)
 }
 
-// failing makes every insert of a message fail with a number, as long as the counter, which
-// no rollback turns back, has not passed n.
+// failInserts makes the next n message inserts fail with the given error number. The counter is a
+// MyISAM table so that it survives rollbacks.
 func (d *database) failing(t *testing.T, number, n int) {
 	t.Helper()
 	d.exec(t, "CREATE TABLE IF NOT EXISTS broken_tries (n INT NOT NULL) ENGINE=MyISAM")
@@ -197,7 +196,7 @@ func (d *database) tries(t *testing.T) int {
 	return n
 }
 
-// D2, D8: what is run again, and what each failure is told as.
+// Each error is retried or not, and mapped to a sentinel, as D2 and D8 require.
 func TestD2D8Failures(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "failures")
@@ -212,7 +211,7 @@ func TestD2D8Failures(t *testing.T) {
 			if key != "" {
 				key += strconv.Itoa(number)
 			}
-			require.NoError(t, one(key), "D2: %d twice, then it passes", number)
+			require.NoError(t, one(key), "D2: error %d must be retried", number)
 			require.Equal(t, 3, d.tries(t))
 			d.failing(t, number, 1000)
 			if key != "" {
@@ -221,7 +220,7 @@ func TestD2D8Failures(t *testing.T) {
 			err := one(key)
 			require.ErrorIs(t, err, storage.ErrUnavailable, number)
 			require.NotErrorIs(t, err, storage.ErrLocked)
-			require.LessOrEqual(t, d.tries(t), 20, "few")
+			require.LessOrEqual(t, d.tries(t), 20, "retries must be bounded")
 		}
 		for _, number := range []int{1290, 1836, 1792, 1021, 1114} {
 			d.failing(t, number, 1000)
@@ -230,8 +229,7 @@ func TestD2D8Failures(t *testing.T) {
 		}
 		for _, number := range []int{1317, 1969, 3024} {
 			d.failing(t, number, 1000)
-			// Without a key the statement is its own transaction, and may have been interrupted
-			// when it was through.
+			// An unkeyed insert autocommits, so it may have been interrupted after its commit.
 			want := storage.ErrOutcomeUnknown
 			if key != "" {
 				want = storage.ErrUnavailable
@@ -248,13 +246,13 @@ func TestD2D8Failures(t *testing.T) {
 		d.failing(t, 1690, 1000)
 		err := one(key)
 		require.Error(t, err)
-		require.NotErrorIs(t, err, storage.ErrUnavailable, "a defect is no outage")
+		require.NotErrorIs(t, err, storage.ErrUnavailable, "an internal error must not be reported as an outage")
 		require.NotErrorIs(t, err, storage.ErrOutcomeUnknown)
 	}
 }
 
-// D3: a server that takes no writes any more may still answer on its connections, after a
-// failover. They are left, since the next ones may lead to the server that does.
+// After a failover, open connections may still point to the old, read-only server. The store
+// discards them so that it can reach the new primary (D3).
 func TestD3ConnectionsToAReadOnlyServerAreLeft(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
@@ -271,14 +269,13 @@ func TestD3ConnectionsToAReadOnlyServerAreLeft(t *testing.T) {
 			require.ErrorIs(t, put(), storage.ErrUnavailable)
 		}
 		require.NoError(t, put())
-		require.Equal(t, 3, p.Accepted()-before, "each failure costs a connection")
+		require.Equal(t, 3, p.Accepted()-before, "each failure must replace one connection")
 		require.NoError(t, s.Ready(t.Context()))
-		require.Equal(t, 3, p.Accepted()-before, "and nothing else does")
+		require.Equal(t, 3, p.Accepted()-before, "successful calls must reuse the connection")
 	}
 }
 
-// Sessions that somebody kills are told as an outage or an unknown outcome, never as a
-// defect, and the store goes on by itself.
+// Killed sessions produce only ErrUnavailable or ErrOutcomeUnknown, and the store recovers.
 func TestD3D8KilledSessions(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "killed")
@@ -314,11 +311,10 @@ func TestD3D8KilledSessions(t *testing.T) {
 	}
 	have, err := strconv.Atoi(d.lines(t, "SELECT COUNT(*) FROM message")[0])
 	require.NoError(t, err)
-	require.GreaterOrEqual(t, have, sum, "E10: what was acknowledged is there")
+	require.GreaterOrEqual(t, have, sum, "E10: acknowledged messages must be stored")
 	require.Eventually(t, func() bool { return d.store.Ready(t.Context()) == nil }, soon, pollEvery)
 }
 
-// The wait for a lock is bounded, and the call says that it was one.
 func TestALockThatIsNotHadInTimeIsTold(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")

@@ -16,15 +16,15 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// workers is what a role needs that settles and enqueues in transactions of its own;
-// docs/guides/client-transactions.md shows the same.
+// clientGrants lists the privileges for client transactions, as documented in
+// docs/guides/client-transactions.md.
 var workers = []string{
 	"GRANT EXECUTE ON PROCEDURE @.queuebox_mark TO %",
 	"GRANT EXECUTE ON PROCEDURE @.queuebox_outcome TO %",
 	"GRANT EXECUTE ON PROCEDURE @.queuebox_enqueue TO %",
 }
 
-// ownStatement gives a statement of the own transaction for a queue.
+// clientStatement returns the named client transaction statement for a queue.
 func ownStatement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
 	t.Helper()
 	got, err := s.TransactionSQL(storage.TransactionSQLParams{QueueID: q.ID, QueueName: q.Name, MaxPayloadBytes: 1 << 20})
@@ -51,7 +51,8 @@ func claimOne(t *testing.T, s storage.Store, q storage.Queue, lease time.Duratio
 	return res.Calls[0].Messages[0]
 }
 
-// E12: a worker executes the procedures, from a database of his own, and reads no token.
+// EXECUTE is enough to use the procedures from another database, and it does not expose tokens or
+// payloads (E12).
 func TestE12AWorkerNeedsExecuteAlone(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
@@ -59,7 +60,7 @@ func TestE12AWorkerNeedsExecuteAlone(t *testing.T) {
 	u, err := url.Parse(role(t, d.url, workers...))
 	require.NoError(t, err)
 	c := testdb.MySQLConfig(u)
-	c.DBName = "" // his tables are elsewhere
+	c.DBName = "" // the application uses a different database
 	connector, err := drivermysql.NewConnector(c)
 	require.NoError(t, err)
 	db := sql.OpenDB(connector)
@@ -95,8 +96,8 @@ func TestE12AWorkerNeedsExecuteAlone(t *testing.T) {
 	}
 }
 
-// E12, S13: what the mark judges is the row as it is, and not as a snapshot shows it that was
-// made before; where the engine makes that a conflict, the transaction is to be run again.
+// The fence must check the current row, not the transaction's older snapshot. A serialization
+// conflict is also acceptable (E12, S13).
 func TestE12AStaleSnapshotJudgesNoStaleRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
@@ -105,20 +106,21 @@ func TestE12AStaleSnapshotJudgesNoStaleRow(t *testing.T) {
 	ctx := context.Background()
 	for _, c := range []struct {
 		name string
-		// meanwhile happens after the snapshot, marks says what becomes of the mark.
+		// meanwhile runs after the snapshot is taken. marks is whether the settlement should
+		// succeed.
 		meanwhile func(t *testing.T, c storage.Claimed)
 		marks     bool
 	}{
-		{"the lease was made longer", func(t *testing.T, c storage.Claimed) {
+		{"renewed", func(t *testing.T, c storage.Claimed) {
 			t.Helper()
 			_, err := d.store.Renew(ctx, storage.RenewParams{Items: []storage.Renewal{{Ref: c.Message.Ref, Token: c.Token, Lease: time.Minute}}})
 			require.NoError(t, err)
-			require.Eventually(t, func() bool { // the lease that the snapshot shows is over
+			require.Eventually(t, func() bool { // wait for the original lease to expire
 				now, err := d.store.Now(ctx)
 				return err == nil && now.After(c.Message.LeaseEnd)
 			}, 20*time.Second, 10*time.Millisecond)
 		}, true},
-		{"somebody else has claimed it", func(t *testing.T, _ storage.Claimed) {
+		{"claimed by another worker", func(t *testing.T, _ storage.Claimed) {
 			t.Helper()
 			require.Eventually(t, func() bool {
 				res, err := d.store.Claim(ctx, storage.ClaimParams{
@@ -127,7 +129,7 @@ func TestE12AStaleSnapshotJudgesNoStaleRow(t *testing.T) {
 				return err == nil && len(res.Calls[0].Messages) == 1
 			}, 20*time.Second, 10*time.Millisecond)
 		}, false},
-		{"it was settled", func(t *testing.T, c storage.Claimed) {
+		{"settled", func(t *testing.T, c storage.Claimed) {
 			t.Helper()
 			_, err := d.store.Settle(ctx, storage.SettleParams{Items: []storage.Settlement{
 				{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionRetry, HasDelay: true, Delay: time.Hour},
@@ -154,7 +156,7 @@ func TestE12AStaleSnapshotJudgesNoStaleRow(t *testing.T) {
 	}
 }
 
-// E12: an ordering key that somebody has keeps the marks of others from nothing.
+// A locked ordering key delays only its own settlement marks (E12).
 func TestE12AKeyThatSomebodyHasKeepsNobodyElseBack(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
@@ -187,8 +189,7 @@ func TestE12AKeyThatSomebodyHasKeepsNobodyElseBack(t *testing.T) {
 	require.Len(t, done.Finished, 1)
 }
 
-// E12: an ordering key that somebody has keeps messages of others from nothing, and its own in
-// their order.
+// A locked ordering key delays ingest only for its own messages (E12).
 func TestE12AKeyThatSomebodyHasKeepsNoOtherMessageBack(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
@@ -214,7 +215,7 @@ func TestE12AKeyThatSomebodyHasKeepsNoOtherMessageBack(t *testing.T) {
 	require.Equal(t, []string{"2"}, d.lines(t, "SELECT COUNT(*) FROM message WHERE key_id IS NOT NULL AND place = 2"), "behind %v", claimed.Message.Ref)
 }
 
-// claimKeyed enqueues a message with an ordering key and claims it, so that the key stays.
+// claimKeyed enqueues and claims a message with an ordering key, which keeps the key's row alive.
 func claimKeyed(t *testing.T, d *database, q storage.Queue, key string) storage.Claimed {
 	t.Helper()
 	_, err := d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, OrderingKey: key}}})

@@ -16,17 +16,16 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// ownClock is the clock of the procedures that a stranger calls. It may be read in a
-// transaction that stays open at any isolation level, so it must not lock the row that it
-// reads, and yet see the newest one: a table without transactions does that.
+// procedureClock creates the test clock for client transactions. A MyISAM table shows the latest
+// value at any isolation level without holding row locks.
 var ownClock = []string{
 	"CREATE TABLE test_own_clock (now DATETIME(6) NOT NULL) ENGINE=MyISAM",
 	"INSERT INTO test_own_clock (now) VALUES ('2030-01-02 03:04:05.678901')",
 	"CREATE FUNCTION test_own_now() RETURNS DATETIME(6) NOT DETERMINISTIC READS SQL DATA RETURN (SELECT now FROM test_own_clock)",
 }
 
-// strangers opens sessions as a program has them that shares the database: with the defaults of
-// the driver, which prepares its statements, and in a time zone of its own.
+// clientPool opens a pool as an application might: with prepared statements and a non-UTC time
+// zone.
 func (d *database) strangers(t testing.TB) *sql.DB {
 	t.Helper()
 	u, err := url.Parse(d.url)
@@ -41,8 +40,7 @@ func (d *database) strangers(t testing.TB) *sql.DB {
 	return db
 }
 
-// stranger opens one of them. It is noted before it uses the database, so that sever leaves it
-// alone.
+// clientConn opens an application session and exempts it from disconnect.
 func (d *database) stranger(t require.TestingT, db *sql.DB) *sql.Conn {
 	ctx := context.Background()
 	conn, err := db.Conn(ctx)
@@ -57,7 +55,7 @@ func (d *database) stranger(t require.TestingT, db *sql.DB) *sql.Conn {
 	return conn
 }
 
-// ownSessions gives the suite sessions outside the store.
+// clientSessions provides the sessions in which the conformance suite runs client transactions.
 func (d *database) ownSessions(t testing.TB) *storagetest.ClientSessions {
 	t.Helper()
 	db := d.strangers(t)
@@ -81,8 +79,7 @@ func (d *database) ownSessions(t testing.TB) *storagetest.ClientSessions {
 			_, err := conn.ExecContext(context.Background(), text)
 			require.NoError(t, err)
 		},
-		// A deadlock, a lock that was not had in time, and a row that has changed since the
-		// snapshot of the transaction (innodb_snapshot_isolation of MariaDB).
+		// Deadlock, lock timeout or MariaDB snapshot conflict.
 		Conflict: func(err error) bool { return number(err, 1213, 1205, 1020) },
 		Refused:  func(err error) bool { return number(err, 1644) },
 	}
@@ -130,7 +127,7 @@ func (s *ownSession) end(text string) error {
 	return s.conn.Close()
 }
 
-// drop closes the connection for good.
+// drop closes the connection instead of returning it to the pool.
 func (s *ownSession) drop() {
 	_ = s.conn.Raw(func(any) error { return driver.ErrBadConn })
 	_ = s.conn.Close()
@@ -139,5 +136,5 @@ func (s *ownSession) drop() {
 func (s *ownSession) Commit() error   { return s.end("COMMIT") }
 func (s *ownSession) Rollback() error { return s.end("ROLLBACK") }
 
-// Kill breaks the session off. The server notices by itself.
+// Kill closes the connection without ending the transaction.
 func (s *ownSession) Kill() { s.drop() }

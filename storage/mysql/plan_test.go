@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// numbers is a table of n numbers from 1 on.
+// series returns a derived table of the integers 1 to n.
 func numbers(n int) string {
 	digit := "(SELECT 0 AS d UNION ALL SELECT 1 UNION ALL SELECT 2 UNION ALL SELECT 3 UNION ALL SELECT 4 UNION ALL SELECT 5 UNION ALL " +
 		"SELECT 6 UNION ALL SELECT 7 UNION ALL SELECT 8 UNION ALL SELECT 9)"
@@ -21,8 +21,8 @@ func numbers(n int) string {
 		digit, n)
 }
 
-// fill puts n live messages into a queue. columns are place, state, ready_time, lease_end,
-// token and attempt, where n.i counts the messages.
+// fill inserts n live messages. columns holds SQL expressions for the stage, state, ready time,
+// lease end, token and attempt; they can use the row number n.i.
 func (d *database) fill(t testing.TB, queueID, n int, columns string) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`INSERT INTO message (queue_id, place, state, ready_time, lease_end, token, attempt, urgency, create_time, max_attempts,
@@ -36,7 +36,7 @@ const (
 	leasedShape  = "0, 1, SYSDATE(6) - INTERVAL n.i SECOND, SYSDATE(6) + INTERVAL 1 HOUR, UNHEX(LPAD(HEX(n.i), 32, '0')), 1"
 )
 
-// fillFinished puts n rows into each of the tables of what is over.
+// fillFinished inserts n rows into each history and key table.
 func (d *database) fillFinished(t testing.TB, queueID, n int) {
 	t.Helper()
 	for _, table := range []string{"completed", "dead", "settlement", "idempotency_key", "ordering_key", "claim_call"} {
@@ -60,8 +60,7 @@ func (d *database) fillFinished(t testing.TB, queueID, n int) {
 	}
 }
 
-// literals stand for the arguments of a statement in EXPLAIN, by the name of the argument.
-// One that is not here is 1.
+// literals holds sample argument values for EXPLAIN, by name. The default is 1.
 var literals = map[string]string{
 	"list": "'[]'", "states": "'[0, 1]'", "dead_reasons": "'[1]'", "reason_codes": `'["x"]'`,
 	"limit": "100", "rows": "100", "after": "0", "first": "0", "last": "9223372036854775807",
@@ -70,12 +69,12 @@ var literals = map[string]string{
 	"content_hash": "UNHEX('000102030405060708090a0b0c0d0e0f000102030405060708090a0b0c0d0e0f')",
 }
 
-// explained puts literals where a statement has arguments.
+// withLiterals replaces a statement's parameters with sample values.
 func explained(t testing.TB, text string) string {
 	t.Helper()
 	compiled, bind, err := sqlengine.Positional(text)
 	require.NoError(t, err)
-	// The names come back in their order by binding each to itself.
+	// Bind each parameter to its own name to recover the placeholder order.
 	var args []sqlengine.Arg
 	for _, found := range argument.FindAllStringSubmatch(text, -1) {
 		args = append(args, sqlengine.Arg{Name: found[1], Value: found[1]})
@@ -101,28 +100,25 @@ func explained(t testing.TB, text string) string {
 
 var argument = regexp.MustCompile(`:([a-z][a-z0-9_]*)`)
 
-// large are the tables that grow with the messages; a walk over one of the others costs
-// nothing.
+// large lists the tables that grow with the number of messages.
 var large = []string{
 	"message", "completed", "dead", "settlement", "idempotency_key", "ordering_key", "claim_call", "claim_slot", "incoming", "marked",
 }
 
-// walks are the statements that are meant to walk over an index of a large table, and why.
+// allowedScans lists the statements that may scan a large table, with the reason.
 var walks = map[string]string{
-	"ids_marked": "the table has only what waits to be finished, for a second or so",
+	"ids_marked": "rows stay in marked for only about a second",
 }
 
-// Every statement is understood by the database, and none walks over a whole table: not at
-// any moment in the life of a queue, whose statistics change by the minute. A statement that
-// locks rows may not do so where the tables are nearly empty either, since it would lock rows
-// of others on its way.
+// Every statement must be valid and avoid full scans under each data distribution. Locking
+// statements must avoid them even on nearly empty tables, because a scan locks unrelated rows.
 func TestC12PlansOfAllStatements(t *testing.T) {
 	names, err := mysql.Statements()
 	require.NoError(t, err)
 	require.NotEmpty(t, names)
 	d := newDatabase(t, false)
 	if !strings.Contains(d.store.Capabilities().Version, "MariaDB") {
-		t.Skip("SKIPPED on MySQL: the plans are read as MariaDB tells them")
+		t.Skip("this test parses MariaDB's EXPLAIN output")
 	}
 	for i := range 3 {
 		queue(t, d.store, fmt.Sprint("queue ", i))
@@ -155,7 +151,7 @@ func TestC12PlansOfAllStatements(t *testing.T) {
 		}},
 		{"nothing live", true, func() { d.exec(t, "DELETE FROM message") }},
 	}
-	// What the test looks for is what the database tells.
+	// Control: a real full scan must be detected.
 	const walk = "SELECT m.id FROM message AS m WHERE m.wire_bytes = 1 FOR UPDATE"
 	d.fill(t, 1, 4, readyShape)
 	require.True(t, walksOver(walk, d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+walk)[0]))
@@ -170,20 +166,20 @@ func TestC12PlansOfAllStatements(t *testing.T) {
 			locks := !strings.HasPrefix(strings.ToUpper(text), "SELECT") || strings.Contains(text, "FOR UPDATE")
 			for _, row := range d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+explained(t, text)) {
 				if (shape.full || locks) && walks[name] == "" && walksOver(text, row) {
-					t.Errorf("%s: %s walks over %s: %v", shape.name, name, row["table"], row)
+					t.Errorf("%s: %s scans %s: %v", shape.name, name, row["table"], row)
 				}
 			}
 		}
 	}
 }
 
-// walksOver tells a line of a plan that reads all of a large table or of one of its indexes.
+// isFullScan reports whether an EXPLAIN row is a full table or index scan of a large table.
 func walksOver(text string, row map[string]string) bool {
 	return row["select_type"] != "INSERT" && (row["type"] == "ALL" || row["type"] == "index") &&
 		slices.Contains(large, tableOf(text, row["table"]))
 }
 
-// tableOf is the table that a name in a plan stands for, which may be another name of it.
+// tableOf resolves a name or alias in a plan to a large table, or returns "".
 func tableOf(text, alias string) string {
 	for _, table := range large {
 		if alias == table || regexp.MustCompile(`(?i)\b`+table+`\s+(AS\s+)?`+regexp.QuoteMeta(alias)+`\b`).MatchString(text) {

@@ -14,15 +14,14 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// grants is what a role needs to run a server, and nothing more; the operator's pages show
-// the same.
+// grants holds the minimum privileges for a replica, as documented in docs/reference/mysql.md.
 const grants = "GRANT SELECT, INSERT, UPDATE, DELETE ON @.* TO %"
 
-// migrators is what a role needs to migrate, beside the rights of a server.
+// migrateGrants holds the additional privileges that Migrate needs.
 const migrators = "GRANT CREATE, ALTER, DROP, INDEX, REFERENCES, CREATE ROUTINE, ALTER ROUTINE, EXECUTE ON @.* TO %"
 
-// role makes a role with the given rights, where % is the role and @ the database, and
-// returns the URL for it.
+// role creates an account, runs the GRANT statements and returns the account's URL. In the
+// statements, % is the account and @ the database.
 func role(t *testing.T, raw string, rights ...string) string {
 	t.Helper()
 	u, err := url.Parse(raw)
@@ -34,11 +33,11 @@ func role(t *testing.T, raw string, rights ...string) string {
 	db := server(t, raw)
 	db.SetMaxOpenConns(1)
 	ctx := context.WithoutCancel(t.Context())
-	_, err = db.ExecContext(ctx, "SET SESSION TRANSACTION READ WRITE") // whatever the server has as its default
+	_, err = db.ExecContext(ctx, "SET SESSION TRANSACTION READ WRITE") // the server default may be read-only
 	require.NoError(t, err)
 	_, err = db.ExecContext(ctx, "CREATE USER "+name+" IDENTIFIED BY '"+password+"'")
 	require.NoError(t, err)
-	t.Cleanup(func() { _, _ = db.ExecContext(ctx, "DROP USER "+name) }) // A private server may have gone.
+	t.Cleanup(func() { _, _ = db.ExecContext(ctx, "DROP USER "+name) }) // A private server may already have stopped.
 	for _, text := range rights {
 		text = strings.ReplaceAll(inDatabase(text, strings.TrimPrefix(u.Path, "/")), "%", name)
 		_, err = db.ExecContext(ctx, text)
@@ -48,10 +47,10 @@ func role(t *testing.T, raw string, rights ...string) string {
 	return u.String()
 }
 
-// inDatabase puts a database in the place of @.
+// inDatabase replaces @ with the database name.
 func inDatabase(text, database string) string { return strings.ReplaceAll(text, "@", database) }
 
-// D7: the role of a server reads and writes rows; another one migrates.
+// A replica needs only DML privileges if another account runs the migrations (D7).
 func TestD7LeastPrivilegeRole(t *testing.T) {
 	d := bare(t)
 	unable := role(t, d.url, grants)
@@ -59,7 +58,7 @@ func TestD7LeastPrivilegeRole(t *testing.T) {
 	require.NoError(t, err)
 	_, _, err = mysql.Migrate(t.Context(), mysql.Config{URL: unable})
 	require.Error(t, err)
-	require.ErrorContains(t, err, `see "Rights" in docs/guides/deploy.md`)
+	require.ErrorContains(t, err, `see "Privileges" in docs/reference/mysql.md`)
 	require.NotContains(t, err.Error(), "not-a-secret")
 	require.NotContains(t, err.Error(), u.User.Username())
 	_, to, err := mysql.Migrate(t.Context(), mysql.Config{URL: role(t, d.url, grants, migrators)})
@@ -67,13 +66,13 @@ func TestD7LeastPrivilegeRole(t *testing.T) {
 	require.EqualValues(t, 1, to)
 	poor := mysql.Config{URL: role(t, d.url, grants)}
 	from, to, err := mysql.Migrate(t.Context(), poor)
-	require.NoError(t, err, "where there is nothing to do, nothing is asked for")
+	require.NoError(t, err, "a no-op migration must not need DDL privileges")
 	require.Equal(t, from, to)
 	s := open(t, poor)
-	story(t, s, "poor")
+	story(t, s, "restricted")
 	_, err = mysql.Open(t.Context(), mysql.Config{URL: role(t, d.url)})
-	require.ErrorIs(t, err, storage.ErrUnavailable, "no rights at all")
+	require.ErrorIs(t, err, storage.ErrUnavailable, "no privileges")
 	reader := open(t, mysql.Config{URL: role(t, d.url, "GRANT SELECT ON @.* TO %")})
 	_, err = reader.CreateQueue(t.Context(), "denied", settings(), 0)
-	require.ErrorContains(t, err, `see "Rights" in docs/guides/deploy.md`)
+	require.ErrorContains(t, err, `see "Privileges" in docs/reference/mysql.md`)
 }

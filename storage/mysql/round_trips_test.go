@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// roundTrips counts the commands that a store sends, each of which is answered before the next.
+// roundTrips records the commands that a store sends through a proxy.
 type roundTrips struct {
 	mu   sync.Mutex
 	sent []string
@@ -38,13 +38,13 @@ func (r *roundTrips) of(call func()) []string {
 	return r.sent
 }
 
-// What each call costs in round trips, and that COMMIT is one by itself, so that its answer tells
-// its own outcome (D8).
+// Each operation stays within its round-trip budget. COMMIT is always sent alone, so that its
+// response is unambiguous (D8).
 func TestD8RoundTripsOfEachCall(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
 	q := queue(t, s, "round trips")
-	require.Empty(t, claim(t, s, q.ID, 1, time.Minute)) // the connection is made
+	require.Empty(t, claim(t, s, q.ID, 1, time.Minute)) // opens the connection
 	var trips roundTrips
 	trips.watch(p)
 	most := func(what string, n int, call func()) {
@@ -95,7 +95,7 @@ func TestD8RoundTripsOfEachCall(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, storage.ItemApplied, r.Items[0].Status)
 	})
-	most("look", 1, func() {
+	most("check claims", 1, func() {
 		r, err := s.CheckClaims(t.Context(), held())
 		require.NoError(t, err)
 		require.False(t, r.Now.IsZero())
@@ -109,19 +109,19 @@ func TestD8RoundTripsOfEachCall(t *testing.T) {
 	most("claim", 4, take(10, 10, storage.ClaimID{}))
 	most("retry", 4, apply(storage.ActionRetry, storage.ItemApplied))
 	most("claim with a claim id", 5, take(10, 10, storage.ClaimID{2}))
-	most("give back", 3, func() {
+	most("unclaim", 3, func() {
 		r, err := s.Unclaim(t.Context(), storage.UnclaimParams{QueueID: q.ID, ClaimID: storage.ClaimID{2}, Claims: held()})
 		require.NoError(t, err)
 		require.Equal(t, 10, r.Unclaimed)
 		require.False(t, r.Now.IsZero())
 	})
-	enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Delay = time.Microsecond }) // over before anybody can ask
-	most("claim of what was delayed", 5, take(100, 71, storage.ClaimID{}))
+	enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Delay = time.Microsecond }) // due immediately
+	most("claim of a delayed message", 5, take(100, 71, storage.ClaimID{}))
 	p.Disarm()
 }
 
-// Statements for which one text has no room go one by one: a driver that cannot write the
-// arguments into the text prepares it, and of several statements the database prepares none.
+// Statements too large to interpolate are sent separately. The driver falls back to preparing them,
+// and a multi-statement query cannot be prepared.
 func TestC13LargeListsGoOneByOne(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
@@ -130,7 +130,7 @@ func TestC13LargeListsGoOneByOne(t *testing.T) {
 	claimed := claim(t, s, q.ID, 3, time.Hour)
 	items := completions(claimed)
 	for i := range items {
-		items[i].Result = make([]byte, 3<<20) // twice so much in the list
+		items[i].Result = make([]byte, 3<<20) // doubles when hex-encoded
 	}
 	var trips roundTrips
 	trips.watch(p)
@@ -140,11 +140,12 @@ func TestC13LargeListsGoOneByOne(t *testing.T) {
 		}
 	})
 	p.Disarm()
-	require.Len(t, sent, 6, "a copy for each, the removal, and what is around them")
+	require.Len(t, sent, 6, "want lock, three copies, delete and commit")
 	require.Equal(t, []string{"3"}, d.lines(t, "SELECT COUNT(*) FROM completed WHERE LENGTH(result) = ?", 3<<20))
 }
 
-// The same of the start of a transaction, which goes with its first statement.
+// A large first statement is sent separately from START TRANSACTION but must still be part of the
+// transaction.
 func TestD1ALargeFirstStatementComesAfterTheStart(t *testing.T) {
 	d := newDatabase(t, false)
 	db, err := mysql.Pool(d.url)
@@ -156,7 +157,7 @@ func TestD1ALargeFirstStatementComesAfterTheStart(t *testing.T) {
 		require.NoError(t, err)
 		tx, err := mysql.Begin(t.Context(), conn)
 		require.NoError(t, err)
-		result, err := tx.ExecContext(t.Context(), "INSERT INTO sizes (n) VALUES (LENGTH(?))", strings.Repeat("'", size)) // escaped, it is twice as long
+		result, err := tx.ExecContext(t.Context(), "INSERT INTO sizes (n) VALUES (LENGTH(?))", strings.Repeat("'", size)) // doubles when escaped
 		require.NoError(t, err)
 		n, err := result.RowsAffected()
 		require.NoError(t, err)

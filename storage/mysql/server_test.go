@@ -21,8 +21,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// private is a server of a test's own, which can be started with any option, stopped and
-// killed.
+// privateServer is a MariaDB server that one test can configure, stop and kill.
 type private struct {
 	dir  string
 	port int
@@ -30,7 +29,7 @@ type private struct {
 	done chan struct{}
 }
 
-// newPrivate makes the data of a server. It needs the binary of MariaDB.
+// newPrivateServer initializes a data directory. It requires the MariaDB binaries.
 func newPrivate(t *testing.T) *private {
 	t.Helper()
 	bin := os.Getenv("QUEUEBOX_TEST_MARIADBD")
@@ -39,7 +38,7 @@ func newPrivate(t *testing.T) *private {
 	}
 	install, err := exec.LookPath("mariadb-install-db")
 	require.NoError(t, err)
-	dir, err := os.MkdirTemp("", "queuebox-mariadb.") //nolint:usetesting // The user of the server may not enter a directory of t.
+	dir, err := os.MkdirTemp("", "queuebox-mariadb.") //nolint:usetesting // The server's OS user cannot access t.TempDir.
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, os.RemoveAll(dir)) })
 	p := &private{dir: dir}
@@ -68,7 +67,7 @@ func (p *private) user(t *testing.T) string {
 	return u.Username
 }
 
-// start starts the server, on the port that it had before.
+// start starts the server. A restart reuses the port.
 func (p *private) start(t *testing.T, options ...string) {
 	t.Helper()
 	if p.port == 0 {
@@ -92,7 +91,7 @@ func (p *private) start(t *testing.T, options ...string) {
 	p.done = done
 	go func(cmd *exec.Cmd) {
 		defer close(done)
-		_ = cmd.Wait() // A killed server has no good end.
+		_ = cmd.Wait() // An error is expected after SIGKILL.
 	}(p.cmd)
 	t.Cleanup(func() { p.end(syscall.SIGKILL) })
 	db := server(t, p.url("mysql"))
@@ -100,15 +99,15 @@ func (p *private) start(t *testing.T, options ...string) {
 		select {
 		case <-done:
 			text, _ := os.ReadFile(filepath.Join(p.dir, "server.log"))
-			require.FailNow(t, "the server does not start", string(text))
+			require.FailNow(t, "the server exited during startup", string(text))
 		default:
 		}
 		return db.PingContext(t.Context()) == nil
-	}, time.Minute, 20*time.Millisecond, "the server starts")
+	}, time.Minute, 20*time.Millisecond, "the server did not become ready")
 	require.NoError(t, db.Close())
 }
 
-// end stops or kills the server, and waits for its end.
+// stop signals the server and waits for it to exit.
 func (p *private) end(how syscall.Signal) {
 	_ = p.cmd.Process.Signal(how)
 	<-p.done
@@ -130,8 +129,7 @@ func (p *private) set(t *testing.T, text string) {
 	require.NoError(t, db.Close())
 }
 
-// D9 and the other settings that Open looks at, on a real server: what it says of itself is
-// what judge knows.
+// Open's checks must recognize the values that a real server reports (D9).
 func TestD9SettingsOfARealServer(t *testing.T) {
 	t.Parallel()
 	p := newPrivate(t)
@@ -173,7 +171,7 @@ func TestD9SettingsOfARealServer(t *testing.T) {
 	require.ErrorContains(t, err, "innodb_doublewrite is OFF")
 }
 
-// D1: nothing of what a server has as its defaults matters.
+// The store works despite hostile server defaults (D1).
 func TestD1DefaultsOfTheServerDoNotMatter(t *testing.T) {
 	t.Parallel()
 	p := newPrivate(t)
@@ -184,13 +182,13 @@ func TestD1DefaultsOfTheServerDoNotMatter(t *testing.T) {
 		"--innodb-lock-wait-timeout=50", "--transaction-read-only=1", "--innodb-autoinc-lock-mode=2",
 		"--log-bin=binlog", "--server-id=1", "--sync-binlog=1", "--binlog-format=MIXED", "--lower-case-table-names=1",
 		"--init-connect=SET sql_select_limit = 1, unique_checks = 0, sql_safe_updates = 1")
-	// What a server has a session do at its start, it has no superuser do.
+	// init-connect does not apply to superusers, so the store below uses a restricted account.
 	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: p.url("queuebox")})
 	require.NoError(t, err)
 	var engine string
 	require.NoError(t, server(t, p.url("queuebox")).QueryRowContext(t.Context(),
 		"SELECT engine FROM information_schema.tables WHERE table_schema = 'queuebox' AND table_name = 'queuebox_version'").Scan(&engine))
-	require.Equal(t, "InnoDB", engine, "also of the table that we do not make ourselves")
+	require.Equal(t, "InnoDB", engine, "goose's table must use InnoDB too")
 	s := open(t, mysql.Config{URL: role(t, p.url("queuebox"), grants)})
 	before := time.Now().Add(-time.Minute)
 	now, err := s.Now(t.Context())
@@ -200,12 +198,11 @@ func TestD1DefaultsOfTheServerDoNotMatter(t *testing.T) {
 	shared(t, s, "level")
 }
 
-// E8, C13: the largest payload that the store names passes, whatever its bytes become in a
-// statement, as the result of a completion too.
+// A payload or result of MaxPayload bytes round-trips even if every byte needs escaping (E8, C13).
 func TestE8LargestPayload(t *testing.T) {
 	t.Parallel()
 	p := newPrivate(t)
-	p.start(t) // max_allowed_packet is the default of the database
+	p.start(t) // with the default max_allowed_packet
 	s := open(t, mysql.Config{URL: p.url("queuebox"), Migrate: true})
 	most := s.Capabilities().MaxPayload
 	require.Greater(t, most, int64(7<<20))
@@ -222,8 +219,7 @@ func TestE8LargestPayload(t *testing.T) {
 	require.True(t, bytes.Equal(payload, got.Result))
 }
 
-// D1, S13: a limit for the time of statements, which the server has for others, ends none of
-// ours: a settlement waits for a row that somebody holds, longer than that.
+// A global statement timeout must not interrupt a settlement that is waiting for a lock (D1, S13).
 func TestD1S13StatementTimeOfTheServer(t *testing.T) {
 	t.Parallel()
 	p := newPrivate(t)
@@ -231,7 +227,7 @@ func TestD1S13StatementTimeOfTheServer(t *testing.T) {
 	c := mysql.Config{URL: p.url("queuebox"), Migrate: true}
 	_, _, err := mysql.Migrate(t.Context(), c)
 	require.NoError(t, err)
-	holder, err := server(t, c.URL).Conn(t.Context()) // before the limit is there
+	holder, err := server(t, c.URL).Conn(t.Context()) // connect before setting the timeout
 	require.NoError(t, err)
 	defer func() { require.NoError(t, holder.Close()) }()
 	p.set(t, "max_statement_time = 0.2")
@@ -252,8 +248,7 @@ func TestD1S13StatementTimeOfTheServer(t *testing.T) {
 	require.NoError(t, <-released)
 }
 
-// D3, E10: a server that is killed and comes back has everything, leases count on, and the
-// store finds it again.
+// Messages and leases survive a database crash, and the store reconnects (D3, E10).
 func TestD3E10TheServerIsKilledAndComesBack(t *testing.T) {
 	t.Parallel()
 	p := newPrivate(t)
@@ -264,7 +259,7 @@ func TestD3E10TheServerIsKilledAndComesBack(t *testing.T) {
 	claimed := claim(t, s, q.ID, 1, time.Hour)
 	p.end(syscall.SIGKILL)
 	_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID}}})
-	require.ErrorIs(t, err, storage.ErrUnavailable, "nothing was sent, so nothing is unknown")
+	require.ErrorIs(t, err, storage.ErrUnavailable, "the outcome is known because nothing was sent")
 	require.ErrorIs(t, s.Ready(t.Context()), storage.ErrUnavailable)
 	p.start(t)
 	require.Eventually(t, func() bool { return s.Ready(t.Context()) == nil }, soon, pollEvery)
@@ -275,8 +270,8 @@ func TestD3E10TheServerIsKilledAndComesBack(t *testing.T) {
 	story(t, s, "after")
 }
 
-// A payload that is larger than its share of a statement once it is escaped goes another way;
-// what the server does not take at all is told with the name of the setting.
+// A payload that exceeds the packet size only when escaped is still accepted. A larger one fails
+// with an error that names max_allowed_packet.
 func TestPayloadsAndTheLargestPacket(t *testing.T) {
 	t.Parallel()
 	p := newPrivate(t)
@@ -296,7 +291,7 @@ func TestPayloadsAndTheLargestPacket(t *testing.T) {
 		require.Len(t, claimed, 1)
 		require.True(t, bytes.Equal(whole, claimed[0].Message.Payload), name)
 		st := completions(claimed)
-		st[0].Result = whole[:7<<20] // hexadecimal on its way
+		st[0].Result = whole[:7<<20] // sent in hexadecimal
 		require.Equal(t, storage.ItemApplied, settle(t, s, st...)[0].Status)
 		kept, err := s.GetMessage(t.Context(), claimed[0].Message.Ref, true)
 		require.NoError(t, err)
@@ -308,11 +303,11 @@ func TestPayloadsAndTheLargestPacket(t *testing.T) {
 		}
 		_, err = s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 		require.ErrorContains(t, err, "max_allowed_packet", name)
-		require.NotErrorIs(t, err, storage.ErrUnavailable, "it never will")
+		require.NotErrorIs(t, err, storage.ErrUnavailable, "the error must not be retryable")
 		require.NotErrorIs(t, err, storage.ErrOutcomeUnknown)
 		require.Empty(t, claim(t, s, q.ID, 1, time.Hour))
 	}
-	// Together they are more than a statement holds.
+	// These results fit in a packet individually, but not together.
 	enqueue(t, s, q.ID, 6)
 	all := completions(claim(t, s, q.ID, 6, time.Hour))
 	for i := range all {

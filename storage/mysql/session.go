@@ -12,19 +12,13 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// The settings every connection runs under, whatever the defaults of the server and of
-// the role are (D1). Each stands for something that would otherwise break:
-// NAMES, so that text arrives as it is; time_zone, since all times are UTC; sql_mode,
-// so that a value that does not fit is an error and not cut off; autocommit and
-// completion_type, so that a transaction begins and ends where we say; unique_checks,
-// since the unique indexes decide; default_storage_engine, for the table of the versions, which goose makes and
-// which has to survive a crash; sql_safe_updates, sql_select_limit and sql_big_selects,
-// which forbid or cut statements; max_statement_time of MariaDB and max_execution_time of MySQL, which
-// end them (a server has them for programs without deadlines; ours have one each); auto_increment_increment
-// and _offset, since the ids of one INSERT are counted from the first. Every wait for a lock ends after two seconds. A
-// connection whose server has vanished gives up its locks: MariaDB ends a transaction
-// that does nothing, MySQL knows only the end of an idle connection, which the pool
-// closes long before.
+// sessionSettings overrides every server default that could affect the store (D1). The less obvious
+// settings are:
+//   - sql_mode rejects values instead of truncating them.
+//   - auto_increment_* makes the ids of a multi-row INSERT consecutive.
+//   - default_storage_engine makes goose's version table crash-safe.
+//   - The statement time limits are off because every call has a context deadline.
+//   - wait_timeout and idle_transaction_timeout release the locks of an unreachable replica.
 const sessionSettings = `SET NAMES utf8mb4, autocommit = 1, completion_type = 'NO_CHAIN',
  time_zone = '+00:00', sql_mode = 'STRICT_ALL_TABLES,STRICT_TRANS_TABLES,NO_ZERO_IN_DATE,NO_ZERO_DATE,ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION',
  auto_increment_increment = 1, auto_increment_offset = 1, unique_checks = 1, foreign_key_checks = 1,
@@ -33,7 +27,7 @@ const sessionSettings = `SET NAMES utf8mb4, autocommit = 1, completion_type = 'N
  /*!50708 , max_execution_time = 0 */
  /*M!100300 , max_statement_time = 0, idle_transaction_timeout = 10 */`
 
-// isolation cannot be set in the same statement: the name of its variable differs.
+// isolation is a separate statement because MySQL and MariaDB name the variable differently.
 const isolation = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE"
 
 const (
@@ -42,16 +36,15 @@ const (
 	maxIdle = 30 * time.Second
 	// maxLife recycles connections so that they follow DNS changes.
 	maxLife = 30 * time.Minute
-	// connectTimeout bounds one attempt to connect, log in and set the session up.
+	// connectTimeout limits one connection attempt, including login and session setup.
 	connectTimeout = 5 * time.Second
-	// commitGrace is how long the answer to a COMMIT is waited for once the caller has left:
-	// cut off, it would be an outcome that nobody knows (D8).
+	// commitGrace is how long a commit may continue after its context ends. Interrupting it would
+	// leave the outcome unknown (D8).
 	commitGrace = time.Second
 )
 
-// connector makes connections that have our settings. It bounds the login too: the driver bounds
-// the dialing alone, and would wait for ever for a server that takes connections and says nothing,
-// such as one of another kind that waits for the client to speak first.
+// connector applies the session settings and adds a login timeout. The driver limits only the dial
+// and would wait forever for a handshake.
 type connector struct{ driver.Connector }
 
 // Connect implements driver.Connector.
@@ -65,7 +58,7 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 	e, ok := conn.(driver.ExecerContext)
 	if !ok {
 		_ = conn.Close()
-		return nil, errors.New("the driver runs no statements")
+		return nil, errors.New("the driver connection does not implement driver.ExecerContext")
 	}
 	for _, text := range []string{sessionSettings, isolation} {
 		if _, err := e.ExecContext(ctx, text, nil); err != nil {
@@ -76,8 +69,7 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 	return conn, nil
 }
 
-// pool makes a pool whose connections have our settings. maxPacket is what the server
-// takes; 0 where that is not known yet.
+// pool returns a connection pool. maxPacket is the server's max_allowed_packet, or 0 if unknown.
 func (t target) pool(maxPacket int) (*sql.DB, error) {
 	cfg := t.config.Clone()
 	if maxPacket > 0 {
@@ -90,8 +82,7 @@ func (t target) pool(maxPacket int) (*sql.DB, error) {
 	return sql.OpenDB(connector{c}), nil
 }
 
-// transaction is one transaction on one connection, told by statements: database/sql
-// would not let COMMIT have a ctx.
+// transaction sends explicit transaction statements, because sql.Tx.Commit takes no context.
 type transaction struct {
 	*sql.Conn
 	begun, done bool
@@ -99,21 +90,19 @@ type transaction struct {
 
 var _ sqlengine.Transaction = (*transaction)(nil)
 
-// startTransaction says READ WRITE because the default of a session is not ours alone.
+// startTransaction specifies READ WRITE in case the session default was changed.
 const startTransaction = "START TRANSACTION READ WRITE"
 
-// maxWithStart bounds the arguments of a statement that goes in one text with startTransaction.
-// One for which the text has no room would be prepared, and that is for single statements; twice
-// so much, for what is escaped, has room in the smallest packet that serves.
+// maxWithStart limits the argument bytes of a statement sent together with startTransaction. The
+// escaped query must fit in minPacket, because a multi-statement query cannot be prepared.
 const maxWithStart = 4 << 20
 
-// begin makes a transaction, which starts in one round trip with its first statement.
+// begin returns a transaction that starts lazily, in the round trip of its first statement.
 func begin(_ context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
 	return &transaction{Conn: conn}, nil
 }
 
-// start makes the text of a statement, with the start of the transaction in front of the first.
-// The driver answers with the rows, or the count, of the statement: the start has none.
+// start prepends startTransaction to the first query, or runs it separately if that query is large.
 func (t *transaction) start(ctx context.Context, query string, args []any) (string, error) {
 	if t.begun {
 		return query, nil

@@ -20,8 +20,7 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// certificate makes a certificate that vouches for itself, and writes it and its key beside the
-// data of a server.
+// certificate writes a self-signed certificate and its key to dir and returns their paths.
 func certificate(t *testing.T, dir, name string) (cert, key string) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -65,7 +64,7 @@ func TestEncryptedConnections(t *testing.T) {
 		return u.String()
 	}
 	for _, good := range []string{
-		with(), // where the server can
+		with(), // the default prefers TLS
 		with("tls", "skip-verify"),
 		with("ca", cert, "server-name", "database.example"),
 		with("tls", "true", "ca", cert, "server-name", "database.example"),
@@ -74,7 +73,7 @@ func TestEncryptedConnections(t *testing.T) {
 	}
 	for bad, want := range map[string]string{
 		with("tls", "false"): "Access denied",
-		with("ca", cert):     "certificate of the database is not accepted", // its name is another one
+		with("ca", cert):     "certificate of the database is not accepted", // host name mismatch
 		with("ca", other, "server-name", "database.example"): "certificate of the database is not accepted",
 		with("tls", "true"): "certificate of the database is not accepted",
 	} {

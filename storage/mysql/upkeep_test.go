@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// retainAll runs Retain until nothing is left for it.
+// retainAll calls Retain until it has no more work.
 func retainAll(t testing.TB, s storage.Store) (deleted int) {
 	t.Helper()
 	for {
@@ -29,8 +29,7 @@ func retainAll(t testing.TB, s storage.Store) (deleted int) {
 	}
 }
 
-// completeSome completes n messages, each with an idempotency key, and makes them two hours
-// old: a queue of these tests keeps them for one.
+// completeSome completes n messages with idempotency keys and backdates them past their retention.
 func (d *database) completeSome(t testing.TB, q storage.Queue, n int) {
 	t.Helper()
 	enqueue(t, d.store, q.ID, n, func(i int, m *storage.NewMessage) {
@@ -46,7 +45,8 @@ func (d *database) completeSome(t testing.TB, q storage.Queue, n int) {
 	d.exec(t, "UPDATE completed SET finish_time = SYSDATE(6) - INTERVAL 2 HOUR")
 }
 
-// beside runs a statement in a transaction of another session, which end rolls back.
+// queryInOpenTx runs a query in a REPEATABLE READ transaction, which keeps its locks and snapshot
+// until end is called.
 func (d *database) beside(t testing.TB, text string, args ...any) (end func()) {
 	t.Helper()
 	conn := d.session(t)
@@ -76,7 +76,8 @@ func drain(ctx context.Context, tx *sql.Tx, text string, args ...any) error {
 	return rows.Err()
 }
 
-// D6, E5: a key that somebody holds keeps its message, and nobody waits; the next time both go.
+// Retention skips a message whose idempotency key is locked and deletes both on a later run (D6,
+// E5).
 func TestD6AHeldKeyKeepsItsMessage(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
@@ -91,7 +92,7 @@ func TestD6AHeldKeyKeepsItsMessage(t *testing.T) {
 	require.Empty(t, d.lines(t, "SELECT id FROM completed"))
 }
 
-// D6: a row that somebody else has locked is passed over, and those after it are not.
+// Retention skips a locked row and continues past it (D6).
 func TestD6AHeldRowIsPassedOver(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
@@ -104,7 +105,7 @@ func TestD6AHeldRowIsPassedOver(t *testing.T) {
 	require.Equal(t, 1, retainAll(t, d.store))
 }
 
-// D6: one server at a time; the other one does nothing and waits for nobody.
+// While one replica runs retention, Retain on another returns without deleting anything (D6).
 func TestD6OneServerAtATime(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "alone")
@@ -115,8 +116,8 @@ func TestD6OneServerAtATime(t *testing.T) {
 	require.Equal(t, 3, retainAll(t, d.store))
 }
 
-// reads runs fn and tells how many pages of the buffer pool were read meanwhile, the least of
-// a few times: the database does things of its own beside.
+// reads returns the buffer pool pages read during fn. It takes the minimum of several runs, because
+// the counter is server-wide.
 func (d *database) reads(t testing.TB, fn func()) int {
 	t.Helper()
 	least := 0
@@ -137,8 +138,8 @@ func (d *database) pagesRead(t testing.TB) int {
 	return n
 }
 
-// D6: what was deleted stays in the indexes for as long as anybody holds an old snapshot. A
-// server that deletes the rows of an hour does not walk over them again and again.
+// An old snapshot keeps deleted rows in the indexes. Retention must not rescan them on every run
+// (D6).
 func TestD6RetentionDoesNotWalkOverWhatItDeleted(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "walk")
@@ -151,7 +152,7 @@ func TestD6RetentionDoesNotWalkOverWhatItDeleted(t *testing.T) {
 		return d.reads(t, func() { require.Zero(t, retainAll(t, s)) })
 	}
 	known := again(d.store)
-	// A server that has just started has to look from the start, once.
+	// A new replica has no cursor and scans from the start.
 	var anew []int
 	for range 3 {
 		s := open(t, d.config)
@@ -159,11 +160,11 @@ func TestD6RetentionDoesNotWalkOverWhatItDeleted(t *testing.T) {
 		require.Zero(t, retainAll(t, s))
 		anew = append(anew, d.pagesRead(t)-before)
 	}
-	t.Logf("pages read: %d where it was known where to start, %v where not", known, anew)
+	t.Logf("pages read: %d with a cursor, %v without", known, anew)
 	require.Less(t, 3*known, min(anew[0], anew[1], anew[2]))
 }
 
-// C18: a row that somebody holds is left, at once, and taken the next time.
+// The sweep skips a locked row and handles it on the next run (C18).
 func TestC18SweepLeavesAHeldRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
@@ -186,8 +187,7 @@ func TestC18SweepLeavesAHeldRow(t *testing.T) {
 	require.Empty(t, d.lines(t, "SELECT id FROM message"))
 }
 
-// C18, S7: of a sweep that races renewals and completions exactly one wins, and no message is
-// lost or doubled.
+// When the sweep races with renewals and completions, each message ends exactly once (C18, S7).
 func TestC18SweepRacesTheHolder(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "race")
@@ -239,7 +239,7 @@ func TestC18SweepRacesTheHolder(t *testing.T) {
 	require.Len(t, d.lines(t, "SELECT id FROM dead WHERE dead_reason = 3 AND action = 0"), swept)
 }
 
-// L3: a server that was killed while it counted is replaced within seconds, and not before.
+// Another replica takes over counting exactly when a dead replica's lease on the job expires (L3).
 func TestL3AKilledCounterIsReplaced(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -254,7 +254,7 @@ func TestL3AKilledCounterIsReplaced(t *testing.T) {
 		return res.Counted
 	}
 	d.setClock(t, now.Add(6*time.Second-time.Microsecond))
-	require.Zero(t, count(), "somebody else counts")
+	require.Zero(t, count(), "another replica still holds the job")
 	d.setClock(t, now.Add(6*time.Second))
 	require.Equal(t, 1, count())
 	st, err := d.store.StoredStats(t.Context(), q.ID)
@@ -262,8 +262,7 @@ func TestL3AKilledCounterIsReplaced(t *testing.T) {
 	require.EqualValues(t, 3, st.Ready)
 }
 
-// L3: counts of many queues with many rows, some of which end in the middle of a statement, are
-// those that the rows say.
+// Counts are exact even if queues span page boundaries (L3).
 func TestL3CountsAcrossThePagesOfThePass(t *testing.T) {
 	d := newDatabase(t, false)
 	want := make(map[int32]storage.QueueStats)
@@ -287,8 +286,7 @@ func TestL3CountsAcrossThePagesOfThePass(t *testing.T) {
 	}
 }
 
-// L1, L2: a snapshot that somebody holds keeps every old version of every row. A claim of a
-// queue with limits does not read more of them the more there are.
+// Row versions kept by an old snapshot must not make claims on a limited queue slower (L1, L2).
 func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
 	const rounds = 300
 	d := newDatabase(t, false)
@@ -313,7 +311,7 @@ func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
 	}
 	after := cost()
 	slots := d.lines(t, "SELECT slot FROM claim_slot")
-	t.Logf("%d slots; the look at them reads %d pages, %d after %d claims under a held snapshot", len(slots), before, after, rounds)
+	t.Logf("%d slots; reading them takes %d pages, and %d after %d claims under an old snapshot", len(slots), before, after, rounds)
 	require.LessOrEqual(t, len(slots), 10)
 	require.LessOrEqual(t, after, before+100)
 }

@@ -18,15 +18,15 @@ import (
 // target is a parsed URL.
 type target struct {
 	config *driversql.Config
-	// oneWriter: the URL promises that every server writes to the same node of a cluster.
+	// oneWriter is set if the URL confirms that all replicas use the same cluster node.
 	oneWriter bool
 }
 
 // errURL omits the URL and the parser's error, which could contain a password.
-var errURL = errors.New("mysql: the URL cannot be parsed (want mysql://user:password@host:port/database, " +
+var errURL = errors.New("mysql: invalid URL: want mysql://user:password@host:port/database; " +
 	"special characters in the user name and password must be percent-encoded (%25 is %, %40 is @, %2F is /, %23 is #, %20 is a space)")
 
-// parameters are those that a URL may have.
+// parameters lists the supported URL parameters.
 var parameters = []string{"tls", "ca", "cert", "key", "server-name", "socket", "cluster"}
 
 // CheckURL validates a URL without connecting. The error never contains credentials.
@@ -46,32 +46,32 @@ func parseURL(raw string) (target, error) {
 	}
 	for name, values := range q {
 		if !slices.Contains(parameters, name) {
-			return target{}, fmt.Errorf("mysql: parameter %q of the URL is not known; there are %s", name, strings.Join(parameters, ", "))
+			return target{}, fmt.Errorf("mysql: unknown URL parameter %q; supported parameters are %s", name, strings.Join(parameters, ", "))
 		}
 		if len(values) > 1 {
-			return target{}, fmt.Errorf("mysql: parameter %q stands twice in the URL", name)
+			return target{}, fmt.Errorf("mysql: URL parameter %q is set more than once", name)
 		}
 	}
 	c := driversql.NewConfig()
 	c.User = u.User.Username()
 	c.Passwd, _ = u.User.Password()
 	if c.User == "" {
-		return target{}, errors.New("mysql: the URL names no user (want mysql://user:password@host:port/database)")
+		return target{}, errors.New("mysql: the URL has no user; want mysql://user:password@host:port/database")
 	}
 	c.DBName = strings.TrimPrefix(u.Path, "/")
 	switch {
 	case c.DBName == "":
-		return target{}, errors.New("mysql: the URL names no database (want mysql://user:password@host:port/database)")
+		return target{}, errors.New("mysql: the URL has no database; want mysql://user:password@host:port/database")
 	case strings.ContainsAny(c.DBName, "/`\x00") || len(c.DBName) > 64:
-		return target{}, errors.New("mysql: the URL names no database that can be: want a name of up to 64 bytes without / and `")
+		return target{}, errors.New("mysql: invalid database name in the URL; want at most 64 bytes, without / or `")
 	}
 	switch socket := q.Get("socket"); {
 	case socket != "" && u.Host != "":
-		return target{}, errors.New("mysql: the URL has a host and a socket: want one of the two")
+		return target{}, errors.New("mysql: the URL has both a host and a socket; remove one")
 	case socket != "":
 		c.Net, c.Addr = "unix", socket
 	case u.Hostname() == "":
-		return target{}, errors.New("mysql: the URL names no host; for a socket write mysql://user:password@/database?socket=/path")
+		return target{}, errors.New("mysql: the URL has no host; for a socket, use mysql://user:password@/database?socket=/path")
 	default:
 		port := u.Port()
 		if port == "" {
@@ -91,18 +91,18 @@ func parseURL(raw string) (target, error) {
 	case "one-writer":
 		t.oneWriter = true
 	default:
-		return target{}, errors.New("mysql: parameter cluster of the URL: want one-writer")
+		return target{}, errors.New("mysql: URL parameter cluster must be one-writer")
 	}
 	c.Timeout = connectTimeout
 	c.ParseTime = true
-	c.ClientFoundRows = true // D10: a row that was found counts, changed or not
+	c.ClientFoundRows = true // count matched rows, not changed rows (D10)
 	c.InterpolateParams = true
-	c.MultiStatements = true          // several statements of a transaction in one round trip
-	c.Logger = &driversql.NopLogger{} // what it would say comes back as an error too
+	c.MultiStatements = true          // saves round trips within a transaction
+	c.Logger = &driversql.NopLogger{} // the driver also returns the errors it logs
 	return t, nil
 }
 
-// encrypt sets TLS up. Without a word the connection is encrypted where the database can.
+// configureTLS applies the URL's TLS parameters. The default uses TLS if the server supports it.
 func encrypt(c *driversql.Config, q url.Values, host string) error {
 	mode := q.Get("tls")
 	ca, cert, key := q.Get("ca"), q.Get("cert"), q.Get("key")
@@ -114,10 +114,10 @@ func encrypt(c *driversql.Config, q url.Values, host string) error {
 		own.ServerName = name
 	}
 	if mode != "true" && (ca != "" || q.Get("server-name") != "") {
-		return errors.New("mysql: ca and server-name of the URL want tls=true, or no tls: with another one no certificate is checked")
+		return errors.New("mysql: URL parameters ca and server-name require tls=true; other modes do not verify the certificate")
 	}
 	if mode == "false" && (cert != "" || key != "") {
-		return errors.New("mysql: cert and key of the URL want TLS: leave tls=false out")
+		return errors.New("mysql: URL parameters cert and key require TLS; remove tls=false")
 	}
 	switch mode {
 	case "true":
@@ -125,32 +125,32 @@ func encrypt(c *driversql.Config, q url.Values, host string) error {
 			return errors.New("mysql: tls=true over a socket needs server-name in the URL")
 		}
 	case "skip-verify":
-		own.InsecureSkipVerify = true // the URL asks for it
+		own.InsecureSkipVerify = true // explicitly requested
 	case "", "preferred":
-		own.InsecureSkipVerify = true // better than the plain text that would be the other choice
+		own.InsecureSkipVerify = true // the alternative is plaintext
 		c.AllowFallbackToPlaintext = true
 	case "false":
 		return nil
 	default:
-		return errors.New("mysql: parameter tls of the URL: want true, skip-verify, preferred or false")
+		return errors.New("mysql: URL parameter tls must be true, skip-verify, preferred or false")
 	}
 	if ca != "" {
 		pem, err := os.ReadFile(ca)
 		if err != nil {
-			return fmt.Errorf("mysql: parameter ca of the URL: %w", err)
+			return fmt.Errorf("mysql: URL parameter ca: %w", err)
 		}
 		own.RootCAs = x509.NewCertPool()
 		if !own.RootCAs.AppendCertsFromPEM(pem) {
-			return errors.New("mysql: parameter ca of the URL: the file holds no certificate in PEM form")
+			return errors.New("mysql: URL parameter ca: the file contains no PEM certificate")
 		}
 	}
 	if (cert == "") != (key == "") {
-		return errors.New("mysql: the URL has one of cert and key: want both")
+		return errors.New("mysql: URL parameters cert and key must be set together")
 	}
 	if cert != "" {
 		pair, err := tls.LoadX509KeyPair(cert, key)
 		if err != nil {
-			return fmt.Errorf("mysql: parameters cert and key of the URL: %w", err)
+			return fmt.Errorf("mysql: URL parameters cert and key: %w", err)
 		}
 		own.Certificates = []tls.Certificate{pair}
 	}

@@ -7,19 +7,17 @@ import (
 	"time"
 )
 
-// values makes the values that the driver takes. It writes them into the text of the
-// statement, so that a statement is one round trip and nothing is prepared. Each null has a
-// type, as SQL Server wants it.
+// values implements sqlengine.Values.
 type values struct{}
 
-// latest is the end of time: DATETIME knows nothing after it.
+// latest is the maximum DATETIME.
 var latest = time.Date(9999, 12, 31, 23, 59, 59, 999999000, time.UTC)
 
-// earliest is where DATETIME begins.
+// earliest is the minimum DATETIME.
 var earliest = time.Date(1000, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// Time implements sqlengine.Values. What is finer than the column is cut off, since the
-// database would round it, perhaps up.
+// Time implements sqlengine.Values. It truncates to microseconds, because the database could round
+// up.
 func (values) Time(t time.Time) any {
 	switch {
 	case t.IsZero():
@@ -57,7 +55,8 @@ func (v values) Name(s string) any { return v.Text(s) }
 // NameText implements sqlengine.Values.
 func (values) NameText(s string) string { return s }
 
-// List implements sqlengine.Values. It is text, since the database reads no JSON from bytes.
+// List implements sqlengine.Values. It returns a string, because the server rejects binary JSON
+// input.
 func (values) List(json []byte) any {
 	if json == nil {
 		return sql.NullString{}
@@ -65,7 +64,7 @@ func (values) List(json []byte) any {
 	return string(json)
 }
 
-// TokenText implements sqlengine.Values: UNHEX reads it.
+// TokenText implements sqlengine.Values. Statements decode the result with UNHEX.
 func (values) TokenText(t [16]byte) string { return hex.EncodeToString(t[:]) }
 
 // ScanToken implements sqlengine.Values.

@@ -25,7 +25,7 @@ func TestL3AKilledCounterIsReplaced(t *testing.T) {
 		return res.Counted
 	}
 	d.setClock(t, now.Add(6*time.Second-time.Microsecond))
-	require.Zero(t, count(), "somebody else counts")
+	require.Zero(t, count(), "another replica still holds the job")
 	d.setClock(t, now.Add(6*time.Second))
 	require.Equal(t, 1, count())
 	st, err := d.store.StoredStats(t.Context(), q.ID)

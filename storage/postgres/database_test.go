@@ -43,7 +43,7 @@ func (d *database) role(t *testing.T, sql string) string {
 	return u.String()
 }
 
-// story sends messages around once, in every way.
+// smokeTest runs each main store operation on a new queue.
 func story(t *testing.T, s storage.Store, name string) {
 	t.Helper()
 	require.Equal(t, 1, storyBeside(t, s, name))
@@ -96,7 +96,7 @@ func storyBeside(t *testing.T, s storage.Store, name string) int {
 	page, err := s.ListMessages(t.Context(), storage.ListMessagesParams{QueueID: q.ID, Limit: 100})
 	require.NoError(t, err)
 	require.Len(t, page.Messages, 5)
-	// The messages of a key one after the other, then the row of the key goes.
+	// Messages of one key are delivered in order, and the unused key row is then removed.
 	ordered := enqueue(t, s, q.ID, 3, under("order"))
 	for _, it := range ordered[:2] {
 		next := completions(claim(t, s, q.ID, 10, time.Minute))
@@ -193,7 +193,7 @@ func TestPartitionsAreMadeAhead(t *testing.T) {
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.settlement_default"))
 }
 
-// D7: checked at Open and while running.
+// The schema version is checked at Open and while running (D7).
 func TestD7SchemaVersion(t *testing.T) {
 	u := testdb.Postgres(t)
 	_, err := postgres.Open(t.Context(), postgres.Config{URL: u})
@@ -257,7 +257,7 @@ func TestD9UnsafeDurability(t *testing.T) {
 
 func TestErrorsHoldNoSecrets(t *testing.T) {
 	for _, u := range []string{
-		"postgres://queue:hunter2@127.0.0.1:1/none", // nobody listens on port 1
+		"postgres://queue:hunter2@127.0.0.1:1/none", // nothing listens on port 1
 		"postgres://queue:hunter2@127.0.0.1:port/none",
 		"mysql://queue:hunter2@127.0.0.1/none",
 		"postgres://queue:hunter2@127.0.0.1/none?pooler=maybe",
@@ -270,7 +270,7 @@ func TestErrorsHoldNoSecrets(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 }
 
-// through opens a store whose connections go through a proxy.
+// openProxied opens a store that connects through a fault-injecting proxy.
 func through(t *testing.T, d *database) (*postgres.Store, *proxy.Proxy) {
 	t.Helper()
 	u, err := url.Parse(d.url)
@@ -296,8 +296,8 @@ func TestD8LostAnswerIsUnknown(t *testing.T) {
 	require.Equal(t, storage.ItemAlreadySettled, settle(t, s, completions(claimed)...)[0].Status)
 }
 
-// D3, D8: a database that cannot be reached has certainly changed nothing; a read that
-// lost its connection is read again.
+// A read that loses its connection is retried. An unreachable database gives ErrUnavailable, not an
+// unknown outcome (D3, D8).
 func TestD3Unreachable(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)

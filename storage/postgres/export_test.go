@@ -7,8 +7,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// What the tests of this package look at from outside.
-
 // SessionSettings is what a session runs under.
 const SessionSettings = sessionSettings
 

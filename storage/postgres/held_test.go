@@ -170,7 +170,7 @@ func TestC18W7WhatComesBackIntoAnEmptyStretchIsFound(t *testing.T) {
 		require.Zero(t, k.pass(t).Dead)
 	}
 	messages, _ := k.LeftOut()
-	require.Positive(t, messages, "else this test proves nothing")
+	require.Positive(t, messages, "test precondition")
 
 	// found makes passes, each four seconds after the other, until one has ended so many messages.
 	found := func(n int) {

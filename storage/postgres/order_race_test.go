@@ -66,7 +66,7 @@ func (d *database) waiting(t testing.TB, what string) {
 	}, 20*time.Second, 2*time.Millisecond, what)
 }
 
-// background runs f beside the test.
+// background runs f in a goroutine and delivers its result on the returned channel.
 func background[T any](f func() (T, error)) <-chan result[T] {
 	done := make(chan result[T], 1)
 	go func() {
@@ -164,8 +164,8 @@ func TestO2AClaimLooksAgainUnderTheLock(t *testing.T) {
 	require.Equal(t, []storage.Ref{early}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
-// O9: an enqueue that holds the key while its head is settled. The settlement waits for it, and
-// sees what it left.
+// Settling a head waits for an open enqueue on the same key, and promotes the new message if that
+// enqueue commits (O9).
 func TestO9ASettlementBesideAnOpenEnqueue(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
@@ -196,8 +196,7 @@ func TestO9ASettlementBesideAnOpenEnqueue(t *testing.T) {
 	}
 }
 
-// O9: the other way about. The message that is enqueued while the settlement of the head is
-// open becomes the head.
+// A message enqueued during the settlement of its key's head becomes the new head (O9).
 func TestO9AnEnqueueBesideAnOpenSettlement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "open")
@@ -227,8 +226,8 @@ func (s *session) enqueueByHand(t testing.TB, queueID int32, key string) {
 		[]*time.Time{}, []int32{}, []*time.Time{}, []int32{1}, []int32{1}, []bool{}, []*int64{}, []string{})
 }
 
-// The sweep may remove an idle key between the statement of an enqueue that finds it and the
-// one that locks it. Then all is run again, with a new row.
+// If the sweep deletes an idle key after an enqueue has found it but before it is locked, the
+// enqueue retries and recreates the key.
 func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 	for _, idempotency := range []string{"", "once"} {
 		t.Run("idempotency key "+idempotency, func(t *testing.T) {
@@ -253,7 +252,7 @@ func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 			require.Len(t, r.value.Items, 3)
 			now := d.lines(t, "SELECT key_id::text FROM queuebox.ordering_key")
 			require.Len(t, now, 1)
-			require.NotEqual(t, old, now, "else this test proves nothing")
+			require.NotEqual(t, old, now, "test precondition")
 			require.Equal(t, []storage.Ref{r.value.Items[0].Ref, r.value.Items[1].Ref}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 		})
 	}
@@ -267,7 +266,7 @@ func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 	require.NotErrorIs(t, err, storage.ErrQueueNotFound)
 }
 
-// Nobody who waits for the row of a message has the lock of its key meanwhile.
+// A call must not hold an ordering key's lock while it waits for a message row.
 func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
@@ -283,7 +282,7 @@ func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 	})
 	d.waiting(t, "the settlement waits for the row")
 	enqueue(t, d.store, q.ID, 1, under("a"))
-	require.Empty(t, settled, "else this test proves nothing")
+	require.Empty(t, settled, "test precondition")
 	require.NoError(t, tx.Rollback(t.Context()))
 	r := await(t, settled, "the settlement")
 	require.NoError(t, r.err)
@@ -291,8 +290,8 @@ func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 	require.Equal(t, []int32{q.ID}, r.value.Ready)
 }
 
-// Who waited for a row and lost it to the next one who waited goes on waiting: a settlement
-// that is told nothing of its claim would make its worker do the work again.
+// A settlement keeps waiting if a second transaction takes the row lock after the first. Giving up
+// would make the worker repeat its work.
 func TestAWaitForARowGoesOn(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")

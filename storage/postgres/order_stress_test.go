@@ -270,7 +270,7 @@ func TestO9RandomLoad(t *testing.T) {
 			FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id GROUP BY m.key_id, k.blocked_by`), "stuck: key, block, position/place/state")
 	}
 	require.Equal(t, "0", left, "stuck messages")
-	require.Greater(t, settled.Load(), int64(100), "else this test proves nothing")
+	require.Greater(t, settled.Load(), int64(100), "test precondition")
 	d.exec(t, "DELETE FROM queuebox.dead")
 	_, err = d.store.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 1000})
 	require.NoError(t, err)

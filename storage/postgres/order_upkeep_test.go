@@ -135,7 +135,7 @@ func TestSweepKeys(t *testing.T) {
 	settle(t, d.store, completions(head)...)
 	require.Empty(t, sweep().Ready, "still locked")
 	require.NoError(t, tx.Rollback(t.Context()))
-	require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "else this test proves nothing")
+	require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "test precondition")
 	require.Equal(t, []int32{q.ID}, sweep().Ready)
 	require.Equal(t, a[1:], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 

@@ -52,7 +52,7 @@ func open(t testing.TB, c postgres.Config) *postgres.Store {
 	return s
 }
 
-// newDatabase makes a migrated database with a store on it.
+// newDatabase creates a migrated database and opens a store on it.
 func newDatabase(t testing.TB, clock bool) *database {
 	t.Helper()
 	d := &database{url: testdb.Postgres(t)}
@@ -190,7 +190,7 @@ func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
 	ctx := context.WithoutCancel(t.Context())
 	tx, err := conn.Begin(ctx)
 	require.NoError(t, err)
-	// The message is delayed, so that no claim of the test meets it.
+	// Delay the message so that the test cannot claim it.
 	_, err = tx.Exec(ctx, `WITH m AS (
 		INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, priority, max_attempts,
 			payload_bytes, wire_bytes, place, content_type, idempotency_key, payload)

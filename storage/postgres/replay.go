@@ -88,7 +88,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 		// A head that is given back steps behind one that was redriven meanwhile (O7).
 		steps = s.withKeys(ordered, 0, nil, st)
 	}
-	if err := s.write(ctx, "give back", steps...); err != nil {
+	if err := s.write(ctx, "unclaim", steps...); err != nil {
 		return storage.UnclaimResult{}, err
 	}
 	return storage.UnclaimResult{Unclaimed: int(count), Now: now.UTC()}, nil

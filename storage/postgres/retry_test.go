@@ -37,7 +37,7 @@ func (d *database) tries(t *testing.T) int {
 	return n
 }
 
-// D2, D8: what is run again, and what each failure is told as.
+// Each error is retried or not, and mapped to a sentinel, as D2 and D8 require.
 func TestD2D8Failures(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "failures")
@@ -78,7 +78,7 @@ func TestD2D8Failures(t *testing.T) {
 				d.failing(t, "22012", 1000)
 				err := one(key + "w")
 				require.Error(t, err)
-				require.NotErrorIs(t, err, storage.ErrUnavailable, "a defect is no outage")
+				require.NotErrorIs(t, err, storage.ErrUnavailable, "an internal error must not be reported as an outage")
 				require.NotErrorIs(t, err, storage.ErrOutcomeUnknown)
 			})
 		}

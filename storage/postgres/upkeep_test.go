@@ -30,7 +30,7 @@ func sweepAll(t testing.TB, s storage.Store, limit int) (sum storage.SweepResult
 	}
 }
 
-// retainAll runs Retain until nothing is left for it.
+// retainAll calls Retain until it has no more work.
 func retainAll(t testing.TB, s storage.Store) (sum storage.RetainResult) {
 	t.Helper()
 	for {
