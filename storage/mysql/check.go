@@ -13,21 +13,21 @@ import (
 )
 
 // serverInfo holds the version and settings that the database reports.
-type server struct {
+type serverInfo struct {
 	version   string
 	mariadb   bool
 	settings  map[string]string // keyed by lower-case name
 	maxPacket int
 	// sysdateIsNow is set if SYSDATE is an alias of NOW.
-	clockStands bool
+	sysdateIsNow bool
 }
 
 // Minimum versions. MariaDB 10.6 added SKIP LOCKED and JSON_TABLE. MySQL 8.0.16 enforces CHECK
 // constraints, 8.0.17 added utf8mb4_0900_bin, and 8.0.18 lets unprivileged sessions set
 // auto_increment_increment.
 var (
-	floorMariaDB = [3]int{10, 6, 0}
-	floorMySQL   = [3]int{8, 0, 18}
+	minMariaDB = [3]int{10, 6, 0}
+	minMySQL   = [3]int{8, 0, 18}
 )
 
 // minPacket is the smallest supported max_allowed_packet. It is MariaDB's default and easily fits
@@ -41,30 +41,30 @@ const watchedSettings = `SHOW GLOBAL VARIABLES WHERE Variable_name IN (
  'wsrep_on', 'group_replication_single_primary_mode', 'group_replication_group_name')`
 
 // inspectServer calls readServerInfo on a temporary connection.
-func look(ctx context.Context, t target) (server, error) {
+func inspectServer(ctx context.Context, t target) (serverInfo, error) {
 	db, err := t.pool(0)
 	if err != nil {
-		return server{}, err
+		return serverInfo{}, err
 	}
 	defer func() { _ = db.Close() }()
 	conn, err := db.Conn(ctx)
 	if err != nil {
-		return server{}, err
+		return serverInfo{}, err
 	}
 	defer func() { _ = conn.Close() }()
-	return lookAt(ctx, conn)
+	return readServerInfo(ctx, conn)
 }
 
-func lookAt(ctx context.Context, conn *sql.Conn) (server, error) {
-	s := server{settings: map[string]string{}}
+func readServerInfo(ctx context.Context, conn *sql.Conn) (serverInfo, error) {
+	s := serverInfo{settings: map[string]string{}}
 	var before, after time.Time
 	var slept int
 	// The select list is evaluated left to right, so SLEEP separates the two clock readings.
-	err := single(ctx, conn, "SELECT VERSION(), SYSDATE(6), SLEEP(0.002), SYSDATE(6)", nil, &s.version, &before, &slept, &after)
+	err := queryRow(ctx, conn, "SELECT VERSION(), SYSDATE(6), SLEEP(0.002), SYSDATE(6)", nil, &s.version, &before, &slept, &after)
 	if err != nil {
 		return s, err
 	}
-	s.clockStands = !after.After(before)
+	s.sysdateIsNow = !after.After(before)
 	s.mariadb = isMariaDB(s.version)
 	rows, err := conn.QueryContext(ctx, watchedSettings)
 	if err != nil {
@@ -84,10 +84,10 @@ func lookAt(ctx context.Context, conn *sql.Conn) (server, error) {
 
 func isMariaDB(version string) bool { return strings.Contains(strings.ToLower(version), "mariadb") }
 
-func (s *server) readPacket() { s.maxPacket, _ = strconv.Atoi(s.settings["max_allowed_packet"]) }
+func (s *serverInfo) readPacket() { s.maxPacket, _ = strconv.Atoi(s.settings["max_allowed_packet"]) }
 
 // collation returns a collation that compares bytes and does not ignore trailing spaces.
-func (s server) collation() string {
+func (s serverInfo) collation() string {
 	if s.mariadb {
 		return "utf8mb4_nopad_bin"
 	}
@@ -95,12 +95,12 @@ func (s server) collation() string {
 }
 
 // checkVersion rejects versions that are too old.
-func (s server) floor() error {
-	least, name := floorMySQL, "MySQL"
+func (s serverInfo) checkVersion() error {
+	least, name := minMySQL, "MySQL"
 	if s.mariadb {
-		least, name = floorMariaDB, "MariaDB"
+		least, name = minMariaDB, "MariaDB"
 	}
-	have := numbers(s.version)
+	have := parseVersion(s.version)
 	for i := range have {
 		if have[i] != least[i] {
 			if have[i] < least[i] {
@@ -114,7 +114,7 @@ func (s server) floor() error {
 
 // parseVersion returns the major, minor and patch numbers. Older MariaDB versions add the prefix
 // "5.5.5-" for compatibility.
-func numbers(version string) (out [3]int) {
+func parseVersion(version string) (out [3]int) {
 	if rest, ok := strings.CutPrefix(version, "5.5.5-"); ok {
 		version = rest
 	}
@@ -129,7 +129,7 @@ func numbers(version string) (out [3]int) {
 }
 
 // checkResult describes a database that passed checkServer.
-type judgement struct {
+type checkResult struct {
 	// unsafe names the settings that can lose acknowledged writes, if any (D9).
 	unsafe     string
 	durability string
@@ -137,28 +137,28 @@ type judgement struct {
 
 // checkServer rejects versions and settings that would violate the contract. A read-only server
 // returns ErrUnavailable, because a failover may make it writable.
-func judge(s server, t target) (judgement, error) {
-	var j judgement
-	if err := s.floor(); err != nil {
-		return j, err
+func checkServer(s serverInfo, t target) (checkResult, error) {
+	var res checkResult
+	if err := s.checkVersion(); err != nil {
+		return res, err
 	}
-	if s.clockStands {
-		return j, errors.New("the database runs with sysdate-is-now, so an expired lease could be accepted after a lock wait; " +
+	if s.sysdateIsNow {
+		return res, errors.New("the database runs with sysdate-is-now, so an expired lease could be accepted after a lock wait; " +
 			"restart it without that option")
 	}
 	for _, name := range []string{"read_only", "super_read_only", "innodb_read_only"} {
 		if s.on(name) {
-			return j, fmt.Errorf("%w: the database is read-only (%s is %s); connect to the primary", storage.ErrUnavailable, name, s.settings[name])
+			return res, fmt.Errorf("%w: the database is read-only (%s is %s); connect to the primary", storage.ErrUnavailable, name, s.settings[name])
 		}
 	}
 	if s.on("log_bin") && strings.EqualFold(s.settings["binlog_format"], "STATEMENT") {
-		return j, errors.New("binlog_format is STATEMENT, which does not allow writes at READ COMMITTED; set it to ROW or MIXED")
+		return res, errors.New("binlog_format is STATEMENT, which does not allow writes at READ COMMITTED; set it to ROW or MIXED")
 	}
 	if s.maxPacket < minPacket {
-		return j, fmt.Errorf("max_allowed_packet is %d bytes, want at least %d", s.maxPacket, minPacket)
+		return res, fmt.Errorf("max_allowed_packet is %d bytes, want at least %d", s.maxPacket, minPacket)
 	}
-	if err := s.cluster(t); err != nil {
-		return j, err
+	if err := s.checkCluster(t); err != nil {
+		return res, err
 	}
 	var unsafe []string
 	bad := func(name string) { unsafe = append(unsafe, name+" is "+s.settings[name]) }
@@ -177,19 +177,19 @@ func judge(s server, t target) (judgement, error) {
 	case "nosync", "littlesync":
 		bad("innodb_flush_method")
 	}
-	j.unsafe = strings.Join(unsafe, ", ")
-	j.durability = "durable: acknowledged writes survive a database crash or power loss (innodb_flush_log_at_trx_commit " +
+	res.unsafe = strings.Join(unsafe, ", ")
+	res.durability = "durable: acknowledged writes survive a database crash or power loss (innodb_flush_log_at_trx_commit " +
 		s.settings["innodb_flush_log_at_trx_commit"] + ")"
-	if j.unsafe != "" {
-		j.durability = "UNSAFE: an acknowledged write may be lost (" + j.unsafe + ")"
+	if res.unsafe != "" {
+		res.durability = "UNSAFE: an acknowledged write may be lost (" + res.unsafe + ")"
 	}
-	return j, nil
+	return res, nil
 }
 
 // checkCluster rejects multi-writer clusters. Row locks are local to a node, so two replicas could
 // both lock the same ordering key or queue limit. Galera does not report whether it has one writer,
 // so the URL must confirm it.
-func (s server) cluster(t target) error {
+func (s serverInfo) checkCluster(t target) error {
 	if s.on("wsrep_on") && !t.oneWriter {
 		return errors.New("the database is a Galera node, and row locks are not shared between nodes; " +
 			"connect all replicas to the same node and add cluster=one-writer to the URL")
@@ -202,7 +202,7 @@ func (s server) cluster(t target) error {
 }
 
 // on reports whether a setting exists and is enabled.
-func (s server) on(name string) bool {
+func (s serverInfo) on(name string) bool {
 	switch strings.ToUpper(s.settings[name]) {
 	case "", "OFF", "0", "NO":
 		return false

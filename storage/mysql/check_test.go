@@ -25,14 +25,14 @@ func healthy(change ...string) map[string]string {
 
 const anyURL = "mysql://someone@db/q"
 
-func TestVersionFloor(t *testing.T) {
+func TestMinimumVersion(t *testing.T) {
 	for version, good := range map[string]bool{
 		"10.6.0-MariaDB": true, "10.11.19-MariaDB-0+deb12u1": true, "5.5.5-10.6.12-MariaDB": true, "11.8.2-MariaDB-ubu2404": true,
 		"10.5.29-MariaDB": false, "5.5.5-10.3.39-MariaDB": false, "12.0.2-MariaDB": true,
 		"8.0.18": true, "8.0.43-0ubuntu0.24.04.1": true, "8.4.6": true, "9.5.0": true, "8.1.0-cluster": true,
 		"8.0.17": false, "8.0.1-dmr": false, "5.7.44-log": false, "8.0.11-TiDB-v8.5.3": false, "nonsense": false,
 	} {
-		_, _, err := mysql.Judge(version, healthy(), false, anyURL)
+		_, _, err := mysql.CheckServer(version, healthy(), false, anyURL)
 		require.Equal(t, good, err == nil, "%s: %v", version, err)
 		if !good {
 			require.ErrorContains(t, err, "or later")
@@ -51,7 +51,7 @@ func TestD9UnsafeSettingsAreNamed(t *testing.T) {
 		{"innodb_doublewrite", "DETECT_ONLY"},
 		{"innodb_flush_method", "nosync"},
 	} {
-		unsafe, durability, err := mysql.Judge("8.4.6", healthy(c.name, c.value), false, anyURL)
+		unsafe, durability, err := mysql.CheckServer("8.4.6", healthy(c.name, c.value), false, anyURL)
 		require.NoError(t, err)
 		require.Equal(t, c.name+" is "+c.value, unsafe)
 		require.Contains(t, durability, "UNSAFE")
@@ -63,7 +63,7 @@ func TestD9UnsafeSettingsAreNamed(t *testing.T) {
 		healthy("innodb_doublewrite", "DETECT_AND_RECOVER"),
 		healthy("innodb_doublewrite", "fast"),
 	} {
-		unsafe, durability, err := mysql.Judge("10.11.19-MariaDB", settings, false, anyURL)
+		unsafe, durability, err := mysql.CheckServer("10.11.19-MariaDB", settings, false, anyURL)
 		require.NoError(t, err)
 		require.Empty(t, unsafe)
 		require.Contains(t, durability, "durable")
@@ -74,13 +74,13 @@ func TestD9UnsafeSettingsAreNamed(t *testing.T) {
 func TestRefusedSettings(t *testing.T) {
 	primary := map[string]string{"group_replication_group_name": "x", "group_replication_single_primary_mode": "ON"}
 	for _, c := range []struct {
-		why         string
-		settings    map[string]string
-		clockStands bool
-		url         string
-		want        string // empty if the settings are accepted
+		why          string
+		settings     map[string]string
+		sysdateIsNow bool
+		url          string
+		want         string // empty if the settings are accepted
 	}{
-		{why: "frozen SYSDATE", settings: healthy(), clockStands: true, want: "sysdate-is-now"},
+		{why: "frozen SYSDATE", settings: healthy(), sysdateIsNow: true, want: "sysdate-is-now"},
 		{why: "a replica", settings: healthy("read_only", "ON"), want: "read_only is ON"},
 		{why: "a replica of MariaDB 12", settings: healthy("read_only", "NO_LOCK"), want: "read_only is NO_LOCK"},
 		{why: "a replica of MySQL", settings: healthy("super_read_only", "1"), want: "super_read_only is 1"},
@@ -101,7 +101,7 @@ func TestRefusedSettings(t *testing.T) {
 		if url == "" {
 			url = anyURL
 		}
-		_, _, err := mysql.Judge("8.4.6", c.settings, c.clockStands, url)
+		_, _, err := mysql.CheckServer("8.4.6", c.settings, c.sysdateIsNow, url)
 		if c.want == "" {
 			require.NoError(t, err, c.why)
 			continue
@@ -109,7 +109,7 @@ func TestRefusedSettings(t *testing.T) {
 		require.ErrorContains(t, err, c.want, c.why)
 		require.NotErrorIs(t, err, storage.ErrUnsafeDurability, "--allow-unsafe-durability must not override it")
 	}
-	_, _, err := mysql.Judge("8.4.6", healthy("read_only", "ON"), false, anyURL)
+	_, _, err := mysql.CheckServer("8.4.6", healthy("read_only", "ON"), false, anyURL)
 	require.ErrorIs(t, err, storage.ErrUnavailable, "a failover may make the server writable")
 }
 

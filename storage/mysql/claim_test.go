@@ -13,16 +13,16 @@ import (
 
 // rowsRead returns the number of rows and index entries that a statement reads. cursor is the scan
 // start as SQL literals: "urgency, ready time".
-func (d *database) rowsRead(t testing.TB, name string, queueID int, place string) (n int) {
+func (d *database) rowsRead(t testing.TB, name string, queueID int, cursor string) (n int) {
 	t.Helper()
 	text, err := mysql.Statement(name)
 	require.NoError(t, err)
-	urgency, ready, _ := strings.Cut(place, ", ")
+	urgency, ready, _ := strings.Cut(cursor, ", ")
 	text = strings.NewReplacer(
 		":queue_id", fmt.Sprint(queueID), ":urgency", urgency, ":ready_time", ready, ":last_urgency", "9999999999",
 		":limit", "10", ":claim_ids", "'[]'", ":now", "SYSDATE(6)",
 	).Replace(strings.ReplaceAll(text, ":now", fmt.Sprintf("TIMESTAMP'%s'", d.lines(t, "SELECT SYSDATE(6)")[0])))
-	d.inside(t, func(conn *sql.Conn) {
+	d.withConn(t, func(conn *sql.Conn) {
 		defer func() { _, _ = conn.ExecContext(t.Context(), "ROLLBACK") }()
 		for _, text := range []string{"FLUSH STATUS", "START TRANSACTION"} {
 			_, err := conn.ExecContext(t.Context(), text)
@@ -48,11 +48,11 @@ func (d *database) rowsRead(t testing.TB, name string, queueID int, place string
 	return n
 }
 
-const anywhere = "-9999999999, TIMESTAMP'1970-01-01 00:00:00'"
+const fromStart = "-9999999999, TIMESTAMP'1970-01-01 00:00:00'"
 
 // A claim reads little more than the rows it takes. It never scans delayed rows, and only its
 // non-locking poll scans past leased rows.
-func TestC12AClaimReadsWhatItTakes(t *testing.T) {
+func TestC12ClaimReadsFewRows(t *testing.T) {
 	d := newDatabase(t, false)
 	for i := range 4 {
 		queue(t, d.store, fmt.Sprint("queue ", i))
@@ -64,21 +64,21 @@ func TestC12AClaimReadsWhatItTakes(t *testing.T) {
 	d.fill(t, 3, 20, readyShape)
 	for range 2 {
 		const few = 60
-		require.LessOrEqual(t, d.rowsRead(t, "claim_look", 1, anywhere), few)
-		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 1, anywhere), few)
-		require.LessOrEqual(t, d.rowsRead(t, "claim_look", 2, anywhere), few)
-		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 2, anywhere), few)
-		require.LessOrEqual(t, d.rowsRead(t, "claim_due", 2, anywhere), few)
-		require.LessOrEqual(t, d.rowsRead(t, "claim_next", 2, anywhere), few)
+		require.LessOrEqual(t, d.rowsRead(t, "claim_look", 1, fromStart), few)
+		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 1, fromStart), few)
+		require.LessOrEqual(t, d.rowsRead(t, "claim_look", 2, fromStart), few)
+		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 2, fromStart), few)
+		require.LessOrEqual(t, d.rowsRead(t, "claim_due", 2, fromStart), few)
+		require.LessOrEqual(t, d.rowsRead(t, "claim_next", 2, fromStart), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 3, "0, TIMESTAMP'1970-01-01 00:00:00'"), few)
-		require.Greater(t, d.rowsRead(t, "claim_look", 3, anywhere), 5000, "control: the counters must detect a long scan")
+		require.Greater(t, d.rowsRead(t, "claim_look", 3, fromStart), 5000, "control: the counters must detect a long scan")
 		// Repeat with fresh statistics.
 		d.rows(t, "ANALYZE TABLE message")
 	}
 	for name, index := range map[string]string{"claim_lock": "message_ready", "claim_due": "message_delayed", "claim_next": "message_delayed"} {
 		text, err := mysql.Statement(name)
 		require.NoError(t, err)
-		for _, row := range d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+explained(t, text)) {
+		for _, row := range d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+withLiterals(t, text)) {
 			require.Equal(t, index, row["key"], name)
 			require.NotContains(t, row["Extra"], "filesort", "%s: the index must provide the order (C9)", name)
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 // Like SYSDATE, the test clock must advance during a lock wait. Reading it must not block setClock.
-func TestTheTestClockMovesWhileAStatementWaits(t *testing.T) {
+func TestClockAdvancesDuringLockWait(t *testing.T) {
 	d := newDatabase(t, true)
 	at := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
 	d.setClock(t, at)
@@ -29,7 +29,7 @@ func TestTheTestClockMovesWhileAStatementWaits(t *testing.T) {
 		_, err := conn.ExecContext(context.Background(), "UPDATE count_turn SET next_time = test_now() WHERE id IN (1, 2)")
 		done <- err
 	}()
-	require.Eventually(t, func() bool { return d.waiting(t) > 0 }, soon, pollEvery)
+	require.Eventually(t, func() bool { return d.waiting(t) > 0 }, hangTimeout, pollEvery)
 	d.setClock(t, at.Add(time.Hour))
 	end(true)
 	require.NoError(t, <-done)

@@ -14,7 +14,7 @@ import (
 
 // Open and Migrate must time out on a server that never sends a handshake, such as a different
 // database product or a stalled proxy.
-func TestAServerThatSaysNothingIsNotWaitedFor(t *testing.T) {
+func TestHandshakeTimeout(t *testing.T) {
 	t.Parallel()
 	lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -37,8 +37,8 @@ var testClock = []string{
 
 // hangTimeout bounds waits in a failing test. pollEvery is the interval for polling conditions.
 const (
-	soon      = 20 * time.Second
-	pollEvery = 5 * time.Millisecond
+	hangTimeout = 20 * time.Second
+	pollEvery   = 5 * time.Millisecond
 )
 
 // infinity is the lease end of a message with a settlement mark.
@@ -53,11 +53,11 @@ type database struct {
 	store  storage.Store
 	db     *sql.DB // has no default database, so disconnect ignores it
 
-	lookerLock sync.Mutex
-	looker     *sql.Conn
+	connMu sync.Mutex
+	conn   *sql.Conn
 
-	lock sync.Mutex
-	own  []int64 // connection ids that disconnect must not kill
+	mu          sync.Mutex
+	testConnIDs []int64 // connection ids that disconnect must not kill
 }
 
 func open(t testing.TB, c mysql.Config) storage.Store {
@@ -71,15 +71,15 @@ func open(t testing.TB, c mysql.Config) storage.Store {
 // newDatabase creates a migrated database and opens a store on it.
 func newDatabase(t testing.TB, clock bool) *database {
 	t.Helper()
-	d := bare(t)
+	d := emptyDatabase(t)
 	d.clock = clock
 	if clock {
-		d.config.OwnClockExpr = "test_own_now()"
+		d.config.ProcedureClockExpr = "test_client_now()"
 	}
 	_, _, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
 	if clock {
-		for _, text := range slices.Concat(testClock, ownClock) {
+		for _, text := range slices.Concat(testClock, procedureClock) {
 			d.exec(t, text)
 		}
 		d.config.ClockExpr = "test_now()"
@@ -89,7 +89,7 @@ func newDatabase(t testing.TB, clock bool) *database {
 }
 
 // connectServer opens a pool on the URL's server with no default database.
-func server(t testing.TB, raw string) *sql.DB {
+func connectServer(t testing.TB, raw string) *sql.DB {
 	t.Helper()
 	u, err := url.Parse(raw)
 	require.NoError(t, err)
@@ -112,24 +112,24 @@ func (d *database) session(t require.TestingT) *sql.Conn {
 	require.NoError(t, err)
 	var id int64
 	require.NoError(t, conn.QueryRowContext(ctx, "SELECT CONNECTION_ID()").Scan(&id))
-	d.lock.Lock()
-	d.own = append(d.own, id)
-	d.lock.Unlock()
+	d.mu.Lock()
+	d.testConnIDs = append(d.testConnIDs, id)
+	d.mu.Unlock()
 	_, err = conn.ExecContext(ctx, "USE "+d.name)
 	require.NoError(t, err)
 	return conn
 }
 
 // withConn runs fn with exclusive use of the test's shared session.
-func (d *database) inside(_ testing.TB, fn func(conn *sql.Conn)) {
-	d.lookerLock.Lock()
-	defer d.lookerLock.Unlock()
-	fn(d.looker)
+func (d *database) withConn(_ testing.TB, fn func(conn *sql.Conn)) {
+	d.connMu.Lock()
+	defer d.connMu.Unlock()
+	fn(d.conn)
 }
 
 func (d *database) exec(t testing.TB, text string, args ...any) {
 	t.Helper()
-	d.inside(t, func(conn *sql.Conn) {
+	d.withConn(t, func(conn *sql.Conn) {
 		_, err := conn.ExecContext(context.Background(), text, args...)
 		require.NoError(t, err)
 	})
@@ -138,7 +138,7 @@ func (d *database) exec(t testing.TB, text string, args ...any) {
 // rows returns query results as text, with "NULL" for null.
 func (d *database) rows(t testing.TB, text string, args ...any) (out []map[string]string) {
 	t.Helper()
-	d.inside(t, func(conn *sql.Conn) {
+	d.withConn(t, func(conn *sql.Conn) {
 		rows, err := conn.QueryContext(context.Background(), text, args...)
 		require.NoError(t, err)
 		defer func() { _ = rows.Close() }()
@@ -188,7 +188,7 @@ func (d *database) lines(t testing.TB, text string, args ...any) []string {
 func (d *database) setClock(t testing.TB, now time.Time) {
 	t.Helper()
 	d.exec(t, "INSERT INTO test_clock (now) VALUES (?)", now.UTC().Truncate(time.Microsecond))
-	d.exec(t, "UPDATE test_own_clock SET now = ?", now.UTC().Truncate(time.Microsecond))
+	d.exec(t, "UPDATE test_client_clock SET now = ?", now.UTC().Truncate(time.Microsecond))
 }
 
 func (d *database) row(t testing.TB, ref storage.Ref) map[string]string {
@@ -205,7 +205,7 @@ func (d *database) dump(t testing.TB) string {
 	t.Helper()
 	var out []string
 	for _, table := range d.lines(t, `SELECT table_name FROM information_schema.tables WHERE table_schema = ?
-		AND table_name NOT IN ('queuebox_version', 'test_clock', 'test_own_clock')`, d.name) {
+		AND table_name NOT IN ('queuebox_version', 'test_clock', 'test_client_clock')`, d.name) {
 		for _, row := range d.rows(t, "SELECT * FROM "+table) {
 			var b strings.Builder
 			b.WriteString(table)
@@ -261,7 +261,7 @@ func changed(res sql.Result, err error) (int64, error) {
 }
 
 // lockRow locks a message row in another session until the returned function is called.
-func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind) func() {
+func (d *database) lockRow(t testing.TB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
 	end := d.transaction(t, "row to lock not found", func(ctx context.Context, conn *sql.Conn) (n int64, err error) {
 		switch how {
@@ -284,7 +284,7 @@ func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind)
 
 // beginClaim claims a message in a transaction that stays open until the returned function is
 // called.
-func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
+func (d *database) beginClaim(t testing.TB, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 	t.Helper()
 	return d.transaction(t, "row to claim not found", func(ctx context.Context, conn *sql.Conn) (int64, error) {
 		return changed(conn.ExecContext(ctx, `UPDATE message SET state = 1, token = ?, lease_end = ?, lease_us = 1000000, claim_time = ?,
@@ -294,7 +294,7 @@ func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token,
 }
 
 // lockIdempotencyKey inserts a key and its message in an open transaction.
-func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
+func (d *database) lockIdempotencyKey(t testing.TB, queueID int32, key string) func(bool) {
 	t.Helper()
 	return d.transaction(t, "idempotency key not inserted", func(ctx context.Context, conn *sql.Conn) (int64, error) {
 		// Delay the message so that the test cannot claim it.
@@ -313,7 +313,7 @@ func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
 }
 
 // disconnect kills all store connections and waits for them to end.
-func (d *database) sever(t testing.TB) {
+func (d *database) disconnect(t testing.TB) {
 	t.Helper()
 	ctx := context.Background()
 	others := func() (ids []int64) {
@@ -326,9 +326,9 @@ func (d *database) sever(t testing.TB) {
 			ids = append(ids, id)
 		}
 		require.NoError(t, rows.Err())
-		d.lock.Lock()
-		defer d.lock.Unlock()
-		return slices.DeleteFunc(ids, func(id int64) bool { return slices.Contains(d.own, id) })
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return slices.DeleteFunc(ids, func(id int64) bool { return slices.Contains(d.testConnIDs, id) })
 	}
 	killed := others()
 	for _, id := range killed {
@@ -336,7 +336,7 @@ func (d *database) sever(t testing.TB) {
 	}
 	require.Eventually(t, func() bool {
 		return !slices.ContainsFunc(others(), func(id int64) bool { return slices.Contains(killed, id) })
-	}, soon, pollEvery, "killed connections are still open")
+	}, hangTimeout, pollEvery, "killed connections are still open")
 }
 
 // waiting counts this database's sessions that are waiting for a row lock. It parses the InnoDB
@@ -375,21 +375,21 @@ func (d *database) instance(t testing.TB) *storagetest.Instance {
 		OpenReplica: func(t *testing.T) storage.Store { t.Helper(); return open(t, d.config) },
 		Row:         func(t *testing.T, ref storage.Ref) map[string]string { t.Helper(); return d.row(t, ref) },
 		Dump:        func(t *testing.T) string { t.Helper(); return d.dump(t) },
-		Disconnect:  func(t *testing.T) { t.Helper(); d.sever(t) },
+		Disconnect:  func(t *testing.T) { t.Helper(); d.disconnect(t) },
 		Waiting:     func(t *testing.T) bool { t.Helper(); return d.waiting(t) > 0 },
-		ClientTx:    d.ownSessions(t),
+		ClientTx:    d.clientSessions(t),
 	}
 	in.LockRow = func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 		t.Helper()
-		return d.hold(t, ref, how)
+		return d.lockRow(t, ref, how)
 	}
 	in.BeginClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 		t.Helper()
-		return d.holdClaim(t, ref, token, leaseEnd)
+		return d.beginClaim(t, ref, token, leaseEnd)
 	}
 	in.LockIdempotencyKey = func(t *testing.T, queueID int32, key string) func(bool) {
 		t.Helper()
-		return d.holdKey(t, queueID, key)
+		return d.lockIdempotencyKey(t, queueID, key)
 	}
 	in.Leased = func(ctx context.Context, queueID int32) (n int, err error) {
 		err = d.db.QueryRowContext(ctx, `SELECT COUNT(*) FROM `+d.name+`.message WHERE queue_id = ?

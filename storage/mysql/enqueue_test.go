@@ -13,15 +13,15 @@ import (
 
 // Unkeyed messages are inserted in autocommit mode. If the response is lost, the outcome is unknown
 // and a retry could create duplicates (D8). The preceding queue lookup is safe to retry.
-func TestD8TheInsertIsItsOwnTransaction(t *testing.T) {
+func TestD8AutocommitInsertIsNotRetried(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, d.store, "alone")
 	stored := func() string { return d.lines(t, "SELECT COUNT(*) FROM message")[0] }
 	send := func(at proxy.Moment, text string) error {
 		cut := p.CutAt(at, func(st proxy.Statement) bool { return strings.Contains(st.SQL, text) && !st.InTransaction })
 		_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID}, {QueueID: q.ID}}})
-		struck(t, cut)
+		awaitCut(t, cut)
 		return err
 	}
 	require.ErrorIs(t, send(proxy.BeforeRequest, "INSERT INTO message"), storage.ErrOutcomeUnknown)
@@ -34,12 +34,12 @@ func TestD8TheInsertIsItsOwnTransaction(t *testing.T) {
 
 // When the holder of an idempotency key rolls back, InnoDB wakes all waiters at once. One inserts;
 // the others hit a duplicate key or deadlock and retry (E6, E2).
-func TestE6ManyWaitForAKeyWhoseHolderRollsBack(t *testing.T) {
+func TestE6ManyWaitersAfterRollback(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "many")
 	for round := range 5 {
 		key := fmt.Sprint("key ", round)
-		end := d.holdKey(t, q.ID, key)
+		end := d.lockIdempotencyKey(t, q.ID, key)
 		const n = 8
 		items, errs := make(chan storage.Enqueued, n), make(chan error, n)
 		for range n {
@@ -51,7 +51,7 @@ func TestE6ManyWaitForAKeyWhoseHolderRollsBack(t *testing.T) {
 				errs <- err
 			}()
 		}
-		require.Eventually(t, func() bool { return d.waiting(t) > 0 }, soon, pollEvery)
+		require.Eventually(t, func() bool { return d.waiting(t) > 0 }, hangTimeout, pollEvery)
 		end(false)
 		for range n {
 			require.NoError(t, <-errs)

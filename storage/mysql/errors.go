@@ -76,7 +76,7 @@ const (
 )
 
 // errorNumber returns the server error number of err, or 0 if it has none.
-func number(err error) int {
+func errorNumber(err error) int {
 	if e, ok := errors.AsType[*driversql.MySQLError](err); ok {
 		return int(e.Number)
 	}
@@ -84,13 +84,13 @@ func number(err error) int {
 }
 
 // classifier implements sqlengine.Errors.
-type meaning struct{}
+type classifier struct{}
 
 // RolledBack reports whether err proves that the transaction did not commit: a conflict, a lock
 // timeout, a read-only or full server, or an unsent COMMIT. Any other error could have occurred
 // after the commit (D8).
-func (meaning) RolledBack(err error) bool {
-	switch number(err) {
+func (classifier) RolledBack(err error) bool {
+	switch errorNumber(err) {
 	case errDeadlock, errRecordChanged, errLockWaitTimeout, errHookRolledBack, errReadOnlyOption, errReadOnlyMode, errReadOnlyTransaction,
 		errDefinitionChanged, errReprepare, errDiskFull, errTableFull, errLockTableFull:
 		return true
@@ -102,8 +102,8 @@ func (meaning) RolledBack(err error) bool {
 
 // Again implements sqlengine.Errors. MariaDB's snapshot conflict (innodb_snapshot_isolation) is not
 // expected at READ COMMITTED, but is as safe to retry as a deadlock.
-func (meaning) Again(err error) bool {
-	switch number(err) {
+func (classifier) Again(err error) bool {
+	switch errorNumber(err) {
 	case errDeadlock, errRecordChanged, errHookRolledBack, errDefinitionChanged, errReprepare:
 		return true
 	}
@@ -111,8 +111,8 @@ func (meaning) Again(err error) bool {
 }
 
 // Duplicate implements sqlengine.Errors.
-func (meaning) Duplicate(err error) bool {
-	switch number(err) {
+func (classifier) Duplicate(err error) bool {
+	switch errorNumber(err) {
 	case errDuplicateEntry, errDuplicateEntryKey, errDuplicateKey:
 		return true
 	}
@@ -120,14 +120,14 @@ func (meaning) Duplicate(err error) bool {
 }
 
 // LockTimeout implements sqlengine.Errors.
-func (meaning) LockTimeout(err error) bool {
-	n := number(err)
+func (classifier) LockTimeout(err error) bool {
+	n := errorNumber(err)
 	return n == errLockWaitTimeout || n == errLockNowait
 }
 
 // Schema implements sqlengine.Errors.
-func (meaning) Schema(err error) bool {
-	switch number(err) {
+func (classifier) Schema(err error) bool {
+	switch errorNumber(err) {
 	case errNoSuchTable, errUnknownColumn, errUnknownDatabase:
 		return true
 	}
@@ -135,8 +135,8 @@ func (meaning) Schema(err error) bool {
 }
 
 // Broken reports whether the connection was lost.
-func (meaning) Broken(err error) bool {
-	switch number(err) {
+func (classifier) Broken(err error) bool {
+	switch errorNumber(err) {
 	case errServerShutdown, errConnectionKilled, errSessionKilled, errIdleClosed, errAborting, errNewAborting,
 		errNetRead, errNetReadInterrupted, errNetWrite, errNetWriteInterrupted:
 		return true
@@ -148,8 +148,8 @@ func (meaning) Broken(err error) bool {
 }
 
 // Unavailable implements sqlengine.Errors.
-func (m meaning) Unavailable(err error) bool {
-	switch number(err) {
+func (m classifier) Unavailable(err error) bool {
+	switch errorNumber(err) {
 	case errReadOnlyOption, errReadOnlyMode, errReadOnlyTransaction, // usually a failover
 		errDiskFull, errTableFull, errEngine, errOutOfMemory, errOutOfSortMemory, errOutOfResources, errLockTableFull,
 		errTooManyConnections, errUserConnections, errUserLimit, errHostBlocked, errHostNotAllowed,
@@ -163,9 +163,9 @@ func (m meaning) Unavailable(err error) bool {
 }
 
 // Plain implements sqlengine.Errors.
-func (meaning) Plain(err error) error {
+func (classifier) Plain(err error) error {
 	if e, ok := errors.AsType[*driversql.MySQLError](err); ok {
-		return &databaseError{answer: e}
+		return &databaseError{cause: e}
 	}
 	if errors.Is(err, driversql.ErrPktTooLarge) {
 		return fmt.Errorf("%w: the statement exceeds max_allowed_packet; raise that setting or send less data", driversql.ErrPktTooLarge)
@@ -174,12 +174,12 @@ func (meaning) Plain(err error) error {
 }
 
 // databaseError formats a server error with row values, users and hosts redacted.
-type databaseError struct{ answer *driversql.MySQLError }
+type databaseError struct{ cause *driversql.MySQLError }
 
-func (e *databaseError) Unwrap() error { return e.answer }
+func (e *databaseError) Unwrap() error { return e.cause }
 
 func (e *databaseError) Error() string {
-	text := fmt.Sprintf("%s (error %d)", harmless(int(e.answer.Number), e.answer.Message), e.answer.Number)
+	text := fmt.Sprintf("%s (error %d)", redact(int(e.cause.Number), e.cause.Message), e.cause.Number)
 	if advice := e.Advice(); advice != "" {
 		text += "; " + advice
 	}
@@ -188,7 +188,7 @@ func (e *databaseError) Error() string {
 
 // Advice returns the remedy that Error includes in its message, or "" if there is none.
 func (e *databaseError) Advice() string {
-	switch int(e.answer.Number) {
+	switch int(e.cause.Number) {
 	case errDatabaseDenied:
 		return `check the database name in the URL, and grant the missing privileges: see "Privileges" in docs/reference/mysql.md`
 	case errTableDenied, errColumnDenied, errRoutineDenied, errNeedPrivilege:
@@ -210,7 +210,7 @@ func (e *databaseError) Advice() string {
 // quoted is greedy because server messages do not escape quotes inside values.
 var quoted = regexp.MustCompile(`(?s)'.*'`)
 
-func harmless(number int, message string) string {
+func redact(number int, message string) string {
 	switch number {
 	case errNoSuchTable, errUnknownColumn:
 		return message // quotes only table and column names
@@ -242,16 +242,16 @@ func connectCause(err error) error {
 }
 
 // wrapError wraps an error from Open or Migrate in the matching storage sentinel.
-func explain(what string, err error) error {
-	m := meaning{}
+func wrapError(what string, err error) error {
+	m := classifier{}
 	switch {
 	case errors.Is(err, storage.ErrSchema), errors.Is(err, storage.ErrUnavailable), errors.Is(err, storage.ErrUnsafeDurability):
 		return fmt.Errorf("mysql: %s: %w", what, err)
-	case number(err) == errUnknownDatabase:
+	case errorNumber(err) == errUnknownDatabase:
 		return fmt.Errorf("mysql: %s: %w: the database in the URL does not exist", what, storage.ErrNoSchema)
 	case m.Schema(err):
 		return fmt.Errorf("mysql: %s: %w: %w", what, storage.ErrSchema, m.Plain(err))
-	case number(err) == 0, m.LockTimeout(err), m.Again(err), m.Unavailable(err):
+	case errorNumber(err) == 0, m.LockTimeout(err), m.Again(err), m.Unavailable(err):
 		return fmt.Errorf("mysql: %s: %w: %w", what, storage.ErrUnavailable, m.Plain(err))
 	}
 	return fmt.Errorf("mysql: %s: %w", what, m.Plain(err))

@@ -16,19 +16,19 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-func answer(number uint16, message string) error {
+func dbError(number uint16, message string) error {
 	return fmt.Errorf("statement: %w", &driversql.MySQLError{Number: number, Message: message})
 }
 
 // Only the listed errors prove a rollback. Any other response to COMMIT leaves the outcome unknown.
-func TestD8WhatProvesARollback(t *testing.T) {
+func TestD8RollbackErrors(t *testing.T) {
 	proofs := []uint16{1020, 1021, 1114, 1205, 1206, 1213, 1290, 1412, 1615, 1792, 1836, 3101}
 	for n := range uint16(5000) {
 		want := false
 		for _, p := range proofs {
 			want = want || n == p
 		}
-		require.Equal(t, want, mysql.Errors.RolledBack(answer(n, "x")), "%d", n)
+		require.Equal(t, want, mysql.Errors.RolledBack(dbError(n, "x")), "%d", n)
 	}
 	require.True(t, mysql.Errors.RolledBack(driver.ErrBadConn), "nothing was sent")
 	for _, err := range []error{
@@ -38,7 +38,7 @@ func TestD8WhatProvesARollback(t *testing.T) {
 	}
 }
 
-func TestMeaningOfErrors(t *testing.T) {
+func TestErrorClassification(t *testing.T) {
 	is := map[string]func(error) bool{
 		"again": mysql.Errors.Again, "duplicate": mysql.Errors.Duplicate, "locked": mysql.Errors.LockTimeout,
 		"schema": mysql.Errors.Schema, "broken": mysql.Errors.Broken, "unavailable": mysql.Errors.Unavailable,
@@ -52,8 +52,8 @@ func TestMeaningOfErrors(t *testing.T) {
 		1053: {"broken", "unavailable"}, 1927: {"broken", "unavailable"}, 3169: {"broken", "unavailable"}, 4031: {"broken", "unavailable"},
 		1064: {}, 1142: {}, 1366: {}, 1406: {}, 1690: {}, 4025: {},
 	} {
-		for name, ask := range is {
-			require.Equal(t, slices.Contains(want, name), ask(answer(n, "x")), "%d is %s", n, name)
+		for name, classify := range is {
+			require.Equal(t, slices.Contains(want, name), classify(dbError(n, "x")), "%d is %s", n, name)
 		}
 	}
 	for _, err := range []error{driver.ErrBadConn, driversql.ErrInvalidConn} {
@@ -63,7 +63,7 @@ func TestMeaningOfErrors(t *testing.T) {
 }
 
 // An unencoded password must be reported as an encoding error, not as a missing database.
-func TestPasswordThatIsNotEncoded(t *testing.T) {
+func TestUnencodedPassword(t *testing.T) {
 	for _, password := range []string{"se#cret", "se@cr#et/x", "se/cret", "se?cret", "se cret", "se%cret"} {
 		err := mysql.CheckURL("mysql://u:" + password + "@db/q")
 		require.ErrorContains(t, err, "percent-encoded")
@@ -73,7 +73,7 @@ func TestPasswordThatIsNotEncoded(t *testing.T) {
 }
 
 // Certificate options are rejected if the TLS mode would ignore them.
-func TestCertificateThatNobodyWouldCheck(t *testing.T) {
+func TestRejectsIgnoredCertificateOptions(t *testing.T) {
 	for _, query := range []string{"tls=preferred&ca=/x", "tls=skip-verify&server-name=db", "tls=false&ca=/x"} {
 		require.ErrorContains(t, mysql.CheckURL("mysql://u@db/q?"+query), "require tls=true", query)
 	}
@@ -82,17 +82,17 @@ func TestCertificateThatNobodyWouldCheck(t *testing.T) {
 }
 
 // Errors must not expose row values, users or hosts.
-func TestPlainErrorsHoldNoSecrets(t *testing.T) {
+func TestErrorRedaction(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want string
 	}{
-		{answer(1062, "Duplicate entry 'it's secret' for key 'queue_name'"), "Duplicate entry '…' (error 1062)"},
-		{answer(1045, "Access denied for user 'secret'@'secret.example' (using password: YES)"), "Access denied for user '…' (using password: YES) (error 1045); check the user and password in the URL, and the account's host and TLS requirements"},
-		{answer(1142, "INSERT command denied to user 'secret'@'secret' for table `q`.`message`"), "INSERT command denied to user '…' for table `q`.`message` (error 1142); grant the missing privileges: see \"Privileges\" in docs/reference/mysql.md"},
-		{answer(1366, "Incorrect string value: '\\xFFsecret\nsecret' for column"), "Incorrect string value: '…' for column (error 1366)"},
-		{answer(1064, "You have an error near 'FORM message WHERE name = 'secret' AND' at line 1"), "You have an error near 'FORM message WHERE name = … (error 1064)"},
-		{answer(1146, "Table 'q.message' doesn't exist"), "Table 'q.message' doesn't exist (error 1146)"},
+		{dbError(1062, "Duplicate entry 'it's secret' for key 'queue_name'"), "Duplicate entry '…' (error 1062)"},
+		{dbError(1045, "Access denied for user 'secret'@'secret.example' (using password: YES)"), "Access denied for user '…' (using password: YES) (error 1045); check the user and password in the URL, and the account's host and TLS requirements"},
+		{dbError(1142, "INSERT command denied to user 'secret'@'secret' for table `q`.`message`"), "INSERT command denied to user '…' for table `q`.`message` (error 1142); grant the missing privileges: see \"Privileges\" in docs/reference/mysql.md"},
+		{dbError(1366, "Incorrect string value: '\\xFFsecret\nsecret' for column"), "Incorrect string value: '…' for column (error 1366)"},
+		{dbError(1064, "You have an error near 'FORM message WHERE name = 'secret' AND' at line 1"), "You have an error near 'FORM message WHERE name = … (error 1064)"},
+		{dbError(1146, "Table 'q.message' doesn't exist"), "Table 'q.message' doesn't exist (error 1146)"},
 		{&net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "secret.example", IsNotFound: true}}, "connection not made: no such host"},
 		{fmt.Errorf("secret: %w", &tls.CertificateVerificationError{Err: errors.New("secret")}), "connection not made: the certificate of the database is not accepted; check the URL's host, ca and server-name: see docs/reference/mysql.md"},
 		{driversql.ErrNoTLS, "cannot connect: the database does not support TLS; enable TLS on the database or remove tls from the URL"},
@@ -103,6 +103,6 @@ func TestPlainErrorsHoldNoSecrets(t *testing.T) {
 		require.Equal(t, c.want, got)
 		require.NotContains(t, got, "secret")
 	}
-	err := mysql.Errors.Plain(answer(1213, "Deadlock found when trying to get lock; try restarting transaction"))
+	err := mysql.Errors.Plain(dbError(1213, "Deadlock found when trying to get lock; try restarting transaction"))
 	require.True(t, mysql.Errors.Again(err), "redaction must preserve the error number")
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // Errors exposes the error classifier.
-var Errors sqlengine.Errors = meaning{}
+var Errors sqlengine.Errors = classifier{}
 
 // Statement returns the rendered text of the named statement.
 func Statement(name string) (text string, err error) {
@@ -32,15 +32,15 @@ func Statements() ([]string, error) {
 }
 
 // CheckServer runs Open's checks on the given version and settings.
-func Judge(version string, settings map[string]string, clockStands bool, url string) (unsafe, durability string, err error) {
+func CheckServer(version string, settings map[string]string, sysdateIsNow bool, url string) (unsafe, durability string, err error) {
 	t, err := parseURL(url)
 	if err != nil {
 		return "", "", err
 	}
-	s := server{version: version, mariadb: isMariaDB(version), settings: settings, clockStands: clockStands}
+	s := serverInfo{version: version, mariadb: isMariaDB(version), settings: settings, sysdateIsNow: sysdateIsNow}
 	s.readPacket()
-	j, err := judge(s, t)
-	return j.unsafe, j.durability, err
+	res, err := checkServer(s, t)
+	return res.unsafe, res.durability, err
 }
 
 // Pool returns a connection pool configured like the store's.

@@ -17,7 +17,7 @@ var joined = regexp.MustCompile(`(?i)\b(?:STRAIGHT_JOIN|JOIN)\s+([a-z_]+)\s+(?:A
 // Locking statements must force an index on every large table they join. When a table is nearly
 // empty the optimizer prefers a scan, which locks or waits for unrelated rows. EXPLAIN cannot rule
 // this out, because statistics keep changing.
-func TestC12WhatLocksNamesItsIndexes(t *testing.T) {
+func TestC12LockingStatementsForceIndexes(t *testing.T) {
 	names, err := mysql.Statements()
 	require.NoError(t, err)
 	seen := 0

@@ -11,7 +11,7 @@ import (
 
 // A batched call honors a LockWait shorter than InnoDB's whole-second timeout and reports which
 // items need the locked ordering key (E6).
-func TestE6AJoinedCallWaitsForNoHeldOrderingKey(t *testing.T) {
+func TestE6BatchSkipsLockedOrderingKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
 	message := func(key string) storage.NewMessage {

@@ -14,7 +14,7 @@ import (
 
 // While four settlements fill the slow lane, a fifth whose row is locked only briefly (as by a
 // concurrent claim) must succeed without waiting for a slot.
-func TestS13AMomentIsNoWaitForAPlace(t *testing.T) {
+func TestS13BriefLockBypassesFullSlowLane(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	settling := func(c storage.Claimed) <-chan result[storage.SettleResult] {
@@ -29,14 +29,14 @@ func TestS13AMomentIsNoWaitForAPlace(t *testing.T) {
 		var releases []func()
 		var waiting []<-chan result[storage.SettleResult]
 		for _, c := range claimed[:4] {
-			releases = append(releases, d.hold(t, c.Message.Ref, storagetest.LockOnly))
+			releases = append(releases, d.lockRow(t, c.Message.Ref, storagetest.LockOnly))
 			waiting = append(waiting, settling(c))
 		}
-		d.waits(t, 4, "the slow lane is full")
-		release := d.hold(t, claimed[4].Message.Ref, storagetest.LockOnly)
+		d.awaitWaiters(t, 4, "the slow lane is full")
+		release := d.lockRow(t, claimed[4].Message.Ref, storagetest.LockOnly)
 		before := rolledBack()
 		fifth := settling(claimed[4])
-		require.Eventually(t, func() bool { return rolledBack() != before }, soon, pollEvery, "the first attempt must hit the lock")
+		require.Eventually(t, func() bool { return rolledBack() != before }, hangTimeout, pollEvery, "the first attempt must hit the lock")
 		release()
 		r := await(t, fifth, "settlement of the unlocked row")
 		require.NoError(t, r.err)

@@ -44,7 +44,7 @@ func enqueue(t testing.TB, s storage.Store, queueID int32, n int, change ...func
 }
 
 // withKey sets a message's ordering key.
-func under(key string) func(int, *storage.NewMessage) {
+func withKey(key string) func(int, *storage.NewMessage) {
 	return func(_ int, m *storage.NewMessage) { m.OrderingKey = key }
 }
 
@@ -75,7 +75,7 @@ func completions(claimed []storage.Claimed) []storage.Settlement {
 }
 
 // smokeTest runs each main store operation on a new queue.
-func story(t *testing.T, s storage.Store, name string) {
+func smokeTest(t *testing.T, s storage.Store, name string) {
 	t.Helper()
 	q := queue(t, s, name)
 	_, err := s.SetPaused(t.Context(), name, false)
@@ -121,7 +121,7 @@ func story(t *testing.T, s storage.Store, name string) {
 	require.NoError(t, err)
 	require.Len(t, page.Messages, 5)
 	// Messages of one key are delivered in order, and the unused key row is then removed.
-	ordered := enqueue(t, s, q.ID, 3, under("order"))
+	ordered := enqueue(t, s, q.ID, 3, withKey("order"))
 	for _, it := range ordered[:2] {
 		next := completions(claim(t, s, q.ID, 10, time.Minute))
 		next = slices.DeleteFunc(next, func(st storage.Settlement) bool { return st.Ref.Position&1 == 0 })
@@ -143,7 +143,7 @@ func story(t *testing.T, s storage.Store, name string) {
 
 // claimConcurrently drains a queue from several goroutines. The claims would conflict at any
 // isolation level above READ COMMITTED.
-func shared(t *testing.T, s storage.Store, name string) {
+func claimConcurrently(t *testing.T, s storage.Store, name string) {
 	t.Helper()
 	q := queue(t, s, name)
 	enqueue(t, s, q.ID, 200)

@@ -35,8 +35,8 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	if from, to, err = migrate(ctx, t, c.ownClock()); err != nil {
-		return 0, 0, explain("migrate", err)
+	if from, to, err = migrate(ctx, t, c.procedureClock()); err != nil {
+		return 0, 0, wrapError("migrate", err)
 	}
 	return from, to, nil
 }
@@ -62,28 +62,28 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 	if err := refuseForeign(ctx, lock); err != nil {
 		return 0, 0, err
 	}
-	if err := countFromZero(ctx, lock); err != nil {
+	if err := repairVersionTable(ctx, lock); err != nil {
 		return 0, 0, err
 	}
-	found, err := lookAt(ctx, lock)
+	found, err := readServerInfo(ctx, lock)
 	if err != nil {
 		return 0, 0, err
 	}
-	if err := found.floor(); err != nil {
+	if err := found.checkVersion(); err != nil {
 		return 0, 0, err
 	}
 	files, err := fs.Sub(migrationFiles, "migrations")
 	if err != nil {
 		return 0, 0, err
 	}
-	p, err := goose.NewProvider(goose.DialectMySQL, db, layout{files, found.collation(), clock},
+	p, err := goose.NewProvider(goose.DialectMySQL, db, migrationFS{files, found.collation(), clock},
 		goose.WithTableName(versionTable), goose.WithLogger(goose.NopLogger()), goose.WithDisableGlobalRegistry(true))
 	if err != nil {
 		return 0, 0, err
 	}
 	if from, err = p.GetDBVersion(ctx); err != nil {
 		// If goose cannot insert version 0, it reports only an empty table. Find the real cause.
-		if cause := countFromZero(ctx, lock); cause != nil {
+		if cause := repairVersionTable(ctx, lock); cause != nil {
 			err = cause
 		}
 		return 0, 0, fmt.Errorf("read version: %w", err)
@@ -109,7 +109,7 @@ func createDatabase(ctx context.Context, t target) error {
 	}
 	defer func() { _ = db.Close() }()
 	err = db.PingContext(ctx)
-	if number(err) != errUnknownDatabase {
+	if errorNumber(err) != errUnknownDatabase {
 		return err
 	}
 	without := t
@@ -137,7 +137,7 @@ func lockMigration(ctx context.Context, conn *sql.Conn, database string) error {
 	}
 	for {
 		var got sql.NullInt64
-		if err := single(ctx, conn, "SELECT GET_LOCK(?, 2)", []any{name}, &got); err != nil {
+		if err := queryRow(ctx, conn, "SELECT GET_LOCK(?, 2)", []any{name}, &got); err != nil {
 			return fmt.Errorf("wait for another migration: %w", err)
 		}
 		if got.Int64 == 1 {
@@ -149,7 +149,7 @@ func lockMigration(ctx context.Context, conn *sql.Conn, database string) error {
 // refuseForeign rejects a database that contains another program's tables.
 func refuseForeign(ctx context.Context, conn *sql.Conn) error {
 	var tables, ours int
-	err := single(ctx, conn, `SELECT COUNT(*), COALESCE(SUM(table_name = '`+versionTable+`'), 0)
+	err := queryRow(ctx, conn, `SELECT COUNT(*), COALESCE(SUM(table_name = '`+versionTable+`'), 0)
 		FROM information_schema.tables WHERE table_schema = DATABASE()`, nil, &tables, &ours)
 	if err != nil {
 		return err
@@ -166,10 +166,10 @@ func refuseForeign(ctx context.Context, conn *sql.Conn) error {
 // repairVersionTable inserts version 0 if the version table is empty. A migration killed just after
 // creating the table leaves it in that state, which goose rejects. The caller must hold the
 // migration lock.
-func countFromZero(ctx context.Context, conn *sql.Conn) error {
+func repairVersionTable(ctx context.Context, conn *sql.Conn) error {
 	rows := 0
-	err := single(ctx, conn, "SELECT COUNT(*) FROM "+versionTable, nil, &rows)
-	if number(err) == errNoSuchTable {
+	err := queryRow(ctx, conn, "SELECT COUNT(*) FROM "+versionTable, nil, &rows)
+	if errorNumber(err) == errNoSuchTable {
 		return nil
 	}
 	if err != nil || rows > 0 {
@@ -180,13 +180,13 @@ func countFromZero(ctx context.Context, conn *sql.Conn) error {
 }
 
 // migrationFS substitutes the collation and clock expression into the migration files.
-type layout struct {
+type migrationFS struct {
 	fs.FS
 	collation, clock string
 }
 
 // Open implements fs.FS.
-func (l layout) Open(name string) (fs.File, error) {
+func (l migrationFS) Open(name string) (fs.File, error) {
 	f, err := l.FS.Open(name)
 	if err != nil || !strings.HasSuffix(name, ".sql") {
 		return f, err

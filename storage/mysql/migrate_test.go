@@ -14,22 +14,22 @@ import (
 )
 
 // emptyDatabase creates a database without a schema or store.
-func bare(t testing.TB) *database {
+func emptyDatabase(t testing.TB) *database {
 	t.Helper()
 	d := &database{url: testdb.MySQL(t)}
 	u, err := url.Parse(d.url)
 	require.NoError(t, err)
 	d.name = strings.TrimPrefix(u.Path, "/")
-	d.db = server(t, d.url)
+	d.db = connectServer(t, d.url)
 	d.config = mysql.Config{URL: d.url}
-	d.looker = d.session(t)
-	t.Cleanup(func() { _ = d.looker.Close() })
+	d.conn = d.session(t)
+	t.Cleanup(func() { _ = d.conn.Close() })
 	return d
 }
 
 // The schema version is checked at Open and while running (D7).
 func TestD7SchemaVersion(t *testing.T) {
-	d := bare(t)
+	d := emptyDatabase(t)
 	_, err := mysql.Open(t.Context(), d.config)
 	require.ErrorIs(t, err, storage.ErrNoSchema)
 
@@ -58,14 +58,14 @@ func TestD7SchemaVersion(t *testing.T) {
 	_, err = s.GetQueue(t.Context(), "q")
 	require.ErrorIs(t, err, storage.ErrSchema, "a table is missing")
 	d.exec(t, "DROP DATABASE "+d.name)
-	require.Eventually(t, func() bool { return s.Ready(t.Context()) != nil }, soon, pollEvery)
+	require.Eventually(t, func() bool { return s.Ready(t.Context()) != nil }, hangTimeout, pollEvery)
 	_, err = mysql.Open(t.Context(), d.config)
 	require.ErrorIs(t, err, storage.ErrNoSchema, "no database any more")
 }
 
 // Exactly one of several concurrent migrations applies the schema.
-func TestD7MigrateBesideMigrate(t *testing.T) {
-	d := bare(t)
+func TestD7ConcurrentMigrations(t *testing.T) {
+	d := emptyDatabase(t)
 	errs := make(chan error)
 	var migrated atomic.Int64
 	for range 3 {
@@ -82,8 +82,8 @@ func TestD7MigrateBesideMigrate(t *testing.T) {
 }
 
 // DDL does not roll back, so a migration must be able to rerun over a partial schema.
-func TestD7MigrateAfterABrokenMigration(t *testing.T) {
-	d := bare(t)
+func TestD7InterruptedMigration(t *testing.T) {
+	d := emptyDatabase(t)
 	_, _, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
 	whole, turns := d.tables(t), d.lines(t, "SELECT id FROM count_turn ORDER BY id")
@@ -116,8 +116,8 @@ func TestD7MigrateAfterABrokenMigration(t *testing.T) {
 }
 
 // An account with CREATE but not INSERT leaves an empty version table, which a later run repairs.
-func TestD7MigrateAfterARightWasMissing(t *testing.T) {
-	d := bare(t)
+func TestD7MigrateAfterMissingPrivilege(t *testing.T) {
+	d := emptyDatabase(t)
 	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: role(t, d.url, "GRANT CREATE, SELECT ON @.* TO %")})
 	require.ErrorContains(t, err, `see "Privileges" in docs/reference/mysql.md`)
 	require.Equal(t, []string{"queuebox_version"}, d.tables(t))
@@ -135,7 +135,7 @@ func (d *database) tables(t testing.TB) []string {
 
 // Another program's database is left untouched, even if that program also uses goose.
 func TestD7ForeignDatabase(t *testing.T) {
-	d := bare(t)
+	d := emptyDatabase(t)
 	d.exec(t, "CREATE TABLE goose_db_version (id INT PRIMARY KEY)")
 	_, _, err := mysql.Migrate(t.Context(), d.config)
 	require.ErrorIs(t, err, storage.ErrSchema)
@@ -145,8 +145,8 @@ func TestD7ForeignDatabase(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNoSchema)
 }
 
-func TestMigrateMakesTheDatabase(t *testing.T) {
-	d := bare(t)
+func TestMigrateCreatesDatabase(t *testing.T) {
+	d := emptyDatabase(t)
 	d.exec(t, "DROP DATABASE "+d.name)
 	_, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
@@ -170,7 +170,7 @@ func TestTablesAreInnoDBAndComparedByBytes(t *testing.T) {
 		WHERE table_schema = ? AND table_name <> 'queuebox_version' AND collation_name <> ?`, d.name, want))
 }
 
-func TestErrorsHoldNoSecrets(t *testing.T) {
+func TestErrorsOmitCredentials(t *testing.T) {
 	u, err := url.Parse(testdb.MySQL(t))
 	require.NoError(t, err)
 	u.User = url.UserPassword("queue", "hunter2")

@@ -22,7 +22,7 @@ const clockExpr = "SYSDATE(6)"
 
 // procedureClockExpr is SYSDATE(6) in UTC. The client transaction procedures (E12) need it because
 // they run in the application's session, which can have any time zone.
-const ownClockExpr = "UTC_TIMESTAMP(6) + INTERVAL TIMESTAMPDIFF(MICROSECOND, NOW(6), SYSDATE(6)) MICROSECOND"
+const procedureClockExpr = "UTC_TIMESTAMP(6) + INTERVAL TIMESTAMPDIFF(MICROSECOND, NOW(6), SYSDATE(6)) MICROSECOND"
 
 const defaultMaxConns = 10
 
@@ -44,14 +44,14 @@ type Config struct {
 	// unsafe if replicas use different clocks.
 	ClockExpr string
 	// ProcedureClockExpr is like ClockExpr for the stored procedures that Migrate creates.
-	OwnClockExpr string
+	ProcedureClockExpr string
 }
 
-func (c Config) ownClock() string {
-	if c.OwnClockExpr != "" {
-		return c.OwnClockExpr
+func (c Config) procedureClock() string {
+	if c.ProcedureClockExpr != "" {
+		return c.ProcedureClockExpr
 	}
-	return ownClockExpr
+	return procedureClockExpr
 }
 
 func (c Config) log() *slog.Logger {
@@ -72,16 +72,16 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 			return nil, err
 		}
 	}
-	found, err := look(ctx, t)
+	found, err := inspectServer(ctx, t)
 	if err != nil {
-		return nil, explain("open", err)
+		return nil, wrapError("open", err)
 	}
-	verdict, err := judge(found, t)
+	checked, err := checkServer(found, t)
 	if err != nil {
 		return nil, fmt.Errorf("mysql: open: %w", err)
 	}
-	if verdict.unsafe != "" && !c.AllowUnsafeDurability {
-		return nil, fmt.Errorf("mysql: open: %w: %s", storage.ErrUnsafeDurability, verdict.unsafe)
+	if checked.unsafe != "" && !c.AllowUnsafeDurability {
+		return nil, fmt.Errorf("mysql: open: %w: %s", storage.ErrUnsafeDurability, checked.unsafe)
 	}
 	db, err := t.pool(found.maxPacket)
 	if err != nil {
@@ -101,7 +101,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 			ClockTick:  time.Microsecond,
 			RowLocks:   true,
 			OddKeyed:   true,
-			Durability: verdict.durability,
+			Durability: checked.durability,
 			Version:    found.version,
 			MaxPayload: maxPayload(found.maxPacket),
 		},
@@ -122,8 +122,8 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 // maxPayload returns the size of the largest payload or result that fits in a packet. The worst
 // case is a result, which is hex-encoded in a JSON list with its message id and token.
 func maxPayload(maxPacket int) int64 {
-	const beside = 1 << 10
-	return int64(maxPacket-beside) / 2
+	const overhead = 1 << 10
+	return int64(maxPacket-overhead) / 2
 }
 
 // engine returns this package's dialect for sqlengine.
@@ -148,14 +148,14 @@ func engine(c Config, database string) *sqlengine.Engine {
 		MatchedRows: "SELECT ROW_COUNT()",
 		Qualifier:   qualifier,
 		Values:      values{},
-		Errors:      meaning{},
+		Errors:      classifier{},
 	}
 }
 
 // readVersion returns the schema version, or storage.ErrNoSchema.
 func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err error) {
 	rows, err := q.QueryContext(ctx, "SELECT COALESCE(MAX(version_id), 0) FROM "+versionTable)
-	if number(err) == errNoSuchTable {
+	if errorNumber(err) == errNoSuchTable {
 		return 0, storage.ErrNoSchema
 	}
 	if err != nil {
@@ -171,6 +171,6 @@ func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err e
 }
 
 // queryRow runs a query and scans its single row.
-func single(ctx context.Context, conn *sql.Conn, text string, args []any, dest ...any) error {
+func queryRow(ctx context.Context, conn *sql.Conn, text string, args []any, dest ...any) error {
 	return conn.QueryRowContext(ctx, text, args...).Scan(dest...)
 }

@@ -17,25 +17,25 @@ import (
 )
 
 // testTx is a transaction that the test keeps open while the store runs.
-type opened struct{ conn *sql.Conn }
+type testTx struct{ conn *sql.Conn }
 
-func (d *database) begin(t testing.TB) *opened {
+func (d *database) begin(t testing.TB) *testTx {
 	t.Helper()
-	o := &opened{d.session(t)}
+	o := &testTx{d.session(t)}
 	t.Cleanup(func() { _ = o.conn.Close() })
 	o.run(t, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 	o.run(t, "START TRANSACTION")
 	return o
 }
 
-func (o *opened) run(t testing.TB, text string, args ...any) {
+func (o *testTx) run(t testing.TB, text string, args ...any) {
 	t.Helper()
 	_, err := o.conn.ExecContext(context.WithoutCancel(t.Context()), text, args...)
 	require.NoError(t, err, text)
 }
 
 // lockKey locks the row of an ordering key.
-func (o *opened) lockKey(t testing.TB, queueID int32, name string) (id int64) {
+func (o *testTx) lockKey(t testing.TB, queueID int32, name string) (id int64) {
 	t.Helper()
 	err := o.conn.QueryRowContext(context.WithoutCancel(t.Context()),
 		"SELECT key_id FROM ordering_key WHERE queue_id = ? AND name = ? FOR UPDATE", queueID, name).Scan(&id)
@@ -44,9 +44,9 @@ func (o *opened) lockKey(t testing.TB, queueID int32, name string) (id int64) {
 }
 
 // awaitWaiters blocks until exactly n sessions are waiting for locks.
-func (d *database) waits(t testing.TB, n int, what string) {
+func (d *database) awaitWaiters(t testing.TB, n int, what string) {
 	t.Helper()
-	require.Eventually(t, func() bool { return d.waiting(t) == n }, soon, pollEvery, what)
+	require.Eventually(t, func() bool { return d.waiting(t) == n }, hangTimeout, pollEvery, what)
 }
 
 // background runs f in a goroutine and delivers its result on the returned channel.
@@ -69,7 +69,7 @@ func await[T any](t testing.TB, done <-chan result[T], what string) result[T] {
 	select {
 	case r := <-done:
 		return r
-	case <-time.After(soon):
+	case <-time.After(hangTimeout):
 		require.FailNow(t, "timed out waiting for "+what)
 		return result[T]{}
 	}
@@ -87,8 +87,8 @@ func claimedRefs(claimed []storage.Claimed) []storage.Ref {
 func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "heads")
-	enqueue(t, d.store, q.ID, 2, under("a"))
-	d.inside(t, func(conn *sql.Conn) {
+	enqueue(t, d.store, q.ID, 2, withKey("a"))
+	d.withConn(t, func(conn *sql.Conn) {
 		_, err := conn.ExecContext(t.Context(), "UPDATE message SET place = 1 WHERE place = 2")
 		refused, ok := errors.AsType[*driver.MySQLError](err)
 		require.True(t, ok, "%v", err)
@@ -98,12 +98,12 @@ func TestO1TwoHeadsAreImpossible(t *testing.T) {
 
 // Settling a head waits for an open enqueue on the same key, and promotes the new message if that
 // enqueue commits (O9).
-func TestO9ASettlementBesideAnOpenEnqueue(t *testing.T) {
+func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
 			d := newDatabase(t, false)
 			q := queue(t, d.store, "open")
-			enqueue(t, d.store, q.ID, 1, under("a"))
+			enqueue(t, d.store, q.ID, 1, withKey("a"))
 			held := claim(t, d.store, q.ID, 10, time.Minute)
 			o := d.begin(t)
 			o.lockKey(t, q.ID, "a")
@@ -112,7 +112,7 @@ func TestO9ASettlementBesideAnOpenEnqueue(t *testing.T) {
 			done := background(func() (storage.SettleResult, error) {
 				return d.store.Settle(context.WithoutCancel(t.Context()), storage.SettleParams{Items: completions(held)})
 			})
-			d.waits(t, 1, "the settlement waits for the key")
+			d.awaitWaiters(t, 1, "the settlement waits for the key")
 			o.run(t, end)
 			r := await(t, done, "the settlement")
 			require.NoError(t, r.err)
@@ -130,10 +130,10 @@ func TestO9ASettlementBesideAnOpenEnqueue(t *testing.T) {
 }
 
 // A message enqueued during the settlement of its key's head becomes the new head (O9).
-func TestO9AnEnqueueBesideAnOpenSettlement(t *testing.T) {
+func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "open")
-	enqueue(t, d.store, q.ID, 1, under("a"))
+	enqueue(t, d.store, q.ID, 1, withKey("a"))
 	claim(t, d.store, q.ID, 10, time.Minute)
 	o := d.begin(t)
 	o.lockKey(t, q.ID, "a")
@@ -141,7 +141,7 @@ func TestO9AnEnqueueBesideAnOpenSettlement(t *testing.T) {
 	done := background(func() (storage.EnqueueResult, error) {
 		return d.store.Enqueue(context.WithoutCancel(t.Context()), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, OrderingKey: "a"}}})
 	})
-	d.waits(t, 1, "the enqueue waits for the key")
+	d.awaitWaiters(t, 1, "the enqueue waits for the key")
 	o.run(t, "COMMIT")
 	r := await(t, done, "the enqueue")
 	require.NoError(t, r.err)
@@ -150,12 +150,12 @@ func TestO9AnEnqueueBesideAnOpenSettlement(t *testing.T) {
 
 // If the sweep deletes an idle key after an enqueue has found it but before it is locked, the
 // enqueue retries and recreates the key.
-func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
+func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 	for _, idempotency := range []string{"", "once"} {
 		t.Run("idempotency key "+idempotency, func(t *testing.T) {
 			d := newDatabase(t, false)
 			q := queue(t, d.store, "vanish")
-			enqueue(t, d.store, q.ID, 1, under("a"))
+			enqueue(t, d.store, q.ID, 1, withKey("a"))
 			settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
 			o := d.begin(t)
 			old := o.lockKey(t, q.ID, "a")
@@ -164,7 +164,7 @@ func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 					{QueueID: q.ID, OrderingKey: "a", IdempotencyKey: idempotency}, {QueueID: q.ID}, {QueueID: q.ID, OrderingKey: "a"},
 				}})
 			})
-			d.waits(t, 1, "the enqueue waits for the key")
+			d.awaitWaiters(t, 1, "the enqueue waits for the key")
 			o.run(t, "DELETE FROM ordering_key WHERE key_id = ?", old)
 			o.run(t, "COMMIT")
 			r := await(t, done, "the enqueue")
@@ -180,7 +180,7 @@ func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 
 // If two transactions create the same key, the second waits. It then reuses the row, or inserts it
 // if the first rolled back.
-func TestAKeyThatAnotherTransactionMakes(t *testing.T) {
+func TestConcurrentKeyCreation(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
 			d := newDatabase(t, false)
@@ -192,7 +192,7 @@ func TestAKeyThatAnotherTransactionMakes(t *testing.T) {
 					{QueueID: q.ID, OrderingKey: "a"}, {QueueID: q.ID, OrderingKey: "b"},
 				}})
 			})
-			d.waits(t, 1, "the enqueue waits for the key")
+			d.awaitWaiters(t, 1, "the enqueue waits for the key")
 			o.run(t, end)
 			r := await(t, done, "the enqueue")
 			require.NoError(t, r.err)
@@ -203,12 +203,12 @@ func TestAKeyThatAnotherTransactionMakes(t *testing.T) {
 }
 
 // A call must not hold an ordering key's lock while it waits for a message row.
-func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
+func TestRowWaitDoesNotLockKey(t *testing.T) {
 	for _, how := range []string{"settle", "settle with a follow-up", "cancel", "revoke"} {
 		t.Run(how, func(t *testing.T) {
 			d := newDatabase(t, false)
 			q := queue(t, d.store, "wait")
-			enqueue(t, d.store, q.ID, 2, under("a"))
+			enqueue(t, d.store, q.ID, 2, withKey("a"))
 			held := claim(t, d.store, q.ID, 1, time.Minute)
 			ref := held[0].Message.Ref
 			o := d.begin(t)
@@ -230,8 +230,8 @@ func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 				r, err := d.store.Settle(ctx, storage.SettleParams{Items: items})
 				return err == nil && r.Items[0].Status == storage.ItemApplied && slices.Equal(r.Ready, []int32{q.ID}), err
 			})
-			d.waits(t, 1, "the call waits for the row")
-			enqueue(t, d.store, q.ID, 1, under("a"))
+			d.awaitWaiters(t, 1, "the call waits for the row")
+			enqueue(t, d.store, q.ID, 1, withKey("a"))
 			require.Empty(t, done, "test precondition")
 			o.run(t, "ROLLBACK")
 			r := await(t, done, "the call")
@@ -243,12 +243,12 @@ func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 
 // A settlement keeps waiting if a second transaction takes the row lock after the first. Giving up
 // would make the worker repeat its work.
-func TestAWaitForARowGoesOn(t *testing.T) {
+func TestRowWaitSurvivesLockHandover(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
 	ctx := context.WithoutCancel(t.Context())
 	for _, followUp := range []bool{false, true} {
-		enqueue(t, d.store, q.ID, 1, under("a"))
+		enqueue(t, d.store, q.ID, 1, withKey("a"))
 		items := completions(claim(t, d.store, q.ID, 1, time.Minute))
 		if followUp {
 			items[0].FollowUps = []storage.NewMessage{{QueueID: q.ID, WireBytes: 100, Delay: time.Hour}}
@@ -259,12 +259,12 @@ func TestAWaitForARowGoesOn(t *testing.T) {
 		settled := background(func() (storage.SettleResult, error) {
 			return d.store.Settle(ctx, storage.SettleParams{Items: items})
 		})
-		d.waits(t, 1, "the settlement waits")
+		d.awaitWaiters(t, 1, "the settlement waits")
 		has := background(func() (int, error) {
 			_, err := second.conn.ExecContext(ctx, lock)
 			return 0, err
 		})
-		d.waits(t, 2, "the second transaction waits too")
+		d.awaitWaiters(t, 2, "the second transaction waits too")
 		first.run(t, "ROLLBACK")
 		require.NoError(t, await(t, has, "the row").err)
 		second.run(t, "ROLLBACK")

@@ -17,20 +17,20 @@ import (
 )
 
 // openProxied opens a store that connects through a fault-injecting proxy.
-func through(t *testing.T, d *database) (storage.Store, *proxy.Proxy) {
+func openProxied(t *testing.T, d *database) (storage.Store, *proxy.Proxy) {
 	t.Helper()
-	p, by := proxy.ForURL(t, d.url)
-	return open(t, mysql.Config{URL: by}), p
+	p, proxyURL := proxy.ForURL(t, d.url)
+	return open(t, mysql.Config{URL: proxyURL}), p
 }
 
 func isUnknown(err error) bool { return errors.Is(err, storage.ErrOutcomeUnknown) }
 
 // awaitCut waits for the proxy to report the disconnect, which the client may notice first.
-func struck(t *testing.T, cut *proxy.Cutter) {
+func awaitCut(t *testing.T, cut *proxy.Cutter) {
 	t.Helper()
 	select {
 	case <-cut.Done():
-	case <-time.After(soon):
+	case <-time.After(hangTimeout):
 		require.FailNow(t, "the connection was not cut")
 	}
 }
@@ -39,7 +39,7 @@ func isCommit(st proxy.Statement) bool { return strings.HasPrefix(st.SQL, "COMMI
 
 // A lost COMMIT response gives an unknown outcome whether or not the commit happened. The store
 // does not retry, and the caller's retry reveals the outcome (D8).
-func TestD8LostAnswerToCommitIsUnknown(t *testing.T) {
+func TestD8LostCommitResponseIsUnknown(t *testing.T) {
 	d := newDatabase(t, false)
 	for _, c := range []struct {
 		name string
@@ -50,23 +50,23 @@ func TestD8LostAnswerToCommitIsUnknown(t *testing.T) {
 		{"not committed", proxy.BeforeRequest, storage.ItemApplied},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s, p := through(t, d)
+			s, p := openProxied(t, d)
 			q := queue(t, d.store, c.name)
 			enqueue(t, d.store, q.ID, 1)
 			claimed := claim(t, d.store, q.ID, 1, time.Hour)
 			cut := p.CutAt(c.at, isCommit)
 			_, err := s.Settle(t.Context(), storage.SettleParams{Items: completions(claimed)})
 			require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
-			struck(t, cut)
+			awaitCut(t, cut)
 			require.Eventually(t, func() bool { // The database may not have noticed the disconnect yet.
 				r, err := s.Settle(t.Context(), storage.SettleParams{Items: completions(claimed)})
 				return err == nil && r.Items[0].Status == c.then
-			}, soon, pollEvery)
+			}, hangTimeout, pollEvery)
 
 			cut = p.CutAt(c.at, isCommit)
 			_, err = s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, IdempotencyKey: "key"}}})
 			require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
-			struck(t, cut)
+			awaitCut(t, cut)
 			want := map[proxy.Moment]int{proxy.BeforeResponse: 1, proxy.BeforeRequest: 0}[c.at]
 			require.Equal(t, strconv.Itoa(want), d.lines(t, "SELECT COUNT(*) FROM message WHERE queue_id = ?", q.ID)[0], "the store must not retry the enqueue")
 		})
@@ -74,9 +74,9 @@ func TestD8LostAnswerToCommitIsUnknown(t *testing.T) {
 }
 
 // A connection lost before COMMIT proves a rollback, so the transaction is retried (D8, D2).
-func TestD8BrokenBeforeTheCommitIsRunAgain(t *testing.T) {
+func TestD8DisconnectBeforeCommitIsRetried(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "broken")
 	for _, at := range []proxy.Moment{proxy.BeforeRequest, proxy.BeforeResponse} {
 		for _, text := range []string{"START TRANSACTION", "INSERT INTO message"} {
@@ -84,7 +84,7 @@ func TestD8BrokenBeforeTheCommitIsRunAgain(t *testing.T) {
 			cut := p.CutAt(at, func(st proxy.Statement) bool { return strings.Contains(st.SQL, text) })
 			// An idempotency key forces a multi-statement transaction.
 			enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.IdempotencyKey = fmt.Sprint(text, at) })
-			struck(t, cut)
+			awaitCut(t, cut)
 			n, err := strconv.Atoi(before)
 			require.NoError(t, err)
 			require.Equal(t, strconv.Itoa(n+1), d.lines(t, "SELECT COUNT(*) FROM message")[0], "%s: not twice", text)
@@ -96,26 +96,26 @@ func TestD8BrokenBeforeTheCommitIsRunAgain(t *testing.T) {
 // unknown outcome (D3, D8).
 func TestD3Unreachable(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "away")
 	cut := p.CutAt(proxy.BeforeResponse, func(st proxy.Statement) bool { return strings.Contains(st.SQL, "FROM queue") })
 	_, err := s.GetQueueByID(t.Context(), q.ID)
 	require.NoError(t, err, "the read ran again on another connection")
-	struck(t, cut)
+	awaitCut(t, cut)
 	p.Refuse(true)
 	p.Cut()
 	_, err = s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID}}})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	require.ErrorIs(t, s.Ready(t.Context()), storage.ErrUnavailable)
 	p.Refuse(false)
-	require.Eventually(t, func() bool { return s.Ready(t.Context()) == nil }, soon, pollEvery)
-	story(t, s, "back")
+	require.Eventually(t, func() bool { return s.Ready(t.Context()) == nil }, hangTimeout, pollEvery)
+	smokeTest(t, s, "back")
 }
 
 // If the network silently drops packets, a call returns when its context ends (D3).
-func TestD3ABlackHoleEndsWithTheCaller(t *testing.T) {
+func TestD3BlackHoleHonorsContext(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "hole")
 	p.BlackHole(true)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
@@ -124,15 +124,15 @@ func TestD3ABlackHoleEndsWithTheCaller(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrUnavailable, "the outcome is known because no commit was sent")
 	p.Cut()
 	p.BlackHole(false)
-	require.Eventually(t, func() bool { return s.Ready(t.Context()) == nil }, soon, pollEvery)
+	require.Eventually(t, func() bool { return s.Ready(t.Context()) == nil }, hangTimeout, pollEvery)
 	require.Equal(t, "0", d.lines(t, "SELECT COUNT(*) FROM message")[0])
 }
 
 // A call cancelled during COMMIT still succeeds if the response arrives within the grace period
 // (D8).
-func TestD8ACallerThatLeavesDuringTheCommit(t *testing.T) {
+func TestD8CancelDuringCommit(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "leaving")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -151,12 +151,12 @@ func TestD8ACallerThatLeavesDuringTheCommit(t *testing.T) {
 }
 
 // A call whose context ends during a lock wait returns and has no later effect.
-func TestALeavingCallerLeavesNothing(t *testing.T) {
+func TestCancelledCallHasNoEffect(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "leaving")
 	items := enqueue(t, d.store, q.ID, 1)
 	claimed := claim(t, d.store, q.ID, 1, time.Hour)
-	release := d.hold(t, items[0].Ref, 1)
+	release := d.lockRow(t, items[0].Ref, 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	r, err := d.store.Settle(ctx, storage.SettleParams{Items: completions(claimed)})
@@ -170,12 +170,12 @@ func TestALeavingCallerLeavesNothing(t *testing.T) {
 		r, err := d.store.Settle(t.Context(), storage.SettleParams{Items: completions(claimed)})
 		require.False(t, isUnknown(err))
 		return err == nil && r.Items[0].Status == storage.ItemApplied
-	}, soon, pollEvery)
+	}, hangTimeout, pollEvery)
 }
 
 // failInserts makes the next n message inserts fail with the given error number. The counter is a
 // MyISAM table so that it survives rollbacks.
-func (d *database) failing(t *testing.T, number, n int) {
+func (d *database) failInserts(t *testing.T, number, n int) {
 	t.Helper()
 	d.exec(t, "CREATE TABLE IF NOT EXISTS broken_tries (n INT NOT NULL) ENGINE=MyISAM")
 	d.exec(t, "DELETE FROM broken_tries")
@@ -207,13 +207,13 @@ func TestD2D8Failures(t *testing.T) {
 	}
 	for _, key := range []string{"", "keyed"} {
 		for _, number := range []int{1213, 1412, 3101} {
-			d.failing(t, number, 2)
+			d.failInserts(t, number, 2)
 			if key != "" {
 				key += strconv.Itoa(number)
 			}
 			require.NoError(t, one(key), "D2: error %d must be retried", number)
 			require.Equal(t, 3, d.tries(t))
-			d.failing(t, number, 1000)
+			d.failInserts(t, number, 1000)
 			if key != "" {
 				key += "again"
 			}
@@ -223,12 +223,12 @@ func TestD2D8Failures(t *testing.T) {
 			require.LessOrEqual(t, d.tries(t), 20, "retries must be bounded")
 		}
 		for _, number := range []int{1290, 1836, 1792, 1021, 1114} {
-			d.failing(t, number, 1000)
+			d.failInserts(t, number, 1000)
 			require.ErrorIs(t, one(key), storage.ErrUnavailable, number)
 			require.Equal(t, 1, d.tries(t), "%d", number)
 		}
 		for _, number := range []int{1317, 1969, 3024} {
-			d.failing(t, number, 1000)
+			d.failInserts(t, number, 1000)
 			// An unkeyed insert autocommits, so it may have been interrupted after its commit.
 			want := storage.ErrOutcomeUnknown
 			if key != "" {
@@ -237,13 +237,13 @@ func TestD2D8Failures(t *testing.T) {
 			require.ErrorIs(t, one(key), want, number)
 			require.Equal(t, 1, d.tries(t), "%d", number)
 		}
-		d.failing(t, 1205, 1000)
+		d.failInserts(t, 1205, 1000)
 		require.ErrorIs(t, one(key), storage.ErrLocked)
 		for _, number := range []int{1146, 1054} {
-			d.failing(t, number, 1000)
+			d.failInserts(t, number, 1000)
 			require.ErrorIs(t, one(key), storage.ErrSchema, number)
 		}
-		d.failing(t, 1690, 1000)
+		d.failInserts(t, 1690, 1000)
 		err := one(key)
 		require.Error(t, err)
 		require.NotErrorIs(t, err, storage.ErrUnavailable, "an internal error must not be reported as an outage")
@@ -253,9 +253,9 @@ func TestD2D8Failures(t *testing.T) {
 
 // After a failover, open connections may still point to the old, read-only server. The store
 // discards them so that it can reach the new primary (D3).
-func TestD3ConnectionsToAReadOnlyServerAreLeft(t *testing.T) {
+func TestD3DiscardsReadOnlyConnections(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "failover")
 	for _, key := range []string{"", "key"} {
 		m := storage.NewMessage{QueueID: q.ID, IdempotencyKey: key}
@@ -263,7 +263,7 @@ func TestD3ConnectionsToAReadOnlyServerAreLeft(t *testing.T) {
 			_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 			return err
 		}
-		d.failing(t, 1836, 3)
+		d.failInserts(t, 1836, 3)
 		before := p.Accepted()
 		for range 3 {
 			require.ErrorIs(t, put(), storage.ErrUnavailable)
@@ -301,7 +301,7 @@ func TestD3D8KilledSessions(t *testing.T) {
 		}()
 	}
 	for range 20 {
-		d.sever(t)
+		d.disconnect(t)
 	}
 	cancel()
 	sum := 0
@@ -312,13 +312,13 @@ func TestD3D8KilledSessions(t *testing.T) {
 	have, err := strconv.Atoi(d.lines(t, "SELECT COUNT(*) FROM message")[0])
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, have, sum, "E10: acknowledged messages must be stored")
-	require.Eventually(t, func() bool { return d.store.Ready(t.Context()) == nil }, soon, pollEvery)
+	require.Eventually(t, func() bool { return d.store.Ready(t.Context()) == nil }, hangTimeout, pollEvery)
 }
 
-func TestALockThatIsNotHadInTimeIsTold(t *testing.T) {
+func TestLockTimeoutReturnsErrLocked(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
-	end := d.holdKey(t, q.ID, "key")
+	end := d.lockIdempotencyKey(t, q.ID, "key")
 	defer end(false)
 	m := storage.NewMessage{QueueID: q.ID, IdempotencyKey: "key"}
 	_, err := d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})

@@ -18,14 +18,14 @@ import (
 
 // clientGrants lists the privileges for client transactions, as documented in
 // docs/guides/client-transactions.md.
-var workers = []string{
+var clientGrants = []string{
 	"GRANT EXECUTE ON PROCEDURE @.queuebox_mark TO %",
 	"GRANT EXECUTE ON PROCEDURE @.queuebox_outcome TO %",
 	"GRANT EXECUTE ON PROCEDURE @.queuebox_enqueue TO %",
 }
 
 // clientStatement returns the named client transaction statement for a queue.
-func ownStatement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
+func clientStatement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
 	t.Helper()
 	got, err := s.TransactionSQL(storage.TransactionSQLParams{QueueID: q.ID, QueueName: q.Name, MaxPayloadBytes: 1 << 20})
 	require.NoError(t, err)
@@ -53,11 +53,11 @@ func claimOne(t *testing.T, s storage.Store, q storage.Queue, lease time.Duratio
 
 // EXECUTE is enough to use the procedures from another database, and it does not expose tokens or
 // payloads (E12).
-func TestE12AWorkerNeedsExecuteAlone(t *testing.T) {
+func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
-	u, err := url.Parse(role(t, d.url, workers...))
+	u, err := url.Parse(role(t, d.url, clientGrants...))
 	require.NoError(t, err)
 	c := testdb.MySQLConfig(u)
 	c.DBName = "" // the application uses a different database
@@ -72,21 +72,21 @@ func TestE12AWorkerNeedsExecuteAlone(t *testing.T) {
 	require.NoError(t, err)
 	var outcome, reason string
 	var at, available any
-	require.NoError(t, tx.QueryRowContext(t.Context(), ownStatement(t, d.store, q, storage.TransactionComplete), id, token, []byte("result")).
+	require.NoError(t, tx.QueryRowContext(t.Context(), clientStatement(t, d.store, q, storage.TransactionComplete), id, token, []byte("result")).
 		Scan(&outcome, &reason, &at, &available))
 	require.Equal(t, "COMPLETED", outcome)
-	_, err = tx.ExecContext(t.Context(), ownStatement(t, d.store, q, storage.TransactionEnqueue), []byte("next"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
+	_, err = tx.ExecContext(t.Context(), clientStatement(t, d.store, q, storage.TransactionEnqueue), []byte("next"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
 	require.NoError(t, err)
 	require.NoError(t, tx.Commit())
-	require.NoError(t, db.QueryRowContext(t.Context(), ownStatement(t, d.store, q, storage.TransactionOutcome), id, token).
+	require.NoError(t, db.QueryRowContext(t.Context(), clientStatement(t, d.store, q, storage.TransactionOutcome), id, token).
 		Scan(&outcome, &reason, &at, &available))
 	require.Equal(t, "COMPLETED", outcome)
 	done, err := d.store.Finish(t.Context(), storage.FinishParams{Limit: 10})
 	require.NoError(t, err)
 	require.Len(t, done.Finished, 1)
-	placed, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	ingested, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
 	require.NoError(t, err)
-	require.Equal(t, 1, placed.Inserted)
+	require.Equal(t, 1, ingested.Inserted)
 
 	for _, text := range []string{"SELECT token FROM @.message", "SELECT payload FROM @.incoming", "UPDATE @.message SET state = 0"} {
 		_, err := db.ExecContext(t.Context(), inDatabase(text, d.name))
@@ -98,11 +98,11 @@ func TestE12AWorkerNeedsExecuteAlone(t *testing.T) {
 
 // The fence must check the current row, not the transaction's older snapshot. A serialization
 // conflict is also acceptable (E12, S13).
-func TestE12AStaleSnapshotJudgesNoStaleRow(t *testing.T) {
+func TestE12FenceIgnoresStaleSnapshot(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
-	own := d.ownSessions(t)
+	clients := d.clientSessions(t)
 	ctx := context.Background()
 	for _, c := range []struct {
 		name string
@@ -140,14 +140,14 @@ func TestE12AStaleSnapshotJudgesNoStaleRow(t *testing.T) {
 		for _, level := range []string{"REPEATABLE READ", "SERIALIZABLE"} {
 			t.Run(c.name+"/"+level, func(t *testing.T) {
 				claimed := claimOne(t, d.store, q, 600*time.Millisecond)
-				s := own.Begin(t, level)
+				s := clients.Begin(t, level)
 				defer func() { _ = s.Rollback() }()
 				_, err := s.Query("START TRANSACTION WITH CONSISTENT SNAPSHOT")
 				require.NoError(t, err)
 				c.meanwhile(t, claimed)
-				rows, err := s.Query(ownStatement(t, d.store, q, storage.TransactionComplete), wireid.Message(claimed.Message.Ref), wireid.Token(claimed.Token), nil)
+				rows, err := s.Query(clientStatement(t, d.store, q, storage.TransactionComplete), wireid.Message(claimed.Message.Ref), wireid.Token(claimed.Token), nil)
 				if err != nil {
-					require.True(t, own.Conflict(err), "%v", err)
+					require.True(t, clients.Conflict(err), "%v", err)
 					return
 				}
 				require.Equal(t, c.marks, len(rows) == 1)
@@ -157,7 +157,7 @@ func TestE12AStaleSnapshotJudgesNoStaleRow(t *testing.T) {
 }
 
 // A locked ordering key delays only its own settlement marks (E12).
-func TestE12AKeyThatSomebodyHasKeepsNobodyElseBack(t *testing.T) {
+func TestE12FinishSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
@@ -169,9 +169,9 @@ func TestE12AKeyThatSomebodyHasKeepsNobodyElseBack(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.Len(t, res.Calls[0].Messages, 3)
-	s := d.ownSessions(t).Begin(t, "READ COMMITTED")
+	s := d.clientSessions(t).Begin(t, "READ COMMITTED")
 	for _, c := range res.Calls[0].Messages {
-		rows, err := s.Query(ownStatement(t, d.store, q, storage.TransactionComplete), wireid.Message(c.Message.Ref), wireid.Token(c.Token), nil)
+		rows, err := s.Query(clientStatement(t, d.store, q, storage.TransactionComplete), wireid.Message(c.Message.Ref), wireid.Token(c.Token), nil)
 		require.NoError(t, err)
 		require.Len(t, rows, 1)
 	}
@@ -190,14 +190,14 @@ func TestE12AKeyThatSomebodyHasKeepsNobodyElseBack(t *testing.T) {
 }
 
 // A locked ordering key delays ingest only for its own messages (E12).
-func TestE12AKeyThatSomebodyHasKeepsNoOtherMessageBack(t *testing.T) {
+func TestE12IngestSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
 	claimed := claimKeyed(t, d, q, "a")
-	s := d.ownSessions(t).Begin(t, "READ COMMITTED")
+	s := d.clientSessions(t).Begin(t, "READ COMMITTED")
 	for _, key := range []any{"a", "b", "a", nil} {
-		_, err := s.Query(ownStatement(t, d.store, q, storage.TransactionEnqueue), []byte("x"), nil, nil, nil, key, nil, nil, nil, nil, nil)
+		_, err := s.Query(clientStatement(t, d.store, q, storage.TransactionEnqueue), []byte("x"), nil, nil, nil, key, nil, nil, nil, nil, nil)
 		require.NoError(t, err)
 	}
 	require.NoError(t, s.Commit())

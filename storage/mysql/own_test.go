@@ -18,15 +18,15 @@ import (
 
 // procedureClock creates the test clock for client transactions. A MyISAM table shows the latest
 // value at any isolation level without holding row locks.
-var ownClock = []string{
-	"CREATE TABLE test_own_clock (now DATETIME(6) NOT NULL) ENGINE=MyISAM",
-	"INSERT INTO test_own_clock (now) VALUES ('2030-01-02 03:04:05.678901')",
-	"CREATE FUNCTION test_own_now() RETURNS DATETIME(6) NOT DETERMINISTIC READS SQL DATA RETURN (SELECT now FROM test_own_clock)",
+var procedureClock = []string{
+	"CREATE TABLE test_client_clock (now DATETIME(6) NOT NULL) ENGINE=MyISAM",
+	"INSERT INTO test_client_clock (now) VALUES ('2030-01-02 03:04:05.678901')",
+	"CREATE FUNCTION test_client_now() RETURNS DATETIME(6) NOT DETERMINISTIC READS SQL DATA RETURN (SELECT now FROM test_client_clock)",
 }
 
 // clientPool opens a pool as an application might: with prepared statements and a non-UTC time
 // zone.
-func (d *database) strangers(t testing.TB) *sql.DB {
+func (d *database) clientPool(t testing.TB) *sql.DB {
 	t.Helper()
 	u, err := url.Parse(d.url)
 	require.NoError(t, err)
@@ -41,24 +41,24 @@ func (d *database) strangers(t testing.TB) *sql.DB {
 }
 
 // clientConn opens an application session and exempts it from disconnect.
-func (d *database) stranger(t require.TestingT, db *sql.DB) *sql.Conn {
+func (d *database) clientConn(t require.TestingT, db *sql.DB) *sql.Conn {
 	ctx := context.Background()
 	conn, err := db.Conn(ctx)
 	require.NoError(t, err)
 	var id int64
 	require.NoError(t, conn.QueryRowContext(ctx, "SELECT CONNECTION_ID()").Scan(&id))
-	d.lock.Lock()
-	d.own = append(d.own, id)
-	d.lock.Unlock()
+	d.mu.Lock()
+	d.testConnIDs = append(d.testConnIDs, id)
+	d.mu.Unlock()
 	_, err = conn.ExecContext(ctx, "USE "+d.name)
 	require.NoError(t, err)
 	return conn
 }
 
 // clientSessions provides the sessions in which the conformance suite runs client transactions.
-func (d *database) ownSessions(t testing.TB) *storagetest.ClientSessions {
+func (d *database) clientSessions(t testing.TB) *storagetest.ClientSessions {
 	t.Helper()
-	db := d.strangers(t)
+	db := d.clientPool(t)
 	number := func(err error, numbers ...uint16) bool {
 		e, ok := errors.AsType[*drivermysql.MySQLError](err)
 		return ok && slices.Contains(numbers, e.Number)
@@ -66,15 +66,15 @@ func (d *database) ownSessions(t testing.TB) *storagetest.ClientSessions {
 	return &storagetest.ClientSessions{
 		Levels: []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"},
 		Begin: func(t require.TestingT, level string) storagetest.ClientSession {
-			conn := d.stranger(t, db)
+			conn := d.clientConn(t, db)
 			for _, text := range []string{"SET SESSION TRANSACTION ISOLATION LEVEL " + level, "START TRANSACTION"} {
 				_, err := conn.ExecContext(context.Background(), text)
 				require.NoError(t, err)
 			}
-			return &ownSession{conn: conn}
+			return &clientSession{conn: conn}
 		},
 		Exec: func(t require.TestingT, text string) {
-			conn := d.stranger(t, db)
+			conn := d.clientConn(t, db)
 			defer func() { _ = conn.Close() }()
 			_, err := conn.ExecContext(context.Background(), text)
 			require.NoError(t, err)
@@ -86,9 +86,9 @@ func (d *database) ownSessions(t testing.TB) *storagetest.ClientSessions {
 }
 
 // clientSession is an application's open transaction.
-type ownSession struct{ conn *sql.Conn }
+type clientSession struct{ conn *sql.Conn }
 
-func (s *ownSession) Query(text string, args ...any) ([][]string, error) {
+func (s *clientSession) Query(text string, args ...any) ([][]string, error) {
 	rows, err := s.conn.QueryContext(context.Background(), text, args...)
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func (s *ownSession) Query(text string, args ...any) ([][]string, error) {
 	return out, rows.Err()
 }
 
-func (s *ownSession) end(text string) error {
+func (s *clientSession) end(text string) error {
 	_, err := s.conn.ExecContext(context.Background(), text)
 	if err != nil {
 		s.drop()
@@ -128,13 +128,13 @@ func (s *ownSession) end(text string) error {
 }
 
 // drop closes the connection instead of returning it to the pool.
-func (s *ownSession) drop() {
+func (s *clientSession) drop() {
 	_ = s.conn.Raw(func(any) error { return driver.ErrBadConn })
 	_ = s.conn.Close()
 }
 
-func (s *ownSession) Commit() error   { return s.end("COMMIT") }
-func (s *ownSession) Rollback() error { return s.end("ROLLBACK") }
+func (s *clientSession) Commit() error   { return s.end("COMMIT") }
+func (s *clientSession) Rollback() error { return s.end("ROLLBACK") }
 
 // Kill closes the connection without ending the transaction.
-func (s *ownSession) Kill() { s.drop() }
+func (s *clientSession) Kill() { s.drop() }

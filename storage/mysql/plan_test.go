@@ -14,7 +14,7 @@ import (
 )
 
 // series returns a derived table of the integers 1 to n.
-func numbers(n int) string {
+func series(n int) string {
 	digit := "(SELECT 0 AS d UNION ALL SELECT 1 UNION ALL SELECT 2 UNION ALL SELECT 3 UNION ALL SELECT 4 UNION ALL SELECT 5 UNION ALL " +
 		"SELECT 6 UNION ALL SELECT 7 UNION ALL SELECT 8 UNION ALL SELECT 9)"
 	return fmt.Sprintf("(SELECT 1 + a.d + 10 * b.d + 100 * c.d + 1000 * e.d AS i FROM %[1]s AS a, %[1]s AS b, %[1]s AS c, %[1]s AS e HAVING i <= %[2]d) AS n",
@@ -27,7 +27,7 @@ func (d *database) fill(t testing.TB, queueID, n int, columns string) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`INSERT INTO message (queue_id, place, state, ready_time, lease_end, token, attempt, urgency, create_time, max_attempts,
 		payload_bytes, wire_bytes, content_type, idempotency_key, payload)
-		SELECT %d, %s, n.i %% 3, SYSDATE(6), 20, 4, 100, '', '', 'load' FROM %s`, queueID, columns, numbers(n)))
+		SELECT %d, %s, n.i %% 3, SYSDATE(6), 20, 4, 100, '', '', 'load' FROM %s`, queueID, columns, series(n)))
 }
 
 const (
@@ -56,7 +56,7 @@ func (d *database) fillFinished(t testing.TB, queueID, n int) {
 		`INSERT INTO ordering_key (queue_id, name) SELECT %[1]d, CONCAT('key ', n.i) FROM %[2]s`,
 		`INSERT INTO claim_call (queue_id, claim_id, claim_time, worker_id, held) SELECT %[1]d, UNHEX(LPAD(HEX(n.i), 32, '0')), SYSDATE(6), 'w', '' FROM %[2]s`,
 	} {
-		d.exec(t, fmt.Sprintf(text, queueID, numbers(n)))
+		d.exec(t, fmt.Sprintf(text, queueID, series(n)))
 	}
 }
 
@@ -70,7 +70,7 @@ var literals = map[string]string{
 }
 
 // withLiterals replaces a statement's parameters with sample values.
-func explained(t testing.TB, text string) string {
+func withLiterals(t testing.TB, text string) string {
 	t.Helper()
 	compiled, bind, err := sqlengine.Positional(text)
 	require.NoError(t, err)
@@ -106,7 +106,7 @@ var large = []string{
 }
 
 // allowedScans lists the statements that may scan a large table, with the reason.
-var walks = map[string]string{
+var allowedScans = map[string]string{
 	"ids_marked": "rows stay in marked for only about a second",
 }
 
@@ -152,9 +152,9 @@ func TestC12PlansOfAllStatements(t *testing.T) {
 		{"nothing live", true, func() { d.exec(t, "DELETE FROM message") }},
 	}
 	// Control: a real full scan must be detected.
-	const walk = "SELECT m.id FROM message AS m WHERE m.wire_bytes = 1 FOR UPDATE"
+	const scan = "SELECT m.id FROM message AS m WHERE m.wire_bytes = 1 FOR UPDATE"
 	d.fill(t, 1, 4, readyShape)
-	require.True(t, walksOver(walk, d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+walk)[0]))
+	require.True(t, isFullScan(scan, d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+scan)[0]))
 	for _, shape := range shapes {
 		shape.fill()
 		for _, table := range d.tables(t) {
@@ -164,8 +164,8 @@ func TestC12PlansOfAllStatements(t *testing.T) {
 			text, err := mysql.Statement(name)
 			require.NoError(t, err)
 			locks := !strings.HasPrefix(strings.ToUpper(text), "SELECT") || strings.Contains(text, "FOR UPDATE")
-			for _, row := range d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+explained(t, text)) {
-				if (shape.full || locks) && walks[name] == "" && walksOver(text, row) {
+			for _, row := range d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+withLiterals(t, text)) {
+				if (shape.full || locks) && allowedScans[name] == "" && isFullScan(text, row) {
 					t.Errorf("%s: %s scans %s: %v", shape.name, name, row["table"], row)
 				}
 			}
@@ -174,7 +174,7 @@ func TestC12PlansOfAllStatements(t *testing.T) {
 }
 
 // isFullScan reports whether an EXPLAIN row is a full table or index scan of a large table.
-func walksOver(text string, row map[string]string) bool {
+func isFullScan(text string, row map[string]string) bool {
 	return row["select_type"] != "INSERT" && (row["type"] == "ALL" || row["type"] == "index") &&
 		slices.Contains(large, tableOf(text, row["table"]))
 }

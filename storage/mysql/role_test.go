@@ -18,11 +18,11 @@ import (
 const grants = "GRANT SELECT, INSERT, UPDATE, DELETE ON @.* TO %"
 
 // migrateGrants holds the additional privileges that Migrate needs.
-const migrators = "GRANT CREATE, ALTER, DROP, INDEX, REFERENCES, CREATE ROUTINE, ALTER ROUTINE, EXECUTE ON @.* TO %"
+const migrateGrants = "GRANT CREATE, ALTER, DROP, INDEX, REFERENCES, CREATE ROUTINE, ALTER ROUTINE, EXECUTE ON @.* TO %"
 
 // role creates an account, runs the GRANT statements and returns the account's URL. In the
 // statements, % is the account and @ the database.
-func role(t *testing.T, raw string, rights ...string) string {
+func role(t *testing.T, raw string, statements ...string) string {
 	t.Helper()
 	u, err := url.Parse(raw)
 	require.NoError(t, err)
@@ -30,7 +30,7 @@ func role(t *testing.T, raw string, rights ...string) string {
 	_, _ = rand.Read(random[:])
 	name := "queuebox_" + hex.EncodeToString(random[:])
 	const password = "not-a-secret"
-	db := server(t, raw)
+	db := connectServer(t, raw)
 	db.SetMaxOpenConns(1)
 	ctx := context.WithoutCancel(t.Context())
 	_, err = db.ExecContext(ctx, "SET SESSION TRANSACTION READ WRITE") // the server default may be read-only
@@ -38,7 +38,7 @@ func role(t *testing.T, raw string, rights ...string) string {
 	_, err = db.ExecContext(ctx, "CREATE USER "+name+" IDENTIFIED BY '"+password+"'")
 	require.NoError(t, err)
 	t.Cleanup(func() { _, _ = db.ExecContext(ctx, "DROP USER "+name) }) // A private server may already have stopped.
-	for _, text := range rights {
+	for _, text := range statements {
 		text = strings.ReplaceAll(inDatabase(text, strings.TrimPrefix(u.Path, "/")), "%", name)
 		_, err = db.ExecContext(ctx, text)
 		require.NoError(t, err)
@@ -52,24 +52,24 @@ func inDatabase(text, database string) string { return strings.ReplaceAll(text, 
 
 // A replica needs only DML privileges if another account runs the migrations (D7).
 func TestD7LeastPrivilegeRole(t *testing.T) {
-	d := bare(t)
-	unable := role(t, d.url, grants)
-	u, err := url.Parse(unable)
+	d := emptyDatabase(t)
+	noDDL := role(t, d.url, grants)
+	u, err := url.Parse(noDDL)
 	require.NoError(t, err)
-	_, _, err = mysql.Migrate(t.Context(), mysql.Config{URL: unable})
+	_, _, err = mysql.Migrate(t.Context(), mysql.Config{URL: noDDL})
 	require.Error(t, err)
 	require.ErrorContains(t, err, `see "Privileges" in docs/reference/mysql.md`)
 	require.NotContains(t, err.Error(), "not-a-secret")
 	require.NotContains(t, err.Error(), u.User.Username())
-	_, to, err := mysql.Migrate(t.Context(), mysql.Config{URL: role(t, d.url, grants, migrators)})
+	_, to, err := mysql.Migrate(t.Context(), mysql.Config{URL: role(t, d.url, grants, migrateGrants)})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, to)
-	poor := mysql.Config{URL: role(t, d.url, grants)}
-	from, to, err := mysql.Migrate(t.Context(), poor)
+	restricted := mysql.Config{URL: role(t, d.url, grants)}
+	from, to, err := mysql.Migrate(t.Context(), restricted)
 	require.NoError(t, err, "a no-op migration must not need DDL privileges")
 	require.Equal(t, from, to)
-	s := open(t, poor)
-	story(t, s, "restricted")
+	s := open(t, restricted)
+	smokeTest(t, s, "restricted")
 	_, err = mysql.Open(t.Context(), mysql.Config{URL: role(t, d.url)})
 	require.ErrorIs(t, err, storage.ErrUnavailable, "no privileges")
 	reader := open(t, mysql.Config{URL: role(t, d.url, "GRANT SELECT ON @.* TO %")})

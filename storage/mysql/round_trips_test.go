@@ -40,14 +40,14 @@ func (r *roundTrips) of(call func()) []string {
 
 // Each operation stays within its round-trip budget. COMMIT is always sent alone, so that its
 // response is unambiguous (D8).
-func TestD8RoundTripsOfEachCall(t *testing.T) {
+func TestD8RoundTripBudgets(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "round trips")
 	require.Empty(t, claim(t, s, q.ID, 1, time.Minute)) // opens the connection
 	var trips roundTrips
 	trips.watch(p)
-	most := func(what string, n int, call func()) {
+	limit := func(what string, n int, call func()) {
 		t.Helper()
 		sent := trips.of(call)
 		t.Logf("%s: %d round trips", what, len(sent))
@@ -87,44 +87,44 @@ func TestD8RoundTripsOfEachCall(t *testing.T) {
 		}
 		return out
 	}
-	most("an empty claim", 1, take(1, 0, storage.ClaimID{}))
-	most("enqueue", 2, func() { enqueue(t, s, q.ID, 100) })
-	most("claim", 4, take(10, 10, storage.ClaimID{}))
-	most("renew", 3, func() {
+	limit("an empty claim", 1, take(1, 0, storage.ClaimID{}))
+	limit("enqueue", 2, func() { enqueue(t, s, q.ID, 100) })
+	limit("claim", 4, take(10, 10, storage.ClaimID{}))
+	limit("renew", 3, func() {
 		r, err := s.Renew(t.Context(), storage.RenewParams{Items: []storage.Renewal{{Ref: claimed[0].Message.Ref, Token: claimed[0].Token}}})
 		require.NoError(t, err)
 		require.Equal(t, storage.ItemApplied, r.Items[0].Status)
 	})
-	most("check claims", 1, func() {
+	limit("check claims", 1, func() {
 		r, err := s.CheckClaims(t.Context(), held())
 		require.NoError(t, err)
 		require.False(t, r.Now.IsZero())
 	})
-	most("complete", 3, apply(storage.ActionComplete, storage.ItemApplied))
-	most("complete again", 5, apply(storage.ActionComplete, storage.ItemAlreadySettled))
-	most("claim with a claim id", 5, take(10, 10, storage.ClaimID{1}))
-	most("release", 3, apply(storage.ActionRelease, storage.ItemApplied))
-	most("claim", 4, take(10, 10, storage.ClaimID{}))
-	most("dead letter", 3, apply(storage.ActionDeadLetter, storage.ItemApplied))
-	most("claim", 4, take(10, 10, storage.ClaimID{}))
-	most("retry", 4, apply(storage.ActionRetry, storage.ItemApplied))
-	most("claim with a claim id", 5, take(10, 10, storage.ClaimID{2}))
-	most("unclaim", 3, func() {
+	limit("complete", 3, apply(storage.ActionComplete, storage.ItemApplied))
+	limit("complete again", 5, apply(storage.ActionComplete, storage.ItemAlreadySettled))
+	limit("claim with a claim id", 5, take(10, 10, storage.ClaimID{1}))
+	limit("release", 3, apply(storage.ActionRelease, storage.ItemApplied))
+	limit("claim", 4, take(10, 10, storage.ClaimID{}))
+	limit("dead letter", 3, apply(storage.ActionDeadLetter, storage.ItemApplied))
+	limit("claim", 4, take(10, 10, storage.ClaimID{}))
+	limit("retry", 4, apply(storage.ActionRetry, storage.ItemApplied))
+	limit("claim with a claim id", 5, take(10, 10, storage.ClaimID{2}))
+	limit("unclaim", 3, func() {
 		r, err := s.Unclaim(t.Context(), storage.UnclaimParams{QueueID: q.ID, ClaimID: storage.ClaimID{2}, Claims: held()})
 		require.NoError(t, err)
 		require.Equal(t, 10, r.Unclaimed)
 		require.False(t, r.Now.IsZero())
 	})
 	enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Delay = time.Microsecond }) // due immediately
-	most("claim of a delayed message", 5, take(100, 71, storage.ClaimID{}))
+	limit("claim of a delayed message", 5, take(100, 71, storage.ClaimID{}))
 	p.Disarm()
 }
 
 // Statements too large to interpolate are sent separately. The driver falls back to preparing them,
 // and a multi-statement query cannot be prepared.
-func TestC13LargeListsGoOneByOne(t *testing.T) {
+func TestC13LargeStatementsAreSentSeparately(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "large")
 	enqueue(t, s, q.ID, 3)
 	claimed := claim(t, s, q.ID, 3, time.Hour)
@@ -146,7 +146,7 @@ func TestC13LargeListsGoOneByOne(t *testing.T) {
 
 // A large first statement is sent separately from START TRANSACTION but must still be part of the
 // transaction.
-func TestD1ALargeFirstStatementComesAfterTheStart(t *testing.T) {
+func TestD1LargeFirstStatementIsTransactional(t *testing.T) {
 	d := newDatabase(t, false)
 	db, err := mysql.Pool(d.url)
 	require.NoError(t, err)

@@ -22,7 +22,7 @@ import (
 )
 
 // privateServer is a MariaDB server that one test can configure, stop and kill.
-type private struct {
+type privateServer struct {
 	dir  string
 	port int
 	cmd  *exec.Cmd
@@ -30,7 +30,7 @@ type private struct {
 }
 
 // newPrivateServer initializes a data directory. It requires the MariaDB binaries.
-func newPrivate(t *testing.T) *private {
+func newPrivateServer(t *testing.T) *privateServer {
 	t.Helper()
 	bin := os.Getenv("QUEUEBOX_TEST_MARIADBD")
 	if bin == "" {
@@ -41,7 +41,7 @@ func newPrivate(t *testing.T) *private {
 	dir, err := os.MkdirTemp("", "queuebox-mariadb.") //nolint:usetesting // The server's OS user cannot access t.TempDir.
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, os.RemoveAll(dir)) })
-	p := &private{dir: dir}
+	p := &privateServer{dir: dir}
 	if os.Geteuid() == 0 {
 		u, err := user.Lookup("mysql")
 		require.NoError(t, err)
@@ -57,7 +57,7 @@ func newPrivate(t *testing.T) *private {
 	return p
 }
 
-func (p *private) user(t *testing.T) string {
+func (p *privateServer) user(t *testing.T) string {
 	t.Helper()
 	if os.Geteuid() == 0 {
 		return "mysql"
@@ -68,7 +68,7 @@ func (p *private) user(t *testing.T) string {
 }
 
 // start starts the server. A restart reuses the port.
-func (p *private) start(t *testing.T, options ...string) {
+func (p *privateServer) start(t *testing.T, options ...string) {
 	t.Helper()
 	if p.port == 0 {
 		lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -93,8 +93,8 @@ func (p *private) start(t *testing.T, options ...string) {
 		defer close(done)
 		_ = cmd.Wait() // An error is expected after SIGKILL.
 	}(p.cmd)
-	t.Cleanup(func() { p.end(syscall.SIGKILL) })
-	db := server(t, p.url("mysql"))
+	t.Cleanup(func() { p.stop(syscall.SIGKILL) })
+	db := connectServer(t, p.url("mysql"))
 	require.Eventually(t, func() bool {
 		select {
 		case <-done:
@@ -108,12 +108,12 @@ func (p *private) start(t *testing.T, options ...string) {
 }
 
 // stop signals the server and waits for it to exit.
-func (p *private) end(how syscall.Signal) {
+func (p *privateServer) stop(how syscall.Signal) {
 	_ = p.cmd.Process.Signal(how)
 	<-p.done
 }
 
-func (p *private) url(database string) string {
+func (p *privateServer) url(database string) string {
 	u := url.URL{
 		Scheme: "mysql", User: url.User("root"), Host: net.JoinHostPort("127.0.0.1", strconv.Itoa(p.port)), Path: "/" + database, RawQuery: "tls=false",
 	}
@@ -121,18 +121,18 @@ func (p *private) url(database string) string {
 }
 
 // set sets global variables.
-func (p *private) set(t *testing.T, text string) {
+func (p *privateServer) set(t *testing.T, text string) {
 	t.Helper()
-	db := server(t, p.url("mysql"))
+	db := connectServer(t, p.url("mysql"))
 	_, err := db.ExecContext(t.Context(), "SET GLOBAL "+text)
 	require.NoError(t, err)
 	require.NoError(t, db.Close())
 }
 
 // Open's checks must recognize the values that a real server reports (D9).
-func TestD9SettingsOfARealServer(t *testing.T) {
+func TestD9RealServerSettings(t *testing.T) {
 	t.Parallel()
-	p := newPrivate(t)
+	p := newPrivateServer(t)
 	p.start(t, "--log-bin=binlog", "--server-id=1", "--sync-binlog=1", "--binlog-format=ROW")
 	c := mysql.Config{URL: p.url("queuebox"), Migrate: true}
 	require.Contains(t, open(t, c).Capabilities().Durability, "durable")
@@ -160,11 +160,11 @@ func TestD9SettingsOfARealServer(t *testing.T) {
 		p.set(t, s.back)
 	}
 	open(t, c)
-	p.end(syscall.SIGTERM)
+	p.stop(syscall.SIGTERM)
 	p.start(t, "--sysdate-is-now", "--skip-innodb-doublewrite")
 	_, err := mysql.Open(t.Context(), mysql.Config{URL: c.URL, AllowUnsafeDurability: true})
 	require.ErrorContains(t, err, "sysdate-is-now")
-	p.end(syscall.SIGTERM)
+	p.stop(syscall.SIGTERM)
 	p.start(t, "--skip-innodb-doublewrite")
 	_, err = mysql.Open(t.Context(), mysql.Config{URL: c.URL})
 	require.ErrorIs(t, err, storage.ErrUnsafeDurability)
@@ -172,9 +172,9 @@ func TestD9SettingsOfARealServer(t *testing.T) {
 }
 
 // The store works despite hostile server defaults (D1).
-func TestD1DefaultsOfTheServerDoNotMatter(t *testing.T) {
+func TestD1OverridesServerDefaults(t *testing.T) {
 	t.Parallel()
-	p := newPrivate(t)
+	p := newPrivateServer(t)
 	p.start(t, "--transaction-isolation=SERIALIZABLE", "--sql-mode=ANSI_QUOTES,PIPES_AS_CONCAT,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO",
 		"--default-time-zone=+05:45", "--autocommit=0", "--completion-type=CHAIN", "--auto-increment-increment=7", "--auto-increment-offset=3",
 		"--character-set-server=latin1", "--collation-server=latin1_german2_ci", "--skip-character-set-client-handshake",
@@ -186,7 +186,7 @@ func TestD1DefaultsOfTheServerDoNotMatter(t *testing.T) {
 	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: p.url("queuebox")})
 	require.NoError(t, err)
 	var engine string
-	require.NoError(t, server(t, p.url("queuebox")).QueryRowContext(t.Context(),
+	require.NoError(t, connectServer(t, p.url("queuebox")).QueryRowContext(t.Context(),
 		"SELECT engine FROM information_schema.tables WHERE table_schema = 'queuebox' AND table_name = 'queuebox_version'").Scan(&engine))
 	require.Equal(t, "InnoDB", engine, "goose's table must use InnoDB too")
 	s := open(t, mysql.Config{URL: role(t, p.url("queuebox"), grants)})
@@ -194,20 +194,20 @@ func TestD1DefaultsOfTheServerDoNotMatter(t *testing.T) {
 	now, err := s.Now(t.Context())
 	require.NoError(t, err)
 	require.WithinRange(t, now, before, before.Add(2*time.Minute))
-	story(t, s, "defaults")
-	shared(t, s, "level")
+	smokeTest(t, s, "defaults")
+	claimConcurrently(t, s, "level")
 }
 
 // A payload or result of MaxPayload bytes round-trips even if every byte needs escaping (E8, C13).
 func TestE8LargestPayload(t *testing.T) {
 	t.Parallel()
-	p := newPrivate(t)
+	p := newPrivateServer(t)
 	p.start(t) // with the default max_allowed_packet
 	s := open(t, mysql.Config{URL: p.url("queuebox"), Migrate: true})
-	most := s.Capabilities().MaxPayload
-	require.Greater(t, most, int64(7<<20))
+	limit := s.Capabilities().MaxPayload
+	require.Greater(t, limit, int64(7<<20))
 	q := queue(t, s, "large")
-	payload := bytes.Repeat([]byte("'"), int(most))
+	payload := bytes.Repeat([]byte("'"), int(limit))
 	enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Payload = payload })
 	claimed := claim(t, s, q.ID, 1, time.Hour)
 	require.True(t, bytes.Equal(payload, claimed[0].Message.Payload))
@@ -220,14 +220,14 @@ func TestE8LargestPayload(t *testing.T) {
 }
 
 // A global statement timeout must not interrupt a settlement that is waiting for a lock (D1, S13).
-func TestD1S13StatementTimeOfTheServer(t *testing.T) {
+func TestD1S13IgnoresGlobalStatementTimeout(t *testing.T) {
 	t.Parallel()
-	p := newPrivate(t)
+	p := newPrivateServer(t)
 	p.start(t)
 	c := mysql.Config{URL: p.url("queuebox"), Migrate: true}
 	_, _, err := mysql.Migrate(t.Context(), c)
 	require.NoError(t, err)
-	holder, err := server(t, c.URL).Conn(t.Context()) // connect before setting the timeout
+	holder, err := connectServer(t, c.URL).Conn(t.Context()) // connect before setting the timeout
 	require.NoError(t, err)
 	defer func() { require.NoError(t, holder.Close()) }()
 	p.set(t, "max_statement_time = 0.2")
@@ -249,32 +249,32 @@ func TestD1S13StatementTimeOfTheServer(t *testing.T) {
 }
 
 // Messages and leases survive a database crash, and the store reconnects (D3, E10).
-func TestD3E10TheServerIsKilledAndComesBack(t *testing.T) {
+func TestD3E10CrashRecovery(t *testing.T) {
 	t.Parallel()
-	p := newPrivate(t)
+	p := newPrivateServer(t)
 	p.start(t)
 	s := open(t, mysql.Config{URL: p.url("queuebox"), Migrate: true})
 	q := queue(t, s, "killed")
 	items := enqueue(t, s, q.ID, 3)
 	claimed := claim(t, s, q.ID, 1, time.Hour)
-	p.end(syscall.SIGKILL)
+	p.stop(syscall.SIGKILL)
 	_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID}}})
 	require.ErrorIs(t, err, storage.ErrUnavailable, "the outcome is known because nothing was sent")
 	require.ErrorIs(t, s.Ready(t.Context()), storage.ErrUnavailable)
 	p.start(t)
-	require.Eventually(t, func() bool { return s.Ready(t.Context()) == nil }, soon, pollEvery)
+	require.Eventually(t, func() bool { return s.Ready(t.Context()) == nil }, hangTimeout, pollEvery)
 	require.Equal(t, storage.ItemApplied, settle(t, s, completions(claimed)...)[0].Status)
 	again := claim(t, s, q.ID, 10, time.Hour)
 	require.Len(t, again, 2)
 	require.Equal(t, items[1].Ref, again[0].Message.Ref)
-	story(t, s, "after")
+	smokeTest(t, s, "after")
 }
 
 // A payload that exceeds the packet size only when escaped is still accepted. A larger one fails
 // with an error that names max_allowed_packet.
-func TestPayloadsAndTheLargestPacket(t *testing.T) {
+func TestMaxAllowedPacket(t *testing.T) {
 	t.Parallel()
-	p := newPrivate(t)
+	p := newPrivateServer(t)
 	p.start(t, "--max-allowed-packet=16M", "--innodb-log-file-size=96M")
 	s := open(t, mysql.Config{URL: p.url("queuebox"), Migrate: true})
 	q := queue(t, s, "large")

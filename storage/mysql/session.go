@@ -148,16 +148,16 @@ func (t *transaction) Commit(ctx context.Context) error {
 		t.done = true
 		return nil
 	}
-	patient, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	commitCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
 		select {
-		case <-patient.Done():
+		case <-commitCtx.Done():
 		case <-time.After(commitGrace):
 			cancel()
 		}
 	})()
-	_, err := t.Conn.ExecContext(patient, "COMMIT")
+	_, err := t.Conn.ExecContext(commitCtx, "COMMIT")
 	t.done = err == nil
 	return err
 }

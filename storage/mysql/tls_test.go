@@ -46,7 +46,7 @@ func certificate(t *testing.T, dir, name string) (cert, key string) {
 
 func TestEncryptedConnections(t *testing.T) {
 	t.Parallel()
-	p := newPrivate(t)
+	p := newPrivateServer(t)
 	cert, key := certificate(t, p.dir, "database.example")
 	other, _ := certificate(t, p.dir, "other.example")
 	p.start(t, "--ssl-cert="+cert, "--ssl-key="+key)

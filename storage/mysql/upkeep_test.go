@@ -47,7 +47,7 @@ func (d *database) completeSome(t testing.TB, q storage.Queue, n int) {
 
 // queryInOpenTx runs a query in a REPEATABLE READ transaction, which keeps its locks and snapshot
 // until end is called.
-func (d *database) beside(t testing.TB, text string, args ...any) (end func()) {
+func (d *database) queryInOpenTx(t testing.TB, text string, args ...any) (end func()) {
 	t.Helper()
 	conn := d.session(t)
 	ctx := context.Background()
@@ -78,11 +78,11 @@ func drain(ctx context.Context, tx *sql.Tx, text string, args ...any) error {
 
 // Retention skips a message whose idempotency key is locked and deletes both on a later run (D6,
 // E5).
-func TestD6AHeldKeyKeepsItsMessage(t *testing.T) {
+func TestD6RetentionSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	d.completeSome(t, q, 3)
-	end := d.beside(t, "SELECT * FROM idempotency_key WHERE queue_id = ? AND name = 'key 1' FOR UPDATE", q.ID)
+	end := d.queryInOpenTx(t, "SELECT * FROM idempotency_key WHERE queue_id = ? AND name = 'key 1' FOR UPDATE", q.ID)
 	require.Equal(t, 2, retainAll(t, d.store))
 	require.Equal(t, []string{"key 1"}, d.lines(t, "SELECT name FROM idempotency_key"))
 	require.Len(t, d.lines(t, "SELECT id FROM completed"), 1)
@@ -93,12 +93,12 @@ func TestD6AHeldKeyKeepsItsMessage(t *testing.T) {
 }
 
 // Retention skips a locked row and continues past it (D6).
-func TestD6AHeldRowIsPassedOver(t *testing.T) {
+func TestD6RetentionSkipsLockedRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	d.completeSome(t, q, 5)
 	first := d.lines(t, "SELECT MIN(id) FROM completed")[0]
-	end := d.beside(t, "SELECT * FROM completed WHERE id = ? FOR UPDATE", first)
+	end := d.queryInOpenTx(t, "SELECT * FROM completed WHERE id = ? FOR UPDATE", first)
 	require.Equal(t, 4, retainAll(t, d.store))
 	require.Equal(t, []string{first}, d.lines(t, "SELECT id FROM completed"))
 	end()
@@ -106,11 +106,11 @@ func TestD6AHeldRowIsPassedOver(t *testing.T) {
 }
 
 // While one replica runs retention, Retain on another returns without deleting anything (D6).
-func TestD6OneServerAtATime(t *testing.T) {
+func TestD6OneReplicaAtATime(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "alone")
 	d.completeSome(t, q, 3)
-	end := d.beside(t, "SELECT * FROM count_turn WHERE id = 2 FOR UPDATE")
+	end := d.queryInOpenTx(t, "SELECT * FROM count_turn WHERE id = 2 FOR UPDATE")
 	require.Zero(t, retainAll(t, d.store))
 	end()
 	require.Equal(t, 3, retainAll(t, d.store))
@@ -140,11 +140,11 @@ func (d *database) pagesRead(t testing.TB) int {
 
 // An old snapshot keeps deleted rows in the indexes. Retention must not rescan them on every run
 // (D6).
-func TestD6RetentionDoesNotWalkOverWhatItDeleted(t *testing.T) {
+func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "walk")
 	d.completeSome(t, q, 4000)
-	defer d.beside(t, "SELECT COUNT(*) FROM completed")()
+	defer d.queryInOpenTx(t, "SELECT COUNT(*) FROM completed")()
 	require.Equal(t, 4000, retainAll(t, d.store))
 	enqueue(t, d.store, q.ID, 1)
 	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
@@ -153,23 +153,23 @@ func TestD6RetentionDoesNotWalkOverWhatItDeleted(t *testing.T) {
 	}
 	known := again(d.store)
 	// A new replica has no cursor and scans from the start.
-	var anew []int
+	var cold []int
 	for range 3 {
 		s := open(t, d.config)
 		before := d.pagesRead(t)
 		require.Zero(t, retainAll(t, s))
-		anew = append(anew, d.pagesRead(t)-before)
+		cold = append(cold, d.pagesRead(t)-before)
 	}
-	t.Logf("pages read: %d with a cursor, %v without", known, anew)
-	require.Less(t, 3*known, min(anew[0], anew[1], anew[2]))
+	t.Logf("pages read: %d with a cursor, %v without", known, cold)
+	require.Less(t, 3*known, min(cold[0], cold[1], cold[2]))
 }
 
 // The sweep skips a locked row and handles it on the next run (C18).
-func TestC18SweepLeavesAHeldRow(t *testing.T) {
+func TestC18SweepSkipsLockedRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	d.fill(t, int(q.ID), 1200, "0, 1, SYSDATE(6) - INTERVAL 1 HOUR, SYSDATE(6) - INTERVAL 1 MINUTE, UNHEX(LPAD(HEX(n.i), 32, '0')), 20")
-	end := d.beside(t, "SELECT * FROM message WHERE id = (SELECT MIN(id) FROM message) FOR UPDATE")
+	end := d.queryInOpenTx(t, "SELECT * FROM message WHERE id = (SELECT MIN(id) FROM message) FOR UPDATE")
 	sweep := func() (dead int) {
 		t.Helper()
 		for after := (storage.Ref{}); ; {
@@ -188,7 +188,7 @@ func TestC18SweepLeavesAHeldRow(t *testing.T) {
 }
 
 // When the sweep races with renewals and completions, each message ends exactly once (C18, S7).
-func TestC18SweepRacesTheHolder(t *testing.T) {
+func TestC18SweepRacesWorker(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "race")
 	const n = 150
@@ -240,7 +240,7 @@ func TestC18SweepRacesTheHolder(t *testing.T) {
 }
 
 // Another replica takes over counting exactly when a dead replica's lease on the job expires (L3).
-func TestL3AKilledCounterIsReplaced(t *testing.T) {
+func TestL3CountFailover(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
 	d.setClock(t, now)
@@ -263,7 +263,7 @@ func TestL3AKilledCounterIsReplaced(t *testing.T) {
 }
 
 // Counts are exact even if queues span page boundaries (L3).
-func TestL3CountsAcrossThePagesOfThePass(t *testing.T) {
+func TestL3CountsAcrossPages(t *testing.T) {
 	d := newDatabase(t, false)
 	want := make(map[int32]storage.QueueStats)
 	for i, n := range []int{3, 900, 0, 2500, 1, 1200} {
@@ -287,7 +287,7 @@ func TestL3CountsAcrossThePagesOfThePass(t *testing.T) {
 }
 
 // Row versions kept by an old snapshot must not make claims on a limited queue slower (L1, L2).
-func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
+func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	const rounds = 300
 	d := newDatabase(t, false)
 	set := settings()
@@ -296,7 +296,7 @@ func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
 	require.NoError(t, err)
 	enqueue(t, d.store, q.ID, 1)
 	require.Len(t, claim(t, d.store, q.ID, 1, time.Hour), 1)
-	defer d.beside(t, "SELECT COUNT(*) FROM claim_slot")()
+	defer d.queryInOpenTx(t, "SELECT COUNT(*) FROM claim_slot")()
 	cost := func() int {
 		return d.reads(t, func() {
 			d.rows(t, "SELECT s.id FROM claim_slot AS s LEFT JOIN message AS m ON m.id = s.id WHERE s.queue_id = ?", q.ID)

@@ -82,7 +82,7 @@ func parseURL(raw string) (target, error) {
 		}
 		c.Net, c.Addr = "tcp", net.JoinHostPort(u.Hostname(), port)
 	}
-	if err := encrypt(c, q, u.Hostname()); err != nil {
+	if err := configureTLS(c, q, u.Hostname()); err != nil {
 		return target{}, err
 	}
 	t := target{config: c}
@@ -103,15 +103,15 @@ func parseURL(raw string) (target, error) {
 }
 
 // configureTLS applies the URL's TLS parameters. The default uses TLS if the server supports it.
-func encrypt(c *driversql.Config, q url.Values, host string) error {
+func configureTLS(c *driversql.Config, q url.Values, host string) error {
 	mode := q.Get("tls")
 	ca, cert, key := q.Get("ca"), q.Get("cert"), q.Get("key")
 	if mode == "" && (ca != "" || cert != "" || key != "" || q.Get("server-name") != "") {
 		mode = "true"
 	}
-	own := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: host}
+	conf := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: host}
 	if name := q.Get("server-name"); name != "" {
-		own.ServerName = name
+		conf.ServerName = name
 	}
 	if mode != "true" && (ca != "" || q.Get("server-name") != "") {
 		return errors.New("mysql: URL parameters ca and server-name require tls=true; other modes do not verify the certificate")
@@ -121,13 +121,13 @@ func encrypt(c *driversql.Config, q url.Values, host string) error {
 	}
 	switch mode {
 	case "true":
-		if own.ServerName == "" {
+		if conf.ServerName == "" {
 			return errors.New("mysql: tls=true over a socket needs server-name in the URL")
 		}
 	case "skip-verify":
-		own.InsecureSkipVerify = true // explicitly requested
+		conf.InsecureSkipVerify = true // explicitly requested
 	case "", "preferred":
-		own.InsecureSkipVerify = true // the alternative is plaintext
+		conf.InsecureSkipVerify = true // the alternative is plaintext
 		c.AllowFallbackToPlaintext = true
 	case "false":
 		return nil
@@ -139,8 +139,8 @@ func encrypt(c *driversql.Config, q url.Values, host string) error {
 		if err != nil {
 			return fmt.Errorf("mysql: URL parameter ca: %w", err)
 		}
-		own.RootCAs = x509.NewCertPool()
-		if !own.RootCAs.AppendCertsFromPEM(pem) {
+		conf.RootCAs = x509.NewCertPool()
+		if !conf.RootCAs.AppendCertsFromPEM(pem) {
 			return errors.New("mysql: URL parameter ca: the file contains no PEM certificate")
 		}
 	}
@@ -152,8 +152,8 @@ func encrypt(c *driversql.Config, q url.Values, host string) error {
 		if err != nil {
 			return fmt.Errorf("mysql: URL parameters cert and key: %w", err)
 		}
-		own.Certificates = []tls.Certificate{pair}
+		conf.Certificates = []tls.Certificate{pair}
 	}
-	c.TLS = own
+	c.TLS = conf
 	return nil
 }
