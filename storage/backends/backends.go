@@ -52,35 +52,35 @@ type MigrateResult struct {
 
 // Open connects to the database at storageURL. The caller must close the store.
 func Open(ctx context.Context, storageURL string, o Options) (storage.Store, error) {
+	s, err := open(ctx, storageURL, o)
+	if err != nil {
+		return nil, err
+	}
+	// Pre-release builds changed the first migration, so the schema version does not prove that
+	// the columns exist. Looking up a message does.
+	_, err = s.GetMessage(ctx, storage.Ref{Position: 2}, false)
+	if errors.Is(err, storage.ErrMessageNotFound) || errors.Is(err, storage.ErrUnavailable) {
+		return s, nil
+	}
+	_ = s.Close()
+	return nil, fmt.Errorf("%w: cannot read the message tables (if a pre-release build created them, start with an empty database): %w",
+		storage.ErrSchema, err)
+}
+
+func open(ctx context.Context, storageURL string, o Options) (storage.Store, error) {
 	switch scheme(storageURL) {
 	case "sqlite":
 		cfg, err := sqliteConfig(storageURL, o)
 		if err != nil {
 			return nil, err
 		}
-		s, err := sqlite.Open(ctx, cfg)
-		if err != nil {
-			return nil, err
-		}
-		return s, nil
+		return sqlite.Open(ctx, cfg)
 	case "postgres", "postgresql":
-		s, err := postgres.Open(ctx, postgresConfig(storageURL, o))
-		if err != nil {
-			return nil, err
-		}
-		return s, nil
+		return postgres.Open(ctx, postgresConfig(storageURL, o))
 	case "mysql", "mariadb":
-		s, err := mysql.Open(ctx, mysqlConfig(storageURL, o))
-		if err != nil {
-			return nil, err
-		}
-		return s, nil
+		return mysql.Open(ctx, mysqlConfig(storageURL, o))
 	case "sqlserver":
-		s, err := mssql.Open(ctx, mssqlConfig(storageURL, o))
-		if err != nil {
-			return nil, err
-		}
-		return s, nil
+		return mssql.Open(ctx, mssqlConfig(storageURL, o))
 	default:
 		return nil, unknownScheme(storageURL)
 	}

@@ -1,6 +1,7 @@
 package backends_test
 
 import (
+	"database/sql"
 	"os"
 	"path/filepath"
 	"testing"
@@ -169,4 +170,18 @@ func TestSQLServerURLs(t *testing.T) {
 		require.NotContains(t, err.Error(), "secret")
 		require.NotContains(t, err.Error(), "someone")
 	}
+}
+
+func TestOpen_RejectsPreReleaseSchema(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "q.db")
+	openAndClose(t, "sqlite://"+path)
+	db, err := sql.Open("sqlite", path)
+	require.NoError(t, err)
+	_, err = db.ExecContext(t.Context(), "ALTER TABLE message DROP COLUMN metadata")
+	require.NoError(t, err)
+	require.NoError(t, db.Close())
+
+	_, err = backends.Open(t.Context(), "sqlite://"+path, backends.Options{})
+	require.ErrorIs(t, err, storage.ErrSchema)
+	require.ErrorContains(t, err, "pre-release build")
 }

@@ -21,7 +21,8 @@ func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, ro
 		list[i] = []any{
 			i, m.QueueID, m.Place, -int64(m.Priority), timeText(m.ReadyTime), timeText(m.CreateTime), timeText(m.ExpireTime),
 			orNull(m.KeyID, m.KeyID != 0), m.MaxAttempts, len(payloads) + 1, len(m.Payload), m.WireBytes,
-			m.ContentType, v.NameText(m.IdempotencyKey), orNull(string(m.Attributes), m.Attributes != nil),
+			m.ContentType, v.NameText(m.IdempotencyKey),
+			orNull(m.Attributes.String, m.Attributes.Valid), orNull(m.Metadata.String, m.Metadata.Valid),
 		}
 		payloads = append(payloads, m.Payload...)
 	}

@@ -59,6 +59,6 @@ func rowArgs(m *sqlengine.MessageRow) []sqlengine.Arg {
 		a("ready_time", v.Time(m.ReadyTime)), a("create_time", v.Time(m.CreateTime)), a("expire_time", v.Time(m.ExpireTime)),
 		a("key_id", sql.NullInt64{Int64: m.KeyID, Valid: m.KeyID != 0}), a("max_attempts", m.MaxAttempts),
 		a("payload_bytes", len(m.Payload)), a("wire_bytes", m.WireBytes), a("content_type", m.ContentType),
-		a("idempotency_key", m.IdempotencyKey), a("attributes", v.List(m.Attributes)), a("payload", payload),
+		a("idempotency_key", m.IdempotencyKey), a("attributes", m.Attributes), a("metadata", m.Metadata), a("payload", payload),
 	}
 }

@@ -414,10 +414,6 @@ func (c *claimRows) scan(b *bound, p storage.ClaimParams, r pgx.Rows) error {
 
 // add reads a message, whose columns begin at some place.
 func (c *claimRows) add(b *bound, p storage.ClaimParams, row *row, at int) error {
-	attributes, err := row.attributes(at + 5)
-	if err != nil {
-		return err
-	}
 	before := &storage.Message{} // most rows have the same of some texts
 	if n := len(c.rows); n > 0 {
 		before = &c.rows[n-1].Message
@@ -427,30 +423,8 @@ func (c *claimRows) add(b *bound, p storage.ClaimParams, row *row, at int) error
 	}
 	rank := row.int(at)
 	call := b.todo[b.callOf[rank-1]-1]
-	payload := row.bytes(at + 3)
 	c.places = append(c.places, rowPlace{call, rank})
-	c.rows = append(c.rows, storage.Claimed{
-		Token: storage.Token(b.tokens[rank-1]),
-		Message: storage.Message{
-			Ref:            storage.Ref{QueueID: p.QueueID, Position: row.int(at + 1)},
-			IdempotencyKey: row.text(at + 2),
-			Payload:        payload,
-			PayloadBytes:   int64(len(payload)),
-			ContentType:    row.textLike(at+4, before.ContentType),
-			Attributes:     attributes,
-			Priority:       row.int32(at + 6),
-			State:          storage.StateProcessing,
-			Attempt:        row.int32(at + 7),
-			MaxAttempts:    row.int32(at + 8),
-			CreateTime:     row.time(at + 9),
-			ReadyTime:      row.time(at + 10),
-			ExpireTime:     row.time(at + 11),
-			LastError:      row.textLike(at+12, before.LastError),
-			ReasonCode:     row.textLike(at+13, before.ReasonCode),
-			WorkerID:       p.Calls[call].WorkerID,
-			LeaseEnd:       row.time(at + 14),
-			OrderingKey:    row.textLike(at+15, before.OrderingKey),
-		},
-	})
+	m := row.claimed(at+1, p.QueueID, p.Calls[call].WorkerID, before)
+	c.rows = append(c.rows, storage.Claimed{Token: storage.Token(b.tokens[rank-1]), Message: m})
 	return row.err
 }

@@ -2,7 +2,7 @@ package postgres
 
 import (
 	"context"
-	"encoding/json"
+	"database/sql"
 	"fmt"
 	"math"
 	"slices"
@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 // columns are the messages of an Enqueue as the arrays that the statements unnest.
@@ -18,30 +19,22 @@ type columns struct {
 	queueID, priority, maxAttempts, wireBytes []int32
 	payload                                   [][]byte
 	contentType                               []string
-	attributes                                []*string
+	attributes, metadata                      []*string
 	delay                                     []*int64
 	available, expire                         []*time.Time
 }
 
-func columnsOf(messages []storage.NewMessage) (columns, error) {
+func columnsOf(messages []storage.NewMessage) columns {
 	n := len(messages)
 	c := columns{
 		queueID: make([]int32, 0, n), priority: make([]int32, 0, n), maxAttempts: make([]int32, 0, n),
 		wireBytes: make([]int32, 0, n), payload: make([][]byte, 0, n), contentType: make([]string, 0, n),
-		attributes: make([]*string, 0, n), delay: make([]*int64, 0, n),
+		attributes: []*string{}, metadata: []*string{}, delay: make([]*int64, 0, n),
 		available: make([]*time.Time, 0, n), expire: make([]*time.Time, 0, n),
 	}
 	for i := range messages {
 		m := &messages[i]
-		var attributes *string
-		if m.Attributes != nil {
-			raw, err := json.Marshal(m.Attributes)
-			if err != nil {
-				return c, fmt.Errorf("postgres: enqueue: attributes: %w", err)
-			}
-			s := string(raw)
-			attributes = &s
-		}
+		encoded := column.Encode(m)
 		var delay *int64
 		if m.Delay > 0 {
 			us := m.Delay.Microseconds()
@@ -57,26 +50,48 @@ func columnsOf(messages []storage.NewMessage) (columns, error) {
 		c.wireBytes = append(c.wireBytes, int32(min(max(m.WireBytes, int64(len(payload))), math.MaxInt32)))
 		c.payload = append(c.payload, payload)
 		c.contentType = append(c.contentType, m.ContentType)
-		c.attributes = append(c.attributes, attributes)
+		c.attributes = setText(c.attributes, i, n, encoded.Attributes)
+		c.metadata = setText(c.metadata, i, n, encoded.Metadata)
 		c.delay = append(c.delay, delay)
 		c.available = append(c.available, nullTime(m.AvailableTime))
 		c.expire = append(c.expire, nullTime(m.ExpireTime))
 	}
-	return c, nil
+	return c
+}
+
+// setText sets element i of an array of n nullable strings. The array stays empty until an element
+// is not NULL, because unnest pads short arrays with NULL.
+func setText(array []*string, i, n int, value sql.NullString) []*string {
+	if !value.Valid {
+		return array
+	}
+	if len(array) == 0 {
+		array = make([]*string, n)
+	}
+	text := value.String
+	array[i] = &text
+	return array
+}
+
+func firstText(array []*string) *string {
+	if len(array) == 0 {
+		return nil
+	}
+	return array[0]
 }
 
 func (c columns) args() []any {
 	return []any{
 		c.queueID, c.payload, c.contentType, c.attributes, c.priority, c.delay,
-		c.available, c.maxAttempts, c.expire, c.wireBytes,
+		c.available, c.maxAttempts, c.expire, c.wireBytes, c.metadata,
 	}
 }
 
 // first are the arguments of enqueue_one.sql.
 func (c columns) first() []any {
 	return []any{
-		c.queueID[0], c.payload[0], c.contentType[0], c.attributes[0], c.priority[0], c.delay[0],
-		c.available[0], c.maxAttempts[0], c.expire[0], c.wireBytes[0],
+		c.queueID[0], c.payload[0], c.contentType[0], firstText(c.attributes), c.priority[0], c.delay[0],
+		c.available[0], c.maxAttempts[0], c.expire[0], c.wireBytes[0], firstText(c.metadata),
 	}
 }
 
@@ -103,8 +118,8 @@ func (c columns) sparse() []any {
 		}
 	}
 	return []any{
-		queues, c.payload, filled(which), some(c.contentType), some(c.attributes), some(c.priority), some(c.delay),
-		some(c.available), some(c.maxAttempts), some(c.expire), c.wireBytes,
+		queues, c.payload, filled(which), some(c.contentType), c.attributes, some(c.priority), some(c.delay),
+		some(c.available), some(c.maxAttempts), some(c.expire), c.wireBytes, c.metadata,
 	}
 }
 
@@ -150,10 +165,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		now, err := s.Now(ctx)
 		return storage.EnqueueResult{Now: now}, err
 	}
-	c, err := columnsOf(p.Messages)
-	if err != nil {
-		return storage.EnqueueResult{}, err
-	}
+	c := columnsOf(p.Messages)
 	if p.FindLocked && p.LockWait > 0 {
 		if out, some := s.findHeld(ctx, p.Messages); some {
 			return out, nil

@@ -191,7 +191,7 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, take
 		at = append(at, taken.positions[i])
 		named = append(named, taken.keys[i])
 	}
-	c, _ := columnsOf(insert) // the caller has been through it
+	c := columnsOf(insert)
 	put := step{sql: s.sql.enqueueKeyed, args: append(c.args(), at, named), scan: scanInserted(rows)}
 	if len(ordering) > 0 {
 		which, behind := ordering.places(insert)

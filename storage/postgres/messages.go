@@ -9,18 +9,20 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 func scanMessage(r pgx.Rows) (storage.Message, error) {
 	var (
-		m                                               storage.Message
-		key, attributes, ordering, lastError, reason, w *string
-		bytes                                           int32
-		state, dead                                     int16
-		create, ready, expire, lease, finish            *time.Time
+		m                                    storage.Message
+		encoded                              column.Encoded
+		key, ordering, lastError, reason, w  *string
+		bytes                                int32
+		state, dead                          int16
+		create, ready, expire, lease, finish *time.Time
 	)
 	err := r.Scan(
-		&m.Ref.QueueID, &m.Ref.Position, &key, &m.Payload, &bytes, &m.ContentType, &attributes,
+		&m.Ref.QueueID, &m.Ref.Position, &key, &m.Payload, &bytes, &m.ContentType, &encoded.Attributes, &encoded.Metadata,
 		&ordering, &m.Priority, &state, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
 		&lastError, &dead, &reason, &w, &lease, &finish, &m.Result,
 	)
@@ -30,7 +32,7 @@ func scanMessage(r pgx.Rows) (storage.Message, error) {
 	m.IdempotencyKey, m.OrderingKey, m.LastError, m.ReasonCode, m.WorkerID = text(key), text(ordering), text(lastError), text(reason), text(w)
 	m.PayloadBytes, m.State, m.DeadReason = int64(bytes), storage.State(state), storage.DeadReason(dead)
 	m.CreateTime, m.ReadyTime, m.ExpireTime, m.LeaseEnd, m.FinishTime = utc(create), utc(ready), utc(expire), utc(lease), utc(finish)
-	m.Attributes, err = attributesOf(attributes)
+	m.Attributes, m.Metadata, err = encoded.Decode()
 	return m, err
 }
 

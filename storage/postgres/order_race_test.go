@@ -223,7 +223,7 @@ func (s *session) enqueueByHand(t testing.TB, queueID int32, key string) {
 	t.Helper()
 	s.run(t, "take_names", []int32{queueID}, []string{key}, "")
 	s.run(t, "enqueue_ordered", []int32{queueID}, [][]byte{{}}, []int32{}, []string{}, []*string{}, []int32{}, []*int64{},
-		[]*time.Time{}, []int32{}, []*time.Time{}, []int32{1}, []int32{1}, []bool{}, []*int64{}, []string{})
+		[]*time.Time{}, []int32{}, []*time.Time{}, []int32{1}, []*string{}, []int32{1}, []bool{}, []*int64{}, []string{})
 }
 
 // If the sweep deletes an idle key after an enqueue has found it but before it is locked, the

@@ -251,10 +251,10 @@ func TestC12PlansArePinned(t *testing.T) {
 			plan = p.explain(t, "diagnose", ids, positions, tokens)
 			pinned(t, "diagnose", plan)
 			plan = p.explain(t, "enqueue", "'{"+fmt.Sprint(q.ID)+"}'", repeat(batch, "x"), "'{}'", "'{}'", "'{}'", "'{}'", "'{}'", "'{}'",
-				"'{}'", "'{}'", repeat(batch, "100"))
+				"'{}'", "'{}'", repeat(batch, "100"), "'{}'")
 			pinned(t, "enqueue", plan)
 			require.LessOrEqual(t, plan.buffers(), 15*batch, "enqueue")
-			check("enqueue_one", 1, fmt.Sprint(q.ID), "'x'", "''", "NULL", "0", "NULL", "NULL", "0", "NULL", "100")
+			check("enqueue_one", 1, fmt.Sprint(q.ID), "'x'", "''", "NULL", "0", "NULL", "NULL", "0", "NULL", "100", "NULL")
 			plan = p.explain(t, "blocked", fmt.Sprint(q.ID))
 			pinned(t, "blocked", plan)
 			plan = p.explain(t, "message_get", fmt.Sprint(q.ID), "1", "true")

@@ -2,8 +2,6 @@ package postgres
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -37,16 +35,11 @@ func (s *Store) replay(ctx context.Context, queueID int32, call storage.ClaimCal
 			func() { out = storage.ClaimOutcome{Status: storage.ClaimReplayed} },
 			func(r pgx.Rows) error {
 				var token [16]byte
-				var m claimedColumns
-				if err := r.Scan(append([]any{&token}, m.targets()...)...); err != nil {
-					return err
-				}
-				message, err := m.message(queueID)
-				if err != nil {
-					return err
-				}
+				row := raw(r)
+				row.usual(0, &token)
+				message := row.claimed(2, queueID, row.text(1), &storage.Message{})
 				out.Messages = append(out.Messages, storage.Claimed{Message: message, Token: storage.Token(token)})
-				return nil
+				return row.err
 			},
 		)},
 	)
@@ -92,60 +85,4 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 		return storage.UnclaimResult{}, err
 	}
 	return storage.UnclaimResult{Unclaimed: int(count), Now: now.UTC()}, nil
-}
-
-// claimedColumns are the columns of a message that a replay returns.
-type claimedColumns struct {
-	position                                     *int64
-	key, contentType, lastError, reason, worker  *string
-	ordering, attributes                         *string
-	payload                                      []byte
-	payloadBytes, priority, attempt, maxAttempts *int32
-	createTime, readyTime, expireTime, leaseEnd  *time.Time
-}
-
-func (c *claimedColumns) targets() []any {
-	return []any{
-		&c.position, &c.key, &c.payload, &c.payloadBytes, &c.contentType, &c.attributes, &c.priority, &c.attempt,
-		&c.maxAttempts, &c.createTime, &c.readyTime, &c.expireTime, &c.lastError, &c.reason, &c.worker,
-		&c.leaseEnd, &c.ordering,
-	}
-}
-
-func (c *claimedColumns) message(queueID int32) (storage.Message, error) {
-	attributes, err := attributesOf(c.attributes)
-	if err != nil {
-		return storage.Message{}, err
-	}
-	return storage.Message{
-		Ref:            storage.Ref{QueueID: queueID, Position: *c.position},
-		IdempotencyKey: text(c.key),
-		Payload:        c.payload,
-		PayloadBytes:   int64(*c.payloadBytes),
-		ContentType:    text(c.contentType),
-		Attributes:     attributes,
-		OrderingKey:    text(c.ordering),
-		Priority:       *c.priority,
-		State:          storage.StateProcessing,
-		Attempt:        *c.attempt,
-		MaxAttempts:    *c.maxAttempts,
-		CreateTime:     utc(c.createTime),
-		ReadyTime:      utc(c.readyTime),
-		ExpireTime:     utc(c.expireTime),
-		LastError:      text(c.lastError),
-		ReasonCode:     text(c.reason),
-		WorkerID:       text(c.worker),
-		LeaseEnd:       utc(c.leaseEnd),
-	}, nil
-}
-
-func attributesOf(raw *string) (map[string]string, error) {
-	if raw == nil {
-		return nil, nil //nolint:nilnil // No attributes are a nil map.
-	}
-	m := make(map[string]string)
-	if err := json.Unmarshal([]byte(*raw), &m); err != nil {
-		return nil, fmt.Errorf("postgres: attributes of a message: %w", err)
-	}
-	return m, nil
 }

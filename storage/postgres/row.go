@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"database/sql"
 	"encoding/binary"
 	"math"
 	"time"
@@ -8,6 +9,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 // row reads the values of one row as they came over the wire, for the statements that give
@@ -117,16 +121,6 @@ func (r *row) textLike(i int, before string) string {
 	return r.text(i)
 }
 
-// attributes reads a JSON object of texts; null is nil.
-func (r *row) attributes(i int) (map[string]string, error) {
-	if r.values[i] == nil {
-		return nil, nil //nolint:nilnil // No attributes are a nil map.
-	}
-	var raw *string
-	r.usual(i, &raw)
-	return attributesOf(raw)
-}
-
 // bytes reads bytes, as a copy; null is nil.
 func (r *row) bytes(i int) []byte {
 	v := r.values[i]
@@ -139,4 +133,39 @@ func (r *row) bytes(i int) []byte {
 	var b []byte
 	r.usual(i, &b)
 	return b
+}
+
+func (r *row) nullText(i int) sql.NullString {
+	return sql.NullString{String: r.text(i), Valid: !r.null(i)}
+}
+
+// claimed reads the message that claim.sql, claim_ready.sql and claim_replay.sql return from column
+// at onwards. Strings that equal those of the previous message are shared with it.
+func (r *row) claimed(at int, queueID int32, workerID string, previous *storage.Message) storage.Message {
+	attributes, metadata, err := column.Encoded{Attributes: r.nullText(at + 4), Metadata: r.nullText(at + 5)}.Decode()
+	if r.err == nil {
+		r.err = err
+	}
+	payload := r.bytes(at + 2)
+	return storage.Message{
+		Ref:            storage.Ref{QueueID: queueID, Position: r.int(at)},
+		IdempotencyKey: r.text(at + 1),
+		Payload:        payload,
+		PayloadBytes:   int64(len(payload)),
+		ContentType:    r.textLike(at+3, previous.ContentType),
+		Attributes:     attributes,
+		Metadata:       metadata,
+		Priority:       r.int32(at + 6),
+		State:          storage.StateProcessing,
+		Attempt:        r.int32(at + 7),
+		MaxAttempts:    r.int32(at + 8),
+		CreateTime:     r.time(at + 9),
+		ReadyTime:      r.time(at + 10),
+		ExpireTime:     r.time(at + 11),
+		LastError:      r.textLike(at+12, previous.LastError),
+		ReasonCode:     r.textLike(at+13, previous.ReasonCode),
+		WorkerID:       workerID,
+		LeaseEnd:       r.time(at + 14),
+		OrderingKey:    r.textLike(at+15, previous.OrderingKey),
+	}
 }

@@ -5,9 +5,9 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 const (
@@ -18,18 +18,12 @@ const (
 
 // Enqueue implements storage.Messages.
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
-	attributes := make([]any, len(p.Messages))
-	for i, m := range p.Messages {
-		var err error
-		if attributes[i], err = toAttributes(m.Attributes); err != nil {
-			return storage.EnqueueResult{}, fmt.Errorf("enqueue: message %d: %w", i, err)
-		}
-	}
+	encoded := column.EncodeAll(p.Messages)
 	var res storage.EnqueueResult
 	err := s.write(ctx, "enqueue", func(quiet context.Context, c *session) (verdict, error) {
 		b := newEnqueueBatch(c)
 		var err error
-		res, err = b.run(ctx, quiet, p.Messages, attributes)
+		res, err = b.run(ctx, quiet, p.Messages, encoded)
 		if err != nil || b.reused || b.inserted == 0 {
 			return rollback, err
 		}
@@ -66,7 +60,7 @@ func newEnqueueBatch(c *session) *enqueueBatch {
 	return &enqueueBatch{c: c, maxAttempts: make(map[int32]int32), keys: make(map[orderingKey]int64)}
 }
 
-func (b *enqueueBatch) run(ctx, quiet context.Context, messages []storage.NewMessage, attributes []any) (storage.EnqueueResult, error) {
+func (b *enqueueBatch) run(ctx, quiet context.Context, messages []storage.NewMessage, encoded []column.Encoded) (storage.EnqueueResult, error) {
 	res := storage.EnqueueResult{Items: make([]storage.Enqueued, len(messages))}
 	var err error
 	if res.Now, err = b.c.now(quiet); err != nil {
@@ -82,7 +76,7 @@ func (b *enqueueBatch) run(ctx, quiet context.Context, messages []storage.NewMes
 			return res, err
 		}
 		position++
-		if res.Items[i], err = b.add(quiet, &messages[i], attributes[i], position, res.Now.UnixMilli()); err != nil {
+		if res.Items[i], err = b.add(quiet, &messages[i], encoded[i], position, res.Now.UnixMilli()); err != nil {
 			return res, err
 		}
 	}
@@ -108,7 +102,7 @@ func keepReused(st storage.EnqueueStatus) storage.EnqueueStatus {
 	return 0
 }
 
-func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, attributes any, position, now int64) (storage.Enqueued, error) {
+func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, encoded column.Encoded, position, now int64) (storage.Enqueued, error) {
 	maxAttempts, err := b.queue(ctx, m.QueueID)
 	if err != nil {
 		return storage.Enqueued{}, err
@@ -144,16 +138,16 @@ func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, attribute
 	}
 	if m.IdempotencyKey == "" && !keyID.Valid {
 		err = b.pend(ctx, enqueueRow{
-			shared:   enqueueShared{m.QueueID, place, m.Priority, ready, maxAttempts, created, toInstant(m.ExpireTime), m.ContentType},
-			position: position, wireBytes: m.WireBytes, attributes: attributes, payload: m.Payload,
+			shared:   enqueueShared{m.QueueID, place, m.Priority, ready, maxAttempts, created, toInstant(m.ExpireTime), m.ContentType, encoded.Metadata},
+			position: position, wireBytes: m.WireBytes, attributes: nullText(encoded.Attributes), payload: m.Payload,
 		})
 	} else {
 		if err = b.flush(ctx, 1); err != nil {
 			return storage.Enqueued{}, err
 		}
 		_, err = b.c.exec(ctx, qEnqueueInsert, position, m.QueueID, place, ready, m.Priority, maxAttempts, created,
-			toInstant(m.ExpireTime), m.WireBytes, m.ContentType, m.IdempotencyKey, keyID, attributes,
-			len(m.Payload), blob(m.Payload))
+			toInstant(m.ExpireTime), m.WireBytes, m.ContentType, m.IdempotencyKey, keyID, nullText(encoded.Attributes),
+			len(m.Payload), blob(m.Payload), nullText(encoded.Metadata))
 	}
 	if err != nil {
 		return storage.Enqueued{}, err

@@ -2,6 +2,7 @@ package sqlite
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"strconv"
 	"strings"
@@ -27,6 +28,7 @@ type enqueueShared struct {
 	created     int64
 	expire      any // an int64, or nil
 	contentType string
+	metadata    sql.NullString
 }
 
 // rowsTogether are the numbers of rows that one statement inserts.
@@ -66,7 +68,7 @@ func (b *enqueueBatch) flush(ctx context.Context, atLeast int) error {
 func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 	s := rows[0].shared
 	args := append(make([]any, 0, sharedColumns+ownColumns*len(rows)),
-		rows[0].position, s.queueID, s.place, s.priority, s.ready, s.maxAttempts, s.created, s.expire, s.contentType)
+		rows[0].position, s.queueID, s.place, s.priority, s.ready, s.maxAttempts, s.created, s.expire, s.contentType, nullText(s.metadata))
 	for i := range rows {
 		r := &rows[i]
 		args = append(args, r.wireBytes, r.attributes, len(r.payload), blob(r.payload))
@@ -90,7 +92,7 @@ func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 
 // The columns that insertRows binds once, and those that it binds for each row.
 const (
-	sharedColumns = 9
+	sharedColumns = 10
 	ownColumns    = 4
 )
 
@@ -98,12 +100,12 @@ const (
 func insertRowsText(n int) string {
 	var b strings.Builder
 	b.WriteString(`INSERT INTO message (position, queue_id, place, priority, ready_time, max_attempts, create_time, expire_time,
-	content_type, idempotency_key, wire_bytes, attributes, payload_bytes, payload) VALUES`)
+	content_type, metadata, idempotency_key, wire_bytes, attributes, payload_bytes, payload) VALUES`)
 	for i := range n {
 		if i > 0 {
 			b.WriteByte(',')
 		}
-		fmt.Fprintf(&b, "\n(?1 + %d, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, '', ?, ?, ?, ?)", i)
+		fmt.Fprintf(&b, "\n(?1 + %d, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, '', ?, ?, ?, ?)", i)
 	}
 	return b.String()
 }

@@ -9,19 +9,14 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 // completeWith completes a message and enqueues its follow-ups, or does neither (S10). It
 // tells the queues of the follow-ups beside the answer. Where an idempotency key refuses it
 // (E3), what it did is taken back, and the other items of the transaction stay.
 func (c *session) completeWith(ctx, quiet context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, []int32, error) {
-	attributes := make([]any, len(it.FollowUps))
-	for i, m := range it.FollowUps {
-		var err error
-		if attributes[i], err = toAttributes(m.Attributes); err != nil {
-			return storage.Settled{}, nil, fmt.Errorf("follow-up %d: %w", i, err)
-		}
-	}
+	encoded := column.EncodeAll(it.FollowUps)
 	if err := c.control(quiet, "SAVEPOINT completion"); err != nil {
 		return storage.Settled{}, nil, err
 	}
@@ -35,7 +30,7 @@ func (c *session) completeWith(ctx, quiet context.Context, now time.Time, keys k
 	}
 	var queues []int32
 	if res.Status == storage.ItemApplied {
-		if queues, err = c.followUp(ctx, quiet, it, attributes, &res); err != nil {
+		if queues, err = c.followUp(ctx, quiet, it, encoded, &res); err != nil {
 			return storage.Settled{}, nil, err
 		}
 	}
@@ -54,9 +49,9 @@ func (c *session) completeWith(ctx, quiet context.Context, now time.Time, keys k
 
 // followUp enqueues the follow-ups of a message that was completed just now, and keeps with
 // it which they are, for whoever repeats the completion (S5).
-func (c *session) followUp(ctx, quiet context.Context, it storage.Settlement, attributes []any, res *storage.Settled) ([]int32, error) {
+func (c *session) followUp(ctx, quiet context.Context, it storage.Settlement, encoded []column.Encoded, res *storage.Settled) ([]int32, error) {
 	b := newEnqueueBatch(c)
-	out, err := b.run(ctx, quiet, it.FollowUps, attributes)
+	out, err := b.run(ctx, quiet, it.FollowUps, encoded)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 // scanLive reads a row of the columns that claim_held, get_live and list_live share. more takes
@@ -16,15 +17,15 @@ func scanLive(rows interface{ Scan(...any) error }, more ...any) (storage.Claime
 	var (
 		c                storage.Claimed
 		token            []byte
-		attributes       sql.NullString
+		encoded          column.Encoded
 		state            storage.State
 		outcome          sql.NullInt16
 		create, ready    int64
 		expire, leaseEnd sql.NullInt64
 	)
 	m := &c.Message
-	columns := append(args(&token, &m.Ref.Position, &m.Ref.QueueID, &m.IdempotencyKey, &m.PayloadBytes, &m.ContentType, &attributes,
-		&m.OrderingKey, &m.Priority, &state, &outcome, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
+	columns := append(args(&token, &m.Ref.Position, &m.Ref.QueueID, &m.IdempotencyKey, &m.PayloadBytes, &m.ContentType,
+		&encoded.Attributes, &encoded.Metadata, &m.OrderingKey, &m.Priority, &state, &outcome, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
 		&m.LastError, &m.ReasonCode, &m.WorkerID, &leaseEnd, &m.Payload), more...)
 	if err := rows.Scan(columns...); err != nil {
 		return c, err
@@ -38,20 +39,22 @@ func scanLive(rows interface{ Scan(...any) error }, more ...any) (storage.Claime
 		m.LeaseEnd = fromNullMillis(leaseEnd)
 	}
 	var err error
-	m.Attributes, err = fromAttributes(attributes)
+	m.Attributes, m.Metadata, err = encoded.Decode()
 	return c, err
 }
 
 // scanClaimable reads a row of claim_scan, and its size on the wire.
 func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 	var (
-		attributes, idempotency, ordering, failure, code sql.NullString
-		create, ready                                    int64
-		expire                                           sql.NullInt64
+		encoded                              column.Encoded
+		idempotency, ordering, failure, code sql.NullString
+		create, ready                        int64
+		expire                               sql.NullInt64
 	)
 	m := &c.Message
-	err = r.Scan(&m.Ref.Position, &wire, &m.PayloadBytes, &m.ContentType, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
-		&idempotency, &attributes, &ordering, &failure, &code, &m.Payload)
+	err = r.Scan(&m.Ref.Position, &wire, &m.PayloadBytes, &m.ContentType,
+		&encoded.Attributes, &encoded.Metadata, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
+		&idempotency, &ordering, &failure, &code, &m.Payload)
 	if err != nil {
 		return c, wire, err
 	}
@@ -59,7 +62,7 @@ func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 	m.LastError, m.ReasonCode = readable(failure.String), readable(code.String)
 	m.CreateTime, m.ReadyTime = fromMillis(create), fromMillis(ready)
 	m.ExpireTime = fromNullMillis(expire)
-	m.Attributes, err = fromAttributes(attributes)
+	m.Attributes, m.Metadata, err = encoded.Decode()
 	return c, wire, err
 }
 
@@ -94,12 +97,12 @@ func scanShown(rows interface{ Scan(...any) error }) (storage.Message, error) {
 func scanFinished(rows interface{ Scan(...any) error }) (storage.Message, error) {
 	var (
 		m                     storage.Message
-		attributes            sql.NullString
+		encoded               column.Encoded
 		create, ready, finish int64
 		expire                sql.NullInt64
 	)
-	err := rows.Scan(&m.Ref.Position, &m.Ref.QueueID, &m.IdempotencyKey, &m.PayloadBytes, &m.ContentType, &attributes,
-		&m.OrderingKey, &m.Priority, &m.State, &m.DeadReason, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
+	err := rows.Scan(&m.Ref.Position, &m.Ref.QueueID, &m.IdempotencyKey, &m.PayloadBytes, &m.ContentType,
+		&encoded.Attributes, &encoded.Metadata, &m.OrderingKey, &m.Priority, &m.State, &m.DeadReason, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
 		&m.LastError, &m.ReasonCode, &m.WorkerID, &finish, &m.Result, &m.Payload)
 	if err != nil {
 		return m, err
@@ -107,7 +110,7 @@ func scanFinished(rows interface{ Scan(...any) error }) (storage.Message, error)
 	m.LastError, m.ReasonCode = readable(m.LastError), readable(m.ReasonCode)
 	m.CreateTime, m.ReadyTime, m.FinishTime = fromMillis(create), fromMillis(ready), fromMillis(finish)
 	m.ExpireTime = fromNullMillis(expire)
-	m.Attributes, err = fromAttributes(attributes)
+	m.Attributes, m.Metadata, err = encoded.Decode()
 	return m, err
 }
 

@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 // What the texts of the own transaction say in place of the values of a queue.
@@ -136,9 +137,9 @@ func earliest(all []storage.QueueReady, r storage.QueueReady) []storage.QueueRea
 type incomingRow struct {
 	storage.NewMessage
 
-	id         int64
-	created    int64
-	attributes sql.NullString
+	id      int64
+	created int64
+	encoded column.Encoded
 	// unreadable says why the row cannot be a message; nil where it can.
 	unreadable error
 }
@@ -151,7 +152,7 @@ func (c *session) incoming(ctx context.Context, limit int) ([]incomingRow, error
 			delay, available, expire sql.NullInt64
 		)
 		err := rows.Scan(&r.id, &r.QueueID, &r.created, &delay, &available, &expire, &r.Priority, &r.MaxAttempts, &r.IdempotencyKey,
-			&r.OrderingKey, &r.WireBytes, &r.ContentType, &r.attributes, &r.Payload)
+			&r.OrderingKey, &r.WireBytes, &r.ContentType, &r.encoded.Attributes, &r.encoded.Metadata, &r.Payload)
 		if err != nil {
 			return err
 		}
@@ -171,11 +172,11 @@ func (c *session) incoming(ctx context.Context, limit int) ([]incomingRow, error
 // read takes what the constraints of the table cannot judge. SQLite keeps any bytes as text, and
 // one such row must not stop those behind it.
 func (r *incomingRow) read() {
-	if r.Attributes, r.unreadable = fromAttributes(r.attributes); r.unreadable != nil {
+	if r.Attributes, r.Metadata, r.unreadable = r.encoded.Decode(); r.unreadable != nil {
 		return
 	}
 	for _, text := range []struct{ column, value string }{
-		{"content_type", r.ContentType}, {"idempotency_key", r.IdempotencyKey}, {"ordering_key", r.OrderingKey}, {"attributes", r.attributes.String},
+		{"content_type", r.ContentType}, {"idempotency_key", r.IdempotencyKey}, {"ordering_key", r.OrderingKey}, {"attributes", r.encoded.Attributes.String},
 	} {
 		if !utf8.ValidString(text.value) {
 			r.unreadable = fmt.Errorf("%s is not valid UTF-8", text.column)
@@ -217,12 +218,8 @@ func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.Ing
 	if err := b.c.one(ctx, qEnqueueDraw, args(1), &position); err != nil {
 		return err
 	}
-	var attributes any
-	if r.attributes.Valid {
-		attributes = r.attributes.String
-	}
 	b.created = r.created
-	item, err := b.add(ctx, &r.NewMessage, attributes, position, b.now.UnixMilli())
+	item, err := b.add(ctx, &r.NewMessage, r.encoded, position, b.now.UnixMilli())
 	if err != nil {
 		return err
 	}
@@ -234,7 +231,7 @@ func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.Ing
 		res.Duplicates++
 	case storage.EnqueueKeyReused:
 		res.Reused++
-		if err := b.reuse(ctx, r, attributes, position); err != nil {
+		if err := b.reuse(ctx, r, position); err != nil {
 			return err
 		}
 	case storage.EnqueueLocked: // nobody else writes here
@@ -245,7 +242,7 @@ func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.Ing
 
 // reuse makes a dead message of a row whose idempotency key names another one (E3). Where it
 // would have been the head of its ordering key, it blocks the key as any dead head does (O7).
-func (b *placeBatch) reuse(ctx context.Context, r *incomingRow, attributes any, position int64) error {
+func (b *placeBatch) reuse(ctx context.Context, r *incomingRow, position int64) error {
 	maxAttempts := b.maxAttempts[r.QueueID]
 	if r.MaxAttempts != 0 {
 		maxAttempts = r.MaxAttempts
@@ -256,7 +253,8 @@ func (b *placeBatch) reuse(ctx context.Context, r *incomingRow, attributes any, 
 		ready = at
 	}
 	_, err := b.c.exec(ctx, qOwnReused, position, r.QueueID, now, maxAttempts, r.Priority, ready, r.created,
-		toInstant(r.ExpireTime), r.ContentType, r.IdempotencyKey, r.OrderingKey, r.WireBytes, attributes, len(r.Payload), blob(r.Payload))
+		toInstant(r.ExpireTime), r.ContentType, r.IdempotencyKey, r.OrderingKey, r.WireBytes,
+		nullText(r.encoded.Attributes), len(r.Payload), blob(r.Payload), nullText(r.encoded.Metadata))
 	if err != nil || r.OrderingKey == "" {
 		return err
 	}

@@ -42,29 +42,6 @@ func fromNullMillis(ms sql.NullInt64) time.Time {
 
 func fromDuration(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// toAttributes keeps the difference between no map and an empty one.
-func toAttributes(m map[string]string) (any, error) {
-	if m == nil {
-		return nil, nil
-	}
-	text, err := json.Marshal(m)
-	if err != nil {
-		return nil, fmt.Errorf("attributes: %w", err)
-	}
-	return string(text), nil
-}
-
-func fromAttributes(text sql.NullString) (map[string]string, error) {
-	if !text.Valid {
-		return nil, nil
-	}
-	m := map[string]string{}
-	if err := json.Unmarshal([]byte(text.String), &m); err != nil {
-		return nil, fmt.Errorf("attributes: %w", err)
-	}
-	return m, nil
-}
-
 // blob binds an empty blob where the value is nil, which the driver would bind as NULL.
 func blob(b []byte) []byte {
 	if b == nil {
@@ -114,4 +91,12 @@ func readable(s string) string {
 		s = strings.ReplaceAll(s, "\x00", "")
 	}
 	return strings.ToValidUTF8(s, "?")
+}
+
+// nullText converts s to a value that binds without reflection.
+func nullText(s sql.NullString) any {
+	if !s.Valid {
+		return nil
+	}
+	return s.String
 }

@@ -62,7 +62,7 @@ func sections() []section {
 			{"admin", adminRules()},
 			{"message", messageRules()},
 		}},
-		{"bytes", []group{{"round_trip", roundTripRules()}}},
+		{"bytes", []group{{"round_trip", roundTripRules()}, {"metadata", metadataRules()}}},
 		{"volume", []group{{"volume", volumeRules()}, {"explain_volume", explainVolumeRules()}, {"operate_volume", operateVolumeRules()}}},
 		{"retention", []group{{"retention", retentionRules()}}},
 		{"upkeep", []group{

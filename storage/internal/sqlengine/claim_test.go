@@ -1,6 +1,7 @@
 package sqlengine
 
 import (
+	"database/sql"
 	"math"
 	"testing"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 // Hints cut the ready set into parts that follow each other and leave nothing out but what lies
@@ -39,7 +41,7 @@ func TestE9WhatGoesIntoOneInsert(t *testing.T) {
 	rows := func(n, payload, attributes int) []MessageRow {
 		all := make([]MessageRow, n)
 		for i := range all {
-			all[i].Payload, all[i].Attributes = make([]byte, payload), make([]byte, attributes)
+			all[i].Payload, all[i].Attributes.String = make([]byte, payload), string(make([]byte, attributes))
 		}
 		return all
 	}
@@ -51,8 +53,8 @@ func TestE9WhatGoesIntoOneInsert(t *testing.T) {
 	require.Equal(t, 2, insertable(rows(3, maxInsertBytes/2, 0)), "exactly the bound fits")
 
 	keyed := []storage.NewMessage{{IdempotencyKey: "x"}}
-	require.False(t, plain(keyed, make([][]byte, 1)))
-	require.False(t, plain([]storage.NewMessage{{OrderingKey: "x"}}, make([][]byte, 1)))
-	require.True(t, plain(make([]storage.NewMessage, 2), make([][]byte, 2)))
-	require.False(t, plain(make([]storage.NewMessage, 2), [][]byte{make([]byte, maxInsertBytes), {1}}), "two INSERTs are a transaction")
+	require.False(t, plain(keyed, make([]column.Encoded, 1)))
+	require.False(t, plain([]storage.NewMessage{{OrderingKey: "x"}}, make([]column.Encoded, 1)))
+	require.True(t, plain(make([]storage.NewMessage, 2), make([]column.Encoded, 2)))
+	require.False(t, plain(make([]storage.NewMessage, 2), []column.Encoded{{Attributes: sql.NullString{String: string(make([]byte, maxInsertBytes))}}, {Metadata: sql.NullString{String: "x"}}}), "two INSERTs are a transaction")
 }

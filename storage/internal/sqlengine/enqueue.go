@@ -3,11 +3,11 @@ package sqlengine
 import (
 	"context"
 	"database/sql"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 	"github.com/queuebox/queuebox/storage/internal/slowlane"
 )
 
@@ -24,21 +24,19 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		now, err := s.Now(ctx)
 		return storage.EnqueueResult{Now: now}, err
 	}
-	attributes, err := attributesOfAll(p.Messages)
-	if err != nil {
-		return storage.EnqueueResult{}, fmt.Errorf("%s: enqueue: %w", s.engine.Name, err)
-	}
+	encoded := column.EncodeAll(p.Messages)
 	if p.FindLocked && p.LockWait > 0 {
 		if out, some, err := s.findHeld(ctx, p.Messages); some || err != nil {
 			return out, err
 		}
 	}
 	var res storage.EnqueueResult
-	if plain(p.Messages, attributes) {
+	var err error
+	if plain(p.Messages, encoded) {
 		var b *batch
 		var rows []MessageRow
 		err = s.single(ctx, "enqueue", func(c *session) (err error) {
-			b = &batch{c: c, messages: p.Messages, attributes: attributes}
+			b = &batch{c: c, messages: p.Messages, encoded: encoded}
 			b.takeAll()
 			rows, err = b.rows(ctx, nil)
 			return err
@@ -54,7 +52,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		names := distinctNames(orderingKeys(p.Messages))
 		put := func(how taken) error {
 			return s.write(ctx, "enqueue", func(c *session) (verdict, error) {
-				b := &batch{c: c, messages: p.Messages, attributes: attributes, tries: p.LockWait > 0 || len(names) > 0}
+				b := &batch{c: c, messages: p.Messages, encoded: encoded, tries: p.LockWait > 0 || len(names) > 0}
 				keys, err := c.lockNames(ctx, names, how)
 				if err == nil && len(keys.named) < len(names) {
 					err = errKeyTaken
@@ -85,27 +83,16 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 }
 
 // plain tells that messages have no keys of either kind and go into one INSERT.
-func plain(messages []storage.NewMessage, attributes [][]byte) bool {
+func plain(messages []storage.NewMessage, encoded []column.Encoded) bool {
 	rows := make([]MessageRow, len(messages))
 	for i := range messages {
 		m := &messages[i]
 		if m.IdempotencyKey != "" || m.OrderingKey != "" {
 			return false
 		}
-		rows[i].Payload, rows[i].Attributes = m.Payload, attributes[i]
+		rows[i].Payload, rows[i].Encoded = m.Payload, encoded[i]
 	}
 	return insertable(rows) == len(rows)
-}
-
-func attributesOfAll(messages []storage.NewMessage) ([][]byte, error) {
-	all := make([][]byte, len(messages))
-	for i := range messages {
-		var err error
-		if all[i], err = attributesText(messages[i].Attributes); err != nil {
-			return nil, fmt.Errorf("message %d: %w", i, err)
-		}
-	}
-	return all, nil
 }
 
 // orderingKeys lists the ordering keys of messages, some of them more than once.
@@ -127,8 +114,7 @@ func orderingKeys(messages []storage.NewMessage) []keyName {
 type batch struct {
 	c        *session
 	messages []storage.NewMessage
-	// attributes are those of the messages as they are stored.
-	attributes [][]byte
+	encoded  []column.Encoded
 	// created tells when a message was made that is only placed here; nil means now.
 	created []time.Time
 
@@ -153,9 +139,8 @@ type batch struct {
 }
 
 // newBatch makes a batch of messages.
-func (c *session) newBatch(messages []storage.NewMessage) (*batch, error) {
-	attributes, err := attributesOfAll(messages)
-	return &batch{c: c, messages: messages, attributes: attributes}, err
+func (c *session) newBatch(messages []storage.NewMessage) *batch {
+	return &batch{c: c, messages: messages, encoded: column.EncodeAll(messages)}
 }
 
 // takeAll decides that all messages are new.
@@ -209,7 +194,7 @@ func (b *batch) rows(ctx context.Context, keys map[keyName]int64) ([]MessageRow,
 		row := MessageRow{
 			QueueID: m.QueueID, Place: placeReady, Priority: m.Priority, ReadyTime: b.now, CreateTime: b.now,
 			ExpireTime: ceil(m.ExpireTime), MaxAttempts: maxAttempts, WireBytes: max(m.WireBytes, int64(len(m.Payload))),
-			ContentType: m.ContentType, IdempotencyKey: m.IdempotencyKey, Attributes: b.attributes[i], Payload: m.Payload,
+			ContentType: m.ContentType, IdempotencyKey: m.IdempotencyKey, Encoded: b.encoded[i], Payload: m.Payload,
 		}
 		if b.created != nil {
 			row.CreateTime = b.created[i]

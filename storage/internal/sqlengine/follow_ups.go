@@ -187,10 +187,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, tries 
 	var got completed
 	err := s.write(ctx, "settle", func(c *session) (verdict, error) {
 		got = completed{}
-		b, err := c.newBatch(it.FollowUps)
-		if err != nil {
-			return rollback, err
-		}
+		b := c.newBatch(it.FollowUps)
 		b.tries = tries
 		keys, err := c.lockAll(ctx, []storage.Ref{it.Ref}, orderingKeys(it.FollowUps), waitTaken)
 		if err != nil {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 const qMessageInsert statement = "message_insert"
@@ -17,6 +19,8 @@ const (
 
 // MessageRow is a message to insert, with everything decided but its id.
 type MessageRow struct {
+	column.Encoded
+
 	QueueID     int32
 	Place       int8
 	Priority    int32
@@ -29,9 +33,7 @@ type MessageRow struct {
 	ContentType string
 	// IdempotencyKey is empty where there is none.
 	IdempotencyKey string
-	// Attributes are JSON; nil where there are none.
-	Attributes []byte
-	Payload    []byte
+	Payload        []byte
 }
 
 // Statement is a compiled statement as an engine's own code runs it.
@@ -72,7 +74,7 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 func insertable(rows []MessageRow) int {
 	bytes := 0
 	for i := range rows {
-		bytes += len(rows[i].Payload) + len(rows[i].Attributes)
+		bytes += len(rows[i].Payload) + len(rows[i].Attributes.String) + len(rows[i].Metadata.String)
 		if i == maxInsertRows || i > 0 && bytes > maxInsertBytes {
 			return i
 		}

@@ -2,12 +2,11 @@ package sqlengine
 
 import (
 	"database/sql"
-	"encoding/json"
-	"fmt"
 	"strings"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 // positionOf is the position of the message that has an id: odd where it has an ordering key.
@@ -36,16 +35,17 @@ func (c *session) scanClaimed(rows *sql.Rows, more ...any) (storage.Claimed, err
 // scanLive is scanClaimed, and tells the state that stands in the row.
 func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, state storage.State, err error) {
 	var (
-		id, urgency                        int64
-		key                                sql.NullInt64
-		outcome                            sql.NullInt16
-		expire, leaseEnd                   sql.NullTime
-		attributes, orderingKey, lastError sql.NullString
-		m                                  = &out.Message
+		id, urgency            int64
+		key                    sql.NullInt64
+		outcome                sql.NullInt16
+		expire, leaseEnd       sql.NullTime
+		encoded                column.Encoded
+		orderingKey, lastError sql.NullString
+		m                      = &out.Message
 	)
 	into := append(make([]any, 0, 24+len(more)),
 		&id, &m.Ref.QueueID, &key, c.s.engine.Values.ScanToken((*[16]byte)(&out.Token)), &state, &outcome, &urgency,
-		&m.Attempt, &m.MaxAttempts, &m.PayloadBytes, &m.IdempotencyKey, &m.ContentType, &attributes, &orderingKey,
+		&m.Attempt, &m.MaxAttempts, &m.PayloadBytes, &m.IdempotencyKey, &m.ContentType, &encoded.Attributes, &encoded.Metadata, &orderingKey,
 		&m.CreateTime, &m.ReadyTime, &expire, &leaseEnd, &lastError, &m.ReasonCode, &m.WorkerID, &m.Payload,
 	)
 	if err := rows.Scan(append(into, more...)...); err != nil {
@@ -59,7 +59,7 @@ func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, st
 	if state == storage.StateProcessing {
 		m.LeaseEnd = utc(leaseEnd)
 	}
-	m.Attributes, err = attributesOf(attributes)
+	m.Attributes, m.Metadata, err = encoded.Decode()
 	return out, state, err
 }
 
@@ -94,13 +94,14 @@ func (c *session) scanShown(rows *sql.Rows) (storage.Message, error) {
 // the payload of a finished message.
 func scanFinished(rows *sql.Rows) (storage.Message, error) {
 	var (
-		m                     storage.Message
-		id                    int64
-		expire                sql.NullTime
-		attributes, lastError sql.NullString
+		m         storage.Message
+		id        int64
+		expire    sql.NullTime
+		encoded   column.Encoded
+		lastError sql.NullString
 	)
 	err := rows.Scan(&id, &m.Ref.QueueID, &m.Priority, &m.Attempt, &m.MaxAttempts, &m.PayloadBytes, &m.IdempotencyKey,
-		&m.ContentType, &attributes, &m.OrderingKey, &m.CreateTime, &m.ReadyTime, &expire, &m.FinishTime, &lastError,
+		&m.ContentType, &encoded.Attributes, &encoded.Metadata, &m.OrderingKey, &m.CreateTime, &m.ReadyTime, &expire, &m.FinishTime, &lastError,
 		&m.ReasonCode, &m.WorkerID, &m.State, &m.DeadReason, &m.Result, &m.Payload)
 	if err != nil {
 		return m, err
@@ -108,7 +109,7 @@ func scanFinished(rows *sql.Rows) (storage.Message, error) {
 	m.Ref.Position = positionOf(id, m.OrderingKey != "")
 	m.LastError, m.ReasonCode = readable(lastError.String), readable(m.ReasonCode)
 	m.CreateTime, m.ReadyTime, m.FinishTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), m.FinishTime.UTC(), utc(expire)
-	m.Attributes, err = attributesOf(attributes)
+	m.Attributes, m.Metadata, err = encoded.Decode()
 	return m, err
 }
 
@@ -148,29 +149,6 @@ func readable(s string) string {
 		s = strings.ReplaceAll(s, "\x00", "")
 	}
 	return strings.ToValidUTF8(s, "?")
-}
-
-// attributesText is how attributes are stored; no map and an empty one stay two things.
-func attributesText(m map[string]string) ([]byte, error) {
-	if m == nil {
-		return nil, nil
-	}
-	text, err := json.Marshal(m)
-	if err != nil {
-		return nil, fmt.Errorf("attributes: %w", err)
-	}
-	return text, nil
-}
-
-func attributesOf(text sql.NullString) (map[string]string, error) {
-	if !text.Valid {
-		return nil, nil //nolint:nilnil // No attributes are a nil map.
-	}
-	m := map[string]string{}
-	if err := json.Unmarshal([]byte(text.String), &m); err != nil {
-		return nil, fmt.Errorf("attributes: %w", err)
-	}
-	return m, nil
 }
 
 func utc(t sql.NullTime) time.Time {

@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 const (
@@ -216,9 +217,9 @@ func addReady(all []storage.QueueReady, r storage.QueueReady) []storage.QueueRea
 type arrival struct {
 	storage.NewMessage
 
-	id         int64
-	created    time.Time
-	attributes []byte
+	id      int64
+	created time.Time
+	encoded column.Encoded
 	// unreadable says why the row cannot be a message; nil where it can.
 	unreadable error
 }
@@ -293,10 +294,9 @@ func scanArrival(r *sql.Rows) (arrival, error) {
 		m                 arrival
 		delay             sql.NullInt64
 		available, expire sql.NullTime
-		attributes        sql.NullString
 	)
 	err := r.Scan(&m.id, &m.QueueID, &m.created, &delay, &available, &expire, &m.Priority, &m.MaxAttempts, &m.IdempotencyKey,
-		&m.OrderingKey, &m.WireBytes, &m.ContentType, &attributes, &m.Payload)
+		&m.OrderingKey, &m.WireBytes, &m.ContentType, &m.encoded.Attributes, &m.encoded.Metadata, &m.Payload)
 	if err != nil {
 		return m, err
 	}
@@ -305,12 +305,9 @@ func scanArrival(r *sql.Rows) (arrival, error) {
 		// A delay counts from the statement that asked for it.
 		m.AvailableTime = m.created.Add(microseconds(delay.Int64))
 	}
-	if attributes.Valid {
-		m.attributes = []byte(attributes.String)
-	}
-	m.Attributes, m.unreadable = attributesOf(attributes)
+	m.Attributes, m.Metadata, m.unreadable = m.encoded.Decode()
 	for _, text := range []struct{ column, value string }{
-		{"content_type", m.ContentType}, {"idempotency_key", m.IdempotencyKey}, {"ordering_key", m.OrderingKey}, {"attributes", attributes.String},
+		{"content_type", m.ContentType}, {"idempotency_key", m.IdempotencyKey}, {"ordering_key", m.OrderingKey}, {"attributes", m.encoded.Attributes.String},
 	} {
 		if m.unreadable == nil && !utf8.ValidString(text.value) {
 			m.unreadable = fmt.Errorf("%s is not valid UTF-8", text.column)
@@ -335,7 +332,7 @@ func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys
 		}
 		gone = append(gone, r.id)
 		b.messages = append(b.messages, r.NewMessage)
-		b.attributes = append(b.attributes, r.attributes)
+		b.encoded = append(b.encoded, r.encoded)
 		b.created = append(b.created, r.created)
 	}
 	if len(gone) == 0 {

@@ -33,7 +33,7 @@ func TestAConnectionInATransactionIsNotUsedAgain(t *testing.T) {
 			conns := &countedConns{}
 			db := sql.OpenDB(conns)
 			s, err := New(db, &Engine{
-				Name: "fake", Queries: fstest.MapFS{}, Compile: Positional, Errors: noMeaning{},
+				Name: "fake", Queries: fstest.MapFS{"queries/now.sql": {}}, Compile: Positional, Errors: noMeaning{},
 				Begin: func(context.Context, *sql.Conn) (Transaction, error) {
 					return &fakeTransaction{rollback: c.rollback, commit: c.commit}, nil
 				},

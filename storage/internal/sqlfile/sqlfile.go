@@ -5,6 +5,8 @@
 //
 //	{{claimable}}                the fragment in queries/parts/claimable.sql
 //	{{now}}                      a variable passed to [Load]
+//	{{content_columns}}          the column list [column.Content]
+//	{{copied_columns "m"}}       the column list [column.Copied]; both take an optional table alias
 //	{{template "renew" "wait"}}  a variant of renew.sql, which tests {{if eq . "wait"}}
 //
 // Templates only assemble static text. Values are always bound as parameters.
@@ -15,6 +17,8 @@ import (
 	"io/fs"
 	"strings"
 	"text/template"
+
+	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
 // Load renders every statement under queries/ in fsys and returns them by name. Fragments in
@@ -26,7 +30,7 @@ func Load(fsys fs.FS, vars map[string]string) (map[string]string, error) {
 		err := root.ExecuteTemplate(&b, name, "")
 		return b.String(), err
 	}
-	funcs := template.FuncMap{}
+	funcs := template.FuncMap{"content_columns": columns(column.Content), "copied_columns": columns(column.Copied)}
 	for name, value := range vars {
 		funcs[name] = func() string { return value }
 	}
@@ -60,6 +64,16 @@ func Load(fsys fs.FS, vars map[string]string) (map[string]string, error) {
 		}
 	}
 	return statements, nil
+}
+
+// columns returns a template function that prints list, qualified by an optional table alias.
+func columns(list string) func(alias ...string) string {
+	return func(alias ...string) string {
+		if len(alias) == 0 {
+			return list
+		}
+		return alias[0] + "." + strings.ReplaceAll(list, ", ", ", "+alias[0]+".")
+	}
 }
 
 func stripComments(text string) string {

@@ -95,6 +95,8 @@ CREATE TABLE queuebox.message (
     content_type      nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL,
     idempotency_key   varbinary(255) NOT NULL,
     attributes        nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    -- storage.Metadata as JSON, or NULL if it is empty. Statements only copy it.
+    metadata          nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload           varbinary(max) NOT NULL,
     CONSTRAINT message_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
@@ -136,6 +138,7 @@ CREATE TABLE queuebox.completed (
     ordering_key     varbinary(255) NOT NULL,
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     result           varbinary(max) NULL,
     -- Queue and position of the messages that the completion made (S10), as JSON.
     follow_ups       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
@@ -170,6 +173,7 @@ CREATE TABLE queuebox.dead (
     ordering_key     varbinary(255) NOT NULL,
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
     CONSTRAINT dead_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
@@ -291,6 +295,7 @@ CREATE TABLE queuebox.incoming (
     ordering_key     varbinary(255) NOT NULL,
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
     -- Why the row can never become a message; null while it may.
     refused          nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,

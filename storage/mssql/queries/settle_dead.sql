@@ -3,15 +3,14 @@
 -- before. The caller has the locks of the rows since an earlier statement, and runs again where
 -- not all of them are copied. message_delete removes them in the same transaction.
 -- Leans on the primary key.
-INSERT INTO queuebox.dead (id, queue_id, state, finish_time, create_time, ready_time, expire_time, token, action,
-    dead_reason, priority, attempt, max_attempts, payload_bytes, wire_bytes, worker_id, last_error, reason_code,
-    content_type, ordering_key, idempotency_key, attributes, payload)
-SELECT m.id, m.queue_id, j.state, @now, m.create_time, m.ready_time, m.expire_time, m.token, j.action,
-    j.reason, -m.urgency, m.attempt, m.max_attempts, m.payload_bytes, m.wire_bytes, m.worker_id,
-    CASE WHEN j.action = 4 THEN m.last_error ELSE j.error END,
+INSERT INTO queuebox.dead ({{copied_columns}},
+    id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
+    max_attempts, wire_bytes, last_error, reason_code, ordering_key)
+SELECT {{copied_columns "m"}},
+    m.id, j.state, @now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.urgency, m.attempt,
+    m.max_attempts, m.wire_bytes, CASE WHEN j.action = 4 THEN m.last_error ELSE j.error END,
     CASE WHEN j.action = 4 THEN m.reason_code ELSE j.reason_code END,
-    m.content_type, COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WHERE k.key_id = m.key_id), 0x),
-    m.idempotency_key, m.attributes, m.payload
+    COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WHERE k.key_id = m.key_id), 0x)
 FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id int '$[1]', token uniqueidentifier '$[2]', state int '$[3]',
     reason int '$[4]', action int '$[5]', error nvarchar(2000) '$[6]', reason_code nvarchar(255) '$[7]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id AND m.queue_id = j.queue_id

@@ -80,6 +80,8 @@ CREATE TABLE IF NOT EXISTS message (
     content_type      VARCHAR(255) NOT NULL,
     idempotency_key   VARCHAR(255) NOT NULL,
     attributes        MEDIUMTEXT,
+    -- storage.Metadata as JSON, or NULL if it is empty. Statements only copy it.
+    metadata          MEDIUMTEXT,
     payload           LONGBLOB NOT NULL,
     -- The order of a claim. The primary key, which ends it, is in every index by itself.
     KEY message_ready (queue_id, place, urgency, ready_time, id),
@@ -112,6 +114,7 @@ CREATE TABLE IF NOT EXISTS completed (
     ordering_key     VARCHAR(255) NOT NULL,
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
+    metadata         MEDIUMTEXT,
     result           LONGBLOB,
     -- Queue and position of the messages that the completion made (S10), as JSON.
     follow_ups       MEDIUMTEXT,
@@ -143,6 +146,7 @@ CREATE TABLE IF NOT EXISTS dead (
     ordering_key     VARCHAR(255) NOT NULL,
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
+    metadata         MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
     -- Retention takes the oldest of a queue and state first.
     KEY dead_finish (queue_id, state, finish_time, id),
@@ -251,6 +255,7 @@ CREATE TABLE IF NOT EXISTS incoming (
     ordering_key     VARCHAR(255) NOT NULL,
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
+    metadata         MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
     -- Why the row can never become a message; null while it may.
     refused          TEXT

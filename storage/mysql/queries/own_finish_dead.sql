@@ -1,14 +1,14 @@
 -- Copies marked messages to the dead ones, dead or cancelled as their marks say, as settle_dead
 -- does; message_delete removes them in the same transaction, which has the locks of the rows.
 -- Leans on the primary key.
-INSERT INTO dead (id, queue_id, state, finish_time, create_time, ready_time, expire_time, token, action, dead_reason,
-    priority, attempt, max_attempts, payload_bytes, wire_bytes, worker_id, last_error, reason_code, content_type,
-    ordering_key, idempotency_key, attributes, payload)
-SELECT m.id, m.queue_id, CASE m.outcome WHEN 5 THEN 5 ELSE 4 END, m.settle_time, m.create_time, m.ready_time, m.expire_time,
-    m.token, m.mark_action, COALESCE(m.mark_dead_reason, 0), -m.urgency, m.attempt, m.max_attempts, m.payload_bytes, m.wire_bytes,
-    m.worker_id, m.mark_error, COALESCE(m.mark_reason_code, ''), m.content_type,
-    COALESCE((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), ''), m.idempotency_key,
-    m.attributes, m.payload
+INSERT INTO dead ({{copied_columns}},
+    id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
+    max_attempts, wire_bytes, last_error, reason_code, ordering_key)
+SELECT {{copied_columns "m"}},
+    m.id, CASE m.outcome WHEN 5 THEN 5 ELSE 4 END, m.settle_time, m.ready_time, m.expire_time, m.token,
+    m.mark_action, COALESCE(m.mark_dead_reason, 0), -m.urgency, m.attempt, m.max_attempts, m.wire_bytes,
+    m.mark_error, COALESCE(m.mark_reason_code, ''),
+    COALESCE((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), '')
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 WHERE m.state = 3 AND m.outcome IN (3, 5)

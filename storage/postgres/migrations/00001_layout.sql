@@ -82,6 +82,8 @@ CREATE TABLE queuebox.message (
     content_type      text NOT NULL,
     idempotency_key   text COLLATE "C",
     attributes        jsonb,
+    -- storage.Metadata as JSON, or NULL if it is empty. Statements only copy it.
+    metadata          text,
     payload           bytea NOT NULL,
     CONSTRAINT message_pkey PRIMARY KEY (queue_id, position)
 ) WITH (
@@ -126,6 +128,7 @@ CREATE TABLE queuebox.completed (
     ordering_key     text COLLATE "C",
     idempotency_key  text COLLATE "C",
     attributes       jsonb,
+    metadata         text,
     result           bytea,
     -- The messages that the completion made (S10), in their order: queue and position of each.
     follow_ups       bigint[],
@@ -161,6 +164,7 @@ CREATE TABLE queuebox.dead (
     ordering_key     text COLLATE "C",
     idempotency_key  text COLLATE "C",
     attributes       jsonb,
+    metadata         text,
     payload          bytea NOT NULL,
     CONSTRAINT dead_pkey PRIMARY KEY (queue_id, position)
 );
@@ -294,6 +298,7 @@ CREATE TABLE queuebox.incoming (
     ordering_key     text COLLATE "C",
     idempotency_key  text COLLATE "C",
     attributes       jsonb,
+    metadata         text,
     payload          bytea NOT NULL,
     -- Why the row can never become a message; null while it may.
     refused          text,

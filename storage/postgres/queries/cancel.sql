@@ -31,13 +31,13 @@ removed AS (
     RETURNING d.now, m.*
 ),
 dead AS (
-    INSERT INTO queuebox.dead (queue_id, position, finish_time, create_time, ready_time, expire_time, token,
-        priority, attempt, max_attempts, payload_bytes, wire_bytes, state, action, dead_reason, worker_id, last_error,
-        reason_code, content_type, ordering_key, idempotency_key, attributes, payload)
-    SELECT r.queue_id, r.position, r.now, r.create_time, r.ready_time, r.expire_time, r.token,
-        r.priority, r.attempt, r.max_attempts, r.payload_bytes, r.wire_bytes, 5, 0, 0, r.worker_id, r.last_error,
-        r.reason_code, r.content_type, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id),
-        r.idempotency_key, r.attributes, r.payload
+    INSERT INTO queuebox.dead ({{copied_columns}},
+        position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
+        state, action, dead_reason, last_error, reason_code, ordering_key)
+    SELECT {{copied_columns "r"}},
+        r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
+        r.wire_bytes, 5, 0, 0, r.last_error, r.reason_code,
+        (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 )
 SELECT d.now, d.becomes::smallint FROM decided d

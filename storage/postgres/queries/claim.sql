@@ -82,7 +82,7 @@ written AS (
         attempt = CASE WHEN t.call IS NULL THEN m.attempt ELSE m.attempt + 1 END
     FROM taken t
     WHERE m.ctid = t.tid AND (t.due OR t.call IS NOT NULL)
-    RETURNING t.call, t.rank, m.position, m.token, m.claim_time, m.idempotency_key, m.payload, m.content_type, m.attributes,
+    RETURNING t.call, t.rank, m.position, m.token, m.claim_time, m.idempotency_key, m.payload, {{content_columns "m"}},
         m.priority, m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code,
         m.lease_end, m.key_id
 ),
@@ -103,7 +103,7 @@ SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked), (SELECT
     (SELECT d.ready_time FROM queuebox.message d
         WHERE d.queue_id = $1 AND d.place = 1 AND d.ready_time > statement_timestamp()
         ORDER BY d.ready_time, d.position LIMIT 1),
-    l.rank, l.position, l.idempotency_key, l.payload, l.content_type, l.attributes, l.priority, l.attempt, l.max_attempts,
+    l.rank, l.position, l.idempotency_key, l.payload, {{content_columns "l"}}, l.priority, l.attempt, l.max_attempts,
     l.create_time, l.ready_time, l.expire_time, l.last_error, l.reason_code, l.lease_end,
     CASE WHEN l.key_id IS NULL THEN NULL ELSE (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = l.key_id) END
 FROM gate LEFT JOIN leased l ON true

@@ -53,6 +53,6 @@ FROM (
 ) t
 WHERE m.ctid = t.tid
 RETURNING (SELECT g.now FROM gate g), t.n, (SELECT g.next FROM gate g),
-    t.rank::bigint, m.position, m.idempotency_key, m.payload, m.content_type, m.attributes, m.priority, m.attempt, m.max_attempts,
+    t.rank::bigint, m.position, m.idempotency_key, m.payload, {{content_columns "m"}}, m.priority, m.attempt, m.max_attempts,
     m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code, m.lease_end,
     CASE WHEN m.key_id IS NULL THEN NULL ELSE (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = m.key_id) END

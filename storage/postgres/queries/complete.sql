@@ -35,13 +35,13 @@ removed AS (
     RETURNING m.position{{if eq . "ordered"}}, m.key_id, m.place{{end}}
 ),
 completed AS (
-    INSERT INTO queuebox.completed (queue_id, position, finish_time, create_time, ready_time, expire_time, token,
-        priority, attempt, max_attempts, payload_bytes, worker_id, last_error, reason_code, content_type,
-        ordering_key, idempotency_key, attributes, payload)
-    SELECT m.queue_id, m.position, (SELECT j.now FROM judged j), m.create_time, m.ready_time, m.expire_time, m.token,
-        m.priority, m.attempt, m.max_attempts, m.payload_bytes, m.worker_id, m.last_error, m.reason_code, m.content_type,
-        CASE WHEN m.key_id IS NULL THEN NULL ELSE (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = m.key_id) END,
-        m.idempotency_key, m.attributes, m.payload
+    INSERT INTO queuebox.completed ({{copied_columns}},
+        position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error,
+        reason_code, ordering_key)
+    SELECT {{copied_columns "m"}},
+        m.position, (SELECT j.now FROM judged j), m.ready_time, m.expire_time, m.token, m.priority, m.attempt,
+        m.max_attempts, m.last_error, m.reason_code,
+        CASE WHEN m.key_id IS NULL THEN NULL ELSE (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = m.key_id) END
     FROM queuebox.message m
     WHERE m.ctid = ANY ((SELECT j.tids FROM judged j)::tid[])
 )

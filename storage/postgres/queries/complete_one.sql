@@ -20,12 +20,12 @@ removed AS (
     RETURNING m.position
 ),
 completed AS (
-    INSERT INTO queuebox.completed (queue_id, position, finish_time, create_time, ready_time, expire_time, token,
-        priority, attempt, max_attempts, payload_bytes, worker_id, last_error, reason_code, content_type,
-        idempotency_key, attributes, payload)
-    SELECT m.queue_id, m.position, (SELECT l.now FROM locked l), m.create_time, m.ready_time, m.expire_time, m.token,
-        m.priority, m.attempt, m.max_attempts, m.payload_bytes, m.worker_id, m.last_error, m.reason_code, m.content_type,
-        m.idempotency_key, m.attributes, m.payload
+    INSERT INTO queuebox.completed ({{copied_columns}},
+        position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error,
+        reason_code)
+    SELECT {{copied_columns "m"}},
+        m.position, (SELECT l.now FROM locked l), m.ready_time, m.expire_time, m.token, m.priority, m.attempt,
+        m.max_attempts, m.last_error, m.reason_code
     FROM queuebox.message m
     WHERE m.ctid = (SELECT l.tid FROM locked l WHERE l.lease_end > l.now)
 )

@@ -18,14 +18,15 @@ item AS (
         SELECT unnest($2::bytea[]) AS payload, unnest($3::integer[]) AS queue, unnest($4::text[]) AS content_type,
             unnest($5::text[]) AS attributes, unnest($6::integer[]) AS priority, unnest($7::bigint[]) AS delay_us,
             unnest($8::timestamptz[]) AS available_time, unnest($9::integer[]) AS max_attempts,
-            unnest($10::timestamptz[]) AS expire_time, unnest($11::integer[]) AS wire_bytes
+            unnest($10::timestamptz[]) AS expire_time, unnest($11::integer[]) AS wire_bytes,
+            unnest($12::text[]) AS metadata
     ) u
 )
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
-    max_attempts, payload_bytes, wire_bytes, place, content_type, attributes, payload)
+    max_attempts, payload_bytes, wire_bytes, place, {{content_columns}}, payload)
 SELECT ($1::integer[])[coalesce(i.queue, 1)], nextval('queuebox.message_position'), i.ready_time, i.now, i.expire_time,
     coalesce(i.priority, 0), CASE WHEN i.max_attempts > 0 AND i.attempts IS NOT NULL THEN i.max_attempts ELSE i.attempts END,
     length(i.payload), i.wire_bytes, CASE WHEN i.ready_time > i.now THEN 1 ELSE 0 END,
-    coalesce(i.content_type, ''), i.attributes::jsonb, i.payload
+    coalesce(i.content_type, ''), i.attributes::jsonb, i.metadata, i.payload
 FROM item i
 RETURNING position, ready_time, create_time

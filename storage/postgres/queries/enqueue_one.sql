@@ -2,10 +2,10 @@
 -- statement mostly costs. Returns nothing where there is no queue.
 -- Leans on queue_pkey; writes message_pkey and one place index.
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
-    max_attempts, payload_bytes, wire_bytes, place, content_type, attributes, payload)
+    max_attempts, payload_bytes, wire_bytes, place, {{content_columns}}, payload)
 SELECT i.queue_id, nextval('queuebox.message_position'), i.ready_time, i.now, $9::timestamptz, $5::integer,
     i.max_attempts, length($2::bytea), $10::integer, CASE WHEN i.ready_time > i.now THEN 1 ELSE 0 END,
-    $3::text, $4::text::jsonb, $2::bytea
+    $3::text, $4::text::jsonb, $11::text, $2::bytea
 FROM (
     SELECT q.queue_id, c.now, CASE WHEN $8::integer > 0 THEN $8 ELSE q.max_attempts END AS max_attempts,
         CASE WHEN $7::timestamptz IS NULL AND $6::bigint IS NULL THEN c.now

@@ -26,12 +26,13 @@ item AS (
         SELECT unnest($2::bytea[]) AS payload, unnest($3::integer[]) AS queue, unnest($4::text[]) AS content_type,
             unnest($5::text[]) AS attributes, unnest($6::integer[]) AS priority, unnest($7::bigint[]) AS delay_us,
             unnest($8::timestamptz[]) AS available_time, unnest($9::integer[]) AS max_attempts,
-            unnest($10::timestamptz[]) AS expire_time, unnest($11::integer[]) AS wire_bytes, unnest($12::integer[]) AS key,
-            unnest($13::boolean[]) AS behind, unnest($14::bigint[]) AS position, unnest($15::text[]) AS idempotency_key
+            unnest($10::timestamptz[]) AS expire_time, unnest($11::integer[]) AS wire_bytes,
+            unnest($12::text[]) AS metadata, unnest($13::integer[]) AS key,
+            unnest($14::boolean[]) AS behind, unnest($15::bigint[]) AS position, unnest($16::text[]) AS idempotency_key
     ) u
 )
 INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, expire_time, priority,
-    max_attempts, payload_bytes, wire_bytes, place, content_type, attributes, payload, idempotency_key)
+    max_attempts, payload_bytes, wire_bytes, place, {{content_columns}}, payload, idempotency_key)
 SELECT ($1::integer[])[coalesce(i.queue, 1)],
     coalesce(i.position, nextval('queuebox.message_position') + CASE WHEN i.key > 0 THEN 1 ELSE 0 END),
     i.key_id, i.ready_time, i.now, i.expire_time, coalesce(i.priority, 0),
@@ -48,6 +49,6 @@ SELECT ($1::integer[])[coalesce(i.queue, 1)],
                 WHERE k.key_id = i.key_id AND k.blocked_by IS NOT NULL
             ) END) IS TRUE) THEN 2
         WHEN i.ready_time > i.now THEN 1 ELSE 0 END,
-    coalesce(i.content_type, ''), i.attributes::jsonb, i.payload, nullif(i.idempotency_key, '')
+    coalesce(i.content_type, ''), i.attributes::jsonb, i.metadata, i.payload, nullif(i.idempotency_key, '')
 FROM item i
 RETURNING position, ready_time, create_time

@@ -44,25 +44,24 @@ removed AS (
     RETURNING d.decided, d.action, d.reason, d.settled, d.new_error, d.new_code, d.new_result, m.*
 ),
 completed AS (
-    INSERT INTO queuebox.completed (queue_id, position, finish_time, create_time, ready_time, expire_time, token,
-        priority, attempt, max_attempts, payload_bytes, worker_id, last_error, reason_code, content_type,
-        ordering_key, idempotency_key, attributes, result, payload)
-    SELECT r.queue_id, r.position, r.settled, r.create_time, r.ready_time, r.expire_time, r.token,
-        r.priority, r.attempt, r.max_attempts, r.payload_bytes, r.worker_id, r.last_error, r.reason_code, r.content_type,
-        (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id), r.idempotency_key, r.attributes,
-        r.new_result, r.payload
+    INSERT INTO queuebox.completed ({{copied_columns}},
+        position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error,
+        reason_code, ordering_key, result)
+    SELECT {{copied_columns "r"}},
+        r.position, r.settled, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
+        r.last_error, r.reason_code, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id),
+        r.new_result
     FROM removed r
     WHERE r.decided = 1
 ),
 dead AS (
-    INSERT INTO queuebox.dead (queue_id, position, finish_time, create_time, ready_time, expire_time, token,
-        priority, attempt, max_attempts, payload_bytes, wire_bytes, state, action, dead_reason, worker_id, last_error,
-        reason_code, content_type, ordering_key, idempotency_key, attributes, payload)
-    SELECT r.queue_id, r.position, r.settled, r.create_time, r.ready_time, r.expire_time, r.token,
-        r.priority, r.attempt, r.max_attempts, r.payload_bytes, r.wire_bytes, CASE r.decided WHEN 5 THEN 5 ELSE 4 END,
-        r.action, r.reason, r.worker_id, r.new_error, r.new_code,
-        r.content_type, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id), r.idempotency_key,
-        r.attributes, r.payload
+    INSERT INTO queuebox.dead ({{copied_columns}},
+        position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
+        state, action, dead_reason, last_error, reason_code, ordering_key)
+    SELECT {{copied_columns "r"}},
+        r.position, r.settled, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
+        r.wire_bytes, CASE r.decided WHEN 5 THEN 5 ELSE 4 END, r.action, r.reason, r.new_error, r.new_code,
+        (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
     WHERE r.decided IN (3, 5)
 ),

@@ -40,26 +40,30 @@ item AS MATERIALIZED (
     ORDER BY g.position
 ),
 placed AS (
-    INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, expire_time, priority,
-        max_attempts, payload_bytes, wire_bytes, place, content_type, attributes, payload, idempotency_key)
-    SELECT i.queue_id, i.position, i.key_id, i.ready_time, i.create_time, i.expire_time, i.priority,
-        i.attempts, octet_length(i.payload), i.wire_bytes,
+    INSERT INTO queuebox.message ({{content_columns}},
+        queue_id, position, key_id, ready_time, create_time, expire_time, priority, max_attempts,
+        payload_bytes, wire_bytes, place, payload, idempotency_key)
+    SELECT {{content_columns "i"}},
+        i.queue_id, i.position, i.key_id, i.ready_time, i.create_time, i.expire_time, i.priority, i.attempts,
+        octet_length(i.payload), i.wire_bytes,
         CASE WHEN i.ordering_key IS NOT NULL AND i.key_id IS NULL THEN NULL
             WHEN i.ordering_key IS NOT NULL AND i.parked THEN 2
             WHEN i.ready_time > i.now THEN 1 ELSE 0 END,
-        i.content_type, i.attributes, i.payload, i.idempotency_key
+        i.payload, i.idempotency_key
     FROM item i
     WHERE i.verdict = 1
     RETURNING queue_id, ready_time
 ),
 dead AS (
-    INSERT INTO queuebox.dead (queue_id, position, finish_time, create_time, ready_time, expire_time, token,
-        priority, attempt, max_attempts, payload_bytes, wire_bytes, state, action, dead_reason, worker_id, last_error,
-        reason_code, content_type, ordering_key, idempotency_key, attributes, payload)
-    SELECT i.queue_id, i.position, i.now, i.create_time, i.ready_time, i.expire_time, NULL,
-        i.priority, 0, i.attempts, octet_length(i.payload), i.wire_bytes, 4, 0, 5, NULL,
-        'the idempotency key belongs to another message, of other content', 'IDEMPOTENCY_KEY_REUSED', i.content_type,
-        i.ordering_key, i.idempotency_key, i.attributes, i.payload
+    INSERT INTO queuebox.dead ({{content_columns}},
+        queue_id, position, finish_time, create_time, ready_time, expire_time, token, priority, attempt,
+        max_attempts, payload_bytes, wire_bytes, state, action, dead_reason, worker_id, last_error,
+        reason_code, ordering_key, idempotency_key, payload)
+    SELECT {{content_columns "i"}},
+        i.queue_id, i.position, i.now, i.create_time, i.ready_time, i.expire_time, NULL, i.priority, 0,
+        i.attempts, octet_length(i.payload), i.wire_bytes, 4, 0, 5, NULL,
+        'the idempotency key belongs to another message, of other content', 'IDEMPOTENCY_KEY_REUSED',
+        i.ordering_key, i.idempotency_key, i.payload
     FROM item i
     WHERE i.verdict = 3
 ),

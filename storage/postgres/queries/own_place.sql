@@ -16,13 +16,15 @@ gone AS (
     RETURNING i.*
 ),
 placed AS (
-    INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
-        max_attempts, payload_bytes, wire_bytes, place, content_type, attributes, payload)
-    SELECT g.queue_id, nextval('queuebox.message_position'), g.ready_time, g.create_time, g.expire_time, g.priority,
+    INSERT INTO queuebox.message ({{content_columns}},
+        queue_id, position, ready_time, create_time, expire_time, priority, max_attempts, payload_bytes,
+        wire_bytes, place, payload)
+    SELECT {{content_columns "g"}},
+        g.queue_id, nextval('queuebox.message_position'), g.ready_time, g.create_time, g.expire_time,
+        g.priority,
         (SELECT CASE WHEN g.max_attempts > 0 THEN g.max_attempts ELSE q.max_attempts END
             FROM queuebox.queue q WHERE q.queue_id = g.queue_id),
-        octet_length(g.payload), g.wire_bytes, CASE WHEN g.ready_time > g.now THEN 1 ELSE 0 END,
-        g.content_type, g.attributes, g.payload
+        octet_length(g.payload), g.wire_bytes, CASE WHEN g.ready_time > g.now THEN 1 ELSE 0 END, g.payload
     FROM (
         SELECT o.*, clock.now, greatest(clock.now, coalesce(o.available_time, o.create_time + o.delay_us * interval '1 microsecond')) AS ready_time
         FROM gone o CROSS JOIN clock

@@ -30,18 +30,18 @@ removed AS (
     RETURNING t.now, t.ready_time AS due, d.*
 ),
 moved AS (
-    INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, key_id, token, priority, attempt,
-        max_attempts, payload_bytes, wire_bytes, place, worker_id, last_error, reason_code, content_type, idempotency_key,
-        attributes, payload)
-    SELECT r.queue_id, r.position, r.due, r.create_time, CASE WHEN r.expire_time > r.now THEN r.expire_time END,
+    INSERT INTO queuebox.message ({{copied_columns}},
+        position, ready_time, expire_time, key_id, token, priority, attempt, max_attempts, wire_bytes, place,
+        last_error, reason_code)
+    SELECT {{copied_columns "r"}},
+        r.position, r.due, CASE WHEN r.expire_time > r.now THEN r.expire_time END,
         (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = r.queue_id AND k.name = r.ordering_key),
         CASE WHEN r.action = 0 THEN r.token END, r.priority, r.attempt,
         CASE WHEN $5::integer > 0 THEN least(r.attempt::bigint + $5::integer, 2147483647)
             WHEN q.max_attempts > 0 THEN least(r.attempt::bigint + q.max_attempts, 2147483647)
             ELSE 0 END,
-        r.payload_bytes, r.wire_bytes,
-        CASE WHEN r.ordering_key IS NOT NULL THEN 2 WHEN r.due > r.now THEN 1 ELSE 0 END,
-        r.worker_id, r.last_error, r.reason_code, r.content_type, r.idempotency_key, r.attributes, r.payload
+        r.wire_bytes, CASE WHEN r.ordering_key IS NOT NULL THEN 2 WHEN r.due > r.now THEN 1 ELSE 0 END,
+        r.last_error, r.reason_code
     FROM removed r JOIN queuebox.queue q ON q.queue_id = r.queue_id
     RETURNING 1
 )

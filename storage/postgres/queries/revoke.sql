@@ -45,14 +45,14 @@ removed AS (
     RETURNING d.outcome AS decided, d.dead_reason, d.now, m.*
 ),
 dead AS (
-    INSERT INTO queuebox.dead (queue_id, position, finish_time, create_time, ready_time, expire_time, token,
-        priority, attempt, max_attempts, payload_bytes, wire_bytes, state, action, dead_reason, worker_id, last_error,
-        reason_code, content_type, ordering_key, idempotency_key, attributes, payload)
-    SELECT r.queue_id, r.position, r.now, r.create_time, r.ready_time, r.expire_time, r.token,
-        r.priority, r.attempt - CASE WHEN $3 THEN 1 ELSE 0 END, r.max_attempts, r.payload_bytes, r.wire_bytes,
-        CASE r.decided WHEN 5 THEN 5 ELSE 4 END, 5, r.dead_reason, r.worker_id, r.last_error,
-        r.reason_code, r.content_type, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id),
-        r.idempotency_key, r.attributes, r.payload
+    INSERT INTO queuebox.dead ({{copied_columns}},
+        position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
+        state, action, dead_reason, last_error, reason_code, ordering_key)
+    SELECT {{copied_columns "r"}},
+        r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority,
+        r.attempt - CASE WHEN $3 THEN 1 ELSE 0 END, r.max_attempts, r.wire_bytes,
+        CASE r.decided WHEN 5 THEN 5 ELSE 4 END, 5, r.dead_reason, r.last_error, r.reason_code,
+        (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 ),
 -- A head that dies blocks its key, where the queue says so (O7); the caller has the lock of

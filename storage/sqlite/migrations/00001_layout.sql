@@ -81,6 +81,8 @@ CREATE TABLE message (
     content_type     TEXT    NOT NULL,
     idempotency_key  TEXT    NOT NULL,
     attributes       TEXT,
+    -- storage.Metadata as JSON, or NULL if it is empty. Statements only copy it.
+    metadata         TEXT,
     payload_bytes    INTEGER NOT NULL,
     payload          BLOB    NOT NULL
 ) STRICT;
@@ -114,6 +116,7 @@ CREATE TABLE completed (
     -- Queue and position of the messages that the completion enqueued, as JSON (S10).
     follow_ups      TEXT,
     attributes      TEXT,
+    metadata        TEXT,
     payload_bytes   INTEGER NOT NULL,
     payload         BLOB    NOT NULL,
     result          BLOB
@@ -145,6 +148,7 @@ CREATE TABLE dead (
     ordering_key    TEXT    NOT NULL,
     wire_bytes      INTEGER NOT NULL,
     attributes      TEXT,
+    metadata        TEXT,
     payload_bytes   INTEGER NOT NULL,
     payload         BLOB    NOT NULL
 ) STRICT;
@@ -245,6 +249,7 @@ CREATE TABLE incoming (
     payload_limit   INTEGER NOT NULL,
     content_type    TEXT    NOT NULL,
     attributes      TEXT,
+    metadata        TEXT,
     -- Why the row can never become a message; NULL while it may.
     refused         TEXT,
     payload         BLOB    NOT NULL,

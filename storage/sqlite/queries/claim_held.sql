@@ -1,5 +1,5 @@
 -- A message that is still held by this token (C14). The four conditions of the fence.
-SELECT token, position, queue_id, idempotency_key, payload_bytes, content_type, attributes,
+SELECT token, position, queue_id, idempotency_key, payload_bytes, {{content_columns}},
        coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = key_id), ''), priority, state, outcome,
        attempt, max_attempts, create_time, ready_time, expire_time, last_error, reason_code, worker_id, lease_end, payload
 FROM message

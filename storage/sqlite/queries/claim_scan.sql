@@ -5,8 +5,8 @@
 -- there, so an old lease must be over by then. What the claim writes itself is not read, and what
 -- most messages do not have is NULL, since every column that has a value costs as much as the row.
 -- Leans on message_ready alone, whose order it is: the caller stops reading when he has enough.
-SELECT position, wire_bytes, payload_bytes, content_type, attempt, max_attempts, create_time, ready_time, expire_time,
-       nullif(idempotency_key, ''), attributes,
+SELECT position, wire_bytes, payload_bytes, {{content_columns}}, attempt, max_attempts, create_time, ready_time, expire_time,
+       nullif(idempotency_key, ''),
        CASE WHEN key_id IS NOT NULL THEN (SELECT k.key FROM ordering_key AS k WHERE k.id = key_id) END,
        nullif(last_error, ''), nullif(reason_code, ''), payload
 FROM message

@@ -4,18 +4,16 @@
 -- kept and the action is 0, so that the last holder is told that he lost the claim, and not
 -- that he settled it. What it returns, complete_delete removes in the same transaction.
 -- Leans on the primary key.
-INSERT INTO dead (position, queue_id, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
-                  create_time, expire_time, worker_id, last_error, reason_code, content_type, idempotency_key,
-                  ordering_key, wire_bytes, attributes, payload_bytes, payload)
-SELECT m.position, m.queue_id,
-       CASE WHEN ?2 OR m.cancel_requested THEN 5 ELSE 4 END,
-       {{now}}, m.token, 0,
-       CASE WHEN ?2 OR m.cancel_requested THEN 0
-            WHEN m.expire_time <= {{now}} THEN 4
-            ELSE 3 END,
-       m.attempt, m.max_attempts, m.priority, m.ready_time,
-       m.create_time, m.expire_time, m.worker_id, m.last_error, m.reason_code, m.content_type, m.idempotency_key,
-       coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = m.key_id), ''), m.wire_bytes, m.attributes, m.payload_bytes, m.payload
+INSERT INTO dead ({{copied_columns}},
+    position, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
+    expire_time, last_error, reason_code, ordering_key, wire_bytes)
+SELECT {{copied_columns "m"}},
+    m.position, CASE WHEN ?2 OR m.cancel_requested THEN 5 ELSE 4 END, {{now}}, m.token, 0,
+    CASE WHEN ?2 OR m.cancel_requested THEN 0
+        WHEN m.expire_time <= {{now}} THEN 4
+        ELSE 3 END,
+    m.attempt, m.max_attempts, m.priority, m.ready_time, m.expire_time, m.last_error, m.reason_code,
+    coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = m.key_id), ''), m.wire_bytes
 FROM json_each(?1) AS j
 CROSS JOIN message AS m
 WHERE m.position = j.value

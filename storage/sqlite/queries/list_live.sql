@@ -1,5 +1,5 @@
 -- A page of live messages, newest first, before position ?2 and from ?13 on. Walks the primary key downwards.
-SELECT m.token, m.position, m.queue_id, m.idempotency_key, m.payload_bytes, m.content_type, m.attributes, coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = m.key_id), ''), m.priority, m.state, m.outcome,
+SELECT m.token, m.position, m.queue_id, m.idempotency_key, m.payload_bytes, {{content_columns "m"}}, coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = m.key_id), ''), m.priority, m.state, m.outcome,
        m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code, m.worker_id, m.lease_end,
        CASE WHEN ?11 THEN m.payload END,
        m.state = 3, coalesce(m.outcome = 2, 0), coalesce(m.mark_dead_reason, 0), m.settle_time, m.settle_time + m.mark_delay, m.mark_error, m.mark_reason_code,

@@ -6,20 +6,17 @@
 -- first (O7). A claim that ended by itself (action 0) leaves its token in the row, so
 -- that its holder is told that his lease ran out; what was settled stands in the history.
 -- Leans on the primary keys, and on the unique index of the ordering keys.
-INSERT INTO message (position, queue_id, place, priority, ready_time, key_id, token, attempt, max_attempts, worker_id,
-                     create_time, expire_time, wire_bytes, last_error, reason_code, content_type, idempotency_key,
-                     attributes, payload_bytes, payload)
-SELECT d.position, d.queue_id,
-       CASE WHEN d.ordering_key <> '' THEN 2 WHEN (?2 + j.key * ?3) / 1000000 > 0 THEN 1 ELSE 0 END, d.priority,
-       {{now}} + (?2 + j.key * ?3) / 1000000,
-       CASE WHEN d.ordering_key <> '' THEN (SELECT k.id FROM ordering_key AS k WHERE k.queue_id = d.queue_id AND k.key = d.ordering_key) END,
-       iif(d.action = 0, d.token, NULL), d.attempt,
-       CASE WHEN ?4 > 0 THEN min(d.attempt + ?4, 2147483647)
-            WHEN q.max_attempts > 0 THEN min(d.attempt + q.max_attempts, 2147483647)
-            ELSE 0 END,
-       d.worker_id, d.create_time,
-       iif(d.expire_time > {{now}}, d.expire_time, NULL),
-       d.wire_bytes, d.last_error, d.reason_code, d.content_type, d.idempotency_key,
-       d.attributes, d.payload_bytes, d.payload
+INSERT INTO message ({{copied_columns}},
+    position, place, priority, ready_time, key_id, token, attempt, max_attempts, expire_time, wire_bytes,
+    last_error, reason_code)
+SELECT {{copied_columns "d"}},
+    d.position, CASE WHEN d.ordering_key <> '' THEN 2 WHEN (?2 + j.key * ?3) / 1000000 > 0 THEN 1 ELSE 0 END,
+    d.priority, {{now}} + (?2 + j.key * ?3) / 1000000,
+    CASE WHEN d.ordering_key <> '' THEN (SELECT k.id FROM ordering_key AS k WHERE k.queue_id = d.queue_id AND k.key = d.ordering_key) END,
+    iif(d.action = 0, d.token, NULL), d.attempt,
+    CASE WHEN ?4 > 0 THEN min(d.attempt + ?4, 2147483647)
+        WHEN q.max_attempts > 0 THEN min(d.attempt + q.max_attempts, 2147483647)
+        ELSE 0 END,
+    iif(d.expire_time > {{now}}, d.expire_time, NULL), d.wire_bytes, d.last_error, d.reason_code
 FROM json_each(?1) AS j CROSS JOIN dead AS d CROSS JOIN queue AS q ON q.id = d.queue_id
 WHERE d.position = j.value

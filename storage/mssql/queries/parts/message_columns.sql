@@ -2,6 +2,6 @@
 -- ordering key never changes, and the row stays as long as a message names it, so it is read
 -- without a lock and without a wait. Leans on the primary keys.
 m.id, m.queue_id, m.key_id, m.token, m.state, m.outcome, m.urgency, m.attempt, m.max_attempts, m.payload_bytes,
-    m.idempotency_key, m.content_type, m.attributes,
+    m.idempotency_key, {{content_columns "m"}},
     (SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK) WHERE k.key_id = m.key_id) AS ordering_key,
     m.create_time, m.ready_time, m.expire_time, m.lease_end, m.last_error, m.reason_code, m.worker_id

@@ -1,0 +1,59 @@
+// Package column defines the message columns that all SQL backends store in the same way, and
+// converts their values. See docs/internals/adding-a-message-field.md.
+package column
+
+import (
+	"database/sql"
+	"encoding/json"
+	"fmt"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// Content lists the columns that accompany the payload from enqueue to delivery. Row scanners
+	// read them in this order.
+	Content = "content_type, attributes, metadata"
+	// Copied lists the columns that keep their values when a row moves between the message,
+	// completed and dead tables.
+	Copied = "queue_id, create_time, worker_id, idempotency_key, " + Content + ", payload_bytes, payload"
+)
+
+// Encoded holds the JSON columns of a message as they are stored.
+type Encoded struct {
+	Attributes, Metadata sql.NullString
+}
+
+// Encode encodes the JSON columns of m. A nil attribute map is NULL, but an empty one is not (E8).
+func Encode(m *storage.NewMessage) (e Encoded) {
+	if m.Attributes != nil {
+		data, _ := json.Marshal(m.Attributes) // cannot fail for a map of strings
+		e.Attributes = sql.NullString{String: string(data), Valid: true}
+	}
+	if data := m.Metadata.Encode(); data != nil {
+		e.Metadata = sql.NullString{String: string(data), Valid: true}
+	}
+	return e
+}
+
+// EncodeAll calls [Encode] for each message.
+func EncodeAll(messages []storage.NewMessage) []Encoded {
+	all := make([]Encoded, len(messages))
+	for i := range messages {
+		all[i] = Encode(&messages[i])
+	}
+	return all
+}
+
+// Decode is the inverse of [Encode].
+func (e Encoded) Decode() (map[string]string, storage.Metadata, error) {
+	metadata := storage.DecodeMetadata([]byte(e.Metadata.String))
+	if !e.Attributes.Valid {
+		return nil, metadata, nil
+	}
+	attributes := map[string]string{}
+	if err := json.Unmarshal([]byte(e.Attributes.String), &attributes); err != nil {
+		return nil, metadata, fmt.Errorf("decode attributes: %w", err)
+	}
+	return attributes, metadata, nil
+}

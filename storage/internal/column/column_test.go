@@ -1,0 +1,29 @@
+package column_test
+
+import (
+	"database/sql"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
+)
+
+func TestEmptyColumnsAreNullAndDoNotAllocate(t *testing.T) {
+	var m storage.NewMessage
+	require.Zero(t, column.Encode(&m))
+	require.Zero(t, testing.AllocsPerRun(100, func() { _, _, _ = column.Encode(&m).Decode() }))
+}
+
+func TestStoredMetadata(t *testing.T) {
+	for stored, want := range map[string]storage.Metadata{
+		`{"traceparent":"p","tracestate":"s"}`:      {TraceParent: "p", TraceState: "s"},
+		`{"from_a_newer_build":1,"tracestate":"s"}`: {TraceState: "s"},
+		`not JSON`: {},
+	} {
+		_, got, err := column.Encoded{Metadata: sql.NullString{String: stored, Valid: true}}.Decode()
+		require.NoError(t, err, stored)
+		require.Equal(t, want, got, stored)
+	}
+}

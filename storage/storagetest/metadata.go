@@ -1,0 +1,177 @@
+package storagetest
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// metadataRules check that storage.Metadata survives every path that writes or moves a message.
+func metadataRules() []rule {
+	skip := func(in *Instance, _ storage.Capabilities) string {
+		if in.ClientTx == nil {
+			return "Instance.ClientTx is nil"
+		}
+		return ""
+	}
+	return []rule{
+		{name: "survives_enqueue_claim_replay_and_complete", clocks: settable, run: metadataEnqueue},
+		{name: "survives_every_transition", clocks: settable, run: metadataTransitions},
+		{name: "E3_is_not_compared_and_the_first_value_is_kept", clocks: settable, run: metadataDuplicate},
+		{name: "E12_survives_settlement_marks", clocks: settable, run: metadataMarks, skip: skip},
+		{name: "E12_is_copied_by_ingest", clocks: settable, run: metadataIngest, skip: skip},
+	}
+}
+
+// sampleMetadata returns a distinct value for each n, with characters that need escaping.
+func sampleMetadata(n int) storage.Metadata {
+	return storage.Metadata{TraceParent: fmt.Sprintf("00-%032x-00f067aa0ba902b7-01", n), TraceState: "a=ü𝄞\"\\'\x00"}
+}
+
+func withMetadata(m *storage.NewMessage) { m.Metadata = sampleMetadata(0) }
+
+// requireMetadata checks both GetMessage and ListMessages.
+func (e *env) requireMetadata(t *testing.T, ref storage.Ref, state storage.State, want storage.Metadata) {
+	t.Helper()
+	listed := e.list(t, storage.ListMessagesParams{Positions: []int64{ref.Position}, Limit: 10})
+	require.Len(t, listed, 1)
+	for _, m := range []storage.Message{e.get(t, ref), listed[0]} {
+		require.Equal(t, state, m.State)
+		require.Equal(t, want, m.Metadata)
+	}
+}
+
+func metadataEnqueue(t *testing.T, e *env) {
+	// Backends choose a different insert statement for each of these.
+	for _, tc := range []struct {
+		name                            string
+		n                               int
+		idempotency, ordering, followUp bool
+	}{
+		{name: "single", n: 1},
+		{name: "batch", n: 12},
+		{name: "idempotency_keys", n: 4, idempotency: true},
+		{name: "ordering_keys", n: 4, ordering: true},
+		{name: "both_keys", n: 4, idempotency: true, ordering: true},
+		{name: "follow_ups", n: 4, followUp: true},
+		{name: "follow_ups_with_keys", n: 4, idempotency: true, ordering: true, followUp: true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			e := e.on(e.newQueue(t, settings()))
+			ms := make([]storage.NewMessage, tc.n)
+			for i := range ms {
+				ms[i] = e.message()
+				if i != 1 { // a mix of distinct, empty and repeated values
+					ms[i].Metadata = sampleMetadata(min(i, 3))
+				}
+				key := fmt.Sprintf("key-%d", i)
+				if tc.idempotency {
+					ms[i].IdempotencyKey = key
+				}
+				if tc.ordering {
+					ms[i].OrderingKey = key
+				}
+			}
+			var refs []storage.Ref
+			if tc.followUp {
+				e.one(t)
+				refs, _ = e.completeWith(t, e.claimOne(t), ms...)
+			} else {
+				refs = e.enqueue(t, ms...)
+			}
+			claimed := e.claimWithID(t, "worker", claimID(1), tc.n).Messages
+			replayed := e.claimWithID(t, "worker", claimID(1), tc.n).Messages
+			require.Equal(t, refs, refsOf(claimed))
+			require.Equal(t, refs, refsOf(replayed))
+			completions := make([]storage.Settlement, tc.n)
+			for i, c := range claimed {
+				require.Equal(t, ms[i].Metadata, c.Message.Metadata)
+				require.Equal(t, ms[i].Metadata, replayed[i].Message.Metadata)
+				completions[i] = storage.Settlement{Ref: refs[i], Token: c.Token, Action: storage.ActionComplete}
+			}
+			e.settle(t, completions...)
+			for i, ref := range refs {
+				e.requireMetadata(t, ref, storage.StateCompleted, ms[i].Metadata)
+			}
+		})
+	}
+}
+
+func metadataTransitions(t *testing.T, e *env) {
+	want := sampleMetadata(0)
+	ref := e.one(t, withMetadata, maxAttempts(3))
+	claim := func() storage.Claimed {
+		e.advance(t, time.Hour) // past any retry delay
+		c := e.claimOne(t)
+		require.Equal(t, want, c.Message.Metadata)
+		return c
+	}
+	e.settle(t, settlement(claim(), storage.ActionRetry))
+	e.settle(t, settlement(claim(), storage.ActionRelease))
+	e.revoked(t, claim(), false)
+	for _, kill := range []func(storage.Claimed){
+		func(c storage.Claimed) { e.revoked(t, c, false) },
+		func(c storage.Claimed) { e.settle(t, settlement(c, storage.ActionDeadLetter)) },
+		func(c storage.Claimed) { e.advanceTo(t, c.Message.LeaseEnd); e.sweep(t, ref) },
+	} {
+		kill(claim())
+		e.requireMetadata(t, ref, storage.StateDead, want)
+		e.redrive(t, 1, storage.RedriveParams{MaxAttempts: 1})
+		e.requireMetadata(t, ref, storage.StatePending, want)
+	}
+	withResult := settlement(claim(), storage.ActionComplete)
+	withResult.Result = []byte("result")
+	e.settle(t, withResult)
+	e.requireMetadata(t, ref, storage.StateCompleted, want)
+
+	ref = e.one(t, withMetadata)
+	e.cancel(t, ref)
+	e.requireMetadata(t, ref, storage.StateCancelled, want)
+}
+
+func metadataDuplicate(t *testing.T, e *env) {
+	for i, want := range []storage.EnqueueStatus{storage.EnqueueInserted, storage.EnqueueDuplicate} {
+		m := e.message(payload([]byte("same")))
+		m.IdempotencyKey, m.Metadata = "key", sampleMetadata(i)
+		m.ContentHash = storage.ContentHash(&m)
+		res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
+		require.NoError(t, err)
+		require.Equal(t, want, res.Items[0].Status)
+		e.requireMetadata(t, res.Items[0].Ref, storage.StatePending, sampleMetadata(0))
+	}
+}
+
+func metadataMarks(t *testing.T, e *env) {
+	for action, state := range map[storage.Action]storage.State{
+		storage.ActionComplete:   storage.StateCompleted,
+		storage.ActionRetry:      storage.StatePending,
+		storage.ActionDeadLetter: storage.StateDead,
+	} {
+		e := e.on(e.newQueue(t, settings()))
+		ref := e.one(t, withMetadata)
+		e.marked(t, settlement(e.claimOne(t), action))
+		e.requireMetadata(t, ref, state, sampleMetadata(0))
+		e.finishMarks(t)
+		e.requireMetadata(t, ref, state, sampleMetadata(0))
+	}
+}
+
+func metadataIngest(t *testing.T, e *env) {
+	e.enqueueOwn(t, e.message(), e.message(ordered("key")), e.message(keyed("key", "a")), e.message(keyed("key", "b"), priority(1)))
+	// The published enqueue statement has no metadata parameter.
+	table := "incoming"
+	if e.caps.Name == "postgres" || e.caps.Name == "mssql" {
+		table = "queuebox.incoming"
+	}
+	e.in.ClientTx.Exec(t, "UPDATE "+table+` SET metadata = '{"traceparent":"p"}'`)
+	require.Equal(t, 1, e.place(t).Reused)
+	ms := e.all(t)
+	require.Len(t, ms, 4)
+	for _, m := range ms {
+		require.Equal(t, storage.Metadata{TraceParent: "p"}, m.Metadata)
+	}
+}
