@@ -3,22 +3,23 @@ package queuebox
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// CancelTarget names the message to cancel. Set one of the two.
+// CancelTarget identifies the message to cancel. Set exactly one field.
 type CancelTarget struct {
-	// MessageID is the identifier that Enqueue returned.
+	// MessageID is the ID returned by Enqueue.
 	MessageID string
 	// IdempotencyKey is the key that the message was enqueued with.
 	IdempotencyKey string
 }
 
-// State is the state of a message, as the wire names it without its prefix.
+// State is a message state: the name of a MessageState enum value without its prefix.
 type State string
 
-// The states.
+// Message states.
 const (
 	StatePending    State = "PENDING"
 	StateProcessing State = "PROCESSING"
@@ -27,15 +28,15 @@ const (
 	StateCancelled  State = "CANCELLED"
 )
 
-// Cancel ends a message and returns its state after the call (S14): StateCancelled;
-// StateProcessing where a worker holds it and was asked to stop, by Handle.CancelRequested, and
-// may still complete it; or the state of a message that was finished before and stays as it is.
+// Cancel cancels a message and returns its resulting state (S14). A pending message becomes
+// StateCancelled. A claimed message stays StateProcessing: its worker is notified through
+// [Handle.CancelRequested] and may still complete it. A finished message keeps its state.
 //
-// It is safe to repeat, and is sent up to five times where no answer comes.
+// Cancel is idempotent and makes up to five attempts if the server is unavailable.
 func (c *Client) Cancel(ctx context.Context, queue string, target CancelTarget) (State, error) {
 	req := &queueboxv1.CancelRequest{Queue: queue}
-	// The server refuses a target that is not set. Of two the wire carries one, so they are
-	// refused here.
+	// The server rejects an empty target. It cannot detect two targets, because the request field
+	// is a oneof.
 	switch {
 	case target.MessageID != "" && target.IdempotencyKey != "":
 		return "", fmt.Errorf("queuebox: cancel: set MessageID or IdempotencyKey, not both: %w", ErrInvalidArgument)
@@ -55,12 +56,9 @@ func (c *Client) Cancel(ctx context.Context, queue string, target CancelTarget) 
 	return stateOf(resp.GetState()), nil
 }
 
-// stateOf takes the prefix from the name of an enum value.
 func stateOf(s queueboxv1.MessageState) State {
-	const prefix = "MESSAGE_STATE_"
-	name := s.String()
-	if len(name) <= len(prefix) || name[:len(prefix)] != prefix {
-		return ""
+	if name, ok := strings.CutPrefix(s.String(), "MESSAGE_STATE_"); ok {
+		return State(name)
 	}
-	return State(name[len(prefix):])
+	return ""
 }

@@ -9,51 +9,51 @@ import (
 )
 
 const (
-	// WaitForever makes a Claim wait until there is a message or its context ends.
+	// WaitForever, as ClaimOptions.Wait, makes Claim block until a message arrives or its context
+	// is done.
 	WaitForever time.Duration = -1
 
-	// longestPoll is what one call asks the server to wait; servers cut it to their own limit,
-	// which is the same unless it is set otherwise (W2).
-	longestPoll = 20 * time.Second
-	// claimSlack is what a call may take beyond its wait before the connection counts as dead.
+	// maxPollWait is the longest wait requested in one RPC. It equals the server's default limit
+	// (W2).
+	maxPollWait = 20 * time.Second
+	// claimSlack is added to the requested wait to get the RPC timeout.
 	claimSlack = 20 * time.Second
-	// quickAnswer is what no server takes that waited.
-	quickAnswer = 250 * time.Millisecond
-	// maxClaim is the most messages that one Claim may ask for.
+	// minPollDuration is the response time below which the server is assumed not to have waited.
+	minPollDuration = 250 * time.Millisecond
+	// maxClaim is the maximum number of messages per Claim RPC.
 	maxClaim = 1000
 )
 
-// ClaimOptions says what to claim.
+// ClaimOptions configures [Client.Claim].
 type ClaimOptions struct {
-	// Queue to claim from.
+	// Queue is the name of the queue. It is required.
 	Queue string
-	// Max is the most messages to return, at most 1000; 0 means 1.
+	// Max is the maximum number of messages to return, up to 1000. Zero means 1.
 	Max int
-	// Lease is how long the claim holds without renewal; 0 takes the default of the queue. It
-	// is rounded up to milliseconds. Since handles renew themselves it bounds how long a
-	// message stays untouched after this process died, not how long the work may take.
+	// Lease is how long a claim lasts without renewal, rounded up to milliseconds. Zero uses the
+	// queue's default. Handles renew automatically, so the lease does not limit processing time. It
+	// determines how soon a message is redelivered after this process dies.
 	Lease time.Duration
-	// Wait is how long to wait for the first message; 0 answers at once, WaitForever waits
-	// until the context ends. Waits above 20 s are made of several calls.
+	// Wait is how long to wait for the first message. Zero returns immediately, and WaitForever
+	// waits until the context is done. Waits longer than 20 s use several RPCs.
 	Wait time.Duration
-	// WorkerID names the worker, at most 255 bytes; empty takes the name of the client.
+	// WorkerID identifies the worker, in at most 255 bytes. It defaults to the client's worker ID.
 	WorkerID string
-	// MaxBytes is the most payload bytes to return; one message is always allowed. 0 takes the
-	// limit of the server.
+	// MaxBytes limits the total payload size, but never excludes the first message. Zero uses the
+	// server's limit.
 	MaxBytes int64
 }
 
-// Claim leases up to o.Max messages and returns a handle for each, in claim order. It returns
-// none, and no error, where no message came within o.Wait. It does not wait for more once one is
-// there (C16).
+// Claim leases up to o.Max messages and returns their handles in claim order. It returns as soon as
+// one message is available (C16). If none arrives within o.Wait, it returns nil, nil.
 //
-// Leases are renewed from then on until the handle is settled, the claim is lost or the client is
-// closed; a caller that drops a handle without settling it holds its message for as long as the
-// process lives. The contexts of the handles keep the values of ctx but not its end.
+// Each lease is renewed until the handle is settled, the claim is lost or the client is closed, so
+// the caller must settle every handle. Handle contexts inherit the values of ctx but not its
+// cancellation.
 //
-// A call that brings no answer is repeated under the same claim_id until ctx ends (K6, C14), so
-// an unreachable server is waited for, whatever o.Wait says. When ctx ends, its error is returned
-// and what the server claimed meanwhile goes back (C15).
+// If the server is unavailable, Claim retries with the same claim_id until ctx is done, regardless
+// of o.Wait (K6, C14). It then returns the context's error, and the server unclaims any messages it
+// could not deliver (C15).
 func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 	req := &queueboxv1.ClaimRequest{
 		Queue:       o.Queue,
@@ -66,7 +66,7 @@ func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 		req.WorkerId = c.workerID
 	}
 	begin := now()
-	pause := pauses{base: 25 * time.Millisecond, limit: time.Second}
+	pause := retryBackoff{base: 25 * time.Millisecond, limit: time.Second}
 	for {
 		wait := o.remaining(begin)
 		sent := now()
@@ -76,14 +76,14 @@ func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 		}
 		received := now()
 		if len(resp.GetMessages()) > 0 {
-			return c.take(ctx, o, resp.GetMessages(), received)
+			return c.newHandles(ctx, o, resp.GetMessages(), received)
 		}
 		if o.remaining(begin) <= 0 {
 			return nil, nil
 		}
-		// An empty answer at once comes from a server that drains or cannot wait now: it must
-		// not make a loop that spins.
-		if received.Sub(sent) < min(wait/2, quickAnswer) {
+		// A draining or overloaded server returns an empty response without waiting. Back off to
+		// avoid a busy loop.
+		if received.Sub(sent) < min(wait/2, minPollDuration) {
 			if err := c.sleep(ctx, pause.next(0)); err != nil {
 				return nil, err
 			}
@@ -93,21 +93,20 @@ func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 	}
 }
 
-// remaining is how long the next call may wait.
+// remaining returns the wait to request in the next RPC.
 func (o *ClaimOptions) remaining(begin time.Time) time.Duration {
 	if o.Wait < 0 {
-		return longestPoll
+		return maxPollWait
 	}
-	return max(min(o.Wait-now().Sub(begin), longestPoll), 0)
+	return max(min(o.Wait-now().Sub(begin), maxPollWait), 0)
 }
 
-// claimOnce makes one claim, however many calls that takes. A claim that was answered, even
-// empty, is over: the next one has its own claim_id.
+// claimOnce generates a claim_id and retries the RPC with it until the server responds.
 func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o ClaimOptions, begin time.Time) (*queueboxv1.ClaimResponse, error) {
 	req.ClaimId = newUUID()
-	pause := pauses{base: 50 * time.Millisecond, limit: 2 * time.Second}
+	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
 	for {
-		if err := c.ended(ctx); err != nil {
+		if err := c.checkActive(ctx); err != nil {
 			return nil, err
 		}
 		wait := o.remaining(begin)
@@ -119,26 +118,26 @@ func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o 
 			return resp, nil
 		}
 		e := fromRPC("claim", err)
-		if err := c.ended(ctx); err != nil {
+		if err := c.checkActive(ctx); err != nil {
 			return nil, err
 		}
-		if !e.unanswered() && e.Reason != ReasonTooManyWaiters {
+		if !e.transient() && e.Reason != ReasonTooManyWaiters {
 			return nil, e
 		}
-		c.logger.WarnContext(ctx, "claim is sent again", "queue", o.Queue, "error", e)
+		c.logger.WarnContext(ctx, "claim failed; retrying", "queue", o.Queue, "error", e)
 		if err := c.sleep(ctx, pause.next(e.RetryDelay)); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// take makes handles of claimed messages and starts their renewal.
-func (c *Client) take(ctx context.Context, o ClaimOptions, claimed []*queueboxv1.ClaimedMessage, received time.Time) ([]*Handle, error) {
+// newHandles creates a handle for each claimed message and starts renewing the leases.
+func (c *Client) newHandles(ctx context.Context, o ClaimOptions, claimed []*queueboxv1.ClaimedMessage, received time.Time) ([]*Handle, error) {
 	r := c.renewer(o.Queue)
 	handles := make([]*Handle, len(claimed))
-	beyond := context.WithoutCancel(ctx)
+	detached := context.WithoutCancel(ctx)
 	for i, m := range claimed {
-		handles[i] = newHandle(beyond, r, m, o.Lease, received)
+		handles[i] = newHandle(detached, r, m, o.Lease, received)
 	}
 	if !r.add(handles...) {
 		return nil, ErrClosed
@@ -146,9 +145,9 @@ func (c *Client) take(ctx context.Context, o ClaimOptions, claimed []*queueboxv1
 	return handles, nil
 }
 
-// ended tells why no further call should be made.
-func (c *Client) ended(ctx context.Context) error {
-	if c.life.Err() != nil {
+// checkActive returns an error if the client is closed or ctx is done.
+func (c *Client) checkActive(ctx context.Context) error {
+	if c.lifetime.Err() != nil {
 		return ErrClosed
 	}
 	if err := ctx.Err(); err != nil {
@@ -157,21 +156,21 @@ func (c *Client) ended(ctx context.Context) error {
 	return nil
 }
 
-// sleep waits for d, or for the end of ctx or of the client.
+// sleep waits for d. It returns an error early if the client is closed or ctx is done.
 func (c *Client) sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
 	case <-ctx.Done():
-	case <-c.life.Done():
+	case <-c.lifetime.Done():
 	case <-t.C:
 	}
-	return c.ended(ctx)
+	return c.checkActive(ctx)
 }
 
-// orClosed names the true reason of calls that fail because the client was closed under them.
+// orClosed returns ErrClosed instead of e if the client was closed during the RPC.
 func (c *Client) orClosed(e *Error) error {
-	if c.life.Err() != nil {
+	if c.lifetime.Err() != nil {
 		return ErrClosed
 	}
 	return e

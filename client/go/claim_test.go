@@ -21,16 +21,16 @@ func claimIDs(calls []call) []string {
 	return ids
 }
 
-func TestK6_AClaimWithoutAnAnswerIsRepeatedUnderItsClaimID(t *testing.T) {
+func TestK6_RetryReusesClaimID(t *testing.T) {
 	errTooMany := failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
 	for name, lose := range map[string]func(f *fake, ctx context.Context) error{
 		"unavailable":      func(*fake, context.Context) error { return errDown },
 		"connection":       func(f *fake, _ context.Context) error { f.cut(); return errDown },
-		"no answer":        func(_ *fake, ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
+		"no response":      func(_ *fake, ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
 		"too many waiters": func(*fake, context.Context) error { return errTooMany },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
 				f.onClaim = func(ctx context.Context, n int, _ *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 					if n < 7 {
 						return nil, lose(f, ctx)
@@ -53,12 +53,12 @@ func TestK6_AClaimWithoutAnAnswerIsRepeatedUnderItsClaimID(t *testing.T) {
 	}
 }
 
-func TestC14_WhatALostAnswerCarriedComesWithTheRepeat(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestC14_RetryReplaysLostResponse(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		go func() {
 			time.Sleep(5 * time.Second)
 			f.put(3)
-			f.cut() // the answer is on its way
+			f.cut() // drop the response in transit
 		}()
 		hs, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Max: 5, Wait: WaitForever})
 		require.NoError(t, err)
@@ -71,8 +71,8 @@ func TestC14_WhatALostAnswerCarriedComesWithTheRepeat(t *testing.T) {
 	})
 }
 
-func TestK6_EachAnsweredClaimHasItsOwnClaimID(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK6_EachPollUsesNewClaimID(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		hs, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Wait: 50 * time.Second})
 		require.NoError(t, err)
 		require.Empty(t, hs)
@@ -89,8 +89,8 @@ func TestK6_EachAnsweredClaimHasItsOwnClaimID(t *testing.T) {
 	})
 }
 
-func TestClaim_WithoutAWaitAnswersAtOnce(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestClaim_ZeroWaitReturnsImmediately(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		hs, err := c.Claim(t.Context(), ClaimOptions{Queue: "q"})
 		require.NoError(t, err)
 		require.Nil(t, hs)
@@ -98,8 +98,8 @@ func TestClaim_WithoutAWaitAnswersAtOnce(t *testing.T) {
 	})
 }
 
-func TestClaim_WaitForeverEndsWithTheMessageOrTheContext(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestClaim_WaitForever(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		go func() {
 			time.Sleep(time.Hour)
 			f.put(1)
@@ -117,8 +117,8 @@ func TestClaim_WaitForeverEndsWithTheMessageOrTheContext(t *testing.T) {
 	})
 }
 
-func TestT5_ADrainingServerIsAskedAgainAtOnceAndNotWithoutPause(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestT5_DrainingServerIsPolledWithBackoff(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if time.Since(f.began) < 10*time.Second {
 				return &queueboxv1.ClaimResponse{EmptyReason: queueboxv1.EmptyReason_EMPTY_REASON_DRAINING}, nil
@@ -135,8 +135,8 @@ func TestT5_ADrainingServerIsAskedAgainAtOnceAndNotWithoutPause(t *testing.T) {
 	})
 }
 
-func TestClaim_AServerWithAShorterWaitIsAskedAgainWithoutAPause(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestClaim_ShortServerWaitCausesNoBackoff(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			time.Sleep(2 * time.Second)
 			return &queueboxv1.ClaimResponse{EmptyReason: queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY}, nil
@@ -147,8 +147,8 @@ func TestClaim_AServerWithAShorterWaitIsAskedAgainWithoutAPause(t *testing.T) {
 	})
 }
 
-func TestClaim_ARefusalIsReturned(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestClaim_ReturnsRejection(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			return nil, failure(t, codes.InvalidArgument, ReasonLeaseOutOfRange, nil)
 		}
@@ -156,13 +156,13 @@ func TestClaim_ARefusalIsReturned(t *testing.T) {
 		require.ErrorIs(t, err, ErrLeaseOutOfRange)
 		calls := f.seen("claim")
 		require.Len(t, calls, 1)
-		require.EqualValues(t, -1000, calls[0].req.(*queueboxv1.ClaimRequest).GetLeaseMs(), "the server judges what the caller gave")
+		require.EqualValues(t, -1000, calls[0].req.(*queueboxv1.ClaimRequest).GetLeaseMs(), "invalid values are left for the server to reject")
 		require.EqualValues(t, -3, calls[0].req.(*queueboxv1.ClaimRequest).GetMaxMessages())
 	})
 }
 
-func TestClaim_MessageCarriesEverything(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestClaim_CopiesMessageFields(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			return &queueboxv1.ClaimResponse{Messages: []*queueboxv1.ClaimedMessage{{
 				Message: &queueboxv1.Message{
@@ -183,8 +183,8 @@ func TestClaim_MessageCarriesEverything(t *testing.T) {
 	})
 }
 
-func TestE1_AKeyedEnqueueIsRepeatedAndAnUnkeyedOneIsNot(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestE1_EnqueueRetriesOnlyWithKey(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onPut = func(_ context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 			switch n {
 			case 0, 1:
@@ -205,16 +205,16 @@ func TestE1_AKeyedEnqueueIsRepeatedAndAnUnkeyedOneIsNot(t *testing.T) {
 
 		_, err = c.Enqueue(t.Context(), "q", NewMessage{Payload: []byte("x")})
 		require.ErrorIs(t, err, ErrUnavailable)
-		require.Len(t, f.seen("enqueue"), 5, "sent once, whatever became of it")
+		require.Len(t, f.seen("enqueue"), 5, "an enqueue without a key must not be retried")
 
 		_, err = c.Enqueue(t.Context(), "q", NewMessage{IdempotencyKey: "k"})
 		require.ErrorIs(t, err, ErrUnavailable)
-		require.Len(t, f.seen("enqueue"), 5+enqueueTries)
+		require.Len(t, f.seen("enqueue"), 5+maxProducerAttempts)
 	})
 }
 
-func TestEnqueue_ARefusalIsNotRepeated(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestEnqueue_RejectionIsNotRetried(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onPut = func(context.Context, int, *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 			return nil, failure(t, codes.AlreadyExists, ReasonIdempotencyKeyReused, nil)
 		}
@@ -224,8 +224,8 @@ func TestEnqueue_ARefusalIsNotRepeated(t *testing.T) {
 	})
 }
 
-func TestEnqueue_WaitsForAServerThatStarts(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestEnqueue_WaitsForConnection(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.refuse.Store(true)
 		go func() {
 			time.Sleep(10 * time.Second)
@@ -233,13 +233,13 @@ func TestEnqueue_WaitsForAServerThatStarts(t *testing.T) {
 		}()
 		_, err := c.Enqueue(t.Context(), "q", NewMessage{})
 		require.NoError(t, err)
-		require.Less(t, time.Since(f.began), 13*time.Second, "the connection is tried every two seconds at least")
+		require.Less(t, time.Since(f.began), 13*time.Second, "the reconnect backoff is at most 2 s")
 
 		f.refuse.Store(true)
 		f.cut()
-		synctest.Wait() // the client has seen the end of its connection
+		synctest.Wait() // let the client notice the disconnect
 		_, err = c.Enqueue(t.Context(), "q", NewMessage{})
-		require.ErrorIs(t, err, context.DeadlineExceeded, "30 s without a deadline of the caller")
+		require.ErrorIs(t, err, context.DeadlineExceeded, "the default 30 s timeout applies")
 		require.Equal(t, codes.DeadlineExceeded, status.Code(err))
 		require.Len(t, f.seen("enqueue"), 1)
 	})

@@ -13,9 +13,11 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Client speaks to one QueueBox server, or to many behind one name. It is safe for use by several
-// goroutines; a process needs one. Leases of all its handles are renewed together, so two clients
-// in one process cost twice the renewals, and a Worker keeps K8 only within its client.
+// Client is a connection to a QueueBox server, or to several replicas behind one name. It is safe
+// for concurrent use.
+//
+// Use one Client per process. A Client batches the renewals of all its handles, and it prevents its
+// workers from running the same message concurrently (K8).
 type Client struct {
 	conn     *grpc.ClientConn
 	worker   queueboxv1.WorkerServiceClient
@@ -23,34 +25,35 @@ type Client struct {
 	logger   *slog.Logger
 	workerID string
 
-	// life ends with Close. It is the context of what the client does on its own: renewals,
-	// and nothing that a caller waits for.
-	life   context.Context //nolint:containedctx // the lifetime of the client is not that of a call
-	finish context.CancelCauseFunc
+	// lifetime is the context for background work such as renewals. Close cancels it.
+	lifetime context.Context //nolint:containedctx // spans the client's lifetime, not one call
+	cancel   context.CancelCauseFunc
 
 	mu       sync.Mutex
 	closed   bool
 	renewers map[string]*renewer
 	tasks    sync.WaitGroup
 
-	// running holds the messages that handlers work on (K8), with what is closed in the end
-	// where somebody waits for that.
+	// running has an entry for each message whose handler is running (K8). The channel is nil until
+	// another handler waits for the message, and is closed when the first handler returns.
 	runningMu sync.Mutex
 	running   map[runningKey]chan struct{}
 
 	settler *settler
-	// separate is set where settlements are not joined.
+	// separate disables settlement batching.
 	separate bool
 
 	transactions transactions
 }
 
-// Dial makes a client of the server at target, a gRPC target such as "127.0.0.1:7420" or
-// "dns:///queuebox.example.com:7420". It does not connect yet: the first call does,
-// and waits where the server is not there. The log tells so (see WithLogger). A target other than
-// this host needs credentials or WithInsecure. Close ends what Dial began.
+// Dial returns a client for target, a gRPC target such as "127.0.0.1:7420" or
+// "dns:///queuebox.example.com:7420". A non-loopback target requires [WithTLS],
+// [WithTransportCredentials] or [WithInsecure].
+//
+// The client connects on first use. While the server is unreachable, calls wait and the client logs
+// a warning (see [WithLogger]). The caller must call Close when done.
 func Dial(target string, opts ...Option) (*Client, error) {
-	s := settings{logger: slog.Default(), maxAnswerBytes: DefaultMaxAnswerBytes}
+	s := settings{logger: slog.Default(), maxResponseBytes: DefaultMaxResponseBytes}
 	for _, o := range opts {
 		o(&s)
 	}
@@ -65,31 +68,31 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("queuebox: dial %q: %w", target, err)
 	}
-	life, finish := context.WithCancelCause(context.Background())
+	lifetime, finish := context.WithCancelCause(context.Background())
 	c := &Client{
 		conn:     conn,
 		worker:   queueboxv1.NewWorkerServiceClient(conn),
 		producer: queueboxv1.NewProducerServiceClient(conn),
 		logger:   s.logger,
 		workerID: s.workerID,
-		life:     life,
-		finish:   finish,
+		lifetime: lifetime,
+		cancel:   finish,
 		renewers: make(map[string]*renewer),
 		running:  make(map[runningKey]chan struct{}),
 		separate: s.separate,
 	}
 	c.settler = newSettler(c)
-	c.start(c.watch)
+	c.start(c.logConnectivity)
 	return c, nil
 }
 
-// Conn returns the connection, for calls that the client has no method for: the generated stubs
-// of AdminService work on it. It ends with Close.
+// Conn returns the underlying connection for use with generated stubs, such as AdminService's. It
+// is valid until Close.
 func (c *Client) Conn() grpc.ClientConnInterface { return c.conn }
 
-// Close ends all renewals, cancels the contexts of the handles that are still held with ErrClosed
-// as cause, and closes the connection. Their leases run out. Stop workers before. A second call
-// does nothing.
+// Close stops all renewals and closes the connection. The contexts of unsettled handles are
+// cancelled with cause ErrClosed, and their leases are left to expire, so stop workers first. Close
+// is idempotent.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	if c.closed {
@@ -99,7 +102,7 @@ func (c *Client) Close() error {
 	c.closed = true
 	c.mu.Unlock()
 
-	c.finish(ErrClosed)
+	c.cancel(ErrClosed)
 	err := c.conn.Close()
 	c.tasks.Wait()
 	if err != nil {
@@ -108,8 +111,8 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// start runs f beside everything else and tells whether the client was still open. Close waits
-// for f, which must end when c.life does.
+// start runs f in a goroutine that Close waits for. It returns false without running f if the
+// client is closed. f must return once c.lifetime is done.
 func (c *Client) start(f func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -120,7 +123,7 @@ func (c *Client) start(f func()) bool {
 	return true
 }
 
-// renewer returns the one renewer of a queue.
+// renewer returns the queue's renewer, creating it on first use.
 func (c *Client) renewer(queue string) *renewer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -135,14 +138,14 @@ func (c *Client) renewer(queue string) *renewer {
 // newUUID returns a random UUID, version 4.
 func newUUID() string {
 	var b [16]byte
-	_, _ = rand.Read(b[:]) // never fails: crypto/rand ends the process instead
+	_, _ = rand.Read(b[:]) // crypto/rand.Read never returns an error
 	b[6] = b[6]&0x0f | 0x40
 	b[8] = b[8]&0x3f | 0x80
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[0:4], b[4:6], b[6:8], b[8:10], b[10:16])
 }
 
-// defaultWorkerID names host and process for operators and adds a random part: process numbers
-// repeat, in containers above all.
+// defaultWorkerID returns "host-pid-random". The random suffix is needed because PIDs are reused,
+// especially in containers.
 func defaultWorkerID() string {
 	host, err := os.Hostname()
 	if err != nil || host == "" {

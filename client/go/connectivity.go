@@ -11,35 +11,33 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// unreachableEvery is how often a server that cannot be reached is told of. It is more than the
-// pauses between the tries, so that an outage does not fill the log.
-const unreachableEvery = 30 * time.Second
+// unreachableLogInterval rate-limits warnings during an outage.
+const unreachableLogInterval = 30 * time.Second
 
-// watch says when the server cannot be reached, and when it can again. Calls wait for a connection
-// instead of failing, so without this a program whose server is not there would stand still
-// without a word. It ends with the client.
-func (c *Client) watch() {
-	told := false // whether the log says at present that the server cannot be reached
+// logConnectivity logs connection failures and recoveries until the client is closed. RPCs wait for
+// a connection instead of failing, so an outage would otherwise be silent.
+func (c *Client) logConnectivity() {
+	logged := false // whether the current outage has been logged
 	var last time.Time
 	for {
 		state := c.conn.GetState()
-		next := c.life
+		next := c.lifetime
 		done := context.CancelFunc(func() {})
 		switch state {
 		case connectivity.TransientFailure:
-			pause := unreachableEvery - now().Sub(last)
+			pause := unreachableLogInterval - now().Sub(last)
 			if last.IsZero() || pause <= 0 {
-				if cause := c.unreachable(); cause != "" {
-					c.logger.WarnContext(c.life, "cannot reach the server, trying again", "target", c.conn.Target(), "cause", cause)
-					told, last = true, now()
+				if cause := c.connectionFailure(); cause != "" {
+					c.logger.WarnContext(c.lifetime, "server unreachable; retrying", "target", c.conn.Target(), "cause", cause)
+					logged, last = true, now()
 				}
-				pause = unreachableEvery
+				pause = unreachableLogInterval
 			}
-			next, done = context.WithTimeout(c.life, pause)
+			next, done = context.WithTimeout(c.lifetime, pause)
 		case connectivity.Ready:
-			if told {
-				c.logger.InfoContext(c.life, "reached the server again", "target", c.conn.Target())
-				told = false
+			if logged {
+				c.logger.InfoContext(c.lifetime, "reconnected to server", "target", c.conn.Target())
+				logged = false
 			}
 		case connectivity.Shutdown:
 			return
@@ -47,17 +45,16 @@ func (c *Client) watch() {
 		}
 		c.conn.WaitForStateChange(next, state)
 		done()
-		if c.life.Err() != nil {
+		if c.lifetime.Err() != nil {
 			return
 		}
 	}
 }
 
-// unreachable asks for the reason of a connection that fails; empty where it no longer does. gRPC
-// tells it only to a call that does not wait for the connection. Where the connection stands
-// meanwhile the call is answered by the health service, or refused by a server without one.
-func (c *Client) unreachable() string {
-	ctx, cancel := context.WithTimeout(c.life, time.Second)
+// connectionFailure returns the reason the connection is down, or "" if it has recovered. gRPC
+// exposes the reason only through a fail-fast RPC, so this sends a health check.
+func (c *Client) connectionFailure() string {
+	ctx, cancel := context.WithTimeout(c.lifetime, time.Second)
 	defer cancel()
 	_, err := healthpb.NewHealthClient(c.conn).Check(ctx, &healthpb.HealthCheckRequest{}, grpc.WaitForReady(false))
 	if st := status.Convert(err); st.Code() == codes.Unavailable && c.conn.GetState() != connectivity.Ready {

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// logText is a log that may be read while it is written.
+// logText is a log buffer that is safe for concurrent use.
 type logText struct {
 	mu   sync.Mutex
 	text strings.Builder
@@ -28,11 +28,11 @@ func (l *logText) count(part string) int {
 	return strings.Count(l.text.String(), part)
 }
 
-func TestAServerThatIsNotThereIsToldOfAndNotTooOften(t *testing.T) {
+func TestOutageWarningsAreRateLimited(t *testing.T) {
 	var log logText
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.refuse.Store(true)
-		const warning = `level=WARN msg="cannot reach the server, trying again" target=passthrough:///fake `
+		const warning = `level=WARN msg="server unreachable; retrying" target=passthrough:///fake `
 		enqueued := make(chan error, 1)
 		go func() {
 			_, err := c.Enqueue(t.Context(), "q", NewMessage{})
@@ -40,13 +40,13 @@ func TestAServerThatIsNotThereIsToldOfAndNotTooOften(t *testing.T) {
 		}()
 		time.Sleep(time.Second)
 		require.Equal(t, 1, log.count(warning))
-		require.Equal(t, 1, log.count("connection refused"), "the reason is said")
+		require.Equal(t, 1, log.count("connection refused"), "the log must include the cause")
 		time.Sleep(20 * time.Second)
-		require.Equal(t, 1, log.count(warning), "an outage does not fill the log")
+		require.Equal(t, 1, log.count(warning), "warnings must be rate-limited")
 		f.refuse.Store(false)
-		require.NoError(t, <-enqueued, "the call waited")
+		require.NoError(t, <-enqueued, "the call must wait for the connection")
 		time.Sleep(time.Second)
-		require.Equal(t, 1, log.count(`level=INFO msg="reached the server again" target=passthrough:///fake`))
+		require.Equal(t, 1, log.count(`level=INFO msg="reconnected to server" target=passthrough:///fake`))
 
 		f.refuse.Store(true)
 		f.cut()
@@ -63,7 +63,7 @@ func TestAServerThatIsNotThereIsToldOfAndNotTooOften(t *testing.T) {
 	}, WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
 }
 
-func TestTheLoggerIsTheDefaultUnlessOneIsSet(t *testing.T) {
+func TestDefaultAndNilLogger(t *testing.T) {
 	var log logText
 	before := slog.Default()
 	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))

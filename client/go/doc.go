@@ -1,33 +1,30 @@
-// Package queuebox is the Go client of QueueBox, a pull queue on the database that you already
-// run. A producer enqueues with Client.Enqueue. A worker runs a handler for each message with
-// Worker.Run, or claims messages itself with Client.Claim and settles their handles.
+// Package queuebox is the Go client for QueueBox, a pull queue backed by a SQL database.
 //
-// # What a claim is
+// Producers call [Client.Enqueue]. Consumers either run a handler for each message with
+// [Worker.Run], or call [Client.Claim] and settle the returned handles themselves.
 //
-// A Handle is a lease on one message. It renews itself from the moment of the claim, and every
-// write it makes is fenced in the database by its token and its lease. Where the claim is lost,
-// because this process was paused or cut off for longer than the lease, the context of the handle
-// ends with a cause that matches ErrClaimLost, and its settlements are refused. That stops the
-// writes of an old worker, not the worker: an effect on the outside may happen twice, so make it
-// idempotent by queue and idempotency key.
+// # Claims and leases
 //
-// # What goes over the wire
+// A [Handle] represents a claim on one message and renews its lease automatically. If the process
+// is paused or disconnected for longer than the lease, the claim is lost: the handle's context is
+// cancelled with a cause that matches [ErrClaimLost], and the server rejects its settlements.
 //
-// A Worker gets its messages over one Work stream and asks for as many as it has free slots; see
-// DeliverStream and DeliverPoll.
+// Losing a claim does not stop the handler or undo its work, so external side effects can happen
+// twice. Deduplicate them by queue and idempotency key.
 //
-// Handles are single, calls are not: the renewals of a queue share their requests, and what handles
-// settle while a call is under way goes out as one BatchSettle when it is answered. A settlement
-// alone is sent at once. So interceptors see BatchSettle beside Complete, Retry, DeadLetter and
-// Release; WithSeparateSettlements is for those that cannot.
+// # RPCs
 //
-// # Your own transaction
+// By default a Worker receives messages over one Work stream; see [Delivery]. The client batches
+// renewals per queue. It sends a settlement immediately if no other is in flight, and otherwise
+// adds it to the next BatchSettle RPC. Use [WithSeparateSettlements] if an interceptor must see
+// each one.
 //
-// Where the tables of the program lie in the database of the queue, the packages pgxtx and sqltx
-// below this one settle a claim in a transaction of the program's own (E12).
+// # Client transactions
 //
-// # Rules
+// If your tables are in the same database as the queue, the pgxtx and sqltx subpackages enqueue and
+// settle messages inside your transaction (E12).
 //
-// Doc comments name the rules of the contract that they carry, such as K2 or S5; docs/guides/write-a-client.md
-// puts those for clients together.
+// # Rule IDs
+//
+// IDs such as K2 and S5 refer to rules in docs/reference/contract.md.
 package queuebox

@@ -10,54 +10,53 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// enqueueTries bounds how often a keyed enqueue is sent. A producer has a caller of its own who
-// waits; unlike a claim it does not go on for ever.
-const enqueueTries = 5
+// maxProducerAttempts limits the attempts of an idempotent producer RPC. Unlike a worker, a
+// producer usually has a caller waiting, so it must not retry forever.
+const maxProducerAttempts = 5
 
 // NewMessage is a message to enqueue.
 type NewMessage struct {
-	// Payload is the body, up to the limit of the server (1 MiB unless it is set otherwise).
+	// Payload is the message body. The server limits its size, to 1 MiB by default.
 	Payload []byte
-	// ContentType is the media type of the body, at most 255 bytes.
+	// ContentType is the payload's media type, at most 255 bytes.
 	ContentType string
-	// Attributes are headers: at most 64, and 64 KiB in all.
+	// Attributes are application-defined headers, limited to 64 entries and 64 KiB in total.
 	Attributes map[string]string
-	// IdempotencyKey makes the enqueue safe to repeat (E1): a second message with the key of a
-	// kept one is the same message. At most 255 bytes; empty means none.
+	// IdempotencyKey, if set, makes the enqueue safe to retry. While the queue retains a message
+	// with this key, enqueuing it again returns that message (E1). At most 255 bytes.
 	IdempotencyKey string
-	// OrderingKey puts the messages of one key in order: the next one is delivered when the one
-	// before has been settled for good (O1, O5). At most 255 bytes; empty means no order.
+	// OrderingKey, if set, serializes the messages that share it. Each is delivered only after the
+	// previous one has finished (O1, O5). At most 255 bytes.
 	OrderingKey string
-	// Priority is larger where the message runs sooner.
+	// Priority orders ready messages. Larger values are delivered first.
 	Priority int32
-	// Delay hides the message for that long by the database clock. It is rounded up to
-	// milliseconds.
+	// Delay postpones delivery. It is rounded up to milliseconds and measured by the database
+	// clock.
 	Delay time.Duration
-	// AvailableTime hides it until then by the database clock, instead of Delay. The past means
-	// now.
+	// AvailableTime postpones delivery until the given database time. A time in the past means now.
+	// It cannot be combined with Delay.
 	AvailableTime time.Time
-	// MaxAttempts is how many deliveries are allowed; 0 takes the setting of the queue.
+	// MaxAttempts limits the number of deliveries. Zero uses the queue's setting.
 	MaxAttempts int32
-	// ExpireTime is when the message stops being worth a delivery, by the database clock: from
-	// then on it is dead (EXPIRED), but for a lease that is live. Zero: never.
+	// ExpireTime, if set, is the database time after which the message is dead-lettered (EXPIRED)
+	// instead of delivered. It does not interrupt an active claim.
 	ExpireTime time.Time
 }
 
-// Enqueued names a message in its queue.
+// Enqueued is the result of enqueuing one message.
 type Enqueued struct {
-	// MessageID is the identifier of the message, or of the one that holds the idempotency key.
+	// MessageID identifies the new message, or the existing one if Duplicate is true.
 	MessageID string
-	// Duplicate is true where the idempotency key was there already; nothing was inserted.
+	// Duplicate reports that the idempotency key already existed, so nothing was inserted.
 	Duplicate bool
 }
 
-// Enqueue inserts a message. Once it returned without an error the message survives any crash
-// (E10).
+// Enqueue adds a message to a queue. When it returns without error, the message is durable (E10).
 //
-// A message with an IdempotencyKey is sent up to five times where no answer comes. One without is
-// sent once: after an error that matches ErrUnavailable, context.DeadlineExceeded or
-// context.Canceled it may be in the queue or not. Without a deadline in ctx a try ends after 30
-// seconds.
+// If the server is unavailable, a message with an IdempotencyKey is sent up to five times, and a
+// message without one is sent once. Each attempt times out after 30 seconds. After an error that
+// matches ErrUnavailable, context.DeadlineExceeded or context.Canceled, the message may or may not
+// have been enqueued.
 func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enqueued, error) {
 	req := m.request(queue)
 	var resp *queueboxv1.EnqueueResponse
@@ -71,21 +70,20 @@ func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enque
 	return Enqueued{MessageID: resp.GetMessageId(), Duplicate: resp.GetDuplicate()}, nil
 }
 
-// EnqueueBatch inserts messages of one queue, all or none (E9), at most 1000. The answers are in
-// the order of the messages. It is repeated like Enqueue where every message has an
-// IdempotencyKey.
+// EnqueueBatch atomically adds up to 1000 messages to a queue (E9) and returns the results in input
+// order. It retries like Enqueue, but only if every message has an IdempotencyKey.
 func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage) ([]Enqueued, error) {
 	if len(ms) == 0 {
 		return nil, nil
 	}
 	req := &queueboxv1.BatchEnqueueRequest{Requests: make([]*queueboxv1.EnqueueRequest, len(ms))}
-	keyed := true
+	idempotent := true
 	for i, m := range ms {
 		req.Requests[i] = m.request(queue)
-		keyed = keyed && m.IdempotencyKey != ""
+		idempotent = idempotent && m.IdempotencyKey != ""
 	}
 	var resp *queueboxv1.BatchEnqueueResponse
-	err := c.produce(ctx, "batch enqueue", keyed, func(ctx context.Context) (err error) {
+	err := c.produce(ctx, "batch enqueue", idempotent, func(ctx context.Context) (err error) {
 		resp, err = c.producer.BatchEnqueue(ctx, req)
 		return err
 	})
@@ -93,7 +91,7 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 		return nil, err
 	}
 	if len(resp.GetResponses()) != len(ms) {
-		return nil, fmt.Errorf("queuebox: batch enqueue: %d answers to %d messages", len(resp.GetResponses()), len(ms))
+		return nil, fmt.Errorf("queuebox: batch enqueue: server returned %d results for %d messages", len(resp.GetResponses()), len(ms))
 	}
 	out := make([]Enqueued, len(ms))
 	for i, r := range resp.GetResponses() {
@@ -102,19 +100,19 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 	return out, nil
 }
 
-// produce sends a call of a producer, again and again where that is safe: with a key.
-func (c *Client) produce(ctx context.Context, op string, keyed bool, send func(context.Context) error) error {
-	pause := pauses{base: 50 * time.Millisecond, limit: time.Second}
+// produce sends a producer RPC. It retries transient failures only if the RPC is idempotent.
+func (c *Client) produce(ctx context.Context, op string, idempotent bool, send func(context.Context) error) error {
+	pause := retryBackoff{base: 50 * time.Millisecond, limit: time.Second}
 	for try := 1; ; try++ {
 		err := send(ctx)
 		if err == nil {
 			return nil
 		}
 		e := fromRPC(op, err)
-		if !keyed || try == enqueueTries || ctx.Err() != nil || !e.unanswered() {
+		if !idempotent || try == maxProducerAttempts || ctx.Err() != nil || !e.transient() {
 			return c.orClosed(e)
 		}
-		c.logger.WarnContext(ctx, "a call is sent again", "call", op, "try", try, "error", e)
+		c.logger.WarnContext(ctx, "request failed; retrying", "call", op, "try", try, "error", e)
 		if c.sleep(ctx, pause.next(e.RetryDelay)) != nil {
 			return c.orClosed(e)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -13,56 +14,54 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Sentinels for errors.Is. Those that stand for an answer of the server match every *Error with
-// their reason; the others come from the client itself.
+// Sentinel errors, for use with errors.Is. An [*Error] matches the sentinel for its reason or
+// status code.
 var (
-	// ErrClaimLost says that the claim is no longer held: its lease ran out, somebody else has
-	// the message, or it was taken away. Stop the work and roll it back. It is also the cause
-	// of the cancellation of Handle.Context (K2, K3).
+	// ErrClaimLost means that the lease expired, another worker claimed the message, or an operator
+	// revoked the claim. Stop processing and roll back. It is also reported as the cancellation
+	// cause of Handle.Context (K2, K3).
 	ErrClaimLost = errors.New("queuebox: claim lost")
-	// ErrClaimSettled says that the token was used before for a different settlement (S6);
-	// Error.Outcome tells which.
-	ErrClaimSettled = errors.New("queuebox: claim settled differently")
-	// ErrMessageNotFound says that the queue holds no such message.
+	// ErrClaimSettled means that the claim was already settled with a different outcome, given in
+	// Error.Outcome (S6).
+	ErrClaimSettled = errors.New("queuebox: claim already settled with a different outcome")
+	// ErrMessageNotFound means that the message does not exist in the queue.
 	ErrMessageNotFound = errors.New("queuebox: message not found")
-	// ErrQueueNotFound says that there is no such queue.
+	// ErrQueueNotFound means that the queue does not exist.
 	ErrQueueNotFound = errors.New("queuebox: queue not found")
-	// ErrIdempotencyKeyReused says that the idempotency key names a message with other
-	// content (E3).
+	// ErrIdempotencyKeyReused means that the key belongs to a message with different content (E3).
 	ErrIdempotencyKeyReused = errors.New("queuebox: idempotency key reused")
-	// ErrPayloadTooLarge says that the server could never deliver the payload (C13).
+	// ErrPayloadTooLarge means that the payload exceeds the server's size limit (C13).
 	ErrPayloadTooLarge = errors.New("queuebox: payload too large")
-	// ErrLeaseOutOfRange says that the lease is outside the limits of the queue (C8).
+	// ErrLeaseOutOfRange means that the requested lease is outside the queue's limits (C8).
 	ErrLeaseOutOfRange = errors.New("queuebox: lease out of range")
-	// ErrQueueFull says that the queue holds as many messages as it may (L3).
+	// ErrQueueFull means that the queue has reached its max_messages limit (L3).
 	ErrQueueFull = errors.New("queuebox: queue full")
-	// ErrInvalidArgument says that a field is wrong; Error.Violations names it.
+	// ErrInvalidArgument means that the request is invalid. Error.Violations lists the fields.
 	ErrInvalidArgument = errors.New("queuebox: invalid argument")
-	// ErrUnimplemented says that this server does not have the call or the field yet (E13).
+	// ErrUnimplemented means that the server does not support the RPC or one of its fields (E13).
 	ErrUnimplemented = errors.New("queuebox: unimplemented")
-	// ErrUnavailable says that the server, or its database, cannot be reached. What the call
-	// asked for may or may not have happened.
+	// ErrUnavailable means that the server or its database is unreachable. The operation may or may
+	// not have taken effect.
 	ErrUnavailable = errors.New("queuebox: unavailable")
 
-	// ErrAlreadySettled is the local answer to a second settlement of one handle (K5), and the
-	// cause with which Handle.Context ends once the handle has been settled.
+	// ErrAlreadySettled is returned when a handle is settled a second time (K5). It is also the
+	// cancellation cause of Handle.Context after a successful settlement.
 	ErrAlreadySettled = errors.New("queuebox: handle already settled")
-	// ErrOutcomeUnknown says that no answer to a settlement arrived before the local deadline
-	// of the lease or the end of the context: it may or may not have been written. The message
-	// is delivered again if it was not.
-	ErrOutcomeUnknown = errors.New("queuebox: outcome of the settlement unknown")
-	// ErrClosed says that the client was closed.
+	// ErrOutcomeUnknown means that a settlement got no response before the lease expired or the
+	// context was done. If the settlement was not committed, the message is redelivered.
+	ErrOutcomeUnknown = errors.New("queuebox: settlement outcome unknown")
+	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("queuebox: client closed")
-	// ErrStopped is the cause with which a worker that stops cancels the contexts of handlers
-	// that used up their time (K7).
+	// ErrStopped is the cancellation cause for handlers that outlast a worker's shutdown grace
+	// period (K7).
 	ErrStopped = errors.New("queuebox: worker stopped")
 )
 
-// Reason is the machine-readable reason of an error, as in google.rpc.ErrorInfo. The values are
-// those of the enum ErrorReason without its prefix.
+// Reason is the machine-readable reason from google.rpc.ErrorInfo: the name of an ErrorReason enum
+// value without its prefix.
 type Reason string
 
-// The reasons that callers most often tell apart. A server may answer others.
+// Common error reasons. The server may return others.
 const (
 	ReasonClaimLost            Reason = "CLAIM_LOST"
 	ReasonClaimSettled         Reason = "CLAIM_SETTLED"
@@ -83,9 +82,9 @@ const (
 	ReasonUnimplemented        Reason = "UNIMPLEMENTED"
 )
 
-// Causes of a lost claim in Error.Cause. CauseLocalDeadline comes from the client: no renewal
-// was accepted in time, so the claim is treated as lost whatever the server thinks (K2).
-// CauseSignal is a loss that the server told over a stream, which does not carry its cause (T6).
+// Values of Error.Cause, which explains a lost claim. The client itself sets two of them.
+// CauseLocalDeadline means that no renewal succeeded in time (K2). CauseSignal means that the
+// server reported the loss on a stream, which carries no cause (T6).
 const (
 	CauseLeaseExpired  = "LEASE_EXPIRED"
 	CauseSuperseded    = "SUPERSEDED"
@@ -96,40 +95,40 @@ const (
 	CauseSignal        = "SIGNAL"
 )
 
-// errorDomain is the domain of every ErrorInfo that a QueueBox server makes.
+// errorDomain is the ErrorInfo domain used by QueueBox servers.
 const errorDomain = "queuebox.dev"
 
-// FieldViolation names a field that the server refused, and why.
+// FieldViolation describes an invalid request field.
 type FieldViolation struct {
-	// Field is the path of the field in the request, as the proto spells it.
+	// Field is the field's path in the request, using protobuf names.
 	Field string
-	// Description is text for people.
+	// Description is a human-readable explanation.
 	Description string
 }
 
-// Error is an answer of the server that is no success. errors.Is matches it with the sentinel of
-// its reason, status.FromError finds its gRPC status.
+// Error describes a failed RPC. It works with errors.Is, for this package's sentinel errors, and
+// with status.FromError.
 type Error struct {
-	// Op is what the client was doing, for people: "claim", "complete", ….
+	// Op is the operation that failed, such as "claim" or "complete".
 	Op string
-	// Reason tells errors apart; empty where the error does not come from a QueueBox server,
-	// as with a broken connection.
+	// Reason classifies the error. It is empty for errors that did not come from QueueBox, such as
+	// a connection failure.
 	Reason Reason
-	// Cause is the cause of a lost claim: one of the Cause constants.
+	// Cause is one of the Cause constants if Reason is ReasonClaimLost.
 	Cause string
-	// Outcome is how the claim had been settled, with ReasonClaimSettled.
+	// Outcome is the recorded outcome if Reason is ReasonClaimSettled.
 	Outcome Outcome
-	// RetryDelay is how long the server asks to wait before the next try; 0 where it does not.
+	// RetryDelay is the server's suggested delay before a retry, or zero.
 	RetryDelay time.Duration
-	// Violations are the refused fields.
+	// Violations lists the invalid request fields.
 	Violations []FieldViolation
-	// Metadata is the metadata of the ErrorInfo.
+	// Metadata holds additional details from google.rpc.ErrorInfo.
 	Metadata map[string]string
 
 	status *status.Status
 }
 
-// Error implements error. It holds the text of the server and never a token.
+// Error returns the operation, reason and server message. It never includes a claim token.
 func (e *Error) Error() string {
 	name := string(e.Reason)
 	if name == "" {
@@ -147,8 +146,8 @@ func (e *Error) GRPCStatus() *status.Status { return e.status }
 // Code returns the gRPC status code.
 func (e *Error) Code() codes.Code { return e.status.Code() }
 
-// Is matches the sentinel of the reason of the error. A context that ended on the way matches
-// context.Canceled or context.DeadlineExceeded.
+// Is reports whether target is the sentinel for e's reason or code. A cancelled or timed-out RPC
+// matches context.Canceled or context.DeadlineExceeded.
 func (e *Error) Is(target error) bool {
 	switch target {
 	case ErrClaimLost:
@@ -182,8 +181,8 @@ func (e *Error) Is(target error) bool {
 	}
 }
 
-// fromRPC turns the error of a call into an *Error. Details of other domains are left alone: a
-// proxy on the way may speak the same language about other things.
+// fromRPC converts a gRPC error to an *Error. It ignores ErrorInfo from other domains, which a
+// proxy may have added.
 func fromRPC(op string, err error) *Error {
 	st := status.Convert(err)
 	e := &Error{Op: op, status: st}
@@ -205,8 +204,7 @@ func fromRPC(op string, err error) *Error {
 	return e
 }
 
-// fromItem turns the failure of one item of a batch into the error that the unary call would
-// have brought.
+// fromItem converts a batch item's failure to the error that the equivalent unary RPC would return.
 func fromItem(op string, item *queueboxv1.ItemError) *Error {
 	e := &Error{
 		Op:     op,
@@ -223,24 +221,22 @@ func (e *Error) setMetadata(metadata map[string]string) {
 	e.Outcome = Outcome(metadata["outcome"])
 }
 
-// reasonOf takes the prefix from the name of an enum value.
 func reasonOf(r queueboxv1.ErrorReason) Reason {
-	const prefix = "ERROR_REASON_"
-	name := r.String()
-	if r == queueboxv1.ErrorReason_ERROR_REASON_UNSPECIFIED || len(name) <= len(prefix) || name[:len(prefix)] != prefix {
+	name, ok := strings.CutPrefix(r.String(), "ERROR_REASON_")
+	if !ok || r == queueboxv1.ErrorReason_ERROR_REASON_UNSPECIFIED {
 		return ""
 	}
-	return Reason(name[len(prefix):])
+	return Reason(name)
 }
 
-// signalledLoss is the error of a claim that is gone as a signal on a stream says (T6).
+// signalledLoss returns the error for a lost claim reported on a stream (T6).
 func signalledLoss() *Error {
-	return lossOf("work", CauseSignal, "the server said on the work stream that the claim is gone")
+	return lossOf("work", CauseSignal, "the server reported the loss on the Work stream")
 }
 
-// localLoss is the error of a claim whose local deadline passed.
+// localLoss returns the error for a claim whose lease has expired by the client's clock.
 func localLoss(op string) *Error {
-	return lossOf(op, CauseLocalDeadline, "no renewal was accepted before the local deadline of the lease")
+	return lossOf(op, CauseLocalDeadline, "the lease expired before a renewal succeeded")
 }
 
 func lossOf(op, cause, text string) *Error {
@@ -250,7 +246,7 @@ func lossOf(op, cause, text string) *Error {
 	return e
 }
 
-// statusOf builds the status of an error that came without one, as the server would have.
+// statusOf builds a gRPC status with ErrorInfo, in the format that the server uses.
 func statusOf(code codes.Code, text string, reason Reason, metadata map[string]string) *status.Status {
 	plain := status.New(code, text)
 	full, err := plain.WithDetails(&errdetails.ErrorInfo{Reason: string(reason), Domain: errorDomain, Metadata: metadata})

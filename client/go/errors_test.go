@@ -16,7 +16,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestErrors_EachReasonMatchesItsSentinelAndNoOther(t *testing.T) {
+func TestErrors_ReasonMatchesOnlyItsSentinel(t *testing.T) {
 	sentinels := map[Reason]error{
 		ReasonClaimLost:            ErrClaimLost,
 		ReasonClaimSettled:         ErrClaimSettled,
@@ -38,16 +38,16 @@ func TestErrors_EachReasonMatchesItsSentinelAndNoOther(t *testing.T) {
 				require.Equal(t, r == reason, errors.Is(err, sentinel), sentinel)
 			}
 			item := fromItem("op", &queueboxv1.ItemError{
-				Code: int32(codes.FailedPrecondition), Reason: queueboxv1.ErrorReason(number), Message: "as the test wants",
+				Code: int32(codes.FailedPrecondition), Reason: queueboxv1.ErrorReason(number), Message: "injected error",
 			})
 			require.Equal(t, fromRPC("op", failure(t, codes.FailedPrecondition, reason, nil)).Error(), item.Error(),
-				"an item says what the unary call would have said")
+				"batch and unary errors must match")
 		})
 	}
 }
 
-func TestErrors_CarryReasonCauseDelayFieldsAndStatus(t *testing.T) {
-	st, err := status.New(codes.FailedPrecondition, "text of the server").WithDetails(
+func TestErrors_ExposeStatusDetails(t *testing.T) {
+	st, err := status.New(codes.FailedPrecondition, "server message").WithDetails(
 		&errdetails.ErrorInfo{Reason: "OTHER", Domain: "proxy.example.com", Metadata: map[string]string{"cause": "OTHER"}},
 		&errdetails.ErrorInfo{Reason: "CLAIM_LOST", Domain: errorDomain, Metadata: map[string]string{"cause": CauseRevoked}},
 		&errdetails.RetryInfo{RetryDelay: durationpb.New(3 * time.Second)},
@@ -63,10 +63,10 @@ func TestErrors_CarryReasonCauseDelayFieldsAndStatus(t *testing.T) {
 	require.Equal(t, []FieldViolation{{Field: "queue", Description: "too long"}}, e.Violations)
 	require.Equal(t, codes.FailedPrecondition, status.Code(wrapped))
 	require.Len(t, e.GRPCStatus().Details(), 4)
-	require.Equal(t, "queuebox: complete: CLAIM_LOST/REVOKED: text of the server", e.Error())
+	require.Equal(t, "queuebox: complete: CLAIM_LOST/REVOKED: server message", e.Error())
 }
 
-func TestErrors_OfTheConnectionMatchContextAndUnavailable(t *testing.T) {
+func TestErrors_MatchByStatusCode(t *testing.T) {
 	require.ErrorIs(t, fromRPC("claim", status.Error(codes.Unavailable, "x")), ErrUnavailable)
 	require.ErrorIs(t, fromRPC("claim", status.FromContextError(context.DeadlineExceeded).Err()), context.DeadlineExceeded)
 	require.ErrorIs(t, fromRPC("claim", status.Error(codes.Canceled, "x")), context.Canceled)

@@ -10,74 +10,211 @@ import (
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
+// The examples need a running server, so go test compiles them but does not run them.
+var (
+	ctx    = context.Background()
+	client *queuebox.Client // from Dial
+	handle *queuebox.Handle // from Client.Claim, or a handler's argument
+	worker *queuebox.Worker // from NewWorker
+)
+
+func sendMail(context.Context, *queuebox.Message) error { return nil }
+
+// This example enqueues a message and runs a worker until the process is interrupted.
 func Example() {
-	c, err := queuebox.Dial("127.0.0.1:7420")
+	client, err := queuebox.Dial("127.0.0.1:7420")
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer func() { _ = c.Close() }()
+	defer func() { _ = client.Close() }()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 
-	// The key makes the enqueue safe to repeat.
-	_, err = c.Enqueue(ctx, "mail", queuebox.NewMessage{Payload: []byte("hello"), IdempotencyKey: "order-17"})
-	if err != nil {
+	if _, err := client.Enqueue(ctx, "mail", queuebox.NewMessage{Payload: []byte("hello")}); err != nil {
 		log.Print(err)
 		return
 	}
 
-	w := queuebox.NewWorker(c, queuebox.WorkerConfig{Queue: "mail", Concurrency: 10, StopTimeout: 20 * time.Second})
-	err = w.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
-		m := h.Message()
-		if len(m.Payload) == 0 {
-			return queuebox.Reject("EMPTY", errors.New("no body")) // never again: set aside
-		}
-		// ctx ends when the claim is lost: stop then, somebody else has the message.
-		return send(ctx, m.ID, m.Payload)
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: "mail", Concurrency: 10})
+	err = worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
+		return sendMail(ctx, h.Message()) // nil completes the message; an error retries it
 	})
 	if err != nil {
 		log.Print(err)
 	}
 }
 
-func ExampleClient_Claim() {
-	c, err := queuebox.Dial("127.0.0.1:7420")
+func ExampleDial_tls() {
+	token := func(context.Context) (string, error) { return os.Getenv("MAIL_QUEUE_TOKEN"), nil }
+	client, err := queuebox.Dial("queuebox.example.com:443", queuebox.WithTLS(nil), queuebox.WithToken(token))
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer func() { _ = c.Close() }()
-	ctx := context.Background()
+	defer func() { _ = client.Close() }()
+}
 
-	handles, err := c.Claim(ctx, queuebox.ClaimOptions{Queue: "mail", Max: 10, Wait: queuebox.WaitForever})
+// An idempotency key makes an enqueue safe to retry.
+func ExampleClient_Enqueue() {
+	result, err := client.Enqueue(ctx, "mail", queuebox.NewMessage{
+		Payload:        []byte(`{"order": 17}`),
+		IdempotencyKey: "receipt-17",
+	})
 	if err != nil {
-		log.Print(err)
-		return
+		log.Fatal(err)
+	}
+	fmt.Println(result.MessageID, "duplicate:", result.Duplicate)
+}
+
+// This reminder becomes ready in an hour, ahead of lower priorities, and expires after a day.
+func ExampleClient_Enqueue_scheduled() {
+	_, err := client.Enqueue(ctx, "mail", queuebox.NewMessage{
+		Payload:    []byte("reminder"),
+		Delay:      time.Hour,
+		Priority:   10,
+		ExpireTime: time.Now().Add(24 * time.Hour),
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// A batch is atomic. Messages that share an ordering key are processed one at a time, in order.
+func ExampleClient_EnqueueBatch() {
+	_, err := client.EnqueueBatch(ctx, "orders", []queuebox.NewMessage{
+		{Payload: []byte("created"), OrderingKey: "order-17"},
+		{Payload: []byte("paid"), OrderingKey: "order-17"},
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func ExampleClient_Cancel() {
+	state, err := client.Cancel(ctx, "mail", queuebox.CancelTarget{IdempotencyKey: "receipt-17"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	if state == queuebox.StateProcessing {
+		fmt.Println("the worker was asked to stop but may still complete the message")
+	}
+}
+
+func ExampleClient_Claim() {
+	handles, err := client.Claim(ctx, queuebox.ClaimOptions{Queue: "mail", Max: 10, Wait: queuebox.WaitForever})
+	if err != nil {
+		log.Fatal(err)
 	}
 	for _, h := range handles {
-		err := send(h.Context(), h.Message().ID, h.Message().Payload)
-		if err == nil {
+		if err = sendMail(h.Context(), h.Message()); err == nil {
 			_, err = h.Complete(ctx)
 		} else {
-			_, err = h.Retry(ctx, queuebox.RetryOptions{Delay: time.Minute, Error: err.Error()})
+			_, err = h.Retry(ctx, queuebox.RetryOptions{Error: err.Error()})
 		}
-		if errors.Is(err, queuebox.ErrClaimLost) {
-			fmt.Println("somebody else has", h.Message().ID)
+		if err != nil {
+			log.Print(err) // for example, ErrClaimLost
 		}
 	}
+}
+
+// Administrative RPCs use the generated stubs.
+func ExampleClient_Conn() {
+	admin := queueboxv1.NewAdminServiceClient(client.Conn())
+	resp, err := admin.ListQueues(ctx, &queueboxv1.ListQueuesRequest{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(resp.GetQueues())
+}
+
+// After an interrupt, handlers get 48 seconds to finish and Run returns within a minute.
+func ExampleWorker_Run_gracefulShutdown() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: "mail", StopTimeout: time.Minute})
+	err := worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
+		return sendMail(ctx, h.Message())
+	})
+	if err != nil {
+		log.Print(err) // ErrStopped if a handler ignored its context
+	}
+}
+
+// Polling works through proxies that do not support gRPC streams.
+func ExampleDelivery() {
+	worker = queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: "mail", Delivery: queuebox.DeliverPoll})
 }
 
 func ExampleRetryAfter() {
-	handler := func(ctx context.Context, h *queuebox.Handle) error {
-		if err := send(ctx, h.Message().ID, h.Message().Payload); err != nil {
+	err := worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
+		if err := sendMail(ctx, h.Message()); err != nil {
 			return queuebox.RetryAfter(err, 5*time.Minute)
 		}
 		return nil
+	})
+	if err != nil {
+		log.Fatal(err)
 	}
-	_ = handler
 }
 
-// send stands for the work, made idempotent by the identifier.
-func send(context.Context, string, []byte) error { return nil }
+func ExampleReject() {
+	err := worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
+		if len(h.Message().Payload) == 0 {
+			return queuebox.Reject("EMPTY", errors.New("message has no body"))
+		}
+		return sendMail(ctx, h.Message())
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// This completion stores a result and enqueues the next step in the same transaction.
+func ExampleHandle_Complete() {
+	next := queuebox.FollowUp{Queue: "shipping", NewMessage: queuebox.NewMessage{Payload: []byte("order-17")}}
+	settled, err := handle.Complete(ctx, queuebox.WithResult([]byte("paid")), queuebox.WithFollowUps(next))
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(settled.FollowUpIDs)
+}
+
+// Release postpones a message without using an attempt, for example after hitting a rate limit.
+func ExampleHandle_Release() {
+	_, err := handle.Release(ctx, 30*time.Second)
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func ExampleHandle_CancelRequested() {
+	err := worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		go func() {
+			select {
+			case <-h.CancelRequested():
+				cancel()
+			case <-ctx.Done():
+			}
+		}()
+		// After a cancellation request, an error marks the message cancelled.
+		return sendMail(ctx, h.Message())
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func ExampleError() {
+	_, err := client.Enqueue(ctx, "mail", queuebox.NewMessage{Delay: -time.Second})
+	if e, ok := errors.AsType[*queuebox.Error](err); ok {
+		for _, v := range e.Violations {
+			fmt.Println(v.Field, v.Description)
+		}
+	}
+}

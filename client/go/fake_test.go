@@ -21,16 +21,16 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// call is one request that the fake server saw, with the virtual time at which it arrived.
+// call records a request to the fake server and its virtual arrival time.
 type call struct {
 	method string
 	at     time.Duration
 	req    any
 }
 
-// fake is a WorkerService and ProducerService on an in-memory connection, so that a test in a
-// synctest bubble sees real gRPC in virtual time. It hands out what is put into it and answers
-// everything with success; a hook changes one kind of answer.
+// fake serves WorkerService and ProducerService over an in-memory connection, so tests can use real
+// gRPC under synctest. It delivers the messages added with put. Every RPC succeeds unless a hook
+// overrides it.
 type fake struct {
 	queueboxv1.UnimplementedWorkerServiceServer
 	queueboxv1.UnimplementedProducerServiceServer
@@ -48,26 +48,26 @@ type fake struct {
 	lease  time.Duration
 	serial int
 	conns  []net.Conn
-	// streams take what is to be sent on the Work streams.
+	// streams holds a channel of outgoing frames for each Work stream.
 	streams []chan *queueboxv1.WorkResponse
-	// denied is a queue that nobody may settle messages of.
+	// denied names a queue whose settlements fail with PERMISSION_DENIED.
 	denied string
-	// written holds the tokens that were settled, claimed what each claim_id was given.
+	// written is the set of settled tokens. claimed maps each claim_id to its messages.
 	written map[string]bool
 	claimed map[string][]*queueboxv1.ClaimedMessage
 
-	// onWork takes a stream over; it is false where the fake shall go on with it.
+	// onWork intercepts a Work stream. If it returns false, the default behavior applies.
 	onWork   func(n int, stream workServer) (handled bool, err error)
 	onClaim  func(ctx context.Context, n int, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error)
 	onRenew  func(ctx context.Context, n int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error)
 	onSettle func(ctx context.Context, n int, method string) (write bool, err error)
-	// onBatch answers a BatchSettle in the place of its items.
+	// onBatch overrides the response to a whole BatchSettle.
 	onBatch func(ctx context.Context, n int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error)
 	onPut   func(ctx context.Context, n int, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error)
 }
 
-// inBubble runs a story in virtual time against a fake server.
-func inBubble(t *testing.T, story func(t *testing.T, f *fake, c *Client), opts ...Option) {
+// withFake runs a test in virtual time against a fake server.
+func withFake(t *testing.T, test func(t *testing.T, f *fake, c *Client), opts ...Option) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{
@@ -89,7 +89,7 @@ func inBubble(t *testing.T, story func(t *testing.T, f *fake, c *Client), opts .
 			f.grpc.Stop()
 			require.NoError(t, <-served)
 		}()
-		story(t, f, c)
+		test(t, f, c)
 	})
 }
 
@@ -106,7 +106,7 @@ func (f *fake) dial(ctx context.Context, _ string) (net.Conn, error) {
 	return conn, err
 }
 
-// cut breaks every connection there is.
+// cut closes all open connections.
 func (f *fake) cut() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -126,7 +126,7 @@ func (f *fake) put(n int) {
 	}
 }
 
-// putAgain makes a message claimable that was claimed before.
+// putAgain redelivers a message with a new token.
 func (f *fake) putAgain(id string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -146,8 +146,8 @@ func (f *fake) offer(id string) {
 	}
 }
 
-// note records a call and returns how many of its kind came before.
-func (f *fake) note(method string, req any) int {
+// record logs a call and returns the number of earlier calls to the same method.
+func (f *fake) record(method string, req any) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := 0
@@ -160,7 +160,7 @@ func (f *fake) note(method string, req any) int {
 	return n
 }
 
-// seen returns the calls of the named methods so far.
+// seen returns the recorded calls to the given methods.
 func (f *fake) seen(methods ...string) []call {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -175,11 +175,10 @@ func (f *fake) seen(methods ...string) []call {
 	return out
 }
 
-// settlements returns the settlements of all kinds.
 func (f *fake) settlements() []call { return f.seen("complete", "retry", "dead-letter", "release") }
 
 func (f *fake) Claim(ctx context.Context, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
-	n := f.note("claim", req)
+	n := f.record("claim", req)
 	if f.onClaim != nil {
 		if resp, err := f.onClaim(ctx, n, req); resp != nil || err != nil {
 			return resp, err
@@ -214,7 +213,7 @@ func (f *fake) Claim(ctx context.Context, req *queueboxv1.ClaimRequest) (*queueb
 }
 
 func (f *fake) BatchRenew(ctx context.Context, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
-	n := f.note("renew", req)
+	n := f.record("renew", req)
 	if f.onRenew != nil {
 		if resp, err := f.onRenew(ctx, n, req); resp != nil || err != nil {
 			return resp, err
@@ -227,7 +226,7 @@ func (f *fake) BatchRenew(ctx context.Context, req *queueboxv1.BatchRenewRequest
 	return resp, nil
 }
 
-// setLease is the length of what is granted from now on.
+// setLease sets the duration of future leases.
 func (f *fake) setLease(d time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -249,10 +248,10 @@ func lostItem(cause string) *queueboxv1.RenewResult {
 	}}}
 }
 
-// settle records a settlement and tells whether its token had been written before. The hook
-// chooses whether this one is written, and the error to answer with; n counts those of its method.
+// settle records a settlement and reports whether its token was already settled. The onSettle hook
+// decides whether to commit it and which error to return.
 func (f *fake) settle(ctx context.Context, method, token string, req any) (already bool, err error) {
-	n := f.note(method, req)
+	n := f.record(method, req)
 	write := true
 	if f.onSettle != nil {
 		write, err = f.onSettle(ctx, n, method)
@@ -260,7 +259,7 @@ func (f *fake) settle(ctx context.Context, method, token string, req any) (alrea
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if q := req.(interface{ GetQueue() string }).GetQueue(); q != "" && q == f.denied {
-		return false, status.Error(codes.PermissionDenied, "by the proxy")
+		return false, status.Error(codes.PermissionDenied, "denied by proxy")
 	}
 	already = f.written[token]
 	if write {
@@ -291,7 +290,7 @@ func (f *fake) Release(ctx context.Context, req *queueboxv1.ReleaseRequest) (*qu
 
 // BatchSettle settles each item as the unary call would.
 func (f *fake) BatchSettle(ctx context.Context, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
-	n := f.note("batch-settle", req)
+	n := f.record("batch-settle", req)
 	if f.onBatch != nil {
 		if resp, err := f.onBatch(ctx, n, req); resp != nil || err != nil {
 			return resp, err
@@ -337,7 +336,7 @@ func (f *fake) settleItem(ctx context.Context, item *queueboxv1.SettleItem) *que
 }
 
 func (f *fake) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
-	n := f.note("enqueue", req)
+	n := f.record("enqueue", req)
 	if f.onPut != nil {
 		if resp, err := f.onPut(ctx, n, req); resp != nil || err != nil {
 			return resp, err
@@ -346,33 +345,33 @@ func (f *fake) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRequest) (*qu
 	return &queueboxv1.EnqueueResponse{MessageId: "m1"}, nil
 }
 
-// failure builds the error that a server answers.
+// failure builds an error in the server's format.
 func failure(t *testing.T, code codes.Code, reason Reason, metadata map[string]string) error {
 	t.Helper()
-	st, err := status.New(code, "as the test wants").WithDetails(
+	st, err := status.New(code, "injected error").WithDetails(
 		&errdetails.ErrorInfo{Reason: string(reason), Domain: errorDomain, Metadata: metadata})
 	require.NoError(t, err)
 	return st.Err()
 }
 
-// bothWays tells a story twice: its workers get their messages over a stream, then by claims.
-func bothWays(t *testing.T, story func(t *testing.T, f *fake, c *Client)) {
+// forEachDelivery runs a test once with DeliverStream and once with DeliverPoll.
+func forEachDelivery(t *testing.T, test func(t *testing.T, f *fake, c *Client)) {
 	t.Helper()
-	for way, name := range map[Delivery]string{DeliverStream: "stream", DeliverPoll: "poll"} {
+	for mode, name := range map[Delivery]string{DeliverStream: "stream", DeliverPoll: "poll"} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
-				ways.Store(c, way)
-				defer ways.Delete(c)
-				story(t, f, c)
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
+				deliveryModes.Store(c, mode)
+				defer deliveryModes.Delete(c)
+				test(t, f, c)
 			})
 		})
 	}
 }
 
-// ways holds the delivery that a test wants, by client.
-var ways sync.Map
+// deliveryModes maps a test's client to the Delivery that runWorker should use.
+var deliveryModes sync.Map
 
-// claimN claims n messages that the fake has.
+// claimN claims exactly n messages or fails the test.
 func claimN(t *testing.T, c *Client, n int) []*Handle {
 	t.Helper()
 	hs, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Max: n, Wait: time.Second})

@@ -12,10 +12,10 @@ import (
 
 type workServer = grpc.BidiStreamingServer[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
 
-// Work delivers what was put into the fake, never more than the credit. Frames with a sequence are
-// answered; a half-closed stream ends. What cannot be sent is offered again.
+// Work delivers ready messages up to the granted credit and acknowledges frames that have a
+// sequence. Messages that fail to send are requeued.
 func (f *fake) Work(stream workServer) error {
-	n := f.note("work", nil)
+	n := f.record("work", nil)
 	if f.onWork != nil {
 		if handled, err := f.onWork(n, stream); handled {
 			return err
@@ -69,7 +69,7 @@ func (f *fake) Work(stream workServer) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case err := <-ended:
-			if err == io.EOF { //nolint:errorlint // as gRPC documents it
+			if err == io.EOF { //nolint:errorlint // gRPC returns io.EOF unwrapped
 				return nil
 			}
 			return err
@@ -79,7 +79,7 @@ func (f *fake) Work(stream workServer) error {
 				return err
 			}
 		case req := <-frames:
-			f.note("frame", req)
+			f.record("frame", req)
 			credit += int(req.GetCredit())
 			if req.GetSequence() > 0 {
 				if err := stream.Send(&queueboxv1.WorkResponse{Sequence: req.GetSequence()}); err != nil {
@@ -90,7 +90,7 @@ func (f *fake) Work(stream workServer) error {
 	}
 }
 
-// signal sends a frame on every stream that was opened.
+// signal sends a frame on every Work stream.
 func (f *fake) signal(resp *queueboxv1.WorkResponse) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -102,8 +102,8 @@ func (f *fake) signal(resp *queueboxv1.WorkResponse) {
 	}
 }
 
-// asked returns when messages were asked for, and how many: by credit and by claims.
-func (f *fake) asked() (at []time.Duration, n []int) {
+// requested returns the time and size of every credit grant and Claim RPC.
+func (f *fake) requested() (at []time.Duration, n []int) {
 	for _, c := range f.seen("frame", "claim") {
 		k := 0
 		switch req := c.req.(type) {

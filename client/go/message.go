@@ -8,40 +8,42 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Message is a claimed message. The bytes and the map belong to the receiver.
+// Message is a claimed message. The caller may keep or modify Payload and Attributes.
 type Message struct {
-	// ID is the identifier that the server gave it, opaque to clients.
+	// ID is an opaque identifier assigned by the server.
 	ID string
-	// Queue is the queue it was claimed from.
+	// Queue is the name of the message's queue.
 	Queue string
-	// Payload is the body.
+	// Payload is the message body.
 	Payload []byte
-	// ContentType is the media type of the body.
+	// ContentType is the payload's media type.
 	ContentType string
-	// Attributes are the headers.
+	// Attributes are the headers set by the producer.
 	Attributes map[string]string
-	// IdempotencyKey is the key its producer gave it; together with Queue it is what an
-	// external effect should be made idempotent with, since a message can run twice.
+	// IdempotencyKey is the key set by the producer, if any. A message can be delivered twice, so
+	// use Queue and this key to deduplicate external side effects.
 	IdempotencyKey string
-	// OrderingKey is empty where the message has no order.
+	// OrderingKey is empty for unordered messages.
 	OrderingKey string
-	// Priority is larger where the message runs sooner.
+	// Priority orders ready messages. Larger values are delivered first.
 	Priority int32
-	// Attempt counts deliveries, this one included: 1 on the first. A release gives it back.
+	// Attempt is the delivery number, starting at 1. Released deliveries are not counted.
 	Attempt int32
-	// MaxAttempts is how many deliveries are allowed; 0 means no limit.
+	// MaxAttempts limits the number of deliveries. Zero means no limit.
 	MaxAttempts int32
-	// CreateTime is when it was enqueued, by the database clock.
+	// CreateTime is the database time at which the message was enqueued.
 	CreateTime time.Time
-	// AvailableTime is when it became claimable, by the database clock.
+	// AvailableTime is the database time at which the message became claimable.
 	AvailableTime time.Time
-	// ExpireTime is when it stops being worth running; zero where it never does.
+	// ExpireTime is the time after which the message is no longer delivered, or zero if it never
+	// expires.
 	ExpireTime time.Time
-	// LastError is the error text of the last retry.
+	// LastError is the error text recorded by the most recent retry.
 	LastError string
 }
 
-// LastAttempt tells whether a retry of this delivery would end the message as dead (S4).
+// LastAttempt reports whether this is the final attempt, so that a retry would dead-letter the
+// message (S4).
 func (m *Message) LastAttempt() bool {
 	return m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
 }
@@ -65,7 +67,7 @@ func newMessage(queue string, m *queueboxv1.Message) *Message {
 	}
 }
 
-// timeOf keeps an absent time the zero time; AsTime would make it 1970.
+// timeOf maps a nil timestamp to the zero time. AsTime would return the Unix epoch.
 func timeOf(t *timestamppb.Timestamp) time.Time {
 	if t == nil {
 		return time.Time{}
@@ -73,8 +75,8 @@ func timeOf(t *timestamppb.Timestamp) time.Time {
 	return t.AsTime()
 }
 
-// milliseconds rounds away from zero: a short delay must not become none, and a negative one
-// must still be refused by the server.
+// milliseconds rounds away from zero, so that a tiny delay stays positive and a negative one is
+// still rejected by the server.
 func milliseconds(d time.Duration) int64 {
 	ms := d.Milliseconds()
 	switch rest := d - time.Duration(ms)*time.Millisecond; {

@@ -15,43 +15,41 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// DefaultMaxAnswerBytes is the largest answer that a client takes unless WithMaxAnswerBytes says
-// otherwise: what the largest payload that a server can be set to takes, with room for the rest.
-const DefaultMaxAnswerBytes = 36 << 20
+// DefaultMaxResponseBytes is the default response size limit. It fits the largest payload that a
+// server can be configured to accept, plus overhead.
+const DefaultMaxResponseBytes = 36 << 20
 
-// TokenSource returns the bearer token for one call. It is asked for every call, so it should
-// keep what it has and fetch only what ran out. It may be called by several goroutines at once.
+// TokenSource returns a bearer token. It is called for every RPC, so it should cache tokens. It
+// must be safe for concurrent use.
 type TokenSource func(ctx context.Context) (string, error)
 
-// Option changes how Dial connects.
+// Option configures a Client created by [Dial].
 type Option func(*settings)
 
-// settings is what the options fill in.
 type settings struct {
-	transport      credentials.TransportCredentials
-	insecure       bool
-	token          TokenSource
-	perRPC         []credentials.PerRPCCredentials
-	dial           []grpc.DialOption
-	logger         *slog.Logger
-	workerID       string
-	maxAnswerBytes int
-	separate       bool
+	transport        credentials.TransportCredentials
+	insecure         bool
+	token            TokenSource
+	perRPC           []credentials.PerRPCCredentials
+	dial             []grpc.DialOption
+	logger           *slog.Logger
+	workerID         string
+	maxResponseBytes int
+	separate         bool
 }
 
-// WithTLS encrypts the connection. A nil config takes the certificates that the system trusts
-// and the name of the host from the target.
+// WithTLS enables TLS. A nil config uses the system's root certificates and the target's host name.
 func WithTLS(config *tls.Config) Option {
 	return func(s *settings) { s.transport = credentials.NewTLS(config.Clone()) }
 }
 
-// WithTransportCredentials takes any transport credentials of gRPC, where WithTLS is not enough.
+// WithTransportCredentials sets custom gRPC transport credentials. Most programs use [WithTLS].
 func WithTransportCredentials(c credentials.TransportCredentials) Option {
 	return func(s *settings) { s.transport = c }
 }
 
-// WithInsecure allows a connection without encryption to a host other than this one. Everybody
-// on the way reads payloads, claim tokens and bearer tokens, and may use them.
+// WithInsecure allows a plaintext connection to a non-loopback target. Anyone on the network path
+// can then read payloads and steal claim tokens and bearer tokens.
 func WithInsecure() Option {
 	return func(s *settings) { s.insecure = true }
 }
@@ -61,21 +59,20 @@ func WithToken(source TokenSource) Option {
 	return func(s *settings) { s.token = source }
 }
 
-// WithPerRPCCredentials takes any per-call credentials of gRPC, where WithToken is not enough.
+// WithPerRPCCredentials adds custom gRPC per-RPC credentials. Most programs use [WithToken].
 func WithPerRPCCredentials(c credentials.PerRPCCredentials) Option {
 	return func(s *settings) { s.perRPC = append(s.perRPC, c) }
 }
 
-// WithDialOptions adds options of gRPC: interceptors, a stats handler, a dialer. They come after
-// those of the client and so win over them.
+// WithDialOptions adds gRPC dial options, such as interceptors. They override the client's
+// defaults.
 func WithDialOptions(options ...grpc.DialOption) Option {
 	return func(s *settings) { s.dial = append(s.dial, options...) }
 }
 
-// WithLogger sets where the client writes what nobody's return value tells: a server that cannot
-// be reached, repeated claims, failed renewals, lost claims, and what the handlers of a worker
-// return, retries, dead letters and panics with their stack. The default is what slog.Default is
-// at Dial; nil drops it. Payloads and tokens are never logged, the text of a handler's error is.
+// WithLogger sets the logger for background events: connection failures, retries, lost claims, and
+// handler errors and panics. The default is slog.Default, and nil disables logging. The client logs
+// the text of handler errors, but never payloads or tokens.
 func WithLogger(logger *slog.Logger) Option {
 	return func(s *settings) {
 		if logger == nil {
@@ -85,28 +82,28 @@ func WithLogger(logger *slog.Logger) Option {
 	}
 }
 
-// WithWorkerID sets the name under which claims are made that name none. The default is made of
-// host, process and a random part, so that it is unique: the server takes two claims of one
-// worker_id for claims of the same worker.
+// WithWorkerID sets the worker ID for claims that do not specify one. The server treats equal IDs
+// as the same worker, so the ID should be unique. The default combines the host name, the PID and a
+// random suffix.
 func WithWorkerID(id string) Option {
 	return func(s *settings) { s.workerID = id }
 }
 
-// WithMaxAnswerBytes sets the largest answer taken, in bytes. It must be at least the payload
-// limit of the server plus 1 MiB; a smaller one makes claims fail whose leases then run out.
-func WithMaxAnswerBytes(n int) Option {
-	return func(s *settings) { s.maxAnswerBytes = n }
+// WithMaxResponseBytes sets the response size limit. It must exceed the server's payload limit by
+// at least 1 MiB. Otherwise large claims fail, and their messages are unavailable until the leases
+// expire.
+func WithMaxResponseBytes(n int) Option {
+	return func(s *settings) { s.maxResponseBytes = n }
 }
 
-// WithSeparateSettlements sends each settlement as a call of its own, under the context of its
-// caller, for interceptors that need to see it so. By default the settlements that handles make
-// while a call is under way go into one BatchSettle, which costs a fraction; a settlement whose
-// context carries outgoing metadata of gRPC goes alone in any case.
+// WithSeparateSettlements sends each settlement as its own RPC with the caller's context, which
+// some interceptors need. By default, concurrent settlements share a much cheaper BatchSettle RPC.
+// A settlement whose context has outgoing gRPC metadata is never batched.
 func WithSeparateSettlements() Option {
 	return func(s *settings) { s.separate = true }
 }
 
-// dialOptions returns what gRPC needs for target, or an error that says what is missing.
+// dialOptions validates the target and credentials and returns the gRPC dial options.
 func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 	if err := checkTarget(target); err != nil {
 		return nil, err
@@ -115,8 +112,8 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 	transport := s.transport
 	if transport == nil {
 		if !local && !s.insecure {
-			return nil, fmt.Errorf("queuebox: dial %q: this is not a loopback address, so the connection needs credentials: "+
-				"pass WithTLS(nil), or WithInsecure() where everybody on the way may read and change what is sent", target)
+			return nil, fmt.Errorf("queuebox: dial %q: a non-loopback address requires transport credentials; "+
+				"pass WithTLS(nil), or WithInsecure() on a trusted network", target)
 		}
 		transport = insecure.NewCredentials()
 	}
@@ -125,12 +122,12 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 		grpc.WithDefaultServiceConfig(serviceConfig),
 		grpc.WithConnectParams(connectParams()),
 		grpc.WithKeepaliveParams(keepaliveParams()),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(s.maxAnswerBytes)),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(s.maxResponseBytes)),
 		grpc.WithStaticStreamWindowSize(streamWindow),
 		grpc.WithStaticConnWindowSize(connWindow),
 	}
 	if s.token != nil {
-		// A token may cross a plain connection only where the caller took that on himself.
+		// Send tokens in plaintext only over loopback or if the caller passed WithInsecure.
 		options = append(options, grpc.WithPerRPCCredentials(bearer{source: s.token, plain: local || s.insecure}))
 	}
 	for _, c := range s.perRPC {
@@ -139,15 +136,14 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 	return append(options, s.dial...), nil
 }
 
-// streamWindow and connWindow are how much a server may send before it is read. See the options of
-// the server for why they are not left to gRPC, which finds them by PINGs. WithDialOptions can set
-// others.
+// HTTP/2 flow-control window sizes. Static windows avoid the PING frames that gRPC sends to
+// estimate bandwidth. WithDialOptions can override them.
 const (
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )
 
-// bearer sends a token with each call.
+// bearer implements credentials.PerRPCCredentials for a TokenSource.
 type bearer struct {
 	source TokenSource
 	plain  bool
@@ -163,20 +159,21 @@ func (b bearer) GetRequestMetadata(ctx context.Context, _ ...string) (map[string
 
 func (b bearer) RequireTransportSecurity() bool { return !b.plain }
 
-// checkTarget refuses what gRPC would take for the name of a host, and look up for ever.
+// checkTarget rejects common mistakes that gRPC would treat as a host name and try to resolve
+// forever.
 func checkTarget(target string) error {
 	scheme, _, found := strings.Cut(target, "://")
 	switch {
 	case target == "":
-		return errors.New(`queuebox: dial: the target is missing; write HOST:PORT, such as "127.0.0.1:7420"`)
+		return errors.New(`queuebox: dial: target is empty; use HOST:PORT, such as "127.0.0.1:7420"`)
 	case found && (strings.EqualFold(scheme, "http") || strings.EqualFold(scheme, "https")):
-		return fmt.Errorf(`queuebox: dial %q: gRPC knows no such scheme; write HOST:PORT, such as "127.0.0.1:7420", and pass WithTLS(nil) in place of https`, target)
+		return fmt.Errorf(`queuebox: dial %q: unsupported URL scheme; use HOST:PORT, such as "127.0.0.1:7420", and pass WithTLS(nil) for TLS`, target)
 	}
 	return nil
 }
 
-// loopback tells whether target can only be this host. A name other than localhost is not looked
-// up: what it means may change after the look.
+// loopback reports whether target always refers to the local host. It does not resolve names,
+// because DNS results can change after the check.
 func loopback(target string) bool {
 	address := target
 	if u, err := url.Parse(target); err == nil && strings.Contains(target, ":") {
@@ -200,7 +197,7 @@ func loopback(target string) bool {
 	return loopbackHost(address)
 }
 
-// loopbackHost tells it for one host, with or without a port.
+// loopbackHost reports whether a host or host:port is "localhost" or a loopback IP address.
 func loopbackHost(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {

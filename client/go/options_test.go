@@ -14,7 +14,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestDial_WithoutCredentialsOnlyToThisHost(t *testing.T) {
+func TestDial_PlaintextRequiresLoopback(t *testing.T) {
 	for target, local := range map[string]bool{
 		"127.0.0.1:7420":                   true,
 		"127.9.9.9:1":                      true,
@@ -51,16 +51,16 @@ func TestDial_WithoutCredentialsOnlyToThisHost(t *testing.T) {
 	}
 }
 
-func TestDial_SaysHowToWriteATarget(t *testing.T) {
+func TestDial_RejectsMalformedTarget(t *testing.T) {
 	for _, target := range []string{"", "http://127.0.0.1:7420", "HTTPS://queuebox.example.com:7420"} {
 		for _, o := range []Option{WithTLS(nil), WithInsecure(), WithWorkerID("w")} {
 			_, err := Dial(target, o)
-			require.ErrorContains(t, err, "write HOST:PORT", target)
+			require.ErrorContains(t, err, "use HOST:PORT", target)
 		}
 	}
 }
 
-func TestDial_WithTLSOrWithInsecureToAnyHost(t *testing.T) {
+func TestDial_RemoteTargetWithCredentials(t *testing.T) {
 	for _, o := range []Option{WithTLS(nil), WithInsecure(), WithTransportCredentials(credentials.NewTLS(nil))} {
 		c, err := Dial("queuebox.example.com:7420", o)
 		require.NoError(t, err)
@@ -68,7 +68,7 @@ func TestDial_WithTLSOrWithInsecureToAnyHost(t *testing.T) {
 	}
 }
 
-func TestDial_ATokenDoesNotCrossAPlainConnectionUnasked(t *testing.T) {
+func TestDial_TokenRequiresTLSByDefault(t *testing.T) {
 	token := func(context.Context) (string, error) { return "secret", nil }
 	require.False(t, bearer{source: token, plain: true}.RequireTransportSecurity())
 	require.True(t, bearer{source: token}.RequireTransportSecurity())
@@ -79,11 +79,11 @@ func TestDial_SendsATokenWithEveryCall(t *testing.T) {
 	source := func(context.Context) (string, error) {
 		n++
 		if n == 3 {
-			return "", errors.New("no token to be had")
+			return "", errors.New("token unavailable")
 		}
 		return "token" + strings.Repeat("!", n), nil
 	}
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var got []string
 		f.onPut = func(ctx context.Context, _ int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 			md, _ := metadata.FromIncomingContext(ctx)
@@ -96,11 +96,11 @@ func TestDial_SendsATokenWithEveryCall(t *testing.T) {
 		}
 		require.Equal(t, []string{"Bearer token!", "Bearer token!!"}, got)
 		_, err := c.Enqueue(t.Context(), "q", NewMessage{})
-		require.ErrorContains(t, err, "no token to be had")
+		require.ErrorContains(t, err, "token unavailable")
 	}, WithToken(source))
 }
 
-func TestDefaultWorkerID_IsUniqueAndFits(t *testing.T) {
+func TestDefaultWorkerID_IsUniqueAndWithinLimit(t *testing.T) {
 	a, b := defaultWorkerID(), defaultWorkerID()
 	require.NotEqual(t, a, b)
 	require.LessOrEqual(t, len(a), 255)
@@ -114,8 +114,8 @@ func TestMilliseconds_RoundsAwayFromZero(t *testing.T) {
 	}
 }
 
-func TestPauses_GrowToTheirLimitAndHeedTheServer(t *testing.T) {
-	p := pauses{base: 10 * time.Millisecond, limit: time.Second}
+func TestBackoff_GrowsToLimitAndHonorsServerDelay(t *testing.T) {
+	p := retryBackoff{base: 10 * time.Millisecond, limit: time.Second}
 	for i := range 200 {
 		full := time.Second
 		if i < 7 {

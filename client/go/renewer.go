@@ -4,31 +4,32 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// maxRenewals is the most leases in one BatchRenew.
+// maxRenewals is the maximum number of items per BatchRenew RPC.
 const maxRenewals = 1000
 
-// renewer keeps the leases of all handles of one queue (K1). Its goroutine lives while it has
-// handles; it wakes for the next renewal or local deadline and never waits for an answer, so that
-// a server that does not answer delays no other handle.
+// renewer renews the leases of one queue's handles (K1). Its goroutine runs only while there are
+// handles. RPCs run in separate goroutines, so a slow response cannot delay other renewals or
+// deadlines.
 type renewer struct {
 	client *Client
 	queue  string
 	wake   chan struct{}
 
 	mu      sync.Mutex
-	handles map[*Handle]struct{} // those held
+	handles map[*Handle]struct{} // handles in the held state
 	running bool
-	// alarm is when the goroutine wakes by itself.
-	alarm time.Time
+	// nextWake is the goroutine's next scheduled wake-up.
+	nextWake time.Time
 }
 
-// add takes handles under renewal. It is false where the client is closed.
+// add starts renewing handles. It returns false if the client is closed.
 func (r *renewer) add(handles ...*Handle) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -46,7 +47,7 @@ func (r *renewer) add(handles ...*Handle) bool {
 		return true
 	}
 	for _, h := range handles {
-		if h.due.Before(r.alarm) || h.deadline.Before(r.alarm) {
+		if h.due.Before(r.nextWake) || h.deadline.Before(r.nextWake) {
 			r.signal()
 			break
 		}
@@ -54,23 +55,23 @@ func (r *renewer) add(handles ...*Handle) bool {
 	return true
 }
 
-// signal wakes the goroutine.
-func (r *renewer) signal() { poke(r.wake) }
+// signal wakes the renewal goroutine.
+func (r *renewer) signal() { notify(r.wake) }
 
-// stopIfIdle lets the goroutine end once the last handle is gone. The mutex is held.
+// stopIfIdle wakes the goroutine so that it exits if no handles remain. The caller must hold r.mu.
 func (r *renewer) stopIfIdle() {
 	if len(r.handles) == 0 {
 		r.signal()
 	}
 }
 
-// run is the goroutine. It ends with the last handle, or with the client.
+// run schedules renewals until no handles remain or the client is closed.
 func (r *renewer) run() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
 		r.mu.Lock()
-		if r.client.life.Err() != nil {
+		if r.client.lifetime.Err() != nil {
 			for h := range r.handles {
 				h.end(ErrClosed)
 			}
@@ -81,29 +82,26 @@ func (r *renewer) run() {
 			r.mu.Unlock()
 			return
 		}
-		pause := r.alarm.Sub(now())
+		pause := r.nextWake.Sub(now())
 		r.mu.Unlock()
 
-		for len(due) > 0 {
-			n := min(len(due), maxRenewals)
-			batch := due[:n:n]
-			due = due[n:]
+		for batch := range slices.Chunk(due, maxRenewals) {
 			r.client.start(func() { r.renew(batch) })
 		}
 		timer.Reset(pause)
 		select {
 		case <-timer.C:
 		case <-r.wake:
-		case <-r.client.life.Done():
+		case <-r.client.lifetime.Done():
 		}
 	}
 }
 
-// step ends the handles whose local deadline has come, returns those to be renewed now, and sets
-// the next alarm. Once one handle is due, all that would be within half an interval go with it:
-// handles of different ages fall into step and share their requests.
+// step ends expired handles, updates nextWake and returns the handles to renew now. If any handle
+// is due, those due within half a renewal interval are included, so that handles claimed at
+// different times converge into one batch.
 func (r *renewer) step(at time.Time) []*Handle {
-	r.alarm = at.Add(time.Hour)
+	r.nextWake = at.Add(time.Hour)
 	anyDue := false
 	for h := range r.handles {
 		if !h.deadline.After(at) {
@@ -118,37 +116,37 @@ func (r *renewer) step(at time.Time) []*Handle {
 			h.sending = true
 			due = append(due, h)
 		}
-		r.alarm = earlier(r.alarm, h.deadline)
+		r.nextWake = earlier(r.nextWake, h.deadline)
 		if !h.sending {
-			r.alarm = earlier(r.alarm, h.due)
+			r.nextWake = earlier(r.nextWake, h.due)
 		}
 	}
 	return due
 }
 
-// renew sends one batch and takes in its answers. The local deadline counts from before the
-// request left (K2): the server counts from when it had it, which is later.
+// renew sends one BatchRenew RPC and applies the results. New deadlines are measured from the send
+// time, so they are never later than the server's (K2).
 func (r *renewer) renew(batch []*Handle) {
 	req := &queueboxv1.BatchRenewRequest{Queue: r.queue, Items: make([]*queueboxv1.RenewItem, len(batch))}
 	timeout := 10 * time.Second
 	r.mu.Lock()
 	for i, h := range batch {
-		// No lease_ms: the server repeats the last length, cut to what the queue allows now,
-		// and never refuses it (C8).
+		// Omitting lease_ms reuses the previous duration, capped at the queue's current maximum, so
+		// it is never out of range (C8).
 		req.Items[i] = &queueboxv1.RenewItem{MessageId: h.message.ID, ClaimToken: h.token}
 		timeout = min(timeout, attemptTimeout(h.lease))
 	}
 	r.mu.Unlock()
 
 	sent := now()
-	ctx, cancel := context.WithTimeout(r.client.life, timeout)
+	ctx, cancel := context.WithTimeout(r.client.lifetime, timeout)
 	resp, err := r.client.worker.BatchRenew(ctx, req)
 	cancel()
 	if err == nil && len(resp.GetResults()) != len(batch) {
-		err = fmt.Errorf("%d answers to %d renewals", len(resp.GetResults()), len(batch))
+		err = fmt.Errorf("server returned %d results for %d renewals", len(resp.GetResults()), len(batch))
 	}
-	if err != nil && r.client.life.Err() == nil {
-		r.client.logger.Warn("renewal brought no answer", "queue", r.queue, "messages", len(batch), "error", fromRPC("renew", err))
+	if err != nil && r.client.lifetime.Err() == nil {
+		r.client.logger.Warn("renewal request failed; retrying", "queue", r.queue, "messages", len(batch), "error", fromRPC("renew", err))
 	}
 
 	r.mu.Lock()
@@ -156,27 +154,27 @@ func (r *renewer) renew(batch []*Handle) {
 	for i, h := range batch {
 		h.sending = false
 		if h.state != held {
-			continue // settled meanwhile: what the late renewal brought means nothing (S12)
+			continue // ignore a result that arrives after settlement began (S12)
 		}
 		if err != nil {
 			h.due = now().Add(h.retries.next(0))
 			continue
 		}
-		r.answer(h, resp.GetResults()[i], sent)
+		r.applyResult(h, resp.GetResults()[i], sent)
 	}
 	r.signal()
 }
 
-// answer takes in what the server said about one handle.
-func (r *renewer) answer(h *Handle, result *queueboxv1.RenewResult, sent time.Time) {
+// applyResult updates h from its renewal result. The caller must hold r.mu.
+func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent time.Time) {
 	if renewed := result.GetRenewed(); renewed != nil {
-		// The remaining time is the lease, or less where the queue allows less by now.
+		// The lease may be shorter than before if the queue's maximum was lowered.
 		h.lease = time.Duration(renewed.GetLeaseRemainingMs()) * time.Millisecond
 		h.deadline = sent.Add(h.lease)
 		h.due = sent.Add(renewInterval(h.lease))
-		h.retries = retryPauses(h.lease)
+		h.retries = leaseBackoff(h.lease)
 		if renewed.GetCancelRequested() {
-			h.ask()
+			h.requestCancel()
 		}
 		return
 	}
@@ -185,12 +183,13 @@ func (r *renewer) answer(h *Handle, result *queueboxv1.RenewResult, sent time.Ti
 	case ReasonClaimLost, ReasonClaimSettled, ReasonMessageNotFound:
 		r.lose(h, e)
 	default:
-		r.client.logger.Warn("renewal was not accepted", "queue", r.queue, "message_id", h.message.ID, "error", e)
+		r.client.logger.Warn("renewal failed; retrying", "queue", r.queue, "message_id", h.message.ID, "error", e)
 		h.due = now().Add(h.retries.next(0))
 	}
 }
 
-// lose ends a handle whose claim is gone. A message that is no longer there is a claim lost too.
+// lose ends h with a cause that matches ErrClaimLost, even if e has another reason such as
+// MESSAGE_NOT_FOUND. The caller must hold r.mu.
 func (r *renewer) lose(h *Handle, e *Error) {
 	var cause error = e
 	if !errors.Is(e, ErrClaimLost) {

@@ -13,10 +13,10 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// down is what a client sees of a server that cannot be reached.
+// errDown simulates an unreachable server.
 var errDown = status.Error(codes.Unavailable, "no connection")
 
-// endOf waits for the end of a handle's context and returns when that was, since began.
+// endOf waits until h's context is done and returns the time elapsed since began.
 func endOf(h *Handle, began time.Time) time.Duration {
 	<-h.Context().Done()
 	return time.Since(began)
@@ -30,8 +30,8 @@ func requireLost(t *testing.T, err error, cause string) {
 	require.Equal(t, cause, e.Cause)
 }
 
-func TestK1_RenewsFromTheMomentOfTheClaimAtAThirdOfTheLease(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK1_RenewsEveryThirdOfLease(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
 		time.Sleep(5 * time.Minute)
@@ -50,9 +50,9 @@ func TestK1_RenewsFromTheMomentOfTheClaimAtAThirdOfTheLease(t *testing.T) {
 	})
 }
 
-func TestK1_AllHandlesOfAQueueShareOneRequest(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
-		// Claimed over four seconds, so with different times to be renewed at.
+func TestK1_RenewalsAreBatchedPerQueue(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		// Stagger the claims so that their renewals are initially due at different times.
 		for range 5 {
 			f.put(20)
 			claimN(t, c, 20)
@@ -60,15 +60,15 @@ func TestK1_AllHandlesOfAQueueShareOneRequest(t *testing.T) {
 		}
 		time.Sleep(2*time.Minute - 5*time.Second)
 		renewals := f.seen("renew")
-		require.LessOrEqual(t, len(renewals), 15, "some nine renewals of each handle, and few requests more")
+		require.LessOrEqual(t, len(renewals), 15, "expected about one request per renewal interval")
 		for _, r := range renewals[3:] {
 			require.Len(t, r.req.(*queueboxv1.BatchRenewRequest).GetItems(), 100)
 		}
 	})
 }
 
-func TestK1_ARequestHoldsAtMostAThousandRenewals(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK1_RenewalBatchLimit(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2500)
 		hs := claimN(t, c, 1000)
 		hs = append(hs, claimN(t, c, 1000)...)
@@ -80,7 +80,7 @@ func TestK1_ARequestHoldsAtMostAThousandRenewals(t *testing.T) {
 			require.LessOrEqual(t, len(items), 1000)
 			for _, i := range items {
 				renewed[i.GetMessageId()] = true
-				require.Zero(t, i.GetLeaseMs(), "0 repeats the length and is never out of range")
+				require.Zero(t, i.GetLeaseMs(), "renewals must reuse the previous lease duration")
 			}
 		}
 		require.Len(t, renewed, 2500)
@@ -90,8 +90,8 @@ func TestK1_ARequestHoldsAtMostAThousandRenewals(t *testing.T) {
 	})
 }
 
-func TestK1_ARequestThatHangsDelaysNoOtherHandle(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK1_HungRenewalDoesNotDelayOthers(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		hangs := make(chan struct{})
 		f.onRenew = func(ctx context.Context, n int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			if n == 0 {
@@ -106,7 +106,7 @@ func TestK1_ARequestThatHangsDelaysNoOtherHandle(t *testing.T) {
 		<-hangs
 		f.setLease(3 * time.Second)
 		f.put(1)
-		short := claimN(t, c, 1)[0] // due after one second, and the first request hangs for five
+		short := claimN(t, c, 1)[0] // due in 1 s, while the first request is still hanging
 		time.Sleep(4 * time.Second)
 		require.NoError(t, short.Context().Err())
 		renewals := f.seen("renew")
@@ -118,16 +118,16 @@ func TestK1_ARequestThatHangsDelaysNoOtherHandle(t *testing.T) {
 	})
 }
 
-func TestK2_WithoutARenewalTheDeadlineCountsFromTheReceipt(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK2_FirstDeadlineStartsAtReceipt(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return nil, errDown
 		}
 		f.put(1)
 		h := claimN(t, c, 1)[0]
-		require.Equal(t, 29*time.Second, endOf(h, f.began), "30 s less the margin of 1 s")
+		require.Equal(t, 29*time.Second, endOf(h, f.began), "30 s lease minus 1 s margin")
 		requireLost(t, context.Cause(h.Context()), CauseLocalDeadline)
-		require.Greater(t, len(f.seen("renew")), 5, "a failed renewal is unknown: it goes on")
+		require.Greater(t, len(f.seen("renew")), 5, "failed renewals must be retried")
 
 		_, err := h.Complete(t.Context())
 		requireLost(t, err, CauseLocalDeadline)
@@ -135,15 +135,15 @@ func TestK2_WithoutARenewalTheDeadlineCountsFromTheReceipt(t *testing.T) {
 	})
 }
 
-func TestK2_TheDeadlineCountsFromTheSendingOfTheLastAcceptedRenewal(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK2_DeadlineStartsAtRenewalSendTime(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var sent time.Duration
 		f.onRenew = func(_ context.Context, n int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			if n >= 3 {
 				return nil, errDown
 			}
 			sent = time.Since(f.began)
-			time.Sleep(4 * time.Second) // the answer is slow; the lease does not begin with it
+			time.Sleep(4 * time.Second) // a slow response must not extend the deadline
 			return nil, nil
 		}
 		f.put(1)
@@ -153,8 +153,8 @@ func TestK2_TheDeadlineCountsFromTheSendingOfTheLastAcceptedRenewal(t *testing.T
 	})
 }
 
-func TestK2_AServerThatNeverAnswersEndsTheHandleAtTheDeadline(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK2_HandleExpiresIfServerHangs(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(ctx context.Context, _ int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
@@ -166,10 +166,10 @@ func TestK2_AServerThatNeverAnswersEndsTheHandleAtTheDeadline(t *testing.T) {
 	})
 }
 
-func TestK2_AnOutageShorterThanTheLeaseLosesNothing(t *testing.T) {
+func TestK2_ClaimSurvivesShortOutage(t *testing.T) {
 	for _, failure := range []error{errDown, status.Error(codes.Internal, "broken"), status.Error(codes.Unauthenticated, "old token")} {
 		t.Run(status.Code(failure).String(), func(t *testing.T) {
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
 				f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 					if time.Since(f.began) < 25*time.Second {
 						return nil, failure
@@ -188,8 +188,8 @@ func TestK2_AnOutageShorterThanTheLeaseLosesNothing(t *testing.T) {
 	}
 }
 
-func TestK2_AConnectionThatBreaksIsReplaced(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK2_ClaimSurvivesReconnects(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
 		for range 20 {
@@ -200,8 +200,8 @@ func TestK2_AConnectionThatBreaksIsReplaced(t *testing.T) {
 	})
 }
 
-func TestK2_AnItemThatIsAnsweredWithAnErrorIsUnknown(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK2_ItemErrorIsRetriedUntilDeadline(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, _ int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			resp := &queueboxv1.BatchRenewResponse{}
 			for _, i := range req.GetItems() {
@@ -224,8 +224,8 @@ func TestK2_AnItemThatIsAnsweredWithAnErrorIsUnknown(t *testing.T) {
 	})
 }
 
-func TestK2_AnAnswerThatDoesNotFitTheRequestIsUnknown(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK2_MismatchedResponseIsIgnored(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{f.renewed(false)}}, nil
 		}
@@ -236,8 +236,8 @@ func TestK2_AnAnswerThatDoesNotFitTheRequestIsUnknown(t *testing.T) {
 	})
 }
 
-func TestK2_AQueueThatShortensItsLeasesShortensTheDeadline(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK2_ShorterLeaseShortensDeadline(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var sent time.Duration
 		f.onRenew = func(_ context.Context, n int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			if n > 0 {
@@ -253,8 +253,8 @@ func TestK2_AQueueThatShortensItsLeasesShortensTheDeadline(t *testing.T) {
 	})
 }
 
-func TestK2_AReplayedClaimWithLittleLeftIsRenewedInTime(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK2_ReplayedClaimIsRenewedBeforeExpiry(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.setLease(3 * time.Second)
 		f.put(1)
 		hs, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Lease: 30 * time.Second})
@@ -266,13 +266,13 @@ func TestK2_AReplayedClaimWithLittleLeftIsRenewedInTime(t *testing.T) {
 	})
 }
 
-func TestK3_ALostAnswerCancelsWithin100Milliseconds(t *testing.T) {
+func TestK3_LostClaimCancelsWithin100Milliseconds(t *testing.T) {
 	for _, cause := range []string{CauseLeaseExpired, CauseSuperseded, CauseRevoked, CauseCancelled, CauseNotClaimed} {
 		t.Run(cause, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
-				var answered time.Duration
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
+				var respondedAt time.Duration
 				f.onRenew = func(_ context.Context, _ int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
-					answered = time.Since(f.began)
+					respondedAt = time.Since(f.began)
 					resp := &queueboxv1.BatchRenewResponse{}
 					for _, i := range req.GetItems() {
 						if i.GetMessageId() == "m2" {
@@ -285,10 +285,10 @@ func TestK3_ALostAnswerCancelsWithin100Milliseconds(t *testing.T) {
 				}
 				f.put(3)
 				hs := claimN(t, c, 3)
-				require.LessOrEqual(t, endOf(hs[1], f.began)-answered, 100*time.Millisecond)
+				require.LessOrEqual(t, endOf(hs[1], f.began)-respondedAt, 100*time.Millisecond)
 				requireLost(t, context.Cause(hs[1].Context()), cause)
 
-				for _, err := range settleAllWays(t.Context(), hs[1]) {
+				for _, err := range tryAllSettlements(t.Context(), hs[1]) {
 					requireLost(t, err, cause)
 				}
 				require.Empty(t, f.settlements(), "no settlement is sent after the loss is known")
@@ -303,8 +303,8 @@ func TestK3_ALostAnswerCancelsWithin100Milliseconds(t *testing.T) {
 	}
 }
 
-// settleAllWays tries every settlement and returns the errors.
-func settleAllWays(ctx context.Context, h *Handle) []error {
+// tryAllSettlements calls each settlement method and returns the errors.
+func tryAllSettlements(ctx context.Context, h *Handle) []error {
 	_, complete := h.Complete(ctx)
 	_, retry := h.Retry(ctx, RetryOptions{})
 	_, deadLetter := h.DeadLetter(ctx, "code", "text")
@@ -312,12 +312,12 @@ func settleAllWays(ctx context.Context, h *Handle) []error {
 	return []error{complete, retry, deadLetter, release}
 }
 
-func TestK3_AMessageThatIsGoneOrSettledElsewhereIsALostClaim(t *testing.T) {
+func TestK3_MissingOrSettledMessageLosesClaim(t *testing.T) {
 	for _, reason := range []queueboxv1.ErrorReason{
 		queueboxv1.ErrorReason_ERROR_REASON_MESSAGE_NOT_FOUND, queueboxv1.ErrorReason_ERROR_REASON_CLAIM_SETTLED,
 	} {
 		t.Run(reason.String(), func(t *testing.T) {
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
 				f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 					return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{
 						{Outcome: &queueboxv1.RenewResult_Error{Error: &queueboxv1.ItemError{Code: int32(codes.NotFound), Reason: reason}}},
@@ -336,8 +336,8 @@ func TestK3_AMessageThatIsGoneOrSettledElsewhereIsALostClaim(t *testing.T) {
 	}
 }
 
-func TestR6_ACancelRequestReachesTheHandleAndTheClaimHolds(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestR6_CancelRequestKeepsClaim(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, n int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{f.renewed(n > 0)}}, nil
 		}
@@ -346,9 +346,9 @@ func TestR6_ACancelRequestReachesTheHandleAndTheClaimHolds(t *testing.T) {
 		select {
 		case <-h.CancelRequested():
 		case <-time.After(20 * time.Second):
-			require.Fail(t, "the second renewal carried the request")
+			require.Fail(t, "the second renewal did not deliver the cancellation request")
 		}
-		time.Sleep(time.Minute) // it is asked for again and again
+		time.Sleep(time.Minute) // later renewals repeat the request
 		require.NoError(t, h.Context().Err())
 		_, err := h.Complete(t.Context())
 		require.NoError(t, err)
@@ -356,7 +356,7 @@ func TestR6_ACancelRequestReachesTheHandleAndTheClaimHolds(t *testing.T) {
 }
 
 func TestK9_CloseEndsHandlesAndRenewals(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		hs := claimN(t, c, 2)
 		require.NoError(t, c.Close())
@@ -373,8 +373,8 @@ func TestK9_CloseEndsHandlesAndRenewals(t *testing.T) {
 	})
 }
 
-func TestK9_TheRenewerEndsWithItsLastHandle(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK9_RenewerExitsWhenIdle(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		for _, h := range claimN(t, c, 2) {
 			_, err := h.Complete(t.Context())
@@ -389,9 +389,9 @@ func TestK9_TheRenewerEndsWithItsLastHandle(t *testing.T) {
 	})
 }
 
-func TestHandle_ContextKeepsTheValuesButNotTheEndOfTheClaimCall(t *testing.T) {
+func TestHandle_ContextInheritsValuesButNotCancellation(t *testing.T) {
 	type key struct{}
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		ctx, cancel := context.WithTimeout(context.WithValue(t.Context(), key{}, "value"), time.Second)
 		hs, err := c.Claim(ctx, ClaimOptions{Queue: "q"})

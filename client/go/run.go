@@ -11,46 +11,47 @@ import (
 )
 
 const (
-	// holdBack is how long a message waits for an earlier handler of itself.
-	holdBack = 30 * time.Second
-	// giveBackDelay keeps a message that could not wait longer from coming straight back.
-	giveBackDelay = 5 * time.Second
+	// previousHandlerTimeout limits how long a redelivered message waits for its previous handler
+	// to return (K8).
+	previousHandlerTimeout = 30 * time.Second
+	// redeliveryDelay is the release delay after that timeout. It prevents immediate redelivery.
+	redeliveryDelay = 5 * time.Second
 )
 
-// errAbandoned ends the context of a handle that a worker could not settle.
-var errAbandoned = errors.New("queuebox: no handler works on this message any more")
+// errAbandoned is the cancellation cause for a handle that the worker failed to settle.
+var errAbandoned = errors.New("queuebox: worker abandoned the message without settling it")
 
-// run is one call of Worker.Run.
+// run holds the state of one Worker.Run call.
 type run struct {
 	*Worker
 	handler Handler
-	// slots holds one entry for every message that is being claimed, held back or handled.
+	// slots is a semaphore with one entry per message that is requested, waiting or being handled.
 	slots chan struct{}
-	// tasks counts the messages that were begun. The goroutines that carry them take the next
-	// one from jobs, since a goroutine whose stack has grown is worth keeping, and end with quit.
+	// tasks counts unfinished jobs. Goroutines are reused to avoid regrowing their stacks: they
+	// receive from jobs until quit is closed.
 	tasks sync.WaitGroup
 	jobs  chan job
 	quit  chan struct{}
 
-	// settling carries the settlements and ends with the whole stop budget; handling is over
-	// when its first part is.
-	settling    context.Context //nolint:containedctx // outlives the context of the caller by the stop budget
+	// During shutdown, handling is cancelled after the handlers' grace period. settling, which
+	// settlement RPCs use, is cancelled after the full StopTimeout.
+	settling    context.Context //nolint:containedctx // outlives the caller's context during shutdown
 	endSettling context.CancelCauseFunc
-	handling    context.Context //nolint:containedctx // likewise
+	handling    context.Context //nolint:containedctx // outlives the caller's context during shutdown
 	endHandling context.CancelCauseFunc
 
 	mu   sync.Mutex
-	live map[*Handle]context.CancelCauseFunc // those of tasks that have not ended, and how the stop ends their work
+	live map[*Handle]context.CancelCauseFunc // cancels the handler of each unfinished job
 
-	// released counts the messages that the stop gave back.
+	// released counts the messages released by shutdown.
 	released atomic.Int64
 }
 
-// job is a message to bring to its end.
+// job is one delivered message to handle and settle.
 type job struct {
 	handle *Handle
-	ctx    context.Context //nolint:containedctx // that of the handler, on its way to the goroutine
-	// slot is freed in the end. late: the worker stops already.
+	ctx    context.Context //nolint:containedctx // passes the handler's context to its goroutine
+	// slot is set if the job occupies a slot. late is set if it arrived after shutdown began.
 	slot, late bool
 }
 
@@ -65,14 +66,14 @@ func newRun(w *Worker, handler Handler) *run {
 	}
 }
 
-// runningKey names a message that a handler of the client works on.
+// runningKey identifies a message in Client.running.
 type runningKey struct{ queue, id string }
 
-// begin starts the task of a handle, which frees the slot it has. One that arrives while ctx ends
-// goes back unseen.
+// begin passes h to an idle goroutine or starts a new one. If ctx is done, the message is released
+// without running the handler.
 func (r *run) begin(ctx context.Context, h *Handle, slot bool) {
 	j := job{handle: h, slot: slot, late: ctx.Err() != nil}
-	// The context of the handler is that of the handle, ended early by the stop.
+	// Derive a context so that shutdown can cancel the handler without ending the claim.
 	var cancel context.CancelCauseFunc
 	j.ctx, cancel = context.WithCancelCause(h.Context())
 	r.mu.Lock()
@@ -86,7 +87,7 @@ func (r *run) begin(ctx context.Context, h *Handle, slot bool) {
 	}
 }
 
-// work is a goroutine of the run. It ends with the run, or where a handler ends it.
+// work processes jobs until the run ends or a handler calls runtime.Goexit.
 func (r *run) work(j job) {
 	for {
 		r.do(j)
@@ -98,7 +99,7 @@ func (r *run) work(j job) {
 	}
 }
 
-// do carries one message from its delivery to its end.
+// do runs the handler for one message, settles the message and frees its slot.
 func (r *run) do(j job) {
 	h := j.handle
 	defer func() {
@@ -117,15 +118,14 @@ func (r *run) do(j job) {
 		r.release(h, 0)
 		return
 	}
-	leave, ok := r.enter(h)
+	unlock, ok := r.acquire(h)
 	if !ok {
 		return
 	}
-	defer leave()
+	defer unlock()
 
 	err := errGoexit
-	// Deferred, so that a handler that ends its goroutine (runtime.Goexit, as a failing test
-	// does) has its message settled like any other.
+	// Settle in a deferred call to cover panics and runtime.Goexit (for example, from t.Fatal).
 	defer func() {
 		if v := recover(); v != nil {
 			err = &panicError{value: v}
@@ -137,42 +137,42 @@ func (r *run) do(j job) {
 	err = r.handler(j.ctx, h)
 }
 
-// enter waits until no other handler of this client works on the message (K8). It is false where
-// the message does not run here: it has been given back, or its claim is lost.
-func (r *run) enter(h *Handle) (leave func(), ok bool) {
+// acquire waits until no other handler in this client is processing the message (K8). It returns
+// false if the claim was lost or released while waiting.
+func (r *run) acquire(h *Handle) (unlock func(), ok bool) {
 	key := runningKey{h.message.Queue, h.message.ID}
-	other, leave := r.client.enter(key)
-	if leave != nil {
-		return leave, true
+	other, unlock := r.client.acquire(key)
+	if unlock != nil {
+		return unlock, true
 	}
-	patience := time.NewTimer(holdBack)
-	defer patience.Stop()
+	timeout := time.NewTimer(previousHandlerTimeout)
+	defer timeout.Stop()
 	for {
 		select {
 		case <-other:
-			if other, leave = r.client.enter(key); leave != nil {
-				return leave, true
+			if other, unlock = r.client.acquire(key); unlock != nil {
+				return unlock, true
 			}
 		case <-h.Context().Done():
 			return nil, false
 		case <-r.handling.Done():
 			r.release(h, 0)
 			return nil, false
-		case <-patience.C:
-			r.logger.Warn("message goes back: an earlier handler of this process still works on it", "message_id", h.message.ID)
-			r.release(h, giveBackDelay)
+		case <-timeout.C:
+			r.logger.Warn("releasing message: its previous handler is still running in this process", "message_id", h.message.ID)
+			r.release(h, redeliveryDelay)
 			return nil, false
 		}
 	}
 }
 
-// enter marks a message as being handled, or returns what is closed when the present handler of
-// it has ended.
-func (c *Client) enter(key runningKey) (other <-chan struct{}, leave func()) {
+// acquire marks a message as running and returns a function that clears the mark. If the message is
+// already running, it instead returns a channel that is closed when that handler returns.
+func (c *Client) acquire(key runningKey) (other <-chan struct{}, unlock func()) {
 	c.runningMu.Lock()
 	defer c.runningMu.Unlock()
 	if ended, ok := c.running[key]; ok {
-		if ended == nil { // the first that waits
+		if ended == nil { // first waiter
 			ended = make(chan struct{})
 			c.running[key] = ended
 		}
@@ -190,12 +190,12 @@ func (c *Client) enter(key runningKey) (other <-chan struct{}, leave func()) {
 	}
 }
 
-// settle ends the handle as the handler's result asks.
+// settle settles h according to the handler's result.
 func (r *run) settle(h *Handle, result error) {
 	if h.done() {
-		// Settled by the handler, lost, or taken back by the stop.
+		// The handler settled the claim, the claim was lost, or shutdown released it.
 		if result != nil {
-			r.logger.Warn("handler failed after the end of its claim", "message_id", h.message.ID, "error", result)
+			r.logger.Warn("handler failed after its claim ended", "message_id", h.message.ID, "error", result)
 		}
 		return
 	}
@@ -214,37 +214,36 @@ func (r *run) settle(h *Handle, result error) {
 	case errors.As(result, &retry):
 		settled, err = h.Retry(r.settling, RetryOptions{Delay: retry.delay, Error: result.Error()})
 	case r.handling.Err() != nil && !errors.As(result, &panicked):
-		// The stop cut the work off: that is no failure of the message, so it costs no attempt. Nor is
-		// it one to warn of, for each handler of an orderly stop; what the stop says counts them.
+		// Shutdown interrupted the handler. Release the message so that the attempt is not counted.
+		// This is expected, so stop logs one total instead of a warning per message.
 		settled, err = h.Release(r.settling, 0)
 		if err == nil {
 			r.released.Add(1)
-			r.logger.Debug("handler ended by the stop, its message goes back", "message_id", h.message.ID, "attempt", h.message.Attempt, "error", result)
+			r.logger.Debug("handler interrupted by shutdown; message released", "message_id", h.message.ID, "attempt", h.message.Attempt, "error", result)
 			return
 		}
 	default:
 		settled, err = h.Retry(r.settling, RetryOptions{Error: result.Error()})
 	}
 	if result != nil {
-		r.tell(h, result, settled, err)
+		r.logHandlerError(h, result, settled, err)
 	}
 	if err == nil {
 		return
 	}
-	r.failed(h, err)
+	r.logSettleError(h, err)
 	if h.done() || r.settling.Err() != nil {
 		return
 	}
-	// The server refused what was asked, such as a reason code that is too long. The message
-	// need not wait for its lease to run out.
+	// The server rejected the settlement, for example because the reason code is too long. Retry
+	// the message rather than leave it until its lease expires.
 	if _, err := h.Retry(r.settling, RetryOptions{Error: err.Error()}); err != nil {
-		r.failed(h, err)
+		r.logSettleError(h, err)
 	}
 }
 
-// tell logs what a handler returned and what became of its message. Nobody else hears of it: the
-// error went to the server, where an operator finds it once the message is dead.
-func (r *run) tell(h *Handle, result error, settled Settled, err error) {
+// logHandlerError logs a handler's error, with the message's outcome if the settlement succeeded.
+func (r *run) logHandlerError(h *Handle, result error, settled Settled, err error) {
 	attributes := []any{"message_id", h.message.ID, "attempt", h.message.Attempt, "error", result}
 	if err == nil {
 		attributes = append(attributes, "outcome", settled.Outcome)
@@ -258,30 +257,26 @@ func (r *run) tell(h *Handle, result error, settled Settled, err error) {
 	r.logger.Warn("handler failed", attributes...)
 }
 
-// release gives a message back that was not worked on, or not to the end.
+// release returns an unprocessed or interrupted message to the queue.
 func (r *run) release(h *Handle, delay time.Duration) {
 	if _, err := h.Release(r.settling, delay); err != nil {
-		r.failed(h, err)
+		r.logSettleError(h, err)
 		return
 	}
 	if delay == 0 {
-		r.released.Add(1) // with a delay it is given back because its older handler still runs
+		r.released.Add(1) // only shutdown releases without a delay
 	}
 }
 
-// failed logs a settlement that did not succeed; the message will be delivered again, or was
-// already.
-func (r *run) failed(h *Handle, err error) {
+func (r *run) logSettleError(h *Handle, err error) {
 	if errors.Is(err, ErrAlreadySettled) {
-		return // the stop was quicker
+		return // the handler and shutdown raced to settle
 	}
 	r.logger.Error("settlement failed", "message_id", h.message.ID, "attempt", h.message.Attempt, "error", err)
 }
 
-// stop ends the run within its budget (K7): most of it for the handlers to finish by themselves,
-// a tenth for them to see that they are asked to end, a tenth for giving back what is left.
-//
-// The budget counts from at, the end of the context.
+// stop shuts the run down within StopTimeout, measured from at (K7). Handlers get 80% of that time
+// to finish and 10% to react to cancellation. The last 10% is for releasing their messages.
 func (r *run) stop(at time.Time) error {
 	budget := r.config.StopTimeout
 	until := func(tenths int) time.Duration { return max(at.Add(budget/10*time.Duration(tenths)).Sub(now()), 0) }
@@ -293,15 +288,15 @@ func (r *run) stop(at time.Time) error {
 	end := time.AfterFunc(until(10), func() { r.endSettling(ErrStopped) })
 	defer end.Stop()
 
-	// Whoever has asked for the stop may see nothing else of it for the whole budget.
+	// Log the wait so that a slow shutdown does not look like a hang.
 	r.mu.Lock()
 	running := len(r.live)
 	r.mu.Unlock()
 	if running > 0 {
-		r.logger.Info("worker stops: it waits for its handlers, then cancels them", "handlers", running, "wait", budget/10*8, "within", budget)
+		r.logger.Info("worker stopping; waiting for handlers", "handlers", running, "wait", budget/10*8, "within", budget)
 		defer func() { r.logger.Info("worker stopped", "released", r.released.Load(), "took", now().Sub(at)) }()
 	}
-	if within(idle, until(8)) {
+	if closedWithin(idle, until(8)) {
 		return nil
 	}
 	r.endHandling(ErrStopped)
@@ -310,7 +305,7 @@ func (r *run) stop(at time.Time) error {
 		cancel(ErrStopped)
 	}
 	r.mu.Unlock()
-	if within(idle, until(9)) {
+	if closedWithin(idle, until(9)) {
 		return nil
 	}
 	var releases sync.WaitGroup
@@ -323,19 +318,19 @@ func (r *run) stop(at time.Time) error {
 	releases.Wait()
 	r.mu.Lock()
 	for h := range r.live {
-		h.abandon(ErrStopped) // where the release failed: a lease without a worker must run out
+		h.abandon(ErrStopped) // if the release failed, let the lease expire
 	}
 	r.mu.Unlock()
 	select {
 	case <-idle:
 		return nil
 	case <-r.settling.Done():
-		return fmt.Errorf("%w: %d handlers had not returned after %v", ErrStopped, left, budget)
+		return fmt.Errorf("%w: %d handlers still running after %v", ErrStopped, left, budget)
 	}
 }
 
-// within tells whether done is closed before d has passed.
-func within(done <-chan struct{}, d time.Duration) bool {
+// closedWithin reports whether done is closed within d.
+func closedWithin(done <-chan struct{}, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

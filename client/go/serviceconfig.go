@@ -8,14 +8,12 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// serviceConfig is what gRPC does by itself. docs/guides/write-a-client.md prints it for other languages, and a
-// test holds the two together.
+// serviceConfig is the gRPC retry policy. A test checks it against the copy in
+// docs/guides/write-a-client.md.
 //
-// A call that is safe to repeat is repeated on UNAVAILABLE: a renewal only sets a lease again, a
-// settlement is safe by S5, and a claim carries its claim_id (C14). Enqueue has no retry policy,
-// since a message without an idempotency key would be there twice; it waits for a connection
-// instead of failing at once, which repeats nothing. The client repeats an enqueue with a key, and
-// a Cancel, itself. Where gRPC knows that the server never saw a call it sends it again in any case.
+// Worker RPCs are idempotent (S5, C14), so gRPC retries them on UNAVAILABLE. Producer RPCs only
+// wait for a connection, because retrying an enqueue without an idempotency key could create a
+// duplicate. Client.produce retries the ones that are safe.
 const serviceConfig = `{
   "methodConfig": [
     {
@@ -50,8 +48,8 @@ const serviceConfig = `{
   ]
 }`
 
-// connectParams keep a client near: the default of gRPC grows to two minutes between tries, in
-// which every lease has run out.
+// connectParams caps the reconnect backoff at 2 s. Leases would expire during gRPC's default
+// maximum of two minutes.
 func connectParams() grpc.ConnectParams {
 	return grpc.ConnectParams{
 		Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
@@ -59,8 +57,8 @@ func connectParams() grpc.ConnectParams {
 	}
 }
 
-// keepaliveParams find a connection whose other end is gone without a word. The time is above
-// the longest poll (20 s), so that a working connection with claims on it is never pinged.
+// keepaliveParams detects dead connections. The interval exceeds the longest poll (20 s), so a
+// healthy polling connection is never pinged.
 func keepaliveParams() keepalive.ClientParameters {
 	return keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}
 }

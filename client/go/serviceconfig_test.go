@@ -12,7 +12,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestServiceConfig_IsTheOneThatTheDocumentationPrints(t *testing.T) {
+func TestServiceConfig_MatchesDocumentation(t *testing.T) {
 	page, err := os.ReadFile("../../docs/guides/write-a-client.md")
 	require.NoError(t, err)
 	_, rest, found := strings.Cut(string(page), "```json\n")
@@ -22,8 +22,8 @@ func TestServiceConfig_IsTheOneThatTheDocumentationPrints(t *testing.T) {
 	require.JSONEq(t, serviceConfig, printed)
 }
 
-// TestServiceConfig_NamesEveryUnaryCall keeps a new call from going without a decision.
-func TestServiceConfig_NamesEveryUnaryCall(t *testing.T) {
+// A new RPC must get an explicit retry policy.
+func TestServiceConfig_CoversEveryUnaryRPC(t *testing.T) {
 	for _, file := range []protoreflect.FileDescriptor{
 		queueboxv1.File_queuebox_v1_worker_service_proto, queueboxv1.File_queuebox_v1_producer_service_proto,
 	} {

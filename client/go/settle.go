@@ -12,15 +12,14 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// AtOnce as a retry delay makes the message claimable now. The zero delay means the retry policy
-// of the queue instead.
-const AtOnce time.Duration = -1
+// NoDelay, as RetryOptions.Delay, makes the message claimable immediately. A zero delay selects the
+// queue's retry policy instead.
+const NoDelay time.Duration = -1
 
-// Outcome is what became of a message. The values are those of the enum SettleOutcome without
-// its prefix.
+// Outcome is the result of a settlement: the name of a SettleOutcome enum value without its prefix.
 type Outcome string
 
-// The outcomes of a settlement.
+// Settlement outcomes.
 const (
 	OutcomeCompleted Outcome = "COMPLETED"
 	OutcomeRetried   Outcome = "RETRIED"
@@ -29,44 +28,44 @@ const (
 	OutcomeCancelled Outcome = "CANCELLED"
 )
 
-// Settled says what became of a message.
+// Settled describes a successful settlement.
 type Settled struct {
-	// Outcome is what the database wrote: a retry without an attempt left is DEAD (S4), a retry
-	// or release of work whose cancel was asked for is CANCELLED (S14).
+	// Outcome is the recorded outcome, which can differ from the requested one. A retry with no
+	// attempts left is DEAD (S4). A retry or release after a cancellation request is CANCELLED
+	// (S14).
 	Outcome Outcome
-	// AlreadySettled is true where an earlier try of this settlement had been written, its
-	// answer lost (S5). It is a success like any other.
+	// AlreadySettled reports that an earlier request committed this settlement but its response was
+	// lost (S5). It is not an error.
 	AlreadySettled bool
-	// AvailableTime is when the message is next claimable, by the database clock; zero unless
-	// retried or released.
+	// AvailableTime is the database time at which a retried or released message becomes claimable.
+	// It is zero for other outcomes.
 	AvailableTime time.Time
-	// CompleteTime is when it was completed, by the database clock; zero unless completed.
+	// CompleteTime is the database time of completion. It is zero for other outcomes.
 	CompleteTime time.Time
-	// FollowUpIDs are the identifiers of the follow-ups of a completion, in their order. One
-	// whose idempotency key was there already is the message that holds the key (E1).
+	// FollowUpIDs lists the follow-ups' message IDs in input order. For a duplicate idempotency key
+	// it contains the existing message's ID (E1).
 	FollowUpIDs []string
 }
 
-// CompleteOption adds to a completion.
+// CompleteOption configures [Handle.Complete].
 type CompleteOption func(*queueboxv1.CompleteRequest)
 
-// WithResult keeps output with the completed message for the retention time of the queue.
+// WithResult stores a result with the completed message for the queue's retention period.
 func WithResult(result []byte) CompleteOption {
 	return func(r *queueboxv1.CompleteRequest) { r.Result = result }
 }
 
-// FollowUp is a message that a completion enqueues.
+// FollowUp is a message that is enqueued atomically with a completion.
 type FollowUp struct {
 	NewMessage
 
-	// Queue it goes to; empty is the queue of the completed message.
+	// Queue is the destination. It defaults to the completed message's queue.
 	Queue string
 }
 
-// WithFollowUps enqueues messages in the transaction that completes this one: all of them are
-// there when it is completed, none of them where the claim is lost (S10). At most 1000. One
-// that reuses an idempotency key for other content refuses the completion with
-// ReasonIdempotencyKeyReused; the handle is then as before.
+// WithFollowUps enqueues up to 1000 messages in the same transaction as the completion. If the
+// claim is lost, none is enqueued (S10). If a follow-up reuses an idempotency key with different
+// content, Complete fails with ErrIdempotencyKeyReused and the handle remains usable.
 func WithFollowUps(followUps ...FollowUp) CompleteOption {
 	return func(r *queueboxv1.CompleteRequest) {
 		for i := range followUps {
@@ -79,23 +78,24 @@ func WithFollowUps(followUps ...FollowUp) CompleteOption {
 	}
 }
 
-// RetryOptions says how a message comes back.
+// RetryOptions configures [Handle.Retry].
 type RetryOptions struct {
-	// Delay before it is claimable again, rounded up to milliseconds. 0 takes the retry policy
-	// of the queue; AtOnce, like any negative value, is no delay.
+	// Delay is the time until the next attempt, rounded up to milliseconds. Zero uses the queue's
+	// retry policy. NoDelay, or any negative value, retries immediately.
 	Delay time.Duration
-	// Error is text to keep with the message; the server cuts it at 2000 bytes (S9).
+	// Error is stored with the message. The server truncates it to 2000 bytes (S9).
 	Error string
 }
 
-// Complete finishes the message.
+// Complete marks the message as successfully processed.
 //
-// Like every settlement it stops the renewal first (K4) and is repeated with the same token while
-// no answer comes, until the local deadline of the lease or the end of ctx (S5); then its error
-// matches ErrOutcomeUnknown. It returns an error that matches ErrClaimLost, without a call where
-// the loss is known already (K3), and ErrAlreadySettled at the second settlement of a handle
-// (K5). A settlement that the server refused without looking at the claim, such as one with a
-// field too long, does not count: the handle is as before.
+// Like all settlements, it first stops lease renewal (K4). It retries transient failures until the
+// lease expires or ctx is done (S5), and then returns ErrOutcomeUnknown. It returns ErrClaimLost if
+// the claim is lost (K3), and ErrAlreadySettled if the handle was settled before (K5). Test for
+// these errors with errors.Is.
+//
+// If the server rejects the request itself, for example because a field is too long, renewal
+// resumes and the handle can be settled again.
 func (h *Handle) Complete(ctx context.Context, opts ...CompleteOption) (Settled, error) {
 	req := &queueboxv1.CompleteRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token}
 	for _, o := range opts {
@@ -104,8 +104,8 @@ func (h *Handle) Complete(ctx context.Context, opts ...CompleteOption) (Settled,
 	return h.settle(ctx, "complete", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Complete{Complete: req}})
 }
 
-// Retry returns the message for another attempt, or ends it as dead where none is left (S4); the
-// outcome says which. Errors are those of Complete.
+// Retry schedules another attempt, or dead-letters the message if no attempts remain (S4). See
+// [Handle.Complete] for errors.
 func (h *Handle) Retry(ctx context.Context, o RetryOptions) (Settled, error) {
 	req := &queueboxv1.RetryRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token, Error: wireText(o.Error)}
 	if o.Delay != 0 {
@@ -115,8 +115,8 @@ func (h *Handle) Retry(ctx context.Context, o RetryOptions) (Settled, error) {
 	return h.settle(ctx, "retry", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Retry{Retry: req}})
 }
 
-// DeadLetter sets the message aside for operators: reasonCode is short and for filters, at most
-// 255 bytes, errText is for people. Errors are those of Complete.
+// DeadLetter marks the message as permanently failed. reasonCode is a short code for filtering, at
+// most 255 bytes, and errText is a human-readable description. See [Handle.Complete] for errors.
 func (h *Handle) DeadLetter(ctx context.Context, reasonCode, errText string) (Settled, error) {
 	req := &queueboxv1.DeadLetterRequest{
 		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token, ReasonCode: wireText(reasonCode), Error: wireText(errText),
@@ -124,8 +124,8 @@ func (h *Handle) DeadLetter(ctx context.Context, reasonCode, errText string) (Se
 	return h.settle(ctx, "dead-letter", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_DeadLetter{DeadLetter: req}})
 }
 
-// Release gives the message back untouched: it is claimable again after delay, and this delivery
-// does not count as an attempt. Errors are those of Complete.
+// Release makes the message claimable again after delay, without counting this delivery as an
+// attempt. See [Handle.Complete] for errors.
 func (h *Handle) Release(ctx context.Context, delay time.Duration) (Settled, error) {
 	req := &queueboxv1.ReleaseRequest{
 		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token, DelayMs: max(milliseconds(delay), 0),
@@ -133,13 +133,13 @@ func (h *Handle) Release(ctx context.Context, delay time.Duration) (Settled, err
 	return h.settle(ctx, "release", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Release{Release: req}})
 }
 
-// settle is the one way out of a handle. Each try goes through the client, which joins those of
-// all its handles; when and how long to repeat is for each handle to say.
+// settle sends a settlement and retries it until the handle's deadline. The settler may batch each
+// attempt with those of other handles.
 func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleItem) (Settled, error) {
 	if err := ctx.Err(); err != nil {
-		return Settled{}, fmt.Errorf("queuebox: %s: %w", op, err) // nothing was sent, nothing is spent
+		return Settled{}, fmt.Errorf("queuebox: %s: %w", op, err) // the handle remains usable
 	}
-	lease, deadline, err := h.begin(op)
+	lease, deadline, err := h.beginSettle(op)
 	if err != nil {
 		return Settled{}, err
 	}
@@ -148,53 +148,52 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		op: op, item: item, queue: h.message.Queue, token: h.token, bytes: sizeOf(item),
 		followUps: len(item.GetComplete().GetFollowUps()), timeout: attemptTimeout(lease), deadline: deadline,
 	}
-	pause := retryPauses(lease)
+	pause := leaseBackoff(lease)
 	maybeWritten := false
 	for {
-		// A try that was sent in time may be answered after the deadline: the answer is worth
-		// more than not knowing.
-		answer := client.settler.try(ctx, st)
-		if answer.err == nil {
+		// Wait for the response even past the deadline, so that the caller learns the outcome.
+		result := client.settler.try(ctx, st)
+		if result.err == nil {
 			h.finish(ErrAlreadySettled)
-			return answer.settled, nil
+			return result.settled, nil
 		}
-		if !answer.sent && !maybeWritten {
-			return Settled{}, h.unsent(answer.err)
+		if !result.sent && !maybeWritten {
+			return Settled{}, h.abortSettle(result.err)
 		}
-		why := answer.err
+		cause := result.err
 		var d time.Duration
-		if e, ok := errors.AsType[*Error](answer.err); ok && answer.sent {
+		if e, ok := errors.AsType[*Error](result.err); ok && result.sent {
 			switch {
-			case e.final():
+			case e.endsClaim():
 				h.finish(e)
 				return Settled{}, e
-			case e.refused() && !e.busy() && !maybeWritten:
-				h.reopen()
+			case e.rejected() && !e.busy() && !maybeWritten:
+				h.resume()
 				return Settled{}, e
 			}
 			maybeWritten = maybeWritten || !e.busy()
-			if !answer.logged {
-				client.logger.WarnContext(ctx, "settlement brought no answer", "op", op, "queue", h.message.Queue, "message_id", h.message.ID, "error", e)
+			if !result.logged {
+				client.logger.WarnContext(ctx, "settlement request failed", "op", op, "queue", h.message.Queue, "message_id", h.message.ID, "error", e)
 			}
 			d = pause.next(e.RetryDelay)
 		}
-		if answer.sent && now().Add(d).Before(deadline) {
-			if why = client.sleep(ctx, d); why == nil {
+		if result.sent && now().Add(d).Before(deadline) {
+			if cause = client.sleep(ctx, d); cause == nil {
 				continue
 			}
 		}
 		if !maybeWritten {
-			return Settled{}, h.unsent(why)
+			return Settled{}, h.abortSettle(cause)
 		}
-		unknown := fmt.Errorf("queuebox: %s: %w: %w", op, ErrOutcomeUnknown, why)
+		unknown := fmt.Errorf("queuebox: %s: %w: %w", op, ErrOutcomeUnknown, cause)
 		h.finish(unknown)
 		return Settled{}, unknown
 	}
 }
 
-// unsent is the end of a settlement of which nothing can have been written: the claim stands as
-// before, unless its time or the client's has come.
-func (h *Handle) unsent(err error) error {
+// abortSettle handles a settlement that was certainly not committed. It resumes renewal unless the
+// lease has expired or the client is closed.
+func (h *Handle) abortSettle(err error) error {
 	lost, ok := errors.AsType[*Error](err)
 	switch {
 	case errors.Is(err, ErrClosed):
@@ -204,23 +203,23 @@ func (h *Handle) unsent(err error) error {
 		h.renewer.lose(h, lost)
 		h.renewer.mu.Unlock()
 	default:
-		h.reopen()
+		h.resume()
 	}
 	return err
 }
 
-// begin takes the handle for its one settlement: from here on it is not renewed.
-func (h *Handle) begin(op string) (lease time.Duration, deadline time.Time, err error) {
+// beginSettle moves the handle to the settling state and stops renewing it.
+func (h *Handle) beginSettle(op string) (lease time.Duration, deadline time.Time, err error) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
 	switch {
 	case h.state == settling:
 		return 0, time.Time{}, fmt.Errorf("queuebox: %s: %w", op, ErrAlreadySettled)
-	case h.state == over:
+	case h.state == finished:
 		return 0, time.Time{}, fmt.Errorf("queuebox: %s: %w", op, context.Cause(h.ctx))
 	case !now().Before(h.deadline):
-		// The goroutine that watches the deadline may not have run yet, above all after this
-		// process was stopped and woken.
+		// The renewer may not have noticed the expiry yet, for example after the process was
+		// suspended.
 		lost := localLoss(op)
 		h.renewer.lose(h, lost)
 		return 0, time.Time{}, lost
@@ -231,23 +230,23 @@ func (h *Handle) begin(op string) (lease time.Duration, deadline time.Time, err 
 	return h.lease, h.deadline, nil
 }
 
-// finish ends the context of a handle that has been settled, or cannot be any more.
+// finish is like end but acquires the lock.
 func (h *Handle) finish(cause error) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
 	h.end(cause)
 }
 
-// reopen puts the handle back under renewal.
-func (h *Handle) reopen() {
+// resume returns the handle to the held state and restarts renewal.
+func (h *Handle) resume() {
 	h.renewer.mu.Lock()
 	h.state = held
 	h.renewer.mu.Unlock()
 	h.renewer.add(h)
 }
 
-// final tells that the claim is over, by whatever hand.
-func (e *Error) final() bool {
+// endsClaim reports whether e means that the claim no longer exists.
+func (e *Error) endsClaim() bool {
 	switch e.Reason {
 	case ReasonClaimLost, ReasonClaimSettled, ReasonMessageNotFound:
 		return true
@@ -256,8 +255,8 @@ func (e *Error) final() bool {
 	}
 }
 
-// refused tells that the call was turned away before it changed anything, and would be again.
-func (e *Error) refused() bool {
+// rejected reports whether the server rejected the request without changing anything.
+func (e *Error) rejected() bool {
 	switch e.Code() {
 	case codes.InvalidArgument, codes.Unimplemented, codes.PermissionDenied, codes.Unauthenticated,
 		codes.ResourceExhausted, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition, codes.OutOfRange:
@@ -267,14 +266,14 @@ func (e *Error) refused() bool {
 	}
 }
 
-// busy tells that the server had no room for the call and asks for it again; nothing was changed.
+// busy reports whether the server rejected the request because of load and asked for a retry.
 func (e *Error) busy() bool {
 	return e.Code() == codes.ResourceExhausted && (e.RetryDelay > 0 || e.Reason == ReasonTooManyWaiters)
 }
 
-// unanswered tells that no answer of the server came back, or one that asks to come again. The
-// caller has made sure that its own context still runs.
-func (e *Error) unanswered() bool {
+// transient reports whether the server was unavailable or the RPC timed out. Callers must first
+// check that their own context is not done.
+func (e *Error) transient() bool {
 	switch e.Code() {
 	case codes.Unavailable:
 		return true
@@ -285,8 +284,8 @@ func (e *Error) unanswered() bool {
 	}
 }
 
-// wireText makes text of any origin fit for the wire, where bytes that are no UTF-8 would fail
-// the whole call. The server cuts error text to its limit (S9); what is far beyond need not travel.
+// wireText replaces invalid UTF-8, which protobuf cannot marshal. It also truncates s to save
+// bandwidth; the server applies a lower limit (S9).
 func wireText(s string) string {
 	const limit = 8 << 10
 	if len(s) > limit {
@@ -295,18 +294,12 @@ func wireText(s string) string {
 	return strings.ToValidUTF8(s, "\uFFFD")
 }
 
-// outcomeOf takes the prefix from the name of an enum value.
 func outcomeOf(o queueboxv1.SettleOutcome) Outcome {
-	const prefix = "SETTLE_OUTCOME_"
-	switch o { //nolint:exhaustive // the usual ones, without a look into the description of the enum
+	switch o { //nolint:exhaustive // fast path that avoids the enum name lookup
 	case queueboxv1.SettleOutcome_SETTLE_OUTCOME_UNSPECIFIED:
 		return ""
 	case queueboxv1.SettleOutcome_SETTLE_OUTCOME_COMPLETED:
 		return OutcomeCompleted
 	}
-	name := o.String()
-	if len(name) > len(prefix) && name[:len(prefix)] == prefix {
-		return Outcome(name[len(prefix):])
-	}
-	return Outcome(name)
+	return Outcome(strings.TrimPrefix(o.String(), "SETTLE_OUTCOME_"))
 }

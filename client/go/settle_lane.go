@@ -15,22 +15,21 @@ import (
 )
 
 const (
-	// settleFlights is how many calls of one lane are under way at a time. What is settled
-	// meanwhile goes into the next one. More of them make smaller batches and no more speed.
-	settleFlights = 1
-	// maxSettlements is the most items in one BatchSettle, and the most follow-ups in all of them.
+	// maxSettleCalls is the normal number of concurrent RPCs per lane. Higher values produce
+	// smaller batches without improving throughput.
+	maxSettleCalls = 1
+	// maxSettlements limits both the items and the total follow-ups in one BatchSettle.
 	maxSettlements = 1000
-	// maxSettleBytes bounds the size of one BatchSettle, far below what any server takes. A
-	// larger settlement goes alone.
+	// maxSettleBytes keeps a BatchSettle well below the server's request size limit. A larger
+	// settlement is sent by itself.
 	maxSettleBytes = 2 << 20
-	// settleStall is how long a settlement waits for a call that is under way before it counts
-	// as stalled and another call is begun beside it: one row that somebody else has locked
-	// must not hold up every other handle of the process. maxStalled bounds those.
+	// settleStall is how long a settlement waits behind an RPC before the lane starts an extra one.
+	// This keeps one locked row from blocking every other handle. maxStalled limits the extra RPCs.
 	settleStall = 200 * time.Millisecond
 	maxStalled  = 16
 )
 
-// settlement is one handle's settlement on its way; the handle repeats it where it must.
+// settlement is a pending settlement request for one handle.
 type settlement struct {
 	op        string
 	item      *queueboxv1.SettleItem
@@ -39,29 +38,29 @@ type settlement struct {
 	bytes     int
 	followUps int
 	timeout   time.Duration
-	// deadline is the local end of the lease: nothing is sent at it or after it.
+	// deadline is the local lease expiry. The request is never sent at or after it.
 	deadline time.Time
 
-	// answer brings what became of a try that waited for its lane.
-	answer chan settleAnswer
-	// sent is guarded by the mutex of the lane while the settlement waits in it.
+	// result receives the result of an attempt that was queued in a lane.
+	result chan settleResult
+	// sent is guarded by the lane's mutex.
 	sent bool
 }
 
-// settleAnswer is what became of one try.
-type settleAnswer struct {
+// settleResult is the result of one settlement attempt.
+type settleResult struct {
 	settled Settled
 	err     error
-	// sent: the try may have reached a server; logged: the log has its error already.
+	// sent is set if the request may have reached the server. logged is set if err was already
+	// logged.
 	sent, logged bool
 }
 
-// settler joins the settlements of all handles of a client by natural batching: the first one is
-// sent at once as a call of its own, and what is settled while it is under way goes out as one
-// BatchSettle when it is answered. There is no timer that waits for more, so one alone pays
-// nothing. There is a lane for each range of timeouts, so that a handle with a short lease does
-// not cut the time of the others short, and one for completions with follow-ups, which the
-// database takes one by one.
+// settler batches a client's settlements without adding a delay. The first settlement is sent
+// immediately, and those that arrive during its RPC form the next BatchSettle.
+//
+// Settlements are grouped into lanes by timeout, so that a short lease does not shorten the RPC
+// timeout of longer ones. Completions with follow-ups are slower and use separate lanes.
 type settler struct {
 	client *Client
 	lanes  [8][2]settleLane
@@ -77,7 +76,7 @@ func newSettler(c *Client) *settler {
 	return s
 }
 
-// lane returns the lane of a settlement: within one, timeouts differ by less than a factor of two.
+// lane selects the lane for st. Timeouts within a lane differ by less than a factor of two.
 func (s *settler) lane(st *settlement) *settleLane {
 	i := min(bits.Len64(uint64(st.timeout/(100*time.Millisecond))), len(s.lanes)-1)
 	if st.followUps > 0 {
@@ -86,57 +85,56 @@ func (s *settler) lane(st *settlement) *settleLane {
 	return &s.lanes[i][0]
 }
 
-// try makes one attempt, joined with others where calls are under way.
-func (s *settler) try(ctx context.Context, st *settlement) settleAnswer {
-	if _, own := metadata.FromOutgoingContext(ctx); own || s.client.separate {
-		// What the caller wants sent with his call, credentials for example, is not for the
-		// settlements of others.
-		return s.client.settleAlone(ctx, st)
+// try makes one settlement attempt, in a batch if possible.
+func (s *settler) try(ctx context.Context, st *settlement) settleResult {
+	if _, hasMetadata := metadata.FromOutgoingContext(ctx); hasMetadata || s.client.separate {
+		// Metadata may carry credentials, which must not apply to other callers' settlements.
+		return s.client.settleUnary(ctx, st)
 	}
 	return s.lane(st).try(ctx, st)
 }
 
-// settleLane is one lane. Its goroutine lives while settlements wait.
+// settleLane is a queue of settlements that can share an RPC.
 type settleLane struct {
 	client *Client
 
 	mu      sync.Mutex
 	waiting []*settlement
-	// since is when the first of those that wait came, or became the first.
+	// since is the time at which waiting[0] reached the front of the queue.
 	since time.Time
-	// flying counts the calls under way, stalled those begun beside them for their slowness.
-	flying, stalled int
-	// guard fires while something waits, and looks for calls that are stalled.
-	guard *time.Timer
-	armed bool
+	// inFlight counts regular RPCs. stalled counts the extra RPCs started by checkStall.
+	inFlight, stalled int
+	// stallTimer runs checkStall while settlements are waiting.
+	stallTimer *time.Timer
+	armed      bool
 }
 
-func (l *settleLane) try(ctx context.Context, st *settlement) settleAnswer {
+func (l *settleLane) try(ctx context.Context, st *settlement) settleResult {
 	l.mu.Lock()
-	if l.flying < settleFlights {
-		l.flying++
+	if l.inFlight < maxSettleCalls {
+		l.inFlight++
 		l.mu.Unlock()
-		answer := l.client.settleAlone(ctx, st)
-		l.landed()
-		return answer
+		result := l.client.settleUnary(ctx, st)
+		l.handOff()
+		return result
 	}
 	st.sent = false
-	if st.answer == nil {
-		st.answer = make(chan settleAnswer, 1)
+	if st.result == nil {
+		st.result = make(chan settleResult, 1)
 	}
-	l.wait(st)
+	l.enqueue(st)
 	l.mu.Unlock()
 
 	select {
-	case answer := <-st.answer:
-		return answer
+	case result := <-st.result:
+		return result
 	case <-ctx.Done():
-		return l.leave(ctx, st)
+		return l.withdraw(ctx, st)
 	}
 }
 
-// wait queues a settlement. The mutex is held.
-func (l *settleLane) wait(st *settlement) {
+// enqueue adds st to the lane and arms the stall timer. The caller must hold l.mu.
+func (l *settleLane) enqueue(st *settlement) {
 	if len(l.waiting) == 0 {
 		l.since = now()
 	}
@@ -145,51 +143,51 @@ func (l *settleLane) wait(st *settlement) {
 		return
 	}
 	l.armed = true
-	if l.guard == nil {
-		l.guard = time.AfterFunc(settleStall, l.look)
+	if l.stallTimer == nil {
+		l.stallTimer = time.AfterFunc(settleStall, l.checkStall)
 	} else {
-		l.guard.Reset(settleStall)
+		l.stallTimer.Reset(settleStall)
 	}
 }
 
-// leave takes a settlement out whose caller waits no longer. The call that carries it, if one
-// does, goes on for the others.
-func (l *settleLane) leave(ctx context.Context, st *settlement) settleAnswer {
+// withdraw removes a settlement whose context is done. If it was already sent, the RPC continues
+// for the rest of the batch.
+func (l *settleLane) withdraw(ctx context.Context, st *settlement) settleResult {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	select {
-	case answer := <-st.answer:
-		return answer
+	case result := <-st.result:
+		return result
 	default:
 	}
 	if st.sent {
-		return settleAnswer{err: fromRPC(st.op, status.FromContextError(ctx.Err()).Err()), sent: true}
+		return settleResult{err: fromRPC(st.op, status.FromContextError(ctx.Err()).Err()), sent: true}
 	}
 	if i := slices.Index(l.waiting, st); i >= 0 {
 		l.waiting = slices.Delete(l.waiting, i, i+1)
 	}
-	return settleAnswer{err: fmt.Errorf("queuebox: %s: %w", st.op, ctx.Err())}
+	return settleResult{err: fmt.Errorf("queuebox: %s: %w", st.op, ctx.Err())}
 }
 
-// landed ends a call that was sent from the goroutine of its caller. What came meanwhile is sent
-// from a goroutine of the client, since no caller should wait for the calls of others.
-func (l *settleLane) landed() {
+// handOff runs after an RPC made on the caller's goroutine. It passes any waiting settlements to a
+// background goroutine so that the caller can return.
+func (l *settleLane) handOff() {
 	l.mu.Lock()
 	if len(l.waiting) == 0 {
-		l.flying--
+		l.inFlight--
 		l.mu.Unlock()
 		return
 	}
 	l.mu.Unlock()
-	if !l.client.start(l.fly) {
-		l.closed(&l.flying)
+	if !l.client.start(l.drain) {
+		l.failClosed(&l.inFlight)
 	}
 }
 
-// fly sends what waits until nothing does.
-func (l *settleLane) fly() {
+// drain sends batches until the lane is empty.
+func (l *settleLane) drain() {
 	for {
-		batch := l.take()
+		batch := l.nextBatch()
 		if batch == nil {
 			return
 		}
@@ -197,24 +195,24 @@ func (l *settleLane) fly() {
 	}
 }
 
-// take returns the next batch, or nil after it has ended the flight.
-func (l *settleLane) take() []*settlement {
-	if l.client.life.Err() != nil {
-		l.closed(&l.flying)
+// nextBatch returns the next batch. If there is none, it decrements inFlight and returns nil.
+func (l *settleLane) nextBatch() []*settlement {
+	if l.client.lifetime.Err() != nil {
+		l.failClosed(&l.inFlight)
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.late(now())
-	batch := l.cut()
+	l.failExpired(now())
+	batch := l.dequeue()
 	if batch == nil {
-		l.flying--
+		l.inFlight--
 	}
 	return batch
 }
 
-// cut takes the next batch from those that wait: as many as one call may carry. The mutex is held.
-func (l *settleLane) cut() []*settlement {
+// dequeue removes as many settlements as fit in one RPC. The caller must hold l.mu.
+func (l *settleLane) dequeue() []*settlement {
 	n, bytes, followUps := 0, 0, 0
 	for _, st := range l.waiting {
 		bytes += st.bytes
@@ -239,23 +237,23 @@ func (l *settleLane) cut() []*settlement {
 	return batch
 }
 
-// late answers those whose lease ended locally while they waited: a settlement that was not sent
-// by then is not sent any more (K2, K3). The mutex is held.
-func (l *settleLane) late(at time.Time) {
+// failExpired fails the waiting settlements whose leases have expired, without sending them (K2,
+// K3). The caller must hold l.mu.
+func (l *settleLane) failExpired(at time.Time) {
 	l.waiting = slices.DeleteFunc(l.waiting, func(st *settlement) bool {
 		if at.Before(st.deadline) {
 			return false
 		}
-		st.answer <- settleAnswer{err: localLoss(st.op)}
+		st.result <- settleResult{err: localLoss(st.op)}
 		return true
 	})
 }
 
-// look begins another call where those under way are stalled. It is run by the guard.
-func (l *settleLane) look() {
+// checkStall starts an extra RPC if the oldest settlement has waited for settleStall.
+func (l *settleLane) checkStall() {
 	l.mu.Lock()
 	at := now()
-	l.late(at)
+	l.failExpired(at)
 	if len(l.waiting) == 0 {
 		l.armed = false
 		l.mu.Unlock()
@@ -268,17 +266,17 @@ func (l *settleLane) look() {
 	} else if begin = l.stalled < maxStalled; begin {
 		l.stalled++
 	}
-	l.guard.Reset(pause)
+	l.stallTimer.Reset(pause)
 	l.mu.Unlock()
-	if begin && !l.client.start(l.flyOnce) {
-		l.closed(&l.stalled)
+	if begin && !l.client.start(l.sendExtra) {
+		l.failClosed(&l.stalled)
 	}
 }
 
-// flyOnce sends one batch beside calls that are stalled.
-func (l *settleLane) flyOnce() {
+// sendExtra sends one batch concurrently with the stalled RPCs.
+func (l *settleLane) sendExtra() {
 	l.mu.Lock()
-	batch := l.cut()
+	batch := l.dequeue()
 	l.mu.Unlock()
 	if batch != nil {
 		l.client.settleBatch(batch)
@@ -288,13 +286,13 @@ func (l *settleLane) flyOnce() {
 	l.mu.Unlock()
 }
 
-// closed answers those that wait in a client that was closed, and ends a flight of the counter.
-func (l *settleLane) closed(flights *int) {
+// failClosed fails all waiting settlements with ErrClosed and decrements the given RPC counter.
+func (l *settleLane) failClosed(counter *int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	*flights--
+	*counter--
 	for _, st := range l.waiting {
-		st.answer <- settleAnswer{err: ErrClosed}
+		st.result <- settleResult{err: ErrClosed}
 	}
 	l.waiting = nil
 }

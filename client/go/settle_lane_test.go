@@ -19,9 +19,9 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// together settles handles beside each other, the first one alone before the others, and returns
-// the errors in the order of the handles.
-func together(ctx context.Context, hs []*Handle, settle func(ctx context.Context, i int, h *Handle) error) func() []error {
+// settleConcurrently starts settling hs[0], then starts the rest while that RPC is in flight. The
+// returned function waits and returns one error per handle.
+func settleConcurrently(ctx context.Context, hs []*Handle, settle func(ctx context.Context, i int, h *Handle) error) func() []error {
 	errs := make([]error, len(hs))
 	var wg sync.WaitGroup
 	for i, h := range hs {
@@ -42,8 +42,8 @@ func complete(ctx context.Context, _ int, h *Handle) error {
 	return err
 }
 
-// held makes the first settlement take a second.
-func (f *fake) held() {
+// delayFirstSettle makes the first settlement take 100 ms, so that later ones are batched.
+func (f *fake) delayFirstSettle() {
 	f.onSettle = func(_ context.Context, n int, _ string) (bool, error) {
 		if n == 0 {
 			time.Sleep(100 * time.Millisecond)
@@ -52,7 +52,7 @@ func (f *fake) held() {
 	}
 }
 
-// sizes returns how many items each BatchSettle had.
+// sizes returns the item count of each BatchSettle.
 func (f *fake) sizes() []int {
 	var out []int
 	for _, c := range f.seen("batch-settle") {
@@ -61,13 +61,13 @@ func (f *fake) sizes() []int {
 	return out
 }
 
-func TestS11_WhatIsSettledDuringACallFormsTheNextOne(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
-		f.held()
+func TestS11_ConcurrentSettlementsAreBatched(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.delayFirstSettle()
 		f.put(2500)
 		hs := append(append(claimN(t, c, 1000), claimN(t, c, 1000)...), claimN(t, c, 500)...)
 		ends := make([]Settled, len(hs))
-		wait := together(t.Context(), hs, func(ctx context.Context, i int, h *Handle) (err error) {
+		wait := settleConcurrently(t.Context(), hs, func(ctx context.Context, i int, h *Handle) (err error) {
 			switch i % 4 {
 			case 0:
 				ends[i], err = h.Complete(ctx)
@@ -90,8 +90,8 @@ func TestS11_WhatIsSettledDuringACallFormsTheNextOne(t *testing.T) {
 	})
 }
 
-func TestS11_OneAloneIsAPlainCall(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestS11_SingleSettlementIsUnary(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(10)
 		for _, h := range claimN(t, c, 10) {
 			_, err := h.Complete(t.Context())
@@ -102,8 +102,8 @@ func TestS11_OneAloneIsAPlainCall(t *testing.T) {
 	})
 }
 
-func TestS11_AnItemThatIsRefusedFailsNoNeighbour(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestS11_RejectedItemDoesNotFailBatch(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, n int, method string) (bool, error) {
 			switch {
 			case method == "dead-letter":
@@ -117,7 +117,7 @@ func TestS11_AnItemThatIsRefusedFailsNoNeighbour(t *testing.T) {
 		}
 		f.put(100)
 		hs := claimN(t, c, 100)
-		errs := together(t.Context(), hs, func(ctx context.Context, i int, h *Handle) (err error) {
+		errs := settleConcurrently(t.Context(), hs, func(ctx context.Context, i int, h *Handle) (err error) {
 			switch i {
 			case 50:
 				_, err = h.DeadLetter(ctx, strings.Repeat("x", 300), "")
@@ -141,16 +141,16 @@ func TestS11_AnItemThatIsRefusedFailsNoNeighbour(t *testing.T) {
 		}
 		require.Equal(t, []int{99}, f.sizes())
 		time.Sleep(time.Minute)
-		require.NoError(t, hs[50].Context().Err(), "the refused one is renewed again")
+		require.NoError(t, hs[50].Context().Err(), "renewal must resume after a rejected settlement")
 	})
 }
 
-func TestS5_ABatchWithoutAnswerIsRepeatedByEachHandleForItself(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestS5_FailedBatchIsRetriedPerHandle(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			if time.Since(f.began) < 4*time.Second {
 				time.Sleep(100 * time.Millisecond)
-				return true, errDown // written, and the answer lost
+				return true, errDown // commit, but lose the response
 			}
 			return true, nil
 		}
@@ -163,7 +163,7 @@ func TestS5_ABatchWithoutAnswerIsRepeatedByEachHandleForItself(t *testing.T) {
 			}
 			return nil, nil
 		}
-		f.setLease(3 * time.Second) // the local deadline is 2.7 s away, and the server is back after 4 s
+		f.setLease(3 * time.Second) // expires locally after 2.7 s, before the server recovers at 4 s
 		f.put(2)
 		short := claimN(t, c, 2)
 		f.setLease(30 * time.Second)
@@ -171,7 +171,7 @@ func TestS5_ABatchWithoutAnswerIsRepeatedByEachHandleForItself(t *testing.T) {
 		long := claimN(t, c, 20)
 		hs := slices.Concat(long[:10], short, long[10:])
 		results := make([]Settled, len(hs))
-		errs := together(t.Context(), hs, func(ctx context.Context, i int, h *Handle) (err error) {
+		errs := settleConcurrently(t.Context(), hs, func(ctx context.Context, i int, h *Handle) (err error) {
 			results[i], err = h.Complete(ctx)
 			return err
 		})()
@@ -186,17 +186,17 @@ func TestS5_ABatchWithoutAnswerIsRepeatedByEachHandleForItself(t *testing.T) {
 	})
 }
 
-func TestS11_AnswersThatDoNotMatchAreAnErrorForAll(t *testing.T) {
-	for name, answers := range map[string]func([]*queueboxv1.SettleResult) []*queueboxv1.SettleResult{
-		"one too few":          func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { return r[1:] },
-		"one too many":         func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { return append(r, r[0]) },
-		"none":                 func([]*queueboxv1.SettleResult) []*queueboxv1.SettleResult { return nil },
-		"in the wrong order":   func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { r[0], r[1] = r[1], r[0]; return r },
-		"one of another claim": func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { r[2].ClaimToken = "other"; return r },
+func TestS11_MismatchedResultsAreRetried(t *testing.T) {
+	for name, responses := range map[string]func([]*queueboxv1.SettleResult) []*queueboxv1.SettleResult{
+		"one too few":        func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { return r[1:] },
+		"one too many":       func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { return append(r, r[0]) },
+		"none":               func([]*queueboxv1.SettleResult) []*queueboxv1.SettleResult { return nil },
+		"in the wrong order": func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { r[0], r[1] = r[1], r[0]; return r },
+		"wrong claim token":  func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { r[2].ClaimToken = "other"; return r },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
-				f.held()
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
+				f.delayFirstSettle()
 				f.onBatch = func(ctx context.Context, n int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
 					if n > 0 {
 						return nil, nil
@@ -205,40 +205,40 @@ func TestS11_AnswersThatDoNotMatchAreAnErrorForAll(t *testing.T) {
 					for _, item := range req.GetItems() {
 						resp.Results = append(resp.Results, f.settleItem(ctx, item))
 					}
-					resp.Results = answers(resp.GetResults())
+					resp.Results = responses(resp.GetResults())
 					return resp, nil
 				}
 				f.put(6)
 				results := make([]Settled, 6)
-				errs := together(t.Context(), claimN(t, c, 6), func(ctx context.Context, i int, h *Handle) (err error) {
+				errs := settleConcurrently(t.Context(), claimN(t, c, 6), func(ctx context.Context, i int, h *Handle) (err error) {
 					results[i], err = h.Complete(ctx)
 					return err
 				})()
 				for i, err := range errs {
 					require.NoError(t, err)
-					require.Equal(t, i > 0, results[i].AlreadySettled, "the first answers were not believed, so each asked again")
+					require.Equal(t, i > 0, results[i].AlreadySettled, "mismatched results must be discarded and the settlements retried")
 				}
 			})
 		})
 	}
 }
 
-func TestSettle_ACallerThatLeavesCancelsNobodyElse(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
-		f.held()
+func TestSettle_CancellationAffectsOnlyCaller(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.delayFirstSettle()
 		f.onBatch = func(context.Context, int, *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
 			time.Sleep(time.Second)
 			return nil, nil
 		}
 		f.put(6)
 		hs := claimN(t, c, 6)
-		errs := together(t.Context(), hs, func(ctx context.Context, i int, h *Handle) error {
+		errs := settleConcurrently(t.Context(), hs, func(ctx context.Context, i int, h *Handle) error {
 			switch i {
-			case 2: // leaves while it waits
+			case 2: // times out while queued
 				left, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 				defer cancel()
 				ctx = left
-			case 3: // leaves while the batch is under way
+			case 3: // times out while the batch is in flight
 				left, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 				defer cancel()
 				ctx = left
@@ -250,7 +250,7 @@ func TestSettle_ACallerThatLeavesCancelsNobodyElse(t *testing.T) {
 			case 2:
 				require.ErrorIs(t, err, context.DeadlineExceeded)
 				require.NotErrorIs(t, err, ErrOutcomeUnknown)
-				require.NoError(t, hs[i].Context().Err(), "nothing was sent, so nothing is spent")
+				require.NoError(t, hs[i].Context().Err(), "an unsent settlement must leave the handle usable")
 			case 3:
 				require.ErrorIs(t, err, context.DeadlineExceeded)
 				require.ErrorIs(t, err, ErrOutcomeUnknown)
@@ -260,15 +260,15 @@ func TestSettle_ACallerThatLeavesCancelsNobodyElse(t *testing.T) {
 		}
 		require.Equal(t, []int{4}, f.sizes())
 		time.Sleep(time.Minute)
-		require.NotEmpty(t, f.seen("renew"), "the one that was not sent is renewed again")
+		require.NotEmpty(t, f.seen("renew"), "renewal must resume after an unsent settlement")
 		_, err := hs[2].Retry(t.Context(), RetryOptions{})
 		require.NoError(t, err)
 	})
 }
 
-func TestSettle_ABatchThatIsRefusedForItsSizeIsSplit(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
-		f.held()
+func TestSettle_OversizedBatchIsSplit(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.delayFirstSettle()
 		f.onBatch = func(_ context.Context, _ int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
 			if len(req.GetItems()) > 30 {
 				return nil, status.Error(codes.ResourceExhausted, "grpc: received message larger than max")
@@ -276,7 +276,7 @@ func TestSettle_ABatchThatIsRefusedForItsSizeIsSplit(t *testing.T) {
 			return nil, nil
 		}
 		f.put(101)
-		for _, err := range together(t.Context(), claimN(t, c, 101), complete)() {
+		for _, err := range settleConcurrently(t.Context(), claimN(t, c, 101), complete)() {
 			require.NoError(t, err)
 		}
 		require.Equal(t, []int{100, 50, 25, 25, 50, 25, 25}, f.sizes())
@@ -284,39 +284,39 @@ func TestSettle_ABatchThatIsRefusedForItsSizeIsSplit(t *testing.T) {
 	})
 }
 
-func TestSettle_AServerThatTakesNoBatchIsAskedOneByOne(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
-		f.held()
+func TestSettle_FallsBackToUnary(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.delayFirstSettle()
 		f.onBatch = func(context.Context, int, *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
 			return nil, status.Error(codes.Unimplemented, "unknown method")
 		}
 		f.put(9)
-		for _, err := range together(t.Context(), claimN(t, c, 9), complete)() {
+		for _, err := range settleConcurrently(t.Context(), claimN(t, c, 9), complete)() {
 			require.NoError(t, err)
 		}
 		require.Len(t, f.seen("complete"), 9)
 	})
 }
 
-func TestSettle_NoRightsOnOneQueueFailNotTheOthers(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestSettle_DeniedQueueDoesNotFailOthers(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.denied = "secret"
 		f.onBatch = func(_ context.Context, _ int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
 			for _, i := range req.GetItems() {
 				if i.GetComplete().GetQueue() == f.denied {
-					return nil, status.Error(codes.PermissionDenied, "by the proxy")
+					return nil, status.Error(codes.PermissionDenied, "denied by proxy")
 				}
 			}
 			return nil, nil
 		}
-		f.held()
+		f.delayFirstSettle()
 		f.put(8)
 		hs, err := c.Claim(t.Context(), ClaimOptions{Queue: "open", Max: 4})
 		require.NoError(t, err)
 		secret, err := c.Claim(t.Context(), ClaimOptions{Queue: "secret", Max: 4})
 		require.NoError(t, err)
 		hs = append(hs, secret...)
-		errs := together(t.Context(), hs, complete)()
+		errs := settleConcurrently(t.Context(), hs, complete)()
 		for i, err := range errs[:4] {
 			require.NoError(t, err, i)
 		}
@@ -327,15 +327,15 @@ func TestSettle_NoRightsOnOneQueueFailNotTheOthers(t *testing.T) {
 	})
 }
 
-func TestSettle_ABatchIsBoundInBytesAndFollowUps(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
-		f.held()
+func TestSettle_BatchByteAndFollowUpLimits(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.delayFirstSettle()
 		f.put(12)
 		hs := claimN(t, c, 12)
-		for i, err := range together(t.Context(), hs, func(ctx context.Context, i int, h *Handle) error {
+		for i, err := range settleConcurrently(t.Context(), hs, func(ctx context.Context, i int, h *Handle) error {
 			big := bytes.Repeat([]byte("x"), 800<<10)
 			if i == 7 {
-				big = append(bytes.Repeat(big, 2), make([]byte, 1<<20)...) // larger than a batch may be
+				big = append(bytes.Repeat(big, 2), make([]byte, 1<<20)...) // exceeds maxSettleBytes
 			}
 			_, err := h.Complete(ctx, WithResult(big))
 			return err
@@ -351,22 +351,22 @@ func TestSettle_ABatchIsBoundInBytesAndFollowUps(t *testing.T) {
 		}
 		require.Len(t, f.seen("complete"), 12)
 	})
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
-		f.held()
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.delayFirstSettle()
 		f.put(10)
 		hs := claimN(t, c, 10)
-		for i, err := range together(t.Context(), hs, func(ctx context.Context, _ int, h *Handle) error {
+		for i, err := range settleConcurrently(t.Context(), hs, func(ctx context.Context, _ int, h *Handle) error {
 			_, err := h.Complete(ctx, WithFollowUps(make([]FollowUp, 400)...))
 			return err
 		})() {
 			require.NoError(t, err, i)
 		}
-		require.Equal(t, []int{2, 2, 2, 2}, f.sizes(), "at most 1000 follow-ups in a call; the last one goes alone")
+		require.Equal(t, []int{2, 2, 2, 2}, f.sizes(), "at most 1000 follow-ups per batch; the last settlement is unary")
 	})
 }
 
-func TestSettle_ACallThatHangsDelaysNoOtherHandleForLong(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestSettle_StalledRPCDoesNotBlockLane(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, n int, _ string) (bool, error) {
 			if n == 0 {
 				<-ctx.Done()
@@ -376,7 +376,7 @@ func TestSettle_ACallThatHangsDelaysNoOtherHandleForLong(t *testing.T) {
 		}
 		f.put(50)
 		hs := claimN(t, c, 50)
-		wait := together(t.Context(), hs, complete)
+		wait := settleConcurrently(t.Context(), hs, complete)
 		time.Sleep(settleStall)
 		synctest.Wait()
 		require.Equal(t, []int{49}, f.sizes())
@@ -389,8 +389,8 @@ func TestSettle_ACallThatHangsDelaysNoOtherHandleForLong(t *testing.T) {
 	})
 }
 
-func TestK3_WhatWaitedPastItsLocalDeadlineIsNotSent(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK3_ExpiredSettlementIsNotSent(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, _ int, _ string) (bool, error) {
 			<-ctx.Done()
 			return false, ctx.Err()
@@ -403,7 +403,7 @@ func TestK3_WhatWaitedPastItsLocalDeadlineIsNotSent(t *testing.T) {
 			wg.Go(func() { _, _ = h.Complete(ctx) })
 			time.Sleep(settleStall + time.Millisecond)
 		}
-		// Every call of the lane hangs now. A lease of the same length with little left comes.
+		// All of the lane's RPCs now hang. Add a claim that uses the same lane but expires soon.
 		f.setLease(2 * time.Second)
 		f.put(1)
 		short, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Lease: 30 * time.Second})
@@ -422,15 +422,15 @@ func TestK3_WhatWaitedPastItsLocalDeadlineIsNotSent(t *testing.T) {
 	})
 }
 
-func TestK9_CloseAnswersTheSettlementsThatWait(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK9_CloseFailsQueuedSettlements(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, _ int, _ string) (bool, error) {
 			<-ctx.Done()
 			return false, ctx.Err()
 		}
 		f.put(3)
 		hs := claimN(t, c, 3)
-		wait := together(t.Context(), hs, complete)
+		wait := settleConcurrently(t.Context(), hs, complete)
 		require.NoError(t, c.Close())
 		for i, err := range wait() {
 			require.ErrorIs(t, err, ErrClosed)
@@ -439,29 +439,29 @@ func TestK9_CloseAnswersTheSettlementsThatWait(t *testing.T) {
 	})
 }
 
-func TestSettle_MetadataOfTheCallerGoesWithNoOther(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
-		f.held()
+func TestSettle_MetadataOrOptionDisablesBatching(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.delayFirstSettle()
 		f.put(20)
-		for _, err := range together(t.Context(), claimN(t, c, 20), func(ctx context.Context, i int, h *Handle) error {
+		for _, err := range settleConcurrently(t.Context(), claimN(t, c, 20), func(ctx context.Context, i int, h *Handle) error {
 			return complete(metadata.AppendToOutgoingContext(ctx, "caller", strconv.Itoa(i)), i, h)
 		})() {
 			require.NoError(t, err)
 		}
 		require.Empty(t, f.sizes())
 	})
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
-		f.held()
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.delayFirstSettle()
 		f.put(20)
-		for _, err := range together(t.Context(), claimN(t, c, 20), complete)() {
+		for _, err := range settleConcurrently(t.Context(), claimN(t, c, 20), complete)() {
 			require.NoError(t, err)
 		}
 		require.Empty(t, f.sizes())
 	}, WithSeparateSettlements())
 }
 
-func TestSettle_AServerThatHasNoRoomIsAskedAgain(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestSettle_RetriesBusyServer(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		busy := failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
 		f.onSettle = func(_ context.Context, n int, _ string) (bool, error) {
 			if n == 0 {
@@ -477,11 +477,11 @@ func TestSettle_AServerThatHasNoRoomIsAskedAgain(t *testing.T) {
 			return nil, nil
 		}
 		f.put(20)
-		for _, err := range together(t.Context(), claimN(t, c, 20), complete)() {
+		for _, err := range settleConcurrently(t.Context(), claimN(t, c, 20), complete)() {
 			require.NoError(t, err)
 		}
 	})
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		busy := failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
 		f.onSettle = func(context.Context, int, string) (bool, error) { return false, busy }
 		f.put(1)
@@ -492,6 +492,6 @@ func TestSettle_AServerThatHasNoRoomIsAskedAgain(t *testing.T) {
 		require.NoError(t, h.Context().Err())
 		f.onSettle = nil
 		_, err = h.Complete(t.Context())
-		require.NoError(t, err, "the claim is held as before")
+		require.NoError(t, err, "the claim must remain valid")
 	})
 }

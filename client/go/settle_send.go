@@ -11,8 +11,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// settleAlone sends one settlement as a call of its own.
-func (c *Client) settleAlone(ctx context.Context, st *settlement) settleAnswer {
+// settleUnary sends one settlement with its unary RPC.
+func (c *Client) settleUnary(ctx context.Context, st *settlement) settleResult {
 	ctx, cancel := context.WithTimeout(ctx, st.timeout)
 	defer cancel()
 	var (
@@ -51,15 +51,15 @@ func (c *Client) settleAlone(ctx context.Context, st *settlement) settleAnswer {
 		}
 	}
 	if err != nil {
-		return settleAnswer{err: fromRPC(st.op, err), sent: true}
+		return settleResult{err: fromRPC(st.op, err), sent: true}
 	}
-	return settleAnswer{settled: settled, sent: true}
+	return settleResult{settled: settled, sent: true}
 }
 
-// settleBatch sends a batch and answers each of it.
+// settleBatch sends a batch and delivers a result to each settlement.
 func (c *Client) settleBatch(batch []*settlement) {
 	if len(batch) == 1 {
-		batch[0].answer <- c.settleAlone(c.life, batch[0])
+		batch[0].result <- c.settleUnary(c.lifetime, batch[0])
 		return
 	}
 	req := &queueboxv1.BatchSettleRequest{Items: make([]*queueboxv1.SettleItem, len(batch))}
@@ -68,50 +68,49 @@ func (c *Client) settleBatch(batch []*settlement) {
 		req.Items[i] = st.item
 		timeout = min(timeout, st.timeout)
 	}
-	ctx, cancel := context.WithTimeout(c.life, timeout)
+	ctx, cancel := context.WithTimeout(c.lifetime, timeout)
 	resp, err := c.worker.BatchSettle(ctx, req)
 	cancel()
 	if err == nil {
-		err = matches(batch, resp.GetResults())
+		err = checkResults(batch, resp.GetResults())
 	}
 	if err != nil {
-		if e := fromRPC("settle", err); e.refusedTogether(batch) {
-			// One item, or the size of all, had the others refused with it.
+		if e := fromRPC("settle", err); e.shouldSplit(batch) {
+			// One item or the total size may have caused the rejection. Bisect to isolate it.
 			c.settleBatch(batch[:len(batch)/2])
 			c.settleBatch(batch[len(batch)/2:])
 			return
 		}
-		c.logger.WarnContext(c.life, "settlements brought no answer", "messages", len(batch), "error", fromRPC("settle", err))
+		c.logger.WarnContext(c.lifetime, "batch settlement request failed", "messages", len(batch), "error", fromRPC("settle", err))
 		for _, st := range batch {
-			st.answer <- settleAnswer{err: fromRPC(st.op, err), sent: true, logged: true}
+			st.result <- settleResult{err: fromRPC(st.op, err), sent: true, logged: true}
 		}
 		return
 	}
 	for i, st := range batch {
-		st.answer <- answerOf(st.op, resp.GetResults()[i])
+		st.result <- resultOf(st.op, resp.GetResults()[i])
 	}
 }
 
-// matches tells what is wrong with answers that are not those to the batch. An answer to another
-// claim must never be taken for one's own.
-func matches(batch []*settlement, results []*queueboxv1.SettleResult) error {
+// checkResults verifies that results correspond one-to-one to batch, so that a handle never
+// receives another claim's result.
+func checkResults(batch []*settlement, results []*queueboxv1.SettleResult) error {
 	if len(results) != len(batch) {
-		return status.Errorf(codes.Internal, "%d answers to %d settlements", len(results), len(batch))
+		return status.Errorf(codes.Internal, "server returned %d results for %d settlements", len(results), len(batch))
 	}
 	for i, st := range batch {
 		if token := results[i].GetClaimToken(); token != "" && token != st.token {
-			return status.Errorf(codes.Internal, "answer %d is one to another settlement", i)
+			return status.Errorf(codes.Internal, "result %d belongs to a different claim", i)
 		}
 	}
 	return nil
 }
 
-// answerOf reads the answer to one item.
-func answerOf(op string, r *queueboxv1.SettleResult) settleAnswer {
+func resultOf(op string, r *queueboxv1.SettleResult) settleResult {
 	if r.GetError() != nil {
-		return settleAnswer{err: fromItem(op, r.GetError()), sent: true}
+		return settleResult{err: fromItem(op, r.GetError()), sent: true}
 	}
-	return settleAnswer{sent: true, settled: Settled{
+	return settleResult{sent: true, settled: Settled{
 		Outcome:        outcomeOf(r.GetOutcome()),
 		AlreadySettled: r.GetAlreadySettled(),
 		AvailableTime:  timeOf(r.GetAvailableTime()),
@@ -120,15 +119,15 @@ func answerOf(op string, r *queueboxv1.SettleResult) settleAnswer {
 	}}
 }
 
-// refusedTogether tells that a batch was turned away as a whole, for something that need not be
-// true of each of its items.
-func (e *Error) refusedTogether(batch []*settlement) bool {
-	if !e.refused() || e.busy() {
+// shouldSplit reports whether the server rejected the whole batch for a reason that may apply to
+// only some items.
+func (e *Error) shouldSplit(batch []*settlement) bool {
+	if !e.rejected() || e.busy() {
 		return false
 	}
 	switch e.Code() {
 	case codes.Unauthenticated:
-		return false // the same credentials go with every call
+		return false // every RPC uses the same credentials
 	case codes.PermissionDenied:
 		return slices.ContainsFunc(batch, func(st *settlement) bool { return st.queue != batch[0].queue })
 	default:
@@ -136,10 +135,9 @@ func (e *Error) refusedTogether(batch []*settlement) bool {
 	}
 }
 
-// sizeOf is about what an item takes on the wire. The usual settlement holds nothing that needs
-// counting.
+// sizeOf estimates an item's encoded size, avoiding proto.Size in the common cases.
 func sizeOf(item *queueboxv1.SettleItem) int {
-	const plain = 1 << 10 // names, identifier and token
+	const plain = 1 << 10 // queue name, message ID and token
 	switch a := item.GetAction().(type) {
 	case *queueboxv1.SettleItem_Complete:
 		if len(a.Complete.GetFollowUps()) > 0 {

@@ -16,10 +16,10 @@ import (
 )
 
 func TestK4_RenewalStopsBeforeTheSettlementIsSent(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, n int, _ string) (bool, error) {
 			if n < 3 {
-				<-ctx.Done() // 5 s each: past the time of the next renewal
+				<-ctx.Done() // hang past the next renewal time
 				return false, ctx.Err()
 			}
 			return true, nil
@@ -36,8 +36,8 @@ func TestK4_RenewalStopsBeforeTheSettlementIsSent(t *testing.T) {
 	})
 }
 
-func TestS12_ARenewalAnsweredDuringTheSettlementIsIgnored(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestS12_LateRenewalResponseIsIgnored(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		sent := make(chan struct{})
 		settled := make(chan struct{})
 		f.onRenew = func(_ context.Context, _ int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
@@ -50,8 +50,8 @@ func TestS12_ARenewalAnsweredDuringTheSettlementIsIgnored(t *testing.T) {
 		<-sent
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			close(settled)
-			time.Sleep(time.Millisecond) // everything that needs no time has happened by then
-			require.NoError(t, h.Context().Err(), "the late answer about the lease must not look like a loss")
+			time.Sleep(time.Millisecond) // let the client process the renewal response
+			require.NoError(t, h.Context().Err(), "a late renewal response must not end the claim")
 			return true, nil
 		}
 		_, err := h.Complete(t.Context())
@@ -60,20 +60,20 @@ func TestS12_ARenewalAnsweredDuringTheSettlementIsIgnored(t *testing.T) {
 	})
 }
 
-func TestK5_TheSecondSettlementIsALocalError(t *testing.T) {
-	ways := map[string]func(context.Context, *Handle) error{
+func TestK5_SecondSettlementFailsLocally(t *testing.T) {
+	methods := map[string]func(context.Context, *Handle) error{
 		"complete":    func(ctx context.Context, h *Handle) error { _, err := h.Complete(ctx); return err },
 		"retry":       func(ctx context.Context, h *Handle) error { _, err := h.Retry(ctx, RetryOptions{}); return err },
 		"dead-letter": func(ctx context.Context, h *Handle) error { _, err := h.DeadLetter(ctx, "c", "e"); return err },
 		"release":     func(ctx context.Context, h *Handle) error { _, err := h.Release(ctx, 0); return err },
 	}
-	for name, first := range ways {
+	for name, first := range methods {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
 				f.put(1)
 				h := claimN(t, c, 1)[0]
 				require.NoError(t, first(t.Context(), h))
-				for _, err := range settleAllWays(t.Context(), h) {
+				for _, err := range tryAllSettlements(t.Context(), h) {
 					require.ErrorIs(t, err, ErrAlreadySettled)
 				}
 				calls := f.settlements()
@@ -84,20 +84,20 @@ func TestK5_TheSecondSettlementIsALocalError(t *testing.T) {
 	}
 }
 
-func TestK5_OfConcurrentSettlementsOneIsSent(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK5_OnlyOneConcurrentSettlementIsSent(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
-		answers := make(chan error, 20)
+		responses := make(chan error, 20)
 		for range 20 {
 			go func() {
 				_, err := h.Complete(t.Context())
-				answers <- err
+				responses <- err
 			}()
 		}
 		won := 0
 		for range 20 {
-			if err := <-answers; err == nil {
+			if err := <-responses; err == nil {
 				won++
 			} else {
 				require.ErrorIs(t, err, ErrAlreadySettled)
@@ -108,18 +108,18 @@ func TestK5_OfConcurrentSettlementsOneIsSent(t *testing.T) {
 	})
 }
 
-func TestS5_ASettlementWhoseAnswerIsLostIsRepeatedWithTheSameToken(t *testing.T) {
+func TestS5_LostResponseIsRetriedWithSameToken(t *testing.T) {
 	for name, lose := range map[string]func(f *fake, ctx context.Context) error{
 		"unavailable": func(*fake, context.Context) error { return errDown },
 		"connection":  func(f *fake, _ context.Context) error { f.cut(); return errDown },
 		"internal":    func(*fake, context.Context) error { return status.Error(codes.Internal, "broken") },
-		"no answer":   func(_ *fake, ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
+		"no response": func(_ *fake, ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
 				f.onSettle = func(ctx context.Context, n int, _ string) (bool, error) {
 					if n < 3 {
-						return true, lose(f, ctx) // written, and the answer is lost
+						return true, lose(f, ctx) // commit, but lose the response
 					}
 					return true, nil
 				}
@@ -139,8 +139,8 @@ func TestS5_ASettlementWhoseAnswerIsLostIsRepeatedWithTheSameToken(t *testing.T)
 	}
 }
 
-func TestS5_WithoutAnAnswerTheOutcomeIsUnknownAtTheLocalDeadline(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestS5_OutcomeUnknownAtLocalDeadline(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) { return false, errDown }
 		f.put(1)
 		h := claimN(t, c, 1)[0]
@@ -150,15 +150,16 @@ func TestS5_WithoutAnAnswerTheOutcomeIsUnknownAtTheLocalDeadline(t *testing.T) {
 		require.NotErrorIs(t, err, ErrClaimLost, "it may have been written")
 		calls := f.settlements()
 		last := calls[len(calls)-1].at
-		// The last try begins before the local deadline; gRPC repeats it twice within a second.
+		// The last attempt starts before the 29 s deadline, and gRPC's own retries add less than a
+		// second.
 		require.LessOrEqual(t, last, 30*time.Second)
-		require.Greater(t, last, 20*time.Second, "it is tried until then")
+		require.Greater(t, last, 20*time.Second, "retries must continue until the deadline")
 		require.ErrorIs(t, context.Cause(h.Context()), ErrOutcomeUnknown)
 	})
 }
 
-func TestS5_TheEndOfTheCallersContextEndsTheRepeating(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestS5_ContextDeadlineStopsRetries(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) { return false, errDown }
 		f.put(1)
 		h := claimN(t, c, 1)[0]
@@ -171,8 +172,8 @@ func TestS5_TheEndOfTheCallersContextEndsTheRepeating(t *testing.T) {
 	})
 }
 
-func TestSettle_AContextThatHasEndedSpendsNothing(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestSettle_CancelledContextKeepsHandleUsable(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
 		ctx, cancel := context.WithCancel(t.Context())
@@ -185,8 +186,8 @@ func TestSettle_AContextThatHasEndedSpendsNothing(t *testing.T) {
 	})
 }
 
-func TestSettle_ARefusedSettlementLeavesTheHandleAsItWas(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestSettle_RejectionKeepsHandleUsable(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
 			switch method {
 			case "dead-letter":
@@ -205,16 +206,16 @@ func TestSettle_ARefusedSettlementLeavesTheHandleAsItWas(t *testing.T) {
 		require.ErrorAs(t, err, &e)
 		require.Equal(t, ReasonIdempotencyKeyReused, e.Reason, "S10: nothing changed")
 		time.Sleep(time.Minute)
-		require.NoError(t, h.Context().Err(), "it is renewed again")
+		require.NoError(t, h.Context().Err(), "renewal must resume after a rejected settlement")
 		_, err = h.Retry(t.Context(), RetryOptions{})
 		require.NoError(t, err)
 	})
 }
 
-func TestSettle_ARefusalAfterALostAnswerIsNotTakenForOne(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestSettle_RejectionAfterLostResponseIsUnknown(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, n int, _ string) (bool, error) {
-			if n < 3 { // what gRPC repeats by itself
+			if n < 3 { // exhaust gRPC's own retries
 				return true, errDown
 			}
 			return false, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
@@ -224,13 +225,13 @@ func TestSettle_ARefusalAfterALostAnswerIsNotTakenForOne(t *testing.T) {
 		_, err := h.Complete(t.Context())
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
 		_, err = h.Retry(t.Context(), RetryOptions{})
-		require.ErrorIs(t, err, ErrOutcomeUnknown, "the first may have been written: there is no second")
+		require.ErrorIs(t, err, ErrOutcomeUnknown, "no other settlement is allowed after an unknown outcome")
 		require.Empty(t, f.seen("retry"))
 	})
 }
 
-func TestS6_ADifferentSettlementTellsTheRecordedOutcome(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestS6_ConflictReportsRecordedOutcome(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.FailedPrecondition, ReasonClaimSettled, map[string]string{"outcome": "RETRIED"})
 		}
@@ -245,8 +246,8 @@ func TestS6_ADifferentSettlementTellsTheRecordedOutcome(t *testing.T) {
 	})
 }
 
-func TestS8_ALostClaimIsNotRepeated(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestS8_LostClaimIsNotRetried(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.FailedPrecondition, ReasonClaimLost, map[string]string{"cause": CauseSuperseded})
 		}
@@ -259,8 +260,8 @@ func TestS8_ALostClaimIsNotRepeated(t *testing.T) {
 	})
 }
 
-func TestS3_WhatASettlementSays(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestS3_SettlementRequestFields(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(6)
 		hs := claimN(t, c, 6)
 		ctx := t.Context()
@@ -269,7 +270,7 @@ func TestS3_WhatASettlementSays(t *testing.T) {
 			FollowUp{Queue: "other", NewMessage: NewMessage{Priority: 3}},
 		))
 		require.NoError(t, err)
-		for i, o := range []RetryOptions{{Error: "no\xff"}, {Delay: 1500 * time.Microsecond}, {Delay: AtOnce}} {
+		for i, o := range []RetryOptions{{Error: "no\xff"}, {Delay: 1500 * time.Microsecond}, {Delay: NoDelay}} {
 			_, err = hs[1+i].Retry(ctx, o)
 			require.NoError(t, err)
 		}
@@ -286,12 +287,12 @@ func TestS3_WhatASettlementSays(t *testing.T) {
 		}))
 		require.True(t, proto.Equal(follow[1], &queueboxv1.EnqueueRequest{Queue: "other", Priority: 3}))
 		retries := f.seen("retry")
-		policy, rounded, atOnce := retries[0].req.(*queueboxv1.RetryRequest), retries[1].req.(*queueboxv1.RetryRequest), retries[2].req.(*queueboxv1.RetryRequest)
-		require.Nil(t, policy.DelayMs, "unset takes the policy of the queue")
+		policy, rounded, noDelay := retries[0].req.(*queueboxv1.RetryRequest), retries[1].req.(*queueboxv1.RetryRequest), retries[2].req.(*queueboxv1.RetryRequest)
+		require.Nil(t, policy.DelayMs, "a zero delay must select the queue's policy")
 		require.Equal(t, "no\uFFFD", policy.GetError())
 		require.EqualValues(t, 2, rounded.GetDelayMs())
-		require.NotNil(t, atOnce.DelayMs)
-		require.Zero(t, atOnce.GetDelayMs())
+		require.NotNil(t, noDelay.DelayMs)
+		require.Zero(t, noDelay.GetDelayMs())
 		dead := f.seen("dead-letter")[0].req.(*queueboxv1.DeadLetterRequest)
 		require.Equal(t, "code", dead.GetReasonCode())
 		require.Equal(t, "text", dead.GetError())
@@ -299,13 +300,12 @@ func TestS3_WhatASettlementSays(t *testing.T) {
 	})
 }
 
-func TestK2_AProcessThatWasPausedPastTheDeadlineSendsNothing(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK2_SuspendedProcessDoesNotSettleExpiredClaim(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
 		synctest.Wait()
-		// A paused process wakes with its timers late: here the goroutine of the renewer is
-		// kept from running while the time passes.
+		// Simulate a suspended process: expire the deadline without waking the renewer.
 		h.renewer.mu.Lock()
 		h.deadline = time.Now()
 		h.renewer.mu.Unlock()

@@ -9,57 +9,57 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// TransactionContract is the version of the statements that this client knows how to run.
+// TransactionContract is the version of the client transaction SQL that this client supports.
 const TransactionContract = 1
 
-// TransactionSQL holds the statements with which a transaction of your own, in the database that
-// the server keeps its queues in, enqueues and settles (E12). The packages pgxtx and sqltx run
-// them; docs/guides/client-transactions.md has their parameters and columns.
+// TransactionSQL holds the statements that enqueue and settle messages inside an application's
+// transaction (E12). Most programs use them through pgxtx or sqltx. Their parameters and results
+// are described in docs/guides/client-transactions.md.
 type TransactionSQL struct {
-	// Dialect is the database: "postgres", "sqlite", ….
+	// Dialect names the database engine, such as "postgres" or "sqlite".
 	Dialect string
-	// Version is the version of the contract.
+	// Version is the statements' contract version; see TransactionContract.
 	Version int
-	// Enqueue appends a message. Complete, Retry and DeadLetter mark a claim and return one row,
-	// or none where the claim is lost. Outcome reads what a claim was settled as. Notify saves
-	// the server's poll; it is empty where the database cannot notify.
+	// Enqueue adds a message. Complete, Retry and DeadLetter settle a claim and return one row, or
+	// no row if the claim is lost. Outcome reads a claim's recorded outcome. Notify wakes the
+	// servers; it is empty on engines without notifications.
 	Enqueue, Complete, Retry, DeadLetter, Outcome, Notify string
 }
 
-// transactionTTL is how long statements are kept: a server that is upgraded may have others.
+// transactionTTL limits how long statements are cached, because a server upgrade may change them.
 const transactionTTL = time.Minute
 
-// transactions remembers the statements of queues.
+// transactions caches TransactionSQL by queue name.
 type transactions struct {
 	mu      sync.Mutex
-	byQueue map[string]knownTransaction
+	byQueue map[string]cachedSQL
 }
 
-type knownTransaction struct {
+type cachedSQL struct {
 	sql  TransactionSQL
 	read time.Time
 }
 
-// TransactionSQL asks the server for the statements of a queue and remembers them for a minute.
-// Its error matches ErrUnimplemented where the server's storage has none.
+// TransactionSQL fetches a queue's statements from the server and caches them for a minute. It
+// returns ErrUnimplemented if the storage engine does not support client transactions.
 func (c *Client) TransactionSQL(ctx context.Context, queue string) (TransactionSQL, error) {
 	c.transactions.mu.Lock()
-	known, ok := c.transactions.byQueue[queue]
+	cached, ok := c.transactions.byQueue[queue]
 	c.transactions.mu.Unlock()
-	if ok && now().Sub(known.read) < transactionTTL {
-		return known.sql, nil
+	if ok && now().Sub(cached.read) < transactionTTL {
+		return cached.sql, nil
 	}
 	read := now()
 	resp, err := queueboxv1.NewAdminServiceClient(c.conn).GetTransactionSql(ctx, &queueboxv1.GetTransactionSqlRequest{Queue: queue})
 	if err != nil {
 		e := fromRPC("transaction sql", err)
-		if ok && e.unanswered() && ctx.Err() == nil {
-			return known.sql, nil // the server is away for a moment; the database need not be
+		if ok && e.transient() && ctx.Err() == nil {
+			return cached.sql, nil // use the stale entry: the database may still be reachable
 		}
 		return TransactionSQL{}, c.orClosed(e)
 	}
 	if resp.GetContractVersion() != TransactionContract {
-		return TransactionSQL{}, fmt.Errorf("queuebox: transaction sql: the server speaks version %d of the statements, this client version %d; use matching releases",
+		return TransactionSQL{}, fmt.Errorf("queuebox: transaction sql: server uses contract version %d but this client supports version %d; use matching releases",
 			resp.GetContractVersion(), TransactionContract)
 	}
 	sql := TransactionSQL{Dialect: resp.GetDialect(), Version: int(resp.GetContractVersion())}
@@ -82,62 +82,63 @@ func (c *Client) TransactionSQL(ctx context.Context, queue string) (TransactionS
 	c.transactions.mu.Lock()
 	defer c.transactions.mu.Unlock()
 	if c.transactions.byQueue == nil {
-		c.transactions.byQueue = make(map[string]knownTransaction)
+		c.transactions.byQueue = make(map[string]cachedSQL)
 	}
-	c.transactions.byQueue[queue] = knownTransaction{sql: sql, read: read}
+	c.transactions.byQueue[queue] = cachedSQL{sql: sql, read: read}
 	return sql, nil
 }
 
-// Surrendered is a claim in the hands of a transaction of your own. It ends with one of Settled,
-// Lost, Unknown and Return; what comes after the first of them does nothing.
-type Surrendered struct {
+// DetachedClaim is a claim that the application is settling in a database transaction. Report the
+// result by calling Settled, Lost, Unknown or Resume. Only the first such call has an effect.
+type DetachedClaim struct {
 	handle *Handle
 	once   sync.Once
 }
 
-// Surrender hands the claim over to a transaction that will mark it (E12). Renewal stops, as
-// before every settlement (K4), and so does the local deadline: from the mark on the row lock of
-// the transaction holds the claim, however long it takes, and a context that ended with the lease
-// would end the transaction. Most programs call the functions of pgxtx or sqltx, which do this.
+// Detach prepares the claim for settlement in a database transaction (E12). Most programs use pgxtx
+// or sqltx instead of calling it directly.
 //
-// Its errors are those of Complete: ErrClaimLost, and ErrAlreadySettled where the handle was
-// settled or surrendered before.
-func (h *Handle) Surrender() (*Surrendered, error) {
-	if _, _, err := h.begin("surrender"); err != nil {
+// Detach stops lease renewal (K4) and no longer cancels the handle's context at lease expiry,
+// because the transaction's row lock protects the claim. It returns ErrClaimLost if the claim is
+// lost, and ErrAlreadySettled if the handle is already settled or detached.
+func (h *Handle) Detach() (*DetachedClaim, error) {
+	if _, _, err := h.beginSettle("detach"); err != nil {
 		return nil, err
 	}
-	return &Surrendered{handle: h}, nil
+	return &DetachedClaim{handle: h}, nil
 }
 
-// Client returns the client of the claim.
-func (s *Surrendered) Client() *Client { return s.handle.renewer.client }
+// Client returns the client that made the claim.
+func (s *DetachedClaim) Client() *Client { return s.handle.renewer.client }
 
-// Queue is the queue of the message.
-func (s *Surrendered) Queue() string { return s.handle.message.Queue }
+// Queue returns the name of the message's queue.
+func (s *DetachedClaim) Queue() string { return s.handle.message.Queue }
 
-// MessageID is the first parameter of the statements.
-func (s *Surrendered) MessageID() string { return s.handle.message.ID }
+// MessageID returns the message ID, the first parameter of the settlement statements.
+func (s *DetachedClaim) MessageID() string { return s.handle.message.ID }
 
-// Token is the second parameter of the statements. It is a secret: never log it.
-func (s *Surrendered) Token() string { return s.handle.token }
+// Token returns the claim token, the second parameter of the settlement statements. It is a secret
+// and must not be logged.
+func (s *DetachedClaim) Token() string { return s.handle.token }
 
-// Settled ends the handle: the transaction was committed.
-func (s *Surrendered) Settled() { s.once.Do(func() { s.handle.finish(ErrAlreadySettled) }) }
+// Settled ends the handle after the transaction has committed.
+func (s *DetachedClaim) Settled() { s.once.Do(func() { s.handle.finish(ErrAlreadySettled) }) }
 
-// Lost ends the handle and returns why: the mark returned no row, and everything was rolled back.
-func (s *Surrendered) Lost() error {
+// Lost ends the handle after the settlement statement matched no row. It returns an error that
+// matches ErrClaimLost.
+func (s *DetachedClaim) Lost() error {
 	s.once.Do(func() {
-		s.handle.finish(fmt.Errorf("queuebox: mark: %w", ErrClaimLost))
+		s.handle.finish(fmt.Errorf("queuebox: client transaction: %w", ErrClaimLost))
 	})
 	return context.Cause(s.handle.ctx)
 }
 
-// Unknown ends the handle where nobody can tell whether the transaction was committed. The message
-// is delivered again if it was not.
-func (s *Surrendered) Unknown(err error) {
-	s.once.Do(func() { s.handle.finish(fmt.Errorf("queuebox: own transaction: %w: %w", ErrOutcomeUnknown, err)) })
+// Unknown ends the handle after a commit that could not be confirmed. If the commit failed, the
+// message is redelivered.
+func (s *DetachedClaim) Unknown(err error) {
+	s.once.Do(func() { s.handle.finish(fmt.Errorf("queuebox: client transaction: %w: %w", ErrOutcomeUnknown, err)) })
 }
 
-// Return puts the handle back under renewal: the transaction was rolled back, and the claim is as
-// it was, unless its lease has ended meanwhile.
-func (s *Surrendered) Return() { s.once.Do(s.handle.reopen) }
+// Resume restarts lease renewal after a rollback. If the lease has expired in the meantime, the
+// claim is lost.
+func (s *DetachedClaim) Resume() { s.once.Do(s.handle.resume) }

@@ -8,68 +8,66 @@ import (
 	"time"
 )
 
-// DefaultStopTimeout is the stop budget of a worker that sets none.
+// DefaultStopTimeout is the default for WorkerConfig.StopTimeout.
 const DefaultStopTimeout = 30 * time.Second
 
-// Handler works on one message. Its context is that of the handle and ends earlier where the
-// worker stops: h.Context and context.Cause tell why.
+// Handler processes one message. ctx is cancelled when the claim ends or the worker's shutdown
+// grace period expires; context.Cause gives the reason.
 //
-// Returning nil completes the message. Returning an error retries it by the policy of the queue;
-// RetryAfter and Reject ask for another end. A panic is a retry. A handler may settle h itself;
-// then what it returns is only logged. An error is logged as a warning, a panic as an error with
-// its stack, and an error of a handler that the stop has cancelled for debugging only: the message
-// goes back without a loss, and the log says how many did.
+// Returning nil completes the message. Returning an error or panicking retries it under the queue's
+// retry policy. Wrap the error with [RetryAfter] to choose the delay, or with [Reject] to
+// dead-letter the message. If the handler settles h itself, its return value is only logged.
+//
+// Errors are logged as warnings, and panics as errors with a stack trace. If shutdown has cancelled
+// ctx, a plain error releases the message and is logged at debug level.
 type Handler func(ctx context.Context, h *Handle) error
 
-// Delivery is how messages come to a worker.
+// Delivery selects how a worker receives messages.
 type Delivery int
 
 const (
-	// DeliverStream keeps one Work stream open, over which the server delivers messages as they
-	// become claimable, for free slots only, and tells at once that a claim is lost or that its
-	// work should stop. A stream that ends is replaced by another. Where a server or a proxy on
-	// the way has no streams, the worker claims by single calls, and tries a stream again after
-	// some minutes. What was on its way when a connection breaks comes back when its lease has
-	// run out, and the attempt counts.
+	// DeliverStream receives messages, cancellation requests and lost-claim signals over one Work
+	// stream, which is reopened as needed. If the server or a proxy does not support streams, the
+	// worker polls and periodically tries a stream again. A message in transit when the connection
+	// breaks is redelivered after its lease expires, and that attempt is counted.
 	DeliverStream Delivery = iota
-	// DeliverPoll claims by single calls that wait for messages at the server. A claim whose
-	// answer was lost is answered again (C14), so a connection that breaks costs no lease.
+	// DeliverPoll long-polls with unary Claim RPCs. The server replays a lost response (C14), so a
+	// broken connection does not use up an attempt.
 	DeliverPoll
 )
 
-// WorkerConfig says what a worker does.
+// WorkerConfig configures a [Worker].
 type WorkerConfig struct {
-	// Queue to work.
+	// Queue is the name of the queue to consume. It is required.
 	Queue string
-	// Concurrency is how many handlers run at a time; 0 means 1. Messages are claimed only for
-	// free slots (K7).
+	// Concurrency is the maximum number of concurrent handlers. Zero means 1. The worker claims
+	// only as many messages as it can start (K7).
 	Concurrency int
-	// Lease is how long a claim holds without renewal; 0 takes the default of the queue. It
-	// need not cover the work: claims renew themselves. See ClaimOptions.
+	// Lease is how long a claim lasts without renewal. Zero uses the queue's default. Leases are
+	// renewed automatically, so handlers may run for longer.
 	Lease time.Duration
-	// StopTimeout is the budget for stopping; 0 means DefaultStopTimeout. See Worker.Run.
+	// StopTimeout limits graceful shutdown; see [Worker.Run]. Zero means DefaultStopTimeout.
 	StopTimeout time.Duration
-	// WorkerID names the worker, at most 255 bytes; empty takes the name of the client. Give
-	// each worker its own.
+	// WorkerID identifies the worker and should be unique. It is at most 255 bytes and defaults to
+	// the client's worker ID.
 	WorkerID string
-	// Delivery is how messages come: over a stream unless it says otherwise.
+	// Delivery defaults to DeliverStream.
 	Delivery Delivery
-	// MaxBytes is the most payload bytes of one claim; 0 takes the limit of the server. It makes
-	// the delivery DeliverPoll, since a stream has no single claims.
+	// MaxBytes limits the total payload size per Claim RPC. Zero uses the server's limit. Any other
+	// value implies DeliverPoll.
 	MaxBytes int64
-	// Logger takes what handlers return and how claims end; nil takes that of the client, which
-	// is slog.Default where WithLogger sets none.
+	// Logger receives handler errors and settlement failures. It defaults to the client's logger.
 	Logger *slog.Logger
 }
 
-// Worker claims messages of one queue and runs a handler for each.
+// Worker claims messages from one queue and runs a handler for each.
 type Worker struct {
 	client *Client
 	config WorkerConfig
 	logger *slog.Logger
 }
 
-// NewWorker makes a worker; Run starts it.
+// NewWorker returns a worker. Call Run to start it.
 func NewWorker(c *Client, config WorkerConfig) *Worker {
 	if config.Concurrency <= 0 {
 		config.Concurrency = 1
@@ -87,7 +85,6 @@ func NewWorker(c *Client, config WorkerConfig) *Worker {
 	return &Worker{client: c, config: config, logger: logger.With("queue", config.Queue)}
 }
 
-// retryAfterError asks for a retry with a delay of its own.
 type retryAfterError struct {
 	err   error
 	delay time.Duration
@@ -96,19 +93,18 @@ type retryAfterError struct {
 func (e *retryAfterError) Error() string { return e.err.Error() }
 func (e *retryAfterError) Unwrap() error { return e.err }
 
-// RetryAfter makes a handler's error a retry after delay instead of by the policy of the queue; 0
-// or less is at once. It counts as an attempt like any other.
+// RetryAfter wraps a handler's error so that the message is retried after delay, overriding the
+// queue's backoff. A delay of zero or less retries immediately. The attempt is counted.
 func RetryAfter(err error, delay time.Duration) error {
 	if err == nil {
-		err = errors.New("retry asked for")
+		err = errors.New("retry requested")
 	}
 	if delay <= 0 {
-		delay = AtOnce
+		delay = NoDelay
 	}
 	return &retryAfterError{err: err, delay: delay}
 }
 
-// rejectError asks for the message to be set aside.
 type rejectError struct {
 	err  error
 	code string
@@ -117,8 +113,8 @@ type rejectError struct {
 func (e *rejectError) Error() string { return e.err.Error() }
 func (e *rejectError) Unwrap() error { return e.err }
 
-// Reject makes a handler's error a dead letter: the message can never succeed. reasonCode is
-// short and for filters, at most 255 bytes.
+// Reject wraps a handler's error so that the message is dead-lettered instead of retried.
+// reasonCode is a short code for filtering, at most 255 bytes.
 func Reject(reasonCode string, err error) error {
 	if err == nil {
 		err = errors.New("rejected")
@@ -126,40 +122,37 @@ func Reject(reasonCode string, err error) error {
 	return &rejectError{err: err, code: reasonCode}
 }
 
-// panicError is a handler's panic. Its text goes to the server, the stack only to the log.
+// panicError wraps a handler's panic value. Its text is sent to the server and omits the stack
+// trace.
 type panicError struct {
 	value any
 }
 
 func (e *panicError) Error() string { return fmt.Sprintf("panic: %v", e.value) }
 
-// errGoexit is the end of a handler that neither returned nor panicked.
-var errGoexit = errors.New("handler ended its goroutine")
+var errGoexit = errors.New("handler called runtime.Goexit")
 
-// Run claims and handles messages until ctx ends, then stops (K7): it claims no more, lets the
-// running handlers go on for 80 % of StopTimeout, then cancels their contexts with ErrStopped and
-// releases their messages, so that the attempt does not count and another worker has them at
-// once. It returns within StopTimeout after the end of ctx, nil where every handler had returned
-// and an error that matches ErrStopped where one had not: a handler that ignores its context
-// cannot be ended, and its message may run elsewhere by then.
+// Run claims and handles messages until ctx is done, then shuts down gracefully (K7). It stops
+// claiming and waits 80% of StopTimeout for running handlers. It then cancels them with cause
+// ErrStopped and releases their messages without counting the attempt. Run returns within
+// StopTimeout: nil if all handlers have returned, and otherwise an error that matches ErrStopped.
 //
-// An error of the server that repeating cannot mend, such as a queue name that is too long or
-// missing rights, stops it in the same way and is returned. Everything else is waited out.
+// Run retries transient errors indefinitely. On a permanent error, such as an invalid queue name or
+// a denied permission, it shuts down and returns that error.
 //
-// A message that this client already runs, because its earlier claim was lost while the handler
-// still works, is not handled beside it (K8): it waits for the old handler, and goes back to the
-// queue when that takes longer than 30 seconds.
+// If a message is redelivered while its previous handler is still running in this client, the new
+// delivery waits for up to 30 seconds and is then released (K8).
 //
-// The loss of a claim does not undo what a handler did: a message can run twice. Make effects
-// outside idempotent by Message.Queue and Message.IdempotencyKey, or Message.ID.
+// A message can be processed more than once. Deduplicate external side effects by Message.ID, or by
+// Message.Queue and Message.IdempotencyKey.
 func (w *Worker) Run(ctx context.Context, handler Handler) error {
 	r := newRun(w, handler)
 	defer close(r.quit)
-	// Nothing below is to end with ctx: what runs has the stop budget to finish.
-	beyond := context.WithoutCancel(ctx)
-	r.settling, r.endSettling = context.WithCancelCause(beyond)
+	// Handlers and settlements outlive ctx by up to StopTimeout.
+	detached := context.WithoutCancel(ctx)
+	r.settling, r.endSettling = context.WithCancelCause(detached)
 	defer r.endSettling(ErrStopped)
-	r.handling, r.endHandling = context.WithCancelCause(beyond)
+	r.handling, r.endHandling = context.WithCancelCause(detached)
 	defer r.endHandling(ErrStopped)
 
 	ended := make(chan time.Time, 1)
@@ -167,7 +160,7 @@ func (w *Worker) Run(ctx context.Context, handler Handler) error {
 	err := r.deliver(ctx)
 	at := now()
 	select {
-	case at = <-ended: // the stream took a moment to close
+	case at = <-ended: // count the time spent closing the stream toward StopTimeout
 	default:
 	}
 	return errors.Join(err, r.stop(at))

@@ -8,12 +8,12 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// poll keeps the slots filled by single claims until ctx ends, an error comes that will not go
-// away, or the time is over; a zero time never is.
+// poll fills free slots with Claim RPCs. It returns when ctx is done, on a permanent error, or at
+// the deadline until, if that is not zero.
 func (r *run) poll(ctx context.Context, until time.Time) error {
-	pause := pauses{base: 100 * time.Millisecond, limit: 5 * time.Second}
+	pause := retryBackoff{base: 100 * time.Millisecond, limit: 5 * time.Second}
 	for until.IsZero() || now().Before(until) {
-		free := r.free(ctx)
+		free := r.acquireSlots(ctx)
 		if free == 0 {
 			return nil
 		}
@@ -21,7 +21,7 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 			Queue:    r.config.Queue,
 			Max:      free,
 			Lease:    r.config.Lease,
-			Wait:     longestPoll,
+			Wait:     maxPollWait,
 			WorkerID: r.config.WorkerID,
 			MaxBytes: r.config.MaxBytes,
 		})
@@ -35,22 +35,22 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 		case err == nil:
 			pause.failures = 0
 		case ctx.Err() != nil:
-			return nil //nolint:nilerr // the end of ctx is how a run is stopped
-		case hopeless(err):
+			return nil //nolint:nilerr // cancellation is a normal shutdown
+		case isPermanent(err):
 			return err
 		default:
 			r.logger.ErrorContext(ctx, "claim failed", "error", err)
 			if r.client.sleep(ctx, pause.next(0)) != nil {
-				return nil //nolint:nilerr // the end of ctx is how a run is stopped
+				return nil //nolint:nilerr // cancellation is a normal shutdown
 			}
 		}
 	}
 	return nil
 }
 
-// free waits for a slot and takes all there are, up to what one claim may ask for; 0 means that
-// ctx ended.
-func (r *run) free(ctx context.Context) int {
+// acquireSlots waits for a free slot, takes all free slots up to maxClaim and returns their number.
+// It returns 0 if ctx is done.
+func (r *run) acquireSlots(ctx context.Context) int {
 	select {
 	case <-ctx.Done():
 		return 0
@@ -70,8 +70,8 @@ func (r *run) free(ctx context.Context) int {
 	return maxClaim
 }
 
-// hopeless tells errors of a claim that repeating cannot mend.
-func hopeless(err error) bool {
+// isPermanent reports whether retrying cannot fix a claim error.
+func isPermanent(err error) bool {
 	var e *Error
 	if !errors.As(err, &e) {
 		return errors.Is(err, ErrClosed)
@@ -82,14 +82,13 @@ func hopeless(err error) bool {
 	case codes.ResourceExhausted:
 		return false
 	default:
-		// Without a reason it is not the server that speaks: a source of tokens that has none
-		// for a moment, a proxy that is being configured.
-		return e.refused() && e.Reason != ""
+		// An error without a reason comes from a proxy or the token source, and may be temporary.
+		return e.rejected() && e.Reason != ""
 	}
 }
 
-// extraSlot waits for a slot for a message that was not asked for, from a server that gives more
-// than it may; false where the worker stops first.
+// extraSlot waits for a slot if the server returned more messages than requested. It returns false
+// if ctx is done first.
 func (r *run) extraSlot(ctx context.Context) bool {
 	select {
 	case r.slots <- struct{}{}:

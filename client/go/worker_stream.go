@@ -15,37 +15,34 @@ import (
 )
 
 const (
-	// maxCredit is the most credit that a stream has in hand; no server has to take more.
+	// maxCredit limits a stream's outstanding credit, the number of messages requested but not yet
+	// delivered.
 	maxCredit = 50_000
-	// pingAfter is the silence after which a stream is asked whether it still works, and
-	// streamPatience the silence after which it does not. The first frame asks too, so a proxy
-	// that holds streams back is found out.
-	pingAfter      = 20 * time.Second
-	streamPatience = 40 * time.Second
-	openPatience   = 10 * time.Second
-	// shortStream is what a stream that ended in an error must have lasted to count as one
-	// that works.
-	shortStream = 5 * time.Second
-	// streamTries is how many streams in a row may fail before the worker claims by single
-	// calls for a while: minFallback, then twice as long each time, up to maxFallback.
-	streamTries = 3
-	minFallback = time.Minute
-	maxFallback = 16 * time.Minute
-	// closePatience is how long a stream that was half-closed may take to end.
-	closePatience = 2 * time.Second
+	// A silent stream is pinged after pingAfter and closed after streamTimeout. The first frame
+	// must be acknowledged within openTimeout, which detects proxies that buffer streams.
+	pingAfter     = 20 * time.Second
+	streamTimeout = 40 * time.Second
+	openTimeout   = 10 * time.Second
+	// minHealthyAge is how long a stream without deliveries must last to count as healthy.
+	minHealthyAge = 5 * time.Second
+	// After maxStreamFailures consecutive failures, the worker falls back to polling. The fallback
+	// period doubles each time, from minFallback to maxFallback.
+	maxStreamFailures = 3
+	minFallback       = time.Minute
+	maxFallback       = 16 * time.Minute
+	// closeTimeout limits the wait for the server to end a half-closed stream.
+	closeTimeout = 2 * time.Second
 )
 
-// errSilent ends a stream from which nothing comes.
-var errSilent = errors.New("queuebox: work: the stream does not answer")
+var errStreamTimeout = errors.New("queuebox: work: stream timed out waiting for the server")
 
-// deliver brings messages until ctx ends or an error comes that will not go away: over a Work
-// stream, or by claims where that is not wanted or does not work.
+// deliver receives messages by streaming or polling until ctx is done or a permanent error occurs.
 func (r *run) deliver(ctx context.Context) error {
 	if r.config.Delivery == DeliverPoll || r.config.MaxBytes != 0 {
 		return r.poll(ctx, time.Time{})
 	}
 	var (
-		pause    = pauses{base: 25 * time.Millisecond, limit: 2 * time.Second}
+		pause    = retryBackoff{base: 25 * time.Millisecond, limit: 2 * time.Second}
 		fallback = minFallback
 		failures = 0
 	)
@@ -57,45 +54,44 @@ func (r *run) deliver(ctx context.Context) error {
 		e, _ := errors.AsType[*Error](err)
 		switch {
 		case ctx.Err() != nil:
-			return nil //nolint:nilerr // the end of ctx is how a run is stopped
-		case r.client.life.Err() != nil:
+			return nil //nolint:nilerr // cancellation is a normal shutdown
+		case r.client.lifetime.Err() != nil:
 			return ErrClosed
 		case err == nil:
 			failures = 0
 		case e != nil && e.Code() == codes.Unimplemented:
-			failures = streamTries
-		case hopeless(err):
+			failures = maxStreamFailures
+		case isPermanent(err):
 			return err
-		case s.works():
-			r.logger.WarnContext(ctx, "work stream broke, opening another", "error", err)
+		case s.healthy():
+			r.logger.WarnContext(ctx, "work stream interrupted; reconnecting", "error", err)
 			failures = 0
 		default:
 			r.logger.WarnContext(ctx, "work stream failed", "error", err)
 			failures++
 		}
-		if failures >= streamTries {
-			// Where a server or a proxy on the way has no streams, single calls do as well.
-			r.logger.WarnContext(ctx, "no work streams here, claiming by single calls for a while", "for", fallback, "error", err)
+		if failures >= maxStreamFailures {
+			r.logger.WarnContext(ctx, "work stream unavailable; falling back to polling", "for", fallback, "error", err)
 			if err := r.poll(ctx, now().Add(fallback)); err != nil || ctx.Err() != nil {
 				return err
 			}
 			failures, fallback = 0, min(2*fallback, maxFallback)
 			continue
 		}
-		if s.works() && s.ended.Sub(s.began) >= shortStream {
+		if s.healthy() && s.ended.Sub(s.began) >= minHealthyAge {
 			pause.failures, fallback = 0, minFallback
 		}
-		var asked time.Duration
+		var requested time.Duration
 		if e != nil {
-			asked = e.RetryDelay
+			requested = e.RetryDelay
 		}
-		if r.client.sleep(ctx, pause.next(asked)) != nil && ctx.Err() != nil {
-			return nil //nolint:nilerr // the end of ctx is how a run is stopped
+		if r.client.sleep(ctx, pause.next(requested)) != nil && ctx.Err() != nil {
+			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 	}
 }
 
-// waitForSlot waits until there is a free slot: a stream without credit brings nothing.
+// waitForSlot blocks until a slot is free, without taking it. It returns false if ctx is done.
 func (r *run) waitForSlot(ctx context.Context) bool {
 	select {
 	case <-ctx.Done():
@@ -106,146 +102,147 @@ func (r *run) waitForSlot(ctx context.Context) bool {
 	}
 }
 
-// session is one Work stream.
+// session holds the state of one Work stream.
 type session struct {
 	run    *run
 	stream grpc.BidiStreamingClient[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
-	// began and ended are the life of the stream; heard is when the last frame came, in
-	// nanoseconds since began, 0 where none did.
+	// lastRecv is the arrival time of the latest frame in nanoseconds since began, or 0 if none has
+	// arrived.
 	began, ended time.Time
-	heard        atomic.Int64
+	lastRecv     atomic.Int64
 	delivered    bool
-	// credit is what was given and not used, kept what is still to be given; each stands for a slot
-	// that is taken.
-	credit, kept atomic.Int64
-	// used tells the sender that credit was used, where it had to wait for that; gave tells the
-	// receiver that credit was given, where it has a message that was not asked for.
-	used, gave chan struct{}
-	// leave is closed when no more credit shall be given: the stream is half-closed then.
-	leave chan struct{}
+	// credit counts slots offered to the server but not yet filled. reserved counts slots acquired
+	// but not yet offered.
+	credit, reserved atomic.Int64
+	// creditUsed wakes the sender to grant more credit. creditGranted wakes the receiver if it is
+	// holding a message that exceeded the credit.
+	creditUsed, creditGranted chan struct{}
+	// draining is closed to make the sender half-close the stream.
+	draining chan struct{}
 }
 
-// works tells whether the stream did what it is for, or would have.
-func (s *session) works() bool {
-	return s.delivered || s.heard.Load() > 0 && s.ended.Sub(s.began) >= shortStream
+// healthy reports whether the stream delivered a message, or responded and lasted for
+// minHealthyAge.
+func (s *session) healthy() bool {
+	return s.delivered || s.lastRecv.Load() > 0 && s.ended.Sub(s.began) >= minHealthyAge
 }
 
-// stream works over one stream until it ends. Its error is nil where the server ended it as it
-// should, or ctx did.
+// stream opens a Work stream and runs it until it ends. The error is nil if the server closed the
+// stream normally.
 func (r *run) stream(ctx context.Context) (*session, error) {
-	// An orderly end needs the stream for longer than ctx lasts, so it has an end of its own.
-	life, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	// The stream outlives ctx so that it can be closed gracefully.
+	lifetime, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
-	stopLife := context.AfterFunc(r.client.life, func() { cancel(ErrClosed) }) //nolint:contextcheck // the client may end before the stream
+	stopLife := context.AfterFunc(r.client.lifetime, func() { cancel(ErrClosed) }) //nolint:contextcheck // closing the client also ends the stream
 	defer stopLife()
-	// Until it is open there is nothing to end in order: without a connection this waits.
+	// Opening blocks while there is no connection, so ctx must be able to abort this step.
 	stopOpening := context.AfterFunc(ctx, func() { cancel(ErrStopped) })
 
-	s := &session{run: r, began: now(), used: make(chan struct{}, 1), gave: make(chan struct{}, 1), leave: make(chan struct{})}
+	s := &session{run: r, began: now(), creditUsed: make(chan struct{}, 1), creditGranted: make(chan struct{}, 1), draining: make(chan struct{})}
 	var err error
-	s.stream, err = r.client.worker.Work(life, grpc.WaitForReady(true))
+	s.stream, err = r.client.worker.Work(lifetime, grpc.WaitForReady(true))
 	s.began = now()
 	if !stopOpening() && err == nil {
-		err = context.Cause(life)
+		err = context.Cause(lifetime)
 	}
 	if err != nil {
 		s.ended = now()
-		return s, s.cause(life, err)
+		return s, s.cause(lifetime, err)
 	}
 
 	sent := make(chan struct{})
 	go func() {
 		defer close(sent)
-		s.send(ctx, life, cancel)
+		s.send(ctx, lifetime, cancel)
 	}()
 	err = s.receive(ctx)
 	s.ended = now()
-	cancel(nil) // ends the sender, and the stream where it has not ended
+	cancel(nil) // stops the sender and closes the stream
 	<-sent
-	for range s.credit.Load() + s.kept.Load() {
+	for range s.credit.Load() + s.reserved.Load() {
 		<-r.slots
 	}
 	if errors.Is(err, io.EOF) {
 		return s, nil
 	}
-	return s, s.cause(life, err)
+	return s, s.cause(lifetime, err)
 }
 
-// cause names what ended a stream.
-func (s *session) cause(life context.Context, err error) error {
-	switch why := context.Cause(life); {
-	case errors.Is(why, errSilent), errors.Is(why, ErrClosed), errors.Is(why, ErrStopped):
-		return why
+// cause returns the client's reason for cancelling the stream, if any, and otherwise the RPC error.
+func (s *session) cause(lifetime context.Context, err error) error {
+	switch cause := context.Cause(lifetime); {
+	case errors.Is(cause, errStreamTimeout), errors.Is(cause, ErrClosed), errors.Is(cause, ErrStopped):
+		return cause
 	default:
 		return fromRPC("work", err)
 	}
 }
 
-// send gives credit for free slots, asks a silent stream whether it works, and half-closes it in
-// the end. What was freed while a frame was on its way is in the next one.
-func (s *session) send(ctx, life context.Context, cancel context.CancelCauseFunc) {
+// send grants credit for free slots, pings a silent stream, and half-closes the stream on shutdown
+// or drain.
+func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCauseFunc) {
 	r := s.run
 	req := &queueboxv1.WorkRequest{
 		Start:    &queueboxv1.WorkStart{Queue: r.config.Queue, WorkerId: r.config.WorkerID, LeaseMs: milliseconds(r.config.Lease)},
-		Sequence: 1, // so that it is answered
+		Sequence: 1, // a nonzero sequence requests an acknowledgement
 	}
 	sequence := int64(1)
-	watch := time.NewTimer(openPatience)
+	watch := time.NewTimer(openTimeout)
 	defer watch.Stop()
-	asked := true
+	requested := true
 	for {
 		if req != nil {
 			if s.stream.Send(req) != nil {
-				return // the receiver is told why
+				return // Recv reports the error
 			}
 		}
-		if req = s.give(); req != nil {
+		if req = s.grant(); req != nil {
 			continue
 		}
 		free := r.slots
-		if s.credit.Load()+s.kept.Load() >= maxCredit {
+		if s.credit.Load()+s.reserved.Load() >= maxCredit {
 			free = nil
 		}
 		select {
-		case <-life.Done():
+		case <-lifetime.Done():
 			return
 		case <-ctx.Done():
-			s.halfClose(life, cancel)
+			s.halfClose(lifetime, cancel)
 			return
-		case <-s.leave:
-			s.halfClose(life, cancel)
+		case <-s.draining:
+			s.halfClose(lifetime, cancel)
 			return
-		case <-s.used:
+		case <-s.creditUsed:
 		case free <- struct{}{}:
 			if ctx.Err() != nil {
 				<-r.slots
 				continue
 			}
-			s.keep()
+			s.reserve()
 		case <-watch.C:
-			silence := now().Sub(s.began) - time.Duration(s.heard.Load())
+			silence := now().Sub(s.began) - time.Duration(s.lastRecv.Load())
 			switch {
-			case s.heard.Load() == 0 && silence >= openPatience, asked && silence >= streamPatience:
-				cancel(errSilent)
+			case s.lastRecv.Load() == 0 && silence >= openTimeout, requested && silence >= streamTimeout:
+				cancel(errStreamTimeout)
 				return
-			case silence >= pingAfter && !asked:
+			case silence >= pingAfter && !requested:
 				sequence++
 				req = &queueboxv1.WorkRequest{Sequence: sequence}
-				asked = true
+				requested = true
 			case silence < pingAfter:
-				asked = false
+				requested = false
 			}
 			watch.Reset(pingAfter / 2)
 		}
 	}
 }
 
-// keep takes all free slots beside the one that is taken. The handlers that are about to free
-// theirs run first, so that one frame asks for them all.
-func (s *session) keep() {
+// reserve adds the slot just acquired, and all other free slots, to s.reserved. It yields first so
+// that handlers about to finish can be covered by the same frame.
+func (s *session) reserve() {
 	runtime.Gosched()
 	n := int64(1)
-	for most := maxCredit - s.credit.Load() - s.kept.Load(); n < most; n++ {
+	for limit := maxCredit - s.credit.Load() - s.reserved.Load(); n < limit; n++ {
 		select {
 		case s.run.slots <- struct{}{}:
 			continue
@@ -253,39 +250,38 @@ func (s *session) keep() {
 		}
 		break
 	}
-	s.kept.Add(n)
+	s.reserved.Add(n)
 }
 
-// give makes the frame that asks for what is kept, nil where that has time: while the server has
-// more credit in hand than that, and it is less than a quarter of all slots. So a worker that is
-// mostly idle does not send a frame for each message.
-func (s *session) give() *queueboxv1.WorkRequest {
-	n := s.kept.Load()
+// grant returns a frame that turns the reserved slots into credit. To avoid one frame per message,
+// it returns nil while they are fewer than both the outstanding credit and a quarter of all slots.
+func (s *session) grant() *queueboxv1.WorkRequest {
+	n := s.reserved.Load()
 	if n == 0 || 4*n < int64(cap(s.run.slots)) && s.credit.Load() > n {
 		return nil
 	}
 	s.credit.Add(n)
-	s.kept.Add(-n)
-	poke(s.gave)
+	s.reserved.Add(-n)
+	notify(s.creditGranted)
 	return &queueboxv1.WorkRequest{Credit: int32(n)}
 }
 
-// halfClose says that nothing more is wanted. The server ends the stream then, after what is on
-// its way; one that does not is not waited for.
-func (s *session) halfClose(life context.Context, cancel context.CancelCauseFunc) {
+// halfClose closes the sending side and waits briefly for the server to flush its deliveries and
+// end the stream.
+func (s *session) halfClose(lifetime context.Context, cancel context.CancelCauseFunc) {
 	if s.stream.CloseSend() != nil {
 		return
 	}
-	patience := time.NewTimer(min(closePatience, s.run.config.StopTimeout/20))
-	defer patience.Stop()
+	timeout := time.NewTimer(min(closeTimeout, s.run.config.StopTimeout/20))
+	defer timeout.Stop()
 	select {
-	case <-life.Done():
-	case <-patience.C:
-		cancel(errSilent)
+	case <-lifetime.Done():
+	case <-timeout.C:
+		cancel(errStreamTimeout)
 	}
 }
 
-// receive takes in what comes until the stream ends.
+// receive processes frames until the stream ends.
 func (s *session) receive(ctx context.Context) error {
 	left := false
 	for {
@@ -294,10 +290,10 @@ func (s *session) receive(ctx context.Context) error {
 			return err
 		}
 		received := now()
-		s.heard.Store(max(int64(received.Sub(s.began)), 1))
+		s.lastRecv.Store(max(int64(received.Sub(s.began)), 1))
 		if len(resp.GetDeliveries()) > 0 {
 			s.delivered = true
-			if err := s.take(ctx, resp.GetDeliveries(), received); err != nil {
+			if err := s.dispatch(ctx, resp.GetDeliveries(), received); err != nil {
 				return err
 			}
 		}
@@ -306,15 +302,15 @@ func (s *session) receive(ctx context.Context) error {
 		}
 		if resp.GetDraining() && !left {
 			left = true
-			close(s.leave) // T5: what was claimed still comes, and the next stream brings the rest
+			close(s.draining) // keep receiving the messages that are already claimed (T5)
 		}
 	}
 }
 
-// take begins with what was delivered.
-func (s *session) take(ctx context.Context, deliveries []*queueboxv1.ClaimedMessage, received time.Time) error {
+// dispatch starts a job for each delivery.
+func (s *session) dispatch(ctx context.Context, deliveries []*queueboxv1.ClaimedMessage, received time.Time) error {
 	r := s.run
-	handles, err := r.client.take(ctx, ClaimOptions{Queue: r.config.Queue, Lease: r.config.Lease}, deliveries, received)
+	handles, err := r.client.newHandles(ctx, ClaimOptions{Queue: r.config.Queue, Lease: r.config.Lease}, deliveries, received)
 	if err != nil {
 		return err
 	}
@@ -324,36 +320,36 @@ func (s *session) take(ctx context.Context, deliveries []*queueboxv1.ClaimedMess
 	return nil
 }
 
-// slot takes the slot that a message was asked for with. One that was not asked for, from a server
-// that delivers more than it may, waits for a free one; false where the worker stops first.
+// slot consumes one credit for a delivered message. If the server exceeded its credit, slot waits
+// for a free slot instead. It returns false if ctx is done first.
 func (s *session) slot(ctx context.Context) bool {
 	for {
 		if s.credit.Load() > 0 {
-			left := s.credit.Add(-1) // the sender only adds
-			if kept := s.kept.Load(); left <= kept || left+1+kept >= maxCredit {
-				poke(s.used)
+			left := s.credit.Add(-1) // cannot go negative: only this goroutine decrements
+			if reserved := s.reserved.Load(); left <= reserved || left+1+reserved >= maxCredit {
+				notify(s.creditUsed)
 			}
 			return true
 		}
 		select {
 		case s.run.slots <- struct{}{}:
 			return true
-		case <-s.gave:
+		case <-s.creditGranted:
 		case <-ctx.Done():
 			return false
 		}
 	}
 }
 
-// poke wakes whoever waits on c, now or next.
-func poke(c chan struct{}) {
+// notify sends on c without blocking.
+func notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// revoked takes in a signal about a claim (T6). One that is settled already means nothing more.
+// revoked forwards a lost-claim or cancellation signal to the matching handle, if any (T6).
 func (r *run) revoked(v *queueboxv1.Revocation) {
 	r.mu.Lock()
 	var found *Handle
@@ -369,16 +365,16 @@ func (r *run) revoked(v *queueboxv1.Revocation) {
 	}
 }
 
-// signal takes in what the server says of the claim unasked.
+// signal applies a lost-claim signal or, if lost is false, a cancellation request.
 func (h *Handle) signal(lost bool) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
 	switch {
 	case h.state != held:
-		// The answer to the settlement says what is true.
+		// The settlement's response determines the outcome.
 	case lost:
 		h.renewer.lose(h, signalledLoss())
 	default:
-		h.ask()
+		h.requestCancel()
 	}
 }

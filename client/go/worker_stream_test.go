@@ -16,21 +16,21 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// credits returns the credit of each frame that asked for some.
+// credits returns the size of each credit grant.
 func (f *fake) credits() []int {
-	_, n := f.asked()
+	_, n := f.requested()
 	return n
 }
 
-// delivery is a message that a test delivers by itself.
+// delivery builds a frame that delivers one message.
 func (f *fake) delivery(id string) *queueboxv1.WorkResponse {
 	return &queueboxv1.WorkResponse{Deliveries: []*queueboxv1.ClaimedMessage{{
 		Message: &queueboxv1.Message{MessageId: id, Attempt: 1}, ClaimToken: "token-" + id, LeaseRemainingMs: f.lease.Milliseconds(),
 	}}}
 }
 
-func TestT6_ALossOnTheStreamEndsTheHandlerAtOnce(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestT6_LossSignalCancelsHandler(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		causes := make(chan error, 1)
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2}, func(ctx context.Context, h *Handle) error {
@@ -53,7 +53,7 @@ func TestT6_ALossOnTheStreamEndsTheHandlerAtOnce(t *testing.T) {
 		require.Zero(t, time.Since(before))
 		time.Sleep(2 * time.Minute)
 		calls := f.settlements()
-		require.Len(t, calls, 1, "K3: nothing is sent for the lost one, and the other goes on")
+		require.Len(t, calls, 1, "K3: only the valid claim is settled")
 		require.Equal(t, "m2", calls[0].req.(*queueboxv1.CompleteRequest).GetMessageId())
 		_, err := w.end()
 		require.NoError(t, err)
@@ -61,7 +61,7 @@ func TestT6_ALossOnTheStreamEndsTheHandlerAtOnce(t *testing.T) {
 }
 
 func TestT6_ASignalDuringTheSettlementIsIgnored(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			f.signal(&queueboxv1.WorkResponse{Revocations: []*queueboxv1.Revocation{{MessageId: "m1", ClaimToken: "t1", ClaimLost: true}}})
 			time.Sleep(time.Second)
@@ -80,29 +80,29 @@ func TestT6_ASignalDuringTheSettlementIsIgnored(t *testing.T) {
 	})
 }
 
-func TestT6_AStopThatIsAskedForIsKnownAtOnce(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestT6_CancelSignalReachesHandler(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
-		asked := make(chan time.Time, 1)
+		requested := make(chan time.Time, 1)
 		w := runWorker(t, c, WorkerConfig{}, func(ctx context.Context, h *Handle) error {
 			<-h.CancelRequested()
-			asked <- time.Now()
+			requested <- time.Now()
 			return ctx.Err()
 		})
 		time.Sleep(time.Second)
-		for range 2 { // said twice, heard once
+		for range 2 { // a duplicate signal must be harmless
 			f.signal(&queueboxv1.WorkResponse{Revocations: []*queueboxv1.Revocation{{MessageId: "m1", ClaimToken: "t1"}}})
 		}
-		require.Equal(t, f.began.Add(time.Second), <-asked)
+		require.Equal(t, f.began.Add(time.Second), <-requested)
 		time.Sleep(time.Second)
-		require.Len(t, f.seen("complete"), 1, "the claim holds")
+		require.Len(t, f.seen("complete"), 1, "the claim must remain valid")
 		_, err := w.end()
 		require.NoError(t, err)
 	})
 }
 
 func TestT5_ADrainingStreamIsReplaced(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onWork = func(n int, stream workServer) (bool, error) {
 			if n > 0 {
 				return false, nil
@@ -115,7 +115,7 @@ func TestT5_ADrainingStreamIsReplaced(t *testing.T) {
 			if err := stream.Send(&queueboxv1.WorkResponse{Draining: true}); err != nil {
 				return true, err
 			}
-			// What was claimed before still comes.
+			// A draining stream still delivers messages that were already claimed.
 			if err := stream.Send(f.delivery("late")); err != nil {
 				return true, err
 			}
@@ -134,22 +134,22 @@ func TestT5_ADrainingStreamIsReplaced(t *testing.T) {
 	})
 }
 
-func TestT5_AServerThatOnlyDrainsMakesNoLoopThatSpins(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestT5_DrainingStreamsReconnectWithBackoff(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onWork = func(_ int, stream workServer) (bool, error) {
 			return true, stream.Send(&queueboxv1.WorkResponse{Draining: true})
 		}
 		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })
 		time.Sleep(time.Minute)
 		require.Less(t, len(f.seen("work")), 100)
-		require.Empty(t, f.seen("claim"), "it works as it should: nothing to fall back from")
+		require.Empty(t, f.seen("claim"), "draining must not trigger the polling fallback")
 		_, err := w.end()
 		require.NoError(t, err)
 	})
 }
 
-func TestK7_ANewStreamAsksForTheFreeSlotsOnly(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_NewStreamGrantsOnlyFreeSlots(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(3)
 		release := make(chan struct{})
 		var running atomic.Int32
@@ -175,8 +175,8 @@ func TestK7_ANewStreamAsksForTheFreeSlotsOnly(t *testing.T) {
 	})
 }
 
-func TestK7_AnIdleWorkerDoesNotAskForEachMessage(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_IdleWorkerCoalescesCredit(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		w := runWorker(t, c, WorkerConfig{Concurrency: 100}, func(context.Context, *Handle) error { return nil })
 		for range 50 {
 			f.put(1)
@@ -189,8 +189,8 @@ func TestK7_AnIdleWorkerDoesNotAskForEachMessage(t *testing.T) {
 	})
 }
 
-func TestK7_SlotsAreAskedForBeforeCreditRunsOut(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_CreditIsGrantedBeforeExhaustion(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(90)
 		release := make(chan struct{})
 		var running atomic.Int32
@@ -202,7 +202,8 @@ func TestK7_SlotsAreAskedForBeforeCreditRunsOut(t *testing.T) {
 		})
 		time.Sleep(time.Second)
 		require.Equal(t, []int{100}, f.credits())
-		// Ten are in hand. After five messages as many slots came free as are left.
+		// Ten credits remain. After five messages, the freed slots equal the remaining credit,
+		// which triggers a grant.
 		for range 10 {
 			f.put(1)
 			time.Sleep(time.Second)
@@ -210,15 +211,15 @@ func TestK7_SlotsAreAskedForBeforeCreditRunsOut(t *testing.T) {
 		require.Equal(t, []int{100, 5, 5}, f.credits())
 		f.put(40)
 		time.Sleep(time.Second)
-		require.EqualValues(t, 140, running.Load(), "none of them waits for credit")
+		require.EqualValues(t, 140, running.Load(), "no message should wait for credit")
 		close(release)
 		_, err := w.end()
 		require.NoError(t, err)
 	})
 }
 
-func TestK7_SlotsThatAreFreedTogetherAreAskedForTogether(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_BusyWorkerCoalescesCredit(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(4000)
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2000}, func(context.Context, *Handle) error {
 			time.Sleep(time.Second)
@@ -227,16 +228,16 @@ func TestK7_SlotsThatAreFreedTogetherAreAskedForTogether(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Len(t, f.seen("complete"), 4000)
 		require.Equal(t, 2000, f.credits()[0])
-		// Two rounds of 2000 that end at one instant, each settled in a few calls. How the
-		// goroutines interleave is not for a test to say, so far from one frame a slot is enough.
+		// The exact number of frames depends on scheduling, so require only far fewer than one per
+		// message.
 		require.Less(t, len(f.credits()), 1000)
 		_, err := w.end()
 		require.NoError(t, err)
 	})
 }
 
-func TestK7_AServerThatDeliversMoreThanItMay(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_ExcessDeliveriesRespectConcurrency(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onWork = func(_ int, stream workServer) (bool, error) {
 			for i := range 6 {
 				if err := stream.Send(f.delivery(strconv.Itoa(i))); err != nil {
@@ -249,9 +250,9 @@ func TestK7_AServerThatDeliversMoreThanItMay(t *testing.T) {
 				}
 			}
 		}
-		var most, running atomic.Int32
+		var peak, running atomic.Int32
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2, StopTimeout: 100 * time.Second}, func(context.Context, *Handle) error {
-			most.Store(max(most.Load(), running.Add(1)))
+			peak.Store(max(peak.Load(), running.Add(1)))
 			defer running.Add(-1)
 			time.Sleep(30 * time.Second)
 			return nil
@@ -259,15 +260,15 @@ func TestK7_AServerThatDeliversMoreThanItMay(t *testing.T) {
 		time.Sleep(45 * time.Second) // two are done, two run, two wait
 		took, err := w.end()
 		require.NoError(t, err)
-		require.EqualValues(t, 2, most.Load(), "never more handlers than slots")
+		require.EqualValues(t, 2, peak.Load(), "never more handlers than slots")
 		require.LessOrEqual(t, took, 20*time.Second)
 		require.Len(t, f.seen("complete"), 4)
-		require.Len(t, f.seen("release"), 2, "what had no slot when the worker stopped goes back unseen")
+		require.Len(t, f.seen("release"), 2, "messages without a slot must be released on shutdown")
 	})
 }
 
-func TestK7_WhatArrivesDuringTheStopGoesBackUnseen(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_StreamDeliveryDuringShutdownIsReleased(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		closed := make(chan struct{})
 		f.onWork = func(_ int, stream workServer) (bool, error) {
 			for {
@@ -279,7 +280,7 @@ func TestK7_WhatArrivesDuringTheStopGoesBackUnseen(t *testing.T) {
 			return true, stream.Send(f.delivery("late"))
 		}
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2}, func(context.Context, *Handle) error {
-			t.Error("it was handled")
+			t.Error("the handler ran after shutdown began")
 			return nil
 		})
 		time.Sleep(time.Second)
@@ -291,8 +292,8 @@ func TestK7_WhatArrivesDuringTheStopGoesBackUnseen(t *testing.T) {
 	})
 }
 
-func TestK7_AStreamThatDoesNotEndIsNotWaitedFor(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_ShutdownAbandonsHungStream(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onWork = func(_ int, stream workServer) (bool, error) {
 			if err := stream.Send(&queueboxv1.WorkResponse{Sequence: 1}); err != nil {
 				return true, err
@@ -308,8 +309,8 @@ func TestK7_AStreamThatDoesNotEndIsNotWaitedFor(t *testing.T) {
 	})
 }
 
-func TestK7_TheStopDoesNotWaitForAConnection(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_ShutdownDoesNotWaitForConnection(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.refuse.Store(true)
 		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })
 		time.Sleep(time.Minute)
@@ -319,21 +320,21 @@ func TestK7_TheStopDoesNotWaitForAConnection(t *testing.T) {
 	})
 }
 
-func TestWorker_FallsBackWhereThereAreNoStreams(t *testing.T) {
+func TestWorker_FallsBackToPolling(t *testing.T) {
 	cases := map[string]struct {
 		onWork  func(f *fake, n int, stream workServer) error
-		streams int // until it falls back
+		streams int // streams opened before the fallback
 		within  time.Duration
 	}{
 		"an older server": {func(*fake, int, workServer) error { return status.Error(codes.Unimplemented, "no such method") }, 1, time.Second},
-		"a proxy that refuses them": {func(*fake, int, workServer) error {
+		"proxy rejects streams": {func(*fake, int, workServer) error {
 			return status.Error(codes.Internal, "RST_STREAM")
 		}, 3, time.Second},
-		"a proxy that holds them back": {func(_ *fake, _ int, stream workServer) error {
+		"proxy buffers streams": {func(_ *fake, _ int, stream workServer) error {
 			<-stream.Context().Done()
 			return nil
 		}, 3, 31 * time.Second},
-		"a proxy that cuts them soon": {func(_ *fake, _ int, stream workServer) error {
+		"proxy closes streams early": {func(_ *fake, _ int, stream workServer) error {
 			_ = stream.Send(&queueboxv1.WorkResponse{Sequence: 1})
 			time.Sleep(time.Second)
 			return status.Error(codes.Unavailable, "cut")
@@ -341,7 +342,7 @@ func TestWorker_FallsBackWhereThereAreNoStreams(t *testing.T) {
 	}
 	for name, tc := range cases {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
 				var healed atomic.Bool
 				f.onWork = func(n int, stream workServer) (bool, error) {
 					if healed.Load() {
@@ -356,7 +357,7 @@ func TestWorker_FallsBackWhereThereAreNoStreams(t *testing.T) {
 				require.Len(t, f.seen("work"), tc.streams)
 				require.NotEmpty(t, f.seen("claim"))
 
-				// It tries again after a while, and stays with the stream where that works.
+				// Once streams work again, the worker stops polling.
 				healed.Store(true)
 				time.Sleep(2 * minFallback)
 				require.Greater(t, len(f.seen("work")), tc.streams)
@@ -372,8 +373,8 @@ func TestWorker_FallsBackWhereThereAreNoStreams(t *testing.T) {
 	}
 }
 
-func TestWorker_MaxBytesIsForClaims(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestWorker_MaxBytesImpliesPolling(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		w := runWorker(t, c, WorkerConfig{MaxBytes: 100}, func(context.Context, *Handle) error { return nil })
 		time.Sleep(time.Second)
@@ -384,8 +385,8 @@ func TestWorker_MaxBytesIsForClaims(t *testing.T) {
 	})
 }
 
-func TestWorker_AStreamThatFallsSilentIsReplaced(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestWorker_ReplacesSilentStream(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onWork = func(n int, stream workServer) (bool, error) {
 			if n > 0 {
 				return false, nil
@@ -397,10 +398,10 @@ func TestWorker_AStreamThatFallsSilentIsReplaced(t *testing.T) {
 			return true, nil
 		}
 		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })
-		time.Sleep(2 * streamPatience)
+		time.Sleep(2 * streamTimeout)
 		require.Len(t, f.seen("work"), 2)
 		f.put(1)
-		time.Sleep(time.Hour) // and one that is only idle is kept
+		time.Sleep(time.Hour) // an idle stream that responds to pings stays open
 		require.Len(t, f.seen("complete"), 1)
 		require.Len(t, f.seen("work"), 2)
 		require.Empty(t, f.seen("claim"))
@@ -409,8 +410,8 @@ func TestWorker_AStreamThatFallsSilentIsReplaced(t *testing.T) {
 	})
 }
 
-func TestWorker_AStreamThatIsRefusedForGoodEndsTheRun(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestWorker_PermanentStreamErrorEndsRun(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onWork = func(n int, _ workServer) (bool, error) {
 			if n == 0 {
 				return true, failure(t, codes.Internal, ReasonInternal, nil)
@@ -425,8 +426,8 @@ func TestWorker_AStreamThatIsRefusedForGoodEndsTheRun(t *testing.T) {
 	})
 }
 
-func TestK9_ClosingTheClientEndsAWorkerOnItsStream(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK9_CloseStopsStreamingWorker(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2}, func(ctx context.Context, _ *Handle) error {
 			<-ctx.Done()

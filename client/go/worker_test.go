@@ -20,7 +20,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// running is a worker that a test started.
+// running controls a worker that runs in the background.
 type running struct {
 	stop  context.CancelFunc
 	ended chan error
@@ -29,8 +29,8 @@ type running struct {
 func runWorker(t *testing.T, c *Client, config WorkerConfig, handler Handler) *running {
 	t.Helper()
 	config.Queue = "q"
-	if way, ok := ways.Load(c); ok {
-		config.Delivery = way.(Delivery)
+	if mode, ok := deliveryModes.Load(c); ok {
+		config.Delivery = mode.(Delivery)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	r := &running{stop: cancel, ended: make(chan error, 1)}
@@ -39,7 +39,7 @@ func runWorker(t *testing.T, c *Client, config WorkerConfig, handler Handler) *r
 	return r
 }
 
-// end stops the worker and returns what Run returned and how long that took.
+// end stops the worker and returns the shutdown duration and Run's error.
 func (r *running) end() (time.Duration, error) {
 	began := time.Now()
 	r.stop()
@@ -47,28 +47,28 @@ func (r *running) end() (time.Duration, error) {
 	return time.Since(began), err
 }
 
-func TestK7_ClaimsOnlyForFreeSlotsAndHandlersRunBesideEachOther(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_ClaimsUpToConcurrency(t *testing.T) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(50)
-		var now, most atomic.Int32
+		var now, peak atomic.Int32
 		w := runWorker(t, c, WorkerConfig{Concurrency: 5}, func(_ context.Context, h *Handle) error {
 			n := now.Add(1)
-			for m := most.Load(); n > m && !most.CompareAndSwap(m, n); m = most.Load() {
+			for m := peak.Load(); n > m && !peak.CompareAndSwap(m, n); m = peak.Load() {
 			}
-			// Different lengths, so that slots become free one by one.
+			// Vary the duration so that slots are freed one at a time.
 			time.Sleep(time.Duration(len(h.Message().ID)+int(h.Message().ID[1]))*time.Second + time.Minute)
 			now.Add(-1)
 			return nil
 		})
 		time.Sleep(time.Hour)
-		require.EqualValues(t, 5, most.Load())
+		require.EqualValues(t, 5, peak.Load())
 		completed := f.seen("complete")
 		require.Len(t, completed, 50)
 
-		// Whenever more is asked for: what is asked for, and what was claimed and not settled, fit the slots.
-		at, asked := f.asked()
-		require.Equal(t, 5, asked[0])
-		for i, n := range asked {
+		// Requested plus unsettled messages must never exceed the concurrency.
+		at, requested := f.requested()
+		require.Equal(t, 5, requested[0])
+		for i, n := range requested {
 			require.LessOrEqual(t, n, 5)
 			require.Positive(t, n)
 			settled := 0
@@ -77,9 +77,9 @@ func TestK7_ClaimsOnlyForFreeSlotsAndHandlersRunBesideEachOther(t *testing.T) {
 					settled++
 				}
 			}
-			if ways, _ := ways.Load(c); ways == DeliverStream {
+			if mode, _ := deliveryModes.Load(c); mode == DeliverStream {
 				sum := 0
-				for _, n := range asked[:i+1] {
+				for _, n := range requested[:i+1] {
 					sum += n
 				}
 				require.LessOrEqual(t, sum-settled, 5, "credit %d", i)
@@ -92,7 +92,7 @@ func TestK7_ClaimsOnlyForFreeSlotsAndHandlersRunBesideEachOther(t *testing.T) {
 }
 
 func TestK7_ABusyWorkerClaimsNothing(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(3)
 		release := make(chan struct{})
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2}, func(context.Context, *Handle) error {
@@ -100,8 +100,8 @@ func TestK7_ABusyWorkerClaimsNothing(t *testing.T) {
 			return nil
 		})
 		time.Sleep(10 * time.Minute)
-		_, asked := f.asked()
-		require.Equal(t, []int{2}, asked)
+		_, requested := f.requested()
+		require.Equal(t, []int{2}, requested)
 		close(release)
 		time.Sleep(time.Second)
 		require.Len(t, f.seen("complete"), 3)
@@ -110,7 +110,7 @@ func TestK7_ABusyWorkerClaimsNothing(t *testing.T) {
 	})
 }
 
-func TestK7_HowAHandlerEndsDecidesTheSettlement(t *testing.T) {
+func TestK7_HandlerResultSelectsSettlement(t *testing.T) {
 	broken := errors.New("downstream broken")
 	cases := []struct {
 		name    string
@@ -119,7 +119,7 @@ func TestK7_HowAHandlerEndsDecidesTheSettlement(t *testing.T) {
 		check   func(t *testing.T, req any)
 	}{
 		{"nil completes", func(context.Context, *Handle) error { return nil }, "complete", nil},
-		{"an error retries by the policy of the queue", func(context.Context, *Handle) error { return broken }, "retry", func(t *testing.T, req any) {
+		{"an error retries with the queue's policy", func(context.Context, *Handle) error { return broken }, "retry", func(t *testing.T, req any) {
 			require.Nil(t, req.(*queueboxv1.RetryRequest).DelayMs)
 			require.Equal(t, "downstream broken", req.(*queueboxv1.RetryRequest).GetError())
 		}},
@@ -129,7 +129,7 @@ func TestK7_HowAHandlerEndsDecidesTheSettlement(t *testing.T) {
 			require.EqualValues(t, 60_000, req.(*queueboxv1.RetryRequest).GetDelayMs())
 			require.Equal(t, "wrapped: downstream broken", req.(*queueboxv1.RetryRequest).GetError())
 		}},
-		{"RetryAfter without delay is at once", func(context.Context, *Handle) error { return RetryAfter(broken, 0) }, "retry", func(t *testing.T, req any) {
+		{"RetryAfter with zero delay retries immediately", func(context.Context, *Handle) error { return RetryAfter(broken, 0) }, "retry", func(t *testing.T, req any) {
 			require.NotNil(t, req.(*queueboxv1.RetryRequest).DelayMs)
 			require.Zero(t, req.(*queueboxv1.RetryRequest).GetDelayMs())
 		}},
@@ -137,11 +137,11 @@ func TestK7_HowAHandlerEndsDecidesTheSettlement(t *testing.T) {
 			require.Equal(t, "MALFORMED", req.(*queueboxv1.DeadLetterRequest).GetReasonCode())
 			require.Equal(t, "downstream broken", req.(*queueboxv1.DeadLetterRequest).GetError())
 		}},
-		{"a panic retries and its stack stays here", func(context.Context, *Handle) error { panic("boom") }, "retry", func(t *testing.T, req any) {
+		{"a panic retries without sending the stack", func(context.Context, *Handle) error { panic("boom") }, "retry", func(t *testing.T, req any) {
 			require.Equal(t, "panic: boom", req.(*queueboxv1.RetryRequest).GetError())
 		}},
-		{"a handler that ends its goroutine retries", func(context.Context, *Handle) error { runtime.Goexit(); return nil }, "retry", nil},
-		{"what the handler settled is left alone", func(ctx context.Context, h *Handle) error {
+		{"runtime.Goexit retries", func(context.Context, *Handle) error { runtime.Goexit(); return nil }, "retry", nil},
+		{"a settled handle is not settled again", func(ctx context.Context, h *Handle) error {
 			_, err := h.Release(ctx, 0)
 			return errors.Join(err, broken)
 		}, "release", nil},
@@ -149,7 +149,7 @@ func TestK7_HowAHandlerEndsDecidesTheSettlement(t *testing.T) {
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
 			var log strings.Builder
-			inBubble(t, func(t *testing.T, f *fake, c *Client) {
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
 				f.put(1)
 				w := runWorker(t, c, WorkerConfig{}, tc.handler)
 				time.Sleep(time.Second)
@@ -170,7 +170,7 @@ func TestK7_HowAHandlerEndsDecidesTheSettlement(t *testing.T) {
 				require.Contains(t, log.String(), `level=WARN msg="handler failed"`)
 				require.Contains(t, log.String(), "outcome=")
 			case "complete":
-				require.Empty(t, log.String(), "success is no news")
+				require.Empty(t, log.String(), "success must not be logged")
 			}
 			if strings.HasPrefix(tc.name, "Reject") {
 				require.Contains(t, log.String(), "reason_code=MALFORMED")
@@ -180,8 +180,8 @@ func TestK7_HowAHandlerEndsDecidesTheSettlement(t *testing.T) {
 	}
 }
 
-func TestK7_ARefusedDeadLetterBecomesARetry(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_RejectedDeadLetterBecomesRetry(t *testing.T) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
 			if method == "dead-letter" {
 				return false, failure(t, codes.InvalidArgument, ReasonInvalidArgument, nil)
@@ -198,75 +198,75 @@ func TestK7_ARefusedDeadLetterBecomesARetry(t *testing.T) {
 	})
 }
 
-func TestK7_AHandlerWhoseSettlementsAreAllRefusedLetsItsLeaseRunOut(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_UnsettledClaimIsAbandoned(t *testing.T) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
 		}
 		f.put(1)
 		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })
 		time.Sleep(time.Minute)
-		require.Empty(t, f.seen("renew"), "a lease that nobody works under is not kept alive")
+		require.Empty(t, f.seen("renew"), "an abandoned claim must not be renewed")
 		_, err := w.end()
 		require.NoError(t, err)
 	})
 }
 
 func TestK7_StopWaitsEightyPercentThenReleasesTheRest(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(4)
 		var interrupted atomic.Int64
 		w := runWorker(t, c, WorkerConfig{Concurrency: 4, StopTimeout: 10 * time.Second}, func(ctx context.Context, h *Handle) error {
 			switch h.Message().ID {
-			case "m1": // ends within the 80 %
+			case "m1": // finishes within the grace period
 				time.Sleep(time.Minute + 7*time.Second)
 				return nil
-			case "m2": // listens to its context
+			case "m2": // fails when cancelled
 				<-ctx.Done()
 				interrupted.Store(int64(time.Since(f.began)))
 				if !errors.Is(context.Cause(ctx), ErrStopped) {
 					return errors.New("wrong cause")
 				}
 				return ctx.Err()
-			case "m3": // finishes when asked to
+			case "m3": // succeeds when cancelled
 				<-ctx.Done()
 				return nil
-			default: // says itself what is to become of it
+			default: // requests a retry when cancelled
 				<-ctx.Done()
 				return RetryAfter(errors.New("checkpoint"), time.Second)
 			}
 		})
 		time.Sleep(time.Minute)
-		_, before := f.asked()
+		_, before := f.requested()
 		f.put(1)
 		took, err := w.end()
 		require.NoError(t, err)
 		require.Equal(t, 8*time.Second, took)
 		require.Equal(t, time.Minute+8*time.Second, time.Duration(interrupted.Load()))
-		_, after := f.asked()
+		_, after := f.requested()
 		require.Equal(t, before, after, "no new claims")
 		require.Len(t, f.ready, 1)
 
-		became := map[string]string{}
+		outcomes := map[string]string{}
 		for _, s := range f.settlements() {
-			became[s.req.(interface{ GetMessageId() string }).GetMessageId()] = s.method
+			outcomes[s.req.(interface{ GetMessageId() string }).GetMessageId()] = s.method
 		}
-		require.Equal(t, map[string]string{"m1": "complete", "m2": "release", "m3": "complete", "m4": "retry"}, became)
+		require.Equal(t, map[string]string{"m1": "complete", "m2": "release", "m3": "complete", "m4": "retry"}, outcomes)
 		require.Equal(t, time.Minute+7*time.Second, f.seen("complete")[0].at)
-		require.NotEmpty(t, f.seen("renew"), "leases are kept while the stop waits")
+		require.NotEmpty(t, f.seen("renew"), "leases must be renewed during shutdown")
 	})
 }
 
-// An orderly stop is told once, with what it gave back: a warning for each handler would be an alarm.
-func TestK7_TheLogOfAStopIsNoAlarm(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+// A graceful shutdown logs one summary instead of a warning per handler. Panics are still logged.
+func TestK7_ShutdownLogsSummary(t *testing.T) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(4)
 		var log bytes.Buffer
 		config := WorkerConfig{Concurrency: 4, StopTimeout: 10 * time.Second, Logger: slog.New(slog.NewTextHandler(&log, nil))}
 		w := runWorker(t, c, config, func(ctx context.Context, h *Handle) error {
 			<-ctx.Done()
 			if h.Message().ID == "m1" {
-				panic("a defect stays one")
+				panic("handler bug")
 			}
 			return fmt.Errorf("query: %w", ctx.Err())
 		})
@@ -274,28 +274,28 @@ func TestK7_TheLogOfAStopIsNoAlarm(t *testing.T) {
 		_, err := w.end()
 		require.NoError(t, err)
 		require.Len(t, f.seen("release"), 3)
-		var told []string
+		var logged []string
 		for line := range strings.Lines(log.String()) {
 			if strings.Contains(line, "level=INFO") {
 				_, line, _ = strings.Cut(line, "msg=")
-				told = append(told, strings.TrimSpace(line))
+				logged = append(logged, strings.TrimSpace(line))
 			} else {
-				require.Contains(t, line, "a defect stays one")
+				require.Contains(t, line, "handler bug")
 			}
 		}
 		require.Equal(t, []string{
-			`"worker stops: it waits for its handlers, then cancels them" queue=q handlers=4 wait=8s within=10s`,
+			`"worker stopping; waiting for handlers" queue=q handlers=4 wait=8s within=10s`,
 			`"worker stopped" queue=q released=3 took=8s`,
-		}, told)
+		}, logged)
 	})
 }
 
-func TestK7_StopEndsWithinTheBudgetWhateverHandlersAndServerDo(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_ShutdownRespectsStopTimeout(t *testing.T) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(3)
-		deaf := make(chan struct{})
+		unblock := make(chan struct{})
 		w := runWorker(t, c, WorkerConfig{Concurrency: 3, StopTimeout: 10 * time.Second}, func(context.Context, *Handle) error {
-			<-deaf // ignores its context
+			<-unblock // ignores its context
 			return nil
 		})
 		time.Sleep(time.Minute)
@@ -303,23 +303,23 @@ func TestK7_StopEndsWithinTheBudgetWhateverHandlersAndServerDo(t *testing.T) {
 		require.ErrorIs(t, err, ErrStopped)
 		require.LessOrEqual(t, took, 10*time.Second)
 		releases := f.seen("release")
-		require.Len(t, releases, 3, "their messages go back, attempt-free")
+		require.Len(t, releases, 3, "all messages must be released")
 		require.Equal(t, time.Minute+9*time.Second, releases[0].at)
-		close(deaf)
+		close(unblock)
 		synctest.Wait()
-		require.Len(t, f.settlements(), 3, "what a handler returns after that changes nothing")
+		require.Len(t, f.settlements(), 3, "late handler results must be ignored")
 	})
-	t.Run("the server does not answer", func(t *testing.T) {
-		bothWays(t, func(t *testing.T, f *fake, c *Client) {
+	t.Run("unresponsive server", func(t *testing.T) {
+		forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 			f.onSettle = func(ctx context.Context, _ int, _ string) (bool, error) {
 				<-ctx.Done()
 				return false, ctx.Err()
 			}
 			f.put(3)
-			deaf := make(chan struct{})
+			unblock := make(chan struct{})
 			w := runWorker(t, c, WorkerConfig{Concurrency: 3, StopTimeout: 10 * time.Second}, func(ctx context.Context, h *Handle) error {
 				if h.Message().ID != "m1" {
-					<-deaf
+					<-unblock
 				}
 				<-ctx.Done()
 				return ctx.Err()
@@ -330,21 +330,21 @@ func TestK7_StopEndsWithinTheBudgetWhateverHandlersAndServerDo(t *testing.T) {
 			require.Equal(t, 10*time.Second, took)
 			renewals := len(f.seen("renew"))
 			time.Sleep(time.Minute)
-			require.Len(t, f.seen("renew"), renewals, "leases without a worker run out")
-			close(deaf)
+			require.Len(t, f.seen("renew"), renewals, "an abandoned claim must not be renewed")
+			close(unblock)
 		})
 	})
 }
 
-func TestK7_AReleaseThatIsRefusedAtTheStopLetsTheLeaseRunOut(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_FailedReleaseAbandonsClaim(t *testing.T) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
 		}
 		f.put(1)
-		deaf := make(chan struct{})
+		unblock := make(chan struct{})
 		w := runWorker(t, c, WorkerConfig{StopTimeout: time.Second}, func(context.Context, *Handle) error {
-			<-deaf
+			<-unblock
 			return nil
 		})
 		time.Sleep(time.Minute)
@@ -353,12 +353,12 @@ func TestK7_AReleaseThatIsRefusedAtTheStopLetsTheLeaseRunOut(t *testing.T) {
 		renewals := len(f.seen("renew"))
 		time.Sleep(time.Minute)
 		require.Len(t, f.seen("renew"), renewals)
-		close(deaf)
+		close(unblock)
 	})
 }
 
-func TestK7_AMessageThatArrivesWithTheStopGoesBackUnseen(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_DeliveryDuringShutdownIsReleased(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var handled atomic.Bool
 		w := NewWorker(c, WorkerConfig{Queue: "q"})
@@ -382,8 +382,8 @@ func TestK7_AMessageThatArrivesWithTheStopGoesBackUnseen(t *testing.T) {
 	})
 }
 
-func TestK7_AnErrorThatRepeatingCannotMendEndsTheRun(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+func TestK7_PermanentClaimErrorEndsRun(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(_ context.Context, n int, _ *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if n == 0 {
 				return nil, failure(t, codes.Internal, ReasonInternal, nil)
@@ -396,19 +396,19 @@ func TestK7_AnErrorThatRepeatingCannotMendEndsTheRun(t *testing.T) {
 		var e *Error
 		require.ErrorAs(t, err, &e)
 		require.Equal(t, ReasonPermissionDenied, e.Reason)
-		require.Len(t, f.seen("claim"), 2, "INTERNAL is waited out, missing rights are not")
+		require.Len(t, f.seen("claim"), 2, "INTERNAL is retried but PERMISSION_DENIED is not")
 	})
 }
 
-func TestK7_WhatIsNotTheServersLastWordIsWaitedOut(t *testing.T) {
+func TestK7_TransientErrorsAreRetried(t *testing.T) {
 	var healed atomic.Bool
 	source := func(context.Context) (string, error) {
 		if !healed.Load() {
-			return "", errors.New("no token for the moment")
+			return "", errors.New("token temporarily unavailable")
 		}
 		return "token", nil
 	}
-	inBubble(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(_ context.Context, n int, _ *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			switch n {
 			case 0:
@@ -430,8 +430,8 @@ func TestK7_WhatIsNotTheServersLastWordIsWaitedOut(t *testing.T) {
 	}, WithToken(source))
 }
 
-func TestK8_NoSecondRunBesideTheOldHandler(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+func TestK8_RedeliveryWaitsForPreviousHandler(t *testing.T) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, _ int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			resp := &queueboxv1.BatchRenewResponse{}
 			for _, i := range req.GetItems() {
@@ -445,14 +445,14 @@ func TestK8_NoSecondRunBesideTheOldHandler(t *testing.T) {
 		}
 		var (
 			mu     sync.Mutex
-			inside int
+			active int
 			tokens []string
 		)
 		f.put(1)
 		w := runWorker(t, c, WorkerConfig{Concurrency: 3}, func(ctx context.Context, h *Handle) error {
 			mu.Lock()
-			inside++
-			require.Equal(t, 1, inside, "one handler at a time")
+			active++
+			require.Equal(t, 1, active, "one handler at a time")
 			tokens = append(tokens, h.token)
 			mu.Unlock()
 			if h.token == "t1" {
@@ -460,12 +460,12 @@ func TestK8_NoSecondRunBesideTheOldHandler(t *testing.T) {
 				time.Sleep(5 * time.Second) // cleans up slowly after the loss
 			}
 			mu.Lock()
-			inside--
+			active--
 			mu.Unlock()
 			return nil
 		})
-		time.Sleep(10 * time.Second) // the renewal has told the loss
-		f.putAgain("m1")             // and the same worker is handed the message again
+		time.Sleep(10 * time.Second) // the first renewal reports the lost claim
+		f.putAgain("m1")             // redeliver to the same worker
 		time.Sleep(20 * time.Second)
 		_, err := w.end()
 		require.NoError(t, err)
@@ -477,8 +477,8 @@ func TestK8_NoSecondRunBesideTheOldHandler(t *testing.T) {
 	})
 }
 
-func TestK8_AMessageWhoseOldHandlerDoesNotEndGoesBack(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+func TestK8_RedeliveryIsReleasedIfPreviousHandlerHangs(t *testing.T) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, _ int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			resp := &queueboxv1.BatchRenewResponse{}
 			for _, i := range req.GetItems() {
@@ -493,7 +493,7 @@ func TestK8_AMessageWhoseOldHandlerDoesNotEndGoesBack(t *testing.T) {
 		hung := make(chan struct{})
 		var runs atomic.Int32
 		f.put(1)
-		// A second worker of the same client: the rule is one of the process, not of a worker.
+		// K8 applies across all workers that share a client.
 		first := runWorker(t, c, WorkerConfig{WorkerID: "one", StopTimeout: time.Second}, func(context.Context, *Handle) error {
 			runs.Add(1)
 			<-hung
@@ -516,7 +516,7 @@ func TestK8_AMessageWhoseOldHandlerDoesNotEndGoesBack(t *testing.T) {
 		synctest.Wait()
 		f.putAgain("m1")
 		time.Sleep(time.Second)
-		require.EqualValues(t, 2, runs.Load(), "free again once the old handler has returned")
+		require.EqualValues(t, 2, runs.Load(), "the message must run once the previous handler has returned")
 		for _, w := range []*running{first, second} {
 			_, err := w.end()
 			require.NoError(t, err)
@@ -524,8 +524,8 @@ func TestK8_AMessageWhoseOldHandlerDoesNotEndGoesBack(t *testing.T) {
 	})
 }
 
-func TestK3_TheContextOfAHandlerEndsWithTheClaim(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+func TestK3_LostClaimCancelsHandler(t *testing.T) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{lostItem(CauseSuperseded)}}, nil
 		}
@@ -534,7 +534,7 @@ func TestK3_TheContextOfAHandlerEndsWithTheClaim(t *testing.T) {
 		w := runWorker(t, c, WorkerConfig{}, func(ctx context.Context, _ *Handle) error {
 			<-ctx.Done()
 			cause <- context.Cause(ctx)
-			return nil // believes it is done
+			return nil // must not complete the lost claim
 		})
 		requireLost(t, <-cause, CauseSuperseded)
 		_, err := w.end()
@@ -544,7 +544,7 @@ func TestK3_TheContextOfAHandlerEndsWithTheClaim(t *testing.T) {
 }
 
 func TestWorker_SurvivesAnOutage(t *testing.T) {
-	bothWays(t, func(t *testing.T, f *fake, c *Client) {
+	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
 		var handled atomic.Int32
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2}, func(context.Context, *Handle) error {
 			handled.Add(1)
@@ -553,11 +553,11 @@ func TestWorker_SurvivesAnOutage(t *testing.T) {
 		for range 5 {
 			f.refuse.Store(true)
 			f.cut()
-			synctest.Wait() // until the fake knows it: what it sends on a broken stream is gone until its lease ends
+			synctest.Wait() // let the fake notice the disconnect, so that it does not send on a dead stream
 			f.put(2)
 			time.Sleep(5 * time.Minute)
 			f.refuse.Store(false)
-			time.Sleep(5 * time.Second) // tried at least every two seconds, and paused as long between claims
+			time.Sleep(5 * time.Second) // covers the reconnect and claim backoffs of up to 2 s each
 		}
 		require.EqualValues(t, 10, handled.Load())
 		_, err := w.end()

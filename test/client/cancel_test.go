@@ -10,9 +10,9 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestReal_S14_Cancel(t *testing.T) {
+func TestS14_Cancel(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	c := w.dial(t, w.addr)
 	sent, err := c.Enqueue(t.Context(), "q", queuebox.NewMessage{IdempotencyKey: "key"})
 	require.NoError(t, err)
@@ -29,11 +29,11 @@ func TestReal_S14_Cancel(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, queuebox.StateProcessing, state)
 	select {
-	case <-h.CancelRequested(): // the next renewal tells
-	case <-time.After(patience):
-		require.Fail(t, "the holder was never asked")
+	case <-h.CancelRequested(): // reported by the next renewal
+	case <-time.After(hangTimeout):
+		require.Fail(t, "the handle did not receive the cancellation request")
 	}
-	require.NoError(t, h.Context().Err(), "the claim still holds")
+	require.NoError(t, h.Context().Err(), "the claim must remain valid")
 	settled, err := h.Release(t.Context(), 0)
 	require.NoError(t, err)
 	require.Equal(t, queuebox.Outcome("CANCELLED"), settled.Outcome)
@@ -47,9 +47,9 @@ func TestReal_S14_Cancel(t *testing.T) {
 	}
 }
 
-func TestReal_E7_AnExpiredMessageIsNeverDelivered(t *testing.T) {
+func TestE7_AnExpiredMessageIsNeverDelivered(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	c := w.dial(t, w.addr)
 	late, err := c.Enqueue(t.Context(), "q", queuebox.NewMessage{ExpireTime: time.Now().Add(-time.Hour)})
 	require.NoError(t, err)
@@ -60,7 +60,7 @@ func TestReal_E7_AnExpiredMessageIsNeverDelivered(t *testing.T) {
 	require.True(t, at.Equal(h.Message().ExpireTime))
 	require.Eventually(t, func() bool {
 		return w.message(t, late.MessageID).GetDeadReason() == queueboxv1.DeadReason_DEAD_REASON_EXPIRED
-	}, patience, 20*time.Millisecond)
+	}, hangTimeout, 20*time.Millisecond)
 	_, err = h.Complete(t.Context())
 	require.NoError(t, err)
 }

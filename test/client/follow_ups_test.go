@@ -9,10 +9,10 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
-// TestReal_S10_FollowUpsWhoseAnswerIsLostAreThereOnce cuts the connection between the commit and
-// the answer: the repeat tells the same identifiers, and nothing is there twice.
-func TestReal_S10_FollowUpsWhoseAnswerIsLostAreThereOnce(t *testing.T) {
-	w := newWorld(t)
+// The connection drops between the commit and the response. The retry must return the original
+// follow-up IDs without enqueuing duplicates.
+func TestS10_RetryDoesNotDuplicateFollowUps(t *testing.T) {
+	w := newFixture(t)
 	c := w.dial(t, w.proxy.Addr())
 	w.fill(t, c, 1)
 	h := claimOne(t, c, 10*time.Second)
@@ -22,7 +22,7 @@ func TestReal_S10_FollowUpsWhoseAnswerIsLostAreThereOnce(t *testing.T) {
 		queuebox.FollowUp{NewMessage: queuebox.NewMessage{Payload: []byte("second"), OrderingKey: "customer 7"}},
 	))
 	require.NoError(t, err)
-	require.True(t, settled.AlreadySettled, "the first try was written")
+	require.True(t, settled.AlreadySettled, "the first attempt was committed")
 	require.Len(t, settled.FollowUpIDs, 2)
 	for i, want := range []string{"first", "second"} {
 		next := claimOne(t, c, time.Minute)
@@ -31,15 +31,14 @@ func TestReal_S10_FollowUpsWhoseAnswerIsLostAreThereOnce(t *testing.T) {
 		require.Equal(t, "customer 7", next.Message().OrderingKey)
 		none, err := c.Claim(t.Context(), queuebox.ClaimOptions{Queue: "q", Max: 10})
 		require.NoError(t, err)
-		require.Empty(t, none, "O1: one of a key at a time")
+		require.Empty(t, none, "O1: one claim per ordering key")
 		_, err = next.Complete(t.Context())
 		require.NoError(t, err)
 	}
 }
 
-// TestReal_S10_AReusedKeyLeavesTheClaim refuses the whole completion.
-func TestReal_S10_AReusedKeyLeavesTheClaim(t *testing.T) {
-	w := newWorld(t)
+func TestS10_ReusedFollowUpKeyKeepsClaim(t *testing.T) {
+	w := newFixture(t)
 	c := w.dial(t, w.addr)
 	w.fill(t, c, 1)
 	h := claimOne(t, c, time.Minute)
@@ -48,7 +47,7 @@ func TestReal_S10_AReusedKeyLeavesTheClaim(t *testing.T) {
 	follow := queuebox.FollowUp{Queue: "other", NewMessage: queuebox.NewMessage{IdempotencyKey: "k", Payload: []byte("b")}}
 	_, err = h.Complete(t.Context(), queuebox.WithFollowUps(follow))
 	require.ErrorIs(t, err, queuebox.ErrIdempotencyKeyReused)
-	require.NoError(t, h.Context().Err(), "the claim is held as before")
+	require.NoError(t, h.Context().Err(), "the claim must remain valid")
 	follow.Payload = []byte("a")
 	settled, err := h.Complete(t.Context(), queuebox.WithFollowUps(follow))
 	require.NoError(t, err)

@@ -20,8 +20,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testserver"
 )
 
-// hooks is a Store that tells a test what was written, between the commit and the answer: the
-// one moment at which a caller cannot know what became of his call.
+// hooks wraps a Store to run test callbacks after a commit but before the client gets the response.
 type hooks struct {
 	storage.Store
 
@@ -45,7 +44,7 @@ func (h *hooks) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 	return r, err
 }
 
-// onClaim calls f once, after the next claim that took something.
+// onClaim calls f once, after the next non-empty claim.
 func (h *hooks) onClaim(f func([]storage.Claimed)) {
 	var done atomic.Bool
 	hook := func(r storage.ClaimResult) {
@@ -58,7 +57,7 @@ func (h *hooks) onClaim(f func([]storage.Claimed)) {
 	h.claimed.Store(&hook)
 }
 
-// onSettle calls f once, after the next settlement that was written.
+// onSettle calls f once, after the next committed settlement.
 func (h *hooks) onSettle(f func()) {
 	var done atomic.Bool
 	hook := func(r storage.SettleResult) {
@@ -71,29 +70,29 @@ func (h *hooks) onSettle(f func()) {
 	h.settled.Store(&hook)
 }
 
-// world is a real server on a SQLite file, with a proxy before it.
-type world struct {
+// fixture is a real server on SQLite, with a fault-injecting proxy in front of it.
+type fixture struct {
 	store *hooks
 	addr  string
 	proxy *proxy.Proxy
 	admin queueboxv1.AdminServiceClient
-	// stop ends the server as SIGTERM would; start starts another one on the same address.
+	// stop shuts the server down gracefully. Call start to restart it on the same address.
 	stop func()
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queue.db")})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
-	w := &world{store: &hooks{Store: store}, addr: testserver.AnyPort}
+	w := &fixture{store: &hooks{Store: store}, addr: testserver.AnyPort}
 	w.start(t)
 	w.proxy = proxy.New(t, w.addr)
 	w.admin = queueboxv1.NewAdminServiceClient(w.dial(t, w.addr).Conn())
 	return w
 }
 
-func (w *world) start(t *testing.T) {
+func (w *fixture) start(t *testing.T) {
 	t.Helper()
 	config := server.DefaultConfig()
 	config.Store = w.store
@@ -105,8 +104,8 @@ func (w *world) start(t *testing.T) {
 	w.addr, w.stop = testserver.Serve(t, config, w.addr)
 }
 
-// dial connects to addr, the server itself or the proxy; the client is closed with the test.
-func (w *world) dial(t *testing.T, addr string, opts ...queuebox.Option) *queuebox.Client {
+// dial returns a client that is closed when the test ends.
+func (w *fixture) dial(t *testing.T, addr string, opts ...queuebox.Option) *queuebox.Client {
 	t.Helper()
 	opts = append([]queuebox.Option{queuebox.WithLogger(slog.New(slog.NewTextHandler(t.Output(), nil)))}, opts...)
 	c, err := queuebox.Dial(addr, opts...)
@@ -116,7 +115,7 @@ func (w *world) dial(t *testing.T, addr string, opts ...queuebox.Option) *queueb
 }
 
 // fill enqueues n messages and returns their identifiers.
-func (w *world) fill(t *testing.T, c *queuebox.Client, n int) []string {
+func (w *fixture) fill(t *testing.T, c *queuebox.Client, n int) []string {
 	t.Helper()
 	ms := make([]queuebox.NewMessage, n)
 	for i := range ms {
@@ -131,14 +130,14 @@ func (w *world) fill(t *testing.T, c *queuebox.Client, n int) []string {
 	return ids
 }
 
-func (w *world) message(t *testing.T, id string) *queueboxv1.Message {
+func (w *fixture) message(t *testing.T, id string) *queueboxv1.Message {
 	t.Helper()
 	resp, err := w.admin.GetMessage(t.Context(), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: id}, grpc.WaitForReady(true))
 	require.NoError(t, err)
 	return resp.GetMessage()
 }
 
-// claimOne claims the one message that must be there.
+// claimOne claims one message or fails the test.
 func claimOne(t *testing.T, c *queuebox.Client, lease time.Duration) *queuebox.Handle {
 	t.Helper()
 	hs, err := c.Claim(t.Context(), queuebox.ClaimOptions{Queue: "q", Lease: lease, Wait: 20 * time.Second})

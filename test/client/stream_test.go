@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// running is a worker that a test started.
+// running controls a worker that runs in the background.
 type running struct {
 	stop  context.CancelFunc
 	ended chan error
@@ -36,8 +36,8 @@ func (r *running) end(t *testing.T) {
 	require.NoError(t, <-r.ended)
 }
 
-// left tells whether the queue holds messages that are not finished.
-func (w *world) left(t *testing.T) bool {
+// hasUnfinished reports whether the queue has pending or processing messages.
+func (w *fixture) hasUnfinished(t *testing.T) bool {
 	t.Helper()
 	resp, err := w.admin.ListMessages(t.Context(), &queueboxv1.ListMessagesRequest{
 		Queue: "q", PageSize: 1, Filter: &queueboxv1.MessageFilter{
@@ -47,12 +47,12 @@ func (w *world) left(t *testing.T) bool {
 	return err != nil || len(resp.GetMessages()) > 0
 }
 
-func TestReal_T3_AWorkerOverAStreamRunsEveryMessageOnce(t *testing.T) {
+func TestT3_WorkerHandlesEachMessageOnce(t *testing.T) {
 	t.Parallel()
-	for name, way := range map[string]queuebox.Delivery{"stream": queuebox.DeliverStream, "poll": queuebox.DeliverPoll} {
+	for name, mode := range map[string]queuebox.Delivery{"stream": queuebox.DeliverStream, "poll": queuebox.DeliverPoll} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
+			w := newFixture(t)
 			c := w.dial(t, w.addr)
 			const n, slots = 3000, 200
 			for range n / 1000 {
@@ -61,7 +61,7 @@ func TestReal_T3_AWorkerOverAStreamRunsEveryMessageOnce(t *testing.T) {
 			var claims atomic.Int32
 			onClaim := func(storage.ClaimResult) { claims.Add(1) }
 			w.store.claimed.Store(&onClaim)
-			var statements, settled, inside, most atomic.Int32
+			var statements, settled, active, peak atomic.Int32
 			onSettle := func(r storage.SettleResult) {
 				statements.Add(1)
 				settled.Add(int32(len(r.Items)))
@@ -69,37 +69,37 @@ func TestReal_T3_AWorkerOverAStreamRunsEveryMessageOnce(t *testing.T) {
 			w.store.settled.Store(&onSettle)
 			var mu sync.Mutex
 			runs := map[string]int{}
-			r := run(t, c, queuebox.WorkerConfig{Concurrency: slots, Delivery: way}, func(_ context.Context, h *queuebox.Handle) error {
-				most.Store(max(most.Load(), inside.Add(1)))
-				defer inside.Add(-1)
+			r := run(t, c, queuebox.WorkerConfig{Concurrency: slots, Delivery: mode}, func(_ context.Context, h *queuebox.Handle) error {
+				peak.Store(max(peak.Load(), active.Add(1)))
+				defer active.Add(-1)
 				mu.Lock()
 				defer mu.Unlock()
 				runs[h.Message().ID]++
 				return nil
 			})
-			require.Eventually(t, func() bool { return settled.Load() == n && !w.left(t) }, patience, 20*time.Millisecond)
+			require.Eventually(t, func() bool { return settled.Load() == n && !w.hasUnfinished(t) }, hangTimeout, 20*time.Millisecond)
 			r.end(t)
 			require.Len(t, runs, n)
 			for id, k := range runs {
 				require.Equal(t, 1, k, id)
 			}
-			require.LessOrEqual(t, most.Load(), int32(slots))
-			require.Less(t, statements.Load(), int32(n/4), "settlements are joined")
+			require.LessOrEqual(t, peak.Load(), int32(slots))
+			require.Less(t, statements.Load(), int32(n/4), "settlements must be batched")
 			t.Logf("%d messages in %d claims and %d settling statements", n, claims.Load(), statements.Load())
 		})
 	}
 }
 
-func TestReal_T6_SignalsReachTheHandlersOfAStreamAtOnce(t *testing.T) {
+func TestT6_StreamSignalsReachHandlers(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	c := w.dial(t, w.addr)
 	ids := w.fill(t, c, 2)
 	started := make(chan struct{}, 2)
 	causes := make(chan error, 1)
 	r := run(t, c, queuebox.WorkerConfig{Concurrency: 2, Lease: time.Hour}, func(ctx context.Context, h *queuebox.Handle) error {
 		if h.Message().Attempt > 1 {
-			return nil // the one that was revoked, delivered again
+			return nil // redelivery of the revoked message
 		}
 		started <- struct{}{}
 		if h.Message().ID == ids[0] {
@@ -107,7 +107,7 @@ func TestReal_T6_SignalsReachTheHandlersOfAStreamAtOnce(t *testing.T) {
 			causes <- context.Cause(ctx)
 			return nil
 		}
-		<-h.CancelRequested() // with a lease of an hour no renewal tells
+		<-h.CancelRequested() // must come from the stream: no renewal is due with a one-hour lease
 		return nil
 	})
 	<-started
@@ -117,25 +117,25 @@ func TestReal_T6_SignalsReachTheHandlersOfAStreamAtOnce(t *testing.T) {
 	select {
 	case cause := <-causes:
 		require.ErrorIs(t, cause, queuebox.ErrClaimLost)
-	case <-time.After(patience):
-		require.Fail(t, "the handler was not told")
+	case <-time.After(hangTimeout):
+		require.Fail(t, "the handler's context was not cancelled")
 	}
 	state, err := c.Cancel(t.Context(), "q", queuebox.CancelTarget{MessageID: ids[1]})
 	require.NoError(t, err)
 	require.Equal(t, queuebox.StateProcessing, state)
 	require.Eventually(t, func() bool {
 		return w.message(t, ids[1]).GetState() == queueboxv1.MessageState_MESSAGE_STATE_COMPLETED
-	}, patience, 20*time.Millisecond)
+	}, hangTimeout, 20*time.Millisecond)
 	r.end(t)
 }
 
-func TestReal_K7_AStopOnAStreamCostsNoAttempt(t *testing.T) {
+func TestK7_StreamShutdownUsesNoAttempt(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	c := w.dial(t, w.addr)
 	var ids []string
-	// Stops in the middle of the work, with messages on their way; each later worker goes on at
-	// once, since nothing is left to its lease.
+	// Stop each worker while messages are in transit. With one-hour leases, the queue drains only
+	// if every shutdown releases its messages.
 	for i := range 5 {
 		ids = append(ids, w.fill(t, c, 200)...)
 		var seen atomic.Int32
@@ -150,16 +150,19 @@ func TestReal_K7_AStopOnAStreamCostsNoAttempt(t *testing.T) {
 		r.end(t)
 	}
 	r := run(t, c, queuebox.WorkerConfig{Concurrency: 50}, func(context.Context, *queuebox.Handle) error { return nil })
-	require.Eventually(t, func() bool { return !w.left(t) }, patience, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return !w.hasUnfinished(t) }, hangTimeout, 20*time.Millisecond)
 	r.end(t)
 	for _, id := range ids {
 		require.EqualValues(t, 1, w.message(t, id).GetAttempt())
 	}
 }
 
-func TestReal_T3_StreamsThatBreakLoseNothing(t *testing.T) {
+func TestT3_BrokenStreamsLoseNoMessages(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: waits for leases to expire")
+	}
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	direct := w.dial(t, w.addr)
 	c := w.dial(t, w.proxy.Addr())
 	const n = 400
@@ -179,19 +182,19 @@ func TestReal_T3_StreamsThatBreakLoseNothing(t *testing.T) {
 	w.store.settled.Store(&onSettle)
 	var mu sync.Mutex
 	done := map[string]int{}
-	// What was on its way when a connection broke comes back after its lease.
+	// Use a short lease, because messages lost in transit are redelivered only after it expires.
 	r := run(t, c, queuebox.WorkerConfig{Concurrency: 16, Lease: 3 * time.Second}, func(_ context.Context, h *queuebox.Handle) error {
 		mu.Lock()
 		defer mu.Unlock()
 		done[h.Message().ID]++
 		return nil
 	})
-	require.Eventually(t, func() bool { return !w.left(t) }, 2*patience, 50*time.Millisecond)
+	require.Eventually(t, func() bool { return !w.hasUnfinished(t) }, 2*hangTimeout, 50*time.Millisecond)
 	r.end(t)
 	for _, id := range ids {
 		m := w.message(t, id)
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, m.GetState())
-		require.Equal(t, 1, done[id], "a message that was delivered was settled, whatever broke")
+		require.Equal(t, 1, done[id], "each message must be handled exactly once")
 	}
-	require.Greater(t, w.proxy.Accepted(), 5, "connections did break")
+	require.Greater(t, w.proxy.Accepted(), 5, "the proxy must have forced reconnects")
 }

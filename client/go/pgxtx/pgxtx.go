@@ -1,15 +1,8 @@
-// Package pgxtx settles claims and enqueues messages in a PostgreSQL transaction of your own,
-// through pgx (E12): your rows and the settlement are committed together, or not at all. The
-// server must keep its queues in the same database.
+// Package pgxtx settles claims and enqueues messages inside a pgx transaction (E12), so that they
+// commit atomically with your own writes. The server must store its queues in the same PostgreSQL
+// database.
 //
-//	settled, err := pgxtx.Complete(ctx, pool, h, func(ctx context.Context, tx pgx.Tx) error {
-//		_, err := tx.Exec(ctx, "INSERT INTO invoice (order_id) VALUES ($1)", order)
-//		return err
-//	})
-//
-// An error that matches queuebox.ErrClaimLost says that somebody else has the message by now: the
-// transaction was rolled back, and none of your rows is there. docs/guides/client-transactions.md tells the
-// whole story, and what a savepoint must not do.
+// See docs/guides/client-transactions.md for details, including the restriction on savepoints.
 package pgxtx
 
 import (
@@ -25,81 +18,75 @@ import (
 	"github.com/queuebox/queuebox/client/go/internal/clienttx"
 )
 
-// DB begins transactions: a *pgxpool.Pool, or a *pgx.Conn that nobody else uses meanwhile.
+// DB begins transactions. Pass a *pgxpool.Pool, or a *pgx.Conn that is not used concurrently.
 type DB interface {
 	BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
 }
 
-// Work does in tx what belongs together with the settlement. It may be run more than once, each
-// time in a new transaction, where the database asks for it (serialization failures, deadlocks)
-// or a COMMIT brought no answer, so it must do nothing that a rollback does not undo. It must
-// neither commit nor roll back, and whatever savepoint it makes holds only what is its own: the
-// mark stands before it.
+// Work performs the writes that commit with the settlement. It is rerun in a new transaction after
+// a serialization failure, deadlock or unconfirmed COMMIT, so it must have no side effects outside
+// tx. It must not commit or roll back tx, but it may use savepoints.
 type Work func(ctx context.Context, tx pgx.Tx) error
 
-// Option changes how a transaction is run.
+// Option configures a settlement transaction.
 type Option func(*options)
 
 type options struct {
-	tx     pgx.TxOptions
-	result []byte
-	silent bool
+	tx       pgx.TxOptions
+	result   []byte
+	noNotify bool
 }
 
-// WithTxOptions sets the isolation level and the like. Every level is right.
+// WithTxOptions sets the transaction options. All isolation levels are supported.
 func WithTxOptions(o pgx.TxOptions) Option { return func(s *options) { s.tx = o } }
 
-// WithResult keeps output with the completed message for the retention time of the queue.
+// WithResult stores a result with the completed message for the queue's retention period.
 func WithResult(result []byte) Option { return func(s *options) { s.result = result } }
 
-// WithoutNotify leaves the notification out: the server finds the transaction within a second
-// instead of at once. NOTIFY takes a lock of the whole database at commit, which shows where
-// thousands of transactions commit every second.
-func WithoutNotify() Option { return func(s *options) { s.silent = true } }
+// WithoutNotify omits NOTIFY, so the server finds the settlement by polling, within a second.
+// NOTIFY takes a global lock at commit, which limits throughput at thousands of commits per second.
+func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
 
 // Complete runs work and completes the message in one transaction.
 //
-// Renewal stops first, and with it the local deadline of the handle: from the mark on the lock of
-// its row holds the claim, not the lease, so work under h.Context() may take as long as it needs.
-// Keep it short all the same: an open transaction holds back the vacuum of the whole database.
+// During the transaction a row lock protects the claim, so work may outlast the lease without
+// h.Context being cancelled. Keep it short anyway, because an open transaction delays vacuum.
 //
-// Where work returns an error everything is rolled back, the claim is as it was, renewed again,
-// and the error comes back. An error that matches queuebox.ErrClaimLost says that the claim was
-// lost before the mark, one that matches queuebox.ErrOutcomeUnknown that no answer to the COMMIT
-// came and the database could not be asked. The handle is settled otherwise.
+// If work fails, Complete rolls back, resumes lease renewal and returns the error.
+// [queuebox.ErrClaimLost] means that the claim was already lost and nothing was committed.
+// [queuebox.ErrOutcomeUnknown] means that the COMMIT could not be confirmed.
 func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
 	mark := clienttx.Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, Args: []any{o.bytes()}}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// Retry runs work and returns the message for another attempt in one transaction; otherwise as
-// Complete. The outcome says what it came to: DEAD where no attempt is left, CANCELLED where the
-// work was asked to stop.
+// Retry is like [Complete] but schedules another attempt. The outcome is DEAD if no attempts
+// remain, and CANCELLED if cancellation was requested.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
 	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.Retry },
 		Args:      []any{clienttx.Milliseconds(r.Delay), r.Error},
 	}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// DeadLetter runs work and sets the message aside for operators in one transaction; otherwise as
-// Complete.
+// DeadLetter is like [Complete] but dead-letters the message.
 func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errText string, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
 	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.DeadLetter },
 		Args:      []any{reasonCode, errText},
 	}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// Enqueue appends messages to a queue in tx. They become messages once tx is committed: within a
-// second, or at once where Notify runs last in tx. A duplicate of an idempotency key vanishes; a
-// key of another content makes a dead message that says so, since nobody is there any more to be
-// told.
+// Enqueue adds messages to an existing queue in tx. The server ingests them within a second of the
+// commit, or immediately if tx also calls [Notify].
+//
+// Idempotency keys are checked after the commit. The server drops a duplicate, and dead-letters a
+// message that reuses a key with different content.
 func Enqueue(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string, ms ...queuebox.NewMessage) error {
 	sql, err := c.TransactionSQL(ctx, queue)
 	if err != nil {
@@ -127,8 +114,8 @@ func Enqueue(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string, m
 	return tx.SendBatch(ctx, b).Close()
 }
 
-// Notify tells the servers, at the commit of tx, that it has something for them. It belongs at the
-// end of a transaction that enqueues; the functions that settle run it by themselves.
+// Notify wakes the servers when tx commits. Call it last in a transaction that enqueues. Complete,
+// Retry and DeadLetter notify automatically.
 func Notify(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string) error {
 	sql, err := c.TransactionSQL(ctx, queue)
 	if err != nil || sql.Notify == "" {
@@ -145,7 +132,7 @@ func nullTime(t time.Time) *time.Time {
 	return &t
 }
 
-// bytes is the result as the statement takes it: null where there is none.
+// bytes returns the result as a statement argument, which is NULL if no result was set.
 func (o *options) bytes() any {
 	if o.result == nil {
 		return nil
@@ -161,7 +148,7 @@ func optionsOf(opts []Option) options {
 	return o
 }
 
-// database runs the steps through pgx.
+// database implements clienttx.DB with pgx.
 type database struct {
 	db      DB
 	work    Work
@@ -176,13 +163,13 @@ func (d *database) Begin(ctx context.Context) (clienttx.Tx, error) {
 	return &transaction{tx: tx, work: d.work}, nil
 }
 
-func (d *database) Again(err error) bool {
+func (d *database) Retryable(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && (pg.Code == "40001" || pg.Code == "40P01")
 }
 
-// RolledBack: an answer of the database proves it, unless it speaks of the connection or of a
-// shutdown, which can come after the commit.
+// RolledBack treats any PostgreSQL error as proof of rollback, except connection and shutdown
+// errors, which can follow a successful commit.
 func (d *database) RolledBack(err error) bool {
 	if errors.Is(err, pgx.ErrTxCommitRollback) {
 		return true
@@ -223,7 +210,7 @@ func (t *transaction) Query(ctx context.Context, sql string, args ...any) (*clie
 		return &row, err
 	})
 	if errors.Is(err, pgx.ErrNoRows) {
-		return nil, nil //nolint:nilnil // no row is an answer
+		return nil, nil //nolint:nilnil // a missing row is not an error
 	}
 	return row, err
 }

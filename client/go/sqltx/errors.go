@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// sqlState is what the errors of pgx and lib/pq have.
+// sqlState returns the SQLSTATE of a pgx or lib/pq error, or "".
 func sqlState(err error) string {
 	type stated interface {
 		error
@@ -18,7 +18,7 @@ func sqlState(err error) string {
 	return ""
 }
 
-// sqliteCode is what the errors of modernc.org/sqlite have; the low byte is the code.
+// sqliteCode returns the primary result code of a modernc.org/sqlite error, or 0.
 func sqliteCode(err error) int {
 	type coded interface {
 		error
@@ -30,8 +30,8 @@ func sqliteCode(err error) int {
 	return 0
 }
 
-// serverNumber is what the errors of go-mssqldb have.
-func serverNumber(err error) int32 {
+// mssqlNumber returns the number of a go-mssqldb error, or 0.
+func mssqlNumber(err error) int32 {
 	type numbered interface {
 		error
 		SQLErrorNumber() int32
@@ -42,8 +42,8 @@ func serverNumber(err error) int32 {
 	return 0
 }
 
-// mysqlNumber is what the errors of go-sql-driver/mysql have: fields and no methods, so they are
-// told by their shape.
+// mysqlNumber returns the number of a go-sql-driver/mysql error, or 0. That type has no accessor
+// methods, so reflection is used to avoid importing the driver.
 func mysqlNumber(err error) uint64 {
 	for ; err != nil; err = errors.Unwrap(err) {
 		v := reflect.ValueOf(err)
@@ -62,38 +62,35 @@ const (
 	sqliteBusy   = 5
 	sqliteLocked = 6
 
-	// A deadlock, a lock that was not had in time, and a row that has changed since the snapshot of
-	// the transaction.
-	mysqlDeadlock    = 1213
-	mysqlLockTimeout = 1205
-	mysqlChanged     = 1020
+	mysqlDeadlock         = 1213
+	mysqlLockTimeout      = 1205
+	mysqlSnapshotConflict = 1020
 
-	// The same on SQL Server, and a COMMIT that found the transaction rolled back.
-	serverDeadlock    = 1205
-	serverLockTimeout = 1222
-	serverChanged     = 3960
-	serverNone        = 3902
+	mssqlDeadlock         = 1205
+	mssqlLockTimeout      = 1222
+	mssqlSnapshotConflict = 3960
+	mssqlNoTransaction    = 3902
 )
 
-// Again implements clienttx.DB.
-func (d *database) Again(err error) bool {
+// Retryable implements clienttx.DB.
+func (d *database) Retryable(err error) bool {
 	switch sqlState(err) {
 	case "40001", "40P01":
 		return true
 	}
 	c := sqliteCode(err)
 	return c == sqliteBusy || c == sqliteLocked ||
-		slices.Contains([]uint64{mysqlDeadlock, mysqlLockTimeout, mysqlChanged}, mysqlNumber(err)) ||
-		slices.Contains([]int32{serverDeadlock, serverLockTimeout, serverChanged}, serverNumber(err))
+		slices.Contains([]uint64{mysqlDeadlock, mysqlLockTimeout, mysqlSnapshotConflict}, mysqlNumber(err)) ||
+		slices.Contains([]int32{mssqlDeadlock, mssqlLockTimeout, mssqlSnapshotConflict}, mssqlNumber(err))
 }
 
-// RolledBack: an answer of PostgreSQL proves it, unless it speaks of the connection or of a
-// shutdown, which can come after the commit. Of the others only those answers prove it that are
-// known to; to run a transaction again that was committed does no harm.
+// RolledBack treats any PostgreSQL error as proof of rollback, except connection and shutdown
+// errors. For other engines it accepts only known codes. A false negative is safe, because the
+// retry detects a committed settlement.
 func (d *database) RolledBack(err error) bool {
 	switch state := sqlState(err); state {
 	case "":
-		return d.Again(err) || serverNumber(err) == serverNone
+		return d.Retryable(err) || mssqlNumber(err) == mssqlNoTransaction
 	case "40003", "57P01", "57P02", "57P03":
 		return false
 	default:

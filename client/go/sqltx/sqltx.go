@@ -1,14 +1,10 @@
-// Package sqltx settles claims and enqueues messages in a transaction of your own, through
-// database/sql (E12): your rows and the settlement are committed together, or not at all. The
-// server must keep its queues in the same database. It knows no driver: errors are told by their
-// SQLSTATE, or by the numbers of SQLite, MySQL and SQL Server, as the common drivers give them.
+// Package sqltx settles claims and enqueues messages inside a database/sql transaction (E12), so
+// that they commit atomically with your own writes. The server must store its queues in the same
+// database.
 //
-//	settled, err := sqltx.Complete(ctx, db, h, func(ctx context.Context, tx *sql.Tx) error {
-//		_, err := tx.ExecContext(ctx, "INSERT INTO invoice (order_id) VALUES ($1)", order)
-//		return err
-//	})
-//
-// Package pgxtx does the same for pgx itself. docs/guides/client-transactions.md tells the whole story.
+// The package imports no driver. It recognizes errors from pgx, lib/pq, go-sql-driver/mysql,
+// go-mssqldb and modernc.org/sqlite. For native pgx, use package pgxtx. See
+// docs/guides/client-transactions.md for details.
 package sqltx
 
 import (
@@ -16,6 +12,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"strconv"
 	"time"
 
@@ -23,67 +20,73 @@ import (
 	"github.com/queuebox/queuebox/client/go/internal/clienttx"
 )
 
-// DB begins transactions: a *sql.DB, or a *sql.Conn that nobody else uses meanwhile.
+// DB begins transactions. Pass a *sql.DB, or a *sql.Conn that is not used concurrently.
 type DB interface {
 	BeginTx(ctx context.Context, options *sql.TxOptions) (*sql.Tx, error)
 }
 
-// Work does in tx what belongs together with the settlement. It may be run more than once, each
-// time in a new transaction, where the database asks for it or a COMMIT brought no answer, so it
-// must do nothing that a rollback does not undo. It must neither commit nor roll back.
+// Work performs the writes that commit with the settlement. It is rerun in a new transaction after
+// a conflict or an unconfirmed COMMIT, so it must have no side effects outside tx. It must not
+// commit or roll back tx.
 type Work func(ctx context.Context, tx *sql.Tx) error
 
-// Option changes how a transaction is run.
+// Option configures a settlement transaction.
 type Option func(*options)
 
 type options struct {
-	tx     *sql.TxOptions
-	result []byte
-	silent bool
+	tx       *sql.TxOptions
+	result   []byte
+	noNotify bool
 }
 
-// WithTxOptions sets the isolation level and the like. Every level is right.
+// WithTxOptions sets the transaction options. All isolation levels are supported.
 func WithTxOptions(o sql.TxOptions) Option { return func(s *options) { s.tx = &o } }
 
-// WithResult keeps output with the completed message for the retention time of the queue.
+// WithResult stores a result with the completed message for the queue's retention period.
 func WithResult(result []byte) Option { return func(s *options) { s.result = result } }
 
-// WithoutNotify leaves the notification out, on databases that have one: the server finds the
-// transaction within a second instead of at once.
-func WithoutNotify() Option { return func(s *options) { s.silent = true } }
+// WithoutNotify omits PostgreSQL's NOTIFY, so the server finds the settlement by polling, within a
+// second.
+func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
 
-// Complete runs work and completes the message in one transaction. What is said of pgxtx.Complete
-// holds here too.
+// Complete runs work and completes the message in one transaction. A database lock protects the
+// claim during the transaction, so work may outlast the lease.
+//
+// If work fails, Complete rolls back, resumes lease renewal and returns the error.
+// [queuebox.ErrClaimLost] means that the claim was already lost and nothing was committed.
+// [queuebox.ErrOutcomeUnknown] means that the COMMIT could not be confirmed.
 func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
 	mark := clienttx.Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, Args: []any{o.bytes()}}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// Retry runs work and returns the message for another attempt in one transaction; otherwise as
-// Complete. The outcome says what it came to.
+// Retry is like [Complete] but schedules another attempt. The outcome is DEAD if no attempts
+// remain, and CANCELLED if cancellation was requested.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
 	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.Retry },
 		Args:      []any{clienttx.Milliseconds(r.Delay), r.Error},
 	}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// DeadLetter runs work and sets the message aside for operators in one transaction; otherwise as
-// Complete.
+// DeadLetter is like [Complete] but dead-letters the message.
 func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errText string, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
 	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.DeadLetter },
 		Args:      []any{reasonCode, errText},
 	}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.silent)
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// Enqueue appends messages to a queue in tx. They become messages once tx is committed. What is
-// said of pgxtx.Enqueue holds here too.
+// Enqueue adds messages to an existing queue in tx. The server ingests them within a second of the
+// commit; see also [Notify].
+//
+// Idempotency keys are checked after the commit. The server drops a duplicate, and dead-letters a
+// message that reuses a key with different content.
 func Enqueue(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string, ms ...queuebox.NewMessage) error {
 	statements, err := c.TransactionSQL(ctx, queue)
 	if err != nil {
@@ -112,8 +115,8 @@ func Enqueue(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string, 
 	return nil
 }
 
-// Notify tells the servers, at the commit of tx, that it has something for them, on databases
-// that can. The functions that settle run it by themselves.
+// Notify wakes the servers when tx commits. It does nothing on engines without notifications.
+// Complete, Retry and DeadLetter notify automatically.
 func Notify(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string) error {
 	statements, err := c.TransactionSQL(ctx, queue)
 	if err != nil || statements.Notify == "" {
@@ -123,8 +126,8 @@ func Notify(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string) e
 	return err
 }
 
-// timeArg is a time as the statements of the dialect take it: but for PostgreSQL, whose type has
-// a time zone that every driver knows, they count milliseconds.
+// timeArg converts t to a statement argument: a timestamptz on PostgreSQL, and Unix milliseconds on
+// other engines, whose drivers handle time zones inconsistently.
 func timeArg(dialect string, t time.Time) any {
 	switch {
 	case t.IsZero():
@@ -136,7 +139,7 @@ func timeArg(dialect string, t time.Time) any {
 	}
 }
 
-// bytes is the result as the statement takes it: null where there is none.
+// bytes returns the result as a statement argument, which is NULL if no result was set.
 func (o *options) bytes() any {
 	if o.result == nil {
 		return nil
@@ -152,7 +155,7 @@ func optionsOf(opts []Option) options {
 	return o
 }
 
-// database runs the steps through database/sql.
+// database implements clienttx.DB with database/sql.
 type database struct {
 	db      DB
 	work    Work
@@ -175,21 +178,21 @@ type transaction struct {
 func (t *transaction) Query(ctx context.Context, text string, args ...any) (*clienttx.Row, error) {
 	var (
 		row           clienttx.Row
-		at, available moment
+		at, available timestamp
 	)
 	err := t.tx.QueryRowContext(ctx, text, args...).Scan(&row.Outcome, &row.DeadReason, &at, &available)
 	if errors.Is(err, sql.ErrNoRows) {
-		return nil, nil //nolint:nilnil // no row is an answer
+		return nil, nil //nolint:nilnil // a missing row is not an error
 	}
 	row.SettleTime, row.AvailableTime = at.Time, available.Time
 	return &row, err
 }
 
-// moment reads a time of any dialect.
-type moment struct{ time.Time }
+// timestamp scans either a native timestamp or Unix milliseconds.
+type timestamp struct{ time.Time }
 
 // Scan implements sql.Scanner.
-func (m *moment) Scan(v any) error {
+func (m *timestamp) Scan(v any) error {
 	switch v := v.(type) {
 	case nil:
 	case time.Time:
@@ -199,11 +202,11 @@ func (m *moment) Scan(v any) error {
 	case []byte:
 		ms, err := strconv.ParseInt(string(v), 10, 64)
 		if err != nil {
-			return errors.New("sqltx: a time that is no number")
+			return fmt.Errorf("sqltx: scan timestamp: %w", err)
 		}
 		m.Time = time.UnixMilli(ms).UTC()
 	default:
-		return errors.New("sqltx: a time of a type that is not known")
+		return fmt.Errorf("sqltx: scan timestamp: unsupported type %T", v)
 	}
 	return nil
 }

@@ -38,19 +38,19 @@ import (
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
-// tx is the transaction of a test's work, of either helper.
+// tx abstracts over pgx.Tx and *sql.Tx.
 type tx interface {
 	exec(ctx context.Context, sql string) error
 }
 
-// helper is pgxtx or sqltx on one database.
+// helper lets the same test run against pgxtx and sqltx.
 type helper struct {
 	name    string
 	settle  func(ctx context.Context, h *queuebox.Handle, a action, work func(context.Context, tx) error) (queuebox.Settled, error)
 	enqueue func(ctx context.Context, c *queuebox.Client, commit bool, ms ...queuebox.NewMessage) error
 }
 
-// action says how to settle.
+// action describes the settlement to perform.
 type action struct {
 	kind         string // complete, retry or dead
 	serializable bool
@@ -88,7 +88,7 @@ func pgxHelper(t *testing.T, databaseURL string) helper {
 			case "retry":
 				return pgxtx.Retry(ctx, pool, h, a.retry, f, opts...)
 			case "dead":
-				return pgxtx.DeadLetter(ctx, pool, h, "bad", "no use", f, opts...)
+				return pgxtx.DeadLetter(ctx, pool, h, "bad", "invalid order", f, opts...)
 			}
 			return pgxtx.Complete(ctx, pool, h, f, append(opts, pgxtx.WithResult([]byte("result")))...)
 		},
@@ -117,7 +117,7 @@ func sqlHelper(t *testing.T, driver, dsn string) helper {
 	return helperOn(driver, db)
 }
 
-// helperOn is sqltx on a database.
+// helperOn returns a helper that uses sqltx with db.
 func helperOn(driver string, db *sql.DB) helper {
 	return helper{
 		name: "sqltx/" + driver,
@@ -131,7 +131,7 @@ func helperOn(driver string, db *sql.DB) helper {
 			case "retry":
 				return sqltx.Retry(ctx, db, h, a.retry, f, opts...)
 			case "dead":
-				return sqltx.DeadLetter(ctx, db, h, "bad", "no use", f, opts...)
+				return sqltx.DeadLetter(ctx, db, h, "bad", "invalid order", f, opts...)
 			}
 			return sqltx.Complete(ctx, db, h, f, append(opts, sqltx.WithResult([]byte("result")))...)
 		},
@@ -152,20 +152,20 @@ func helperOn(driver string, db *sql.DB) helper {
 	}
 }
 
-// world is a server on a database, with a client and the table of a program of its own.
-type world struct {
+// fixture is a server, a client and an application table that share one database.
+type fixture struct {
 	helper
 
 	client *queuebox.Client
 	count  func(t *testing.T, table string) int
 	exec   func(t *testing.T, sql string)
-	// hold runs a statement in another session and keeps its locks until release is called; nil
-	// where a serialization failure makes the same case.
+	// hold runs a statement in another session and keeps its locks until release is called. It is
+	// set only for MySQL and SQL Server.
 	hold func(t *testing.T, sql string) (release func())
-	cut  *proxy.Proxy // between the helper and the database; nil where there is no connection
+	cut  *proxy.Proxy // proxies the helper's connections; PostgreSQL and MySQL only
 }
 
-func (w *world) claim(t *testing.T, lease time.Duration) *queuebox.Handle {
+func (w *fixture) claim(t *testing.T, lease time.Duration) *queuebox.Handle {
 	t.Helper()
 	hs, err := w.client.Claim(t.Context(), queuebox.ClaimOptions{Queue: "q", Lease: lease, Wait: 20 * time.Second})
 	require.NoError(t, err)
@@ -173,14 +173,14 @@ func (w *world) claim(t *testing.T, lease time.Duration) *queuebox.Handle {
 	return hs[0]
 }
 
-func (w *world) put(t *testing.T) string {
+func (w *fixture) put(t *testing.T) string {
 	t.Helper()
 	got, err := w.client.Enqueue(t.Context(), "q", queuebox.NewMessage{Payload: []byte("payload")})
 	require.NoError(t, err)
 	return got.MessageID
 }
 
-func (w *world) state(t *testing.T, id string) queueboxv1.MessageState {
+func (w *fixture) state(t *testing.T, id string) queueboxv1.MessageState {
 	t.Helper()
 	got, err := queueboxv1.NewAdminServiceClient(w.client.Conn()).GetMessage(t.Context(), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: id})
 	require.NoError(t, err)
@@ -200,7 +200,7 @@ func serve(t *testing.T, config server.Config) *queuebox.Client {
 }
 
 // onPostgres runs a test with pgxtx and with sqltx.
-func onPostgres(t *testing.T, test func(t *testing.T, w *world)) {
+func onPostgres(t *testing.T, test func(t *testing.T, w *fixture)) {
 	t.Helper()
 	for _, name := range []string{"pgxtx", "sqltx"} {
 		t.Run(name, func(t *testing.T) {
@@ -210,23 +210,23 @@ func onPostgres(t *testing.T, test func(t *testing.T, w *world)) {
 			t.Cleanup(func() { require.NoError(t, store.Close()) })
 			config := server.DefaultConfig()
 			config.Store = store
-			w := &world{client: serve(t, config)}
+			w := &fixture{client: serve(t, config)}
 			u, err := url.Parse(databaseURL)
 			require.NoError(t, err)
 			w.cut = proxy.New(t, u.Host)
 			through, err := w.cut.URL(databaseURL)
 			require.NoError(t, err)
-			beside, err := pgx.Connect(t.Context(), databaseURL)
+			direct, err := pgx.Connect(t.Context(), databaseURL)
 			require.NoError(t, err)
-			t.Cleanup(func() { _ = beside.Close(context.Background()) })
+			t.Cleanup(func() { _ = direct.Close(context.Background()) })
 			w.exec = func(t *testing.T, text string) {
 				t.Helper()
-				_, err := beside.Exec(t.Context(), text)
+				_, err := direct.Exec(t.Context(), text)
 				require.NoError(t, err)
 			}
 			w.count = func(t *testing.T, table string) (n int) {
 				t.Helper()
-				require.NoError(t, beside.QueryRow(t.Context(), "SELECT count(*) FROM "+table).Scan(&n))
+				require.NoError(t, direct.QueryRow(t.Context(), "SELECT count(*) FROM "+table).Scan(&n))
 				return n
 			}
 			w.exec(t, "CREATE TABLE invoice (n integer PRIMARY KEY)")
@@ -240,9 +240,8 @@ func onPostgres(t *testing.T, test func(t *testing.T, w *world)) {
 	}
 }
 
-// onMySQL runs a test with sqltx on MariaDB or MySQL, through connections in a time zone and at
-// an isolation level of their own.
-func onMySQL(t *testing.T, test func(t *testing.T, w *world)) {
+// onMySQL runs a test with sqltx on MySQL or MariaDB, using a non-default session time zone.
+func onMySQL(t *testing.T, test func(t *testing.T, w *fixture)) {
 	t.Helper()
 	t.Run("sqltx/mysql", func(t *testing.T) {
 		databaseURL := testdb.MySQL(t)
@@ -266,7 +265,7 @@ func onMySQL(t *testing.T, test func(t *testing.T, w *world)) {
 }
 
 // onMSSQL runs a test with sqltx on SQL Server.
-func onMSSQL(t *testing.T, test func(t *testing.T, w *world)) {
+func onMSSQL(t *testing.T, test func(t *testing.T, w *fixture)) {
 	t.Helper()
 	t.Run("sqltx/mssql", func(t *testing.T) {
 		databaseURL := testdb.MSSQL(t)
@@ -279,26 +278,25 @@ func onMSSQL(t *testing.T, test func(t *testing.T, w *world)) {
 	})
 }
 
-// onServer makes the world of a test on a database that sqltx reaches by a connector, and the
-// test beside it by another.
-func onServer(t *testing.T, store storage.Store, connector, other driver.Connector) *world {
+// onServer builds a fixture in which sqltx uses connector and the test's own queries use other.
+func onServer(t *testing.T, store storage.Store, connector, other driver.Connector) *fixture {
 	t.Helper()
 	config := server.DefaultConfig()
 	config.Store = store
-	w := &world{client: serve(t, config)}
+	w := &fixture{client: serve(t, config)}
 	db := sql.OpenDB(connector)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	w.helper = helperOn(store.Capabilities().Name, db)
-	beside := sql.OpenDB(other)
-	t.Cleanup(func() { require.NoError(t, beside.Close()) })
+	direct := sql.OpenDB(other)
+	t.Cleanup(func() { require.NoError(t, direct.Close()) })
 	w.exec = func(t *testing.T, text string) {
 		t.Helper()
-		_, err := beside.ExecContext(t.Context(), text)
+		_, err := direct.ExecContext(t.Context(), text)
 		require.NoError(t, err)
 	}
 	w.hold = func(t *testing.T, text string) func() {
 		t.Helper()
-		tx, err := beside.BeginTx(t.Context(), nil)
+		tx, err := direct.BeginTx(t.Context(), nil)
 		require.NoError(t, err)
 		_, err = tx.ExecContext(t.Context(), text)
 		require.NoError(t, err)
@@ -306,15 +304,15 @@ func onServer(t *testing.T, store storage.Store, connector, other driver.Connect
 	}
 	w.count = func(t *testing.T, table string) (n int) {
 		t.Helper()
-		require.NoError(t, beside.QueryRowContext(t.Context(), "SELECT count(*) FROM "+table).Scan(&n))
+		require.NoError(t, direct.QueryRowContext(t.Context(), "SELECT count(*) FROM "+table).Scan(&n))
 		return n
 	}
 	w.exec(t, "CREATE TABLE invoice (n integer PRIMARY KEY)")
 	return w
 }
 
-// everywhere runs a test on PostgreSQL, and on the other databases with sqltx.
-func everywhere(t *testing.T, test func(t *testing.T, w *world)) {
+// onAllEngines runs a test on every available engine.
+func onAllEngines(t *testing.T, test func(t *testing.T, w *fixture)) {
 	t.Helper()
 	onPostgres(t, test)
 	onMySQL(t, test)
@@ -326,20 +324,20 @@ func everywhere(t *testing.T, test func(t *testing.T, w *world)) {
 		t.Cleanup(func() { require.NoError(t, store.Close()) })
 		config := server.DefaultConfig()
 		config.Store = store
-		w := &world{client: serve(t, config)}
+		w := &fixture{client: serve(t, config)}
 		dsn := "file:" + path + "?_pragma=busy_timeout(10000)"
 		w.helper = sqlHelper(t, "sqlite", dsn)
-		beside, err := sql.Open("sqlite", dsn)
+		direct, err := sql.Open("sqlite", dsn)
 		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, beside.Close()) })
+		t.Cleanup(func() { require.NoError(t, direct.Close()) })
 		w.exec = func(t *testing.T, text string) {
 			t.Helper()
-			_, err := beside.ExecContext(t.Context(), text)
+			_, err := direct.ExecContext(t.Context(), text)
 			require.NoError(t, err)
 		}
 		w.count = func(t *testing.T, table string) (n int) {
 			t.Helper()
-			require.NoError(t, beside.QueryRowContext(t.Context(), "SELECT count(*) FROM "+table).Scan(&n))
+			require.NoError(t, direct.QueryRowContext(t.Context(), "SELECT count(*) FROM "+table).Scan(&n))
 			return n
 		}
 		w.exec(t, "CREATE TABLE invoice (n integer PRIMARY KEY)")
@@ -353,11 +351,11 @@ func insert(n int) func(context.Context, tx) error {
 	}
 }
 
-func TestE12_EverySettlementIsCommittedWithTheRows(t *testing.T) {
-	everywhere(t, everySettlement)
+func TestE12_SettlementCommitsWithApplicationRows(t *testing.T) {
+	onAllEngines(t, everySettlement)
 }
 
-func everySettlement(t *testing.T, w *world) {
+func everySettlement(t *testing.T, w *fixture) {
 	t.Helper()
 	for n, a := range []struct {
 		action
@@ -376,7 +374,7 @@ func everySettlement(t *testing.T, w *world) {
 		require.NoError(t, err)
 		require.Equal(t, a.want, got.Outcome)
 		require.False(t, got.AlreadySettled)
-		require.Equal(t, a.becomes, w.state(t, id), "from the commit on")
+		require.Equal(t, a.becomes, w.state(t, id), "the outcome must be visible right after the commit")
 		require.Equal(t, n+1, w.count(t, "invoice"))
 		require.ErrorIs(t, context.Cause(h.Context()), queuebox.ErrAlreadySettled)
 		_, err = h.Complete(t.Context())
@@ -392,20 +390,20 @@ func everySettlement(t *testing.T, w *world) {
 	}
 }
 
-func TestE12_AFailureOfTheWorkLeavesTheClaimAsItWas(t *testing.T) {
-	everywhere(t, workFails)
+func TestE12_FailedWorkKeepsClaim(t *testing.T) {
+	onAllEngines(t, workFails)
 }
 
-func workFails(t *testing.T, w *world) {
+func workFails(t *testing.T, w *fixture) {
 	t.Helper()
 	id := w.put(t)
 	h := w.claim(t, time.Minute)
-	mine := errors.New("mine")
+	errWork := errors.New("errWork")
 	_, err := w.settle(t.Context(), h, action{kind: "complete"}, func(ctx context.Context, tx tx) error {
 		require.NoError(t, insert(1)(ctx, tx))
-		return mine
+		return errWork
 	})
-	require.ErrorIs(t, err, mine)
+	require.ErrorIs(t, err, errWork)
 	require.Panics(t, func() {
 		_, _ = w.settle(t.Context(), h, action{kind: "complete"}, func(context.Context, tx) error { panic("work") })
 	})
@@ -423,11 +421,11 @@ func workFails(t *testing.T, w *world) {
 	require.Equal(t, 1, w.count(t, "invoice"))
 }
 
-func TestE12_ALostClaimLeavesNoRow(t *testing.T) {
-	everywhere(t, lostClaim)
+func TestE12_LostClaimWritesNothing(t *testing.T) {
+	onAllEngines(t, lostClaim)
 }
 
-func lostClaim(t *testing.T, w *world) {
+func lostClaim(t *testing.T, w *fixture) {
 	t.Helper()
 	id := w.put(t)
 	h := w.claim(t, time.Minute)
@@ -439,18 +437,17 @@ func lostClaim(t *testing.T, w *world) {
 		return insert(1)(ctx, tx)
 	})
 	require.ErrorIs(t, err, queuebox.ErrClaimLost)
-	require.False(t, ran, "the mark comes first")
+	require.False(t, ran, "the work must not run if the mark fails")
 	require.Zero(t, w.count(t, "invoice"))
 	require.ErrorIs(t, context.Cause(h.Context()), queuebox.ErrClaimLost)
 }
 
-// TestK2_TheLeaseMayEndWhileTheTransactionIsOpen: the row lock holds the claim, and nothing ends
-// the context of the work.
-func TestK2_TheLeaseMayEndWhileTheTransactionIsOpen(t *testing.T) {
-	everywhere(t, leaseEnds)
+// The row lock protects the claim after the lease expires, so the work's context must stay active.
+func TestK2_TransactionMayOutlastLease(t *testing.T) {
+	onAllEngines(t, leaseEnds)
 }
 
-func leaseEnds(t *testing.T, w *world) {
+func leaseEnds(t *testing.T, w *fixture) {
 	t.Helper()
 	id := w.put(t)
 	h := w.claim(t, 400*time.Millisecond)
@@ -459,7 +456,7 @@ func leaseEnds(t *testing.T, w *world) {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-time.After(1200 * time.Millisecond): // three leases long
+		case <-time.After(1200 * time.Millisecond): // three times the lease
 		}
 		return insert(2)(ctx, tx)
 	})
@@ -469,8 +466,8 @@ func leaseEnds(t *testing.T, w *world) {
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, w.state(t, id))
 }
 
-func TestE12_AConflictRunsTheWorkAgain(t *testing.T) {
-	onPostgres(t, func(t *testing.T, w *world) {
+func TestE12_SerializationFailureRerunsWork(t *testing.T) {
+	onPostgres(t, func(t *testing.T, w *fixture) {
 		w.exec(t, "CREATE TABLE stock (n integer)")
 		w.exec(t, "INSERT INTO stock VALUES (10)")
 		w.put(t)
@@ -482,7 +479,7 @@ func TestE12_AConflictRunsTheWorkAgain(t *testing.T) {
 				return err
 			}
 			if runs == 1 {
-				w.exec(t, "UPDATE stock SET n = n - 1") // another one is faster
+				w.exec(t, "UPDATE stock SET n = n - 1") // cause a serialization failure
 			}
 			return tx.exec(ctx, "UPDATE stock SET n = n - 1")
 		})
@@ -492,10 +489,10 @@ func TestE12_AConflictRunsTheWorkAgain(t *testing.T) {
 	})
 }
 
-// Where others are waited for and nothing is a conflict by itself, the wait ends with an error that
-// asks for the transaction to be run again.
-func TestE12_ALockThatWasNotHadInTimeRunsTheWorkAgain(t *testing.T) {
-	onMySQL(t, func(t *testing.T, w *world) {
+// MySQL reports contention as a lock wait timeout, which must be retried like a serialization
+// failure.
+func TestE12_LockTimeoutRerunsWork(t *testing.T) {
+	onMySQL(t, func(t *testing.T, w *fixture) {
 		w.exec(t, "CREATE TABLE stock (n integer)")
 		w.exec(t, "INSERT INTO stock VALUES (10)")
 		w.put(t)
@@ -515,15 +512,15 @@ func TestE12_ALockThatWasNotHadInTimeRunsTheWorkAgain(t *testing.T) {
 	})
 }
 
-// TestD8_ACommitWithoutAnAnswer: whatever became of it, the rows and the settlement are there
+// Whether or not the interrupted COMMIT succeeded, the rows and the settlement must be written
 // exactly once.
-func TestD8_ACommitWithoutAnAnswer(t *testing.T) {
+func TestD8_UnconfirmedCommit(t *testing.T) {
 	for _, when := range []struct {
 		name  string
 		point proxy.Moment
-	}{{"it was committed", proxy.BeforeResponse}, {"it was not", proxy.BeforeRequest}} {
+	}{{"committed", proxy.BeforeResponse}, {"not committed", proxy.BeforeRequest}} {
 		t.Run(when.name, func(t *testing.T) {
-			answered := func(t *testing.T, w *world) {
+			check := func(t *testing.T, w *fixture) {
 				t.Helper()
 				id := w.put(t)
 				h := w.claim(t, time.Minute)
@@ -535,25 +532,25 @@ func TestD8_ACommitWithoutAnAnswer(t *testing.T) {
 					return insert(1)(ctx, tx)
 				})
 				require.NoError(t, err)
-				// The commit was cut off: the work ran again, or a second mark found that it must not.
+				// The work is rerun only if the COMMIT never reached the database.
 				require.Equal(t, map[proxy.Moment]int32{proxy.BeforeResponse: 1, proxy.BeforeRequest: 2}[when.point], runs.Load())
 				require.Equal(t, when.point == proxy.BeforeResponse, got.AlreadySettled)
 				require.Equal(t, 1, w.count(t, "invoice"))
 				require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, w.state(t, id))
 			}
-			onPostgres(t, answered)
-			onMySQL(t, answered)
+			onPostgres(t, check)
+			onMySQL(t, check)
 		})
 	}
 }
 
-func TestE12_EnqueueIsCommittedWithTheRows(t *testing.T) {
-	everywhere(t, enqueues)
+func TestE12_TransactionalEnqueue(t *testing.T) {
+	onAllEngines(t, enqueues)
 }
 
-func enqueues(t *testing.T, w *world) {
+func enqueues(t *testing.T, w *fixture) {
 	t.Helper()
-	require.ErrorIs(t, w.enqueue(t.Context(), w.client, true, queuebox.NewMessage{}), queuebox.ErrQueueNotFound, "the statements hold its id")
+	require.ErrorIs(t, w.enqueue(t.Context(), w.client, true, queuebox.NewMessage{}), queuebox.ErrQueueNotFound, "the queue must already exist")
 	w.put(t)
 	_, err := w.claim(t, time.Minute).Complete(t.Context())
 	require.NoError(t, err)
@@ -564,7 +561,7 @@ func enqueues(t *testing.T, w *world) {
 	}
 	require.NoError(t, w.enqueue(t.Context(), w.client, false, full), "rolled back")
 	require.NoError(t, w.enqueue(t.Context(), w.client, true, full, queuebox.NewMessage{}))
-	// They are placed one after the other, so either may be the first to be claimed.
+	// The messages are ingested separately, so either may be claimed first.
 	h, other := w.claim(t, time.Minute), w.claim(t, time.Minute)
 	if len(h.Message().Payload) == 0 {
 		h, other = other, h
@@ -577,7 +574,7 @@ func enqueues(t *testing.T, w *world) {
 	require.EqualValues(t, 7, m.MaxAttempts)
 	_, err = h.Complete(t.Context())
 	require.NoError(t, err)
-	// The same over gRPC is a duplicate of it.
+	// Enqueuing the same message over gRPC must be detected as a duplicate.
 	got, err := w.client.Enqueue(t.Context(), "q", full)
 	require.NoError(t, err)
 	require.True(t, got.Duplicate)

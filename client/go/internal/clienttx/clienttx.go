@@ -1,6 +1,5 @@
-// Package clienttx is what pgxtx and sqltx share: the order of steps in which a transaction of the
-// user's own settles a claim (E12), which was measured to be right, and what is done where a step
-// fails. It knows no driver.
+// Package clienttx settles a claim inside an application's transaction (E12). It contains the
+// driver-independent steps and retry logic shared by pgxtx and sqltx.
 package clienttx
 
 import (
@@ -13,54 +12,53 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
-// Tries bounds how often a transaction is run where the database asks for it, or where nobody
-// knows whether it was committed.
-const Tries = 10
+// maxAttempts limits how often a transaction runs after conflicts or unconfirmed commits.
+const maxAttempts = 10
 
-// Row is what a mark, or the look at an outcome, returned.
+// Row is the result of a settlement mark or an outcome query.
 type Row struct {
 	Outcome, DeadReason string
 	SettleTime          time.Time
 	AvailableTime       time.Time
 }
 
-// Tx is one transaction.
+// Tx adapts a driver's transaction.
 type Tx interface {
-	// Query runs a statement that returns one Row, or none: nil.
+	// Query runs a statement that returns at most one row. It returns nil, nil if there is none.
 	Query(ctx context.Context, sql string, args ...any) (*Row, error)
-	// Exec runs a statement whose rows mean nothing.
+	// Exec runs a statement and discards its result.
 	Exec(ctx context.Context, sql string) error
-	// Work runs what the user wants to do in it.
+	// Work runs the application's callback in the transaction.
 	Work(ctx context.Context) error
 	Commit(ctx context.Context) error
 	Rollback(ctx context.Context) error
 }
 
-// DB makes transactions, and tells errors apart.
+// DB begins transactions and classifies driver errors.
 type DB interface {
 	Begin(ctx context.Context) (Tx, error)
-	// Again: the transaction is rolled back and may well pass when it is run once more.
-	Again(err error) bool
-	// RolledBack: the error of a COMMIT proves that nothing was committed.
+	// Retryable reports whether rerunning the transaction may succeed after err.
+	Retryable(err error) bool
+	// RolledBack reports whether a COMMIT error proves that nothing was committed.
 	RolledBack(err error) bool
 }
 
-// Mark is the statement that settles, with its parameters after message and token.
+// Mark selects the statement that settles the claim. Args follow the message ID and claim token.
 type Mark struct {
 	Statement func(queuebox.TransactionSQL) string
 	Args      []any
 }
 
-// Settle runs the transaction: renewal stops; BEGIN; the mark first, so that everything after it
-// holds the claim by the lock of its row; the work; COMMIT. No row from the mark: everything is
-// rolled back and the claim is lost.
+// Settle stops lease renewal, then runs the settlement mark and the application's work in one
+// transaction. The mark runs first so that its row lock protects the claim during the work. If the
+// mark matches no row, Settle rolls back and returns ErrClaimLost.
 func Settle(ctx context.Context, db DB, h *queuebox.Handle, m Mark, notify bool) (queuebox.Settled, error) {
-	s, err := h.Surrender()
+	s, err := h.Detach()
 	if err != nil {
 		return queuebox.Settled{}, err
 	}
-	// A panic of the work leaves the claim as it was.
-	defer s.Return()
+	// Resume renewal if the callback panics.
+	defer s.Resume()
 	sql, err := s.Client().TransactionSQL(ctx, s.Queue())
 	if err != nil {
 		return queuebox.Settled{}, err
@@ -71,12 +69,12 @@ func Settle(ctx context.Context, db DB, h *queuebox.Handle, m Mark, notify bool)
 
 type run struct {
 	db     DB
-	s      *queuebox.Surrendered
+	s      *queuebox.DetachedClaim
 	sql    queuebox.TransactionSQL
 	mark   Mark
 	notify bool
-	// maybe: a COMMIT brought no answer.
-	maybe error
+	// commitErr is set once a COMMIT has failed with an unknown outcome.
+	commitErr error
 }
 
 func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
@@ -86,10 +84,10 @@ func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
 		case err == nil && row != nil:
 			r.s.Settled()
 			return settledOf(row), nil
-		case err == nil && r.maybe == nil:
+		case err == nil && r.commitErr == nil:
 			return queuebox.Settled{}, r.s.Lost()
 		case err == nil:
-			// No row after a COMMIT without an answer: it was committed, or the claim is lost.
+			// The mark matched no row, so either the earlier COMMIT succeeded or the claim is lost.
 			if row, err = r.outcome(ctx); err == nil && row == nil {
 				return queuebox.Settled{}, r.s.Lost()
 			}
@@ -101,27 +99,27 @@ func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
 			}
 		}
 		if _, unknown := errors.AsType[*unknownError](err); unknown {
-			r.maybe = err
+			r.commitErr = err
 		}
-		again := r.maybe != nil || r.db.Again(err)
-		if !again || try == Tries || !pause(ctx, try) {
-			if r.maybe != nil {
+		retry := r.commitErr != nil || r.db.Retryable(err)
+		if !retry || try == maxAttempts || !pause(ctx, try) {
+			if r.commitErr != nil {
 				r.s.Unknown(err)
-				return queuebox.Settled{}, fmt.Errorf("queuebox: own transaction: %w: %w", queuebox.ErrOutcomeUnknown, err)
+				return queuebox.Settled{}, fmt.Errorf("queuebox: client transaction: %w: %w", queuebox.ErrOutcomeUnknown, err)
 			}
-			r.s.Return()
+			r.s.Resume()
 			return queuebox.Settled{}, err
 		}
 	}
 }
 
-// unknownError is the error of a COMMIT that may have happened.
+// unknownError wraps the error from a COMMIT that may have succeeded.
 type unknownError struct{ err error }
 
 func (e *unknownError) Error() string { return "commit: " + e.err.Error() }
 func (e *unknownError) Unwrap() error { return e.err }
 
-// once runs the transaction once. Nil and nil: the mark returned no row.
+// once runs the transaction once. It returns nil, nil if the mark matched no row.
 func (r *run) once(ctx context.Context) (row *Row, err error) {
 	tx, err := r.db.Begin(ctx)
 	if err != nil {
@@ -130,10 +128,10 @@ func (r *run) once(ctx context.Context) (row *Row, err error) {
 	done := false
 	defer func() {
 		if !done {
-			// Also where the work panics. The context of the caller may have ended.
-			quiet, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+			// Roll back even after a panic or if ctx is done.
+			rollbackCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 			defer cancel()
-			_ = tx.Rollback(quiet)
+			_ = tx.Rollback(rollbackCtx)
 		}
 	}()
 	args := append([]any{r.s.MessageID(), r.s.Token()}, r.mark.Args...)
@@ -160,7 +158,7 @@ func (r *run) once(ctx context.Context) (row *Row, err error) {
 	return row, nil
 }
 
-// outcome reads what the claim was settled as, in a transaction of its own.
+// outcome reads the claim's recorded outcome in a separate transaction.
 func (r *run) outcome(ctx context.Context) (*Row, error) {
 	tx, err := r.db.Begin(ctx)
 	if err != nil {
@@ -178,10 +176,10 @@ func settledOf(row *Row) queuebox.Settled {
 	return out
 }
 
-// pause waits a little longer from try to try, and tells whether ctx still runs.
+// pause sleeps with jittered linear backoff. It returns false if ctx is done first.
 func pause(ctx context.Context, try int) bool {
 	d := min(time.Duration(try)*10*time.Millisecond, 200*time.Millisecond)
-	timer := time.NewTimer(d/2 + rand.N(d)) //nolint:gosec // No secret hangs on a pause.
+	timer := time.NewTimer(d/2 + rand.N(d)) //nolint:gosec // jitter is not security sensitive
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -191,7 +189,8 @@ func pause(ctx context.Context, try int) bool {
 	}
 }
 
-// Milliseconds rounds up, as the statements want a delay; nil takes the policy of the queue.
+// Milliseconds converts a delay to a statement argument, rounding up. Zero becomes NULL, which
+// selects the default.
 func Milliseconds(d time.Duration) any {
 	if d == 0 {
 		return nil
