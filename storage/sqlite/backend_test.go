@@ -40,15 +40,13 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m)
 }
 
-// clocks are the settable clocks, by number. The function test_clock reads them anew at
-// every call, also in a statement that was waiting for a lock, which a table in the
-// database could not do: whoever waits for the write lock keeps others from setting it.
+// clocks holds the test clocks that the SQL function test_clock reads. They live in memory because
+// a test must be able to advance a clock while another session holds the write lock.
 var (
 	clocks    sync.Map
 	lastClock atomic.Int64
 )
 
-// TestSuite runs the conformance suite.
 func TestSuite(t *testing.T) {
 	storagetest.Run(t, storagetest.Backend{New: newInstance})
 }
@@ -59,8 +57,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 	cfg := sqlite.Config{Path: path}
 	in := &storagetest.Instance{}
 	if testClock {
-		// Nothing here asks what a power cut leaves, and the run on the real clock waits for
-		// the disk as a server does.
+		// Skip fsync for speed. The real-clock run uses the production setting.
 		cfg.Synchronous, cfg.AllowUnsafeDurability = "OFF", true
 		n := lastClock.Add(1)
 		ms := new(atomic.Int64)
@@ -110,7 +107,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 	return in
 }
 
-// openOutside opens the file beside the stores.
+// openOutside opens the database file directly, bypassing the store.
 func openOutside(t *testing.T, path string) *sql.DB {
 	t.Helper()
 	db, err := sql.Open("sqlite", "file:"+url.PathEscape(path)+"?_pragma=busy_timeout(10000)")
@@ -145,7 +142,7 @@ func readRows(t *testing.T, rows *sql.Rows) []map[string]string {
 		require.NoError(t, rows.Scan(pointers...))
 		row := make(map[string]string, len(names))
 		for i, name := range names {
-			// Text stays readable, since rules look for it in a dump.
+			// Keep text readable, because some tests search the dump for it.
 			format := "%T %x"
 			if _, ok := values[i].(string); ok {
 				format = "%T %q"
@@ -158,7 +155,7 @@ func readRows(t *testing.T, rows *sql.Rows) []map[string]string {
 	return found
 }
 
-// dump reads every table but the one of the migrations, sorted by all of its columns.
+// dump returns every table except the migration log, in a stable order.
 func dump(t *testing.T, db *sql.DB) string {
 	t.Helper()
 	var tables []string
@@ -189,7 +186,7 @@ func readTable(t *testing.T, db *sql.DB, table string) []map[string]string {
 	return readRows(t, rows)
 }
 
-// holdClaim claims a message in a transaction that holds the write lock of the file.
+// beginClaim claims a message in a separate transaction and leaves that transaction open.
 func holdClaim(t *testing.T, db *sql.DB, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())
@@ -216,7 +213,8 @@ func holdClaim(t *testing.T, db *sql.DB, ref storage.Ref, token storage.Token, l
 	}
 }
 
-// hold takes the write lock of the file, and for HoldUpdate writes the row as it is.
+// lockFile takes the database write lock, updates the row if how asks for it, and returns a
+// function that commits.
 func hold(t *testing.T, db *sql.DB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())

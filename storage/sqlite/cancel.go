@@ -8,8 +8,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Cancel implements storage.Operator. The write lock is held from the first look on, so the
-// message is what the look saw until the commit.
+// Cancel implements [storage.Operator]. It reads the message under the write lock, so the state
+// cannot change before the commit.
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
 	var res storage.CancelResult
 	err := s.write(ctx, "cancel", func(quiet context.Context, c *session) (verdict, error) {
@@ -35,7 +35,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	return res, nil
 }
 
-// cancelRef finds the message. One that its key names may be gone already; the caller sees.
+// cancelRef resolves p to a reference. It does not check that the message still exists.
 func (c *session) cancelRef(ctx context.Context, p storage.CancelParams) (storage.Ref, error) {
 	if p.Ref != (storage.Ref{}) {
 		if p.Ref.QueueID != p.QueueID {
@@ -52,8 +52,8 @@ func (c *session) cancelRef(ctx context.Context, p storage.CancelParams) (storag
 	return ref, err
 }
 
-// cancel ends a message that nobody holds, asks the holder of one that is held (S14), and
-// leaves one alone that is finished. It notes the state after that.
+// cancel cancels an unclaimed message or flags a claimed one for cancellation (S14), and updates
+// res. It does not change a finished message.
 func (c *session) cancel(ctx context.Context, res *storage.CancelResult) (verdict, error) {
 	if res.State != storage.StatePending && res.State != storage.StateProcessing {
 		return rollback, nil

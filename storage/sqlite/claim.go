@@ -14,19 +14,19 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// dueLimit bounds how many delayed messages one claim moves to the ready set, so that a
-// claim stays short when very many become due at once.
+// dueLimit caps the delayed messages that one claim moves to the ready set, so that the transaction
+// stays short when many become due at once.
 const dueLimit = 1000
 
 const tokenBytes = len(storage.Token{})
 
-// heldBytes is one message in claim_call.held: its position and its token.
+// heldBytes is the size of one entry in claim_call.held: a position followed by a token.
 const heldBytes = 8 + tokenBytes
 
 // Claim implements storage.Messages.
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
-	// A first look on a snapshot keeps empty claims away from the write lock. Where the
-	// last claim found messages it would most likely be in vain.
+	// Check a snapshot first so that an empty claim does not take the write lock. Skip the check if
+	// the previous claim found messages, since this one probably will too.
 	if _, ok := s.busy.Load(p.QueueID); !ok {
 		res, empty, err := s.look(ctx, p)
 		if err != nil {
@@ -60,8 +60,8 @@ func (s *Store) noteBusy(queueID int32, res storage.ClaimResult) {
 	s.busy.Delete(queueID)
 }
 
-// look tells whether there is nothing to do at all: nothing ready, nothing due, and no
-// claim id that is known. Its answer is then that of the claim.
+// precheck reports whether the claim needs no write because there is nothing to lease, no delayed
+// message is due and no call is a replay. If so, it also returns the claim's result.
 func (s *Store) look(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, bool, error) {
 	var res storage.ClaimResult
 	empty := false
@@ -96,7 +96,7 @@ func (s *Store) look(ctx context.Context, p storage.ClaimParams) (storage.ClaimR
 				return err
 			}
 			if len(found) > 0 || more {
-				// Something is there; a limit may still say that it cannot be had now.
+				// Messages are ready, but a queue limit may still prevent claiming them.
 				k.res.End = false
 				allowed, err := k.leave(ctx, q, k.wanted())
 				if err != nil || allowed > 0 {
@@ -110,19 +110,19 @@ func (s *Store) look(ctx context.Context, p storage.ClaimParams) (storage.ClaimR
 	return res, empty, err
 }
 
-// claiming is one claim on one session.
+// claimTx holds the state of one Claim call.
 type claiming struct {
 	c     *session
 	p     storage.ClaimParams
 	hints map[int32]int64
 	res   storage.ClaimResult
-	// The bounds of C13, and what was taken against them.
+	// Running totals for the response size limits (C13).
 	wireBytes, payloadBytes int64
-	// bucket is that of the queue, where it has one (L2).
+	// bucket is the queue's token bucket, if it has a rate limit (L2).
 	bucket storage.Bucket
 }
 
-// wanted is how many messages the calls want that no repeat has answered.
+// wanted returns the total number of messages requested, excluding replayed and rejected calls.
 func (k *claiming) wanted() int {
 	want := 0
 	for i, call := range k.p.Calls {
@@ -149,7 +149,7 @@ func servedCalls(n int) []storage.ClaimOutcome {
 	return calls
 }
 
-// run claims under the write lock.
+// run performs the claim. The caller holds the write lock.
 func (k *claiming) run(ctx, quiet context.Context) (verdict, error) {
 	var err error
 	if k.res.Now, err = k.c.now(quiet); err != nil {
@@ -201,7 +201,7 @@ func (k *claiming) run(ctx, quiet context.Context) (verdict, error) {
 	return verdict(wrote), nil
 }
 
-// known tells whether the claim id of a call was used before.
+// known reports whether the call's claim id has been used before.
 func (k *claiming) known(ctx context.Context, call storage.ClaimCall) (bool, error) {
 	if call.ClaimID == (storage.ClaimID{}) {
 		return false, nil
@@ -214,7 +214,8 @@ func (k *claiming) known(ctx context.Context, call storage.ClaimCall) (bool, err
 	return known, err
 }
 
-// replay answers a call whose claim id was used before (C14), and tells whether it wrote.
+// replay fills in the result for a call whose claim id has been used before (C14). It reports
+// whether it wrote to the database.
 func (k *claiming) replay(ctx context.Context, i int, call storage.ClaimCall) (bool, error) {
 	if call.ClaimID == (storage.ClaimID{}) {
 		return false, nil
@@ -255,7 +256,7 @@ func (k *claiming) replay(ctx context.Context, i int, call storage.ClaimCall) (b
 	return true, err
 }
 
-// moveDue moves delayed messages whose time has come to the ready set, and tells how many.
+// moveDue moves due delayed messages to the ready set and returns their number.
 func (k *claiming) moveDue(ctx context.Context) (int64, error) {
 	hints := make(map[string]int64, len(k.hints))
 	for priority, ms := range k.hints {
@@ -268,9 +269,9 @@ func (k *claiming) moveDue(ctx context.Context) (int64, error) {
 	return k.c.exec(ctx, qClaimDue, k.p.QueueID, dueLimit, text, k.res.Now.UnixMilli())
 }
 
-// scan finds up to limit claimable messages in the order of a claim, as far as the answer
-// can carry them, and tells whether there are more. It seeks from one priority to the next
-// smaller one, since each may have a place of its own to start at.
+// scan returns, in claim order, up to limit claimable messages that fit in the response, and
+// reports whether more remain. It queries each priority separately because each has its own scan
+// cursor.
 func (k *claiming) scan(ctx context.Context, limit int) (found []storage.Claimed, more bool, err error) {
 	for from := int64(math.MaxInt32); !more; {
 		var priority int64
@@ -285,7 +286,7 @@ func (k *claiming) scan(ctx context.Context, limit int) (found []storage.Claimed
 		if !ok {
 			hint = math.MinInt64
 		}
-		// One row more than is wanted tells whether there are more.
+		// Fetch one extra row to detect whether more remain.
 		err = k.c.each(ctx, qClaimScan, args(k.p.QueueID, priority, hint, limit-len(found)+1, k.res.Now.UnixMilli()), func(rows *row) error {
 			m, wire, err := scanClaimable(rows)
 			if err != nil {
@@ -307,8 +308,8 @@ func (k *claiming) scan(ctx context.Context, limit int) (found []storage.Claimed
 	return found, more, nil
 }
 
-// fits counts a message against the bounds of the answer: rows are cut before they are
-// leased, and one is always allowed (C13).
+// fits adds a message to the running totals and reports whether it fits in the response. The first
+// message always fits (C13).
 func (k *claiming) fits(taken int, wire, payload int64) bool {
 	k.wireBytes += wire
 	k.payloadBytes += payload
@@ -320,7 +321,7 @@ func (k *claiming) fits(taken int, wire, payload int64) bool {
 	return taken == 0 || !tooMuch
 }
 
-// deal leases the messages to the calls, in the order of the calls.
+// distribute leases the messages to the calls in request order.
 func (k *claiming) deal(ctx, quiet context.Context, found []storage.Claimed) error {
 	for i, call := range k.p.Calls {
 		if k.res.Calls[i].Status != storage.ClaimServed || len(found) == 0 {
@@ -339,7 +340,7 @@ func (k *claiming) deal(ctx, quiet context.Context, found []storage.Claimed) err
 	return nil
 }
 
-// lease claims messages for one call and fills in what that changes about them.
+// lease claims messages for one call and updates them in place with their tokens and leases.
 func (k *claiming) lease(ctx context.Context, call storage.ClaimCall, messages []storage.Claimed) error {
 	tokens := make([]byte, tokenBytes*len(messages))
 	if _, err := rand.Read(tokens); err != nil {
@@ -354,7 +355,7 @@ func (k *claiming) lease(ctx context.Context, call storage.ClaimCall, messages [
 			return err
 		}
 		if n != int64(to-from) {
-			return fmt.Errorf("%d messages from %d on were found and %d are there", to-from, first, n)
+			return fmt.Errorf("leasing %d messages starting at position %d updated %d rows", to-from, first, n)
 		}
 		from = to
 	}
@@ -380,8 +381,8 @@ func (k *claiming) lease(ctx context.Context, call storage.ClaimCall, messages [
 	return err
 }
 
-// endOfRun gives the end of the run of positions without a gap that begins at from. Messages
-// that were enqueued together are most often claimed together, and one statement takes a run.
+// endOfRun returns the index just past the run of consecutive positions that starts at from.
+// Messages enqueued together are usually claimed together, so one range update can lease them.
 func endOfRun(messages []storage.Claimed, from int) int {
 	to := from + 1
 	for to < len(messages) && messages[to].Message.Ref.Position == messages[to-1].Message.Ref.Position+1 {
@@ -390,7 +391,7 @@ func endOfRun(messages []storage.Claimed, from int) int {
 	return to
 }
 
-// nextReady reads the earliest ready time of the delayed messages.
+// nextReady sets NextReady to the earliest ready time of any delayed message.
 func (k *claiming) nextReady(ctx context.Context) error {
 	return k.c.each(ctx, qClaimNextReady, args(k.p.QueueID), func(rows *row) error {
 		var ms int64
@@ -400,11 +401,11 @@ func (k *claiming) nextReady(ctx context.Context) error {
 	})
 }
 
-// Unclaim implements storage.Messages. A repeat of the claim that got the messages meanwhile
-// keeps them all (C15): both look at the same row of claim_call under the write lock.
+// Unclaim implements [storage.Messages]. It cannot race with a claim replay (C15), because both
+// read the same claim_call row under the write lock.
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	var res storage.UnclaimResult
-	err := s.write(ctx, "give back", func(quiet context.Context, c *session) (verdict, error) {
+	err := s.write(ctx, "unclaim", func(quiet context.Context, c *session) (verdict, error) {
 		var err error
 		if res.Now, err = c.now(quiet); err != nil {
 			return rollback, err

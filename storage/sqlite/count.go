@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// countIdle is how old counts may be that have not changed: keeping them costs a write.
+// countIdle is how often unchanged statistics are saved again. Saving them on every count would
+// keep an idle database writing.
 const countIdle = 5 * time.Second
 
 // QueueStats implements storage.Inspector.
@@ -22,7 +23,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueSta
 	return st, err
 }
 
-// count counts a queue on a snapshot.
+// count computes a queue's statistics from the session's snapshot.
 func (c *session) count(ctx context.Context, queueID int32) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := c.one(ctx, qStatsFinished, args(queueID), &st.Completed, &st.Dead)
@@ -71,7 +72,7 @@ func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueSt
 	return st, err
 }
 
-// stored reads the counts that were kept; AsOf is zero where there are none.
+// stored reads a queue's saved statistics. AsOf is zero if there are none.
 func (c *session) stored(ctx context.Context, queueID int32) (storage.QueueStats, error) {
 	var asOf, oldest sql.NullInt64
 	var n [7]sql.NullInt64
@@ -85,9 +86,9 @@ func (c *session) stored(ctx context.Context, queueID int32) (storage.QueueStats
 	}, err
 }
 
-// Count implements storage.Maintenance. It counts beside the writer, each queue on a snapshot of
-// its own, and keeps what has changed in one write. The time of the next count stands in the
-// file, so that of several servers one counts and the others find that it is not time.
+// Count implements [storage.Maintenance]. It counts each queue on a separate snapshot without
+// blocking the writer, then saves the changes in one write. The time of the next count is stored in
+// the database so that replicas share one schedule.
 func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
 	began := time.Now() //nolint:forbidigo // measures how long the count takes
 	ids, all := p.Queues, len(p.Queues) == 0
@@ -122,8 +123,9 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 	}
 	rest := storage.CountPauseFactor * time.Since(began)
 	if len(counts) == 0 && rest <= storage.CountInterval {
-		// Whoever asks next asks no sooner than that, so nothing is kept; but what has not changed
-		// may be what another server has counted just now.
+		// Skip the write: nothing changed, and the caller waits at least CountInterval anyway. The
+		// statistics may match only because another replica has just saved them, in which case this
+		// call must not report a count.
 		if all {
 			if due, err := s.countDue(ctx); err != nil || !due {
 				return storage.CountResult{}, err
@@ -138,7 +140,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 	return res, nil
 }
 
-// countDue tells whether it is time to count all queues.
+// countDue reports whether it is time to count all queues.
 func (s *Store) countDue(ctx context.Context) (due bool, err error) {
 	err = s.read(ctx, "count", func(c *session) error { return c.one(ctx, qCountDue, nil, &due) })
 	return due, err
@@ -156,8 +158,8 @@ func (s *Store) queuesToCount(ctx context.Context) (ids []int32, err error) {
 	return ids, err
 }
 
-// keepCounts keeps counts, and, where all were taken, when to count again; not where another
-// server was faster.
+// saveCounts stores statistics. If all is set, it also schedules the next count, or does nothing if
+// another replica finished counting first.
 func (s *Store) keepCounts(ctx context.Context, counts map[int32]storage.QueueStats, all bool, rest time.Duration) (kept bool, err error) {
 	err = s.write(ctx, "count", func(quiet context.Context, c *session) (verdict, error) {
 		if kept = true; all {

@@ -1,12 +1,11 @@
-// Package sqlite keeps queues in one SQLite file: the embedded default, without
-// cgo and without a server beside it. [Open] makes the file, migrates it and gives
-// a [storage.Store].
+// Package sqlite implements [storage.Store] on a single SQLite file. It is the default backend and
+// needs neither cgo nor a database server. [Open] creates and migrates the file.
 //
-// SQLite has one writer at a time, so a write takes the write lock of the file first
-// (BEGIN IMMEDIATE) and holds it to the commit, which all calls that wait for it share. Everything that a fence judges is
-// therefore read under the lock, and the clock is read after it. Readers work beside
-// the writer on a snapshot (WAL). Several processes may serve one file; they wait for
-// each other's write lock for a bounded time.
+// SQLite allows one writer at a time. Every write transaction takes the write lock first (BEGIN
+// IMMEDIATE), so claims are always validated, and the clock read, under the lock. Concurrent calls
+// share one transaction and commit (group commit). Readers use WAL snapshots and do not block the
+// writer. Several processes may share a file; each waits up to [Config.BusyTimeout] for the write
+// lock.
 //
-// Start with write.go and group.go, then claim.go and settle.go beside their statements in queries/.
+// To read the code, start with write.go and group.go, then claim.go, settle.go and queries/.
 package sqlite

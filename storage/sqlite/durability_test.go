@@ -18,7 +18,6 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-// TestD9_UnsafeDurabilityStopsTheStart names the setting, unless it is allowed.
 func TestD9_UnsafeDurabilityStopsTheStart(t *testing.T) {
 	for _, level := range []string{"NORMAL", "off"} {
 		t.Run(level, func(t *testing.T) {
@@ -45,8 +44,8 @@ func TestD9_UnsafeDurabilityStopsTheStart(t *testing.T) {
 
 const writerEnv = "QUEUEBOX_TEST_SQLITE_WRITER"
 
-// runAsWriter is the child of TestD4: it enqueues, claims and completes for ever, and
-// prints what was acknowledged.
+// runAsWriter runs the child process of the crash test. The child enqueues, claims and completes
+// until it is killed, printing each acknowledged write.
 func runAsWriter() bool {
 	path := os.Getenv(writerEnv)
 	if path == "" {
@@ -69,7 +68,7 @@ func writeForEver(path string) error {
 	if err != nil {
 		return err
 	}
-	// Beside each other, so that they share transactions.
+	// Write concurrently to exercise group commit.
 	failed := make(chan error)
 	for range 4 {
 		go func() { failed <- writeCycles(ctx, s, q) }()
@@ -111,8 +110,7 @@ func writeCycles(ctx context.Context, s *sqlite.Store, q storage.Queue) error {
 	}
 }
 
-// TestD4_E10_KilledWriterLosesNothing kills a writing process with SIGKILL, some times over
-// one file, and finds everything that it had acknowledged.
+// Every acknowledged write must survive when the writing process is killed with SIGKILL.
 func TestD4_E10_KilledWriterLosesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
@@ -141,7 +139,7 @@ func TestD4_E10_KilledWriterLosesNothing(t *testing.T) {
 	}
 }
 
-// killWriter lets a writer acknowledge some lines and kills it.
+// killWriter starts a writer process and kills it after the given number of acknowledgments.
 func killWriter(t *testing.T, path string, lines int, acknowledged map[string]map[int64]bool) {
 	t.Helper()
 	self, err := os.Executable()
@@ -160,7 +158,7 @@ func killWriter(t *testing.T, path string, lines int, acknowledged map[string]ma
 		what, number, ok := strings.Cut(sc.Text(), " ")
 		position, err := strconv.ParseInt(number, 10, 64)
 		if !ok || err != nil {
-			continue // the line that the kill cut
+			continue // truncated by the kill
 		}
 		acknowledged[what][position] = true
 	}

@@ -35,24 +35,25 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	return res, nil
 }
 
-// orderingKey names an ordering key.
+// orderingKey identifies an ordering key within a queue.
 type orderingKey struct {
 	queueID int32
 	key     string
 }
 
-// enqueueBatch is what one transaction enqueues.
+// enqueueBatch inserts messages within one transaction.
 type enqueueBatch struct {
 	c *session
-	// maxAttempts of the queues that were met, read in this transaction.
+	// maxAttempts caches each queue's MaxAttempts setting.
 	maxAttempts map[int32]int32
-	// keys are the rows of the ordering keys that have got a message in this transaction.
+	// keys holds the row id of each ordering key that this batch has added a message to.
 	keys     map[orderingKey]int64
 	reused   bool
 	inserted int
-	// pending are rows that are not inserted yet.
+	// pending buffers rows for a multi-row INSERT.
 	pending []enqueueRow
-	// created is when a message was made that is only placed here (E12); 0 means now.
+	// created is the create time, in Unix milliseconds, of a message being ingested from a client
+	// transaction (E12). 0 means now.
 	created int64
 }
 
@@ -84,7 +85,7 @@ func (b *enqueueBatch) run(ctx, quiet context.Context, messages []storage.NewMes
 		return res, err
 	}
 	if b.reused {
-		// Nothing is inserted, so nothing may say that it was.
+		// The batch will be rolled back, so clear every result that refers to one of its rows.
 		for i := range res.Items {
 			if res.Items[i].Status == storage.EnqueueInserted || res.Items[i].Ref.Position > last-int64(len(messages)) {
 				res.Items[i] = storage.Enqueued{Status: keepReused(res.Items[i].Status)}
@@ -94,7 +95,7 @@ func (b *enqueueBatch) run(ctx, quiet context.Context, messages []storage.NewMes
 	return res, nil
 }
 
-// keepReused keeps the one status that stays true when nothing was inserted.
+// keepReused clears any status other than EnqueueKeyReused.
 func keepReused(st storage.EnqueueStatus) storage.EnqueueStatus {
 	if st == storage.EnqueueKeyReused {
 		return st
@@ -167,7 +168,7 @@ func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, encoded c
 	}, nil
 }
 
-// queue gives the default of max_attempts, and with it the proof that the queue is there.
+// queue returns the queue's MaxAttempts setting, or ErrQueueNotFound.
 func (b *enqueueBatch) queue(ctx context.Context, id int32) (int32, error) {
 	if n, ok := b.maxAttempts[id]; ok {
 		return n, nil
@@ -180,8 +181,8 @@ func (b *enqueueBatch) queue(ctx context.Context, id int32) (int32, error) {
 	return q.MaxAttempts, nil
 }
 
-// orderingKey gives the id of the row of the ordering key, NULL for a message without one,
-// and tells whether the message stands behind another one of its key.
+// orderingKey returns the row id of m's ordering key, creating the row if needed, or NULL if m has
+// no key. behind reports whether m must wait for an earlier message.
 func (b *enqueueBatch) orderingKey(ctx context.Context, m *storage.NewMessage) (id sql.NullInt64, behind bool, err error) {
 	if m.OrderingKey == "" {
 		return id, false, nil
@@ -200,8 +201,8 @@ func (b *enqueueBatch) orderingKey(ctx context.Context, m *storage.NewMessage) (
 	return id, behind, err
 }
 
-// key looks who holds the idempotency key. A status of 0 says that the key is free: nobody
-// ever took it, or its message is gone or past its retention (E5).
+// lookupIdempotencyKey returns the existing message with m's idempotency key. Status is 0 if the
+// key is unused, or if its message was deleted or is past retention (E5).
 func (b *enqueueBatch) key(ctx context.Context, m *storage.NewMessage) (storage.Enqueued, error) {
 	var position int64
 	var hash []byte

@@ -8,17 +8,16 @@ import (
 	"strings"
 )
 
-// enqueueRow is a message as enqueue_insert writes it, without a key of any kind.
+// enqueueRow is a buffered message that has no idempotency key or ordering key.
 type enqueueRow struct {
-	shared enqueueShared
-	// position, wireBytes, attributes and payload are what every row has of its own.
+	shared     enqueueShared
 	position   int64
 	wireBytes  int64
 	attributes any
 	payload    []byte
 }
 
-// enqueueShared is what the messages of a batch most often have in common.
+// enqueueShared holds the columns that are usually identical across a batch.
 type enqueueShared struct {
 	queueID     int32
 	place       int
@@ -31,10 +30,10 @@ type enqueueShared struct {
 	metadata    sql.NullString
 }
 
-// rowsTogether are the numbers of rows that one statement inserts.
+// insertSizes lists the row counts of the prepared INSERT statements, largest first.
 var rowsTogether = []int{32, 8, 1}
 
-// pend keeps a row for a statement of many.
+// buffer adds r to the pending multi-row INSERT, flushing first if r cannot share it.
 func (b *enqueueBatch) pend(ctx context.Context, r enqueueRow) error {
 	if n := len(b.pending); n > 0 && (b.pending[0].shared != r.shared || b.pending[n-1].position+1 != r.position) {
 		if err := b.flush(ctx, 1); err != nil {
@@ -47,7 +46,7 @@ func (b *enqueueBatch) pend(ctx context.Context, r enqueueRow) error {
 	return b.flush(ctx, rowsTogether[0])
 }
 
-// flush inserts what is pending, as long as it fills statements of atLeast so many rows.
+// flush inserts pending rows using statements of atLeast rows or more. Any remainder stays pending.
 func (b *enqueueBatch) flush(ctx context.Context, atLeast int) error {
 	rows := b.pending
 	for _, n := range rowsTogether {
@@ -62,9 +61,8 @@ func (b *enqueueBatch) flush(ctx context.Context, atLeast int) error {
 	return nil
 }
 
-// insertRows inserts rows at positions without a gap that have in common what may be. A value
-// that is bound costs as much as one that is written, and a statement as much as a row, so the
-// common ones are bound once.
+// insertRows inserts rows that have consecutive positions and identical shared columns. It binds
+// the shared columns once, because binding a value costs about as much as writing it.
 func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 	s := rows[0].shared
 	args := append(make([]any, 0, sharedColumns+ownColumns*len(rows)),
@@ -90,13 +88,13 @@ func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 	return err
 }
 
-// The columns that insertRows binds once, and those that it binds for each row.
+// The number of parameters that insertRows binds per statement and per row.
 const (
 	sharedColumns = 10
 	ownColumns    = 4
 )
 
-// insertRowsText is enqueue_insert for n messages without keys at positions without a gap.
+// insertRowsText returns the INSERT statement that insertRows uses for n rows.
 func insertRowsText(n int) string {
 	var b strings.Builder
 	b.WriteString(`INSERT INTO message (position, queue_id, place, priority, ready_time, max_attempts, create_time, expire_time,

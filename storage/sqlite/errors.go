@@ -13,12 +13,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// errClosed answers a call that came after Close.
+// errClosed is returned by calls made after Close.
 var errClosed = fmt.Errorf("%w: store is closed", storage.ErrUnavailable)
 
-// classify puts a sentinel of package storage before an error of the driver, by its
-// code and never by its text. It is for errors from before the commit alone: SQLite has
-// rolled the transaction back, or does so with the rollback that follows.
+// classify wraps a driver error in a storage sentinel, based on its result code. It assumes that
+// the transaction rolls back, so it must not be used for COMMIT errors.
 func classify(err error) error {
 	if err == nil || isSentinel(err) {
 		return err
@@ -33,7 +32,7 @@ func classify(err error) error {
 	if !errors.As(err, &e) {
 		return err
 	}
-	// The low byte is the primary code; the rest says more of the same.
+	// The low byte of an extended result code is the primary code.
 	switch e.Code() & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED:
 		return fmt.Errorf("%w: %w", storage.ErrLocked, err)
@@ -60,13 +59,13 @@ func isSentinel(err error) bool {
 	return false
 }
 
-// isBusy tells that another connection holds the lock.
+// isBusy reports whether err means that another connection holds the lock.
 func isBusy(err error) bool {
 	var e *driversqlite.Error
 	return errors.As(err, &e) && e.Code()&0xff == sqlite3.SQLITE_BUSY
 }
 
-// notADatabase tells a file that SQLite does not know as a database.
+// notADatabase reports whether err means that the file is not a SQLite database.
 func notADatabase(err error) bool {
 	var e *driversqlite.Error
 	return errors.As(err, &e) && e.Code()&0xff == sqlite3.SQLITE_NOTADB

@@ -8,11 +8,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// maxAhead is how many messages in front of another are counted.
+// maxAhead caps the count in [storage.Explanation.Ahead].
 const maxAhead = 10_000
 
-// Explain implements storage.Inspector. All is read on one snapshot, and the clock after it was
-// taken, so that nothing which it shows lies ahead of the clock by mistake.
+// Explain implements [storage.Inspector]. It reads one snapshot, and reads the clock after the
+// snapshot starts so that no committed change appears to be in the future.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {
 	var x storage.Explanation
 	err := s.read(ctx, "explain", func(c *session) error {
@@ -32,7 +32,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	return x, nil
 }
 
-// keepsBack reads what keeps a live message from being claimed.
+// readBlockers fills in the conditions that prevent an unfinished message from being claimed.
 func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 	m := &x.Message
 	var (
@@ -77,7 +77,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 	return err
 }
 
-// limitsReached tells which limits of the queue would keep the next message back. L1, L2.
+// limitsReached records in x whether the queue is at its in-flight or rate limit (L1, L2).
 func (c *session) limitsReached(ctx context.Context, q storage.Queue, x *storage.Explanation) error {
 	if q.MaxClaimsPerSecond > 0 {
 		var b storage.Bucket

@@ -9,14 +9,14 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// maxPresent bounds the priorities without a place that FirstReady names.
+// maxExtraPriorities caps how many priorities without a scan cursor ProbeReady reports.
 const maxPresent = 64
 
-// ProbeReady implements storage.Messages, on one snapshot. W7.
+// ProbeReady implements [storage.Messages] using a single snapshot (W7).
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	var res storage.ProbeReadyResult
 	below := scanHints(p.Below)
-	err := s.read(ctx, "first ready", func(c *session) error {
+	err := s.read(ctx, "probe ready", func(c *session) error {
 		res = storage.ProbeReadyResult{}
 		var err error
 		if res.Now, err = c.now(ctx); err != nil {

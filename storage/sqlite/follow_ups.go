@@ -12,9 +12,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
-// completeWith completes a message and enqueues its follow-ups, or does neither (S10). It
-// tells the queues of the follow-ups beside the answer. Where an idempotency key refuses it
-// (E3), what it did is taken back, and the other items of the transaction stay.
+// completeWith atomically completes a message and enqueues its follow-ups (S10), and returns the
+// queues that received one. If a follow-up reuses an idempotency key (E3), a savepoint undoes this
+// item without affecting the rest of the batch.
 func (c *session) completeWith(ctx, quiet context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, []int32, error) {
 	encoded := column.EncodeAll(it.FollowUps)
 	if err := c.control(quiet, "SAVEPOINT completion"); err != nil {
@@ -47,8 +47,8 @@ func (c *session) completeWith(ctx, quiet context.Context, now time.Time, keys k
 	return res, queues, err
 }
 
-// followUp enqueues the follow-ups of a message that was completed just now, and keeps with
-// it which they are, for whoever repeats the completion (S5).
+// followUp enqueues a completed message's follow-ups and stores their references with it, so that a
+// retried completion returns the same ids (S5).
 func (c *session) followUp(ctx, quiet context.Context, it storage.Settlement, encoded []column.Encoded, res *storage.Settled) ([]int32, error) {
 	b := newEnqueueBatch(c)
 	out, err := b.run(ctx, quiet, it.FollowUps, encoded)
@@ -82,7 +82,7 @@ func (c *session) followUp(ctx, quiet context.Context, it storage.Settlement, en
 	return queues, err
 }
 
-// fromFollowUps reads what complete_follow_ups has kept.
+// fromFollowUps decodes the references stored by followUp.
 func fromFollowUps(list sql.NullString) ([]storage.Ref, error) {
 	if !list.Valid {
 		return nil, nil

@@ -12,71 +12,69 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// The bounds of one transaction of the writer. What is over ends the transaction after the
-// call that went over, so one call alone may be larger; the next transaction begins at once.
+// Group commit limits. They are checked between calls, so a single call may exceed them.
 const (
-	// groupTime bounds how long calls are taken in, and so how long the first one waits for
-	// the COMMIT, and another process for the write lock.
+	// groupTime is how long a transaction accepts more calls. It limits both the first call's wait
+	// for COMMIT and another process's wait for the write lock.
 	groupTime = 10 * time.Millisecond
-	// groupCalls bounds how many callers share the outcome of one COMMIT.
+	// groupCalls is the maximum number of calls that share one COMMIT.
 	groupCalls = 1000
 )
 
-// writing is a function that runs in a transaction of the writer, under the write lock.
+// writeFunc runs inside the writer's transaction, under the write lock.
 //
-// It gets a ctx that does not end, for the many short statements of a batch: watching a
-// ctx costs the driver a goroutine a statement. A statement that may take long, or a
-// loop over many, looks at the ctx of the call itself.
+// txCtx is never cancelled, because the driver starts a goroutine for each statement with a
+// cancellable context. Long statements and loops should check the caller's context instead.
 type writing func(quiet context.Context, c *session) (verdict, error)
 
-// writer is the one that writes in this process. It joins the calls that wait for it into
-// one transaction with one COMMIT, whatever they do: while it commits, what arrives forms the
-// next transaction, and an idle writer starts at once. Each call is all or nothing by itself,
-// by a savepoint, and is answered when the COMMIT is durable (E10).
+// writer serializes a store's writes and commits them in groups. Calls that arrive during one
+// commit share the next transaction; an idle writer starts immediately. Savepoints make each call
+// atomic, and calls succeed only once COMMIT is durable (E10).
 //
-// Its goroutine lives while calls wait, and nobody else uses its session.
+// The writer goroutine runs only while calls are queued, and is the only user of the session.
 type writer struct {
 	s *Store
-	// groupTime and groupCalls are the bounds of a transaction; a test sets others.
+	// Group commit limits, overridden in tests.
 	groupTime  time.Duration
 	groupCalls int
 
 	mu      sync.Mutex
-	idle    sync.Cond // that running has become false
-	queue   []*call   // in the order of arrival
-	arrived uint64    // how many calls ever came
+	idle    sync.Cond // signaled when running becomes false
+	queue   []*call   // in arrival order
+	arrived uint64    // total calls submitted
 	running bool
 
 	session   *session
 	neighbour neighbour
 }
 
-// stage says how far the writer is with a call.
+// callState is a call's progress through the writer.
 type stage int
 
 const (
 	waiting stage = iota
-	// left: its caller did not wait for its turn.
+	// abandoned means that the caller's context was cancelled before the call started.
 	left
 	running
-	// ran: it shares the outcome of the COMMIT that follows.
+	// ran means that the function has returned and the call is waiting for COMMIT.
 	ran
 )
 
-// call is one write.
+// call is one write submitted to the writer.
 type call struct {
-	ctx   context.Context //nolint:containedctx // of the caller, who waits outside
+	ctx   context.Context //nolint:containedctx // the caller is blocked in writer.do
 	fn    writing
 	alone bool
-	// number is its place in the order of arrival.
+	// number is the call's sequence number.
 	number uint64
-	// stage and ended belong to the mutex of the writer. ended is made by a caller whose ctx
-	// ends while fn runs, and is closed when fn is done with his variables.
+	// state and ended are guarded by writer.mu. A caller that is cancelled while fn is running
+	// creates ended and waits for it to close, because fn may still write to the caller's
+	// variables.
 	stage stage
 	ended chan struct{}
-	// answer gets the one answer.
+	// result receives at most one value.
 	answer chan error
-	// verdict and err are what fn said.
+	// action and err are fn's return values.
 	verdict verdict
 	err     error
 }
@@ -87,10 +85,10 @@ func newWriter(s *Store) *writer {
 	return w
 }
 
-// do lets the writer run k, and waits for its answer. A caller whose ctx ends before k has
-// its turn leaves, and nothing has happened; while k runs he waits for its end, which sees the
-// ctx itself; and after that k shares the outcome of its neighbours, which he does not wait
-// for: it is unknown to him (D8).
+// do queues k and waits for its result. The effect of cancellation depends on k's state:
+//   - Not started: do returns immediately and k never runs.
+//   - Running: do waits for the function to return, and its changes are rolled back.
+//   - Waiting for COMMIT: do returns ErrOutcomeUnknown immediately (D8).
 func (w *writer) do(k *call) error {
 	w.mu.Lock()
 	w.arrived++
@@ -133,7 +131,7 @@ func (w *writer) leave(k *call) error {
 	}
 }
 
-// run writes as long as somebody waits.
+// run executes transactions until the queue is empty.
 func (w *writer) run() {
 	for first := true; ; first = false {
 		w.mu.Lock()
@@ -153,7 +151,7 @@ func (w *writer) run() {
 	}
 }
 
-// drop removes those from the head of the queue who have left.
+// drop removes abandoned calls from the front of the queue. The caller holds w.mu.
 func (w *writer) drop() {
 	n := 0
 	for n < len(w.queue) && w.queue[n].stage == left {
@@ -162,7 +160,7 @@ func (w *writer) drop() {
 	w.queue = slices.Delete(w.queue, 0, n)
 }
 
-// awaited tells whether anybody waits still.
+// hasWaiters reports whether any queued call is still waiting.
 func (w *writer) awaited() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -170,7 +168,7 @@ func (w *writer) awaited() bool {
 	return len(w.queue) > 0
 }
 
-// stop waits until the writer is idle, and closes its session. Nobody may call do any more.
+// stop waits for the writer to become idle and closes its session. No call to do may follow.
 func (w *writer) stop() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -183,8 +181,8 @@ func (w *writer) stop() error {
 	return w.session.close()
 }
 
-// transact runs one transaction. Where it cannot begin, those who had come before it tried
-// are told so; last is the number of the last of them.
+// transact runs one transaction. If it cannot begin, it fails the calls numbered up to last, which
+// were queued before the attempt. Later calls get a new attempt.
 func (w *writer) transact(last uint64) {
 	ctx := context.Background()
 	if err := w.begin(ctx); err != nil {
@@ -200,7 +198,7 @@ func (w *writer) transact(last uint64) {
 	w.discard(ctx)
 }
 
-// begin takes the write lock on the session of the writer, opening it where there is none.
+// begin opens the writer's session if needed and takes the write lock.
 func (w *writer) begin(ctx context.Context) error {
 	if w.session == nil {
 		c, err := w.s.openWriter(ctx)
@@ -219,18 +217,18 @@ func (w *writer) begin(ctx context.Context) error {
 	return classify(err)
 }
 
-// discard closes a session that may stand in a transaction that nobody can end.
+// discard closes the session if it is broken, so that the next transaction reconnects.
 func (w *writer) discard(ctx context.Context) {
 	if w.session == nil || !w.session.broken {
 		return
 	}
 	if err := w.session.close(); err != nil {
-		w.s.log.WarnContext(ctx, "close of a broken connection", "error", err)
+		w.s.log.WarnContext(ctx, "closing a broken connection failed", "error", err)
 	}
 	w.session, w.neighbour.version = nil, 0
 }
 
-// refuse answers those who wait, up to the number last, with err.
+// failWaiting returns err to the waiting calls numbered up to last.
 func (w *writer) refuse(last uint64, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -244,22 +242,22 @@ func (w *writer) refuse(last uint64, err error) {
 	w.queue = slices.Delete(w.queue, 0, n)
 }
 
-// group is one transaction of the writer.
+// group is one transaction, shared by one or more calls.
 type group struct {
 	w     *writer
 	c     *session
 	began time.Time
-	// calls have run and get their answer when the transaction has ended.
+	// calls have run and are waiting for the transaction to end.
 	calls []*call
-	// dirty: there is something to commit.
+	// dirty is set once there are changes to commit.
 	dirty bool
-	// over: no other call joins.
+	// closed is set once the group accepts no more calls.
 	over bool
-	// lost is why what was written is gone although nobody asked for that.
+	// abortErr is the error that aborted the whole transaction, if any.
 	lost error
 }
 
-// next takes the call whose turn it is out of the queue; nil where none joins any more.
+// next dequeues the next call for this group, or returns nil if the group should end.
 func (g *group) next() *call {
 	if g.over || len(g.calls) >= g.w.groupCalls || len(g.calls) > 0 && time.Since(g.began) > g.w.groupTime {
 		return nil
@@ -272,7 +270,7 @@ func (g *group) next() *call {
 	}
 	k := g.w.queue[0]
 	if k.alone {
-		// A long one lets nobody wait for it who has written already.
+		// Commit first, so that earlier calls do not wait for a slow one.
 		if len(g.calls) > 0 {
 			return nil
 		}
@@ -285,9 +283,9 @@ func (g *group) next() *call {
 
 const savepoint = "call"
 
-// run runs a call. Where it fails or says so, what it did is taken back: by its savepoint, or,
-// as long as nobody before it has written, by the end of the transaction, which saves the
-// savepoint to a call that is alone.
+// run executes k and undoes its changes if it fails or requests a rollback. A savepoint is needed
+// only to protect earlier calls' changes. Without those, run ends the group so that the whole
+// transaction rolls back.
 func (g *group) run(ctx context.Context, k *call) {
 	marked := g.dirty
 	if marked {
@@ -296,7 +294,7 @@ func (g *group) run(ctx context.Context, k *call) {
 		}
 	}
 	if k.err == nil {
-		k.verdict, k.err = g.call(k) //nolint:contextcheck // runs under the ctx of its caller
+		k.verdict, k.err = g.call(k) //nolint:contextcheck // uses the caller's context
 	}
 	left := k.ctx.Err()
 	if k.err = classify(k.err); left != nil && k.read() {
@@ -314,7 +312,7 @@ func (g *group) run(ctx context.Context, k *call) {
 	g.w.mu.Lock()
 	k.stage = ran
 	if left != nil {
-		// It has taken part in nothing, and its caller does not wait for others.
+		// A cancelled call's changes are not committed, so it need not wait for the group.
 		k.answer <- k.err
 	} else {
 		g.calls = append(g.calls, k)
@@ -325,12 +323,12 @@ func (g *group) run(ctx context.Context, k *call) {
 	g.w.mu.Unlock()
 }
 
-// call runs the function of a call. A panic is the error of that call alone.
+// call runs k.fn, converting a panic into an error for that call only.
 func (g *group) call(k *call) (v verdict, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			g.w.s.log.ErrorContext(k.ctx, "panic in a write", "panic", p, "stack", string(debug.Stack()))
-			// Nobody knows in the middle of what the driver was.
+			g.w.s.log.ErrorContext(k.ctx, "panic in write transaction", "panic", p, "stack", string(debug.Stack()))
+			// The connection's state is unknown, so do not reuse it after this group.
 			g.c.broken, g.over = true, true
 			v, err = rollback, fmt.Errorf("panic: %v", p)
 		}
@@ -338,8 +336,9 @@ func (g *group) call(k *call) (v verdict, err error) {
 	return k.fn(context.WithoutCancel(k.ctx), g.c)
 }
 
-// leave ends the savepoint of a call. Some errors make SQLite end the transaction by itself;
-// then the savepoint is gone, and with it what the calls before have written.
+// endSavepoint releases the current call's savepoint, rolling back to it first unless keep is set.
+// Some errors make SQLite roll back the whole transaction; the savepoint is then missing and the
+// group fails.
 func (g *group) leave(ctx context.Context, keep bool) {
 	if !keep {
 		if err := g.c.control(ctx, "ROLLBACK TO "+savepoint); err != nil {
@@ -352,15 +351,15 @@ func (g *group) leave(ctx context.Context, keep bool) {
 	}
 }
 
-// fail gives the transaction up: nothing of it is committed.
+// fail aborts the group, so that none of its calls commit.
 func (g *group) fail(err error) {
 	g.lost, g.over = err, true
 	g.c.broken = true
 }
 
-// end commits what the calls have written, and answers them in the order of their arrival.
-// All of them wait for it, also those that have written nothing: they may have read what the
-// others wrote. What would be committed to a file that nobody opens any more is not stored (E10).
+// end commits the group and delivers results in arrival order. Calls that wrote nothing also wait
+// for the commit, because they may have read uncommitted changes. If the file has been moved or
+// deleted, end rolls back: the changes would be lost on restart (E10).
 func (g *group) end(ctx context.Context) {
 	var outcome error
 	if g.lost == nil && g.dirty {
@@ -369,7 +368,7 @@ func (g *group) end(ctx context.Context) {
 	switch {
 	case g.lost != nil:
 		g.c.rollback(ctx)
-		outcome = fmt.Errorf("%w: rolled back together with another write: %w", storage.ErrUnavailable, g.lost)
+		outcome = fmt.Errorf("%w: rolled back because another write in the same transaction failed: %w", storage.ErrUnavailable, g.lost)
 		if errors.Is(g.lost, storage.ErrUnavailable) {
 			outcome = g.lost
 		}
@@ -383,9 +382,9 @@ func (g *group) end(ctx context.Context) {
 	}
 }
 
-// outcome is the answer to a call, given how its transaction has ended. What a failed commit
-// left in the log may be found there after a crash, so what it wrote may be kept or not (D8);
-// a call that wrote nothing has read what nobody can vouch for.
+// outcome returns k's result, given the error that ended its transaction. A failed COMMIT may still
+// be recovered from the WAL, so the outcome is unknown for a call that wrote (D8). A call that only
+// read gets ErrUnavailable, because it may have seen uncommitted data.
 func (k *call) outcome(end error) error {
 	switch {
 	case end == nil, k.err != nil && !k.read():
@@ -393,9 +392,10 @@ func (k *call) outcome(end error) error {
 	case k.err == nil && k.verdict == commit || !errors.Is(end, storage.ErrOutcomeUnknown):
 		return end
 	default:
-		return fmt.Errorf("%w: a write before it was not committed", storage.ErrUnavailable)
+		return fmt.Errorf("%w: an earlier write in the same transaction failed to commit", storage.ErrUnavailable)
 	}
 }
 
-// read tells whether what a call says, be it an error, is about what is stored.
+// sawData reports whether k's result, which may be an error such as ErrQueueExists, depends on the
+// data it read.
 func (k *call) read() bool { return !errors.Is(k.err, storage.ErrUnavailable) }

@@ -16,8 +16,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// gathering is a store whose writer waits for the write lock, which the test holds, so that
-// all calls that come meanwhile join one transaction.
+// blockedWriter is a store whose write lock is held by the test. Calls submitted before release
+// therefore share one transaction.
 type gathering struct {
 	t       *testing.T
 	s       *Store
@@ -36,7 +36,7 @@ func gather(t *testing.T) *gathering {
 	return g
 }
 
-// hold takes the write lock of the file as another process does.
+// hold takes the write lock on a separate connection.
 func (g *gathering) hold() {
 	g.t.Helper()
 	conn, err := openDB(g.t, g.s, false).Conn(g.t.Context())
@@ -50,7 +50,7 @@ func (g *gathering) hold() {
 	}
 }
 
-// call adds a write, after those that were added before.
+// call submits a write and waits until it is queued, which fixes the arrival order.
 func (g *gathering) call(ctx context.Context, fn writing) <-chan error {
 	return g.submit(&call{ctx: ctx, fn: fn, answer: make(chan error, 1)})
 }
@@ -71,7 +71,7 @@ func (g *gathering) arrived() uint64 {
 	return g.s.writer.arrived
 }
 
-// creates writes a queue of that name.
+// creates returns a write that creates the named queue.
 func creates(name string) writing {
 	return func(quiet context.Context, c *session) (verdict, error) {
 		_, err := c.exec(quiet, qQueueInsert, append(args(name), settingsArgs(storage.QueueSettings{})...)...)
@@ -79,7 +79,7 @@ func creates(name string) writing {
 	}
 }
 
-// then writes a queue and goes on with fn.
+// createsThen returns a write that creates the named queue and then calls fn.
 func then(name string, fn writing) writing {
 	return func(quiet context.Context, c *session) (verdict, error) {
 		if _, err := creates(name)(quiet, c); err != nil {
@@ -98,16 +98,15 @@ func (g *gathering) has(name string) bool {
 	return err == nil
 }
 
-// TestE10_GroupOfCallsIsOneTransaction: none of them is answered, and nobody sees what they
-// wrote, before the COMMIT that they share.
+// No call returns, and no change is visible, before the shared COMMIT.
 func TestE10_GroupOfCallsIsOneTransaction(t *testing.T) {
 	g := gather(t)
 	first := g.call(t.Context(), creates("first"))
 	last := g.call(t.Context(), then("last", func(quiet context.Context, c *session) (verdict, error) {
 		q, err := c.queueBy(quiet, qQueueGet, "first")
-		assert.Equal(t, "first", q.Name, "it shares the transaction: %v", err)
-		assert.False(t, g.has("first"), "and that is not committed")
-		assert.Empty(t, first, "nor answered")
+		assert.Equal(t, "first", q.Name, "the calls must share a transaction: %v", err)
+		assert.False(t, g.has("first"), "the first call must not be committed yet")
+		assert.Empty(t, first, "the first call must not have returned yet")
 		return commit, nil
 	}))
 	g.release()
@@ -117,7 +116,6 @@ func TestE10_GroupOfCallsIsOneTransaction(t *testing.T) {
 	require.True(t, g.has("last"))
 }
 
-// TestC10_CallThatFailsIsTakenBackAlone: its neighbours in the transaction are committed.
 func TestC10_CallThatFailsIsTakenBackAlone(t *testing.T) {
 	failure := errors.New("refused")
 	for name, c := range map[string]struct {
@@ -162,14 +160,13 @@ func TestC10_CallThatFailsIsTakenBackAlone(t *testing.T) {
 					require.True(t, g.has("before"))
 				}
 				_, err := g.s.CreateQueue(t.Context(), "later", storage.QueueSettings{}, 0)
-				require.NoError(t, err, "the writer goes on")
+				require.NoError(t, err, "the writer must remain usable")
 			})
 		}
 	}
 }
 
-// TestD8_CallerLeavesTheQueue: one whose turn has not come waits for nobody, and nothing of
-// his happens.
+// A call that is cancelled while queued returns immediately and never runs.
 func TestD8_CallerLeavesTheQueue(t *testing.T) {
 	g := gather(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -185,8 +182,8 @@ func TestD8_CallerLeavesTheQueue(t *testing.T) {
 	require.False(t, g.has("gone"))
 }
 
-// TestD8_CallerLeavesBeforeTheCommit that would answer him: the outcome is unknown to him, he
-// does not wait for the calls that joined after his, and they are not cancelled.
+// A call that is cancelled while waiting for COMMIT returns ErrOutcomeUnknown immediately. The
+// group still commits.
 func TestD8_CallerLeavesBeforeTheCommit(t *testing.T) {
 	g := gather(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -202,12 +199,12 @@ func TestD8_CallerLeavesBeforeTheCommit(t *testing.T) {
 	require.True(t, g.has("gone"), "it was committed with the others")
 }
 
-// TestD8_CommitOfAGroupFails: the outcome is unknown to everybody who has written.
+// If COMMIT fails, the outcome is unknown for every call that wrote.
 func TestD8_CommitOfAGroupFails(t *testing.T) {
 	g := gather(t)
 	first := g.call(t.Context(), creates("first"))
 	second := g.call(t.Context(), func(quiet context.Context, c *session) (verdict, error) {
-		// Ended behind the back of the writer, so that its COMMIT has nothing to commit.
+		// End the transaction early to make the writer's COMMIT fail.
 		if err := c.control(quiet, "ROLLBACK"); err != nil {
 			return rollback, err
 		}
@@ -218,14 +215,13 @@ func TestD8_CommitOfAGroupFails(t *testing.T) {
 	require.ErrorIs(t, <-first, storage.ErrOutcomeUnknown)
 	require.ErrorIs(t, <-second, storage.ErrOutcomeUnknown)
 	err := <-reader
-	require.ErrorIs(t, err, storage.ErrUnavailable, "what it has read is not committed")
+	require.ErrorIs(t, err, storage.ErrUnavailable, "the call read uncommitted data")
 	require.NotErrorIs(t, err, storage.ErrQueueExists)
 	_, err = g.s.CreateQueue(t.Context(), "after", storage.QueueSettings{}, 0)
 	require.NoError(t, err)
 }
 
-// TestD8_TransactionIsLost: where SQLite ends the transaction by itself, nothing of it was
-// committed, and that is no unknown outcome.
+// If SQLite aborts the transaction, the outcome is known: nothing was committed.
 func TestD8_TransactionIsLost(t *testing.T) {
 	g := gather(t)
 	first := g.call(t.Context(), creates("first"))
@@ -238,12 +234,11 @@ func TestD8_TransactionIsLost(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	require.NotErrorIs(t, err, storage.ErrOutcomeUnknown)
 	require.Error(t, <-second)
-	require.NoError(t, <-third, "the next transaction")
+	require.NoError(t, <-third, "the next transaction must succeed")
 	require.False(t, g.has("first"))
 }
 
-// TestE10_GroupIsBounded: by calls, by time, and by a call that goes alone. Who comes behind
-// the bound finds committed what came before it.
+// A group ends at the call limit, at the time limit, and before and after a writeAlone call.
 func TestE10_GroupIsBounded(t *testing.T) {
 	for name, bound := range map[string]func(g *gathering){
 		"calls": func(g *gathering) { g.s.writer.groupCalls = 1 },
@@ -281,8 +276,6 @@ func TestE10_GroupIsBounded(t *testing.T) {
 	})
 }
 
-// TestO1_GroupKeepsTheOrderOfArrival: calls run, and their messages stand, in the order in
-// which they came.
 func TestO1_GroupKeepsTheOrderOfArrival(t *testing.T) {
 	g := gather(t)
 	var order []int
@@ -302,7 +295,7 @@ func TestO1_GroupKeepsTheOrderOfArrival(t *testing.T) {
 	}
 }
 
-// TestC11_GroupThatWroteNothing does not commit: the log does not grow.
+// A group without changes does not commit, so the WAL does not grow.
 func TestC11_GroupThatWroteNothing(t *testing.T) {
 	g := gather(t)
 	frames := func() (n int) {
@@ -322,7 +315,7 @@ func TestC11_GroupThatWroteNothing(t *testing.T) {
 	require.Equal(t, before, frames())
 }
 
-// TestD5_TwoWritersOnOneFile: neither keeps the other from writing, however busy both are.
+// Two busy stores on one file must not starve each other.
 func TestD5_TwoWritersOnOneFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	stores := []*Store{openAt(t, path), openAt(t, path)}
@@ -352,7 +345,7 @@ func TestD5_TwoWritersOnOneFile(t *testing.T) {
 	require.EqualValues(t, 2*callers*each, st.Ready)
 }
 
-// TestD5_WriterKnowsItsNeighbour: another process that writes, and neither itself nor readers.
+// The writer detects commits by another store, and ignores its own commits and all readers.
 func TestD5_WriterKnowsItsNeighbour(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s := openAt(t, path)
@@ -378,8 +371,7 @@ func TestD5_WriterKnowsItsNeighbour(t *testing.T) {
 	require.True(t, wrote())
 }
 
-// TestD8_CloseWaitsForTheWriter: what a caller has left is still written before the file is
-// closed.
+// Close lets the current group commit, even if a caller has stopped waiting for it.
 func TestD8_CloseWaitsForTheWriter(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path})

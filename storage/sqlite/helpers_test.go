@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// besides are the databases that openDB has opened, by what it was asked for.
+// directDBs caches the handles returned by openDB.
 var besides sync.Map
 
 type beside struct {
@@ -16,8 +16,7 @@ type beside struct {
 	readOnly bool
 }
 
-// openDB gives the file of a store beside it, through database/sql, with the settings of the
-// connection that writes or of those that read.
+// openDB opens the store's file through database/sql, with the store's reader or writer settings.
 func openDB(t testing.TB, s *Store, readOnly bool) *sql.DB {
 	t.Helper()
 	if db, ok := besides.Load(beside{s, readOnly}); ok {

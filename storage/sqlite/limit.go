@@ -9,9 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// leave tells how many of the messages wanted the limits of the queue leave, and notes in
-// the answer which limit it is where not all (L1, L2). Under the write lock nothing changes
-// between this and the claim.
+// applyLimits returns how many of the wanted messages the queue's limits allow, and records the
+// restricting limit in the result (L1, L2). The write lock keeps that number valid until commit.
 func (k *claiming) leave(ctx context.Context, q storage.Queue, want int) (int, error) {
 	allowed := want
 	if q.MaxClaimsPerSecond > 0 {
@@ -39,7 +38,7 @@ func (k *claiming) leave(ctx context.Context, q storage.Queue, want int) (int, e
 	return allowed, nil
 }
 
-// spend notes what was taken of the messages that the limits left.
+// chargeLimits records the claimed messages against the in-flight and rate limits.
 func (k *claiming) spend(ctx context.Context, q storage.Queue, allowed int, taken []storage.Claimed) error {
 	if len(taken) < allowed {
 		k.res.Limit, k.res.LimitEnd = storage.LimitNone, time.Time{}

@@ -7,8 +7,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// CheckClaims implements storage.Messages: one statement that most often returns no row, and on the same
-// snapshot the reasons of those claims that are not held any more. T6.
+// CheckClaims implements [storage.Messages] (T6). One query, which usually returns no rows, finds
+// the claims that ended or have a cancellation request. Ended claims are then diagnosed on the same
+// snapshot.
 func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	res := storage.RenewResult{Items: make([]storage.Renewed, len(claims))}
 	positions := make([]int64, len(claims))

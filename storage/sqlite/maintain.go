@@ -7,16 +7,15 @@ import (
 	"errors"
 )
 
-// Each batch of Maintain is a transaction of its own, small enough that nobody waits
-// for the write lock noticeably; the rest is left for the next minute.
+// Maintain deletes in small transactions to keep the write lock available. Anything beyond
+// maintainBatches is left for the next run.
 const (
 	maintainBatch   = 500
 	maintainBatches = 20
 )
 
-// Maintain implements storage.Maintenance: it removes claim calls that are an hour old and of
-// which nothing is held any more. They lie in the order of time, so the old ones come first; those that are still
-// held are stepped over.
+// Maintain implements [storage.Maintenance]. It deletes claim replay records that are over an hour
+// old, oldest first, and skips those that still have a held claim.
 func (s *Store) Maintain(ctx context.Context) error {
 	type call struct {
 		id      int64

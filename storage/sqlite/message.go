@@ -11,8 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
-// scanLive reads a row of the columns that claim_held, get_live and list_live share. more takes
-// what a statement reads beyond them.
+// scanLive scans the standard columns of the message table. Extra columns are scanned into more.
 func scanLive(rows interface{ Scan(...any) error }, more ...any) (storage.Claimed, error) {
 	var (
 		c                storage.Claimed
@@ -43,7 +42,7 @@ func scanLive(rows interface{ Scan(...any) error }, more ...any) (storage.Claime
 	return c, err
 }
 
-// scanClaimable reads a row of claim_scan, and its size on the wire.
+// scanClaimable scans a claim_scan row and also returns the message's wire size.
 func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 	var (
 		encoded                              column.Encoded
@@ -66,7 +65,8 @@ func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 	return c, wire, err
 }
 
-// scanShown reads a row of get_live or list_live: a marked message shows what its mark says (E12).
+// scanVisible scans a get_live or list_live row. If a client transaction has settled the message,
+// it reports the outcome from the settlement mark (E12).
 func scanShown(rows interface{ Scan(...any) error }) (storage.Message, error) {
 	var (
 		settling, retried   bool
@@ -92,8 +92,7 @@ func scanShown(rows interface{ Scan(...any) error }) (storage.Message, error) {
 	return m, nil
 }
 
-// scanFinished reads a row of the columns that get_completed, get_dead, list_completed
-// and list_dead share.
+// scanFinished scans a row from the completed or dead table.
 func scanFinished(rows interface{ Scan(...any) error }) (storage.Message, error) {
 	var (
 		m                     storage.Message
@@ -139,7 +138,7 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 	return m, nil
 }
 
-// message reads a message, live or finished and kept; ErrMessageNotFound where there is none.
+// message returns a message in any state, or ErrMessageNotFound.
 func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
 	var m storage.Message
 	a := args(ref.QueueID, ref.Position, payload)
@@ -163,16 +162,15 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 	return withPayload(m, payload), err
 }
 
-// ListMessages implements storage.Inspector. A message is in one of three tables; all are
-// read on one snapshot and merged by position, which never changes, so that pages are
-// stable.
+// ListMessages implements [storage.Inspector]. It reads the message, completed and dead tables on
+// one snapshot and merges them by position. Positions never change, so pages are stable.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	before, from := p.Before, int64(math.MinInt64)
 	if before <= 0 {
 		before = math.MaxInt64
 	}
 	if len(p.Positions) > 0 {
-		// Nobody walks over a whole table for a few positions that lie together.
+		// Restrict the scan to the range that covers the requested positions.
 		from = slices.Min(p.Positions)
 		before = min(before, slices.Max(p.Positions)+1)
 	}
@@ -230,7 +228,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	return res, nil
 }
 
-// listFilters gives the parameters 3 to 10 of the list statements.
+// listFilters returns parameters 3 to 10 of the list statements.
 func listFilters(p storage.ListMessagesParams) ([]any, error) {
 	states, err := toJSON(orEmpty(p.States))
 	if err != nil {
@@ -248,7 +246,7 @@ func listFilters(p storage.ListMessagesParams) ([]any, error) {
 		toInstant(p.MinCreateTime), toInstant(p.MaxCreateTime), positions), nil
 }
 
-// orEmpty makes a nil list one that JSON writes as a list.
+// orEmpty replaces nil with an empty slice, so that it encodes as [] rather than null.
 func orEmpty[T any](list []T) []T {
 	if list == nil {
 		return []T{}

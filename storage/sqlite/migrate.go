@@ -17,21 +17,21 @@ import (
 //go:embed migrations/*.sql
 var migrationFiles embed.FS
 
-// Two processes that start on one new file both migrate it. Each step is a transaction
-// that holds the write lock, so one of them loses a step and looks again.
+// Processes that open a new file concurrently all try to migrate it. Each migration holds the write
+// lock, so only one succeeds; the others retry and find it applied.
 const (
 	migrateTries = 20
 	migratePause = 100 * time.Millisecond
 )
 
-// MigrateResult tells the schema versions before and after.
+// MigrateResult holds the schema versions before and after a migration.
 type MigrateResult struct {
 	From int64
 	To   int64
 }
 
-// Migrate brings the file to the schema of this build, making it where it is missing.
-// It refuses a newer schema, and a database that is not QueueBox's (storage.ErrSchema).
+// Migrate creates the file if needed and applies pending migrations. It returns [storage.ErrSchema]
+// if the schema is newer than this build or the file is not a QueueBox database.
 func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -43,8 +43,8 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	}
 	defer func() { _ = db.Close() }()
 	db.SetMaxOpenConns(1)
-	// The first connection to a new file turns it to WAL, for which SQLite does not wait
-	// while another process does the same.
+	// The first connection switches a new file to WAL mode. SQLite ignores the busy timeout if
+	// another process is doing the same, so retry here.
 	err = refuseForeign(ctx, db)
 	for try := 1; isBusy(err) && try < migrateTries && ctx.Err() == nil; try++ {
 		time.Sleep(migratePause)
@@ -96,7 +96,7 @@ func migrateOnce(ctx context.Context, db *sql.DB, files fs.FS) (MigrateResult, e
 	return res, nil
 }
 
-// refuseForeign looks at what the file holds before anything is written to it.
+// checkOwnership returns ErrSchema unless the file is empty or is a QueueBox database.
 func refuseForeign(ctx context.Context, db *sql.DB) error {
 	var foreign int
 	err := db.QueryRowContext(ctx, `
@@ -110,12 +110,12 @@ func refuseForeign(ctx context.Context, db *sql.DB) error {
 		return classify(err)
 	}
 	if foreign > 0 {
-		return fmt.Errorf("%w: the file is the database of another program", storage.ErrSchema)
+		return fmt.Errorf("%w: the database belongs to another program; choose a different file", storage.ErrSchema)
 	}
 	return nil
 }
 
-// checkSchema refuses every version but that of this build. D7.
+// checkSchema returns ErrSchema unless the versions match (D7).
 func checkSchema(have, want int64) error {
 	if have == want {
 		return nil
@@ -123,7 +123,7 @@ func checkSchema(have, want int64) error {
 	return fmt.Errorf("%w: the database has version %d, this build works with %d", storage.ErrSchema, have, want)
 }
 
-// latestSchema is the version that the embedded migrations lead to.
+// latestSchema returns the version of the newest embedded migration.
 func latestSchema() (int64, error) {
 	entries, err := migrationFiles.ReadDir("migrations")
 	if err != nil {

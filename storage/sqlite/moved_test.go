@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-// TestE10_NothingIsAcknowledgedIntoAFileThatWasMoved: SQLite goes on in a file that was
-// moved or replaced, and nobody would find what is written there.
+// SQLite keeps writing to an open file after it is moved or replaced. Those writes would be lost on
+// restart, so the store must reject them.
 func TestE10_NothingIsAcknowledgedIntoAFileThatWasMoved(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
@@ -28,12 +28,12 @@ func TestE10_NothingIsAcknowledgedIntoAFileThatWasMoved(t *testing.T) {
 	}
 	require.NoError(t, enqueue())
 	require.NoError(t, os.Rename(path, path+".moved"))
-	require.ErrorIs(t, enqueue(), storage.ErrUnavailable, "the file is gone from its path")
+	require.ErrorIs(t, enqueue(), storage.ErrUnavailable, "file moved")
 	require.NoError(t, os.WriteFile(path, nil, 0o600))
-	require.ErrorIs(t, enqueue(), storage.ErrUnavailable, "another file lies there")
+	require.ErrorIs(t, enqueue(), storage.ErrUnavailable, "file replaced")
 	require.NoError(t, os.Remove(path))
 	require.NoError(t, os.Rename(path+".moved", path))
-	require.NoError(t, enqueue(), "it is back, and nothing of the refused ones is in it")
+	require.NoError(t, enqueue(), "file restored")
 	stats, err := s.QueueStats(t.Context(), q.ID)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, stats.Ready)

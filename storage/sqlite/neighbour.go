@@ -5,31 +5,30 @@ import (
 	"time"
 )
 
-// How a writer that always has something to write leaves the lock to another process. That one
-// looks for it every few milliseconds (begin), and between two transactions it is free for some
-// microseconds.
+// A busy writer frees the write lock for only microseconds between transactions, while other
+// processes poll for it every few milliseconds. To avoid starving them, it pauses periodically.
 const (
-	// yieldFor is how long another process counts as one that writes.
+	// yieldFor is how long to keep yielding after another process's last commit.
 	yieldFor = 10 * time.Second
-	// yieldEvery is how long a writer keeps the lock to itself, and yieldPause how long it then
-	// leaves it, which is longer than the other one sleeps.
+	// The writer pauses for yieldPause every yieldEvery. The pause exceeds the polling interval.
 	yieldEvery = 25 * time.Millisecond
 	yieldPause = 2 * maxBusyPause
 )
 
-// neighbour is what the writer knows about other processes that write to the file.
+// peerTracker detects other processes that write to the same file.
 type neighbour struct {
-	// version changes with the commits of others alone; 0 where it was not read yet.
+	// version is the last PRAGMA data_version seen, or 0. Only other connections' commits change
+	// it.
 	version int64
-	// wrote is when the writer has last found that somebody else had written, and yielded when it
-	// has last left the lock.
+	// wrote is when another process's commit was last detected. yielded is the time of the last
+	// pause.
 	wrote, yielded time.Time
 }
 
 const dataVersion = query("PRAGMA data_version")
 
-// look notices whether somebody else has written since the last transaction of the writer. It is
-// called in a transaction.
+// check records whether another process has committed since the writer's previous transaction. It
+// must be called inside a transaction.
 func (n *neighbour) look(ctx context.Context, c *session) error {
 	if _, ok := c.stmts[dataVersion]; !ok {
 		if _, err := c.prepare(ctx, dataVersion, string(dataVersion)); err != nil {
@@ -41,13 +40,14 @@ func (n *neighbour) look(ctx context.Context, c *session) error {
 		return err
 	}
 	if n.version != 0 && n.version != version {
-		n.wrote = time.Now() //nolint:forbidigo // how long ago, in this process
+		n.wrote = time.Now() //nolint:forbidigo // measures elapsed time
 	}
 	n.version = version
 	return nil
 }
 
-// yield waits outside of any transaction, now and then, where somebody else writes too.
+// yield pauses if another process has written recently and a pause is due. It must be called
+// outside a transaction.
 func (n *neighbour) yield() {
 	if time.Since(n.wrote) > yieldFor || time.Since(n.yielded) < yieldEvery {
 		return

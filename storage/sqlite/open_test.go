@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-// TestD7_OtherSchemaVersion is refused at the start and makes a running store not ready.
+// An unsupported schema version fails Open and makes a running store report not ready.
 func TestD7_OtherSchemaVersion(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s := openFile(t, path)
@@ -32,13 +32,13 @@ func TestD7_OtherSchemaVersion(t *testing.T) {
 
 	_, err = outside.ExecContext(t.Context(), "DELETE FROM goose_db_version WHERE version_id = 999")
 	require.NoError(t, err)
-	require.NoError(t, s.Ready(t.Context()), "ready again when the version is back")
+	require.NoError(t, s.Ready(t.Context()), "ready once the version is restored")
 }
 
 func TestOpen_RefusesWhatIsNotItsOwn(t *testing.T) {
-	t.Run("a file that is no database stays as it was", func(t *testing.T) {
+	t.Run("non-database file is left unchanged", func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "notes.txt")
-		text := []byte("these are my notes, and they are long enough to have a header of their own, which is no header of SQLite at all")
+		text := []byte("This is a plain text file. It is longer than the 100-byte SQLite header, but it is not a database of any kind.")
 		require.NoError(t, os.WriteFile(path, text, 0o600))
 		_, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
 		require.ErrorIs(t, err, storage.ErrSchema)
@@ -47,7 +47,7 @@ func TestOpen_RefusesWhatIsNotItsOwn(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, text, after)
 	})
-	t.Run("the database of another program stays as it was", func(t *testing.T) {
+	t.Run("unrelated database is left unchanged", func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "other.db")
 		db, err := sql.Open("sqlite", path)
 		require.NoError(t, err)
@@ -61,12 +61,12 @@ func TestOpen_RefusesWhatIsNotItsOwn(t *testing.T) {
 		require.Equal(t, 1, tables)
 		require.NoError(t, db.Close())
 	})
-	t.Run("a directory that is not there", func(t *testing.T) {
+	t.Run("missing directory", func(t *testing.T) {
 		_, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "no", "q.db")})
 		require.ErrorIs(t, err, storage.ErrUnavailable)
 		require.ErrorContains(t, err, "q.db")
 	})
-	t.Run("a directory as file", func(t *testing.T) {
+	t.Run("path is a directory", func(t *testing.T) {
 		_, err := sqlite.Open(t.Context(), sqlite.Config{Path: t.TempDir()})
 		require.ErrorIs(t, err, storage.ErrUnavailable)
 	})
@@ -76,7 +76,7 @@ func TestOpen_RefusesWhatIsNotItsOwn(t *testing.T) {
 	})
 	t.Run("a read-only directory", func(t *testing.T) {
 		if os.Geteuid() == 0 {
-			t.Skip("root may write everywhere")
+			t.Skip("root ignores directory permissions")
 		}
 		dir := t.TempDir()
 		require.NoError(t, os.Chmod(dir, 0o500))
@@ -85,7 +85,7 @@ func TestOpen_RefusesWhatIsNotItsOwn(t *testing.T) {
 	})
 }
 
-// TestOpen_ManyAtOnce opens one new file from many stores: one of them migrates, all work.
+// Stores that race to create and migrate the same file must all succeed.
 func TestOpen_ManyAtOnce(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	var wg sync.WaitGroup
@@ -104,11 +104,11 @@ func TestOpen_ManyAtOnce(t *testing.T) {
 	}
 	entries, err := os.ReadDir(filepath.Dir(path))
 	require.NoError(t, err)
-	require.Len(t, entries, 1, "the last one to close moves the log into the file")
+	require.Len(t, entries, 1, "the last Close must checkpoint and remove the WAL")
 }
 
-// TestD3_LockedFile: a write that cannot have the lock in time says so and changes nothing;
-// afterwards everything goes on. A caller that leaves earlier does not wait.
+// A write that cannot get the lock before the busy timeout or its deadline fails without effect.
+// The store works again once the lock is released.
 func TestD3_LockedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path, BusyTimeout: 50 * time.Millisecond})
@@ -121,7 +121,7 @@ func TestD3_LockedFile(t *testing.T) {
 	_, err = s.CreateQueue(t.Context(), "two", settings(), 0)
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	_, err = s.GetQueue(t.Context(), "one")
-	require.NoError(t, err, "readers go on")
+	require.NoError(t, err, "reads must not block")
 
 	patient := openFile(t, path)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -137,8 +137,6 @@ func TestD3_LockedFile(t *testing.T) {
 	require.Len(t, queues, 2)
 }
 
-// TestD5_NeighbourGetsItsTurn: a store that writes without a break keeps no other process
-// away from the file.
 func TestD5_NeighbourGetsItsTurn(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	greedy, modest := openFile(t, path), openFile(t, path)
@@ -162,7 +160,7 @@ func TestD5_NeighbourGetsItsTurn(t *testing.T) {
 	wg.Wait()
 }
 
-// TestReady_FileIsGone: SQLite goes on in a file without a name, so Ready has to look.
+// SQLite does not notice that its file was moved, so Ready must check the path.
 func TestReady_FileIsGone(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s := openFile(t, path)

@@ -7,9 +7,8 @@ import (
 	"slices"
 )
 
-// keySet holds the ids of the ordering keys that a transaction has touched. Whatever takes a
-// keyed message out of the live ones, or puts one there, notes its key here, and the
-// transaction calls promote for all of them before it commits.
+// keySet holds the ids of ordering keys whose head may have changed. Code that finishes or requeues
+// a keyed message adds its key, and the transaction calls promote before it commits.
 type keySet map[int64]struct{}
 
 func (k keySet) add(rows []keyedRow) {
@@ -18,17 +17,17 @@ func (k keySet) add(rows []keyedRow) {
 	}
 }
 
-// sorted gives the keys as promote takes them.
+// sorted returns the key ids in ascending order.
 func (k keySet) sorted() []int64 { return slices.Sorted(maps.Keys(k)) }
 
-// keyedRow is a live message that has an ordering key.
+// keyedRow is an unfinished message that has an ordering key.
 type keyedRow struct {
 	keyID    int64
 	position int64
 	head     bool
 }
 
-// keyedRows gives those of the listed live messages that have an ordering key.
+// keyedRows returns the messages that have an ordering key, given a JSON array of positions.
 func (c *session) keyedRows(ctx context.Context, list string) ([]keyedRow, error) {
 	var keyed []keyedRow
 	err := c.each(ctx, qKeyRows, args(list), func(rows *row) error {
@@ -40,8 +39,8 @@ func (c *session) keyedRows(ctx context.Context, list string) ([]keyedRow, error
 	return keyed, err
 }
 
-// block notes what waits behind messages that have died just now: where the queue blocks, a
-// key behind its head (O7). A message that died behind the head blocks nothing.
+// block marks an ordering key as blocked if its head just died and the queue uses
+// OrderingBlockOnDead (O7). A message that dies while parked does not block its key.
 func (c *session) block(ctx context.Context, died []keyedRow) error {
 	for _, r := range died {
 		if !r.head {
@@ -54,27 +53,29 @@ func (c *session) block(ctx context.Context, died []keyedRow) error {
 	return nil
 }
 
-// keyState is how an ordering key stands.
+// keyState is the current state of an ordering key.
 type keyState struct {
 	id      int64
 	queueID int32
-	// blockedBy is what was noted to block the key, and blocked whether it still does.
+	// blockedBy is the position of the dead head recorded for the key. blocked reports whether that
+	// message still blocks it.
 	blockedBy sql.NullInt64
 	blocked   bool
-	// first is the live message of the lowest position; head is the one that is not parked,
-	// and held says that a worker has it.
+	// first is the position of the earliest unfinished message, and head that of the current head.
+	// held reports whether a worker holds the head.
 	first, head sql.NullInt64
 	held        bool
 }
 
-// stale tells that what blocked the key is gone, or that its queue does not block any more.
+// stale reports whether the recorded block no longer applies, because the dead message is gone or
+// the queue's ordering mode changed.
 func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 
-// idle tells that nothing needs the row of the key.
+// idle reports whether the key's row can be deleted.
 func (k keyState) idle() bool { return !k.first.Valid && !k.blocked }
 
-// next tells which message becomes the head, if any, and whether the present one steps back
-// for it. What stands before the dead one is not behind it, so that does not wait.
+// next reports whether k.first should become the head and whether the current head must be parked.
+// A dead message blocks only messages with later positions.
 func (k keyState) next() (promote, park bool) {
 	switch {
 	case !k.first.Valid || k.first == k.head:
@@ -86,7 +87,7 @@ func (k keyState) next() (promote, park bool) {
 	}
 }
 
-// look reads how keys stand.
+// loadKeys reads the state of the given ordering keys.
 func (c *session) look(ctx context.Context, keyIDs []int64) ([]keyState, error) {
 	list, err := toJSON(keyIDs)
 	if err != nil {
@@ -102,9 +103,8 @@ func (c *session) look(ctx context.Context, keyIDs []int64) ([]keyState, error) 
 	return states, err
 }
 
-// promote sees to it that each of the keys has the head that it should have, and gives the
-// queues in which a message became one. The caller holds the write lock and has written
-// before what moves the key on, so that this finds it.
+// promote gives each key its correct head and returns the queues in which a head changed. Call it
+// under the write lock, after modifying the keys' messages.
 func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int32, error) {
 	if len(keyIDs) == 0 {
 		return nil, nil
@@ -116,7 +116,7 @@ func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int32, error) 
 	return c.arrange(ctx, states)
 }
 
-// arrange does what promote found.
+// updateHeads clears stale blocks, parks displaced heads and promotes new ones.
 func (c *session) arrange(ctx context.Context, states []keyState) ([]int32, error) {
 	var unblock, park, heads []int64
 	var ready []int32
@@ -153,7 +153,7 @@ func (c *session) arrange(ctx context.Context, states []keyState) ([]int32, erro
 	return ready, nil
 }
 
-// mergeReady adds queues to a list that names each once.
+// mergeReady appends the queue ids in more that are not already in ready.
 func mergeReady(ready, more []int32) []int32 {
 	for _, id := range more {
 		if !slices.Contains(ready, id) {

@@ -13,15 +13,15 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// keyRow is a row of a key as a test writes it, with plain SQL: such as the rules let nobody
-// make one, and as what came later may leave it.
+// keyRow describes a keyed message that a test inserts directly, to build states that are hard or
+// impossible to reach through the API.
 type keyRow struct {
 	position, place int
 	state           storage.State
-	leased          bool // its lease runs
+	leased          bool // has a live lease
 }
 
-// writeKey makes a key with these messages and gives its id.
+// writeKey inserts an ordering key with the given messages and returns its id.
 func writeKey(t *testing.T, s *Store, queueID int32, key string, blockedBy any, rows ...keyRow) int64 {
 	t.Helper()
 	var id int64
@@ -58,7 +58,7 @@ func orderedQueue(t *testing.T, s *Store, name string, mode storage.OrderingMode
 	return q
 }
 
-// TestO1_TheDatabaseRefusesTwoHeads, whoever asks.
+// A unique index enforces one head per key, even for direct SQL.
 func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "heads", storage.OrderingSkipDead)
@@ -71,8 +71,7 @@ func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 	require.NoError(t, err, "the head itself may be delayed")
 }
 
-// TestO9_KeysThatArePutRight goes over every state in which a key can stand, and looks what
-// SweepKeys makes of it: which message is the head afterwards, and what is left of the key.
+// For each possible key state, check the head and the key row after SweepKeys.
 func TestO9_KeysThatArePutRight(t *testing.T) {
 	const gone, none = -1, 0
 	live := func(place int) keyRow { return keyRow{position: 20, place: place} }
@@ -85,34 +84,34 @@ func TestO9_KeysThatArePutRight(t *testing.T) {
 		name      string
 		mode      storage.OrderingMode
 		blockedBy any
-		dead      storage.State // of the message at position 10; 0 for none
+		dead      storage.State // state of the message at position 10; 0 if absent
 		rows      []keyRow
-		head      int // position, none, or gone for a key that is removed
+		head      int // expected head position, none, or gone if the key is deleted
 		blocked   bool
 	}{
 		{name: "right", mode: skip, rows: []keyRow{live(placeReady), behind}, head: 20},
-		{name: "right and delayed", mode: skip, rows: []keyRow{live(placeDelayed), behind}, head: 20},
+		{name: "delayed head", mode: skip, rows: []keyRow{live(placeDelayed), behind}, head: 20},
 		{name: "idle", mode: skip, head: gone},
 		{name: "idle after a dead message", mode: skip, dead: storage.StateDead, head: gone},
 		{name: "no head", mode: skip, rows: []keyRow{live(placeParked), behind}, head: 20},
-		{name: "the wrong head", mode: skip, rows: []keyRow{live(placeParked), {position: 30}}, head: 20},
-		{name: "the wrong head, whose lease is over", mode: skip, rows: []keyRow{live(placeParked), processing(30, false)}, head: 20},
-		{name: "the wrong head, that somebody has", mode: skip, rows: []keyRow{live(placeParked), processing(30, true)}, head: 30},
-		{name: "the wrong head, marked", mode: skip, rows: []keyRow{live(placeParked), {position: 30, state: storage.StateSettling}}, head: 30},
-		{name: "a parked one whose lease is over", mode: skip, rows: []keyRow{{position: 20, place: placeParked, state: storage.StateProcessing}, behind}, head: 20},
+		{name: "wrong head", mode: skip, rows: []keyRow{live(placeParked), {position: 30}}, head: 20},
+		{name: "wrong head with expired lease", mode: skip, rows: []keyRow{live(placeParked), processing(30, false)}, head: 20},
+		{name: "wrong head with live lease", mode: skip, rows: []keyRow{live(placeParked), processing(30, true)}, head: 30},
+		{name: "wrong head with settlement mark", mode: skip, rows: []keyRow{live(placeParked), {position: 30, state: storage.StateSettling}}, head: 30},
+		{name: "parked message with expired lease", mode: skip, rows: []keyRow{{position: 20, place: placeParked, state: storage.StateProcessing}, behind}, head: 20},
 		{name: "blocked", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{live(placeParked), behind}, head: none, blocked: true},
 		{name: "blocked and empty", mode: block, blockedBy: 10, dead: storage.StateDead, head: none, blocked: true},
-		{name: "blocked, but for one before", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{{position: 5, place: placeParked}, behind}, head: 5, blocked: true},
-		{name: "the dead one is gone", mode: block, blockedBy: 10, rows: []keyRow{live(placeParked), behind}, head: 20},
-		{name: "the dead one was cancelled since", mode: block, blockedBy: 10, dead: storage.StateCancelled, rows: []keyRow{live(placeParked)}, head: 20},
-		{name: "the dead one is live again", mode: block, blockedBy: 20, rows: []keyRow{live(placeParked), behind}, head: 20},
-		{name: "the dead one is gone, and all others", mode: block, blockedBy: 10, head: gone},
-		{name: "the queue does not block any more", mode: skip, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{live(placeParked)}, head: 20},
-		{name: "the queue does not block any more, and it is empty", mode: skip, blockedBy: 10, dead: storage.StateDead, head: gone},
+		{name: "message precedes blocker", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{{position: 5, place: placeParked}, behind}, head: 5, blocked: true},
+		{name: "blocker deleted", mode: block, blockedBy: 10, rows: []keyRow{live(placeParked), behind}, head: 20},
+		{name: "blocker cancelled", mode: block, blockedBy: 10, dead: storage.StateCancelled, rows: []keyRow{live(placeParked)}, head: 20},
+		{name: "blocker redriven", mode: block, blockedBy: 20, rows: []keyRow{live(placeParked), behind}, head: 20},
+		{name: "blocker deleted and key empty", mode: block, blockedBy: 10, head: gone},
+		{name: "mode changed", mode: skip, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{live(placeParked)}, head: 20},
+		{name: "mode changed and key empty", mode: skip, blockedBy: 10, dead: storage.StateDead, head: gone},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
-			q := orderedQueue(t, s, "put right", c.mode)
+			q := orderedQueue(t, s, "repaired", c.mode)
 			right := orderedQueue(t, s, "right", c.mode)
 			writeKey(t, s, right.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, place: placeParked})
 			if c.dead != 0 {
@@ -144,12 +143,11 @@ func TestO9_KeysThatArePutRight(t *testing.T) {
 			require.Equal(t, c.blocked, count(t, s, "SELECT blocked_by IS NOT NULL FROM ordering_key WHERE id = ?", id) == 1)
 			res, err = s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 10})
 			require.NoError(t, err)
-			require.Empty(t, res.Ready, "and that is all")
+			require.Empty(t, res.Ready, "a second sweep must find nothing")
 		})
 	}
 }
 
-// TestC11_SweepKeysThatFindsNothing does not wait for the write lock, which somebody else holds.
 func TestC11_SweepKeysThatFindsNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path, BusyTimeout: 20 * time.Millisecond})
@@ -170,7 +168,7 @@ func TestC11_SweepKeysThatFindsNothing(t *testing.T) {
 	_, err = lock.ExecContext(t.Context(), "BEGIN IMMEDIATE")
 	require.NoError(t, err)
 	_, err = s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 10})
-	require.ErrorIs(t, err, storage.ErrUnavailable, "with something to do, it needs the lock")
+	require.ErrorIs(t, err, storage.ErrUnavailable, "a repair needs the write lock")
 	_, err = lock.ExecContext(t.Context(), "ROLLBACK")
 	require.NoError(t, err)
 	require.NoError(t, lock.Close())
@@ -179,7 +177,7 @@ func TestC11_SweepKeysThatFindsNothing(t *testing.T) {
 	require.Equal(t, []int32{q.ID}, res.Ready)
 }
 
-// TestO9_SweepKeysInBatches: one transaction puts a bounded number of keys right.
+// One SweepKeys call handles more keys than fit in a single transaction.
 func TestO9_SweepKeysInBatches(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "batches", storage.OrderingSkipDead)
@@ -195,7 +193,7 @@ func TestO9_SweepKeysInBatches(t *testing.T) {
 	require.Equal(t, 1, count(t, s, "SELECT count(*) FROM ordering_key"))
 }
 
-// fillKey inserts parked messages of a key with plain SQL, behind a head that is delayed.
+// fillKey inserts n parked messages behind a delayed head.
 func fillKey(t *testing.T, s *Store, queueID int32, key string, n int) {
 	t.Helper()
 	_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: queueID, OrderingKey: key, Delay: time.Hour}}})

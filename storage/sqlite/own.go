@@ -15,15 +15,15 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
-// What the texts of the own transaction say in place of the values of a queue.
+// Placeholders in the client transaction statements, which TransactionSQL replaces per queue.
 const (
 	ownQueueID    = "0 /* queue_id */"
 	ownQueueName  = "3277 /* queue_name */"
 	ownMaxPayload = "1048576 /* max_payload_bytes */"
-	// ownLater is what attempts can add to a message in an answer of Claim, beside the name
-	// of its queue: see the wire bytes of an Enqueue.
+	// wireOverhead is the part of a message's wire size reserved for fields that later attempts
+	// set, such as the last error. It must match the server's estimate for Enqueue.
 	ownLater = 2000 + 2*255 + 512
-	// ownRows bounds one transaction of Place or Finish.
+	// clientTxRows is the maximum number of rows per Ingest or Finish transaction.
 	ownRows = 200
 )
 
@@ -62,7 +62,7 @@ func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.Transact
 	return out, nil
 }
 
-// some asks on a snapshot, without the write lock, whether there is anything to do.
+// hasWork runs the existence query q on a snapshot, without taking the write lock.
 func (s *Store) some(ctx context.Context, noun string, q query) (some bool, now time.Time, err error) {
 	err = s.read(ctx, noun, func(c *session) error {
 		if now, err = c.now(ctx); err != nil {
@@ -73,8 +73,8 @@ func (s *Store) some(ctx context.Context, noun string, q query) (some bool, now 
 	return some, now, err
 }
 
-// Ingest implements storage.ClientTx. One transaction writes at a time, so the rows stand in the
-// order of their commits and are placed in it.
+// Ingest implements [storage.ClientTx]. SQLite has a single writer, so row order in the incoming
+// table is commit order.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	var res storage.IngestResult
 	some, now, err := s.some(ctx, "place", qOwnIncomingSome)
@@ -120,7 +120,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	return res, nil
 }
 
-// earliest keeps the earliest ready time of each queue.
+// earliest adds r to all, keeping the earliest ready time for each queue.
 func earliest(all []storage.QueueReady, r storage.QueueReady) []storage.QueueReady {
 	for i := range all {
 		if all[i].QueueID == r.QueueID {
@@ -133,14 +133,14 @@ func earliest(all []storage.QueueReady, r storage.QueueReady) []storage.QueueRea
 	return append(all, r)
 }
 
-// incomingRow is a row that waits to be placed.
+// incomingRow is a message enqueued by a client transaction and not yet ingested.
 type incomingRow struct {
 	storage.NewMessage
 
 	id      int64
 	created int64
 	encoded column.Encoded
-	// unreadable says why the row cannot be a message; nil where it can.
+	// invalid is the reason that the row cannot be ingested, or nil.
 	unreadable error
 }
 
@@ -156,7 +156,7 @@ func (c *session) incoming(ctx context.Context, limit int) ([]incomingRow, error
 		if err != nil {
 			return err
 		}
-		// A delay counts from the statement that asked for it.
+		// The delay starts at the client's statement, not at ingest.
 		if delay.Valid {
 			available = sql.NullInt64{Int64: r.created + delay.Int64, Valid: true}
 		}
@@ -169,8 +169,8 @@ func (c *session) incoming(ctx context.Context, limit int) ([]incomingRow, error
 	return all, err
 }
 
-// read takes what the constraints of the table cannot judge. SQLite keeps any bytes as text, and
-// one such row must not stop those behind it.
+// validate decodes the attributes and checks for invalid UTF-8, which SQLite accepts as text. It
+// records a failure in r.invalid so that one bad row does not fail the batch.
 func (r *incomingRow) read() {
 	if r.Attributes, r.Metadata, r.unreadable = r.encoded.Decode(); r.unreadable != nil {
 		return
@@ -185,17 +185,17 @@ func (r *incomingRow) read() {
 	}
 }
 
-// refuse sets a row aside, so that it blocks nothing.
+// refuse flags an invalid row so that later Ingest calls skip it.
 func (b *placeBatch) refuse(ctx context.Context, r *incomingRow, why string, res *storage.IngestResult) error {
 	if _, err := b.c.exec(ctx, qOwnRefuse, r.id, why); err != nil {
 		return err
 	}
 	res.Refused++
-	b.log.ErrorContext(ctx, "a row of incoming can never become a message and was set aside", "id", r.id, "queue_id", r.QueueID, "error", why)
+	b.log.ErrorContext(ctx, "skipping invalid row in the incoming table; inspect and delete it", "id", r.id, "queue_id", r.QueueID, "error", why)
 	return nil
 }
 
-// placeBatch is one transaction of Place.
+// ingestBatch holds the state of one Ingest transaction.
 type placeBatch struct {
 	enqueueBatch
 
@@ -204,13 +204,13 @@ type placeBatch struct {
 	log     *slog.Logger
 }
 
-// place makes a message of one row, or says why it cannot be one.
+// ingest converts one incoming row to a message, or flags it as invalid.
 func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.IngestResult) error {
 	if r.unreadable != nil {
 		return b.refuse(ctx, r, r.unreadable.Error(), res)
 	}
 	if _, err := b.queue(ctx, r.QueueID); errors.Is(err, storage.ErrQueueNotFound) {
-		return b.refuse(ctx, r, "the queue is gone", res)
+		return b.refuse(ctx, r, "queue does not exist", res)
 	} else if err != nil {
 		return err
 	}
@@ -234,14 +234,14 @@ func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.Ing
 		if err := b.reuse(ctx, r, position); err != nil {
 			return err
 		}
-	case storage.EnqueueLocked: // nobody else writes here
+	case storage.EnqueueLocked: // impossible with a single writer
 	}
 	_, err = b.c.exec(ctx, qOwnIncomingDelete, r.id)
 	return err
 }
 
-// reuse makes a dead message of a row whose idempotency key names another one (E3). Where it
-// would have been the head of its ordering key, it blocks the key as any dead head does (O7).
+// insertReused stores a row with a conflicting idempotency key as a dead message (E3). If it would
+// have been the head of its ordering key, it blocks the key like any dead head (O7).
 func (b *placeBatch) reuse(ctx context.Context, r *incomingRow, position int64) error {
 	maxAttempts := b.maxAttempts[r.QueueID]
 	if r.MaxAttempts != 0 {
@@ -270,7 +270,7 @@ func (b *placeBatch) reuse(ctx context.Context, r *incomingRow, position int64) 
 	return err
 }
 
-// markedRow is a mark, with what it says.
+// markedRow is a settlement mark joined with its message.
 type markedRow struct {
 	id             int64
 	ref            storage.Ref
@@ -329,8 +329,8 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 	return res, nil
 }
 
-// finish settles one message as its mark says. A mark whose message is not settling (any more)
-// only goes.
+// finish applies a settlement mark and deletes it. If the message is no longer settling, it only
+// deletes the mark.
 func (c *session) finish(ctx context.Context, m *markedRow, keys keySet, res *storage.FinishResult) error {
 	if m.state.Valid && storage.State(m.state.Int16) == storage.StateSettling {
 		outcome := storage.Outcome(m.outcome.Int16)

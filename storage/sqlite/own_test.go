@@ -14,8 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
-// ownSessions gives the suite sessions on the file beside the stores, each with a connection
-// of its own, as another process has them.
+// clientSessions opens client transactions on separate connections, as an application would.
 func ownSessions(path string) *storagetest.ClientSessions {
 	open := func(t require.TestingT) *sql.DB {
 		db, err := sql.Open("sqlite", "file:"+url.PathEscape(path)+"?_pragma=busy_timeout(20000)")
@@ -45,14 +44,14 @@ func ownSessions(path string) *storagetest.ClientSessions {
 		},
 		Conflict: func(err error) bool { return code(err) == 5 || code(err) == 6 },
 		Refused: func(err error) bool {
-			const sqliteError, sqliteConstraint = 1, 19 // malformed JSON is the former
+			const sqliteError, sqliteConstraint = 1, 19 // malformed JSON yields SQLITE_ERROR
 			return code(err) == sqliteConstraint || code(err) == sqliteError && strings.Contains(err.Error(), "JSON")
 		},
 	}
 }
 
-// ownSession begins with its first statement, so that the suite can hold one open and look at
-// what others do before it has written anything.
+// clientSession defers BEGIN IMMEDIATE until its first statement, so that an unused session does
+// not hold the write lock.
 type ownSession struct {
 	db    *sql.DB
 	conn  *sql.Conn
@@ -108,8 +107,7 @@ func (s *ownSession) end(text string) error {
 func (s *ownSession) Commit() error   { return s.end("COMMIT") }
 func (s *ownSession) Rollback() error { return s.end("ROLLBACK") }
 
-// Kill closes the connection; what it has not committed is gone, as with the death of its
-// process.
+// Kill closes the connection without committing, as a crash would.
 func (s *ownSession) Kill() {
 	_ = s.conn.Close()
 	_ = s.db.Close()

@@ -14,8 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// plans says which index each statement must lean on. A statement that is not named here
-// only must not scan a table.
+// plans holds text that each statement's query plan must contain. Unlisted statements are checked
+// only for table scans.
 var plans = map[query]string{
 	qClaimPriority:     "message_ready",
 	qClaimScan:         "message_ready (queue_id=? AND priority=? AND ready_time>? AND ready_time<?)",
@@ -101,15 +101,15 @@ var plans = map[query]string{
 	qStatsMarked:       "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 }
 
-// mayScan are the statements that read a small table whole, and by which name: each queue
-// has a retention of its own.
+// mayScan maps a statement to the small table, or alias, that it may scan in full. Retention scans
+// the queue table because each queue has its own retention period.
 var mayScan = map[query]string{
 	qQueueCount: "queue", qSchemaVersion: "goose_db_version",
 	qRetainCompletedFind: "q", qRetainDeadFind: "q", qRetainHistoryFind: "q", qRetainHistoryDelete: "q",
 }
 
-// scans finds a walk over a whole table. A sort of the rows found is told apart where the
-// order must come from the index.
+// scans matches a full scan in a query plan. sorts lists the statements that must get their order
+// from an index.
 var (
 	scans = regexp.MustCompile(`\bSCAN (\w+)`)
 	sorts = []query{
@@ -118,18 +118,18 @@ var (
 	}
 )
 
-// tables finds a walk over one that may be large; incoming and marked are read from their
-// start, since what is done is gone from there.
+// tables matches a full scan of a potentially large table. Scanning incoming and marked is
+// acceptable because processed rows are deleted.
 var tables = regexp.MustCompile(`SCAN (message|completed|dead|settlement|queue|ordering_key|idempotency_key|m|c|d|s|q)\n`)
 
-// TestC12_Plans pins the plans on a database that has no statistics, and on such as were
-// taken while it was empty, full of ready, of delayed and of leased messages.
+// Query plans must hold without statistics, and after ANALYZE on empty, full and fully leased
+// tables.
 func TestC12_Plans(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "plans", storage.QueueSettings{CompletedRetention: time.Hour}, 0)
 	require.NoError(t, err)
 	checkPlans(t, s, "no statistics")
-	// With a single queue the planner may as well walk over the queues.
+	// Add queues, because the planner would reasonably scan a one-row table.
 	for i := range 50 {
 		_, err := s.CreateQueue(t.Context(), fmt.Sprint("other ", i), storage.QueueSettings{}, 0)
 		require.NoError(t, err)
@@ -152,10 +152,9 @@ func checkPlans(t *testing.T, s *Store, when string) {
 		plan := explainPlan(t, s, text)
 		require.Contains(t, plan, plans[name], "%s, %s", name, when)
 		for _, m := range scans.FindAllStringSubmatch(plan, -1) {
-			// json_each, and its aliases j and h, is a list that the caller has bounded; few is
-			// one that the statement bounds itself.
+			// Scans of json_each (aliases j and h) and of the subquery named few are bounded.
 			if strings.HasPrefix(string(name), "own_") && !tables.MatchString("SCAN "+m[1]+"\n") || name == qStatsMarked && m[1] == "k" {
-				continue // what a statement of theirs makes of its own parameters, and what waits to be finished
+				continue // a scan of the statement's parameters or of pending settlement marks
 			}
 			if !slices.Contains([]string{"j", "h", "json_each", "few", "CONSTANT"}, m[1]) && mayScan[name] != m[1] {
 				t.Errorf("%s, %s: scans %s:\n%s", name, when, m[1], plan)
@@ -175,7 +174,7 @@ func explainPlan(t *testing.T, s *Store, text string) string {
 		n++
 	}
 	if n == 0 {
-		n = strings.Count(text, "?") // a statement for others counts its placeholders by their places
+		n = strings.Count(text, "?") // client transaction statements use unnumbered placeholders
 	}
 	rows, err := openDB(t, s, false).QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+text, values[:n]...)
 	require.NoError(t, err, text)
@@ -228,7 +227,7 @@ func TestQueriesShareTheClock(t *testing.T) {
 	queries, err := loadQueries("42")
 	require.NoError(t, err)
 	for name, text := range queries {
-		require.NotContains(t, text, "unixepoch", "%s spells the clock in another way", name)
+		require.NotContains(t, text, "unixepoch", "%s reads the clock directly", name)
 	}
 }
 

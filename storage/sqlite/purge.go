@@ -13,8 +13,8 @@ import (
 // and the position above them.
 var purgeKinds = []kind{kindCompleted, kindDead, kindPending}
 
-// Purge implements storage.Operator. The messages are looked for on a snapshot, and those found
-// are judged again under the write lock, which is held for what goes alone.
+// Purge implements [storage.Operator]. It searches on a snapshot and takes the write lock only to
+// recheck and delete the matches.
 func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BatchResult, error) {
 	i, after := int(p.After&3), p.After>>2
 	for ; i < len(purgeKinds); i, after = i+1, 0 {
@@ -83,8 +83,8 @@ func (s *Store) purge(ctx context.Context, k kind, f storage.ListMessagesParams,
 	})
 }
 
-// purge deletes messages of a kind and lets their ordering keys go on. The caller holds the
-// write lock since before it picked them.
+// purge deletes messages and advances their ordering keys. The rows must have been selected under
+// the current write lock.
 func (c *session) purge(ctx context.Context, k kind, queueID int32, rows []picked) ([]int32, error) {
 	positions := positionsOf(rows)
 	list, err := toJSON(positions)
@@ -100,7 +100,7 @@ func (c *session) purge(ctx context.Context, k kind, queueID int32, rows []picke
 		}
 		keys.add(keyed)
 	case kindDead:
-		// It may be the one behind which its key waits.
+		// A dead message may be blocking its ordering key.
 		if err := c.orderingKeys(ctx, queueID, rows, keys, false); err != nil {
 			return nil, err
 		}

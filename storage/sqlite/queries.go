@@ -9,10 +9,9 @@ import (
 //go:embed queries
 var queryFiles embed.FS
 
-// clockExpr is the storage clock as the statements spell it, in milliseconds. SQLite
-// reads its clock once for each run of a statement, so that all rows of it agree, and
-// anew for the next. The product is rounded before it is cut, since a fraction of a
-// second is not exact in binary.
+// clockExpr is the database clock in Unix milliseconds. SQLite reads the clock once per statement,
+// so all rows see the same time. The value is rounded before the cast because fractional seconds
+// are inexact in floating point.
 const clockExpr = "CAST(round(unixepoch('subsec') * 1000) AS INTEGER)"
 
 // query names a file in queries/.
@@ -143,7 +142,7 @@ const (
 	qMaintainLiveToken  query = "maintain_live_token"
 )
 
-// The statements of the own transaction, those that the server runs and those that others do.
+// Client transaction statements (E12), both server-side and client-side.
 const (
 	qOwnIncoming       query = "own_incoming"
 	qOwnIncomingSome   query = "own_incoming_some"
@@ -164,11 +163,10 @@ const (
 	qOwnOutcome    query = "own_outcome"
 )
 
-// ownClockExpr is the same clock as others can read it: not every build of SQLite knows
-// subsec.
+// clientClockExpr is clockExpr for applications, whose SQLite may predate the subsec modifier.
 const ownClockExpr = "CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)"
 
-// loadQueries reads the statements, with the clock replaced where a test wants another.
+// loadQueries renders the embedded statements with the given clock expression.
 func loadQueries(clock string) (map[query]string, error) {
 	vars := map[string]string{"now": clock, "client_now": clock}
 	if clock == clockExpr {

@@ -24,14 +24,14 @@ func scanQueue(row interface{ Scan(...any) error }) (storage.Queue, error) {
 	return q, err
 }
 
-// settingsArgs are the parameters after the name in queue_insert and queue_update.
+// settingsArgs returns the parameters that follow the name in queue_insert and queue_update.
 func settingsArgs(s storage.QueueSettings) []any {
 	return args(s.Paused, toMillis(s.DefaultLease), toMillis(s.MinLease), toMillis(s.MaxLease), s.MaxAttempts,
 		toMillis(s.Retry.Min), toMillis(s.Retry.Max), s.Retry.Multiplier, s.Retry.Jitter, s.MaxInFlight,
 		s.MaxClaimsPerSecond, s.Ordering, toMillis(s.CompletedRetention), toMillis(s.DeadRetention), s.MaxMessages)
 }
 
-// queueBy reads a queue by q, which is queue_get or queue_get_by_id.
+// queueBy reads a queue using q, which is qQueueGet or qQueueGetByID.
 func (c *session) queueBy(ctx context.Context, q query, key any) (storage.Queue, error) {
 	var queue storage.Queue
 	err := c.each(ctx, q, args(key), func(r *row) (err error) {

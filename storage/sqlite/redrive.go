@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Redrive implements storage.Operator. The messages are looked for on a snapshot, and those
-// found are judged again under the write lock, which is held for what moves alone.
+// Redrive implements [storage.Operator]. It searches on a snapshot and takes the write lock only to
+// recheck and move the matches.
 func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error) {
 	p.Filter.States = []storage.State{storage.StateDead}
 	found, err := s.search(ctx, "redrive", kindDead, p.Filter, p.After, p.DryRun)
@@ -43,8 +43,8 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 	return res, nil
 }
 
-// redrive moves dead messages to the live ones. The caller holds the write lock since before
-// it picked them.
+// redrive moves dead messages back to the message table. The rows must have been selected under the
+// current write lock.
 func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []picked) error {
 	if len(rows) == 0 {
 		return nil
@@ -71,8 +71,8 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []p
 	return err
 }
 
-// orderingKeys notes the ordering keys of messages that are not live, as far as they have a
-// row; with add, it makes those that are missing.
+// orderingKeys adds the ordering keys of finished messages to keys. A key without a row is created
+// if add is set, and skipped otherwise.
 func (c *session) orderingKeys(ctx context.Context, queueID int32, rows []picked, keys keySet, add bool) error {
 	seen := make(map[string]bool)
 	for _, m := range rows {

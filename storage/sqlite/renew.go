@@ -8,8 +8,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Renew implements storage.Messages. The write lock is held before the first lease is
-// judged, so there is no waiting inside (S13).
+// Renew implements [storage.Messages]. Leases are checked only after the write lock is acquired, so
+// a renewal that waits past its lease end fails (S13).
 func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
 	res := storage.RenewResult{Items: make([]storage.Renewed, len(p.Items))}
 	err := s.write(ctx, "renew", func(quiet context.Context, c *session) (verdict, error) {

@@ -8,10 +8,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Retain implements storage.Maintenance: completed messages, then dead and cancelled ones, then
-// the settlement history, as far as Limit goes. Deleted counts the messages. Each kind is
-// looked for on a snapshot, so that a call that finds nothing keeps away from the write
-// lock. Where it fails, what it deleted before stays deleted.
+// Retain implements [storage.Maintenance]. It deletes completed messages, then dead and cancelled
+// ones, then settlement history, up to Limit rows in total. Deleted counts only messages. It takes
+// the write lock only if a snapshot shows work to do. An error does not undo earlier batches.
 func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.RetainResult, error) {
 	var res storage.RetainResult
 	var err error
@@ -44,8 +43,8 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 	return res, nil
 }
 
-// retainMessages deletes up to limit messages of one kind, and tells how many it found and
-// how many of those it deleted: a retention may be longer by the time of the delete.
+// retainMessages deletes up to limit messages from one table. deleted is less than found if, for
+// example, the retention period was extended between the search and the delete.
 func (s *Store) retainMessages(ctx context.Context, find, remove query, limit int) (found, deleted int, err error) {
 	var old []finding
 	err = s.read(ctx, "retain", func(c *session) (err error) {
@@ -70,7 +69,7 @@ func (s *Store) retainMessages(ctx context.Context, find, remove query, limit in
 	return len(old), deleted, err
 }
 
-// forget deletes finished messages by q, with their idempotency keys, and tells how many.
+// deleteMessages deletes messages using q, frees their idempotency keys and returns their number.
 func (c *session) forget(ctx context.Context, q query, positions []int64) (int, error) {
 	list, err := toJSON(positions)
 	if err != nil {
@@ -101,7 +100,7 @@ func (c *session) forget(ctx context.Context, q query, positions []int64) (int, 
 	return len(gone), nil
 }
 
-// retainHistory deletes up to limit settlements that no promise covers any more (S5).
+// retainHistory deletes up to limit settlement records that are past retention (S5).
 func (s *Store) retainHistory(ctx context.Context, limit int) (int, error) {
 	some := false
 	err := s.read(ctx, "retain", func(c *session) error {

@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Revoke implements storage.Operator. The write lock is held from the first look on, so the
-// claim that is judged is the one that is taken away.
+// Revoke implements [storage.Operator]. It reads and revokes the claim under one write lock, so the
+// claim cannot be replaced in between.
 func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.RevokeResult, error) {
 	var res storage.RevokeResult
 	err := s.write(ctx, "revoke", func(quiet context.Context, c *session) (verdict, error) {
@@ -31,7 +31,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 	return res, nil
 }
 
-// revoke takes the claim away where somebody holds the message.
+// revoke ends the message's claim if it has a live lease.
 func (c *session) revoke(ctx context.Context, p storage.RevokeParams, res *storage.RevokeResult) error {
 	var token []byte
 	var h hold

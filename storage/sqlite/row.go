@@ -9,13 +9,13 @@ import (
 	"strings"
 )
 
-// row is one row of a result. Its bytes are copies that belong to whoever scans them.
+// row is one result row. The driver copies byte slices, so callers may retain them.
 type row struct{ values []driver.Value }
 
-// Scan puts the columns into the variables that dest points to.
+// Scan copies the columns into dest, like [sql.Rows.Scan].
 func (r *row) Scan(dest ...any) error {
 	if len(dest) != len(r.values) {
-		return fmt.Errorf("%d columns for %d variables", len(r.values), len(dest))
+		return fmt.Errorf("cannot scan %d columns into %d destinations", len(r.values), len(dest))
 	}
 	for i, d := range dest {
 		if err := fromValue(d, r.values[i]); err != nil {
@@ -82,18 +82,18 @@ func fromValue(dest any, v driver.Value) error {
 	default:
 		return fromInteger(dest, v)
 	}
-	return fmt.Errorf("%T for a %T", v, dest)
+	return fmt.Errorf("cannot scan %T into %T", v, dest)
 }
 
-// fromInteger is for the smaller integers and those with names of their own.
+// fromInteger uses reflection to scan into the remaining integer types, including named ones.
 func fromInteger(dest any, v driver.Value) error {
 	n, ok := v.(int64)
 	if !ok {
-		return fmt.Errorf("%T for a %T", v, dest)
+		return fmt.Errorf("cannot scan %T into %T", v, dest)
 	}
 	d := reflect.ValueOf(dest)
 	if d.Kind() != reflect.Pointer {
-		return fmt.Errorf("%T is no pointer", dest)
+		return fmt.Errorf("scan destination %T is not a pointer", dest)
 	}
 	switch d = d.Elem(); {
 	case d.CanInt() && !d.OverflowInt(n):
@@ -101,12 +101,12 @@ func fromInteger(dest any, v driver.Value) error {
 	case d.CanUint() && n >= 0 && !d.OverflowUint(uint64(n)):
 		d.SetUint(uint64(n))
 	default:
-		return fmt.Errorf("%d for a %T", n, dest)
+		return fmt.Errorf("cannot store %d in %T", n, dest)
 	}
 	return nil
 }
 
-// toValue is an argument as the driver takes it.
+// toValue converts an argument to a driver value, avoiding reflection for common types.
 func toValue(a any) (driver.Value, error) {
 	switch v := a.(type) {
 	case nil, int64, string, []byte, bool, float64:
@@ -120,9 +120,9 @@ func toValue(a any) (driver.Value, error) {
 	}
 }
 
-// nameless gives a statement whose parameters ?1, ?2 have lost their numbers, and which argument
-// each of them is, from 0 on. The driver asks SQLite for the name of each parameter at each run,
-// and ?1 is one, which costs more than to bind a value once more where it stands twice.
+// stripParamNumbers rewrites ?N parameters as ? and returns each one's zero-based argument index.
+// The driver looks up a numbered parameter's name on every execution, which costs more than binding
+// a repeated value twice.
 func nameless(text string) (string, []int) {
 	var b strings.Builder
 	var order []int
@@ -161,7 +161,7 @@ func nameless(text string) (string, []int) {
 	return b.String(), order
 }
 
-// through is how far text goes to the end of the next mark.
+// skipPast returns the index just past the first mark at or after from, or len(text).
 func through(text string, from int, mark string) int {
 	if i := strings.Index(text[from:], mark); i >= 0 {
 		return from + i + len(mark)

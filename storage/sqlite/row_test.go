@@ -11,7 +11,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestNameless keeps what stands in quotes and comments, and says which argument is where.
 func TestNameless(t *testing.T) {
 	for _, c := range []struct {
 		text, want string
@@ -40,7 +39,7 @@ func TestNameless_EveryStatement(t *testing.T) {
 	for q := range c.queries {
 		st, err := c.prepared(t.Context(), q)
 		if err != nil {
-			continue // a statement of others, who fill in more than parameters
+			continue // client transaction statements may need substitution first
 		}
 		values := make([]any, 64)
 		bound, err := st.bind(values)
@@ -49,7 +48,7 @@ func TestNameless_EveryStatement(t *testing.T) {
 	}
 }
 
-// TestFromValue refuses what does not fit instead of cutting it.
+// Scan must reject values that do not fit rather than truncate them.
 func TestFromValue(t *testing.T) {
 	r := row{values: []driver.Value{int64(7), "x", []byte("b"), int64(1), int64(2), nil, nil, int64(5), 1.5, int64(3)}}
 	var (
@@ -76,11 +75,11 @@ func TestFromValue(t *testing.T) {
 
 	var small int8
 	for name, err := range map[string]error{
-		"too large":    (&row{values: []driver.Value{int64(300)}}).Scan(&small),
-		"null":         (&row{values: []driver.Value{nil}}).Scan(&n),
-		"another type": (&row{values: []driver.Value{"7"}}).Scan(&n),
-		"no pointer":   (&row{values: []driver.Value{int64(7)}}).Scan(small),
-		"one missing":  (&row{values: []driver.Value{int64(7)}}).Scan(&n, &n),
+		"too large":       (&row{values: []driver.Value{int64(300)}}).Scan(&small),
+		"null":            (&row{values: []driver.Value{nil}}).Scan(&n),
+		"wrong type":      (&row{values: []driver.Value{"7"}}).Scan(&n),
+		"not a pointer":   (&row{values: []driver.Value{int64(7)}}).Scan(small),
+		"too few columns": (&row{values: []driver.Value{int64(7)}}).Scan(&n, &n),
 	} {
 		require.Error(t, err, name)
 	}

@@ -2,7 +2,7 @@ package sqlite
 
 import "sort"
 
-// together is what is completed together: positions, and their tokens one after the other.
+// claimList holds message positions and their concatenated tokens, sortable by position.
 type together struct {
 	positions []int64
 	tokens    []byte
@@ -26,21 +26,21 @@ func (t *together) part(r run) together {
 	return together{t.positions[r.from:r.to], t.tokens[tokenBytes*r.from : tokenBytes*r.to]}
 }
 
-// run is a part of a list of positions.
+// run is the range [from, to) in a list of positions.
 type run struct {
 	from, to int
-	// whole: it has every position from first to last. A statement that takes a range of the
-	// primary key costs about half of one that takes a list.
+	// contiguous reports that the run has every position from first to last. A primary key range
+	// costs about half as much as a list of keys.
 	whole       bool
 	first, last int64
 }
 
-// minRun is how many positions a run must have on average; below it a list of all of them is
-// cheaper than a statement for each run.
+// minRun is the average run length below which one list statement is cheaper than one range
+// statement per run.
 const minRun = 4
 
-// runsOf splits positions into runs without a gap, or gives all of them as one list.
-// Messages that were enqueued together are most often claimed and completed together.
+// runsOf splits positions into contiguous runs, which are common because messages enqueued together
+// tend to be completed together. If the runs are too short, it returns a single non-contiguous run.
 func runsOf(positions []int64) []run {
 	if len(positions) == 0 {
 		return nil

@@ -11,7 +11,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestRunsOf covers every position once, and takes one list where there are many short runs.
 func TestRunsOf(t *testing.T) {
 	require.Empty(t, runsOf(nil))
 	require.Equal(t, []run{{from: 0, to: 1, whole: true, first: 7, last: 7}}, runsOf([]int64{7}))
@@ -19,10 +18,9 @@ func TestRunsOf(t *testing.T) {
 		{from: 0, to: 4, whole: true, first: 1, last: 4}, {from: 4, to: 8, whole: true, first: 6, last: 9},
 	}, runsOf([]int64{1, 2, 3, 4, 6, 7, 8, 9}))
 	require.Equal(t, []run{{from: 0, to: 3}}, runsOf([]int64{1, 2, 4}))
-	require.Equal(t, []run{{from: 0, to: 4}}, runsOf([]int64{4, 3, 2, 1}), "not in order: no runs")
+	require.Equal(t, []run{{from: 0, to: 4}}, runsOf([]int64{4, 3, 2, 1}), "unsorted input has no contiguous runs")
 }
 
-// TestTogether_KeepsTokensWithTheirPositions when it is sorted.
 func TestTogether_KeepsTokensWithTheirPositions(t *testing.T) {
 	var q together
 	for _, position := range []int64{5, 3, 9, 1, 2} {
@@ -37,8 +35,7 @@ func TestTogether_KeepsTokensWithTheirPositions(t *testing.T) {
 	}
 }
 
-// TestS1_RunsAndLists: whether messages are completed by a run or by a list, and whatever stands
-// between them, each is judged by its own token.
+// Both the range and the list form of a batch completion must check each message's own token.
 func TestS1_RunsAndLists(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "q", storage.QueueSettings{MaxAttempts: 9, CompletedRetention: time.Hour}, 0)
@@ -69,7 +66,7 @@ func TestS1_RunsAndLists(t *testing.T) {
 		}
 	}
 	require.Len(t, p.Items, 100)
-	// Every 25th has the token of its neighbour.
+	// Give every 25th item the next item's token.
 	for i := 0; i < 100; i += 25 {
 		p.Items[i].Token = p.Items[i+1].Token
 	}
@@ -89,8 +86,7 @@ func TestS1_RunsAndLists(t *testing.T) {
 	}
 }
 
-// TestE9_RowsTogether: however many of a batch have what in common, all stand in its order as
-// they were given.
+// Multi-row inserts must preserve order and field values for any batch size and mix of messages.
 func TestE9_RowsTogether(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "q", storage.QueueSettings{MaxAttempts: 9, Ordering: storage.OrderingSkipDead}, 0)

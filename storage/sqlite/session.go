@@ -10,23 +10,22 @@ import (
 	"time"
 )
 
-// session is one connection with its prepared statements. One call uses it at a time. It
-// stands on the driver itself: what database/sql does beside it, for connections that are shared
-// and come and go, cost a tenth of a batch.
+// session is a connection and its prepared statements. It is not safe for concurrent use. It calls
+// the driver directly because database/sql added about 10% to the cost of a batch.
 type session struct {
 	conn    driver.Conn
 	queries map[query]string
 	stmts   map[query]*statement
-	// broken: it may stand in a transaction that nobody can end; never used again.
+	// broken means that the transaction state is unknown and the session must be discarded.
 	broken bool
 }
 
-// statement is prepared, and its session closes it.
+// statement is a prepared statement owned by a session.
 type statement struct {
 	driverStatement
-	// order says which argument each parameter is.
+	// order maps each parameter to its argument index.
 	order []int
-	// values are the arguments of a run, made once.
+	// values is the argument buffer, reused across executions.
 	values []driver.NamedValue
 }
 
@@ -52,7 +51,7 @@ func (c *session) close() error {
 	return errors.Join(append(errs, c.conn.Close())...)
 }
 
-// prepared gives the statement, prepared on its first use and kept.
+// prepared returns the cached statement for q, preparing it on first use.
 func (c *session) prepared(ctx context.Context, q query) (*statement, error) {
 	if st, ok := c.stmts[q]; ok {
 		return st, nil
@@ -69,20 +68,20 @@ func (c *session) prepare(ctx context.Context, q query, text string) (*statement
 	return c.prepareAs(ctx, q, text, order)
 }
 
-// prepareAs prepares a statement whose parameters are the arguments of that order.
+// prepareAs prepares text and caches it as q. Parameter i is bound to argument order[i].
 func (c *session) prepareAs(ctx context.Context, q query, text string, order []int) (*statement, error) {
 	conn, ok := c.conn.(driver.ConnPrepareContext)
 	if !ok {
-		return nil, fmt.Errorf("prepare %s: %T cannot", q, c.conn)
+		return nil, fmt.Errorf("prepare %s: %T does not implement driver.ConnPrepareContext", q, c.conn)
 	}
-	// The statement outlives this call, so its ctx must not end with it.
+	// The cached statement outlives this call, so ignore the caller's cancellation.
 	st, err := conn.PrepareContext(context.WithoutCancel(ctx), text)
 	if err != nil {
 		return nil, fmt.Errorf("prepare %s: %w", q, err)
 	}
 	ds, ok := st.(driverStatement)
 	if !ok {
-		return nil, errors.Join(fmt.Errorf("prepare %s: %T has no ctx", q, st), st.Close())
+		return nil, errors.Join(fmt.Errorf("prepare %s: %T does not support contexts", q, st), st.Close())
 	}
 	p := &statement{driverStatement: ds, order: order, values: make([]driver.NamedValue, len(order))}
 	for i := range p.values {
@@ -92,7 +91,7 @@ func (c *session) prepareAs(ctx context.Context, q query, text string, order []i
 	return p, nil
 }
 
-// bind puts the arguments where the statement wants them.
+// bind converts args to driver values in parameter order.
 func (st *statement) bind(args []any) ([]driver.NamedValue, error) {
 	for i, n := range st.order {
 		if n >= len(args) {
@@ -107,7 +106,7 @@ func (st *statement) bind(args []any) ([]driver.NamedValue, error) {
 	return st.values, nil
 }
 
-// control runs a statement that begins or ends something.
+// control runs a statement without parameters or results, such as BEGIN or SAVEPOINT.
 func (c *session) control(ctx context.Context, text string) error {
 	st, ok := c.stmts[query(text)]
 	if !ok {
@@ -120,9 +119,8 @@ func (c *session) control(ctx context.Context, text string) error {
 	return err
 }
 
-// exec runs a statement and tells how many rows it changed. SQLite keeps the count of
-// the statement before where this one changed none by its nature, so exec is for INSERT,
-// UPDATE and DELETE alone.
+// exec runs an INSERT, UPDATE or DELETE and returns the number of affected rows. For any other
+// statement, SQLite would report the previous statement's count.
 func (c *session) exec(ctx context.Context, q query, args ...any) (int64, error) {
 	st, err := c.prepared(ctx, q)
 	if err != nil {
@@ -139,7 +137,7 @@ func (c *session) exec(ctx context.Context, q query, args ...any) (int64, error)
 	return res.RowsAffected()
 }
 
-// one reads one row; sql.ErrNoRows where there is none.
+// one scans the first result row into dest, or returns sql.ErrNoRows.
 func (c *session) one(ctx context.Context, q query, args []any, dest ...any) error {
 	found := false
 	err := c.each(ctx, q, args, func(r *row) error {
@@ -155,10 +153,10 @@ func (c *session) one(ctx context.Context, q query, args []any, dest ...any) err
 	return err
 }
 
-// errEnough stops each; it is no error of the call.
+// errStopIteration is returned by a row callback to stop early without failing the query.
 var errEnough = errors.New("enough")
 
-// each calls fn for every row, until fn says errEnough.
+// each calls fn for every result row, stopping early if fn returns an error.
 func (c *session) each(ctx context.Context, q query, args []any, fn func(r *row) error) error {
 	st, err := c.prepared(ctx, q)
 	if err != nil {
@@ -182,7 +180,7 @@ func (c *session) each(ctx context.Context, q query, args []any, fn func(r *row)
 	return nil
 }
 
-// eachRow looks at the ctx between two rows: nobody else does.
+// eachRow checks ctx between rows, because the driver does not.
 func eachRow(ctx context.Context, rows driver.Rows, fn func(r *row) error) error {
 	r := row{values: make([]driver.Value, len(rows.Columns()))}
 	for {

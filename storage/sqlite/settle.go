@@ -12,10 +12,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Settle implements storage.Messages. Completions without result and follow-ups go in two
-// statements for all of them; everything else, and a message that stands in several items,
-// goes one by one, in the order of the items. All of it is one transaction, which holds the write lock
-// before the first lease is judged (S13).
+// Settle implements [storage.Messages]. Completions without a result or follow-ups are applied in
+// bulk. Other items, and messages that appear more than once, are applied one by one in request
+// order. Leases are checked only after the write lock is acquired (S13).
 func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
 	res := storage.SettleResult{Items: make([]storage.Settled, len(p.Items))}
 	err := s.write(ctx, "settle", func(quiet context.Context, c *session) (verdict, error) {
@@ -58,8 +57,8 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 	return res, nil
 }
 
-// beginSettle reads the storage clock, and makes a set for the ordering keys that the
-// settlements move on: nil where there is no key at all, so that unkeyed messages pay nothing.
+// beginSettle reads the clock and returns an empty keySet. The set is nil if the database has no
+// ordering keys, which lets unkeyed workloads skip key handling.
 func (c *session) beginSettle(ctx context.Context) (time.Time, keySet, error) {
 	var ms int64
 	var some bool
@@ -69,13 +68,13 @@ func (c *session) beginSettle(ctx context.Context) (time.Time, keySet, error) {
 	return fromMillis(ms), make(keySet), nil
 }
 
-// completeAll completes what can go together, queue by queue, and leaves the other items
-// as they are.
+// completeAll applies simple completions in bulk, one queue at a time. It leaves a zero status in
+// out for every item that it does not apply.
 func (c *session) completeAll(ctx context.Context, now time.Time, keys keySet, items []storage.Settlement, out []storage.Settled) error {
 	place := make(map[int64]int, len(items))
 	for i, it := range items {
 		if _, ok := place[it.Ref.Position]; ok {
-			i = -1 // stands in several items
+			i = -1 // appears more than once
 		}
 		place[it.Ref.Position] = i
 	}
@@ -109,7 +108,7 @@ func completedAt(t time.Time) storage.Settled {
 	return storage.Settled{Status: storage.ItemApplied, Outcome: storage.OutcomeCompleted, SettleTime: t}
 }
 
-// complete moves messages whose claims hold to the completed ones, and gives their positions.
+// complete moves messages with valid claims to the completed table and returns their positions.
 func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queueID int32, what together, result []byte) ([]int64, error) {
 	done, err := c.copyCompleted(ctx, now, queueID, what, result)
 	if err != nil || len(done) == 0 {
@@ -123,8 +122,8 @@ func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queu
 	return done, err
 }
 
-// copyCompleted is the first half of complete. Most often it copies all of them, and then
-// nobody has to ask which.
+// copyCompleted copies messages with valid claims to the completed table. It queries which ones
+// were copied only if the row count shows that some were not.
 func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int32, what together, result []byte) ([]int64, error) {
 	var done []int64
 	for _, r := range runsOf(what.positions) {
@@ -159,8 +158,8 @@ func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int3
 	return done, nil
 }
 
-// remove deletes live rows that were copied before in the same transaction, and gives those
-// that had an ordering key: the caller promotes the next ones.
+// remove deletes already copied rows from the message table. It returns those with an ordering key
+// so that the caller can promote their successors.
 func (c *session) remove(ctx context.Context, positions []int64) ([]keyedRow, error) {
 	list, err := toJSON(positions)
 	if err != nil {
@@ -173,7 +172,7 @@ func (c *session) remove(ctx context.Context, positions []int64) ([]keyedRow, er
 	return gone, c.drop(ctx, positions)
 }
 
-// drop deletes live rows as remove does, where no ordering key has to go on.
+// drop is like remove but does not look up ordering keys.
 func (c *session) drop(ctx context.Context, positions []int64) error {
 	for _, r := range runsOf(positions) {
 		var n int64
@@ -196,7 +195,7 @@ func (c *session) drop(ctx context.Context, positions []int64) error {
 	return nil
 }
 
-// settle settles one item.
+// settle applies one settlement, or reports why it could not be applied.
 func (c *session) settle(ctx context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, error) {
 	var res storage.Settled
 	var err error
@@ -212,7 +211,7 @@ func (c *session) settle(ctx context.Context, now time.Time, keys keySet, it sto
 	case storage.ActionDeadLetter:
 		res, err = c.deadLetter(ctx, keys, it, storage.DeadReasonRejected)
 	default:
-		err = fmt.Errorf("action %d is not known", it.Action)
+		err = fmt.Errorf("unknown action %d", it.Action)
 	}
 	if err != nil || res.Status != 0 {
 		return res, err
@@ -262,9 +261,8 @@ func (c *session) hold(ctx context.Context, it storage.Settlement) (hold, error)
 	return h, err
 }
 
-// giveUp puts a message back after a Retry or Release, or ends it: where it was asked to be
-// cancelled (S14), where it has expired (E7), and for a Retry where no attempt is left (S4).
-// Status 0 says that the fence did not hold.
+// retryOrRelease requeues a message, or finishes it if cancellation was requested (S14), it has
+// expired (E7) or a retry has no attempts left (S4). Status is 0 if the claim is not held.
 func (c *session) giveUp(ctx context.Context, keys keySet, it storage.Settlement) (storage.Settled, error) {
 	h, err := c.hold(ctx, it)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -274,7 +272,7 @@ func (c *session) giveUp(ctx context.Context, keys keySet, it storage.Settlement
 		return storage.Settled{}, err
 	}
 	if h.key.Valid {
-		// One with an earlier place may stand behind it since a redrive (O7).
+		// A redriven message with an earlier position may be waiting to become the head (O7).
 		keys[h.key.Int64] = struct{}{}
 	}
 	delay := toMillis(it.Delay)
@@ -290,18 +288,18 @@ func (c *session) giveUp(ctx context.Context, keys keySet, it storage.Settlement
 		return c.deadLetter(ctx, keys, it, storage.DeadReasonAttemptsExhausted)
 	}
 	if !it.HasDelay {
-		delay = backoff(h.policy, h.attempt, rand.Float64()) //nolint:gosec // jitter is no secret
+		delay = backoff(h.policy, h.attempt, rand.Float64()) //nolint:gosec // jitter does not need a secure source
 	}
 	return c.putBack(ctx, it, qSettleRetry, storage.OutcomeRetried,
 		args(it.Ref.QueueID, it.Ref.Position, it.Token[:], delay, it.Error, it.ReasonCode))
 }
 
-// backoff is the delay in milliseconds after an attempt, by the policy of the queue.
+// backoff returns the retry delay in milliseconds.
 func backoff(p storage.RetryPolicy, attempt int32, draw float64) int64 {
 	return p.Backoff(attempt, draw).Milliseconds()
 }
 
-// putBack makes a message pending again by q and records that.
+// requeue returns a message to pending using q and records the settlement.
 func (c *session) putBack(ctx context.Context, it storage.Settlement, q query, outcome storage.Outcome, a []any) (storage.Settled, error) {
 	var ready, now int64
 	err := c.one(ctx, q, a, &ready, &now)
@@ -325,7 +323,7 @@ func (c *session) deadLetter(ctx context.Context, keys keySet, it storage.Settle
 	return c.bury(ctx, keys, it, storage.StateDead, reason)
 }
 
-// bury moves a message to the dead ones, dead or cancelled, and records that.
+// moveToDead moves a dead or cancelled message to the dead table and records the settlement.
 func (c *session) bury(ctx context.Context, keys keySet, it storage.Settlement, state storage.State, reason storage.DeadReason) (storage.Settled, error) {
 	var now int64
 	err := c.one(ctx, qSettleDead,

@@ -20,32 +20,32 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// DefaultBusyTimeout bounds the wait for the write lock of another process.
+// DefaultBusyTimeout is the default for [Config.BusyTimeout].
 const DefaultBusyTimeout = 5 * time.Second
 
-// defaultReaders is enough for operators' calls and for the first look of claims;
-// more readers only compete with the writer for the processor.
+// defaultReaders covers admin calls and claim prechecks. More readers would only compete with the
+// writer for CPU.
 const defaultReaders = 4
 
-// Config says which file to open and how.
+// Config configures [Open] and [Migrate].
 type Config struct {
-	// Path of the database file. Its directory must exist and be writable, since SQLite
-	// keeps its log beside the file.
+	// Path is the database file. Its directory must exist and be writable, because SQLite creates
+	// the write-ahead log there.
 	Path string
-	// Synchronous is FULL where it is empty. EXTRA is as safe; NORMAL and OFF lose
-	// acknowledged writes at a power cut and need AllowUnsafeDurability.
+	// Synchronous sets PRAGMA synchronous: FULL (the default), EXTRA, NORMAL or OFF. The last two
+	// can lose committed writes on power failure and require AllowUnsafeDurability.
 	Synchronous string
-	// AllowUnsafeDurability opens the file also where it may lose what it acknowledged. D9.
+	// AllowUnsafeDurability permits settings that can lose committed writes (D9).
 	AllowUnsafeDurability bool
-	// BusyTimeout bounds the wait for the write lock of another process; 0 takes
-	// DefaultBusyTimeout. A wait that takes longer is storage.ErrUnavailable.
+	// BusyTimeout is how long a write waits for another process's write lock before it returns
+	// [storage.ErrLocked]. 0 selects [DefaultBusyTimeout].
 	BusyTimeout time.Duration
-	// Readers is the number of connections that read beside the writer; 0 takes 4.
+	// Readers is the number of read-only connections; 0 selects 4.
 	Readers int
-	// Logger gets what no caller can be told; nil discards it.
+	// Logger receives warnings and background errors; nil discards them.
 	Logger *slog.Logger
-	// ClockExpr replaces the clock expression in every statement. For tests alone: a
-	// process that serves a queue with another clock than its neighbours breaks leases.
+	// ClockExpr replaces the clock with a SQL expression in Unix milliseconds. Use it only in
+	// tests: leases are unsafe if processes that share a file use different clocks.
 	ClockExpr string
 }
 
@@ -55,23 +55,22 @@ type Store struct {
 	log     *slog.Logger
 	queries map[query]string
 	schema  int64
-	// file is what was opened, to notice when the path names something else.
+	// file identifies the opened file, to detect that it has been moved or replaced.
 	file fs.FileInfo
 	caps storage.Capabilities
 
-	// What opens the connections that write, and those that read.
 	writeConnector driver.Connector
 	readConnector  driver.Connector
 
 	writer *writer
-	// readers holds the idle sessions that read; a nil one is opened on use.
+	// readers is the pool of read-only sessions. A nil entry is opened on first use.
 	readers chan *session
 
-	// busy remembers the queues whose last claim found messages: there the first look
-	// without the write lock would be in vain.
+	// busy is the set of queue ids whose last claim found messages. Claim skips its precheck for
+	// them.
 	busy sync.Map
 
-	// open is held for reading by every call, and for writing by Close.
+	// open is read-locked by every call and write-locked by Close.
 	open   sync.RWMutex
 	closed bool
 }
@@ -81,10 +80,10 @@ var (
 	_ storage.Maintenance = (*Store)(nil)
 )
 
-// Open opens the file, makes it where it is missing, and migrates it to the schema of
-// this build. Errors: storage.ErrUnsafeDurability (D9), storage.ErrSchema for a schema
-// that is newer than this build or a file that is not QueueBox's (D7),
-// storage.ErrUnavailable where the file cannot be opened or is locked.
+// Open opens the database file, creating and migrating it as needed. It returns
+//   - [storage.ErrUnsafeDurability] if the settings can lose committed writes (D9),
+//   - [storage.ErrSchema] if the schema is too new or the file is not a QueueBox database (D7), or
+//   - [storage.ErrUnavailable] if the file is locked or cannot be opened.
 func Open(ctx context.Context, cfg Config) (*Store, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -97,9 +96,8 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	// As SQLite syncs where a distribution built it: what fsync writes beyond, the time of the last
-	// change, keeps no message, and a commit waited a seventh longer for it. Where the system does
-	// not have it, fsync stays.
+	// Prefer fdatasync, as distribution builds of SQLite do. fsync also flushes the modification
+	// time, which made commits about 14% slower. Platforms without fdatasync keep using fsync.
 	if _, err := driversqlite.Fdatasync(true); err != nil && !errors.Is(err, driversqlite.ErrFdatasyncUnavailable) {
 		return nil, fmt.Errorf("open %s: %w", cfg.Path, err)
 	}
@@ -144,7 +142,7 @@ func (c Config) withDefaults() (Config, error) {
 	switch c.Synchronous {
 	case "EXTRA", "FULL", "NORMAL", "OFF":
 	default:
-		return c, fmt.Errorf("open sqlite: synchronous is one of EXTRA, FULL, NORMAL, OFF, not %q", c.Synchronous)
+		return c, fmt.Errorf("open sqlite: invalid synchronous value %q; use EXTRA, FULL, NORMAL or OFF", c.Synchronous)
 	}
 	if c.BusyTimeout <= 0 {
 		c.BusyTimeout = DefaultBusyTimeout
@@ -161,8 +159,7 @@ func (c Config) withDefaults() (Config, error) {
 	return c, nil
 }
 
-// dsn names the file and the settings of a connection. The name is escaped, since
-// SQLite reads it as a URI.
+// dsn returns the connection string. The path is escaped because SQLite parses it as a URI.
 func (c Config) dsn(readOnly bool) string {
 	pragmas := []string{
 		"busy_timeout(" + strconv.FormatInt(c.BusyTimeout.Milliseconds(), 10) + ")",
@@ -170,7 +167,7 @@ func (c Config) dsn(readOnly bool) string {
 		"synchronous(" + c.Synchronous + ")",
 		"temp_store(MEMORY)",
 		"cache_size(-32768)",
-		// 16 MiB: a page that many commits wrote is copied once.
+		// Checkpoint every 16 MiB, so that a page modified by many commits is copied only once.
 		"wal_autocheckpoint(4000)",
 		"journal_size_limit(67108864)",
 		"trusted_schema(OFF)",
@@ -185,8 +182,8 @@ func (c Config) dsn(readOnly bool) string {
 	return "file:" + strings.Join(segments, "/") + "?" + url.Values{"_pragma": pragmas}.Encode()
 }
 
-// prove opens the session that writes, and reads back what it really has: a setting that was
-// asked for is not always had, WAL for one on a file system without shared memory.
+// verifySettings opens the writer session and reads back the effective settings. SQLite can
+// silently ignore one, such as WAL mode on a file system without shared memory.
 func (s *Store) prove(ctx context.Context) error {
 	c, err := s.openWriter(ctx)
 	if err != nil {
@@ -219,8 +216,8 @@ func (s *Store) prove(ctx context.Context) error {
 	return nil
 }
 
-// judgeDurability says what an acknowledged write survives, or refuses (D9). Measured
-// with cut power: FULL kept 300 of 300 writes, NORMAL 0 of 300.
+// checkDurability describes the durability of the settings, and rejects unsafe ones unless allow is
+// set (D9). In a power failure test, FULL kept 300 of 300 writes and NORMAL kept none.
 func judgeDurability(journal string, synchronous int, allow bool) (string, error) {
 	const full = 2
 	var unsafe []string
@@ -241,7 +238,7 @@ func judgeDurability(journal string, synchronous int, allow bool) (string, error
 	if !allow {
 		return "", fmt.Errorf("%w: %s", storage.ErrUnsafeDurability, what)
 	}
-	return what + ": an acknowledged write may be lost at a power cut", nil
+	return what + ": an acknowledged write may be lost on power failure", nil
 }
 
 // Capabilities implements storage.Lifecycle.
@@ -257,9 +254,8 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	return now, err
 }
 
-// Ready implements storage.Lifecycle: the file answers, its schema is that of this build (D7),
-// and it still lies at its path. SQLite itself goes on in a file that was deleted or
-// replaced, and nobody would ever find what is written there.
+// Ready implements [storage.Lifecycle]. It checks that the file is still at its path, is readable
+// and has the expected schema version (D7).
 func (s *Store) Ready(ctx context.Context) error {
 	if err := s.atItsPath(); err != nil {
 		return fmt.Errorf("ready: %w", err)
@@ -273,18 +269,17 @@ func (s *Store) Ready(ctx context.Context) error {
 	})
 }
 
-// atItsPath tells whether the open file still lies at its path. SQLite itself does not
-// look, and goes on writing where no other process will ever read.
+// checkPath returns an error if the open file has been moved, deleted or replaced. SQLite would
+// keep writing to it, and those writes would be lost on restart.
 func (s *Store) atItsPath() error {
 	if file, err := os.Stat(s.cfg.Path); err != nil || !os.SameFile(file, s.file) {
-		return fmt.Errorf("%w: the database file was moved, deleted or replaced; stop the server, bring the file back and start again",
+		return fmt.Errorf("%w: the database file was moved, deleted or replaced; stop the server, restore the file and restart",
 			storage.ErrUnavailable)
 	}
 	return nil
 }
 
-// Notify implements storage.Notifier. Servers on one file find each other's messages by
-// polling.
+// Notify does nothing. Replicas that share a file discover new messages by polling.
 func (s *Store) Notify(context.Context, storage.Notice) error { return nil }
 
 // Listen implements storage.Notifier; SQLite has no notifications.
@@ -292,8 +287,7 @@ func (s *Store) Listen(context.Context, func(storage.Notice), func(bool)) error 
 	return fmt.Errorf("listen: %w", storage.ErrNotSupported)
 }
 
-// Close implements storage.Lifecycle. The last process to close the file moves the log
-// into it.
+// Close implements [storage.Lifecycle]. The last process to close the file checkpoints the WAL.
 func (s *Store) Close() error {
 	s.open.Lock()
 	defer s.open.Unlock()

@@ -12,25 +12,24 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// What upkeep writes in one transaction is bounded in rows and in bytes, since a payload of
-// a megabyte costs as much as a thousand small ones. A single message is always allowed.
+// Limits for one maintenance transaction. Bytes are limited as well as rows because a 1 MiB payload
+// costs as much as a thousand small ones. One message is always allowed.
 const (
 	upkeepRows  = 100
 	upkeepBytes = 4 << 20
 )
 
-// upkeepPause lies between two such transactions. Writers of this process stand in a row
-// and need no pause; those of another one look at the lock every maxBusyPause and a half.
+// maintenancePause separates maintenance transactions. It exceeds the longest lock polling interval
+// (1.5 * maxBusyPause), so that other processes can take the write lock.
 const upkeepPause = 5 * time.Millisecond
 
-// finding is a message that upkeep has found on a snapshot, and will look at again under
-// the write lock.
+// candidate is a row found on a snapshot, to be rechecked under the write lock.
 type finding struct {
 	position int64
 	bytes    int64
 }
 
-// find reads the rows of a statement that gives findings.
+// find runs a query that returns candidates.
 func (c *session) find(ctx context.Context, q query, a []any) ([]finding, error) {
 	var found []finding
 	err := c.each(ctx, q, a, func(rows *row) error {
@@ -42,8 +41,7 @@ func (c *session) find(ctx context.Context, q query, a []any) ([]finding, error)
 	return found, err
 }
 
-// inBatches calls fn with as many positions as one transaction may write, until all had
-// their turn or fn fails.
+// inBatches calls fn for each transaction-sized batch of candidates, stopping at the first error.
 func inBatches(ctx context.Context, found []finding, fn func(positions []int64) error) error {
 	for first := true; len(found) > 0; first = false {
 		if !first {
@@ -77,9 +75,8 @@ func upkeepBreak(ctx context.Context) error {
 	}
 }
 
-// Sweep implements storage.Maintenance. The rows are looked at on a snapshot, so that a sweep
-// that finds nothing keeps away from the write lock; what it found is judged again under
-// the lock, by the clock of then. Where it fails, what it ended before stays ended.
+// Sweep implements [storage.Maintenance]. It searches on a snapshot and takes the write lock only
+// to recheck and finish the messages that it found. An error does not undo earlier batches.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	var res storage.SweepResult
 	var found []finding
@@ -125,9 +122,8 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 	return res, err
 }
 
-// sweepPage looks at the Limit messages after After. Positions are given out once for all
-// queues and are the primary key here, so a pass goes by the position alone, and Next names
-// no queue. It returns those that end, and tells of those whose lease is over and which stay.
+// sweepPage scans one page, returns the messages to finish, and records reclaimable expired leases
+// in res.Overdue. Positions are unique across queues, so the page cursor omits the queue id.
 func (c *session) sweepPage(ctx context.Context, p storage.SweepParams, res *storage.SweepResult) (found []finding, err error) {
 	last := int64(math.MaxInt64)
 	err = c.one(ctx, qSweepPage, args(p.After.Position, p.Limit-1), &res.Next.Position)
@@ -155,7 +151,7 @@ func (c *session) sweepPage(ctx context.Context, p storage.SweepParams, res *sto
 	return found, err
 }
 
-// sweepRefs looks at the messages that the caller named.
+// sweepRefs returns the messages in p.Refs that should be finished.
 func (c *session) sweepRefs(ctx context.Context, p storage.SweepParams) ([]finding, storage.Ref, error) {
 	var next storage.Ref
 	refs := p.Refs
@@ -172,22 +168,21 @@ func (c *session) sweepRefs(ctx context.Context, p storage.SweepParams) ([]findi
 		return nil, next, err
 	}
 	found, err := c.find(ctx, qSweepFindRefs, args(list))
-	// A message may be named twice, and can be moved but once.
+	// Remove duplicate references, because a row can be moved only once.
 	slices.SortFunc(found, func(a, b finding) int { return cmp.Compare(a.position, b.position) })
 	return slices.Compact(found), next, err
 }
 
-// ending is what became of a message that ended without a settlement.
+// terminated describes a message that finished without a settlement.
 type ending struct {
 	position int64
 	state    storage.State
 	reason   storage.DeadReason
 }
 
-// end moves those of the messages that nobody holds, and that no claim may take any more,
-// to the dead ones; with cancel, all that nobody holds. Their ordering keys go on, and ready
-// names the queues in which that made another message claimable. The caller holds the write
-// lock.
+// terminate moves messages that are neither held nor deliverable to the dead table. If cancel is
+// set, it moves all that are not held. It advances their ordering keys and returns the queues that
+// have a new head. The caller holds the write lock.
 func (c *session) end(ctx context.Context, positions []int64, cancel bool) (ended []ending, ready []int32, err error) {
 	list, err := toJSON(positions)
 	if err != nil {

@@ -6,9 +6,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// SweepKeys implements storage.Maintenance. A page is looked at on a snapshot, so that a call that
-// finds nothing to do keeps away from the write lock (C11); what it finds is looked at again
-// under the lock. Where it fails, what it did before stays done.
+// SweepKeys implements [storage.Maintenance]. It scans a page on a snapshot and takes the write
+// lock only for keys that need repair or deletion (C11). An error does not undo earlier batches.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	var res storage.SweepKeysResult
 	var found []finding
@@ -60,7 +59,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	return res, err
 }
 
-// tidy removes those of the keys that nothing needs, and puts the others right.
+// repairKeys deletes idle keys and corrects the heads of the others.
 func (c *session) tidy(ctx context.Context, keyIDs []int64) (int64, []int32, error) {
 	states, err := c.look(ctx, keyIDs)
 	if err != nil {

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// upkeepQueue makes a queue whose completed messages are kept for an hour, dead ones for two.
+// retentionQueue creates a queue that retains completed messages for one hour and dead ones for
+// two.
 func upkeepQueue(t *testing.T, s *Store, name string) storage.Queue {
 	t.Helper()
 	q, err := s.CreateQueue(t.Context(), name, storage.QueueSettings{
@@ -23,7 +24,7 @@ func upkeepQueue(t *testing.T, s *Store, name string) storage.Queue {
 	return q
 }
 
-// count reads one number.
+// count runs a query that returns one integer.
 func count(t *testing.T, s *Store, text string, a ...any) int {
 	t.Helper()
 	var n int
@@ -31,7 +32,7 @@ func count(t *testing.T, s *Store, text string, a ...any) int {
 	return n
 }
 
-// fillCompleted inserts completed messages of an age with plain SQL.
+// fillCompleted directly inserts n messages that completed age ago.
 func fillCompleted(t *testing.T, s *Store, queueID int32, n int, age time.Duration) {
 	t.Helper()
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `
@@ -45,8 +46,8 @@ func fillCompleted(t *testing.T, s *Store, queueID int32, n int, age time.Durati
 	require.NoError(t, err)
 }
 
-// TestC18_E7_S14_SweepEndsNoMore goes over every mix of what the sweep looks at, and compares
-// with the rules written down anew.
+// Compare Sweep with an independent statement of the rules, for every combination of state, lease,
+// cancellation, expiry and attempts.
 func TestC18_E7_S14_SweepEndsNoMore(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := upkeepQueue(t, s, "mix")
@@ -104,7 +105,7 @@ func TestC18_E7_S14_SweepEndsNoMore(t *testing.T) {
 		}
 	}
 	require.Equal(t, sum, got)
-	require.Equal(t, len(wants)/10, pages, "the limit bounds what is looked at")
+	require.Equal(t, len(wants)/10, pages, "Limit must bound the page size")
 	for position, w := range wants {
 		var g want
 		live := count(t, s, "SELECT count(*) FROM message WHERE position = ?", position)
@@ -119,7 +120,6 @@ func TestC18_E7_S14_SweepEndsNoMore(t *testing.T) {
 	require.Equal(t, len(wants), count(t, s, "SELECT (SELECT count(*) FROM message) + (SELECT count(*) FROM dead)"))
 }
 
-// TestC18_SweepOfOneMessageNamedTwice: a message moves but once.
 func TestC18_SweepOfOneMessageNamedTwice(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := upkeepQueue(t, s, "twice")
@@ -129,13 +129,12 @@ func TestC18_SweepOfOneMessageNamedTwice(t *testing.T) {
 	foreign := storage.Ref{QueueID: q.ID + 1, Position: ref.Position}
 	res, err := s.Sweep(t.Context(), storage.SweepParams{Refs: []storage.Ref{foreign}, Limit: 10})
 	require.NoError(t, err)
-	require.Zero(t, res.Expired, "it is of another queue")
+	require.Zero(t, res.Expired, "the reference names another queue")
 	res, err = s.Sweep(t.Context(), storage.SweepParams{Refs: []storage.Ref{ref, foreign, ref}, Limit: 10})
 	require.NoError(t, err)
 	require.Equal(t, 1, res.Expired)
 }
 
-// TestC11_UpkeepThatFindsNothing does not wait for the write lock, which somebody else holds.
 func TestC11_UpkeepThatFindsNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path, BusyTimeout: 20 * time.Millisecond})
@@ -157,7 +156,7 @@ func TestC11_UpkeepThatFindsNothing(t *testing.T) {
 	require.Zero(t, retained.Deleted)
 	require.False(t, retained.More)
 
-	// And with something to do, it needs the lock.
+	// A sweep that finds work does need the lock.
 	_, err = lock.ExecContext(t.Context(), "UPDATE message SET expire_time = 1 WHERE position = 1")
 	require.NoError(t, err)
 	_, err = lock.ExecContext(t.Context(), "COMMIT")
@@ -174,8 +173,7 @@ func TestC11_UpkeepThatFindsNothing(t *testing.T) {
 	require.Equal(t, 1, swept.Expired)
 }
 
-// TestD6_RetentionLetsWritersIn: while one call deletes very many rows, a writer of this
-// process and one of another connection to the file both have their turns.
+// A large Retain call must not starve writers on this store or on another one.
 func TestD6_RetentionLetsWritersIn(t *testing.T) {
 	const rows = 4000
 	path := filepath.Join(t.TempDir(), "q.db")
@@ -209,15 +207,15 @@ func TestD6_RetentionLetsWritersIn(t *testing.T) {
 	for range 2 {
 		w := <-done
 		require.NoError(t, w.err)
-		require.Positive(t, w.turns, "each has its turn")
+		require.Positive(t, w.turns, "each writer must make progress")
 		turns += w.turns
 	}
-	// Who gets the file between two batches is up to the machine; that somebody does is not.
-	require.Greater(t, turns, rows/upkeepRows/4, "between the batches")
-	require.Equal(t, 7, count(t, s, "SELECT count(*) FROM completed"), "what is younger is kept")
+	// Which writer runs between two batches depends on scheduling, so check the total.
+	require.Greater(t, turns, rows/upkeepRows/4, "writes between batches")
+	require.Equal(t, 7, count(t, s, "SELECT count(*) FROM completed"), "messages within retention must remain")
 }
 
-// TestD6_Batches: a transaction of upkeep is bounded in rows and in bytes.
+// Maintenance batches are limited by both rows and bytes.
 func TestD6_Batches(t *testing.T) {
 	batches := func(found []finding) [][]int64 {
 		var got [][]int64
@@ -237,17 +235,17 @@ func TestD6_Batches(t *testing.T) {
 	require.Len(t, got[0], upkeepRows)
 	require.Equal(t, []int64{2 * upkeepRows}, got[2])
 	require.Equal(t, [][]int64{{1}, {2, 3}, {4}},
-		batches([]finding{{1, 10 * upkeepBytes}, {2, 1}, {3, upkeepBytes - 1}, {4, 1}}), "one that is large goes alone")
+		batches([]finding{{1, 10 * upkeepBytes}, {2, 1}, {3, upkeepBytes - 1}, {4, 1}}), "an oversized message gets its own batch")
 
 	err := inBatches(t.Context(), small, func([]int64) error { return storage.ErrUnavailable })
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	ctx, cancel := context.WithCancel(t.Context())
 	err = inBatches(ctx, small, func([]int64) error { cancel(); return nil })
-	require.ErrorIs(t, err, storage.ErrUnavailable, "a ctx that ends is seen between two")
+	require.ErrorIs(t, err, storage.ErrUnavailable, "cancellation is checked between batches")
 }
 
-// TestD6_E5_RetentionFreesTheKey of what it deletes and of nothing else, and the retention
-// that counts is that of the delete, not that of the look before it.
+// Retain frees only the keys of messages that it deletes, and rechecks the retention period when it
+// deletes them.
 func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := upkeepQueue(t, s, "keys")
@@ -267,7 +265,7 @@ func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 	longer.CompletedRetention = 3 * time.Hour
 	_, err = s.UpdateQueue(t.Context(), q.Name, longer, 0)
 	require.NoError(t, err)
-	require.Zero(t, forget(1, 2), "the queue keeps them longer by now")
+	require.Zero(t, forget(1, 2), "retention was extended after the search")
 	_, err = s.UpdateQueue(t.Context(), q.Name, q.QueueSettings, 0)
 	require.NoError(t, err)
 
@@ -280,10 +278,10 @@ func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 	require.Equal(t, 1, res.Deleted)
 	require.False(t, res.More)
 	require.Zero(t, count(t, s, "SELECT count(*) FROM idempotency_key WHERE key = 'k1'"))
-	require.Equal(t, 1, count(t, s, "SELECT count(*) FROM idempotency_key WHERE key = 'k2'"), "it names another message")
+	require.Equal(t, 1, count(t, s, "SELECT count(*) FROM idempotency_key WHERE key = 'k2'"), "the key belongs to another message")
 }
 
-// TestD6_S5_HistoryGoesInBatches, never under ten minutes, and within the limit of a call.
+// Settlement history is kept for at least ten minutes, and its deletion respects Limit.
 func TestD6_S5_HistoryGoesInBatches(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	brief, err := s.CreateQueue(t.Context(), "brief", storage.QueueSettings{CompletedRetention: time.Minute}, 0)
@@ -310,5 +308,5 @@ func TestD6_S5_HistoryGoesInBatches(t *testing.T) {
 	res, err = s.Retain(t.Context(), storage.RetainParams{Limit: old})
 	require.NoError(t, err)
 	require.False(t, res.More)
-	require.Equal(t, 10, left(), fmt.Sprint("all that is promised: ", res))
+	require.Equal(t, 10, left(), fmt.Sprint("records within retention must remain:", res))
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// toMillis rounds a duration up, so that nothing becomes ready or over a moment early.
+// toMillis rounds a duration up to milliseconds, so that delays and leases never end early.
 func toMillis(d time.Duration) int64 {
 	ms := int64(d / time.Millisecond)
 	if d%time.Millisecond > 0 {
@@ -19,7 +19,7 @@ func toMillis(d time.Duration) int64 {
 	return ms
 }
 
-// toInstant rounds a time up to milliseconds; nil where it is not set.
+// toInstant rounds t up to Unix milliseconds. It returns nil for the zero time.
 func toInstant(t time.Time) any {
 	if t.IsZero() {
 		return nil
@@ -42,7 +42,7 @@ func fromNullMillis(ms sql.NullInt64) time.Time {
 
 func fromDuration(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// blob binds an empty blob where the value is nil, which the driver would bind as NULL.
+// blob replaces nil, which the driver would bind as NULL, with an empty slice.
 func blob(b []byte) []byte {
 	if b == nil {
 		return []byte{}
@@ -50,7 +50,7 @@ func blob(b []byte) []byte {
 	return b
 }
 
-// nullBlob binds NULL for nothing.
+// nullBlob binds an empty slice as NULL.
 func nullBlob(b []byte) any {
 	if len(b) == 0 {
 		return nil
@@ -58,7 +58,7 @@ func nullBlob(b []byte) any {
 	return b
 }
 
-// toJSON binds a list for json_each.
+// toJSON encodes v as an argument for json_each.
 func toJSON(v any) (string, error) {
 	text, err := json.Marshal(v)
 	if err != nil {

@@ -10,13 +10,13 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// The pauses between two looks at the write lock of another process.
+// Backoff range for polling a write lock held by another process.
 const (
 	minBusyPause = 200 * time.Microsecond
 	maxBusyPause = 3 * time.Millisecond
 )
 
-// verdict is how a write transaction shall end when nothing failed.
+// txAction says whether to keep the changes of a write that returned no error.
 type verdict bool
 
 const (
@@ -24,14 +24,14 @@ const (
 	rollback verdict = false
 )
 
-// write runs fn in a transaction that holds the write lock of the file from its first
-// statement on, and that other calls may share. Where fn fails, or says so, what it did is
-// taken back and nothing of it has changed.
+// write runs fn under the write lock, in a transaction that other calls may share. If fn fails or
+// returns rollback, only its own changes are undone. op prefixes any error.
 func (s *Store) write(ctx context.Context, noun string, fn writing) error {
-	return s.submit(noun, &call{ctx: ctx, fn: fn, answer: make(chan error, 1)}) //nolint:contextcheck // the writer serves many
+	return s.submit(noun, &call{ctx: ctx, fn: fn, answer: make(chan error, 1)}) //nolint:contextcheck // the writer outlives any one caller
 }
 
-// writeAlone is write for one that may take long: nobody else waits for its COMMIT.
+// writeAlone is like write but uses a separate transaction, so that a slow fn does not delay the
+// commit of earlier calls.
 func (s *Store) writeAlone(ctx context.Context, noun string, fn writing) error {
 	return s.submit(noun, &call{ctx: ctx, fn: fn, answer: make(chan error, 1), alone: true}) //nolint:contextcheck // as above
 }
@@ -52,11 +52,9 @@ func (s *Store) submit(noun string, k *call) error {
 	return nil
 }
 
-// begin takes the write lock of the file, waiting for another process for a bounded time,
-// and only as long as somebody is there for whom it waits.
-// SQLite's own wait sleeps 100 ms between two looks: beside a process that writes without
-// a break it finds the lock free too seldom, and gave up after 5 s under load. So the
-// writer looks by itself, every few milliseconds.
+// begin takes the write lock, polling until BusyTimeout expires or no caller is waiting. It does
+// not use SQLite's busy handler, which polls only every 100 ms and so rarely finds the lock free
+// while another process writes continuously.
 func (s *Store) begin(ctx context.Context, c *session, awaited func() bool) error {
 	err := c.control(ctx, "BEGIN IMMEDIATE")
 	if !isBusy(err) {
@@ -66,7 +64,7 @@ func (s *Store) begin(ctx context.Context, c *session, awaited func() bool) erro
 	defer cancel()
 	for pause := minBusyPause; ; pause = min(2*pause, maxBusyPause) {
 		select {
-		case <-time.After(pause/2 + rand.N(pause)): //nolint:gosec // jitter is no secret
+		case <-time.After(pause/2 + rand.N(pause)): //nolint:gosec // jitter does not need a secure source
 		case <-wait.Done():
 			return err
 		}
@@ -79,17 +77,17 @@ func (s *Store) begin(ctx context.Context, c *session, awaited func() bool) erro
 	}
 }
 
-// rollback ends the transaction. After some errors SQLite has ended it by itself and
-// this fails; a fresh connection is cheaper than telling these cases apart.
+// rollback rolls back the transaction. That fails if SQLite has already done so; replacing the
+// connection is simpler than distinguishing this from a real failure.
 func (c *session) rollback(quiet context.Context) {
 	if err := c.control(quiet, "ROLLBACK"); err != nil {
 		c.broken = true
 	}
 }
 
-// commit makes the transaction durable. The commit itself is never interrupted: it would
-// say less than one that ran to its end. Where it fails the outcome is unknown, since what it
-// wrote to the log may be found there after a crash (D8).
+// commit commits the transaction. It is never cancelled, since that would leave the outcome
+// unknown. A failed commit returns ErrOutcomeUnknown because crash recovery may still find it in
+// the WAL (D8).
 func (c *session) commit(quiet context.Context) error {
 	if err := c.control(quiet, "COMMIT"); err != nil {
 		c.rollback(quiet)
@@ -98,7 +96,7 @@ func (c *session) commit(quiet context.Context) error {
 	return nil
 }
 
-// read runs fn on a snapshot of the file, beside the writer.
+// read runs fn on a snapshot, concurrently with the writer.
 func (s *Store) read(ctx context.Context, noun string, fn func(c *session) error) error {
 	err := s.withReader(ctx, func(c *session) error {
 		if err := c.control(ctx, "BEGIN"); err != nil {
@@ -115,8 +113,7 @@ func (s *Store) read(ctx context.Context, noun string, fn func(c *session) error
 	return nil
 }
 
-// withReader takes a session from the idle ones, opening it where there is none yet, and
-// puts it back.
+// withReader runs fn with a session from the reader pool.
 func (s *Store) withReader(ctx context.Context, fn func(c *session) error) error {
 	s.open.RLock()
 	defer s.open.RUnlock()
@@ -132,7 +129,7 @@ func (s *Store) withReader(ctx context.Context, fn func(c *session) error) error
 	defer func() {
 		if c != nil && c.broken {
 			if err := c.close(); err != nil {
-				s.log.WarnContext(ctx, "close of a broken connection", "error", err)
+				s.log.WarnContext(ctx, "closing a broken connection failed", "error", err)
 			}
 			c = nil
 		}
@@ -150,7 +147,8 @@ func (s *Store) withReader(ctx context.Context, fn func(c *session) error) error
 	return fn(c)
 }
 
-// openWriter opens the session that writes. Its waiting is done by begin.
+// openWriter opens the writer's session. It disables the busy handler because begin does the
+// polling.
 func (s *Store) openWriter(ctx context.Context) (*session, error) {
 	c, err := openSession(ctx, s.writeConnector, s.queries)
 	if err != nil {

@@ -15,12 +15,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestD8_CommitThatFails: nobody knows what a failed commit left in the log, and the next
-// call works on a connection of its own.
+// A failed COMMIT reports an unknown outcome, and the next write succeeds on a new connection.
 func TestD8_CommitThatFails(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	err := s.write(t.Context(), "test", func(quiet context.Context, c *session) (verdict, error) {
-		// Ended behind the back of write, so that its COMMIT has nothing to commit.
+		// End the transaction early to make the writer's COMMIT fail.
 		return commit, c.control(quiet, "ROLLBACK")
 	})
 	require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
@@ -29,7 +28,7 @@ func TestD8_CommitThatFails(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestD8_CallerLeavesBeforeTheEnd of what it writes: nothing happened, and the store goes on.
+// A write that is cancelled while running is rolled back.
 func TestD8_CallerLeavesBeforeTheEnd(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -43,10 +42,9 @@ func TestD8_CallerLeavesBeforeTheEnd(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrQueueNotFound)
 
 	_, err = s.CreateQueue(t.Context(), "after", storage.QueueSettings{}, 0)
-	require.NoError(t, err, "the writer is free")
+	require.NoError(t, err, "the writer must remain usable")
 }
 
-// TestClassify tells errors by their kind alone.
 func TestClassify(t *testing.T) {
 	require.NoError(t, classify(nil))
 	for _, err := range []error{context.Canceled, context.DeadlineExceeded, sql.ErrConnDone, driver.ErrBadConn} {
@@ -59,12 +57,11 @@ func TestClassify(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	_, err := openDB(t, s, false).ExecContext(t.Context(), "SELECT * FROM nothing")
 	require.Error(t, err)
-	require.NotErrorIs(t, classify(err), storage.ErrUnavailable, "a wrong statement is a defect")
+	require.NotErrorIs(t, classify(err), storage.ErrUnavailable, "invalid SQL is not retryable")
 	_, err = openDB(t, s, true).ExecContext(t.Context(), "DELETE FROM queue")
 	require.ErrorIs(t, classify(err), storage.ErrUnavailable, "readers cannot write")
 }
 
-// TestS3_Backoff keeps the delay of a retry inside the bounds of the policy.
 func TestS3_Backoff(t *testing.T) {
 	p := storage.RetryPolicy{Min: time.Second, Max: time.Hour, Multiplier: 2, Jitter: 0.2}
 	for _, c := range []struct {
@@ -86,8 +83,7 @@ func TestS3_Backoff(t *testing.T) {
 	require.EqualValues(t, 0, backoff(storage.RetryPolicy{}, 5, 0.5))
 }
 
-// TestClock_IsExactToTheMillisecond: a fraction of a second is not exact in binary, so the
-// clock expression must round before it cuts.
+// Fractional seconds are inexact in floating point, so the clock expression must round.
 func TestClock_IsExactToTheMillisecond(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	var wrong int
