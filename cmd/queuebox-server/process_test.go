@@ -303,7 +303,7 @@ func TestStartThatCannotSucceedEndsWithOneLine(t *testing.T) {
 		{name: "port that no machine has", args: []string{"--listen=127.0.0.1:9999999"}, want: "0 to 65535", code: exitUsage},
 		{name: "flag without a value", args: []string{"--max-wait"}, want: "needs a value (see queuebox-server serve --help)", code: exitUsage},
 		{name: "value out of range", args: []string{"--queue-min-lease=1m"}, want: "flag --queue-min-lease", code: exitUsage},
-		{name: "database in memory", args: []string{"--storage=sqlite://:memory:"}, want: "memory would lose what was acknowledged", code: exitUsage},
+		{name: "database in memory", args: []string{"--storage=sqlite://:memory:"}, want: "in-memory databases are not durable", code: exitUsage},
 		{name: "database that is away", args: []string{"--storage=postgres://u:hunter2@127.0.0.1:1/q?connect_timeout=2"}, want: "check that the database runs"},
 		{name: "migration of a database that is away", args: []string{"migrate", "--storage=postgres://u:hunter2@127.0.0.1:1/q"}, want: "check that the database runs"},
 	}
