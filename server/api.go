@@ -10,6 +10,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	batching "github.com/queuebox/queuebox/server/internal/batch"
 	"github.com/queuebox/queuebox/server/internal/dispatch"
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -42,8 +43,7 @@ type api struct {
 	streams  *streams
 	// streamBytes bounds what the frames of all streams take.
 	streamBytes *streamBytes
-	ends        *ends
-	signals     *signals
+	leases      *lease.Table
 	own         *own
 	// life ends when the drain has: nobody is left then to hear of a statement.
 	life context.Context //nolint:containedctx // statements live with the server, not with their caller

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/internal/lease"
 )
 
 // BatchRenew renews many leases of one queue, each for itself (R5). An empty batch is
@@ -30,7 +31,7 @@ func (a *api) BatchRenew(ctx context.Context, req *queueboxv1.BatchRenewRequest)
 }
 
 // renewResults renews items and answers each in place.
-func (a *api) renewResults(ctx context.Context, queue string, items []*queueboxv1.RenewItem, w *watch) ([]*queueboxv1.RenewResult, time.Time, error) {
+func (a *api) renewResults(ctx context.Context, queue string, items []*queueboxv1.RenewItem, w *lease.Watch) ([]*queueboxv1.RenewResult, time.Time, error) {
 	if len(items) == 0 {
 		return nil, time.Time{}, nil
 	}

@@ -113,7 +113,6 @@ func (a *api) claimResponse(ctx context.Context, queue string, answer dispatch.R
 // noteClaims remembers of the leases of an answer what this server does when they end.
 func (a *api) noteClaims(answer dispatch.Result) {
 	a.clock.seen(answer.Now, answer.Sent)
-	a.ends.claimed(answer.Messages, answer.Now, a.now())
 	for i := range answer.Messages {
 		if m := &answer.Messages[i].Message; m.OrderingKey != "" {
 			a.keyed.see(m.Ref.QueueID)

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/internal/lease"
 )
 
 // heartbeatQueue is how many answers may wait for a caller that does not read. When it is
@@ -23,11 +24,11 @@ type heartbeatStream = grpc.BidiStreamingServer[queueboxv1.HeartbeatRequest, que
 func (a *api) Heartbeat(stream heartbeatStream) error {
 	a.metrics.heartbeats.Inc()
 	defer a.metrics.heartbeats.Dec()
-	h := &heartbeat{api: a, stream: stream, watch: a.signals.open(), bytes: a.streamBytes.open(connection(stream.Context())), read: make(chan error, 1), sent: make(chan error, 1)}
-	h.out = newOutbox(h.watch, heartbeatQueue, stream.Send, func(rs []*queueboxv1.Revocation, clock time.Time) *queueboxv1.HeartbeatResponse {
+	h := &heartbeat{api: a, stream: stream, watch: a.leases.Watch(nil), bytes: a.streamBytes.open(connection(stream.Context())), read: make(chan error, 1), sent: make(chan error, 1)}
+	h.out = newOutbox(a.metrics, h.watch, heartbeatQueue, stream.Send, func(rs []*queueboxv1.Revocation, clock time.Time) *queueboxv1.HeartbeatResponse {
 		return &queueboxv1.HeartbeatResponse{Revocations: rs, ServerTime: stamp(clock)}
 	})
-	defer h.watch.close()
+	defer h.watch.Close()
 	defer h.bytes.close()
 	h.out.answered = h.bytes.give
 	// Both goroutines end with the stream's context, which ends when this method
@@ -45,7 +46,7 @@ type heartbeat struct {
 	// out holds the answers; the reader closes it when it ends.
 	out *outbox[queueboxv1.HeartbeatResponse]
 	// watch holds the claims that the stream has shown, and what is to be told of them (T6).
-	watch *watch
+	watch *lease.Watch
 	// bytes is what its frames take of the memory for all streams.
 	bytes *streamAccount
 	read  chan error
@@ -125,7 +126,7 @@ func (h *heartbeat) reading(ctx context.Context) error {
 
 // heartbeat answers one request. An error is one of the whole request and ends the
 // stream; what is wrong with a renewal stands in its place.
-func (a *api) heartbeat(ctx context.Context, req *queueboxv1.HeartbeatRequest, w *watch) (resp *queueboxv1.HeartbeatResponse, err error) {
+func (a *api) heartbeat(ctx context.Context, req *queueboxv1.HeartbeatRequest, w *lease.Watch) (resp *queueboxv1.HeartbeatResponse, err error) {
 	defer func() {
 		// The interceptor that catches panics does not see this goroutine.
 		if p := recover(); p != nil {

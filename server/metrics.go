@@ -38,7 +38,7 @@ type metrics struct {
 	workDelivered  prometheus.Counter
 	workReleased   prometheus.Counter
 	slowReaders    prometheus.Counter
-	watchedClaims  prometheus.Gauge
+	watched        func() int
 	signalsTotal   *prometheus.CounterVec
 	sweptTotal     *prometheus.CounterVec
 	retainedTotal  prometheus.Counter
@@ -115,9 +115,6 @@ func newMetrics(reg prometheus.Registerer, queueLabelLimit int, version, backend
 		workReleased: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "queuebox_work_leases_ended_total", Help: "Leases ended because their Work stream ended, as its worker had asked for.",
 		}),
-		watchedClaims: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "queuebox_watched_claims", Help: "Claims that streams have shown and would hear of.",
-		}),
 		slowReaders: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "queuebox_streams_cut_total", Help: "Streams cut off because the caller did not read.",
 		}),
@@ -131,7 +128,10 @@ func newMetrics(reg prometheus.Registerer, queueLabelLimit int, version, backend
 		m.limitedTotal, m.gaveBackTotal, m.notifySent, m.notifyReceived, m.listenUp, m.serversKnown, m.ready, m.panics, m.heartbeats, m.slowReaders, info,
 		m.workStreams, m.streamBytes, m.workDelivered, m.workReleased,
 		m.sweptTotal, m.retainedTotal, m.droppedTotal, m.cancelTotal, m.revokeTotal, m.redrivenTotal, m.purgedTotal,
-		m.watchedClaims, m.signalsTotal, m.upkeepFailed,
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "queuebox_watched_claims", Help: "Claims that streams watch for revocation.",
+		}, func() float64 { return float64(m.watched()) }),
+		m.signalsTotal, m.upkeepFailed,
 		m.placedTotal, m.finishedTotal,
 	} {
 		if err := reg.Register(c); err != nil {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/internal/lease"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 const (
@@ -23,7 +25,8 @@ const (
 // the stream has to tell.
 type outbox[T any] struct {
 	send       func(*T) error
-	watch      *watch
+	metrics    *metrics
+	watch      *lease.Watch
 	revocation func(rs []*queueboxv1.Revocation, clock time.Time) *T
 	// answered, where it is not nil, hears the size of each frame that was sent.
 	answered func(size int64)
@@ -47,9 +50,9 @@ type outgoing[T any] struct {
 }
 
 // newOutbox makes one for a stream; waiting is how many frames may wait for their turn.
-func newOutbox[T any](w *watch, waiting int, send func(*T) error, revocation func([]*queueboxv1.Revocation, time.Time) *T) *outbox[T] {
+func newOutbox[T any](m *metrics, w *lease.Watch, waiting int, send func(*T) error, revocation func([]*queueboxv1.Revocation, time.Time) *T) *outbox[T] {
 	return &outbox[T]{
-		send: send, watch: w, revocation: revocation,
+		send: send, metrics: m, watch: w, revocation: revocation,
 		frames: make(chan outgoing[T], waiting), signals: make(chan *T, 1),
 		cut: make(chan struct{}), stopped: make(chan struct{}),
 	}
@@ -65,12 +68,17 @@ func (o *outbox[T]) run(ctx context.Context) error {
 		var next outgoing[T]
 		select {
 		case next.frame = <-o.signals:
-		case <-o.watch.wake:
-			rs, clock := o.watch.signal()
+		case <-o.watch.Ready():
+			rs, clock := o.watch.Revocations()
 			if len(rs) == 0 {
 				continue
 			}
-			next.frame = o.revocation(rs, clock)
+			wire := make([]*queueboxv1.Revocation, len(rs))
+			for i, r := range rs {
+				o.metrics.signalled(r.Lost)
+				wire[i] = &queueboxv1.Revocation{MessageId: wireid.Message(r.Ref), ClaimToken: wireid.Token(r.Token), ClaimLost: r.Lost}
+			}
+			next.frame = o.revocation(wire, clock)
 		case f, ok := <-o.frames:
 			if !ok {
 				return nil
@@ -89,7 +97,7 @@ func (o *outbox[T]) sendOne(next outgoing[T], slow *time.Timer) (err error) {
 	defer func() {
 		// The interceptor that catches panics does not see this goroutine.
 		if p := recover(); p != nil {
-			o.watch.signals.metrics.panics.Inc()
+			o.metrics.panics.Inc()
 			err = caught(p)
 		}
 		slow.Stop()

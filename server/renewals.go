@@ -6,6 +6,7 @@ import (
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -30,7 +31,7 @@ func (a *api) queueOf(ctx context.Context, name string) (storage.Queue, bool, er
 // renewAll renews items of one queue, each for itself; w, where not nil, watches over them
 // from then on. The results are wire answers in
 // the order of the items, or their errors.
-func (a *api) renewAll(ctx context.Context, queue string, items []*queueboxv1.RenewItem, w *watch) ([]*queueboxv1.RenewResponse, []error, time.Time, error) {
+func (a *api) renewAll(ctx context.Context, queue string, items []*queueboxv1.RenewItem, w *lease.Watch) ([]*queueboxv1.RenewResponse, []error, time.Time, error) {
 	q, known, err := a.queueOf(ctx, queue)
 	if err != nil {
 		return nil, nil, time.Time{}, err
@@ -50,9 +51,9 @@ func (a *api) renewAll(ctx context.Context, queue string, items []*queueboxv1.Re
 		return out, r.errs, time.Time{}, nil
 	}
 	sent := a.now()
-	w.show(r.items)
+	w.BeforeRenew(r.items)
 	res, err := a.join.Renew(ctx, connection(ctx), r.items)
-	w.shown(r.items, res, err)
+	w.AfterRenew(r.items, res, err)
 	if err != nil {
 		return nil, nil, time.Time{}, err
 	}
@@ -60,8 +61,7 @@ func (a *api) renewAll(ctx context.Context, queue string, items []*queueboxv1.Re
 	for k, renewed := range res.Items {
 		i := r.index[k]
 		if renewed.Status == storage.ItemApplied {
-			a.dispatch.LeaseEnds(q.ID, r.items[k].Ref.Position, renewed.LeaseEnd, res.Now)
-			a.ends.renewed(r.items[k].Ref, now.Add(renewed.LeaseEnd.Sub(res.Now)), renewed.CancelRequested)
+			a.dispatch.Renewed(r.items[k].Ref, renewed, res.Now)
 			a.metrics.renewed("ok")
 			out[i] = &queueboxv1.RenewResponse{
 				LeaseExpireTime:  stamp(renewed.LeaseEnd),
@@ -121,5 +121,4 @@ func (a *api) leaseOver(refs ...storage.Ref) {
 		positions = append(positions, ref.Position)
 	}
 	a.dispatch.Settled(queue, positions...)
-	a.ends.drop(refs...)
 }

@@ -70,8 +70,8 @@ func TestRevokeClaimForgetsTheLease(t *testing.T) {
 	h := serve(t)
 	id := h.enqueue("q", "x")
 	h.claim()
-	require.Equal(t, 1, h.server.api.dispatch.Leases())
+	require.Equal(t, 1, h.server.api.leases.Len())
 	_, err := h.revoke(id, false)
 	require.NoError(t, err)
-	require.Zero(t, h.server.api.dispatch.Leases())
+	require.Zero(t, h.server.api.leases.Len())
 }

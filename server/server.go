@@ -29,6 +29,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/internal/dispatch"
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/observe"
 )
@@ -211,8 +212,8 @@ func newAPI(cfg Config, store storage.Store, m *metrics) *api {
 	a.blocked = newBlockedCache(store, now, a.keyed)
 	a.streams = newStreams()
 	a.streamBytes = newStreamBytes(cfg.MaxStreamBytes, m.streamBytes)
-	a.ends = newEnds()
-	a.signals = newSignals(store, m, cfg.Logger, now)
+	a.leases = lease.New(lease.Config{Now: now, CheckClaims: store.CheckClaims, StatementTimeout: statementTimeout, Logger: cfg.Logger})
+	m.watched = a.leases.Watched
 	a.own = newOwn()
 	a.own.store, a.own.upkeep = store, a.upkeep()
 	a.own.placed, a.own.finished = a.ownPlaced, a.ownFinished
@@ -227,7 +228,7 @@ func newAPI(cfg Config, store storage.Store, m *metrics) *api {
 			}
 			return q, err == nil, err
 		},
-		Claims: a.signals.changed, Listening: a.signals.listening,
+		Leases: a.leases, Claims: a.leases.Changed, Listening: a.leases.Listening,
 		ClientTx: a.own.wake,
 		Logger:   cfg.Logger, Metrics: m,
 		PollInterval: cfg.PollInterval, MaxWait: cfg.MaxWait, MaxWaiters: cfg.MaxWaiters,
@@ -305,7 +306,7 @@ func (s *Server) Serve(ctx context.Context, lis net.Listener) error {
 	wg.Go(func() { s.watch(background) })
 	wg.Go(func() { s.maintain(background) })
 	wg.Go(func() { s.api.dispatch.Run(background) })
-	wg.Go(func() { s.api.signals.run(background) })
+	wg.Go(func() { s.api.leases.Run(background) })
 	wg.Go(func() { s.api.upkeep().run(background) })
 	wg.Go(func() { s.api.own.run(background) })
 	defer func() { //nolint:contextcheck // what runs has to end before the store does, whoever has gone
@@ -373,7 +374,7 @@ func (s *Server) lameDuck(ctx context.Context) {
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	for s.api.dispatch.Leases() > 0 || s.api.dispatch.Waiters() > 0 {
+	for s.api.leases.Len() > 0 || s.api.dispatch.Waiters() > 0 {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

@@ -191,7 +191,7 @@ func (a *api) settledItems(items []settling, index []int, sent []storage.Settlem
 		}
 	}
 	a.leaseOver(over...)
-	a.signals.settled(known)
+	a.leases.Unwatch(known)
 	for k, r := range results {
 		if r.Status == storage.ItemApplied && returns(r.Outcome) {
 			a.dispatch.ReadyAt(sent[k].Ref.QueueID, r.AvailableTime, now)

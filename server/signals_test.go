@@ -1,16 +1,10 @@
 package server
 
 import (
-	"context"
-	"log/slog"
 	"path/filepath"
-	"slices"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 
@@ -79,11 +73,7 @@ func (p *pulse) signal(lost bool, claims ...*queueboxv1.ClaimedMessage) {
 	}
 }
 
-func (h *harness) watchedClaims() int {
-	h.server.api.signals.mu.Lock()
-	defer h.server.api.signals.mu.Unlock()
-	return h.server.api.signals.count
-}
+func (h *harness) watchedClaims() int { return h.server.api.leases.Watched() }
 
 func TestT6RevokeClaimSignalsTheStreamsThatShowedTheClaim(t *testing.T) {
 	h := serve(t)
@@ -142,13 +132,11 @@ func TestT6CancelAsksOverTheStreamOnce(t *testing.T) {
 // looked waits until everything was looked at some times.
 func (h *harness) looked(times int) {
 	h.t.Helper()
-	s := h.server.api.signals
 	for range times {
-		s.listening(false)
+		before := h.faults.Calls(faults.CheckClaims)
+		h.server.api.leases.Listening(false)
 		require.Eventually(h.t, func() bool {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			return !s.due.IsZero()
+			return h.watchedClaims() == 0 || h.faults.Calls(faults.CheckClaims) > before
 		}, 10*time.Second, time.Millisecond)
 	}
 }
@@ -238,171 +226,4 @@ func TestT6AThousandAtOnce(t *testing.T) {
 	require.Zero(t, h.watchedClaims())
 	_, err = h.revoke(out.GetMessages()[0].GetMessage().GetMessageId(), true)
 	requireReason(t, err, codes.FailedPrecondition, "MESSAGE_STATE")
-}
-
-// board is a signals over a storage of the test.
-type board struct {
-	*signals
-
-	lost  map[storage.HeldClaim]bool
-	looks atomic.Int64
-	asked int
-}
-
-func newBoard(t *testing.T) *board {
-	t.Helper()
-	m, err := newMetrics(prometheus.NewRegistry(), 0, "", "")
-	require.NoError(t, err)
-	b := &board{lost: map[storage.HeldClaim]bool{}}
-	b.signals = &signals{
-		metrics: m, log: slog.New(slog.DiscardHandler), now: time.Now, wake: make(chan struct{}, 1),
-		watched: map[storage.Ref]*watchedClaim{}, wanted: map[storage.Ref]struct{}{},
-		look: func(_ context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
-			b.looks.Add(1)
-			b.asked += len(claims)
-			res := storage.RenewResult{Items: make([]storage.Renewed, len(claims)), Now: time.Now()}
-			for i, c := range claims {
-				res.Items[i].Status = storage.ItemApplied
-				if b.lost[c] {
-					res.Items[i] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostRevoked}
-				}
-			}
-			return res, nil
-		},
-	}
-	return b
-}
-
-func claimNumber(i int) storage.Renewal {
-	return storage.Renewal{Ref: storage.Ref{QueueID: 1, Position: int64(i)}, Token: storage.Token{byte(i), byte(i >> 8), byte(i >> 16), 1}}
-}
-
-// renewed shows claims, which are all held, for an hour.
-func renewed(w *watch, items ...storage.Renewal) {
-	w.show(items)
-	res := storage.RenewResult{Now: time.Now()}
-	for range items {
-		res.Items = append(res.Items, storage.Renewed{Status: storage.ItemApplied, LeaseEnd: res.Now.Add(time.Hour)})
-	}
-	w.shown(items, res, nil)
-}
-
-// TestT6AStreamThatShowsVeryMuchStaysBounded: tokens that hold nothing leave nothing, and of
-// those that do a stream, and the server, watches so many and no more.
-func TestT6AStreamThatShowsVeryMuchStaysBounded(t *testing.T) {
-	b := newBoard(t)
-	w := b.open()
-	request := func(from int) []storage.Renewal {
-		items := make([]storage.Renewal, maxBatchItems)
-		for i := range items {
-			items[i] = claimNumber(from + i)
-		}
-		return items
-	}
-	refused := storage.RenewResult{Items: slices.Repeat([]storage.Renewed{{Status: storage.ItemLost}}, maxBatchItems)}
-	for i := range 100 {
-		items := request(i * maxBatchItems)
-		w.show(items)
-		require.LessOrEqual(t, b.count, maxBatchItems)
-		w.shown(items, refused, nil)
-	}
-	require.Zero(t, b.count)
-	require.Empty(t, b.watched)
-	streams := []*watch{w}
-	for i := range 300 {
-		if i >= 100 && i%10 == 0 {
-			w = b.open()
-			streams = append(streams, w)
-		}
-		renewed(w, request(i*maxBatchItems)...)
-		require.LessOrEqual(t, w.count, maxWatched)
-	}
-	require.Equal(t, maxWatched, streams[0].count, "a stream that showed 100,000")
-	for i := range 300 {
-		w = b.open()
-		streams = append(streams, w)
-		renewed(w, request(i*maxBatchItems)...)
-	}
-	require.Equal(t, maxWatchedInAll, b.count)
-	for _, w := range streams {
-		w.close()
-	}
-	require.Zero(t, b.count)
-	require.Empty(t, b.watched)
-}
-
-// TestT6LooksAreFew: while notices arrive nobody looks but every ten seconds, and without them
-// about once a second, a thousand claims at a time.
-func TestT6LooksAreFew(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		b := newBoard(t)
-		ctx, cancel := context.WithCancel(t.Context())
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			b.run(ctx)
-		}()
-		w := b.open()
-		for i := range 10_000 {
-			renewed(w, claimNumber(i))
-		}
-		time.Sleep(10 * time.Second)
-		synctest.Wait()
-		n := b.looks.Swap(0)
-		require.InDelta(t, 10*10/0.7, n, 20, "ten looks about every second")
-		b.listening(true)
-		time.Sleep(60*time.Second + time.Millisecond)
-		synctest.Wait()
-		n = b.looks.Swap(0)
-		require.LessOrEqual(t, n, int64(80))
-		require.GreaterOrEqual(t, n, int64(60))
-
-		lost := claimNumber(77)
-		b.lost[storage.HeldClaim{Ref: lost.Ref, Token: lost.Token}] = true
-		b.changed([]storage.Ref{lost.Ref, {QueueID: 9, Position: 9}})
-		synctest.Wait()
-		require.EqualValues(t, 1, b.looks.Load(), "one look, at that claim alone")
-		require.Len(t, told(w), 1)
-		require.Nil(t, told(w))
-		cancel()
-		<-done
-	})
-}
-
-// TestT6ARenewalUnderWay: what happens between the statement and its answer is not missed, and
-// what the answer tells is not told twice.
-func TestT6ARenewalUnderWay(t *testing.T) {
-	b := newBoard(t)
-	w := b.open()
-	item := claimNumber(1)
-	claim := storage.HeldClaim{Ref: item.Ref, Token: item.Token}
-	lost := storage.RenewResult{Items: []storage.Renewed{{Status: storage.ItemLost}}, Now: time.Now()}
-	w.show([]storage.Renewal{item})
-	b.apply([]storage.HeldClaim{claim}, lost)
-	require.Nil(t, told(w))
-	w.shown([]storage.Renewal{item}, lost, nil)
-	require.Nil(t, told(w), "the answer tells it")
-
-	w.show([]storage.Renewal{item})
-	b.apply([]storage.HeldClaim{claim}, lost)
-	w.shown([]storage.Renewal{item}, storage.RenewResult{Items: []storage.Renewed{{Status: storage.ItemApplied, LeaseEnd: time.Now().Add(time.Hour)}}}, nil)
-	require.True(t, told(w)[0].GetClaimLost(), "revoked after it was renewed")
-	require.Zero(t, b.count)
-
-	// A renewal of which nothing is known leaves a claim watched that was.
-	renewed(w, item)
-	w.show([]storage.Renewal{item, claimNumber(2)})
-	w.shown([]storage.Renewal{item, claimNumber(2)}, storage.RenewResult{}, storage.ErrUnavailable)
-	require.Equal(t, 1, b.count)
-	// The same token on another message is another claim.
-	b.apply([]storage.HeldClaim{{Ref: storage.Ref{QueueID: 1, Position: 5}, Token: item.Token}}, lost)
-	require.Nil(t, told(w))
-	b.apply([]storage.HeldClaim{claim}, lost)
-	require.Len(t, told(w), 1)
-}
-
-// told is what a stream tells its worker now.
-func told(w *watch) []*queueboxv1.Revocation {
-	rs, _ := w.signal()
-	return rs
 }

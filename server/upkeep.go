@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -49,7 +50,7 @@ type upkeep struct {
 	ready   func(queueIDs []int32, since time.Time)
 	overdue func(queueID int32, ready time.Time)
 	keyed   *keyedQueues
-	ends    *ends
+	leases  *lease.Table
 	metrics *metrics
 	log     *slog.Logger
 	now     func() time.Time
@@ -73,25 +74,13 @@ func (u *upkeep) run(ctx context.Context) {
 // sweepEnds ends messages soon after the leases that this server granted (C18).
 func (u *upkeep) sweepEnds(ctx context.Context) {
 	for ctx.Err() == nil {
-		over, next := u.ends.take(u.now(), upkeepRows)
+		over := u.leases.TakeFinal(ctx, upkeepRows)
 		if len(over) > 0 {
 			// A message that is not had now, for its row is locked or the database fails, is
 			// one for the pass over all messages.
 			_, _ = u.sweep(ctx, storage.SweepParams{Refs: over, Limit: len(over)})
 			u.pause(ctx, endPause)
-			continue
 		}
-		wait := maxUpkeepPause
-		if !next.IsZero() {
-			wait = next.Sub(u.now())
-		}
-		timer := time.NewTimer(wait)
-		select {
-		case <-ctx.Done():
-		case <-u.ends.soon:
-		case <-timer.C:
-		}
-		timer.Stop()
 	}
 }
 
@@ -246,7 +235,7 @@ func (u *upkeep) pause(ctx context.Context, d time.Duration) {
 
 func (a *api) upkeep() *upkeep {
 	return &upkeep{
-		store: a.store, ready: a.ready, overdue: a.dispatch.Overdue, keyed: a.keyed, ends: a.ends, metrics: a.metrics, log: a.log, now: a.now, jitter: a.jitter,
+		store: a.store, ready: a.ready, overdue: a.dispatch.Overdue, keyed: a.keyed, leases: a.leases, metrics: a.metrics, log: a.log, now: a.now, jitter: a.jitter,
 		failing: map[string]bool{},
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -63,7 +64,7 @@ func TestUpkeep_O9_KeysGoPageByPage(t *testing.T) {
 		var woken []int32
 		k := &keeper{}
 		u := &upkeep{
-			store: k, ends: newEnds(), metrics: m, log: slog.New(slog.DiscardHandler), now: time.Now,
+			store: k, leases: lease.New(lease.Config{Now: time.Now}), metrics: m, log: slog.New(slog.DiscardHandler), now: time.Now,
 			keyed:   newKeyedQueues(),
 			jitter:  func() float64 { return 0.5 },
 			failing: map[string]bool{},
@@ -73,7 +74,7 @@ func TestUpkeep_O9_KeysGoPageByPage(t *testing.T) {
 				woken = append(woken, ids...)
 			},
 		}
-		u.ends.set(storage.Ref{QueueID: 8, Position: 1}, time.Now().Add(time.Second))
+		u.leases.Renewed(storage.Ref{QueueID: 8, Position: 1}, storage.Renewed{LeaseEnd: time.Now().Add(time.Second), CancelRequested: true}, time.Now())
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() {
@@ -155,7 +156,7 @@ func TestUpkeep_O9_C18_ADatabaseThatHungIsSweptAgainSoon(t *testing.T) {
 		require.NoError(t, err)
 		h := &hanging{hang: statementTimeout - time.Millisecond, calls: map[string][]time.Time{}}
 		u := &upkeep{
-			store: h, ends: newEnds(), metrics: m, log: slog.New(slog.DiscardHandler), now: time.Now,
+			store: h, leases: lease.New(lease.Config{Now: time.Now}), metrics: m, log: slog.New(slog.DiscardHandler), now: time.Now,
 			keyed: newKeyedQueues(), jitter: func() float64 { return 0.5 }, failing: map[string]bool{},
 			ready: func([]int32, time.Time) {},
 		}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/internal/lease"
 )
 
 const (
@@ -37,14 +38,14 @@ func (a *api) Work(stream workStream) error {
 	defer a.metrics.workStreams.Dec()
 	ctx := stream.Context()
 	w := &work{
-		api: a, stream: stream, watch: a.signals.open(), bytes: a.streamBytes.open(connection(ctx)),
+		api: a, stream: stream, bytes: a.streamBytes.open(connection(ctx)),
 		slots: make(chan struct{}, workFlights), more: make(chan struct{}, 1), idle: make(chan struct{}),
 		read: make(chan error, 1), sent: make(chan error, 1), failed: make(chan error, 1),
 	}
-	defer w.watch.close()
+	w.watch = a.leases.Watch(w.more)
+	defer w.watch.Close()
 	defer w.bytes.close()
-	w.watch.freed = w.more
-	w.out = newOutbox(w.watch, 0, stream.Send, func(rs []*queueboxv1.Revocation, clock time.Time) *queueboxv1.WorkResponse {
+	w.out = newOutbox(a.metrics, w.watch, 0, stream.Send, func(rs []*queueboxv1.Revocation, clock time.Time) *queueboxv1.WorkResponse {
 		return &queueboxv1.WorkResponse{Revocations: rs, ServerTime: stamp(clock)}
 	})
 	w.claiming, w.stopClaiming = context.WithCancel(ctx)
@@ -61,7 +62,7 @@ type work struct {
 	api    *api
 	stream workStream
 	// watch holds what the stream has delivered and renewed, out what it has to send.
-	watch *watch
+	watch *lease.Watch
 	out   *outbox[queueboxv1.WorkResponse]
 	// bytes is what its frames and deliveries take of the memory for all streams.
 	bytes *streamAccount
@@ -175,7 +176,7 @@ func (w *work) serve(ctx context.Context) error {
 			return w.api.cutOff(ctx)
 		case <-idle:
 			if release && w.opened().GetReleaseOnClose() {
-				w.api.endLeases(ctx, w.watch.held())
+				w.api.endLeases(ctx, w.watch.Held())
 			}
 			return result
 		}
@@ -253,7 +254,9 @@ func (w *work) open(start *queueboxv1.WorkStart) {
 	w.mu.Lock()
 	w.start = start
 	w.mu.Unlock()
-	w.watch.keep(start.GetMaxOutstandingBytes() > 0 || start.GetReleaseOnClose())
+	if start.GetMaxOutstandingBytes() > 0 || start.GetReleaseOnClose() {
+		w.watch.KeepDeliveries(maxCredit)
+	}
 	if w.begin() {
 		go w.deliver(w.claiming)
 	}

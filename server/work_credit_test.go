@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
@@ -17,7 +18,7 @@ import (
 // lease of another has run out, though the stream has more of them in hand than one that only
 // renews may show.
 func TestT3CreditGivenOneByOneIsClaimedTogether(t *testing.T) {
-	const n = maxWatched + 2000
+	const n = lease.MaxWatched + 2000
 	h := serve(t)
 	for left := n; left > 0; left -= 1000 {
 		h.enqueueMany(min(left, 1000))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -19,9 +20,6 @@ const (
 	// workPatience is how long the claims of a stream may fail before it ends: the worker may
 	// have a better way to the database than through this server.
 	workPatience = 30 * time.Second
-	// byteLook is the pause between two looks for leases that have run out, while their bytes
-	// keep a stream from claiming.
-	byteLook = time.Second
 )
 
 // delivering is what the deliverer of a stream knows from one claim to the next.
@@ -104,11 +102,11 @@ func (w *work) wanted(ctx context.Context, d *delivering) bool {
 			return false
 		}
 		n := w.inHand()
-		room, ok := w.watch.room(w.start.GetMaxOutstandingBytes(), d.need)
+		room, ok := w.watch.Room(w.start.GetMaxOutstandingBytes(), d.need)
 		if !ok {
-			// Nobody tells of a lease that has run out.
-			if !pokedWithin(ctx, w.more, byteLook) {
-				w.watch.forgetOver()
+			select {
+			case <-w.more:
+			case <-ctx.Done():
 			}
 			continue
 		}
@@ -117,19 +115,6 @@ func (w *work) wanted(ctx context.Context, d *delivering) bool {
 		}
 		d.req.Max, d.req.MaxPayloadBytes = min(n, maxClaimMessages), room
 		return true
-	}
-	return false
-}
-
-// pokedWithin waits until something is told, or some time has passed, or ctx ends.
-func pokedWithin(ctx context.Context, told <-chan struct{}, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-told:
-		return true
-	case <-ctx.Done():
-	case <-timer.C:
 	}
 	return false
 }
@@ -166,7 +151,7 @@ func (w *work) patient(ctx context.Context, d *delivering, err error) bool {
 // rest waits, twice as long as the last time.
 func (d *delivering) rest(ctx context.Context) {
 	d.pause = min(max(2*d.pause, minWorkPause), maxWorkPause)
-	rest(ctx, d.pause)
+	_ = retry.Sleep(ctx, d.pause)
 }
 
 // tooLarge gives back the one message that does not fit beside what is outstanding: a claim
@@ -177,7 +162,7 @@ func (w *work) tooLarge(d *delivering, answer dispatch.Result) bool {
 	if limit == 0 || len(answer.Messages) > 1 {
 		return false
 	}
-	if _, ok := w.watch.room(limit, size); ok {
+	if _, ok := w.watch.Room(limit, size); ok {
 		return false
 	}
 	d.need = size
@@ -200,12 +185,12 @@ func (w *work) send(ctx context.Context, d *delivering, answer dispatch.Result) 
 	w.bytes.take(size)
 	defer w.bytes.give(size)
 	// What happens to the claims from here on is not missed, and told after them.
-	w.watch.deliver(ms)
+	w.watch.BeforeSend(ms)
 	err := w.out.put(ctx, outgoing[queueboxv1.WorkResponse]{build: func() *queueboxv1.WorkResponse {
 		out := wireClaims(d.req.Name, ms, answer.Now, a.now().Sub(answer.Sent))
 		return &queueboxv1.WorkResponse{Deliveries: out, ServerTime: stamp(answer.Now)}
 	}})
-	w.watch.delivered(ms, answer.Now, answer.Sent, err)
+	w.watch.AfterSend(ms, answer.Now, answer.Sent, err)
 	if err != nil {
 		a.dispatch.Unclaim(answer) //nolint:contextcheck // the give-back outlives the stream
 		return false

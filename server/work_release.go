@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -21,7 +22,7 @@ const (
 // of the lease, some milliseconds, loses it all the same: the end is a renewal, and of two renewals
 // the last one counts. It is called when nobody waits for the answer, so what fails is left to run
 // out.
-func (a *api) endLeases(ctx context.Context, held []heldLease) {
+func (a *api) endLeases(ctx context.Context, held []lease.Held) {
 	ended := 0
 	for len(held) > 0 {
 		n := min(len(held), closeRows)
@@ -42,12 +43,12 @@ func (a *api) endLeases(ctx context.Context, held []heldLease) {
 }
 
 // stillHeld keeps the claims whose lease nobody else has renewed.
-func (a *api) stillHeld(ctx context.Context, held []heldLease) ([]heldLease, error) {
+func (a *api) stillHeld(ctx context.Context, held []lease.Held) ([]lease.Held, error) {
 	ends := make(map[storage.Ref]time.Time, len(held))
 	positions := map[int32][]int64{}
 	for _, h := range held {
-		id := h.claim.Ref.QueueID
-		positions[id] = append(positions[id], h.claim.Ref.Position)
+		id := h.Claim.Ref.QueueID
+		positions[id] = append(positions[id], h.Claim.Ref.Position)
 	}
 	for id, list := range positions {
 		call, cancel := a.statement(ctx)
@@ -62,9 +63,9 @@ func (a *api) stillHeld(ctx context.Context, held []heldLease) ([]heldLease, err
 			ends[res.Messages[i].Ref] = res.Messages[i].LeaseEnd
 		}
 	}
-	still := make([]heldLease, 0, len(held))
+	still := make([]lease.Held, 0, len(held))
 	for _, h := range held {
-		if ends[h.claim.Ref].Equal(h.leaseEnd) {
+		if ends[h.Claim.Ref].Equal(h.LeaseEnd) {
 			still = append(still, h)
 		}
 	}
@@ -73,13 +74,13 @@ func (a *api) stillHeld(ctx context.Context, held []heldLease) ([]heldLease, err
 
 // cutLeases ends leases at once. The attempts stay counted, and the messages can be claimed
 // again; one that has no attempt left is for the sweep (C18).
-func (a *api) cutLeases(ctx context.Context, held []heldLease) ([]heldLease, error) {
+func (a *api) cutLeases(ctx context.Context, held []lease.Held) ([]lease.Held, error) {
 	if len(held) == 0 {
 		return nil, nil
 	}
 	items := make([]storage.Renewal, len(held))
 	for i, h := range held {
-		items[i] = storage.Renewal{Ref: h.claim.Ref, Token: h.claim.Token, Lease: closeLease, MaxLease: closeLease}
+		items[i] = storage.Renewal{Ref: h.Claim.Ref, Token: h.Claim.Token, Lease: closeLease, MaxLease: closeLease}
 	}
 	call, cancel := a.statement(ctx)
 	defer cancel()
@@ -87,9 +88,7 @@ func (a *api) cutLeases(ctx context.Context, held []heldLease) ([]heldLease, err
 	if err != nil {
 		return nil, err
 	}
-	now := a.now()
 	ended := held[:0]
-	queues := map[int32][]int64{}
 	for i, r := range res.Items {
 		ref := items[i].Ref
 		if r.Status != storage.ItemApplied {
@@ -97,12 +96,7 @@ func (a *api) cutLeases(ctx context.Context, held []heldLease) ([]heldLease, err
 			continue
 		}
 		ended = append(ended, held[i])
-		queues[ref.QueueID] = append(queues[ref.QueueID], ref.Position)
-		a.dispatch.LeaseEnds(ref.QueueID, ref.Position, r.LeaseEnd, res.Now)
-		a.ends.renewed(ref, now.Add(r.LeaseEnd.Sub(res.Now)), r.CancelRequested)
 	}
-	for id, positions := range queues {
-		a.dispatch.LeasesCut(id, positions)
-	}
+	a.dispatch.LeasesCut(items, res)
 	return ended, nil
 }

@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -70,6 +71,8 @@ type Store interface {
 // Config of a Dispatcher. All fields but MaxWireBytes are needed.
 type Config struct {
 	Store Store
+	// Leases records granted leases. New registers the dispatcher for its expiries.
+	Leases *lease.Table
 	// Resolve finds a queue by name; false where there is none.
 	Resolve func(ctx context.Context, name string) (storage.Queue, bool, error)
 	Logger  *slog.Logger
@@ -217,7 +220,7 @@ type Dispatcher struct {
 // New makes a Dispatcher.
 func New(cfg Config) *Dispatcher {
 	base, cancel := context.WithCancel(context.Background())
-	return &Dispatcher{
+	d := &Dispatcher{
 		cfg: cfg, store: cfg.Store, log: cfg.Logger,
 		base: base, cancel: cancel,
 		notifies:  cfg.Store.Capabilities().Notifications,
@@ -229,6 +232,8 @@ func New(cfg Config) *Dispatcher {
 		claims:    map[storage.Ref]struct{}{},
 		notify:    make(chan struct{}, 1),
 	}
+	cfg.Leases.OnExpiry(d.leasesExpired)
+	return d
 }
 
 // Claim waits for messages as the request says. An error of the storage is returned
@@ -313,7 +318,7 @@ func (d *Dispatcher) retire(q *queue) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	now := d.cfg.Now()
-	if q.running || q.leases.len() > 0 || d.byName[q.name] != q {
+	if q.running || d.byName[q.name] != q {
 		return
 	}
 	keep := q.notBefore.Sub(now)
@@ -433,23 +438,43 @@ func (d *Dispatcher) ReadyAt(queueID int32, ready, now time.Time) {
 	}
 }
 
-// LeaseEnds says that the lease of a message now ends at end.
-func (d *Dispatcher) LeaseEnds(queueID int32, position int64, end, now time.Time) {
-	if q := d.queue(queueID); q != nil {
-		q.leaseEnds(position, d.cfg.Now().Add(end.Sub(now)))
+// Renewed records a successful renewal at database time dbNow.
+func (d *Dispatcher) Renewed(ref storage.Ref, r storage.Renewed, dbNow time.Time) {
+	if q := d.queue(ref.QueueID); q != nil {
+		q.renewed(ref.Position)
+	}
+	d.cfg.Leases.Renewed(ref, r, dbNow)
+}
+
+func (d *Dispatcher) leasesExpired(expired []lease.Lease) {
+	for _, l := range expired {
+		if q := d.queue(l.Ref.QueueID); q != nil {
+			q.leaseExpired(l)
+		}
 	}
 }
 
-// LeasesCut is Announce for messages whose leases were cut short, which LeaseEnds has said
-// before: they stand where they stood when this server leased them. Whoever looks a moment
-// before the end is told once more.
-func (d *Dispatcher) LeasesCut(queueID int32, positions []int64) {
-	var since time.Time
-	if q := d.queue(queueID); q != nil {
-		since = q.lowestOf(positions)
+// LeasesCut records renewals that shortened leases to a millisecond, and announces their messages.
+// It announces twice, because the first wake-up may arrive just before the leases expire.
+func (d *Dispatcher) LeasesCut(items []storage.Renewal, res storage.RenewResult) {
+	queues := map[int32]time.Time{}
+	for i, r := range res.Items {
+		if ref := items[i].Ref; r.Status == storage.ItemApplied {
+			queues[ref.QueueID] = earliest(queues[ref.QueueID], d.cfg.Leases.Renewed(ref, r, res.Now).ReadyTime)
+		}
 	}
-	d.Announce(queueID, since)
-	time.AfterFunc(cutAgain, func() { d.Announce(queueID, since) })
+	for id, since := range queues {
+		d.Announce(id, since)
+		time.AfterFunc(cutAgain, func() { d.Announce(id, since) })
+	}
+}
+
+// earliest returns the earlier of two times, treating the zero time as unset.
+func earliest(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
 }
 
 // Overdue says that a queue has messages that should have been claimed by now: their lease or their delay
@@ -464,6 +489,7 @@ func (d *Dispatcher) Overdue(queueID int32, ready time.Time) {
 
 // Settled says that the leases of messages are over by settlements.
 func (d *Dispatcher) Settled(queueID int32, positions ...int64) {
+	d.cfg.Leases.Ended(queueID, positions...)
 	if q := d.queue(queueID); q != nil {
 		q.settled(positions)
 	}
@@ -479,15 +505,6 @@ func (d *Dispatcher) Waiting(queueID int32) int {
 
 // Waiters counts the calls that wait on any queue.
 func (d *Dispatcher) Waiters() int { return int(d.waiters.Load()) }
-
-// Leases counts the leases that this server granted and that are not known to be over.
-func (d *Dispatcher) Leases() int {
-	n := 0
-	for _, q := range d.all() {
-		n += q.liveLeases(d.cfg.Now())
-	}
-	return n
-}
 
 func (d *Dispatcher) all() []*queue {
 	d.mu.Lock()

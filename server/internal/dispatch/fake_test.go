@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -282,7 +283,7 @@ func (noMetrics) ServersKnown(int)      {}
 // config is one for a store of a test.
 func config(store Store, change ...func(*Config)) Config {
 	cfg := Config{
-		Store: store,
+		Store: store, Leases: lease.New(lease.Config{Now: time.Now}),
 		Resolve: func(context.Context, string) (storage.Queue, bool, error) {
 			return storage.Queue{}, false, nil
 		},

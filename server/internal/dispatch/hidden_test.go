@@ -88,7 +88,7 @@ var hiding = map[string]func(t *testing.T, h *house) (*row, time.Duration){
 	"a lease of this server that was renewed here": func(t *testing.T, h *house) (*row, time.Duration) {
 		r := claimed(t, h, 5*time.Second)
 		h.with(func() { r.leaseEnd = h.now().Add(5 * time.Second) })
-		h.a.LeaseEnds(1, r.position, r.leaseEnd, h.now())
+		h.a.Renewed(storage.Ref{QueueID: 1, Position: r.position}, storage.Renewed{LeaseEnd: r.leaseEnd}, h.now())
 		time.Sleep(time.Until(r.leaseEnd))
 		return r, atOnce
 	},
@@ -100,8 +100,9 @@ var hiding = map[string]func(t *testing.T, h *house) (*row, time.Duration){
 		time.Sleep(time.Second)
 		h.pass(t)
 		h.with(func() { r.leaseEnd = h.now().Add(time.Millisecond) })
-		h.b.LeaseEnds(1, r.position, r.leaseEnd, h.now())
-		h.b.LeasesCut(1, []int64{r.position})
+		h.b.LeasesCut([]storage.Renewal{{Ref: a.Messages[0].Message.Ref}}, storage.RenewResult{
+			Items: []storage.Renewed{{Status: storage.ItemApplied, LeaseEnd: r.leaseEnd}}, Now: h.now(),
+		})
 		time.Sleep(time.Millisecond)
 		return r, secondly
 	},
@@ -110,7 +111,7 @@ var hiding = map[string]func(t *testing.T, h *house) (*row, time.Duration){
 		time.Sleep(time.Second)
 		h.pass(t)
 		h.with(func() { r.leaseEnd = h.now().Add(3 * time.Second) })
-		h.a.LeaseEnds(1, r.position, r.leaseEnd, h.now())
+		h.a.Renewed(storage.Ref{QueueID: 1, Position: r.position}, storage.Renewed{LeaseEnd: r.leaseEnd}, h.now())
 		time.Sleep(time.Until(r.leaseEnd))
 		return r, 3 * time.Second
 	},

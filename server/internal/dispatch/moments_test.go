@@ -114,10 +114,10 @@ func TestW3WhatEndsBetweenTwoCallsIsNotMissed(t *testing.T) {
 	}
 	for name, between := range map[string]func(t *testing.T, f *fakeStore, d *Dispatcher){
 		"a renewal of another message": func(_ *testing.T, _ *fakeStore, d *Dispatcher) {
-			d.LeaseEnds(1, 77, time.Now().Add(time.Hour), time.Now())
+			d.Renewed(storage.Ref{QueueID: 1, Position: 77}, storage.Renewed{LeaseEnd: time.Now().Add(time.Hour)}, time.Now())
 		},
 		"somebody asks how many leases there are": func(t *testing.T, _ *fakeStore, d *Dispatcher) {
-			require.Zero(t, d.Leases())
+			require.Zero(t, d.cfg.Leases.Len())
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -71,7 +71,7 @@ func (q *queue) next(now time.Time) (Cause, time.Duration) {
 		q.pollAt = now.Add(q.pollPause())
 	}
 	at, cause := q.pollAt, CausePoll
-	for _, t := range []time.Time{q.due, q.leases.next(), q.retryAt, q.limitAt} {
+	for _, t := range []time.Time{q.due, q.retryAt, q.limitAt} {
 		if !t.IsZero() && t.Before(at) {
 			at, cause = t, CauseTimer
 		}
@@ -120,6 +120,7 @@ func (q *queue) lookOnce(cause Cause) {
 			return
 		}
 	}
+	q.d.cfg.Leases.Expire() // C3: rewind the cursors even if the expiry timer is late
 	f := q.pick(cause)
 	if len(f.calls) == 0 {
 		return
@@ -208,7 +209,7 @@ func (q *queue) pick(cause Cause) *flight {
 	now := q.d.cfg.Now()
 	f := &flight{cause: cause, tail: q.tail}
 	f.params = storage.ClaimParams{QueueID: q.info.ID, MaxWireBytes: q.d.cfg.MaxWireBytes}
-	f.timer = q.overdue(now)
+	f.timer, q.expiryPending = q.expiryPending, false
 	if !q.due.IsZero() && !q.due.After(now) {
 		f.timer = true
 	}
@@ -307,7 +308,7 @@ func (q *queue) handOut(f *flight, res storage.ClaimResult, err error) (gone []R
 		case out.Status == storage.ClaimIDReused:
 			q.finish(w, reply{err: ErrClaimIDReused})
 		case a.Replayed, len(out.Messages) > 0:
-			q.remember(out.Messages, res.Now)
+			q.d.cfg.Leases.Granted(out.Messages, res.Now)
 			if !a.Replayed {
 				dealt += len(out.Messages)
 			}
@@ -344,15 +345,6 @@ func (q *queue) unlook(id storage.ClaimID) {
 		}
 	}
 	q.lookFor(CauseCall)
-}
-
-// remember notes when the leases end. The lock is held.
-func (q *queue) remember(ms []storage.Claimed, now time.Time) {
-	local := q.d.cfg.Now()
-	for i := range ms {
-		m := &ms[i].Message
-		q.leases.grant(m, local.Add(m.LeaseEnd.Sub(now)))
-	}
 }
 
 // after decides when to look next. The lock is held.

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -72,11 +73,11 @@ type queue struct {
 	due, retryAt, pollAt, notBefore time.Time
 	// limit is what kept messages back from the last look, limitAt when that may be over
 	// without anybody telling; freed counts the leases that were told to be over.
-	limit   storage.Limit
-	limitAt time.Time
-	freed   uint64
-	leases  leases
-	fronts  fronts
+	limit         storage.Limit
+	limitAt       time.Time
+	freed         uint64
+	expiryPending bool // a lease has expired since the last scan began
+	fronts        fronts
 	// claimed is when the last claim was answered, belowAt when the next look below the fronts
 	// is due, looksBelow that one is under way. Local time.
 	claimed, belowAt time.Time
@@ -154,12 +155,12 @@ func (q *queue) learn(info storage.Queue) {
 
 // setLease finds the lease of a waiter; where that fails the waiter is answered.
 func (q *queue) setLease(w *waiter) bool {
-	lease, err := w.req.LeaseFor(q.info)
+	length, err := w.req.LeaseFor(q.info)
 	if err != nil {
 		q.finish(w, reply{err: err})
 		return false
 	}
-	w.lease = lease
+	w.lease = length
 	return true
 }
 
@@ -322,18 +323,25 @@ func (q *queue) delayed(at, ready time.Time) {
 	}
 }
 
-func (q *queue) leaseEnds(position int64, at time.Time) {
+func (q *queue) renewed(position int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	before := q.leases.next()
 	q.fronts.clear(position)
-	q.leases.set(position, at)
-	if !q.running {
-		q.forgetEnded(q.d.cfg.Now())
-		return
+}
+
+// leaseExpired rewinds the cursor to the message and wakes the poller (W3). If the message's
+// ready time is unknown, a ready probe has to find it.
+func (q *queue) leaseExpired(l lease.Lease) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if now := q.d.cfg.Now(); l.ReadyTime.IsZero() {
+		q.belowAt = q.belowSoon(now)
+	} else {
+		q.fronts.suspect(l.Ref.Position, l.Priority, place{l.ReadyTime.UnixMicro(), l.Ref.Position}, now.Add(suspectLife))
 	}
-	if next := q.leases.next(); before.IsZero() || next.Before(before) {
-		q.nudge()
+	q.expiryPending, q.empty = true, false
+	if q.running {
+		q.lookFor(CauseTimer)
 	}
 }
 
@@ -341,7 +349,6 @@ func (q *queue) settled(positions []int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, position := range positions {
-		q.leases.drop(position)
 		q.fronts.clear(position)
 	}
 	q.freed += uint64(len(positions))
@@ -355,23 +362,6 @@ func (q *queue) unlimited() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.running && q.limit != storage.LimitInFlight
-}
-
-func (q *queue) liveLeases(now time.Time) int {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if !q.running {
-		q.forgetEnded(now)
-	}
-	return q.leases.len()
-}
-
-// forgetEnded is for leases that end while no poller runs. One that starts at once afterwards has
-// no timer for them. The lock is held.
-func (q *queue) forgetEnded(now time.Time) {
-	if q.overdue(now) {
-		q.empty = false
-	}
 }
 
 func (q *queue) count() int {

@@ -2,7 +2,6 @@ package dispatch
 
 import (
 	"context"
-	"log/slog"
 	"slices"
 	"sync"
 	"testing"
@@ -269,16 +268,7 @@ func openHouse(t *testing.T, tells bool) *house {
 // server starts one more.
 func (h *house) server(t *testing.T) *Dispatcher {
 	t.Helper()
-	cfg := Config{
-		Store: h.table, Logger: slog.New(slog.DiscardHandler), Metrics: noMetrics{},
-		Resolve: func(context.Context, string) (storage.Queue, bool, error) {
-			return storage.Queue{}, false, nil
-		},
-		PollInterval: time.Second, MaxWait: 20 * time.Second, MaxWaiters: 2000,
-		StatementTimeout: 10 * time.Second, MaxWireBytes: 1 << 20,
-		Now: time.Now, Jitter: func() float64 { return 0 },
-	}
-	d := New(cfg)
+	d := New(config(h.table))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); d.Run(ctx) }()

@@ -1,0 +1,310 @@
+// Package lease tracks the leases that this replica granted or renewed.
+//
+// One table serves three consumers. When a lease expires, the dispatcher wakes waiting claims
+// (W3) and, if the message cannot be delivered again, the sweeper ends it (C18). Streams use a
+// [Watch] to learn that a claim was lost or cancelled (T6).
+//
+// The table is only a hint; the database decides who holds a claim. A lease that was renewed or
+// settled through another replica leaves a stale entry, which causes a spurious wake-up.
+package lease
+
+import (
+	"container/heap"
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// maxEntries limits the table, and maxFinal the expired leases queued for the sweeper. The
+	// periodic full sweep finds leases that did not fit.
+	maxEntries = 1 << 19
+	maxFinal   = 1 << 16
+	// staleSlack is the number of stale heap items tolerated regardless of the table's size.
+	staleSlack = 64
+)
+
+// Config configures a Table. Now is required; only Run uses the other fields.
+type Config struct {
+	// Now is the local clock.
+	Now func() time.Time
+	// CheckClaims reads the status of claims from the database.
+	CheckClaims      func(context.Context, []storage.HeldClaim) (storage.RenewResult, error)
+	StatementTimeout time.Duration
+	Logger           *slog.Logger
+}
+
+// Lease identifies a leased message and its position in claim order.
+type Lease struct {
+	Ref storage.Ref
+	// Priority and ReadyTime are zero if another replica granted the lease.
+	Priority  int32
+	ReadyTime time.Time
+}
+
+// Table holds the leases of one replica. It is safe for concurrent use.
+type Table struct {
+	cfg        Config
+	onExpiry   func([]Lease)
+	finalReady chan struct{}
+	checkNow   chan struct{}
+
+	// expiring serializes Expire, including its callback. It is acquired before mu.
+	expiring sync.Mutex
+
+	mu      sync.Mutex
+	entries map[storage.Ref]*entry
+	active  int // number of active entries
+	heap    expiryHeap
+	timer   *time.Timer
+	timerAt time.Time     // zero if the timer is not set
+	final   []storage.Ref // expired leases queued for TakeFinal
+
+	watches   map[*Watch]struct{}
+	watched   int                      // claims in all watches
+	changed   map[storage.Ref]struct{} // messages whose claims need an immediate check
+	listening bool
+	pollAt    time.Time // next check of all watched claims
+}
+
+// entry is the state of one message. It exists while it is active or has watched claims.
+type entry struct {
+	Lease
+
+	end    time.Time // local time; zero if no expiry is scheduled
+	dbEnd  time.Time // the same instant in database time
+	active bool      // the lease is not known to have ended
+	final  bool      // expiry ends the message
+	claims *claim    // linked by claim.sibling
+}
+
+// New returns an empty table.
+func New(cfg Config) *Table {
+	t := &Table{
+		cfg: cfg, onExpiry: func([]Lease) {},
+		finalReady: make(chan struct{}, 1), checkNow: make(chan struct{}, 1),
+		entries: map[storage.Ref]*entry{}, watches: map[*Watch]struct{}{}, changed: map[storage.Ref]struct{}{},
+	}
+	t.timer = time.AfterFunc(time.Hour, t.Expire)
+	t.timer.Stop()
+	return t
+}
+
+// OnExpiry sets the function that receives expired leases. Call it before using the table.
+// f must not block or call Expire.
+func (t *Table) OnExpiry(f func([]Lease)) { t.onExpiry = f }
+
+// Granted records the leases of a claim statement that has just run at database time dbNow.
+func (t *Table) Granted(ms []storage.Claimed, dbNow time.Time) {
+	now := t.cfg.Now()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i := range ms {
+		m := &ms[i].Message
+		e := t.activate(m.Ref)
+		if e == nil {
+			continue
+		}
+		t.dropExpiredClaims(e, dbNow) // a reclaim can precede the previous lease's timer
+		e.Priority, e.ReadyTime = m.Priority, m.ReadyTime
+		lastAttempt := m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
+		e.final = e.final || lastAttempt || !m.ExpireTime.IsZero() && !m.ExpireTime.After(m.LeaseEnd)
+		t.schedule(e, m.LeaseEnd, dbNow, now)
+	}
+}
+
+// Renewed records a successful renewal at database time dbNow and returns the lease.
+func (t *Table) Renewed(ref storage.Ref, r storage.Renewed, dbNow time.Time) Lease {
+	now := t.cfg.Now()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.activate(ref)
+	if e == nil {
+		return Lease{Ref: ref}
+	}
+	e.final = e.final || r.CancelRequested
+	t.schedule(e, r.LeaseEnd, dbNow, now)
+	return e.Lease
+}
+
+// Ended removes leases that were settled, revoked or unclaimed. Their claims stay watched,
+// because the worker may not know yet; see Unwatch.
+func (t *Table) Ended(queueID int32, positions ...int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, position := range positions {
+		if e := t.entries[storage.Ref{QueueID: queueID, Position: position}]; e != nil {
+			t.deactivate(e)
+		}
+	}
+}
+
+// Len returns the number of leases that are not known to have ended.
+func (t *Table) Len() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.active
+}
+
+// Expire processes all leases that have expired. A timer calls it automatically; call it directly
+// to be sure that the OnExpiry function has seen them.
+func (t *Table) Expire() {
+	t.expiring.Lock()
+	defer t.expiring.Unlock()
+	if expired := t.popExpired(t.cfg.Now()); len(expired) > 0 {
+		t.onExpiry(expired)
+	}
+}
+
+func (t *Table) popExpired(now time.Time) (expired []Lease) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.timerAt.After(now) {
+		t.timer.Reset(t.timerAt.Sub(now)) // Config.Now may lag the timer's clock
+		return nil
+	}
+	t.timerAt = time.Time{}
+	for len(t.heap) > 0 {
+		first := t.heap[0]
+		if !first.stale() && first.at.After(now) {
+			t.setTimer(first.at, now)
+			break
+		}
+		heap.Pop(&t.heap)
+		if first.stale() {
+			continue
+		}
+		e := first.entry
+		if e.active {
+			expired = append(expired, e.Lease)
+		}
+		if e.final && len(t.final) < maxFinal {
+			t.final = append(t.final, e.Ref)
+			signal(t.finalReady)
+		}
+		e.end = time.Time{}
+		t.dropExpiredClaims(e, e.dbEnd)
+		t.deactivate(e)
+	}
+	return expired
+}
+
+// TakeFinal waits for expired leases that end their message (last attempt, cancellation requested
+// or expire time reached) and returns up to limit of them. It returns nil once ctx is done.
+func (t *Table) TakeFinal(ctx context.Context, limit int) []storage.Ref {
+	for ctx.Err() == nil {
+		t.mu.Lock()
+		refs := take(&t.final, limit)
+		t.mu.Unlock()
+		if len(refs) > 0 {
+			return refs
+		}
+		select {
+		case <-t.finalReady:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// activate returns the active entry for ref, or nil if the table is full. Like the methods below,
+// it requires t.mu.
+func (t *Table) activate(ref storage.Ref) *entry {
+	if len(t.entries) >= maxEntries && t.entries[ref] == nil {
+		return nil
+	}
+	e := t.entryFor(ref)
+	if !e.active {
+		e.active = true
+		t.active++
+	}
+	return e
+}
+
+func (t *Table) entryFor(ref storage.Ref) *entry {
+	e := t.entries[ref]
+	if e == nil {
+		e = &entry{Lease: Lease{Ref: ref}}
+		t.entries[ref] = e
+	}
+	return e
+}
+
+func (t *Table) deactivate(e *entry) {
+	if e.active {
+		e.active, e.final, e.Lease = false, false, Lease{Ref: e.Ref}
+		t.active--
+	}
+	if e.claims == nil {
+		e.end = time.Time{}
+		delete(t.entries, e.Ref)
+	}
+}
+
+// schedule sets the expiry of e. dbNow and now are the same instant on the two clocks.
+func (t *Table) schedule(e *entry, dbEnd, dbNow, now time.Time) {
+	end := now.Add(dbEnd.Sub(dbNow))
+	if e.dbEnd = dbEnd; end.Equal(e.end) {
+		return
+	}
+	e.end = end
+	if len(t.heap) >= 2*len(t.entries)+staleSlack {
+		t.heap = slices.DeleteFunc(t.heap, expiry.stale)
+		heap.Init(&t.heap)
+	}
+	t.heap = append(t.heap, expiry{end, e}) // heap.Push would allocate
+	heap.Fix(&t.heap, len(t.heap)-1)
+	t.setTimer(end, now)
+}
+
+func (t *Table) setTimer(at, now time.Time) {
+	if t.timerAt.IsZero() || at.Before(t.timerAt) {
+		t.timerAt = at
+		t.timer.Reset(at.Sub(now))
+	}
+}
+
+// expiry is a heap item. Renewing or ending a lease makes its item stale. Stale items are removed
+// in bulk, because removing them one at a time cost 5% of the server's CPU under batch load.
+type expiry struct {
+	at    time.Time
+	entry *entry
+}
+
+func (x expiry) stale() bool { return !x.at.Equal(x.entry.end) }
+
+type expiryHeap []expiry
+
+func (h expiryHeap) Len() int           { return len(h) }
+func (h expiryHeap) Less(i, j int) bool { return h[i].at.Before(h[j].at) }
+func (h expiryHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *expiryHeap) Push(x any)        { *h = append(*h, x.(expiry)) }
+
+func (h *expiryHeap) Pop() any {
+	n := len(*h)
+	last := (*h)[n-1]
+	*h = slices.Delete(*h, n-1, n)
+	return last
+}
+
+// take removes and returns the first limit elements of *s, or all of them if there are fewer.
+func take[T any](s *[]T, limit int) []T {
+	n := min(len(*s), limit)
+	head := (*s)[:n:n]
+	if *s = (*s)[n:]; len(*s) == 0 {
+		*s = nil
+	}
+	return head
+}
+
+// signal sends on c without blocking.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

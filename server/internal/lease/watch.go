@@ -1,0 +1,295 @@
+package lease
+
+import (
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// MaxWatched limits the claims watched by one stream, and maxWatchedTotal those of all streams.
+// A worker learns the status of an unwatched claim from its next renewal.
+const (
+	MaxWatched      = 1 << 14
+	maxWatchedTotal = 1 << 18
+)
+
+// Revocation notifies a worker that its claim was lost or, if Lost is false, that cancellation
+// was requested.
+type Revocation struct {
+	Ref   storage.Ref
+	Token storage.Token
+	Lost  bool
+}
+
+// Held is a claim with the lease end, in database time, that its stream last reported.
+type Held struct {
+	Claim    storage.HeldClaim
+	LeaseEnd time.Time
+}
+
+// Watch is the set of claims that one stream delivered or renewed. It receives revocations only
+// for those, so a token never reaches a stream that did not already have it (T6). A claim leaves
+// the set when it is settled or lost, or when its lease expires.
+type Watch struct {
+	table *Table
+	ready chan struct{}
+	freed chan<- struct{}
+
+	// Guarded by table.mu.
+	claims    []*claim
+	bytes     int64 // payload bytes of delivered claims
+	keepLimit int
+	pending   []Revocation
+	pendingAt time.Time // database time of the latest revocation
+}
+
+type claim struct {
+	entry   *entry
+	sibling *claim // next watched claim on the same message
+	watch   *Watch
+	index   int // in watch.claims
+	token   storage.Token
+	bytes   int64
+	// leaseEnd is in database time. It is zero until the delivery or first renewal succeeds;
+	// a status read before then waits in deferred.
+	leaseEnd       time.Time
+	deferred       *status
+	cancelReported bool
+}
+
+func (c *claim) held() storage.HeldClaim { return storage.HeldClaim{Ref: c.entry.Ref, Token: c.token} }
+
+// Watch returns an empty watch, which the caller must close. If freed is not nil, it receives a
+// non-blocking send whenever a claim leaves the watch.
+func (t *Table) Watch(freed chan<- struct{}) *Watch {
+	w := &Watch{table: t, ready: make(chan struct{}, 1), freed: freed}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.watches[w] = struct{}{}
+	return w
+}
+
+// Watched returns the number of claims in all watches.
+func (t *Table) Watched() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.watched
+}
+
+// Unwatch removes claims from all watches because their workers know that they have ended.
+func (t *Table) Unwatch(claims []storage.HeldClaim) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.watched == 0 {
+		return
+	}
+	for _, held := range claims {
+		for c := t.claimsOn(held.Ref); c != nil; c = c.sibling {
+			if c.token == held.Token {
+				t.drop(c)
+			}
+		}
+	}
+}
+
+// Close stops watching. It does not affect any lease.
+func (w *Watch) Close() {
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	for len(w.claims) > 0 {
+		w.table.drop(w.claims[0])
+	}
+	w.pending = nil
+	delete(w.table.watches, w)
+}
+
+// KeepDeliveries exempts deliveries from MaxWatched, for streams that count outstanding bytes or
+// release their leases on close. Instead, Room reports false once the watch has limit claims.
+func (w *Watch) KeepDeliveries(limit int) {
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	w.keepLimit = limit
+}
+
+// BeforeRenew starts watching claims, so that a revocation that races with their renewal is not
+// missed. It does nothing on a nil watch.
+func (w *Watch) BeforeRenew(items []storage.Renewal) {
+	if w == nil {
+		return
+	}
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	for _, it := range items {
+		w.add(it.Ref, it.Token, false)
+	}
+}
+
+// AfterRenew keeps the claims that were renewed and drops those that were refused. It does
+// nothing on a nil watch.
+func (w *Watch) AfterRenew(items []storage.Renewal, res storage.RenewResult, err error) {
+	if w == nil {
+		return
+	}
+	now := w.table.cfg.Now()
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	for i, it := range items {
+		r := storage.Renewed{Status: storage.ItemUnknown}
+		if err == nil {
+			r = res.Items[i]
+		}
+		switch c := w.find(it.Ref, it.Token); {
+		case c == nil:
+		case r.Status == storage.ItemApplied:
+			c.cancelReported = c.cancelReported || r.CancelRequested
+			c.confirm(r.LeaseEnd, res.Now, now)
+		case r.Status != storage.ItemUnknown || c.leaseEnd.IsZero():
+			w.table.drop(c)
+		}
+	}
+}
+
+// BeforeSend starts watching claims that the stream is about to deliver.
+func (w *Watch) BeforeSend(ms []storage.Claimed) {
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	for i := range ms {
+		if c := w.add(ms[i].Message.Ref, ms[i].Token, w.keepLimit > 0); c != nil {
+			c.bytes = int64(len(ms[i].Message.Payload))
+			w.bytes += c.bytes
+		}
+	}
+}
+
+// AfterSend confirms a delivery, or drops its claims if err is not nil. dbNow and claimedAt are
+// the database time and the local time of the claim statement.
+func (w *Watch) AfterSend(ms []storage.Claimed, dbNow, claimedAt time.Time, err error) {
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	for i := range ms {
+		switch c := w.find(ms[i].Message.Ref, ms[i].Token); {
+		case c == nil: // already settled, or over the limit
+		case err != nil:
+			w.table.drop(c)
+		default:
+			c.confirm(ms[i].Message.LeaseEnd, dbNow, claimedAt)
+		}
+	}
+}
+
+// Room returns how many of limit payload bytes are unused, and whether a delivery of need bytes
+// may proceed. A zero limit means unlimited. One message always fits if no bytes are outstanding.
+func (w *Watch) Room(limit, need int64) (int64, bool) {
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	n := len(w.claims)
+	if w.keepLimit > 0 && (n >= w.keepLimit || n >= MaxWatched && w.table.watched >= maxWatchedTotal) {
+		return 0, false
+	}
+	if limit == 0 || w.bytes == 0 {
+		return limit, true
+	}
+	return limit - w.bytes, limit-w.bytes >= max(need, 1)
+}
+
+// Held returns the claims whose delivery or renewal succeeded.
+func (w *Watch) Held() []Held {
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	out := make([]Held, 0, len(w.claims))
+	for _, c := range w.claims {
+		if !c.leaseEnd.IsZero() {
+			out = append(out, Held{Claim: c.held(), LeaseEnd: c.leaseEnd})
+		}
+	}
+	return out
+}
+
+// Ready returns a channel that is signalled when Revocations may have something to return.
+func (w *Watch) Ready() <-chan struct{} { return w.ready }
+
+// Revocations removes and returns up to 1000 pending revocations, with the database time at which
+// the latest was detected.
+func (w *Watch) Revocations() ([]Revocation, time.Time) {
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	out := take(&w.pending, pageSize)
+	if len(w.pending) > 0 {
+		signal(w.ready)
+	}
+	return out, w.pendingAt
+}
+
+// add watches a claim. It returns nil if a limit is reached and force is false. Like the
+// functions below, it requires Table.mu.
+func (w *Watch) add(ref storage.Ref, token storage.Token, force bool) *claim {
+	t := w.table
+	if c := w.find(ref, token); c != nil {
+		return c
+	}
+	if !force && (len(w.claims) >= MaxWatched || t.watched >= maxWatchedTotal) {
+		return nil
+	}
+	e := t.entryFor(ref)
+	e.claims = &claim{entry: e, sibling: e.claims, watch: w, index: len(w.claims), token: token}
+	w.claims = append(w.claims, e.claims)
+	t.watched++
+	return e.claims
+}
+
+func (w *Watch) find(ref storage.Ref, token storage.Token) *claim {
+	c := w.table.claimsOn(ref)
+	for c != nil && (c.watch != w || c.token != token) {
+		c = c.sibling
+	}
+	return c
+}
+
+func (t *Table) claimsOn(ref storage.Ref) *claim {
+	if e := t.entries[ref]; e != nil {
+		return e.claims
+	}
+	return nil
+}
+
+// confirm records the lease end that the worker received and reports any deferred status.
+func (c *claim) confirm(leaseEnd, dbNow, now time.Time) {
+	c.leaseEnd = leaseEnd
+	if e := c.entry; e.end.IsZero() || e.dbEnd.Before(leaseEnd) {
+		c.watch.table.schedule(e, leaseEnd, dbNow, now)
+	}
+	if s := c.deferred; s != nil {
+		c.deferred = nil
+		c.report(s)
+	}
+}
+
+// dropExpiredClaims drops the claims on e that expired by dbNow. Their workers know the lease
+// end, so they need no revocation.
+func (t *Table) dropExpiredClaims(e *entry, dbNow time.Time) {
+	for c := e.claims; c != nil; c = c.sibling {
+		if !c.leaseEnd.IsZero() && !c.leaseEnd.After(dbNow) {
+			t.drop(c)
+		}
+	}
+}
+
+// drop stops watching c. It leaves c.sibling intact, so callers can keep iterating.
+func (t *Table) drop(c *claim) {
+	w, n := c.watch, len(c.watch.claims)-1
+	last := w.claims[n]
+	w.claims[c.index], last.index = last, c.index
+	w.claims[n], w.claims = nil, w.claims[:n]
+	w.bytes -= c.bytes
+	t.watched--
+	signal(w.freed)
+
+	link := &c.entry.claims
+	for *link != c {
+		link = &(*link).sibling
+	}
+	*link = c.sibling
+	if !c.entry.active {
+		t.deactivate(c.entry)
+	}
+}
