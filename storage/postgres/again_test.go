@@ -11,9 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// S7, R1: a claim of another server may lock hundreds of rows for the moment that it takes to
-// see that they are leased. Settlements and renewals of them are tried together again, not row
-// by row.
+// A concurrent claim can briefly lock hundreds of leased rows. Settlements and renewals of those
+// rows must be retried as a batch, not one by one (S7, R1).
 func TestS7ManyRowsThatSomebodyHoldsAreTriedTogether(t *testing.T) {
 	const n = 300
 	for _, what := range []string{"complete", "retry", "renew"} {
@@ -33,7 +32,8 @@ func TestS7ManyRowsThatSomebodyHoldsAreTriedTogether(t *testing.T) {
 				require.NoError(t, err)
 				done := make(chan error, 1)
 				go func() { done <- d.endAll(t.Context(), what, held) }()
-				// Tried twice and more, together, or waiting for a row of its own: then the rows are let go.
+				// Release the rows once the store has retried the batch or started to wait for a
+				// row.
 				require.Eventually(t, func() bool {
 					return d.lines(t, `SELECT ((SELECT count(*) > 0 FROM pg_stat_statements s JOIN pg_database b ON b.oid = s.dbid
 						WHERE b.datname = current_database() AND s.calls >= 2 AND s.query LIKE '%SKIP LOCKED%' AND s.query NOT LIKE '%pg_stat%')
@@ -48,7 +48,7 @@ func TestS7ManyRowsThatSomebodyHoldsAreTriedTogether(t *testing.T) {
 	}
 }
 
-// endAll settles or renews claims and wants all of it to be applied.
+// applyAll settles or renews the claims and returns an error unless every item is applied.
 func (d *database) endAll(ctx context.Context, what string, held []storage.Claimed) error {
 	var (
 		p storage.SettleParams

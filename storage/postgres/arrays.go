@@ -6,14 +6,13 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// arrayOf is the codec of an array type that writes the slices of the hot statements as they go
-// over the wire. pgx asks each element for its type and boxes most of them, which was a third of
-// what a batch cost on the way into the database. Every other value, and the text form, goes the
-// way of pgx.
+// arrayCodec encodes []T directly in the binary array format. pgx's generic codec inspects and
+// boxes each element, which took a third of the time to send a batch. Other Go types and the text
+// format fall back to pgx.
 type arrayOf[T any] struct {
 	*pgtype.ArrayCodec
 
-	// size is what an element takes beside its length, put appends both.
+	// size returns an element's length without its length prefix. put appends prefix and element.
 	size func(v T) int
 	put  func(buf []byte, v T) []byte
 }
@@ -31,9 +30,9 @@ const (
 	nullSize  = ^uint32(0)
 )
 
-// Encode implements pgtype.EncodePlan. A nil slice is a null.
+// Encode implements pgtype.EncodePlan. A nil slice encodes as NULL.
 func (a arrayOf[T]) Encode(value any, buf []byte) ([]byte, error) {
-	values := value.([]T) //nolint:forcetypeassert // PlanEncode has looked
+	values := value.([]T) //nolint:forcetypeassert // Checked by PlanEncode.
 	if values == nil {
 		return nil, nil
 	}
@@ -45,7 +44,7 @@ func (a arrayOf[T]) Encode(value any, buf []byte) ([]byte, error) {
 		buf = append(make([]byte, 0, len(buf)+need+arrayRoom), buf...)
 	}
 	buf = binary.BigEndian.AppendUint32(buf, 1)
-	// That there may be nulls need not be told: the database looks at the lengths.
+	// The has-nulls flag can stay 0: the server detects nulls from the element lengths.
 	buf = binary.BigEndian.AppendUint32(buf, 0)
 	buf = binary.BigEndian.AppendUint32(buf, a.ElementType.OID)
 	buf = binary.BigEndian.AppendUint32(buf, uint32(len(values)))
@@ -56,13 +55,12 @@ func (a arrayOf[T]) Encode(value any, buf []byte) ([]byte, error) {
 	return buf, nil
 }
 
-// arrayRoom is left behind an array for the parameters that follow, which share the buffer.
+// arraySlack is extra buffer capacity for the parameters that follow an array.
 const arrayRoom = 512
 
-// fixed makes the size of elements that all have the same.
 func fixed[T any](n int) func(T) int { return func(T) int { return n } }
 
-// quickArrays puts the codecs in the place of those of pgx.
+// registerArrayCodecs replaces pgx's codecs for the array types used on the hot path.
 func quickArrays(m *pgtype.Map) {
 	quickArray(m, pgtype.Int4ArrayOID, fixed[int32](4), func(buf []byte, v int32) []byte {
 		return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(buf, 4), uint32(v))

@@ -9,8 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The database gets what pgx would have sent, but for the flag that tells of nulls, which it does
-// not look at.
+// The codecs must produce the same bytes as pgx, except for the unused has-nulls flag.
 func TestArraysAreThoseOfPgx(t *testing.T) {
 	usual, quick := pgtype.NewMap(), pgtype.NewMap()
 	for _, m := range []*pgtype.Map{usual, quick} {
@@ -22,19 +21,19 @@ func TestArraysAreThoseOfPgx(t *testing.T) {
 		value any
 		fast  bool
 	}{
-		"int4":           {pgtype.Int4ArrayOID, []int32{1, -1, math.MinInt32, math.MaxInt32}, true},
-		"int8":           {pgtype.Int8ArrayOID, []int64{0, -1, math.MinInt64, math.MaxInt64}, true},
-		"uuid":           {pgtype.UUIDArrayOID, [][16]byte{{1, 2, 3}, {}}, true},
-		"bytea":          {pgtype.ByteaArrayOID, [][]byte{{}, bytes.Repeat([]byte{7}, 5000), {1}}, true},
-		"empty":          {pgtype.Int4ArrayOID, []int32{}, true},
-		"null":           {pgtype.ByteaArrayOID, [][]byte(nil), true},
-		"other values":   {pgtype.Int4ArrayOID, []int16{1, 2}, false},
-		"nulls in int8":  {pgtype.Int8ArrayOID, []*int64{nil, new(int64)}, false},
-		"nulls in uuid":  {pgtype.UUIDArrayOID, []*[16]byte{nil, {1}}, false},
-		"text, as usual": {pgtype.TextArrayOID, []string{"a", ""}, false},
+		"int4":          {pgtype.Int4ArrayOID, []int32{1, -1, math.MinInt32, math.MaxInt32}, true},
+		"int8":          {pgtype.Int8ArrayOID, []int64{0, -1, math.MinInt64, math.MaxInt64}, true},
+		"uuid":          {pgtype.UUIDArrayOID, [][16]byte{{1, 2, 3}, {}}, true},
+		"bytea":         {pgtype.ByteaArrayOID, [][]byte{{}, bytes.Repeat([]byte{7}, 5000), {1}}, true},
+		"empty":         {pgtype.Int4ArrayOID, []int32{}, true},
+		"null":          {pgtype.ByteaArrayOID, [][]byte(nil), true},
+		"other values":  {pgtype.Int4ArrayOID, []int16{1, 2}, false},
+		"nulls in int8": {pgtype.Int8ArrayOID, []*int64{nil, new(int64)}, false},
+		"nulls in uuid": {pgtype.UUIDArrayOID, []*[16]byte{nil, {1}}, false},
+		"text":          {pgtype.TextArrayOID, []string{"a", ""}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			before := []byte("what came before")
+			before := []byte("existing bytes")
 			want, err := usual.Encode(c.oid, pgtype.BinaryFormatCode, c.value, bytes.Clone(before))
 			require.NoError(t, err)
 			got, err := quick.Encode(c.oid, pgtype.BinaryFormatCode, c.value, bytes.Clone(before))
@@ -44,7 +43,7 @@ func TestArraysAreThoseOfPgx(t *testing.T) {
 			require.NoError(t, err)
 			got, err = quick.Encode(c.oid, pgtype.TextFormatCode, c.value, nil)
 			require.NoError(t, err)
-			require.Equal(t, want, got, "in text, as behind a pooler")
+			require.Equal(t, want, got, "text format, as used behind a pooler")
 			plan := quick.PlanEncode(c.oid, pgtype.BinaryFormatCode, c.value)
 			switch plan.(type) {
 			case arrayOf[int32], arrayOf[int64], arrayOf[[16]byte], arrayOf[[]byte]:

@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// ended moves all messages of a queue to the dead or the completed ones, by SQL.
+// finishAll moves all of a queue's messages directly into the dead or completed table.
 func (d *database) ended(t testing.TB, queueID int32, table string) {
 	t.Helper()
 	columns := `queue_id, position, finish_time, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes,
@@ -28,8 +28,8 @@ func (d *database) ended(t testing.TB, queueID int32, table string) {
 		SELECT queue_id, position, token, finish_time, 3, 3, 1 FROM queuebox.%s WHERE queue_id = %d`, table, queueID))
 }
 
-// C12, D6: whatever is redriven or purged is found by position, a bounded number at a time,
-// whatever the statistics were taken on.
+// Redrive and purge use index lookups and read a bounded number of pages, regardless of table
+// statistics (C12, D6).
 func TestC12PlansOfRedriveAndPurge(t *testing.T) {
 	const rows, batch = 20000, 100
 	for _, at := range []string{"empty", "full"} {
@@ -78,7 +78,7 @@ func TestC12PlansOfRedriveAndPurge(t *testing.T) {
 			named := anyMessage(dead.ID)
 			named[9] = some("dead", dead.ID, "position")
 			check("pick_dead", 10*batch, append(named, "0", "2000")...)
-			// A row that moves is written elsewhere, with its index entries.
+			// The budget includes writing the moved rows and their index entries.
 			check("redrive", 30*batch, fmt.Sprint(dead.ID), named[9], "0", "1000", "0")
 			check("purge_dead", 30*batch, fmt.Sprint(dead.ID), named[9])
 			check("purge_completed", 30*batch, fmt.Sprint(done.ID), some("completed", done.ID, "position"), some("completed", done.ID, "finish_time"))
@@ -89,8 +89,8 @@ func TestC12PlansOfRedriveAndPurge(t *testing.T) {
 	}
 }
 
-// O1, O2: a claim that has not committed yet holds the head of its key. A message with an
-// earlier place that is redriven meanwhile is not handed out beside it, and is next.
+// While an uncommitted claim holds a key's head, a redriven earlier message must not be delivered.
+// It is delivered next (O1, O2).
 func TestO2RedriveBesideAnOpenClaim(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
@@ -107,7 +107,7 @@ func TestO2RedriveBesideAnOpenClaim(t *testing.T) {
 				Ref: refs[0], Token: first[0].Token, Action: storage.ActionDeadLetter,
 			})[0].Outcome)
 
-			// What a claim writes, in a transaction that stays open.
+			// Simulate a claim that has not committed.
 			other := d.connect(t)
 			_, err := other.Exec(ctx, "BEGIN")
 			require.NoError(t, err)
@@ -121,11 +121,11 @@ func TestO2RedriveBesideAnOpenClaim(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, 1, res.Count)
 			require.Less(t, time.Since(began), 2*time.Second, "it does not wait for the claim")
-			require.Empty(t, claim(t, d.store, q.ID, 10, time.Hour), "nothing of the key beside the open claim")
+			require.Empty(t, claim(t, d.store, q.ID, 10, time.Hour), "the open claim must block the key")
 			_, err = other.Exec(ctx, end)
 			require.NoError(t, err)
 			if end == "COMMIT" {
-				require.Empty(t, claim(t, d.store, q.ID, 10, time.Hour), "one live lease a key")
+				require.Empty(t, claim(t, d.store, q.ID, 10, time.Hour), "a key may have only one live lease")
 				require.Equal(t, storage.ItemApplied, settle(t, d.store, storage.Settlement{
 					Ref: refs[1], Token: token, Action: storage.ActionComplete,
 				})[0].Status)
@@ -140,7 +140,7 @@ func TestO2RedriveBesideAnOpenClaim(t *testing.T) {
 	}
 }
 
-// D12: a key that somebody has for long holds up nobody: its messages are left, the others move.
+// Redrive and purge skip the messages of a locked ordering key and process the rest (D12).
 func TestD12RedriveAndPurgeLeaveAHeldKey(t *testing.T) {
 	ctx := t.Context()
 	d := newDatabase(t, false)

@@ -15,9 +15,8 @@ func compareRefs(a, b storage.Ref) int {
 	return cmp.Or(cmp.Compare(a.QueueID, b.QueueID), cmp.Compare(a.Position, b.Position))
 }
 
-// Cancel implements storage.Operator: the live message in one statement, and in a second
-// one, of a later snapshot, what has become of a message that is not live (any more); both
-// in one round trip.
+// Cancel implements storage.Operator. One statement cancels a live message. A second, with a newer
+// snapshot, reads the state of a message that had already finished. They share a round trip.
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
 	out := storage.CancelResult{Ref: p.Ref}
 	notFound := fmt.Errorf("postgres: cancel: %w", storage.ErrMessageNotFound)
@@ -85,10 +84,10 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	return out, nil
 }
 
-// positionOfKey tells which message an idempotency key names, nil where it names none.
+// positionOfKey returns the position of the message with an idempotency key, or nil if none has it.
 func (s *Store) positionOfKey(ctx context.Context, queueID int32, key string) (position *int64, err error) {
 	if key == "" {
-		return nil, nil //nolint:nilnil // No key names no message.
+		return nil, nil //nolint:nilnil // An empty key matches no message.
 	}
 	err = s.read(ctx, "cancel: key", step{sql: s.sql.keyPosition, args: []any{queueID, key}, scan: each(
 		func() { position = nil },

@@ -14,9 +14,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// segments are the parts of the ready set that a claim walks, in claim order: for each
-// hint its priority from the hint on, and between them the ranges of priorities without
-// a hint, from their start: the zero time is before all of them.
+// segments lists the ranges of the ready index that a claim scans, in claim order. A priority with
+// a scan cursor gets a segment that starts at the cursor. The priority ranges in between start at
+// the zero time.
 type segments struct {
 	highest, lowest []int32
 	from            []time.Time
@@ -46,7 +46,7 @@ func segmentsOf(hints []storage.ScanCursor) segments {
 	for _, h := range sorted {
 		p := int64(h.Priority)
 		if p > next {
-			continue // the same priority twice: the earlier hint hides less
+			continue // duplicate priority: keep the earlier cursor
 		}
 		add(next, p+1, time.Time{}, 0, false)
 		add(p, p, h.ReadyTime, h.Position, true)
@@ -56,24 +56,26 @@ func segmentsOf(hints []storage.ScanCursor) segments {
 	return g
 }
 
-// claimRows is what one run of the statement returned.
+// claimRows is the result of one claim statement.
 type claimRows struct {
 	now    time.Time
-	picked int64 // rows of the ready set that the statement looked at
+	picked int64 // candidate rows from the ready set
 	due    int64 // delayed rows that became ready
 	open   bool  // the queue is not paused
 	next   time.Time
-	// rows in the order of their rank, and places with what belongs to each of them.
+	// rows is sorted by rank. owners[i] describes rows[i].
 	rows   []storage.Claimed
 	places []rowPlace
-	// limited says that the queue has a limit, so that this statement took nothing.
+	// limited is set if the queue has a limit, in which case the unlimited statement claims
+	// nothing.
 	limited bool
-	// limit and limitEnd are what a limit had to say.
+	// limit is the limit that restricted the claim, if any. limitEnd is when it next allows a
+	// claim.
 	limit    storage.Limit
 	limitEnd time.Time
 }
 
-// note puts into the answer of a claim what one run found, for calls that wanted so many.
+// addTo merges the result of a statement that served the calls in todo into out.
 func (c *claimRows) note(p storage.ClaimParams, todo []int, out *storage.ClaimResult) {
 	out.Now, out.NextReady, out.Limit, out.LimitEnd = c.now, c.next, c.limit, c.limitEnd
 	want := int64(wanted(p, todo))
@@ -81,7 +83,7 @@ func (c *claimRows) note(p storage.ClaimParams, todo []int, out *storage.ClaimRe
 	out.More = (out.More || more) && c.limit == storage.LimitNone
 	out.DueEnd = c.open && c.due < maxDue && c.limit == storage.LimitNone
 	out.End = c.open && !more && c.limit == storage.LimitNone
-	// The rows of a call stand together, so it gets a part of them, and none is copied.
+	// Each call's rows are contiguous, so it can take a subslice without copying.
 	for from := 0; from < len(c.rows); {
 		to := from + 1
 		for to < len(c.rows) && c.places[to].call == c.places[from].call {
@@ -105,17 +107,17 @@ func wanted(p storage.ClaimParams, todo []int) int {
 	return want
 }
 
-// rowPlace is whose a row is: the place of the call in ClaimParams.Calls.
+// rowOwner holds the index of the call that receives a row, and the row's rank in claim order.
 type rowPlace struct {
 	call int
 	rank int64
 }
 
-// maxDue is the bound on delayed rows in claim.sql.
+// maxDue must match claim.sql's limit on the delayed rows it moves to the ready set.
 const maxDue = 200
 
-// Claim implements storage.Messages. Without claim ids it is one statement, with them two
-// in one round trip; more only where a claim id names an earlier call.
+// Claim implements storage.Messages. It normally takes one round trip with one statement, or two
+// statements if there are claim ids.
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
 	out := storage.ClaimResult{Calls: make([]storage.ClaimOutcome, len(p.Calls))}
 	todo := make([]int, len(p.Calls))
@@ -138,7 +140,7 @@ func (s *Store) claimAll(ctx context.Context, p storage.ClaimParams, todo []int,
 	if err != nil {
 		return err
 	}
-	// Calls whose claim id was met before (C14) get theirs one by one: this is rare.
+	// Claim replays (C14) are rare, so handle them one at a time.
 	for _, i := range met {
 		if err := s.claimAgain(ctx, p, i, out); err != nil {
 			return err
@@ -147,8 +149,9 @@ func (s *Store) claimAll(ctx context.Context, p storage.ClaimParams, todo []int,
 	return nil
 }
 
-// undoClaim gives back what some calls got before another one failed, since a claim that
-// fails leaves every row as it was (C10). It answers the error of the claim.
+// undoClaim unclaims the messages of a partly successful Claim, because a failed claim must leave
+// nothing leased (C10). It returns failed, wrapped in ErrOutcomeUnknown if any message stays
+// leased.
 func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storage.ClaimResult, failed error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockWait)
 	defer cancel()
@@ -167,13 +170,14 @@ func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storag
 	return failed
 }
 
-// claimCalls serves the calls of todo, and returns those whose claim id was met before;
-// these took no rows, else the insert of the call had failed.
+// claimCalls serves the calls in todo and returns those whose claim id already exists. They receive
+// no rows, because the unique index on claim_call would abort the statement.
 func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (met []int, err error) {
 	rows, met, err := s.claimOnce(ctx, p, todo)
 	if hasCode(err, codeUniqueViolation) {
-		// A call of the same id has rows or was faster: nothing of this statement happened.
-		// The others once more, without those that are known now.
+		// A claim id already exists, so the statement rolled back. Retry without the known
+		// duplicates. If none is known, a concurrent call won the race; run the calls separately to
+		// find which.
 		if len(met) == 0 {
 			return s.claimSingly(ctx, p, todo, out)
 		}
@@ -191,7 +195,7 @@ func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []in
 	return met, nil
 }
 
-// claimSingly serves each call by a statement of its own.
+// claimSingly serves each call with a separate statement.
 func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (met []int, err error) {
 	if len(todo) == 1 {
 		return todo, nil
@@ -206,7 +210,7 @@ func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []i
 	return met, nil
 }
 
-// claimAgain answers a call whose claim id was met before.
+// replayOrClaim serves a call whose claim id already exists.
 func (s *Store) claimAgain(ctx context.Context, p storage.ClaimParams, i int, out *storage.ClaimResult) error {
 	call := p.Calls[i]
 	for range 3 {
@@ -218,7 +222,7 @@ func (s *Store) claimAgain(ctx context.Context, p storage.ClaimParams, i int, ou
 			out.Calls[i], out.Now, out.End, out.DueEnd = outcome, now, false, false
 			return nil
 		}
-		// It was given back in between, so this is a new claim after all.
+		// The earlier call has since been unclaimed, so treat this as a new claim.
 		out.Calls[i] = storage.ClaimOutcome{Status: storage.ClaimServed}
 		rows, known, err := s.claimOnce(ctx, p, []int{i})
 		if hasCode(err, codeUniqueViolation) || (err == nil && len(known) > 0) {
@@ -230,11 +234,11 @@ func (s *Store) claimAgain(ctx context.Context, p storage.ClaimParams, i int, ou
 		rows.note(p, []int{i}, out)
 		return nil
 	}
-	return fmt.Errorf("postgres: claim: %w: the claim id keeps changing", storage.ErrUnavailable)
+	return fmt.Errorf("postgres: claim: %w: concurrent calls are using the same claim id; retry", storage.ErrUnavailable)
 }
 
-// claimOnce claims for the calls of todo, after a look for their claim ids. known are the
-// calls whose claim id was found, also where the claim itself failed.
+// claimOnce looks up the claim ids of the calls in todo and claims for those calls. known lists the
+// calls whose claim id exists, even if err is not nil.
 func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	if !s.limited.has(p.QueueID) {
 		out, known, err = s.claimFree(ctx, p, todo)
@@ -249,11 +253,11 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 	}
 	out, more, err := s.claimLimited(ctx, p, todo)
 	if err == nil && !out.limited {
-		// The limit was taken away: from here on the short way again.
+		// The limit was removed, so switch back to the unlimited statement.
 		s.limited.set(p.QueueID, false)
 		out, more, err = s.claimFree(ctx, p, todo)
 		if err == nil && out.limited {
-			err = fmt.Errorf("postgres: claim: %w: the limit of the queue keeps changing", storage.ErrUnavailable)
+			err = fmt.Errorf("postgres: claim: %w: the queue's limits changed during the claim; retry", storage.ErrUnavailable)
 		}
 	}
 	known = append(known, more...)
@@ -261,8 +265,8 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 	return out, known, err
 }
 
-// claimFree is one statement, with claim ids two, in one round trip. It takes nothing from
-// a queue that has a limit and says so.
+// claimUnlimited tries the fast statement if it applies, then the general one. If the queue has a
+// limit, it claims nothing and sets out.limited.
 func (s *Store) claimFree(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	b := bind(p, todo)
 	if b.ready() && !s.whole.has(p.QueueID) {
@@ -288,14 +292,14 @@ func (s *Store) claimFree(ctx context.Context, p storage.ClaimParams, todo []int
 	return out, known, nil
 }
 
-// bound is what the claim statement is given for some calls.
+// claimArgs holds the arguments of a claim statement for a set of calls.
 type bound struct {
 	todo []int
 	args []any
-	// asked are the claim ids, byID whose they are.
+	// byID maps each of claimIDs to the index of its call.
 	asked [][16]byte
 	byID  map[[16]byte]int
-	// callOf tells for each rank which call gets the row, tokens which token it gets.
+	// callOf and tokens hold, for each rank, the 1-based index in todo and the token to assign.
 	callOf []int32
 	tokens [][16]byte
 }
@@ -334,18 +338,18 @@ func bind(p storage.ClaimParams, todo []int) *bound {
 	return b
 }
 
-// newTokens draws tokens at random: there is nothing to guess one by, whoever knows others.
+// newTokens returns n cryptographically random claim tokens.
 func newTokens(n int) [][16]byte {
 	tokens := make([][16]byte, n)
 	drawn := make([]byte, n*len(storage.Token{}))
-	_, _ = rand.Read(drawn) // never fails: it ends the program instead
+	_, _ = rand.Read(drawn) // crypto/rand.Read never returns an error
 	for i := range tokens {
 		tokens[i] = [16]byte(drawn[i*len(tokens[i]):])
 	}
 	return tokens
 }
 
-// atMost cuts the rows that the calls may get, those of the last calls first.
+// truncate limits the claim to n rows. The last calls lose their rows first.
 func (b *bound) atMost(n int) {
 	if n < len(b.callOf) {
 		b.callOf, b.tokens = b.callOf[:n], b.tokens[:n]
@@ -353,7 +357,7 @@ func (b *bound) atMost(n int) {
 	}
 }
 
-// lookForCalls finds out which calls have claim ids that were used before.
+// findCalls returns the steps that store in known the calls whose claim id already exists.
 func (s *Store) lookForCalls(p storage.ClaimParams, b *bound, known *[]int) []step {
 	if len(b.asked) == 0 {
 		return nil
@@ -372,7 +376,7 @@ func (s *Store) lookForCalls(p storage.ClaimParams, b *bound, known *[]int) []st
 	)}}
 }
 
-// step is the claim statement itself, with more arguments where its text has them.
+// step returns the claim statement, with any extra arguments that sql takes.
 func (b *bound) step(p storage.ClaimParams, sql string, out *claimRows, more ...any) step {
 	args := append(slices.Clone(b.args), more...)
 	return step{sql: sql, args: args, scan: each(
@@ -381,7 +385,7 @@ func (b *bound) step(p storage.ClaimParams, sql string, out *claimRows, more ...
 	)}
 }
 
-// sort puts the rows in the order of their rank, in which the database mostly gives them.
+// sort orders the rows by rank. They usually arrive sorted.
 func (c *claimRows) sort() {
 	byRank := func(a, b rowPlace) int { return cmp.Compare(a.rank, b.rank) }
 	if slices.IsSortedFunc(c.places, byRank) {
@@ -399,7 +403,7 @@ func (c *claimRows) sort() {
 	}
 }
 
-// scan reads a row of claim.sql. What is not of a message stands in each of them.
+// scan reads a row of claim.sql. The first six columns are a summary that every row repeats.
 func (c *claimRows) scan(b *bound, p storage.ClaimParams, r pgx.Rows) error {
 	row := raw(r)
 	if c.rows == nil {
@@ -412,9 +416,9 @@ func (c *claimRows) scan(b *bound, p storage.ClaimParams, r pgx.Rows) error {
 	return c.add(b, p, &row, 6)
 }
 
-// add reads a message, whose columns begin at some place.
+// add appends the message whose columns start at index at.
 func (c *claimRows) add(b *bound, p storage.ClaimParams, row *row, at int) error {
-	before := &storage.Message{} // most rows have the same of some texts
+	before := &storage.Message{} // the previous message, whose strings can often be shared
 	if n := len(c.rows); n > 0 {
 		before = &c.rows[n-1].Message
 	} else {

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// limitState is what limit_state.sql reads under the lock of a limit.
+// limitState is a queue's limits and their usage, read under the claim_limit row lock.
 type limitState struct {
 	now          time.Time
 	paused       bool
@@ -18,19 +18,18 @@ type limitState struct {
 	maxPerSecond float64
 	bucket       storage.Bucket
 	leased       int64
-	firstEnd     time.Time // the earliest lease end among those
-	oldest       *int64    // the oldest slot that counts and stays
-	moved        []int64   // the positions that lose an old slot and still count
-	gone         []int64   // the slots to remove
-	next         time.Time // as claimRows.next
+	firstEnd     time.Time // earliest end of a live lease
+	oldest       *int64    // oldest live slot that is kept
+	moved        []int64   // positions of live leases that move to a new slot
+	gone         []int64   // slots to delete
+	next         time.Time // earliest ready time of a delayed message
 }
 
 func (l *limitState) limited() bool { return l.maxInFlight > 0 || l.maxPerSecond > 0 }
 
-// claimLimited claims from a queue with a limit (L1, L2), in two round trips and one
-// transaction: the row of claim_limit is locked, a later statement reads what the limit
-// leaves, and the claim takes no more than that. out.limited is false where the queue has
-// no limit (any more), and then nothing happened.
+// claimLimited claims from a queue with a limit (L1, L2) in one transaction. The first round trip
+// locks the claim_limit row and reads the remaining allowance, and the second claims up to that
+// many. If the queue has no limit, it claims nothing and leaves out.limited false.
 func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	for try := 0; ; try++ {
 		locked, err := s.tryLimited(ctx, p, todo, &out, &known)
@@ -40,7 +39,7 @@ func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []
 		if locked || !out.limited || try > 0 {
 			return out, known, nil
 		}
-		// Settings that came another way than through UpdateQueue have no row to lock yet.
+		// A limit that was set directly in SQL has no claim_limit row yet.
 		q, err := s.GetQueueByID(ctx, p.QueueID)
 		if err != nil {
 			return claimRows{}, known, err
@@ -51,8 +50,8 @@ func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []
 	}
 }
 
-// tryLimited is one transaction of claimLimited. locked is false where there was no row to
-// lock, and then nothing was taken.
+// tryLimited runs claimLimited's transaction once. If the claim_limit row is missing, it claims
+// nothing and returns false.
 func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []int, out *claimRows, known *[]int) (locked bool, err error) {
 	var (
 		l       limitState
@@ -84,7 +83,7 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 		b := bind(p, fresh)
 		b.atMost(allowed)
 		if allowed == 0 {
-			return nil, filled > 0 // what the fill found is worth keeping
+			return nil, filled > 0 // commit any slots that were backfilled
 		}
 		return []step{b.step(p, s.sql.claimLimited, out,
 			l.bucket.Full, l.maxPerSecond, l.maxInFlight > 0, l.moved, l.oldest, l.gone)}, true
@@ -111,7 +110,8 @@ func (l *limitState) scan(r pgx.Rows) error {
 	return err
 }
 
-// leaves tells how many of the messages wanted may go, and which limit it is where not all.
+// allowance returns how many of the wanted messages may be claimed and, if not all, which limit
+// applies.
 func (l *limitState) leaves(want int) (allowed int, why storage.Limit) {
 	allowed = want
 	if l.maxPerSecond > 0 {
@@ -127,7 +127,7 @@ func (l *limitState) leaves(want int) (allowed int, why storage.Limit) {
 	return allowed, why
 }
 
-// end is when the limit lets the next message through, after these were taken.
+// end returns when the limit will allow another claim, given that rows were just claimed.
 func (l *limitState) end(why storage.Limit, rows []storage.Claimed) time.Time {
 	if why == storage.LimitRate {
 		b := l.bucket

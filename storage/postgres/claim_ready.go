@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// queueSet remembers something of queues between calls. It is only ever a hint.
+// queueSet is a concurrency-safe set of queue ids.
 type queueSet struct{ ids sync.Map }
 
 func (s *queueSet) has(id int32) bool { _, ok := s.ids.Load(id); return ok }
@@ -21,12 +21,13 @@ func (s *queueSet) set(id int32, in bool) {
 	}
 }
 
-// ready tells whether claim_ready.sql knows all that these calls ask for.
+// fastPath reports whether claim_ready.sql can serve the calls: they have no claim id or payload
+// limit.
 func (b *bound) ready() bool {
 	return len(b.asked) == 0 && b.args[3] == int64(0)
 }
 
-// readyStep is claim_ready.sql. Without rows nothing happened, and it says nothing.
+// readyStep runs claim_ready.sql. An empty result does not mean that the queue is empty.
 func (b *bound) readyStep(p storage.ClaimParams, sql string, out *claimRows) step {
 	a := b.args
 	return step{
@@ -44,8 +45,7 @@ func (b *bound) readyStep(p storage.ClaimParams, sql string, out *claimRows) ste
 	}
 }
 
-// plain tells whether a claim found something, and nothing that claim_ready.sql would not have
-// leased just so: then that one goes first the next time.
+// suitsFastPath reports whether claim_ready.sql would have claimed the same nonempty set of rows.
 func (c *claimRows) plain() bool {
 	return len(c.rows) > 0 && c.due == 0 && c.picked == int64(len(c.rows))
 }

@@ -9,12 +9,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// C9, C12, C13: a claim that the shorter statement is not made for is none the worse for its
-// having been tried.
+// Claims stay correct when the fast statement is tried first but does not apply (C9, C12, C13).
 func TestC9WhatTheShorterClaimLeavesAlone(t *testing.T) {
 	d := newDatabase(t, false)
 	s := d.store
-	// Eight stand in the queue, of which the shorter statement has just leased one.
+	// begin enqueues eight messages and claims one through the fast statement.
 	begin := func(t *testing.T) storage.Queue {
 		t.Helper()
 		q := queue(t, s, t.Name()[len(t.Name())-5:])
@@ -47,7 +46,7 @@ func TestC9WhatTheShorterClaimLeavesAlone(t *testing.T) {
 			require.True(t, more)
 		}
 		n, _ := sized(t, q, 1, 10)
-		require.Equal(t, 1, n, "the first one goes, whatever its size")
+		require.Equal(t, 1, n, "the first message must be delivered regardless of size")
 	})
 	t.Run("pause", func(t *testing.T) {
 		q := begin(t)
@@ -65,11 +64,11 @@ func TestC9WhatTheShorterClaimLeavesAlone(t *testing.T) {
 		limited.MaxInFlight = 3
 		_, err := s.UpdateQueue(t.Context(), q.Name, limited, q.Version)
 		require.NoError(t, err)
-		require.Len(t, claim(t, s, q.ID, 8, time.Minute), 2, "one is leased")
+		require.Len(t, claim(t, s, q.ID, 8, time.Minute), 2, "the existing lease counts toward the limit")
 	})
 }
 
-// C19, C1: of rows that somebody else has locked, none is returned, and no other one is left out.
+// The fast statement skips exactly the locked rows (C19, C1).
 func TestC19TheShorterClaimPassesHeldRows(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")

@@ -8,8 +8,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// plainCompletions tells whether nothing is asked for but completions without a result: then
-// the statement for them does, which is much the shortest.
+// plainCompletions reports whether all selected items are completions without a result, which have
+// a faster statement.
 func plainCompletions(items []storage.Settlement, some []int) bool {
 	for _, i := range some {
 		if items[i].Action != storage.ActionComplete || items[i].Result != nil {
@@ -19,9 +19,9 @@ func plainCompletions(items []storage.Settlement, some []int) bool {
 	return true
 }
 
-// completeStep is settleStep for completions. An item for a message that one before it names,
-// too, is left out: it stays unanswered, and the look for those finds what has become of it. Where
-// the messages have ordering keys, which are locked then, it tells in which queues one went on.
+// completeStep is the fast form of settleStep for plain completions. It sends only the first item
+// for each message and leaves duplicates undecided. If ordered is set, the caller must have locked
+// the ordering keys, and out.Ready receives the queues that gained a new head.
 func (s *Store) completeStep(items []storage.Settlement, some []int, ordered bool, answered []bool, out *storage.SettleResult) step {
 	reset := func() {
 		clear(answered)
@@ -53,7 +53,7 @@ func (s *Store) completeStep(items []storage.Settlement, some []int, ordered boo
 		ids       = make([]int32, 0, n)
 		positions = make([]int64, 0, n)
 		tokens    = make([][16]byte, 0, n)
-		of        = make([]int, 0, n) // the place in some of what is sent
+		of        = make([]int, 0, n) // for each sent item, its position in the selection
 		rising    = true
 	)
 	for k, i := range some {

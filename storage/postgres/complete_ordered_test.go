@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// O5, O9: a completion finds the next message of its key locked by somebody. It waits for nobody, and
-// it does not hand out the one behind it; the sweep of the keys comes back.
+// If a key's next message is locked, a completion neither waits for it nor promotes a later one.
+// The key sweep promotes it afterwards (O5, O9).
 func TestO5ACompletionDoesNotJumpALockedMessage(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
@@ -32,20 +32,19 @@ func TestO5ACompletionDoesNotJumpALockedMessage(t *testing.T) {
 	require.Equal(t, refs[1:2], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
-// O7: a completion lets its key go on up to a dead message that blocks it, and past one that is none
-// any more.
+// A completion promotes the next message unless an earlier dead message still blocks the key (O7).
 func TestO7ACompletionInABlockedKey(t *testing.T) {
 	for _, c := range []struct {
 		name      string
 		mode      storage.OrderingMode
-		blockedBy int // the message whose position blocks
+		blockedBy int // index of the blocking message
 		dead      bool
 		goesOn    bool
 	}{
-		{"blocked before the next", storage.OrderingBlockOnDead, 1, true, false},
-		{"blocked behind the next", storage.OrderingBlockOnDead, 3, true, true},
-		{"the dead one is gone", storage.OrderingBlockOnDead, 1, false, true},
-		{"the queue passes over dead ones", storage.OrderingSkipDead, 1, true, true},
+		{"blocker precedes the next message", storage.OrderingBlockOnDead, 1, true, false},
+		{"blocker follows the next message", storage.OrderingBlockOnDead, 3, true, true},
+		{"blocker deleted", storage.OrderingBlockOnDead, 1, false, true},
+		{"skip-dead mode", storage.OrderingSkipDead, 1, true, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d := newDatabase(t, false)
@@ -55,7 +54,7 @@ func TestO7ACompletionInABlockedKey(t *testing.T) {
 			require.NoError(t, err)
 			refs := refsOf(enqueue(t, d.store, q.ID, 4, under("a")))
 			held := claim(t, d.store, q.ID, 10, time.Minute)
-			// As after a redrive of the first: an earlier message is the head of a key that a later one blocks.
+			// Simulate the state after a redrive, in which the head precedes the blocking message.
 			at := refs[c.blockedBy].Position
 			if c.dead {
 				d.exec(t, `INSERT INTO queuebox.dead (queue_id, position, finish_time, create_time, ready_time, priority, attempt,

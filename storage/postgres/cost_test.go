@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// counter counts statements of a database by pg_stat_statements.
+// counter measures a database's activity with pg_stat_statements.
 type counter struct{ d *database }
 
 func newCounter(t *testing.T, d *database) counter {
@@ -27,8 +27,7 @@ func newCounter(t *testing.T, d *database) counter {
 	return counter{d: d}
 }
 
-// of runs f and returns how many statements the store ran meanwhile, BEGIN and COMMIT
-// counted, and how much they logged.
+// of runs f and returns the number of statements, including BEGIN and COMMIT, and their WAL bytes.
 func (c counter) of(t *testing.T, f func()) (statements int, wal int) {
 	t.Helper()
 	c.d.exec(t, "SELECT pg_stat_statements_reset(0, (SELECT oid FROM pg_database WHERE datname = current_database()), 0)")
@@ -41,13 +40,13 @@ func (c counter) of(t *testing.T, f func()) (statements int, wal int) {
 	return statements, wal
 }
 
-// An unkeyed Complete costs one statement and a Claim two, BEGIN and COMMIT counted.
+// Each unkeyed hot-path operation takes one statement. A claim id adds a second.
 func TestStatementsPerOperation(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
 	q := queue(t, d.store, "count")
 	s := d.store
-	// Each connection prepares what it runs once: not what is counted here.
+	// Warm up the prepared statements.
 	enqueue(t, s, q.ID, 1)
 	settle(t, s, completions(claim(t, s, q.ID, 1, time.Minute))...)
 
@@ -55,13 +54,13 @@ func TestStatementsPerOperation(t *testing.T) {
 		enqueue(t, s, q.ID, 100, func(_ int, m *storage.NewMessage) { m.Payload = make([]byte, 100) })
 	})
 	require.Equal(t, 1, n, "enqueue")
-	t.Logf("enqueue: %d WAL bytes a message", wal/100)
+	t.Logf("enqueue: %d WAL bytes per message", wal/100)
 
 	var claimed []storage.Claimed
 	n, wal = c.of(t, func() { claimed = claim(t, s, q.ID, 100, time.Minute) })
 	require.Len(t, claimed, 100)
 	require.Equal(t, 1, n, "claim")
-	t.Logf("claim: %d WAL bytes a message", wal/100)
+	t.Logf("claim: %d WAL bytes per message", wal/100)
 
 	n, wal = c.of(t, func() {
 		items := make([]storage.Renewal, 0, len(claimed))
@@ -73,11 +72,11 @@ func TestStatementsPerOperation(t *testing.T) {
 		require.Equal(t, storage.ItemApplied, r.Items[99].Status)
 	})
 	require.Equal(t, 1, n, "renew")
-	t.Logf("renew: %d WAL bytes a message", wal/100)
+	t.Logf("renew: %d WAL bytes per message", wal/100)
 
 	n, wal = c.of(t, func() { require.Equal(t, storage.ItemApplied, settle(t, s, completions(claimed)...)[99].Status) })
 	require.Equal(t, 1, n, "complete")
-	t.Logf("complete: %d WAL bytes a message", wal/100)
+	t.Logf("complete: %d WAL bytes per message", wal/100)
 
 	enqueue(t, s, q.ID, 1)
 	n, _ = c.of(t, func() {
@@ -94,20 +93,19 @@ func TestStatementsPerOperation(t *testing.T) {
 
 	// C11: an empty claim writes nothing.
 	n, wal = c.of(t, func() { require.Empty(t, claim(t, s, q.ID, 10, time.Minute)) })
-	require.Equal(t, 2, n, "the first claim that is empty after one that was not asks the longer way, too")
-	require.Zero(t, wal, "an empty claim logs nothing")
+	require.Equal(t, 2, n, "the first empty claim runs the fast and the general statement")
+	require.Zero(t, wal, "an empty claim must write no WAL")
 	n, _ = c.of(t, func() { require.Empty(t, claim(t, s, q.ID, 10, time.Minute)) })
-	require.Equal(t, 1, n, "the next one only that way")
+	require.Equal(t, 1, n, "later empty claims run only the general statement")
 }
 
-// What a claim and a renewal write stays on its page: no index entry is made.
+// Claims and renewals must be heap-only tuple (HOT) updates, which add no index entries.
 func TestClaimsAndRenewalsStayHOT(t *testing.T) {
 	const rows = 2000
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "hot")
 	for range rows / 500 {
-		// The size that the layout was measured with; what fits twice on a page is a matter
-		// of sizes.
+		// The table's fillfactor was tuned for this payload size.
 		enqueue(t, d.store, q.ID, 500, func(_ int, m *storage.NewMessage) { m.Payload = make([]byte, 100) })
 	}
 	counts := func() (updates, hot int) {
@@ -117,8 +115,8 @@ func TestClaimsAndRenewalsStayHOT(t *testing.T) {
 		require.NoError(t, err)
 		return updates, hot
 	}
-	// share runs f through a store of its own: its sessions report what they did, at the
-	// latest, when they end.
+	// share returns the fraction of f's updates that were HOT. It uses a separate store, because
+	// closing the sessions flushes their statistics.
 	share := func(f func(storage.Store)) float64 {
 		s := open(t, d.config)
 		updates, hot := counts()
@@ -152,7 +150,7 @@ func TestClaimsAndRenewalsStayHOT(t *testing.T) {
 	require.Greater(t, renewals, 0.9)
 }
 
-// C11, seen from inside: no transaction id is drawn.
+// An empty claim must not be assigned a transaction id (C11).
 func TestC11AnEmptyClaimHasNoTransactionID(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "nothing")
@@ -174,8 +172,8 @@ func TestC11AnEmptyClaimHasNoTransactionID(t *testing.T) {
 	}
 }
 
-// A statement of many items does as much more work than one of one: with hash and merge
-// joins off, a join of two sets of items would look at every pair.
+// The work of a batched statement must be linear in its items. With hash and merge joins disabled,
+// joining two item sets would be quadratic.
 func TestJoinedStatementsAreLinear(t *testing.T) {
 	const n = 500
 	d := newDatabase(t, false)
@@ -193,7 +191,7 @@ func TestJoinedStatementsAreLinear(t *testing.T) {
 		p.explain(t, name, args...).walk(func(c planNode) {
 			dropped += c.Loops * (c.FilterDropped + c.JoinDropped)
 		})
-		t.Logf("%s: %.0f rows looked at in vain", name, dropped)
+		t.Logf("%s: %.0f rows discarded by filters", name, dropped)
 		require.LessOrEqual(t, dropped, float64(10*n), name)
 	}
 	for _, action := range []string{"1", "2", "3", "4"} {

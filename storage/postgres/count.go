@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// countQueues are counted in one statement, with countFew rows of each; what has more is
-	// counted by itself, countMany rows a statement.
+	// One statement counts up to countSmallPage rows in each of countQueues queues. Larger queues
+	// are then counted separately, countLargePage rows at a time.
 	countQueues = 100
 	countFew    = 1000
 	countMany   = 20000
@@ -21,11 +21,11 @@ const (
 	countHeld = 2 * time.Second
 )
 
-// tally is the count of a queue, page by page.
+// tally accumulates a queue's counts across pages.
 type tally struct {
 	stats storage.QueueStats
 	found bool
-	// Where each page begins; nil where the end was reached.
+	// The start of the next page in each table, or nil after the last page.
 	live, completed, dead *int64
 }
 
@@ -72,7 +72,7 @@ func (y *tally) add(p *countedPage, limit int64) {
 	y.live, y.completed, y.dead = after(p.last, p.n, limit), after(p.doneLast, p.doneN, limit), after(p.goneLast, p.goneN, limit)
 }
 
-// after is where the next page begins.
+// nextPage returns the start of the next page, or nil if this page was not full.
 func after(last *int64, n, limit int64) *int64 {
 	if n < limit {
 		return nil
@@ -80,7 +80,7 @@ func after(last *int64, n, limit int64) *int64 {
 	return last
 }
 
-// countAll counts queues. between is called before each statement but the first.
+// countAll counts the given queues and calls between before each statement after the first.
 func (s *Store) countAll(ctx context.Context, ids []int32, between func() error) (map[int32]*tally, error) {
 	all := make(map[int32]*tally, len(ids))
 	limit := int64(countFew)

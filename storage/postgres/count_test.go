@@ -9,8 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// A server that was killed while it counted is replaced within seconds, and one that only
-// was slow hears that somebody took over.
+// Another replica takes over counting exactly when a dead replica's lease on the job expires.
 func TestL3AKilledCounterIsReplaced(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -33,8 +32,8 @@ func TestL3AKilledCounterIsReplaced(t *testing.T) {
 	require.EqualValues(t, 3, st.Ready)
 }
 
-// A statement of a count that somebody holds up for a second, as a database that hangs does, is
-// not what the count has cost: nobody rests twenty times as long.
+// The pause between counts is proportional to their cost. A one-second stall must not be charged in
+// full.
 func TestL3AHeldUpCountIsNotRestedFor(t *testing.T) {
 	d := newDatabase(t, false)
 	queue(t, d.store, "counted")
@@ -53,8 +52,7 @@ func TestL3AHeldUpCountIsNotRestedFor(t *testing.T) {
 	require.Equal(t, "true", d.lines(t, `SELECT (next_time < clock_timestamp() + interval '15 seconds')::text FROM queuebox.count_turn`)[0])
 }
 
-// A count reads pages of an index, whatever the tables held when it was planned, and holds no
-// lock that anybody waits for.
+// Counts use index scans even if they were planned on empty tables.
 func TestL3PlansOfCounts(t *testing.T) {
 	d := newDatabase(t, false)
 	q, other := queue(t, d.store, "count"), queue(t, d.store, "other")

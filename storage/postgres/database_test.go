@@ -18,16 +18,14 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// grants is what a role needs to run a server, and nothing more; the ADR and the
-// operator's pages show the same.
+// grants holds the minimum privileges for a replica, as documented in docs/reference/postgres.md.
 const grants = `
 GRANT USAGE ON SCHEMA queuebox TO %;
 GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA queuebox TO %;
 REVOKE INSERT, UPDATE, DELETE ON queuebox.goose_db_version FROM %;
 GRANT USAGE ON ALL SEQUENCES IN SCHEMA queuebox TO %;`
 
-// role makes a role with the given settings and rights, and returns the URL of the
-// database for it.
+// role creates a role, runs sql with % replaced by its name, and returns a URL that logs in as it.
 func (d *database) role(t *testing.T, sql string) string {
 	t.Helper()
 	var raw [6]byte
@@ -49,8 +47,8 @@ func story(t *testing.T, s storage.Store, name string) {
 	require.Equal(t, 1, storyBeside(t, s, name))
 }
 
-// storyBeside is a story with others beside it, whose sweeps may have removed the key
-// of this one: it returns how many keys its own sweep removed.
+// runSmokeTest is smokeTest for concurrent use. It returns the number of keys that its sweep
+// removed, because concurrent runs can remove each other's keys.
 func storyBeside(t *testing.T, s storage.Store, name string) int {
 	t.Helper()
 	q := queue(t, s, name)
@@ -117,7 +115,7 @@ func storyBeside(t *testing.T, s storage.Store, name string) int {
 	return swept.Removed
 }
 
-// D1, C5: what a role has as its defaults does not matter.
+// The store works regardless of the role's default settings (D1, C5).
 func TestD1RoleDefaultsDoNotMatter(t *testing.T) {
 	d := newDatabase(t, false)
 	u := d.role(t, grants+`
@@ -133,7 +131,7 @@ func TestD1RoleDefaultsDoNotMatter(t *testing.T) {
 	now, err := s.Now(t.Context())
 	require.NoError(t, err)
 	require.WithinRange(t, now, before, before.Add(2*time.Minute))
-	// At SERIALIZABLE these would fail one another by the dozen.
+	// These concurrent claims would conflict at SERIALIZABLE.
 	q := queue(t, s, "level")
 	enqueue(t, s, q.ID, 200)
 	done := make(chan int)
@@ -159,8 +157,7 @@ func TestD1RoleDefaultsDoNotMatter(t *testing.T) {
 	require.Equal(t, 200, sum)
 }
 
-// A role that may not make tables runs a server: rows for which no partition was made
-// ahead lie in the default partition.
+// A replica works without DDL privileges. Rows that have no partition go to the default one.
 func TestLeastPrivilegeRole(t *testing.T) {
 	d := newDatabase(t, false)
 	for _, table := range []string{"completed", "settlement"} {
@@ -170,10 +167,9 @@ func TestLeastPrivilegeRole(t *testing.T) {
 		}
 	}
 	s := open(t, postgres.Config{URL: d.role(t, grants)})
-	story(t, s, "poor")
+	story(t, s, "restricted")
 	require.Equal(t, []string{"4"}, d.lines(t, "SELECT count(*)::text FROM queuebox.completed_default"))
-	// Once somebody may, partitions are made ahead, but not for an hour that has rows in the
-	// default partition already.
+	// The owner can still create partitions for hours that have no rows in the default partition.
 	require.NoError(t, d.store.Maintain(t.Context()))
 	made := d.lines(t, `SELECT count(*)::text FROM pg_inherits WHERE inhparent = 'queuebox.completed'::regclass`)
 	require.NotEqual(t, []string{"1"}, made)
@@ -224,7 +220,7 @@ func TestD7SchemaVersion(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrSchema)
 }
 
-// Two migrations at once: one migrates, the other finds it done.
+// Exactly one of several concurrent migrations applies the schema.
 func TestMigrateBesideMigrate(t *testing.T) {
 	u := testdb.Postgres(t)
 	errs := make(chan error)
@@ -242,7 +238,7 @@ func TestMigrateBesideMigrate(t *testing.T) {
 	require.EqualValues(t, 1, migrated.Load())
 }
 
-// D9: a database that may lose what it acknowledged stops the start, and is named.
+// Open rejects an unsafe durability setting and names it (D9).
 func TestD9UnsafeDurability(t *testing.T) {
 	d := newDatabase(t, false)
 	u := d.role(t, grants+"ALTER ROLE % SET synchronous_commit = 'off'")
@@ -281,7 +277,7 @@ func through(t *testing.T, d *database) (*postgres.Store, *proxy.Proxy) {
 	return open(t, postgres.Config{URL: by}), p
 }
 
-// D8: an answer that never came is an unknown outcome, and the repeat tells.
+// A lost response gives an unknown outcome, which the caller's retry resolves (D8).
 func TestD8LostAnswerIsUnknown(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
@@ -311,7 +307,7 @@ func TestD3Unreachable(t *testing.T) {
 	require.Eventually(t, func() bool {
 		_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID}}})
 		return err != nil && !isUnknown(err)
-	}, 20*time.Second, 10*time.Millisecond, "once the broken connections are found, nothing is unknown any more")
+	}, 20*time.Second, 10*time.Millisecond, "outcomes must be known once the broken connections are discarded")
 	_, err = s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID}}})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	p.Refuse(false)

@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
-// columns are the messages of an Enqueue as the arrays that the statements unnest.
+// columns holds a batch of messages as one array per column, for use with unnest.
 type columns struct {
 	queueID, priority, maxAttempts, wireBytes []int32
 	payload                                   [][]byte
@@ -42,7 +42,7 @@ func columnsOf(messages []storage.NewMessage) columns {
 		}
 		payload := m.Payload
 		if payload == nil {
-			payload = []byte{} // nil would be a null
+			payload = []byte{} // nil would encode as NULL
 		}
 		c.queueID = append(c.queueID, m.QueueID)
 		c.priority = append(c.priority, m.Priority)
@@ -87,7 +87,7 @@ func (c columns) args() []any {
 	}
 }
 
-// first are the arguments of enqueue_one.sql.
+// first returns the arguments of enqueue_one.sql.
 func (c columns) first() []any {
 	return []any{
 		c.queueID[0], c.payload[0], c.contentType[0], firstText(c.attributes), c.priority[0], c.delay[0],
@@ -95,9 +95,8 @@ func (c columns) first() []any {
 	}
 }
 
-// sparse are the arguments of enqueue.sql: what the messages have in common is said once, and
-// an array of nothing but defaults is empty. Each array costs a message a value on the wire, in
-// this program and in the database.
+// sparse returns the arguments of enqueue.sql. To save encoding and decoding, it lists each queue
+// once and sends an empty array for a column that has only default values.
 func (c columns) sparse() []any {
 	queues := make([]int32, 0, 1)
 	var which []int32
@@ -110,7 +109,7 @@ func (c columns) sparse() []any {
 		if at > 0 && which == nil {
 			which = make([]int32, len(c.queueID))
 			for k := range i {
-				which[k] = 1 // not reached by a second queue before
+				which[k] = 1 // all earlier messages belong to the first queue
 			}
 		}
 		if which != nil {
@@ -123,7 +122,7 @@ func (c columns) sparse() []any {
 	}
 }
 
-// some gives all values where one of them is not the zero of its type, and else none.
+// omitZeros returns an empty slice if all values are zero, and values otherwise.
 func some[T comparable](values []T) []T {
 	var zero T
 	for _, v := range values {
@@ -134,7 +133,7 @@ func some[T comparable](values []T) []T {
 	return []T{}
 }
 
-// filled is never nil, which would be a null.
+// nonNil replaces a nil slice, which would encode as NULL, with an empty one.
 func filled[T any](values []T) []T {
 	if values == nil {
 		return []T{}
@@ -157,9 +156,8 @@ func scanInserted(into *[]inserted) func(pgx.Rows) error {
 	})
 }
 
-// Enqueue implements storage.Messages. Messages with idempotency keys go another way, and those
-// with ordering keys take the locks of their keys before, so that the others pay nothing for
-// either. A call goes one way as a whole, since it is atomic (E9).
+// Enqueue implements storage.Messages. A batch without keys takes one statement. If any message has
+// an ordering or idempotency key, the whole batch takes a slower path, because it is atomic (E9).
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
 	if len(p.Messages) == 0 {
 		now, err := s.Now(ctx)
@@ -192,7 +190,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	if err := s.write(ctx, "enqueue", append(steps, insert)...); err != nil {
 		return storage.EnqueueResult{}, noQueue("enqueue", err)
 	}
-	// A database promises no order of returned rows; positions rise with the items.
+	// RETURNING has no guaranteed order, but positions increase in message order.
 	slices.SortFunc(rows, func(a, b inserted) int { return int(a.position - b.position) })
 	out := storage.EnqueueResult{Items: make([]storage.Enqueued, len(p.Messages))}
 	if insert.sql == s.sql.enqueueOne && len(rows) == 0 {
@@ -213,7 +211,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	return out, nil
 }
 
-// orderingKeys lists the ordering keys of messages.
+// orderingKeys returns the distinct ordering keys of messages, in lock order.
 func orderingKeys(messages []storage.NewMessage) namedKeys {
 	var keys []namedKey
 	for i := range messages {
@@ -227,8 +225,8 @@ func orderingKeys(messages []storage.NewMessage) namedKeys {
 	return uniqueKeys(keys)
 }
 
-// noQueue names the one thing that the inserts refuse by a null in max_attempts: a queue that
-// is not there.
+// mapMissingQueue converts a NOT NULL violation on max_attempts to ErrQueueNotFound. The insert
+// statements produce that null if the queue does not exist.
 func noQueue(what string, err error) error {
 	if nullColumn(err) == "max_attempts" {
 		return fmt.Errorf("postgres: %s: %w", what, storage.ErrQueueNotFound)

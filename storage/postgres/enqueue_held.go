@@ -15,12 +15,13 @@ import (
 const (
 	setNames = `SELECT set_config('queuebox.names', $1, true)`
 	getHeld  = `SELECT current_setting('queuebox.held')`
-	// findWait is how long findHeld waits for a key: the least that lock_timeout knows.
+	// probeTimeout is the lock timeout for each key that findLocked tests. It is PostgreSQL's
+	// minimum.
 	findWait = time.Millisecond
 )
 
-// findHeld answers the messages of which another session holds a key (storage.EnqueueHeld); some
-// is false where there is none, or where it could not find out: the enqueue itself finds out then.
+// findLocked marks messages as storage.EnqueueLocked if another transaction has locked one of their
+// keys. It returns false if there are none or the probe failed, and the enqueue then proceeds.
 func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, some bool) {
 	type name struct {
 		Ord      int    `json:"ord"`
@@ -30,7 +31,7 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 	}
 	var names []name
 	at := map[name]int{}
-	users := [][]int{} // by the place of a name, the messages that need it
+	users := [][]int{} // for each key, the indexes of the messages that use it
 	add := func(i int, n name) {
 		k, known := at[n]
 		if !known {
@@ -63,8 +64,8 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 		step{sql: s.sql.findHeld},
 		step{sql: getHeld, scan: one(func(r pgx.Rows) error { return r.Scan(&held) })},
 		step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&out.Now) })})
-	// It is rolled back: what it took it has given back by itself.
-	err = s.transact(ctx, "enqueue: find held keys", steps, func() ([]step, bool) { return nil, false })
+	// The probe always rolls back.
+	err = s.transact(ctx, "enqueue: find locked keys", steps, func() ([]step, bool) { return nil, false })
 	if err != nil {
 		return out, false
 	}
@@ -73,7 +74,7 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 	for ord := range strings.SplitSeq(held, ",") {
 		k, err := strconv.Atoi(ord)
 		if err != nil || k < 0 || k >= len(users) {
-			continue // what stands behind the last comma
+			continue // empty element after the trailing comma
 		}
 		for _, i := range users[k] {
 			out.Items[i].Status, some = storage.EnqueueLocked, true

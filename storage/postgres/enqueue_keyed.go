@@ -13,34 +13,32 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/slowlane"
 )
 
-// keyTries bounds how often an Enqueue starts anew because a key went away between
-// two of its statements.
+// keyTries limits the attempts of a transaction whose idempotency key is deleted concurrently.
 const keyTries = 3
 
-// briefly bounds the wait for an idempotency key in a transaction that has locked ordering
-// keys: who needs one of those, and no more, does not wait with it (E6). What it could not have
-// is waited for without any lock (slowlane.UntilFree).
+// briefLockTimeout limits the wait for an idempotency key while ordering keys are locked, so that
+// other users of those keys are not delayed (E6). The caller then retries after releasing its
+// locks.
 const briefly = 10 * time.Millisecond
 
-// queueKey names an idempotency key.
+// queueKey identifies an idempotency key.
 type queueKey struct {
 	queueID int32
 	key     string
 }
 
-// heldKey is what a key stands for.
+// keyRecord is the stored record of an idempotency key.
 type heldKey struct {
 	position int64
 	hash     []byte
-	// state of its message as everybody sees it; nil where the message is not there or is
-	// past its retention, so that the key is free (E5).
+	// state is the visible state of the key's message. It is nil if the message is deleted or past
+	// its retention, in which case the key can be reused (E5).
 	state *int16
 }
 
-// enqueueKeyed inserts messages of which some have idempotency keys (E1 to E6). Two
-// round trips: the keys are taken and locked, then what they say decides, then the
-// messages are inserted. Positions are drawn first, in the order of the messages,
-// though the keys are taken in their own order. Ordering keys are locked before all that.
+// enqueueKeyed inserts a batch that has idempotency keys (E1 to E6). The first round trip locks
+// ordering keys, allocates positions in message order and locks the idempotency keys. The second
+// inserts the messages that are not duplicates.
 func (s *Store) enqueueKeyed(ctx context.Context, p storage.EnqueueParams) (out storage.EnqueueResult, err error) {
 	try := func(wait storage.LockWait) (err error) {
 		again := true
@@ -50,7 +48,7 @@ func (s *Store) enqueueKeyed(ctx context.Context, p storage.EnqueueParams) (out 
 			}
 		}
 		if again {
-			return fmt.Errorf("postgres: enqueue: %w: an idempotency key keeps vanishing", storage.ErrUnavailable)
+			return fmt.Errorf("postgres: enqueue: %w: an idempotency key was deleted concurrently; retry", storage.ErrUnavailable)
 		}
 		return nil
 	}
@@ -68,7 +66,7 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 		rows []inserted
 		plan keyedPlan
 	)
-	// Ordering keys come before everything (D12), so positions are drawn under their locks.
+	// Lock ordering keys first, so that positions are allocated under their locks (D12).
 	ordering := orderingKeys(messages)
 	var first []step
 	if len(ordering) > 0 {
@@ -112,8 +110,7 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 	return out, false, nil
 }
 
-// takenKeys are the positions drawn for messages, and the idempotency keys that a transaction
-// has locked for them.
+// reservation holds the positions allocated for a batch and the idempotency keys locked for it.
 type takenKeys struct {
 	steps     []step
 	keys      []string
@@ -121,9 +118,8 @@ type takenKeys struct {
 	held      map[queueKey]heldKey
 }
 
-// takeKeys gives the steps that draw positions, in the order of the messages, and take and
-// lock their idempotency keys. What they find is there when they have run. ordering tells that
-// the transaction has locked ordering keys; wait bounds the waits for locks before and after.
+// reserve returns a reservation that is filled in when its steps run. If ordering is set, the
+// transaction has locked ordering keys, so the steps use briefLockTimeout and then restore wait.
 func (s *Store) takeKeys(messages []storage.NewMessage, wait storage.LockWait, ordering bool) *takenKeys {
 	var (
 		n       = len(messages)
@@ -171,8 +167,8 @@ func (s *Store) takeKeys(messages []storage.NewMessage, wait storage.LockWait, o
 	return t
 }
 
-// insertKeyed gives the steps that insert the messages that the plan says are new, and take
-// over the keys that are free again. ordering are the ordering keys that are locked.
+// insertKeyed returns the steps that reassign expired idempotency keys and insert the plan's new
+// messages. ordering lists the locked ordering keys.
 func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, taken *takenKeys, ordering namedKeys, rows *[]inserted) []step {
 	if len(plan.fresh) == 0 {
 		return nil
@@ -200,7 +196,7 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, take
 	return append(steps, put)
 }
 
-// keyedPlan is what the keys decide.
+// keyedPlan classifies each message of a batch as new, a duplicate or a reused key.
 type keyedPlan struct {
 	items  []storage.Enqueued
 	fresh  []int
@@ -216,7 +212,7 @@ type keyedPlan struct {
 
 func planKeyed(messages []storage.NewMessage, positions []int64, held map[queueKey]heldKey) keyedPlan {
 	p := keyedPlan{items: make([]storage.Enqueued, len(messages))}
-	mine := make(map[queueKey]int) // the message of this call that has the key
+	mine := make(map[queueKey]int) // index of the message that owns each key
 	for i := range messages {
 		m := &messages[i]
 		ref := storage.Ref{QueueID: m.QueueID, Position: positions[i]}
@@ -230,7 +226,7 @@ func planKeyed(messages []storage.NewMessage, positions []int64, held map[queueK
 		}
 		k := queueKey{queueID: m.QueueID, key: m.IdempotencyKey}
 		if first, ok := mine[k]; ok {
-			// The same key twice in one call: the first one is the message.
+			// Within a batch, the first message with a key wins.
 			p.repeat(i, messages[first].ContentHash == m.ContentHash, p.items[first].Ref, storage.StatePending)
 			continue
 		}
@@ -255,7 +251,7 @@ func planKeyed(messages []storage.NewMessage, positions []int64, held map[queueK
 		}
 	}
 	if p.reused {
-		// Nothing is inserted, so the items must not name messages that will never be.
+		// The batch is rejected, so clear the results that refer to its new messages.
 		gone := make(map[storage.Ref]bool, len(p.fresh))
 		for _, i := range p.fresh {
 			gone[p.items[i].Ref] = true

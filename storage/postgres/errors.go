@@ -14,8 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// The codes that mean something here; no other file knows one. The names are those
-// of the PostgreSQL manual, appendix A.
+// SQLSTATE codes and classes, named as in Appendix A of the PostgreSQL manual.
 const (
 	codeStatementCompletionUnknown = "40003"
 	codeSerializationFailure       = "40001"
@@ -44,7 +43,7 @@ const (
 	classAuthorization             = "28"
 )
 
-// code is the SQLSTATE of err, empty where the database did not answer with one.
+// code returns the SQLSTATE of err, or "" if it has none.
 func code(err error) string {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return pg.Code
@@ -54,9 +53,8 @@ func code(err error) string {
 
 func hasCode(err error, want string) bool { return code(err) == want }
 
-// rolledBack tells whether err proves that its transaction left nothing (D8). An error
-// that the database sent is such a proof, but for those that speak of the connection
-// or of the server going down: these can come after the commit.
+// rolledBack reports whether err proves that the transaction did not commit (D8). Most server
+// errors do, but connection and shutdown errors can occur after the commit.
 func rolledBack(err error) bool {
 	switch c := code(err); {
 	case c == "":
@@ -69,7 +67,7 @@ func rolledBack(err error) bool {
 	}
 }
 
-// again tells whether the same transaction, run once more, may well pass (D2).
+// retryable reports whether err is a transient conflict (D2).
 func again(err error) bool {
 	c := code(err)
 	return c == codeSerializationFailure || c == codeDeadlockDetected || keyVanished(err)
@@ -81,8 +79,8 @@ type connectError struct{ err error }
 func (e *connectError) Error() string { return e.err.Error() }
 func (e *connectError) Unwrap() error { return e.err }
 
-// classify puts the sentinel of package storage in front of a driver's error. write
-// says that the call may have changed something.
+// classify wraps a driver error in the matching storage sentinel. write is whether the operation
+// could have modified data.
 func classify(what string, err error, write bool) error {
 	if err == nil {
 		return nil
@@ -104,7 +102,7 @@ func classify(what string, err error, write bool) error {
 	}
 	c := code(err)
 	if c == "" || !rolledBack(err) {
-		// The connection broke or the caller left. What was only read is simply not there.
+		// The connection broke or the context ended. Only a write can have an unknown outcome.
 		if write && !rolledBack(err) {
 			return wrap(storage.ErrOutcomeUnknown)
 		}
@@ -112,11 +110,11 @@ func classify(what string, err error, write bool) error {
 	}
 	switch c {
 	case codeInsufficientPrivilege:
-		return fmt.Errorf("postgres: %s: %w; grant this role its rights: see \"Rights\" in docs/guides/deploy.md", what, plain(err))
+		return fmt.Errorf("postgres: %s: %w; grant the missing privileges: see \"Privileges\" in docs/reference/postgres.md", what, plain(err))
 	case codeLockNotAvailable:
 		return wrap(storage.ErrLocked)
 	case codeSerializationFailure, codeDeadlockDetected, codeQueryCanceled, codeReadOnlyTransaction,
-		// This process stood still for long: what it sends then is not run any more.
+		// The server closed the session before it ran this statement.
 		codeIdleInTransactionTimeout, codeIdleSessionTimeout:
 		return wrap(storage.ErrUnavailable)
 	case codeUndefinedTable, codeUndefinedColumn, codeInvalidSchemaName:
@@ -132,8 +130,8 @@ func classify(what string, err error, write bool) error {
 	return wrap(storage.ErrRefused)
 }
 
-// plain drops what a log should not hold: the text of a driver's connect error names
-// user and database, the detail of a database's error can hold values of a row.
+// redact removes the user and database names from connection errors, and the detail field, which
+// can contain row values, from server errors.
 func plain(err error) error {
 	_, connecting := errors.AsType[*pgconn.ConnectError](err)
 	if errors.Is(err, context.DeadlineExceeded) && !connecting {
@@ -151,8 +149,8 @@ func plain(err error) error {
 	return err
 }
 
-// connectCause says why a connection was not made. It is told by the types of the errors, so
-// that nothing of their texts, which name user and database, comes along.
+// connectCause describes a connection failure by its error type, because the error text contains
+// the user and database names.
 func connectCause(err error) error {
 	if dns, ok := errors.AsType[*net.DNSError](err); ok {
 		switch {
@@ -184,7 +182,7 @@ func connectCause(err error) error {
 	return errors.New("connection not made")
 }
 
-// databaseError shows code and message of an error of the database, nothing else.
+// databaseError formats only the message and SQLSTATE of a server error.
 type databaseError struct{ pg *pgconn.PgError }
 
 func (e *databaseError) Error() string {

@@ -10,10 +10,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// maxAhead is how many messages in front of another are counted.
+// maxAhead caps Explain's count of the messages that are ahead in the queue.
 const maxAhead = 10_000
 
-// Explain implements storage.Inspector: the message and what keeps it back, on one snapshot.
+// Explain implements storage.Inspector. It reads everything from one snapshot.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {
 	var (
 		out           storage.Explanation
@@ -67,14 +67,14 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	return out, nil
 }
 
-// explainedLimits are the limits of a queue and what is used up of them.
+// explainedLimits holds a queue's limits and their current usage.
 type explainedLimits struct {
 	inFlight        *int32
 	perSecond, rate *float64
 	leased, full    *int64
 }
 
-// reached tells which of the limits would keep the next message back. L1, L2.
+// reached reports which limits would block the next claim (L1, L2).
 func (l explainedLimits) reached(now time.Time) (inFlight, rate bool) {
 	inFlight = l.inFlight != nil && *l.inFlight > 0 && l.leased != nil && *l.leased >= int64(*l.inFlight)
 	if l.perSecond != nil && *l.perSecond > 0 && l.rate != nil {

@@ -7,10 +7,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// SessionSettings is what a session runs under.
+// SessionSettings is the statement that configures the store's sessions.
 const SessionSettings = sessionSettings
 
-// Statements gives the text of the statements whose plans are pinned.
+// Statements returns the rendered statements by name.
 func Statements() (map[string]string, error) {
 	s, err := loadStatements("")
 	return map[string]string{
@@ -38,14 +38,13 @@ func Statements() (map[string]string, error) {
 	}, err
 }
 
-// ConnectCause is what is told of an error of a connection attempt.
 func ConnectCause(err error) error { return connectCause(err) }
 
-// Vacuumer vacuums a store as its own loop does.
+// Vacuumer lets a test drive the vacuum loop one iteration at a time.
 type Vacuumer struct{ v *vacuumer }
 
-// Vacuum tells which tables were due, at so many dead rows, and vacuums them, without a rest since
-// the last time.
+// Vacuum runs one iteration with the given dead-row threshold, ignoring any backoff. It returns the
+// tables that it vacuumed.
 func (v *Vacuumer) Vacuum(ctx context.Context, s *Store, rows int64) ([]string, error) {
 	if v.v == nil {
 		v.v = newVacuumer()
@@ -54,32 +53,31 @@ func (v *Vacuumer) Vacuum(ctx context.Context, s *Store, rows int64) ([]string, 
 	return s.vacuum(ctx, v.v, rows)
 }
 
-// CallOld makes snapshots old from another age on.
+// SetOldSnapshotAge sets the snapshot age that triggers a warning.
 func (v *Vacuumer) CallOld(age time.Duration) { v.v.old = age }
 
-// Rests tells for how long a table is left alone.
+// Backoff returns the time until the table may be vacuumed again.
 func (v *Vacuumer) Rests(table string) time.Duration { return time.Until(v.v.rest[table]) }
 
-// SweepKeysAt is SweepKeys at a time of the process.
+// SweepKeysAt is SweepKeys with an explicit local time.
 func (s *Store) SweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now time.Time) (storage.SweepKeysResult, error) {
 	return s.sweepKeysAt(ctx, p, now)
 }
 
-// SweepAt is Sweep at a time of the process.
+// SweepAt is Sweep with an explicit local time.
 func (s *Store) SweepAt(ctx context.Context, p storage.SweepParams, now time.Time) (storage.SweepResult, error) {
 	return s.sweepAt(ctx, p, now)
 }
 
-// RememberAll makes the passes over messages and keys remember what they met however little that
-// cost, and every key without a message go at once.
+// ZeroCostThresholds makes sweeps record every empty range and remove unused keys immediately.
 func (s *Store) RememberAll() {
 	s.emptyMessages.costly, s.emptyKeys.costly, s.keyCost = 0, 0, 0
 }
 
-// KeepKeys makes no key go sooner, however long the look at it takes.
+// KeepKeys disables the early removal of keys that are slow to check.
 func (s *Store) KeepKeys() { s.keyCost = time.Hour }
 
-// LeftOut tells how many stretches the passes over messages and keys leave out.
+// SkippedRanges returns the number of empty ranges that each sweep skips.
 func (s *Store) LeftOut() (messages, keys int) {
 	return len(s.emptyMessages.empty), len(s.emptyKeys.empty)
 }

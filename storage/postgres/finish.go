@@ -10,15 +10,15 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// mark is a row of marked.
+// mark is a settlement mark: a row of the marked table.
 type mark struct {
 	ownRow
 
 	ref storage.Ref
 }
 
-// Finish implements storage.ClientTx: one look, then transactions of two round trips, the first
-// of which takes marks and the second of which settles what they name.
+// Finish implements storage.ClientTx. It scans for marks without locking, then locks and applies
+// them in batches.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	marks, out, err := s.marked(ctx, int64(max(p.Limit, 1)))
 	if err != nil {
@@ -30,14 +30,14 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 		n := min(len(marks), ownRows)
 		done, err := s.finishOnce(ctx, marks[:n], false, &out)
 		if hasCode(err, codeLockNotAvailable) {
-			// Somebody has an ordering key: the others go on without it.
+			// An ordering key is locked. Retry, skipping the messages of locked keys.
 			done, err = s.finishOnce(ctx, marks[:n], true, &out)
 		}
 		if err != nil {
 			return out, err
 		}
 		if done < n {
-			// Somebody else is at the others, or has their rows locked: no reason to hurry.
+			// The remaining rows are locked, so an immediate second call would not help.
 			out.More = false
 		}
 		marks = marks[n:]
@@ -45,10 +45,10 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 	return out, nil
 }
 
-// marked looks for marks.
+// scanMarks returns up to limit committed settlement marks.
 func (s *Store) marked(ctx context.Context, limit int64) (marks []mark, out storage.FinishResult, err error) {
 	var bound string
-	err = s.read(ctx, "finish: look", step{
+	err = s.read(ctx, "finish: scan", step{
 		sql: s.sql.own.marked, args: []any{s.markedBound.from(), limit},
 		scan: each(func() { marks = marks[:0] }, func(r pgx.Rows) error {
 			var (
@@ -75,8 +75,8 @@ func (s *Store) marked(ctx context.Context, limit int64) (marks []mark, out stor
 	return marks, out, err
 }
 
-// finishOnce finishes what it can have of some marks, and tells of how many. free says that it
-// waits for no ordering key, and leaves the messages of those that somebody has.
+// finishOnce applies the marks that it can lock and returns their number. If skipLocked is set, it
+// skips messages whose ordering key is locked instead of waiting.
 func (s *Store) finishOnce(ctx context.Context, marks []mark, free bool, out *storage.FinishResult) (done int, err error) {
 	var (
 		xids, seqs = namesOf(marks, func(m mark) ownRow { return m.ownRow })
@@ -159,7 +159,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, free bool, out *st
 	return done, nil
 }
 
-// earliest keeps the earliest ready time of each queue.
+// earliest merges r into all, keeping the earliest ready time per queue.
 func earliest(all []storage.QueueReady, r storage.QueueReady) []storage.QueueReady {
 	for i := range all {
 		if all[i].QueueID == r.QueueID {

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// E12: a mark is not finished while somebody has the ordering key of its message. The others are.
+// A locked ordering key delays only its own settlement marks (E12).
 func TestE12AHeldOrderingKeyKeepsItsOwnMarksAlone(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
@@ -37,5 +37,5 @@ func TestE12AHeldOrderingKeyKeepsItsOwnMarksAlone(t *testing.T) {
 	require.Empty(t, finished())
 	s.end(t, "COMMIT")
 	require.Equal(t, claimedRefs(claimed)[:1], finished())
-	require.Len(t, claim(t, d.store, q.ID, 10, time.Minute), 1, "the key goes on")
+	require.Len(t, claim(t, d.store, q.ID, 10, time.Minute), 1, "the key's next message must be promoted")
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// maxPresent bounds the priorities without a place that FirstReady names.
+// maxPresent limits how many priorities without a scan cursor ProbeReady reports.
 const maxPresent = 64
 
-// ProbeReady implements storage.Messages. W7.
+// ProbeReady implements storage.Messages (W7).
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	var (
 		out             storage.ProbeReadyResult
@@ -29,7 +29,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 			highest, lowest = append(highest, g.highest[i]), append(lowest, g.lowest[i])
 		}
 	}
-	err := s.read(ctx, "first ready", step{
+	err := s.read(ctx, "probe ready", step{
 		sql: s.sql.firstReady, args: []any{p.QueueID, priorities, times, positions, highest, lowest, maxPresent, p.DueBelow},
 		scan: each(
 			func() { out = storage.ProbeReadyResult{} },

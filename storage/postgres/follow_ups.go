@@ -166,7 +166,7 @@ func (s *Store) completeWith(ctx context.Context, it *storage.Settlement, wait s
 			}
 		}
 		if again {
-			return fmt.Errorf("postgres: settle: %w: an idempotency key keeps vanishing", storage.ErrUnavailable)
+			return fmt.Errorf("postgres: settle: %w: an idempotency key was deleted concurrently; retry", storage.ErrUnavailable)
 		}
 		return nil
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// snapshot holds one open in a session of its own, until the function that it returns is called.
+// snapshot keeps a snapshot open in another session until end is called.
 func (d *database) snapshot(t *testing.T) (end func()) {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())
@@ -25,7 +25,7 @@ func (d *database) snapshot(t *testing.T) (end func()) {
 	return func() { require.NoError(t, tx.Rollback(ctx)) }
 }
 
-// keeper is the upkeep of a store whose process has a clock of the test.
+// sweeper runs a store's sweeps on a simulated local clock.
 type keeper struct {
 	*postgres.Store
 
@@ -39,7 +39,7 @@ func (d *database) keeper(t *testing.T) *keeper {
 	return &keeper{Store: s, now: time.Now()}
 }
 
-// pass looks at all messages and all keys, some seconds after the pass before.
+// pass advances the clock by four seconds and sweeps all messages and keys.
 func (k *keeper) pass(t *testing.T) (sum storage.SweepResult) {
 	t.Helper()
 	k.now = k.now.Add(4 * time.Second)
@@ -62,7 +62,7 @@ func (k *keeper) pass(t *testing.T) (sum storage.SweepResult) {
 	}
 }
 
-// blocks is how many a statement of this kind read on average, by a part of its text.
+// blocks returns the average number of blocks read by statements that contain part.
 func (d *database) blocks(t *testing.T, part string) (blocks float64) {
 	t.Helper()
 	_, err := fmt.Sscan(d.lines(t, `SELECT (sum(shared_blks_hit + shared_blks_read) / sum(calls))::text FROM pg_stat_statements
@@ -74,8 +74,8 @@ func (d *database) blocks(t *testing.T, part string) (blocks float64) {
 
 const forget = "SELECT pg_stat_statements_reset(0, (SELECT oid FROM pg_database WHERE datname = current_database()), 0)"
 
-// C12, C18: while somebody holds a snapshot, every message that died since is still in the
-// indexes. The pass over the living ones does not walk over more and more of them.
+// An old snapshot keeps deleted messages in the indexes. The cost of a sweep must not grow with
+// their number (C12, C18).
 func TestC12C18AHeldSnapshotSlowsNoSweep(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
@@ -90,7 +90,7 @@ func TestC12C18AHeldSnapshotSlowsNoSweep(t *testing.T) {
 		for _, id := range []int32{q.ID, other.ID} {
 			d.fill(t, id, died, pendingShape)
 			d.exec(t, "DELETE FROM queuebox.message WHERE place = 0")
-			enqueue(t, d.store, id, 1, later) // it lives on between those that die
+			enqueue(t, d.store, id, 1, later) // a live row between the deleted ones
 		}
 		k.pass(t)
 		k.pass(t)
@@ -99,16 +99,16 @@ func TestC12C18AHeldSnapshotSlowsNoSweep(t *testing.T) {
 		read[part] = d.blocks(t, "UNION ALL SELECT * FROM ( SELECT m.*")
 	}
 	messages, _ := k.LeftOut()
-	t.Logf("blocks a statement: %.0f; %d stretches are left out", read, messages)
+	t.Logf("blocks per statement: %.0f; %d ranges skipped", read, messages)
 	require.Positive(t, messages)
-	// What died since the last passes is walked over, and some of the rest, to be sure.
+	// A pass scans the recently deleted rows and rechecks some of the skipped ranges.
 	for _, blocks := range read {
 		require.Less(t, blocks, 2.5*died)
 	}
 }
 
-// C12, O9: nor do the pass over the ordering keys, an enqueue and a settlement of such messages walk
-// over all that died with the same keys.
+// Under an old snapshot, key sweeps, enqueues and settlements must not slow down as deleted
+// messages of the same keys accumulate (C12, O9).
 func TestC12O9AHeldSnapshotSlowsNoKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
@@ -135,14 +135,13 @@ func TestC12O9AHeldSnapshotSlowsNoKeys(t *testing.T) {
 		}
 	}
 	for i, what := range statements {
-		t.Logf("blocks a statement: %.0f %.0f %.0f %.0f %.0f %s", read[0][i], read[1][i], read[2][i], read[3][i], read[4][i], what)
+		t.Logf("blocks per statement: %.0f %.0f %.0f %.0f %.0f %s", read[0][i], read[1][i], read[2][i], read[3][i], read[4][i], what)
 		require.LessOrEqual(t, read[4][i], 2*read[0][i]+100, what)
 	}
 }
 
-// C18, W7: rows that come back into what the pass leaves out are found by its paced look: a message
-// that was redriven, and one whose transaction was open for long. Each is on its last attempt, and
-// its server was killed.
+// A late commit or a redrive can put a row into a range that the sweep skips. The periodic recheck
+// must find it within 30 seconds (C18, W7).
 func TestC18W7WhatComesBackIntoAnEmptyStretchIsFound(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
@@ -153,7 +152,7 @@ func TestC18W7WhatComesBackIntoAnEmptyStretchIsFound(t *testing.T) {
 		Ref: dead, Token: claim(t, d.store, q.ID, 1, time.Minute)[0].Token, Action: storage.ActionDeadLetter,
 	})
 	d.fill(t, q.ID, 3000, pendingShape)
-	// A transaction that draws its position now and commits much later.
+	// This transaction allocates a position now and commits much later.
 	late := d.connect(t)
 	ctx := context.WithoutCancel(t.Context())
 	tx, err := late.Begin(ctx)
@@ -172,7 +171,7 @@ func TestC18W7WhatComesBackIntoAnEmptyStretchIsFound(t *testing.T) {
 	messages, _ := k.LeftOut()
 	require.Positive(t, messages, "test precondition")
 
-	// found makes passes, each four seconds after the other, until one has ended so many messages.
+	// found runs passes until they have dead-lettered n messages.
 	found := func(n int) {
 		t.Helper()
 		for passes := 1; ; passes++ {
@@ -185,7 +184,7 @@ func TestC18W7WhatComesBackIntoAnEmptyStretchIsFound(t *testing.T) {
 	}
 	require.NoError(t, tx.Commit(ctx))
 	found(1)
-	operator := open(t, d.config) // of another server
+	operator := open(t, d.config) // a second replica
 	r, err := operator.Redrive(ctx, storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: q.ID}, Limit: 10, MaxAttempts: 1})
 	require.NoError(t, err)
 	require.Positive(t, r.Count)

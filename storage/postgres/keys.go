@@ -15,21 +15,20 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// keyed tells whether a message has an ordering key: its position is odd. Whatever may end
-// or move such a message goes through withKeys; only a claim and a renewal do not.
+// keyed reports whether a message has an ordering key, which is encoded as an odd position. Every
+// write to such a message, except a claim or renewal, must lock the key first.
 func keyed(ref storage.Ref) bool { return ref.Position&1 == 1 }
 
-// namedKey is an ordering key; an empty name is none.
+// namedKey identifies an ordering key. An empty name means no key.
 type namedKey struct {
 	queueID int32
 	name    string
 }
 
-// namedKeys are keys that are locked together, each of them once and in the one order that is
-// used everywhere (D12): by queue, then by the bytes of the name.
+// namedKeys is a list of distinct keys in lock order: by queue, then by name bytes (D12).
 type namedKeys []namedKey
 
-// uniqueKeys puts keys in their order.
+// uniqueKeys sorts and deduplicates keys in place.
 func uniqueKeys(keys []namedKey) namedKeys {
 	slices.SortFunc(keys, func(a, b namedKey) int {
 		return cmp.Or(cmp.Compare(a.queueID, b.queueID), strings.Compare(a.name, b.name))
@@ -37,7 +36,7 @@ func uniqueKeys(keys []namedKey) namedKeys {
 	return slices.Compact(keys)
 }
 
-// columns are the arguments of the statements that lock them.
+// columns returns the keys as statement arguments.
 func (k namedKeys) columns() (ids []int32, names []string) {
 	ids, names = make([]int32, len(k)), make([]string, len(k))
 	for i := range k {
@@ -46,8 +45,8 @@ func (k namedKeys) columns() (ids []int32, names []string) {
 	return ids, names
 }
 
-// places tells which of the keys each message has, counted from 1 as the database counts and 0 for
-// none, and whether another one of messages stands before it in its key.
+// indexes returns, for each message, the 1-based index of its key (0 if it has none) and whether an
+// earlier message in the batch has the same key.
 func (k namedKeys) places(messages []storage.NewMessage) (which []int32, behind []bool) {
 	at := make(map[namedKey]int32, len(k))
 	for i, key := range k {
@@ -66,15 +65,14 @@ func (k namedKeys) places(messages []storage.NewMessage) (which []int32, behind 
 	return which, behind
 }
 
-// withKeys gives the steps of one transaction that does something to messages with ordering
-// keys: it locks the keys of the live ones among refs (D12), does it, and puts the keys right.
-// ready, where not nil, hears of the queues in which a message became the head of its key.
+// withKeys wraps steps so that the transaction first locks the ordering keys of refs (D12) and
+// finally promotes their heads. If ready is not nil, it receives the queues that gained a new head.
 func (s *Store) withKeys(refs []storage.Ref, wait storage.LockWait, ready *[]int32, steps ...step) []step {
 	return s.locked(s.sql.lockKeys, refs, wait, ready, steps)
 }
 
-// withFreeKeys is withKeys for upkeep, which waits for nobody: a key that somebody has is
-// passed over, and the steps see to it by the setting that they leave its messages alone.
+// withFreeKeys is like withKeys but skips locked keys. The steps must touch only messages whose
+// keys are listed in the transaction's queuebox.keys setting.
 func (s *Store) withFreeKeys(refs []storage.Ref, ready *[]int32, steps ...step) []step {
 	return s.locked(s.sql.lockKeysFree, refs, 0, ready, steps)
 }
@@ -86,16 +84,15 @@ func (s *Store) locked(lock string, refs []storage.Ref, wait storage.LockWait, r
 	return append(all, s.promoteStep(ready))
 }
 
-// lockRefs locks the keys of messages by lock_keys.sql, or as that does.
+// lockRefs returns a step that locks the ordering keys of refs with the given statement.
 func lockRefs(lock string, refs []storage.Ref, wait storage.LockWait) step {
 	ids, positions := splitRefs(refs)
 	return step{sql: lock, args: []any{ids, positions, waits(wait)}}
 }
 
-// takeNames locks keys and makes the rows that are missing. Where one went away meanwhile, or
-// somebody else made it, the step that inserts a message of it sets its place to null, and the
-// transaction runs again (keyVanished), with statements before it after which all of them are there
-// and none goes away.
+// lockOrCreateKeys returns the steps that lock ordering keys and create missing ones. If a key is
+// created or deleted concurrently, the later message insert fails (see keyConflict). The retry then
+// blocks deletions and creates the keys before locking them.
 func (s *Store) takeNames(keys namedKeys, wait storage.LockWait) []step {
 	ids, names := keys.columns()
 	return append(
@@ -105,12 +102,11 @@ func (s *Store) takeNames(keys namedKeys, wait storage.LockWait) []step {
 	)
 }
 
-// keepKeys keeps the sweep from removing rows of keys (remove_keys.sql) until the transaction ends.
-// What is missing is made then, and after that all is locked: to lock a key and to wait with it for
-// one that somebody is just making would be a wait for somebody who may wait for that lock (D12).
+// keepKeys stops the sweep from deleting keys until the transaction ends. The transaction can then
+// create all missing keys before it locks any; interleaving the two could deadlock (D12).
 const keepKeys = "SELECT pg_advisory_xact_lock_shared(7420742074207424)"
 
-// keep gives keepKeys for a transaction that runs again.
+// keepKeysOnRetry returns steps that run keepKeys only when the transaction is retried.
 func keep(wait storage.LockWait) []step {
 	steps := append(atMost(wait), step{sql: keepKeys})
 	for i := range steps {
@@ -119,11 +115,11 @@ func keep(wait storage.LockWait) []step {
 	return steps
 }
 
-// promoteStep puts the keys right that an earlier step of the transaction has locked.
+// promoteStep gives each key that the transaction has locked its correct head.
 func (s *Store) promoteStep(ready *[]int32) step { return s.headsStep(ready, nil) }
 
-// headsStep is promoteStep and tells whether a pending head was passed over, since somebody
-// has locked it.
+// headsStep is like promoteStep, and also reports whether it skipped a pending head that was
+// locked.
 func (s *Store) headsStep(ready *[]int32, held *bool) step {
 	return step{sql: s.sql.promote, scan: each(
 		func() {
@@ -152,15 +148,15 @@ func (s *Store) headsStep(ready *[]int32, held *bool) step {
 }
 
 const (
-	// headTries and headPause bound how often, and how soon, heads are looked at again that a
-	// claim had locked without taking them.
+	// headTries and headPause control the retries for a head that a claim has locked but not
+	// leased.
 	headTries = 50
 	headPause = 10 * time.Millisecond
 )
 
-// headsAgain puts the keys of messages right for which a transaction found the head locked. It
-// waits between the looks and not in one: nobody waits for anything but keys while he has the
-// lock of one. What is locked for longer is left to the sweep of the keys.
+// retryPromotion repeats a promotion that found a head locked. It sleeps between attempts, because
+// a transaction must not wait for a row while it has a key locked. If it gives up, the key sweep
+// promotes the head later.
 func (s *Store) headsAgain(ctx context.Context, what string, refs []storage.Ref) error {
 	held := true
 	for n := 0; held && n < headTries; n++ {
@@ -168,7 +164,7 @@ func (s *Store) headsAgain(ctx context.Context, what string, refs []storage.Ref)
 		select {
 		case <-ctx.Done():
 			pause.Stop()
-			return nil // what the caller asked for is done
+			return nil // the caller's operation has already committed
 		case <-pause.C:
 		}
 		err := s.write(ctx, what, lockRefs(s.sql.lockKeys, refs, 0), s.headsStep(nil, &held))
@@ -179,8 +175,8 @@ func (s *Store) headsAgain(ctx context.Context, what string, refs []storage.Ref)
 	return nil
 }
 
-// waitRow waits for a message that somebody else holds, before its key is locked: nobody
-// waits for anything but keys while he has the lock of one.
+// waitRow waits until a message row is unlocked. Call it before locking the ordering key, so that
+// the wait does not block the key's other messages.
 func (s *Store) waitRow(ctx context.Context, what string, ref storage.Ref) error {
 	return s.write(ctx, what+": wait", step{sql: s.sql.waitRow, args: []any{ref.QueueID, ref.Position}})
 }
@@ -197,7 +193,7 @@ func (s *Store) waitOutside(ctx context.Context, what string, ref storage.Ref, t
 		if answered, err := try(); answered || err != nil {
 			return err
 		}
-		pause := time.NewTimer(time.Duration((1 + 4*rand.Float64()) * float64(time.Millisecond))) //nolint:gosec // No secret hangs on a pause.
+		pause := time.NewTimer(time.Duration((1 + 4*rand.Float64()) * float64(time.Millisecond))) //nolint:gosec // Jitter needs no secure randomness.
 		select {
 		case <-pause.C:
 		case <-ctx.Done():
@@ -215,7 +211,7 @@ func splitRefs(refs []storage.Ref) (ids []int32, positions []int64) {
 	return ids, positions
 }
 
-// unite adds queue ids that are not there yet.
+// union appends the ids that are not already present.
 func unite(ids []int32, more ...int32) []int32 {
 	for _, id := range more {
 		if !slices.Contains(ids, id) {
@@ -225,11 +221,11 @@ func unite(ids []int32, more ...int32) []int32 {
 	return ids
 }
 
-// keyVanished tells that the row of an ordering key was removed, as one that nobody needs,
-// before the transaction that needs it had its lock.
+// keyConflict reports whether an insert failed because its ordering key was created or deleted
+// concurrently. The statement signals this with a null stage.
 func keyVanished(err error) bool { return nullColumn(err) == "place" }
 
-// nullColumn names the column that refused a null.
+// nullColumn returns the column of a NOT NULL violation, or "" for any other error.
 func nullColumn(err error) string {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == codeNotNullViolation {
 		return pg.ColumnName

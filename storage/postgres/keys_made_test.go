@@ -16,9 +16,8 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// TestD12NoDeadlockOverKeysThatAreJustMade: servers enqueue into keys of which each call finds some
-// that are there, some that nobody has made yet, and some that another call is just making, so that it
-// runs again.
+// Concurrent enqueues must not deadlock on a mix of existing keys, new keys and keys that another
+// call is creating.
 func TestD12NoDeadlockOverKeysThatAreJustMade(t *testing.T) {
 	const servers, rounds, keys, batch = 6, 40, 60, 25
 	d := newDatabase(t, false)
@@ -56,20 +55,19 @@ func TestD12NoDeadlockOverKeysThatAreJustMade(t *testing.T) {
 	for range servers {
 		require.NoError(t, <-done)
 	}
-	// The counts of a session are there for sure when it has ended.
+	// Closing the sessions flushes their statistics.
 	require.NoError(t, d.store.Close())
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT deadlocks::text FROM pg_stat_database WHERE datname = current_database()"))
 }
 
-// TestD12NoDeadlockWhateverIsDoneToKeys: keys are made, used in every way, and go away again, through
-// two servers.
+// Two replicas must not deadlock while they create, use and delete overlapping keys.
 func TestD12NoDeadlockWhateverIsDoneToKeys(t *testing.T) {
 	const rounds = 100
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
 	stores := []*postgres.Store{d.store.(*postgres.Store), open(t, d.config)}
 	ctx := context.WithoutCancel(t.Context())
-	var made atomic.Int64 // every so many messages keys of other names come up
+	var made atomic.Int64 // the key names change every 500 messages
 	message := func(rng *rand.Rand) storage.NewMessage {
 		some := made.Add(1) / 500
 		m := storage.NewMessage{QueueID: q.ID, WireBytes: 100, OrderingKey: fmt.Sprintf("key-%d-%d", some, rng.IntN(40))}
@@ -136,7 +134,7 @@ func TestD12NoDeadlockWhateverIsDoneToKeys(t *testing.T) {
 					err = upkeep(s)
 				}
 				if err != nil {
-					t.Log(err) // a lock not had in time, where there are deadlocks
+					t.Log(err) // lock timeouts are allowed; deadlocks are counted below
 				}
 			}
 		})

@@ -12,7 +12,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// limitedQueue makes a queue with limits.
 func limitedQueue(t testing.TB, s storage.Store, name string, inFlight int32, rate float64) storage.Queue {
 	t.Helper()
 	set := settings()
@@ -22,17 +21,17 @@ func limitedQueue(t testing.TB, s storage.Store, name string, inFlight int32, ra
 	return q
 }
 
-// limitedArgs are those of claim_limited.
+// limitedArgs returns the arguments of the claim statement for limited queues.
 func limitedArgs(queueID int32, n int) []string {
 	return append(claimArgs(queueID, n), "0", "1000", "true", "'{}'", "1", "'{1,2,3,4,5}'")
 }
 
-// C12 for a queue with a limit: its statements seek too.
+// The statements for limited queues use index lookups (C12).
 func TestL1PlansArePinned(t *testing.T) {
 	const rows, slots = 20000, 100
 	d := newDatabase(t, false)
 	q := limitedQueue(t, d.store, "plans", slots, 1000)
-	// Of another one that is as busy, nothing is read.
+	// The statements must not read this second queue's rows.
 	other := limitedQueue(t, d.store, "other", 10000, 1000)
 	d.fill(t, q.ID, rows, pendingShape)
 	d.fill(t, other.ID, rows, leasedShape)
@@ -65,7 +64,7 @@ func TestL1PlansArePinned(t *testing.T) {
 			id := fmt.Sprint(q.ID)
 			check("limit_lock", 10, id)
 			check("limit_fill", 10, id)
-			// Of 80 leases: the slot, the message, and a little more for each.
+			// Allow a slot and a message lookup for each of the 80 leases.
 			check("limit_state", 80*8+40, id)
 			check("claim_limited", 10*10+120, limitedArgs(q.ID, 10)...)
 			check("maintain_paces", 200000, "100")
@@ -76,8 +75,7 @@ func TestL1PlansArePinned(t *testing.T) {
 	}
 }
 
-// A claim of a queue with a limit is one transaction of two round trips, and the row that
-// serializes it is never updated.
+// A claim on a limited queue takes four statements.
 func TestL1StatementsOfAClaim(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
@@ -89,14 +87,13 @@ func TestL1StatementsOfAClaim(t *testing.T) {
 	}
 	n, wal := c.of(t, func() { require.Len(t, claim(t, d.store, q.ID, 5, time.Minute), 5) })
 	require.Equal(t, 4, n, "lock, fill, state, claim")
-	t.Logf("claim of a limited queue: %d WAL bytes a message", wal/5)
+	t.Logf("limited claim: %d WAL bytes per message", wal/5)
 	require.Len(t, claim(t, d.store, q.ID, 10, time.Minute), 2)
 	n, _ = c.of(t, func() { require.Empty(t, claim(t, d.store, q.ID, 5, time.Minute)) })
 	require.Equal(t, 4, n, "lock, fill, state, ROLLBACK")
 }
 
-// A snapshot that somebody holds keeps every old version of every row. A claim of a queue
-// with limits must not get slower by what came and went meanwhile.
+// Row versions kept by an old snapshot must not make claims on a limited queue slower.
 func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
 	if testing.Short() {
 		t.Skip("makes thousands of claims")
@@ -105,7 +102,7 @@ func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
 	d := newDatabase(t, false)
 	q := limitedQueue(t, d.store, "held", 10, 1e6)
 	enqueue(t, d.store, q.ID, 1)
-	long := claim(t, d.store, q.ID, 1, time.Hour) // pins the oldest slot, unless it is moved
+	long := claim(t, d.store, q.ID, 1, time.Hour) // would pin the oldest slot if slots were never moved
 	require.Len(t, long, 1)
 	ctx := context.WithoutCancel(t.Context())
 	conn := d.connect(t)
@@ -133,6 +130,6 @@ func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
 		}
 	}
 	require.NoError(t, tx.Rollback(ctx))
-	t.Logf("limit_state: %d buffers before, at most %d in %d claims under a held snapshot", before, most, rounds)
-	require.LessOrEqual(t, most, before+150, "what was removed is walked over again and again")
+	t.Logf("limit_state: %d buffers initially, at most %d during %d claims under an old snapshot", before, most, rounds)
+	require.LessOrEqual(t, most, before+150, "claims must not rescan deleted slots")
 }

@@ -17,18 +17,17 @@ import (
 
 const (
 	channel = "queuebox"
-	// ownWord is what own_notify.sql says (E12).
+	// clientTxPayload is the notification that client transactions send (E12).
 	ownWord = "own"
-	// maxNotify bounds the bytes of one payload, which may have 8000.
+	// maxNotify keeps a payload below PostgreSQL's limit of 8000 bytes.
 	maxNotify = 7900
-	// quiet is how long a notification connection may say nothing before it is asked
-	// whether it still lives, and how long it may take to answer (W5).
+	// pingInterval is how long the LISTEN connection may be idle before a ping, and also the ping's
+	// timeout (W5).
 	quiet = 500 * time.Millisecond
-	// First and longest pause before connecting anew.
+	// Bounds of the reconnect backoff.
 	minReconnect = 100 * time.Millisecond
 	maxReconnect = 2 * time.Second
-	// repeatEvery is how many tries in vain go by from one warning to the next: with the
-	// longest pause about half a minute.
+	// warnEvery is the number of failed reconnects per warning: about 30 s at the maximum backoff.
 	repeatEvery = 15
 )
 
@@ -48,7 +47,7 @@ func (s *Store) Notify(ctx context.Context, n storage.Notice) error {
 	return nil
 }
 
-// payloads writes a notice into as few payloads as it needs.
+// payloads encodes a notice in as few NOTIFY payloads as possible.
 func payloads(n storage.Notice) []string {
 	var out []string
 	var b strings.Builder
@@ -85,8 +84,8 @@ func payloads(n storage.Notice) []string {
 	return out
 }
 
-// noticeOf reads a payload. Somebody else may use the channel too, and a later build may say
-// more: a word that is neither is not ours.
+// parseNotice decodes a payload. It ignores unknown entries, which may come from a newer version or
+// another program.
 func noticeOf(payload string) storage.Notice {
 	var n storage.Notice
 	for word := range strings.SplitSeq(payload, ",") {
@@ -117,7 +116,7 @@ func noticeOf(payload string) storage.Notice {
 	return n
 }
 
-// readyQueue reads the word of a queue.
+// parseQueueReady decodes a queue entry of a payload.
 func readyQueue(word string) (storage.QueueReady, bool) {
 	queue, at, timed := strings.Cut(word, "@")
 	id, err := strconv.ParseInt(queue, 10, 32)
@@ -135,13 +134,13 @@ func readyQueue(word string) (storage.QueueReady, bool) {
 	return q, true
 }
 
-// Listen implements storage.Notifier, on a connection of its own.
+// Listen implements storage.Notifier. It uses a dedicated connection.
 func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(bool)) error {
 	if s.listen == nil {
-		return fmt.Errorf("postgres: listen: %w: a transaction-mode pooler passes no notifications on, and no listen URL is set", storage.ErrNotSupported)
+		return fmt.Errorf("postgres: listen: %w: LISTEN does not work through a transaction-mode pooler; set --listen-url to a direct address", storage.ErrNotSupported)
 	}
 	pause := minReconnect
-	failures := 0 // tries in vain since the connection was lost
+	failures := 0 // consecutive failed attempts
 	restored := func(connected bool) {
 		if failures > 0 {
 			s.log.InfoContext(ctx, "notification connection restored", "tries", failures)
@@ -164,7 +163,7 @@ func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(
 			level = slog.LevelWarn
 		}
 		s.log.Log(ctx, level, "notification connection lost", "error", classify("listen", err, false), "tries", failures, "retry_in", pause)
-		wait := time.NewTimer(time.Duration(float64(pause) * (0.5 + rand.Float64()/2))) //nolint:gosec // No secret hangs on a pause.
+		wait := time.NewTimer(time.Duration(float64(pause) * (0.5 + rand.Float64()/2))) //nolint:gosec // Jitter needs no secure randomness.
 		select {
 		case <-wait.C:
 		case <-ctx.Done():
@@ -172,7 +171,7 @@ func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(
 		}
 		pause = min(2*pause, maxReconnect)
 	}
-	return nil //nolint:nilerr // The end of ctx is the end that the caller asked for.
+	return nil //nolint:nilerr // Cancellation is the normal way to stop.
 }
 
 // listenOnce listens until the connection breaks.
@@ -197,7 +196,7 @@ func (s *Store) listenOnce(ctx context.Context, heard func(storage.Notice), up f
 	}
 }
 
-// await waits for one notification, or asks whether the other side is still there.
+// await delivers one notification, or pings the database if none arrives within pingInterval.
 func (s *Store) await(ctx context.Context, conn *pgx.Conn, heard func(storage.Notice)) error {
 	wait, cancel := context.WithTimeout(ctx, quiet)
 	defer cancel()

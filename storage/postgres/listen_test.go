@@ -15,7 +15,7 @@ import (
 
 func isUnknown(err error) bool { return errors.Is(err, storage.ErrOutcomeUnknown) }
 
-// listener collects what Listen tells.
+// listener collects the callbacks of Listen.
 type listener struct {
 	wakes  chan int32
 	claims chan storage.Ref
@@ -60,7 +60,7 @@ func await[T any](t *testing.T, from <-chan T, what string) T {
 	case v := <-from:
 		return v
 	case <-time.After(20 * time.Second):
-		require.FailNow(t, "nothing came", what)
+		require.FailNow(t, "timed out", what)
 		panic("unreachable")
 	}
 }
@@ -81,7 +81,7 @@ func TestNotificationsReachAnotherServer(t *testing.T) {
 	for _, id := range many {
 		require.Equal(t, id, await(t, l.wakes, "one of many"))
 	}
-	// Claims stand beside them, and are as many as need be.
+	// A notice with many claims is split across payloads.
 	refs := make([]storage.Ref, 600)
 	for i := range refs {
 		refs[i] = storage.Ref{QueueID: 2000000000, Position: 1<<62 + int64(i)}
@@ -91,7 +91,7 @@ func TestNotificationsReachAnotherServer(t *testing.T) {
 	for _, ref := range refs {
 		require.Equal(t, ref, await(t, l.claims, "one of many"))
 	}
-	// What is not ours is no reason to stumble.
+	// Malformed entries are ignored.
 	d.exec(t, "SELECT pg_notify('queuebox', 'c,c1,c1:,c:1,c1:2:3,cx:1,c1:x')")
 	d.exec(t, "SELECT pg_notify('queuebox', 'hello, 7, 7@, 7@x, @7')")
 	d.exec(t, "SELECT pg_notify('queuebox', 'h,h?,h0,hx,h12345678123456789,h-1')")
@@ -100,7 +100,7 @@ func TestNotificationsReachAnotherServer(t *testing.T) {
 	require.EqualValues(t, 9, await(t, l.wakes, "9"))
 }
 
-// W5: a killed notification connection heals by itself.
+// The listener reconnects after its session is killed (W5).
 func TestW5KilledListenerHeals(t *testing.T) {
 	d := newDatabase(t, false)
 	l := listen(t, d.store)
@@ -109,10 +109,10 @@ func TestW5KilledListenerHeals(t *testing.T) {
 	require.False(t, await(t, l.ups, "down"))
 	require.True(t, await(t, l.ups, "up again"))
 	require.NoError(t, d.store.Notify(t.Context(), queues(1)))
-	require.EqualValues(t, 1, await(t, l.wakes, "after the cut"))
+	require.EqualValues(t, 1, await(t, l.wakes, "after reconnecting"))
 }
 
-// W5: a connection on which nothing arrives any more is noticed, though nobody closed it.
+// The listener detects a half-open connection (W5).
 func TestW5HalfOpenListenerIsNoticed(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
@@ -125,7 +125,7 @@ func TestW5HalfOpenListenerIsNoticed(t *testing.T) {
 	p.BlackHole(false)
 	require.True(t, await(t, l.ups, "up again"))
 	require.NoError(t, d.store.Notify(t.Context(), queues(1)))
-	require.EqualValues(t, 1, await(t, l.wakes, "after the hole"))
+	require.EqualValues(t, 1, await(t, l.wakes, "after reconnecting"))
 }
 
 func TestListenNeedsASession(t *testing.T) {
@@ -139,5 +139,5 @@ func TestListenNeedsASession(t *testing.T) {
 	l := listen(t, both)
 	require.True(t, await(t, l.ups, "up"))
 	require.NoError(t, both.Notify(t.Context(), queues(4)))
-	require.EqualValues(t, 4, await(t, l.wakes, "beside a pooler"))
+	require.EqualValues(t, 4, await(t, l.wakes, "notification through the listen URL"))
 }

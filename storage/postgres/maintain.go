@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// partitionsAheadServe is how many hours of partitions a running server keeps ready.
+	// partitionsAheadServe is how many hours ahead a replica creates partitions.
 	partitionsAheadServe = 3
 	maintainBatch        = 500
 	maintainBatches      = 20
@@ -18,19 +18,19 @@ const (
 	maintainPaceBatches  = 200
 )
 
-// partitioned tables, by hour.
+// partitioned returns the tables that are partitioned by hour.
 func partitioned() []string { return []string{"completed", "settlement"} }
 
-// Maintain implements storage.Maintenance: rows of old claim calls, states of limits that newer
-// ones have replaced, partitions ahead. Whoever calls it is a server, which vacuums too.
+// Maintain implements storage.Maintenance. It deletes old claim calls and obsolete limit state and
+// creates upcoming partitions. The first call also starts the vacuum loop.
 func (s *Store) Maintain(ctx context.Context) error {
-	s.keepVacuumed() //nolint:contextcheck // It goes on for as long as the store is open.
+	s.keepVacuumed() //nolint:contextcheck // The loop runs until Close.
 	for _, m := range []struct {
 		sql            string
 		rows, attempts int
 	}{
 		{s.sql.maintainCalls, maintainBatch, maintainBatches},
-		// A busy queue with a limit leaves a state for every claim statement of a minute.
+		// Each claim on a limited queue adds a row here, so allow more batches.
 		{s.sql.maintainPaces, maintainPaceBatch, maintainPaceBatches},
 		{s.sql.maintainSlots, maintainPaceBatch, maintainBatches},
 	} {
@@ -60,15 +60,13 @@ func (s *Store) Maintain(ctx context.Context) error {
 	return classify("maintain: partitions", err, true)
 }
 
-// warnDenied says what an operator has to do where a role may not make partitions.
 func warnDenied(ctx context.Context, log *slog.Logger) {
-	log.WarnContext(ctx, "this role may not make the partitions of the coming hours: rows go to the default partition, "+
-		"which is slower to clean; run 'queuebox-server migrate' daily with the role that owns the tables, see docs/guides/deploy.md")
+	log.WarnContext(ctx, "the role cannot create partitions, so rows will go to the default partition, which is slower to clean up; "+
+		"run 'queuebox-server migrate' daily as the table owner; see docs/reference/postgres.md")
 }
 
-// makePartitions makes the partitions of the coming hours that are missing. A role that
-// may not make tables is no error: the rows go to the default partition then, until
-// somebody runs migrate. denied is told of it.
+// createPartitions creates the missing partitions for the next hours. If the role lacks the
+// privilege, it calls denied and returns nil, and rows go to the default partition.
 func makePartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int32, log *slog.Logger, denied func()) error {
 	for _, table := range partitioned() {
 		rows, err := conn.Query(ctx, list, ahead, table)
@@ -92,9 +90,9 @@ func makePartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int3
 				denied()
 				return nil
 			case codeLockNotAvailable, codeDuplicateTable, codeUniqueViolation, codeCheckViolation, codeDeadlockDetected:
-				// Busy, made by another server meanwhile, or rows of that hour lie in the default
-				// partition already: they can stay there.
-				log.DebugContext(ctx, "partition not made", "partition", p.name, "code", code(err))
+				// The table is busy, another replica created the partition, or the default
+				// partition already has rows for that hour.
+				log.DebugContext(ctx, "partition not created", "partition", p.name, "code", code(err))
 				continue
 			}
 			if err != nil {
@@ -105,9 +103,8 @@ func makePartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int3
 	return nil
 }
 
-// makePartition makes a table and attaches it, in one transaction. Attaching locks
-// only the (small) default partition for more than an instant; CREATE TABLE ...
-// PARTITION OF would keep all writers out.
+// createPartition creates a table and attaches it in one transaction. Attaching blocks only the
+// default partition, whereas CREATE TABLE ... PARTITION OF would block all writers.
 func makePartition(ctx context.Context, conn *pgx.Conn, table, name string, from, to time.Time) error {
 	full := pgx.Identifier{"queuebox", name}.Sanitize()
 	parent := pgx.Identifier{"queuebox", table}.Sanitize()
@@ -119,7 +116,7 @@ func makePartition(ctx context.Context, conn *pgx.Conn, table, name string, from
 	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
 	for _, sql := range []string{
 		"SET LOCAL lock_timeout = '100ms'",
-		// One at a time, or two servers could meet in the catalog.
+		// Serialize replicas to avoid catalog conflicts.
 		"SELECT pg_advisory_xact_lock(7420742074207422)",
 		fmt.Sprintf("CREATE TABLE %s (LIKE %s INCLUDING ALL)", full, parent),
 		fmt.Sprintf("ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM ('%s') TO ('%s')",

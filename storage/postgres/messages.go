@@ -59,8 +59,7 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 	return out, nil
 }
 
-// ListMessages implements storage.Inspector. It asks for one row more than the page, to
-// know whether there is a next one.
+// ListMessages implements storage.Inspector. It fetches one extra row to detect a next page.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	var out storage.ListMessagesResult
 	limit := max(p.Limit, 1)
@@ -87,7 +86,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	return out, nil
 }
 
-// filterArgs are the parameters $1 to $10 of the statements that share the filter.
+// filterArgs returns parameters $1 to $10 of the statements that take a message filter.
 func filterArgs(p storage.ListMessagesParams) []any {
 	states := make([]int16, 0, len(p.States))
 	for _, st := range p.States {

@@ -22,16 +22,15 @@ const schemaVersion = 1
 // versionTable records the migrations that goose has applied.
 const versionTable = "queuebox.goose_db_version"
 
-// migrateLock serializes migrations of one database. The number means nothing.
+// migrateLock is the advisory lock that serializes migrations. Its value is arbitrary.
 const migrateLock = 7420742074207420
 
-// partitionsAheadMigrate is how many hours of partitions a migration leaves behind
-// it: a server whose role may not make tables lives on them until the next run.
+// partitionsAheadMigrate is how many hours ahead Migrate creates partitions. Replicas without DDL
+// privileges rely on them.
 const partitionsAheadMigrate = 24
 
-// Migrate brings the schema up to date and tells the versions before and after. It
-// also makes the partitions of the coming day. Safe to run beside servers and beside
-// another Migrate.
+// Migrate updates the schema, creates the next day's partitions and returns the old and new schema
+// versions. It is safe to call while replicas or other migrations are running.
 func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
@@ -52,7 +51,7 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	}
 	log := loggerOf(c)
 	if err := makePartitions(ctx, conn, queries.partitions, partitionsAheadMigrate, log, func() { warnDenied(ctx, log) }); err != nil {
-		return 0, 0, classify("migrate: make partitions", err, false)
+		return 0, 0, classify("migrate: create partitions", err, false)
 	}
 	return from, to, nil
 }
@@ -66,12 +65,12 @@ func loggerOf(c Config) *slog.Logger {
 
 func migrate(ctx context.Context, t target) (from, to int64, err error) {
 	cfg := t.connConfig()
-	// goose speaks database/sql; nothing else here does.
+	// goose requires database/sql.
 	db := stdlib.OpenDB(*cfg)
 	defer func() { _ = db.Close() }()
 
-	// The lock lives in a transaction of its own, so that it works behind a
-	// transaction-mode pooler too, where a session lock could land anywhere.
+	// Hold the lock in a separate transaction, because session locks do not work behind a
+	// transaction-mode pooler.
 	lock, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	if err != nil {
 		return 0, 0, err
@@ -85,8 +84,7 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 		return 0, 0, err
 	}
 	if !exists {
-		// Not IF NOT EXISTS: that asks for the right to create schemas even where there is
-		// nothing to do.
+		// IF NOT EXISTS would require the CREATE privilege even if the schema exists.
 		if _, err := db.ExecContext(ctx, "CREATE SCHEMA queuebox"); err != nil {
 			return 0, 0, fmt.Errorf("create schema: %w", err)
 		}

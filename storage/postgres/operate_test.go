@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// C12: what an operator asks of one message seeks it, whatever the statistics were taken on.
+// CheckClaims, Explain and Revoke use index lookups regardless of table statistics (C12).
 func TestC12OperatorsPlansArePinned(t *testing.T) {
 	const rows = 5000
 	d := newDatabase(t, false)
@@ -31,10 +31,10 @@ func TestC12OperatorsPlansArePinned(t *testing.T) {
 				ids, positions, tokens := d.held(t, q.ID, n)
 				plan := p.explain(t, "look", ids, positions, tokens)
 				pinned(t, "look", plan)
-				t.Logf("look: %d claims, %d buffers", n, plan.buffers())
+				t.Logf("check claims: %d claims, %d buffers", n, plan.buffers())
 				require.LessOrEqual(t, plan.buffers(), 5*n+10, "look")
 			}
-			// The first message of the queue has none in front of it, the last one all of them.
+			// Explain counts the messages ahead, so test both ends of the queue.
 			for _, which := range []string{"min", "max"} {
 				position := d.lines(t, "SELECT "+which+"(position)::text FROM queuebox.message WHERE queue_id = $1 AND state = 0", q.ID)[0]
 				plan := p.explain(t, "explain", fmt.Sprint(q.ID), position)

@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// fillKeys makes a key of n messages, and others of a leased head alone.
+// fillKeys creates the key "big" with n messages, plus others keys with one leased message each.
 func (d *database) fillKeys(t testing.TB, queueID int32, n, others int) {
 	t.Helper()
 	insert := `INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
@@ -27,7 +27,7 @@ func (d *database) fillKeys(t testing.TB, queueID int32, n, others int) {
 		FROM queuebox.ordering_key k WHERE k.name LIKE 'key-%%' AND k.queue_id = %d`, queueID))
 }
 
-// serial is the array 1 to n.
+// serial returns an array literal of the integers 1 to n.
 func serial(n int) string {
 	out := make([]string, n)
 	for i := range out {
@@ -36,8 +36,8 @@ func serial(n int) string {
 	return "'{" + strings.Join(out, ",") + "}'"
 }
 
-// C12, O8: what is done under the lock of a key costs no more for a key of 200,000 messages,
-// whatever was known of the tables when it was planned.
+// Statements that run under a key lock stay cheap for a key with 200,000 messages, regardless of
+// table statistics (C12, O8).
 func TestC12OrderedPlansArePinned(t *testing.T) {
 	if testing.Short() {
 		t.Skip("fills large tables")
@@ -47,7 +47,7 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 	for _, at := range []string{"planned empty", "analysed empty", "analysed full", "analysed while nothing was leased"} {
 		t.Run(at, func(t *testing.T) {
 			d := newDatabase(t, false)
-			// No statistics but those that the test takes.
+			// Keep autovacuum from changing the statistics.
 			d.exec(t, `ALTER TABLE queuebox.message SET (autovacuum_enabled = false);
 				ALTER TABLE queuebox.ordering_key SET (autovacuum_enabled = false)`)
 			set := settings()
@@ -56,7 +56,8 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 			require.NoError(t, err)
 			p := newPlanner(t, d)
 			id := fmt.Sprint(q.ID)
-			// keys puts a setting of the session where the statements look for that of their transaction.
+			// keys sets queuebox.keys for the session, in place of the statement that locks the
+			// keys.
 			keys := func(sql string) {
 				_, err := p.conn.Exec(t.Context(), "SELECT set_config('queuebox.keys', coalesce(("+sql+"), ''), false)")
 				require.NoError(t, err)
@@ -95,7 +96,7 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 				keys("SELECT string_agg(key_id::text, ',') FROM queuebox.ordering_key WHERE name = ANY (" + ordering + "::text[])")
 				which := serial(batch)
 				if at == "planned empty" && ids == "'{}'" {
-					which = repeat(batch, "0") // there is no key
+					which = repeat(batch, "0") // no keys exist yet
 				}
 				most("enqueue_ordered", batch, 40, "'{"+id+"}'", repeat(batch, "x"), none, none, none, none, none, none, none, none,
 					repeat(batch, "100"), none, which, none, none, none)
@@ -129,7 +130,8 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 			}
 			ids, positions, tokens := d.held(t, q.ID, batch)
 			all(ids, positions, tokens, names(batch))
-			// The head of the big key is gone: the next of 200,000 is found at once, and a block holds them.
+			// Promotion on the large key is cheap, both after its head is deleted and when it is
+			// blocked.
 			d.exec(t, "DELETE FROM queuebox.message m USING queuebox.ordering_key k WHERE k.key_id = m.key_id AND k.name = 'big' AND m.place = 0")
 			keys("SELECT key_id::text FROM queuebox.ordering_key WHERE name = 'big'")
 			most("promote", 1, 60)
@@ -139,15 +141,14 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 					payload_bytes, wire_bytes, state, action, dead_reason, content_type, payload)
 				SELECT queue_id, 1, now(), now(), now(), 0, 1, 1, 0, 0, 4, 0, 3, '', '' FROM queuebox.queue`)
 			most("promote", 1, 20)
-			// O8: a claim of another key does not meet them.
+			// A claim does not scan the parked messages (O8).
 			d.exec(t, "UPDATE queuebox.message SET state = 0, lease_end = NULL, token = NULL WHERE place = 0")
 			most("claim", 1, 10, claimArgs(q.ID, 1)...)
 		})
 	}
 }
 
-// O8, seen by a user: with 200,000 messages of one blocked key beside it, another key costs what
-// it costs alone.
+// A key with 200,000 messages does not slow down other keys (O8).
 func TestO8ABigKeyCostsOthersNothing(t *testing.T) {
 	if testing.Short() {
 		t.Skip("fills large tables")
@@ -155,7 +156,7 @@ func TestO8ABigKeyCostsOthersNothing(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
 	q := queue(t, d.store, "big")
-	// round sends three messages around and tells the statements and the pages that took.
+	// round processes three messages and returns the statements and pages used.
 	round := func() (statements, pages int) {
 		statements, _ = c.of(t, func() {
 			enqueue(t, d.store, q.ID, 3, under("other"))
@@ -171,9 +172,9 @@ func TestO8ABigKeyCostsOthersNothing(t *testing.T) {
 	}
 	round()
 	n, alone := round()
-	require.Equal(t, 2+3*(1+2), n, "an enqueue is two statements, a claim one, a completion two")
+	require.Equal(t, 2+3*(1+2), n, "want two statements per enqueue, one per claim and two per completion")
 	d.fillKeys(t, q.ID, 200000, 0)
 	_, beside := round()
-	t.Logf("three messages: %d pages alone, %d beside 200,000 messages of another key", alone, beside)
+	t.Logf("three messages: %d pages alone, %d with 200,000 messages on another key", alone, beside)
 	require.LessOrEqual(t, beside, 3*alone)
 }

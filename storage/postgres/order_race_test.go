@@ -15,8 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// session is a session of the test with the settings of the store, in which it runs the
-// statements of the store in transactions that it ends when it likes.
+// session runs the store's statements, with its settings, in transactions that the test controls.
 type session struct {
 	*pgx.Conn
 
@@ -47,7 +46,7 @@ func (s *session) end(t testing.TB, how string) {
 	require.NoError(t, err)
 }
 
-// claimByHand claims one message in the transaction of the session.
+// claimByHand claims one message in the session's current transaction.
 func (s *session) claimByHand(t testing.TB, queueID int32) {
 	t.Helper()
 	call := "EXECUTE claim(" + strings.Join(claimArgs(queueID, 1), ", ") + ")"
@@ -57,7 +56,7 @@ func (s *session) claimByHand(t testing.TB, queueID int32) {
 	require.NoError(t, err)
 }
 
-// waiting returns when a session of the database waits for a lock.
+// awaitLockWait blocks until some session is waiting for a lock.
 func (d *database) waiting(t testing.TB, what string) {
 	t.Helper()
 	require.Eventually(t, func() bool {
@@ -81,8 +80,7 @@ type result[T any] struct {
 	err   error
 }
 
-// reappear makes a message of a key appear with an earlier place than its head, as a redrive
-// does: under the lock of the key, parked, and then the key is put right.
+// simulateRedrive locks a key, inserts a parked message at the given position and runs promotion.
 func (d *database) reappear(t testing.TB, queueID int32, key string, position int64) storage.Ref {
 	t.Helper()
 	s := d.session(t)
@@ -97,7 +95,8 @@ func (d *database) reappear(t testing.TB, queueID int32, key string, position in
 	return storage.Ref{QueueID: queueID, Position: position}
 }
 
-// O2: a message with an earlier place appears while a claim of the key is uncommitted.
+// An earlier message that appears during an uncommitted claim of its key must not be delivered
+// (O2).
 func TestO2AnEarlierMessageBesideAnOpenClaim(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
@@ -111,7 +110,7 @@ func TestO2AnEarlierMessageBesideAnOpenClaim(t *testing.T) {
 			require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "the open claim holds the key")
 			_, err := d.store.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 100})
 			require.NoError(t, err)
-			require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "and goes on holding it")
+			require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "the sweep must not release the key")
 			s.end(t, end)
 			if end == "COMMIT" {
 				require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "one live lease")
@@ -132,18 +131,17 @@ func TestO2AnEarlierMessageBesideAnOpenClaim(t *testing.T) {
 	}
 }
 
-// O2: a claim that has looked, but has no lock yet, does not take a head that has stepped back
-// since. Its clock holds it between the two.
+// A claim must not lease a head that was parked between the claim's snapshot and its row lock (O2).
 func TestO2AClaimLooksAgainUnderTheLock(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "again")
-	// As the clock of the database, but with a gate in front of it.
+	// Wrap the clock in an advisory lock to pause the claim after it takes its snapshot.
 	d.exec(t, `CREATE SCHEMA gate;
 		CREATE FUNCTION gate.statement_timestamp() RETURNS timestamptz LANGUAGE plpgsql STABLE AS
 		$$ BEGIN PERFORM pg_advisory_xact_lock_shared(4711); RETURN pg_catalog.statement_timestamp(); END $$;`)
 	s := d.session(t)
 	s.end(t, "SET search_path = gate, pg_catalog")
-	s.claimByHand(t, q.ID) // plans it
+	s.claimByHand(t, q.ID) // caches the plan
 	refs := refsOf(enqueue(t, d.store, q.ID, 2, under("a")))
 	gate := d.connect(t)
 	_, err := gate.Exec(t.Context(), "SELECT pg_advisory_lock(4711)")
@@ -152,9 +150,9 @@ func TestO2AClaimLooksAgainUnderTheLock(t *testing.T) {
 		tag, err := s.Exec(context.WithoutCancel(t.Context()), "EXECUTE claim("+strings.Join(claimArgs(q.ID, 10), ", ")+")", pgx.QueryExecModeSimpleProtocol)
 		return tag.RowsAffected(), err
 	})
-	d.waiting(t, "the claim stands at the gate")
+	d.waiting(t, "the claim must block on the advisory lock")
 	early := d.reappear(t, q.ID, "a", 1)
-	require.Equal(t, "2", d.row(t, refs[0])["place"], "the head has stepped back")
+	require.Equal(t, "2", d.row(t, refs[0])["place"], "the old head must be parked")
 	require.Equal(t, "0", d.row(t, early)["place"])
 	_, err = gate.Exec(t.Context(), "SELECT pg_advisory_unlock(4711)")
 	require.NoError(t, err)
@@ -256,7 +254,7 @@ func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 			require.Equal(t, []storage.Ref{r.value.Items[0].Ref, r.value.Items[1].Ref}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 		})
 	}
-	// Where it keeps vanishing, nothing changed and the caller may try again.
+	// If the key is missing on every attempt, the call fails with a retryable error.
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "vanish")
 	d.exec(t, `CREATE FUNCTION queuebox.never() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
@@ -333,7 +331,7 @@ func TestAWaitForARowGoesOn(t *testing.T) {
 	}
 }
 
-// D12: keys are locked in one order, whatever the order of a call is.
+// Keys are locked in a fixed order regardless of request order (D12).
 func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 	const keys, rounds = 40, 40
 	d := newDatabase(t, false)
@@ -390,16 +388,15 @@ func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 	for range 6 {
 		require.NoError(t, <-done)
 	}
-	// The counts of a session are there for sure when it has ended.
+	// Closing the sessions flushes their statistics.
 	require.NoError(t, s.Close())
 	require.Eventually(t, func() bool { return sessions() == before }, 20*time.Second, 5*time.Millisecond)
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT deadlocks::text FROM pg_stat_database WHERE datname = current_database()"))
 	require.Empty(t, d.lines(t, "SELECT key_id::text FROM queuebox.message WHERE key_id IS NOT NULL GROUP BY key_id HAVING min(place) = 2"), "keys without a head")
 }
 
-// O1, O5: the row of a key that nobody needs is removed, and made anew by another enqueue,
-// while an enqueue that has seen the old row waits for an idempotency key. Its position was
-// drawn without the lock of the key that is there now, so it must be drawn again.
+// An ordering key is deleted and recreated while an enqueue waits for an idempotency key. That
+// enqueue must allocate a new position under the new key's lock (O1, O5).
 func TestO5AKeyThatCameBackMeanwhile(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "came back")
@@ -423,7 +420,7 @@ func TestO5AKeyThatCameBackMeanwhile(t *testing.T) {
 	got := <-first
 	require.NoError(t, got.err)
 	require.Equal(t, storage.EnqueueInserted, got.value.Items[0].Status)
-	require.Greater(t, got.value.Items[0].Ref.Position, second.Ref.Position, "drawn under the lock of the key")
+	require.Greater(t, got.value.Items[0].Ref.Position, second.Ref.Position, "the position must be allocated under the key lock")
 	claimed := claim(t, d.store, q.ID, 10, time.Minute)
 	require.Len(t, claimed, 1)
 	require.Equal(t, second.Ref, claimed[0].Message.Ref)

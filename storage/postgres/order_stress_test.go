@@ -16,17 +16,17 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// witness judges what claims return: one live lease a key (O1), in order (O5).
+// orderChecker verifies that each key has one live lease (O1) and is delivered in order (O5).
 type witness struct {
 	lock   sync.Mutex
-	leases map[string]map[int64]time.Time // until when, by our clock at the earliest
+	leases map[string]map[int64]time.Time // lower bounds on lease ends, in local time
 	last   map[string]int64
-	back   map[int64]bool // redriven, so earlier than those before them
+	back   map[int64]bool // positions that may arrive out of order
 	faults []string
 	claims int
 }
 
-// saw hears of a claim that was sent at a time.
+// recordClaim checks and records the result of a claim that was sent at the given time.
 func (w *witness) saw(claimed []storage.Claimed, sent time.Time, lease time.Duration) {
 	w.lock.Lock()
 	defer w.lock.Unlock()
@@ -52,7 +52,7 @@ func (w *witness) saw(claimed []storage.Claimed, sent time.Time, lease time.Dura
 	}
 }
 
-// redrives hears of messages that are about to come back.
+// beforeRedrive exempts positions from the order check.
 func (w *witness) redrives(positions []int64) {
 	w.lock.Lock()
 	defer w.lock.Unlock()
@@ -61,7 +61,7 @@ func (w *witness) redrives(positions []int64) {
 	}
 }
 
-// lets hears of claims that their holder is about to settle.
+// beforeSettle removes the leases of claims that are about to be settled.
 func (w *witness) lets(claimed []storage.Claimed) {
 	w.lock.Lock()
 	defer w.lock.Unlock()
@@ -70,8 +70,8 @@ func (w *witness) lets(claimed []storage.Claimed) {
 	}
 }
 
-// O1 to O9 under random load on two stores: batches over few keys, workers that crash, retry and
-// reject, cancels, sweeps, redrives. In the end every message is settled, and no key row is left.
+// O1 to O9 hold under a random mix of operations and worker crashes on two replicas. At the end, no
+// live message or key row remains.
 func TestO9RandomLoad(t *testing.T) {
 	if testing.Short() {
 		t.Skip("ten seconds of load")
@@ -127,7 +127,7 @@ func TestO9RandomLoad(t *testing.T) {
 			p := storage.EnqueueParams{}
 			for range 1 + r.IntN(8) {
 				m := storage.NewMessage{QueueID: q.ID, WireBytes: 100}
-				// Keys of the two queues have different names, so that the witness tells them apart.
+				// Key names include the queue, because the checker tracks keys by name only.
 				if n := r.IntN(keys + 1); n < keys {
 					m.OrderingKey = fmt.Sprintf("%s-%d", q.Name, n)
 				}
@@ -166,7 +166,7 @@ func TestO9RandomLoad(t *testing.T) {
 				item := storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionComplete}
 				switch n := r.IntN(100); {
 				case n < 4:
-					continue // crashed
+					continue // simulate a worker crash
 				case n < 8:
 					item.Action = storage.ActionRetry
 				case n < 10:
@@ -205,7 +205,7 @@ func TestO9RandomLoad(t *testing.T) {
 		}
 		_, err := stores[r.IntN(2)].Cancel(ctx, storage.CancelParams{QueueID: ref.QueueID, Ref: ref})
 		if err != nil && !errors.Is(err, storage.ErrMessageNotFound) {
-			return fmt.Errorf("cancel: %w", err) // a deleted one is not found
+			return fmt.Errorf("cancel: %w", err)
 		}
 		cancelled.Add(1)
 		return nil
@@ -221,7 +221,7 @@ func TestO9RandomLoad(t *testing.T) {
 			return err
 		})
 	}
-	// An operator redrives some dead messages and deletes others, so that blocked keys go on.
+	// Redrive or delete dead messages to unblock their keys.
 	loop(&others, ended, 30*time.Millisecond, func(r *rand.Rand) error {
 		if r.IntN(5) == 0 {
 			d.exec(t, "DELETE FROM queuebox.dead")

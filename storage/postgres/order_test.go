@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// under gives the messages of an enqueue these ordering keys, in turn.
+// withKey assigns the ordering keys to messages round-robin.
 func under(keys ...string) func(int, *storage.NewMessage) {
 	return func(i int, m *storage.NewMessage) { m.OrderingKey = keys[i%len(keys)] }
 }
@@ -33,7 +33,7 @@ func claimedRefs(claimed []storage.Claimed) []storage.Ref {
 	return out
 }
 
-// promote locks a key and puts it right, as every operation on its messages does.
+// promote locks a key and runs the promotion statement.
 func (d *database) promote(t testing.TB, key string) {
 	t.Helper()
 	statements, err := postgres.Statements()
@@ -50,7 +50,7 @@ func (d *database) promote(t testing.TB, key string) {
 	require.NoError(t, tx.Commit(ctx))
 }
 
-// O1, O3, O5: a key gives one message at a time, in order, and the reference tells the lane.
+// A key delivers one message at a time, in order (O1, O3, O5). Keyed messages have odd positions.
 func TestO5OneAfterTheOther(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "order")
@@ -58,7 +58,7 @@ func TestO5OneAfterTheOther(t *testing.T) {
 	a := refsOf(enqueue(t, d.store, q.ID, 3, under("a")))
 	b := refsOf(enqueue(t, d.store, q.ID, 2, under("b")))
 	for _, r := range append(a, b...) {
-		require.Equal(t, int64(1), r.Position&1, "a position of a message with a key is odd")
+		require.Equal(t, int64(1), r.Position&1, "a keyed message must have an odd position")
 	}
 	require.Zero(t, plain[0].Ref.Position&1)
 	first := claim(t, d.store, q.ID, 10, time.Minute)
@@ -80,7 +80,7 @@ func TestO5OneAfterTheOther(t *testing.T) {
 	require.Empty(t, r.Ready)
 }
 
-// O7: a dead head blocks its key where the queue says so, as long as it is there.
+// In block-on-dead mode, a dead head blocks its key until it is deleted (O7).
 func TestO7ADeadHeadBlocks(t *testing.T) {
 	d := newDatabase(t, false)
 	s := settings()
@@ -96,33 +96,33 @@ func TestO7ADeadHeadBlocks(t *testing.T) {
 	require.Empty(t, r.Ready)
 	require.Equal(t, []string{strconv.FormatInt(refs[0].Position, 10)}, d.lines(t, "SELECT blocked_by::text FROM queuebox.ordering_key"))
 	require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute))
-	// A new one waits as well, and another key does not.
+	// New messages of the key are blocked too. Other keys are not.
 	enqueue(t, d.store, q.ID, 1, under("a"))
 	b := refsOf(enqueue(t, d.store, q.ID, 1, under("b")))
 	require.Equal(t, b, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 	stats, err := d.store.QueueStats(t.Context(), q.ID)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, stats.Blocked)
-	// The dead one is gone: the key goes on with whatever is done to it next.
+	// After the dead message is deleted, the next promotion clears the block.
 	d.exec(t, "DELETE FROM queuebox.dead")
 	d.promote(t, "a")
 	require.Equal(t, refs[1:], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(blocked_by)::text FROM queuebox.ordering_key"))
 }
 
-// O7: an earlier message takes its place in front of an unleased head, and behind a leased one.
+// An earlier message replaces an unleased head but waits for a leased one (O7).
 func TestO7AnEarlierMessageStepsInFront(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "front")
 	refs := refsOf(enqueue(t, d.store, q.ID, 3, under("a")))
-	// What a redrive does, by hand: the first one is there again, parked.
+	// Simulate a redrive: the first message is parked and the second is the head.
 	d.exec(t, "UPDATE queuebox.message SET place = 2")
 	d.exec(t, "UPDATE queuebox.message SET place = 0 WHERE position = $1", refs[1].Position)
 	d.promote(t, "a")
 	held := claim(t, d.store, q.ID, 10, time.Minute)
 	require.Equal(t, refs[:1], claimedRefs(held))
 	require.Equal(t, "2", d.row(t, refs[1])["place"])
-	// Behind a leased one it is next, even where that one comes back.
+	// If the head is leased, the earlier message goes next, even if the head is released.
 	d.exec(t, "UPDATE queuebox.message SET place = 2, state = 0 WHERE position = $1", refs[0].Position)
 	d.exec(t, "UPDATE queuebox.message SET place = 0 WHERE position = $1", refs[1].Position)
 	held = claim(t, d.store, q.ID, 10, time.Minute)
@@ -137,7 +137,7 @@ func TestO7AnEarlierMessageStepsInFront(t *testing.T) {
 	require.Equal(t, refs[:1], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
-// The database refuses a second head, whatever a statement does.
+// A unique index rejects a second head for an ordering key.
 func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "two")
@@ -148,7 +148,7 @@ func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	}
 }
 
-// Idempotency keys and ordering keys in one call, with messages that have neither.
+// One batch can mix idempotency keys and ordering keys.
 func TestO5KeysOfBothKinds(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "both")
@@ -176,7 +176,7 @@ func TestO5KeysOfBothKinds(t *testing.T) {
 	require.Equal(t, "a", m.OrderingKey)
 }
 
-// E9: a call of which the queue of one message is not there leaves nothing, keys neither.
+// An enqueue that names a missing queue creates no messages or keys (E9).
 func TestAnEnqueueThatFailsLeavesNoKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "there")

@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// C18, O7: a head whose last attempt crashed ends, by a page or by name, and its key moves on.
+// Both forms of Sweep dead-letter a head whose last lease expired. The key then advances or blocks
+// according to the ordering mode (C18, O7).
 func TestC18TheKeyOfACrashMovesOn(t *testing.T) {
 	for _, mode := range []storage.OrderingMode{storage.OrderingSkipDead, storage.OrderingBlockOnDead} {
 		for _, named := range []bool{false, true} {
@@ -47,7 +48,7 @@ func TestC18TheKeyOfACrashMovesOn(t *testing.T) {
 	}
 }
 
-// A sweep waits for nobody: messages of a key that somebody has are left for the next time.
+// The sweep skips the messages of a locked key and handles them on the next run.
 func TestASweepPassesOverHeldKeys(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -68,14 +69,14 @@ func TestASweepPassesOverHeldKeys(t *testing.T) {
 	require.NotNil(t, d.row(t, refs[0]))
 	k, err := d.store.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 1000})
 	require.NoError(t, err)
-	require.Equal(t, 1, k.Removed, "the key of b")
+	require.Equal(t, 1, k.Removed, "only key b may be removed")
 	require.NoError(t, tx.Rollback(t.Context()))
 	r, err = d.store.Sweep(t.Context(), storage.SweepParams{Limit: 1000})
 	require.NoError(t, err)
 	require.Equal(t, 1, r.Expired)
 }
 
-// S14: a cancelled head lets the next one go, a cancelled follower nobody.
+// Cancelling a head promotes the next message. Cancelling a parked message does not (S14).
 func TestS14TheKeyOfACancelMovesOn(t *testing.T) {
 	d := newDatabase(t, false)
 	set := settings()
@@ -95,7 +96,7 @@ func TestS14TheKeyOfACancelMovesOn(t *testing.T) {
 	require.Equal(t, refs[2:], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
-// O9: the sweep of keys removes what nobody needs and puts right what a lock kept from it.
+// The key sweep deletes unused keys and completes promotions that a row lock prevented (O9).
 func TestSweepKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
@@ -116,7 +117,7 @@ func TestSweepKeys(t *testing.T) {
 	enqueue(t, d.store, q.ID, 1, under("b"))
 	enqueue(t, d.store, q.ID, 1, under("c"))
 	for range 2 {
-		require.Zero(t, sweep().Removed, "all are needed")
+		require.Zero(t, sweep().Removed, "all keys are in use")
 	}
 	for range 2 {
 		settle(t, d.store, completions(claim(t, d.store, q.ID, 10, time.Minute))...)
@@ -124,7 +125,7 @@ func TestSweepKeys(t *testing.T) {
 	require.Equal(t, 3, sweep().Removed)
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.ordering_key"))
 
-	// The next message of the key is locked by somebody while the head is settled.
+	// Lock the key's next message while its head is settled.
 	a := refsOf(enqueue(t, d.store, q.ID, 2, under("a")))
 	head := claim(t, d.store, q.ID, 10, time.Minute)
 	conn := d.connect(t)
@@ -139,7 +140,7 @@ func TestSweepKeys(t *testing.T) {
 	require.Equal(t, []int32{q.ID}, sweep().Ready)
 	require.Equal(t, a[1:], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 
-	// A block that is no more: the mode was changed, or the dead one is gone.
+	// The sweep unblocks a key after its dead message is deleted or the ordering mode changes.
 	for _, lift := range []string{"DELETE FROM queuebox.dead", "UPDATE queuebox.queue SET ordering_mode = 1"} {
 		set := settings()
 		set.Ordering = storage.OrderingBlockOnDead

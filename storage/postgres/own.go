@@ -6,31 +6,30 @@ import (
 )
 
 const (
-	// ownRescan is how often a scan for what own transactions left starts at the beginning.
-	// The bound of a scan is exact while the database is the same; after a failover that lost
-	// commits rows can lie below it that were placed or finished before.
+	// rescanInterval is how often the scans of incoming and marked restart from the beginning. A
+	// failover that loses commits can restore already processed rows below the cursor.
 	ownRescan = 30 * time.Second
-	// What one transaction of Place or Finish takes at most.
+	// Limits for one transaction of Ingest or Finish.
 	ownRows  = 500
 	ownBytes = 4 << 20
-	// ownKeyWait is how long they wait for an ordering key that somebody has, while they hold
-	// others: as keyWait is for an operator's call. The rest goes on without it then.
+	// clientKeyTimeout limits how long Ingest and Finish wait for an ordering key while they have
+	// others locked. They then continue without that key's messages.
 	ownKeyWait = 100 * time.Millisecond
 )
 
-// ownBound is where a scan of incoming or marked starts.
+// xidCursor is the transaction id at which the next scan of incoming or marked starts.
 type ownBound struct {
 	mu    sync.Mutex
 	xid   string
-	until time.Time // when the next scan starts at the beginning again
+	until time.Time // time of the next full scan
 	now   func() time.Time
 }
 
 func newOwnBound() *ownBound {
-	return &ownBound{xid: "0", now: time.Now} //nolint:forbidigo // measures a pause; it is never compared with a column
+	return &ownBound{xid: "0", now: time.Now} //nolint:forbidigo // Local pacing; never compared with database time.
 }
 
-// from is where the next scan starts.
+// from returns the start of the next scan.
 func (b *ownBound) from() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -40,28 +39,28 @@ func (b *ownBound) from() string {
 	return b.xid
 }
 
-// set takes what a scan returned. A scan that began before another one can only tell less,
-// which costs a few dead rows and hides nothing.
+// set stores the cursor that a scan returned. Concurrent scans can move it backward, which only
+// causes some dead rows to be rescanned.
 func (b *ownBound) set(xid string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.xid = xid
 }
 
-// forget makes the next scan start at the beginning.
+// reset makes the next scan start at the beginning.
 func (b *ownBound) forget() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.xid = "0"
 }
 
-// ownRow names a row of incoming or marked.
+// rowID identifies a row of incoming or marked.
 type ownRow struct {
 	xid string
 	seq int64
 }
 
-// namesOf gives rows as the arrays that the statements unnest.
+// splitRowIDs returns the ids of rows as statement arguments.
 func namesOf[R any](rows []R, name func(R) ownRow) (xids []string, seqs []int64) {
 	xids, seqs = make([]string, 0, len(rows)), make([]int64, 0, len(rows))
 	for _, r := range rows {

@@ -41,7 +41,7 @@ func (o *ownStatements) fields(all map[string]*string) map[string]*string {
 // TransactionSQL implements storage.ClientTx.
 func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
 	if p.QueueID <= 0 || p.MaxPayloadBytes < 1 {
-		return storage.TransactionSQL{}, fmt.Errorf("postgres: transaction sql: queue %d, payload limit %d", p.QueueID, p.MaxPayloadBytes)
+		return storage.TransactionSQL{}, fmt.Errorf("postgres: transaction sql: queue id %d and payload limit %d must be positive", p.QueueID, p.MaxPayloadBytes)
 	}
 	of := strings.NewReplacer(
 		ownQueueID, strconv.Itoa(int(p.QueueID)),
@@ -61,7 +61,7 @@ func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.Transact
 		},
 		{
 			Name: storage.TransactionRetry, SQL: s.sql.own.retry,
-			Parameters: []string{"message_id text", "claim_token text", "delay_ms bigint, null takes the retry policy of the queue", "error text"},
+			Parameters: []string{"message_id text", "claim_token text", "delay_ms bigint, null uses the queue's retry policy", "error text"},
 		},
 		{
 			Name: storage.TransactionDeadLetter, SQL: s.sql.own.deadLetter,

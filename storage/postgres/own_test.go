@@ -95,7 +95,7 @@ func (s *ownSession) Rollback() error {
 // Kill closes the connection without ending the transaction.
 func (s *ownSession) Kill() { _ = s.conn.PgConn().Conn().Close() }
 
-// statement gives a statement of the own transaction for a queue.
+// statement returns the named client transaction statement for a queue.
 func statement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
 	t.Helper()
 	got, err := s.TransactionSQL(storage.TransactionSQLParams{QueueID: q.ID, QueueName: q.Name, MaxPayloadBytes: 1 << 20})
@@ -111,8 +111,8 @@ func statement(t *testing.T, s storage.Store, q storage.Queue, name string) stri
 
 func literal(s string) string { return "'" + s + "'" }
 
-// C12, E12: the statements seek, under the settings of the server and under those of a
-// stranger's session, and their scans do not walk over what is done.
+// Client transaction statements use index lookups under both the store's and the default planner
+// settings, and the server's scans skip processed rows (C12, E12).
 func TestE12Plans(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "plans")
@@ -144,7 +144,7 @@ func TestE12Plans(t *testing.T) {
 			who.statements[name] = statement(t, d.store, q, name)
 			plan := who.explain(t, name, args...)
 			plan.walk(func(n planNode) {
-				// An empty partition may well be scanned by a stranger's session.
+				// With default settings, a sequential scan of an empty partition is expected.
 				if n.Table == "message" {
 					require.NotEqual(t, "Seq Scan", n.Type, "%s: %s", name, n.Table)
 				}
@@ -153,7 +153,7 @@ func TestE12Plans(t *testing.T) {
 			require.LessOrEqual(t, plan.buffers(), 120, name)
 		}
 	}
-	// A transaction that stays open keeps dead rows; the bound passes over them.
+	// An open snapshot keeps dead rows, which the cursor must skip.
 	holder := d.connect(t)
 	_, err = holder.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()")
 	require.NoError(t, err)
@@ -166,10 +166,10 @@ func TestE12Plans(t *testing.T) {
 	d.exec(t, "DELETE FROM queuebox.incoming; DELETE FROM queuebox.marked")
 	_, err = d.beside.Exec(t.Context(), "ANALYZE queuebox.incoming; ANALYZE queuebox.marked")
 	require.NoError(t, err)
-	// The bound counts as far as no older transaction runs, in any database of this server.
+	// The cursor takes effect only when no older transaction is running anywhere in the cluster.
 	require.Eventually(t, func() bool {
 		return d.lines(t, "SELECT (pg_snapshot_xmin(pg_current_snapshot()) >= '"+bound+"'::xid8)::text")[0] == "true"
-	}, time.Minute, 20*time.Millisecond, "older transactions of other tests are over")
+	}, time.Minute, 20*time.Millisecond, "an older transaction is still running")
 	for _, name := range []string{"own_incoming", "own_marked"} {
 		whole, above := p.explain(t, name, "'0'", "1000"), p.explain(t, name, literal(bound), "1000")
 		pinned(t, name, above)
@@ -178,7 +178,7 @@ func TestE12Plans(t *testing.T) {
 	}
 	_, err = holder.Exec(t.Context(), "ROLLBACK")
 	require.NoError(t, err)
-	// What places and finishes.
+	// The statements of Ingest and Finish.
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, wire_bytes, payload_limit, attribute_count,
 		attribute_bytes, create_time, content_type, payload, idempotency_key) SELECT %d, 0, 0, 100, 100, 0, 0, now(), '', 'x', g::text FROM generate_series(1, 5000) g`, q.ID))
 	const batch = 50
@@ -214,8 +214,8 @@ func TestE12Plans(t *testing.T) {
 	require.LessOrEqual(t, plan.buffers(), 40*batch, "own_finish")
 }
 
-// ownGrants is what a role needs that runs the statements of the own transaction beside its
-// own tables; docs/guides/client-transactions.md shows the same.
+// clientGrants holds the privileges for client transactions, as documented in
+// docs/guides/client-transactions.md.
 const ownGrants = `
 GRANT USAGE ON SCHEMA queuebox TO %;
 GRANT INSERT ON queuebox.incoming, queuebox.marked TO %;
@@ -228,10 +228,10 @@ GRANT SELECT (queue_id, position, token, action, outcome, dead_reason, settle_ti
 GRANT SELECT (queue_id, position, token, finish_time) ON queuebox.completed TO %;
 GRANT SELECT (queue_id, position, token, state, action, dead_reason, finish_time) ON queuebox.dead TO %;`
 
-// E12: a role with just these rights runs every statement, and reads no payload.
+// The documented grants allow every client statement and do not expose payloads (E12).
 func TestE12LeastPrivilegeRole(t *testing.T) {
 	d := newDatabase(t, false)
-	q := queue(t, d.store, "poor")
+	q := queue(t, d.store, "restricted")
 	u := d.role(t, ownGrants)
 	conn, err := pgx.Connect(t.Context(), u)
 	require.NoError(t, err)
@@ -272,8 +272,8 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 	}
 }
 
-// E12: a row that can never be a message, as one of a queue that is gone, stands in nobody's
-// way, is told once, and is not looked at again.
+// An incoming row that cannot be ingested, such as one for a missing queue, is reported once and
+// blocks no other row (E12).
 func TestE12PoisonBlocksNobody(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "well")
@@ -295,7 +295,7 @@ func TestE12PoisonBlocksNobody(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, [2]int{0, 0}, [2]int{res.Inserted, res.Refused})
 	require.Equal(t, []string{"12"}, d.lines(t, "SELECT count(*)::text FROM queuebox.incoming WHERE refused = '23502'"))
-	// Somebody holds an ordering key for long: its messages wait, the others do not.
+	// A locked ordering key delays only its own messages.
 	put(q.ID, "'held', NULL")
 	put(q.ID, "'free', NULL")
 	enqueue(t, d.store, q.ID, 1, under("held"))
@@ -312,7 +312,7 @@ func TestE12PoisonBlocksNobody(t *testing.T) {
 	require.Equal(t, 1, res.Inserted)
 }
 
-// E12: nothing that the mark writes is indexed, so that it stays HOT beside claims.
+// A settlement mark writes no indexed column, so it is a HOT update (E12).
 func TestE12TheMarkStaysHOT(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "hot")
@@ -339,8 +339,7 @@ func TestE12TheMarkStaysHOT(t *testing.T) {
 	require.Greater(t, float64(hot-hotBefore), 0.9*float64(updates-before))
 }
 
-// The page for users is true: its rights are those that the test above was run with, and its
-// table of parameters is that of the statements.
+// The guide must list the tested grants and each statement's actual parameters.
 func TestE12ThePageIsTrue(t *testing.T) {
 	raw, err := os.ReadFile("../../docs/guides/client-transactions.md")
 	require.NoError(t, err)

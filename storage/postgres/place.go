@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// incoming is a row that waits to be placed.
+// incoming is a row that a client transaction enqueued and that awaits ingest.
 type incoming struct {
 	ownRow
 
@@ -23,22 +23,21 @@ type incoming struct {
 
 func (r incoming) plain() bool { return r.orderingKey == "" && !r.idempotent }
 
-// name is its ordering key.
+// name returns the row's ordering key.
 func (r incoming) name() namedKey { return namedKey{queueID: r.queueID, name: r.orderingKey} }
 
-// placing is one call of Place.
+// ingester holds the state of one Ingest call for either keyed or unkeyed rows.
 type placing struct {
 	store *Store
 	out   *storage.IngestResult
 	place func(context.Context, []incoming, *storage.IngestResult) error
-	// left are the ordering keys of rows that could not be placed: what comes behind one of them
-	// in its key waits with it for the next call, and so keeps its order (O5).
+	// deferred holds the ordering keys of rows that could not be ingested. Later rows of those keys
+	// also wait for the next call, to preserve their order (O5).
 	left map[namedKey]bool
 }
 
-// Ingest implements storage.ClientTx: one look, then small transactions. A row that the database
-// refuses fails its transaction; those that stood in it are tried one by one, so that it
-// blocks nobody, and it is set aside.
+// Ingest implements storage.ClientTx. It scans without locking, then ingests the rows in small
+// transactions. A row that the database rejects is marked as refused so that it blocks no others.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	rows, out, err := s.incoming(ctx, int64(max(p.Limit, 1)))
 	if err != nil {
@@ -71,7 +70,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	return out, first
 }
 
-// cutBytes takes the rows of one transaction from the front.
+// nextBatch splits off the leading rows that fit in one transaction.
 func cutBytes(rows []incoming) (batch, left []incoming) {
 	var bytes int64
 	for i, r := range rows {
@@ -83,10 +82,10 @@ func cutBytes(rows []incoming) (batch, left []incoming) {
 	return rows, nil
 }
 
-// incoming looks for what committed transactions have enqueued.
+// scanIncoming returns up to limit rows that client transactions have committed.
 func (s *Store) incoming(ctx context.Context, limit int64) (rows []incoming, out storage.IngestResult, err error) {
 	var bound string
-	err = s.read(ctx, "place: look", step{
+	err = s.read(ctx, "ingest: scan", step{
 		sql: s.sql.own.incoming, args: []any{s.incomingBound.from(), limit},
 		scan: each(func() { rows = rows[:0] }, func(r pgx.Rows) error {
 			var (
@@ -113,7 +112,7 @@ func (s *Store) incoming(ctx context.Context, limit int64) (rows []incoming, out
 	return rows, out, err
 }
 
-// orRefuse places a batch, or each of its rows for itself where one of them is poison.
+// ingestOrRefuse ingests a batch. On failure it splits the batch to isolate locked or invalid rows.
 func (p *placing) orRefuse(ctx context.Context, batch []incoming) error {
 	batch = slices.DeleteFunc(slices.Clone(batch), func(r incoming) bool { return p.left[r.name()] })
 	if len(batch) == 0 {
@@ -124,7 +123,7 @@ func (p *placing) orRefuse(ctx context.Context, batch []incoming) error {
 		return nil
 	}
 	if hasCode(err, codeLockNotAvailable) && len(batch) > 1 {
-		// Somebody has a key of one of them for long: the others go on without it.
+		// A key is locked. Bisect so that the other rows can proceed.
 		half := len(batch) / 2
 		return errors.Join(p.orRefuse(ctx, batch[:half]), p.orRefuse(ctx, batch[half:]))
 	}
@@ -142,17 +141,17 @@ func (p *placing) orRefuse(ctx context.Context, batch []incoming) error {
 		return nil
 	}
 	s, why := p.store, code(err)
-	if err := s.write(ctx, "place: refuse", step{sql: s.sql.own.refuse, args: []any{batch[0].xid, batch[0].seq, why}}); err != nil {
+	if err := s.write(ctx, "ingest: refuse", step{sql: s.sql.own.refuse, args: []any{batch[0].xid, batch[0].seq, why}}); err != nil {
 		p.leave(batch)
 		return err
 	}
-	s.log.ErrorContext(ctx, "a row of queuebox.incoming can never become a message and was set aside",
+	s.log.ErrorContext(ctx, "cannot ingest a row of queuebox.incoming; it is marked as refused, so inspect and delete it",
 		"xid", batch[0].xid, "seq", batch[0].seq, "queue_id", batch[0].queueID, "error", err)
 	p.out.Refused++
 	return nil
 }
 
-// leave notes that rows were not placed.
+// deferKeys records the ordering keys of rows that were not ingested.
 func (p *placing) leave(rows []incoming) {
 	for _, r := range rows {
 		if r.orderingKey != "" {
@@ -161,7 +160,7 @@ func (p *placing) leave(rows []incoming) {
 	}
 }
 
-// poison tells whether the values of a row are what failed.
+// invalidRow reports whether err was caused by a row's values.
 func poison(err error) bool {
 	if errors.Is(err, storage.ErrUnavailable) || errors.Is(err, storage.ErrOutcomeUnknown) {
 		return false
@@ -170,7 +169,7 @@ func poison(err error) bool {
 	return c != "" && (c[:2] == classData || c[:2] == classIntegrity) && !keyVanished(err)
 }
 
-// placePlain places rows without any key in one statement.
+// ingestPlain ingests rows without keys in one statement.
 func (s *Store) placePlain(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
 	xids, seqs := namesOf(batch, func(r incoming) ownRow { return r.ownRow })
 	var (
@@ -178,7 +177,7 @@ func (s *Store) placePlain(ctx context.Context, batch []incoming, out *storage.I
 		placed int64
 		ready  []storage.QueueReady
 	)
-	err := s.write(ctx, "place", step{sql: s.sql.own.place, args: []any{xids, seqs}, scan: each(
+	err := s.write(ctx, "ingest", step{sql: s.sql.own.place, args: []any{xids, seqs}, scan: each(
 		func() { placed, ready = 0, nil },
 		func(r pgx.Rows) error {
 			var (

@@ -14,14 +14,14 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// What the idempotency key of a row decides.
+// Dispositions of an incoming row, determined by its idempotency key.
 const (
 	verdictPlace     int16 = 1
 	verdictDuplicate int16 = 2
 	verdictReused    int16 = 3
 )
 
-// taken is a row of incoming that this transaction has, with its keys.
+// lockedRow is an incoming row that this transaction has locked.
 type taken struct {
 	ownRow
 
@@ -31,20 +31,19 @@ type taken struct {
 	hash    []byte
 }
 
-// placeKeyed places rows with ordering or idempotency keys.
+// ingestKeyed ingests rows that have ordering or idempotency keys.
 func (s *Store) placeKeyed(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
 	for range keyTries {
 		if again, err := s.placeKeyedOnce(ctx, batch, out); err != nil || !again {
 			return err
 		}
 	}
-	return fmt.Errorf("postgres: place: %w: an idempotency key keeps vanishing", storage.ErrUnavailable)
+	return fmt.Errorf("postgres: ingest: %w: an idempotency key was deleted concurrently", storage.ErrUnavailable)
 }
 
-// placeKeyedOnce does it in one transaction of three round trips: the ordering keys are locked,
-// then the rows are taken (D12: the order of a key is that of the rows which are there once its
-// lock is held); positions are drawn and the idempotency keys taken; then what they say decides.
-// again says that nothing was placed, since an idempotency key went away between two statements.
+// ingestKeyedOnce runs one transaction. It locks the ordering keys and then the rows (D12),
+// allocates positions, locks the idempotency keys and inserts the messages. It rolls back and
+// returns true if an idempotency key was deleted concurrently.
 func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *storage.IngestResult) (again bool, err error) {
 	var keys []namedKey
 	for _, r := range batch {
@@ -56,7 +55,7 @@ func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *stora
 		res   storage.IngestResult
 		heads []int32
 	)
-	err = s.converse(ctx, "place", func(send func(...step) error) (bool, error) {
+	err = s.converse(ctx, "ingest", func(send func(...step) error) (bool, error) {
 		res, heads, again = storage.IngestResult{}, nil, false
 		rows, err := s.takeIncoming(send, keys, batch)
 		if err != nil || len(rows) == 0 {
@@ -73,7 +72,7 @@ func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *stora
 		if verdicts, take, again = decideKeyed(rows, positions, held, &res); again {
 			return false, nil
 		}
-		steps := atMost(ownKeyWait) // drawKeyed has set less
+		steps := atMost(ownKeyWait) // reserveIncoming lowered the timeout
 		if len(take.ids) > 0 {
 			steps = append(steps, step{sql: s.sql.enqueueKeysTake, args: []any{take.ids, take.keys, take.positions, take.hashes}})
 		}
@@ -115,8 +114,8 @@ func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *stora
 	return false, nil
 }
 
-// takeIncoming locks ordering keys and then takes the rows, in the order of their
-// transactions and statements.
+// lockIncoming locks the ordering keys and then the rows. It returns the rows sorted by transaction
+// id and insertion order.
 func (s *Store) takeIncoming(send func(...step) error, keys []namedKey, batch []incoming) ([]taken, error) {
 	var (
 		steps      []step
@@ -139,7 +138,7 @@ func (s *Store) takeIncoming(send func(...step) error, keys []namedKey, batch []
 		return nil
 	})})...)
 	number := func(r taken) uint64 {
-		n, _ := strconv.ParseUint(r.xid, 10, 64) // it is what the database calls a number
+		n, _ := strconv.ParseUint(r.xid, 10, 64) // an xid8 is always a decimal number
 		return n
 	}
 	slices.SortFunc(rows, func(a, b taken) int {
@@ -148,9 +147,8 @@ func (s *Store) takeIncoming(send func(...step) error, keys []namedKey, batch []
 	return rows, err
 }
 
-// drawKeyed draws the positions of rows and takes, locks and reads their idempotency keys. One that
-// somebody has is not waited for: neither those who need an ordering key of these rows nor the
-// other rows wait with it (E6), and the next call comes back.
+// reserveIncoming allocates positions for rows and locks their idempotency keys. It waits only
+// briefly for a key, so that it does not block users of the locked ordering keys (E6).
 func (s *Store) drawKeyed(send func(...step) error, rows []taken) ([]int64, map[queueKey]heldKey, error) {
 	var (
 		ids       = make([]int32, len(rows))
@@ -187,7 +185,7 @@ func (s *Store) drawKeyed(send func(...step) error, rows []taken) ([]int64, map[
 	return positions, held, err
 }
 
-// keyTake holds the idempotency keys to take over, as the arrays of enqueue_keys_take.sql.
+// keyTakeovers lists expired idempotency keys to reassign, as statement arguments.
 type keyTake struct {
 	ids       []int32
 	keys      []string
@@ -195,10 +193,10 @@ type keyTake struct {
 	hashes    [][]byte
 }
 
-// decideKeyed says what becomes of each row, and counts it.
+// decideKeyed returns the disposition of each row and counts them in res.
 func decideKeyed(rows []taken, positions []int64, held map[queueKey]heldKey, res *storage.IngestResult) (verdicts []int16, take keyTake, again bool) {
 	verdicts = make([]int16, len(rows))
-	mine := make(map[queueKey][]byte) // the content of the row of this batch that has the key
+	mine := make(map[queueKey][]byte) // content hash of the row that owns each key
 	for i, r := range rows {
 		k := queueKey{queueID: r.queueID, key: r.key}
 		same := func(hash []byte) {

@@ -24,7 +24,7 @@ type planNode struct {
 	CTE   string  `json:"CTE Name"`
 	Sub   string  `json:"Subplan Name"`
 	Loops float64 `json:"Actual Loops"`
-	// Rows that a node read and threw away, each time it ran.
+	// Average number of rows discarded per loop.
 	FilterDropped float64    `json:"Rows Removed by Filter"`
 	JoinDropped   float64    `json:"Rows Removed by Join Filter"`
 	Plans         []planNode `json:"Plans"`
@@ -37,8 +37,8 @@ func (n planNode) walk(f func(planNode)) {
 	}
 }
 
-// buffers sums what a statement touched. What a writing CTE touches that nobody reads
-// from is not in the sum of the root.
+// buffers returns the buffers that a statement accessed. It adds unreferenced data-modifying CTEs,
+// which the root node's total omits.
 func (n planNode) buffers() int {
 	read := map[string]bool{}
 	n.walk(func(c planNode) { read["CTE "+c.CTE] = true })
@@ -51,8 +51,7 @@ func (n planNode) buffers() int {
 	return sum
 }
 
-// planner is a session with the settings of the store, in which statements are
-// explained while they run, and rolled back.
+// planner explains statements in a session that has the store's settings.
 type planner struct {
 	conn       *pgx.Conn
 	statements map[string]string
@@ -69,8 +68,8 @@ func newPlanner(t *testing.T, d *database) *planner {
 	return p
 }
 
-// explain runs a statement by name, with arguments written as SQL literals, and takes
-// it back. It is planned once before, so that the catalog is in the caches.
+// explain runs EXPLAIN ANALYZE on the named statement and rolls back. args are SQL literals. It
+// plans the statement first to warm the catalog caches.
 func (p *planner) explain(t *testing.T, name string, args ...string) planNode {
 	t.Helper()
 	ctx := t.Context()
@@ -93,7 +92,7 @@ func (p *planner) explain(t *testing.T, name string, args ...string) planNode {
 	return out[0].Plan
 }
 
-// pinned fails where a plan scans a table, or all of an index, instead of seeking.
+// pinned fails the test if a plan has a sequential scan, bitmap scan, hash join or merge join.
 func pinned(t *testing.T, name string, plan planNode) {
 	t.Helper()
 	plan.walk(func(n planNode) {
@@ -123,18 +122,18 @@ func hintArgs(queueID int32, n int, hint string) []string {
 	return a
 }
 
-// readyArgs are the arguments of claim_ready.sql out of those of claim.sql.
+// readyArgs converts the arguments of claim.sql to those of claim_ready.sql.
 func readyArgs(a []string) []string {
 	return []string{a[0], a[1], a[2], a[4], a[5], a[6], a[9], a[10], a[11], a[8], a[13], a[14]}
 }
 
-// anyMessage is the filter of the messages of a queue that means all of them.
+// anyMessage returns filter arguments that match every message in a queue.
 func anyMessage(queueID int32) []string {
 	return []string{fmt.Sprint(queueID), "'{}'", "''", "'{}'", "'{}'", "''", "''", "NULL", "NULL", "'{}'"}
 }
 
-// fill inserts n messages by SQL. shape is what follows of the columns place, state,
-// ready_time, lease_end, token, priority.
+// fill inserts n messages directly. shape holds SQL expressions for the stage, state, ready time,
+// lease end, token and priority.
 func (d *database) fill(t testing.TB, queueID int32, n int, shape string) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
@@ -149,7 +148,7 @@ const (
 	delayedShape = "1, 0, now() + interval '1 hour' + g * interval '1 microsecond', NULL, NULL, 0"
 )
 
-// held lists ids and tokens of n leased rows as the arguments of renew and settle.
+// held returns array literals that identify n claims, for the renew and settle statements.
 func (d *database) held(t testing.TB, queueID int32, n int) (ids, positions, tokens string) {
 	t.Helper()
 	got := d.lines(t, `SELECT string_agg(position::text, ',') || ' ' || string_agg(token::text, ',') FROM (
@@ -159,11 +158,11 @@ func (d *database) held(t testing.TB, queueID int32, n int) (ids, positions, tok
 	return repeat(n, fmt.Sprint(queueID)), "'{" + p + "}'", "'{" + k + "}'"
 }
 
-// C12: plans are generic and pinned, whatever the statistics were taken on.
+// Hot-path plans do not depend on table statistics (C12).
 func TestC12PlansArePinned(t *testing.T) {
 	const rows, batch = 20000, 100
 	d := newDatabase(t, false)
-	// An ANALYZE by autovacuum keeps what the repeats of a statement leave behind from being pruned.
+	// Autovacuum's snapshot would keep the rows of rolled-back runs from being pruned.
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
 	q := queue(t, d.store, "plans")
 	other := queue(t, d.store, "other")
@@ -179,7 +178,7 @@ func TestC12PlansArePinned(t *testing.T) {
 			d.exec(t, "VACUUM ANALYZE queuebox.message")
 			d.exec(t, "ANALYZE queuebox.completed, queuebox.dead, queuebox.settlement, queuebox.queue, queuebox.claim_call")
 			p := newPlanner(t, d)
-			// What the statistics do not know of: the other half of the story.
+			// Add rows that the statistics do not reflect.
 			d.fill(t, q.ID, rows, pendingShape)
 			d.fill(t, other.ID, rows, leasedShape)
 			ids, positions, tokens := d.held(t, other.ID, batch)
@@ -188,8 +187,7 @@ func TestC12PlansArePinned(t *testing.T) {
 				t.Helper()
 				plan := p.explain(t, name, args...)
 				pinned(t, name, plan)
-				// A page that happens to be full, or to be pruned, costs more once and not again; where
-				// something keeps what a repeat leaves behind from being pruned, for as long as that.
+				// Page splits and pruning add temporary costs, so take the best of several runs.
 				limit := 10*items + 40
 				for n := range 12 {
 					if n > 1 && plan.buffers() <= limit {
@@ -215,7 +213,7 @@ func TestC12PlansArePinned(t *testing.T) {
 			got := d.lines(t, "SELECT ("+hint+")::text")
 			check("claim", batch, hintArgs(q.ID, batch, "'"+got[0]+"'")...)
 			check("claim_ready", batch, readyArgs(hintArgs(q.ID, batch, "'"+got[0]+"'"))...)
-			// W7: below a hint, in the gaps beside it, and where nothing is named.
+			// The ready probe, with and without a scan cursor (W7).
 			at := "ARRAY['" + got[0] + "']::timestamptz[]"
 			for _, args := range [][]string{
 				{"'{5}'", at, "'{0}'", "'{2147483647,4}'", "'{6,-2147483648}'"}, {"'{}'", "'{}'", "'{}'", "'{2147483647}'", "'{-2147483648}'"},
@@ -233,7 +231,7 @@ func TestC12PlansArePinned(t *testing.T) {
 					plan := p.explain(t, name, ids, positions, tokens, repeat(batch, action), repeat(batch, "NULL"),
 						repeat(batch, "NULL"), repeat(batch, "NULL"), repeat(batch, "NULL"))
 					pinned(t, name, plan)
-					// A settlement writes a row and its index entries elsewhere too.
+					// The budget includes inserting a history row and its index entries.
 					t.Logf("%s %s: %d buffers", name, action, plan.buffers())
 					require.LessOrEqual(t, plan.buffers(), 25*batch, "%s %s", name, action)
 				}
@@ -247,7 +245,7 @@ func TestC12PlansArePinned(t *testing.T) {
 			check("complete_one", 3, fmt.Sprint(other.ID), one, "'6f1c9a52-3b7e-4d0f-9a51-0c2d7be84f13'")
 			plan := p.explain(t, "give_back", fmt.Sprint(other.ID), positions, tokens)
 			pinned(t, "give_back", plan)
-			require.LessOrEqual(t, plan.buffers(), 20*batch, "give_back writes the ready index too")
+			require.LessOrEqual(t, plan.buffers(), 20*batch, "unclaim also writes the ready index")
 			plan = p.explain(t, "diagnose", ids, positions, tokens)
 			pinned(t, "diagnose", plan)
 			plan = p.explain(t, "enqueue", "'{"+fmt.Sprint(q.ID)+"}'", repeat(batch, "x"), "'{}'", "'{}'", "'{}'", "'{}'", "'{}'", "'{}'",
@@ -266,7 +264,7 @@ func TestC12PlansArePinned(t *testing.T) {
 	}
 }
 
-// C12: what stands in the way costs a claim nothing.
+// The cost of a claim does not grow with the number of delayed or leased messages (C12).
 func TestC12CostOfAClaim(t *testing.T) {
 	if testing.Short() {
 		t.Skip("fills large tables")
@@ -279,7 +277,7 @@ func TestC12CostOfAClaim(t *testing.T) {
 	p := newPlanner(t, d)
 	base := p.explain(t, "claim", claimArgs(empty.ID, 1)...).buffers()
 	require.LessOrEqual(t, p.explain(t, "claim", claimArgs(delayed.ID, 1)...).buffers(), 3*base, "an empty claim of 300k delayed messages")
-	// The same once more where some are due: only those are looked at.
+	// If some delayed messages are due, only those are read.
 	d.fill(t, delayed.ID, 3, "1, 0, now(), NULL, NULL, 0")
 	due := p.explain(t, "claim", claimArgs(delayed.ID, 1)...).buffers()
 	t.Logf("three due among 300k delayed: %d buffers", due)
@@ -290,18 +288,18 @@ func TestC12CostOfAClaim(t *testing.T) {
 	}
 	base = p.explain(t, "claim", claimArgs(empty.ID, 1)...).buffers()
 	got := p.explain(t, "claim", claimArgs(delayed.ID, 1)...).buffers()
-	t.Logf("one ready message: %d buffers alone, %d beside 300k delayed", base, got)
+	t.Logf("one ready message: %d buffers alone, %d with 300k delayed", base, got)
 	require.LessOrEqual(t, got, 3*base)
 	unhinted := p.explain(t, "claim", claimArgs(leased.ID, 1)...).buffers()
 	hinted := p.explain(t, "claim", hintArgs(leased.ID, 1, "now() - interval '5 minutes'")...).buffers()
-	t.Logf("one ready message behind 100k leased: %d buffers without a hint, %d with it", unhinted, hinted)
+	t.Logf("one ready message behind 100k leased: %d buffers without a cursor, %d with one", unhinted, hinted)
 	require.LessOrEqual(t, hinted, 3*base)
 	for _, q := range []int32{empty.ID, delayed.ID} {
 		ready := p.explain(t, "claim_ready", readyArgs(claimArgs(q, 1))...).buffers()
 		require.LessOrEqual(t, ready, base+10, "claim_ready of one message")
 	}
 	ready := p.explain(t, "claim_ready", readyArgs(hintArgs(leased.ID, 1, "now() - interval '5 minutes'"))...).buffers()
-	t.Logf("the same by claim_ready: %d buffers with a hint", ready)
+	t.Logf("claim_ready: %d buffers with a cursor", ready)
 	require.LessOrEqual(t, ready, 3*base)
-	require.Greater(t, unhinted, hinted, "the leased rows stand in the way, else this test proves nothing")
+	require.Greater(t, unhinted, hinted, "control: a claim without a cursor must scan the leased rows")
 }

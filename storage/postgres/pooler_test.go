@@ -23,14 +23,13 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// W6: everything works without a session, with the settings of each transaction inside it.
+// The store works without session state (W6).
 func TestW6TransactionModeWithoutPooler(t *testing.T) {
 	d := newDatabase(t, false)
 	story(t, open(t, postgres.Config{URL: d.url + "&pooler=transaction"}), "sessionless")
 }
 
-// pgbouncer starts a transaction-mode pooler with few server connections before the
-// database of d, and returns the URL of it.
+// pgbouncer starts a transaction-mode pooler with three server connections and returns its URL.
 func pgbouncer(t *testing.T, d *database) string {
 	t.Helper()
 	binary := need.Program(t, "pgbouncer")
@@ -38,7 +37,7 @@ func pgbouncer(t *testing.T, d *database) string {
 	require.NoError(t, err)
 	dir := t.TempDir()
 	if os.Getuid() == 0 {
-		// It refuses root, and drops to this user itself.
+		// PgBouncer cannot run as root, so its unprivileged user needs access to the directory.
 		for at := dir; at != os.TempDir() && len(at) > 1; at = filepath.Dir(at) {
 			_ = os.Chmod(at, 0o755)
 		}
@@ -86,7 +85,7 @@ ignore_startup_parameters = extra_float_digits
 	return u.String()
 }
 
-// W6: behind a real pooler, with more clients than server connections.
+// The store works behind a real pooler with more clients than server connections (W6).
 func TestW6PgBouncer(t *testing.T) {
 	d := newDatabase(t, false)
 	s := open(t, postgres.Config{URL: pgbouncer(t, d), MaxConns: 20})
@@ -101,7 +100,7 @@ func TestW6PgBouncer(t *testing.T) {
 			})
 		}
 	})
-	// A key that another story's sweep was just looking at is left for the next one.
+	// Concurrent sweeps may have skipped locked keys, so sweep once more.
 	for after := int64(0); ; {
 		swept, err := s.SweepKeys(t.Context(), storage.SweepKeysParams{After: after, Limit: 100})
 		require.NoError(t, err)
@@ -110,8 +109,8 @@ func TestW6PgBouncer(t *testing.T) {
 			break
 		}
 	}
-	require.EqualValues(t, stories, removed.Load(), "the key of every story is gone, once")
-	// Callers that leave in the middle of their statement are the pooler's hardest time.
+	require.EqualValues(t, stories, removed.Load(), "each run's key must be removed exactly once")
+	// Cancelling running statements must not break the pooler.
 	q := queue(t, s, "leaving")
 	enqueue(t, s, q.ID, 50)
 	var wg sync.WaitGroup
@@ -124,14 +123,14 @@ func TestW6PgBouncer(t *testing.T) {
 	}
 	wg.Wait()
 	require.NoError(t, s.Ready(t.Context()))
-	story(t, s, "after them")
-	// Migrate works through it too.
+	story(t, s, "after cancellation")
+	// Migrate also works through the pooler.
 	_, _, err := postgres.Migrate(t.Context(), postgres.Config{URL: pgbouncer(t, d)})
 	require.NoError(t, err)
 }
 
-// TestConformancePgBouncer runs the whole suite once more behind the pooler, where
-// QUEUEBOX_TEST_POOLER_SUITE asks for it: it takes as long as the first time.
+// TestConformancePgBouncer runs the conformance suite behind the pooler. It doubles the test time,
+// so it requires QUEUEBOX_TEST_POOLER_SUITE.
 func TestConformancePgBouncer(t *testing.T) {
 	if os.Getenv("QUEUEBOX_TEST_POOLER_SUITE") == "" {
 		t.Skip("SKIPPED: QUEUEBOX_TEST_POOLER_SUITE is not set")

@@ -1,12 +1,10 @@
-// Package postgres keeps queues in PostgreSQL 14 to 18, through pgx, natively: no
-// database/sql on any path but migrations. Read queries/claim.sql and
-// queries/settle.sql first; the Go around them binds, runs and reads rows. The layout
-// and its reasons stand in docs/internals/adr/0002-postgres-layout.md.
+// Package postgres is the storage backend for PostgreSQL 14 to 18. It uses pgx directly, and most
+// of its logic is in SQL: start with queries/claim.sql and queries/settle.sql. The schema is
+// explained in docs/internals/adr/0002-postgres-layout.md.
 //
-// All objects lie in the schema queuebox and every statement names it, so that the
-// role's search path does not matter. Isolation level, time zone and planner settings
-// of the role do not matter either: each session sets what it needs, or, behind a
-// transaction-mode pooler (pooler=transaction in the URL), each transaction does.
+// The role's defaults have no effect. Statements qualify all objects with the schema queuebox, and
+// the store sets the isolation level and planner options for each session or, behind a
+// transaction-mode pooler, for each transaction.
 package postgres
 
 import (
@@ -25,10 +23,10 @@ import (
 
 // Config configures Open and Migrate.
 type Config struct {
-	// URL of the database, postgres:// or postgresql://. The parameter
-	// pooler=transaction says that a transaction-mode pooler stands in front of it.
+	// URL has the form postgres://user:password@host:port/database. Add pooler=transaction if it
+	// points to a transaction-mode pooler.
 	URL string
-	// ListenURL is a direct address for LISTEN, beside a pooler; empty takes URL.
+	// ListenURL is a direct connection for LISTEN that bypasses the pooler. The default is URL.
 	ListenURL string
 	// MaxConns is the maximum size of the connection pool. The default is 10.
 	MaxConns int
@@ -36,11 +34,11 @@ type Config struct {
 	AllowUnsafeDurability bool
 	// Migrate makes Open apply pending migrations first.
 	Migrate bool
-	// Logger, where set, hears of what goes on without a caller: lost notification
-	// connections, partitions that could not be made.
+	// Logger receives background events, such as a lost LISTEN connection. If nil, they are
+	// discarded.
 	Logger *slog.Logger
-	// TestClock, for tests only, is the schema that holds functions clock_timestamp and
-	// statement_timestamp to call in place of those of the database.
+	// TestClock names a schema whose clock_timestamp and statement_timestamp functions replace the
+	// built-in ones. Use it only in tests.
 	TestClock string
 }
 
@@ -54,37 +52,37 @@ const (
 	followLanes = 4
 )
 
-// Store is a queue in PostgreSQL.
+// Store implements [storage.Store] on PostgreSQL.
 type Store struct {
 	pool   *pgxpool.Pool
 	sql    statements
 	pooled bool
-	listen *pgx.ConnConfig // nil where LISTEN is not possible
+	listen *pgx.ConnConfig // nil if LISTEN is unavailable
 	log    *slog.Logger
 	caps   storage.Capabilities
 	slow   slowlane.Lane // for what somebody else holds
 	follow slowlane.Lane // for completions with follow-ups
-	denied sync.Once     // the warning that this role may not make partitions
-	// limited are the queues that had a limit when they were last claimed from: which way to
-	// try first. The statements decide, never this.
+	denied sync.Once     // logs the missing partition privilege once
+	// limited holds the queues that had a limit at their last claim. It only selects which
+	// statement to try first; the statements enforce the limits.
 	limited queueSet
-	// whole are the queues whose last claim by claim_ready.sql found nothing: they are claimed from
-	// by claim.sql until that finds what the other would have leased.
+	// skipFastPath holds the queues for which claim_ready.sql last returned nothing. They use
+	// claim.sql until it returns rows that the fast statement could have claimed.
 	whole queueSet
 
-	retainLock sync.Mutex // over retainKeys
+	retainLock sync.Mutex // guards retainKeys
 	retainKeys keyPass
 
 	keyUse  keyUse
-	keyCost time.Duration // keyCost, but in tests
-	// What the passes over all messages and all keys leave out.
+	keyCost time.Duration // overridden in tests
+	// Index ranges that the message and key sweeps skip.
 	emptyMessages, emptyKeys *stretches
 
 	incomingBound, markedBound *ownBound
 
 	vacuumOnce sync.Once
 	vacuums    vacuums
-	stopVacuum func() // nil where nothing vacuums
+	stopVacuum func() // nil until the vacuum loop starts
 }
 
 var (
@@ -95,12 +93,10 @@ var (
 	_ storage.Vacuumer = (*Store)(nil)
 )
 
-// ErrNoSchema tells a database without tables of ours: migrate makes them. It matches
-// storage.ErrSchema.
+// ErrNoSchema means that the database has not been migrated. It matches [storage.ErrSchema].
 var ErrNoSchema = storage.ErrNoSchema
 
-// Open connects, checks what the contract wants of the database (version, encoding, D7,
-// D9), and returns the store.
+// Open connects to the database and checks its version, encoding, schema (D7) and durability (D9).
 func Open(ctx context.Context, c Config) (*Store, error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
@@ -149,7 +145,7 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 	return s, nil
 }
 
-// preflight is what Open asks the database.
+// preflight runs the startup checks and sets the store's capabilities.
 func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 	var (
 		number                       int32
@@ -164,10 +160,10 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 		return err
 	}
 	if number < minVersion {
-		return fmt.Errorf("postgres: open: the server is version %s, want 14 or later", version)
+		return fmt.Errorf("postgres: open: PostgreSQL %s is not supported; upgrade to 14 or later", version)
 	}
 	if encoding != "UTF8" {
-		return fmt.Errorf("postgres: open: the encoding of the database is %s, want UTF8", encoding)
+		return fmt.Errorf("postgres: open: database encoding is %s; create the database with ENCODING 'UTF8'", encoding)
 	}
 	for _, setting := range []struct{ name, value string }{
 		{"fsync", fsync}, {"full_page_writes", pages}, {"synchronous_commit", commit},
@@ -191,7 +187,7 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 		Notifications: s.listen != nil,
 		RowLocks:      true,
 		OddKeyed:      true,
-		Durability:    "durable: an acknowledged write survives a crash of the database and a power cut (fsync on, synchronous_commit " + commit + ")",
+		Durability:    "durable: acknowledged writes survive a database crash or power loss (fsync on, synchronous_commit " + commit + ")",
 		Version:       version,
 	}
 	if unsafe != "" {
@@ -200,7 +196,7 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 	return nil
 }
 
-// GoString keeps the inside of a store, statements and addresses, out of logs.
+// GoString keeps statements and connection details out of %#v output.
 func (s *Store) GoString() string { return "postgres.Store" }
 
 // Capabilities implements storage.Lifecycle.
@@ -213,7 +209,7 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	return now.UTC(), err
 }
 
-// Ready implements storage.Lifecycle. D7.
+// Ready implements storage.Lifecycle (D7).
 func (s *Store) Ready(ctx context.Context) error {
 	var version *int64
 	err := s.read(ctx, "ready", step{sql: s.sql.ready, scan: one(func(r pgx.Rows) error { return r.Scan(&version) })})
@@ -225,14 +221,14 @@ func (s *Store) Ready(ctx context.Context) error {
 		if version != nil {
 			have = *version
 		}
-		return fmt.Errorf("postgres: ready: %w: the database has %d, this build works with %d", storage.ErrSchema, have, schemaVersion)
+		return fmt.Errorf("postgres: ready: %w: the database has version %d, this build requires %d", storage.ErrSchema, have, schemaVersion)
 	}
 	return nil
 }
 
 // Close implements storage.Lifecycle.
 func (s *Store) Close() error {
-	s.vacuumOnce.Do(func() {}) // nothing is started any more
+	s.vacuumOnce.Do(func() {}) // prevents a later start of the vacuum loop
 	if s.stopVacuum != nil {
 		s.stopVacuum()
 	}
@@ -240,7 +236,7 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// one reads exactly one row.
+// one returns a scanner for the first row. It fails if there is no row.
 func one(scan func(pgx.Rows) error) func(pgx.Rows) error {
 	return func(rows pgx.Rows) error {
 		if !rows.Next() {
@@ -253,7 +249,8 @@ func one(scan func(pgx.Rows) error) func(pgx.Rows) error {
 	}
 }
 
-// each reads all rows. reset runs first, since a transaction can run again.
+// each returns a scanner for all rows. It calls reset first, because the transaction may be a
+// retry.
 func each(reset func(), scan func(pgx.Rows) error) func(pgx.Rows) error {
 	return func(rows pgx.Rows) error {
 		if reset != nil {
@@ -268,7 +265,7 @@ func each(reset func(), scan func(pgx.Rows) error) func(pgx.Rows) error {
 	}
 }
 
-// utc gives a time as the seam wants it; null is the zero time.
+// utc converts a nullable timestamp to UTC. NULL becomes the zero time.
 func utc(t *time.Time) time.Time {
 	if t == nil {
 		return time.Time{}
@@ -276,12 +273,12 @@ func utc(t *time.Time) time.Time {
 	return t.UTC()
 }
 
-// nullTime is the other way.
+// nullTime converts the zero time to NULL.
 func nullTime(t time.Time) *time.Time {
 	if t.IsZero() {
 		return nil
 	}
-	kept := t // not t itself, which would be put on the heap for the zero ones too
+	kept := t // &t would allocate even for the zero time
 	return &kept
 }
 

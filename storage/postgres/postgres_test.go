@@ -23,9 +23,9 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m)
 }
 
-// testClock is a schema with two functions that stand in for the clock. The one for
-// clock_timestamp is volatile, so that it sees a new time in the middle of a statement;
-// the one for statement_timestamp is stable, so that it bounds index scans.
+// testClock creates a settable replacement for the database clock. clock_timestamp is volatile so
+// that it sees changes during a statement. statement_timestamp is stable so that it can bound index
+// scans.
 const testClock = `
 CREATE SCHEMA queuebox_clock;
 CREATE TABLE queuebox_clock.clock (now timestamptz NOT NULL);
@@ -35,13 +35,13 @@ CREATE FUNCTION queuebox_clock.clock_timestamp() RETURNS timestamptz LANGUAGE pl
 CREATE FUNCTION queuebox_clock.statement_timestamp() RETURNS timestamptz LANGUAGE plpgsql STABLE AS
   $$ BEGIN RETURN (SELECT now FROM queuebox_clock.clock); END $$;`
 
-// database is a database of a test, with a session of the test itself on it.
+// database is a test database with a store and a separate session for the test.
 type database struct {
 	url    string
 	config postgres.Config
 	store  storage.Store
 	beside *pgx.Conn
-	lock   sync.Mutex // of beside
+	lock   sync.Mutex // guards conn
 }
 
 func open(t testing.TB, c postgres.Config) *postgres.Store {
@@ -66,7 +66,7 @@ func newDatabase(t testing.TB, clock bool) *database {
 	return d
 }
 
-// connect opens a session beside the store.
+// connect opens a session that is independent of the store.
 func (d *database) connect(t testing.TB) *pgx.Conn {
 	t.Helper()
 	conn, err := pgx.Connect(context.WithoutCancel(t.Context()), d.url)
@@ -89,7 +89,7 @@ func (d *database) exec(t testing.TB, sql string, args ...any) {
 	require.NoError(t, err)
 }
 
-// lines reads rows of one text column.
+// lines returns the results of a query with one text column.
 func (d *database) lines(t testing.TB, sql string, args ...any) []string {
 	t.Helper()
 	d.lock.Lock()
@@ -122,7 +122,7 @@ func (d *database) row(t testing.TB, ref storage.Ref) map[string]string {
 	return out
 }
 
-// dump is the content of all tables of the schema but for the versions.
+// dump returns the contents of all tables except the schema versions.
 func (d *database) dump(t testing.TB) string {
 	t.Helper()
 	tables := d.lines(t, `SELECT c.relname FROM pg_class c WHERE c.relnamespace = 'queuebox'::regnamespace

@@ -41,7 +41,7 @@ func settingsArgs(s storage.QueueSettings) []any {
 	}
 }
 
-// oneQueue reads at most one queue.
+// oneQueue returns a scanner for an optional queue row.
 func oneQueue(q *storage.Queue, found *bool) func(pgx.Rows) error {
 	return each(func() { *found = false }, func(r pgx.Rows) (err error) {
 		*found = true
@@ -122,7 +122,7 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 	if !errors.Is(err, storage.ErrQueueNotFound) || version == 0 {
 		return q, err
 	}
-	// Not there, or there with another version.
+	// Distinguish a missing queue from a version mismatch.
 	if _, err := s.GetQueue(ctx, name); err != nil {
 		return storage.Queue{}, err
 	}

@@ -34,15 +34,15 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 	if err != nil {
 		return storage.BatchResult{}, err
 	}
-	// They keep their positions, so they come back where the sweep may have met nothing.
+	// Redriven messages keep their positions, which may be in ranges that the sweep skips.
 	for _, position := range found.positions() {
 		s.emptyMessages.open(storage.Ref{QueueID: p.Filter.QueueID, Position: position})
 	}
 	if held {
-		// It is the head at once, unless somebody holds a lease (O7): a claim that only looked at
-		// the head must not keep it one.
+		// A redriven message must become the head unless the key has a live lease (O7). The current
+		// head was locked, but perhaps only by a claim that did not lease it.
 		if err := s.headsAgain(ctx, "redrive: heads", found.ordered(p.Filter.QueueID)); err != nil {
-			s.log.DebugContext(ctx, "heads are left to the sweep of the keys", "error", err)
+			s.log.DebugContext(ctx, "promotion after redrive failed; the key sweep will retry it", "error", err)
 		}
 	}
 	out.Left = len(found.rows) - out.Count

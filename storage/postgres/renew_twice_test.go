@@ -9,8 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestR5RenewOfOneClaimManyTimesInABatch checks R5: nobody else holds the row, so no item
-// may say that somebody does, and none may wait.
+// Duplicate items in a batch must all be applied, not mistaken for locked rows (R5).
 func TestR5RenewOfOneClaimManyTimesInABatch(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "twice")

@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// replay answers a call whose claim id was used before (C14). found is false where
-// the earlier call does not exist any more.
+// replay returns the live claims of an earlier call with the same claim id (C14). found is false if
+// that call's record no longer exists.
 func (s *Store) replay(ctx context.Context, queueID int32, call storage.ClaimCall) (out storage.ClaimOutcome, now time.Time, found bool, err error) {
 	id := [16]byte(call.ClaimID)
 	var owner *string
@@ -23,7 +23,7 @@ func (s *Store) replay(ctx context.Context, queueID int32, call storage.ClaimCal
 				return r.Scan(&other, &owner)
 			},
 		)},
-		// From here on the row of the call is locked: a give-back waits, and finds it replayed.
+		// This locks the claim_call row, so a concurrent Unclaim waits and then sees the replay.
 		step{sql: s.sql.claimReplayed, args: []any{queueID, id, call.WorkerID}, scan: each(
 			func() { found = false },
 			func(r pgx.Rows) error {
@@ -53,7 +53,7 @@ func (s *Store) replay(ctx context.Context, queueID int32, call storage.ClaimCal
 	return out, now.UTC(), found, nil
 }
 
-// Unclaim implements storage.Messages. C15.
+// Unclaim implements storage.Messages (C15).
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	positions := make([]int64, 0, len(p.Claims))
 	tokens := make([][16]byte, 0, len(p.Claims))
@@ -78,7 +78,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 	st.scan = one(func(r pgx.Rows) error { return r.Scan(&now, &count) })
 	steps := []step{st}
 	if len(ordered) > 0 {
-		// A head that is given back steps behind one that was redriven meanwhile (O7).
+		// An unclaimed head must yield to an earlier message that was redriven meanwhile (O7).
 		steps = s.withKeys(ordered, 0, nil, st)
 	}
 	if err := s.write(ctx, "unclaim", steps...); err != nil {

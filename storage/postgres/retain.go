@@ -10,41 +10,41 @@ import (
 )
 
 const (
-	// retainRows and retainBytes bound one statement of Retain.
+	// retainRows and retainBytes limit what one statement deletes.
 	retainRows  = 1000
 	retainBytes = 16 << 20
-	// retainStatements bounds one call, whatever its limit.
+	// retainStatements limits the number of statements per Retain call.
 	retainStatements = 20
-	// retainKeyRows is how many rows of an hour are asked for their keys at once.
+	// retainKeyRows is the page size for deleting a partition's idempotency keys.
 	retainKeyRows = 2000
-	// dropIsNear is how long rows wait for the drop of their hour instead of being deleted.
-	// Nobody sees them any more in any case.
+	// dropWindow is how long expired rows may wait for their partition to be dropped instead of
+	// being deleted individually. Reads already exclude them.
 	dropIsNear = 3 * time.Hour
 )
 
-// hour is a partition that is over. queueID is nil where it is over for all queues and
-// may be dropped.
+// expiredPartition is an hourly partition that is past one queue's retention. If queueID is nil, it
+// has expired for all queues and can be dropped.
 type hour struct {
 	parent, name string
 	from, until  time.Time
 	queueID      *int32
 }
 
-// Retain implements storage.Maintenance. Each statement is a transaction of its own and tries
-// for the lock that makes one replica at a time do this; whoever has it not does nothing.
+// Retain implements storage.Maintenance. Each statement is a separate transaction that tries an
+// advisory lock, and the call stops if another replica has it.
 func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.RetainResult, error) {
 	r := retention{store: s, limit: max(p.Limit, 1)}
 	err := r.run(ctx)
 	return r.out, err
 }
 
-// retention is one call of Retain.
+// retention holds the state of one Retain call.
 type retention struct {
 	store      *Store
 	limit      int
 	statements int
 	out        storage.RetainResult
-	beaten     bool // another replica is at it
+	beaten     bool // another replica has the retention lock
 }
 
 func (r *retention) run(ctx context.Context) error {
@@ -79,8 +79,8 @@ func (r *retention) run(ctx context.Context) error {
 	return nil
 }
 
-// rows runs a statement that deletes rows until nothing is left for it or a limit is met.
-// more are its arguments after the bounds; sized says that it bounds the bytes too.
+// rows repeats a delete statement until no rows remain or a limit is reached. The statement takes a
+// row limit, a byte limit if sized is set, and then more.
 func (r *retention) rows(ctx context.Context, sql string, sized bool, more ...any) error {
 	for left := true; left && !r.beaten; {
 		if r.out.Deleted >= r.limit || r.statements >= retainStatements {
@@ -106,14 +106,14 @@ func (r *retention) rows(ctx context.Context, sql string, sized bool, more ...an
 		r.beaten = !had
 		r.out.Now = now.UTC()
 		r.out.Deleted += int(gone)
-		// Where nothing went although there is something, somebody holds it: not now.
+		// If rows remain but none was deleted, they are locked. Leave them for the next call.
 		left = left && gone > 0
 	}
 	return nil
 }
 
 func (r *retention) hours(ctx context.Context) (hours []hour, err error) {
-	err = r.store.read(ctx, "retain: hours", step{
+	err = r.store.read(ctx, "retain: list partitions", step{
 		sql: r.store.sql.retainHours, args: []any{dropIsNear.Microseconds()},
 		scan: each(func() { hours = nil }, func(rows pgx.Rows) error {
 			var h hour
@@ -125,7 +125,7 @@ func (r *retention) hours(ctx context.Context) (hours []hour, err error) {
 	return hours, err
 }
 
-// drop drops an hour, after the keys that name its messages.
+// drop deletes the idempotency keys of a partition's messages, then drops the partition.
 func (r *retention) drop(ctx context.Context, h hour) error {
 	if h.parent == "completed" {
 		if free, err := r.keys(ctx, h); err != nil || !free || r.beaten {
@@ -136,7 +136,7 @@ func (r *retention) drop(ctx context.Context, h hour) error {
 	var had bool
 	err := r.store.transact(ctx, "retain: drop",
 		[]step{
-			// All who complete wait while the drop waits for its lock, so it must not wait long.
+			// A waiting DROP blocks all completions, so keep the timeout short.
 			{sql: "SELECT set_config('lock_timeout', '50ms', true)"},
 			{sql: onlyOne, scan: one(func(rows pgx.Rows) error { return rows.Scan(&had) })},
 		},
@@ -144,7 +144,7 @@ func (r *retention) drop(ctx context.Context, h hour) error {
 	)
 	switch code(err) {
 	case codeLockNotAvailable, codeUndefinedTable, codeInsufficientPrivilege, codeDeadlockDetected:
-		// Busy, or dropped by another server meanwhile, or a right that went away.
+		// The table is busy, another replica dropped it, or the role lost its privilege.
 		r.store.log.DebugContext(ctx, "partition not dropped", "partition", h.name, "code", code(err))
 		return nil
 	}
@@ -158,15 +158,14 @@ func (r *retention) drop(ctx context.Context, h hour) error {
 	return nil
 }
 
-// keyPass is how far the freeing of an hour's keys has come. One call of Retain is bounded
-// and an hour is not, so the next call goes on where this one ended.
+// keyPass tracks the deletion of a partition's idempotency keys across Retain calls.
 type keyPass struct {
 	hour  string
 	after storage.Ref
-	held  bool // somebody holds a key that was passed over
+	held  bool // a locked key was skipped
 }
 
-// keys frees the keys of an hour. free says that none is left.
+// keys deletes a partition's idempotency keys and reports whether all of them are gone.
 func (r *retention) keys(ctx context.Context, h hour) (free bool, err error) {
 	r.store.retainLock.Lock()
 	defer r.store.retainLock.Unlock()
@@ -207,5 +206,5 @@ func (r *retention) keys(ctx context.Context, h hour) (free bool, err error) {
 	}
 }
 
-// onlyOne tries for the lock of all statements of Retain, by itself.
+// tryRetentionLock tries the advisory lock that all retention statements use.
 const onlyOne = "SELECT pg_try_advisory_xact_lock(7420742074207423)"

@@ -12,8 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// failing makes every insert of a message fail with a code, as long as the counter,
-// which no rollback turns back, has not passed n.
+// failInserts makes the next n message inserts fail with the given SQLSTATE. The counter is a
+// sequence so that it survives rollbacks.
 func (d *database) failing(t *testing.T, code string, n int) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`
@@ -60,16 +60,16 @@ func TestD2D8Failures(t *testing.T) {
 					if key != "" {
 						key += code
 					}
-					require.NoError(t, one(key), "D2: %s twice, then it passes", code)
+					require.NoError(t, one(key), "D2: %s must be retried", code)
 					require.Equal(t, 3, d.tries(t))
 					d.failing(t, code, 1000)
 					require.ErrorIs(t, one(key+"x"), storage.ErrUnavailable, code)
-					require.LessOrEqual(t, d.tries(t), 10, "few")
+					require.LessOrEqual(t, d.tries(t), 10, "retries must be bounded")
 				}
 				for _, code := range []string{"57P01", "57P02", "57P03", "25P04", "08006", "40003"} {
 					d.failing(t, code, 1000)
 					require.ErrorIs(t, one(key+"y"), storage.ErrOutcomeUnknown, code)
-					require.Equal(t, 1, d.tries(t), "D8: %s proves no rollback, so it is not run again", code)
+					require.Equal(t, 1, d.tries(t), "D8: %s does not prove a rollback and must not be retried", code)
 				}
 				for _, code := range []string{"55P03", "57014", "25006", "25P03", "57P05", "53100", "53200"} {
 					d.failing(t, code, 1000)
@@ -86,8 +86,8 @@ func TestD2D8Failures(t *testing.T) {
 	d.exec(t, "DROP TRIGGER broken ON queuebox.message")
 }
 
-// A caller that leaves while its statement runs gets an answer soon, and the connection
-// lives on: the database was asked to stop.
+// When a call's context ends during a lock wait, its statement is cancelled and has no later
+// effect.
 func TestALeavingCallerStopsItsStatement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "leaving")
@@ -97,14 +97,14 @@ func TestALeavingCallerStopsItsStatement(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	_, err := d.store.Settle(ctx, storage.SettleParams{Items: completions(claimed)})
-	unknown := isUnknown(err) // a machine too busy to stop it in time
+	unknown := isUnknown(err) // possible if the cancellation times out on a busy machine
 	if err != nil && !unknown {
 		require.ErrorIs(t, err, storage.ErrUnavailable)
 	}
 	release()
 	got := settle(t, d.store, completions(claimed)...)[0]
 	if !unknown {
-		require.Equal(t, storage.ItemApplied, got.Status, "nothing of the first call happened later")
+		require.Equal(t, storage.ItemApplied, got.Status, "the cancelled call must have no effect")
 	}
 	m, err := d.store.GetMessage(t.Context(), items[0].Ref, false)
 	require.NoError(t, err)

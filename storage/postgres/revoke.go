@@ -10,9 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Revoke implements storage.Operator: the claim in one statement, and in a second one, of a
-// later snapshot, what the message is after that; both in one round trip. One with an ordering
-// key is waited for before its key is locked.
+// Revoke implements storage.Operator. One statement revokes the claim, and a second in the same
+// round trip reads the resulting message.
 func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.RevokeResult, error) {
 	var (
 		out     storage.RevokeResult

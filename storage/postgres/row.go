@@ -14,9 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
-// row reads the values of one row as they came over the wire, for the statements that give
-// very many: to be scanned into pointers costs several allocations a column. What did not come in
-// binary form, as behind a pooler, goes the usual way. The first error stays.
+// row decodes wire values directly, avoiding the several allocations per column of Scan.
+// Text-format values, as used behind a pooler, fall back to pgx. err holds the first error.
 type row struct {
 	values [][]byte
 	fields []pgconn.FieldDescription
@@ -30,7 +29,7 @@ func raw(r pgx.Rows) row {
 
 func (r *row) null(i int) bool { return r.values[i] == nil }
 
-// usual scans a value as pgx does.
+// scan decodes column i with pgx.
 func (r *row) usual(i int, into any) {
 	f := &r.fields[i]
 	if err := r.types.Scan(f.DataTypeOID, f.Format, r.values[i], into); err != nil && r.err == nil {
@@ -77,10 +76,10 @@ func (r *row) bool(i int) bool {
 	return b
 }
 
-// epoch is where PostgreSQL counts its microseconds from.
+// epoch is PostgreSQL's timestamp epoch, 2000-01-01, in Unix seconds.
 const epoch = 946684800
 
-// time reads a time with a zone, in UTC; null is the zero time.
+// time reads a timestamptz in UTC; null is the zero time.
 func (r *row) time(i int) time.Time {
 	v := r.values[i]
 	if v == nil {
@@ -98,7 +97,7 @@ func (r *row) time(i int) time.Time {
 	return t.UTC()
 }
 
-// text reads a text; null is the empty one.
+// text reads a string; null is "".
 func (r *row) text(i int) string {
 	v := r.values[i]
 	if v == nil {
@@ -106,14 +105,14 @@ func (r *row) text(i int) string {
 	}
 	switch r.fields[i].DataTypeOID {
 	case pgtype.TextOID, pgtype.VarcharOID:
-		return string(v) // the same in both forms
+		return string(v) // the binary and text formats are identical
 	}
 	var s string
 	r.usual(i, &s)
 	return s
 }
 
-// textLike is text, where it is likely the same as one that was read before.
+// textLike is like text, but avoids an allocation if the value equals before.
 func (r *row) textLike(i int, before string) string {
 	if v := r.values[i]; v != nil && string(v) == before {
 		return before
@@ -121,7 +120,7 @@ func (r *row) textLike(i int, before string) string {
 	return r.text(i)
 }
 
-// bytes reads bytes, as a copy; null is nil.
+// bytes returns a copy of a bytea value; null is nil.
 func (r *row) bytes(i int) []byte {
 	v := r.values[i]
 	if v == nil {

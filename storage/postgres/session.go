@@ -12,11 +12,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// The settings every statement runs under, for the session and, behind a pooler, for
-// one transaction. Generic plans and forbidden scans pin the plans (C12): the
-// statistics of a queue change by the minute and would flip them. The isolation level
-// is set whatever the role's default is (D1). lock_timeout bounds every wait (lockWait); a
-// transaction whose server has vanished between two statements frees its keys in time.
+// sessionSettings configures each session; transactionSettings replaces it behind a pooler. The
+// planner options pin query plans, which rapidly changing statistics would otherwise flip (C12).
+// The timeouts limit lock waits and release the locks of an unreachable replica.
 const sessionSettings = `SELECT set_config('default_transaction_isolation', 'read committed', false),
  set_config('plan_cache_mode', 'force_generic_plan', false),
  set_config('enable_seqscan', 'off', false), set_config('enable_bitmapscan', 'off', false),
@@ -43,21 +41,20 @@ const (
 	retryPause  = 20 * time.Millisecond
 )
 
-// step is one statement of a transaction. scan reads its rows; since a transaction can
-// run again, it starts from nothing each time.
+// step is one statement of a transaction. scan must reset its results, because the transaction may
+// be retried.
 type step struct {
 	sql  string
 	args []any
 	scan func(pgx.Rows) error
-	// rerun says that only a transaction that runs again needs the step.
+	// rerun marks a step that runs only on retries.
 	rerun bool
 }
 
-// setUp prepares a new connection, in one round trip.
+// setUp returns the hook that configures a new connection.
 func setUp(pooled bool) func(context.Context, *pgx.Conn) error {
 	return func(ctx context.Context, c *pgx.Conn) error {
-		// uuid arrays go in and out as arrays of bytes, which pgx does not guess by itself
-		// where it does not ask the database for the types.
+		// pgx cannot infer these types behind a pooler, where it does not describe statements.
 		c.TypeMap().RegisterDefaultPgType([][16]byte(nil), "_uuid")
 		c.TypeMap().RegisterDefaultPgType([]*[16]byte(nil), "_uuid")
 		c.TypeMap().RegisterDefaultPgType([16]byte{}, "uuid")
@@ -70,8 +67,8 @@ func setUp(pooled bool) func(context.Context, *pgx.Conn) error {
 	}
 }
 
-// atMost gives the step that bounds the waits for locks of the steps after it in a transaction
-// (storage.LockWait), none where the bound of the session is meant.
+// setLockTimeout returns a step that sets lock_timeout for the rest of the transaction. If wait is
+// zero, it returns no steps.
 func atMost(wait storage.LockWait) []step {
 	if wait <= 0 {
 		return nil
@@ -79,8 +76,8 @@ func atMost(wait storage.LockWait) []step {
 	return []step{{sql: lockTimeout, args: []any{waits(wait)}}}
 }
 
-// waits says the same to the statements that lock keys, which set it themselves: a statement
-// less. Empty leaves the bound of the session.
+// lockTimeoutArg formats wait for statements that set lock_timeout themselves. The empty string
+// keeps the session's value.
 func waits(wait storage.LockWait) string {
 	if wait <= 0 {
 		return ""
@@ -88,8 +85,7 @@ func waits(wait storage.LockWait) string {
 	return strconv.FormatInt(max(1, wait.Milliseconds()), 10)
 }
 
-// read runs steps that change nothing. They may run a second time on another
-// connection where the first one broke.
+// read runs read-only steps. It retries once if the connection breaks.
 func (s *Store) read(ctx context.Context, what string, steps ...step) error {
 	return s.run(ctx, what, false, steps)
 }
@@ -116,7 +112,7 @@ func (s *Store) run(ctx context.Context, what string, write bool, steps []step) 
 	}), write)
 }
 
-// snapshot runs steps that change nothing, all on one snapshot, in one round trip.
+// snapshot runs read-only steps on a single snapshot, in one round trip.
 func (s *Store) snapshot(ctx context.Context, what string, steps ...step) error {
 	return classify(what, s.repeat(ctx, false, func(rerun bool) error {
 		conn, err := s.acquire(ctx)
@@ -206,7 +202,7 @@ func (s *Store) repeat(ctx context.Context, write bool, f func(rerun bool) error
 			continue // whoever made or removed the key has ended
 		}
 		// Jitter, so that the two that met do not meet again.
-		pause := time.NewTimer(time.Duration(float64(retryPause) * float64(n+1) * (0.5 + rand.Float64()))) //nolint:gosec // No secret hangs on a pause.
+		pause := time.NewTimer(time.Duration(float64(retryPause) * float64(n+1) * (0.5 + rand.Float64()))) //nolint:gosec // Jitter needs no secure randomness.
 		select {
 		case <-pause.C:
 		case <-ctx.Done():
@@ -217,11 +213,9 @@ func (s *Store) repeat(ctx context.Context, write bool, f func(rerun bool) error
 	return err
 }
 
-// stray tells whether a statement was cancelled, though its own caller is there still. A
-// request to cancel names a connection and not a statement: that of a caller who left can
-// come so late that it meets the next one on his connection. It proves the rollback, so
-// the transaction is run once more; a statement timeout of the role looks the same, and
-// will not pass the second time.
+// strayCancel reports whether a statement may have been hit by a late cancel request meant for the
+// connection's previous user. Such a statement is retried only once, because a statement timeout
+// has the same SQLSTATE.
 func stray(err error) bool { return code(err) == codeQueryCanceled }
 
 func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
@@ -232,8 +226,8 @@ func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	return conn, nil
 }
 
-// send puts all steps on the wire at once. Without BEGIN among them the database makes
-// one transaction of them. rerun tells that the transaction has run before.
+// send pipelines steps in one round trip. Without BEGIN they form an implicit transaction. rerun is
+// true on retries.
 func (s *Store) send(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps []step) error {
 	b := &pgx.Batch{}
 	for _, st := range steps {
@@ -251,13 +245,11 @@ func (s *Store) send(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps 
 	}
 	switch code(err) {
 	case codeAdminShutdown, codeCrashShutdown:
-		// The other connections are as dead as this one: better found out now than by the
-		// next calls.
+		// The other pooled connections are broken too, so discard them now.
 		s.pool.Reset()
 	}
 	if !conn.Conn().IsClosed() && conn.Conn().PgConn().TxStatus() != 'I' {
-		// The pool would throw away a connection with an open transaction; an error such as
-		// a lock timeout is no reason to connect anew.
+		// Roll back so that the pool can reuse the connection.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		defer cancel()
 		_, _ = conn.Exec(ctx, "ROLLBACK", pgx.QueryExecModeExec)

@@ -304,7 +304,7 @@ func nullText(s string) *string {
 	if s == "" {
 		return nil
 	}
-	kept := s // not s itself, which would be put on the heap for the empty ones too
+	kept := s // &s would allocate even for the empty string
 	return &kept
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// D2, C10: the cancel request of a caller that left can meet the next statement on his
-// connection. Whoever runs that one does not hear of it.
+// A late cancel request can hit the next statement on the connection. The store retries that
+// statement transparently (D2, C10).
 func TestD2StrayCancelIsRepeatedOnce(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "stray")
@@ -21,6 +21,6 @@ func TestD2StrayCancelIsRepeatedOnce(t *testing.T) {
 		d.failing(t, "57014", 1000)
 		_, err = d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, IdempotencyKey: key + "x"}}})
 		require.ErrorIs(t, err, storage.ErrUnavailable)
-		require.Equal(t, 2, d.tries(t), "once, since a statement timeout looks the same")
+		require.Equal(t, 2, d.tries(t), "only one retry, because a statement timeout has the same code")
 	}
 }

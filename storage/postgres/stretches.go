@@ -9,57 +9,54 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// While somebody holds a snapshot, an index keeps the entries of all rows that died since, and a
-// pass that walks the index from its start meets all of them, again and again, to see the few
-// rows that live. So a pass remembers the long stretches in which nothing lived and leaves them
-// out, and a paced look goes through them, piece by piece. They are hints: what they hide is
-// found by that look. Little can be hidden, for places rise, and what is new stands behind all
-// that is remembered: a message that was redriven elsewhere keeps its position, and so does one
-// whose transaction was open for longer than stretchLag when the stretch was met.
+// While an old snapshot is open, an index keeps the entries of deleted rows, and every sweep would
+// rescan all of them. Sweeps therefore record wide ranges that have no live rows and skip them.
+//
+// Positions only increase, so a row can appear in a skipped range only through a redrive or a
+// transaction that stays open longer than rangeLag. A rate-limited recheck finds such rows.
 const (
-	// costly is how long a page takes, at least, for which it is worth to remember what it met.
+	// slowPage is the scan time from which a page's empty ranges are worth recording.
 	costly = 5 * time.Millisecond
-	// wide is how far two rows are apart, at least, where the stretch between them is remembered;
-	// up to half as many entries lie there, since positions rise by two.
+	// minRangeWidth is the smallest recorded range, in positions. A message uses two positions.
 	wide = 1000
-	// maxStretches bounds those remembered; the widest stay.
+	// maxRanges limits the number of recorded ranges. The widest are kept.
 	maxStretches = 128
-	// stretchLag is how long a place must have been that of a living row before a stretch may
-	// reach up to it: a pass, for each walks over all that died since the stretch ends.
+	// rangeLag is how long after a position is first seen a range may extend to it, so that nearby
+	// inserts can commit. It is just under the interval between sweeps.
 	stretchLag = 900 * time.Millisecond
-	// stretchStep is how far apart two moments are of which the highest place is remembered.
+	// markInterval is the sampling interval for the highest position.
 	stretchStep = stretchLag / 8
-	// stretchRest is how long a stretch is left alone after a look began to go through it.
+	// recheckInterval is the minimum time between rechecks of a range.
 	stretchRest = 10 * time.Second
-	// lookTime is about the time that a pass takes to look at pieces of stretches, a twentieth of
-	// the second between two, and lookPieces how many there are at most. pieceTime is about the time
-	// of one; minPiece and maxPiece bound it.
+	// Each sweep spends about recheckBudget on rechecks, in at most recheckChunks chunks. The chunk
+	// size adapts between minChunk and maxChunk so that a chunk takes about chunkTime.
 	lookTime   = 50 * time.Millisecond
 	lookPieces = 16
 	pieceTime  = 20 * time.Millisecond
 	minPiece   = wide
 	maxPiece   = 1 << 40
-	// firstWidth and minWidth bound how far a page reads where a whole one has timed out.
+	// After a page times out, its width is limited to firstWidth and shrinks to minWidth on further
+	// timeouts.
 	firstWidth = 1 << 18
 	minWidth   = 1 << 12
 )
 
-// lastPlace is behind all rows.
-var lastPlace = storage.Ref{QueueID: math.MaxInt32, Position: math.MaxInt64} //nolint:gochecknoglobals // a constant
+// maxRef sorts after every row.
+var lastPlace = storage.Ref{QueueID: math.MaxInt32, Position: math.MaxInt64} //nolint:gochecknoglobals // Never modified.
 
-// behind is the place behind that of a row.
+// successor returns the smallest reference greater than r.
 func behind(r storage.Ref) storage.Ref {
 	return storage.Ref{QueueID: r.QueueID, Position: r.Position + 1}
 }
 
-// stretch is a part of an index: from the first place up to the second one, which is not in it.
+// indexRange is the half-open range [from, to) of an index.
 type stretch struct{ from, to storage.Ref }
 
 func (s stretch) has(r storage.Ref) bool {
 	return compareRefs(s.from, r) <= 0 && compareRefs(r, s.to) < 0
 }
 
-// splitStretches gives the arguments of a statement.
+// splitRanges returns ranges as statement arguments.
 func splitStretches(parts []stretch) (fromIDs []int32, from []int64, toIDs []int32, to []int64) {
 	for _, p := range parts {
 		fromIDs, from = append(fromIDs, p.from.QueueID), append(from, p.from.Position)
@@ -68,13 +65,12 @@ func splitStretches(parts []stretch) (fromIDs []int32, from []int64, toIDs []int
 	return fromIDs, from, toIDs, to
 }
 
-// emptyStretch is one of a single queue, in which nothing lived when it was walked through last.
+// emptyRange is a range within one queue that had no live rows when it was last scanned.
 type emptyStretch struct {
 	stretch
 
-	seen time.Time // when that began
-	// done is how far the look has come that goes through it again, since begun, and took what
-	// that has taken so far.
+	seen time.Time // start time of that scan
+	// The progress, start time and accumulated duration of the current recheck.
 	done  storage.Ref
 	begun time.Time
 	took  time.Duration
@@ -82,32 +78,32 @@ type emptyStretch struct {
 
 func (e *emptyStretch) width() int64 { return e.to.Position - e.from.Position }
 
-// newestMark is the highest position that was met from one moment to another.
+// newestMark records the highest position seen in a time interval.
 type newestMark struct {
 	from, to time.Time
 	newest   int64
 }
 
-// stretches remembers the empty stretches of one index, in its order. Places are references of
-// messages, or queue 0 and the id of an ordering key.
+// emptyRanges tracks the sorted empty ranges of one index. For the ordering key index, references
+// have queue 0 and the key id as their position.
 type stretches struct {
 	mu     sync.Mutex
 	empty  []emptyStretch
-	queues map[int32]struct{} // in which rows were met
-	// newest is the highest position of a living row that was met, settled what it was stretchLag
-	// before, and marks what it was since then, the oldest first.
+	queues map[int32]struct{} // queues in which rows have been seen
+	// newest is the highest live position seen, and stable is its value rangeLag ago. marks holds
+	// the samples in between, oldest first.
 	newest, settled int64
 	marks           []newestMark
-	// piece is how much of a stretch one statement looks at, width how much a page reads; 0 is all.
+	// chunk is the width of a recheck. width limits the width of a page; 0 means no limit.
 	piece, width int64
-	costly       time.Duration // costly, but in tests
+	costly       time.Duration // overridden in tests
 }
 
 func newStretches() *stretches {
 	return &stretches{queues: map[int32]struct{}{}, piece: 20 * wide, costly: costly}
 }
 
-// parts are what a page reads that goes on behind a row: all but the empty stretches.
+// toScan returns the ranges that the page after last must scan.
 func (s *stretches) parts(last storage.Ref) []stretch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -129,7 +125,7 @@ func (s *stretches) parts(last storage.Ref) []stretch {
 	return append(out, stretch{from, to})
 }
 
-// failed says that a page was not done in the time of a statement.
+// recordTimeout narrows later pages after a page has timed out.
 func (s *stretches) failed() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -140,8 +136,8 @@ func (s *stretches) failed() {
 	}
 }
 
-// met takes in what a page has read: the highest position of its rows and, where rows is not
-// nil, all of them in their order. full says that the page ended with the last of them.
+// recordPage records a scanned page. rows lists its live rows in order, or is nil if the page was
+// cheap to scan. full means that the scan stopped at the last row.
 func (s *stretches) met(now time.Time, parts []stretch, newest int64, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -172,7 +168,7 @@ func (s *stretches) met(now time.Time, parts []stretch, newest int64, rows []sto
 	s.tidy()
 }
 
-// mark notes the highest position of a page.
+// mark samples the highest position and advances stable.
 func (s *stretches) mark(now time.Time, newest int64) {
 	for len(s.marks) > 0 && now.Sub(s.marks[0].to) >= stretchLag {
 		s.settled, s.marks = s.marks[0].newest, s.marks[1:]
@@ -185,8 +181,8 @@ func (s *stretches) mark(now time.Time, newest int64) {
 	s.marks[n].to, s.marks[n].newest = now, s.newest
 }
 
-// between remembers that nothing was met from one place to another. Where they are of two queues
-// that is the end of one, where new rows come, all of those between, and the start of the other.
+// addGap records that [from, to) has no live rows. A gap that spans queues is split by queue, so
+// that the end of each queue, where new rows arrive, is still scanned.
 func (s *stretches) between(now time.Time, from, to storage.Ref) {
 	if from.QueueID == to.QueueID {
 		s.add(now, from, to.Position)
@@ -211,7 +207,7 @@ func (s *stretches) add(now time.Time, from storage.Ref, to int64) {
 	}
 }
 
-// tidy puts the stretches in order, joins those that touch, and keeps the widest.
+// compact sorts the ranges, merges adjacent ones and keeps the widest maxRanges.
 func (s *stretches) tidy() {
 	slices.SortFunc(s.empty, func(a, b emptyStretch) int { return compareRefs(a.from, b.from) })
 	out := s.empty[:0]
@@ -240,14 +236,14 @@ func (s *stretches) tidy() {
 	s.empty = out
 }
 
-// again is the piece of a stretch that the paced look goes through next.
+// nextRecheck returns the next chunk to recheck, or false if none is due.
 func (s *stretches) again(now time.Time) (piece stretch, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var next *emptyStretch
 	for i := range s.empty {
 		e := &s.empty[i]
-		if e.done != e.from { // one that was begun is ended first
+		if e.done != e.from { // finish a recheck that is in progress
 			next = e
 			break
 		}
@@ -266,8 +262,8 @@ func (s *stretches) again(now time.Time) (piece stretch, ok bool) {
 	return stretch{next.done, to}, true
 }
 
-// looked takes in what was met in a piece. Rows that live there are left out no more. full says
-// that there may be more behind the last of them.
+// recordRecheck records a rechecked chunk and stops skipping the live rows found in it. full means
+// that the scan stopped at the last row.
 func (s *stretches) looked(piece stretch, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -289,14 +285,14 @@ func (s *stretches) looked(piece stretch, rows []storage.Ref, full bool, took ti
 		if compareRefs(e.done, e.to) >= 0 {
 			e.done, e.seen = e.from, e.begun
 			if e.took < s.costly {
-				s.empty = slices.Delete(s.empty, i, i+1) // what was dead there has been removed
+				s.empty = slices.Delete(s.empty, i, i+1) // cheap to scan again, so VACUUM has cleaned it
 			}
 		}
 	}
 	s.split(rows)
 }
 
-// open takes places out of the stretches.
+// markLive removes the given rows from the skipped ranges.
 func (s *stretches) open(rows ...storage.Ref) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,10 +12,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// index is one in memory, of which all that ever died keeps its entry.
+// index simulates an index that keeps the entries of deleted rows.
 type index struct{ live, dead places }
 
-// places are in order.
+// refSet is a sorted set of references.
 type places []storage.Ref
 
 func (p *places) add(r storage.Ref) (added bool) {
@@ -26,7 +26,7 @@ func (p *places) add(r storage.Ref) (added bool) {
 	return !found
 }
 
-// take removes one at random.
+// take removes and returns a random element.
 func (p *places) take(rng *rand.Rand) storage.Ref {
 	i := rng.IntN(len(*p))
 	r := (*p)[i]
@@ -40,7 +40,7 @@ func (p places) in(s stretch) places {
 	return p[from:max(from, to)]
 }
 
-// read gives what lives in a part, up to limit, and how long that takes: a microsecond an entry.
+// read returns up to limit live rows in p and a simulated cost of one microsecond per entry.
 func (x *index) read(p stretch, limit int) (rows places, took time.Duration) {
 	rows = slices.Clone(x.live.in(p))
 	if len(rows) > limit {
@@ -52,9 +52,8 @@ func (x *index) read(p stretch, limit int) (rows places, took time.Duration) {
 	return rows, time.Duration(len(x.dead.in(p))+len(rows)) * time.Microsecond
 }
 
-// C18: at random, messages of three queues come and go while everything that died stays in the index, and
-// some come back to an old position. A pass each second sees every one that lives soon, and does not walk
-// over more and more of those that died.
+// Simulate random inserts, deletes and redrives under an old snapshot. Sweeps must see every live
+// row within a minute, and their cost must stay bounded (C18).
 func TestC18StretchesHideNothingForLong(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -62,10 +61,10 @@ func TestC18StretchesHideNothingForLong(t *testing.T) {
 			var (
 				s        = newStretches()
 				x        index
-				seen     = map[storage.Ref]time.Time{} // since when a row lives that no pass has met since
+				seen     = map[storage.Ref]time.Time{} // insert times of rows that no sweep has seen
 				now      = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 				position int64
-				longest  time.Duration // of a pass in the second minute
+				longest  time.Duration // slowest pass in the second minute
 			)
 			s.costly = time.Millisecond
 			live := func(r storage.Ref) {
@@ -137,21 +136,21 @@ func TestC18StretchesHideNothingForLong(t *testing.T) {
 				}
 				for i := range s.empty {
 					require.Negative(t, compareRefs(s.empty[i].from, s.empty[i].to))
-					require.True(t, i == 0 || compareRefs(s.empty[i-1].to, s.empty[i].from) <= 0, "in order")
+					require.True(t, i == 0 || compareRefs(s.empty[i-1].to, s.empty[i].from) <= 0, "ranges must be sorted and disjoint")
 				}
 				if second >= 60 {
 					longest = max(longest, pass)
 				}
 			}
 			require.NotEmpty(t, s.empty)
-			t.Logf("%d dead, a pass takes %s at most, %d stretches", len(x.dead), longest, len(s.empty))
+			t.Logf("%d dead rows, slowest pass %s, %d ranges", len(x.dead), longest, len(s.empty))
 			require.Less(t, longest, lookTime+10*time.Millisecond)
 		})
 	}
 }
 
-// C18, W7: a stretch reaches up to no place at which a row was met first a moment ago: beside that row
-// others may be about to commit. Later it does.
+// A range must not extend to a position until rangeLag has passed, because rows just below it may
+// be about to commit (C18, W7).
 func TestC18AStretchEndsBeforeWhatIsNew(t *testing.T) {
 	s := newStretches()
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)

@@ -11,18 +11,16 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// What one statement of Sweep ends at most. A message that ends is copied, payload and
-// all, under its lock.
+// Limits for one sweep statement, which copies each terminated message while its row is locked.
 const (
 	sweepRows  = 500
 	sweepBytes = 4 << 20
 )
 
-// Sweep implements storage.Maintenance. A page is one statement; messages that are named take
-// more than one only where many large ones end at once, and messages with ordering keys end
-// in transactions of their own.
+// Sweep implements storage.Maintenance. A page takes one statement. Messages with ordering keys are
+// terminated in separate transactions that lock their keys.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
-	return s.sweepAt(ctx, p, time.Now()) //nolint:forbidigo // The pace of this process, not the time of a message.
+	return s.sweepAt(ctx, p, time.Now()) //nolint:forbidigo // Local pacing; never compared with database time.
 }
 
 func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Time) (storage.SweepResult, error) {
@@ -40,8 +38,8 @@ func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 	return sum, s.sweepKeyed(ctx, ordered, &sum)
 }
 
-// sweepLive looks at a page of the live messages, and before the first one at some of what is left
-// out of the pages, since nothing lived there.
+// sweepLive sweeps one page of live messages. Before the first page, it rechecks some skipped
+// ranges.
 func (s *Store) sweepLive(ctx context.Context, behind storage.Ref, limit int64, now time.Time) (sum storage.SweepResult, err error) {
 	for spent := time.Duration(0); behind == (storage.Ref{}) && spent < lookTime; {
 		piece, ok := s.emptyMessages.again(now)
@@ -74,7 +72,7 @@ func (s *Store) sweepLive(ctx context.Context, behind storage.Ref, limit int64, 
 	return sum, s.sweepAdd(ctx, page, &sum)
 }
 
-// sweepAdd adds up what a page did, and ends its messages with ordering keys.
+// sweepAdd adds a page's counts to sum and terminates its keyed messages.
 func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.SweepResult) error {
 	sum.Dead += page.Dead
 	sum.Expired += page.Expired
@@ -86,7 +84,7 @@ func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.Sweep
 	return s.sweepKeyed(ctx, page.keyed, sum)
 }
 
-// sweepKeyed ends messages with ordering keys, as many at a time as one statement ends.
+// sweepKeyed terminates keyed messages in batches of sweepRows.
 func (s *Store) sweepKeyed(ctx context.Context, refs []storage.Ref, sum *storage.SweepResult) error {
 	slices.SortFunc(refs, compareRefs)
 	for some := range slices.Chunk(refs, sweepRows) {
@@ -97,8 +95,8 @@ func (s *Store) sweepKeyed(ctx context.Context, refs []storage.Ref, sum *storage
 	return nil
 }
 
-// sweepNamed ends those of the messages that end, in their order, and adds up what became of
-// them. keyed are those that wait for the lock of their keys.
+// sweepRefs sweeps the given sorted messages and adds the counts to sum. It returns the messages
+// that it could not terminate without locking their ordering keys.
 func (s *Store) sweepNamed(ctx context.Context, refs []storage.Ref, ordered bool, sum *storage.SweepResult) (keyed []storage.Ref, err error) {
 	for {
 		page, err := s.sweepOnce(ctx, sweepPage{refs: refs, ordered: ordered})
@@ -118,28 +116,27 @@ func (s *Store) sweepNamed(ctx context.Context, refs []storage.Ref, ordered bool
 	}
 }
 
-// sweepPage says what one statement looks at.
+// sweepPage selects the rows for one sweep statement, by reference or by range.
 type sweepPage struct {
 	refs    []storage.Ref
 	parts   []stretch
 	looks   int64
 	ordered bool          // refs have ordering keys
-	costly  time.Duration // from which on it tells what it looked at
+	costly  time.Duration // return the scanned rows if the scan takes this long
 }
 
-// sweptPage is what it did.
+// sweptPage is the result of one sweep statement.
 type sweptPage struct {
 	storage.SweepResult
 
-	cut   bool          // the bounds of the statement ended it early
-	keyed []storage.Ref // messages with ordering keys that end
+	cut   bool          // stopped early at the row or byte limit
+	keyed []storage.Ref // messages to terminate under their key locks
 
 	took   time.Duration
-	newest int64         // the highest position that it looked at
-	rows   []storage.Ref // what it looked at, in order; nil where that cost little
+	newest int64         // highest position scanned
+	rows   []storage.Ref // scanned rows in order; nil if the scan was cheap
 }
 
-// sweepOnce runs the statement.
 func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err error) {
 	ids, positions := splitRefs(p.refs)
 	fromIDs, fromPositions, toIDs, toPositions := splitStretches(p.parts)

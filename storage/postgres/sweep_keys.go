@@ -14,21 +14,19 @@ import (
 )
 
 const (
-	// keysAtOnce bounds the keys that one transaction of SweepKeys locks.
+	// keysAtOnce limits the keys that one SweepKeys transaction locks.
 	keysAtOnce = 200
-	// keyCost is how long it may take to find that a key has no message. What takes longer walks
-	// over dozens of messages of the key that died while somebody held a snapshot, and so does
-	// every enqueue and every settlement of the key: its row goes as soon as no message needs it,
-	// and the next message makes the key anew, under an id that no dead message has. It is not
-	// removed after each message either, since then the index of the names would keep as many
-	// entries of it.
+	// keyCost is the lookup time above which an unused key is deleted early. A slow lookup means
+	// that an old snapshot retains many of the key's deleted messages, and recreating the key under
+	// a new id avoids scanning them. Always deleting unused keys would bloat the name index
+	// instead.
 	keyCost = 50 * time.Microsecond
 )
 
-// SweepKeys implements storage.Maintenance: one look at the page, which is all where nothing is to
-// be done, and then one transaction for some of the keys that need something.
+// SweepKeys implements storage.Maintenance. It scans a page without locking, then locks only the
+// keys that need deletion or promotion.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
-	return s.sweepKeysAt(ctx, p, time.Now()) //nolint:forbidigo // The pace of this process, not the time of a message.
+	return s.sweepKeysAt(ctx, p, time.Now()) //nolint:forbidigo // Local pacing; never compared with database time.
 }
 
 func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now time.Time) (storage.SweepKeysResult, error) {
@@ -36,7 +34,7 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	limit := int64(max(p.Limit, 1))
 	since := s.keyUse.since(now, p.IdleFor)
 	for spent := time.Duration(0); p.After == 0 && spent < lookTime; {
-		// Some of what is left out of the pages, since no key was there.
+		// Before the first page, recheck some skipped ranges.
 		piece, ok := s.emptyKeys.again(now)
 		if !ok {
 			break
@@ -68,17 +66,17 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	return out, s.putKeysRight(ctx, page, &out)
 }
 
-// keysPage is what one look at keys has found.
+// keysPage is the result of scanning a page of ordering keys.
 type keysPage struct {
 	now         time.Time
 	queues      []int32
 	next        int64
-	idle, rest  []int64 // keys that can go, and those that are not right
-	transaction int64   // the next one
+	idle, rest  []int64 // keys to delete, and keys with a missing or wrong head
+	transaction int64   // next transaction id
 
 	took   time.Duration
 	newest int64
-	rows   []storage.Ref // what it looked at, in order; nil where that cost little
+	rows   []storage.Ref // scanned rows in order; nil if the scan was cheap
 }
 
 func (s *Store) lookAtKeys(ctx context.Context, parts []stretch, limit, since int64, costly time.Duration) (out keysPage, err error) {
@@ -120,7 +118,8 @@ func (s *Store) lookAtKeys(ctx context.Context, parts []stretch, limit, since in
 	return out, err
 }
 
-// putKeysRight does what a look has found to be done. Keys that somebody waits for come first.
+// repairKeys promotes heads and deletes idle keys. Promotions come first, because messages are
+// waiting for them.
 func (s *Store) putKeysRight(ctx context.Context, page keysPage, out *storage.SweepKeysResult) error {
 	out.Now = page.now.UTC()
 	out.Queues = unite(out.Queues, page.queues...)
@@ -144,25 +143,24 @@ func (s *Store) putKeysRight(ctx context.Context, page keysPage, out *storage.Sw
 	return nil
 }
 
-// keyUse tells since when a key is idle without a note for each key: the row of a key names the
-// transaction that locked it last, so all that is remembered is which transactions there were at
-// a few moments. It is the same for all keys, and each server may have its own.
+// keyUse maps local times to transaction ids. A key's row records the last transaction that locked
+// it, so this shows how long a key has been idle without a write on every use.
 type keyUse struct {
 	mu    sync.Mutex
-	marks []keyMark // the oldest first
+	marks []keyMark // oldest first
 }
 
-// keyMark says that transactions from next on began after at, but for those that ran just then.
+// keyMark records the next transaction id at a point in time.
 type keyMark struct {
 	at   time.Time
 	next int64
 }
 
-// keyMarks is how many marks there are for the time that a key must have been idle.
+// keyMarks is the number of samples per idle period.
 const keyMarks = 8
 
-// since is the first transaction by which a key was used too recently to remove its row: none
-// where that may be at once, and any while this store has not known them for long enough.
+// since returns the lowest transaction id that counts as recent use of a key. It returns 0, which
+// keeps every key, until the samples span the idle period.
 func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 	if idle <= 0 {
 		return math.MaxInt64
@@ -180,7 +178,7 @@ func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 	return next
 }
 
-// saw notes the present transactions.
+// record samples the next transaction id.
 func (u *keyUse) saw(now time.Time, next int64, idle time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -11,8 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// O9: the row of a key stays until nothing has used it for a while, whatever each server has
-// seen, and goes then.
+// A replica deletes a key only after it has observed the key to be unused for IdleFor (O9).
 func TestO9_SweepKeysKeepsWhatWasUsedAWhileAgo(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
@@ -36,23 +35,23 @@ func TestO9_SweepKeysKeepsWhatWasUsedAWhileAgo(t *testing.T) {
 	rows := func() []string { return d.lines(t, "SELECT name FROM queuebox.ordering_key ORDER BY name") }
 	const idle = 8 * time.Second
 	use("a", "b", "c")
-	require.Zero(t, sweep(d.store, 0, idle), "nobody knows since when they are idle")
+	require.Zero(t, sweep(d.store, 0, idle), "the idle time is not yet known")
 	require.Zero(t, sweep(d.store, idle-1, idle))
 	use("b")
 	enqueue(t, d.store, q.ID, 1, under("d"))
-	require.Zero(t, sweep(other, idle, idle), "another server has to see it for itself")
+	require.Zero(t, sweep(other, idle, idle), "each replica measures idle time separately")
 	require.Equal(t, 2, sweep(d.store, idle, idle))
 	require.Equal(t, []string{"b", "d"}, rows())
-	require.Zero(t, sweep(d.store, idle+1, idle), "it was used since")
-	// It is made anew as ever, and one that is idle goes with the next moment that was noted.
+	require.Zero(t, sweep(d.store, idle+1, idle), "b was used recently")
+	// A deleted key is recreated on use. The second replica's first sample is now old enough.
 	use("a")
-	require.Equal(t, 1, sweep(other, 2*idle, idle), "both b and d were used, d by the claim, before this server looked")
+	require.Equal(t, 1, sweep(other, 2*idle, idle), "only b has been unused since this replica's first sweep")
 	require.Equal(t, []string{"a", "d"}, rows())
 	require.Equal(t, 2, sweep(d.store, 2*idle, 0), "at once")
 	require.Empty(t, rows())
 }
 
-// O9: as many keys as there may be go, page by page, and vacuuming forgets when they were used.
+// Idle keys are deleted across several pages, even after VACUUM has frozen their rows (O9).
 func TestO9_SweepKeysRemovesManyIdleKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")

@@ -11,9 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestTakeoverOfAFreeKeyRacesADuplicate checks E2 and E5: the message of a key has passed
-// its retention, and two enqueues of the key come at once. One of them takes the key over;
-// the other one waited for the lock of the key, and must see the new message.
+// When concurrent enqueues reuse an expired idempotency key, one inserts. The others wait for the
+// key's lock and must then see the new message (E2, E5).
 func TestTakeoverOfAFreeKeyRacesADuplicate(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "takeover")
@@ -25,10 +24,10 @@ func TestTakeoverOfAFreeKeyRacesADuplicate(t *testing.T) {
 	require.NoError(t, err)
 	items := settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
 	require.Equal(t, storage.ItemApplied, items[0].Status)
-	// The completion has passed its retention.
+	// Expire the completed message.
 	d.exec(t, "UPDATE queuebox.queue SET completed_retention_us = 0 WHERE queue_id = $1", q.ID)
 
-	// A session holds the key, so that all enqueues reach its lock with their snapshots.
+	// Lock the key so that every enqueue takes its snapshot before any can proceed.
 	held := d.connect(t)
 	tx, err := held.Begin(t.Context())
 	require.NoError(t, err)

@@ -22,7 +22,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// logText is a log that may be read while it is written.
+// logText is a log buffer that is safe for concurrent use.
 type logText struct {
 	mu   sync.Mutex
 	text strings.Builder
@@ -42,7 +42,7 @@ func (l *logText) count(part string) int {
 
 func (l *logText) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
 
-// What kept a connection from being made is told by the types of the errors alone.
+// Connection errors state their cause without exposing the driver's error text.
 func TestConnectErrorsSayWhyAndNoSecret(t *testing.T) {
 	dial := func(err error) error { return &net.OpError{Op: "dial", Net: "tcp", Err: err} }
 	for want, err := range map[string]error{
@@ -74,7 +74,7 @@ func TestARoleWithoutRightsIsToldWhatToDo(t *testing.T) {
 	for _, migrate := range []bool{false, true} {
 		_, err := postgres.Open(t.Context(), postgres.Config{URL: u, Migrate: migrate})
 		require.ErrorContains(t, err, "SQLSTATE 42501")
-		require.ErrorContains(t, err, "docs/guides/deploy.md")
+		require.ErrorContains(t, err, "docs/reference/postgres.md")
 		require.NotContains(t, err.Error(), "not-a-secret")
 	}
 }
@@ -105,7 +105,7 @@ func TestARoleThatMayNotMakePartitionsIsToldOnce(t *testing.T) {
 	require.Equal(t, 1, log.count("run 'queuebox-server migrate' daily"))
 }
 
-// W5: an outage is told when it begins and when it ends, not at every try.
+// A notification outage is logged when it starts and ends, with retries at debug level (W5).
 func TestW5AnOutageOfNotificationsIsToldOnceAndSoIsItsEnd(t *testing.T) {
 	d := newDatabase(t, false)
 	u, err := url.Parse(d.url)
@@ -116,12 +116,12 @@ func TestW5AnOutageOfNotificationsIsToldOnceAndSoIsItsEnd(t *testing.T) {
 	var log logText
 	l := listen(t, open(t, postgres.Config{URL: by, Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))}))
 	require.True(t, await(t, l.ups, "up"))
-	require.Zero(t, log.count("notification connection"), "the first connection is no news")
+	require.Zero(t, log.count("notification connection"), "the initial connection must not be logged")
 	p.Refuse(true)
 	p.Cut()
 	require.False(t, await(t, l.ups, "down"))
 	require.Eventually(t, func() bool { return log.count("level=DEBUG msg=\"notification connection lost\"") >= 3 },
-		20*time.Second, 10*time.Millisecond, "it is tried again")
+		20*time.Second, 10*time.Millisecond, "the listener must keep retrying")
 	p.Refuse(false)
 	require.True(t, await(t, l.ups, "up again"))
 	require.Equal(t, 1, log.count("level=WARN"))

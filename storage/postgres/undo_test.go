@@ -11,8 +11,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// C10: one call of a claim is a repeat, and its answer cannot be read; what the other call
-// got in the meantime goes back.
+// If a claim replay in a batch fails, the messages claimed for the other calls are unclaimed (C10).
 func TestC10AClaimThatFailsHalfwayLeavesNothingLeased(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := through(t, d)
@@ -38,7 +37,7 @@ func TestC10AClaimThatFailsHalfwayLeavesNothingLeased(t *testing.T) {
 		require.Equal(t, "0", now["state"], "pending again")
 		require.Equal(t, before[i]["attempt"], now["attempt"], "attempt refunded")
 	}
-	require.Equal(t, "1", d.row(t, held.Message.Ref)["state"], "the repeat's own claim stays")
+	require.Equal(t, "1", d.row(t, held.Message.Ref)["state"], "the original claim must be kept")
 
 	r, err = s.Claim(t.Context(), both)
 	require.NoError(t, err)

@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
-// sweepAll runs one whole pass.
+// sweepAll sweeps every page and returns the totals.
 func sweepAll(t testing.TB, s storage.Store, limit int) (sum storage.SweepResult) {
 	t.Helper()
 	for {
@@ -46,15 +46,14 @@ func retainAll(t testing.TB, s storage.Store) (sum storage.RetainResult) {
 
 const overShape = "0, 1, now() - interval '1 hour', now() - interval '1 minute', gen_random_uuid(), 0"
 
-// C12, C18: a page of the sweep reads the primary key and nothing else, however large
-// the table is.
+// A sweep page reads only its part of the primary key (C12, C18).
 func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "plan")
 	d.fill(t, q.ID, 20000, pendingShape)
 	d.exec(t, "VACUUM ANALYZE queuebox.message")
 	p := newPlanner(t, d)
-	// In three parts, of which two have 250 messages each.
+	// Scan three ranges, two of which contribute 250 messages each.
 	id := fmt.Sprint(q.ID)
 	plan := p.explain(t, "sweep", "'{}'", "'{}'", repeat(3, id), "'{0,502,2002}'", "500", "500", "4194304", "false",
 		repeat(3, id), "'{502,502,1000000}'", "0")
@@ -64,21 +63,21 @@ func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 			require.Equal(t, "message_pkey", n.Index)
 		}
 	})
-	t.Logf("sweep: 500 rows of 20000 looked at, %d buffers", plan.buffers())
+	t.Logf("sweep: scanned 500 of 20000 rows, %d buffers", plan.buffers())
 	require.LessOrEqual(t, plan.buffers(), 700)
 	pinned(t, "cancel", p.explain(t, "cancel", fmt.Sprint(q.ID), "5"))
 	for name, args := range map[string][]string{
 		"retain_dead": {"100", "1000000"}, "retain_completed": {"100", "1000000"}, "retain_settlement": {"100"},
 	} {
 		p.explain(t, name, args...).walk(func(n planNode) {
-			// All queues are read, and they are few; nothing else is.
+			// Only the small queue table may be scanned.
 			require.False(t, n.Type == "Seq Scan" && n.Table != "queue", "%s: sequential scan of %s", name, n.Table)
 		})
 	}
 }
 
-// C18: a row that somebody holds is left, at once, and taken the next time; many at once
-// take several statements and are all taken.
+// The sweep skips a locked row, terminates the rest in several statements and handles the skipped
+// row on the next run (C18).
 func TestC18SweepLeavesAHeldRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
@@ -94,8 +93,7 @@ func TestC18SweepLeavesAHeldRow(t *testing.T) {
 	require.Equal(t, 1, sweepAll(t, d.store, 2000).Dead)
 }
 
-// C18, S7: of a sweep that races claims, renewals and completions exactly one wins, and
-// no message is lost or doubled.
+// When the sweep races with renewals and completions, each message ends exactly once (C18, S7).
 func TestC18SweepRacesTheHolder(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "race")
@@ -149,7 +147,7 @@ func TestC18SweepRacesTheHolder(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprint(swept)}, d.lines(t, "SELECT count(*)::text FROM queuebox.dead WHERE dead_reason = 3 AND action = 0"))
 }
 
-// S14: a Cancel of a row that somebody holds ends within the wait, and changes nothing.
+// Cancel on a locked row times out and changes nothing (S14).
 func TestS14CancelOfAHeldRowIsBounded(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "cancel")
@@ -164,8 +162,7 @@ func TestS14CancelOfAHeldRowIsBounded(t *testing.T) {
 	require.Equal(t, storage.StateCancelled, r.State)
 }
 
-// age makes an old hour of completed messages out of those there are: they move into a
-// partition of ten hours ago.
+// age moves all completed messages into a ten-hour-old partition and returns its name.
 func (d *database) age(t testing.TB) (partition string) {
 	t.Helper()
 	hour := time.Now().UTC().Truncate(time.Hour).Add(-10 * time.Hour)
@@ -183,7 +180,8 @@ func keyedMessage(queueID int32, key string) storage.EnqueueParams {
 	}}}
 }
 
-// D6, E5: an old hour is dropped, its keys are freed before, and what is not finished stays.
+// Retention deletes an expired partition's idempotency keys, drops it and keeps live messages (D6,
+// E5).
 func TestD6OldHoursAreDropped(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "drop")
@@ -195,13 +193,13 @@ func TestD6OldHoursAreDropped(t *testing.T) {
 	require.Len(t, claim(t, d.store, q.ID, 1, time.Minute), 1)
 	d.exec(t, "UPDATE queuebox.message SET create_time = now() - interval '1 year'")
 
-	// A key that somebody holds keeps the whole hour.
+	// One locked idempotency key prevents the drop.
 	tx, err := d.beside.Begin(t.Context())
 	require.NoError(t, err)
 	_, err = tx.Exec(t.Context(), "SELECT 1 FROM queuebox.idempotency_key FOR UPDATE")
 	require.NoError(t, err)
 	r := retainAll(t, d.store)
-	require.Equal(t, 1, r.PartitionsDropped, "the history alone")
+	require.Equal(t, 1, r.PartitionsDropped, "only the settlement partition may be dropped")
 	require.NoError(t, tx.Rollback(t.Context()))
 
 	r = retainAll(t, d.store)
@@ -214,7 +212,7 @@ func TestD6OldHoursAreDropped(t *testing.T) {
 	require.Equal(t, storage.EnqueueInserted, again.Items[0].Status)
 }
 
-// D6: an hour with more rows than one call may look at is dropped by the calls that follow.
+// A partition too large for one Retain call is dropped after several (D6).
 func TestD6AnHourLargerThanOneCall(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "large")
@@ -228,14 +226,14 @@ func TestD6AnHourLargerThanOneCall(t *testing.T) {
 		FROM queuebox.%s, generate_series(1, 45000) g`, partition))
 	r := retainAll(t, d.store)
 	require.Equal(t, 2, r.PartitionsDropped, "completed messages and their history")
-	require.Empty(t, d.lines(t, "SELECT key FROM queuebox.idempotency_key"), "the key of the last row too")
+	require.Empty(t, d.lines(t, "SELECT key FROM queuebox.idempotency_key"), "the last row's key must be deleted")
 }
 
-// D6: a role that may not drop tables deletes the rows, keys and all; a key that names
-// another message by now stays.
+// A role that cannot drop partitions deletes rows and their idempotency keys instead. A key that
+// has been reused for a new message is kept (D6).
 func TestD6RetentionWithoutTheRightToDrop(t *testing.T) {
 	d := newDatabase(t, false)
-	q := queue(t, d.store, "poor")
+	q := queue(t, d.store, "restricted")
 	for _, key := range []string{"k", "moved"} {
 		_, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, key))
 		require.NoError(t, err)
@@ -253,7 +251,7 @@ func TestD6RetentionWithoutTheRightToDrop(t *testing.T) {
 	require.Equal(t, []string{"moved"}, d.lines(t, "SELECT key FROM queuebox.idempotency_key"))
 }
 
-// D6: one replica at a time; the other one does nothing and waits for nobody.
+// While one replica runs retention, Retain on another returns without deleting anything (D6).
 func TestD6OneReplicaAtATime(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "alone")

@@ -13,24 +13,23 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// lockWait bounds every wait for a lock of another session: in the slow lanes, for an
-// idempotency key of an open transaction, for a claim id of a running call.
+// lockWait is the default lock timeout. It must match lock_timeout in sessionSettings.
 const lockWait = 2 * time.Second
 
-// connectTimeout bounds one attempt to connect, unless the URL says otherwise.
+// connectTimeout is the default for the URL's connect_timeout.
 const connectTimeout = 5 * time.Second
 
 // target is a parsed URL.
 type target struct {
 	config *pgxpool.Config
-	// pooled: a transaction-mode pooler stands in front, so that nothing may live in a
-	// session: no prepared statements, no settings, no LISTEN.
+	// pooled is set behind a transaction-mode pooler, which rules out prepared statements, session
+	// settings and LISTEN.
 	pooled bool
 }
 
 // errURL omits the URL and the parser's error, which could contain a password.
-var errURL = errors.New("postgres: the URL cannot be parsed (want postgres://user:password@host:port/database, " +
-	"where special characters of a name or a password are percent-encoded: %25 is %, %40 is @, %2F is /)")
+var errURL = errors.New("postgres: invalid URL: want postgres://user:password@host:port/database; " +
+	"special characters in the user name and password must be percent-encoded (%25 is %, %40 is @, %2F is /)")
 
 // CheckURL validates a URL without connecting. The error never contains credentials.
 func CheckURL(raw string) error {
@@ -38,7 +37,7 @@ func CheckURL(raw string) error {
 	return err
 }
 
-// parseURL takes out what is ours (pooler) and hands the rest to pgx.
+// parseURL extracts the pooler parameter and passes the rest of the URL to pgx.
 func parseURL(raw string) (target, error) {
 	u, err := url.Parse(raw)
 	if err != nil || (u.Scheme != "postgres" && u.Scheme != "postgresql") {
@@ -54,7 +53,7 @@ func parseURL(raw string) (target, error) {
 		default:
 			return target{}, fmt.Errorf("postgres: pooler=%q in the URL: want transaction, session or none", mode)
 		}
-		// The other parameters keep their bytes: encoding them anew could change them.
+		// Edit the raw query, because re-encoding could change the other parameters.
 		var kept []string
 		for part := range strings.SplitSeq(u.RawQuery, "&") {
 			if !strings.HasPrefix(part, "pooler=") {
@@ -85,21 +84,18 @@ func parseURL(raw string) (target, error) {
 	return t, nil
 }
 
-// connConfig is a copy for one connection of its own.
+// connConfig returns the configuration for a connection outside the pool.
 func (t target) connConfig() *pgx.ConnConfig { return t.config.ConnConfig.Copy() }
 
-// finishOnContext gives a statement whose ctx ends a moment to finish, and cuts the
-// connection then. Behind a pooler it stands in for cancelOnContext: a cancel request there
-// is a connection of its own that has to find its way, and PgBouncer 1.18 dies of it
-// ("bad client state").
+// finishOnContext lets a statement run for one second after its context ends, then closes the
+// connection. It replaces cancelOnContext behind a pooler, because cancel requests can crash
+// PgBouncer 1.18 ("bad client state").
 func finishOnContext(c *pgconn.PgConn) ctxwatch.Handler {
 	return &pgconn.DeadlineContextWatcherHandler{Conn: c.Conn(), DeadlineDelay: time.Second}
 }
 
-// cancelOnContext makes a call whose ctx ends ask the database to stop the statement,
-// so that the answer, "cancelled" or "done", is still read: without it the connection
-// would be cut, and every such write would end as outcome unknown. The deadline is for
-// a database that does not answer at all.
+// cancelOnContext sends a cancel request when the context ends and waits up to two seconds for the
+// statement's result. Closing the connection instead would leave a write's outcome unknown.
 func cancelOnContext(c *pgconn.PgConn) ctxwatch.Handler {
 	return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: 2 * time.Second}
 }

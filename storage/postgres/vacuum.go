@@ -11,41 +11,38 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// A message leaves dead rows in the hot table: one for its claim, one for each renewal, and
-// itself. Autovacuum looks once a minute by default; at tens of thousands of messages a second
-// that is millions of dead rows, and a table that has grown by as much. So a server vacuums by
-// itself what its role may vacuum.
+// Every claim, renewal and settlement leaves a dead row. A busy queue creates millions in the
+// minute between autovacuum checks, so replicas run VACUUM themselves if their role allows it.
 const (
-	// vacuumLook is how often a server looks whether a table is due.
+	// vacuumInterval is how often a replica checks the tables.
 	vacuumLook = 5 * time.Second
-	// vacuumRows and vacuumShare are how many dead rows make a table due: so many, and such a
-	// part of the living ones, since a VACUUM reads all of every index.
+	// A table is due when its dead rows reach both vacuumRows and vacuumShare of its live rows. The
+	// ratio matters because VACUUM scans every index in full.
 	vacuumRows  = 20_000
 	vacuumShare = 0.05
-	// vacuumRest bounds the time spent: it pauses for so many times what the last VACUUM took.
+	// vacuumPauseFactor is the pause after a VACUUM, as a multiple of its duration.
 	vacuumRest = 8
-	// vacuumVain bounds the pause after those that removed little, which doubles with each: some
-	// session holds a snapshot, and where this role cannot see it nobody tells when it is gone.
+	// vacuumMaxBackoff caps the exponential backoff after ineffective vacuums. It applies if the
+	// role cannot see the snapshot that is responsible.
 	vacuumVain = 5 * time.Minute
-	// vacuumOld is the age from which on a snapshot that keeps dead rows is worth a warning, and
-	// vacuumWarn the least time between two of them.
+	// A snapshot older than oldSnapshotAge triggers a warning, at most once per vacuumWarnInterval.
 	vacuumOld  = 30 * time.Second
 	vacuumWarn = time.Minute
-	// vacuumLongest ends a VACUUM that takes too long to be worth it; autovacuum is there still.
+	// vacuumTimeout cancels a long VACUUM and leaves the table to autovacuum.
 	vacuumLongest = 2 * time.Minute
 )
 
-// vacuumed are the tables whose rows die with every message, or with every call.
+// vacuumed returns the tables that accumulate dead rows fastest.
 func vacuumed() []string {
 	return []string{"message", "ordering_key", "claim_call", "incoming", "marked"}
 }
 
-// vacuumer is what a server remembers of the tables that it vacuums.
+// vacuumer holds the vacuum loop's state, by table.
 type vacuumer struct {
-	horizon map[string]int64     // the oldest transaction in sight at the last VACUUM
-	rest    map[string]time.Time // before which it is not done again
-	vain    map[string]int       // how many in a row have removed little
-	// What the log was told, and when of an old snapshot, which counts as one from the age of old on.
+	horizon map[string]int64     // oldest visible transaction at the last VACUUM
+	rest    map[string]time.Time // earliest time of the next VACUUM
+	vain    map[string]int       // consecutive vacuums that removed few rows
+	// These fields suppress repeated log messages. old is oldSnapshotAge except in tests.
 	barred, failing bool
 	warned          time.Time
 	old             time.Duration
@@ -55,7 +52,7 @@ func newVacuumer() *vacuumer {
 	return &vacuumer{old: vacuumOld, horizon: map[string]int64{}, rest: map[string]time.Time{}, vain: map[string]int{}}
 }
 
-// vacuums counts them.
+// vacuums guards the vacuum statistics.
 type vacuums struct {
 	mu    sync.Mutex
 	stats storage.VacuumStats
@@ -74,7 +71,7 @@ func (s *Store) Vacuums() storage.VacuumStats {
 	return s.vacuums.stats
 }
 
-// keepVacuumed starts the loop that vacuums, once, and until the store is closed.
+// startVacuum starts the vacuum loop on its first call. Close stops the loop.
 func (s *Store) keepVacuumed() {
 	s.vacuumOnce.Do(func() {
 		ctx, cancel := context.WithCancel(context.Background())
@@ -96,7 +93,7 @@ func (s *Store) keepVacuumed() {
 					return
 				}
 				if err != nil && !v.failing {
-					s.log.WarnContext(ctx, "vacuum failed; autovacuum goes on, and it is tried again", "error", err)
+					s.log.WarnContext(ctx, "vacuum failed; retrying", "error", err)
 				}
 				v.failing = err != nil
 			}
@@ -104,20 +101,20 @@ func (s *Store) keepVacuumed() {
 	})
 }
 
-// deadRows is what a table has to be vacuumed of.
+// tableStats holds the statistics that decide whether a table needs VACUUM.
 type deadRows struct {
 	name                string
 	dead, live, horizon int64
-	// held is the age in seconds of the transaction that holds the horizon: 0 where none does, below
-	// 0 where it is not known.
+	// snapshotAge is the age in seconds of the transaction that holds back the horizon. It is 0 if
+	// there is none and negative if unknown.
 	held float64
-	// sees: this role sees the snapshots of all sessions. prompt: what a VACUUM has left is known at
-	// once.
+	// seesAll is set if the role can see every session's snapshot. freshStats is set if the
+	// statistics reflect a VACUUM immediately (PostgreSQL 15 and later).
 	sees, prompt bool
 }
 
 func (s *Store) vacuumDue(ctx context.Context, names []string) (tables []deadRows, err error) {
-	err = s.read(ctx, "vacuum: look", step{sql: s.sql.vacuumDue, args: []any{names}, scan: each(
+	err = s.read(ctx, "vacuum: read statistics", step{sql: s.sql.vacuumDue, args: []any{names}, scan: each(
 		func() { tables = nil },
 		func(r pgx.Rows) error {
 			var t deadRows
@@ -131,10 +128,7 @@ func (s *Store) vacuumDue(ctx context.Context, names []string) (tables []deadRow
 	return tables, err
 }
 
-// vacuum vacuums the tables that are due and tells which. Where another server or autovacuum is
-// at a table, it is passed over: one at a time is enough, and SKIP_LOCKED is all the agreement
-// that takes, also behind a pooler. The end of a table is not cut off, since that would lock out
-// everybody; its pages are filled again.
+// vacuum vacuums the tables that are due and returns their names.
 func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []string, err error) {
 	tables, err := s.vacuumDue(ctx, vacuumed())
 	if err != nil {
@@ -148,17 +142,17 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		}
 	})
 	if len(tables) == 0 && !v.barred {
-		s.log.InfoContext(ctx, "this role may vacuum no table of queuebox, so only autovacuum does; see docs/guides/deploy.md")
+		s.log.InfoContext(ctx, "the role cannot vacuum the queuebox tables; relying on autovacuum; see docs/reference/postgres.md")
 	}
 	v.barred = len(tables) == 0
-	now := time.Now //nolint:forbidigo // The pace of this process, not the time of a message.
+	now := time.Now //nolint:forbidigo // Local pacing; never compared with database time.
 	for _, t := range tables {
 		if t.dead < rows || float64(t.dead) < vacuumShare*float64(t.live) || now().Before(v.rest[t.name]) {
 			continue
 		}
 		if last, ok := v.horizon[t.name]; ok && t.horizon <= last {
 			s.warnOfSnapshot(ctx, v, t, now())
-			continue // somebody's old snapshot: nothing that died since can be removed
+			continue // the horizon has not advanced, so no more rows are removable
 		}
 		start := now()
 		err := s.vacuumTable(ctx, t.name)
@@ -193,12 +187,12 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		})
 		s.vain(ctx, v, t, vain, now())
 		done = append(done, t.name)
-		s.log.DebugContext(ctx, "vacuumed", "table", "queuebox."+t.name, "dead", t.dead, "live", t.live, "took", took, "in_vain", vain)
+		s.log.DebugContext(ctx, "vacuumed", "table", "queuebox."+t.name, "dead", t.dead, "live", t.live, "took", took, "ineffective", vain)
 	}
 	return done, nil
 }
 
-// vain takes in whether a VACUUM has removed little: then the next one waits longer.
+// updateBackoff extends a table's backoff after an ineffective VACUUM and resets it otherwise.
 func (s *Store) vain(ctx context.Context, v *vacuumer, t deadRows, vain bool, now time.Time) {
 	if !vain {
 		v.vain[t.name] = 0
@@ -207,7 +201,7 @@ func (s *Store) vain(ctx context.Context, v *vacuumer, t deadRows, vain bool, no
 	v.vain[t.name]++
 	s.warnOfSnapshot(ctx, v, t, now)
 	if !t.sees {
-		// With the right to see the session the horizon says when another one is worth it.
+		// A role that sees all sessions needs no backoff: it waits for the horizon to advance.
 		rest := min(vacuumLook<<min(v.vain[t.name], 10), vacuumVain)
 		if at := now.Add(rest); v.rest[t.name].Before(at) {
 			v.rest[t.name] = at
@@ -215,8 +209,8 @@ func (s *Store) vain(ctx context.Context, v *vacuumer, t deadRows, vain bool, no
 	}
 }
 
-// warnOfSnapshot tells, once in a while, that a table is full of what nobody can remove. A snapshot
-// that will be gone in a moment is not worth it, where its age is seen.
+// warnOfSnapshot logs a rate-limited warning that dead rows cannot be removed, unless the snapshot
+// is known to be recent.
 func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t deadRows, now time.Time) {
 	if t.sees && t.held >= 0 && (t.held == 0 || seconds(t.held) < v.old) || !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarn {
 		return
@@ -226,13 +220,14 @@ func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t deadRows, now
 	if t.held > 0 {
 		attributes = append(attributes, "oldest_transaction", seconds(t.held).Round(time.Second))
 	}
-	s.log.WarnContext(ctx, "a vacuum removes little, since some session, prepared transaction or replication slot holds an old snapshot; "+
-		"dead rows pile up until it is gone; see docs/guides/deploy.md", attributes...)
+	s.log.WarnContext(ctx, "vacuum is ineffective because a session, prepared transaction or replication slot holds an old snapshot; "+
+		"see \"Old snapshots\" in docs/reference/postgres.md", attributes...)
 }
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
 
-// vacuumTable is a statement of its own, outside of any transaction.
+// vacuumTable runs VACUUM outside a transaction. SKIP_LOCKED yields to other replicas and
+// autovacuum. Truncation is disabled because it needs an exclusive lock.
 func (s *Store) vacuumTable(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, vacuumLongest)
 	defer cancel()

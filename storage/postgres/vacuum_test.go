@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// dead waits until the statistics tell of so many dead rows of the hot table.
+// awaitDeadRows waits until the statistics show at least n dead rows in the message table.
 func (d *database) dead(t *testing.T, n int) {
 	t.Helper()
 	require.Eventually(t, func() bool {
@@ -23,8 +23,7 @@ func (d *database) dead(t *testing.T, n int) {
 	}, 30*time.Second, 20*time.Millisecond)
 }
 
-// A server vacuums the hot table when enough of it is dead, and not while an old snapshot makes
-// that useless.
+// A replica vacuums a table that has enough dead rows, unless an old snapshot makes that useless.
 func TestVacuumIsPaced(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
@@ -40,18 +39,18 @@ func TestVacuumIsPaced(t *testing.T) {
 	require.Empty(t, vacuum(d.store), "nothing is dead")
 	die()
 
-	// An old snapshot: nothing that dies after it can be removed. It is there before the first VACUUM,
-	// since other databases of this PostgreSQL use transactions too, which moves the horizon.
+	// Open the snapshot before the first VACUUM. Otherwise transactions in other databases could
+	// advance the horizon in between.
 	tx, err := d.connect(t).Begin(ctx)
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, "SELECT 1 FROM queuebox.message LIMIT 1")
 	require.NoError(t, err)
-	require.Equal(t, []string{"message"}, vacuum(d.store), "what died before it")
-	require.Empty(t, vacuum(d.store), "it was done just now")
+	require.Equal(t, []string{"message"}, vacuum(d.store), "rows deleted before the snapshot are removable")
+	require.Empty(t, vacuum(d.store), "the table was just vacuumed")
 	die()
-	require.Empty(t, vacuum(d.store), "nothing that died since could be removed")
+	require.Empty(t, vacuum(d.store), "rows deleted after the snapshot are not removable")
 	require.NoError(t, tx.Rollback(ctx))
 	require.Equal(t, []string{"message"}, vacuum(d.store))
 
@@ -63,7 +62,7 @@ func TestVacuumIsPaced(t *testing.T) {
 	require.WithinDuration(t, time.Now(), st.Last, time.Minute)
 }
 
-// die leaves a thousand dead rows.
+// addDeadRows creates 1,000 dead rows.
 func (d *database) die(t *testing.T, queueID int32) {
 	t.Helper()
 	d.fill(t, queueID, 1000, pendingShape)
@@ -71,11 +70,11 @@ func (d *database) die(t *testing.T, queueID int32) {
 	d.dead(t, 900)
 }
 
-// heard counts the lines of a log, by message.
+// countLogged returns the number of occurrences of text in log.
 func heard(log *bytes.Buffer, text string) int { return strings.Count(log.String(), text) }
 
-// A role that may not vacuum leaves it to others, and says so once. From PostgreSQL 17 on it may
-// where it has MAINTAIN.
+// Vacuuming requires ownership or, from PostgreSQL 17, MAINTAIN. A role with neither logs this
+// once.
 func TestVacuumByTheRightsOfTheRole(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
@@ -93,10 +92,10 @@ func TestVacuumByTheRightsOfTheRole(t *testing.T) {
 		require.Empty(t, done)
 	}
 	require.Zero(t, poor.Vacuums().Tables)
-	require.Equal(t, 1, heard(&log, "may vacuum no table"))
+	require.Equal(t, 1, heard(&log, "cannot vacuum"))
 
 	if d.lines(t, "SELECT (current_setting('server_version_num')::integer < 170000)::text")[0] == "true" {
-		t.Log("PostgreSQL before 17 has no MAINTAIN: the owner alone may vacuum")
+		t.Log("MAINTAIN requires PostgreSQL 17; testing ownership instead")
 		owner := as("ALTER TABLE queuebox.message OWNER TO %;")
 		done, err := new(postgres.Vacuumer).Vacuum(t.Context(), owner, 900)
 		require.NoError(t, err)
@@ -110,15 +109,14 @@ func TestVacuumByTheRightsOfTheRole(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"message"}, done)
 	require.Equal(t, 5, maintainer.Vacuums().Tables)
-	require.Equal(t, 1, heard(&log, "may vacuum no table"))
+	require.Equal(t, 1, heard(&log, "cannot vacuum"))
 }
 
-// A role that does not see the sessions of others vacuums in vain beside their snapshots, says so
-// once, and less and less often tries again.
+// A role that cannot see other sessions detects ineffective vacuums, warns once and backs off.
 func TestVacuumBesideASnapshotThatTheRoleCannotSee(t *testing.T) {
 	d := newDatabase(t, false)
 	if d.lines(t, "SELECT (current_setting('server_version_num')::integer < 150000)::text")[0] == "true" {
-		t.Skip("SKIPPED: what a VACUUM has left is not known at once before PostgreSQL 15")
+		t.Skip("requires PostgreSQL 15, which updates statistics immediately after VACUUM")
 	}
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
 	q := queue(t, d.store, "blind")
@@ -135,10 +133,10 @@ func TestVacuumBesideASnapshotThatTheRoleCannotSee(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []string{"message"}, done)
 		require.Greater(t, v.Rests("message"), 9*time.Second<<n)
-		d.exec(t, "SELECT pg_current_xact_id()") // the next transaction is another one
+		d.exec(t, "SELECT pg_current_xact_id()") // advances the transaction counter
 	}
 	require.EqualValues(t, 4, s.Vacuums().Ineffective)
-	require.Equal(t, 1, heard(&log, "a vacuum removes little"))
+	require.Equal(t, 1, heard(&log, "vacuum is ineffective"))
 	require.Contains(t, log.String(), "sees_all_sessions=false")
 	end()
 	done, err := v.Vacuum(t.Context(), s, 900)
@@ -148,8 +146,7 @@ func TestVacuumBesideASnapshotThatTheRoleCannotSee(t *testing.T) {
 	require.Less(t, v.Rests("message"), 9*time.Second)
 }
 
-// A snapshot that keeps many dead rows is warned of with its age, once in a while, and the
-// metrics tell of it.
+// An old snapshot appears in the statistics and in a rate-limited warning that includes its age.
 func TestVacuumTellsOfAnOldSnapshot(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
@@ -162,7 +159,7 @@ func TestVacuumTellsOfAnOldSnapshot(t *testing.T) {
 		_, err := v.Vacuum(t.Context(), s, 900)
 		require.NoError(t, err)
 	}
-	warnings := func() int { return heard(&log, "level=WARN msg=\"a vacuum removes little") }
+	warnings := func() int { return heard(&log, "level=WARN msg=\"vacuum is ineffective") }
 	end := d.snapshot(t)
 	d.die(t, q.ID)
 	look()
@@ -178,7 +175,7 @@ func TestVacuumTellsOfAnOldSnapshot(t *testing.T) {
 	require.Regexp(t, `table=queuebox.message dead=\d+ sees_all_sessions=true oldest_transaction=\d+s`, log.String())
 
 	end()
-	d.exec(t, "SELECT pg_current_xact_id()") // the next transaction is another one
+	d.exec(t, "SELECT pg_current_xact_id()") // advances the transaction counter
 	look()
 	look()
 	require.Less(t, s.Vacuums().Dead, int64(900))

@@ -12,9 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestO9AnOrderedEnqueueOutlivesKeysThatVanish: the rows of keys go away as soon as nothing needs
-// them, far more often than any sweep does it, while callers enqueue messages of these keys, by
-// themselves and with a completion. None of them may be told that the database is away.
+// Enqueues and follow-ups must succeed while other sessions delete their unused ordering keys as
+// fast as possible.
 func TestO9AnOrderedEnqueueOutlivesKeysThatVanish(t *testing.T) {
 	d := newDatabase(t, true)
 	q, other := queue(t, d.store, "q"), queue(t, d.store, "other")
@@ -75,7 +74,7 @@ func TestO9AnOrderedEnqueueOutlivesKeysThatVanish(t *testing.T) {
 	}
 }
 
-// completeWith enqueues a message, claims one of its queue, and completes that with follow-ups.
+// completeWith enqueues m, claims a message from its queue and completes it with follow-ups.
 func (d *database) completeWith(ctx context.Context, m storage.NewMessage, followUps []storage.NewMessage) error {
 	if _, err := d.store.Enqueue(ctx, storage.EnqueueParams{Messages: []storage.NewMessage{m}}); err != nil {
 		return err
