@@ -1,13 +1,11 @@
-# What the linter looks at. The reasons stand in docs/ and in the package comments; the
-# depguard rules state who may import whom, and test/deps proves the same for
-# whole dependency trees.
+# The depguard rules restrict direct imports; test/deps checks the transitive ones.
 version: "2"
 
 run:
   timeout: 15m
 
 issues:
-  # Show everything at once; the defaults hide the rest of what repeats.
+  # Report every issue. By default, repeated issues are hidden.
   max-issues-per-linter: 0
   max-same-issues: 0
 
@@ -65,7 +63,7 @@ linters:
   settings:
     depguard:
       rules:
-        # The seam knows nothing above and nothing below.
+        # Package storage depends on the standard library only.
         storage:
           files:
             - "**/storage/*.go"
@@ -73,23 +71,26 @@ linters:
           list-mode: strict
           allow:
             - $gostd
-        # A backend knows the seam and its driver.
+        # Backends and their shared code do not depend on the server or on gRPC.
         backend:
           files:
             - "**/storage/sqlite/**"
             - "**/storage/postgres/**"
+            - "**/storage/mysql/**"
+            - "**/storage/mssql/**"
+            - "**/storage/internal/**"
             - "!$test"
           deny:
             - pkg: google.golang.org/grpc
-              desc: a backend knows nothing of gRPC; return a sentinel of package storage
+              desc: backends must not use gRPC; return an error from package storage
             - pkg: google.golang.org/protobuf
-              desc: wire types stay in package server
+              desc: protobuf types belong in the transport
             - pkg: github.com/queuebox/queuebox/gen
-              desc: wire types stay in package server
+              desc: protobuf types belong in the transport
             - pkg: github.com/queuebox/queuebox/server
-              desc: nothing below knows anything above
+              desc: storage must not depend on the server
             - pkg: github.com/queuebox/queuebox/storage/storagetest
-              desc: the suite never reaches a binary
+              desc: for tests only
         postgres:
           files:
             - "**/storage/postgres/**"
@@ -97,7 +98,7 @@ linters:
             - pkg: modernc.org/sqlite
               desc: a driver belongs to its own backend
             - pkg: github.com/queuebox/queuebox/storage/sqlite
-              desc: backends share the suite and the words, not code
+              desc: put shared code in storage/internal
         sqlite:
           files:
             - "**/storage/sqlite/**"
@@ -105,8 +106,8 @@ linters:
             - pkg: github.com/jackc/pgx
               desc: a driver belongs to its own backend
             - pkg: github.com/queuebox/queuebox/storage/postgres
-              desc: backends share the suite and the words, not code
-        # The server knows the seam and the wire, no database.
+              desc: put shared code in storage/internal
+        # The server accesses databases only through package storage.
         server:
           files:
             - "**/server/**"
@@ -119,12 +120,12 @@ linters:
             - pkg: modernc.org/sqlite
               desc: drivers live in the backends
             - pkg: github.com/queuebox/queuebox/storage/backends
-              desc: only cmd and tests open a backend
+              desc: only programs and tests may open a backend
             - pkg: github.com/queuebox/queuebox/storage/postgres
-              desc: the server works on storage.Store
+              desc: use the interfaces of package storage
             - pkg: github.com/queuebox/queuebox/storage/sqlite
-              desc: the server works on storage.Store
-        # A program that uses the client links gRPC, protobuf and the wire types, nothing else of ours.
+              desc: use the interfaces of package storage
+        # The client depends only on gRPC, protobuf and the generated types.
         client:
           files:
             - "**/client/go/*.go"
@@ -136,7 +137,7 @@ linters:
             - google.golang.org/protobuf
             - google.golang.org/genproto/googleapis/rpc
             - github.com/queuebox/queuebox/gen
-        # The helpers of own transactions know the client, and one of them pgx.
+        # The client transaction helpers depend on the client. Only pgxtx imports a driver.
         client-transactions:
           files:
             - "**/client/go/internal/**"
@@ -155,20 +156,20 @@ linters:
             - $gostd
             - github.com/queuebox/queuebox/client/go
             - github.com/jackc/pgx/v5
-        # One package imports all drivers; only a binary and tests import that one.
+        # Package backends imports every driver, so only programs and tests may import it.
         backends:
           files:
             - "$all"
             - "!$test"
             - "!**/cmd/**"
             - "!**/storage/backends/**"
-            - "!**/test/testutil/testdb/**"
+            - "!**/test/testutil/**"
             - "!**/test/e2e/**"
             - "!**/bench/**"
           deny:
             - pkg: github.com/queuebox/queuebox/storage/backends
-              desc: only cmd and tests open a backend
-        # A clock of clients and a fleet of programs: it speaks to the server as anybody does.
+              desc: only programs and tests may open a backend
+        # The comparison benchmark uses only the public API.
         bench-peers:
           files:
             - "**/bench/cmd/queuebox-bench/**"
@@ -184,21 +185,19 @@ linters:
           files:
             - "**/cmd/**"
             - "**/server/**"
-            - "**/client/**"
+            - "**/client/go/**"
             - "**/storage/backends/**"
             - "**/storage/observe/**"
             - "!$test"
           deny:
             - pkg: github.com/stretchr/testify
-              desc: for tests
+              desc: for tests only
             - pkg: pgregory.net/rapid
-              desc: for tests
-            - pkg: github.com/queuebox/queuebox/test/testutil/testdb
-              desc: for tests
-            - pkg: github.com/queuebox/queuebox/test/testutil/faults
-              desc: for tests
+              desc: for tests only
+            - pkg: github.com/queuebox/queuebox/test/testutil
+              desc: for tests only
             - pkg: github.com/queuebox/queuebox/storage/storagetest
-              desc: for tests
+              desc: for tests only
     exhaustive:
       default-signifies-exhaustive: true
     forbidigo:
@@ -207,12 +206,12 @@ linters:
         - pattern: ^fmt\.Print(|f|ln)$
           msg: write to the writer that was passed in
         - pattern: ^time\.Now$
-          msg: take the database clock or an injected clock
+          msg: use the database clock or an injected clock
     gosec:
       excludes:
-        # Every conversion of an integer; the ranges are checked at the edge, where requests are decoded.
+        # Integer conversions. Ranges are checked when requests are validated.
         - G115
-        # A file that the operator named is meant to be opened.
+        # Variable file paths. The operator supplies them.
         - G304
     nolintlint:
       require-explanation: true
@@ -251,7 +250,7 @@ linters:
       enable-all: true
     thelper:
       tb:
-        # A helper that began with *testing.T keeps its t when it learns to serve benchmarks.
+        # Allow a testing.TB parameter to be named t.
         name: false
 
   exclusions:
@@ -259,44 +258,42 @@ linters:
     paths:
       - ^gen/
     rules:
-      # A test measures its own patience with the clock of the host, writes files that
-      # anybody may read, and starts programs under names that it made up.
-      - path: (_test\.go$|^test/testutil/testdb/|^storage/(storagetest|faults)/|^bench/)
+      # Tests use weak random numbers, write world-readable files and start subprocesses.
+      - path: (_test\.go$|^test/|^storage/storagetest/|^bench/)
         linters:
           - gosec
           - noctx
           - contextcheck
-      # No test is slow because a slice grew or a number was formatted.
-      - path: (_test\.go$|^internal/(blackbox|testdb)/|^storage/storagetest/|^bench/)
+      # Micro-optimizations do not matter in tests.
+      - path: (_test\.go$|^test/|^storage/storagetest/|^bench/)
         linters:
           - prealloc
           - perfsprint
-      - path: (_test\.go$|^internal/(blackbox|proxy|testdb)/|^storage/(storagetest|faults)/|^bench/|^cmd/|metrics\.go$)
-        text: take the database clock
+      - path: (_test\.go$|^test/|^storage/storagetest/|^bench/|^cmd/|metrics\.go$)
+        text: use the database clock
         linters:
           - forbidigo
-      # The body of a test that is handed to synctest or to a loop is no helper.
+      # Function literals passed to synctest or a test loop are not helpers.
       - source: \bfunc\(t \*testing\.T
         linters:
           - thelper
-      # The rules of the suite are tests, though go does not see that by their names.
+      # Conformance cases are tests, although their names do not start with Test.
       - path: ^storage/storagetest/
         text: should start from t.Helper
         linters:
           - thelper
-      # A test that runs itself as another process talks to it by standard output.
+      # A test that re-executes itself communicates over standard output.
       - path: _test\.go$
         text: write to the writer
         linters:
           - forbidigo
-      # Example programs and generators talk to a person on standard output, and what
-      # cannot be printed there cannot be told to anybody.
+      # Examples print to standard output and cannot report a failure to do so.
       - path: ^examples/
         text: (write to the writer|`fmt\.Fprint)
         linters:
           - forbidigo
           - errcheck
-      - path: ^(examples|internal|cmd)/
+      - path: ^(examples|internal|cmd|test|bench)/
         text: "(exported|package-comments):"
         linters:
           - revive

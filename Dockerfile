@@ -1,5 +1,5 @@
 # syntax=docker/dockerfile:1
-# A static binary on an empty image: no shell, no libc, no user but one without rights.
+# The image contains a static binary that runs as an unprivileged user. It has no shell or libc.
 FROM golang:1.26 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
@@ -9,8 +9,7 @@ RUN go mod download
 COPY . .
 ARG VERSION=dev
 RUN CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.version=${VERSION}" -o /out/queuebox-server ./cmd/queuebox-server
-# The working directory of the default SQLite file. It is made here, because an empty
-# image has no tool that could give it to a user.
+# Create the directory for the default SQLite file here, because scratch has no mkdir.
 RUN mkdir -p /out/data
 
 FROM scratch

@@ -1,18 +1,16 @@
-# A server on PostgreSQL with Prometheus beside it, for a try and for development:
+# Runs QueueBox with PostgreSQL and Prometheus, for evaluation and development:
 #
 #   docker compose up --build
 #
-# The other engines are profiles, each with a server of its own beside its database, and
-# PostgreSQL with its server starts beside them; name the server to start one alone, as in
-# docker compose up --build server-mariadb. The servers listen on other ports of the host, so
-# that several run beside each other:
+# Each profile adds another database and a QueueBox server on separate host ports:
 #
 #   docker compose --profile mariadb up --build      gRPC on 7430, metrics on 7431
 #   docker compose --profile mysql up --build        gRPC on 7440, metrics on 7441
 #   docker compose --profile sqlserver up --build    gRPC on 7450, metrics on 7451
 #
-# For the databases alone, to run tests on them, name their services: docker compose up mariadb.
-# Every port is published on the loopback address of the host alone.
+# Name a service to start only that service and its dependencies, for example "docker compose up
+# --build server-mariadb" or "docker compose up mariadb". All ports are published on the host's
+# loopback address only.
 name: queuebox
 
 services:
@@ -22,7 +20,7 @@ services:
     environment:
       QUEUEBOX_STORAGE_FILE: /run/secrets/storage
       QUEUEBOX_AUTO_MIGRATE: "true"
-      # Other containers must reach it. The network is this file's own.
+      # Listen on the private Compose network so that other containers can connect.
       QUEUEBOX_LISTEN: 0.0.0.0:7420
       QUEUEBOX_METRICS_LISTEN: 0.0.0.0:7421
       QUEUEBOX_INSECURE: "true"
@@ -36,7 +34,7 @@ services:
       postgres:
         condition: service_healthy
     restart: unless-stopped
-    # More than the drain timeout of the server, 20 s.
+    # Longer than the server's 20 s drain timeout.
     stop_grace_period: 30s
 
   postgres:
@@ -80,7 +78,7 @@ services:
       - 127.0.0.1:3306:3306
     volumes:
       - mariadb:/var/lib/mysql
-    # By TCP, which the server that prepares the data directory does not listen on.
+    # Use TCP: the temporary server that initializes the data directory does not listen on it.
     healthcheck:
       test: ["CMD-SHELL", "mariadb --host=127.0.0.1 --user=\"$$MARIADB_USER\" --password=\"$$MARIADB_PASSWORD\" --execute='SELECT 1' \"$$MARIADB_DATABASE\""]
       interval: 2s
@@ -131,8 +129,8 @@ services:
       sqlserver-database:
         condition: service_completed_successfully
 
-  # The image makes no database, so this does, and ends. Readers that wait for nobody are worth
-  # their row versions: see docs/reference/engines.md.
+  # The SQL Server image creates no database, so this one-shot service does.
+  # READ_COMMITTED_SNAPSHOT keeps readers from blocking; see docs/reference/sqlserver.md.
   sqlserver-database:
     image: mcr.microsoft.com/mssql/server:2022-latest
     profiles: [sqlserver]
@@ -150,7 +148,7 @@ services:
       sqlserver:
         condition: service_healthy
 
-  # It wants 2 GB of memory, and takes what it is allowed.
+  # SQL Server needs at least 2 GB of memory and grows up to its limit.
   sqlserver:
     image: mcr.microsoft.com/mssql/server:2022-latest
     profiles: [sqlserver]
@@ -164,7 +162,7 @@ services:
       - 127.0.0.1:1433:1433
     volumes:
       - sqlserver:/var/opt/mssql
-    # The port is open before anybody can log in, so a statement decides.
+    # The port opens before logins work, so run a query.
     healthcheck:
       test: ["CMD-SHELL", "/opt/mssql-tools18/bin/sqlcmd -C -S tcp:localhost,1433 -U sa -P \"$$MSSQL_SA_PASSWORD\" -Q 'SELECT 1' -b"]
       interval: 5s

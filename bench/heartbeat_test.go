@@ -11,6 +11,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // BenchmarkHeartbeat renews 10,000 leases of a real server on PostgreSQL, each once in ten seconds,
@@ -143,7 +144,7 @@ func cpuOf(b *testing.B, pid int) time.Duration {
 	b.Helper()
 	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
-		b.Fatal(err)
+		need.Missing(b, "linux", "CPU time is read from /proc")
 	}
 	// The second field is the name of the program, in parentheses.
 	_, rest, _ := strings.Cut(string(raw), ") ")

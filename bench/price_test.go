@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
+	"github.com/queuebox/queuebox/bench/internal/cputime"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/e2e"
 )
@@ -67,7 +67,7 @@ func newPrice(b *testing.B, keys, size int) *price {
 	p.exec(b, `VACUUM ANALYZE queuebox.ordering_key`)
 	p.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements`)
 	for _, row := range e2e.Rows(b, p.conn, `SELECT pid::text FROM pg_stat_activity
-		WHERE datname = current_database() AND backend_type = 'client backend' AND application_name <> 'blackbox'`) {
+		WHERE datname = current_database() AND backend_type = 'client backend' AND application_name <> 'e2e'`) {
 		pid, err := strconv.Atoi(row)
 		if err != nil {
 			b.Fatal(err)
@@ -137,10 +137,10 @@ func (p *price) spend(step string, do func()) {
 		do()
 		return
 	}
-	before, own := p.sessionTime(), processTime()
+	before, own := p.sessionTime(), cputime.Self()
 	do()
 	p.sessions[step] += p.sessionTime() - before
-	p.process[step] += processTime() - own
+	p.process[step] += cputime.Self() - own
 }
 
 // sessionTime is the processor time of the sessions of the store so far, to the nanosecond.
@@ -155,13 +155,6 @@ func (p *price) sessionTime() time.Duration {
 		sum += time.Duration(n)
 	}
 	return sum
-}
-
-// processTime is the processor time that this process has taken so far.
-func processTime() time.Duration {
-	var r syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &r)
-	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
 func (p *price) number(b *testing.B, query string) float64 {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/queuebox/queuebox/bench/internal/cputime"
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
@@ -253,10 +254,10 @@ func BenchmarkSQLiteRaw(b *testing.B) {
 					if c.server != nil {
 						server[c.name] -= c.server()
 					}
-					process[c.name] -= processTime()
+					process[c.name] -= cputime.Self()
 					began := time.Now()
 					n := c.run(b, s.batch, s.callers, began.Add(500*time.Millisecond))
-					process[c.name] += processTime()
+					process[c.name] += cputime.Self()
 					done[c.name] += n
 					if c.server != nil {
 						server[c.name] += c.server()

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/queuebox/queuebox/bench/internal/cputime"
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/test/e2e"
 )
@@ -86,7 +87,7 @@ func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options 
 
 	b.ResetTimer()
 	wire.reset()
-	began := processTime()
+	began := cputime.Self()
 	for left := b.N; left > 0 && !b.Failed(); left -= 1000 {
 		enqueue(min(left, 1000))
 	}
@@ -105,7 +106,7 @@ func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options 
 	b.ReportMetric(float64(wire.calls.Load())/float64(b.N), "calls/msg")
 	b.ReportMetric(float64(wire.sent.Load())/float64(b.N), "sent-frames/msg")
 	b.ReportMetric(float64(wire.received.Load())/float64(b.N), "received-frames/msg")
-	b.ReportMetric(float64((processTime()-began).Microseconds())/float64(b.N), "client-µs/msg")
+	b.ReportMetric(float64((cputime.Self()-began).Microseconds())/float64(b.N), "client-µs/msg")
 }
 
 // wire counts what goes over the wire: calls, and frames of streams in both directions.

@@ -13,7 +13,7 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  # The whole of it, as on any Debian machine: tests, checks, demo.
+  # Tests, demo and checks.
   ci:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
@@ -25,14 +25,41 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
-      - name: Packages
-        run: >
-          sudo apt-get update -qq &&
-          sudo apt-get install -y -qq --no-install-recommends
-          postgresql pgbouncer mariadb-server python3-grpcio python3-protobuf protobuf-compiler libprotobuf-dev protobuf-compiler-grpc zsh fish
+      - run: sudo .ci/run packages
       - run: .ci/run
 
-  # The tests once more, on each version of PostgreSQL that is supported.
+  # What a new contributor runs: no root, no database server, no C compiler.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    env:
+      CGO_ENABLED: "0"
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: go.mod
+      - run: make demo
+      - run: make test
+      - run: make generate && git diff --exit-code
+
+  # make test-all only type-checks for these platforms. This job also compiles and links.
+  cross-compile:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    strategy:
+      matrix:
+        goos: [darwin, windows]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: go.mod
+      - run: make build && scripts/each-module go vet ./...
+        env:
+          GOOS: ${{ matrix.goos }}
+
+  # All tests on each supported PostgreSQL version.
   postgres:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
@@ -57,13 +84,12 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
-      - run: make test WITH=
+      - run: make test-all WITH=
         env:
           QUEUEBOX_TEST_POSTGRES: postgres://postgres:postgres@127.0.0.1:5432/postgres?sslmode=disable
-          QUEUEBOX_TEST_REQUIRE: sqlite,postgres
+          QUEUEBOX_TEST_REQUIRE: postgres
 
-  # The suite, the black-box tests and the stress run on each MySQL and MariaDB that is
-  # supported; the job above has Debian's MariaDB.
+  # Conformance, end-to-end and stress tests on each supported MySQL and MariaDB version.
   mysql:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -79,7 +105,8 @@ jobs:
           MARIADB_ROOT_PASSWORD: queuebox
         ports:
           - 3306:3306
-        # By TCP, which the server that prepares the data directory does not listen on.
+        # Use TCP: the temporary server that initializes the data directory does not listen on
+        # it.
         options: >-
           --health-cmd "$(command -v mariadb || command -v mysql) --host=127.0.0.1 --user=root --password=queuebox --execute='SELECT 1'"
           --health-interval 2s
@@ -87,7 +114,7 @@ jobs:
           --health-retries 60
     env:
       QUEUEBOX_TEST_MYSQL: mysql://root:queuebox@127.0.0.1:3306/mysql
-      QUEUEBOX_TEST_REQUIRE: sqlite,mysql
+      QUEUEBOX_TEST_REQUIRE: mysql
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
@@ -97,8 +124,8 @@ jobs:
       - run: go test -race -count=1 -timeout=40m -run '/mysql' ./test/e2e
       - run: go test -count=1 -timeout=20m -v -run 'TestStress/mysql' ./test/stress -stress=2m
 
-  # The same on SQL Server. A new database there reads under locks; with
-  # READ_COMMITTED_SNAPSHOT, as Azure SQL has it, it reads versions: both have to do.
+  # The same tests on SQL Server, with locking reads (the default) and with
+  # READ_COMMITTED_SNAPSHOT (the Azure SQL default).
   sqlserver:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -117,8 +144,8 @@ jobs:
           MSSQL_MEMORY_LIMIT_MB: "3072"
         ports:
           - 1433:1433
-        # The port is open before anybody can log in, so a statement decides. The tools lie in
-        # another directory in older images; -C accepts the certificate that the server made.
+        # The port opens before logins work, so run a query. The path of sqlcmd depends on the
+        # image version, and -C trusts the self-signed certificate.
         options: >-
           --memory 4g
           --health-cmd "$(ls /opt/mssql-tools*/bin/sqlcmd | tail -n 1) -C -S tcp:localhost,1433 -U sa -P Queuebox-2022 -Q 'SELECT 1' -b"
@@ -128,7 +155,7 @@ jobs:
     env:
       QUEUEBOX_TEST_MSSQL: sqlserver://sa:Queuebox-2022@127.0.0.1:1433?TrustServerCertificate=true
       QUEUEBOX_TEST_MSSQL_RCSI: ${{ matrix.snapshot }}
-      QUEUEBOX_TEST_REQUIRE: sqlite,mssql
+      QUEUEBOX_TEST_REQUIRE: mssql
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5

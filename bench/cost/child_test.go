@@ -13,7 +13,6 @@ import (
 	"os/exec"
 	"runtime"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -21,6 +20,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/queuebox/queuebox/bench/internal/cputime"
 	"github.com/queuebox/queuebox/internal/gctune"
 	"github.com/queuebox/queuebox/server"
 )
@@ -125,9 +125,7 @@ func controls() *http.ServeMux {
 			runtime.GC()
 		}
 		var u usage
-		var ru syscall.Rusage
-		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &ru)
-		u.CPU = time.Duration(ru.Utime.Nano() + ru.Stime.Nano())
+		u.CPU = cputime.Self()
 		var ms runtime.MemStats
 		runtime.ReadMemStats(&ms)
 		u.Mallocs, u.Bytes, u.Stacks, u.Heap = ms.Mallocs, ms.TotalAlloc, ms.StackInuse, ms.HeapInuse

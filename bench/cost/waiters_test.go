@@ -2,6 +2,7 @@ package cost
 
 import (
 	"context"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 const (
@@ -23,6 +25,10 @@ const (
 // lease, and lets 10,000 claims wait: 1,000 of them are Work streams, the others calls. The
 // server process may take 250 MB for it, whatever it took on the way there.
 func TestMemoryOfWaitersAndStreams(t *testing.T) {
+	need.Slow(t, "opens 11,000 concurrent calls")
+	if runtime.GOOS != "linux" {
+		need.Missing(t, "linux", "resident memory is read from /proc")
+	}
 	if raceEnabled {
 		t.Skip("the race detector takes memory of its own; 'make test' runs this without it")
 	}
@@ -68,5 +74,6 @@ func TestMemoryOfWaitersAndStreams(t *testing.T) {
 	p.heap(t, t.Name())
 	t.Logf("resident: idle %d MiB, with %d Heartbeat streams %d MiB, with as many Work streams too %d MiB, with %d waiting claims in all %d MiB (heap %d MiB, stacks %d MiB)",
 		idle.RSS>>20, streams, open.RSS>>20, work.RSS>>20, waiting, full.RSS>>20, full.Heap>>20, full.Stacks>>20)
+	require.Positive(t, full.RSS, "resident memory could not be read")
 	require.Less(t, full.RSS, int64(mostBytes))
 }

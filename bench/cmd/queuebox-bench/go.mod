@@ -1,4 +1,5 @@
-// A module of its own: what the peers bring along stays out of the server's dependencies.
+// This is a separate module so that the server does not depend on the queues it is compared
+// with.
 module github.com/queuebox/queuebox/bench/cmd/queuebox-bench
 
 go 1.26.0

@@ -28,7 +28,7 @@ func (*natsSystem) version(ctx context.Context) string {
 	if err != nil {
 		return ""
 	}
-	out, err := exec.CommandContext(ctx, path, "--version").Output() //nolint:gosec // the program that was found
+	out, err := exec.CommandContext(ctx, path, "--version").Output()
 	if err != nil {
 		return "nats-server"
 	}
@@ -48,7 +48,6 @@ func (n *natsSystem) start(ctx context.Context, i *instance) error {
 	}
 	_, port, _ := net.SplitHostPort(address)
 	store := filepath.Join(n.session.dir, "nats-"+i.database)
-	//nolint:gosec,noctx // the program that was found; it ends with stop
 	i.process, err = host.Start("nats-server", exec.Command(path, "--addr", "127.0.0.1", "--port", port, "--jetstream", "--store_dir", store))
 	if err != nil {
 		return err

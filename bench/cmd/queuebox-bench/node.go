@@ -75,20 +75,19 @@ func (n *nodePeers) fetch(ctx context.Context, dir, mark string) error {
 	if err != nil {
 		return fmt.Errorf("npm is not installed (Debian: apt-get install npm): %w", err)
 	}
-	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // packages that anybody may read
+	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("directory of the peers for Node: %w", err)
 	}
 	if err := n.unpack(dir); err != nil {
 		return err
 	}
 	n.session.say("  npm ci in %s", dir)
-	//nolint:gosec // npm, in a directory of ours
 	cmd := exec.CommandContext(ctx, npm, "ci", "--no-audit", "--no-fund", "--ignore-scripts")
 	cmd.Dir = dir
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("npm ci failed: %w\n%s", err, out)
 	}
-	if err := os.WriteFile(mark, nil, 0o644); err != nil { //nolint:gosec // as above
+	if err := os.WriteFile(mark, nil, 0o644); err != nil {
 		return fmt.Errorf("directory of the peers for Node: %w", err)
 	}
 	return nil
@@ -105,7 +104,7 @@ func (n *nodePeers) unpack(dir string) error {
 		if err != nil {
 			return fmt.Errorf("programs of the peers for Node: %w", err)
 		}
-		if err := os.WriteFile(filepath.Join(dir, f.Name()), text, 0o644); err != nil { //nolint:gosec // as above
+		if err := os.WriteFile(filepath.Join(dir, f.Name()), text, 0o644); err != nil {
 			return fmt.Errorf("programs of the peers for Node: %w", err)
 		}
 	}
@@ -132,7 +131,6 @@ type nodeSystem struct {
 func (n *nodeSystem) missing(ctx context.Context) error { return n.peers.install(ctx) }
 
 func (n *nodeSystem) version(ctx context.Context) string {
-	//nolint:gosec // the program that was found, and a package of ours
 	out, err := exec.CommandContext(ctx, n.peers.node(), "-p",
 		"require("+fmt.Sprintf("%q", filepath.Join(n.peers.dir, "node_modules", n.npmName, "package.json"))+").version + ', Node ' + process.versions.node").Output()
 	if err != nil {

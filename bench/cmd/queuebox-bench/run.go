@@ -91,7 +91,7 @@ func (c *runCmd) Run(ctx context.Context) error {
 		return err
 	}
 	s.node.offline = c.Quick
-	defer s.close() //nolint:contextcheck // it must clean up where ctx has ended
+	defer s.close()
 	for _, m := range plan {
 		taken, err := c.take(ctx, s, &m)
 		if err != nil {

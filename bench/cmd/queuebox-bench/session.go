@@ -38,7 +38,7 @@ type session struct {
 func openSession(ctx context.Context, server, source string, progress io.Writer) (_ *session, err error) {
 	s := &session{progress: progress, begun: time.Now(), machine: machine()}
 	s.node = &nodePeers{session: s}
-	defer func() { //nolint:contextcheck // as in close
+	defer func() {
 		if err != nil {
 			s.close()
 		}
@@ -112,7 +112,6 @@ func revision(ctx context.Context, source string) string {
 	if source == "" {
 		return "of --server-binary"
 	}
-	//nolint:gosec // git, on a path of ours
 	out, err := exec.CommandContext(ctx, "git", "-C", source, "describe", "--tags", "--always", "--dirty").Output()
 	if err != nil {
 		return "unknown"

@@ -86,7 +86,6 @@ func (q *queueboxSystem) start(ctx context.Context, i *instance) error {
 		"serve", "--storage=" + q.session.postgres.URL(i.database), "--auto-migrate", "--listen=" + address,
 		"--metrics-listen=off", "--log-level=error", "--drain-timeout=1s",
 	}, q.extra...)
-	//nolint:gosec,noctx // our own binary; it ends with stop
 	i.process, err = host.Start("queuebox-server", exec.Command(q.session.server, arguments...))
 	if err != nil {
 		return err
@@ -112,7 +111,6 @@ func (e *echoSystem) start(ctx context.Context, i *instance) error {
 	if err != nil {
 		return err
 	}
-	//nolint:gosec,noctx // this very program
 	i.process, err = host.Start("echo server", exec.Command(e.session.self, "echo", "--listen="+address, "--payload="+strconv.Itoa(e.session.payload)))
 	if err != nil {
 		return err
@@ -149,7 +147,6 @@ func (*schemaSystem) stop(*instance)                         {}
 // buildServer builds the server of the tree that this program belongs to.
 func buildServer(ctx context.Context, source, dir string) (string, error) {
 	path := dir + "/queuebox-server"
-	//nolint:gosec // the go command, on paths of ours
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", path, "./cmd/queuebox-server")
 	cmd.Dir = source
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")

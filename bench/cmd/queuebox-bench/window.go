@@ -77,7 +77,6 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 	}
 	reader, writer := io.Pipe()
 	defer func() { _ = reader.Close() }()
-	//nolint:gosec,noctx // our own program; it ends below
 	cmd := exec.Command(command[0], append(command[1:], string(text))...)
 	cmd.Stdout = writer
 	client, err := host.Start(spec.Load, cmd)

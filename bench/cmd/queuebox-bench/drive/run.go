@@ -7,6 +7,8 @@ import (
 	"io"
 	"sync"
 	"time"
+
+	"github.com/queuebox/queuebox/bench/internal/cputime"
 )
 
 // ErrSkip says that this server or machine cannot run a load; it wraps the reason.
@@ -81,7 +83,7 @@ func run(ctx context.Context, s Spec, w io.Writer) error {
 	begin := func() {
 		m.Open()
 		// Who reads has ended where this fails, and then so does the run.
-		_ = Say(w, Event{Event: EventBegin, CPU: ownCPU()})
+		_ = Say(w, Event{Event: EventBegin, CPU: cputime.Self().Seconds()})
 	}
 	switch s.Do {
 	case Fill:
@@ -95,7 +97,7 @@ func run(ctx context.Context, s Spec, w io.Writer) error {
 			return err
 		}
 		m.Close()
-		cpu := ownCPU()
+		cpu := cputime.Self().Seconds()
 		return Say(w, Event{Event: EventEnd, CPU: cpu, Result: m.Result()})
 	case Latency:
 		lat, ok := l.(latency)
@@ -134,7 +136,7 @@ func window(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func(), wo
 		return err
 	}
 	m.Close()
-	cpu := ownCPU()
+	cpu := cputime.Self().Seconds()
 	if err := Say(w, Event{Event: EventEnd, CPU: cpu, Result: m.Result()}); err != nil {
 		return err
 	}

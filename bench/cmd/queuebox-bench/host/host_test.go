@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 func TestParseStat(t *testing.T) {
@@ -41,7 +43,7 @@ func TestDescends(t *testing.T) {
 
 func TestCPUOfThisProcess(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
-		t.Skip("SKIPPED: this system has no /proc")
+		need.Missing(t, "linux", "CPU time is read from /proc")
 	}
 	before, err := CPU(os.Getpid())
 	require.NoError(t, err)

@@ -80,7 +80,7 @@ func debianVersion(dir string) int {
 }
 
 func executable(path string) bool {
-	info, err := os.Stat(path) //nolint:gosec // a directory that the person who runs this named
+	info, err := os.Stat(path)
 	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0
 }
 
@@ -105,10 +105,9 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 		return nil, err
 	}
 	data := filepath.Join(dir, "data")
-	//nolint:gosec // the program is the one that was found, the arguments are ours
 	initdb := exec.CommandContext(ctx, filepath.Join(bin, "initdb"), "-D", data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync")
 	initdb.Dir = dir
-	initdb.SysProcAttr = &syscall.SysProcAttr{Credential: owner, Setpgid: true}
+	initdb.SysProcAttr = procAttr(owner)
 	if out, err := initdb.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("initdb: %w\n%s", err, out)
 	}
@@ -121,10 +120,9 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 	if err := addSettings(filepath.Join(data, "postgresql.conf")); err != nil {
 		return nil, err
 	}
-	//nolint:gosec,noctx // as above; the server ends with Stop
 	cmd := exec.Command(filepath.Join(bin, "postgres"), arguments...)
 	cmd.Dir = dir
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: owner}
+	cmd.SysProcAttr = procAttr(owner)
 	if p.process, err = Start("postgres", cmd); err != nil {
 		return nil, err
 	}
@@ -159,9 +157,12 @@ func addSettings(path string) error {
 	return f.Close()
 }
 
+// account identifies an operating system user.
+type account struct{ uid, gid uint32 }
+
 // unprivileged gives the directory to the user postgres where we are root, which initdb and
 // postgres refuse; nil means to run them as we are.
-func unprivileged(dir string) (*syscall.Credential, error) {
+func unprivileged(dir string) (*account, error) {
 	if os.Getuid() != 0 {
 		return nil, nil //nolint:nilnil // no other user is needed
 	}
@@ -175,10 +176,10 @@ func unprivileged(dir string) (*syscall.Credential, error) {
 		return nil, fmt.Errorf("directory of PostgreSQL: %w", err)
 	}
 	// The user must be able to reach it.
-	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // only a way through, in a temporary directory of ours
+	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil {
 		return nil, fmt.Errorf("directory of PostgreSQL: %w", err)
 	}
-	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
+	return &account{uid: uint32(uid), gid: uint32(gid)}, nil
 }
 
 // URL is that of a database, as a superuser.

@@ -34,9 +34,8 @@ func Start(name string, cmd *exec.Cmd) (*Process, error) {
 	}
 	cmd.Stderr = p.output
 	if cmd.SysProcAttr == nil {
-		cmd.SysProcAttr = &syscall.SysProcAttr{}
+		cmd.SysProcAttr = procAttr(nil)
 	}
-	cmd.SysProcAttr.Setpgid = true
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
@@ -68,6 +67,7 @@ func (p *Process) Stop(signal syscall.Signal, patience time.Duration) {
 		return
 	}
 	if err := p.cmd.Process.Signal(signal); err != nil {
+		_ = p.cmd.Process.Kill() // already exited, or the system has no such signal
 		<-p.exited
 		return
 	}

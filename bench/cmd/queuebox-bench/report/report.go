@@ -219,7 +219,7 @@ func (r *Report) Save(path string) error {
 // Replace writes a file aside and moves it, so that an interrupt leaves the old one.
 func Replace(path string, content []byte) error {
 	aside := path + ".new"
-	if err := os.WriteFile(aside, content, 0o644); err != nil { //nolint:gosec // a report that anybody may read
+	if err := os.WriteFile(aside, content, 0o644); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	if err := os.Rename(aside, path); err != nil {

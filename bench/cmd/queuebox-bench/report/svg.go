@@ -27,7 +27,7 @@ const (
 
 // Charts writes one chart for each measure that has something to draw.
 func (r *Report) Charts(dir string) error {
-	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // charts that anybody may look at
+	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("charts: %w", err)
 	}
 	for i := range r.Measures {

@@ -6,7 +6,7 @@ const batch = 1000;
 const quiet = new Logger(() => () => {});
 const worker = {
   connectionString: spec.database,
-  // 24 jobs at a time and a pool of 25 are what its page about performance gives.
+  // Its performance page recommends 24 concurrent jobs and a pool of 25.
   concurrentJobs: 24,
   maxPoolSize: 25,
 };
@@ -23,7 +23,7 @@ async function fill(n) {
 
 async function serve(task, completed) {
   const runner = await run({ preset: { worker }, taskList: { bench: task }, logger: quiet, noHandleSignals: true });
-  // It comes once the end of the job is written.
+  // This event fires after the job's completion is written.
   runner.events.on("job:complete", completed);
   return runner;
 }
@@ -52,7 +52,7 @@ async function cycle() {
   process.exit(0); // jobs that are locked stay so; the next window has enough others
 }
 
-// burn works off what is there, as its own performance test does.
+// burn drains the backlog, as graphile-worker's own performance test does.
 async function burn(n) {
   const meter = new Meter();
   let left = n;

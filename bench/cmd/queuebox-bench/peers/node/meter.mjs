@@ -1,5 +1,5 @@
-// The other side of package drive: counts while a window is open, keeps a standing backlog
-// standing, and tells of the window in lines of JSON.
+// The Node counterpart of package drive. It measures a window, keeps the backlog constant and
+// reports events as JSON lines.
 
 import { randomBytes } from "node:crypto";
 
@@ -15,7 +15,7 @@ export class Meter {
     if (this.open) this.messages += n;
   }
 
-  // took records the time of one call that began at start, by performance.now().
+  // took records the duration of a call. start is a performance.now() value.
   took(step, start) {
     if (this.open) (this.steps[step] ??= []).push(performance.now() - start);
   }
@@ -53,7 +53,7 @@ export async function end(meter) {
   await say({ event: "end", cpu: cpu(), result: meter.result(seconds) });
 }
 
-// measure opens the window after the warm-up and closes it; what runs beside it goes on.
+// measure waits for the warm-up and then measures one window. It does not stop the load.
 export async function measure(meter) {
   await sleep(ms(spec.warmup));
   await begin(meter);
@@ -61,7 +61,7 @@ export async function measure(meter) {
   await end(meter);
 }
 
-// Semaphore hands out units in the order in which they were asked for.
+// Semaphore grants units in request order.
 class Semaphore {
   waiting = [];
   constructor(units) {
@@ -84,8 +84,7 @@ class Semaphore {
   }
 }
 
-// Balance is that of package drive: workers take a token for each message that they handle,
-// producers give one for each that they enqueued and wait while too many are in between.
+// Balance keeps the backlog constant; see balance in package drive.
 export class Balance {
   constructor(limit) {
     this.room = new Semaphore(limit);
@@ -93,14 +92,14 @@ export class Balance {
   }
 }
 
-// The bodies are random texts, as in package drive, so that nothing can compress them.
+// Payloads are random text, as in package drive, so that PostgreSQL cannot compress them.
 const bodies = Array.from({ length: 256 }, () => randomBytes(spec.payload).toString("base64url").slice(0, spec.payload));
 let bodyNumber = 0;
 
-// body is the body of one more message.
+// body returns the next payload.
 export const body = () => bodies[bodyNumber++ % bodies.length];
 
-// fail ends the process: a window with an error in it is none.
+// fail exits the process, because an error invalidates the window.
 export function fail(error) {
   process.stderr.write(`${error?.stack ?? error}\n`);
   process.exit(1);

@@ -1,0 +1,2 @@
+// Package cputime measures the CPU time of the current process.
+package cputime

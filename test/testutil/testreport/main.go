@@ -1,0 +1,149 @@
+// Command testreport reads "go test -json" output on standard input. It prints one line per
+// package and the output of failed tests, followed by a summary of skipped and failed tests. It
+// exits with status 1 if anything failed or no test passed.
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+func main() {
+	if !run(os.Stdin, os.Stdout) {
+		os.Exit(1)
+	}
+}
+
+// event is one line of input; see "go doc test2json".
+type event struct{ Action, Package, Test, Output string }
+
+type report struct {
+	out io.Writer
+	// running holds the output of unfinished tests by package and test name. The empty name
+	// holds the package's own output.
+	running map[string]map[string][]string
+	skipped map[string][]string // reason -> the package of each skipped test
+	failed  []string            // one excerpt per failure
+	passed  int
+}
+
+var (
+	// logLine matches the first line of a t.Log or t.Skip message.
+	logLine = regexp.MustCompile(`^\s+\S+\.go:\d+: (.*)`)
+	// cause matches the lines that usually explain a failure.
+	cause = regexp.MustCompile(`^\s*(\S+\.go:\d+:|Error:|Messages:|expected *:|actual *:|panic:|fatal error:|WARNING: DATA RACE|goleak:|signal:)`)
+)
+
+// run writes the report and returns whether the test run succeeded.
+func run(in io.Reader, out io.Writer) bool {
+	r := &report{out: out, running: map[string]map[string][]string{}, skipped: map[string][]string{}}
+	lines := bufio.NewScanner(in)
+	lines.Buffer(nil, 16<<20)
+	for lines.Scan() {
+		var e event
+		if json.Unmarshal(lines.Bytes(), &e) != nil {
+			e.Output = lines.Text() + "\n"
+		}
+		r.add(e)
+	}
+	if err := lines.Err(); err != nil {
+		r.failed = append(r.failed, "read test output: "+err.Error())
+	}
+	r.summarize()
+	return len(r.failed) == 0 && r.passed > 0
+}
+
+func (r *report) printf(format string, args ...any) { _, _ = fmt.Fprintf(r.out, format, args...) }
+
+func (r *report) add(e event) {
+	if e.Package == "" { // compiler output
+		r.printf("%s", e.Output)
+		return
+	}
+	pkg := strings.TrimPrefix(e.Package, "github.com/queuebox/queuebox/")
+	if r.running[pkg] == nil {
+		r.running[pkg] = map[string][]string{}
+	}
+	tests := r.running[pkg]
+	output := tests[e.Test]
+	switch {
+	case e.Action == "output" && !strings.HasPrefix(e.Output, "=== "):
+		tests[e.Test] = append(output, e.Output)
+		return
+	case e.Action == "pass" && e.Test != "":
+		r.passed++
+	case e.Action == "pass" && len(output) > 0:
+		r.printf("%s", output[len(output)-1]) // "ok  pkg  1.2s"
+	case e.Action == "skip" && e.Test != "":
+		reason := skipReason(output)
+		r.skipped[reason] = append(r.skipped[reason], pkg)
+	case e.Action == "fail" && e.Test != "":
+		r.fail(pkg+" "+e.Test, output)
+	case e.Action == "fail":
+		// After a panic or timeout, the cause is in the output of a test that never finished.
+		for _, name := range slices.Sorted(maps.Keys(tests)) {
+			if name != "" {
+				r.fail(pkg+" "+name+" (unfinished)", tests[name])
+			}
+		}
+		r.fail(pkg, output)
+	default:
+		return
+	}
+	delete(tests, e.Test)
+}
+
+// fail prints a failure in full and keeps an excerpt for the summary.
+func (r *report) fail(name string, output []string) {
+	r.printf("%s", strings.Join(output, ""))
+	excerpt := []string{name}
+	for _, line := range output {
+		if cause.MatchString(line) && len(excerpt) <= 8 {
+			excerpt = append(excerpt, fmt.Sprintf("%.200s", strings.TrimSpace(line)))
+		}
+	}
+	r.failed = append(r.failed, strings.Join(excerpt, "\n      "))
+}
+
+// skipReason returns the last message that a skipped test logged. Slow tests share one reason.
+func skipReason(output []string) string {
+	var reason string
+	for _, line := range output {
+		if m := logLine.FindStringSubmatch(line); m != nil {
+			reason = m[1]
+		}
+	}
+	if strings.HasPrefix(reason, "slow:") {
+		return "slow: run make test-all"
+	}
+	return cmp.Or(reason, "no reason given")
+}
+
+func (r *report) summarize() {
+	if len(r.skipped) > 0 {
+		r.printf("\nSkipped tests, by reason:\n")
+	}
+	skipped := 0
+	for _, reason := range slices.Sorted(maps.Keys(r.skipped)) {
+		n := len(r.skipped[reason])
+		skipped += n
+		packages := slices.Compact(slices.Sorted(slices.Values(r.skipped[reason])))
+		where := strings.Join(packages, ", ")
+		if len(packages) > 3 {
+			where = fmt.Sprintf("%d packages", len(packages))
+		}
+		r.printf("%5d  %s (%s)\n", n, reason, where)
+	}
+	r.printf("\n%d tests passed, %d skipped\n", r.passed, skipped)
+	if len(r.failed) > 0 {
+		r.printf("\nFailures (full output above):\n  %s\n", strings.Join(r.failed, "\n  "))
+	}
+}

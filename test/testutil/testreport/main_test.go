@@ -1,0 +1,49 @@
+package main
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestReport feeds the report with real "go test -json" output.
+func TestReport(t *testing.T) {
+	for name, tc := range map[string]struct {
+		body, want string
+		ok         bool
+	}{
+		"pass": {``, `(?m)^ok  \tsample`, true},
+		"skips are grouped": {
+			`for _, why := range []string{"slow: a", "slow: b", "needs x"} {
+				t.Run("", func(t *testing.T) { t.Log("quiet"); t.Skip(why) })
+			}`, `1  needs x \(sample\)\s+2  slow: run make test-all`, true,
+		},
+		"failure":            {`t.Error("wrong")`, `Failures.*\n  sample TestB\n.*wrong`, false},
+		"panic in goroutine": {`go panic("boom"); select {}`, `(?s)Failures.*TestB.*panic: boom`, false},
+		"build error":        {`missing()`, `(?s)undefined: missing.*FAIL\tsample`, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-vet=off")
+			cmd.Dir = t.TempDir()
+			for file, text := range map[string]string{
+				"go.mod": "module sample\ngo 1.26\n",
+				"a_test.go": `package sample; import "testing"
+					func TestA(t *testing.T) { t.Log("quiet") }
+					func TestB(t *testing.T) {` + tc.body + `}`,
+			} {
+				require.NoError(t, os.WriteFile(filepath.Join(cmd.Dir, file), []byte(text), 0o600))
+			}
+			events, _ := cmd.CombinedOutput()
+			var out strings.Builder
+			require.Equal(t, tc.ok, run(bytes.NewReader(events), &out))
+			require.Regexp(t, tc.want, out.String())
+			require.NotContains(t, out.String(), "quiet")
+		})
+	}
+	require.False(t, run(strings.NewReader(""), t.Output()), "a run without tests must fail")
+}
