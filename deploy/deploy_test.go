@@ -1,5 +1,5 @@
-// Package deploy_test reads the files that no build looks at, since a misspelt variable
-// or port in them would be found by a user.
+// Package deploy_test validates the Compose, Docker, Prometheus and workflow files, which no build
+// step checks.
 package deploy_test
 
 import (
@@ -26,7 +26,7 @@ func read(t *testing.T, path ...string) string {
 	return string(content)
 }
 
-// decode is strict about duplicate keys and about keys that the type does not name.
+// decode parses a YAML file and rejects duplicate and unknown keys.
 func decode(t *testing.T, into any, path ...string) {
 	t.Helper()
 	decoder := yaml.NewDecoder(strings.NewReader(read(t, path...)))
@@ -34,7 +34,7 @@ func decode(t *testing.T, into any, path ...string) {
 	require.NoError(t, decoder.Decode(into), path)
 }
 
-// compose holds the keys of the compose specification that our file uses.
+// compose is the subset of the Compose specification that docker-compose.yml uses.
 type compose struct {
 	Name     string             `yaml:"name"`
 	Services map[string]service `yaml:"services"`
@@ -83,15 +83,15 @@ func TestComposeFile(t *testing.T) {
 		variables[option.Env] = true
 	}
 	for name := range c.Services["server"].Environment {
-		require.True(t, variables[name], "no option has the variable %s", name)
+		require.True(t, variables[name], "%s is not a server option", name)
 	}
 	published := map[string]string{}
 	for name, s := range c.Services {
-		require.NotEqual(t, s.Image == "", s.Build.Context == "", "%s has one of image and build", name)
+		require.NotEqual(t, s.Image == "", s.Build.Context == "", "%s must set exactly one of image and build", name)
 		for _, port := range s.Ports {
 			require.Regexp(t, `^127\.0\.0\.1:\d+:\d+$`, port, name)
 			host := strings.Split(port, ":")[1]
-			require.Empty(t, published[host], "port %s of the host is that of two services", host)
+			require.Empty(t, published[host], "host port %s is published twice", host)
 			published[host] = name
 		}
 		for _, volume := range s.Volumes {
@@ -111,8 +111,7 @@ func TestComposeFile(t *testing.T) {
 	for _, secret := range c.Secrets {
 		require.FileExists(t, filepath.Join("..", secret.File))
 	}
-	// The server's own URL and what the database is told must fit together, and be a URL that the
-	// server takes.
+	// Each storage URL must be valid and match its database's credentials.
 	postgres, mariadb, mysql, mssql := env(c, "postgres"), env(c, "mariadb"), env(c, "mysql"), env(c, "sqlserver")
 	for service, want := range map[string]string{
 		"server": "postgres://" + postgres["POSTGRES_USER"] + ":" + postgres["POSTGRES_PASSWORD"] + "@postgres:5432/" +
@@ -133,8 +132,8 @@ func TestComposeFile(t *testing.T) {
 
 func env(c compose, service string) map[string]string { return c.Services[service].Environment }
 
-// What another engine needs is a profile of its own, so that nobody starts SQL Server who wants
-// a look at QueueBox. A database is waited for until it answers a statement.
+// Additional engines are opt-in profiles, so a first run does not start SQL Server. Their health
+// checks must run a query.
 func TestEnginesOfTheComposeFile(t *testing.T) {
 	var c compose
 	decode(t, &c, "docker-compose.yml")
@@ -148,14 +147,14 @@ func TestEnginesOfTheComposeFile(t *testing.T) {
 		require.Equal(t, c.Services["server"].Environment, server.Environment)
 		require.NotNil(t, database.Healthcheck, profile)
 		require.Contains(t, strings.Join(database.Healthcheck.Test, " "), "SELECT 1", profile)
-		require.GreaterOrEqual(t, database.Healthcheck.Retries, 60, "the first start makes the data directory")
+		require.GreaterOrEqual(t, database.Healthcheck.Retries, 60, "the first start needs time to initialize the data directory")
 	}
 	for _, always := range []string{"server", "postgres", "prometheus"} {
 		require.Empty(t, c.Services[always].Profiles)
 	}
 	mssql := c.Services["sqlserver"]
-	require.Regexp(t, `sqlcmd -C `, strings.Join(mssql.Healthcheck.Test, " "), "the tools refuse the certificate otherwise")
-	require.Equal(t, "3g", mssql.MemLimit, "it does not start with less than 2 GB")
+	require.Regexp(t, `sqlcmd -C `, strings.Join(mssql.Healthcheck.Test, " "), "sqlcmd must trust the self-signed certificate")
+	require.Equal(t, "3g", mssql.MemLimit, "SQL Server needs at least 2 GB")
 	require.Equal(t, "2048", mssql.Environment["MSSQL_MEMORY_LIMIT_MB"])
 }
 
@@ -179,7 +178,7 @@ func TestPrometheusScrapesTheServer(t *testing.T) {
 	require.Equal(t, []string{strings.Replace(listen, "0.0.0.0", "server", 1)}, p.ScrapeConfigs[0].StaticConfigs[0].Targets)
 }
 
-// step is what one job of the workflow does.
+// step is one step of a workflow job.
 type step struct {
 	Uses string `yaml:"uses"`
 	Run  string `yaml:"run"`
@@ -221,7 +220,7 @@ func TestImageAndWorkflowUseTheToolchainOfTheModule(t *testing.T) {
 	require.Regexp(t, `sqlcmd.* -C `, mssql.Services["sqlserver"].Options)
 	for engine, dir := range map[string]string{"mysql": "mysql", "sqlserver": "mssql"} {
 		job := w.Jobs[engine]
-		require.Contains(t, job.Env[need.EnvRequire], dir, "a database that does not come fails the job")
+		require.Contains(t, job.Env[need.EnvRequire], dir, "a missing database must fail the job")
 		for _, service := range job.Services {
 			require.Contains(t, service.Options, "SELECT 1", engine)
 		}
@@ -237,9 +236,9 @@ func TestImageAndWorkflowUseTheToolchainOfTheModule(t *testing.T) {
 	for name, job := range w.Jobs {
 		require.NotEmpty(t, job.Steps, name)
 		for _, step := range job.Steps {
-			require.NotEqual(t, step.Uses == "", step.Run == "", "a step of %s does one thing", name)
+			require.NotEqual(t, step.Uses == "", step.Run == "", "each step of %s must set exactly one of uses and run", name)
 			if step.Uses != "" {
-				require.Regexp(t, `@v\d+$`, step.Uses, "the major version of an action is pinned")
+				require.Regexp(t, `@v\d+$`, step.Uses, "actions must pin a major version")
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-# Scrapes the server of docker-compose.yml.
+# Scrapes the QueueBox server defined in docker-compose.yml.
 global:
   scrape_interval: 5s
   evaluation_interval: 15s

@@ -15,13 +15,13 @@ import (
 
 const module = "github.com/queuebox/queuebox"
 
-// pkg is what `go list` says about a package.
+// pkg is one package in the output of `go list -json`.
 type pkg struct {
 	ImportPath string
 	Name       string
 	Standard   bool
-	Imports    []string // of the files that are no tests
-	Deps       []string // the same, over the whole tree
+	Imports    []string // direct imports, excluding test files
+	Deps       []string // transitive imports, excluding test files
 }
 
 // list runs `go list` in the root of the repository.
@@ -48,19 +48,19 @@ func list(t *testing.T, args ...string) []pkg {
 	return packages
 }
 
-// within tells whether a package is one of the trees or lies in one.
+// within reports whether path is one of trees or a package below one.
 func within(path string, trees ...string) bool {
 	return slices.ContainsFunc(trees, func(tree string) bool {
 		return path == tree || strings.HasPrefix(path, tree+"/")
 	})
 }
 
-// requireNone fails for every package that reaches one of the trees.
+// requireNone fails the test if any of packages depends on one of trees.
 func requireNone(t *testing.T, packages []pkg, why string, trees ...string) {
 	t.Helper()
 	for _, p := range packages {
 		for _, dep := range p.Deps {
-			require.False(t, within(dep, trees...), "%s reaches %s: %s", p.ImportPath, dep, why)
+			require.False(t, within(dep, trees...), "%s depends on %s: %s", p.ImportPath, dep, why)
 		}
 	}
 }
@@ -69,18 +69,18 @@ func ours(suffix string) string { return module + "/" + suffix }
 
 func TestStorageUsesTheStandardLibraryOnly(t *testing.T) {
 	for _, p := range list(t, "-deps", "./storage") {
-		require.True(t, p.Standard || p.ImportPath == ours("storage"), "package storage reaches %s", p.ImportPath)
+		require.True(t, p.Standard || p.ImportPath == ours("storage"), "package storage depends on %s", p.ImportPath)
 	}
 }
 
-// drivers are the modules that speak to a database.
+// drivers returns the database driver and migration modules.
 func drivers() []string {
 	return []string{"github.com/jackc/pgx", "modernc.org/sqlite", "github.com/go-sql-driver/mysql", "github.com/microsoft/go-mssqldb", "github.com/pressly/goose"}
 }
 
 func TestServerKnowsNoBackend(t *testing.T) {
 	packages := list(t, "./server/...")
-	requireNone(t, packages, "the server works on storage.Store",
+	requireNone(t, packages, "the server must use only the storage interfaces",
 		append(drivers(), ours("storage/backends"), ours("storage/postgres"), ours("storage/sqlite"),
 			ours("storage/mysql"), ours("storage/mssql"), ours("storage/internal/sqlengine"))...)
 	for _, p := range packages {
@@ -104,12 +104,12 @@ func TestBackendsKnowNeitherWireNorEachOther(t *testing.T) {
 				foreign = append(foreign, slices.DeleteFunc(slices.Clone(theirs), func(tree string) bool { return slices.Contains(own[engine], tree) })...)
 			}
 		}
-		requireNone(t, list(t, "./storage/"+engine+"/..."), "a backend knows storage and its driver", foreign...)
+		requireNone(t, list(t, "./storage/"+engine+"/..."), "a backend must not use the server or another backend", foreign...)
 	}
-	// What two of them share knows neither of them, and no driver.
-	requireNone(t, list(t, "./storage/internal/sqlengine/..."), "it is what engines share",
+	// Shared storage code must not depend on a backend or a driver.
+	requireNone(t, list(t, "./storage/internal/sqlengine/..."), "shared code must be independent of the engine",
 		append(append(wire, drivers()...), ours("storage/mysql"), ours("storage/mssql"))...)
-	requireNone(t, list(t, "./storage/internal/slowlane/..."), "it knows nothing of a database",
+	requireNone(t, list(t, "./storage/internal/slowlane/..."), "this package must be independent of the database",
 		append(append(wire, drivers()...), "database/sql", ours("storage/mysql"), ours("storage/mssql"), ours("storage/postgres"), ours("storage/internal/sqlengine"))...)
 	for _, p := range list(t, "./...") {
 		if !within(p.ImportPath, ours("storage/mysql"), ours("storage/mssql"), ours("storage/internal/sqlengine")) {
@@ -118,26 +118,24 @@ func TestBackendsKnowNeitherWireNorEachOther(t *testing.T) {
 	}
 }
 
-// TestClientLinksNothingElseOfOurs is for the programs of others: whoever imports the
-// client must not get a database driver or a server with it.
+// Importing the client must not pull in a database driver or the server.
 func TestClientLinksNothingElseOfOurs(t *testing.T) {
 	for _, p := range list(t, "-deps", ours("client/go")) {
 		if within(p.ImportPath, module) {
-			require.True(t, within(p.ImportPath, ours("client/go"), ours("gen")), "client/go reaches %s", p.ImportPath)
+			require.True(t, within(p.ImportPath, ours("client/go"), ours("gen")), "client/go depends on %s", p.ImportPath)
 			continue
 		}
 		require.True(t, p.Standard || strings.HasPrefix(p.ImportPath, "golang.org/x/") ||
 			within(p.ImportPath, "google.golang.org/grpc", "google.golang.org/protobuf", "google.golang.org/genproto/googleapis/rpc"),
-			"client/go reaches %s", p.ImportPath)
+			"client/go depends on %s", p.ImportPath)
 	}
 }
 
-// TestHelpersOfOwnTransactionsLinkTheirDriverAlone: pgx comes with pgxtx and with nothing else,
-// and sqltx leaves the choice of a driver to the program.
+// Only pgxtx depends on pgx. With sqltx, the application chooses the driver.
 func TestHelpersOfOwnTransactionsLinkTheirDriverAlone(t *testing.T) {
-	requireNone(t, list(t, ours("client/go/sqltx"), ours("client/go/internal/...")), "it knows no driver",
+	requireNone(t, list(t, ours("client/go/sqltx"), ours("client/go/internal/...")), "the application chooses the driver",
 		append(drivers(), ours("storage"), ours("server"))...)
-	requireNone(t, list(t, ours("client/go/pgxtx")), "it knows pgx and the client",
+	requireNone(t, list(t, ours("client/go/pgxtx")), "pgxtx may use only pgx and the client",
 		"modernc.org/sqlite", "github.com/go-sql-driver/mysql", "github.com/microsoft/go-mssqldb", "github.com/pressly/goose", ours("storage"), ours("server"))
 	for _, p := range list(t, ours("client/go/...")) {
 		if p.ImportPath != ours("client/go/pgxtx") {
@@ -158,18 +156,17 @@ func TestOnlyCommandsAndTestsOpenABackend(t *testing.T) {
 func TestNothingMadeForTestsReachesABinary(t *testing.T) {
 	binaries := slices.DeleteFunc(list(t, "./..."), func(p pkg) bool { return p.Name != "main" })
 	require.NotEmpty(t, binaries)
-	requireNone(t, binaries, "it is made for tests",
+	requireNone(t, binaries, "test code must not be linked into a binary",
 		ours("storage/storagetest"), ours("test/testutil/faults"), ours("test/testutil/testdb"), ours("test/e2e"),
 		ours("test/testutil/proxy"), "github.com/stretchr/testify", "pgregory.net/rapid", "go.uber.org/goleak")
 }
 
-// TestPeersOfTheBenchmarkStayInTheirModule: bench/cmd/queuebox-bench brings other queues along, and is a
-// module of its own so that nobody else gets them.
+// The comparison benchmark depends on other queues, so it must remain a separate module.
 func TestPeersOfTheBenchmarkStayInTheirModule(t *testing.T) {
 	packages := list(t, "./...")
 	requireNone(t, packages, "it belongs to the module bench/cmd/queuebox-bench", "github.com/riverqueue/river", "github.com/nats-io", ours("bench/cmd/queuebox-bench"))
 	for _, p := range packages {
-		require.False(t, within(p.ImportPath, ours("bench/cmd/queuebox-bench")), "%s must be a module of its own", p.ImportPath)
+		require.False(t, within(p.ImportPath, ours("bench/cmd/queuebox-bench")), "%s must be a separate module", p.ImportPath)
 	}
 	text, err := os.ReadFile("../../go.mod")
 	require.NoError(t, err)

@@ -1,5 +1,3 @@
-// Package deps has no code, only tests: they prove over whole dependency trees who
-// depends on whom. The depguard rules of .golangci.yaml say the same about single import
-// lines and point at them while one types; what comes in through a third package shows
-// here alone.
+// Package deps tests transitive dependencies and portability. The depguard rules in .golangci.yaml
+// enforce the same layering, but only for direct imports.
 package deps

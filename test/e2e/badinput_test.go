@@ -18,14 +18,14 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// badInput is a call that must be refused and must change nothing.
+// badInput is a call that the server must reject without changing the database.
 type badInput struct {
 	name string
 	call func(ctx context.Context) error
 	want Want
 }
 
-// invalid names the field that a BadRequest must name.
+// invalid expects an INVALID_ARGUMENT error whose BadRequest detail names field.
 func invalid(field string) Want {
 	return Want{Code: codes.InvalidArgument, Reason: "INVALID_ARGUMENT", Field: field}
 }
@@ -36,8 +36,8 @@ var (
 	queueNotFound   = Want{Code: codes.NotFound, Reason: "QUEUE_NOT_FOUND"}
 )
 
-// badInputs lists every bad input of the contract. The queue "q" holds a claimed
-// message m and a pending one; "other" exists too.
+// badInputs returns the invalid requests that the contract defines. It assumes that queue "q"
+// contains the claimed message m and a pending message, and that queue "other" exists.
 func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInput {
 	var (
 		all     []badInput
@@ -64,7 +64,7 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 	claim := func(want Want, name string, req *queueboxv1.ClaimRequest) {
 		add(want, "Claim "+name, func(ctx context.Context) error { _, err := c.Claim(ctx, req); return err })
 	}
-	// held runs all calls that name one claim.
+	// held adds a case for every RPC that takes a claim token.
 	held := func(want Want, name, queue, id, token string) {
 		add(want, "Renew "+name, func(ctx context.Context) error {
 			_, err := c.Renew(ctx, &queueboxv1.RenewRequest{Queue: queue, MessageId: id, ClaimToken: token})
@@ -136,9 +136,9 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 	enqueue(invalid("content_type"), "content_type of 256 bytes", &queueboxv1.EnqueueRequest{Queue: "q", ContentType: long})
 	enqueue(invalid("content_type"), "content_type with NUL", &queueboxv1.EnqueueRequest{Queue: "q", ContentType: nul})
 	enqueue(invalid("delay_ms"), "negative delay_ms", &queueboxv1.EnqueueRequest{Queue: "q", DelayMs: -1})
-	enqueue(invalid("delay_ms"), "delay_ms beyond every calendar", &queueboxv1.EnqueueRequest{Queue: "q", DelayMs: math.MaxInt64})
+	enqueue(invalid("delay_ms"), "delay_ms overflows", &queueboxv1.EnqueueRequest{Queue: "q", DelayMs: math.MaxInt64})
 	enqueue(invalid("available_time"), "both delay_ms and available_time (E7)", &queueboxv1.EnqueueRequest{Queue: "q", DelayMs: 1, AvailableTime: timestamppb.Now()})
-	enqueue(invalid("available_time"), "available_time that is none", &queueboxv1.EnqueueRequest{Queue: "q", AvailableTime: &timestamppb.Timestamp{Seconds: 1, Nanos: -1}})
+	enqueue(invalid("available_time"), "invalid available_time", &queueboxv1.EnqueueRequest{Queue: "q", AvailableTime: &timestamppb.Timestamp{Seconds: 1, Nanos: -1}})
 	enqueue(invalid("max_attempts"), "negative max_attempts", &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: -1})
 	enqueue(Want{Code: codes.InvalidArgument, Reason: "PAYLOAD_TOO_LARGE", Field: "payload"}, "payload one byte too large (E8)",
 		&queueboxv1.EnqueueRequest{Queue: "q", Payload: make([]byte, maxPayload+1)})
@@ -162,7 +162,7 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 	// Claim.
 	claim(leaseOutOfRange, "lease_ms below the limit (C8)", &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: 999})
 	claim(leaseOutOfRange, "lease_ms above the limit (C8)", &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: 12*hour + 1})
-	claim(leaseOutOfRange, "lease_ms beyond every calendar", &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: math.MaxInt64})
+	claim(leaseOutOfRange, "lease_ms overflows", &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: math.MaxInt64})
 	claim(leaseOutOfRange, "negative lease_ms", &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: -1})
 	claim(invalid("max_messages"), "negative max_messages (C7)", &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: -1})
 	claim(invalid("max_messages"), "max_messages of 1001 (C7)", &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 1001})
@@ -171,10 +171,10 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 	claim(invalid("worker_id"), "worker_id of 256 bytes", &queueboxv1.ClaimRequest{Queue: "q", WorkerId: long})
 	claim(invalid("worker_id"), "worker_id with NUL", &queueboxv1.ClaimRequest{Queue: "q", WorkerId: nul})
 	claim(invalid("worker_id"), "claim_id without worker_id (C14)", &queueboxv1.ClaimRequest{Queue: "q", ClaimId: newClaimID()})
-	claim(invalid("claim_id"), "claim_id that is no UUID", &queueboxv1.ClaimRequest{Queue: "q", ClaimId: "nonsense", WorkerId: "w"})
+	claim(invalid("claim_id"), "claim_id is not a UUID", &queueboxv1.ClaimRequest{Queue: "q", ClaimId: "nonsense", WorkerId: "w"})
 
-	// Calls that name a claim.
-	flipped := func(s string) string { // one character changed, so that the check sum is wrong
+	// RPCs that take a claim token.
+	flipped := func(s string) string { // changes one character to break the checksum
 		last := byte('0')
 		if s[len(s)-2] == '0' {
 			last = '1'
@@ -198,7 +198,7 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 		_, err := c.Admin.GetMessage(ctx, &queueboxv1.GetMessageRequest{Queue: "other", MessageId: id})
 		return err
 	})
-	for name, lease := range map[string]int64{"below the limit": 999, "above the limit": 12*hour + 1, "negative": -1, "beyond every calendar": math.MaxInt64} {
+	for name, lease := range map[string]int64{"below the limit": 999, "above the limit": 12*hour + 1, "negative": -1, "overflows": math.MaxInt64} {
 		add(leaseOutOfRange, "Renew lease_ms "+name, func(ctx context.Context) error {
 			_, err := c.Renew(ctx, &queueboxv1.RenewRequest{Queue: "q", MessageId: id, ClaimToken: token, LeaseMs: lease})
 			return err
@@ -215,7 +215,7 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 		_, err := c.Retry(ctx, &queueboxv1.RetryRequest{Queue: "q", MessageId: id, ClaimToken: token, DelayMs: proto.Int64(-1)})
 		return err
 	})
-	add(invalid("delay_ms"), "Retry delay_ms beyond every calendar", func(ctx context.Context) error {
+	add(invalid("delay_ms"), "Retry delay_ms overflows", func(ctx context.Context) error {
 		_, err := c.Retry(ctx, &queueboxv1.RetryRequest{Queue: "q", MessageId: id, ClaimToken: token, DelayMs: proto.Int64(math.MaxInt64)})
 		return err
 	})
@@ -250,7 +250,7 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 	return append(all, badAdminInputs(c, id)...)
 }
 
-// badAdminInputs are the bad inputs of AdminService.
+// badAdminInputs returns the invalid AdminService requests.
 func badAdminInputs(c *Client, id string) []badInput {
 	var all []badInput
 	add := func(want Want, name string, call func(ctx context.Context) error) {
@@ -260,25 +260,25 @@ func badAdminInputs(c *Client, id string) []badInput {
 		field string
 		set   func(q *queueboxv1.Queue)
 	}{
-		"negative default_lease_ms":                {"default_lease_ms", func(q *queueboxv1.Queue) { q.DefaultLeaseMs = -1 }},
-		"negative min_lease_ms":                    {"min_lease_ms", func(q *queueboxv1.Queue) { q.MinLeaseMs = -1 }},
-		"negative max_lease_ms":                    {"max_lease_ms", func(q *queueboxv1.Queue) { q.MaxLeaseMs = -1 }},
-		"max_lease_ms above 7 days":                {"max_lease_ms", func(q *queueboxv1.Queue) { q.MaxLeaseMs = 7*24*3_600_000 + 1 }},
-		"negative max_attempts":                    {"max_attempts", func(q *queueboxv1.Queue) { q.MaxAttempts = -1 }},
-		"negative min_backoff_ms":                  {"retry_policy.min_backoff_ms", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{MinBackoffMs: -1} }},
-		"negative max_backoff_ms":                  {"retry_policy.max_backoff_ms", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{MaxBackoffMs: -1} }},
-		"multiplier above 10":                      {"retry_policy.multiplier", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{Multiplier: 10.5} }},
-		"multiplier that is no number":             {"retry_policy.multiplier", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{Multiplier: math.NaN()} }},
-		"jitter above 1":                           {"retry_policy.jitter", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{Jitter: 1.5} }},
-		"negative jitter":                          {"retry_policy.jitter", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{Jitter: -0.5} }},
-		"completed_retention_ms below 10 minutes":  {"completed_retention_ms", func(q *queueboxv1.Queue) { q.CompletedRetentionMs = 599_999 }},
-		"negative dead_retention_ms":               {"dead_retention_ms", func(q *queueboxv1.Queue) { q.DeadRetentionMs = -1 }},
-		"negative max_in_flight":                   {"max_in_flight", func(q *queueboxv1.Queue) { q.MaxInFlight = -1 }},
-		"negative max_claims_per_second":           {"max_claims_per_second", func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = -0.5 }},
-		"max_claims_per_second that is no number":  {"max_claims_per_second", func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = math.NaN() }},
-		"max_claims_per_second above 1e6":          {"max_claims_per_second", func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = 1e7 }},
-		"negative max_messages":                    {"max_messages", func(q *queueboxv1.Queue) { q.MaxMessages = -1 }},
-		"an ordering_mode that nobody knows (E13)": {"ordering_mode", func(q *queueboxv1.Queue) { q.OrderingMode = 99 }},
+		"negative default_lease_ms":               {"default_lease_ms", func(q *queueboxv1.Queue) { q.DefaultLeaseMs = -1 }},
+		"negative min_lease_ms":                   {"min_lease_ms", func(q *queueboxv1.Queue) { q.MinLeaseMs = -1 }},
+		"negative max_lease_ms":                   {"max_lease_ms", func(q *queueboxv1.Queue) { q.MaxLeaseMs = -1 }},
+		"max_lease_ms above 7 days":               {"max_lease_ms", func(q *queueboxv1.Queue) { q.MaxLeaseMs = 7*24*3_600_000 + 1 }},
+		"negative max_attempts":                   {"max_attempts", func(q *queueboxv1.Queue) { q.MaxAttempts = -1 }},
+		"negative min_backoff_ms":                 {"retry_policy.min_backoff_ms", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{MinBackoffMs: -1} }},
+		"negative max_backoff_ms":                 {"retry_policy.max_backoff_ms", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{MaxBackoffMs: -1} }},
+		"multiplier above 10":                     {"retry_policy.multiplier", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{Multiplier: 10.5} }},
+		"multiplier is NaN":                       {"retry_policy.multiplier", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{Multiplier: math.NaN()} }},
+		"jitter above 1":                          {"retry_policy.jitter", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{Jitter: 1.5} }},
+		"negative jitter":                         {"retry_policy.jitter", func(q *queueboxv1.Queue) { q.RetryPolicy = &queueboxv1.RetryPolicy{Jitter: -0.5} }},
+		"completed_retention_ms below 10 minutes": {"completed_retention_ms", func(q *queueboxv1.Queue) { q.CompletedRetentionMs = 599_999 }},
+		"negative dead_retention_ms":              {"dead_retention_ms", func(q *queueboxv1.Queue) { q.DeadRetentionMs = -1 }},
+		"negative max_in_flight":                  {"max_in_flight", func(q *queueboxv1.Queue) { q.MaxInFlight = -1 }},
+		"negative max_claims_per_second":          {"max_claims_per_second", func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = -0.5 }},
+		"max_claims_per_second is NaN":            {"max_claims_per_second", func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = math.NaN() }},
+		"max_claims_per_second above 1e6":         {"max_claims_per_second", func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = 1e7 }},
+		"negative max_messages":                   {"max_messages", func(q *queueboxv1.Queue) { q.MaxMessages = -1 }},
+		"unknown ordering_mode (E13)":             {"ordering_mode", func(q *queueboxv1.Queue) { q.OrderingMode = 99 }},
 	} {
 		create, update := &queueboxv1.Queue{Queue: "new"}, &queueboxv1.Queue{Queue: "q"}
 		tc.set(create)
@@ -366,15 +366,15 @@ func badAdminInputs(c *Client, id string) []badInput {
 		_, err := c.Admin.ListMessages(ctx, &queueboxv1.ListMessagesRequest{Queue: "q", PageSize: -1})
 		return err
 	})
-	add(invalid("page_token"), "ListMessages foreign page_token", func(ctx context.Context) error {
+	add(invalid("page_token"), "ListMessages malformed page_token", func(ctx context.Context) error {
 		_, err := c.Admin.ListMessages(ctx, &queueboxv1.ListMessagesRequest{Queue: "q", PageToken: "nonsense"})
 		return err
 	})
-	add(invalid("page_token"), "ListQueues foreign page_token", func(ctx context.Context) error {
+	add(invalid("page_token"), "ListQueues malformed page_token", func(ctx context.Context) error {
 		_, err := c.Admin.ListQueues(ctx, &queueboxv1.ListQueuesRequest{PageToken: "\x01nonsense"})
 		return err
 	})
-	add(invalid("filter.message_ids[0]"), "ListMessages foreign message_ids", func(ctx context.Context) error {
+	add(invalid("filter.message_ids[0]"), "ListMessages malformed message_ids", func(ctx context.Context) error {
 		_, err := c.Admin.ListMessages(ctx, &queueboxv1.ListMessagesRequest{Queue: "q", Filter: &queueboxv1.MessageFilter{MessageIds: []string{"nonsense"}}})
 		return err
 	})
@@ -387,7 +387,7 @@ func badAdminInputs(c *Client, id string) []badInput {
 		{"without a target", invalid("target"), &queueboxv1.CancelRequest{Queue: "q"}},
 		{"without a queue", invalid("queue"), &queueboxv1.CancelRequest{Target: &queueboxv1.CancelRequest_MessageId{MessageId: id}}},
 		{"empty message_id", invalid("message_id"), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{}}},
-		{"foreign message_id", invalid("message_id"), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{MessageId: "nonsense"}}},
+		{"malformed message_id", invalid("message_id"), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{MessageId: "nonsense"}}},
 		{"empty idempotency_key", invalid("idempotency_key"), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_IdempotencyKey{}}},
 		{"idempotency_key of 256 bytes", invalid("idempotency_key"), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_IdempotencyKey{IdempotencyKey: strings.Repeat("k", 256)}}},
 		{"idempotency_key with NUL", invalid("idempotency_key"), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_IdempotencyKey{IdempotencyKey: "k\x00"}}},
@@ -408,7 +408,7 @@ func badAdminInputs(c *Client, id string) []badInput {
 	}{
 		{"without a queue", invalid("queue"), &queueboxv1.RevokeClaimRequest{MessageId: id}},
 		{"without a message_id", invalid("message_id"), &queueboxv1.RevokeClaimRequest{Queue: "q"}},
-		{"foreign message_id", invalid("message_id"), &queueboxv1.RevokeClaimRequest{Queue: "q", MessageId: "nonsense"}},
+		{"malformed message_id", invalid("message_id"), &queueboxv1.RevokeClaimRequest{Queue: "q", MessageId: "nonsense"}},
 		{"S8 message_id of another queue", messageNotFound, &queueboxv1.RevokeClaimRequest{Queue: "other", MessageId: id}},
 		{"S8 unknown queue", messageNotFound, &queueboxv1.RevokeClaimRequest{Queue: "unknown", MessageId: id}},
 	} {
@@ -427,7 +427,7 @@ func badAdminInputs(c *Client, id string) []badInput {
 	}{
 		{"without a queue", invalid("queue"), &queueboxv1.ExplainMessageRequest{MessageId: id}},
 		{"without a message_id", invalid("message_id"), &queueboxv1.ExplainMessageRequest{Queue: "q"}},
-		{"foreign message_id", invalid("message_id"), &queueboxv1.ExplainMessageRequest{Queue: "q", MessageId: "nonsense"}},
+		{"malformed message_id", invalid("message_id"), &queueboxv1.ExplainMessageRequest{Queue: "q", MessageId: "nonsense"}},
 		{"S8 message_id of another queue", messageNotFound, &queueboxv1.ExplainMessageRequest{Queue: "other", MessageId: id}},
 		{"S8 unknown queue", messageNotFound, &queueboxv1.ExplainMessageRequest{Queue: "unknown", MessageId: id}},
 	} {
@@ -437,7 +437,7 @@ func badAdminInputs(c *Client, id string) []badInput {
 		})
 	}
 
-	// E13: what later builds have is refused, never accepted and ignored.
+	// Fields from a newer API version must be rejected, not ignored (E13).
 	later := func(name string, call func(ctx context.Context) error) { add(unimplemented, "E13 "+name, call) }
 	add(invalid("queue"), "GetTransactionSql without a queue", func(ctx context.Context) error {
 		_, err := c.Admin.GetTransactionSql(ctx, &queueboxv1.GetTransactionSqlRequest{})
@@ -453,31 +453,31 @@ func badAdminInputs(c *Client, id string) []badInput {
 			if err != nil {
 				return err
 			}
-			_ = stream.Send(req) // where the stream is over already Recv says why
+			_ = stream.Send(req) // if the stream has failed, Recv returns the error
 			_, err = stream.Recv()
 			return err
 		}
 	}
 	newer := &queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "q"}, Credit: 1}
 	newer.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
-	later("Work with a field of a later build", work(newer))
+	later("Work with an unknown field", work(newer))
 	add(invalid("start"), "Work without a start", work(&queueboxv1.WorkRequest{Credit: 1}))
-	add(invalid("credit"), "Work with a credit below zero", work(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "q"}, Credit: -1}))
+	add(invalid("credit"), "Work with negative credit", work(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "q"}, Credit: -1}))
 	return all
 }
 
-// badFollowUps are completions with a follow-up that Enqueue would refuse too: the whole
-// completion is refused, and the claim is held as before (S10).
+// badFollowUps returns completions that contain an invalid follow-up. The server must reject the
+// whole completion and leave the claim held (S10).
 func badFollowUps(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInput {
 	var all []badInput
 	for name, tc := range map[string]struct {
 		want Want
 		bad  *queueboxv1.EnqueueRequest
 	}{
-		"without a queue":    {invalid("follow_ups[1].queue"), &queueboxv1.EnqueueRequest{}},
-		"too large (E8)":     {Want{Code: codes.InvalidArgument, Reason: "PAYLOAD_TOO_LARGE", Field: "follow_ups[1].payload"}, &queueboxv1.EnqueueRequest{Queue: "q", Payload: make([]byte, maxPayload+1)}},
-		"with a key of 256":  {invalid("follow_ups[1].ordering_key"), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: strings.Repeat("k", 256)}},
-		"with a delay below": {invalid("follow_ups[1].delay_ms"), &queueboxv1.EnqueueRequest{Queue: "q", DelayMs: -1}},
+		"without a queue":       {invalid("follow_ups[1].queue"), &queueboxv1.EnqueueRequest{}},
+		"too large (E8)":        {Want{Code: codes.InvalidArgument, Reason: "PAYLOAD_TOO_LARGE", Field: "follow_ups[1].payload"}, &queueboxv1.EnqueueRequest{Queue: "q", Payload: make([]byte, maxPayload+1)}},
+		"with a 256-byte key":   {invalid("follow_ups[1].ordering_key"), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: strings.Repeat("k", 256)}},
+		"with a negative delay": {invalid("follow_ups[1].delay_ms"), &queueboxv1.EnqueueRequest{Queue: "q", DelayMs: -1}},
 		"that reuses a key (E3)": {
 			Want{Code: codes.AlreadyExists, Reason: "IDEMPOTENCY_KEY_REUSED", Metadata: map[string]string{"field": "follow_ups[1].idempotency_key"}},
 			&queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "taken", Payload: []byte("other content")},
@@ -506,8 +506,8 @@ func badFollowUps(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []bad
 	return all
 }
 
-// TestBadInputsChangeNothing sends every bad input of the contract: each answers its
-// code, its reason and its field, and leaves the database as it was.
+// Every invalid request must return the documented code, reason and field, and leave the database
+// unchanged.
 func TestBadInputsChangeNothing(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const maxPayload = 64 << 10
@@ -536,11 +536,11 @@ func TestBadInputsChangeNothing(t *testing.T) {
 			})
 		}
 		_, err = complete(t, c, "q", m)
-		require.NoError(t, err, "the claim is still good")
+		require.NoError(t, err, "the claim must still be held")
 	})
 }
 
-// TestBadInputLimitsThatHold sends the largest input that must still be taken.
+// Values exactly at their limits must be accepted.
 func TestBadInputLimitsThatHold(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		const maxPayload = 64 << 10
@@ -565,7 +565,7 @@ func TestBadInputLimitsThatHold(t *testing.T) {
 			Queue: name, MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), ReasonCode: name, Error: strings.Repeat("é", 5000),
 		})
 		require.NoError(t, err)
-		require.Equal(t, strings.Repeat("é", 1000), message(t, c, name, m.GetMessage().GetMessageId()).GetLastError(), "S9: cut at 2000 bytes")
+		require.Equal(t, strings.Repeat("é", 1000), message(t, c, name, m.GetMessage().GetMessageId()).GetLastError(), "S9: truncated to 2000 bytes")
 		require.Len(t, enqueueMany(t, c, "a", 1000), 1000)
 		require.Len(t, claim(t, c, "a", 1000, time.Minute), 1000)
 	})

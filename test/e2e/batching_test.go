@@ -17,14 +17,12 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// joinedMost is what a message may cost the database, BEGIN and COMMIT counted, while 256 callers
-// enqueue, claim and complete one message a call. The target is 0.2, and docs/internals/benchmarks.md shows
-// how it stands; how many calls meet in a statement hangs on what else the machine does, so this
-// allows half as much again. Without joining it is above 2.
+// maxBatchedStatements limits the statements per message, including BEGIN and COMMIT, for 256 unary
+// callers. The benchmark target is 0.2; the margin allows for batch sizes that vary with machine
+// load. Without batching, the figure exceeds 2.
 const maxBatchedStatements = 0.3
 
-// TestStatementsOfManyCallers counts the statements of unary calls that come at the same time:
-// three calls a message, and far less than one statement.
+// Batching must reduce three unary calls per message to less than one statement.
 func TestStatementsOfManyCallers(t *testing.T) {
 	for name, tc := range map[string]struct {
 		args []string
@@ -43,7 +41,7 @@ func TestStatementsOfManyCallers(t *testing.T) {
 			for i := range clients {
 				clients[i] = s.Client(t)
 			}
-			enqueue(t, clients[0], "q", "so that the queue is known")
+			enqueue(t, clients[0], "q", "creates the queue")
 			claimOne(t, clients[0], "q", time.Hour)
 			count := CountStatements(t, db)
 			total, what := count.During(t, func() {
@@ -76,14 +74,14 @@ func TestStatementsOfManyCallers(t *testing.T) {
 			})
 			require.False(t, t.Failed())
 			perMessage := float64(total) / (callers * each)
-			t.Logf("%.3f statements a message: %v", perMessage, what)
+			t.Logf("%.3f statements per message: %v", perMessage, what)
 			require.LessOrEqual(t, perMessage, tc.most)
 		})
 	}
 }
 
-// TestS11AmongConcurrentCallersEachHearsOfHisOwn: a stale, an unknown and a malformed one among
-// a hundred unary completions at the same time.
+// Among 100 concurrent completions, a stale, an unknown and a malformed request each get their own
+// error. The rest succeed.
 func TestS11AmongConcurrentCallersEachHearsOfHisOwn(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -98,7 +96,7 @@ func TestS11AmongConcurrentCallersEachHearsOfHisOwn(t *testing.T) {
 		unknown := completion("q", got[98])
 		unknown.MessageId = wireid.Message(storage.Ref{QueueID: 1 << 20, Position: 2})
 		malformed := completion("q", got[98])
-		malformed.ClaimToken = "nobody made this"
+		malformed.ClaimToken = "malformed"
 
 		reqs := []*queueboxv1.CompleteRequest{stale, unknown, malformed}
 		for _, m := range got[:97] {
@@ -125,8 +123,8 @@ func TestS11AmongConcurrentCallersEachHearsOfHisOwn(t *testing.T) {
 
 var reusedKey = Want{Code: codes.AlreadyExists, Reason: "IDEMPOTENCY_KEY_REUSED"}
 
-// TestE3AmongConcurrentCallers: idempotency keys that are reused among many that are not, so
-// that the statement that joins them inserts nothing at first.
+// A reused idempotency key fails only its own request, even when that request is batched with valid
+// ones.
 func TestE3AmongConcurrentCallers(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -139,7 +137,7 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 128 {
 			wg.Go(func() {
-				// Of each key four calls, of which one has other content than the others.
+				// Four calls share each key, and one of them has different content.
 				content := "content"
 				if i%4 == 3 {
 					content = "other content"
@@ -169,7 +167,7 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 				}
 				out, err := c.Enqueue(callContext(t), request("old", "old"))
 				if err != nil || !out.GetDuplicate() || out.GetMessageId() != old.GetMessageId() {
-					t.Errorf("a repeat: %v, %v", out, err)
+					t.Errorf("duplicate enqueue: %v, %v", out, err)
 				}
 			})
 		}
@@ -177,11 +175,11 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 		require.EqualValues(t, 32, inserted.Load(), "one message for each key")
 		require.EqualValues(t, 96, refused.Load()+duplicate.Load())
 		require.GreaterOrEqual(t, refused.Load(), int32(32))
-		require.Len(t, claim(t, c, "q", 1000, time.Hour), 33, "and of the refused batches nothing")
+		require.Len(t, claim(t, c, "q", 1000, time.Hour), 33, "rejected batches must insert nothing")
 	})
 }
 
-// holders are the engines on which a session can hold one row while others go on.
+// onRowLockEngines runs test on PostgreSQL and MySQL, where a session can lock a single row.
 func onRowLockEngines(t *testing.T, test func(t *testing.T, db *Database)) {
 	for _, engine := range []string{EnginePostgres, EngineMySQL} {
 		t.Run(engine, func(t *testing.T) {
@@ -191,18 +189,16 @@ func onRowLockEngines(t *testing.T, test func(t *testing.T, db *Database)) {
 	}
 }
 
-// heldFor is how long neighbours may take while somebody holds what another call needs: less than
-// the usual wait for a lock, which is two seconds, and on a busy machine some times as long as the
-// same calls took alone.
+// blockedThreshold separates calls that waited for the 2 s lock timeout from those that did not. It
+// scales with the duration of the same calls without a lock, to tolerate machine load.
 func heldFor(alone time.Duration) time.Duration { return 1500*time.Millisecond + 4*alone }
 
-// TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp: another session has an idempotency key in its
-// open transaction. Whoever needs that one waits; those whose calls come at the same time do not.
+// An idempotency key locked by an open transaction blocks only the request that uses that key.
 func TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp(t *testing.T) {
 	t.Parallel()
 	onRowLockEngines(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
-		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "so that the queue is known"))
+		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "creates the queue"))
 		require.NoError(t, err)
 		keyed := func(key string) error {
 			_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: key})
@@ -234,19 +230,18 @@ func TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp(t *testing.T) {
 			RequireStatus(t, err, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})
 		default:
 			require.NoError(t, tx.Rollback())
-			require.NoError(t, <-held, "the other session gave it up")
+			require.NoError(t, <-held, "the enqueue must succeed after the rollback")
 		}
 	})
 }
 
-// TestE6HundredsOfHeldKeysHoldNoNeighbourUp: another session has very many idempotency keys in
-// its open transaction, and the callers who need those come together with others.
+// Hundreds of locked idempotency keys must not block concurrent requests for other keys.
 func TestE6HundredsOfHeldKeysHoldNoNeighbourUp(t *testing.T) {
 	t.Parallel()
 	const n = 400
 	onRowLockEngines(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
-		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "so that the queue is known"))
+		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "creates the queue"))
 		require.NoError(t, err)
 		keyed := func(ctx context.Context, key string) error {
 			_, err := c.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: key})
@@ -277,19 +272,18 @@ func TestE6HundredsOfHeldKeysHoldNoNeighbourUp(t *testing.T) {
 			held.Go(func() { _ = keyed(ctx, fmt.Sprint("held ", i)) })
 		}
 		first := slowestOf(t, n, func(i int) error { return keyed(callContext(t), fmt.Sprint("key ", i)) })
-		// Each held key costs a moment to find, on one connection of a few.
-		require.Less(t, first, 3*heldFor(alone), "those who come with them")
+		// Allow extra time for the server to discover which keys are locked.
+		require.Less(t, first, 3*heldFor(alone), "requests that arrive together with the locked keys")
 		require.Less(t, slowestOf(t, n, func(i int) error {
 			if i%8 == 0 {
 				held.Go(func() { _ = keyed(ctx, fmt.Sprint("held ", i)) })
 			}
 			return keyed(callContext(t), fmt.Sprint("later key ", i))
-		}), heldFor(alone), "and those who come while they wait")
+		}), heldFor(alone), "requests that arrive later")
 	})
 }
 
-// TestE6AHeldOrderingKeyHoldsNoNeighbourUp: another session has locked an ordering key. Those who
-// enqueue or settle messages of other keys do not wait for it.
+// A locked ordering key must not block enqueues or settlements for other keys.
 func TestE6AHeldOrderingKeyHoldsNoNeighbourUp(t *testing.T) {
 	t.Parallel()
 	const n = 64
@@ -326,7 +320,7 @@ func TestE6AHeldOrderingKeyHoldsNoNeighbourUp(t *testing.T) {
 		require.Less(t, slowestOf(t, n-1, func(i int) error { return complete(i + 1) }), heldFor(alone))
 		require.NoError(t, tx.Rollback())
 		for range 2 {
-			// Whoever waited in vain before the other session gave it up repeats his call.
+			// The blocked calls may have timed out before the rollback.
 			if err := <-held; err != nil {
 				RequireStatus(t, err, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})
 			}
@@ -334,7 +328,7 @@ func TestE6AHeldOrderingKeyHoldsNoNeighbourUp(t *testing.T) {
 	})
 }
 
-// slowestOf runs calls at the same time and tells how long the slowest of them took.
+// slowestOf runs n calls concurrently and returns the longest duration.
 func slowestOf(t *testing.T, n int, call func(i int) error) time.Duration {
 	t.Helper()
 	took := make([]time.Duration, n)
@@ -352,8 +346,7 @@ func slowestOf(t *testing.T, n int, call func(i int) error) time.Duration {
 	return Percentile(took, 1)
 }
 
-// TestS13AHeldRowHoldsNoNeighbourUp: another session has locked the row of a message. Whoever
-// settles or renews that one waits; those whose calls come at the same time do not.
+// A locked message row blocks only the renewal and settlement of that message.
 func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
 	for _, key := range []string{"", "key"} {
 		t.Run("ordering key "+key, func(t *testing.T) {
@@ -409,7 +402,7 @@ func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
 	}
 }
 
-// TestNoJoinCalls: the switch that turns joining off, which is only slower.
+// The server must also work with --no-batching.
 func TestNoJoinCalls(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--no-batching").Client(t)

@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// binary is built once for all tests of the process: building it takes longer than
-// most of them. [Main] removes it.
+// binary caches the server executable for all tests in this process. [Main] removes it.
 var binary struct {
 	once sync.Once
 	dir  string
@@ -19,7 +18,7 @@ var binary struct {
 	err  error
 }
 
-// Binary returns the path of the built server.
+// Binary builds queuebox-server on first use and returns its path.
 func Binary(tb testing.TB) string {
 	tb.Helper()
 	binary.once.Do(func() { binary.err = build() })
@@ -30,26 +29,25 @@ func Binary(tb testing.TB) string {
 }
 
 func build() error {
-	dir, err := os.MkdirTemp("", "queuebox-blackbox-")
+	dir, err := os.MkdirTemp("", "queuebox-e2e-")
 	if err != nil {
-		return fmt.Errorf("build of the server: %w", err)
+		return fmt.Errorf("build server: %w", err)
 	}
 	binary.dir, binary.path = dir, filepath.Join(dir, "queuebox-server")
 	args := []string{"build", "-o", binary.path}
 	if raceEnabled {
-		// As in the Makefile, so that what the tests were built of need not be built again.
+		// Use the same flags as the Makefile, to reuse the build cache.
 		args = append(args, "-race", "-gcflags=modernc.org/sqlite/lib=-race=false", "-gcflags=github.com/microsoft/go-mssqldb=-race=false")
 	}
-	//nolint:gosec,noctx // the arguments are ours, and the build belongs to no single test
 	out, err := exec.Command("go", append(args, "github.com/queuebox/queuebox/cmd/queuebox-server")...).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("build of the server: %w\n%s", err, out)
+		return fmt.Errorf("build server: %w\n%s", err, out)
 	}
 	return nil
 }
 
-// Main runs the tests of a package that uses [Binary] and removes the binary; the
-// result is the exit code. TestMain calls it.
+// Main runs the tests, removes the server binary and returns the exit code. A package that uses
+// [Binary] must call it from TestMain.
 func Main(m *testing.M) int {
 	code := m.Run()
 	if binary.dir != "" {
@@ -58,8 +56,8 @@ func Main(m *testing.M) int {
 	return code
 }
 
-// environment is that of the tests without our own variables: the server reads
-// QUEUEBOX_… as its configuration and refuses what it does not know.
+// environment returns the process environment without QUEUEBOX_ variables, which the server would
+// read as configuration.
 func environment() []string {
 	var env []string
 	for _, kv := range os.Environ() {

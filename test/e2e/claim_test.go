@@ -28,7 +28,7 @@ func TestClaim(t *testing.T) {
 			require.Len(t, claim(t, c, "c7", 1000, 0), 6)
 		})
 
-		t.Run("C1 claimers beside each other never share a message", func(t *testing.T) {
+		t.Run("C1 concurrent claims never share a message", func(t *testing.T) {
 			want := enqueueMany(t, c, "c1", 600)
 			var (
 				mu   sync.Mutex
@@ -57,7 +57,7 @@ func TestClaim(t *testing.T) {
 			}
 		})
 
-		t.Run("C8 limits of the queue and its defaults", func(t *testing.T) {
+		t.Run("C8 lease limits and default", func(t *testing.T) {
 			_, err := c.Admin.CreateQueue(callContext(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "c8", DefaultLeaseMs: 7_000, MinLeaseMs: 5_000, MaxLeaseMs: 9_000}})
 			require.NoError(t, err)
 			enqueueMany(t, c, "c8", 4)
@@ -79,7 +79,7 @@ func TestClaim(t *testing.T) {
 				Queue: &queueboxv1.Queue{Queue: "c8", MaxLeaseMs: 8_000}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"max_lease_ms"}},
 			})
 			require.NoError(t, err)
-			eventually(t, "a Renew without a length is cut to the present maximum", func() bool {
+			eventually(t, "Renew without lease_ms is capped at the new maximum", func() bool {
 				out, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "c8", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 				require.NoError(t, err)
 				return leaseLength(out).Round(time.Second) == 8*time.Second
@@ -108,7 +108,7 @@ func TestClaim(t *testing.T) {
 			require.Equal(t, want, got)
 		})
 
-		t.Run("C13 an answer never exceeds what a client receives, and nothing is leased that it does not carry", func(t *testing.T) {
+		t.Run("C13 responses fit the receive limit and contain every leased message", func(t *testing.T) {
 			const n, size = 24, 1 << 20
 			for range n {
 				_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "c13", Payload: make([]byte, size), Attributes: map[string]string{"a": "b"}})
@@ -117,7 +117,7 @@ func TestClaim(t *testing.T) {
 			seen := map[string]bool{}
 			var mu sync.Mutex
 			var wg sync.WaitGroup
-			for range 4 { // callers that are joined into one statement share its bound, too
+			for range 4 { // the limit must also hold for batched claims
 				wg.Go(func() {
 					for {
 						out, err := c.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: "c13", MaxMessages: 1000, LeaseMs: 3_600_000, WaitMs: 500})
@@ -129,7 +129,7 @@ func TestClaim(t *testing.T) {
 							return
 						}
 						if got := proto.Size(out); got > 4<<20-1 {
-							t.Errorf("an answer of %d bytes", got)
+							t.Errorf("response of %d bytes exceeds the receive limit", got)
 						}
 						mu.Lock()
 						for _, m := range out.GetMessages() {
@@ -140,10 +140,10 @@ func TestClaim(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			require.Len(t, seen, n, "with leases of an hour, each must have been delivered once")
+			require.Len(t, seen, n, "every leased message must be delivered")
 		})
 
-		t.Run("C13 max_bytes cuts before it leases", func(t *testing.T) {
+		t.Run("C13 max_bytes applies before leasing", func(t *testing.T) {
 			for range 6 {
 				_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "c13b", Payload: make([]byte, 1000)})
 				require.NoError(t, err)
@@ -153,10 +153,10 @@ func TestClaim(t *testing.T) {
 			}
 			require.Equal(t, 1, get(10), "one message is always allowed")
 			require.Equal(t, 2, get(2_999))
-			require.Equal(t, 3, get(3_000), "nothing that was cut is leased")
+			require.Equal(t, 3, get(3_000), "messages beyond max_bytes must not be leased")
 		})
 
-		t.Run("C16 an answer goes out with the first message", func(t *testing.T) {
+		t.Run("C16 Claim returns with the first message", func(t *testing.T) {
 			done := make(chan *queueboxv1.ClaimResponse, 1)
 			start := time.Now()
 			go func() {
@@ -172,7 +172,7 @@ func TestClaim(t *testing.T) {
 			require.Less(t, time.Since(start), 10*time.Second)
 		})
 
-		t.Run("C17 an empty answer says why", func(t *testing.T) {
+		t.Run("C17 an empty response has a reason", func(t *testing.T) {
 			enqueue(t, c, "c17", "x")
 			_, err := c.Admin.PauseQueue(callContext(t), &queueboxv1.PauseQueueRequest{Queue: "c17"})
 			require.NoError(t, err)
@@ -191,12 +191,12 @@ func TestClaim(t *testing.T) {
 				claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "c17 unknown", WaitMs: 300}).GetEmptyReason(), "after a wait, too")
 		})
 
-		t.Run("C17 a queue that is resumed or made wakes its waiters", func(t *testing.T) {
+		t.Run("C17 resuming or creating a queue wakes its waiters", func(t *testing.T) {
 			enqueue(t, c, "resumed", "x")
 			_, err := c.Admin.PauseQueue(callContext(t), &queueboxv1.PauseQueueRequest{Queue: "resumed"})
 			require.NoError(t, err)
 			got := make(chan int, 2)
-			for _, queue := range []string{"resumed", "made later"} {
+			for _, queue := range []string{"resumed", "created later"} {
 				go func() {
 					out, err := c.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 20_000})
 					if err != nil {
@@ -209,7 +209,7 @@ func TestClaim(t *testing.T) {
 			start := time.Now()
 			_, err = c.Admin.ResumeQueue(callContext(t), &queueboxv1.ResumeQueueRequest{Queue: "resumed"})
 			require.NoError(t, err)
-			enqueue(t, c, "made later", "x")
+			enqueue(t, c, "created later", "x")
 			require.Equal(t, 1, <-got)
 			require.Equal(t, 1, <-got)
 			require.Less(t, time.Since(start), 10*time.Second)
@@ -230,9 +230,8 @@ func TestClaim(t *testing.T) {
 	})
 }
 
-// TestC15CallerThatVanished: a caller that leaves while it waits keeps nothing, and one
-// that leaves at the very moment of the hand-over keeps nothing either, unless the
-// answer was on the wire already: then its lease ends it, as that of a dead worker.
+// A caller that disconnects must not keep a claim, even if the disconnect races with delivery. The
+// exception is a response that was already sent: that claim lasts until its lease expires.
 func TestC15CallerThatVanished(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
@@ -241,7 +240,7 @@ func TestC15CallerThatVanished(t *testing.T) {
 			out *queueboxv1.ClaimResponse
 			err error
 		}
-		// leave starts a Claim on a connection of its own and returns ways to leave it.
+		// leave starts a Claim on a new connection and returns two ways to abandon it.
 		leave := func(queue string) (cancel, disconnect func(), responses <-chan response) {
 			leaver := Dial(t, s.Addr)
 			ctx, stop := context.WithCancel(t.Context())
@@ -253,19 +252,19 @@ func TestC15CallerThatVanished(t *testing.T) {
 			return stop, func() { _ = leaver.Conn.Close(); stop() }, ch
 		}
 
-		t.Run("while it waits", func(t *testing.T) {
+		t.Run("while waiting", func(t *testing.T) {
 			enqueue(t, c, "waits", "x")
 			claimOne(t, c, "waits", time.Hour)
 			for i := range 20 {
 				cancel, disconnect, responses := leave("waits")
-				eventually(t, "it waits", func() bool { return waiting(t, c, "waits") == 1 })
+				eventually(t, "the claim is waiting", func() bool { return waiting(t, c, "waits") == 1 })
 				if i%2 == 0 {
 					cancel()
 				} else {
 					disconnect()
 				}
 				require.Error(t, (<-responses).err)
-				eventually(t, "the server has noticed", func() bool { return waiting(t, c, "waits") == 0 })
+				eventually(t, "the server has removed the waiter", func() bool { return waiting(t, c, "waits") == 0 })
 				cancel()
 				id := enqueue(t, c, "waits", "x")
 				m := claimOne(t, c, "waits", time.Hour)
@@ -274,15 +273,15 @@ func TestC15CallerThatVanished(t *testing.T) {
 			}
 		})
 
-		t.Run("at the hand-over", func(t *testing.T) {
+		t.Run("during delivery", func(t *testing.T) {
 			const n = 40
 			onTheWire, unclaimed := 0, 0
 			for i := range n {
-				queue := fmt.Sprintf("hand-over %d", i)
-				enqueue(t, c, queue, "so that the queue is known")
+				queue := fmt.Sprintf("delivery %d", i)
+				enqueue(t, c, queue, "creates the queue")
 				claimOne(t, c, queue, time.Hour)
 				cancel, disconnect, responses := leave(queue)
-				eventually(t, "it waits", func() bool { return waiting(t, c, queue) == 1 })
+				eventually(t, "the claim is waiting", func() bool { return waiting(t, c, queue) == 1 })
 				left := make(chan struct{})
 				go func() {
 					defer close(left)
@@ -298,7 +297,7 @@ func TestC15CallerThatVanished(t *testing.T) {
 				a := <-responses
 				if a.err == nil && len(a.out.GetMessages()) == 1 {
 					_, err := complete(t, c, queue, a.out.GetMessages()[0])
-					require.NoError(t, err, "the answer arrived, so the claim is good")
+					require.NoError(t, err, "a delivered claim must be valid")
 					continue
 				}
 				require.Contains(t, []codes.Code{codes.Canceled, codes.Unavailable}, status.Code(a.err))
@@ -317,7 +316,7 @@ func TestC15CallerThatVanished(t *testing.T) {
 				_, err := complete(t, c, queue, got[0])
 				require.NoError(t, err)
 			}
-			t.Logf("of %d: %d claimable at once, %d on the wire already", n, unclaimed, onTheWire)
+			t.Logf("of %d messages, %d were claimable immediately and %d were already sent", n, unclaimed, onTheWire)
 			require.LessOrEqual(t, onTheWire, n/4)
 		})
 	})

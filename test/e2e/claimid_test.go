@@ -12,7 +12,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// sameClaims fails unless both answers hold the same leases.
+// sameClaims fails the test unless both responses contain the same leases.
 func sameClaims(t *testing.T, want, got *queueboxv1.ClaimResponse) {
 	t.Helper()
 	require.Len(t, got.GetMessages(), len(want.GetMessages()))
@@ -31,7 +31,7 @@ func TestC14ClaimID(t *testing.T) {
 		s := db.Start(t, shortLeases)
 		c := s.Client(t)
 
-		t.Run("a repeat answers the same leases", func(t *testing.T) {
+		t.Run("a replay returns the same leases", func(t *testing.T) {
 			enqueueMany(t, c, "same", 5)
 			req := &queueboxv1.ClaimRequest{Queue: "same", MaxMessages: 3, LeaseMs: 60_000, WorkerId: "w", ClaimId: newClaimID()}
 			first := claimWith(t, c, req)
@@ -43,13 +43,13 @@ func TestC14ClaimID(t *testing.T) {
 
 			_, err := c.Claim(callContext(t), &queueboxv1.ClaimRequest{Queue: "same", MaxMessages: 3, WorkerId: "other", ClaimId: req.GetClaimId()})
 			RequireStatus(t, err, Want{Code: codes.FailedPrecondition, Reason: "CLAIM_ID_REUSED"})
-			require.Len(t, claim(t, c, "same", 10, 0), 2, "the refusal took nothing")
+			require.Len(t, claim(t, c, "same", 10, 0), 2, "the rejected call must not claim messages")
 
 			_, err = complete(t, c, "same", first.GetMessages()[1])
 			require.NoError(t, err)
 			third := claimWith(t, c, req)
 			require.True(t, third.GetReplayed())
-			require.Len(t, third.GetMessages(), 2, "those that are still held")
+			require.Len(t, third.GetMessages(), 2, "a replay returns only the claims that are still held")
 			for _, m := range third.GetMessages() {
 				_, err = complete(t, c, "same", m)
 				require.NoError(t, err)
@@ -59,7 +59,7 @@ func TestC14ClaimID(t *testing.T) {
 			require.Empty(t, fourth.GetMessages())
 		})
 
-		t.Run("the same id on another queue is another claim", func(t *testing.T) {
+		t.Run("claim ids are scoped to a queue", func(t *testing.T) {
 			enqueue(t, c, "here", "x")
 			enqueue(t, c, "there", "x")
 			id := newClaimID()
@@ -70,7 +70,7 @@ func TestC14ClaimID(t *testing.T) {
 			}
 		})
 
-		t.Run("C11 an empty claim leaves no trace, so its repeat is a new claim", func(t *testing.T) {
+		t.Run("C11 an empty claim is not recorded for replay", func(t *testing.T) {
 			enqueue(t, c, "empty", "x")
 			held := claimOne(t, c, "empty", time.Minute)
 			conn := db.Open(t)
@@ -85,7 +85,7 @@ func TestC14ClaimID(t *testing.T) {
 			require.Len(t, out.GetMessages(), 1)
 		})
 
-		t.Run("an expired lease is not held any more", func(t *testing.T) {
+		t.Run("a replay omits expired leases", func(t *testing.T) {
 			enqueue(t, c, "over", "x")
 			req := &queueboxv1.ClaimRequest{Queue: "over", WorkerId: "w", ClaimId: newClaimID(), LeaseMs: 300}
 			first := claimWith(t, c, req)
@@ -95,7 +95,7 @@ func TestC14ClaimID(t *testing.T) {
 			require.Empty(t, again.GetMessages())
 		})
 
-		t.Run("a repeat while the first call still waits", func(t *testing.T) {
+		t.Run("a replay while the first call is waiting", func(t *testing.T) {
 			for range 10 {
 				req := &queueboxv1.ClaimRequest{Queue: "both wait", WorkerId: "w", ClaimId: newClaimID(), WaitMs: 15_000, LeaseMs: 60_000, MaxMessages: 2}
 				responses := make(chan *queueboxv1.ClaimResponse, 2)
@@ -113,15 +113,15 @@ func TestC14ClaimID(t *testing.T) {
 				a, b := <-responses, <-responses
 				require.Len(t, a.GetMessages(), 1)
 				sameClaims(t, a, b)
-				require.NotEqual(t, a.GetReplayed(), b.GetReplayed(), "one of them is the claim, the other its repeat")
+				require.NotEqual(t, a.GetReplayed(), b.GetReplayed(), "exactly one response must be a replay")
 				_, err := complete(t, c, "both wait", a.GetMessages()[0])
 				require.NoError(t, err)
 			}
 		})
 
-		t.Run("C15 what a repeat received is never given back", func(t *testing.T) {
+		t.Run("C15 a replayed claim is never unclaimed", func(t *testing.T) {
 			for i := range 20 {
-				req := &queueboxv1.ClaimRequest{Queue: "give back", WorkerId: "w", ClaimId: newClaimID(), WaitMs: 15_000, LeaseMs: 3_600_000}
+				req := &queueboxv1.ClaimRequest{Queue: "unclaim", WorkerId: "w", ClaimId: newClaimID(), WaitMs: 15_000, LeaseMs: 3_600_000}
 				ctx, cancel := context.WithCancel(t.Context())
 				gone := make(chan struct{})
 				go func() {
@@ -133,10 +133,11 @@ func TestC14ClaimID(t *testing.T) {
 					time.Sleep(time.Duration(i) * 300 * time.Microsecond)
 					cancel()
 				}()
-				enqueue(t, c, "give back", "x")
+				enqueue(t, c, "unclaim", "x")
 				out := claimWith(t, c, req)
 				if out.GetReplayed() && len(out.GetMessages()) == 0 {
-					// It was given back before the repeat came: nobody's, and claimable at once.
+					// The server unclaimed the message before the replay arrived, so claim it
+					// again.
 					req.ClaimId = newClaimID()
 					out = claimWith(t, c, req)
 				}
@@ -144,15 +145,14 @@ func TestC14ClaimID(t *testing.T) {
 				<-gone
 				require.Len(t, out.GetMessages(), 1, "iteration %d", i)
 				require.EqualValues(t, 1, out.GetMessages()[0].GetMessage().GetAttempt())
-				_, err := complete(t, c, "give back", out.GetMessages()[0])
-				require.NoError(t, err, "iteration %d: the repeat holds the claim", i)
+				_, err := complete(t, c, "unclaim", out.GetMessages()[0])
+				require.NoError(t, err, "iteration %d: the replayed claim must be held", i)
 			}
 		})
 	})
 }
 
-// TestC14RepeatOnAnotherProcess kills the server that made the claim; the repeat
-// goes to another process on the same database.
+// A claim can be replayed on another replica after the original one is killed.
 func TestC14RepeatOnAnotherProcess(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)

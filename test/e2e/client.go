@@ -19,7 +19,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Client holds the stubs of one connection.
+// Client bundles the service stubs for one connection.
 type Client struct {
 	queueboxv1.ProducerServiceClient
 	queueboxv1.WorkerServiceClient
@@ -29,9 +29,8 @@ type Client struct {
 	Conn   *grpc.ClientConn
 }
 
-// Dial connects to a server, with the limits that gRPC has by default: what such a
-// client cannot receive the server must not send. It connects again soon after a
-// server was killed.
+// Dial connects to a server. It keeps gRPC's default size limits, so that tests detect oversized
+// responses, and reconnects quickly after a restart.
 func Dial(tb testing.TB, addr string, opts ...grpc.DialOption) *Client {
 	tb.Helper()
 	opts = append([]grpc.DialOption{
@@ -61,21 +60,21 @@ func (s *Server) Client(tb testing.TB) *Client {
 	return Dial(tb, s.Addr)
 }
 
-// Domain of every google.rpc.ErrorInfo.
+// Domain is the expected domain of every google.rpc.ErrorInfo.
 const Domain = "queuebox.dev"
 
-// Want is what an error must look like.
+// Want describes an expected error.
 type Want struct {
 	Code   codes.Code
 	Reason string
-	// Field that a BadRequest must name; every INVALID_ARGUMENT must name some field.
+	// Field must appear in the BadRequest detail. If empty, any field is accepted.
 	Field string
-	// Metadata that the ErrorInfo must hold.
+	// Metadata lists entries that the ErrorInfo must contain.
 	Metadata map[string]string
 }
 
-// CheckStatus compares an error with what it must look like: code, ErrorInfo,
-// BadRequest, RetryInfo. Nil: it is right.
+// CheckStatus compares the code and details of err with want. It returns the first difference, or
+// nil if they match.
 func CheckStatus(err error, want Want) error {
 	if err == nil {
 		return fmt.Errorf("got OK, want %v %s", want.Code, want.Reason)
@@ -109,7 +108,7 @@ func CheckStatus(err error, want Want) error {
 	case info == nil:
 		return fmt.Errorf("no ErrorInfo: %w", err)
 	case info.GetReason() != want.Reason || info.GetDomain() != Domain:
-		return fmt.Errorf("reason %s of %s, want %s: %w", info.GetReason(), info.GetDomain(), want.Reason, err)
+		return fmt.Errorf("reason %s in domain %s, want %s: %w", info.GetReason(), info.GetDomain(), want.Reason, err)
 	case st.Code() == codes.InvalidArgument && (bad == nil || len(fields) == 0):
 		return fmt.Errorf("no BadRequest: %w", err)
 	case want.Field != "" && !slices.Contains(fields, want.Field):
@@ -117,7 +116,7 @@ func CheckStatus(err error, want Want) error {
 	case (st.Code() == codes.Unavailable || st.Code() == codes.ResourceExhausted) && retry.GetRetryDelay().AsDuration() <= 0:
 		return fmt.Errorf("no RetryInfo: %w", err)
 	case st.Message() == "":
-		return fmt.Errorf("no text for people: %w", err)
+		return fmt.Errorf("empty error message: %w", err)
 	}
 	for k, v := range want.Metadata {
 		if info.GetMetadata()[k] != v {
@@ -127,7 +126,7 @@ func CheckStatus(err error, want Want) error {
 	return nil
 }
 
-// CheckItem compares the error of an item of a batch with what it must look like.
+// CheckItem is like [CheckStatus] for one item of a batch response.
 func CheckItem(e *queueboxv1.ItemError, want Want) error {
 	reason := strings.TrimPrefix(e.GetReason().String(), "ERROR_REASON_")
 	switch {
@@ -144,7 +143,7 @@ func CheckItem(e *queueboxv1.ItemError, want Want) error {
 	return nil
 }
 
-// RequireStatus fails the test where the error is not what it must be.
+// RequireStatus fails the test unless err matches want.
 func RequireStatus(tb testing.TB, err error, want Want) {
 	tb.Helper()
 	if problem := CheckStatus(err, want); problem != nil {
@@ -152,7 +151,7 @@ func RequireStatus(tb testing.TB, err error, want Want) {
 	}
 }
 
-// RequireItem fails the test where the error of an item is not what it must be.
+// RequireItem fails the test unless the item error e matches want.
 func RequireItem(tb testing.TB, e *queueboxv1.ItemError, want Want) {
 	tb.Helper()
 	if problem := CheckItem(e, want); problem != nil {

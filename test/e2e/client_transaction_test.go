@@ -14,7 +14,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// ownStatements asks the server for the statements of a queue, by name.
+// clientTxStatements returns the client transaction SQL for queue "q", by statement name.
 func clientTxStatements(t *testing.T, c *Client) map[string]*queueboxv1.TransactionSql {
 	t.Helper()
 	got, err := c.Admin.GetTransactionSql(callContext(t), &queueboxv1.GetTransactionSqlRequest{Queue: "q"})
@@ -27,15 +27,14 @@ func clientTxStatements(t *testing.T, c *Client) map[string]*queueboxv1.Transact
 	return out
 }
 
-// ownDatabase opens the database as a worker does that shares it: with prepared statements.
+// openAsClient connects to the database as an application would, with prepared statements.
 func openAsClient(t *testing.T, db *Database) *sql.DB {
 	t.Helper()
 	return db.connect(t, true)
 }
 
-// TestE12OverTwoServers has one server that hands out, another that finishes, and a worker that
-// settles in the database: what one commits every one sees, and the next message of the key
-// is there within a second or two, with or without a word to the servers.
+// Both replicas see enqueues and completions that client transactions commit. The ordering key
+// advances whether or not the transaction sends a notification.
 func TestE12OverTwoServers(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t, shortLeases).Client(t), db.Start(t, shortLeases).Client(t)
@@ -59,7 +58,7 @@ func TestE12OverTwoServers(t *testing.T) {
 			for range 4 - min(round, 1) {
 				m := claimSoon(t, a, "q", time.Minute)
 				var level *sql.TxOptions
-				if db.Name != EngineSQLite { // which knows no other
+				if db.Name != EngineSQLite { // SQLite is always serializable
 					level = &sql.TxOptions{Isolation: sql.LevelSerializable}
 				}
 				tx, err := conn.BeginTx(t.Context(), level)
@@ -88,8 +87,8 @@ func TestE12OverTwoServers(t *testing.T) {
 	})
 }
 
-// TestD4AKilledServerLeavesMarksForTheNextOne kills the only server between the commit of a
-// transaction and its end.
+// A client transaction that commits while no server is running is processed by the next server to
+// start.
 func TestD4AKilledServerLeavesMarksForTheNextOne(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first := db.Start(t, shortLeases)
@@ -110,7 +109,7 @@ func TestD4AKilledServerLeavesMarksForTheNextOne(t *testing.T) {
 		_, err = tx.ExecContext(t.Context(), st["enqueue"].GetSql(), []byte("more"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
 		require.NoError(t, err)
 		first.Kill()
-		require.NoError(t, tx.Commit(), "nobody is there to finish it")
+		require.NoError(t, tx.Commit(), "the commit must not need a server")
 		c = db.Start(t, shortLeases).Client(t)
 		for _, id := range ids {
 			require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, message(t, c, "q", id).GetState())
@@ -118,15 +117,14 @@ func TestD4AKilledServerLeavesMarksForTheNextOne(t *testing.T) {
 		m := claimSoon(t, c, "q", time.Minute)
 		require.Equal(t, "more", string(m.GetMessage().GetPayload()))
 		require.EqualValues(t, 20, freshStats(t, c).GetCompletedCount())
-		eventually(t, "the marks are finished", func() bool {
+		eventually(t, "the settlement marks are processed", func() bool {
 			return Rows(t, conn, "SELECT count(*) FROM "+db.Table("marked"))[0] == "0"
 		})
 	})
 }
 
-// TestE12TextThatIsNone appends and settles with bytes that are no UTF-8: SQLite keeps any bytes,
-// the others refuse them in the transaction. Neither stops the messages behind it, and what
-// everybody reads afterwards is text.
+// SQLite accepts invalid UTF-8 from a client transaction, while the other engines reject it. In
+// both cases later messages must be delivered and the API must return valid text.
 func TestE12TextThatIsNone(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
@@ -139,7 +137,7 @@ func TestE12TextThatIsNone(t *testing.T) {
 			{id[:5] + "!" + id[6:], token}, {id, token[:5] + "u" + token[6:]}, {id + "0", token}, {strings.ToUpper(id), token}, {token, id}, {"", ""},
 		} {
 			require.Empty(t, Rows(t, conn, st["outcome"].GetSql(), bad[0], bad[1]))
-			require.Empty(t, Rows(t, conn, st["complete"].GetSql(), bad[0], bad[1], nil), "names no claim: %q", bad)
+			require.Empty(t, Rows(t, conn, st["complete"].GetSql(), bad[0], bad[1], nil), "%q must not match a claim", bad)
 		}
 		const invalidUTF8 = "a\xff\xfe"
 		rows := [][]any{{"settle", id, token, "code " + invalidUTF8, "error " + invalidUTF8}}
@@ -166,7 +164,7 @@ func TestE12TextThatIsNone(t *testing.T) {
 		first := message(t, c, "q", id)
 		if db.Name == EngineSQLite {
 			require.Equal(t, []string{"code a?", "error a?"}, []string{first.GetReasonCode(), first.GetLastError()})
-			eventually(t, "the rows are set aside", func() bool {
+			eventually(t, "the invalid rows are marked as refused", func() bool {
 				return Rows(t, conn, "SELECT count(*) FROM incoming WHERE refused IS NOT NULL")[0] == "4"
 			})
 		}
@@ -176,8 +174,8 @@ func TestE12TextThatIsNone(t *testing.T) {
 	})
 }
 
-// TestE12AHeldClaimSaysWhoHoldsIt asks to cancel and to revoke a claim that an open transaction
-// has marked: the answer names the transaction, not a database that is away.
+// If an open client transaction has locked a message, Cancel and RevokeClaim must report the lock
+// rather than a database outage.
 func TestE12AHeldClaimSaysWhoHoldsIt(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)
@@ -196,5 +194,5 @@ func TestE12AHeldClaimSaysWhoHoldsIt(t *testing.T) {
 		require.ErrorContains(t, err, "another transaction")
 	}
 	_, err = complete(t, c, "q", m)
-	require.NoError(t, err, "the claim is as before")
+	require.NoError(t, err, "the claim must still be held")
 }

@@ -13,9 +13,9 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// What a worker did with a delivery, as far as it was told.
+// The acknowledged outcomes of a delivery.
 const (
-	didNothing = iota // vanished, or was told that the claim is lost
+	didNothing = iota // the claim was abandoned or lost
 	didComplete
 	didRetry
 	didRelease
@@ -29,7 +29,8 @@ type delivered struct {
 	complete time.Time
 }
 
-// ledger is what producers and workers were told, kept apart from the database.
+// ledger records the responses that producers and workers received, for comparison with the
+// database.
 type ledger struct {
 	mu       sync.Mutex
 	ids      map[string]string     // idempotency key -> message id
@@ -39,7 +40,7 @@ type ledger struct {
 	down     []outage
 }
 
-// outage is a time in which no server ran, from a kill until messages were finished again.
+// outage is the interval from killing the only server until completions resume.
 type outage struct{ from, to time.Time }
 
 func (l *ledger) downSince(at time.Time) {
@@ -56,7 +57,7 @@ func (l *ledger) upAgain(at time.Time) {
 	}
 }
 
-// served is how much of the time between two moments a server ran. The lock is held.
+// uptime returns the time between from and to, excluding outages. The caller must hold l.mu.
 func (l *ledger) uptime(from, to time.Time) time.Duration {
 	d := to.Sub(from)
 	for _, o := range l.down {
@@ -78,7 +79,7 @@ func newLedger() *ledger {
 	return &ledger{ids: map[string]string{}, tokens: map[string]*delivered{}, finished: map[string]string{}}
 }
 
-// problem notes something that must never happen.
+// problem records a contract violation.
 func (l *ledger) problem(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,14 +92,14 @@ func (l *ledger) failed() bool {
 	return len(l.problems) > 0
 }
 
-// open counts the messages that are enqueued and not known to be completed.
+// open counts enqueued messages that have no acknowledged completion.
 func (l *ledger) open() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.ids) - len(l.finished)
 }
 
-// progress counts the messages that are known to be completed.
+// progress counts acknowledged completions.
 func (l *ledger) progress() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -109,12 +110,12 @@ func (l *ledger) enqueued(key, id string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if before, ok := l.ids[key]; ok && before != id {
-		l.problems = append(l.problems, fmt.Sprintf("E1: key %s names %s and %s", key, before, id))
+		l.problems = append(l.problems, fmt.Sprintf("E1: key %s maps to both %s and %s", key, before, id))
 	}
 	l.ids[key] = id
 }
 
-// claimed notes a delivery. A token that was delivered before was handed out twice.
+// claimed records a delivery and checks its token, id and payload.
 func (l *ledger) claimed(m *queueboxv1.ClaimedMessage) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,7 +124,7 @@ func (l *ledger) claimed(m *queueboxv1.ClaimedMessage) {
 		l.problems = append(l.problems, fmt.Sprintf("C4: a token of %s was delivered twice", key))
 	}
 	if id, ok := l.ids[key]; ok && id != m.GetMessage().GetMessageId() {
-		l.problems = append(l.problems, fmt.Sprintf("%s is delivered as another message", key))
+		l.problems = append(l.problems, fmt.Sprintf("%s was delivered with a different message id", key))
 	}
 	if string(m.GetMessage().GetPayload()) != "payload of "+key {
 		l.problems = append(l.problems, fmt.Sprintf("E8: %s has the payload %q", key, m.GetMessage().GetPayload()))
@@ -131,7 +132,7 @@ func (l *ledger) claimed(m *queueboxv1.ClaimedMessage) {
 	l.tokens[token] = &delivered{key: key, attempt: m.GetMessage().GetAttempt()}
 }
 
-// settled notes what a worker was told about its settlement.
+// settled records an acknowledged settlement.
 func (l *ledger) settled(m *queueboxv1.ClaimedMessage, did int, at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -151,11 +152,11 @@ func (l *ledger) settled(m *queueboxv1.ClaimedMessage, did int, at time.Time) {
 	l.finished[d.key] = token
 }
 
-// tokenAlphabet is how tokens are written on the wire; 16 bytes and a check sum follow
-// the letter t.
+// tokenAlphabet is the wire encoding of claim tokens. A token is "t" followed by 16 encoded bytes
+// and a checksum.
 var tokenAlphabet = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
 
-// rawToken is the token as the database holds it.
+// rawToken converts a wire token to the stored bytes, in hex.
 func rawToken(wire string) string {
 	raw, err := tokenAlphabet.DecodeString(wire[1:])
 	if err != nil || len(raw) < 16 {
@@ -164,7 +165,7 @@ func rawToken(wire string) string {
 	return hex.EncodeToString(raw[:16])
 }
 
-// change is one update of a live message, as a trigger in the database saw it.
+// change is one update to a message row, as recorded by the audit trigger.
 type change struct {
 	at, leaseEnd        int64 // milliseconds since 1970
 	state               int
@@ -172,12 +173,12 @@ type change struct {
 	attempt, oldAttempt int32
 }
 
-// watch makes the database itself write down every update of a live message, in the
-// transaction that makes it: an observer that no crash can fool.
+// installAudit creates a trigger that logs every update to a message row. The log commits with the
+// update, so it stays accurate across server crashes.
 func installAudit(t *testing.T, db *Database) {
 	t.Helper()
 	if !db.audited() {
-		t.Logf("%s: nobody writes the changes down, so attempts and order are judged by what workers saw alone", db.Name)
+		t.Logf("%s has no audit trigger; attempts and order are not checked in the database", db.Name)
 		return
 	}
 	conn := db.Open(t)
@@ -187,8 +188,8 @@ func installAudit(t *testing.T, db *Database) {
 	}
 }
 
-// observers are the statements that make the triggers of [watch]. SQL Server has none: a
-// statement with OUTPUT is refused on a table with a trigger (error 334).
+// auditTriggers holds each engine's statements for installAudit. SQL Server is absent because it
+// rejects OUTPUT clauses on a table with a trigger (error 334).
 var auditTriggers = map[string][]string{
 	EngineSQLite: {
 		`CREATE TABLE crash_log (seq INTEGER PRIMARY KEY AUTOINCREMENT, at_ms INTEGER, name TEXT, state INTEGER, token TEXT, old_token TEXT, attempt INTEGER, old_attempt INTEGER, lease_ms INTEGER)`,
@@ -215,10 +216,10 @@ var auditTriggers = map[string][]string{
 	},
 }
 
-// watched tells whether the database writes its changes down.
+// audited reports whether the engine supports the audit trigger.
 func (e *Engine) audited() bool { return auditTriggers[e.Name] != nil }
 
-// history reads what watch wrote down, by message.
+// history returns the audit log, grouped by idempotency key.
 func history(t *testing.T, db *Database) map[string][]change {
 	t.Helper()
 	rows, err := db.Open(t).QueryContext(t.Context(), `SELECT name, at_ms, state, coalesce(token, ''), coalesce(old_token, ''), attempt, old_attempt, coalesce(lease_ms, 0) FROM crash_log ORDER BY seq`)
@@ -237,7 +238,7 @@ func history(t *testing.T, db *Database) map[string][]change {
 	return all
 }
 
-// finishedRows reads the completed messages: key -> attempt and token.
+// finishedRows returns the attempt and token of each completed row, by idempotency key.
 func finishedRows(t *testing.T, db *Database) map[string][]string {
 	t.Helper()
 	query := db.SQL(t, map[string]string{
@@ -262,7 +263,7 @@ func finishedRows(t *testing.T, db *Database) map[string][]string {
 	return all
 }
 
-// check compares the ledger with the database once everything is over.
+// check compares the ledger with the database after the load has stopped.
 func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 	t.Helper()
 	l.mu.Lock()
@@ -291,20 +292,20 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 		var (
 			attempt  int32
 			attempts = map[string]int32{}
-			lastOpen *change // the last claim or renewal, while its lease counts
+			lastOpen *change // the latest claim or renewal, or nil once settled
 		)
 		for i, c := range log[key] {
 			if c.oldAttempt != attempt {
-				t.Errorf("%s: change %d starts from attempt %d, the one before left %d", key, i, c.oldAttempt, attempt)
+				t.Errorf("%s: change %d starts at attempt %d, but the previous change ended at %d", key, i, c.oldAttempt, attempt)
 			}
 			switch {
 			case c.state == 1 && c.token != c.before: // a claim
 				claims++
 				if c.attempt != c.oldAttempt+1 {
-					t.Errorf("%s: a claim took attempt %d to %d", key, c.oldAttempt, c.attempt)
+					t.Errorf("%s: a claim changed the attempt from %d to %d", key, c.oldAttempt, c.attempt)
 				}
 				if _, again := attempts[c.token]; again {
-					t.Errorf("C4 %s: a token was drawn twice", key)
+					t.Errorf("C4 %s: a token was issued twice", key)
 				}
 				attempts[c.token] = c.attempt
 				if _, ok := l.tokens[c.token]; !ok {
@@ -319,7 +320,7 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 					}
 				}
 				lastOpen = &log[key][i]
-			case c.attempt == c.oldAttempt-1 && c.state == 0: // a release, or given back
+			case c.attempt == c.oldAttempt-1 && c.state == 0: // a release or an unclaim
 				refunds++
 				lastOpen = nil
 			case c.attempt != c.oldAttempt:
@@ -337,7 +338,7 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 		}
 		for token, n := range attempts {
 			if d, ok := l.tokens[token]; ok && (d.key != key || d.attempt != n) {
-				t.Errorf("%s: the worker was told attempt %d of %s, the database says %d", key, d.attempt, d.key, n)
+				t.Errorf("%s: the worker received attempt %d of %s, but the database has %d", key, d.attempt, d.key, n)
 			}
 		}
 	}
@@ -346,7 +347,7 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 			t.Errorf("%s: a worker got a token that the database never stored", d.key)
 		}
 	}
-	t.Logf("%d messages, %d claims, %d of them reached nobody, %d leases ran out, %d attempts refunded; the longest wait after a lease: %v",
+	t.Logf("%d messages, %d claims (%d undelivered), %d expired leases, %d refunded attempts; longest delay after expiry: %v",
 		len(l.ids), claims, unseen, expired, refunds, longest)
 	if longest > worstWait {
 		t.Errorf("a message was stuck for %v after its lease ended", longest)

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// crashKey draws the ordering key of a message: few keys, so that each is always busy, and
-// none for every third message.
+// crashKey returns a random ordering key, or "" for a third of the messages. It uses few keys so
+// that all of them are contended.
 func crashKey(rnd *rand.Rand) string {
 	if rnd.IntN(3) == 0 {
 		return ""
@@ -17,9 +17,8 @@ func crashKey(rnd *rand.Rand) string {
 	return fmt.Sprint("key ", rnd.IntN(6))
 }
 
-// checkOrder compares every claim of a message with an ordering key, as the database itself
-// wrote it down, with the ends of those before it in its key: none may be earlier (O1, O5).
-// That every message has ended is for the ledger to say (O9).
+// checkOrder uses the audit log to verify that no message was claimed before its predecessors in
+// the same ordering key had finished (O1, O5).
 func checkOrder(t *testing.T, db *Database) {
 	t.Helper()
 	if !db.audited() {
@@ -36,8 +35,8 @@ func checkOrder(t *testing.T, db *Database) {
 	require.NoError(t, err)
 	defer func() { _ = rows.Close() }()
 	log := history(t, db)
-	keys, claims := map[string]int64{}, 0 // key -> when the latest before has ended
-	last := map[string]string{}           // and which one it is
+	keys, claims := map[string]int64{}, 0 // ordering key -> latest finish time so far
+	last := map[string]string{}           // ordering key -> the message that finished then
 	for rows.Next() {
 		var (
 			key, name string
@@ -46,11 +45,11 @@ func checkOrder(t *testing.T, db *Database) {
 		require.NoError(t, rows.Scan(&key, &name, &finish))
 		for _, c := range log[name] {
 			if c.state != 1 || c.token == c.before {
-				continue // no claim
+				continue // not a claim
 			}
 			claims++
 			if early := keys[key] - c.at; early > 5 {
-				t.Errorf("O1 O5: %s of %s was claimed %d ms before the end of %s, which comes before it\n%+v\n%+v", name, key, early, last[key], log[last[key]], log[name])
+				t.Errorf("O1 O5: %s of %s was claimed %d ms before its predecessor %s finished\n%+v\n%+v", name, key, early, last[key], log[last[key]], log[name])
 			}
 		}
 		if finish > keys[key] {
@@ -58,6 +57,6 @@ func checkOrder(t *testing.T, db *Database) {
 		}
 	}
 	require.NoError(t, rows.Err())
-	t.Logf("%d claims of messages of %d keys were in order", claims, len(keys))
+	t.Logf("checked the order of %d claims on %d keys", claims, len(keys))
 	require.NotZero(t, claims)
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// setting reads a number from the environment of the tests.
+// envUint parses an environment variable, or returns fallback if it is unset.
 func envUint(t *testing.T, name string, fallback uint64) uint64 {
 	t.Helper()
 	text := os.Getenv(name)
@@ -39,12 +39,11 @@ type crashRun struct {
 	ledger *ledger
 	seed   uint64
 
-	produce context.Context //nolint:containedctx // ends the producers
-	work    context.Context //nolint:containedctx // ends the workers
+	produce context.Context //nolint:containedctx // cancelled to stop the producers
+	work    context.Context //nolint:containedctx // cancelled to stop the workers
 }
 
-// call makes a call until somebody answers it: with OK, or with an error that says
-// more than "not now". It changes servers as a client would.
+// call retries do on random replicas until it succeeds, fails permanently or ctx is done.
 func call[T any](ctx context.Context, r *crashRun, rnd *rand.Rand, clients []*Client, do func(ctx context.Context, c *Client) (T, error)) (T, error) {
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -52,7 +51,7 @@ func call[T any](ctx context.Context, r *crashRun, rnd *rand.Rand, clients []*Cl
 		cancel()
 		switch status.Code(err) {
 		case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
-			// Cut off, cut short, or the database was: the next attempt tells.
+			// The outcome is unknown, so retry.
 		case codes.Internal, codes.Unknown, codes.DataLoss, codes.ResourceExhausted:
 			r.ledger.problem("a call failed with %v", err)
 			return out, err
@@ -67,7 +66,7 @@ func call[T any](ctx context.Context, r *crashRun, rnd *rand.Rand, clients []*Cl
 	}
 }
 
-// producer enqueues until told to stop and repeats each call until it is answered.
+// producer enqueues messages until r.produce is cancelled, retrying failed calls.
 func (r *crashRun) producer(n int, clients []*Client) {
 	rnd := rand.New(rand.NewPCG(r.seed, uint64(100+n)))
 	for i := 0; r.produce.Err() == nil; {
@@ -83,7 +82,7 @@ func (r *crashRun) producer(n int, clients []*Client) {
 			})
 			i++
 		}
-		// The last call is finished, too: the work context ends later.
+		// Use r.work, which outlives r.produce, so that the last call gets a response.
 		if len(req.GetRequests()) == 1 {
 			out, err := call(r.work, r, rnd, clients, func(ctx context.Context, c *Client) (*queueboxv1.EnqueueResponse, error) {
 				return c.Enqueue(ctx, req.GetRequests()[0])
@@ -108,8 +107,8 @@ func (r *crashRun) producer(n int, clients []*Client) {
 	}
 }
 
-// worker claims and settles until told to stop. Some of its claims it forgets, some it
-// outsleeps, as workers do.
+// worker claims and settles messages until r.work is cancelled. It abandons some claims and settles
+// others after their leases expire.
 func (r *crashRun) worker(n int, clients []*Client) {
 	rnd := rand.New(rand.NewPCG(r.seed, uint64(200+n)))
 	for r.work.Err() == nil {
@@ -139,7 +138,7 @@ func (r *crashRun) worker(n int, clients []*Client) {
 
 func (r *crashRun) handle(rnd *rand.Rand, clients []*Client, m *queueboxv1.ClaimedMessage) {
 	id, token := m.GetMessage().GetMessageId(), m.GetClaimToken()
-	// lostWhenOver accepts that a claim is lost only when its lease can be over.
+	// checkLost accepts only CLAIM_LOST, and only if the lease may have expired.
 	checkLost := func(what string, err error) {
 		if CheckStatus(err, Want{Code: codes.FailedPrecondition, Reason: "CLAIM_LOST"}) != nil {
 			r.ledger.problem("%s of %s: %v", what, m.GetMessage().GetIdempotencyKey(), err)
@@ -148,9 +147,9 @@ func (r *crashRun) handle(rnd *rand.Rand, clients []*Client, m *queueboxv1.Claim
 		}
 	}
 	switch roll := rnd.IntN(100); {
-	case roll < 3: // the worker dies
+	case roll < 3: // simulate a worker crash
 		return
-	case roll < 6: // the worker sleeps past its lease, and says it is done
+	case roll < 6: // complete after the lease has expired
 		time.Sleep(time.Until(m.GetLeaseExpireTime().AsTime()) + 50*time.Millisecond)
 		_, err := call(r.work, r, rnd, clients, func(ctx context.Context, c *Client) (*queueboxv1.CompleteResponse, error) {
 			return c.Complete(ctx, completion(crashQueue, m))
@@ -179,7 +178,7 @@ func (r *crashRun) handle(rnd *rand.Rand, clients []*Client, m *queueboxv1.Claim
 		}
 		r.ledger.settled(m, didRelease, time.Time{})
 		return
-	case roll < 30: // the worker needs longer, and renews
+	case roll < 30: // renew before completing
 		out, err := call(r.work, r, rnd, clients, func(ctx context.Context, c *Client) (*queueboxv1.RenewResponse, error) {
 			return c.Renew(ctx, &queueboxv1.RenewRequest{Queue: crashQueue, MessageId: id, ClaimToken: token, LeaseMs: 1_000})
 		})
@@ -211,7 +210,7 @@ func (r *crashRun) handle(rnd *rand.Rand, clients []*Client, m *queueboxv1.Claim
 	}
 }
 
-// completeAll completes a batch and repeats what was not answered for good.
+// completeAll completes a batch, retrying the items that return UNAVAILABLE.
 func (r *crashRun) completeAll(rnd *rand.Rand, clients []*Client, ms []*queueboxv1.ClaimedMessage) {
 	for len(ms) > 0 && r.work.Err() == nil {
 		var req queueboxv1.BatchSettleRequest
@@ -244,26 +243,25 @@ func (r *crashRun) completeAll(rnd *rand.Rand, clients []*Client, ms []*queuebox
 	}
 }
 
-// underLoad waits until messages are finished again: a server that is killed while it
-// starts, again and again, shows nothing but that nobody was served.
+// waitForProgress waits until completions resume, so that the next kill hits a busy server rather
+// than one that is starting.
 func (r *crashRun) waitForProgress(t *testing.T) {
 	t.Helper()
 	before := r.ledger.progress()
 	require.Eventually(t, func() bool { return r.ledger.failed() || r.ledger.progress() >= before+5 }, time.Minute, time.Millisecond,
-		"nobody is served after a kill")
+		"no progress after a kill")
 }
 
-// maxOpen bounds the messages that wait at a time. All workers together can hold as many,
-// so that a message whose lease ended stands behind no other one for long.
+// maxOpen limits the backlog to what the workers can hold at once, so that an expired message is
+// reclaimed promptly.
 const maxOpen = 40
 
-// TestD4O1O5O9Crash kills the server with SIGKILL again and again under load, some of the
-// times inside a COMMIT, whose answer a proxy cuts first; where the database is no file two
-// servers are killed in turn. Nothing may be lost, doubled or stuck for longer than its
-// lease, the attempts must be exact, and the messages of an ordering key must be delivered one
-// at a time and in order (O1, O5, O9). QUEUEBOX_TEST_KILLS and QUEUEBOX_TEST_SEED
-// make it longer or repeat it.
-func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would disturb the tests that measure times
+// TestD4O1O5O9Crash repeatedly kills servers under load, sometimes just after a proxy drops the
+// response to a COMMIT. No message may be lost, duplicated or stuck. Attempt counts must be exact,
+// and each ordering key must be delivered one message at a time, in order.
+//
+// QUEUEBOX_TEST_KILLS sets the number of kills and QUEUEBOX_TEST_SEED the random seed.
+func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would starve tests that use short leases
 	kills := int(envUint(t, "QUEUEBOX_TEST_KILLS", 50))
 	seed := envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
 	EachConcurrently(t, func(t *testing.T, db *Database) {
@@ -325,7 +323,8 @@ func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would disturb t
 					proxies[victim].Disarm()
 				}
 				if i%3 == 2 {
-					// A cut that the server survives: it must not believe that nothing happened.
+					// Give the server time to handle the unknown commit outcome before it is
+					// killed.
 					time.Sleep(time.Duration(rnd.IntN(50)) * time.Millisecond)
 				}
 			}
@@ -344,8 +343,8 @@ func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would disturb t
 			time.Sleep(10 * time.Millisecond)
 		}
 		open := r.ledger.open()
-		t.Logf("%d kills, %d of them with the answer of a commit cut; the rest drained in %v", kills, inCommit, time.Since(start))
-		// Whoever sleeps past a lease wakes up and is refused before the end.
+		t.Logf("%d kills, %d after a dropped commit response; backlog drained in %v", kills, inCommit, time.Since(start))
+		// Let workers that are sleeping past their leases attempt their late completions.
 		time.Sleep(1200 * time.Millisecond)
 		stopWorkers()
 		workers.Wait()

@@ -15,11 +15,11 @@ import (
 type Database struct {
 	*Engine
 
-	// URL for --storage.
+	// URL is the value for --storage.
 	URL string
 }
 
-// Each runs a test once on every engine.
+// Each runs test on every engine, one at a time.
 func Each(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	for _, e := range Engines() {
@@ -27,22 +27,22 @@ func Each(t *testing.T, test func(t *testing.T, db *Database)) {
 	}
 }
 
-// Together is Each with the engines beside each other: for tests that take long and
-// measure no times.
+// EachConcurrently runs test on all engines at once, but not in parallel with other tests. Use it
+// for tests that generate heavy load.
 func EachConcurrently(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	runOnEngines(t, Engines(), test)
 }
 
-// EachParallel is Together for tests that mostly wait, for leases to run out or the
-// like: they run beside others.
+// EachParallel runs test on all engines at once and in parallel with other tests. Use it for tests
+// that mostly wait.
 func EachParallel(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	t.Parallel()
 	runOnEngines(t, Engines(), test)
 }
 
-// those are the engines that a test is for.
+// enginesWhere returns the engines that satisfy a predicate.
 func enginesWhere(with func(e *Engine) bool) []*Engine {
 	return slices.DeleteFunc(Engines(), func(e *Engine) bool { return !with(e) })
 }
@@ -57,8 +57,8 @@ func runOnEngines(t *testing.T, engines []*Engine, test func(t *testing.T, db *D
 	}
 }
 
-// Kinds is Each on one engine of each kind, a file and a server, for what a server does before
-// or after it asks its store: there is nothing in it that a third engine could do in another way.
+// SQLiteAndPostgres is like [Each] for one embedded and one networked engine. Use it for server
+// behavior that does not depend on the backend.
 func SQLiteAndPostgres(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	for _, e := range sqliteAndPostgres() {
@@ -66,7 +66,7 @@ func SQLiteAndPostgres(t *testing.T, test func(t *testing.T, db *Database)) {
 	}
 }
 
-// KindsParallel is EachParallel on one engine of each kind.
+// SQLiteAndPostgresParallel is like [EachParallel] for SQLite and PostgreSQL only.
 func SQLiteAndPostgresParallel(t *testing.T, test func(t *testing.T, db *Database)) {
 	t.Helper()
 	t.Parallel()
@@ -75,26 +75,25 @@ func SQLiteAndPostgresParallel(t *testing.T, test func(t *testing.T, db *Databas
 
 func sqliteAndPostgres() []*Engine { return []*Engine{sqliteEngine, postgresEngine} }
 
-// SQLite names a file that the server will make.
+// SQLite returns a database whose file the server creates at startup.
 func SQLite(tb testing.TB) *Database {
 	tb.Helper()
 	return sqliteEngine.NewDatabase(tb)
 }
 
-// Postgres makes a database and migrates it with the server's own command. Without a
-// PostgreSQL the test is skipped, out loud.
+// Postgres creates a migrated PostgreSQL database, or skips the test if no server is available.
 func Postgres(tb testing.TB) *Database {
 	tb.Helper()
 	return postgresEngine.NewDatabase(tb)
 }
 
-// MySQL is Postgres on MariaDB or MySQL.
+// MySQL is like [Postgres] for MySQL or MariaDB.
 func MySQL(tb testing.TB) *Database {
 	tb.Helper()
 	return mysqlEngine.NewDatabase(tb)
 }
 
-// file is the file of a database of SQLite.
+// file returns the path of a SQLite database.
 func (d *Database) file() string { return strings.TrimPrefix(d.URL, "sqlite://") }
 
 // Start starts a server on the database.
@@ -103,7 +102,7 @@ func (d *Database) Start(tb testing.TB, args ...string) *Server {
 	return Start(tb, Options{Storage: d.URL, Args: args})
 }
 
-// Open opens a few connections of the test's own, to look at the database from outside.
+// Open returns a small connection pool for inspecting the database directly.
 func (d *Database) Open(tb testing.TB) *sql.DB {
 	tb.Helper()
 	conn := d.connect(tb, false)
@@ -115,14 +114,14 @@ func (d *Database) connect(tb testing.TB, asClient bool) *sql.DB {
 	tb.Helper()
 	conn, err := d.open(d, asClient)
 	if err != nil {
-		tb.Fatalf("the URL of the database of %s cannot be used", d.Name) // which may hold a password
+		tb.Fatalf("invalid %s database URL", d.Name) // err may contain a password
 	}
 	tb.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
 
-// Rows runs a query and returns every row as one text; long bytes stand there as their
-// SHA-256.
+// Rows runs a query and returns each row as a string with "|" between columns. Binary values longer
+// than 64 bytes are replaced by their SHA-256 hash.
 func Rows(tb testing.TB, conn *sql.DB, query string, args ...any) []string {
 	tb.Helper()
 	rows, err := conn.QueryContext(tb.Context(), query, args...)
@@ -155,8 +154,8 @@ func Rows(tb testing.TB, conn *sql.DB, query string, args ...any) []string {
 	return all
 }
 
-// cell is one value as text. The driver of MySQL gives texts as bytes, too, so the type of
-// the column decides which of them are some.
+// cell formats one value. The MySQL driver returns text as []byte, so the column type determines
+// whether a value is binary.
 func cell(column string, v any) string {
 	b, ok := v.([]byte)
 	if !ok {
@@ -174,14 +173,14 @@ func cell(column string, v any) string {
 	return hex.EncodeToString(b)
 }
 
-// Tables names all tables of the server.
+// Tables lists the tables in the database.
 func (d *Database) Tables(tb testing.TB, conn *sql.DB) []string {
 	tb.Helper()
 	return Rows(tb, conn, d.tables)
 }
 
-// Dump returns the whole content of the database as text: equal before and after
-// means that nothing was written, but for the counts that a server takes by itself.
+// Dump returns the database contents as text, so that a test can assert that nothing changed. It
+// omits the statistics tables, which the server updates in the background.
 func (d *Database) Dump(tb testing.TB, conn *sql.DB) string {
 	tb.Helper()
 	var out strings.Builder

@@ -22,14 +22,14 @@ import (
 
 var storageUnavailable = Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"}
 
-// proxied puts a proxy before the database of a server.
+// proxied starts a proxy for db and returns a Database that connects through it.
 func proxied(t *testing.T, db *Database) (*proxy.Proxy, *Database) {
 	t.Helper()
 	p, through := proxy.ForURL(t, db.URL)
 	return p, &Database{Engine: db.Engine, URL: through}
 }
 
-// health asks the health service for the state of the whole server.
+// health returns the server's overall gRPC health status.
 func health(t *testing.T, c *Client) healthpb.HealthCheckResponse_ServingStatus {
 	t.Helper()
 	out, err := c.Health.Check(callContext(t), &healthpb.HealthCheckRequest{})
@@ -37,7 +37,8 @@ func health(t *testing.T, c *Client) healthpb.HealthCheckResponse_ServingStatus 
 	return out.GetStatus()
 }
 
-// TestD3DatabaseAway cuts the database off in several ways and gives it back.
+// During a database outage, calls return UNAVAILABLE. Afterwards, the server recovers with messages
+// and leases intact.
 func TestD3DatabaseAway(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Proxied }), databaseOutage)
@@ -118,21 +119,21 @@ func databaseOutage(t *testing.T, db *Database) {
 			eventually(t, "not ready", func() bool { code, _ := s.Get(t, "/readyz"); return code == http.StatusServiceUnavailable })
 			eventually(t, "not serving", func() bool { return health(t, c) == healthpb.HealthCheckResponse_NOT_SERVING })
 			code, _ := s.Get(t, "/livez")
-			require.Equal(t, http.StatusOK, code, "the process is well: nobody should kill it")
+			require.Equal(t, http.StatusOK, code, "liveness must not depend on the database")
 
 			setOutage(p, false)
 			require.NoError(t, s.WaitServing(20*time.Second))
 			eventually(t, "serving", func() bool { return health(t, c) == healthpb.HealthCheckResponse_SERVING })
 			_, err := complete(t, c, queue, held)
-			require.NoError(t, err, "leases still count")
+			require.NoError(t, err, "leases must survive the outage")
 			out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: queue, IdempotencyKey: "key"})
 			require.NoError(t, err)
 			require.NotEmpty(t, out.GetMessageId())
-			// Four of the five, and the one with the key; whatever a lost Claim had taken comes
-			// back with its lease.
+			// Expect the five original messages, in any state, plus the one with an idempotency
+			// key.
 			list, err := c.Admin.ListMessages(callContext(t), &queueboxv1.ListMessagesRequest{Queue: queue, PageSize: 100})
 			require.NoError(t, err)
-			require.Len(t, list.GetMessages(), 6, "none lost, none doubled")
+			require.Len(t, list.GetMessages(), 6, "no message may be lost or duplicated")
 			err = <-waiter
 			if err != nil {
 				RequireStatus(t, err, storageUnavailable)
@@ -141,8 +142,8 @@ func databaseOutage(t *testing.T, db *Database) {
 	}
 }
 
-// TestD3SessionsKilledUnderLoad kills every session of the server again and again, as
-// a restart of the database does, while messages go through.
+// TestD3SessionsKilledUnderLoad repeatedly terminates the server's database sessions, as a database
+// restart would, while producers enqueue.
 func TestD3SessionsKilledUnderLoad(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.kill != nil }), sessionsKilled)
@@ -191,11 +192,11 @@ func sessionsKilled(t *testing.T, db *Database) {
 	}
 	require.NotZero(t, want)
 	require.NoError(t, s.WaitServing(20*time.Second))
-	require.Equal(t, []string{fmt.Sprint(want)}, Rows(t, conn, "SELECT count(*) FROM "+db.Table("message")), "none lost, none doubled")
-	require.NotContains(t, s.Log(), "level=ERROR", "a database that goes away is no defect of the server")
+	require.Equal(t, []string{fmt.Sprint(want)}, Rows(t, conn, "SELECT count(*) FROM "+db.Table("message")), "no message may be lost or duplicated")
+	require.NotContains(t, s.Log(), "level=ERROR", "a database outage must not be logged as a server error")
 }
 
-// TestD5TwoServersOneDatabase races settlements of one claim on two servers.
+// When two replicas settle the same claim concurrently, exactly one settlement wins.
 func TestD5S7TwoServersOneDatabase(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t).Client(t), db.Start(t).Client(t)
@@ -229,8 +230,7 @@ func TestD5S7TwoServersOneDatabase(t *testing.T) {
 	})
 }
 
-// TestD7SchemaVersion: a server that meets a schema which it does not know turns not
-// ready, also while it runs, and does not start on it.
+// An unknown schema version makes a running server unready and prevents a new one from starting.
 func TestD7SchemaVersion(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
@@ -254,7 +254,7 @@ func TestD7SchemaVersion(t *testing.T) {
 	})
 }
 
-// TestD7UnmigratedDatabase: whatever is no file is migrated by a command of its own.
+// Engines other than SQLite require the migrate command or --auto-migrate.
 func TestD7UnmigratedDatabase(t *testing.T) {
 	t.Parallel()
 	for _, e := range enginesWhere(func(e *Engine) bool { return !e.AutoMigrates }) {
@@ -270,7 +270,7 @@ func unmigrated(t *testing.T, db *Database) {
 	u, err := url.Parse(db.URL)
 	require.NoError(t, err)
 	if u.User = url.UserPassword(u.User.Username(), "hunter2"); db.Name == EngineMySQL {
-		// PostgreSQL trusts whoever comes from this machine; here only who has the password gets in.
+		// Unlike the test PostgreSQL server, MySQL checks the password.
 		u.User = url.UserPassword(newRole(t, db), "hunter2")
 	}
 	serve := []string{"serve", "--storage=" + u.String(), "--listen=" + FreeAddr(t), "--metrics-listen=off"}
@@ -286,7 +286,7 @@ func unmigrated(t *testing.T, db *Database) {
 	enqueue(t, s.Client(t), "q", "x")
 }
 
-// newRole makes a role of MySQL that has the password hunter2 and every right.
+// newRole creates a MySQL user with all privileges and the password hunter2.
 func newRole(t *testing.T, db *Database) string {
 	t.Helper()
 	conn := db.Open(t)
@@ -299,8 +299,8 @@ func newRole(t *testing.T, db *Database) string {
 	return role
 }
 
-// TestD8AnswerOfCommitCut: the database has committed, and the server never hears of
-// it. It says UNAVAILABLE, never that it failed, and the repeat tells what happened.
+// If the connection breaks during COMMIT, the server returns UNAVAILABLE. The client's retry
+// reveals whether the transaction committed.
 func TestD8AnswerOfCommitCut(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Proxied }), commitCut)
@@ -315,10 +315,9 @@ func commitCut(t *testing.T, db *Database) {
 	_, err := complete(t, c, "q", claimOne(t, c, "q", time.Minute))
 	require.NoError(t, err)
 
-	for name, at := range map[string]proxy.Moment{"before the answer": proxy.BeforeResponse, "before the request": proxy.BeforeRequest} {
-		// cut arms the proxy, makes the call that it will strike and returns its error. The call
-		// is told by a text of its transaction: what the server writes by itself must not
-		// take the blow.
+	for name, at := range map[string]proxy.Moment{"before the response": proxy.BeforeResponse, "before the request": proxy.BeforeRequest} {
+		// cut runs call and breaks its connection at the commit. It matches only a transaction that
+		// contains text, to avoid hitting background maintenance.
 		cut := func(t *testing.T, text string, call func() error) error {
 			t.Helper()
 			cutter := p.CutAt(at, func(s proxy.Statement) bool { return s.Commits() && s.Contains(text) })
@@ -327,23 +326,23 @@ func commitCut(t *testing.T, db *Database) {
 			select {
 			case <-cutter.Done():
 			case <-time.After(5 * time.Second):
-				t.Fatalf("the proxy cut nothing: %v", err)
+				t.Fatalf("the proxy matched no commit: %v", err)
 			}
 			return err
 		}
-		// committed tells what the repeat must say: whether the first call had been carried
-		// out. A request that was lost may have been sent again by the server itself.
+		// If only the response was dropped, the first call committed. If the request was dropped,
+		// the server may have retried it internally.
 		committed := at == proxy.BeforeResponse
 		check := func(t *testing.T, first error, repeated bool) {
 			t.Helper()
 			if committed {
 				RequireStatus(t, first, storageUnavailable)
-				require.True(t, repeated, "the repeat does not know of the first call")
+				require.True(t, repeated, "the retry must detect the first call")
 				return
 			}
 			if first != nil {
 				RequireStatus(t, first, storageUnavailable)
-				require.False(t, repeated, "it had never reached the database")
+				require.False(t, repeated, "the first call never reached the database")
 			}
 		}
 		t.Run("Enqueue "+name, func(t *testing.T) {
@@ -354,7 +353,7 @@ func commitCut(t *testing.T, db *Database) {
 			check(t, first, out.GetDuplicate())
 			_, err = complete(t, c, "q", claimOne(t, c, "q", time.Minute))
 			require.NoError(t, err)
-			require.Empty(t, claim(t, c, "q", 10, 0), "one message, not two")
+			require.Empty(t, claim(t, c, "q", 10, 0), "the retry must not create a second message")
 		})
 		t.Run("Claim "+name, func(t *testing.T) {
 			id := enqueue(t, c, "q", "x")
@@ -372,7 +371,7 @@ func commitCut(t *testing.T, db *Database) {
 			name string
 			call func(m *queueboxv1.ClaimedMessage) (already bool, err error)
 			want queueboxv1.MessageState
-			// table gets a row from it.
+			// table is the table that the settlement inserts into.
 			table string
 		}
 		for _, tc := range []settlement{
@@ -406,13 +405,13 @@ func commitCut(t *testing.T, db *Database) {
 	}
 }
 
-// TestD9UnsafeDurability: a database that may lose what it acknowledged stops the
-// start, and the text names the setting.
+// The server refuses to start if the database could lose acknowledged writes. The error names the
+// setting.
 func TestD9UnsafeDurability(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)
 	conn := db.Open(t)
-	// A role of its own: the setting must not touch anybody else's sessions.
+	// Use a dedicated role so that the setting does not affect other tests.
 	role := "unsafe_" + strings.ReplaceAll(newClaimID(), "-", "")
 	for _, q := range []string{
 		"CREATE ROLE " + role + " LOGIN SUPERUSER",
@@ -435,8 +434,8 @@ func TestD9UnsafeDurability(t *testing.T) {
 	enqueue(t, s.Client(t), "q", "x")
 }
 
-// TestD1RoleDefaults: a role whose defaults are unlike those of the server, for
-// isolation and time zone, changes nothing.
+// The server must work regardless of the role's default isolation level, time zone and output
+// formats.
 func TestD1C5RoleDefaults(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)
@@ -475,7 +474,7 @@ func TestD1C5RoleDefaults(t *testing.T) {
 				}
 				m := out.GetMessages()[0]
 				if d := leaseLength(leaseOf{m, out}); d.Round(time.Second) != time.Minute {
-					t.Errorf("a lease of %v", d)
+					t.Errorf("lease is %v, want one minute", d)
 				}
 				if _, err := c.Complete(t.Context(), completion("q", m)); err != nil {
 					t.Errorf("complete: %v (%v)", err, status.Code(err))

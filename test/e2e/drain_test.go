@@ -15,8 +15,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// TestDrainOnSIGTERM: the server answers who waits, ends streams in good order and
-// leaves with code 0.
+// On SIGTERM or SIGINT, the server responds to waiting claims, closes streams cleanly and exits
+// with status 0.
 func TestDrainOnSIGTERM(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		for _, sig := range []os.Signal{syscall.SIGTERM, os.Interrupt} {
@@ -30,7 +30,7 @@ func TestDrainOnSIGTERM(t *testing.T) {
 				for range 5 {
 					chans = append(chans, startClaim(t, c, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 20_000}))
 				}
-				eventually(t, "all wait", func() bool { return waiting(t, c, queue) == 5 })
+				eventually(t, "all claims are waiting", func() bool { return waiting(t, c, queue) == 5 })
 				stream := openHeartbeat(callContext(t), t, c)
 				beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: queue, Renewals: []*queueboxv1.RenewItem{{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()}}})
 
@@ -63,8 +63,8 @@ func TestDrainOnSIGTERM(t *testing.T) {
 	})
 }
 
-// TestDrainUnderLoad: calls that run when the signal comes get whole answers or are
-// told to come again; what was acknowledged is there.
+// Calls in flight during shutdown either succeed or return UNAVAILABLE. Every acknowledged message
+// survives.
 func TestDrainUnderLoad(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
@@ -109,7 +109,7 @@ func TestDrainUnderLoad(t *testing.T) {
 			}
 			got += n
 		}
-		// A call that was cut may have been carried out: at most one of each caller.
+		// Each caller's last, interrupted call may also have committed.
 		require.GreaterOrEqual(t, got, sum, "an acknowledged message is lost")
 		require.LessOrEqual(t, got, sum+8)
 	})

@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// The engines, by the names that GetServerInfo tells.
+// Engine names, as reported by GetServerInfo.
 const (
 	EngineSQLite   = "sqlite"
 	EnginePostgres = "postgres"
@@ -22,44 +22,41 @@ const (
 	EngineMSSQL    = "mssql"
 )
 
-// Engine is what the tests have to know of a database beside what the server tells: one
-// engine more is one row more of [Engines].
+// Engine describes a database engine to the tests. To test a new engine, add it to [Engines].
 type Engine struct {
 	Name string
-	// Servers is how many servers the engine is for, at least in the tests: two, or one
-	// where the database is a file.
+	// Servers is the number of replicas that tests start: one for SQLite, otherwise two.
 	Servers int
-	// Notifies: the database tells every server at once what another one has done. Without
-	// that a server finds it by its next look, within a second (W1, T6).
+	// Notifies is true if the database delivers notifications between replicas. Otherwise replicas
+	// poll (W1, T6).
 	Notifies bool
-	// Migrates: a server brings the schema up to date by itself.
+	// AutoMigrates is true if the server migrates the schema at startup by default.
 	AutoMigrates bool
-	// Proxied: what lies between server and database is a connection that can be broken,
-	// of a protocol that package proxy reads.
+	// Proxied is true if package proxy can parse the engine's network protocol.
 	Proxied bool
-	// Schema stands before the names of our tables.
+	// Schema is the prefix for table names, including the dot.
 	Schema string
-	// versions is the table of the versions of the schema.
+	// versions is the name of the schema version table.
 	versions string
 
-	// url makes an empty database and returns its URL for --storage; without a server of
-	// the engine it skips the test out loud.
+	// url creates an empty database and returns its --storage URL. It skips the test if the engine
+	// is unavailable.
 	url func(tb testing.TB) string
-	// open opens connections of the test's own. own: as a program does that shares the
-	// database, not as one that looks at it from outside.
+	// open connects to the database. With asClient it uses an application's default settings;
+	// otherwise it uses settings suited to inspection.
 	open func(d *Database, asClient bool) (*sql.DB, error)
-	// tables is the statement that lists all tables of a database.
+	// tables is a query that lists all tables.
 	tables string
-	// kill ends the sessions of others on the database; nil where there are none.
+	// kill terminates the server's database sessions. It is nil for SQLite.
 	kill func(tb testing.TB, conn *sql.DB)
 }
 
-// Engines are all databases that the server runs on.
+// Engines returns all supported engines.
 func Engines() []*Engine {
 	return []*Engine{sqliteEngine, postgresEngine, mysqlEngine, mssqlEngine}
 }
 
-// EngineNamed finds an engine.
+// EngineNamed returns the named engine. It panics if the name is unknown.
 func EngineNamed(name string) *Engine {
 	for _, e := range Engines() {
 		if e.Name == name {
@@ -84,8 +81,8 @@ var sqliteEngine = &Engine{
 	tables: `SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%' ORDER BY name`,
 }
 
-// applicationName marks the sessions of the tests on PostgreSQL.
-const applicationName = "blackbox"
+// applicationName distinguishes the tests' PostgreSQL sessions from the server's.
+const applicationName = "e2e"
 
 var postgresEngine = &Engine{
 	Name:     EnginePostgres,
@@ -101,8 +98,7 @@ var postgresEngine = &Engine{
 			return nil, err
 		}
 		if !asClient {
-			// Told apart from the sessions of the server by this name; the simple protocol works
-			// behind a pooler, too.
+			// The simple protocol also works through a transaction-mode pooler.
 			query := u.Query()
 			query.Set("application_name", applicationName)
 			query.Set("default_query_exec_mode", "simple_protocol")
@@ -131,7 +127,7 @@ var mysqlEngine = &Engine{
 			return nil, err
 		}
 		config := testdb.MySQLConfig(u)
-		// The stored times are UTC; a look at the clock has to be, too.
+		// Stored times are in UTC, so queries must read the clock in UTC too.
 		config.Params = map[string]string{"time_zone": "'+00:00'"}
 		connector, err := mysql.NewConnector(config)
 		if err != nil {
@@ -158,7 +154,7 @@ var mssqlEngine = &Engine{
 			return nil, err
 		}
 		if !asClient {
-			// A look under locks would see rows of many moments, and stand in the way.
+			// Locking reads would see inconsistent data and block the server.
 			connector.SessionInitSQL = "SET TRANSACTION ISOLATION LEVEL SNAPSHOT"
 		}
 		return sql.OpenDB(connector), nil
@@ -170,8 +166,8 @@ var mssqlEngine = &Engine{
 	},
 }
 
-// killEach kills the sessions whose numbers a statement gives; one that has ended by itself
-// is killed enough.
+// killEach kills the sessions whose ids the query returns. It ignores errors because a session may
+// already have ended.
 func killEach(tb testing.TB, conn *sql.DB, sessions string) {
 	tb.Helper()
 	for _, id := range Rows(tb, conn, sessions) {
@@ -179,33 +175,33 @@ func killEach(tb testing.TB, conn *sql.DB, sessions string) {
 	}
 }
 
-// Make makes an empty, migrated database for one test. Without a server of the engine the
-// test is skipped, out loud.
+// NewDatabase creates an empty, migrated database for one test. It skips the test if the engine is
+// unavailable.
 func (e *Engine) NewDatabase(tb testing.TB) *Database {
 	tb.Helper()
 	db := e.newUnmigrated(tb)
 	if !e.AutoMigrates {
 		if out, code := Run(tb, nil, "migrate", "--storage", db.URL); code != 0 {
-			tb.Fatalf("migrate ended with %d:\n%s", code, out)
+			tb.Fatalf("migrate exited with status %d:\n%s", code, out)
 		}
 	}
 	return db
 }
 
-// empty makes a database without our tables, or names a file where one will be.
+// newUnmigrated returns a database without the QueueBox schema.
 func (e *Engine) newUnmigrated(tb testing.TB) *Database {
 	tb.Helper()
 	return &Database{Engine: e, URL: e.url(tb)}
 }
 
-// Table is the name of a table of ours in a statement.
+// Table returns the schema-qualified name of a table.
 func (e *Engine) Table(name string) string { return e.Schema + name }
 
-// String is the name.
+// String returns the engine's name.
 func (e *Engine) String() string { return e.Name }
 
-// Text chooses the statement of the engine: a test that looks into the database has one for
-// each.
+// SQL returns this engine's statement from texts, which is keyed by engine name. It fails the test
+// if there is no entry.
 func (e *Engine) SQL(tb testing.TB, texts map[string]string) string {
 	tb.Helper()
 	text, ok := texts[e.Name]

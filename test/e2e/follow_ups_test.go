@@ -45,7 +45,7 @@ func TestS10S5FollowUpsOverTheWire(t *testing.T) {
 		}
 		require.Equal(t, before, db.Dump(t, conn), "S5: nothing is written twice")
 
-		// First the one that was there, then the follow-up.
+		// The follow-up is delivered after the existing message with the same key.
 		for _, id := range []string{earlier, ids[0]} {
 			next := claimOne(t, b, "q", time.Minute)
 			require.Equal(t, id, next.GetMessage().GetMessageId())
@@ -75,12 +75,12 @@ const (
 	links  = 40
 )
 
-// chainRun is a run of the test below: workers that take a link of a chain and complete it with
-// the next one.
+// chainRun holds the state of TestS10D4S5FollowUpsCrash. Completing one link of a chain enqueues
+// the next as a follow-up.
 type chainRun struct {
 	*crashRun
 
-	ended atomic.Int64 // chains at their last link
+	ended atomic.Int64 // number of finished chains
 	links atomic.Int64
 }
 
@@ -96,7 +96,7 @@ func (r *chainRun) worker(n int, clients []*Client) {
 		}
 		for _, m := range out.GetMessages() {
 			if rnd.IntN(25) == 0 {
-				continue // the worker dies
+				continue // simulate a worker crash
 			}
 			var chain, link int
 			if _, err := fmt.Sscanf(string(m.GetMessage().GetPayload()), "%d/%d", &chain, &link); err != nil {
@@ -105,8 +105,8 @@ func (r *chainRun) worker(n int, clients []*Client) {
 			}
 			req := completion("chains", m)
 			if link < links {
-				// No idempotency key: nothing but the transaction keeps it single. Half of the
-				// chains are in order with another one.
+				// Without an idempotency key, only the transaction prevents duplicates. Half of the
+				// chains share ordering keys.
 				next := &queueboxv1.EnqueueRequest{Queue: "chains", Payload: fmt.Appendf(nil, "%d/%d", chain, link+1)}
 				if chain%2 == 0 {
 					next.OrderingKey = fmt.Sprint(chain % 4)
@@ -121,7 +121,7 @@ func (r *chainRun) worker(n int, clients []*Client) {
 			case err != nil && CheckStatus(err, Want{Code: codes.FailedPrecondition, Reason: "CLAIM_LOST"}) != nil:
 				r.ledger.problem("complete: %v", err)
 			case err == nil && len(done.GetFollowUpMessageIds()) != len(req.GetFollowUps()):
-				r.ledger.problem("S5: %d follow-ups answered, %d asked for", len(done.GetFollowUpMessageIds()), len(req.GetFollowUps()))
+				r.ledger.problem("S5: got %d follow-up ids, want %d", len(done.GetFollowUpMessageIds()), len(req.GetFollowUps()))
 			case err == nil:
 				r.links.Add(1)
 				if link == links {
@@ -132,11 +132,10 @@ func (r *chainRun) worker(n int, clients []*Client) {
 	}
 }
 
-// TestS10D4S5FollowUpsCrash kills the server with SIGKILL again and again while every completion
-// enqueues the next link of its chain, without an idempotency key. A completion without its
-// follow-up would end a chain, one whose follow-up is there twice would fork it. The answers of
-// commits are cut where a proxy can, so that completions are repeated that had happened.
-func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would disturb the tests that measure times
+// TestS10D4S5FollowUpsCrash repeatedly kills the server while each completion enqueues the next
+// link of a chain. A lost follow-up would end a chain, and a duplicate would fork it. A proxy drops
+// commit responses, so that workers retry completions that have already committed.
+func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would starve tests that use short leases
 	seed := envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
 	EachConcurrently(t, func(t *testing.T, db *Database) {
 		t.Logf("QUEUEBOX_TEST_SEED=%d", seed)
@@ -171,7 +170,7 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would d
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		kills, cuts := 0, 0
 		for end := time.Now().Add(90 * time.Second); r.ended.Load() < chains && !r.ledger.failed() && time.Now().Before(end); {
-			// Under load: a server that is killed while it starts shows nothing.
+			// Wait for progress, so that the kill hits a busy server.
 			before := r.links.Load()
 			for r.ended.Load() < chains && r.links.Load() < before+5 && time.Now().Before(end) {
 				time.Sleep(time.Millisecond)
@@ -199,9 +198,9 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would d
 		for _, p := range r.ledger.problems {
 			t.Error(p)
 		}
-		t.Logf("%d kills, %d of them with the answer of a commit cut, %d links", kills, cuts, r.links.Load())
+		t.Logf("%d kills, %d after a dropped commit response, %d links", kills, cuts, r.links.Load())
 		require.NotZero(t, kills)
-		require.EqualValues(t, chains, r.ended.Load(), "every chain has come to its end")
+		require.EqualValues(t, chains, r.ended.Load(), "every chain must finish")
 		done := db.SQL(t, map[string]string{
 			EngineSQLite:   "SELECT CAST(payload AS TEXT), count(*) FROM completed GROUP BY 1",
 			EnginePostgres: "SELECT convert_from(payload, 'UTF8'), count(*) FROM queuebox.completed GROUP BY 1",
@@ -210,7 +209,7 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would d
 		})
 		live := "SELECT count(*) FROM " + db.Table("message")
 		conn := db.Open(t)
-		require.Equal(t, []string{"0"}, Rows(t, conn, live), "nothing is left over")
+		require.Equal(t, []string{"0"}, Rows(t, conn, live), "no live message may remain")
 		want := map[string]bool{}
 		for chain := range chains {
 			for link := range links {
@@ -218,9 +217,9 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would d
 			}
 		}
 		for _, row := range Rows(t, conn, done) {
-			require.True(t, want[row], "S10: each link once, not %s", row)
+			require.True(t, want[row], "S10: unexpected or duplicate link %s", row)
 			delete(want, row)
 		}
-		require.Empty(t, want, "S10: each link")
+		require.Empty(t, want, "S10: missing links")
 	})
 }

@@ -25,7 +25,7 @@ func openHeartbeat(ctx context.Context, t *testing.T, c *Client) heartbeat {
 	return stream
 }
 
-// beat sends one request and returns its answer.
+// beat sends one heartbeat request and returns its response.
 func beat(t *testing.T, stream heartbeat, req *queueboxv1.HeartbeatRequest) *queueboxv1.HeartbeatResponse {
 	t.Helper()
 	require.NoError(t, stream.Send(req))
@@ -41,7 +41,7 @@ func TestHeartbeat(t *testing.T) {
 		c := db.Start(t, shortLeases).Client(t)
 		enqueueMany(t, c, "q", 20)
 
-		t.Run("T1 each request gets one answer, with its sequence", func(t *testing.T) {
+		t.Run("T1 each request gets one response with its sequence", func(t *testing.T) {
 			stream := openHeartbeat(callContext(t), t, c)
 			require.Empty(t, beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 1}).GetResults(), "an empty request is a ping")
 			held := claim(t, c, "q", 3, time.Minute)
@@ -68,7 +68,7 @@ func TestHeartbeat(t *testing.T) {
 			RequireItem(t, out.GetResults()[4].GetError(), Want{Code: codes.InvalidArgument, Reason: "INVALID_ARGUMENT"})
 			RequireItem(t, out.GetResults()[5].GetError(), Want{Code: codes.InvalidArgument, Reason: "LEASE_OUT_OF_RANGE"})
 
-			// Many at once: the answers come back with every sequence exactly once.
+			// Pipelined requests each get exactly one response.
 			const n = 50
 			for i := range n {
 				require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: int64(100 + i), Queue: "q", Renewals: req.GetRenewals()[:2]}))
@@ -85,7 +85,7 @@ func TestHeartbeat(t *testing.T) {
 			}
 			require.NoError(t, stream.CloseSend())
 			_, err := stream.Recv()
-			require.ErrorIs(t, err, io.EOF, "a stream that the client ends, ends OK")
+			require.ErrorIs(t, err, io.EOF, "the stream must end with OK after CloseSend")
 		})
 
 		t.Run("T1 bad requests", func(t *testing.T) {
@@ -117,7 +117,7 @@ func TestHeartbeat(t *testing.T) {
 		t.Run("T2 breaking the stream changes no lease", func(t *testing.T) {
 			m := claimOne(t, c, "q", time.Minute)
 			ctx, cancel := context.WithCancel(t.Context())
-			asClient := c // a connection that is cut with the stream
+			asClient := c
 			stream := openHeartbeat(ctx, t, asClient)
 			beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", WorkerId: "w", Renewals: []*queueboxv1.RenewItem{{
 				MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 45_000,
@@ -134,7 +134,7 @@ func TestHeartbeat(t *testing.T) {
 	})
 }
 
-// TestT4SlowReaderIsCutOff sends renewals and never reads an answer.
+// TestT4SlowReaderIsCutOff sends renewals without reading the responses.
 func TestT4SlowReaderIsCutOff(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
@@ -157,30 +157,29 @@ func TestT4SlowReaderIsCutOff(t *testing.T) {
 		for cut() == 0 && time.Since(start) < time.Minute {
 			time.Sleep(100 * time.Millisecond)
 		}
-		require.InDelta(t, 1, cut(), 0, "the server never cut the stream")
-		t.Logf("cut off after %v", time.Since(start))
-		// What fits into the windows of the connection is still there to be read. Then comes
-		// the reason, or the end of the connection.
+		require.InDelta(t, 1, cut(), 0, "the server did not close the slow stream")
+		t.Logf("stream closed after %v", time.Since(start))
+		// Responses that fit in the flow-control window arrive before the error.
 		var err error
 		responses := 0
 		for ; err == nil; responses++ {
 			_, err = stream.Recv()
 		}
-		require.Less(t, responses, 50, "buffered without bound")
+		require.Less(t, responses, 50, "the server buffered too many responses")
 		if status.Code(err) != codes.Unavailable {
 			RequireStatus(t, err, tooManyWaiters)
 		}
 
 		enqueue(t, c, "other", "x")
 		_, err = complete(t, c, "other", claimOne(t, c, "other", time.Minute))
-		require.NoError(t, err, "nobody else noticed")
+		require.NoError(t, err, "other clients must be unaffected")
 		_, err = complete(t, c, "q", m)
 		require.NoError(t, err, "T2")
 	})
 }
 
-// TestT5StreamsEndBeforeTheConnection: a connection has a maximum age; a stream hears
-// of it before and ends OK, and calls that wait are not torn.
+// Before a connection reaches its maximum age, its streams receive a draining signal and end with
+// OK. Waiting claims are not interrupted.
 func TestT5StreamsEndBeforeTheConnection(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, "--max-connection-age=3s")
@@ -200,14 +199,14 @@ func TestT5StreamsEndBeforeTheConnection(t *testing.T) {
 		require.True(t, out.GetDraining())
 		require.Less(t, time.Since(start), 10*time.Second)
 		_, err = stream.Recv()
-		require.ErrorIs(t, err, io.EOF, "it ends OK")
+		require.ErrorIs(t, err, io.EOF, "the stream must end with OK")
 		for _, ch := range chans {
-			require.Empty(t, (<-ch).out.GetMessages()) // an error would have failed the test
+			require.Empty(t, (<-ch).out.GetMessages()) // startClaim reports errors
 		}
 		_, err = complete(t, c, "q", m)
 		require.NoError(t, err)
 	})
 }
 
-// ended tells whether a stream has ended OK.
+// ended reports whether a stream ended with OK.
 func ended(err error) bool { return errors.Is(err, io.EOF) }

@@ -11,20 +11,20 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// lost is what a caller that does not hold the claim gets.
+// lost expects a CLAIM_LOST error with the given cause.
 func lost(cause string) Want {
 	return Want{Code: codes.FailedPrecondition, Reason: "CLAIM_LOST", Metadata: map[string]string{"cause": cause}}
 }
 
-// settledAs is what a caller gets whose token was settled in another way.
+// settledAs expects a CLAIM_SETTLED error with the given outcome.
 func settledAs(outcome string) Want {
 	return Want{Code: codes.FailedPrecondition, Reason: "CLAIM_SETTLED", Metadata: map[string]string{"outcome": outcome}}
 }
 
 var messageNotFound = Want{Code: codes.NotFound, Reason: "MESSAGE_NOT_FOUND"}
 
-// TestCase1StaleWorkerIsRefused is the story that every backend tells first, over
-// the wire and on the real clock.
+// TestCase1StaleWorkerIsRefused runs the contract's basic fencing scenario over gRPC with the real
+// clock.
 func TestCase1StaleWorkerIsRefused(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
@@ -56,7 +56,7 @@ func TestCase1StaleWorkerIsRefused(t *testing.T) {
 func TestWholePath(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
-		t.Run("E8 what goes in comes out", func(t *testing.T) {
+		t.Run("E8 all fields round-trip", func(t *testing.T) {
 			in := &queueboxv1.EnqueueRequest{
 				Queue: "round trip ☂", Payload: []byte{0, 1, 254, 255}, ContentType: "application/x-test; a=\"é\"",
 				Attributes: map[string]string{"traceparent": "00-1-2-01", "": "empty name", "ключ": "\U0001f600 \t\n"}, Priority: -7, MaxAttempts: 3,
@@ -83,14 +83,14 @@ func TestWholePath(t *testing.T) {
 			require.InDelta(t, 30_000, got[0].GetLeaseRemainingMs(), 5_000)
 		})
 
-		t.Run("R1 R4 Renew sets the lease anew and touches nothing else", func(t *testing.T) {
+		t.Run("R1 R4 Renew resets the lease and changes nothing else", func(t *testing.T) {
 			enqueue(t, c, "renew", "x")
 			m := claimOne(t, c, "renew", time.Minute)
 			before := message(t, c, "renew", m.GetMessage().GetMessageId())
 			out, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "renew", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 5_000})
 			require.NoError(t, err)
 			require.False(t, out.GetCancelRequested())
-			requireLease(t, 5*time.Second, out) // clock + lease: a shorter lease shortens
+			requireLease(t, 5*time.Second, out) // a renewal can shorten the lease
 			after := message(t, c, "renew", m.GetMessage().GetMessageId())
 			require.True(t, proto.Equal(out.GetLeaseExpireTime(), after.GetLeaseExpireTime()))
 			after.LeaseExpireTime = before.GetLeaseExpireTime()
@@ -98,10 +98,10 @@ func TestWholePath(t *testing.T) {
 
 			again, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "renew", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 			require.NoError(t, err)
-			requireLease(t, 5*time.Second, again) // 0 repeats the last length
+			requireLease(t, 5*time.Second, again) // lease_ms 0 reuses the previous duration
 		})
 
-		t.Run("S3 S5 S6 Complete, its repeat and what differs", func(t *testing.T) {
+		t.Run("S3 S5 S6 Complete is idempotent and excludes other settlements", func(t *testing.T) {
 			id := enqueue(t, c, "complete", "x")
 			m := claimOne(t, c, "complete", time.Minute)
 			req := completion("complete", m)
@@ -123,7 +123,7 @@ func TestWholePath(t *testing.T) {
 			RequireStatus(t, err, settledAs("COMPLETED"))
 		})
 
-		t.Run("S3 S4 Retry counts, delays and ends", func(t *testing.T) {
+		t.Run("S3 S4 Retry counts attempts until they are exhausted", func(t *testing.T) {
 			_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "retry", MaxAttempts: 2})
 			require.NoError(t, err)
 			m := claimOne(t, c, "retry", time.Minute)
@@ -149,7 +149,7 @@ func TestWholePath(t *testing.T) {
 			require.EqualValues(t, 2, dead.GetAttempt())
 		})
 
-		t.Run("S3 a Retry without a delay takes the policy of the queue", func(t *testing.T) {
+		t.Run("S3 Retry without a delay uses the queue's policy", func(t *testing.T) {
 			_, err := c.Admin.CreateQueue(callContext(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{
 				Queue: "backoff", RetryPolicy: &queueboxv1.RetryPolicy{MinBackoffMs: 60_000, MaxBackoffMs: 600_000, Multiplier: 2},
 			}})
@@ -181,7 +181,7 @@ func TestWholePath(t *testing.T) {
 			require.Empty(t, claim(t, c, "dead", 1, 0), "C6")
 		})
 
-		t.Run("S3 Release gives the attempt back", func(t *testing.T) {
+		t.Run("S3 Release refunds the attempt", func(t *testing.T) {
 			id := enqueue(t, c, "release", "x")
 			m := claimOne(t, c, "release", time.Minute)
 			out, err := c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: "release", MessageId: id, ClaimToken: m.GetClaimToken()})
@@ -195,7 +195,7 @@ func TestWholePath(t *testing.T) {
 			require.Empty(t, claim(t, c, "release", 1, 0))
 		})
 
-		t.Run("S11 R5 one bad item fails no other", func(t *testing.T) {
+		t.Run("S11 R5 a bad item does not affect the others", func(t *testing.T) {
 			enqueueMany(t, c, "batch", 10)
 			got := claim(t, c, "batch", 10, time.Minute)
 			require.Len(t, got, 10)
@@ -270,13 +270,13 @@ func TestWholePath(t *testing.T) {
 				{Queue: "keys", IdempotencyKey: "order 7", Payload: []byte("b")},
 			}})
 			RequireStatus(t, err, reused)
-			require.Empty(t, claim(t, c, "keys", 1, 0), "E9: nothing of the batch went in")
+			require.Empty(t, claim(t, c, "keys", 1, 0), "E9: a rejected batch must insert nothing")
 			other, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "keys 2", IdempotencyKey: "order 7", Payload: []byte("b")})
 			require.NoError(t, err)
 			require.False(t, other.GetDuplicate())
 		})
 
-		t.Run("D11 every answer carries the clock of the database", func(t *testing.T) {
+		t.Run("D11 every response includes the database time", func(t *testing.T) {
 			near := func(got interface{ AsTime() time.Time }) {
 				t.Helper()
 				require.WithinDuration(t, time.Now(), got.AsTime(), 5*time.Second)
@@ -320,11 +320,11 @@ func TestWholePath(t *testing.T) {
 	})
 }
 
-// TestS8CausesOnTheWire walks through every way of not holding a claim.
+// Renewals and settlements report why the caller does not hold the claim.
 func TestS8R3CausesOnTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
-		// Every call that names a claim must answer alike.
+		// Every RPC that takes a claim token must return the same error.
 		check := func(t *testing.T, queue, id, token string, want Want) {
 			t.Helper()
 			_, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: queue, MessageId: id, ClaimToken: token})
@@ -355,12 +355,12 @@ func TestS8R3CausesOnTheWire(t *testing.T) {
 		t.Run("a token of another message", func(t *testing.T) { check(t, "q", id, foreign.GetClaimToken(), lost("SUPERSEDED")) })
 		t.Run("the empty token", func(t *testing.T) { check(t, "q", id, "", lost("SUPERSEDED")) })
 		waitForExpiry(t, first)
-		t.Run("S2 LEASE_EXPIRED though nobody claimed it since", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("LEASE_EXPIRED")) })
+		t.Run("S2 LEASE_EXPIRED without a new claim", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("LEASE_EXPIRED")) })
 		second := claimOne(t, c, "q", time.Minute)
-		t.Run("SUPERSEDED by a holder", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("SUPERSEDED")) })
+		t.Run("SUPERSEDED by a held claim", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("SUPERSEDED")) })
 		_, err := complete(t, c, "q", second)
 		require.NoError(t, err)
-		t.Run("SUPERSEDED by one who has finished", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("SUPERSEDED")) })
+		t.Run("SUPERSEDED by a completed claim", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("SUPERSEDED")) })
 		t.Run("an id of another queue", func(t *testing.T) { check(t, "other", id, second.GetClaimToken(), messageNotFound) })
 		t.Run("an unknown queue", func(t *testing.T) { check(t, "unknown", id, second.GetClaimToken(), messageNotFound) })
 	})

@@ -15,7 +15,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// setLimits changes limits of the queue "q", which it makes where it is not there.
+// setLimits updates the given fields of queue "q", creating the queue if necessary.
 func setLimits(t *testing.T, c *Client, q *queueboxv1.Queue, paths ...string) {
 	t.Helper()
 	_, _ = c.Admin.CreateQueue(callContext(t), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q"}})
@@ -25,8 +25,8 @@ func setLimits(t *testing.T, c *Client, q *queueboxv1.Queue, paths ...string) {
 	require.NotEmpty(t, out.GetQueue().GetEtag())
 }
 
-// TestL1EmptyReasonAndWaiters: a claim gets what max_in_flight leaves, an empty answer
-// says why, and a settlement wakes whoever waits.
+// Claims respect max_in_flight and report CONCURRENCY_LIMIT. A settlement frees a slot for a
+// waiting claim.
 func TestL1EmptyReasonAndWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
@@ -48,7 +48,7 @@ func TestL1EmptyReasonAndWaiters(t *testing.T) {
 		got := <-ch
 		require.Len(t, got.out.GetMessages(), 1)
 		require.Less(t, got.at.Sub(freed), time.Second, "woken, not polled")
-		// A lease that runs out frees its place too, and the message comes back.
+		// An expired lease also frees its slot, and the message is redelivered.
 		again := claimSoon(t, c, "q", time.Minute)
 		require.Equal(t, got.out.GetMessages()[0].GetMessage().GetMessageId(), again.GetMessage().GetMessageId())
 		setLimits(t, c, &queueboxv1.Queue{}, "max_in_flight")
@@ -56,7 +56,7 @@ func TestL1EmptyReasonAndWaiters(t *testing.T) {
 	})
 }
 
-// TestL2EmptyReasonAndWaiters: the same for max_claims_per_second.
+// Claims respect max_claims_per_second and report RATE_LIMIT.
 func TestL2EmptyReasonAndWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -71,8 +71,8 @@ func TestL2EmptyReasonAndWaiters(t *testing.T) {
 	})
 }
 
-// TestL1TwoServersShareTheLimit has workers on two servers, and looks at the database
-// all the while.
+// TestL1TwoServersShareTheLimit samples the number of leases in the database while workers claim
+// from two replicas.
 func TestL1TwoServersShareTheLimit(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const limit, workers, messages = 4, 8, 150
@@ -128,12 +128,11 @@ func TestL1TwoServersShareTheLimit(t *testing.T) {
 		slices.Sort(seen)
 		require.Len(t, slices.Compact(seen), messages)
 		require.LessOrEqual(t, most.Load(), int64(limit))
-		t.Logf("%d messages, %d looks, at most %d in hand", messages, samples, most.Load())
+		t.Logf("%d messages, %d samples, at most %d held", messages, samples, most.Load())
 	})
 }
 
-// TestL1AnotherServerSettles: a waiter behind the limit hears of a settlement on another
-// server, by a notification or the poll.
+// A claim blocked by max_in_flight proceeds after a settlement on another replica.
 func TestL1AnotherServerSettles(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t, "--poll-interval=1s").Client(t), db.Start(t, "--poll-interval=1s").Client(t)
@@ -160,8 +159,8 @@ func TestL1AnotherServerSettles(t *testing.T) {
 	})
 }
 
-// TestL3QueueFull: a queue takes no more than max_messages, on every server once it has
-// seen the counts, and again when workers have made room.
+// Every replica enforces max_messages once its statistics are current, and accepts messages again
+// when the queue shrinks.
 func TestL3QueueFull(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t).Client(t), db.Start(t).Client(t)
@@ -172,7 +171,7 @@ func TestL3QueueFull(t *testing.T) {
 		RequireStatus(t, err, full)
 		_, err = a.BatchEnqueue(callContext(t), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{{Queue: "free"}, {Queue: "q"}}})
 		RequireStatus(t, err, full)
-		require.Empty(t, claim(t, a, "free", 1, 0), "E9: nothing of the batch")
+		require.Empty(t, claim(t, a, "free", 1, 0), "E9: a rejected batch must insert nothing")
 		freshStats(t, b)
 		_, err = b.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q"})
 		RequireStatus(t, err, full)
@@ -187,7 +186,7 @@ func TestL3QueueFull(t *testing.T) {
 	})
 }
 
-// TestL3CountsOutliveAServer: counts go on when the server that took them is killed.
+// Queue statistics keep updating after one replica is killed.
 func TestL3CountsOutliveAServer(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first, second := db.Start(t), db.Start(t)

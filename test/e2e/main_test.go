@@ -25,9 +25,8 @@ func TestMain(m *testing.M) {
 	os.Exit(Main(m))
 }
 
-// widen lets more tests run beside each other than there are cores, unless the command line says
-// how many: nearly all that are parallel wait, for leases to run out or for processes to come and
-// go. What measures a time is not parallel.
+// raiseParallelism defaults -parallel to three tests per core, because most tests wait for leases
+// or processes.
 func raiseParallelism() {
 	flag.Parse()
 	given := false
@@ -37,10 +36,10 @@ func raiseParallelism() {
 	}
 }
 
-// shortLeases lets the tests that wait for the end of a lease be quick.
+// shortLeases lowers the minimum lease for tests that wait for expiry.
 const shortLeases = "--queue-min-lease=50ms"
 
-// within gives a call an end that only a hanging server reaches.
+// callContext returns a context whose deadline only a hung call reaches.
 func callContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -88,7 +87,7 @@ func claimWith(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) *queueboxv
 	return out
 }
 
-// claimOne claims the one message that must be there.
+// claimOne claims one message without waiting and fails the test if none is ready.
 func claimOne(t *testing.T, c *Client, queue string, lease time.Duration) *queueboxv1.ClaimedMessage {
 	t.Helper()
 	got := claim(t, c, queue, 1, lease)
@@ -96,7 +95,7 @@ func claimOne(t *testing.T, c *Client, queue string, lease time.Duration) *queue
 	return got[0]
 }
 
-// claimSoon claims one message, waiting for it if need be.
+// claimSoon claims one message, waiting up to 15 s for it.
 func claimSoon(t *testing.T, c *Client, queue string, lease time.Duration) *queueboxv1.ClaimedMessage {
 	t.Helper()
 	got := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: queue, LeaseMs: lease.Milliseconds(), WaitMs: 15_000}).GetMessages()
@@ -113,7 +112,7 @@ func completion(queue string, m *queueboxv1.ClaimedMessage) *queueboxv1.Complete
 	return &queueboxv1.CompleteRequest{Queue: queue, MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()}
 }
 
-// message reads a message as an operator does.
+// message fetches a message and its payload with GetMessage.
 func message(t *testing.T, c *Client, queue, id string) *queueboxv1.Message {
 	t.Helper()
 	out, err := c.Admin.GetMessage(callContext(t), &queueboxv1.GetMessageRequest{Queue: queue, MessageId: id, IncludePayload: true})
@@ -121,8 +120,8 @@ func message(t *testing.T, c *Client, queue, id string) *queueboxv1.Message {
 	return out.GetMessage()
 }
 
-// untilLeaseEnds waits until a lease is over by the clock of the database, which is
-// that of this machine.
+// waitForExpiry sleeps until m's lease has expired. It assumes that the database shares this host's
+// clock.
 func waitForExpiry(t *testing.T, m *queueboxv1.ClaimedMessage) {
 	t.Helper()
 	select {
@@ -131,15 +130,15 @@ func waitForExpiry(t *testing.T, m *queueboxv1.ClaimedMessage) {
 	}
 }
 
-// eventually waits until the condition holds; only a defect makes it wait long.
+// eventually polls condition and fails the test if it is still false after 15 s.
 func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for end := time.Now().Add(15 * time.Second); !condition(); time.Sleep(5 * time.Millisecond) {
-		require.True(t, time.Now().Before(end), "in vain: %s", what)
+		require.True(t, time.Now().Before(end), "timed out waiting for: %s", what)
 	}
 }
 
-// waiting tells how many Claims wait on a queue of a server.
+// waiting returns the number of claims that wait for queue on c's replica.
 func waiting(t *testing.T, c *Client, queue string) int {
 	t.Helper()
 	out, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: queue})
@@ -147,31 +146,32 @@ func waiting(t *testing.T, c *Client, queue string) int {
 	return int(out.GetWaitingClaims())
 }
 
-// freshStats waits for counts of the queue q that were taken after it was called.
+// freshStats waits for statistics of queue "q" that were computed after this call began.
 func freshStats(t *testing.T, c *Client) *queueboxv1.GetQueueStatsResponse {
 	t.Helper()
 	first, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 	require.NoError(t, err)
-	// A count rests twenty times as long as it took, which a busy machine makes long.
+	// The server pauses for 20 times the duration of each count, which can be long on a busy
+	// machine.
 	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
 		out, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 		require.NoError(t, err)
 		if out.GetAsOfTime().AsTime().After(first.GetServerTime().AsTime()) {
 			return out
 		}
-		require.True(t, time.Now().Before(end), "nobody counts")
+		require.True(t, time.Now().Before(end), "statistics were not refreshed")
 	}
 }
 
 func newClaimID() string { return uuid.NewString() }
 
-// lease is an answer that tells the end of a lease and the clock of the database.
+// lease is a response that contains a lease expiry and the database time.
 type lease interface {
 	GetLeaseExpireTime() *timestamppb.Timestamp
 	GetServerTime() *timestamppb.Timestamp
 }
 
-// leaseOf is the lease of a claimed message.
+// leaseOf adapts a claimed message and its response to the lease interface.
 type leaseOf struct {
 	*queueboxv1.ClaimedMessage
 	response *queueboxv1.ClaimResponse
@@ -183,8 +183,8 @@ func leaseLength(l lease) time.Duration {
 	return l.GetLeaseExpireTime().AsTime().Sub(l.GetServerTime().AsTime())
 }
 
-// requireLease checks the length of a lease. The clock is read once for a statement and
-// once for its row, so a moment may lie between the two.
+// requireLease checks a lease's duration. It allows a tolerance because the database reads the
+// clock separately for the statement and for the row.
 func requireLease(t *testing.T, want time.Duration, l lease) {
 	t.Helper()
 	require.InDelta(t, want.Seconds(), leaseLength(l).Seconds(), 0.5)

@@ -20,8 +20,7 @@ func cancelID(t *testing.T, c *Client, id string) queueboxv1.MessageState {
 	return out.GetState()
 }
 
-// finished waits until a message is in its last state with nobody calling anything but
-// the look.
+// waitForState polls GetMessage until the message reaches the wanted state.
 func waitForState(t *testing.T, c *Client, id string, want queueboxv1.MessageState) *queueboxv1.Message {
 	t.Helper()
 	var m *queueboxv1.Message
@@ -32,8 +31,7 @@ func waitForState(t *testing.T, c *Client, id string, want queueboxv1.MessageSta
 	return m
 }
 
-// TestC18APoisonMessageEndsByItself has a worker that takes a message and dies, again
-// and again: after exactly max_attempts deliveries it is dead, and nobody has to ask.
+// The sweep dead-letters a message after max_attempts leases have expired.
 func TestC18APoisonMessageEndsByItself(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
@@ -54,7 +52,7 @@ func TestC18APoisonMessageEndsByItself(t *testing.T) {
 	})
 }
 
-// TestC18AnotherServerEndsWhatAKilledOneLeft has nobody left who knows of the lease.
+// A new server must sweep an expired final attempt whose lease a killed server granted.
 func TestC18AnotherServerEndsWhatAKilledOneLeft(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first := db.Start(t, shortLeases)
@@ -80,11 +78,11 @@ func TestE7ExpiredMessagesEndByThemselves(t *testing.T) {
 		require.Equal(t, queueboxv1.DeadReason_DEAD_REASON_EXPIRED, dead.GetDeadReason())
 		require.Zero(t, dead.GetAttempt())
 		again, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "key"})
-		require.NoError(t, err, "E3: a time is no content")
+		require.NoError(t, err, "E3: expire_time is not part of the content hash")
 		require.True(t, again.GetDuplicate())
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_DEAD, again.GetState())
 
-		// A live lease outlives it; its retry does not bring the message back.
+		// A lease may outlast expire_time, but a retry after that time dead-letters the message.
 		_, err = c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", ExpireTime: timestamppb.New(time.Now().Add(1500 * time.Millisecond))})
 		require.NoError(t, err)
 		m := claimOne(t, c, "q", time.Minute)
@@ -114,7 +112,7 @@ func TestS14CancelOverTheWire(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, renewed.GetCancelRequested(), "R6")
 		_, err = complete(t, c, "q", m)
-		require.NoError(t, err, "Complete still completes")
+		require.NoError(t, err, "Complete must succeed after a cancel request")
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, cancelID(t, c, id))
 
 		id = enqueue(t, c, "q", "retried")

@@ -21,12 +21,11 @@ import (
 
 var tooManyWaiters = Want{Code: codes.ResourceExhausted, Reason: "TOO_MANY_WAITERS"}
 
-// TestW1TwoServers: a Claim that waits on one server is served by an Enqueue on the
-// other.
+// An enqueue on one replica wakes a claim that waits on another.
 func TestW1TwoServers(t *testing.T) {
 	db := Postgres(t)
 	a, b := db.Start(t, "--poll-interval=1s"), db.Start(t, "--poll-interval=1s")
-	enqueue(t, b.Client(t), "q", "so that the queue is there")
+	enqueue(t, b.Client(t), "q", "creates the queue")
 	claimSoon(t, a.Client(t), "q", time.Hour)
 	all := deliveries(t, b.Client(t), a.Client(t), "q", 200)
 	t.Logf("enqueue answered to claim answered on the other server: p50 %v, p99 %v, worst %v", Percentile(all, 0.5), Percentile(all, 0.99), Percentile(all, 1))
@@ -34,8 +33,8 @@ func TestW1TwoServers(t *testing.T) {
 	require.LessOrEqual(t, over(all, 300*time.Millisecond), 4, "of 200; a wake-up that was missed would show here")
 }
 
-// TestW1QueueMadeByAnotherServer: a Claim waits on a queue that does not exist; the
-// first Enqueue, on another server, makes it.
+// A claim that waits on an unknown queue is served when another replica creates the queue by
+// enqueuing.
 func TestW1QueueMadeByAnotherServer(t *testing.T) {
 	db := Postgres(t)
 	a, b := db.Start(t, "--poll-interval=1s").Client(t), db.Start(t, "--poll-interval=1s").Client(t)
@@ -112,7 +111,7 @@ func TestW1ServersStartedOneAfterTheOther(t *testing.T) {
 	require.InDelta(t, before, told(t, a), 0, "alone again")
 }
 
-// TestW1TwoServersWithoutNotifications: where the database cannot notify, the poll bounds it.
+// Without notifications, polling finds messages that another replica enqueued.
 func TestW1TwoServersWithoutNotifications(t *testing.T) {
 	withoutNotifications(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t), db.Start(t)
@@ -129,15 +128,15 @@ func withoutNotifications(t *testing.T, test func(t *testing.T, db *Database)) {
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return !e.Notifies }), test)
 }
 
-// listening returns the process ids of the sessions that LISTEN on this database; in
-// between they ask whether the database still lives.
+// listening returns the backend pids of the LISTEN sessions. Their latest query is either LISTEN or
+// a keepalive ping.
 func listening(t *testing.T, conn *sql.DB) []string {
 	t.Helper()
 	return Rows(t, conn, `SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND (query ILIKE 'listen%' OR query LIKE '-- ping%')`)
 }
 
-// TestW5ListenConnectionDies: the connection that listens is killed, kept away and
-// left half-open; a waiter is served all the same, and the connection comes back.
+// If the LISTEN connection is killed, refused or half-open, the server falls back to polling and
+// later reconnects.
 func TestW5ListenConnectionDies(t *testing.T) {
 	db := Postgres(t)
 	conn := db.Open(t)
@@ -183,10 +182,10 @@ func TestW5ListenConnectionDies(t *testing.T) {
 		})
 		up(t)
 	})
-	t.Run("kept away", func(t *testing.T) {
+	t.Run("refused", func(t *testing.T) {
 		p.Refuse(true)
 		p.Cut()
-		eventually(t, "the metric tells", func() bool { return listenUp(t, a) == 0 })
+		eventually(t, "the metric reports the disconnect", func() bool { return listenUp(t, a) == 0 })
 		served(t, nil)
 		p.Refuse(false)
 		up(t)
@@ -194,7 +193,7 @@ func TestW5ListenConnectionDies(t *testing.T) {
 	t.Run("half-open", func(t *testing.T) {
 		p.BlackHole(true)
 		served(t, nil)
-		eventually(t, "the metric tells", func() bool { return listenUp(t, a) == 0 })
+		eventually(t, "the metric reports the disconnect", func() bool { return listenUp(t, a) == 0 })
 		p.BlackHole(false)
 		up(t)
 	})
@@ -202,7 +201,7 @@ func TestW5ListenConnectionDies(t *testing.T) {
 	require.Less(t, Percentile(all, 0.5), 100*time.Millisecond, "healed")
 }
 
-// listenUp reads the gauge of the listening connection.
+// listenUp returns the value of the queuebox_listen_connected gauge.
 func listenUp(t *testing.T, s *Server) float64 {
 	t.Helper()
 	v, ok := s.Metric(t, "queuebox_listen_connected")
@@ -216,8 +215,8 @@ func TestW6TransactionModePooler(t *testing.T) {
 	db := Postgres(t)
 	pooled := startPgBouncer(t, path, db)
 	for name, args := range map[string][]string{
-		"alone":                           nil,
-		"with a direct address beside it": {"--listen-url=" + db.URL},
+		"alone":                    nil,
+		"with a direct listen URL": {"--listen-url=" + db.URL},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := Start(t, Options{Storage: pooled, Args: args}).Client(t)
@@ -242,8 +241,7 @@ func TestW6TransactionModePooler(t *testing.T) {
 	}
 }
 
-// startPgBouncer puts a pooler in transaction mode before a database and returns
-// the URL that leads through it.
+// startPgBouncer starts a transaction-mode pooler for db and returns its URL.
 func startPgBouncer(t *testing.T, path string, db *Database) string {
 	t.Helper()
 	u, err := url.Parse(db.URL)
@@ -251,8 +249,8 @@ func startPgBouncer(t *testing.T, path string, db *Database) string {
 	addr := FreeAddr(t)
 	_, port, _ := strings.Cut(addr, ":")
 	dir := t.TempDir()
-	// The pooler refuses root and changes to this user, who must be able to read the
-	// file through the directories above it.
+	// When started as root, PgBouncer switches to an unprivileged user, which needs access to the
+	// parent directories.
 	for d := dir; strings.HasPrefix(d, os.TempDir()) && d != os.TempDir(); d = filepath.Dir(d) {
 		require.NoError(t, os.Chmod(d, 0o755))
 	}
@@ -281,7 +279,7 @@ func startPgBouncer(t *testing.T, path string, db *Database) string {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		if t.Failed() {
-			t.Logf("log of the pooler:\n%s", out)
+			t.Logf("PgBouncer log:\n%s", out)
 		}
 	})
 	u.Host = addr
@@ -289,10 +287,10 @@ func startPgBouncer(t *testing.T, path string, db *Database) string {
 	query.Set("pooler", "transaction")
 	u.RawQuery = query.Encode()
 	direct := *u
-	query.Del("pooler") // that one is ours
+	query.Del("pooler") // a QueueBox parameter that the driver does not know
 	direct.RawQuery = query.Encode()
 	pooled := &Database{Engine: db.Engine, URL: direct.String()}
 	conn := pooled.Open(t)
-	eventually(t, "the pooler answers", func() bool { return conn.PingContext(t.Context()) == nil })
+	eventually(t, "PgBouncer accepts connections", func() bool { return conn.PingContext(t.Context()) == nil })
 	return u.String()
 }

@@ -14,8 +14,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// everyServer starts as many servers as the engine is for: two, or one on SQLite.
-// It returns a client of each; where there is one, it is both.
+// startReplicas starts two replicas and returns a client for each. On SQLite it starts one and
+// returns its client twice.
 func startReplicas(t *testing.T, db *Database, args ...string) (a, b *Client) {
 	t.Helper()
 	a = db.Start(t, args...).Client(t)
@@ -56,14 +56,14 @@ func TestO1O5O6OverTheWire(t *testing.T) {
 		}})
 		require.NoError(t, err)
 		got := claim(t, b, "q", 100, time.Minute)
-		require.Len(t, got, 4, "O3 O4: one of each key, and those without one")
+		require.Len(t, got, 4, "O3 O4: one message per key, plus the unkeyed messages")
 		require.Equal(t, first[0], got[0].GetMessage().GetMessageId())
 		require.Equal(t, "first", got[0].GetMessage().GetOrderingKey())
 		require.Equal(t, batch.GetResponses()[0].GetMessageId(), got[1].GetMessage().GetMessageId())
 		requireEmpty(t, a, orderingBlocked)
 		requireEmpty(t, b, orderingBlocked)
 
-		// O6: the head holds its key through a retry with a delay, and a lease that runs out.
+		// The head keeps blocking its key through a delayed retry and a lease expiry (O6).
 		head := got[0]
 		_, err = a.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: first[0], ClaimToken: head.GetClaimToken(), DelayMs: proto.Int64(700)})
 		require.NoError(t, err)
@@ -72,23 +72,23 @@ func TestO1O5O6OverTheWire(t *testing.T) {
 		require.Equal(t, first[0], head.GetMessage().GetMessageId())
 		require.EqualValues(t, 2, head.GetMessage().GetAttempt())
 		head = claimSoon(t, b, "q", time.Minute)
-		require.Equal(t, first[0], head.GetMessage().GetMessageId(), "its lease ran out")
+		require.Equal(t, first[0], head.GetMessage().GetMessageId(), "the expired head must be redelivered")
 		require.EqualValues(t, 3, head.GetMessage().GetAttempt())
 		requireEmpty(t, a, orderingBlocked)
 
-		// O5: then the next ones, in order, whoever settles.
+		// The remaining messages follow in order, whichever replica settles them (O5).
 		for i, id := range first[1:] {
 			_, err = complete(t, []*Client{a, b}[i%2], "q", head)
 			require.NoError(t, err)
 			head = claimSoon(t, []*Client{b, a}[i%2], "q", time.Minute)
 			require.Equal(t, id, head.GetMessage().GetMessageId())
 		}
-		require.EqualValues(t, 1, freshStats(t, a).GetBlockedCount(), "the other one of the second key")
+		require.EqualValues(t, 1, freshStats(t, a).GetBlockedCount(), "the second key still has one blocked message")
 	})
 }
 
-// TestO1O5UnderLoad has workers on every server take and settle the messages of few keys. What
-// a worker sees must be in order, and no two may have one key at a time.
+// Under concurrent load on all replicas, each key's messages are delivered in order and to one
+// worker at a time.
 func TestO1O5UnderLoad(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)
@@ -98,7 +98,7 @@ func TestO1O5UnderLoad(t *testing.T) {
 		for k := range keys {
 			producers.Go(func() {
 				for i := range each {
-					// Not require: this is not the goroutine of the test.
+					// require must not be used outside the test goroutine.
 					_, err := clients[(k+i)%2].Enqueue(t.Context(), &queueboxv1.EnqueueRequest{
 						Queue: "q", OrderingKey: fmt.Sprint("key ", k), Payload: []byte{byte(i)}, Priority: int32(i % 3), DelayMs: int64(i % 4 * 3),
 					})
@@ -137,14 +137,14 @@ func TestO1O5UnderLoad(t *testing.T) {
 							t.Errorf("O1: two workers have a message of %s", key)
 						}
 						if i != next[key] {
-							t.Errorf("O5: %d of %s, not %d", i, key, next[key])
+							t.Errorf("O5: got message %d of %s, want %d", i, key, next[key])
 						}
 						held[key] = true
 						mu.Unlock()
 					}
 					for _, m := range out.GetMessages() {
 						key, retry := m.GetMessage().GetOrderingKey(), rnd.IntN(4) == 0
-						// From here on somebody else may have the key.
+						// Another worker may receive this key as soon as the settlement is sent.
 						mu.Lock()
 						held[key] = false
 						if !retry {
@@ -169,7 +169,7 @@ func TestO1O5UnderLoad(t *testing.T) {
 		}
 		producers.Wait()
 		workers.Wait()
-		require.Equal(t, keys*each, done, "O9: all of them are done")
+		require.Equal(t, keys*each, done, "O9: every message must complete")
 	})
 }
 
@@ -180,7 +180,7 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 		a, b := startReplicas(t, db, shortLeases, "--poll-interval=1s")
 		cancel := func(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 			t.Helper()
-			// A cancel of a head that nobody holds ends it at once.
+			// End the claim first, so that Cancel takes effect immediately.
 			_, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: proto.Int64(3_600_000)})
 			require.NoError(t, err)
 			cancelID(t, c, m.GetMessage().GetMessageId())
@@ -234,7 +234,7 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 						got := <-ch
 						require.Len(t, got.out.GetMessages(), 1)
 						all = append(all, got.at.Sub(at))
-						// Whatever is left, so that the next round begins with an empty key.
+						// Drain the queue so that the next round starts empty.
 						left := got.out.GetMessages()
 						if name == "follow-up of another queue" {
 							left = append(left, head)
@@ -255,8 +255,8 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 	})
 }
 
-// TestO7BlockOnDead: a dead head holds its key until the queue passes over dead ones, and who
-// waits is then served without asking again.
+// With BLOCK_ON_DEAD, a dead head blocks its key. Switching to SKIP_DEAD delivers the next message
+// to a claim that is already waiting.
 func TestO7BlockOnDead(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)
@@ -282,7 +282,7 @@ func TestO7BlockOnDead(t *testing.T) {
 		require.NoError(t, err)
 		start := time.Now()
 		got := (<-ch).out.GetMessages()
-		t.Logf("the key went on after %v", time.Since(start))
+		t.Logf("the key was unblocked after %v", time.Since(start))
 		require.Len(t, got, 1)
 		require.Equal(t, next, got[0].GetMessage().GetMessageId())
 	})

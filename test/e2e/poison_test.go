@@ -17,19 +17,18 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// workerOf names the server that a worker process works for: the tests run themselves once
-// more, as a process that can be killed.
-const envWorkerServer = "BLACKBOX_WORKER_OF"
+// envWorkerServer, if set to a server address, makes the test binary run workerProcess instead of
+// the tests.
+const envWorkerServer = "E2E_WORKER_SERVER"
 
-// delivery is what a worker process says of a message that it has got.
+// delivery is the message that a worker process reports on standard output.
 type delivery struct {
 	ID      string
 	Payload string
 	Attempt int32
 }
 
-// workerProcess takes one message, says so, and works on it until it is killed. It renews
-// nothing.
+// workerProcess claims one message, prints it and blocks until killed. It never renews the lease.
 func workerProcess(addr string) int {
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -38,8 +37,8 @@ func workerProcess(addr string) int {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	worker, out := queueboxv1.NewWorkerServiceClient(conn), &queueboxv1.ClaimResponse{}
-	// The lease of the worker before was granted by another server, which may be gone: W7 gives this
-	// one 30 seconds to find its end.
+	// Another replica may have granted the previous lease. W7 allows 30 s to detect its expiry,
+	// which is longer than one wait.
 	for err == nil && len(out.GetMessages()) == 0 {
 		out, err = worker.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: 400, WaitMs: 20_000, WorkerId: fmt.Sprint(os.Getpid())})
 	}
@@ -55,7 +54,7 @@ func workerProcess(addr string) int {
 	return 1
 }
 
-// killedAtWork starts a worker process, waits for its delivery, and kills it with SIGKILL.
+// killWorkerAfterDelivery starts a worker process and kills it once it has claimed a message.
 func killWorkerAfterDelivery(t *testing.T, addr string) delivery {
 	t.Helper()
 	self, err := os.Executable()
@@ -68,16 +67,15 @@ func killWorkerAfterDelivery(t *testing.T, addr string) delivery {
 	require.NoError(t, cmd.Start())
 	line, err := bufio.NewReader(stdout).ReadBytes('\n')
 	require.NoError(t, cmd.Process.Kill())
-	require.Error(t, cmd.Wait(), "it was killed")
+	require.Error(t, cmd.Wait(), "the worker must exit by the signal")
 	require.NoError(t, err)
 	var d delivery
 	require.NoError(t, json.Unmarshal(line, &d))
 	return d
 }
 
-// TestC18O9APoisonMessageThatKillsItsWorkers: each worker that gets it is killed with SIGKILL.
-// After exactly max_attempts deliveries it is dead with nobody calling anything, and its key
-// goes on.
+// A message whose workers all crash becomes dead after exactly max_attempts deliveries, which
+// unblocks its ordering key.
 func TestC18O9APoisonMessageThatKillsItsWorkers(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		var servers []*Server
@@ -96,15 +94,15 @@ func TestC18O9APoisonMessageThatKillsItsWorkers(t *testing.T) {
 		dead := waitForState(t, c, poison.GetMessageId(), queueboxv1.MessageState_MESSAGE_STATE_DEAD)
 		require.Equal(t, queueboxv1.DeadReason_DEAD_REASON_LEASE_EXPIRED, dead.GetDeadReason())
 		require.EqualValues(t, most, dead.GetAttempt())
-		require.EqualValues(t, 0, message(t, c, "q", next).GetAttempt(), "the key was held until then")
+		require.EqualValues(t, 0, message(t, c, "q", next).GetAttempt(), "the next message must not be delivered earlier")
 		got := claimWith(t, servers[len(servers)-1].Client(t), &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10, LeaseMs: 60_000}).GetMessages()
-		require.Len(t, got, 1, "the key has gone on by itself")
+		require.Len(t, got, 1, "the key must advance without an operator")
 		require.Equal(t, next, got[0].GetMessage().GetMessageId())
 	})
 }
 
-// TestW1APoisonMessageWakesTheWaiterOfItsKey: the sweep that ends a message wakes who waits for
-// the next one, on every server.
+// When the sweep dead-letters a head, the key's next message reaches a waiting claim on any
+// replica.
 func TestW1APoisonMessageWakesTheWaiterOfItsKey(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db, shortLeases)

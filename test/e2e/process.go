@@ -20,23 +20,23 @@ import (
 	"time"
 )
 
-// Options say how a server is started.
+// Options configures a server process.
 type Options struct {
 	// Storage is the URL of the database.
 	Storage string
-	// Args stand after the flags that the harness sets.
+	// Args are appended to the flags that the harness sets.
 	Args []string
-	// Env stands beside the environment of the tests.
+	// Env is added to the inherited environment.
 	Env []string
-	// Addr and HTTPAddr are chosen where they are empty.
+	// Addr and HTTPAddr default to free loopback ports.
 	Addr, HTTPAddr string
-	// NotReady returns from Start once the process runs, without waiting for it to serve.
+	// NotReady makes Start return without waiting for readiness.
 	NotReady bool
 }
 
 // Server is a server process.
 type Server struct {
-	// Addr is where it serves gRPC, HTTPAddr where it serves metrics and probes.
+	// Addr is the gRPC address. HTTPAddr serves metrics and probes.
 	Addr, HTTPAddr string
 
 	tb     testing.TB
@@ -47,9 +47,8 @@ type Server struct {
 	err    error
 }
 
-// Start starts a server and waits until it serves. It ends with the test, and the
-// test fails where the server met a data race or a panic; where the test fails, its
-// log is shown.
+// Start starts a server and waits until it is ready. The server stops when the test ends. A data
+// race or panic in the server fails the test, and a failed test prints the server's log.
 func Start(tb testing.TB, o Options) *Server {
 	tb.Helper()
 	if o.Addr == "" {
@@ -64,8 +63,7 @@ func Start(tb testing.TB, o Options) *Server {
 	return s
 }
 
-// Restart starts the process again, on the same addresses and database, after it
-// ended.
+// Restart starts an exited server again with the same addresses and database.
 func (s *Server) Restart() {
 	s.tb.Helper()
 	if err := s.start(); err != nil {
@@ -81,16 +79,15 @@ func (s *Server) Restart() {
 func (s *Server) start() error {
 	args := []string{"serve", "--storage", s.opts.Storage, "--listen", s.Addr, "--metrics-listen", s.HTTPAddr}
 	if !slices.ContainsFunc(s.opts.Args, func(a string) bool { return strings.HasPrefix(a, "--drain-timeout") }) {
-		// A drain waits for workers to settle what they hold; most tests leave leases behind.
+		// Most tests leave claims unsettled, and shutdown would wait for them.
 		args = append(args, "--drain-timeout=500ms")
 	}
 	args = append(args, s.opts.Args...)
-	//nolint:gosec,noctx // the binary and the flags are ours; the process may outlive the context of a subtest
 	cmd := exec.Command(Binary(s.tb), args...)
 	cmd.Env = append(environment(), s.opts.Env...)
 	cmd.Stdout, cmd.Stderr = s.logs, s.logs
 	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("start of the server: %w", err)
+		return fmt.Errorf("start server: %w", err)
 	}
 	exited := make(chan struct{})
 	s.cmd, s.exited = cmd, exited
@@ -101,7 +98,7 @@ func (s *Server) start() error {
 	return nil
 }
 
-// WaitServing waits until the server says that it is ready.
+// WaitServing waits up to limit for /readyz to succeed.
 func (s *Server) WaitServing(limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
@@ -111,7 +108,7 @@ func (s *Server) WaitServing(limit time.Duration) error {
 		}
 		select {
 		case <-s.exited:
-			return fmt.Errorf("the server ended before it was ready: %w", s.err)
+			return fmt.Errorf("the server exited before it was ready: %w", s.err)
 		case <-ctx.Done():
 			return errors.New("the server was not ready in time")
 		case <-time.After(5 * time.Millisecond):
@@ -119,7 +116,6 @@ func (s *Server) WaitServing(limit time.Duration) error {
 	}
 }
 
-// get reads a page of the HTTP port.
 func (s *Server) get(ctx context.Context, path string) (int, string, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.HTTPAddr+path, http.NoBody)
 	if err != nil {
@@ -134,7 +130,7 @@ func (s *Server) get(ctx context.Context, path string) (int, string, error) {
 	return resp.StatusCode, string(body), err
 }
 
-// Get reads a page of the HTTP port: its status and its body.
+// Get requests path from the HTTP port and returns the status code and body.
 func (s *Server) Get(tb testing.TB, path string) (int, string) {
 	tb.Helper()
 	code, body, err := s.get(tb.Context(), path)
@@ -144,8 +140,8 @@ func (s *Server) Get(tb testing.TB, path string) (int, string) {
 	return code, body
 }
 
-// Metric sums the samples of a metric whose labels hold all the given texts, such
-// as `queue="a"`; false where there is none.
+// Metric sums the samples of a metric whose labels contain all the given substrings, such as
+// `queue="a"`. It returns false if no sample matches.
 func (s *Server) Metric(tb testing.TB, name string, labels ...string) (float64, bool) {
 	tb.Helper()
 	_, body := s.Get(tb, "/metrics")
@@ -170,38 +166,38 @@ lines:
 	return sum, found
 }
 
-// Kill ends the process with SIGKILL and waits until it is gone.
+// Kill sends SIGKILL and waits for the process to exit.
 func (s *Server) Kill() {
 	s.Signal(syscall.SIGKILL)
 	<-s.exited
 }
 
-// Signal sends a signal to the process, by its id.
+// Signal sends sig to the process.
 func (s *Server) Signal(sig os.Signal) {
 	s.tb.Helper()
 	if err := s.cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		s.tb.Errorf("signal to the server: %v", err)
+		s.tb.Errorf("signal server: %v", err)
 	}
 }
 
-// Pid is the process.
+// Pid returns the process id.
 func (s *Server) Pid() int { return s.cmd.Process.Pid }
 
-// Exited is closed when the present process has ended.
+// Exited returns a channel that is closed when the current process exits.
 func (s *Server) Exited() <-chan struct{} { return s.exited }
 
-// ExitCode waits for the end of the process and returns its code; -1 where a signal
-// ended it.
+// ExitCode waits up to limit for the process to exit and returns its status, or -1 if a signal
+// terminated it.
 func (s *Server) ExitCode(limit time.Duration) (int, error) {
 	select {
 	case <-s.exited:
 		return s.cmd.ProcessState.ExitCode(), nil
 	case <-time.After(limit):
-		return 0, errors.New("the server did not end in time")
+		return 0, errors.New("the server did not exit in time")
 	}
 }
 
-// Log is all that the server has written so far.
+// Log returns the server's output so far.
 func (s *Server) Log() string { return s.logs.String() }
 
 func (s *Server) cleanup() {
@@ -217,43 +213,40 @@ func (s *Server) cleanup() {
 	log := s.logs.String()
 	for _, bad := range []string{"WARNING: DATA RACE", "panic:", "fatal error:", "panic recovered"} {
 		if strings.Contains(log, bad) {
-			s.tb.Errorf("the log of the server holds %q", bad)
+			s.tb.Errorf("the server log contains %q", bad)
 		}
 	}
 	if s.tb.Failed() {
 		lines := strings.Split(strings.TrimSpace(log), "\n")
 		if n := len(lines); n > 150 {
-			lines = append([]string{fmt.Sprintf("… %d lines before", n-150)}, lines[n-150:]...)
+			lines = append([]string{fmt.Sprintf("… %d earlier lines omitted", n-150)}, lines[n-150:]...)
 		}
-		s.tb.Logf("log of the server at %s:\n%s", s.Addr, strings.Join(lines, "\n"))
+		s.tb.Logf("server log (%s):\n%s", s.Addr, strings.Join(lines, "\n"))
 	}
 }
 
-// Run runs a subcommand to its end and returns its output and exit code.
+// Run runs a queuebox-server subcommand and returns its combined output and exit status.
 func Run(tb testing.TB, env []string, args ...string) (output string, code int) {
 	tb.Helper()
-	//nolint:gosec // the binary and the arguments are ours
 	cmd := exec.CommandContext(tb.Context(), Binary(tb), args...)
 	cmd.Env = append(environment(), env...)
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
-		tb.Fatalf("run of the server: %v", err)
+		tb.Fatalf("run queuebox-server: %v", err)
 	}
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// handedOut remembers the ports of this process, so that tests that run beside each
-// other never get the same one.
+// reservedAddrs keeps FreeAddr from returning the same address to two tests.
 var reservedAddrs sync.Map
 
-// FreeAddr returns an address of 127.0.0.1 that nobody listens on. It stays below
-// the range from which the system takes the ports of outgoing connections, so that
-// a server can come back on it after it was killed.
+// FreeAddr returns an unused loopback address. The port is below the ephemeral range, so an
+// outgoing connection cannot take it while a server restarts.
 func FreeAddr(tb testing.TB) string {
 	tb.Helper()
 	for range 1000 {
-		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(12000+rand.IntN(18000))) //nolint:gosec // any port will do
+		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(12000+rand.IntN(18000)))
 		if _, taken := reservedAddrs.LoadOrStore(addr, true); taken {
 			continue
 		}
@@ -268,7 +261,7 @@ func FreeAddr(tb testing.TB) string {
 	return ""
 }
 
-// logs collects what a process writes.
+// logs is a concurrency-safe buffer for process output.
 type logs struct {
 	mu  sync.Mutex
 	buf bytes.Buffer

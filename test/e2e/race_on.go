@@ -2,5 +2,5 @@
 
 package e2e
 
-// raceEnabled makes the server under test watch for data races where the tests do.
+// raceEnabled reports whether the tests use the race detector. If so, the server does too.
 const raceEnabled = true

@@ -58,8 +58,8 @@ func purgeAll(t *testing.T, c *Client, req *queueboxv1.PurgeMessagesRequest) int
 	return out.GetMessageCount()
 }
 
-// TestO7RedriveOverTheWire: dead messages come back, the token of then is answered as it was,
-// and the attempts made stay counted.
+// Redrive makes dead messages pending again. It preserves the attempt count and the recorded
+// settlement of the old token.
 func TestO7RedriveOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -100,7 +100,7 @@ func TestO7RedriveOverTheWire(t *testing.T) {
 	})
 }
 
-// TestW1RedriveOnAnotherServerWakesAWaiter: what one server redrives, a worker at another gets.
+// A redrive on one replica must wake a worker that waits on another.
 func TestW1RedriveOnAnotherServerWakesAWaiter(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		operator, worker := db.Start(t).Client(t), db.Start(t).Client(t)
@@ -114,7 +114,7 @@ func TestW1RedriveOnAnotherServerWakesAWaiter(t *testing.T) {
 	})
 }
 
-// TestD6PurgeOverTheWire: what is deleted is gone with its key; a claimed message stays.
+// Purge deletes messages together with their idempotency keys, but skips claimed messages.
 func TestD6PurgeOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -132,10 +132,10 @@ func TestD6PurgeOverTheWire(t *testing.T) {
 		RequireStatus(t, err, messageNotFound)
 		fresh, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("other"), IdempotencyKey: "key"})
 		require.NoError(t, err)
-		require.False(t, fresh.GetDuplicate(), "E5: its key is free")
+		require.False(t, fresh.GetDuplicate(), "E5: the idempotency key must be reusable")
 		require.EqualValues(t, 0, purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{
 			Queue: "q", Filter: &queueboxv1.MessageFilter{MessageIds: []string{held}},
-		}), "a claimed one stays")
+		}), "a claimed message must not be purged")
 		_, err = complete(t, c, "q", m)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{
@@ -146,8 +146,8 @@ func TestD6PurgeOverTheWire(t *testing.T) {
 	})
 }
 
-// TestO7RedriveAndPurgeOfMany goes through 20,000 dead messages while a worker works: in calls
-// that max_messages cuts, in one that goes to the end, and from two clients at once.
+// TestO7RedriveAndPurgeOfMany processes 20,000 dead messages, first in calls limited by
+// max_messages and then in two concurrent unlimited calls.
 func TestO7RedriveAndPurgeOfMany(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const n = 20_000
@@ -173,7 +173,7 @@ func TestO7RedriveAndPurgeOfMany(t *testing.T) {
 		require.EqualValues(t, n/4, moved)
 		require.EqualValues(t, n*3/4, purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{Queue: "q", Filter: states(dead), DryRun: true}))
 
-		// A redrive and a purge at once: each message is one or the other.
+		// When a redrive races with a purge, exactly one of them processes each message.
 		var redriven, purged *int64
 		var wg sync.WaitGroup
 		var errs [2]error
@@ -203,7 +203,7 @@ func TestO7RedriveAndPurgeOfMany(t *testing.T) {
 	})
 }
 
-// badBatchInputs are those of RedriveMessages and PurgeMessages.
+// badBatchInputs returns the invalid RedriveMessages and PurgeMessages requests.
 func badBatchInputs(c *Client) []badInput {
 	var all []badInput
 	redrive := func(want Want, name string, req *queueboxv1.RedriveMessagesRequest) {

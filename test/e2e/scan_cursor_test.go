@@ -11,9 +11,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// TestW7AMessageThatAnotherServerLeasedIsFound: a message was claimed through one server, whose
-// lease runs out. The other server, which never heard of it, has gone on meanwhile, so that its
-// claims start behind that message.
+// A replica must find a message whose lease, granted by another replica, has expired, even though
+// its scan cursor has moved past that message.
 func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
@@ -26,18 +25,18 @@ func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 			out := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 200, LeaseMs: 3_600_000})
 			if ms := out.GetMessages(); len(ms) > 0 && ms[0].GetMessage().GetMessageId() == id {
 				require.GreaterOrEqual(t, time.Since(claimed), lease-time.Second)
-				t.Logf("found %s after the end of its lease", time.Since(claimed)-lease)
+				t.Logf("found %s after the lease expired", time.Since(claimed)-lease)
 				return
 			}
-			// The pass over all messages finds it within about a second, the look below the hints not
-			// before 15; the rest is for a machine that does other things too.
+			// The sweep should find the message in about a second. The fallback, the ready probe,
+			// runs after 15 s at the earliest, so it cannot satisfy this bound.
 			require.Less(t, time.Since(claimed), lease+12*time.Second, "%d claims did not find it", n)
 			enqueue(t, c, "q", "y")
 		}
 	})
 }
 
-// claimCost reads how many blocks a claim has touched so far, and how many claims there were.
+// claimCost returns the cumulative block accesses and call count of the claim statements.
 func claimCost(t *testing.T, s *Statements) (blocks, claims float64) {
 	t.Helper()
 	require.NoError(t, s.conn.QueryRowContext(t.Context(), `
@@ -47,7 +46,7 @@ func claimCost(t *testing.T, s *Statements) (blocks, claims float64) {
 	return blocks, claims
 }
 
-// costOf measures the blocks of each claim that do makes.
+// costOf returns the mean number of blocks accessed per claim while do runs.
 func costOf(t *testing.T, s *Statements, do func()) float64 {
 	t.Helper()
 	blocks, claims := claimCost(t, s)
@@ -57,7 +56,7 @@ func costOf(t *testing.T, s *Statements, do func()) float64 {
 	return (more - blocks) / (n - claims)
 }
 
-// cycle sends messages through the queue, ten at a time.
+// cycle enqueues, claims and completes ten messages per round.
 func cycle(t *testing.T, c *Client, queue string, rounds int) {
 	t.Helper()
 	for range rounds {
@@ -78,7 +77,7 @@ func cycle(t *testing.T, c *Client, queue string, rounds int) {
 	}
 }
 
-// cycleDelayed sends messages through the queue that are delayed for a moment, ten at a time.
+// cycleDelayed is like cycle, but delays each message by 20 ms.
 func cycleDelayed(t *testing.T, c *Client, queue string, rounds int) {
 	t.Helper()
 	for range rounds {
@@ -101,8 +100,7 @@ func cycleDelayed(t *testing.T, c *Client, queue string, rounds int) {
 	}
 }
 
-// TestC12W7ClaimsPassWhatOthersHaveLeased: 100,000 messages that others have leased cost a claim
-// through a server nothing, after its first one, whether the worker waits or asks again and again.
+// After a replica's first claim, 100,000 leased messages must not make claims more expensive.
 func TestC12W7ClaimsPassWhatOthersHaveLeased(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)
@@ -125,14 +123,14 @@ func TestC12W7ClaimsPassWhatOthersHaveLeased(t *testing.T) {
 			require.Empty(t, claim(t, c, "leased", 1, time.Minute))
 		}
 	})
-	t.Logf("blocks a claim: %.0f the first one, %.0f beside nothing, %.0f behind 100,000 leased, %.0f where nothing is ready", first, alone, behind, empty)
-	require.Greater(t, first, 1000.0, "the leased rows stand in the way, else this test proves nothing")
+	t.Logf("blocks per claim: %.0f first, %.0f baseline, %.0f with 100,000 leased, %.0f with nothing ready", first, alone, behind, empty)
+	require.Greater(t, first, 1000.0, "the first claim must scan the leased rows, or the test proves nothing")
 	require.LessOrEqual(t, behind, 3*alone)
 	require.LessOrEqual(t, empty, 3*alone)
 }
 
-// TestC12W7AHeldSnapshotSlowsNoClaim: while somebody holds a snapshot, the dead rows at the front
-// of the index stay, more and more of them; a claim starts behind them.
+// While another session holds a snapshot, dead tuples accumulate at the start of the index. The
+// scan cursor must let claims skip them.
 func TestC12W7AHeldSnapshotSlowsNoClaim(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)
@@ -147,14 +145,14 @@ func TestC12W7AHeldSnapshotSlowsNoClaim(t *testing.T) {
 	_, err = tx.ExecContext(t.Context(), `SELECT count(*) FROM queuebox.message`)
 	require.NoError(t, err)
 	for name, do := range map[string]func(){
-		"of ten":             func() { cycle(t, c, "q", 150) },
-		"of what is delayed": func() { cycleDelayed(t, c, "d", 25) },
+		"ready":   func() { cycle(t, c, "q", 150) },
+		"delayed": func() { cycleDelayed(t, c, "d", 25) },
 	} {
 		var costs []float64
 		for range 5 {
 			costs = append(costs, costOf(t, counter, do))
 		}
-		t.Logf("blocks a claim %s, fifth by fifth: %s", name, fmt.Sprintf("%.0f", costs))
+		t.Logf("blocks per claim (%s) in five consecutive rounds: %s", name, fmt.Sprintf("%.0f", costs))
 		require.LessOrEqual(t, costs[4], 2*costs[0]+20)
 	}
 }

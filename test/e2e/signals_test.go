@@ -21,7 +21,7 @@ func renewals(ms ...*queueboxv1.ClaimedMessage) []*queueboxv1.RenewItem {
 	return items
 }
 
-// show renews claims over a stream and requires that they are held.
+// renewOnStream renews claims on stream, which subscribes it to their signals.
 func renewOnStream(t *testing.T, stream heartbeat, sequence int64, ms ...*queueboxv1.ClaimedMessage) {
 	t.Helper()
 	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: sequence, Queue: "q", WorkerId: "w", Renewals: renewals(ms...)})
@@ -30,7 +30,7 @@ func renewOnStream(t *testing.T, stream heartbeat, sequence int64, ms ...*queueb
 	}
 }
 
-// nextSignal requires that the next frame is a signal about one claim.
+// nextSignal requires the next frame to be a signal for m.
 func nextSignal(t *testing.T, stream heartbeat, m *queueboxv1.ClaimedMessage, lost bool) {
 	t.Helper()
 	out, err := stream.Recv()
@@ -64,8 +64,8 @@ func cancelClaimed(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, out.GetState())
 }
 
-// signalsOf holds n claims over a stream of one server, and ends or asks for them through
-// another. It returns how long each signal took. Nobody else hears anything.
+// deliverSignals renews n claims on a stream of holder, then revokes or cancels them through
+// operator. Each signal must arrive once, and only on that stream. It returns the latencies.
 func deliverSignals(t *testing.T, holder, operator *Client, n int32) []time.Duration {
 	t.Helper()
 	enqueueMany(t, operator, "q", int(n)+1)
@@ -92,9 +92,9 @@ func deliverSignals(t *testing.T, holder, operator *Client, n int32) []time.Dura
 	RequireStatus(t, err, lost("REVOKED"))
 	if n > 1 {
 		_, err = complete(t, holder, "q", held[1])
-		require.NoError(t, err, "S14: Complete still completes what a stop was asked for")
+		require.NoError(t, err, "S14: Complete must succeed after a cancel request")
 	}
-	// What was told once is not told again, neither after a look nor after a settlement.
+	// Neither the next poll nor a settlement may repeat a signal.
 	time.Sleep(1500 * time.Millisecond)
 	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 2, Queue: "q", WorkerId: "w", Renewals: renewals(held[0])})
 	RequireItem(t, out.GetResults()[0].GetError(), lost("REVOKED"))
@@ -102,12 +102,11 @@ func deliverSignals(t *testing.T, holder, operator *Client, n int32) []time.Dura
 	return took
 }
 
-// TestT6SignalsReachAnyServer: RevokeClaim and Cancel on one server are heard on the stream of
-// the holder on another one.
+// RevokeClaim and Cancel on one replica signal the holder's stream on another.
 func TestT6SignalsReachAnyServer(t *testing.T) {
 	db := Postgres(t)
 	a, b := db.Start(t), db.Start(t)
-	eventually(t, "both listen", func() bool { return listenUp(t, a) == 1 && listenUp(t, b) == 1 })
+	eventually(t, "both replicas are listening", func() bool { return listenUp(t, a) == 1 && listenUp(t, b) == 1 })
 	took := deliverSignals(t, b.Client(t), a.Client(t), 40)
 	require.Less(t, Percentile(took, 0.5), 300*time.Millisecond, "a look would take about a third of a second, and the next renewal 20 minutes")
 	n, ok := b.Metric(t, `queuebox_signals_total{signal="lost"}`)
@@ -115,7 +114,7 @@ func TestT6SignalsReachAnyServer(t *testing.T) {
 	require.InDelta(t, 20, n, 0)
 }
 
-// TestT6OnTheSameServer: no other server, and no notification, is needed.
+// Signals within one replica need no notifications.
 func TestT6OnTheSameServer(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -124,8 +123,7 @@ func TestT6OnTheSameServer(t *testing.T) {
 	})
 }
 
-// TestT6TwoServersWithoutNotifications: where the database cannot notify, a look about once a
-// second bounds it.
+// On engines without notifications, polling delivers signals across replicas.
 func TestT6TwoServersWithoutNotifications(t *testing.T) {
 	withoutNotifications(t, func(t *testing.T, db *Database) {
 		took := deliverSignals(t, db.Start(t).Client(t), db.Start(t).Client(t), 6)
@@ -133,8 +131,7 @@ func TestT6TwoServersWithoutNotifications(t *testing.T) {
 	})
 }
 
-// TestT6WithoutTheListenConnection: while nothing can notify the server of the holder, a look
-// about once a second bounds it.
+// Polling delivers signals while the LISTEN connection is down.
 func TestT6WithoutTheListenConnection(t *testing.T) {
 	db := Postgres(t)
 	target, err := url.Parse(db.URL)
@@ -143,20 +140,19 @@ func TestT6WithoutTheListenConnection(t *testing.T) {
 	through, err := p.URL(db.URL)
 	require.NoError(t, err)
 	a, b := db.Start(t), db.Start(t, "--listen-url="+through)
-	eventually(t, "it listens", func() bool { return listenUp(t, b) == 1 })
+	eventually(t, "the replica is listening", func() bool { return listenUp(t, b) == 1 })
 	p.Refuse(true)
 	p.Cut()
-	eventually(t, "the metric tells", func() bool { return listenUp(t, b) == 0 })
+	eventually(t, "the metric reports the disconnect", func() bool { return listenUp(t, b) == 0 })
 	took := deliverSignals(t, b.Client(t), a.Client(t), 6)
 	require.Less(t, Percentile(took, 0.5), 2*time.Second, "at most one look, and room for a busy machine")
 	p.Refuse(false)
-	eventually(t, "it listens again", func() bool { return listenUp(t, b) == 1 })
+	eventually(t, "the replica has reconnected", func() bool { return listenUp(t, b) == 1 })
 	took = deliverSignals(t, b.Client(t), a.Client(t), 20)
 	require.Less(t, Percentile(took, 0.5), 300*time.Millisecond, "healed")
 }
 
-// TestT6AHostileStreamIsBounded shows 100,000 pairs of message and token that hold nothing, and
-// learns nothing.
+// A stream that renews 25,000 invalid claims must not be subscribed to any of them.
 func TestT6AHostileStreamIsBounded(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
@@ -195,7 +191,7 @@ func TestT6AHostileStreamIsBounded(t *testing.T) {
 	})
 }
 
-// TestRevokeClaimOverTheWire: two servers, a waiting worker, an ordering key.
+// A revoked head is redelivered to a worker on another replica before the key's next message.
 func TestRevokeClaimOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t).Client(t), db.Start(t).Client(t)
@@ -218,11 +214,11 @@ func TestRevokeClaimOverTheWire(t *testing.T) {
 		require.Equal(t, m.GetLeaseExpireTime().AsTime(), explained.GetEarliestClaimTime().AsTime())
 
 		wait := startClaim(t, b, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 60_000})
-		eventually(t, "it waits", func() bool { return waiting(t, b, "q") == 1 })
+		eventually(t, "the claim is waiting", func() bool { return waiting(t, b, "q") == 1 })
 		revoke(t, a, m)
 		got := <-wait
 		require.Len(t, got.out.GetMessages(), 1)
-		require.Equal(t, ids[0], got.out.GetMessages()[0].GetMessage().GetMessageId(), "O1: the same one first")
+		require.Equal(t, ids[0], got.out.GetMessages()[0].GetMessage().GetMessageId(), "O1: the revoked head must be delivered first")
 		_, err = complete(t, b, "q", got.out.GetMessages()[0])
 		require.NoError(t, err)
 		_, err = complete(t, b, "q", m)

@@ -10,17 +10,16 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// Statements counts the statements that sessions of one database run, BEGIN and COMMIT
-// counted. Only PostgreSQL with pg_stat_statements can tell.
+// Statements counts the statements run in one PostgreSQL database, including BEGIN and COMMIT.
 type Statements struct {
 	conn *sql.DB
 }
 
-// CountStatements makes a counter, or skips the test out loud.
+// CountStatements returns a counter for db. It skips the test if pg_stat_statements is unavailable.
 func CountStatements(tb testing.TB, db *Database) *Statements {
 	tb.Helper()
 	if db.Name != EnginePostgres {
-		tb.Skipf("SKIPPED: %s does not count statements", db.Name)
+		tb.Skipf("%s cannot count statements", db.Name)
 	}
 	conn := db.Open(tb)
 	if loaded := Rows(tb, conn, `SHOW shared_preload_libraries`); !strings.Contains(loaded[0], "pg_stat_statements") {
@@ -32,7 +31,7 @@ func CountStatements(tb testing.TB, db *Database) *Statements {
 	return &Statements{conn: conn}
 }
 
-// snapshot reads how often each statement was run so far.
+// snapshot returns the cumulative call count of each statement.
 func (s *Statements) snapshot(tb testing.TB) map[string]int64 {
 	tb.Helper()
 	rows, err := s.conn.QueryContext(tb.Context(), `SELECT query, sum(calls)::bigint FROM pg_stat_statements
@@ -56,7 +55,7 @@ func (s *Statements) snapshot(tb testing.TB) map[string]int64 {
 	return all
 }
 
-// During counts the statements that run while do runs, and tells them apart.
+// During counts the statements executed while do runs, in total and by query prefix.
 func (s *Statements) During(tb testing.TB, do func()) (total int64, each map[string]int64) {
 	tb.Helper()
 	before := s.snapshot(tb)
@@ -72,7 +71,7 @@ func (s *Statements) During(tb testing.TB, do func()) (total int64, each map[str
 	return total, each
 }
 
-// Percentile of some durations, p from 0 to 1.
+// Percentile returns the p-quantile (0 to 1) of all, or zero if all is empty.
 func Percentile(all []time.Duration, p float64) time.Duration {
 	if len(all) == 0 {
 		return 0

@@ -11,9 +11,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// TestStatementsPerCall counts what a single call costs PostgreSQL, BEGIN and COMMIT
-// counted. A queue pays per statement and commit, so this is the price list. What makes a
-// message claimable costs a notification where another server is there to be told.
+// TestStatementsPerCall limits the PostgreSQL statements per RPC, including BEGIN and COMMIT. A
+// call that makes a message claimable may also send one notification.
 func TestStatementsPerCall(t *testing.T) {
 	t.Run("alone", func(t *testing.T) {
 		db := Postgres(t)
@@ -21,7 +20,7 @@ func TestStatementsPerCall(t *testing.T) {
 		untilAlone(t, s)
 		statementsPerCall(t, db, s, 0)
 	})
-	t.Run("beside another server", func(t *testing.T) {
+	t.Run("with another replica", func(t *testing.T) {
 		db := Postgres(t)
 		s := db.Start(t)
 		db.Start(t)
@@ -48,7 +47,7 @@ func statementsPerCall(t *testing.T, db *Database, s *Server, telling float64) {
 		name    string
 		prepare func(queue string)
 		call    func(queue string, i int) error
-		limit   float64 // statements for each call
+		limit   float64 // statements per call
 	}{
 		{"unkeyed Enqueue", nil, func(q string, _ int) error {
 			_, err := c.Enqueue(t.Context(), &queueboxv1.EnqueueRequest{Queue: q, Payload: []byte("x")})
@@ -82,13 +81,12 @@ func statementsPerCall(t *testing.T, db *Database, s *Server, telling float64) {
 		}, 2},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			enqueue(t, c, tc.name, "so that the queue is known")
+			enqueue(t, c, tc.name, "creates the queue")
 			claimOne(t, c, tc.name, time.Hour)
 			if tc.prepare != nil {
 				tc.prepare(tc.name)
 			}
-			// What the server runs by itself meanwhile is counted in an idle window of the same
-			// length and taken off.
+			// Subtract background statements, measured over an idle window of the same length.
 			start := time.Now()
 			total, each := count.During(t, func() {
 				for i := range n {
@@ -97,8 +95,8 @@ func statementsPerCall(t *testing.T, db *Database, s *Server, telling float64) {
 			})
 			idle, _ := count.During(t, func() { time.Sleep(time.Since(start)) })
 			perCall := float64(total-idle) / n
-			t.Logf("%.2f statements a call; %d in all, %d of them idle: %v", perCall, total, idle, each)
-			// A few statements of the server's own may still fall into one window and not the other.
+			t.Logf("%.2f statements per call; %d total, %d background: %v", perCall, total, idle, each)
+			// Allow for background statements that fall into only one of the windows.
 			require.LessOrEqual(t, perCall, tc.limit+0.1)
 		})
 	}

@@ -12,13 +12,13 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// answered is the answer of a Claim and when it came.
+// claimResult is a Claim response and its arrival time.
 type claimResult struct {
 	out *queueboxv1.ClaimResponse
 	at  time.Time
 }
 
-// waitFor starts a Claim that waits.
+// startClaim calls Claim in the background. An error fails the test.
 func startClaim(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) <-chan claimResult {
 	t.Helper()
 	ch := make(chan claimResult, 1)
@@ -83,7 +83,7 @@ func TestW2AnEmptyWaitEndsWell(t *testing.T) {
 			require.Greater(t, took, 390*time.Millisecond)
 			require.Less(t, took, 1900*time.Millisecond)
 		})
-		t.Run("at the deadline of the caller", func(t *testing.T) {
+		t.Run("at the caller's deadline", func(t *testing.T) {
 			for range 3 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				took := empty(ctx, 20*time.Second)
@@ -91,7 +91,7 @@ func TestW2AnEmptyWaitEndsWell(t *testing.T) {
 				require.Greater(t, took, 300*time.Millisecond)
 			}
 		})
-		t.Run("at the limit of the server", func(t *testing.T) {
+		t.Run("at the server's limit", func(t *testing.T) {
 			took := empty(callContext(t), time.Hour)
 			require.Greater(t, took, 1900*time.Millisecond)
 			require.Less(t, took, 10*time.Second)
@@ -130,7 +130,7 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 				require.NoError(t, err)
 				return out.GetAvailableTime().AsTime()
 			},
-			"lease ran out": func(t *testing.T, queue string, d time.Duration) time.Time {
+			"lease expired": func(t *testing.T, queue string, d time.Duration) time.Time {
 				t.Helper()
 				enqueue(t, c, queue, "x")
 				return claimSoon(t, c, queue, d).GetLeaseExpireTime().AsTime()
@@ -160,12 +160,12 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 				wg.Wait()
 				require.Len(t, late, 9)
 				t.Logf("late: p50 %v, worst %v", Percentile(late, 0.5), Percentile(late, 1))
-				require.GreaterOrEqual(t, Percentile(late, 0), time.Duration(0), "C2 C3: not one tick earlier")
+				require.GreaterOrEqual(t, Percentile(late, 0), time.Duration(0), "C2 C3: delivered before the ready time")
 				require.Less(t, Percentile(late, 0.5), 250*time.Millisecond)
 			})
 		}
 
-		t.Run("a waiter that was there first is woken by a delay that comes later", func(t *testing.T) {
+		t.Run("a delayed enqueue sets a timer for an existing waiter", func(t *testing.T) {
 			var late []time.Duration
 			for i := range 5 {
 				queue := fmt.Sprintf("first %d", i)
@@ -201,14 +201,13 @@ func TestW4WaitersAreServedInOrderAndOneByOne(t *testing.T) {
 			require.Len(t, a.out.GetMessages(), 1)
 			require.Equal(t, id, a.out.GetMessages()[0].GetMessage().GetMessageId())
 			for j, later := range chans[i+1:] {
-				require.Empty(t, later, "one message wakes one waiter, and %d is not its turn", i+1+j)
+				require.Empty(t, later, "waiter %d was served out of order", i+1+j)
 			}
 		}
 	})
 }
 
-// thousandWaiters starts n Claims that wait, spread over some queues and
-// connections, and returns once the server knows all of them.
+// startWaiters starts n claims across queues and ten connections, and returns once all are waiting.
 func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan claimResult {
 	t.Helper()
 	c := s.Client(t)
@@ -240,16 +239,17 @@ func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan claimR
 	return all
 }
 
-// TestW4AThousandWaiters counts what idle waiters cost the database, and serves them.
+// TestW4AThousandWaiters limits the statements that idle waiters cause, then delivers one message
+// to each.
 func TestW4AThousandWaiters(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		for _, tc := range []struct {
 			name   string
 			queues int
-			limit  float64 // statements a second
+			limit  float64 // statements per second
 		}{
-			// One poller looks once a second or so; what a server owes the database beside
-			// that (readiness, queues, sweep) is left room for.
+			// Each queue is polled about once per second. The limits leave room for readiness
+			// checks and maintenance.
 			{"on one queue", 1, 12},
 			{"on 100 queues", 100, 110},
 		} {
@@ -261,20 +261,19 @@ func TestW4AThousandWaiters(t *testing.T) {
 				}
 				const n = 1000
 				all := startWaiters(t, s, queues, n)
-				if db.Name == EnginePostgres { // which counts statements
+				if db.Name == EnginePostgres { // only PostgreSQL counts statements
 					t.Run("statements", func(t *testing.T) {
 						count := CountStatements(t, db)
 						const window = 8 * time.Second
 						start := time.Now()
 						total, each := count.During(t, func() { time.Sleep(window) })
 						took := time.Since(start).Seconds()
-						t.Logf("%.1f statements a second: %v", float64(total)/took, each)
-						// What happens once a second happens n+1 times in n seconds, where they begin just
-						// before it; and queues that began to wait together are polled together.
+						t.Logf("%.1f statements per second: %v", float64(total)/took, each)
+						// A window of n seconds can contain n+1 polls of every queue.
 						require.LessOrEqual(t, float64(total), tc.limit*took+float64(tc.queues))
 					})
 				}
-				require.Empty(t, all, "nobody is answered before there is something")
+				require.Empty(t, all, "no claim may return while the queue is empty")
 				c := s.Client(t)
 				var req queueboxv1.BatchEnqueueRequest
 				for i := range n {

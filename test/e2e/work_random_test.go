@@ -17,12 +17,11 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
-// streamRun is a load of Work streams that are cut and opened again at random, on servers
-// that are killed meanwhile. It ends when every message is completed.
+// streamRun drives Work streams that disconnect and reconnect at random.
 type streamRun struct {
 	clients []*Client
 	seed    uint64
-	// completed holds the completions that were answered, by message.
+	// mu guards problems and completed, which maps message ids to acknowledged completion times.
 	mu        sync.Mutex
 	completed map[string]time.Time
 	problems  []string
@@ -38,7 +37,7 @@ func (r *streamRun) problem(format string, args ...any) {
 	}
 }
 
-// done notes a completion. A message that is completed twice has one time (S5).
+// done records a completion. A retried completion must report the same time (S5).
 func (r *streamRun) done(id string, at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -54,7 +53,7 @@ func (r *streamRun) count() int {
 	return len(r.completed)
 }
 
-// worker opens one stream after the other until ctx ends.
+// worker opens a new stream whenever the previous one ends, until ctx is done.
 func (r *streamRun) worker(ctx context.Context, n int) {
 	rnd := rand.New(rand.NewPCG(r.seed, uint64(n)))
 	for ctx.Err() == nil {
@@ -67,7 +66,7 @@ func (r *streamRun) worker(ctx context.Context, n int) {
 	}
 }
 
-// stream works over one stream: every frame that comes is dealt with, then the next is read.
+// stream processes the frames of one stream sequentially.
 func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
@@ -96,7 +95,7 @@ func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 		if out.GetSequence() > 0 {
 			items, known := pending[out.GetSequence()]
 			if !known {
-				r.problem("T1: an answer with sequence %d, which nothing waits for", out.GetSequence())
+				r.problem("T1: unexpected response with sequence %d", out.GetSequence())
 			}
 			delete(pending, out.GetSequence())
 			r.checkResults(items, out.GetSettleResults())
@@ -111,7 +110,7 @@ func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 		req := &queueboxv1.WorkRequest{Sequence: sequence}
 		for _, m := range out.GetDeliveries() {
 			switch rnd.IntN(20) {
-			case 0: // forgotten
+			case 0: // abandon the claim
 			case 1:
 				req.Settlements = append(req.Settlements, &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Retry{Retry: &queueboxv1.RetryRequest{
 					MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: proto.Int64(0),
@@ -133,7 +132,7 @@ func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 		switch rnd.IntN(20) {
 		case 0:
 			r.cut.Add(1)
-			return // and the stream is cut, with what was asked for in it or not
+			return // cancels the stream with requests possibly in flight
 		case 1:
 			halfClosed = true
 			if err = stream.Send(req); err == nil {
@@ -148,7 +147,7 @@ func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 		}
 	}
 	if halfClosed && ended(err) && len(pending) > 0 {
-		r.problem("T1: the stream ended OK without the answers to %d frames", len(pending))
+		r.problem("T1: the stream ended with OK, but %d frames got no response", len(pending))
 	}
 }
 
@@ -160,21 +159,21 @@ func (r *streamRun) checkResults(items []*queueboxv1.SettleItem, results []*queu
 	for i, res := range results {
 		if e := res.GetError(); e != nil {
 			if code := codes.Code(e.GetCode()); code != codes.Unavailable && code != codes.FailedPrecondition {
-				r.problem("a settlement was answered %v", e)
+				r.problem("unexpected settlement error: %v", e)
 			}
 			continue
 		}
 		if c := items[i].GetComplete(); c != nil {
 			if c.GetMessageId() != res.GetMessageId() {
-				r.problem("S11: %s stands in the place of %s", res.GetMessageId(), c.GetMessageId())
+				r.problem("S11: got the result for %s, want %s", res.GetMessageId(), c.GetMessageId())
 			}
 			r.done(c.GetMessageId(), res.GetCompleteTime().AsTime())
 		}
 	}
 }
 
-// TestT3RandomWorkStreams: whatever is cut or killed, no stream is delivered more than it asked
-// for, and every message is completed once.
+// Despite disconnects and server crashes, no stream receives more messages than its credit, and
+// every message completes once.
 func TestT3RandomWorkStreams(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const n, workers = 2_000, 6
@@ -193,7 +192,7 @@ func TestT3RandomWorkStreams(t *testing.T) {
 		}
 		kills := 0
 		for end := time.Now().Add(90 * time.Second); r.finished(t) < n && time.Now().Before(end); {
-			// The servers are killed while there is something to do.
+			// Kill a server after each quarter of the messages.
 			if r.count() > (kills+1)*n/4 && kills < 3 {
 				s := servers[kills%len(servers)]
 				s.Kill()
@@ -204,7 +203,7 @@ func TestT3RandomWorkStreams(t *testing.T) {
 		}
 		cancel()
 		wg.Wait()
-		t.Logf("%d streams, %d cut, %d deliveries, %d completions answered, %d kills", r.streams.Load(), r.cut.Load(), r.delivered.Load(), r.count(), kills)
+		t.Logf("%d streams, %d cancelled, %d deliveries, %d acknowledged completions, %d kills", r.streams.Load(), r.cut.Load(), r.delivered.Load(), r.count(), kills)
 		require.Empty(t, r.problems)
 		require.Positive(t, kills)
 		require.Positive(t, r.cut.Load())
@@ -215,12 +214,12 @@ func TestT3RandomWorkStreams(t *testing.T) {
 	})
 }
 
-// finished counts the messages that are completed, answered or not.
+// finished counts completed messages, including those whose response was lost.
 func (r *streamRun) finished(t *testing.T) int {
 	t.Helper()
 	out, err := r.clients[0].Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 	if err != nil {
-		return 0 // it was killed a moment ago
+		return 0 // the server is restarting
 	}
 	return int(out.GetCompletedCount())
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
-// openWork opens a Work stream of the queue "q", for tests that read one frame after the other.
+// openWork opens a Work stream on queue "q".
 func openWork(ctx context.Context, t *testing.T, c *Client, credit int32, start *queueboxv1.WorkStart) worktest.Stream {
 	t.Helper()
 	start.Queue, start.WorkerId = "q", "w"
@@ -28,7 +28,7 @@ func TestWorkStream(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 
-		t.Run("T3 what was asked for, settled in frames, and no more", func(t *testing.T) {
+		t.Run("T3 deliveries follow credit and are settled on the stream", func(t *testing.T) {
 			w := openWork(callContext(t), t, c, 30, minuteLease())
 			ids := enqueueMany(t, c, "q", 50)
 			ms := w.Take(30)
@@ -48,7 +48,7 @@ func TestWorkStream(t *testing.T) {
 			w.Ask(&queueboxv1.WorkRequest{Sequence: 2})
 			w.Write(&queueboxv1.WorkRequest{Credit: 20})
 			rest := w.Take(20)
-			// Every settlement stands in its place, whatever becomes of its neighbours.
+			// Results keep the request order, and a failed item does not affect the others.
 			id := func(i int) (string, string) { return rest[i].GetMessage().GetMessageId(), rest[i].GetClaimToken() }
 			retry, dead, release := &queueboxv1.RetryRequest{DelayMs: proto.Int64(60_000)}, &queueboxv1.DeadLetterRequest{ReasonCode: "x"}, &queueboxv1.ReleaseRequest{DelayMs: 60_000}
 			retry.MessageId, retry.ClaimToken = id(0)
@@ -71,7 +71,7 @@ func TestWorkStream(t *testing.T) {
 			RequireItem(t, out.GetSettleResults()[5].GetError(), Want{Code: codes.InvalidArgument, Reason: "INVALID_ARGUMENT"})
 			require.Positive(t, out.GetRenewResults()[1].GetRenewed().GetLeaseRemainingMs())
 			RequireItem(t, out.GetRenewResults()[2].GetError(), lost("SUPERSEDED"))
-			// What was sent before the half-close is answered.
+			// Frames sent before CloseSend still get responses.
 			w.Write(worktest.Completions(4, rest[5:]...))
 			require.NoError(t, w.CloseSend())
 			require.Len(t, w.Next().GetSettleResults(), 15)
@@ -96,7 +96,7 @@ func TestWorkStream(t *testing.T) {
 				"no queue":         {[]*queueboxv1.WorkRequest{{Start: &queueboxv1.WorkStart{}}}, invalid("start.queue")},
 				"sequence 0":       {[]*queueboxv1.WorkRequest{{Start: &queueboxv1.WorkStart{Queue: "q"}}, bad}, invalid("sequence")},
 				"negative credit":  {[]*queueboxv1.WorkRequest{{Start: &queueboxv1.WorkStart{Queue: "q"}, Credit: -1}}, invalid("credit")},
-				"far too much":     {[]*queueboxv1.WorkRequest{{Start: &queueboxv1.WorkStart{Queue: "q"}, Credit: 2_000_000_000}}, invalid("credit")},
+				"excessive credit": {[]*queueboxv1.WorkRequest{{Start: &queueboxv1.WorkStart{Queue: "q"}, Credit: 2_000_000_000}}, invalid("credit")},
 				"1001 settlements": {[]*queueboxv1.WorkRequest{{Start: &queueboxv1.WorkStart{Queue: "q"}}, many}, invalid("settlements")},
 				"lease too short": {
 					[]*queueboxv1.WorkRequest{{Start: &queueboxv1.WorkStart{Queue: "q", LeaseMs: 1}, Credit: 1}},
@@ -117,7 +117,7 @@ func TestWorkStream(t *testing.T) {
 			require.NoError(t, err)
 		})
 
-		t.Run("T3 a cut stream leaves its leases to run out", func(t *testing.T) {
+		t.Run("T3 leases outlive a cancelled stream", func(t *testing.T) {
 			id := enqueue(t, c, "q", "x")
 			ctx, cancel := context.WithCancel(callContext(t))
 			w := openWork(ctx, t, c, 5, &queueboxv1.WorkStart{LeaseMs: 1_500})
@@ -128,12 +128,12 @@ func TestWorkStream(t *testing.T) {
 			again := claimSoon(t, c, "q", time.Minute)
 			require.Equal(t, id, again.GetMessage().GetMessageId())
 			require.EqualValues(t, 2, again.GetMessage().GetAttempt())
-			require.False(t, again.GetLeaseExpireTime().AsTime().Add(-time.Minute).Before(m.GetLeaseExpireTime().AsTime()), "not before the end of its lease")
+			require.False(t, again.GetLeaseExpireTime().AsTime().Add(-time.Minute).Before(m.GetLeaseExpireTime().AsTime()), "redelivered before the lease expired")
 			_, err = complete(t, c, "q", again)
 			require.NoError(t, err)
 		})
 
-		t.Run("T3 release_on_close ends them at once", func(t *testing.T) {
+		t.Run("T3 release_on_close ends leases immediately", func(t *testing.T) {
 			ids := enqueueMany(t, c, "q", 4)
 			ctx, cancel := context.WithCancel(callContext(t))
 			w := openWork(ctx, t, c, 10, &queueboxv1.WorkStart{LeaseMs: 3_600_000, ReleaseOnClose: true})
@@ -145,17 +145,17 @@ func TestWorkStream(t *testing.T) {
 			for i := range 2 {
 				again := claimSoon(t, c, "q", time.Minute)
 				require.Contains(t, ids[2:], again.GetMessage().GetMessageId())
-				require.EqualValues(t, 2, again.GetMessage().GetAttempt(), "it stays counted")
+				require.EqualValues(t, 2, again.GetMessage().GetAttempt(), "the attempt must not be refunded")
 				_, err := complete(t, c, "q", again)
 				require.NoError(t, err)
 				_, err = complete(t, c, "q", ms[2+i])
 				require.Error(t, err)
 			}
 			_, err = complete(t, c, "q", ms[1])
-			require.NoError(t, err, "renewed without the stream, it is in use elsewhere")
+			require.NoError(t, err, "a claim renewed outside the stream must not be released")
 		})
 
-		t.Run("T3 the bound on bytes", func(t *testing.T) {
+		t.Run("T3 max_outstanding_bytes", func(t *testing.T) {
 			for range 3 {
 				enqueue(t, c, "q", string(make([]byte, 400)))
 			}
@@ -176,7 +176,7 @@ func TestWorkStream(t *testing.T) {
 	})
 }
 
-// TestT4SlowReaderOfDeliveriesIsCutOff: what it was sent is its own, the rest is not lost.
+// The server closes a Work stream that does not read its deliveries, and no message is lost.
 func TestT4SlowReaderOfDeliveriesIsCutOff(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
@@ -193,7 +193,7 @@ func TestT4SlowReaderOfDeliveriesIsCutOff(t *testing.T) {
 		for cut() == 0 && time.Since(start) < time.Minute {
 			time.Sleep(100 * time.Millisecond)
 		}
-		require.InDelta(t, 1, cut(), 0, "the server never cut the stream")
+		require.InDelta(t, 1, cut(), 0, "the server did not close the slow stream")
 		var err error
 		for err == nil {
 			_, err = w.Recv()
@@ -206,7 +206,8 @@ func TestT4SlowReaderOfDeliveriesIsCutOff(t *testing.T) {
 	})
 }
 
-// TestT5WorkStreamsAreToldToLeave before the connection is too old, and work on meanwhile.
+// A Work stream receives a draining signal before its connection reaches the maximum age, and can
+// still renew afterwards.
 func TestT5WorkStreamsAreToldToLeave(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-connection-age=3s").Client(t)
@@ -219,11 +220,11 @@ func TestT5WorkStreamsAreToldToLeave(t *testing.T) {
 		require.Positive(t, w.Ask(&queueboxv1.WorkRequest{Sequence: 1, Renewals: renewals(m)}).GetRenewResults()[0].GetRenewed().GetLeaseRemainingMs())
 		w.Leave()
 		_, err := complete(t, c, "q", m)
-		require.NoError(t, err, "the worker was asked to go elsewhere, so it keeps its lease")
+		require.NoError(t, err, "release_on_close must not apply after a draining signal")
 	})
 }
 
-// TestT6RevocationsReachOnlyTheStreamThatWasDelivered: on another server than the operator's.
+// A revocation reaches only the stream that received the message, even across replicas.
 func TestT6RevocationsReachOnlyTheStreamThatWasDelivered(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)
@@ -238,7 +239,7 @@ func TestT6RevocationsReachOnlyTheStreamThatWasDelivered(t *testing.T) {
 		require.Len(t, out.GetRevocations(), 1)
 		require.Equal(t, m.GetClaimToken(), out.GetRevocations()[0].GetClaimToken())
 		require.True(t, out.GetRevocations()[0].GetClaimLost())
-		// The message comes back to the one that has credit left, with a new token.
+		// The stream that has credit receives the message with a new token.
 		other.Write(&queueboxv1.WorkRequest{Credit: 1})
 		again := other.Take(1)[0]
 		require.Equal(t, m.GetMessage().GetMessageId(), again.GetMessage().GetMessageId())
@@ -247,7 +248,7 @@ func TestT6RevocationsReachOnlyTheStreamThatWasDelivered(t *testing.T) {
 	})
 }
 
-// TestW1WorkStreamsHearOfOtherServers: what is enqueued on one server is delivered by another.
+// A Work stream receives messages enqueued on another replica.
 func TestW1WorkStreamsHearOfOtherServers(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)

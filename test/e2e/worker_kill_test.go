@@ -14,19 +14,19 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// workerLog is what the handlers of the test saw.
+// workerLog records handler activity by message id.
 type workerLog struct {
 	mu sync.Mutex
-	// told counts the settlements that were answered as new, and attempts the runs.
+	// completions counts successful Complete calls, and attempts counts handler runs.
 	completions, attempts map[string]int
 	running               map[string]bool
 	overlapping           []string
 	done                  int
 }
 
-// The server is killed again and again under a Go worker with 200 handlers, whose settlements are
-// joined and whose messages come over a Work stream, or by claims. Nothing is lost, nothing is
-// settled twice, no message runs beside itself in the process (K8), and the client ends with all it began.
+// The server is killed repeatedly under a Go worker with 200 handlers, in both delivery modes. No
+// message may be lost, completed twice or handled twice concurrently (K8), and the worker must stop
+// cleanly.
 func TestD4_K7_KillUnderAWorkerWith200Handlers(t *testing.T) {
 	t.Parallel()
 	for name, method := range map[string]queuebox.Delivery{"stream": queuebox.DeliverStream, "poll": queuebox.DeliverPoll} {
@@ -70,7 +70,7 @@ func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery) {
 		ended <- worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
 			id := h.Message().ID
 			seen.begin(id)
-			time.Sleep(20 * time.Millisecond) // so that kills meet running handlers
+			time.Sleep(20 * time.Millisecond) // lets kills overlap with running handlers
 			seen.end(id)
 			settled, err := h.Complete(ctx)
 			seen.settled(id, settled, err)

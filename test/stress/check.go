@@ -8,15 +8,14 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// clockSlack is how far a finish time of the database is trusted against the clock of the
-// caller; both are the same machine's.
+// clockSlack is the tolerance for comparing database and client times on the same host.
 const clockSlack = 5 * time.Millisecond
 
-// healed is how long a message that was redriven in front of a claimed one may have to
-// wait after the lease of that one has run out (O9).
+// repairDeadline is how long a redriven message may take to become head after the current head's
+// lease expires (O9).
 const repairDeadline = 5 * time.Second
 
-// Judge judges the whole history and returns the violations, and how many more there were.
+// Check returns the contract violations in the history, and the number omitted beyond maxProblems.
 func (h *History) Check() (problems []string, more int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -37,7 +36,7 @@ func (h *History) Check() (problems []string, more int) {
 	return h.problems, h.dropped
 }
 
-// earliestEnd is the first moment at which the claim of a delivery can have ended.
+// earliestEnd returns a lower bound for the time at which d's claim ended.
 func (m *message) earliestEnd(d Delivery) time.Time {
 	end := d.Sent.Add(d.Lease)
 	for _, s := range m.settles {
@@ -53,13 +52,13 @@ func (m *message) earliestEnd(d Delivery) time.Time {
 	return end
 }
 
-// judgeDeliveries: no message is held twice at a time (C1), every delivery has its own token
-// (C4), and the attempts rise (S1, S3).
+// checkDeliveries checks that m's claims do not overlap (C1), have distinct tokens (C4) and have
+// increasing attempt numbers (S1, S3).
 func (h *History) checkDeliveries(m *message) {
 	tokens := map[string]bool{}
 	for i, d := range m.deliveries {
 		if tokens[d.Token] {
-			h.fail("C4", "%v: one token twice", m.ref)
+			h.fail("C4", "%v: token delivered twice", m.ref)
 		}
 		tokens[d.Token] = true
 		if i == 0 {
@@ -77,13 +76,14 @@ func (h *History) checkDeliveries(m *message) {
 	}
 }
 
-// refunded: the attempt of a delivery can have been given back.
+// refunded reports whether d's attempt may have been refunded.
 func (m *message) refunded(d Delivery) bool {
 	return slices.ContainsFunc(m.settles, func(s Settle) bool { return s.Token == d.Token && s.Action == "release" }) ||
 		slices.ContainsFunc(m.calls, func(c call) bool { return c.what == "revoke" && c.received.After(d.Sent) })
 }
 
-// judgeSettles: one settlement a token wins (S7), and everybody is told the same (S5, S6).
+// checkSettles checks that at most one settlement per token was applied (S7) and that all responses
+// agree on it (S5, S6).
 func (h *History) checkSettles(m *message) {
 	type tokenState struct {
 		applied int
@@ -104,7 +104,7 @@ func (h *History) checkSettles(m *message) {
 			f.applied++
 		}
 		if f.outcome != s.Outcome {
-			h.fail("S6", "%v: one token is told %s and %s", m.ref, f.outcome, s.Outcome)
+			h.fail("S6", "%v: one token has the outcomes %s and %s", m.ref, f.outcome, s.Outcome)
 			h.addTimeline(m)
 		}
 		if s.Status == Settled {
@@ -128,7 +128,7 @@ func (h *History) checkSettles(m *message) {
 	}
 }
 
-// judgeKey: one live lease a key (O1), and no message before one of an earlier place (O5).
+// checkKey checks that a key's messages were leased one at a time (O1) and in position order (O5).
 func (h *History) checkKey(key string, ms []*message) {
 	type held struct {
 		ref        storage.Ref
@@ -143,7 +143,7 @@ func (h *History) checkKey(key string, ms []*message) {
 	slices.SortFunc(holds, func(a, b held) int { return a.got.Compare(b.got) })
 	for i, m := range ms {
 		for _, d := range m.deliveries {
-			// Leases are short, so only holds from shortly before can last until now.
+			// Leases are short, so only recent claims can overlap d.
 			from, _ := slices.BinarySearchFunc(holds, d.Received.Add(-2*d.Lease-time.Second), func(x held, t time.Time) int { return x.got.Compare(t) })
 			for _, o := range holds[from:] {
 				if o.got.After(d.Sent) {
@@ -166,8 +166,8 @@ func (h *History) checkKey(key string, ms []*message) {
 	}
 }
 
-// jumped tells whether d, a delivery of m, passed over r, which has the earlier place and
-// was live for certain all the while.
+// overtook reports whether delivery d of m skipped r, an earlier message that was certainly live at
+// the time.
 func (h *History) overtook(m *message, d Delivery, r *message) bool {
 	from, redrive, ok := r.liveSince(d.Sent)
 	if !ok || r.mayEnd(from, d.Received, h.blocking[m.ref.QueueID]) {
@@ -176,22 +176,22 @@ func (h *History) overtook(m *message, d Delivery, r *message) bool {
 	return redrive.received.IsZero() || !m.keepsKey(d, redrive)
 }
 
-// liveSince is the last moment before t at which the message was live for certain, and the
-// redrive that made it so, where one did.
+// liveSince returns the latest time before t at which m was certainly live. If a redrive
+// established that time, it also returns the redrive.
 func (m *message) liveSince(t time.Time) (from time.Time, redrive span, ok bool) {
-	// An answer can come after the message was delivered and has ended.
+	// The message may be delivered and finished before the redrive response arrives.
 	early := func(s span) bool {
 		return slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Received.After(s.sent) && d.Sent.Before(s.received) })
 	}
-	// What was delivered before the enqueue was answered may have ended by then, also before the
-	// call that was answered was sent: a repeat of one whose answer was lost.
+	// A message delivered before its enqueue response may already be finished. It may even have
+	// finished before the request was sent, if that request was a retry.
 	before := slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Sent.Before(m.enqueued.received) })
 	if got := m.enqueued.received; !got.IsZero() && got.Before(t) && !before {
 		from, ok = got, true
 	}
 	for _, d := range m.deliveries {
 		if d.Received.Before(t) && d.Received.After(from) {
-			// It was live when it was claimed; it may have ended since, which mayEnd asks.
+			// The message was live when claimed. mayEnd checks whether it finished afterwards.
 			from, redrive, ok = d.Sent, span{}, true
 		}
 	}
@@ -203,8 +203,8 @@ func (m *message) liveSince(t time.Time) (from time.Time, redrive span, ok bool)
 	return from, redrive, ok
 }
 
-// mayEnd tells whether the message can have ended between two moments, or have given its key
-// free: where the dead block, dying does not (O7).
+// mayEnd reports whether m may have released its key between from and to. In a blocking queue, a
+// dead message keeps its key (O7).
 func (m *message) mayEnd(from, to time.Time, blocking bool) bool {
 	within := func(s span) bool { return s.received.After(from) && s.sent.Before(to) }
 	for _, s := range m.settles {
@@ -213,8 +213,7 @@ func (m *message) mayEnd(from, to time.Time, blocking bool) bool {
 			return true
 		}
 	}
-	// A cancel that was asked for while the message was held ends it with its next settlement
-	// or with its lease.
+	// Cancelling a claimed message takes effect later, at settlement or lease expiry.
 	for _, c := range m.calls {
 		if c.what != "close" && c.received.After(from) && c.sent.Before(to) || c.what == "cancel" && c.sent.Before(to) {
 			return true
@@ -231,7 +230,7 @@ func (m *message) mayEnd(from, to time.Time, blocking bool) bool {
 	return false
 }
 
-// latestEnd is the last moment at which the claim of a delivery can have held.
+// latestEnd returns an upper bound for the time at which d's claim ended.
 func (m *message) latestEnd(d Delivery) time.Time {
 	end := d.Received.Add(d.Lease)
 	for _, s := range m.settles {
@@ -242,11 +241,11 @@ func (m *message) latestEnd(d Delivery) time.Time {
 	return end
 }
 
-// keeps tells whether m may be delivered though a message of an earlier place was redriven:
-// it held its key when that happened, and has not been put back since (O7).
+// keepsKey reports whether m may be delivered ahead of an earlier, redriven message. That is
+// allowed if m was leased during the redrive and has not been settled since (O7).
 func (m *message) keepsKey(d Delivery, redrive span) bool {
-	// An attempt that nobody saw was a claim whose answer was lost: its lease may have held the
-	// key, and has run out.
+	// A gap in the attempt numbers means that a claim response was lost. That claim may have held
+	// the key during the redrive.
 	unseen := d.Attempt > 1 && !slices.ContainsFunc(m.deliveries, func(o Delivery) bool { return o.Attempt == d.Attempt-1 })
 	if unseen && d.Sent.Before(redrive.received.Add(d.Lease+repairDeadline)) {
 		return true

@@ -9,8 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// The judge must find what it is there to find: each case plants one violation, or what
-// only looks like one.
+// Each case is a history with either one violation or a legal sequence that resembles one.
 func TestJudge(t *testing.T) {
 	t.Parallel()
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -38,70 +37,70 @@ func TestJudge(t *testing.T) {
 			deliver(h, 2, "b", 1, 25, 50)
 			settle(h, 2, "b", "complete", Applied, "completed", "x", 60, 70)
 		}},
-		"the second first": {want: "O5", run: func(h *History) {
+		"out of order": {want: "O5", run: func(h *History) {
 			two(h)
 			deliver(h, 2, "b", 1, 10, 20)
 		}},
-		"answered after it has ended": {run: func(h *History) {
+		"enqueue response arrives after completion": {run: func(h *History) {
 			h.Enqueued(ref(1), "k", at(0), at(100))
 			h.Enqueued(ref(2), "k", at(0), at(1))
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
 			deliver(h, 2, "b", 1, 110, 120)
 		}},
-		"enqueued once more, since the first answer was lost, after it has ended": {run: func(h *History) {
+		"enqueue retried after completion": {run: func(h *History) {
 			h.Enqueued(ref(1), "k", at(35), at(60))
 			h.Enqueued(ref(2), "k", at(60), at(65))
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
 			deliver(h, 2, "b", 1, 70, 80)
 		}},
-		"enqueued once more, and passed over": {want: "O5", run: func(h *History) {
+		"retried enqueue is skipped": {want: "O5", run: func(h *History) {
 			h.Enqueued(ref(1), "k", at(35), at(60))
 			h.Enqueued(ref(2), "k", at(60), at(65))
 			deliver(h, 2, "b", 1, 70, 80)
 			settle(h, 2, "b", "complete", Applied, "completed", "x", 82, 86)
 			deliver(h, 1, "a", 1, 90, 100)
 		}},
-		"both at once": {want: "O1", run: func(h *History) {
+		"two leases on one key": {want: "O1", run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			deliver(h, 2, "b", 1, 30, 40)
 			settle(h, 1, "a", "complete", Applied, "completed", "x", 50, 60)
 		}},
-		"both in one answer": {want: "O3", run: func(h *History) {
+		"one key twice in a response": {want: "O3", run: func(h *History) {
 			h.Delivered([]Delivery{{Ref: ref(1), Key: "k", Token: "a"}, {Ref: ref(2), Key: "k", Token: "b"}})
 		}},
-		"one message twice": {want: "C1", run: func(h *History) {
+		"two leases on one message": {want: "C1", run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			deliver(h, 1, "b", 2, 30, 40)
 		}},
-		"again after its lease": {run: func(h *History) {
+		"redelivery after lease expiry": {run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			deliver(h, 1, "b", 2, 30, 1020)
 		}},
-		"an attempt lost": {want: "S3", run: func(h *History) {
+		"attempt not incremented": {want: "S3", run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 2, 10, 20)
 			deliver(h, 1, "b", 2, 1030, 1040)
 		}},
-		"passed over while it waits for a retry": {want: "O5", run: func(h *History) {
+		"retried head is skipped": {want: "O5", run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "retry", Applied, "retried", "x", 30, 40)
 			deliver(h, 1, "b", 2, 50, 60)
 			deliver(h, 2, "c", 1, 1200, 1300)
 		}},
-		"redriven in front of a pending one": {want: "O5", run: func(h *History) {
+		"redriven ahead of a pending message": {want: "O5", run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
 			h.Redriven(ref(1), at(50), at(60))
 			deliver(h, 2, "b", 1, 70, 80)
 		}},
-		"redriven in front of a held one": {run: func(h *History) {
+		"redriven ahead of a claimed message": {run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
@@ -109,14 +108,14 @@ func TestJudge(t *testing.T) {
 			h.Redriven(ref(1), at(70), at(80))
 			deliver(h, 2, "c", 2, 1100, 1110)
 		}},
-		"redriven in front of one whose claim was never answered": {run: func(h *History) {
+		"redriven ahead of a claim with a lost response": {run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
 			h.Redriven(ref(1), at(70), at(80))
 			deliver(h, 2, "b", 2, 100, 110)
 		}},
-		"redriven in front of one whose claim was answered": {want: "O5", run: func(h *History) {
+		"redriven ahead of a retried message": {want: "O5", run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
@@ -125,7 +124,7 @@ func TestJudge(t *testing.T) {
 			h.Redriven(ref(1), at(70), at(80))
 			deliver(h, 2, "c", 2, 100, 110)
 		}},
-		"put back and passed over": {want: "O5", run: func(h *History) {
+		"retry overtakes a redriven message": {want: "O5", run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
@@ -134,13 +133,13 @@ func TestJudge(t *testing.T) {
 			settle(h, 2, "b", "retry", Applied, "retried", "x", 90, 95)
 			deliver(h, 2, "c", 2, 100, 110)
 		}},
-		"a dead one is passed over": {run: func(h *History) {
+		"dead head is skipped": {run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			h.SeenDead(ref(1), at(1020))
 			deliver(h, 2, "b", 1, 1030, 1040)
 		}},
-		"a dead one that blocks is passed over": {want: "O5", blocking: []int32{1}, run: func(h *History) {
+		"blocking dead head is skipped": {want: "O5", blocking: []int32{1}, run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
@@ -158,13 +157,13 @@ func TestJudge(t *testing.T) {
 			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
 			settle(h, 1, "a", "retry", Applied, "completed", "x", 30, 40)
 		}},
-		"a repeat with other facts": {want: "S5", run: func(h *History) {
+		"retry returns different fields": {want: "S5", run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
 			settle(h, 1, "a", "complete", Already, "completed", "y", 50, 60)
 		}},
-		"another outcome told": {want: "S6", run: func(h *History) {
+		"conflicting outcomes": {want: "S6", run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)

@@ -10,29 +10,29 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// History is what callers sent and were answered. All times are those of the caller, who
-// cannot know when the server did a thing, only that it was between Sent and Got. The
-// rules are judged so that every reported violation is one, whatever lay between.
+// History records requests and responses with client-side times. An operation took effect at an
+// unknown point between Sent and Received, so the checks report only violations that hold for every
+// such point.
 type History struct {
 	mu       sync.Mutex
 	messages map[storage.Ref]*message
 	blocking map[int32]bool
 	problems []string
-	// told are the messages whose story stands among the problems.
+	// hasTimeline marks the messages whose timeline is already in problems.
 	hasTimeline map[storage.Ref]bool
 	dropped     int
 }
 
-// message is all that is known of one message.
+// message holds the recorded events of one message.
 type message struct {
 	ref        storage.Ref
 	key        string
-	enqueued   span // zero where the answer was lost
+	enqueued   span // zero if the response was lost
 	deliveries []Delivery
 	settles    []Settle
-	calls      []call // cancels, revokes, and ends of streams that release their leases
+	calls      []call // cancels, revokes and closes of release_on_close streams
 	redrives   []span
-	// deaths are the finish times at which the message was seen dead.
+	// deaths holds the finish times read from the dead table.
 	deaths []time.Time
 }
 
@@ -44,7 +44,7 @@ type call struct {
 	what string
 }
 
-// Delivery is a message in the answer of a claim.
+// Delivery is one message in a claim response.
 type Delivery struct {
 	Ref            storage.Ref
 	Key            string
@@ -54,19 +54,20 @@ type Delivery struct {
 	Lease          time.Duration
 }
 
-// Settle is a settlement that was tried, and its answer.
+// Settle is a settlement request and its result.
 type Settle struct {
 	Ref    storage.Ref
 	Token  string
 	Action string
-	// Verdict is applied, already, settled, lost or unknown.
+	// Status is Applied, Already, Settled, Lost or Unknown.
 	Status         string
 	Outcome        string
-	Facts          string // what S5 says must be the same in a repeat
+	Facts          string // response fields that a retry must reproduce (S5)
 	Sent, Received time.Time
 }
 
-// The verdicts.
+// Values of Settle.Status. Already means that the same settlement was applied earlier, and Settled
+// that a different one was.
 const (
 	Applied = "applied"
 	Already = "already"
@@ -75,10 +76,10 @@ const (
 	Unknown = "unknown"
 )
 
-// maxProblems bounds what is kept; the rest is counted.
+// maxProblems limits the stored violations. Further ones are only counted.
 const maxProblems = 200
 
-// NewHistory makes an empty one. In the queues named a dead message blocks its key (O7).
+// NewHistory returns an empty history. blocking lists the ids of the BLOCK_ON_DEAD queues (O7).
 func NewHistory(blocking ...int32) *History {
 	h := &History{messages: map[storage.Ref]*message{}, blocking: map[int32]bool{}, hasTimeline: map[storage.Ref]bool{}}
 	for _, id := range blocking {
@@ -99,14 +100,14 @@ func (h *History) of(ref storage.Ref, key string) *message {
 	return m
 }
 
-// Enqueued notes an acknowledged enqueue.
+// Enqueued records an acknowledged enqueue.
 func (h *History) Enqueued(ref storage.Ref, key string, sent, got time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.of(ref, key).enqueued = span{sent, got}
 }
 
-// Delivered notes the messages of one answer of a claim, and judges the answer (O3).
+// Delivered records one claim response and checks that no ordering key appears twice in it (O3).
 func (h *History) Delivered(ds []Delivery) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -119,13 +120,13 @@ func (h *History) Delivered(ds []Delivery) {
 		}
 		k := fmt.Sprint(d.Ref.QueueID, "/", d.Key)
 		if other, twice := seen[k]; twice {
-			h.fail("O3", "key %s twice in one answer: %v and %v", d.Key, other, d.Ref)
+			h.fail("O3", "key %s appears twice in one response: %v and %v", d.Key, other, d.Ref)
 		}
 		seen[k] = d.Ref
 	}
 }
 
-// Settled notes a settlement.
+// Settled records a settlement.
 func (h *History) Settled(s Settle) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -133,8 +134,8 @@ func (h *History) Settled(s Settle) {
 	m.settles = append(m.settles, s)
 }
 
-// Called notes a cancel, a revoke, or the end ("close") of a stream that releases the leases it
-// holds, whatever its answer.
+// Called records a "cancel", a "revoke" or the "close" of a release_on_close stream, whether or not
+// it succeeded.
 func (h *History) Called(ref storage.Ref, what string, sent, got time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -142,7 +143,7 @@ func (h *History) Called(ref storage.Ref, what string, sent, got time.Time) {
 	m.calls = append(m.calls, call{span{sent, got}, what})
 }
 
-// Redriven notes a redrive that may have moved the message.
+// Redriven records a redrive of the message.
 func (h *History) Redriven(ref storage.Ref, sent, got time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -150,7 +151,7 @@ func (h *History) Redriven(ref storage.Ref, sent, got time.Time) {
 	m.redrives = append(m.redrives, span{sent, got})
 }
 
-// SeenDead notes the finish time of a message that was seen dead or cancelled.
+// SeenDead records the finish time of a dead or cancelled message.
 func (h *History) SeenDead(ref storage.Ref, finish time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -160,7 +161,7 @@ func (h *History) SeenDead(ref storage.Ref, finish time.Time) {
 	}
 }
 
-// Fail notes a violation that somebody else found.
+// Fail records a violation that the caller detected.
 func (h *History) Fail(rule, format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -175,10 +176,10 @@ func (h *History) fail(rule, format string, args ...any) {
 	h.problems = append(h.problems, rule+": "+fmt.Sprintf(format, args...))
 }
 
-// maxTold bounds the messages whose story is told.
+// maxTimelines limits the number of message timelines in a report.
 const maxTimelines = 6
 
-// tell adds what is known of a message, in the order of time.
+// addTimeline appends m's events to the report in chronological order.
 func (h *History) addTimeline(m *message) {
 	if h.hasTimeline[m.ref] || len(h.hasTimeline) >= maxTimelines {
 		return
@@ -210,7 +211,7 @@ func (h *History) addTimeline(m *message) {
 	}
 	slices.SortFunc(lines, func(a, b line) int { return a.at.Compare(b.at) })
 	var text strings.Builder
-	fmt.Fprintf(&text, "the story of %v:", m.ref)
+	fmt.Fprintf(&text, "timeline of %v:", m.ref)
 	for _, l := range lines {
 		text.WriteString("\n    " + l.text)
 	}
@@ -219,7 +220,7 @@ func (h *History) addTimeline(m *message) {
 
 const clock = "15:04:05.000000"
 
-// Acknowledged are the messages whose enqueue was acknowledged.
+// Acknowledged returns the messages whose enqueue was acknowledged.
 func (h *History) Acknowledged() []storage.Ref {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -232,7 +233,7 @@ func (h *History) Acknowledged() []storage.Ref {
 	return refs
 }
 
-// Completed tells whether a completion of the message was acknowledged.
+// Completed reports whether the message has an acknowledged completion.
 func (h *History) Completed(ref storage.Ref) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -245,7 +246,7 @@ func (h *History) Completed(ref storage.Ref) bool {
 	})
 }
 
-// Counts sums up for people.
+// Counts returns a one-line summary of the history.
 func (h *History) Counts() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -36,7 +36,7 @@ type run struct {
 
 	queueIDs map[string]int32
 
-	// produce ends the producers, disturb the kills and cancels, work everything else.
+	// produce controls the producers, disturb the kills and cancels, and work all other goroutines.
 	produce, disturb, work phase
 	workers                sync.WaitGroup
 	draining               atomic.Bool
@@ -51,7 +51,7 @@ type run struct {
 	recent   []storage.Ref
 }
 
-// phase is a part of the run that ends at a time, or when it is stopped.
+// phase is a part of the run that ends at a deadline or when stopped.
 type phase struct {
 	end     atomic.Int64
 	stopped atomic.Bool
@@ -80,7 +80,7 @@ func (r *run) random(kind, n int) *rand.Rand {
 
 func (r *run) client(rnd *rand.Rand) *e2e.Client { return r.clients[rnd.IntN(len(r.clients))] }
 
-// again tells whether the answer of a call was lost or says "not now".
+// retryable reports whether err is transient or leaves the outcome unknown.
 func retryable(err error) bool {
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
@@ -107,8 +107,8 @@ func pause(rnd *rand.Rand, limit time.Duration) {
 	time.Sleep(time.Duration(rnd.Int64N(int64(limit) + 1)))
 }
 
-// producer enqueues small batches, most of them with keys, and repeats each one until it is
-// answered where an idempotency key makes that safe.
+// producer enqueues small batches, mostly with ordering keys. It retries a failed batch only if the
+// batch has idempotency keys.
 func (r *run) producer(n int) {
 	rnd := r.random(1, n)
 	for i := 0; !r.produce.over(); i++ {
@@ -218,8 +218,8 @@ func (r *run) canceller() {
 	}
 }
 
-// redriver returns dead messages, one a call, so that it knows which were moved. While the
-// rest is drained it clears what blocks.
+// redriver redrives one dead message per call, so that it knows exactly which ones moved. During
+// the final drain, it redrives only messages that block a key.
 func (r *run) redriver() {
 	rnd := r.random(3, 0)
 	for !r.work.over() {
@@ -247,7 +247,7 @@ func (r *run) redriver() {
 	}
 }
 
-// someDead reads some dead messages and notes when they died.
+// sampleDead returns a random sample of dead messages and records their finish times.
 func (r *run) sampleDead() []storage.Ref {
 	rows, err := r.db.QueryContext(r.t.Context(), r.sql().dead)
 	if err != nil {
@@ -271,7 +271,7 @@ func (r *run) sampleDead() []storage.Ref {
 	return dead
 }
 
-// killer kills a server with SIGKILL now and then and starts it again.
+// killer kills and restarts a random server every 4 to 12 seconds.
 func (r *run) killer() {
 	rnd := r.random(4, 0)
 	for {
@@ -290,7 +290,7 @@ func (r *run) killer() {
 	}
 }
 
-// claimer claims, and deals with what it got.
+// claimer claims and handles messages with unary calls.
 func (r *run) claimer(n int) {
 	rnd := r.random(5, n)
 	worker := fmt.Sprint("worker-", n)
@@ -316,8 +316,8 @@ func (r *run) claimer(n int) {
 	}
 }
 
-// claim makes one claim. With a claim id it is repeated until it is answered, and now and
-// then once more, on any server (C14).
+// claim performs one claim. If it has a claim id, it is retried after errors and sometimes replayed
+// after success, on a random replica (C14).
 func (r *run) claim(rnd *rand.Rand, req *queueboxv1.ClaimRequest) []Delivery {
 	sent := time.Now()
 	var first []Delivery
@@ -368,23 +368,23 @@ func (r *run) replayClaim(rnd *rand.Rand, req *queueboxv1.ClaimRequest, first []
 		tokens[d.Ref] = d.Token
 	}
 	if !out.GetReplayed() {
-		r.history.Fail("C14", "a repeat was served anew")
+		r.history.Fail("C14", "a replay was treated as a new claim")
 	}
 	for _, m := range out.GetMessages() {
 		if id := refOf(r.t, m.GetMessage().GetMessageId()); tokens[id] != m.GetClaimToken() {
-			r.history.Fail("C14", "%v: a repeat got another message or token", id)
+			r.history.Fail("C14", "%v: a replay returned a different message or token", id)
 		}
 	}
 }
 
-// deal decides what becomes of a delivery. It settles over a stream where there is one, and by
-// a unary call where that has ended.
+// handle settles or abandons a delivery at random. It uses the stream via, or a unary call if via
+// is nil or closed.
 func (r *run) handle(rnd *rand.Rand, queue string, d Delivery, via *stream) {
 	action := "complete"
 	if !r.draining.Load() {
 		switch x := rnd.IntN(100); {
 		case x < 3:
-			r.abandoned.Add(1) // the worker crashed
+			r.abandoned.Add(1) // simulate a worker crash
 			return
 		case x < 10:
 			action = "retry"
@@ -395,7 +395,7 @@ func (r *run) handle(rnd *rand.Rand, queue string, d Delivery, via *stream) {
 		}
 	}
 	if rnd.IntN(12) == 0 {
-		// Two of the same worker at once; one of them may differ (S7).
+		// Race two settlements, possibly with different actions (S7).
 		other := []string{"complete", "retry", "dead_letter", action}[rnd.IntN(4)]
 		var both sync.WaitGroup
 		seed := rnd.Uint64()
@@ -406,12 +406,12 @@ func (r *run) handle(rnd *rand.Rand, queue string, d Delivery, via *stream) {
 		r.settle(rnd, queue, d, action, via)
 	}
 	if rnd.IntN(12) == 0 {
-		r.settle(rnd, queue, d, action, via) // and the same once more (S5)
+		r.settle(rnd, queue, d, action, via) // duplicate settlement (S5)
 	}
 }
 
-// followUps are what a completion of the delivery enqueues (S10), the same for everybody who
-// completes it, so that every answer must name the same ones (S5); none for most.
+// followUps returns the follow-ups for completing d, usually none (S10). They are derived from the
+// token, so that every retry sends the same ones (S5).
 func (r *run) followUps(d Delivery) []*queueboxv1.EnqueueRequest {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(d.Token))
@@ -424,7 +424,7 @@ func (r *run) followUps(d Delivery) []*queueboxv1.EnqueueRequest {
 		next[i] = &queueboxv1.EnqueueRequest{Queue: skipQueue, OrderingKey: fmt.Sprint("key-", rnd.IntN(keyCount)), Payload: []byte("follow-up")}
 		switch rnd.IntN(4) {
 		case 0:
-			next[i].OrderingKey = d.Key // that of the completed message, where the queues are the same
+			next[i].OrderingKey = d.Key // reuse the completed message's key
 		case 1:
 			next[i].Queue = blockQueue
 		case 2:
@@ -434,7 +434,7 @@ func (r *run) followUps(d Delivery) []*queueboxv1.EnqueueRequest {
 	return next
 }
 
-// followed notes the follow-ups of a completion that was answered.
+// recordFollowUps records the follow-ups of an acknowledged completion.
 func (r *run) recordFollowUps(next []*queueboxv1.EnqueueRequest, ids []string, sent time.Time) {
 	if len(next) == 0 || len(ids) != len(next) {
 		return
@@ -448,7 +448,7 @@ func (r *run) recordFollowUps(next []*queueboxv1.EnqueueRequest, ids []string, s
 	r.followUpsMade.Add(int64(len(ids)))
 }
 
-// settle settles and repeats it until it is answered.
+// settle retries a settlement until its outcome is known.
 func (r *run) settle(rnd *rand.Rand, queue string, d Delivery, action string, via *stream) {
 	var next []*queueboxv1.EnqueueRequest
 	if action == "complete" {
@@ -494,10 +494,10 @@ func (r *run) settle(rnd *rand.Rand, queue string, d Delivery, action string, vi
 			return
 		}
 	}
-	r.history.Fail("settle", "%v: no answer for 20 s", d.Ref)
+	r.history.Fail("settle", "%v: no response for 20 s", d.Ref)
 }
 
-// send sends a settlement once. It returns the follow-ups of a completion.
+// send sends one unary settlement and stores the result in s. It returns the follow-up ids.
 func (r *run) send(ctx context.Context, c *e2e.Client, queue string, s *Settle, next []*queueboxv1.EnqueueRequest) (followUps []string, err error) {
 	id := wireid.Message(s.Ref)
 	result := func(already bool) string {

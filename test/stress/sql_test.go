@@ -2,19 +2,19 @@ package stress
 
 import "github.com/queuebox/queuebox/test/e2e"
 
-// looks are the statements with which the checker looks into a database.
+// queries holds one engine's SQL for inspecting the database.
 type queries struct {
-	// look finds keys with two heads or two live leases; stuck what no claim will ever find;
-	// live counts, left shows the live messages, finals tells every message's state and finish time.
+	// conflicts finds keys with two heads or two live leases. stuck finds messages that can never
+	// be claimed. live counts the unfinished messages and left lists them. finals returns every
+	// message's state and finish time.
 	conflicts, stuck, live, left, finals string
-	// dead finds some dead messages, with their finish time.
+	// dead samples dead messages and their finish times.
 	dead string
-	// deadlocks counts those that the database had to end so far, in this database or in all;
-	// empty where it does not tell.
+	// deadlocks reads the cumulative deadlock count. It is empty if unsupported.
 	deadlocks string
-	// neighbours: it counts those of other databases, too, and so of tests that run beside.
+	// serverWide is true if the deadlock count includes other databases, and thus other tests.
 	serverWide bool
-	// perDeadlock is how many messages one deadlock may come in; 0 where there must be none.
+	// perDeadlock tolerates one deadlock per this many messages. Zero tolerates none.
 	perDeadlock int
 }
 
@@ -78,9 +78,9 @@ var queriesByEngine = map[string]queries{
 		dead:       `SELECT queue_id, id * 2 + (ordering_key <> ''), timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead WHERE state = 4 ORDER BY rand() LIMIT 20`,
 		deadlocks:  `SELECT count FROM information_schema.innodb_metrics WHERE name = 'lock_deadlocks'`,
 		serverWide: true,
-		// A unique index is looked at around an entry before one is made, under locks of the
-		// neighbours; so two promotions of keys that stand side by side may meet there, and one of
-		// them is run again (D2). A wrong order of locks would be found by the hundreds.
+		// InnoDB locks adjacent entries when it checks a unique index, so promotions of adjacent
+		// keys occasionally deadlock and are retried (D2). A wrong lock order would cause hundreds
+		// of deadlocks.
 		perDeadlock: 500,
 	},
 	e2e.EngineMSSQL: {

@@ -19,7 +19,7 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// stream is one open Work stream of a streamer, whose handlers settle over it.
+// stream is an open Work stream shared by concurrent handlers.
 type stream struct {
 	run    *run
 	queue  string
@@ -31,12 +31,12 @@ type stream struct {
 	given    int
 	pending  map[int64]chan *queueboxv1.WorkResponse
 	closed   bool
-	// held are the messages that were delivered and not settled, by the tokens of the deliveries: a
-	// message can be delivered again before its last settlement, or a repeat of it, is answered.
+	// held contains the unsettled deliveries. It is keyed by token because a message can be
+	// redelivered before the response to its previous settlement arrives.
 	held map[string]storage.Ref
 }
 
-// streamer works over Work streams, one after the other. They are cut at random.
+// streamer opens one Work stream after another until the run ends.
 func (r *run) streamer(n int) {
 	rnd := r.random(6, n)
 	for !r.work.over() {
@@ -45,7 +45,7 @@ func (r *run) streamer(n int) {
 	}
 }
 
-// overStream works until the stream ends, or is cut after some time.
+// runStream handles deliveries on one stream and cancels it after 1 to 6 seconds.
 func (r *run) runStream(rnd *rand.Rand, worker string) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(1+rnd.IntN(6))*time.Second)
 	defer cancel()
@@ -73,7 +73,7 @@ func (r *run) runStream(rnd *rand.Rand, worker string) {
 	for {
 		out, err := s.wire.Recv()
 		if err != nil {
-			if !retryable(err) && status.Code(err) != codes.Unknown { // io.EOF is Unknown to it
+			if !retryable(err) && status.Code(err) != codes.Unknown { // status.Code maps io.EOF to Unknown
 				r.history.Fail("work", "%s", describe(err))
 			}
 			break
@@ -101,7 +101,7 @@ func (r *run) runStream(rnd *rand.Rand, worker string) {
 	handlers.Wait()
 }
 
-// delivered notes the deliveries of a frame. The moment of a claim is told by its lease.
+// delivered records a frame's deliveries. It derives the claim time from the lease expiry.
 func (s *stream) delivered(out *queueboxv1.WorkResponse) []Delivery {
 	now := time.Now()
 	ds := make([]Delivery, len(out.GetDeliveries()))
@@ -120,7 +120,7 @@ func (s *stream) delivered(out *queueboxv1.WorkResponse) []Delivery {
 	return ds
 }
 
-// credit adds to what was asked for and returns it.
+// credit adds n to the total credit granted and returns the total.
 func (s *stream) credit(n int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -128,7 +128,7 @@ func (s *stream) credit(n int) int {
 	return s.given
 }
 
-// more asks for another message.
+// addCredit requests one more message.
 func (s *stream) addCredit() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -142,14 +142,15 @@ func (s *stream) routeResponse(out *queueboxv1.WorkResponse) {
 	defer s.mu.Unlock()
 	ch, ok := s.pending[out.GetSequence()]
 	if !ok {
-		s.run.history.Fail("T1", "an answer with sequence %d, which nothing waits for", out.GetSequence())
+		s.run.history.Fail("T1", "unexpected response with sequence %d", out.GetSequence())
 		return
 	}
 	delete(s.pending, out.GetSequence())
 	ch <- out
 }
 
-// close ends the stream. With release the leases that it holds end soon after.
+// close cancels the stream. If release is set, it records that the server will end the stream's
+// leases.
 func (s *stream) close(release bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -168,7 +169,7 @@ func (s *stream) close(release bool) {
 	}
 }
 
-// errStreamEnded says that no answer came over the stream.
+// errStreamEnded means that the stream closed before the response arrived.
 var errStreamEnded = status.Error(codes.Unavailable, "the stream has ended")
 
 // send settles over the stream.
@@ -192,7 +193,7 @@ func (s *stream) send(ctx context.Context, _ *e2e.Client, queue string, set *Set
 			return nil, errStreamEnded
 		}
 		if len(out.GetSettleResults()) != 1 {
-			return nil, errors.New("S11: not one result for one settlement")
+			return nil, errors.New("S11: expected exactly one settlement result")
 		}
 		s.mu.Lock()
 		delete(s.held, set.Token)
@@ -216,7 +217,7 @@ func settleItem(queue string, set *Settle, next []*queueboxv1.EnqueueRequest) *q
 	return &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Complete{Complete: &queueboxv1.CompleteRequest{MessageId: id, ClaimToken: set.Token, FollowUps: next}}}
 }
 
-// judged notes the result of a settlement in the words of a unary answer.
+// recordResult stores a stream result in set, in the same form as run.send does for unary calls.
 func recordResult(set *Settle, res *queueboxv1.SettleResult) ([]string, error) {
 	if e := res.GetError(); e != nil {
 		switch reason := strings.TrimPrefix(e.GetReason().String(), "ERROR_REASON_"); reason {

@@ -17,7 +17,7 @@ import (
 
 var (
 	length = flag.Duration("stress", 12*time.Second, "how long the load runs on each engine")
-	seed   = flag.Uint64("stress-seed", 0, "seed of the random choices; 0 draws one")
+	seed   = flag.Uint64("stress-seed", 0, "random seed; 0 chooses one")
 )
 
 func TestMain(m *testing.M) {
@@ -25,29 +25,28 @@ func TestMain(m *testing.M) {
 	os.Exit(e2e.Main(m))
 }
 
-// The load: see the fields of run.
+// Workload parameters.
 const (
 	claimers  = 6
 	streamers = 3
 	producers = 3
 	keyCount  = 50
 	lease     = time.Second
-	// maxPending keeps the backlog short enough for a look every 10 ms.
+	// maxPending keeps the backlog small enough to scan every 10 ms.
 	maxPending = 1500
-	// stuckAfter is how long after the end of the load everything must be settled,
-	// claimable, delayed, or behind exactly one head (O9).
+	// stuckAfter is the deadline of O9. This long after the load ends, every message must be
+	// settled, claimable, delayed or behind exactly one head.
 	stuckAfter = 5 * time.Second
 	drainLimit = 2 * time.Minute
 )
 
-// The queues: in one the dead are passed over, in the other they block (O7).
+// One queue for each ordering mode: SKIP_DEAD and BLOCK_ON_DEAD (O7).
 const (
 	skipQueue  = "stress-skip"
 	blockQueue = "stress-block"
 )
 
-// TestStress is the stress run of `make stress`, short by default. Two server processes, one
-// on SQLite; each is killed now and then.
+// TestStress runs the workload on every engine. `make torture` extends it with the -stress flag.
 func TestStress(t *testing.T) {
 	for _, e := range e2e.Engines() {
 		t.Run(e.Name, func(t *testing.T) { stress(t, e.NewDatabase(t)) })
@@ -80,10 +79,10 @@ func stress(t *testing.T, db *e2e.Database) {
 	finals.deadlocks = r.deadlocks() - before
 	problems, more := r.history.Check()
 	t.Logf("%s, %v of load: %s", db.Name, length.Round(time.Second), r.history.Counts())
-	t.Logf("%d answers named follow-ups; %d Work streams", r.followUpsMade.Load(), r.streams.Load())
-	t.Logf("%d kills of servers, %d looks, %d claims abandoned, %d repeats of a claim id, longest wait from the end of the load until empty %v",
+	t.Logf("%d follow-up ids received; %d Work streams", r.followUpsMade.Load(), r.streams.Load())
+	t.Logf("%d server kills, %d samples, %d abandoned claims, %d claim replays; drained %v after the load ended",
 		r.kills.Load(), r.samples.Load(), r.abandoned.Load(), r.replays.Load(), r.drained.Round(time.Millisecond))
-	t.Logf("at the end: %d completed, %d dead, %d cancelled, %d live; %d deadlocks; %d violations; %v in all",
+	t.Logf("final state: %d completed, %d dead, %d cancelled, %d live; %d deadlocks; %d violations; took %v",
 		finals.completed, finals.dead, finals.cancelled, finals.live, finals.deadlocks, len(problems)+more, time.Since(started).Round(time.Second))
 	for _, p := range problems {
 		t.Error(p)
@@ -92,7 +91,7 @@ func stress(t *testing.T, db *e2e.Database) {
 		t.Errorf("and %d more", more)
 	}
 	require.Zero(t, finals.live, "messages left")
-	if !r.sql().serverWide || *length > time.Minute { // such a run is alone
+	if !r.sql().serverWide || *length > time.Minute { // long runs do not share the database server
 		limit := 0
 		if per := r.sql().perDeadlock; per > 0 {
 			limit = (finals.completed + finals.cancelled + finals.dead) / per
@@ -103,7 +102,7 @@ func stress(t *testing.T, db *e2e.Database) {
 	require.Positive(t, r.streams.Load())
 	require.Positive(t, finals.completed)
 	if *length > time.Minute {
-		// A run that did not do what it is for proves nothing.
+		// Verify that the run exercised the failure paths.
 		require.Positive(t, r.kills.Load())
 		require.Positive(t, r.replays.Load())
 		require.Positive(t, finals.cancelled)
@@ -132,7 +131,7 @@ func (r *run) createQueues() {
 	r.history = NewHistory(ids[blockQueue])
 }
 
-// load runs everything for the given time.
+// load starts all goroutines and returns when the producers stop after d. The workers keep running.
 func (r *run) load(d time.Duration) {
 	end := time.Now().Add(d)
 	r.produce.until(end)
@@ -156,7 +155,7 @@ func (r *run) load(d time.Duration) {
 	r.ended = time.Now()
 }
 
-// lookAfterLoad checks O9 five seconds after the load ended.
+// checkNotStuck checks O9 five seconds after the load ended.
 func (r *run) checkNotStuck() {
 	time.Sleep(time.Until(r.ended.Add(stuckAfter)))
 	for _, line := range r.query(r.sql().stuck) {
@@ -164,7 +163,7 @@ func (r *run) checkNotStuck() {
 	}
 }
 
-// drain lets the claimers go on until nothing is live.
+// drain waits until the workers have finished every message.
 func (r *run) drain() {
 	r.draining.Store(true)
 	for end := time.Now().Add(drainLimit); ; time.Sleep(50 * time.Millisecond) {
@@ -190,7 +189,8 @@ func (r *run) stopAll() {
 
 type finals struct{ completed, dead, cancelled, live, deadlocks int }
 
-// finals reads what the messages have become: each acknowledged one is there once (D3, D4).
+// finals counts messages by final state and checks that each acknowledged message is stored exactly
+// once (D3, D4).
 func (r *run) finals() finals {
 	var f finals
 	where := map[[2]int64][]string{}
@@ -226,30 +226,30 @@ func (r *run) finals() finals {
 		got := where[[2]int64{int64(ref.QueueID), ref.Position}]
 		switch {
 		case len(got) == 0:
-			r.history.Fail("E10", "%v was acknowledged and is not there", ref)
+			r.history.Fail("E10", "%v was acknowledged but is missing", ref)
 		case len(got) > 1:
-			r.history.Fail("S1", "%v is there %d times: %v", ref, len(got), got)
+			r.history.Fail("S1", "%v is stored %d times: %v", ref, len(got), got)
 		case r.history.Completed(ref) && got[0] != "completed":
-			r.history.Fail("S3", "%v: its completion was acknowledged, and it is %s", ref, got[0])
+			r.history.Fail("S3", "%v has an acknowledged completion but is %s", ref, got[0])
 		}
 	}
 	return f
 }
 
-// deadlocks counts those that the database had to end so far.
+// deadlocks returns the database's cumulative deadlock count.
 func (r *run) deadlocks() int {
 	text := r.sql().deadlocks
 	if text == "" {
 		return 0
 	}
-	// PostgreSQL tells its counters with a delay.
+	// PostgreSQL updates its statistics with a delay.
 	time.Sleep(1500 * time.Millisecond)
 	var n int
 	require.NoError(r.t, r.db.QueryRowContext(r.t.Context(), text).Scan(&n))
 	return n
 }
 
-// query runs a statement of the checker and gives its rows as text.
+// query runs a query and returns each row as a string.
 func (r *run) query(text string) []string {
 	rows, err := r.db.QueryContext(r.t.Context(), text)
 	if err != nil {
@@ -283,7 +283,7 @@ func (r *run) query(text string) []string {
 	return out
 }
 
-// looker looks into the database every 10 ms: no key has two heads, or two live leases (O1).
+// sampler checks every 10 ms that no key has two heads or two live leases (O1).
 func (r *run) sampler() {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()

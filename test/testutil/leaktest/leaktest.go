@@ -1,4 +1,4 @@
-// Package leaktest holds the tests of a package to what they must leave behind: no goroutine.
+// Package leaktest fails a test binary that leaks goroutines.
 package leaktest
 
 import (
@@ -9,25 +9,23 @@ import (
 	"go.uber.org/goleak"
 )
 
-// patience is for how long goroutines that were told to end may go on: the hundreds with which a
-// server serves its streams end after it has answered. goleak alone looks for half a second, and a
-// machine that is busy with the tests of other packages can take longer. A leak never ends.
+// gracePeriod is how long goroutines may take to exit after the tests. The half second that goleak
+// allows is too short for gRPC's stream workers on a busy machine.
 const gracePeriod = 15 * time.Second
 
-// Main runs the tests of a package and ends the process with their result: failed also where
-// goroutines are left. It is for TestMain.
+// Main runs the tests, checks for leaked goroutines and exits. Call it from TestMain.
 func Main(m interface{ Run() int }) {
 	code := m.Run()
 	if code == 0 {
 		if err := find(gracePeriod); err != nil {
-			_, _ = fmt.Fprintf(os.Stderr, "goleak: goroutines are left %v after the tests: %v\n", gracePeriod, err)
+			_, _ = fmt.Fprintf(os.Stderr, "goleak: goroutines still running %v after the tests: %v\n", gracePeriod, err)
 			code = 1
 		}
 	}
 	os.Exit(code)
 }
 
-// find looks until no goroutine is left, or the time is over.
+// find retries the leak check until it passes or timeout elapses.
 func find(timeout time.Duration) error {
 	deadline := time.After(timeout)
 	for {
@@ -37,7 +35,7 @@ func find(timeout time.Duration) error {
 		}
 		select {
 		case <-deadline:
-			return err //nolint:wrapcheck // what is left, in the words of goleak
+			return err //nolint:wrapcheck // goleak's error lists the goroutines
 		default:
 		}
 	}

@@ -7,35 +7,33 @@ import (
 	"unicode"
 )
 
-// Moment says when a [Cutter] cuts.
+// Moment selects when a [Cutter] breaks the connection.
 type Moment int
 
-// The moments.
 const (
-	// BeforeRequest: the statement never reaches the database.
+	// BeforeRequest drops the statement before it reaches the database.
 	BeforeRequest Moment = iota + 1
 	// BeforeResponse: the database has carried the statement out, committed where it
 	// stands alone or is a COMMIT, and the client never hears of it.
 	BeforeResponse
 )
 
-// Statement is one that a client sent.
+// Statement is a SQL statement intercepted from a client.
 type Statement struct {
 	SQL string
-	// InTransaction: a BEGIN came before it on this connection, and no COMMIT or ROLLBACK.
+	// InTransaction is true if the connection has an explicit transaction open.
 	InTransaction bool
-	// Earlier are the statements that came since that BEGIN.
+	// Earlier lists the previous statements of that transaction.
 	Earlier []string
 }
 
-// Holds tells whether a text stands in the statement, or in an earlier one of its transaction.
+// Contains reports whether text appears in the statement or earlier in its transaction.
 func (s Statement) Contains(text string) bool {
 	holds := func(sql string) bool { return strings.Contains(sql, text) }
 	return holds(s.SQL) || slices.ContainsFunc(s.Earlier, holds)
 }
 
-// Commits tells whether a transaction that changes data commits with this statement:
-// it is a COMMIT, or it stands alone and writes.
+// Commits reports whether the statement is a COMMIT or an autocommitted write.
 func (s Statement) Commits() bool {
 	switch {
 	case keyword(s.SQL) == "COMMIT":
@@ -48,16 +46,15 @@ func (s Statement) Commits() bool {
 		code, _, _ := strings.Cut(line, "--")
 		text.WriteString(strings.ToUpper(code) + "\n")
 	}
-	// A lock is no write.
+	// SELECT ... FOR UPDATE is not a write.
 	upper := strings.ReplaceAll(text.String(), "FOR UPDATE", "")
 	return strings.Contains(upper, "INSERT INTO") || strings.Contains(upper, "UPDATE ") || strings.Contains(upper, "DELETE FROM")
 }
 
-// begins tells whether a transaction begins with a statement, or with the first of several in
-// one text.
+// begins reports whether sql starts with BEGIN or START TRANSACTION.
 func begins(sql string) bool { return slices.Contains([]string{"BEGIN", "START"}, keyword(sql)) }
 
-// keyword is the first word of a statement, comments left out, in upper case.
+// keyword returns the first word of sql in upper case, skipping comments.
 func keyword(sql string) string {
 	for {
 		sql = strings.TrimSpace(sql)
@@ -72,8 +69,7 @@ func keyword(sql string) string {
 	return strings.ToUpper(sql)
 }
 
-// Cutter cuts one connection at one statement. It is armed by [Proxy.CutAt] and
-// strikes once.
+// Cutter breaks one connection at a matching statement. [Proxy.CutAt] arms it, and it fires once.
 type Cutter struct {
 	at    Moment
 	match func(Statement) bool
@@ -82,10 +78,10 @@ type Cutter struct {
 	sql   string
 }
 
-// Done is closed when the cut has been made.
+// Done returns a channel that is closed when the cutter fires.
 func (c *Cutter) Done() <-chan struct{} { return c.done }
 
-// Struck tells whether the cut has been made.
+// Fired reports whether the cutter has broken a connection.
 func (c *Cutter) Fired() bool {
 	select {
 	case <-c.done:
@@ -95,11 +91,11 @@ func (c *Cutter) Fired() bool {
 	}
 }
 
-// SQL is the statement at which it struck; valid after Done.
+// SQL returns the matched statement. It is valid after the cutter fires.
 func (c *Cutter) SQL() string { return c.sql }
 
-// CutAt arms a cutter: the next statement, on any connection, that match accepts is
-// cut at the given moment. A cutter that was armed before is replaced.
+// CutAt breaks the next connection that sends a statement accepted by match. It replaces any armed
+// cutter.
 func (p *Proxy) CutAt(at Moment, match func(Statement) bool) *Cutter {
 	c := &Cutter{at: at, match: match, done: make(chan struct{})}
 	p.mu.Lock()
@@ -108,7 +104,7 @@ func (p *Proxy) CutAt(at Moment, match func(Statement) bool) *Cutter {
 	return c
 }
 
-// Disarm takes an armed cutter away.
+// Disarm removes the armed cutter, if any.
 func (p *Proxy) Disarm() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -127,37 +123,36 @@ func (p *Proxy) take(st Statement) *Cutter {
 	return nil
 }
 
-// protocol takes the messages of one connection apart. It never fails: what it does not
-// understand it lets through.
+// protocol parses the traffic of one connection. It ignores messages that it does not understand.
 type protocol interface {
-	// next takes one whole message off the bytes that a client has sent and returns the
-	// statement that it runs, if any; false where no whole message is there.
+	// next consumes one client message and returns the SQL that it executes, if any. ok is false if
+	// the message is incomplete.
 	next(pending []byte) (sql string, rest []byte, ok bool)
-	// hear looks at what the database sends, whatever is cut.
+	// observe receives the database output that is forwarded to the client.
 	observe(response []byte)
-	// ended looks at the answer of a statement, piece by piece, and tells when it is whole:
-	// cutting only then proves that the database is through with the statement.
+	// responseComplete consumes part of a response and reports whether it is complete, which proves
+	// that the database has executed the statement.
 	responseComplete(response []byte) bool
 }
 
-// tap reads along on one connection.
+// tap inspects the traffic of one connection.
 type tap struct {
 	proxy *Proxy
 	link  *link
 	wire  protocol
 
-	// Owned by the copier of requests.
+	// Used only by the goroutine that forwards requests.
 	pending []byte
 	begun   bool
 	earlier []string
 
 	mu      sync.Mutex
-	cutting *Cutter // set while the answer is to be swallowed
+	cutting *Cutter // set while the response is being dropped
 }
 
 func newTap(p *Proxy, l *link) *tap { return &tap{proxy: p, link: l, wire: p.protocol()} }
 
-// request looks at what a client sends.
+// request inspects client data and reports whether to forward it.
 func (t *tap) request(b []byte) bool {
 	t.pending = append(t.pending, b...)
 	for {
@@ -174,7 +169,7 @@ func (t *tap) request(b []byte) bool {
 		case "BEGIN", "START":
 			t.begun, t.earlier = true, nil
 			if strings.Contains(sql, ";") {
-				t.earlier = []string{sql} // a statement went with it
+				t.earlier = []string{sql} // BEGIN was sent together with another statement
 			}
 		case "COMMIT", "ROLLBACK", "END", "ABORT":
 			t.begun, t.earlier = false, nil
@@ -196,7 +191,7 @@ func (t *tap) request(b []byte) bool {
 	}
 }
 
-// answer looks at what the database sends.
+// response inspects database data and reports whether to forward it.
 func (t *tap) response(b []byte) bool {
 	t.mu.Lock()
 	c := t.cutting
@@ -211,7 +206,7 @@ func (t *tap) response(b []byte) bool {
 	return false
 }
 
-// strike cuts the connection and tells whoever waits for it.
+// fire breaks the connection and closes c.done.
 func (t *tap) fire(c *Cutter) {
 	t.link.cut()
 	c.once.Do(func() { close(c.done) })

@@ -1,9 +1,7 @@
-// Package proxy is a small TCP proxy for tests. It stands between two programs
-// and breaks their connections on purpose: it cuts them, lets them go half-open,
-// delays them, and, where the protocol is that of PostgreSQL or of MySQL, cuts a connection
-// exactly between a statement that was carried out and its answer, which is the
-// one moment at which a client cannot know what became of its transaction.
+// Package proxy is a TCP proxy that injects faults. It can reset, refuse, delay or stall
+// connections. For PostgreSQL and MySQL, it can also drop the response to a chosen statement, so
+// that the client cannot know whether its transaction committed.
 //
-// Use [New] or [Before], give [Proxy.Addr] or a URL to the program under test, and
-// then call what should break. Everything is safe for use by many goroutines.
+// Create a proxy with [New] or [ForURL] and point the program under test at it. All methods are
+// safe for concurrent use.
 package proxy

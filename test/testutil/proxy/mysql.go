@@ -5,22 +5,22 @@ import (
 	"sync"
 )
 
-// mysql is the protocol of MySQL and MariaDB, without encryption and compression. A packet
-// has three bytes of length and one that counts; a command is a packet that counts from
-// zero, which nothing of the login does.
+// mysql parses the unencrypted, uncompressed MySQL protocol. Each packet starts with a three-byte
+// length and a sequence number. Commands have sequence number zero; the client's login packets do
+// not.
 type mysql struct {
 	mu sync.Mutex
-	// preparing is the text whose answer will tell its number.
+	// preparing is the SQL of a prepare command that awaits its statement id.
 	preparing       string
 	prepared        map[uint32]string
-	prepareResponse []byte // of the answer that tells it
+	prepareResponse []byte // received so far
 
 	tail []byte
 }
 
 func newMySQL() protocol { return &mysql{prepared: map[uint32]string{}} }
 
-// The commands that run statements.
+// Commands that prepare or execute statements.
 const (
 	comQuery   = 0x03
 	comPrepare = 0x16
@@ -29,8 +29,8 @@ const (
 
 const headerSize = 4
 
-// packet is the length of the packet that bytes begin with, head and all; false where it
-// is not whole.
+// packet returns the size of the first packet in b, including its header, and whether b contains
+// all of it.
 func packet(b []byte) (size int, whole bool) {
 	if len(b) < headerSize {
 		return 0, false
@@ -68,7 +68,7 @@ func (m *mysql) command(kind byte, body []byte) string {
 	return ""
 }
 
-// hear reads the number of a statement that was prepared: it follows the zero of the answer.
+// observe extracts the statement id, which follows the zero status byte of a prepare response.
 func (m *mysql) observe(response []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -85,8 +85,8 @@ func (m *mysql) observe(response []byte) {
 	m.preparing, m.prepareResponse = "", nil
 }
 
-// ended: the answer of a statement that commits is one packet, since nothing that writes
-// returns rows.
+// responseComplete waits for one packet. Statements that commit return no rows, so their response
+// is never longer.
 func (m *mysql) responseComplete(response []byte) bool {
 	m.tail = append(m.tail, response...)
 	_, whole := packet(m.tail)

@@ -5,8 +5,8 @@ import (
 	"encoding/binary"
 )
 
-// postgres is the protocol of PostgreSQL. The text of a prepared statement was sent with
-// Parse over the same connection.
+// postgres parses the PostgreSQL protocol. It remembers Parse messages to find the SQL for later
+// Bind messages.
 type postgres struct {
 	started  bool
 	prepared map[string]string
@@ -15,8 +15,8 @@ type postgres struct {
 
 func newPostgres() protocol { return &postgres{prepared: map[string]string{}} }
 
-// Codes that open a connection in place of a protocol version: the packet is
-// followed by another start, or by nothing.
+// Request codes that replace the protocol version in a startup packet. After one of these, the
+// client sends another startup packet or disconnects.
 const (
 	codeCancel = 80877102
 	codeSSL    = 80877103
@@ -59,7 +59,7 @@ func (p *postgres) next(pending []byte) (sql string, rest []byte, ok bool) {
 	return sql, pending[size:], true
 }
 
-// cString splits a text that ends with a zero byte from what follows.
+// cString splits a NUL-terminated string off the start of b.
 func cString(b []byte) (text string, rest []byte) {
 	head, rest, _ := bytes.Cut(b, []byte{0})
 	return string(head), rest
@@ -67,8 +67,8 @@ func cString(b []byte) (text string, rest []byte) {
 
 func (*postgres) observe([]byte) {}
 
-// endOfAnswer begins the message ReadyForQuery, which ends every answer; one byte with
-// the state of the transaction follows.
+// readyForQuery is the header of the message that ends every response. One transaction status byte
+// follows it.
 const readyForQuery = "Z\x00\x00\x00\x05"
 
 func (p *postgres) responseComplete(response []byte) bool {

@@ -27,17 +27,16 @@ type Proxy struct {
 	delay    time.Duration
 	cutter   *Cutter
 	accepted int
-	changed  chan struct{} // closed and made anew whenever hole or closed changes
+	changed  chan struct{} // closed and replaced whenever hole or closed changes
 }
 
-// link is one connection of a client with its connection to the target.
+// link pairs a client connection with its connection to the target.
 type link struct {
 	client, server net.Conn
 	once           sync.Once
 }
 
-// cut closes both ends with a reset, as a crash or a firewall would, so that no
-// side can mistake it for an orderly end.
+// cut resets both connections, so that neither side sees a clean shutdown.
 func (l *link) cut() {
 	l.once.Do(func() {
 		for _, c := range []net.Conn{l.client, l.server} {
@@ -49,8 +48,8 @@ func (l *link) cut() {
 	})
 }
 
-// Before starts a proxy before the database of a URL and returns the URL that leads through
-// it; the proxy ends with the test.
+// ForURL starts a proxy for a PostgreSQL or MySQL URL and returns the proxied URL. The proxy closes
+// when the test ends.
 func ForURL(tb testing.TB, raw string) (p *Proxy, through string) {
 	tb.Helper()
 	u, err := url.Parse(raw)
@@ -67,8 +66,8 @@ func ForURL(tb testing.TB, raw string) (p *Proxy, through string) {
 	return p, u.String()
 }
 
-// New starts a proxy before target ("host:port"); it ends with the test. Where it cuts at
-// statements, the target speaks as PostgreSQL does.
+// New starts a proxy for target ("host:port") that closes when the test ends. Its CutAt method
+// assumes the PostgreSQL protocol.
 func New(tb testing.TB, target string) *Proxy {
 	tb.Helper()
 	p, err := Start(tb.Context(), target)
@@ -79,7 +78,7 @@ func New(tb testing.TB, target string) *Proxy {
 	return p
 }
 
-// Start starts a proxy before target ("host:port"); the caller closes it.
+// Start starts a proxy for target ("host:port"). The caller must close it.
 func Start(ctx context.Context, target string) (*Proxy, error) {
 	lis, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
@@ -90,7 +89,7 @@ func Start(ctx context.Context, target string) (*Proxy, error) {
 	return p, nil
 }
 
-// Addr is where clients connect.
+// Addr returns the proxy's listening address.
 func (p *Proxy) Addr() string { return p.lis.Addr().String() }
 
 // URL returns the given URL with its host replaced by this proxy.
@@ -118,7 +117,7 @@ func (p *Proxy) Close() {
 	p.done.Wait()
 }
 
-// Cut resets all present connections. New ones are accepted.
+// Cut resets all open connections. New connections are still accepted.
 func (p *Proxy) Cut() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -127,17 +126,16 @@ func (p *Proxy) Cut() {
 	}
 }
 
-// Refuse, while on, closes every new connection at once, as a target that is down
-// would. Present connections stay; use Cut too.
+// Refuse sets whether new connections are reset immediately. It does not affect open connections;
+// use Cut for those.
 func (p *Proxy) Refuse(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refuse = on
 }
 
-// BlackHole, while on, keeps connections open, accepts new ones and forwards
-// nothing in either direction: the half-open state that a lost route leaves. What
-// was held back is forwarded when it is turned off.
+// BlackHole sets whether forwarding is suspended. Connections stay open, as during a network
+// partition, and pending data is delivered when forwarding resumes.
 func (p *Proxy) BlackHole(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -147,28 +145,28 @@ func (p *Proxy) BlackHole(on bool) {
 	}
 }
 
-// Delay holds back every piece of data, in both directions, for d.
+// Delay adds latency d to each chunk of data in both directions.
 func (p *Proxy) Delay(d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.delay = d
 }
 
-// Open tells how many connections are open, and Accepted how many were ever made.
+// Open returns the number of open connections.
 func (p *Proxy) Open() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.links)
 }
 
-// Accepted tells how many connections clients have made since the start.
+// Accepted returns the total number of accepted connections.
 func (p *Proxy) Accepted() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.accepted
 }
 
-// signal wakes the copiers that wait for the end of a black hole; mu is held.
+// signal wakes the goroutines blocked in pass. The caller must hold p.mu.
 func (p *Proxy) signal() {
 	close(p.changed)
 	p.changed = make(chan struct{})
@@ -221,8 +219,7 @@ func (p *Proxy) serve(client net.Conn) {
 	copiers.Wait()
 }
 
-// copy forwards from src to dst. Before each piece is forwarded see looks at it;
-// where see says no, the piece is swallowed.
+// copy forwards data from src to dst, dropping each chunk for which inspect returns false.
 func (p *Proxy) copy(dst, src net.Conn, inspect func([]byte) bool, l *link) {
 	buf := make([]byte, 64<<10)
 	for {
@@ -240,8 +237,7 @@ func (p *Proxy) copy(dst, src net.Conn, inspect func([]byte) bool, l *link) {
 			}
 		}
 		if err != nil {
-			// An orderly end of one direction is passed on as such: a program that closes its
-			// side may still read.
+			// Propagate a half-close, because the sender may still be reading.
 			if tcp, ok := dst.(*net.TCPConn); ok && errors.Is(err, io.EOF) {
 				_ = tcp.CloseWrite()
 			} else {
@@ -252,7 +248,7 @@ func (p *Proxy) copy(dst, src net.Conn, inspect func([]byte) bool, l *link) {
 	}
 }
 
-// pass waits for the delay and for the end of a black hole; false: the proxy closed.
+// pass applies Delay and blocks while BlackHole is on. It returns false if the proxy is closed.
 func (p *Proxy) pass() bool {
 	p.mu.Lock()
 	d := p.delay

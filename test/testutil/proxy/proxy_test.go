@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// echo answers every piece it gets with the same piece.
+// echo starts an echo server and returns its address.
 func echo(t *testing.T) string {
 	t.Helper()
 	return listen(t, func(c net.Conn) { _, _ = io.Copy(c, c) })
@@ -50,7 +50,7 @@ func dial(t *testing.T, addr string) net.Conn {
 	return c
 }
 
-// ask writes a text and reads as much back.
+// roundTrip writes text and expects it to be echoed.
 func roundTrip(t *testing.T, c net.Conn, text string) error {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(10*time.Second)))
@@ -75,7 +75,7 @@ func TestProxyForwardsAndCuts(t *testing.T) {
 	p.Cut()
 	require.Error(t, roundTrip(t, a, "three"))
 	require.Error(t, roundTrip(t, b, "three"))
-	require.NoError(t, roundTrip(t, dial(t, p.Addr()), "four"), "a cut must not keep new connections out")
+	require.NoError(t, roundTrip(t, dial(t, p.Addr()), "four"), "new connections must work after Cut")
 	require.Eventually(t, func() bool { return p.Open() == 1 }, 5*time.Second, time.Millisecond)
 }
 
@@ -84,7 +84,7 @@ func TestProxyRefuses(t *testing.T) {
 	old := dial(t, p.Addr())
 	require.NoError(t, roundTrip(t, old, "one"))
 	p.Refuse(true)
-	// The reset may come so early that the connection is never made.
+	// The reset may arrive early enough to fail the dial.
 	if c, err := new(net.Dialer).DialContext(t.Context(), "tcp", p.Addr()); err == nil {
 		require.Error(t, roundTrip(t, c, "two"))
 		_ = c.Close()
@@ -123,21 +123,22 @@ func TestProxyURL(t *testing.T) {
 	require.NotContains(t, err.Error(), "secret")
 }
 
-// message is one message of the PostgreSQL protocol.
+// message encodes a PostgreSQL protocol message.
 func message(kind byte, body string) []byte {
 	b := []byte{kind}
 	b = binary.BigEndian.AppendUint32(b, uint32(len(body)+4))
 	return append(b, body...)
 }
 
-// startup is the message that opens a connection.
+// startup encodes a PostgreSQL startup packet.
 func startup() []byte {
 	body := binary.BigEndian.AppendUint32(nil, 3<<16)
 	body = append(body, "user\x00x\x00\x00"...)
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(body)+4)), body...)
 }
 
-// database answers every message with ReadyForQuery and passes what it got on.
+// database starts a fake PostgreSQL server that sends each message to got and responds with
+// ReadyForQuery.
 func database(t *testing.T, got chan<- string) string {
 	t.Helper()
 	return listen(t, func(c net.Conn) {
@@ -167,9 +168,9 @@ func TestCutterCutsBetweenStatementAndResponse(t *testing.T) {
 		send    [][]byte
 		reaches string
 	}{
-		"a simple query, before its answer":       {proxy.BeforeResponse, [][]byte{message('Q', "commit\x00")}, "Qcommit\x00"},
-		"a prepared statement, before its answer": {proxy.BeforeResponse, [][]byte{message('P', "s1\x00COMMIT\x00\x00\x00"), message('B', "\x00s1\x00\x00\x00")}, "B\x00s1\x00\x00\x00"},
-		"a simple query, before the request":      {proxy.BeforeRequest, [][]byte{message('Q', "commit\x00")}, ""},
+		"a simple query, before the response":       {proxy.BeforeResponse, [][]byte{message('Q', "commit\x00")}, "Qcommit\x00"},
+		"a prepared statement, before the response": {proxy.BeforeResponse, [][]byte{message('P', "s1\x00COMMIT\x00\x00\x00"), message('B', "\x00s1\x00\x00\x00")}, "B\x00s1\x00\x00\x00"},
+		"a simple query, before the request":        {proxy.BeforeRequest, [][]byte{message('Q', "commit\x00")}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := make(chan string, 10)
@@ -197,13 +198,13 @@ func TestCutterCutsBetweenStatementAndResponse(t *testing.T) {
 				}
 			}
 			_, err = io.ReadFull(c, response[:])
-			require.Error(t, err, "the answer must not arrive")
+			require.Error(t, err, "the response must be dropped")
 			<-cut.Done()
 			require.Equal(t, "COMMIT", strings.ToUpper(cut.SQL()))
 			if tc.reaches != "" {
-				require.Equal(t, tc.reaches, <-got, "the database has carried it out")
+				require.Equal(t, tc.reaches, <-got, "the statement must reach the database")
 			} else {
-				require.Empty(t, got, "the database never got it")
+				require.Empty(t, got, "the statement must not reach the database")
 			}
 
 			c = dial(t, p.Addr())
@@ -211,7 +212,7 @@ func TestCutterCutsBetweenStatementAndResponse(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, c.SetDeadline(time.Now().Add(10*time.Second)))
 			_, err = io.ReadFull(c, response[:])
-			require.NoError(t, err, "a cutter strikes once")
+			require.NoError(t, err, "a cutter fires only once")
 		})
 	}
 }
@@ -242,13 +243,13 @@ func TestStatementCommits(t *testing.T) {
 	}
 }
 
-// mysqlPacket is one packet of the protocol of MySQL.
+// mysqlPacket encodes a MySQL protocol packet.
 func mysqlPacket(count byte, body string) []byte {
 	return append([]byte{byte(len(body)), byte(len(body) >> 8), byte(len(body) >> 16), count}, body...)
 }
 
-// mysqlDatabase answers every packet with one that begins with zero and a number, as a
-// prepared statement is answered, and passes what it got on.
+// mysqlDatabase starts a fake MySQL server that sends each packet to got and responds as if it had
+// prepared statement 7.
 func mysqlDatabase(t *testing.T, got chan<- string) string {
 	t.Helper()
 	return listen(t, func(c net.Conn) {
@@ -262,7 +263,7 @@ func mysqlDatabase(t *testing.T, got chan<- string) string {
 				return
 			}
 			got <- string(body)
-			// In two pieces: a packet need not come whole.
+			// Split the packet to exercise reassembly.
 			response := mysqlPacket(head[3]+1, "\x00\x07\x00\x00\x00rest")
 			_, _ = c.Write(response[:6])
 			_, _ = c.Write(response[6:])
@@ -279,9 +280,9 @@ func TestCutterReadsMySQL(t *testing.T) {
 		send    []string
 		reaches string
 	}{
-		"a query, before its answer":              {proxy.BeforeResponse, []string{"\x03START TRANSACTION", "\x03INSERT", "\x03COMMIT"}, "\x03COMMIT"},
-		"a query, before the request":             {proxy.BeforeRequest, []string{"\x03START TRANSACTION", "\x03INSERT", "\x03COMMIT"}, ""},
-		"a prepared statement, before its answer": {proxy.BeforeResponse, []string{"\x03BEGIN", "\x03INSERT", "\x16commit", "\x17\x07\x00\x00\x00"}, "\x17\x07\x00\x00\x00"},
+		"a query, before the response":              {proxy.BeforeResponse, []string{"\x03START TRANSACTION", "\x03INSERT", "\x03COMMIT"}, "\x03COMMIT"},
+		"a query, before the request":               {proxy.BeforeRequest, []string{"\x03START TRANSACTION", "\x03INSERT", "\x03COMMIT"}, ""},
+		"a prepared statement, before the response": {proxy.BeforeResponse, []string{"\x03BEGIN", "\x03INSERT", "\x16commit", "\x17\x07\x00\x00\x00"}, "\x17\x07\x00\x00\x00"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := make(chan string, 10)
@@ -296,7 +297,7 @@ func TestCutterReadsMySQL(t *testing.T) {
 				return err
 			}
 			cut := p.CutAt(tc.at, isCommit)
-			require.NoError(t, send(1, "\x03COMMIT"), "a packet of the login is no statement")
+			require.NoError(t, send(1, "\x03COMMIT"), "a login packet is not a statement")
 			require.NoError(t, send(0, "\x03COMMIT"), "no transaction")
 			for _, body := range tc.send[:len(tc.send)-1] {
 				require.NoError(t, send(0, body))
@@ -305,12 +306,12 @@ func TestCutterReadsMySQL(t *testing.T) {
 			for range len(tc.send) + 1 {
 				<-got
 			}
-			require.Error(t, send(0, tc.send[len(tc.send)-1]), "the answer must not arrive")
+			require.Error(t, send(0, tc.send[len(tc.send)-1]), "the response must be dropped")
 			<-cut.Done()
 			if tc.reaches != "" {
-				require.Equal(t, tc.reaches, <-got, "the database has carried it out")
+				require.Equal(t, tc.reaches, <-got, "the statement must reach the database")
 			} else {
-				require.Empty(t, got, "the database never got it")
+				require.Empty(t, got, "the statement must not reach the database")
 			}
 		})
 	}

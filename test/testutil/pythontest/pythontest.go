@@ -1,4 +1,4 @@
-// Package pythontest finds the Python that tests of the Python worker run.
+// Package pythontest locates a Python interpreter for tests.
 package pythontest
 
 import (
@@ -8,11 +8,11 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// Find returns an interpreter with grpcio and protobuf, or ends the test by Missing.
+// Find returns an interpreter that has grpcio and protobuf, or calls [need.Missing].
 func Find(tb testing.TB) string {
 	tb.Helper()
 	for _, candidate := range []string{"python3", "/usr/bin/python3"} {
-		if exec.CommandContext(tb.Context(), candidate, "-c", "import grpc, google.protobuf").Run() == nil { //nolint:gosec // one of the two names above
+		if exec.CommandContext(tb.Context(), candidate, "-c", "import grpc, google.protobuf").Run() == nil {
 			return candidate
 		}
 	}

@@ -8,24 +8,24 @@ import (
 	_ "github.com/microsoft/go-mssqldb" // the driver "sqlserver"
 )
 
-// EnvMSSQLSnapshot says by "on" that the databases read committed rows by versions
-// (READ_COMMITTED_SNAPSHOT), as on Azure; a new database of SQL Server reads under locks.
+// EnvMSSQLSnapshot, if set to "on", enables READ_COMMITTED_SNAPSHOT on test databases, as Azure SQL
+// does by default.
 const EnvMSSQLSnapshot = "QUEUEBOX_TEST_MSSQL_RCSI"
 
-// MSSQL makes an empty database for this test on the SQL Server of the environment and returns
-// its URL, in the form of --storage. The database goes away with t.
+// MSSQL creates an empty database on the server in [EnvMSSQL] and returns its --storage URL. The
+// database is dropped when the test ends.
 func MSSQL(t testing.TB) string {
 	t.Helper()
 	u := server(t, "mssql", EnvMSSQL, "")
 	admin, name := u.String(), newName()
 	onMSSQL(t, admin, "CREATE DATABASE "+name)
-	// Tests may look by versions, which changes nothing for whoever does not ask for it.
+	// Tests inspect the database with snapshot isolation. Other sessions are unaffected.
 	onMSSQL(t, admin, "ALTER DATABASE "+name+" SET ALLOW_SNAPSHOT_ISOLATION ON")
 	if os.Getenv(EnvMSSQLSnapshot) == "on" {
 		onMSSQL(t, admin, "ALTER DATABASE "+name+" SET READ_COMMITTED_SNAPSHOT ON WITH ROLLBACK IMMEDIATE")
 	}
 	t.Cleanup(func() {
-		// Alone first, since a test may have left a session that holds a lock on purpose.
+		// Disconnect other sessions first, because a test may have left one holding a lock.
 		onMSSQL(t, admin, "ALTER DATABASE "+name+" SET SINGLE_USER WITH ROLLBACK IMMEDIATE")
 		onMSSQL(t, admin, "DROP DATABASE "+name)
 	})
@@ -41,7 +41,7 @@ func onMSSQL(t testing.TB, admin, text string) {
 	defer cancel()
 	db, err := sql.Open("sqlserver", admin)
 	if err != nil {
-		t.Fatalf("%s is no URL of SQL Server", EnvMSSQL)
+		t.Fatalf("%s is not a valid SQL Server URL", EnvMSSQL)
 	}
 	defer func() { _ = db.Close() }()
 	if _, err := db.ExecContext(ctx, text); err != nil {

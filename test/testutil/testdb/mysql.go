@@ -12,8 +12,8 @@ import (
 	"github.com/go-sql-driver/mysql"
 )
 
-// MySQL makes an empty database for this test on the MariaDB or MySQL of the environment and
-// returns its URL, in the form of --storage. The database goes away with t.
+// MySQL creates an empty database on the server in [EnvMySQL] and returns its --storage URL. The
+// database is dropped when the test ends.
 func MySQL(t testing.TB) string {
 	t.Helper()
 	u := server(t, "mysql", EnvMySQL, " or use scripts/with-mariadb")
@@ -29,8 +29,7 @@ func MySQL(t testing.TB) string {
 	return u.String()
 }
 
-// dropMySQL ends the sessions of the database first, since a test may have left one that
-// holds a lock on purpose.
+// dropMySQL drops a database after killing its sessions, which may still hold locks.
 func dropMySQL(ctx context.Context, conn *sql.Conn, name string) error {
 	for {
 		ids, err := sessionsOf(ctx, conn, name)
@@ -38,9 +37,9 @@ func dropMySQL(ctx context.Context, conn *sql.Conn, name string) error {
 			return err
 		}
 		for _, id := range ids {
-			_, _ = conn.ExecContext(ctx, fmt.Sprintf("KILL %d", id)) // it may have ended by itself
+			_, _ = conn.ExecContext(ctx, fmt.Sprintf("KILL %d", id)) // the session may already have ended
 		}
-		// Short, so that a session which came meanwhile is met by the next round.
+		// Time out quickly, so that the next iteration kills any session that has just connected.
 		if _, err := conn.ExecContext(ctx, "SET SESSION lock_wait_timeout = 2"); err != nil {
 			return err
 		}
@@ -66,8 +65,8 @@ func sessionsOf(ctx context.Context, conn *sql.Conn, name string) (ids []int64, 
 	return ids, rows.Err()
 }
 
-// MySQLConfig reads a URL of the form mysql://user:password@host:port/database as the driver's
-// configuration, without the parameters of the URL, which are those of the backend.
+// MySQLConfig converts mysql://user:password@host:port/database to a driver configuration. It
+// ignores query parameters, which configure the backend.
 func MySQLConfig(u *url.URL) *mysql.Config {
 	c := mysql.NewConfig()
 	c.Net, c.Addr = "tcp", u.Host

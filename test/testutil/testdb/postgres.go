@@ -6,15 +6,15 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Postgres makes an empty database for this test and returns the URL of a superuser of
-// it. The database goes away with t.
+// Postgres creates an empty database on the server in [EnvPostgres] and returns its superuser URL.
+// The database is dropped when the test ends.
 func Postgres(t testing.TB) string {
 	t.Helper()
 	u := server(t, "postgres", EnvPostgres, " or use scripts/with-postgres")
 	admin, name := u.String(), newName()
 	onPostgres(t, admin, "CREATE DATABASE "+name+" TEMPLATE template0 ENCODING 'UTF8'")
 	t.Cleanup(func() {
-		// FORCE, since a test may have left a session that holds a lock on purpose.
+		// FORCE disconnects sessions that a test left holding locks.
 		onPostgres(t, admin, "DROP DATABASE IF EXISTS "+name+" WITH (FORCE)")
 	})
 	u.Path = "/" + name

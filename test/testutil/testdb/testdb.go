@@ -1,5 +1,5 @@
-// Package testdb gives each test a database of its own. It is for tests only and never
-// reaches a binary.
+// Package testdb creates a separate database for each test. If an engine's server is not
+// configured, the test is skipped or fails as described in package need.
 package testdb
 
 import (
@@ -14,19 +14,18 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// The environment that the tests read.
+// Environment variables that locate the database servers.
 const (
-	// EnvPostgres holds the URL of a superuser of a PostgreSQL; scripts/with-postgres
-	// sets it.
+	// EnvPostgres holds a PostgreSQL superuser URL. scripts/with-postgres sets it.
 	EnvPostgres = "QUEUEBOX_TEST_POSTGRES"
-	// EnvMySQL holds the URL of a superuser of a MariaDB or MySQL, in the form of --storage;
-	// scripts/with-mariadb sets it.
+	// EnvMySQL holds a MySQL or MariaDB superuser URL in --storage format. scripts/with-mariadb
+	// sets it.
 	EnvMySQL = "QUEUEBOX_TEST_MYSQL"
-	// EnvMSSQL holds the URL of a sysadmin of a SQL Server, in the form of --storage.
+	// EnvMSSQL holds a SQL Server sysadmin URL in --storage format.
 	EnvMSSQL = "QUEUEBOX_TEST_MSSQL"
 )
 
-// server reads the URL of the server of an engine. Without one the test ends here.
+// server parses the URL in variable, or calls need.Missing if it is unset.
 func server(t testing.TB, engine, variable, hint string) *url.URL {
 	t.Helper()
 	raw := os.Getenv(variable)
@@ -35,19 +34,19 @@ func server(t testing.TB, engine, variable, hint string) *url.URL {
 	}
 	u, err := url.Parse(raw)
 	if err != nil {
-		t.Fatalf("%s is no URL", variable)
+		t.Fatalf("%s is not a valid URL", variable)
 	}
 	return u
 }
 
-// newName draws the name of a database.
+// newName returns a random database name.
 func newName() string {
 	var raw [8]byte
 	_, _ = rand.Read(raw[:])
 	return "queuebox_test_" + hex.EncodeToString(raw[:])
 }
 
-// patience bounds what the making and the removal of a database may take.
+// adminContext limits the time for creating or dropping a database.
 func adminContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), time.Minute)
 }

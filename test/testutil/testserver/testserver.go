@@ -1,5 +1,5 @@
-// Package testserver serves gRPC from within a test, as the program does: for tests of what
-// speaks to a server. Tests of whole processes are in package e2e.
+// Package testserver runs a QueueBox gRPC server inside the test process. Package e2e runs one as a
+// separate process.
 package testserver
 
 import (
@@ -13,18 +13,18 @@ import (
 	"github.com/queuebox/queuebox/server"
 )
 
-// Anywhere is the address of a free port.
+// AnyPort selects a free loopback port.
 const AnyPort = "127.0.0.1:0"
 
-// Serve starts a server at an address and returns the address, for [Anywhere] has none yet.
-// stop ends the server as SIGTERM would and waits for it; the end of the test does so by itself.
+// Serve starts a server on the address at, usually [AnyPort], and returns the bound address. stop
+// drains the server and waits for it to exit; it also runs when the test ends.
 func Serve(t *testing.T, config server.Config, at string) (addr string, stop func()) {
 	t.Helper()
 	s, err := server.New(config)
 	require.NoError(t, err)
 	lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", at)
 	require.NoError(t, err)
-	// The context of the test ends before its cleanups, which may still need the server.
+	// t.Context is cancelled before cleanup functions run, and they may still need the server.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(ctx, lis) }()

@@ -1,4 +1,4 @@
-// Package worktest reads and writes Work streams in tests, one frame after the other.
+// Package worktest drives a Work stream frame by frame in tests.
 package worktest
 
 import (
@@ -12,14 +12,13 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Stream is a Work stream whose frames the test expects one by one. What its methods do not
-// expect fails the test.
+// Stream wraps a Work stream. Its methods fail the test on an error or an unexpected frame.
 type Stream struct {
 	grpc.BidiStreamingClient[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
 	tb testing.TB
 }
 
-// Open opens a stream and sends its first frame, with so much credit.
+// Open opens a stream and sends the start frame with the given credit.
 func Open(ctx context.Context, tb testing.TB, c queueboxv1.WorkerServiceClient, start *queueboxv1.WorkStart, credit int32) Stream {
 	tb.Helper()
 	stream, err := c.Work(ctx)
@@ -35,7 +34,7 @@ func (s Stream) Write(req *queueboxv1.WorkRequest) {
 	require.NoError(s.tb, s.Send(req))
 }
 
-// Next is the next frame, whatever it is.
+// Next receives the next frame.
 func (s Stream) Next() *queueboxv1.WorkResponse {
 	s.tb.Helper()
 	out, err := s.Recv()
@@ -44,7 +43,7 @@ func (s Stream) Next() *queueboxv1.WorkResponse {
 	return out
 }
 
-// Take reads frames until n messages were delivered; nothing else may come between.
+// Take receives exactly n deliveries. Any other kind of frame fails the test.
 func (s Stream) Take(n int) []*queueboxv1.ClaimedMessage {
 	s.tb.Helper()
 	var out []*queueboxv1.ClaimedMessage
@@ -58,7 +57,7 @@ func (s Stream) Take(n int) []*queueboxv1.ClaimedMessage {
 	return out
 }
 
-// Ask sends a frame and reads its answer, which must come next.
+// Ask sends a frame and requires its response to be the next frame received.
 func (s Stream) Ask(req *queueboxv1.WorkRequest) *queueboxv1.WorkResponse {
 	s.tb.Helper()
 	s.Write(req)
@@ -68,21 +67,21 @@ func (s Stream) Ask(req *queueboxv1.WorkRequest) *queueboxv1.WorkResponse {
 	return out
 }
 
-// Leave closes the stream from this side and waits for its end.
+// Leave half-closes the stream and waits for it to end.
 func (s Stream) Leave() {
 	s.tb.Helper()
 	require.NoError(s.tb, s.CloseSend())
 	s.Ends()
 }
 
-// Ends requires that the stream ends OK now.
+// Ends requires the stream to end with OK and no further frames.
 func (s Stream) Ends() {
 	s.tb.Helper()
 	out, err := s.Recv()
 	require.ErrorIs(s.tb, err, io.EOF, "%v", out)
 }
 
-// Completions is a frame that completes messages. It names no queue, so it is that of the stream.
+// Completions builds a frame that completes ms. It omits the queue, which defaults to the stream's.
 func Completions(sequence int64, ms ...*queueboxv1.ClaimedMessage) *queueboxv1.WorkRequest {
 	req := &queueboxv1.WorkRequest{Sequence: sequence}
 	for _, m := range ms {
