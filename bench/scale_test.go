@@ -33,7 +33,7 @@ func BenchmarkScale(b *testing.B) {
 	live := func(b *testing.B, d *deep, n int, shape string) {
 		b.Helper()
 		d.parts(b, n, `INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
-			wire_bytes, content_type, payload, place, priority, ready_time, state, lease_end, token, lease_ms, attempt, claim_time)
+			wire_bytes, content_type, payload, stage, priority, ready_time, state, lease_end, token, lease_ms, attempt, claim_time)
 			SELECT `+strconv.Itoa(int(d.queue))+`, nextval('queuebox.message_position'), now(), 20, 100, 300, '',
 			decode(repeat('ab', 100), 'hex'), 0, 0, now() - interval '1 minute', `+shape+` FROM generate_series(%[1]d, %[2]d) g`)
 	}

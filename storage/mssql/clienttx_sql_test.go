@@ -10,12 +10,12 @@ import (
 
 // Each client statement calls one procedure with the right number of arguments (E12).
 func TestE12ClientStatementsParse(t *testing.T) {
-	migration, err := os.ReadFile("migrations/00001_layout.sql")
+	migration, err := os.ReadFile("migrations/00001_schema.sql")
 	require.NoError(t, err)
-	names := statementNames(t, "queries/own")
+	names := statementNames(t, "queries/client")
 	require.Len(t, names, 5)
 	for _, name := range names {
-		text := readFile(t, "own/"+name).text
+		text := readFile(t, "client/"+name).text
 		kinds := strings.Join(parseBatch(t, text).kinds(), " ")
 		require.Contains(t, []string{"EXECUTE", "DECLAREVARIABLE EXECUTE"}, kinds, name)
 		_, call, ok := strings.Cut(text, "EXEC ")

@@ -68,7 +68,7 @@ func newDatabase(t testing.TB, clock bool) *database {
 		}
 		d.config.ClockExpr = "queuebox.test_now()"
 		// The client transaction procedures (E12) hard-code the clock, so patch them too.
-		for _, procedure := range []string{"own_mark", "own_enqueue"} {
+		for _, procedure := range []string{"mark_settlement", "enqueue_message"} {
 			text := d.rows(t, "SELECT OBJECT_DEFINITION(OBJECT_ID(N'queuebox."+procedure+"')) AS text")[0]["text"]
 			require.Contains(t, text, "SYSUTCDATETIME()")
 			text = strings.Replace(text, "CREATE PROCEDURE", "ALTER PROCEDURE", 1)
@@ -228,7 +228,7 @@ func (d *database) beginClaim(t require.TestingT, ref storage.Ref, token storage
 		SET state = 1, token = @p1, lease_end = CAST(@p2 AS datetime2(6)), lease_us = 1000000, claim_time = CAST(@p2 AS datetime2(6)),
 			worker_id = N'other', attempt = attempt + 1
 		OUTPUT inserted.id
-		WHERE queue_id = @p3 AND id = @p4 AND state = 0 AND place = 0`,
+		WHERE queue_id = @p3 AND id = @p4 AND state = 0 AND stage = 0`,
 		mssqldb.UniqueIdentifier(token), datetime(leaseEnd), ref.QueueID, ref.Position/2)
 }
 
@@ -236,7 +236,7 @@ func (d *database) beginClaim(t require.TestingT, ref storage.Ref, token storage
 // so that the test cannot claim it.
 func (d *database) lockIdempotencyKey(t require.TestingT, queueID int32, key string) func(t require.TestingT, commit bool) {
 	return d.transaction(t, "idempotency key not inserted", `
-		INSERT INTO queuebox.message (queue_id, place, urgency, ready_time, create_time, max_attempts, payload_bytes,
+		INSERT INTO queuebox.message (queue_id, stage, neg_priority, ready_time, create_time, max_attempts, payload_bytes,
 			wire_bytes, content_type, idempotency_key, payload)
 		VALUES (@p1, 1, 0, '2999-01-01T00:00:00', SYSUTCDATETIME(), 20, 0, 0, N'', @p2, 0x);
 		INSERT INTO queuebox.idempotency_key (queue_id, name, position, create_time, content_hash)

@@ -144,7 +144,7 @@ func messageRow(id int64, key any, token faketds.GUID, payload string) []any {
 	}
 }
 
-var messageColumns = strings.Fields(`id queue_id key_id token state outcome urgency attempt max_attempts payload_bytes
+var messageColumns = strings.Fields(`id queue_id key_id token state outcome neg_priority attempt max_attempts payload_bytes
 	idempotency_key content_type attributes metadata ordering_key create_time ready_time expire_time lease_end last_error reason_code
 	worker_id payload`)
 
@@ -152,9 +152,9 @@ func claimResponses() map[string]func(r faketds.Request) faketds.Response {
 	var mu sync.Mutex
 	var leased [][]any
 	return map[string]func(r faketds.Request) faketds.Response{
-		"claim_look": always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "next_ready", "urgency", "ready_time", "known"},
+		"claim_poll": always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "next_ready", "neg_priority", "ready_time", "known"},
 			[]any{fakeNow, false, int32(0), 0.0, nil, int64(-5), fakeNow, int32(0)})),
-		"claim_lock": always(rows([]string{"id", "urgency", "ready_time", "payload_bytes", "wire_bytes", "claimable"},
+		"claim_lock": always(rows([]string{"id", "neg_priority", "ready_time", "payload_bytes", "wire_bytes", "claimable"},
 			[]any{int64(11), int64(-5), fakeNow, int32(1), int64(1), true}, []any{int64(10), int64(-5), fakeNow, int32(1), int64(1), true})),
 		"claim_lease": func(r faketds.Request) faketds.Response {
 			mu.Lock()
@@ -163,7 +163,7 @@ func claimResponses() map[string]func(r faketds.Request) faketds.Response {
 			return rows([]string{"changed"}, []any{int32(len(leased))})
 		},
 		// Reverse the rows: the database guarantees no order.
-		"claim_taken": func(faketds.Request) faketds.Response {
+		"claim_read": func(faketds.Request) faketds.Response {
 			mu.Lock()
 			defer mu.Unlock()
 			var out [][]any
@@ -177,10 +177,10 @@ func claimResponses() map[string]func(r faketds.Request) faketds.Response {
 }
 
 const (
-	declaredPoll  = "claim_look: @claim_ids nvarchar(max), @queue_id int, @urgency bigint, @last_urgency bigint, @ready_time datetime2(6)"
-	declaredLock  = "claim_lock: @limit bigint, @queue_id int, @urgency bigint, @last_urgency bigint, @ready_time datetime2(6)"
+	declaredPoll  = "claim_poll: @claim_ids nvarchar(max), @queue_id int, @neg_priority bigint, @last_neg_priority bigint, @ready_time datetime2(6)"
+	declaredLock  = "claim_lock: @limit bigint, @queue_id int, @neg_priority bigint, @last_neg_priority bigint, @ready_time datetime2(6)"
 	declaredLease = "claim_lease: @list nvarchar(max), @queue_id int"
-	declaredTaken = "claim_taken: @list nvarchar(max)"
+	declaredTaken = "claim_read: @list nvarchar(max)"
 )
 
 // A claim first polls outside a transaction (C11). If messages are ready, it begins a transaction
@@ -203,7 +203,7 @@ func TestClaim_OnTheWire(t *testing.T) {
 	require.Equal(t, values{}.TokenText(res.Calls[1].Messages[0].Token), leased[1][1])
 
 	// An empty claim runs one statement and no transaction.
-	x.on("claim_look", always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "next_ready", "urgency", "ready_time", "known"},
+	x.on("claim_poll", always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "next_ready", "neg_priority", "ready_time", "known"},
 		[]any{fakeNow, false, int32(0), 0.0, fakeNow.Add(time.Second), nil, nil, int32(0)})))
 	res, err = store.Claim(t.Context(), storage.ClaimParams{QueueID: 7, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Second, WorkerID: "me"}}})
 	require.NoError(t, err)
@@ -221,11 +221,11 @@ func TestC14_ClaimIDOnTheWire(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{
 		declaredPoll, "begin", "sys.sp_getapplock", "claim_call_add: @queue_id int, @list nvarchar(max)",
-		declaredLock, declaredLease, declaredTaken, "claim_call_held: @list nvarchar(max), @queue_id int", "commit",
+		declaredLock, declaredLease, declaredTaken, "claim_call_record: @list nvarchar(max), @queue_id int", "commit",
 	}, x.drain())
-	require.Equal(t, [][]any{{"00010203-0405-0607-0809-0A0B0C0D0E0F"}}, list(x.sent("claim_look"), "claim_ids"))
+	require.Equal(t, [][]any{{"00010203-0405-0607-0809-0A0B0C0D0E0F"}}, list(x.sent("claim_poll"), "claim_ids"))
 	require.Equal(t, [][]any{{"00010203-0405-0607-0809-0A0B0C0D0E0F", "me"}}, list(x.sent("claim_call_add"), "list"))
-	call := list(x.sent("claim_call_held"), "list")[0]
+	call := list(x.sent("claim_call_record"), "list")[0]
 	require.Equal(t, "00010203-0405-0607-0809-0A0B0C0D0E0F", call[0])
 	held, err := base64.StdEncoding.DecodeString(call[1].(string)) //nolint:forcetypeassert // The element is a JSON string.
 	require.NoError(t, err)
@@ -261,7 +261,7 @@ func TestClaim_LockBusy(t *testing.T) {
 func TestRenew_OnTheWire(t *testing.T) {
 	token := storage.Token{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
-		"held_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
+		"lease_try_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
 		"renewed": always(rows([]string{"now", "ord", "lease_end", "cancel_requested"},
 			[]any{fakeNow, int32(0), fakeNow.Add(time.Minute), true})),
 	})
@@ -271,9 +271,9 @@ func TestRenew_OnTheWire(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []storage.Renewed{{Status: storage.ItemApplied, LeaseEnd: fakeNow.Add(time.Minute), CancelRequested: true}}, res.Items)
 	require.Equal(t, []string{
-		"begin", "held_lock: @list nvarchar(max)", "renew: @list nvarchar(max)", "renewed: @list nvarchar(max)", "commit",
+		"begin", "lease_try_lock: @list nvarchar(max)", "renew: @list nvarchar(max)", "renewed: @list nvarchar(max)", "commit",
 	}, x.drain(), "the row must be locked before the statement that checks the lease (S13)")
-	require.Equal(t, [][]any{{0.0, 7.0, 10.0, "00010203-0405-0607-0809-0A0B0C0D0E0F"}}, list(x.sent("held_lock"), "list"))
+	require.Equal(t, [][]any{{0.0, 7.0, 10.0, "00010203-0405-0607-0809-0A0B0C0D0E0F"}}, list(x.sent("lease_try_lock"), "list"))
 }
 
 func TestEnqueue_OnTheWire(t *testing.T) {
@@ -373,11 +373,11 @@ func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 	require.Equal(t, storage.Ref{QueueID: 7, Position: 21}, res.Items[0].Ref)
 	require.Equal(t, []string{
 		"begin", "key_ids" + declaredList, "key_add" + declaredList, "key_ids" + declaredList, "key_lock" + declaredList,
-		"idempotency_try" + declaredList, "enqueue_queues" + declaredList, "enqueue_keys" + declaredList,
+		"idempotency_try_lock" + declaredList, "enqueue_queues" + declaredList, "enqueue_keys" + declaredList,
 		"message_insert: @payloads varbinary(max), @list nvarchar(max)", "idempotency_add" + declaredList, "commit",
 	}, x.drain())
 	require.Equal(t, [][]any{{7.0, base64.StdEncoding.EncodeToString([]byte("k "))}}, list(x.sent("key_add"), "list"))
-	require.Equal(t, [][]any{{7.0, base64.StdEncoding.EncodeToString([]byte("ä "))}}, list(x.sent("idempotency_try"), "list"))
+	require.Equal(t, [][]any{{7.0, base64.StdEncoding.EncodeToString([]byte("ä "))}}, list(x.sent("idempotency_try_lock"), "list"))
 	row := list(x.sent("message_insert"), "list")[0]
 	require.Equal(t, []any{5.0, base64.StdEncoding.EncodeToString([]byte("ä "))}, []any{row[7], row[13]})
 }
@@ -396,11 +396,11 @@ func settleResponses() map[string]func(r faketds.Request) faketds.Response {
 			}
 			return rows([]string{"i", "now", "lease_end", "key_id", "head", "cancel_requested", "expired", "attempt", "max_attempts"}, out...)
 		},
-		"keys_of":  always(rows([]string{"id", "key_id", "queue_id", "name"}, []any{int64(11), int64(5), int32(7), []byte("k")})),
-		"key_lock": always(rows([]string{"key_id"}, []any{int64(5)})),
-		"key_look": always(rows([]string{"key_id", "queue_id", "blocked_by", "blocked", "head", "pending", "parked"},
+		"message_keys": always(rows([]string{"id", "key_id", "queue_id", "name"}, []any{int64(11), int64(5), int32(7), []byte("k")})),
+		"key_lock":     always(rows([]string{"key_id"}, []any{int64(5)})),
+		"key_status": always(rows([]string{"key_id", "queue_id", "blocked_by", "blocked", "head", "pending", "parked"},
 			[]any{int64(5), int32(7), nil, false, nil, false, int64(12)})),
-		"key_heads": always(rows([]string{"id", "place", "free", "now"}, []any{int64(12), int32(2), true, fakeNow})),
+		"key_heads": always(rows([]string{"id", "stage", "free", "now"}, []any{int64(12), int32(2), true, fakeNow})),
 	}
 }
 
@@ -422,11 +422,11 @@ func TestSettle_OnTheWire(t *testing.T) {
 			"begin", "settle_lock" + declaredList, "complete_copy" + withNow, "message_delete" + declaredList, "commit",
 		}},
 		{"complete, with a key", settle(23, storage.ActionComplete), []string{
-			"begin", "keys_of" + declaredList, "key_lock" + declaredList, "settle_lock" + declaredList, "complete_copy" + withNow,
-			"message_delete" + declaredList, "key_look" + declaredList, "key_heads" + declaredList, "key_promote" + withNow, "commit",
+			"begin", "message_keys" + declaredList, "key_lock" + declaredList, "settle_lock" + declaredList, "complete_copy" + withNow,
+			"message_delete" + declaredList, "key_status" + declaredList, "key_heads" + declaredList, "key_promote" + withNow, "commit",
 		}},
 		{"retry", settle(20, storage.ActionRetry), []string{
-			"begin", "settle_lock" + declaredList, "settle_return: @now datetime2(6), @list nvarchar(max)", "settle_history" + withNow, "commit",
+			"begin", "settle_lock" + declaredList, "settle_requeue: @now datetime2(6), @list nvarchar(max)", "settle_history" + withNow, "commit",
 		}},
 		{"dead-letter", settle(20, storage.ActionDeadLetter), []string{
 			"begin", "settle_lock" + declaredList, "settle_dead" + withNow, "settle_history" + withNow, "message_delete" + declaredList, "commit",
@@ -465,8 +465,8 @@ func TestSettle_OnTheWire(t *testing.T) {
 func TestC15_UnclaimOnTheWire(t *testing.T) {
 	token := storage.Token{15: 1}
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
-		"now":       always(rows([]string{"now"}, []any{fakeNow})),
-		"held_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
+		"now":            always(rows([]string{"now"}, []any{fakeNow})),
+		"lease_try_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
 	})
 	res, err := store.Unclaim(t.Context(), storage.UnclaimParams{
 		QueueID: 7, ClaimID: storage.ClaimID{1}, Claims: []storage.HeldClaim{{Ref: storage.Ref{QueueID: 7, Position: 20}, Token: token}},
@@ -474,7 +474,7 @@ func TestC15_UnclaimOnTheWire(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1, res.Unclaimed)
 	require.Equal(t, []string{
-		"begin", "now", "claim_call_drop: @list nvarchar(max), @queue_id int", "held_lock" + declaredList, "give_back" + declaredList, "commit",
+		"begin", "now", "claim_call_drop: @list nvarchar(max), @queue_id int", "lease_try_lock" + declaredList, "unclaim" + declaredList, "commit",
 	}, x.drain())
 	require.Equal(t, [][]any{{"01000000-0000-0000-0000-000000000000"}}, list(x.sent("claim_call_drop"), "list"))
 }

@@ -433,7 +433,7 @@ func unique(l dbSchema, table string, conditions []ast.BooleanExpression) bool {
 }
 
 // literalColumns must be compared with literals, so that filtered indexes can be used.
-var literalColumns = []string{"state", "place"}
+var literalColumns = []string{"state", "stage"}
 
 func literalStates(f file, _ want, l dbSchema) []string {
 	var found []string

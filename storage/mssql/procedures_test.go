@@ -15,16 +15,16 @@ import (
 // procedures lists the expected parameters and lock hints of the client transaction procedures
 // (E12). The hints give READ COMMITTED locking at any isolation level of the caller.
 var procedures = map[string]struct{ parameters, locks string }{
-	"own_named": {parameters: "message_id claim_token queue_id position token"},
-	"own_mark": {
+	"decode_claim": {parameters: "message_id claim_token queue_id position token"},
+	"mark_settlement": {
 		parameters: "queue_id action max_result message_id claim_token delay_ms reason_code error result",
 		locks:      "message UPDLOCK ROWLOCK READCOMMITTEDLOCK, queue READCOMMITTEDLOCK, marked, message ROWLOCK",
 	},
-	"own_outcome": {
+	"read_outcome": {
 		parameters: "queue_id message_id claim_token",
 		locks:      "message READCOMMITTEDLOCK, settlement READCOMMITTEDLOCK, completed READCOMMITTEDLOCK, dead READCOMMITTEDLOCK",
 	},
-	"own_enqueue": {
+	"enqueue_message": {
 		parameters: "queue_id overhead max_payload payload content_type attributes idempotency_key ordering_key priority delay_ms available_time max_attempts expire_time",
 		locks:      "queue READCOMMITTEDLOCK, incoming",
 	},
@@ -49,7 +49,7 @@ func TestE12ProceduresParse(t *testing.T) {
 			f := file{name: name, text: tr.text, tree: tr, clock: "@now"}
 			require.Equal(t, sortedHints(want.locks), locksOf(tr))
 			for _, r := range rules {
-				if r.name == "order" && name == "own_outcome" {
+				if r.name == "order" && name == "read_outcome" {
 					continue // every row that TOP (1) could choose is equivalent
 				}
 				if slices.Contains([]string{"schema", "hints", "columns", "text", "where", "pinned", "bounded", "literals", "order", "insert"}, r.name) {
@@ -60,7 +60,7 @@ func TestE12ProceduresParse(t *testing.T) {
 			for _, s := range all[ast.Statement](tr.statements) {
 				switch s := s.(type) {
 				case *ast.ExecuteStatement:
-					require.Regexp(t, `^EXEC queuebox\.own_named `, tr.source(s), "unexpected procedure call, or a stray word parsed as one")
+					require.Regexp(t, `^EXEC queuebox\.decode_claim `, tr.source(s), "unexpected procedure call, or a stray word parsed as one")
 				case *ast.MergeStatement, *ast.TruncateTableStatement, *ast.BeginTransactionStatement, *ast.CommitTransactionStatement,
 					*ast.RollbackTransactionStatement:
 					t.Errorf("%s is not allowed in a client transaction", kind(s))
@@ -80,8 +80,8 @@ func TestE12S13MarkStatementOrder(t *testing.T) {
 }
 
 func markProblems(l dbSchema) []string {
-	tr := l.procedures["own_mark"]
-	found := fences(file{name: "own_mark", text: tr.text, tree: tr, clock: "@now"}, want{fenced: true}, l)
+	tr := l.procedures["mark_settlement"]
+	found := fences(file{name: "mark_settlement", text: tr.text, tree: tr, clock: "@now"}, want{fenced: true}, l)
 	var order []string
 	for _, s := range all[ast.Statement](tr.statements) {
 		switch s := s.(type) {
@@ -115,9 +115,9 @@ func TestE12ClientStatementsCallProcedures(t *testing.T) {
 		procedure string
 		given     int // number of caller-supplied arguments
 	}{
-		"complete": {"own_mark", 3}, "retry": {"own_mark", 4}, "dead_letter": {"own_mark", 4}, "outcome": {"own_outcome", 2}, "enqueue": {"own_enqueue", 10},
+		"complete": {"mark_settlement", 3}, "retry": {"mark_settlement", 4}, "dead_letter": {"mark_settlement", 4}, "outcome": {"read_outcome", 2}, "enqueue": {"enqueue_message", 10},
 	} {
-		raw, err := os.ReadFile("queries/own/" + name + ".sql")
+		raw, err := os.ReadFile("queries/client/" + name + ".sql")
 		require.NoError(t, err)
 		tr := parseBatch(t, string(raw))
 		kinds := tr.kinds()

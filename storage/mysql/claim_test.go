@@ -19,7 +19,7 @@ func (d *database) rowsRead(t testing.TB, name string, queueID int, cursor strin
 	require.NoError(t, err)
 	urgency, ready, _ := strings.Cut(cursor, ", ")
 	text = strings.NewReplacer(
-		":queue_id", fmt.Sprint(queueID), ":urgency", urgency, ":ready_time", ready, ":last_urgency", "9999999999",
+		":queue_id", fmt.Sprint(queueID), ":neg_priority", urgency, ":ready_time", ready, ":last_neg_priority", "9999999999",
 		":limit", "10", ":claim_ids", "'[]'", ":now", "SYSDATE(6)",
 	).Replace(strings.ReplaceAll(text, ":now", fmt.Sprintf("TIMESTAMP'%s'", d.lines(t, "SELECT SYSDATE(6)")[0])))
 	d.withConn(t, func(conn *sql.Conn) {
@@ -60,18 +60,18 @@ func TestC12ClaimReadsFewRows(t *testing.T) {
 	d.fill(t, 1, 5000, readyShape)
 	d.fill(t, 2, 5000, delayedShape)
 	d.fill(t, 3, 5000, leasedShape)
-	d.exec(t, "UPDATE message SET urgency = urgency - 5 WHERE queue_id = 3")
+	d.exec(t, "UPDATE message SET neg_priority = neg_priority - 5 WHERE queue_id = 3")
 	d.fill(t, 3, 20, readyShape)
 	for range 2 {
 		const few = 60
-		require.LessOrEqual(t, d.rowsRead(t, "claim_look", 1, fromStart), few)
+		require.LessOrEqual(t, d.rowsRead(t, "claim_poll", 1, fromStart), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 1, fromStart), few)
-		require.LessOrEqual(t, d.rowsRead(t, "claim_look", 2, fromStart), few)
+		require.LessOrEqual(t, d.rowsRead(t, "claim_poll", 2, fromStart), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 2, fromStart), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_due", 2, fromStart), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_next", 2, fromStart), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 3, "0, TIMESTAMP'1970-01-01 00:00:00'"), few)
-		require.Greater(t, d.rowsRead(t, "claim_look", 3, fromStart), 5000, "control: the counters must detect a long scan")
+		require.Greater(t, d.rowsRead(t, "claim_poll", 3, fromStart), 5000, "control: the counters must detect a long scan")
 		// Repeat with fresh statistics.
 		d.rows(t, "ANALYZE TABLE message")
 	}

@@ -212,7 +212,7 @@ func TestE12IngestSkipsLockedKey(t *testing.T) {
 	done, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
 	require.NoError(t, err)
 	require.Equal(t, 2, done.Inserted)
-	require.Equal(t, []string{"2"}, d.lines(t, "SELECT COUNT(*) FROM message WHERE key_id IS NOT NULL AND place = 2"), "behind %v", claimed.Message.Ref)
+	require.Equal(t, []string{"2"}, d.lines(t, "SELECT COUNT(*) FROM message WHERE key_id IS NOT NULL AND stage = 2"), "behind %v", claimed.Message.Ref)
 }
 
 // claimKeyed enqueues and claims a message with an ordering key, which keeps the key's row alive.

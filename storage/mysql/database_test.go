@@ -288,7 +288,7 @@ func (d *database) beginClaim(t testing.TB, ref storage.Ref, token storage.Token
 	t.Helper()
 	return d.transaction(t, "row to claim not found", func(ctx context.Context, conn *sql.Conn) (int64, error) {
 		return changed(conn.ExecContext(ctx, `UPDATE message SET state = 1, token = ?, lease_end = ?, lease_us = 1000000, claim_time = ?,
-			worker_id = 'other', attempt = attempt + 1 WHERE queue_id = ? AND id = ? AND state = 0 AND place = 0`,
+			worker_id = 'other', attempt = attempt + 1 WHERE queue_id = ? AND id = ? AND state = 0 AND stage = 0`,
 			token[:], leaseEnd, leaseEnd, ref.QueueID, ref.Position/2))
 	})
 }
@@ -298,7 +298,7 @@ func (d *database) lockIdempotencyKey(t testing.TB, queueID int32, key string) f
 	t.Helper()
 	return d.transaction(t, "idempotency key not inserted", func(ctx context.Context, conn *sql.Conn) (int64, error) {
 		// Delay the message so that the test cannot claim it.
-		res, err := conn.ExecContext(ctx, `INSERT INTO message (queue_id, place, urgency, ready_time, create_time, max_attempts, payload_bytes,
+		res, err := conn.ExecContext(ctx, `INSERT INTO message (queue_id, stage, neg_priority, ready_time, create_time, max_attempts, payload_bytes,
 			wire_bytes, content_type, idempotency_key, payload) VALUES (?, 1, 0, '2999-01-01', SYSDATE(6), 20, 0, 0, '', ?, '')`, queueID, key)
 		if err != nil {
 			return 0, err

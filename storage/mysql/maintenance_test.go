@@ -110,7 +110,7 @@ func TestD6OneReplicaAtATime(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "alone")
 	d.completeSome(t, q, 3)
-	end := d.queryInOpenTx(t, "SELECT * FROM count_turn WHERE id = 2 FOR UPDATE")
+	end := d.queryInOpenTx(t, "SELECT * FROM job_lock WHERE id = 2 FOR UPDATE")
 	require.Zero(t, retainAll(t, d.store))
 	end()
 	require.Equal(t, 3, retainAll(t, d.store))
@@ -246,7 +246,7 @@ func TestL3CountFailover(t *testing.T) {
 	d.setClock(t, now)
 	q := queue(t, d.store, "counted")
 	enqueue(t, d.store, q.ID, 3)
-	d.exec(t, "UPDATE count_turn SET holder = UNHEX(REPEAT('a', 32)), held_until = ? WHERE id = 1", now.Add(6*time.Second))
+	d.exec(t, "UPDATE job_lock SET holder = UNHEX(REPEAT('a', 32)), held_until = ? WHERE id = 1", now.Add(6*time.Second))
 	count := func() int {
 		t.Helper()
 		res, err := d.store.Count(t.Context(), storage.CountParams{})

@@ -86,8 +86,8 @@ func TestD7InterruptedMigration(t *testing.T) {
 	d := emptyDatabase(t)
 	_, _, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
-	whole, turns := d.tables(t), d.lines(t, "SELECT id FROM count_turn ORDER BY id")
-	for _, table := range []string{"marked", "incoming", "count_turn"} {
+	whole, turns := d.tables(t), d.lines(t, "SELECT id FROM job_lock ORDER BY id")
+	for _, table := range []string{"marked", "incoming", "job_lock"} {
 		d.exec(t, "DELETE FROM queuebox_version WHERE version_id > 0")
 		d.exec(t, "DROP TABLE "+table)
 		_, to, err := mysql.Migrate(t.Context(), d.config)
@@ -95,7 +95,7 @@ func TestD7InterruptedMigration(t *testing.T) {
 		require.EqualValues(t, 1, to)
 		require.Equal(t, whole, d.tables(t))
 	}
-	require.Equal(t, turns, d.lines(t, "SELECT id FROM count_turn ORDER BY id"))
+	require.Equal(t, turns, d.lines(t, "SELECT id FROM job_lock ORDER BY id"))
 
 	// Recover from an empty version table, first with and then without the other tables.
 	d.exec(t, "DELETE FROM queuebox_version")

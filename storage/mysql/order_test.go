@@ -89,7 +89,7 @@ func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	q := queue(t, d.store, "heads")
 	enqueue(t, d.store, q.ID, 2, withKey("a"))
 	d.withConn(t, func(conn *sql.Conn) {
-		_, err := conn.ExecContext(t.Context(), "UPDATE message SET place = 1 WHERE place = 2")
+		_, err := conn.ExecContext(t.Context(), "UPDATE message SET stage = 1 WHERE stage = 2")
 		refused, ok := errors.AsType[*driver.MySQLError](err)
 		require.True(t, ok, "%v", err)
 		require.EqualValues(t, 1062, refused.Number)
@@ -107,7 +107,7 @@ func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 			held := claim(t, d.store, q.ID, 10, time.Minute)
 			o := d.begin(t)
 			o.lockKey(t, q.ID, "a")
-			o.run(t, `INSERT INTO message (queue_id, place, urgency, ready_time, create_time, key_id, max_attempts, payload_bytes, wire_bytes,
+			o.run(t, `INSERT INTO message (queue_id, stage, neg_priority, ready_time, create_time, key_id, max_attempts, payload_bytes, wire_bytes,
 				content_type, idempotency_key, payload) SELECT queue_id, 2, 0, SYSDATE(6), SYSDATE(6), key_id, 20, 0, 100, '', '', '' FROM ordering_key`)
 			done := background(func() (storage.SettleResult, error) {
 				return d.store.Settle(context.WithoutCancel(t.Context()), storage.SettleParams{Items: completions(held)})
@@ -334,5 +334,5 @@ func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 		require.NoError(t, <-done)
 	}
 	require.Less(t, deadlocks()-before, 6*rounds/5)
-	require.Empty(t, d.lines(t, "SELECT key_id FROM message WHERE key_id IS NOT NULL GROUP BY key_id HAVING MIN(place) = 2"), "keys without a head")
+	require.Empty(t, d.lines(t, "SELECT key_id FROM message WHERE key_id IS NOT NULL GROUP BY key_id HAVING MIN(stage) = 2"), "keys without a head")
 }

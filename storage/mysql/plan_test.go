@@ -25,7 +25,7 @@ func series(n int) string {
 // lease end, token and attempt; they can use the row number n.i.
 func (d *database) fill(t testing.TB, queueID, n int, columns string) {
 	t.Helper()
-	d.exec(t, fmt.Sprintf(`INSERT INTO message (queue_id, place, state, ready_time, lease_end, token, attempt, urgency, create_time, max_attempts,
+	d.exec(t, fmt.Sprintf(`INSERT INTO message (queue_id, stage, state, ready_time, lease_end, token, attempt, neg_priority, create_time, max_attempts,
 		payload_bytes, wire_bytes, content_type, idempotency_key, payload)
 		SELECT %d, %s, n.i %% 3, SYSDATE(6), 20, 4, 100, '', '', 'load' FROM %s`, queueID, columns, series(n)))
 }

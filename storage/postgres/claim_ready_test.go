@@ -33,7 +33,7 @@ func TestC9WhatTheShorterClaimLeavesAlone(t *testing.T) {
 		q := begin(t)
 		ref := enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Priority, m.Delay = 9, time.Hour })[0].Ref
 		require.NotEqual(t, ref, claim(t, s, q.ID, 1, time.Minute)[0].Message.Ref)
-		d.exec(t, "UPDATE queuebox.message SET ready_time = now() - interval '1 minute' WHERE place = 1")
+		d.exec(t, "UPDATE queuebox.message SET ready_time = now() - interval '1 minute' WHERE stage = 1")
 		got := claim(t, s, q.ID, 2, time.Minute)
 		require.Len(t, got, 2)
 		require.Equal(t, ref, got[0].Message.Ref)

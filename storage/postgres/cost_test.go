@@ -200,9 +200,9 @@ func TestJoinedStatementsAreLinear(t *testing.T) {
 	check("complete", ids, positions, tokens)
 	check("renew", ids, positions, tokens, repeat(n, "30000000"), repeat(n, "0"))
 	check("diagnose", ids, positions, tokens)
-	check("give_back", "1", positions, tokens)
+	check("unclaim", "1", positions, tokens)
 	check("claim", claimArgs(q.ID, n)...)
-	d.exec(t, "UPDATE queuebox.message SET ready_time = now() + interval '1 hour' WHERE place = 1")
+	d.exec(t, "UPDATE queuebox.message SET ready_time = now() + interval '1 hour' WHERE stage = 1")
 	check("claim_ready", readyArgs(claimArgs(q.ID, n))...)
 	keys := make([]string, n)
 	for i := range keys {
@@ -210,7 +210,7 @@ func TestJoinedStatementsAreLinear(t *testing.T) {
 	}
 	check("enqueue_keys", ids, "'{"+strings.Join(keys, ",")+"}'", repeat(n, "x"), repeat(n, "f"))
 	check("enqueue_keys_read", ids, "'{"+strings.Join(keys, ",")+"}'")
-	check("take_names", ids, "'{"+strings.Join(keys, ",")+"}'", "''")
+	check("key_create_and_lock", ids, "'{"+strings.Join(keys, ",")+"}'", "''")
 	d.fillKeys(t, q.ID, n, n)
 	_, err := p.conn.Exec(t.Context(), "SELECT set_config('queuebox.keys', (SELECT string_agg(key_id::text, ',') FROM queuebox.ordering_key WHERE name <> 'big'), false)")
 	require.NoError(t, err)

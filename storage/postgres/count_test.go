@@ -16,7 +16,7 @@ func TestL3AKilledCounterIsReplaced(t *testing.T) {
 	d.setClock(t, now)
 	q := queue(t, d.store, "counted")
 	enqueue(t, d.store, q.ID, 3)
-	d.exec(t, `UPDATE queuebox.count_turn SET holder = gen_random_uuid(), held_until = $1`, now.Add(6*time.Second))
+	d.exec(t, `UPDATE queuebox.job_lock SET holder = gen_random_uuid(), held_until = $1`, now.Add(6*time.Second))
 	count := func() int {
 		t.Helper()
 		res, err := d.store.Count(t.Context(), storage.CountParams{})
@@ -39,7 +39,7 @@ func TestL3AHeldUpCountIsNotRestedFor(t *testing.T) {
 	queue(t, d.store, "counted")
 	holder := d.session(t)
 	holder.end(t, "BEGIN")
-	holder.end(t, "SELECT 1 FROM queuebox.count_turn FOR UPDATE")
+	holder.end(t, "SELECT 1 FROM queuebox.job_lock FOR UPDATE")
 	done := background(func() (storage.CountResult, error) { return d.store.Count(t.Context(), storage.CountParams{}) })
 	require.Eventually(t, func() bool {
 		return d.lines(t, `SELECT count(*)::text FROM pg_stat_activity WHERE datname = current_database()
@@ -49,7 +49,7 @@ func TestL3AHeldUpCountIsNotRestedFor(t *testing.T) {
 	r := <-done
 	require.NoError(t, r.err)
 	require.Equal(t, 1, r.value.Counted)
-	require.Equal(t, "true", d.lines(t, `SELECT (next_time < clock_timestamp() + interval '15 seconds')::text FROM queuebox.count_turn`)[0])
+	require.Equal(t, "true", d.lines(t, `SELECT (next_time < clock_timestamp() + interval '15 seconds')::text FROM queuebox.job_lock`)[0])
 }
 
 // Counts use index scans even if they were planned on empty tables.

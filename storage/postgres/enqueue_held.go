@@ -14,7 +14,7 @@ import (
 
 const (
 	setNames = `SELECT set_config('queuebox.names', $1, true)`
-	getHeld  = `SELECT current_setting('queuebox.held')`
+	getHeld  = `SELECT current_setting('queuebox.locked')`
 	// probeTimeout is the lock timeout for each key that findLocked tests. It is PostgreSQL's
 	// minimum.
 	findWait = time.Millisecond

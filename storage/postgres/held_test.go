@@ -89,7 +89,7 @@ func TestC12C18AHeldSnapshotSlowsNoSweep(t *testing.T) {
 	for part := range read {
 		for _, id := range []int32{q.ID, other.ID} {
 			d.fill(t, id, died, pendingShape)
-			d.exec(t, "DELETE FROM queuebox.message WHERE place = 0")
+			d.exec(t, "DELETE FROM queuebox.message WHERE stage = 0")
 			enqueue(t, d.store, id, 1, later) // a live row between the deleted ones
 		}
 		k.pass(t)
@@ -159,11 +159,11 @@ func TestC18W7WhatComesBackIntoAnEmptyStretchIsFound(t *testing.T) {
 	require.NoError(t, err)
 	shape := overShape
 	_, err = tx.Exec(ctx, fmt.Sprintf(`INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
-		wire_bytes, content_type, payload, place, state, ready_time, lease_end, token, priority, lease_ms, attempt)
+		wire_bytes, content_type, payload, stage, state, ready_time, lease_end, token, priority, lease_ms, attempt)
 		SELECT %d, nextval('queuebox.message_position'), now(), 1, 1, 200, '', 'x', %s, 30000, 1`, q.ID, shape))
 	require.NoError(t, err)
 	d.fill(t, q.ID, 3000, pendingShape)
-	d.exec(t, "DELETE FROM queuebox.message WHERE place = 0")
+	d.exec(t, "DELETE FROM queuebox.message WHERE stage = 0")
 	enqueue(t, d.store, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Delay = time.Hour })
 	for range 4 {
 		require.Zero(t, k.pass(t).Dead)

@@ -223,7 +223,7 @@ func unite(ids []int32, more ...int32) []int32 {
 
 // keyConflict reports whether an insert failed because its ordering key was created or deleted
 // concurrently. The statement signals this with a null stage.
-func keyVanished(err error) bool { return nullColumn(err) == "place" }
+func keyVanished(err error) bool { return nullColumn(err) == "stage" }
 
 // nullColumn returns the column of a NOT NULL violation, or "" for any other error.
 func nullColumn(err error) string {

@@ -142,7 +142,7 @@ func TestD12NoDeadlockWhateverIsDoneToKeys(t *testing.T) {
 	workers.Wait()
 	_, err := stores[0].SweepKeys(ctx, storage.SweepKeysParams{Limit: 10000})
 	require.NoError(t, err)
-	require.Empty(t, d.lines(t, "SELECT key_id::text FROM queuebox.message WHERE key_id IS NOT NULL GROUP BY key_id HAVING min(place) = 2"), "keys without a head")
+	require.Empty(t, d.lines(t, "SELECT key_id::text FROM queuebox.message WHERE key_id IS NOT NULL GROUP BY key_id HAVING min(stage) = 2"), "keys without a head")
 	for _, s := range stores {
 		require.NoError(t, s.Close())
 	}

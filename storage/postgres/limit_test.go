@@ -40,13 +40,13 @@ func TestL1PlansArePinned(t *testing.T) {
 	}
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.claim_slot (queue_id, position) SELECT queue_id, position FROM queuebox.message
 		WHERE queue_id = %d AND state = 1`, other.ID))
-	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.claim_pace (queue_id, rate, full_ns, slot_from) SELECT %d, 1, 1, 1
+	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.claim_rate (queue_id, rate, full_ns, slot_from) SELECT %d, 1, 1, 1
 		FROM generate_series(1, 20000)`, other.ID))
 	d.exec(t, fmt.Sprintf("UPDATE queuebox.claim_limit SET fill_time = NULL WHERE queue_id = %d", q.ID))
 	for _, at := range []string{"never", "now"} {
 		t.Run("analysed "+at, func(t *testing.T) {
 			if at == "now" {
-				d.exec(t, "VACUUM ANALYZE queuebox.message, queuebox.claim_slot, queuebox.claim_pace, queuebox.claim_limit, queuebox.queue")
+				d.exec(t, "VACUUM ANALYZE queuebox.message, queuebox.claim_slot, queuebox.claim_rate, queuebox.claim_limit, queuebox.queue")
 			}
 			p := newPlanner(t, d)
 			check := func(name string, most int, args ...string) {
@@ -67,7 +67,7 @@ func TestL1PlansArePinned(t *testing.T) {
 			// Allow a slot and a message lookup for each of the 80 leases.
 			check("limit_state", 80*8+40, id)
 			check("claim_limited", 10*10+120, limitedArgs(q.ID, 10)...)
-			check("maintain_paces", 200000, "100")
+			check("maintain_rates", 200000, "100")
 			check("maintain_slots", 200000, "100")
 			plan := p.explain(t, "limit_fill", fmt.Sprint(other.ID))
 			pinned(t, "limit_fill", plan)

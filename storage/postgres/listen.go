@@ -18,7 +18,7 @@ import (
 const (
 	channel = "queuebox"
 	// clientTxPayload is the notification that client transactions send (E12).
-	ownWord = "own"
+	ownWord = "client_tx"
 	// maxNotify keeps a payload below PostgreSQL's limit of 8000 bytes.
 	maxNotify = 7900
 	// pingInterval is how long the LISTEN connection may be idle before a ping, and also the ping's

@@ -29,8 +29,8 @@ func TestC12OperatorsPlansArePinned(t *testing.T) {
 			position := d.lines(t, "SELECT max(position)::text FROM queuebox.message WHERE queue_id = $1 AND state = 1", q.ID)[0]
 			for _, n := range []int{1, 1000} {
 				ids, positions, tokens := d.held(t, q.ID, n)
-				plan := p.explain(t, "look", ids, positions, tokens)
-				pinned(t, "look", plan)
+				plan := p.explain(t, "check_claims", ids, positions, tokens)
+				pinned(t, "check_claims", plan)
 				t.Logf("check claims: %d claims, %d buffers", n, plan.buffers())
 				require.LessOrEqual(t, plan.buffers(), 5*n+10, "look")
 			}

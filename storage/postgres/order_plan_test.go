@@ -16,7 +16,7 @@ import (
 func (d *database) fillKeys(t testing.TB, queueID int32, n, others int) {
 	t.Helper()
 	insert := `INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
-		wire_bytes, content_type, payload, ready_time, priority, key_id, place, state, token, lease_end, lease_ms)
+		wire_bytes, content_type, payload, ready_time, priority, key_id, stage, state, token, lease_end, lease_ms)
 		SELECT k.queue_id, nextval('queuebox.message_position') + 1, now(), 20, 1, 200, '', 'x', now(), 0, k.key_id, `
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.ordering_key (queue_id, name)
 		SELECT %[1]d, 'big' UNION ALL SELECT %[1]d, 'key-' || g FROM generate_series(1, %[2]d) g`, queueID, others))
@@ -83,15 +83,15 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 			}
 			all := func(ids, positions, tokens, ordering string) {
 				t.Helper()
-				most("take_names", batch, 12, repeat(batch, id), names(batch), "'100'")
-				most("add_names", batch, 10, repeat(batch, id), names(batch))
-				most("lock_names", batch, 12, repeat(batch, id), names(batch))
+				most("key_create_and_lock", batch, 12, repeat(batch, id), names(batch), "'100'")
+				most("key_create", batch, 10, repeat(batch, id), names(batch))
+				most("lock_keys_by_name", batch, 12, repeat(batch, id), names(batch))
 				most("lock_keys", batch, 20, ids, positions, "''")
-				most("lock_keys_free", batch, 20, ids, positions, "''")
+				most("try_lock_keys", batch, 20, ids, positions, "''")
 				most("lock_completion", batch+1, 20, id, "1", repeat(batch, id), names(batch))
 				most("blocked", 1, 20, id)
 				most("complete_follow_ups", 1, 20, id, "1", "clock_timestamp()", "'{1,2}'")
-				most("lock_key_ids", batch, 12, serial(batch))
+				most("try_lock_keys_by_id", batch, 12, serial(batch))
 				null, none := repeat(batch, "NULL"), "'{}'"
 				keys("SELECT string_agg(key_id::text, ',') FROM queuebox.ordering_key WHERE name = ANY (" + ordering + "::text[])")
 				which := serial(batch)
@@ -103,7 +103,7 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 				keys("SELECT string_agg(key_id::text, ',') FROM (SELECT key_id FROM queuebox.ordering_key ORDER BY key_id LIMIT 50) k")
 				most("promote", batch, 16)
 				most("remove_keys", batch, 16)
-				most("keys_look", batch, 16, "'{1}'", "50", "0", "'{1000000}'", "150", "0")
+				most("key_scan", batch, 16, "'{1}'", "50", "0", "'{1000000}'", "150", "0")
 				most("complete_ordered", batch, 40, ids, positions, tokens)
 				for _, action := range []string{"1", "3"} {
 					most("settle", batch, 40, ids, positions, tokens, repeat(batch, action), null, null, null, null)
@@ -123,26 +123,26 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 			case "analysed full":
 				d.exec(t, "VACUUM ANALYZE "+tables)
 			case "analysed while nothing was leased":
-				d.exec(t, "UPDATE queuebox.message SET state = 0 WHERE place = 0")
+				d.exec(t, "UPDATE queuebox.message SET state = 0 WHERE stage = 0")
 				d.exec(t, "VACUUM ANALYZE "+tables)
-				d.exec(t, "UPDATE queuebox.message SET state = 1 WHERE place = 0")
+				d.exec(t, "UPDATE queuebox.message SET state = 1 WHERE stage = 0")
 				d.exec(t, "VACUUM "+tables)
 			}
 			ids, positions, tokens := d.held(t, q.ID, batch)
 			all(ids, positions, tokens, names(batch))
 			// Promotion on the large key is cheap, both after its head is deleted and when it is
 			// blocked.
-			d.exec(t, "DELETE FROM queuebox.message m USING queuebox.ordering_key k WHERE k.key_id = m.key_id AND k.name = 'big' AND m.place = 0")
+			d.exec(t, "DELETE FROM queuebox.message m USING queuebox.ordering_key k WHERE k.key_id = m.key_id AND k.name = 'big' AND m.stage = 0")
 			keys("SELECT key_id::text FROM queuebox.ordering_key WHERE name = 'big'")
 			most("promote", 1, 60)
-			most("keys_look", 1, 20, "'{1}'", "1", "0", "'{1000000}'", "150", "0")
+			most("key_scan", 1, 20, "'{1}'", "1", "0", "'{1000000}'", "150", "0")
 			d.exec(t, `UPDATE queuebox.ordering_key SET blocked_by = 1 WHERE name = 'big';
 				INSERT INTO queuebox.dead (queue_id, position, finish_time, create_time, ready_time, priority, attempt, max_attempts,
 					payload_bytes, wire_bytes, state, action, dead_reason, content_type, payload)
 				SELECT queue_id, 1, now(), now(), now(), 0, 1, 1, 0, 0, 4, 0, 3, '', '' FROM queuebox.queue`)
 			most("promote", 1, 20)
 			// A claim does not scan the parked messages (O8).
-			d.exec(t, "UPDATE queuebox.message SET state = 0, lease_end = NULL, token = NULL WHERE place = 0")
+			d.exec(t, "UPDATE queuebox.message SET state = 0, lease_end = NULL, token = NULL WHERE stage = 0")
 			most("claim", 1, 10, claimArgs(q.ID, 1)...)
 		})
 	}

@@ -85,9 +85,9 @@ func (d *database) reappear(t testing.TB, queueID int32, key string, position in
 	t.Helper()
 	s := d.session(t)
 	s.end(t, "BEGIN")
-	s.run(t, "lock_names", []int32{queueID}, []string{key})
+	s.run(t, "lock_keys_by_name", []int32{queueID}, []string{key})
 	_, err := s.Exec(t.Context(), `INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, priority,
-		max_attempts, payload_bytes, wire_bytes, place, content_type, payload)
+		max_attempts, payload_bytes, wire_bytes, stage, content_type, payload)
 		SELECT queue_id, $1, key_id, now(), now(), 0, 20, 1, 100, 2, '', 'x' FROM queuebox.ordering_key WHERE name = $2`, position, key)
 	require.NoError(t, err)
 	s.run(t, "promote")
@@ -152,8 +152,8 @@ func TestO2AClaimLooksAgainUnderTheLock(t *testing.T) {
 	})
 	d.waiting(t, "the claim must block on the advisory lock")
 	early := d.reappear(t, q.ID, "a", 1)
-	require.Equal(t, "2", d.row(t, refs[0])["place"], "the old head must be parked")
-	require.Equal(t, "0", d.row(t, early)["place"])
+	require.Equal(t, "2", d.row(t, refs[0])["stage"], "the old head must be parked")
+	require.Equal(t, "0", d.row(t, early)["stage"])
 	_, err = gate.Exec(t.Context(), "SELECT pg_advisory_unlock(4711)")
 	require.NoError(t, err)
 	r := await(t, done, "the claim")
@@ -219,7 +219,7 @@ func TestO9AnEnqueueBesideAnOpenSettlement(t *testing.T) {
 
 func (s *session) enqueueByHand(t testing.TB, queueID int32, key string) {
 	t.Helper()
-	s.run(t, "take_names", []int32{queueID}, []string{key}, "")
+	s.run(t, "key_create_and_lock", []int32{queueID}, []string{key}, "")
 	s.run(t, "enqueue_ordered", []int32{queueID}, [][]byte{{}}, []int32{}, []string{}, []*string{}, []int32{}, []*int64{},
 		[]*time.Time{}, []int32{}, []*time.Time{}, []int32{1}, []*string{}, []int32{1}, []bool{}, []*int64{}, []string{})
 }
@@ -236,7 +236,7 @@ func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 			old := d.lines(t, "SELECT key_id::text FROM queuebox.ordering_key")
 			s := d.session(t)
 			s.end(t, "BEGIN")
-			s.run(t, "lock_names", []int32{q.ID}, []string{"a"})
+			s.run(t, "lock_keys_by_name", []int32{q.ID}, []string{"a"})
 			done := background(func() (storage.EnqueueResult, error) {
 				return d.store.Enqueue(context.WithoutCancel(t.Context()), storage.EnqueueParams{Messages: []storage.NewMessage{
 					{QueueID: q.ID, OrderingKey: "a", IdempotencyKey: idempotency}, {QueueID: q.ID}, {QueueID: q.ID, OrderingKey: "a"},
@@ -392,7 +392,7 @@ func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 	require.NoError(t, s.Close())
 	require.Eventually(t, func() bool { return sessions() == before }, 20*time.Second, 5*time.Millisecond)
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT deadlocks::text FROM pg_stat_database WHERE datname = current_database()"))
-	require.Empty(t, d.lines(t, "SELECT key_id::text FROM queuebox.message WHERE key_id IS NOT NULL GROUP BY key_id HAVING min(place) = 2"), "keys without a head")
+	require.Empty(t, d.lines(t, "SELECT key_id::text FROM queuebox.message WHERE key_id IS NOT NULL GROUP BY key_id HAVING min(stage) = 2"), "keys without a head")
 }
 
 // An ordering key is deleted and recreated while an enqueue waits for an idempotency key. That

@@ -266,7 +266,7 @@ func TestO9RandomLoad(t *testing.T) {
 		enqueued.Load(), w.claims, settled.Load(), cancelled.Load(), swept.Load(), redriven.Load())
 	require.Empty(t, w.faults)
 	if left != "0" {
-		require.Empty(t, d.lines(t, `SELECT m.key_id || ' ' || coalesce(k.blocked_by::text, '-') || ': ' || string_agg(m.position || '/' || m.place || '/' || m.state, ' ' ORDER BY m.position)
+		require.Empty(t, d.lines(t, `SELECT m.key_id || ' ' || coalesce(k.blocked_by::text, '-') || ': ' || string_agg(m.position || '/' || m.stage || '/' || m.state, ' ' ORDER BY m.position)
 			FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id GROUP BY m.key_id, k.blocked_by`), "stuck: key, block, position/place/state")
 	}
 	require.Equal(t, "0", left, "stuck messages")

@@ -43,7 +43,7 @@ func (d *database) promote(t testing.TB, key string) {
 	defer d.lock.Unlock()
 	tx, err := d.beside.Begin(ctx)
 	require.NoError(t, err)
-	_, err = tx.Exec(ctx, statements["lock_names"], []int32{1}, []string{key})
+	_, err = tx.Exec(ctx, statements["lock_keys_by_name"], []int32{1}, []string{key})
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, statements["promote"])
 	require.NoError(t, err)
@@ -116,15 +116,15 @@ func TestO7AnEarlierMessageStepsInFront(t *testing.T) {
 	q := queue(t, d.store, "front")
 	refs := refsOf(enqueue(t, d.store, q.ID, 3, under("a")))
 	// Simulate a redrive: the first message is parked and the second is the head.
-	d.exec(t, "UPDATE queuebox.message SET place = 2")
-	d.exec(t, "UPDATE queuebox.message SET place = 0 WHERE position = $1", refs[1].Position)
+	d.exec(t, "UPDATE queuebox.message SET stage = 2")
+	d.exec(t, "UPDATE queuebox.message SET stage = 0 WHERE position = $1", refs[1].Position)
 	d.promote(t, "a")
 	held := claim(t, d.store, q.ID, 10, time.Minute)
 	require.Equal(t, refs[:1], claimedRefs(held))
-	require.Equal(t, "2", d.row(t, refs[1])["place"])
+	require.Equal(t, "2", d.row(t, refs[1])["stage"])
 	// If the head is leased, the earlier message goes next, even if the head is released.
-	d.exec(t, "UPDATE queuebox.message SET place = 2, state = 0 WHERE position = $1", refs[0].Position)
-	d.exec(t, "UPDATE queuebox.message SET place = 0 WHERE position = $1", refs[1].Position)
+	d.exec(t, "UPDATE queuebox.message SET stage = 2, state = 0 WHERE position = $1", refs[0].Position)
+	d.exec(t, "UPDATE queuebox.message SET stage = 0 WHERE position = $1", refs[1].Position)
 	held = claim(t, d.store, q.ID, 10, time.Minute)
 	require.Equal(t, refs[1:2], claimedRefs(held))
 	d.promote(t, "a")
@@ -143,7 +143,7 @@ func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	q := queue(t, d.store, "two")
 	refs := refsOf(enqueue(t, d.store, q.ID, 2, under("a")))
 	for _, place := range []int{0, 1} {
-		_, err := d.beside.Exec(t.Context(), "UPDATE queuebox.message SET place = $1 WHERE position = $2", place, refs[1].Position)
+		_, err := d.beside.Exec(t.Context(), "UPDATE queuebox.message SET stage = $1 WHERE position = $2", place, refs[1].Position)
 		require.ErrorContains(t, err, "message_head")
 	}
 }
@@ -169,7 +169,7 @@ func TestO5KeysOfBothKinds(t *testing.T) {
 	require.Equal(t, first[0], again[0].Ref)
 	require.Equal(t, storage.EnqueueInserted, again[1].Status)
 	require.Equal(t, []storage.Ref{first[0], first[2], first[3]}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
-	require.Equal(t, []string{"3"}, d.lines(t, "SELECT count(*)::text FROM queuebox.message WHERE place = 2"))
+	require.Equal(t, []string{"3"}, d.lines(t, "SELECT count(*)::text FROM queuebox.message WHERE stage = 2"))
 	m, err := d.store.GetMessage(t.Context(), first[1], false)
 	require.NoError(t, err)
 	require.Equal(t, storage.StatePending, m.State)

@@ -30,10 +30,10 @@ type ownStatements struct {
 // fields adds the statements to those of the hot path, by the names of their files.
 func (o *ownStatements) fields(all map[string]*string) map[string]*string {
 	maps.Copy(all, map[string]*string{
-		"own_incoming": &o.incoming, "own_place": &o.place, "own_take": &o.take, "own_insert": &o.insert, "own_refuse": &o.refuse,
-		"own_marked": &o.marked, "own_marked_take": &o.markedTake, "own_finish": &o.finish,
-		"own_enqueue": &o.enqueue, "own_complete": &o.complete, "own_retry": &o.retry, "own_dead_letter": &o.deadLetter,
-		"own_outcome": &o.outcome, "own_notify": &o.notify,
+		"ingest_scan": &o.incoming, "ingest_unkeyed": &o.place, "ingest_lock": &o.take, "ingest_keyed": &o.insert, "ingest_reject": &o.refuse,
+		"mark_scan": &o.marked, "mark_lock": &o.markedTake, "finish": &o.finish,
+		"client/enqueue": &o.enqueue, "client/complete": &o.complete, "client/retry": &o.retry, "client/dead_letter": &o.deadLetter,
+		"client/outcome": &o.outcome, "client/notify": &o.notify,
 	})
 	return all
 }

@@ -170,7 +170,7 @@ func TestE12Plans(t *testing.T) {
 	require.Eventually(t, func() bool {
 		return d.lines(t, "SELECT (pg_snapshot_xmin(pg_current_snapshot()) >= '"+bound+"'::xid8)::text")[0] == "true"
 	}, time.Minute, 20*time.Millisecond, "an older transaction is still running")
-	for _, name := range []string{"own_incoming", "own_marked"} {
+	for _, name := range []string{"ingest_scan", "mark_scan"} {
 		whole, above := p.explain(t, name, "'0'", "1000"), p.explain(t, name, literal(bound), "1000")
 		pinned(t, name, above)
 		t.Logf("%s: %d buffers from the start, %d from the bound", name, whole.buffers(), above.buffers())
@@ -192,9 +192,9 @@ func TestE12Plans(t *testing.T) {
 	}
 	in := names("incoming")
 	for name, args := range map[string][]string{
-		"own_take": in, "own_place": in,
-		"own_insert": append(append([]string{}, in...), literal("{"+strings.Join(row("SELECT (900000000 + 2 * g)::text AS x FROM generate_series(1, 50) g"), ",")+"}"), repeat(batch, "1")),
-		"own_refuse": {literal(row("SELECT xid::text AS x FROM queuebox.incoming")[0]), "1", "'23502'"},
+		"ingest_lock": in, "ingest_unkeyed": in,
+		"ingest_keyed":  append(append([]string{}, in...), literal("{"+strings.Join(row("SELECT (900000000 + 2 * g)::text AS x FROM generate_series(1, 50) g"), ",")+"}"), repeat(batch, "1")),
+		"ingest_reject": {literal(row("SELECT xid::text AS x FROM queuebox.incoming")[0]), "1", "'23502'"},
 	} {
 		plan := p.explain(t, name, args...)
 		pinned(t, name, plan)
@@ -205,13 +205,13 @@ func TestE12Plans(t *testing.T) {
 		WHERE position IN (SELECT position FROM queuebox.message ORDER BY position LIMIT 50)`)
 	d.exec(t, "INSERT INTO queuebox.marked (queue_id, position) SELECT queue_id, position FROM queuebox.message WHERE state = 3")
 	marks := names("marked")
-	plan := p.explain(t, "own_marked_take", marks...)
-	pinned(t, "own_marked_take", plan)
-	plan = p.explain(t, "own_finish", append(marks, repeat(batch, fmt.Sprint(q.ID)),
+	plan := p.explain(t, "mark_lock", marks...)
+	pinned(t, "mark_lock", plan)
+	plan = p.explain(t, "finish", append(marks, repeat(batch, fmt.Sprint(q.ID)),
 		literal("{"+strings.Join(row("SELECT position::text AS x FROM queuebox.marked"), ",")+"}"))...)
-	pinned(t, "own_finish", plan)
-	t.Logf("own_finish: %d buffers", plan.buffers())
-	require.LessOrEqual(t, plan.buffers(), 40*batch, "own_finish")
+	pinned(t, "finish", plan)
+	t.Logf("finish: %d buffers", plan.buffers())
+	require.LessOrEqual(t, plan.buffers(), 40*batch, "finish")
 }
 
 // clientGrants holds the privileges for client transactions, as documented in

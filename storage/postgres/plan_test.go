@@ -137,7 +137,7 @@ func anyMessage(queueID int32) []string {
 func (d *database) fill(t testing.TB, queueID int32, n int, shape string) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
-		wire_bytes, content_type, payload, place, state, ready_time, lease_end, token, priority, lease_ms, attempt)
+		wire_bytes, content_type, payload, stage, state, ready_time, lease_end, token, priority, lease_ms, attempt)
 		SELECT %d, nextval('queuebox.message_position'), now(), 20, 100, 200, '', decode(repeat('ab', 100), 'hex'), %s, 30000, 1
 		FROM generate_series(1, %d) g`, queueID, shape, n))
 }
@@ -218,10 +218,10 @@ func TestC12PlansArePinned(t *testing.T) {
 			for _, args := range [][]string{
 				{"'{5}'", at, "'{0}'", "'{2147483647,4}'", "'{6,-2147483648}'"}, {"'{}'", "'{}'", "'{}'", "'{2147483647}'", "'{-2147483648}'"},
 			} {
-				plan := p.explain(t, "first_ready", append(append([]string{fmt.Sprint(q.ID)}, args...), "64", "now()")...)
-				pinned(t, "first_ready", plan)
+				plan := p.explain(t, "probe_ready", append(append([]string{fmt.Sprint(q.ID)}, args...), "64", "now()")...)
+				pinned(t, "probe_ready", plan)
 				plan.walk(func(n planNode) {
-					require.Contains(t, []string{"", "message_ready", "message_delayed"}, n.Index, "first_ready")
+					require.Contains(t, []string{"", "message_ready", "message_delayed"}, n.Index, "probe_ready")
 				})
 			}
 			check("renew", batch, ids, positions, tokens, repeat(batch, "30000000"), repeat(batch, "0"))
@@ -243,9 +243,9 @@ func TestC12PlansArePinned(t *testing.T) {
 			_, one, _ := strings.Cut(positions, "{")
 			one, _, _ = strings.Cut(one, ",")
 			check("complete_one", 3, fmt.Sprint(other.ID), one, "'6f1c9a52-3b7e-4d0f-9a51-0c2d7be84f13'")
-			plan := p.explain(t, "give_back", fmt.Sprint(other.ID), positions, tokens)
-			pinned(t, "give_back", plan)
-			require.LessOrEqual(t, plan.buffers(), 20*batch, "unclaim also writes the ready index")
+			plan := p.explain(t, "unclaim", fmt.Sprint(other.ID), positions, tokens)
+			pinned(t, "unclaim", plan)
+			require.LessOrEqual(t, plan.buffers(), 20*batch, "unclaim writes the ready index too")
 			plan = p.explain(t, "diagnose", ids, positions, tokens)
 			pinned(t, "diagnose", plan)
 			plan = p.explain(t, "enqueue", "'{"+fmt.Sprint(q.ID)+"}'", repeat(batch, "x"), "'{}'", "'{}'", "'{}'", "'{}'", "'{}'", "'{}'",
@@ -282,7 +282,7 @@ func TestC12CostOfAClaim(t *testing.T) {
 	due := p.explain(t, "claim", claimArgs(delayed.ID, 1)...).buffers()
 	t.Logf("three due among 300k delayed: %d buffers", due)
 	require.LessOrEqual(t, due, base+100)
-	d.exec(t, "DELETE FROM queuebox.message WHERE place = 1 AND ready_time <= now()")
+	d.exec(t, "DELETE FROM queuebox.message WHERE stage = 1 AND ready_time <= now()")
 	for _, q := range []int32{empty.ID, delayed.ID, leased.ID} {
 		d.fill(t, q, 1, "0, 0, now(), NULL, NULL, 0")
 	}

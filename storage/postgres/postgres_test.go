@@ -169,7 +169,7 @@ func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token,
 	tx, err := conn.Begin(ctx)
 	require.NoError(t, err)
 	tag, err := tx.Exec(ctx, `UPDATE queuebox.message SET state = 1, token = $3::uuid, lease_end = $4, lease_ms = 1000, claim_time = $4,
-		worker_id = 'other', attempt = attempt + 1 WHERE queue_id = $1 AND position = $2 AND state = 0 AND place = 0`,
+		worker_id = 'other', attempt = attempt + 1 WHERE queue_id = $1 AND position = $2 AND state = 0 AND stage = 0`,
 		ref.QueueID, ref.Position, [16]byte(token), leaseEnd)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, tag.RowsAffected(), "row to claim not found")
@@ -193,7 +193,7 @@ func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
 	// Delay the message so that the test cannot claim it.
 	_, err = tx.Exec(ctx, `WITH m AS (
 		INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, priority, max_attempts,
-			payload_bytes, wire_bytes, place, content_type, idempotency_key, payload)
+			payload_bytes, wire_bytes, stage, content_type, idempotency_key, payload)
 		VALUES ($1, nextval('queuebox.message_position'), '2999-01-01', clock_timestamp(), 0, 20, 0, 0, 1, '', $2, '')
 		RETURNING queue_id, position)
 		INSERT INTO queuebox.idempotency_key (queue_id, key, position, create_time, content_hash)

@@ -195,7 +195,7 @@ func holdClaim(t *testing.T, db *sql.DB, ref storage.Ref, token storage.Token, l
 	_, err = conn.ExecContext(ctx, "BEGIN IMMEDIATE")
 	require.NoError(t, err)
 	res, err := conn.ExecContext(ctx, `UPDATE message SET state = 1, token = ?3, lease_end = ?4, lease = 1000, claim_time = ?4,
-		worker_id = 'other', attempt = attempt + 1 WHERE queue_id = ?1 AND position = ?2 AND state = 0 AND place = 0`,
+		worker_id = 'other', attempt = attempt + 1 WHERE queue_id = ?1 AND position = ?2 AND state = 0 AND stage = 0`,
 		ref.QueueID, ref.Position, token[:], leaseEnd.UnixMilli())
 	require.NoError(t, err)
 	n, err := res.RowsAffected()

@@ -97,7 +97,7 @@ const (
 // insertRowsText returns the INSERT statement that insertRows uses for n rows.
 func insertRowsText(n int) string {
 	var b strings.Builder
-	b.WriteString(`INSERT INTO message (position, queue_id, place, priority, ready_time, max_attempts, create_time, expire_time,
+	b.WriteString(`INSERT INTO message (position, queue_id, stage, priority, ready_time, max_attempts, create_time, expire_time,
 	content_type, metadata, idempotency_key, wire_bytes, attributes, payload_bytes, payload) VALUES`)
 	for i := range n {
 		if i > 0 {

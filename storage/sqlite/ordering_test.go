@@ -33,7 +33,7 @@ func writeKey(t *testing.T, s *Store, queueID int32, key string, blockedBy any, 
 			end = 1
 		}
 		_, err := openDB(t, s, false).ExecContext(t.Context(), `
-			INSERT INTO message (position, queue_id, place, priority, ready_time, state, token, lease_end, attempt, max_attempts, key_id,
+			INSERT INTO message (position, queue_id, stage, priority, ready_time, state, token, lease_end, attempt, max_attempts, key_id,
 			                     create_time, wire_bytes, content_type, idempotency_key, payload_bytes, payload)
 			VALUES (?1, ?2, ?3, 0, 0, ?4, zeroblob(16), `+clockExpr+` + ?5 * 3600000, 1, 0, ?6, 0, 0, '', '', 0, x'')`,
 			r.position, queueID, r.place, r.state, end, id)
@@ -64,10 +64,10 @@ func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 	q := orderedQueue(t, s, "heads", storage.OrderingSkipDead)
 	writeKey(t, s, q.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, place: placeParked})
 	for _, place := range []int{placeReady, placeDelayed} {
-		_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET place = ? WHERE position = 2", place)
+		_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET stage = ? WHERE position = 2", place)
 		require.ErrorContains(t, err, "UNIQUE constraint failed")
 	}
-	_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET place = 1 WHERE position = 1")
+	_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET stage = 1 WHERE position = 1")
 	require.NoError(t, err, "the head itself may be delayed")
 }
 
@@ -138,7 +138,7 @@ func TestO9_KeysThatArePutRight(t *testing.T) {
 				return
 			}
 			require.Zero(t, res.Removed)
-			require.Equal(t, c.head, count(t, s, "SELECT coalesce(max(position), 0) FROM message WHERE key_id = ? AND place < 2", id))
+			require.Equal(t, c.head, count(t, s, "SELECT coalesce(max(position), 0) FROM message WHERE key_id = ? AND stage < 2", id))
 			require.Equal(t, len(c.rows), count(t, s, "SELECT count(*) FROM message WHERE key_id = ?", id))
 			require.Equal(t, c.blocked, count(t, s, "SELECT blocked_by IS NOT NULL FROM ordering_key WHERE id = ?", id) == 1)
 			res, err = s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 10})
@@ -199,8 +199,8 @@ func fillKey(t *testing.T, s *Store, queueID int32, key string, n int) {
 	_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: queueID, OrderingKey: key, Delay: time.Hour}}})
 	require.NoError(t, err)
 	fill(t, s, queueID, n, 0)
-	_, err = openDB(t, s, false).ExecContext(t.Context(), `UPDATE message SET place = 2, key_id = (SELECT id FROM ordering_key WHERE queue_id = ?1 AND key = ?2)
-		WHERE queue_id = ?1 AND place = 0`, queueID, key)
+	_, err = openDB(t, s, false).ExecContext(t.Context(), `UPDATE message SET stage = 2, key_id = (SELECT id FROM ordering_key WHERE queue_id = ?1 AND key = ?2)
+		WHERE queue_id = ?1 AND stage = 0`, queueID, key)
 	require.NoError(t, err)
 }
 

@@ -213,7 +213,7 @@ func fill(t *testing.T, s *Store, queueID int32, n int, delay time.Duration) {
 	}
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `
 		WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
-		INSERT INTO message (position, queue_id, place, priority, ready_time, max_attempts, create_time, wire_bytes,
+		INSERT INTO message (position, queue_id, stage, priority, ready_time, max_attempts, create_time, wire_bytes,
 		                     content_type, idempotency_key, payload_bytes, payload)
 		SELECT (SELECT last FROM position_sequence) + i, ?2, ?3, 0, `+clockExpr+` + ?4, 0, `+clockExpr+`, 200, '', '', 100, zeroblob(100)
 		FROM n`, n, queueID, place, delay.Milliseconds())

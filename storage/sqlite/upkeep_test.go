@@ -84,7 +84,7 @@ func TestC18_E7_S14_SweepEndsNoMore(t *testing.T) {
 						}
 						wants[position] = w
 						_, err := openDB(t, s, false).ExecContext(t.Context(), `
-							INSERT INTO message (position, queue_id, place, priority, ready_time, state, token, lease_end, attempt, max_attempts,
+							INSERT INTO message (position, queue_id, stage, priority, ready_time, state, token, lease_end, attempt, max_attempts,
 							                     cancel_requested, create_time, expire_time, wire_bytes, content_type, idempotency_key, payload_bytes, payload)
 							VALUES (?1, ?2, 0, 0, 0, ?3, zeroblob(16), ?4, ?5, ?6, ?7, 0, ?8, 0, '', '', 0, x'')`,
 							position, q.ID, state, leaseEnd, attempts[0], attempts[1], cancel, expire)

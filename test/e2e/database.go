@@ -185,7 +185,7 @@ func (d *Database) Dump(tb testing.TB, conn *sql.DB) string {
 	tb.Helper()
 	var out strings.Builder
 	for _, table := range d.Tables(tb, conn) {
-		if strings.HasSuffix(table, "queue_stats") || strings.HasSuffix(table, "count_turn") {
+		if strings.HasSuffix(table, "queue_stats") || strings.HasSuffix(table, "job_lock") {
 			continue
 		}
 		rows := Rows(tb, conn, "SELECT * FROM "+table)

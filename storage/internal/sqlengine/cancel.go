@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	qCancelAsk   statement = "cancel_ask"
+	qCancelAsk   statement = "cancel_request"
 	qKeyPosition statement = "key_position"
 )
 

@@ -15,12 +15,12 @@ import (
 )
 
 const (
-	qClaimLook  statement = "claim_look"
+	qClaimLook  statement = "claim_poll"
 	qClaimLock  statement = "claim_lock"
 	qClaimDue   statement = "claim_due"
 	qClaimMove  statement = "claim_move"
 	qClaimLease statement = "claim_lease"
-	qClaimTaken statement = "claim_taken"
+	qClaimTaken statement = "claim_read"
 	qClaimNext  statement = "claim_next"
 )
 
@@ -150,7 +150,7 @@ func (k *claiming) look(ctx context.Context, c *session) error {
 		)
 		err := c.one(
 			ctx, qClaimLook,
-			args(a("queue_id", p.QueueID), a("urgency", part.urgency), a("ready_time", v.Time(part.ready)), a("last_urgency", part.last), ids),
+			args(a("queue_id", p.QueueID), a("neg_priority", part.urgency), a("ready_time", v.Time(part.ready)), a("last_neg_priority", part.last), ids),
 			&k.res.Now, &k.paused, &inFlight, &perSecond, &next, &urgency, &ready, &known,
 		)
 		if errors.Is(err, sql.ErrNoRows) {
@@ -310,7 +310,7 @@ func (k *claiming) take(ctx context.Context, limit int) ([]candidate, error) {
 			break
 		}
 		err := k.lock(ctx, qClaimLock, &line, args(
-			a("queue_id", k.p.QueueID), a("urgency", part.urgency), a("ready_time", v.Time(part.ready)), a("last_urgency", part.last),
+			a("queue_id", k.p.QueueID), a("neg_priority", part.urgency), a("ready_time", v.Time(part.ready)), a("last_neg_priority", part.last),
 			a("limit", int64(n)),
 		))
 		if err != nil || k.met {

@@ -13,10 +13,10 @@ import (
 const (
 	qClaimCallLock     statement = "claim_call_lock"
 	qClaimCallAdd      statement = "claim_call_add"
-	qClaimCallHeld     statement = "claim_call_held"
+	qClaimCallHeld     statement = "claim_call_record"
 	qClaimCallReplayed statement = "claim_call_replayed"
 	qClaimCallDrop     statement = "claim_call_drop"
-	qClaimHeld         statement = "claim_held"
+	qClaimHeld         statement = "claim_replay"
 )
 
 // heldBytes is one message in claim_call.held: its position and its token.

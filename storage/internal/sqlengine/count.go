@@ -20,9 +20,9 @@ const (
 	qCountCompletedQueue statement = "count_completed_queue"
 	qCountDead           statement = "count_dead"
 	qCountDeadQueue      statement = "count_dead_queue"
-	qQueueTimes          statement = "queue_times"
-	qTurnTake            statement = "turn_take"
-	qTurnDone            statement = "turn_done"
+	qQueueTimes          statement = "queue_retention"
+	qTurnTake            statement = "count_acquire"
+	qTurnDone            statement = "count_release"
 	qStatsGet            statement = "stats_get"
 	qStatsUpdate         statement = "stats_update"
 	qStatsInsert         statement = "stats_insert"
@@ -402,7 +402,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 	cost.Lap(time.Now()) //nolint:forbidigo // the last one
 	rest := cost.Pause()
 	err = s.write(ctx, "count", func(c *session) (verdict, error) {
-		_, err := c.change(ctx, qTurnDone, a("holder", s.engine.Values.Token(me)), a("rest_us", rest.Microseconds()))
+		_, err := c.change(ctx, qTurnDone, a("holder", s.engine.Values.Token(me)), a("pause_us", rest.Microseconds()))
 		return commit, err
 	})
 	return storage.CountResult{Counted: len(k.stats)}, err

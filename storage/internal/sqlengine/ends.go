@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	qEndLock       statement = "end_lock"
+	qEndLock       statement = "terminate_lock"
 	qDeadCopy      statement = "dead_copy"
 	qMessageDelete statement = "message_delete"
 )

@@ -10,9 +10,9 @@ import (
 
 const (
 	qIdempotencyLock statement = "idempotency_lock"
-	qIdempotencyTry  statement = "idempotency_try"
+	qIdempotencyTry  statement = "idempotency_try_lock"
 	qIdempotencyAdd  statement = "idempotency_add"
-	qIdempotencyTake statement = "idempotency_take"
+	qIdempotencyTake statement = "idempotency_reassign"
 	qMessageStates   statement = "message_states"
 )
 

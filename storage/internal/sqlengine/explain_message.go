@@ -84,7 +84,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 	if !ready {
 		return nil
 	}
-	err = c.one(ctx, qExplainAhead, args(queue, id, now, a("urgency", urgency), a("ready_time", v.Time(readyTime))), &x.Ahead)
+	err = c.one(ctx, qExplainAhead, args(queue, id, now, a("neg_priority", urgency), a("ready_time", v.Time(readyTime))), &x.Ahead)
 	if x.Ahead > maxAhead {
 		x.Ahead = -1
 	}

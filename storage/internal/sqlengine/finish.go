@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	qOwnMarked         statement = "own_marked"
-	qOwnMarkedTake     statement = "own_marked_take"
-	qOwnMarkedDelete   statement = "own_marked_delete"
-	qOwnFinishLock     statement = "own_finish_lock"
-	qOwnFinishThere    statement = "own_finish_there"
-	qOwnFinishHistory  statement = "own_finish_history"
-	qOwnFinishComplete statement = "own_finish_complete"
-	qOwnFinishDead     statement = "own_finish_dead"
-	qOwnFinishReturn   statement = "own_finish_return"
+	qOwnMarked         statement = "mark_scan"
+	qOwnMarkedTake     statement = "mark_lock"
+	qOwnMarkedDelete   statement = "mark_delete"
+	qOwnFinishLock     statement = "finish_lock"
+	qOwnFinishThere    statement = "finish_exists"
+	qOwnFinishHistory  statement = "finish_history"
+	qOwnFinishComplete statement = "finish_complete"
+	qOwnFinishDead     statement = "finish_dead"
+	qOwnFinishReturn   statement = "finish_retry"
 )
 
 // mark is a row of marked.
@@ -45,7 +45,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 	from := s.markedBound.start()
 	err := s.read(ctx, "finish: look", func(c *session) error {
 		marks = nil
-		err := c.each(ctx, qOwnMarked, args(a("from", from), a("look", limit)), func(r *sql.Rows) error {
+		err := c.each(ctx, qOwnMarked, args(a("from", from), a("limit", limit)), func(r *sql.Rows) error {
 			var m mark
 			err := r.Scan(&m.seq, &m.queueID, &m.id, &m.key)
 			marks = append(marks, m)

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	qFirstReady   statement = "first_ready"
-	qFirstUrgency statement = "first_urgency"
+	qFirstReady   statement = "probe_ready"
+	qFirstUrgency statement = "probe_priority"
 )
 
 // maxPresent bounds the priorities without a place that FirstReady names.
@@ -69,7 +69,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 
 // firstUrgency finds the next priority of the ready set, by its urgency.
 func (c *session) firstUrgency(ctx context.Context, queueID int32, from int64) (urgency int64, found bool, err error) {
-	list := args(a("queue_id", queueID), a("urgency", from))
+	list := args(a("queue_id", queueID), a("neg_priority", from))
 	err = c.each(ctx, qFirstUrgency, list, func(rows *sql.Rows) error {
 		found = true
 		return rows.Scan(&urgency)
@@ -80,7 +80,7 @@ func (c *session) firstUrgency(ctx context.Context, queueID int32, from int64) (
 // firstReady finds the first claimable message of a priority before a ready time.
 func (c *session) firstReady(ctx context.Context, queueID int32, urgency int64, before time.Time) (storage.FirstReady, error) {
 	f := storage.FirstReady{Priority: int32(-urgency)}
-	list := args(a("queue_id", queueID), a("urgency", urgency), a("ready_time", c.s.engine.Values.Time(before)))
+	list := args(a("queue_id", queueID), a("neg_priority", urgency), a("ready_time", c.s.engine.Values.Time(before)))
 	err := c.each(ctx, qFirstReady, list, func(rows *sql.Rows) error {
 		f.Found = true
 		err := rows.Scan(&f.ReadyTime)

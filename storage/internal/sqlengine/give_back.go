@@ -6,7 +6,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-const qGiveBack statement = "give_back"
+const qGiveBack statement = "unclaim"
 
 // Unclaim implements storage.Messages. The row of a call with a claim id decides between it and a
 // repeat: who has it first excludes the other (C15). Messages that somebody else has locked stay

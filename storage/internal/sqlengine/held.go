@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	qHeldLock statement = "held_lock"
-	qHeldWait statement = "held_wait"
+	qHeldLock statement = "lease_try_lock"
+	qHeldWait statement = "lease_lock"
 )
 
 // lockedClaim is a claim whose message the transaction has locked.

@@ -17,12 +17,12 @@ const (
 	qKeyAdd       statement = "key_add"
 	qKeyIDs       statement = "key_ids"
 	qKeyNames     statement = "key_names"
-	qKeysOf       statement = "keys_of"
+	qKeysOf       statement = "message_keys"
 	qKeyLock      statement = "key_lock"
-	qKeyLockFree  statement = "key_lock_free"
-	qMessageWait  statement = "message_wait"
-	qMessageTry   statement = "message_try"
-	qMessageThere statement = "message_there"
+	qKeyLockFree  statement = "key_try_lock"
+	qMessageWait  statement = "message_lock"
+	qMessageTry   statement = "message_try_lock"
+	qMessageThere statement = "message_exists"
 )
 
 // keyName names an ordering key.

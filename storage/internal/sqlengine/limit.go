@@ -17,10 +17,10 @@ const (
 	qLimitLeased  statement = "limit_leased"
 	qLimitFilled  statement = "limit_filled"
 	qLimitSlots   statement = "limit_slots"
-	qLimitOver    statement = "limit_over"
+	qLimitOver    statement = "limit_expired"
 	qLimitSlotAdd statement = "limit_slot_add"
 	qLimitSlotSet statement = "limit_slot_set"
-	qLimitForget  statement = "limit_forget"
+	qLimitForget  statement = "limit_clear"
 	qLimitBucket  statement = "limit_bucket"
 )
 

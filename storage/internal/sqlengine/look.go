@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-const qLook statement = "look"
+const qLook statement = "check_claims"
 
 // CheckClaims implements storage.Messages: one statement that most often returns no row, and the facts of
 // those claims that are not held any more. T6.

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	qOwnIncomingFirst statement = "own_incoming_first"
-	qOwnMarkedFirst   statement = "own_marked_first"
+	qOwnIncomingFirst statement = "ingest_first"
+	qOwnMarkedFirst   statement = "mark_first"
 )
 
 const (

@@ -48,7 +48,7 @@ func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.Transact
 	)
 	out := storage.TransactionSQL{Version: storage.TransactionContract}
 	for _, st := range ownTexts {
-		st.SQL = of.Replace(s.statements[statement("own/"+st.Name)].source)
+		st.SQL = of.Replace(s.statements[statement("client/"+st.Name)].source)
 		out.Statements = append(out.Statements, st)
 	}
 	return out, nil

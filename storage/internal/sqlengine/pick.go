@@ -101,7 +101,7 @@ func (c *session) lookAt(ctx context.Context, k pile, f storage.ListMessagesPara
 		return named[first:min(len(named), first+looks)], nil
 	}
 	ids := make([]int64, 0, looks)
-	err := c.each(ctx, k.walk, args(a("queue_id", f.QueueID), a("after", after), a("look", looks)), func(rows *sql.Rows) error {
+	err := c.each(ctx, k.walk, args(a("queue_id", f.QueueID), a("after", after), a("limit", looks)), func(rows *sql.Rows) error {
 		var id int64
 		err := rows.Scan(&id)
 		ids = append(ids, id)

@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	qOwnIncoming       statement = "own_incoming"
-	qOwnKeyed          statement = "own_keyed"
-	qOwnTake           statement = "own_take"
-	qOwnIncomingDelete statement = "own_incoming_delete"
-	qOwnRefuse         statement = "own_refuse"
-	qOwnReused         statement = "own_reused"
-	qOwnReusedHeads    statement = "own_reused_heads"
+	qOwnIncoming       statement = "ingest_scan"
+	qOwnKeyed          statement = "ingest_scan_keyed"
+	qOwnTake           statement = "ingest_lock"
+	qOwnIncomingDelete statement = "ingest_delete"
+	qOwnRefuse         statement = "ingest_reject"
+	qOwnReused         statement = "ingest_reused"
+	qOwnReusedHeads    statement = "ingest_reused_heads"
 )
 
 const (
@@ -52,7 +52,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	from := s.incomingBound.start()
 	err := s.read(ctx, "place: look", func(c *session) error {
 		rows = nil
-		err := c.each(ctx, qOwnIncoming, args(a("from", from), a("look", limit)), func(r *sql.Rows) error {
+		err := c.each(ctx, qOwnIncoming, args(a("from", from), a("limit", limit)), func(r *sql.Rows) error {
 			var row incoming
 			err := r.Scan(&row.id, &row.queueID, &row.orderingKey, &row.idempotent, &row.bytes)
 			rows = append(rows, row)
@@ -128,7 +128,7 @@ func (s *Store) placeOrSplit(ctx context.Context, first int64, batch []incoming,
 
 // refuse sets a row aside, so that it blocks nothing.
 func (c *session) refuse(ctx context.Context, id int64, queueID int32, why string) (int, error) {
-	n, err := c.change(ctx, qOwnRefuse, a("id", id), a("why", c.s.engine.Values.Text(why)))
+	n, err := c.change(ctx, qOwnRefuse, a("id", id), a("reason", c.s.engine.Values.Text(why)))
 	if err == nil && n > 0 {
 		c.s.log.ErrorContext(ctx, "a row of incoming can never become a message and was set aside", "id", id, "queue_id", queueID, "error", why)
 	}

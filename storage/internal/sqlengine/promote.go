@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	qKeyLook     statement = "key_look"
+	qKeyLook     statement = "key_status"
 	qKeyHeads    statement = "key_heads"
 	qKeyPark     statement = "key_park"
 	qKeyPromote  statement = "key_promote"

@@ -17,7 +17,7 @@ const (
 	qPurgePendingDelete   statement = "purge_pending_delete"
 	qPurgeHistory         statement = "purge_history"
 	qPurgeKeysLock        statement = "purge_keys_lock"
-	qPurgeKeysLeft        statement = "purge_keys_left"
+	qPurgeKeysLeft        statement = "purge_keys_existing"
 	qPurgeKeysDelete      statement = "purge_keys_delete"
 )
 

@@ -12,10 +12,10 @@ import (
 const (
 	qQueueGet     statement = "queue_get"
 	qQueueGetByID statement = "queue_get_by_id"
-	qQueueHold    statement = "queue_hold"
+	qQueueHold    statement = "queue_lock"
 	qQueueList    statement = "queue_list"
 	qQueueCount   statement = "queue_count"
-	qQueueTurn    statement = "queue_turn"
+	qQueueTurn    statement = "queue_create_lock"
 	qQueueInsert  statement = "queue_insert"
 	qQueueUpdate  statement = "queue_update"
 	qQueuePause   statement = "queue_pause"

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	qRetainTurn statement = "retain_turn"
+	qRetainTurn statement = "retain_lock"
 
 	qRetainCompleted       statement = "retain_completed"
 	qRetainCompletedKeys   statement = "retain_completed_keys"

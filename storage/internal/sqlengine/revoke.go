@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	qRevokeHold   statement = "revoke_hold"
-	qRevokeReturn statement = "revoke_return"
+	qRevokeHold   statement = "revoke_read"
+	qRevokeReturn statement = "revoke_requeue"
 )
 
 // Revoke implements storage.Operator. The row is locked before the claim is judged (S13), so

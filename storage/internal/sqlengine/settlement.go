@@ -17,7 +17,7 @@ const (
 	qSettlePolicy  statement = "settle_policy"
 	qCompleteCopy  statement = "complete_copy"
 	qSettleDead    statement = "settle_dead"
-	qSettleReturn  statement = "settle_return"
+	qSettleReturn  statement = "settle_requeue"
 	qSettleHistory statement = "settle_history"
 )
 

@@ -15,7 +15,7 @@ import (
 const (
 	qSweepLast  statement = "sweep_last"
 	qSweepPage  statement = "sweep_page"
-	qSweepNamed statement = "sweep_named"
+	qSweepNamed statement = "sweep_by_id"
 )
 
 // What upkeep writes in one transaction is bounded in rows and in bytes, so that no row is

@@ -3,10 +3,10 @@
 -- or left is not paid for (C13). The claims of a queue come one after the other, by their
 -- application lock.
 -- Leans on message_ready, whose order it is; the rows behind the last one are not touched.
-SELECT TOP (@limit) m.id, m.urgency, m.ready_time, m.payload_bytes, m.wire_bytes, CAST(1 AS bit) AS claimable
+SELECT TOP (@limit) m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, CAST(1 AS bit) AS claimable
 FROM queuebox.message AS m WITH (UPDLOCK, READPAST, ROWLOCK, INDEX (message_ready))
-WHERE m.queue_id = @queue_id AND m.place = 0 AND m.urgency >= @urgency AND m.urgency <= @last_urgency
-  AND (m.urgency > @urgency OR m.ready_time >= @ready_time)
+WHERE m.queue_id = @queue_id AND m.stage = 0 AND m.neg_priority >= @neg_priority AND m.neg_priority <= @last_neg_priority
+  AND (m.neg_priority > @neg_priority OR m.ready_time >= @ready_time)
   AND {{claimable}}
-ORDER BY m.urgency, m.ready_time, m.id
+ORDER BY m.neg_priority, m.ready_time, m.id
 OPTION (MAXDOP 1)

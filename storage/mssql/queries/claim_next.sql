@@ -2,5 +2,5 @@
 -- is passed over. Leans on message_delayed, one seek.
 SELECT TOP (1) m.ready_time
 FROM queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, INDEX (message_delayed))
-WHERE m.queue_id = @queue_id AND m.place = 1 AND m.ready_time > @now
+WHERE m.queue_id = @queue_id AND m.stage = 1 AND m.ready_time > @now
 ORDER BY m.ready_time, m.id

@@ -5,7 +5,7 @@ INSERT INTO queuebox.completed ({{copied_columns}},
     id, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error, reason_code,
     ordering_key, result)
 SELECT {{copied_columns "m"}},
-    m.id, @now, m.ready_time, m.expire_time, m.token, -m.urgency, m.attempt, m.max_attempts, m.last_error,
+    m.id, @now, m.ready_time, m.expire_time, m.token, -m.neg_priority, m.attempt, m.max_attempts, m.last_error,
     m.reason_code, COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WHERE k.key_id = m.key_id), 0x),
     CONVERT(varbinary(max), j.result, 2)
 FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id int '$[1]', token uniqueidentifier '$[2]',

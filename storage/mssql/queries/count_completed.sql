@@ -1,7 +1,7 @@
 -- Counts the first @limit completed messages of the queues after @after, by queue: how many there
 -- are, and how many of those are kept. Leans on completed_finish alone; takes no lock. What is not
 -- committed yet is counted as it stands: nobody is waited for.
-SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN {{kept_completed}} THEN 1 END) AS kept
+SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN {{retained_completed}} THEN 1 END) AS retained
 FROM (
     SELECT TOP (@limit) c.queue_id, c.finish_time
     FROM queuebox.completed AS c WITH (NOLOCK, INDEX (completed_finish))

@@ -5,14 +5,14 @@ SELECT s.queue_id, {{count_columns}}
 FROM (
     SELECT {{count_rows}}
     FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_ready))
-    WHERE m.queue_id = @queue_id AND m.place = 0
+    WHERE m.queue_id = @queue_id AND m.stage = 0
     UNION ALL
     SELECT {{count_rows}}
     FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_delayed))
-    WHERE m.queue_id = @queue_id AND m.place = 1
+    WHERE m.queue_id = @queue_id AND m.stage = 1
     UNION ALL
     SELECT {{count_rows}}
     FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_parked))
-    WHERE m.queue_id = @queue_id AND m.place = 2
+    WHERE m.queue_id = @queue_id AND m.stage = 2
 ) AS s
 GROUP BY s.queue_id;

@@ -6,7 +6,7 @@ INSERT INTO queuebox.dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
     max_attempts, wire_bytes, last_error, reason_code, ordering_key)
 SELECT {{copied_columns "m"}},
-    m.id, j.state, @now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.urgency,
+    m.id, j.state, @now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.neg_priority,
     m.attempt - j.refund, m.max_attempts, m.wire_bytes, m.last_error, m.reason_code,
     COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WHERE k.key_id = m.key_id), 0x)
 FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id int '$[1]', state int '$[2]', reason int '$[3]',

@@ -3,9 +3,9 @@
 -- nobody, and what it gives is looked at again.
 SELECT TOP (@limit) s.id
 FROM (
-    SELECT m.id FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_ready)) WHERE m.queue_id = @queue_id AND m.place = 0
+    SELECT m.id FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_ready)) WHERE m.queue_id = @queue_id AND m.stage = 0
     UNION ALL
-    SELECT m.id FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_delayed)) WHERE m.queue_id = @queue_id AND m.place = 1
+    SELECT m.id FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_delayed)) WHERE m.queue_id = @queue_id AND m.stage = 1
     UNION ALL
-    SELECT m.id FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_parked)) WHERE m.queue_id = @queue_id AND m.place = 2
+    SELECT m.id FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_parked)) WHERE m.queue_id = @queue_id AND m.stage = 2
 ) AS s;

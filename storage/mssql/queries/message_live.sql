@@ -1,5 +1,5 @@
 -- A live message, as everybody sees it. Leans on the primary key.
-{{by_versions}}
+{{snapshot_read}}
 SELECT {{message_columns}},
     CASE WHEN @payload = 1 THEN m.payload END AS payload, {{mark_columns}}
 FROM queuebox.message AS m

@@ -6,7 +6,7 @@ FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.completed AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK) ON m.id = j.id
 INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = m.queue_id
 WHERE m.queue_id = @queue_id
-  AND {{kept_completed}}
-  AND {{meant_completed}}
+  AND {{retained_completed}}
+  AND {{filter_completed}}
 ORDER BY m.id
 OPTION (FORCE ORDER)

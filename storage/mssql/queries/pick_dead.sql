@@ -8,7 +8,7 @@ FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.dead AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK) ON m.id = j.id
 INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = m.queue_id
 WHERE m.queue_id = @queue_id
-  AND {{kept_dead}}
-  AND {{meant_dead}}
+  AND {{retained_dead}}
+  AND {{filter_dead}}
 ORDER BY m.id
 OPTION (FORCE ORDER)

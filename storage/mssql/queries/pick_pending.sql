@@ -6,6 +6,6 @@ SELECT m.id, COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOC
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK) ON m.id = j.id
 WHERE m.queue_id = @queue_id AND m.state = 0
-  AND {{meant_live}}
+  AND {{filter_live}}
 ORDER BY m.id
 OPTION (FORCE ORDER)

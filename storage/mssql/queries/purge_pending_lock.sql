@@ -6,5 +6,5 @@ SELECT m.id, m.idempotency_key,
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (UPDLOCK, READPAST, ROWLOCK) ON m.id = j.id
 WHERE m.queue_id = @queue_id AND m.state = 0
-  AND {{meant_live}}
+  AND {{filter_live}}
 OPTION (FORCE ORDER)

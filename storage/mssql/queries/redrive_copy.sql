@@ -8,7 +8,7 @@
 -- may alter the table, as the one that migrates may. Leans on the primary keys.
 SET IDENTITY_INSERT queuebox.message ON;
 INSERT INTO queuebox.message ({{copied_columns}},
-    id, place, urgency, ready_time, expire_time, key_id, token, attempt, max_attempts, wire_bytes, last_error,
+    id, stage, neg_priority, ready_time, expire_time, key_id, token, attempt, max_attempts, wire_bytes, last_error,
     reason_code)
 SELECT {{copied_columns "d"}},
     d.id, CASE WHEN j.key_id > 0 THEN 2 WHEN j.delay_us > 0 THEN 1 ELSE 0 END, -CAST(d.priority AS bigint),

@@ -7,7 +7,7 @@ INSERT INTO queuebox.dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
     max_attempts, wire_bytes, last_error, reason_code, ordering_key)
 SELECT {{copied_columns "m"}},
-    m.id, j.state, @now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.urgency, m.attempt,
+    m.id, j.state, @now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.neg_priority, m.attempt,
     m.max_attempts, m.wire_bytes, CASE WHEN j.action = 4 THEN m.last_error ELSE j.error END,
     CASE WHEN j.action = 4 THEN m.reason_code ELSE j.reason_code END,
     COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WHERE k.key_id = m.key_id), 0x)

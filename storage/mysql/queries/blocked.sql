@@ -4,6 +4,6 @@
 SELECT EXISTS (
     SELECT 1
     FROM (SELECT k.key_id FROM ordering_key AS k FORCE INDEX (ordering_key_name)
-        WHERE k.queue_id = :queue_id LIMIT 1000) AS few
-    STRAIGHT_JOIN message AS m FORCE INDEX (message_key) ON m.key_id = few.key_id AND m.place = 2
+        WHERE k.queue_id = :queue_id LIMIT 1000) AS sampled
+    STRAIGHT_JOIN message AS m FORCE INDEX (message_key) ON m.key_id = sampled.key_id AND m.stage = 2
 )

@@ -2,5 +2,5 @@
 -- locked them. Leans on the primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', ready_time DATETIME(6) PATH '$[1]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id
-SET m.place = 0, m.ready_time = j.ready_time
-WHERE m.place = 1
+SET m.stage = 0, m.ready_time = j.ready_time
+WHERE m.stage = 1

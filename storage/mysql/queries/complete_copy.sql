@@ -5,7 +5,7 @@ INSERT INTO completed ({{copied_columns}},
     id, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error, reason_code,
     ordering_key, result)
 SELECT {{copied_columns "m"}},
-    m.id, :now, m.ready_time, m.expire_time, m.token, -m.urgency, m.attempt, m.max_attempts, m.last_error,
+    m.id, :now, m.ready_time, m.expire_time, m.token, -m.neg_priority, m.attempt, m.max_attempts, m.last_error,
     m.reason_code, COALESCE((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), ''),
     UNHEX(j.result)
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (

@@ -1,6 +1,6 @@
 -- Counts the first :limit completed messages of the queues after :after, by queue: how many there
 -- are, and how many of those are kept. Leans on completed_finish alone; takes no lock.
-SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN {{kept_completed}} THEN 1 END) AS kept
+SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN {{retained_completed}} THEN 1 END) AS retained
 FROM (
     SELECT c.queue_id, c.finish_time
     FROM completed AS c FORCE INDEX (completed_finish)

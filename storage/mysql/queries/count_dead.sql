@@ -1,7 +1,7 @@
 -- Counts the first :limit dead and cancelled messages of the queues after :after, by queue: how
 -- many there are, and how many of those are dead and kept. Leans on dead_finish alone; takes no
 -- lock.
-SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN m.state = 4 AND {{kept_dead}} THEN 1 END) AS kept
+SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN m.state = 4 AND {{retained_dead}} THEN 1 END) AS retained
 FROM (
     SELECT d.queue_id, d.state, d.finish_time
     FROM dead AS d FORCE INDEX (dead_finish)

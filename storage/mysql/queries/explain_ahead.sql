@@ -4,21 +4,21 @@
 -- Leans on message_ready and message_delayed.
 SELECT COUNT(*) FROM (
     SELECT 1 AS one FROM message AS m FORCE INDEX (message_ready)
-    WHERE m.queue_id = :queue_id AND m.place = 0 AND m.urgency < :urgency AND m.ready_time <= :now
+    WHERE m.queue_id = :queue_id AND m.stage = 0 AND m.neg_priority < :neg_priority AND m.ready_time <= :now
       AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= :now))
       AND NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
       AND (m.expire_time IS NULL OR m.expire_time > :now)
     UNION ALL
     SELECT 1 FROM message AS m FORCE INDEX (message_ready)
-    WHERE m.queue_id = :queue_id AND m.place = 0 AND m.urgency = :urgency AND m.ready_time <= :ready_time
+    WHERE m.queue_id = :queue_id AND m.stage = 0 AND m.neg_priority = :neg_priority AND m.ready_time <= :ready_time
       AND (m.ready_time < :ready_time OR m.id < :id)
       AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= :now))
       AND NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
       AND (m.expire_time IS NULL OR m.expire_time > :now)
     UNION ALL
     SELECT 1 FROM message AS m FORCE INDEX (message_delayed)
-    WHERE m.queue_id = :queue_id AND m.place = 1 AND m.ready_time <= :now
-      AND (m.urgency < :urgency OR (m.urgency = :urgency AND (m.ready_time < :ready_time OR (m.ready_time = :ready_time AND m.id < :id))))
+    WHERE m.queue_id = :queue_id AND m.stage = 1 AND m.ready_time <= :now
+      AND (m.neg_priority < :neg_priority OR (m.neg_priority = :neg_priority AND (m.ready_time < :ready_time OR (m.ready_time = :ready_time AND m.id < :id))))
       AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= :now))
       AND NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
       AND (m.expire_time IS NULL OR m.expire_time > :now)

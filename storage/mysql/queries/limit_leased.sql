@@ -3,4 +3,4 @@
 -- message_ready; takes no lock.
 SELECT m.id
 FROM message AS m FORCE INDEX (message_ready)
-WHERE m.queue_id = :queue_id AND m.place = 0 AND m.state IN (1, 3)
+WHERE m.queue_id = :queue_id AND m.stage = 0 AND m.state IN (1, 3)

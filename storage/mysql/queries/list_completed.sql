@@ -5,7 +5,7 @@ SELECT {{finished_columns}},
 FROM completed AS m FORCE INDEX (PRIMARY)
 STRAIGHT_JOIN queue AS q ON q.queue_id = m.queue_id
 WHERE m.queue_id = :queue_id AND m.id >= :first AND m.id <= :last
-    AND {{kept_completed}}
-    AND {{meant_completed}}
+    AND {{retained_completed}}
+    AND {{filter_completed}}
 ORDER BY m.id DESC
 LIMIT :limit

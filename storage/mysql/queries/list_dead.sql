@@ -5,7 +5,7 @@ SELECT {{finished_columns}},
 FROM dead AS m FORCE INDEX (dead_queue)
 STRAIGHT_JOIN queue AS q ON q.queue_id = m.queue_id
 WHERE m.queue_id = :queue_id AND m.id >= :first AND m.id <= :last
-    AND {{kept_dead}}
-    AND {{meant_dead}}
+    AND {{retained_dead}}
+    AND {{filter_dead}}
 ORDER BY m.id DESC
 LIMIT :limit

@@ -4,6 +4,6 @@ SELECT {{message_columns}},
     CASE WHEN :payload THEN m.payload END AS payload, {{mark_columns}}
 FROM message AS m FORCE INDEX (PRIMARY)
 WHERE m.queue_id = :queue_id AND m.id >= :first AND m.id <= :last
-    AND {{meant_live}}
+    AND {{filter_live}}
 ORDER BY m.id DESC
 LIMIT :limit

@@ -4,4 +4,4 @@ SELECT {{finished_columns}},
 FROM dead AS m
 INNER JOIN queue AS q ON q.queue_id = m.queue_id
 WHERE m.id = :id AND m.queue_id = :queue_id
-    AND {{kept_dead}}
+    AND {{retained_dead}}

@@ -9,10 +9,10 @@ SELECT m.id, 2
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', id BIGINT PATH '$[1]')) AS j
 STRAIGHT_JOIN completed AS m ON m.id = j.id AND m.queue_id = j.queue_id
 STRAIGHT_JOIN queue AS q ON q.queue_id = m.queue_id
-WHERE {{kept_completed}}
+WHERE {{retained_completed}}
 UNION ALL
 SELECT m.id, m.state
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', id BIGINT PATH '$[1]')) AS j
 STRAIGHT_JOIN dead AS m ON m.id = j.id AND m.queue_id = j.queue_id
 STRAIGHT_JOIN queue AS q ON q.queue_id = m.queue_id
-WHERE {{kept_dead}}
+WHERE {{retained_dead}}

@@ -5,6 +5,6 @@ FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN completed AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 STRAIGHT_JOIN queue AS q ON q.queue_id = m.queue_id
 WHERE m.queue_id = :queue_id
-  AND {{kept_completed}}
-  AND {{meant_completed}}
+  AND {{retained_completed}}
+  AND {{filter_completed}}
 ORDER BY m.id

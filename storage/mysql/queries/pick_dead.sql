@@ -8,6 +8,6 @@ FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN dead AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 STRAIGHT_JOIN queue AS q ON q.queue_id = m.queue_id
 WHERE m.queue_id = :queue_id
-  AND {{kept_dead}}
-  AND {{meant_dead}}
+  AND {{retained_dead}}
+  AND {{filter_dead}}
 ORDER BY m.id

@@ -5,5 +5,5 @@ SELECT m.id, m.idempotency_key, COALESCE((SELECT k.name FROM ordering_key AS k W
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 WHERE m.queue_id = :queue_id AND m.state = 0
-  AND {{meant_live}}
+  AND {{filter_live}}
 FOR UPDATE /*!80000 OF m */ SKIP LOCKED

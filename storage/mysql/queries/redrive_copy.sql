@@ -6,7 +6,7 @@
 -- that ended by itself (action 0) leaves its token in the row, so that its holder is told that
 -- his lease ran out; what was settled stands in the history. Leans on the primary keys.
 INSERT INTO message ({{copied_columns}},
-    id, place, urgency, ready_time, expire_time, key_id, token, attempt, max_attempts, wire_bytes, last_error,
+    id, stage, neg_priority, ready_time, expire_time, key_id, token, attempt, max_attempts, wire_bytes, last_error,
     reason_code)
 SELECT {{copied_columns "d"}},
     d.id, CASE WHEN j.key_id > 0 THEN 2 WHEN j.delay_us > 0 THEN 1 ELSE 0 END, -d.priority,

@@ -5,6 +5,6 @@ SELECT EXISTS (
     SELECT 1
     FROM (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = $1::integer LIMIT 1000) k
     CROSS JOIN LATERAL (
-        SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.place = 2 LIMIT 1
+        SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage = 2 LIMIT 1
     ) m
 )

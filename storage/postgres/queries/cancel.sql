@@ -15,19 +15,19 @@ timed AS MATERIALIZED (
     SELECT l.*, clock_timestamp() AS now FROM locked l
 ),
 decided AS MATERIALIZED (
-    SELECT t.*, CASE WHEN t.state = 0 OR (t.state = 1 AND t.lease_end <= t.now) THEN 5 WHEN t.state = 1 THEN 1 END AS becomes
+    SELECT t.*, CASE WHEN t.state = 0 OR (t.state = 1 AND t.lease_end <= t.now) THEN 5 WHEN t.state = 1 THEN 1 END AS new_state
     FROM timed t
 ),
-asked AS (
+requested AS (
     UPDATE queuebox.message m
     SET cancel_requested = true
     FROM decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.becomes = 1 AND NOT d.cancel_requested
+    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.new_state = 1 AND NOT d.cancel_requested
 ),
 removed AS (
     DELETE FROM queuebox.message m
     USING decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.becomes = 5
+    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.new_state = 5
     RETURNING d.now, m.*
 ),
 dead AS (
@@ -40,4 +40,4 @@ dead AS (
         (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 )
-SELECT d.now, d.becomes::smallint FROM decided d
+SELECT d.now, d.new_state::smallint FROM decided d

@@ -17,9 +17,9 @@ WITH gate AS MATERIALIZED (
 due AS MATERIALIZED (
     SELECT m.ctid AS tid, m.position, m.priority, m.ready_time, m.payload_bytes, m.wire_bytes,
         NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
-        AND (m.expire_time IS NULL OR m.expire_time > clock_timestamp()) AS fit
+        AND (m.expire_time IS NULL OR m.expire_time > clock_timestamp()) AS claimable
     FROM queuebox.message m
-    WHERE m.queue_id = $1::integer AND m.place = 1 AND m.ready_time <= statement_timestamp() AND m.ready_time >= $15::timestamptz
+    WHERE m.queue_id = $1::integer AND m.stage = 1 AND m.ready_time <= statement_timestamp() AND m.ready_time >= $15::timestamptz
       AND m.state = 0
       AND (SELECT g.open FROM gate g)
     ORDER BY m.ready_time, m.position
@@ -39,25 +39,25 @@ picked AS MATERIALIZED (
     ) r
     LIMIT $2
 ),
-line AS (
-    SELECT c.tid, c.fit, c.due,
+ranked AS (
+    SELECT c.tid, c.claimable, c.due,
         row_number() OVER w AS rank,
         sum(c.wire_bytes) OVER w AS wire_sum,
         sum(c.payload_bytes) OVER w AS payload_sum
     FROM (
-        SELECT p.tid, p.position, p.priority, p.ready_time, p.payload_bytes, p.wire_bytes, true AS fit, false AS due FROM picked p
+        SELECT p.tid, p.position, p.priority, p.ready_time, p.payload_bytes, p.wire_bytes, true AS claimable, false AS due FROM picked p
         UNION ALL
-        SELECT d.tid, d.position, d.priority, d.ready_time, d.payload_bytes, d.wire_bytes, d.fit, true FROM due d
+        SELECT d.tid, d.position, d.priority, d.ready_time, d.payload_bytes, d.wire_bytes, d.claimable, true FROM due d
     ) c
-    WINDOW w AS (ORDER BY c.fit DESC, c.priority DESC, c.ready_time, c.position ROWS UNBOUNDED PRECEDING)
+    WINDOW w AS (ORDER BY c.claimable DESC, c.priority DESC, c.ready_time, c.position ROWS UNBOUNDED PRECEDING)
 ),
 -- call is null for rows that are not taken.
 taken AS (
     SELECT l.tid, l.rank, l.due,
-        CASE WHEN l.fit AND l.rank <= $2
+        CASE WHEN l.claimable AND l.rank <= $2
             AND (l.rank = 1 OR (($3::bigint = 0 OR l.wire_sum <= $3) AND ($4::bigint = 0 OR l.payload_sum <= $4)))
             THEN ($5::integer[])[l.rank] END AS call
-    FROM line l
+    FROM ranked l
 ),
 -- Leases what is taken, and moves to the ready set what was delayed and is not. It finds its
 -- rows by ctid, which cannot change while this statement holds the locks. By queue_id and
@@ -69,7 +69,7 @@ taken AS (
 -- let the planner start from all that is delayed.
 written AS (
     UPDATE queuebox.message m
-    SET place = 0,
+    SET stage = 0,
         ready_time = CASE WHEN t.call IS NULL AND $13::boolean THEN greatest(m.ready_time,
             statement_timestamp() - ($2 + 200 - t.rank) * interval '1 microsecond') ELSE m.ready_time END,
         state = CASE WHEN t.call IS NULL THEN m.state ELSE 1 END,
@@ -101,7 +101,7 @@ calls AS (
 {{- if eq . "limited"}}, {{record_limits}}{{end}}
 SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked), (SELECT count(*) FROM due),
     (SELECT d.ready_time FROM queuebox.message d
-        WHERE d.queue_id = $1 AND d.place = 1 AND d.ready_time > statement_timestamp()
+        WHERE d.queue_id = $1 AND d.stage = 1 AND d.ready_time > statement_timestamp()
         ORDER BY d.ready_time, d.position LIMIT 1),
     l.rank, l.position, l.idempotency_key, l.payload, {{content_columns "l"}}, l.priority, l.attempt, l.max_attempts,
     l.create_time, l.ready_time, l.expire_time, l.last_error, l.reason_code, l.lease_end,

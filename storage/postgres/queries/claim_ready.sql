@@ -13,7 +13,7 @@ WITH gate AS MATERIALIZED (
     LEFT JOIN LATERAL (
         SELECT m.ready_time
         FROM queuebox.message m
-        WHERE m.queue_id = $1::integer AND m.place = 1 AND m.ready_time >= $12::timestamptz
+        WHERE m.queue_id = $1::integer AND m.stage = 1 AND m.ready_time >= $12::timestamptz
         ORDER BY m.ready_time, m.position
         LIMIT 1
     ) d ON true

@@ -25,30 +25,30 @@ WITH locked AS MATERIALIZED (
     ) m
 ),
 -- The count is what takes all locks before the clock is read.
-judged AS MATERIALIZED (
+checked AS MATERIALIZED (
     SELECT c.now, ARRAY(SELECT l.tid FROM locked l WHERE l.lease_end > c.now) AS tids
-    FROM (SELECT clock_timestamp() AS now FROM (SELECT count(*) FROM locked) every OFFSET 0) c
+    FROM (SELECT clock_timestamp() AS now FROM (SELECT count(*) FROM locked) all_locks OFFSET 0) c
 ),
 removed AS (
     DELETE FROM queuebox.message m
-    WHERE m.ctid = ANY ((SELECT j.tids FROM judged j)::tid[])
-    RETURNING m.position{{if eq . "ordered"}}, m.key_id, m.place{{end}}
+    WHERE m.ctid = ANY ((SELECT j.tids FROM checked j)::tid[])
+    RETURNING m.position{{if eq . "ordered"}}, m.key_id, m.stage{{end}}
 ),
 completed AS (
     INSERT INTO queuebox.completed ({{copied_columns}},
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error,
         reason_code, ordering_key)
     SELECT {{copied_columns "m"}},
-        m.position, (SELECT j.now FROM judged j), m.ready_time, m.expire_time, m.token, m.priority, m.attempt,
+        m.position, (SELECT j.now FROM checked j), m.ready_time, m.expire_time, m.token, m.priority, m.attempt,
         m.max_attempts, m.last_error, m.reason_code,
         CASE WHEN m.key_id IS NULL THEN NULL ELSE (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = m.key_id) END
     FROM queuebox.message m
-    WHERE m.ctid = ANY ((SELECT j.tids FROM judged j)::tid[])
+    WHERE m.ctid = ANY ((SELECT j.tids FROM checked j)::tid[])
 )
 {{- if eq . "ordered"}}, {{promote_next}}{{end}}
-SELECT clock_timestamp(), (SELECT j.now FROM judged j), count(*),
+SELECT clock_timestamp(), (SELECT j.now FROM checked j), count(*),
     CASE WHEN count(*) < cardinality($2) THEN array_agg(r.position) END,
     CASE WHEN count(*) < cardinality($2)
-        THEN ARRAY(SELECT l.position FROM locked l WHERE l.lease_end <= (SELECT j.now FROM judged j)) END
+        THEN ARRAY(SELECT l.position FROM locked l WHERE l.lease_end <= (SELECT j.now FROM checked j)) END
     {{- if eq . "ordered"}}, (SELECT array_agg(DISTINCT p.queue_id) FROM promoted p){{end}}
 FROM removed r

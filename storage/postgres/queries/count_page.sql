@@ -4,8 +4,8 @@
 -- completed_position, dead_pkey.
 WITH c AS MATERIALIZED (SELECT clock_timestamp() AS now)
 SELECT u.queue_id, c.now,
-    live.n, live.last, live.ready, live.delayed, live.blocked, live.leased, live.over, live.completed, live.dead, live.oldest,
-    done.n, done.last, done.kept, gone.n, gone.last, gone.kept
+    live.n, live.last, live.ready, live.delayed, live.blocked, live.leased, live.expired, live.completed, live.dead, live.oldest,
+    completed_row.n, completed_row.last, completed_row.retained, dead_row.n, dead_row.last, dead_row.retained
 FROM c
 CROSS JOIN unnest($1::integer[], $2::bigint[], $3::bigint[], $4::bigint[]) AS u (queue_id, live_after, completed_after, dead_after)
 CROSS JOIN LATERAL (
@@ -15,16 +15,16 @@ CROSS JOIN LATERAL (
 ) q
 CROSS JOIN LATERAL (
     SELECT count(*) AS n, max(s.position) AS last,
-        count(*) FILTER (WHERE s.pending AND s.place <> 2 AND s.ready_time <= c.now) AS ready,
-        count(*) FILTER (WHERE s.pending AND s.place <> 2 AND s.ready_time > c.now) AS delayed,
-        count(*) FILTER (WHERE s.pending AND s.place = 2) AS blocked,
+        count(*) FILTER (WHERE s.pending AND s.stage <> 2 AND s.ready_time <= c.now) AS ready,
+        count(*) FILTER (WHERE s.pending AND s.stage <> 2 AND s.ready_time > c.now) AS delayed,
+        count(*) FILTER (WHERE s.pending AND s.stage = 2) AS blocked,
         count(*) FILTER (WHERE s.state = 1 AND s.lease_end > c.now) AS leased,
-        count(*) FILTER (WHERE s.state = 1 AND s.lease_end <= c.now) AS over,
+        count(*) FILTER (WHERE s.state = 1 AND s.lease_end <= c.now) AS expired,
         count(*) FILTER (WHERE s.state = 3 AND s.outcome = 1) AS completed,
         count(*) FILTER (WHERE s.state = 3 AND s.outcome = 3) AS dead,
-        min(s.ready_time) FILTER (WHERE s.pending AND s.place <> 2 AND s.ready_time <= c.now) AS oldest
+        min(s.ready_time) FILTER (WHERE s.pending AND s.stage <> 2 AND s.ready_time <= c.now) AS oldest
     FROM (
-        SELECT m.position, m.place, m.state, m.outcome, m.lease_end,
+        SELECT m.position, m.stage, m.state, m.outcome, m.lease_end,
             CASE WHEN m.state = 3 AND m.outcome = 2 THEN m.settle_time + m.mark_delay_us * interval '1 microsecond'
                 ELSE m.ready_time END AS ready_time,
             (m.state = 0 AND (m.expire_time IS NULL OR m.expire_time > c.now)) OR (m.state = 3 AND m.outcome IN (2, 4)) AS pending
@@ -34,21 +34,21 @@ CROSS JOIN LATERAL (
     ) s
 ) live
 CROSS JOIN LATERAL (
-    SELECT count(*) AS n, max(s.position) AS last, count(*) FILTER (WHERE s.finish_time > c.now - q.completed_retention) AS kept
+    SELECT count(*) AS n, max(s.position) AS last, count(*) FILTER (WHERE s.finish_time > c.now - q.completed_retention) AS retained
     FROM (
         SELECT f.position, f.finish_time
         FROM queuebox.completed f
         WHERE u.completed_after IS NOT NULL AND f.queue_id = u.queue_id AND f.position > u.completed_after
         ORDER BY f.position LIMIT $5::bigint
     ) s
-) done
+) completed_row
 CROSS JOIN LATERAL (
     SELECT count(*) AS n, max(s.position) AS last,
-        count(*) FILTER (WHERE s.state = 4 AND (q.dead_retention = interval '0' OR s.finish_time > c.now - q.dead_retention)) AS kept
+        count(*) FILTER (WHERE s.state = 4 AND (q.dead_retention = interval '0' OR s.finish_time > c.now - q.dead_retention)) AS retained
     FROM (
         SELECT d.position, d.state, d.finish_time
         FROM queuebox.dead d
         WHERE u.dead_after IS NOT NULL AND d.queue_id = u.queue_id AND d.position > u.dead_after
         ORDER BY d.position LIMIT $5::bigint
     ) s
-) gone
+) dead_row

@@ -2,12 +2,12 @@
 -- the token was settled as, what has become of the message since. Changes nothing; one
 -- snapshot for all items. Leans on the position indexes of the message tables.
 SELECT clock_timestamp(), u.ord,
-    live.state, live.mine, live.attempt, live.outcome, live.mark_action, live.mark_dead_reason, live.settle_time,
+    live.state, live.token_matches, live.attempt, live.outcome, live.mark_action, live.mark_dead_reason, live.settle_time,
     live.available_time,
-    own.action, own.outcome, own.dead_reason, own.settle_time, own.available_time,
-    own.others,
-    done.mine, done.finish_time, done.follow_ups,
-    gone.mine, gone.state, gone.action, gone.dead_reason, gone.finish_time
+    history.action, history.outcome, history.dead_reason, history.settle_time, history.available_time,
+    history.others,
+    completed_row.token_matches, completed_row.finish_time, completed_row.follow_ups,
+    dead_row.token_matches, dead_row.state, dead_row.action, dead_row.dead_reason, dead_row.finish_time
 FROM unnest($1::integer[], $2::bigint[], $3::uuid[]) WITH ORDINALITY AS u (queue_id, position, token, ord)
 LEFT JOIN LATERAL (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention,
@@ -15,7 +15,7 @@ LEFT JOIN LATERAL (
     FROM queuebox.queue q WHERE q.queue_id = u.queue_id
 ) q ON true
 LEFT JOIN LATERAL (
-    SELECT m.state, m.token IS NOT DISTINCT FROM u.token AS mine,
+    SELECT m.state, m.token IS NOT DISTINCT FROM u.token AS token_matches,
         m.attempt, m.outcome, m.mark_action, m.mark_dead_reason, m.settle_time,
         m.settle_time + m.mark_delay_us * interval '1 microsecond' AS available_time
     FROM queuebox.message m
@@ -31,18 +31,18 @@ LEFT JOIN LATERAL (
     FROM queuebox.settlement s
     WHERE s.queue_id = u.queue_id AND s.position = u.position
       AND s.settle_time + greatest(q.completed_retention, interval '10 minutes') > clock_timestamp()
-) own ON true
+) history ON true
 LEFT JOIN LATERAL (
-    SELECT c.token = u.token AS mine, c.finish_time, c.follow_ups
+    SELECT c.token = u.token AS token_matches, c.finish_time, c.follow_ups
     FROM queuebox.completed c
     WHERE c.queue_id = u.queue_id AND c.position = u.position
       AND c.finish_time + q.completed_retention > clock_timestamp()
     LIMIT 1
-) done ON true
+) completed_row ON true
 LEFT JOIN LATERAL (
-    SELECT coalesce(d.token = u.token, false) AS mine, d.state, d.action, d.dead_reason, d.finish_time
+    SELECT coalesce(d.token = u.token, false) AS token_matches, d.state, d.action, d.dead_reason, d.finish_time
     FROM queuebox.dead d
     WHERE d.queue_id = u.queue_id AND d.position = u.position
       AND CASE WHEN d.state = 5 THEN d.finish_time + q.completed_retention > clock_timestamp()
           ELSE q.dead_retention = interval '0' OR d.finish_time + q.dead_retention > clock_timestamp() END
-) gone ON true
+) dead_row ON true

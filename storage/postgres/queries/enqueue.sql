@@ -23,7 +23,7 @@ item AS (
     ) u
 )
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
-    max_attempts, payload_bytes, wire_bytes, place, {{content_columns}}, payload)
+    max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload)
 SELECT ($1::integer[])[coalesce(i.queue, 1)], nextval('queuebox.message_position'), i.ready_time, i.now, i.expire_time,
     coalesce(i.priority, 0), CASE WHEN i.max_attempts > 0 AND i.attempts IS NOT NULL THEN i.max_attempts ELSE i.attempts END,
     length(i.payload), i.wire_bytes, CASE WHEN i.ready_time > i.now THEN 1 ELSE 0 END,

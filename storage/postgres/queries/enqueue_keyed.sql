@@ -12,7 +12,7 @@ item AS (
     ORDER BY u.ord
 )
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
-    max_attempts, payload_bytes, wire_bytes, place, {{content_columns}}, payload, idempotency_key)
+    max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload, idempotency_key)
 SELECT i.queue_id, i.position, i.ready_time, i.now, i.expire_time, i.priority,
     (SELECT CASE WHEN i.max_attempts > 0 THEN i.max_attempts ELSE q.max_attempts END
         FROM queuebox.queue q WHERE q.queue_id = i.queue_id),

@@ -2,7 +2,7 @@
 -- statement mostly costs. Returns nothing where there is no queue.
 -- Leans on queue_pkey; writes message_pkey and one place index.
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
-    max_attempts, payload_bytes, wire_bytes, place, {{content_columns}}, payload)
+    max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload)
 SELECT i.queue_id, nextval('queuebox.message_position'), i.ready_time, i.now, $9::timestamptz, $5::integer,
     i.max_attempts, length($2::bytea), $10::integer, CASE WHEN i.ready_time > i.now THEN 1 ELSE 0 END,
     $3::text, $4::text::jsonb, $11::text, $2::bytea

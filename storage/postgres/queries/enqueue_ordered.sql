@@ -32,7 +32,7 @@ item AS (
     ) u
 )
 INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, expire_time, priority,
-    max_attempts, payload_bytes, wire_bytes, place, {{content_columns}}, payload, idempotency_key)
+    max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload, idempotency_key)
 SELECT ($1::integer[])[coalesce(i.queue, 1)],
     coalesce(i.position, nextval('queuebox.message_position') + CASE WHEN i.key > 0 THEN 1 ELSE 0 END),
     i.key_id, i.ready_time, i.now, i.expire_time, coalesce(i.priority, 0),
@@ -40,8 +40,8 @@ SELECT ($1::integer[])[coalesce(i.queue, 1)],
     length(i.payload), i.wire_bytes,
     CASE WHEN i.key > 0 AND i.key_id IS NULL THEN NULL
         WHEN i.key > 0 AND (coalesce(i.behind, false)
-            OR (SELECT m.place FROM queuebox.message m WHERE m.key_id = i.key_id AND m.place < 2 LIMIT 1) IS NOT NULL
-            OR (SELECT m.place FROM queuebox.message m WHERE m.key_id = i.key_id AND m.place = 2 LIMIT 1) IS NOT NULL
+            OR (SELECT m.stage FROM queuebox.message m WHERE m.key_id = i.key_id AND m.stage < 2 LIMIT 1) IS NOT NULL
+            OR (SELECT m.stage FROM queuebox.message m WHERE m.key_id = i.key_id AND m.stage = 2 LIMIT 1) IS NOT NULL
             OR (CASE WHEN i.blocked THEN (
                 SELECT (SELECT q.ordering_mode = 2 FROM queuebox.queue q WHERE q.queue_id = k.queue_id)
                     AND (SELECT d.state = 4 FROM queuebox.dead d WHERE d.queue_id = k.queue_id AND d.position = k.blocked_by)

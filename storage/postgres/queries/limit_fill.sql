@@ -14,7 +14,7 @@ WITH due AS MATERIALIZED (
 filled AS (
     INSERT INTO queuebox.claim_slot (queue_id, position)
     SELECT m.queue_id, m.position
-    FROM due d JOIN queuebox.message m ON m.queue_id = d.queue_id AND m.place = 0
+    FROM due d JOIN queuebox.message m ON m.queue_id = d.queue_id AND m.stage = 0
     WHERE m.state IN (1, 3)
       AND m.position NOT IN (SELECT s.position FROM queuebox.claim_slot s WHERE s.queue_id = $1)
 )

@@ -10,9 +10,9 @@ WITH q AS MATERIALIZED (
     SELECT clock_timestamp() AS now, g.paused, g.max_in_flight, g.max_claims_per_second
     FROM queuebox.queue g WHERE g.queue_id = $1::integer
 ),
-pace AS MATERIALIZED (
+rate_state AS MATERIALIZED (
     SELECT p.rate, p.full_ns, p.slot_from
-    FROM queuebox.claim_pace p WHERE p.queue_id = $1 ORDER BY p.seq DESC LIMIT 1
+    FROM queuebox.claim_rate p WHERE p.queue_id = $1 ORDER BY p.seq DESC LIMIT 1
 ),
 slot AS MATERIALIZED (
     SELECT s.seq, s.position, m.state, m.lease_end,
@@ -22,10 +22,10 @@ slot AS MATERIALIZED (
         SELECT r.state, r.lease_end FROM queuebox.message r
         WHERE r.queue_id = $1 AND r.position = s.position LIMIT 1
     ) m ON true
-    WHERE s.queue_id = $1 AND s.seq >= coalesce((SELECT p.slot_from FROM pace p), 0)
+    WHERE s.queue_id = $1 AND s.seq >= coalesce((SELECT p.slot_from FROM rate_state p), 0)
       AND (SELECT q.max_in_flight > 0 FROM q)
 ),
-over AS MATERIALIZED (
+expired AS MATERIALIZED (
     SELECT m.position
     FROM slot s
     CROSS JOIN LATERAL (
@@ -36,20 +36,20 @@ over AS MATERIALIZED (
     ) m
     WHERE s.state = 1 AND NOT s.live
 ),
-judged AS MATERIALIZED (
+checked AS MATERIALIZED (
     SELECT s.seq, s.position, s.state, s.lease_end,
-        s.live OR (coalesce(s.state, 0) = 1 AND s.position NOT IN (SELECT o.position FROM over o)) AS counts,
+        s.live OR (coalesce(s.state, 0) = 1 AND s.position NOT IN (SELECT o.position FROM expired o)) AS counts,
         s.seq < (SELECT max(n.seq) FROM slot n) - 4 * (SELECT q.max_in_flight FROM q)::bigint - 100 AS old
     FROM slot s
 )
 SELECT q.now, q.paused, q.max_in_flight, q.max_claims_per_second,
-    coalesce((SELECT p.rate FROM pace p), 0), coalesce((SELECT p.full_ns FROM pace p), 0),
-    (SELECT count(DISTINCT j.position) FROM judged j WHERE j.counts),
-    (SELECT min(j.lease_end) FROM judged j WHERE j.counts AND j.state = 1),
-    (SELECT min(j.seq) FROM judged j WHERE j.counts AND NOT j.old),
-    (SELECT array_agg(j.position) FROM judged j WHERE j.counts AND j.old),
-    (SELECT array_agg(j.seq) FROM judged j WHERE j.old OR NOT j.counts),
+    coalesce((SELECT p.rate FROM rate_state p), 0), coalesce((SELECT p.full_ns FROM rate_state p), 0),
+    (SELECT count(DISTINCT j.position) FROM checked j WHERE j.counts),
+    (SELECT min(j.lease_end) FROM checked j WHERE j.counts AND j.state = 1),
+    (SELECT min(j.seq) FROM checked j WHERE j.counts AND NOT j.old),
+    (SELECT array_agg(j.position) FROM checked j WHERE j.counts AND j.old),
+    (SELECT array_agg(j.seq) FROM checked j WHERE j.old OR NOT j.counts),
     (SELECT d.ready_time FROM queuebox.message d
-        WHERE d.queue_id = $1 AND d.place = 1 AND d.ready_time > statement_timestamp()
+        WHERE d.queue_id = $1 AND d.stage = 1 AND d.ready_time > statement_timestamp()
         ORDER BY d.ready_time, d.position LIMIT 1)
 FROM q

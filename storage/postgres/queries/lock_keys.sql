@@ -8,7 +8,7 @@
 WITH bound AS MATERIALIZED (
     SELECT CASE WHEN $3::text <> '' THEN set_config('lock_timeout', $3::text, true) ELSE '' END AS lock_timeout
 ),
-named AS MATERIALIZED (
+requested AS MATERIALIZED (
     SELECT DISTINCT m.key_id
     FROM (SELECT unnest($1::integer[]) AS queue_id, unnest($2::bigint[]) AS position) u
     CROSS JOIN LATERAL (
@@ -19,7 +19,7 @@ named AS MATERIALIZED (
 ),
 found AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.name
-    FROM named n CROSS JOIN LATERAL (
+    FROM requested n CROSS JOIN LATERAL (
         SELECT k.key_id, k.queue_id, k.name FROM queuebox.ordering_key k WHERE k.key_id = n.key_id LIMIT 1
     ) k
     WHERE (SELECT b.lock_timeout FROM bound b) IS NOT NULL

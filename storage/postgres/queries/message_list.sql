@@ -37,7 +37,7 @@ FROM (
         ) a
         WHERE {{filter}}
         ORDER BY a.position DESC LIMIT $12::bigint
-    ) done
+    ) completed_row
     UNION ALL
     SELECT * FROM (
         SELECT a.* FROM (
@@ -51,7 +51,7 @@ FROM (
         ) a
         WHERE {{filter}}
         ORDER BY a.position DESC LIMIT $12::bigint
-    ) gone
+    ) dead_row
 ) s
 ORDER BY s.position DESC
 LIMIT $12::bigint

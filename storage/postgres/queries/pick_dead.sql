@@ -3,7 +3,7 @@
 -- position looked at, where there may be more. It locks nothing; who moves a message looks again.
 -- It tells too whether a dead message blocks its ordering key.
 -- Leans on dead_pkey and ordering_key_name_key.
-WITH kept AS MATERIALIZED (
+WITH retention AS MATERIALIZED (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention,
         q.dead_retention_us * interval '1 microsecond' AS dead_retention
     FROM queuebox.queue q WHERE q.queue_id = $1::integer
@@ -15,7 +15,7 @@ page AS MATERIALIZED (
         FROM queuebox.dead d
         WHERE d.queue_id = $1::integer AND d.position > $11::bigint AND cardinality($10::bigint[]) = 0
         ORDER BY d.position LIMIT $12::bigint
-    ) walked
+    ) by_range
     UNION ALL
     SELECT * FROM (
         SELECT d.position, d.state, d.dead_reason, d.ordering_key, d.reason_code, d.last_error, d.worker_id,
@@ -24,11 +24,11 @@ page AS MATERIALIZED (
         JOIN queuebox.dead d ON d.queue_id = $1::integer AND d.position = u.position
         WHERE d.position > $11::bigint
         ORDER BY d.position LIMIT $12::bigint
-    ) named
+    ) by_position
 ),
-meant AS (
+matched AS (
     SELECT a.position, a.payload_bytes, a.finish_time, a.ordering_key
-    FROM kept k CROSS JOIN page a
+    FROM retention k CROSS JOIN page a
     WHERE CASE WHEN a.state = 5 THEN a.finish_time + k.completed_retention > clock_timestamp()
         ELSE k.dead_retention = interval '0' OR a.finish_time + k.dead_retention > clock_timestamp() END
       AND {{filter}}
@@ -36,6 +36,6 @@ meant AS (
 SELECT m.position, m.payload_bytes, m.finish_time, m.ordering_key, true,
     EXISTS (SELECT 1 FROM queuebox.ordering_key k
         WHERE k.queue_id = $1::integer AND k.name = m.ordering_key AND k.blocked_by = m.position)
-FROM (SELECT * FROM meant ORDER BY meant.position) m
+FROM (SELECT * FROM matched ORDER BY matched.position) m
 UNION ALL
 SELECT max(p.position), 0, NULL, NULL, false, false FROM page p HAVING count(*) >= $12::bigint

@@ -7,7 +7,7 @@ WITH page AS MATERIALIZED (
         FROM queuebox.message m
         WHERE m.queue_id = $1::integer AND m.position > $11::bigint AND cardinality($10::bigint[]) = 0
         ORDER BY m.position LIMIT $12::bigint
-    ) walked
+    ) by_range
     UNION ALL
     SELECT * FROM (
         SELECT m.position, m.state, 0::smallint, m.key_id, m.reason_code, m.last_error, m.worker_id,
@@ -16,9 +16,9 @@ WITH page AS MATERIALIZED (
         JOIN queuebox.message m ON m.queue_id = $1::integer AND m.position = u.position
         WHERE m.position > $11::bigint
         ORDER BY m.position LIMIT $12::bigint
-    ) named
+    ) by_position
 ),
-meant AS (
+matched AS (
     SELECT a.position, a.payload_bytes, a.ordering_key
     FROM (
         SELECT p.*, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = p.key_id) AS ordering_key
@@ -27,6 +27,6 @@ meant AS (
     WHERE {{filter}}
 )
 SELECT m.position, m.payload_bytes, NULL::timestamptz, m.ordering_key, true, false
-FROM (SELECT * FROM meant ORDER BY meant.position) m
+FROM (SELECT * FROM matched ORDER BY matched.position) m
 UNION ALL
 SELECT max(p.position), 0, NULL, NULL, false, false FROM page p HAVING count(*) >= $12::bigint

@@ -12,8 +12,8 @@
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 keys AS MATERIALIZED (
     SELECT k.tid, k.queue_id, k.blocked_by, k.blocked,
-        (SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND m.place < 2 LIMIT 1) AS head,
-        (SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND m.place = 2
+        (SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage < 2 LIMIT 1) AS head,
+        (SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage = 2
             ORDER BY m.position LIMIT 1) AS next
     FROM unnest(string_to_array(current_setting('queuebox.keys', true), ',')::bigint[]) AS u (key_id)
     CROSS JOIN LATERAL (
@@ -34,7 +34,7 @@ unblocked AS (
     WHERE k.ctid = s.tid AND s.blocked_by IS NOT NULL AND NOT s.blocked
 ),
 -- tid is null where somebody has locked the row.
-nexts AS MATERIALIZED (
+successors AS MATERIALIZED (
     SELECT s.queue_id, s.head, (
         SELECT m.ctid FROM queuebox.message m
         WHERE m.queue_id = s.queue_id AND m.position = s.next
@@ -47,7 +47,7 @@ nexts AS MATERIALIZED (
 -- that a claim has changed meanwhile.
 heads AS MATERIALIZED (
     SELECT m.tid, n.head, n.tid AS next
-    FROM nexts n CROSS JOIN LATERAL (
+    FROM successors n CROSS JOIN LATERAL (
         SELECT m.ctid AS tid FROM queuebox.message m
         WHERE m.queue_id = n.queue_id AND m.position = n.head
           AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= clock_timestamp()))
@@ -55,9 +55,9 @@ heads AS MATERIALIZED (
     ) m
     WHERE n.head IS NOT NULL
 ),
-back AS (
+demoted AS (
     UPDATE queuebox.message m
-    SET place = 2
+    SET stage = 2
     FROM heads h
     WHERE m.ctid = h.tid
     RETURNING h.next
@@ -66,12 +66,12 @@ back AS (
 -- that there are never two at once.
 promoted AS (
     UPDATE queuebox.message m
-    SET place = CASE WHEN m.ready_time > clock.now THEN 1 ELSE 0 END,
+    SET stage = CASE WHEN m.ready_time > clock.now THEN 1 ELSE 0 END,
         ready_time = greatest(m.ready_time, clock.now)
     FROM (
-        SELECT n.tid FROM nexts n WHERE n.head IS NULL
+        SELECT n.tid FROM successors n WHERE n.head IS NULL
         UNION ALL
-        SELECT b.next FROM back b
+        SELECT b.next FROM demoted b
     ) p, clock
     WHERE m.ctid = p.tid
     RETURNING m.queue_id
@@ -79,12 +79,12 @@ promoted AS (
 -- held says that a pending head was passed over which somebody had locked, or that one stepped back
 -- behind a message which somebody had locked. He may have been a claim that takes other messages
 -- than this one.
-SELECT DISTINCT p.queue_id, false AS held FROM promoted p
+SELECT DISTINCT p.queue_id, false AS locked FROM promoted p
 UNION ALL
 SELECT NULL, true
 WHERE EXISTS (SELECT 1 FROM heads h WHERE h.next IS NULL)
    OR EXISTS (
-    SELECT 1 FROM nexts n
+    SELECT 1 FROM successors n
     WHERE n.head IS NOT NULL AND NOT EXISTS (SELECT 1 FROM heads h WHERE h.head = n.head)
       AND EXISTS (SELECT 1 FROM queuebox.message m
           WHERE m.queue_id = n.queue_id AND m.position = n.head AND CASE m.state WHEN 0 THEN true ELSE false END)

@@ -6,10 +6,10 @@ WITH locked AS MATERIALIZED (
     JOIN queuebox.completed c ON c.queue_id = $1::integer AND c.position = u.position AND c.finish_time = u.finish_time
     FOR UPDATE OF c SKIP LOCKED
 ),
-{{forget}}
-gone AS (
-    DELETE FROM queuebox.completed c USING going g
+{{delete_dependents}}
+deleted AS (
+    DELETE FROM queuebox.completed c USING deletable g
     WHERE c.queue_id = g.queue_id AND c.position = g.position AND c.finish_time = g.finish_time
     RETURNING 1
 )
-SELECT clock_timestamp(), (SELECT count(*) FROM gone)
+SELECT clock_timestamp(), (SELECT count(*) FROM deleted)

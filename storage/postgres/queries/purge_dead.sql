@@ -3,7 +3,7 @@
 -- One that blocks an ordering key goes where the transaction has the lock of the key; promote.sql
 -- lets the key go on (O7).
 -- Leans on dead_pkey, ordering_key_name_key, idempotency_key_pkey, settlement_position.
-WITH mine AS MATERIALIZED (
+WITH locked_keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),
 locked AS MATERIALIZED (
@@ -11,15 +11,15 @@ locked AS MATERIALIZED (
     FROM unnest($2::bigint[]) AS u (position)
     JOIN queuebox.dead d ON d.queue_id = $1::integer AND d.position = u.position
     WHERE d.ordering_key IS NULL
-       OR (SELECT k.blocked_by = d.position AND NOT coalesce(k.key_id = ANY ((SELECT m.ids FROM mine m)::bigint[]), false)
+       OR (SELECT k.blocked_by = d.position AND NOT coalesce(k.key_id = ANY ((SELECT m.ids FROM locked_keys m)::bigint[]), false)
            FROM queuebox.ordering_key k
            WHERE k.queue_id = d.queue_id AND k.name = d.ordering_key) IS NOT TRUE
     FOR UPDATE OF d SKIP LOCKED
 ),
-{{forget}}
-gone AS (
-    DELETE FROM queuebox.dead d USING going g
+{{delete_dependents}}
+deleted AS (
+    DELETE FROM queuebox.dead d USING deletable g
     WHERE d.queue_id = g.queue_id AND d.position = g.position
     RETURNING 1
 )
-SELECT clock_timestamp(), (SELECT count(*) FROM gone)
+SELECT clock_timestamp(), (SELECT count(*) FROM deleted)

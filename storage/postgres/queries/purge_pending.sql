@@ -4,7 +4,7 @@
 -- with an ordering key goes where the transaction has the lock of the key; promote.sql lets the
 -- key go on.
 -- Leans on message_pkey, ordering_key_pkey, idempotency_key_pkey, settlement_position.
-WITH mine AS MATERIALIZED (
+WITH locked_keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),
 locked AS MATERIALIZED (
@@ -16,14 +16,14 @@ locked AS MATERIALIZED (
             (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = m.key_id) AS ordering_key,
             m.reason_code, m.last_error, m.worker_id, m.create_time
     ) a
-    WHERE m.state = 0 AND (m.key_id IS NULL OR m.key_id = ANY ((SELECT k.ids FROM mine k)::bigint[]))
+    WHERE m.state = 0 AND (m.key_id IS NULL OR m.key_id = ANY ((SELECT k.ids FROM locked_keys k)::bigint[]))
       AND {{filter}}
     FOR UPDATE OF m SKIP LOCKED
 ),
-{{forget}}
-gone AS (
-    DELETE FROM queuebox.message m USING going g
+{{delete_dependents}}
+deleted AS (
+    DELETE FROM queuebox.message m USING deletable g
     WHERE m.queue_id = g.queue_id AND m.position = g.position
     RETURNING 1
 )
-SELECT clock_timestamp(), (SELECT count(*) FROM gone)
+SELECT clock_timestamp(), (SELECT count(*) FROM deleted)

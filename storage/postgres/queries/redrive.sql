@@ -31,7 +31,7 @@ removed AS (
 ),
 moved AS (
     INSERT INTO queuebox.message ({{copied_columns}},
-        position, ready_time, expire_time, key_id, token, priority, attempt, max_attempts, wire_bytes, place,
+        position, ready_time, expire_time, key_id, token, priority, attempt, max_attempts, wire_bytes, stage,
         last_error, reason_code)
     SELECT {{copied_columns "r"}},
         r.position, r.due, CASE WHEN r.expire_time > r.now THEN r.expire_time END,

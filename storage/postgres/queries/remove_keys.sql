@@ -2,14 +2,14 @@
 -- one blocks. Who was about to use such a key finds it gone and runs again; while somebody does that
 -- (keepKeys), none is removed. One transaction at a time does this.
 -- Leans on ordering_key_pkey, message_head, message_parked, queue_pkey, dead_pkey.
-WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207424) AS had),
+WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207424) AS acquired),
 idle AS MATERIALIZED (
     SELECT k.tid
     FROM unnest(string_to_array(current_setting('queuebox.keys', true), ',')::bigint[]) AS u (key_id)
     CROSS JOIN LATERAL (
         SELECT k.ctid AS tid,
-            EXISTS (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.place < 2)
-            OR EXISTS (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.place = 2)
+            EXISTS (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage < 2)
+            OR EXISTS (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage = 2)
             OR CASE WHEN k.blocked_by IS NULL THEN false ELSE coalesce(
                 (SELECT q.ordering_mode = 2 FROM queuebox.queue q WHERE q.queue_id = k.queue_id)
                 AND (SELECT d.state = 4 FROM queuebox.dead d WHERE d.queue_id = k.queue_id AND d.position = k.blocked_by),
@@ -18,9 +18,9 @@ idle AS MATERIALIZED (
         WHERE k.key_id = u.key_id
         LIMIT 1
     ) k
-    WHERE (SELECT l.had FROM lock l) AND NOT k.needed
+    WHERE (SELECT l.acquired FROM lock l) AND NOT k.needed
 ),
-gone AS (
+deleted AS (
     DELETE FROM queuebox.ordering_key k USING idle i WHERE k.ctid = i.tid RETURNING 1
 )
-SELECT count(*) FROM gone
+SELECT count(*) FROM deleted

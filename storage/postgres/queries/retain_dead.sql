@@ -2,7 +2,7 @@
 -- first, with the keys that still name them (D6, E5): at most $1 rows and about $2 bytes. One
 -- replica at a time, by a lock that the transaction holds; rows that somebody else holds are
 -- left. Leans on dead_finish, dead_pkey, idempotency_key_pkey.
-WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS had),
+WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (
     SELECT o.*
     FROM lock CROSS JOIN queuebox.queue q
@@ -16,10 +16,10 @@ old AS MATERIALIZED (
         LIMIT $1::bigint
         FOR UPDATE SKIP LOCKED
     ) o
-    WHERE lock.had AND (kind.state = 5 OR kind.keep_us > 0)
+    WHERE lock.acquired AND (kind.state = 5 OR kind.keep_us > 0)
     LIMIT $1::bigint
 ),
-cut AS MATERIALIZED (
+capped AS MATERIALIZED (
     SELECT m.* FROM (
         SELECT o.*, row_number() OVER w AS rank, sum(o.payload_bytes) OVER w AS bytes
         FROM old o
@@ -30,12 +30,12 @@ cut AS MATERIALIZED (
 -- A key that somebody else holds keeps its row until the next time.
 keys AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position
-    FROM cut c
+    FROM capped c
     JOIN queuebox.idempotency_key k ON k.queue_id = c.queue_id AND k.key = c.idempotency_key AND k.position = c.position
     FOR UPDATE OF k SKIP LOCKED
 ),
-going AS MATERIALIZED (
-    SELECT c.* FROM cut c
+deletable AS MATERIALIZED (
+    SELECT c.* FROM capped c
     WHERE c.idempotency_key IS NULL
        OR EXISTS (SELECT 1 FROM keys k WHERE k.queue_id = c.queue_id AND k.position = c.position)
        OR (SELECT k.position FROM queuebox.idempotency_key k
@@ -45,11 +45,11 @@ freed AS (
     DELETE FROM queuebox.idempotency_key k USING keys
     WHERE k.queue_id = keys.queue_id AND k.key = keys.key
 ),
-gone AS (
-    DELETE FROM queuebox.dead d USING going g
+deleted AS (
+    DELETE FROM queuebox.dead d USING deletable g
     WHERE d.queue_id = g.queue_id AND d.position = g.position
     RETURNING 1
 )
-SELECT clock_timestamp(), lock.had, (SELECT count(*) FROM gone),
-    (SELECT count(*) FROM old) >= $1::bigint OR (SELECT count(*) FROM cut) < (SELECT count(*) FROM old)
+SELECT clock_timestamp(), lock.acquired, (SELECT count(*) FROM deleted),
+    (SELECT count(*) FROM old) >= $1::bigint OR (SELECT count(*) FROM capped) < (SELECT count(*) FROM old)
 FROM lock

@@ -32,7 +32,7 @@ decided AS MATERIALIZED (
 ),
 returned AS (
     UPDATE queuebox.message m
-    SET state = 0, place = 0, ready_time = d.now,
+    SET state = 0, stage = 0, ready_time = d.now,
         attempt = m.attempt - CASE WHEN $3 THEN 1 ELSE 0 END,
         token = NULL, lease_end = NULL, claim_time = NULL, lease_ms = NULL
     FROM decided d
@@ -62,7 +62,7 @@ blocking AS MATERIALIZED (
     FROM removed r CROSS JOIN LATERAL (
         SELECT k.ctid AS tid FROM queuebox.ordering_key k WHERE k.key_id = r.key_id LIMIT 1
     ) k
-    WHERE r.decided = 3 AND r.key_id IS NOT NULL AND r.place < 2
+    WHERE r.decided = 3 AND r.key_id IS NOT NULL AND r.stage < 2
       AND (SELECT q.ordering_mode = 2 FROM queuebox.queue q WHERE q.queue_id = r.queue_id)
 ),
 blocked AS (

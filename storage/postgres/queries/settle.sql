@@ -18,7 +18,7 @@ WITH locked AS MATERIALIZED (
 timed AS MATERIALIZED (
     SELECT l.*, clock_timestamp() AS now FROM locked l
 ),
-judged AS MATERIALIZED (
+checked AS MATERIALIZED (
     SELECT DISTINCT ON (t.queue_id, t.position) t.*,
         CASE WHEN t.action = 1 THEN 1
             WHEN t.action = 3 THEN 3
@@ -49,12 +49,12 @@ decided AS MATERIALIZED (
                     q.retry_min_us * exp(least(600, greatest(-600, (j.attempt - 1) * ln(q.retry_multiplier)))))) END
             FROM queuebox.queue q WHERE q.queue_id = j.queue_id
         )) END AS available_time
-    FROM judged j
+    FROM checked j
 ),
 returned AS (
     UPDATE queuebox.message m
     SET state = 0,
-        place = CASE WHEN d.available_time > d.now THEN 1 ELSE 0 END,
+        stage = CASE WHEN d.available_time > d.now THEN 1 ELSE 0 END,
         ready_time = d.available_time,
         attempt = m.attempt - CASE WHEN d.outcome = 4 THEN 1 ELSE 0 END,
         last_error = CASE WHEN d.action = 2 THEN d.error ELSE m.last_error END,
@@ -100,7 +100,7 @@ blocking AS MATERIALIZED (
     FROM removed r CROSS JOIN LATERAL (
         SELECT k.ctid AS tid FROM queuebox.ordering_key k WHERE k.key_id = r.key_id LIMIT 1
     ) k
-    WHERE r.decided = 3 AND r.key_id IS NOT NULL AND r.place < 2
+    WHERE r.decided = 3 AND r.key_id IS NOT NULL AND r.stage < 2
       AND (SELECT q.ordering_mode = 2 FROM queuebox.queue q WHERE q.queue_id = r.queue_id)
 ),
 blocked AS (

@@ -10,7 +10,7 @@
 -- Leans on message_pkey and ordering_key_pkey; writes dead_pkey and dead_finish.
 WITH page AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
-        m.payload_bytes, m.place, m.ready_time
+        m.payload_bytes, m.stage, m.ready_time
     FROM (SELECT DISTINCT u.queue_id, u.position FROM unnest($1::integer[], $2::bigint[]) AS u (queue_id, position)) u
     JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
     UNION ALL
@@ -19,7 +19,7 @@ WITH page AS MATERIALIZED (
         FROM unnest($3::integer[], $4::bigint[], $9::integer[], $10::bigint[]) AS s (from_queue, from_position, to_queue, to_position)
         CROSS JOIN LATERAL (
             SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
-                m.payload_bytes, m.place, m.ready_time
+                m.payload_bytes, m.stage, m.ready_time
             FROM queuebox.message m
             WHERE (m.queue_id, m.position) >= (s.from_queue, s.from_position)
               AND (m.queue_id, m.position) < (s.to_queue, s.to_position)
@@ -65,15 +65,15 @@ decided AS MATERIALIZED (
     SELECT t.queue_id, t.position, t.now,
         CASE WHEN t.cancel_requested THEN 5
             WHEN t.expire_time <= t.now THEN 4
-            WHEN t.state = 1 AND t.max_attempts > 0 AND t.attempt >= t.max_attempts THEN 3 END AS ends
+            WHEN t.state = 1 AND t.max_attempts > 0 AND t.attempt >= t.max_attempts THEN 3 END AS end_reason
     FROM timed t
     WHERE t.state = 0 OR (t.state = 1 AND t.lease_end <= t.now)
 ),
 removed AS (
     DELETE FROM queuebox.message m
     USING decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.ends IS NOT NULL
-    RETURNING d.ends, d.now, m.*
+    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.end_reason IS NOT NULL
+    RETURNING d.end_reason, d.now, m.*
 ),
 -- The token of the last holder stays in the row, and no action: he is told that he lost.
 dead AS (
@@ -82,7 +82,7 @@ dead AS (
         state, action, dead_reason, last_error, reason_code, ordering_key)
     SELECT {{copied_columns "r"}},
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
-        r.wire_bytes, CASE r.ends WHEN 5 THEN 5 ELSE 4 END, 0, CASE r.ends WHEN 5 THEN 0 ELSE r.ends END,
+        r.wire_bytes, CASE r.end_reason WHEN 5 THEN 5 ELSE 4 END, 0, CASE r.end_reason WHEN 5 THEN 0 ELSE r.end_reason END,
         r.last_error, r.reason_code, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 ),
@@ -92,7 +92,7 @@ blocking AS MATERIALIZED (
     FROM removed r CROSS JOIN LATERAL (
         SELECT k.ctid AS tid FROM queuebox.ordering_key k WHERE k.key_id = r.key_id LIMIT 1
     ) k
-    WHERE r.ends <> 5 AND r.key_id IS NOT NULL AND r.place < 2
+    WHERE r.end_reason <> 5 AND r.key_id IS NOT NULL AND r.stage < 2
       AND (SELECT q.ordering_mode = 2 FROM queuebox.queue q WHERE q.queue_id = r.queue_id)
 ),
 blocked AS (
@@ -102,21 +102,21 @@ blocked AS (
     WHERE k.ctid = b.tid
 )
 SELECT clock_timestamp(), counted.dead, counted.expired, counted.cancelled,
-    told.queue_ids, told.positions, rest.queue_id, rest.position, rest.cut,
-    looked.newest, looked.us, looked.queue_ids, looked.positions, overdue.queue_ids, overdue.ready_times
+    deferred.queue_ids, deferred.positions, resume.queue_id, resume.position, resume.truncated,
+    scanned.newest, scanned.us, scanned.queue_ids, scanned.positions, overdue.queue_ids, overdue.ready_times
 FROM (
-    SELECT count(*) FILTER (WHERE r.ends = 3) AS dead, count(*) FILTER (WHERE r.ends = 4) AS expired,
-        count(*) FILTER (WHERE r.ends = 5) AS cancelled
+    SELECT count(*) FILTER (WHERE r.end_reason = 3) AS dead, count(*) FILTER (WHERE r.end_reason = 4) AS expired,
+        count(*) FILTER (WHERE r.end_reason = 5) AS cancelled
     FROM removed r
 ) counted
 CROSS JOIN (
     SELECT array_agg(d.queue_id) AS queue_ids, array_agg(d.position) AS positions
     FROM due d WHERE d.keyed AND NOT $8
-) told
+) deferred
 LEFT JOIN LATERAL (
     SELECT * FROM (
         -- The last one ended, where the bounds left others.
-        SELECT e.queue_id, e.position, true AS cut
+        SELECT e.queue_id, e.position, true AS truncated
         FROM ending e
         WHERE (e.rank = 1 OR (e.rank <= $6::bigint AND e.bytes <= $7::bigint))
           AND EXISTS (SELECT 1 FROM ending o WHERE o.rank > 1 AND (o.rank > $6::bigint OR o.bytes > $7::bigint))
@@ -131,7 +131,7 @@ LEFT JOIN LATERAL (
         ORDER BY p.queue_id DESC, p.position DESC LIMIT 1
     ) late
     LIMIT 1
-) rest ON true
+) resume ON true
 -- What it looked at, and how long that took. Where it was at least $11 microseconds, all of it.
 CROSS JOIN LATERAL (
     SELECT n.newest, n.us,
@@ -142,15 +142,15 @@ CROSS JOIN LATERAL (
             (extract(epoch FROM clock_timestamp() - statement_timestamp()) * 1000000)::bigint AS us
         FROM page p
     ) n
-) looked
+) scanned
 CROSS JOIN (
     SELECT array_agg(o.queue_id) AS queue_ids, array_agg(o.ready_time) AS ready_times
     FROM (
         SELECT p.queue_id, min(p.ready_time) AS ready_time
         FROM page p
-        WHERE (p.state = 1 AND p.place = 0 AND p.lease_end <= clock_timestamp()
+        WHERE (p.state = 1 AND p.stage = 0 AND p.lease_end <= clock_timestamp()
                -- What a claim should have moved long ago: its row was locked then.
-            OR p.state = 0 AND p.place = 1 AND p.ready_time <= clock_timestamp() - interval '3 seconds')
+            OR p.state = 0 AND p.stage = 1 AND p.ready_time <= clock_timestamp() - interval '3 seconds')
           AND NOT p.cancel_requested
           AND (p.expire_time IS NULL OR p.expire_time > clock_timestamp()) AND (p.max_attempts = 0 OR p.attempt < p.max_attempts)
         GROUP BY p.queue_id

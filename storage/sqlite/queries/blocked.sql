@@ -3,7 +3,7 @@
 -- Leans on the unique index of the keys and on message_key, where the second message of a
 -- key is found.
 SELECT EXISTS (
-    SELECT 1 FROM (SELECT id FROM ordering_key WHERE queue_id = ?1 LIMIT 1000) AS few
+    SELECT 1 FROM (SELECT id FROM ordering_key WHERE queue_id = ?1 LIMIT 1000) AS sampled
     CROSS JOIN message AS m
-    WHERE m.key_id = few.id AND m.place = 2
+    WHERE m.key_id = sampled.id AND m.stage = 2
 )

@@ -10,7 +10,7 @@ SELECT position, wire_bytes, payload_bytes, {{content_columns}}, attempt, max_at
        CASE WHEN key_id IS NOT NULL THEN (SELECT k.key FROM ordering_key AS k WHERE k.id = key_id) END,
        nullif(last_error, ''), nullif(reason_code, ''), payload
 FROM message
-WHERE queue_id = ?1 AND place = 0 AND priority = ?2 AND ready_time >= ?3 AND ready_time <= ?5
+WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time >= ?3 AND ready_time <= ?5
   AND CASE state WHEN 0 THEN 1
                  WHEN 1 THEN lease_end <= ?5
                  ELSE 0 END

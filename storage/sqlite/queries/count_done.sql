@@ -1,2 +1,2 @@
 -- The next count may begin after ?1 milliseconds.
-UPDATE count_turn SET next_time = {{now}} + ?1 WHERE id = 1
+UPDATE job_lock SET next_time = {{now}} + ?1 WHERE id = 1

@@ -1,2 +1,2 @@
 -- Whether it is time to count.
-SELECT next_time <= {{now}} FROM count_turn WHERE id = 1
+SELECT next_time <= {{now}} FROM job_lock WHERE id = 1

@@ -4,7 +4,7 @@
 -- ?5 is the storage clock as the snapshot has read it. Leans on message_ready and message_delayed.
 SELECT count(*) FROM (
 SELECT 1 FROM message
-WHERE queue_id = ?1 AND place = 0 AND priority > ?2 AND ready_time <= ?5
+WHERE queue_id = ?1 AND stage = 0 AND priority > ?2 AND ready_time <= ?5
   AND CASE state WHEN 0 THEN 1
                  WHEN 1 THEN lease_end <= ?5
                  ELSE 0 END
@@ -13,7 +13,7 @@ WHERE queue_id = ?1 AND place = 0 AND priority > ?2 AND ready_time <= ?5
   AND (expire_time IS NULL OR expire_time > ?5)
 UNION ALL
 SELECT 1 FROM message
-WHERE queue_id = ?1 AND place = 0 AND priority = ?2 AND ready_time <= ?3 AND (ready_time < ?3 OR position < ?4)
+WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time <= ?3 AND (ready_time < ?3 OR position < ?4)
   AND CASE state WHEN 0 THEN 1
                  WHEN 1 THEN lease_end <= ?5
                  ELSE 0 END
@@ -22,7 +22,7 @@ WHERE queue_id = ?1 AND place = 0 AND priority = ?2 AND ready_time <= ?3 AND (re
   AND (expire_time IS NULL OR expire_time > ?5)
 UNION ALL
 SELECT 1 FROM message
-WHERE queue_id = ?1 AND place = 1 AND ready_time <= ?5
+WHERE queue_id = ?1 AND stage = 1 AND ready_time <= ?5
   AND (priority > ?2 OR priority = ?2 AND (ready_time < ?3 OR ready_time = ?3 AND position < ?4))
   AND CASE state WHEN 0 THEN 1
                  WHEN 1 THEN lease_end <= ?5

@@ -7,7 +7,7 @@
 -- that its holder is told that his lease ran out; what was settled stands in the history.
 -- Leans on the primary keys, and on the unique index of the ordering keys.
 INSERT INTO message ({{copied_columns}},
-    position, place, priority, ready_time, key_id, token, attempt, max_attempts, expire_time, wire_bytes,
+    position, stage, priority, ready_time, key_id, token, attempt, max_attempts, expire_time, wire_bytes,
     last_error, reason_code)
 SELECT {{copied_columns "d"}},
     d.position, CASE WHEN d.ordering_key <> '' THEN 2 WHEN (?2 + j.key * ?3) / 1000000 > 0 THEN 1 ELSE 0 END,

@@ -4,4 +4,4 @@ SELECT count(*) FILTER (WHERE ready_time > {{now}}),
        count(*) FILTER (WHERE ready_time <= {{now}}),
        min(ready_time) FILTER (WHERE ready_time <= {{now}})
 FROM message
-WHERE queue_id = ?1 AND place = 1
+WHERE queue_id = ?1 AND stage = 1

@@ -7,4 +7,4 @@ SELECT count(*) FILTER (WHERE state = 0 AND (expire_time IS NULL OR expire_time 
        min(ready_time) FILTER (WHERE state = 0 AND (expire_time IS NULL OR expire_time > {{now}}) AND ready_time <= {{now}}),
        {{now}}
 FROM message
-WHERE queue_id = ?1 AND place = 0
+WHERE queue_id = ?1 AND stage = 0

@@ -5,4 +5,4 @@ SELECT count(*) FILTER (WHERE m.state = 0),
        count(*) FILTER (WHERE m.state = 1)
 FROM ordering_key AS k
 CROSS JOIN message AS m
-WHERE k.queue_id = ?1 AND m.key_id = k.id AND m.place = 2
+WHERE k.queue_id = ?1 AND m.key_id = k.id AND m.stage = 2

@@ -1,7 +1,7 @@
 -- The ready messages of one segment of the walk, locked, in claim order. A segment is a range
 -- of priorities; the comparison of rows is the place to start from in the index, in the first
 -- priority of the range, so a hint (which names one priority) and a whole range are one text.
-WHERE m.queue_id = $1 AND m.place = 0 AND m.ready_time <= statement_timestamp()
+WHERE m.queue_id = $1 AND m.stage = 0 AND m.ready_time <= statement_timestamp()
   AND m.priority <= seg.highest AND m.priority >= seg.lowest
   AND (m.ready_time, m.position) >= (seg.ready_from, seg.position_from)
   AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= clock_timestamp()))

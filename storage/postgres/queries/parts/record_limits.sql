@@ -10,12 +10,12 @@ slots AS (
     WHERE $18::boolean AND EXISTS (SELECT 1 FROM leased)
     RETURNING seq
 ),
-gone AS (
+deleted AS (
     DELETE FROM queuebox.claim_slot s
     WHERE s.queue_id = $1 AND s.seq = ANY ($21::bigint[]) AND (SELECT count(*) FROM leased) > 0
 ),
-pace AS (
-    INSERT INTO queuebox.claim_pace (queue_id, rate, full_ns, slot_from)
+rate_state AS (
+    INSERT INTO queuebox.claim_rate (queue_id, rate, full_ns, slot_from)
     SELECT $1, $17::double precision,
         CASE WHEN $17::double precision > 0
             THEN greatest($16::bigint, (extract(epoch FROM t.last) * 1000000)::bigint * 1000)

@@ -1,0 +1,15 @@
+-- Copies marked messages to the completed ones, as complete_copy does; message_delete removes
+-- them in the same transaction, which has the locks of the rows. Leans on the primary key.
+INSERT INTO queuebox.completed ({{copied_columns}},
+    id, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error, reason_code,
+    ordering_key, result)
+SELECT {{copied_columns "m"}},
+    m.id, m.settle_time, m.ready_time, m.expire_time, m.token, -m.neg_priority, m.attempt, m.max_attempts,
+    m.last_error, m.reason_code,
+    COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK) WHERE k.key_id = m.key_id), 0x),
+    m.mark_result
+FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
+INNER LOOP JOIN queuebox.message AS m ON m.id = j.id
+WHERE m.state = 3 AND m.outcome = 1
+OPTION (FORCE ORDER);
+SELECT @@ROWCOUNT AS changed;

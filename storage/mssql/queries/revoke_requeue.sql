@@ -1,0 +1,7 @@
+-- Puts a message back whose claim is taken away: ready now, the attempt refunded where @refund
+-- is set. Leans on the primary key.
+UPDATE queuebox.message WITH (ROWLOCK)
+SET state = 0, stage = 0, ready_time = @now, attempt = attempt - CASE WHEN @refund = 1 THEN 1 ELSE 0 END,
+    token = NULL, lease_end = NULL, claim_time = NULL, lease_us = NULL
+WHERE id = @id AND queue_id = @queue_id AND state = 1 AND token = @token AND lease_end > {{now}};
+SELECT @@ROWCOUNT AS changed;

@@ -1,0 +1,6 @@
+-- The next priority that the ready set has, with its sign turned. Leans on message_ready, one seek.
+SELECT m.neg_priority
+FROM message AS m FORCE INDEX (message_ready)
+WHERE m.queue_id = :queue_id AND m.stage = 0 AND m.neg_priority >= :neg_priority
+ORDER BY m.neg_priority
+LIMIT 1
