@@ -242,16 +242,9 @@ type Notice struct {
 	// ClientTx reports that a client transaction committed work for Ingest or Finish (E12).
 	// Applications send it with [TransactionNotify]; replicas only receive it.
 	ClientTx bool
-	// Hello is a peer announcement if its Server is nonzero. The sender receives it too.
-	Hello Hello
-}
-
-// Hello announces a replica to its peers.
-type Hello struct {
-	// Server is the replica's random, nonzero id. It is not secret.
-	Server uint64
-	// Asks requests that the other replicas announce themselves.
-	Asks bool
+	// Sender is a random id that lets a replica recognize its own notices, or zero. A notice with
+	// a Sender is delivered even if it is otherwise empty.
+	Sender uint64
 }
 
 // ItemStatus is the status of one item in a Renew, Settle or CheckClaims call.

@@ -31,10 +31,8 @@ const (
 	repeatEvery = 15
 )
 
-// Notify implements storage.Notifier: the payload is a list of the ids of the queues, as
-// <queue>@<microseconds> where a time belongs to them, and, as c<queue>:<position>, of the
-// messages whose claims may have ended. A hello is h<server>, in hexadecimal digits, with a
-// question mark where it asks.
+// Notify implements storage.Notifier. Each payload is a comma-separated list of s<sender in hex>,
+// <queue id>[@<ready time in microseconds>] and, for changed claims, c<queue id>:<position>.
 func (s *Store) Notify(ctx context.Context, n storage.Notice) error {
 	if s.listen == nil {
 		return nil
@@ -51,10 +49,16 @@ func (s *Store) Notify(ctx context.Context, n storage.Notice) error {
 func payloads(n storage.Notice) []string {
 	var out []string
 	var b strings.Builder
+	sender := ""
+	if n.Sender != 0 {
+		sender = "s" + strconv.FormatUint(n.Sender, 16)
+	}
+	b.WriteString(sender)
 	add := func(word string) {
 		if b.Len()+1+len(word) > maxNotify {
 			out = append(out, b.String())
 			b.Reset()
+			b.WriteString(sender)
 		}
 		if b.Len() > 0 {
 			b.WriteByte(',')
@@ -70,13 +74,6 @@ func payloads(n storage.Notice) []string {
 	}
 	for _, ref := range n.Claims {
 		add(fmt.Sprintf("c%d:%d", ref.QueueID, ref.Position))
-	}
-	if n.Hello.Server != 0 {
-		word := "h" + strconv.FormatUint(n.Hello.Server, 16)
-		if n.Hello.Asks {
-			word += "?"
-		}
-		add(word)
 	}
 	if b.Len() > 0 {
 		out = append(out, b.String())
@@ -102,10 +99,9 @@ func noticeOf(payload string) storage.Notice {
 			}
 			continue
 		}
-		if server, ok := strings.CutPrefix(word, "h"); ok {
-			server, asks := strings.CutSuffix(server, "?")
-			if id, err := strconv.ParseUint(server, 16, 64); err == nil && id != 0 {
-				n.Hello = storage.Hello{Server: id, Asks: asks}
+		if sender, ok := strings.CutPrefix(word, "s"); ok {
+			if id, err := strconv.ParseUint(sender, 16, 64); err == nil {
+				n.Sender = id
 			}
 			continue
 		}
@@ -203,7 +199,7 @@ func (s *Store) await(ctx context.Context, conn *pgx.Conn, heard func(storage.No
 	n, err := conn.WaitForNotification(wait)
 	if err == nil {
 		said := noticeOf(n.Payload)
-		if len(said.Queues) > 0 || len(said.Claims) > 0 || said.ClientTx || said.Hello.Server != 0 {
+		if len(said.Queues) > 0 || len(said.Claims) > 0 || said.ClientTx || said.Sender != 0 {
 			heard(said)
 		}
 		return nil

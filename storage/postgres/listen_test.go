@@ -35,8 +35,8 @@ func listen(t *testing.T, s storage.Store) listener {
 			for _, ref := range n.Claims {
 				l.claims <- ref
 			}
-			if n.Hello.Server != 0 {
-				t.Errorf("a hello that nobody said: %v", n.Hello)
+			if n.Sender != 0 {
+				t.Errorf("unexpected sender %x", n.Sender)
 			}
 		}, func(up bool) { l.ups <- up }); err != nil {
 			t.Errorf("listen: %v", err)

@@ -39,7 +39,7 @@ func notifications(t *testing.T, e *env) {
 	ctx, stop := context.WithCancel(t.Context())
 	woken := make(chan storage.QueueReady, 100)
 	claims := make(chan storage.Ref, 100)
-	hellos := make(chan storage.Hello, 100)
+	senders := make(chan uint64, 100)
 	up := make(chan bool, 100)
 	done := make(chan error, 1)
 	go func() {
@@ -50,8 +50,8 @@ func notifications(t *testing.T, e *env) {
 			for _, ref := range n.Claims {
 				claims <- ref
 			}
-			if n.Hello.Server != 0 {
-				hellos <- n.Hello
+			if n.Sender != 0 {
+				senders <- n.Sender
 			}
 		}, func(is bool) { up <- is })
 	}()
@@ -70,11 +70,11 @@ func notifications(t *testing.T, e *env) {
 	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Claims: []storage.Ref{ref}}))
 	require.Equal(t, ref, receive(t, claims, "a claim (T6)"))
 
-	for _, hello := range []storage.Hello{{Server: 1}, {Server: 1<<64 - 1, Asks: true}} {
-		require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Hello: hello}))
-		require.Equal(t, hello, receive(t, hellos, "a hello (W1)"))
-		require.NoError(t, other.Notify(t.Context(), storage.Notice{Hello: hello}))
-		require.Equal(t, hello, receive(t, hellos, "its own hello"))
+	for _, sender := range []uint64{1, 1<<64 - 1} {
+		require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Sender: sender}))
+		require.Equal(t, sender, receive(t, senders, "another store's notice"))
+		require.NoError(t, other.Notify(t.Context(), storage.Notice{Sender: sender}))
+		require.Equal(t, sender, receive(t, senders, "the listener's own notice"))
 	}
 
 	if e.in.Disconnect != nil {

@@ -36,7 +36,6 @@ func TestStatementsOfManyCallers(t *testing.T) {
 			const callers, each = 256, 20
 			db := Postgres(t)
 			s := db.Start(t, tc.args...)
-			untilAlone(t, s)
 			clients := make([]*Client, 4)
 			for i := range clients {
 				clients[i] = s.Client(t)

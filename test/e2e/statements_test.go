@@ -14,24 +14,8 @@ import (
 // TestStatementsPerCall limits the PostgreSQL statements per RPC, including BEGIN and COMMIT. A
 // call that makes a message claimable may also send one notification.
 func TestStatementsPerCall(t *testing.T) {
-	t.Run("alone", func(t *testing.T) {
-		db := Postgres(t)
-		s := db.Start(t)
-		untilAlone(t, s)
-		statementsPerCall(t, db, s, 0)
-	})
-	t.Run("with another replica", func(t *testing.T) {
-		db := Postgres(t)
-		s := db.Start(t)
-		db.Start(t)
-		eventually(t, "they know of each other", func() bool { return known(t, s) == 1 })
-		statementsPerCall(t, db, s, 1)
-	})
-}
-
-// statementsPerCall is the price list of a server where telling the others costs so much.
-func statementsPerCall(t *testing.T, db *Database, s *Server, telling float64) {
-	t.Helper()
+	db := Postgres(t)
+	s := db.Start(t)
 	c := s.Client(t)
 	count := CountStatements(t, db)
 	const n = 100
@@ -52,7 +36,7 @@ func statementsPerCall(t *testing.T, db *Database, s *Server, telling float64) {
 		{"unkeyed Enqueue", nil, func(q string, _ int) error {
 			_, err := c.Enqueue(t.Context(), &queueboxv1.EnqueueRequest{Queue: q, Payload: []byte("x")})
 			return err
-		}, 1 + telling},
+		}, 2},
 		{"Claim", func(q string) { enqueueMany(t, c, q, n) }, func(q string, _ int) error {
 			out, err := c.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: q, LeaseMs: 3_600_000})
 			if err == nil && len(out.GetMessages()) != 1 {

@@ -14,6 +14,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -49,13 +50,8 @@ const (
 	// minPoll is the shortest pause between polls of a busy queue on an engine that has
 	// no notifications.
 	minPoll = 50 * time.Millisecond
-	// maxClaims bounds the claims that wait to be announced; beyond it the other servers
-	// find them by looking.
-	maxClaims = 10_000
 	// cutAgain is longer than what is left of a lease that is cut short.
 	cutAgain = 10 * time.Millisecond
-	// notifyEvery is the shortest pause between two notifications sent.
-	notifyEvery = 5 * time.Millisecond
 )
 
 // Store is what dispatch needs of a storage.Store.
@@ -117,8 +113,6 @@ type Metrics interface {
 	NotifyReceived()
 	// ListenUp tells whether the notification connection stands.
 	ListenUp(up bool)
-	// ServersKnown tells how many other servers are known.
-	ServersKnown(n int)
 }
 
 // Cause says why a poller looked.
@@ -194,11 +188,10 @@ type Dispatcher struct {
 	cancel context.CancelFunc
 	work   running // pollers and give-backs
 
-	waiters atomic.Int64
-	// notifies is constant: the engine can tell other servers. servers knows whether there are any.
-	notifies bool
-	servers  *servers
-	toldMu   sync.Mutex
+	waiters   atomic.Int64
+	notifies  bool        // the engine supports notifications
+	listening atomic.Bool // notifications are known to arrive
+	sender    uint64      // identifies this replica's notifications
 
 	// draining is set under mu, so that nobody enters once it is; it is read anywhere.
 	draining atomic.Bool
@@ -224,7 +217,7 @@ func New(cfg Config) *Dispatcher {
 		cfg: cfg, store: cfg.Store, log: cfg.Logger,
 		base: base, cancel: cancel,
 		notifies:  cfg.Store.Capabilities().Notifications,
-		servers:   newServers(cfg.Now),
+		sender:    rand.Uint64() | 1, //nolint:gosec // not a secret
 		byName:    map[string]*queue{},
 		byID:      map[int32]*queue{},
 		announced: map[int32]struct{}{},
@@ -379,7 +372,7 @@ func (d *Dispatcher) Announce(queueID int32, since time.Time) {
 	if q := d.queue(queueID); q != nil {
 		q.wakeSince(since)
 	}
-	d.tell(queueID, since)
+	d.notifyQueue(queueID, since)
 }
 
 // Freed says that a lease of a queue with max_in_flight is over, beside Settled, to the
@@ -389,41 +382,7 @@ func (d *Dispatcher) Freed(queueID int32) {
 	if q := d.queue(queueID); q != nil && q.unlimited() {
 		return
 	}
-	d.tell(queueID, time.Time{})
-}
-
-// tell wakes the other servers, soon, where there may be any.
-func (d *Dispatcher) tell(queueID int32, since time.Time) {
-	if !d.notifies || !d.servers.tell() {
-		return
-	}
-	d.notifyMu.Lock()
-	if old := d.pending[queueID]; !old.IsZero() && (since.IsZero() || old.Before(since)) {
-		since = old
-	}
-	d.pending[queueID] = since
-	d.notifyMu.Unlock()
-	select {
-	case d.notify <- struct{}{}:
-	default:
-	}
-}
-
-// AnnounceClaim tells the other servers that the holder of a message may have lost his
-// claim, or was asked to stop (T6).
-func (d *Dispatcher) AnnounceClaim(ref storage.Ref) {
-	if !d.notifies || !d.servers.tell() {
-		return
-	}
-	d.notifyMu.Lock()
-	if len(d.claims) < maxClaims {
-		d.claims[ref] = struct{}{}
-	}
-	d.notifyMu.Unlock()
-	select {
-	case d.notify <- struct{}{}:
-	default:
-	}
+	d.notifyQueue(queueID, time.Time{})
 }
 
 // ReadyAt says that a message of a queue is claimable from ready on; now is the

@@ -32,8 +32,7 @@ type fakeStore struct {
 	sent       [][]int32
 	claims     []storage.Ref
 	failNotify int
-	hellos     []time.Time
-	mute       bool // hellos do not come back
+	mute       bool // notifications are not delivered
 	// maxLeases and rate are limits of the queue.
 	maxLeases int
 	rate      float64
@@ -214,17 +213,13 @@ func (f *fakeStore) Unclaim(_ context.Context, p storage.UnclaimParams) (storage
 
 func (f *fakeStore) Notify(_ context.Context, n storage.Notice) error {
 	f.mu.Lock()
-	if n.Hello.Server != 0 {
-		f.hellos = append(f.hellos, time.Now())
-		heard := f.heard
-		mute := f.mute
-		f.mu.Unlock()
-		if !mute {
-			heard(n)
-		}
-		return nil
+	if f.heard != nil && !f.mute {
+		defer f.heard(n)
 	}
 	defer f.mu.Unlock()
+	if len(n.Queues)+len(n.Claims) == 0 {
+		return nil
+	}
 	if f.failNotify > 0 {
 		f.failNotify--
 		return storage.ErrUnavailable
@@ -246,14 +241,6 @@ func (f *fakeStore) Listen(ctx context.Context, heard func(storage.Notice), up f
 	up(true)
 	<-ctx.Done()
 	return nil
-}
-
-// hello is that of another server.
-func (f *fakeStore) hello(server uint64) {
-	f.mu.Lock()
-	heard := f.heard
-	f.mu.Unlock()
-	heard(storage.Notice{Hello: storage.Hello{Server: server}})
 }
 
 // claimed returns the statements that there were.
@@ -278,7 +265,6 @@ func (noMetrics) Unclaimed(int, error)  {}
 func (noMetrics) NotifySent(error)      {}
 func (noMetrics) NotifyReceived()       {}
 func (noMetrics) ListenUp(bool)         {}
-func (noMetrics) ServersKnown(int)      {}
 
 // config is one for a store of a test.
 func config(store Store, change ...func(*Config)) Config {

@@ -140,7 +140,6 @@ func TestL1OtherServersAreTold(t *testing.T) {
 		f.notifications = true
 		d := start(t, f)
 		synctest.Wait()
-		f.hello(7)
 		told := func() int {
 			time.Sleep(time.Second)
 			f.mu.Lock()

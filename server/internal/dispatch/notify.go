@@ -8,11 +8,21 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Run listens to other servers and tells them, until ctx ends. Claims work without
-// it, at the pace of the polls.
+const (
+	// notifyInterval is the minimum time between notifications. Each one is a commit, so
+	// announcements made in the meantime are merged into the next.
+	notifyInterval = 5 * time.Millisecond
+	// maxPendingClaims limits the changed claims queued for notification. Other replicas find
+	// the rest by polling.
+	maxPendingClaims = 10_000
+)
+
+// Run exchanges notifications with other replicas until ctx is done. Without it, claims still
+// work but find other replicas' messages only by polling.
 func (d *Dispatcher) Run(ctx context.Context) {
 	if !d.notifies {
 		<-ctx.Done()
@@ -20,33 +30,48 @@ func (d *Dispatcher) Run(ctx context.Context) {
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() { d.listen(ctx) })
-	wg.Go(func() { d.send(ctx) })
-	wg.Go(func() { d.greet(ctx) })
+	d.send(ctx)
 	wg.Wait()
 }
 
 func (d *Dispatcher) listen(ctx context.Context) {
 	defer d.connected(false)
-	for ctx.Err() == nil {
-		err := d.store.Listen(ctx, d.hear, d.connected)
-		if errors.Is(err, storage.ErrNotSupported) {
+	for range (retry.Policy{Delay: time.Second, JitterPercent: 10}).Attempts(ctx) {
+		err := d.store.Listen(ctx, d.receive, d.connected)
+		if errors.Is(err, storage.ErrNotSupported) || ctx.Err() != nil {
 			return
 		}
-		if ctx.Err() == nil {
-			d.log.WarnContext(ctx, "listening to notifications ended; trying again", "error", err)
-			pause(ctx, time.Second)
+		d.log.WarnContext(ctx, "notification listener stopped; retrying", "error", err)
+	}
+}
+
+// connected handles a state change of the notification connection. A transaction pooler accepts
+// LISTEN but delivers nothing, so a new connection is trusted only after one of this replica's
+// own notifications has come back over it.
+func (d *Dispatcher) connected(up bool) {
+	d.cfg.Metrics.ListenUp(up)
+	d.setListening(false)
+	if up {
+		signal(d.notify)
+		for _, q := range d.all() {
+			q.missed()
 		}
 	}
 }
 
-// hear takes in what some server has sent, this one too.
-func (d *Dispatcher) hear(n storage.Notice) {
-	if n.Hello.Server != 0 && d.servers.hear(n.Hello) {
-		// It may have known nothing of this server until a moment ago, and have told nothing.
-		d.wakeAll()
+func (d *Dispatcher) setListening(up bool) {
+	d.listening.Store(up)
+	if d.cfg.Listening != nil {
+		d.cfg.Listening(up)
 	}
-	if len(n.Queues)+len(n.Claims) == 0 && !n.ClientTx {
-		return
+}
+
+func (d *Dispatcher) receive(n storage.Notice) {
+	if n.Sender == d.sender {
+		if !d.listening.Load() {
+			d.setListening(true)
+		}
+		return // local waiters were woken when the notification was queued
 	}
 	d.cfg.Metrics.NotifyReceived()
 	for _, q := range n.Queues {
@@ -60,48 +85,17 @@ func (d *Dispatcher) hear(n storage.Notice) {
 	}
 }
 
-// connected notes the state of the notification connection. Whether the others tell what they
-// do is not known before they have heard of this server.
-func (d *Dispatcher) connected(up bool) {
-	d.cfg.Metrics.ListenUp(up)
-	d.servers.connected(up)
-	d.passTold()
-	if up {
-		// What was sent while the connection was down is lost.
-		d.wakeAll()
-	}
-}
-
-// passTold passes on whether the others tell this server what they do.
-func (d *Dispatcher) passTold() {
-	if d.cfg.Listening == nil {
-		return
-	}
-	d.toldMu.Lock() // so that the last one to pass it on says how it is
-	defer d.toldMu.Unlock()
-	d.cfg.Listening(d.servers.areTold())
-}
-
-// wakeAll makes all queues look, soon also below their fronts, since something may have been
-// missed.
-func (d *Dispatcher) wakeAll() {
-	for _, q := range d.all() {
-		q.missed()
-	}
-}
-
-// notified wakes the waiters of a queue that some server announced. A number that was
-// never announced before may be that of a queue which did not exist when somebody
-// began to wait for it: those who wait for a queue of that kind look again (W1).
+// notified wakes the queue that another replica announced. An id seen for the first time may
+// belong to a new queue, so waiters whose queue did not exist yet are woken too (W1).
 func (d *Dispatcher) notified(n storage.QueueReady) {
 	if q := d.queue(n.QueueID); q != nil {
 		q.wakeSince(n.ReadyTime)
 	}
 	d.mu.Lock()
-	_, before := d.announced[n.QueueID]
+	_, seen := d.announced[n.QueueID]
 	d.announced[n.QueueID] = struct{}{}
 	d.mu.Unlock()
-	if before {
+	if seen {
 		return
 	}
 	for _, q := range d.all() {
@@ -111,8 +105,28 @@ func (d *Dispatcher) notified(n storage.QueueReady) {
 	}
 }
 
-// send notifies about all queues that were announced since the last time: NOTIFY
-// takes a lock of the whole database at commit, so it is sent rarely and for many.
+// notifyQueue adds a queue to the next notification. See Announce for since.
+func (d *Dispatcher) notifyQueue(queueID int32, since time.Time) {
+	if !d.notifies {
+		return
+	}
+	d.notifyMu.Lock()
+	defer d.notifyMu.Unlock()
+	d.pending[queueID] = earliest(d.pending[queueID], since)
+	signal(d.notify)
+}
+
+// AnnounceClaim notifies other replicas that the claim on a message may have been revoked or
+// cancelled (T6).
+func (d *Dispatcher) AnnounceClaim(ref storage.Ref) {
+	d.notifyMu.Lock()
+	defer d.notifyMu.Unlock()
+	if d.notifies && len(d.claims) < maxPendingClaims {
+		d.claims[ref] = struct{}{}
+		signal(d.notify)
+	}
+}
+
 func (d *Dispatcher) send(ctx context.Context) {
 	for {
 		select {
@@ -120,50 +134,45 @@ func (d *Dispatcher) send(ctx context.Context) {
 			return
 		case <-d.notify:
 		}
-		d.notifyMu.Lock()
-		n := storage.Notice{
-			Queues: make([]storage.QueueReady, 0, len(d.pending)),
-			Claims: slices.AppendSeq(make([]storage.Ref, 0, len(d.claims)), maps.Keys(d.claims)),
-		}
-		for id, ready := range d.pending {
-			n.Queues = append(n.Queues, storage.QueueReady{QueueID: id, ReadyTime: ready})
-		}
-		clear(d.pending)
-		clear(d.claims)
-		d.notifyMu.Unlock()
-		if len(n.Queues)+len(n.Claims) == 0 {
-			continue
-		}
-		call, cancel := context.WithTimeout(ctx, d.cfg.StatementTimeout)
-		err := d.store.Notify(call, n)
-		cancel()
-		if ctx.Err() != nil {
-			return
-		}
-		d.cfg.Metrics.NotifySent(err)
-		if err != nil {
-			// Others find the messages by polling. A claim has no such poll while they listen,
-			// so it is announced again.
-			for _, ref := range n.Claims {
-				d.AnnounceClaim(ref)
+		n := d.takeNotice()
+		// A failed notification is retried: listening replicas rarely poll for revoked claims,
+		// and their polls miss messages that are behind a scan cursor.
+		for range (retry.Policy{Delay: time.Second, JitterPercent: 10}).Attempts(ctx) {
+			call, cancel := context.WithTimeout(ctx, d.cfg.StatementTimeout)
+			err := d.store.Notify(call, n)
+			cancel()
+			if ctx.Err() != nil {
+				return
 			}
-			// Nor do polls find a message that was committed late, and hides below a front.
-			for _, q := range n.Queues {
-				d.tell(q.QueueID, q.ReadyTime)
+			if d.cfg.Metrics.NotifySent(err); err == nil {
+				break
 			}
-			d.log.WarnContext(ctx, "other servers could not be notified", "error", err)
-			pause(ctx, time.Second)
-			continue
+			d.log.WarnContext(ctx, "notifying other replicas failed; retrying", "error", err)
 		}
-		pause(ctx, notifyEvery)
+		_ = retry.Sleep(ctx, notifyInterval)
 	}
 }
 
-func pause(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
+func (d *Dispatcher) takeNotice() storage.Notice {
+	d.notifyMu.Lock()
+	defer d.notifyMu.Unlock()
 	select {
-	case <-ctx.Done():
-	case <-timer.C:
+	case <-d.notify: // this notice covers everything signalled so far
+	default:
+	}
+	n := storage.Notice{Sender: d.sender, Claims: slices.Collect(maps.Keys(d.claims))}
+	for id, ready := range d.pending {
+		n.Queues = append(n.Queues, storage.QueueReady{QueueID: id, ReadyTime: ready})
+	}
+	clear(d.pending)
+	clear(d.claims)
+	return n
+}
+
+// signal sends on c without blocking.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
 	}
 }

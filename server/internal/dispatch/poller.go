@@ -222,7 +222,7 @@ func (q *queue) pick(cause Cause) *flight {
 		q.fronts.forget() // nobody has kept them honest
 	}
 	q.lookBelow(now)
-	f.params.ScanFrom, f.params.DueFrom = q.fronts.begin(now, q.d.servers.areTold())
+	f.params.ScanFrom, f.params.DueFrom = q.fronts.begin(now, q.d.listening.Load())
 
 	f.last, f.freed = q.seq, q.freed
 	rows, ids := 0, map[storage.ClaimID]bool{}

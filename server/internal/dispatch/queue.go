@@ -173,14 +173,7 @@ func (q *queue) lookFor(cause Cause) {
 		q.tail = false
 	}
 	q.empty = false
-	q.nudge()
-}
-
-func (q *queue) nudge() {
-	select {
-	case q.signal <- struct{}{}:
-	default:
-	}
+	signal(q.signal)
 }
 
 // finish answers a waiter and removes it. The lock is held.
@@ -228,7 +221,7 @@ func (q *queue) expire(w *waiter) {
 	w.expired = true
 	if w.state == stateWaiting && w.looked {
 		q.finishEmpty(w, NoneReady)
-		q.nudge()
+		signal(q.signal)
 	}
 }
 
@@ -241,7 +234,7 @@ func (q *queue) leave(w *waiter) (reply, bool) {
 	case stateWaiting:
 		q.remove(w)
 		w.state = stateDone
-		q.nudge()
+		signal(q.signal)
 	case stateFlying:
 		w.gone = true
 	case stateDone:
@@ -265,7 +258,7 @@ func (q *queue) drain() {
 			q.finishEmpty(w, Draining)
 		}
 	}
-	q.nudge()
+	signal(q.signal)
 }
 
 func (q *queue) wake() { q.wakeSince(time.Time{}) }
@@ -319,7 +312,7 @@ func (q *queue) delayed(at, ready time.Time) {
 		q.empty = false
 	case q.due.IsZero() || at.Before(q.due):
 		q.due = at
-		q.nudge()
+		signal(q.signal)
 	}
 }
 

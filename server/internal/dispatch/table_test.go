@@ -42,8 +42,6 @@ type table struct {
 	looks      int
 	heard      []func(storage.Notice)
 	lookFor    time.Duration // how long a look takes
-	lag        time.Duration // how long a hello is under way
-	notices    int           // that were sent, without the hellos
 }
 
 func (s *table) now() time.Time { return time.Now().Add(s.skew) }
@@ -210,10 +208,7 @@ func (s *table) Notify(_ context.Context, n storage.Notice) error {
 	s.mu.Lock()
 	heard := slices.Clone(s.heard)
 	deaf := s.deaf
-	if n.Hello.Server == 0 {
-		s.notices++
-	}
-	if s.failNotify > 0 && n.Hello.Server == 0 {
+	if s.failNotify > 0 {
 		s.failNotify--
 		s.mu.Unlock()
 		return storage.ErrUnavailable
@@ -222,16 +217,9 @@ func (s *table) Notify(_ context.Context, n storage.Notice) error {
 	if deaf {
 		return nil
 	}
-	deliver := func() {
-		for _, h := range heard {
-			h(n)
-		}
+	for _, h := range heard {
+		h(n)
 	}
-	if n.Hello.Server != 0 && s.lag > 0 {
-		time.AfterFunc(s.lag, deliver)
-		return nil
-	}
-	deliver()
 	return nil
 }
 

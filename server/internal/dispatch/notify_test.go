@@ -1,0 +1,144 @@
+package dispatch
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+func TestW1NewReplicaIsNotifiedImmediately(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := &house{table: &table{tells: true}, id: 1}
+		h.a = h.server(t)
+		time.Sleep(time.Minute)
+		h.b = h.server(t)
+		for range 50 {
+			ch := begin(t.Context(), h.b, h.request(20*time.Second))
+			time.Sleep(307 * time.Millisecond)
+			r := h.add(0)
+			h.a.ReadyAt(1, r.ready, r.ready)
+			c := <-ch
+			require.Equal(t, r.position, position(t, c))
+			require.Less(t, c.took, 320*time.Millisecond)
+			h.settle(r)
+		}
+	})
+}
+
+func TestW4OwnNotificationsCauseNoScan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake()
+		f.notifications = true
+		d := start(t, f)
+		begin(t.Context(), d, request(20*time.Second))
+		time.Sleep(100 * time.Millisecond)
+		before := f.looks()
+		d.notifyQueue(1, time.Now())
+		time.Sleep(100 * time.Millisecond)
+		require.Equal(t, before, f.looks())
+		time.Sleep(time.Minute)
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		require.Len(t, f.sent, 1, "an idle replica sends nothing")
+	})
+}
+
+func TestW5W7ConnectionIsTrustedOnlyAfterAnEcho(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake()
+		f.notifications = true
+		d := start(t, f)
+		time.Sleep(time.Second)
+		require.True(t, d.listening.Load())
+		f.mu.Lock()
+		f.mute = true
+		f.mu.Unlock()
+		f.up(false)
+		require.False(t, d.listening.Load())
+		f.up(true)
+		time.Sleep(time.Second)
+		d.Announce(1, time.Now())
+		time.Sleep(time.Minute)
+		require.False(t, d.listening.Load(), "connected, but nothing is delivered")
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		require.Len(t, f.sent, 1, "other replicas are still notified")
+	})
+}
+
+func TestNotifications(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake()
+		f.notifications = true
+		d := start(t, f)
+		ch := begin(t.Context(), d, request(20*time.Second))
+		time.Sleep(300 * time.Millisecond)
+		f.add(0)
+		f.mu.Lock()
+		wake, up := f.wake, f.up
+		f.mu.Unlock()
+		wake(1)
+		c := <-ch
+		position(t, c)
+		require.Equal(t, 300*time.Millisecond, c.took)
+
+		// What was sent while the connection was down is looked for when it is back.
+		ch = begin(t.Context(), d, request(20*time.Second))
+		time.Sleep(300 * time.Millisecond)
+		up(false)
+		f.add(0)
+		up(true)
+		c = <-ch
+		position(t, c)
+		require.Equal(t, 300*time.Millisecond, c.took)
+
+		// Many announcements are few notifications.
+		for range 100 {
+			d.Announce(1, time.Now())
+			d.Announce(2, time.Time{})
+			time.Sleep(100 * time.Microsecond)
+		}
+		time.Sleep(time.Second)
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		require.LessOrEqual(t, len(f.sent), 4)
+		require.GreaterOrEqual(t, len(f.sent), 2)
+	})
+}
+
+// TestT6ClaimsAreAnnouncedUntilTheyAreTold: a claim that ended is told to the other servers
+// beside the queues, and once more where that failed; what they tell is passed on.
+func TestT6ClaimsAreAnnouncedUntilTheyAreTold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake()
+		f.notifications, f.failNotify = true, 2
+		var told []storage.Ref
+		var up []bool
+		d := start(t, f, func(c *Config) {
+			c.Claims = func(refs []storage.Ref) { told = append(told, refs...) }
+			c.Listening = func(is bool) {
+				f.mu.Lock()
+				defer f.mu.Unlock()
+				up = append(up, is)
+			}
+		})
+		synctest.Wait()
+		ref := storage.Ref{QueueID: 1, Position: 7}
+		d.AnnounceClaim(ref)
+		d.AnnounceClaim(ref)
+		time.Sleep(5 * time.Second)
+		f.mu.Lock()
+		require.Equal(t, []storage.Ref{ref}, f.claims, "once, though two tries failed")
+		require.Equal(t, []bool{false, true}, up)
+		heard := f.heard
+		f.mu.Unlock()
+		heard(storage.Notice{Queues: []storage.QueueReady{{QueueID: 3}}})
+		require.Empty(t, told)
+		heard(storage.Notice{Queues: []storage.QueueReady{{QueueID: 3}}, Claims: []storage.Ref{ref, ref}})
+		require.Equal(t, []storage.Ref{ref, ref}, told)
+	})
+}
