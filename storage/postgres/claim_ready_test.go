@@ -90,3 +90,21 @@ func TestC19TheShorterClaimPassesHeldRows(t *testing.T) {
 	require.Equal(t, want, got)
 	require.Equal(t, []string{"5"}, d.lines(t, "SELECT count(*)::text FROM queuebox.message WHERE state = 1"))
 }
+
+// A claim moves the due messages that it does not lease into the ready set. It may advance their
+// ready times only if the caller uses scan cursors, which could otherwise hide them (C9).
+func TestC9ClaimWithoutCursorsKeepsReadyTimes(t *testing.T) {
+	d := newDatabase(t, true)
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	d.setClock(t, now)
+	q := queue(t, d.store, "due")
+	ready := enqueue(t, d.store, q.ID, 1)
+	delayed := enqueue(t, d.store, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Delay = 3 * time.Second })
+
+	d.setClock(t, now.Add(8*time.Second))
+	require.Equal(t, refsOf(ready), claimedRefs(claim(t, d.store, q.ID, 1, time.Minute)))
+
+	m, err := d.store.GetMessage(t.Context(), delayed[0].Ref, false)
+	require.NoError(t, err)
+	require.Equal(t, now.Add(3*time.Second), m.ReadyTime)
+}
