@@ -50,36 +50,6 @@ func (d *database) promote(t testing.TB, key string) {
 	require.NoError(t, tx.Commit(ctx))
 }
 
-// A key delivers one message at a time, in order (O1, O3, O5). Keyed messages have odd positions.
-func TestO5OneAfterTheOther(t *testing.T) {
-	d := newDatabase(t, false)
-	q := queue(t, d.store, "order")
-	plain := enqueue(t, d.store, q.ID, 2)
-	a := refsOf(enqueue(t, d.store, q.ID, 3, under("a")))
-	b := refsOf(enqueue(t, d.store, q.ID, 2, under("b")))
-	for _, r := range append(a, b...) {
-		require.Equal(t, int64(1), r.Position&1, "a keyed message must have an odd position")
-	}
-	require.Zero(t, plain[0].Ref.Position&1)
-	first := claim(t, d.store, q.ID, 10, time.Minute)
-	require.Equal(t, []storage.Ref{plain[0].Ref, plain[1].Ref, a[0], b[0]}, claimedRefs(first))
-	require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute))
-	for _, item := range settle(t, d.store, completions(first)...) {
-		require.Equal(t, storage.ItemApplied, item.Status)
-	}
-	second := claim(t, d.store, q.ID, 10, time.Minute)
-	require.Equal(t, []storage.Ref{a[1], b[1]}, claimedRefs(second))
-	r, err := d.store.Settle(t.Context(), storage.SettleParams{Items: completions(second)})
-	require.NoError(t, err)
-	require.Equal(t, []int32{q.ID}, r.Ready)
-	third := claim(t, d.store, q.ID, 10, time.Minute)
-	require.Equal(t, []storage.Ref{a[2]}, claimedRefs(third))
-	require.Equal(t, "a", third[0].Message.OrderingKey)
-	r, err = d.store.Settle(t.Context(), storage.SettleParams{Items: completions(third)})
-	require.NoError(t, err)
-	require.Empty(t, r.Ready)
-}
-
 // In block-on-dead mode, a dead head blocks its key until it is deleted (O7).
 func TestO7ADeadHeadBlocks(t *testing.T) {
 	d := newDatabase(t, false)

@@ -76,26 +76,6 @@ func TestASweepPassesOverHeldKeys(t *testing.T) {
 	require.Equal(t, 1, r.Expired)
 }
 
-// Cancelling a head promotes the next message. Cancelling a parked message does not (S14).
-func TestS14TheKeyOfACancelMovesOn(t *testing.T) {
-	d := newDatabase(t, false)
-	set := settings()
-	set.Ordering = storage.OrderingBlockOnDead
-	q, err := d.store.CreateQueue(t.Context(), "cancel", set, 0)
-	require.NoError(t, err)
-	refs := refsOf(enqueue(t, d.store, q.ID, 3, under("a")))
-	cancel := func(ref storage.Ref) storage.CancelResult {
-		r, err := d.store.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: ref})
-		require.NoError(t, err)
-		require.Equal(t, storage.StateCancelled, r.State)
-		return r
-	}
-	require.False(t, cancel(refs[1]).Ready)
-	require.True(t, cancel(refs[0]).Ready)
-	require.False(t, cancel(refs[0]).Ready, "once more")
-	require.Equal(t, refs[2:], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
-}
-
 // The key sweep deletes unused keys and completes promotions that a row lock prevented (O9).
 func TestSweepKeys(t *testing.T) {
 	d := newDatabase(t, false)

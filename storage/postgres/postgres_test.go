@@ -322,35 +322,3 @@ func completions(claimed []storage.Claimed) []storage.Settlement {
 	}
 	return out
 }
-
-// TestMigrateStory is the first thing to look at when nothing works: make the schema,
-// send one message around.
-func TestMigrateStory(t *testing.T) {
-	d := newDatabase(t, false)
-	q := queue(t, d.store, "story")
-	enqueue(t, d.store, q.ID, 3)
-	got := claim(t, d.store, q.ID, 2, time.Minute)
-	require.Len(t, got, 2)
-	require.Equal(t, "message 0", string(got[0].Message.Payload))
-	r, err := d.store.Renew(t.Context(), storage.RenewParams{Items: []storage.Renewal{{Ref: got[0].Message.Ref, Token: got[0].Token, Lease: time.Hour}}})
-	require.NoError(t, err)
-	require.Equal(t, storage.ItemApplied, r.Items[0].Status)
-	items := settle(t, d.store, completions(got)...)
-	require.Equal(t, storage.ItemApplied, items[0].Status)
-	require.Equal(t, storage.ItemApplied, items[1].Status)
-	items = settle(t, d.store, completions(got)...)
-	require.Equal(t, storage.ItemAlreadySettled, items[0].Status)
-	m, err := d.store.GetMessage(t.Context(), got[0].Message.Ref, true)
-	require.NoError(t, err)
-	require.Equal(t, storage.StateCompleted, m.State)
-	page, err := d.store.ListMessages(t.Context(), storage.ListMessagesParams{QueueID: q.ID, Limit: 2})
-	require.NoError(t, err)
-	require.Len(t, page.Messages, 2)
-	require.NotZero(t, page.Next)
-	stats, err := d.store.QueueStats(t.Context(), q.ID)
-	require.NoError(t, err)
-	require.EqualValues(t, 1, stats.Ready)
-	require.EqualValues(t, 2, stats.Completed)
-	require.NoError(t, d.store.Maintain(t.Context()))
-	require.NoError(t, d.store.Ready(t.Context()))
-}

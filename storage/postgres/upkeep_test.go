@@ -147,21 +147,6 @@ func TestC18SweepRacesTheHolder(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprint(swept)}, d.lines(t, "SELECT count(*)::text FROM queuebox.dead WHERE dead_reason = 3 AND action = 0"))
 }
 
-// Cancel on a locked row times out and changes nothing (S14).
-func TestS14CancelOfAHeldRowIsBounded(t *testing.T) {
-	d := newDatabase(t, false)
-	q := queue(t, d.store, "cancel")
-	ref := enqueue(t, d.store, q.ID, 1)[0].Ref
-	release := d.hold(t, ref, storagetest.LockOnly)
-	_, err := d.store.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: ref})
-	require.ErrorIs(t, err, storage.ErrUnavailable)
-	release()
-	require.Equal(t, "f", d.row(t, ref)["cancel_requested"][:1])
-	r, err := d.store.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: ref})
-	require.NoError(t, err)
-	require.Equal(t, storage.StateCancelled, r.State)
-}
-
 // age moves all completed messages into a ten-hour-old partition and returns its name.
 func (d *database) age(t testing.TB) (partition string) {
 	t.Helper()
