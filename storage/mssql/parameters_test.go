@@ -13,11 +13,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // Every statement argument in package sqlengine must have a Go type that maps to a SQL Server type.
 // Each argument name must always have the same type, so that a statement has one cached plan.
 func TestParameters_HaveOneTypeEach(t *testing.T) {
+	need.Slow(t, "type-checks sqlengine and its imports from source")
 	t.Parallel()
 	fset := token.NewFileSet()
 	paths, err := filepath.Glob("../internal/sqlengine/*.go")

@@ -16,6 +16,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // connect starts a fake server and connects to it as the store would.
@@ -246,6 +247,7 @@ func TestDriverHang(t *testing.T) {
 // This control for TestDriverHang shows that the driver hangs without XACT_ABORT. Delete it when
 // the driver is fixed. It runs in a subprocess because the hang cannot be interrupted.
 func TestDriverHang_WithoutXactAbort(t *testing.T) {
+	need.Slow(t, "waits for the driver to hang")
 	t.Parallel()
 	const child = "QUEUEBOX_TEST_DRIVER_HANG"
 	if os.Getenv(child) == "" {

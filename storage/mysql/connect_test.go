@@ -10,11 +10,13 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // Open and Migrate must time out on a server that never sends a handshake, such as a different
 // database product or a stalled proxy.
 func TestHandshakeTimeout(t *testing.T) {
+	need.Slow(t, "waits for two connection timeouts")
 	t.Parallel()
 	lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -28,14 +28,19 @@ func (r *roundTrips) watch(p *proxy.Proxy) {
 	})
 }
 
-func (r *roundTrips) of(call func()) []string {
-	r.mu.Lock()
-	r.sent = nil
-	r.mu.Unlock()
-	call()
+// drain returns and clears the recorded commands.
+func (r *roundTrips) drain() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.sent
+	sent := r.sent
+	r.sent = nil
+	return sent
+}
+
+func (r *roundTrips) of(call func()) []string {
+	r.drain()
+	call()
+	return r.drain()
 }
 
 // Each operation stays within its round-trip budget. COMMIT is always sent alone, so that its

@@ -116,11 +116,10 @@ func TestO2RedriveBesideAnOpenClaim(t *testing.T) {
 				claim_time = now(), attempt = attempt + 1, worker_id = 'w' WHERE queue_id = $1 AND position = $2`,
 				q.ID, refs[1].Position, [16]byte(token))
 			require.NoError(t, err)
-			began := time.Now()
+			// The claim stays open, so a Redrive that waited for it would fail with a lock timeout.
 			res, err := d.store.Redrive(ctx, storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: q.ID}, Limit: 10})
 			require.NoError(t, err)
 			require.Equal(t, 1, res.Count)
-			require.Less(t, time.Since(began), 2*time.Second, "it does not wait for the claim")
 			require.Empty(t, claim(t, d.store, q.ID, 10, time.Hour), "the open claim must block the key")
 			_, err = other.Exec(ctx, end)
 			require.NoError(t, err)

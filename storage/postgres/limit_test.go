@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 func limitedQueue(t testing.TB, s storage.Store, name string, inFlight int32, rate float64) storage.Queue {
@@ -95,9 +96,7 @@ func TestL1StatementsOfAClaim(t *testing.T) {
 
 // Row versions kept by an old snapshot must not make claims on a limited queue slower.
 func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes thousands of claims")
-	}
+	need.Slow(t, "makes thousands of claims")
 	const rounds = 2000
 	d := newDatabase(t, false)
 	q := limitedQueue(t, d.store, "held", 10, 1e6)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // fillKeys creates the key "big" with n messages, plus others keys with one leased message each.
@@ -39,9 +40,7 @@ func serial(n int) string {
 // Statements that run under a key lock stay cheap for a key with 200,000 messages, regardless of
 // table statistics (C12, O8).
 func TestC12OrderedPlansArePinned(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills large tables")
-	}
+	need.Slow(t, "fills large tables")
 	const followers, batch = 200000, 50
 	tables := "queuebox.message, queuebox.ordering_key, queuebox.dead, queuebox.settlement, queuebox.completed, queuebox.queue"
 	for _, at := range []string{"planned empty", "analysed empty", "analysed full", "analysed while nothing was leased"} {
@@ -150,9 +149,7 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 
 // A key with 200,000 messages does not slow down other keys (O8).
 func TestO8ABigKeyCostsOthersNothing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills large tables")
-	}
+	need.Slow(t, "fills large tables")
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
 	q := queue(t, d.store, "big")

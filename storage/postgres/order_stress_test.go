@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // orderChecker verifies that each key has one live lease (O1) and is delivered in order (O5).
@@ -73,9 +74,7 @@ func (w *witness) lets(claimed []storage.Claimed) {
 // O1 to O9 hold under a random mix of operations and worker crashes on two replicas. At the end, no
 // live message or key row remains.
 func TestO9RandomLoad(t *testing.T) {
-	if testing.Short() {
-		t.Skip("ten seconds of load")
-	}
+	need.Slow(t, "ten seconds of load")
 	const (
 		load  = 8 * time.Second
 		lease = 300 * time.Millisecond

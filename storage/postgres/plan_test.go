@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage/postgres"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // planNode is a node of EXPLAIN (FORMAT JSON).
@@ -266,9 +267,7 @@ func TestC12PlansArePinned(t *testing.T) {
 
 // The cost of a claim does not grow with the number of delayed or leased messages (C12).
 func TestC12CostOfAClaim(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills large tables")
-	}
+	need.Slow(t, "fills large tables")
 	d := newDatabase(t, false)
 	empty, delayed, leased := queue(t, d.store, "empty"), queue(t, d.store, "delayed"), queue(t, d.store, "leased")
 	d.fill(t, delayed.ID, 300000, delayedShape)

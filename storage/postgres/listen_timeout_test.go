@@ -1,0 +1,46 @@
+package postgres
+
+import (
+	"context"
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+func TestW5HalfOpenListenerFailsWithinOneSecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		defer func() { _ = server.Close() }()
+		// Accept the login and LISTEN, then stop responding.
+		go func() {
+			b := pgproto3.NewBackend(server, server)
+			_, _ = b.ReceiveStartupMessage()
+			b.Send(&pgproto3.AuthenticationOk{})
+			b.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
+			_ = b.Flush()
+			_, _ = b.Receive()
+			b.Send(&pgproto3.CommandComplete{CommandTag: []byte("LISTEN")})
+			b.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
+			_ = b.Flush()
+			_, _ = io.Copy(io.Discard, server)
+		}()
+		config, err := pgx.ParseConfig("postgres://user@127.0.0.1/db?sslmode=disable")
+		require.NoError(t, err)
+		config.DialFunc = func(context.Context, string, string) (net.Conn, error) { return client, nil }
+		s := &Store{listen: config}
+
+		start := time.Now()
+		connected, err := s.listenOnce(t.Context(), func(storage.Notice) {}, func(bool) {})
+		require.True(t, connected)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.LessOrEqual(t, time.Since(start), time.Second)
+	})
+}
