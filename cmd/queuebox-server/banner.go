@@ -11,19 +11,19 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// banner is what a person wants to see at start.
+// banner is the summary printed at startup.
 type banner struct {
 	version      string
 	storage      string
 	capabilities storage.Capabilities
 	grpc         string
-	metrics      string // "" where the port is off
+	metrics      string // empty if the metrics listener is disabled
 	insecure     bool
 	settings     []config.Setting
 }
 
-// write prints one readable block. Programs that read the log get one record instead,
-// since a block of text would break a log in JSON.
+// write prints the banner. With JSON logging it logs one record instead, so that all output stays
+// machine-readable.
 func (b *banner) write(w io.Writer, logger *slog.Logger, format string) error {
 	if format == "json" {
 		logger.LogAttrs(context.Background(), slog.LevelInfo, "started",
@@ -32,22 +32,22 @@ func (b *banner) write(w io.Writer, logger *slog.Logger, format string) error {
 			slog.String("grpc", b.grpc), slog.String("metrics", b.metrics), slog.String("settings", b.settingsText()))
 		return nil
 	}
-	guard := "plain text, loopback only"
+	security := "plaintext, loopback only"
 	if b.insecure {
-		guard = "plain text, NO authentication (--insecure)"
+		security = "plaintext, NO authentication (--insecure)"
 	}
 	metrics := "off"
 	if b.metrics != "" {
 		metrics = fmt.Sprintf("http://%s/metrics, /livez, /readyz", reachable(b.metrics))
 		if reachable(b.metrics) != b.metrics {
-			metrics += "  (listens on " + b.metrics + ")"
+			metrics += "  (listening on " + b.metrics + ")"
 		}
 	}
 	lines := [][2]string{
 		{"storage", b.storage},
 		{"database", b.database()},
 		{"durability", b.capabilities.Durability},
-		{"gRPC", b.grpc + "  (" + guard + ")"},
+		{"gRPC", b.grpc + "  (" + security + ")"},
 		{"metrics", metrics},
 	}
 	if settings := b.settingsText(); settings != "" {
@@ -65,7 +65,7 @@ func (b *banner) write(w io.Writer, logger *slog.Logger, format string) error {
 	return err
 }
 
-// reachable is an address that can be pasted: a wildcard is no place to dial to.
+// reachable replaces a wildcard host with loopback, so that the printed address can be dialed.
 func reachable(listen string) string {
 	if address, err := dialAddress(listen); err == nil {
 		return address
@@ -80,8 +80,8 @@ func (b *banner) database() string {
 	return b.capabilities.Name + " " + b.capabilities.Version
 }
 
-// settingsText lists what was set and by what, but for the options that have a line of
-// their own.
+// settingsText lists the explicitly set options and their sources, except those that have their own
+// banner line.
 func (b *banner) settingsText() string {
 	parts := make([]string, 0, len(b.settings))
 	for _, s := range b.settings {

@@ -25,7 +25,7 @@ import (
 	"github.com/queuebox/queuebox/storage/backends"
 )
 
-// requireOneLine wants the message that an operator can act on: one line, signed.
+// requireOneLine checks that text is a single line prefixed with the program name.
 func requireOneLine(t *testing.T, text string) {
 	t.Helper()
 	require.True(t, strings.HasPrefix(text, "queuebox-server: "), text)
@@ -33,7 +33,7 @@ func requireOneLine(t *testing.T, text string) {
 	require.True(t, strings.HasSuffix(text, "\n"), text)
 }
 
-func TestWrongUseIsExitCode2AndOneLine(t *testing.T) {
+func TestUsageErrors(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "storage")
 	require.NoError(t, os.WriteFile(secret, []byte("sqlite://x.db"), 0o600))
 	tests := []struct {
@@ -45,24 +45,24 @@ func TestWrongUseIsExitCode2AndOneLine(t *testing.T) {
 		{name: "unknown command", args: []string{"sevre"}, want: "unexpected argument sevre"},
 		{name: "unknown flag", args: []string{"--stroage=x"}, want: `did you mean "--storage"?`},
 		{name: "flag of another command", args: []string{"migrate", "--max-wait=1s"}, want: "unknown flag --max-wait"},
-		{name: "unknown variable", environ: []string{"QUEUEBOX_STROAGE=x"}, want: "nearest known one is QUEUEBOX_STORAGE"},
-		{name: "unknown variable at migrate", args: []string{"migrate"}, environ: []string{"QUEUEBOX_STROAGE=x"}, want: "nearest known one is QUEUEBOX_STORAGE"},
-		{name: "address that others reach", args: []string{"--listen=0.0.0.0:0"}, want: "pass --insecure"},
+		{name: "unknown variable", environ: []string{"QUEUEBOX_STROAGE=x"}, want: "closest match is QUEUEBOX_STORAGE"},
+		{name: "unknown variable at migrate", args: []string{"migrate"}, environ: []string{"QUEUEBOX_STROAGE=x"}, want: "closest match is QUEUEBOX_STORAGE"},
+		{name: "non-loopback listen address", args: []string{"--listen=0.0.0.0:0"}, want: "pass --insecure"},
 		{name: "value out of range", args: []string{"--max-wait=1h"}, want: "max-wait: want"},
-		{name: "secret in two places", args: []string{"--storage=sqlite://y.db", "--storage-file=" + secret}, want: "give one of them"},
-		{name: "secret in two places at migrate", args: []string{"migrate", "--storage=sqlite://y.db", "--storage-file=" + secret}, want: "give one of them"},
-		{name: "operator's command without its subcommand", args: []string{"queues"}, want: "(see queuebox-server queues --help)"},
-		{name: "operator's command without its argument", args: []string{"messages", "get", "jobs"}, want: "(see queuebox-server messages get --help)"},
-		{name: "unknown flag of an operator's command", args: []string{"queues", "update", "jobs", "--max-atempts=3"}, want: "(see queuebox-server queues update --help)"},
-		{name: "flag of an operator before his command", args: []string{"--server=x:1", "queues", "list"}, want: "the flags of queues stand after it; see queuebox-server queues list --help)"},
-		{name: "unknown variable at an operator's command", args: []string{"queues", "list"}, environ: []string{"QUEUEBOX_SEVER=x:1"}, want: "nearest known one is QUEUEBOX_SERVER"},
-		{name: "another machine", args: []string{"queues", "list"}, environ: []string{"QUEUEBOX_SERVER=db.example.com:7420"}, want: "pass --server-tls"},
-		{name: "purge of everything", args: []string{"purge", "jobs", "--yes"}, want: "give a filter"},
-		{name: "body that is no text", args: []string{"enqueue", "jobs", "--payload=\xff"}, want: "is not valid UTF-8; a body of any bytes comes from --payload-file"},
-		{name: "queue that is no text", args: []string{"purge", "jobs\xff", "--state=dead", "--yes"}, want: `the argument "jobs\xff" is not valid UTF-8`},
+		{name: "secret in two places", args: []string{"--storage=sqlite://y.db", "--storage-file=" + secret}, want: "use only one"},
+		{name: "secret in two places at migrate", args: []string{"migrate", "--storage=sqlite://y.db", "--storage-file=" + secret}, want: "use only one"},
+		{name: "missing subcommand", args: []string{"queues"}, want: "(see queuebox-server queues --help)"},
+		{name: "missing argument", args: []string{"messages", "get", "jobs"}, want: "(see queuebox-server messages get --help)"},
+		{name: "unknown subcommand flag", args: []string{"queues", "update", "jobs", "--max-atempts=3"}, want: "(see queuebox-server queues update --help)"},
+		{name: "flag before the command", args: []string{"--server=x:1", "queues", "list"}, want: "put flags after the queues command; see queuebox-server queues list --help)"},
+		{name: "unknown variable in an admin command", args: []string{"queues", "list"}, environ: []string{"QUEUEBOX_SEVER=x:1"}, want: "closest match is QUEUEBOX_SERVER"},
+		{name: "remote server without TLS", args: []string{"queues", "list"}, environ: []string{"QUEUEBOX_SERVER=db.example.com:7420"}, want: "pass --server-tls"},
+		{name: "purge without a filter", args: []string{"purge", "jobs", "--yes"}, want: "specify a filter"},
+		{name: "non-UTF-8 payload", args: []string{"enqueue", "jobs", "--payload=\xff"}, want: "is not valid UTF-8; for a binary payload, use --payload-file"},
+		{name: "non-UTF-8 queue name", args: []string{"purge", "jobs\xff", "--state=dead", "--yes"}, want: `the argument "jobs\xff" is not valid UTF-8`},
 		{name: "unknown format", args: []string{"queues", "list", "-o", "yaml"}, want: `must be one of "table","json"`},
 		{name: "unknown shell", args: []string{"completion", "tcsh"}, want: `must be one of "bash","zsh","fish"`},
-		{name: "address of the healthcheck", args: []string{"healthcheck", "--listen=7420"}, want: "want HOST:PORT"},
+		{name: "invalid healthcheck address", args: []string{"healthcheck", "--listen=7420"}, want: "want HOST:PORT"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -74,7 +74,7 @@ func TestWrongUseIsExitCode2AndOneLine(t *testing.T) {
 			require.Empty(t, stdout.String())
 			left, err := os.ReadDir(".")
 			require.NoError(t, err)
-			require.Empty(t, left, "nothing was begun")
+			require.Empty(t, left, "a usage error must not create files")
 		})
 	}
 }
@@ -82,13 +82,13 @@ func TestWrongUseIsExitCode2AndOneLine(t *testing.T) {
 func TestVersion(t *testing.T) {
 	for _, word := range []string{"version", "--version"} {
 		var stdout, stderr bytes.Buffer
-		// A server with a broken configuration can still be asked for its version.
+		// The version command must work even if the configuration is invalid.
 		require.Zero(t, run([]string{word}, []string{"QUEUEBOX_NONSENSE=1"}, &stdout, &stderr), stderr.String())
 		require.Regexp(t, `^queuebox-server \S+ \(go1\.\d+\S*, \w+/\w+\)\n$`, stdout.String())
 	}
 }
 
-func TestHealthcheckOfNobody(t *testing.T) {
+func TestHealthcheckWithoutServer(t *testing.T) {
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	address := lis.Addr().String()
@@ -99,7 +99,7 @@ func TestHealthcheckOfNobody(t *testing.T) {
 	require.Contains(t, stderr.String(), "healthcheck "+address)
 }
 
-func TestOperatorsCommandsOfNobody(t *testing.T) {
+func TestAdminCommandWithoutServer(t *testing.T) {
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	address := lis.Addr().String()
@@ -107,24 +107,24 @@ func TestOperatorsCommandsOfNobody(t *testing.T) {
 	var stdout, stderr bytes.Buffer
 	require.Equal(t, exitFailure, run([]string{"queues", "list"}, []string{"QUEUEBOX_SERVER=" + address}, &stdout, &stderr))
 	requireOneLine(t, stderr.String())
-	require.Contains(t, stderr.String(), "no server answers at "+address)
-	require.Contains(t, stderr.String(), "name another by --server HOST:PORT or the variable QUEUEBOX_SERVER")
+	require.Contains(t, stderr.String(), "cannot connect to "+address)
+	require.Contains(t, stderr.String(), "set --server HOST:PORT or QUEUEBOX_SERVER")
 	require.Empty(t, stdout.String())
 }
 
-// The variables of a server and of its operator are set on the same machine, in a container
-// above all, and neither minds those of the other.
-func TestServerAndOperatorShareAnEnvironment(t *testing.T) {
+// In a container, the server and the admin commands share an environment. Each must accept the
+// other's variables.
+func TestServerAndAdminCommandsShareEnvironment(t *testing.T) {
 	t.Chdir(t.TempDir())
 	var stdout, stderr bytes.Buffer
 	require.Zero(t, run([]string{"migrate"}, []string{"QUEUEBOX_SERVER=127.0.0.1:1", "QUEUEBOX_SERVER_TLS=true"}, &stdout, &stderr), stderr.String())
 	stderr.Reset()
-	// The file of the server is none of the operator's business, not even a broken one.
+	// Admin commands do not read the server's configuration file.
 	require.Equal(t, exitFailure, run([]string{"queues", "list"}, []string{"QUEUEBOX_LISTEN=:1", "QUEUEBOX_CONFIG=/nowhere", "QUEUEBOX_SERVER=127.0.0.1:1"}, &stdout, &stderr))
-	require.Contains(t, stderr.String(), "no server answers at 127.0.0.1:1")
+	require.Contains(t, stderr.String(), "cannot connect to 127.0.0.1:1")
 }
 
-func TestCompletionComplainsOfNothing(t *testing.T) {
+func TestCompletionSuppressesErrors(t *testing.T) {
 	for _, environ := range [][]string{
 		{"QUEUEBOX_SERVER=127.0.0.1:1"}, {"QUEUEBOX_SERVER=127.0.0.1:1", "QUEUEBOX_NONSENSE=1"}, {"QUEUEBOX_SERVER=nonsense"},
 	} {
@@ -132,7 +132,7 @@ func TestCompletionComplainsOfNothing(t *testing.T) {
 		require.Zero(t, run([]string{"__complete", "queues", "get", ""}, environ, &stdout, &stderr))
 		require.Empty(t, stderr.String()+stdout.String())
 		require.Zero(t, run([]string{"__complete", "--max-wa"}, environ, &stdout, &stderr))
-		require.Contains(t, stdout.String(), "--max-wait\t", "the options of serve, which is the default")
+		require.Contains(t, stdout.String(), "--max-wait\t", "serve is the default command")
 		require.Contains(t, stdout.String(), "--max-waiters\t")
 	}
 }
@@ -147,19 +147,19 @@ func TestDialAddress(t *testing.T) {
 	}
 }
 
-func TestStorageErrorsSayWhatToDoAndNoSecret(t *testing.T) {
+func TestStorageErrorsHaveRemedyAndHidePassword(t *testing.T) {
 	const postgres = "postgres://u:hunter2@db/q"
 	tests := []struct {
 		url  string
 		err  error
 		want string
 	}{
-		{postgres, fmt.Errorf("connect %s: refused: %w", postgres, storage.ErrUnavailable), "check that the database runs and that --storage names it"},
+		{postgres, fmt.Errorf("connect %s: refused: %w", postgres, storage.ErrUnavailable), "check that the database is running and that --storage is correct"},
 		{"mysql://u:hunter2@db/q", fmt.Errorf("%w: %w", storage.ErrUnavailable, denied{}), "denied; do this"},
 		{"mysql://u:hunter2@db/q", fmt.Errorf("%w: %w", storage.ErrSchema, denied{}), "denied; do this"},
 		{postgres, fmt.Errorf("fsync is off: %w", storage.ErrUnsafeDurability), "pass --allow-unsafe-durability"},
 		{postgres, fmt.Errorf("version 1, want 2: %w", storage.ErrSchema), "run: queuebox-server migrate"},
-		{"sqlite://other.db", fmt.Errorf("no tables of ours: %w", storage.ErrSchema), "give another file"},
+		{"sqlite://other.db", fmt.Errorf("not a QueueBox database: %w", storage.ErrSchema), "use another file"},
 		{"sqlite:///nowhere/q.db", errors.New("unable to open database file"), "check that the directory /nowhere exists"},
 	}
 	for _, tt := range tests {
@@ -173,13 +173,13 @@ func TestStorageErrorsSayWhatToDoAndNoSecret(t *testing.T) {
 	}
 }
 
-// denied is an error of a store that says by itself what to do.
+// denied is a storage error that carries its own advice.
 type denied struct{}
 
 func (denied) Error() string  { return "denied; do this" }
 func (denied) Advice() string { return "do this" }
 
-func TestAWrongURLIsExitCode2AndSaysHowToWriteOne(t *testing.T) {
+func TestInvalidURLIsUsageError(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, tt := range []struct {
 		args []string
@@ -192,7 +192,7 @@ func TestAWrongURLIsExitCode2AndSaysHowToWriteOne(t *testing.T) {
 		{[]string{"--storage=oracle://u:hunter2@db/q"}, "is not one of sqlite, postgres"},
 		{[]string{"--listen-url=oracle://u:hunter2@db/q"}, "listen-url"},
 		{[]string{"--storage", "--insecure"}, "--storage needs a value (see queuebox-server serve --help)"},
-		{[]string{"--listen=127.0.0.1:99999"}, "want a port of 0 to 65535"},
+		{[]string{"--listen=127.0.0.1:99999"}, "want a port from 0 to 65535"},
 	} {
 		var stdout, stderr bytes.Buffer
 		require.Equal(t, exitUsage, run(tt.args, nil, &stdout, &stderr), stderr.String())
@@ -202,13 +202,13 @@ func TestAWrongURLIsExitCode2AndSaysHowToWriteOne(t *testing.T) {
 	}
 }
 
-func TestHelpListsWhatErrorsSendTo(t *testing.T) {
+func TestHelp(t *testing.T) {
 	for _, tt := range []struct {
 		args []string
 		want string
 	}{
-		{[]string{"--help"}, "Options of a command: queuebox-server serve --help"},
-		{[]string{"help"}, "Options of a command: queuebox-server serve --help"},
+		{[]string{"--help"}, "For a command's options, run: queuebox-server serve --help"},
+		{[]string{"help"}, "For a command's options, run: queuebox-server serve --help"},
 		{[]string{"help", "serve"}, "--max-wait=DURATION"},
 		{[]string{"serve", "--help"}, "--max-wait=DURATION"},
 		{[]string{"serve", "--help"}, "(default 127.0.0.1:7420, $QUEUEBOX_LISTEN)"},
@@ -216,18 +216,19 @@ func TestHelpListsWhatErrorsSendTo(t *testing.T) {
 	} {
 		var stdout, stderr bytes.Buffer
 		require.Zero(t, run(tt.args, nil, &stdout, &stderr))
-		require.Contains(t, strings.Join(strings.Fields(stdout.String()), " "), tt.want) // lines break anywhere
+		require.Contains(t, strings.Join(strings.Fields(stdout.String()), " "), tt.want) // ignore line wrapping
 		require.Empty(t, stderr.String())
 	}
 }
 
-// The table of docs/guides/deploy.md is what an operator searches for the message that he got.
-func TestTheMessagesOfTheOperationsPageAreReal(t *testing.T) {
+// Operators search the troubleshooting guide for error text, so each quoted message must match a
+// real one.
+func TestTroubleshootingGuideQuotesRealErrors(t *testing.T) {
 	page, err := os.ReadFile("../../docs/guides/deploy.md")
 	require.NoError(t, err)
 	t.Chdir(t.TempDir())
 	const url = "postgres://u@db/q"
-	told := []string{
+	messages := []string{
 		explainListen("listen", "127.0.0.1:1", syscall.EADDRINUSE).Error(),
 		explainStorage("sqlite://q.db", "", storage.ErrUnavailable).Error(),
 		explainStorage(url, "", storage.ErrUnavailable).Error(),
@@ -238,40 +239,40 @@ func TestTheMessagesOfTheOperationsPageAreReal(t *testing.T) {
 	for _, args := range [][]string{{"--listen=:1"}, {"--stroage=x"}, {"--storage"}, {"--max-wait=1h"}, {"--storage=q.db"}} {
 		var out, text bytes.Buffer
 		require.Equal(t, exitUsage, run(args, nil, &out, &text))
-		told = append(told, text.String())
+		messages = append(messages, text.String())
 	}
 	var out, text bytes.Buffer
 	require.Equal(t, exitUsage, run(nil, []string{"QUEUEBOX_STROAGE=x"}, &out, &text))
-	told = append(told, text.String())
+	messages = append(messages, text.String())
 
 	_, table, _ := strings.Cut(string(page), "| message | what to do |")
 	table, _, _ = strings.Cut(table, "\n\n")
 	rows := regexp.MustCompile("(?m)^\\| `([^`]+)` \\|").FindAllStringSubmatch(table, -1)
-	require.Len(t, rows, 11, "a new row needs its message here")
+	require.Len(t, rows, 11, "add the new row's error to this test")
 	for _, row := range rows {
 		parts := strings.Split(row[1], "…")
 		for i := range parts {
 			parts[i] = regexp.QuoteMeta(strings.TrimSpace(parts[i]))
 		}
 		pattern := regexp.MustCompile(strings.Join(parts, ".*"))
-		require.True(t, slices.ContainsFunc(told, pattern.MatchString), "no message is like %q", row[1])
+		require.True(t, slices.ContainsFunc(messages, pattern.MatchString), "no error matches %q", row[1])
 	}
 }
 
-func TestListenErrorsSayWhatToDo(t *testing.T) {
-	require.ErrorContains(t, explainListen("listen", "127.0.0.1:80", syscall.EACCES), "give one above 1023 by --listen")
-	require.ErrorContains(t, explainListen("metrics-listen", "127.0.0.1:1", syscall.EADDRINUSE), "give another --metrics-listen")
+func TestListenErrorsHaveRemedy(t *testing.T) {
+	require.ErrorContains(t, explainListen("listen", "127.0.0.1:80", syscall.EACCES), "choose a port above 1023 with --listen")
+	require.ErrorContains(t, explainListen("metrics-listen", "127.0.0.1:1", syscall.EADDRINUSE), "choose another --metrics-listen")
 	other := errors.New("no such host")
 	require.ErrorIs(t, explainListen("listen", "nowhere:1", other), other)
 }
 
-func TestComplaintIsOneLine(t *testing.T) {
+func TestPrintErrorJoinsLines(t *testing.T) {
 	var stderr bytes.Buffer
-	require.Equal(t, 1, complain(&stderr, errors.New("connect:\n\tfirst\r\n\tsecond"), 1))
+	require.Equal(t, 1, printError(&stderr, errors.New("connect:\n\tfirst\r\n\tsecond"), 1))
 	require.Equal(t, "queuebox-server: connect: first second\n", stderr.String())
 }
 
-func TestStartBlock(t *testing.T) {
+func TestBanner(t *testing.T) {
 	b := &banner{
 		version:      "v1.2.3",
 		storage:      "postgres://u:***@db/q",
@@ -286,7 +287,7 @@ func TestStartBlock(t *testing.T) {
   storage     postgres://u:***@db/q
   database    postgres 17.2
   durability  survives a crash of the machine
-  gRPC        127.0.0.1:7420  (plain text, loopback only)
+  gRPC        127.0.0.1:7420  (plaintext, loopback only)
   metrics     http://127.0.0.1:7421/metrics, /livez, /readyz
   settings    max-wait=3s (environment)
   try         grpcurl -plaintext -d '{"queue":"hello","payload":"aGVsbG8="}' 127.0.0.1:7420 queuebox.v1.ProducerService/Enqueue
@@ -301,7 +302,7 @@ func TestStartBlock(t *testing.T) {
 
 	var record bytes.Buffer
 	logger := newLogger(&record, config.LogOptions{LogLevel: "info", LogFormat: "json"})
-	require.NoError(t, b.write(failingWriter{}, logger, "json"), "a log in JSON gets no block of text")
+	require.NoError(t, b.write(failingWriter{}, logger, "json"), "JSON logging must not print the text banner")
 	var fields map[string]any
 	require.NoError(t, json.Unmarshal(record.Bytes(), &fields))
 	require.Equal(t, "started", fields["msg"])
@@ -312,9 +313,8 @@ type failingWriter struct{}
 
 func (failingWriter) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
 
-// TestDefaultsAreThoseOfTheServer keeps the table of options and the defaults of package
-// server, which programs that embed it see, from drifting apart.
-func TestDefaultsAreThoseOfTheServer(t *testing.T) {
+// The flag defaults must match server.DefaultConfig, which embedding programs use.
+func TestFlagDefaultsMatchServerDefaults(t *testing.T) {
 	var c serveCmd
 	parser, err := kong.New(&c)
 	require.NoError(t, err)

@@ -6,16 +6,15 @@ import (
 	"runtime"
 )
 
-// The parts of what happens that the profiles of contention show: one lock in ten that somebody
-// waited for, and one wait in every ten microseconds of waiting.
+// Contention profile sampling: one in ten mutex events, and one sample per 10 µs spent blocked.
 const (
 	mutexFraction = 10
 	blockRate     = 10_000
 )
 
-// profiling serves the profiles of the process under the usual names. It is a port of its own, on a
-// loopback address and only when asked for: a profile names functions, a trace shows when who
-// called, the command line may hold a password, and each costs time while it is taken.
+// profiling returns the pprof handlers. They get a separate, opt-in loopback listener because
+// profiling exposes internals and slows the server. The cmdline handler is omitted because flags
+// may contain a password.
 func profiling() http.Handler {
 	runtime.SetMutexProfileFraction(mutexFraction)
 	runtime.SetBlockProfileRate(blockRate)

@@ -21,7 +21,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// pageBlock is a marked piece of docs/reference/cli.md: commands, or what one of them prints.
+// pageBlock is a Markdown code block marked with a clitest comment. It holds commands or expected
+// output.
 type pageBlock struct {
 	mark, kind, text string
 }
@@ -31,11 +32,10 @@ func cliPage(t *testing.T) (string, []pageBlock) {
 	page, err := os.ReadFile("../../docs/reference/cli.md")
 	require.NoError(t, err)
 	blocks := markedBlocks(string(page))
-	require.Len(t, blocks, strings.Count(string(page), "```\n"), "every piece of the page is run or compared")
+	require.Len(t, blocks, strings.Count(string(page), "```\n"), "every code block needs a clitest marker")
 	return string(page), blocks
 }
 
-// markedBlocks are the pieces of a page that are run or compared.
 func markedBlocks(page string) []pageBlock {
 	var blocks []pageBlock
 	for _, m := range regexp.MustCompile("(?s)<!-- clitest(?:: ([a-z ]+))? -->\n```([a-z]+)\n(.*?)```\n").FindAllStringSubmatch(page, -1) {
@@ -44,15 +44,13 @@ func markedBlocks(page string) []pageBlock {
 	return blocks
 }
 
-// TestTheCommandsOfThePage runs the lines of docs/reference/cli.md as printed, in order, in one shell, and compares what
-// the page says that they print.
-func TestTheCommandsOfThePage(t *testing.T) {
+// Runs the commands in docs/reference/cli.md in one shell and compares their output with the page.
+func TestCLIReferenceCommands(t *testing.T) {
 	_, blocks := cliPage(t)
 	runBlocks(t, blocks)
 }
 
-// TestTheRedriveAndPurgeOfTheOperationsPage does the same for the marked pieces of docs/guides/deploy.md.
-func TestTheRedriveAndPurgeOfTheOperationsPage(t *testing.T) {
+func TestGuideCommands(t *testing.T) {
 	page, err := os.ReadFile("../../docs/guides/deploy.md")
 	require.NoError(t, err)
 	blocks := markedBlocks(string(page))
@@ -66,7 +64,7 @@ func runBlocks(t *testing.T, blocks []pageBlock) {
 	dir := t.TempDir()
 	require.NoError(t, os.Symlink(e2e.Binary(t), filepath.Join(dir, "queuebox-server")))
 
-	// Each command's output goes to a file of its own, by way of a mark on standard output.
+	// Print a separator before each command so that the output can be split afterwards.
 	const mark = "##### "
 	var script strings.Builder
 	var commands []string
@@ -88,7 +86,7 @@ func runBlocks(t *testing.T, blocks []pageBlock) {
 	cmd.Env = append(cmd.Env, "QUEUEBOX_SERVER="+server.Addr, "PATH="+dir+string(os.PathListSeparator)+os.Getenv("PATH"))
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
-	scenes(t, cmd, server.Client(t))
+	serveSetup(t, cmd, server.Client(t))
 	out, err := cmd.Output()
 	require.NoError(t, err, "%s%s", out, stderr.String())
 	outputs := strings.Split(string(out), mark+"\n")[1:]
@@ -105,39 +103,40 @@ func runBlocks(t *testing.T, blocks []pageBlock) {
 		if strings.Contains(b.mark, "first") {
 			at = first
 		}
-		require.Equal(t, alike(b.text), alike(outputs[at]), "%s", commands[at])
+		require.Equal(t, normalize(b.text), normalize(outputs[at]), "%s", commands[at])
 	}
 }
 
-// scenes plays the workers of the page: a block may say in its mark what has happened before it.
-func scenes(t *testing.T, cmd *exec.Cmd, c *e2e.Client) {
+// serveSetup lets the shell script request the setup step named in a block's marker. The script
+// writes the name to descriptor 3 and waits for a line on descriptor 4.
+func serveSetup(t *testing.T, cmd *exec.Cmd, c *e2e.Client) {
 	t.Helper()
-	asked, ask, err := os.Pipe()
+	requestR, requestW, err := os.Pipe()
 	require.NoError(t, err)
-	answered, answer, err := os.Pipe()
+	responseR, response, err := os.Pipe()
 	require.NoError(t, err)
-	cmd.ExtraFiles = []*os.File{ask, answered}
-	played := make(chan struct{})
+	cmd.ExtraFiles = []*os.File{requestW, responseR}
+	done := make(chan struct{})
 	go func() {
-		defer close(played)
-		lines := bufio.NewScanner(asked)
+		defer close(done)
+		lines := bufio.NewScanner(requestR)
 		for lines.Scan() {
-			if err := play(t.Context(), c, lines.Text()); err != nil {
+			if err := runSetup(t.Context(), c, lines.Text()); err != nil {
 				t.Errorf("%s: %v", lines.Text(), err)
 			}
-			_, _ = answer.WriteString("\n")
+			_, _ = response.WriteString("\n")
 		}
 	}()
 	t.Cleanup(func() {
-		_ = ask.Close()
-		<-played
-		for _, f := range []*os.File{asked, answered, answer} {
+		_ = requestW.Close()
+		<-done
+		for _, f := range []*os.File{requestR, responseR, response} {
 			_ = f.Close()
 		}
 	})
 }
 
-func play(ctx context.Context, c *e2e.Client, scene string) error {
+func runSetup(ctx context.Context, c *e2e.Client, step string) error {
 	claim := func(n int) ([]*queueboxv1.ClaimedMessage, error) {
 		for range n {
 			if _, err := c.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "jobs", Payload: []byte("x")}); err != nil {
@@ -147,7 +146,7 @@ func play(ctx context.Context, c *e2e.Client, scene string) error {
 		out, err := c.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "jobs", WorkerId: "worker-7", MaxMessages: int32(n)})
 		return out.GetMessages(), err
 	}
-	switch scene {
+	switch step {
 	case "a worker holds a message":
 		_, err := claim(1)
 		return err
@@ -169,12 +168,12 @@ func play(ctx context.Context, c *e2e.Client, scene string) error {
 			}
 		}
 	default:
-		return errors.New("no such scene")
+		return errors.New("unknown setup step")
 	}
 }
 
-// alike keeps of a text what does not differ from run to run.
-func alike(text string) string {
+// normalize masks IDs, times and column widths, which vary between runs.
+func normalize(text string) string {
 	for _, r := range [][2]string{
 		{`\bm[0-9a-z]{24,}\b`, "ID"},
 		{`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z`, "WHEN"},
@@ -188,8 +187,7 @@ func alike(text string) string {
 	return text
 }
 
-// Every command of an operator stands on the page.
-func TestThePageNamesEveryCommand(t *testing.T) {
+func TestCLIReferenceCoversEveryCommand(t *testing.T) {
 	page, _ := cliPage(t)
 	p, err := kong.New(&ops.Commands{}, kong.Name("queuebox-server"))
 	require.NoError(t, err)

@@ -17,10 +17,10 @@ import (
 type healthcheckCmd struct {
 	config.ConfigOption
 	config.AddressOption
-	Timeout time.Duration `default:"3s" placeholder:"DURATION" help:"How long to wait for an answer."`
+	Timeout time.Duration `default:"3s" placeholder:"DURATION" help:"How long to wait for a response."`
 }
 
-// Run asks the health service for the state of the whole server.
+// Run queries the gRPC health service and fails unless it reports SERVING.
 func (c *healthcheckCmd) Run(a *app) error {
 	address, err := dialAddress(c.Listen)
 	if err != nil {
@@ -33,19 +33,19 @@ func (c *healthcheckCmd) Run(a *app) error {
 		return fmt.Errorf("healthcheck %s: %w", address, err)
 	}
 	defer func() { _ = conn.Close() }()
-	answer, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
+	response, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
 	if err != nil {
 		return fmt.Errorf("healthcheck %s: %s", address, status.Convert(err).Message())
 	}
-	if answer.GetStatus() != healthpb.HealthCheckResponse_SERVING {
-		return fmt.Errorf("healthcheck %s: %s", address, answer.GetStatus())
+	if response.GetStatus() != healthpb.HealthCheckResponse_SERVING {
+		return fmt.Errorf("healthcheck %s: %s", address, response.GetStatus())
 	}
-	_, err = fmt.Fprintln(a.stdout, answer.GetStatus())
+	_, err = fmt.Fprintln(a.stdout, response.GetStatus())
 	return err
 }
 
-// dialAddress turns the address that a server listens on into one that reaches it from
-// the same machine: a wildcard is no place to dial to.
+// dialAddress converts a listen address to a local dial address by replacing a wildcard host with
+// loopback.
 func dialAddress(listen string) (string, error) {
 	host, port, err := config.SplitAddress(listen)
 	if err != nil {

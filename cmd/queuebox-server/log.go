@@ -7,11 +7,9 @@ import (
 	"github.com/queuebox/queuebox/internal/config"
 )
 
-// newLogger writes to standard error, so that the start block on standard output stays
-// readable.
 func newLogger(w io.Writer, o config.LogOptions) *slog.Logger {
 	var level slog.Level
-	// The option is one of a closed set, all of which slog knows.
+	// The flag's enum allows only valid levels.
 	_ = level.UnmarshalText([]byte(o.LogLevel))
 	options := &slog.HandlerOptions{Level: level}
 	if o.LogFormat == "json" {

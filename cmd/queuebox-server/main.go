@@ -1,6 +1,6 @@
-// Command queuebox-server serves queues over gRPC on a database that is already there.
-// Without any flag it keeps its messages in a SQLite file in the working directory and
-// listens on loopback addresses. docs/reference/configuration.md lists the options.
+// Command queuebox-server runs and administers a QueueBox server. By default it stores messages in
+// a SQLite file in the working directory and listens on loopback. See docs/reference/cli.md and
+// docs/reference/configuration.md.
 package main
 
 import (
@@ -18,23 +18,22 @@ import (
 	"github.com/queuebox/queuebox/internal/config"
 )
 
-// Exit codes: a start or a check that failed, and a command line, variable or file that
-// makes no sense.
+// Exit codes. exitUsage means an invalid flag, environment variable or configuration file.
 const (
 	exitFailure = 1
 	exitUsage   = 2
 )
 
 type commands struct {
-	Serve       serveCmd       `cmd:"" default:"withargs" help:"Serve queues (the default)."`
-	Migrate     migrateCmd     `cmd:"" help:"Bring the schema of the database up to date."`
+	Serve       serveCmd       `cmd:"" default:"withargs" help:"Run the server (default)."`
+	Migrate     migrateCmd     `cmd:"" help:"Create or upgrade the database schema."`
 	Version     versionCmd     `cmd:"" help:"Print the version."`
-	Healthcheck healthcheckCmd `cmd:"" help:"Ask the server on this machine whether it is healthy: exit code 0 if it is."`
+	Healthcheck healthcheckCmd `cmd:"" help:"Check the local server's health. Exits with 0 if it is healthy."`
 
 	ops.Commands
 }
 
-// app is what the commands share.
+// app holds the dependencies that kong passes to each command.
 type app struct {
 	loader *config.Loader
 	stdout io.Writer
@@ -54,18 +53,18 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 	a := &app{loader: config.NewLoader(environ), stdout: stdout, stderr: stderr}
 	parser, err := kong.New(&c,
 		kong.Name("queuebox-server"),
-		kong.Description("A message queue with fenced claims on the database that you already run.\n\n"+
-			"Options of a command: queuebox-server serve --help, queuebox-server queues update --help"),
+		kong.Description("A message queue with fenced claims, backed by your SQL database.\n\n"+
+			"For a command's options, run: queuebox-server serve --help"),
 		kong.Writers(stdout, stderr),
 		kong.Resolvers(a.loader),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.ValueFormatter(a.formatHelp),
 		kong.Bind(a, ops.NewEnv(os.Stdin, stdout, stderr)),
-		// Help ends the parser; that it ends the process is not for a library to say.
+		// Return from run after --help instead of letting kong call os.Exit.
 		kong.Exit(func(code int) { helped, helpCode = true, code }),
 	)
 	if err != nil {
-		return complain(stderr, fmt.Errorf("command line: %w", err), exitFailure)
+		return printError(stderr, fmt.Errorf("command line: %w", err), exitFailure)
 	}
 	if len(args) > 0 && args[0] == ops.CompleteCommand {
 		// Whatever goes wrong has no place on a command line that is being typed.
@@ -76,42 +75,42 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 		args = append(slices.Clone(args[1:]), "--help")
 	}
 	if len(args) == 1 && args[0] == "--version" {
-		args = []string{"version"} // what most programs call it
+		args = []string{"version"}
 	}
-	if err := readable(args); err != nil {
-		return complain(stderr, err, exitUsage)
+	if err := checkUTF8(args); err != nil {
+		return printError(stderr, err, exitUsage)
 	}
 	ctx, err := parser.Parse(args)
 	if helped {
 		return helpCode
 	}
 	if err != nil {
-		return complain(stderr, fmt.Errorf("%s (%s)", plainly(err), way(parser.Model.Node, args)), exitUsage)
+		return printError(stderr, fmt.Errorf("%s (%s)", parseErrorText(err), usageHint(parser.Model.Node, args)), exitUsage)
 	}
 	if err := ctx.Run(); err != nil {
 		code := exitFailure
-		_, own := errors.AsType[usageError](err)
-		if _, operators := errors.AsType[ops.UsageError](err); own || operators {
+		_, serverUsage := errors.AsType[usageError](err)
+		if _, opsUsage := errors.AsType[ops.UsageError](err); serverUsage || opsUsage {
 			code = exitUsage
 		}
-		return complain(stderr, err, code)
+		return printError(stderr, err, code)
 	}
 	return 0
 }
 
-// readable refuses what is no text. The parser would put another character in its place, and so
-// enqueue another body, or purge another queue, than the one that was named.
-func readable(args []string) error {
+// checkUTF8 rejects invalid UTF-8. Kong would substitute U+FFFD, silently changing a payload or
+// queue name.
+func checkUTF8(args []string) error {
 	for _, arg := range args {
 		if !utf8.ValidString(arg) {
-			return fmt.Errorf("the argument %+q is not valid UTF-8; a body of any bytes comes from --payload-file=PATH", arg)
+			return fmt.Errorf("the argument %+q is not valid UTF-8; for a binary payload, use --payload-file=PATH", arg)
 		}
 	}
 	return nil
 }
 
-// plainly is the text of a parser's error in the words of an operator.
-func plainly(err error) string {
+// parseErrorText simplifies kong's messages for a missing flag value.
+func parseErrorText(err error) string {
 	text := err.Error()
 	flag, rest, _ := strings.Cut(text, ": ")
 	if strings.HasPrefix(rest, "missing value") || strings.HasSuffix(rest, "(<EOL>)") || strings.Contains(rest, "(long flag)") {
@@ -120,19 +119,19 @@ func plainly(err error) string {
 	return text
 }
 
-// way says how to go on after a command line that makes no sense. A flag that stands before its
-// command is read as one of serve, which is the default.
-func way(root *kong.Node, args []string) string {
+// usageHint suggests a next step after a parse error. It detects flags placed before a command,
+// which kong parses as flags of the default serve command.
+func usageHint(root *kong.Node, args []string) string {
 	command := slices.IndexFunc(args, func(arg string) bool {
 		return slices.ContainsFunc(root.Children, func(child *kong.Node) bool { return child.Name == arg && arg != "serve" })
 	})
 	if command > 0 && strings.HasPrefix(args[0], "-") {
-		return fmt.Sprintf("the flags of %s stand after it; see queuebox-server %s", args[command], helpFor(root, args[command:]))
+		return fmt.Sprintf("put flags after the %s command; see queuebox-server %s", args[command], helpFor(root, args[command:]))
 	}
 	return "see queuebox-server " + helpFor(root, args)
 }
 
-// helpFor names the help that lists the options of the command that was meant.
+// helpFor returns the arguments that print help for the command in args.
 func helpFor(root *kong.Node, args []string) string {
 	if len(args) == 0 || strings.HasPrefix(args[0], "-") {
 		return "serve --help"
@@ -150,12 +149,11 @@ func helpFor(root *kong.Node, args []string) string {
 	return words.String() + "--help"
 }
 
-// usageError is about what the user asked for, not about what happened.
+// usageError marks invalid input and selects exitUsage.
 type usageError struct{ error }
 
-// complain prints one line, however many the error has: drivers list every address that
-// they tried on a line of its own.
-func complain(stderr io.Writer, err error, code int) int {
+// printError prints err on one line and returns code. Some driver errors span several lines.
+func printError(stderr io.Writer, err error, code int) int {
 	lines := strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' || r == '\r' })
 	for i := range lines {
 		lines[i] = strings.TrimSpace(lines[i])
@@ -164,8 +162,8 @@ func complain(stderr io.Writer, err error, code int) int {
 	return code
 }
 
-// formatHelp adds the default and the variable to the help of an option. The tag that kong has
-// for the variable would make kong read it too, which is the work of the loader.
+// formatHelp appends an option's default and environment variable to its help. Kong's env tag
+// cannot be used for this, because kong would then read the variable itself.
 func (a *app) formatHelp(value *kong.Value) string {
 	if value.Flag == nil || !a.loader.Known(value.Name) {
 		return value.Help

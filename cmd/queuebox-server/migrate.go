@@ -14,7 +14,7 @@ type migrateCmd struct {
 	config.LogOptions
 }
 
-// Run brings the schema up to date and says what it did.
+// Run migrates the schema and prints the resulting version.
 func (c *migrateCmd) Run(a *app) error {
 	if err := a.loader.Finish(&c.StorageOptions, nil); err != nil {
 		return usageError{err}
@@ -31,10 +31,10 @@ func (c *migrateCmd) Run(a *app) error {
 		Logger:                logger,
 	})
 	if err != nil && ctx.Err() != nil {
-		return errors.New("migrate was stopped; run it again, it goes on where it ended")
+		return errors.New("migration interrupted; run it again to resume")
 	}
 	if err != nil {
-		return explainStorage(c.Storage, "a schema only moves forward: use the build that made it", err)
+		return explainStorage(c.Storage, "downgrades are not supported; use the QueueBox version that created this schema", err)
 	}
 	if result.From == result.To {
 		_, err = fmt.Fprintf(a.stdout, "%s: schema version %d, nothing to do\n", config.MaskURL(c.Storage), result.To)

@@ -25,11 +25,10 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// patience is how long a test waits for something that takes a moment.
-const patience = 30 * time.Second
+// hangTimeout bounds waits that normally finish quickly.
+const hangTimeout = 30 * time.Second
 
-// asSignalHelper makes the test binary a process that waits for signals as the server
-// does and never drains.
+// If this variable is set, the test binary imitates a server whose drain never finishes.
 const asSignalHelper = "QUEUEBOX_TEST_SIGNAL_HELPER"
 
 func TestMain(m *testing.M) {
@@ -43,7 +42,7 @@ func TestMain(m *testing.M) {
 	os.Exit(e2e.Main(m))
 }
 
-// process is a started program with its output.
+// process is a child process and its captured output.
 type process struct {
 	cmd    *exec.Cmd
 	stdout *bufio.Reader
@@ -68,7 +67,7 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// start runs a program in an empty directory, with no variables of ours but the given.
+// start runs a program in dir, replacing any inherited QUEUEBOX_ variables with environ.
 func start(t *testing.T, dir, path string, args, environ []string) *process {
 	t.Helper()
 	cmd := exec.Command(path, args...)
@@ -80,7 +79,7 @@ func start(t *testing.T, dir, path string, args, environ []string) *process {
 	}
 	cmd.Env = append(cmd.Env, environ...)
 	p := &process{cmd: cmd, stderr: &lockedBuffer{}, exited: make(chan error, 1)}
-	// A pipe of our own: Wait must not close it before the test has read it.
+	// Avoid StdoutPipe, which Wait may close before the test has read it.
 	reader, writer, err := os.Pipe()
 	require.NoError(t, err)
 	cmd.Stdout, cmd.Stderr = writer, p.stderr
@@ -111,8 +110,8 @@ func (p *process) line(t *testing.T) string {
 	case r := <-got:
 		require.NoError(t, r.err, "the program ended: %s", p.stderr)
 		return strings.TrimSuffix(r.text, "\n")
-	case <-time.After(patience):
-		require.FailNow(t, "no line came", p.stderr.String())
+	case <-time.After(hangTimeout):
+		require.FailNow(t, "timed out waiting for output", p.stderr.String())
 		return ""
 	}
 }
@@ -127,14 +126,14 @@ func (p *process) wait(t *testing.T) int {
 		}
 		require.NoError(t, err)
 		return 0
-	case <-time.After(patience):
-		require.FailNow(t, "the program does not end", p.stderr.String())
+	case <-time.After(hangTimeout):
+		require.FailNow(t, "timed out waiting for the process to exit", p.stderr.String())
 		return -1
 	}
 }
 
-// block reads the start block and returns it with the two addresses.
-func (p *process) block(t *testing.T) (text, grpc, metrics string) {
+// readBanner returns the startup banner and the addresses in it.
+func (p *process) readBanner(t *testing.T) (text, grpc, metrics string) {
 	t.Helper()
 	var lines []string
 	for {
@@ -153,13 +152,13 @@ func (p *process) block(t *testing.T) (text, grpc, metrics string) {
 	return text, find(`gRPC +(\S+)`), find(`metrics +http://([^/]+)/`)
 }
 
-// anyPort takes the place of the two default ports, which may be in use here.
+// anyPort selects free ports, because the defaults may be in use.
 var anyPort = []string{"QUEUEBOX_LISTEN=127.0.0.1:0", "QUEUEBOX_METRICS_LISTEN=127.0.0.1:0"}
 
 func TestServerWithoutFlags(t *testing.T) {
 	dir := t.TempDir()
 	p := start(t, dir, e2e.Binary(t), nil, anyPort)
-	text, grpc, metrics := p.block(t)
+	text, grpc, metrics := p.readBanner(t)
 	require.Contains(t, text, "sqlite://queuebox.db")
 	require.Contains(t, text, "durability")
 	require.FileExists(t, filepath.Join(dir, "queuebox.db"))
@@ -167,7 +166,7 @@ func TestServerWithoutFlags(t *testing.T) {
 	require.Eventually(t, func() bool {
 		code, _ := get(t, "http://"+metrics+"/readyz")
 		return code == http.StatusOK
-	}, patience, 10*time.Millisecond)
+	}, hangTimeout, 10*time.Millisecond)
 	code, _ := get(t, "http://"+metrics+"/livez")
 	require.Equal(t, http.StatusOK, code)
 	code, page := get(t, "http://"+metrics+"/metrics")
@@ -184,11 +183,10 @@ func TestServerWithoutFlags(t *testing.T) {
 	require.Contains(t, p.stderr.String(), "msg=stopped")
 
 	check = start(t, dir, e2e.Binary(t), []string{"healthcheck"}, []string{"QUEUEBOX_LISTEN=" + grpc})
-	require.Equal(t, exitFailure, check.wait(t), "nobody is there any more")
+	require.Equal(t, exitFailure, check.wait(t), "healthcheck must fail after the server stops")
 }
 
-// TestAnInterruptEndsAWatch sends the signal that Ctrl-C sends to the real program.
-func TestAnInterruptEndsAWatch(t *testing.T) {
+func TestInterruptStopsWatch(t *testing.T) {
 	server := start(t, t.TempDir(), e2e.Binary(t), []string{"serve", "--metrics-listen=off"}, anyPort[:1])
 	var grpc string
 	for grpc == "" {
@@ -197,8 +195,8 @@ func TestAnInterruptEndsAWatch(t *testing.T) {
 		}
 	}
 	environ := []string{"QUEUEBOX_SERVER=" + grpc}
-	made := start(t, t.TempDir(), e2e.Binary(t), []string{"queues", "create", "jobs"}, environ)
-	require.Zero(t, made.wait(t), made.stderr)
+	created := start(t, t.TempDir(), e2e.Binary(t), []string{"queues", "create", "jobs"}, environ)
+	require.Zero(t, created.wait(t), created.stderr)
 	watch := start(t, t.TempDir(), e2e.Binary(t), []string{"watch", "--every=10ms", "-o", "json"}, environ)
 	require.Contains(t, watch.line(t), `{"queue":"jobs","readyCount":"0"`)
 	require.NoError(t, watch.cmd.Process.Signal(os.Interrupt))
@@ -210,7 +208,7 @@ func TestAnInterruptEndsAWatch(t *testing.T) {
 
 func get(t *testing.T, url string) (int, string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	require.NoError(t, err)
@@ -222,8 +220,7 @@ func get(t *testing.T, url string) (int, string) {
 	return resp.StatusCode, string(body)
 }
 
-// TestProfilesAreServedWhereTheyWereAskedFor: the port of the metrics never has them.
-func TestProfilesAreServedWhereTheyWereAskedFor(t *testing.T) {
+func TestProfilesOnlyOnDebugListener(t *testing.T) {
 	p := start(t, t.TempDir(), e2e.Binary(t), []string{"serve", "--debug-listen=127.0.0.1:0"}, anyPort)
 	var metrics string
 	for metrics == "" {
@@ -231,9 +228,9 @@ func TestProfilesAreServedWhereTheyWereAskedFor(t *testing.T) {
 			metrics, _, _ = strings.Cut(strings.TrimPrefix(line[1], "http://"), "/")
 		}
 	}
-	told := regexp.MustCompile(`profiles can be taken.* listen=(\S+)`)
-	require.Eventually(t, func() bool { return told.MatchString(p.stderr.String()) }, patience, 10*time.Millisecond)
-	debug := told.FindStringSubmatch(p.stderr.String())[1]
+	messages := regexp.MustCompile(`serving pprof profiles.* listen=(\S+)`)
+	require.Eventually(t, func() bool { return messages.MatchString(p.stderr.String()) }, hangTimeout, 10*time.Millisecond)
+	debug := messages.FindStringSubmatch(p.stderr.String())[1]
 	for _, profile := range []string{"heap", "goroutine", "mutex", "block", "allocs"} {
 		code, body := get(t, "http://"+debug+"/debug/pprof/"+profile+"?debug=1")
 		require.Equal(t, http.StatusOK, code, profile)
@@ -247,16 +244,16 @@ func TestProfilesAreServedWhereTheyWereAskedFor(t *testing.T) {
 	require.Zero(t, p.wait(t), p.stderr)
 }
 
-func TestInterruptDrainsToo(t *testing.T) {
+func TestInterruptDrainsServer(t *testing.T) {
 	p := start(t, t.TempDir(), e2e.Binary(t), []string{"serve"}, anyPort)
-	p.block(t)
+	p.readBanner(t)
 	require.NoError(t, p.cmd.Process.Signal(os.Interrupt))
 	require.Zero(t, p.wait(t), p.stderr)
 }
 
-func TestLogInJSONIsWholeJSON(t *testing.T) {
+func TestJSONLogFormat(t *testing.T) {
 	p := start(t, t.TempDir(), e2e.Binary(t), []string{"--log-format=json", "--metrics-listen=off"}, anyPort[:1])
-	require.Eventually(t, func() bool { return strings.Contains(p.stderr.String(), `"started"`) }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(p.stderr.String(), `"started"`) }, hangTimeout, 10*time.Millisecond)
 	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
 	require.Zero(t, p.wait(t), p.stderr)
 	rest, err := io.ReadAll(p.stdout)
@@ -267,8 +264,7 @@ func TestLogInJSONIsWholeJSON(t *testing.T) {
 	}
 }
 
-// TestSecondSignalEndsAtOnce runs the signal handling beside a drain that never ends.
-func TestSecondSignalEndsAtOnce(t *testing.T) {
+func TestSecondSignalSkipsDrain(t *testing.T) {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	p := start(t, t.TempDir(), self, nil, []string{asSignalHelper + "=1"})
@@ -277,10 +273,10 @@ func TestSecondSignalEndsAtOnce(t *testing.T) {
 	require.Equal(t, "draining", p.line(t))
 	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
 	require.Equal(t, exitFailure, p.wait(t))
-	require.Contains(t, p.stderr.String(), "stopped before the drain ended")
+	require.Contains(t, p.stderr.String(), "exiting without waiting for the drain")
 }
 
-func TestStartThatCannotSucceedEndsWithOneLine(t *testing.T) {
+func TestStartupErrors(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer func() { require.NoError(t, taken.Close()) }()
@@ -291,21 +287,21 @@ func TestStartThatCannotSucceedEndsWithOneLine(t *testing.T) {
 		name string
 		args []string
 		want string
-		code int // exitFailure where it is not set
+		code int // defaults to exitFailure
 	}{
-		{name: "port in use", args: []string{"--listen", taken.Addr().String()}, want: "stop that process or give another --listen"},
-		{name: "metrics port in use", args: []string{"--metrics-listen", taken.Addr().String()}, want: "give another --metrics-listen"},
-		{name: "directory that is not there", args: []string{"--storage=sqlite:///nowhere/queuebox.db"}, want: "check that the directory /nowhere exists"},
+		{name: "port in use", args: []string{"--listen", taken.Addr().String()}, want: "stop that process or choose another --listen"},
+		{name: "metrics port in use", args: []string{"--metrics-listen", taken.Addr().String()}, want: "choose another --metrics-listen"},
+		{name: "missing directory", args: []string{"--storage=sqlite:///nowhere/queuebox.db"}, want: "check that the directory /nowhere exists"},
 		{name: "directory that is a file", args: []string{"--storage=sqlite://" + file + "/queuebox.db"}, want: "check that the directory " + file + " exists"},
-		{name: "database of another kind", args: []string{"--storage=oracle://u:hunter2@db/q"}, want: "is not one of sqlite, postgres", code: exitUsage},
-		{name: "text that is no URL", args: []string{"--storage=host=db password=hunter2"}, want: "is not one of sqlite, postgres", code: exitUsage},
+		{name: "unsupported engine", args: []string{"--storage=oracle://u:hunter2@db/q"}, want: "is not one of sqlite, postgres", code: exitUsage},
+		{name: "not a URL", args: []string{"--storage=host=db password=hunter2"}, want: "is not one of sqlite, postgres", code: exitUsage},
 		{name: "path without a scheme", args: []string{"--storage=foo.db"}, want: "for the SQLite file write sqlite://", code: exitUsage},
-		{name: "port that no machine has", args: []string{"--listen=127.0.0.1:9999999"}, want: "0 to 65535", code: exitUsage},
+		{name: "port out of range", args: []string{"--listen=127.0.0.1:9999999"}, want: "0 to 65535", code: exitUsage},
 		{name: "flag without a value", args: []string{"--max-wait"}, want: "needs a value (see queuebox-server serve --help)", code: exitUsage},
 		{name: "value out of range", args: []string{"--queue-min-lease=1m"}, want: "flag --queue-min-lease", code: exitUsage},
 		{name: "database in memory", args: []string{"--storage=sqlite://:memory:"}, want: "in-memory databases are not durable", code: exitUsage},
-		{name: "database that is away", args: []string{"--storage=postgres://u:hunter2@127.0.0.1:1/q?connect_timeout=2"}, want: "check that the database runs"},
-		{name: "migration of a database that is away", args: []string{"migrate", "--storage=postgres://u:hunter2@127.0.0.1:1/q"}, want: "check that the database runs"},
+		{name: "unreachable database", args: []string{"--storage=postgres://u:hunter2@127.0.0.1:1/q?connect_timeout=2"}, want: "check that the database is running"},
+		{name: "migrate with an unreachable database", args: []string{"migrate", "--storage=postgres://u:hunter2@127.0.0.1:1/q"}, want: "check that the database is running"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -316,7 +312,7 @@ func TestStartThatCannotSucceedEndsWithOneLine(t *testing.T) {
 			p := start(t, t.TempDir(), e2e.Binary(t), tt.args, environ)
 			require.Equal(t, max(tt.code, exitFailure), p.wait(t))
 			last := p.stderr.String()
-			// Log records may stand before it, such as that of a connection that is tried again.
+			// Skip log records, such as connection retries, that precede the error.
 			if i := strings.Index(last, "queuebox-server: "); i > 0 {
 				last = last[i:]
 			}
@@ -327,14 +323,14 @@ func TestStartThatCannotSucceedEndsWithOneLine(t *testing.T) {
 	}
 }
 
-// An operator who gives up on a database that does not answer is not told that it is away.
-func TestASignalBeforeTheDatabaseAnswersEndsTheStart(t *testing.T) {
+// Interrupting a slow connection attempt must not be reported as a database outage.
+func TestSignalInterruptsDatabaseConnect(t *testing.T) {
 	for _, tt := range []struct {
 		command, want string
 		code          int
 	}{
-		{"serve", "stopped before the database had answered", 0},
-		{"migrate", "queuebox-server: migrate was stopped; run it again", exitFailure},
+		{"serve", "interrupted while connecting to the database", 0},
+		{"migrate", "queuebox-server: migration interrupted; run it again", exitFailure},
 	} {
 		t.Run(tt.command, func(t *testing.T) {
 			silent, err := net.Listen("tcp", "127.0.0.1:0")
@@ -351,7 +347,7 @@ func TestASignalBeforeTheDatabaseAnswersEndsTheStart(t *testing.T) {
 			require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
 			require.Equal(t, tt.code, p.wait(t), p.stderr)
 			require.Contains(t, p.stderr.String(), tt.want)
-			require.NotContains(t, p.stderr.String(), "check that the database runs")
+			require.NotContains(t, p.stderr.String(), "check that the database is running")
 			require.NotContains(t, p.stderr.String(), "hunter2")
 		})
 	}
@@ -367,9 +363,8 @@ func TestMigrateTwice(t *testing.T) {
 	require.Regexp(t, `^sqlite://queuebox\.db: schema version [1-9]\d*, nothing to do$`, second.line(t))
 }
 
-// TestDatabasesAreMigratedOnRequest goes the way of an operator: a start that is refused,
-// the command that the refusal names, and a start that works.
-func TestDatabasesAreMigratedOnRequest(t *testing.T) {
+// The server must refuse an empty database and suggest migrate, then start after migrate has run.
+func TestServerRequiresMigration(t *testing.T) {
 	for engine, database := range map[string]func(testing.TB) string{
 		"postgres": testdb.Postgres, "mysql": testdb.MySQL, "mssql": testdb.MSSQL,
 	} {
@@ -393,7 +388,7 @@ func migratedOnRequest(t *testing.T, engine, url string) {
 	require.Contains(t, migrated.line(t), "schema version 0 -> ")
 
 	p := start(t, t.TempDir(), e2e.Binary(t), nil, environ)
-	text, _, _ := p.block(t)
+	text, _, _ := p.readBanner(t)
 	require.Contains(t, text, "database    "+engine+" ")
 	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
 	require.Zero(t, p.wait(t), p.stderr)

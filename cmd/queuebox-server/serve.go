@@ -24,7 +24,7 @@ type serveCmd struct {
 	config.Options
 }
 
-// Run serves until a signal comes, then drains.
+// Run serves until it receives a signal, then drains.
 func (c *serveCmd) Run(a *app) error {
 	if err := a.loader.Finish(&c.StorageOptions, &c.ConnectionOptions); err != nil {
 		return usageError{err}
@@ -40,13 +40,12 @@ func (c *serveCmd) Run(a *app) error {
 	defer stop()
 	gctune.Tune(gctune.Headroom)
 	if c.DebugListen == "" {
-		// Nobody can ask for a profile of the memory, and its samples are a thirtieth of the work of
-		// batches, whose pieces of memory are large.
+		// No profile can be requested, and allocation sampling costs about 3% of CPU with large
+		// batches.
 		runtime.MemProfileRate = 0
 	}
 
-	// The ports come first: a port in use is the most common mistake, and it should
-	// show before a database is touched.
+	// Bind the ports first, so that a port conflict is reported before the database is modified.
 	lis, err := listen(ctx, "listen", c.Listen)
 	if err != nil {
 		return err
@@ -66,7 +65,7 @@ func (c *serveCmd) Run(a *app) error {
 		defer func() { _ = profiles.Close() }()
 	}
 
-	place := shownStorage(c.Storage)
+	location := describeStorage(c.Storage)
 	store, err := backends.Open(ctx, c.Storage, backends.Options{
 		AllowUnsafeDurability: c.AllowUnsafeDurability,
 		Migrate:               c.AutoMigrate,
@@ -76,8 +75,8 @@ func (c *serveCmd) Run(a *app) error {
 	})
 	if err != nil {
 		if ctx.Err() != nil {
-			logger.Info("stopped before the database had answered", slog.String("storage", place))
-			return nil // that it did not answer is not its fault, and a stop is no failure
+			logger.Info("interrupted while connecting to the database", slog.String("storage", location))
+			return nil // a requested shutdown is not a failure
 		}
 		return explainStorage(c.Storage, serveSchemaHint(c.Storage, err), err)
 	}
@@ -87,7 +86,7 @@ func (c *serveCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("server: %w", err)
 	}
-	if err := c.banner(a, place, store, lis, metrics).write(a.stdout, logger, c.LogFormat); err != nil {
+	if err := c.banner(a, location, store, lis, metrics).write(a.stdout, logger, c.LogFormat); err != nil {
 		return fmt.Errorf("standard output: %w", err)
 	}
 	c.warn(logger)
@@ -96,14 +95,13 @@ func (c *serveCmd) Run(a *app) error {
 		web = append(web, webPort{"metrics", metrics, srv.HTTP()})
 	}
 	if profiles != nil {
-		logger.Info("profiles can be taken", slog.String("listen", profiles.Addr().String()))
+		logger.Info("serving pprof profiles", slog.String("listen", profiles.Addr().String()))
 		web = append(web, webPort{"debug", profiles, profiling()})
 	}
 	return serve(ctx, srv, lis, web, logger)
 }
 
-// closeTimeout bounds how long the end of the process waits for the storage: a database
-// that does not answer must not keep it beyond the drain timeout.
+// closeTimeout keeps an unresponsive database from blocking process exit.
 const closeTimeout = 2 * time.Second
 
 func closeStore(store storage.Store, logger *slog.Logger) {
@@ -112,23 +110,23 @@ func closeStore(store storage.Store, logger *slog.Logger) {
 	select {
 	case err := <-closed:
 		if err != nil {
-			logger.Warn("closing the storage", slog.Any("error", err))
+			logger.Warn("failed to close storage", slog.Any("error", err))
 		}
 	case <-time.After(closeTimeout):
-		logger.Warn("the storage does not close in time and is left to the end of the process", slog.Duration("timeout", closeTimeout))
+		logger.Warn("timed out closing storage; exiting anyway", slog.Duration("timeout", closeTimeout))
 	}
 }
 
-// serveSchemaHint tells the way out of a schema that this build does not work with.
-// SQLite migrates itself, so that there only the file or the build can be the wrong one.
+// serveSchemaHint returns the remedy for a schema mismatch. SQLite migrates automatically, so there
+// the cause is the wrong file or an older binary.
 func serveSchemaHint(url string, err error) string {
 	if errors.Is(err, backends.ErrNoSchema) {
 		return "run: queuebox-server migrate (or start with --auto-migrate)"
 	}
 	if backends.File(url) != "" {
-		return "give another file, or start the build that wrote this one"
+		return "use another file, or run the QueueBox version that created this one"
 	}
-	return "run: queuebox-server migrate (or start with --auto-migrate); if the database has the larger version, start the newer build instead"
+	return "run: queuebox-server migrate (or start with --auto-migrate); if the schema is newer than this binary supports, upgrade queuebox-server"
 }
 
 func listen(ctx context.Context, option, address string) (net.Listener, error) {
@@ -140,15 +138,15 @@ func listen(ctx context.Context, option, address string) (net.Listener, error) {
 	return lis, nil
 }
 
-// webPort is a port that speaks HTTP.
+// webPort is an HTTP listener and its handler.
 type webPort struct {
 	name    string
 	lis     net.Listener
 	handler http.Handler
 }
 
-// serve runs all ports and returns when the drain is over. The HTTP ports outlive the
-// drain, so that /readyz can say no while running calls end.
+// serve runs all listeners until the drain finishes. The HTTP listeners stay open during the drain
+// so that /readyz can report it.
 func serve(ctx context.Context, srv *server.Server, lis net.Listener, ports []webPort, logger *slog.Logger) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -180,7 +178,7 @@ func serve(ctx context.Context, srv *server.Server, lis net.Listener, ports []we
 	}
 }
 
-// serverConfig hands every option to the server that it works in.
+// serverConfig converts the command's options to a server.Config.
 func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server.Config {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -222,10 +220,10 @@ func (c *serveCmd) queueDefaults() storage.QueueSettings {
 	}
 }
 
-func (c *serveCmd) banner(a *app, place string, store storage.Store, lis, metrics net.Listener) *banner {
+func (c *serveCmd) banner(a *app, location string, store storage.Store, lis, metrics net.Listener) *banner {
 	b := &banner{
 		version:      versionText(),
-		storage:      place,
+		storage:      location,
 		capabilities: store.Capabilities(),
 		grpc:         lis.Addr().String(),
 		insecure:     c.Insecure,
@@ -237,17 +235,17 @@ func (c *serveCmd) banner(a *app, place string, store storage.Store, lis, metric
 	return b
 }
 
-// warn says at start what an operator should know to have switched on.
+// warn logs a warning for each risky option that is enabled.
 func (c *serveCmd) warn(logger *slog.Logger) {
 	if c.Insecure {
-		logger.Warn("serving without encryption and authentication: whoever reaches the port can read and settle every message",
+		logger.Warn("TLS and authentication are disabled: any client that can connect can read and settle every message",
 			slog.String("listen", c.Listen))
 	}
 	if c.MetricsExposed() {
-		logger.Warn("metrics can be read from other machines; they name queues and hold no message",
+		logger.Warn("metrics are served on a non-loopback address and expose queue names",
 			slog.String("listen", c.MetricsListen))
 	}
 	if c.AllowUnsafeDurability {
-		logger.Warn("starting on a database of unsafe durability is allowed: acknowledged messages may be lost")
+		logger.Warn("--allow-unsafe-durability is set: acknowledged messages may be lost")
 	}
 }

@@ -8,9 +8,8 @@ import (
 	"syscall"
 )
 
-// untilSignal returns a context that ends at the first SIGINT or SIGTERM. The second one
-// ends the process at once: an operator who asks twice does not want to wait for the
-// drain. What is cut then is safe, since leases run out by themselves.
+// untilSignal returns a context that the first SIGINT or SIGTERM cancels. A second signal exits
+// without waiting for the drain. That is safe because abandoned leases expire.
 func untilSignal(logger *slog.Logger) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	signals := make(chan os.Signal, 2)
@@ -18,12 +17,12 @@ func untilSignal(logger *slog.Logger) (context.Context, context.CancelFunc) {
 	go func() {
 		select {
 		case s := <-signals:
-			logger.Info("stopping; a second signal stops at once", slog.String("signal", s.String()))
+			logger.Info("stopping; send a second signal to exit immediately", slog.String("signal", s.String()))
 			cancel()
 		case <-ctx.Done():
 		}
 		s := <-signals
-		logger.Warn("stopped before the drain ended", slog.String("signal", s.String()))
+		logger.Warn("exiting without waiting for the drain", slog.String("signal", s.String()))
 		os.Exit(exitFailure)
 	}()
 	return ctx, func() {

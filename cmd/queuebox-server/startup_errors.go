@@ -14,36 +14,34 @@ import (
 	"github.com/queuebox/queuebox/storage/backends"
 )
 
-// explainStorage adds to an error of a database what its operator can do about it. It
-// replaces the URL where a driver has put it into its text: it may hold a password.
-// schemaHint is for a schema that this build does not work with, where the way out
-// depends on the command.
+// explainStorage adds a remedy to a storage error and masks the password if the driver quoted the
+// URL. schemaHint is the remedy for a schema mismatch, which depends on the command.
 func explainStorage(url, schemaHint string, err error) error {
 	if errors.Is(err, backends.ErrURL) {
-		return err // says by itself how to write one, and holds no secret
+		return err // already includes a remedy and no secrets
 	}
 	hint := ""
 	switch {
-	case advised(err):
+	case hasAdvice(err):
 	case errors.Is(err, storage.ErrSchema):
 		hint = schemaHint
 	case errors.Is(err, storage.ErrUnsafeDurability):
-		hint = "change that setting, or pass --allow-unsafe-durability if acknowledged messages may be lost"
+		hint = "change that setting, or pass --allow-unsafe-durability if losing acknowledged messages is acceptable"
 	case backends.File(url) != "":
-		hint = fmt.Sprintf("check that the directory %s exists and that this user may write to it", filepath.Dir(absolute(backends.File(url))))
+		hint = fmt.Sprintf("check that the directory %s exists and is writable", filepath.Dir(absolute(backends.File(url))))
 	case errors.Is(err, storage.ErrUnavailable):
-		hint = "check that the database runs and that --storage names it"
+		hint = "check that the database is running and that --storage is correct"
 	}
 	shown := config.MaskURL(url)
 	text := strings.ReplaceAll(err.Error(), url, shown)
 	if hint != "" {
 		text += "; " + hint
 	}
-	return &explained{text: fmt.Sprintf("storage %s: %s", shown, text), err: err}
+	return &startupError{text: fmt.Sprintf("storage %s: %s", shown, text), err: err}
 }
 
-// advised tells whether the text of an error says by itself what to do.
-func advised(err error) bool {
+// hasAdvice reports whether err already includes a remedy.
+func hasAdvice(err error) bool {
 	type adviser interface {
 		error
 		Advice() string
@@ -52,7 +50,7 @@ func advised(err error) bool {
 	return ok && a.Advice() != ""
 }
 
-// checkStorage refuses URLs that their text alone shows to be wrong. listenURL may be empty.
+// checkStorage validates the URLs without connecting. listenURL may be empty.
 func checkStorage(url, listenURL string) error {
 	if err := backends.Check(url); err != nil {
 		return explainStorage(url, "", err)
@@ -66,9 +64,9 @@ func checkStorage(url, listenURL string) error {
 	return nil
 }
 
-// shownStorage is how the start block names the storage. It is asked before the storage is
-// opened: a file that is made now is one that an operator may not have meant.
-func shownStorage(url string) string {
+// describeStorage formats the storage URL for the banner. Call it before opening the store, so that
+// it can flag a new SQLite file, which may indicate a mistyped path.
+func describeStorage(url string) string {
 	shown := config.MaskURL(url)
 	file := backends.File(url)
 	if file == "" {
@@ -81,7 +79,7 @@ func shownStorage(url string) string {
 	return fmt.Sprintf("%s  (%s%s)", shown, absolute(file), state)
 }
 
-// absolute makes a path absolute where the system tells how.
+// absolute returns the absolute form of path, or path itself on error.
 func absolute(path string) string {
 	if full, err := filepath.Abs(path); err == nil {
 		return full
@@ -89,23 +87,23 @@ func absolute(path string) string {
 	return path
 }
 
-// explained says the same as its cause in the words of the operator.
-type explained struct {
+// startupError replaces an error's text but keeps the cause for errors.Is.
+type startupError struct {
 	text string
 	err  error
 }
 
-func (e *explained) Error() string { return e.text }
-func (e *explained) Unwrap() error { return e.err }
+func (e *startupError) Error() string { return e.text }
+func (e *startupError) Unwrap() error { return e.err }
 
-// explainListen adds to an error of net.Listen what its operator can do about it.
+// explainListen adds a remedy to a net.Listen error.
 func explainListen(option, address string, err error) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return fmt.Errorf("%s %s: the port is in use, perhaps by another queuebox-server; stop that process or give another --%s",
+		return fmt.Errorf("%s %s: the port is in use, perhaps by another queuebox-server; stop that process or choose another --%s",
 			option, address, option)
 	case errors.Is(err, syscall.EACCES):
-		return fmt.Errorf("%s %s: this user may not open that port; give one above 1023 by --%s", option, address, option)
+		return fmt.Errorf("%s %s: permission denied; choose a port above 1023 with --%s", option, address, option)
 	}
 	return fmt.Errorf("%s %s: %w", option, address, err)
 }

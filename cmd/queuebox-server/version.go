@@ -9,8 +9,8 @@ import (
 // version is set by the build: -ldflags "-X main.version=v1.2.3".
 var version = "dev"
 
-// versionText prefers what the build said. A binary made by `go install …@v1.2.3` has
-// no flags and knows its module version instead.
+// versionText returns the version set by the linker, or else the module version recorded by go
+// install.
 func versionText() string {
 	if version != "dev" {
 		return version

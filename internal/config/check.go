@@ -9,43 +9,42 @@ import (
 	"time"
 )
 
-// The bounds of the contract.
+// Limits defined by the API contract.
 const (
 	maxPayload            = Bytes(32 << 20)
 	maxLease              = 7 * 24 * time.Hour
 	minCompletedRetention = 10 * time.Minute
 )
 
-// RangeError tells an option whose value is out of its range.
+// RangeError reports an option value that is out of range.
 type RangeError struct {
 	Name string
-	// Want is the range. It may name other options.
+	// Want describes the valid range and may refer to other options by name.
 	Want string
 }
 
 func (e *RangeError) Error() string { return e.Name + ": want " + e.Want }
 
-// Check is Options.Check, with an error that tells a value out of range, where it was set,
-// and the values of the options that it is compared with.
+// Check calls o.Check. It extends a RangeError with the value and source of each option involved.
 func (l *Loader) Check(o *Options) error {
 	err := o.Check()
-	wrong, ok := errors.AsType[*RangeError](err)
+	rangeErr, ok := errors.AsType[*RangeError](err)
 	if !ok {
 		return err
 	}
 	values := o.values()
-	said := func(name string) string { return fmt.Sprintf("%s (%s)", values[name], l.where(name)) }
+	describe := func(name string) string { return fmt.Sprintf("%s (%s)", values[name], l.sourceOf(name)) }
 	var compared strings.Builder
-	for word := range strings.FieldsSeq(wrong.Want) {
+	for word := range strings.FieldsSeq(rangeErr.Want) {
 		if l.Known(word) {
-			fmt.Fprintf(&compared, "; %s is %s", word, said(word))
+			fmt.Fprintf(&compared, "; %s is %s", word, describe(word))
 		}
 	}
-	return fmt.Errorf("%w, got %s%s", err, said(wrong.Name), compared.String())
+	return fmt.Errorf("%w, got %s%s", err, describe(rangeErr.Name), compared.String())
 }
 
-// where names the place at which an option was set.
-func (l *Loader) where(name string) string {
+// sourceOf describes where an option was set.
+func (l *Loader) sourceOf(name string) string {
 	switch l.origin[name] {
 	case FromFlag:
 		return "flag --" + name
@@ -58,13 +57,13 @@ func (l *Loader) where(name string) string {
 	return "default"
 }
 
-// Check reports the first option whose value cannot be served.
+// Check returns an error for the first invalid option.
 func (o *Options) Check() error {
 	if err := o.ListenOptions.Check(); err != nil {
 		return err
 	}
 	if o.Storage == "" {
-		return errors.New("storage: is empty; give a URL such as sqlite://queuebox.db")
+		return errors.New("storage: value is empty; use a URL such as sqlite://queuebox.db")
 	}
 	for _, c := range []struct {
 		name string
@@ -99,16 +98,15 @@ func (o *Options) Check() error {
 	return nil
 }
 
-// Check refuses addresses that cannot be used, and the gRPC port on an address that
-// others can reach unless that was asked for.
+// Check validates the listen addresses. A non-loopback gRPC address requires --insecure.
 func (o *ListenOptions) Check() error {
 	loopback, err := isLoopback(o.Listen)
 	if err != nil {
 		return fmt.Errorf("listen: %w", err)
 	}
 	if !loopback && !o.Insecure {
-		return fmt.Errorf("listen: %s can be reached from other machines and this server has no encryption and no authentication;"+
-			" listen on 127.0.0.1, or pass --insecure on a network that you trust", o.Listen)
+		return fmt.Errorf("listen: %s is not a loopback address and this server has no encryption and no authentication;"+
+			" listen on 127.0.0.1, or pass --insecure on a trusted network", o.Listen)
 	}
 	if o.DebugListen != "" {
 		loopback, err := isLoopback(o.DebugListen)
@@ -116,8 +114,8 @@ func (o *ListenOptions) Check() error {
 			return fmt.Errorf("debug-listen: %w", err)
 		}
 		if !loopback {
-			return fmt.Errorf("debug-listen: %s can be reached from other machines, and whoever reaches it can slow the server down;"+
-				" listen on 127.0.0.1 and take profiles there, or through a tunnel", o.DebugListen)
+			return fmt.Errorf("debug-listen: %s is not a loopback address, and remote profiling could overload the server;"+
+				" listen on 127.0.0.1 and use a tunnel for remote access", o.DebugListen)
 		}
 	}
 	if o.MetricsOff() {
@@ -129,8 +127,8 @@ func (o *ListenOptions) Check() error {
 	return nil
 }
 
-// Check refuses an address that cannot be dialled, and one of another machine unless it was
-// said how to speak to it.
+// Check validates the server address. A non-loopback address requires an explicit choice of TLS or
+// plaintext.
 func (o *ClientOptions) Check() error {
 	loopback, err := isLoopback(o.Server)
 	if err != nil {
@@ -139,20 +137,19 @@ func (o *ClientOptions) Check() error {
 	tls := o.ServerTLS || o.ServerCA != ""
 	switch {
 	case tls && o.ServerPlaintext:
-		return errors.New("server-plaintext: cannot stand beside server-tls or server-ca; give one of them")
+		return errors.New("server-plaintext: cannot be combined with server-tls or server-ca; use only one")
 	case !tls && !loopback && !o.ServerPlaintext:
-		return fmt.Errorf("server: %s is not this machine; pass --server-tls where a proxy encrypts, or --server-plaintext on a network that you trust", o.Server)
+		return fmt.Errorf("server: %s is not a loopback address; pass --server-tls for a TLS proxy, or --server-plaintext on a trusted network", o.Server)
 	}
 	return nil
 }
 
-// MetricsOff tells whether the HTTP port is switched off.
+// MetricsOff reports whether the metrics listener is disabled.
 func (o *ListenOptions) MetricsOff() bool {
 	return o.MetricsListen == "" || o.MetricsListen == "off"
 }
 
-// MetricsExposed tells whether other machines can reach the HTTP port though nobody said
-// that the network is trusted. That deserves a warning.
+// MetricsExposed reports whether metrics use a non-loopback address without --insecure.
 func (o *ListenOptions) MetricsExposed() bool {
 	if o.MetricsOff() || o.Insecure {
 		return false
@@ -161,20 +158,20 @@ func (o *ListenOptions) MetricsExposed() bool {
 	return err == nil && !loopback
 }
 
-// SplitAddress splits an address and refuses a port that no machine has.
+// SplitAddress is like net.SplitHostPort but requires a valid numeric port.
 func SplitAddress(address string) (host, port string, err error) {
 	host, port, err = net.SplitHostPort(address)
 	if err != nil {
 		return "", "", fmt.Errorf("want HOST:PORT such as 127.0.0.1:7420, got %q", address)
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return "", "", fmt.Errorf("want a port of 0 to 65535, got %q", address)
+		return "", "", fmt.Errorf("want a port from 0 to 65535, got %q", address)
 	}
 	return host, port, nil
 }
 
-// isLoopback judges a host by its text and asks no resolver: what a name means can
-// change after the start. "localhost" is loopback by RFC 6761.
+// isLoopback reports whether the host is a loopback IP address or "localhost" (RFC 6761). It does
+// not resolve names, because DNS results can change after startup.
 func isLoopback(address string) (bool, error) {
 	host, _, err := SplitAddress(address)
 	if err != nil {

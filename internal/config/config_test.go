@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/internal/config"
 )
 
-// load parses as the serve command does.
+// load parses and validates options in the same way as the serve command.
 func load(t *testing.T, args, environ []string) (*config.Options, *config.Loader, error) {
 	t.Helper()
 	var options config.Options
@@ -61,8 +61,8 @@ func TestPrecedence(t *testing.T) {
 	require.Equal(t, 8, o.MaxWaiters, "the variable wins over the file")
 	require.Equal(t, 200*time.Millisecond, o.PollInterval, "the file wins over the default")
 	require.False(t, o.CreateQueues)
-	require.True(t, o.MetricsOff(), "an empty value in the file is a value")
-	require.Equal(t, 20*time.Second, o.DrainTimeout, "the default stays where nobody set one")
+	require.True(t, o.MetricsOff(), "an empty string must override the default")
+	require.Equal(t, 20*time.Second, o.DrainTimeout, "an unset option keeps its default")
 
 	require.Equal(t, []config.Setting{
 		{Name: "config", Value: file, Source: config.FromFlag},
@@ -74,21 +74,20 @@ func TestPrecedence(t *testing.T) {
 	}, loader.Settings(o))
 }
 
-func TestSwitchIsTurnedOffByFlag(t *testing.T) {
+func TestNegatedFlagOverridesVariable(t *testing.T) {
 	o, _, err := load(t, []string{"--no-create-queues"}, []string{"QUEUEBOX_CREATE_QUEUES=true"})
 	require.NoError(t, err)
 	require.False(t, o.CreateQueues)
 }
 
-func TestFileNamedByVariable(t *testing.T) {
+func TestConfigFileFromVariable(t *testing.T) {
 	o, _, err := load(t, nil, []string{"QUEUEBOX_CONFIG=" + write(t, "max-wait: 5s")})
 	require.NoError(t, err)
 	require.Equal(t, 5*time.Second, o.MaxWait)
 }
 
-// TestEveryOptionInEveryWay sets each option by its variable and by its key, so that no
-// row of the table can be without effect.
-func TestEveryOptionInEveryWay(t *testing.T) {
+// Each option must have the same effect as a flag, a variable and a file key.
+func TestEveryOptionFromEverySource(t *testing.T) {
 	secret := write(t, "postgres://host/db\n")
 	other := map[string]string{
 		"config": write(t, ""), "storage": "sqlite://other.db", "storage-file": secret, "listen-url": "postgres://h/d",
@@ -136,22 +135,22 @@ func TestUnknownNamesAndBadValues(t *testing.T) {
 		want    string
 	}{
 		{name: "flag", args: []string{"--max-wiat=3s"}, want: `unknown flag --max-wiat, did you mean "--max-wait"?`},
-		{name: "variable", environ: []string{"QUEUEBOX_MAX_WIAT=3s"}, want: `unknown environment variable QUEUEBOX_MAX_WIAT; the nearest known one is QUEUEBOX_MAX_WAIT$`},
-		{name: "variable in lower case", environ: []string{"QUEUEBOX_storage=x"}, want: `QUEUEBOX_storage; the nearest known one is QUEUEBOX_STORAGE$`},
-		{name: "key", file: "max-wiat: 3s", want: `queuebox.yaml: unknown key "max-wiat"; the nearest known one is "max-wait"$`},
-		{name: "key with underscores", file: "max_waiters: 3", want: `unknown key "max_waiters"; the nearest known one is "max-waiters"$`},
-		{name: "key that is nested", file: "storage:\n  url: x", want: `line 2: storage: want a plain value`},
-		{name: "key twice", file: "max-wait: 3s\nmax-wait: 4s", want: `max-wait.*(twice|already defined)`},
+		{name: "variable", environ: []string{"QUEUEBOX_MAX_WIAT=3s"}, want: `unknown environment variable QUEUEBOX_MAX_WIAT; the closest match is QUEUEBOX_MAX_WAIT$`},
+		{name: "variable in lower case", environ: []string{"QUEUEBOX_storage=x"}, want: `QUEUEBOX_storage; the closest match is QUEUEBOX_STORAGE$`},
+		{name: "key", file: "max-wiat: 3s", want: `queuebox.yaml: unknown key "max-wiat"; the closest match is "max-wait"$`},
+		{name: "key with underscores", file: "max_waiters: 3", want: `unknown key "max_waiters"; the closest match is "max-waiters"$`},
+		{name: "nested value", file: "storage:\n  url: x", want: `line 2: storage: want a plain value`},
+		{name: "duplicate key", file: "max-wait: 3s\nmax-wait: 4s", want: `max-wait.*(twice|already defined)`},
 		{name: "key without a value", file: "max-wait:", want: `max-wait has no value`},
-		{name: "file that names a file", file: "config: other.yaml", want: `cannot name another`},
-		{name: "file of two documents", file: "max-wait: 3s\n---\nmax-wait: 3s", want: `more than one document`},
-		{name: "file that is a list", file: "- max-wait", want: `line 1: want 'name: value' lines`},
-		{name: "file that is no YAML", file: "a: [", want: `not YAML`},
-		{name: "file that is not there", args: []string{"--config=/nowhere/queuebox.yaml"}, want: `configuration file: open /nowhere/queuebox.yaml`},
-		{name: "value of a flag", args: []string{"--max-wait=soon"}, want: `--max-wait`},
-		{name: "value of a variable", environ: []string{"QUEUEBOX_MAX_WAIT=soon"}, want: `^QUEUEBOX_MAX_WAIT: .*soon`},
-		{name: "value of a key", file: "max-wait: soon", want: `^max-wait in the configuration file: .*soon`},
-		{name: "value out of a set", environ: []string{"QUEUEBOX_LOG_LEVEL=loud"}, want: `QUEUEBOX_LOG_LEVEL: must be one of debug,info,warn,error, got "loud"`},
+		{name: "config key in the file", file: "config: other.yaml", want: `cannot name another`},
+		{name: "multiple documents", file: "max-wait: 3s\n---\nmax-wait: 3s", want: `more than one document`},
+		{name: "top-level list", file: "- max-wait", want: `line 1: want 'name: value' lines`},
+		{name: "invalid YAML", file: "a: [", want: `not YAML`},
+		{name: "missing file", args: []string{"--config=/nowhere/queuebox.yaml"}, want: `configuration file: open /nowhere/queuebox.yaml`},
+		{name: "invalid flag value", args: []string{"--max-wait=soon"}, want: `--max-wait`},
+		{name: "invalid variable value", environ: []string{"QUEUEBOX_MAX_WAIT=soon"}, want: `^QUEUEBOX_MAX_WAIT: .*soon`},
+		{name: "invalid file value", file: "max-wait: soon", want: `^max-wait in the configuration file: .*soon`},
+		{name: "invalid enum value", environ: []string{"QUEUEBOX_LOG_LEVEL=loud"}, want: `QUEUEBOX_LOG_LEVEL: must be one of debug,info,warn,error, got "loud"`},
 		{name: "size", args: []string{"--max-payload-bytes=1MB"}, want: `want a size such as 65536, 64KiB or 1MiB, got "1MB"`},
 		{name: "size out of range", args: []string{"--max-payload-bytes=33MiB"}, want: `max-payload-bytes: want 1 to 32MiB, got 33MiB \(flag --max-payload-bytes\)$`},
 		{name: "wait out of range", args: []string{"--max-wait=21s"}, want: `max-wait: want more than 0 and at most 20s, got 21s \(flag --max-wait\)$`},
@@ -160,9 +159,9 @@ func TestUnknownNamesAndBadValues(t *testing.T) {
 		{name: "poll too often", args: []string{"--poll-interval=1ms"}, want: `poll-interval: want`},
 		{name: "lease out of range", args: []string{"--queue-lease=13h"}, want: `queue-lease: want queue-min-lease to queue-max-lease, got 13h0m0s \(flag --queue-lease\); queue-min-lease is 1s \(default\); queue-max-lease is 12h0m0s \(default\)$`},
 		{name: "jitter out of range", args: []string{"--queue-retry-jitter=1.5"}, want: `queue-retry-jitter: want 0 to 1`},
-		{name: "multiplier that no queue may have", args: []string{"--queue-retry-multiplier=99"}, want: `queue-retry-multiplier: want 1 to 10`},
+		{name: "multiplier out of range", args: []string{"--queue-retry-multiplier=99"}, want: `queue-retry-multiplier: want 1 to 10`},
 		{name: "retention below the floor", args: []string{"--queue-completed-retention=9m"}, want: `queue-completed-retention: want 10m or more`},
-		{name: "empty storage", args: []string{"--storage="}, want: `storage: is empty`},
+		{name: "empty storage", args: []string{"--storage="}, want: `storage: value is empty`},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -190,14 +189,14 @@ func TestSecretFromFile(t *testing.T) {
 
 	o, _, err = load(t, []string{"--storage-file", file}, []string{"QUEUEBOX_STORAGE=sqlite://x.db"})
 	require.NoError(t, err)
-	require.Equal(t, url, o.Storage, "a flag wins over a variable, whichever of the two forms it has")
+	require.Equal(t, url, o.Storage, "the -file flag must override the plain variable")
 
 	o, _, err = load(t, []string{"--storage=sqlite://x.db"}, []string{"QUEUEBOX_STORAGE_FILE=" + file})
 	require.NoError(t, err)
 	require.Equal(t, "sqlite://x.db", o.Storage)
 
 	_, _, err = load(t, []string{"--storage-file", file, "--storage=sqlite://x.db"}, nil)
-	require.EqualError(t, err, "both storage and storage-file are set; give one of them")
+	require.EqualError(t, err, "both storage and storage-file are set; use only one")
 
 	_, _, err = load(t, []string{"--storage-file", write(t, "\n")}, nil)
 	require.ErrorContains(t, err, "is empty")
@@ -237,7 +236,7 @@ func TestMaskURL(t *testing.T) {
 func TestLoopbackRule(t *testing.T) {
 	tests := []struct {
 		args []string
-		want string // "" is accepted
+		want string // empty if the arguments are valid
 	}{
 		{args: []string{"--listen=127.0.0.1:7420"}},
 		{args: []string{"--listen=127.8.9.1:0"}},
@@ -252,12 +251,12 @@ func TestLoopbackRule(t *testing.T) {
 		{args: []string{"--listen=0.0.0.0:7420", "--insecure"}},
 		{args: []string{"--listen=7420"}, want: `want HOST:PORT such as 127.0.0.1:7420, got "7420"`},
 		{args: []string{"--metrics-listen=7421"}, want: "metrics-listen: want HOST:PORT"},
-		{args: []string{"--listen=127.0.0.1:99999"}, want: `listen: want a port of 0 to 65535, got "127.0.0.1:99999"`},
-		{args: []string{"--metrics-listen=127.0.0.1:http"}, want: "metrics-listen: want a port of 0 to 65535"},
+		{args: []string{"--listen=127.0.0.1:99999"}, want: `listen: want a port from 0 to 65535, got "127.0.0.1:99999"`},
+		{args: []string{"--metrics-listen=127.0.0.1:http"}, want: "metrics-listen: want a port from 0 to 65535"},
 		{args: []string{"--metrics-listen=0.0.0.0:7421"}},
 		{args: []string{"--debug-listen=127.0.0.1:7422"}},
-		{args: []string{"--debug-listen=0.0.0.0:7422"}, want: "take profiles there"},
-		{args: []string{"--debug-listen=0.0.0.0:7422", "--insecure"}, want: "take profiles there"},
+		{args: []string{"--debug-listen=0.0.0.0:7422"}, want: "use a tunnel"},
+		{args: []string{"--debug-listen=0.0.0.0:7422", "--insecure"}, want: "use a tunnel"},
 		{args: []string{"--debug-listen=7422"}, want: "debug-listen: want HOST:PORT"},
 	}
 	for _, tt := range tests {
@@ -305,21 +304,21 @@ func TestBytes(t *testing.T) {
 	}
 }
 
-// TestDocsPage keeps the page and the table in step.
+// The committed reference page must match the option definitions.
 func TestDocsPage(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference", "configuration.md"))
 	require.NoError(t, err)
 	require.Equal(t, config.Page(), string(page), "run make generate")
 }
 
-func TestTheFileHoldsNoOptionOfTheOperatorsCommands(t *testing.T) {
+func TestFileRejectsClientOptions(t *testing.T) {
 	_, _, err := load(t, []string{"--config", write(t, "server: 127.0.0.1:1\n")}, nil)
 	require.ErrorContains(t, err, `unknown key "server"`)
 	_, _, err = load(t, nil, []string{"QUEUEBOX_SERVER=127.0.0.1:1", "QUEUEBOX_SERVER_CA=/ca.pem"})
-	require.NoError(t, err, "the variables of both may be set on one machine")
+	require.NoError(t, err, "the server must accept the admin commands' variables")
 }
 
-func TestHowAnotherMachineIsReached(t *testing.T) {
+func TestClientOptionsCheck(t *testing.T) {
 	for _, o := range []config.ClientOptions{
 		{Server: "127.0.0.1:1"}, {Server: "localhost:1"}, {Server: "[::1]:1"}, {Server: "db:1", ServerTLS: true}, {Server: "db:1", ServerCA: "ca"}, {Server: "db:1", ServerPlaintext: true},
 	} {
@@ -330,7 +329,7 @@ func TestHowAnotherMachineIsReached(t *testing.T) {
 	}
 }
 
-func TestOptionsOfAClientWithoutACommandLine(t *testing.T) {
+func TestClientOptionsFromEnvironment(t *testing.T) {
 	require.Equal(t, config.ClientOptions{Server: "127.0.0.1:7420"}, config.NewLoader(nil).Client())
 	require.Equal(t, config.ClientOptions{Server: "db:1", ServerTLS: true}, config.NewLoader([]string{"QUEUEBOX_SERVER=db:1", "QUEUEBOX_SERVER_TLS=true"}).Client())
 	require.Empty(t, config.NewLoader([]string{"QUEUEBOX_SEVER=db:1"}).Client())

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Page returns docs/reference/configuration.md, made from the table.
+// Page renders docs/reference/configuration.md from the option definitions.
 func Page() string {
 	var b strings.Builder
 	b.WriteString(pageHead)
@@ -32,7 +32,7 @@ func writeTables(b *strings.Builder, table []Option) {
 		}
 		help := o.Help
 		if o.Secret {
-			help += " Masked where it is printed."
+			help += " Passwords are masked in output."
 		}
 		fmt.Fprintf(b, "| `%s` | `%s` | %s | %s |\n", flag, o.Env, value, help)
 	}

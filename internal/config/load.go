@@ -13,10 +13,10 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// Source says where the value of an option comes from. A larger one wins.
+// Source is the origin of an option's value.
 type Source int
 
-// The sources, in rising order.
+// Sources, in increasing order of precedence.
 const (
 	FromDefault Source = iota
 	FromFile
@@ -24,7 +24,7 @@ const (
 	FromFlag
 )
 
-// String names a source as the start block prints it.
+// String returns the name shown in the startup banner.
 func (s Source) String() string {
 	switch s {
 	case FromFile:
@@ -38,21 +38,20 @@ func (s Source) String() string {
 	return "default"
 }
 
-// Loader fills options that are not on the command line from the environment and the
-// configuration file. It is a [kong.Resolver]; the variables are read here and not by
-// kong, because kong puts the value into its error texts and a value may be a secret.
+// Loader is a [kong.Resolver] that reads options from the environment and the configuration file.
+// It replaces kong's own environment support, whose errors quote values that may be secret.
 type Loader struct {
 	table   map[string]Option
 	environ []string
 
-	started bool
-	err     error
-	env     map[string]string
-	file    map[string]string
-	origin  map[string]Source
+	loaded bool
+	err    error
+	env    map[string]string
+	file   map[string]string
+	origin map[string]Source
 }
 
-// NewLoader makes a loader over an environment as [os.Environ] gives it.
+// NewLoader returns a Loader for environ, which has the format of [os.Environ].
 func NewLoader(environ []string) *Loader {
 	table := map[string]Option{}
 	for _, o := range slices.Concat(Table(), ClientTable()) {
@@ -61,24 +60,24 @@ func NewLoader(environ []string) *Loader {
 	return &Loader{table: table, environ: environ, origin: map[string]Source{}}
 }
 
-// Known tells whether the table has an option of that name.
+// Known reports whether flag names a server or client option.
 func (l *Loader) Known(flag string) bool {
 	_, known := l.table[flag]
 	return known
 }
 
-// Validate reports what went wrong in Resolve. Kong would put the name of an innocent
-// flag in front of an error that Resolve returns.
+// Validate returns the error saved by Resolve. If Resolve returned it directly, kong would prefix
+// it with an unrelated flag's name.
 func (l *Loader) Validate(*kong.Application) error { return l.err }
 
-// Resolve gives the value of a flag that is not on the command line.
+// Resolve returns the value for a flag that is not on the command line, or nil to keep the default.
 func (l *Loader) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
 	if !l.Known(flag.Name) {
-		return nil, nil // a flag of one command alone, such as --timeout
+		return nil, nil // a command-specific flag, such as --timeout
 	}
-	l.start(ctx)
+	l.load(ctx)
 	if l.err != nil {
-		return nil, nil //nolint:nilerr // kong's way to say "no value"; Validate reports the error
+		return nil, nil //nolint:nilerr // Validate reports the error
 	}
 	name, source := EnvName(flag.Name), FromEnv
 	value, found := l.env[name]
@@ -87,9 +86,9 @@ func (l *Loader) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag) (any,
 		value, found = l.file[flag.Name]
 	}
 	if !found {
-		return nil, nil // not set anywhere: the default stays
+		return nil, nil
 	}
-	if err := l.try(flag, value); err != nil {
+	if err := l.checkValue(flag, value); err != nil {
 		l.err = fmt.Errorf("%s: %w", name, err)
 		return nil, nil // Validate reports the error
 	}
@@ -97,13 +96,13 @@ func (l *Loader) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag) (any,
 	return value, nil
 }
 
-// try parses a value into a scratch place, so that an error names the variable or the
-// key instead of the flag.
-func (l *Loader) try(flag *kong.Flag, value string) error {
+// checkValue parses value before kong does, so that an error can name the variable or file key
+// instead of the flag.
+func (l *Loader) checkValue(flag *kong.Flag, value string) error {
 	scratch := reflect.New(flag.Target.Type()).Elem()
 	if err := flag.Parse(kong.Scan().PushTyped(value, kong.FlagValueToken), scratch); err != nil {
 		if l.table[flag.Name].Secret {
-			return errors.New("cannot be read")
+			return errors.New("invalid value")
 		}
 		return err
 	}
@@ -113,14 +112,13 @@ func (l *Loader) try(flag *kong.Flag, value string) error {
 	return nil
 }
 
-// start reads the environment and the file once, with the strictness of both: a name
-// that nobody knows is a typing error, and a typing error must not start a server with
-// a default that its operator believes changed.
-func (l *Loader) start(ctx *kong.Context) {
-	if l.started {
+// load reads the environment and the file on first use. Unknown names are errors, so a typo cannot
+// silently leave an option at its default.
+func (l *Loader) load(ctx *kong.Context) {
+	if l.loaded {
 		return
 	}
-	l.started = true
+	l.loaded = true
 	for _, path := range ctx.Path {
 		if path.Flag != nil {
 			l.origin[path.Flag.Name] = FromFlag
@@ -134,7 +132,7 @@ func (l *Loader) start(ctx *kong.Context) {
 		if flag.Name != "config" {
 			continue
 		}
-		// A command without the flag has nothing to read from the file either.
+		// Only commands that have a --config flag read the file.
 		path = l.env[EnvName("config")]
 		if value, ok := ctx.FlagValue(flag).(string); ok && value != "" {
 			path = value
@@ -156,16 +154,15 @@ func (l *Loader) start(ctx *kong.Context) {
 			return
 		}
 		if !known[key] {
-			l.err = fmt.Errorf("configuration file %s: unknown key %q; the nearest known one is %q",
+			l.err = fmt.Errorf("configuration file %s: unknown key %q; the closest match is %q",
 				path, key, nearest(key, trueKeys(known)))
 			return
 		}
 	}
 }
 
-// Client returns the options of an operator's command without a command line; the defaults
-// where the variables make no sense. It is for what must not complain, such as the completion
-// of a shell.
+// Client parses connection options from args and the environment, for shell completion. It returns
+// the zero value on any error.
 func (l *Loader) Client() ClientOptions {
 	var o ClientOptions
 	parser, err := kong.New(&o, kong.NoDefaultHelp(), kong.Resolvers(l))
@@ -201,7 +198,7 @@ func (l *Loader) readEnv() (map[string]string, error) {
 			continue
 		}
 		if !known[name] {
-			return nil, fmt.Errorf("unknown environment variable %s; the nearest known one is %s",
+			return nil, fmt.Errorf("unknown environment variable %s; the closest match is %s",
 				name, nearest(name, maps.Keys(known)))
 		}
 		values[name] = value
@@ -209,8 +206,7 @@ func (l *Loader) readEnv() (map[string]string, error) {
 	return values, nil
 }
 
-// Finish reads the secrets that are in files. It is called once, after parsing; c is nil
-// for a command that has no connection options.
+// Finish loads the secrets named by -file options. Call it once after parsing. c may be nil.
 func (l *Loader) Finish(s *StorageOptions, c *ConnectionOptions) error {
 	if err := l.secret("storage", &s.Storage, s.StorageFile); err != nil || c == nil {
 		return err
@@ -218,21 +214,20 @@ func (l *Loader) Finish(s *StorageOptions, c *ConnectionOptions) error {
 	return l.secret("listen-url", &c.ListenURL, c.ListenURLFile)
 }
 
-// secret replaces the value of an option by the content of its file, where the file was
-// named by a source that wins over the one that gave the value.
+// secret replaces *value with the contents of path if the -file option has the higher precedence.
 func (l *Loader) secret(name string, value *string, path string) error {
 	file := name + "-file"
 	switch {
 	case path == "" || l.origin[file] < l.origin[name]:
 		return nil
 	case l.origin[file] == l.origin[name]:
-		return fmt.Errorf("both %s and %s are set; give one of them", name, file)
+		return fmt.Errorf("both %s and %s are set; use only one", name, file)
 	}
 	content, err := os.ReadFile(path)
 	if err != nil {
 		return fmt.Errorf("%s: %w", file, err)
 	}
-	// Editors and `echo` end a file with a line break, which is never part of a URL.
+	// Editors and echo add a trailing newline.
 	*value = strings.TrimRight(string(content), "\r\n")
 	if *value == "" {
 		return fmt.Errorf("%s: %s is empty", file, path)
@@ -241,15 +236,14 @@ func (l *Loader) secret(name string, value *string, path string) error {
 	return nil
 }
 
-// Setting is an option that does not have its default, fit to be printed.
+// Setting is an explicitly set option, with any secret masked.
 type Setting struct {
 	Name   string
 	Value  string
 	Source Source
 }
 
-// Settings lists the options that were set, in the order of the table, with secrets
-// masked.
+// Settings returns the explicitly set options in declaration order.
 func (l *Loader) Settings(o *Options) []Setting {
 	values := o.values()
 	var settings []Setting
@@ -267,7 +261,7 @@ func (l *Loader) Settings(o *Options) []Setting {
 	return settings
 }
 
-// values returns the present values by flag name.
+// values returns the formatted option values by flag name.
 func (o *Options) values() map[string]string {
 	parser, err := kong.New(o, kong.NoDefaultHelp())
 	if err != nil {

@@ -5,12 +5,10 @@ import (
 	"strings"
 )
 
-// masked stands where a secret was.
 const masked = "***"
 
-// MaskURL returns a storage URL that is fit to be printed: the password is masked,
-// also where it stands in the query. A text that is no URL is masked whole, since
-// nobody can tell where the secret in it lies.
+// MaskURL hides the password in a storage URL's user info or query. It masks an unparsable value
+// entirely, because any part of it could be secret.
 func MaskURL(raw string) string {
 	if raw == "" {
 		return ""
@@ -42,8 +40,7 @@ func MaskURL(raw string) string {
 	return b.String()
 }
 
-// maskQuery masks the parameters that hold a password and leaves the order of the
-// others as it was written.
+// maskQuery masks password parameters and preserves parameter order.
 func maskQuery(query string) string {
 	pairs := strings.Split(query, "&")
 	for i, pair := range pairs {

@@ -5,9 +5,8 @@ import (
 	"strings"
 )
 
-// nearest returns the known name that is closest to the unknown one by edits. Case and
-// the choice between dash and underscore count for nothing, since they are what people
-// mix up most.
+// nearest returns the known name with the smallest edit distance to unknown. It ignores case and
+// treats dashes and underscores as equal.
 func nearest(unknown string, known iter.Seq[string]) string {
 	best, bestDistance := "", -1
 	for name := range known {
@@ -23,8 +22,7 @@ func canonical(name string) string {
 	return strings.ToLower(strings.ReplaceAll(name, "_", "-"))
 }
 
-// distance is the number of insertions, deletions and substitutions of a byte between
-// two names.
+// distance returns the Levenshtein distance in bytes.
 func distance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {

@@ -1,24 +1,21 @@
-// Package config reads the settings of queuebox-server. The struct [Options] is the
-// one table of options: from its tags come the flag, the QUEUEBOX_ variable, the key
-// of the configuration file, the default, the help text and docs/reference/configuration.md.
-// A flag wins over a variable, a variable over the file, the file over the default.
+// Package config defines and loads the options of queuebox-server. Each field of [Options] yields a
+// flag, a QUEUEBOX_ variable, a configuration file key, help text and a reference entry. Flags
+// override variables, which override the file.
 //
-// A stranger uses [NewLoader] as a kong resolver for a command that embeds Options,
-// then calls [Loader.Finish].
+// To load options, pass a [Loader] to kong as a resolver, then call [Loader.Finish].
 package config
 
 import "time"
 
-// EnvPrefix starts the name of every variable that belongs to the server.
+// EnvPrefix is the prefix of all the server's environment variables.
 const EnvPrefix = "QUEUEBOX_"
 
-// testEnvPrefix starts the variables that the tests of this repository use. The server
-// ignores them, so that it can be started by a test.
+// testEnvPrefix marks test configuration. The server ignores these variables instead of rejecting
+// them.
 const testEnvPrefix = EnvPrefix + "TEST_"
 
-// Options are all settings of the server. The tag "secret" marks a value that is never
-// printed; a secret has a companion with the suffix -file that names a file to read it
-// from.
+// Options holds all server options. A field tagged "secret" is masked in output and has a matching
+// -file option.
 type Options struct {
 	ConfigOption
 	StorageOptions
@@ -29,81 +26,79 @@ type Options struct {
 	LogOptions
 }
 
-// ConfigOption names the configuration file. It is the one option that the file itself
-// cannot hold.
+// ConfigOption locates the configuration file. It cannot be set in the file itself.
 type ConfigOption struct {
-	Config string `placeholder:"PATH" group:"General" help:"YAML file with settings. Its keys are the flag names without the dashes in front."`
+	Config string `placeholder:"PATH" group:"General" help:"YAML configuration file. Keys are flag names without the leading dashes."`
 }
 
-// StorageOptions say where messages are kept. The migrate command takes these and no
-// other options of the database.
+// StorageOptions selects the database for the serve and migrate commands.
 type StorageOptions struct {
-	Storage               string `default:"sqlite://queuebox.db" placeholder:"URL" group:"Storage" secret:"" help:"Database: sqlite://relative/path, sqlite:///absolute/path, postgres://user:password@host/database, mysql://user:password@host/database (MariaDB too) or sqlserver://user:password@host?database=name. Flags can be seen in the list of processes, so give a password by the variable or by --storage-file."`
-	StorageFile           string `placeholder:"PATH" group:"Storage" help:"File that holds the value of --storage."`
-	AllowUnsafeDurability bool   `negatable:"" group:"Storage" help:"Start on a database that may lose messages that it has acknowledged, such as PostgreSQL with fsync off or MariaDB with innodb_flush_log_at_trx_commit 2."`
+	Storage               string `default:"sqlite://queuebox.db" placeholder:"URL" group:"Storage" secret:"" help:"Database URL: sqlite://relative/path, sqlite:///absolute/path, postgres://user:password@host/database, mysql://user:password@host/database (also MariaDB) or sqlserver://user:password@host?database=name. Flags are visible in the process list, so use the environment variable or --storage-file for passwords."`
+	StorageFile           string `placeholder:"PATH" group:"Storage" help:"Read --storage from a file."`
+	AllowUnsafeDurability bool   `negatable:"" group:"Storage" help:"Start even if the database can lose acknowledged writes, for example with fsync=off or innodb_flush_log_at_trx_commit=2."`
 }
 
-// ConnectionOptions shape the connections of a running server to its database.
+// ConnectionOptions holds the database options that only the serve command uses.
 type ConnectionOptions struct {
-	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" secret:"" help:"PostgreSQL only: URL of the connection that waits for notifications, where --storage goes through a pooler in transaction mode, which loses them. Empty takes --storage."`
-	ListenURLFile string `name:"listen-url-file" placeholder:"PATH" group:"Storage" help:"File that holds the value of --listen-url."`
-	MaxConns      int    `default:"0" placeholder:"N" group:"Storage" help:"Most connections that this server opens to the database. 0 lets the backend choose."`
-	AutoMigrate   bool   `negatable:"" group:"Storage" help:"Bring the schema of the database up to date at start. Without it a database with another schema stops the start and 'queuebox-server migrate' is to be run; SQLite always migrates itself."`
+	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" secret:"" help:"Direct PostgreSQL URL for LISTEN. Set it if --storage points to a transaction-mode pooler. Defaults to --storage."`
+	ListenURLFile string `name:"listen-url-file" placeholder:"PATH" group:"Storage" help:"Read --listen-url from a file."`
+	MaxConns      int    `default:"0" placeholder:"N" group:"Storage" help:"Maximum database connections per replica. 0 uses the engine's default."`
+	AutoMigrate   bool   `negatable:"" group:"Storage" help:"Migrate the schema at startup instead of requiring 'queuebox-server migrate'. SQLite always migrates automatically."`
 }
 
-// ListenOptions say where the server is reached.
+// ListenOptions configures the server's listeners.
 type ListenOptions struct {
 	AddressOption
-	MetricsListen string `default:"127.0.0.1:7421" placeholder:"HOST:PORT" group:"Network" help:"Address of the HTTP port with /metrics, /livez and /readyz. Empty or 'off' opens none. Other than loopback addresses are allowed with a warning: the page names queues, and never shows a message."`
-	DebugListen   string `placeholder:"HOST:PORT" group:"Network" help:"Address of an HTTP port with profiles of the process under /debug/pprof/, for 'go tool pprof'. Loopback addresses only. Empty opens none."`
-	Insecure      bool   `negatable:"" group:"Network" help:"Serve gRPC without encryption and without authentication on an address that others can reach. Only for a network that you trust whole."`
+	MetricsListen string `default:"127.0.0.1:7421" placeholder:"HOST:PORT" group:"Network" help:"HTTP address for /metrics, /livez and /readyz. Empty or 'off' disables it. Metrics expose queue names but no message contents."`
+	DebugListen   string `placeholder:"HOST:PORT" group:"Network" help:"Loopback HTTP address for /debug/pprof/. Disabled by default."`
+	Insecure      bool   `negatable:"" group:"Network" help:"Allow unencrypted, unauthenticated gRPC on a non-loopback address. Use only on a trusted network."`
 }
 
-// AddressOption is the address of the service, which the healthcheck command needs too.
+// AddressOption is the gRPC address, shared by the serve and healthcheck commands.
 type AddressOption struct {
-	Listen string `default:"127.0.0.1:7420" placeholder:"HOST:PORT" group:"Network" help:"Address of the gRPC service. Anything but a loopback address needs --insecure."`
+	Listen string `default:"127.0.0.1:7420" placeholder:"HOST:PORT" group:"Network" help:"gRPC listen address. A non-loopback address requires --insecure."`
 }
 
-// ServerOptions shape the work of the server.
+// ServerOptions holds the server's limits and timeouts.
 type ServerOptions struct {
-	MaxConnectionAge time.Duration `default:"30m" placeholder:"DURATION" group:"Network" help:"Close a connection gracefully after about this time, so that clients spread over replicas again. 0 never does."`
-	DrainTimeout     time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"How long a stop waits for running calls. A second signal ends the wait."`
-	MaxWait          time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"Longest time that a Claim may wait for messages, at most 20s; a longer wish is cut to it."`
-	PollInterval     time.Duration `default:"1s" placeholder:"DURATION" group:"Server" help:"Longest time between two looks into a queue that somebody waits for, where no notification comes, 10ms to 1s."`
-	MaxWaiters       int           `default:"10000" placeholder:"N" group:"Server" help:"Most Claim calls that wait at the same time."`
-	MaxStreamBytes   Bytes         `default:"256MiB" placeholder:"SIZE" group:"Server" help:"Memory for the frames of all Work and Heartbeat streams that are not answered yet, and for deliveries that are not sent. From half of it on streams are not read until there is room, beyond it larger frames are refused and their streams end; half of it is for one connection at most. What is being received does not count, see operations.md."`
-	Batching         bool          `default:"true" negatable:"" group:"Server" help:"Join concurrent calls that enqueue, settle or renew, and those that claim from one queue, into one statement of the database. Without it each call is a transaction of its own, several times slower with many callers; for comparisons, see docs/internals/architecture.md. Clients that join settlements themselves, as client/go does, go on."`
-	MaxPayloadBytes  Bytes         `default:"1MiB" placeholder:"SIZE" group:"Server" help:"Largest payload of one message, at most 32MiB."`
-	CreateQueues     bool          `default:"true" negatable:"" group:"Queues" help:"Create a queue at its first Enqueue. Without it a queue is made by CreateQueue alone."`
-	MaxQueues        int           `default:"10000" placeholder:"N" group:"Queues" help:"Most queues that may exist. 0 sets no limit."`
-	QueueLabels      int           `default:"100" placeholder:"N" group:"Queues" help:"Number of queues that get a metric label of their own; the others share the label '(other)'."`
+	MaxConnectionAge time.Duration `default:"30m" placeholder:"DURATION" group:"Network" help:"Gracefully close connections at about this age so that clients rebalance across replicas. 0 disables it."`
+	DrainTimeout     time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"How long shutdown waits for in-flight requests. A second signal exits immediately."`
+	MaxWait          time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"Maximum long-poll wait for Claim (at most 20s). Larger requested waits are capped."`
+	PollInterval     time.Duration `default:"1s" placeholder:"DURATION" group:"Server" help:"Fallback polling interval for queues with waiting claims (10ms to 1s)."`
+	MaxWaiters       int           `default:"10000" placeholder:"N" group:"Server" help:"Maximum number of concurrently waiting Claim requests."`
+	MaxStreamBytes   Bytes         `default:"256MiB" placeholder:"SIZE" group:"Server" help:"Memory limit for pending requests and unsent deliveries on all Work and Heartbeat streams. Reading pauses at half the limit; at the limit, a large frame ends its stream. One connection may use at most half. Partly received frames are not counted."`
+	Batching         bool          `default:"true" negatable:"" group:"Server" help:"Combine concurrent enqueue, claim, renew and settle requests into shared database statements. Disabling it greatly reduces throughput and is meant for benchmarks. Client-side batching is unaffected."`
+	MaxPayloadBytes  Bytes         `default:"1MiB" placeholder:"SIZE" group:"Server" help:"Maximum payload size per message (at most 32MiB)."`
+	CreateQueues     bool          `default:"true" negatable:"" group:"Queues" help:"Create a queue automatically on its first Enqueue. If disabled, use CreateQueue."`
+	MaxQueues        int           `default:"10000" placeholder:"N" group:"Queues" help:"Maximum number of queues. 0 means unlimited."`
+	QueueLabels      int           `default:"100" placeholder:"N" group:"Queues" help:"Maximum number of distinct queue labels in metrics. Further queues share the label '(other)'."`
 }
 
-// QueueOptions are the settings of a queue that is made without its own.
+// QueueOptions holds the default settings for new queues.
 type QueueOptions struct {
-	QueueLease              time.Duration `default:"30s" placeholder:"DURATION" group:"Defaults of new queues" help:"Lease of a claim that names none."`
-	QueueMinLease           time.Duration `default:"1s" placeholder:"DURATION" group:"Defaults of new queues" help:"Shortest lease, at least 1ms."`
-	QueueMaxLease           time.Duration `default:"12h" placeholder:"DURATION" group:"Defaults of new queues" help:"Longest lease, at most 168h."`
-	QueueMaxAttempts        int           `default:"20" placeholder:"N" group:"Defaults of new queues" help:"Attempts after which a message is dead, in a queue that its first Enqueue makes; CreateQueue says it itself. 0 sets no limit."`
-	QueueRetryMin           time.Duration `default:"1s" placeholder:"DURATION" group:"Defaults of new queues" help:"Delay of the first retry."`
-	QueueRetryMax           time.Duration `default:"1h" placeholder:"DURATION" group:"Defaults of new queues" help:"Longest delay of a retry."`
-	QueueRetryMultiplier    float64       `default:"2" placeholder:"FACTOR" group:"Defaults of new queues" help:"Factor from one retry delay to the next, 1 to 10."`
-	QueueRetryJitter        float64       `default:"0.2" placeholder:"FRACTION" group:"Defaults of new queues" help:"Part of a retry delay that is drawn at random, 0 to 1."`
-	QueueCompletedRetention time.Duration `default:"1h" placeholder:"DURATION" group:"Defaults of new queues" help:"How long a completed message is kept, at least 10m. After it the message is hidden and its idempotency key is free; docs/guides/deploy.md says when the row is deleted."`
-	QueueDeadRetention      time.Duration `default:"0s" placeholder:"DURATION" group:"Defaults of new queues" help:"How long a dead message is kept, in the sense of --queue-completed-retention, in a queue that its first Enqueue makes; CreateQueue says it itself. 0 keeps it for ever."`
+	QueueLease              time.Duration `default:"30s" placeholder:"DURATION" group:"Queue defaults" help:"Lease duration for claims that do not request one."`
+	QueueMinLease           time.Duration `default:"1s" placeholder:"DURATION" group:"Queue defaults" help:"Minimum lease duration (at least 1ms)."`
+	QueueMaxLease           time.Duration `default:"12h" placeholder:"DURATION" group:"Queue defaults" help:"Maximum lease duration (at most 168h)."`
+	QueueMaxAttempts        int           `default:"20" placeholder:"N" group:"Queue defaults" help:"Maximum delivery attempts before a message is dead-lettered. 0 means unlimited. Applies only to automatically created queues."`
+	QueueRetryMin           time.Duration `default:"1s" placeholder:"DURATION" group:"Queue defaults" help:"Delay before the first retry."`
+	QueueRetryMax           time.Duration `default:"1h" placeholder:"DURATION" group:"Queue defaults" help:"Maximum retry delay."`
+	QueueRetryMultiplier    float64       `default:"2" placeholder:"FACTOR" group:"Queue defaults" help:"Retry backoff multiplier (1 to 10)."`
+	QueueRetryJitter        float64       `default:"0.2" placeholder:"FRACTION" group:"Queue defaults" help:"Fraction of each retry delay that is randomized (0 to 1)."`
+	QueueCompletedRetention time.Duration `default:"1h" placeholder:"DURATION" group:"Queue defaults" help:"Retention period for completed messages (at least 10m). Afterwards the message is no longer visible and its idempotency key can be reused."`
+	QueueDeadRetention      time.Duration `default:"0s" placeholder:"DURATION" group:"Queue defaults" help:"Retention period for dead messages. 0 keeps them forever. Applies only to automatically created queues."`
 }
 
-// ClientOptions say how the commands of an operator reach a server that runs. The server has
-// no use for them, so they are no part of Options and no keys of its file.
+// ClientOptions configures how administrative commands connect to a server. These options are not
+// read from the configuration file.
 type ClientOptions struct {
-	Server          string `default:"127.0.0.1:7420" placeholder:"HOST:PORT" group:"Connection" help:"Address of the gRPC service of the server."`
-	ServerTLS       bool   `name:"server-tls" negatable:"" group:"Connection" help:"Encrypt the connection, for a proxy with TLS in front of the server. The certificates that the system trusts are trusted."`
-	ServerCA        string `name:"server-ca" placeholder:"PATH" group:"Connection" help:"PEM file of the certificates to trust instead. Means --server-tls."`
-	ServerPlaintext bool   `negatable:"" group:"Connection" help:"Speak without encryption to another machine: everybody on the way can read and change what is sent."`
+	Server          string `default:"127.0.0.1:7420" placeholder:"HOST:PORT" group:"Connection" help:"gRPC address of the server."`
+	ServerTLS       bool   `name:"server-tls" negatable:"" group:"Connection" help:"Connect with TLS, for example to a TLS-terminating proxy, using the system's root certificates."`
+	ServerCA        string `name:"server-ca" placeholder:"PATH" group:"Connection" help:"PEM file of CA certificates to trust instead of the system's. Implies --server-tls."`
+	ServerPlaintext bool   `negatable:"" group:"Connection" help:"Allow an unencrypted connection to a non-loopback address. Use only on a trusted network."`
 }
 
-// LogOptions shape the log, which goes to standard error.
+// LogOptions configures the log, which is written to standard error.
 type LogOptions struct {
-	LogLevel  string `default:"info" enum:"debug,info,warn,error" placeholder:"LEVEL" group:"Log" help:"Least level that is logged: debug, info, warn or error."`
-	LogFormat string `default:"text" enum:"text,json" placeholder:"FORMAT" group:"Log" help:"Format of the log: text or json."`
+	LogLevel  string `default:"info" enum:"debug,info,warn,error" placeholder:"LEVEL" group:"Log" help:"Minimum log level: debug, info, warn or error."`
+	LogFormat string `default:"text" enum:"text,json" placeholder:"FORMAT" group:"Log" help:"Log format: text or json."`
 }

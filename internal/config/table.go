@@ -8,25 +8,25 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// Option is one row of the table.
+// Option describes one option, as declared by its struct tags.
 type Option struct {
-	// Flag is the name without the dashes in front. It is the key in the file too.
+	// Flag is the flag name without leading dashes, and also the configuration file key.
 	Flag string
-	// Env is the name of the variable.
+	// Env is the environment variable name.
 	Env string
-	// Default as text; "" where there is none.
+	// Default is empty if the option has no default.
 	Default string
 	Help    string
 	Group   string
-	// Placeholder stands for the value in the help text, "" for a switch.
+	// Placeholder represents the value in help text. It is empty for boolean options.
 	Placeholder string
-	// Secret values are masked where they are printed.
+	// Secret is set if the value must be masked in output.
 	Secret bool
 	// InFile is false for --config and for the options of the operator's commands.
 	InFile bool
 }
 
-// Table returns every option of the server in the order of [Options].
+// Table describes the fields of [Options] in declaration order.
 func Table() []Option {
 	table := tableOf(&Options{})
 	for i := range table {
@@ -35,11 +35,11 @@ func Table() []Option {
 	return table
 }
 
-// ClientTable returns the options in the order of [ClientOptions].
+// ClientTable describes the fields of [ClientOptions] in declaration order.
 func ClientTable() []Option { return tableOf(&ClientOptions{}) }
 
 func tableOf(options any) []Option {
-	// Only a broken tag can fail here, and then every test does.
+	// This fails only on a malformed struct tag, which is a programming error.
 	parser, err := kong.New(options, kong.NoDefaultHelp())
 	if err != nil {
 		panic(fmt.Sprintf("config: tags of %T: %v", options, err))
@@ -68,7 +68,7 @@ func tableOf(options any) []Option {
 	return table
 }
 
-// EnvName returns the variable of a flag.
+// EnvName returns the environment variable name for a flag.
 func EnvName(flag string) string {
 	return EnvPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }

@@ -1,12 +1,10 @@
-// Package gctune sets how often the collector of the Go runtime runs, for a process whose live
-// heap is small beside what it allocates: by default the collector runs each time as much was
-// allocated as is alive, and a server that keeps 5 MiB and allocates 200 MiB a second then
-// collects forty times a second.
+// Package gctune reduces garbage collection frequency for a process with a small live heap and a
+// high allocation rate. With the default GOGC, a 5 MiB heap that allocates 200 MiB/s is collected
+// 40 times a second.
 //
-// [Tune] lets the process allocate a fixed headroom between two collections instead, where that
-// is more. Memory stays bounded by the headroom above what the default would take, and a heap
-// that is larger than the headroom is collected as by default. GOGC alone cannot say that: a
-// percentage that suits 5 MiB takes gigabytes of a heap of 500 MiB.
+// A larger fixed GOGC would waste gigabytes once the heap grows. Instead, [Tune] adjusts the
+// percentage after each cycle to allow a fixed amount of allocation, the headroom. Heaps larger
+// than the headroom use the default percentage.
 package gctune
 
 import (
@@ -16,18 +14,17 @@ import (
 	"runtime/metrics"
 )
 
-// Headroom is what queuebox-server may allocate between two collections.
+// Headroom is the number of bytes that queuebox-server may allocate between collections.
 const Headroom = 64 << 20
 
-// The bounds of the percentage: the default of the runtime, and what keeps the size of a nearly
-// empty heap from mattering.
+// minPercent is the runtime's default. maxPercent caps the value for a nearly empty heap.
 const (
-	least = 100
-	most  = 3200
+	minPercent = 100
+	maxPercent = 3200
 )
 
-// Tune makes the collector leave the headroom from now on. It returns false and does nothing
-// where the user has set GOGC: then it is his to say. GOMEMLIMIT goes on to hold.
+// Tune adjusts the GC percentage for the rest of the process's life. If GOGC is set, it does
+// nothing and returns false. GOMEMLIMIT still applies.
 func Tune(headroom uint64) bool {
 	if os.Getenv("GOGC") != "" {
 		return false
@@ -38,14 +35,15 @@ func Tune(headroom uint64) bool {
 	return true
 }
 
-// tuner sets the percentage after each collection.
+// tuner updates the GC percentage after each collection.
 type tuner struct {
 	headroom uint64
 	percent  int
 	live     []metrics.Sample
 }
 
-// cycle is garbage; its finalizer runs after every collection, since it makes another one.
+// cycle is an unreachable object whose finalizer allocates the next one, giving a callback per GC
+// cycle.
 type cycle struct{ t *tuner }
 
 func (t *tuner) watch() {
@@ -58,14 +56,14 @@ func (t *tuner) watch() {
 func (t *tuner) set() {
 	metrics.Read(t.live)
 	percent := percentFor(t.live[0].Value.Uint64(), t.headroom)
-	// The world stops for a moment where the percentage changes, so small changes are left out.
+	// SetGCPercent stops the world, so skip small changes.
 	if diff := percent - t.percent; diff > t.percent/8 || -diff > t.percent/8 {
 		t.percent = percent
 		debug.SetGCPercent(percent)
 	}
 }
 
-// percentFor is the percentage of the live heap that makes the headroom.
+// percentFor returns headroom as a clamped percentage of the live heap.
 func percentFor(live, headroom uint64) int {
-	return int(min(max(headroom*100/max(live, 1), least), most))
+	return int(min(max(headroom*100/max(live, 1), minPercent), maxPercent))
 }

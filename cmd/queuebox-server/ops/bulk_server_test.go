@@ -9,8 +9,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// in counts the messages of "jobs" in a state.
-func (b *bench) in(state string) int {
+// countState returns the number of messages in "jobs" with the given state.
+func (b *fixture) countState(state string) int {
 	b.t.Helper()
 	return len(b.objects("messages", "list", "jobs", "--all", "--state", state))
 }
@@ -18,37 +18,37 @@ func (b *bench) in(state string) int {
 func TestRedriveOnARealServer(t *testing.T) {
 	b := serve(t)
 	b.fill(2300)
-	b.buryAll()
-	require.Equal(t, "2,300 messages of queue jobs would be redriven\n", b.ok("redrive", "jobs", "--all-dead", "--dry-run"))
-	require.Equal(t, "0 messages of queue jobs would be redriven\n", b.ok("redrive", "jobs", "--error-contains=paper", "--dry-run"))
-	require.Equal(t, 2300, b.in("dead"), "a dry run moves nothing")
+	b.deadLetterAll()
+	require.Equal(t, "2,300 messages in queue jobs would be redriven\n", b.ok("redrive", "jobs", "--all-dead", "--dry-run"))
+	require.Equal(t, "0 messages in queue jobs would be redriven\n", b.ok("redrive", "jobs", "--error-contains=paper", "--dry-run"))
+	require.Equal(t, 2300, b.countState("dead"), "a dry run moves nothing")
 
-	require.Equal(t, "1,200 messages of queue jobs were redriven\n", b.ok("redrive", "jobs", "--error-contains=no such printer", "--max=1200"))
-	require.Equal(t, 1100, b.in("dead"))
-	require.Equal(t, 1200, b.in("pending"))
+	require.Equal(t, "1,200 messages in queue jobs were redriven\n", b.ok("redrive", "jobs", "--error-contains=no such printer", "--max=1200"))
+	require.Equal(t, 1100, b.countState("dead"))
+	require.Equal(t, 1200, b.countState("pending"))
 
 	got := b.run("redrive", "jobs", "--all-dead", "--spread=1h", "--max-attempts=2", "-o", "json")
 	require.NoError(t, got.err)
 	require.JSONEq(t, `{"messageCount":"1100","more":false}`, got.stdout)
-	require.Zero(t, b.in("dead"))
-	require.Equal(t, 2300, b.in("pending"))
+	require.Zero(t, b.countState("dead"))
+	require.Equal(t, 2300, b.countState("pending"))
 	text := b.ok("messages", "list", "jobs", "--all")
-	require.Greater(t, strings.Count(text, "ready in "), 1000, "they come one after the other")
-	require.Contains(t, text, " 1/3 ", "so many attempts on top of those made")
+	require.Greater(t, strings.Count(text, "ready in "), 1000, "--spread must stagger the ready times")
+	require.Contains(t, text, " 1/3 ", "--max-attempts adds to the attempts already made")
 }
 
 func TestPurgeOnARealServer(t *testing.T) {
 	b := serve(t)
 	b.fill(1500)
-	b.buryAll()
+	b.deadLetterAll()
 	b.fill(20)
 	held := b.claim().GetMessage().GetMessageId()
-	require.Equal(t, "1,500 messages of queue jobs would be purged\n", b.ok("purge", "jobs", "--state=dead", "--dry-run"))
-	require.Equal(t, "1,500 messages of queue jobs were purged\n", b.ok("purge", "jobs", "--state=dead", "--yes"))
-	require.Zero(t, b.in("dead"))
-	require.Equal(t, "19 messages of queue jobs were purged\n", b.ok("purge", "jobs", "--state=pending", "--yes"))
+	require.Equal(t, "1,500 messages in queue jobs would be purged\n", b.ok("purge", "jobs", "--state=dead", "--dry-run"))
+	require.Equal(t, "1,500 messages in queue jobs were purged\n", b.ok("purge", "jobs", "--state=dead", "--yes"))
+	require.Zero(t, b.countState("dead"))
+	require.Equal(t, "19 messages in queue jobs were purged\n", b.ok("purge", "jobs", "--state=pending", "--yes"))
 	left := b.objects("messages", "list", "jobs", "--all")
-	require.Len(t, left, 1, "a message that a worker holds stays")
+	require.Len(t, left, 1, "a claimed message must not be purged")
 	require.Equal(t, held, left[0]["messageId"])
 	requireFailure(t, b.run("purge", "nowhere", "--state=dead", "--yes").err, "QUEUE_NOT_FOUND")
 	requireFailure(t, b.run("redrive", "nowhere", "--all-dead").err, "QUEUE_NOT_FOUND")
@@ -65,7 +65,7 @@ func TestExplainOnARealServer(t *testing.T) {
 	require.Regexp(t, `(?m)^claimable now +yes$`, b.ok("explain", "jobs", ready))
 	text := b.ok("explain", "jobs", held)
 	require.Regexp(t, `(?m)^claimable now +no$`, text)
-	require.Regexp(t, `(?m)^held back .*worker-1`, text)
+	require.Regexp(t, `(?m)^blocked by .*worker-1`, text)
 	text = b.ok("explain", "jobs", delayed.GetMessageId())
 	require.Regexp(t, `(?m)^earliest .*\(in (1h|59m\d*s?)\)$`, text)
 	b.ok("queues", "pause", "jobs")
@@ -75,8 +75,8 @@ func TestExplainOnARealServer(t *testing.T) {
 	requireFailure(t, b.run("explain", "jobs", ready+"0").err, "message_id")
 }
 
-// buryAll makes everything in "jobs" dead.
-func (b *bench) buryAll() {
+// deadLetterAll dead-letters every ready message in "jobs".
+func (b *fixture) deadLetterAll() {
 	b.t.Helper()
 	for {
 		out, err := b.Claim(b.t.Context(), &queueboxv1.ClaimRequest{Queue: "jobs", WorkerId: "worker-1", MaxMessages: 1000})

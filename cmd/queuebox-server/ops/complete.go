@@ -50,7 +50,7 @@ func Complete(root *kong.Node, words []string, options config.ClientOptions, w i
 			continue
 		}
 		help, _, _ := strings.Cut(c.help, ". ")
-		fmt.Fprintf(&text, "%s\t%s\n", harmless(c.value), harmless(strings.TrimSuffix(help, ".")))
+		fmt.Fprintf(&text, "%s\t%s\n", escape(c.value), escape(strings.TrimSuffix(help, ".")))
 	}
 	return write(w, []byte(text.String()))
 }

@@ -16,17 +16,17 @@ import (
 	"github.com/queuebox/queuebox/internal/config"
 )
 
-// maxAnswerBytes takes the largest payload that a server can be set to, with room for the rest.
-const maxAnswerBytes = 36 << 20
+// maxResponseBytes fits the largest configurable payload plus overhead.
+const maxResponseBytes = 36 << 20
 
-// connection are the flags that every command has.
+// connection holds the flags shared by all commands that contact a server.
 type connection struct {
 	config.ClientOptions
-	Timeout time.Duration `default:"30s" placeholder:"DURATION" group:"Connection" help:"How long one call may take. A command that makes many gives this much to each. Default ${default}."`
-	Output  string        `short:"o" default:"table" enum:"table,json" placeholder:"FORMAT" help:"table is for people; json prints the answers of the server, one JSON object a line."`
+	Timeout time.Duration `default:"30s" placeholder:"DURATION" group:"Connection" help:"Timeout for each RPC. Default ${default}."`
+	Output  string        `short:"o" default:"table" enum:"table,json" placeholder:"FORMAT" help:"Output format: table, or json for one object per line."`
 }
 
-// session is a connection in use by a command.
+// session is a running command's connection and output settings.
 type session struct {
 	*Env
 	admin    queueboxv1.AdminServiceClient
@@ -37,7 +37,7 @@ type session struct {
 	json     bool
 }
 
-// open makes the connection; the first call finds out whether somebody is there.
+// open validates the flags and creates a session. It does not connect until the first RPC.
 func (c *connection) open(e *Env) (*session, error) {
 	if err := c.Check(); err != nil {
 		return nil, UsageError{err}
@@ -52,7 +52,7 @@ func (c *connection) open(e *Env) (*session, error) {
 	conn, err := grpc.NewClient("dns:///"+c.Server,
 		grpc.WithTransportCredentials(transport),
 		grpc.WithUserAgent("queuebox-server-cli"),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxAnswerBytes)))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)))
 	if err != nil {
 		return nil, UsageError{fmt.Errorf("--server %s: %w", c.Server, err)}
 	}
@@ -74,13 +74,13 @@ func (c *connection) transport() (credentials.TransportCredentials, error) {
 		}
 		cfg.RootCAs = x509.NewCertPool()
 		if !cfg.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("--server-ca: %s holds no certificate in PEM", c.ServerCA)
+			return nil, fmt.Errorf("--server-ca: %s contains no PEM certificate", c.ServerCA)
 		}
 	}
 	return credentials.NewTLS(cfg), nil
 }
 
-// with runs a command over a connection, until it returns or is interrupted.
+// with opens a session and calls run with a context that is cancelled on interrupt.
 func (c *connection) with(e *Env, run func(ctx context.Context, s *session) error) error {
 	s, err := c.open(e)
 	if err != nil {
@@ -92,7 +92,7 @@ func (c *connection) with(e *Env, run func(ctx context.Context, s *session) erro
 	return run(ctx, s)
 }
 
-// call makes one call within the time that it may take. Its error is fit to be shown.
+// call makes one RPC with the --timeout deadline and converts any error for display.
 func call[Req, Resp any](ctx context.Context, s *session,
 	rpc func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req,
 ) (*Resp, error) {

@@ -12,18 +12,18 @@ import (
 )
 
 type enqueueCmd struct {
-	Queue          string            `arg:"" complete:"queue" help:"Name of the queue."`
-	Payload        *string           `xor:"body" placeholder:"TEXT" help:"The body. Without it and --payload-file it is read from standard input."`
-	PayloadFile    string            `xor:"body" placeholder:"PATH" help:"File that holds the body; - is standard input."`
-	IdempotencyKey string            `placeholder:"KEY" help:"Makes the command safe to repeat: one message is made for a key."`
-	ContentType    string            `placeholder:"TYPE" help:"Media type of the body."`
-	Attribute      map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"A header; the flag can be repeated."`
-	OrderingKey    string            `placeholder:"KEY" help:"Messages of one key are claimed one at a time, in order."`
-	Priority       int32             `placeholder:"N" help:"A larger one runs sooner."`
-	Delay          time.Duration     `xor:"when" placeholder:"DURATION" help:"Time until it can be claimed."`
-	At             *point            `xor:"when" placeholder:"TIME" help:"Time at which it can be claimed, such as 2026-11-30T07:00:00Z."`
-	Expire         *point            `placeholder:"TIME" help:"When it is no longer worth running: a time, or a distance such as 2h."`
-	MaxAttempts    int32             `placeholder:"N" help:"Attempts after which it is dead. 0 takes the setting of the queue."`
+	Queue          string            `arg:"" predictor:"queue" help:"Queue name."`
+	Payload        *string           `xor:"body" placeholder:"TEXT" help:"Message payload. By default it is read from standard input."`
+	PayloadFile    string            `xor:"body" placeholder:"PATH" help:"Read the payload from a file, or from standard input if PATH is -."`
+	IdempotencyKey string            `placeholder:"KEY" help:"Deduplication key that makes the command safe to retry."`
+	ContentType    string            `placeholder:"TYPE" help:"Media type of the payload."`
+	Attribute      map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Message attribute. Repeatable."`
+	OrderingKey    string            `placeholder:"KEY" help:"Messages with the same key are delivered one at a time, in order."`
+	Priority       int32             `placeholder:"N" help:"Priority. Larger values are delivered first."`
+	Delay          time.Duration     `xor:"when" placeholder:"DURATION" help:"Delay before the message can be claimed."`
+	At             *timeFlag         `xor:"when" placeholder:"TIME" help:"Earliest delivery time, such as 2026-11-30T07:00:00Z."`
+	Expire         *timeFlag         `placeholder:"TIME" help:"Stop delivering the message after this timestamp or duration, such as 2h."`
+	MaxAttempts    int32             `placeholder:"N" help:"Maximum delivery attempts. 0 uses the queue's setting."`
 	connection
 }
 
@@ -50,19 +50,20 @@ func (c *enqueueCmd) Run(e *Env) error {
 			MaxAttempts: c.MaxAttempts,
 		})
 		if err != nil {
-			return about(c.Queue, err)
+			return queueError(c.Queue, err)
 		}
 		if s.json {
 			return s.print(resp)
 		}
 		if resp.GetDuplicate() {
-			return s.say("%s was there already and is %s", resp.GetMessageId(), stateName(resp.GetState()))
+			return s.printLine("%s already exists and is %s", resp.GetMessageId(), stateName(resp.GetState()))
 		}
-		return s.say("%s", resp.GetMessageId())
+		return s.printLine("%s", resp.GetMessageId())
 	})
 }
 
-// maxBody is more than any server takes, so that the server is the one that says the limit.
+// maxBody bounds memory use. It exceeds every server's payload limit, so the server normally
+// reports the actual limit.
 const maxBody = 34 << 20
 
 func (c *enqueueCmd) body(e *Env) ([]byte, error) {
@@ -72,7 +73,7 @@ func (c *enqueueCmd) body(e *Env) ([]byte, error) {
 	case c.PayloadFile == "-" || (c.PayloadFile == "" && e.Piped):
 		return readBody("standard input", e.Stdin)
 	case c.PayloadFile == "":
-		return nil, UsageError{errors.New("enqueue: give the body by --payload or --payload-file, or pipe it in")}
+		return nil, UsageError{errors.New("enqueue: provide a payload with --payload or --payload-file, or pipe it in")}
 	}
 	file, err := os.Open(c.PayloadFile)
 	if err != nil {
@@ -88,7 +89,7 @@ func readBody(name string, r io.Reader) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	if len(b) > maxBody {
-		return nil, UsageError{fmt.Errorf("%s: holds more than 32 MiB, which no server takes; store it elsewhere and enqueue a reference", name)}
+		return nil, UsageError{fmt.Errorf("%s: payload is more than 32 MiB, the maximum size; store it elsewhere and enqueue a reference", name)}
 	}
 	return b, nil
 }

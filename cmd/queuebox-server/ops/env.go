@@ -12,28 +12,27 @@ import (
 	"github.com/mattn/go-isatty"
 )
 
-// Env is what commands run in.
+// Env abstracts the terminal and signals so that commands can be tested.
 type Env struct {
 	Stdin  io.Reader
 	Stdout io.Writer
 	Stderr io.Writer
-	// Ask: there is a person who can answer a question, on Stdin and Stderr.
-	Ask bool
-	// Bar: Stderr is a terminal, where a line can be drawn over.
+	// Interactive is set if the user can be prompted on Stderr and Stdin.
+	Interactive bool
+	// Bar is set if Stderr is a terminal that can show a progress bar.
 	Bar bool
-	// Piped: Stdin is no terminal, so that what it holds may be the payload.
+	// Piped is set if Stdin is not a terminal and may supply a payload.
 	Piped bool
-	// Pause is the first wait of a command that tries again; it grows twofold each time. Zero
-	// takes 50 ms.
+	// Pause is the base of the exponential retry backoff. Zero means 50 ms.
 	Pause time.Duration
-	// Begin returns the context of a command. It ends when the command is interrupted.
+	// Begin returns a context that is cancelled when the command is interrupted.
 	Begin func() (context.Context, context.CancelFunc)
 }
 
-// NewEnv is the environment of a process.
+// NewEnv returns an Env for the given standard streams.
 func NewEnv(stdin *os.File, stdout, stderr io.Writer) *Env {
 	in, errs := terminal(stdin), terminal(stderr)
-	return &Env{Stdin: stdin, Stdout: stdout, Stderr: stderr, Ask: in && errs, Bar: errs, Piped: !in, Begin: untilSignal}
+	return &Env{Stdin: stdin, Stdout: stdout, Stderr: stderr, Interactive: in && errs, Bar: errs, Piped: !in, Begin: untilSignal}
 }
 
 func terminal(w any) bool {
@@ -41,20 +40,20 @@ func terminal(w any) bool {
 	return ok && isatty.IsTerminal(f.Fd())
 }
 
-// untilSignal returns a context that ends with the first signal. A second signal has its
-// usual effect and ends the process.
+// untilSignal returns a context that the first SIGINT or SIGTERM cancels. A second signal kills the
+// process.
 func untilSignal() (context.Context, context.CancelFunc) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop)
 	return ctx, stop
 }
 
-// noteInline writes a question to standard error.
-func (e *Env) noteInline(format string, args ...any) {
+// prompt writes to standard error without a trailing newline.
+func (e *Env) prompt(format string, args ...any) {
 	_, _ = fmt.Fprintf(e.Stderr, format, args...)
 }
 
-// pause waits before the next try, but not for somebody who wants to stop.
+// pause sleeps before a retry. It returns early if ctx is done.
 func (e *Env) pause(ctx context.Context, try int) {
 	first := e.Pause
 	if first == 0 {

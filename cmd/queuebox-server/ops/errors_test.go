@@ -24,7 +24,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// fake is a server whose answers the test writes.
+// fake is an AdminService whose responses come from test callbacks.
 type fake struct {
 	queueboxv1.UnimplementedAdminServiceServer
 
@@ -55,7 +55,7 @@ func (f *fake) ExplainMessage(context.Context, *queueboxv1.ExplainMessageRequest
 	return f.explain()
 }
 
-func serveFake(t *testing.T, f *fake, options ...grpc.ServerOption) *bench {
+func serveFake(t *testing.T, f *fake, options ...grpc.ServerOption) *fixture {
 	t.Helper()
 	srv := grpc.NewServer(options...)
 	queueboxv1.RegisterAdminServiceServer(srv, f)
@@ -69,7 +69,7 @@ func serveFake(t *testing.T, f *fake, options ...grpc.ServerOption) *bench {
 	return at(t, lis.Addr().String())
 }
 
-func TestNobodyIsThere(t *testing.T) {
+func TestConnectionRefused(t *testing.T) {
 	lis := listen(t)
 	b := at(t, lis.Addr().String())
 	require.NoError(t, lis.Close())
@@ -84,60 +84,59 @@ func TestNobodyIsThere(t *testing.T) {
 		{"purge", "jobs", "--state=dead", "--yes"},
 	} {
 		err := b.run(args...).err
-		requireFailure(t, err, "no server answers at "+b.addr)
+		requireFailure(t, err, "cannot connect to "+b.addr)
 		require.ErrorContains(t, err, "connection refused")
-		require.ErrorContains(t, err, "--server HOST:PORT or the variable QUEUEBOX_SERVER")
+		require.ErrorContains(t, err, "--server HOST:PORT or QUEUEBOX_SERVER")
 		require.NotContains(t, err.Error(), "rpc error")
 	}
 }
 
-func TestServersThatAreOther(t *testing.T) {
+func TestNonQueueBoxErrors(t *testing.T) {
 	empty := serveFake(t, &fake{})
-	requireFailure(t, empty.run("queues", "list").err, "does not have this call: it is an older server, or no QueueBox server at all")
+	requireFailure(t, empty.run("queues", "list").err, "does not support this RPC; check that it is an up-to-date QueueBox server")
 
 	slow := serveFake(t, &fake{getQueue: func(ctx context.Context) (*queueboxv1.GetQueueResponse, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}})
-	requireFailure(t, slow.run("queues", "get", "jobs", "--timeout=50ms").err, "did not answer within 50ms")
+	requireFailure(t, slow.run("queues", "get", "jobs", "--timeout=50ms").err, "did not respond within 50ms")
 	requireUsage(t, slow.run("queues", "get", "jobs", "--timeout=0").err, "--timeout: want more than 0")
 
 	odd := serveFake(t, &fake{getQueue: func(context.Context) (*queueboxv1.GetQueueResponse, error) {
 		return nil, status.Error(codes.Internal, "a\x1bb")
 	}})
-	requireFailure(t, odd.run("queues", "get", "jobs").err, `answered Internal: a\x1bb; is it a QueueBox server?`)
+	requireFailure(t, odd.run("queues", "get", "jobs").err, `returned Internal: a\x1bb; is it a QueueBox server?`)
 }
 
-// What this build of the server does not have is told in a sentence of the server.
-func TestACallThatTheServerDoesNotHaveYet(t *testing.T) {
+func TestErrorIncludesReasonAndMetadata(t *testing.T) {
 	s := &session{server: "here:1"}
-	st, err := status.New(codes.Unimplemented, "this server does not have AdminService.ExplainMessage yet; use a newer server").
+	st, err := status.New(codes.Unimplemented, "ExplainMessage is not supported").
 		WithDetails(errorInfo("UNIMPLEMENTED"))
 	require.NoError(t, err)
-	require.EqualError(t, s.explain(st.Err()), "this server does not have AdminService.ExplainMessage yet; use a newer server (UNIMPLEMENTED)")
-	st, err = status.New(codes.Internal, "internal error; give metadata.error_id to the operator of the server").
+	require.EqualError(t, s.explain(st.Err()), "ExplainMessage is not supported (UNIMPLEMENTED)")
+	st, err = status.New(codes.Internal, "internal error; see the server log").
 		WithDetails(errorInfo("INTERNAL", "error_id", "e-1"))
 	require.NoError(t, err)
-	require.EqualError(t, s.explain(st.Err()), "internal error; give metadata.error_id to the operator of the server (INTERNAL, error_id=e-1)")
+	require.EqualError(t, s.explain(st.Err()), "internal error; see the server log (INTERNAL, error_id=e-1)")
 }
 
-func TestWhereAndHowToConnect(t *testing.T) {
+func TestInvalidConnectionFlags(t *testing.T) {
 	b := at(t, "127.0.0.1:1")
 	for _, tt := range []struct {
 		args []string
 		want string
 	}{
-		{[]string{"--server=queue.example.com:443"}, "is not this machine; pass --server-tls where a proxy encrypts, or --server-plaintext"},
+		{[]string{"--server=queue.example.com:443"}, "is not a loopback address; pass --server-tls for a TLS proxy, or --server-plaintext"},
 		{[]string{"--server=7420"}, "want HOST:PORT"},
-		{[]string{"--server=127.0.0.1:99999"}, "want a port of 0 to 65535"},
-		{[]string{"--server-tls", "--server-plaintext"}, "give one of them"},
+		{[]string{"--server=127.0.0.1:99999"}, "want a port from 0 to 65535"},
+		{[]string{"--server-tls", "--server-plaintext"}, "use only one"},
 		{[]string{"--server-ca=/nowhere"}, "--server-ca: open /nowhere"},
 	} {
 		requireUsage(t, b.run(append([]string{"queues", "list"}, tt.args...)...).err, tt.want)
 	}
 	noPEM := filepath.Join(t.TempDir(), "ca.pem")
 	require.NoError(t, os.WriteFile(noPEM, []byte("x"), 0o600))
-	requireUsage(t, b.run("queues", "list", "--server-ca", noPEM).err, "holds no certificate in PEM")
+	requireUsage(t, b.run("queues", "list", "--server-ca", noPEM).err, "contains no PEM certificate")
 }
 
 func TestTLS(t *testing.T) {
@@ -146,8 +145,8 @@ func TestTLS(t *testing.T) {
 		return &queueboxv1.GetQueueResponse{Queue: &queueboxv1.Queue{Queue: "jobs"}}, nil
 	}}, grpc.Creds(credentials.NewServerTLSFromCert(&certificate)))
 	require.Equal(t, "jobs", b.object("queues", "get", "jobs", "--server-ca", ca)["queue"])
-	requireFailure(t, b.run("queues", "get", "jobs", "--server-tls").err, "the encryption of the connection failed")
-	requireFailure(t, b.run("queues", "get", "jobs").err, "no server answers at "+b.addr)
+	requireFailure(t, b.run("queues", "get", "jobs", "--server-tls").err, "TLS handshake failed")
+	requireFailure(t, b.run("queues", "get", "jobs").err, "cannot connect to "+b.addr)
 }
 
 func selfSigned(t *testing.T) (certificate tls.Certificate, ca string) {
@@ -165,9 +164,8 @@ func selfSigned(t *testing.T) (certificate tls.Certificate, ca string) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, ca
 }
 
-// A flag of these commands that had the name of an option of the server would be set by the
-// variable of the server.
-func TestNoFlagIsAnOptionOfTheServer(t *testing.T) {
+// If an admin flag shared a server option's name, the server's environment variable would set it.
+func TestFlagsDoNotCollideWithServerOptions(t *testing.T) {
 	p := parser(t, &Env{}, nil)
 	options := map[string]bool{}
 	for _, o := range serverOptions() {

@@ -7,40 +7,40 @@ import (
 )
 
 type explainCmd struct {
-	Queue string `arg:"" complete:"queue" help:"Name of the queue."`
-	ID    string `arg:"" name:"id" help:"Id of the message."`
+	Queue string `arg:"" predictor:"queue" help:"Queue name."`
+	ID    string `arg:"" name:"id" help:"Message ID."`
 	connection
 }
 
-// Run says why a message is not claimed now.
+// Run prints the reasons a message cannot be claimed.
 func (c *explainCmd) Run(e *Env) error {
 	return c.with(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.ExplainMessage, &queueboxv1.ExplainMessageRequest{Queue: c.Queue, MessageId: c.ID})
 		if err != nil {
-			return about(c.Queue, err)
+			return queueError(c.Queue, err)
 		}
 		if s.json {
 			return s.print(resp)
 		}
-		facts := [][2]string{{"claimable now", "no"}}
+		fields := [][2]string{{"claimable now", "no"}}
 		if resp.GetClaimable() {
-			facts[0][1] = "yes"
+			fields[0][1] = "yes"
 		}
 		for _, b := range resp.GetBlockers() {
-			facts = append(facts, [2]string{"held back", b})
+			fields = append(fields, [2]string{"blocked by", b})
 		}
-		facts = append(facts, [2]string{"behind message", resp.GetBlockingMessageId()})
+		fields = append(fields, [2]string{"behind message", resp.GetBlockingMessageId()})
 		if ts := resp.GetEarliestClaimTime(); ts != nil {
 			now, err := s.databaseTime(ctx)
 			if err != nil {
 				return err
 			}
-			facts = append(facts, [2]string{"earliest", moment(ts, now)})
+			fields = append(fields, [2]string{"earliest", formatTime(ts, now)})
 		}
 		if resp.GetClaimable() || resp.GetMessagesAhead() != 0 {
-			facts = append(facts, [2]string{"ahead of it", ahead(resp.GetMessagesAhead())})
+			fields = append(fields, [2]string{"ahead in queue", ahead(resp.GetMessagesAhead())})
 		}
-		return s.facts(facts...)
+		return s.printFields(fields...)
 	})
 }
 
@@ -48,5 +48,5 @@ func ahead(n int64) string {
 	if n == -1 {
 		return "more than 10,000 messages"
 	}
-	return many(n, "message")
+	return plural(n, "message")
 }

@@ -10,25 +10,25 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// filterFlags pick messages; all that are given must match.
+// filterFlags selects the messages that match all given flags.
 type filterFlags struct {
-	DeadReason    []string `group:"Filter" placeholder:"REASON" enum:"rejected,attempts-exhausted,lease-expired,expired,idempotency-key-reused" help:"Why the message is dead: rejected, attempts-exhausted, lease-expired, expired or idempotency-key-reused. Several, with commas or by repeating the flag: any of them."`
-	ReasonCode    []string `group:"Filter" placeholder:"CODE" help:"Code that the worker gave to DeadLetter. Several: any of them."`
-	ErrorContains string   `group:"Filter" placeholder:"TEXT" help:"Text that the last error holds."`
-	OrderingKey   string   `group:"Filter" placeholder:"KEY" help:"Ordering key."`
-	Worker        string   `group:"Filter" placeholder:"NAME" help:"Worker that holds or last held the claim."`
-	Since         *point   `group:"Filter" placeholder:"TIME" help:"Made at or after: a time such as 2026-11-30T07:00:00Z, or how long ago, such as 2h."`
-	Before        *point   `group:"Filter" placeholder:"TIME" help:"Made before; written as for --since."`
-	ID            []string `name:"id" group:"Filter" placeholder:"ID" help:"These messages only. Several, with commas or by repeating the flag."`
+	DeadReason    []string  `group:"Filter" placeholder:"REASON" enum:"rejected,attempts-exhausted,lease-expired,expired,idempotency-key-reused" help:"Match any of these dead reasons: rejected, attempts-exhausted, lease-expired, expired, idempotency-key-reused."`
+	ReasonCode    []string  `group:"Filter" placeholder:"CODE" help:"Match any of these reason codes passed to DeadLetter."`
+	ErrorContains string    `group:"Filter" placeholder:"TEXT" help:"Match a substring of the last error."`
+	OrderingKey   string    `group:"Filter" placeholder:"KEY" help:"Match an ordering key."`
+	Worker        string    `group:"Filter" placeholder:"NAME" help:"Match the ID of the current or most recent worker."`
+	Since         *timeFlag `group:"Filter" placeholder:"TIME" help:"Match messages created at or after a timestamp (2026-11-30T07:00:00Z) or a duration ago (2h)."`
+	Before        *timeFlag `group:"Filter" placeholder:"TIME" help:"Match messages created before a timestamp or a duration ago."`
+	ID            []string  `name:"id" group:"Filter" placeholder:"ID" help:"Match any of these message IDs."`
 }
 
-// stateFlag is part of the filter where it is not the command that says the state.
+// stateFlag is separate from filterFlags because redrive always selects dead messages.
 type stateFlag struct {
-	State []string `group:"Filter" placeholder:"STATE" enum:"pending,processing,completed,dead,cancelled" help:"State: pending, processing, completed, dead or cancelled. Several: any of them."`
+	State []string `group:"Filter" placeholder:"STATE" enum:"pending,processing,completed,dead,cancelled" help:"Match any of these states: pending, processing, completed, dead, cancelled."`
 }
 
-// filter makes the filter of a request. A distance in time is measured once, so that a command
-// of many calls has the same filter in each.
+// filter builds the request filter. Relative times are resolved once, so every page or batch uses
+// the same bounds.
 func (f *filterFlags) filter(ctx context.Context, s *session, states []string) (*queueboxv1.MessageFilter, error) {
 	var now time.Time
 	if f.Since.relative() || f.Before.relative() {
@@ -57,19 +57,19 @@ func (f *filterFlags) filter(ctx context.Context, s *session, states []string) (
 
 func empty(f *queueboxv1.MessageFilter) bool { return proto.Size(f) == 0 }
 
-// The prefixes of the values of enums, which people do without.
+// Protobuf enum prefixes, which the command line omits.
 const (
 	statePrefix    = "MESSAGE_STATE_"
 	deadPrefix     = "DEAD_REASON_"
 	orderingPrefix = "ORDERING_MODE_"
 )
 
-// wireName is the name of a value as the wire has it: skip-dead is ORDERING_MODE_SKIP_DEAD.
+// wireName converts a flag value to an enum name, such as skip-dead to ORDERING_MODE_SKIP_DEAD.
 func wireName(prefix, name string) string {
 	return prefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 }
 
-// plainName is the reverse of wireName, "" for the zero value.
+// plainName is the inverse of wireName. It returns "" for an unspecified value.
 func plainName(prefix, name string) string {
 	name = strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(name, prefix), "_", "-"))
 	if name == "unspecified" {

@@ -29,20 +29,20 @@ import (
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
-// bench is an address to run commands against, with stubs to look behind them.
-type bench struct {
+// fixture runs commands against a server and provides gRPC stubs for setup and verification.
+type fixture struct {
 	queueboxv1.WorkerServiceClient
 	queueboxv1.ProducerServiceClient
 
 	t     *testing.T
 	addr  string
 	admin queueboxv1.AdminServiceClient
-	// env is what a command runs in: no terminal, and nothing on standard input.
+	// env defaults to a non-interactive session with empty standard input.
 	env Env
 }
 
-// serve starts a server on a SQLite file of its own.
-func serve(t *testing.T) *bench {
+// serve starts a server on a temporary SQLite file.
+func serve(t *testing.T) *fixture {
 	t.Helper()
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queuebox.db")})
 	require.NoError(t, err)
@@ -63,26 +63,26 @@ func listen(t *testing.T) net.Listener {
 	return lis
 }
 
-// at is a bench for whoever serves at an address.
-func at(t *testing.T, addr string) *bench {
+// at returns a fixture for an existing address.
+func at(t *testing.T, addr string) *fixture {
 	t.Helper()
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, conn.Close()) })
-	return &bench{
+	return &fixture{
 		WorkerServiceClient: queueboxv1.NewWorkerServiceClient(conn), ProducerServiceClient: queueboxv1.NewProducerServiceClient(conn),
 		t: t, addr: addr, admin: queueboxv1.NewAdminServiceClient(conn), env: Env{Stdin: strings.NewReader(""), Piped: true, Pause: time.Millisecond},
 	}
 }
 
-// outcome is what a command left behind.
+// outcome holds a command's output and error.
 type outcome struct {
 	stdout, stderr string
 	err            error
 }
 
-// run runs a command line as the program does.
-func (b *bench) run(args ...string) outcome {
+// run parses and executes a command line.
+func (b *fixture) run(args ...string) outcome {
 	b.t.Helper()
 	var stdout, stderr bytes.Buffer
 	env := b.env
@@ -107,15 +107,15 @@ func parser(t *testing.T, env *Env, environ []string) *kong.Kong {
 }
 
 // ok runs a command that must succeed and returns what it printed.
-func (b *bench) ok(args ...string) string {
+func (b *fixture) ok(args ...string) string {
 	b.t.Helper()
 	got := b.run(args...)
 	require.NoError(b.t, got.err, "%v\n%s", args, got.stderr)
 	return got.stdout
 }
 
-// objects runs a command with -o json and returns its lines, each of which must be an object.
-func (b *bench) objects(args ...string) []map[string]any {
+// objects runs a command with -o json and decodes each line.
+func (b *fixture) objects(args ...string) []map[string]any {
 	b.t.Helper()
 	return objects(b.t, b.ok(append(args, "-o", "json")...))
 }
@@ -134,17 +134,16 @@ func objects(t *testing.T, text string) []map[string]any {
 	return out
 }
 
-// object is objects for a command that prints one.
-func (b *bench) object(args ...string) map[string]any {
+// object is like objects but requires exactly one line.
+func (b *fixture) object(args ...string) map[string]any {
 	b.t.Helper()
 	all := b.objects(args...)
 	require.Len(b.t, all, 1)
 	return all[0]
 }
 
-// counted waits until the server has counted its queues anew, which it does beside, every
-// few seconds.
-func (b *bench) counted() {
+// waitForStats waits for the server's next periodic refresh of queue statistics.
+func (b *fixture) waitForStats() {
 	b.t.Helper()
 	stats := func() *queueboxv1.GetQueueStatsResponse {
 		out, err := b.admin.GetQueueStats(b.t.Context(), &queueboxv1.GetQueueStatsRequest{Queue: "jobs"})
@@ -153,11 +152,11 @@ func (b *bench) counted() {
 	}
 	from := stats().GetServerTime().AsTime()
 	require.Eventually(b.t, func() bool { return stats().GetAsOfTime().AsTime().After(from) },
-		time.Minute, 20*time.Millisecond, "nobody counts")
+		time.Minute, 20*time.Millisecond, "queue statistics were not refreshed")
 }
 
 // enqueue puts a message into the queue "jobs" and returns its id.
-func (b *bench) enqueue(payload string) string {
+func (b *fixture) enqueue(payload string) string {
 	b.t.Helper()
 	out, err := b.Enqueue(b.t.Context(), &queueboxv1.EnqueueRequest{Queue: "jobs", Payload: []byte(payload)})
 	require.NoError(b.t, err)
@@ -165,7 +164,7 @@ func (b *bench) enqueue(payload string) string {
 }
 
 // fill puts n messages into the queue "jobs".
-func (b *bench) fill(n int) {
+func (b *fixture) fill(n int) {
 	b.t.Helper()
 	for n > 0 {
 		var requests []*queueboxv1.EnqueueRequest
@@ -179,7 +178,7 @@ func (b *bench) fill(n int) {
 }
 
 // claim takes the next message of "jobs".
-func (b *bench) claim() *queueboxv1.ClaimedMessage {
+func (b *fixture) claim() *queueboxv1.ClaimedMessage {
 	b.t.Helper()
 	out, err := b.Claim(b.t.Context(), &queueboxv1.ClaimRequest{Queue: "jobs", WorkerId: "worker-1", LeaseMs: 60_000})
 	require.NoError(b.t, err)
@@ -187,8 +186,8 @@ func (b *bench) claim() *queueboxv1.ClaimedMessage {
 	return out.GetMessages()[0]
 }
 
-// bury makes the next message of "jobs" dead.
-func (b *bench) bury(code, text string) string {
+// deadLetterNext claims and dead-letters the next message in "jobs".
+func (b *fixture) deadLetterNext(code, text string) string {
 	b.t.Helper()
 	m := b.claim()
 	_, err := b.DeadLetter(b.t.Context(), &queueboxv1.DeadLetterRequest{
@@ -198,15 +197,15 @@ func (b *bench) bury(code, text string) string {
 	return m.GetMessage().GetMessageId()
 }
 
-// requireUsage wants exit code 2 and a text.
+// requireUsage checks that err is a usage error (exit code 2) that contains want.
 func requireUsage(t *testing.T, err error, want string) {
 	t.Helper()
 	_, ok := errors.AsType[UsageError](err)
-	require.True(t, ok, "%v is no usage error", err)
+	require.True(t, ok, "%v is not a usage error", err)
 	require.ErrorContains(t, err, want)
 }
 
-// requireFailure wants exit code 1 and a text.
+// requireFailure checks that err is an operational error (exit code 1) that contains want.
 func requireFailure(t *testing.T, err error, want string) {
 	t.Helper()
 	_, ok := errors.AsType[UsageError](err)

@@ -9,7 +9,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// A reason is told once, and the code of an earlier death stands alone.
+// The REASON column omits a code that repeats the reason, and shows only the code for a redriven
+// message.
 func TestMessageRowReason(t *testing.T) {
 	t.Parallel()
 	for want, m := range map[string]*queueboxv1.Message{

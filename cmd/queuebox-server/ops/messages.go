@@ -16,16 +16,16 @@ import (
 )
 
 type messagesListCmd struct {
-	Queue   string `arg:"" complete:"queue" help:"Name of the queue."`
-	Limit   int    `default:"100" placeholder:"N" help:"Most messages to list. Default ${default}."`
-	All     bool   `help:"List all that match, however many they are."`
-	Payload bool   `help:"Include the bodies. They are shown by -o json alone."`
+	Queue   string `arg:"" predictor:"queue" help:"Queue name."`
+	Limit   int    `default:"100" placeholder:"N" help:"Maximum number of messages to list. Default ${default}."`
+	All     bool   `help:"List all matching messages."`
+	Payload bool   `help:"Include payloads. Requires -o json."`
 	stateFlag
 	filterFlags
 	connection
 }
 
-// listPage is the largest page of the server.
+// listPage is the server's maximum page size.
 const listPage = 1000
 
 // Run lists messages page by page; no more than one page is in memory.
@@ -34,21 +34,21 @@ func (c *messagesListCmd) Run(e *Env) error {
 		return UsageError{fmt.Errorf("--limit: want 1 or more, got %d", c.Limit)}
 	}
 	if c.Payload && c.Output != "json" {
-		return UsageError{errors.New("--payload: bodies do not fit into a table; pass -o json too")}
+		return UsageError{errors.New("--payload: tables cannot show payloads; pass -o json too")}
 	}
 	return c.with(e, func(ctx context.Context, s *session) error {
 		filter, err := c.filter(ctx, s, c.State)
 		if err != nil {
 			return err
 		}
-		// The ages of a table are told by the clock of the database, wherever this runs.
-		var ahead time.Duration
+		// Compute ages from the database clock, because the local clock may be skewed.
+		var skew time.Duration
 		if !s.json {
 			now, err := s.databaseTime(ctx)
 			if err != nil {
 				return err
 			}
-			ahead = time.Until(now)
+			skew = time.Until(now)
 		}
 		t := newTable(s.Stdout, "ID", "STATE", "ATTEMPT", "AGE", "NEXT", "KEY", "WORKER", "REASON", "ERROR")
 		req := &queueboxv1.ListMessagesRequest{Queue: c.Queue, Filter: filter, IncludePayload: c.Payload}
@@ -59,9 +59,9 @@ func (c *messagesListCmd) Run(e *Env) error {
 			}
 			page, err := call(ctx, s, s.admin.ListMessages, req)
 			if err != nil {
-				return about(c.Queue, err)
+				return queueError(c.Queue, err)
 			}
-			if err := c.show(s, t, page.GetMessages(), time.Now().Add(ahead)); err != nil {
+			if err := c.show(s, t, page.GetMessages(), time.Now().Add(skew)); err != nil {
 				return err
 			}
 			left -= len(page.GetMessages())
@@ -70,7 +70,7 @@ func (c *messagesListCmd) Run(e *Env) error {
 				return nil
 			}
 			if !c.All && left <= 0 {
-				s.note("there may be more; --limit=N or --all lists them")
+				s.note("more messages may match; raise --limit or use --all")
 				return nil
 			}
 		}
@@ -87,7 +87,7 @@ func (c *messagesListCmd) show(s *session, t *table, page []*queueboxv1.Message,
 	}
 	var text bytes.Buffer
 	for _, m := range page {
-		line, err := document(m)
+		line, err := jsonLine(m)
 		if err != nil {
 			return err
 		}
@@ -97,11 +97,11 @@ func (c *messagesListCmd) show(s *session, t *table, page []*queueboxv1.Message,
 	return write(s.Stdout, text.Bytes())
 }
 
-// errorRunes is what a row of a table shows of an error; 'messages get' shows it whole.
+// errorRunes is the width of the ERROR column. 'messages get' prints the full text.
 const errorRunes = 60
 
 func messageRow(m *queueboxv1.Message, now time.Time) []string {
-	// The code of a message that died before and lives again belongs to its last error.
+	// A redriven message keeps its reason code but has no dead reason.
 	reason := deadName(m.GetDeadReason())
 	switch code := m.GetReasonCode(); {
 	case code == "" || strings.EqualFold(strings.ReplaceAll(reason, "-", "_"), code):
@@ -111,8 +111,8 @@ func messageRow(m *queueboxv1.Message, now time.Time) []string {
 		reason += "/" + code
 	}
 	return []string{
-		m.GetMessageId(), stateName(m.GetState()), attempts(m), span(max(0, now.Sub(m.GetCreateTime().AsTime()))),
-		next(m, now), m.GetOrderingKey(), m.GetWorkerId(), reason, cut(m.GetLastError(), errorRunes),
+		m.GetMessageId(), stateName(m.GetState()), attempts(m), formatDuration(max(0, now.Sub(m.GetCreateTime().AsTime()))),
+		next(m, now), m.GetOrderingKey(), m.GetWorkerId(), reason, truncate(m.GetLastError(), errorRunes),
 	}
 }
 
@@ -124,37 +124,37 @@ func attempts(m *queueboxv1.Message) string {
 	return text
 }
 
-// next is what happens to a message by itself.
+// next formats the NEXT column: when the message becomes ready or its lease expires.
 func next(m *queueboxv1.Message, now time.Time) string {
 	switch m.GetState() {
 	case queueboxv1.MessageState_MESSAGE_STATE_PENDING:
 		if d := m.GetAvailableTime().AsTime().Sub(now); d > 0 {
-			return "ready in " + span(d)
+			return "ready in " + formatDuration(d)
 		}
 		return "ready"
 	case queueboxv1.MessageState_MESSAGE_STATE_PROCESSING:
 		if d := m.GetLeaseExpireTime().AsTime().Sub(now); d > 0 {
-			return "leased for " + span(d)
+			return "leased for " + formatDuration(d)
 		}
-		return "lease ran out"
+		return "lease expired"
 	default:
 		return ""
 	}
 }
 
 type messagesGetCmd struct {
-	Queue   string `arg:"" complete:"queue" help:"Name of the queue."`
-	ID      string `arg:"" name:"id" help:"Id of the message."`
-	Payload bool   `help:"Show the body too. What is no text is shown by -o json alone, in base64."`
+	Queue   string `arg:"" predictor:"queue" help:"Queue name."`
+	ID      string `arg:"" name:"id" help:"Message ID."`
+	Payload bool   `help:"Include the payload. Binary payloads require -o json."`
 	connection
 }
 
-// Run shows one message whole.
+// Run prints a message's details.
 func (c *messagesGetCmd) Run(e *Env) error {
 	return c.with(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.GetMessage, &queueboxv1.GetMessageRequest{Queue: c.Queue, MessageId: c.ID, IncludePayload: c.Payload})
 		if err != nil {
-			return about(c.Queue, err)
+			return queueError(c.Queue, err)
 		}
 		if s.json {
 			return s.print(resp.GetMessage())
@@ -163,15 +163,15 @@ func (c *messagesGetCmd) Run(e *Env) error {
 		if err != nil {
 			return err
 		}
-		if err := s.facts(messageFacts(resp.GetMessage(), now)...); err != nil || !c.Payload {
+		if err := s.printFields(messageFields(resp.GetMessage(), now)...); err != nil || !c.Payload {
 			return err
 		}
-		return s.say("\n%s", body(resp.GetMessage().GetPayload()))
+		return s.printLine("\n%s", body(resp.GetMessage().GetPayload()))
 	})
 }
 
-func messageFacts(m *queueboxv1.Message, now time.Time) [][2]string {
-	facts := [][2]string{
+func messageFields(m *queueboxv1.Message, now time.Time) [][2]string {
+	fields := [][2]string{
 		{"id", m.GetMessageId()},
 		{"queue", m.GetQueue()},
 		{"state", stateName(m.GetState())},
@@ -179,10 +179,10 @@ func messageFacts(m *queueboxv1.Message, now time.Time) [][2]string {
 		{"reason code", m.GetReasonCode()},
 		{"last error", m.GetLastError()},
 		{"attempt", attempts(m)},
-		{"created", moment(m.GetCreateTime(), now)},
-		{"available", moment(m.GetAvailableTime(), now)},
-		{"expires", moment(m.GetExpireTime(), now)},
-		{"lease ends", moment(m.GetLeaseExpireTime(), now)},
+		{"created", formatTime(m.GetCreateTime(), now)},
+		{"available", formatTime(m.GetAvailableTime(), now)},
+		{"expires", formatTime(m.GetExpireTime(), now)},
+		{"lease expires", formatTime(m.GetLeaseExpireTime(), now)},
 		{"worker", m.GetWorkerId()},
 		{"idempotency key", m.GetIdempotencyKey()},
 		{"ordering key", m.GetOrderingKey()},
@@ -190,34 +190,34 @@ func messageFacts(m *queueboxv1.Message, now time.Time) [][2]string {
 		{"content type", m.GetContentType()},
 	}
 	for _, name := range slices.Sorted(maps.Keys(m.GetAttributes())) {
-		facts = append(facts, [2]string{"attribute", name + " = " + m.GetAttributes()[name]})
+		fields = append(fields, [2]string{"attribute", name + " = " + m.GetAttributes()[name]})
 	}
-	facts = append(facts, [2]string{"payload", many(m.GetPayloadBytes(), "byte")})
+	fields = append(fields, [2]string{"payload", plural(m.GetPayloadBytes(), "byte")})
 	if len(m.GetResult()) > 0 {
-		facts = append(facts, [2]string{"result", body(m.GetResult())})
+		fields = append(fields, [2]string{"result", body(m.GetResult())})
 	}
-	return facts
+	return fields
 }
 
-// body is bytes as text, where they are one.
+// body returns b as escaped text, or a placeholder if b is not UTF-8.
 func body(b []byte) string {
 	if !utf8.Valid(b) {
-		return fmt.Sprintf("(%s that are no text; -o json shows them in base64)", many(int64(len(b)), "byte"))
+		return fmt.Sprintf("(%s of binary data; use -o json for base64)", plural(int64(len(b)), "byte"))
 	}
 	return replaceControls(string(b), "\n\t")
 }
 
 type messagesCancelCmd struct {
-	Queue          string   `arg:"" complete:"queue" help:"Name of the queue."`
-	ID             []string `arg:"" name:"id" optional:"" help:"Ids of the messages."`
-	IdempotencyKey string   `placeholder:"KEY" help:"Cancel the message of this idempotency key instead."`
+	Queue          string   `arg:"" predictor:"queue" help:"Queue name."`
+	ID             []string `arg:"" name:"id" optional:"" help:"Message IDs."`
+	IdempotencyKey string   `placeholder:"KEY" help:"Select the message by idempotency key instead of ID."`
 	connection
 }
 
-// Run cancels one message after the other and stops at the first that cannot be.
+// Run cancels the messages in order and stops at the first error.
 func (c *messagesCancelCmd) Run(e *Env) error {
 	if (len(c.ID) == 0) == (c.IdempotencyKey == "") {
-		return UsageError{errors.New("messages cancel: give ids of messages, or one --idempotency-key")}
+		return UsageError{errors.New("messages cancel: specify either message IDs or --idempotency-key")}
 	}
 	return c.with(e, func(ctx context.Context, s *session) error {
 		if c.IdempotencyKey != "" {
@@ -238,31 +238,31 @@ func (c *messagesCancelCmd) Run(e *Env) error {
 func (c *messagesCancelCmd) cancel(ctx context.Context, s *session, name string, req *queueboxv1.CancelRequest) error {
 	resp, err := call(ctx, s, s.producer.Cancel, req)
 	if err != nil {
-		return fmt.Errorf("message %s: %w", harmless(name), about(c.Queue, err))
+		return fmt.Errorf("message %s: %w", escape(name), queueError(c.Queue, err))
 	}
 	if s.json {
 		return s.print(resp)
 	}
 	what := "is " + stateName(resp.GetState())
 	if resp.GetState() == queueboxv1.MessageState_MESSAGE_STATE_PROCESSING {
-		what = "is held by a worker, which was asked to stop; 'messages revoke' takes it away at once"
+		what = "is claimed and its worker was asked to stop; use 'messages revoke' to end the claim now"
 	}
-	return s.say("%s %s", harmless(name), what)
+	return s.printLine("%s %s", escape(name), what)
 }
 
 type messagesRevokeCmd struct {
-	Queue  string `arg:"" complete:"queue" help:"Name of the queue."`
-	ID     string `arg:"" name:"id" help:"Id of the message."`
-	Refund bool   `help:"Give the attempt back. Without it a message on its last attempt is dead."`
+	Queue  string `arg:"" predictor:"queue" help:"Queue name."`
+	ID     string `arg:"" name:"id" help:"Message ID."`
+	Refund bool   `help:"Do not count the revoked attempt. Otherwise, revoking the last attempt dead-letters the message."`
 	connection
 }
 
-// Run takes a claim away and shows what became of the message.
+// Run revokes a claim and prints the updated message.
 func (c *messagesRevokeCmd) Run(e *Env) error {
 	return c.with(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.RevokeClaim, &queueboxv1.RevokeClaimRequest{Queue: c.Queue, MessageId: c.ID, RefundAttempt: c.Refund})
 		if err != nil {
-			return about(c.Queue, err)
+			return queueError(c.Queue, err)
 		}
 		if s.json {
 			return s.print(resp.GetMessage())
@@ -271,6 +271,6 @@ func (c *messagesRevokeCmd) Run(e *Env) error {
 		if err != nil {
 			return err
 		}
-		return s.facts(messageFacts(resp.GetMessage(), now)...)
+		return s.printFields(messageFields(resp.GetMessage(), now)...)
 	})
 }

@@ -13,7 +13,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestListGoesOverAllPages(t *testing.T) {
+func TestListPaginates(t *testing.T) {
 	b := serve(t)
 	b.fill(2500)
 	seen := map[string]bool{}
@@ -28,14 +28,14 @@ func TestListGoesOverAllPages(t *testing.T) {
 	require.Len(t, b.objects("messages", "list", "jobs", "--limit=1700"), 1700)
 	got := b.run("messages", "list", "jobs", "--limit=3")
 	require.NoError(t, got.err)
-	require.Equal(t, 4, strings.Count(got.stdout, "\n"), "the head and three rows")
-	require.Contains(t, got.stderr, "--all lists them")
+	require.Equal(t, 4, strings.Count(got.stdout, "\n"), "expected a header and three rows")
+	require.Contains(t, got.stderr, "raise --limit or use --all")
 	got = b.run("messages", "list", "jobs", "--all")
 	require.NoError(t, got.err)
-	require.Equal(t, 2501, strings.Count(got.stdout, "\n"), "the head comes once")
+	require.Equal(t, 2501, strings.Count(got.stdout, "\n"), "the header must be printed once")
 	require.Empty(t, got.stderr)
 	for id := range seen {
-		require.Contains(t, got.stdout, id, "ids are whole")
+		require.Contains(t, got.stdout, id, "IDs must not be truncated")
 		break
 	}
 }
@@ -44,7 +44,7 @@ func TestListFilters(t *testing.T) {
 	b := serve(t)
 	b.enqueue("first")
 	b.enqueue("second")
-	dead := b.bury("no_paper", "the printer\n\x1b[31mis out of paper")
+	dead := b.deadLetterNext("no_paper", "the printer\n\x1b[31mis out of paper")
 	held := b.claim().GetMessage().GetMessageId()
 	ready := b.enqueue("third")
 	ids := func(args ...string) []string {
@@ -71,10 +71,10 @@ func TestListFilters(t *testing.T) {
 	require.Regexp(t, dead+` +dead +1/20 +\S+ +- +- +worker-1 +rejected/no_paper +the printer\\n\\x1b\[31mis out of paper\n`, text)
 	require.Regexp(t, held+` +processing +1/20 +\S+ +leased for \S+ +- +worker-1 `, text)
 	require.Regexp(t, ready+` +pending +0/20 +\S+ +ready +- +- +- +-\n`, text)
-	require.NotContains(t, text, "\x1b", "what was enqueued does not command the terminal")
+	require.NotContains(t, text, "\x1b", "control characters must be escaped")
 }
 
-func TestGetShowsAMessageWhole(t *testing.T) {
+func TestGetShowsAllFields(t *testing.T) {
 	b := serve(t)
 	expire := time.Now().Add(2 * time.Hour).UTC().Format(time.RFC3339)
 	id := strings.TrimSpace(b.ok("enqueue", "jobs", "--payload", "line one\n\x1b]0;two", "--attribute", "traceparent=00-a;b", "--priority=5", "--expire", expire,
@@ -101,10 +101,10 @@ func TestGetShowsAMessageWhole(t *testing.T) {
 	}
 }
 
-func TestGetOfABodyThatIsNoText(t *testing.T) {
+func TestGetBinaryPayload(t *testing.T) {
 	b := serve(t)
 	id := b.enqueue("\xff\x00\x01")
-	require.Contains(t, b.ok("messages", "get", "jobs", id, "--payload"), "(3 bytes that are no text; -o json shows them in base64)")
+	require.Contains(t, b.ok("messages", "get", "jobs", id, "--payload"), "(3 bytes of binary data; use -o json for base64)")
 	require.Equal(t, "/wAB", b.object("messages", "get", "jobs", id, "--payload")["payload"])
 }
 
@@ -115,11 +115,11 @@ func TestCancel(t *testing.T) {
 	first, second := b.enqueue("x"), b.enqueue("x")
 	b.ok("enqueue", "jobs", "--payload=x", "--idempotency-key=order-1")
 	text := b.ok("messages", "cancel", "jobs", first, held)
-	require.Equal(t, first+" is cancelled\n"+held+" is held by a worker, which was asked to stop; 'messages revoke' takes it away at once\n", text)
+	require.Equal(t, first+" is cancelled\n"+held+" is claimed and its worker was asked to stop; use 'messages revoke' to end the claim now\n", text)
 	require.Equal(t, "MESSAGE_STATE_CANCELLED", b.object("messages", "cancel", "jobs", second)["state"])
 	require.Equal(t, "order-1 is cancelled\n", b.ok("messages", "cancel", "jobs", "--idempotency-key=order-1"))
-	requireUsage(t, b.run("messages", "cancel", "jobs").err, "give ids of messages, or one --idempotency-key")
-	requireUsage(t, b.run("messages", "cancel", "jobs", first, "--idempotency-key=x").err, "give ids of messages, or one --idempotency-key")
+	requireUsage(t, b.run("messages", "cancel", "jobs").err, "specify either message IDs or --idempotency-key")
+	requireUsage(t, b.run("messages", "cancel", "jobs", first, "--idempotency-key=x").err, "specify either message IDs or --idempotency-key")
 	requireFailure(t, b.run("messages", "cancel", "jobs", "nonsense").err, "message_id: is not a message_id that a QueueBox server made")
 }
 
@@ -135,10 +135,10 @@ func TestRevoke(t *testing.T) {
 	b.claim()
 	again := b.object("messages", "revoke", "jobs", id)
 	require.Equal(t, "MESSAGE_STATE_PENDING", again["state"])
-	require.InDelta(t, 1, again["attempt"], 0, "the attempt is counted unless it is given back")
+	require.InDelta(t, 1, again["attempt"], 0, "the attempt counts without --refund")
 }
 
-func TestEnqueueTakesItsBodyFromWhereItIs(t *testing.T) {
+func TestEnqueuePayloadSources(t *testing.T) {
 	b := serve(t)
 	body := func(id string) string {
 		m, err := b.admin.GetMessage(t.Context(), &queueboxv1.GetMessageRequest{Queue: "jobs", MessageId: strings.TrimSpace(id), IncludePayload: true})
@@ -156,16 +156,16 @@ func TestEnqueueTakesItsBodyFromWhereItIs(t *testing.T) {
 	require.Equal(t, "from a pipe again", body(b.ok("enqueue", "jobs", "--payload-file=-")))
 
 	b.env.Piped = false
-	requireUsage(t, b.run("enqueue", "jobs").err, "give the body by --payload")
+	requireUsage(t, b.run("enqueue", "jobs").err, "provide a payload with --payload")
 	requireUsage(t, b.run("enqueue", "jobs", "--payload-file=/nowhere").err, "no such file")
 	requireUsage(t, b.run("enqueue", "jobs", "--payload=x", "--payload-file=y").err, "can't be used together")
 }
 
-func TestEnqueueTwiceWithAKeyIsOneMessage(t *testing.T) {
+func TestEnqueueKeyAndScheduleFlags(t *testing.T) {
 	b := serve(t)
 	first := b.object("enqueue", "jobs", "--payload=x", "--idempotency-key=order-1", "--delay=1h")
 	require.Equal(t, false, first["duplicate"])
-	require.Equal(t, first["messageId"].(string)+" was there already and is pending\n",
+	require.Equal(t, first["messageId"].(string)+" already exists and is pending\n",
 		b.ok("enqueue", "jobs", "--payload=x", "--idempotency-key=order-1", "--delay=1h"))
 	requireFailure(t, b.run("enqueue", "jobs", "--payload=y", "--idempotency-key=order-1").err, "IDEMPOTENCY_KEY_REUSED")
 	require.Regexp(t, `ready in (59m|1h)`, b.ok("messages", "list", "jobs"))
@@ -175,14 +175,14 @@ func TestEnqueueTwiceWithAKeyIsOneMessage(t *testing.T) {
 	requireUsage(t, b.run("enqueue", "jobs", "--payload=x", "--at=tomorrow").err, "want a time such as")
 }
 
-func TestAPayloadOverTheLimitIsTheServersToRefuse(t *testing.T) {
+func TestEnqueueOversizedPayload(t *testing.T) {
 	b := serve(t)
 	requireFailure(t, b.run("enqueue", "jobs", "--payload", strings.Repeat("x", 1<<20+1)).err, "PAYLOAD_TOO_LARGE")
 	b.env.Stdin = &endless{}
 	requireUsage(t, b.run("enqueue", "jobs").err, "more than 32 MiB")
 }
 
-// endless is standard input without an end.
+// endless is a reader that never returns io.EOF.
 type endless struct{}
 
 func (*endless) Read(p []byte) (int, error) { return len(p), nil }
@@ -201,28 +201,28 @@ func TestMessagesErrors(t *testing.T) {
 	requireFailure(t, b.run("messages", "get", "other", id).err, "MESSAGE_NOT_FOUND); 'messages list' shows")
 }
 
-func TestTextForPeople(t *testing.T) {
+func TestFormatting(t *testing.T) {
 	for d, want := range map[time.Duration]string{
 		0: "0s", 250 * time.Millisecond: "250ms", 1500 * time.Millisecond: "1.5s", 59 * time.Second: "59s", 90 * time.Second: "1m30s",
 		time.Hour: "1h", 61 * time.Minute: "1h1m", 12 * time.Hour: "12h", 24 * time.Hour: "1d", 100 * time.Hour: "4d4h",
 	} {
-		require.Equal(t, want, span(d))
+		require.Equal(t, want, formatDuration(d))
 	}
 	for n, want := range map[int64]string{0: "0", 999: "999", 1000: "1,000", -1000: "-1,000", -100: "-100", 1234567: "1,234,567"} {
 		require.Equal(t, want, count(n))
 	}
-	require.Equal(t, `a\x1b\n\u202eb`+"\ufffd", harmless("a\x1b\n\u202eb\xff"))
-	require.Equal(t, "héllo wörld ✓", harmless("héllo wörld ✓"))
-	require.Equal(t, "abc…", cut("abcdef", 4))
+	require.Equal(t, `a\x1b\n\u202eb`+"\ufffd", escape("a\x1b\n\u202eb\xff"))
+	require.Equal(t, "héllo wörld ✓", escape("héllo wörld ✓"))
+	require.Equal(t, "abc…", truncate("abcdef", 4))
 }
 
-func TestDocumentsAreStable(t *testing.T) {
+func TestJSONOutputIsDeterministic(t *testing.T) {
 	m := &queueboxv1.Message{MessageId: "m", Queue: "q", Attributes: map[string]string{"b": "2", "a": "1"}}
-	first, err := document(m)
+	first, err := jsonLine(m)
 	require.NoError(t, err)
 	require.NotContains(t, string(first), " ", "protojson varies its spaces from build to build")
 	for range 20 {
-		again, err := document(m)
+		again, err := jsonLine(m)
 		require.NoError(t, err)
 		require.Equal(t, string(first), string(again))
 	}

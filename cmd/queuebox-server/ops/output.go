@@ -16,40 +16,38 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// document is a message as one line of JSON. Protojson varies its spaces on purpose, which
-// would make two runs of a script differ, so they are taken out. Fields at their zero value
-// are there, so that a script need not tell zero from missing.
-func document(m proto.Message) ([]byte, error) {
+// jsonLine encodes m as one line of JSON, including zero-valued fields. It compacts the output
+// because protojson deliberately randomizes whitespace.
+func jsonLine(m proto.Message) ([]byte, error) {
 	raw, err := protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(m)
 	if err != nil {
-		return nil, fmt.Errorf("answer as JSON: %w", err)
+		return nil, fmt.Errorf("encode response as JSON: %w", err)
 	}
 	var line bytes.Buffer
 	if err := json.Compact(&line, raw); err != nil {
-		return nil, fmt.Errorf("answer as JSON: %w", err)
+		return nil, fmt.Errorf("encode response as JSON: %w", err)
 	}
 	return line.Bytes(), nil
 }
 
 // print writes a message as one line of JSON.
 func (s *session) print(m proto.Message) error {
-	line, err := document(m)
+	line, err := jsonLine(m)
 	if err != nil {
 		return err
 	}
 	return write(s.Stdout, append(line, '\n'))
 }
 
-// printOf is print for an answer that does not say which queue it is about: the name stands in
-// front of its fields.
-func (s *session) printOf(queue string, m proto.Message) error {
-	line, err := document(m)
+// printWithQueue is like print but prepends a "queue" field, for responses that lack one.
+func (s *session) printWithQueue(queue string, m proto.Message) error {
+	line, err := jsonLine(m)
 	if err != nil {
 		return err
 	}
 	name, err := json.Marshal(queue)
 	if err != nil {
-		return fmt.Errorf("answer as JSON: %w", err)
+		return fmt.Errorf("encode response as JSON: %w", err)
 	}
 	out := append([]byte(`{"queue":`), name...)
 	if len(line) > len("{}") {
@@ -58,12 +56,12 @@ func (s *session) printOf(queue string, m proto.Message) error {
 	return write(s.Stdout, append(append(out, line[1:]...), '\n'))
 }
 
-// say writes a line for people to standard output.
-func (s *session) say(format string, args ...any) error {
+// printLine writes a formatted line to standard output.
+func (s *session) printLine(format string, args ...any) error {
 	return write(s.Stdout, fmt.Appendf(nil, format+"\n", args...))
 }
 
-// note writes a line to standard error. That nobody reads it ends no command.
+// note writes a line to standard error, ignoring write errors.
 func (e *Env) note(format string, args ...any) {
 	_, _ = fmt.Fprintf(e.Stderr, format+"\n", args...)
 }
@@ -75,33 +73,33 @@ func write(w io.Writer, b []byte) error {
 	return nil
 }
 
-// table prints rows in columns. It is no text/tabwriter, because a list is printed page by
-// page: the widths stay from one page to the next, and only grow.
+// table prints aligned columns. Unlike text/tabwriter, it keeps column widths between flushes, so
+// paginated output lines up.
 type table struct {
 	w      io.Writer
 	widths []int
 	rows   [][]string
 }
 
-func newTable(w io.Writer, head ...string) *table {
-	t := &table{w: w, widths: make([]int, len(head))}
-	t.add(head...)
+func newTable(w io.Writer, header ...string) *table {
+	t := &table{w: w, widths: make([]int, len(header))}
+	t.add(header...)
 	return t
 }
 
-// add takes a row of as many cells as the head has. An empty cell is shown as a dash.
+// add buffers a row, which must have one cell per column. Empty cells are printed as "-".
 func (t *table) add(cells ...string) {
 	for i, cell := range cells {
 		if cell == "" {
 			cells[i] = "-"
 		}
-		cells[i] = harmless(cells[i])
+		cells[i] = escape(cells[i])
 		t.widths[i] = max(t.widths[i], utf8.RuneCountInString(cells[i]))
 	}
 	t.rows = append(t.rows, cells)
 }
 
-// flush prints the rows so far.
+// flush prints the buffered rows.
 func (t *table) flush() error {
 	var text strings.Builder
 	for _, row := range t.rows {
@@ -117,8 +115,8 @@ func (t *table) flush() error {
 	return write(t.w, []byte(text.String()))
 }
 
-// facts prints names and values below each other; those without a value are left out.
-func (s *session) facts(pairs ...[2]string) error {
+// printFields prints one aligned name-value pair per line, skipping empty values.
+func (s *session) printFields(pairs ...[2]string) error {
 	width := 0
 	for _, p := range pairs {
 		if p[1] != "" {
@@ -128,15 +126,14 @@ func (s *session) facts(pairs ...[2]string) error {
 	var text strings.Builder
 	for _, p := range pairs {
 		if p[1] != "" {
-			fmt.Fprintf(&text, "%-*s  %s\n", width, p[0], harmless(p[1]))
+			fmt.Fprintf(&text, "%-*s  %s\n", width, p[0], escape(p[1]))
 		}
 	}
 	return write(s.Stdout, []byte(text.String()))
 }
 
-// harmless replaces what a terminal would obey: an error text or a worker's name may come from
-// anybody who can enqueue.
-func harmless(s string) string { return replaceControls(s, "") }
+// escape quotes non-printable characters so that untrusted text cannot control the terminal.
+func escape(s string) string { return replaceControls(s, "") }
 
 func replaceControls(s, keep string) string {
 	clean := func(r rune) bool {
@@ -157,16 +154,16 @@ func replaceControls(s, keep string) string {
 	return b.String()
 }
 
-// cut shortens a text that may be long. It is never used for an identifier.
-func cut(s string, runes int) string {
+// truncate shortens s to the given number of runes, ending with an ellipsis.
+func truncate(s string, runes int) string {
 	if utf8.RuneCountInString(s) <= runes {
 		return s
 	}
 	return string([]rune(s)[:runes-1]) + "…"
 }
 
-// span is a duration as people say it: the two largest units, or one where it is small.
-func span(d time.Duration) string {
+// formatDuration formats d using at most its two largest units, such as "4d4h".
+func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d < time.Second:
@@ -190,25 +187,25 @@ func units(d, large time.Duration, largeName string, small time.Duration, smallN
 	return text
 }
 
-func spanMS(ms int64) string { return span(time.Duration(ms) * time.Millisecond) }
+func formatMillis(ms int64) string { return formatDuration(time.Duration(ms) * time.Millisecond) }
 
-// moment is a time with its distance from now.
-func moment(ts *timestamppb.Timestamp, now time.Time) string {
+// formatTime formats a timestamp followed by its offset from now.
+func formatTime(ts *timestamppb.Timestamp, now time.Time) string {
 	if ts == nil {
 		return ""
 	}
-	return fmt.Sprintf("%s (%s)", ts.AsTime().Format("2006-01-02T15:04:05.000Z07:00"), distance(ts.AsTime(), now))
+	return fmt.Sprintf("%s (%s)", ts.AsTime().Format("2006-01-02T15:04:05.000Z07:00"), formatOffset(ts.AsTime(), now))
 }
 
-func distance(t, now time.Time) string {
+func formatOffset(t, now time.Time) string {
 	if d := t.Sub(now); d > 0 {
-		return "in " + span(d)
+		return "in " + formatDuration(d)
 	}
-	return span(now.Sub(t)) + " ago"
+	return formatDuration(now.Sub(t)) + " ago"
 }
 
 // many is a number of things.
-func many(n int64, thing string) string {
+func plural(n int64, thing string) string {
 	if n == 1 {
 		return "1 " + thing
 	}

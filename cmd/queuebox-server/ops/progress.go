@@ -7,17 +7,17 @@ import (
 	"time"
 )
 
-// progress tells how far a long command is: one line that is drawn over where a person looks
-// at a terminal, else a line for every step.
+// progress reports a bulk operation's progress, as a bar on a terminal and otherwise as one line
+// per batch.
 type progress struct {
 	w     io.Writer
 	bar   bool
-	done  string // what happened to what was counted: "redriven"
-	total int64  // -1 where nobody knows
+	done  string // past participle, such as "redriven"
+	total int64  // -1 if unknown
 	count int64
 	begun time.Time
 	drawn time.Time
-	width int // of what is on the line
+	width int // length of the line last drawn
 }
 
 const (
@@ -29,7 +29,7 @@ func newProgress(w io.Writer, bar bool, done string, total int64) *progress {
 	return &progress{w: w, bar: bar, done: done, total: total, begun: time.Now()}
 }
 
-// add counts a step.
+// add records n more messages and updates the display.
 func (p *progress) add(n int64) {
 	p.count += n
 	now := time.Now()
@@ -40,7 +40,7 @@ func (p *progress) add(n int64) {
 	p.print(p.text(now.Sub(p.begun)))
 }
 
-// end takes the bar away, since what comes next says how it ended.
+// end erases the bar before the final result is printed.
 func (p *progress) end() {
 	if p.bar {
 		p.print("")
@@ -71,7 +71,7 @@ func (p *progress) text(took time.Duration) string {
 	}
 	text += fmt.Sprintf(", %s/s", count(int64(speed)))
 	if left := total - p.count; left > 0 && speed > 0 {
-		text += ", " + span(time.Duration(float64(left)/speed*float64(time.Second)).Round(time.Second)) + " left"
+		text += ", " + formatDuration(time.Duration(float64(left)/speed*float64(time.Second)).Round(time.Second)) + " left"
 	}
 	return text
 }

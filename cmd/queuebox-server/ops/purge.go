@@ -8,10 +8,10 @@ import (
 )
 
 type purgeCmd struct {
-	Queue string `arg:"" complete:"queue" help:"Name of the queue."`
+	Queue string `arg:"" predictor:"queue" help:"Queue name."`
 	stateFlag
 	filterFlags
-	batchFlags
+	bulkFlags
 	connection
 }
 
@@ -23,13 +23,13 @@ func (c *purgeCmd) Run(e *Env) error {
 			return err
 		}
 		if empty(filter) {
-			return UsageError{fmt.Errorf("purge: %w, or --state=dead for every dead message of the queue", errNoFilter)}
+			return UsageError{fmt.Errorf("purge: %w, or --state=dead for every dead message", errNoFilter)}
 		}
-		b := &batches{
-			verb: "purge", done: "purged", queue: c.Queue, flags: &c.batchFlags, mustConfirm: true,
-			step: func(ctx context.Context, most int32, dryRun bool) (int64, bool, error) {
+		b := &bulkOp{
+			verb: "purge", done: "purged", queue: c.Queue, flags: &c.bulkFlags, mustConfirm: true,
+			step: func(ctx context.Context, maxCount int32, dryRun bool) (int64, bool, error) {
 				resp, err := call(ctx, s, s.admin.PurgeMessages, &queueboxv1.PurgeMessagesRequest{
-					Queue: c.Queue, Filter: filter, MaxMessages: most, DryRun: dryRun,
+					Queue: c.Queue, Filter: filter, MaxMessages: maxCount, DryRun: dryRun,
 				})
 				return resp.GetMessageCount(), resp.GetMore(), err
 			},

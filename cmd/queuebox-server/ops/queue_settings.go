@@ -9,25 +9,25 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// settingsFlags are the settings of a queue. What is not given is not touched.
+// settingsFlags holds queue settings. A nil field means that the flag was omitted.
 type settingsFlags struct {
-	Lease              *time.Duration `group:"Settings" placeholder:"DURATION" help:"Lease of a claim that names none."`
-	MinLease           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Shortest lease."`
-	MaxLease           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Longest lease."`
-	MaxAttempts        *int32         `group:"Settings" placeholder:"N" help:"Attempts after which a message is dead. 0 sets no limit."`
-	RetryMin           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Delay of the first retry."`
-	RetryMax           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Longest delay of a retry."`
-	RetryMultiplier    *float64       `group:"Settings" placeholder:"FACTOR" help:"Factor from one retry delay to the next, 1 to 10."`
-	RetryJitter        *float64       `group:"Settings" placeholder:"FRACTION" help:"Part of a retry delay that is drawn at random, 0 to 1."`
-	MaxInFlight        *int32         `group:"Settings" placeholder:"N" help:"Most messages that are leased at a time. 0 sets no limit."`
-	MaxClaimsPerSecond *float64       `group:"Settings" placeholder:"N" help:"Most claims in a second. 0 sets no limit."`
-	Ordering           *string        `group:"Settings" placeholder:"MODE" enum:"skip-dead,block-on-dead" help:"What a dead message does to its ordering key: skip-dead lets the key go on, block-on-dead stops it until the message is redriven or purged."`
-	CompletedRetention *time.Duration `group:"Settings" placeholder:"DURATION" help:"How long completed messages are kept, at least 10m. 0 takes the default of the server."`
-	DeadRetention      *time.Duration `group:"Settings" placeholder:"DURATION" help:"How long dead messages are kept. 0 keeps them for ever."`
-	MaxMessages        *int64         `group:"Settings" placeholder:"N" help:"Most live messages that the queue may hold. 0 sets no limit."`
+	Lease              *time.Duration `group:"Settings" placeholder:"DURATION" help:"Lease duration for claims that do not request one."`
+	MinLease           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Minimum lease duration."`
+	MaxLease           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Maximum lease duration."`
+	MaxAttempts        *int32         `group:"Settings" placeholder:"N" help:"Maximum delivery attempts before a message is dead-lettered. 0 means unlimited."`
+	RetryMin           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Delay before the first retry."`
+	RetryMax           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Maximum retry delay."`
+	RetryMultiplier    *float64       `group:"Settings" placeholder:"FACTOR" help:"Retry backoff multiplier (1 to 10)."`
+	RetryJitter        *float64       `group:"Settings" placeholder:"FRACTION" help:"Fraction of each retry delay that is randomized (0 to 1)."`
+	MaxInFlight        *int32         `group:"Settings" placeholder:"N" help:"Maximum number of concurrently claimed messages. 0 means unlimited."`
+	MaxClaimsPerSecond *float64       `group:"Settings" placeholder:"N" help:"Maximum messages claimed per second. 0 means unlimited."`
+	Ordering           *string        `group:"Settings" placeholder:"MODE" enum:"skip-dead,block-on-dead" help:"How a dead message affects its ordering key: skip-dead delivers the next message; block-on-dead waits for a redrive or purge."`
+	CompletedRetention *time.Duration `group:"Settings" placeholder:"DURATION" help:"Retention period for completed messages (at least 10m). 0 uses the server's default."`
+	DeadRetention      *time.Duration `group:"Settings" placeholder:"DURATION" help:"Retention period for dead messages. 0 keeps them forever."`
+	MaxMessages        *int64         `group:"Settings" placeholder:"N" help:"Maximum number of unfinished messages. 0 means unlimited."`
 }
 
-// setting is a flag, the field that it sets, and the path of the update mask that covers it.
+// setting links a flag to its Queue field and update mask path.
 type setting struct {
 	flag  string
 	field string
@@ -36,7 +36,6 @@ type setting struct {
 	set   func(f *settingsFlags, q *queueboxv1.Queue) error
 }
 
-// settingFlags is the one list of settings.
 func settingFlags() []setting {
 	length := func(flag, field, path string, from func(*settingsFlags) *time.Duration, to func(*queueboxv1.Queue) *int64) setting {
 		return setting{
@@ -106,7 +105,7 @@ func policy(q *queueboxv1.Queue) *queueboxv1.RetryPolicy {
 	return q.GetRetryPolicy()
 }
 
-// apply sets what was given and returns the paths of what it set.
+// apply copies the given flags to q and returns their update mask paths.
 func (f *settingsFlags) apply(q *queueboxv1.Queue) ([]string, error) {
 	var paths []string
 	for _, s := range settingFlags() {
@@ -123,7 +122,7 @@ func (f *settingsFlags) apply(q *queueboxv1.Queue) ([]string, error) {
 	return paths, nil
 }
 
-var errNoSetting = UsageError{errors.New("give at least one setting to change, such as --max-attempts=5 (see queuebox-server queues update --help)")}
+var errNoSetting = UsageError{errors.New("specify at least one setting to change, such as --max-attempts=5 (see queuebox-server queues update --help)")}
 
 func limit[N int32 | int64](n N) string {
 	if n == 0 {

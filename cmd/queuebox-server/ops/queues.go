@@ -28,8 +28,8 @@ func (c *queuesListCmd) Run(e *Env) error {
 					}
 					continue
 				}
-				t.add(q.GetQueue(), activity(q), spanMS(q.GetDefaultLeaseMs()), limit(q.GetMaxAttempts()), retries(q), limit(q.GetMaxInFlight()),
-					rate(q.GetMaxClaimsPerSecond()), plainName(orderingPrefix, q.GetOrderingMode().String()), spanMS(q.GetCompletedRetentionMs()),
+				t.add(q.GetQueue(), activity(q), formatMillis(q.GetDefaultLeaseMs()), limit(q.GetMaxAttempts()), retries(q), limit(q.GetMaxInFlight()),
+					rate(q.GetMaxClaimsPerSecond()), plainName(orderingPrefix, q.GetOrderingMode().String()), formatMillis(q.GetCompletedRetentionMs()),
 					q.GetCreateTime().AsTime().Format("2006-01-02"))
 			}
 			if s.json {
@@ -67,7 +67,7 @@ func activity(q *queueboxv1.Queue) string {
 
 func retries(q *queueboxv1.Queue) string {
 	p := q.GetRetryPolicy()
-	return fmt.Sprintf("%s to %s", spanMS(p.GetMinBackoffMs()), spanMS(p.GetMaxBackoffMs()))
+	return fmt.Sprintf("%s to %s", formatMillis(p.GetMinBackoffMs()), formatMillis(p.GetMaxBackoffMs()))
 }
 
 // show prints the settings of a queue.
@@ -76,30 +76,30 @@ func (s *session) show(q *queueboxv1.Queue) error {
 		return s.print(q)
 	}
 	p := q.GetRetryPolicy()
-	dead := "for ever"
+	dead := "forever"
 	if q.GetDeadRetentionMs() != 0 {
-		dead = spanMS(q.GetDeadRetentionMs())
+		dead = formatMillis(q.GetDeadRetentionMs())
 	}
-	return s.facts(
+	return s.printFields(
 		[2]string{"queue", q.GetQueue()},
 		[2]string{"state", activity(q)},
-		[2]string{"lease", fmt.Sprintf("%s (%s to %s)", spanMS(q.GetDefaultLeaseMs()), spanMS(q.GetMinLeaseMs()), spanMS(q.GetMaxLeaseMs()))},
+		[2]string{"lease", fmt.Sprintf("%s (%s to %s)", formatMillis(q.GetDefaultLeaseMs()), formatMillis(q.GetMinLeaseMs()), formatMillis(q.GetMaxLeaseMs()))},
 		[2]string{"max attempts", limit(q.GetMaxAttempts())},
-		[2]string{"retry", fmt.Sprintf("%s, times %s, jitter %s", retries(q),
+		[2]string{"retry", fmt.Sprintf("%s, multiplier %s, jitter %s", retries(q),
 			strconv.FormatFloat(p.GetMultiplier(), 'f', -1, 64), strconv.FormatFloat(p.GetJitter(), 'f', -1, 64))},
 		[2]string{"max in flight", limit(q.GetMaxInFlight())},
 		[2]string{"max claims", rate(q.GetMaxClaimsPerSecond())},
 		[2]string{"max messages", limit(q.GetMaxMessages())},
 		[2]string{"ordering", plainName(orderingPrefix, q.GetOrderingMode().String())},
-		[2]string{"completed kept", spanMS(q.GetCompletedRetentionMs())},
-		[2]string{"dead kept", dead},
+		[2]string{"keep completed", formatMillis(q.GetCompletedRetentionMs())},
+		[2]string{"keep dead", dead},
 		[2]string{"created", q.GetCreateTime().AsTime().Format("2006-01-02T15:04:05Z07:00")},
 		[2]string{"etag", q.GetEtag()},
 	)
 }
 
 type queuesGetCmd struct {
-	Queue string `arg:"" complete:"queue" help:"Name of the queue."`
+	Queue string `arg:"" predictor:"queue" help:"Queue name."`
 	connection
 }
 
@@ -108,14 +108,14 @@ func (c *queuesGetCmd) Run(e *Env) error {
 	return c.with(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.GetQueue, &queueboxv1.GetQueueRequest{Queue: c.Queue})
 		if err != nil {
-			return about(c.Queue, err)
+			return queueError(c.Queue, err)
 		}
 		return s.show(resp.GetQueue())
 	})
 }
 
-// about puts the queue in front of an error.
-func about(queue string, err error) error {
+// queueError prefixes err with the queue name.
+func queueError(queue string, err error) error {
 	return fmt.Errorf("queue %q: %w", queue, err)
 }
 
@@ -125,7 +125,7 @@ type queuesCreateCmd struct {
 	connection
 }
 
-// Run makes a queue and shows it.
+// Run creates a queue and prints its settings.
 func (c *queuesCreateCmd) Run(e *Env) error {
 	q := &queueboxv1.Queue{Queue: c.Queue}
 	if _, err := c.apply(q); err != nil {
@@ -134,21 +134,20 @@ func (c *queuesCreateCmd) Run(e *Env) error {
 	return c.with(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.CreateQueue, &queueboxv1.CreateQueueRequest{Queue: q})
 		if err != nil {
-			return about(c.Queue, err)
+			return queueError(c.Queue, err)
 		}
 		return s.show(resp.GetQueue())
 	})
 }
 
 type queuesUpdateCmd struct {
-	Queue string `arg:"" complete:"queue" help:"Name of the queue."`
-	Etag  string `placeholder:"ETAG" help:"Change nothing unless the queue still has this etag, which 'queues get' shows."`
+	Queue string `arg:"" predictor:"queue" help:"Queue name."`
+	Etag  string `placeholder:"ETAG" help:"Update only if the queue still has this etag (see 'queues get')."`
 	settingsFlags
 	connection
 }
 
-// updateTries bounds the repeats of a change to a part of the retry policy that another
-// change overtook.
+// updateTries limits attempts when a retry policy update conflicts with a concurrent update.
 const updateTries = 5
 
 // Run changes settings and shows the queue.
@@ -163,11 +162,11 @@ func (c *queuesUpdateCmd) Run(e *Env) error {
 	return c.with(e, func(ctx context.Context, s *session) error {
 		for try := 1; ; try++ {
 			q, err := c.update(ctx, s, paths)
-			if lost, ok := err.(*rpcError); ok && lost.code == codes.Aborted && c.Etag == "" && try < updateTries { //nolint:errorlint // as call returned it
+			if rpcErr, ok := err.(*rpcError); ok && rpcErr.code == codes.Aborted && c.Etag == "" && try < updateTries { //nolint:errorlint // update does not wrap RPC errors
 				continue
 			}
 			if err != nil {
-				return about(c.Queue, err)
+				return queueError(c.Queue, err)
 			}
 			return s.show(q)
 		}
@@ -177,8 +176,8 @@ func (c *queuesUpdateCmd) Run(e *Env) error {
 func (c *queuesUpdateCmd) update(ctx context.Context, s *session, paths []string) (*queueboxv1.Queue, error) {
 	q := &queueboxv1.Queue{Queue: c.Queue, Etag: c.Etag}
 	if slices.Contains(paths, "retry_policy") {
-		// The policy is one field, so the part that was not given is the one that there is; and
-		// the etag says that it still is.
+		// The API replaces the whole retry policy, so start from the current one. The etag detects
+		// concurrent changes.
 		old, err := call(ctx, s, s.admin.GetQueue, &queueboxv1.GetQueueRequest{Queue: c.Queue})
 		if err != nil {
 			return nil, err
@@ -199,7 +198,7 @@ func (c *queuesUpdateCmd) update(ctx context.Context, s *session, paths []string
 }
 
 type queuesPauseCmd struct {
-	Queue string `arg:"" complete:"queue" help:"Name of the queue."`
+	Queue string `arg:"" predictor:"queue" help:"Queue name."`
 	connection
 }
 
@@ -208,30 +207,30 @@ func (c *queuesPauseCmd) Run(e *Env) error {
 	return c.with(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.PauseQueue, &queueboxv1.PauseQueueRequest{Queue: c.Queue})
 		if err != nil {
-			return about(c.Queue, err)
+			return queueError(c.Queue, err)
 		}
 		if s.json {
 			return s.print(resp.GetQueue())
 		}
-		return s.say("%s is paused: nothing more is claimed; workers may finish what they hold", harmless(c.Queue))
+		return s.printLine("%s is paused; existing claims can still be settled", escape(c.Queue))
 	})
 }
 
 type queuesResumeCmd struct {
-	Queue string `arg:"" complete:"queue" help:"Name of the queue."`
+	Queue string `arg:"" predictor:"queue" help:"Queue name."`
 	connection
 }
 
-// Run lets claims through again.
+// Run resumes a paused queue.
 func (c *queuesResumeCmd) Run(e *Env) error {
 	return c.with(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.ResumeQueue, &queueboxv1.ResumeQueueRequest{Queue: c.Queue})
 		if err != nil {
-			return about(c.Queue, err)
+			return queueError(c.Queue, err)
 		}
 		if s.json {
 			return s.print(resp.GetQueue())
 		}
-		return s.say("%s is active", harmless(c.Queue))
+		return s.printLine("%s is active", escape(c.Queue))
 	})
 }

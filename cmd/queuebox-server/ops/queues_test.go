@@ -13,14 +13,14 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestQueuesFromMakingToPausing(t *testing.T) {
+func TestQueueCreatePauseResume(t *testing.T) {
 	b := serve(t)
-	made := b.object("queues", "create", "jobs", "--lease=45s", "--max-attempts=3", "--retry-min=2s")
-	require.Equal(t, "jobs", made["queue"])
-	require.Equal(t, "45000", made["defaultLeaseMs"])
-	require.InDelta(t, 3, made["maxAttempts"], 0)
-	require.Equal(t, "2000", made["retryPolicy"].(map[string]any)["minBackoffMs"])
-	require.Equal(t, false, made["paused"], "fields at their zero value are there")
+	created := b.object("queues", "create", "jobs", "--lease=45s", "--max-attempts=3", "--retry-min=2s")
+	require.Equal(t, "jobs", created["queue"])
+	require.Equal(t, "45000", created["defaultLeaseMs"])
+	require.InDelta(t, 3, created["maxAttempts"], 0)
+	require.Equal(t, "2000", created["retryPolicy"].(map[string]any)["minBackoffMs"])
+	require.Equal(t, false, created["paused"], "zero-valued fields must be included")
 
 	require.Contains(t, b.ok("queues", "get", "jobs"), "lease           45s (1s to 12h)\n")
 	require.Regexp(t, `(?m)^QUEUE +STATE +LEASE.*\njobs +active +45s +3 +2s to 1h `, b.ok("queues", "list"))
@@ -33,21 +33,21 @@ func TestQueuesFromMakingToPausing(t *testing.T) {
 	require.Equal(t, false, b.object("queues", "resume", "jobs")["paused"])
 }
 
-func TestUpdateLeavesWhatIsNotGiven(t *testing.T) {
+func TestUpdateKeepsOmittedSettings(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--retry-min=2s", "--retry-max=20m", "--retry-jitter=0.5", "--max-attempts=7")
 	changed := b.object("queues", "update", "jobs", "--retry-max=30m", "--dead-retention=72h")
 	policy := changed["retryPolicy"].(map[string]any)
-	require.Equal(t, "2000", policy["minBackoffMs"], "the part of the policy that was not given is left")
+	require.Equal(t, "2000", policy["minBackoffMs"], "omitted policy fields must be unchanged")
 	require.Equal(t, "1800000", policy["maxBackoffMs"])
 	require.InDelta(t, 0.5, policy["jitter"], 0)
 	require.InDelta(t, 7, changed["maxAttempts"], 0)
 	require.Equal(t, "259200000", changed["deadRetentionMs"])
-	require.Contains(t, b.ok("queues", "get", "jobs"), "dead kept       3d\n")
-	require.InDelta(t, 0, b.object("queues", "update", "jobs", "--max-attempts=0")["maxAttempts"], 0, "zero is a value")
+	require.Contains(t, b.ok("queues", "get", "jobs"), "keep dead       3d\n")
+	require.InDelta(t, 0, b.object("queues", "update", "jobs", "--max-attempts=0")["maxAttempts"], 0, "an explicit zero must be applied")
 }
 
-func TestLimitsAndOrderingOfAQueue(t *testing.T) {
+func TestQueueLimitsAndOrdering(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--ordering=block-on-dead", "--max-in-flight=1000", "--max-claims-per-second=2.5")
 	text := b.ok("queues", "get", "jobs")
@@ -60,7 +60,7 @@ func TestLimitsAndOrderingOfAQueue(t *testing.T) {
 	require.Contains(t, text, "max claims      2.5/s\n")
 }
 
-func TestUpdateIsGuardedByTheEtag(t *testing.T) {
+func TestUpdateChecksEtag(t *testing.T) {
 	b := serve(t)
 	etag := b.object("queues", "create", "jobs")["etag"].(string)
 	b.ok("queues", "update", "jobs", "--max-attempts=4", "--etag", etag)
@@ -72,8 +72,8 @@ func TestUpdateIsGuardedByTheEtag(t *testing.T) {
 	require.InDelta(t, 4, b.object("queues", "get", "jobs")["maxAttempts"], 0)
 }
 
-// Two operators who change parts of the retry policy at the same time both get what they asked for.
-func TestPartsOfThePolicyAreNotLostToEachOther(t *testing.T) {
+// Concurrent updates to different retry policy fields must both take effect.
+func TestConcurrentRetryPolicyUpdates(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs")
 	done := make(chan error, 2)
@@ -87,7 +87,7 @@ func TestPartsOfThePolicyAreNotLostToEachOther(t *testing.T) {
 	require.InDelta(t, 0.7, policy["jitter"], 0)
 }
 
-// Every setting of the wire has a flag, and each flag sets its field and no other.
+// Every Queue setting must have a flag that sets only that field.
 func TestEverySettingHasAFlag(t *testing.T) {
 	fields := map[string]bool{}
 	for _, s := range settingFlags() {
@@ -96,7 +96,7 @@ func TestEverySettingHasAFlag(t *testing.T) {
 	d := (&queueboxv1.Queue{}).ProtoReflect().Descriptor().Fields()
 	for i := range d.Len() {
 		switch name := string(d.Get(i).Name()); name {
-		case "queue", "paused", "create_time", "etag": // no settings, or a command of their own
+		case "queue", "paused", "create_time", "etag": // not set through settings flags
 		case "retry_policy":
 			p := d.Get(i).Message().Fields()
 			for k := range p.Len() {
@@ -134,12 +134,12 @@ func TestEverySettingHasAFlag(t *testing.T) {
 	}
 }
 
-func TestStatsOfOneAndOfAll(t *testing.T) {
+func TestQueueStats(t *testing.T) {
 	b := serve(t)
 	b.fill(3)
 	b.claim()
 	b.ok("queues", "create", "empty")
-	b.counted()
+	b.waitForStats()
 	st := b.object("queues", "stats", "jobs")
 	require.Equal(t, "jobs", st["queue"])
 	require.Equal(t, "2", st["readyCount"])
@@ -153,10 +153,10 @@ func TestStatsOfOneAndOfAll(t *testing.T) {
 	requireFailure(t, b.run("queues", "stats", "jobs", "nowhere").err, `queue "nowhere": there is no such queue`)
 }
 
-func TestWatchIsALineALookAndEndsByInterrupt(t *testing.T) {
+func TestWatch(t *testing.T) {
 	b := serve(t)
 	b.fill(2)
-	b.counted()
+	b.waitForStats()
 	got := b.objects("watch", "jobs", "--every=10ms", "--count=3")
 	require.Len(t, got, 3)
 	for _, o := range got {
@@ -169,23 +169,23 @@ func TestWatchIsALineALookAndEndsByInterrupt(t *testing.T) {
 	b.env.Begin = func() (context.Context, context.CancelFunc) {
 		return context.WithTimeout(t.Context(), 100*time.Millisecond)
 	}
-	require.NoError(t, b.run("watch", "--every=10ms").err, "an interrupt is how it ends")
+	require.NoError(t, b.run("watch", "--every=10ms").err, "an interrupt is not an error")
 	requireUsage(t, b.run("watch", "--every=0").err, "--every")
 }
 
-func TestWatchOutlivesARestart(t *testing.T) {
-	looks := 0
+func TestWatchSurvivesServerRestart(t *testing.T) {
+	polls := 0
 	b := serveFake(t, &fake{stats: func() (*queueboxv1.GetQueueStatsResponse, error) {
-		if looks++; looks == 2 || looks == 3 {
+		if polls++; polls == 2 || polls == 3 {
 			return nil, unavailable(t)
 		}
-		return &queueboxv1.GetQueueStatsResponse{ReadyCount: int64(looks)}, nil
+		return &queueboxv1.GetQueueStatsResponse{ReadyCount: int64(polls)}, nil
 	}})
 	got := b.run("watch", "jobs", "--every=10ms", "--count=5", "-o", "json")
 	require.NoError(t, got.err)
 	require.Len(t, objects(t, got.stdout), 3)
-	require.Equal(t, 1, strings.Count(got.stderr, "(DRAINING); going on\n"))
-	require.Contains(t, got.stderr, b.addr+" answers again\n")
+	require.Equal(t, 1, strings.Count(got.stderr, "(DRAINING); retrying\n"))
+	require.Contains(t, got.stderr, b.addr+" is reachable again\n")
 }
 
 func TestQueuesErrors(t *testing.T) {
@@ -196,7 +196,7 @@ func TestQueuesErrors(t *testing.T) {
 	requireFailure(t, b.run("queues", "update", "jobs", "--min-lease=2h", "--max-lease=1h").err, "--min-lease (queue.min_lease_ms): is 7200000; it must lie between")
 	requireUsage(t, b.run("queues", "update", "jobs").err, "at least one setting")
 	requireUsage(t, b.run("queues", "create", "x", "--lease=1500us").err, "--lease: want whole milliseconds")
-	requireUsage(t, b.run("queues", "create", "x", "--lease=-1s").err, "--lease: is negative")
+	requireUsage(t, b.run("queues", "create", "x", "--lease=-1s").err, "--lease: must not be negative")
 	requireUsage(t, b.run("queues", "create", "x", "--ordering=none").err, `must be one of "skip-dead","block-on-dead"`)
 	requireUsage(t, b.run("queues", "get").err, "<queue>")
 }

@@ -9,12 +9,12 @@ import (
 )
 
 type redriveCmd struct {
-	Queue       string        `arg:"" complete:"queue" help:"Name of the queue."`
-	AllDead     bool          `group:"Filter" help:"All dead messages of the queue, where no other filter is given."`
-	Spread      time.Duration `placeholder:"DURATION" help:"Spread what is redriven over this time instead of making it ready at once. Later messages of an ordering key wait behind it until then."`
-	MaxAttempts int32         `placeholder:"N" help:"Attempts to allow on top of those made. 0 takes the setting of the queue."`
+	Queue       string        `arg:"" predictor:"queue" help:"Queue name."`
+	AllDead     bool          `group:"Filter" help:"Redrive every dead message. Required if no other filter is given."`
+	Spread      time.Duration `placeholder:"DURATION" help:"Spread the messages' ready times over this period. Later messages with the same ordering key wait for them."`
+	MaxAttempts int32         `placeholder:"N" help:"Additional attempts to allow. 0 uses the queue's setting."`
 	filterFlags
-	batchFlags
+	bulkFlags
 	connection
 }
 
@@ -30,14 +30,14 @@ func (c *redriveCmd) Run(e *Env) error {
 			return err
 		}
 		if empty(filter) && !c.AllDead {
-			return UsageError{fmt.Errorf("redrive: %w, or --all-dead for every dead message of the queue", errNoFilter)}
+			return UsageError{fmt.Errorf("redrive: %w, or --all-dead for every dead message", errNoFilter)}
 		}
 		filter.States = []queueboxv1.MessageState{queueboxv1.MessageState_MESSAGE_STATE_DEAD}
-		b := &batches{
-			verb: "redrive", done: "redriven", queue: c.Queue, flags: &c.batchFlags,
-			step: func(ctx context.Context, most int32, dryRun bool) (int64, bool, error) {
+		b := &bulkOp{
+			verb: "redrive", done: "redriven", queue: c.Queue, flags: &c.bulkFlags,
+			step: func(ctx context.Context, maxCount int32, dryRun bool) (int64, bool, error) {
 				resp, err := call(ctx, s, s.admin.RedriveMessages, &queueboxv1.RedriveMessagesRequest{
-					Queue: c.Queue, Filter: filter, MaxMessages: most, DryRun: dryRun, SpreadMs: spread, MaxAttempts: c.MaxAttempts,
+					Queue: c.Queue, Filter: filter, MaxMessages: maxCount, DryRun: dryRun, SpreadMs: spread, MaxAttempts: c.MaxAttempts,
 				})
 				return resp.GetMessageCount(), resp.GetMore(), err
 			},

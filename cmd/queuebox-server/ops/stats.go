@@ -7,17 +7,17 @@ import (
 )
 
 type queuesStatsCmd struct {
-	Queue []string `arg:"" optional:"" complete:"queue" help:"Names of queues; all where none is given."`
+	Queue []string `arg:"" optional:"" predictor:"queue" help:"Queue names. Defaults to all queues."`
 	connection
 }
 
-// Run counts once.
+// Run prints the current statistics.
 func (c *queuesStatsCmd) Run(e *Env) error {
 	return c.with(e, func(ctx context.Context, s *session) error {
-		t := newTable(s.Stdout, statsHead...)
+		t := newTable(s.Stdout, statsHeader...)
 		if err := s.eachStats(ctx, c.Queue, func(queue string, st *queueboxv1.GetQueueStatsResponse) error {
 			if s.json {
-				return s.printOf(queue, st)
+				return s.printWithQueue(queue, st)
 			}
 			t.add(statsRow(queue, st)...)
 			return nil
@@ -31,12 +31,12 @@ func (c *queuesStatsCmd) Run(e *Env) error {
 	})
 }
 
-// eachStats calls f with the counts of every queue that is named, of all where none is.
+// eachStats calls f with the statistics of each named queue, or of every queue if queues is empty.
 func (s *session) eachStats(ctx context.Context, queues []string, f func(string, *queueboxv1.GetQueueStatsResponse) error) error {
 	one := func(queue string) error {
 		st, err := call(ctx, s, s.admin.GetQueueStats, &queueboxv1.GetQueueStatsRequest{Queue: queue})
 		if err != nil {
-			return about(queue, err)
+			return queueError(queue, err)
 		}
 		return f(queue, st)
 	}
@@ -58,12 +58,12 @@ func (s *session) eachStats(ctx context.Context, queues []string, f func(string,
 	})
 }
 
-var statsHead = []string{"QUEUE", "READY", "DELAYED", "BLOCKED", "LEASED", "EXPIRED", "COMPLETED", "DEAD", "OLDEST READY", "WAITING"}
+var statsHeader = []string{"QUEUE", "READY", "DELAYED", "BLOCKED", "LEASED", "EXPIRED", "COMPLETED", "DEAD", "OLDEST READY", "WAITING"}
 
 func statsRow(queue string, st *queueboxv1.GetQueueStatsResponse) []string {
 	oldest := ""
 	if st.GetReadyCount() > 0 {
-		oldest = spanMS(st.GetOldestReadyAgeMs())
+		oldest = formatMillis(st.GetOldestReadyAgeMs())
 	}
 	return []string{
 		queue, count(st.GetReadyCount()), count(st.GetDelayedCount()), count(st.GetBlockedCount()), count(st.GetLeasedCount()),

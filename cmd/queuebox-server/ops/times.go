@@ -11,59 +11,58 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// point is a time as an operator gives it: RFC 3339, or a distance from now such as 2h. The
-// distance is measured by the clock of the database, which may not be that of this machine.
-type point struct {
-	text string
-	at   time.Time
-	by   time.Duration
+// timeFlag is an RFC 3339 timestamp or a duration, such as 2h, relative to the database clock.
+type timeFlag struct {
+	text   string
+	at     time.Time
+	offset time.Duration
 }
 
-// UnmarshalText reads a point.
-func (p *point) UnmarshalText(text []byte) error {
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (p *timeFlag) UnmarshalText(text []byte) error {
 	p.text = string(text)
 	if d, err := time.ParseDuration(p.text); err == nil {
 		if d < 0 {
-			return fmt.Errorf("want a distance without a sign, got %q", p.text)
+			return fmt.Errorf("want a duration without a sign, got %q", p.text)
 		}
-		p.by = d
+		p.offset = d
 		return nil
 	}
 	t, err := time.Parse(time.RFC3339Nano, p.text)
 	if err != nil {
-		return fmt.Errorf("want a time such as 2026-11-30T07:00:00Z or a distance such as 90s, 2h or 72h, got %q", p.text)
+		return fmt.Errorf("want a time such as 2026-11-30T07:00:00Z or a duration such as 90s, 2h or 72h, got %q", p.text)
 	}
 	p.at = t
 	return nil
 }
 
-// ago is the point, where a distance leads into the past.
-func (p *point) ago(now time.Time) *timestamppb.Timestamp {
+// ago resolves the flag, treating a duration as time before now.
+func (p *timeFlag) ago(now time.Time) *timestamppb.Timestamp {
 	if p.relative() {
-		return timestamppb.New(now.Add(-p.by))
+		return timestamppb.New(now.Add(-p.offset))
 	}
 	return p.absolute()
 }
 
-// ahead is the point, where a distance leads into the future.
-func (p *point) ahead(now time.Time) *timestamppb.Timestamp {
+// ahead resolves the flag, treating a duration as time after now.
+func (p *timeFlag) ahead(now time.Time) *timestamppb.Timestamp {
 	if p.relative() {
-		return timestamppb.New(now.Add(p.by))
+		return timestamppb.New(now.Add(p.offset))
 	}
 	return p.absolute()
 }
 
-func (p *point) absolute() *timestamppb.Timestamp {
+func (p *timeFlag) absolute() *timestamppb.Timestamp {
 	if p == nil {
 		return nil
 	}
 	return timestamppb.New(p.at)
 }
 
-// relative tells whether the point needs a clock.
-func (p *point) relative() bool { return p != nil && p.at.IsZero() }
+// relative reports whether the flag was given as a duration.
+func (p *timeFlag) relative() bool { return p != nil && p.at.IsZero() }
 
-// databaseTime asks for the clock that the times of messages are made of.
+// databaseTime fetches the current database time from the server.
 func (s *session) databaseTime(ctx context.Context) (time.Time, error) {
 	info, err := call(ctx, s, s.admin.GetServerInfo, &queueboxv1.GetServerInfoRequest{})
 	if err != nil {
@@ -72,10 +71,10 @@ func (s *session) databaseTime(ctx context.Context) (time.Time, error) {
 	return info.GetServerTime().AsTime(), nil
 }
 
-// milliseconds is a duration as the wire has it.
+// milliseconds validates a duration flag and converts it to milliseconds.
 func milliseconds(flag string, d time.Duration) (int64, error) {
 	if d < 0 {
-		return 0, UsageError{fmt.Errorf("--%s: is negative", flag)}
+		return 0, UsageError{fmt.Errorf("--%s: must not be negative", flag)}
 	}
 	if d%time.Millisecond != 0 {
 		return 0, UsageError{errors.New("--" + flag + ": want whole milliseconds")}

@@ -13,57 +13,57 @@ import (
 )
 
 type watchCmd struct {
-	Queue []string      `arg:"" optional:"" complete:"queue" help:"Names of queues; all where none is given."`
-	Every time.Duration `default:"1s" placeholder:"DURATION" help:"Time between two looks. Default ${default}. The server counts a queue about every four seconds."`
-	Count int           `default:"0" placeholder:"N" help:"End after so many looks. 0 goes on until it is interrupted."`
+	Queue []string      `arg:"" optional:"" predictor:"queue" help:"Queue names. Defaults to all queues."`
+	Every time.Duration `default:"1s" placeholder:"DURATION" help:"Polling interval. Default ${default}. The server refreshes statistics about every 4s."`
+	Count int           `default:"0" placeholder:"N" help:"Exit after this many polls. 0 runs until interrupted."`
 	connection
 }
 
-// headEvery is after how many rows the head of the table comes again, as it has scrolled away.
-const headEvery = 40
+// headerEvery is the number of rows after which watch repeats the table header.
+const headerEvery = 40
 
-// Run prints the counts again and again. A server that is away for a while is told and does
-// not end it; an interrupt does, and is no error.
+// Run prints statistics periodically until it is interrupted. After the first successful poll, it
+// reports transient errors and continues.
 func (c *watchCmd) Run(e *Env) error {
 	if c.Every < 10*time.Millisecond || c.Count < 0 {
-		return UsageError{errors.New("watch: want --every=10ms or more and --count=0 or more")}
+		return UsageError{errors.New("watch: --every must be at least 10ms and --count must not be negative")}
 	}
 	return c.with(e, func(ctx context.Context, s *session) error {
-		head := append([]string{"TIME"}, statsHead...)
-		t := newTable(s.Stdout, slices.Clone(head)...)
-		rows, away := 0, false
-		for look := 1; ; look++ {
+		header := append([]string{"TIME"}, statsHeader...)
+		t := newTable(s.Stdout, slices.Clone(header)...)
+		rows, down := 0, false
+		for poll := 1; ; poll++ {
 			err := s.eachStats(ctx, c.Queue, func(queue string, st *queueboxv1.GetQueueStatsResponse) error {
 				if s.json {
-					return s.printOf(queue, st)
+					return s.printWithQueue(queue, st)
 				}
-				if rows++; rows%headEvery == 0 {
-					t.add(slices.Clone(head)...)
+				if rows++; rows%headerEvery == 0 {
+					t.add(slices.Clone(header)...)
 				}
 				t.add(append([]string{st.GetServerTime().AsTime().Format(time.TimeOnly)}, statsRow(queue, st)...)...)
 				return nil
 			})
-			switch lost, ok := errors.AsType[*rpcError](err); {
+			switch rpcErr, ok := errors.AsType[*rpcError](err); {
 			case ctx.Err() != nil:
-				return nil //nolint:nilerr // an interrupt is how it ends
-			case ok && transient(lost.code) && (away || look > 1):
-				if !away {
-					s.note("%s; going on", lost)
+				return nil //nolint:nilerr // an interrupt is a normal exit
+			case ok && transient(rpcErr.code) && (down || poll > 1):
+				if !down {
+					s.note("%s; retrying", rpcErr)
 				}
-				away = true
+				down = true
 			case err != nil:
 				return err
-			case away:
-				s.note("%s answers again", s.server)
-				away = false
+			case down:
+				s.note("%s is reachable again", s.server)
+				down = false
 			}
 			if !s.json {
 				if err := t.flush(); err != nil {
 					return err
 				}
 			}
-			if look == c.Count {
-				if away {
+			if poll == c.Count {
+				if down {
 					return fmt.Errorf("watch: %w", err)
 				}
 				return nil
@@ -77,7 +77,7 @@ func (c *watchCmd) Run(e *Env) error {
 	})
 }
 
-// transient tells whether the same call may succeed in a moment.
+// transient reports whether an RPC that failed with code is worth retrying.
 func transient(code codes.Code) bool {
 	return code == codes.Unavailable || code == codes.DeadlineExceeded
 }

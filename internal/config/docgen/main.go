@@ -1,5 +1,4 @@
-// Command docgen writes the page of configuration options to the file that its
-// argument names.
+// Command docgen writes the configuration reference to the given file.
 package main
 
 import (
@@ -14,7 +13,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: docgen FILE")
 		os.Exit(2)
 	}
-	if err := os.WriteFile(os.Args[1], []byte(config.Page()), 0o644); err != nil { //nolint:gosec // a page for everybody to read
+	if err := os.WriteFile(os.Args[1], []byte(config.Page()), 0o644); err != nil { //nolint:gosec // documentation is world-readable
 		fmt.Fprintln(os.Stderr, "docgen:", err)
 		os.Exit(1)
 	}
