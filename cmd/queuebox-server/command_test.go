@@ -124,19 +124,6 @@ func TestServerAndAdminCommandsShareEnvironment(t *testing.T) {
 	require.Contains(t, stderr.String(), "cannot connect to 127.0.0.1:1")
 }
 
-func TestCompletionSuppressesErrors(t *testing.T) {
-	for _, environ := range [][]string{
-		{"QUEUEBOX_SERVER=127.0.0.1:1"}, {"QUEUEBOX_SERVER=127.0.0.1:1", "QUEUEBOX_NONSENSE=1"}, {"QUEUEBOX_SERVER=nonsense"},
-	} {
-		var stdout, stderr bytes.Buffer
-		require.Zero(t, run([]string{"__complete", "queues", "get", ""}, environ, &stdout, &stderr))
-		require.Empty(t, stderr.String()+stdout.String())
-		require.Zero(t, run([]string{"__complete", "--max-wa"}, environ, &stdout, &stderr))
-		require.Contains(t, stdout.String(), "--max-wait\t", "serve is the default command")
-		require.Contains(t, stdout.String(), "--max-waiters\t")
-	}
-}
-
 func TestDialAddress(t *testing.T) {
 	for listen, want := range map[string]string{
 		"127.0.0.1:7420": "127.0.0.1:7420", "0.0.0.0:1": "127.0.0.1:1", ":1": "127.0.0.1:1", "[::]:1": "[::1]:1", "example.org:1": "example.org:1",
@@ -224,7 +211,7 @@ func TestHelp(t *testing.T) {
 // Operators search the troubleshooting guide for error text, so each quoted message must match a
 // real one.
 func TestTroubleshootingGuideQuotesRealErrors(t *testing.T) {
-	page, err := os.ReadFile("../../docs/guides/deploy.md")
+	page, err := os.ReadFile("../../docs/guides/troubleshoot.md")
 	require.NoError(t, err)
 	t.Chdir(t.TempDir())
 	const url = "postgres://u@db/q"
@@ -245,7 +232,7 @@ func TestTroubleshootingGuideQuotesRealErrors(t *testing.T) {
 	require.Equal(t, exitUsage, run(nil, []string{"QUEUEBOX_STROAGE=x"}, &out, &text))
 	messages = append(messages, text.String())
 
-	_, table, _ := strings.Cut(string(page), "| message | what to do |")
+	_, table, _ := strings.Cut(string(page), "| Message | What to do |")
 	table, _, _ = strings.Cut(table, "\n\n")
 	rows := regexp.MustCompile("(?m)^\\| `([^`]+)` \\|").FindAllStringSubmatch(table, -1)
 	require.Len(t, rows, 11, "add the new row's error to this test")

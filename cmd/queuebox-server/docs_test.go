@@ -19,6 +19,7 @@ import (
 	"github.com/queuebox/queuebox/cmd/queuebox-server/ops"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // pageBlock is a Markdown code block marked with a clitest comment. It holds commands or expected
@@ -51,11 +52,15 @@ func TestCLIReferenceCommands(t *testing.T) {
 }
 
 func TestGuideCommands(t *testing.T) {
-	page, err := os.ReadFile("../../docs/guides/deploy.md")
-	require.NoError(t, err)
-	blocks := markedBlocks(string(page))
-	require.NotEmpty(t, blocks)
-	runBlocks(t, blocks)
+	for _, guide := range []string{"dead-letters", "retries", "limits"} {
+		t.Run(guide, func(t *testing.T) {
+			page, err := os.ReadFile("../../docs/guides/" + guide + ".md")
+			require.NoError(t, err)
+			blocks := markedBlocks(string(page))
+			require.NotEmpty(t, blocks)
+			runBlocks(t, blocks)
+		})
+	}
 }
 
 func runBlocks(t *testing.T, blocks []pageBlock) {
@@ -80,7 +85,7 @@ func runBlocks(t *testing.T, blocks []pageBlock) {
 			commands = append(commands, strings.TrimSpace(line))
 		}
 	}
-	cmd := exec.CommandContext(t.Context(), "bash", "-e", "-o", "pipefail", "-c", script.String())
+	cmd := exec.CommandContext(t.Context(), need.Program(t, "bash"), "-e", "-o", "pipefail", "-c", script.String())
 	cmd.Dir = dir
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "QUEUEBOX_") })
 	cmd.Env = append(cmd.Env, "QUEUEBOX_SERVER="+server.Addr, "PATH="+dir+string(os.PathListSeparator)+os.Getenv("PATH"))
@@ -160,7 +165,7 @@ func runSetup(ctx context.Context, c *e2e.Client, step string) error {
 			}
 		}
 		return err
-	case "the queue was counted":
+	case "statistics are refreshed":
 		for start := time.Now(); ; time.Sleep(50 * time.Millisecond) {
 			out, err := c.Admin.GetQueueStats(ctx, &queueboxv1.GetQueueStatsRequest{Queue: "jobs"})
 			if err != nil || out.GetAsOfTime().AsTime().After(start) {

@@ -51,6 +51,7 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 		helpCode int
 	)
 	a := &app{loader: config.NewLoader(environ), stdout: stdout, stderr: stderr}
+	env := ops.NewEnv(os.Stdin, stdout, stderr)
 	parser, err := kong.New(&c,
 		kong.Name("queuebox-server"),
 		kong.Description("A message queue with fenced claims, backed by your SQL database.\n\n"+
@@ -59,7 +60,7 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 		kong.Resolvers(a.loader),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.ValueFormatter(a.formatHelp),
-		kong.Bind(a, ops.NewEnv(os.Stdin, stdout, stderr)),
+		kong.Bind(a, env),
 		// Return from run after --help instead of letting kong call os.Exit.
 		kong.Exit(func(code int) { helped, helpCode = true, code }),
 	)
@@ -67,8 +68,9 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 		return printError(stderr, fmt.Errorf("command line: %w", err), exitFailure)
 	}
 	if len(args) > 0 && args[0] == ops.CompleteCommand {
-		// Whatever goes wrong has no place on a command line that is being typed.
-		_ = ops.Complete(parser.Model.Node, args[1:], a.loader.Client(), stdout)
+		if err := ops.Complete(parser, a.loader, env); err != nil {
+			return printError(stderr, err, exitFailure)
+		}
 		return 0
 	}
 	if len(args) > 0 && args[0] == "help" {

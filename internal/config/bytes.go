@@ -4,40 +4,28 @@ import (
 	"fmt"
 	"math"
 	"strconv"
-	"strings"
+
+	"github.com/dustin/go-humanize"
 )
 
-// Bytes is a size. Its text is a number, or a number with KiB, MiB or GiB.
+// Bytes is a size written as a number with an optional unit, such as 65536, 64KiB or 1.5MB.
 type Bytes int64
 
-// UnmarshalText reads a size.
+// UnmarshalText implements encoding.TextUnmarshaler.
 func (b *Bytes) UnmarshalText(text []byte) error {
-	digits, unit := string(text), int64(1)
-	for suffix, factor := range map[string]int64{"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30} {
-		if number, ok := strings.CutSuffix(digits, suffix); ok {
-			digits, unit = number, factor
-			break
-		}
-	}
-	n, err := strconv.ParseInt(strings.TrimSpace(digits), 10, 64)
-	if err != nil || n < 0 || n > math.MaxInt64/unit {
+	n, err := humanize.ParseBytes(string(text))
+	if err != nil || n > math.MaxInt64 {
 		return fmt.Errorf("want a size such as 65536, 64KiB or 1MiB, got %q", text)
 	}
-	*b = Bytes(n * unit)
+	*b = Bytes(n)
 	return nil
 }
 
-// String writes a size with the largest unit that divides it.
+// String formats b with a binary unit, or as a plain number if the unit would round it.
 func (b Bytes) String() string {
-	switch {
-	case b == 0:
-		return "0"
-	case b%(1<<30) == 0:
-		return strconv.FormatInt(int64(b>>30), 10) + "GiB"
-	case b%(1<<20) == 0:
-		return strconv.FormatInt(int64(b>>20), 10) + "MiB"
-	case b%(1<<10) == 0:
-		return strconv.FormatInt(int64(b>>10), 10) + "KiB"
+	text := humanize.IBytes(uint64(b))
+	if n, err := humanize.ParseBytes(text); err == nil && n == uint64(b) {
+		return text
 	}
 	return strconv.FormatInt(int64(b), 10)
 }

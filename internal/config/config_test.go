@@ -139,20 +139,20 @@ func TestUnknownNamesAndBadValues(t *testing.T) {
 		{name: "variable in lower case", environ: []string{"QUEUEBOX_storage=x"}, want: `QUEUEBOX_storage; the closest match is QUEUEBOX_STORAGE$`},
 		{name: "key", file: "max-wiat: 3s", want: `queuebox.yaml: unknown key "max-wiat"; the closest match is "max-wait"$`},
 		{name: "key with underscores", file: "max_waiters: 3", want: `unknown key "max_waiters"; the closest match is "max-waiters"$`},
-		{name: "nested value", file: "storage:\n  url: x", want: `line 2: storage: want a plain value`},
+		{name: "nested value", file: "storage:\n  url: x", want: `line 2: storage: want a scalar value`},
 		{name: "duplicate key", file: "max-wait: 3s\nmax-wait: 4s", want: `max-wait.*(twice|already defined)`},
 		{name: "key without a value", file: "max-wait:", want: `max-wait has no value`},
-		{name: "config key in the file", file: "config: other.yaml", want: `cannot name another`},
+		{name: "config key in the file", file: "config: other.yaml", want: `cannot be set in the file`},
 		{name: "multiple documents", file: "max-wait: 3s\n---\nmax-wait: 3s", want: `more than one document`},
-		{name: "top-level list", file: "- max-wait", want: `line 1: want 'name: value' lines`},
-		{name: "invalid YAML", file: "a: [", want: `not YAML`},
+		{name: "top-level list", file: "- max-wait", want: `(?s)want a YAML mapping.*line 1`},
+		{name: "invalid YAML", file: "a: [", want: `want a YAML mapping.*line 1`},
 		{name: "missing file", args: []string{"--config=/nowhere/queuebox.yaml"}, want: `configuration file: open /nowhere/queuebox.yaml`},
 		{name: "invalid flag value", args: []string{"--max-wait=soon"}, want: `--max-wait`},
 		{name: "invalid variable value", environ: []string{"QUEUEBOX_MAX_WAIT=soon"}, want: `^QUEUEBOX_MAX_WAIT: .*soon`},
 		{name: "invalid file value", file: "max-wait: soon", want: `^max-wait in the configuration file: .*soon`},
 		{name: "invalid enum value", environ: []string{"QUEUEBOX_LOG_LEVEL=loud"}, want: `QUEUEBOX_LOG_LEVEL: must be one of debug,info,warn,error, got "loud"`},
-		{name: "size", args: []string{"--max-payload-bytes=1MB"}, want: `want a size such as 65536, 64KiB or 1MiB, got "1MB"`},
-		{name: "size out of range", args: []string{"--max-payload-bytes=33MiB"}, want: `max-payload-bytes: want 1 to 32MiB, got 33MiB \(flag --max-payload-bytes\)$`},
+		{name: "size", args: []string{"--max-payload-bytes=1XB"}, want: `want a size such as 65536, 64KiB or 1MiB, got "1XB"`},
+		{name: "size out of range", args: []string{"--max-payload-bytes=33MiB"}, want: `max-payload-bytes: want 1 to 32MiB, got 33 MiB \(flag --max-payload-bytes\)$`},
 		{name: "wait out of range", args: []string{"--max-wait=21s"}, want: `max-wait: want more than 0 and at most 20s, got 21s \(flag --max-wait\)$`},
 		{name: "wait out of range by a variable", environ: []string{"QUEUEBOX_MAX_WAIT=21s"}, want: `got 21s \(QUEUEBOX_MAX_WAIT\)$`},
 		{name: "wait out of range by a key", file: "max-wait: 21s", want: `got 21s \(key in the configuration file\)$`},
@@ -290,7 +290,7 @@ func TestMetricsAddress(t *testing.T) {
 }
 
 func TestBytes(t *testing.T) {
-	for text, want := range map[string]config.Bytes{"0": 0, "17": 17, "1KiB": 1024, "3 MiB": 3 << 20, "1GiB": 1 << 30} {
+	for text, want := range map[string]config.Bytes{"0": 0, "17": 17, "1025": 1025, "1.5MB": 1_500_000, "1KiB": 1024, "3 MiB": 3 << 20, "1GiB": 1 << 30} {
 		var b config.Bytes
 		require.NoError(t, b.UnmarshalText([]byte(text)), text)
 		require.Equal(t, want, b)
@@ -298,7 +298,7 @@ func TestBytes(t *testing.T) {
 		require.NoError(t, again.UnmarshalText([]byte(b.String())))
 		require.Equal(t, b, again)
 	}
-	for _, text := range []string{"", "x", "-1", "1.5MiB", "KiB", "9223372036854775807KiB", "1MB"} {
+	for _, text := range []string{"", "x", "-1", "8EiB", "KiB", "9223372036854775807KiB", "1XB"} {
 		var b config.Bytes
 		require.Error(t, b.UnmarshalText([]byte(text)), text)
 	}
@@ -330,7 +330,7 @@ func TestClientOptionsCheck(t *testing.T) {
 }
 
 func TestClientOptionsFromEnvironment(t *testing.T) {
-	require.Equal(t, config.ClientOptions{Server: "127.0.0.1:7420"}, config.NewLoader(nil).Client())
-	require.Equal(t, config.ClientOptions{Server: "db:1", ServerTLS: true}, config.NewLoader([]string{"QUEUEBOX_SERVER=db:1", "QUEUEBOX_SERVER_TLS=true"}).Client())
-	require.Empty(t, config.NewLoader([]string{"QUEUEBOX_SEVER=db:1"}).Client())
+	require.Equal(t, config.ClientOptions{Server: "127.0.0.1:7420"}, config.NewLoader(nil).Client(nil))
+	require.Equal(t, config.ClientOptions{Server: "db:1", ServerTLS: true}, config.NewLoader([]string{"QUEUEBOX_SERVER=db:1", "QUEUEBOX_SERVER_TLS=true"}).Client(nil))
+	require.Empty(t, config.NewLoader([]string{"QUEUEBOX_SEVER=db:1"}).Client(nil))
 }

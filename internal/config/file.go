@@ -1,62 +1,62 @@
 package config
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
+	"slices"
 
 	"go.yaml.in/yaml/v3"
 )
 
-// readFile reads a configuration file: one flat mapping of names to plain values.
-func readFile(path string) (map[string]string, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, fmt.Errorf("configuration file: %w", err)
-	}
-	defer func() { _ = f.Close() }()
-	values, err := decodeFile(f)
-	if err != nil {
-		return nil, fmt.Errorf("configuration file %s: %w", path, err)
-	}
-	return values, nil
+// file is the schema of the configuration file. To add a structured section, add a typed field;
+// the decoder rejects unknown keys inside it.
+type file struct {
+	// Options holds the top-level keys that correspond to flags. Nodes keep the original text, so
+	// kong parses these values exactly as it parses flags.
+	Options map[string]yaml.Node `yaml:",inline"`
 }
 
-// decodeFile works on nodes and not on Go values, so that a number or a switch keeps
-// the text that was written and goes the same way as a flag does.
-func decodeFile(r io.Reader) (map[string]string, error) {
-	var document yaml.Node
-	decoder := yaml.NewDecoder(r)
-	if err := decoder.Decode(&document); err != nil {
-		if errors.Is(err, io.EOF) {
-			return map[string]string{}, nil
-		}
-		return nil, fmt.Errorf("not YAML: %w", err)
+func (f *file) read(path string) error {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return fmt.Errorf("configuration file: %w", err)
+	}
+	if err := f.decode(data); err != nil {
+		return fmt.Errorf("configuration file %s: %w", path, err)
+	}
+	return nil
+}
+
+func (f *file) decode(data []byte) error {
+	decoder := yaml.NewDecoder(bytes.NewReader(data))
+	decoder.KnownFields(true)
+	if err := decoder.Decode(f); err != nil && !errors.Is(err, io.EOF) {
+		return fmt.Errorf("want a YAML mapping of 'name: value' pairs: %w", err)
 	}
 	if err := decoder.Decode(&yaml.Node{}); !errors.Is(err, io.EOF) {
-		return nil, errors.New("holds more than one document")
+		return errors.New("contains more than one document")
 	}
-	root := document.Content[0]
-	if root.Kind == yaml.ScalarNode && root.Tag == "!!null" {
-		return map[string]string{}, nil
-	}
-	if root.Kind != yaml.MappingNode {
-		return nil, fmt.Errorf("line %d: want 'name: value' lines", root.Line)
-	}
-	values := make(map[string]string, len(root.Content)/2)
-	for i := 0; i < len(root.Content); i += 2 {
-		key, value := root.Content[i], root.Content[i+1]
-		if value.Kind != yaml.ScalarNode {
-			return nil, fmt.Errorf("line %d: %s: want a plain value", value.Line, key.Value)
+	var known []string
+	for _, o := range Table() {
+		if o.InFile {
+			known = append(known, o.Flag)
 		}
-		if _, twice := values[key.Value]; twice {
-			return nil, fmt.Errorf("line %d: %s stands twice", key.Line, key.Value)
-		}
-		if value.Tag == "!!null" {
-			return nil, fmt.Errorf("line %d: %s has no value; write '' for an empty one", key.Line, key.Value)
-		}
-		values[key.Value] = value.Value
 	}
-	return values, nil
+	for _, key := range slices.Sorted(maps.Keys(f.Options)) {
+		switch value := f.Options[key]; {
+		case key == "config":
+			return errors.New("the config option cannot be set in the file")
+		case !slices.Contains(known, key):
+			return fmt.Errorf("unknown key %q; the closest match is %q", key, nearest(key, slices.Values(known)))
+		case value.Kind != yaml.ScalarNode:
+			return fmt.Errorf("line %d: %s: want a scalar value", value.Line, key)
+		case value.Tag == "!!null":
+			return fmt.Errorf("line %d: %s has no value; use '' for an empty string", value.Line, key)
+		}
+	}
+	return nil
 }

@@ -3,7 +3,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"os"
 	"reflect"
@@ -47,7 +46,7 @@ type Loader struct {
 	loaded bool
 	err    error
 	env    map[string]string
-	file   map[string]string
+	file   file
 	origin map[string]Source
 }
 
@@ -83,7 +82,8 @@ func (l *Loader) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag) (any,
 	value, found := l.env[name]
 	if !found {
 		name, source = flag.Name+" in the configuration file", FromFile
-		value, found = l.file[flag.Name]
+		node, ok := l.file.Options[flag.Name]
+		value, found = node.Value, ok
 	}
 	if !found {
 		return nil, nil
@@ -138,52 +138,23 @@ func (l *Loader) load(ctx *kong.Context) {
 			path = value
 		}
 	}
-	if path == "" {
-		return
-	}
-	if l.file, l.err = readFile(path); l.err != nil {
-		return
-	}
-	known := map[string]bool{}
-	for _, o := range l.table {
-		known[o.Flag] = o.InFile
-	}
-	for _, key := range slices.Sorted(maps.Keys(l.file)) {
-		if key == "config" {
-			l.err = fmt.Errorf("configuration file %s: a file cannot name another with 'config'", path)
-			return
-		}
-		if !known[key] {
-			l.err = fmt.Errorf("configuration file %s: unknown key %q; the closest match is %q",
-				path, key, nearest(key, trueKeys(known)))
-			return
-		}
+	if path != "" {
+		l.err = l.file.read(path)
 	}
 }
 
 // Client parses connection options from args and the environment, for shell completion. It returns
 // the zero value on any error.
-func (l *Loader) Client() ClientOptions {
+func (l *Loader) Client(args []string) ClientOptions {
 	var o ClientOptions
 	parser, err := kong.New(&o, kong.NoDefaultHelp(), kong.Resolvers(l))
 	if err == nil {
-		_, err = parser.Parse(nil)
+		_, err = parser.Parse(args)
 	}
 	if err != nil {
 		return ClientOptions{}
 	}
 	return o
-}
-
-// trueKeys are the keys of a set.
-func trueKeys(set map[string]bool) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		for key, in := range set {
-			if in && !yield(key) {
-				return
-			}
-		}
-	}
 }
 
 func (l *Loader) readEnv() (map[string]string, error) {

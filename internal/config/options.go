@@ -28,20 +28,20 @@ type Options struct {
 
 // ConfigOption locates the configuration file. It cannot be set in the file itself.
 type ConfigOption struct {
-	Config string `placeholder:"PATH" group:"General" help:"YAML configuration file. Keys are flag names without the leading dashes."`
+	Config string `placeholder:"PATH" predictor:"file" group:"General" help:"YAML configuration file. Keys are flag names without the leading dashes."`
 }
 
 // StorageOptions selects the database for the serve and migrate commands.
 type StorageOptions struct {
 	Storage               string `default:"sqlite://queuebox.db" placeholder:"URL" group:"Storage" secret:"" help:"Database URL: sqlite://relative/path, sqlite:///absolute/path, postgres://user:password@host/database, mysql://user:password@host/database (also MariaDB) or sqlserver://user:password@host?database=name. Flags are visible in the process list, so use the environment variable or --storage-file for passwords."`
-	StorageFile           string `placeholder:"PATH" group:"Storage" help:"Read --storage from a file."`
+	StorageFile           string `placeholder:"PATH" predictor:"file" group:"Storage" help:"Read --storage from a file."`
 	AllowUnsafeDurability bool   `negatable:"" group:"Storage" help:"Start even if the database can lose acknowledged writes, for example with fsync=off or innodb_flush_log_at_trx_commit=2."`
 }
 
 // ConnectionOptions holds the database options that only the serve command uses.
 type ConnectionOptions struct {
 	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" secret:"" help:"Direct PostgreSQL URL for LISTEN. Set it if --storage points to a transaction-mode pooler. Defaults to --storage."`
-	ListenURLFile string `name:"listen-url-file" placeholder:"PATH" group:"Storage" help:"Read --listen-url from a file."`
+	ListenURLFile string `name:"listen-url-file" placeholder:"PATH" predictor:"file" group:"Storage" help:"Read --listen-url from a file."`
 	MaxConns      int    `default:"0" placeholder:"N" group:"Storage" help:"Maximum database connections per replica. 0 uses the engine's default."`
 	AutoMigrate   bool   `negatable:"" group:"Storage" help:"Migrate the schema at startup instead of requiring 'queuebox-server migrate'. SQLite always migrates automatically."`
 }
@@ -93,7 +93,7 @@ type QueueOptions struct {
 type ClientOptions struct {
 	Server          string `default:"127.0.0.1:7420" placeholder:"HOST:PORT" group:"Connection" help:"gRPC address of the server."`
 	ServerTLS       bool   `name:"server-tls" negatable:"" group:"Connection" help:"Connect with TLS, for example to a TLS-terminating proxy, using the system's root certificates."`
-	ServerCA        string `name:"server-ca" placeholder:"PATH" group:"Connection" help:"PEM file of CA certificates to trust instead of the system's. Implies --server-tls."`
+	ServerCA        string `name:"server-ca" placeholder:"PATH" predictor:"file" group:"Connection" help:"PEM file of CA certificates to trust instead of the system's. Implies --server-tls."`
 	ServerPlaintext bool   `negatable:"" group:"Connection" help:"Allow an unencrypted connection to a non-loopback address. Use only on a trusted network."`
 }
 

@@ -39,15 +39,11 @@ const (
 	batchTries = 8
 )
 
-func (b *bulkOp) check() error {
+// run counts the matching messages, asks for confirmation and processes them.
+func (b *bulkOp) run(ctx context.Context, s *session) error {
 	if b.flags.Max < 0 {
 		return UsageError{fmt.Errorf("--max: want 0 or more, got %d", b.flags.Max)}
 	}
-	return nil
-}
-
-// run counts the matching messages, asks for confirmation and processes them.
-func (b *bulkOp) run(ctx context.Context, s *session) error {
 	total, exact, err := b.count(ctx)
 	if err != nil {
 		return queueError(b.queue, err)

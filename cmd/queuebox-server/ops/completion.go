@@ -1,34 +1,92 @@
 package ops
 
 import (
-	_ "embed"
+	"context"
+	"regexp"
 	"strings"
+	"time"
+
+	"github.com/alecthomas/kong"
+	"github.com/posener/complete"
+	"github.com/willabides/kongplete"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/internal/config"
 )
+
+// CompleteCommand is the hidden command that the shell runs to get completions for $COMP_LINE.
+const CompleteCommand = "__complete"
 
 type completionCmd struct {
 	Shell string `arg:"" enum:"bash,zsh,fish" help:"bash, zsh or fish."`
 }
 
-// Help is the detailed help of the command.
+// Help returns the command's detailed help.
 func (completionCmd) Help() string {
-	return "Names of queues are completed too, where the server answers within a moment.\n\n" +
-		"bash: source <(queuebox-server completion bash)\n\n" +
+	return "bash: source <(queuebox-server completion bash)\n\n" +
 		"zsh, after compinit: source <(queuebox-server completion zsh)\n\n" +
 		"fish: queuebox-server completion fish | source"
 }
 
-//go:embed completion.bash
-var bashCompletion string
-
-//go:embed completion.zsh
-var zshCompletion string
-
-//go:embed completion.fish
-var fishCompletion string
-
-// Run prints the script of a shell. The scripts hold no list of commands: they ask the program
-// (see [Complete]), so that they stay right when it is replaced.
+// Run prints the line that registers CompleteCommand with a shell. It does not use
+// kongplete.InstallCompletions, which supports only the login shell.
 func (c *completionCmd) Run(e *Env) error {
-	script := map[string]string{"bash": bashCompletion, "zsh": zshCompletion, "fish": fishCompletion}[c.Shell]
-	return write(e.Stdout, []byte(strings.TrimLeft(script, "\n")))
+	const command = "queuebox-server " + CompleteCommand
+	script := "complete -o default -C '" + command + "' queuebox-server\n"
+	switch c.Shell {
+	case "zsh":
+		script = "autoload -U +X bashcompinit && bashcompinit\n" + script
+	case "fish":
+		script = "complete -c queuebox-server -f -a '(env COMP_LINE=(commandline -cp) " + command + ")'\n"
+	}
+	return write(e.Stdout, []byte(script))
+}
+
+// Complete prints the completions for $COMP_LINE, one per line.
+func Complete(parser *kong.Kong, loader *config.Loader, e *Env) error {
+	queues := complete.PredictFunc(func(a complete.Args) []string {
+		return queueNames(e, loader.Client(connectionArgs(a.Completed)))
+	})
+	root, err := kongplete.Command(parser,
+		kongplete.WithPredictor("queue", queues), kongplete.WithPredictor("file", complete.PredictFiles("*")))
+	if err != nil {
+		return err
+	}
+	// The default command's flags are valid without its name.
+	root.Flags = root.Sub[parser.Model.DefaultCmd.Name].GlobalFlags
+	completer := complete.New(parser.Model.Name, root)
+	completer.Out = e.Stdout
+	completer.Complete()
+	return nil
+}
+
+// connectionArgs extracts the --server* flags and their values from a partial command line.
+func connectionArgs(words []string) []string {
+	var args []string
+	previous := ""
+	for _, word := range words {
+		if strings.HasPrefix(word, "--server") || previous == "--server" || previous == "--server-ca" {
+			args = append(args, word)
+		}
+		previous = word
+	}
+	return args
+}
+
+// queueNames fetches up to 1000 queue names. It ignores errors, which would garble the prompt.
+func queueNames(e *Env, options config.ClientOptions) []string {
+	// Bash inserts completions unquoted, and any producer can choose a queue name.
+	shellSafe := regexp.MustCompile(`^[\pL\pN_][\pL\pN_.:/@+-]*$`)
+	var names []string
+	c := &connection{ClientOptions: options, Timeout: time.Second}
+	_ = c.with(e, func(ctx context.Context, s *session) error {
+		page, err := call(ctx, s, s.admin.ListQueues, &queueboxv1.ListQueuesRequest{PageSize: listPage})
+		for _, q := range page.GetQueues() {
+			if shellSafe.MatchString(q.GetQueue()) {
+				names = append(names, q.GetQueue())
+			}
+		}
+		return err
+	})
+	return names
 }

@@ -14,7 +14,7 @@ import (
 type enqueueCmd struct {
 	Queue          string            `arg:"" predictor:"queue" help:"Queue name."`
 	Payload        *string           `xor:"body" placeholder:"TEXT" help:"Message payload. By default it is read from standard input."`
-	PayloadFile    string            `xor:"body" placeholder:"PATH" help:"Read the payload from a file, or from standard input if PATH is -."`
+	PayloadFile    string            `xor:"body" placeholder:"PATH" predictor:"file" help:"Read the payload from a file, or from standard input if PATH is -."`
 	IdempotencyKey string            `placeholder:"KEY" help:"Deduplication key that makes the command safe to retry."`
 	ContentType    string            `placeholder:"TYPE" help:"Media type of the payload."`
 	Attribute      map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Message attribute. Repeatable."`

@@ -9,8 +9,6 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-
-	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
 // rpcError is a gRPC error formatted for the command line.
@@ -58,25 +56,21 @@ func (s *session) explain(err error) error {
 		fmt.Fprintf(&fields, ", %s=%s", key, info.GetMetadata()[key])
 	}
 	e.text = fmt.Sprintf("%s (%s)", text, &fields)
-	if hint := hints()[e.reason]; hint != "" {
+	if hint := hintFor(e.reason); hint != "" {
 		e.text += "; " + hint
 	}
 	e.text = escape(e.text)
 	return e
 }
 
-func hints() map[string]string {
-	const prefix = "ERROR_REASON_"
-	out := map[string]string{}
-	for reason, hint := range map[queueboxv1.ErrorReason]string{
-		queueboxv1.ErrorReason_ERROR_REASON_QUEUE_NOT_FOUND:   "'queues list' shows the existing queues",
-		queueboxv1.ErrorReason_ERROR_REASON_QUEUE_EXISTS:      "use 'queues update' to change it",
-		queueboxv1.ErrorReason_ERROR_REASON_MESSAGE_NOT_FOUND: "'messages list' shows the existing messages",
-		queueboxv1.ErrorReason_ERROR_REASON_ETAG_MISMATCH:     "'queues get' shows the current settings and etag",
-	} {
-		out[strings.TrimPrefix(reason.String(), prefix)] = hint
-	}
-	return out
+// hintFor suggests a command that helps with an error reason, or returns "".
+func hintFor(reason string) string {
+	return map[string]string{
+		"QUEUE_NOT_FOUND":   "'queues list' shows the existing queues",
+		"QUEUE_EXISTS":      "use 'queues update' to change it",
+		"MESSAGE_NOT_FOUND": "'messages list' shows the existing messages",
+		"ETAG_MISMATCH":     "'queues get' shows the current settings and etag",
+	}[reason]
 }
 
 // transportError describes a status without ErrorInfo, such as a connection failure, a timeout or a

@@ -37,9 +37,6 @@ func (c *purgeCmd) Run(e *Env) error {
 				return s.print(&queueboxv1.PurgeMessagesResponse{MessageCount: n, More: more})
 			},
 		}
-		if err := b.check(); err != nil {
-			return err
-		}
 		return b.run(ctx, s)
 	})
 }

@@ -45,9 +45,6 @@ func (c *redriveCmd) Run(e *Env) error {
 				return s.print(&queueboxv1.RedriveMessagesResponse{MessageCount: n, More: more})
 			},
 		}
-		if err := b.check(); err != nil {
-			return err
-		}
 		return b.run(ctx, s)
 	})
 }
