@@ -1,15 +1,13 @@
-// Command owntx shows a settlement inside a transaction of the program's own (contract rule
-// E12). It has a table of its own, shipment, in the database of the queue. An order is taken
-// down and enqueued in one transaction; it is shipped, which is one more row, and its message is
-// completed in one transaction. One worker loses its claim in the middle of its work, and its
-// row is not there afterwards.
+// Command clienttx shows how to enqueue and complete messages inside an application's transaction
+// (E12). It stores each order together with its message, and each shipment together with the
+// completion. Some claims are revoked along the way, yet every order ships exactly once.
 //
-//	go run ./cmd/queuebox-server --storage sqlite:///tmp/owntx.db --listen 127.0.0.1:7420
-//	go run ./examples/clienttx --server 127.0.0.1:7420 --database /tmp/owntx.db
+//	go run ./cmd/queuebox-server --storage sqlite:///tmp/shop.db
+//	go run ./examples/clienttx --database /tmp/shop.db
 //
-// With PostgreSQL or SQL Server --database is a URL of the database of the server, with MySQL
-// and MariaDB that of any database of the same database server, best one of the shop's own. Its
-// role may make and drop tables there, and has the rights of docs/guides/client-transactions.md.
+// On PostgreSQL and SQL Server, --database is the URL of the QueueBox database. On MySQL and
+// MariaDB it can be any database on the same instance. The program drops and recreates the tables
+// purchase and shipment there. It also needs the privileges in docs/guides/client-transactions.md.
 package main
 
 import (
@@ -44,24 +42,24 @@ const queue = "orders"
 
 func main() {
 	server := flag.String("server", "127.0.0.1:7420", "address of the QueueBox server")
-	database := flag.String("database", "", "database of the server (MySQL, MariaDB: any database beside it): a postgres://, mysql:// or sqlserver:// URL, or the path of a SQLite file")
-	orders := flag.Int("orders", 10, "how many orders to take down and ship")
+	database := flag.String("database", "", "database shared with the server: a postgres://, mysql:// or sqlserver:// URL, or a SQLite path")
+	orders := flag.Int("orders", 10, "number of orders to place and ship")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	err := run(ctx, os.Stdout, *server, *database, *orders)
 	stop()
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "owntx:", err)
+		fmt.Fprintln(os.Stderr, "clienttx:", err)
 		os.Exit(1)
 	}
 }
 
-// shop is the program: a client of the queue and a database that is its own as well.
+// shop is an application that shares its database with QueueBox.
 type shop struct {
 	client *queuebox.Client
 	db     *sql.DB
 	out    io.Writer
-	// run makes the idempotency keys of this run its own.
+	// run is a random suffix that keeps idempotency keys unique across runs.
 	run string
 }
 
@@ -80,7 +78,7 @@ func run(ctx context.Context, out io.Writer, server, database string, orders int
 	if err := s.prepare(ctx); err != nil {
 		return err
 	}
-	if err := s.takeDown(ctx, orders); err != nil {
+	if err := s.placeOrders(ctx, orders); err != nil {
 		return err
 	}
 	for left := orders; left > 0; {
@@ -95,7 +93,7 @@ func run(ctx context.Context, out io.Writer, server, database string, orders int
 	return s.report(ctx)
 }
 
-// open opens the database of the server: as a user's program would, with a driver of its own.
+// open selects a database/sql driver from the URL scheme.
 func open(database string) (*sql.DB, error) {
 	switch {
 	case database == "":
@@ -111,11 +109,12 @@ func open(database string) (*sql.DB, error) {
 	}
 }
 
-// openMySQL takes the URL apart, which the driver wants in a form of its own.
+// openMySQL converts the URL to a driver configuration, because the MySQL driver does not accept
+// URLs.
 func openMySQL(database string) (*sql.DB, error) {
 	u, err := url.Parse(database)
 	if err != nil {
-		return nil, errors.New("--database is no URL")
+		return nil, errors.New("--database is not a valid URL")
 	}
 	config := mysql.NewConfig()
 	config.Net, config.Addr, config.DBName = "tcp", u.Host, strings.TrimPrefix(u.Path, "/")
@@ -132,7 +131,7 @@ func openMySQL(database string) (*sql.DB, error) {
 	return sql.OpenDB(connector), nil
 }
 
-// prepare makes the queue and the tables of the shop, empty.
+// prepare creates the queue and recreates the shop's tables.
 func (s *shop) prepare(ctx context.Context) error {
 	_, err := queueboxv1.NewAdminServiceClient(s.client.Conn()).CreateQueue(ctx, &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: queue}})
 	if err != nil && status.Code(err) != codes.AlreadyExists {
@@ -141,7 +140,8 @@ func (s *shop) prepare(ctx context.Context) error {
 	for _, text := range []string{
 		"DROP TABLE IF EXISTS shipment", "DROP TABLE IF EXISTS purchase",
 		"CREATE TABLE purchase (number INTEGER PRIMARY KEY)",
-		// No constraint: a second row for an order would stay, and the report would tell.
+		// There is deliberately no unique constraint, so a duplicate shipment would appear in the
+		// report.
 		"CREATE TABLE shipment (number INTEGER NOT NULL, attempt INTEGER NOT NULL)",
 	} {
 		if _, err := s.db.ExecContext(ctx, text); err != nil {
@@ -151,18 +151,18 @@ func (s *shop) prepare(ctx context.Context) error {
 	return nil
 }
 
-// takeDown writes each order into the shop's table and into the queue, in one transaction. An
-// order that is rolled back is in neither.
-func (s *shop) takeDown(ctx context.Context, orders int) error {
+// placeOrders inserts and enqueues each order in one transaction. It rolls back one extra order to
+// show that neither write survives.
+func (s *shop) placeOrders(ctx context.Context, orders int) error {
 	for n := range orders + 1 {
 		tx, err := s.db.BeginTx(ctx, nil)
 		if err != nil {
 			return err
 		}
-		if err := s.takeDownOne(ctx, tx, n, n == orders); err != nil {
+		if err := s.placeOrder(ctx, tx, n, n == orders); err != nil {
 			_ = tx.Rollback()
 			if n == orders {
-				_, _ = fmt.Fprintf(s.out, "order %d: %v, so it is neither in the table nor in the queue\n", n, err)
+				_, _ = fmt.Fprintf(s.out, "order %d: %v; rolled back both the row and the message\n", n, err)
 				continue
 			}
 			return err
@@ -171,12 +171,12 @@ func (s *shop) takeDown(ctx context.Context, orders int) error {
 			return err
 		}
 	}
-	_, _ = fmt.Fprintf(s.out, "%d orders taken down\n", orders)
+	_, _ = fmt.Fprintf(s.out, "%d orders placed\n", orders)
 	return nil
 }
 
-func (s *shop) takeDownOne(ctx context.Context, tx *sql.Tx, n int, changesHisMind bool) error {
-	// The queue first: on SQLite a transaction must begin with a write.
+func (s *shop) placeOrder(ctx context.Context, tx *sql.Tx, n int, declined bool) error {
+	// On SQLite, the transaction must start with a write such as this enqueue.
 	err := sqltx.Enqueue(ctx, tx, s.client, queue, queuebox.NewMessage{
 		Payload: fmt.Appendf(nil, "%d", n), IdempotencyKey: fmt.Sprintf("order-%d-%s", n, s.run),
 	})
@@ -186,27 +186,26 @@ func (s *shop) takeDownOne(ctx context.Context, tx *sql.Tx, n int, changesHisMin
 	if _, err := tx.ExecContext(ctx, fmt.Sprintf("INSERT INTO purchase VALUES (%d)", n)); err != nil {
 		return err
 	}
-	if changesHisMind {
-		return errors.New("the buyer changes his mind")
+	if declined {
+		return errors.New("payment declined")
 	}
 	return sqltx.Notify(ctx, tx, s.client, queue)
 }
 
-// ship claims one order, writes its shipment and completes it, in one transaction. It tells
-// whether it did.
+// ship claims an order, then inserts its shipment and completes the message in one transaction. It
+// returns false if the claim was lost.
 func (s *shop) ship(ctx context.Context) (bool, error) {
 	handles, err := s.client.Claim(ctx, queuebox.ClaimOptions{Queue: queue, Lease: 30 * time.Second, Wait: 20 * time.Second})
 	if err != nil {
 		return false, err
 	}
 	if len(handles) == 0 {
-		return false, errors.New("no order came")
+		return false, errors.New("timed out waiting for an order")
 	}
 	h := handles[0]
 	m := h.Message()
 	if n, err := strconv.Atoi(string(m.Payload)); err == nil && n%3 == 1 && m.Attempt == 1 {
-		// Every third order: an operator takes the claim away, as the end of a lease would after a
-		// long pause. The worker does not know yet.
+		// Revoke every third order's first claim, simulating a lease that expires unnoticed.
 		_, err := queueboxv1.NewAdminServiceClient(s.client.Conn()).RevokeClaim(ctx, &queueboxv1.RevokeClaimRequest{Queue: queue, MessageId: m.ID})
 		if err != nil {
 			return false, err
@@ -227,7 +226,7 @@ func (s *shop) ship(ctx context.Context) (bool, error) {
 	return true, nil
 }
 
-// report counts. Each order has exactly one shipment.
+// report verifies that each order has exactly one shipment.
 func (s *shop) report(ctx context.Context) error {
 	var orders, shipments, wrong int
 	err := s.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM purchase), (SELECT count(*) FROM shipment),
@@ -237,7 +236,7 @@ func (s *shop) report(ctx context.Context) error {
 	}
 	_, _ = fmt.Fprintf(s.out, "%d orders, %d shipments, %d orders without exactly one\n", orders, shipments, wrong)
 	if wrong > 0 || orders != shipments {
-		return errors.New("something was shipped twice, or not at all")
+		return errors.New("an order was shipped twice or not at all")
 	}
 	return nil
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// interpreter finds a Python with a module.
+// interpreter returns a Python interpreter that can import module.
 func interpreter(t *testing.T, module, install string) string {
 	t.Helper()
 	for _, candidate := range []string{"python3", "/usr/bin/python3"} {
@@ -29,9 +29,8 @@ func interpreter(t *testing.T, module, install string) string {
 	return ""
 }
 
-// The statements of GetTransactionSql run as they are through the drivers that Python programs
-// use (E12).
-func TestE12OwnTransactionFromPython(t *testing.T) {
+// The statements from GetTransactionSql must work with the common Python drivers (E12).
+func TestE12ClientTransactionFromPython(t *testing.T) {
 	for _, c := range []struct {
 		driver, install string
 		database        func(testing.TB) *e2e.Database
@@ -54,7 +53,7 @@ func TestE12OwnTransactionFromPython(t *testing.T) {
 				{"complete", []any{nil}, false},
 				{"retry", []any{3_600_000, "later"}, false},
 				{"retry", []any{nil, nil}, false},
-				{"dead_letter", []any{"no_use", "nobody can use 100% of this"}, false},
+				{"dead_letter", []any{"invalid", "100% invalid"}, false},
 				{"complete", []any{nil}, true},
 			} {
 				_, err := client.Enqueue(t.Context(), &queueboxv1.EnqueueRequest{Queue: "python"})
@@ -67,18 +66,18 @@ func TestE12OwnTransactionFromPython(t *testing.T) {
 					"settle": a.settle, "id": m.GetMessage().GetMessageId(), "token": m.GetClaimToken(), "rest": a.rest, "fail": a.fail,
 				})
 			}
-			// One claim is lost: its second settlement.
+			// Settling the first claim again must report it as lost.
 			claims = append(claims, claims[0])
-			answer, err := client.Admin.GetTransactionSql(t.Context(), &queueboxv1.GetTransactionSqlRequest{Queue: "python"})
+			resp, err := client.Admin.GetTransactionSql(t.Context(), &queueboxv1.GetTransactionSqlRequest{Queue: "python"})
 			require.NoError(t, err)
 			statements := map[string]string{}
-			for _, s := range answer.GetStatements() {
+			for _, s := range resp.GetStatements() {
 				statements[s.GetName()] = s.GetSql()
 			}
 			work, err := json.Marshal(map[string]any{"statements": statements, "claims": claims})
 			require.NoError(t, err)
 			dsn := strings.TrimPrefix(db.URL, "sqlite://")
-			cmd := exec.CommandContext(t.Context(), python, "-B", "testdata/own_transaction_scenario.py", c.driver, dsn)
+			cmd := exec.CommandContext(t.Context(), python, "-B", "testdata/client_transaction_scenario.py", c.driver, dsn)
 			cmd.Stdin = bytes.NewReader(work)
 			out, err := cmd.CombinedOutput()
 			require.NoError(t, err, "%s", out)
@@ -86,8 +85,8 @@ func TestE12OwnTransactionFromPython(t *testing.T) {
 				"complete COMPLETED COMPLETED", "retry RETRIED RETRIED", "retry RETRIED RETRIED", "dead_letter DEAD DEAD",
 				"complete failed None", "complete lost COMPLETED", "invoices 4",
 			}, strings.Split(strings.TrimSpace(string(out)), "\n"))
-			// What was enqueued beside them is there: four, since two were rolled back, and the
-			// one that was retried by the policy of the queue.
+			// Expect one new message from each of the four committed transactions, plus the message
+			// retried with the default delay.
 			seen := map[string]int{}
 			require.Eventually(t, func() bool {
 				got, err := client.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: "python", MaxMessages: 10, LeaseMs: 600_000})

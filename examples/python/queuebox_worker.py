@@ -1,18 +1,15 @@
-"""A pull worker for QueueBox, written by hand on the generated stubs.
+"""A minimal QueueBox worker built on the generated stubs. Copy it into your project.
 
-There is no Python client yet. This file shows in one place what a worker in any language
-has to do, so that it can be copied:
+It shows what a worker in any language must do:
 
-* Claim with a claim_id, and repeat a Claim whose answer did not come with the same
-  claim_id: the server then answers the same leases again (C14).
-* Renew at a third of the lease, from the moment of the claim (K1). A renewal without an
-  answer is unknown, not lost: go on until the lease is over on the own monotonic clock (K2).
-* When the claim is lost, stop, and send nothing about it any more (K3).
-* Stop renewing before the settlement is sent (K4), and settle once (K5). A settlement
-  without an answer is repeated with the same token: the server does it once (S5).
+* Send a claim_id with each Claim and reuse it on retry, so the server replays the leases (C14).
+* Renew every third of the lease (K1). If a renewal fails, keep trying until the lease expires
+  on the local monotonic clock (K2).
+* Once a claim is lost, stop processing and do not settle it (K3).
+* Stop renewing before settling (K4), and settle only once (K5). If the response is lost, retry
+  with the same token, which is idempotent (S5).
 
-It runs with grpcio 1.51 and protobuf 3.21 (python3-grpcio of Debian 12) and newer ones of
-protobuf 4.
+Requires grpcio 1.51 or later and protobuf 3.21 or 4.x (python3-grpcio on Debian 12).
 """
 
 import os
@@ -27,12 +24,12 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
 from queuebox.v1 import message_pb2, worker_service_pb2, worker_service_pb2_grpc  # noqa: E402
 
-# Codes after which the same call is safe to repeat and likely to work.
-UNSETTLED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+# Status codes that indicate a transient failure.
+RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 class Reject(Exception):
-    """Raised by a handler: no later attempt can mend this message, dead-letter it."""
+    """Raised by a handler to dead-letter a message that a retry cannot fix."""
 
     def __init__(self, reason_code, text):
         super().__init__("%s: %s" % (reason_code, text))
@@ -51,9 +48,8 @@ class Claim:
         self._worker = worker
         self._token = claimed.claim_token
         self._lease = worker.lease
-        # What is left of the lease is counted on the own monotonic clock: the clocks of two
-        # machines are never compared. It was true when the answer left the server, so a
-        # margin goes off for its way here.
+        # Track expiry on the local monotonic clock, because the server's clock may differ.
+        # Subtract a margin for the response's network latency.
         left = claimed.lease_remaining_ms / 1000.0
         self._deadline = time.monotonic() + left - min(left / 10, 1.0)
         self.lost = threading.Event()
@@ -62,7 +58,7 @@ class Claim:
         self._renewer.start()
 
     def check(self):
-        """Raises ClaimLost once the claim is lost. Long work calls it between its steps."""
+        """Raises ClaimLost once the claim is lost. Call it periodically in long handlers."""
         if self.lost.is_set() or time.monotonic() >= self._deadline:
             self.lost.set()
             raise ClaimLost("claim of %s" % self.message.message_id)
@@ -75,7 +71,7 @@ class Claim:
                 return
             sent = time.monotonic()
             try:
-                answer = self._worker.stub.BatchRenew(
+                response = self._worker.stub.BatchRenew(
                     worker_service_pb2.BatchRenewRequest(
                         queue=self.message.queue,
                         items=[
@@ -87,8 +83,8 @@ class Claim:
                     timeout=min(left, self._lease / 3),
                 )
             except grpc.RpcError:
-                continue  # Unknown: the next turn asks again, until the deadline.
-            result = answer.results[0]
+                continue  # The claim may still be valid, so retry until the deadline.
+            result = response.results[0]
             if result.HasField("error"):
                 if result.error.reason in (
                     message_pb2.ERROR_REASON_CLAIM_LOST,
@@ -98,15 +94,14 @@ class Claim:
                     self.lost.set()
                     return
                 continue
-            # Count from the sending: the server cannot have granted the lease before that.
+            # Measure from the send time, so the deadline is never later than the server's.
             self._deadline = sent + self._lease
 
     def settle(self, **action):
-        """Sends the one settlement: complete=, retry=, dead_letter= or release=.
+        """Settles the claim. Pass one of complete=, retry=, dead_letter= or release=.
 
-        BatchSettle with one item is used rather than the unary call since its answer holds
-        the reason of a refusal as a plain enum. Returns the result; raises ClaimLost where
-        the server refused it."""
+        Returns the SettleResult, or raises ClaimLost if the server rejects the settlement.
+        Uses BatchSettle because it reports the error reason as a plain enum field."""
         self._done.set()
         self._renewer.join()
         (request,) = action.values()
@@ -117,15 +112,15 @@ class Claim:
         while True:
             self.check()
             try:
-                answer = self._worker.stub.BatchSettle(
+                response = self._worker.stub.BatchSettle(
                     worker_service_pb2.BatchSettleRequest(items=[item]), timeout=5
                 )
             except grpc.RpcError as error:
-                if error.code() not in UNSETTLED:
+                if error.code() not in RETRYABLE:
                     raise
-                time.sleep(0.2)  # Not answered: the repeat is safe with the same token.
+                time.sleep(0.2)  # Retrying with the same token is safe.
                 continue
-            result = answer.results[0]
+            result = response.results[0]
             if not result.HasField("error"):
                 return result
             reason = message_pb2.ErrorReason.Name(result.error.reason)
@@ -148,19 +143,19 @@ class Worker:
         self._waiting = None
 
     def stop(self):
-        """Ends run() after the message at hand. Safe to call from a signal handler."""
+        """Makes run() return after the current message. Safe to call from a signal handler."""
         self._stopped.set()
         waiting = self._waiting
         if waiting is not None:
-            # A cancelled Claim keeps nothing: what was claimed for it goes back (C15).
+            # The server unclaims any messages it had claimed for a cancelled call (C15).
             waiting.cancel()
 
     def run(self, handler, settled):
         """Runs handler(claim) for every message until stop().
 
         A handler that returns completes the message; Reject dead-letters it; any other
-        exception retries it after the backoff of the queue. settled(claim, what, error) is
-        told what the server accepted."""
+        exception retries it after the queue's backoff. settled(claim, outcome, error) is then
+        called with "completed", "retry", "dead-letter" or "lost"."""
         while not self._stopped.is_set():
             for claim in self._claim():
                 self._handle(claim, handler, settled)
@@ -176,22 +171,22 @@ class Worker:
         )
         while not self._stopped.is_set():
             self._waiting = self.stub.Claim.future(request, timeout=self.wait + 5)
-            if self._stopped.is_set():  # stop() may have come before there was a call to cancel.
+            if self._stopped.is_set():  # stop() may have run before _waiting was set.
                 self._waiting.cancel()
             try:
-                answer = self._waiting.result()
+                response = self._waiting.result()
             except grpc.FutureCancelledError:
                 return []
             except grpc.RpcError as error:
                 if error.code() == grpc.StatusCode.CANCELLED:
                     return []
-                if error.code() not in UNSETTLED:
+                if error.code() not in RETRYABLE:
                     raise
                 self._stopped.wait(0.2)
-                continue  # The same claim_id: leases that were made are answered again.
+                continue  # Reusing claim_id replays any leases already granted.
             finally:
                 self._waiting = None
-            return [Claim(self, claimed) for claimed in answer.messages]
+            return [Claim(self, claimed) for claimed in response.messages]
         return []
 
     def _handle(self, claim, handler, settled):
@@ -207,7 +202,7 @@ class Worker:
                     )
                 )
                 settled(claim, "dead-letter", error)
-            except Exception as error:  # noqa: BLE001: whatever went wrong, another attempt may mend it
+            except Exception as error:  # noqa: BLE001: any other handler error is retried
                 claim.settle(retry=worker_service_pb2.RetryRequest(error=str(error)))
                 settled(claim, "retry", error)
             else:

@@ -1,12 +1,10 @@
-"""A QueueBox worker over a Work stream, in the shortest form that is right.
+"""A minimal QueueBox worker that uses a Work stream (docs/reference/work-stream.md).
 
-See docs/reference/work-stream.md for the frames. One thread sends what the queue of requests holds, the
-main thread reads, and a pool runs the handlers. Leases are renewed here in the simplest way:
-everything that runs, at a third of the lease, in one frame. A worker for production also stops
-the work of a claim whose renewals get no answer until its lease is over: queuebox_worker.py
-shows that, and what else a client owes its user stands in docs/guides/write-a-client.md.
+One thread sends queued requests, the main thread reads responses, and a pool runs the handlers.
+All active leases are renewed in one frame every third of the lease. A production worker must
+also stop a handler whose lease expires; see queuebox_worker.py and docs/guides/write-a-client.md.
 
-It needs grpcio and protobuf (Debian: python3-grpcio python3-protobuf), and stops at Ctrl-C:
+Requires grpcio and protobuf (Debian: python3-grpcio python3-protobuf). Stop it with Ctrl-C.
 
     python3 work_stream.py 127.0.0.1:7420 my-queue
 """
@@ -28,18 +26,18 @@ LEASE_MS = 30_000
 
 
 class Stream:
-    """One Work stream. work returns when the server asks to leave, or raises RpcError."""
+    """One Work stream. work() returns when the stream closes, or raises RpcError."""
 
     def __init__(self, channel, name, handler, slots=8, worker_id="python"):
         self._stub = worker_service_pb2_grpc.WorkerServiceStub(channel)
         self._handler, self._slots = handler, slots
-        self._requests = queue.SimpleQueue()  # whose put a signal may interrupt and call again
+        self._requests = queue.SimpleQueue()  # put() is reentrant, so a signal handler can call it
         self._lock = threading.Lock()
         self._sequence = 0
         self._running = {}  # token -> message id
-        self._unsettled = {}  # sequence -> settlement without an answer
+        self._unsettled = {}  # sequence -> unacknowledged settlement
         start = pb.WorkStart(queue=name, worker_id=worker_id, lease_ms=LEASE_MS)
-        # As much credit as there are free handlers. The frame wants no answer: sequence 0.
+        # Grant one credit per handler. Sequence 0 requests no acknowledgement.
         self._requests.put(pb.WorkRequest(start=start, credit=slots))
 
     def work(self):
@@ -47,7 +45,7 @@ class Stream:
         threading.Thread(target=self._renew, args=(stopped,), daemon=True).start()
         try:
             with concurrent.futures.ThreadPoolExecutor(self._slots) as pool:
-                # iter(get, None) ends, and half-closes the stream, at a None.
+                # Queuing None ends the iterator, which half-closes the stream.
                 for frame in self._stub.Work(iter(self._requests.get, None)):
                     for claimed in frame.deliveries:
                         with self._lock:
@@ -61,18 +59,18 @@ class Stream:
                     for r in frame.revocations:
                         print("stop working on", r.message_id, flush=True)
                     if frame.draining:
-                        # Nothing more is delivered. What runs is settled by the caller of
-                        # work, over the next stream or by unary calls.
+                        # The server is draining. The caller must resend unacknowledged()
+                        # on a new stream or with unary RPCs.
                         self.stop()
         finally:
             stopped.set()
 
     def stop(self):
-        """Half-closes: no more deliveries; what was sent before is answered."""
+        """Half-closes the stream. The server still responds to frames already sent."""
         self._requests.put(None)
 
-    def left(self):
-        """Settlements without an answer: send them again (S5)."""
+    def unacknowledged(self):
+        """Returns the settlements that got no response. Resending them is safe (S5)."""
         with self._lock:
             return list(self._unsettled.values())
 
@@ -84,15 +82,15 @@ class Stream:
             self._requests.put(pb.WorkRequest(sequence=self._sequence, **frame))
 
     def _handle(self, claimed):
-        # The queue is that of the stream, so a settlement need not name it.
-        who = dict(message_id=claimed.message.message_id, claim_token=claimed.claim_token)
+        # Settlements default to the stream's queue.
+        claim = dict(message_id=claimed.message.message_id, claim_token=claimed.claim_token)
         try:
-            item = pb.SettleItem(complete=pb.CompleteRequest(result=self._handler(claimed.message) or b"", **who))
-        except Exception as e:  # the work failed: another attempt, after the backoff of the queue
-            item = pb.SettleItem(retry=pb.RetryRequest(error=repr(e), **who))
+            item = pb.SettleItem(complete=pb.CompleteRequest(result=self._handler(claimed.message) or b"", **claim))
+        except Exception as e:  # retry after the queue's backoff
+            item = pb.SettleItem(retry=pb.RetryRequest(error=repr(e), **claim))
         with self._lock:
             self._running.pop(claimed.claim_token)
-        # A settlement gives no credit back, so the free handler asks for the next message.
+        # Settling does not restore credit, so request the next message explicitly.
         self._send(settlements=[item], credit=1)
 
     def _renew(self, stopped):
@@ -105,19 +103,19 @@ class Stream:
 
 def main():
     target, name = sys.argv[1:3]
-    most = int(sys.argv[3]) if len(sys.argv) > 3 else None
+    limit = int(sys.argv[3]) if len(sys.argv) > 3 else None
     done = []
 
     def handler(message):
-        print("work on", message.payload.decode(), "attempt", message.attempt, flush=True)
+        print("processing", message.payload.decode(), "attempt", message.attempt, flush=True)
         done.append(message.message_id)
-        if len(done) == most:
+        if len(done) == limit:
             threading.Timer(0.5, stream.stop).start()
 
     stream = Stream(grpc.insecure_channel(target), name, handler)
-    signal.signal(signal.SIGINT, lambda *_: stream.stop())  # Ctrl-C: what was sent is answered
+    signal.signal(signal.SIGINT, lambda *_: stream.stop())
     stream.work()
-    print("settlements without an answer:", len(stream.left()), flush=True)
+    print("unacknowledged settlements:", len(stream.unacknowledged()), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 //go:build unix
 
-// Package python holds the Python stubs and the worker written on them; what is Go here are
-// the tests, which run that worker against the real server.
+// Package python tests the Python examples against a real server.
 package python
 
 import (
@@ -27,8 +26,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 
-// The stubs are those that the pinned compiler makes of proto/. Without that compiler the
-// test is skipped out loud; CI has it.
+// The committed stubs must match the output of the pinned protoc version.
 func TestStubsAreCurrent(t *testing.T) {
 	for _, tool := range []string{"protoc", "grpc_python_plugin"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -42,33 +40,32 @@ func TestStubsAreCurrent(t *testing.T) {
 	require.NoError(t, err, "%s", out)
 }
 
-// A handler that takes longer than its lease keeps its claim, since the worker renews (K1).
+// Renewals keep the claim valid while a handler runs for longer than the lease (K1).
 func TestSlowHandlerKeepsItsClaim(t *testing.T) {
+	need.Slow(t, "runs a handler for longer than its lease")
 	f := newFixture(t)
 	require.Equal(t, []string{"claimed, attempt 1", "completed attempt 1"}, f.run("slow"))
 	f.requireMessage(queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, 1, "")
 }
 
-// The first answer of every call is lost: the worker repeats the claim by its claim_id and
-// gets the same lease (C14), renews again, and repeats the settlement with the same token
-// (S5). The attempt is still the first, and the message is completed once.
-func TestLostAnswersAreRepeated(t *testing.T) {
+// The first response to each RPC is dropped. The worker must retry with the same claim_id (C14) and
+// token (S5), and complete the message on its first attempt.
+func TestLostResponsesAreRetried(t *testing.T) {
+	need.Slow(t, "runs a handler for longer than its lease")
 	f := newFixture(t)
 	lines := f.run("lossy")
-	require.Subset(t, lines, []string{"answer lost Claim", "answer lost BatchRenew", "answer lost BatchSettle"})
+	require.Subset(t, lines, []string{"response lost Claim", "response lost BatchRenew", "response lost BatchSettle"})
 	require.Contains(t, lines, "claimed, attempt 1")
 	require.Equal(t, "completed attempt 1", lines[len(lines)-1])
 	f.requireMessage(queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, 1, "")
 }
 
-// A handler that raises Reject dead-letters its message with the code.
 func TestRejectDeadLetters(t *testing.T) {
 	f := newFixture(t)
-	require.Equal(t, []string{"claimed, attempt 1", "dead-letter attempt 1 no_use: nobody can use this"}, f.run("reject"))
-	f.requireMessage(queueboxv1.MessageState_MESSAGE_STATE_DEAD, 1, "no_use")
+	require.Equal(t, []string{"claimed, attempt 1", "dead-letter attempt 1 invalid: unusable payload"}, f.run("reject"))
+	f.requireMessage(queueboxv1.MessageState_MESSAGE_STATE_DEAD, 1, "invalid")
 }
 
-// Any other exception retries.
 func TestExceptionRetries(t *testing.T) {
 	f := newFixture(t)
 	require.Equal(t, []string{
@@ -77,8 +74,8 @@ func TestExceptionRetries(t *testing.T) {
 	f.requireMessage(queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, 2, "")
 }
 
-// A worker that was stopped past its lease, while another one completed the message, learns
-// that the claim is lost and reports no completion (K2, K3, S2).
+// A worker is suspended past its lease while another completes the message. When it resumes, it
+// must report a lost claim (K2, K3, S2).
 func TestStoppedWorkerLosesItsClaim(t *testing.T) {
 	f := newFixture(t)
 	p := f.start("stopped")
@@ -126,14 +123,14 @@ func newFixture(t *testing.T) *fixture {
 
 func (f *fixture) requireMessage(state queueboxv1.MessageState, attempt int32, code string) {
 	f.t.Helper()
-	answer, err := queueboxv1.NewAdminServiceClient(f.conn).GetMessage(f.t.Context(), &queueboxv1.GetMessageRequest{Queue: "python", MessageId: f.id})
+	resp, err := queueboxv1.NewAdminServiceClient(f.conn).GetMessage(f.t.Context(), &queueboxv1.GetMessageRequest{Queue: "python", MessageId: f.id})
 	require.NoError(f.t, err)
-	require.Equal(f.t, state, answer.GetMessage().GetState())
-	require.Equal(f.t, attempt, answer.GetMessage().GetAttempt())
-	require.Equal(f.t, code, answer.GetMessage().GetReasonCode())
+	require.Equal(f.t, state, resp.GetMessage().GetState())
+	require.Equal(f.t, attempt, resp.GetMessage().GetAttempt())
+	require.Equal(f.t, code, resp.GetMessage().GetReasonCode())
 }
 
-// script is a running scenario.
+// script is a running testdata/scenario.py process.
 type script struct {
 	cmd   *exec.Cmd
 	stdin io.WriteCloser
@@ -160,7 +157,7 @@ func (f *fixture) start(scenario string) *script {
 	}()
 	f.t.Cleanup(func() {
 		_ = stdin.Close()
-		<-done // the context of the test has ended by now, which kills a script that hangs
+		<-done // the test's context is already cancelled, which kills a hung script
 		_ = cmd.Wait()
 	})
 	return p
@@ -174,12 +171,12 @@ func (p *script) line(t *testing.T) string {
 		require.True(t, ok, "the script ended")
 		return line
 	case <-time.After(60 * time.Second):
-		require.FailNow(t, "the script says nothing")
+		require.FailNow(t, "timed out waiting for output")
 		return ""
 	}
 }
 
-// run runs a scenario to its end and returns its lines.
+// run executes a scenario and returns its output lines.
 func (f *fixture) run(scenario string) []string {
 	f.t.Helper()
 	p := f.start(scenario)
@@ -193,7 +190,7 @@ func (f *fixture) run(scenario string) []string {
 			}
 			lines = append(lines, line)
 		case <-timeout:
-			require.FailNow(f.t, "the script does not end", "%q", lines)
+			require.FailNow(f.t, "timed out waiting for the script to exit", "%q", lines)
 		}
 	}
 }

@@ -21,7 +21,7 @@ from queuebox_worker import Reject, Worker  # noqa: E402
 
 
 def parse(message):
-    """Returns (event, repository) of a delivery, or raises Reject with a code."""
+    """Returns a delivery's (event, repository), or raises Reject with a code."""
     if message.content_type.split(";")[0].strip() != "application/json":
         raise Reject("unsupported_content_type", "content type %r" % message.content_type)
     try:
@@ -29,12 +29,12 @@ def parse(message):
     except ValueError as error:
         raise Reject("malformed_json", str(error)) from error
     if not isinstance(payload, dict):
-        raise Reject("wrong_type", "the body is no object")
+        raise Reject("wrong_type", "the body is not an object")
     repository = payload.get("repository")
     if repository is None:
         raise Reject("missing_repository", "no repository.full_name")
     if not isinstance(repository, dict) or not isinstance(repository.get("full_name", ""), str):
-        raise Reject("wrong_type", 'field "repository" is no object')
+        raise Reject("wrong_type", 'field "repository" is not an object')
     if not repository.get("full_name"):
         raise Reject("missing_repository", "no repository.full_name")
     return message.attributes["x-github-event"], repository["full_name"]
@@ -47,7 +47,7 @@ def main():
     options.add_argument("--worker-id", default="python-worker")
     options.add_argument("--downstream", required=True)
     options.add_argument("--lease", type=float, default=10.0, help="seconds")
-    options.add_argument("--counts", help="file for the counts, written at the end")
+    options.add_argument("--counts", help="file to write completion counts to on exit")
     o = options.parse_args()
 
     completed = collections.Counter()
@@ -67,18 +67,18 @@ def main():
         try:
             urllib.request.urlopen(request, timeout=30).close()
         except urllib.error.HTTPError as error:
-            raise RuntimeError("downstream answered %d %s" % (error.code, error.reason)) from error
+            raise RuntimeError("downstream returned %d %s" % (error.code, error.reason)) from error
         claim.check()
 
-    def settled(claim, what, error):
-        if what == "dead-letter":
+    def settled(claim, outcome, error):
+        if outcome == "dead-letter":
             name = claim.message.attributes["x-github-event"]
         else:
             name = "%s %s" % parse(claim.message)
-        if what == "completed":
+        if outcome == "completed":
             completed[name] += 1
             name = "%s, %s" % (claim.message.message_id, name)
-        text = "%s %s, attempt %d" % (what, name, claim.message.attempt)
+        text = "%s %s, attempt %d" % (outcome, name, claim.message.attempt)
         print(text if error is None else "%s: %s" % (text, error), flush=True)
 
     with grpc.insecure_channel(o.server) as channel:

@@ -1,4 +1,4 @@
-"""Runs the own transaction on a database: DRIVER DSN, and the work as JSON on standard input."""
+"""Runs client transactions. Takes DRIVER and DSN arguments, and claims as JSON on stdin."""
 
 import json
 import os
@@ -6,7 +6,7 @@ import sys
 import urllib.parse
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-import own_transaction as own  # noqa: E402
+import client_transaction as tx  # noqa: E402
 
 driver, dsn = sys.argv[1:3]
 module = __import__(driver)
@@ -26,16 +26,16 @@ connection.commit()
 
 for claim in work["claims"]:
     try:
-        with own.own_transaction(connection, statements, claim["settle"], claim["id"], claim["token"], *claim["rest"]) as outcome:
-            own.execute(connection, "INSERT INTO invoice VALUES ('" + claim["id"] + "')")
-            own.enqueue(connection, statements, b"follows " + claim["settle"].encode(), attributes='{"from": "python"}', delay_ms=1)
+        with tx.client_transaction(connection, statements, claim["settle"], claim["id"], claim["token"], *claim["rest"]) as outcome:
+            tx.execute(connection, "INSERT INTO invoice VALUES ('" + claim["id"] + "')")
+            tx.enqueue(connection, statements, b"follows " + claim["settle"].encode(), attributes='{"from": "python"}', delay_ms=1)
             if claim.get("fail"):
                 raise ValueError("the work failed")
-        print(claim["settle"], outcome, own.outcome(connection, statements, claim["id"], claim["token"]))
-    except own.ClaimLost:
-        print(claim["settle"], "lost", own.outcome(connection, statements, claim["id"], claim["token"]))
+        print(claim["settle"], outcome, tx.outcome(connection, statements, claim["id"], claim["token"]))
+    except tx.ClaimLost:
+        print(claim["settle"], "lost", tx.outcome(connection, statements, claim["id"], claim["token"]))
     except ValueError:
-        print(claim["settle"], "failed", own.outcome(connection, statements, claim["id"], claim["token"]))
+        print(claim["settle"], "failed", tx.outcome(connection, statements, claim["id"], claim["token"]))
 cursor.execute("SELECT count(*) FROM invoice")
 print("invoices", cursor.fetchone()[0])
 connection.close()

@@ -1,4 +1,4 @@
-"""The part of worker_test.go that runs in Python: one worker, one message, one scenario."""
+"""Runs one scenario for worker_test.go with a single worker and message."""
 
 import os
 import sys
@@ -11,26 +11,26 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 from queuebox_worker import Reject, Worker  # noqa: E402
 
 
-class AnswerLost(grpc.RpcError):
-    """What gRPC raises where the connection breaks before the answer came."""
+class ResponseLost(grpc.RpcError):
+    """Simulates a connection failure before the response arrives."""
 
     def code(self):
         return grpc.StatusCode.UNAVAILABLE
 
 
 class Lossy:
-    """A stub whose first answer of each method is lost after the server gave it."""
+    """Wraps a stub and drops the first response from each method."""
 
     def __init__(self, stub):
         self._stub = stub
         self._lost = set()
 
-    def _lose_first(self, name, answer):
+    def _lose_first(self, name, response):
         if name not in self._lost:
             self._lost.add(name)
-            print("answer lost", name, flush=True)
-            raise AnswerLost()
-        return answer
+            print("response lost", name, flush=True)
+            raise ResponseLost()
+        return response
 
     def BatchRenew(self, request, timeout):
         return self._lose_first("BatchRenew", self._stub.BatchRenew(request, timeout=timeout))
@@ -60,8 +60,8 @@ class Lossy:
 
 def main(server, scenario):
     channel = grpc.insecure_channel(server)
-    # Only the stopped worker is to lose its claim; the others get a lease that a busy machine
-    # does not miss.
+    # Only the "stopped" scenario should lose its claim. The others need a lease long enough
+    # for a loaded machine.
     lease = 1.0 if scenario == "stopped" else 4.0
     worker = Worker(channel, "python", "python-worker", lease=lease, wait=5.0)
     if scenario == "lossy":
@@ -74,14 +74,14 @@ def main(server, scenario):
         elif scenario == "stopped":
             sys.stdin.readline()
         elif scenario == "reject":
-            raise Reject("no_use", "nobody can use this")
+            raise Reject("invalid", "unusable payload")
         elif scenario == "retry" and claim.message.attempt == 1:
             raise RuntimeError("not today")
         claim.check()
 
-    def settled(claim, what, error):
-        print(what, "attempt", claim.message.attempt, "" if error is None else error, flush=True)
-        if what != "retry":
+    def settled(claim, outcome, error):
+        print(outcome, "attempt", claim.message.attempt, "" if error is None else error, flush=True)
+        if outcome != "retry":
             worker.stop()
 
     worker.run(handle, settled)

@@ -11,33 +11,32 @@ import (
 	"time"
 )
 
-// failures says how often the downstream refuses a delivery of an event before it takes it.
-// What never works ends when its attempts are used up.
+// failures is the number of times the downstream service fails each delivery of an event type.
 var failures = map[string]int{
 	"release":           2,
 	"workflow_run":      1,
 	"deployment_status": 1,
-	"commit_comment":    never,
+	"commit_comment":    always,
 }
 
 const (
-	never = 1 << 30
-	// workTime is how long a delivery takes, so that there is something to share.
+	always = 1 << 30
+	// workTime slows deliveries enough that every worker gets some.
 	workTime = 60 * time.Millisecond
 )
 
-// downstream is the service behind the workers. It fails where failures says so, the same
-// way in every run, and holds the deliveries of the paused workers until they are released.
+// downstream simulates the HTTP service that the workers call. It fails deterministically, and can
+// block a request so that the demo can pause a worker mid-task.
 type downstream struct {
 	url    string
 	server *http.Server
 
 	mu       sync.Mutex
-	calls    map[string]int // "queue delivery" -> calls
-	accepted map[string]int // "queue delivery" -> calls that had their effect
+	calls    map[string]int // requests per deliveryKey
+	accepted map[string]int // successful requests per deliveryKey
 
-	arrived chan string   // path of a held delivery
-	release chan struct{} // closed when the held ones may end
+	arrived chan string   // receives the name of each worker whose request is blocked
+	release chan struct{} // closed to unblock those requests
 }
 
 func startDownstream(ctx context.Context) (*downstream, error) {
@@ -53,7 +52,7 @@ func startDownstream(ctx context.Context) (*downstream, error) {
 		release:  make(chan struct{}),
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("POST /{queue}", d.take)
+	mux.HandleFunc("POST /{queue}", d.handle)
 	mux.HandleFunc("POST /{queue}/held/{name}", d.hold)
 	d.server = &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 	go func() { _ = d.server.Serve(listener) }()
@@ -62,8 +61,8 @@ func startDownstream(ctx context.Context) (*downstream, error) {
 
 func (d *downstream) close() { _ = d.server.Close() }
 
-// take answers one delivery after a little work.
-func (d *downstream) take(w http.ResponseWriter, r *http.Request) {
+// handle accepts or fails a delivery according to the failures table.
+func (d *downstream) handle(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err != nil {
 		http.Error(w, "body", http.StatusBadRequest)
 		return
@@ -74,34 +73,32 @@ func (d *downstream) take(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	d.mu.Lock()
-	d.calls[effect(r)]++
-	ok := d.calls[effect(r)] > failures[r.Header.Get("X-Github-Event")]
+	d.calls[deliveryKey(r)]++
+	ok := d.calls[deliveryKey(r)] > failures[r.Header.Get("X-Github-Event")]
 	if ok {
-		d.accepted[effect(r)]++
+		d.accepted[deliveryKey(r)]++
 	}
 	d.mu.Unlock()
 	if !ok {
-		http.Error(w, "not now", http.StatusServiceUnavailable)
+		http.Error(w, "temporarily unavailable", http.StatusServiceUnavailable)
 		return
 	}
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// effect names what a delivery does outside: queue and idempotency key, as a service that
-// must do a thing once has to tell it.
-func effect(r *http.Request) string {
+// deliveryKey combines the queue and idempotency key. A real service would deduplicate on this key.
+func deliveryKey(r *http.Request) string {
 	return r.PathValue("queue") + " " + r.Header.Get("X-Github-Delivery")
 }
 
-// hold has its effect at once and answers only when the demo says so: the worker is in the
-// middle of its work till then.
+// hold records the side effect immediately but delays the response until d.release is closed.
 func (d *downstream) hold(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err != nil {
 		http.Error(w, "body", http.StatusBadRequest)
 		return
 	}
 	d.mu.Lock()
-	d.accepted[effect(r)]++
+	d.accepted[deliveryKey(r)]++
 	d.mu.Unlock()
 	d.arrived <- r.PathValue("name")
 	select {
@@ -111,7 +108,7 @@ func (d *downstream) hold(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// awaitHeld waits until the named delivery is in the middle of its work.
+// awaitHeld waits until the named worker is blocked in hold.
 func (d *downstream) awaitHeld(ctx context.Context, name string) error {
 	select {
 	case got := <-d.arrived:
@@ -124,8 +121,8 @@ func (d *downstream) awaitHeld(ctx context.Context, name string) error {
 	}
 }
 
-// doubles counts the deliveries of a queue that had their effect more than once.
-func (d *downstream) doubles(queue string) int {
+// duplicates counts a queue's deliveries that were accepted more than once.
+func (d *downstream) duplicates(queue string) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	n := 0

@@ -1,14 +1,10 @@
-// Command demo shows QueueBox at work on webhook deliveries of GitHub's documented shape.
-// From nothing it builds and starts a server on a SQLite file in a temporary directory, runs
-// a producer twice, lets workers in Go and Python process the deliveries against a service
-// that fails now and then, really stops two workers past their lease and wakes them, prints
-// what became of each message, and checks all of it. It ends every program that it started.
+// Command demo starts a server on a temporary SQLite file and processes sample webhooks. It shows
+// deduplication, retries, dead letters, and the fencing of workers that are paused past their
+// leases. It verifies every outcome and cleans up afterwards.
 //
 //	go run ./examples/webhooks/demo
 //
-// It needs Go alone. Where no Python with grpcio is found it says so and goes on without;
-// with QUEUEBOX_DEMO_REQUIRE_PYTHON=1 that is an error. QUEUEBOX_DEMO_PYTHON names the
-// interpreter to take.
+// Only Go is required. A Python worker joins in if grpcio is installed; see ../README.md.
 package main
 
 import (
@@ -36,17 +32,17 @@ const (
 	queue       = "webhooks"
 	pausedQueue = "webhooks-paused"
 	maxAttempts = 4
-	// limit is the longest that the demo may take once everything is built.
-	limit = 55 * time.Second
+	// timeout limits the run, excluding the build.
+	timeout = 55 * time.Second
 )
 
 func main() {
-	verbose := flag.Bool("v", false, "show every line of the workers")
+	verbose := flag.Bool("v", false, "show all worker output")
 	binary := flag.String("server", "", "path of a queuebox-server to run instead of building one")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	d := &demo{verbose: *verbose, binary: *binary}
-	d.restart()
+	d.resetClock()
 	err := d.run(ctx)
 	stop()
 	if err != nil {
@@ -55,13 +51,13 @@ func main() {
 	}
 }
 
-// demo is one run.
+// demo holds the state of one run.
 type demo struct {
 	begin   time.Time
 	verbose bool
-	binary  string // of the server
+	binary  string // path to queuebox-server
 
-	root   string // of the repository
+	root   string // repository root
 	tmp    string
 	python string // interpreter that can import grpc, or ""
 
@@ -71,25 +67,24 @@ type demo struct {
 	deliveries []webhook.Delivery
 	report     report
 
-	sayMu   sync.Mutex
-	startMu sync.Mutex
+	logMu   sync.Mutex
 	started []*process
 }
 
-// restart sets the clock of the progress lines to zero. It is compared with nothing else.
-func (d *demo) restart() { d.begin = time.Now() } //nolint:forbidigo // see above
+// resetClock restarts the elapsed time shown on progress lines.
+func (d *demo) resetClock() { d.begin = time.Now() } //nolint:forbidigo // for display only
 
-// say prints one line of progress.
-func (d *demo) say(format string, args ...any) {
-	d.sayMu.Lock()
-	defer d.sayMu.Unlock()
+// logf prints a progress line with the elapsed time.
+func (d *demo) logf(format string, args ...any) {
+	d.logMu.Lock()
+	defer d.logMu.Unlock()
 	fmt.Fprintf(os.Stdout, "%5.1fs  %s\n", time.Since(d.begin).Seconds(), fmt.Sprintf(format, args...))
 }
 
 // title prints a heading.
 func (d *demo) title(format string, args ...any) {
-	d.sayMu.Lock()
-	defer d.sayMu.Unlock()
+	d.logMu.Lock()
+	defer d.logMu.Unlock()
 	fmt.Fprintf(os.Stdout, "\n== %s\n", fmt.Sprintf(format, args...))
 }
 
@@ -99,20 +94,19 @@ func (d *demo) run(ctx context.Context) (err error) {
 		return fmt.Errorf("temporary directory: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(d.tmp)) }()
-	// Programs are ended in the reverse order of their start, the server last; only then is
-	// the directory with its database removed.
+	// Deferred calls run in reverse, so the server stops before its database is removed.
 	defer func() { err = errors.Join(err, d.stopAll()) }()
 
 	d.title("Build")
 	if err := d.build(ctx); err != nil {
 		return err
 	}
-	d.say("built")
-	d.restart()
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	d.logf("built")
+	d.resetClock()
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	d.title("A server on an empty SQLite file")
+	d.title("Start a server on an empty SQLite file")
 	conn, err := d.serve(ctx)
 	if err != nil {
 		return err
@@ -124,36 +118,33 @@ func (d *demo) run(ctx context.Context) (err error) {
 	}
 	defer d.downstream.close()
 
-	d.title("Producer and workers")
+	d.title("Enqueue and process webhooks")
 	if err := d.process(ctx); err != nil {
 		return err
 	}
-	d.title("The paused worker")
+	d.title("Pause two workers past their leases")
 	if err := d.pausedWorker(ctx); err != nil {
 		return err
 	}
-	d.title("What became of each message")
+	d.title("Message outcomes")
 	if err := d.printMessages(ctx); err != nil {
 		return err
 	}
-	return d.report.verdict(d)
+	return d.report.finish(d)
 }
 
-// build makes the programs of the demo and looks for Python.
+// build compiles the demo's programs and locates Python.
 func (d *demo) build(ctx context.Context) error {
 	mod, err := run(ctx, ".", "go", "env", "GOMOD")
 	if err != nil {
 		return fmt.Errorf("find the repository: %w", err)
 	}
 	d.root = filepath.Dir(mod)
-	d.deliveries, err = webhook.Load(filepath.Join(d.root, "examples", "webhooks", "testdata"))
-	if err != nil {
-		return err
-	}
-	d.say("go build: server, producer, workers (the first build takes a while)")
+	d.deliveries = webhook.Samples()
+	d.logf("go build: server, producer, workers (the first build takes a while)")
 	build := []string{
-		// Without symbols for a debugger the linker is done sooner.
-		"build", "-ldflags=-s -w", "-o", d.tmp + string(filepath.Separator),
+		// Omitting debug symbols speeds up linking.
+		"build", "-buildvcs=false", "-ldflags=-s -w", "-o", d.tmp + string(filepath.Separator),
 		"./examples/webhooks/producer", "./examples/webhooks/worker", "./examples/webhooks/pausedworker",
 	}
 	if d.binary == "" {
@@ -166,7 +157,7 @@ func (d *demo) build(ctx context.Context) error {
 	return d.findPython(ctx)
 }
 
-// findPython looks for an interpreter that can run the Python worker, by importing it.
+// findPython selects the first interpreter that can import the worker module.
 func (d *demo) findPython(ctx context.Context) error {
 	candidates := []string{"python3", "/usr/bin/python3"}
 	if chosen := os.Getenv("QUEUEBOX_DEMO_PYTHON"); chosen != "" {
@@ -180,31 +171,26 @@ func (d *demo) findPython(ctx context.Context) error {
 		_, err = run(ctx, filepath.Join(d.root, "examples", "python"), path, "-B", "-c", "import queuebox_worker")
 		if err == nil {
 			d.python = path
-			d.say("Python worker: %s", path)
+			d.logf("Python worker: %s", path)
 			return nil
 		}
 	}
-	const advice = "no python3 here can import grpc; this brings it: apt-get install python3-grpcio"
+	const advice = "python3 with grpcio not found (on Debian: apt-get install python3-grpcio)"
 	if os.Getenv("QUEUEBOX_DEMO_REQUIRE_PYTHON") == "1" {
 		return errors.New(advice)
 	}
-	d.say("Python worker left out: %s", advice)
+	d.logf("skipping the Python worker: %s", advice)
 	return nil
 }
 
-// serve starts the server on free ports and makes the two queues.
+// serve starts the server on a free port and creates the two queues.
 func (d *demo) serve(ctx context.Context) (*grpc.ClientConn, error) {
-	var ports [2]string
-	for i := range ports {
-		port, err := freeAddress(ctx)
-		if err != nil {
-			return nil, err
-		}
-		ports[i] = port
+	var err error
+	if d.address, err = freeAddress(ctx); err != nil {
+		return nil, err
 	}
-	d.address = ports[0]
 	server, err := d.start("server", d.tmp, func(string) {}, d.binary, "serve",
-		"--listen", ports[0], "--metrics-listen", ports[1], "--storage", "sqlite://"+filepath.Join(d.tmp, "queuebox.db"))
+		"--listen", d.address, "--metrics-listen", "off", "--storage", "sqlite://"+filepath.Join(d.tmp, "queuebox.db"))
 	if err != nil {
 		return nil, err
 	}
@@ -217,23 +203,22 @@ func (d *demo) serve(ctx context.Context) (*grpc.ClientConn, error) {
 	if err != nil {
 		return conn, err
 	}
-	d.say("queuebox-server %s on %s, storage %s", info.GetVersion(), d.address, info.GetStorage())
+	d.logf("queuebox-server %s on %s, storage %s", info.GetVersion(), d.address, info.GetStorage())
 
 	retry := &queueboxv1.RetryPolicy{MinBackoffMs: 200, MaxBackoffMs: 1000, Multiplier: 2, Jitter: 0.2}
 	for _, q := range []*queueboxv1.Queue{
 		{Queue: queue, DefaultLeaseMs: 10_000, MaxAttempts: maxAttempts, RetryPolicy: retry},
-		// A lease below a second is allowed where a queue says so.
 		{Queue: pausedQueue, DefaultLeaseMs: 1500, MinLeaseMs: 500, MaxAttempts: maxAttempts, RetryPolicy: retry},
 	} {
 		if _, err := d.admin.CreateQueue(ctx, &queueboxv1.CreateQueueRequest{Queue: q}); err != nil {
 			return conn, fmt.Errorf("create queue %s: %w", q.GetQueue(), err)
 		}
 	}
-	d.say("queues %s and %s made: at most %d attempts, retries after 0.2 s to 1 s", queue, pausedQueue, maxAttempts)
+	d.logf("created queues %s and %s: at most %d attempts, retry backoff 0.2 s to 1 s", queue, pausedQueue, maxAttempts)
 	return conn, nil
 }
 
-// serverInfo waits until the server answers, or has ended.
+// serverInfo waits until the server responds or exits.
 func (d *demo) serverInfo(ctx context.Context, server *process) (*queueboxv1.GetServerInfoResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
@@ -246,31 +231,27 @@ func (d *demo) serverInfo(ctx context.Context, server *process) (*queueboxv1.Get
 	}()
 	info, err := d.admin.GetServerInfo(ctx, &queueboxv1.GetServerInfoRequest{}, grpc.WaitForReady(true))
 	if err != nil {
-		return nil, fmt.Errorf("server does not answer: %w\n%s", err, server.output())
+		return nil, fmt.Errorf("server did not start: %w\n%s", err, server.output())
 	}
 	return info, nil
 }
 
-// start starts a program that stopAll ends.
+// start launches a child process and registers it with stopAll.
 func (d *demo) start(name, dir string, show func(string), path string, args ...string) (*process, error) {
 	p, err := start(name, dir, show, path, args...)
 	if err != nil {
 		return nil, err
 	}
-	d.startMu.Lock()
-	defer d.startMu.Unlock()
 	d.started = append(d.started, p)
 	return p, nil
 }
 
-// stopAll ends what still runs, newest first.
+// stopAll stops the remaining child processes in reverse start order.
 func (d *demo) stopAll() error {
-	d.startMu.Lock()
-	defer d.startMu.Unlock()
 	var errs []error
 	for _, p := range slices.Backward(d.started) {
 		select {
-		case <-p.exited: // whoever waited for it has judged its exit
+		case <-p.exited:
 		default:
 			errs = append(errs, p.stop(10*time.Second))
 		}

@@ -14,27 +14,26 @@ import (
 	"time"
 )
 
-// process is a program that the demo started. It is ended by its own id, whatever happens.
+// process is a child process with captured output.
 type process struct {
 	name string
 	cmd  *exec.Cmd
-	// lines are what it has written so far, both streams.
+	// lines holds the combined standard output and standard error.
 	mu     sync.Mutex
 	lines  []string
 	change chan struct{} // closed and replaced with every line
 	exited chan struct{}
-	err    error // of Wait, once exited is closed
+	err    error // result of Wait; valid after exited is closed
 }
 
-// start runs a program; show is told each line that it writes.
+// start launches a program and calls show for each line of its output.
 func start(name, dir string, show func(line string), path string, args ...string) (*process, error) {
-	// No context: a killed demo process would not end the program in order. stop does.
-	cmd := exec.Command(path, args...) //nolint:noctx,gosec // see above; the programs are those of this repository
+	cmd := exec.Command(path, args...) //nolint:noctx,gosec // runs the demo's own programs, which stop shuts down gracefully
 	cmd.Dir = dir
-	// The server reads QUEUEBOX_ variables and refuses those that it does not know.
+	// Keep the user's QUEUEBOX_ variables from reconfiguring the demo server.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "QUEUEBOX_") })
-	// Ctrl-C on a terminal goes to the demo alone, which then ends its programs in order.
-	cmd.SysProcAttr = ownGroup()
+	// Use a new process group so that Ctrl-C reaches only the demo, which then stops its children.
+	cmd.SysProcAttr = newProcessGroup()
 	p := &process{name: name, cmd: cmd, change: make(chan struct{}), exited: make(chan struct{})}
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -50,7 +49,7 @@ func start(name, dir string, show func(line string), path string, args ...string
 	return p, nil
 }
 
-// follow reads the output to its end and then waits for the exit.
+// follow collects output until EOF, then waits for the process to exit.
 func (p *process) follow(output io.ReadCloser, show func(line string)) {
 	scanner := bufio.NewScanner(output)
 	scanner.Buffer(nil, 1<<20)
@@ -68,7 +67,7 @@ func (p *process) follow(output io.ReadCloser, show func(line string)) {
 	close(p.exited)
 }
 
-// output returns what it has written so far.
+// output returns the output captured so far.
 func (p *process) output() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -90,9 +89,9 @@ func (p *process) await(ctx context.Context, prefix string) (string, error) {
 		select {
 		case <-change:
 		case <-p.exited:
-			return "", fmt.Errorf("%s ended (%v) without saying %q:\n%s", p.name, p.err, prefix, p.output()) //nolint:errorlint // may be nil
+			return "", fmt.Errorf("%s exited (%v) without printing %q:\n%s", p.name, p.err, prefix, p.output()) //nolint:errorlint // may be nil
 		case <-ctx.Done():
-			return "", fmt.Errorf("%s did not say %q: %w\n%s", p.name, prefix, ctx.Err(), p.output())
+			return "", fmt.Errorf("%s did not print %q: %w\n%s", p.name, prefix, ctx.Err(), p.output())
 		}
 	}
 }
@@ -106,13 +105,13 @@ func (p *process) wait(ctx context.Context) error {
 		}
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("%s did not end: %w\n%s", p.name, ctx.Err(), p.output())
+		return fmt.Errorf("%s did not exit: %w\n%s", p.name, ctx.Err(), p.output())
 	}
 }
 
-// stop asks it to end, and kills it when it does not within the grace.
+// stop sends SIGTERM and kills the process if it is still running after grace.
 func (p *process) stop(grace time.Duration) error {
-	_ = resume(p.cmd.Process) // a stopped process takes no SIGTERM
+	_ = resume(p.cmd.Process) // a paused process cannot handle SIGTERM
 	_ = terminate(p.cmd.Process)
 	timer := time.NewTimer(grace)
 	defer timer.Stop()
@@ -129,9 +128,9 @@ func (p *process) stop(grace time.Duration) error {
 	return nil
 }
 
-// run runs a program to its end and returns what it wrote.
+// run executes a program and returns its combined output.
 func run(ctx context.Context, dir, path string, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, path, args...) //nolint:gosec // the programs are those of this repository
+	cmd := exec.CommandContext(ctx, path, args...) //nolint:gosec // runs the demo's own programs
 	cmd.Dir = dir
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out

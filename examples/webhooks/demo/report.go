@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
-	"sort"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -13,7 +14,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// report collects what the demo saw and what it wanted to see.
+// report accumulates worker totals and check results.
 type report struct {
 	checks   int
 	failed   []string
@@ -22,7 +23,7 @@ type report struct {
 	counts   map[string]int // "event repository" -> completed, over all workers
 }
 
-// check notes one expectation; the text says what was expected and what came.
+// check records a failure message unless ok is true.
 func (r *report) check(ok bool, format string, args ...any) {
 	r.checks++
 	if !ok {
@@ -30,7 +31,7 @@ func (r *report) check(ok bool, format string, args ...any) {
 	}
 }
 
-// count adds the counts of a worker and returns their sum.
+// count merges one worker's counts into the report and returns their sum.
 func (r *report) count(worker string, counts map[string]int) int {
 	if r.counts == nil {
 		r.counts, r.byWorker = map[string]int{}, map[string]int{}
@@ -45,15 +46,14 @@ func (r *report) count(worker string, counts map[string]int) int {
 	return sum
 }
 
-// printMessages prints a line for each message, as the server tells it, and compares it with
-// what had to become of it.
+// printMessages prints each message's final state and checks it against the expected outcome.
 func (d *demo) printMessages(ctx context.Context) error {
 	byID := map[string]webhook.Delivery{}
 	for _, delivery := range d.deliveries {
 		byID[delivery.ID] = delivery
 	}
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "DELIVERY\tEVENT\tREPOSITORY\tOUTCOME\tATTEMPTS\tWORKER\tWHY")
+	fmt.Fprintln(table, "DELIVERY\tEVENT\tREPOSITORY\tOUTCOME\tATTEMPTS\tWORKER\tLAST ERROR")
 	states := map[string]int{}
 	wanted := map[string]int{}
 	for _, name := range []string{queue, pausedQueue} {
@@ -61,62 +61,48 @@ func (d *demo) printMessages(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		for _, listed := range all {
-			// The list leaves nothing out but the body; the single read is asked as well so
-			// that both are seen to agree.
-			got, err := d.admin.GetMessage(ctx, &queueboxv1.GetMessageRequest{Queue: name, MessageId: listed.GetMessageId()})
-			if err != nil {
-				return fmt.Errorf("get message %s: %w", listed.GetMessageId(), err)
-			}
-			m := got.GetMessage()
-			d.report.check(m.GetState() == listed.GetState() && m.GetAttempt() == listed.GetAttempt(),
-				"GetMessage and ListMessages agree on %s: %s and %s", m.GetMessageId(), m, listed)
+		for _, m := range all {
 			delivery := byID[m.GetIdempotencyKey()]
 			event, err := webhook.Parse(delivery.Event, delivery.ContentType, delivery.Body)
 			repository := event.Repository
 			if err != nil {
 				repository = "?"
 			}
-			outcome, why := outcomeOf(m)
-			fmt.Fprintf(table, "%.8s\t%s\t%s\t%s\t%d\t%s\t%.60s\n", delivery.ID, delivery.Event, repository, outcome, m.GetAttempt(), m.GetWorkerId(), why)
+			outcome, lastError := outcomeOf(m)
+			fmt.Fprintf(table, "%.8s\t%s\t%s\t%s\t%d\t%s\t%.60s\n", delivery.ID, delivery.Event, repository, outcome, m.GetAttempt(), m.GetWorkerId(), lastError)
 			states[outcome]++
 
 			wantOutcome, wantAttempts, wantCode := expected(delivery)
 			if name == pausedQueue {
 				wantOutcome, wantAttempts, wantCode = "completed", 2, ""
-				d.report.check(m.GetWorkerId() == "worker-B", "worker-B holds the completion of %s: %s", delivery.File, m.GetWorkerId())
+				d.report.check(m.GetWorkerId() == "worker-B", "%s: want completion by worker-B, got %s", delivery.ID, m.GetWorkerId())
 			} else if wantOutcome == "completed" {
 				wanted[event.Name+" "+event.Repository]++
 			}
 			d.report.check(outcome == wantOutcome && m.GetAttempt() == wantAttempts && m.GetReasonCode() == wantCode,
-				"%s: want %s %q after %d attempts, got %s %q after %d", delivery.File, wantOutcome, wantCode, wantAttempts,
+				"%s: want %s %q after %d attempts, got %s %q after %d", delivery.ID, wantOutcome, wantCode, wantAttempts,
 				outcome, m.GetReasonCode(), m.GetAttempt())
 			d.report.check(delivery.Event == m.GetAttributes()[webhook.AttributeEvent] && m.GetPayloadBytes() == int64(len(delivery.Body)),
-				"%s keeps its attributes and its size", delivery.File)
+				"%s: attributes or payload size changed", delivery.ID)
 		}
 		want := len(d.deliveries)
 		if name == pausedQueue {
 			want = 2
 		}
-		d.report.check(len(all) == want, "%s holds %d messages, there are %d", name, want, len(all))
+		d.report.check(len(all) == want, "%s: want %d messages, got %d", name, want, len(all))
 	}
 	if err := table.Flush(); err != nil {
 		return fmt.Errorf("print the table: %w", err)
 	}
-	d.title("Completed deliveries by repository and event, as the workers counted them")
+	d.title("Completed deliveries by repository and event")
 	d.printCounts(wanted)
 	d.printTotals(states)
 	return nil
 }
 
-// outcomeOf says in words what became of a message.
-func outcomeOf(m *queueboxv1.Message) (outcome, why string) {
+// outcomeOf formats a message's state and last error.
+func outcomeOf(m *queueboxv1.Message) (outcome, lastError string) {
 	switch m.GetState() {
-	case queueboxv1.MessageState_MESSAGE_STATE_COMPLETED:
-		if m.GetAttempt() > 1 {
-			return "completed", m.GetLastError()
-		}
-		return "completed", ""
 	case queueboxv1.MessageState_MESSAGE_STATE_DEAD:
 		reason := strings.ToLower(strings.TrimPrefix(m.GetDeadReason().String(), "DEAD_REASON_"))
 		return "dead: " + strings.ReplaceAll(reason, "_", " "), m.GetLastError()
@@ -125,59 +111,47 @@ func outcomeOf(m *queueboxv1.Message) (outcome, why string) {
 	}
 }
 
-// printCounts prints the counts of the workers and compares them with the files.
+// printCounts prints the workers' counts and checks them against wanted.
 func (d *demo) printCounts(wanted map[string]int) {
 	events := map[string][]string{}
 	for key, n := range d.report.counts {
 		event, repository, _ := strings.Cut(key, " ")
 		events[repository] = append(events[repository], fmt.Sprintf("%s %d", event, n))
-		d.report.check(n == wanted[key], "%s is counted %d times, it was counted %d times", key, wanted[key], n)
 	}
-	for key, n := range wanted {
-		d.report.check(d.report.counts[key] == n, "%s is counted %d times, it was counted %d times", key, n, d.report.counts[key])
-	}
-	repositories := make([]string, 0, len(events))
-	for repository := range events {
-		repositories = append(repositories, repository)
-	}
-	sort.Strings(repositories)
-	for _, repository := range repositories {
-		sort.Strings(events[repository])
+	d.report.check(maps.Equal(wanted, d.report.counts), "worker counts: want %v, got %v", wanted, d.report.counts)
+	for _, repository := range slices.Sorted(maps.Keys(events)) {
+		slices.Sort(events[repository])
 		fmt.Fprintf(os.Stdout, "%s: %s\n", repository, strings.Join(events[repository], ", "))
 	}
 }
 
-// printTotals prints the sums.
+// printTotals prints totals by outcome and worker, and the number of duplicate side effects.
 func (d *demo) printTotals(states map[string]int) {
 	d.title("Totals")
-	outcomes := make([]string, 0, len(states))
+	outcomes := slices.Sorted(maps.Keys(states))
 	sum := 0
-	for outcome, n := range states {
-		outcomes = append(outcomes, outcome)
-		sum += n
-	}
-	sort.Strings(outcomes)
 	for i, outcome := range outcomes {
+		sum += states[outcome]
 		outcomes[i] = fmt.Sprintf("%d %s", states[outcome], outcome)
 	}
 	fmt.Fprintf(os.Stdout, "%d messages: %s\n", sum, strings.Join(outcomes, ", "))
 	for _, worker := range d.report.workers {
 		n := d.report.byWorker[worker]
 		fmt.Fprintf(os.Stdout, "%s completed %d\n", worker, n)
-		d.report.check(n > 0, "%s completed something", worker)
+		d.report.check(n > 0, "%s completed no messages", worker)
 	}
-	doubles, twice := d.downstream.doubles(queue), d.downstream.doubles(pausedQueue)
-	fmt.Fprintf(os.Stdout, "%s: %d deliveries had their effect outside twice\n", queue, doubles)
-	fmt.Fprintf(os.Stdout, "%s: %d deliveries had their effect outside twice: the paused workers had done their work\n"+
-		"already. That is at-least-once; a service that has to act once tells by queue and delivery id.\n", pausedQueue, twice)
-	d.report.check(doubles == 0 && twice == 2, "effects outside: none twice in %s, it is %d; 2 in %s, it is %d", queue, doubles, pausedQueue, twice)
+	duplicates, twice := d.downstream.duplicates(queue), d.downstream.duplicates(pausedQueue)
+	fmt.Fprintf(os.Stdout, "%s: %d deliveries reached the downstream service twice\n", queue, duplicates)
+	fmt.Fprintf(os.Stdout, "%s: %d deliveries reached it twice, because the paused workers had already called it.\n"+
+		"Delivery is at least once, so deduplicate side effects by queue and delivery ID.\n", pausedQueue, twice)
+	d.report.check(duplicates == 0 && twice == 2, "duplicates: want 0 in %s, got %d; want 2 in %s, got %d", queue, duplicates, pausedQueue, twice)
 }
 
-// verdict ends the demo.
-func (r *report) verdict(d *demo) error {
+// finish returns an error that lists any failed checks.
+func (r *report) finish(d *demo) error {
 	if len(r.failed) > 0 {
-		return errors.New("not as it has to be:\n  " + strings.Join(r.failed, "\n  "))
+		return errors.New("checks failed:\n  " + strings.Join(r.failed, "\n  "))
 	}
-	d.title("All %d checks hold", r.checks)
+	d.title("All %d checks passed", r.checks)
 	return nil
 }

@@ -8,13 +8,12 @@ import (
 	"syscall"
 )
 
-// pause is not to be had here, and with it the demo.
 func pause(*os.Process) error {
-	return errors.New("the demo stops a process with SIGSTOP, which this system does not have")
+	return errors.New("the demo requires SIGSTOP, which this operating system does not support")
 }
 
 func resume(*os.Process) error { return nil }
 
 func terminate(p *os.Process) error { return p.Kill() }
 
-func ownGroup() *syscall.SysProcAttr { return nil }
+func newProcessGroup() *syscall.SysProcAttr { return nil }

@@ -14,16 +14,16 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// crew is a running worker with the file of its counts.
-type crew struct {
+// workerProcess is a running worker. It writes its totals to the counts file on exit.
+type workerProcess struct {
 	*process
 	counts string
 }
 
-// process starts the workers, runs the producer twice, and waits until nothing is left to do.
+// process starts the workers, runs the producer twice and waits for the queue to drain.
 func (d *demo) process(ctx context.Context) error {
-	// The workers come first, so that each of them waits when the deliveries arrive.
-	crews, err := d.startWorkers(ctx)
+	// Start the workers first so that all of them receive messages.
+	workers, err := d.startWorkers(ctx)
 	if err != nil {
 		return err
 	}
@@ -32,36 +32,36 @@ func (d *demo) process(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		d.say("producer, %s run: %s", when, out)
+		d.logf("producer, %s run: %s", when, out)
 		want := fmt.Sprintf("%d new, 0 duplicates", len(d.deliveries))
 		if i == 1 {
 			want = fmt.Sprintf("0 new, %d duplicates", len(d.deliveries))
 		}
-		d.report.check(strings.HasSuffix(out, want), "the %s run of the producer makes %s, it said %q", when, want, out)
+		d.report.check(strings.HasSuffix(out, want), "%s producer run: want %s, got %q", when, want, out)
 	}
 	if err := d.awaitFinished(ctx, queue, len(d.deliveries)); err != nil {
 		return err
 	}
-	for _, c := range crews {
+	for _, c := range workers {
 		if err := c.stop(10 * time.Second); err != nil {
 			return err
 		}
 		body, err := os.ReadFile(c.counts)
 		if err != nil {
-			return fmt.Errorf("counts of %s: %w", c.name, err)
+			return fmt.Errorf("read counts from %s: %w", c.name, err)
 		}
 		counts := map[string]int{}
 		if err := json.Unmarshal(body, &counts); err != nil {
-			return fmt.Errorf("counts of %s: %w", c.name, err)
+			return fmt.Errorf("read counts from %s: %w", c.name, err)
 		}
 		n := d.report.count(c.name, counts)
-		d.say("%s stopped after %d completed deliveries", c.name, n)
+		d.logf("%s stopped after %d completed deliveries", c.name, n)
 	}
 	return nil
 }
 
-// startWorkers starts one worker in each language that there is.
-func (d *demo) startWorkers(ctx context.Context) ([]crew, error) {
+// startWorkers starts the Go worker and, if available, the Python worker.
+func (d *demo) startWorkers(ctx context.Context) ([]workerProcess, error) {
 	type command struct {
 		name string
 		args []string
@@ -70,7 +70,7 @@ func (d *demo) startWorkers(ctx context.Context) ([]crew, error) {
 	if d.python != "" {
 		commands = append(commands, command{"python-worker", []string{d.python, "-B", filepath.Join(d.root, "examples", "webhooks", "worker.py")}})
 	}
-	crews := make([]crew, 0, len(commands))
+	workers := make([]workerProcess, 0, len(commands))
 	for _, c := range commands {
 		counts := filepath.Join(d.tmp, c.name+".json")
 		args := slices.Concat(c.args[1:], []string{
@@ -81,27 +81,29 @@ func (d *demo) startWorkers(ctx context.Context) ([]crew, error) {
 		if err != nil {
 			return nil, err
 		}
-		crews = append(crews, crew{p, counts})
+		workers = append(workers, workerProcess{p, counts})
 	}
-	for _, c := range crews {
+	for _, c := range workers {
 		if _, err := c.await(ctx, "ready"); err != nil {
 			return nil, err
 		}
-		d.say("%s runs, pid %d", c.name, c.cmd.Process.Pid)
+		d.logf("%s started, pid %d", c.name, c.cmd.Process.Pid)
 	}
-	return crews, nil
+	return workers, nil
 }
 
-// show prints what a worker does out of the ordinary, or everything with -v.
+// show returns a callback that prints a worker's failures, or all its output with -v.
 func (d *demo) show(name string) func(string) {
 	return func(line string) {
-		if d.verbose || !strings.HasPrefix(line, "completed") && line != "ready" {
-			d.say("%-13s %s", name, line)
+		// The Go client's warning repeats the line that the handler has just printed.
+		repeated := strings.Contains(line, "WARN handler failed")
+		if d.verbose || !strings.HasPrefix(line, "completed") && line != "ready" && !repeated {
+			d.logf("%-13s %s", name, line)
 		}
 	}
 }
 
-// awaitFinished waits until n messages of a queue are completed or dead, and shows the way.
+// awaitFinished prints progress until n messages in the queue are completed or dead.
 func (d *demo) awaitFinished(ctx context.Context, name string, n int) error {
 	ticker := time.NewTicker(200 * time.Millisecond)
 	defer ticker.Stop()
@@ -118,7 +120,7 @@ func (d *demo) awaitFinished(ctx context.Context, name string, n int) error {
 			}
 		}
 		if finished != last {
-			d.say("%d of %d finished", finished, n)
+			d.logf("%d of %d finished", finished, n)
 			last = finished
 		}
 		if finished >= n {
@@ -132,26 +134,18 @@ func (d *demo) awaitFinished(ctx context.Context, name string, n int) error {
 	}
 }
 
-// messages lists a queue, oldest first.
+// messages lists a queue's messages, oldest first. The samples fit in one page.
 func (d *demo) messages(ctx context.Context, name string) ([]*queueboxv1.Message, error) {
-	var all []*queueboxv1.Message
-	token := ""
-	for {
-		page, err := d.admin.ListMessages(ctx, &queueboxv1.ListMessagesRequest{Queue: name, PageSize: 20, PageToken: token})
-		if err != nil {
-			return nil, fmt.Errorf("list the messages of %s: %w", name, err)
-		}
-		all = append(all, page.GetMessages()...)
-		token = page.GetNextPageToken()
-		if token == "" {
-			break
-		}
+	page, err := d.admin.ListMessages(ctx, &queueboxv1.ListMessagesRequest{Queue: name, PageSize: 1000})
+	if err != nil {
+		return nil, fmt.Errorf("list messages in %s: %w", name, err)
 	}
+	all := page.GetMessages()
 	slices.Reverse(all)
 	return all, nil
 }
 
-// freeAddress returns a loopback address that nobody listens on at this moment.
+// freeAddress returns a currently unused loopback address.
 func freeAddress(ctx context.Context) (string, error) {
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {

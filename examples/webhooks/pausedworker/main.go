@@ -1,8 +1,6 @@
-// Command pausedworker claims one message, works on it, and completes it, without the
-// protection of the Go client: it speaks to the generated stubs and never looks at the
-// clock. The demo stops this process in the middle of its work, past its lease, and wakes it
-// again, so that its Complete really reaches the server too late. With -client it does the
-// same through the Go client, which notices by itself.
+// Command pausedworker claims, processes and completes one message. The demo suspends it past its
+// lease to show fencing. By default it uses the generated stubs and ignores the lease, so its stale
+// Complete reaches the server. With -client it uses the Go client, which detects the expiry.
 package main
 
 import (
@@ -33,7 +31,7 @@ func main() {
 	flag.StringVar(&o.queue, "queue", "webhooks", "queue to claim from")
 	flag.StringVar(&o.workerID, "worker-id", "paused-worker", "name of this worker")
 	flag.StringVar(&o.downstream, "downstream", "", "URL that the delivery is posted to")
-	flag.DurationVar(&o.lease, "lease", 1500*time.Millisecond, "lease of the claim")
+	flag.DurationVar(&o.lease, "lease", 1500*time.Millisecond, "lease duration")
 	useClient := flag.Bool("client", false, "use the Go client")
 	flag.Parse()
 
@@ -54,16 +52,15 @@ type options struct {
 	out                                 io.Writer
 }
 
-func (o options) say(format string, args ...any) { fmt.Fprintf(o.out, format+"\n", args...) }
+func (o options) logf(format string, args ...any) { fmt.Fprintf(o.out, format+"\n", args...) }
 
-// post is the work. Its time is not limited: a stopped process does not know that it stood
-// still, and neither does this one.
+// post calls the downstream service. It has no timeout, so the call survives the pause.
 func (o options) post(ctx context.Context, attributes map[string]string, body []byte) error {
 	d := webhook.Downstream{URL: o.downstream, Client: &http.Client{}}
 	return d.Post(ctx, attributes[webhook.AttributeDelivery], attributes[webhook.AttributeEvent], body)
 }
 
-// runStub claims, works and completes by the stubs alone.
+// runStub uses only the generated stubs and never renews the lease.
 func (o options) runStub(ctx context.Context) error {
 	conn, err := grpc.NewClient(o.server, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -83,26 +80,25 @@ func (o options) runStub(ctx context.Context) error {
 	}
 	claimed := claim.GetMessages()[0]
 	m := claimed.GetMessage()
-	o.say("claimed %s, attempt %d, lease %d ms", m.GetMessageId(), m.GetAttempt(), claimed.GetLeaseRemainingMs())
+	o.logf("claimed %s, attempt %d, lease %d ms", m.GetMessageId(), m.GetAttempt(), claimed.GetLeaseRemainingMs())
 
 	if err := o.post(ctx, m.GetAttributes(), m.GetPayload()); err != nil {
 		return err
 	}
-	o.say("work done, sending Complete")
+	o.logf("work done, sending Complete")
 	done, err := api.Complete(ctx, &queueboxv1.CompleteRequest{
 		Queue: o.queue, MessageId: m.GetMessageId(), ClaimToken: claimed.GetClaimToken(),
 	})
 	if err != nil {
-		o.say("Complete refused: %s", explain(err))
-		o.say("so this worker rolls back what it did and goes on with something else")
+		o.logf("Complete refused: %s", explain(err))
+		o.logf("a real worker would now roll back and claim another message")
 		return nil
 	}
-	o.say("Complete accepted at %s", done.GetCompleteTime().AsTime().Format(time.TimeOnly))
+	o.logf("Complete accepted at %s", done.GetCompleteTime().AsTime().Format(time.TimeOnly))
 	return nil
 }
 
-// explain shows the answer of the server as it came: the gRPC code, and the ErrorInfo that
-// programs read.
+// explain formats an error's gRPC code and ErrorInfo.
 func explain(err error) string {
 	s := status.Convert(err)
 	var b strings.Builder
@@ -116,9 +112,9 @@ func explain(err error) string {
 	return b.String()
 }
 
-// runClient does the same with a handle, whose context ends when the lease does.
+// runClient uses a Handle, whose context is cancelled when the lease expires.
 //
-//nolint:contextcheck // the context of the handle comes from that of the claim
+//nolint:contextcheck // the handle's context derives from ctx
 func (o options) runClient(ctx context.Context) error {
 	client, err := queuebox.Dial(o.server)
 	if err != nil {
@@ -135,24 +131,24 @@ func (o options) runClient(ctx context.Context) error {
 		return errors.New("nothing to claim")
 	}
 	h := handles[0]
-	held := h.Context() // ends with ErrClaimLost as its cause when the claim does
-	o.say("claimed %s, attempt %d, renewed by itself from now on", h.Message().ID, h.Message().Attempt)
+	held := h.Context() // cancelled with cause ErrClaimLost if the lease expires
+	o.logf("claimed %s, attempt %d, renewing automatically", h.Message().ID, h.Message().Attempt)
 
 	if err := o.post(held, h.Message().Attributes, h.Message().Payload); err != nil {
 		if cause := context.Cause(held); errors.Is(cause, queuebox.ErrClaimLost) {
-			o.say("no Complete is sent: %v", cause)
+			o.logf("Complete not sent: %v", cause)
 			return nil
 		}
 		return err
 	}
 	if _, err := h.Complete(ctx); err != nil {
 		if e, ok := errors.AsType[*queuebox.Error](err); ok && e.Cause == queuebox.CauseLocalDeadline {
-			o.say("no Complete is sent: %v", err)
+			o.logf("Complete not sent: %v", err)
 			return nil
 		}
-		o.say("Complete refused: %v", err)
+		o.logf("Complete refused: %v", err)
 		return nil
 	}
-	o.say("Complete accepted")
+	o.logf("Complete accepted")
 	return nil
 }

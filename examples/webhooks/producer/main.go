@@ -1,6 +1,5 @@
-// Command producer enqueues the webhook deliveries of a directory, as the receiver of the
-// webhooks would: the delivery id is the idempotency key, so a delivery that GitHub sends
-// twice, or a producer that runs twice, makes one message (rule E1).
+// Command producer enqueues the sample webhooks. It uses each delivery ID as the idempotency key,
+// so running it again creates no duplicates (E1).
 package main
 
 import (
@@ -18,13 +17,12 @@ import (
 func main() {
 	server := flag.String("server", "127.0.0.1:7420", "address of queuebox-server")
 	queue := flag.String("queue", "webhooks", "queue to enqueue to")
-	dir := flag.String("dir", "examples/webhooks/testdata", "directory of the deliveries")
-	only := flag.String("event", "", "only deliveries of this event")
-	limit := flag.Int("limit", 0, "only so many deliveries; 0 takes all")
+	only := flag.String("event", "", "enqueue only this event type")
+	limit := flag.Int("limit", 0, "maximum number of deliveries; 0 means all")
 	flag.Parse()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, *server, *queue, *dir, *only, *limit)
+	err := run(ctx, *server, *queue, *only, *limit)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "producer:", err)
@@ -32,11 +30,7 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, server, queue, dir, only string, limit int) error {
-	deliveries, err := webhook.Load(dir)
-	if err != nil {
-		return err
-	}
+func run(ctx context.Context, server, queue, only string, limit int) error {
 	client, err := queuebox.Dial(server)
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
@@ -44,7 +38,7 @@ func run(ctx context.Context, server, queue, dir, only string, limit int) error 
 	defer func() { _ = client.Close() }()
 
 	fresh, duplicates, bytes := 0, 0, 0
-	for _, d := range deliveries {
+	for _, d := range webhook.Samples() {
 		if only != "" && d.Event != only {
 			continue
 		}
@@ -58,7 +52,7 @@ func run(ctx context.Context, server, queue, dir, only string, limit int) error 
 			},
 		})
 		if err != nil {
-			return fmt.Errorf("enqueue %s: %w", d.File, err)
+			return fmt.Errorf("enqueue %s: %w", d.ID, err)
 		}
 		if enqueued.Duplicate {
 			duplicates++
@@ -70,6 +64,6 @@ func run(ctx context.Context, server, queue, dir, only string, limit int) error 
 			break
 		}
 	}
-	fmt.Fprintf(os.Stdout, "%d deliveries, %d kB: %d new, %d duplicates\n", fresh+duplicates, bytes/1000, fresh, duplicates)
+	fmt.Fprintf(os.Stdout, "%d deliveries, %d bytes: %d new, %d duplicates\n", fresh+duplicates, bytes, fresh, duplicates)
 	return nil
 }

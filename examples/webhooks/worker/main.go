@@ -1,6 +1,5 @@
-// Command worker processes webhook deliveries with the Go client: it hands each one to a
-// downstream service, tries again later when that fails, sets useless bodies aside with a
-// code, and counts what it completed.
+// Command worker forwards webhooks to a downstream service using the Go client. It retries failed
+// requests, dead-letters invalid payloads and counts its completions.
 package main
 
 import (
@@ -24,15 +23,15 @@ import (
 func main() {
 	var o options
 	flag.StringVar(&o.server, "server", "127.0.0.1:7420", "address of queuebox-server")
-	flag.StringVar(&o.queue, "queue", "webhooks", "queue to work")
+	flag.StringVar(&o.queue, "queue", "webhooks", "queue to consume")
 	flag.StringVar(&o.workerID, "worker-id", "go-worker", "name of this worker")
 	flag.StringVar(&o.downstream, "downstream", "", "URL that each delivery is posted to")
-	flag.StringVar(&o.counts, "counts", "", "file for the counts, written at the end")
-	flag.DurationVar(&o.lease, "lease", 10*time.Second, "lease of a claim; it is renewed while the work goes on")
-	flag.IntVar(&o.concurrency, "concurrency", 4, "deliveries at the same time")
+	flag.StringVar(&o.counts, "counts", "", "file to write completion counts to on exit")
+	flag.DurationVar(&o.lease, "lease", 10*time.Second, "lease duration; renewed automatically")
+	flag.IntVar(&o.concurrency, "concurrency", 4, "number of concurrent handlers")
 	flag.Parse()
 
-	// SIGTERM ends the claims; what is running is finished, or released where it takes too long.
+	// On a signal, the worker stops claiming and gives running handlers time to finish.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx, o, os.Stdout)
 	stop()
@@ -74,7 +73,7 @@ func run(ctx context.Context, o options, out io.Writer) error {
 	return p.save(o.counts)
 }
 
-// processor is the business of this worker.
+// processor holds the handler's dependencies and counts.
 type processor struct {
 	downstream webhook.Downstream
 	out        io.Writer
@@ -83,39 +82,38 @@ type processor struct {
 	completed map[string]int // "event repository" -> deliveries
 }
 
-// handle processes one delivery. What it returns is what becomes of the message: nil
-// completes it, Reject dead-letters it, any other error retries it after the backoff of the
-// queue. Here it completes by itself, so that it counts only what the server accepted.
+// handle processes one delivery. Returning nil would complete the message, but it calls Complete
+// explicitly so that it counts only completions that the server accepted.
 func (p *processor) handle(ctx context.Context, h *queuebox.Handle) error {
 	m := h.Message()
 	event, err := webhook.Parse(m.Attributes[webhook.AttributeEvent], m.ContentType, m.Payload)
 	if reject, ok := errors.AsType[*webhook.RejectError](err); ok {
-		p.say("dead-letter %s: %s", m.Attributes[webhook.AttributeEvent], reject)
+		p.logf("dead-letter %s: %s", m.Attributes[webhook.AttributeEvent], reject)
 		return queuebox.Reject(reject.Code, reject)
 	}
 	if err := p.downstream.Post(ctx, m.IdempotencyKey, event.Name, m.Payload); err != nil {
-		p.say("retry %s %s, attempt %d: %v", event.Name, event.Repository, m.Attempt, err)
+		p.logf("retry %s %s, attempt %d: %v", event.Name, event.Repository, m.Attempt, err)
 		return err
 	}
 	if _, err := h.Complete(ctx); err != nil {
-		// The claim is lost: somebody else has the message now, and will count it.
-		p.say("not completed %s %s, attempt %d: %v", event.Name, event.Repository, m.Attempt, err)
+		// If the claim was lost, the next worker to get the message counts it.
+		p.logf("not completed %s %s, attempt %d: %v", event.Name, event.Repository, m.Attempt, err)
 		return err
 	}
-	p.say("completed %s, %s %s, attempt %d", m.ID, event.Name, event.Repository, m.Attempt)
+	p.logf("completed %s, %s %s, attempt %d", m.ID, event.Name, event.Repository, m.Attempt)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.completed[event.Name+" "+event.Repository]++
 	return nil
 }
 
-func (p *processor) say(format string, args ...any) {
+func (p *processor) logf(format string, args ...any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	fmt.Fprintf(p.out, format+"\n", args...)
 }
 
-// save writes the counts for whoever started this worker.
+// save writes the completion counts to file as JSON.
 func (p *processor) save(file string) error {
 	if file == "" {
 		return nil

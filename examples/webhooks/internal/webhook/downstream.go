@@ -8,15 +8,14 @@ import (
 	"net/http"
 )
 
-// Downstream is the service that a worker calls for each delivery, as a real one would call
-// a database or another service. It may be called twice for one delivery (QueueBox is
-// at-least-once), so the delivery id goes along and the service can tell.
+// Downstream is a client for the service that receives the webhooks. Delivery is at least once, so
+// each request includes the delivery ID for deduplication.
 type Downstream struct {
 	URL    string
 	Client *http.Client
 }
 
-// Post hands over one delivery. An answer other than 204 is an error worth another attempt.
+// Post forwards one delivery. Any status other than 204 is an error.
 func (d Downstream) Post(ctx context.Context, id, event string, body []byte) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, d.URL, bytes.NewReader(body))
 	if err != nil {
@@ -30,12 +29,12 @@ func (d Downstream) Post(ctx context.Context, id, event string, body []byte) err
 		return fmt.Errorf("downstream: %w", err)
 	}
 	defer func() { _ = response.Body.Close() }()
-	// Read to its end so that the connection is used again.
+	// Drain the body so that the connection can be reused.
 	if _, err := io.Copy(io.Discard, response.Body); err != nil {
-		return fmt.Errorf("downstream answer: %w", err)
+		return fmt.Errorf("read downstream response: %w", err)
 	}
 	if response.StatusCode != http.StatusNoContent {
-		return fmt.Errorf("downstream answered %s", response.Status)
+		return fmt.Errorf("downstream returned %s", response.Status)
 	}
 	return nil
 }
