@@ -70,8 +70,7 @@ func TestCompletionScripts(t *testing.T) {
 			eval "spec=($(complete -p queuebox-server))"
 			COMP_LINE='queuebox-server messages ' ${spec[4]}`,
 		"zsh": `compdef() { registered=$1 }
-			compadd() { print -l -- $matches }
-			compset() { return 1 }
+			compadd() { print -l -- $matches; matches=() }
 			source <(queuebox-server completion zsh)
 			words=(queuebox-server messages '') CURRENT=3
 			eval $registered`,
