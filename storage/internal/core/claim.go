@@ -1,0 +1,54 @@
+package core
+
+import (
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// MaxProbedPriorities limits how many priorities without a scan cursor ProbeReady reports.
+	MaxProbedPriorities = 64
+	// MaxAhead limits how many messages Explain counts ahead of a message.
+	MaxAhead = 10_000
+)
+
+// ServedCalls returns the initial outcomes of n claim calls: served, with no messages.
+func ServedCalls(n int) []storage.ClaimOutcome {
+	return slices.Repeat([]storage.ClaimOutcome{{Status: storage.ClaimServed}}, n)
+}
+
+// Wanted returns how many messages the calls request, excluding replayed and rejected calls.
+func Wanted(calls []storage.ClaimCall, outcomes []storage.ClaimOutcome) (n int) {
+	for i := range calls {
+		if outcomes[i].Status == storage.ClaimServed {
+			n += calls[i].Max
+		}
+	}
+	return n
+}
+
+// Allow returns how many of the wanted messages a queue's limits admit (L1, L2) and, if that is
+// fewer, which limit applies. A zero maxInFlight or bucket.Rate means no limit.
+func Allow(want int, maxInFlight int32, leased int, bucket storage.Bucket, now time.Time) (int, storage.Limit) {
+	allowed, limit := want, storage.LimitNone
+	if bucket.Rate > 0 && bucket.Tokens(now) < want {
+		allowed, limit = bucket.Tokens(now), storage.LimitRate
+	}
+	if free := max(0, int(maxInFlight)-leased); maxInFlight > 0 && free <= allowed && free < want {
+		return free, storage.LimitInFlight
+	}
+	return allowed, limit
+}
+
+// ResponseSize tracks the size of a claim response, so that the backend leases no more messages
+// than the response can carry (C13).
+type ResponseSize struct{ messages, wire, payload int64 }
+
+// Add counts a message and reports whether it fits. The first message always fits.
+func (s *ResponseSize) Add(p *storage.ClaimParams, wireBytes, payloadBytes int64) bool {
+	s.messages, s.wire, s.payload = s.messages+1, s.wire+wireBytes, s.payload+payloadBytes
+	within := func(n, limit int64) bool { return limit <= 0 || n <= limit }
+	return s.messages == 1 || within(s.wire, p.MaxWireBytes) && (len(p.Calls) != 1 || within(s.payload, p.Calls[0].MaxPayloadBytes))
+}

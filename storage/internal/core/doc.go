@@ -1,0 +1,14 @@
+// Package core holds the storage logic that does not depend on the database. It contains no SQL
+// and imports no driver. A backend owns its transactions and locks, and calls core to decide what
+// the rows mean and what to try next:
+//
+//   - [Decide] is the table of settlement outcomes.
+//   - [Facts] explains why a claim is no longer held.
+//   - [Fence] runs Settle and Renew on top of a [ClaimDriver] and limits concurrent lock waits.
+//   - [PlanEnqueue] applies idempotency keys to a batch.
+//   - [Pager] pages through Redrive and Purge.
+//   - [CountAll] paces queue counts across replicas.
+//   - [RunTx] retries failed transactions.
+//
+// Rule ids such as S13 refer to docs/reference/contract.md.
+package core

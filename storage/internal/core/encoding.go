@@ -1,0 +1,54 @@
+package core
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Keyed reports whether a message has an ordering key, on backends that store this in the lowest
+// bit of the position. Every write except Claim and Renew must lock such a message's key first.
+func Keyed(ref storage.Ref) bool { return ref.Position&1 == 1 }
+
+// claimBytes is the size of an encoded claim: a big-endian position followed by the token.
+const claimBytes = 8 + len(storage.Token{})
+
+// EncodeClaims encodes the claims granted to a call, to be stored for claim replay (C14).
+func EncodeClaims(messages []storage.Claimed) []byte {
+	data := make([]byte, 0, claimBytes*len(messages))
+	for i := range messages {
+		data = binary.BigEndian.AppendUint64(data, uint64(messages[i].Message.Ref.Position))
+		data = append(data, messages[i].Token[:]...)
+	}
+	return data
+}
+
+// DecodeClaims reverses [EncodeClaims].
+func DecodeClaims(queueID int32, data []byte) (claims []storage.HeldClaim) {
+	for ; len(data) >= claimBytes; data = data[claimBytes:] {
+		ref := storage.Ref{QueueID: queueID, Position: int64(binary.BigEndian.Uint64(data))}
+		claims = append(claims, storage.HeldClaim{Ref: ref, Token: storage.Token(data[8:])})
+	}
+	return claims
+}
+
+// EncodeRefs encodes refs as a JSON array of [queue id, position] pairs.
+func EncodeRefs(refs []storage.Ref) []byte {
+	// Marshaling integers cannot fail.
+	text, _ := json.Marshal(Map(refs, func(r storage.Ref) [2]int64 { return [2]int64{int64(r.QueueID), r.Position} }))
+	return text
+}
+
+// DecodeRefs reverses [EncodeRefs]. It returns nil for an empty string.
+func DecodeRefs(text string) ([]storage.Ref, error) {
+	if text == "" {
+		return nil, nil
+	}
+	var pairs [][2]int64
+	if err := json.Unmarshal([]byte(text), &pairs); err != nil {
+		return nil, fmt.Errorf("decode message references: %w", err)
+	}
+	return Map(pairs, func(p [2]int64) storage.Ref { return storage.Ref{QueueID: int32(p[0]), Position: p[1]} }), nil
+}

@@ -1,0 +1,116 @@
+package core
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Key identifies an ordering key or an idempotency key.
+type Key struct {
+	QueueID int32
+	Name    string
+}
+
+// CompareKeys defines the order in which all transactions lock keys (D12).
+func CompareKeys(a, b Key) int {
+	return cmp.Or(cmp.Compare(a.QueueID, b.QueueID), strings.Compare(a.Name, b.Name))
+}
+
+// SortKeys sorts keys into lock order and removes duplicates, in place.
+func SortKeys(keys []Key) []Key {
+	slices.SortFunc(keys, CompareKeys)
+	return slices.Compact(keys)
+}
+
+// OrderingKeys returns the distinct ordering keys of the messages, in lock order.
+func OrderingKeys(messages []storage.NewMessage) (keys []Key) {
+	for i := range messages {
+		if m := &messages[i]; m.OrderingKey != "" {
+			keys = append(slices.Grow(keys, len(messages)-i), Key{m.QueueID, m.OrderingKey})
+		}
+	}
+	return SortKeys(keys)
+}
+
+// KeyOwner is the message that an idempotency key refers to.
+type KeyOwner struct {
+	// Exists is false if the message is deleted or past its retention, which frees the key (E5).
+	Exists   bool
+	Position int64
+	Hash     []byte
+	State    storage.State
+}
+
+// EnqueuePlan says which messages of a batch to insert.
+type EnqueuePlan struct {
+	// Items has one result per message. [EnqueuePlan.Inserted] fills in the new messages.
+	Items []storage.Enqueued
+	// New lists the indexes of the messages to insert.
+	New []int
+	// Reused reports that a key refers to different content, which rejects the batch (E3).
+	Reused bool
+
+	duplicates map[int][]int // later copies of each new message within the batch
+}
+
+// PlanEnqueue applies idempotency keys to a batch (E1, E3). It calls owner for each message with a
+// key, unless an earlier message of the batch has taken that key. If the owner does not exist,
+// message i takes the key, and the backend must store that.
+func PlanEnqueue(messages []storage.NewMessage, owner func(i int, k Key) KeyOwner) EnqueuePlan {
+	p := EnqueuePlan{Items: make([]storage.Enqueued, len(messages)), New: make([]int, 0, len(messages)), duplicates: map[int][]int{}}
+	taken := make(map[Key]int)
+	for i := range messages {
+		m := &messages[i]
+		k := Key{m.QueueID, m.IdempotencyKey}
+		switch first, inBatch := taken[k]; {
+		case k.Name == "":
+			p.New = append(p.New, i)
+		case inBatch && messages[first].ContentHash == m.ContentHash:
+			p.duplicates[first] = append(p.duplicates[first], i)
+		case inBatch:
+			p.Items[i].Status, p.Reused = storage.EnqueueKeyReused, true
+		default:
+			o := owner(i, k)
+			if !o.Exists {
+				taken[k], p.New = i, append(p.New, i)
+				continue
+			}
+			p.Items[i] = storage.Enqueued{Status: storage.EnqueueDuplicate, Ref: storage.Ref{QueueID: m.QueueID, Position: o.Position}, State: o.State}
+			if !bytes.Equal(o.Hash, m.ContentHash[:]) {
+				p.Items[i].Status, p.Reused = storage.EnqueueKeyReused, true
+			}
+		}
+	}
+	return p
+}
+
+// Inserted records the result for new message i and for its duplicates within the batch.
+func (p *EnqueuePlan) Inserted(i int, ref storage.Ref, ready time.Time) {
+	p.Items[i] = storage.Enqueued{Status: storage.EnqueueInserted, Ref: ref, State: storage.StatePending, ReadyTime: ready}
+	for _, d := range p.duplicates[i] {
+		p.Items[d] = storage.Enqueued{Status: storage.EnqueueDuplicate, Ref: ref, State: storage.StatePending}
+	}
+}
+
+// AddFollowUps records the enqueue results of a completion's follow-ups in res and returns the
+// queues that gained a message. If a follow-up reused a key, res becomes ItemKeyReused and the
+// backend must roll the completion back (S10).
+func AddFollowUps(res *storage.Settled, items []storage.Enqueued) (ready []int32) {
+	for i, e := range items {
+		if e.Status == storage.EnqueueKeyReused {
+			*res = storage.Settled{Status: storage.ItemKeyReused, KeyReused: i}
+			return nil
+		}
+		res.FollowUps = append(res.FollowUps, e.Ref)
+		res.Duplicates = append(res.Duplicates, e.Status == storage.EnqueueDuplicate)
+		if e.Status == storage.EnqueueInserted {
+			ready = Union(ready, e.Ref.QueueID)
+		}
+	}
+	return ready
+}

@@ -1,0 +1,76 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Failure classifies the error of a transaction for [RunTx].
+type Failure int
+
+const (
+	// Final is never retried. A write that may have committed MUST be Final (D8).
+	Final Failure = iota
+	// Interrupted means that a broken connection or a stray cancel request stopped the
+	// transaction before its commit. It is retried only on the first attempt.
+	Interrupted
+	// Conflict means that the transaction rolled back after a deadlock or similar race (D2).
+	Conflict
+)
+
+// RunTx runs a transaction up to five times and returns its last error. The delays are jittered
+// so that conflicting transactions do not collide again.
+func RunTx(ctx context.Context, run func(rerun bool) error, classify func(error) Failure) (err error) {
+	policy := retry.Policy{Delay: 20 * time.Millisecond, MaxDelay: 70 * time.Millisecond, JitterPercent: 50, MaxRetries: 4}
+	for n := range policy.Attempts(ctx) {
+		if err = run(n > 0); err == nil {
+			break
+		}
+		if f := classify(err); f == Final || f == Interrupted && n > 0 {
+			break
+		}
+	}
+	return err
+}
+
+// IsClassified reports whether err already wraps a sentinel error of package storage.
+func IsClassified(err error) bool {
+	return slices.ContainsFunc([]error{
+		storage.ErrUnavailable, storage.ErrOutcomeUnknown, storage.ErrQueueNotFound, storage.ErrQueueExists,
+		storage.ErrQueueLimit, storage.ErrVersionMismatch, storage.ErrMessageNotFound, storage.ErrSchema,
+		storage.ErrUnsafeDurability, storage.ErrNotSupported, storage.ErrRefused,
+	}, func(sentinel error) bool { return errors.Is(err, sentinel) })
+}
+
+// CheckSchema returns an ErrSchema unless the database has the wanted schema version (D7).
+func CheckSchema(have, want int64) error {
+	if have == want {
+		return nil
+	}
+	return fmt.Errorf("%w: the database has version %d, this build requires %d", storage.ErrSchema, have, want)
+}
+
+func ignoreUnavailable(err error) error {
+	if errors.Is(err, storage.ErrUnavailable) {
+		return nil
+	}
+	return err
+}
+
+// worstError returns the first error, but prefers ErrOutcomeUnknown: the caller must learn that a
+// transaction may have committed (D8).
+func worstError(errs []error) error {
+	for _, err := range errs {
+		if errors.Is(err, storage.ErrOutcomeUnknown) {
+			return err
+		}
+	}
+	return cmp.Or(errs...)
+}

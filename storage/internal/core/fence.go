@@ -1,0 +1,193 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// LockMode controls how a fenced write treats locks held by other transactions.
+type LockMode struct {
+	// WaitForRow waits for a locked message instead of skipping it. It is set only for a single
+	// item, and never for a settlement that locks an ordering key.
+	WaitForRow bool
+	// KeyTimeout limits the wait for an ordering or idempotency key. Zero means [LockTimeout].
+	KeyTimeout storage.LockWait
+}
+
+// ClaimDriver performs the database operations behind a [Fence].
+//
+// The Try methods MUST lock each message before they check its token and lease (S13). They return
+// one result per item. An item that was skipped or did not match keeps a zero Status.
+type ClaimDriver interface {
+	Now(ctx context.Context) (time.Time, error)
+	TryRenew(ctx context.Context, items []storage.Renewal, mode LockMode) (storage.RenewResult, error)
+	// TrySettle receives items without follow-ups. Either all or none of them are [Keyed].
+	TrySettle(ctx context.Context, items []storage.Settlement, mode LockMode) (storage.SettleResult, error)
+	// TryComplete atomically completes one message and enqueues its follow-ups (S10).
+	TryComplete(ctx context.Context, item *storage.Settlement, mode LockMode) (storage.SettleResult, error)
+	// WaitRow waits up to LockTimeout until the message is unlocked. It keeps no lock.
+	WaitRow(ctx context.Context, ref storage.Ref) error
+	// ClaimFacts returns the facts of each claim, in order, and the database time.
+	ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]Facts, time.Time, error)
+}
+
+// FenceConfig tunes a [Fence] to a database's locking behavior.
+type FenceConfig struct {
+	// MaxLockWaits limits how many connections of the store wait for locks at once.
+	MaxLockWaits int
+	// If at least MinRetryRows rows of a call are locked, they are retried together after 1, 2,
+	// 4, ... ms: up to Retries times, or BatchedRetries times if the call sets a LockWait.
+	MinRetryRows, Retries, BatchedRetries int
+}
+
+// maxCompletions limits the concurrent transactions of completions with follow-ups.
+const maxCompletions = 4
+
+// Fence implements Settle and Renew for databases with row locks. The usual case takes one driver
+// call. Items which that call leaves undecided go through the steps in resolve.go.
+type Fence struct {
+	driver                 ClaimDriver
+	config                 FenceConfig
+	lockWaits, completions limiter
+}
+
+// NewFence returns a Fence to be shared by all calls of one store.
+func NewFence(d ClaimDriver, c FenceConfig) *Fence {
+	return &Fence{driver: d, config: c, lockWaits: make(limiter, c.MaxLockWaits), completions: make(limiter, maxCompletions)}
+}
+
+// Renew implements [storage.Messages]. A claim listed several times is renewed once, as its last
+// item specifies, and all its items get the same result.
+func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
+	if len(p.Items) == 0 {
+		now, err := f.driver.Now(ctx)
+		return storage.RenewResult{Now: now}, err
+	}
+	distinct := make([]storage.Renewal, 0, len(p.Items))
+	index := make([]int, len(p.Items))
+	seen := make(map[storage.HeldClaim]int, len(p.Items))
+	for i, it := range p.Items {
+		k, ok := seen[renewals{}.claim(&it)]
+		if !ok {
+			k, distinct = len(distinct), append(distinct, it)
+			seen[renewals{}.claim(&it)] = k
+		}
+		distinct[k], index[i] = it, k
+	}
+	res, err := resolve(ctx, f, renewals{}, distinct, p.LockWait)
+	if err == nil && len(distinct) < len(p.Items) {
+		res.Items = pick(res.Items, index)
+	}
+	return storage.RenewResult{Items: res.Items, Now: res.Now}, err
+}
+
+// ExplainLost finishes a CheckClaims call. It fills in res for the claims at the given indexes,
+// which the backend found to be no longer held.
+func (f *Fence) ExplainLost(ctx context.Context, claims []storage.HeldClaim, lost []int, res storage.RenewResult) (storage.RenewResult, error) {
+	if len(lost) == 0 {
+		return res, nil
+	}
+	facts, now, err := f.driver.ClaimFacts(ctx, pick(claims, lost))
+	if err != nil {
+		return storage.RenewResult{}, err
+	}
+	for k, i := range lost {
+		if !facts[k].Held() {
+			res.Items[i] = facts[k].Renewed()
+		}
+	}
+	res.Now = now
+	return res, nil
+}
+
+type settleCall = call[storage.Settlement, storage.Settled]
+
+// Settle implements [storage.Messages]. Unkeyed messages, keyed messages and each completion with
+// follow-ups use separate transactions, so that simple settlements never wait for key locks.
+func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
+	if len(p.Items) == 0 {
+		now, err := f.driver.Now(ctx)
+		return storage.SettleResult{Now: now}, err
+	}
+	var unkeyed, keyed, followUps []int
+	for i := range p.Items {
+		switch it := &p.Items[i]; {
+		case len(it.FollowUps) > 0:
+			followUps = append(followUps, i)
+		case Keyed(it.Ref):
+			keyed = append(keyed, i)
+		default:
+			unkeyed = append(unkeyed, i)
+		}
+	}
+	if max(len(unkeyed), len(keyed)) == len(p.Items) {
+		res, err := resolve(ctx, f, settlements{}, p.Items, p.LockWait)
+		return storage.SettleResult(res), err
+	}
+	c := &settleCall{fence: f, op: settlements{}, items: p.Items, timeout: p.LockWait}
+	c.out.Items = make([]storage.Settled, len(p.Items))
+	err := f.settleGroups(ctx, c, unkeyed, keyed)
+	if err == nil && len(followUps) > 0 {
+		err = f.completeEach(ctx, c, followUps)
+	}
+	if err != nil {
+		return storage.SettleResult{}, err
+	}
+	c.mark(c.undecided(), storage.ItemUnknown)
+	return storage.SettleResult(c.out), nil
+}
+
+// settleGroups settles two groups of items concurrently. If one succeeds and the other rolls
+// back, the call as a whole has not failed, and the failed items stay undecided.
+func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
+	var errs [2]error
+	var wg sync.WaitGroup
+	for n, group := range [][]int{unkeyed, keyed} {
+		if len(group) == 0 {
+			continue
+		}
+		wg.Go(func() {
+			defer recoverInto(&errs[n])
+			var res result[storage.Settled]
+			if res, errs[n] = resolve(ctx, f, c.op, pick(c.items, group), c.timeout); errs[n] == nil {
+				c.merge(group, res)
+			}
+		})
+	}
+	wg.Wait()
+	err := worstError(errs[:])
+	if errors.Is(err, storage.ErrOutcomeUnknown) || len(c.undecided()) == len(c.items) {
+		return err
+	}
+	return nil
+}
+
+// completeEach runs one transaction for each completion with follow-ups. An ErrUnavailable fails
+// the call only if no item at all was decided.
+func (f *Fence) completeEach(ctx context.Context, c *settleCall, indexes []int) error {
+	errs := make([]error, len(c.items))
+	locked := make([]bool, len(c.items))
+	err := f.completions.each(ctx, indexes, func(i int) error {
+		left, err := c.try(ctx, []int{i}, false)
+		if err == nil {
+			left, err = c.diagnose(ctx, left)
+		}
+		errs[i], locked[i] = err, err == nil && len(left) > 0 || c.timeout > 0 && errors.Is(err, storage.ErrLocked)
+		return ignoreUnavailable(err)
+	})
+	if err == nil {
+		err = c.wait(ctx, slices.DeleteFunc(indexes, func(i int) bool { return !locked[i] }))
+	}
+	if err == nil && len(c.undecided()) == len(c.items) {
+		// If no item has an error, ctx ended before any of them started.
+		return cmp.Or(worstError(errs), fmt.Errorf("settle: %w: %w", storage.ErrUnavailable, ctx.Err()))
+	}
+	return err
+}

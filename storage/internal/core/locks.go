@@ -1,0 +1,103 @@
+package core
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// LockTimeout is the lock timeout that backends set on their sessions.
+	LockTimeout = 2 * time.Second
+	// MaxRowWait limits a call's total wait for locked rows. It leaves time for one lock wait to
+	// time out and for the database to report that.
+	MaxRowWait = LockTimeout + LockTimeout/2
+)
+
+// limiter is a semaphore that keeps slow work from occupying the whole connection pool.
+type limiter chan struct{}
+
+// each calls f concurrently for the indexes, one slot each, and waits for the calls to return. It
+// starts no more calls once ctx is done. An error or panic in one call does not stop the others.
+func (l limiter) each(ctx context.Context, indexes []int, f func(int) error) error {
+	var wg sync.WaitGroup
+	errs := make([]error, len(indexes))
+	for k := 0; k < len(indexes) && ctx.Err() == nil; k++ {
+		select {
+		case l <- struct{}{}:
+			wg.Go(func() {
+				defer func() { <-l }()
+				defer recoverInto(&errs[k])
+				errs[k] = f(indexes[k])
+			})
+		case <-ctx.Done():
+		}
+	}
+	wg.Wait()
+	return worstError(errs)
+}
+
+// recoverInto turns a panic into an error. The server's recovery does not cover goroutines that
+// a backend starts.
+func recoverInto(err *error) {
+	if p := recover(); p != nil {
+		*err = fmt.Errorf("storage: panic: %v", p)
+	}
+}
+
+// WhenUnlocked waits until a message's row is unlocked and then calls try, which may lock keys.
+// The wait is separate because a transaction must not wait for a row while it holds a key (D12).
+// Another transaction can lock the row in between, so this repeats until try reports done, a step
+// fails or ctx ends. The last case returns nil.
+func (f *Fence) WhenUnlocked(ctx context.Context, ref storage.Ref, try func() (done bool, err error)) error {
+	for range (retry.Policy{Delay: 3 * time.Millisecond, JitterPercent: 66}).Attempts(ctx) {
+		if err := f.driver.WaitRow(ctx, ref); err != nil {
+			return err
+		}
+		if done, err := try(); done || err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// RetryLocked calls try every 20 to 100 ms while it fails with ErrLocked, for at most timeout. It
+// lets a transaction wait for an idempotency key without holding its ordering keys meanwhile (E6).
+// try receives the remaining time, which is always positive.
+func RetryLocked(ctx context.Context, timeout time.Duration, try func(left time.Duration) error) error {
+	deadline := time.Now().Add(timeout) //nolint:forbidigo // Local timeout.
+	err := try(timeout)
+	policy := retry.Policy{Delay: 60 * time.Millisecond, JitterPercent: 66}
+	if !errors.Is(err, storage.ErrLocked) || time.Until(deadline) < policy.Delay {
+		return err
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	for range policy.Retries(ctx) {
+		if err = try(max(time.Until(deadline), time.Millisecond)); !errors.Is(err, storage.ErrLocked) {
+			break
+		}
+	}
+	return err
+}
+
+// RetryPromotion repeats promote for about half a second while it reports a locked head. A
+// redriven message must replace an unclaimed head at once (O7), but a concurrent claim may have
+// locked that head briefly without leasing it. SweepKeys repairs any key that remains.
+func RetryPromotion(ctx context.Context, log *slog.Logger, promote func() (locked bool, err error)) {
+	for range (retry.Policy{Delay: 10 * time.Millisecond, MaxRetries: 50}).Retries(ctx) {
+		locked, err := promote()
+		if err != nil {
+			log.DebugContext(ctx, "cannot promote redriven messages; the key sweep will retry", "error", err)
+		}
+		if err != nil || !locked {
+			return
+		}
+	}
+}

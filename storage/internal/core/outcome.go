@@ -1,0 +1,78 @@
+package core
+
+import "github.com/queuebox/queuebox/storage"
+
+// Attempt holds the fields of a claimed message that determine the outcome of its settlement.
+type Attempt struct {
+	CancelRequested bool
+	Expired         bool  // the message's expire time has passed
+	Number, Max     int32 // Max is 0 if attempts are unlimited
+}
+
+// Decide returns the outcome of settling a valid claim. Complete and DeadLetter always take
+// effect. Retry and Release end the message instead if cancellation was requested (S14) or it has
+// expired (E7), and so does a Retry of the last attempt (S4).
+//
+// Some statements repeat this table in SQL. The conformance suite checks them against it.
+func Decide(action storage.Action, a Attempt) (storage.Outcome, storage.DeadReason) {
+	switch {
+	case action == storage.ActionComplete:
+		return storage.OutcomeCompleted, storage.DeadReasonNone
+	case action == storage.ActionDeadLetter:
+		return storage.OutcomeDead, storage.DeadReasonRejected
+	case a.CancelRequested:
+		return storage.OutcomeCancelled, storage.DeadReasonNone
+	case a.Expired:
+		return storage.OutcomeDead, storage.DeadReasonExpired
+	case action != storage.ActionRelease && a.Max > 0 && a.Number >= a.Max:
+		return storage.OutcomeDead, storage.DeadReasonAttemptsExhausted
+	case action == storage.ActionRetry:
+		return storage.OutcomeRetried, storage.DeadReasonNone
+	default:
+		return storage.OutcomeReleased, storage.DeadReasonNone
+	}
+}
+
+// DecideRevoke returns the outcome of revoking a claim. It acts like a Release, except that
+// revoking the last attempt without a refund dead-letters the message.
+func DecideRevoke(refund bool, a Attempt) (storage.Outcome, storage.DeadReason) {
+	if refund {
+		return Decide(storage.ActionRelease, a)
+	}
+	return Decide(storage.ActionRevoke, a)
+}
+
+// StateAfter returns the state in which an outcome leaves a message.
+func StateAfter(outcome storage.Outcome) storage.State {
+	switch outcome {
+	case storage.OutcomeCompleted:
+		return storage.StateCompleted
+	case storage.OutcomeDead:
+		return storage.StateDead
+	case storage.OutcomeCancelled:
+		return storage.StateCancelled
+	default:
+		return storage.StatePending
+	}
+}
+
+// OutcomeOf returns the outcome that led to a final state.
+func OutcomeOf(state storage.State) storage.Outcome {
+	switch state {
+	case storage.StateCompleted:
+		return storage.OutcomeCompleted
+	case storage.StateCancelled:
+		return storage.OutcomeCancelled
+	default:
+		return storage.OutcomeDead
+	}
+}
+
+// VisibleState returns the state reported to callers. A message with a settlement mark already
+// appears in the state that the mark leads to (E12).
+func VisibleState(state storage.State, mark storage.Outcome) storage.State {
+	if state == storage.StateSettling {
+		return StateAfter(mark)
+	}
+	return state
+}

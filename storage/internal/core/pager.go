@@ -1,0 +1,145 @@
+package core
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Table is a group of messages that a backend stores together.
+type Table int64
+
+// Purge visits the tables in this order. Finished messages come first, so that a message that
+// finishes during a purge is not counted twice.
+const (
+	Completed Table = iota
+	Dead            // includes cancelled messages
+	Pending
+	tableCount
+)
+
+// MayMatch reports whether the filter can match any message in the table.
+func (t Table) MayMatch(f storage.ListMessagesParams) bool {
+	has := func(s storage.State) bool { return len(f.States) == 0 || slices.Contains(f.States, s) }
+	switch t {
+	case Completed:
+		return has(storage.StateCompleted) && len(f.DeadReasons) == 0
+	case Dead:
+		return has(storage.StateDead) || has(storage.StateCancelled)
+	default:
+		return has(storage.StatePending) && len(f.DeadReasons) == 0
+	}
+}
+
+// Match is a message that matched a filter when it was read without a lock.
+type Match struct {
+	ID          int64 // positive sort key within the table, such as the position
+	Bytes       int64
+	OrderingKey string
+	BlocksKey   bool      // the message is dead and blocks its ordering key
+	FinishTime  time.Time // set by backends that partition by it
+}
+
+// MatchIDs returns the ID of each match.
+func MatchIDs(rows []Match) []int64 { return Map(rows, func(m Match) int64 { return m.ID }) }
+
+// Page is the result of scanning part of a table.
+type Page struct {
+	Rows []Match
+	Last int64 // last ID scanned, or 0 at the end of the table
+}
+
+// NextIDs returns up to limit distinct ids that are greater than after, in ascending order.
+func NextIDs(ids []int64, after int64, limit int) []int64 {
+	ids = slices.Compact(slices.Sorted(slices.Values(ids)))
+	first, _ := slices.BinarySearch(ids, after+1)
+	return ids[first:min(len(ids), first+limit)]
+}
+
+// Pager implements the cursors, limits and dry runs of Redrive and Purge. Each call scans without
+// locks and passes one page of matches to the backend, which rechecks and changes them in one
+// transaction.
+type Pager struct {
+	// TxRows limits the messages changed by one call, DryRunRows those scanned by a dry run.
+	TxRows, DryRunRows int
+	Now                func(context.Context) (time.Time, error)
+	// Scan reads up to limit messages with IDs greater than after and returns those that match.
+	Scan func(ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int) (Page, error)
+}
+
+// scanRows limits the messages scanned for one transaction.
+const scanRows = 2000
+
+// Redrive implements [storage.Operator]. move sets Count, Left and Now in its result.
+func (g Pager) Redrive(
+	ctx context.Context, p storage.RedriveParams, move func(context.Context, storage.RedriveParams, []Match) (storage.BatchResult, error),
+) (storage.BatchResult, error) {
+	p.Filter.States = []storage.State{storage.StateDead}
+	page, err := g.page(ctx, Dead, p.Filter, p.After, p.Limit, p.DryRun)
+	if err != nil {
+		return storage.BatchResult{}, err
+	}
+	if p.DryRun || len(page.Rows) == 0 {
+		return g.unchanged(ctx, len(page.Rows), page.Last)
+	}
+	res, err := move(ctx, p, page.Rows)
+	if err != nil {
+		return storage.BatchResult{}, err
+	}
+	res.Next, res.Ready = page.Last, res.Count > 0
+	return res, nil
+}
+
+// Purge implements [storage.Operator]. remove sets every field of its result except Next. The
+// cursor holds the table in its two lowest bits and the last ID above them.
+func (g Pager) Purge(
+	ctx context.Context, p storage.PurgeParams, remove func(context.Context, Table, storage.ListMessagesParams, []Match) (storage.BatchResult, error),
+) (storage.BatchResult, error) {
+	for t, after := Table(p.After&3), p.After>>2; t < tableCount; t, after = t+1, 0 {
+		if !t.MayMatch(p.Filter) {
+			continue
+		}
+		page, err := g.page(ctx, t, p.Filter, after, p.Limit, p.DryRun)
+		if err != nil {
+			return storage.BatchResult{}, err
+		}
+		next := page.Last<<2 | int64(t)
+		if page.Last == 0 {
+			if len(page.Rows) == 0 {
+				continue
+			}
+			next = int64((t + 1) % tableCount)
+		}
+		if p.DryRun || len(page.Rows) == 0 {
+			return g.unchanged(ctx, len(page.Rows), next)
+		}
+		res, err := remove(ctx, t, p.Filter, page.Rows)
+		if err != nil {
+			return storage.BatchResult{}, err
+		}
+		res.Next = next
+		return res, nil
+	}
+	return g.unchanged(ctx, 0, 0)
+}
+
+func (g Pager) unchanged(ctx context.Context, count int, next int64) (storage.BatchResult, error) {
+	now, err := g.Now(ctx)
+	return storage.BatchResult{Count: count, Next: next, Now: now}, err
+}
+
+// page scans a page and truncates it to the matches that one call may change or count.
+func (g Pager) page(ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int, dryRun bool) (Page, error) {
+	scan, maxRows, maxBytes := scanRows, min(limit, g.TxRows), int64(TxBytes)
+	if dryRun {
+		scan, maxRows, maxBytes = g.DryRunRows, limit, math.MaxInt64
+	}
+	page, err := g.Scan(ctx, t, f, after, scan)
+	if n := Fit(page.Rows, maxRows, maxBytes, func(m *Match) int64 { return m.Bytes }); n < len(page.Rows) {
+		page = Page{Rows: page.Rows[:n], Last: page.Rows[n-1].ID}
+	}
+	return page, err
+}

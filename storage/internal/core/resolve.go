@@ -1,0 +1,214 @@
+package core
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// result is the common shape of storage.SettleResult and storage.RenewResult.
+type result[R any] struct {
+	Items []R
+	Ready []int32
+	Now   time.Time
+}
+
+// operation adapts settlements or renewals, with item type I and result type R, to resolve.
+type operation[I, R any] interface {
+	try(ctx context.Context, d ClaimDriver, items []I, mode LockMode) (result[R], error)
+	claim(item *I) storage.HeldClaim
+	locksKeys(item *I) bool
+	rejected(item *I, f *Facts) R
+	status(r *R) *storage.ItemStatus
+}
+
+// call tracks the items of one Settle or Renew. Its methods take and return indexes into items.
+type call[I, R any] struct {
+	fence   *Fence
+	op      operation[I, R]
+	items   []I
+	timeout storage.LockWait
+
+	mu  sync.Mutex // serializes merge
+	out result[R]
+}
+
+// resolve decides every item in up to four steps: try all items while skipping locked rows,
+// diagnose those that did not match, retry the locked ones together, and wait for each of the rest.
+func resolve[I, R any](ctx context.Context, f *Fence, op operation[I, R], items []I, timeout storage.LockWait) (result[R], error) {
+	first, err := op.try(ctx, f.driver, items, LockMode{KeyTimeout: timeout})
+	if err != nil {
+		return result[R]{}, err
+	}
+	c := &call[I, R]{fence: f, op: op, items: items, timeout: timeout, out: first}
+	locked, err := c.diagnose(ctx, c.undecided())
+	if err != nil && len(locked) < len(items) {
+		// Some items may be committed, so the call must not report that nothing changed.
+		c.mark(locked, storage.ItemUnknown)
+		return c.out, nil //nolint:nilerr // Reported per item.
+	}
+	if err != nil || len(locked) == 0 {
+		return c.out, err
+	}
+	if locked, err = c.retryLocked(ctx, locked); err == nil {
+		err = c.wait(ctx, locked)
+	}
+	return c.out, err
+}
+
+// try runs the fenced write and returns the items that remain undecided.
+func (c *call[I, R]) try(ctx context.Context, indexes []int, waitForRow bool) ([]int, error) {
+	res, err := c.op.try(ctx, c.fence.driver, pick(c.items, indexes), LockMode{WaitForRow: waitForRow, KeyTimeout: c.timeout})
+	if err != nil {
+		return indexes, err
+	}
+	return c.merge(indexes, res), nil
+}
+
+// diagnose decides the items whose claims have ended and returns the others, which were skipped
+// because their rows were locked. On error it returns all of indexes.
+func (c *call[I, R]) diagnose(ctx context.Context, indexes []int) ([]int, error) {
+	if len(indexes) == 0 {
+		return nil, nil
+	}
+	facts, now, err := c.fence.driver.ClaimFacts(ctx, Map(indexes, func(i int) storage.HeldClaim { return c.op.claim(&c.items[i]) }))
+	if err != nil {
+		return indexes, err
+	}
+	res := result[R]{Items: make([]R, len(indexes)), Now: now}
+	for k, i := range indexes {
+		if !facts[k].Held() {
+			res.Items[k] = c.op.rejected(&c.items[i], &facts[k])
+		}
+	}
+	return c.merge(indexes, res), nil
+}
+
+// retryLocked retries locked items together and returns those still locked. A transaction that
+// locks many rows is usually a claim about to commit, so this is cheaper than waiting row by row.
+func (c *call[I, R]) retryLocked(ctx context.Context, locked []int) (_ []int, err error) {
+	config := c.fence.config
+	policy := retry.Policy{Delay: time.Millisecond, MaxDelay: time.Second, MaxRetries: config.Retries}
+	if c.timeout > 0 {
+		policy.MaxRetries = config.BatchedRetries
+	}
+	if policy.MaxRetries == 0 || len(locked) < config.MinRetryRows {
+		return locked, nil
+	}
+	for range policy.Retries(ctx) {
+		if locked, err = c.try(ctx, locked, false); err != nil {
+			break
+		}
+		// If the diagnosis fails, wait repeats it.
+		if locked, _ = c.diagnose(ctx, locked); len(locked) < max(config.MinRetryRows, 1) {
+			break
+		}
+	}
+	return locked, ignoreUnavailable(err)
+}
+
+// wait waits for each locked item separately. Items still locked after MaxRowWait become
+// ItemUnknown. A call with a LockWait never waits for rows, and its items become ItemLocked.
+func (c *call[I, R]) wait(ctx context.Context, locked []int) error {
+	if c.timeout > 0 || len(locked) == 0 {
+		c.mark(locked, storage.ItemLocked)
+		return nil
+	}
+	waitCtx, cancel := context.WithTimeout(ctx, MaxRowWait)
+	defer cancel()
+	err := c.fence.lockWaits.each(waitCtx, locked, func(i int) error { return ignoreUnavailable(c.waitOne(waitCtx, i)) })
+	if err != nil {
+		return err
+	}
+	locked, _ = c.diagnose(ctx, slices.DeleteFunc(locked, c.decided))
+	c.mark(locked, storage.ItemUnknown)
+	return nil
+}
+
+func (c *call[I, R]) waitOne(ctx context.Context, i int) error {
+	if !c.op.locksKeys(&c.items[i]) {
+		_, err := c.try(ctx, []int{i}, true)
+		return err
+	}
+	return c.fence.WhenUnlocked(ctx, c.op.claim(&c.items[i]).Ref, func() (bool, error) {
+		left, err := c.try(ctx, []int{i}, false)
+		if err == nil {
+			left, err = c.diagnose(ctx, left)
+		}
+		return len(left) == 0, err
+	})
+}
+
+// merge stores the results for the given items and returns those that remain undecided.
+func (c *call[I, R]) merge(indexes []int, res result[R]) (left []int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.out.Ready, c.out.Now = Union(c.out.Ready, res.Ready...), Later(c.out.Now, res.Now)
+	for k, i := range indexes {
+		if c.out.Items[i] = res.Items[k]; !c.decided(i) {
+			left = append(left, i)
+		}
+	}
+	return left
+}
+
+func (c *call[I, R]) decided(i int) bool { return *c.op.status(&c.out.Items[i]) != 0 }
+
+func (c *call[I, R]) undecided() (indexes []int) {
+	for i := range c.items {
+		if !c.decided(i) {
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes
+}
+
+func (c *call[I, R]) mark(indexes []int, status storage.ItemStatus) {
+	for _, i := range indexes {
+		*c.op.status(&c.out.Items[i]) = status
+	}
+}
+
+type settlements struct{}
+
+func (settlements) try(ctx context.Context, d ClaimDriver, items []storage.Settlement, mode LockMode) (result[storage.Settled], error) {
+	if len(items[0].FollowUps) > 0 {
+		res, err := d.TryComplete(ctx, &items[0], mode)
+		return result[storage.Settled](res), err
+	}
+	res, err := d.TrySettle(ctx, items, mode)
+	return result[storage.Settled](res), err
+}
+
+func (settlements) claim(it *storage.Settlement) storage.HeldClaim {
+	return storage.HeldClaim{Ref: it.Ref, Token: it.Token}
+}
+
+func (settlements) locksKeys(it *storage.Settlement) bool {
+	return Keyed(it.Ref) || len(it.FollowUps) > 0
+}
+
+func (settlements) rejected(it *storage.Settlement, f *Facts) storage.Settled {
+	return f.Settled(it.Action)
+}
+
+func (settlements) status(r *storage.Settled) *storage.ItemStatus { return &r.Status }
+
+type renewals struct{}
+
+func (renewals) try(ctx context.Context, d ClaimDriver, items []storage.Renewal, mode LockMode) (result[storage.Renewed], error) {
+	res, err := d.TryRenew(ctx, items, mode)
+	return result[storage.Renewed]{Items: res.Items, Now: res.Now}, err
+}
+
+func (renewals) claim(it *storage.Renewal) storage.HeldClaim {
+	return storage.HeldClaim{Ref: it.Ref, Token: it.Token}
+}
+
+func (renewals) locksKeys(*storage.Renewal) bool                       { return false }
+func (renewals) rejected(_ *storage.Renewal, f *Facts) storage.Renewed { return f.Renewed() }
+func (renewals) status(r *storage.Renewed) *storage.ItemStatus         { return &r.Status }

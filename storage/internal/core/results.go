@@ -1,0 +1,67 @@
+package core
+
+import (
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Later returns the later of two times.
+func Later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
+
+// Earlier returns the earlier of two times, ignoring a zero time.
+func Earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
+}
+
+// AddReady records that each queue has a message ready at the given time. The list keeps one
+// entry per queue, with the earliest time.
+func AddReady(list []storage.QueueReady, at time.Time, queueIDs ...int32) []storage.QueueReady {
+	for _, id := range queueIDs {
+		i := slices.IndexFunc(list, func(r storage.QueueReady) bool { return r.QueueID == id })
+		if i < 0 {
+			list = append(list, storage.QueueReady{QueueID: id, ReadyTime: at})
+		} else if at.Before(list[i].ReadyTime) {
+			list[i].ReadyTime = at
+		}
+	}
+	return list
+}
+
+// MergeReady calls [AddReady] for each entry of more.
+func MergeReady(list, more []storage.QueueReady) []storage.QueueReady {
+	for _, r := range more {
+		list = AddReady(list, r.ReadyTime, r.QueueID)
+	}
+	return list
+}
+
+// AddIngested adds the result of one committed Ingest transaction to sum.
+func AddIngested(sum *storage.IngestResult, res storage.IngestResult) {
+	sum.Inserted += res.Inserted
+	sum.Duplicates += res.Duplicates
+	sum.Reused += res.Reused
+	sum.Refused += res.Refused
+	sum.Ready, sum.Now = MergeReady(sum.Ready, res.Ready), Later(sum.Now, res.Now)
+}
+
+// AddSwept counts one message that a sweep ended.
+func AddSwept(sum *storage.SweepResult, state storage.State, reason storage.DeadReason) {
+	switch {
+	case state == storage.StateCancelled:
+		sum.Cancelled++
+	case reason == storage.DeadReasonExpired:
+		sum.Expired++
+	default:
+		sum.Dead++
+	}
+}
