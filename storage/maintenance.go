@@ -32,19 +32,6 @@ type SweepResult struct {
 	Now  time.Time
 }
 
-// AddOverdue records an overdue message, keeping the earliest ready time for each queue.
-func (r *SweepResult) AddOverdue(queueID int32, ready time.Time) {
-	for i := range r.Overdue {
-		if o := &r.Overdue[i]; o.QueueID == queueID {
-			if ready.Before(o.ReadyTime) {
-				o.ReadyTime = ready
-			}
-			return
-		}
-	}
-	r.Overdue = append(r.Overdue, QueueReady{QueueID: queueID, ReadyTime: ready})
-}
-
 // SweepKeysParams is the input to [Maintenance.SweepKeys].
 type SweepKeysParams struct {
 	// After is Next from the previous page, or 0 for the first page.

@@ -149,6 +149,9 @@ func (g *goSource) read(fn *ast.FuncDecl) {
 		} else if w := g.wrapper(name); w != nil && w.statement < len(c.Args) {
 			for _, statement := range g.statements(fn, c.Args[w.statement]) {
 				out := call{at: g.fset.Position(c.Pos()).String(), method: w.method, names: []string{}, dest: -1}
+				if name == "queryIDs" {
+					out.dest = 1
+				}
 				for _, e := range c.Args[min(w.args, len(c.Args)):] {
 					g.collect(fn, e, &out, map[string]bool{})
 					if !w.variadic {

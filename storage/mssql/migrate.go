@@ -12,7 +12,7 @@ import (
 	"github.com/pressly/goose/v3"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 //go:embed migrations/*.sql
@@ -132,7 +132,7 @@ func prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
 			return 0, fmt.Errorf("read version: %w", err)
 		}
 		if version > schemaVersion {
-			return 0, sqlengine.CheckSchema(version, schemaVersion)
+			return 0, core.CheckSchema(version, schemaVersion)
 		}
 	case others > 0:
 		return 0, fmt.Errorf("%w: schema queuebox contains objects from another program; use a different database", storage.ErrSchema)

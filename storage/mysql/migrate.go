@@ -14,6 +14,7 @@ import (
 	"github.com/pressly/goose/v3"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
@@ -89,7 +90,7 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 		return 0, 0, fmt.Errorf("read version: %w", err)
 	}
 	if from > schemaVersion {
-		return 0, 0, sqlengine.CheckSchema(from, schemaVersion)
+		return 0, 0, core.CheckSchema(from, schemaVersion)
 	}
 	if _, err := p.Up(ctx); err != nil {
 		return 0, 0, err

@@ -1,7 +1,6 @@
 package postgres
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -9,11 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
-
-func compareRefs(a, b storage.Ref) int {
-	return cmp.Or(cmp.Compare(a.QueueID, b.QueueID), cmp.Compare(a.Position, b.Position))
-}
 
 // Cancel implements storage.Operator. One statement cancels a live message. A second, with a newer
 // snapshot, reads the state of a message that had already finished. They share a round trip.
@@ -63,7 +59,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 		)},
 		{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&out.Now) })},
 	}
-	if keyed(out.Ref) {
+	if core.Keyed(out.Ref) {
 		if err := s.waitRow(ctx, "cancel", out.Ref); err != nil {
 			return storage.CancelResult{}, err
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // segments lists the ranges of the ready index that a claim scans, in claim order. A priority with
@@ -153,7 +154,7 @@ func (s *Store) claimAll(ctx context.Context, p storage.ClaimParams, todo []int,
 // nothing leased (C10). It returns failed, wrapped in ErrOutcomeUnknown if any message stays
 // leased.
 func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storage.ClaimResult, failed error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockWait)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), core.LockTimeout)
 	defer cancel()
 	for i, call := range out.Calls {
 		if call.Status != storage.ClaimServed || len(call.Messages) == 0 {

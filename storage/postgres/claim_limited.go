@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // limitState is a queue's limits and their usage, read under the claim_limit row lock.
@@ -79,7 +80,7 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 			return nil, false
 		}
 		want = wanted(p, fresh)
-		allowed, why = l.leaves(want)
+		allowed, why = core.Allow(want, l.maxInFlight, int(l.leased), l.bucket, l.now)
 		b := bind(p, fresh)
 		b.atMost(allowed)
 		if allowed == 0 {
@@ -106,25 +107,10 @@ func (l *limitState) scan(r pgx.Rows) error {
 	l.now, l.firstEnd, l.next = l.now.UTC(), utc(end), utc(next)
 	if l.maxPerSecond > 0 {
 		l.bucket = l.bucket.At(l.maxPerSecond, l.now)
+	} else {
+		l.bucket.Rate = 0 // ignore the stored rate of a limit that was removed
 	}
 	return err
-}
-
-// allowance returns how many of the wanted messages may be claimed and, if not all, which limit
-// applies.
-func (l *limitState) leaves(want int) (allowed int, why storage.Limit) {
-	allowed = want
-	if l.maxPerSecond > 0 {
-		if n := l.bucket.Tokens(l.now); n < allowed {
-			allowed, why = n, storage.LimitRate
-		}
-	}
-	if l.maxInFlight > 0 {
-		if n := max(0, int(l.maxInFlight)-int(l.leased)); n <= allowed && n < want {
-			allowed, why = n, storage.LimitInFlight
-		}
-	}
-	return allowed, why
 }
 
 // end returns when the limit will allow another claim, given that rows were just claimed.
@@ -138,9 +124,7 @@ func (l *limitState) end(why storage.Limit, rows []storage.Claimed) time.Time {
 	}
 	first := l.firstEnd
 	for _, row := range rows {
-		if end := row.Message.LeaseEnd; first.IsZero() || end.Before(first) {
-			first = end
-		}
+		first = core.Earlier(first, row.Message.LeaseEnd)
 	}
 	return first
 }

@@ -8,31 +8,17 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// plainCompletions reports whether all selected items are completions without a result, which have
-// a faster statement.
-func plainCompletions(items []storage.Settlement, some []int) bool {
-	for _, i := range some {
-		if items[i].Action != storage.ActionComplete || items[i].Result != nil {
-			return false
-		}
-	}
-	return true
-}
-
 // completeStep is the fast form of settleStep for plain completions. It sends only the first item
 // for each message and leaves duplicates undecided. If ordered is set, the caller must have locked
 // the ordering keys, and out.Ready receives the queues that gained a new head.
-func (s *Store) completeStep(items []storage.Settlement, some []int, ordered bool, answered []bool, out *storage.SettleResult) step {
+func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *storage.SettleResult) step {
 	reset := func() {
-		clear(answered)
+		clear(out.Items)
 		out.Ready = nil
-		for _, i := range some {
-			out.Items[i] = storage.Settled{}
-		}
 	}
 	lost := storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
-	if len(some) == 1 && !ordered {
-		it := &items[some[0]]
+	if len(items) == 1 && !ordered {
+		it := &items[0]
 		return step{
 			sql: s.sql.completeOne, args: []any{it.Ref.QueueID, it.Ref.Position, [16]byte(it.Token)},
 			scan: each(reset, func(r pgx.Rows) error {
@@ -40,32 +26,32 @@ func (s *Store) completeStep(items []storage.Settlement, some []int, ordered boo
 				out.Now = row.time(0)
 				switch {
 				case !row.null(3):
-					answered[0], out.Items[some[0]] = true, completedAt(row.time(1))
+					out.Items[0] = completedAt(row.time(1))
 				case !row.bool(2):
-					answered[0], out.Items[some[0]] = true, lost
+					out.Items[0] = lost
 				}
 				return row.err
 			}),
 		}
 	}
 	var (
-		n         = len(some)
+		n         = len(items)
 		ids       = make([]int32, 0, n)
 		positions = make([]int64, 0, n)
 		tokens    = make([][16]byte, 0, n)
-		of        = make([]int, 0, n) // for each sent item, its position in the selection
+		of        = make([]int, 0, n) // index in items of each array element
 		rising    = true
 	)
-	for k, i := range some {
-		it := &items[i]
+	for k := range items {
+		it := &items[k]
 		rising = rising && (k == 0 || positions[k-1] < it.Ref.Position)
 		ids, positions, tokens, of = append(ids, it.Ref.QueueID), append(positions, it.Ref.Position), append(tokens, it.Token), append(of, k)
 	}
 	if !rising {
 		seen := make(map[int64]struct{}, n)
 		ids, positions, tokens, of = ids[:0], positions[:0], tokens[:0], of[:0]
-		for k, i := range some {
-			it := &items[i]
+		for k := range items {
+			it := &items[k]
 			if _, twice := seen[it.Ref.Position]; twice {
 				continue
 			}
@@ -88,7 +74,7 @@ func (s *Store) completeStep(items []storage.Settlement, some []int, ordered boo
 			done := completedAt(row.time(1))
 			if row.int(2) == int64(len(positions)) {
 				for _, k := range of {
-					answered[k], out.Items[some[k]] = true, done
+					out.Items[k] = done
 				}
 				return row.err
 			}
@@ -100,12 +86,10 @@ func (s *Store) completeStep(items []storage.Settlement, some []int, ordered boo
 				at[position] = of[n]
 			}
 			for _, position := range applied {
-				k := at[position]
-				answered[k], out.Items[some[k]] = true, done
+				out.Items[at[position]] = done
 			}
 			for _, position := range over {
-				k := at[position]
-				answered[k], out.Items[some[k]] = true, lost
+				out.Items[at[position]] = lost
 			}
 			return row.err
 		}),

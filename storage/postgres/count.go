@@ -2,13 +2,13 @@ package postgres
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -17,8 +17,6 @@ const (
 	countQueues = 100
 	countFew    = 1000
 	countMany   = 20000
-	// countHeld is how often a turn is renewed; it ends 6 seconds after the last time.
-	countHeld = 2 * time.Second
 )
 
 // tally accumulates a queue's counts across pages.
@@ -66,9 +64,7 @@ func (y *tally) add(p *countedPage, limit int64) {
 	st.LeaseExpired += p.over
 	st.Completed += p.completed + p.kept
 	st.Dead += p.dead + p.keptDead
-	if t := utc(p.oldest); !t.IsZero() && (st.OldestReady.IsZero() || t.Before(st.OldestReady)) {
-		st.OldestReady = t
-	}
+	st.OldestReady = core.Earlier(st.OldestReady, utc(p.oldest))
 	y.live, y.completed, y.dead = after(p.last, p.n, limit), after(p.doneLast, p.doneN, limit), after(p.goneLast, p.goneN, limit)
 }
 
@@ -177,56 +173,26 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 		n, err := s.countAndKeep(ctx, p.Queues, func() error { return nil })
 		return storage.CountResult{Counted: n}, err
 	}
-	var me [16]byte
-	if _, err := rand.Read(me[:]); err != nil {
-		return storage.CountResult{}, err
-	}
-	var cost storage.CountCost
-	began := time.Now() //nolint:forbidigo // measures how long the count takes
-	cost.Lap(began)
-	mine, err := s.countTurn(ctx, me)
-	if err != nil || !mine {
-		return storage.CountResult{}, err
-	}
-	held := began
-	total := 0
-	between := func() error {
-		now := time.Now() //nolint:forbidigo // paces the renewals of the turn, and the counts
-		if cost.Lap(now); now.Sub(held) < countHeld {
-			return nil
-		}
-		held = now
-		mine, err := s.countTurn(ctx, me)
-		if err == nil && !mine {
-			err = fmt.Errorf("postgres: count: %w: another server took over", storage.ErrUnavailable)
-		}
-		return err
-	}
+	return core.CountAll(ctx, s.countTurn, s.countEveryQueue, func(ctx context.Context, holder [16]byte, pause time.Duration) error {
+		return s.write(ctx, "count", step{sql: s.sql.countDone, args: []any{holder, pause.Microseconds()}})
+	})
+}
+
+func (s *Store) countEveryQueue(ctx context.Context, checkpoint func() error) (total int, err error) {
 	for from := int32(0); ; {
-		cost.Lap(time.Now()) //nolint:forbidigo // the turn, or the put before
+		if err := checkpoint(); err != nil {
+			return total, err
+		}
 		ids, err := s.queuesToCount(ctx, from)
-		if err != nil {
-			return storage.CountResult{}, err
+		if err != nil || len(ids) == 0 {
+			return total, err
 		}
-		if len(ids) == 0 {
-			break
-		}
-		n, err := s.countAndKeep(ctx, ids, between)
-		if err != nil {
-			return storage.CountResult{}, err
-		}
-		total += n
-		if len(ids) < countQueues {
-			break
+		n, err := s.countAndKeep(ctx, ids, checkpoint)
+		if total += n; err != nil || len(ids) < countQueues {
+			return total, err
 		}
 		from = ids[len(ids)-1]
-		if err := between(); err != nil {
-			return storage.CountResult{}, err
-		}
 	}
-	cost.Lap(time.Now()) //nolint:forbidigo // the last one
-	err = s.write(ctx, "count", step{sql: s.sql.countDone, args: []any{me, cost.Pause().Microseconds()}})
-	return storage.CountResult{Counted: total}, err
 }
 
 func (s *Store) countTurn(ctx context.Context, me [16]byte) (mine bool, err error) {

@@ -7,176 +7,66 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// record is what a token was settled as.
-type record struct {
-	action        storage.Action
-	outcome       storage.Outcome
-	deadReason    storage.DeadReason
-	settleTime    time.Time
-	availableTime time.Time
-	followUps     []storage.Ref
+// ClaimFacts implements core.ClaimDriver with one statement, and therefore one snapshot.
+func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]core.Facts, time.Time, error) {
+	out := make([]core.Facts, len(claims))
+	var now time.Time
+	err := s.read(ctx, "diagnose claims", step{sql: s.sql.diagnose, args: claimArgs(claims), scan: each(nil, func(r pgx.Rows) error {
+		row := raw(r)
+		now, out[row.int(1)-1] = row.time(0), scanFacts(&row)
+		return row.err
+	})})
+	return out, now, err
 }
 
-// facts are what the database knows of one claim, at one instant.
-type facts struct {
-	live struct { // the live row
-		state, outcome, action, deadReason *int16
-		attempt                            *int32
-		mine                               *bool
-		settleTime, available              *time.Time
+// scanFacts decodes a row of diagnose.sql. A message is in at most one of the three tables.
+func scanFacts(r *row) core.Facts {
+	const live, history, completed, dead = 2, 10, 16, 19 // first column of each group
+	f := core.Facts{Found: true, OtherTokens: r.int(history+5) > 0, History: core.Record{
+		Action: storage.Action(r.int(history)), Outcome: storage.Outcome(r.int(history + 1)),
+		DeadReason: storage.DeadReason(r.int(history + 2)), SettleTime: r.time(history + 3), AvailableTime: r.time(history + 4),
+	}}
+	switch {
+	case !r.null(live):
+		f.State, f.TokenMatches, f.Attempt = storage.State(r.int(live)), r.bool(live+1), r.int32(live+2)
+		if f.State == storage.StateSettling {
+			f.Row = core.Record{
+				Outcome: storage.Outcome(r.int(live + 3)), Action: storage.Action(r.int(live + 4)),
+				DeadReason: storage.DeadReason(r.int(live + 5)), SettleTime: r.time(live + 6), AvailableTime: r.time(live + 7),
+			}
+		}
+	case !r.null(completed):
+		var followUps []int64
+		r.usual(completed+2, &followUps)
+		f.State, f.TokenMatches = storage.StateCompleted, r.bool(completed)
+		f.Row = core.Record{
+			Action: storage.ActionComplete, Outcome: storage.OutcomeCompleted,
+			SettleTime: r.time(completed + 1), FollowUps: fromFollowUps(followUps),
+		}
+	case !r.null(dead):
+		f.TokenMatches, f.State = r.bool(dead), storage.State(r.int(dead+1))
+		f.Row = core.Record{
+			Action: storage.Action(r.int(dead + 2)), Outcome: core.OutcomeOf(f.State),
+			DeadReason: storage.DeadReason(r.int(dead + 3)), SettleTime: r.time(dead + 4),
+		}
+	default:
+		f.Found = false
 	}
-	own struct { // the settlement history
-		action, outcome, deadReason *int16
-		settleTime, available       *time.Time
-		others                      *int64
-	}
-	done struct { // the completed message
-		mine       *bool
-		finishTime *time.Time
-		followUps  []int64
-	}
-	gone struct { // the dead or cancelled message
-		mine                      *bool
-		state, action, deadReason *int16
-		finishTime                *time.Time
-	}
+	return f
 }
 
-// diagnose reads the facts of claims, in their order.
-func (s *Store) diagnose(ctx context.Context, what string, claims []storage.HeldClaim) ([]facts, time.Time, error) {
-	n := len(claims)
-	var (
-		ids       = make([]int32, n)
-		positions = make([]int64, n)
-		tokens    = make([][16]byte, n)
-		out       = make([]facts, n)
-		now       time.Time
-	)
+// claimArgs returns the claims as three arrays: queue ids, positions and tokens.
+func claimArgs(claims []storage.HeldClaim) []any {
+	ids, positions, tokens := make([]int32, len(claims)), make([]int64, len(claims)), make([][16]byte, len(claims))
 	for i, c := range claims {
 		ids[i], positions[i], tokens[i] = c.Ref.QueueID, c.Ref.Position, c.Token
 	}
-	err := s.read(ctx, what+": diagnose", step{
-		sql: s.sql.diagnose, args: []any{ids, positions, tokens},
-		scan: each(nil, func(r pgx.Rows) error {
-			var ord int64
-			var f facts
-			err := r.Scan(
-				&now, &ord,
-				&f.live.state, &f.live.mine, &f.live.attempt, &f.live.outcome, &f.live.action, &f.live.deadReason, &f.live.settleTime, &f.live.available,
-				&f.own.action, &f.own.outcome, &f.own.deadReason, &f.own.settleTime, &f.own.available, &f.own.others,
-				&f.done.mine, &f.done.finishTime, &f.done.followUps,
-				&f.gone.mine, &f.gone.state, &f.gone.action, &f.gone.deadReason, &f.gone.finishTime,
-			)
-			if err == nil {
-				out[ord-1] = f
-			}
-			return err
-		}),
-	})
-	return out, now.UTC(), err
+	return []any{ids, positions, tokens}
 }
 
 func is(b *bool) bool { return b != nil && *b }
 
 func stateIs(n *int16, s storage.State) bool { return n != nil && storage.State(*n) == s }
-
-// held tells that the claim may hold: its row was locked when a statement passed over
-// it, or a transaction ended in between. It may hold though its lease looks over, since
-// whoever has the lock may be about to commit a renewal or a settlement of this very
-// claim; only who has the lock himself can tell.
-func (f *facts) held() bool {
-	return stateIs(f.live.state, storage.StateProcessing) && is(f.live.mine)
-}
-
-// revoked tells that an operator took this claim away. The history says so, and after it the
-// dead message that the claim ended with.
-func (f *facts) revoked() bool {
-	own, gone := f.own.action, f.gone.action
-	return own != nil && storage.Action(*own) == storage.ActionRevoke ||
-		is(f.gone.mine) && storage.Action(*gone) == storage.ActionRevoke
-}
-
-// recorded is what this token was settled as, nil where it was not (S5, S6).
-func (f *facts) recorded() *record {
-	switch {
-	case f.revoked():
-		return nil
-	case f.own.action != nil:
-		return &record{
-			action: storage.Action(*f.own.action), outcome: storage.Outcome(*f.own.outcome),
-			deadReason: storage.DeadReason(*f.own.deadReason),
-			settleTime: utc(f.own.settleTime), availableTime: utc(f.own.available),
-		}
-	case is(f.done.mine):
-		return &record{
-			action: storage.ActionComplete, outcome: storage.OutcomeCompleted, settleTime: utc(f.done.finishTime),
-			followUps: fromFollowUps(f.done.followUps),
-		}
-	case is(f.gone.mine) && *f.gone.action != 0:
-		rec := &record{
-			action: storage.Action(*f.gone.action), outcome: storage.OutcomeDead,
-			deadReason: storage.DeadReason(*f.gone.deadReason), settleTime: utc(f.gone.finishTime),
-		}
-		if stateIs(f.gone.state, storage.StateCancelled) {
-			rec.outcome = storage.OutcomeCancelled
-		}
-		return rec
-	case stateIs(f.live.state, storage.StateSettling) && is(f.live.mine) && f.live.outcome != nil && f.live.action != nil:
-		// Marked by a transaction of its worker (E12): everybody sees the outcome already.
-		rec := &record{
-			action: storage.Action(*f.live.action), outcome: storage.Outcome(*f.live.outcome),
-			settleTime: utc(f.live.settleTime), availableTime: utc(f.live.available),
-		}
-		if f.live.deadReason != nil {
-			rec.deadReason = storage.DeadReason(*f.live.deadReason)
-		}
-		return rec
-	default:
-		return nil
-	}
-}
-
-// verdict says what became of a claim that does not hold. S8, S12.
-func (f *facts) verdict() (storage.ItemStatus, storage.LostCause) {
-	if f.recorded() != nil {
-		return storage.ItemSettled, 0
-	}
-	switch {
-	case f.revoked():
-		return storage.ItemLost, storage.LostRevoked
-	case f.live.state != nil:
-		return storage.ItemLost, f.liveCause()
-	case f.done.mine != nil:
-		return storage.ItemLost, storage.LostSuperseded
-	case f.gone.mine != nil:
-		switch {
-		case stateIs(f.gone.state, storage.StateCancelled):
-			return storage.ItemLost, storage.LostCancelled
-		case is(f.gone.mine):
-			// Nobody settled it, and it died with this claim on it.
-			return storage.ItemLost, storage.LostLeaseExpired
-		default:
-			return storage.ItemLost, storage.LostSuperseded
-		}
-	default:
-		return storage.ItemNotFound, 0
-	}
-}
-
-func (f *facts) liveCause() storage.LostCause {
-	switch {
-	case is(f.live.mine):
-		return storage.LostLeaseExpired
-	case !stateIs(f.live.state, storage.StatePending):
-		return storage.LostSuperseded
-	case *f.live.attempt > 0 && f.own.others != nil && *f.own.others > 0:
-		// It waits, and another claim was settled meanwhile. Tokens that ended by running
-		// out are kept nowhere, so a made-up token is told the same; but such an end leaves
-		// its attempt counted.
-		return storage.LostSuperseded
-	default:
-		return storage.LostNotClaimed
-	}
-}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // columns holds a batch of messages as one array per column, for use with unnest.
@@ -212,18 +213,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 }
 
 // orderingKeys returns the distinct ordering keys of messages, in lock order.
-func orderingKeys(messages []storage.NewMessage) namedKeys {
-	var keys []namedKey
-	for i := range messages {
-		if m := &messages[i]; m.OrderingKey != "" {
-			if keys == nil {
-				keys = make([]namedKey, 0, len(messages)-i)
-			}
-			keys = append(keys, namedKey{queueID: m.QueueID, name: m.OrderingKey})
-		}
-	}
-	return uniqueKeys(keys)
-}
+func orderingKeys(messages []storage.NewMessage) namedKeys { return core.OrderingKeys(messages) }
 
 // mapMissingQueue converts a NOT NULL violation on max_attempts to ErrQueueNotFound. The insert
 // statements produce that null if the queue does not exist.

@@ -1,7 +1,6 @@
 package postgres
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -10,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/slowlane"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // keyTries limits the attempts of a transaction whose idempotency key is deleted concurrently.
@@ -21,43 +20,33 @@ const keyTries = 3
 // locks.
 const briefly = 10 * time.Millisecond
 
-// queueKey identifies an idempotency key.
-type queueKey struct {
-	queueID int32
-	key     string
-}
-
-// keyRecord is the stored record of an idempotency key.
-type heldKey struct {
-	position int64
-	hash     []byte
-	// state is the visible state of the key's message. It is nil if the message is deleted or past
-	// its retention, in which case the key can be reused (E5).
-	state *int16
-}
-
 // enqueueKeyed inserts a batch that has idempotency keys (E1 to E6). The first round trip locks
 // ordering keys, allocates positions in message order and locks the idempotency keys. The second
 // inserts the messages that are not duplicates.
 func (s *Store) enqueueKeyed(ctx context.Context, p storage.EnqueueParams) (out storage.EnqueueResult, err error) {
-	try := func(wait storage.LockWait) (err error) {
-		again := true
-		for n := 0; again && n < keyTries; n++ {
-			if out, again, err = s.enqueueKeyedOnce(ctx, p.Messages, wait); err != nil {
+	err = retryKeyed(ctx, "enqueue", len(orderingKeys(p.Messages)) > 0, p.LockWait, func(wait storage.LockWait) (again bool, err error) {
+		out, again, err = s.enqueueKeyedOnce(ctx, p.Messages, wait)
+		return again, err
+	})
+	return out, err
+}
+
+// retryKeyed runs a transaction that locks idempotency keys, and repeats it if it reports that
+// retention deleted a key between two statements. If ordered is set, the transaction also locks
+// ordering keys, so it waits for idempotency keys between attempts rather than inside one (E6).
+func retryKeyed(ctx context.Context, what string, ordered bool, wait storage.LockWait, tx func(storage.LockWait) (again bool, err error)) error {
+	try := func(wait storage.LockWait) error {
+		for range keyTries {
+			if again, err := tx(wait); err != nil || !again {
 				return err
 			}
 		}
-		if again {
-			return fmt.Errorf("postgres: enqueue: %w: an idempotency key was deleted concurrently; retry", storage.ErrUnavailable)
-		}
-		return nil
+		return fmt.Errorf("postgres: %s: %w: an idempotency key was deleted concurrently on every attempt", what, storage.ErrUnavailable)
 	}
-	if len(orderingKeys(p.Messages)) == 0 {
-		err = try(p.LockWait)
-	} else {
-		err = slowlane.UntilFree(ctx, cmp.Or(p.LockWait, lockWait), try)
+	if ordered {
+		return core.RetryLocked(ctx, cmp.Or(wait, core.LockTimeout), try)
 	}
-	return out, err
+	return try(wait)
 }
 
 func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMessage, wait storage.LockWait) (out storage.EnqueueResult, again bool, err error) {
@@ -78,9 +67,9 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 	first = append(first, taken.steps...)
 	first = append(first, step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&now) })})
 	err = s.transact(ctx, "enqueue", first, func() ([]step, bool) {
-		plan = planKeyed(messages, taken.positions, taken.held)
+		plan = planKeyed(messages, taken)
 		again = plan.again
-		if plan.again || plan.reused || len(plan.fresh) == 0 {
+		if plan.again || plan.Reused || len(plan.New) == 0 {
 			return nil, false
 		}
 		return s.insertKeyed(messages, &plan, taken, ordering, &rows), true
@@ -91,8 +80,8 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 	if again {
 		return storage.EnqueueResult{}, true, nil
 	}
-	out = storage.EnqueueResult{Items: plan.items, Now: now.UTC()}
-	if plan.reused {
+	out = storage.EnqueueResult{Items: plan.Items, Now: now.UTC()}
+	if plan.Reused {
 		return out, false, nil
 	}
 	ready := make(map[int64]time.Time, len(rows))
@@ -100,7 +89,7 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 		ready[row.position] = row.ready.UTC()
 		out.Now = row.created.UTC()
 	}
-	for _, i := range plan.fresh {
+	for _, i := range plan.New {
 		at, ok := ready[taken.positions[i]]
 		if !ok {
 			return out, false, fmt.Errorf("postgres: enqueue: no row for position %d", taken.positions[i])
@@ -115,7 +104,7 @@ type takenKeys struct {
 	steps     []step
 	keys      []string
 	positions []int64
-	held      map[queueKey]heldKey
+	held      map[core.Key]core.KeyOwner
 }
 
 // reserve returns a reservation that is filled in when its steps run. If ordering is set, the
@@ -149,15 +138,13 @@ func (s *Store) takeKeys(messages []storage.NewMessage, wait storage.LockWait, o
 		t.steps,
 		step{sql: s.sql.enqueueKeysLock, args: []any{ids, t.keys}},
 		step{sql: s.sql.enqueueKeysRead, args: []any{ids, t.keys}, scan: each(
-			func() { t.held = make(map[queueKey]heldKey) },
+			func() { t.held = make(map[core.Key]core.KeyOwner) },
 			func(r pgx.Rows) error {
-				var k queueKey
-				var h heldKey
-				if err := r.Scan(&k.queueID, &k.key, &h.position, &h.hash, &h.state); err != nil {
-					return err
+				row := raw(r)
+				t.held[core.Key{QueueID: row.int32(0), Name: row.text(1)}] = core.KeyOwner{
+					Position: row.int(2), Hash: row.bytes(3), State: storage.State(row.int(4)), Exists: !row.null(4),
 				}
-				t.held[k] = h
-				return nil
+				return row.err
 			},
 		)},
 	)
@@ -170,19 +157,14 @@ func (s *Store) takeKeys(messages []storage.NewMessage, wait storage.LockWait, o
 // insertKeyed returns the steps that reassign expired idempotency keys and insert the plan's new
 // messages. ordering lists the locked ordering keys.
 func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, taken *takenKeys, ordering namedKeys, rows *[]inserted) []step {
-	if len(plan.fresh) == 0 {
+	if len(plan.New) == 0 {
 		return nil
 	}
-	steps := make([]step, 0, 2)
-	if len(plan.take.ids) > 0 {
-		steps = append(steps, step{sql: s.sql.enqueueKeysTake, args: []any{
-			plan.take.ids, plan.take.keys, plan.take.positions, plan.take.hashes,
-		}})
-	}
-	insert := make([]storage.NewMessage, 0, len(plan.fresh))
-	at := make([]int64, 0, len(plan.fresh))
-	named := make([]string, 0, len(plan.fresh))
-	for _, i := range plan.fresh {
+	steps := s.reassignKeys(plan)
+	insert := make([]storage.NewMessage, 0, len(plan.New))
+	at := make([]int64, 0, len(plan.New))
+	named := make([]string, 0, len(plan.New))
+	for _, i := range plan.New {
 		insert = append(insert, messages[i])
 		at = append(at, taken.positions[i])
 		named = append(named, taken.keys[i])
@@ -198,11 +180,9 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, take
 
 // keyedPlan classifies each message of a batch as new, a duplicate or a reused key.
 type keyedPlan struct {
-	items  []storage.Enqueued
-	fresh  []int
-	reused bool
-	again  bool
-	take   struct {
+	core.EnqueuePlan
+	again bool
+	take  struct {
 		ids       []int32
 		keys      []string
 		positions []int64
@@ -210,66 +190,32 @@ type keyedPlan struct {
 	}
 }
 
-func planKeyed(messages []storage.NewMessage, positions []int64, held map[queueKey]heldKey) keyedPlan {
-	p := keyedPlan{items: make([]storage.Enqueued, len(messages))}
-	mine := make(map[queueKey]int) // index of the message that owns each key
-	for i := range messages {
-		m := &messages[i]
-		ref := storage.Ref{QueueID: m.QueueID, Position: positions[i]}
-		fresh := func() {
-			p.fresh = append(p.fresh, i)
-			p.items[i] = storage.Enqueued{Status: storage.EnqueueInserted, Ref: ref, State: storage.StatePending}
-		}
-		if m.IdempotencyKey == "" {
-			fresh()
-			continue
-		}
-		k := queueKey{queueID: m.QueueID, key: m.IdempotencyKey}
-		if first, ok := mine[k]; ok {
-			// Within a batch, the first message with a key wins.
-			p.repeat(i, messages[first].ContentHash == m.ContentHash, p.items[first].Ref, storage.StatePending)
-			continue
-		}
-		h, ok := held[k]
+func planKeyed(messages []storage.NewMessage, taken *takenKeys) (p keyedPlan) {
+	p.EnqueuePlan = core.PlanEnqueue(messages, func(i int, k core.Key) core.KeyOwner {
+		owner, found := taken.held[k]
 		switch {
-		case !ok:
-			// Retention removed the key between the two statements.
-			p.again = true
-		case h.position == positions[i]:
-			mine[k] = i
-			fresh()
-		case h.state == nil:
-			mine[k] = i
-			fresh()
-			p.take.ids = append(p.take.ids, m.QueueID)
-			p.take.keys = append(p.take.keys, m.IdempotencyKey)
-			p.take.positions = append(p.take.positions, positions[i])
-			p.take.hashes = append(p.take.hashes, m.ContentHash[:])
-		default:
-			p.repeat(i, bytes.Equal(h.hash, m.ContentHash[:]),
-				storage.Ref{QueueID: m.QueueID, Position: h.position}, storage.State(*h.state))
+		case !found:
+			p.again = true // retention deleted the key between the two statements
+		case owner.Position == taken.positions[i]:
+			owner.Exists = false // this transaction inserted the key
+		case !owner.Exists:
+			p.take.ids, p.take.keys = append(p.take.ids, k.QueueID), append(p.take.keys, k.Name)
+			p.take.positions, p.take.hashes = append(p.take.positions, taken.positions[i]), append(p.take.hashes, messages[i].ContentHash[:])
 		}
-	}
-	if p.reused {
-		// The batch is rejected, so clear the results that refer to its new messages.
-		gone := make(map[storage.Ref]bool, len(p.fresh))
-		for _, i := range p.fresh {
-			gone[p.items[i].Ref] = true
-		}
-		for i := range p.items {
-			if p.items[i].Status != storage.EnqueueKeyReused && gone[p.items[i].Ref] {
-				p.items[i] = storage.Enqueued{}
-			}
+		return owner
+	})
+	if !p.Reused {
+		for _, i := range p.New {
+			p.Inserted(i, storage.Ref{QueueID: messages[i].QueueID, Position: taken.positions[i]}, time.Time{})
 		}
 	}
 	return p
 }
 
-func (p *keyedPlan) repeat(i int, same bool, ref storage.Ref, state storage.State) {
-	status := storage.EnqueueDuplicate
-	if !same {
-		status = storage.EnqueueKeyReused
-		p.reused = true
+// reassignKeys returns the step, if any, that points freed idempotency keys at new messages (E5).
+func (s *Store) reassignKeys(p *keyedPlan) []step {
+	if len(p.take.ids) == 0 {
+		return nil
 	}
-	p.items[i] = storage.Enqueued{Status: status, Ref: ref, State: state}
+	return []step{{sql: s.sql.enqueueKeysTake, args: []any{p.take.ids, p.take.keys, p.take.positions, p.take.hashes}}}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // SQLSTATE codes and classes, named as in Appendix A of the PostgreSQL manual.
@@ -88,14 +89,8 @@ func classify(what string, err error, write bool) error {
 	wrap := func(sentinel error) error {
 		return fmt.Errorf("postgres: %s: %w: %w", what, sentinel, plain(err))
 	}
-	for _, known := range []error{
-		storage.ErrUnavailable, storage.ErrOutcomeUnknown, storage.ErrQueueNotFound, storage.ErrQueueExists,
-		storage.ErrQueueLimit, storage.ErrVersionMismatch, storage.ErrMessageNotFound, storage.ErrSchema,
-		storage.ErrUnsafeDurability, storage.ErrNotSupported, storage.ErrRefused,
-	} {
-		if errors.Is(err, known) {
-			return fmt.Errorf("postgres: %s: %w", what, err)
-		}
+	if core.IsClassified(err) {
+		return fmt.Errorf("postgres: %s: %w", what, err)
 	}
 	if _, ok := errors.AsType[*connectError](err); ok {
 		return wrap(storage.ErrUnavailable)

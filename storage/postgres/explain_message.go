@@ -8,10 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
-
-// maxAhead caps Explain's count of the messages that are ahead in the queue.
-const maxAhead = 10_000
 
 // Explain implements storage.Inspector. It reads everything from one snapshot.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {
@@ -60,7 +58,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	}
 	out.InFlightLimit, out.RateLimit = limits.reached(out.Now)
 	if ahead != nil {
-		if out.Ahead = *ahead; out.Ahead > maxAhead {
+		if out.Ahead = *ahead; out.Ahead > core.MaxAhead {
 			out.Ahead = -1
 		}
 	}

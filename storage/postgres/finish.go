@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // mark is a settlement mark: a row of the marked table.
@@ -135,7 +136,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, free bool, out *st
 			},
 		)}
 		heads = nil
-		if ordered := slices.DeleteFunc(refs, func(r storage.Ref) bool { return !keyed(r) }); len(ordered) > 0 {
+		if ordered := slices.DeleteFunc(refs, func(r storage.Ref) bool { return !core.Keyed(r) }); len(ordered) > 0 {
 			if free {
 				return s.withFreeKeys(ordered, &heads, finish), true
 			}
@@ -150,24 +151,6 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, free bool, out *st
 		out.Now = now.UTC()
 	}
 	out.Finished = append(out.Finished, finished...)
-	for _, r := range ready {
-		out.Ready = earliest(out.Ready, r)
-	}
-	for _, id := range heads {
-		out.Ready = earliest(out.Ready, storage.QueueReady{QueueID: id, ReadyTime: out.Now})
-	}
+	out.Ready = core.AddReady(core.MergeReady(out.Ready, ready), out.Now, heads...)
 	return done, nil
-}
-
-// earliest merges r into all, keeping the earliest ready time per queue.
-func earliest(all []storage.QueueReady, r storage.QueueReady) []storage.QueueReady {
-	for i := range all {
-		if all[i].QueueID == r.QueueID {
-			if r.ReadyTime.Before(all[i].ReadyTime) {
-				all[i].ReadyTime = r.ReadyTime
-			}
-			return all
-		}
-	}
-	return append(all, r)
 }

@@ -7,10 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
-
-// maxPresent limits how many priorities without a scan cursor ProbeReady reports.
-const maxPresent = 64
 
 // ProbeReady implements storage.Messages (W7).
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
@@ -30,7 +28,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 		}
 	}
 	err := s.read(ctx, "probe ready", step{
-		sql: s.sql.firstReady, args: []any{p.QueueID, priorities, times, positions, highest, lowest, maxPresent, p.DueBelow},
+		sql: s.sql.firstReady, args: []any{p.QueueID, priorities, times, positions, highest, lowest, core.MaxProbedPriorities, p.DueBelow},
 		scan: each(
 			func() { out = storage.ProbeReadyResult{} },
 			func(r pgx.Rows) error {

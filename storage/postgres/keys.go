@@ -1,46 +1,24 @@
 package postgres
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
-	"slices"
-	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// keyed reports whether a message has an ordering key, which is encoded as an odd position. Every
-// write to such a message, except a claim or renewal, must lock the key first.
-func keyed(ref storage.Ref) bool { return ref.Position&1 == 1 }
-
-// namedKey identifies an ordering key. An empty name means no key.
-type namedKey struct {
-	queueID int32
-	name    string
-}
-
 // namedKeys is a list of distinct keys in lock order: by queue, then by name bytes (D12).
-type namedKeys []namedKey
-
-// uniqueKeys sorts and deduplicates keys in place.
-func uniqueKeys(keys []namedKey) namedKeys {
-	slices.SortFunc(keys, func(a, b namedKey) int {
-		return cmp.Or(cmp.Compare(a.queueID, b.queueID), strings.Compare(a.name, b.name))
-	})
-	return slices.Compact(keys)
-}
+type namedKeys []core.Key
 
 // columns returns the keys as statement arguments.
 func (k namedKeys) columns() (ids []int32, names []string) {
 	ids, names = make([]int32, len(k)), make([]string, len(k))
 	for i := range k {
-		ids[i], names[i] = k[i].queueID, k[i].name
+		ids[i], names[i] = k[i].QueueID, k[i].Name
 	}
 	return ids, names
 }
@@ -48,7 +26,7 @@ func (k namedKeys) columns() (ids []int32, names []string) {
 // indexes returns, for each message, the 1-based index of its key (0 if it has none) and whether an
 // earlier message in the batch has the same key.
 func (k namedKeys) places(messages []storage.NewMessage) (which []int32, behind []bool) {
-	at := make(map[namedKey]int32, len(k))
+	at := make(map[core.Key]int32, len(k))
 	for i, key := range k {
 		at[key] = int32(i + 1)
 	}
@@ -59,7 +37,7 @@ func (k namedKeys) places(messages []storage.NewMessage) (which []int32, behind 
 		if m.OrderingKey == "" {
 			continue
 		}
-		n := at[namedKey{queueID: m.QueueID, name: m.OrderingKey}]
+		n := at[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]
 		which[i], behind[i], seen[n] = n, seen[n], true
 	}
 	return which, behind
@@ -147,60 +125,10 @@ func (s *Store) headsStep(ready *[]int32, held *bool) step {
 	)}
 }
 
-const (
-	// headTries and headPause control the retries for a head that a claim has locked but not
-	// leased.
-	headTries = 50
-	headPause = 10 * time.Millisecond
-)
-
-// retryPromotion repeats a promotion that found a head locked. It sleeps between attempts, because
-// a transaction must not wait for a row while it has a key locked. If it gives up, the key sweep
-// promotes the head later.
-func (s *Store) headsAgain(ctx context.Context, what string, refs []storage.Ref) error {
-	held := true
-	for n := 0; held && n < headTries; n++ {
-		pause := time.NewTimer(headPause)
-		select {
-		case <-ctx.Done():
-			pause.Stop()
-			return nil // the caller's operation has already committed
-		case <-pause.C:
-		}
-		err := s.write(ctx, what, lockRefs(s.sql.lockKeys, refs, 0), s.headsStep(nil, &held))
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // waitRow waits until a message row is unlocked. Call it before locking the ordering key, so that
 // the wait does not block the key's other messages.
 func (s *Store) waitRow(ctx context.Context, what string, ref storage.Ref) error {
 	return s.write(ctx, what+": wait", step{sql: s.sql.waitRow, args: []any{ref.QueueID, ref.Position}})
-}
-
-// waitOutside runs try for a message that somebody else holds, each time after a wait for its
-// row during which no key is held. The next one may have the row before try does: a claim that
-// saw the message before it was leased locks it once more, only to let it go. So it goes on
-// until try has an answer, the row is not to be had at all, or the time of the lane is over.
-func (s *Store) waitOutside(ctx context.Context, what string, ref storage.Ref, try func() (answered bool, err error)) error {
-	for {
-		if err := s.waitRow(ctx, what, ref); err != nil {
-			return err
-		}
-		if answered, err := try(); answered || err != nil {
-			return err
-		}
-		pause := time.NewTimer(time.Duration((1 + 4*rand.Float64()) * float64(time.Millisecond))) //nolint:gosec // Jitter needs no secure randomness.
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
-			return nil
-		}
-	}
 }
 
 func splitRefs(refs []storage.Ref) (ids []int32, positions []int64) {
@@ -209,16 +137,6 @@ func splitRefs(refs []storage.Ref) (ids []int32, positions []int64) {
 		ids, positions = append(ids, r.QueueID), append(positions, r.Position)
 	}
 	return ids, positions
-}
-
-// union appends the ids that are not already present.
-func unite(ids []int32, more ...int32) []int32 {
-	for _, id := range more {
-		if !slices.Contains(ids, id) {
-			ids = append(ids, id)
-		}
-	}
-	return ids
 }
 
 // keyConflict reports whether an insert failed because its ordering key was created or deleted

@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -25,8 +25,8 @@ const (
 	// timeout (W5).
 	quiet = 500 * time.Millisecond
 	// Bounds of the reconnect backoff.
-	minReconnect = 100 * time.Millisecond
-	maxReconnect = 2 * time.Second
+	minReconnect = 75 * time.Millisecond
+	maxReconnect = 1500 * time.Millisecond
 	// warnEvery is the number of failed reconnects per warning: about 30 s at the maximum backoff.
 	repeatEvery = 15
 )
@@ -135,7 +135,6 @@ func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(
 	if s.listen == nil {
 		return fmt.Errorf("postgres: listen: %w: LISTEN does not work through a transaction-mode pooler; set --listen-url to a direct address", storage.ErrNotSupported)
 	}
-	pause := minReconnect
 	failures := 0 // consecutive failed attempts
 	restored := func(connected bool) {
 		if failures > 0 {
@@ -144,30 +143,32 @@ func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(
 		}
 		up(connected)
 	}
-	for ctx.Err() == nil {
+	// listen reports whether it had connected, which resets the backoff.
+	listen := func() bool {
 		connected, err := s.listenOnce(ctx, heard, restored)
 		if ctx.Err() != nil {
-			break
+			return connected
 		}
 		if connected {
 			up(false)
-			pause = minReconnect
 		}
 		failures++
 		level := slog.LevelDebug
 		if failures%repeatEvery == 1 {
 			level = slog.LevelWarn
 		}
-		s.log.Log(ctx, level, "notification connection lost", "error", classify("listen", err, false), "tries", failures, "retry_in", pause)
-		wait := time.NewTimer(time.Duration(float64(pause) * (0.5 + rand.Float64()/2))) //nolint:gosec // Jitter needs no secure randomness.
-		select {
-		case <-wait.C:
-		case <-ctx.Done():
-			wait.Stop()
-		}
-		pause = min(2*pause, maxReconnect)
+		s.log.Log(ctx, level, "notification connection lost", "error", classify("listen", err, false), "tries", failures)
+		return connected
 	}
-	return nil //nolint:nilerr // Cancellation is the normal way to stop.
+	listen()
+	for ctx.Err() == nil {
+		for range (retry.Policy{Delay: minReconnect, MaxDelay: maxReconnect, JitterPercent: 33}).Retries(ctx) {
+			if listen() {
+				break
+			}
+		}
+	}
+	return nil
 }
 
 // listenOnce listens until the connection breaks.

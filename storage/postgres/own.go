@@ -10,8 +10,7 @@ const (
 	// failover that loses commits can restore already processed rows below the cursor.
 	ownRescan = 30 * time.Second
 	// Limits for one transaction of Ingest or Finish.
-	ownRows  = 500
-	ownBytes = 4 << 20
+	ownRows = 500
 	// clientKeyTimeout limits how long Ingest and Finish wait for an ordering key while they have
 	// others locked. They then continue without that key's messages.
 	ownKeyWait = 100 * time.Millisecond

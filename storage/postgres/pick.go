@@ -2,105 +2,49 @@ package postgres
 
 import (
 	"context"
-	"time"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
-
-const (
-	// operateRows and operateBytes bound what one transaction of Redrive or Purge moves.
-	operateRows  = 500
-	operateBytes = 4 << 20
-	// pickRows is how many messages a call looks at, and countRows how many where it only
-	// counts and nobody waits for it.
-	pickRows  = 4 * operateRows
-	countRows = 10_000
-)
-
-// picked is a message that a filter means.
-type picked struct {
-	position    int64
-	bytes       int32
-	finishTime  *time.Time
-	orderingKey *string
-	blocks      bool // it is dead, and its ordering key waits behind it
-}
-
-// page is what a look at a bounded number of messages found.
-type page struct {
-	rows []picked
-	last int64 // the last position looked at; 0 where there is nothing beyond it
-}
 
 // pick looks at the next messages of one kind; sql says which.
-func (s *Store) pick(ctx context.Context, what, sql string, filter storage.ListMessagesParams, after int64, dryRun bool) (page, error) {
-	looks := pickRows
-	if dryRun {
-		looks = countRows
-	}
-	var out page
-	err := s.read(ctx, what+": pick", step{
-		sql: sql, args: append(filterArgs(filter), after, int64(looks)),
-		scan: each(func() { out = page{} }, func(r pgx.Rows) error {
-			var m picked
-			var meant bool
-			err := r.Scan(&m.position, &m.bytes, &m.finishTime, &m.orderingKey, &meant, &m.blocks)
-			if meant {
-				out.rows = append(out.rows, m)
+func (s *Store) pager() core.Pager {
+	return core.Pager{TxRows: 500, DryRunRows: 10_000, Now: s.Now, Scan: s.scanTable}
+}
+
+// scanTable implements core.Pager.Scan. IDs are positions.
+func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessagesParams, after int64, limit int) (out core.Page, err error) {
+	sql := [...]string{core.Completed: s.sql.pickCompleted, core.Dead: s.sql.pickDead, core.Pending: s.sql.pickPending}[t]
+	err = s.read(ctx, "scan messages", step{
+		sql: sql, args: append(filterArgs(f), after, int64(limit)),
+		scan: each(func() { out = core.Page{} }, func(r pgx.Rows) error {
+			row := raw(r)
+			if matches := row.bool(4); matches {
+				out.Rows = append(out.Rows, core.Match{
+					ID: row.int(0), Bytes: row.int(1), FinishTime: row.time(2), OrderingKey: row.text(3), BlocksKey: row.bool(5),
+				})
 			} else {
-				out.last = m.position
+				out.Last = row.int(0)
 			}
-			return err
+			return row.err
 		}),
 	})
 	return out, err
 }
 
-// cut keeps as many rows as one call moves, or counts.
-func (p page) cut(limit int, dryRun bool) page {
-	limit = max(limit, 1)
-	if !dryRun {
-		limit = min(limit, operateRows)
-	}
-	n, bytes := 0, int64(0)
-	for n < min(len(p.rows), limit) && (dryRun || n == 0 || bytes+int64(p.rows[n].bytes) <= operateBytes) {
-		bytes += int64(p.rows[n].bytes)
-		n++
-	}
-	if n == len(p.rows) {
-		return p
-	}
-	return page{rows: p.rows[:n], last: p.rows[n-1].position}
-}
-
-func (p page) positions() []int64 {
-	positions := make([]int64, len(p.rows))
-	for i, m := range p.rows {
-		positions[i] = m.position
-	}
-	return positions
-}
-
-// keys names the ordering keys of some of the messages.
-func (p page) keys(queueID int32, of func(picked) bool) (ids []int32, names []string) {
-	for _, m := range p.rows {
-		if m.orderingKey != nil && of(m) {
-			ids, names = append(ids, queueID), append(names, *m.orderingKey)
+// keyedMatches returns the matches that have ordering keys, and those keys as statement arguments.
+// With blocking set, it returns only dead messages that block their keys.
+func keyedMatches(queueID int32, rows []core.Match, blocking bool) (refs []storage.Ref, keys []any) {
+	var names []string
+	for _, m := range rows {
+		if ref := (storage.Ref{QueueID: queueID, Position: m.ID}); core.Keyed(ref) && (m.BlocksKey || !blocking) {
+			refs, names = append(refs, ref), append(names, m.OrderingKey)
 		}
 	}
-	return ids, names
-}
-
-// ordered are those with an ordering key.
-func (p page) ordered(queueID int32) (refs []storage.Ref) {
-	for _, m := range p.rows {
-		if m.orderingKey != nil {
-			refs = append(refs, storage.Ref{QueueID: queueID, Position: m.position})
-		}
-	}
-	return refs
+	return refs, []any{slices.Repeat([]int32{queueID}, len(names)), names}
 }
 
 func (s *Store) lockNamesSQL(free bool) string {

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // incoming is a row that a client transaction enqueued and that awaits ingest.
@@ -24,7 +25,7 @@ type incoming struct {
 func (r incoming) plain() bool { return r.orderingKey == "" && !r.idempotent }
 
 // name returns the row's ordering key.
-func (r incoming) name() namedKey { return namedKey{queueID: r.queueID, name: r.orderingKey} }
+func (r incoming) name() core.Key { return core.Key{QueueID: r.queueID, Name: r.orderingKey} }
 
 // ingester holds the state of one Ingest call for either keyed or unkeyed rows.
 type placing struct {
@@ -33,7 +34,7 @@ type placing struct {
 	place func(context.Context, []incoming, *storage.IngestResult) error
 	// deferred holds the ordering keys of rows that could not be ingested. Later rows of those keys
 	// also wait for the next call, to preserve their order (O5).
-	left map[namedKey]bool
+	left map[core.Key]bool
 }
 
 // Ingest implements storage.ClientTx. It scans without locking, then ingests the rows in small
@@ -57,10 +58,8 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 		rows  []incoming
 		place func(context.Context, []incoming, *storage.IngestResult) error
 	}{{plain, s.placePlain}, {keyed, s.placeKeyed}} {
-		p := placing{store: s, out: &out, place: lane.place, left: map[namedKey]bool{}}
-		for left := lane.rows; len(left) > 0; {
-			var batch []incoming
-			batch, left = cutBytes(left)
+		p := placing{store: s, out: &out, place: lane.place, left: map[core.Key]bool{}}
+		for batch := range core.Batches(lane.rows, ownRows, func(r *incoming) int64 { return r.bytes }) {
 			if err := p.orRefuse(ctx, batch); err != nil && first == nil {
 				first = err
 			}
@@ -68,18 +67,6 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	}
 	out.More = first == nil && len(rows) >= max(p.Limit, 1) && out.Inserted+out.Duplicates+out.Reused+out.Refused > 0
 	return out, first
-}
-
-// nextBatch splits off the leading rows that fit in one transaction.
-func cutBytes(rows []incoming) (batch, left []incoming) {
-	var bytes int64
-	for i, r := range rows {
-		bytes += r.bytes
-		if i > 0 && (i >= ownRows || bytes > ownBytes) {
-			return rows[:i], rows[i:]
-		}
-	}
-	return rows, nil
 }
 
 // scanIncoming returns up to limit rows that client transactions have committed.
@@ -198,10 +185,6 @@ func (s *Store) placePlain(ctx context.Context, batch []incoming, out *storage.I
 	if err != nil {
 		return err
 	}
-	out.Now = now.UTC()
-	out.Inserted += int(placed)
-	for _, r := range ready {
-		out.Ready = earliest(out.Ready, r)
-	}
+	core.AddIngested(out, storage.IngestResult{Inserted: int(placed), Ready: ready, Now: now.UTC()})
 	return nil
 }

@@ -1,10 +1,8 @@
 package postgres
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strconv"
 	"time"
@@ -12,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Dispositions of an incoming row, determined by its idempotency key.
@@ -25,30 +24,22 @@ const (
 type taken struct {
 	ownRow
 
-	queueID int32
-	ordered bool
-	key     string
-	hash    []byte
+	message storage.NewMessage // only the queue, the keys and the hash are set
 }
 
 // ingestKeyed ingests rows that have ordering or idempotency keys.
 func (s *Store) placeKeyed(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
-	for range keyTries {
-		if again, err := s.placeKeyedOnce(ctx, batch, out); err != nil || !again {
-			return err
-		}
-	}
-	return fmt.Errorf("postgres: ingest: %w: an idempotency key was deleted concurrently", storage.ErrUnavailable)
+	return retryKeyed(ctx, "ingest", false, 0, func(storage.LockWait) (bool, error) { return s.placeKeyedOnce(ctx, batch, out) })
 }
 
 // ingestKeyedOnce runs one transaction. It locks the ordering keys and then the rows (D12),
 // allocates positions, locks the idempotency keys and inserts the messages. It rolls back and
 // returns true if an idempotency key was deleted concurrently.
 func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *storage.IngestResult) (again bool, err error) {
-	var keys []namedKey
+	var keys []core.Key
 	for _, r := range batch {
 		if r.orderingKey != "" {
-			keys = append(keys, namedKey{queueID: r.queueID, name: r.orderingKey})
+			keys = append(keys, core.Key{QueueID: r.queueID, Name: r.orderingKey})
 		}
 	}
 	var (
@@ -61,23 +52,20 @@ func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *stora
 		if err != nil || len(rows) == 0 {
 			return false, err
 		}
-		positions, held, err := s.drawKeyed(send, rows)
-		if err != nil {
+		// Wait only briefly for a locked idempotency key, so that it delays neither the other rows
+		// nor transactions that need these ordering keys (E6). The next Ingest tries again.
+		messages := core.Map(rows, func(r taken) storage.NewMessage { return r.message })
+		locked := s.takeKeys(messages, 0, false)
+		if err := send(append(atMost(briefly), locked.steps...)...); err != nil {
 			return false, err
 		}
-		var (
-			verdicts []int16
-			take     keyTake
-		)
-		if verdicts, take, again = decideKeyed(rows, positions, held, &res); again {
+		plan := planKeyed(messages, locked)
+		if again = plan.again; again {
 			return false, nil
 		}
-		steps := atMost(ownKeyWait) // reserveIncoming lowered the timeout
-		if len(take.ids) > 0 {
-			steps = append(steps, step{sql: s.sql.enqueueKeysTake, args: []any{take.ids, take.keys, take.positions, take.hashes}})
-		}
+		steps := append(atMost(ownKeyWait), s.reassignKeys(&plan)...)
 		xids, seqs := namesOf(rows, func(r taken) ownRow { return r.ownRow })
-		steps = append(steps, step{sql: s.sql.own.insert, args: []any{xids, seqs, positions, verdicts}, scan: each(nil, func(r pgx.Rows) error {
+		steps = append(steps, step{sql: s.sql.own.insert, args: []any{xids, seqs, locked.positions, decideKeyed(&plan, &res)}, scan: each(nil, func(r pgx.Rows) error {
 			var (
 				gone    int64
 				queueID *int32
@@ -99,41 +87,34 @@ func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *stora
 	if err != nil || again {
 		return again, err
 	}
-	out.Inserted += res.Inserted
-	out.Duplicates += res.Duplicates
-	out.Reused += res.Reused
-	if !res.Now.IsZero() {
-		out.Now = res.Now.UTC()
-	}
-	for _, r := range res.Ready {
-		out.Ready = earliest(out.Ready, r)
-	}
-	for _, id := range heads {
-		out.Ready = earliest(out.Ready, storage.QueueReady{QueueID: id, ReadyTime: out.Now})
-	}
+	res.Now = res.Now.UTC()
+	core.AddIngested(out, res)
+	out.Ready = core.AddReady(out.Ready, out.Now, heads...)
 	return false, nil
 }
 
 // lockIncoming locks the ordering keys and then the rows. It returns the rows sorted by transaction
 // id and insertion order.
-func (s *Store) takeIncoming(send func(...step) error, keys []namedKey, batch []incoming) ([]taken, error) {
+func (s *Store) takeIncoming(send func(...step) error, keys []core.Key, batch []incoming) ([]taken, error) {
 	var (
 		steps      []step
 		rows       []taken
 		xids, seqs = namesOf(batch, func(r incoming) ownRow { return r.ownRow })
 	)
 	if len(keys) > 0 {
-		steps = s.takeNames(uniqueKeys(slices.Clone(keys)), ownKeyWait)
+		steps = s.takeNames(core.SortKeys(slices.Clone(keys)), ownKeyWait)
 	}
 	err := send(append(steps, step{sql: s.sql.own.take, args: []any{xids, seqs}, scan: each(nil, func(r pgx.Rows) error {
 		var (
 			row               taken
 			ordering, idemKey *string
+			hash              []byte
 		)
-		if err := r.Scan(&row.xid, &row.seq, &row.queueID, &ordering, &idemKey, &row.hash); err != nil {
+		if err := r.Scan(&row.xid, &row.seq, &row.message.QueueID, &ordering, &idemKey, &hash); err != nil {
 			return err
 		}
-		row.ordered, row.key = ordering != nil, text(idemKey)
+		row.message.OrderingKey, row.message.IdempotencyKey = orZero(ordering), orZero(idemKey)
+		copy(row.message.ContentHash[:], hash)
 		rows = append(rows, row)
 		return nil
 	})})...)
@@ -147,91 +128,18 @@ func (s *Store) takeIncoming(send func(...step) error, keys []namedKey, batch []
 	return rows, err
 }
 
-// reserveIncoming allocates positions for rows and locks their idempotency keys. It waits only
-// briefly for a key, so that it does not block users of the locked ordering keys (E6).
-func (s *Store) drawKeyed(send func(...step) error, rows []taken) ([]int64, map[queueKey]heldKey, error) {
-	var (
-		ids       = make([]int32, len(rows))
-		keys      = make([]string, len(rows))
-		hashes    = make([][]byte, len(rows))
-		ordered   = make([]bool, len(rows))
-		positions = make([]int64, len(rows))
-		held      = make(map[queueKey]heldKey)
-	)
-	for i, r := range rows {
-		ids[i], keys[i], hashes[i], ordered[i] = r.queueID, r.key, r.hash, r.ordered
-	}
-	err := send(append(
-		atMost(briefly),
-		step{sql: s.sql.enqueueKeys, args: []any{ids, keys, hashes, ordered}, scan: each(nil, func(r pgx.Rows) error {
-			var ord, position, n int64
-			if err := r.Scan(&ord, &position, &n); err != nil {
-				return err
-			}
-			positions[ord-1] = position
-			return nil
-		})},
-		step{sql: s.sql.enqueueKeysLock, args: []any{ids, keys}},
-		step{sql: s.sql.enqueueKeysRead, args: []any{ids, keys}, scan: each(nil, func(r pgx.Rows) error {
-			var k queueKey
-			var h heldKey
-			if err := r.Scan(&k.queueID, &k.key, &h.position, &h.hash, &h.state); err != nil {
-				return err
-			}
-			held[k] = h
-			return nil
-		})},
-	)...)
-	return positions, held, err
-}
-
-// keyTakeovers lists expired idempotency keys to reassign, as statement arguments.
-type keyTake struct {
-	ids       []int32
-	keys      []string
-	positions []int64
-	hashes    [][]byte
-}
-
 // decideKeyed returns the disposition of each row and counts them in res.
-func decideKeyed(rows []taken, positions []int64, held map[queueKey]heldKey, res *storage.IngestResult) (verdicts []int16, take keyTake, again bool) {
-	verdicts = make([]int16, len(rows))
-	mine := make(map[queueKey][]byte) // content hash of the row that owns each key
-	for i, r := range rows {
-		k := queueKey{queueID: r.queueID, key: r.key}
-		same := func(hash []byte) {
-			verdicts[i] = verdictReused
-			if bytes.Equal(hash, r.hash) {
-				verdicts[i] = verdictDuplicate
-			}
-		}
+func decideKeyed(plan *keyedPlan, res *storage.IngestResult) []int16 {
+	verdicts := slices.Repeat([]int16{verdictDuplicate}, len(plan.Items))
+	for _, i := range plan.New {
 		verdicts[i] = verdictPlace
-		if r.key != "" {
-			h, ok := held[k]
-			first, before := mine[k]
-			switch {
-			case before:
-				same(first)
-			case !ok:
-				return nil, keyTake{}, true
-			case h.position == positions[i]:
-				mine[k] = r.hash
-			case h.state == nil:
-				mine[k] = r.hash
-				take.ids, take.keys = append(take.ids, r.queueID), append(take.keys, r.key)
-				take.positions, take.hashes = append(take.positions, positions[i]), append(take.hashes, r.hash)
-			default:
-				same(h.hash)
-			}
-		}
-		switch verdicts[i] {
-		case verdictPlace:
-			res.Inserted++
-		case verdictDuplicate:
-			res.Duplicates++
-		default:
+	}
+	for i, item := range plan.Items {
+		if item.Status == storage.EnqueueKeyReused {
+			verdicts[i] = verdictReused
 			res.Reused++
 		}
 	}
-	return verdicts, take, false
+	res.Inserted, res.Duplicates = len(plan.New), len(plan.Items)-len(plan.New)-res.Reused
+	return verdicts
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/slowlane"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Config configures Open and Migrate.
@@ -45,11 +45,6 @@ type Config struct {
 const (
 	defaultMaxConns = 10
 	minVersion      = 140000
-	// slowLanes bounds how many connections wait for rows that somebody else holds: the
-	// pool belongs to those who need not wait.
-	slowLanes = 2
-	// followLanes bounds how many completions with follow-ups run at a time.
-	followLanes = 4
 )
 
 // Store implements [storage.Store] on PostgreSQL.
@@ -60,9 +55,8 @@ type Store struct {
 	listen *pgx.ConnConfig // nil if LISTEN is unavailable
 	log    *slog.Logger
 	caps   storage.Capabilities
-	slow   slowlane.Lane // for what somebody else holds
-	follow slowlane.Lane // for completions with follow-ups
-	denied sync.Once     // logs the missing partition privilege once
+	fence  *core.Fence
+	denied sync.Once // logs the missing partition privilege once
 	// limited holds the queues that had a limit at their last claim. It only selects which
 	// statement to try first; the statements enforce the limits.
 	limited queueSet
@@ -104,10 +98,12 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 	}
 	s := &Store{
 		pooled: t.pooled, log: loggerOf(c),
-		slow: slowlane.New(slowLanes, lockWait+lockWait/2), follow: slowlane.New(followLanes, 0),
 		incomingBound: newOwnBound(), markedBound: newOwnBound(),
 		emptyMessages: newStretches(), emptyKeys: newStretches(), keyCost: keyCost,
 	}
+	// A claim whose snapshot predates a lease briefly locks the leased rows, so even batched
+	// calls retry when many rows are locked.
+	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 2, MinRetryRows: 5, Retries: 8, BatchedRetries: 3})
 	if s.sql, err = loadStatements(c.TestClock); err != nil {
 		return nil, err
 	}
@@ -216,14 +212,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if version == nil || *version != schemaVersion {
-		var have int64
-		if version != nil {
-			have = *version
-		}
-		return fmt.Errorf("postgres: ready: %w: the database has version %d, this build requires %d", storage.ErrSchema, have, schemaVersion)
-	}
-	return nil
+	return classify("ready", core.CheckSchema(orZero(version), schemaVersion), false)
 }
 
 // Close implements storage.Lifecycle.
@@ -287,4 +276,12 @@ func text(s *string) string {
 		return ""
 	}
 	return *s
+}
+
+// orZero returns the value of a nullable column, or the zero value for NULL.
+func orZero[T any](p *T) (v T) {
+	if p != nil {
+		v = *p
+	}
+	return v
 }

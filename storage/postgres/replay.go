@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // replay returns the live claims of an earlier call with the same claim id (C14). found is false if
@@ -62,7 +63,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 		if c.Ref.QueueID == p.QueueID {
 			positions = append(positions, c.Ref.Position)
 			tokens = append(tokens, c.Token)
-			if keyed(c.Ref) {
+			if core.Keyed(c.Ref) {
 				ordered = append(ordered, c.Ref)
 			}
 		}

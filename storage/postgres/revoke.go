@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Revoke implements storage.Operator. One statement revokes the claim, and a second in the same
@@ -25,7 +26,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 		func() { outcome, worker = nil, nil },
 		func(r pgx.Rows) error { return r.Scan(&outcome, &worker) },
 	)}}
-	if keyed(p.Ref) {
+	if core.Keyed(p.Ref) {
 		if err := s.waitRow(ctx, "revoke", p.Ref); err != nil {
 			return storage.RevokeResult{}, err
 		}

@@ -2,7 +2,7 @@ package postgres
 
 import (
 	"context"
-	"math/rand/v2"
+	"slices"
 	"strconv"
 	"time"
 
@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // sessionSettings configures each session; transactionSettings replaces it behind a pooler. The
@@ -33,12 +34,6 @@ const lockTimeout = `SELECT set_config('lock_timeout', $1, true)`
 const (
 	begin         = "BEGIN ISOLATION LEVEL READ COMMITTED"
 	beginSnapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
-)
-
-// Inner retries after a deadlock or a serialization failure (D2).
-const (
-	maxAttempts = 4
-	retryPause  = 20 * time.Millisecond
 )
 
 // step is one statement of a transaction. scan must reset its results, because the transaction may
@@ -96,54 +91,31 @@ func (s *Store) write(ctx context.Context, what string, steps ...step) error {
 }
 
 func (s *Store) run(ctx context.Context, what string, write bool, steps []step) error {
-	return classify(what, s.repeat(ctx, write, func(rerun bool) error {
-		conn, err := s.acquire(ctx)
-		if err != nil {
-			return err
-		}
-		defer conn.Release()
-		if !s.pooled {
-			return s.send(ctx, conn, rerun, steps)
-		}
-		all := make([]step, 0, len(steps)+3)
-		all = append(all, step{sql: begin}, step{sql: transactionSettings})
-		all = append(all, steps...)
-		return s.send(ctx, conn, rerun, append(all, step{sql: "COMMIT"}))
-	}), write)
+	if s.pooled {
+		steps = slices.Concat(s.beginSteps(begin), steps, []step{{sql: "COMMIT"}})
+	}
+	return s.withConn(ctx, what, write, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })
+}
+
+// beginSteps returns the steps that open a transaction with the given BEGIN statement.
+func (s *Store) beginSteps(sql string) []step {
+	if s.pooled {
+		return []step{{sql: sql}, {sql: transactionSettings}}
+	}
+	return []step{{sql: sql}}
 }
 
 // snapshot runs read-only steps on a single snapshot, in one round trip.
 func (s *Store) snapshot(ctx context.Context, what string, steps ...step) error {
-	return classify(what, s.repeat(ctx, false, func(rerun bool) error {
-		conn, err := s.acquire(ctx)
-		if err != nil {
-			return err
-		}
-		defer conn.Release()
-		all := make([]step, 0, len(steps)+3)
-		all = append(all, step{sql: beginSnapshot})
-		if s.pooled {
-			all = append(all, step{sql: transactionSettings})
-		}
-		all = append(all, steps...)
-		return s.send(ctx, conn, rerun, append(all, step{sql: "COMMIT"}))
-	}), false)
+	steps = slices.Concat(s.beginSteps(beginSnapshot), steps, []step{{sql: "COMMIT"}})
+	return s.withConn(ctx, what, false, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })
 }
 
 // transact runs two round trips in one transaction: first, then what next makes of
 // its rows. Next returns commit = false to roll back, which is no error.
 func (s *Store) transact(ctx context.Context, what string, first []step, next func() (steps []step, commit bool)) error {
-	return classify(what, s.repeat(ctx, true, func(rerun bool) error {
-		conn, err := s.acquire(ctx)
-		if err != nil {
-			return err
-		}
-		defer conn.Release()
-		all := []step{{sql: begin}}
-		if s.pooled {
-			all = append(all, step{sql: transactionSettings})
-		}
-		if err := s.send(ctx, conn, rerun, append(all, first...)); err != nil {
+	return s.withConn(ctx, what, true, func(conn *pgxpool.Conn, rerun bool) error {
+		if err := s.send(ctx, conn, rerun, append(s.beginSteps(begin), first...)); err != nil {
 			return err
 		}
 		steps, commit := next()
@@ -151,22 +123,14 @@ func (s *Store) transact(ctx context.Context, what string, first []step, next fu
 			return s.send(ctx, conn, rerun, []step{{sql: "ROLLBACK"}})
 		}
 		return s.send(ctx, conn, rerun, append(steps, step{sql: "COMMIT"}))
-	}), true)
+	})
 }
 
 // converse runs a transaction of as many round trips as f makes. f returns commit = false to
 // roll back, which is no error. It may run again, so it starts from nothing each time.
 func (s *Store) converse(ctx context.Context, what string, f func(send func(...step) error) (commit bool, err error)) error {
-	return classify(what, s.repeat(ctx, true, func(rerun bool) error {
-		conn, err := s.acquire(ctx)
-		if err != nil {
-			return err
-		}
-		defer conn.Release()
-		before := []step{{sql: begin}}
-		if s.pooled {
-			before = append(before, step{sql: transactionSettings})
-		}
+	return s.withConn(ctx, what, true, func(conn *pgxpool.Conn, rerun bool) error {
+		before := s.beginSteps(begin)
 		commit, err := f(func(steps ...step) error {
 			steps = append(before, steps...)
 			before = nil
@@ -179,38 +143,33 @@ func (s *Store) converse(ctx context.Context, what string, f func(send func(...s
 			return s.send(ctx, conn, rerun, []step{{sql: "ROLLBACK"}})
 		}
 		return s.send(ctx, conn, rerun, []step{{sql: "COMMIT"}})
-	}), true)
+	})
 }
 
-// repeat runs a transaction again after an error that proves its rollback and that may
-// well not come back, and a read after a broken connection.
-func (s *Store) repeat(ctx context.Context, write bool, f func(rerun bool) error) error {
-	var err error
-	for n := range maxAttempts {
-		err = f(n > 0)
-		if err == nil || ctx.Err() != nil {
+// withConn runs a transaction on a pooled connection, retries it when that is safe (D2, D8) and
+// classifies the final error.
+func (s *Store) withConn(ctx context.Context, what string, write bool, f func(conn *pgxpool.Conn, rerun bool) error) error {
+	err := core.RunTx(ctx, func(rerun bool) error {
+		conn, err := s.acquire(ctx)
+		if err != nil {
 			return err
 		}
-		lost := !write && !rolledBack(err) // a read whose connection broke
-		if !again(err) && (n > 0 || (!lost && !stray(err))) {
-			return err
+		defer conn.Release()
+		if err = f(conn, rerun); !rerun && keyVanished(err) && !conn.Conn().IsClosed() {
+			// The transaction that created or removed the key has ended, so no delay is needed.
+			err = f(conn, true)
 		}
-		if n == maxAttempts-1 {
-			break
+		return err
+	}, func(err error) core.Failure {
+		switch {
+		case again(err):
+			return core.Conflict
+		case stray(err), !write && !rolledBack(err):
+			return core.Interrupted
 		}
-		if n == 0 && keyVanished(err) {
-			continue // whoever made or removed the key has ended
-		}
-		// Jitter, so that the two that met do not meet again.
-		pause := time.NewTimer(time.Duration(float64(retryPause) * float64(n+1) * (0.5 + rand.Float64()))) //nolint:gosec // Jitter needs no secure randomness.
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
-			return err
-		}
-	}
-	return err
+		return core.Final
+	})
+	return classify(what, err, write)
 }
 
 // strayCancel reports whether a statement may have been hit by a late cancel request meant for the

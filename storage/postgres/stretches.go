@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // While an old snapshot is open, an index keeps the entries of deleted rows, and every sweep would
@@ -53,7 +54,7 @@ func behind(r storage.Ref) storage.Ref {
 type stretch struct{ from, to storage.Ref }
 
 func (s stretch) has(r storage.Ref) bool {
-	return compareRefs(s.from, r) <= 0 && compareRefs(r, s.to) < 0
+	return core.CompareRefs(s.from, r) <= 0 && core.CompareRefs(r, s.to) < 0
 }
 
 // splitRanges returns ranges as statement arguments.
@@ -110,10 +111,10 @@ func (s *stretches) parts(last storage.Ref) []stretch {
 	from := behind(last)
 	var out []stretch
 	for _, e := range s.empty {
-		if compareRefs(e.to, from) <= 0 {
+		if core.CompareRefs(e.to, from) <= 0 {
 			continue
 		}
-		if compareRefs(from, e.from) < 0 {
+		if core.CompareRefs(from, e.from) < 0 {
 			out = append(out, stretch{from, e.from})
 		}
 		from = e.to
@@ -209,15 +210,15 @@ func (s *stretches) add(now time.Time, from storage.Ref, to int64) {
 
 // compact sorts the ranges, merges adjacent ones and keeps the widest maxRanges.
 func (s *stretches) tidy() {
-	slices.SortFunc(s.empty, func(a, b emptyStretch) int { return compareRefs(a.from, b.from) })
+	slices.SortFunc(s.empty, func(a, b emptyStretch) int { return core.CompareRefs(a.from, b.from) })
 	out := s.empty[:0]
 	for _, e := range s.empty {
 		n := len(out) - 1
-		if n < 0 || compareRefs(out[n].to, e.from) < 0 {
+		if n < 0 || core.CompareRefs(out[n].to, e.from) < 0 {
 			out = append(out, e)
 			continue
 		}
-		if compareRefs(out[n].to, e.to) < 0 {
+		if core.CompareRefs(out[n].to, e.to) < 0 {
 			out[n].to = e.to
 		}
 		if e.seen.Before(out[n].seen) {
@@ -282,7 +283,7 @@ func (s *stretches) looked(piece stretch, rows []storage.Ref, full bool, took ti
 		e := &s.empty[i]
 		e.done = done
 		e.took += took
-		if compareRefs(e.done, e.to) >= 0 {
+		if core.CompareRefs(e.done, e.to) >= 0 {
 			e.done, e.seen = e.from, e.begun
 			if e.took < s.costly {
 				s.empty = slices.Delete(s.empty, i, i+1) // cheap to scan again, so VACUUM has cleaned it
@@ -312,7 +313,7 @@ func (s *stretches) split(rows []storage.Ref) {
 			if e.width() < wide {
 				continue
 			}
-			if compareRefs(e.done, e.from) < 0 || compareRefs(e.done, e.to) >= 0 {
+			if core.CompareRefs(e.done, e.from) < 0 || core.CompareRefs(e.done, e.to) >= 0 {
 				e.done, e.took = e.from, 0
 			}
 			parts = append(parts, e)

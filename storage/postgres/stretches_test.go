@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // index simulates an index that keeps the entries of deleted rows.
@@ -19,7 +20,7 @@ type index struct{ live, dead places }
 type places []storage.Ref
 
 func (p *places) add(r storage.Ref) (added bool) {
-	i, found := slices.BinarySearchFunc(*p, r, compareRefs)
+	i, found := slices.BinarySearchFunc(*p, r, core.CompareRefs)
 	if !found {
 		*p = slices.Insert(*p, i, r)
 	}
@@ -35,8 +36,8 @@ func (p *places) take(rng *rand.Rand) storage.Ref {
 }
 
 func (p places) in(s stretch) places {
-	from, _ := slices.BinarySearchFunc(p, s.from, compareRefs)
-	to, _ := slices.BinarySearchFunc(p, s.to, compareRefs)
+	from, _ := slices.BinarySearchFunc(p, s.from, core.CompareRefs)
+	to, _ := slices.BinarySearchFunc(p, s.to, core.CompareRefs)
 	return p[from:max(from, to)]
 }
 
@@ -135,8 +136,8 @@ func TestC18StretchesHideNothingForLong(t *testing.T) {
 					require.Less(t, now.Sub(since), time.Minute, "%v at second %d", r, second)
 				}
 				for i := range s.empty {
-					require.Negative(t, compareRefs(s.empty[i].from, s.empty[i].to))
-					require.True(t, i == 0 || compareRefs(s.empty[i-1].to, s.empty[i].from) <= 0, "ranges must be sorted and disjoint")
+					require.Negative(t, core.CompareRefs(s.empty[i].from, s.empty[i].to))
+					require.True(t, i == 0 || core.CompareRefs(s.empty[i-1].to, s.empty[i].from) <= 0, "ranges must be sorted and disjoint")
 				}
 				if second >= 60 {
 					longest = max(longest, pass)

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Limits for one sweep statement, which copies each terminated message while its row is locked.
@@ -29,7 +30,7 @@ func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 		return s.sweepLive(ctx, p.After, int64(limit), now)
 	}
 	refs := slices.Clone(p.Refs[:min(limit, len(p.Refs))])
-	slices.SortFunc(refs, compareRefs)
+	slices.SortFunc(refs, core.CompareRefs)
 	var sum storage.SweepResult
 	ordered, err := s.sweepNamed(ctx, refs, false, &sum)
 	if err != nil {
@@ -86,7 +87,7 @@ func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.Sweep
 
 // sweepKeyed terminates keyed messages in batches of sweepRows.
 func (s *Store) sweepKeyed(ctx context.Context, refs []storage.Ref, sum *storage.SweepResult) error {
-	slices.SortFunc(refs, compareRefs)
+	slices.SortFunc(refs, core.CompareRefs)
 	for some := range slices.Chunk(refs, sweepRows) {
 		if _, err := s.sweepNamed(ctx, some, true, sum); err != nil {
 			return err
@@ -103,7 +104,7 @@ func (s *Store) sweepNamed(ctx context.Context, refs []storage.Ref, ordered bool
 		sum.Dead += page.Dead
 		sum.Expired += page.Expired
 		sum.Cancelled += page.Cancelled
-		sum.Ready = unite(sum.Ready, page.Ready...)
+		sum.Ready = core.Union(sum.Ready, page.Ready...)
 		if !page.Now.IsZero() {
 			sum.Now = page.Now
 		}
@@ -111,8 +112,8 @@ func (s *Store) sweepNamed(ctx context.Context, refs []storage.Ref, ordered bool
 		if err != nil || !page.cut {
 			return keyed, err
 		}
-		keyed = slices.DeleteFunc(keyed, func(r storage.Ref) bool { return compareRefs(r, page.Next) > 0 })
-		refs = slices.DeleteFunc(slices.Clone(refs), func(r storage.Ref) bool { return compareRefs(r, page.Next) <= 0 })
+		keyed = slices.DeleteFunc(keyed, func(r storage.Ref) bool { return core.CompareRefs(r, page.Next) > 0 })
+		refs = slices.DeleteFunc(slices.Clone(refs), func(r storage.Ref) bool { return core.CompareRefs(r, page.Next) <= 0 })
 	}
 }
 

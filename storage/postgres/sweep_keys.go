@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -122,7 +123,7 @@ func (s *Store) lookAtKeys(ctx context.Context, parts []stretch, limit, since in
 // waiting for them.
 func (s *Store) putKeysRight(ctx context.Context, page keysPage, out *storage.SweepKeysResult) error {
 	out.Now = page.now.UTC()
-	out.Queues = unite(out.Queues, page.queues...)
+	out.Queues = core.Union(out.Queues, page.queues...)
 	for some := range slices.Chunk(append(page.rest, page.idle...), keysAtOnce) {
 		var (
 			removed int64
@@ -138,7 +139,7 @@ func (s *Store) putKeysRight(ctx context.Context, page keysPage, out *storage.Sw
 			return err
 		}
 		out.Removed += int(removed)
-		out.Ready = unite(out.Ready, ready...)
+		out.Ready = core.Union(out.Ready, ready...)
 	}
 	return nil
 }

@@ -13,9 +13,6 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// lockWait is the default lock timeout. It must match lock_timeout in sessionSettings.
-const lockWait = 2 * time.Second
-
 // connectTimeout is the default for the URL's connect_timeout.
 const connectTimeout = 5 * time.Second
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -12,6 +11,7 @@ import (
 	"strconv"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // dueLimit caps the delayed messages that one claim moves to the ready set, so that the transaction
@@ -19,9 +19,6 @@ import (
 const dueLimit = 1000
 
 const tokenBytes = len(storage.Token{})
-
-// heldBytes is the size of one entry in claim_call.held: a position followed by a token.
-const heldBytes = 8 + tokenBytes
 
 // Claim implements storage.Messages.
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
@@ -71,7 +68,7 @@ func (s *Store) look(ctx context.Context, p storage.ClaimParams) (storage.ClaimR
 		if k.res.Now, err = c.now(ctx); err != nil {
 			return err
 		}
-		k.res.Calls = servedCalls(len(p.Calls))
+		k.res.Calls = core.ServedCalls(len(p.Calls))
 		for _, call := range p.Calls {
 			known, err := k.known(ctx, call)
 			if err != nil || known {
@@ -98,7 +95,7 @@ func (s *Store) look(ctx context.Context, p storage.ClaimParams) (storage.ClaimR
 			if len(found) > 0 || more {
 				// Messages are ready, but a queue limit may still prevent claiming them.
 				k.res.End = false
-				allowed, err := k.leave(ctx, q, k.wanted())
+				allowed, err := k.leave(ctx, q, core.Wanted(k.p.Calls, k.res.Calls))
 				if err != nil || allowed > 0 {
 					return err
 				}
@@ -116,21 +113,9 @@ type claiming struct {
 	p     storage.ClaimParams
 	hints map[int32]int64
 	res   storage.ClaimResult
-	// Running totals for the response size limits (C13).
-	wireBytes, payloadBytes int64
+	size  core.ResponseSize
 	// bucket is the queue's token bucket, if it has a rate limit (L2).
 	bucket storage.Bucket
-}
-
-// wanted returns the total number of messages requested, excluding replayed and rejected calls.
-func (k *claiming) wanted() int {
-	want := 0
-	for i, call := range k.p.Calls {
-		if k.res.Calls[i].Status == storage.ClaimServed {
-			want += call.Max
-		}
-	}
-	return want
 }
 
 func scanHints(hints []storage.ScanCursor) map[int32]int64 {
@@ -139,14 +124,6 @@ func scanHints(hints []storage.ScanCursor) map[int32]int64 {
 		m[h.Priority] = h.ReadyTime.UnixMilli()
 	}
 	return m
-}
-
-func servedCalls(n int) []storage.ClaimOutcome {
-	calls := make([]storage.ClaimOutcome, n)
-	for i := range calls {
-		calls[i].Status = storage.ClaimServed
-	}
-	return calls
 }
 
 // run performs the claim. The caller holds the write lock.
@@ -159,7 +136,7 @@ func (k *claiming) run(ctx, quiet context.Context) (verdict, error) {
 	if err != nil {
 		return rollback, err
 	}
-	k.res.Calls = servedCalls(len(k.p.Calls))
+	k.res.Calls = core.ServedCalls(len(k.p.Calls))
 	wrote := false
 	for i, call := range k.p.Calls {
 		replayed, err := k.replay(quiet, i, call)
@@ -171,7 +148,7 @@ func (k *claiming) run(ctx, quiet context.Context) (verdict, error) {
 	if q.Paused {
 		return verdict(wrote), k.nextReady(quiet)
 	}
-	want, err := k.leave(quiet, q, k.wanted())
+	want, err := k.leave(quiet, q, core.Wanted(k.p.Calls, k.res.Calls))
 	if err != nil {
 		return rollback, err
 	}
@@ -237,9 +214,8 @@ func (k *claiming) replay(ctx context.Context, i int, call storage.ClaimCall) (b
 		return false, nil
 	}
 	out.Status = storage.ClaimReplayed
-	for ; len(held) >= heldBytes; held = held[heldBytes:] {
-		position := int64(binary.BigEndian.Uint64(held))
-		err := k.c.each(ctx, qClaimHeld, args(k.p.QueueID, position, held[8:heldBytes]), func(rows *row) error {
+	for _, h := range core.DecodeClaims(k.p.QueueID, held) {
+		err := k.c.each(ctx, qClaimHeld, args(k.p.QueueID, h.Ref.Position, h.Token[:]), func(rows *row) error {
 			m, err := scanLive(rows)
 			m.Message = withPayload(m.Message, true)
 			out.Messages = append(out.Messages, m)
@@ -293,7 +269,7 @@ func (k *claiming) scan(ctx context.Context, limit int) (found []storage.Claimed
 				return err
 			}
 			m.Message.Ref.QueueID, m.Message.Priority = k.p.QueueID, int32(priority)
-			if len(found) == limit || !k.fits(len(found), wire, m.Message.PayloadBytes) {
+			if len(found) == limit || !k.size.Add(&k.p, wire, m.Message.PayloadBytes) {
 				more = true
 				return errEnough
 			}
@@ -306,19 +282,6 @@ func (k *claiming) scan(ctx context.Context, limit int) (found []storage.Claimed
 		from = priority - 1
 	}
 	return found, more, nil
-}
-
-// fits adds a message to the running totals and reports whether it fits in the response. The first
-// message always fits (C13).
-func (k *claiming) fits(taken int, wire, payload int64) bool {
-	k.wireBytes += wire
-	k.payloadBytes += payload
-	var maxPayload int64
-	if len(k.p.Calls) == 1 {
-		maxPayload = k.p.Calls[0].MaxPayloadBytes
-	}
-	tooMuch := k.p.MaxWireBytes > 0 && k.wireBytes > k.p.MaxWireBytes || maxPayload > 0 && k.payloadBytes > maxPayload
-	return taken == 0 || !tooMuch
 }
 
 // distribute leases the messages to the calls in request order.
@@ -372,11 +335,7 @@ func (k *claiming) lease(ctx context.Context, call storage.ClaimCall, messages [
 	if call.ClaimID == (storage.ClaimID{}) {
 		return nil
 	}
-	held := make([]byte, 0, heldBytes*len(messages))
-	for i := range messages {
-		held = binary.BigEndian.AppendUint64(held, uint64(messages[i].Message.Ref.Position))
-		held = append(held, messages[i].Token[:]...)
-	}
+	held := core.EncodeClaims(messages)
 	_, err := k.c.exec(ctx, qClaimCallPut, k.p.QueueID, call.ClaimID[:], call.WorkerID, held)
 	return err
 }

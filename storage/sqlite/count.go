@@ -7,11 +7,8 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
-
-// countIdle is how often unchanged statistics are saved again. Saving them on every count would
-// keep an idle database writing.
-const countIdle = 5 * time.Second
 
 // QueueStats implements storage.Inspector.
 func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
@@ -56,9 +53,7 @@ func (c *session) count(ctx context.Context, queueID int32) (storage.QueueStats,
 	st.Ready += due + ready
 	st.Delayed += notYet + delayed
 	st.OldestReady, st.AsOf = fromNullMillis(oldest), fromMillis(asOf)
-	if t := fromNullMillis(oldestDue); !t.IsZero() && (st.OldestReady.IsZero() || t.Before(st.OldestReady)) {
-		st.OldestReady = t
-	}
+	st.OldestReady = core.Earlier(st.OldestReady, fromNullMillis(oldestDue))
 	return st, nil
 }
 
@@ -112,7 +107,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 			old, err := c.stored(ctx, id)
 			res.Counted++
 			age := st.AsOf.Sub(old.AsOf)
-			if old.AsOf = st.AsOf; !all || age >= countIdle || old != st {
+			if old.AsOf = st.AsOf; !all || age >= core.CountRefresh || old != st {
 				counts[id] = st
 			}
 			return err
@@ -121,7 +116,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 			return storage.CountResult{}, err
 		}
 	}
-	rest := storage.CountPauseFactor * time.Since(began)
+	rest := core.CountPause(time.Since(began))
 	if len(counts) == 0 && rest <= storage.CountInterval {
 		// Skip the write: nothing changed, and the caller waits at least CountInterval anyway. The
 		// statistics may match only because another replica has just saved them, in which case this
@@ -133,7 +128,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 		}
 		return res, nil
 	}
-	kept, err := s.keepCounts(ctx, counts, all, max(rest, storage.CountInterval))
+	kept, err := s.keepCounts(ctx, counts, all, rest)
 	if err != nil || !kept {
 		return storage.CountResult{}, err
 	}

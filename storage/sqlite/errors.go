@@ -11,6 +11,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // errClosed is returned by calls made after Close.
@@ -19,7 +20,7 @@ var errClosed = fmt.Errorf("%w: store is closed", storage.ErrUnavailable)
 // classify wraps a driver error in a storage sentinel, based on its result code. It assumes that
 // the transaction rolls back, so it must not be used for COMMIT errors.
 func classify(err error) error {
-	if err == nil || isSentinel(err) {
+	if err == nil || core.IsClassified(err) {
 		return err
 	}
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
@@ -44,19 +45,6 @@ func classify(err error) error {
 	default:
 		return fmt.Errorf("%w: %w", storage.ErrRefused, err)
 	}
-}
-
-func isSentinel(err error) bool {
-	for _, sentinel := range []error{
-		storage.ErrUnavailable, storage.ErrOutcomeUnknown, storage.ErrQueueNotFound, storage.ErrQueueExists,
-		storage.ErrQueueLimit, storage.ErrVersionMismatch, storage.ErrMessageNotFound, storage.ErrSchema,
-		storage.ErrUnsafeDurability, storage.ErrNotSupported, storage.ErrRefused,
-	} {
-		if errors.Is(err, sentinel) {
-			return true
-		}
-	}
-	return false
 }
 
 // isBusy reports whether err means that another connection holds the lock.

@@ -6,10 +6,8 @@ import (
 	"errors"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
-
-// maxAhead caps the count in [storage.Explanation.Ahead].
-const maxAhead = 10_000
 
 // Explain implements [storage.Inspector]. It reads one snapshot, and reads the clock after the
 // snapshot starts so that no committed change appears to be in the future.
@@ -71,7 +69,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 		return nil
 	}
 	err = c.one(ctx, qExplainAhead, args(m.Ref.QueueID, m.Priority, m.ReadyTime.UnixMilli(), m.Ref.Position, x.Now.UnixMilli()), &x.Ahead)
-	if x.Ahead > maxAhead {
+	if x.Ahead > core.MaxAhead {
 		x.Ahead = -1
 	}
 	return err

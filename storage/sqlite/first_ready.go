@@ -7,10 +7,8 @@ import (
 	"math"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
-
-// maxExtraPriorities caps how many priorities without a scan cursor ProbeReady reports.
-const maxPresent = 64
 
 // ProbeReady implements [storage.Messages] using a single snapshot (W7).
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
@@ -40,7 +38,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 				return err
 			}
 		}
-		for from, others := int64(math.MaxInt32), 0; others < maxPresent; {
+		for from, others := int64(math.MaxInt32), 0; others < core.MaxProbedPriorities; {
 			var priority int32
 			err := c.one(ctx, qClaimPriority, args(p.QueueID, from), &priority)
 			if errors.Is(err, sql.ErrNoRows) {

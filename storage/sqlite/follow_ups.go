@@ -2,14 +2,11 @@ package sqlite
 
 import (
 	"context"
-	"database/sql"
-	"encoding/json"
-	"fmt"
-	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // completeWith atomically completes a message and enqueues its follow-ups (S10), and returns the
@@ -55,45 +52,10 @@ func (c *session) followUp(ctx, quiet context.Context, it storage.Settlement, en
 	if err != nil {
 		return nil, err
 	}
+	queues := core.AddFollowUps(res, out.Items)
 	if b.reused {
-		*res = storage.Settled{
-			Status: storage.ItemKeyReused,
-			KeyReused: slices.IndexFunc(out.Items, func(e storage.Enqueued) bool {
-				return e.Status == storage.EnqueueKeyReused
-			}),
-		}
 		return nil, nil
 	}
-	var queues []int32
-	pairs := make([][2]int64, len(out.Items))
-	for i, e := range out.Items {
-		pairs[i] = [2]int64{int64(e.Ref.QueueID), e.Ref.Position}
-		res.FollowUps = append(res.FollowUps, e.Ref)
-		res.Duplicates = append(res.Duplicates, e.Status == storage.EnqueueDuplicate)
-		if e.Status == storage.EnqueueInserted {
-			queues = mergeReady(queues, []int32{e.Ref.QueueID})
-		}
-	}
-	list, err := toJSON(pairs)
-	if err != nil {
-		return nil, err
-	}
-	_, err = c.exec(quiet, qCompleteFollowUps, it.Ref.Position, list)
+	_, err = c.exec(quiet, qCompleteFollowUps, it.Ref.Position, string(core.EncodeRefs(res.FollowUps)))
 	return queues, err
-}
-
-// fromFollowUps decodes the references stored by followUp.
-func fromFollowUps(list sql.NullString) ([]storage.Ref, error) {
-	if !list.Valid {
-		return nil, nil
-	}
-	var pairs [][2]int64
-	if err := json.Unmarshal([]byte(list.String), &pairs); err != nil {
-		return nil, fmt.Errorf("follow-ups: %w", err)
-	}
-	refs := make([]storage.Ref, len(pairs))
-	for i, p := range pairs {
-		refs[i] = storage.Ref{QueueID: int32(p[0]), Position: p[1]}
-	}
-	return refs, nil
 }

@@ -7,33 +7,33 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // applyLimits returns how many of the wanted messages the queue's limits allow, and records the
 // restricting limit in the result (L1, L2). The write lock keeps that number valid until commit.
 func (k *claiming) leave(ctx context.Context, q storage.Queue, want int) (int, error) {
-	allowed := want
+	var leased int
+	var end sql.NullInt64
 	if q.MaxClaimsPerSecond > 0 {
 		err := k.c.one(ctx, qLimitBucket, args(q.ID), &k.bucket.Rate, &k.bucket.Full)
 		if err != nil && !errors.Is(err, sql.ErrNoRows) {
 			return 0, err
 		}
 		k.bucket = k.bucket.At(q.MaxClaimsPerSecond, k.res.Now)
-		if n := k.bucket.Tokens(k.res.Now); n < allowed {
-			allowed = n
-			k.res.Limit, k.res.LimitEnd = storage.LimitRate, k.bucket.Next()
-		}
 	}
 	if q.MaxInFlight > 0 {
-		var leased int
-		var end sql.NullInt64
 		if err := k.c.one(ctx, qLimitLeased, args(q.ID), &leased, &end); err != nil {
 			return 0, err
 		}
-		if n := max(0, int(q.MaxInFlight)-leased); n <= allowed && n < want {
-			allowed = n
-			k.res.Limit, k.res.LimitEnd = storage.LimitInFlight, fromNullMillis(end)
-		}
+	}
+	allowed, limit := core.Allow(want, q.MaxInFlight, leased, k.bucket, k.res.Now)
+	switch k.res.Limit = limit; limit {
+	case storage.LimitRate:
+		k.res.LimitEnd = k.bucket.Next()
+	case storage.LimitInFlight:
+		k.res.LimitEnd = fromNullMillis(end)
+	case storage.LimitNone:
 	}
 	return allowed, nil
 }

@@ -40,14 +40,11 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 			return err
 		}
 		for _, i := range gone {
-			why, err := c.explain(ctx, claims[i].Ref, claims[i].Token)
+			facts, err := c.claimFacts(ctx, claims[i].Ref, claims[i].Token)
 			if err != nil {
 				return err
 			}
-			res.Items[i] = storage.Renewed{Status: why.status, Cause: why.cause}
-			if why.status == storage.ItemSettled {
-				res.Items[i].Outcome = why.outcome
-			}
+			res.Items[i] = facts.Renewed()
 		}
 		res.Now, err = c.now(ctx)
 		return err

@@ -3,8 +3,9 @@ package sqlite
 import (
 	"context"
 	"database/sql"
-	"encoding/binary"
 	"errors"
+
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Maintain deletes in small transactions to keep the write lock available. Anything beyond
@@ -62,10 +63,9 @@ func (s *Store) Maintain(ctx context.Context) error {
 }
 
 func (c *session) anyHeld(ctx context.Context, queueID int32, held []byte) (bool, error) {
-	for ; len(held) >= heldBytes; held = held[heldBytes:] {
+	for _, h := range core.DecodeClaims(queueID, held) {
 		var one int
-		position := int64(binary.BigEndian.Uint64(held))
-		err := c.one(ctx, qMaintainLiveToken, args(queueID, position, held[8:heldBytes]), &one)
+		err := c.one(ctx, qMaintainLiveToken, args(queueID, h.Ref.Position, h.Token[:]), &one)
 		if err == nil {
 			return true, nil
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // scanLive scans the standard columns of the message table. Extra columns are scanned into more.
@@ -31,7 +32,7 @@ func scanLive(rows interface{ Scan(...any) error }, more ...any) (storage.Claime
 	}
 	copy(c.Token[:], token)
 	m.LastError, m.ReasonCode = readable(m.LastError), readable(m.ReasonCode)
-	m.State = shownState(state, storage.Outcome(outcome.Int16))
+	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
 	m.CreateTime, m.ReadyTime = fromMillis(create), fromMillis(ready)
 	m.ExpireTime = fromNullMillis(expire)
 	if state == storage.StateProcessing {

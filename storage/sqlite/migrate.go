@@ -11,7 +11,9 @@ import (
 
 	"github.com/pressly/goose/v3"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 //go:embed migrations/*.sql
@@ -45,10 +47,11 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	db.SetMaxOpenConns(1)
 	// The first connection switches a new file to WAL mode. SQLite ignores the busy timeout if
 	// another process is doing the same, so retry here.
-	err = refuseForeign(ctx, db)
-	for try := 1; isBusy(err) && try < migrateTries && ctx.Err() == nil; try++ {
-		time.Sleep(migratePause)
-		err = refuseForeign(ctx, db)
+	policy := retry.Policy{Delay: migratePause, MaxRetries: migrateTries - 1}
+	for range policy.Attempts(ctx) {
+		if err = refuseForeign(ctx, db); !isBusy(err) {
+			break
+		}
 	}
 	if err != nil {
 		return MigrateResult{}, fmt.Errorf("migrate %s: %w", cfg.Path, err)
@@ -57,19 +60,16 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	if err != nil {
 		return MigrateResult{}, fmt.Errorf("read migrations: %w", err)
 	}
-	for try := 1; ; try++ {
-		res, err := migrateOnce(ctx, db, files)
-		if err == nil || errors.Is(err, storage.ErrSchema) || try == migrateTries || ctx.Err() != nil {
-			if err != nil {
-				err = fmt.Errorf("migrate %s: %w", cfg.Path, classify(err))
-			}
-			return res, err
+	var res MigrateResult
+	for range policy.Attempts(ctx) {
+		if res, err = migrateOnce(ctx, db, files); err == nil {
+			return res, nil
 		}
-		select {
-		case <-time.After(migratePause):
-		case <-ctx.Done():
+		if errors.Is(err, storage.ErrSchema) {
+			break
 		}
 	}
+	return res, fmt.Errorf("migrate %s: %w", cfg.Path, classify(err))
 }
 
 func migrateOnce(ctx context.Context, db *sql.DB, files fs.FS) (MigrateResult, error) {
@@ -84,7 +84,7 @@ func migrateOnce(ctx context.Context, db *sql.DB, files fs.FS) (MigrateResult, e
 	}
 	res := MigrateResult{From: have, To: have}
 	if have > want {
-		return res, checkSchema(have, want)
+		return res, core.CheckSchema(have, want)
 	}
 	if have == want {
 		return res, nil
@@ -113,14 +113,6 @@ func refuseForeign(ctx context.Context, db *sql.DB) error {
 		return fmt.Errorf("%w: the database belongs to another program; choose a different file", storage.ErrSchema)
 	}
 	return nil
-}
-
-// checkSchema returns ErrSchema unless the versions match (D7).
-func checkSchema(have, want int64) error {
-	if have == want {
-		return nil
-	}
-	return fmt.Errorf("%w: the database has version %d, this build works with %d", storage.ErrSchema, have, want)
 }
 
 // latestSchema returns the version of the newest embedded migration.

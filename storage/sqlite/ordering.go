@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"maps"
 	"slices"
+
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // keySet holds the ids of ordering keys whose head may have changed. Code that finishes or requeues
@@ -130,9 +132,7 @@ func (c *session) arrange(ctx context.Context, states []keyState) ([]int32, erro
 		}
 		if promote {
 			heads = append(heads, k.first.Int64)
-			if !slices.Contains(ready, k.queueID) {
-				ready = append(ready, k.queueID)
-			}
+			ready = core.Union(ready, k.queueID)
 		}
 	}
 	for _, step := range []struct {
@@ -151,14 +151,4 @@ func (c *session) arrange(ctx context.Context, states []keyState) ([]int32, erro
 		}
 	}
 	return ready, nil
-}
-
-// mergeReady appends the queue ids in more that are not already in ready.
-func mergeReady(ready, more []int32) []int32 {
-	for _, id := range more {
-		if !slices.Contains(ready, id) {
-			ready = append(ready, id)
-		}
-	}
-	return ready
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Placeholders in the client transaction statements, which TransactionSQL replaces per queue.
@@ -108,9 +109,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 			return rollback, err
 		}
 		heads, err := c.promote(quiet, b.touched.sorted())
-		for _, id := range heads {
-			res.Ready = earliest(res.Ready, storage.QueueReady{QueueID: id, ReadyTime: res.Now})
-		}
+		res.Ready = core.AddReady(res.Ready, res.Now, heads...)
 		res.More = len(rows) >= limit
 		return commit, err
 	})
@@ -118,19 +117,6 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 		return storage.IngestResult{Now: now}, err
 	}
 	return res, nil
-}
-
-// earliest adds r to all, keeping the earliest ready time for each queue.
-func earliest(all []storage.QueueReady, r storage.QueueReady) []storage.QueueReady {
-	for i := range all {
-		if all[i].QueueID == r.QueueID {
-			if r.ReadyTime.Before(all[i].ReadyTime) {
-				all[i].ReadyTime = r.ReadyTime
-			}
-			return all
-		}
-	}
-	return append(all, r)
 }
 
 // incomingRow is a message enqueued by a client transaction and not yet ingested.
@@ -226,7 +212,7 @@ func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.Ing
 	switch item.Status {
 	case storage.EnqueueInserted:
 		res.Inserted++
-		res.Ready = earliest(res.Ready, storage.QueueReady{QueueID: r.QueueID, ReadyTime: item.ReadyTime})
+		res.Ready = core.AddReady(res.Ready, item.ReadyTime, r.QueueID)
 	case storage.EnqueueDuplicate:
 		res.Duplicates++
 	case storage.EnqueueKeyReused:
@@ -317,9 +303,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 			}
 		}
 		heads, err := c.promote(quiet, keys.sorted())
-		for _, id := range heads {
-			res.Ready = earliest(res.Ready, storage.QueueReady{QueueID: id, ReadyTime: res.Now})
-		}
+		res.Ready = core.AddReady(res.Ready, res.Now, heads...)
 		res.More = len(marks) >= limit
 		return commit, err
 	})
@@ -360,17 +344,14 @@ func (c *session) finishAs(ctx context.Context, m *markedRow, outcome storage.Ou
 		if key.Valid {
 			keys[key.Int64] = struct{}{}
 		}
-		res.Ready = earliest(res.Ready, storage.QueueReady{QueueID: m.ref.QueueID, ReadyTime: fromMillis(ready)})
+		res.Ready = core.AddReady(res.Ready, fromMillis(ready), m.ref.QueueID)
 		return nil
 	case storage.OutcomeCompleted:
 		if _, err := c.exec(ctx, qOwnFinishComplete, m.ref.Position); err != nil {
 			return err
 		}
 	default:
-		state := storage.StateDead
-		if outcome == storage.OutcomeCancelled {
-			state = storage.StateCancelled
-		}
+		state := core.StateAfter(outcome)
 		if _, err := c.exec(ctx, qOwnFinishDead, m.ref.Position, state); err != nil {
 			return err
 		}

@@ -2,92 +2,71 @@ package sqlite
 
 import (
 	"context"
-	"slices"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-const (
-	// operateRows and operateBytes bound what one transaction of Redrive or Purge moves.
-	operateRows  = 250
-	operateBytes = 4 << 20
-	// pickRows is how many messages a call looks at, and countRows how many where it only
-	// counts. Neither look holds up a writer.
-	pickRows  = 2000
-	countRows = 5000
-)
-
-// kind is one of the tables that messages are in, with the statements that look at it. page
-// gives the positions to look at, pick those of them that a filter means.
-type kind struct{ page, pick, remove query }
-
-var (
-	kindDead      = kind{qPageDead, qPickDead, qPurgeDeadDelete}
-	kindCompleted = kind{qPageCompleted, qPickCompleted, qPurgeCompletedDelete}
-	kindPending   = kind{qPagePending, qPickPending, qPurgePendingDelete}
-)
-
-// picked is a message that a filter means.
-type picked struct {
-	position    int64
-	bytes       int64
-	orderingKey string
+// tableSQL holds the statements for each core.Table: page lists positions, pick filters them and
+// remove deletes them.
+var tableSQL = [...]struct{ page, pick, remove query }{
+	core.Completed: {qPageCompleted, qPickCompleted, qPurgeCompletedDelete},
+	core.Dead:      {qPageDead, qPickDead, qPurgeDeadDelete},
+	core.Pending:   {qPagePending, qPickPending, qPurgePendingDelete},
 }
 
-// search is what a look at a bounded number of messages found.
-type found struct {
-	rows []picked
-	last int64 // the last position looked at; 0 where there is nothing beyond it
+func (s *Store) pager() core.Pager {
+	return core.Pager{TxRows: 250, DryRunRows: 5000, Now: s.Now, Scan: s.scanTable}
 }
 
-// search finds the next messages of a kind that a filter means, on a snapshot.
-func (s *Store) search(ctx context.Context, noun string, k kind, f storage.ListMessagesParams, after int64, dryRun bool) (found, error) {
-	looks := pickRows
-	if dryRun {
-		looks = countRows
-	}
-	var out found
-	err := s.read(ctx, noun, func(c *session) error {
-		positions, err := c.lookAt(ctx, k, f, after, looks)
+// scanTable implements core.Pager.Scan on a snapshot, without the write lock. IDs are positions.
+func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessagesParams, after int64, limit int) (out core.Page, err error) {
+	err = s.read(ctx, "scan messages", func(c *session) (err error) {
+		positions := core.NextIDs(f.Positions, after, limit)
+		if len(f.Positions) == 0 {
+			err = c.each(ctx, tableSQL[t].page, args(after, limit, f.QueueID), func(r *row) error {
+				positions = append(positions, 0)
+				return r.Scan(&positions[len(positions)-1])
+			})
+		}
 		if err != nil || len(positions) == 0 {
 			return err
 		}
-		if len(positions) == looks {
-			out.last = positions[looks-1]
+		if len(positions) == limit {
+			out.Last = positions[limit-1]
 		}
 		f.Positions = positions
-		out.rows, err = c.pick(ctx, k, f)
+		out.Rows, err = c.pick(ctx, t, f)
 		return err
 	})
 	return out, err
 }
 
-// lookAt gives the positions to look at, in their order: the next ones of the table, or of
-// those that the filter names.
-func (c *session) lookAt(ctx context.Context, k kind, f storage.ListMessagesParams, after int64, looks int) ([]int64, error) {
-	if len(f.Positions) > 0 {
-		named := slices.Clone(f.Positions)
-		slices.Sort(named)
-		named = slices.Compact(named)
-		first, _ := slices.BinarySearch(named, after+1)
-		return named[first:min(len(named), first+looks)], nil
-	}
-	positions := make([]int64, 0, looks)
-	a := args(after, looks)
-	if k == kindDead {
-		a = append(a, f.QueueID)
-	}
-	err := c.each(ctx, k.page, a, func(rows *row) error {
-		var position int64
-		err := rows.Scan(&position)
-		positions = append(positions, position)
-		return err
+// changePage rechecks scanned messages under the write lock and calls change with those that
+// still match. change returns the queues in which it promoted a head.
+func (s *Store) changePage(
+	ctx context.Context, op string, t core.Table, f storage.ListMessagesParams, scanned []core.Match,
+	change func(context.Context, *session, []core.Match) ([]int32, error),
+) (storage.BatchResult, error) {
+	var res storage.BatchResult
+	f.Positions = core.MatchIDs(scanned)
+	err := s.writeAlone(ctx, op, func(quiet context.Context, c *session) (_ verdict, err error) {
+		if res.Now, err = c.now(quiet); err != nil {
+			return rollback, err
+		}
+		rows, err := c.pick(quiet, t, f)
+		if err != nil || len(rows) == 0 {
+			return rollback, err
+		}
+		ready, err := change(quiet, c, rows)
+		res.Count, res.Ready = len(rows), len(ready) > 0
+		return commit, err
 	})
-	return positions, err
+	return res, err
 }
 
 // pick tells which of the messages that the filter names it means, in their order.
-func (c *session) pick(ctx context.Context, k kind, f storage.ListMessagesParams) ([]picked, error) {
+func (c *session) pick(ctx context.Context, t core.Table, f storage.ListMessagesParams) ([]core.Match, error) {
 	filters, err := listFilters(f)
 	if err != nil {
 		return nil, err
@@ -96,38 +75,13 @@ func (c *session) pick(ctx context.Context, k kind, f storage.ListMessagesParams
 	if err != nil {
 		return nil, err
 	}
-	var rows []picked
+	var rows []core.Match
 	a := append(args(f.QueueID, 0), filters...)
-	err = c.each(ctx, k.pick, append(a, reasons), func(r *row) error {
-		var m picked
-		err := r.Scan(&m.position, &m.bytes, &m.orderingKey)
+	err = c.each(ctx, tableSQL[t].pick, append(a, reasons), func(r *row) error {
+		var m core.Match
+		err := r.Scan(&m.ID, &m.Bytes, &m.OrderingKey)
 		rows = append(rows, m)
 		return err
 	})
 	return rows, err
-}
-
-// cut keeps as many rows as one call moves, or counts.
-func (f found) cut(limit int, dryRun bool) found {
-	limit = max(limit, 1)
-	if !dryRun {
-		limit = min(limit, operateRows)
-	}
-	n, bytes := 0, int64(0)
-	for n < min(len(f.rows), limit) && (dryRun || n == 0 || bytes+f.rows[n].bytes <= operateBytes) {
-		bytes += f.rows[n].bytes
-		n++
-	}
-	if n == len(f.rows) {
-		return f
-	}
-	return found{rows: f.rows[:n], last: f.rows[n-1].position}
-}
-
-func positionsOf(rows []picked) []int64 {
-	positions := make([]int64, len(rows))
-	for i, m := range rows {
-		positions[i] = m.position
-	}
-	return positions
 }

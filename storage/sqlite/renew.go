@@ -49,13 +49,6 @@ func (c *session) renew(ctx context.Context, it storage.Renewal) (storage.Renewe
 	if !errors.Is(err, sql.ErrNoRows) {
 		return res, err
 	}
-	why, err := c.explain(ctx, it.Ref, it.Token)
-	if err != nil {
-		return res, err
-	}
-	res = storage.Renewed{Status: why.status, Cause: why.cause}
-	if why.status == storage.ItemSettled {
-		res.Outcome = why.outcome
-	}
-	return res, nil
+	facts, err := c.claimFacts(ctx, it.Ref, it.Token)
+	return facts.Renewed(), err
 }

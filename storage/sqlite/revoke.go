@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Revoke implements [storage.Operator]. It reads and revokes the claim under one write lock, so the
@@ -34,9 +35,9 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 // revoke ends the message's claim if it has a live lease.
 func (c *session) revoke(ctx context.Context, p storage.RevokeParams, res *storage.RevokeResult) error {
 	var token []byte
-	var h hold
+	var attempt core.Attempt
 	err := c.one(ctx, qRevokeHold, args(p.Ref.QueueID, p.Ref.Position),
-		&token, &res.WorkerID, &h.cancelRequested, &h.expired, &h.attempt, &h.maxAttempts)
+		&token, &res.WorkerID, &attempt.CancelRequested, &attempt.Expired, &attempt.Number, &attempt.Max)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil
 	}
@@ -44,15 +45,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, res *stora
 		return err
 	}
 	res.Revoked = true
-	outcome, reason := storage.OutcomeReleased, storage.DeadReasonNone
-	switch {
-	case h.cancelRequested:
-		outcome = storage.OutcomeCancelled
-	case h.expired:
-		outcome, reason = storage.OutcomeDead, storage.DeadReasonExpired
-	case !p.Refund && h.maxAttempts > 0 && h.attempt >= h.maxAttempts:
-		outcome, reason = storage.OutcomeDead, storage.DeadReasonAttemptsExhausted
-	}
+	outcome, reason := core.DecideRevoke(p.Refund, attempt)
 	keyed, err := c.keyedRows(ctx, fmt.Sprintf("[%d]", p.Ref.Position))
 	if err != nil {
 		return err
@@ -63,10 +56,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, res *stora
 		err = c.one(ctx, qRevokeReturn, args(p.Ref.QueueID, p.Ref.Position, p.Refund), &at)
 		ready, res.Ready = at, true
 	} else {
-		state := storage.StateDead
-		if outcome == storage.OutcomeCancelled {
-			state = storage.StateCancelled
-		}
+		state := core.StateAfter(outcome)
 		err = c.one(ctx, qRevokeDead, args(p.Ref.QueueID, p.Ref.Position, state, reason, p.Refund), &at)
 		if err == nil {
 			_, err = c.remove(ctx, []int64{p.Ref.Position})

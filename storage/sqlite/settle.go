@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Settle implements [storage.Messages]. Completions without a result or follow-ups are applied in
@@ -35,7 +36,7 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 				if len(it.FollowUps) > 0 {
 					var queues []int32
 					res.Items[i], queues, err = c.completeWith(ctx, quiet, res.Now, keys, it)
-					res.Ready = mergeReady(res.Ready, queues)
+					res.Ready = core.Union(res.Ready, queues...)
 				} else {
 					res.Items[i], err = c.settle(quiet, res.Now, keys, it)
 				}
@@ -48,7 +49,7 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 			}
 		}
 		heads, err := c.promote(quiet, keys.sorted())
-		res.Ready = mergeReady(res.Ready, heads)
+		res.Ready = core.Union(res.Ready, heads...)
 		return v, err
 	})
 	if err != nil {
@@ -209,46 +210,22 @@ func (c *session) settle(ctx context.Context, now time.Time, keys keySet, it sto
 	case storage.ActionRetry, storage.ActionRelease:
 		res, err = c.giveUp(ctx, keys, it)
 	case storage.ActionDeadLetter:
-		res, err = c.deadLetter(ctx, keys, it, storage.DeadReasonRejected)
+		res, err = c.bury(ctx, keys, it, storage.StateDead, storage.DeadReasonRejected)
 	default:
 		err = fmt.Errorf("unknown action %d", it.Action)
 	}
 	if err != nil || res.Status != 0 {
 		return res, err
 	}
-	why, err := c.explain(ctx, it.Ref, it.Token)
-	if err != nil {
-		return res, err
-	}
-	return why.settled(it.Action), nil
-}
-
-// settled answers a settlement whose fence did not hold: the facts again for a repeat
-// (S5), the outcome alone for another settlement (S6).
-func (e explanation) settled(action storage.Action) storage.Settled {
-	switch {
-	case e.status != storage.ItemSettled:
-		return storage.Settled{Status: e.status, Cause: e.cause}
-	case e.action != action:
-		return storage.Settled{Status: storage.ItemSettled, Outcome: e.outcome}
-	default:
-		return storage.Settled{
-			Status:        storage.ItemAlreadySettled,
-			Outcome:       e.outcome,
-			DeadReason:    e.deadReason,
-			SettleTime:    fromNullMillis(e.settleTime),
-			AvailableTime: fromNullMillis(e.readyTime),
-			FollowUps:     e.followUps,
-		}
-	}
+	facts, err := c.claimFacts(ctx, it.Ref, it.Token)
+	return facts.Settled(it.Action), err
 }
 
 // hold is what the decision about a Retry or Release needs.
 type hold struct {
-	cancelRequested, expired bool
-	attempt, maxAttempts     int32
-	policy                   storage.RetryPolicy
-	key                      sql.NullInt64
+	core.Attempt
+	policy storage.RetryPolicy
+	key    sql.NullInt64
 }
 
 // hold reads it where the claim holds; sql.ErrNoRows where it does not.
@@ -256,7 +233,7 @@ func (c *session) hold(ctx context.Context, it storage.Settlement) (hold, error)
 	var h hold
 	var minDelay, maxDelay int64
 	err := c.one(ctx, qSettleHold, args(it.Ref.QueueID, it.Ref.Position, it.Token[:]),
-		&h.cancelRequested, &h.expired, &h.attempt, &h.maxAttempts, &minDelay, &maxDelay, &h.policy.Multiplier, &h.policy.Jitter, &h.key)
+		&h.CancelRequested, &h.Expired, &h.Number, &h.Max, &minDelay, &maxDelay, &h.policy.Multiplier, &h.policy.Jitter, &h.key)
 	h.policy.Min, h.policy.Max = fromDuration(minDelay), fromDuration(maxDelay)
 	return h, err
 }
@@ -276,19 +253,15 @@ func (c *session) giveUp(ctx context.Context, keys keySet, it storage.Settlement
 		keys[h.key.Int64] = struct{}{}
 	}
 	delay := toMillis(it.Delay)
-	switch {
-	case h.cancelRequested:
-		return c.bury(ctx, keys, it, storage.StateCancelled, storage.DeadReasonNone)
-	case h.expired:
-		return c.deadLetter(ctx, keys, it, storage.DeadReasonExpired)
-	case it.Action == storage.ActionRelease:
-		return c.putBack(ctx, it, qSettleRelease, storage.OutcomeReleased,
-			args(it.Ref.QueueID, it.Ref.Position, it.Token[:], delay))
-	case h.maxAttempts > 0 && h.attempt >= h.maxAttempts:
-		return c.deadLetter(ctx, keys, it, storage.DeadReasonAttemptsExhausted)
+	outcome, reason := core.Decide(it.Action, h.Attempt)
+	if state := core.StateAfter(outcome); state != storage.StatePending {
+		return c.bury(ctx, keys, it, state, reason)
+	}
+	if outcome == storage.OutcomeReleased {
+		return c.putBack(ctx, it, qSettleRelease, outcome, args(it.Ref.QueueID, it.Ref.Position, it.Token[:], delay))
 	}
 	if !it.HasDelay {
-		delay = backoff(h.policy, h.attempt, rand.Float64()) //nolint:gosec // jitter does not need a secure source
+		delay = backoff(h.policy, h.Number, rand.Float64()) //nolint:gosec // jitter does not need a secure source
 	}
 	return c.putBack(ctx, it, qSettleRetry, storage.OutcomeRetried,
 		args(it.Ref.QueueID, it.Ref.Position, it.Token[:], delay, it.Error, it.ReasonCode))
@@ -319,10 +292,6 @@ func (c *session) putBack(ctx context.Context, it storage.Settlement, q query, o
 	}, err
 }
 
-func (c *session) deadLetter(ctx context.Context, keys keySet, it storage.Settlement, reason storage.DeadReason) (storage.Settled, error) {
-	return c.bury(ctx, keys, it, storage.StateDead, reason)
-}
-
 // moveToDead moves a dead or cancelled message to the dead table and records the settlement.
 func (c *session) bury(ctx context.Context, keys keySet, it storage.Settlement, state storage.State, reason storage.DeadReason) (storage.Settled, error) {
 	var now int64
@@ -344,7 +313,7 @@ func (c *session) bury(ctx context.Context, keys keySet, it storage.Settlement, 
 			return storage.Settled{}, err
 		}
 	}
-	outcome := finishedOutcome(state)
+	outcome := core.OutcomeOf(state)
 	_, err = c.exec(ctx, qSettleHistory, it.Ref.QueueID, it.Ref.Position, it.Token[:], it.Action, outcome,
 		reason, now, nil)
 	return storage.Settled{

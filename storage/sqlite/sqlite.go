@@ -18,6 +18,7 @@ import (
 	driversqlite "modernc.org/sqlite"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // DefaultBusyTimeout is the default for [Config.BusyTimeout].
@@ -265,7 +266,7 @@ func (s *Store) Ready(ctx context.Context) error {
 		if err := c.one(ctx, qSchemaVersion, nil, &have); err != nil {
 			return err
 		}
-		return checkSchema(have, s.schema)
+		return core.CheckSchema(have, s.schema)
 	})
 }
 

@@ -9,7 +9,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Limits for one maintenance transaction. Bytes are limited as well as rows because a 1 MiB payload
@@ -49,16 +51,8 @@ func inBatches(ctx context.Context, found []finding, fn func(positions []int64) 
 				return err
 			}
 		}
-		n, bytes := 0, int64(0)
-		for n < min(len(found), upkeepRows) && (n == 0 || bytes+found[n].bytes <= upkeepBytes) {
-			bytes += found[n].bytes
-			n++
-		}
-		positions := make([]int64, n)
-		for i := range positions {
-			positions[i] = found[i].position
-		}
-		if err := fn(positions); err != nil {
+		n := core.Fit(found, upkeepRows, upkeepBytes, func(f *finding) int64 { return f.bytes })
+		if err := fn(core.Map(found[:n], func(f finding) int64 { return f.position })); err != nil {
 			return err
 		}
 		found = found[n:]
@@ -66,14 +60,7 @@ func inBatches(ctx context.Context, found []finding, fn func(positions []int64) 
 	return nil
 }
 
-func upkeepBreak(ctx context.Context) error {
-	select {
-	case <-time.After(upkeepPause):
-		return nil
-	case <-ctx.Done():
-		return classify(ctx.Err())
-	}
-}
+func upkeepBreak(ctx context.Context) error { return classify(retry.Sleep(ctx, upkeepPause)) }
 
 // Sweep implements [storage.Maintenance]. It searches on a snapshot and takes the write lock only
 // to recheck and finish the messages that it found. An error does not undo earlier batches.
@@ -106,16 +93,9 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		if err != nil {
 			return err
 		}
-		res.Ready = mergeReady(res.Ready, ready)
+		res.Ready = core.Union(res.Ready, ready...)
 		for _, e := range ended {
-			switch {
-			case e.state == storage.StateCancelled:
-				res.Cancelled++
-			case e.reason == storage.DeadReasonExpired:
-				res.Expired++
-			default:
-				res.Dead++
-			}
+			core.AddSwept(&res, e.state, e.reason)
 		}
 		return nil
 	})
@@ -144,7 +124,7 @@ func (c *session) sweepPage(ctx context.Context, p storage.SweepParams, res *sto
 		if ends {
 			found = append(found, f)
 		} else {
-			res.AddOverdue(queueID, fromMillis(ready))
+			res.Overdue = core.AddReady(res.Overdue, fromMillis(ready), queueID)
 		}
 		return err
 	})
@@ -159,15 +139,7 @@ func (c *session) sweepRefs(ctx context.Context, p storage.SweepParams) ([]findi
 		refs = refs[:p.Limit]
 		next = refs[p.Limit-1]
 	}
-	pairs := make([][2]int64, len(refs))
-	for i, ref := range refs {
-		pairs[i] = [2]int64{int64(ref.QueueID), ref.Position}
-	}
-	list, err := toJSON(pairs)
-	if err != nil {
-		return nil, next, err
-	}
-	found, err := c.find(ctx, qSweepFindRefs, args(list))
+	found, err := c.find(ctx, qSweepFindRefs, args(string(core.EncodeRefs(refs))))
 	// Remove duplicate references, because a row can be moved only once.
 	slices.SortFunc(found, func(a, b finding) int { return cmp.Compare(a.position, b.position) })
 	return slices.Compact(found), next, err

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // SweepKeys implements [storage.Maintenance]. It scans a page on a snapshot and takes the write
@@ -31,7 +32,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		}
 		states, err := c.look(ctx, page)
 		for _, k := range states {
-			res.Queues = mergeReady(res.Queues, []int32{k.queueID})
+			res.Queues = core.Union(res.Queues, k.queueID)
 			if promote, _ := k.next(); promote || k.stale() || k.idle() {
 				found = append(found, finding{position: k.id})
 			}
@@ -53,7 +54,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 			return err
 		}
 		res.Removed += int(removed)
-		res.Ready = mergeReady(res.Ready, ready)
+		res.Ready = core.Union(res.Ready, ready...)
 		return nil
 	})
 	return res, err

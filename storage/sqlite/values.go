@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"time"
-
-	"github.com/queuebox/queuebox/storage"
 )
 
 // toMillis rounds a duration up to milliseconds, so that delays and leases never end early.
@@ -65,23 +63,6 @@ func toJSON(v any) (string, error) {
 		return "", fmt.Errorf("list: %w", err)
 	}
 	return string(text), nil
-}
-
-// shownState is the state that everybody sees: a marked message (E12) shows its outcome.
-func shownState(state storage.State, outcome storage.Outcome) storage.State {
-	if state != storage.StateSettling {
-		return state
-	}
-	switch outcome {
-	case storage.OutcomeCompleted:
-		return storage.StateCompleted
-	case storage.OutcomeDead:
-		return storage.StateDead
-	case storage.OutcomeCancelled:
-		return storage.StateCancelled
-	default:
-		return storage.StatePending
-	}
 }
 
 // readable is a text that a worker gave in a transaction of his own (E12), where SQLite takes any

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -62,19 +62,15 @@ func (s *Store) begin(ctx context.Context, c *session, awaited func() bool) erro
 	}
 	wait, cancel := context.WithTimeout(ctx, s.cfg.BusyTimeout)
 	defer cancel()
-	for pause := minBusyPause; ; pause = min(2*pause, maxBusyPause) {
-		select {
-		case <-time.After(pause/2 + rand.N(pause)): //nolint:gosec // jitter does not need a secure source
-		case <-wait.Done():
-			return err
-		}
+	for range (retry.Policy{Delay: minBusyPause, MaxDelay: maxBusyPause, JitterPercent: 50}).Retries(wait) {
 		if !awaited() {
-			return err
+			break
 		}
 		if err = c.control(ctx, "BEGIN IMMEDIATE"); !isBusy(err) {
-			return err
+			break
 		}
 	}
+	return err
 }
 
 // rollback rolls back the transaction. That fails if SQLite has already done so; replacing the

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // expires sets the expire time of a message.
@@ -44,7 +45,7 @@ func (e *env) sweepAll(t *testing.T, limit int) (sum storage.SweepResult, pages 
 		sum.Expired += res.Expired
 		sum.Cancelled += res.Cancelled
 		for _, o := range res.Overdue {
-			sum.AddOverdue(o.QueueID, o.ReadyTime)
+			sum.Overdue = core.AddReady(sum.Overdue, o.ReadyTime, o.QueueID)
 		}
 		require.LessOrEqual(t, res.Dead+res.Expired+res.Cancelled, limit, "no more than it looked at")
 		if res.Next == (storage.Ref{}) {

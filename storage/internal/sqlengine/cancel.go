@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -92,7 +93,7 @@ func (s *Store) refOfKey(ctx context.Context, queueID int32, key string) (storag
 func (s *Store) onRow(
 	ctx context.Context, what string, ref storage.Ref, fn func(c *session, keys lockedKeys, locked bool) (verdict, error),
 ) error {
-	if !keyed(ref) {
+	if !core.Keyed(ref) {
 		return s.write(ctx, what, func(c *session) (verdict, error) {
 			locked, err := c.waitRow(ctx, ref)
 			if err != nil {
@@ -101,10 +102,10 @@ func (s *Store) onRow(
 			return fn(c, lockedKeys{}, locked)
 		})
 	}
-	ctx, cancel := context.WithTimeout(ctx, lockWait+lockWait/2)
+	ctx, cancel := context.WithTimeout(ctx, core.MaxRowWait)
 	defer cancel()
 	had := false
-	err := s.waitOutside(ctx, what, ref, func() (bool, error) {
+	err := s.fence.WhenUnlocked(ctx, ref, func() (bool, error) {
 		err := s.write(ctx, what, func(c *session) (verdict, error) {
 			keys, err := c.lockKeys(ctx, []storage.Ref{ref}, waitTaken)
 			if err != nil {

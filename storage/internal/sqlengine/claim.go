@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -64,7 +65,7 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams) (*claiming
 	err := s.write(ctx, "claim", func(c *session) (verdict, error) {
 		again := looked
 		k = &again
-		k.c, k.res.Calls = c, servedCalls(len(p.Calls))
+		k.c, k.res.Calls = c, core.ServedCalls(len(p.Calls))
 		return k.run(ctx)
 	})
 	return k, err
@@ -84,22 +85,13 @@ type claiming struct {
 	known           bool
 
 	// met says that a claim id came up since the look, so nothing happened.
-	met bool
-	// The bounds of C13, and what was taken against them.
-	wireBytes, payloadBytes int64
+	met  bool
+	size core.ResponseSize
 	// moved says that delayed messages were moved.
 	moved bool
 	// guards makes the rows of the calls with a claim id, and goes with what locks the first
 	// messages.
 	guards []step
-}
-
-func servedCalls(n int) []storage.ClaimOutcome {
-	calls := make([]storage.ClaimOutcome, n)
-	for i := range calls {
-		calls[i].Status = storage.ClaimServed
-	}
-	return calls
 }
 
 // segment is a part of the ready set in the order of a claim: from a place on up to an urgency,
@@ -136,7 +128,7 @@ func segments(hints []storage.ScanCursor) []segment {
 func (k *claiming) look(ctx context.Context, c *session) error {
 	p := k.p
 	*k = claiming{c: c, p: p}
-	k.res.Calls = servedCalls(len(p.Calls))
+	k.res.Calls = core.ServedCalls(len(p.Calls))
 	v := c.s.engine.Values
 	ids := c.named("claim_ids", k.claimIDs(nil))
 	parts := segments(p.ScanFrom)
@@ -174,17 +166,6 @@ func (k *claiming) look(ctx context.Context, c *session) error {
 	return nil
 }
 
-// wanted is how many messages the calls want that no repeat has answered.
-func (k *claiming) wanted() int {
-	want := 0
-	for i, call := range k.p.Calls {
-		if k.res.Calls[i].Status == storage.ClaimServed {
-			want += call.Max
-		}
-	}
-	return want
-}
-
 // run claims in a transaction.
 func (k *claiming) run(ctx context.Context) (verdict, error) {
 	there := !k.paused && (k.due || k.from != nil)
@@ -195,7 +176,7 @@ func (k *claiming) run(ctx context.Context) (verdict, error) {
 	if err != nil {
 		return rollback, err
 	}
-	want := k.wanted()
+	want := core.Wanted(k.p.Calls, k.res.Calls)
 	if !there || want == 0 {
 		return verdict(wrote), nil
 	}
@@ -322,7 +303,7 @@ func (k *claiming) take(ctx context.Context, limit int) ([]candidate, error) {
 	var taken []candidate
 	cut := false
 	for _, m := range line {
-		if m.claimable && !cut && len(taken) < limit && k.fits(len(taken), m) {
+		if m.claimable && !cut && len(taken) < limit && k.size.Add(&k.p, m.wireBytes, m.payloadBytes) {
 			taken = append(taken, m)
 			continue
 		}
@@ -353,19 +334,6 @@ func (k *claiming) lock(ctx context.Context, q statement, into *[]candidate, lis
 		return nil
 	}
 	return err
-}
-
-// fits counts a message against the bounds of the answer: rows are cut before they are
-// leased, and one is always allowed (C13).
-func (k *claiming) fits(taken int, m candidate) bool {
-	k.wireBytes += m.wireBytes
-	k.payloadBytes += m.payloadBytes
-	var maxPayload int64
-	if len(k.p.Calls) == 1 {
-		maxPayload = k.p.Calls[0].MaxPayloadBytes
-	}
-	tooMuch := k.p.MaxWireBytes > 0 && k.wireBytes > k.p.MaxWireBytes || maxPayload > 0 && k.payloadBytes > maxPayload
-	return taken == 0 || !tooMuch
 }
 
 // move moves delayed messages that are due to the ready set. Where servers give hints, one with

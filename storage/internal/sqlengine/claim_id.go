@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
-	"encoding/binary"
 	"slices"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -18,9 +18,6 @@ const (
 	qClaimCallDrop     statement = "claim_call_drop"
 	qClaimHeld         statement = "claim_replay"
 )
-
-// heldBytes is one message in claim_call.held: its position and its token.
-const heldBytes = 8 + len(storage.Token{})
 
 // claimIDs lists the claim ids of those of the calls that have one, of all where some is nil.
 func (k *claiming) claimIDs(some func(i int) bool) [][]any {
@@ -69,7 +66,7 @@ func (k *claiming) replay(ctx context.Context) (wrote bool, err error) {
 			k.res.Calls[i].Status = storage.ClaimIDReused
 		default:
 			k.res.Calls[i].Status = storage.ClaimReplayed
-			for _, h := range k.heldBy(before) {
+			for _, h := range core.DecodeClaims(k.p.QueueID, before.held) {
 				list = append(list, []any{idOf(h.Ref.Position), k.tokenText(h.Token)})
 			}
 		}
@@ -89,7 +86,7 @@ func (k *claiming) replay(ctx context.Context) (wrote bool, err error) {
 		if k.res.Calls[i].Status != storage.ClaimReplayed {
 			continue
 		}
-		for _, h := range k.heldBy(calls[call.ClaimID]) {
+		for _, h := range core.DecodeClaims(k.p.QueueID, calls[call.ClaimID].held) {
 			if m, ok := found[h]; ok {
 				k.res.Calls[i].Messages = append(k.res.Calls[i].Messages, m)
 			}
@@ -103,17 +100,6 @@ func (k *claiming) replay(ctx context.Context) (wrote bool, err error) {
 		return false, nil
 	}
 	return true, k.c.exactly(ctx, qClaimCallReplayed, len(received), a("queue_id", k.p.QueueID), k.c.list(received))
-}
-
-// heldBy are the claims of an earlier call.
-func (k *claiming) heldBy(call earlier) []storage.HeldClaim {
-	var claims []storage.HeldClaim
-	for held := call.held; len(held) >= heldBytes; held = held[heldBytes:] {
-		h := storage.HeldClaim{Ref: storage.Ref{QueueID: k.p.QueueID, Position: int64(binary.BigEndian.Uint64(held))}}
-		copy(h.Token[:], held[8:])
-		claims = append(claims, h)
-	}
-	return claims
 }
 
 // guard makes the rows of the calls that have a claim id, before the claim looks for messages.
@@ -145,11 +131,7 @@ func (k *claiming) note(ctx context.Context) error {
 		case len(out.Messages) == 0:
 			none = append(none, []any{k.tokenText(call.ClaimID)})
 		default:
-			held := make([]byte, 0, heldBytes*len(out.Messages))
-			for _, m := range out.Messages {
-				held = binary.BigEndian.AppendUint64(held, uint64(m.Message.Ref.Position))
-				held = append(held, m.Token[:]...)
-			}
+			held := core.EncodeClaims(out.Messages)
 			got = append(got, []any{k.tokenText(call.ClaimID), held})
 		}
 	}

@@ -2,15 +2,15 @@ package sqlengine
 
 import (
 	"context"
-	"crypto/rand"
 	"database/sql"
 	"errors"
-	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -36,10 +36,6 @@ const (
 	// countQueues are read, and countKept are kept, in one statement.
 	countQueues = 500
 	countKept   = 200
-	// countIdle is how old counts may be that have not changed: to keep them again costs a write.
-	countIdle = 5 * time.Second
-	// countHeld is how often a turn is renewed; it ends 6 seconds after the last time.
-	countHeld = 2 * time.Second
 )
 
 // queueTimes is a queue with what it keeps and for how long.
@@ -54,13 +50,10 @@ func (q queueTimes) completedFrom(now time.Time) time.Time { return now.Add(-q.c
 
 func (q queueTimes) deadFrom(now time.Time) time.Time {
 	if q.deadRetention == 0 {
-		return earliestTime
+		return earliest
 	}
 	return now.Add(-q.deadRetention)
 }
-
-// earliestTime is before everything that is stored.
-var earliestTime = time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // queueTimes reads up to limit queues after an id, and the clock where there is one.
 func (c *session) queueTimes(ctx context.Context, after int32, limit int) (queues []queueTimes, now time.Time, err error) {
@@ -200,9 +193,7 @@ func addStats(st *storage.QueueStats, p storage.QueueStats) {
 	st.LeaseExpired += p.LeaseExpired
 	st.Completed += p.Completed
 	st.Dead += p.Dead
-	if t := p.OldestReady; !t.IsZero() && (st.OldestReady.IsZero() || t.Before(st.OldestReady)) {
-		st.OldestReady = t
-	}
+	st.OldestReady = core.Earlier(st.OldestReady, p.OldestReady)
 }
 
 // finished adds the finished messages of all queues, many queues a statement. The last queue of
@@ -369,43 +360,18 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 		}
 		return storage.CountResult{Counted: len(k.stats)}, s.keepCounts(ctx, k, 0)
 	}
-	var me [16]byte
-	if _, err := rand.Read(me[:]); err != nil {
-		return storage.CountResult{}, err
-	}
-	var cost storage.CountCost
-	began := time.Now() //nolint:forbidigo // measures how long the count takes
-	cost.Lap(began)
-	mine, err := s.countTurn(ctx, me)
-	if err != nil || !mine {
-		return storage.CountResult{}, err
-	}
-	held := began
-	k, err := s.take(ctx, nil, func() error {
-		now := time.Now() //nolint:forbidigo // paces the renewals of the turn, and the counts
-		if cost.Lap(now); now.Sub(held) < countHeld {
-			return nil
+	return core.CountAll(ctx, s.countTurn, func(ctx context.Context, checkpoint func() error) (int, error) {
+		k, err := s.take(ctx, nil, checkpoint)
+		if err != nil {
+			return 0, err
 		}
-		held = now
-		mine, err := s.countTurn(ctx, me)
-		if err == nil && !mine {
-			err = fmt.Errorf("%s: count: %w: another server took over", s.engine.Name, storage.ErrUnavailable)
-		}
-		return err
+		return len(k.stats), s.keepCounts(ctx, k, core.CountRefresh)
+	}, func(ctx context.Context, holder [16]byte, pause time.Duration) error {
+		return s.write(ctx, "count", func(c *session) (verdict, error) {
+			_, err := c.change(ctx, qTurnDone, a("holder", s.engine.Values.Token(holder)), a("pause_us", pause.Microseconds()))
+			return commit, err
+		})
 	})
-	if err != nil {
-		return storage.CountResult{}, err
-	}
-	if err := s.keepCounts(ctx, k, countIdle); err != nil {
-		return storage.CountResult{}, err
-	}
-	cost.Lap(time.Now()) //nolint:forbidigo // the last one
-	rest := cost.Pause()
-	err = s.write(ctx, "count", func(c *session) (verdict, error) {
-		_, err := c.change(ctx, qTurnDone, a("holder", s.engine.Values.Token(me)), a("pause_us", rest.Microseconds()))
-		return commit, err
-	})
-	return storage.CountResult{Counted: len(k.stats)}, err
 }
 
 // countTurn takes the turn to count, or says that it still goes on.
@@ -421,11 +387,7 @@ func (s *Store) countTurn(ctx context.Context, me [16]byte) (mine bool, err erro
 // keepCounts keeps counts for everybody, a few queues a transaction, unless younger ones are
 // there, or the same, not older than idle.
 func (s *Store) keepCounts(ctx context.Context, k *counting, idle time.Duration) error {
-	ids := make([]int32, 0, len(k.stats))
-	for id := range k.stats {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
+	ids := slices.Sorted(maps.Keys(k.stats))
 	for some := range slices.Chunk(ids, countKept) {
 		rows := make([][]any, len(some))
 		for i, id := range some {

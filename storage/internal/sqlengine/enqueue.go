@@ -3,12 +3,11 @@ package sqlengine
 import (
 	"context"
 	"database/sql"
-	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
-	"github.com/queuebox/queuebox/storage/internal/slowlane"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -37,7 +36,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		var rows []MessageRow
 		err = s.single(ctx, "enqueue", func(c *session) (err error) {
 			b = &batch{c: c, messages: p.Messages, encoded: encoded}
-			b.takeAll()
+			b.EnqueuePlan = core.PlanEnqueue(p.Messages, nil)
 			rows, err = b.rows(ctx, nil)
 			return err
 		}, func(c *session) error {
@@ -45,11 +44,11 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 			if err == nil {
 				b.answer(rows, ids)
 			}
-			res = storage.EnqueueResult{Items: b.items, Now: b.now}
+			res = storage.EnqueueResult{Items: b.Items, Now: b.now}
 			return err
 		})
 	} else {
-		names := distinctNames(orderingKeys(p.Messages))
+		names := core.OrderingKeys(p.Messages)
 		put := func(how taken) error {
 			return s.write(ctx, "enqueue", func(c *session) (verdict, error) {
 				b := &batch{c: c, messages: p.Messages, encoded: encoded, tries: p.LockWait > 0 || len(names) > 0}
@@ -63,15 +62,15 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 				if err := b.decide(ctx); err != nil {
 					return rollback, err
 				}
-				if !b.reused {
+				if !b.Reused {
 					err = b.put(ctx, keys.named)
 				}
-				res = storage.EnqueueResult{Items: b.items, Now: b.now}
-				return verdict(!b.reused && len(b.fresh) > 0), err
+				res = storage.EnqueueResult{Items: b.Items, Now: b.now}
+				return verdict(!b.Reused && len(b.New) > 0), err
 			})
 		}
 		if p.LockWait <= 0 && len(names) > 0 {
-			err = slowlane.UntilFree(ctx, lockWait, func(time.Duration) error { return put(waitTaken) })
+			err = core.RetryLocked(ctx, core.LockTimeout, func(time.Duration) error { return put(waitTaken) })
 		} else {
 			err = s.untilKeys(ctx, p.LockWait, put)
 		}
@@ -95,17 +94,6 @@ func plain(messages []storage.NewMessage, encoded []column.Encoded) bool {
 	return insertable(rows) == len(rows)
 }
 
-// orderingKeys lists the ordering keys of messages, some of them more than once.
-func orderingKeys(messages []storage.NewMessage) []keyName {
-	var keys []keyName
-	for i := range messages {
-		if m := &messages[i]; m.OrderingKey != "" {
-			keys = append(keys, keyName{m.QueueID, m.OrderingKey})
-		}
-	}
-	return keys
-}
-
 // batch is what one transaction enqueues: new messages, the follow-ups of a completion (S10) or
 // what a transaction of somebody's own has committed (E12). The caller locks the ordering keys
 // first, then decide takes the lock of the idempotency keys and tells what becomes of each
@@ -124,18 +112,11 @@ type batch struct {
 	// short one is no wait at all. Without a LockWait the caller waits with slowlane.UntilFree.
 	tries bool
 
-	now   time.Time
-	items []storage.Enqueued
-	// fresh are the messages to insert.
-	fresh []int
-	// first has, for a message whose idempotency key a fresh one before it has too, that one.
-	first map[int]int
+	now time.Time
+	core.EnqueuePlan
 	// free are those of the fresh ones whose idempotency key is to be taken over, add those
 	// whose key nobody has.
 	free, add []int
-	// reused tells that an idempotency key names a message of other content, so that nothing
-	// of the call may be inserted (E3).
-	reused bool
 }
 
 // newBatch makes a batch of messages.
@@ -143,18 +124,10 @@ func (c *session) newBatch(messages []storage.NewMessage) *batch {
 	return &batch{c: c, messages: messages, encoded: column.EncodeAll(messages)}
 }
 
-// takeAll decides that all messages are new.
-func (b *batch) takeAll() {
-	b.items = make([]storage.Enqueued, len(b.messages))
-	for i := range b.messages {
-		b.fresh = append(b.fresh, i)
-	}
-}
-
 // put inserts the fresh messages; keys has the ids of their ordering keys. Where they are none,
 // it only reads the clock.
-func (b *batch) put(ctx context.Context, keys map[keyName]int64) error {
-	if len(b.fresh) == 0 {
+func (b *batch) put(ctx context.Context, keys map[core.Key]int64) error {
+	if len(b.New) == 0 {
 		var err error
 		b.now, err = b.c.now(ctx)
 		return err
@@ -172,7 +145,7 @@ func (b *batch) put(ctx context.Context, keys map[keyName]int64) error {
 }
 
 // rows makes the rows of the fresh messages.
-func (b *batch) rows(ctx context.Context, keys map[keyName]int64) ([]MessageRow, error) {
+func (b *batch) rows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow, error) {
 	most, err := b.queues(ctx)
 	if err != nil {
 		return nil, err
@@ -181,8 +154,8 @@ func (b *batch) rows(ctx context.Context, keys map[keyName]int64) ([]MessageRow,
 	if err != nil {
 		return nil, err
 	}
-	rows := make([]MessageRow, 0, len(b.fresh))
-	for _, i := range b.fresh {
+	rows := make([]MessageRow, 0, len(b.New))
+	for _, i := range b.New {
 		m := &b.messages[i]
 		maxAttempts, ok := most[m.QueueID]
 		if !ok {
@@ -207,7 +180,7 @@ func (b *batch) rows(ctx context.Context, keys map[keyName]int64) ([]MessageRow,
 			row.ReadyTime, row.Place = at, placeDelayed
 		}
 		if m.OrderingKey != "" {
-			row.KeyID = keys[keyName{m.QueueID, m.OrderingKey}]
+			row.KeyID = keys[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]
 			parked, ok := behind[row.KeyID]
 			if !ok {
 				// The sweep of the keys removed it before this transaction had its lock.
@@ -227,7 +200,7 @@ func (b *batch) rows(ctx context.Context, keys map[keyName]int64) ([]MessageRow,
 func (b *batch) queues(ctx context.Context) (map[int32]int32, error) {
 	most := make(map[int32]int32, 1)
 	var list [][]any
-	for _, i := range b.fresh {
+	for _, i := range b.New {
 		id := b.messages[i].QueueID
 		if _, ok := most[id]; !ok {
 			most[id] = 0
@@ -246,15 +219,15 @@ func (b *batch) queues(ctx context.Context) (map[int32]int32, error) {
 }
 
 // behind tells for each ordering key whether a new message of it stands behind others.
-func (b *batch) behind(ctx context.Context, keys map[keyName]int64) (map[int64]bool, error) {
+func (b *batch) behind(ctx context.Context, keys map[core.Key]int64) (map[int64]bool, error) {
 	behind := make(map[int64]bool, len(keys))
 	var list []int64
-	for _, i := range b.fresh {
+	for _, i := range b.New {
 		m := &b.messages[i]
 		if m.OrderingKey == "" {
 			continue
 		}
-		id := keys[keyName{m.QueueID, m.OrderingKey}]
+		id := keys[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]
 		if _, ok := behind[id]; !ok {
 			behind[id] = false
 			list = append(list, id)
@@ -276,16 +249,8 @@ func (b *batch) behind(ctx context.Context, keys map[keyName]int64) (map[int64]b
 
 // answer fills in what was inserted.
 func (b *batch) answer(rows []MessageRow, ids []int64) {
-	for n, i := range b.fresh {
-		b.items[i] = storage.Enqueued{
-			Status:    storage.EnqueueInserted,
-			Ref:       storage.Ref{QueueID: rows[n].QueueID, Position: positionOf(ids[n], rows[n].KeyID != 0)},
-			State:     storage.StatePending,
-			ReadyTime: rows[n].ReadyTime,
-		}
-	}
-	for i, first := range b.first {
-		b.items[i].Ref = b.items[first].Ref
+	for n, i := range b.New {
+		b.Inserted(i, storage.Ref{QueueID: rows[n].QueueID, Position: positionOf(ids[n], rows[n].KeyID != 0)}, rows[n].ReadyTime)
 	}
 }
 
@@ -307,10 +272,4 @@ func ceilDuration(d time.Duration) time.Duration {
 		return down + time.Microsecond
 	}
 	return down
-}
-
-// distinctNames sorts names in the order of the locks and drops repetitions.
-func distinctNames(names []keyName) []keyName {
-	slices.SortFunc(names, compareKeys)
-	return slices.Compact(names)
 }

@@ -1,11 +1,11 @@
 package sqlengine
 
 import (
-	"bytes"
 	"context"
 	"database/sql"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -16,16 +16,6 @@ const (
 	qMessageStates   statement = "message_states"
 )
 
-// holder is the message that an idempotency key stands for.
-type holder struct {
-	position int64
-	hash     []byte
-	// there tells that the message is live or kept, in this state; where it is not, the key is
-	// free (E5).
-	there bool
-	state storage.State
-}
-
 // decide locks the idempotency keys of the messages and tells what becomes of each. A key that
 // nobody has is not locked: the primary key decides when it is inserted, and where somebody was
 // faster the transaction runs again. E1 to E6.
@@ -34,83 +24,44 @@ func (b *batch) decide(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.items = make([]storage.Enqueued, len(b.messages))
-	b.first = make(map[int]int)
-	mine := make(map[keyName]int)
-	for i := range b.messages {
-		m := &b.messages[i]
-		if m.IdempotencyKey == "" {
-			b.fresh = append(b.fresh, i)
-			continue
-		}
-		k := keyName{m.QueueID, m.IdempotencyKey}
-		if first, ok := mine[k]; ok {
-			b.first[i] = first
-			b.repeat(i, b.messages[first].ContentHash == m.ContentHash, storage.Ref{}, storage.StatePending)
-			continue
-		}
-		h, known := held[k]
-		if known && h.there {
-			b.repeat(i, bytes.Equal(h.hash, m.ContentHash[:]), storage.Ref{QueueID: m.QueueID, Position: h.position}, h.state)
-			continue
-		}
-		mine[k] = i
-		b.fresh = append(b.fresh, i)
-		if known {
-			b.free = append(b.free, i)
-		} else {
+	b.EnqueuePlan = core.PlanEnqueue(b.messages, func(i int, k core.Key) core.KeyOwner {
+		owner, found := held[k]
+		if !found {
 			b.add = append(b.add, i)
+		} else if !owner.Exists {
+			b.free = append(b.free, i)
 		}
+		return owner
+	})
+	if b.Reused {
+		b.now, err = b.c.now(ctx)
 	}
-	if !b.reused {
-		return nil
-	}
-	// Nothing is inserted, so nothing may be told of what would have been.
-	for i := range b.first {
-		if b.items[i].Status != storage.EnqueueKeyReused {
-			b.items[i] = storage.Enqueued{}
-		}
-	}
-	b.now, err = b.c.now(ctx)
 	return err
 }
 
-func (b *batch) repeat(i int, same bool, ref storage.Ref, state storage.State) {
-	status := storage.EnqueueDuplicate
-	if !same {
-		status = storage.EnqueueKeyReused
-		b.reused = true
-	}
-	b.items[i] = storage.Enqueued{Status: status, Ref: ref, State: state}
-}
-
 // holders locks the idempotency keys that somebody has and tells who.
-func (b *batch) holders(ctx context.Context) (map[keyName]holder, error) {
-	var names []keyName
+func (b *batch) holders(ctx context.Context) (map[core.Key]core.KeyOwner, error) {
+	var names []core.Key
 	for i := range b.messages {
 		if m := &b.messages[i]; m.IdempotencyKey != "" {
-			names = append(names, keyName{m.QueueID, m.IdempotencyKey})
+			names = append(names, core.Key{QueueID: m.QueueID, Name: m.IdempotencyKey})
 		}
 	}
 	if len(names) == 0 {
 		return nil, nil
 	}
-	held := make(map[keyName]holder)
-	list := make([][]any, 0, len(names))
-	for _, n := range distinctNames(names) {
-		list = append(list, []any{n.queueID, b.c.s.engine.Values.NameText(n.name)})
-	}
+	held := make(map[core.Key]core.KeyOwner)
 	var messages [][]any
 	lock := qIdempotencyLock
 	if b.tries {
 		lock = qIdempotencyTry
 	}
-	err := b.c.each(ctx, lock, args(b.c.list(list)), func(rows *sql.Rows) error {
-		var k keyName
-		var h holder
-		err := rows.Scan(&k.queueID, &k.name, &h.position, &h.hash)
+	err := b.c.each(ctx, lock, args(b.c.names(core.SortKeys(names))), func(rows *sql.Rows) error {
+		var k core.Key
+		var h core.KeyOwner
+		err := rows.Scan(&k.QueueID, &k.Name, &h.Position, &h.Hash)
 		held[k] = h
-		messages = append(messages, []any{k.queueID, idOf(h.position)})
+		messages = append(messages, []any{k.QueueID, idOf(h.Position)})
 		return err
 	})
 	if err != nil || len(held) == 0 {
@@ -127,10 +78,7 @@ func (b *batch) holders(ctx context.Context) (map[keyName]holder, error) {
 		return err
 	})
 	for k, h := range held {
-		h.state, h.there = states[idOf(h.position)], false
-		if _, ok := states[idOf(h.position)]; ok {
-			h.there = true
-		}
+		h.State, h.Exists = states[idOf(h.Position)]
 		held[k] = h
 	}
 	return held, err
@@ -155,17 +103,17 @@ func (b *batch) putKeys(ctx context.Context) error {
 
 // keyList lists the idempotency keys of some messages in the order of their locks.
 func (b *batch) keyList(some []int) Arg {
-	of := make(map[keyName]int, len(some))
-	names := make([]keyName, len(some))
+	of := make(map[core.Key]int, len(some))
+	names := make([]core.Key, len(some))
 	for n, i := range some {
-		names[n] = keyName{b.messages[i].QueueID, b.messages[i].IdempotencyKey}
+		names[n] = core.Key{QueueID: b.messages[i].QueueID, Name: b.messages[i].IdempotencyKey}
 		of[names[n]] = i
 	}
 	list := make([][]any, len(some))
-	for n, name := range distinctNames(names) {
+	for n, name := range core.SortKeys(names) {
 		i := of[name]
 		list[n] = []any{
-			name.queueID, b.c.s.engine.Values.NameText(name.name), b.items[i].Ref.Position,
+			name.QueueID, b.c.s.engine.Values.NameText(name.Name), b.Items[i].Ref.Position,
 			b.messages[i].ContentHash[:],
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"net"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // ErrBusy says that the lock that serialises the claims of a queue was not had in time.
@@ -21,7 +22,7 @@ func (s *Store) classify(what string, err error, unknown bool) error {
 	}
 	e := s.engine.Errors
 	plain := err
-	if !isSentinel(err) {
+	if !core.IsClassified(err) {
 		plain = s.plain(err)
 	}
 	wrap := func(sentinel error) error {
@@ -31,7 +32,7 @@ func (s *Store) classify(what string, err error, unknown bool) error {
 	switch {
 	case unknown:
 		return wrap(storage.ErrOutcomeUnknown)
-	case isSentinel(err):
+	case core.IsClassified(err):
 		return fmt.Errorf("%s: %s: %w", s.engine.Name, what, err)
 	case e.LockTimeout(err):
 		return wrap(storage.ErrLocked)
@@ -56,19 +57,6 @@ func (s *Store) plain(err error) error {
 	default:
 		return s.engine.Errors.Plain(err)
 	}
-}
-
-func isSentinel(err error) bool {
-	for _, sentinel := range []error{
-		storage.ErrUnavailable, storage.ErrOutcomeUnknown, storage.ErrQueueNotFound, storage.ErrQueueExists,
-		storage.ErrQueueLimit, storage.ErrVersionMismatch, storage.ErrMessageNotFound, storage.ErrSchema,
-		storage.ErrUnsafeDurability, storage.ErrNotSupported, storage.ErrRefused,
-	} {
-		if errors.Is(err, sentinel) {
-			return true
-		}
-	}
-	return false
 }
 
 func isNetError(err error) bool {

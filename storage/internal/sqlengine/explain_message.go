@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -14,9 +15,6 @@ const (
 	qExplainAhead   statement = "explain_ahead"
 	qExplainLimit   statement = "explain_limit"
 )
-
-// maxAhead is how many messages in front of another are counted.
-const maxAhead = 10_000
 
 // Explain implements storage.Inspector. Each of its statements sees what is committed by then;
 // the clock is read after the message, so that nothing which that shows lies ahead of the clock
@@ -85,7 +83,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 		return nil
 	}
 	err = c.one(ctx, qExplainAhead, args(queue, id, now, a("neg_priority", urgency), a("ready_time", v.Time(readyTime))), &x.Ahead)
-	if x.Ahead > maxAhead {
+	if x.Ahead > core.MaxAhead {
 		x.Ahead = -1
 	}
 	return err

@@ -5,29 +5,30 @@ import (
 	"database/sql"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // findHeld answers the messages of which another session holds a key (storage.EnqueueHeld); some
 // is false where there is none. Each key is tried in a statement of its own, which waits for
 // nobody and lets go what it had.
 func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, some bool, err error) {
-	var held map[keyName]bool // idempotency keys
-	ordering := make(map[keyName]bool)
+	var held map[core.Key]bool // idempotency keys
+	ordering := make(map[core.Key]bool)
 	err = s.read(ctx, "enqueue: find held keys", func(c *session) error {
-		held = make(map[keyName]bool)
+		held = make(map[core.Key]bool)
 		for i := range messages {
-			name := keyName{messages[i].QueueID, messages[i].IdempotencyKey}
-			if _, known := held[name]; known || name.name == "" {
+			name := core.Key{QueueID: messages[i].QueueID, Name: messages[i].IdempotencyKey}
+			if _, known := held[name]; known || name.Name == "" {
 				continue
 			}
-			list := c.list([][]any{{name.queueID, c.s.engine.Values.NameText(name.name)}})
+			list := c.list([][]any{{name.QueueID, c.s.engine.Values.NameText(name.Name)}})
 			err := c.each(ctx, qIdempotencyTry, args(list), func(*sql.Rows) error { return nil })
 			if held[name] = err != nil; err != nil && !s.engine.Errors.LockTimeout(err) {
 				return err
 			}
 		}
 		clear(ordering)
-		if err := c.heldNames(ctx, orderingKeys(messages), ordering); err != nil {
+		if err := c.heldNames(ctx, core.OrderingKeys(messages), ordering); err != nil {
 			return err
 		}
 		out.Now, err = c.now(ctx)
@@ -39,7 +40,7 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 	out.Items = make([]storage.Enqueued, len(messages))
 	for i := range messages {
 		m := &messages[i]
-		if held[keyName{m.QueueID, m.IdempotencyKey}] || ordering[keyName{m.QueueID, m.OrderingKey}] {
+		if held[core.Key{QueueID: m.QueueID, Name: m.IdempotencyKey}] || ordering[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}] {
 			out.Items[i].Status, some = storage.EnqueueLocked, true
 		}
 	}
@@ -47,15 +48,15 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 }
 
 // heldNames notes which of the ordering keys that have a row somebody else has locked.
-func (c *session) heldNames(ctx context.Context, names []keyName, held map[keyName]bool) error {
+func (c *session) heldNames(ctx context.Context, names []core.Key, held map[core.Key]bool) error {
 	if len(names) == 0 {
 		return nil
 	}
-	byID := make(map[int64]keyName)
-	err := c.each(ctx, qKeyIDs, args(c.names(distinctNames(names))), func(rows *sql.Rows) error {
+	byID := make(map[int64]core.Key)
+	err := c.each(ctx, qKeyIDs, args(c.names(core.SortKeys(names))), func(rows *sql.Rows) error {
 		var id int64
-		var n keyName
-		err := rows.Scan(&id, &n.queueID, &n.name)
+		var n core.Key
+		err := rows.Scan(&id, &n.QueueID, &n.Name)
 		byID[id], held[n] = n, true
 		return err
 	})

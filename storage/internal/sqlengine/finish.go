@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -79,19 +80,13 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 
 // finishSome finishes what it can have of some marks, and tells of how many. It waits for no
 // ordering key while it holds others: those that somebody has are tried again a few times.
-func (s *Store) finishSome(ctx context.Context, marks []mark, out *storage.FinishResult) (int, error) {
-	done, busy, err := s.finishOnce(ctx, marks, out)
-	for n := 1; n < keyTries && err == nil && len(busy) > 0; n++ {
-		pause := time.NewTimer(keyPause)
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
-			return done, nil
+func (s *Store) finishSome(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, err error) {
+	for range keyRetry().Attempts(ctx) {
+		var n int
+		n, marks, err = s.finishOnce(ctx, marks, out)
+		if done += n; err != nil || len(marks) == 0 {
+			break
 		}
-		var more int
-		more, busy, err = s.finishOnce(ctx, busy, out)
-		done += more
 	}
 	return done, err
 }
@@ -136,30 +131,20 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Finis
 			return rollback, err
 		}
 		heads, _, err := c.promote(ctx, keys.ids)
-		for _, id := range heads {
-			res.Ready = addReady(res.Ready, storage.QueueReady{QueueID: id, ReadyTime: res.Now})
-		}
+		res.Ready = core.AddReady(res.Ready, res.Now, heads...)
 		return commit, err
 	})
 	if err != nil {
 		return 0, nil, err
 	}
 	out.Finished = append(out.Finished, res.Finished...)
-	for _, r := range res.Ready {
-		out.Ready = addReady(out.Ready, r)
-	}
-	if res.Now.After(out.Now) {
-		out.Now = res.Now
-	}
+	out.Ready, out.Now = core.MergeReady(out.Ready, res.Ready), core.Later(out.Now, res.Now)
 	return done, busy, nil
 }
 
 // takeMarks takes marks that no other server is at.
 func (c *session) takeMarks(ctx context.Context, marks []mark) ([]mark, error) {
-	seqs := make([]int64, len(marks))
-	for i, m := range marks {
-		seqs[i] = m.seq
-	}
+	seqs := core.Map(marks, func(m mark) int64 { return m.seq })
 	got, err := c.idsOf(ctx, qOwnMarkedTake, c.ids(seqs))
 	return slices.DeleteFunc(slices.Clone(marks), func(m mark) bool { return !got[m.seq] }), err
 }
@@ -205,11 +190,7 @@ func (c *session) finish(
 			completed, ending = append(completed, m.id), append(ending, m.id)
 		case storage.OutcomeRetried:
 			back, told = append(back, m.id), append(told, m.id)
-			ready := m.settled.Add(m.delay)
-			if ready.Before(res.Now) {
-				ready = res.Now
-			}
-			res.Ready = addReady(res.Ready, storage.QueueReady{QueueID: m.queueID, ReadyTime: ready})
+			res.Ready = core.AddReady(res.Ready, core.Later(m.settled.Add(m.delay), res.Now), m.queueID)
 		default:
 			dead, told, ending = append(dead, m.id), append(told, m.id), append(ending, m.id)
 			if m.outcome == storage.OutcomeDead && m.key.Valid && m.head {
@@ -268,9 +249,6 @@ func (c *session) lockMarked(ctx context.Context, marks []mark) (map[int64]marke
 
 // liveAmong tells which of the messages are live, whoever has locked them.
 func (c *session) liveAmong(ctx context.Context, marks []mark) (map[int64]bool, error) {
-	ids := make([]int64, len(marks))
-	for i, m := range marks {
-		ids[i] = m.id
-	}
+	ids := core.Map(marks, func(m mark) int64 { return m.id })
 	return c.idsOf(ctx, qOwnFinishThere, c.ids(ids))
 }

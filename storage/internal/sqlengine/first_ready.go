@@ -7,15 +7,13 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
 	qFirstReady   statement = "probe_ready"
 	qFirstUrgency statement = "probe_priority"
 )
-
-// maxPresent bounds the priorities without a place that FirstReady names.
-const maxPresent = 64
 
 // latest is after every ready time.
 var latest = time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -44,7 +42,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 				return err
 			}
 		}
-		for from, others := int64(-math.MaxInt32), 0; others < maxPresent; {
+		for from, others := int64(-math.MaxInt32), 0; others < core.MaxProbedPriorities; {
 			urgency, found, err := c.firstUrgency(ctx, p.QueueID, from)
 			if err != nil || !found {
 				return err

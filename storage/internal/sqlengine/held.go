@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"cmp"
-	"context"
 	"database/sql"
 	"slices"
 	"time"
@@ -25,17 +24,6 @@ type lockedClaim struct {
 // claimRow is a claim as the statements with a fence list it.
 func (c *session) claimRow(h storage.HeldClaim) []any {
 	return []any{h.Ref.QueueID, idOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)}
-}
-
-// lockHeld locks the messages of claims, in their order, where the message is still claimed by
-// the token, and tells which those are.
-func (c *session) lockHeld(ctx context.Context, how taken, claims []storage.HeldClaim) ([]lockedClaim, error) {
-	var locked []lockedClaim
-	if len(claims) == 0 {
-		return nil, nil
-	}
-	err := c.together(ctx, c.lockingHeld(how, claims, &locked))
-	return locked, err
 }
 
 // lockingHeld is the step of lockHeld; there are claims.

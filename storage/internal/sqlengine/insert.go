@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const qMessageInsert statement = "message_insert"
@@ -72,12 +73,7 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 
 // insertable tells how many of the rows go into one statement: one at least.
 func insertable(rows []MessageRow) int {
-	bytes := 0
-	for i := range rows {
-		bytes += len(rows[i].Payload) + len(rows[i].Attributes.String) + len(rows[i].Metadata.String)
-		if i == maxInsertRows || i > 0 && bytes > maxInsertBytes {
-			return i
-		}
-	}
-	return len(rows)
+	return core.Fit(rows, maxInsertRows, maxInsertBytes, func(r *MessageRow) int64 {
+		return int64(len(r.Payload) + len(r.Attributes.String) + len(r.Metadata.String))
+	})
 }

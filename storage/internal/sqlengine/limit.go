@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -123,19 +124,14 @@ func (c *session) limit(ctx context.Context, queueID int32, want int) (*limits, 
 	}
 	if l.queue.MaxClaimsPerSecond > 0 {
 		l.bucket = row.bucket.At(l.queue.MaxClaimsPerSecond, now)
-		if n := l.bucket.Tokens(now); n < l.allowed {
-			l.allowed, l.why = n, storage.LimitRate
-		}
 	}
+	leased := 0
 	if l.queue.MaxInFlight > 0 {
-		leased, err := l.count(ctx, row.due)
-		if err != nil {
+		if leased, err = l.count(ctx, row.due); err != nil {
 			return nil, err
 		}
-		if n := max(0, int(l.queue.MaxInFlight)-leased); n <= l.allowed && n < want {
-			l.allowed, l.why = n, storage.LimitInFlight
-		}
 	}
+	l.allowed, l.why = core.Allow(want, l.queue.MaxInFlight, leased, l.bucket, now)
 	return l, nil
 }
 
@@ -186,7 +182,7 @@ func (l *limits) look(ctx context.Context) (over []int64, err error) {
 		case 1:
 			over = append(over, s.id)
 		case 2:
-			l.ends(utc(end))
+			l.firstEnd = core.Earlier(l.firstEnd, utc(end))
 		}
 		s.counts = held > 0
 		l.slots = append(l.slots, s)
@@ -198,13 +194,7 @@ func (l *limits) look(ctx context.Context) (over []int64, err error) {
 // fill gives slots to the leases that were granted while nobody counted (L1).
 func (l *limits) fill(ctx context.Context) error {
 	queue := a("queue_id", l.queue.ID)
-	var ids []int64
-	err := l.c.each(ctx, qLimitLeased, args(queue), func(rows *sql.Rows) error {
-		var id int64
-		err := rows.Scan(&id)
-		ids = append(ids, id)
-		return err
-	})
+	ids, err := l.c.queryIDs(ctx, qLimitLeased, queue)
 	if err != nil {
 		return err
 	}
@@ -265,13 +255,6 @@ func (l *limits) give(ctx context.Context, ids []int64) error {
 	return nil
 }
 
-// ends notes the end of a lease that counts.
-func (l *limits) ends(end time.Time) {
-	if !end.IsZero() && (l.firstEnd.IsZero() || end.Before(l.firstEnd)) {
-		l.firstEnd = end
-	}
-}
-
 // spend notes what the claim took, after it has leased it, and says in the answer which limit
 // kept messages back.
 func (l *limits) spend(ctx context.Context, taken []storage.Claimed, res *storage.ClaimResult) error {
@@ -282,7 +265,7 @@ func (l *limits) spend(ctx context.Context, taken []storage.Claimed, res *storag
 		ids := make([]int64, len(taken))
 		for i, m := range taken {
 			ids[i] = idOf(m.Message.Ref.Position)
-			l.ends(m.Message.LeaseEnd)
+			l.firstEnd = core.Earlier(l.firstEnd, m.Message.LeaseEnd)
 		}
 		if err := l.give(ctx, ids); err != nil {
 			return err

@@ -42,21 +42,5 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 	if err != nil {
 		return storage.RenewResult{}, err
 	}
-	if len(gone) == 0 {
-		return storage.RenewResult{Items: items, Now: now}, nil
-	}
-	lost := make([]storage.HeldClaim, len(gone))
-	for k, i := range gone {
-		lost[k] = claims[i]
-	}
-	all, now, err := s.diagnose(ctx, "look", lost)
-	if err != nil {
-		return storage.RenewResult{}, err
-	}
-	for k, i := range gone {
-		if !all[k].held() {
-			items[i] = all[k].renewed()
-		}
-	}
-	return storage.RenewResult{Items: items, Now: now}, nil
+	return s.fence.ExplainLost(ctx, claims, gone, storage.RenewResult{Items: items, Now: now})
 }

@@ -3,8 +3,9 @@ package sqlengine
 import (
 	"context"
 	"database/sql"
-	"encoding/binary"
 	"time"
+
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -34,7 +35,7 @@ type oldCall struct {
 // nothing is held any more. The old ones come first, in the order of time; those that are
 // still held are stepped over.
 func (s *Store) Maintain(ctx context.Context) error {
-	from := oldCall{time: earliestTime}
+	from := oldCall{time: earliest}
 	for range maintainBatches {
 		var calls, gone []oldCall
 		err := s.read(ctx, "maintain claim calls", func(c *session) error {
@@ -87,24 +88,17 @@ func (c *session) notHeld(ctx context.Context, calls []oldCall) ([]oldCall, erro
 		n := 0
 		var rows [][]any
 		for n < len(calls) && (n == 0 || len(rows) < 1000) {
-			for held := calls[n].held; len(held) >= heldBytes; held = held[heldBytes:] {
-				id := idOf(int64(binary.BigEndian.Uint64(held)))
-				rows = append(rows, []any{n, id, c.s.engine.Values.TokenText([16]byte(held[8:heldBytes]))})
+			for _, h := range core.DecodeClaims(calls[n].queueID, calls[n].held) {
+				rows = append(rows, []any{n, idOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)})
 			}
 			n++
 		}
-		live := make(map[int]bool)
-		err := c.each(ctx, qMaintainHeld, args(c.list(rows)), func(r *sql.Rows) error {
-			var call int
-			err := r.Scan(&call)
-			live[call] = true
-			return err
-		})
+		live, err := c.idsOf(ctx, qMaintainHeld, c.list(rows))
 		if err != nil {
 			return nil, err
 		}
 		for i, call := range calls[:n] {
-			if !live[i] {
+			if !live[int64(i)] {
 				gone = append(gone, call)
 			}
 		}

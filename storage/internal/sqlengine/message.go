@@ -7,6 +7,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // positionOf is the position of the message that has an id: odd where it has an ordering key.
@@ -19,10 +20,6 @@ func positionOf(id int64, keyed bool) int64 {
 
 // idOf is the id of the message at a position.
 func idOf(position int64) int64 { return position >> 1 }
-
-// keyed tells whether a message has an ordering key. Whatever may end or move such a message
-// locks its key first; only a claim and a renewal do not.
-func keyed(ref storage.Ref) bool { return ref.Position&1 == 1 }
 
 // scanClaimed reads {{message_columns}} and the payload of a live message, and into more what
 // a statement has beyond them. The message is as its row says: a claim fills in what it writes.
@@ -54,7 +51,7 @@ func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, st
 	m.Ref.Position = positionOf(id, key.Valid)
 	m.Priority = int32(-urgency)
 	m.OrderingKey, m.LastError, m.ReasonCode = orderingKey.String, readable(lastError.String), readable(m.ReasonCode)
-	m.State = shownState(state, storage.Outcome(outcome.Int16))
+	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
 	m.CreateTime, m.ReadyTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), utc(expire)
 	if state == storage.StateProcessing {
 		m.LeaseEnd = utc(leaseEnd)
@@ -123,23 +120,6 @@ func withPayload(m storage.Message, wanted bool) storage.Message {
 		m.Payload = []byte{}
 	}
 	return m
-}
-
-// shownState is the state that everybody sees: a marked message (E12) shows its outcome.
-func shownState(state storage.State, outcome storage.Outcome) storage.State {
-	if state != storage.StateSettling {
-		return state
-	}
-	switch outcome {
-	case storage.OutcomeCompleted:
-		return storage.StateCompleted
-	case storage.OutcomeDead:
-		return storage.StateDead
-	case storage.OutcomeCancelled:
-		return storage.StateCancelled
-	default:
-		return storage.StatePending
-	}
 }
 
 // readable is a text that a worker may have given in a transaction of his own (E12): the wire

@@ -3,10 +3,13 @@ package sqlengine
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"slices"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -18,68 +21,41 @@ const (
 	qPickPending       statement = "pick_pending"
 )
 
-const (
-	// operateRows and operateBytes bound what one transaction of Redrive or Purge moves.
-	operateRows  = 250
-	operateBytes = 4 << 20
-	// pickRows is how many messages a call looks at, and countRows how many where it only
-	// counts. Neither look holds up anybody.
-	pickRows  = 2000
-	countRows = 5000
-)
-
-// pile is one of the tables that messages are in, with the statements that look at it. walk
-// gives the ids to look at, choose those of them that a filter means, hold those that nobody
-// else holds, and drop deletes them.
-type pile struct{ walk, choose, hold, drop statement }
-
-var (
-	pileCompleted = pile{qPickPageCompleted, qPickCompleted, qPurgeCompletedLock, qPurgeCompletedDelete}
-	pileDead      = pile{qPickPageDead, qPickDead, qPurgeDeadLock, qDeadDelete}
-	pilePending   = pile{qPickPagePending, qPickPending, qPurgePendingLock, qPurgePendingDelete}
-)
-
-// picked is a message that a filter means.
-type picked struct {
-	id          int64
-	bytes       int64
-	orderingKey string
-	blocks      bool // it is dead, and its ordering key waits behind it
+// tableSQL holds the statements for each core.Table: nextIDs lists ids, match filters them,
+// tryLock locks the matching rows that are free, and purge deletes them.
+var tableSQL = [...]struct{ nextIDs, match, tryLock, purge statement }{
+	core.Completed: {qPickPageCompleted, qPickCompleted, qPurgeCompletedLock, qPurgeCompletedDelete},
+	core.Dead:      {qPickPageDead, qPickDead, qPurgeDeadLock, qDeadDelete},
+	core.Pending:   {qPickPagePending, qPickPending, qPurgePendingLock, qPurgePendingDelete},
 }
 
-func (m picked) position() int64 { return positionOf(m.id, m.orderingKey != "") }
-
-// found is what a look at a bounded number of messages found.
-type found struct {
-	rows []picked
-	last int64 // the last id looked at; 0 where there is nothing beyond it
+func (s *Store) pager() core.Pager {
+	return core.Pager{TxRows: 250, DryRunRows: 5000, Now: s.Now, Scan: s.scanTable}
 }
 
-// search finds the next messages of a kind that a filter means.
-func (s *Store) search(ctx context.Context, what string, k pile, f storage.ListMessagesParams, after int64, dryRun bool) (found, error) {
-	looks := pickRows
-	if dryRun {
-		looks = countRows
-	}
+// scanTable implements core.Pager.Scan. IDs are row ids, not positions.
+func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessagesParams, after int64, limit int) (out core.Page, err error) {
 	filter, err := filterArgs(s.engine.Values, f)
 	if err != nil {
-		return found{}, err
+		return out, err
 	}
-	var out found
-	err = s.read(ctx, what+": look", func(c *session) error {
-		out = found{}
-		ids, err := c.lookAt(ctx, k, f, after, looks)
+	err = s.read(ctx, "scan messages", func(c *session) (err error) {
+		out = core.Page{}
+		ids := core.NextIDs(core.Map(f.Positions, idOf), after, limit)
+		if len(f.Positions) == 0 {
+			ids, err = c.queryIDs(ctx, tableSQL[t].nextIDs, a("queue_id", f.QueueID), a("after", after), a("limit", limit))
+		}
 		if err != nil || len(ids) == 0 {
 			return err
 		}
-		if len(ids) == looks {
-			out.last = ids[looks-1]
+		if len(ids) == limit {
+			out.Last = ids[limit-1]
 		}
-		return c.each(ctx, k.choose, append(filter, c.ids(ids)), func(rows *sql.Rows) error {
-			var m picked
-			err := rows.Scan(&m.id, &m.orderingKey, &m.bytes, &m.blocks)
-			if len(f.Positions) == 0 || slices.Contains(f.Positions, m.position()) {
-				out.rows = append(out.rows, m)
+		return c.each(ctx, tableSQL[t].match, append(filter, c.ids(ids)), func(rows *sql.Rows) error {
+			var m core.Match
+			err := rows.Scan(&m.ID, &m.OrderingKey, &m.Bytes, &m.BlocksKey)
+			if len(f.Positions) == 0 || slices.Contains(f.Positions, positionOf(m.ID, m.OrderingKey != "")) {
+				out.Rows = append(out.Rows, m)
 			}
 			return err
 		})
@@ -87,92 +63,54 @@ func (s *Store) search(ctx context.Context, what string, k pile, f storage.ListM
 	return out, err
 }
 
-// lookAt gives the ids to look at, in their order: the next ones of the table, or of those that
-// the filter names.
-func (c *session) lookAt(ctx context.Context, k pile, f storage.ListMessagesParams, after int64, looks int) ([]int64, error) {
-	if len(f.Positions) > 0 {
-		named := make([]int64, len(f.Positions))
-		for i, position := range f.Positions {
-			named[i] = idOf(position)
+// keyRetry paces operations that lock many ordering keys. They wait between transactions, because
+// waiting inside one would keep its other keys locked.
+func keyRetry() retry.Policy { return retry.Policy{Delay: 20 * time.Millisecond, MaxRetries: 4} }
+
+// changePage locks the ordering keys of the rows for which needsKey is true, calls change and
+// promotes the keys' heads, in one transaction. It retries while a key is locked; the last attempt
+// leaves out that key's rows. change returns how many rows it changed. If a locked head prevented
+// a promotion, unpromoted lists the keys to promote again.
+func (s *Store) changePage(
+	ctx context.Context, what string, queueID int32, rows []core.Match, needsKey func(core.Match) bool,
+	change func(*session, []core.Match, lockedKeys) (int, error),
+) (out storage.BatchResult, unpromoted []int64, err error) {
+	var names []core.Key
+	for _, m := range rows {
+		if needsKey(m) {
+			names = append(names, core.Key{QueueID: queueID, Name: m.OrderingKey})
 		}
-		slices.Sort(named)
-		named = slices.Compact(named)
-		first, _ := slices.BinarySearch(named, after+1)
-		return named[first:min(len(named), first+looks)], nil
 	}
-	ids := make([]int64, 0, looks)
-	err := c.each(ctx, k.walk, args(a("queue_id", f.QueueID), a("after", after), a("limit", looks)), func(rows *sql.Rows) error {
-		var id int64
-		err := rows.Scan(&id)
-		ids = append(ids, id)
-		return err
-	})
-	return ids, err
-}
-
-// cut keeps as many rows as one call moves, or counts.
-func (f found) cut(limit int, dryRun bool) found {
-	limit = max(limit, 1)
-	if !dryRun {
-		limit = min(limit, operateRows)
-	}
-	n, bytes := 0, int64(0)
-	for n < min(len(f.rows), limit) && (dryRun || n == 0 || bytes+f.rows[n].bytes <= operateBytes) {
-		bytes += f.rows[n].bytes
-		n++
-	}
-	if n == len(f.rows) {
-		return f
-	}
-	return found{rows: f.rows[:n], last: f.rows[n-1].id}
-}
-
-const (
-	// keyTries and keyPause bound how often, and how soon, an operator's call tries again to
-	// have the ordering keys that somebody has. It waits between the transactions and not in
-	// one, since it would hold other keys meanwhile.
-	keyTries = 5
-	keyPause = 20 * time.Millisecond
-)
-
-// operate runs a transaction between the locks of ordering keys and their promotion. Who has a
-// key lets it go soon; where one does not, the keys that nobody has are enough. lock tells
-// whether it got them all. ready are the queues in which a message became the head of its key,
-// and held names the keys whose head somebody has locked.
-func (s *Store) operate(
-	ctx context.Context, what string,
-	lock func(c *session) (k lockedKeys, all bool, err error), move func(c *session, k lockedKeys) (verdict, error),
-) (ready []int32, held []int64, err error) {
-	for n := 1; ; n++ {
-		again := false
+	for n := range keyRetry().Attempts(ctx) {
 		err = s.write(ctx, what, func(c *session) (verdict, error) {
-			again, ready, held = false, nil, nil
-			k, all, err := lock(c)
+			out, unpromoted = storage.BatchResult{}, nil
+			keys, err := c.lockNames(ctx, names, skipTaken)
 			if err != nil {
 				return rollback, err
 			}
-			if again = !all && n < keyTries; again {
-				return rollback, nil
+			free := slices.DeleteFunc(slices.Clone(rows), func(m core.Match) bool {
+				_, locked := keys.named[core.Key{QueueID: queueID, Name: m.OrderingKey}]
+				return needsKey(m) && !locked
+			})
+			if len(free) < len(rows) && n < keyRetry().MaxRetries {
+				return rollback, errKeyTaken
 			}
-			v, err := move(c, k)
-			if err != nil || v == rollback {
-				return v, err
+			if out.Count, err = change(c, free, keys); err != nil {
+				return rollback, err
 			}
-			var some bool
-			if ready, some, err = c.promote(ctx, k.ids); some {
-				held = k.ids
+			if out.Now, err = c.now(ctx); err != nil || out.Count == 0 {
+				return rollback, err
 			}
-			return v, err
+			ready, headLocked, err := c.promote(ctx, keys.ids)
+			if out.Ready = len(ready) > 0; headLocked {
+				unpromoted = keys.ids
+			}
+			return commit, err
 		})
-		if err != nil || !again {
-			return ready, held, err
-		}
-		pause := time.NewTimer(keyPause)
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
-			n = keyTries - 1
+		if !errors.Is(err, errKeyTaken) {
+			break
 		}
 	}
+	out.Left = len(rows) - out.Count
+	return out, unpromoted, err
 }

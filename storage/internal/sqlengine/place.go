@@ -11,6 +11,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -23,11 +24,8 @@ const (
 	qOwnReusedHeads    statement = "ingest_reused_heads"
 )
 
-const (
-	// What one transaction of Place or Finish takes at most.
-	ownRows  = 200
-	ownBytes = 4 << 20
-)
+// clientTxRows limits the rows that one transaction of Ingest or Finish processes.
+const ownRows = 200
 
 // incoming is a row that waits to be placed.
 type incoming struct {
@@ -79,9 +77,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 		}
 	}
 	for _, left := range [][]incoming{plain, keyed} {
-		for len(left) > 0 {
-			var batch []incoming
-			batch, left = cutIncoming(left)
+		for batch := range core.Batches(left, ownRows, func(r *incoming) int64 { return r.bytes }) {
 			if failed := s.placeOrSplit(ctx, first, batch, &out); failed != nil && err == nil {
 				err = failed
 			}
@@ -89,18 +85,6 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	}
 	out.More = err == nil && len(rows) >= limit && out.Inserted+out.Duplicates+out.Reused+out.Refused > 0
 	return out, err
-}
-
-// cutIncoming takes the rows of one transaction from the front.
-func cutIncoming(rows []incoming) (batch, left []incoming) {
-	var bytes int64
-	for i, r := range rows {
-		bytes += r.bytes
-		if i > 0 && (i >= ownRows || bytes > ownBytes) {
-			return rows[:i], rows[i:]
-		}
-	}
-	return rows, nil
 }
 
 // placeOrSplit places a batch. Where it fails, since somebody has an idempotency key for long or
@@ -138,19 +122,12 @@ func (c *session) refuse(ctx context.Context, id int64, queueID int32, why strin
 // placeSome places what it can have of some rows. It waits for no ordering key while it holds
 // others: those that somebody has are tried again a few times, and left to the next call.
 func (s *Store) placeSome(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
-	for n := 1; ; n++ {
-		busy, err := s.placeOnce(ctx, first, batch, out)
-		if err != nil || !busy || n == keyTries {
+	for range keyRetry().Attempts(ctx) {
+		if busy, err := s.placeOnce(ctx, first, batch, out); err != nil || !busy {
 			return err
 		}
-		pause := time.NewTimer(keyPause)
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
-			return nil
-		}
 	}
+	return nil
 }
 
 // placeOnce places what it can have of some rows, in one transaction: the ordering keys that
@@ -160,10 +137,10 @@ func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, ou
 	var res storage.IngestResult
 	err = s.write(ctx, "place", func(c *session) (verdict, error) {
 		res, busy = storage.IngestResult{}, false
-		var names []keyName
+		var names []core.Key
 		for _, r := range batch {
 			if r.orderingKey != "" {
-				names = append(names, keyName{queueID: r.queueID, name: r.orderingKey})
+				names = append(names, core.Key{QueueID: r.queueID, Name: r.orderingKey})
 			}
 		}
 		keys, err := c.lockNames(ctx, names, skipTaken)
@@ -179,38 +156,14 @@ func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, ou
 			return rollback, err
 		}
 		heads, _, err := c.promote(ctx, keys.ids)
-		for _, id := range heads {
-			res.Ready = addReady(res.Ready, storage.QueueReady{QueueID: id, ReadyTime: res.Now})
-		}
+		res.Ready = core.AddReady(res.Ready, res.Now, heads...)
 		return commit, err
 	})
 	if err != nil {
 		return false, err
 	}
-	out.Inserted += res.Inserted
-	out.Duplicates += res.Duplicates
-	out.Reused += res.Reused
-	out.Refused += res.Refused
-	if res.Now.After(out.Now) {
-		out.Now = res.Now
-	}
-	for _, r := range res.Ready {
-		out.Ready = addReady(out.Ready, r)
-	}
+	core.AddIngested(out, res)
 	return busy, nil
-}
-
-// addReady keeps the earliest ready time of each queue.
-func addReady(all []storage.QueueReady, r storage.QueueReady) []storage.QueueReady {
-	for i := range all {
-		if all[i].QueueID == r.QueueID {
-			if r.ReadyTime.Before(all[i].ReadyTime) {
-				all[i].ReadyTime = r.ReadyTime
-			}
-			return all
-		}
-	}
-	return append(all, r)
 }
 
 // arrival is a row of incoming that the transaction has taken.
@@ -234,7 +187,7 @@ func (c *session) takeIncoming(ctx context.Context, first int64, batch []incomin
 	}
 	type seen struct {
 		id  int64
-		key keyName
+		key core.Key
 	}
 	var (
 		rows []seen
@@ -247,9 +200,9 @@ func (c *session) takeIncoming(ctx context.Context, first int64, batch []incomin
 	} else {
 		err := c.each(ctx, qOwnKeyed, args(a("from", first), a("last", batch[len(batch)-1].id)), func(r *sql.Rows) error {
 			var row seen
-			err := r.Scan(&row.id, &row.key.queueID, &row.key.name)
+			err := r.Scan(&row.id, &row.key.QueueID, &row.key.Name)
 			_, locked := keys.named[row.key]
-			if locked && row.key.name != "" || row.key.name == "" && mine[row.id] {
+			if locked && row.key.Name != "" || row.key.Name == "" && mine[row.id] {
 				rows = append(rows, row)
 			}
 			return err
@@ -275,12 +228,12 @@ func (c *session) takeIncoming(ctx context.Context, first int64, batch []incomin
 	}
 	var (
 		out     []arrival
-		stopped = make(map[keyName]bool)
+		stopped = make(map[core.Key]bool)
 	)
 	for _, r := range rows {
 		row, ok := taken[r.id]
 		switch {
-		case !ok && r.key.name != "":
+		case !ok && r.key.Name != "":
 			stopped[r.key] = true
 		case ok && !stopped[r.key]:
 			out = append(out, row)
@@ -344,28 +297,27 @@ func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys
 	// Who enqueued is gone and cannot be told of a reused key, so that becomes a message too, at
 	// its place among the others, and dies at once (E3).
 	var reused []int
-	for i, item := range b.items {
+	for i, item := range b.Items {
 		if item.Status == storage.EnqueueKeyReused {
 			reused = append(reused, i)
 		}
 	}
-	b.fresh = append(b.fresh, reused...)
-	slices.Sort(b.fresh)
+	b.New = append(b.New, reused...)
+	slices.Sort(b.New)
 	res.Reused = len(reused)
-	res.Inserted = len(b.fresh) - len(reused)
-	res.Duplicates = len(b.messages) - len(b.fresh)
-	clear(b.first)
+	res.Inserted = len(b.New) - len(reused)
+	res.Duplicates = len(b.messages) - len(b.New)
 	if err := b.put(ctx, keys.named); err != nil {
 		return err
 	}
 	res.Now = b.now
 	var what []burial
-	for _, i := range b.fresh {
+	for _, i := range b.New {
 		if slices.Contains(reused, i) {
-			what = append(what, burial{ref: b.items[i].Ref, state: storage.StateDead, reason: storage.DeadReasonKeyReused})
+			what = append(what, burial{ref: b.Items[i].Ref, state: storage.StateDead, reason: storage.DeadReasonKeyReused})
 			continue
 		}
-		res.Ready = addReady(res.Ready, storage.QueueReady{QueueID: b.items[i].Ref.QueueID, ReadyTime: b.items[i].ReadyTime})
+		res.Ready = core.AddReady(res.Ready, b.Items[i].ReadyTime, b.Items[i].Ref.QueueID)
 	}
 	if err := c.buryReused(ctx, b.now, what); err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -126,7 +127,7 @@ func (c *session) arrange(ctx context.Context, states []keyState) (ready []int32
 			continue
 		}
 		heads = append(heads, k.parked.Int64)
-		ready = unite(ready, k.queueID)
+		ready = core.Union(ready, k.queueID)
 	}
 	if len(unblock) > 0 {
 		if err := c.exactly(ctx, qKeyUnblock, len(unblock), c.ids(unblock)); err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -15,58 +16,33 @@ const (
 	qDeadDelete  statement = "dead_delete"
 )
 
-// Redrive implements storage.Operator: a look without locks at a page of the dead messages,
-// and a transaction that moves those found.
+// Redrive implements storage.Operator.
 func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error) {
-	p.Filter.States = []storage.State{storage.StateDead}
-	found, err := s.search(ctx, "redrive", pileDead, p.Filter, p.After, p.DryRun)
-	if err != nil {
-		return storage.BatchResult{}, err
-	}
-	found = found.cut(p.Limit, p.DryRun)
-	out := storage.BatchResult{Count: len(found.rows), Next: found.last}
-	if p.DryRun || len(found.rows) == 0 {
-		out.Now, err = s.Now(ctx)
+	return s.pager().Redrive(ctx, p, s.redrive)
+}
+
+func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match) (storage.BatchResult, error) {
+	out, unpromoted, err := s.changePage(ctx, "redrive", p.Filter.QueueID, rows,
+		func(m core.Match) bool { return m.OrderingKey != "" },
+		func(c *session, rows []core.Match, k lockedKeys) (int, error) { return c.redrive(ctx, p, rows, k) })
+	if err != nil || len(unpromoted) == 0 {
 		return out, err
 	}
-	var names []keyName
-	for _, m := range found.rows {
-		if m.orderingKey != "" {
-			names = append(names, keyName{queueID: p.Filter.QueueID, name: m.orderingKey})
-		}
-	}
-	_, held, err := s.operate(ctx, "redrive", func(c *session) (lockedKeys, bool, error) {
-		if len(names) == 0 {
-			return lockedKeys{}, true, nil
-		}
-		k, err := c.lockNames(ctx, names, skipTaken)
-		return k, hasAll(k, names), err
-	}, func(c *session, k lockedKeys) (verdict, error) {
-		var err error
-		out.Count, err = c.redrive(ctx, p, found.rows, k)
-		if err != nil {
-			return rollback, err
-		}
-		out.Now, err = c.now(ctx)
-		return verdict(out.Count > 0), err
+	core.RetryPromotion(ctx, s.log, func() (locked bool, err error) {
+		err = s.write(ctx, "redrive: promote", func(c *session) (verdict, error) {
+			keys, err := c.lockKeyIDs(ctx, unpromoted, waitTaken)
+			if err == nil {
+				_, locked, err = c.promote(ctx, keys.ids)
+			}
+			return commit, err
+		})
+		return locked, err
 	})
-	if err != nil {
-		return storage.BatchResult{}, err
-	}
-	if len(held) > 0 {
-		// It is the head at once, unless somebody holds a lease (O7): a claim that only looked at
-		// the head must not keep it one.
-		if err := s.headsAgain(ctx, "redrive: heads", held); err != nil {
-			s.log.DebugContext(ctx, "heads are left to the sweep of the keys", "error", err)
-		}
-	}
-	out.Left = len(found.rows) - out.Count
-	out.Ready = out.Count > 0
 	return out, nil
 }
 
 // hasAll tells whether each of the named keys is locked.
-func hasAll(k lockedKeys, names []keyName) bool {
+func hasAll(k lockedKeys, names []core.Key) bool {
 	for _, n := range names {
 		if _, ok := k.named[n]; !ok {
 			return false
@@ -77,21 +53,8 @@ func hasAll(k lockedKeys, names []keyName) bool {
 
 // redrive moves those of the dead messages to the live ones that nobody else holds, and whose
 // ordering keys the transaction has.
-func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []picked, k lockedKeys) (int, error) {
-	var (
-		ids  []int64
-		keys = make(map[int64]int64)
-	)
-	for _, m := range rows {
-		if m.orderingKey != "" {
-			id, ok := k.named[keyName{queueID: p.Filter.QueueID, name: m.orderingKey}]
-			if !ok {
-				continue
-			}
-			keys[m.id] = id
-		}
-		ids = append(ids, m.id)
-	}
+func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match, k lockedKeys) (int, error) {
+	ids := core.MatchIDs(rows)
 	if len(ids) == 0 {
 		return 0, nil
 	}
@@ -115,12 +78,13 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []p
 	}
 	moved := make([][]any, 0, len(locked))
 	gone := make([]int64, 0, len(locked))
-	for _, id := range ids {
+	for _, m := range rows {
+		id, keyID := m.ID, k.named[core.Key{QueueID: p.Filter.QueueID, Name: m.OrderingKey}]
 		if !locked[id] {
 			continue
 		}
 		after := (p.Delay + time.Duration(len(moved))*p.Step).Microseconds()
-		moved, gone = append(moved, []any{id, after, keys[id]}), append(gone, id)
+		moved, gone = append(moved, []any{id, after, keyID}), append(gone, id)
 	}
 	v := c.s.engine.Values
 	copied, err := c.change(ctx, qRedriveCopy, c.list(moved), a("now", v.Time(now)), a("max_attempts", p.MaxAttempts))

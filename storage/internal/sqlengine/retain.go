@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -158,8 +159,8 @@ type old struct {
 // notes where the next call starts.
 func (r *retention) run(ctx context.Context, queueID int32, k aging, f floor) error {
 	start := r.s.floors.of[f]
-	if start.Before(earliestTime) {
-		start = earliestTime
+	if start.Before(earliest) {
+		start = earliest
 	}
 	from := start
 	for more := true; more; {
@@ -243,11 +244,7 @@ func (r *retention) batch(ctx context.Context, queueID int32, k aging, from time
 			return rollback, err
 		}
 		out.more = len(rows) == limit
-		n, bytes := 0, int64(0)
-		for n < len(rows) && (n == 0 || bytes+rows[n].bytes <= retainBytes) {
-			bytes += rows[n].bytes
-			n++
-		}
+		n := core.Fit(rows, limit, retainBytes, func(o *old) int64 { return o.bytes })
 		out.more = out.more || n < len(rows)
 		rows = rows[:n]
 		out.last = rows[n-1].time

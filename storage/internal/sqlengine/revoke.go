@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -47,14 +48,15 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 // attempt left. The history keeps the token with an action that says lost and not settled.
 func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *storage.RevokeResult, keys lockedKeys) (verdict, error) {
 	var (
-		token                    [16]byte
-		key                      sql.NullInt64
-		head, cancelled, expired bool
-		attempt, maxAttempts     int32
-		now                      time.Time
+		token   [16]byte
+		key     sql.NullInt64
+		head    bool
+		attempt core.Attempt
+		now     time.Time
 	)
 	err := c.one(ctx, qRevokeHold, args(a("queue_id", p.Ref.QueueID), a("id", idOf(p.Ref.Position))),
-		&now, c.s.engine.Values.ScanToken(&token), &out.WorkerID, &key, &head, &cancelled, &expired, &attempt, &maxAttempts)
+		&now, c.s.engine.Values.ScanToken(&token), &out.WorkerID, &key, &head,
+		&attempt.CancelRequested, &attempt.Expired, &attempt.Number, &attempt.Max)
 	if errors.Is(err, sql.ErrNoRows) {
 		return rollback, nil
 	}
@@ -65,18 +67,8 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 		return rollback, errAgain
 	}
 	out.Revoked, out.Now = true, now.UTC()
-	end := burial{ref: p.Ref, state: storage.StateDead, action: storage.ActionRevoke, refund: p.Refund}
-	outcome := storage.OutcomeDead
-	switch {
-	case cancelled:
-		outcome, end.state = storage.OutcomeCancelled, storage.StateCancelled
-	case expired:
-		end.reason = storage.DeadReasonExpired
-	case !p.Refund && maxAttempts > 0 && attempt >= maxAttempts:
-		end.reason = storage.DeadReasonAttemptsExhausted
-	default:
-		outcome = storage.OutcomeReleased
-	}
+	outcome, reason := core.DecideRevoke(p.Refund, attempt)
+	end := burial{ref: p.Ref, state: core.StateAfter(outcome), reason: reason, action: storage.ActionRevoke, refund: p.Refund}
 	clock := a("now", c.s.engine.Values.Time(out.Now))
 	var available any
 	if outcome == storage.OutcomeReleased {

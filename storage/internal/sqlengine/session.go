@@ -6,16 +6,13 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
+
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Inner retries after a deadlock (D2).
-const (
-	maxAttempts  = 5
-	retryPause   = 20 * time.Millisecond
-	rollbackTime = time.Second
-)
+// rollbackTimeout limits a ROLLBACK, which runs even after the caller's context has ended.
+const rollbackTimeout = time.Second
 
 // session runs the statements of one call, in a transaction or each by itself.
 type session struct {
@@ -165,34 +162,36 @@ func (s *Store) mayHaveHappened(err error) bool {
 		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
 }
 
-// retry runs a transaction until it has an end, a few times.
+// retry runs a transaction and retries it unless it may have committed (D2, D8).
 func (s *Store) retry(ctx context.Context, what string, run func() (unknown bool, err error)) error {
-	var err error
 	unknown := false
-	for n := range maxAttempts {
+	err := core.RunTx(ctx, func(bool) (err error) {
 		unknown, err = run()
-		if err == nil || unknown || ctx.Err() != nil || n == maxAttempts-1 || !s.again(err, n) {
-			break
+		return err
+	}, func(err error) core.Failure {
+		switch {
+		case unknown:
+		case errors.Is(err, errAgain), s.engine.Errors.Again(err):
+			return core.Conflict
+		case s.broken(err):
+			return core.Interrupted
 		}
-		// Jitter, so that the two that met do not meet again.
-		pause := time.NewTimer(time.Duration(float64(retryPause) * float64(n+1) * (0.5 + rand.Float64()))) //nolint:gosec // No secret hangs on a pause.
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
-		}
-	}
+		return core.Final
+	})
 	return s.classify(what, err, unknown)
+}
+
+// queryIDs returns the values of a statement's single integer column, in order.
+func (c *session) queryIDs(ctx context.Context, q statement, args ...Arg) (ids []int64, err error) {
+	err = c.each(ctx, q, args, func(rows *sql.Rows) error {
+		ids = append(ids, 0)
+		return rows.Scan(&ids[len(ids)-1])
+	})
+	return ids, err
 }
 
 // errAgain asks for the transaction to be run again from its start.
 var errAgain = errors.New("the rows have changed meanwhile")
-
-// again tells whether a transaction that left nothing is run once more. A connection that
-// broke before the commit proves that; once, since the next may be as dead.
-func (s *Store) again(err error, n int) bool {
-	return errors.Is(err, errAgain) || s.engine.Errors.Again(err) || n == 0 && s.broken(err)
-}
 
 // transact runs fn once. unknown says that the commit may or may not have happened (D8).
 func (s *Store) transact(ctx context.Context, fn func(c *session) (verdict, error)) (unknown bool, err error) {
@@ -216,14 +215,14 @@ func (s *Store) transact(ctx context.Context, fn func(c *session) (verdict, erro
 		err = ctx.Err()
 	}
 	if err != nil || v == rollback {
-		quiet, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTime)
+		quiet, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
 		defer cancel()
 		ended = tx.Rollback(quiet) == nil
 		s.leave(conn, err)
 		return false, err
 	}
 	if err := tx.Commit(ctx); err != nil {
-		quiet, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTime)
+		quiet, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
 		defer cancel()
 		_ = tx.Rollback(quiet)
 		return !s.engine.Errors.RolledBack(err), err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -23,13 +24,11 @@ const (
 
 // claimed is a message whose row a settlement has locked, while its claim had this token.
 type claimed struct {
-	item                 int // the settlement
-	leaseEnd             time.Time
-	key                  sql.NullInt64
-	head                 bool
-	cancelRequested      bool
-	expired              bool
-	attempt, maxAttempts int32
+	item     int // the settlement
+	leaseEnd time.Time
+	key      sql.NullInt64
+	head     bool
+	attempt  core.Attempt
 }
 
 // decided is what becomes of it.
@@ -58,7 +57,7 @@ func (c *session) settle(
 	for _, f := range found {
 		it := &items[f.item]
 		switch {
-		case f.key.Valid != keyed(it.Ref): // another position
+		case f.key.Valid != core.Keyed(it.Ref): // another position
 		case !keys.has(f.key):
 			return rollback, errAgain // redriven since the keys were looked for
 		case taken[it.Ref]:
@@ -69,7 +68,8 @@ func (c *session) settle(
 			out.Items[f.item] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 		default:
 			taken[it.Ref] = true
-			all = append(all, decide(it, f))
+			outcome, reason := core.Decide(it.Action, f.attempt)
+			all = append(all, decided{claimed: f, outcome: outcome, reason: reason})
 		}
 	}
 	if len(all) == 0 {
@@ -104,7 +104,7 @@ func (c *session) lockClaims(ctx context.Context, items []storage.Settlement, so
 	err := c.each(ctx, qSettleLock, args(c.list(rows)), func(rows *sql.Rows) error {
 		var f claimed
 		var at, end sql.NullTime
-		err := rows.Scan(&f.item, &at, &end, &f.key, &f.head, &f.cancelRequested, &f.expired, &f.attempt, &f.maxAttempts)
+		err := rows.Scan(&f.item, &at, &end, &f.key, &f.head, &f.attempt.CancelRequested, &f.attempt.Expired, &f.attempt.Number, &f.attempt.Max)
 		if f.leaseEnd = utc(end); utc(at).After(now) {
 			now = utc(at)
 		}
@@ -115,38 +115,13 @@ func (c *session) lockClaims(ctx context.Context, items []storage.Settlement, so
 	return found, now, err
 }
 
-// decide says what becomes of a message: a settlement ends it where it was asked to be
-// cancelled (S14), where it has expired (E7), and for a Retry where no attempt is left (S4).
-func decide(it *storage.Settlement, f claimed) decided {
-	d := decided{claimed: f}
-	switch {
-	case it.Action == storage.ActionComplete:
-		d.outcome = storage.OutcomeCompleted
-	case it.Action == storage.ActionDeadLetter:
-		d.outcome, d.reason = storage.OutcomeDead, storage.DeadReasonRejected
-	case f.cancelRequested:
-		d.outcome = storage.OutcomeCancelled
-	case f.expired:
-		d.outcome, d.reason = storage.OutcomeDead, storage.DeadReasonExpired
-	case it.Action == storage.ActionRelease:
-		d.outcome = storage.OutcomeReleased
-	case f.maxAttempts > 0 && f.attempt >= f.maxAttempts:
-		d.outcome, d.reason = storage.OutcomeDead, storage.DeadReasonAttemptsExhausted
-	default:
-		d.outcome = storage.OutcomeRetried
-	}
-	return d
-}
-
 // schedule says when messages that go back are claimable again: after the delay that the item
 // names, or after that of the policy of its queue.
 func (c *session) schedule(ctx context.Context, items []storage.Settlement, all []decided, now time.Time) error {
 	var queues []int64
 	for _, d := range all {
 		if it := &items[d.item]; d.outcome == storage.OutcomeRetried && !it.HasDelay {
-			if id := int64(it.Ref.QueueID); !slices.Contains(queues, id) {
-				queues = append(queues, id)
-			}
+			queues = core.Union(queues, int64(it.Ref.QueueID))
 		}
 	}
 	policies := make(map[int32]storage.RetryPolicy, len(queues))
@@ -174,7 +149,7 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 		case d.outcome == storage.OutcomeReleased || it.HasDelay:
 			d.available = now.Add(max(it.Delay, 0).Truncate(time.Microsecond))
 		default:
-			d.available = now.Add(policies[it.Ref.QueueID].Backoff(d.attempt, rand.Float64()).Truncate(time.Microsecond)) //nolint:gosec // Jitter is no secret.
+			d.available = now.Add(policies[it.Ref.QueueID].Backoff(d.attempt.Number, rand.Float64()).Truncate(time.Microsecond)) //nolint:gosec // Jitter is no secret.
 		}
 	}
 	return nil
@@ -199,10 +174,7 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 			gone = append(gone, id)
 			continue
 		case storage.OutcomeDead, storage.OutcomeCancelled:
-			state := storage.StateDead
-			if d.outcome == storage.OutcomeCancelled {
-				state = storage.StateCancelled
-			}
+			state := core.StateAfter(d.outcome)
 			dead = append(dead, []any{
 				id, it.Ref.QueueID, token, state, d.reason, it.Action, nullText(it.Error), it.ReasonCode,
 			})

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/slowlane"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Store implements storage.Store on an engine.
@@ -19,8 +19,7 @@ type Store struct {
 	options    Options
 	statements map[statement]compiled
 	log        *slog.Logger
-	slow       slowlane.Lane // for what somebody else holds
-	follow     slowlane.Lane // for completions with follow-ups
+	fence      *core.Fence
 	floors     floors
 
 	// Where the scans of what transactions of others left start.
@@ -32,26 +31,20 @@ type Store struct {
 
 var _ storage.Store = (*Store)(nil)
 
-const (
-	// lockWait is how long a session waits for a lock of another one; the engines set it.
-	lockWait = 2 * time.Second
-	// slowLanes bounds the transactions that wait for rows, and followLanes those that complete
-	// with follow-ups, each of them over all calls of the store.
-	slowLanes   = 4
-	followLanes = 4
-)
-
 // New makes a store on an open database. Close closes the database.
 func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	statements, err := load(e)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", e.Name, err)
 	}
-	return &Store{
+	s := &Store{
 		db: db, engine: e, options: o, statements: statements, log: log,
-		slow: slowlane.New(slowLanes, lockWait+lockWait/2), follow: slowlane.New(followLanes, 0),
 		incomingBound: newOwnBound(), markedBound: newOwnBound(),
-	}, nil
+	}
+	// Even one locked row is worth retrying. On MariaDB, a claim keeps every leased row that it
+	// scans locked until it commits: InnoDB unlocks non-matching rows only in primary key scans.
+	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 4, MinRetryRows: 1, Retries: 6})
+	return s, nil
 }
 
 // GoString keeps the inside of a store, statements and addresses, out of logs.
@@ -77,16 +70,8 @@ func (s *Store) Ready(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return CheckSchema(have, s.options.Schema)
+		return core.CheckSchema(have, s.options.Schema)
 	})
-}
-
-// CheckSchema refuses every version but that of this build. D7.
-func CheckSchema(have, want int64) error {
-	if have == want {
-		return nil
-	}
-	return fmt.Errorf("%w: the database has version %d, this build works with %d", storage.ErrSchema, have, want)
 }
 
 // Notify implements storage.Notifier. These engines have no notifications: servers find each

@@ -1,7 +1,6 @@
 package sqlengine
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -18,37 +18,13 @@ const (
 	qSweepNamed statement = "sweep_by_id"
 )
 
-// What upkeep writes in one transaction is bounded in rows and in bytes, so that no row is
-// locked for long: a payload of a megabyte costs as much as a thousand small ones. A single
-// message is always allowed.
-const (
-	upkeepRows  = 200
-	upkeepBytes = 4 << 20
-)
+// sweepRows limits the messages that one sweep transaction locks.
+const sweepRows = 200
 
 // finding is a message that upkeep has found without a lock, and will look at again under one.
 type finding struct {
 	ref   storage.Ref
 	bytes int64
-}
-
-// inBatches calls fn with as many messages as one transaction may write, until all had their
-// turn or fn fails.
-func inBatches(found []finding, fn func(refs []storage.Ref) error) error {
-	for len(found) > 0 {
-		n, bytes := 0, int64(0)
-		var refs []storage.Ref
-		for n < min(len(found), upkeepRows) && (n == 0 || bytes+found[n].bytes <= upkeepBytes) {
-			bytes += found[n].bytes
-			refs = append(refs, found[n].ref)
-			n++
-		}
-		if err := fn(refs); err != nil {
-			return err
-		}
-		found = found[n:]
-	}
-	return nil
 }
 
 // Sweep implements storage.Maintenance. The rows are looked at without a lock; what is found is
@@ -78,10 +54,11 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		return storage.SweepResult{}, err
 	}
 	for _, withKeys := range []bool{false, true} {
-		some := slices.DeleteFunc(slices.Clone(found), func(f finding) bool { return keyed(f.ref) != withKeys })
-		err := inBatches(some, func(refs []storage.Ref) error { return s.sweep(ctx, refs, withKeys, &res) })
-		if err != nil {
-			return res, err
+		some := slices.DeleteFunc(slices.Clone(found), func(f finding) bool { return core.Keyed(f.ref) != withKeys })
+		for batch := range core.Batches(some, sweepRows, func(f *finding) int64 { return f.bytes }) {
+			if err := s.sweep(ctx, core.Map(batch, func(f finding) storage.Ref { return f.ref }), withKeys, &res); err != nil {
+				return res, err
+			}
 		}
 	}
 	return res, nil
@@ -114,16 +91,9 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 	if err != nil {
 		return err
 	}
-	res.Ready = unite(res.Ready, ready...)
+	res.Ready = core.Union(res.Ready, ready...)
 	for _, e := range ended {
-		switch {
-		case e.state == storage.StateCancelled:
-			res.Cancelled++
-		case e.reason == storage.DeadReasonExpired:
-			res.Expired++
-		default:
-			res.Dead++
-		}
+		core.AddSwept(res, e.state, e.reason)
 	}
 	return nil
 }
@@ -154,7 +124,7 @@ func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg
 		if ends {
 			found = append(found, f)
 		} else {
-			res.AddOverdue(f.ref.QueueID, ready.UTC())
+			res.Overdue = core.AddReady(res.Overdue, ready.UTC(), f.ref.QueueID)
 		}
 		return err
 	})
@@ -175,7 +145,7 @@ func (c *session) sweepNamed(ctx context.Context, refs []storage.Ref, limit int,
 	// One may be named twice, and can end but once; another may be named by a position that is
 	// not its own.
 	found = slices.DeleteFunc(found, func(f finding) bool { return !slices.Contains(refs, f.ref) })
-	slices.SortFunc(found, func(a, b finding) int { return compareRefs(a.ref, b.ref) })
+	slices.SortFunc(found, func(a, b finding) int { return core.CompareRefs(a.ref, b.ref) })
 	return slices.Compact(found), next, err
 }
 
@@ -194,8 +164,4 @@ func (c *session) find(ctx context.Context, q statement, by []Arg) ([]finding, e
 		return err
 	})
 	return found, err
-}
-
-func compareRefs(a, b storage.Ref) int {
-	return cmp.Or(cmp.Compare(a.QueueID, b.QueueID), cmp.Compare(a.Position, b.Position))
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -37,7 +38,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 			var queueID int32
 			err := rows.Scan(&id, &queueID)
 			page = append(page, id)
-			out.Queues = unite(out.Queues, queueID)
+			out.Queues = core.Union(out.Queues, queueID)
 			return err
 		})
 		if err != nil {
@@ -74,7 +75,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 			return out, err
 		}
 		out.Removed += removed
-		out.Ready = unite(out.Ready, ready...)
+		out.Ready = core.Union(out.Ready, ready...)
 	}
 	return out, nil
 }

@@ -1,5 +1,5 @@
 -- The claim of a live message, to say why a fence did not hold.
-SELECT state, token, lease_end, lease_end <= {{now}},
+SELECT state, token, attempt,
        outcome, mark_action, settle_time, settle_time + mark_delay, coalesce(mark_dead_reason, 0)
 FROM message
 WHERE position = ?2 AND queue_id = ?1
