@@ -11,22 +11,21 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// adminRules check what operators do with queues, and what a server asks a store
-// about itself.
+// queueTests covers creating, listing and updating queues.
 func adminRules() []rule {
 	return []rule{
-		{name: "a_queue_keeps_all_its_settings", clocks: settable, run: queueSettings},
-		{name: "a_name_is_taken_once", clocks: bothClocks, run: queueExists},
-		{name: "the_number_of_queues_is_bounded", clocks: bothClocks, run: queueLimit},
-		{name: "an_update_needs_the_present_version", clocks: settable, run: queueVersions},
-		{name: "a_pause_raises_the_version_where_it_changes_something", clocks: bothClocks, run: queuePause},
-		{name: "E11_queues_are_listed_by_bytes_in_pages", clocks: bothClocks, run: queuePages},
-		{name: "unknown_queues_are_told", clocks: bothClocks, run: queueUnknown},
+		{name: "settings_round_trip", clocks: settable, run: queueSettings},
+		{name: "duplicate_name_is_rejected", clocks: bothClocks, run: queueExists},
+		{name: "queue_limit_is_enforced", clocks: bothClocks, run: queueLimit},
+		{name: "update_requires_current_version", clocks: settable, run: queueVersions},
+		{name: "pause_increments_version_only_on_change", clocks: bothClocks, run: queuePause},
+		{name: "E11_list_pages_in_byte_order", clocks: bothClocks, run: queuePages},
+		{name: "unknown_queue", clocks: bothClocks, run: queueUnknown},
 		{name: "stats_count_every_state", clocks: settable, run: queueStats},
-		{name: "D11_now_is_the_storage_clock", clocks: settable, run: storageNow},
+		{name: "D11_now_returns_database_clock", clocks: settable, run: storageNow},
 		{name: "D7_ready_on_a_fresh_database", clocks: bothClocks, run: storageReady},
-		{name: "D5_another_store_sees_the_same", clocks: bothClocks, run: anotherStore},
-		{name: "maintenance_breaks_no_promise", clocks: settable, run: maintain},
+		{name: "D5_replicas_share_state", clocks: bothClocks, run: anotherStore},
+		{name: "maintain_keeps_claim_ids_and_idempotency_keys", clocks: settable, run: maintain},
 	}
 }
 
@@ -62,7 +61,7 @@ func queueSettings(t *testing.T, e *env) {
 	require.NoError(t, err)
 	require.Equal(t, []storage.Queue{q}, listed)
 
-	// And every one of them can be changed.
+	// Every setting can be updated.
 	e.advance(t, time.Minute)
 	updated, err := e.store.UpdateQueue(t.Context(), "odd", settings(), q.Version)
 	require.NoError(t, err)
@@ -97,7 +96,7 @@ func queueLimit(t *testing.T, e *env) {
 	_, err = e.store.CreateQueue(t.Context(), "one-too-many", settings(), len(all)+1)
 	require.ErrorIs(t, err, storage.ErrQueueLimit)
 	_, err = e.store.CreateQueue(t.Context(), "the-last", settings(), len(all)+1)
-	require.ErrorIs(t, err, storage.ErrQueueExists, "a queue that is there is no new one")
+	require.ErrorIs(t, err, storage.ErrQueueExists, "an existing name takes precedence over the limit")
 	_, err = e.store.CreateQueue(t.Context(), "no-bound", settings(), 0)
 	require.NoError(t, err)
 }
@@ -115,7 +114,7 @@ func queueVersions(t *testing.T, e *env) {
 		require.ErrorIs(t, err, storage.ErrVersionMismatch)
 	})
 	q2, err := e.store.UpdateQueue(t.Context(), e.queue.Name, settings(), 0)
-	require.NoError(t, err, "0 updates whatever is there")
+	require.NoError(t, err, "version 0 updates unconditionally")
 	require.Greater(t, q2.Version, q1.Version)
 	_, err = e.store.UpdateQueue(t.Context(), e.queue.Name, s, q1.Version)
 	require.ErrorIs(t, err, storage.ErrVersionMismatch)
@@ -128,7 +127,7 @@ func queuePause(t *testing.T, e *env) {
 	require.Greater(t, paused.Version, e.queue.Version)
 	again, err := e.store.SetPaused(t.Context(), e.queue.Name, true)
 	require.NoError(t, err)
-	require.Equal(t, paused, again, "nothing changed, so the version stays")
+	require.Equal(t, paused, again, "a no-op must not change the version")
 	resumed, err := e.store.SetPaused(t.Context(), e.queue.Name, false)
 	require.NoError(t, err)
 	require.False(t, resumed.Paused)
@@ -220,7 +219,7 @@ func queueStats(t *testing.T, e *env) {
 	require.Equal(t, storage.ItemLost, e.settle(t, settlement(short[0], storage.ActionComplete))[0].Status)
 	e.advance(t, time.Minute)
 	s := stats()
-	require.EqualValues(t, 3, s.Ready, "delayed messages that are ready are ready, moved or not")
+	require.EqualValues(t, 3, s.Ready, "due messages count as ready before a claim moves them")
 	require.Zero(t, s.Delayed)
 	sameTime(t, oldest.Add(time.Second+time.Minute), s.OldestReady, "the oldest ready time")
 }
@@ -236,7 +235,7 @@ func storageNow(t *testing.T, e *env) {
 
 func storageReady(t *testing.T, e *env) {
 	require.NoError(t, e.store.Ready(t.Context()))
-	require.Equal(t, e.caps, e.store.Capabilities(), "they never change")
+	require.Equal(t, e.caps, e.store.Capabilities(), "capabilities must not change")
 	require.NotEmpty(t, e.caps.Durability)
 	require.NotEmpty(t, e.caps.Version)
 }
@@ -250,7 +249,7 @@ func anotherStore(t *testing.T, e *env) {
 	c := other.claimOneAs(t, "B", time.Hour)
 	require.Equal(t, ref, c.Message.Ref)
 	e.claimNothing(t)
-	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, time.Hour))[0].Status, "a claim holds on every server")
+	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, time.Hour))[0].Status, "a claim is valid on every replica")
 	e.complete(t, c)
 	require.Equal(t, storage.StateCompleted, other.get(t, ref).State)
 }
@@ -271,7 +270,7 @@ func maintain(t *testing.T, e *env) {
 	require.Equal(t, first.Messages, again.Messages)
 	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(keyed("key", "content")))[0].Status)
 
-	// A claim that is renewed keeps its claim id for as long as a client would repeat.
+	// The claim id remains replayable while its claim is being renewed.
 	for range 20 {
 		e.advance(t, 20*time.Second)
 		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(first.Messages[0], lease))[0].Status)

@@ -1,10 +1,14 @@
-// Package storagetest is the conformance suite: every backend runs it, on a
-// clock that the tests set and once more on the real clock. The names of the
-// tests hold the names of the rules of the contract.
+// Package storagetest is the conformance suite for [storage.Store] implementations. Test names
+// start with the ids of the rules in docs/reference/contract.md that they check.
 //
-// A backend gives a [Backend]; [Run] does the rest. What the suite must see or do
-// outside the store (raw columns, row locks of another session) goes through the
-// functions of [Instance], which use connections of their own.
+// A complete backend calls [Run]. A new backend can implement and pass one interface at a time, in
+// this order: [RunLifecycle], [RunQueues], [RunMessages], [RunInspector], [RunMaintenance],
+// [RunOperator], [RunNotifier], [RunClientTx]. Each uses only its own interface and earlier ones,
+// except as noted in its documentation.
+//
+// Tests run on a settable clock, the real clock or both. A test that needs an optional feature is
+// skipped with the name of the missing [storage.Capabilities] or [Instance] field. With -short,
+// tests that support both clocks use only the settable one, and long load tests are skipped.
 package storagetest
 
 import (
@@ -17,95 +21,85 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Backend makes databases for the suite.
+// Backend creates databases for the suite.
 type Backend struct {
-	// New makes an empty, migrated database for this test and opens a store on it; both
-	// go away with t. With testClock the clock function in the statements is replaced
-	// by one that Instance.SetClock sets.
+	// New creates an empty, migrated database, opens a store on it and registers cleanup with t. If
+	// testClock is true, statements must read the clock controlled by [Instance.SetClock].
 	New func(t *testing.T, testClock bool) *Instance
 }
 
-// Instance is one database with a store on it.
+// Instance is a test database, a store opened on it, and hooks that access the database directly.
+// Hooks must not use the store's connections. They are required unless marked optional.
 type Instance struct {
 	Store storage.Store
-	// Another opens one more store on the same database, as another server would.
+	// OpenReplica opens another store on the same database, as a second server would.
 	OpenReplica func(t *testing.T) storage.Store
-	// SetClock sets the storage clock for every store of the instance at once, also for
-	// statements that are waiting for a lock. Nil on the real clock.
+	// SetClock sets the database clock for all stores, including statements that are currently
+	// waiting for a lock. It is nil on the real clock.
 	SetClock func(t *testing.T, now time.Time)
-	// Row returns every column of the live row of a message, read outside the store,
-	// as text; nil where there is no live row.
+	// Row returns every column of an unfinished message as text, or nil if there is no such row.
 	Row func(t *testing.T, ref storage.Ref) map[string]string
-	// Dump returns the whole content of the database as text, in a stable order, but
-	// for bookkeeping that no rule speaks of: equal before and after means that nothing
-	// was written.
+	// Dump returns the database contents as text in a stable order, omitting internal bookkeeping.
+	// Tests compare dumps to verify that a call wrote nothing.
 	Dump func(t *testing.T) string
-	// Hold locks the live row of a message in another session until release is called
-	// (which commits). Where the backend has no row locks it holds the write lock of the
-	// database.
+	// LockRow locks a message's row in another transaction, which release commits. A backend
+	// without row locks takes the database write lock instead.
 	LockRow func(t *testing.T, ref storage.Ref, how LockKind) (release func())
-	// HoldClaim claims a ready message in another session, as Claim does, with this token and
-	// lease end, in a transaction that is open until end commits it or rolls it back (O2).
+	// BeginClaim claims a ready message in another transaction, which stays open until end commits
+	// it or rolls it back (O2).
 	BeginClaim func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) (end func(commit bool))
-	// HoldIdempotencyKey opens a transaction in another session that has inserted the
-	// key as an enqueue would (E6); end commits or rolls back. Nil where one writer at a
-	// time makes the case impossible.
+	// LockIdempotencyKey inserts the key in another transaction, which stays open until end is
+	// called (E6). Optional: a single-writer database cannot have concurrent inserts.
 	LockIdempotencyKey func(t *testing.T, queueID int32, key string) (end func(commit bool))
-	// Waiting tells whether a session of the instance's stores waits for a lock right
-	// now. It only makes the held-row tests quicker and surer; nil where the database
-	// cannot tell, and the tests give a waiting call a moment instead.
+	// Waiting reports whether a session is currently waiting for a lock. Optional: without it,
+	// tests sleep briefly to let a call reach the lock.
 	Waiting func(t *testing.T) bool
-	// Mark marks a claimed message as completed, as the documented statement for the
-	// transaction of a worker does (E12): state settling, token kept, lease end infinity,
-	// outcome, action and settle time set. Nil where the layout has no mark.
+	// Mark writes a completion mark on a claimed message, as a client transaction would (E12). It
+	// keeps the token and sets the settling state, an infinite lease, the outcome, the action and
+	// the settle time. Optional.
 	Mark func(t *testing.T, ref storage.Ref, settleTime time.Time)
-	// Own gives sessions outside the store, as a worker has them that shares the database
-	// (E12). Nil where TransactionSQL is not supported.
+	// ClientTx opens client transactions (E12). Optional.
 	ClientTx *ClientSessions
-	// Leased counts the live leases of a queue at an instant, read outside the store: rows
-	// that are settling, or processing with a lease end ahead of the clock (L1). It is called
-	// on the real clock alone.
+	// Leased counts, in one snapshot, the queue's messages that are settling or have a live lease
+	// (L1). It is called only on the real clock.
 	Leased func(ctx context.Context, queueID int32) (int, error)
-	// Sever breaks every connection of the instance's stores to the database, as a
-	// restart would. Nil where there is no connection.
+	// Disconnect terminates all of the stores' connections, as a database restart would. Optional.
 	Disconnect func(t *testing.T)
 }
 
-// HoldKind says what the other session does to the row that it holds.
+// LockKind selects what [Instance.LockRow] does to the row.
 type LockKind int
 
-// The kinds.
+// LockKind values.
 const (
-	// HoldLock only locks the row.
+	// LockOnly locks the row without modifying it.
 	LockOnly LockKind = iota + 1
-	// HoldUpdate really updates it, changing no value that a rule speaks of.
+	// LockAndUpdate runs an UPDATE that leaves the row's values unchanged.
 	LockAndUpdate
-	// HoldExtend makes the lease one hour longer, as a renewal does that has not
-	// committed yet. Where the backend has no row locks it is the same in a transaction
-	// that holds the write lock.
+	// LockAndExtend extends the lease by one hour, like an uncommitted renewal.
 	LockAndExtend
 )
 
-// OwnSessions are sessions outside the store.
+// ClientSessions opens sessions that act as an application sharing the database.
 type ClientSessions struct {
-	// Levels are the isolation levels that the engine has, as Begin takes them.
+	// Levels lists the isolation levels that Begin accepts. The first is the suite's default.
 	Levels []string
-	// Begin opens a session and a transaction of a level in it, ready to write.
+	// Begin starts a read-write transaction on a new session.
 	Begin func(t require.TestingT, level string) ClientSession
-	// Exec runs SQL of the test by itself, for example to make its table.
+	// Exec runs a statement outside any transaction, for example to create a test table.
 	Exec func(t require.TestingT, sql string)
-	// Conflict tells an error that asks for the whole transaction to be run again.
+	// Conflict reports whether err requires retrying the whole transaction.
 	Conflict func(err error) bool
-	// Refused tells an error that speaks of a value that the statement does not take.
+	// Refused reports whether err means that the statement rejected an invalid value.
 	Refused func(err error) bool
 }
 
-// OwnSession is one transaction in a session of its own. It ends with Commit, Rollback or Kill.
+// ClientSession is one client transaction. End it with Commit, Rollback or Kill.
 type ClientSession interface {
-	// Query runs a statement and returns its rows as text; null is empty.
+	// Query runs a statement and returns its rows as text, with NULL as the empty string.
 	Query(sql string, args ...any) ([][]string, error)
 	Commit() error
 	Rollback() error
-	// Kill breaks the session off, as the death of its process does.
+	// Kill drops the connection without committing, as a crash would.
 	Kill()
 }

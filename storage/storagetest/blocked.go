@@ -9,12 +9,12 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// blockedRules check what a server asks to say why a claim was empty (C17).
+// blockedTests covers Blocked, which the server uses to explain an empty claim (C17).
 func blockedRules() []rule {
 	return []rule{
-		{name: "C17_a_queue_says_whether_messages_wait_behind_their_keys", clocks: bothClocks, run: blocked},
-		{name: "C17_O7_also_behind_a_dead_message", clocks: settable, run: blockedDead},
-		{name: "C17_the_sweep_of_the_keys_names_their_queues", clocks: bothClocks, run: blockedQueues},
+		{name: "C17_reports_parked_messages", clocks: bothClocks, run: blocked},
+		{name: "C17_O7_reports_messages_behind_dead_head", clocks: settable, run: blockedDead},
+		{name: "C17_sweep_keys_reports_queues", clocks: bothClocks, run: blockedQueues},
 	}
 }
 
@@ -35,22 +35,22 @@ func blocked(t *testing.T, e *env) {
 	e.many(t, 3)
 	e.one(t, ordered("a"))
 	e.one(t, ordered("b"))
-	e.requireBlocked(t, false, "heads alone")
+	e.requireBlocked(t, false, "only heads")
 	e.one(t, ordered("b"))
-	e.requireBlocked(t, true, "one behind a head")
+	e.requireBlocked(t, true, "one parked message")
 	other.requireBlocked(t, false, "another queue")
 	for _, c := range e.claimN(t, 10) {
-		e.requireBlocked(t, true, "behind a head, whatever becomes of others")
+		e.requireBlocked(t, true, "still parked after other keys advance")
 		if c.Message.OrderingKey != "b" {
 			e.complete(t, c)
 			continue
 		}
 		defer func() {
 			e.completeNext(t, c)
-			e.requireBlocked(t, false, "it is the head now")
+			e.requireBlocked(t, false, "the parked message was promoted")
 		}()
 	}
-	e.requireBlocked(t, true, "behind a head that is held")
+	e.requireBlocked(t, true, "parked behind a claimed head")
 }
 
 func blockedDead(t *testing.T, e *env) {
@@ -59,9 +59,9 @@ func blockedDead(t *testing.T, e *env) {
 	e = e.on(e.newQueue(t, s))
 	e.one(t, ordered("a"))
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(e.claimOne(t), storage.ActionDeadLetter))[0].Status)
-	e.requireBlocked(t, false, "nothing waits")
+	e.requireBlocked(t, false, "no parked messages")
 	e.one(t, ordered("a"))
-	e.requireBlocked(t, true, "behind the dead one")
+	e.requireBlocked(t, true, "parked behind a dead head")
 	e.claimNothing(t)
 }
 

@@ -10,29 +10,29 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// cancelRules check how a producer ends a message (S14, R6).
+// cancelTests covers Cancel in every message state (S14, R6).
 func cancelRules() []rule {
 	rules := []rule{
-		{name: "S14_a_pending_message_is_cancelled_at_once", clocks: bothClocks, run: cancelPending},
-		{name: "S14_a_delayed_message_is_cancelled_at_once", clocks: settable, run: cancelDelayed},
+		{name: "S14_pending_message", clocks: bothClocks, run: cancelPending},
+		{name: "S14_delayed_message", clocks: settable, run: cancelDelayed},
 		{name: "S14_by_idempotency_key", clocks: settable, run: cancelByKey},
-		{name: "S14_E1_the_key_of_a_cancelled_message_stays_taken", clocks: settable, run: cancelKeepsKey},
+		{name: "S14_E1_idempotency_key_stays_reserved", clocks: settable, run: cancelKeepsKey},
 		{name: "S14_S8_no_such_message", clocks: settable, run: cancelNotFound},
-		{name: "S14_a_finished_message_stays_as_it_is", clocks: settable, run: cancelFinished},
-		{name: "S14_R6_the_holder_is_asked", clocks: bothClocks, run: cancelHeld},
-		{name: "S14_asking_twice_changes_nothing_more", clocks: settable, run: cancelTwice},
+		{name: "S14_finished_message_is_unchanged", clocks: settable, run: cancelFinished},
+		{name: "S14_R6_claimed_message_is_flagged", clocks: bothClocks, run: cancelHeld},
+		{name: "S14_request_is_idempotent", clocks: settable, run: cancelTwice},
 		{name: "S14_retry_on_the_last_attempt", clocks: settable, run: cancelLastAttempt},
-		{name: "S14_S8_at_the_lease_end_the_sweep_ends_it", clocks: bothClocks, run: cancelSwept},
-		{name: "S14_S8_after_the_lease_end_it_is_cancelled_at_once", clocks: bothClocks, run: cancelExpiredLease},
-		{name: "S14_C3_to_the_tick", clocks: settable, run: cancelTick},
-		{name: "S14_S8_after_a_retry_the_old_token_is_still_answered", clocks: settable, run: cancelRetried},
-		{name: "S14_C15_a_claim_that_was_given_back", clocks: settable, run: cancelGivenBack},
-		{name: "S14_C14_a_repeat_of_the_claim_still_has_it", clocks: settable, run: cancelReplay},
-		{name: "S14_S13_a_held_row_bounds_the_wait", clocks: settable, run: cancelHeldRow, skip: needsRowLocks},
+		{name: "S14_S8_sweep_cancels_after_lease_expiry", clocks: bothClocks, run: cancelSwept},
+		{name: "S14_S8_expired_lease_is_cancelled_immediately", clocks: bothClocks, run: cancelExpiredLease},
+		{name: "S14_C3_lease_end_boundary", clocks: settable, run: cancelTick},
+		{name: "S14_S8_earlier_retry_stays_replayable", clocks: settable, run: cancelRetried},
+		{name: "S14_C15_unclaimed_message_is_not_redelivered", clocks: settable, run: cancelGivenBack},
+		{name: "S14_C14_claim_replay_includes_flagged_message", clocks: settable, run: cancelReplay},
+		{name: "S14_S13_locked_row_times_out", clocks: settable, run: cancelHeldRow, skip: needsRowLocks},
 	}
 	for _, act := range actions {
 		rules = append(rules, rule{
-			name: "S14_" + act.name + "_of_a_message_whose_holder_was_asked", clocks: settable,
+			name: "S14_" + act.name + "_after_cancel_request", clocks: settable,
 			run: func(t *testing.T, e *env) { cancelSettled(t, e, act.action) },
 		})
 	}
@@ -43,7 +43,7 @@ func cancelPending(t *testing.T, e *env) {
 	refs := e.many(t, 2)
 	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[0]))
 	e.requireCancelled(t, refs[0], 0)
-	require.Equal(t, refs[1:], refsOf(e.claimN(t, 10)), "the neighbour is untouched")
+	require.Equal(t, refs[1:], refsOf(e.claimN(t, 10)), "the other message must not change")
 	e.unchanged(t, func() {
 		require.Equal(t, storage.StateCancelled, e.cancel(t, refs[0]), "again")
 		res := e.sweep(t, refs[0])
@@ -58,7 +58,7 @@ func cancelDelayed(t *testing.T, e *env) {
 	require.Equal(t, storage.StateCancelled, e.cancel(t, ref))
 	e.requireCancelled(t, ref, 0)
 	e.advance(t, 30*time.Minute)
-	require.Equal(t, storage.StateCancelled, e.get(t, ref).State, "kept like a completed one")
+	require.Equal(t, storage.StateCancelled, e.get(t, ref).State, "retained like a completed message")
 	e.claimNothing(t)
 }
 
@@ -68,7 +68,7 @@ func cancelByKey(t *testing.T, e *env) {
 	same := other.enqueue(t, other.message(keyed("key", "content")))[0]
 	require.Equal(t, storage.StateCancelled, e.cancelKey(t, ref, "key"))
 	e.requireCancelled(t, ref, 0)
-	require.Equal(t, storage.StatePending, other.get(t, same).State, "the key of another queue")
+	require.Equal(t, storage.StatePending, other.get(t, same).State, "the same key in another queue is unaffected")
 	require.Equal(t, storage.StateCancelled, e.cancelKey(t, ref, "key"), "again")
 
 	held := e.enqueue(t, e.message(keyed("held", "content")))[0]
@@ -129,7 +129,7 @@ func cancelHeld(t *testing.T, e *env) {
 	require.Equal(t, storage.StateProcessing, m.State)
 	require.EqualValues(t, 1, m.Attempt)
 	got := e.renew(t, renewal(c, time.Minute))[0]
-	require.Equal(t, storage.ItemApplied, got.Status, "the lease still holds")
+	require.Equal(t, storage.ItemApplied, got.Status, "the lease is still live")
 	require.True(t, got.CancelRequested, "R6")
 	e.unchanged(t, func() {
 		res := e.sweep(t, ref)
@@ -179,7 +179,7 @@ func cancelSettled(t *testing.T, e *env, a storage.Action) {
 	e.claimNothing(t)
 }
 
-// other returns an action that differs.
+// otherAction returns an action different from a.
 func other(a storage.Action) storage.Action {
 	if a == storage.ActionComplete {
 		return storage.ActionRetry
@@ -225,8 +225,8 @@ func cancelTick(t *testing.T, e *env) {
 	require.Equal(t, storage.StateProcessing, e.cancel(t, refs[0]))
 	e.advanceTo(t, cs[0].Message.LeaseEnd)
 	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[1]))
-	require.Empty(t, e.claimN(t, 10), "neither is handed out again")
-	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[0]), "asked before, and over now")
+	require.Empty(t, e.claimN(t, 10), "neither message is redelivered")
+	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[0]), "cancellation was requested and the lease has expired")
 }
 
 func cancelRetried(t *testing.T, e *env) {
@@ -249,7 +249,7 @@ func cancelGivenBack(t *testing.T, e *env) {
 	c := e.claimOne(t)
 	require.Equal(t, storage.StateProcessing, e.cancel(t, ref))
 	e.giveBack(t, storage.UnclaimParams{Claims: held(c)})
-	require.Empty(t, e.claimN(t, 10), "never handed out again")
+	require.Empty(t, e.claimN(t, 10), "must not be redelivered")
 	e.advance(t, 2*lease)
 	require.Empty(t, e.claimN(t, 10))
 	e.sweep(t, ref)
@@ -273,8 +273,8 @@ func cancelHeldRow(t *testing.T, e *env) {
 	defer stop()
 	_, err := e.store.Cancel(ctx, storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
-	require.NoError(t, ctx.Err(), "the wait is the backend's own")
+	require.NoError(t, ctx.Err(), "the backend must apply its own lock timeout")
 	release()
-	require.Equal(t, storage.StatePending, e.get(t, ref).State, "nothing happens later")
+	require.Equal(t, storage.StatePending, e.get(t, ref).State, "the failed call must not take effect later")
 	require.Equal(t, storage.StateCancelled, e.cancel(t, ref))
 }

@@ -9,17 +9,17 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// caseOneRules are the story that every backend tells first: a worker that slept
-// through its lease cannot touch the claim of the next one.
+// staleWorkerTests covers case 1 of the contract: a worker that stalls past its lease cannot affect
+// the next worker's claim.
 func caseOneRules() []rule {
 	return []rule{
-		{name: "S1_S2_C3_C4_case_1_stale_worker_cannot_complete_the_claim_of_the_next", clocks: settable, run: caseOne},
-		{name: "S1_S2_C3_C4_case_1_the_same_on_the_real_clock", clocks: realClock, run: caseOneReal},
+		{name: "S1_S2_C3_C4_stale_worker_cannot_settle_new_claim", clocks: settable, run: caseOne},
+		{name: "S1_S2_C3_C4_stale_worker_is_fenced_after_real_expiry", clocks: realClock, run: caseOneReal},
 	}
 }
 
 func caseOne(t *testing.T, e *env) {
-	// The clock of the story: 0 now, the lease of A ends at 200.
+	// Times are in seconds from the start. A's lease ends at 200.
 	start := e.now
 	at := func(s int) time.Time { return start.Add(time.Duration(s) * time.Second) }
 	ref := e.one(t, payload([]byte("E-41")))
@@ -37,7 +37,7 @@ func caseOne(t *testing.T, e *env) {
 	e.advanceTo(t, at(200))
 	b := e.claimOneAs(t, "B", 200*time.Second)
 	require.Equal(t, ref, b.Message.Ref)
-	require.NotEqual(t, a.Token, b.Token, "C4: a token never seen before")
+	require.NotEqual(t, a.Token, b.Token, "C4: the token must be new")
 	require.EqualValues(t, 2, b.Message.Attempt)
 	require.Equal(t, []byte("E-41"), b.Message.Payload)
 
@@ -50,15 +50,15 @@ func caseOne(t *testing.T, e *env) {
 		require.Equal(t, storage.ItemLost, renewed.Status)
 		require.Equal(t, storage.LostSuperseded, renewed.Cause)
 	})
-	require.Equal(t, row, e.liveRow(t, ref), "the row of B is byte for byte unchanged")
+	require.Equal(t, row, e.liveRow(t, ref), "B's row must not change")
 
 	e.complete(t, b)
-	require.Nil(t, e.in.Row(t, ref), "a completed message leaves the live rows")
+	require.Nil(t, e.in.Row(t, ref), "a completed message has no live row")
 	done := e.get(t, ref)
 	require.Equal(t, storage.StateCompleted, done.State)
 	require.EqualValues(t, 2, done.Attempt)
 
-	// A wakes once more, after all is over.
+	// A tries again after B has completed the message.
 	e.unchanged(t, func() {
 		got := e.settle(t, settlement(a, storage.ActionComplete))[0]
 		require.Equal(t, storage.ItemLost, got.Status)
@@ -69,10 +69,9 @@ func caseOneReal(t *testing.T, e *env) {
 	ref := e.one(t, payload([]byte("E-41")))
 	a := e.claimOneAs(t, "A", 300*time.Millisecond)
 
-	// Until the lease is over B gets nothing. The look and the clock are two
-	// statements, so only a look that ended before the lease did says anything.
+	// Poll until B gets the message, then check that A's lease has expired by that time.
 	var b storage.Claimed
-	eventually(t, "B gets the message of A", func() bool {
+	eventually(t, "B reclaims A's message", func() bool {
 		got := e.claimAs(t, "B", 1, time.Minute)
 		if len(got) == 0 {
 			return false
@@ -80,7 +79,7 @@ func caseOneReal(t *testing.T, e *env) {
 		b = got[0]
 		now, err := e.store.Now(t.Context())
 		require.NoError(t, err)
-		require.False(t, now.Before(a.Message.LeaseEnd), "C3: not before the lease of A is over")
+		require.False(t, now.Before(a.Message.LeaseEnd), "C3: reclaimed before A's lease expired")
 		return true
 	})
 	require.Equal(t, ref, b.Message.Ref)

@@ -11,29 +11,29 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// claimRules check which messages a claim takes, and what it writes.
+// claimTests covers which messages Claim selects and what it writes.
 func claimRules() []rule {
 	return []rule{
-		{name: "C2_ready_at_ready_time_not_one_tick_earlier", clocks: settable, run: claimAtReadyTime},
-		{name: "C2_retried_and_released_messages_are_ready_at_their_time", clocks: settable, run: claimAtNextReadyTime},
-		{name: "C3_reclaimable_at_lease_end_not_one_tick_earlier", clocks: settable, run: claimAtLeaseEnd},
-		{name: "C3_a_renewed_lease_is_reclaimable_at_its_new_end", clocks: settable, run: claimAtRenewedLeaseEnd},
-		{name: "C4_own_token_for_each_row_and_a_new_one_on_every_claim", clocks: settable, run: claimTokens},
-		{name: "C5_lease_end_is_storage_clock_plus_lease_for_each_call", clocks: settable, run: claimLeaseEnd},
-		{name: "C6_never_a_finished_leased_or_other_queues_row", clocks: bothClocks, run: claimOnlyReady},
-		{name: "C6_a_paused_queue_yields_nothing", clocks: bothClocks, run: claimPaused},
-		{name: "C7_C19_never_more_rows_than_asked_for", clocks: bothClocks, run: claimAtMost},
-		{name: "C10_a_claim_that_fails_changes_nothing", clocks: bothClocks, run: claimFails},
+		{name: "C2_ready_time_boundary", clocks: settable, run: claimAtReadyTime},
+		{name: "C2_retry_and_release_delay_boundary", clocks: settable, run: claimAtNextReadyTime},
+		{name: "C3_lease_end_boundary", clocks: settable, run: claimAtLeaseEnd},
+		{name: "C3_renewed_lease_end_boundary", clocks: settable, run: claimAtRenewedLeaseEnd},
+		{name: "C4_tokens_are_unique_and_random", clocks: settable, run: claimTokens},
+		{name: "C5_lease_end_uses_database_clock", clocks: settable, run: claimLeaseEnd},
+		{name: "C6_only_ready_messages_in_the_queue", clocks: bothClocks, run: claimOnlyReady},
+		{name: "C6_paused_queue", clocks: bothClocks, run: claimPaused},
+		{name: "C7_C19_respects_max", clocks: bothClocks, run: claimAtMost},
+		{name: "C10_failed_claim_changes_nothing", clocks: bothClocks, run: claimFails},
 		{name: "C11_an_empty_claim_writes_nothing", clocks: settable, run: claimEmpty},
-		{name: "C12_the_same_messages_with_and_without_a_scan_hint", clocks: settable, run: claimWithHint},
-		{name: "C12_a_hint_hides_only_what_lies_below_it", clocks: settable, run: claimAboveHint},
-		{name: "C13_rows_are_cut_by_payload_bytes_before_they_are_leased", clocks: settable, run: claimPayloadBytes},
-		{name: "C13_rows_are_cut_by_wire_bytes_before_they_are_leased", clocks: settable, run: claimWireBytes},
+		{name: "C12_scan_cursor_preserves_results", clocks: settable, run: claimWithHint},
+		{name: "C12_scan_cursor_skips_only_earlier_rows", clocks: settable, run: claimAboveHint},
+		{name: "C13_payload_limit_applies_before_leasing", clocks: settable, run: claimPayloadBytes},
+		{name: "C13_wire_limit_applies_before_leasing", clocks: settable, run: claimWireBytes},
 		{name: "C13_one_message_is_always_allowed", clocks: settable, run: claimOneAllowed},
 		{name: "C18_a_claim_skips_an_expired_last_attempt", clocks: settable, run: claimSkipsLastAttempt},
-		{name: "the_claimed_message_has_every_field", clocks: settable, run: claimedFields},
-		{name: "the_answer_tells_the_next_ready_time", clocks: settable, run: claimNextReady},
-		{name: "the_answer_tells_that_more_is_ready", clocks: settable, run: claimMore},
+		{name: "returns_all_fields", clocks: settable, run: claimedFields},
+		{name: "reports_next_ready_time", clocks: settable, run: claimNextReady},
+		{name: "reports_more", clocks: settable, run: claimMore},
 	}
 }
 
@@ -102,13 +102,13 @@ func claimTokens(t *testing.T, e *env) {
 		got := e.claimN(t, n)
 		require.Len(t, got, n)
 		for _, c := range got {
-			require.False(t, seen[c.Token], "round %d: a token never seen before", round)
+			require.False(t, seen[c.Token], "round %d: token was reused", round)
 			seen[c.Token] = true
 			require.EqualValues(t, round+1, c.Message.Attempt)
 		}
 		e.advance(t, lease)
 	}
-	// A counter or a time in the token would be guessed, and repeated after a failover.
+	// A token based on a counter or the time could be guessed, or reissued after a failover.
 	firsts := map[byte]bool{}
 	lasts := map[byte]bool{}
 	for token := range seen {
@@ -158,7 +158,7 @@ func claimPaused(t *testing.T, e *env) {
 	c := e.claimOne(t)
 	require.Equal(t, ref, c.Message.Ref)
 
-	// A pause stops claims alone: what is leased is renewed and settled.
+	// Pausing stops only new claims. Existing claims can still be renewed and settled.
 	_, err = e.store.SetPaused(t.Context(), e.queue.Name, true)
 	require.NoError(t, err)
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, lease))[0].Status)
@@ -175,7 +175,7 @@ func claimAtMost(t *testing.T, e *env) {
 		left -= n
 		stats, err := e.store.QueueStats(t.Context(), e.queue.ID)
 		require.NoError(t, err)
-		require.EqualValues(t, 30-left, stats.Leased, "C19: no row is leased that was not returned")
+		require.EqualValues(t, 30-left, stats.Leased, "C19: every leased row must be returned")
 	}
 	require.Len(t, e.claimAs(t, "A", 100, time.Hour), left)
 }
@@ -214,11 +214,11 @@ func claimEmpty(t *testing.T, e *env) {
 			require.Equal(t, storage.ClaimServed, out.Status)
 			require.Empty(t, out.Messages)
 		}
-		require.False(t, res.More, "nothing to come back for")
+		require.False(t, res.More, "no messages remain")
 	})
 }
 
-// hints names, for each priority, a ready time a little before the oldest.
+// cursors returns a scan cursor at the given time for each priority.
 func hints(at time.Time, priorities ...int32) []storage.ScanCursor {
 	var hs []storage.ScanCursor
 	for _, p := range priorities {
@@ -246,9 +246,9 @@ func claimWithHint(t *testing.T, e *env) {
 	}
 	e.advance(t, time.Second)
 	for name, scan := range map[string][]storage.ScanCursor{
-		"all priorities":   hints(start, -1, 0, 1),
-		"one of them":      hints(start, 0),
-		"one without rows": hints(start, 7),
+		"all priorities":  hints(start, -1, 0, 1),
+		"one priority":    hints(start, 0),
+		"unused priority": hints(start, 7),
 	} {
 		plain := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 10, 5*time.Second)}})
 		hinted := other.claimResult(t, storage.ClaimParams{
@@ -276,12 +276,12 @@ func claimAboveHint(t *testing.T, e *env) {
 		Calls: []storage.ClaimCall{call("A", 10, time.Hour)}, ScanFrom: hints(mark, 0),
 	})
 	refs := refsOf(got.Calls[0].Messages)
-	// The hint speaks of priority 0 alone, and is only a hint: a backend may ignore it.
+	// The cursor applies only to priority 0, and a backend may ignore it.
 	require.Subset(t, refs, []storage.Ref{highBelow, highAbove, above})
 	require.Subset(t, []storage.Ref{highBelow, highAbove, below, above}, refs)
 	if len(refs) == 3 {
 		require.Equal(t, []storage.Ref{highBelow, highAbove, above}, refs)
-		require.Equal(t, []storage.Ref{below}, refsOf(e.claimN(t, 10)), "without the hint it is there")
+		require.Equal(t, []storage.Ref{below}, refsOf(e.claimN(t, 10)), "a claim without a cursor finds the skipped message")
 	}
 }
 
@@ -302,19 +302,19 @@ func claimPayloadBytes(t *testing.T, e *env) {
 	}
 	untouched := func(from int) {
 		for _, ref := range refs[from:] {
-			require.Equal(t, rows[ref], e.liveRow(t, ref), "a row that was cut is not touched")
+			require.Equal(t, rows[ref], e.liveRow(t, ref), "a row that did not fit must not change")
 		}
 	}
-	// A cut never takes a later row in the place of one that does not fit (C9).
+	// The claim stops at the first message that does not fit, even if a later one would (C9).
 	res := claim(200)
 	require.Equal(t, refs[:2], refsOf(res.Calls[0].Messages), "exactly the limit fits")
 	require.True(t, res.More)
 	untouched(2)
 	res = claim(699)
-	require.Equal(t, refs[2:3], refsOf(res.Calls[0].Messages), "one byte too few for the next")
+	require.Equal(t, refs[2:3], refsOf(res.Calls[0].Messages), "the next message exceeds the limit by one byte")
 	untouched(3)
 	res = claim(0)
-	require.Equal(t, refs[3:], refsOf(res.Calls[0].Messages), "0 is no bound")
+	require.Equal(t, refs[3:], refsOf(res.Calls[0].Messages), "0 means no limit")
 }
 
 func claimWireBytes(t *testing.T, e *env) {
@@ -329,9 +329,9 @@ func claimWireBytes(t *testing.T, e *env) {
 		MaxWireBytes: 3999,
 	})
 	require.Equal(t, refs[:2], refsOf(res.Calls[0].Messages))
-	require.Equal(t, refs[2:3], refsOf(res.Calls[1].Messages), "the bound is over all calls")
+	require.Equal(t, refs[2:3], refsOf(res.Calls[1].Messages), "the limit applies across all calls")
 	require.True(t, res.More)
-	require.Equal(t, row, e.liveRow(t, refs[3]), "a row that was cut is not touched")
+	require.Equal(t, row, e.liveRow(t, refs[3]), "a row that did not fit must not change")
 	res = e.claimResult(t, storage.ClaimParams{
 		Calls: []storage.ClaimCall{call("A", 10, time.Hour)}, MaxWireBytes: 3000,
 	})
@@ -359,7 +359,7 @@ func claimSkipsLastAttempt(t *testing.T, e *env) {
 	e.claimOneAs(t, "A", 10*time.Second)
 	e.advance(t, time.Minute)
 	row := e.liveRow(t, last)
-	require.Equal(t, []storage.Ref{again}, refsOf(e.claimN(t, 10)), "an attempt is left to this one alone")
+	require.Equal(t, []storage.Ref{again}, refsOf(e.claimN(t, 10)), "only this message has an attempt left")
 	require.Equal(t, row, e.liveRow(t, last))
 	e.advance(t, time.Minute)
 	e.claimNothing(t)
@@ -390,7 +390,7 @@ func claimedFields(t *testing.T, e *env) {
 	sameTime(t, created.Add(2*time.Second), m.ReadyTime, "ready time")
 	require.Equal(t, "worker-1", m.WorkerID)
 	sameTime(t, e.now.Add(time.Minute), m.LeaseEnd, "lease end")
-	require.Equal(t, m, e.get(t, ref), "GetMessage tells the same")
+	require.Equal(t, m, e.get(t, ref), "GetMessage must agree")
 }
 
 func claimNextReady(t *testing.T, e *env) {
@@ -402,13 +402,13 @@ func claimNextReady(t *testing.T, e *env) {
 	e.one(t, delay(20*time.Second), priority(-3))
 	e.on(e.newQueue(t, settings())).one(t, delay(time.Second))
 	res := look()
-	sameTime(t, e.now.Add(20*time.Second), res.NextReady, "the earliest of the queue")
+	sameTime(t, e.now.Add(20*time.Second), res.NextReady, "earliest ready time in this queue")
 	require.False(t, res.More)
 	e.one(t)
 	res = e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 2, time.Hour)}})
 	require.Len(t, res.Calls[0].Messages, 1)
-	require.True(t, res.End, "the one that was ready is taken")
-	sameTime(t, e.now.Add(20*time.Second), res.NextReady, "told with the end of what is ready, too")
+	require.True(t, res.End, "the only ready message was claimed")
+	sameTime(t, e.now.Add(20*time.Second), res.NextReady, "NextReady is also set with End")
 }
 
 func claimMore(t *testing.T, e *env) {

@@ -10,24 +10,24 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// claimIDRules check C14: a claim can be repeated.
+// claimReplayTests covers retrying a claim with the same claim id (C14).
 func claimIDRules() []rule {
 	return []rule{
-		{name: "C14_the_repeat_answers_the_live_leases_again", clocks: settable, run: replay},
-		{name: "C14_the_repeat_through_another_store", clocks: bothClocks, run: replayElsewhere},
-		{name: "C14_the_repeat_answers_what_is_still_held_only", clocks: settable, run: replayPart},
-		{name: "C14_the_repeat_shows_the_renewed_lease", clocks: settable, run: replayRenewed},
-		{name: "C14_when_none_is_held_the_repeat_is_empty_and_replayed", clocks: settable, run: replayNone},
-		{name: "C14_an_empty_claim_leaves_no_row_so_its_repeat_is_new", clocks: settable, run: replayEmpty},
-		{name: "C14_another_worker_is_refused_and_nothing_changes", clocks: settable, run: replayOtherWorker},
-		{name: "C14_the_same_id_on_another_queue_is_another_claim", clocks: bothClocks, run: replayOtherQueue},
-		{name: "C14_beside_other_calls_of_one_claim", clocks: settable, run: replayBesideOthers},
-		{name: "C14_the_repeat_is_not_cut_by_another_max", clocks: settable, run: replayMax},
-		{name: "C14_the_repeat_works_on_a_paused_queue", clocks: settable, run: replayPaused},
+		{name: "C14_returns_same_leases", clocks: settable, run: replay},
+		{name: "C14_on_another_replica", clocks: bothClocks, run: replayElsewhere},
+		{name: "C14_returns_only_held_claims", clocks: settable, run: replayPart},
+		{name: "C14_shows_renewed_lease", clocks: settable, run: replayRenewed},
+		{name: "C14_empty_if_no_claim_is_held", clocks: settable, run: replayNone},
+		{name: "C14_empty_claim_is_not_recorded", clocks: settable, run: replayEmpty},
+		{name: "C14_different_worker_is_rejected", clocks: settable, run: replayOtherWorker},
+		{name: "C14_claim_id_is_scoped_to_queue", clocks: bothClocks, run: replayOtherQueue},
+		{name: "C14_batched_with_new_claims", clocks: settable, run: replayBesideOthers},
+		{name: "C14_ignores_new_max", clocks: settable, run: replayMax},
+		{name: "C14_works_on_paused_queue", clocks: settable, run: replayPaused},
 	}
 }
 
-// claimID makes a recognisable claim id.
+// claimID returns a distinct, nonzero claim id for each n.
 func claimID(n int) storage.ClaimID {
 	var id storage.ClaimID
 	id[0] = 0xC1
@@ -35,7 +35,6 @@ func claimID(n int) storage.ClaimID {
 	return id
 }
 
-// claimWithID claims for one call with an id.
 func (e *env) claimWithID(t *testing.T, worker string, id storage.ClaimID, n int) storage.ClaimOutcome {
 	t.Helper()
 	return e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
@@ -59,11 +58,11 @@ func replay(t *testing.T, e *env) {
 		require.Equal(t, first.Messages, again.Messages, "the same messages, tokens, attempts and lease ends, in the same order")
 	}
 	for _, ref := range refs {
-		require.Equal(t, rows[ref], e.liveRow(t, ref), "a repeat touches no row")
+		require.Equal(t, rows[ref], e.liveRow(t, ref), "a replay must not change message rows")
 	}
-	// Its tokens are good.
+	// The original tokens remain valid.
 	e.complete(t, first.Messages[0])
-	require.Equal(t, refs[3:], refsOf(e.claimWithID(t, "A", claimID(2), 5).Messages), "another id is another claim")
+	require.Equal(t, refs[3:], refsOf(e.claimWithID(t, "A", claimID(2), 5).Messages), "a new id starts a new claim")
 }
 
 func replayElsewhere(t *testing.T, e *env) {
@@ -87,16 +86,17 @@ func replayPart(t *testing.T, e *env) {
 	}
 	again := e.claimWithID(t, "A", claimID(1), 6)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
-	require.Equal(t, first.Messages[4:], again.Messages, "settled claims are held no more")
+	require.Equal(t, first.Messages[4:], again.Messages, "settled claims are omitted")
 
-	// One is renewed, the other runs out, is claimed by B, and A does not get it back.
+	// Renew one claim and let the other expire. The replay omits the expired one, even after the
+	// same worker reclaims that message.
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(first.Messages[5], time.Hour))[0].Status)
 	e.advance(t, lease)
 	again = e.claimWithID(t, "A", claimID(1), 6)
-	require.Equal(t, refsOf(first.Messages[5:]), refsOf(again.Messages), "a lease that is over is held no more")
+	require.Equal(t, refsOf(first.Messages[5:]), refsOf(again.Messages), "expired claims are omitted")
 	require.NotEmpty(t, e.claimAs(t, "A", 10, time.Hour), "the same worker, another claim")
 	again = e.claimWithID(t, "A", claimID(1), 6)
-	require.Equal(t, refsOf(first.Messages[5:]), refsOf(again.Messages), "a re-claim is another claim")
+	require.Equal(t, refsOf(first.Messages[5:]), refsOf(again.Messages), "a reclaimed message belongs to a different claim")
 	require.Equal(t, first.Messages[5].Token, again.Messages[0].Token)
 }
 
@@ -110,7 +110,7 @@ func replayRenewed(t *testing.T, e *env) {
 	require.Len(t, again.Messages, 1)
 	require.Equal(t, first.Messages[0].Token, again.Messages[0].Token)
 	require.EqualValues(t, 1, again.Messages[0].Message.Attempt)
-	sameTime(t, e.now.Add(time.Minute), again.Messages[0].Message.LeaseEnd, "the lease as it is")
+	sameTime(t, e.now.Add(time.Minute), again.Messages[0].Message.LeaseEnd, "current lease end")
 }
 
 func replayNone(t *testing.T, e *env) {
@@ -120,14 +120,14 @@ func replayNone(t *testing.T, e *env) {
 	e.complete(t, first.Messages[0])
 	again := e.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
-	require.Empty(t, again.Messages, "the second message is not claimed by a repeat")
+	require.Empty(t, again.Messages, "a replay must not claim new messages")
 
 	second := e.claimWithID(t, "A", claimID(2), 1)
 	require.Len(t, second.Messages, 1)
 	e.advance(t, lease)
 	again = e.claimWithID(t, "A", claimID(2), 1)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
-	require.Empty(t, again.Messages, "the lease is over")
+	require.Empty(t, again.Messages, "the lease has expired")
 }
 
 func replayEmpty(t *testing.T, e *env) {
@@ -179,14 +179,14 @@ func replayBesideOthers(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimServed, res.Calls[3].Status)
 	require.Equal(t, refs[5:], refsOf(res.Calls[3].Messages))
 
-	// A reused id fails no neighbour.
+	// A reused claim id does not affect other calls in the batch.
 	more := e.many(t, 1)
 	res = e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
 		{Max: 1, Lease: lease, WorkerID: "Z", ClaimID: claimID(1)}, call("Y", 3, lease),
 	}})
 	require.Equal(t, storage.ClaimIDReused, res.Calls[0].Status)
 	require.Equal(t, more, refsOf(res.Calls[1].Messages))
-	// Each call left a row of its own.
+	// Each call can be replayed separately.
 	require.Equal(t, refs[3:5], refsOf(e.claimWithID(t, "B", claimID(1<<20), 2).Messages))
 	require.Equal(t, refs[5:], refsOf(e.claimWithID(t, "B", claimID(2), 2).Messages))
 }
@@ -197,7 +197,7 @@ func replayMax(t *testing.T, e *env) {
 	require.Len(t, first.Messages, 3)
 	again := e.claimWithID(t, "A", claimID(1), 5)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
-	require.Equal(t, first.Messages, again.Messages, "a repeat that asks for more gets no more")
+	require.Equal(t, first.Messages, again.Messages, "a larger Max must not add messages")
 }
 
 func replayPaused(t *testing.T, e *env) {

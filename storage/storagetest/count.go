@@ -10,16 +10,15 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// countRules check the counts that are taken beside, by one store at a time, and kept for
-// everybody (L3).
+// countTests covers queue statistics, which one replica computes and all replicas read (L3).
 func countRules() []rule {
 	return []rule{
-		{name: "L3_counts_are_kept_for_every_server", clocks: settable, run: countsKept},
-		{name: "L3_counts_of_one_queue_are_taken_at_once", clocks: bothClocks, run: countsOfOne},
-		{name: "L3_counts_of_many_messages", clocks: settable, run: countsOfMany},
-		{name: "L3_one_store_counts_at_a_time", clocks: bothClocks, run: countsByOne},
+		{name: "L3_statistics_are_shared_by_replicas", clocks: settable, run: countsKept},
+		{name: "L3_named_queue_is_counted_immediately", clocks: bothClocks, run: countsOfOne},
+		{name: "L3_large_queue", clocks: settable, run: countsOfMany},
+		{name: "L3_one_replica_counts_at_a_time", clocks: bothClocks, run: countsByOne},
 		{name: "L3_E7_an_expired_message_is_not_ready", clocks: settable, run: countsExpired},
-		{name: "L3_counts_of_unknown_queues", clocks: bothClocks, run: countsUnknown},
+		{name: "L3_unknown_queue", clocks: bothClocks, run: countsUnknown},
 	}
 }
 
@@ -30,7 +29,7 @@ func (e *env) stored(t *testing.T) storage.QueueStats {
 	return st
 }
 
-// count counts all queues and tells how many those were.
+// count counts the given queues, or all queues if none is given, and returns how many it counted.
 func (e *env) count(t *testing.T, queues ...int32) int {
 	t.Helper()
 	res, err := e.store.Count(t.Context(), storage.CountParams{Queues: queues})
@@ -45,7 +44,7 @@ func countsKept(t *testing.T, e *env) {
 	e.complete(t, e.claimOne(t))
 	e.claimOne(t)
 	other := e.through(e.other)
-	require.Equal(t, storage.QueueStats{}, e.stored(t), "nobody has counted yet")
+	require.Equal(t, storage.QueueStats{}, e.stored(t), "not counted yet")
 	require.GreaterOrEqual(t, e.count(t), 1)
 	want, err := e.store.QueueStats(t.Context(), e.queue.ID)
 	require.NoError(t, err)
@@ -55,7 +54,7 @@ func countsKept(t *testing.T, e *env) {
 	require.EqualValues(t, 5, want.Live())
 	sameTime(t, e.now, want.AsOf, "as of")
 
-	// It is not time yet, for nobody.
+	// The next count is not yet due on either replica.
 	e.many(t, 2)
 	e.unchanged(t, func() {
 		require.Zero(t, e.count(t))
@@ -63,7 +62,7 @@ func countsKept(t *testing.T, e *env) {
 	})
 	e.advance(t, storage.CountInterval-e.tick)
 	require.Zero(t, other.count(t))
-	// After a rest, whoever comes first counts.
+	// Once a count is due, any replica may run it.
 	e.advance(t, time.Hour)
 	require.GreaterOrEqual(t, other.count(t), 1)
 	require.EqualValues(t, 6, e.stored(t).Ready)
@@ -73,7 +72,7 @@ func countsKept(t *testing.T, e *env) {
 func countsOfOne(t *testing.T, e *env) {
 	for n := int64(1); n < 4; n++ {
 		e.one(t)
-		require.Equal(t, 1, e.count(t, e.queue.ID), "whether or not it is time")
+		require.Equal(t, 1, e.count(t, e.queue.ID), "a named queue is counted even if no count is due")
 		require.Equal(t, n, e.stored(t).Ready)
 	}
 	other := e.newQueue(t, settings())
@@ -82,7 +81,7 @@ func countsOfOne(t *testing.T, e *env) {
 	require.False(t, e.on(other).stored(t).AsOf.IsZero(), "an empty queue has counts too")
 }
 
-// countsOfMany has more rows of each kind than a page of counting.
+// countsOfMany uses more than one page of rows in each state.
 func countsOfMany(t *testing.T, e *env) {
 	const n = 1100
 	e.advance(t, time.Hour)
@@ -116,7 +115,7 @@ func countsByOne(t *testing.T, e *env) {
 	if e.settable() {
 		e.advance(t, time.Hour)
 	} else {
-		// It is time again at some time soon.
+		// Each replica eventually gets to count.
 		eventually(t, "it is time to count", func() bool { return e.count(t) > 0 })
 		eventually(t, "it is time to count again", func() bool {
 			e.one(t)
@@ -151,7 +150,7 @@ func countsExpired(t *testing.T, e *env) {
 	require.EqualValues(t, 2, e.stored(t).Ready)
 	e.advance(t, time.Minute)
 	e.count(t, e.queue.ID)
-	require.EqualValues(t, 1, e.stored(t).Ready, "nobody will get it any more")
+	require.EqualValues(t, 1, e.stored(t).Ready, "an expired message is not ready")
 }
 
 func countsUnknown(t *testing.T, e *env) {

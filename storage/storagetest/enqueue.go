@@ -10,24 +10,24 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// enqueueRules check E1, E3 to E5, E7's delay and E9.
+// enqueueTests covers idempotency keys, delays and atomic batches (E1, E3, E4, E7, E9).
 func enqueueRules() []rule {
 	return []rule{
-		{name: "E1_the_same_key_twice_is_one_row", clocks: settable, run: enqueueTwice},
-		{name: "E1_whatever_the_state_of_the_message", clocks: settable, run: enqueueAnyState},
-		{name: "E1_the_same_key_twice_in_one_call", clocks: bothClocks, run: enqueueTwiceInOne},
+		{name: "E1_duplicate_returns_existing_message", clocks: settable, run: enqueueTwice},
+		{name: "E1_duplicate_in_any_state", clocks: settable, run: enqueueAnyState},
+		{name: "E1_duplicate_within_batch", clocks: bothClocks, run: enqueueTwiceInOne},
 		{name: "E1_a_duplicate_between_new_messages", clocks: bothClocks, run: enqueueMixed},
-		{name: "E1_the_duplicate_through_another_store", clocks: bothClocks, run: enqueueElsewhere},
-		{name: "E3_the_same_key_with_other_content_is_refused", clocks: settable, run: enqueueReused},
-		{name: "E3_E9_one_reused_key_leaves_the_whole_call_out", clocks: bothClocks, run: enqueueReusedBatch},
-		{name: "E3_two_contents_under_one_key_in_one_call", clocks: bothClocks, run: enqueueReusedInOne},
-		{name: "E4_another_queue_is_another_key", clocks: bothClocks, run: enqueueOtherQueue},
-		{name: "E7_a_delay_hides_the_message_until_then", clocks: settable, run: enqueueDelay},
-		{name: "E7_the_past_means_now", clocks: settable, run: enqueuePast},
-		{name: "E9_all_or_nothing_and_in_order", clocks: bothClocks, run: enqueueAtomic},
-		{name: "E9_a_call_that_fails_inserts_nothing", clocks: bothClocks, run: enqueueFails},
-		{name: "the_limit_of_attempts_is_stored_at_enqueue", clocks: bothClocks, run: enqueueMaxAttempts},
-		{name: "E9_an_empty_call", clocks: bothClocks, run: enqueueNothing},
+		{name: "E1_duplicate_on_another_replica", clocks: bothClocks, run: enqueueElsewhere},
+		{name: "E3_reused_key_is_rejected", clocks: settable, run: enqueueReused},
+		{name: "E3_E9_reused_key_rejects_whole_batch", clocks: bothClocks, run: enqueueReusedBatch},
+		{name: "E3_conflicting_content_within_batch", clocks: bothClocks, run: enqueueReusedInOne},
+		{name: "E4_key_is_scoped_to_queue", clocks: bothClocks, run: enqueueOtherQueue},
+		{name: "E7_delay_postpones_delivery", clocks: settable, run: enqueueDelay},
+		{name: "E7_past_available_time_means_now", clocks: settable, run: enqueuePast},
+		{name: "E9_batch_preserves_order", clocks: bothClocks, run: enqueueAtomic},
+		{name: "E9_failed_batch_inserts_nothing", clocks: bothClocks, run: enqueueFails},
+		{name: "max_attempts_is_fixed_at_enqueue", clocks: bothClocks, run: enqueueMaxAttempts},
+		{name: "E9_empty_batch", clocks: bothClocks, run: enqueueNothing},
 	}
 }
 
@@ -50,12 +50,12 @@ func enqueueTwice(t *testing.T, e *env) {
 	e.unchanged(t, func() {
 		again := e.enqueueResult(t, m)[0]
 		require.Equal(t, storage.EnqueueDuplicate, again.Status)
-		require.Equal(t, first.Ref, again.Ref, "the answer names the row")
+		require.Equal(t, first.Ref, again.Ref, "the result identifies the existing message")
 		require.Equal(t, storage.StatePending, again.State)
 	})
 	require.Equal(t, []storage.Ref{first.Ref}, refsOf(e.claimN(t, 10)))
 	require.Equal(t, "key", e.get(t, first.Ref).IdempotencyKey)
-	// Messages without a key are never the same.
+	// Messages without an idempotency key are never deduplicated.
 	require.Len(t, e.enqueue(t, e.message(), e.message()), 2)
 }
 
@@ -147,7 +147,7 @@ func enqueueReusedBatch(t *testing.T, e *env) {
 			require.NotEqual(t, storage.EnqueueKeyReused, got[[]int{0, 1, 3}[i]].Status)
 		}
 	})
-	// The fresh key was not taken.
+	// The rejected batch did not reserve its other key.
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, e.message(keyed("fresh", "another")))[0].Status)
 }
 
@@ -167,7 +167,7 @@ func enqueueOtherQueue(t *testing.T, e *env) {
 	require.Equal(t, b, got[0].Ref)
 	require.Equal(t, storage.EnqueueDuplicate, got[1].Status)
 	require.Equal(t, a, got[1].Ref)
-	// In one call too: the same key in two queues is two messages.
+	// Keys are also scoped to their queue within a single batch.
 	e.enqueue(t, e.message(keyed("both", "x")), other.message(keyed("both", "y")))
 }
 
@@ -177,9 +177,9 @@ func enqueueDelay(t *testing.T, e *env) {
 		e.message(func(m *storage.NewMessage) { m.AvailableTime = ready }))
 	for _, item := range got {
 		require.Equal(t, storage.EnqueueInserted, item.Status)
-		sameTime(t, ready, item.ReadyTime, "the answer")
+		sameTime(t, ready, item.ReadyTime, "returned time")
 		m := e.get(t, item.Ref)
-		sameTime(t, ready, m.ReadyTime, "the row")
+		sameTime(t, ready, m.ReadyTime, "stored time")
 		sameTime(t, e.now, m.CreateTime, "create time")
 		require.Equal(t, storage.StatePending, m.State)
 	}
@@ -207,7 +207,7 @@ func enqueueAtomic(t *testing.T, e *env) {
 	cs := e.claimN(t, 100)
 	require.Equal(t, refs, refsOf(cs))
 	for i, c := range cs {
-		require.Equal(t, []byte{byte(i)}, c.Message.Payload, "answers in order")
+		require.Equal(t, []byte{byte(i)}, c.Message.Payload, "messages must keep their order")
 	}
 }
 
@@ -220,7 +220,7 @@ func enqueueFails(t *testing.T, e *env) {
 		})
 		require.ErrorIs(t, err, storage.ErrUnavailable)
 	})
-	// A queue that is not there fails its whole call.
+	// An unknown queue fails the whole batch.
 	e.unchanged(t, func() {
 		lost := e.message()
 		lost.QueueID = 1 << 30
@@ -231,8 +231,8 @@ func enqueueFails(t *testing.T, e *env) {
 
 func enqueueMaxAttempts(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(), e.message(maxAttempts(3)))
-	require.EqualValues(t, 20, e.get(t, refs[0]).MaxAttempts, "that of the queue")
-	require.EqualValues(t, 3, e.get(t, refs[1]).MaxAttempts, "its own")
+	require.EqualValues(t, 20, e.get(t, refs[0]).MaxAttempts, "queue default")
+	require.EqualValues(t, 3, e.get(t, refs[1]).MaxAttempts, "per-message override")
 	s := settings()
 	s.MaxAttempts = 7
 	_, err := e.store.UpdateQueue(t.Context(), e.queue.Name, s, 0)

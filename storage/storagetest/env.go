@@ -14,25 +14,25 @@ import (
 )
 
 const (
-	// lease is the lease of a claim in a test that does not care.
+	// lease is the default lease duration in tests.
 	lease = 30 * time.Second
-	// maxLease is far above every lease of the suite.
+	// maxLease is the longest lease that test queues allow.
 	maxLease = 12 * time.Hour
-	// soon is how long a test waits for what must happen; it only ends a broken run.
+	// hangTimeout limits waits for events that must happen. Only a failing test reaches it.
 	soon = 20 * time.Second
-	// pollEvery is how often a condition outside the store is looked at.
+	// pollEvery is the interval for polling a condition.
 	pollEvery = 5 * time.Millisecond
 )
 
-// world is one database with its stores, shared by the tests of a group.
+// fixture is a database shared by the tests in one section.
 type world struct {
 	in   *Instance
 	caps storage.Capabilities
-	// other is a second store on the database, as another server has one.
+	// second is another store on the same database.
 	other storage.Store
-	// tick is one tick of the storage clock.
+	// tick is the resolution of the database clock.
 	tick time.Duration
-	// now is what the settable clock shows; zero on the real clock.
+	// now is the settable clock's current time, or zero on the real clock.
 	now    time.Time
 	queues int
 }
@@ -45,9 +45,9 @@ func newWorld(t *testing.T, b Backend, testClock bool) *world {
 	require.NotEmpty(t, w.caps.Name, "Capabilities.Name")
 	w.tick = w.caps.ClockTick
 	if testClock {
-		require.NotNil(t, in.SetClock, "an instance on the test clock has SetClock")
-		// Far from the clock of the host, so that a host's time in a compared column
-		// shows at once (C5), and whole milliseconds, so that every backend stores it.
+		require.NotNil(t, in.SetClock, "Instance.SetClock is required with testClock")
+		// Start hours away from the host clock to expose any use of host time (C5). Use whole
+		// milliseconds, which every backend stores exactly.
 		host := time.Now()
 		w.now = host.UTC().Add(3 * time.Hour).Truncate(time.Millisecond)
 		in.SetClock(t, w.now)
@@ -55,7 +55,8 @@ func newWorld(t *testing.T, b Backend, testClock bool) *world {
 	return w
 }
 
-// env is what one test works with: a queue of its own in a shared database.
+// env is one test's environment: its own queue in a shared database, and two stores that act as
+// separate replicas.
 type env struct {
 	*world
 
@@ -63,7 +64,6 @@ type env struct {
 	queue storage.Queue
 }
 
-// env makes the surroundings of one test.
 func (w *world) env(t *testing.T) *env {
 	t.Helper()
 	e := &env{world: w, store: w.in.Store}
@@ -76,7 +76,7 @@ func (w *world) env(t *testing.T) *env {
 
 func (w *world) settable() bool { return !w.now.IsZero() }
 
-// settings are those of a queue in a test that does not care.
+// settings returns the default queue settings for tests.
 func settings() storage.QueueSettings {
 	return storage.QueueSettings{
 		DefaultLease: lease,
@@ -99,21 +99,21 @@ func (e *env) newQueue(t *testing.T, s storage.QueueSettings) storage.Queue {
 	return q
 }
 
-// on returns the same surroundings with another queue.
+// withQueue returns a copy of e that uses q.
 func (e *env) on(q storage.Queue) *env {
 	other := *e
 	other.queue = q
 	return &other
 }
 
-// through returns the same surroundings with another store.
+// withStore returns a copy of e that uses s.
 func (e *env) through(s storage.Store) *env {
 	other := *e
 	other.store = s
 	return &other
 }
 
-// advance moves the settable clock on.
+// advance moves the settable clock forward by d.
 func (w *world) advance(t *testing.T, d time.Duration) {
 	t.Helper()
 	require.True(t, w.settable(), "this test needs the settable clock")
@@ -121,15 +121,15 @@ func (w *world) advance(t *testing.T, d time.Duration) {
 	w.in.SetClock(t, w.now)
 }
 
-// advanceTo moves the settable clock on to a time.
+// advanceTo moves the settable clock forward to the given time.
 func (w *world) advanceTo(t *testing.T, to time.Time) {
 	t.Helper()
-	require.False(t, to.Before(w.now), "the storage clock never goes back")
+	require.False(t, to.Before(w.now), "the clock must not move backward")
 	w.advance(t, to.Sub(w.now))
 }
 
-// waitClock returns when the storage clock has reached a time: at once on the
-// settable clock, which it sets, and by looking on the real one.
+// waitClock returns once the database clock has reached until. It advances a settable clock and
+// polls a real one.
 func (e *env) waitClock(t *testing.T, until time.Time) {
 	t.Helper()
 	if e.settable() {
@@ -145,8 +145,8 @@ func (e *env) waitClock(t *testing.T, until time.Time) {
 	})
 }
 
-// eventually waits for a condition, looking at it in the goroutine of the test so
-// that the condition may fail the test itself.
+// eventually polls ok until it returns true. Unlike require.Eventually, it calls ok on the test
+// goroutine, so ok may use require.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), soon)
@@ -162,7 +162,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// message returns a plain message for the queue.
+// message returns a default message for the test queue, with mods applied.
 func (e *env) message(mods ...func(*storage.NewMessage)) storage.NewMessage {
 	m := storage.NewMessage{QueueID: e.queue.ID, Payload: []byte("payload")}
 	for _, mod := range mods {
@@ -190,7 +190,7 @@ func maxAttempts(n int32) func(*storage.NewMessage) {
 	return func(m *storage.NewMessage) { m.MaxAttempts = n }
 }
 
-// keyed sets an idempotency key; content stands for what the hash covers.
+// idempotent sets the idempotency key, and sets the content hash to the hash of content.
 func keyed(key, content string) func(*storage.NewMessage) {
 	return func(m *storage.NewMessage) {
 		m.IdempotencyKey = key
@@ -198,12 +198,12 @@ func keyed(key, content string) func(*storage.NewMessage) {
 	}
 }
 
-// enqueue inserts messages in one call and requires that each is new.
+// enqueue inserts messages in one call and asserts that none is a duplicate.
 func (e *env) enqueue(t *testing.T, ms ...storage.NewMessage) []storage.Ref {
 	t.Helper()
 	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms})
 	require.NoError(t, err, "enqueue")
-	require.Len(t, res.Items, len(ms), "enqueue answers each message")
+	require.Len(t, res.Items, len(ms), "one result per message")
 	refs := make([]storage.Ref, len(ms))
 	for i, item := range res.Items {
 		require.Equal(t, storage.EnqueueInserted, item.Status)
@@ -213,13 +213,12 @@ func (e *env) enqueue(t *testing.T, ms ...storage.NewMessage) []storage.Ref {
 	return refs
 }
 
-// one inserts a message.
 func (e *env) one(t *testing.T, mods ...func(*storage.NewMessage)) storage.Ref {
 	t.Helper()
 	return e.enqueue(t, e.message(mods...))[0]
 }
 
-// many inserts n equal messages in one call.
+// enqueueN inserts n identical messages in one call.
 func (e *env) many(t *testing.T, n int, mods ...func(*storage.NewMessage)) []storage.Ref {
 	t.Helper()
 	ms := make([]storage.NewMessage, n)
@@ -229,12 +228,12 @@ func (e *env) many(t *testing.T, n int, mods ...func(*storage.NewMessage)) []sto
 	return e.enqueue(t, ms...)
 }
 
-// call returns a plain call of Claim.
+// call returns a request for up to n messages with lease d.
 func call(worker string, n int, d time.Duration) storage.ClaimCall {
 	return storage.ClaimCall{Max: n, Lease: d, WorkerID: worker}
 }
 
-// claimResult claims for calls and checks what holds of every answer.
+// claimResult calls Claim on the test queue and validates the result.
 func (e *env) claimResult(t *testing.T, p storage.ClaimParams) storage.ClaimResult {
 	t.Helper()
 	p.QueueID = e.queue.ID
@@ -244,12 +243,12 @@ func (e *env) claimResult(t *testing.T, p storage.ClaimParams) storage.ClaimResu
 	return res
 }
 
-// checkClaim checks what holds of every answer to Claim: C4, C5, C7, D11.
+// checkClaim asserts the invariants of every claim result (C4, C5, C7, D11).
 func (e *env) checkClaim(t require.TestingT, p storage.ClaimParams, res storage.ClaimResult) {
 	if h, ok := t.(interface{ Helper() }); ok {
 		h.Helper()
 	}
-	require.Len(t, res.Calls, len(p.Calls), "claim answers each call")
+	require.Len(t, res.Calls, len(p.Calls), "one result per call")
 	e.checkNow(t, res.Now)
 	tokens := map[storage.Token]bool{}
 	refs := map[storage.Ref]bool{}
@@ -260,10 +259,10 @@ func (e *env) checkClaim(t require.TestingT, p storage.ClaimParams, res storage.
 		}
 		require.LessOrEqual(t, len(out.Messages), c.Max, "C7: at most Max")
 		for _, m := range out.Messages {
-			require.Equal(t, p.QueueID, m.Message.Ref.QueueID, "C6: a row of the queue")
+			require.Equal(t, p.QueueID, m.Message.Ref.QueueID, "C6: message from another queue")
 			require.NotZero(t, m.Token, "C4: a token")
-			require.False(t, tokens[m.Token], "C4: own token for each row")
-			require.False(t, refs[m.Message.Ref], "C1: no row twice")
+			require.False(t, tokens[m.Token], "C4: duplicate token")
+			require.False(t, refs[m.Message.Ref], "C1: duplicate message")
 			tokens[m.Token], refs[m.Message.Ref] = true, true
 			require.Equal(t, storage.StateProcessing, m.Message.State)
 			require.Equal(t, c.WorkerID, m.Message.WorkerID)
@@ -277,7 +276,7 @@ func (e *env) checkClaim(t require.TestingT, p storage.ClaimParams, res storage.
 	}
 }
 
-// checkNow checks D11: an answer carries the storage clock of its statement.
+// checkNow asserts that a result's Now field holds the database time (D11).
 func (e *env) checkNow(t require.TestingT, now time.Time) {
 	if h, ok := t.(interface{ Helper() }); ok {
 		h.Helper()
@@ -289,7 +288,7 @@ func (e *env) checkNow(t require.TestingT, now time.Time) {
 	require.False(t, now.IsZero(), "D11: Now is set")
 }
 
-// claimN claims up to n messages for a worker.
+// claimN claims up to n messages with the default worker and lease.
 func (e *env) claimN(t *testing.T, n int) []storage.Claimed {
 	t.Helper()
 	return e.claimAs(t, "worker", n, lease)
@@ -302,7 +301,7 @@ func (e *env) claimAs(t *testing.T, worker string, n int, d time.Duration) []sto
 	return res.Calls[0].Messages
 }
 
-// claimOne claims exactly the message that is there.
+// claimOne claims one message and fails the test if none is ready.
 func (e *env) claimOne(t *testing.T) storage.Claimed {
 	t.Helper()
 	return e.claimOneAs(t, "worker", lease)
@@ -315,26 +314,25 @@ func (e *env) claimOneAs(t *testing.T, worker string, d time.Duration) storage.C
 	return got[0]
 }
 
-// claimNothing requires that nothing is claimable and that the look wrote nothing
-// (C11).
+// requireEmptyClaim asserts that a claim returns no messages and writes nothing (C11).
 func (e *env) claimNothing(t *testing.T) {
 	t.Helper()
 	e.unchanged(t, func() { require.Empty(t, e.claimN(t, 10), "nothing is claimable") })
 }
 
-// unchanged requires that do leaves the whole database as it was.
+// requireUnchanged asserts that do does not modify the database.
 func (e *env) unchanged(t *testing.T, do func()) {
 	t.Helper()
 	before := e.in.Dump(t)
 	do()
-	require.Equal(t, before, e.in.Dump(t), "the database is byte for byte as before")
+	require.Equal(t, before, e.in.Dump(t), "the database must not change")
 }
 
-// liveRow returns the columns of a row that must be there.
+// liveRow returns an unfinished message's columns, failing the test if there is no such row.
 func (e *env) liveRow(t *testing.T, ref storage.Ref) map[string]string {
 	t.Helper()
 	row := e.in.Row(t, ref)
-	require.NotEmpty(t, row, "a live row of %v", ref)
+	require.NotEmpty(t, row, "no live row for %v", ref)
 	return maps.Clone(row)
 }
 
@@ -349,7 +347,7 @@ func (e *env) settle(t *testing.T, items ...storage.Settlement) []storage.Settle
 	t.Helper()
 	res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: items})
 	require.NoError(t, err, "settle")
-	require.Len(t, res.Items, len(items), "settle answers each item")
+	require.Len(t, res.Items, len(items), "one result per settlement")
 	e.checkNow(t, res.Now)
 	return res.Items
 }
@@ -358,7 +356,7 @@ func (e *env) renew(t *testing.T, items ...storage.Renewal) []storage.Renewed {
 	t.Helper()
 	res, err := e.store.Renew(t.Context(), storage.RenewParams{Items: items})
 	require.NoError(t, err, "renew")
-	require.Len(t, res.Items, len(items), "renew answers each item")
+	require.Len(t, res.Items, len(items), "one result per renewal")
 	e.checkNow(t, res.Now)
 	return res.Items
 }
@@ -367,13 +365,12 @@ func (e *env) giveBack(t *testing.T, p storage.UnclaimParams) int {
 	t.Helper()
 	p.QueueID = e.queue.ID
 	res, err := e.store.Unclaim(t.Context(), p)
-	require.NoError(t, err, "give back")
+	require.NoError(t, err, "unclaim")
 	e.checkNow(t, res.Now)
 	return res.Unclaimed
 }
 
-// settlement makes a settlement of a claim by an action, with parameters that make
-// its facts recognisable.
+// settlement returns a settlement for c, with distinctive values for each action.
 func settlement(c storage.Claimed, a storage.Action) storage.Settlement {
 	return settlementOf(c.Message.Ref, c.Token, a)
 }
@@ -386,10 +383,10 @@ func settlementOf(ref storage.Ref, token storage.Token, a storage.Action) storag
 	case storage.ActionRetry:
 		s.HasDelay, s.Delay, s.Error = true, 7*time.Second, "try again"
 	case storage.ActionDeadLetter:
-		s.Error, s.ReasonCode = "no use", "rejected"
+		s.Error, s.ReasonCode = "permanent failure", "rejected"
 	case storage.ActionRelease:
 		s.Delay = 3 * time.Second
-	case storage.ActionRevoke: // no settlement of a worker
+	case storage.ActionRevoke: // not a worker action
 	}
 	return s
 }
@@ -420,7 +417,7 @@ func refsOf(cs []storage.Claimed) []storage.Ref {
 	return refs
 }
 
-// actions are the four ways to settle, with the words that the test names use.
+// actions lists the four settlement actions and their usual outcomes.
 var actions = []struct {
 	name    string
 	action  storage.Action
@@ -432,7 +429,7 @@ var actions = []struct {
 	{"release", storage.ActionRelease, storage.OutcomeReleased},
 }
 
-// sameTime requires one instant, in UTC.
+// sameTime asserts that got equals want and is in UTC.
 func sameTime(t require.TestingT, want, got time.Time, what string) {
 	if h, ok := t.(interface{ Helper() }); ok {
 		h.Helper()

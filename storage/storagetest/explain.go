@@ -12,36 +12,35 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// explainRules check what an operator is told about one message. They name the rule that keeps
-// the message back.
+// explainTests covers Explain. Each test is named after the rule that holds the message back.
 func explainRules() []rule {
 	return []rule{
 		{name: "C2_a_ready_message", clocks: bothClocks, run: explainReady},
-		{name: "C2_a_delayed_message_to_the_tick", clocks: settable, run: explainDelayed},
+		{name: "C2_delay_boundary", clocks: settable, run: explainDelayed},
 		{name: "C6_a_leased_message", clocks: settable, run: explainLeased},
-		{name: "C3_a_lease_that_is_over", clocks: settable, run: explainOver},
-		{name: "C18_S14_what_ends_with_the_lease", clocks: settable, run: explainEnding},
+		{name: "C3_expired_lease", clocks: settable, run: explainOver},
+		{name: "C18_S14_last_attempt_and_cancel_request", clocks: settable, run: explainEnding},
 		{name: "a_paused_queue", clocks: settable, run: explainPaused},
-		{name: "L1_L2_a_limit_that_is_reached", clocks: settable, run: explainLimits},
+		{name: "L1_L2_queue_limits", clocks: settable, run: explainLimits},
 		{name: "S3_a_retry", clocks: settable, run: explainRetried},
 		{name: "S8_finished_messages", clocks: settable, run: explainFinished},
 		{name: "S8_no_such_message", clocks: settable, run: explainNotFound},
-		{name: "E12_a_marked_message", clocks: settable, run: explainMarked, skip: needsMark},
-		{name: "O6_a_message_behind_the_head_of_its_key", clocks: settable, run: explainParked},
-		{name: "O7_a_message_behind_a_dead_one", clocks: settable, run: explainBlocked},
-		{name: "C9_messages_ahead_are_those_that_a_claim_takes_first", clocks: settable, run: explainAhead},
-		{name: "C6_an_explanation_is_of_one_instant", clocks: realClock, run: raceExplain},
+		{name: "E12_settlement_mark", clocks: settable, run: explainMarked, skip: needsMark},
+		{name: "O6_parked_message", clocks: settable, run: explainParked},
+		{name: "O7_parked_behind_dead_head", clocks: settable, run: explainBlocked},
+		{name: "C9_ahead_matches_claim_order", clocks: settable, run: explainAhead},
+		{name: "C6_result_is_a_consistent_snapshot", clocks: realClock, run: raceExplain},
 	}
 }
 
-// explainVolumeRules are those that need many messages.
+// explainVolumeTests covers Explain on large queues.
 func explainVolumeRules() []rule {
 	return []rule{
-		{name: "C12_messages_ahead_are_counted_up_to_ten_thousand", clocks: settable, run: explainMany},
+		{name: "C12_ahead_is_capped_at_10000", clocks: settable, run: explainMany},
 	}
 }
 
-// why explains a message, which changes nothing.
+// explain calls Explain and asserts that it writes nothing and agrees with GetMessage.
 func (e *env) why(t *testing.T, ref storage.Ref) storage.Explanation {
 	t.Helper()
 	var x storage.Explanation
@@ -57,7 +56,7 @@ func (e *env) why(t *testing.T, ref storage.Ref) storage.Explanation {
 	return x
 }
 
-// requireWhy compares an explanation, apart from its message and clock.
+// requireExplanation compares ref's explanation with want, ignoring Message and Now.
 func (e *env) requireWhy(t *testing.T, ref storage.Ref, want storage.Explanation) storage.Message {
 	t.Helper()
 	got := e.why(t, ref)
@@ -113,7 +112,7 @@ func explainEnding(t *testing.T, e *env) {
 	e.requireWhy(t, last, storage.Explanation{LastAttempt: true})
 	e.requireWhy(t, asked, storage.Explanation{CancelRequested: true})
 	e.advanceTo(t, cs[0].Message.LeaseEnd)
-	e.requireWhy(t, behind, storage.Explanation{}) // no claim takes those two
+	e.requireWhy(t, behind, storage.Explanation{}) // the two unclaimable messages do not count as ahead
 }
 
 func explainPaused(t *testing.T, e *env) {
@@ -221,7 +220,7 @@ func explainBlocked(t *testing.T, e *env) {
 	e.requireWhy(t, refs[2], storage.Explanation{Parked: true, Head: refs[0], HeadState: storage.StateDead})
 }
 
-// explainAhead compares the count with what a claim really takes.
+// explainAhead compares Ahead with the actual claim order.
 func explainAhead(t *testing.T, e *env) {
 	at := e.now.Add(time.Hour)
 	var ms []storage.NewMessage
@@ -231,7 +230,7 @@ func explainAhead(t *testing.T, e *env) {
 	refs := e.enqueue(t, ms...)
 	refs = append(refs, e.one(t, delay(time.Second)), e.one(t, delay(time.Second), priority(2)), e.one(t, priority(3), expires(at)))
 	dead := e.one(t, priority(5), expires(e.now.Add(time.Second)))
-	e.claimAs(t, "W", 2, 2*time.Hour) // of the highest priorities
+	e.claimAs(t, "W", 2, 2*time.Hour) // takes the two highest priorities
 	e.advance(t, time.Second)
 	expected := e.why(t, dead)
 	require.Equal(t, storage.StateProcessing, expected.Message.State, "it was claimed before it expired")
@@ -266,8 +265,8 @@ func explainMany(t *testing.T, e *env) {
 	require.EqualValues(t, -1, explain(refs[1]))
 }
 
-// raceExplain: while a message goes round between claims, retries and revocations, each
-// explanation fits together.
+// raceExplain checks that every explanation is self-consistent while the message is concurrently
+// claimed, released and revoked.
 func raceExplain(t *testing.T, e *env) {
 	q := settings()
 	q.MaxAttempts = 0

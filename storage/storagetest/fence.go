@@ -9,15 +9,15 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// write is one of the writes of a claim that the fence guards.
+// fencedWrite is an operation that requires a valid claim.
 type write struct {
 	name string
-	// fence and expiry are the rules of a mismatch and of a lease that is over.
+	// fence and expiry are the rule ids for a token mismatch and for an expired lease.
 	fence, expiry string
 	do            func(t *testing.T, e *env, ref storage.Ref, token storage.Token) (storage.ItemStatus, storage.LostCause)
 }
 
-// writes are the renewal and the four settlements, the completion once more with follow-ups.
+// fencedWrites returns a renewal, the four settlements and a completion with follow-ups.
 func writes() []write {
 	ws := []write{{
 		name: "renew", fence: "R3", expiry: "R2",
@@ -48,25 +48,25 @@ func writes() []write {
 	})
 }
 
-// situation is a claim that is not held: who asks, and what he is told.
+// invalidClaim is one way for a claim to be invalid, with the expected response.
 type situation struct {
 	name   string
-	expiry bool // the rule is that of a lease that is over
+	expiry bool // the claim is invalid because its lease expired
 	clocks clock
-	// make returns what the loser presents, and the claim of the holder, if any.
+	// setup returns the invalid reference and token, and the message's valid claim if there is one.
 	make   func(t *testing.T, e *env) (ref storage.Ref, token storage.Token, holder *storage.Claimed)
 	status storage.ItemStatus
 	causes []storage.LostCause
 }
 
-// never is a token that no claim ever had.
+// unknownToken is a token that was never issued.
 var never = storage.Token{0xde, 0xad, 15: 0xbe}
 
 func situations() []situation {
 	superseded := []storage.LostCause{storage.LostSuperseded}
 	expired := []storage.LostCause{storage.LostLeaseExpired}
 	notClaimed := []storage.LostCause{storage.LostNotClaimed}
-	// Where storage cannot tell an old token from one that never was, both are true.
+	// Accept either cause if the backend cannot distinguish an old token from an unknown one.
 	either := []storage.LostCause{storage.LostSuperseded, storage.LostNotClaimed}
 	live := func(token func(storage.Claimed) storage.Token) func(*testing.T, *env) (storage.Ref, storage.Token, *storage.Claimed) {
 		return func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
@@ -152,7 +152,7 @@ func situations() []situation {
 			},
 		},
 		{
-			name: "an_old_token_after_the_reclaim_ran_out_too", clocks: settable, status: storage.ItemLost, causes: superseded,
+			name: "old_token_after_reclaim_expired", clocks: settable, status: storage.ItemLost, causes: superseded,
 			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.one(t)
@@ -195,11 +195,11 @@ func situations() []situation {
 			make: late(func(e *env) time.Duration { return e.tick }),
 		},
 		{
-			name: "long_after_the_lease_end_though_nobody_reclaimed", expiry: true, clocks: settable, status: storage.ItemLost, causes: expired,
+			name: "long_after_lease_end_without_reclaim", expiry: true, clocks: settable, status: storage.ItemLost, causes: expired,
 			make: late(func(*env) time.Duration { return time.Hour }),
 		},
 		{
-			name: "after_the_lease_end_though_nobody_reclaimed", expiry: true, clocks: realClock, status: storage.ItemLost, causes: expired,
+			name: "after_lease_end_without_reclaim", expiry: true, clocks: realClock, status: storage.ItemLost, causes: expired,
 			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.one(t)
@@ -275,8 +275,8 @@ func situations() []situation {
 	}
 }
 
-// fenceRules run every write in every situation: the answer, the row and the whole
-// database, and the holder who can still work.
+// fenceTests tries every fenced write with every kind of invalid claim. The write must be rejected,
+// change nothing and leave any valid claim usable.
 func fenceRules() []rule {
 	var rules []rule
 	for _, w := range writes() {
@@ -292,7 +292,7 @@ func fenceRules() []rule {
 		}
 	}
 	return append(rules,
-		rule{name: "E12_S1_S2_a_marked_message_refuses_every_write_by_its_state", clocks: settable, run: marked, skip: needsMarks})
+		rule{name: "E12_S1_S2_settlement_mark_fences_all_writes", clocks: settable, run: marked, skip: needsMarks})
 }
 
 func needsMarks(in *Instance, _ storage.Capabilities) string {
@@ -302,9 +302,8 @@ func needsMarks(in *Instance, _ storage.Capabilities) string {
 	return ""
 }
 
-// marked checks that a message that the transaction of its worker has marked is no
-// claim any more: it has its token still, and a lease that never ends, so the state
-// alone keeps every write away.
+// fenceSettling checks that a settlement mark ends the claim. The row keeps its token and has an
+// infinite lease, so only the state check can reject further writes.
 func marked(t *testing.T, e *env) {
 	ref := e.one(t)
 	c := e.claimWithID(t, "A", claimID(1), 1).Messages[0]
@@ -330,9 +329,9 @@ func marked(t *testing.T, e *env) {
 	})
 	again := e.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
-	require.Empty(t, again.Messages, "a marked claim is held no more")
+	require.Empty(t, again.Messages, "a marked claim is no longer held")
 	require.Equal(t, row, e.liveRow(t, ref))
-	require.Equal(t, storage.StateCompleted, e.get(t, ref).State, "everybody already sees the outcome")
+	require.Equal(t, storage.StateCompleted, e.get(t, ref).State, "the outcome is visible before Finish")
 }
 
 func refused(t *testing.T, e *env, w write, s situation) {
@@ -348,10 +347,10 @@ func refused(t *testing.T, e *env, w write, s situation) {
 			}
 		}
 	})
-	require.Equal(t, row, e.in.Row(t, ref), "the row is byte for byte as before")
+	require.Equal(t, row, e.in.Row(t, ref), "the row must not change")
 	if holder == nil {
 		return
 	}
-	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(*holder, time.Hour))[0].Status, "the holder still holds")
+	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(*holder, time.Hour))[0].Status, "the valid claim must still work")
 	e.complete(t, *holder)
 }

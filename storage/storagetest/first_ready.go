@@ -9,31 +9,31 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// firstReadyRules check what keeps the hints of a claim honest (W7): the look for what they
-// hide, and what a claim says about where the next one may start.
+// probeTests covers scan cursors (W7): ProbeReady, which finds messages that a cursor skipped, and
+// the claim result fields used to advance a cursor.
 func firstReadyRules() []rule {
 	return []rule{
-		{name: "W7_a_look_finds_the_first_message_below_each_hint", clocks: settable, run: firstReadyFinds},
-		{name: "W7_C3_a_look_finds_a_lease_at_its_end", clocks: settable, run: firstReadyLease},
-		{name: "W7_C6_a_look_finds_nothing_that_no_claim_may_take", clocks: settable, run: firstReadyNothing},
-		{name: "W7_a_look_does_not_wait_for_a_held_row", clocks: settable, run: firstReadyHeldRow},
-		{name: "W7_what_a_claim_passes_of_the_delayed_a_look_finds", clocks: settable, run: dueBelow},
-		{name: "W7_a_claim_says_when_nothing_delayed_is_left", clocks: settable, run: claimDueEnd},
-		{name: "W7_a_claim_goes_on_behind_its_last_message", clocks: settable, run: claimGoesOn},
-		{name: "W7_a_claim_says_when_nothing_is_left", clocks: settable, run: claimEnd},
-		{name: "W7_C14_a_repeat_says_nothing_of_what_is_left", clocks: settable, run: claimEndRepeat},
-		{name: "W7_L1_L2_a_limit_hides_the_end", clocks: settable, run: claimEndLimited},
+		{name: "W7_finds_first_message_before_each_cursor", clocks: settable, run: firstReadyFinds},
+		{name: "W7_C3_finds_expired_lease", clocks: settable, run: firstReadyLease},
+		{name: "W7_C6_ignores_unclaimable_messages", clocks: settable, run: firstReadyNothing},
+		{name: "W7_does_not_wait_for_locked_row", clocks: settable, run: firstReadyHeldRow},
+		{name: "W7_finds_skipped_delayed_messages", clocks: settable, run: dueBelow},
+		{name: "W7_claim_reports_due_end", clocks: settable, run: claimDueEnd},
+		{name: "W7_claim_resumes_from_cursor", clocks: settable, run: claimGoesOn},
+		{name: "W7_claim_reports_end", clocks: settable, run: claimEnd},
+		{name: "W7_C14_replay_does_not_report_end", clocks: settable, run: claimEndRepeat},
+		{name: "W7_L1_L2_limited_claim_does_not_report_end", clocks: settable, run: claimEndLimited},
 	}
 }
 
-// firstReady looks, and sees to it that the look changes nothing.
+// probe calls ProbeReady and asserts that it writes nothing.
 func (e *env) firstReady(t *testing.T, below ...storage.ScanCursor) []storage.FirstReady {
 	t.Helper()
 	var res storage.ProbeReadyResult
 	e.unchanged(t, func() {
 		var err error
 		res, err = e.store.ProbeReady(t.Context(), storage.ProbeReadyParams{QueueID: e.queue.ID, Below: below})
-		require.NoError(t, err, "first ready")
+		require.NoError(t, err, "probe ready")
 	})
 	e.checkNow(t, res.Now)
 	return res.Priorities
@@ -41,7 +41,7 @@ func (e *env) firstReady(t *testing.T, below ...storage.ScanCursor) []storage.Fi
 
 func firstReadyFinds(t *testing.T, e *env) {
 	require.Empty(t, e.firstReady(t), "an empty queue")
-	require.Equal(t, []storage.FirstReady{{Priority: 3}}, e.firstReady(t, hints(e.now, 3)...), "what was asked for is answered")
+	require.Equal(t, []storage.FirstReady{{Priority: 3}}, e.firstReady(t, hints(e.now, 3)...), "every requested priority is reported")
 	start := e.now
 	e.one(t, priority(5))
 	e.advance(t, time.Second)
@@ -57,16 +57,16 @@ func firstReadyFinds(t *testing.T, e *env) {
 		t.Helper()
 		got := e.firstReady(t, below...)
 		for i := range got {
-			got[i].Position = 0 // a backend may tell the time alone
+			got[i].Position = 0 // a backend may report only the time
 		}
 		return got
 	}
 	at := func(p int32, ready time.Time) storage.FirstReady {
 		return storage.FirstReady{Priority: p, Found: true, ReadyTime: ready}
 	}
-	require.Equal(t, []storage.FirstReady{at(5, start), at(-2, later)}, find(), "without hints the first of each")
+	require.Equal(t, []storage.FirstReady{at(5, start), at(-2, later)}, find(), "without cursors, the first message of each priority")
 	require.Equal(t, []storage.FirstReady{at(5, start), at(-2, later)}, find(hints(e.now, 5, -2)...))
-	require.Equal(t, []storage.FirstReady{at(5, start), {Priority: -2}}, find(hints(later, 5, -2)...), "before the place, not at it")
+	require.Equal(t, []storage.FirstReady{at(5, start), {Priority: -2}}, find(hints(later, 5, -2)...), "the cursor itself is excluded")
 	require.Equal(t, []storage.FirstReady{{Priority: 8}, at(5, start), {Priority: -2}}, find(append(hints(later, 8), hints(start, -2)...)...))
 	require.Equal(t, []storage.FirstReady{{Priority: 5}, at(-2, later)}, find(hints(start, 5)...))
 }
@@ -83,7 +83,7 @@ func firstReadyLease(t *testing.T, e *env) {
 	got := e.firstReady(t, below...)
 	require.Len(t, got, 1)
 	require.True(t, got[0].Found)
-	sameTime(t, start, got[0].ReadyTime, "where it stands")
+	sameTime(t, start, got[0].ReadyTime, "original ready time")
 }
 
 func firstReadyNothing(t *testing.T, e *env) {
@@ -97,7 +97,7 @@ func firstReadyNothing(t *testing.T, e *env) {
 	e.renew(t, storage.Renewal{Ref: cs[2].Message.Ref, Token: cs[2].Token, Lease: time.Hour, MaxLease: maxLease})
 	e.one(t, delay(time.Hour))
 	e.advance(t, time.Minute)
-	require.Equal(t, []storage.FirstReady{{}}, e.firstReady(t), "cancelled, completed, renewed, at its end, expired, delayed")
+	require.Equal(t, []storage.FirstReady{{}}, e.firstReady(t), "cancelled, completed, leased, exhausted, expired and delayed messages are ignored")
 }
 
 func firstReadyHeldRow(t *testing.T, e *env) {
@@ -127,11 +127,11 @@ func dueBelow(t *testing.T, e *env) {
 		Calls: []storage.ClaimCall{call("A", 1, time.Hour)}, ScanFrom: hints(e.now, 0), DueFrom: e.now,
 	})
 	if len(res.Calls[0].Messages) == 1 {
-		require.Equal(t, ref, res.Calls[0].Messages[0].Message.Ref, "a backend may look at all of them")
+		require.Equal(t, ref, res.Calls[0].Messages[0].Message.Ref, "a backend may ignore DueFrom")
 		return
 	}
-	sameTime(t, due, found, "the first of those that are hidden")
-	require.Zero(t, look(due), "before the time, not at it")
+	sameTime(t, due, found, "earliest skipped message")
+	require.Zero(t, look(due), "DueBelow is exclusive")
 	require.Equal(t, ref, e.claimOne(t).Message.Ref)
 }
 
@@ -143,7 +143,7 @@ func claimDueEnd(t *testing.T, e *env) {
 	}
 	_, err := e.store.SetPaused(t.Context(), e.queue.Name, true)
 	require.NoError(t, err)
-	require.False(t, claim(time.Time{}).DueEnd, "a paused queue was not looked at")
+	require.False(t, claim(time.Time{}).DueEnd, "a paused queue is not scanned")
 	_, err = e.store.SetPaused(t.Context(), e.queue.Name, false)
 	require.NoError(t, err)
 	var from time.Time
@@ -167,13 +167,13 @@ func claimDueEnd(t *testing.T, e *env) {
 	e.claimNothing(t)
 }
 
-// after is the place behind a message.
+// cursorAfter returns the scan cursor just past m.
 func after(m storage.Message) storage.ScanCursor {
 	return storage.ScanCursor{Priority: m.Priority, ReadyTime: m.ReadyTime, Position: m.Ref.Position + 1}
 }
 
-// claimGoesOn: from the place behind the last message on, each claim finds the next one,
-// also where many have the same ready time.
+// claimResumes checks that advancing the cursor past the last claimed message skips nothing, even
+// if many messages share a ready time.
 func claimGoesOn(t *testing.T, e *env) {
 	var want []storage.Ref
 	for range 3 {
@@ -201,22 +201,22 @@ func claimEnd(t *testing.T, e *env) {
 	e.many(t, 5)
 	e.advance(t, time.Second)
 	require.False(t, look(2).End, "three are left")
-	require.True(t, look(10).End, "all of them")
+	require.True(t, look(10).End, "all messages claimed")
 	require.True(t, look(1).End)
 	e.one(t)
 	e.advance(t, time.Second)
-	require.True(t, look(2, hints(e.now, 0)...).End, "none is left from the hint on")
+	require.True(t, look(2, hints(e.now, 0)...).End, "no messages remain after the cursor")
 	e.one(t, priority(1))
 	_, err := e.store.SetPaused(t.Context(), e.queue.Name, true)
 	require.NoError(t, err)
-	require.False(t, look(1).End, "a paused queue was not looked at")
+	require.False(t, look(1).End, "a paused queue is not scanned")
 	_, err = e.store.SetPaused(t.Context(), e.queue.Name, false)
 	require.NoError(t, err)
 	e.claimN(t, 10)
 	e.many(t, 3)
 	e.many(t, 3, delay(time.Second))
 	e.advance(t, time.Minute)
-	require.False(t, look(4).End, "delayed ones became ready and were left")
+	require.False(t, look(4).End, "due messages remain")
 	require.True(t, look(10).End)
 	res := look(1)
 	require.True(t, res.End)
@@ -238,11 +238,11 @@ func claimEndLimited(t *testing.T, e *env) {
 	e.many(t, 3)
 	e.advance(t, time.Second)
 	cs, res := e.claimLimited(t, 5, 2, storage.LimitInFlight)
-	require.False(t, res.End, "it left one")
+	require.False(t, res.End, "one message remains")
 	_, res = e.claimLimited(t, 5, 0, storage.LimitInFlight)
 	require.False(t, res.End)
 	e.complete(t, cs[0])
 	e.complete(t, cs[1])
 	_, res = e.claimLimited(t, 5, 1, storage.LimitNone)
-	require.True(t, res.End, "that was the last")
+	require.True(t, res.End, "no messages remain")
 }

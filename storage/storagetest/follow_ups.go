@@ -12,33 +12,33 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// followUpRules check S10: what a completion enqueues is there with it, or not at all. That a
-// claim which is not held enqueues nothing is checked with the other writes of the fence.
+// followUpTests checks that follow-ups are enqueued atomically with their completion (S10). See
+// fenceTests for completions with an invalid claim.
 func followUpRules() []rule {
 	return []rule{
-		{name: "S10_they_are_there_with_the_completion", clocks: bothClocks, run: followUps},
-		{name: "S10_E7_a_delayed_one", clocks: settable, run: followUpDelayed},
-		{name: "S10_S6_none_for_a_claim_that_was_settled_in_another_way", clocks: settable, run: followUpSettled},
-		{name: "S10_S14_a_cancel_that_was_asked_for_stops_none", clocks: settable, run: followUpCancelled},
-		{name: "S10_S11_in_a_batch_each_item_for_itself", clocks: bothClocks, run: followUpBatch},
-		{name: "S10_S11_a_message_named_twice_has_one_set", clocks: settable, run: followUpTwice},
-		{name: "S5_a_repeat_answers_the_same_ids_and_writes_nothing", clocks: settable, run: followUpRepeat},
-		{name: "S5_D8_the_repeat_after_a_lost_answer", clocks: bothClocks, run: followUpLost},
-		{name: "S10_E1_a_duplicate_is_answered_in_place", clocks: bothClocks, run: followUpDuplicate},
-		{name: "S10_E1_the_same_key_twice_is_one_message", clocks: settable, run: followUpKeyTwice},
-		{name: "S10_E3_a_reused_key_refuses_it_whole", clocks: bothClocks, run: followUpReused},
-		{name: "S10_E3_two_that_contradict_each_other", clocks: settable, run: followUpContradict},
-		{name: "S10_E5_a_key_whose_message_is_past_its_retention", clocks: settable, run: followUpKeyFree},
-		{name: "S10_O5_into_the_key_of_the_completed_message", clocks: bothClocks, run: followUpSameKey},
-		{name: "S10_O6_a_delayed_one_holds_the_key_of_the_completed_message", clocks: settable, run: followUpSameKeyDelayed},
-		{name: "S10_O4_into_other_keys", clocks: bothClocks, run: followUpOtherKeys},
+		{name: "S10_enqueued_with_completion", clocks: bothClocks, run: followUps},
+		{name: "S10_E7_delayed", clocks: settable, run: followUpDelayed},
+		{name: "S10_S6_not_enqueued_after_conflicting_settlement", clocks: settable, run: followUpSettled},
+		{name: "S10_S14_enqueued_despite_cancel_request", clocks: settable, run: followUpCancelled},
+		{name: "S10_S11_batch_items_are_independent", clocks: bothClocks, run: followUpBatch},
+		{name: "S10_S11_duplicate_item_enqueues_once", clocks: settable, run: followUpTwice},
+		{name: "S5_retry_returns_same_ids", clocks: settable, run: followUpRepeat},
+		{name: "S5_D8_retry_after_lost_response", clocks: bothClocks, run: followUpLost},
+		{name: "S10_E1_duplicate_resolves_to_existing_message", clocks: bothClocks, run: followUpDuplicate},
+		{name: "S10_E1_duplicate_within_completion", clocks: settable, run: followUpKeyTwice},
+		{name: "S10_E3_reused_key_rejects_completion", clocks: bothClocks, run: followUpReused},
+		{name: "S10_E3_conflicting_content_within_completion", clocks: settable, run: followUpContradict},
+		{name: "S10_E5_key_is_free_after_retention", clocks: settable, run: followUpKeyFree},
+		{name: "S10_O5_same_ordering_key_as_parent", clocks: bothClocks, run: followUpSameKey},
+		{name: "S10_O6_delayed_follow_up_holds_ordering_key", clocks: settable, run: followUpSameKeyDelayed},
+		{name: "S10_O4_other_ordering_keys", clocks: bothClocks, run: followUpOtherKeys},
 		{name: "S10_O7_behind_a_dead_message", clocks: settable, run: followUpBlocked},
-		{name: "S10_a_queue_that_is_not_there", clocks: bothClocks, run: followUpNoQueue},
-		{name: "S10_E6_a_key_that_somebody_holds_is_unknown", clocks: bothClocks, run: followUpKeyHeld, skip: needsHeldKeys},
+		{name: "S10_unknown_queue", clocks: bothClocks, run: followUpNoQueue},
+		{name: "S10_E6_locked_key_yields_unknown", clocks: bothClocks, run: followUpKeyHeld, skip: needsHeldKeys},
 	}
 }
 
-// completion completes with follow-ups.
+// completion returns a Complete settlement with the given follow-ups.
 func completion(ref storage.Ref, token storage.Token, followUps ...storage.NewMessage) storage.Settlement {
 	return storage.Settlement{Ref: ref, Token: token, Action: storage.ActionComplete, Result: []byte("result"), FollowUps: followUps}
 }
@@ -47,8 +47,8 @@ func completionOf(c storage.Claimed, followUps ...storage.NewMessage) storage.Se
 	return completion(c.Message.Ref, c.Token, followUps...)
 }
 
-// completeWith completes and requires that it is applied, with an answer for each follow-up.
-// It returns their references and the queues that were named ready.
+// completeWith completes c and asserts success. It returns the follow-ups' references and the
+// queues reported as ready.
 func (e *env) completeWith(t *testing.T, c storage.Claimed, followUps ...storage.NewMessage) ([]storage.Ref, []int32) {
 	t.Helper()
 	res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{completionOf(c, followUps...)}})
@@ -85,12 +85,12 @@ func followUps(t *testing.T, e *env) {
 	require.Equal(t, "first", string(got[0].Message.Payload))
 	require.EqualValues(t, 3, got[0].Message.Priority)
 	require.EqualValues(t, 1, got[0].Message.Attempt)
-	require.Equal(t, e.queue.MaxAttempts, got[0].Message.MaxAttempts, "the setting of the queue")
+	require.Equal(t, e.queue.MaxAttempts, got[0].Message.MaxAttempts, "queue default")
 	second := other.claimKeyed(t, refs[1])[0]
 	require.Equal(t, "second", string(second.Message.Payload))
 	require.EqualValues(t, 7, second.Message.MaxAttempts)
 
-	// A chain: the follow-up of a follow-up, through the other store.
+	// A follow-up can have its own follow-up, here on the other replica.
 	last, _ := e.through(e.other).completeWith(t, got[0], e.message())
 	require.Equal(t, last, refsOf(e.claimN(t, 10)))
 }
@@ -98,7 +98,7 @@ func followUps(t *testing.T, e *env) {
 func followUpDelayed(t *testing.T, e *env) {
 	e.one(t)
 	refs, ready := e.completeWith(t, e.claimOne(t), e.message(delay(10*time.Second)))
-	require.Contains(t, ready, e.queue.ID, "somebody has to know of its time")
+	require.Contains(t, ready, e.queue.ID, "the server needs to schedule a wake-up")
 	e.advance(t, 10*time.Second-e.tick)
 	e.claimNothing(t)
 	e.advance(t, e.tick)
@@ -158,7 +158,7 @@ func followUpBatch(t *testing.T, e *env) {
 	got := e.claimN(t, 10)
 	require.ElementsMatch(t, slices.Concat(res.Items[0].FollowUps, res.Items[4].FollowUps), refsOf(got))
 	for _, c := range cs[1:3] {
-		e.complete(t, c) // held as before
+		e.complete(t, c) // the claim is still held
 	}
 }
 
@@ -174,7 +174,7 @@ func followUpTwice(t *testing.T, e *env) {
 		}
 	}
 	if statuses[storage.ItemApplied] != 1 {
-		t.Fatalf("%v: one of them is applied", statuses)
+		t.Fatalf("exactly one item must be applied, got %v", statuses)
 	}
 	if got[2].Status == storage.ItemApplied {
 		e.claimNothing(t)
@@ -201,8 +201,8 @@ func followUpRepeat(t *testing.T, e *env) {
 		}
 	}
 	e.advance(t, time.Second)
-	same("at once", s)
-	same("with the token alone", settlement(c, storage.ActionComplete))
+	same("immediately", s)
+	same("without follow-ups", settlement(c, storage.ActionComplete))
 	same("with other follow-ups", completionOf(c, e.message(keyed("k", "other content"))))
 	for _, on := range []*env{e, other} {
 		for _, got := range on.claimN(t, 10) {
@@ -211,7 +211,7 @@ func followUpRepeat(t *testing.T, e *env) {
 	}
 	same("after they were completed", s)
 	e.advance(t, 50*time.Minute)
-	same("for as long as the completion is kept", s)
+	same("near the end of retention", s)
 }
 
 func followUpLost(t *testing.T, e *env) {
@@ -232,7 +232,7 @@ func followUpLost(t *testing.T, e *env) {
 		require.NoError(t, err)
 		require.Contains(t, []storage.ItemStatus{storage.ItemApplied, storage.ItemAlreadySettled}, res.Items[0].Status)
 		got := e.claimN(t, 10)
-		require.Equal(t, res.Items[0].FollowUps, refsOf(got), "one set")
+		require.Equal(t, res.Items[0].FollowUps, refsOf(got), "follow-ups are enqueued once")
 		for _, f := range got {
 			e.complete(t, f)
 		}
@@ -249,11 +249,11 @@ func followUpDuplicate(t *testing.T, e *env) {
 	got := e.settle(t, s)[0]
 	require.Equal(t, storage.ItemApplied, got.Status)
 	require.Equal(t, []bool{false, true, false}, got.Duplicates)
-	require.Equal(t, known, got.FollowUps[1], "a completed message too, as long as it is kept")
+	require.Equal(t, known, got.FollowUps[1], "a retained completed message is also a duplicate")
 	require.Equal(t, facts(got), facts(e.settle(t, s)[0]), "S5")
 	require.Equal(t, []storage.Ref{got.FollowUps[0], got.FollowUps[2]}, refsOf(e.claimN(t, 10)))
 	again := e.enqueueResult(t, e.message(keyed("new", "new")))[0]
-	require.Equal(t, storage.EnqueueDuplicate, again.Status, "its key is taken from now on")
+	require.Equal(t, storage.EnqueueDuplicate, again.Status, "the follow-up reserves its key")
 	require.Equal(t, got.FollowUps[2], again.Ref)
 }
 
@@ -284,7 +284,7 @@ func followUpReused(t *testing.T, e *env) {
 			require.Empty(t, got.FollowUps)
 		})
 		require.Equal(t, row, e.liveRow(t, ref))
-		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, time.Hour))[0].Status, "the claim is held as before")
+		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, time.Hour))[0].Status, "the claim is still held")
 		refs, _ := e.completeWith(t, c, e.message(keyed("free", "free"+key)))
 		require.Equal(t, refs, refsOf(e.claimN(t, 10)))
 		e.queue = e.newQueue(t, settings())
@@ -318,9 +318,9 @@ func followUpSameKey(t *testing.T, e *env) {
 	c := e.claimKeyed(t, first[0])[0]
 	refs, ready := e.completeWith(t, c, e.message(ordered("a")), e.message(ordered("a")))
 	require.Contains(t, ready, e.queue.ID)
-	require.Equal(t, slices.Concat(first[1:], refs), e.drain(t), "first those that were there, then the follow-ups")
+	require.Equal(t, slices.Concat(first[1:], refs), e.drain(t), "existing messages precede the follow-ups")
 
-	// Nothing was there before: the follow-up is the head at once.
+	// If the key has no other messages, the follow-up becomes its head immediately.
 	e.one(t, ordered("b"))
 	refs, _ = e.completeWith(t, e.claimOne(t), e.message(ordered("b")), e.message(ordered("b")))
 	require.Equal(t, refs, e.drain(t))
@@ -390,8 +390,8 @@ func followUpKeyHeld(t *testing.T, e *env) {
 	e.many(t, 2)
 	cs := e.claimAs(t, "A", 2, time.Hour)
 	got := e.settle(t, completionOf(cs[0], e.message(keyed("k", "k"))), completionOf(cs[1], e.message(keyed("free", "free"))))
-	require.Equal(t, storage.ItemUnknown, got[0].Status, "it waited, and nothing changed")
-	require.Equal(t, storage.ItemApplied, got[1].Status, "no neighbour waits with it for long")
+	require.Equal(t, storage.ItemUnknown, got[0].Status, "the lock wait timed out")
+	require.Equal(t, storage.ItemApplied, got[1].Status, "the other item must succeed")
 	require.Equal(t, got[1].FollowUps, refsOf(e.claimN(t, 10)))
 	end(false)
 	end = func(bool) {}

@@ -12,14 +12,14 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// followUpRaceRules check S10 where calls meet: one completion has one set of follow-ups,
-// whoever sends it how often, and no two of them lock each other out.
+// followUpRaceTests checks that concurrent completions enqueue their follow-ups exactly once and do
+// not deadlock (S10).
 func followUpRaceRules() []rule {
 	return []rule{
-		{name: "S7_D5_two_completions_with_one_token_have_one_set", clocks: realClock, run: followUpRace},
-		{name: "S10_D2_D12_crossing_keys", clocks: realClock, run: followUpCrossing},
-		{name: "S10_E2_crossing_idempotency_keys", clocks: realClock, run: followUpSameKeys},
-		{name: "S10_D3_D8_connections_break_under_load", clocks: realClock, run: followUpSevered, skip: needsConnections},
+		{name: "S7_D5_concurrent_completions_enqueue_once", clocks: realClock, run: followUpRace},
+		{name: "S10_D2_D12_overlapping_ordering_keys", clocks: realClock, run: followUpCrossing},
+		{name: "S10_E2_idempotency_keys_in_opposite_order", clocks: realClock, run: followUpSameKeys},
+		{name: "S10_D3_D8_disconnects_under_load", clocks: realClock, run: followUpSevered, skip: needsConnections},
 	}
 }
 
@@ -43,23 +43,23 @@ func followUpRace(t *testing.T, e *env) {
 		winner := -1
 		for i, item := range got {
 			if item.Status == storage.ItemApplied {
-				require.Equal(t, -1, winner, "round %d: one winner", round)
+				require.Equal(t, -1, winner, "round %d: more than one winner", round)
 				winner = i
 			}
 		}
-		require.NotEqual(t, -1, winner, "round %d: a winner", round)
+		require.NotEqual(t, -1, winner, "round %d: no winner", round)
 		for i, item := range got {
 			if i != winner {
 				require.Equal(t, storage.ItemAlreadySettled, item.Status, "round %d", round)
 				require.Equal(t, facts(got[winner]), facts(item), "round %d", round)
 			}
 		}
-		require.ElementsMatch(t, got[winner].FollowUps, e.drain(t), "round %d: one set", round)
+		require.ElementsMatch(t, got[winner].FollowUps, e.drain(t), "round %d: follow-ups are enqueued once", round)
 	}
 }
 
-// followUpCrossing has every completion of a message of one key enqueue into others, from
-// both stores, while a producer enqueues into all of them.
+// followUpCrossing runs chains of completions on both replicas. Each enqueues into other ordering
+// keys, so the transactions lock overlapping sets of keys.
 func followUpCrossing(t *testing.T, e *env) {
 	const keys, chains, length = 4, 6, 12
 	stores := []storage.Store{e.store, e.other}
@@ -95,12 +95,13 @@ func followUpCrossing(t *testing.T, e *env) {
 				chain, step := c.Message.Payload[0], c.Message.Payload[1]
 				var next []storage.NewMessage
 				if step+1 < length {
-					// The chain goes on in another key; two more keys are locked on the way.
+					// Continue the chain in another key. A second, delayed follow-up adds one more
+					// key lock.
 					n := int(chain)*3 + int(step)*(1+int(chain)%2)
 					next = append(next,
 						e.message(ordered(name(n+1)), payload([]byte{chain, step + 1})),
 						e.message(ordered(name(n+2)), delay(time.Hour), payload(nil)))
-					next[1].OrderingKey += " of nobody"
+					next[1].OrderingKey += "-delayed"
 				}
 				res, serr := s.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{completionOf(c, next...)}})
 				if serr == nil && res.Items[0].Status != storage.ItemApplied {
@@ -161,8 +162,8 @@ func followUpSameKeys(t *testing.T, e *env) {
 	}
 }
 
-// followUpSevered completes messages, each repeated until it is answered, while every
-// connection breaks again and again.
+// followUpDisconnects retries each completion until it succeeds while connections are repeatedly
+// terminated.
 func followUpSevered(t *testing.T, e *env) {
 	const n = 40
 	e.many(t, n)
@@ -219,6 +220,6 @@ func followUpSevered(t *testing.T, e *env) {
 		}
 		return nil
 	})
-	require.ElementsMatch(t, all, got, "each set once")
+	require.ElementsMatch(t, all, got, "each follow-up is enqueued once")
 	e.claimNothing(t)
 }

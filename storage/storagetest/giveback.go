@@ -9,16 +9,16 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// giveBackRules check C15: a caller that vanished keeps nothing.
+// unclaimTests covers undoing claims that never reached their worker (C15).
 func giveBackRules() []rule {
 	return []rule{
-		{name: "C15_given_back_messages_are_claimable_at_once_with_the_attempt_refunded", clocks: bothClocks, run: giveBack},
-		{name: "C15_what_a_repeat_received_is_never_given_back", clocks: bothClocks, run: giveBackAfterReplay},
-		{name: "C15_a_repeat_after_the_give_back_gets_no_old_token", clocks: bothClocks, run: replayAfterGiveBack},
-		{name: "C14_C15_a_repeat_that_found_nothing_held_keeps_the_id_from_a_give_back", clocks: settable, run: giveBackAfterEmptyReplay},
-		{name: "C15_a_give_back_fails_on_the_fence_item_by_item", clocks: settable, run: giveBackFence},
-		{name: "C15_a_give_back_at_the_lease_end_changes_nothing", clocks: settable, run: giveBackLate},
-		{name: "C15_the_token_of_a_claim_given_back_is_lost", clocks: settable, run: giveBackToken},
+		{name: "C15_requeues_and_refunds_attempt", clocks: bothClocks, run: giveBack},
+		{name: "C15_replayed_claims_are_kept", clocks: bothClocks, run: giveBackAfterReplay},
+		{name: "C15_later_replay_gets_no_old_token", clocks: bothClocks, run: replayAfterGiveBack},
+		{name: "C14_C15_claim_id_stays_reserved_after_empty_replay", clocks: settable, run: giveBackAfterEmptyReplay},
+		{name: "C15_each_item_is_fenced", clocks: settable, run: giveBackFence},
+		{name: "C15_expired_lease_is_unchanged", clocks: settable, run: giveBackLate},
+		{name: "C15_token_is_invalidated", clocks: settable, run: giveBackToken},
 	}
 }
 
@@ -50,7 +50,7 @@ func giveBackAfterReplay(t *testing.T, e *env) {
 	rows := []map[string]string{e.liveRow(t, first.Messages[0].Message.Ref), e.liveRow(t, first.Messages[1].Message.Ref)}
 	require.Zero(t, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
 	for i, row := range rows {
-		require.Equal(t, row, e.liveRow(t, first.Messages[i].Message.Ref), "the repeat keeps its rows")
+		require.Equal(t, row, e.liveRow(t, first.Messages[i].Message.Ref), "replayed claims must not change")
 	}
 	for _, c := range again.Messages {
 		e.complete(t, c)
@@ -66,7 +66,7 @@ func giveBackAfterEmptyReplay(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Empty(t, again.Messages)
 	require.Zero(t, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
-	require.Equal(t, storage.ClaimIDReused, e.claimWithID(t, "B", claimID(1), 1).Status, "its caller has had an answer")
+	require.Equal(t, storage.ClaimIDReused, e.claimWithID(t, "B", claimID(1), 1).Status, "the claim id stays reserved after a replay")
 }
 
 func replayAfterGiveBack(t *testing.T, e *env) {
@@ -74,8 +74,8 @@ func replayAfterGiveBack(t *testing.T, e *env) {
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	require.Len(t, first.Messages, 2)
 	require.Equal(t, 2, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
-	// Whether the repeat is empty or a claim of its own is the backend's choice; what
-	// was given back is nobody's.
+	// The backend may return an empty replay or make a new claim, but must not return the old
+	// tokens.
 	again := e.claimWithID(t, "A", claimID(1), 2)
 	if again.Status == storage.ClaimReplayed {
 		require.Empty(t, again.Messages)
@@ -104,8 +104,8 @@ func giveBackFence(t *testing.T, e *env) {
 	n := e.giveBack(t, storage.UnclaimParams{Claims: append(held(first[0], second[0], third[0]),
 		storage.HeldClaim{Ref: storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, Token: storage.Token{1}},
 		storage.HeldClaim{Ref: next.Message.Ref})})
-	require.Equal(t, 1, n, "the one that is still held")
-	require.Equal(t, row, e.liveRow(t, next.Message.Ref), "the claim of B is untouched")
+	require.Equal(t, 1, n, "only one claim is still held")
+	require.Equal(t, row, e.liveRow(t, next.Message.Ref), "B's claim must not change")
 	require.Equal(t, storage.StateCompleted, e.get(t, second[0].Message.Ref).State)
 	require.Equal(t, storage.StatePending, e.get(t, third[0].Message.Ref).State)
 	require.Zero(t, e.get(t, third[0].Message.Ref).Attempt)

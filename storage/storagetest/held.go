@@ -11,10 +11,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// heldRules check S13, and E6: another session holds the row, or the key, that a
-// write needs. What waited past the lease end is refused; what got the lock in time
-// is applied; what did not get it is unknown and never happens later; and no
-// neighbour in the same statement waits with it.
+// lockTests covers writes that need a row or key locked by another session (S13, E6):
+//   - A write that gets the lock before its lease ends is applied.
+//   - A write that gets it afterward is rejected.
+//   - A write that times out reports ItemUnknown and never takes effect.
+//   - Other items in the batch are applied without waiting.
 func heldRules() []rule {
 	var rules []rule
 	for _, w := range heldWrites() {
@@ -30,11 +31,11 @@ func heldRules() []rule {
 				h := holding{write: w, kind: how.kind, joined: joined}
 				rules = append(rules,
 					rule{
-						name:   w.rules + "_" + w.name + shape + "/a_row_" + how.name + "_across_the_lease_end_is_refused",
+						name:   w.rules + "_" + w.name + shape + "/a_row_" + how.name + "_past_lease_end_is_rejected",
 						clocks: bothClocks, run: h.acrossLeaseEnd,
 					},
 					rule{
-						name:   w.rules + "_" + w.name + shape + "/a_row_" + how.name + "_and_freed_before_the_lease_end_is_applied",
+						name:   w.rules + "_" + w.name + shape + "/a_row_" + how.name + "_until_before_lease_end_is_applied",
 						clocks: settable, run: h.freedInTime,
 					})
 			}
@@ -42,27 +43,27 @@ func heldRules() []rule {
 		for _, arrives := range []string{"before", "after"} {
 			h := holding{write: w, kind: LockAndExtend, joined: arrives == "after", late: arrives == "after"}
 			rules = append(rules, rule{
-				name:   w.rules + "_S7_" + w.name + "/a_row_that_is_being_renewed_across_its_lease_end_is_not_lost_for_a_write_that_came_" + arrives + "_it",
+				name:   w.rules + "_S7_" + w.name + "/concurrent_renewal_saves_write_sent_" + arrives + "_it",
 				clocks: settable, run: h.extended,
 			})
 		}
 		if w.name != "renew" && w.name != "complete" {
-			continue // the four settlements wait in the same way, and each wait is long
+			continue // lock timeouts are slow, and all settlements share the same wait
 		}
 		h := holding{write: w, kind: LockAndUpdate, joined: true}
 		rules = append(rules, rule{
-			name:   w.rules + "_" + w.name + "_joined/a_row_held_the_whole_wait_is_unknown_and_nothing_happens_later",
+			name:   w.rules + "_" + w.name + "_batched/lock_timeout_is_unknown_and_has_no_effect",
 			clocks: settable, run: h.wholeWait, skip: needsRowLocks,
 		})
 	}
 	return append(rules,
-		rule{name: "C3_a_claim_does_not_wait_for_a_held_row", clocks: bothClocks, run: heldClaim, skip: needsRowLocks},
-		rule{name: "C3_an_expired_row_that_is_held_is_claimed_when_it_is_freed", clocks: settable, run: heldExpired},
-		rule{name: "E6_the_holder_of_the_key_rolls_back_so_the_second_inserts", clocks: bothClocks, run: heldKeyRolledBack, skip: needsHeldKeys},
-		rule{name: "E6_the_holder_of_the_key_commits_so_the_second_is_a_duplicate", clocks: bothClocks, run: heldKeyCommitted, skip: needsHeldKeys},
-		rule{name: "E6_a_key_held_the_whole_wait_is_unavailable_and_no_neighbour_waits", clocks: bothClocks, run: heldKey, skip: needsHeldKeys},
-		rule{name: "E6_an_enqueue_that_waits_for_a_held_key_keeps_its_ordering_key_from_nobody", clocks: bothClocks, run: heldKeyEnqueue, skip: needsHeldKeys},
-		rule{name: "E6_S10_a_completion_that_waits_for_the_held_key_of_a_follow_up_keeps_its_ordering_key_from_nobody", clocks: bothClocks, run: heldKeyFollowUp, skip: needsHeldKeys},
+		rule{name: "C3_claim_skips_locked_row", clocks: bothClocks, run: heldClaim, skip: needsRowLocks},
+		rule{name: "C3_expired_row_is_claimed_after_unlock", clocks: settable, run: heldExpired},
+		rule{name: "E6_enqueue_inserts_after_key_holder_rolls_back", clocks: bothClocks, run: heldKeyRolledBack, skip: needsHeldKeys},
+		rule{name: "E6_enqueue_is_duplicate_after_key_holder_commits", clocks: bothClocks, run: heldKeyCommitted, skip: needsHeldKeys},
+		rule{name: "E6_key_lock_timeout_does_not_block_other_enqueues", clocks: bothClocks, run: heldKey, skip: needsHeldKeys},
+		rule{name: "E6_waiting_enqueue_does_not_hold_ordering_key", clocks: bothClocks, run: heldKeyEnqueue, skip: needsHeldKeys},
+		rule{name: "E6_S10_waiting_follow_up_does_not_hold_ordering_key", clocks: bothClocks, run: heldKeyFollowUp, skip: needsHeldKeys},
 	)
 }
 
@@ -73,7 +74,7 @@ func needsHeldKeys(in *Instance, _ storage.Capabilities) string {
 	return ""
 }
 
-// heldWrite is a write of claims in batch form.
+// batchWrite renews or settles a batch of claims.
 type heldWrite struct {
 	name, rules string
 	do          func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]heldAnswer, error)
@@ -122,7 +123,7 @@ func heldWrites() []heldWrite {
 		do: func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]heldAnswer, error) {
 			p := storage.SettleParams{LockWait: wait}
 			for _, c := range cs {
-				// Hidden, so that it stands in nobody's way.
+				// Delay the follow-up so that the test's later claims do not receive it.
 				m := storage.NewMessage{QueueID: c.Message.Ref.QueueID, Payload: []byte("follow-up"), WireBytes: 100, Delay: 100 * time.Hour}
 				p.Items = append(p.Items, completion(c.Message.Ref, c.Token, m))
 			}
@@ -139,18 +140,17 @@ func heldWrites() []heldWrite {
 	})
 }
 
-// holding is one of the cases: a write of a held row, alone or joined with three
-// neighbours.
+// lockCase is a write to a locked row, either alone or batched with three unlocked rows.
 type holding struct {
 	write  heldWrite
 	kind   LockKind
 	joined bool
-	// late starts the write after the lease end only.
+	// late starts the write only after the lease has ended.
 	late bool
 }
 
-// start claims the messages, holds the second row, starts the write through another
-// store and returns when it waits.
+// start claims the messages, locks one row and starts the write in a goroutine. It returns once the
+// write is waiting for the lock.
 func (h holding) start(t *testing.T, e *env, d time.Duration) *waiting {
 	t.Helper()
 	w := &waiting{e: e, reader: e.other, done: make(chan error, 1)}
@@ -160,7 +160,7 @@ func (h holding) start(t *testing.T, e *env, d time.Duration) *waiting {
 		require.Len(t, w.neighbours, 3)
 	}
 	w.ref = e.one(t)
-	// The lease is the last thing before the hold: on the real clock it is running out.
+	// Claim the target last, because on the real clock its short lease starts running now.
 	w.held = e.claimOneAs(t, "holder", d)
 	w.release = e.in.LockRow(t, w.ref, h.kind)
 	t.Cleanup(func() { w.free() })
@@ -187,7 +187,7 @@ type waiting struct {
 	ref        storage.Ref
 	held       storage.Claimed
 	neighbours []storage.Claimed
-	at         int // index of the held item
+	at         int // index of the locked item
 	row        map[string]string
 	reader     storage.Store
 	release    func()
@@ -195,7 +195,7 @@ type waiting struct {
 	got        []heldAnswer
 }
 
-// free ends the hold, once.
+// unlock releases the row lock. It is safe to call more than once.
 func (w *waiting) free() {
 	if w.release != nil {
 		w.release()
@@ -203,9 +203,8 @@ func (w *waiting) free() {
 	}
 }
 
-// untilWaiting gives the call the time to reach the lock: until the database says
-// that it waits, or a moment where it cannot say. A call that has answered waits for
-// nothing any more.
+// untilWaiting returns once the call is waiting for a lock or has finished. Without
+// Instance.Waiting, it sleeps briefly instead.
 func (w *waiting) untilWaiting(t *testing.T) {
 	t.Helper()
 	moment := 150 * time.Millisecond
@@ -228,40 +227,40 @@ func (w *waiting) untilWaiting(t *testing.T) {
 	}
 }
 
-// neighboursApplied requires that the neighbours are done while the row is held.
+// requireOthersApplied asserts that the other items commit while the row is still locked.
 func (w *waiting) neighboursApplied(t *testing.T) {
 	t.Helper()
 	if !w.e.caps.RowLocks {
 		return
 	}
 	for _, c := range w.neighbours {
-		eventually(t, "a neighbour is served while the other row is held", func() bool {
+		eventually(t, "unlocked items are applied", func() bool {
 			m, err := w.reader.GetMessage(t.Context(), c.Message.Ref, false)
 			require.NoError(t, err)
 			return m.State != storage.StateProcessing || m.LeaseEnd.After(c.Message.LeaseEnd)
 		})
 	}
 	if !w.e.settable() {
-		// The lease may have run out before the write came, which is told without a wait.
+		// If the lease expired before the write started, the backend may reject it without waiting.
 		return
 	}
 	select {
 	case err := <-w.done:
-		require.Failf(t, "too early", "the call ended while the row was held: %v, %v", w.got, err)
+		require.Failf(t, "too early", "the call returned while the row was locked: %v, %v", w.got, err)
 	default:
 	}
 }
 
-// answer waits for the call and checks the neighbours; it returns the answer of the
-// held item.
+// result waits for the call, asserts that the other items succeeded and returns the locked item's
+// result.
 func (w *waiting) answer(t *testing.T) heldAnswer {
 	t.Helper()
-	err := receive(t, w.done, "the answer of the write")
+	err := receive(t, w.done, "write result")
 	require.NoError(t, err)
 	require.Len(t, w.got, 1+len(w.neighbours))
 	for i, got := range w.got {
 		if i != w.at {
-			require.Equal(t, storage.ItemApplied, got.status, "neighbour %d", i)
+			require.Equal(t, storage.ItemApplied, got.status, "unlocked item %d", i)
 		}
 	}
 	return w.got[w.at]
@@ -277,9 +276,9 @@ func (h holding) acrossLeaseEnd(t *testing.T, e *env) {
 	e.through(w.reader).waitClock(t, w.held.Message.LeaseEnd)
 	w.free()
 	got := w.answer(t)
-	require.Equal(t, storage.ItemLost, got.status, "it waited past its lease end")
+	require.Equal(t, storage.ItemLost, got.status, "the lease expired during the lock wait")
 	require.Equal(t, storage.LostLeaseExpired, got.cause)
-	require.Equal(t, w.row, e.liveRow(t, w.ref), "the row is as before")
+	require.Equal(t, w.row, e.liveRow(t, w.ref), "the row must not change")
 	next := e.claimOneAs(t, "next", time.Hour)
 	require.Equal(t, w.ref, next.Message.Ref)
 	require.EqualValues(t, 2, next.Message.Attempt)
@@ -292,10 +291,10 @@ func (h holding) freedInTime(t *testing.T, e *env) {
 	e.advance(t, 10*time.Second-e.tick)
 	w.free()
 	got := w.answer(t)
-	require.Equal(t, storage.ItemApplied, got.status, "the lock came before the lease end")
+	require.Equal(t, storage.ItemApplied, got.status, "the lock was acquired before the lease expired")
 	m := e.get(t, w.ref)
 	if h.write.name == "renew" {
-		// R1: computed after the lock.
+		// The new lease end is computed after the lock is acquired (R1).
 		sameTime(t, e.now.Add(2*time.Hour), m.LeaseEnd, "the new lease end")
 		e.complete(t, w.held)
 		return
@@ -303,16 +302,15 @@ func (h holding) freedInTime(t *testing.T, e *env) {
 	require.NotEqual(t, storage.StateProcessing, m.State)
 }
 
-// extended has another session renew the claim while the lease ends. Whoever looks
-// meanwhile sees a lease that is over, and must not say so before he has the lock:
-// the renewal was in time.
+// extended lets the lease expire while another session has an uncommitted renewal. The write must
+// wait for the lock and see the renewal, rather than trust the expired lease in its snapshot.
 func (h holding) extended(t *testing.T, e *env) {
 	w := h.start(t, e, 10*time.Second)
 	w.neighboursApplied(t)
 	e.advanceTo(t, w.held.Message.LeaseEnd.Add(time.Second))
 	w.free()
 	got := w.answer(t)
-	require.Equal(t, storage.ItemApplied, got.status, "the lock came, and with it the longer lease")
+	require.Equal(t, storage.ItemApplied, got.status, "the write must see the committed renewal")
 	if h.write.name == "renew" {
 		e.complete(t, w.held)
 		return
@@ -327,20 +325,19 @@ func (h holding) wholeWait(t *testing.T, e *env) {
 	require.Equal(t, storage.ItemUnknown, got.status)
 	require.Equal(t, w.row, e.liveRow(t, w.ref), "nothing changed")
 	w.free()
-	// The other session is gone and nothing of the call is left to happen: the row
-	// stays as it is until somebody asks again.
+	// The timed-out write must not take effect after the lock is released.
 	require.NoError(t, w.reader.Ready(t.Context()))
 	require.Equal(t, w.row, e.liveRow(t, w.ref), "nothing changes later")
 	again, err := h.write.do(t.Context(), e.store, []storage.Claimed{w.held}, 0)
 	require.NoError(t, err)
-	require.Equal(t, storage.ItemApplied, again[0].status, "asked again, it is applied")
+	require.Equal(t, storage.ItemApplied, again[0].status, "the retry must succeed")
 }
 
 func heldClaim(t *testing.T, e *env) {
 	refs := e.many(t, 3)
 	release := e.in.LockRow(t, refs[0], LockOnly)
 	defer func() { release() }()
-	require.Equal(t, refs[1:], refsOf(e.claimN(t, 10)), "it takes what is free")
+	require.Equal(t, refs[1:], refsOf(e.claimN(t, 10)), "only unlocked rows are claimed")
 	require.Empty(t, e.claimN(t, 10))
 	release()
 	release = func() {}
@@ -361,7 +358,7 @@ func heldExpired(t *testing.T, e *env) {
 	require.EqualValues(t, 2, c.Message.Attempt)
 }
 
-// enqueueLater enqueues in a goroutine.
+// enqueueAsync starts an enqueue in a goroutine and returns once it is waiting for a lock.
 func (e *env) enqueueLater(t *testing.T, m storage.NewMessage) (items *[]storage.Enqueued, done chan error) {
 	t.Helper()
 	items, done = new([]storage.Enqueued), make(chan error, 1)
@@ -379,7 +376,7 @@ func heldKeyRolledBack(t *testing.T, e *env) {
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	items, done := e.enqueueLater(t, e.message(keyed("key", "content")))
 	end(false)
-	require.NoError(t, receive(t, done, "the answer of the enqueue"))
+	require.NoError(t, receive(t, done, "enqueue result"))
 	require.Equal(t, storage.EnqueueInserted, (*items)[0].Status, "duplicate = false")
 	require.Equal(t, (*items)[0].Ref, e.claimOne(t).Message.Ref)
 }
@@ -388,10 +385,10 @@ func heldKeyCommitted(t *testing.T, e *env) {
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	items, done := e.enqueueLater(t, e.message(keyed("key", "content")))
 	end(true)
-	require.NoError(t, receive(t, done, "the answer of the enqueue"))
-	// The other session inserted a key with some content; that it is known is the rule.
+	require.NoError(t, receive(t, done, "enqueue result"))
+	// The other session's content is unspecified, so accept either a duplicate or a reused key.
 	require.NotEqual(t, storage.EnqueueInserted, (*items)[0].Status)
-	require.Subset(t, []storage.Ref{(*items)[0].Ref}, refsOf(e.claimN(t, 10)), "nothing was inserted beside it")
+	require.Subset(t, []storage.Ref{(*items)[0].Ref}, refsOf(e.claimN(t, 10)), "no second message may be inserted")
 }
 
 func heldKey(t *testing.T, e *env) {
@@ -403,19 +400,19 @@ func heldKey(t *testing.T, e *env) {
 		}
 	}()
 	_, done := e.enqueueLater(t, e.message(keyed("key", "content")))
-	// Neighbours, with another key and without one, are served while it waits.
+	// Enqueues with a different key, or none, succeed in the meantime.
 	plain := e.one(t)
 	other := e.one(t, keyed("another key", "content"))
-	err := receive(t, done, "the answer of the enqueue")
-	require.ErrorIs(t, err, storage.ErrUnavailable, "a bounded wait")
+	err := receive(t, done, "enqueue result")
+	require.ErrorIs(t, err, storage.ErrUnavailable, "the lock wait must time out")
 	require.Equal(t, []storage.Ref{plain, other}, refsOf(e.claimN(t, 10)))
 	end(false)
 	ended = true
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, e.message(keyed("key", "content")))[0].Status)
 }
 
-// heldKeyEnqueue has an enqueue into an ordering key wait for an idempotency key that a stranger
-// holds, while others enqueue into that ordering key, claim and complete.
+// lockedKeyEnqueue checks that an enqueue waiting for an idempotency key does not block other users
+// of its ordering key.
 func heldKeyEnqueue(t *testing.T, e *env) {
 	m := e.message(keyed("key", "content"), ordered("order"))
 	neighbour := e.through(e.other)
@@ -429,7 +426,7 @@ func heldKeyEnqueue(t *testing.T, e *env) {
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, m)[0].Status)
 }
 
-// heldKeyFollowUp is heldKeyEnqueue with the completion of a message that has the ordering key.
+// lockedKeyFollowUp is like lockedKeyEnqueue, but a completion waits for its follow-up's key.
 func heldKeyFollowUp(t *testing.T, e *env) {
 	e.one(t, ordered("order"))
 	c := e.claimOneAs(t, "worker", time.Hour)
@@ -442,9 +439,8 @@ func heldKeyFollowUp(t *testing.T, e *env) {
 	require.Equal(t, storage.ItemApplied, e.settle(t, it)[0].Status)
 }
 
-// keepsNobody runs a write that needs the idempotency key "key" while a stranger has it, and over
-// and over what others do through another store until the write has waited in vain: none of
-// that may wait for anything like as long.
+// requireProgressDuringWait locks the idempotency key "key" and starts write, which must time out
+// waiting for it. It asserts that other completes several times during that wait.
 func (e *env) keepsNobody(t *testing.T, write func() error, neighbour func()) {
 	t.Helper()
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
@@ -460,6 +456,6 @@ func (e *env) keepsNobody(t *testing.T, write func() error, neighbour func()) {
 		longest = max(longest, time.Since(before))
 	}
 	waited := time.Since(start)
-	require.ErrorIs(t, receive(t, done, "the answer of the write"), storage.ErrUnavailable, "a bounded wait")
+	require.ErrorIs(t, receive(t, done, "write result"), storage.ErrUnavailable, "the lock wait must time out")
 	require.Less(t, longest, waited/2, "a neighbour waited with it")
 }

@@ -9,16 +9,15 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// joinedRules check what a server leans on that joins the calls of many callers into one: a
-// write with a LockWait waits for no row, and what it could not have is told apart from all
-// else, so that it can be asked for again by itself.
+// batchedTests covers writes with a LockWait, which the server uses for batched requests. They must
+// report locked items instead of waiting, so that the server can retry them separately.
 func joinedRules() []rule {
 	var rules []rule
 	for _, w := range heldWrites() {
 		for _, key := range []string{"", "key"} {
-			name := w.rules + "_" + w.name + "_with_a_lock_wait/a_row_that_somebody_holds_is_told_at_once_and_changes_nothing"
+			name := w.rules + "_" + w.name + "/locked_row_is_reported_and_unchanged"
 			if key != "" {
-				name += "_of_a_message_with_a_key"
+				name += "_with_ordering_key"
 			}
 			rules = append(rules, rule{name: name, clocks: settable, skip: needsRowLocks, run: func(t *testing.T, e *env) {
 				joinedHeldRow(t, e, w, key)
@@ -27,14 +26,14 @@ func joinedRules() []rule {
 	}
 	return append(
 		rules,
-		rule{name: "E6_E9_a_joined_enqueue_gives_up_soon_where_somebody_holds_a_key_and_inserts_nothing", clocks: bothClocks, run: joinedHeldKey, skip: needsHeldKeys},
-		rule{name: "E6_E9_a_joined_enqueue_that_was_locked_out_tells_which_keys_are_held", clocks: bothClocks, run: joinedFindHeld, skip: needsHeldKeys},
-		rule{name: "S10_E6_a_joined_completion_gives_up_soon_where_somebody_holds_the_key_of_a_follow_up", clocks: bothClocks, run: joinedHeldFollowUp, skip: needsHeldKeys},
-		rule{name: "O1_a_position_tells_whether_its_message_has_a_key", clocks: settable, run: oddKeyed, skip: needsOddKeyed},
+		rule{name: "E6_E9_enqueue_times_out_on_locked_key", clocks: bothClocks, run: joinedHeldKey, skip: needsHeldKeys},
+		rule{name: "E6_E9_enqueue_reports_locked_keys", clocks: bothClocks, run: joinedFindHeld, skip: needsHeldKeys},
+		rule{name: "S10_E6_follow_up_times_out_on_locked_key", clocks: bothClocks, run: joinedHeldFollowUp, skip: needsHeldKeys},
+		rule{name: "O1_position_parity_shows_ordering_key", clocks: settable, run: oddKeyed, skip: needsOddKeyed},
 	)
 }
 
-// joinedWait is longer than a statement takes, and much shorter than the usual wait.
+// batchLockWait is longer than a typical statement and much shorter than the default lock timeout.
 const joinedWait = 50 * time.Millisecond
 
 func joinedHeldRow(t *testing.T, e *env, w heldWrite, key string) {
@@ -58,15 +57,15 @@ func joinedHeldRow(t *testing.T, e *env, w heldWrite, key string) {
 			require.Equal(t, storage.ItemLocked, a.status)
 			continue
 		}
-		require.Equal(t, storage.ItemApplied, a.status, "neighbour %d", i)
+		require.Equal(t, storage.ItemApplied, a.status, "unlocked item %d", i)
 	}
 	require.Equal(t, row, e.liveRow(t, ref), "nothing changed")
 	release()
 	release = func() {}
-	require.Equal(t, row, e.liveRow(t, ref), "and nothing changes later")
+	require.Equal(t, row, e.liveRow(t, ref), "the skipped write must not take effect later")
 	got, err = w.do(t.Context(), e.store, []storage.Claimed{held}, joinedWait)
 	require.NoError(t, err)
-	require.Equal(t, storage.ItemApplied, got[0].status, "asked again, it is applied")
+	require.Equal(t, storage.ItemApplied, got[0].status, "the retry must succeed")
 }
 
 func joinedHeldKey(t *testing.T, e *env) {
@@ -79,10 +78,10 @@ func joinedHeldKey(t *testing.T, e *env) {
 	}()
 	ms := []storage.NewMessage{e.message(), e.message(keyed("other", "content")), e.message(keyed("key", "content"))}
 	_, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: joinedWait})
-	require.ErrorIs(t, err, storage.ErrLocked, "the key is held all the while")
+	require.ErrorIs(t, err, storage.ErrLocked, "the key is still locked")
 	require.Empty(t, e.claimN(t, 10), "all or nothing")
 	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms[:2], LockWait: joinedWait})
-	require.NoError(t, err, "the others go without it")
+	require.NoError(t, err, "the batch succeeds without the locked key")
 	require.Equal(t, []storage.Ref{res.Items[0].Ref, res.Items[1].Ref}, refsOf(e.claimN(t, 10)))
 	end(false)
 	ended = true
@@ -91,8 +90,7 @@ func joinedHeldKey(t *testing.T, e *env) {
 	require.Equal(t, storage.EnqueueInserted, res.Items[0].Status)
 }
 
-// joinedFindHeld: of many keys some are held, by a session that has just taken them or by one
-// that has locked what was there before.
+// batchedFindLocked checks that FindLocked reports exactly the messages whose keys are locked.
 func joinedFindHeld(t *testing.T, e *env) {
 	e.many(t, 1, keyed("old", "content"))
 	ends := []func(bool){e.in.LockIdempotencyKey(t, e.queue.ID, "held 1"), e.in.LockIdempotencyKey(t, e.queue.ID, "held 2 \u00e4\"'\\")}
@@ -116,7 +114,7 @@ func joinedFindHeld(t *testing.T, e *env) {
 	require.Equal(t, before, e.in.Dump(t), "nothing was inserted")
 	free := []storage.NewMessage{ms[0], ms[1], ms[3]}
 	res, err = e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: free, LockWait: joinedWait, FindLocked: true})
-	require.NoError(t, err, "where none is held it inserts")
+	require.NoError(t, err, "a batch without locked keys is inserted")
 	require.Equal(t, []storage.EnqueueStatus{storage.EnqueueInserted, storage.EnqueueInserted, storage.EnqueueDuplicate},
 		[]storage.EnqueueStatus{res.Items[0].Status, res.Items[1].Status, res.Items[2].Status})
 	require.Len(t, e.claimN(t, 10), 3)
@@ -145,7 +143,7 @@ func joinedHeldFollowUp(t *testing.T, e *env) {
 	ended = true
 	res, err = e.store.Settle(t.Context(), storage.SettleParams{Items: items[:1], LockWait: joinedWait})
 	require.NoError(t, err)
-	require.Equal(t, storage.ItemApplied, res.Items[0].Status, "the claim was held as before")
+	require.Equal(t, storage.ItemApplied, res.Items[0].Status, "the claim is still held")
 }
 
 func needsOddKeyed(_ *Instance, c storage.Capabilities) string {

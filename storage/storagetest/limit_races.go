@@ -14,18 +14,18 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// inFlightRun is how long claimers run against a limit on the real clock.
+// inFlightRun is the minimum duration of the in-flight load tests.
 const inFlightRun = 2 * time.Second
 
-// claimAndEnd claims a few messages and ends the claims in some way, or leaves them to run
-// out. It returns how many it got.
+// claimAndEnd claims a few messages and randomly settles, renews, unclaims or abandons each. It
+// returns the number claimed.
 func (e *env) claimAndEnd(ctx context.Context, s storage.Store) (int, error) {
 	d := time.Duration(20+rand.IntN(60)) * time.Millisecond
 	res, err := s.Claim(ctx, storage.ClaimParams{QueueID: e.queue.ID, Calls: []storage.ClaimCall{
 		call("a", 1+rand.IntN(4), d), call("b", 1+rand.IntN(4), d),
 	}})
 	if errors.Is(err, storage.ErrUnavailable) {
-		return 0, nil // the wait for the lock of the limit is bounded
+		return 0, nil // timed out waiting for the queue's limit lock
 	}
 	if err != nil {
 		return 0, err
@@ -35,7 +35,7 @@ func (e *env) claimAndEnd(ctx context.Context, s storage.Store) (int, error) {
 		for _, c := range out.Messages {
 			n++
 			switch rand.IntN(6) {
-			case 0: // the lease runs out
+			case 0: // let the lease expire
 			case 1:
 				_, err = s.Renew(ctx, storage.RenewParams{Items: []storage.Renewal{renewal(c, 2*d)}})
 			case 2:
@@ -54,7 +54,7 @@ func (e *env) claimAndEnd(ctx context.Context, s storage.Store) (int, error) {
 	return n, nil
 }
 
-// fill keeps messages in the queue.
+// fill enqueues a batch and pauses briefly. Load tests call it in a loop to maintain a backlog.
 func (e *env) fill(ctx context.Context, s storage.Store) error {
 	ms := make([]storage.NewMessage, 20)
 	for i := range ms {
@@ -103,14 +103,14 @@ func inFlightRace(t *testing.T, e *env) {
 			return e.fill(ctx, s)
 		}
 	})
-	t.Logf("%d claims, at most %d leases in %d looks", got, most, looks)
-	require.GreaterOrEqual(t, most, limit-2, "the limit was reached, else this test proves nothing")
+	t.Logf("%d claims, at most %d leases in %d samples", got, most, looks)
+	require.GreaterOrEqual(t, most, limit-2, "the load must approach the limit")
 	require.Greater(t, looks, 20)
-	require.Greater(t, got, 3*limit, "places are free again and again")
+	require.Greater(t, got, 3*limit, "slots must be reused")
 }
 
-// A limit that is set while claims run holds from the first claim on that knows of it: the
-// leases of those from before may be more, and never grow above what they were.
+// inFlightSetUnderLoad sets a limit while claims are running. The limit must hold once the leases
+// granted before the change have ended.
 func inFlightSetUnderLoad(t *testing.T, e *env) {
 	const limit, claimers = 5, 6
 	e.many(t, 500)
@@ -155,11 +155,11 @@ func inFlightSetUnderLoad(t *testing.T, e *env) {
 			return e.fill(ctx, s)
 		}
 	})
-	require.Positive(t, under, "nobody looked")
-	require.Zero(t, over, "L1: more leases than the limit allows, of %d looks", under)
+	require.Positive(t, under, "no samples taken")
+	require.Zero(t, over, "L1: limit exceeded in some of %d samples", under)
 }
 
-// rateRun is how long claimers run against a rate on the real clock.
+// rateRun is the duration of the rate limit load test.
 const rateRun = 4 * time.Second
 
 func rateRace(t *testing.T, e *env) {
@@ -200,8 +200,8 @@ func rateRace(t *testing.T, e *env) {
 		got := claims[k]
 		slices.SortFunc(got, time.Time.Compare)
 		t.Logf("rate %g: %d claims in %v", rate, len(got), rateRun)
-		require.Greater(t, float64(len(got)), max(1, rate), "rate %g: more than the burst, else this test proves nothing", rate)
-		// Every window that begins and ends with a claim; no other holds more.
+		require.Greater(t, float64(len(got)), max(1, rate), "rate %g: the load must exceed the initial burst", rate)
+		// The densest window starts and ends at a claim, so checking those windows is enough.
 		worst := 0.0
 		for i := range got {
 			for j := i; j < len(got); j++ {
@@ -209,6 +209,6 @@ func rateRace(t *testing.T, e *env) {
 				worst = max(worst, float64(j-i+1)-allowed)
 			}
 		}
-		require.LessOrEqual(t, worst, 1e-6, "L2: rate %g: a window sees %g claims too many", rate, worst)
+		require.LessOrEqual(t, worst, 1e-6, "L2: rate %g: a window exceeds the limit by %g claims", rate, worst)
 	}
 }

@@ -10,39 +10,38 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// limitRules check the limits of a queue: L1 counts leases, L2 counts claims. The races of
-// both are in limit_races.go.
+// limitTests covers the in-flight limit (L1) and the rate limit (L2).
 func limitRules() []rule {
 	return []rule{
-		{name: "L1_a_claim_gets_what_the_limit_leaves", clocks: bothClocks, run: inFlightLeaves},
+		{name: "L1_claim_gets_remaining_capacity", clocks: bothClocks, run: inFlightLeaves},
 		{name: "L1_C11_a_claim_at_the_limit_writes_nothing", clocks: bothClocks, run: inFlightUnchanged},
-		{name: "L1_every_end_of_a_claim_frees_its_place", clocks: settable, run: inFlightEnds},
-		{name: "L1_C3_a_lease_that_runs_out_frees_its_place_at_that_tick", clocks: settable, run: inFlightRunsOut},
-		{name: "L1_a_renewed_lease_keeps_its_place", clocks: settable, run: inFlightRenewed},
-		{name: "L1_E12_a_settling_message_keeps_its_place", clocks: settable, run: inFlightSettling},
-		{name: "L1_leases_from_before_the_limit_count", clocks: bothClocks, run: inFlightSetLate},
-		{name: "L1_a_limit_below_the_present_use", clocks: settable, run: inFlightLowered},
-		{name: "L1_a_limit_that_comes_and_goes", clocks: settable, run: inFlightComesAndGoes},
-		{name: "L1_C14_a_repeat_needs_no_place", clocks: settable, run: inFlightRepeat},
-		{name: "L1_C15_a_claim_given_back_frees_its_place", clocks: settable, run: inFlightGivenBack},
-		{name: "L1_queues_are_counted_apart", clocks: settable, run: inFlightApart},
-		{name: "L1_a_renewal_that_has_not_committed_keeps_its_place", clocks: bothClocks, skip: needsRowLocks, run: inFlightUncommitted},
-		{name: "L1_many_short_leases_leave_no_trace", clocks: settable, run: inFlightManyRounds},
+		{name: "L1_every_outcome_frees_slot", clocks: settable, run: inFlightEnds},
+		{name: "L1_C3_lease_expiry_frees_slot", clocks: settable, run: inFlightRunsOut},
+		{name: "L1_renewed_lease_keeps_slot", clocks: settable, run: inFlightRenewed},
+		{name: "L1_E12_settling_message_keeps_slot", clocks: settable, run: inFlightSettling},
+		{name: "L1_existing_leases_count_toward_new_limit", clocks: bothClocks, run: inFlightSetLate},
+		{name: "L1_limit_lowered_below_usage", clocks: settable, run: inFlightLowered},
+		{name: "L1_limit_toggled", clocks: settable, run: inFlightComesAndGoes},
+		{name: "L1_C14_replay_needs_no_slot", clocks: settable, run: inFlightRepeat},
+		{name: "L1_C15_unclaim_frees_slot", clocks: settable, run: inFlightGivenBack},
+		{name: "L1_limit_is_per_queue", clocks: settable, run: inFlightApart},
+		{name: "L1_uncommitted_renewal_keeps_slot", clocks: bothClocks, skip: needsRowLocks, run: inFlightUncommitted},
+		{name: "L1_slots_do_not_leak", clocks: settable, run: inFlightManyRounds},
 		{name: "L1_max_in_flight_under_load", clocks: realClock, run: inFlightRace},
 		{name: "L1_max_in_flight_set_under_load", clocks: realClock, run: inFlightSetUnderLoad},
-		{name: "L2_a_burst_then_the_rate", clocks: settable, run: rateExact},
-		{name: "L2_less_than_one_a_second", clocks: settable, run: rateSlow},
-		{name: "L2_C14_a_repeat_takes_no_token", clocks: settable, run: rateRepeat},
-		{name: "L2_C15_a_claim_given_back_has_spent_its_token", clocks: settable, run: rateGivenBack},
-		{name: "L2_another_rate", clocks: settable, run: rateChanged},
-		{name: "L2_C11_a_claim_without_a_token_writes_nothing", clocks: settable, run: rateUnchanged},
-		{name: "L1_L2_the_tighter_limit_holds", clocks: settable, run: bothLimits},
+		{name: "L2_burst_then_steady_rate", clocks: settable, run: rateExact},
+		{name: "L2_fractional_rate", clocks: settable, run: rateSlow},
+		{name: "L2_C14_replay_costs_no_token", clocks: settable, run: rateRepeat},
+		{name: "L2_C15_unclaim_does_not_refund_token", clocks: settable, run: rateGivenBack},
+		{name: "L2_rate_change", clocks: settable, run: rateChanged},
+		{name: "L2_C11_throttled_claim_writes_nothing", clocks: settable, run: rateUnchanged},
+		{name: "L1_L2_stricter_limit_applies", clocks: settable, run: bothLimits},
 		{name: "L2_windows_under_load", clocks: realClock, run: rateRace},
-		{name: "L1_L2_a_paused_queue_stays_closed", clocks: settable, run: limitPaused},
+		{name: "L1_L2_paused_queue", clocks: settable, run: limitPaused},
 	}
 }
 
-// limited returns the surroundings with a queue that has limits.
+// withLimits returns a copy of e that uses a new queue with the given limits.
 func (e *env) limited(t *testing.T, inFlight int32, rate float64) *env {
 	t.Helper()
 	s := settings()
@@ -50,7 +49,7 @@ func (e *env) limited(t *testing.T, inFlight int32, rate float64) *env {
 	return e.on(e.newQueue(t, s))
 }
 
-// limits changes the limits of the queue.
+// setLimits updates the test queue's limits.
 func (e *env) limits(t *testing.T, inFlight int32, rate float64) {
 	t.Helper()
 	s := e.queue.QueueSettings
@@ -59,17 +58,16 @@ func (e *env) limits(t *testing.T, inFlight int32, rate float64) {
 	require.NoError(t, err)
 }
 
-// claimLimited claims up to n messages and requires that it gets so many, and what it is
-// told about the limit.
+// claimLimited requests n messages and asserts the number received and the reported limit.
 func (e *env) claimLimited(t *testing.T, n, want int, limit storage.Limit) ([]storage.Claimed, storage.ClaimResult) {
 	t.Helper()
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("worker", n, lease)}})
 	require.Len(t, res.Calls[0].Messages, want)
-	require.Equal(t, limit, res.Limit, "the limit that is told")
+	require.Equal(t, limit, res.Limit, "reported limit")
 	if limit == storage.LimitNone {
 		require.True(t, res.LimitEnd.IsZero())
 	} else {
-		require.False(t, res.More, "no use to claim again at once")
+		require.False(t, res.More, "More must be false at a limit")
 	}
 	return res.Calls[0].Messages, res
 }
@@ -80,11 +78,11 @@ func inFlightLeaves(t *testing.T, e *env) {
 	first, res := e.claimLimited(t, 2, 2, storage.LimitNone)
 	require.True(t, res.More || len(res.Calls[0].Messages) == 2)
 	rest, res := e.claimLimited(t, 100, 3, storage.LimitInFlight)
-	require.Equal(t, refs[:5], append(refsOf(first), refsOf(rest)...), "in their order")
+	require.Equal(t, refs[:5], append(refsOf(first), refsOf(rest)...), "claim order")
 	if e.settable() {
 		sameTime(t, e.now.Add(lease), res.LimitEnd, "the end of the first lease")
 	}
-	// Several calls share what is left, the first one first.
+	// Batched calls share the remaining capacity in request order.
 	e.complete(t, first[0])
 	e.complete(t, rest[0])
 	e.complete(t, rest[1])
@@ -93,7 +91,7 @@ func inFlightLeaves(t *testing.T, e *env) {
 	require.Equal(t, refs[7:8], refsOf(res.Calls[1].Messages))
 	require.Empty(t, res.Calls[2].Messages)
 	require.Equal(t, storage.LimitInFlight, res.Limit)
-	// The other store counts the same leases.
+	// The limit also applies on the other replica.
 	e.through(e.other).claimLimited(t, 1, 0, storage.LimitInFlight)
 }
 
@@ -103,7 +101,7 @@ func inFlightUnchanged(t *testing.T, e *env) {
 	done, _ := e.claimLimited(t, 1, 1, storage.LimitNone)
 	e.claimLimited(t, 1, 1, storage.LimitNone)
 	e.unchanged(t, func() { e.claimLimited(t, 10, 0, storage.LimitInFlight) })
-	// Nor does one that finds the queue empty, with places that are free again.
+	// A claim on an empty queue also writes nothing, even if slots have been freed.
 	e.complete(t, done[0])
 	got := e.claimOne(t)
 	e.limits(t, 10, 0)
@@ -123,7 +121,8 @@ func inFlightEnds(t *testing.T, e *env) {
 		q.claimLimited(t, 1, 1, storage.LimitNone)
 		q.claimLimited(t, 1, 0, storage.LimitInFlight)
 	}
-	// The sweep ends a last attempt; Cancel asks its holder.
+	// Sweeping a last attempt frees its slot. A cancellation request does not, until the worker
+	// settles.
 	q := e.limited(t, 1, 0)
 	q.one(t, maxAttempts(1))
 	q.many(t, 2)
@@ -151,7 +150,7 @@ func inFlightRunsOut(t *testing.T, e *env) {
 	sameTime(t, e.now.Add(e.tick), res.LimitEnd, "the end of the first lease")
 	e.advance(t, e.tick)
 	got, res := e.claimLimited(t, 5, 1, storage.LimitInFlight)
-	require.Equal(t, refs[:1], refsOf(got), "the one whose lease ran out, at its old ready time")
+	require.Equal(t, refs[:1], refsOf(got), "the expired claim keeps its original ready time")
 	sameTime(t, e.now.Add(10*time.Second), res.LimitEnd, "the end of the second lease")
 	e.advance(t, 10*time.Second)
 	got, _ = e.claimLimited(t, 5, 1, storage.LimitInFlight)
@@ -198,11 +197,11 @@ func inFlightSetLate(t *testing.T, e *env) {
 	require.Equal(t, refs[5:6], refsOf(got))
 	e.limits(t, 0, 0)
 	e.claimLimited(t, 2, 2, storage.LimitNone)
-	// Once more: the leases of the time without a limit count beside those from before.
+	// Leases granted while the limit was off count once it is set again.
 	e.limits(t, 6, 0)
 	e.claimLimited(t, 10, 1, storage.LimitInFlight)
 	if e.settable() {
-		// However often the store looks for leases from before, none counts twice.
+		// Rescanning for existing leases must not count any twice.
 		for range 3 {
 			e.advance(t, 5*time.Second)
 			require.Equal(t, storage.ItemApplied, e.renew(t, renewal(got[0], time.Minute))[0].Status)
@@ -220,7 +219,7 @@ func inFlightLowered(t *testing.T, e *env) {
 	e.limits(t, 3, 0)
 	for i := range 7 {
 		e.claimLimited(t, 1, 0, storage.LimitInFlight)
-		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(held[9], lease))[0].Status, "whoever holds a claim keeps it")
+		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(held[9], lease))[0].Status, "existing claims stay valid")
 		e.complete(t, held[i])
 	}
 	e.claimLimited(t, 1, 0, storage.LimitInFlight)
@@ -256,7 +255,7 @@ func inFlightRepeat(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, first.Messages, again.Messages)
 	require.Equal(t, storage.ClaimIDReused, e.claimWithID(t, "B", claimID(1), 2).Status)
-	// A repeat and a new call in one claim.
+	// Batch a replay with new calls.
 	e.complete(t, full.Messages[0])
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
 		{Max: 2, Lease: lease, WorkerID: "A", ClaimID: claimID(1)},
@@ -299,7 +298,7 @@ func inFlightUncommitted(t *testing.T, e *env) {
 	}
 	release()
 	e.claimLimited(t, 1, 0, storage.LimitInFlight)
-	// The same with one that changes nothing in the end.
+	// If the other session only locks the row, the slot is freed when the lock is released.
 	q := e.limited(t, 1, 0)
 	q.many(t, 2)
 	c = q.claimOneAs(t, "A", time.Second)
@@ -310,8 +309,8 @@ func inFlightUncommitted(t *testing.T, e *env) {
 	q.claimLimited(t, 1, 1, storage.LimitNone)
 }
 
-// Claims of many rounds, some held all the while, others short: what is over does not count
-// and what runs does, however many came and went.
+// inFlightManyRounds holds one long claim through hundreds of short ones, to detect leaked or
+// forgotten slots.
 func inFlightManyRounds(t *testing.T, e *env) {
 	e = e.limited(t, 3, 0)
 	e.many(t, 500)
@@ -387,7 +386,7 @@ func rateRepeat(t *testing.T, e *env) {
 	}
 	require.Len(t, e.claimWithID(t, "A", claimID(2), 5).Messages, 1)
 	again := e.claimWithID(t, "A", claimID(1), 1)
-	require.Equal(t, first.Messages, again.Messages, "also when there is no token left")
+	require.Equal(t, first.Messages, again.Messages, "a replay works with an empty bucket")
 }
 
 func rateGivenBack(t *testing.T, e *env) {
@@ -445,7 +444,8 @@ func limitPaused(t *testing.T, e *env) {
 	e.claimLimited(t, 5, 3, storage.LimitInFlight)
 }
 
-// until runs f over and over in goroutines on both stores until ctx ends or one fails.
+// runLoad calls f repeatedly from n goroutines, split across both replicas, until ctx is done or f
+// fails.
 func (e *env) until(ctx context.Context, t *testing.T, n int, f func(ctx context.Context, i int, s storage.Store) error) {
 	t.Helper()
 	failed := make(chan error, n)

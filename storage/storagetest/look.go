@@ -9,19 +9,19 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// lookRules check what a server learns about the claims that its streams have shown (T6).
+// checkClaimsTests covers CheckClaims, which the server uses to notify streams of lost claims (T6).
 func lookRules() []rule {
 	return []rule{
-		{name: "T6_a_look_tells_what_became_of_claims", clocks: settable, run: lookTells},
-		{name: "T6_a_look_sees_a_claim_that_another_store_takes_away", clocks: bothClocks, run: lookRevoked},
-		{name: "T6_R6_a_look_tells_that_a_stop_is_asked_for", clocks: settable, run: lookCancelled},
-		{name: "T6_a_lease_that_is_over_is_not_called_lost_while_nobody_has_ended_it", clocks: settable, run: lookOver},
-		{name: "T6_of_a_thousand_claims", clocks: settable, run: lookMany},
-		{name: "T6_a_look_does_not_wait_for_a_held_row", clocks: settable, run: lookHeldRow},
+		{name: "T6_reports_each_status", clocks: settable, run: lookTells},
+		{name: "T6_sees_revocation_by_another_replica", clocks: bothClocks, run: lookRevoked},
+		{name: "T6_R6_reports_cancel_request", clocks: settable, run: lookCancelled},
+		{name: "T6_expired_lease_is_held_until_superseded", clocks: settable, run: lookOver},
+		{name: "T6_batch_of_1000", clocks: settable, run: lookMany},
+		{name: "T6_does_not_wait_for_locked_row", clocks: settable, run: lookHeldRow},
 	}
 }
 
-// look tells what became of claims, and that the look changes nothing.
+// checkClaims calls CheckClaims and asserts that it writes nothing.
 func (e *env) look(t *testing.T, claims ...storage.HeldClaim) []storage.Renewed {
 	t.Helper()
 	var res storage.RenewResult
@@ -33,7 +33,7 @@ func (e *env) look(t *testing.T, claims ...storage.HeldClaim) []storage.Renewed 
 	require.Len(t, res.Items, len(claims))
 	e.checkNow(t, res.Now)
 	for i, item := range res.Items {
-		require.NotZero(t, item.Status, "item %d is answered", i)
+		require.NotZero(t, item.Status, "item %d has no status", i)
 	}
 	return res.Items
 }
@@ -60,7 +60,7 @@ func lookTells(t *testing.T, e *env) {
 		storage.HeldClaim{Ref: cs[6].Message.Ref, Token: never},
 		storage.HeldClaim{Ref: cs[6].Message.Ref},
 		storage.HeldClaim{Ref: storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, Token: never},
-		claims[7], // twice
+		claims[7], // duplicate item
 	)
 	want = append(want, isLost(storage.LostSuperseded), isLost(storage.LostSuperseded), storage.Renewed{Status: storage.ItemNotFound}, isHeld)
 	require.Equal(t, want, e.look(t, claims...))

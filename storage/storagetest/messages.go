@@ -10,15 +10,15 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// messageRules check GetMessage and ListMessages.
+// inspectTests covers GetMessage, ListMessages and QueueStats.
 func messageRules() []rule {
 	return []rule{
-		{name: "a_message_in_every_state", clocks: settable, run: messageStates},
-		{name: "S8_unknown_messages_are_told", clocks: bothClocks, run: messageUnknown},
-		{name: "a_list_is_newest_first_over_all_states", clocks: settable, run: listAll},
-		{name: "a_list_keeps_what_every_filter_allows", clocks: settable, run: listFilters},
+		{name: "get_in_every_state", clocks: settable, run: messageStates},
+		{name: "S8_unknown_message", clocks: bothClocks, run: messageUnknown},
+		{name: "list_is_newest_first", clocks: settable, run: listAll},
+		{name: "list_filters", clocks: settable, run: listFilters},
 		{name: "pages_are_stable_under_writes", clocks: settable, run: listStable},
-		{name: "a_list_gives_payloads_only_where_asked", clocks: bothClocks, run: listPayload},
+		{name: "list_loads_payload_on_request", clocks: bothClocks, run: listPayload},
 	}
 }
 
@@ -47,7 +47,7 @@ func messageStates(t *testing.T, e *env) {
 	sameTime(t, e.now.Add(10*time.Second), m.LeaseEnd, "lease end")
 	e.advance(t, 11*time.Second)
 	m = e.get(t, ref)
-	require.Equal(t, storage.StateProcessing, m.State, "the end of a lease alone changes no row")
+	require.Equal(t, storage.StateProcessing, m.State, "lease expiry does not change the stored state")
 	c := e.claimOneAs(t, "B", 10*time.Second)
 	require.Equal(t, "B", e.get(t, ref).WorkerID)
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, storage.ActionRetry))[0].Status)
@@ -76,7 +76,7 @@ func messageUnknown(t *testing.T, e *env) {
 	}
 }
 
-// list reads all pages.
+// list returns the messages from all pages.
 func (e *env) list(t require.TestingT, p storage.ListMessagesParams) []storage.Message {
 	if h, ok := t.(interface{ Helper() }); ok {
 		h.Helper()
@@ -91,11 +91,11 @@ func (e *env) list(t require.TestingT, p storage.ListMessagesParams) []storage.M
 		if res.Next == 0 {
 			return all
 		}
-		require.NotEmpty(t, res.Messages, "a page that is not the last has messages")
+		require.NotEmpty(t, res.Messages, "only the last page may be empty")
 		require.Equal(t, res.Messages[len(res.Messages)-1].Ref.Position, res.Next)
 		p.Before = res.Next
 	}
-	require.FailNow(t, "the pages have no end")
+	require.FailNow(t, "paging did not terminate")
 	return nil
 }
 
@@ -107,7 +107,7 @@ func messageRefs(ms []storage.Message) []storage.Ref {
 	return refs
 }
 
-// newest returns refs in the opposite order.
+// newest returns refs reversed, which is the order that ListMessages uses.
 func newest(refs ...storage.Ref) []storage.Ref {
 	out := append([]storage.Ref{}, refs...)
 	slices.Reverse(out)
@@ -127,7 +127,7 @@ func listAll(t *testing.T, e *env) {
 		got := e.list(t, storage.ListMessagesParams{Limit: limit, Payload: true})
 		require.Equal(t, newest(refs...), messageRefs(got), "pages of %d", limit)
 		for _, m := range got {
-			require.Equal(t, e.get(t, m.Ref), m, "a list tells what GetMessage tells")
+			require.Equal(t, e.get(t, m.Ref), m, "ListMessages must agree with GetMessage")
 		}
 	}
 }
@@ -179,26 +179,26 @@ func listFilters(t *testing.T, e *env) {
 			storage.ListMessagesParams{DeadReasons: []storage.DeadReason{storage.DeadReasonRejected, storage.DeadReasonAttemptsExhausted}},
 			newest(rejected, exhausted),
 		},
-		"a dead reason nobody has": {storage.ListMessagesParams{DeadReasons: []storage.DeadReason{storage.DeadReasonExpired}}, newest()},
-		"a reason code":            {storage.ListMessagesParams{ReasonCodes: []string{"other", "MALFORMED"}}, newest(rejected)},
-		"a reason code by bytes":   {storage.ListMessagesParams{ReasonCodes: []string{"malformed"}}, newest()},
-		"an error text":            {storage.ListMessagesParams{ErrorContains: "imeout"}, newest(exhausted, retried)},
-		"an error text by bytes":   {storage.ListMessagesParams{ErrorContains: "Timeout"}, newest(exhausted)},
-		"a percent sign":           {storage.ListMessagesParams{ErrorContains: "50% of"}, newest(rejected)},
-		"no wildcard":              {storage.ListMessagesParams{ErrorContains: "5%of"}, newest()},
-		"an underscore":            {storage.ListMessagesParams{ErrorContains: "x_y"}, newest(rejected)},
-		"no wildcard either":       {storage.ListMessagesParams{ErrorContains: "t_meout"}, newest()},
-		"quotes":                   {storage.ListMessagesParams{ErrorContains: `is 'wrong'`}, newest(rejected)},
-		"a worker":                 {storage.ListMessagesParams{WorkerID: "worker-2"}, newest(rejected, leased)},
-		"from a create time":       {storage.ListMessagesParams{MinCreateTime: t1}, newest(completed, rejected, exhausted, leased, retried)},
-		"before a create time":     {storage.ListMessagesParams{MaxCreateTime: t1}, newest(pending, delayed)},
-		"between create times":     {storage.ListMessagesParams{MinCreateTime: t1, MaxCreateTime: t2}, newest(completed, rejected)},
-		"at the first tick":        {storage.ListMessagesParams{MinCreateTime: t0, MaxCreateTime: t0.Add(e.tick)}, newest(pending, delayed)},
+		"unused dead reason":            {storage.ListMessagesParams{DeadReasons: []storage.DeadReason{storage.DeadReasonExpired}}, newest()},
+		"a reason code":                 {storage.ListMessagesParams{ReasonCodes: []string{"other", "MALFORMED"}}, newest(rejected)},
+		"reason code is case sensitive": {storage.ListMessagesParams{ReasonCodes: []string{"malformed"}}, newest()},
+		"an error text":                 {storage.ListMessagesParams{ErrorContains: "imeout"}, newest(exhausted, retried)},
+		"error text is case sensitive":  {storage.ListMessagesParams{ErrorContains: "Timeout"}, newest(exhausted)},
+		"a percent sign":                {storage.ListMessagesParams{ErrorContains: "50% of"}, newest(rejected)},
+		"percent is not a wildcard":     {storage.ListMessagesParams{ErrorContains: "5%of"}, newest()},
+		"an underscore":                 {storage.ListMessagesParams{ErrorContains: "x_y"}, newest(rejected)},
+		"underscore is not a wildcard":  {storage.ListMessagesParams{ErrorContains: "t_meout"}, newest()},
+		"quotes":                        {storage.ListMessagesParams{ErrorContains: `is 'wrong'`}, newest(rejected)},
+		"a worker":                      {storage.ListMessagesParams{WorkerID: "worker-2"}, newest(rejected, leased)},
+		"from a create time":            {storage.ListMessagesParams{MinCreateTime: t1}, newest(completed, rejected, exhausted, leased, retried)},
+		"before a create time":          {storage.ListMessagesParams{MaxCreateTime: t1}, newest(pending, delayed)},
+		"between create times":          {storage.ListMessagesParams{MinCreateTime: t1, MaxCreateTime: t2}, newest(completed, rejected)},
+		"at the first tick":             {storage.ListMessagesParams{MinCreateTime: t0, MaxCreateTime: t0.Add(e.tick)}, newest(pending, delayed)},
 		"positions": {
 			storage.ListMessagesParams{Positions: []int64{leased.Position, pending.Position, completed.Position, 1 << 60}},
 			newest(pending, completed, leased),
 		},
-		"all that is set must match": {
+		"combined filters": {
 			storage.ListMessagesParams{
 				States: []storage.State{storage.StateDead, storage.StatePending}, ErrorContains: "imeout", WorkerID: "worker-1", MinCreateTime: t2,
 				Positions: []int64{exhausted.Position, rejected.Position},
@@ -231,7 +231,7 @@ func listStable(t *testing.T, e *env) {
 			break
 		}
 		p.Before = res.Next
-		// Between the pages messages come, move and finish.
+		// Enqueue, claim and settle messages between pages.
 		e.many(t, 3)
 		cs := e.claimN(t, 2)
 		e.complete(t, cs[0])

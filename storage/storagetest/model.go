@@ -14,8 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// modelRules run random operations against a small model of the contract on the
-// settable clock. A failure prints the seed and the shortest story that rapid finds.
+// modelTests compares random operation sequences with an in-memory model of the contract. On
+// failure, rapid prints the seed and a minimized sequence.
 func modelRules() []rule {
 	return []rule{
 		{name: "C1_C2_C3_C9_C14_C15_C18_R1_R2_S1_S2_S5_S6_S8_S14_T6_E1_E3_O1_O3_O5_O6_O7_O9_random_operations_against_a_model", clocks: settable, run: randomOperations},
@@ -23,8 +23,8 @@ func modelRules() []rule {
 }
 
 const (
-	// stories is the number of random stories, storySteps the length of each; a slow
-	// database tells fewer, as many as begin in storyTime.
+	// The test runs up to modelRuns sequences of up to modelSteps operations. It starts no new
+	// sequence after modelBudget, so a slow database runs fewer.
 	stories    = 80
 	storySteps = 60
 	storyTime  = 8 * time.Second
@@ -36,13 +36,13 @@ func randomOperations(t *testing.T, e *env) {
 	ctx, cancel := context.WithTimeout(t.Context(), storyTime)
 	defer cancel()
 	rapid.Check(t, func(rt *rapid.T) {
-		// rapid has one number of checks for a whole binary; this test has its own. After a
-		// failure every further story is one that rapid makes shorter, so it runs.
+		// rapid's check count is global, so enforce this test's budget here. After a failure, keep
+		// running so that rapid can minimize the sequence.
 		if (told >= stories || ctx.Err() != nil) && !failed {
 			return
 		}
 		told++
-		failed = true // until the story has ended well
+		failed = true // cleared if the sequence passes
 		m := newModel(t, rt, e, stores)
 		steps := rapid.IntRange(storySteps/2, storySteps).Draw(rt, "steps")
 		for range steps {
@@ -54,7 +54,7 @@ func randomOperations(t *testing.T, e *env) {
 	t.Logf("%d stories", told)
 }
 
-// model is what the contract says about one queue.
+// model is the expected state of one queue.
 type model struct {
 	t      *testing.T
 	rt     *rapid.T
@@ -65,7 +65,7 @@ type model struct {
 
 	messages []*modelMessage
 	keys     map[string]*modelMessage
-	claims   []*modelClaim // every claim there ever was, in order
+	claims   []*modelClaim // all claims made, oldest first
 	calls    map[storage.ClaimID]*modelCall
 	serial   int
 }
@@ -76,14 +76,14 @@ type modelMessage struct {
 	priority    int32
 	maxAttempts int32
 	content     string
-	key         string // of its order
+	key         string // ordering key
 	created     time.Time
 
-	cancel     bool // somebody asked its holder to stop
+	cancel     bool // cancellation requested
 	state      storage.State
 	attempt    int32
 	ready      time.Time
-	claim      *modelClaim // the present one, while processing
+	claim      *modelClaim // current claim, if processing
 	leaseEnd   time.Time
 	leaseLen   time.Duration
 	lastError  string
@@ -94,16 +94,14 @@ type modelMessage struct {
 	result     []byte
 }
 
-// modelClaim is one token.
+// modelClaim is the expected state of one claim.
 type modelClaim struct {
 	m     *modelMessage
 	token storage.Token
-	// settled is how it was settled, nil while it was not.
+	// settled is the recorded settlement, or nil.
 	settled *storage.Settled
 	action  storage.Action
-	// back is set where it was given back.
-	back bool
-	// revoked is set where an operator took it away.
+	back    bool
 	revoked bool
 }
 
@@ -130,7 +128,7 @@ func newModel(t *testing.T, rt *rapid.T, e *env, stores []storage.Store) *model 
 
 func (m *model) now() time.Time { return m.e.now }
 
-// store draws the server that is asked: all of them are one queue.
+// store picks a random replica.
 func (m *model) store() storage.Store {
 	return m.stores[rapid.IntRange(0, len(m.stores)-1).Draw(m.rt, "store")]
 }
@@ -144,8 +142,8 @@ func (m *model) step() {
 		{"enqueue", 5, m.enqueue},
 		{"claim", 6, m.claim},
 		{"claim with id", 3, m.claimWithID},
-		{"repeat claim id", 2, m.repeatClaimID},
-		{"give back", 2, m.giveBack},
+		{"replay claim", 2, m.repeatClaimID},
+		{"unclaim", 2, m.giveBack},
 		{"renew", 4, m.renew},
 		{"settle", 8, m.settle},
 		{"advance", 5, m.advance},
@@ -157,7 +155,7 @@ func (m *model) step() {
 		{"sweep keys", 1, m.sweepKeys},
 		{"ordering mode", 1, m.setMode},
 		{"revoke", 2, m.revokeOne},
-		{"look at claims", 1, m.lookAtClaims},
+		{"check claims", 1, m.lookAtClaims},
 		{"explain", 2, m.explainOne},
 	}
 	var wheel []int
@@ -231,7 +229,7 @@ func (m *model) enqueue() {
 	m.e.checkNow(m.rt, res.Now)
 	for i, item := range res.Items {
 		if reused {
-			// Nothing was inserted; the items that reuse a key say so.
+			// The batch was rejected, so only the conflicting items have a defined status.
 			if expect[i] == storage.EnqueueKeyReused {
 				require.Equal(m.rt, storage.EnqueueKeyReused, item.Status, "item %d", i)
 			}
@@ -246,7 +244,7 @@ func (m *model) enqueue() {
 		require.True(m.rt, want[i].ready.Equal(item.ReadyTime), "ready time of item %d", i)
 		want[i].ref = item.Ref
 		if len(m.messages) > 0 {
-			require.Greater(m.rt, item.Ref.Position, m.messages[len(m.messages)-1].ref.Position, "positions rise")
+			require.Greater(m.rt, item.Ref.Position, m.messages[len(m.messages)-1].ref.Position, "positions must increase")
 		}
 		m.messages = append(m.messages, want[i])
 		m.order.add(m, want[i])
@@ -257,7 +255,7 @@ func (m *model) enqueue() {
 }
 
 func (m *model) advance() {
-	// Now and then exactly to, or one tick before, a moment at which something changes.
+	// Favor boundaries: a ready time or lease end, or one tick before it.
 	var moments []time.Time
 	for _, mm := range m.messages {
 		for _, at := range []time.Time{mm.ready, mm.leaseEnd} {
@@ -266,15 +264,15 @@ func (m *model) advance() {
 			}
 		}
 	}
-	if len(moments) > 0 && rapid.Bool().Draw(m.rt, "to a moment") {
+	if len(moments) > 0 && rapid.Bool().Draw(m.rt, "to a boundary") {
 		m.e.advanceTo(m.t, rapid.SampledFrom(moments).Draw(m.rt, "moment"))
 		return
 	}
 	m.e.advance(m.t, time.Duration(rapid.IntRange(1, 5000).Draw(m.rt, "ms"))*time.Millisecond)
 }
 
-// sweep ends last attempts whose lease is over (C18) and what nobody holds of what was to be
-// cancelled (S14), and nothing else.
+// sweep checks that Sweep finishes exactly the expired last attempts (C18) and the unheld messages
+// with a cancellation request (S14).
 func (m *model) sweep() {
 	if len(m.messages) == 0 {
 		return
@@ -349,10 +347,10 @@ func (m *model) compare(mm *modelMessage, got storage.Message) {
 	}
 }
 
-// compareAll reads the whole queue at the end of a story.
+// compareAll compares every message, and the queue statistics, with the model.
 func (m *model) compareAll() {
 	got := m.e.through(m.store()).list(m.rt, storage.ListMessagesParams{Limit: 7, Payload: true})
-	require.Len(m.rt, got, len(m.messages), "no message lost, none doubled")
+	require.Len(m.rt, got, len(m.messages), "messages lost or duplicated")
 	var want storage.QueueStats
 	for i, mm := range m.messages {
 		m.compare(mm, got[len(got)-1-i])
@@ -362,7 +360,7 @@ func (m *model) compareAll() {
 		case mm.state == storage.StateDead:
 			want.Dead++
 		case mm.state == storage.StateCancelled:
-			// Counted nowhere.
+			// Statistics do not include cancelled messages.
 		case mm.state == storage.StatePending && !m.order.head(mm):
 			want.Blocked++
 		case m.live(mm):

@@ -30,7 +30,7 @@ func (m *model) claimable(mm *modelMessage) bool {
 	return m.expired(mm) && (mm.maxAttempts == 0 || mm.attempt < mm.maxAttempts)
 }
 
-// before is C9 for two messages whose ready times are exact.
+// claimsBefore reports whether a precedes b in claim order (C9).
 func before(a, b *modelMessage) bool {
 	if a.priority != b.priority {
 		return a.priority > b.priority
@@ -41,8 +41,7 @@ func before(a, b *modelMessage) bool {
 	return a.ref.Position < b.ref.Position
 }
 
-// take checks the messages of calls, dealt in order, against the model and moves
-// it on.
+// take checks a claim result against the model and then applies it to the model.
 func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][]*modelClaim {
 	var ready []*modelMessage
 	byRef := map[storage.Ref]*modelMessage{}
@@ -66,18 +65,18 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 		require.Len(m.rt, out.Messages, min(calls[i].Max, total-len(got)), "call %d of %d ready messages", i, len(ready))
 		for _, c := range out.Messages {
 			mm := byRef[c.Message.Ref]
-			require.NotNil(m.rt, mm, "a message of the queue")
+			require.NotNil(m.rt, mm, "unknown message")
 			require.True(m.rt, m.claimable(mm), "%v is claimable", mm.ref)
 			got = append(got, mm)
 			require.Equal(m.rt, mm.payload, c.Message.Payload)
 			require.Equal(m.rt, mm.attempt+1, c.Message.Attempt)
 			for _, old := range m.claims {
-				require.NotEqual(m.rt, old.token, c.Token, "C4: never seen before")
+				require.NotEqual(m.rt, old.token, c.Token, "C4: token was reused")
 			}
 		}
 	}
 	m.checkOrder(ready, got)
-	// Only now the model moves on: claimable was asked of the state before.
+	// Update the model last, because the checks above need the state before the claim.
 	n := 0
 	for i, out := range outs {
 		for _, c := range out.Messages {
@@ -96,13 +95,13 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 	return claims
 }
 
-// checkOrder is C9: exact among messages that were pending; one whose lease ran out
-// may stand at its old or at a new ready time, but never outside its priority.
+// checkOrder verifies claim order (C9). A message with an expired lease may use its old ready time
+// or a new one, so only its priority is checked.
 func (m *model) checkOrder(ready, got []*modelMessage) {
 	taken := map[*modelMessage]bool{}
 	last := map[bool]*modelMessage{}
 	for i, mm := range got {
-		require.False(m.rt, taken[mm], "taken once")
+		require.False(m.rt, taken[mm], "claimed twice")
 		taken[mm] = true
 		if i > 0 {
 			require.GreaterOrEqual(m.rt, got[i-1].priority, mm.priority, "priority first")
@@ -120,9 +119,9 @@ func (m *model) checkOrder(ready, got []*modelMessage) {
 			continue
 		}
 		for _, mm := range got {
-			require.GreaterOrEqual(m.rt, mm.priority, left.priority, "a larger priority is not passed over")
+			require.GreaterOrEqual(m.rt, mm.priority, left.priority, "a higher priority was skipped")
 			if !m.expired(left) && !m.expired(mm) {
-				require.True(m.rt, before(mm, left), "%v was passed over for %v", left.ref, mm.ref)
+				require.True(m.rt, before(mm, left), "%v was skipped in favor of %v", left.ref, mm.ref)
 			}
 		}
 	}
@@ -162,7 +161,7 @@ func (m *model) claimWithID() {
 	}
 }
 
-// drawCallID draws a claim id that left a row.
+// drawCallID picks a random claim id that can be replayed.
 func (m *model) drawCallID() (storage.ClaimID, *modelCall, bool) {
 	var ids []storage.ClaimID
 	for id, call := range m.calls {
@@ -178,7 +177,7 @@ func (m *model) drawCallID() (storage.ClaimID, *modelCall, bool) {
 	return id, m.calls[id], true
 }
 
-// held tells whether a claim is still held.
+// held reports whether c is its message's current claim and has a live lease.
 func (m *model) held(c *modelClaim) bool { return c.m.claim == c && m.live(c.m) }
 
 func (m *model) repeatClaimID() {
@@ -210,7 +209,7 @@ func (m *model) repeatClaimID() {
 		require.Equal(m.rt, mm.attempt, claimed.Message.Attempt)
 		require.True(m.rt, mm.leaseEnd.Equal(claimed.Message.LeaseEnd))
 	}
-	require.Equal(m.rt, want, got, "what is still held")
+	require.Equal(m.rt, want, got, "replayed tokens")
 }
 
 func (m *model) byToken(token storage.Token) *modelClaim {
@@ -219,7 +218,7 @@ func (m *model) byToken(token storage.Token) *modelClaim {
 			return c
 		}
 	}
-	require.FailNow(m.rt, "a token that no claim had")
+	require.FailNow(m.rt, "unknown token")
 	return nil
 }
 
@@ -257,7 +256,7 @@ func (m *model) giveBack() {
 		mm := c.m
 		mm.state, mm.claim, mm.leaseEnd = storage.StatePending, nil, time.Time{}
 		mm.attempt--
-		// Claimable at once; whether at its old ready time or now is the backend's choice.
+		// The backend may keep the old ready time or reset it to now.
 		stored, err := m.store().GetMessage(m.t.Context(), mm.ref, false)
 		require.NoError(m.rt, err)
 		require.True(m.rt, stored.ReadyTime.Equal(m.now()) || stored.ReadyTime.Equal(mm.ready),
@@ -270,7 +269,7 @@ func (m *model) giveBack() {
 		m.order.arrange(m, mm.key)
 	}
 	require.Equal(m.rt, n, res.Unclaimed)
-	m.order.promoted = nil // the answer does not tell
+	m.order.promoted = nil // Unclaim does not report promotions
 }
 
 func (m *model) hasCall(c *modelClaim) bool {

@@ -9,7 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// revokeOne takes the claim of a message away, if it has one (S8).
+// revokeOne calls Revoke on a random message (S8).
 func (m *model) revokeOne() {
 	if len(m.messages) == 0 {
 		return
@@ -19,7 +19,7 @@ func (m *model) revokeOne() {
 	res, err := m.store().Revoke(m.t.Context(), storage.RevokeParams{Ref: mm.ref, Refund: refund})
 	require.NoError(m.rt, err)
 	m.e.checkNow(m.rt, res.Now)
-	require.Equal(m.rt, m.live(mm), res.Revoked, "only a live lease is taken away")
+	require.Equal(m.rt, m.live(mm), res.Revoked, "only a live lease can be revoked")
 	if res.Revoked {
 		require.Equal(m.rt, mm.worker, res.WorkerID)
 		m.revoked(mm, refund)
@@ -31,7 +31,7 @@ func (m *model) revokeOne() {
 	}
 }
 
-// revoked ends the claim in the model.
+// revoked applies a revocation to the model.
 func (m *model) revoked(mm *modelMessage, refund bool) {
 	out := mm.maxAttempts > 0 && mm.attempt >= mm.maxAttempts && !refund
 	mm.claim.revoked = true
@@ -52,7 +52,7 @@ func (m *model) revoked(mm *modelMessage, refund bool) {
 	m.order.arrange(m, mm.key)
 }
 
-// lookAtClaims asks what has become of claims, old and new (T6).
+// checkClaims calls CheckClaims on random current and past claims (T6).
 func (m *model) lookAtClaims() {
 	if len(m.claims) == 0 {
 		return
@@ -72,10 +72,10 @@ func (m *model) lookAtClaims() {
 		got := res.Items[i]
 		status, causes := m.judge(c.m, c)
 		if c.m.claim == c && m.expired(c.m) {
-			status = storage.ItemApplied // nobody has ended it
+			status = storage.ItemApplied // expired but not yet superseded
 		}
 		require.Equal(m.rt, status, got.Status, "claim of %v", c.m.ref)
-		switch status { //nolint:exhaustive // nothing more is told of the others
+		switch status { //nolint:exhaustive // other statuses carry no details
 		case storage.ItemApplied:
 			require.Equal(m.rt, c.m.cancel, got.CancelRequested)
 		case storage.ItemSettled:
@@ -86,7 +86,7 @@ func (m *model) lookAtClaims() {
 	}
 }
 
-// explainOne asks why a message is not claimable.
+// explainOne checks Explain for a random message.
 func (m *model) explainOne() {
 	if len(m.messages) == 0 {
 		return
@@ -113,13 +113,13 @@ func (m *model) explainOne() {
 		require.Equal(m.rt, blocker.ref, x.Head)
 		require.Equal(m.rt, storage.StateDead, x.HeadState)
 	default:
-		require.Zero(m.rt, x.Head, "nothing stands in front, or the key has not moved on yet")
+		require.Zero(m.rt, x.Head, "the message is not parked, or its key has not advanced yet")
 	}
 	m.checkAhead(mm, x.Ahead)
 }
 
-// checkAhead compares the count with the model, but where a lease has run out: such a message
-// may stand in two places (C9).
+// checkAhead compares Ahead with the model. It does nothing if any lease has expired, because the
+// claim order is then ambiguous (C9).
 func (m *model) checkAhead(mm *modelMessage, got int64) {
 	paused := m.paused
 	m.paused = false

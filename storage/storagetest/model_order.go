@@ -10,15 +10,14 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// modelOrder is what the contract says about the ordering keys of the queue of a model: who
-// is the head of each, and which wait behind a dead one.
+// modelOrder tracks the expected head and blocking state of each ordering key.
 type modelOrder struct {
 	mode  storage.OrderingMode
 	heads map[string]*modelMessage
-	// blocked are the dead heads that were noted. One counts while it is dead and the queue
-	// blocks.
+	// blocked holds each key's recorded dead head. An entry applies only while that message is dead
+	// and the mode is OrderingBlockOnDead.
 	blocked map[string]*modelMessage
-	// promoted are the messages that the last operation made heads.
+	// promoted lists the messages that became heads during the last operation.
 	promoted []*modelMessage
 }
 
@@ -38,7 +37,7 @@ func (o *modelOrder) draw(rt *rapid.T) string {
 	return rapid.SampledFrom([]string{"", "", "k", "k", "l", "m"}).Draw(rt, "ordering key")
 }
 
-// blocker returns the dead message behind which a key waits (O7), nil where there is none.
+// blocker returns the dead message that blocks key, or nil (O7).
 func (o *modelOrder) blocker(key string) *modelMessage {
 	if b := o.blocked[key]; b != nil && b.state == storage.StateDead && o.mode == storage.OrderingBlockOnDead {
 		return b
@@ -46,8 +45,7 @@ func (o *modelOrder) blocker(key string) *modelMessage {
 	return nil
 }
 
-// first returns the live message of a key that has the lowest position but for one, nil where
-// there is none.
+// first returns the key's earliest unfinished message other than except, or nil.
 func (o *modelOrder) first(m *model, key string, but *modelMessage) *modelMessage {
 	for _, mm := range m.messages {
 		if mm != but && mm.key == key && (mm.state == storage.StatePending || mm.state == storage.StateProcessing) {
@@ -57,20 +55,19 @@ func (o *modelOrder) first(m *model, key string, but *modelMessage) *modelMessag
 	return nil
 }
 
-// add takes a new message into its key: it is the head where it is alone and waits for
-// nobody.
+// add makes a new message the head if its key is otherwise empty and not blocked.
 func (o *modelOrder) add(m *model, mm *modelMessage) {
 	if mm.key != "" && o.first(m, mm.key, mm) == nil && o.blocker(mm.key) == nil {
 		o.heads[mm.key] = mm
 	}
 }
 
-// head tells whether it is the turn of a message (O1, O5).
+// head reports whether mm is unkeyed or is the head of its key (O1, O5).
 func (o *modelOrder) head(mm *modelMessage) bool {
 	return mm.key == "" || o.heads[mm.key] == mm
 }
 
-// end takes a message out of its key that has just ended. Only a head blocks.
+// end removes a finished message from its key. Only a dead head can block the key.
 func (o *modelOrder) end(mm *modelMessage) {
 	if mm.key == "" || o.heads[mm.key] != mm {
 		return
@@ -84,8 +81,8 @@ func (o *modelOrder) end(mm *modelMessage) {
 	}
 }
 
-// arrange moves a key on: the first message by position is the head, unless somebody holds the
-// present one (O5, O7) or it waits behind a dead one; it is ready at its own time or now (O6).
+// promote makes the key's earliest message its head, unless the current head is claimed or the key
+// is blocked (O5, O7). A ready time in the past is moved to now (O6).
 func (o *modelOrder) arrange(m *model, key string) {
 	if key == "" {
 		return
@@ -104,7 +101,7 @@ func (o *modelOrder) arrange(m *model, key string) {
 	}
 }
 
-// due is the message of a key whose turn it would be and that is not the head yet.
+// due returns the message that should be promoted to head, or nil.
 func (o *modelOrder) due(m *model, key string) *modelMessage {
 	first, head, blocker := o.first(m, key, nil), o.heads[key], o.blocker(key)
 	switch {
@@ -118,9 +115,9 @@ func (o *modelOrder) due(m *model, key string) *modelMessage {
 	return first
 }
 
-// astray tells whether a key waits for somebody to look at it: its block is over, or the lease
-// of a head that stands behind another message. Whoever looks first puts it right, a
-// settlement that is refused, too, so what a claim gives meanwhile depends on that.
+// needsRepair reports whether any key has a stale block or an overdue promotion. Any operation on
+// such a key may repair it, even a rejected settlement, so claim results are unpredictable until
+// SweepKeys runs.
 func (o *modelOrder) astray(m *model) bool {
 	for key := range o.blocked {
 		if o.blocker(key) == nil {
@@ -130,8 +127,8 @@ func (o *modelOrder) astray(m *model) bool {
 	return slices.ContainsFunc(m.messages, func(mm *modelMessage) bool { return mm.key != "" && o.due(m, mm.key) != nil })
 }
 
-// becameReady takes the messages that the last operation made heads, and tells whether one of
-// them may be claimed now.
+// becameReady reports whether the last operation promoted a claimable message, and resets the list
+// of promotions.
 func (o *modelOrder) becameReady(m *model) bool {
 	promoted := o.promoted
 	o.promoted = nil
@@ -140,21 +137,20 @@ func (o *modelOrder) becameReady(m *model) bool {
 	})
 }
 
-// requireReady requires that an answer names the queue where its operation made a message a
-// head that may be claimed now.
+// requireReady asserts that ready includes the queue if a claimable message was promoted.
 func (o *modelOrder) requireReady(m *model, ready []int32) {
 	if o.becameReady(m) {
 		require.Contains(m.rt, ready, m.e.queue.ID, "a message became claimable")
 	}
 }
 
-// cancelled ends a message that nobody holds (S14).
+// cancelled marks a message as cancelled in the model (S14).
 func (m *model) cancelled(mm *modelMessage) {
 	mm.state, mm.finished, mm.leaseEnd = storage.StateCancelled, m.now(), time.Time{}
 	m.order.end(mm)
 }
 
-// cancelOne cancels a message in whatever state it is.
+// cancelOne calls Cancel on a random message in any state.
 func (m *model) cancelOne() {
 	if len(m.messages) == 0 {
 		return
@@ -176,7 +172,7 @@ func (m *model) cancelOne() {
 	}
 }
 
-// redriveOne returns a dead message to its place (O7).
+// redriveOne redrives a random dead message (O7).
 func (m *model) redriveOne() {
 	var dead []*modelMessage
 	for _, mm := range m.messages {
@@ -203,8 +199,7 @@ func (m *model) redriveOne() {
 	}
 }
 
-// setMode changes what a dead head does from now on; a key that waits goes on when somebody
-// looks at it.
+// setMode sets a random ordering mode. Keys that are already blocked advance at their next repair.
 func (m *model) setMode() {
 	m.order.mode = drawMode(m.rt)
 	q, err := m.store().GetQueue(m.t.Context(), m.e.queue.Name)
@@ -214,7 +209,7 @@ func (m *model) setMode() {
 	require.NoError(m.rt, err)
 }
 
-// sweepKeys puts every key right, and changes nothing else that anybody sees.
+// sweepKeys repairs all keys in both the model and the store.
 func (m *model) sweepKeys() {
 	for _, mm := range m.messages {
 		m.order.arrange(m, mm.key)
@@ -231,6 +226,6 @@ func (m *model) sweepKeys() {
 	}
 	m.order.requireReady(m, ready)
 	if !work {
-		require.NotContains(m.rt, ready, m.e.queue.ID, "every key was right")
+		require.NotContains(m.rt, ready, m.e.queue.ID, "no key needed repair")
 	}
 }

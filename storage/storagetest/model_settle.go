@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// drawClaim draws a claim, the recent ones more often.
+// drawClaim picks a random claim, favoring recent ones.
 func (m *model) drawClaim() (*modelClaim, bool) {
 	if len(m.claims) == 0 {
 		return nil, false
@@ -22,8 +22,8 @@ func (m *model) drawClaim() (*modelClaim, bool) {
 	return m.claims[rapid.IntRange(from, len(m.claims)-1).Draw(m.rt, "claim")], true
 }
 
-// drawTarget draws a message and a token for it, right or wrong. The claim is nil
-// where no claim of that message had the token.
+// drawTarget picks a message and a valid or invalid token. The returned claim is nil if the token
+// was never issued for that message.
 func (m *model) drawTarget() (storage.Ref, storage.Token, *modelMessage, *modelClaim, bool) {
 	c, ok := m.drawClaim()
 	if !ok {
@@ -46,8 +46,8 @@ func (m *model) drawTarget() (storage.Ref, storage.Token, *modelMessage, *modelC
 	return c.m.ref, c.token, c.m, c, true
 }
 
-// judge says what the contract says of a write with a token: the status, and the
-// causes that are true where it is lost.
+// expectedStatus returns the status that a write with claim c must report and, if the claim is
+// lost, the acceptable causes.
 func (m *model) judge(mm *modelMessage, c *modelClaim) (storage.ItemStatus, []storage.LostCause) {
 	switch {
 	case mm == nil:
@@ -107,7 +107,7 @@ func (m *model) renew() {
 		require.True(m.rt, mm.leaseEnd.Equal(got.LeaseEnd), "lease end")
 		require.Equal(m.rt, mm.cancel, got.CancelRequested, "R6")
 	case storage.ItemAlreadySettled, storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused:
-		// Nothing more is told.
+		// These statuses have no details to check.
 	}
 }
 
@@ -132,7 +132,7 @@ func (m *model) settle() {
 	case storage.ActionRelease:
 		s.Delay = time.Duration(rapid.IntRange(0, 9).Draw(m.rt, "delay")) * time.Second
 	case storage.ActionRevoke:
-		// No worker asks for that.
+		// Not a worker action.
 	}
 	res, err := m.store().Settle(m.t.Context(), storage.SettleParams{Items: []storage.Settlement{s}})
 	require.NoError(m.rt, err)
@@ -157,7 +157,7 @@ func (m *model) settle() {
 		c.action, c.settled = a, &want
 		m.order.requireReady(m, res.Ready)
 	case storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused:
-		// Nothing more is told.
+		// These statuses have no details to check.
 	}
 }
 
@@ -208,7 +208,7 @@ func (m *model) apply(mm *modelMessage, s storage.Settlement) storage.Settled {
 		want.Outcome, want.AvailableTime = storage.OutcomeRetried, mm.ready
 		m.order.arrange(m, mm.key)
 	case storage.ActionRevoke:
-		// No worker asks for that.
+		// Not a worker action.
 	}
 	return want
 }

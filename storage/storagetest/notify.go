@@ -10,11 +10,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// notifyRules check Notify and Listen.
+// notifyTests covers Notify and Listen.
 func notifyRules() []rule {
 	return []rule{
-		{name: "W1_W5_T6_notifications_wake_the_other_stores", clocks: realClock, run: notifications, skip: needsNotifications},
-		{name: "listen_without_notifications_says_so", clocks: realClock, run: noNotifications, skip: needsNoNotifications},
+		{name: "W1_W5_T6_notifications_reach_other_replicas", clocks: realClock, run: notifications, skip: needsNotifications},
+		{name: "listen_reports_not_supported", clocks: realClock, run: noNotifications, skip: needsNoNotifications},
 	}
 }
 
@@ -32,8 +32,8 @@ func needsNoNotifications(_ *Instance, c storage.Capabilities) string {
 	return ""
 }
 
-// notifications checks Notify and Listen between two stores, over a connection that
-// breaks where the instance can break it.
+// notifications sends each kind of notice between two replicas, then checks that the listener
+// reconnects after a disconnect.
 func notifications(t *testing.T, e *env) {
 	other := e.other
 	ctx, stop := context.WithCancel(t.Context())
@@ -63,8 +63,8 @@ func notifications(t *testing.T, e *env) {
 	}
 	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Queues: told}))
 	got := []storage.QueueReady{receive(t, woken, "the first queue"), receive(t, woken, "the second queue")}
-	require.ElementsMatch(t, told, got, "with the time that belongs to it (W7)")
-	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{}), "nothing to tell")
+	require.ElementsMatch(t, told, got, "W7: ready times must be preserved")
+	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{}), "empty notice")
 
 	ref := storage.Ref{QueueID: e.queue.ID, Position: 1<<62 + 1}
 	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Claims: []storage.Ref{ref}}))
@@ -79,17 +79,17 @@ func notifications(t *testing.T, e *env) {
 
 	if e.in.Disconnect != nil {
 		e.sever(t)
-		require.False(t, receive(t, up, "the loss of the connection"), "it tells that it is deaf")
-		require.True(t, receive(t, up, "the new connection"), "it heals by itself")
-		eventually(t, "a notification after the break", func() bool {
+		require.False(t, receive(t, up, "disconnect callback"), "Listen must report the disconnect")
+		require.True(t, receive(t, up, "reconnect callback"), "Listen must reconnect")
+		eventually(t, "Notify succeeds after reconnecting", func() bool {
 			return e.store.Notify(t.Context(), storage.Notice{Queues: told}) == nil
 		})
-		for receive(t, woken, "a queue after the break") != told[1] {
+		for receive(t, woken, "notice after reconnecting") != told[1] {
 			continue
 		}
 	}
 	stop()
-	if err := receive(t, done, "the end of Listen"); err != nil {
+	if err := receive(t, done, "Listen to return"); err != nil {
 		require.ErrorIs(t, err, context.Canceled)
 	}
 }
@@ -100,7 +100,7 @@ func noNotifications(t *testing.T, e *env) {
 	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Queues: []storage.QueueReady{{QueueID: e.queue.ID}}}), "Notify does nothing")
 }
 
-// receive takes the next value of a channel.
+// receive returns the next value from c, failing the test after hangTimeout.
 func receive[T any](t *testing.T, c <-chan T, what string) T {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), soon)

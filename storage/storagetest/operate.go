@@ -10,15 +10,15 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// operateVolumeRules use more messages than one call looks at.
+// operatorVolumeTests covers Redrive and Purge on more messages than one call scans.
 func operateVolumeRules() []rule {
 	return []rule{
-		{name: "O7_a_redrive_filter_that_matches_few_of_many", clocks: settable, run: redriveFew},
-		{name: "D6_a_purge_filter_that_matches_few_of_many", clocks: settable, run: purgeFew},
+		{name: "O7_redrive_with_selective_filter", clocks: settable, run: redriveFew},
+		{name: "D6_purge_with_selective_filter", clocks: settable, run: purgeFew},
 	}
 }
 
-// pass calls again until the end is reached, and checks what holds of every call.
+// allPages calls a paged operation until Next is 0, validates each page and returns the totals.
 func (e *env) pass(t *testing.T, limit int, call func(after int64) (storage.BatchResult, error)) (sum storage.BatchResult) {
 	t.Helper()
 	var after int64
@@ -26,21 +26,21 @@ func (e *env) pass(t *testing.T, limit int, call func(after int64) (storage.Batc
 		res, err := call(after)
 		require.NoError(t, err)
 		e.checkNow(t, res.Now)
-		require.LessOrEqual(t, res.Count, limit, "in small batches")
+		require.LessOrEqual(t, res.Count, limit, "batch exceeds Limit")
 		sum.Count += res.Count
 		sum.Left += res.Left
 		sum.Ready = sum.Ready || res.Ready
 		if res.Next == 0 {
 			return sum
 		}
-		require.NotEqual(t, after, res.Next, "each call gets on")
-		require.Less(t, calls, 10_000, "a pass comes to an end")
+		require.NotEqual(t, after, res.Next, "the cursor must advance")
+		require.Less(t, calls, 10_000, "paging did not terminate")
 		after = res.Next
 	}
 }
 
-// operateStory makes messages that differ in everything that a filter looks at, and gives the
-// filters with what each of them means among all messages.
+// seedFilterCases creates messages that vary in every filterable field and returns named filters to
+// try on them.
 func operateStory(t *testing.T, e *env) map[string]storage.ListMessagesParams {
 	t.Helper()
 	t0 := e.now
@@ -76,31 +76,31 @@ func operateStory(t *testing.T, e *env) map[string]storage.ListMessagesParams {
 	require.Equal(t, held, e.claimOneAs(t, "worker-1", 10*time.Hour).Message.Ref)
 
 	return map[string]storage.ListMessagesParams{
-		"everything":              {},
-		"dead":                    {States: []storage.State{storage.StateDead}},
-		"dead and cancelled":      {States: []storage.State{storage.StateDead, storage.StateCancelled}},
-		"completed and pending":   {States: []storage.State{storage.StateCompleted, storage.StatePending}},
-		"rejected":                {DeadReasons: []storage.DeadReason{storage.DeadReasonRejected}},
-		"two dead reasons":        {DeadReasons: []storage.DeadReason{storage.DeadReasonLeaseExpired, storage.DeadReasonExpired}},
-		"pending, dead reasons":   {States: []storage.State{storage.StatePending}, DeadReasons: []storage.DeadReason{storage.DeadReasonRejected}},
-		"a reason code":           {ReasonCodes: []string{"other", "SLOW"}},
-		"by bytes":                {ReasonCodes: []string{"slow"}},
-		"an error text":           {ErrorContains: "imeout"},
-		"no wildcard":             {ErrorContains: "50%of"},
-		"an underscore":           {ErrorContains: "x_y"},
-		"a worker":                {WorkerID: "worker-1"},
-		"from a time":             {MinCreateTime: t1},
-		"before a time":           {MaxCreateTime: t1},
-		"between":                 {MinCreateTime: t0, MaxCreateTime: t2},
-		"positions":               only(last, held, named, storage.Ref{Position: 1 << 60}),
-		"the same position twice": only(last, last),
-		"two things":              {WorkerID: "worker-2", ErrorContains: "Time"},
-		"another ordering key":    {OrderingKey: "no such key"},
-		"processing":              {States: []storage.State{storage.StateProcessing}},
+		"everything":                {},
+		"dead":                      {States: []storage.State{storage.StateDead}},
+		"dead and cancelled":        {States: []storage.State{storage.StateDead, storage.StateCancelled}},
+		"completed and pending":     {States: []storage.State{storage.StateCompleted, storage.StatePending}},
+		"rejected":                  {DeadReasons: []storage.DeadReason{storage.DeadReasonRejected}},
+		"two dead reasons":          {DeadReasons: []storage.DeadReason{storage.DeadReasonLeaseExpired, storage.DeadReasonExpired}},
+		"pending, dead reasons":     {States: []storage.State{storage.StatePending}, DeadReasons: []storage.DeadReason{storage.DeadReasonRejected}},
+		"a reason code":             {ReasonCodes: []string{"other", "SLOW"}},
+		"case sensitive":            {ReasonCodes: []string{"slow"}},
+		"an error text":             {ErrorContains: "imeout"},
+		"percent is not a wildcard": {ErrorContains: "50%of"},
+		"an underscore":             {ErrorContains: "x_y"},
+		"a worker":                  {WorkerID: "worker-1"},
+		"from a time":               {MinCreateTime: t1},
+		"before a time":             {MaxCreateTime: t1},
+		"between":                   {MinCreateTime: t0, MaxCreateTime: t2},
+		"positions":                 only(last, held, named, storage.Ref{Position: 1 << 60}),
+		"the same position twice":   only(last, last),
+		"combined filters":          {WorkerID: "worker-2", ErrorContains: "Time"},
+		"another ordering key":      {OrderingKey: "no such key"},
+		"processing":                {States: []storage.State{storage.StateProcessing}},
 	}
 }
 
-// meant lists what a filter means, oldest first, in the states that count.
+// matching returns the messages that match p and are in one of the given states, oldest first.
 func (e *env) meant(t *testing.T, p storage.ListMessagesParams, states ...storage.State) []storage.Ref {
 	t.Helper()
 	p.Limit = 1000
@@ -133,11 +133,11 @@ func redriveFew(t *testing.T, e *env) {
 		if res.Next == 0 {
 			break
 		}
-		require.Greater(t, res.Next, p.After, "a page that matched nothing gets on")
+		require.Greater(t, res.Next, p.After, "the cursor must advance past a page without matches")
 		p.After = res.Next
 	}
 	require.Equal(t, 1, count)
-	require.NotZero(t, p.After, "the look of one call is bounded")
+	require.NotZero(t, p.After, "one call must not scan the whole queue")
 	require.Equal(t, ref, e.claimOne(t).Message.Ref)
 	require.Equal(t, n+10, e.redriveAll(t, storage.RedriveParams{DryRun: true, Limit: 1_000_000}).Count)
 }
@@ -161,10 +161,10 @@ func purgeFew(t *testing.T, e *env) {
 		if res.Next == 0 {
 			break
 		}
-		require.NotEqual(t, res.Next, p.After, "a page that matched nothing gets on")
+		require.NotEqual(t, res.Next, p.After, "the cursor must advance past a page without matches")
 		p.After = res.Next
 	}
-	require.Greater(t, calls, 1, "the look of one call is bounded")
+	require.Greater(t, calls, 1, "one call must not scan the whole queue")
 	require.Equal(t, 1, count)
 	e.requireGone(t, last)
 	require.Equal(t, storage.StatePending, e.get(t, one).State)

@@ -10,19 +10,19 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// operateRaceRules run Redrive and Purge against each other and against claims.
+// operatorRaceTests runs Redrive and Purge concurrently with each other and with claims.
 func operateRaceRules() []rule {
 	return []rule{
-		{name: "O7_D5_two_redrives_move_each_once", clocks: realClock, run: raceRedrives},
+		{name: "O7_D5_concurrent_redrives_move_each_message_once", clocks: realClock, run: raceRedrives},
 		{name: "O7_C1_redrive_against_claims", clocks: realClock, run: raceRedriveClaim},
 		{name: "O7_D6_redrive_against_purge", clocks: realClock, run: raceRedrivePurge},
-		{name: "D6_D5_two_purges_delete_each_once", clocks: realClock, run: racePurges},
+		{name: "D6_D5_concurrent_purges_delete_each_message_once", clocks: realClock, run: racePurges},
 		{name: "D6_C6_purge_against_claims", clocks: realClock, run: racePurgeClaim},
 		{name: "D6_E1_purge_against_enqueues_of_the_same_key", clocks: realClock, run: racePurgeKey},
 	}
 }
 
-// rawRedrive runs a pass outside the goroutine of the test.
+// rawRedrive redrives all pages. It makes no assertions, so any goroutine may call it.
 func (e *env) rawRedrive(ctx context.Context, s storage.Store, limit int) (count int, err error) {
 	p := storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID}, Limit: limit}
 	for {
@@ -35,7 +35,7 @@ func (e *env) rawRedrive(ctx context.Context, s storage.Store, limit int) (count
 	}
 }
 
-// rawPurge runs a pass outside the goroutine of the test.
+// rawPurge purges all pages. It makes no assertions, so any goroutine may call it.
 func (e *env) rawPurge(ctx context.Context, s storage.Store, limit int, states ...storage.State) (count int, err error) {
 	p := storage.PurgeParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID, States: states}, Limit: limit}
 	for {
@@ -59,7 +59,7 @@ func raceRedrives(t *testing.T, e *env) {
 			return err
 		})
 		require.NoError(t, err)
-		require.Equal(t, n, counts[0]+counts[1]+counts[2]+counts[3], "round %d: each once, none left", round)
+		require.Equal(t, n, counts[0]+counts[1]+counts[2]+counts[3], "round %d: each message must be redriven once", round)
 		got := map[storage.Ref]bool{}
 		for _, c := range e.claimAs(t, "A", n, time.Hour) {
 			require.EqualValues(t, 2, c.Message.Attempt)
@@ -122,7 +122,7 @@ func raceRedrivePurge(t *testing.T, e *env) {
 		})
 		require.NoError(t, err)
 		t.Logf("round %d: %d redriven, %d purged", round, redriven, purged)
-		require.Equal(t, n, redriven+purged, "round %d: each is one or the other", round)
+		require.Equal(t, n, redriven+purged, "round %d: each message must be either redriven or purged", round)
 		cs := e.claimAs(t, "A", n, time.Hour)
 		require.Len(t, cs, redriven)
 		for _, c := range cs {
@@ -159,7 +159,7 @@ func racePurges(t *testing.T, e *env) {
 		return err
 	})
 	require.NoError(t, err)
-	require.Equal(t, 2*n, counts[0]+counts[1]+counts[2]+counts[3], "each once")
+	require.Equal(t, 2*n, counts[0]+counts[1]+counts[2]+counts[3], "each message must be purged once")
 	e.requireGone(t, refs...)
 }
 
@@ -190,7 +190,7 @@ func racePurgeClaim(t *testing.T, e *env) {
 		require.NoError(t, err)
 		require.Equal(t, n, purged+len(claims), "round %d: each was claimed or purged", round)
 		for _, c := range claims {
-			require.Equal(t, storage.StateProcessing, e.get(t, c.Message.Ref).State, "round %d: a claimed one is there", round)
+			require.Equal(t, storage.StateProcessing, e.get(t, c.Message.Ref).State, "round %d: claimed messages must not be purged", round)
 			e.complete(t, c)
 		}
 		purgedAll, claimedAll = purgedAll+purged, claimedAll+len(claims)
@@ -237,7 +237,7 @@ func racePurgeKey(t *testing.T, e *env) {
 	require.NoError(t, err)
 	t.Logf("%d inserted, %d purged", inserted, purged)
 	left := e.claimN(t, 10)
-	require.Len(t, left, inserted-purged, "what was inserted is there or was purged")
+	require.Len(t, left, inserted-purged, "every inserted message remains or was purged")
 	require.LessOrEqual(t, len(left), 1, "E1: one message has the key")
 	got := e.enqueueResult(t, m)[0]
 	if len(left) == 1 {

@@ -9,16 +9,16 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderRules check C9: priority, then ready time, then position.
+// claimOrderTests checks that claims are ordered by priority, ready time and position (C9).
 func orderRules() []rule {
 	return []rule{
-		{name: "C9_larger_priority_first", clocks: bothClocks, run: orderPriority},
-		{name: "C9_then_the_earlier_ready_time", clocks: settable, run: orderReadyTime},
-		{name: "C9_then_the_smaller_position", clocks: bothClocks, run: orderPosition},
-		{name: "C9_retries_and_releases_stand_at_their_new_ready_time", clocks: settable, run: orderRetries},
+		{name: "C9_higher_priority_first", clocks: bothClocks, run: orderPriority},
+		{name: "C9_earlier_ready_time_first", clocks: settable, run: orderReadyTime},
+		{name: "C9_lower_position_first", clocks: bothClocks, run: orderPosition},
+		{name: "C9_requeued_messages_use_new_ready_time", clocks: settable, run: orderRetries},
 		{name: "C9_an_expired_lease_keeps_its_priority", clocks: settable, run: orderExpired},
-		{name: "C9_rows_are_dealt_to_the_calls_in_their_order", clocks: settable, run: orderCalls},
-		{name: "C9_one_at_a_time_gives_the_same_order_as_all_at_once", clocks: settable, run: orderSingle},
+		{name: "C9_calls_are_served_in_order", clocks: settable, run: orderCalls},
+		{name: "C9_order_is_independent_of_batch_size", clocks: settable, run: orderSingle},
 	}
 }
 
@@ -46,13 +46,13 @@ func orderReadyTime(t *testing.T, e *env) {
 }
 
 func orderPosition(t *testing.T, e *env) {
-	// One call, so one ready time: the position alone decides.
+	// Messages in one batch share a ready time, so position determines their order.
 	refs := e.many(t, 50)
 	for i := 1; i < len(refs); i++ {
-		require.Greater(t, refs[i].Position, refs[i-1].Position, "positions rise in the order of the messages")
+		require.Greater(t, refs[i].Position, refs[i-1].Position, "positions must increase within a batch")
 	}
 	later := e.many(t, 3)
-	require.Greater(t, later[0].Position, refs[49].Position, "positions rise from call to call")
+	require.Greater(t, later[0].Position, refs[49].Position, "positions must increase across batches")
 	require.Equal(t, append(refs, later...), refsOf(e.claimN(t, 100)))
 }
 
@@ -98,12 +98,12 @@ func orderCalls(t *testing.T, e *env) {
 	require.Equal(t, refs[6:], refsOf(res.Calls[3].Messages))
 	require.Equal(t, storage.ClaimServed, res.Calls[4].Status)
 	require.Empty(t, res.Calls[4].Messages)
-	// The stored rows have the lease and the worker of their own call.
+	// Each row stores the worker and lease of the call that received it.
 	for i, want := range []string{"A", "B", "B", "B", "C", "C", "A", "A"} {
 		require.Equal(t, want, e.get(t, refs[i]).WorkerID, "row %d", i)
 	}
 	e.advance(t, time.Second)
-	require.Equal(t, refs[4:6], refsOf(e.claimN(t, 10)), "only the leases of C are over")
+	require.Equal(t, refs[4:6], refsOf(e.claimN(t, 10)), "only C's leases have expired")
 }
 
 func orderSingle(t *testing.T, e *env) {
@@ -122,6 +122,6 @@ func orderSingle(t *testing.T, e *env) {
 	require.Len(t, all, 24)
 	for i := range all {
 		c := other.claimOne(t)
-		require.Equal(t, placeA[all[i].Message.Ref], placeB[c.Message.Ref], "place %d", i)
+		require.Equal(t, placeA[all[i].Message.Ref], placeB[c.Message.Ref], "index %d", i)
 	}
 }

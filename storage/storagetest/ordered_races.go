@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderedRaceRules run Redrive and Purge of keyed messages against claims and settlements.
+// operatorOrderingRaceTests redrives and purges keyed messages while workers process them.
 func orderedRaceRules() []rule {
 	return []rule{
 		{name: "O1_O2_O5_redrive_against_claims_of_its_key", clocks: realClock, run: raceRedriveOrdered},
@@ -22,7 +22,7 @@ func orderedRaceRules() []rule {
 	}
 }
 
-// holders counts who holds a key, between the answer of a claim and the settlement.
+// holders tracks how many workers hold each ordering key, from claim until settlement.
 type holders struct {
 	mu    sync.Mutex
 	byKey map[string]int
@@ -49,7 +49,7 @@ func newHolders() *holders {
 	return &holders{byKey: map[string]int{}, order: map[string][]storage.Ref{}}
 }
 
-// work claims and completes until nothing is live any more.
+// work claims and completes messages until a claim is empty and live returns false.
 func (e *env) work(ctx context.Context, s storage.Store, h *holders, live func() bool) error {
 	for {
 		out, err := e.rawClaim(ctx, s, call("A", 3, time.Hour))
@@ -75,7 +75,7 @@ func (e *env) work(ctx context.Context, s storage.Store, h *holders, live func()
 		if !live() {
 			return nil
 		}
-		// A row that was locked while its key moved on waits for the sweep (O9).
+		// If a row was locked while its key advanced, only SweepKeys can promote it (O9).
 		if _, err := s.SweepKeys(ctx, storage.SweepKeysParams{Limit: 1000}); err != nil {
 			return err
 		}
@@ -97,13 +97,13 @@ func raceRedriveOrdered(t *testing.T, e *env) {
 		h := newHolders()
 		stores := []storage.Store{e.store, e.other}
 		passes := 0
-		// A message that is redriven between two statements of a count is in neither, so nobody
-		// believes a count before all of them are.
+		// QueueStats can miss a message that is redriven between two of its statements, so workers
+		// ignore the statistics until the redrive is done.
 		var redriven atomic.Bool
 		err := together(3, func(i int) error {
 			if i == 2 {
 				defer redriven.Store(true)
-				// A key that somebody has for long is left for the next pass.
+				// Redrive skips locked keys, so several passes may be needed.
 				for n := 0; n < 2*keys; passes++ {
 					some, err := e.rawRedrive(ctx, e.store, 1+round%3)
 					if err != nil {
@@ -123,10 +123,10 @@ func raceRedriveOrdered(t *testing.T, e *env) {
 		})
 		cancel()
 		require.NoError(t, err, "round %d", round)
-		require.LessOrEqual(t, h.worst, 1, "round %d: O1: one live lease a key", round)
+		require.LessOrEqual(t, h.worst, 1, "round %d: O1: one live lease per key", round)
 		got := []storage.Ref{}
 		for key, order := range h.order {
-			require.Len(t, order, each, "round %d: each of %s once", round, key)
+			require.Len(t, order, each, "round %d: each message in %s must be delivered once", round, key)
 			got = append(got, order...)
 			early := func(ref storage.Ref) bool { return slices.Index(refs, ref) < 2*keys }
 			for _, part := range [][]storage.Ref{
@@ -142,8 +142,8 @@ func raceRedriveOrdered(t *testing.T, e *env) {
 }
 
 func raceOperateOrdered(t *testing.T, e *env) {
-	// Two producers, two workers of which one rejects now and then, redrives and purges, all
-	// on three keys; then all is drained, and what was enqueued is what was completed or purged.
+	// Run two producers, two workers, a redrive loop and a purge loop on three keys. After
+	// draining, every message must have been completed or purged.
 	ctx, cancel := context.WithTimeout(t.Context(), 2*soon)
 	defer cancel()
 	h := newHolders()
@@ -208,8 +208,8 @@ func raceOperateOrdered(t *testing.T, e *env) {
 		}
 		return nil
 	})
-	require.NoError(t, err, "no deadlock, and nobody waits for long")
-	require.LessOrEqual(t, h.worst, 1, "O1: one live lease a key")
+	require.NoError(t, err, "no deadlock or lock timeout may reach the caller")
+	require.LessOrEqual(t, h.worst, 1, "O1: one live lease per key")
 	e.redriveAll(t, storage.RedriveParams{})
 	e.sweepKeys(t, 100)
 	e.checkKeys(t)

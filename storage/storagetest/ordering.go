@@ -11,29 +11,29 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderingRules check what an ordering key promises: O1 to O6, E1, E9, and O9 after each.
+// orderingTests covers the basic guarantees of ordering keys (O1 to O6).
 func orderingRules() []rule {
 	return []rule{
-		{name: "O1_one_live_lease_a_key", clocks: bothClocks, run: orderingOneLease},
-		{name: "O1_D5_across_two_stores", clocks: bothClocks, run: orderingTwoStores},
-		{name: "O3_never_two_of_one_key_in_a_batch", clocks: bothClocks, run: orderingBatch},
-		{name: "O3_C19_nor_in_the_calls_of_one_claim", clocks: settable, run: orderingCalls},
+		{name: "O1_one_live_lease_per_key", clocks: bothClocks, run: orderingOneLease},
+		{name: "O1_D5_across_replicas", clocks: bothClocks, run: orderingTwoStores},
+		{name: "O3_one_message_per_key_per_batch", clocks: bothClocks, run: orderingBatch},
+		{name: "O3_C19_one_message_per_key_across_batched_calls", clocks: settable, run: orderingCalls},
 		{name: "O4_keys_are_independent", clocks: settable, run: orderingIndependent},
-		{name: "O4_an_empty_key_is_no_order", clocks: bothClocks, run: orderingEmptyKey},
+		{name: "O4_empty_key_is_unordered", clocks: bothClocks, run: orderingEmptyKey},
 		{name: "O4_the_same_key_in_two_queues", clocks: settable, run: orderingTwoQueues},
 		{name: "O4_E11_keys_compare_by_bytes", clocks: settable, run: orderingBytes},
-		{name: "O5_by_position_alone", clocks: bothClocks, run: orderingPosition},
-		{name: "O5_C9_the_priority_of_a_key_is_that_of_its_head", clocks: settable, run: orderingPriority},
+		{name: "O5_key_is_ordered_by_position", clocks: bothClocks, run: orderingPosition},
+		{name: "O5_C9_key_has_priority_of_head", clocks: settable, run: orderingPriority},
 		{name: "O6_a_delayed_head_holds_its_key", clocks: bothClocks, run: orderingDelayed},
 		{name: "O6_C3_a_leased_head_holds_its_key", clocks: bothClocks, run: orderingLeased},
-		{name: "O6_a_head_that_waits_for_its_retry_holds_its_key", clocks: settable, run: func(t *testing.T, e *env) { orderingPutBack(t, e, storage.ActionRetry) }},
-		{name: "O6_a_head_that_was_released_with_a_delay_holds_its_key", clocks: settable, run: func(t *testing.T, e *env) { orderingPutBack(t, e, storage.ActionRelease) }},
-		{name: "O6_a_promoted_head_is_ready_at_its_own_time_or_now", clocks: settable, run: orderingPromoted},
-		{name: "O6_C2_a_promoted_head_to_the_tick", clocks: settable, run: orderingPromotedTick},
-		{name: "E1_a_duplicate_takes_no_place", clocks: bothClocks, run: orderingDuplicate},
-		{name: "E3_E9_a_refused_batch_leaves_nothing_in_its_key", clocks: settable, run: orderingRefused},
+		{name: "O6_retried_head_holds_key", clocks: settable, run: func(t *testing.T, e *env) { orderingPutBack(t, e, storage.ActionRetry) }},
+		{name: "O6_released_head_holds_key", clocks: settable, run: func(t *testing.T, e *env) { orderingPutBack(t, e, storage.ActionRelease) }},
+		{name: "O6_promotion_keeps_remaining_delay", clocks: settable, run: orderingPromoted},
+		{name: "O6_C2_promotion_delay_boundary", clocks: settable, run: orderingPromotedTick},
+		{name: "E1_duplicate_does_not_occupy_key", clocks: bothClocks, run: orderingDuplicate},
+		{name: "E3_E9_rejected_batch_does_not_occupy_key", clocks: settable, run: orderingRefused},
 		{name: "E9_a_batch_of_keyed_and_unkeyed_messages", clocks: bothClocks, run: orderingMixed},
-		{name: "E8_the_ordering_key_is_read_back", clocks: settable, run: orderingRead},
+		{name: "E8_key_round_trips", clocks: settable, run: orderingRead},
 		{name: "R1_R4_a_renewal_keeps_the_head", clocks: settable, run: orderingRenewed},
 	}
 }
@@ -52,7 +52,7 @@ func orderingOneLease(t *testing.T, e *env) {
 	c = e.claimKeyed(t, refs[2])
 	e.complete(t, c[0])
 	e.claimNothing(t)
-	// The key is as good as new.
+	// A drained key can be used again.
 	last := e.many(t, 2, ordered("a"))
 	require.Equal(t, last, e.drain(t))
 }
@@ -108,7 +108,7 @@ func orderingIndependent(t *testing.T, e *env) {
 	c = append(c, e.claimKeyed(t, b[1])...)
 	e.completeNext(t, c[2])
 	e.claimKeyed(t, b[2])
-	require.Equal(t, storage.StateProcessing, e.get(t, a[0]).State, "nobody touched the other key")
+	require.Equal(t, storage.StateProcessing, e.get(t, a[0]).State, "the other key must not change")
 	e.checkKeys(t)
 	require.Equal(t, append([]storage.Ref{a[1]}, a[2]), func() []storage.Ref {
 		e.completeNext(t, c[0])
@@ -142,7 +142,7 @@ func orderingBytes(t *testing.T, e *env) {
 	}
 	refs := e.enqueue(t, ms...)
 	for i, c := range e.claimN(t, 100) {
-		require.Equal(t, refs[2*i], c.Message.Ref, "%q is a key of its own", keys[i])
+		require.Equal(t, refs[2*i], c.Message.Ref, "%q must be a distinct key", keys[i])
 		require.Equal(t, keys[i], c.Message.OrderingKey)
 	}
 	e.checkKeys(t)
@@ -159,7 +159,7 @@ func orderingPosition(t *testing.T, e *env) {
 		c := e.claimKeyed(t, ref)
 		e.complete(t, c[0])
 	}
-	// Across calls, too.
+	// Position also determines the order across separate Enqueue calls.
 	for i := range refs {
 		refs[i] = e.one(t, ordered("b"), priority(int32(i*i%3)))
 	}
@@ -186,7 +186,7 @@ func orderingDelayed(t *testing.T, e *env) {
 	e.checkKeys(t)
 	if e.settable() {
 		res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 1, lease)}})
-		sameTime(t, e.get(t, head).ReadyTime, res.NextReady, "the head is what is waited for")
+		sameTime(t, e.get(t, head).ReadyTime, res.NextReady, "NextReady is the head's ready time")
 	}
 	e.waitClock(t, e.get(t, head).ReadyTime)
 	c := e.claimKeyed(t, head)
@@ -206,7 +206,7 @@ func orderingLeased(t *testing.T, e *env) {
 	}
 	e.waitClock(t, c[0].Message.LeaseEnd)
 	again := e.claimN(t, 10)
-	require.Equal(t, refs[:1], refsOf(again), "the head once more, and not the one behind it")
+	require.Equal(t, refs[:1], refsOf(again), "the head must be redelivered before its successor")
 	require.EqualValues(t, 2, again[0].Message.Attempt)
 	e.requireLost(t, c[0], storage.LostSuperseded)
 	e.checkKeys(t)
@@ -230,7 +230,7 @@ func orderingPutBack(t *testing.T, e *env, a storage.Action) {
 	s = settlement(cs[0], a)
 	s.Delay = 0
 	e.settle(t, s)
-	// Ready at once, it is still the head.
+	// The message also remains the head if it is requeued without a delay.
 	cs = e.claimKeyed(t, refs[0])
 	e.completeNext(t, cs[0])
 	cs = e.claimKeyed(t, refs[1])
@@ -247,18 +247,18 @@ func orderingPromoted(t *testing.T, e *env) {
 	e.advance(t, time.Second)
 	e.completeNext(t, c[0])
 	later := e.one(t)
-	sameTime(t, e.now, e.get(t, refs[1]).ReadyTime, "a time that has passed: now")
+	sameTime(t, e.now, e.get(t, refs[1]).ReadyTime, "a past ready time becomes now")
 	c = e.claimKeyed(t, between, refs[1], later)
 	e.settle(t, settlement(c[1], storage.ActionComplete))
-	sameTime(t, own, e.get(t, refs[2]).ReadyTime, "its own delay")
+	sameTime(t, own, e.get(t, refs[2]).ReadyTime, "a future ready time is kept")
 	e.claimNothing(t)
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 1, lease)}})
-	sameTime(t, own, res.NextReady, "what is waited for")
+	sameTime(t, own, res.NextReady, "NextReady")
 	e.checkKeys(t)
 	e.advance(t, 20*time.Second)
 	c = e.claimKeyed(t, refs[2])
 	e.completeNext(t, c[0])
-	sameTime(t, e.now, e.get(t, refs[3]).ReadyTime, "a delay that ended behind the head")
+	sameTime(t, e.now, e.get(t, refs[3]).ReadyTime, "delay elapsed while parked")
 	e.claimKeyed(t, refs[3])
 }
 
@@ -285,11 +285,12 @@ func orderingDuplicate(t *testing.T, e *env) {
 	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, first)[0].Status)
 	e.completeNext(t, c[0])
 	c = e.claimKeyed(t, refs[1])
-	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, first)[0].Status, "completed by now")
+	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, first)[0].Status, "duplicate of a completed message")
 	e.complete(t, c[0])
 	e.claimNothing(t)
 
-	// Before a new one in a batch, of an old message and of one of the same batch.
+	// A duplicate must not block the new message after it, whether the original is old or in the
+	// same batch.
 	second := e.message(ordered("b"), keyed("2", "content"))
 	got := e.enqueueResult(t, first, e.message(ordered("a")), second, second, e.message(ordered("b")))
 	require.Equal(t, []storage.EnqueueStatus{
@@ -316,9 +317,9 @@ func orderingMixed(t *testing.T, e *env) {
 		e.message(), e.message(ordered("a")), other.message(ordered("a")), e.message(ordered("b")), e.message(),
 		e.message(ordered("a")), other.message(), e.message(ordered("b"), keyed("key", "content")), e.message(keyed("free", "content")))
 	for i := 1; i < len(refs); i++ {
-		require.Greater(t, refs[i].Position, refs[i-1].Position, "positions rise in the order of the messages")
+		require.Greater(t, refs[i].Position, refs[i-1].Position, "positions must increase within a batch")
 	}
-	// All have one ready time, so the position decides.
+	// The messages share a ready time, so position determines their order.
 	cs := e.claimKeyed(t, refs[0], refs[1], refs[3], refs[4], refs[8])
 	other.claimKeyed(t, refs[2], refs[6])
 	var items []storage.Settlement

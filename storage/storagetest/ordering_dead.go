@@ -10,27 +10,28 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderingDeadRules check O7: what a dead head does to its key, by the mode of the queue.
+// orderingDeadTests covers the effect of a dead head in each ordering mode (O7).
 func orderingDeadRules() []rule {
 	rules := []rule{
 		{name: "O7_S14_a_cancelled_head_never_blocks", clocks: settable, run: orderingCancelledHead},
-		{name: "O7_a_change_of_the_mode_unblocks", clocks: bothClocks, run: orderingModeChange},
-		{name: "O7_after_a_change_of_the_mode_a_new_message_is_the_head", clocks: settable, run: orderingModeFresh},
-		{name: "O7_a_change_of_the_mode_blocks_no_key_behind_an_old_one", clocks: settable, run: orderingModeLater},
-		{name: "O7_D6_a_dead_head_that_is_gone_blocks_no_longer", clocks: settable, run: orderingRetained},
-		{name: "O7_E7_a_follower_that_expired_is_never_delivered", clocks: settable, run: orderingExpiredFollower},
-		{name: "O7_E7_a_follower_that_was_swept_does_not_block", clocks: settable, run: orderingSweptFollower},
-		{name: "O7_O4_a_blocked_key_blocks_no_other", clocks: settable, run: orderingBlockedKeys},
+		{name: "O7_mode_change_unblocks", clocks: bothClocks, run: orderingModeChange},
+		{name: "O7_new_message_is_head_after_mode_change", clocks: settable, run: orderingModeFresh},
+		{name: "O7_mode_change_is_not_retroactive", clocks: settable, run: orderingModeLater},
+		{name: "O7_D6_deleted_dead_head_unblocks", clocks: settable, run: orderingRetained},
+		{name: "O7_E7_expired_parked_message_is_not_delivered", clocks: settable, run: orderingExpiredFollower},
+		{name: "O7_E7_swept_parked_message_does_not_block", clocks: settable, run: orderingSweptFollower},
+		{name: "O7_O4_blocked_key_does_not_affect_others", clocks: settable, run: orderingBlockedKeys},
 	}
 	for _, d := range deaths {
 		rules = append(rules,
-			rule{name: "O7_" + d.rules + "_skip_dead_goes_on_after_" + d.name, clocks: d.clocks, run: func(t *testing.T, e *env) { orderingSkips(t, e, d) }},
+			rule{name: "O7_" + d.rules + "_skip_dead_advances_after_" + d.name, clocks: d.clocks, run: func(t *testing.T, e *env) { orderingSkips(t, e, d) }},
 			rule{name: "O7_" + d.rules + "_block_on_dead_waits_after_" + d.name, clocks: d.clocks, run: func(t *testing.T, e *env) { orderingBlocks(t, e, d) }})
 	}
 	return rules
 }
 
-// death is a way in which a head can die. It returns whether the queue was named ready.
+// deadCause is one way for a head to become dead. trigger causes it and reports whether the store
+// listed the queue as ready.
 type death struct {
 	name, rules string
 	clocks      clock
@@ -58,7 +59,7 @@ var deaths = []death{
 		},
 	},
 	{
-		name: "the_lease_of_the_last_attempt", rules: "C18", clocks: bothClocks, reason: storage.DeadReasonLeaseExpired,
+		name: "last_lease_expiry", rules: "C18", clocks: bothClocks, reason: storage.DeadReasonLeaseExpired,
 		mods: func(*env, time.Time) []func(*storage.NewMessage) {
 			return []func(*storage.NewMessage){maxAttempts(1)}
 		},
@@ -83,7 +84,7 @@ var deaths = []death{
 		},
 	},
 	{
-		name: "its_expire_time_at_a_retry", rules: "E7_S3", clocks: settable, reason: storage.DeadReasonExpired,
+		name: "expiry_on_retry", rules: "E7_S3", clocks: settable, reason: storage.DeadReasonExpired,
 		mods: func(_ *env, now time.Time) []func(*storage.NewMessage) {
 			return []func(*storage.NewMessage){expires(now.Add(time.Second))}
 		},
@@ -95,7 +96,7 @@ var deaths = []death{
 		},
 	},
 	{
-		name: "its_expire_time_at_a_release", rules: "E7_S3", clocks: settable, reason: storage.DeadReasonExpired,
+		name: "expiry_on_release", rules: "E7_S3", clocks: settable, reason: storage.DeadReasonExpired,
 		mods: func(_ *env, now time.Time) []func(*storage.NewMessage) {
 			return []func(*storage.NewMessage){expires(now.Add(time.Second))}
 		},
@@ -108,7 +109,7 @@ var deaths = []death{
 	},
 }
 
-// blocking returns the same surroundings with a queue that blocks on a dead head.
+// withBlockOnDead returns a copy of e that uses a new queue in OrderingBlockOnDead mode.
 func (e *env) blocking(t *testing.T) *env {
 	t.Helper()
 	s := settings()
@@ -116,7 +117,7 @@ func (e *env) blocking(t *testing.T) *env {
 	return e.on(e.newQueue(t, s))
 }
 
-// kill enqueues a head and two behind it and lets the head die.
+// killHead enqueues three messages with one key and makes the first one dead using d.
 func (e *env) kill(t *testing.T, d death) (refs []storage.Ref, ready bool) {
 	t.Helper()
 	var mods []func(*storage.NewMessage)
@@ -135,7 +136,7 @@ func (e *env) kill(t *testing.T, d death) (refs []storage.Ref, ready bool) {
 func orderingSkips(t *testing.T, e *env, d death) {
 	t.Helper()
 	refs, ready := e.kill(t, d)
-	require.True(t, ready, "the next one is named ready")
+	require.True(t, ready, "the queue must be reported ready")
 	e.checkKeys(t)
 	e.completeNext(t, e.claimKeyed(t, refs[1])[0])
 	e.claimKeyed(t, refs[2])
@@ -156,7 +157,7 @@ func orderingBlocks(t *testing.T, e *env, d death) {
 	e.sweepAll(t, 100)
 	e.sweepKeys(t, 100)
 	e.checkKeys(t, "a")
-	// Whoever goes from behind it changes nothing about that.
+	// Cancelling a parked message does not unblock the key.
 	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[1]))
 	for _, c := range e.claimN(t, 10) {
 		require.NotEqual(t, "a", c.Message.OrderingKey, "blocked")
@@ -172,24 +173,24 @@ func orderingCancelledHead(t *testing.T, e *env) {
 	res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: refs[0]})
 	require.NoError(t, err)
 	require.Equal(t, storage.StateCancelled, res.State)
-	require.True(t, res.Ready, "pending: the next one goes on")
+	require.True(t, res.Ready, "cancelling a pending head advances the key")
 	for _, a := range []storage.Action{storage.ActionRetry, storage.ActionRelease} {
 		ref := refs[1]
 		refs = refs[1:]
 		c := e.claimKeyed(t, ref)[0]
 		require.Equal(t, storage.StateProcessing, e.cancel(t, ref))
-		require.True(t, e.settleReady(t, settlement(c, a)), "asked to stop: the next one goes on")
+		require.True(t, e.settleReady(t, settlement(c, a)), "settling after a cancel request advances the key")
 		require.Equal(t, storage.StateCancelled, e.get(t, ref).State)
 	}
 	e.claimKeyed(t, refs[1])
 	require.Equal(t, storage.StateProcessing, e.cancel(t, refs[1]))
 	e.advance(t, lease)
-	require.Contains(t, e.sweep(t, refs[1]).Ready, e.queue.ID, "swept: the next one goes on")
+	require.Contains(t, e.sweep(t, refs[1]).Ready, e.queue.ID, "sweeping a cancelled head advances the key")
 	e.complete(t, e.claimKeyed(t, refs[2])[0])
 	e.claimNothing(t)
 }
 
-// setMode changes the ordering mode of the queue.
+// setMode updates the test queue's ordering mode.
 func (e *env) setMode(t *testing.T, mode storage.OrderingMode) {
 	t.Helper()
 	q, err := e.store.GetQueue(t.Context(), e.queue.Name)
@@ -210,7 +211,7 @@ func orderingModeChange(t *testing.T, e *env) {
 	require.Contains(t, sum.Ready, e.queue.ID)
 	e.checkKeys(t)
 	c := e.claimKeyed(t, refs[1])
-	// Nothing of it is left when the mode comes back.
+	// Switching back does not restore the old block.
 	e.setMode(t, storage.OrderingBlockOnDead)
 	e.completeNext(t, c[0])
 	e.claimKeyed(t, refs[2])
@@ -233,7 +234,7 @@ func orderingModeLater(t *testing.T, e *env) {
 	e.setMode(t, storage.OrderingBlockOnDead)
 	e.sweepKeys(t, 100)
 	e.completeNext(t, e.claimKeyed(t, refs[1])[0])
-	// From now on one does.
+	// A head that dies after the change does block the key.
 	e.settle(t, settlement(e.claimKeyed(t, refs[2])[0], storage.ActionDeadLetter))
 	e.one(t, ordered("a"))
 	e.claimNothing(t)

@@ -15,16 +15,16 @@ func ordered(key string) func(*storage.NewMessage) {
 	return func(m *storage.NewMessage) { m.OrderingKey = key }
 }
 
-// claimKeyed claims and requires messages in this order.
+// claimExactly claims all ready messages and asserts that they equal want, in order.
 func (e *env) claimKeyed(t *testing.T, want ...storage.Ref) []storage.Claimed {
 	t.Helper()
 	got := e.claimN(t, 100)
-	require.Equal(t, want, refsOf(got), "what is claimable, in order")
+	require.Equal(t, want, refsOf(got), "claimed messages")
 	return got
 }
 
-// settleReady settles and requires that every item is applied; it tells whether the queue was
-// named as one in which another message became claimable.
+// settleReady settles items, asserts success and reports whether the result lists the test queue as
+// ready.
 func (e *env) settleReady(t *testing.T, items ...storage.Settlement) bool {
 	t.Helper()
 	res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: items})
@@ -36,14 +36,14 @@ func (e *env) settleReady(t *testing.T, items ...storage.Settlement) bool {
 	return slices.Contains(res.Ready, e.queue.ID)
 }
 
-// completeNext completes a head and requires that the next one of its key was named ready.
+// completeHead completes c and asserts that the result lists the test queue as ready.
 func (e *env) completeNext(t *testing.T, c storage.Claimed) {
 	t.Helper()
-	require.True(t, e.settleReady(t, settlement(c, storage.ActionComplete)), "the queue has another message to claim")
+	require.True(t, e.settleReady(t, settlement(c, storage.ActionComplete)), "the queue must be reported ready")
 }
 
-// checkKeys requires that every key of the queue that has live messages has one head, but for
-// the blocked ones, which have none.
+// checkKeys asserts that each non-empty ordering key has exactly one head, except for the blocked
+// keys, which must have none.
 func (e *env) checkKeys(t *testing.T, blocked ...string) {
 	t.Helper()
 	live := map[string]int64{}
@@ -57,17 +57,16 @@ func (e *env) checkKeys(t *testing.T, blocked ...string) {
 		}
 		want += n
 		if !slices.Contains(blocked, key) {
-			want-- // its head
+			want-- // the head is not parked
 		}
 	}
 	stats, err := e.store.QueueStats(t.Context(), e.queue.ID)
 	require.NoError(t, err)
-	require.Equal(t, want, stats.Blocked, "O9: messages behind the heads of %v", live)
+	require.Equal(t, want, stats.Blocked, "O9: parked message count for keys %v", live)
 }
 
-// drain takes and completes everything that can be taken, moving the clock on to what is
-// delayed or leased, and returns it in the order of delivery. It fails where something is
-// left that never becomes claimable (O9), other than what is named.
+// drain completes every message except those in stay, waiting out delays and leases, and returns
+// them in delivery order. It fails if a message never becomes claimable (O9).
 func (e *env) drain(t *testing.T, stay ...storage.Ref) []storage.Ref {
 	t.Helper()
 	var order []storage.Ref
@@ -78,7 +77,7 @@ func (e *env) drain(t *testing.T, stay ...storage.Ref) []storage.Ref {
 		seen := map[string]bool{}
 		for _, c := range got {
 			key := c.Message.OrderingKey
-			require.False(t, key != "" && seen[key], "O3: two of the key %q in a batch", key)
+			require.False(t, key != "" && seen[key], "O3: two messages with key %q in one batch", key)
 			seen[key] = true
 			order = append(order, c.Message.Ref)
 			e.complete(t, c)
@@ -101,7 +100,7 @@ func (e *env) drain(t *testing.T, stay ...storage.Ref) []storage.Ref {
 				}
 			}
 		}
-		require.False(t, next.IsZero(), "O9: neither settled nor ever claimable: %v", left)
+		require.False(t, next.IsZero(), "O9: stuck messages: %v", left)
 		e.waitClock(t, next)
 	}
 	for _, ref := range stay {

@@ -9,19 +9,19 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderingOpenRules check O2: a claim whose transaction is open while its key changes.
+// uncommittedClaimTests modifies an ordering key while a claim on its head is uncommitted (O2).
 func orderingOpenRules() []rule {
 	return []rule{
-		{name: "O2_an_earlier_place_appears_while_a_claim_that_commits_is_open", clocks: settable, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, true) }},
-		{name: "O2_an_earlier_place_appears_while_a_claim_that_rolls_back_is_open", clocks: settable, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, false) }},
-		{name: "O2_a_message_is_enqueued_while_a_claim_of_its_key_is_open", clocks: settable, run: orderingOpenEnqueue},
+		{name: "O2_redrive_during_claim_that_commits", clocks: settable, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, true) }},
+		{name: "O2_redrive_during_claim_that_rolls_back", clocks: settable, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, false) }},
+		{name: "O2_enqueue_during_uncommitted_claim", clocks: settable, run: orderingOpenEnqueue},
 	}
 }
 
-// openToken is that of a claim of another session.
+// openToken is the token used by openClaim.
 var openToken = storage.Token{15: 0x0C}
 
-// openClaim claims a head in another session; end ends that transaction, and so does the test.
+// openClaim claims ref in another transaction. If end is not called, test cleanup rolls it back.
 func (e *env) openClaim(t *testing.T, ref storage.Ref) (end func(commit bool)) {
 	t.Helper()
 	finish := e.in.BeginClaim(t, ref, openToken, e.now.Add(lease))
@@ -36,15 +36,15 @@ func (e *env) openClaim(t *testing.T, ref storage.Ref) (end func(commit bool)) {
 	return end
 }
 
-// besideOpen runs a write while another session has something open: to its end, where one row
-// is all that the other one holds, or until the other one has ended.
+// duringOpenClaim runs write while another transaction is open, then calls end. With row locks,
+// write must finish first; otherwise it finishes after end releases the database lock.
 func (e *env) besideOpen(t *testing.T, end func(), write func() error) {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() { done <- write() }()
 	if e.caps.RowLocks {
-		require.NoError(t, receive(t, done, "the write does not wait for the row"))
-		require.Empty(t, e.claimN(t, 10), "nothing of the key beside a claim that may commit")
+		require.NoError(t, receive(t, done, "the write, which must not wait for the locked row"))
+		require.Empty(t, e.claimN(t, 10), "the key must not be claimable during an uncommitted claim")
 		end()
 		return
 	}

@@ -15,23 +15,22 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderingRaceRules run everything that moves a key against everything else.
+// orderingRaceTests concurrently runs the operations that advance ordering keys.
 func orderingRaceRules() []rule {
 	return []rule{
 		{name: "O1_O3_O5_O9_D5_D12_claims_settlements_cancels_and_sweeps_on_few_keys", clocks: realClock, run: raceOrdering},
-		{name: "O1_O9_D5_enqueues_of_one_new_key_at_once", clocks: realClock, run: raceOrderingEnqueue},
-		{name: "O9_D12_an_idle_key_that_is_swept_while_it_is_used", clocks: realClock, run: raceOrderingSweepKeys},
+		{name: "O1_O9_D5_concurrent_enqueues_create_key", clocks: realClock, run: raceOrderingEnqueue},
+		{name: "O9_D12_key_deletion_races_reuse", clocks: realClock, run: raceOrderingSweepKeys},
 	}
 }
 
-// turn is what one claim of a keyed message had: from the claim on, to its settlement or the
-// end of its lease, all by the storage clock.
+// claimSpan is the interval, in database time, from a claim to its settlement or lease expiry.
 type turn struct {
 	ref        storage.Ref
 	from, till time.Time
 }
 
-// turns collects them by key.
+// claimSpans collects claim spans by ordering key.
 type turns struct {
 	mu    sync.Mutex
 	byKey map[string][]turn
@@ -43,8 +42,7 @@ func (ts *turns) add(key string, t turn) {
 	ts.byKey[key] = append(ts.byKey[key], t)
 }
 
-// check requires that no two turns of a key overlap (O1), and that they are in the order of
-// the positions (O5).
+// check asserts that each key's spans do not overlap (O1) and follow position order (O5).
 func (ts *turns) check(t *testing.T) {
 	t.Helper()
 	for key, all := range ts.byKey {
@@ -67,12 +65,12 @@ func (ts *turns) check(t *testing.T) {
 
 const (
 	raceKeys    = 5
-	raceRounds  = 20 // enqueues of each producer
+	raceRounds  = 20 // enqueue calls per producer
 	raceLease   = 200 * time.Millisecond
-	raceAbandon = 8 // one claim of so many is left to run out
+	raceAbandon = 8 // one in this many batches is left to expire
 )
 
-// orderingRace is one run of raceOrdering.
+// orderingRace is the state shared by raceOrdering's goroutines.
 type orderingRace struct {
 	e     *env
 	turns turns
@@ -107,7 +105,7 @@ func raceOrdering(t *testing.T, e *env) {
 		left, _ := e.store.ListMessages(context.WithoutCancel(ctx), storage.ListMessagesParams{
 			QueueID: e.queue.ID, States: []storage.State{storage.StatePending, storage.StateProcessing}, Limit: 20,
 		})
-		require.NoError(t, err, "O9: what is left: %+v", left.Messages)
+		require.NoError(t, err, "O9: unfinished messages: %+v", left.Messages)
 	}
 	r.turns.check(t)
 	states := map[storage.State]int{}
@@ -116,7 +114,7 @@ func raceOrdering(t *testing.T, e *env) {
 	}
 	t.Logf("%d messages: %d completed, %d dead, %d cancelled", len(r.refs),
 		states[storage.StateCompleted], states[storage.StateDead], states[storage.StateCancelled])
-	require.Equal(t, len(r.refs), states[storage.StateCompleted]+states[storage.StateDead]+states[storage.StateCancelled], "all end")
+	require.Equal(t, len(r.refs), states[storage.StateCompleted]+states[storage.StateDead]+states[storage.StateCancelled], "every message must finish")
 	require.Positive(t, states[storage.StateDead])
 	require.Positive(t, states[storage.StateCancelled])
 	e.sweepKeys(t, 100)
@@ -174,7 +172,7 @@ func (r *orderingRace) work(ctx context.Context, s storage.Store, rnd *rand.Rand
 		for _, c := range out.Messages {
 			key := c.Message.OrderingKey
 			if key != "" && seen[key] {
-				return fmt.Errorf("O3: two of %s in a batch", key)
+				return fmt.Errorf("O3: two messages with key %s in one batch", key)
 			}
 			seen[key] = true
 			st := settlement(c, actions[rnd.IntN(4)].action)
@@ -217,13 +215,13 @@ func (r *orderingRace) cancel(ctx context.Context, s storage.Store, rnd *rand.Ra
 		r.mu.Lock()
 		var ref storage.Ref
 		if len(r.refs) > 4*n {
-			// One message of four or so, mostly young ones.
+			// Cancel about one message in four, chosen from the most recent.
 			n++
 			ref = r.refs[len(r.refs)-1-rnd.IntN(min(len(r.refs), 12))]
 		}
 		r.mu.Unlock()
 		if ref == (storage.Ref{}) {
-			// Nothing else to do; another look costs the stores nothing.
+			// Wait for the producers to enqueue more.
 			if err := pause(ctx, time.Millisecond); err != nil {
 				return err
 			}
@@ -231,7 +229,7 @@ func (r *orderingRace) cancel(ctx context.Context, s storage.Store, rnd *rand.Ra
 		}
 		_, err := s.Cancel(ctx, storage.CancelParams{QueueID: r.e.queue.ID, Ref: ref})
 		if errors.Is(err, storage.ErrUnavailable) && ctx.Err() == nil {
-			continue // somebody held the row for longer than the wait
+			continue // lock timeout
 		}
 		if err != nil {
 			return fmt.Errorf("cancel: %w", err)
@@ -240,7 +238,7 @@ func (r *orderingRace) cancel(ctx context.Context, s storage.Store, rnd *rand.Ra
 	return nil
 }
 
-// sweep also finds out when all is over.
+// sweep runs Sweep in a loop and closes r.done once every message has finished.
 func (r *orderingRace) sweep(ctx context.Context, s storage.Store, _ *rand.Rand) error {
 	defer close(r.done)
 	for {
@@ -274,7 +272,7 @@ func (r *orderingRace) sweepKeys(ctx context.Context, s storage.Store, _ *rand.R
 	return nil
 }
 
-// passKeys looks at all keys once.
+// rawSweepKeys runs SweepKeys over all pages. Any goroutine may call it.
 func passKeys(ctx context.Context, s storage.Store) error {
 	for after := int64(0); ; {
 		res, err := s.SweepKeys(ctx, storage.SweepKeysParams{After: after, Limit: 20})
@@ -287,7 +285,7 @@ func passKeys(ctx context.Context, s storage.Store) error {
 	}
 }
 
-// pause waits a moment, so that a loop that has nothing to do leaves the processor to others.
+// pause sleeps for d or until ctx is done.
 func pause(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -317,7 +315,7 @@ func raceOrderingEnqueue(t *testing.T, e *env) {
 }
 
 func raceOrderingSweepKeys(t *testing.T, e *env) {
-	// One worker that uses a key for a moment each time, and two who remove it.
+	// One goroutine repeatedly fills and drains a key while two others try to delete it.
 	stores := []storage.Store{e.store, e.other}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*soon)
 	defer cancel()

@@ -11,24 +11,24 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderingSettleRules check what ends or moves a keyed message: the key goes on, once, and
-// what is promised of every message holds of this one too.
+// orderingSettleTests checks that finishing a keyed message advances its key exactly once, and that
+// the usual settlement rules still apply.
 func orderingSettleRules() []rule {
 	rules := []rule{
 		{name: "S3_O9_a_batch_over_many_keys", clocks: bothClocks, run: orderingSettleBatch},
-		{name: "S7_a_message_named_twice_moves_its_key_on_once", clocks: settable, run: orderingSettleTwice},
-		{name: "S2_S8_a_lost_claim_moves_nothing", clocks: settable, run: orderingLostClaim},
-		{name: "C14_the_repeat_of_a_claim_of_heads", clocks: bothClocks, run: orderingReplay},
-		{name: "C15_a_claim_given_back_keeps_the_head", clocks: bothClocks, run: orderingGiveBack},
-		{name: "C18_E7_O9_a_sweep_by_pages_over_keys", clocks: settable, run: orderingSweepPages},
-		{name: "C18_a_sweep_by_references_of_heads_and_followers", clocks: settable, run: orderingSweepRefs},
-		{name: "S14_cancel_of_a_follower", clocks: settable, run: orderingCancelFollower},
-		{name: "S14_cancel_of_a_claimed_head", clocks: settable, run: orderingCancelClaimed},
-		{name: "S14_cancel_of_a_head_whose_lease_is_over", clocks: bothClocks, run: orderingCancelExpired},
+		{name: "S7_duplicate_item_advances_key_once", clocks: settable, run: orderingSettleTwice},
+		{name: "S2_S8_lost_claim_does_not_advance_key", clocks: settable, run: orderingLostClaim},
+		{name: "C14_claim_replay_returns_same_heads", clocks: bothClocks, run: orderingReplay},
+		{name: "C15_unclaim_keeps_head", clocks: bothClocks, run: orderingGiveBack},
+		{name: "C18_E7_O9_paged_sweep_advances_keys", clocks: settable, run: orderingSweepPages},
+		{name: "C18_sweep_by_reference_advances_keys", clocks: settable, run: orderingSweepRefs},
+		{name: "S14_cancel_parked_message", clocks: settable, run: orderingCancelFollower},
+		{name: "S14_cancel_claimed_head", clocks: settable, run: orderingCancelClaimed},
+		{name: "S14_cancel_head_with_expired_lease", clocks: bothClocks, run: orderingCancelExpired},
 	}
 	for _, act := range actions {
 		rules = append(rules, rule{
-			name: "S3_S5_S6_" + act.name + "_of_a_head_and_its_repeats", clocks: bothClocks,
+			name: "S3_S5_S6_" + act.name + "_head_then_replay", clocks: bothClocks,
 			run: func(t *testing.T, e *env) { orderingSettled(t, e, act.action, act.outcome) },
 		})
 	}
@@ -93,7 +93,7 @@ func orderingSettleBatch(t *testing.T, e *env) {
 	e.checkKeys(t)
 	var want []storage.Ref
 	for i := range keys {
-		// Completed and dead ones go on; retried and released ones wait.
+		// Completing or dead-lettering a head advances its key. Retrying or releasing it does not.
 		if a := actions[i%4].action; a == storage.ActionComplete || a == storage.ActionDeadLetter {
 			want = append(want, refs[keys+i])
 		}
@@ -105,7 +105,7 @@ func orderingSettleBatch(t *testing.T, e *env) {
 		items = append(items, settlement(c, storage.ActionComplete))
 	}
 	require.True(t, e.settleReady(t, items...))
-	require.Len(t, e.claimN(t, 100), len(want), "and again")
+	require.Len(t, e.claimN(t, 100), len(want), "the keys advance again")
 	e.checkKeys(t)
 }
 
@@ -146,7 +146,7 @@ func orderingReplay(t *testing.T, e *env) {
 	e.completeNext(t, first.Messages[0])
 	again = e.claimWithID(t, "A", claimID(1), 4)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
-	require.Equal(t, []storage.Ref{b[0]}, refsOf(again.Messages), "the next one of the key is not of that claim")
+	require.Equal(t, []storage.Ref{b[0]}, refsOf(again.Messages), "the new head is not part of the replayed claim")
 	e.claimKeyed(t, a[1])
 	e.checkKeys(t)
 }
@@ -161,7 +161,7 @@ func orderingGiveBack(t *testing.T, e *env) {
 		e.checkKeys(t)
 	}
 	cs := e.claimN(t, 10)
-	require.ElementsMatch(t, []storage.Ref{a[0], b[0]}, refsOf(cs), "not the ones behind them")
+	require.ElementsMatch(t, []storage.Ref{a[0], b[0]}, refsOf(cs), "the same heads are redelivered")
 	e.claimNothing(t)
 	for _, c := range cs {
 		e.completeNext(t, c)
@@ -170,7 +170,7 @@ func orderingGiveBack(t *testing.T, e *env) {
 }
 
 func orderingSweepPages(t *testing.T, e *env) {
-	e.sweepAll(t, 100) // what other tests left behind
+	e.sweepAll(t, 100) // clean up after earlier tests
 	const keys = 10
 	var heads, behind []storage.Ref
 	for i := range keys {
@@ -196,7 +196,7 @@ func orderingSweepPages(t *testing.T, e *env) {
 			break
 		}
 	}
-	require.Equal(t, 2*keys, dead, "each head, and each that expired behind it")
+	require.Equal(t, 2*keys, dead, "every head and every expired parked message")
 	require.Contains(t, ready, e.queue.ID)
 	for _, ref := range heads {
 		require.Equal(t, storage.StateDead, e.get(t, ref).State)
@@ -211,7 +211,7 @@ func orderingSweepRefs(t *testing.T, e *env) {
 	require.Len(t, e.claimAs(t, "A", 10, 2*time.Second), 2)
 	e.advance(t, time.Second)
 	res := e.sweep(t, refs...)
-	require.Equal(t, [2]int{0, 1}, [2]int{res.Dead, res.Expired}, "a follower dies without its head")
+	require.Equal(t, [2]int{0, 1}, [2]int{res.Dead, res.Expired}, "a parked message expires independently of its head")
 	e.checkKeys(t)
 	e.claimNothing(t)
 	e.advance(t, time.Second)
@@ -220,7 +220,7 @@ func orderingSweepRefs(t *testing.T, e *env) {
 	require.Contains(t, res.Ready, e.queue.ID)
 	e.checkKeys(t)
 	e.claimKeyed(t, refs[2])
-	require.Equal(t, storage.StateProcessing, e.get(t, refs[3]).State, "nobody asked about that one")
+	require.Equal(t, storage.StateProcessing, e.get(t, refs[3]).State, "this message was not in Refs")
 	require.Contains(t, e.through(e.other).sweep(t, refs...).Ready, e.queue.ID)
 	e.claimKeyed(t, refs[4])
 }
@@ -232,7 +232,7 @@ func orderingCancelFollower(t *testing.T, e *env) {
 		row := e.liveRow(t, refs[0])
 		require.Equal(t, storage.StateCancelled, e.cancel(t, ref))
 		e.requireCancelled(t, ref, 0)
-		require.Equal(t, row, e.liveRow(t, refs[0]), "the head does not notice")
+		require.Equal(t, row, e.liveRow(t, refs[0]), "the head must not change")
 		e.claimNothing(t)
 		e.checkKeys(t)
 	}
@@ -248,7 +248,7 @@ func orderingCancelClaimed(t *testing.T, e *env) {
 		res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: refs[i]})
 		require.NoError(t, err)
 		require.Equal(t, storage.StateProcessing, res.State)
-		require.False(t, res.Ready, "its holder has it still")
+		require.False(t, res.Ready, "the worker still holds the head")
 		e.claimNothing(t)
 		require.True(t, e.renew(t, renewal(c, lease))[0].CancelRequested)
 		require.True(t, e.settleReady(t, settlement(c, a)))

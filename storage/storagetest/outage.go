@@ -11,13 +11,13 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// outageRules check D3 and D8 as far as a store shows them.
+// outageTests covers lost connections and cancelled contexts (D3, D8).
 func outageRules() []rule {
 	return []rule{
-		{name: "D3_connections_break_and_no_row_is_lost_or_doubled", clocks: bothClocks, run: severed, skip: needsConnections},
-		{name: "D3_D8_connections_break_under_load", clocks: realClock, run: severedUnderLoad, skip: needsConnections},
-		{name: "D8_a_ctx_that_is_over_changes_nothing", clocks: bothClocks, run: ctxOver},
-		{name: "E10_a_store_that_is_opened_again_has_everything", clocks: bothClocks, run: reopened},
+		{name: "D3_disconnect_preserves_data", clocks: bothClocks, run: severed, skip: needsConnections},
+		{name: "D3_D8_disconnects_under_load", clocks: realClock, run: severedUnderLoad, skip: needsConnections},
+		{name: "D8_cancelled_context_changes_nothing", clocks: bothClocks, run: ctxOver},
+		{name: "E10_new_store_sees_committed_data", clocks: bothClocks, run: reopened},
 	}
 }
 
@@ -28,7 +28,8 @@ func needsConnections(in *Instance, _ storage.Capabilities) string {
 	return ""
 }
 
-// heals repeats a call until it succeeds, allowing the errors of an outage alone.
+// retryOutage retries do until it succeeds. Only ErrUnavailable and ErrOutcomeUnknown are
+// tolerated.
 func heals(t *testing.T, what string, do func() error) {
 	t.Helper()
 	eventually(t, what, func() bool {
@@ -40,8 +41,8 @@ func heals(t *testing.T, what string, do func() error) {
 	})
 }
 
-// sever breaks all connections, and lets the stores find out at the end of the test:
-// the next one wants stores that answer.
+// disconnect terminates all connections. During cleanup it flushes dead connections from both
+// stores' pools, so that they do not fail the next test.
 func (e *env) sever(t *testing.T) {
 	t.Helper()
 	e.in.Disconnect(t)
@@ -66,7 +67,7 @@ func severed(t *testing.T, e *env) {
 	e.sever(t)
 	heals(t, "the store is ready again", func() error { return e.store.Ready(t.Context()) })
 	require.Equal(t, before, e.in.Dump(t))
-	heals(t, "the lease still counts", func() error {
+	heals(t, "the lease is still valid", func() error {
 		res, err := e.store.Renew(t.Context(), storage.RenewParams{Items: []storage.Renewal{renewal(cs[1], time.Hour)}})
 		if err == nil {
 			require.Equal(t, storage.ItemApplied, res.Items[0].Status)
@@ -74,12 +75,12 @@ func severed(t *testing.T, e *env) {
 		return err
 	})
 	e.complete(t, cs[1])
-	require.Equal(t, refs[2:], refsOf(e.claimN(t, 10)), "no row lost, none doubled")
+	require.Equal(t, refs[2:], refsOf(e.claimN(t, 10)), "messages lost or duplicated")
 }
 
 func severedUnderLoad(t *testing.T, e *env) {
-	// Enqueue with keys, claim with ids, settle with tokens: each repeated until it is
-	// answered, while every connection breaks again and again.
+	// Retry each idempotent enqueue, claim and settlement until it succeeds, while connections are
+	// repeatedly terminated.
 	const n = 80
 	work := make(chan error, 1)
 	completed := map[storage.Ref]int{}
@@ -96,7 +97,7 @@ func severedUnderLoad(t *testing.T, e *env) {
 			}
 		}
 	}
-	// Not buffered: the load goes on beside a break, but never ahead of the breaks.
+	// Unbuffered, so that the load cannot finish before the disconnects happen.
 	step := make(chan int)
 	go func() {
 		work <- func() error {
@@ -142,19 +143,19 @@ func severedUnderLoad(t *testing.T, e *env) {
 			case err := <-work:
 				require.FailNow(t, "the load ended early", "%v", err)
 			case <-ctx.Done():
-				require.FailNow(t, "the load does not get on")
+				require.FailNow(t, "the load stalled")
 			}
 		}
 		e.sever(t)
 	}
-	require.NoError(t, receive(t, work, "the end of the load"))
-	require.Len(t, completed, n, "every message once: no repeat lost or doubled one")
+	require.NoError(t, receive(t, work, "the load to finish"))
+	require.Len(t, completed, n, "retries must not lose or duplicate messages")
 	stats, err := e.store.QueueStats(t.Context(), e.queue.ID)
 	require.NoError(t, err)
 	require.EqualValues(t, n, stats.Completed)
 	require.Zero(t, stats.Ready+stats.Leased+stats.Delayed)
 	for _, m := range e.list(t, storage.ListMessagesParams{Limit: 100}) {
-		require.EqualValues(t, 1, m.Attempt, "attempts are exact")
+		require.EqualValues(t, 1, m.Attempt, "retries must not add attempts")
 	}
 }
 
@@ -173,7 +174,7 @@ func ctxOver(t *testing.T, e *env) {
 				_, err := e.store.Claim(ctx, storage.ClaimParams{QueueID: e.queue.ID, Calls: []storage.ClaimCall{call("A", 1, lease)}})
 				return err
 			},
-			"give back": func() error {
+			"unclaim": func() error {
 				_, err := e.store.Unclaim(ctx, storage.UnclaimParams{QueueID: e.queue.ID, ClaimID: claimID(1), Claims: held(c)})
 				return err
 			},
@@ -186,7 +187,7 @@ func ctxOver(t *testing.T, e *env) {
 				return err
 			},
 			"create queue": func() error {
-				_, err := e.store.CreateQueue(ctx, "never made", settings(), 0)
+				_, err := e.store.CreateQueue(ctx, "never created", settings(), 0)
 				return err
 			},
 			"update queue": func() error {

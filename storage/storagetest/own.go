@@ -13,33 +13,32 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// ownRules check E12: what somebody does in a transaction of his own, by the very
-// statements that TransactionSQL returns.
+// clientTxTests covers client transactions (E12), using the statements that TransactionSQL returns.
 func ownRules() []rule {
 	rules := []rule{
 		{name: "E12_statements_have_each_placeholder_once_and_in_order", clocks: settable, run: ownTexts},
-		{name: "E12_enqueue/what_was_committed_is_placed_as_it_was_given", clocks: settable, run: ownEnqueue},
-		{name: "E12_enqueue/a_delay_counts_from_the_statement_and_the_past_means_now", clocks: settable, run: ownDelays},
+		{name: "E12_enqueue/ingest_preserves_fields", clocks: settable, run: ownEnqueue},
+		{name: "E12_enqueue/delay_starts_at_statement", clocks: settable, run: ownDelays},
 		{name: "E12_enqueue/limits_are_checked_by_the_statement", clocks: settable, run: ownLimits},
 		{name: "E12_enqueue/a_rolled_back_transaction_leaves_nothing", clocks: settable, run: ownEnqueueRolledBack},
-		{name: "E12_E1_enqueue/a_duplicate_vanishes", clocks: settable, run: ownDuplicate},
-		{name: "E12_E3_enqueue/a_reused_key_becomes_a_dead_message_that_says_so", clocks: settable, run: ownReused},
-		{name: "E12_enqueue/two_servers_place_each_message_once", clocks: bothClocks, run: ownPlacedOnce},
-		{name: "E12_O5_enqueue/transactions_one_after_the_other_keep_their_order_within_a_key", clocks: bothClocks, run: ownOrder},
-		{name: "E12_O5_enqueue/behind_one_that_cannot_be_placed_yet_its_ordering_key_waits", clocks: bothClocks, run: ownHeldKeyOrder, skip: needsHeldKeys},
-		{name: "E12_E6_enqueue/what_waits_for_a_held_key_keeps_its_ordering_key_from_nobody", clocks: realClock, run: ownHeldKey, skip: needsHeldKeys},
-		{name: "E12_O6_settle/a_key_goes_on_when_its_mark_is_finished", clocks: settable, run: ownKeyGoesOn},
+		{name: "E12_E1_enqueue/duplicate_is_dropped", clocks: settable, run: ownDuplicate},
+		{name: "E12_E3_enqueue/reused_key_becomes_dead_message", clocks: settable, run: ownReused},
+		{name: "E12_enqueue/concurrent_replicas_ingest_once", clocks: bothClocks, run: ownPlacedOnce},
+		{name: "E12_O5_enqueue/sequential_transactions_keep_key_order", clocks: bothClocks, run: ownOrder},
+		{name: "E12_O5_enqueue/locked_idempotency_key_preserves_order", clocks: bothClocks, run: ownHeldKeyOrder, skip: needsHeldKeys},
+		{name: "E12_E6_enqueue/waiting_ingest_does_not_hold_ordering_key", clocks: realClock, run: ownHeldKey, skip: needsHeldKeys},
+		{name: "E12_O6_settle/finish_advances_key", clocks: settable, run: ownKeyGoesOn},
 		{name: "E12_O7_settle/a_dead_head_blocks_its_key", clocks: settable, run: ownBlocks},
-		{name: "E12_outcome/is_read_by_token_from_the_mark_and_from_what_came_of_it", clocks: settable, run: ownOutcome},
-		{name: "E12_settle/a_retry_without_an_attempt_left_is_dead", clocks: settable, run: ownLastAttempt},
-		{name: "E12_S14_settle/a_retry_after_a_cancel_was_asked_for_is_cancelled", clocks: settable, run: ownCancelled},
+		{name: "E12_outcome/readable_before_and_after_finish", clocks: settable, run: ownOutcome},
+		{name: "E12_settle/retry_on_last_attempt_is_dead", clocks: settable, run: ownLastAttempt},
+		{name: "E12_S14_settle/retry_after_cancel_request_is_cancelled", clocks: settable, run: ownCancelled},
 		{name: "E12_E7_settle/a_retry_after_the_expire_time_is_dead", clocks: settable, run: ownExpired},
-		{name: "E12_settle/a_retry_takes_its_delay_or_the_policy", clocks: settable, run: ownRetryDelay},
-		{name: "E12_S9_settle/error_text_is_cut_between_characters", clocks: settable, run: ownErrorText},
-		{name: "E12_finish/two_servers_finish_each_mark_once", clocks: bothClocks, run: ownFinishedOnce},
-		{name: "E12_finish/a_row_that_somebody_holds_keeps_its_mark", clocks: settable, run: ownFinishHeld, skip: needsRowLocks},
-		{name: "E12_a_transaction_that_commits_after_later_ones_is_found_at_once", clocks: bothClocks, run: ownLateCommit, skip: needsRowLocks},
-		{name: "E12_an_open_transaction_slows_nobody", clocks: realClock, run: ownOpen, skip: needsRowLocks},
+		{name: "E12_settle/retry_uses_delay_or_policy", clocks: settable, run: ownRetryDelay},
+		{name: "E12_S9_settle/error_is_truncated_at_rune_boundary", clocks: settable, run: ownErrorText},
+		{name: "E12_finish/concurrent_replicas_finish_once", clocks: bothClocks, run: ownFinishedOnce},
+		{name: "E12_finish/locked_row_keeps_mark", clocks: settable, run: ownFinishHeld, skip: needsRowLocks},
+		{name: "E12_late_commit_is_not_skipped", clocks: bothClocks, run: ownLateCommit, skip: needsRowLocks},
+		{name: "E12_open_transaction_does_not_block_others", clocks: realClock, run: ownOpen, skip: needsRowLocks},
 		{name: "E12_O1_O9_random_transactions", clocks: realClock, run: ownRandom},
 	}
 	for _, level := range []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "SNAPSHOT", "IMMEDIATE"} {
@@ -56,13 +55,13 @@ func ownRules() []rule {
 			}
 		}
 		rules = append(rules,
-			at("every_settlement_is_seen_from_the_commit_on_and_ends_as_Settle_ends", settable, ownSettle),
-			at("a_rolled_back_mark_leaves_the_claim_as_it_was", settable, ownMarkRolledBack),
-			at("S1_S2_R3_a_mark_without_the_claim_is_refused", settable, ownFence),
-			at("the_lease_ends_while_the_transaction_is_open_and_COMMIT_settles", bothClocks, ownLeaseEnds),
-			at("ROLLBACK_after_the_lease_end_makes_it_claimable", settable, ownRollbackLate),
-			at("a_killed_session_leaves_the_claim_at_once", settable, ownKilled),
-			at("S13_a_row_held_past_the_lease_end_is_refused", realClock, ownHeld),
+			at("commit_has_same_effect_as_Settle", settable, ownSettle),
+			at("rollback_keeps_claim", settable, ownMarkRolledBack),
+			at("S1_S2_R3_invalid_claim_is_rejected", settable, ownFence),
+			at("commit_after_lease_end_settles", bothClocks, ownLeaseEnds),
+			at("rollback_after_lease_end_allows_reclaim", settable, ownRollbackLate),
+			at("killed_session_releases_row", settable, ownKilled),
+			at("S13_lock_wait_past_lease_end_is_rejected", realClock, ownHeld),
 		)
 	}
 	for i := range rules {
@@ -80,10 +79,10 @@ func ownRules() []rule {
 	return rules
 }
 
-// ownPayload is the payload limit in the statements of the suite.
+// clientTxPayload is the payload limit passed to TransactionSQL.
 const ownPayload = 1 << 20
 
-// sqlOf returns the statement of a name for the queue of the test.
+// sqlOf returns the named client transaction statement for the test queue.
 func (e *env) sqlOf(t require.TestingT, name string) string {
 	got, err := e.store.TransactionSQL(storage.TransactionSQLParams{
 		QueueID: e.queue.ID, QueueName: e.queue.Name, MaxPayloadBytes: ownPayload,
@@ -102,10 +101,10 @@ func (e *env) begin(t require.TestingT, level string) ClientSession {
 	return e.in.ClientTx.Begin(t, level)
 }
 
-// anyLevel is the level of a test that does not care.
+// anyLevel returns the isolation level for tests that do not depend on one.
 func (e *env) anyLevel() string { return e.in.ClientTx.Levels[0] }
 
-// mark runs a settling statement with the parameters that settlement uses.
+// mark runs the client statement for settlement(c, a), without committing.
 func (e *env) mark(s ClientSession, t require.TestingT, c storage.Claimed, a storage.Action) ([][]string, error) {
 	return e.markAs(s, t, settlement(c, a))
 }
@@ -131,7 +130,7 @@ func markArgs(item storage.Settlement) (name string, args []any) {
 	}
 }
 
-// marked marks a claim and commits.
+// commitMark settles item in a new client transaction, commits and returns the statement's row.
 func (e *env) marked(t *testing.T, item storage.Settlement) []string {
 	t.Helper()
 	s := e.begin(t, e.anyLevel())
@@ -142,7 +141,7 @@ func (e *env) marked(t *testing.T, item storage.Settlement) []string {
 	return rows[0]
 }
 
-// appendOwn runs the enqueue statement for a message.
+// enqueueInTx runs the client enqueue statement for m, without committing.
 func (e *env) appendOwn(s ClientSession, t require.TestingT, m storage.NewMessage) error {
 	var attributes, delay, available, expire any
 	if m.Attributes != nil {
@@ -162,7 +161,7 @@ func (e *env) appendOwn(s ClientSession, t require.TestingT, m storage.NewMessag
 	return err
 }
 
-// ownTime is a time as the statements of the engine take it.
+// timeArg converts a time to the type that the engine's client statements expect.
 func (e *env) ownTime(at time.Time) any {
 	if e.caps.Name == "postgres" {
 		return at
@@ -170,7 +169,7 @@ func (e *env) ownTime(at time.Time) any {
 	return at.UnixMilli()
 }
 
-// enqueueOwn enqueues messages in one transaction and commits.
+// commitEnqueue enqueues messages in a new client transaction and commits.
 func (e *env) enqueueOwn(t *testing.T, ms ...storage.NewMessage) {
 	t.Helper()
 	s := e.begin(t, e.anyLevel())
@@ -180,7 +179,7 @@ func (e *env) enqueueOwn(t *testing.T, ms ...storage.NewMessage) {
 	require.NoError(t, s.Commit())
 }
 
-// place places until nothing is left, and returns the sums.
+// ingest calls Ingest until no rows remain and returns the totals.
 func (e *env) place(t *testing.T) (sum storage.IngestResult) {
 	t.Helper()
 	for {
@@ -198,7 +197,7 @@ func (e *env) place(t *testing.T) (sum storage.IngestResult) {
 	}
 }
 
-// finish finishes until nothing is left.
+// finishMarks calls Finish until no marks remain. Finished includes only the test queue's messages.
 func (e *env) finishMarks(t *testing.T) (sum storage.FinishResult) {
 	t.Helper()
 	for {
@@ -217,7 +216,7 @@ func (e *env) finishMarks(t *testing.T) (sum storage.FinishResult) {
 	}
 }
 
-// readOutcome runs the outcome statement; nil where it returns no row.
+// readOutcome returns the row from the outcome statement, or nil if there is none.
 func (e *env) readOutcome(t *testing.T, c storage.Claimed) []string {
 	t.Helper()
 	s := e.begin(t, e.anyLevel())
@@ -238,7 +237,7 @@ func ownTexts(t *testing.T, e *env) {
 	names := make([]string, 0, len(got.Statements))
 	for _, s := range got.Statements {
 		names = append(names, s.Name)
-		// How the engine writes the placeholder of a number.
+		// Placeholder syntax differs by engine.
 		sign, numbered := "?", false
 		switch e.caps.Name {
 		case "postgres":
@@ -253,11 +252,11 @@ func ownTexts(t *testing.T, e *env) {
 				placeholder += strconv.Itoa(i + 1)
 			}
 			k := strings.Index(s.SQL[at:], placeholder)
-			require.GreaterOrEqual(t, k, 0, "%s: %s after the ones before", s.Name, placeholder)
+			require.GreaterOrEqual(t, k, 0, "%s: placeholder %s is missing or out of order", s.Name, placeholder)
 			at += k + len(placeholder)
 		}
 		require.Equal(t, len(s.Parameters), strings.Count(s.SQL, sign), s.Name)
-		// What client libraries take for something else.
+		// Some client libraries would interpret these characters as placeholders.
 		require.NotContains(t, s.SQL, "%", s.Name)
 		require.NotContains(t, s.SQL, ":", s.Name)
 		if sign != "?" {

@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// ownHeldKeyOrder: a message cannot be placed yet, since a stranger has its idempotency key. What
-// was committed after it in the same ordering key stays behind it; other keys go on.
+// clientTxLockedKeyOrder locks a row's idempotency key so that it cannot be ingested. Later rows
+// with the same ordering key must wait for it; other keys must not.
 func ownHeldKeyOrder(t *testing.T, e *env) {
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	release := sync.OnceFunc(func() { end(false) })
@@ -20,7 +20,7 @@ func ownHeldKeyOrder(t *testing.T, e *env) {
 	e.enqueueOwn(t, e.message(ordered("order"), payload([]byte("second"))), e.message(ordered("other"), payload([]byte("other"))))
 	for _, store := range []storage.Store{e.store, e.other} {
 		_, err := store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
-		require.ErrorIs(t, err, storage.ErrUnavailable, "one of them waits still")
+		require.ErrorIs(t, err, storage.ErrUnavailable, "one row is still blocked")
 	}
 	c := e.claimOne(t)
 	require.Equal(t, "other", string(c.Message.Payload))
@@ -35,9 +35,8 @@ func ownHeldKeyOrder(t *testing.T, e *env) {
 	}
 }
 
-// ownHeldKey: while a stranger has the idempotency key of what a transaction of somebody's own has
-// enqueued, servers look again and again whether they can place it. Who needs its ordering key
-// does not wait with them.
+// clientTxLockedKey checks that Ingest does not monopolize a row's ordering key while it keeps
+// retrying a locked idempotency key.
 func ownHeldKey(t *testing.T, e *env) {
 	const slow = time.Second
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")

@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// ownOrder: transactions one after the other keep their order within a key, whoever places
-// them and in however small pieces.
+// clientTxOrder checks that sequential transactions keep their order within a key, regardless of
+// which replica ingests them or in what batch sizes.
 func ownOrder(t *testing.T, e *env) {
 	var want []string
 	for i := range 4 {
@@ -19,14 +19,14 @@ func ownOrder(t *testing.T, e *env) {
 			text := string([]byte{'a' + byte(i), 'a' + byte(k)})
 			m := e.message(ordered("key"), payload([]byte(text)))
 			if k == 1 {
-				m.IdempotencyKey = text // goes through another part of the placer
+				m.IdempotencyKey = text // takes a different ingest path
 			}
 			require.NoError(t, e.appendOwn(s, t, m))
 			want = append(want, text)
 		}
 		require.NoError(t, e.appendOwn(s, t, e.message(ordered("other"))))
 		require.NoError(t, s.Commit())
-		// Some are placed meanwhile, by two servers.
+		// Ingest small batches on both replicas between transactions.
 		for _, store := range []storage.Store{e.store, e.other} {
 			_, err := store.Ingest(t.Context(), storage.IngestParams{Limit: 2})
 			require.NoError(t, err)
@@ -50,8 +50,8 @@ func ownOrder(t *testing.T, e *env) {
 	require.Equal(t, want, got)
 }
 
-// ownKeyGoesOn: a mark ends the head of a key, and the next one is there once it is finished;
-// a retry keeps its key (O6).
+// clientTxKeyAdvances checks that a key advances when Finish processes its head's mark, unless the
+// head was retried (O6).
 func ownKeyGoesOn(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(ordered("key")), e.message(ordered("key")), e.message(ordered("key")))
 	for i, a := range []storage.Action{storage.ActionComplete, storage.ActionDeadLetter} {
@@ -60,7 +60,7 @@ func ownKeyGoesOn(t *testing.T, e *env) {
 		e.marked(t, settlement(c, a))
 		e.claimNothing(t)
 		done := e.finishMarks(t)
-		require.Contains(t, done.Ready, storage.QueueReady{QueueID: e.queue.ID, ReadyTime: e.now}, "who waits is told")
+		require.Contains(t, done.Ready, storage.QueueReady{QueueID: e.queue.ID, ReadyTime: e.now}, "the queue must be reported ready")
 	}
 	c := e.claimOne(t)
 	behind := e.one(t, ordered("key"))
@@ -75,8 +75,8 @@ func ownKeyGoesOn(t *testing.T, e *env) {
 	require.Equal(t, behind, e.claimOne(t).Message.Ref)
 }
 
-// ownBlocks: BLOCK_ON_DEAD holds for the end that a mark makes, and for a message that was
-// dead when it was placed.
+// clientTxBlocks checks OrderingBlockOnDead for a head that is dead-lettered in a client
+// transaction, and for one that is ingested as dead.
 func ownBlocks(t *testing.T, e *env) {
 	set := settings()
 	set.Ordering = storage.OrderingBlockOnDead
@@ -87,8 +87,8 @@ func ownBlocks(t *testing.T, e *env) {
 	e.claimNothing(t)
 	e.enqueueOwn(t, e.message(ordered("key")), e.message(ordered("free")))
 	require.Equal(t, 2, e.place(t).Inserted)
-	require.Equal(t, "free", e.claimOne(t).Message.OrderingKey, "another key goes on")
-	// A reused key where nothing else of the ordering key is alive.
+	require.Equal(t, "free", e.claimOne(t).Message.OrderingKey, "other keys are unaffected")
+	// A reused idempotency key creates a dead head on an otherwise empty ordering key.
 	m := e.message(payload([]byte("first")), func(m *storage.NewMessage) { m.IdempotencyKey = "idem" })
 	m.ContentHash = storage.ContentHash(&m)
 	e.enqueue(t, m)
@@ -100,8 +100,8 @@ func ownBlocks(t *testing.T, e *env) {
 	e.claimNothing(t)
 }
 
-// ownLateCommit: the bound from which a server looks must never pass a transaction that is
-// still open, however many later ones were placed and finished meanwhile.
+// clientTxLateCommit checks that the Ingest and Finish cursors never pass an open transaction, even
+// after later transactions have been processed.
 func ownLateCommit(t *testing.T, e *env) {
 	e.many(t, 12)
 	claimed := e.claimN(t, 12)
@@ -120,7 +120,7 @@ func ownLateCommit(t *testing.T, e *env) {
 		require.Equal(t, 1, e.place(t).Inserted)
 		require.Len(t, e.finishMarks(t).Finished, 1)
 	}
-	// Looks that find nothing move the bound too.
+	// Empty polls also advance the cursors.
 	for range 3 {
 		require.Zero(t, e.place(t).Inserted)
 		require.Empty(t, e.finishMarks(t).Finished)

@@ -20,7 +20,7 @@ func jsonOf(m map[string]string) string {
 	return string(raw)
 }
 
-// all lists the messages of the queue, oldest first.
+// listAll returns the test queue's messages, oldest first.
 func (e *env) all(t *testing.T) []storage.Message {
 	t.Helper()
 	ms := e.list(t, storage.ListMessagesParams{Payload: true, Limit: 1000})
@@ -45,13 +45,13 @@ func ownEnqueue(t *testing.T, e *env) {
 	require.Zero(t, e.place(t).Inserted, "nothing before the commit")
 	require.Empty(t, e.all(t))
 	require.NoError(t, s.Commit())
-	require.Empty(t, e.claimN(t, 10), "nothing before it is placed")
+	require.Empty(t, e.claimN(t, 10), "not claimable before ingest")
 	done := e.place(t)
 	require.Equal(t, 3, done.Inserted)
 	require.Zero(t, e.place(t).Inserted, "once")
 	got := e.all(t)
 	require.Len(t, got, 3)
-	// The same by Enqueue, in a queue of its own, is what they must be like.
+	// The result must match the same messages sent through Enqueue to another queue.
 	twin := e.on(e.newQueue(t, settings()))
 	for i := range ms {
 		ms[i].QueueID = twin.queue.ID
@@ -72,7 +72,7 @@ func ownEnqueue(t *testing.T, e *env) {
 	for _, m := range ms {
 		require.Equal(t, byPayload(want, m.Payload), byPayload(got, m.Payload))
 	}
-	require.Less(t, positionOf(t, got, ms[0].Payload), positionOf(t, got, ms[2].Payload), "places in the order of the statements")
+	require.Less(t, positionOf(t, got, ms[0].Payload), positionOf(t, got, ms[2].Payload), "positions follow statement order")
 	for _, r := range done.Ready {
 		require.Equal(t, e.queue.ID, r.QueueID)
 	}
@@ -104,7 +104,7 @@ func ownDelays(t *testing.T, e *env) {
 	e.advance(t, 10*time.Second)
 	require.Equal(t, 3, e.place(t).Inserted)
 	for _, m := range e.all(t) {
-		sameTime(t, at, m.CreateTime, "it was made by the statement")
+		sameTime(t, at, m.CreateTime, "create time is the statement's time")
 		want := e.now
 		if string(m.Payload) == "late" {
 			want = at.Add(time.Minute)
@@ -172,7 +172,7 @@ func ownLimits(t *testing.T, e *env) {
 		require.True(t, e.in.ClientTx.Refused(err), "%v", err)
 		require.NoError(t, s.Rollback())
 	})
-	// The limits themselves, and nothing but a payload.
+	// Values exactly at the limits are accepted, as is a message with only a payload.
 	e.enqueueOwn(t, e.message(payload(make([]byte, ownPayload)), func(m *storage.NewMessage) {
 		m.ContentType, m.IdempotencyKey = long[1:], long[1:]
 		m.Attributes = map[string]string{"a": strings.Repeat("x", 64<<10-1)}
@@ -180,7 +180,7 @@ func ownLimits(t *testing.T, e *env) {
 	s := e.begin(t, e.anyLevel())
 	_, err := s.Query(e.sqlOf(t, storage.TransactionEnqueue), []byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
 	require.NoError(t, err)
-	// A key twice: the last one holds, as everywhere in JSON.
+	// If a JSON key is duplicated, the last value wins.
 	_, err = s.Query(e.sqlOf(t, storage.TransactionEnqueue), []byte("x"), nil, `{"a": "1", "b": "\\\\x", "a": "2"}`, nil, nil, nil, nil, nil, nil, nil)
 	require.NoError(t, err)
 	require.NoError(t, s.Commit())
@@ -191,7 +191,7 @@ func ownLimits(t *testing.T, e *env) {
 		if attributes := m.Message.Attributes; attributes["b"] != "" {
 			require.Equal(t, map[string]string{"a": "2", "b": `\\x`}, attributes)
 		}
-		require.Equal(t, settings().MaxAttempts, m.Message.MaxAttempts, "0 takes the setting of the queue")
+		require.Equal(t, settings().MaxAttempts, m.Message.MaxAttempts, "0 selects the queue default")
 	}
 }
 
@@ -214,8 +214,8 @@ func ownDuplicate(t *testing.T, e *env) {
 		m.Attributes = map[string]string{"b": "1", "a": "2", "": "3", "ü": "ß", "B": "\n", "aa": ""}
 	})
 	m.ContentHash = storage.ContentHash(&m)
-	// Against a message of Enqueue, against itself, against another transaction, and after
-	// the message was completed.
+	// Duplicates of an enqueued message are dropped within one transaction, across transactions and
+	// after the message has completed.
 	first := e.enqueue(t, m)[0]
 	e.enqueueOwn(t, m, m)
 	e.enqueueOwn(t, m)
@@ -225,7 +225,7 @@ func ownDuplicate(t *testing.T, e *env) {
 	e.complete(t, e.claimOne(t))
 	e.enqueueOwn(t, m)
 	require.Equal(t, 1, e.place(t).Duplicates)
-	// The other way round: Enqueue meets what was placed.
+	// Conversely, Enqueue recognizes an ingested message as a duplicate.
 	m.IdempotencyKey = "other"
 	e.enqueueOwn(t, m)
 	require.Equal(t, 1, e.place(t).Inserted)
@@ -233,7 +233,7 @@ func ownDuplicate(t *testing.T, e *env) {
 	require.NoError(t, err)
 	require.Equal(t, storage.EnqueueDuplicate, res.Items[0].Status, "both have the same content hash")
 	require.NotEqual(t, first, res.Items[0].Ref)
-	// E5: free again when its message has passed its retention.
+	// The key can be reused once its message is past retention (E5).
 	e.advance(t, 2*time.Hour)
 	m.IdempotencyKey = "key"
 	e.enqueueOwn(t, m)
@@ -256,7 +256,7 @@ func ownReused(t *testing.T, e *env) {
 		fine := e.message(payload([]byte("fine")))
 		e.enqueueOwn(t, fine, other)
 		done := e.place(t)
-		require.Equal(t, [3]int{1, 0, 1}, [3]int{done.Inserted, done.Duplicates, done.Reused}, "it fails no neighbour")
+		require.Equal(t, [3]int{1, 0, 1}, [3]int{done.Inserted, done.Duplicates, done.Reused}, "the other row must be ingested")
 		dead := e.list(t, storage.ListMessagesParams{States: []storage.State{storage.StateDead}, Payload: true, Limit: 1})[0]
 		require.Equal(t, storage.DeadReasonKeyReused, dead.DeadReason)
 		require.Equal(t, "key", dead.IdempotencyKey)
@@ -265,8 +265,8 @@ func ownReused(t *testing.T, e *env) {
 		require.False(t, dead.FinishTime.IsZero())
 		require.NotEmpty(t, dead.LastError)
 	}
-	require.Equal(t, first, e.claimOne(t).Message.Ref, "the holder of the key is as it was")
-	// The dead ones do not hold the key.
+	require.Equal(t, first, e.claimOne(t).Message.Ref, "the original message is unaffected")
+	// The key still belongs to the original message, not to the dead ones.
 	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 	require.NoError(t, err)
 	require.Equal(t, storage.Enqueued{Status: storage.EnqueueDuplicate, Ref: first, State: storage.StateProcessing}, res.Items[0])
@@ -296,7 +296,7 @@ func ownPlacedOnce(t *testing.T, e *env) {
 	e.place(t)
 	seen := map[string]bool{}
 	for _, m := range e.all(t) {
-		require.False(t, seen[string(m.Payload)], "placed twice")
+		require.False(t, seen[string(m.Payload)], "ingested twice")
 		seen[string(m.Payload)] = true
 	}
 	require.Len(t, seen, transactions*each)

@@ -19,12 +19,12 @@ import (
 // rule is the same for a minute, only dearer.
 const ownOpenFor = 3 * time.Second
 
-// ownOpen: a transaction that stays open, with a mark and messages of a key in it, keeps
-// nobody waiting: neighbours of the row, of the key and of the tables go on at their pace.
+// clientTxOpen keeps a transaction open after it has marked one message and enqueued others.
+// Operations on other rows in the same tables and ordering keys must not wait for it.
 func ownOpen(t *testing.T, e *env) {
 	const slow = time.Second
 	e.enqueue(t, e.message(ordered("k1")), e.message(ordered("k1")), e.message(ordered("k2")), e.message(ordered("k2")))
-	s := e.begin(t, e.anyLevel()) // before the claim, since the lease is short
+	s := e.begin(t, e.anyLevel()) // connect first, because the lease is short
 	mine := e.claimOneAs(t, "mine", 200*time.Millisecond)
 	rows, err := e.mark(s, t, mine, storage.ActionComplete)
 	require.NoError(t, err)
@@ -47,7 +47,7 @@ func ownOpen(t *testing.T, e *env) {
 		require.NotEmpty(t, got)
 		for i, c := range got {
 			require.NotEqual(t, mine.Message.Ref, c.Message.Ref, "the row lock holds the claim")
-			require.NotEqual(t, "k1", c.Message.OrderingKey, "its key stands")
+			require.NotEqual(t, "k1", c.Message.OrderingKey, "the marked message's key must not advance")
 			if i%2 == 0 {
 				quick("settle", func() { e.complete(t, c) })
 			} else {
@@ -65,22 +65,23 @@ func ownOpen(t *testing.T, e *env) {
 	for _, c := range e.claimN(t, 100) {
 		found[c.Message.OrderingKey] = true
 	}
-	require.True(t, found["k1"], "the key goes on")
+	require.True(t, found["k1"], "the key advances after commit")
 }
 
-// ownLoad is a random run over one queue.
+// clientTxLoad is the state of a randomized load test on one queue.
 type ownLoad struct {
 	*env
 
 	t     *testing.T
 	table string
 	stop  atomic.Bool
-	// Where a session that writes holds the whole database, everybody waits for it: what is
-	// held is held for a shorter time, and leases are longer.
+	// lease is the claim duration. preDelay and holdTime are the longest pauses before and inside a
+	// transaction. Without row locks an open transaction blocks every writer, so holdTime is
+	// shorter and lease is longer.
 	lease, late, long time.Duration
 
 	mu sync.Mutex
-	// sent are the committed messages: producer/number, in the order of each producer.
+	// plain counts committed messages without an idempotency key. idem holds the committed keys.
 	plain  int
 	idem   map[string]bool
 	counts map[string]int
@@ -100,9 +101,9 @@ func (l *ownLoad) fault(format string, args ...any) {
 	l.faults = append(l.faults, fmt.Sprintf(format, args...))
 }
 
-// ownRandom: producers and workers with transactions of their own at random levels, held,
-// rolled back and killed; placers and finishers of two servers whose connections break;
-// settlements by the store beside them; then what is left must add up.
+// clientTxRandom runs client transactions at random isolation levels, and randomly delays, rolls
+// back or kills them. Meanwhile two replicas ingest, finish and settle while losing connections. At
+// the end, the messages must match the committed transactions.
 func ownRandom(t *testing.T, e *env) {
 	set := settings()
 	set.MaxAttempts, set.Retry = 6, storage.RetryPolicy{Min: 5 * time.Millisecond, Max: 50 * time.Millisecond, Multiplier: 2}
@@ -129,7 +130,7 @@ func ownRandom(t *testing.T, e *env) {
 	}
 	upkeep.Go(func() { l.check(&stopUpkeep) })
 	for range 8 {
-		time.Sleep(time.Second) // the load runs; nothing is waited for
+		time.Sleep(time.Second) // let the load run between disconnects
 		if e.in.Disconnect != nil {
 			e.in.Disconnect(t)
 		}
@@ -142,7 +143,7 @@ func ownRandom(t *testing.T, e *env) {
 	l.verify()
 	t.Logf("%d messages; %v", l.plain+len(l.idem), l.counts)
 	for _, what := range []string{"mark committed", "mark rolled back", "mark killed", "mark lost", "enqueue rolled back"} {
-		require.NotZero(t, l.counts[what], "the run did not meet: %s", what)
+		require.NotZero(t, l.counts[what], "case not exercised: %s", what)
 	}
 }
 
@@ -174,7 +175,7 @@ func (l *ownLoad) produce(p int) {
 			}
 		}
 		if rand.IntN(10) == 0 {
-			time.Sleep(rand.N(l.long)) // a transaction that takes its time
+			time.Sleep(rand.N(l.long)) // simulate a slow transaction
 		}
 		switch {
 		case err != nil || rand.IntN(7) == 0:
@@ -209,7 +210,7 @@ func (l *ownLoad) work(w int) {
 			QueueID: l.queue.ID, Calls: []storage.ClaimCall{call(fmt.Sprint("w", w), 1+rand.IntN(4), l.lease)},
 		})
 		if err != nil || len(res.Calls[0].Messages) == 0 {
-			time.Sleep(5 * time.Millisecond) // nothing there
+			time.Sleep(5 * time.Millisecond) // back off after an empty or failed claim
 			continue
 		}
 		for _, c := range res.Calls[0].Messages {
@@ -226,16 +227,16 @@ func (l *ownLoad) work(w int) {
 				}})
 				l.count("settled by the store")
 			default:
-				l.count("left to its lease")
+				l.count("abandoned")
 			}
 		}
 	}
 }
 
-// settleOwn settles in a transaction with a business row.
+// settleInTx settles c and inserts an application row in the same transaction.
 func (l *ownLoad) settleOwn(c storage.Claimed) {
 	if rand.IntN(8) == 0 {
-		time.Sleep(rand.N(l.late)) // too long for some
+		time.Sleep(rand.N(l.late)) // sometimes outlasts the lease
 	}
 	s := l.begin(failLater{}, l.level())
 	item := storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: ownActions[[]int{0, 0, 0, 0, 1, 2}[rand.IntN(6)]], HasDelay: rand.IntN(2) == 0}
@@ -258,7 +259,7 @@ func (l *ownLoad) settleOwn(c storage.Claimed) {
 		return
 	}
 	if rand.IntN(8) == 0 {
-		time.Sleep(rand.N(l.long)) // past the end of the lease
+		time.Sleep(rand.N(l.long)) // may keep the transaction open past the lease end
 	}
 	switch z := rand.IntN(100); {
 	case z < 12:
@@ -279,7 +280,7 @@ func (l *ownLoad) settleOwn(c storage.Claimed) {
 	}
 }
 
-// serve is what a server does beside the calls.
+// serve runs a replica's background jobs until stop is set.
 func (l *ownLoad) serve(store storage.Store, stop *atomic.Bool) {
 	var after storage.Ref
 	for !stop.Load() {
@@ -291,11 +292,11 @@ func (l *ownLoad) serve(store storage.Store, stop *atomic.Bool) {
 			after = res.Next
 		}
 		_, _ = store.SweepKeys(ctx, storage.SweepKeysParams{Limit: 100})
-		time.Sleep(rand.N(10 * time.Millisecond)) // its pace
+		time.Sleep(rand.N(10 * time.Millisecond))
 	}
 }
 
-// check looks for two live leases of a key (O1).
+// check polls for ordering keys that have more than one live lease (O1).
 func (l *ownLoad) check(stop *atomic.Bool) {
 	for !stop.Load() {
 		res, err := l.other.ListMessages(l.t.Context(), storage.ListMessagesParams{
@@ -315,11 +316,11 @@ func (l *ownLoad) check(stop *atomic.Bool) {
 			}
 			l.count("looks")
 		}
-		time.Sleep(20 * time.Millisecond) // its pace
+		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-// drain settles whatever is left. A message that can never be had is stuck.
+// drain completes the remaining messages and records a failure if any is stuck.
 func (l *ownLoad) drain() {
 	deadline := time.Now().Add(60 * time.Second)
 	for time.Now().Before(deadline) {
@@ -342,7 +343,7 @@ func (l *ownLoad) drain() {
 			}
 		}
 	}
-	l.fault("O9: something is stuck")
+	l.fault("O9: the queue did not drain")
 }
 
 func (l *ownLoad) verify() {
@@ -361,18 +362,18 @@ func (l *ownLoad) verify() {
 			}
 			lane := strconv.Itoa(p) + "/" + m.OrderingKey
 			if last, ok := lastOf[lane]; ok && n > last {
-				l.fault("order of %s: %d stands before %d", lane, n, last)
+				l.fault("order of %s: %d precedes %d", lane, n, last)
 			}
 			lastOf[lane] = n
 			if m.Attempt < l.claims[m.Ref] {
-				l.fault("%v ended at attempt %d and was handed out for attempt %d", m.Ref, m.Attempt, l.claims[m.Ref])
+				l.fault("%v finished at attempt %d but was delivered as attempt %d", m.Ref, m.Attempt, l.claims[m.Ref])
 			}
 		}
 		if before = res.Next; before == 0 {
 			break
 		}
 	}
-	require.Len(t, final, l.plain+len(l.idem), "committed less duplicates = placed")
+	require.Len(t, final, l.plain+len(l.idem), "every committed message must be ingested once")
 	s := l.begin(t, l.anyLevel())
 	rows, err := s.Query("SELECT message_id, claim_token, outcome FROM " + l.table)
 	require.NoError(t, err)
@@ -382,20 +383,20 @@ func (l *ownLoad) verify() {
 		got, err := s.Query(l.sqlOf(t, storage.TransactionOutcome), r[0], r[1])
 		require.NoError(t, err)
 		if len(got) != 1 || got[0][0] != r[2] {
-			l.fault("a business row says %s of %s, the history %v", r[2], r[0], got)
+			l.fault("application row has outcome %s for %s, but history has %v", r[2], r[0], got)
 		}
 		if r[2] == "RETRIED" {
 			continue
 		}
 		if other, ok := finals[r[0]]; ok {
-			l.fault("%s was settled for good twice: %s, %s", r[0], other, r[2])
+			l.fault("%s has two final outcomes: %s, %s", r[0], other, r[2])
 		}
 		finals[r[0]] = r[2]
 		ref, err := wireid.ParseMessage(r[0])
 		require.NoError(t, err)
 		want := map[string]storage.State{"COMPLETED": storage.StateCompleted, "DEAD": storage.StateDead}[r[2]]
 		if m := final[ref]; m.State != want {
-			l.fault("%v is in state %d, its business row says %s", ref, m.State, r[2])
+			l.fault("%v is in state %d, but its application row has outcome %s", ref, m.State, r[2])
 		}
 	}
 	require.NoError(t, s.Commit())

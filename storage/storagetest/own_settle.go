@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// ownActions are the ways to settle in a transaction of one's own.
+// clientTxActions lists the settlements available in a client transaction.
 var ownActions = []storage.Action{storage.ActionComplete, storage.ActionRetry, storage.ActionDeadLetter}
 
 func outcomeText(o storage.Outcome) string {
@@ -22,8 +22,8 @@ func outcomeText(o storage.Outcome) string {
 	}[o]
 }
 
-// requireMarked requires what everybody sees of a claim whose mark was committed: S5, S6,
-// R5, and that nobody gets the message.
+// requireMarked asserts that Settle, Renew and the outcome statement all report c as settled with
+// the given outcome (S5, S6, S12).
 func (e *env) requireMarked(t *testing.T, c storage.Claimed, as storage.Action, outcome storage.Outcome) storage.Settled {
 	t.Helper()
 	same := e.settle(t, settlement(c, as))[0]
@@ -48,7 +48,7 @@ func ownSettle(t *testing.T, e *env, level string) {
 	for _, act := range actions[:3] {
 		t.Run(act.name, func(t *testing.T) {
 			e := e.on(e.newQueue(t, settings()))
-			// A twin that Settle ends is what the mark must come to.
+			// Settle an identical message through the store, as the expected result.
 			e.many(t, 2)
 			twin, mine := e.claimOne(t), e.claimOne(t)
 			s := e.begin(t, level)
@@ -56,7 +56,7 @@ func ownSettle(t *testing.T, e *env, level string) {
 			require.NoError(t, err)
 			require.Len(t, rows, 1)
 			require.Equal(t, outcomeText(act.outcome), rows[0][0])
-			require.Equal(t, storage.StateProcessing, e.get(t, mine.Message.Ref).State, "nobody sees an open transaction")
+			require.Equal(t, storage.StateProcessing, e.get(t, mine.Message.Ref).State, "an uncommitted mark is invisible")
 			require.Empty(t, e.finishMarks(t).Finished, "nothing to finish yet")
 			require.NoError(t, s.Commit())
 
@@ -66,7 +66,7 @@ func ownSettle(t *testing.T, e *env, level string) {
 				require.Equal(t, facts, e.requireMarked(t, mine, act.action, act.outcome), when)
 				want, got := e.get(t, twin.Message.Ref), e.get(t, mine.Message.Ref)
 				want.Ref, got.Ref = storage.Ref{}, storage.Ref{}
-				require.Equal(t, want, got, "%s: the message is as the one that Settle ended", when)
+				require.Equal(t, want, got, "%s: must match the message settled through the store", when)
 				stats, err := e.store.QueueStats(t.Context(), e.queue.ID)
 				require.NoError(t, err)
 				require.Equal(t, [3]int64{2, 0, 0}, [3]int64{stats.Completed + stats.Dead + stats.Delayed, stats.Leased, stats.LeaseExpired}, when)
@@ -74,7 +74,7 @@ func ownSettle(t *testing.T, e *env, level string) {
 			check("before it is finished")
 			e.unchanged(t, func() {
 				e.sweep(t, mine.Message.Ref)
-				require.Empty(t, e.claimN(t, 10), "a settling message is nobody's")
+				require.Empty(t, e.claimN(t, 10), "a settling message is not claimable")
 			})
 			done := e.finishMarks(t)
 			require.Equal(t, []storage.FinishedMark{{Ref: mine.Message.Ref, Outcome: act.outcome}}, done.Finished)
@@ -83,7 +83,7 @@ func ownSettle(t *testing.T, e *env, level string) {
 			if act.action == storage.ActionRetry {
 				require.Equal(t, []storage.QueueReady{{QueueID: e.queue.ID, ReadyTime: facts.AvailableTime}}, done.Ready)
 				e.advance(t, time.Minute)
-				require.Len(t, e.claimN(t, 10), 2, "both come back")
+				require.Len(t, e.claimN(t, 10), 2, "both messages are redelivered")
 			}
 		})
 	}
@@ -101,12 +101,12 @@ func ownMarkRolledBack(t *testing.T, e *env, level string) {
 			require.NoError(t, s.Rollback())
 		})
 	}
-	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, lease))[0].Status, "the claim is as it was")
+	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, lease))[0].Status, "the claim is still held")
 	require.Nil(t, e.readOutcome(t, c))
 	e.complete(t, c)
 }
 
-// ownFence: id, state, token, lease, each by itself.
+// clientTxFence violates each fence condition in turn: id, state, token and lease.
 func ownFence(t *testing.T, e *env, level string) {
 	other := e.on(e.newQueue(t, settings()))
 	other.one(t)
@@ -123,7 +123,7 @@ func ownFence(t *testing.T, e *env, level string) {
 	e.advance(t, time.Second)
 	refused := map[string]storage.Claimed{
 		"another queue": foreign, "no such message": gone, "wrong token": wrong, "no token": none,
-		"not claimed": pending, "lease over": over,
+		"not claimed": pending, "lease expired": over,
 	}
 	e.unchanged(t, func() {
 		for name, bad := range refused {
@@ -153,7 +153,7 @@ func ownFence(t *testing.T, e *env, level string) {
 			require.NoError(t, s.Rollback())
 		}
 	})
-	// The claim itself holds, once.
+	// The valid claim can be marked exactly once.
 	s := e.begin(t, level)
 	rows, err := e.mark(s, t, c, storage.ActionComplete)
 	require.NoError(t, err)
@@ -164,7 +164,8 @@ func ownFence(t *testing.T, e *env, level string) {
 	require.NoError(t, s.Commit())
 }
 
-// tryClaim claims in a goroutine where a claim may wait for the whole database.
+// requireSkipsLocked asserts that a claim is empty while a client transaction is open. It does
+// nothing without row locks, because the claim would block.
 func (e *env) claimsNothing(t *testing.T, why string) {
 	t.Helper()
 	if e.caps.RowLocks {
@@ -180,10 +181,10 @@ func ownLeaseEnds(t *testing.T, e *env, level string) {
 	require.NoError(t, err)
 	require.Len(t, rows, 1)
 	e.waitClock(t, c.Message.LeaseEnd)
-	e.claimsNothing(t, "the row lock holds the claim, not the lease")
+	e.claimsNothing(t, "the row lock protects the claim after lease expiry")
 	if e.caps.RowLocks {
 		got := e.renew(t, renewal(c, lease))[0]
-		require.Equal(t, storage.ItemUnknown, got.Status, "a renewal cannot know")
+		require.Equal(t, storage.ItemUnknown, got.Status, "the renewal times out on the row lock")
 		e.sweep(t, c.Message.Ref)
 	}
 	require.NoError(t, s.Commit())
@@ -217,7 +218,7 @@ func ownKilled(t *testing.T, e *env, level string) {
 	require.NoError(t, err)
 	s.Kill()
 	e.advance(t, time.Second)
-	// The database notices the death of a session by itself.
+	// The database detects the dropped connection asynchronously.
 	require.Eventually(t, func() bool {
 		got := e.claimN(t, 1)
 		return len(got) == 1 && got[0].Message.Attempt == 2
@@ -225,7 +226,7 @@ func ownKilled(t *testing.T, e *env, level string) {
 	require.Empty(t, e.finishMarks(t).Finished)
 }
 
-// ownHeld: the mark waits for a row lock past the lease end.
+// clientTxLocked makes the settlement statement wait for a row lock until the lease has expired.
 func ownHeld(t *testing.T, e *env, level string) {
 	for _, how := range []struct {
 		name string
@@ -256,7 +257,7 @@ func ownHeld(t *testing.T, e *env, level string) {
 			wg.Wait()
 			require.Empty(t, rows, "refused")
 			if err != nil {
-				require.True(t, e.in.ClientTx.Conflict(err), "lost, or a conflict that asks to begin again: %v", err)
+				require.True(t, e.in.ClientTx.Conflict(err), "want a retryable conflict, got %v", err)
 			}
 			require.Empty(t, e.finishMarks(t).Finished)
 			next := e.claimOne(t)
@@ -266,17 +267,18 @@ func ownHeld(t *testing.T, e *env, level string) {
 	}
 }
 
-// failLater lets a goroutine use a helper that requires; a failure there is a panic.
+// panicT is a require.TestingT that panics on failure, for use outside the test goroutine.
 type failLater struct{}
 
 func (failLater) Errorf(format string, _ ...any) { panic(format) }
 func (failLater) FailNow()                       { panic("failed") }
 
-// waitsOrMoment waits until somebody waits for a lock, where the backend can tell.
+// awaitLockWait returns once a session is waiting for a lock, or after a short sleep if the backend
+// cannot report that.
 func (e *env) waitsOrMoment(t *testing.T) {
 	t.Helper()
 	if e.in.Waiting == nil {
-		time.Sleep(50 * time.Millisecond) // the test is only surer with it
+		time.Sleep(50 * time.Millisecond)
 		return
 	}
 	require.Eventually(t, func() bool { return e.in.Waiting(t) }, soon, pollEvery)
@@ -295,11 +297,11 @@ func ownOutcome(t *testing.T, e *env) {
 			wrong.Token[0] ^= 1
 			require.Nil(t, e.readOutcome(t, wrong), "by token")
 			e.finishMarks(t)
-			require.Equal(t, row, e.readOutcome(t, c), "from what came of it")
+			require.Equal(t, row, e.readOutcome(t, c), "after Finish")
 			continue
 		}
 		require.Equal(t, storage.ItemApplied, e.settle(t, want)[0].Status)
-		require.Equal(t, "RELEASED", e.readOutcome(t, c)[0], "what Settle did")
+		require.Equal(t, "RELEASED", e.readOutcome(t, c)[0], "settled through the store")
 	}
 }
 
@@ -326,7 +328,7 @@ func ownCancelled(t *testing.T, e *env) {
 		want := map[storage.Action]string{storage.ActionComplete: "COMPLETED", storage.ActionRetry: "CANCELLED", storage.ActionDeadLetter: "DEAD"}[a]
 		require.Equal(t, want, row[0])
 		state := e.get(t, ref).State
-		require.Equal(t, state, e.cancel(t, ref), "a cancel finds the end that the mark made")
+		require.Equal(t, state, e.cancel(t, ref), "Cancel reports the marked outcome")
 		e.finishMarks(t)
 		require.Equal(t, state, e.get(t, ref).State)
 		require.Nil(t, e.in.Row(t, ref))
@@ -341,7 +343,7 @@ func ownExpired(t *testing.T, e *env) {
 	require.Equal(t, []string{"DEAD", "EXPIRED"}, row[:2])
 	e.finishMarks(t)
 	e.requireDead(t, ref, storage.DeadReasonExpired, 1)
-	// A completion after the expire time completes.
+	// A completion succeeds even after the expire time.
 	e.one(t, expires(e.now.Add(time.Second)))
 	c = e.claimOne(t)
 	e.advance(t, 2*time.Second)
@@ -356,9 +358,9 @@ func ownRetryDelay(t *testing.T, e *env) {
 	c := e.claimOne(t)
 	e.marked(t, retry(c, false, 0))
 	sameTime(t, e.now.Add(time.Second), e.settle(t, settlement(c, storage.ActionRetry))[0].AvailableTime, "the policy, first attempt")
-	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "GetMessage before the finish")
+	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "ready time before Finish")
 	e.finishMarks(t)
-	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "GetMessage after it")
+	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "ready time after Finish")
 	e.claimNothing(t)
 	e.advance(t, time.Second)
 	c = e.claimOne(t)
@@ -371,12 +373,12 @@ func ownRetryDelay(t *testing.T, e *env) {
 	e.finishMarks(t)
 	c = e.claimOne(t)
 	e.marked(t, retry(c, true, 250*time.Millisecond))
-	// The delay counts from the settlement; what has passed meanwhile means now.
+	// The delay starts at the settlement. If it elapses before Finish, the ready time becomes now.
 	at := e.now
 	e.advance(t, time.Minute)
 	done := e.finishMarks(t)
 	sameTime(t, e.now, done.Ready[0].ReadyTime, "nothing becomes claimable in the past")
-	sameTime(t, at.Add(250*time.Millisecond), e.settle(t, settlement(c, storage.ActionRetry))[0].AvailableTime, "the fact is that of the mark")
+	sameTime(t, at.Add(250*time.Millisecond), e.settle(t, settlement(c, storage.ActionRetry))[0].AvailableTime, "a replay returns the time recorded in the mark")
 	require.EqualValues(t, 5, e.claimOne(t).Message.Attempt)
 }
 
@@ -458,7 +460,7 @@ func ownFinishHeld(t *testing.T, e *env) {
 	}
 	release := e.in.LockRow(t, claimed[1].Message.Ref, LockOnly)
 	require.Len(t, e.finishMarks(t).Finished, 2, "the others are finished")
-	require.Equal(t, storage.StateCompleted, e.get(t, claimed[1].Message.Ref).State, "everybody sees the outcome all the same")
+	require.Equal(t, storage.StateCompleted, e.get(t, claimed[1].Message.Ref).State, "the outcome is visible before Finish")
 	release()
 	require.Equal(t, claimed[1].Message.Ref, e.finishMarks(t).Finished[0].Ref)
 }

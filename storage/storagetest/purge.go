@@ -10,18 +10,18 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// purgeRules check that an operator can delete messages for good, and no claimed one (D6).
+// purgeTests checks that Purge deletes messages completely and never deletes a claimed one (D6).
 func purgeRules() []rule {
 	return []rule{
-		{name: "D6_E5_every_kind_goes_with_its_key_and_its_history", clocks: bothClocks, run: purgeAllKinds},
-		{name: "D6_a_claimed_message_never_goes", clocks: bothClocks, run: purgeClaimed},
-		{name: "D6_E12_a_marked_message_never_goes", clocks: settable, run: purgeMarked, skip: needsMarks},
-		{name: "D6_S8_its_token_is_unknown_from_then_on", clocks: settable, run: purgeToken},
-		{name: "D6_only_the_queue", clocks: settable, run: purgeQueue},
-		{name: "D6_E5_a_key_that_names_a_newer_message_stays", clocks: settable, run: purgeKeyReused},
-		{name: "D6_the_filter_means_what_it_means_in_a_list", clocks: settable, run: purgeFilters},
-		{name: "D6_pages_of_any_size_delete_each_once", clocks: settable, run: purgePages},
-		{name: "D6_a_held_row_is_left_and_nobody_waits", clocks: bothClocks, run: purgeHeld, skip: needsRowLocks},
+		{name: "D6_E5_deletes_messages_keys_and_history", clocks: bothClocks, run: purgeAllKinds},
+		{name: "D6_skips_claimed_messages", clocks: bothClocks, run: purgeClaimed},
+		{name: "D6_E12_skips_settling_messages", clocks: settable, run: purgeMarked, skip: needsMarks},
+		{name: "D6_S8_old_token_reports_not_found", clocks: settable, run: purgeToken},
+		{name: "D6_scoped_to_queue", clocks: settable, run: purgeQueue},
+		{name: "D6_E5_keeps_key_reused_by_newer_message", clocks: settable, run: purgeKeyReused},
+		{name: "D6_filters_match_list", clocks: settable, run: purgeFilters},
+		{name: "D6_any_page_size", clocks: settable, run: purgePages},
+		{name: "D6_skips_locked_row", clocks: bothClocks, run: purgeHeld, skip: needsRowLocks},
 	}
 }
 
@@ -37,7 +37,7 @@ func (e *env) purgeAll(t *testing.T, p storage.PurgeParams) storage.BatchResult 
 	})
 }
 
-// purge deletes exactly so many.
+// purge purges the messages that match p and asserts their number.
 func (e *env) purge(t *testing.T, want int, p storage.ListMessagesParams) {
 	t.Helper()
 	sum := e.purgeAll(t, storage.PurgeParams{Filter: p})
@@ -68,12 +68,12 @@ func purgeAllKinds(t *testing.T, e *env) {
 	require.True(t, e.traces(t, trace))
 	e.purge(t, len(refs), storage.ListMessagesParams{})
 	e.requireGone(t, refs...)
-	require.False(t, e.traces(t, trace), "neither the rows nor the keys are there")
-	require.Equal(t, storage.ItemNotFound, e.settle(t, s)[0].Status, "nor the history")
+	require.False(t, e.traces(t, trace), "rows and idempotency keys must be deleted")
+	require.Equal(t, storage.ItemNotFound, e.settle(t, s)[0].Status, "settlement history must be deleted")
 	e.unchanged(t, func() { e.purge(t, 0, storage.ListMessagesParams{}) })
 	for _, end := range keys {
 		fresh := e.enqueueResult(t, e.message(keyed(trace+"-key-"+end, "other content")))[0]
-		require.Equal(t, storage.EnqueueInserted, fresh.Status, "the key of the %s one is free", end)
+		require.Equal(t, storage.EnqueueInserted, fresh.Status, "the %s message's key must be reusable", end)
 	}
 	require.Len(t, e.claimN(t, 10), len(keys))
 }
@@ -145,17 +145,18 @@ func purgeKeyReused(t *testing.T, e *env) {
 	e.purge(t, 0, storage.ListMessagesParams{})
 	fresh := e.enqueueResult(t, m)[0]
 	require.Equal(t, storage.EnqueueInserted, fresh.Status)
-	// With a longer retention the old one is seen again, and its key is not its own any more.
+	// Extending retention makes the old message visible again, but its key now belongs to the new
+	// one.
 	_, err := e.store.UpdateQueue(t.Context(), e.queue.Name, retainSettings(100*time.Hour, time.Hour), 0)
 	require.NoError(t, err)
 	e.purge(t, 1, only(old))
 	e.requireGone(t, old)
 	got := e.enqueueResult(t, m)[0]
-	require.Equal(t, storage.EnqueueDuplicate, got.Status, "the key names the newer message")
+	require.Equal(t, storage.EnqueueDuplicate, got.Status, "the key belongs to the newer message")
 	require.Equal(t, fresh.Ref, got.Ref)
 }
 
-// purgeable are the states that Purge deletes.
+// purgeable lists the states that Purge deletes.
 var purgeable = []storage.State{storage.StatePending, storage.StateCompleted, storage.StateDead, storage.StateCancelled}
 
 func purgeFilters(t *testing.T, e *env) {
@@ -175,14 +176,14 @@ func purgeFilters(t *testing.T, e *env) {
 		others = slices.DeleteFunc(others, func(ref storage.Ref) bool { return slices.Contains(want, ref) })
 		e.unchanged(t, func() {
 			sum := e.purgeAll(t, storage.PurgeParams{Filter: p, Limit: 2, DryRun: true})
-			require.Equal(t, len(want), sum.Count, "%s: a dry run counts", name)
+			require.Equal(t, len(want), sum.Count, "%s: dry run count", name)
 		})
 		sum := e.purgeAll(t, storage.PurgeParams{Filter: p, Limit: 2})
 		require.Equal(t, len(want), sum.Count, name)
 		e.requireGone(t, want...)
 		require.Equal(t, others, e.meant(t, storage.ListMessagesParams{}, all...), name)
 	}
-	require.Greater(t, some, len(names)/2, "most filters mean something, else this proves little")
+	require.Greater(t, some, len(names)/2, "most filters must match at least one message")
 }
 
 func purgePages(t *testing.T, e *env) {

@@ -9,15 +9,15 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// purgeOrderedRules check that an ordering key goes on when its messages are deleted (D6, O7).
+// purgeOrderingTests checks that ordering keys advance when their messages are purged (D6, O7).
 func purgeOrderedRules() []rule {
 	return []rule{
-		{name: "O7_O9_the_next_one_follows_a_purged_head", clocks: bothClocks, run: purgeHead},
-		{name: "O1_the_followers_of_a_claimed_head_go_and_it_stays", clocks: bothClocks, run: purgeFollowers},
-		{name: "O7_the_purge_of_the_dead_one_unblocks_its_key", clocks: bothClocks, run: purgeBlocker},
-		{name: "O7_the_purge_of_another_dead_one_does_not", clocks: settable, run: purgeNoBlocker},
+		{name: "O7_O9_purging_head_promotes_next", clocks: bothClocks, run: purgeHead},
+		{name: "O1_keeps_claimed_head", clocks: bothClocks, run: purgeFollowers},
+		{name: "O7_purging_blocker_unblocks_key", clocks: bothClocks, run: purgeBlocker},
+		{name: "O7_purging_other_message_keeps_block", clocks: settable, run: purgeNoBlocker},
 		{name: "O4_O9_whole_keys_in_small_pages", clocks: settable, run: purgeKeys},
-		{name: "O2_O9_a_held_head_is_left", clocks: settable, run: purgeHeldHead, skip: needsRowLocks},
+		{name: "O2_O9_skips_locked_head", clocks: settable, run: purgeHeldHead, skip: needsRowLocks},
 	}
 }
 
@@ -32,7 +32,7 @@ func purgeHead(t *testing.T, e *env) {
 	e.completeNext(t, e.claimBoth(t, refs[1], other))
 	e.claimKeyed(t, refs[3])
 
-	// A delayed head holds its key as long as it is there.
+	// A delayed head holds its key until it is purged.
 	delayed := e.one(t, ordered("d"), delay(time.Hour))
 	next := e.one(t, ordered("d"))
 	e.claimNothing(t)
@@ -40,8 +40,7 @@ func purgeHead(t *testing.T, e *env) {
 	e.claimKeyed(t, next)
 }
 
-// claimBoth claims two heads, which may be ready in either order, and gives the claim of the
-// first.
+// claimBoth claims two messages in either order and returns the claim on first.
 func (e *env) claimBoth(t *testing.T, first, second storage.Ref) storage.Claimed {
 	t.Helper()
 	cs := e.claimN(t, 10)
@@ -86,7 +85,7 @@ func purgeNoBlocker(t *testing.T, e *env) {
 	e.purge(t, 1, only(refs[0]))
 	e.claimNothing(t)
 	e.checkKeys(t, "a")
-	// Nor does one from behind it.
+	// Purging a parked message does not unblock the key either.
 	e.purge(t, 1, only(refs[2]))
 	e.claimNothing(t)
 	e.purge(t, 1, only(refs[1]))
@@ -118,7 +117,7 @@ func purgeHeldHead(t *testing.T, e *env) {
 	}()
 	sum := e.purgeAll(t, storage.PurgeParams{Filter: only(refs[0], refs[1])})
 	require.Equal(t, [2]int{1, 1}, [2]int{sum.Count, sum.Left})
-	require.Empty(t, e.claimN(t, 10), "it may be claimed at this moment")
+	require.Empty(t, e.claimN(t, 10), "the locked head may have an uncommitted claim")
 	release()
 	freed = true
 	e.checkKeys(t)

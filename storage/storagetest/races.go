@@ -13,25 +13,25 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// raceRules run writers against each other on the real clock.
+// raceTests runs concurrent enqueues, claims, renewals and settlements on the real clock.
 func raceRules() []rule {
 	return []rule{
-		{name: "C1_D5_the_union_of_concurrent_claimers_is_the_backlog", clocks: realClock, run: raceClaimers},
-		{name: "C1_with_expiring_leases_every_attempt_is_counted_once", clocks: realClock, run: raceExpiring},
-		{name: "C14_one_claim_id_from_two_stores_at_once", clocks: realClock, run: raceClaimID},
-		{name: "C15_give_back_against_replay", clocks: realClock, run: raceGiveBack},
+		{name: "C1_D5_concurrent_claims_partition_backlog", clocks: realClock, run: raceClaimers},
+		{name: "C1_expiring_leases_count_each_attempt_once", clocks: realClock, run: raceExpiring},
+		{name: "C14_same_claim_id_on_two_replicas", clocks: realClock, run: raceClaimID},
+		{name: "C15_unclaim_races_replay", clocks: realClock, run: raceGiveBack},
 		{name: "S7_D5_racing_settlements_are_applied_once", clocks: realClock, run: raceSettlements},
 		{name: "S7_a_settlement_racing_a_reclaim_has_one_winner", clocks: realClock, run: raceReclaim},
 		{name: "R5_renewals_racing_settlements", clocks: realClock, run: raceRenewals},
 		{name: "D2_D12_batches_in_opposite_order", clocks: realClock, run: raceOrder},
-		{name: "E2_D5_100_enqueues_of_one_key_at_once", clocks: realClock, run: raceKey},
+		{name: "E2_D5_concurrent_duplicates_insert_once", clocks: realClock, run: raceKey},
 		{name: "E2_batches_with_the_same_keys_in_opposite_order", clocks: realClock, run: raceKeyBatches},
-		{name: "the_name_of_a_queue_is_taken_once", clocks: realClock, run: raceQueue},
-		{name: "C10_callers_that_leave_take_nothing_with_them", clocks: realClock, run: raceCancelled},
+		{name: "concurrent_creates_have_one_winner", clocks: realClock, run: raceQueue},
+		{name: "C10_cancelled_claims_leak_no_leases", clocks: realClock, run: raceCancelled},
 	}
 }
 
-// background returns a context for calls made from any goroutine of a test.
+// contextOf returns t's context if it has one, and context.Background otherwise.
 func background(t any) context.Context {
 	if c, ok := t.(interface{ Context() context.Context }); ok {
 		return c.Context()
@@ -39,8 +39,7 @@ func background(t any) context.Context {
 	return context.Background()
 }
 
-// together runs n functions that start at the same moment and returns their errors
-// joined.
+// concurrently starts n calls to do at the same time, waits for them and joins their errors.
 func together(n int, do func(i int) error) error {
 	start := make(chan struct{})
 	errs := make([]error, n)
@@ -62,7 +61,7 @@ func (e *env) rawClaim(ctx context.Context, s storage.Store, c storage.ClaimCall
 		return storage.ClaimOutcome{}, err
 	}
 	if len(res.Calls) != 1 {
-		return storage.ClaimOutcome{}, fmt.Errorf("claim answered %d calls", len(res.Calls))
+		return storage.ClaimOutcome{}, fmt.Errorf("claim returned %d results, want 1", len(res.Calls))
 	}
 	return res.Calls[0], nil
 }
@@ -95,21 +94,21 @@ func raceClaimers(t *testing.T, e *env) {
 			if err != nil || all {
 				return err
 			}
-			// An empty answer while others hold what is left is none of this rule.
+			// An empty claim is valid while other claimers have the remaining rows locked.
 		}
 	})
 	require.NoError(t, err)
 	require.Len(t, taken, n)
 	require.Len(t, tokens, n)
 	for _, ref := range refs {
-		require.Equal(t, 1, taken[ref], "%v is taken once", ref)
+		require.Equal(t, 1, taken[ref], "%v must be claimed once", ref)
 	}
 	require.Empty(t, e.claimN(t, 10))
 }
 
 func raceExpiring(t *testing.T, e *env) {
-	// Leases so short that they run out under the claimers: each claim is counted, no
-	// two live at once, and only the last token completes.
+	// Leases are short enough to expire during the test. Every claim must get a distinct attempt
+	// number, and only the last one may complete the message.
 	const n, claimers = 40, 6
 	q := settings()
 	q.MaxAttempts = 0
@@ -172,7 +171,7 @@ func raceExpiring(t *testing.T, e *env) {
 		completed := 0
 		last := int32(0)
 		for _, s := range all {
-			require.False(t, attempts[s.claimed.Message.Attempt], "attempt %d of %v was dealt twice", s.claimed.Message.Attempt, ref)
+			require.False(t, attempts[s.claimed.Message.Attempt], "attempt %d of %v was delivered twice", s.claimed.Message.Attempt, ref)
 			attempts[s.claimed.Message.Attempt] = true
 			last = max(last, s.claimed.Message.Attempt)
 			if s.completed {
@@ -183,7 +182,7 @@ func raceExpiring(t *testing.T, e *env) {
 		require.Len(t, all, int(last), "each claim counted once")
 		for _, s := range all {
 			if s.completed {
-				require.Equal(t, last, s.claimed.Message.Attempt, "nobody has a claim after the completion")
+				require.Equal(t, last, s.claimed.Message.Attempt, "claimed after completion")
 			}
 		}
 		m := e.get(t, ref)
@@ -212,15 +211,15 @@ func raceClaimID(t *testing.T, e *env) {
 				want = out.Messages
 			}
 		}
-		require.Equal(t, 1, served, "round %d: one call claims", round)
+		require.Equal(t, 1, served, "round %d: exactly one call must claim", round)
 		require.Len(t, want, 3)
 		for _, out := range outs {
 			if out.Status == storage.ClaimServed && len(out.Messages) == 0 {
-				// It looked while the others held every row and had not committed: an empty
-				// claim, which leaves no row, before theirs (C11).
+				// This call found every row locked by uncommitted claims. An empty claim is not
+				// recorded (C11), so it counts as having run first.
 				continue
 			}
-			require.Equal(t, want, out.Messages, "round %d: and all have its leases", round)
+			require.Equal(t, want, out.Messages, "round %d: all calls must return the same leases", round)
 		}
 		stats, err := e.store.QueueStats(t.Context(), e.queue.ID)
 		require.NoError(t, err)
@@ -255,14 +254,14 @@ func raceGiveBack(t *testing.T, e *env) {
 		switch back.Unclaimed {
 		case 0:
 			replayed++
-			require.True(t, hasOld, "round %d: what was not given back, the repeat has", round)
+			require.True(t, hasOld, "round %d: the replay must return a claim that was not undone", round)
 			require.Equal(t, storage.StateProcessing, m.State)
 		default:
 			givenBack++
 			require.Equal(t, 1, back.Unclaimed)
-			require.False(t, hasOld, "round %d: what was given back, the repeat does not have", round)
+			require.False(t, hasOld, "round %d: the replay must not return a claim that was undone", round)
 		}
-		// Leave the queue empty.
+		// Empty the queue for the next round.
 		if m.State == storage.StatePending {
 			e.complete(t, e.claimOne(t))
 			continue
@@ -292,11 +291,11 @@ func raceSettlements(t *testing.T, e *env) {
 		winner := -1
 		for i, item := range got {
 			if item.Status == storage.ItemApplied {
-				require.Equal(t, -1, winner, "round %d: one winner", round)
+				require.Equal(t, -1, winner, "round %d: more than one winner", round)
 				winner = i
 			}
 		}
-		require.NotEqual(t, -1, winner, "round %d: a winner", round)
+		require.NotEqual(t, -1, winner, "round %d: no winner", round)
 		for i, item := range got {
 			switch {
 			case i == winner:
@@ -336,7 +335,7 @@ func raceReclaim(t *testing.T, e *env) {
 			ctx, cancel := context.WithTimeout(t.Context(), soon)
 			defer cancel()
 			if i == 0 {
-				// Begin close to the lease end, on either side of it.
+				// Settle close to the lease end, so that either side can win.
 				for {
 					now, err := stores[0].Now(ctx)
 					if err != nil {
@@ -375,7 +374,7 @@ func raceReclaim(t *testing.T, e *env) {
 			settled++
 			require.True(t, got.SettleTime.Before(c.Message.LeaseEnd), "round %d: settled while the lease was live", round)
 			if action == storage.ActionComplete || action == storage.ActionDeadLetter {
-				require.Zero(t, next.Token, "round %d: nobody else has it", round)
+				require.Zero(t, next.Token, "round %d: a finished message was reclaimed", round)
 				continue
 			}
 			want := int32(2)
@@ -434,7 +433,7 @@ func raceRenewals(t *testing.T, e *env) {
 		}
 		return nil
 	})
-	require.NoError(t, err, "a renewal under way never makes a settlement lost, nor the other way round")
+	require.NoError(t, err, "concurrent renewals and settlements must not report lost claims")
 	stats, err := e.store.QueueStats(t.Context(), e.queue.ID)
 	require.NoError(t, err)
 	require.EqualValues(t, n, stats.Completed)
@@ -519,7 +518,7 @@ func raceKey(t *testing.T, e *env) {
 	}
 	require.Equal(t, 1, inserted, "one row, 99 duplicates")
 	for _, item := range items {
-		require.Equal(t, items[0].Ref, item.Ref, "all name the one row")
+		require.Equal(t, items[0].Ref, item.Ref, "all results must identify the same message")
 	}
 	require.Len(t, e.claimN(t, 10), 1)
 }
@@ -578,12 +577,12 @@ func raceQueue(t *testing.T, e *env) {
 			n++
 		}
 	}
-	require.Equal(t, 1, n, "one of them made it")
+	require.Equal(t, 1, n, "exactly one call must succeed")
 }
 
 func raceCancelled(t *testing.T, e *env) {
-	// Calls cancelled in their middle: each either told what it did or took nothing that
-	// nobody knows of, but for those whose outcome is unknown (D8).
+	// Cancel claims at various points. Each must return its messages, lease nothing, or report
+	// ErrOutcomeUnknown (D8).
 	const n = 60
 	e.many(t, n)
 	var mu sync.Mutex

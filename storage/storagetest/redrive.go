@@ -11,26 +11,26 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// redriveRules check that an operator gets dead messages back (O7).
+// redriveTests covers returning dead messages to the queue (O7).
 func redriveRules() []rule {
 	return []rule{
-		{name: "O7_a_dead_message_is_pending_again_at_its_position", clocks: bothClocks, run: redriveOne},
-		{name: "O7_C9_ready_times_decide_the_order_among_others", clocks: settable, run: redriveOrder},
-		{name: "O7_C18_the_attempts_made_stay_counted", clocks: settable, run: redriveAttempts},
-		{name: "O7_spread_over_a_time", clocks: settable, run: redriveSpread},
-		{name: "E7_an_expire_time_that_has_passed_is_dropped", clocks: settable, run: redriveExpired},
-		{name: "E1_the_idempotency_key_still_names_it", clocks: settable, run: redriveKey},
-		{name: "S5_S6_S12_the_old_token_is_answered_as_it_was", clocks: settable, run: redriveSettledToken},
-		{name: "S8_the_old_token_of_a_lease_that_ran_out", clocks: settable, run: redriveLostToken},
+		{name: "O7_restores_message_at_same_position", clocks: bothClocks, run: redriveOne},
+		{name: "O7_C9_ordered_by_new_ready_time", clocks: settable, run: redriveOrder},
+		{name: "O7_C18_keeps_attempt_count", clocks: settable, run: redriveAttempts},
+		{name: "O7_staggers_ready_times", clocks: settable, run: redriveSpread},
+		{name: "E7_clears_past_expire_time", clocks: settable, run: redriveExpired},
+		{name: "E1_keeps_idempotency_key", clocks: settable, run: redriveKey},
+		{name: "S5_S6_S12_keeps_settlement_history", clocks: settable, run: redriveSettledToken},
+		{name: "S8_expired_token_stays_lost", clocks: settable, run: redriveLostToken},
 		{name: "O7_only_dead_messages_of_the_queue", clocks: settable, run: redriveOthers},
-		{name: "D6_past_its_retention_there_is_nothing_to_redrive", clocks: settable, run: redriveRetained},
-		{name: "O7_the_filter_means_what_it_means_in_a_list", clocks: settable, run: redriveFilters},
-		{name: "O7_pages_of_any_size_move_each_once", clocks: settable, run: redrivePages},
-		{name: "O7_what_is_redriven_may_be_cancelled_and_may_die_again", clocks: settable, run: redriveAgain},
+		{name: "D6_skips_messages_past_retention", clocks: settable, run: redriveRetained},
+		{name: "O7_filters_match_list", clocks: settable, run: redriveFilters},
+		{name: "O7_any_page_size", clocks: settable, run: redrivePages},
+		{name: "O7_can_be_cancelled_or_dead_lettered_again", clocks: settable, run: redriveAgain},
 	}
 }
 
-// dead returns messages that a worker has rejected.
+// enqueueDead enqueues and dead-letters n messages.
 func (e *env) dead(t *testing.T, n int) []storage.Ref {
 	t.Helper()
 	refs := e.many(t, n)
@@ -38,7 +38,7 @@ func (e *env) dead(t *testing.T, n int) []storage.Ref {
 	return refs
 }
 
-// reject claims the messages and dead-letters them; nothing else is claimable.
+// reject claims and dead-letters len(refs) messages, which must be the next ones in claim order.
 func (e *env) reject(t *testing.T, refs ...storage.Ref) {
 	t.Helper()
 	for left := len(refs); left > 0; {
@@ -67,7 +67,7 @@ func (e *env) redriveAll(t *testing.T, p storage.RedriveParams) storage.BatchRes
 	})
 }
 
-// redrive moves exactly so many.
+// redrive redrives the messages that match p and asserts their number.
 func (e *env) redrive(t *testing.T, want int, p storage.RedriveParams) {
 	t.Helper()
 	sum := e.redriveAll(t, p)
@@ -97,8 +97,8 @@ func redriveOne(t *testing.T, e *env) {
 	e.redrive(t, 1, storage.RedriveParams{})
 	got := e.get(t, ref)
 	require.Equal(t, storage.StatePending, got.State)
-	require.EqualValues(t, 1, got.Attempt, "the attempt stays counted")
-	require.Equal(t, "no use", got.LastError, "the last error stays")
+	require.EqualValues(t, 1, got.Attempt, "the attempt must not be refunded")
+	require.Equal(t, "permanent failure", got.LastError, "the last error is kept")
 	require.Equal(t, "rejected", got.ReasonCode)
 	require.Equal(t, storage.DeadReasonNone, got.DeadReason)
 	require.Zero(t, got.FinishTime)
@@ -106,7 +106,7 @@ func redriveOne(t *testing.T, e *env) {
 	if e.settable() {
 		sameTime(t, e.now, got.ReadyTime, "ready now")
 	} else {
-		require.False(t, got.ReadyTime.Before(dead.FinishTime), "ready now, and not at its old time")
+		require.False(t, got.ReadyTime.Before(dead.FinishTime), "the ready time must be reset")
 	}
 	want := before
 	want.State, want.Attempt, want.MaxAttempts, want.ReadyTime = got.State, 1, 21, got.ReadyTime
@@ -126,7 +126,7 @@ func redriveOrder(t *testing.T, e *env) {
 	e.advance(t, time.Second)
 	e.redrive(t, 3, storage.RedriveParams{})
 	require.Equal(t, append(slices.Clone(later), refs...), refsOf(e.claimN(t, 10)),
-		"messages without an ordering key stand in line by their ready time")
+		"unkeyed messages are ordered by ready time")
 }
 
 func redriveAttempts(t *testing.T, e *env) {
@@ -142,7 +142,7 @@ func redriveAttempts(t *testing.T, e *env) {
 	e.requireDead(t, ref, storage.DeadReasonLeaseExpired, 2)
 	e.redrive(t, 1, storage.RedriveParams{MaxAttempts: 3})
 	m := e.get(t, ref)
-	require.Equal(t, [2]int32{2, 5}, [2]int32{m.Attempt, m.MaxAttempts}, "as many as were asked for on top of those made")
+	require.Equal(t, [2]int32{2, 5}, [2]int32{m.Attempt, m.MaxAttempts}, "MaxAttempts is added to the attempts already made")
 	for attempt := int32(3); attempt <= 5; attempt++ {
 		c := e.claimOne(t)
 		require.Equal(t, attempt, c.Message.Attempt)
@@ -156,13 +156,13 @@ func redriveAttempts(t *testing.T, e *env) {
 	}
 	e.requireDead(t, ref, storage.DeadReasonAttemptsExhausted, 5)
 	e.redrive(t, 1, storage.RedriveParams{})
-	require.EqualValues(t, 10, e.get(t, ref).MaxAttempts, "the setting of the queue on top of those made")
+	require.EqualValues(t, 10, e.get(t, ref).MaxAttempts, "the queue default is added to the attempts already made")
 	e.reject(t, ref)
 
 	_, err := e.store.UpdateQueue(t.Context(), e.queue.Name, func() storage.QueueSettings { q.MaxAttempts = 0; return q }(), 0)
 	require.NoError(t, err)
 	e.redrive(t, 1, storage.RedriveParams{})
-	require.Zero(t, e.get(t, ref).MaxAttempts, "no limit where the queue has none")
+	require.Zero(t, e.get(t, ref).MaxAttempts, "unlimited if the queue has no limit")
 	e.reject(t, ref)
 	e.redrive(t, 1, storage.RedriveParams{MaxAttempts: 1<<31 - 1})
 	require.EqualValues(t, 1<<31-1, e.get(t, ref).MaxAttempts, "no overflow")
@@ -178,11 +178,11 @@ func redriveSpread(t *testing.T, e *env) {
 	e.claimNothing(t)
 	for _, ref := range refs[:3] {
 		e.advanceTo(t, e.get(t, ref).ReadyTime.Add(-e.tick))
-		require.Empty(t, e.claimN(t, 10), "not before its time")
+		require.Empty(t, e.claimN(t, 10), "claimed before its ready time")
 		e.advance(t, e.tick)
 		require.Equal(t, ref, e.claimOne(t).Message.Ref)
 	}
-	// A step below the resolution of the stored times is not lost, only the rest of each sum.
+	// Steps smaller than a clock tick must accumulate: only the total delay is truncated.
 	many := e.dead(t, 100)
 	e.redrive(t, 102, storage.RedriveParams{Step: e.tick / 4, Limit: 1000})
 	sameTime(t, e.now, e.get(t, refs[3]).ReadyTime, "the first one")
@@ -196,8 +196,8 @@ func redriveExpired(t *testing.T, e *env) {
 	e.advance(t, time.Minute)
 	end := e.get(t, kept).ExpireTime
 	e.redrive(t, 2, storage.RedriveParams{})
-	require.Zero(t, e.get(t, gone).ExpireTime, "it would die at once")
-	sameTime(t, end, e.get(t, kept).ExpireTime, "a time to come still counts")
+	require.Zero(t, e.get(t, gone).ExpireTime, "a past expire time is cleared")
+	sameTime(t, end, e.get(t, kept).ExpireTime, "a future expire time is kept")
 	res := e.sweep(t, gone, kept)
 	require.Zero(t, res.Expired)
 	require.Equal(t, []storage.Ref{gone, kept}, refsOf(e.claimN(t, 10)))
@@ -259,9 +259,9 @@ func redriveSettledToken(t *testing.T, e *env) {
 		next := e.claimOne(t)
 		require.Equal(t, ref, next.Message.Ref)
 		require.NotEqual(t, c.Token, next.Token)
-		check("claimed by another")
+		check("after a new claim")
 		e.complete(t, next)
-		check("completed by another")
+		check("after the new claim completed")
 	}
 }
 
@@ -307,11 +307,11 @@ func redriveRetained(t *testing.T, e *env) {
 	kept := e.dead(t, 1)[0]
 	e.advance(t, e.tick)
 	e.redrive(t, 1, storage.RedriveParams{})
-	require.Equal(t, kept, e.claimOne(t).Message.Ref, "what nobody sees any more stays dead")
+	require.Equal(t, kept, e.claimOne(t).Message.Ref, "a message past retention is not redriven")
 }
 
 func redriveFilters(t *testing.T, e *env) {
-	// The names are the same in each queue that the story makes.
+	// Seed once to get the case names. Each case then runs on a new queue.
 	var names []string
 	for name := range operateStory(t, e) {
 		names = append(names, name)
@@ -321,14 +321,14 @@ func redriveFilters(t *testing.T, e *env) {
 	for _, name := range names {
 		e := e.on(e.newQueue(t, settings()))
 		p := operateStory(t, e)[name]
-		p.States = nil // dead is implied
+		p.States = nil // Redrive ignores States
 		want := e.meant(t, p, storage.StateDead)
 		some += min(1, len(want))
 		others := e.meant(t, storage.ListMessagesParams{}, storage.StateDead, storage.StateCancelled, storage.StateCompleted)
 		others = slices.DeleteFunc(others, func(ref storage.Ref) bool { return slices.Contains(want, ref) })
 		e.unchanged(t, func() {
 			sum := e.redriveAll(t, storage.RedriveParams{Filter: p, Limit: 2, DryRun: true})
-			require.Equal(t, len(want), sum.Count, "%s: a dry run counts", name)
+			require.Equal(t, len(want), sum.Count, "%s: dry run count", name)
 			require.False(t, sum.Ready)
 		})
 		live := e.meant(t, storage.ListMessagesParams{}, storage.StatePending)
@@ -337,7 +337,7 @@ func redriveFilters(t *testing.T, e *env) {
 		require.Equal(t, others,
 			e.meant(t, storage.ListMessagesParams{}, storage.StateDead, storage.StateCancelled, storage.StateCompleted), name)
 	}
-	require.Greater(t, some, len(names)/2, "most filters mean something, else this proves little")
+	require.Greater(t, some, len(names)/2, "most filters must match at least one message")
 }
 
 func redrivePages(t *testing.T, e *env) {

@@ -11,27 +11,27 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// redriveOrderedRules check where a redriven message stands in its ordering key (O5, O7).
+// redriveOrderingTests covers a redriven message's order within its key (O5, O7).
 func redriveOrderedRules() []rule {
 	return []rule{
-		{name: "O5_O7_it_is_head_at_once_and_an_unleased_head_steps_back", clocks: bothClocks, run: redriveHead},
-		{name: "O1_O7_behind_a_live_lease_it_is_next", clocks: bothClocks, run: redriveBehindLease},
-		{name: "O6_O7_a_head_that_waits_for_its_time_steps_back", clocks: settable, run: redriveBeforeDelayed},
-		{name: "O7_S8_a_head_whose_lease_is_over_steps_back", clocks: settable, run: redriveBeforeExpired},
-		{name: "O2_a_head_that_somebody_holds_stays", clocks: settable, run: redriveHeldHead, skip: needsRowLocks},
-		{name: "O7_a_head_that_somebody_only_looked_at_steps_back", clocks: settable, run: redriveLockedHead, skip: needsRowLocks},
-		{name: "O5_O7_what_comes_back_stands_behind_an_earlier_one_that_somebody_holds", clocks: settable, run: redriveHeldEarlier, skip: needsRowLocks},
-		{name: "O7_C15_a_head_that_is_given_back_steps_back", clocks: bothClocks, run: redriveGivenBack},
-		{name: "O7_it_unblocks_its_key_and_blocks_it_again", clocks: bothClocks, run: redriveBlocker},
-		{name: "O7_one_from_before_the_dead_one_that_blocks", clocks: settable, run: redriveBeforeBlocker},
+		{name: "O5_O7_displaces_unclaimed_head", clocks: bothClocks, run: redriveHead},
+		{name: "O1_O7_waits_behind_live_lease", clocks: bothClocks, run: redriveBehindLease},
+		{name: "O6_O7_displaces_delayed_head", clocks: settable, run: redriveBeforeDelayed},
+		{name: "O7_S8_displaces_head_with_expired_lease", clocks: settable, run: redriveBeforeExpired},
+		{name: "O2_does_not_displace_locked_head", clocks: settable, run: redriveHeldHead, skip: needsRowLocks},
+		{name: "O7_displaces_briefly_locked_head", clocks: settable, run: redriveLockedHead, skip: needsRowLocks},
+		{name: "O5_O7_retry_waits_behind_locked_earlier_message", clocks: settable, run: redriveHeldEarlier, skip: needsRowLocks},
+		{name: "O7_C15_displaces_head_after_unclaim", clocks: bothClocks, run: redriveGivenBack},
+		{name: "O7_unblocks_key_until_next_failure", clocks: bothClocks, run: redriveBlocker},
+		{name: "O7_message_before_blocker_is_delivered", clocks: settable, run: redriveBeforeBlocker},
 		{name: "O5_O9_whole_keys_in_small_pages", clocks: bothClocks, run: redriveKeys},
-		{name: "O6_O7_a_delayed_one_holds_its_key", clocks: settable, run: redriveDelayedHead},
-		{name: "O7_O9_a_key_that_nobody_needed_any_more", clocks: bothClocks, run: redriveIdleKey},
+		{name: "O6_O7_delayed_message_holds_key", clocks: settable, run: redriveDelayedHead},
+		{name: "O7_O9_recreates_deleted_key", clocks: bothClocks, run: redriveIdleKey},
 		{name: "O4_the_same_key_in_two_queues", clocks: settable, run: redriveTwoQueues},
 	}
 }
 
-// three enqueues three messages of a key, of which the first dies.
+// seedDeadHead enqueues three messages with key "a" and dead-letters the first.
 func (e *env) three(t *testing.T) []storage.Ref {
 	t.Helper()
 	refs := e.many(t, 3, ordered("a"))
@@ -65,12 +65,12 @@ func redriveBehindLease(t *testing.T, e *env) {
 	e.checkKeys(t)
 	e.claimNothing(t)
 	got := e.renew(t, renewal(c, time.Hour))[0]
-	require.Equal(t, storage.ItemApplied, got.Status, "the lease goes on")
+	require.Equal(t, storage.ItemApplied, got.Status, "the lease is still valid")
 	e.completeNext(t, c)
 	e.completeNext(t, e.claimKeyed(t, refs[0])[0])
 	require.Equal(t, refs[2:], e.drain(t))
 
-	// A head that comes back is behind it too.
+	// If the current head is retried, the redriven message takes its place.
 	refs = e.three(t)
 	c = e.claimKeyed(t, refs[1])[0]
 	e.redrive(t, 1, storage.RedriveParams{})
@@ -91,7 +91,7 @@ func redriveBeforeDelayed(t *testing.T, e *env) {
 	e.checkKeys(t)
 	e.complete(t, e.claimKeyed(t, refs[0])[0])
 	e.claimNothing(t)
-	sameTime(t, at, e.get(t, refs[1]).ReadyTime, "its own time still counts")
+	sameTime(t, at, e.get(t, refs[1]).ReadyTime, "the retry delay still applies")
 	e.advanceTo(t, at)
 	e.completeNext(t, e.claimKeyed(t, refs[1])[0])
 	e.claimKeyed(t, refs[2])
@@ -115,7 +115,7 @@ func redriveBeforeExpired(t *testing.T, e *env) {
 }
 
 func redriveHeldHead(t *testing.T, e *env) {
-	// The lock of the row is all that is seen of a claim that has not committed yet.
+	// A locked row is indistinguishable from an uncommitted claim, so it must remain the head.
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.three(t)
 		release := e.in.LockRow(t, refs[1], how)
@@ -126,7 +126,7 @@ func redriveHeldHead(t *testing.T, e *env) {
 			}
 		}()
 		e.redrive(t, 1, storage.RedriveParams{})
-		require.Empty(t, e.claimN(t, 10), "O2: nothing of the key beside a claim that may commit")
+		require.Empty(t, e.claimN(t, 10), "O2: the key must not be claimable while its head is locked")
 		release()
 		freed = true
 		e.sweepKeys(t, 100)
@@ -135,7 +135,8 @@ func redriveHeldHead(t *testing.T, e *env) {
 	}
 }
 
-// A claim locks more than it takes, for a moment. What it leaves is no head that somebody holds.
+// A claim may briefly lock rows that it does not lease. Redrive must still displace such a head
+// once the lock is released.
 func redriveLockedHead(t *testing.T, e *env) {
 	refs := e.three(t)
 	release := e.in.LockRow(t, refs[1], LockOnly)
@@ -148,12 +149,13 @@ func redriveLockedHead(t *testing.T, e *env) {
 		require.NoError(t, t.Context().Err())
 	}
 	release()
-	require.NoError(t, receive(t, done, "the answer of the redrive"))
+	require.NoError(t, receive(t, done, "redrive result"))
 	e.checkKeys(t)
-	require.Equal(t, refs[:1], refsOf(e.claimN(t, 10)), "it is the head when the redrive is answered")
+	require.Equal(t, refs[:1], refsOf(e.claimN(t, 10)), "the redriven message must be the head when Redrive returns")
 }
 
-// A message waits behind an earlier one of its key, also where that cannot become the head yet.
+// A retried message must wait behind an earlier one with the same key, even if a lock prevents
+// promoting the earlier one.
 func redriveHeldEarlier(t *testing.T, e *env) {
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.three(t)
@@ -231,7 +233,7 @@ func redriveKeys(t *testing.T, e *env) {
 		return m
 	}
 	for range 6 {
-		// All but the last of each key die.
+		// Dead-letter all but the last message of each key.
 		for _, c := range e.claimN(t, 100) {
 			if i := slices.Index(refs, c.Message.Ref); i < 20 {
 				require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, storage.ActionDeadLetter))[0].Status)
@@ -249,7 +251,7 @@ func redriveKeys(t *testing.T, e *env) {
 	want := byKey(refs)
 	for key, got := range byKey(order) {
 		if key != "" {
-			require.Equal(t, want[key], got, "O5: the key %q in the order of its positions", key)
+			require.Equal(t, want[key], got, "O5: key %q must be delivered in position order", key)
 		}
 	}
 }

@@ -9,17 +9,16 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// renewRules check R1 to R5 and R7 for leases that hold; what is refused is in the
-// fence rules.
+// renewTests covers renewing valid claims (R1 to R5, R7). See fenceTests for invalid ones.
 func renewRules() []rule {
 	return []rule{
-		{name: "R1_sets_lease_end_to_clock_plus_lease_not_added", clocks: settable, run: renewSets},
-		{name: "R1_a_shorter_lease_shortens", clocks: settable, run: renewShortens},
-		{name: "R1_zero_repeats_the_last_length_cut_to_the_maximum", clocks: settable, run: renewZero},
-		{name: "R2_renewed_one_tick_before_the_lease_end_refused_at_it", clocks: settable, run: renewAtEnd},
-		{name: "R4_touches_nothing_but_the_lease", clocks: settable, run: renewTouches},
-		{name: "R5_one_lost_item_fails_no_other_and_answers_are_in_place", clocks: bothClocks, run: renewBatch},
-		{name: "R5_items_of_many_queues_in_one_batch", clocks: bothClocks, run: renewQueues},
+		{name: "R1_resets_lease_from_current_time", clocks: settable, run: renewSets},
+		{name: "R1_can_shorten_lease", clocks: settable, run: renewShortens},
+		{name: "R1_zero_reuses_last_duration_up_to_max", clocks: settable, run: renewZero},
+		{name: "R2_lease_end_boundary", clocks: settable, run: renewAtEnd},
+		{name: "R4_changes_only_lease", clocks: settable, run: renewTouches},
+		{name: "R5_batch_items_are_independent", clocks: bothClocks, run: renewBatch},
+		{name: "R5_batch_spans_queues", clocks: bothClocks, run: renewQueues},
 		{name: "R5_the_same_claim_twice_in_one_batch", clocks: settable, run: renewTwice},
 		{name: "R7_no_cap_on_the_total_lease", clocks: settable, run: renewForEver},
 		{name: "R5_an_empty_batch", clocks: bothClocks, run: renewEmpty},
@@ -33,9 +32,9 @@ func renewSets(t *testing.T, e *env) {
 		e.advance(t, time.Second)
 		got := e.renew(t, renewal(c, d))[0]
 		require.Equal(t, storage.ItemApplied, got.Status)
-		sameTime(t, e.now.Add(d), got.LeaseEnd, "the answer")
+		sameTime(t, e.now.Add(d), got.LeaseEnd, "returned time")
 		require.False(t, got.CancelRequested)
-		sameTime(t, e.now.Add(d), e.get(t, ref).LeaseEnd, "the row")
+		sameTime(t, e.now.Add(d), e.get(t, ref).LeaseEnd, "stored time")
 	}
 }
 
@@ -59,11 +58,11 @@ func renewZero(t *testing.T, e *env) {
 		require.Equal(t, storage.ItemApplied, got.Status)
 		return got.LeaseEnd
 	}
-	sameTime(t, e.now.Add(41*time.Second), zero(maxLease), "the length of the claim")
+	sameTime(t, e.now.Add(41*time.Second), zero(maxLease), "original lease duration")
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, 90*time.Second))[0].Status)
-	sameTime(t, e.now.Add(91*time.Second), zero(maxLease), "the length of the last renewal")
+	sameTime(t, e.now.Add(91*time.Second), zero(maxLease), "last renewal's duration")
 	sameTime(t, e.now.Add(91*time.Second), zero(90*time.Second), "exactly the maximum")
-	sameTime(t, e.now.Add(21*time.Second), zero(20*time.Second), "cut to the maximum")
+	sameTime(t, e.now.Add(21*time.Second), zero(20*time.Second), "capped at the maximum")
 }
 
 func renewAtEnd(t *testing.T, e *env) {
@@ -98,7 +97,7 @@ func renewTouches(t *testing.T, e *env) {
 	}
 	require.NotEmpty(t, changed)
 	for _, column := range changed {
-		require.Contains(t, column, "lease", "a renewal writes the lease alone; it changed %v", changed)
+		require.Contains(t, column, "lease", "a renewal may change only lease columns, but changed %v", changed)
 	}
 	require.Equal(t, neighbour, e.liveRow(t, cs[1].Message.Ref))
 	m.LeaseEnd = e.now.Add(time.Hour)
@@ -131,7 +130,7 @@ func renewBatch(t *testing.T, e *env) {
 		require.Equal(t, storage.ItemApplied, got[i].Status, "item %d", i)
 		require.WithinDuration(t, got[i].LeaseEnd, e.get(t, cs[i].Message.Ref).LeaseEnd, 0)
 		if e.settable() {
-			sameTime(t, e.now.Add(items[i].Lease), got[i].LeaseEnd, "the answer stands in its place")
+			sameTime(t, e.now.Add(items[i].Lease), got[i].LeaseEnd, "results are in request order")
 		}
 	}
 	require.Equal(t, storage.OutcomeCompleted, got[50].Outcome)
@@ -146,7 +145,7 @@ func renewQueues(t *testing.T, e *env) {
 	require.Equal(t, storage.ItemApplied, got[0].Status)
 	require.Equal(t, storage.ItemApplied, got[1].Status)
 	require.True(t, got[0].LeaseEnd.After(got[1].LeaseEnd))
-	// The position of one queue with the id of another names nothing.
+	// A valid position with another queue's id is not found.
 	cross := storage.Renewal{
 		Ref:   storage.Ref{QueueID: e.newQueue(t, settings()).ID, Position: a.Message.Ref.Position},
 		Token: a.Token, Lease: time.Hour, MaxLease: maxLease,
@@ -163,7 +162,7 @@ func renewTwice(t *testing.T, e *env) {
 	require.Equal(t, storage.ItemApplied, got[0].Status)
 	require.Equal(t, storage.ItemLost, got[1].Status)
 	require.Equal(t, storage.ItemApplied, got[2].Status)
-	sameTime(t, e.now.Add(time.Hour), e.get(t, ref).LeaseEnd, "the row")
+	sameTime(t, e.now.Add(time.Hour), e.get(t, ref).LeaseEnd, "stored time")
 }
 
 func renewForEver(t *testing.T, e *env) {

@@ -9,17 +9,17 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// repeatRules check S5, S6 and S12: what a token that was settled answers.
+// settleReplayTests covers requests that use an already settled token (S5, S6, S12).
 func repeatRules() []rule {
 	var rules []rule
 	for _, a := range actions {
 		rules = append(rules,
 			rule{
-				name: "S5_" + a.name + "_repeated_answers_the_same_facts", clocks: settable,
+				name: "S5_" + a.name + "_replay_returns_original_result", clocks: settable,
 				run: func(t *testing.T, e *env) { repeatSame(t, e, a.action, a.outcome) },
 			},
 			rule{
-				name: "S5_" + a.name + "_repeated_after_others_had_the_message", clocks: settable,
+				name: "S5_" + a.name + "_replay_after_later_claims", clocks: settable,
 				run: func(t *testing.T, e *env) { repeatLate(t, e, a.action, a.outcome) },
 			},
 			rule{
@@ -31,22 +31,22 @@ func repeatRules() []rule {
 				continue
 			}
 			rules = append(rules, rule{
-				name: "S6_" + b.name + "_after_" + a.name + "_is_told_the_outcome", clocks: bothClocks,
+				name: "S6_" + b.name + "_after_" + a.name + "_reports_recorded_outcome", clocks: bothClocks,
 				run: func(t *testing.T, e *env) { repeatOther(t, e, a.action, a.outcome, b.action) },
 			})
 		}
 	}
 	return append(rules,
-		rule{name: "S5_a_retry_that_ended_dead_repeats_as_dead", clocks: settable, run: repeatExhausted},
-		rule{name: "S5_a_retry_by_policy_repeats_its_drawn_delay", clocks: settable, run: repeatJitter},
-		rule{name: "S5_the_repeat_through_another_store", clocks: bothClocks, run: repeatElsewhere},
-		rule{name: "S5_each_token_of_a_message_has_its_own_history", clocks: settable, run: repeatHistory},
-		rule{name: "S5_the_history_is_kept_10_minutes_at_least", clocks: settable, run: repeatKept},
-		rule{name: "S5_a_batch_of_repeats_and_news", clocks: bothClocks, run: repeatBatch},
+		rule{name: "S5_exhausted_retry_replays_as_dead", clocks: settable, run: repeatExhausted},
+		rule{name: "S5_jittered_delay_is_stable", clocks: settable, run: repeatJitter},
+		rule{name: "S5_on_another_replica", clocks: bothClocks, run: repeatElsewhere},
+		rule{name: "S5_history_is_per_token", clocks: settable, run: repeatHistory},
+		rule{name: "S5_history_is_kept_10_minutes", clocks: settable, run: repeatKept},
+		rule{name: "S5_batch_mixes_new_and_replayed_items", clocks: bothClocks, run: repeatBatch},
 	)
 }
 
-// facts are what a repeat must answer again.
+// recorded returns the fields of s that a replayed settlement must reproduce.
 func facts(s storage.Settled) storage.Settled {
 	s.Status, s.Duplicates = 0, nil
 	s.SettleTime, s.AvailableTime = s.SettleTime.UTC(), s.AvailableTime.UTC()
@@ -94,7 +94,7 @@ func repeatLate(t *testing.T, e *env, a storage.Action, o storage.Outcome) {
 	next := e.claimOneAs(t, "B", 10*time.Second)
 	same("while B holds it")
 	e.advance(t, 10*time.Second)
-	same("after the lease of B")
+	same("after B's lease expired")
 	third := e.claimOneAs(t, "C", 10*time.Second)
 	require.NotEqual(t, next.Token, third.Token)
 	e.complete(t, third)
@@ -125,7 +125,7 @@ func repeatOther(t *testing.T, e *env, a storage.Action, o storage.Outcome, b st
 		require.Equal(t, storage.ItemSettled, got.Status)
 		require.Equal(t, o, got.Outcome, "the recorded outcome")
 	})
-	require.Equal(t, storage.ItemAlreadySettled, e.settle(t, first)[0].Status, "the first one still repeats")
+	require.Equal(t, storage.ItemAlreadySettled, e.settle(t, first)[0].Status, "the original settlement is still replayable")
 }
 
 func repeatExhausted(t *testing.T, e *env) {
@@ -137,11 +137,11 @@ func repeatExhausted(t *testing.T, e *env) {
 	e.advance(t, time.Minute)
 	e.unchanged(t, func() {
 		again := e.settle(t, s)[0]
-		require.Equal(t, storage.ItemAlreadySettled, again.Status, "it asked for a retry, and asks for it again")
+		require.Equal(t, storage.ItemAlreadySettled, again.Status, "replay matches on the action, not the outcome")
 		require.Equal(t, facts(first), facts(again))
 		require.Equal(t, storage.DeadReasonAttemptsExhausted, again.DeadReason)
 		other := e.settle(t, settlement(c, storage.ActionDeadLetter))[0]
-		require.Equal(t, storage.ItemSettled, other.Status, "a dead letter is another settlement than a retry")
+		require.Equal(t, storage.ItemSettled, other.Status, "a dead-letter conflicts with a recorded retry")
 		require.Equal(t, storage.OutcomeDead, other.Outcome)
 	})
 }

@@ -12,26 +12,25 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// retainRules check that what has passed its retention goes for good, and nothing else
-// does (D6).
+// retainTests checks that Retain deletes exactly the data that is past retention (D6).
 func retainRules() []rule {
 	return []rule{
-		{name: "D6_E5_finished_rows_go_with_their_keys", clocks: settable, run: retainFinished},
-		{name: "D6_nothing_younger_goes", clocks: settable, run: retainYounger},
-		{name: "D6_live_messages_never_go", clocks: settable, run: retainLive},
-		{name: "D6_dead_messages_without_a_retention_never_go", clocks: settable, run: retainDeadForEver},
-		{name: "D6_the_limit_bounds_a_call", clocks: settable, run: retainLimit},
+		{name: "D6_E5_deletes_finished_messages_and_keys", clocks: settable, run: retainFinished},
+		{name: "D6_keeps_messages_within_retention", clocks: settable, run: retainYounger},
+		{name: "D6_keeps_unfinished_messages", clocks: settable, run: retainLive},
+		{name: "D6_zero_dead_retention_keeps_forever", clocks: settable, run: retainDeadForEver},
+		{name: "D6_respects_limit", clocks: settable, run: retainLimit},
 		{name: "D6_each_queue_has_its_own_retention", clocks: settable, run: retainQueues},
-		{name: "D6_E5_a_key_that_names_a_newer_message_stays", clocks: settable, run: retainKeyReused},
-		{name: "D6_S5_the_history_is_kept_as_long_as_it_is_promised", clocks: settable, run: retainHistory},
+		{name: "D6_E5_keeps_key_reused_by_newer_message", clocks: settable, run: retainKeyReused},
+		{name: "D6_S5_settlement_history_retention", clocks: settable, run: retainHistory},
 	}
 }
 
-// retainAll deletes what may go, in bounded calls, until nothing is left to do.
+// retainAll calls Retain until nothing remains and returns the totals.
 func (e *env) retainAll(t *testing.T) (sum storage.RetainResult) {
 	t.Helper()
 	for calls := 0; ; calls++ {
-		require.Less(t, calls, 10_000, "retention comes to an end")
+		require.Less(t, calls, 10_000, "Retain did not terminate")
 		res, err := e.store.Retain(t.Context(), storage.RetainParams{Limit: 100})
 		require.NoError(t, err, "retain")
 		e.checkNow(t, res.Now)
@@ -43,21 +42,19 @@ func (e *env) retainAll(t *testing.T) (sum storage.RetainResult) {
 	}
 }
 
-// traced marks a message so that its rows are found in the whole content of the
-// database.
+// tagged sets a marker string on a message so that dumpContains can find its rows.
 func traced(trace string) func(*storage.NewMessage) {
 	return func(m *storage.NewMessage) { m.ContentType = trace }
 }
 
-// traces tells whether anything in the database holds the mark. A backend may show text
-// as it is or by its bytes.
+// dumpContains reports whether the string appears anywhere in the database, as text or hex.
 func (e *env) traces(t *testing.T, trace string) bool {
 	t.Helper()
 	dump := e.in.Dump(t)
 	return strings.Contains(dump, trace) || strings.Contains(dump, hex.EncodeToString([]byte(trace)))
 }
 
-// finish brings messages to each of the three ends.
+// seedFinished creates a completed, a dead and a cancelled message, in that order.
 func (e *env) finish(t *testing.T, trace string) []storage.Ref {
 	t.Helper()
 	var refs []storage.Ref
@@ -91,7 +88,7 @@ func retainFinished(t *testing.T, e *env) {
 	e.advance(t, 48*time.Hour)
 	sum := e.retainAll(t)
 	require.Positive(t, sum.Deleted+sum.PartitionsDropped)
-	require.False(t, e.traces(t, trace), "neither the rows nor the keys are there")
+	require.False(t, e.traces(t, trace), "rows and idempotency keys must be deleted")
 	for _, ref := range refs {
 		_, err := e.store.GetMessage(t.Context(), ref, true)
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)
@@ -104,7 +101,7 @@ func retainFinished(t *testing.T, e *env) {
 }
 
 func retainYounger(t *testing.T, e *env) {
-	e.retainAll(t) // what other tests left behind
+	e.retainAll(t) // clean up after earlier tests
 	e = e.on(e.newQueue(t, retainSettings(time.Hour, 2*time.Hour)))
 	refs := e.finish(t, "trace-younger")
 	e.advance(t, time.Hour-e.tick)
@@ -114,7 +111,7 @@ func retainYounger(t *testing.T, e *env) {
 	}
 	e.advance(t, 2*e.tick)
 	e.retainAll(t)
-	require.Equal(t, storage.StateDead, e.get(t, refs[1]).State, "dead ones have a retention of their own")
+	require.Equal(t, storage.StateDead, e.get(t, refs[1]).State, "dead messages have a separate retention period")
 	for _, ref := range []storage.Ref{refs[0], refs[2]} {
 		_, err := e.store.GetMessage(t.Context(), ref, false)
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)
@@ -163,11 +160,11 @@ func retainLimit(t *testing.T, e *env) {
 	for left > 0 {
 		res, err := e.store.Retain(t.Context(), storage.RetainParams{Limit: 3})
 		require.NoError(t, err)
-		require.LessOrEqual(t, res.Deleted, 3, "in small batches")
+		require.LessOrEqual(t, res.Deleted, 3, "batch exceeds Limit")
 		require.Positive(t, res.Deleted, "%d of %d are left", left, n)
 		left -= min(left, res.Deleted)
 		if left > 0 {
-			require.True(t, res.More, "and says that there is more")
+			require.True(t, res.More, "More must be set")
 		}
 	}
 }
@@ -178,7 +175,7 @@ func retainQueues(t *testing.T, e *env) {
 	gone, kept := brief.finish(t, "trace-brief"), long.finish(t, "trace-long")
 	e.advance(t, 10*time.Hour)
 	e.retainAll(t)
-	require.False(t, e.traces(t, "trace-brief"), "one with a longer retention keeps none of another's")
+	require.False(t, e.traces(t, "trace-brief"), "another queue's longer retention must not keep these rows")
 	for i := range gone {
 		_, err := e.store.GetMessage(t.Context(), gone[i], false)
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)
@@ -188,7 +185,7 @@ func retainQueues(t *testing.T, e *env) {
 	_, err := e.store.UpdateQueue(t.Context(), long.queue.Name, retainSettings(time.Hour, time.Hour), 0)
 	require.NoError(t, err)
 	e.retainAll(t)
-	require.False(t, e.traces(t, "trace-long"), "the present setting of the queue counts")
+	require.False(t, e.traces(t, "trace-long"), "the queue's current setting applies")
 }
 
 func retainKeyReused(t *testing.T, e *env) {
@@ -201,13 +198,13 @@ func retainKeyReused(t *testing.T, e *env) {
 	require.Equal(t, storage.EnqueueInserted, fresh.Status)
 	e.retainAll(t)
 	got := e.enqueueResult(t, m)[0]
-	require.Equal(t, storage.EnqueueDuplicate, got.Status, "the key names the newer message")
+	require.Equal(t, storage.EnqueueDuplicate, got.Status, "the key belongs to the newer message")
 	require.Equal(t, fresh.Ref, got.Ref)
 }
 
 func retainHistory(t *testing.T, e *env) {
 	for i, keep := range []time.Duration{time.Hour, time.Minute} {
-		// Never less than ten minutes.
+		// History is kept for at least ten minutes, even if retention is shorter.
 		q := e.on(e.newQueue(t, retainSettings(keep, time.Hour)))
 		q.one(t)
 		c := q.claimOne(t)
@@ -221,6 +218,6 @@ func retainHistory(t *testing.T, e *env) {
 		require.Equal(t, facts(want), facts(got))
 		e.advance(t, 48*time.Hour)
 		e.retainAll(t)
-		require.Equal(t, storage.ItemLost, q.settle(t, s)[0].Status, fmt.Sprint("and not for ever: ", keep))
+		require.Equal(t, storage.ItemLost, q.settle(t, s)[0].Status, fmt.Sprint("history must eventually be deleted; retention=", keep))
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// retentionRules check that what has passed its retention is not seen any more,
-// whether or not its rows are there, and that its key is free (E5, D6).
+// retentionTests checks that a message past retention is hidden and its idempotency key is
+// reusable, even before Retain deletes it (E5, D6).
 func retentionRules() []rule {
 	return []rule{
 		{name: "E5_D6_a_completed_message_past_its_retention", clocks: settable, run: func(t *testing.T, e *env) {
@@ -19,9 +19,9 @@ func retentionRules() []rule {
 		{name: "E5_D6_a_dead_message_past_its_retention", clocks: settable, run: func(t *testing.T, e *env) {
 			retention(t, e, storage.ActionDeadLetter, storage.StateDead)
 		}},
-		{name: "E5_D6_dead_messages_without_a_retention_stay", clocks: settable, run: retentionForEver},
-		{name: "E5_D6_a_live_message_is_never_past_anything", clocks: settable, run: retentionLive},
-		{name: "E5_D6_the_age_counts_from_when_it_finished", clocks: settable, run: retentionFromFinish},
+		{name: "E5_D6_zero_dead_retention_keeps_forever", clocks: settable, run: retentionForEver},
+		{name: "E5_D6_does_not_apply_to_unfinished_messages", clocks: settable, run: retentionLive},
+		{name: "E5_D6_starts_at_finish_time", clocks: settable, run: retentionFromFinish},
 	}
 }
 

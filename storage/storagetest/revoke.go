@@ -12,52 +12,52 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// revokeRules check how an operator takes a claim away (S8 REVOKED).
+// revokeTests covers Revoke and the LostRevoked cause (S8).
 func revokeRules() []rule {
 	return []rule{
-		{name: "S8_a_claim_is_taken_away_and_its_token_is_dead", clocks: bothClocks, run: revokeHeld},
+		{name: "S8_invalidates_token_and_requeues", clocks: bothClocks, run: revokeHeld},
 		{name: "S8_REVOKED_after_another_worker_has_completed_the_message", clocks: bothClocks, run: revokeThenCompleted},
 		{name: "S8_REVOKED_while_another_worker_holds_the_message", clocks: settable, run: revokeThenClaimed},
-		{name: "S8_REVOKED_twice_on_two_tokens", clocks: settable, run: revokeTwice},
-		{name: "S8_without_a_refund_the_attempt_stays_counted", clocks: settable, run: revokeCounted},
+		{name: "S8_successive_claims", clocks: settable, run: revokeTwice},
+		{name: "S8_attempt_counts_without_refund", clocks: settable, run: revokeCounted},
 		{name: "S8_S4_on_the_last_attempt", clocks: settable, run: revokeLastAttempt},
-		{name: "S8_S14_of_a_message_whose_holder_was_asked_to_stop", clocks: settable, run: revokeCancelled},
-		{name: "S8_E7_of_a_message_that_has_expired", clocks: settable, run: revokeExpired},
-		{name: "S8_nobody_holds_it", clocks: settable, run: revokeNobody},
-		{name: "S8_C3_to_the_tick", clocks: settable, run: revokeTick},
+		{name: "S8_S14_after_cancel_request", clocks: settable, run: revokeCancelled},
+		{name: "S8_E7_expired_message", clocks: settable, run: revokeExpired},
+		{name: "S8_unclaimed_message", clocks: settable, run: revokeNobody},
+		{name: "S8_C3_lease_end_boundary", clocks: settable, run: revokeTick},
 		{name: "S8_no_such_message", clocks: settable, run: revokeNotFound},
-		{name: "S8_E12_a_marked_message_stays_as_it_is", clocks: settable, run: revokeMarked, skip: needsMark},
-		{name: "S8_C14_a_repeat_of_the_claim_does_not_get_it_again", clocks: settable, run: revokeReplay},
-		{name: "S8_C15_a_give_back_of_a_revoked_claim_changes_nothing", clocks: settable, run: revokeGivenBack},
-		{name: "S8_C9_the_message_is_ready_now_and_stands_last", clocks: settable, run: revokeReady},
-		{name: "S8_D6_REVOKED_is_told_as_long_as_the_history_is_kept", clocks: settable, run: revokeRemembered},
-		{name: "S8_S13_a_held_row_bounds_the_wait", clocks: settable, run: revokeHeldRow, skip: needsRowLocks},
-		{name: "S8_S13_a_row_held_across_the_lease_end_is_not_revoked", clocks: settable, run: revokeAcrossLeaseEnd},
+		{name: "S8_E12_settling_message_is_unchanged", clocks: settable, run: revokeMarked, skip: needsMark},
+		{name: "S8_C14_claim_replay_omits_revoked_claim", clocks: settable, run: revokeReplay},
+		{name: "S8_C15_later_unclaim_changes_nothing", clocks: settable, run: revokeGivenBack},
+		{name: "S8_C9_requeues_at_current_time", clocks: settable, run: revokeReady},
+		{name: "S8_D6_cause_is_reported_after_history_expires", clocks: settable, run: revokeRemembered},
+		{name: "S8_S13_locked_row_times_out", clocks: settable, run: revokeHeldRow, skip: needsRowLocks},
+		{name: "S8_S13_lease_expires_during_lock_wait", clocks: settable, run: revokeAcrossLeaseEnd},
 		{name: "O6_S8_a_revoked_head_stays_the_head_of_its_key", clocks: bothClocks, run: revokeOrdered},
-		{name: "O7_S8_a_head_that_a_revocation_ends_lets_its_key_go_on", clocks: settable, run: revokeOrderedEnds},
-		{name: "O7_S8_a_head_that_a_revocation_kills_blocks_its_key", clocks: settable, run: revokeOrderedBlocks},
-		{name: "D12_S8_a_held_head_bounds_the_wait_and_its_key_is_free", clocks: settable, run: revokeOrderedHeld, skip: needsRowLocks},
-		{name: "O1_O5_S8_revocations_racing_workers_of_ordering_keys", clocks: realClock, run: raceRevokeOrdered},
+		{name: "O7_S8_finished_head_advances_key", clocks: settable, run: revokeOrderedEnds},
+		{name: "O7_S8_dead_head_blocks_key", clocks: settable, run: revokeOrderedBlocks},
+		{name: "D12_S8_lock_wait_does_not_hold_key", clocks: settable, run: revokeOrderedHeld, skip: needsRowLocks},
+		{name: "O1_O5_S8_revocations_preserve_key_order", clocks: realClock, run: raceRevokeOrdered},
 		{name: "S8_S7_a_revocation_racing_a_completion_has_one_winner", clocks: realClock, run: raceRevokeComplete},
 		{name: "S8_R3_a_revocation_racing_a_renewal", clocks: realClock, run: raceRevokeRenew},
 		{name: "S8_C1_revocations_racing_claimers", clocks: realClock, run: raceRevokeClaim},
 	}
 }
 
-// revoke takes the claim of a message away, where there is one.
+// revoke calls Revoke and asserts that the returned message matches the stored one.
 func (e *env) revoke(t *testing.T, ref storage.Ref, refund bool) storage.RevokeResult {
 	t.Helper()
 	res, err := e.store.Revoke(t.Context(), storage.RevokeParams{Ref: ref, Refund: refund})
 	require.NoError(t, err, "revoke")
 	e.checkNow(t, res.Now)
-	require.Equal(t, ref, res.Message.Ref, "revoke tells the message")
+	require.Equal(t, ref, res.Message.Ref, "Revoke must return the message")
 	got := e.get(t, ref)
 	got.Payload = nil
-	require.Equal(t, got, res.Message, "the message is what the call made of it")
+	require.Equal(t, got, res.Message, "Revoke must return the updated message")
 	return res
 }
 
-// revoked requires that a claim was there and is taken away.
+// mustRevoke revokes c and asserts that its token is no longer valid.
 func (e *env) revoked(t *testing.T, c storage.Claimed, refund bool) storage.RevokeResult {
 	t.Helper()
 	res := e.revoke(t, c.Message.Ref, refund)
@@ -67,7 +67,7 @@ func (e *env) revoked(t *testing.T, c storage.Claimed, refund bool) storage.Revo
 	return res
 }
 
-// notRevoked requires that nobody held the message and that nothing changes.
+// requireNotRevoked asserts that Revoke finds no claim on ref and changes nothing.
 func (e *env) notRevoked(t *testing.T, ref storage.Ref, state storage.State) {
 	t.Helper()
 	e.unchanged(t, func() {
@@ -87,16 +87,16 @@ func revokeHeld(t *testing.T, e *env) {
 	require.True(t, res.Ready)
 	m := res.Message
 	require.Equal(t, storage.StatePending, m.State)
-	require.Zero(t, m.Attempt, "the attempt is given back")
-	require.True(t, m.LeaseEnd.IsZero(), "no lease is left")
+	require.Zero(t, m.Attempt, "the attempt must be refunded")
+	require.True(t, m.LeaseEnd.IsZero(), "the lease must be cleared")
 	if e.settable() {
 		sameTime(t, e.now, m.ReadyTime, "ready now")
 	}
-	require.Equal(t, neighbour, e.liveRow(t, refs[1]), "the neighbour is untouched")
+	require.Equal(t, neighbour, e.liveRow(t, refs[1]), "the other message must not change")
 	e.notRevoked(t, refs[0], storage.StatePending)
 
 	again := e.claimOneAs(t, "B", lease)
-	require.Equal(t, refs[0], again.Message.Ref, "claimable at once")
+	require.Equal(t, refs[0], again.Message.Ref, "claimable immediately")
 	require.NotEqual(t, cs[0].Token, again.Token)
 	require.EqualValues(t, 1, again.Message.Attempt)
 	e.complete(t, again)
@@ -110,7 +110,7 @@ func revokeThenCompleted(t *testing.T, e *env) {
 	fresh := e.claimOneAs(t, "B", lease)
 	e.complete(t, fresh)
 	e.requireLost(t, old, storage.LostRevoked)
-	require.Equal(t, storage.ItemAlreadySettled, e.settle(t, settlement(fresh, storage.ActionComplete))[0].Status, "S5 of the other")
+	require.Equal(t, storage.ItemAlreadySettled, e.settle(t, settlement(fresh, storage.ActionComplete))[0].Status, "S5: the new claim is replayable")
 	e.notRevoked(t, ref, storage.StateCompleted)
 }
 
@@ -121,7 +121,7 @@ func revokeThenClaimed(t *testing.T, e *env) {
 	fresh := e.claimOneAs(t, "B", lease)
 	row := e.liveRow(t, ref)
 	e.requireLost(t, old, storage.LostRevoked)
-	require.Equal(t, row, e.liveRow(t, ref), "S1: the row of the new owner is byte for byte as before")
+	require.Equal(t, row, e.liveRow(t, ref), "S1: the new claim's row must not change")
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(fresh, storage.ActionRetry))[0].Status)
 	e.requireLost(t, old, storage.LostRevoked)
 }
@@ -222,7 +222,7 @@ func revokeMarked(t *testing.T, e *env) {
 	e.in.Mark(t, ref, e.now)
 	e.notRevoked(t, ref, storage.StateCompleted)
 	got := e.settle(t, settlement(c, storage.ActionComplete))[0]
-	require.Equal(t, storage.ItemAlreadySettled, got.Status, "the mark stands")
+	require.Equal(t, storage.ItemAlreadySettled, got.Status, "the mark is unaffected")
 }
 
 func revokeReplay(t *testing.T, e *env) {
@@ -236,7 +236,7 @@ func revokeReplay(t *testing.T, e *env) {
 	fresh := e.claimOneAs(t, "B", lease)
 	require.Equal(t, refs[0], fresh.Message.Ref)
 	again = e.claimWithID(t, "A", claimID(1), 2)
-	require.Equal(t, refs[1:], refsOf(again.Messages), "a claim of another is never handed out")
+	require.Equal(t, refs[1:], refsOf(again.Messages), "a replay must not return another worker's claim")
 	e.revoked(t, again.Messages[0], true)
 	again = e.claimWithID(t, "A", claimID(1), 2)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
@@ -269,7 +269,7 @@ func revokeRemembered(t *testing.T, e *env) {
 	ref := e.one(t, maxAttempts(1))
 	c := e.claimOne(t)
 	e.revoked(t, c, false)
-	// The dead message outlives the history: it says the same.
+	// After the settlement history expires, the dead row still records the revocation.
 	e.advance(t, time.Hour+time.Second)
 	for {
 		res, err := e.store.Retain(t.Context(), storage.RetainParams{Limit: 1000})
@@ -290,13 +290,14 @@ func revokeHeldRow(t *testing.T, e *env) {
 	defer stop()
 	_, err := e.store.Revoke(ctx, storage.RevokeParams{Ref: ref})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
-	require.NoError(t, ctx.Err(), "the wait is the backend's own")
+	require.NoError(t, ctx.Err(), "the backend must apply its own lock timeout")
 	release()
-	require.Equal(t, storage.StateProcessing, e.get(t, ref).State, "nothing happens later")
+	require.Equal(t, storage.StateProcessing, e.get(t, ref).State, "the failed call must not take effect later")
 	e.revoked(t, c, true)
 }
 
-// revokeAcrossLeaseEnd: what waited for the row past the lease end finds nobody who holds it.
+// revokeAcrossLeaseEnd lets the lease expire while Revoke waits for the row lock, which leaves
+// nothing to revoke.
 func revokeAcrossLeaseEnd(t *testing.T, e *env) {
 	ref := e.one(t)
 	c := e.claimOne(t)
@@ -317,9 +318,9 @@ func revokeAcrossLeaseEnd(t *testing.T, e *env) {
 	}
 	e.advanceTo(t, c.Message.LeaseEnd)
 	release()
-	got := receive(t, done, "the answer of Revoke")
+	got := receive(t, done, "Revoke result")
 	require.NoError(t, got.err)
-	require.False(t, got.res.Revoked, "the lease was over when the lock was had")
+	require.False(t, got.res.Revoked, "the lease expired before the lock was acquired")
 	require.Equal(t, storage.StateProcessing, got.res.Message.State)
 	e.requireLost(t, c, storage.LostLeaseExpired)
 }
@@ -352,7 +353,7 @@ func raceRevokeComplete(t *testing.T, e *env) {
 			continue
 		}
 		revoked++
-		require.True(t, took.Revoked, "round %d: nobody won: %+v", round, got)
+		require.True(t, took.Revoked, "round %d: neither call won: %+v", round, got)
 		require.Equal(t, storage.ItemLost, got.Status)
 		require.Equal(t, storage.LostRevoked, got.Cause)
 		e.requireLost(t, c, storage.LostRevoked)
@@ -365,7 +366,7 @@ func raceRevokeRenew(t *testing.T, e *env) {
 	for range 30 {
 		ref := e.one(t)
 		c := e.claimOneAs(t, "A", time.Minute)
-		// Renewals go on until one is refused; after that none is accepted any more.
+		// Renew in a loop. Once one renewal is rejected, no later one may succeed.
 		refused := 0
 		err := together(2, func(i int) error {
 			ctx, cancel := context.WithTimeout(t.Context(), soon)
@@ -373,7 +374,7 @@ func raceRevokeRenew(t *testing.T, e *env) {
 			if i == 1 {
 				res, err := e.other.Revoke(ctx, storage.RevokeParams{Ref: ref, Refund: true})
 				if err == nil && !res.Revoked {
-					err = fmt.Errorf("the lease is live, and nobody else ends it: %+v", res)
+					err = fmt.Errorf("live lease was not revoked: %+v", res)
 				}
 				return err
 			}
@@ -388,7 +389,7 @@ func raceRevokeRenew(t *testing.T, e *env) {
 				case got.Status == storage.ItemLost && got.Cause == storage.LostRevoked:
 					refused++
 				case got.Status != storage.ItemApplied && got.Status != storage.ItemUnknown:
-					return fmt.Errorf("renewal answered %+v", got)
+					return fmt.Errorf("unexpected renewal result %+v", got)
 				}
 			}
 			return nil
@@ -399,8 +400,8 @@ func raceRevokeRenew(t *testing.T, e *env) {
 	}
 }
 
-// raceRevokeClaim: claimers on two stores take what revocations put back; each delivery has a
-// token of its own, and of all claims of a message only the last one completes it.
+// raceRevokeClaim revokes messages while workers on two replicas reclaim them. Every delivery must
+// have a unique token, and only a message's latest claim may complete it.
 func raceRevokeClaim(t *testing.T, e *env) {
 	const n, claimers, revocations = 20, 3, 300
 	q := settings()
@@ -488,7 +489,7 @@ func revokeOrderedEnds(t *testing.T, e *env) {
 	res := e.revoked(t, e.claimKeyed(t, dead)[0], false)
 	require.Equal(t, storage.StateDead, res.Message.State)
 	require.Equal(t, "a", res.Message.OrderingKey)
-	require.True(t, res.Ready, "the next one of the key")
+	require.True(t, res.Ready, "the key must advance")
 	e.checkKeys(t)
 	c := e.claimKeyed(t, cancelled)[0]
 	require.Equal(t, storage.StateProcessing, e.cancel(t, cancelled))
@@ -505,13 +506,13 @@ func revokeOrderedBlocks(t *testing.T, e *env) {
 	e.one(t, ordered("a"))
 	res := e.revoked(t, e.claimKeyed(t, dead)[0], false)
 	require.Equal(t, storage.StateDead, res.Message.State)
-	require.False(t, res.Ready, "the key waits for the dead one (O7)")
+	require.False(t, res.Ready, "O7: the dead head blocks the key")
 	e.claimNothing(t)
 	e.checkKeys(t, "a")
 }
 
-// revokeOrderedHeld: while a user holds the head, a revocation that waits for it keeps nobody
-// from the rest of the key.
+// revokeOrderedLocked checks that a Revoke waiting for a locked head does not block enqueues to the
+// same key.
 func revokeOrderedHeld(t *testing.T, e *env) {
 	ref := e.one(t, ordered("a"))
 	c := e.claimOneAs(t, "A", time.Hour)
@@ -525,15 +526,15 @@ func revokeOrderedHeld(t *testing.T, e *env) {
 		eventually(t, "the revocation waits", func() bool { return e.in.Waiting(t) })
 	}
 	next := e.one(t, ordered("a"))
-	require.ErrorIs(t, receive(t, done, "the end of the wait"), storage.ErrUnavailable)
+	require.ErrorIs(t, receive(t, done, "lock timeout"), storage.ErrUnavailable)
 	release()
 	e.revoked(t, c, true)
 	e.completeNext(t, e.claimKeyed(t, ref)[0])
 	e.complete(t, e.claimKeyed(t, next)[0])
 }
 
-// raceRevokeOrdered: workers on two stores work keys off while revocations strike; every
-// message is completed once, and those of a key in their order.
+// raceRevokeOrdered revokes claims while workers on two replicas process ordering keys. Every
+// message must complete exactly once, in key order.
 func raceRevokeOrdered(t *testing.T, e *env) {
 	const keys, each, workers = 4, 12, 3
 	q := settings()
@@ -548,7 +549,7 @@ func raceRevokeOrdered(t *testing.T, e *env) {
 	ctx, cancel := context.WithTimeout(t.Context(), soon)
 	defer cancel()
 	var completed, revoked atomic.Int64
-	var last atomic.Pointer[storage.Ref] // taken by a worker
+	var last atomic.Pointer[storage.Ref] // most recently claimed message
 	err := together(workers+1, func(i int) error {
 		if i == workers {
 			for k := 0; completed.Load() < keys*each; k++ {
@@ -573,7 +574,7 @@ func raceRevokeOrdered(t *testing.T, e *env) {
 			}
 			for _, c := range out.Messages {
 				last.Store(&c.Message.Ref)
-				if _, err := stores[i%2].Now(ctx); err != nil { // a moment in which it can be taken away
+				if _, err := stores[i%2].Now(ctx); err != nil { // give Revoke time to run
 					return err
 				}
 				res, err := stores[i%2].Settle(ctx, storage.SettleParams{Items: []storage.Settlement{settlement(c, storage.ActionComplete)}})
@@ -585,7 +586,7 @@ func raceRevokeOrdered(t *testing.T, e *env) {
 					completed.Add(1)
 				case got.Status == storage.ItemLost && got.Cause == storage.LostRevoked, got.Status == storage.ItemUnknown:
 				default:
-					return fmt.Errorf("complete answered %+v", got)
+					return fmt.Errorf("unexpected completion result %+v", got)
 				}
 			}
 		}

@@ -12,26 +12,26 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// roundTripRules check E8 and E11: what goes in comes out, byte for byte, and
-// names compare by bytes.
+// roundTripTests checks that values are stored exactly (E8) and compared bytewise (E11).
 func roundTripRules() []rule {
 	return []rule{
-		{name: "E8_payloads_of_all_bytes", clocks: bothClocks, run: tripPayloads},
+		{name: "E8_binary_payloads", clocks: bothClocks, run: tripPayloads},
 		{name: "E8_attributes", clocks: bothClocks, run: tripAttributes},
-		{name: "E8_strings_of_every_script", clocks: settable, run: tripStrings},
-		{name: "E8_results_and_no_result", clocks: bothClocks, run: tripResults},
+		{name: "E8_unicode_strings", clocks: settable, run: tripStrings},
+		{name: "E8_results", clocks: bothClocks, run: tripResults},
 		{name: "E11_queue_names_compare_by_bytes", clocks: bothClocks, run: tripNames},
 		{name: "E11_idempotency_keys_compare_by_bytes", clocks: bothClocks, run: tripKeys},
 		{name: "E11_worker_ids_compare_by_bytes", clocks: settable, run: tripWorkers},
-		{name: "E8_times_keep_every_tick", clocks: settable, run: tripTimes},
+		{name: "E8_timestamp_precision", clocks: settable, run: tripTimes},
 	}
 }
 
-// words are strings that some collation, normal form or encoding takes for others.
+// confusableStrings returns distinct strings that a collation, normalization or encoding might
+// treat as equal or alter.
 func words() []string {
 	return []string{
 		"plain", "Plain", "PLAIN", "plain ", " plain", "plain\t", "plain\n",
-		"e\u0301t\u00e9", "\u00e9te\u0301", "\u00e9t\u00e9", "ete", // one look, three spellings
+		"e\u0301t\u00e9", "\u00e9te\u0301", "\u00e9t\u00e9", "ete", // combining, precomposed and unaccented
 		"stra\u00dfe", "strasse", "\u0130", "i\u0307", "\u0131", "I", "i",
 		"\u05e9\u05dc\u05d5\u05dd", "\u202eabc\u202c", "\u0627\u0644\u0639\u0631\u0628\u064a\u0629",
 		"\U0001F600", "\U0001F468\u200D\U0001F469\u200D\U0001F467", "\U0010FFFF", "\uFFFD", "\uFEFFplain", "\uFFFF",
@@ -70,8 +70,8 @@ func tripPayloads(t *testing.T, e *env) {
 		require.True(t, bytes.Equal(payloads[i], e.get(t, c.Message.Ref).Payload), "payload %d, live", i)
 		without, err := e.store.GetMessage(t.Context(), c.Message.Ref, false)
 		require.NoError(t, err)
-		require.Nil(t, without.Payload, "nil where the call did not ask for it")
-		require.EqualValues(t, len(payloads[i]), without.PayloadBytes, "the size is told anyway")
+		require.Nil(t, without.Payload, "the payload was not requested")
+		require.EqualValues(t, len(payloads[i]), without.PayloadBytes, "the size is always reported")
 		e.settle(t, settlement(c, []storage.Action{storage.ActionComplete, storage.ActionDeadLetter}[i%2]))
 		done := e.get(t, c.Message.Ref)
 		require.True(t, bytes.Equal(payloads[i], done.Payload), "payload %d, finished", i)
@@ -151,7 +151,7 @@ func tripNames(t *testing.T, e *env) {
 	ids := map[string]int32{}
 	for _, name := range names {
 		q, err := e.store.CreateQueue(t.Context(), name, settings(), 0)
-		require.NoError(t, err, "%q is another name", name)
+		require.NoError(t, err, "%q must be a distinct name", name)
 		require.Equal(t, name, q.Name)
 		ids[name] = q.ID
 	}

@@ -10,25 +10,25 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// settleRules check what an applied settlement does; what is refused is in the
-// fence rules, what is repeated in the repeat rules.
+// settleTests covers successful settlements. See fenceTests for rejected ones and settleReplayTests
+// for replays.
 func settleRules() []rule {
 	return []rule{
 		{name: "S3_complete_finishes_and_keeps_the_result", clocks: settable, run: settleComplete},
 		{name: "S3_retry_with_a_delay", clocks: settable, run: settleRetry},
 		{name: "S3_retry_with_delay_zero_is_ready_now", clocks: settable, run: settleRetryNow},
-		{name: "S3_retry_without_a_delay_takes_the_policy_of_the_queue", clocks: settable, run: settleRetryPolicy},
+		{name: "S3_retry_defaults_to_queue_policy", clocks: settable, run: settleRetryPolicy},
 		{name: "S3_jitter_stays_inside_the_policy", clocks: settable, run: settleJitter},
-		{name: "S3_the_policy_is_that_of_now", clocks: settable, run: settlePolicyUpdated},
-		{name: "S3_the_policy_at_the_edge_of_its_numbers", clocks: settable, run: settlePolicyLarge},
+		{name: "S3_retry_uses_current_policy", clocks: settable, run: settlePolicyUpdated},
+		{name: "S3_backoff_does_not_overflow", clocks: settable, run: settlePolicyLarge},
 		{name: "S3_dead_letter_keeps_reason_and_error", clocks: settable, run: settleDead},
 		{name: "S3_release_refunds_the_attempt", clocks: settable, run: settleRelease},
-		{name: "S3_an_applied_settlement_one_tick_before_the_lease_end", clocks: settable, run: settleJustInTime},
-		{name: "S4_retry_without_an_attempt_left_ends_dead", clocks: settable, run: settleExhausted},
+		{name: "S3_succeeds_one_tick_before_lease_end", clocks: settable, run: settleJustInTime},
+		{name: "S4_retry_on_last_attempt_is_dead", clocks: settable, run: settleExhausted},
 		{name: "S4_release_and_complete_on_the_last_attempt", clocks: settable, run: settleLastAttempt},
-		{name: "S4_no_limit_of_attempts", clocks: settable, run: settleNoLimit},
+		{name: "S4_unlimited_attempts", clocks: settable, run: settleNoLimit},
 		{name: "S9_an_error_of_2000_bytes_round_trips", clocks: settable, run: settleLongError},
-		{name: "S11_one_stale_one_unknown_one_zero_among_100_leave_97_outcomes", clocks: bothClocks, run: settleBatch},
+		{name: "S11_invalid_items_do_not_affect_batch", clocks: bothClocks, run: settleBatch},
 		{name: "S11_all_actions_and_many_queues_in_one_batch", clocks: bothClocks, run: settleMixed},
 		{name: "S7_the_same_message_in_several_items_is_applied_once", clocks: bothClocks, run: settleSameTwice},
 	}
@@ -45,7 +45,7 @@ func settleComplete(t *testing.T, e *env) {
 	require.Equal(t, storage.OutcomeCompleted, got.Outcome)
 	require.Equal(t, storage.DeadReasonNone, got.DeadReason)
 	sameTime(t, e.now, got.SettleTime, "settle time")
-	require.True(t, got.AvailableTime.IsZero(), "a finished message has no ready time ahead")
+	require.True(t, got.AvailableTime.IsZero(), "a finished message has no next ready time")
 	m := e.get(t, ref)
 	require.Equal(t, storage.StateCompleted, m.State)
 	require.Equal(t, []byte{0, 1, 255}, m.Result)
@@ -64,7 +64,7 @@ func settleRetry(t *testing.T, e *env) {
 	c := e.claimOneAs(t, "A", time.Minute)
 	e.advance(t, time.Second)
 	s := settlement(c, storage.ActionRetry)
-	s.Delay, s.Error = 90*time.Second, "downstream is away"
+	s.Delay, s.Error = 90*time.Second, "downstream unavailable"
 	got := e.settle(t, s)[0]
 	require.Equal(t, storage.ItemApplied, got.Status)
 	require.Equal(t, storage.OutcomeRetried, got.Outcome)
@@ -72,14 +72,14 @@ func settleRetry(t *testing.T, e *env) {
 	sameTime(t, e.now.Add(90*time.Second), got.AvailableTime, "next ready time")
 	m := e.get(t, ref)
 	require.Equal(t, storage.StatePending, m.State)
-	require.EqualValues(t, 1, m.Attempt, "the attempt stays counted")
-	require.Equal(t, "downstream is away", m.LastError)
-	sameTime(t, e.now.Add(90*time.Second), m.ReadyTime, "ready time of the row")
+	require.EqualValues(t, 1, m.Attempt, "the attempt must not be refunded")
+	require.Equal(t, "downstream unavailable", m.LastError)
+	sameTime(t, e.now.Add(90*time.Second), m.ReadyTime, "stored ready time")
 	require.True(t, m.FinishTime.IsZero())
 	e.advance(t, 90*time.Second)
 	again := e.claimOneAs(t, "B", time.Minute)
 	require.EqualValues(t, 2, again.Message.Attempt)
-	require.Equal(t, "downstream is away", again.Message.LastError, "the next worker sees the error")
+	require.Equal(t, "downstream unavailable", again.Message.LastError, "the next worker sees the error")
 }
 
 func settleRetryNow(t *testing.T, e *env) {
@@ -96,8 +96,8 @@ func settleRetryNow(t *testing.T, e *env) {
 	require.Equal(t, ref, e.claimOne(t).Message.Ref)
 }
 
-// retryByPolicy claims the message and retries it without a delay; it returns the
-// delay that the policy gave.
+// retryByPolicy claims a message, retries it without an explicit delay and returns the delay chosen
+// by the queue's policy.
 func (e *env) retryByPolicy(t *testing.T, attempt int) time.Duration {
 	t.Helper()
 	c := e.claimOne(t)
@@ -107,11 +107,11 @@ func (e *env) retryByPolicy(t *testing.T, attempt int) time.Duration {
 	got := e.settle(t, s)[0]
 	require.Equal(t, storage.ItemApplied, got.Status)
 	require.Equal(t, storage.OutcomeRetried, got.Outcome)
-	sameTime(t, got.AvailableTime, e.get(t, c.Message.Ref).ReadyTime, "ready time of the row")
+	sameTime(t, got.AvailableTime, e.get(t, c.Message.Ref).ReadyTime, "stored ready time")
 	d := got.AvailableTime.Sub(e.now)
 	if d > 0 {
 		e.advance(t, d-e.tick)
-		require.Empty(t, e.claimN(t, 1), "not one tick earlier")
+		require.Empty(t, e.claimN(t, 1), "claimed one tick early")
 		e.advance(t, e.tick)
 	}
 	return d
@@ -156,12 +156,12 @@ func settleJitter(t *testing.T, e *env) {
 		low, high := most, time.Duration(0)
 		for _, got := range e.settle(t, items...) {
 			d := got.AvailableTime.Sub(e.now)
-			require.LessOrEqual(t, d, most, "never above the delay, so never above Max")
+			require.LessOrEqual(t, d, most, "jitter must not increase the delay")
 			require.GreaterOrEqual(t, d, most/2-e.tick)
 			seen[d], low, high = true, min(low, d), max(high, d)
 		}
-		require.Greater(t, len(seen), n/4, "attempt %d: each item draws its own", attempt+1)
-		require.Greater(t, high-low, most/8, "over the whole range")
+		require.Greater(t, len(seen), n/4, "attempt %d: jitter must vary by item", attempt+1)
+		require.Greater(t, high-low, most/8, "jitter must spread across its range")
 		e.advance(t, most)
 	}
 }
@@ -177,7 +177,7 @@ func settlePolicyUpdated(t *testing.T, e *env) {
 }
 
 func settlePolicyLarge(t *testing.T, e *env) {
-	// 10 to the power of 399 is no float64: the cap must hold without an overflow.
+	// The multiplier overflows float64 within 40 attempts. The delay must still be capped at Max.
 	s := settings()
 	s.MaxAttempts = 0
 	s.Retry = storage.RetryPolicy{Min: time.Second, Max: 2 * time.Second, Multiplier: 1e10, Jitter: 0}
@@ -223,7 +223,7 @@ func settleRelease(t *testing.T, e *env) {
 	ref := e.one(t, maxAttempts(2))
 	for i := range 5 {
 		c := e.claimOne(t)
-		require.EqualValues(t, 1, c.Message.Attempt, "the next delivery has the same number")
+		require.EqualValues(t, 1, c.Message.Attempt, "a release must not use up an attempt")
 		s := settlement(c, storage.ActionRelease)
 		s.Delay = time.Duration(i) * time.Second
 		got := e.settle(t, s)[0]
@@ -234,7 +234,7 @@ func settleRelease(t *testing.T, e *env) {
 		require.Zero(t, m.Attempt)
 		require.Equal(t, storage.StatePending, m.State)
 		require.Empty(t, m.LastError)
-		sameTime(t, e.now.Add(s.Delay), m.ReadyTime, "ready time of the row")
+		sameTime(t, e.now.Add(s.Delay), m.ReadyTime, "stored ready time")
 		e.advance(t, s.Delay)
 	}
 }
@@ -260,24 +260,23 @@ func settleExhausted(t *testing.T, e *env) {
 	s.Delay = 0
 	require.Equal(t, storage.OutcomeRetried, e.settle(t, s)[0].Outcome, "max_attempts = n allows n deliveries")
 	s = settlement(e.claimOne(t), storage.ActionRetry)
-	s.Error, s.Delay = "still away", time.Hour
+	s.Error, s.Delay = "still unavailable", time.Hour
 	got := e.settle(t, s)[0]
 	require.Equal(t, storage.ItemApplied, got.Status)
 	require.Equal(t, storage.OutcomeDead, got.Outcome)
 	require.Equal(t, storage.DeadReasonAttemptsExhausted, got.DeadReason)
 	sameTime(t, e.now, got.SettleTime, "settle time")
-	require.True(t, got.AvailableTime.IsZero(), "a dead message has no ready time ahead")
+	require.True(t, got.AvailableTime.IsZero(), "a dead message has no next ready time")
 	m := e.get(t, ref)
 	require.Equal(t, storage.StateDead, m.State)
 	require.Equal(t, storage.DeadReasonAttemptsExhausted, m.DeadReason)
-	require.Equal(t, "still away", m.LastError)
+	require.Equal(t, "still unavailable", m.LastError)
 	require.EqualValues(t, 2, m.Attempt)
 	require.Nil(t, e.in.Row(t, ref))
 	e.advance(t, 2*time.Hour)
 	e.claimNothing(t)
 
-	// The limit of the queue counts where the message has none of its own; it is that of
-	// the enqueue.
+	// A message without its own limit uses the queue's limit as of enqueue time.
 	q := settings()
 	q.MaxAttempts = 1
 	other := e.on(e.newQueue(t, q))
@@ -396,7 +395,7 @@ func settleSameTwice(t *testing.T, e *env) {
 	for _, got := range e.settle(t, complete, stale, complete, settlement(c, storage.ActionRetry), complete) {
 		statuses[got.Status]++
 	}
-	// Which of them is applied is open; that one is, and that the others are told, is not.
+	// The backend may choose which item to apply, but must apply exactly one.
 	require.Equal(t, 1, statuses[storage.ItemApplied])
 	require.Equal(t, 1, statuses[storage.ItemLost])
 	require.Equal(t, 3, statuses[storage.ItemAlreadySettled]+statuses[storage.ItemSettled])

@@ -10,33 +10,33 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// sweepRules check what ends by itself: the last attempt (C18) and what has expired (E7).
+// sweepTests covers lease expiry on the last attempt (C18) and message expiry (E7).
 func sweepRules() []rule {
 	return []rule{
-		{name: "C18_S8_a_last_attempt_whose_lease_is_over_is_dead", clocks: bothClocks, run: sweepLastAttempt},
-		{name: "C18_not_one_tick_before_the_lease_end", clocks: settable, run: sweepTick},
-		{name: "C18_what_may_be_delivered_again_is_left_alone", clocks: settable, run: sweepLeavesAlone},
-		{name: "C18_a_queue_without_a_limit_of_attempts", clocks: settable, run: sweepUnlimited},
+		{name: "C18_S8_expired_last_attempt_is_dead", clocks: bothClocks, run: sweepLastAttempt},
+		{name: "C18_lease_end_boundary", clocks: settable, run: sweepTick},
+		{name: "C18_skips_deliverable_messages", clocks: settable, run: sweepLeavesAlone},
+		{name: "C18_unlimited_attempts", clocks: settable, run: sweepUnlimited},
 		{name: "C18_exactly_max_attempts_deliveries", clocks: bothClocks, run: sweepEveryAttempt},
-		{name: "C18_a_whole_pass_by_pages_finds_all", clocks: settable, run: sweepPages},
-		{name: "C18_a_sweep_by_references_touches_nothing_else", clocks: settable, run: sweepByRefs},
-		{name: "C18_references_that_are_gone_or_never_were", clocks: settable, run: sweepUnknown},
+		{name: "C18_paging_covers_all_messages", clocks: settable, run: sweepPages},
+		{name: "C18_checks_only_given_references", clocks: settable, run: sweepByRefs},
+		{name: "C18_unknown_references", clocks: settable, run: sweepUnknown},
 		{name: "C18_a_sweep_that_finds_nothing_writes_nothing", clocks: settable, run: sweepNothing},
-		{name: "W7_a_pass_tells_of_leases_that_are_over", clocks: settable, run: sweepOverdue},
+		{name: "W7_reports_expired_leases", clocks: settable, run: sweepOverdue},
 		{name: "C18_a_marked_message_is_not_swept", clocks: settable, run: sweepMarked, skip: needsMark},
-		{name: "C18_S13_a_held_row_is_left_for_the_next_time", clocks: bothClocks, run: sweepHeld, skip: needsRowLocks},
-		{name: "C18_E1_the_key_of_a_dead_message_stays_taken", clocks: settable, run: sweepKey},
-		{name: "S5_a_settlement_before_the_sweep_is_still_answered", clocks: settable, run: sweepHistory},
+		{name: "C18_S13_skips_locked_row", clocks: bothClocks, run: sweepHeld, skip: needsRowLocks},
+		{name: "C18_E1_idempotency_key_stays_reserved", clocks: settable, run: sweepKey},
+		{name: "S5_keeps_settlement_history", clocks: settable, run: sweepHistory},
 		{name: "E7_expired_before_it_was_claimed", clocks: bothClocks, run: expirePending},
 		{name: "E7_expired_when_it_was_enqueued", clocks: bothClocks, run: expireAtOnce},
 		{name: "E7_expired_while_it_was_delayed", clocks: settable, run: expireDelayed},
-		{name: "E7_to_the_tick", clocks: settable, run: expireTick},
-		{name: "E7_a_live_lease_outlives_it", clocks: settable, run: expireOutlived},
+		{name: "E7_expire_time_boundary", clocks: settable, run: expireTick},
+		{name: "E7_live_lease_outlasts_expire_time", clocks: settable, run: expireOutlived},
 		{name: "E7_expired_at_the_lease_end_is_not_delivered_again", clocks: bothClocks, run: expireReclaim},
 		{name: "E7_S3_retry_of_an_expired_message", clocks: settable, run: func(t *testing.T, e *env) { expireSettled(t, e, storage.ActionRetry) }},
 		{name: "E7_S3_release_of_an_expired_message", clocks: settable, run: func(t *testing.T, e *env) { expireSettled(t, e, storage.ActionRelease) }},
-		{name: "E7_E8_the_expire_time_is_read_back", clocks: settable, run: expireRead},
-		{name: "E7_E3_the_expire_time_is_no_content", clocks: settable, run: expireContent},
+		{name: "E7_E8_expire_time_round_trips", clocks: settable, run: expireRead},
+		{name: "E7_E3_expire_time_is_not_compared", clocks: settable, run: expireContent},
 	}
 }
 
@@ -47,7 +47,7 @@ func needsMark(in *Instance, _ storage.Capabilities) string {
 	return ""
 }
 
-// short is a lease that a test on the real clock waits for.
+// shortLease is for tests that wait for a lease to expire.
 const short = 60 * time.Millisecond
 
 func sweepLastAttempt(t *testing.T, e *env) {
@@ -69,7 +69,7 @@ func sweepLastAttempt(t *testing.T, e *env) {
 }
 
 func sweepTick(t *testing.T, e *env) {
-	e.sweepAll(t, 100) // what other tests left behind
+	e.sweepAll(t, 100) // clean up after earlier tests
 	ref := e.one(t, maxAttempts(1))
 	c := e.claimOne(t)
 	e.advanceTo(t, c.Message.LeaseEnd.Add(-e.tick))
@@ -87,7 +87,7 @@ func sweepTick(t *testing.T, e *env) {
 }
 
 func sweepLeavesAlone(t *testing.T, e *env) {
-	e.sweepAll(t, 100) // what other tests left behind
+	e.sweepAll(t, 100) // clean up after earlier tests
 	refs := []storage.Ref{
 		e.one(t, maxAttempts(2)), e.one(t, maxAttempts(1)), e.one(t, maxAttempts(1), delay(time.Hour)),
 	}
@@ -128,8 +128,8 @@ func sweepEveryAttempt(t *testing.T, e *env) {
 }
 
 func sweepPages(t *testing.T, e *env) {
-	e.sweepAll(t, 100) // what other tests left behind
-	// Last attempts in two queues, between messages that must stay.
+	e.sweepAll(t, 100) // clean up after earlier tests
+	// Interleave last attempts in two queues with messages that must not be swept.
 	other := e.on(e.newQueue(t, settings()))
 	var dead, stay []storage.Ref
 	for _, q := range []*env{e, other} {
@@ -142,7 +142,7 @@ func sweepPages(t *testing.T, e *env) {
 	e.advance(t, lease)
 	sum, pages := e.sweepAll(t, 3)
 	require.Equal(t, len(dead), sum.Dead)
-	require.GreaterOrEqual(t, pages, (len(dead)+len(stay))/3, "the limit bounds what is looked at")
+	require.GreaterOrEqual(t, pages, (len(dead)+len(stay))/3, "Limit must bound the page size")
 	for _, ref := range dead {
 		require.Equal(t, storage.StateDead, e.get(t, ref).State)
 	}
@@ -153,10 +153,10 @@ func sweepPages(t *testing.T, e *env) {
 	require.Zero(t, sum.Dead)
 }
 
-// sweepOverdue: whoever granted the leases may be gone, so a pass tells every server of those that
-// are over, whatever queue and key they belong to, and of nothing that no claim would take.
+// sweepOverdue checks that Sweep reports every reclaimable expired lease and nothing else. Replicas
+// rely on this if the one that granted a lease has died.
 func sweepOverdue(t *testing.T, e *env) {
-	e.sweepAll(t, 100) // what other tests left behind
+	e.sweepAll(t, 100) // clean up after earlier tests
 	overdue := func(q *env) (ready []time.Time) {
 		sum, _ := e.sweepAll(t, 3)
 		for _, o := range sum.Overdue {
@@ -183,7 +183,7 @@ func sweepOverdue(t *testing.T, e *env) {
 	e.advanceTo(t, first.Message.LeaseEnd)
 	require.Equal(t, []time.Time{first.Message.ReadyTime}, overdue(e))
 	e.advanceTo(t, last.Add(lease))
-	require.Empty(t, overdue(ending), "the sweep ends them")
+	require.Empty(t, overdue(ending), "swept messages are not overdue")
 	e.unchanged(t, func() { require.Equal(t, []time.Time{first.Message.ReadyTime}, overdue(e), "the earliest of three") })
 	require.Equal(t, []time.Time{head.Message.ReadyTime}, overdue(keyed))
 	require.Len(t, e.claimN(t, 10), 4)
@@ -199,12 +199,12 @@ func sweepByRefs(t *testing.T, e *env) {
 		rows[ref] = e.liveRow(t, ref)
 	}
 	res := e.sweep(t, refs[2], refs[0], refs[1], refs[0])
-	require.Equal(t, 3, res.Dead, "one that is named twice dies once")
+	require.Equal(t, 3, res.Dead, "a duplicate reference counts once")
 	require.Zero(t, res.Next)
 	for ref, row := range rows {
 		require.Equal(t, row, e.liveRow(t, ref))
 	}
-	require.Equal(t, 3, e.through(e.other).sweep(t, refs...).Dead, "D5: any server ends the rest")
+	require.Equal(t, 3, e.through(e.other).sweep(t, refs...).Dead, "D5: another replica sweeps the rest")
 }
 
 func sweepUnknown(t *testing.T, e *env) {
@@ -217,14 +217,14 @@ func sweepUnknown(t *testing.T, e *env) {
 }
 
 func sweepNothing(t *testing.T, e *env) {
-	e.sweepAll(t, 100) // what other tests left behind
+	e.sweepAll(t, 100) // clean up after earlier tests
 	e.many(t, 5)
 	e.claimN(t, 2)
 	e.unchanged(t, func() { e.sweepAll(t, 2) })
 }
 
 func sweepMarked(t *testing.T, e *env) {
-	e.sweepAll(t, 100) // what other tests left behind
+	e.sweepAll(t, 100) // clean up after earlier tests
 	ref := e.one(t, maxAttempts(1))
 	e.claimOne(t)
 	e.in.Mark(t, ref, e.now)
@@ -243,8 +243,8 @@ func sweepHeld(t *testing.T, e *env) {
 	ctx, cancel := context.WithTimeout(t.Context(), soon)
 	defer cancel()
 	res, err := e.store.Sweep(ctx, storage.SweepParams{Refs: refs, Limit: 3})
-	require.NoError(t, err, "it does not wait")
-	require.Equal(t, 2, res.Dead, "the neighbours")
+	require.NoError(t, err, "Sweep must not wait for the lock")
+	require.Equal(t, 2, res.Dead, "the unlocked rows are swept")
 	res, err = e.store.Sweep(ctx, storage.SweepParams{Limit: 1000})
 	require.NoError(t, err)
 	require.Zero(t, res.Dead)
@@ -283,7 +283,7 @@ func sweepHistory(t *testing.T, e *env) {
 	require.Equal(t, storage.ItemSettled, differs.Status)
 	require.Equal(t, storage.OutcomeRetried, differs.Outcome)
 	e.requireLost(t, last, storage.LostLeaseExpired)
-	require.Equal(t, "try again", e.get(t, ref).LastError, "what the last retry said is kept")
+	require.Equal(t, "try again", e.get(t, ref).LastError, "the last retry's error is kept")
 }
 
 func expirePending(t *testing.T, e *env) {
@@ -310,9 +310,9 @@ func expireAtOnce(t *testing.T, e *env) {
 func expireDelayed(t *testing.T, e *env) {
 	ref := e.one(t, delay(time.Hour), expires(e.now.Add(time.Minute)))
 	e.advance(t, time.Minute)
-	require.Equal(t, 1, e.sweep(t, ref).Expired, "it need not become ready first")
+	require.Equal(t, 1, e.sweep(t, ref).Expired, "a delayed message can expire")
 	e.requireDead(t, ref, storage.DeadReasonExpired, 0)
-	// One whose delay is over, in the meantime, before anybody moved it.
+	// This message becomes due and then expires before any claim moves it to the ready set.
 	ref = e.one(t, delay(time.Second), expires(e.now.Add(time.Minute)))
 	e.advance(t, time.Minute)
 	require.Empty(t, e.claimN(t, 10))
@@ -335,7 +335,7 @@ func expireTick(t *testing.T, e *env) {
 }
 
 func expireOutlived(t *testing.T, e *env) {
-	e.sweepAll(t, 100) // what other tests left behind
+	e.sweepAll(t, 100) // clean up after earlier tests
 	refs := e.many(t, 2, expires(e.now.Add(time.Second)))
 	cs := e.claimN(t, 2)
 	e.advance(t, 10*time.Second)
@@ -355,7 +355,7 @@ func expireOutlived(t *testing.T, e *env) {
 func expireReclaim(t *testing.T, e *env) {
 	at := e.clockNow(t).Add(short)
 	if !e.settable() {
-		at = at.Add(time.Second) // the claim must come before it
+		at = at.Add(time.Second) // leave time to claim before the message expires
 	}
 	ref := e.one(t, expires(at))
 	c := e.claimOneAs(t, "worker", 2*short)
@@ -375,7 +375,7 @@ func expireSettled(t *testing.T, e *env, a storage.Action) {
 	e.advanceTo(t, at.Add(-e.tick))
 	before := e.settle(t, settlement(cs[0], a))[0]
 	require.Equal(t, storage.ItemApplied, before.Status)
-	require.NotEqual(t, storage.OutcomeDead, before.Outcome, "one tick earlier it is no different from others")
+	require.NotEqual(t, storage.OutcomeDead, before.Outcome, "not expired one tick earlier")
 	require.Equal(t, storage.StatePending, e.get(t, refs[0]).State)
 	e.advanceTo(t, at)
 	s := settlement(cs[1], a)
@@ -392,7 +392,7 @@ func expireSettled(t *testing.T, e *env, a storage.Action) {
 	other := e.settle(t, settlement(cs[1], storage.ActionComplete))[0]
 	require.Equal(t, storage.ItemSettled, other.Status, "S6")
 	require.Equal(t, storage.OutcomeDead, other.Outcome)
-	require.Equal(t, 1, e.sweep(t, refs...).Expired, "the one that was settled before")
+	require.Equal(t, 1, e.sweep(t, refs...).Expired, "the message requeued before expiry")
 }
 
 func expireRead(t *testing.T, e *env) {
@@ -414,5 +414,5 @@ func expireContent(t *testing.T, e *env) {
 	got := e.enqueueResult(t, e.message(keyed("key", "content"), expires(e.now.Add(time.Minute))))[0]
 	require.Equal(t, storage.EnqueueDuplicate, got.Status)
 	require.Equal(t, ref, got.Ref)
-	sameTime(t, e.now.Add(time.Hour), e.get(t, ref).ExpireTime, "that of the first")
+	sameTime(t, e.now.Add(time.Hour), e.get(t, ref).ExpireTime, "the original expire time is kept")
 }

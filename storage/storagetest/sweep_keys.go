@@ -11,17 +11,17 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// sweepKeysRules check the upkeep of ordering keys: idle ones go, and nothing else changes.
+// sweepKeysTests checks that SweepKeys deletes idle ordering keys and nothing else.
 func sweepKeysRules() []rule {
 	return []rule{
-		{name: "O9_idle_keys_go_and_nothing_else_changes", clocks: bothClocks, run: sweepKeysIdle},
-		{name: "O9_idle_keys_may_stay_for_a_while", clocks: bothClocks, run: sweepKeysIdleFor},
-		{name: "O9_a_whole_pass_by_pages", clocks: settable, run: sweepKeysPages},
-		{name: "O7_a_blocked_key_stays", clocks: settable, run: sweepKeysBlocked},
+		{name: "O9_deletes_only_idle_keys", clocks: bothClocks, run: sweepKeysIdle},
+		{name: "O9_idle_for_may_defer_deletion", clocks: bothClocks, run: sweepKeysIdleFor},
+		{name: "O9_paging_covers_all_keys", clocks: settable, run: sweepKeysPages},
+		{name: "O7_keeps_blocked_key", clocks: settable, run: sweepKeysBlocked},
 	}
 }
 
-// sweepKeys looks at every ordering key, in pages of limit, and returns the sums.
+// sweepKeys runs SweepKeys over all pages and returns the totals.
 func (e *env) sweepKeys(t *testing.T, limit int) (sum storage.SweepKeysResult, pages int) {
 	t.Helper()
 	var after int64
@@ -30,7 +30,7 @@ func (e *env) sweepKeys(t *testing.T, limit int) (sum storage.SweepKeysResult, p
 		require.NoError(t, err, "sweep keys")
 		e.checkNow(t, res.Now)
 		pages++
-		require.LessOrEqual(t, res.Removed, limit, "no more than it looked at")
+		require.LessOrEqual(t, res.Removed, limit, "page exceeds Limit")
 		sum.Removed += res.Removed
 		for _, id := range res.Ready {
 			if !slices.Contains(sum.Ready, id) {
@@ -40,13 +40,13 @@ func (e *env) sweepKeys(t *testing.T, limit int) (sum storage.SweepKeysResult, p
 		if res.Next == 0 {
 			return sum, pages
 		}
-		require.Greater(t, res.Next, after, "a pass goes on")
+		require.Greater(t, res.Next, after, "the cursor must advance")
 		after = res.Next
 	}
 }
 
 func sweepKeysIdle(t *testing.T, e *env) {
-	e.sweepKeys(t, 100) // what other tests left behind
+	e.sweepKeys(t, 100) // clean up after earlier tests
 	refs := e.enqueue(t, e.message(ordered("a")), e.message(ordered("a")), e.message(ordered("b")), e.message(ordered("c"), delay(time.Hour)))
 	cs := e.claimKeyed(t, refs[0], refs[2])
 	e.unchanged(t, func() {
@@ -57,16 +57,16 @@ func sweepKeysIdle(t *testing.T, e *env) {
 	e.complete(t, cs[1])
 	rows := []map[string]string{e.liveRow(t, refs[0]), e.liveRow(t, refs[1]), e.liveRow(t, refs[3])}
 	sum, _ := e.sweepKeys(t, 100)
-	require.Equal(t, 1, sum.Removed, "the one whose only message is done")
+	require.Equal(t, 1, sum.Removed, "only the drained key is deleted")
 	for i, ref := range []storage.Ref{refs[0], refs[1], refs[3]} {
 		require.Equal(t, rows[i], e.liveRow(t, ref))
 	}
-	require.Equal(t, "b", e.get(t, refs[2]).OrderingKey, "a finished message still names it")
+	require.Equal(t, "b", e.get(t, refs[2]).OrderingKey, "a finished message keeps its ordering key")
 	e.unchanged(t, func() {
 		sum, _ := e.through(e.other).sweepKeys(t, 100)
 		require.Zero(t, sum.Removed, "once")
 	})
-	// A key that went away comes back.
+	// A deleted key is recreated on its next use.
 	again := e.many(t, 2, ordered("b"))
 	e.completeNext(t, e.claimKeyed(t, again[0])[0])
 	e.completeNext(t, cs[0])
@@ -74,9 +74,9 @@ func sweepKeysIdle(t *testing.T, e *env) {
 	e.claimN(t, 10)
 }
 
-// sweepKeysIdleFor: with IdleFor a backend may keep idle keys or not; nobody sees a difference.
+// sweepKeysIdleFor checks that ordering works whether or not the backend honors IdleFor.
 func sweepKeysIdleFor(t *testing.T, e *env) {
-	e.sweepKeys(t, 100) // what other tests left behind
+	e.sweepKeys(t, 100) // clean up after earlier tests
 	sweep := func() (removed int) {
 		res, err := e.store.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 100, IdleFor: time.Hour})
 		require.NoError(t, err)
@@ -94,11 +94,11 @@ func sweepKeysIdleFor(t *testing.T, e *env) {
 	e.checkKeys(t)
 	e.complete(t, e.claimKeyed(t, again[1])[0])
 	sum, _ := e.sweepKeys(t, 100)
-	require.Equal(t, 1, sum.Removed, "and goes when it may not stay")
+	require.Equal(t, 1, sum.Removed, "the key must be deleted if IdleFor is 0")
 }
 
 func sweepKeysPages(t *testing.T, e *env) {
-	e.sweepKeys(t, 100) // what other tests left behind
+	e.sweepKeys(t, 100) // clean up after earlier tests
 	_, before := e.sweepKeys(t, 3)
 	var refs []storage.Ref
 	for i := range 10 {
@@ -110,7 +110,7 @@ func sweepKeysPages(t *testing.T, e *env) {
 	}
 	sum, pages := e.sweepKeys(t, 3)
 	require.Equal(t, 10, sum.Removed)
-	require.GreaterOrEqual(t, pages, before+5, "the limit bounds what is looked at")
+	require.GreaterOrEqual(t, pages, before+5, "Limit must bound the page size")
 	e.unchanged(t, func() {
 		sum, _ := e.sweepKeys(t, 3)
 		require.Zero(t, sum.Removed)
@@ -118,7 +118,7 @@ func sweepKeysPages(t *testing.T, e *env) {
 }
 
 func sweepKeysBlocked(t *testing.T, e *env) {
-	e.sweepKeys(t, 100) // of what other tests left
+	e.sweepKeys(t, 100) // clean up after earlier tests
 	e = e.blocking(t)
 	ref := e.one(t, ordered("a"))
 	e.settle(t, settlement(e.claimKeyed(t, ref)[0], storage.ActionDeadLetter))

@@ -15,7 +15,7 @@ func expires(at time.Time) func(*storage.NewMessage) {
 	return func(m *storage.NewMessage) { m.ExpireTime = at }
 }
 
-// clockNow reads the storage clock.
+// clockNow returns the database time.
 func (e *env) clockNow(t *testing.T) time.Time {
 	t.Helper()
 	now, err := e.store.Now(t.Context())
@@ -23,7 +23,7 @@ func (e *env) clockNow(t *testing.T) time.Time {
 	return now
 }
 
-// sweep looks at the messages of these references.
+// sweep runs Sweep on the given messages.
 func (e *env) sweep(t *testing.T, refs ...storage.Ref) storage.SweepResult {
 	t.Helper()
 	res, err := e.store.Sweep(t.Context(), storage.SweepParams{Refs: refs, Limit: max(1, len(refs))})
@@ -32,7 +32,7 @@ func (e *env) sweep(t *testing.T, refs ...storage.Ref) storage.SweepResult {
 	return res
 }
 
-// sweepAll looks at every live message, in pages of limit, and returns the sums.
+// sweepAll runs Sweep over all pages and returns the totals.
 func (e *env) sweepAll(t *testing.T, limit int) (sum storage.SweepResult, pages int) {
 	t.Helper()
 	var after storage.Ref
@@ -47,16 +47,16 @@ func (e *env) sweepAll(t *testing.T, limit int) (sum storage.SweepResult, pages 
 		for _, o := range res.Overdue {
 			sum.Overdue = core.AddReady(sum.Overdue, o.ReadyTime, o.QueueID)
 		}
-		require.LessOrEqual(t, res.Dead+res.Expired+res.Cancelled, limit, "no more than it looked at")
+		require.LessOrEqual(t, res.Dead+res.Expired+res.Cancelled, limit, "page exceeds Limit")
 		if res.Next == (storage.Ref{}) {
 			return sum, pages
 		}
-		require.Less(t, pages, 10_000, "a pass comes to its end")
+		require.Less(t, pages, 10_000, "paging did not terminate")
 		after = res.Next
 	}
 }
 
-// cancel asks for the end of a message and returns the state after the call.
+// cancel calls Cancel and returns the message's resulting state.
 func (e *env) cancel(t *testing.T, ref storage.Ref) storage.State {
 	t.Helper()
 	return e.cancelBy(t, ref, storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
@@ -71,25 +71,25 @@ func (e *env) cancelBy(t *testing.T, ref storage.Ref, p storage.CancelParams) st
 	t.Helper()
 	res, err := e.store.Cancel(t.Context(), p)
 	require.NoError(t, err, "cancel")
-	require.Equal(t, ref, res.Ref, "cancel names the message")
+	require.Equal(t, ref, res.Ref, "Cancel must return the message's reference")
 	e.checkNow(t, res.Now)
 	return res.State
 }
 
-// requireDead requires the end that a sweep, or a settlement, made of a message.
+// requireDead asserts that the message just became dead with the given reason and attempt count.
 func (e *env) requireDead(t *testing.T, ref storage.Ref, why storage.DeadReason, attempt int32) {
 	t.Helper()
-	require.Nil(t, e.in.Row(t, ref), "a dead message leaves the live rows")
+	require.Nil(t, e.in.Row(t, ref), "a dead message has no live row")
 	m := e.get(t, ref)
 	require.Equal(t, storage.StateDead, m.State)
 	require.Equal(t, why, m.DeadReason)
-	require.Equal(t, attempt, m.Attempt, "the attempt stays counted")
+	require.Equal(t, attempt, m.Attempt, "the attempt must not be refunded")
 	e.checkFinished(t, m)
 }
 
 func (e *env) requireCancelled(t *testing.T, ref storage.Ref, attempt int32) {
 	t.Helper()
-	require.Nil(t, e.in.Row(t, ref), "a cancelled message leaves the live rows")
+	require.Nil(t, e.in.Row(t, ref), "a cancelled message has no live row")
 	m := e.get(t, ref)
 	require.Equal(t, storage.StateCancelled, m.State)
 	require.Equal(t, storage.DeadReasonNone, m.DeadReason)
@@ -99,7 +99,7 @@ func (e *env) requireCancelled(t *testing.T, ref storage.Ref, attempt int32) {
 
 func (e *env) checkFinished(t *testing.T, m storage.Message) {
 	t.Helper()
-	require.True(t, m.LeaseEnd.IsZero(), "no lease is left")
+	require.True(t, m.LeaseEnd.IsZero(), "the lease must be cleared")
 	require.Equal(t, []byte("payload"), m.Payload, "the payload is kept")
 	if e.settable() {
 		sameTime(t, e.now, m.FinishTime, "finish time")
@@ -117,8 +117,7 @@ func refsOfMessages(ms []storage.Message) []storage.Ref {
 	return refs
 }
 
-// requireLost requires that a claim can do nothing any more, says why, and that trying
-// changes nothing.
+// requireLost asserts that every write with c is rejected with the given cause and changes nothing.
 func (e *env) requireLost(t *testing.T, c storage.Claimed, cause storage.LostCause) {
 	t.Helper()
 	e.unchanged(t, func() {

@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// upkeepRaceRules run the sweep and Cancel against the writers of claims.
+// sweepRaceTests runs Sweep and Cancel concurrently with claims, renewals and settlements.
 func upkeepRaceRules() []rule {
 	return []rule{
 		{name: "C18_D5_sweeps_against_claims", clocks: realClock, run: raceSweepClaim},
@@ -22,7 +22,7 @@ func upkeepRaceRules() []rule {
 	}
 }
 
-// near waits until the clock of a store is about d before a moment.
+// spinUntilNear polls the database clock until it is within d of at.
 func near(ctx context.Context, s storage.Store, at time.Time, d time.Duration) error {
 	for {
 		now, err := s.Now(ctx)
@@ -33,8 +33,8 @@ func near(ctx context.Context, s storage.Store, at time.Time, d time.Duration) e
 }
 
 func raceSweepClaim(t *testing.T, e *env) {
-	// Nobody settles; two sweepers and three claimers run until every message is dead,
-	// each after exactly its three deliveries.
+	// Three claimers never settle while two sweepers run. Every message must become dead after
+	// exactly three deliveries.
 	const n, attempts = 30, 3
 	refs := e.many(t, n, maxAttempts(attempts))
 	stores := []storage.Store{e.store, e.other}
@@ -80,7 +80,7 @@ func raceSweepClaim(t *testing.T, e *env) {
 		}
 	})
 	require.NoError(t, err)
-	require.Equal(t, n, dead[0]+dead[1], "each died once")
+	require.Equal(t, n, dead[0]+dead[1], "each message must be swept once")
 	for _, ref := range refs {
 		require.Equal(t, attempts, deliveries[0][ref]+deliveries[1][ref]+deliveries[2][ref], "deliveries of %v", ref)
 		m := e.get(t, ref)
@@ -205,7 +205,7 @@ func raceCancelComplete(t *testing.T, e *env) {
 			return err
 		})
 		require.NoError(t, err, "round %d", round)
-		require.Equal(t, storage.ItemApplied, got.Status, "round %d: a cancel never makes a live claim lost", round)
+		require.Equal(t, storage.ItemApplied, got.Status, "round %d: Cancel must not invalidate a live claim", round)
 		state := e.get(t, ref).State
 		switch a.action {
 		case storage.ActionComplete:
@@ -215,12 +215,12 @@ func raceCancelComplete(t *testing.T, e *env) {
 			require.Equal(t, storage.StateDead, state)
 			require.Contains(t, []storage.State{storage.StateProcessing, storage.StateDead}, told.State)
 		case storage.ActionRetry, storage.ActionRelease:
-			require.Equal(t, storage.StateCancelled, state, "round %d: asked before or after", round)
+			require.Equal(t, storage.StateCancelled, state, "round %d: cancelled in either order", round)
 			if got.Outcome != storage.OutcomeCancelled {
 				require.Equal(t, a.outcome, got.Outcome)
-				require.Equal(t, storage.StateCancelled, told.State, "it came after the settlement")
+				require.Equal(t, storage.StateCancelled, told.State, "Cancel ran after the settlement")
 			}
-		case storage.ActionRevoke: // no settlement of a worker
+		case storage.ActionRevoke: // not a worker action
 		}
 	}
 }
@@ -259,14 +259,14 @@ func raceCancelClaim(t *testing.T, e *env) {
 			c, ok := taken[ref]
 			switch told[k] {
 			case storage.StateCancelled:
-				require.False(t, ok, "round %d: a cancelled message is not handed out", round)
+				require.False(t, ok, "round %d: a cancelled message was delivered", round)
 				require.Equal(t, storage.StateCancelled, e.get(t, ref).State)
 			case storage.StateProcessing:
-				require.True(t, ok, "round %d: somebody holds it", round)
+				require.True(t, ok, "round %d: a processing message must have a claim", round)
 				require.True(t, e.renew(t, renewal(c, time.Hour))[0].CancelRequested)
 				e.complete(t, c)
 			default:
-				require.Fail(t, "told another state", "round %d: %d", round, told[k])
+				require.Fail(t, "unexpected state", "round %d: %d", round, told[k])
 			}
 		}
 	}

@@ -9,14 +9,14 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// volumeRules use as many messages as one call may have. They have a database of
-// their own, since what they leave behind makes it dear to compare the whole of it.
+// volumeTests uses maximum-size batches. It needs a separate database, because its rows would make
+// every later requireUnchanged slow.
 func volumeRules() []rule {
 	return []rule{
 		{name: "E9_1000_messages_over_many_queues", clocks: bothClocks, run: enqueueThousand},
 		{name: "S3_S5_R5_1000_items_in_one_batch", clocks: bothClocks, run: settleThousand},
-		{name: "O8_C12_thousands_of_one_key_stand_in_nobodys_way", clocks: bothClocks, run: orderingCrowd},
-		{name: "C2_all_of_2500_delayed_messages_are_found_while_there_is_more", clocks: settable, run: claimDelayed},
+		{name: "O8_C12_large_key_does_not_block_others", clocks: bothClocks, run: orderingCrowd},
+		{name: "C2_more_covers_all_due_messages", clocks: settable, run: claimDelayed},
 	}
 }
 
@@ -68,8 +68,8 @@ func settleThousand(t *testing.T, e *env) {
 }
 
 func claimDelayed(t *testing.T, e *env) {
-	// Whatever bound a claim sets to the delayed rows that it moves, coming back while
-	// More is true finds them all.
+	// A claim may move only some of the due messages to the ready set, but claiming until More is
+	// false must find them all.
 	const n = 2500
 	e.many(t, n, delay(time.Second))
 	e.advance(t, time.Second)
@@ -85,8 +85,8 @@ func claimDelayed(t *testing.T, e *env) {
 	e.claimNothing(t)
 }
 
-// orderingCrowd: however many wait behind a head, others come in one claim, and the key goes
-// on message by message. That it costs nothing, the tests of each backend count.
+// orderingLargeKey checks that thousands of parked messages neither hide other keys from a claim
+// nor stop their own key from advancing. Each backend tests the query cost separately.
 func orderingCrowd(t *testing.T, e *env) {
 	const n = 3000
 	head := e.one(t, ordered("crowd"), priority(9))
