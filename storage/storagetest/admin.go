@@ -12,8 +12,8 @@ import (
 )
 
 // queueTests covers creating, listing and updating queues.
-func adminRules() []rule {
-	return []rule{
+func queueTests() []testCase {
+	return []testCase{
 		{name: "settings_round_trip", clocks: settable, run: queueSettings},
 		{name: "duplicate_name_is_rejected", clocks: bothClocks, run: queueExists},
 		{name: "queue_limit_is_enforced", clocks: bothClocks, run: queueLimit},
@@ -24,12 +24,12 @@ func adminRules() []rule {
 		{name: "stats_count_every_state", clocks: settable, run: queueStats},
 		{name: "D11_now_returns_database_clock", clocks: settable, run: storageNow},
 		{name: "D7_ready_on_a_fresh_database", clocks: bothClocks, run: storageReady},
-		{name: "D5_replicas_share_state", clocks: bothClocks, run: anotherStore},
+		{name: "D5_replicas_share_state", clocks: bothClocks, run: replicaSharesState},
 		{name: "maintain_keeps_claim_ids_and_idempotency_keys", clocks: settable, run: maintain},
 	}
 }
 
-func odd() storage.QueueSettings {
+func customSettings() storage.QueueSettings {
 	return storage.QueueSettings{
 		Paused:       true,
 		DefaultLease: 1234 * time.Millisecond, MinLease: 7 * time.Millisecond, MaxLease: 7 * 24 * time.Hour,
@@ -45,9 +45,9 @@ func odd() storage.QueueSettings {
 }
 
 func queueSettings(t *testing.T, e *env) {
-	q, err := e.store.CreateQueue(t.Context(), "odd", odd(), 0)
+	q, err := e.store.CreateQueue(t.Context(), "odd", customSettings(), 0)
 	require.NoError(t, err)
-	require.Equal(t, odd(), q.QueueSettings)
+	require.Equal(t, customSettings(), q.QueueSettings)
 	require.Positive(t, q.ID)
 	require.Positive(t, q.Version)
 	sameTime(t, e.now, q.CreateTime, "create time")
@@ -75,8 +75,8 @@ func queueSettings(t *testing.T, e *env) {
 }
 
 func queueExists(t *testing.T, e *env) {
-	e.unchanged(t, func() {
-		_, err := e.store.CreateQueue(t.Context(), e.queue.Name, odd(), 0)
+	e.requireUnchanged(t, func() {
+		_, err := e.store.CreateQueue(t.Context(), e.queue.Name, customSettings(), 0)
 		require.ErrorIs(t, err, storage.ErrQueueExists)
 	})
 	got, err := e.store.GetQueue(t.Context(), e.queue.Name)
@@ -87,7 +87,7 @@ func queueExists(t *testing.T, e *env) {
 func queueLimit(t *testing.T, e *env) {
 	all, err := e.store.ListQueues(t.Context(), "", 1000)
 	require.NoError(t, err)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		_, err = e.store.CreateQueue(t.Context(), "one-too-many", settings(), len(all))
 		require.ErrorIs(t, err, storage.ErrQueueLimit)
 	})
@@ -107,7 +107,7 @@ func queueVersions(t *testing.T, e *env) {
 	q1, err := e.store.UpdateQueue(t.Context(), e.queue.Name, s, e.queue.Version)
 	require.NoError(t, err)
 	require.Greater(t, q1.Version, e.queue.Version)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		_, err = e.store.UpdateQueue(t.Context(), e.queue.Name, settings(), e.queue.Version)
 		require.ErrorIs(t, err, storage.ErrVersionMismatch)
 		_, err = e.store.UpdateQueue(t.Context(), e.queue.Name, settings(), q1.Version+1)
@@ -168,7 +168,7 @@ func queuePages(t *testing.T, e *env) {
 }
 
 func queueUnknown(t *testing.T, e *env) {
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		_, err := e.store.GetQueue(t.Context(), "no such queue")
 		require.ErrorIs(t, err, storage.ErrQueueNotFound)
 		_, err = e.store.GetQueueByID(t.Context(), 1<<30)
@@ -195,11 +195,11 @@ func queueStats(t *testing.T, e *env) {
 		return s
 	}
 	require.Equal(t, storage.QueueStats{}, stats(), "an empty queue")
-	e.on(e.newQueue(t, settings())).many(t, 3) // another queue is not counted
-	e.many(t, 10)
+	e.withQueue(e.newQueue(t, settings())).enqueueN(t, 3) // another queue is not counted
+	e.enqueueN(t, 10)
 	oldest := e.now
 	e.advance(t, time.Second)
-	e.many(t, 2, delay(time.Minute))
+	e.enqueueN(t, 2, delay(time.Minute))
 	require.Equal(t, storage.QueueStats{Ready: 10, Delayed: 2, OldestReady: oldest}, stats())
 
 	short := e.claimAs(t, "A", 2, 10*time.Second)
@@ -240,35 +240,35 @@ func storageReady(t *testing.T, e *env) {
 	require.NotEmpty(t, e.caps.Version)
 }
 
-func anotherStore(t *testing.T, e *env) {
-	other := e.through(e.other)
+func replicaSharesState(t *testing.T, e *env) {
+	other := e.withStore(e.replica)
 	require.Equal(t, e.caps.Name, other.store.Capabilities().Name)
 	require.NoError(t, other.store.Ready(t.Context()))
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	require.Equal(t, e.get(t, ref), other.get(t, ref))
 	c := other.claimOneAs(t, "B", time.Hour)
 	require.Equal(t, ref, c.Message.Ref)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, time.Hour))[0].Status, "a claim is valid on every replica")
 	e.complete(t, c)
 	require.Equal(t, storage.StateCompleted, other.get(t, ref).State)
 }
 
 func maintain(t *testing.T, e *env) {
-	e.many(t, 6)
+	e.enqueueN(t, 6)
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	for i, a := range actions {
 		c := e.claimOneAs(t, "B", time.Hour)
 		require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, a.action))[0].Status, "%d", i)
 	}
-	e.one(t, keyed("key", "content"))
+	e.enqueueOne(t, idempotent("key", "content"))
 	for range 2 {
 		require.NoError(t, e.store.Maintain(t.Context()))
 	}
 	again := e.claimWithID(t, "A", claimID(1), 2)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, first.Messages, again.Messages)
-	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(keyed("key", "content")))[0].Status)
+	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(idempotent("key", "content")))[0].Status)
 
 	// The claim id remains replayable while its claim is being renewed.
 	for range 20 {

@@ -10,8 +10,8 @@ import (
 )
 
 // blockedTests covers Blocked, which the server uses to explain an empty claim (C17).
-func blockedRules() []rule {
-	return []rule{
+func blockedTests() []testCase {
+	return []testCase{
 		{name: "C17_reports_parked_messages", clocks: bothClocks, run: blocked},
 		{name: "C17_O7_reports_messages_behind_dead_head", clocks: settable, run: blockedDead},
 		{name: "C17_sweep_keys_reports_queues", clocks: bothClocks, run: blockedQueues},
@@ -20,8 +20,8 @@ func blockedRules() []rule {
 
 func (e *env) requireBlocked(t *testing.T, want bool, what string) {
 	t.Helper()
-	e.unchanged(t, func() {
-		for _, s := range []storage.Store{e.store, e.other} {
+	e.requireUnchanged(t, func() {
+		for _, s := range []storage.Store{e.store, e.replica} {
 			got, err := s.Blocked(t.Context(), e.queue.ID)
 			require.NoError(t, err)
 			require.Equal(t, want, got, what)
@@ -30,13 +30,13 @@ func (e *env) requireBlocked(t *testing.T, want bool, what string) {
 }
 
 func blocked(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
+	other := e.withQueue(e.newQueue(t, settings()))
 	e.requireBlocked(t, false, "an empty queue")
-	e.many(t, 3)
-	e.one(t, ordered("a"))
-	e.one(t, ordered("b"))
+	e.enqueueN(t, 3)
+	e.enqueueOne(t, ordered("a"))
+	e.enqueueOne(t, ordered("b"))
 	e.requireBlocked(t, false, "only heads")
-	e.one(t, ordered("b"))
+	e.enqueueOne(t, ordered("b"))
 	e.requireBlocked(t, true, "one parked message")
 	other.requireBlocked(t, false, "another queue")
 	for _, c := range e.claimN(t, 10) {
@@ -46,7 +46,7 @@ func blocked(t *testing.T, e *env) {
 			continue
 		}
 		defer func() {
-			e.completeNext(t, c)
+			e.completeHead(t, c)
 			e.requireBlocked(t, false, "the parked message was promoted")
 		}()
 	}
@@ -56,23 +56,23 @@ func blocked(t *testing.T, e *env) {
 func blockedDead(t *testing.T, e *env) {
 	s := settings()
 	s.Ordering = storage.OrderingBlockOnDead
-	e = e.on(e.newQueue(t, s))
-	e.one(t, ordered("a"))
+	e = e.withQueue(e.newQueue(t, s))
+	e.enqueueOne(t, ordered("a"))
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(e.claimOne(t), storage.ActionDeadLetter))[0].Status)
 	e.requireBlocked(t, false, "no parked messages")
-	e.one(t, ordered("a"))
+	e.enqueueOne(t, ordered("a"))
 	e.requireBlocked(t, true, "parked behind a dead head")
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func blockedQueues(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
-	plain := e.on(e.newQueue(t, settings()))
+	other := e.withQueue(e.newQueue(t, settings()))
+	plain := e.withQueue(e.newQueue(t, settings()))
 	for i := range 3 {
-		e.many(t, 2, ordered(fmt.Sprint("a", i)))
+		e.enqueueN(t, 2, ordered(fmt.Sprint("a", i)))
 	}
-	other.one(t, ordered("b"))
-	plain.one(t)
+	other.enqueueOne(t, ordered("b"))
+	plain.enqueueOne(t)
 	named := map[int32]bool{}
 	for p := (storage.SweepKeysParams{Limit: 2}); ; {
 		res, err := e.store.SweepKeys(t.Context(), p)

@@ -11,18 +11,18 @@ import (
 
 // staleWorkerTests covers case 1 of the contract: a worker that stalls past its lease cannot affect
 // the next worker's claim.
-func caseOneRules() []rule {
-	return []rule{
-		{name: "S1_S2_C3_C4_stale_worker_cannot_settle_new_claim", clocks: settable, run: caseOne},
-		{name: "S1_S2_C3_C4_stale_worker_is_fenced_after_real_expiry", clocks: realClock, run: caseOneReal},
+func staleWorkerTests() []testCase {
+	return []testCase{
+		{name: "S1_S2_C3_C4_stale_worker_cannot_settle_new_claim", clocks: settable, run: staleWorker},
+		{name: "S1_S2_C3_C4_stale_worker_is_fenced_after_real_expiry", clocks: realClock, run: staleWorkerRealClock},
 	}
 }
 
-func caseOne(t *testing.T, e *env) {
+func staleWorker(t *testing.T, e *env) {
 	// Times are in seconds from the start. A's lease ends at 200.
 	start := e.now
 	at := func(s int) time.Time { return start.Add(time.Duration(s) * time.Second) }
-	ref := e.one(t, payload([]byte("E-41")))
+	ref := e.enqueueOne(t, payload([]byte("E-41")))
 
 	a := e.claimOneAs(t, "A", 200*time.Second)
 	require.Equal(t, ref, a.Message.Ref)
@@ -30,9 +30,9 @@ func caseOne(t *testing.T, e *env) {
 	require.True(t, at(200).Equal(a.Message.LeaseEnd))
 
 	e.advanceTo(t, at(150))
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advanceTo(t, at(200).Add(-e.tick))
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 
 	e.advanceTo(t, at(200))
 	b := e.claimOneAs(t, "B", 200*time.Second)
@@ -42,7 +42,7 @@ func caseOne(t *testing.T, e *env) {
 	require.Equal(t, []byte("E-41"), b.Message.Payload)
 
 	row := e.liveRow(t, ref)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		got := e.settle(t, settlement(a, storage.ActionComplete))[0]
 		require.Equal(t, storage.ItemLost, got.Status)
 		require.Equal(t, storage.LostSuperseded, got.Cause)
@@ -59,14 +59,14 @@ func caseOne(t *testing.T, e *env) {
 	require.EqualValues(t, 2, done.Attempt)
 
 	// A tries again after B has completed the message.
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		got := e.settle(t, settlement(a, storage.ActionComplete))[0]
 		require.Equal(t, storage.ItemLost, got.Status)
 	})
 }
 
-func caseOneReal(t *testing.T, e *env) {
-	ref := e.one(t, payload([]byte("E-41")))
+func staleWorkerRealClock(t *testing.T, e *env) {
+	ref := e.enqueueOne(t, payload([]byte("E-41")))
 	a := e.claimOneAs(t, "A", 300*time.Millisecond)
 
 	// Poll until B gets the message, then check that A's lease has expired by that time.
@@ -87,7 +87,7 @@ func caseOneReal(t *testing.T, e *env) {
 	require.EqualValues(t, 2, b.Message.Attempt)
 
 	row := e.liveRow(t, ref)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		for _, act := range actions {
 			got := e.settle(t, settlement(a, act.action))[0]
 			require.Equal(t, storage.ItemLost, got.Status, act.name)

@@ -12,8 +12,8 @@ import (
 )
 
 // claimTests covers which messages Claim selects and what it writes.
-func claimRules() []rule {
-	return []rule{
+func claimTests() []testCase {
+	return []testCase{
 		{name: "C2_ready_time_boundary", clocks: settable, run: claimAtReadyTime},
 		{name: "C2_retry_and_release_delay_boundary", clocks: settable, run: claimAtNextReadyTime},
 		{name: "C3_lease_end_boundary", clocks: settable, run: claimAtLeaseEnd},
@@ -25,8 +25,8 @@ func claimRules() []rule {
 		{name: "C7_C19_respects_max", clocks: bothClocks, run: claimAtMost},
 		{name: "C10_failed_claim_changes_nothing", clocks: bothClocks, run: claimFails},
 		{name: "C11_an_empty_claim_writes_nothing", clocks: settable, run: claimEmpty},
-		{name: "C12_scan_cursor_preserves_results", clocks: settable, run: claimWithHint},
-		{name: "C12_scan_cursor_skips_only_earlier_rows", clocks: settable, run: claimAboveHint},
+		{name: "C12_scan_cursor_preserves_results", clocks: settable, run: claimWithCursor},
+		{name: "C12_scan_cursor_skips_only_earlier_rows", clocks: settable, run: claimAboveCursor},
 		{name: "C13_payload_limit_applies_before_leasing", clocks: settable, run: claimPayloadBytes},
 		{name: "C13_wire_limit_applies_before_leasing", clocks: settable, run: claimWireBytes},
 		{name: "C13_one_message_is_always_allowed", clocks: settable, run: claimOneAllowed},
@@ -38,19 +38,19 @@ func claimRules() []rule {
 }
 
 func claimAtReadyTime(t *testing.T, e *env) {
-	byDelay := e.one(t, delay(5*time.Second))
+	byDelay := e.enqueueOne(t, delay(5*time.Second))
 	ready := e.now.Add(5 * time.Second)
-	byTime := e.one(t, func(m *storage.NewMessage) { m.AvailableTime = ready })
-	e.claimNothing(t)
+	byTime := e.enqueueOne(t, func(m *storage.NewMessage) { m.AvailableTime = ready })
+	e.requireEmptyClaim(t)
 	e.advanceTo(t, ready.Add(-e.tick))
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advanceTo(t, ready)
 	require.Equal(t, []storage.Ref{byDelay, byTime}, refsOf(e.claimN(t, 10)))
 }
 
 func claimAtNextReadyTime(t *testing.T, e *env) {
 	for _, a := range []storage.Action{storage.ActionRetry, storage.ActionRelease} {
-		ref := e.one(t)
+		ref := e.enqueueOne(t)
 		c := e.claimOne(t)
 		s := settlement(c, a)
 		s.HasDelay, s.Delay = true, 4*time.Second
@@ -58,9 +58,9 @@ func claimAtNextReadyTime(t *testing.T, e *env) {
 		require.Equal(t, storage.ItemApplied, got.Status)
 		ready := e.now.Add(4 * time.Second)
 		sameTime(t, ready, got.AvailableTime, "the next ready time")
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 		e.advanceTo(t, ready.Add(-e.tick))
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 		e.advanceTo(t, ready)
 		again := e.claimOne(t)
 		require.Equal(t, ref, again.Message.Ref)
@@ -70,11 +70,11 @@ func claimAtNextReadyTime(t *testing.T, e *env) {
 }
 
 func claimAtLeaseEnd(t *testing.T, e *env) {
-	refs := e.many(t, 3)
+	refs := e.enqueueN(t, 3)
 	first := e.claimAs(t, "A", 3, 10*time.Second)
 	require.Len(t, first, 3)
 	e.advance(t, 10*time.Second-e.tick)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advance(t, e.tick)
 	second := e.claimAs(t, "B", 10, 10*time.Second)
 	require.ElementsMatch(t, refs, refsOf(second))
@@ -84,19 +84,19 @@ func claimAtLeaseEnd(t *testing.T, e *env) {
 }
 
 func claimAtRenewedLeaseEnd(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", 10*time.Second)
 	e.advance(t, 9*time.Second)
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, 10*time.Second))[0].Status)
 	e.advance(t, 10*time.Second-e.tick)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advance(t, e.tick)
 	require.Equal(t, []storage.Ref{ref}, refsOf(e.claimN(t, 10)))
 }
 
 func claimTokens(t *testing.T, e *env) {
 	const n = 40
-	e.many(t, n)
+	e.enqueueN(t, n)
 	seen := map[storage.Token]bool{}
 	for round := range 3 {
 		got := e.claimN(t, n)
@@ -119,7 +119,7 @@ func claimTokens(t *testing.T, e *env) {
 }
 
 func claimLeaseEnd(t *testing.T, e *env) {
-	e.many(t, 3)
+	e.enqueueN(t, 3)
 	leases := []time.Duration{time.Second, 90 * time.Minute, 1500 * time.Millisecond}
 	var calls []storage.ClaimCall
 	for i, d := range leases {
@@ -136,23 +136,23 @@ func claimLeaseEnd(t *testing.T, e *env) {
 }
 
 func claimOnlyReady(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
-	foreign := other.one(t)
-	e.many(t, 3)
+	other := e.withQueue(e.newQueue(t, settings()))
+	foreign := other.enqueueOne(t)
+	e.enqueueN(t, 3)
 	cs := e.claimAs(t, "A", 3, time.Hour)
 	require.Len(t, cs, 3)
 	e.complete(t, cs[0])
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(cs[1], storage.ActionDeadLetter))[0].Status)
-	e.one(t, delay(time.Hour))
-	e.claimNothing(t)
+	e.enqueueOne(t, delay(time.Hour))
+	e.requireEmptyClaim(t)
 	require.Equal(t, []storage.Ref{foreign}, refsOf(other.claimN(t, 10)))
 }
 
 func claimPaused(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	_, err := e.store.SetPaused(t.Context(), e.queue.Name, true)
 	require.NoError(t, err)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	_, err = e.store.SetPaused(t.Context(), e.queue.Name, false)
 	require.NoError(t, err)
 	c := e.claimOne(t)
@@ -163,12 +163,12 @@ func claimPaused(t *testing.T, e *env) {
 	require.NoError(t, err)
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, lease))[0].Status)
 	e.complete(t, c)
-	e.one(t)
-	e.claimNothing(t)
+	e.enqueueOne(t)
+	e.requireEmptyClaim(t)
 }
 
 func claimAtMost(t *testing.T, e *env) {
-	e.many(t, 30)
+	e.enqueueN(t, 30)
 	left := 30
 	for _, n := range []int{1, 2, 5, 1, 13} {
 		require.Len(t, e.claimAs(t, "A", n, time.Hour), n)
@@ -181,10 +181,10 @@ func claimAtMost(t *testing.T, e *env) {
 }
 
 func claimFails(t *testing.T, e *env) {
-	refs := e.many(t, 3)
+	refs := e.enqueueN(t, 3)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		_, err := e.store.Claim(ctx, storage.ClaimParams{
 			QueueID: e.queue.ID, Calls: []storage.ClaimCall{call("A", 3, time.Hour)},
 		})
@@ -198,14 +198,14 @@ func claimFails(t *testing.T, e *env) {
 }
 
 func claimEmpty(t *testing.T, e *env) {
-	e.claimNothing(t)
-	e.one(t, delay(time.Minute))
+	e.requireEmptyClaim(t)
+	e.enqueueOne(t, delay(time.Minute))
 	c := e.claimAs(t, "A", 1, time.Hour)
 	require.Empty(t, c)
-	e.one(t)
+	e.enqueueOne(t)
 	require.Len(t, e.claimAs(t, "A", 1, time.Hour), 1)
-	e.claimNothing(t)
-	e.unchanged(t, func() {
+	e.requireEmptyClaim(t)
+	e.requireUnchanged(t, func() {
 		res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
 			{Max: 5, Lease: lease, WorkerID: "A", ClaimID: claimID(1)},
 			{Max: 5, Lease: lease, WorkerID: "B"},
@@ -219,7 +219,7 @@ func claimEmpty(t *testing.T, e *env) {
 }
 
 // cursors returns a scan cursor at the given time for each priority.
-func hints(at time.Time, priorities ...int32) []storage.ScanCursor {
+func cursors(at time.Time, priorities ...int32) []storage.ScanCursor {
 	var hs []storage.ScanCursor
 	for _, p := range priorities {
 		hs = append(hs, storage.ScanCursor{Priority: p, ReadyTime: at})
@@ -227,53 +227,53 @@ func hints(at time.Time, priorities ...int32) []storage.ScanCursor {
 	return hs
 }
 
-func claimWithHint(t *testing.T, e *env) {
+func claimWithCursor(t *testing.T, e *env) {
 	fill := func(e *env) []storage.Ref {
 		var refs []storage.Ref
 		for i := range 30 {
-			refs = append(refs, e.one(t, priority(int32(i%3)-1)))
+			refs = append(refs, e.enqueueOne(t, priority(int32(i%3)-1)))
 			e.advance(t, time.Millisecond)
 		}
 		return refs
 	}
 	start := e.now
-	other := e.on(e.newQueue(t, settings()))
+	other := e.withQueue(e.newQueue(t, settings()))
 	refs := fill(e)
 	others := fill(other)
-	place := map[storage.Ref]int{}
+	index := map[storage.Ref]int{}
 	for i := range refs {
-		place[refs[i]], place[others[i]] = i, i
+		index[refs[i]], index[others[i]] = i, i
 	}
 	e.advance(t, time.Second)
 	for name, scan := range map[string][]storage.ScanCursor{
-		"all priorities":  hints(start, -1, 0, 1),
-		"one priority":    hints(start, 0),
-		"unused priority": hints(start, 7),
+		"all priorities":  cursors(start, -1, 0, 1),
+		"one priority":    cursors(start, 0),
+		"unused priority": cursors(start, 7),
 	} {
 		plain := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 10, 5*time.Second)}})
-		hinted := other.claimResult(t, storage.ClaimParams{
+		withCursor := other.claimResult(t, storage.ClaimParams{
 			Calls: []storage.ClaimCall{call("A", 10, 5*time.Second)}, ScanFrom: scan,
 		})
 		require.Len(t, plain.Calls[0].Messages, 10, name)
-		require.Len(t, hinted.Calls[0].Messages, 10, name)
+		require.Len(t, withCursor.Calls[0].Messages, 10, name)
 		for i := range plain.Calls[0].Messages {
 			require.Equal(t,
-				place[plain.Calls[0].Messages[i].Message.Ref],
-				place[hinted.Calls[0].Messages[i].Message.Ref], "%s: row %d", name, i)
+				index[plain.Calls[0].Messages[i].Message.Ref],
+				index[withCursor.Calls[0].Messages[i].Message.Ref], "%s: row %d", name, i)
 		}
 	}
 }
 
-func claimAboveHint(t *testing.T, e *env) {
-	below := e.one(t)
-	highBelow := e.one(t, priority(5))
+func claimAboveCursor(t *testing.T, e *env) {
+	below := e.enqueueOne(t)
+	highBelow := e.enqueueOne(t, priority(5))
 	e.advance(t, time.Minute)
 	mark := e.now
-	above := e.one(t)
-	highAbove := e.one(t, priority(5))
+	above := e.enqueueOne(t)
+	highAbove := e.enqueueOne(t, priority(5))
 	e.advance(t, time.Second)
 	got := e.claimResult(t, storage.ClaimParams{
-		Calls: []storage.ClaimCall{call("A", 10, time.Hour)}, ScanFrom: hints(mark, 0),
+		Calls: []storage.ClaimCall{call("A", 10, time.Hour)}, ScanFrom: cursors(mark, 0),
 	})
 	refs := refsOf(got.Calls[0].Messages)
 	// The cursor applies only to priority 0, and a backend may ignore it.
@@ -288,7 +288,7 @@ func claimAboveHint(t *testing.T, e *env) {
 func claimPayloadBytes(t *testing.T, e *env) {
 	var refs []storage.Ref
 	for _, n := range []int{100, 100, 600, 100, 10} {
-		refs = append(refs, e.one(t, payload(bytes.Repeat([]byte{'x'}, n))))
+		refs = append(refs, e.enqueueOne(t, payload(bytes.Repeat([]byte{'x'}, n))))
 		e.advance(t, e.tick)
 	}
 	claim := func(limit int64) storage.ClaimResult {
@@ -320,7 +320,7 @@ func claimPayloadBytes(t *testing.T, e *env) {
 func claimWireBytes(t *testing.T, e *env) {
 	var refs []storage.Ref
 	for range 6 {
-		refs = append(refs, e.one(t, func(m *storage.NewMessage) { m.WireBytes = 1000 }))
+		refs = append(refs, e.enqueueOne(t, func(m *storage.NewMessage) { m.WireBytes = 1000 }))
 		e.advance(t, e.tick)
 	}
 	row := e.liveRow(t, refs[3])
@@ -339,9 +339,9 @@ func claimWireBytes(t *testing.T, e *env) {
 }
 
 func claimOneAllowed(t *testing.T, e *env) {
-	big := e.one(t, payload(bytes.Repeat([]byte{'x'}, 5000)))
+	big := e.enqueueOne(t, payload(bytes.Repeat([]byte{'x'}, 5000)))
 	e.advance(t, e.tick)
-	second := e.one(t, payload(bytes.Repeat([]byte{'x'}, 5000)))
+	second := e.enqueueOne(t, payload(bytes.Repeat([]byte{'x'}, 5000)))
 	res := e.claimResult(t, storage.ClaimParams{
 		Calls: []storage.ClaimCall{{Max: 5, Lease: time.Hour, WorkerID: "A", MaxPayloadBytes: 1}},
 	})
@@ -353,21 +353,21 @@ func claimOneAllowed(t *testing.T, e *env) {
 }
 
 func claimSkipsLastAttempt(t *testing.T, e *env) {
-	last := e.one(t, maxAttempts(1))
+	last := e.enqueueOne(t, maxAttempts(1))
 	e.claimOneAs(t, "A", 10*time.Second)
-	again := e.one(t, maxAttempts(2))
+	again := e.enqueueOne(t, maxAttempts(2))
 	e.claimOneAs(t, "A", 10*time.Second)
 	e.advance(t, time.Minute)
 	row := e.liveRow(t, last)
 	require.Equal(t, []storage.Ref{again}, refsOf(e.claimN(t, 10)), "only this message has an attempt left")
 	require.Equal(t, row, e.liveRow(t, last))
 	e.advance(t, time.Minute)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func claimedFields(t *testing.T, e *env) {
 	created := e.now
-	ref := e.one(t, priority(-7), maxAttempts(9), keyed("key", "content"), delay(2*time.Second),
+	ref := e.enqueueOne(t, priority(-7), maxAttempts(9), idempotent("key", "content"), delay(2*time.Second),
 		func(m *storage.NewMessage) {
 			m.ContentType = "application/json"
 			m.Attributes = map[string]string{"traceparent": "00-1", "empty": ""}
@@ -394,17 +394,17 @@ func claimedFields(t *testing.T, e *env) {
 }
 
 func claimNextReady(t *testing.T, e *env) {
-	look := func() storage.ClaimResult {
+	query := func() storage.ClaimResult {
 		return e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 1, time.Hour)}})
 	}
-	require.True(t, look().NextReady.IsZero(), "nothing is delayed")
-	e.one(t, delay(time.Minute))
-	e.one(t, delay(20*time.Second), priority(-3))
-	e.on(e.newQueue(t, settings())).one(t, delay(time.Second))
-	res := look()
+	require.True(t, query().NextReady.IsZero(), "nothing is delayed")
+	e.enqueueOne(t, delay(time.Minute))
+	e.enqueueOne(t, delay(20*time.Second), priority(-3))
+	e.withQueue(e.newQueue(t, settings())).enqueueOne(t, delay(time.Second))
+	res := query()
 	sameTime(t, e.now.Add(20*time.Second), res.NextReady, "earliest ready time in this queue")
 	require.False(t, res.More)
-	e.one(t)
+	e.enqueueOne(t)
 	res = e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 2, time.Hour)}})
 	require.Len(t, res.Calls[0].Messages, 1)
 	require.True(t, res.End, "the only ready message was claimed")
@@ -412,7 +412,7 @@ func claimNextReady(t *testing.T, e *env) {
 }
 
 func claimMore(t *testing.T, e *env) {
-	e.many(t, 5)
+	e.enqueueN(t, 5)
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 2, time.Hour)}})
 	require.Len(t, res.Calls[0].Messages, 2)
 	require.True(t, res.More, "three are left")

@@ -11,17 +11,17 @@ import (
 )
 
 // claimReplayTests covers retrying a claim with the same claim id (C14).
-func claimIDRules() []rule {
-	return []rule{
+func claimReplayTests() []testCase {
+	return []testCase{
 		{name: "C14_returns_same_leases", clocks: settable, run: replay},
-		{name: "C14_on_another_replica", clocks: bothClocks, run: replayElsewhere},
+		{name: "C14_on_another_replica", clocks: bothClocks, run: replayOnReplica},
 		{name: "C14_returns_only_held_claims", clocks: settable, run: replayPart},
 		{name: "C14_shows_renewed_lease", clocks: settable, run: replayRenewed},
 		{name: "C14_empty_if_no_claim_is_held", clocks: settable, run: replayNone},
 		{name: "C14_empty_claim_is_not_recorded", clocks: settable, run: replayEmpty},
 		{name: "C14_different_worker_is_rejected", clocks: settable, run: replayOtherWorker},
 		{name: "C14_claim_id_is_scoped_to_queue", clocks: bothClocks, run: replayOtherQueue},
-		{name: "C14_batched_with_new_claims", clocks: settable, run: replayBesideOthers},
+		{name: "C14_batched_with_new_claims", clocks: settable, run: replayBatched},
 		{name: "C14_ignores_new_max", clocks: settable, run: replayMax},
 		{name: "C14_works_on_paused_queue", clocks: settable, run: replayPaused},
 	}
@@ -43,7 +43,7 @@ func (e *env) claimWithID(t *testing.T, worker string, id storage.ClaimID, n int
 }
 
 func replay(t *testing.T, e *env) {
-	refs := e.many(t, 5)
+	refs := e.enqueueN(t, 5)
 	first := e.claimWithID(t, "A", claimID(1), 3)
 	require.Equal(t, storage.ClaimServed, first.Status)
 	require.Equal(t, refs[:3], refsOf(first.Messages))
@@ -65,11 +65,11 @@ func replay(t *testing.T, e *env) {
 	require.Equal(t, refs[3:], refsOf(e.claimWithID(t, "A", claimID(2), 5).Messages), "a new id starts a new claim")
 }
 
-func replayElsewhere(t *testing.T, e *env) {
-	e.many(t, 4)
+func replayOnReplica(t *testing.T, e *env) {
+	e.enqueueN(t, 4)
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	require.Len(t, first.Messages, 2)
-	other := e.through(e.other)
+	other := e.withStore(e.replica)
 	again := other.claimWithID(t, "A", claimID(1), 2)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, first.Messages, again.Messages)
@@ -78,7 +78,7 @@ func replayElsewhere(t *testing.T, e *env) {
 }
 
 func replayPart(t *testing.T, e *env) {
-	e.many(t, 6)
+	e.enqueueN(t, 6)
 	first := e.claimWithID(t, "A", claimID(1), 6)
 	require.Len(t, first.Messages, 6)
 	for i, a := range actions {
@@ -101,7 +101,7 @@ func replayPart(t *testing.T, e *env) {
 }
 
 func replayRenewed(t *testing.T, e *env) {
-	e.one(t)
+	e.enqueueOne(t)
 	first := e.claimWithID(t, "A", claimID(1), 1)
 	require.Len(t, first.Messages, 1)
 	e.advance(t, time.Second)
@@ -114,7 +114,7 @@ func replayRenewed(t *testing.T, e *env) {
 }
 
 func replayNone(t *testing.T, e *env) {
-	e.many(t, 2)
+	e.enqueueN(t, 2)
 	first := e.claimWithID(t, "A", claimID(1), 1)
 	require.Len(t, first.Messages, 1)
 	e.complete(t, first.Messages[0])
@@ -132,17 +132,17 @@ func replayNone(t *testing.T, e *env) {
 
 func replayEmpty(t *testing.T, e *env) {
 	require.Empty(t, e.claimWithID(t, "A", claimID(1), 1).Messages)
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	got := e.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, storage.ClaimServed, got.Status)
 	require.Equal(t, []storage.Ref{ref}, refsOf(got.Messages))
 }
 
 func replayOtherWorker(t *testing.T, e *env) {
-	e.many(t, 3)
+	e.enqueueN(t, 3)
 	first := e.claimWithID(t, "A", claimID(1), 1)
 	require.Len(t, first.Messages, 1)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		got := e.claimWithID(t, "B", claimID(1), 1)
 		require.Equal(t, storage.ClaimIDReused, got.Status)
 		require.Empty(t, got.Messages)
@@ -151,18 +151,18 @@ func replayOtherWorker(t *testing.T, e *env) {
 }
 
 func replayOtherQueue(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
-	a, b := e.one(t), other.one(t)
+	other := e.withQueue(e.newQueue(t, settings()))
+	a, b := e.enqueueOne(t), other.enqueueOne(t)
 	require.Equal(t, []storage.Ref{a}, refsOf(e.claimWithID(t, "A", claimID(1), 1).Messages))
 	got := other.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, storage.ClaimServed, got.Status)
 	require.Equal(t, []storage.Ref{b}, refsOf(got.Messages))
-	got = other.on(e.newQueue(t, settings())).claimWithID(t, "B", claimID(1), 1)
+	got = other.withQueue(e.newQueue(t, settings())).claimWithID(t, "B", claimID(1), 1)
 	require.Equal(t, storage.ClaimServed, got.Status)
 }
 
-func replayBesideOthers(t *testing.T, e *env) {
-	refs := e.many(t, 6)
+func replayBatched(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 6)
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	require.Len(t, first.Messages, 2)
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
@@ -180,7 +180,7 @@ func replayBesideOthers(t *testing.T, e *env) {
 	require.Equal(t, refs[5:], refsOf(res.Calls[3].Messages))
 
 	// A reused claim id does not affect other calls in the batch.
-	more := e.many(t, 1)
+	more := e.enqueueN(t, 1)
 	res = e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
 		{Max: 1, Lease: lease, WorkerID: "Z", ClaimID: claimID(1)}, call("Y", 3, lease),
 	}})
@@ -192,7 +192,7 @@ func replayBesideOthers(t *testing.T, e *env) {
 }
 
 func replayMax(t *testing.T, e *env) {
-	e.many(t, 5)
+	e.enqueueN(t, 5)
 	first := e.claimWithID(t, "A", claimID(1), 3)
 	require.Len(t, first.Messages, 3)
 	again := e.claimWithID(t, "A", claimID(1), 5)
@@ -201,7 +201,7 @@ func replayMax(t *testing.T, e *env) {
 }
 
 func replayPaused(t *testing.T, e *env) {
-	e.many(t, 2)
+	e.enqueueN(t, 2)
 	first := e.claimWithID(t, "A", claimID(1), 1)
 	require.Len(t, first.Messages, 1)
 	_, err := e.store.SetPaused(t.Context(), e.queue.Name, true)

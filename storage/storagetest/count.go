@@ -11,8 +11,8 @@ import (
 )
 
 // countTests covers queue statistics, which one replica computes and all replicas read (L3).
-func countRules() []rule {
-	return []rule{
+func countTests() []testCase {
+	return []testCase{
 		{name: "L3_statistics_are_shared_by_replicas", clocks: settable, run: countsKept},
 		{name: "L3_named_queue_is_counted_immediately", clocks: bothClocks, run: countsOfOne},
 		{name: "L3_large_queue", clocks: settable, run: countsOfMany},
@@ -22,7 +22,7 @@ func countRules() []rule {
 	}
 }
 
-func (e *env) stored(t *testing.T) storage.QueueStats {
+func (e *env) storedStats(t *testing.T) storage.QueueStats {
 	t.Helper()
 	st, err := e.store.StoredStats(t.Context(), e.queue.ID)
 	require.NoError(t, err)
@@ -39,24 +39,24 @@ func (e *env) count(t *testing.T, queues ...int32) int {
 
 func countsKept(t *testing.T, e *env) {
 	e.advance(t, time.Hour)
-	e.many(t, 5)
-	e.one(t, delay(time.Minute))
+	e.enqueueN(t, 5)
+	e.enqueueOne(t, delay(time.Minute))
 	e.complete(t, e.claimOne(t))
 	e.claimOne(t)
-	other := e.through(e.other)
-	require.Equal(t, storage.QueueStats{}, e.stored(t), "not counted yet")
+	other := e.withStore(e.replica)
+	require.Equal(t, storage.QueueStats{}, e.storedStats(t), "not counted yet")
 	require.GreaterOrEqual(t, e.count(t), 1)
 	want, err := e.store.QueueStats(t.Context(), e.queue.ID)
 	require.NoError(t, err)
-	require.Equal(t, want, e.stored(t))
-	require.Equal(t, want, other.stored(t))
+	require.Equal(t, want, e.storedStats(t))
+	require.Equal(t, want, other.storedStats(t))
 	require.EqualValues(t, 3, want.Ready)
 	require.EqualValues(t, 5, want.Live())
 	sameTime(t, e.now, want.AsOf, "as of")
 
 	// The next count is not yet due on either replica.
-	e.many(t, 2)
-	e.unchanged(t, func() {
+	e.enqueueN(t, 2)
+	e.requireUnchanged(t, func() {
 		require.Zero(t, e.count(t))
 		require.Zero(t, other.count(t))
 	})
@@ -65,20 +65,20 @@ func countsKept(t *testing.T, e *env) {
 	// Once a count is due, any replica may run it.
 	e.advance(t, time.Hour)
 	require.GreaterOrEqual(t, other.count(t), 1)
-	require.EqualValues(t, 6, e.stored(t).Ready)
-	sameTime(t, e.now, e.stored(t).AsOf, "as of")
+	require.EqualValues(t, 6, e.storedStats(t).Ready)
+	sameTime(t, e.now, e.storedStats(t).AsOf, "as of")
 }
 
 func countsOfOne(t *testing.T, e *env) {
 	for n := int64(1); n < 4; n++ {
-		e.one(t)
+		e.enqueueOne(t)
 		require.Equal(t, 1, e.count(t, e.queue.ID), "a named queue is counted even if no count is due")
-		require.Equal(t, n, e.stored(t).Ready)
+		require.Equal(t, n, e.storedStats(t).Ready)
 	}
 	other := e.newQueue(t, settings())
 	require.Equal(t, 1, e.count(t, other.ID))
-	require.Zero(t, e.on(other).stored(t).Live())
-	require.False(t, e.on(other).stored(t).AsOf.IsZero(), "an empty queue has counts too")
+	require.Zero(t, e.withQueue(other).storedStats(t).Live())
+	require.False(t, e.withQueue(other).storedStats(t).AsOf.IsZero(), "an empty queue has counts too")
 }
 
 // countsOfMany uses more than one page of rows in each state.
@@ -86,9 +86,9 @@ func countsOfMany(t *testing.T, e *env) {
 	const n = 1100
 	e.advance(t, time.Hour)
 	for range 3 {
-		e.many(t, 1000)
+		e.enqueueN(t, 1000)
 	}
-	e.many(t, 300)
+	e.enqueueN(t, 300)
 	for _, a := range []storage.Action{storage.ActionComplete, storage.ActionDeadLetter} {
 		for left := n; left > 0; {
 			got := e.claimN(t, min(left, 550))
@@ -103,12 +103,12 @@ func countsOfMany(t *testing.T, e *env) {
 		}
 	}
 	require.Len(t, e.claimN(t, 50), 50)
-	small := e.on(e.newQueue(t, settings()))
-	small.many(t, 3)
+	small := e.withQueue(e.newQueue(t, settings()))
+	small.enqueueN(t, 3)
 	require.GreaterOrEqual(t, e.count(t), 2)
-	st := e.stored(t)
+	st := e.storedStats(t)
 	require.Equal(t, [5]int64{n - 50, 50, n, n, n}, [5]int64{st.Ready, st.Leased, st.Completed, st.Dead, st.Live()})
-	require.EqualValues(t, 3, small.stored(t).Ready)
+	require.EqualValues(t, 3, small.storedStats(t).Ready)
 }
 
 func countsByOne(t *testing.T, e *env) {
@@ -118,17 +118,17 @@ func countsByOne(t *testing.T, e *env) {
 		// Each replica eventually gets to count.
 		eventually(t, "it is time to count", func() bool { return e.count(t) > 0 })
 		eventually(t, "it is time to count again", func() bool {
-			e.one(t)
-			return e.through(e.other).count(t) > 0
+			e.enqueueOne(t)
+			return e.withStore(e.replica).count(t) > 0
 		})
 		return
 	}
-	e.many(t, 3)
+	e.enqueueN(t, 3)
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	counted := 0
 	for i := range 8 {
-		s := []storage.Store{e.store, e.other}[i%2]
+		s := []storage.Store{e.store, e.replica}[i%2]
 		wg.Go(func() {
 			res, err := s.Count(t.Context(), storage.CountParams{})
 			mu.Lock()
@@ -140,21 +140,21 @@ func countsByOne(t *testing.T, e *env) {
 	}
 	wg.Wait()
 	require.Equal(t, 1, counted)
-	require.EqualValues(t, 3, e.stored(t).Ready)
+	require.EqualValues(t, 3, e.storedStats(t).Ready)
 }
 
 func countsExpired(t *testing.T, e *env) {
-	e.one(t, func(m *storage.NewMessage) { m.ExpireTime = e.now.Add(time.Minute) })
-	e.one(t)
+	e.enqueueOne(t, func(m *storage.NewMessage) { m.ExpireTime = e.now.Add(time.Minute) })
+	e.enqueueOne(t)
 	e.count(t, e.queue.ID)
-	require.EqualValues(t, 2, e.stored(t).Ready)
+	require.EqualValues(t, 2, e.storedStats(t).Ready)
 	e.advance(t, time.Minute)
 	e.count(t, e.queue.ID)
-	require.EqualValues(t, 1, e.stored(t).Ready, "an expired message is not ready")
+	require.EqualValues(t, 1, e.storedStats(t).Ready, "an expired message is not ready")
 }
 
 func countsUnknown(t *testing.T, e *env) {
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		require.Zero(t, e.count(t, 1<<30))
 		_, err := e.store.StoredStats(t.Context(), 1<<30)
 		require.ErrorIs(t, err, storage.ErrQueueNotFound)

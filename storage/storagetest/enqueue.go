@@ -11,13 +11,13 @@ import (
 )
 
 // enqueueTests covers idempotency keys, delays and atomic batches (E1, E3, E4, E7, E9).
-func enqueueRules() []rule {
-	return []rule{
+func enqueueTests() []testCase {
+	return []testCase{
 		{name: "E1_duplicate_returns_existing_message", clocks: settable, run: enqueueTwice},
 		{name: "E1_duplicate_in_any_state", clocks: settable, run: enqueueAnyState},
 		{name: "E1_duplicate_within_batch", clocks: bothClocks, run: enqueueTwiceInOne},
 		{name: "E1_a_duplicate_between_new_messages", clocks: bothClocks, run: enqueueMixed},
-		{name: "E1_duplicate_on_another_replica", clocks: bothClocks, run: enqueueElsewhere},
+		{name: "E1_duplicate_on_another_replica", clocks: bothClocks, run: enqueueOnReplica},
 		{name: "E3_reused_key_is_rejected", clocks: settable, run: enqueueReused},
 		{name: "E3_E9_reused_key_rejects_whole_batch", clocks: bothClocks, run: enqueueReusedBatch},
 		{name: "E3_conflicting_content_within_batch", clocks: bothClocks, run: enqueueReusedInOne},
@@ -41,13 +41,13 @@ func (e *env) enqueueResult(t *testing.T, ms ...storage.NewMessage) []storage.En
 }
 
 func enqueueTwice(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"))
+	m := e.message(idempotent("key", "content"))
 	first := e.enqueueResult(t, m)[0]
 	require.Equal(t, storage.EnqueueInserted, first.Status)
 	require.Equal(t, storage.StatePending, first.State)
 	sameTime(t, e.now, first.ReadyTime, "ready time")
 	e.advance(t, time.Minute)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		again := e.enqueueResult(t, m)[0]
 		require.Equal(t, storage.EnqueueDuplicate, again.Status)
 		require.Equal(t, first.Ref, again.Ref, "the result identifies the existing message")
@@ -60,7 +60,7 @@ func enqueueTwice(t *testing.T, e *env) {
 }
 
 func enqueueAnyState(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"))
+	m := e.message(idempotent("key", "content"))
 	ref := e.enqueue(t, m)[0]
 	same := func(state storage.State) {
 		t.Helper()
@@ -80,15 +80,15 @@ func enqueueAnyState(t *testing.T, e *env) {
 	e.complete(t, e.claimOne(t))
 	same(storage.StateCompleted)
 
-	dead := e.message(keyed("dead", "content"))
+	dead := e.message(idempotent("dead", "content"))
 	ref, m = e.enqueue(t, dead)[0], dead
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(e.claimOne(t), storage.ActionDeadLetter))[0].Status)
 	same(storage.StateDead)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func enqueueTwiceInOne(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"))
+	m := e.message(idempotent("key", "content"))
 	got := e.enqueueResult(t, m, e.message(), m)
 	require.Equal(t, storage.EnqueueInserted, got[0].Status)
 	require.Equal(t, storage.EnqueueInserted, got[1].Status)
@@ -98,9 +98,9 @@ func enqueueTwiceInOne(t *testing.T, e *env) {
 }
 
 func enqueueMixed(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"))
+	m := e.message(idempotent("key", "content"))
 	first := e.enqueue(t, m)[0]
-	got := e.enqueueResult(t, e.message(), m, e.message(keyed("other", "content")), e.message())
+	got := e.enqueueResult(t, e.message(), m, e.message(idempotent("other", "content")), e.message())
 	require.Equal(t, storage.EnqueueInserted, got[0].Status)
 	require.Equal(t, storage.EnqueueDuplicate, got[1].Status)
 	require.Equal(t, first, got[1].Ref)
@@ -109,9 +109,9 @@ func enqueueMixed(t *testing.T, e *env) {
 	require.Equal(t, []storage.Ref{first, got[0].Ref, got[2].Ref, got[3].Ref}, refsOf(e.claimN(t, 10)))
 }
 
-func enqueueElsewhere(t *testing.T, e *env) {
-	other := e.through(e.other)
-	m := e.message(keyed("key", "content"))
+func enqueueOnReplica(t *testing.T, e *env) {
+	other := e.withStore(e.replica)
+	m := e.message(idempotent("key", "content"))
 	first := e.enqueue(t, m)[0]
 	again := other.enqueueResult(t, m)[0]
 	require.Equal(t, storage.EnqueueDuplicate, again.Status)
@@ -119,11 +119,11 @@ func enqueueElsewhere(t *testing.T, e *env) {
 }
 
 func enqueueReused(t *testing.T, e *env) {
-	first := e.enqueue(t, e.message(keyed("key", "content")))[0]
-	reused := e.message(keyed("key", "other content"))
+	first := e.enqueue(t, e.message(idempotent("key", "content")))[0]
+	reused := e.message(idempotent("key", "other content"))
 	refusedNow := func() {
 		t.Helper()
-		e.unchanged(t, func() {
+		e.requireUnchanged(t, func() {
 			got := e.enqueueResult(t, reused)[0]
 			require.Equal(t, storage.EnqueueKeyReused, got.Status)
 			require.Equal(t, first, got.Ref, "the message that holds the key")
@@ -137,10 +137,10 @@ func enqueueReused(t *testing.T, e *env) {
 }
 
 func enqueueReusedBatch(t *testing.T, e *env) {
-	first := e.enqueue(t, e.message(keyed("key", "content")))[0]
-	e.unchanged(t, func() {
+	first := e.enqueue(t, e.message(idempotent("key", "content")))[0]
+	e.requireUnchanged(t, func() {
 		got := e.enqueueResult(t,
-			e.message(), e.message(keyed("fresh", "content")), e.message(keyed("key", "other")), e.message(keyed("key", "content")))
+			e.message(), e.message(idempotent("fresh", "content")), e.message(idempotent("key", "other")), e.message(idempotent("key", "content")))
 		require.Equal(t, storage.EnqueueKeyReused, got[2].Status)
 		require.Equal(t, first, got[2].Ref)
 		for i := range []int{0, 1, 3} {
@@ -148,27 +148,27 @@ func enqueueReusedBatch(t *testing.T, e *env) {
 		}
 	})
 	// The rejected batch did not reserve its other key.
-	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, e.message(keyed("fresh", "another")))[0].Status)
+	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, e.message(idempotent("fresh", "another")))[0].Status)
 }
 
 func enqueueReusedInOne(t *testing.T, e *env) {
-	e.unchanged(t, func() {
-		got := e.enqueueResult(t, e.message(keyed("key", "one")), e.message(keyed("key", "two")))
+	e.requireUnchanged(t, func() {
+		got := e.enqueueResult(t, e.message(idempotent("key", "one")), e.message(idempotent("key", "two")))
 		require.Equal(t, storage.EnqueueKeyReused, got[1].Status)
 	})
 }
 
 func enqueueOtherQueue(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
-	a, b := e.one(t, keyed("key", "content")), other.one(t, keyed("key", "another"))
+	other := e.withQueue(e.newQueue(t, settings()))
+	a, b := e.enqueueOne(t, idempotent("key", "content")), other.enqueueOne(t, idempotent("key", "another"))
 	require.NotEqual(t, a, b)
-	got := e.enqueueResult(t, other.message(keyed("key", "another")), e.message(keyed("key", "content")))
+	got := e.enqueueResult(t, other.message(idempotent("key", "another")), e.message(idempotent("key", "content")))
 	require.Equal(t, storage.EnqueueDuplicate, got[0].Status)
 	require.Equal(t, b, got[0].Ref)
 	require.Equal(t, storage.EnqueueDuplicate, got[1].Status)
 	require.Equal(t, a, got[1].Ref)
 	// Keys are also scoped to their queue within a single batch.
-	e.enqueue(t, e.message(keyed("both", "x")), other.message(keyed("both", "y")))
+	e.enqueue(t, e.message(idempotent("both", "x")), other.message(idempotent("both", "y")))
 }
 
 func enqueueDelay(t *testing.T, e *env) {
@@ -183,9 +183,9 @@ func enqueueDelay(t *testing.T, e *env) {
 		sameTime(t, e.now, m.CreateTime, "create time")
 		require.Equal(t, storage.StatePending, m.State)
 	}
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advanceTo(t, ready.Add(-e.tick))
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advanceTo(t, ready)
 	require.Len(t, e.claimN(t, 10), 2)
 }
@@ -214,14 +214,14 @@ func enqueueAtomic(t *testing.T, e *env) {
 func enqueueFails(t *testing.T, e *env) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		_, err := e.store.Enqueue(ctx, storage.EnqueueParams{
-			Messages: []storage.NewMessage{e.message(), e.message(keyed("key", "content"))},
+			Messages: []storage.NewMessage{e.message(), e.message(idempotent("key", "content"))},
 		})
 		require.ErrorIs(t, err, storage.ErrUnavailable)
 	})
 	// An unknown queue fails the whole batch.
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		lost := e.message()
 		lost.QueueID = 1 << 30
 		_, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{e.message(), lost}})
@@ -238,9 +238,9 @@ func enqueueMaxAttempts(t *testing.T, e *env) {
 	_, err := e.store.UpdateQueue(t.Context(), e.queue.Name, s, 0)
 	require.NoError(t, err)
 	require.EqualValues(t, 20, e.get(t, refs[0]).MaxAttempts, "stored at enqueue")
-	require.EqualValues(t, 7, e.get(t, e.one(t)).MaxAttempts)
+	require.EqualValues(t, 7, e.get(t, e.enqueueOne(t)).MaxAttempts)
 }
 
 func enqueueNothing(t *testing.T, e *env) {
-	e.unchanged(t, func() { require.Empty(t, e.enqueueResult(t)) })
+	e.requireUnchanged(t, func() { require.Empty(t, e.enqueueResult(t)) })
 }

@@ -19,17 +19,17 @@ const (
 	// maxLease is the longest lease that test queues allow.
 	maxLease = 12 * time.Hour
 	// hangTimeout limits waits for events that must happen. Only a failing test reaches it.
-	soon = 20 * time.Second
+	hangTimeout = 20 * time.Second
 	// pollEvery is the interval for polling a condition.
 	pollEvery = 5 * time.Millisecond
 )
 
 // fixture is a database shared by the tests in one section.
-type world struct {
+type fixture struct {
 	in   *Instance
 	caps storage.Capabilities
 	// second is another store on the same database.
-	other storage.Store
+	replica storage.Store
 	// tick is the resolution of the database clock.
 	tick time.Duration
 	// now is the settable clock's current time, or zero on the real clock.
@@ -37,10 +37,10 @@ type world struct {
 	queues int
 }
 
-func newWorld(t *testing.T, b Backend, testClock bool) *world {
+func newFixture(t *testing.T, b Backend, testClock bool) *fixture {
 	t.Helper()
 	in := b.New(t, testClock)
-	w := &world{in: in, caps: in.Store.Capabilities(), other: in.OpenReplica(t)}
+	w := &fixture{in: in, caps: in.Store.Capabilities(), replica: in.OpenReplica(t)}
 	require.Positive(t, w.caps.ClockTick, "Capabilities.ClockTick")
 	require.NotEmpty(t, w.caps.Name, "Capabilities.Name")
 	w.tick = w.caps.ClockTick
@@ -58,15 +58,15 @@ func newWorld(t *testing.T, b Backend, testClock bool) *world {
 // env is one test's environment: its own queue in a shared database, and two stores that act as
 // separate replicas.
 type env struct {
-	*world
+	*fixture
 
 	store storage.Store
 	queue storage.Queue
 }
 
-func (w *world) env(t *testing.T) *env {
+func (w *fixture) env(t *testing.T) *env {
 	t.Helper()
-	e := &env{world: w, store: w.in.Store}
+	e := &env{fixture: w, store: w.in.Store}
 	if w.settable() {
 		e.advance(t, time.Second)
 	}
@@ -74,7 +74,7 @@ func (w *world) env(t *testing.T) *env {
 	return e
 }
 
-func (w *world) settable() bool { return !w.now.IsZero() }
+func (w *fixture) settable() bool { return !w.now.IsZero() }
 
 // settings returns the default queue settings for tests.
 func settings() storage.QueueSettings {
@@ -100,21 +100,21 @@ func (e *env) newQueue(t *testing.T, s storage.QueueSettings) storage.Queue {
 }
 
 // withQueue returns a copy of e that uses q.
-func (e *env) on(q storage.Queue) *env {
+func (e *env) withQueue(q storage.Queue) *env {
 	other := *e
 	other.queue = q
 	return &other
 }
 
 // withStore returns a copy of e that uses s.
-func (e *env) through(s storage.Store) *env {
+func (e *env) withStore(s storage.Store) *env {
 	other := *e
 	other.store = s
 	return &other
 }
 
 // advance moves the settable clock forward by d.
-func (w *world) advance(t *testing.T, d time.Duration) {
+func (w *fixture) advance(t *testing.T, d time.Duration) {
 	t.Helper()
 	require.True(t, w.settable(), "this test needs the settable clock")
 	w.now = w.now.Add(d)
@@ -122,7 +122,7 @@ func (w *world) advance(t *testing.T, d time.Duration) {
 }
 
 // advanceTo moves the settable clock forward to the given time.
-func (w *world) advanceTo(t *testing.T, to time.Time) {
+func (w *fixture) advanceTo(t *testing.T, to time.Time) {
 	t.Helper()
 	require.False(t, to.Before(w.now), "the clock must not move backward")
 	w.advance(t, to.Sub(w.now))
@@ -149,7 +149,7 @@ func (e *env) waitClock(t *testing.T, until time.Time) {
 // goroutine, so ok may use require.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	ticker := time.NewTicker(pollEvery)
 	defer ticker.Stop()
@@ -191,7 +191,7 @@ func maxAttempts(n int32) func(*storage.NewMessage) {
 }
 
 // idempotent sets the idempotency key, and sets the content hash to the hash of content.
-func keyed(key, content string) func(*storage.NewMessage) {
+func idempotent(key, content string) func(*storage.NewMessage) {
 	return func(m *storage.NewMessage) {
 		m.IdempotencyKey = key
 		m.ContentHash = sha256.Sum256([]byte(content))
@@ -213,13 +213,13 @@ func (e *env) enqueue(t *testing.T, ms ...storage.NewMessage) []storage.Ref {
 	return refs
 }
 
-func (e *env) one(t *testing.T, mods ...func(*storage.NewMessage)) storage.Ref {
+func (e *env) enqueueOne(t *testing.T, mods ...func(*storage.NewMessage)) storage.Ref {
 	t.Helper()
 	return e.enqueue(t, e.message(mods...))[0]
 }
 
 // enqueueN inserts n identical messages in one call.
-func (e *env) many(t *testing.T, n int, mods ...func(*storage.NewMessage)) []storage.Ref {
+func (e *env) enqueueN(t *testing.T, n int, mods ...func(*storage.NewMessage)) []storage.Ref {
 	t.Helper()
 	ms := make([]storage.NewMessage, n)
 	for i := range ms {
@@ -315,13 +315,13 @@ func (e *env) claimOneAs(t *testing.T, worker string, d time.Duration) storage.C
 }
 
 // requireEmptyClaim asserts that a claim returns no messages and writes nothing (C11).
-func (e *env) claimNothing(t *testing.T) {
+func (e *env) requireEmptyClaim(t *testing.T) {
 	t.Helper()
-	e.unchanged(t, func() { require.Empty(t, e.claimN(t, 10), "nothing is claimable") })
+	e.requireUnchanged(t, func() { require.Empty(t, e.claimN(t, 10), "nothing is claimable") })
 }
 
 // requireUnchanged asserts that do does not modify the database.
-func (e *env) unchanged(t *testing.T, do func()) {
+func (e *env) requireUnchanged(t *testing.T, do func()) {
 	t.Helper()
 	before := e.in.Dump(t)
 	do()
@@ -361,7 +361,7 @@ func (e *env) renew(t *testing.T, items ...storage.Renewal) []storage.Renewed {
 	return res.Items
 }
 
-func (e *env) giveBack(t *testing.T, p storage.UnclaimParams) int {
+func (e *env) unclaim(t *testing.T, p storage.UnclaimParams) int {
 	t.Helper()
 	p.QueueID = e.queue.ID
 	res, err := e.store.Unclaim(t.Context(), p)
@@ -401,7 +401,7 @@ func renewal(c storage.Claimed, d time.Duration) storage.Renewal {
 	return storage.Renewal{Ref: c.Message.Ref, Token: c.Token, Lease: d, MaxLease: maxLease}
 }
 
-func held(cs ...storage.Claimed) []storage.HeldClaim {
+func heldClaims(cs ...storage.Claimed) []storage.HeldClaim {
 	hs := make([]storage.HeldClaim, len(cs))
 	for i, c := range cs {
 		hs[i] = storage.HeldClaim{Ref: c.Message.Ref, Token: c.Token}

@@ -13,12 +13,12 @@ import (
 )
 
 // explainTests covers Explain. Each test is named after the rule that holds the message back.
-func explainRules() []rule {
-	return []rule{
+func explainTests() []testCase {
+	return []testCase{
 		{name: "C2_a_ready_message", clocks: bothClocks, run: explainReady},
 		{name: "C2_delay_boundary", clocks: settable, run: explainDelayed},
 		{name: "C6_a_leased_message", clocks: settable, run: explainLeased},
-		{name: "C3_expired_lease", clocks: settable, run: explainOver},
+		{name: "C3_expired_lease", clocks: settable, run: explainExpired},
 		{name: "C18_S14_last_attempt_and_cancel_request", clocks: settable, run: explainEnding},
 		{name: "a_paused_queue", clocks: settable, run: explainPaused},
 		{name: "L1_L2_queue_limits", clocks: settable, run: explainLimits},
@@ -34,17 +34,17 @@ func explainRules() []rule {
 }
 
 // explainVolumeTests covers Explain on large queues.
-func explainVolumeRules() []rule {
-	return []rule{
+func explainVolumeTests() []testCase {
+	return []testCase{
 		{name: "C12_ahead_is_capped_at_10000", clocks: settable, run: explainMany},
 	}
 }
 
 // explain calls Explain and asserts that it writes nothing and agrees with GetMessage.
-func (e *env) why(t *testing.T, ref storage.Ref) storage.Explanation {
+func (e *env) explain(t *testing.T, ref storage.Ref) storage.Explanation {
 	t.Helper()
 	var x storage.Explanation
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		var err error
 		x, err = e.store.Explain(t.Context(), ref)
 		require.NoError(t, err, "explain")
@@ -57,9 +57,9 @@ func (e *env) why(t *testing.T, ref storage.Ref) storage.Explanation {
 }
 
 // requireExplanation compares ref's explanation with want, ignoring Message and Now.
-func (e *env) requireWhy(t *testing.T, ref storage.Ref, want storage.Explanation) storage.Message {
+func (e *env) requireExplanation(t *testing.T, ref storage.Ref, want storage.Explanation) storage.Message {
 	t.Helper()
-	got := e.why(t, ref)
+	got := e.explain(t, ref)
 	m := got.Message
 	want.Message, want.Now = m, got.Now
 	require.Equal(t, want, got)
@@ -67,112 +67,112 @@ func (e *env) requireWhy(t *testing.T, ref storage.Ref, want storage.Explanation
 }
 
 func explainReady(t *testing.T, e *env) {
-	refs := e.many(t, 3)
+	refs := e.enqueueN(t, 3)
 	for i, ref := range refs {
-		m := e.requireWhy(t, ref, storage.Explanation{Ahead: int64(i)})
+		m := e.requireExplanation(t, ref, storage.Explanation{Ahead: int64(i)})
 		require.Equal(t, storage.StatePending, m.State)
 	}
-	e.requireWhy(t, e.one(t, priority(1)), storage.Explanation{})
+	e.requireExplanation(t, e.enqueueOne(t, priority(1)), storage.Explanation{})
 }
 
 func explainDelayed(t *testing.T, e *env) {
-	e.one(t)
-	ref := e.one(t, delay(time.Minute))
-	m := e.requireWhy(t, ref, storage.Explanation{})
+	e.enqueueOne(t)
+	ref := e.enqueueOne(t, delay(time.Minute))
+	m := e.requireExplanation(t, ref, storage.Explanation{})
 	e.advanceTo(t, m.ReadyTime.Add(-e.tick))
-	e.requireWhy(t, ref, storage.Explanation{})
+	e.requireExplanation(t, ref, storage.Explanation{})
 	e.advanceTo(t, m.ReadyTime)
-	e.requireWhy(t, ref, storage.Explanation{Ahead: 1})
+	e.requireExplanation(t, ref, storage.Explanation{Ahead: 1})
 }
 
 func explainLeased(t *testing.T, e *env) {
-	e.many(t, 2)
+	e.enqueueN(t, 2)
 	c := e.claimOneAs(t, "W", lease)
-	m := e.requireWhy(t, c.Message.Ref, storage.Explanation{})
+	m := e.requireExplanation(t, c.Message.Ref, storage.Explanation{})
 	require.Equal(t, "W", m.WorkerID)
 	sameTime(t, e.now.Add(lease), m.LeaseEnd, "the lease end")
 }
 
-func explainOver(t *testing.T, e *env) {
-	refs := e.many(t, 2)
+func explainExpired(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 2)
 	c := e.claimOne(t)
 	require.Equal(t, refs[0], c.Message.Ref)
-	e.requireWhy(t, refs[1], storage.Explanation{})
+	e.requireExplanation(t, refs[1], storage.Explanation{})
 	e.advanceTo(t, c.Message.LeaseEnd)
-	m := e.requireWhy(t, refs[0], storage.Explanation{})
+	m := e.requireExplanation(t, refs[0], storage.Explanation{})
 	require.Equal(t, storage.StateProcessing, m.State)
-	e.requireWhy(t, refs[1], storage.Explanation{Ahead: 1})
+	e.requireExplanation(t, refs[1], storage.Explanation{Ahead: 1})
 }
 
 func explainEnding(t *testing.T, e *env) {
-	last, asked := e.one(t, maxAttempts(1)), e.one(t)
-	behind := e.one(t)
+	last, flagged := e.enqueueOne(t, maxAttempts(1)), e.enqueueOne(t)
+	behind := e.enqueueOne(t)
 	cs := e.claimN(t, 2)
-	require.Equal(t, storage.StateProcessing, e.cancel(t, asked))
-	e.requireWhy(t, last, storage.Explanation{LastAttempt: true})
-	e.requireWhy(t, asked, storage.Explanation{CancelRequested: true})
+	require.Equal(t, storage.StateProcessing, e.cancel(t, flagged))
+	e.requireExplanation(t, last, storage.Explanation{LastAttempt: true})
+	e.requireExplanation(t, flagged, storage.Explanation{CancelRequested: true})
 	e.advanceTo(t, cs[0].Message.LeaseEnd)
-	e.requireWhy(t, behind, storage.Explanation{}) // the two unclaimable messages do not count as ahead
+	e.requireExplanation(t, behind, storage.Explanation{}) // the two unclaimable messages do not count as ahead
 }
 
 func explainPaused(t *testing.T, e *env) {
-	refs := e.many(t, 2)
+	refs := e.enqueueN(t, 2)
 	_, err := e.store.SetPaused(t.Context(), e.queue.Name, true)
 	require.NoError(t, err)
-	e.requireWhy(t, refs[1], storage.Explanation{Paused: true, Ahead: 1})
+	e.requireExplanation(t, refs[1], storage.Explanation{Paused: true, Ahead: 1})
 	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[0]))
-	e.requireWhy(t, refs[0], storage.Explanation{Paused: true})
+	e.requireExplanation(t, refs[0], storage.Explanation{Paused: true})
 }
 
 func explainLimits(t *testing.T, e *env) {
 	s := settings()
 	s.MaxInFlight, s.MaxClaimsPerSecond = 2, 1
-	e = e.on(e.newQueue(t, s))
-	refs := e.many(t, 3)
-	e.requireWhy(t, refs[2], storage.Explanation{Ahead: 2})
+	e = e.withQueue(e.newQueue(t, s))
+	refs := e.enqueueN(t, 3)
+	e.requireExplanation(t, refs[2], storage.Explanation{Ahead: 2})
 	cs := e.claimN(t, 3)
 	require.Len(t, cs, 1, "L2")
-	e.requireWhy(t, refs[2], storage.Explanation{RateLimit: true, Ahead: 1})
+	e.requireExplanation(t, refs[2], storage.Explanation{RateLimit: true, Ahead: 1})
 	e.advance(t, time.Second)
-	e.requireWhy(t, refs[2], storage.Explanation{Ahead: 1})
+	e.requireExplanation(t, refs[2], storage.Explanation{Ahead: 1})
 	cs = append(cs, e.claimN(t, 3)...)
 	require.Len(t, cs, 2)
-	e.requireWhy(t, refs[2], storage.Explanation{RateLimit: true, InFlightLimit: true})
+	e.requireExplanation(t, refs[2], storage.Explanation{RateLimit: true, InFlightLimit: true})
 	e.advance(t, time.Second)
-	e.requireWhy(t, refs[2], storage.Explanation{InFlightLimit: true})
+	e.requireExplanation(t, refs[2], storage.Explanation{InFlightLimit: true})
 	require.Empty(t, e.claimN(t, 1), "L1")
 	e.revoke(t, cs[0].Message.Ref, true)
-	e.requireWhy(t, refs[2], storage.Explanation{})
+	e.requireExplanation(t, refs[2], storage.Explanation{})
 	require.Len(t, e.claimN(t, 1), 1)
 }
 
 func explainRetried(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOne(t)
 	got := e.settle(t, settlement(c, storage.ActionRetry))[0]
-	m := e.requireWhy(t, ref, storage.Explanation{})
+	m := e.requireExplanation(t, ref, storage.Explanation{})
 	require.EqualValues(t, 1, m.Attempt)
 	sameTime(t, got.AvailableTime, m.ReadyTime, "ready after the retry")
 }
 
 func explainFinished(t *testing.T, e *env) {
-	e.many(t, 2)
+	e.enqueueN(t, 2)
 	cs := e.claimN(t, 2)
 	e.complete(t, cs[0])
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(cs[1], storage.ActionDeadLetter))[0].Status)
-	gone := e.one(t)
+	gone := e.enqueueOne(t)
 	require.Equal(t, storage.StateCancelled, e.cancel(t, gone))
 	for ref, state := range map[storage.Ref]storage.State{
 		cs[0].Message.Ref: storage.StateCompleted, cs[1].Message.Ref: storage.StateDead, gone: storage.StateCancelled,
 	} {
-		m := e.requireWhy(t, ref, storage.Explanation{})
+		m := e.requireExplanation(t, ref, storage.Explanation{})
 		require.Equal(t, state, m.State)
 		sameTime(t, e.now, m.FinishTime, "finished")
 	}
 }
 
 func explainNotFound(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	other := e.newQueue(t, settings())
 	for _, r := range []storage.Ref{
 		{QueueID: e.queue.ID, Position: 1 << 60}, {QueueID: other.ID, Position: ref.Position}, {QueueID: 1 << 30, Position: ref.Position},
@@ -183,41 +183,41 @@ func explainNotFound(t *testing.T, e *env) {
 }
 
 func explainMarked(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	e.claimOne(t)
 	e.in.Mark(t, ref, e.now)
-	m := e.requireWhy(t, ref, storage.Explanation{Settling: true})
+	m := e.requireExplanation(t, ref, storage.Explanation{Settling: true})
 	require.Equal(t, storage.StateCompleted, m.State)
 }
 
 func explainParked(t *testing.T, e *env) {
-	refs := e.many(t, 3, ordered("a"))
-	e.one(t)
-	e.requireWhy(t, refs[0], storage.Explanation{})
+	refs := e.enqueueN(t, 3, ordered("a"))
+	e.enqueueOne(t)
+	e.requireExplanation(t, refs[0], storage.Explanation{})
 	behind := storage.Explanation{Parked: true, Head: refs[0], HeadState: storage.StatePending}
-	e.requireWhy(t, refs[1], behind)
-	e.requireWhy(t, refs[2], behind)
+	e.requireExplanation(t, refs[1], behind)
+	e.requireExplanation(t, refs[2], behind)
 	c := e.claimOne(t)
 	require.Equal(t, refs[0], c.Message.Ref)
 	behind.HeadState = storage.StateProcessing
-	e.requireWhy(t, refs[2], behind)
+	e.requireExplanation(t, refs[2], behind)
 	e.advance(t, time.Second)
 	e.complete(t, c)
-	m := e.requireWhy(t, refs[1], storage.Explanation{Ahead: 1})
+	m := e.requireExplanation(t, refs[1], storage.Explanation{Ahead: 1})
 	sameTime(t, e.now, m.ReadyTime, "promoted now")
-	e.requireWhy(t, refs[2], storage.Explanation{Parked: true, Head: refs[1], HeadState: storage.StatePending})
+	e.requireExplanation(t, refs[2], storage.Explanation{Parked: true, Head: refs[1], HeadState: storage.StatePending})
 }
 
 func explainBlocked(t *testing.T, e *env) {
-	e = e.blocking(t)
-	refs := e.many(t, 3, ordered("a"))
+	e = e.withBlockOnDead(t)
+	refs := e.enqueueN(t, 3, ordered("a"))
 	c := e.claimOne(t)
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, storage.ActionDeadLetter))[0].Status)
 	for _, ref := range refs[1:] {
-		e.requireWhy(t, ref, storage.Explanation{Parked: true, Head: refs[0], HeadState: storage.StateDead})
+		e.requireExplanation(t, ref, storage.Explanation{Parked: true, Head: refs[0], HeadState: storage.StateDead})
 	}
 	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[1]))
-	e.requireWhy(t, refs[2], storage.Explanation{Parked: true, Head: refs[0], HeadState: storage.StateDead})
+	e.requireExplanation(t, refs[2], storage.Explanation{Parked: true, Head: refs[0], HeadState: storage.StateDead})
 }
 
 // explainAhead compares Ahead with the actual claim order.
@@ -228,15 +228,15 @@ func explainAhead(t *testing.T, e *env) {
 		ms = append(ms, e.message(priority(int32(i%3))))
 	}
 	refs := e.enqueue(t, ms...)
-	refs = append(refs, e.one(t, delay(time.Second)), e.one(t, delay(time.Second), priority(2)), e.one(t, priority(3), expires(at)))
-	dead := e.one(t, priority(5), expires(e.now.Add(time.Second)))
+	refs = append(refs, e.enqueueOne(t, delay(time.Second)), e.enqueueOne(t, delay(time.Second), priority(2)), e.enqueueOne(t, priority(3), expires(at)))
+	dead := e.enqueueOne(t, priority(5), expires(e.now.Add(time.Second)))
 	e.claimAs(t, "W", 2, 2*time.Hour) // takes the two highest priorities
 	e.advance(t, time.Second)
-	expected := e.why(t, dead)
+	expected := e.explain(t, dead)
 	require.Equal(t, storage.StateProcessing, expected.Message.State, "it was claimed before it expired")
 	ahead := map[storage.Ref]int64{}
 	for _, ref := range refs {
-		x := e.why(t, ref)
+		x := e.explain(t, ref)
 		if x.Message.State == storage.StatePending {
 			ahead[ref] = x.Ahead
 		}
@@ -249,10 +249,10 @@ func explainAhead(t *testing.T, e *env) {
 
 func explainMany(t *testing.T, e *env) {
 	for range 10 {
-		e.many(t, 1000)
+		e.enqueueN(t, 1000)
 	}
-	e.many(t, 1)
-	refs := e.many(t, 2)
+	e.enqueueN(t, 1)
+	refs := e.enqueueN(t, 2)
 	explain := func(ref storage.Ref) int64 {
 		t.Helper()
 		x, err := e.store.Explain(t.Context(), ref)
@@ -270,13 +270,13 @@ func explainMany(t *testing.T, e *env) {
 func raceExplain(t *testing.T, e *env) {
 	q := settings()
 	q.MaxAttempts = 0
-	e = e.on(e.newQueue(t, q))
-	refs := e.many(t, 2, ordered("a"))
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	e = e.withQueue(e.newQueue(t, q))
+	refs := e.enqueueN(t, 2, ordered("a"))
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	var over atomic.Bool
 	var seen [3]int
-	err := together(3, func(i int) error {
+	err := concurrently(3, func(i int) error {
 		switch i {
 		case 0:
 			defer over.Store(true)
@@ -297,14 +297,14 @@ func raceExplain(t *testing.T, e *env) {
 			return nil
 		case 1:
 			for !over.Load() {
-				if _, err := e.other.Revoke(ctx, storage.RevokeParams{Ref: refs[0], Refund: true}); err != nil {
+				if _, err := e.replica.Revoke(ctx, storage.RevokeParams{Ref: refs[0], Refund: true}); err != nil {
 					return err
 				}
 			}
 			return nil
 		}
 		for k := 0; !over.Load(); k++ {
-			x, err := e.other.Explain(ctx, refs[k%2])
+			x, err := e.replica.Explain(ctx, refs[k%2])
 			if err != nil {
 				return err
 			}

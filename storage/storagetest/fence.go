@@ -10,7 +10,7 @@ import (
 )
 
 // fencedWrite is an operation that requires a valid claim.
-type write struct {
+type fencedWrite struct {
 	name string
 	// fence and expiry are the rule ids for a token mismatch and for an expired lease.
 	fence, expiry string
@@ -18,8 +18,8 @@ type write struct {
 }
 
 // fencedWrites returns a renewal, the four settlements and a completion with follow-ups.
-func writes() []write {
-	ws := []write{{
+func fencedWrites() []fencedWrite {
+	ws := []fencedWrite{{
 		name: "renew", fence: "R3", expiry: "R2",
 		do: func(t *testing.T, e *env, ref storage.Ref, token storage.Token) (storage.ItemStatus, storage.LostCause) {
 			t.Helper()
@@ -28,7 +28,7 @@ func writes() []write {
 		},
 	}}
 	for _, a := range actions {
-		ws = append(ws, write{
+		ws = append(ws, fencedWrite{
 			name: a.name, fence: "S1", expiry: "S2",
 			do: func(t *testing.T, e *env, ref storage.Ref, token storage.Token) (storage.ItemStatus, storage.LostCause) {
 				t.Helper()
@@ -37,11 +37,11 @@ func writes() []write {
 			},
 		})
 	}
-	return append(ws, write{
+	return append(ws, fencedWrite{
 		name: "complete_with_follow_ups", fence: "S10_S1", expiry: "S10_S2",
 		do: func(t *testing.T, e *env, ref storage.Ref, token storage.Token) (storage.ItemStatus, storage.LostCause) {
 			t.Helper()
-			got := e.settle(t, completion(ref, token, e.message(), e.message(ordered("a"), keyed("k", "k"))))[0]
+			got := e.settle(t, completion(ref, token, e.message(), e.message(ordered("a"), idempotent("k", "k"))))[0]
 			require.Empty(t, got.FollowUps, "S10")
 			return got.Status, got.Cause
 		},
@@ -49,20 +49,20 @@ func writes() []write {
 }
 
 // invalidClaim is one way for a claim to be invalid, with the expected response.
-type situation struct {
+type invalidClaim struct {
 	name   string
 	expiry bool // the claim is invalid because its lease expired
 	clocks clock
 	// setup returns the invalid reference and token, and the message's valid claim if there is one.
-	make   func(t *testing.T, e *env) (ref storage.Ref, token storage.Token, holder *storage.Claimed)
+	setup  func(t *testing.T, e *env) (ref storage.Ref, token storage.Token, holder *storage.Claimed)
 	status storage.ItemStatus
 	causes []storage.LostCause
 }
 
 // unknownToken is a token that was never issued.
-var never = storage.Token{0xde, 0xad, 15: 0xbe}
+var unknownToken = storage.Token{0xde, 0xad, 15: 0xbe}
 
-func situations() []situation {
+func invalidClaims() []invalidClaim {
 	superseded := []storage.LostCause{storage.LostSuperseded}
 	expired := []storage.LostCause{storage.LostLeaseExpired}
 	notClaimed := []storage.LostCause{storage.LostNotClaimed}
@@ -71,7 +71,7 @@ func situations() []situation {
 	live := func(token func(storage.Claimed) storage.Token) func(*testing.T, *env) (storage.Ref, storage.Token, *storage.Claimed) {
 		return func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 			t.Helper()
-			e.one(t)
+			e.enqueueOne(t)
 			c := e.claimOneAs(t, "holder", time.Hour)
 			return c.Message.Ref, token(c), &c
 		}
@@ -79,7 +79,7 @@ func situations() []situation {
 	finished := func(a storage.Action, token storage.Token) func(*testing.T, *env) (storage.Ref, storage.Token, *storage.Claimed) {
 		return func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 			t.Helper()
-			e.one(t)
+			e.enqueueOne(t)
 			c := e.claimOneAs(t, "holder", time.Hour)
 			require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, a))[0].Status)
 			return c.Message.Ref, token, nil
@@ -88,30 +88,30 @@ func situations() []situation {
 	late := func(by func(e *env) time.Duration) func(*testing.T, *env) (storage.Ref, storage.Token, *storage.Claimed) {
 		return func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 			t.Helper()
-			e.one(t)
+			e.enqueueOne(t)
 			c := e.claimOneAs(t, "A", 10*time.Second)
 			e.advance(t, 10*time.Second+by(e))
 			return c.Message.Ref, c.Token, nil
 		}
 	}
-	return []situation{
+	return []invalidClaim{
 		{
 			name: "a_wrong_token_on_a_live_claim", clocks: bothClocks, status: storage.ItemLost, causes: superseded,
-			make: live(func(storage.Claimed) storage.Token { return never }),
+			setup: live(func(storage.Claimed) storage.Token { return unknownToken }),
 		},
 		{
 			name: "a_token_wrong_in_its_last_bit", clocks: settable, status: storage.ItemLost, causes: superseded,
-			make: live(func(c storage.Claimed) storage.Token { c.Token[15] ^= 1; return c.Token }),
+			setup: live(func(c storage.Claimed) storage.Token { c.Token[15] ^= 1; return c.Token }),
 		},
 		{
 			name: "a_zero_token_on_a_live_claim", clocks: bothClocks, status: storage.ItemLost, causes: either,
-			make: live(func(storage.Claimed) storage.Token { return storage.Token{} }),
+			setup: live(func(storage.Claimed) storage.Token { return storage.Token{} }),
 		},
 		{
 			name: "the_token_of_another_message", clocks: bothClocks, status: storage.ItemLost, causes: superseded,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.many(t, 2)
+				e.enqueueN(t, 2)
 				cs := e.claimAs(t, "holder", 2, time.Hour)
 				require.Len(t, cs, 2)
 				return cs[0].Message.Ref, cs[1].Token, &cs[0]
@@ -119,9 +119,9 @@ func situations() []situation {
 		},
 		{
 			name: "an_old_token_after_a_reclaim", clocks: settable, status: storage.ItemLost, causes: superseded,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.one(t)
+				e.enqueueOne(t)
 				old := e.claimOneAs(t, "A", 10*time.Second)
 				e.advance(t, 10*time.Second)
 				c := e.claimOneAs(t, "holder", time.Hour)
@@ -130,9 +130,9 @@ func situations() []situation {
 		},
 		{
 			name: "an_old_token_after_a_reclaim_that_was_retried", clocks: settable, status: storage.ItemLost, causes: superseded,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.one(t)
+				e.enqueueOne(t)
 				old := e.claimOneAs(t, "A", 10*time.Second)
 				e.advance(t, 10*time.Second)
 				c := e.claimOneAs(t, "B", time.Hour)
@@ -142,9 +142,9 @@ func situations() []situation {
 		},
 		{
 			name: "an_old_token_after_a_reclaim_by_the_same_worker", clocks: settable, status: storage.ItemLost, causes: superseded,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.one(t)
+				e.enqueueOne(t)
 				old := e.claimOneAs(t, "A", 10*time.Second)
 				e.advance(t, 10*time.Second)
 				c := e.claimOneAs(t, "A", time.Hour)
@@ -153,9 +153,9 @@ func situations() []situation {
 		},
 		{
 			name: "old_token_after_reclaim_expired", clocks: settable, status: storage.ItemLost, causes: superseded,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.one(t)
+				e.enqueueOne(t)
 				old := e.claimOneAs(t, "A", 10*time.Second)
 				e.advance(t, 10*time.Second)
 				e.claimOneAs(t, "B", 10*time.Second)
@@ -165,9 +165,9 @@ func situations() []situation {
 		},
 		{
 			name: "an_old_token_after_the_reclaim_was_retried", clocks: settable, status: storage.ItemLost, causes: either,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.one(t)
+				e.enqueueOne(t)
 				old := e.claimOneAs(t, "A", 10*time.Second)
 				e.advance(t, 10*time.Second)
 				c := e.claimOneAs(t, "B", time.Hour)
@@ -177,9 +177,9 @@ func situations() []situation {
 		},
 		{
 			name: "an_old_token_after_the_reclaim_was_completed", clocks: settable, status: storage.ItemLost, causes: superseded,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.one(t)
+				e.enqueueOne(t)
 				old := e.claimOneAs(t, "A", 10*time.Second)
 				e.advance(t, 10*time.Second)
 				e.complete(t, e.claimOneAs(t, "B", time.Hour))
@@ -188,21 +188,21 @@ func situations() []situation {
 		},
 		{
 			name: "at_the_lease_end_exactly", expiry: true, clocks: settable, status: storage.ItemLost, causes: expired,
-			make: late(func(*env) time.Duration { return 0 }),
+			setup: late(func(*env) time.Duration { return 0 }),
 		},
 		{
 			name: "one_tick_after_the_lease_end", expiry: true, clocks: settable, status: storage.ItemLost, causes: expired,
-			make: late(func(e *env) time.Duration { return e.tick }),
+			setup: late(func(e *env) time.Duration { return e.tick }),
 		},
 		{
 			name: "long_after_lease_end_without_reclaim", expiry: true, clocks: settable, status: storage.ItemLost, causes: expired,
-			make: late(func(*env) time.Duration { return time.Hour }),
+			setup: late(func(*env) time.Duration { return time.Hour }),
 		},
 		{
 			name: "after_lease_end_without_reclaim", expiry: true, clocks: realClock, status: storage.ItemLost, causes: expired,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.one(t)
+				e.enqueueOne(t)
 				c := e.claimOneAs(t, "A", 30*time.Millisecond)
 				e.waitClock(t, c.Message.LeaseEnd)
 				return c.Message.Ref, c.Token, nil
@@ -210,63 +210,63 @@ func situations() []situation {
 		},
 		{
 			name: "a_message_that_was_never_claimed", clocks: bothClocks, status: storage.ItemLost, causes: notClaimed,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				return e.one(t), never, nil
+				return e.enqueueOne(t), unknownToken, nil
 			},
 		},
 		{
 			name: "a_message_that_was_never_claimed_with_a_zero_token", clocks: bothClocks, status: storage.ItemLost, causes: notClaimed,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				return e.one(t), storage.Token{}, nil
+				return e.enqueueOne(t), storage.Token{}, nil
 			},
 		},
 		{
 			name: "a_retried_message_with_a_zero_token", clocks: settable, status: storage.ItemLost, causes: either,
-			make: finished(storage.ActionRetry, storage.Token{}),
+			setup: finished(storage.ActionRetry, storage.Token{}),
 		},
 		{
 			name: "a_released_message_with_a_wrong_token", clocks: settable, status: storage.ItemLost, causes: either,
-			make: finished(storage.ActionRelease, never),
+			setup: finished(storage.ActionRelease, unknownToken),
 		},
 		{
 			name: "a_completed_message_with_a_wrong_token", clocks: bothClocks, status: storage.ItemLost, causes: either,
-			make: finished(storage.ActionComplete, never),
+			setup: finished(storage.ActionComplete, unknownToken),
 		},
 		{
 			name: "a_completed_message_with_a_zero_token", clocks: settable, status: storage.ItemLost, causes: either,
-			make: finished(storage.ActionComplete, storage.Token{}),
+			setup: finished(storage.ActionComplete, storage.Token{}),
 		},
 		{
 			name: "a_dead_message_with_a_wrong_token", clocks: bothClocks, status: storage.ItemLost, causes: either,
-			make: finished(storage.ActionDeadLetter, never),
+			setup: finished(storage.ActionDeadLetter, unknownToken),
 		},
 		{
 			name: "a_dead_message_with_a_zero_token", clocks: settable, status: storage.ItemLost, causes: either,
-			make: finished(storage.ActionDeadLetter, storage.Token{}),
+			setup: finished(storage.ActionDeadLetter, storage.Token{}),
 		},
 		{
 			name: "S8_an_unknown_position", clocks: bothClocks, status: storage.ItemNotFound,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				return storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, never, nil
+				return storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, unknownToken, nil
 			},
 		},
 		{
 			name: "S8_an_unknown_queue", clocks: bothClocks, status: storage.ItemNotFound,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.one(t)
+				e.enqueueOne(t)
 				c := e.claimOneAs(t, "holder", time.Hour)
 				return storage.Ref{QueueID: 1 << 30, Position: c.Message.Ref.Position}, c.Token, &c
 			},
 		},
 		{
 			name: "S8_the_id_of_another_queue", clocks: bothClocks, status: storage.ItemNotFound,
-			make: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
+			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
-				e.one(t)
+				e.enqueueOne(t)
 				c := e.claimOneAs(t, "holder", time.Hour)
 				other := e.newQueue(t, settings())
 				return storage.Ref{QueueID: other.ID, Position: c.Message.Ref.Position}, c.Token, &c
@@ -277,22 +277,22 @@ func situations() []situation {
 
 // fenceTests tries every fenced write with every kind of invalid claim. The write must be rejected,
 // change nothing and leave any valid claim usable.
-func fenceRules() []rule {
-	var rules []rule
-	for _, w := range writes() {
-		for _, s := range situations() {
+func fenceTests() []testCase {
+	var tests []testCase
+	for _, w := range fencedWrites() {
+		for _, s := range invalidClaims() {
 			id := w.fence
 			if s.expiry {
 				id = w.expiry
 			}
-			rules = append(rules, rule{
+			tests = append(tests, testCase{
 				name: id + "_" + w.name + "/" + s.name, clocks: s.clocks,
-				run: func(t *testing.T, e *env) { refused(t, e, w, s) },
+				run: func(t *testing.T, e *env) { requireFenced(t, e, w, s) },
 			})
 		}
 	}
-	return append(rules,
-		rule{name: "E12_S1_S2_settlement_mark_fences_all_writes", clocks: settable, run: marked, skip: needsMarks})
+	return append(tests,
+		testCase{name: "E12_S1_S2_settlement_mark_fences_all_writes", clocks: settable, run: fenceSettling, skip: needsMarks})
 }
 
 func needsMarks(in *Instance, _ storage.Capabilities) string {
@@ -304,14 +304,14 @@ func needsMarks(in *Instance, _ storage.Capabilities) string {
 
 // fenceSettling checks that a settlement mark ends the claim. The row keeps its token and has an
 // infinite lease, so only the state check can reject further writes.
-func marked(t *testing.T, e *env) {
-	ref := e.one(t)
+func fenceSettling(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
 	c := e.claimWithID(t, "A", claimID(1), 1).Messages[0]
 	e.in.Mark(t, ref, e.now)
 	at := e.now
 	e.advance(t, time.Minute)
 	row := e.liveRow(t, ref)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		require.Equal(t, storage.ItemSettled, e.renew(t, renewal(c, time.Hour))[0].Status)
 		for _, a := range actions {
 			got := e.settle(t, settlement(c, a.action))[0]
@@ -322,10 +322,10 @@ func marked(t *testing.T, e *env) {
 				continue
 			}
 			require.Equal(t, storage.ItemSettled, got.Status, a.name)
-			require.Equal(t, storage.ItemLost, e.settle(t, settlementOf(ref, never, a.action))[0].Status, a.name)
+			require.Equal(t, storage.ItemLost, e.settle(t, settlementOf(ref, unknownToken, a.action))[0].Status, a.name)
 		}
 		require.Empty(t, e.claimN(t, 10))
-		require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
+		require.Zero(t, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(c)}))
 	})
 	again := e.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
@@ -334,11 +334,11 @@ func marked(t *testing.T, e *env) {
 	require.Equal(t, storage.StateCompleted, e.get(t, ref).State, "the outcome is visible before Finish")
 }
 
-func refused(t *testing.T, e *env, w write, s situation) {
+func requireFenced(t *testing.T, e *env, w fencedWrite, s invalidClaim) {
 	t.Helper()
-	ref, token, holder := s.make(t, e)
+	ref, token, holder := s.setup(t, e)
 	row := e.in.Row(t, ref)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		for range 2 {
 			status, cause := w.do(t, e, ref, token)
 			require.Equal(t, s.status, status)

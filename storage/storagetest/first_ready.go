@@ -11,26 +11,26 @@ import (
 
 // probeTests covers scan cursors (W7): ProbeReady, which finds messages that a cursor skipped, and
 // the claim result fields used to advance a cursor.
-func firstReadyRules() []rule {
-	return []rule{
-		{name: "W7_finds_first_message_before_each_cursor", clocks: settable, run: firstReadyFinds},
-		{name: "W7_C3_finds_expired_lease", clocks: settable, run: firstReadyLease},
-		{name: "W7_C6_ignores_unclaimable_messages", clocks: settable, run: firstReadyNothing},
-		{name: "W7_does_not_wait_for_locked_row", clocks: settable, run: firstReadyHeldRow},
+func probeTests() []testCase {
+	return []testCase{
+		{name: "W7_finds_first_message_before_each_cursor", clocks: settable, run: probeFinds},
+		{name: "W7_C3_finds_expired_lease", clocks: settable, run: probeLease},
+		{name: "W7_C6_ignores_unclaimable_messages", clocks: settable, run: probeNothing},
+		{name: "W7_does_not_wait_for_locked_row", clocks: settable, run: probeLockedRow},
 		{name: "W7_finds_skipped_delayed_messages", clocks: settable, run: dueBelow},
 		{name: "W7_claim_reports_due_end", clocks: settable, run: claimDueEnd},
-		{name: "W7_claim_resumes_from_cursor", clocks: settable, run: claimGoesOn},
+		{name: "W7_claim_resumes_from_cursor", clocks: settable, run: claimResumes},
 		{name: "W7_claim_reports_end", clocks: settable, run: claimEnd},
-		{name: "W7_C14_replay_does_not_report_end", clocks: settable, run: claimEndRepeat},
+		{name: "W7_C14_replay_does_not_report_end", clocks: settable, run: claimEndReplay},
 		{name: "W7_L1_L2_limited_claim_does_not_report_end", clocks: settable, run: claimEndLimited},
 	}
 }
 
 // probe calls ProbeReady and asserts that it writes nothing.
-func (e *env) firstReady(t *testing.T, below ...storage.ScanCursor) []storage.FirstReady {
+func (e *env) probe(t *testing.T, below ...storage.ScanCursor) []storage.FirstReady {
 	t.Helper()
 	var res storage.ProbeReadyResult
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		var err error
 		res, err = e.store.ProbeReady(t.Context(), storage.ProbeReadyParams{QueueID: e.queue.ID, Below: below})
 		require.NoError(t, err, "probe ready")
@@ -39,23 +39,23 @@ func (e *env) firstReady(t *testing.T, below ...storage.ScanCursor) []storage.Fi
 	return res.Priorities
 }
 
-func firstReadyFinds(t *testing.T, e *env) {
-	require.Empty(t, e.firstReady(t), "an empty queue")
-	require.Equal(t, []storage.FirstReady{{Priority: 3}}, e.firstReady(t, hints(e.now, 3)...), "every requested priority is reported")
+func probeFinds(t *testing.T, e *env) {
+	require.Empty(t, e.probe(t), "an empty queue")
+	require.Equal(t, []storage.FirstReady{{Priority: 3}}, e.probe(t, cursors(e.now, 3)...), "every requested priority is reported")
 	start := e.now
-	e.one(t, priority(5))
+	e.enqueueOne(t, priority(5))
 	e.advance(t, time.Second)
 	later := e.now
 	for _, p := range []int32{-2, 5, -2} {
-		e.one(t, priority(p))
+		e.enqueueOne(t, priority(p))
 	}
-	e.one(t, delay(time.Hour), priority(7))
-	e.on(e.newQueue(t, settings())).one(t, priority(9))
+	e.enqueueOne(t, delay(time.Hour), priority(7))
+	e.withQueue(e.newQueue(t, settings())).enqueueOne(t, priority(9))
 	e.advance(t, time.Second)
 
 	find := func(below ...storage.ScanCursor) []storage.FirstReady {
 		t.Helper()
-		got := e.firstReady(t, below...)
+		got := e.probe(t, below...)
 		for i := range got {
 			got[i].Position = 0 // a backend may report only the time
 		}
@@ -65,78 +65,78 @@ func firstReadyFinds(t *testing.T, e *env) {
 		return storage.FirstReady{Priority: p, Found: true, ReadyTime: ready}
 	}
 	require.Equal(t, []storage.FirstReady{at(5, start), at(-2, later)}, find(), "without cursors, the first message of each priority")
-	require.Equal(t, []storage.FirstReady{at(5, start), at(-2, later)}, find(hints(e.now, 5, -2)...))
-	require.Equal(t, []storage.FirstReady{at(5, start), {Priority: -2}}, find(hints(later, 5, -2)...), "the cursor itself is excluded")
-	require.Equal(t, []storage.FirstReady{{Priority: 8}, at(5, start), {Priority: -2}}, find(append(hints(later, 8), hints(start, -2)...)...))
-	require.Equal(t, []storage.FirstReady{{Priority: 5}, at(-2, later)}, find(hints(start, 5)...))
+	require.Equal(t, []storage.FirstReady{at(5, start), at(-2, later)}, find(cursors(e.now, 5, -2)...))
+	require.Equal(t, []storage.FirstReady{at(5, start), {Priority: -2}}, find(cursors(later, 5, -2)...), "the cursor itself is excluded")
+	require.Equal(t, []storage.FirstReady{{Priority: 8}, at(5, start), {Priority: -2}}, find(append(cursors(later, 8), cursors(start, -2)...)...))
+	require.Equal(t, []storage.FirstReady{{Priority: 5}, at(-2, later)}, find(cursors(start, 5)...))
 }
 
-func firstReadyLease(t *testing.T, e *env) {
+func probeLease(t *testing.T, e *env) {
 	start := e.now
-	e.one(t)
+	e.enqueueOne(t)
 	e.advance(t, time.Second)
 	c := e.claimOneAs(t, "A", time.Minute)
-	below := hints(e.now, 0)
+	below := cursors(e.now, 0)
 	e.advanceTo(t, c.Message.LeaseEnd.Add(-e.tick))
-	require.Equal(t, []storage.FirstReady{{}}, e.firstReady(t, below...), "one tick earlier")
+	require.Equal(t, []storage.FirstReady{{}}, e.probe(t, below...), "one tick earlier")
 	e.advanceTo(t, c.Message.LeaseEnd)
-	got := e.firstReady(t, below...)
+	got := e.probe(t, below...)
 	require.Len(t, got, 1)
 	require.True(t, got[0].Found)
 	sameTime(t, start, got[0].ReadyTime, "original ready time")
 }
 
-func firstReadyNothing(t *testing.T, e *env) {
-	e.many(t, 3)
-	e.one(t, maxAttempts(1))
-	e.one(t, expires(e.now.Add(time.Second)))
+func probeNothing(t *testing.T, e *env) {
+	e.enqueueN(t, 3)
+	e.enqueueOne(t, maxAttempts(1))
+	e.enqueueOne(t, expires(e.now.Add(time.Second)))
 	cs := e.claimN(t, 5)
 	require.Len(t, cs, 5)
 	require.Equal(t, storage.StateProcessing, e.cancel(t, cs[0].Message.Ref))
 	e.complete(t, cs[1])
 	e.renew(t, storage.Renewal{Ref: cs[2].Message.Ref, Token: cs[2].Token, Lease: time.Hour, MaxLease: maxLease})
-	e.one(t, delay(time.Hour))
+	e.enqueueOne(t, delay(time.Hour))
 	e.advance(t, time.Minute)
-	require.Equal(t, []storage.FirstReady{{}}, e.firstReady(t), "cancelled, completed, leased, exhausted, expired and delayed messages are ignored")
+	require.Equal(t, []storage.FirstReady{{}}, e.probe(t), "cancelled, completed, leased, exhausted, expired and delayed messages are ignored")
 }
 
-func firstReadyHeldRow(t *testing.T, e *env) {
-	ref := e.one(t)
+func probeLockedRow(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
 	e.claimOne(t)
 	e.advance(t, time.Second)
 	release := e.in.LockRow(t, ref, LockAndExtend)
 	defer release()
-	res, err := e.store.ProbeReady(t.Context(), storage.ProbeReadyParams{QueueID: e.queue.ID, Below: hints(e.now, 0)})
+	res, err := e.store.ProbeReady(t.Context(), storage.ProbeReadyParams{QueueID: e.queue.ID, Below: cursors(e.now, 0)})
 	require.NoError(t, err)
 	require.Len(t, res.Priorities, 1)
 }
 
 func dueBelow(t *testing.T, e *env) {
-	ref := e.one(t, delay(time.Second))
+	ref := e.enqueueOne(t, delay(time.Second))
 	due := e.now.Add(time.Second)
-	e.one(t, delay(2*time.Second))
-	e.one(t, delay(time.Hour))
+	e.enqueueOne(t, delay(2*time.Second))
+	e.enqueueOne(t, delay(time.Hour))
 	e.advance(t, time.Minute)
-	look := func(below time.Time) time.Time {
+	query := func(below time.Time) time.Time {
 		res, err := e.store.ProbeReady(t.Context(), storage.ProbeReadyParams{QueueID: e.queue.ID, DueBelow: below})
 		require.NoError(t, err)
 		return res.Due
 	}
-	found := look(e.now)
+	found := query(e.now)
 	res := e.claimResult(t, storage.ClaimParams{
-		Calls: []storage.ClaimCall{call("A", 1, time.Hour)}, ScanFrom: hints(e.now, 0), DueFrom: e.now,
+		Calls: []storage.ClaimCall{call("A", 1, time.Hour)}, ScanFrom: cursors(e.now, 0), DueFrom: e.now,
 	})
 	if len(res.Calls[0].Messages) == 1 {
 		require.Equal(t, ref, res.Calls[0].Messages[0].Message.Ref, "a backend may ignore DueFrom")
 		return
 	}
 	sameTime(t, due, found, "earliest skipped message")
-	require.Zero(t, look(due), "DueBelow is exclusive")
+	require.Zero(t, query(due), "DueBelow is exclusive")
 	require.Equal(t, ref, e.claimOne(t).Message.Ref)
 }
 
 func claimDueEnd(t *testing.T, e *env) {
-	e.many(t, 3, delay(time.Second))
+	e.enqueueN(t, 3, delay(time.Second))
 	e.advance(t, time.Minute)
 	claim := func(from time.Time) storage.ClaimResult {
 		return e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 1, time.Hour)}, DueFrom: from})
@@ -155,7 +155,7 @@ func claimDueEnd(t *testing.T, e *env) {
 		}
 		e.advance(t, time.Second)
 	}
-	e.many(t, 300, delay(time.Second))
+	e.enqueueN(t, 300, delay(time.Second))
 	e.advance(t, time.Minute)
 	for n := range 300 {
 		res := claim(from)
@@ -164,20 +164,20 @@ func claimDueEnd(t *testing.T, e *env) {
 			from = e.now
 		}
 	}
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 // cursorAfter returns the scan cursor just past m.
-func after(m storage.Message) storage.ScanCursor {
+func cursorAfter(m storage.Message) storage.ScanCursor {
 	return storage.ScanCursor{Priority: m.Priority, ReadyTime: m.ReadyTime, Position: m.Ref.Position + 1}
 }
 
 // claimResumes checks that advancing the cursor past the last claimed message skips nothing, even
 // if many messages share a ready time.
-func claimGoesOn(t *testing.T, e *env) {
+func claimResumes(t *testing.T, e *env) {
 	var want []storage.Ref
 	for range 3 {
-		want = append(want, e.many(t, 20)...)
+		want = append(want, e.enqueueN(t, 20)...)
 		e.advance(t, time.Second)
 	}
 	var from []storage.ScanCursor
@@ -187,44 +187,44 @@ func claimGoesOn(t *testing.T, e *env) {
 		messages := res.Calls[0].Messages
 		require.Len(t, messages, 3)
 		got = append(got, refsOf(messages)...)
-		from = []storage.ScanCursor{after(messages[2].Message)}
+		from = []storage.ScanCursor{cursorAfter(messages[2].Message)}
 	}
 	require.Equal(t, want, got)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func claimEnd(t *testing.T, e *env) {
-	look := func(n int, scan ...storage.ScanCursor) storage.ClaimResult {
+	query := func(n int, scan ...storage.ScanCursor) storage.ClaimResult {
 		return e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", n, time.Hour)}, ScanFrom: scan})
 	}
-	require.True(t, look(1).End, "an empty queue")
-	e.many(t, 5)
+	require.True(t, query(1).End, "an empty queue")
+	e.enqueueN(t, 5)
 	e.advance(t, time.Second)
-	require.False(t, look(2).End, "three are left")
-	require.True(t, look(10).End, "all messages claimed")
-	require.True(t, look(1).End)
-	e.one(t)
+	require.False(t, query(2).End, "three are left")
+	require.True(t, query(10).End, "all messages claimed")
+	require.True(t, query(1).End)
+	e.enqueueOne(t)
 	e.advance(t, time.Second)
-	require.True(t, look(2, hints(e.now, 0)...).End, "no messages remain after the cursor")
-	e.one(t, priority(1))
+	require.True(t, query(2, cursors(e.now, 0)...).End, "no messages remain after the cursor")
+	e.enqueueOne(t, priority(1))
 	_, err := e.store.SetPaused(t.Context(), e.queue.Name, true)
 	require.NoError(t, err)
-	require.False(t, look(1).End, "a paused queue is not scanned")
+	require.False(t, query(1).End, "a paused queue is not scanned")
 	_, err = e.store.SetPaused(t.Context(), e.queue.Name, false)
 	require.NoError(t, err)
 	e.claimN(t, 10)
-	e.many(t, 3)
-	e.many(t, 3, delay(time.Second))
+	e.enqueueN(t, 3)
+	e.enqueueN(t, 3, delay(time.Second))
 	e.advance(t, time.Minute)
-	require.False(t, look(4).End, "due messages remain")
-	require.True(t, look(10).End)
-	res := look(1)
+	require.False(t, query(4).End, "due messages remain")
+	require.True(t, query(10).End)
+	res := query(1)
 	require.True(t, res.End)
 	require.False(t, res.More)
 }
 
-func claimEndRepeat(t *testing.T, e *env) {
-	e.many(t, 2)
+func claimEndReplay(t *testing.T, e *env) {
+	e.enqueueN(t, 2)
 	e.claimWithID(t, "A", claimID(1), 1)
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
 		{Max: 5, Lease: lease, WorkerID: "A", ClaimID: claimID(1)},
@@ -234,8 +234,8 @@ func claimEndRepeat(t *testing.T, e *env) {
 }
 
 func claimEndLimited(t *testing.T, e *env) {
-	e = e.limited(t, 2, 0)
-	e.many(t, 3)
+	e = e.withLimits(t, 2, 0)
+	e.enqueueN(t, 3)
 	e.advance(t, time.Second)
 	cs, res := e.claimLimited(t, 5, 2, storage.LimitInFlight)
 	require.False(t, res.End, "one message remains")

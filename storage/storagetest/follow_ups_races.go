@@ -14,25 +14,25 @@ import (
 
 // followUpRaceTests checks that concurrent completions enqueue their follow-ups exactly once and do
 // not deadlock (S10).
-func followUpRaceRules() []rule {
-	return []rule{
+func followUpRaceTests() []testCase {
+	return []testCase{
 		{name: "S7_D5_concurrent_completions_enqueue_once", clocks: realClock, run: followUpRace},
 		{name: "S10_D2_D12_overlapping_ordering_keys", clocks: realClock, run: followUpCrossing},
 		{name: "S10_E2_idempotency_keys_in_opposite_order", clocks: realClock, run: followUpSameKeys},
-		{name: "S10_D3_D8_disconnects_under_load", clocks: realClock, run: followUpSevered, skip: needsConnections},
+		{name: "S10_D3_D8_disconnects_under_load", clocks: realClock, run: followUpDisconnects, skip: needsConnections},
 	}
 }
 
 func followUpRace(t *testing.T, e *env) {
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	for round := range 20 {
 		key := []string{"", "a"}[round%2]
-		e.one(t, ordered(key))
+		e.enqueueOne(t, ordered(key))
 		c := e.claimOneAs(t, "A", time.Hour)
 		got := make([]storage.Settled, 6)
-		err := together(len(got), func(i int) error {
+		err := concurrently(len(got), func(i int) error {
 			res, err := stores[i%2].Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{
-				completionOf(c, e.message(), e.message(ordered(key)), e.message(keyed(fmt.Sprint(round, i), ""))),
+				completionOf(c, e.message(), e.message(ordered(key)), e.message(idempotent(fmt.Sprint(round, i), ""))),
 			}})
 			if err == nil {
 				got[i] = res.Items[0]
@@ -51,7 +51,7 @@ func followUpRace(t *testing.T, e *env) {
 		for i, item := range got {
 			if i != winner {
 				require.Equal(t, storage.ItemAlreadySettled, item.Status, "round %d", round)
-				require.Equal(t, facts(got[winner]), facts(item), "round %d", round)
+				require.Equal(t, recorded(got[winner]), recorded(item), "round %d", round)
 			}
 		}
 		require.ElementsMatch(t, got[winner].FollowUps, e.drain(t), "round %d: follow-ups are enqueued once", round)
@@ -62,17 +62,17 @@ func followUpRace(t *testing.T, e *env) {
 // keys, so the transactions lock overlapping sets of keys.
 func followUpCrossing(t *testing.T, e *env) {
 	const keys, chains, length = 4, 6, 12
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	name := func(n int) string { return fmt.Sprint("key ", n%keys) }
 	for i := range chains {
-		e.one(t, ordered(name(i)), payload([]byte{byte(i), 0}))
+		e.enqueueOne(t, ordered(name(i)), payload([]byte{byte(i), 0}))
 	}
 	var mu sync.Mutex
 	last := map[string]int64{}
 	done := 0
-	err := together(6, func(w int) error {
+	err := concurrently(6, func(w int) error {
 		s := stores[w%2]
-		for idle := time.Now(); time.Since(idle) < soon; {
+		for idle := time.Now(); time.Since(idle) < hangTimeout; {
 			mu.Lock()
 			over := done == chains*length
 			mu.Unlock()
@@ -122,21 +122,21 @@ func followUpCrossing(t *testing.T, e *env) {
 
 // followUpSameKeys has completions enqueue the same idempotency keys in opposite order.
 func followUpSameKeys(t *testing.T, e *env) {
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	for round := range 10 {
 		const n, keys = 8, 5
-		e.many(t, n)
+		e.enqueueN(t, n)
 		cs := e.claimAs(t, "A", n, time.Hour)
 		require.Len(t, cs, n)
 		got := make([]storage.Settled, n)
-		err := together(n, func(i int) error {
+		err := concurrently(n, func(i int) error {
 			var fs []storage.NewMessage
 			for k := range keys {
 				if i%2 == 1 {
 					k = keys - 1 - k
 				}
 				key := fmt.Sprint(round, " ", k)
-				fs = append(fs, e.message(keyed(key, key)))
+				fs = append(fs, e.message(idempotent(key, key)))
 			}
 			res, err := stores[i%2].Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{completionOf(cs[i], fs...)}})
 			if err == nil {
@@ -164,9 +164,9 @@ func followUpSameKeys(t *testing.T, e *env) {
 
 // followUpDisconnects retries each completion until it succeeds while connections are repeatedly
 // terminated.
-func followUpSevered(t *testing.T, e *env) {
+func followUpDisconnects(t *testing.T, e *env) {
 	const n = 40
-	e.many(t, n)
+	e.enqueueN(t, n)
 	cs := e.claimAs(t, "A", n, time.Hour)
 	require.Len(t, cs, n)
 	step := make(chan int)
@@ -177,7 +177,7 @@ func followUpSevered(t *testing.T, e *env) {
 		for i, c := range cs {
 			step <- i
 			s := completionOf(c, e.message(), e.message(ordered(fmt.Sprint(i%3))))
-			for end := time.Now().Add(soon); ; {
+			for end := time.Now().Add(hangTimeout); ; {
 				res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{s}})
 				if err == nil && res.Items[0].Status != storage.ItemUnknown {
 					if len(res.Items[0].FollowUps) != 2 {
@@ -198,15 +198,15 @@ func followUpSevered(t *testing.T, e *env) {
 	}()
 	for i := range step {
 		if i%2 == 0 {
-			e.sever(t)
+			e.disconnect(t)
 		}
 	}
 	require.NoError(t, <-work)
-	heals(t, "the store is ready again", func() error { return e.store.Ready(t.Context()) })
+	retryOutage(t, "the store is ready again", func() error { return e.store.Ready(t.Context()) })
 	var got []storage.Ref
-	heals(t, "everything is claimed", func() error {
+	retryOutage(t, "everything is claimed", func() error {
 		got = nil
-		for end := time.Now().Add(soon); len(got) < len(all) && time.Now().Before(end); {
+		for end := time.Now().Add(hangTimeout); len(got) < len(all) && time.Now().Before(end); {
 			res, err := e.store.Claim(t.Context(), storage.ClaimParams{QueueID: e.queue.ID, Calls: []storage.ClaimCall{call("B", 100, time.Hour)}})
 			if err != nil {
 				return err
@@ -221,5 +221,5 @@ func followUpSevered(t *testing.T, e *env) {
 		return nil
 	})
 	require.ElementsMatch(t, all, got, "each follow-up is enqueued once")
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }

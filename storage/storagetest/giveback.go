@@ -10,24 +10,24 @@ import (
 )
 
 // unclaimTests covers undoing claims that never reached their worker (C15).
-func giveBackRules() []rule {
-	return []rule{
-		{name: "C15_requeues_and_refunds_attempt", clocks: bothClocks, run: giveBack},
-		{name: "C15_replayed_claims_are_kept", clocks: bothClocks, run: giveBackAfterReplay},
-		{name: "C15_later_replay_gets_no_old_token", clocks: bothClocks, run: replayAfterGiveBack},
-		{name: "C14_C15_claim_id_stays_reserved_after_empty_replay", clocks: settable, run: giveBackAfterEmptyReplay},
-		{name: "C15_each_item_is_fenced", clocks: settable, run: giveBackFence},
-		{name: "C15_expired_lease_is_unchanged", clocks: settable, run: giveBackLate},
-		{name: "C15_token_is_invalidated", clocks: settable, run: giveBackToken},
+func unclaimTests() []testCase {
+	return []testCase{
+		{name: "C15_requeues_and_refunds_attempt", clocks: bothClocks, run: unclaimRequeues},
+		{name: "C15_replayed_claims_are_kept", clocks: bothClocks, run: unclaimAfterReplay},
+		{name: "C15_later_replay_gets_no_old_token", clocks: bothClocks, run: replayAfterUnclaim},
+		{name: "C14_C15_claim_id_stays_reserved_after_empty_replay", clocks: settable, run: unclaimAfterEmptyReplay},
+		{name: "C15_each_item_is_fenced", clocks: settable, run: unclaimFence},
+		{name: "C15_expired_lease_is_unchanged", clocks: settable, run: unclaimLate},
+		{name: "C15_token_is_invalidated", clocks: settable, run: unclaimToken},
 	}
 }
 
-func giveBack(t *testing.T, e *env) {
-	refs := e.many(t, 4)
+func unclaimRequeues(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 4)
 	for _, id := range []storage.ClaimID{{}, claimID(1)} {
 		got := e.claimWithID(t, "A", id, 3)
 		require.Len(t, got.Messages, 3)
-		require.Equal(t, 3, e.giveBack(t, storage.UnclaimParams{ClaimID: id, Claims: held(got.Messages...)}))
+		require.Equal(t, 3, e.unclaim(t, storage.UnclaimParams{ClaimID: id, Claims: heldClaims(got.Messages...)}))
 		for _, ref := range refs {
 			m := e.get(t, ref)
 			require.Equal(t, storage.StatePending, m.State)
@@ -41,14 +41,14 @@ func giveBack(t *testing.T, e *env) {
 	}
 }
 
-func giveBackAfterReplay(t *testing.T, e *env) {
-	e.many(t, 3)
+func unclaimAfterReplay(t *testing.T, e *env) {
+	e.enqueueN(t, 3)
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	require.Len(t, first.Messages, 2)
-	again := e.through(e.other).claimWithID(t, "A", claimID(1), 2)
+	again := e.withStore(e.replica).claimWithID(t, "A", claimID(1), 2)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	rows := []map[string]string{e.liveRow(t, first.Messages[0].Message.Ref), e.liveRow(t, first.Messages[1].Message.Ref)}
-	require.Zero(t, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
+	require.Zero(t, e.unclaim(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: heldClaims(first.Messages...)}))
 	for i, row := range rows {
 		require.Equal(t, row, e.liveRow(t, first.Messages[i].Message.Ref), "replayed claims must not change")
 	}
@@ -57,23 +57,23 @@ func giveBackAfterReplay(t *testing.T, e *env) {
 	}
 }
 
-func giveBackAfterEmptyReplay(t *testing.T, e *env) {
-	e.one(t)
+func unclaimAfterEmptyReplay(t *testing.T, e *env) {
+	e.enqueueOne(t)
 	first := e.claimWithID(t, "A", claimID(1), 1)
 	require.Len(t, first.Messages, 1)
 	e.complete(t, first.Messages[0])
 	again := e.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Empty(t, again.Messages)
-	require.Zero(t, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
+	require.Zero(t, e.unclaim(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: heldClaims(first.Messages...)}))
 	require.Equal(t, storage.ClaimIDReused, e.claimWithID(t, "B", claimID(1), 1).Status, "the claim id stays reserved after a replay")
 }
 
-func replayAfterGiveBack(t *testing.T, e *env) {
-	e.many(t, 2)
+func replayAfterUnclaim(t *testing.T, e *env) {
+	e.enqueueN(t, 2)
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	require.Len(t, first.Messages, 2)
-	require.Equal(t, 2, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(first.Messages...)}))
+	require.Equal(t, 2, e.unclaim(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: heldClaims(first.Messages...)}))
 	// The backend may return an empty replay or make a new claim, but must not return the old
 	// tokens.
 	again := e.claimWithID(t, "A", claimID(1), 2)
@@ -91,8 +91,8 @@ func replayAfterGiveBack(t *testing.T, e *env) {
 	}
 }
 
-func giveBackFence(t *testing.T, e *env) {
-	e.many(t, 3)
+func unclaimFence(t *testing.T, e *env) {
+	e.enqueueN(t, 3)
 	first := e.claimAs(t, "A", 1, time.Second)
 	second := e.claimAs(t, "A", 1, time.Hour)
 	third := e.claimAs(t, "A", 1, time.Hour)
@@ -101,7 +101,7 @@ func giveBackFence(t *testing.T, e *env) {
 	next := e.claimOneAs(t, "B", time.Hour)
 	require.Equal(t, first[0].Message.Ref, next.Message.Ref)
 	row := e.liveRow(t, next.Message.Ref)
-	n := e.giveBack(t, storage.UnclaimParams{Claims: append(held(first[0], second[0], third[0]),
+	n := e.unclaim(t, storage.UnclaimParams{Claims: append(heldClaims(first[0], second[0], third[0]),
 		storage.HeldClaim{Ref: storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, Token: storage.Token{1}},
 		storage.HeldClaim{Ref: next.Message.Ref})})
 	require.Equal(t, 1, n, "only one claim is still held")
@@ -111,27 +111,27 @@ func giveBackFence(t *testing.T, e *env) {
 	require.Zero(t, e.get(t, third[0].Message.Ref).Attempt)
 }
 
-func giveBackLate(t *testing.T, e *env) {
-	e.one(t)
+func unclaimLate(t *testing.T, e *env) {
+	e.enqueueOne(t)
 	c := e.claimOne(t)
 	e.advance(t, lease)
 	row := e.liveRow(t, c.Message.Ref)
-	require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
+	require.Zero(t, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(c)}))
 	require.Equal(t, row, e.liveRow(t, c.Message.Ref))
 }
 
-func giveBackToken(t *testing.T, e *env) {
-	ref := e.one(t)
+func unclaimToken(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
 	c := e.claimOne(t)
-	require.Equal(t, 1, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
-	e.unchanged(t, func() {
+	require.Equal(t, 1, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(c)}))
+	e.requireUnchanged(t, func() {
 		for _, a := range actions {
 			got := e.settle(t, settlement(c, a.action))[0]
 			require.Equal(t, storage.ItemLost, got.Status, a.name)
 			require.Equal(t, storage.LostNotClaimed, got.Cause, a.name)
 		}
 		require.Equal(t, storage.ItemLost, e.renew(t, renewal(c, lease))[0].Status)
-		require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}), "a second time")
+		require.Zero(t, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(c)}), "a second time")
 	})
 	again := e.claimOne(t)
 	require.Equal(t, ref, again.Message.Ref)

@@ -16,33 +16,33 @@ import (
 //   - A write that gets it afterward is rejected.
 //   - A write that times out reports ItemUnknown and never takes effect.
 //   - Other items in the batch are applied without waiting.
-func heldRules() []rule {
-	var rules []rule
-	for _, w := range heldWrites() {
+func lockTests() []testCase {
+	var tests []testCase
+	for _, w := range batchWrites() {
 		for _, how := range []struct {
 			name string
 			kind LockKind
 		}{{"only_locked", LockOnly}, {"really_updated", LockAndUpdate}} {
-			for _, joined := range []bool{false, true} {
+			for _, batched := range []bool{false, true} {
 				shape := "_single"
-				if joined {
+				if batched {
 					shape = "_joined"
 				}
-				h := holding{write: w, kind: how.kind, joined: joined}
-				rules = append(rules,
-					rule{
+				h := lockCase{write: w, kind: how.kind, batched: batched}
+				tests = append(tests,
+					testCase{
 						name:   w.rules + "_" + w.name + shape + "/a_row_" + how.name + "_past_lease_end_is_rejected",
 						clocks: bothClocks, run: h.acrossLeaseEnd,
 					},
-					rule{
+					testCase{
 						name:   w.rules + "_" + w.name + shape + "/a_row_" + how.name + "_until_before_lease_end_is_applied",
-						clocks: settable, run: h.freedInTime,
+						clocks: settable, run: h.unlockedInTime,
 					})
 			}
 		}
 		for _, arrives := range []string{"before", "after"} {
-			h := holding{write: w, kind: LockAndExtend, joined: arrives == "after", late: arrives == "after"}
-			rules = append(rules, rule{
+			h := lockCase{write: w, kind: LockAndExtend, batched: arrives == "after", late: arrives == "after"}
+			tests = append(tests, testCase{
 				name:   w.rules + "_S7_" + w.name + "/concurrent_renewal_saves_write_sent_" + arrives + "_it",
 				clocks: settable, run: h.extended,
 			})
@@ -50,24 +50,24 @@ func heldRules() []rule {
 		if w.name != "renew" && w.name != "complete" {
 			continue // lock timeouts are slow, and all settlements share the same wait
 		}
-		h := holding{write: w, kind: LockAndUpdate, joined: true}
-		rules = append(rules, rule{
+		h := lockCase{write: w, kind: LockAndUpdate, batched: true}
+		tests = append(tests, testCase{
 			name:   w.rules + "_" + w.name + "_batched/lock_timeout_is_unknown_and_has_no_effect",
-			clocks: settable, run: h.wholeWait, skip: needsRowLocks,
+			clocks: settable, run: h.timesOut, skip: needsRowLocks,
 		})
 	}
-	return append(rules,
-		rule{name: "C3_claim_skips_locked_row", clocks: bothClocks, run: heldClaim, skip: needsRowLocks},
-		rule{name: "C3_expired_row_is_claimed_after_unlock", clocks: settable, run: heldExpired},
-		rule{name: "E6_enqueue_inserts_after_key_holder_rolls_back", clocks: bothClocks, run: heldKeyRolledBack, skip: needsHeldKeys},
-		rule{name: "E6_enqueue_is_duplicate_after_key_holder_commits", clocks: bothClocks, run: heldKeyCommitted, skip: needsHeldKeys},
-		rule{name: "E6_key_lock_timeout_does_not_block_other_enqueues", clocks: bothClocks, run: heldKey, skip: needsHeldKeys},
-		rule{name: "E6_waiting_enqueue_does_not_hold_ordering_key", clocks: bothClocks, run: heldKeyEnqueue, skip: needsHeldKeys},
-		rule{name: "E6_S10_waiting_follow_up_does_not_hold_ordering_key", clocks: bothClocks, run: heldKeyFollowUp, skip: needsHeldKeys},
+	return append(tests,
+		testCase{name: "C3_claim_skips_locked_row", clocks: bothClocks, run: lockedClaim, skip: needsRowLocks},
+		testCase{name: "C3_expired_row_is_claimed_after_unlock", clocks: settable, run: lockedExpired},
+		testCase{name: "E6_enqueue_inserts_after_key_holder_rolls_back", clocks: bothClocks, run: lockedKeyRolledBack, skip: needsKeyLocks},
+		testCase{name: "E6_enqueue_is_duplicate_after_key_holder_commits", clocks: bothClocks, run: lockedKeyCommitted, skip: needsKeyLocks},
+		testCase{name: "E6_key_lock_timeout_does_not_block_other_enqueues", clocks: bothClocks, run: lockedKey, skip: needsKeyLocks},
+		testCase{name: "E6_waiting_enqueue_does_not_hold_ordering_key", clocks: bothClocks, run: lockedKeyEnqueue, skip: needsKeyLocks},
+		testCase{name: "E6_S10_waiting_follow_up_does_not_hold_ordering_key", clocks: bothClocks, run: lockedKeyFollowUp, skip: needsKeyLocks},
 	)
 }
 
-func needsHeldKeys(in *Instance, _ storage.Capabilities) string {
+func needsKeyLocks(in *Instance, _ storage.Capabilities) string {
 	if in.LockIdempotencyKey == nil {
 		return "Instance.HoldIdempotencyKey is nil: one writer at a time makes the case impossible"
 	}
@@ -75,52 +75,52 @@ func needsHeldKeys(in *Instance, _ storage.Capabilities) string {
 }
 
 // batchWrite renews or settles a batch of claims.
-type heldWrite struct {
+type batchWrite struct {
 	name, rules string
-	do          func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]heldAnswer, error)
+	do          func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]itemResult, error)
 }
 
-type heldAnswer struct {
+type itemResult struct {
 	status storage.ItemStatus
 	cause  storage.LostCause
 }
 
-func heldWrites() []heldWrite {
-	ws := []heldWrite{{
+func batchWrites() []batchWrite {
+	ws := []batchWrite{{
 		name: "renew", rules: "S13_R2",
-		do: func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]heldAnswer, error) {
+		do: func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]itemResult, error) {
 			p := storage.RenewParams{LockWait: wait}
 			for _, c := range cs {
 				p.Items = append(p.Items, renewal(c, 2*time.Hour))
 			}
 			res, err := s.Renew(ctx, p)
-			var got []heldAnswer
+			var got []itemResult
 			for _, item := range res.Items {
-				got = append(got, heldAnswer{item.Status, item.Cause})
+				got = append(got, itemResult{item.Status, item.Cause})
 			}
 			return got, err
 		},
 	}}
 	for _, a := range actions {
-		ws = append(ws, heldWrite{
+		ws = append(ws, batchWrite{
 			name: a.name, rules: "S13",
-			do: func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]heldAnswer, error) {
+			do: func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]itemResult, error) {
 				p := storage.SettleParams{LockWait: wait}
 				for _, c := range cs {
 					p.Items = append(p.Items, settlement(c, a.action))
 				}
 				res, err := s.Settle(ctx, p)
-				var got []heldAnswer
+				var got []itemResult
 				for _, item := range res.Items {
-					got = append(got, heldAnswer{item.Status, item.Cause})
+					got = append(got, itemResult{item.Status, item.Cause})
 				}
 				return got, err
 			},
 		})
 	}
-	return append(ws, heldWrite{
+	return append(ws, batchWrite{
 		name: "complete_with_follow_ups", rules: "S13_S10",
-		do: func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]heldAnswer, error) {
+		do: func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) ([]itemResult, error) {
 			p := storage.SettleParams{LockWait: wait}
 			for _, c := range cs {
 				// Delay the follow-up so that the test's later claims do not receive it.
@@ -128,12 +128,12 @@ func heldWrites() []heldWrite {
 				p.Items = append(p.Items, completion(c.Message.Ref, c.Token, m))
 			}
 			res, err := s.Settle(ctx, p)
-			var got []heldAnswer
+			var got []itemResult
 			for _, item := range res.Items {
 				if (item.Status == storage.ItemApplied) != (len(item.FollowUps) == 1) {
 					return nil, fmt.Errorf("status %d with %d follow-ups", item.Status, len(item.FollowUps))
 				}
-				got = append(got, heldAnswer{item.Status, item.Cause})
+				got = append(got, itemResult{item.Status, item.Cause})
 			}
 			return got, err
 		},
@@ -141,36 +141,36 @@ func heldWrites() []heldWrite {
 }
 
 // lockCase is a write to a locked row, either alone or batched with three unlocked rows.
-type holding struct {
-	write  heldWrite
-	kind   LockKind
-	joined bool
+type lockCase struct {
+	write   batchWrite
+	kind    LockKind
+	batched bool
 	// late starts the write only after the lease has ended.
 	late bool
 }
 
 // start claims the messages, locks one row and starts the write in a goroutine. It returns once the
 // write is waiting for the lock.
-func (h holding) start(t *testing.T, e *env, d time.Duration) *waiting {
+func (h lockCase) start(t *testing.T, e *env, d time.Duration) *blockedWrite {
 	t.Helper()
-	w := &waiting{e: e, reader: e.other, done: make(chan error, 1)}
-	if h.joined {
-		e.many(t, 3)
-		w.neighbours = e.claimAs(t, "neighbour", 3, time.Hour)
-		require.Len(t, w.neighbours, 3)
+	w := &blockedWrite{e: e, reader: e.replica, done: make(chan error, 1)}
+	if h.batched {
+		e.enqueueN(t, 3)
+		w.others = e.claimAs(t, "neighbour", 3, time.Hour)
+		require.Len(t, w.others, 3)
 	}
-	w.ref = e.one(t)
+	w.ref = e.enqueueOne(t)
 	// Claim the target last, because on the real clock its short lease starts running now.
-	w.held = e.claimOneAs(t, "holder", d)
+	w.target = e.claimOneAs(t, "holder", d)
 	w.release = e.in.LockRow(t, w.ref, h.kind)
-	t.Cleanup(func() { w.free() })
+	t.Cleanup(func() { w.unlock() })
 	w.row = e.liveRow(t, w.ref)
 	if h.late {
-		e.advanceTo(t, w.held.Message.LeaseEnd)
+		e.advanceTo(t, w.target.Message.LeaseEnd)
 	}
-	cs := []storage.Claimed{w.held}
-	if h.joined {
-		cs = []storage.Claimed{w.neighbours[0], w.held, w.neighbours[1], w.neighbours[2]}
+	cs := []storage.Claimed{w.target}
+	if h.batched {
+		cs = []storage.Claimed{w.others[0], w.target, w.others[1], w.others[2]}
 		w.at = 1
 	}
 	go func() {
@@ -182,21 +182,21 @@ func (h holding) start(t *testing.T, e *env, d time.Duration) *waiting {
 	return w
 }
 
-type waiting struct {
-	e          *env
-	ref        storage.Ref
-	held       storage.Claimed
-	neighbours []storage.Claimed
-	at         int // index of the locked item
-	row        map[string]string
-	reader     storage.Store
-	release    func()
-	done       chan error
-	got        []heldAnswer
+type blockedWrite struct {
+	e       *env
+	ref     storage.Ref
+	target  storage.Claimed
+	others  []storage.Claimed
+	at      int // index of the locked item
+	row     map[string]string
+	reader  storage.Store
+	release func()
+	done    chan error
+	got     []itemResult
 }
 
 // unlock releases the row lock. It is safe to call more than once.
-func (w *waiting) free() {
+func (w *blockedWrite) unlock() {
 	if w.release != nil {
 		w.release()
 		w.release = nil
@@ -205,13 +205,13 @@ func (w *waiting) free() {
 
 // untilWaiting returns once the call is waiting for a lock or has finished. Without
 // Instance.Waiting, it sleeps briefly instead.
-func (w *waiting) untilWaiting(t *testing.T) {
+func (w *blockedWrite) untilWaiting(t *testing.T) {
 	t.Helper()
-	moment := 150 * time.Millisecond
+	timeout := 150 * time.Millisecond
 	if w.e.in.Waiting != nil {
-		moment = 3 * time.Second
+		timeout = 3 * time.Second
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), moment)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	ticker := time.NewTicker(pollEvery)
 	defer ticker.Stop()
@@ -228,12 +228,12 @@ func (w *waiting) untilWaiting(t *testing.T) {
 }
 
 // requireOthersApplied asserts that the other items commit while the row is still locked.
-func (w *waiting) neighboursApplied(t *testing.T) {
+func (w *blockedWrite) requireOthersApplied(t *testing.T) {
 	t.Helper()
 	if !w.e.caps.RowLocks {
 		return
 	}
-	for _, c := range w.neighbours {
+	for _, c := range w.others {
 		eventually(t, "unlocked items are applied", func() bool {
 			m, err := w.reader.GetMessage(t.Context(), c.Message.Ref, false)
 			require.NoError(t, err)
@@ -253,11 +253,11 @@ func (w *waiting) neighboursApplied(t *testing.T) {
 
 // result waits for the call, asserts that the other items succeeded and returns the locked item's
 // result.
-func (w *waiting) answer(t *testing.T) heldAnswer {
+func (w *blockedWrite) result(t *testing.T) itemResult {
 	t.Helper()
 	err := receive(t, w.done, "write result")
 	require.NoError(t, err)
-	require.Len(t, w.got, 1+len(w.neighbours))
+	require.Len(t, w.got, 1+len(w.others))
 	for i, got := range w.got {
 		if i != w.at {
 			require.Equal(t, storage.ItemApplied, got.status, "unlocked item %d", i)
@@ -266,16 +266,16 @@ func (w *waiting) answer(t *testing.T) heldAnswer {
 	return w.got[w.at]
 }
 
-func (h holding) acrossLeaseEnd(t *testing.T, e *env) {
+func (h lockCase) acrossLeaseEnd(t *testing.T, e *env) {
 	d := 10 * time.Second
 	if !e.settable() {
 		d = 400 * time.Millisecond
 	}
 	w := h.start(t, e, d)
-	w.neighboursApplied(t)
-	e.through(w.reader).waitClock(t, w.held.Message.LeaseEnd)
-	w.free()
-	got := w.answer(t)
+	w.requireOthersApplied(t)
+	e.withStore(w.reader).waitClock(t, w.target.Message.LeaseEnd)
+	w.unlock()
+	got := w.result(t)
 	require.Equal(t, storage.ItemLost, got.status, "the lease expired during the lock wait")
 	require.Equal(t, storage.LostLeaseExpired, got.cause)
 	require.Equal(t, w.row, e.liveRow(t, w.ref), "the row must not change")
@@ -285,18 +285,18 @@ func (h holding) acrossLeaseEnd(t *testing.T, e *env) {
 	e.complete(t, next)
 }
 
-func (h holding) freedInTime(t *testing.T, e *env) {
+func (h lockCase) unlockedInTime(t *testing.T, e *env) {
 	w := h.start(t, e, 10*time.Second)
-	w.neighboursApplied(t)
+	w.requireOthersApplied(t)
 	e.advance(t, 10*time.Second-e.tick)
-	w.free()
-	got := w.answer(t)
+	w.unlock()
+	got := w.result(t)
 	require.Equal(t, storage.ItemApplied, got.status, "the lock was acquired before the lease expired")
 	m := e.get(t, w.ref)
 	if h.write.name == "renew" {
 		// The new lease end is computed after the lock is acquired (R1).
 		sameTime(t, e.now.Add(2*time.Hour), m.LeaseEnd, "the new lease end")
-		e.complete(t, w.held)
+		e.complete(t, w.target)
 		return
 	}
 	require.NotEqual(t, storage.StateProcessing, m.State)
@@ -304,37 +304,37 @@ func (h holding) freedInTime(t *testing.T, e *env) {
 
 // extended lets the lease expire while another session has an uncommitted renewal. The write must
 // wait for the lock and see the renewal, rather than trust the expired lease in its snapshot.
-func (h holding) extended(t *testing.T, e *env) {
+func (h lockCase) extended(t *testing.T, e *env) {
 	w := h.start(t, e, 10*time.Second)
-	w.neighboursApplied(t)
-	e.advanceTo(t, w.held.Message.LeaseEnd.Add(time.Second))
-	w.free()
-	got := w.answer(t)
+	w.requireOthersApplied(t)
+	e.advanceTo(t, w.target.Message.LeaseEnd.Add(time.Second))
+	w.unlock()
+	got := w.result(t)
 	require.Equal(t, storage.ItemApplied, got.status, "the write must see the committed renewal")
 	if h.write.name == "renew" {
-		e.complete(t, w.held)
+		e.complete(t, w.target)
 		return
 	}
 	require.NotEqual(t, storage.StateProcessing, e.get(t, w.ref).State)
 }
 
-func (h holding) wholeWait(t *testing.T, e *env) {
+func (h lockCase) timesOut(t *testing.T, e *env) {
 	w := h.start(t, e, time.Hour)
-	w.neighboursApplied(t)
-	got := w.answer(t)
+	w.requireOthersApplied(t)
+	got := w.result(t)
 	require.Equal(t, storage.ItemUnknown, got.status)
 	require.Equal(t, w.row, e.liveRow(t, w.ref), "nothing changed")
-	w.free()
+	w.unlock()
 	// The timed-out write must not take effect after the lock is released.
 	require.NoError(t, w.reader.Ready(t.Context()))
 	require.Equal(t, w.row, e.liveRow(t, w.ref), "nothing changes later")
-	again, err := h.write.do(t.Context(), e.store, []storage.Claimed{w.held}, 0)
+	again, err := h.write.do(t.Context(), e.store, []storage.Claimed{w.target}, 0)
 	require.NoError(t, err)
 	require.Equal(t, storage.ItemApplied, again[0].status, "the retry must succeed")
 }
 
-func heldClaim(t *testing.T, e *env) {
-	refs := e.many(t, 3)
+func lockedClaim(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 3)
 	release := e.in.LockRow(t, refs[0], LockOnly)
 	defer func() { release() }()
 	require.Equal(t, refs[1:], refsOf(e.claimN(t, 10)), "only unlocked rows are claimed")
@@ -344,8 +344,8 @@ func heldClaim(t *testing.T, e *env) {
 	require.Equal(t, refs[:1], refsOf(e.claimN(t, 10)))
 }
 
-func heldExpired(t *testing.T, e *env) {
-	ref := e.one(t)
+func lockedExpired(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
 	e.claimOneAs(t, "A", 10*time.Second)
 	e.advance(t, 10*time.Second)
 	release := e.in.LockRow(t, ref, LockAndUpdate)
@@ -359,7 +359,7 @@ func heldExpired(t *testing.T, e *env) {
 }
 
 // enqueueAsync starts an enqueue in a goroutine and returns once it is waiting for a lock.
-func (e *env) enqueueLater(t *testing.T, m storage.NewMessage) (items *[]storage.Enqueued, done chan error) {
+func (e *env) enqueueAsync(t *testing.T, m storage.NewMessage) (items *[]storage.Enqueued, done chan error) {
 	t.Helper()
 	items, done = new([]storage.Enqueued), make(chan error, 1)
 	go func() {
@@ -367,23 +367,23 @@ func (e *env) enqueueLater(t *testing.T, m storage.NewMessage) (items *[]storage
 		*items = res.Items
 		done <- err
 	}()
-	w := &waiting{e: e, done: done}
+	w := &blockedWrite{e: e, done: done}
 	w.untilWaiting(t)
 	return items, done
 }
 
-func heldKeyRolledBack(t *testing.T, e *env) {
+func lockedKeyRolledBack(t *testing.T, e *env) {
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
-	items, done := e.enqueueLater(t, e.message(keyed("key", "content")))
+	items, done := e.enqueueAsync(t, e.message(idempotent("key", "content")))
 	end(false)
 	require.NoError(t, receive(t, done, "enqueue result"))
 	require.Equal(t, storage.EnqueueInserted, (*items)[0].Status, "duplicate = false")
 	require.Equal(t, (*items)[0].Ref, e.claimOne(t).Message.Ref)
 }
 
-func heldKeyCommitted(t *testing.T, e *env) {
+func lockedKeyCommitted(t *testing.T, e *env) {
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
-	items, done := e.enqueueLater(t, e.message(keyed("key", "content")))
+	items, done := e.enqueueAsync(t, e.message(idempotent("key", "content")))
 	end(true)
 	require.NoError(t, receive(t, done, "enqueue result"))
 	// The other session's content is unspecified, so accept either a duplicate or a reused key.
@@ -391,7 +391,7 @@ func heldKeyCommitted(t *testing.T, e *env) {
 	require.Subset(t, []storage.Ref{(*items)[0].Ref}, refsOf(e.claimN(t, 10)), "no second message may be inserted")
 }
 
-func heldKey(t *testing.T, e *env) {
+func lockedKey(t *testing.T, e *env) {
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	ended := false
 	defer func() {
@@ -399,60 +399,60 @@ func heldKey(t *testing.T, e *env) {
 			end(false)
 		}
 	}()
-	_, done := e.enqueueLater(t, e.message(keyed("key", "content")))
+	_, done := e.enqueueAsync(t, e.message(idempotent("key", "content")))
 	// Enqueues with a different key, or none, succeed in the meantime.
-	plain := e.one(t)
-	other := e.one(t, keyed("another key", "content"))
+	plain := e.enqueueOne(t)
+	other := e.enqueueOne(t, idempotent("another key", "content"))
 	err := receive(t, done, "enqueue result")
 	require.ErrorIs(t, err, storage.ErrUnavailable, "the lock wait must time out")
 	require.Equal(t, []storage.Ref{plain, other}, refsOf(e.claimN(t, 10)))
 	end(false)
 	ended = true
-	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, e.message(keyed("key", "content")))[0].Status)
+	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, e.message(idempotent("key", "content")))[0].Status)
 }
 
 // lockedKeyEnqueue checks that an enqueue waiting for an idempotency key does not block other users
 // of its ordering key.
-func heldKeyEnqueue(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"), ordered("order"))
-	neighbour := e.through(e.other)
-	e.keepsNobody(t, func() error {
+func lockedKeyEnqueue(t *testing.T, e *env) {
+	m := e.message(idempotent("key", "content"), ordered("order"))
+	other := e.withStore(e.replica)
+	e.requireProgressDuringWait(t, func() error {
 		_, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 		return err
 	}, func() {
-		neighbour.one(t, ordered("order"))
-		neighbour.complete(t, neighbour.claimOne(t))
+		other.enqueueOne(t, ordered("order"))
+		other.complete(t, other.claimOne(t))
 	})
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, m)[0].Status)
 }
 
 // lockedKeyFollowUp is like lockedKeyEnqueue, but a completion waits for its follow-up's key.
-func heldKeyFollowUp(t *testing.T, e *env) {
-	e.one(t, ordered("order"))
+func lockedKeyFollowUp(t *testing.T, e *env) {
+	e.enqueueOne(t, ordered("order"))
 	c := e.claimOneAs(t, "worker", time.Hour)
-	it := completion(c.Message.Ref, c.Token, e.message(keyed("key", "content")))
-	neighbour := e.through(e.other)
-	e.keepsNobody(t, func() error {
+	it := completion(c.Message.Ref, c.Token, e.message(idempotent("key", "content")))
+	other := e.withStore(e.replica)
+	e.requireProgressDuringWait(t, func() error {
 		_, err := e.store.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{it}})
 		return err
-	}, func() { neighbour.one(t, ordered("order")) })
+	}, func() { other.enqueueOne(t, ordered("order")) })
 	require.Equal(t, storage.ItemApplied, e.settle(t, it)[0].Status)
 }
 
 // requireProgressDuringWait locks the idempotency key "key" and starts write, which must time out
 // waiting for it. It asserts that other completes several times during that wait.
-func (e *env) keepsNobody(t *testing.T, write func() error, neighbour func()) {
+func (e *env) requireProgressDuringWait(t *testing.T, write func() error, other func()) {
 	t.Helper()
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	defer func() { end(false) }()
-	neighbour()
+	other()
 	done := make(chan error, 1)
 	start := time.Now()
 	go func() { done <- write() }()
 	var longest time.Duration
 	for len(done) == 0 {
 		before := time.Now()
-		neighbour()
+		other()
 		longest = max(longest, time.Since(before))
 	}
 	waited := time.Since(start)

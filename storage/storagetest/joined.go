@@ -11,46 +11,46 @@ import (
 
 // batchedTests covers writes with a LockWait, which the server uses for batched requests. They must
 // report locked items instead of waiting, so that the server can retry them separately.
-func joinedRules() []rule {
-	var rules []rule
-	for _, w := range heldWrites() {
+func batchedTests() []testCase {
+	var tests []testCase
+	for _, w := range batchWrites() {
 		for _, key := range []string{"", "key"} {
 			name := w.rules + "_" + w.name + "/locked_row_is_reported_and_unchanged"
 			if key != "" {
 				name += "_with_ordering_key"
 			}
-			rules = append(rules, rule{name: name, clocks: settable, skip: needsRowLocks, run: func(t *testing.T, e *env) {
-				joinedHeldRow(t, e, w, key)
+			tests = append(tests, testCase{name: name, clocks: settable, skip: needsRowLocks, run: func(t *testing.T, e *env) {
+				batchedLockedRow(t, e, w, key)
 			}})
 		}
 	}
 	return append(
-		rules,
-		rule{name: "E6_E9_enqueue_times_out_on_locked_key", clocks: bothClocks, run: joinedHeldKey, skip: needsHeldKeys},
-		rule{name: "E6_E9_enqueue_reports_locked_keys", clocks: bothClocks, run: joinedFindHeld, skip: needsHeldKeys},
-		rule{name: "S10_E6_follow_up_times_out_on_locked_key", clocks: bothClocks, run: joinedHeldFollowUp, skip: needsHeldKeys},
-		rule{name: "O1_position_parity_shows_ordering_key", clocks: settable, run: oddKeyed, skip: needsOddKeyed},
+		tests,
+		testCase{name: "E6_E9_enqueue_times_out_on_locked_key", clocks: bothClocks, run: batchedLockedKey, skip: needsKeyLocks},
+		testCase{name: "E6_E9_enqueue_reports_locked_keys", clocks: bothClocks, run: batchedFindLocked, skip: needsKeyLocks},
+		testCase{name: "S10_E6_follow_up_times_out_on_locked_key", clocks: bothClocks, run: batchedLockedFollowUp, skip: needsKeyLocks},
+		testCase{name: "O1_position_parity_shows_ordering_key", clocks: settable, run: oddKeyed, skip: needsOddKeyed},
 	)
 }
 
 // batchLockWait is longer than a typical statement and much shorter than the default lock timeout.
-const joinedWait = 50 * time.Millisecond
+const batchLockWait = 50 * time.Millisecond
 
-func joinedHeldRow(t *testing.T, e *env, w heldWrite, key string) {
+func batchedLockedRow(t *testing.T, e *env, w batchWrite, key string) {
 	var opts []func(*storage.NewMessage)
 	if key != "" {
 		opts = append(opts, func(m *storage.NewMessage) { m.OrderingKey = key })
 	}
-	ref := e.one(t, opts...)
+	ref := e.enqueueOne(t, opts...)
 	held := e.claimOneAs(t, "holder", time.Hour)
 	require.Equal(t, ref, held.Message.Ref)
-	e.many(t, 3)
-	neighbours := e.claimAs(t, "neighbour", 3, time.Hour)
-	require.Len(t, neighbours, 3)
+	e.enqueueN(t, 3)
+	others := e.claimAs(t, "neighbour", 3, time.Hour)
+	require.Len(t, others, 3)
 	release := e.in.LockRow(t, ref, LockOnly)
 	defer func() { release() }()
 	row := e.liveRow(t, ref)
-	got, err := w.do(t.Context(), e.store, []storage.Claimed{neighbours[0], held, neighbours[1], neighbours[2]}, joinedWait)
+	got, err := w.do(t.Context(), e.store, []storage.Claimed{others[0], held, others[1], others[2]}, batchLockWait)
 	require.NoError(t, err)
 	for i, a := range got {
 		if i == 1 {
@@ -63,12 +63,12 @@ func joinedHeldRow(t *testing.T, e *env, w heldWrite, key string) {
 	release()
 	release = func() {}
 	require.Equal(t, row, e.liveRow(t, ref), "the skipped write must not take effect later")
-	got, err = w.do(t.Context(), e.store, []storage.Claimed{held}, joinedWait)
+	got, err = w.do(t.Context(), e.store, []storage.Claimed{held}, batchLockWait)
 	require.NoError(t, err)
 	require.Equal(t, storage.ItemApplied, got[0].status, "the retry must succeed")
 }
 
-func joinedHeldKey(t *testing.T, e *env) {
+func batchedLockedKey(t *testing.T, e *env) {
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	ended := false
 	defer func() {
@@ -76,23 +76,23 @@ func joinedHeldKey(t *testing.T, e *env) {
 			end(false)
 		}
 	}()
-	ms := []storage.NewMessage{e.message(), e.message(keyed("other", "content")), e.message(keyed("key", "content"))}
-	_, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: joinedWait})
+	ms := []storage.NewMessage{e.message(), e.message(idempotent("other", "content")), e.message(idempotent("key", "content"))}
+	_, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: batchLockWait})
 	require.ErrorIs(t, err, storage.ErrLocked, "the key is still locked")
 	require.Empty(t, e.claimN(t, 10), "all or nothing")
-	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms[:2], LockWait: joinedWait})
+	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms[:2], LockWait: batchLockWait})
 	require.NoError(t, err, "the batch succeeds without the locked key")
 	require.Equal(t, []storage.Ref{res.Items[0].Ref, res.Items[1].Ref}, refsOf(e.claimN(t, 10)))
 	end(false)
 	ended = true
-	res, err = e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms[2:], LockWait: joinedWait})
+	res, err = e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms[2:], LockWait: batchLockWait})
 	require.NoError(t, err)
 	require.Equal(t, storage.EnqueueInserted, res.Items[0].Status)
 }
 
 // batchedFindLocked checks that FindLocked reports exactly the messages whose keys are locked.
-func joinedFindHeld(t *testing.T, e *env) {
-	e.many(t, 1, keyed("old", "content"))
+func batchedFindLocked(t *testing.T, e *env) {
+	e.enqueueN(t, 1, idempotent("old", "content"))
 	ends := []func(bool){e.in.LockIdempotencyKey(t, e.queue.ID, "held 1"), e.in.LockIdempotencyKey(t, e.queue.ID, "held 2 \u00e4\"'\\")}
 	defer func() {
 		for _, end := range ends {
@@ -100,11 +100,11 @@ func joinedFindHeld(t *testing.T, e *env) {
 		}
 	}()
 	ms := []storage.NewMessage{
-		e.message(), e.message(keyed("other", "content")), e.message(keyed("held 1", "content")),
-		e.message(keyed("old", "content")), e.message(keyed("held 2 \u00e4\"'\\", "content")), e.message(keyed("held 1", "content")),
+		e.message(), e.message(idempotent("other", "content")), e.message(idempotent("held 1", "content")),
+		e.message(idempotent("old", "content")), e.message(idempotent("held 2 \u00e4\"'\\", "content")), e.message(idempotent("held 1", "content")),
 	}
 	before := e.in.Dump(t)
-	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: joinedWait, FindLocked: true})
+	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: batchLockWait, FindLocked: true})
 	require.NoError(t, err)
 	require.Len(t, res.Items, len(ms))
 	for i, item := range res.Items {
@@ -113,15 +113,15 @@ func joinedFindHeld(t *testing.T, e *env) {
 	}
 	require.Equal(t, before, e.in.Dump(t), "nothing was inserted")
 	free := []storage.NewMessage{ms[0], ms[1], ms[3]}
-	res, err = e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: free, LockWait: joinedWait, FindLocked: true})
+	res, err = e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: free, LockWait: batchLockWait, FindLocked: true})
 	require.NoError(t, err, "a batch without locked keys is inserted")
 	require.Equal(t, []storage.EnqueueStatus{storage.EnqueueInserted, storage.EnqueueInserted, storage.EnqueueDuplicate},
 		[]storage.EnqueueStatus{res.Items[0].Status, res.Items[1].Status, res.Items[2].Status})
 	require.Len(t, e.claimN(t, 10), 3)
 }
 
-func joinedHeldFollowUp(t *testing.T, e *env) {
-	e.many(t, 2)
+func batchedLockedFollowUp(t *testing.T, e *env) {
+	e.enqueueN(t, 2)
 	cs := e.claimAs(t, "worker", 2, time.Hour)
 	require.Len(t, cs, 2)
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
@@ -132,16 +132,16 @@ func joinedHeldFollowUp(t *testing.T, e *env) {
 		}
 	}()
 	items := []storage.Settlement{
-		completion(cs[0].Message.Ref, cs[0].Token, e.message(keyed("key", "content"))),
-		completion(cs[1].Message.Ref, cs[1].Token, e.message(keyed("other", "content"))),
+		completion(cs[0].Message.Ref, cs[0].Token, e.message(idempotent("key", "content"))),
+		completion(cs[1].Message.Ref, cs[1].Token, e.message(idempotent("other", "content"))),
 	}
-	res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: items, LockWait: joinedWait})
+	res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: items, LockWait: batchLockWait})
 	require.NoError(t, err)
 	require.Equal(t, storage.ItemLocked, res.Items[0].Status)
 	require.Equal(t, storage.ItemApplied, res.Items[1].Status)
 	end(false)
 	ended = true
-	res, err = e.store.Settle(t.Context(), storage.SettleParams{Items: items[:1], LockWait: joinedWait})
+	res, err = e.store.Settle(t.Context(), storage.SettleParams{Items: items[:1], LockWait: batchLockWait})
 	require.NoError(t, err)
 	require.Equal(t, storage.ItemApplied, res.Items[0].Status, "the claim is still held")
 }
@@ -155,8 +155,8 @@ func needsOddKeyed(_ *Instance, c storage.Capabilities) string {
 
 func oddKeyed(t *testing.T, e *env) {
 	with := func(m *storage.NewMessage) { m.OrderingKey = "key" }
-	require.False(t, e.caps.Keyed(e.one(t)))
-	require.True(t, e.caps.Keyed(e.one(t, with)))
-	require.False(t, e.caps.Keyed(e.one(t, keyed("idempotency", "content"))))
-	require.True(t, e.caps.Keyed(e.one(t, with, keyed("both", "content"))))
+	require.False(t, e.caps.Keyed(e.enqueueOne(t)))
+	require.True(t, e.caps.Keyed(e.enqueueOne(t, with)))
+	require.False(t, e.caps.Keyed(e.enqueueOne(t, idempotent("idempotency", "content"))))
+	require.True(t, e.caps.Keyed(e.enqueueOne(t, with, idempotent("both", "content"))))
 }

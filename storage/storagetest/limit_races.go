@@ -39,7 +39,7 @@ func (e *env) claimAndEnd(ctx context.Context, s storage.Store) (int, error) {
 			case 1:
 				_, err = s.Renew(ctx, storage.RenewParams{Items: []storage.Renewal{renewal(c, 2*d)}})
 			case 2:
-				_, err = s.Unclaim(ctx, storage.UnclaimParams{QueueID: e.queue.ID, Claims: held(c)})
+				_, err = s.Unclaim(ctx, storage.UnclaimParams{QueueID: e.queue.ID, Claims: heldClaims(c)})
 			default:
 				a := actions[rand.IntN(len(actions))]
 				item := settlement(c, a.action)
@@ -73,13 +73,13 @@ func (e *env) fill(ctx context.Context, s storage.Store) error {
 
 func inFlightRace(t *testing.T, e *env) {
 	const limit, claimers = 7, 8
-	e = e.limited(t, limit, 0)
-	e.many(t, 500)
+	e = e.withLimits(t, limit, 0)
+	e.enqueueN(t, 500)
 	ctx, cancel := context.WithTimeout(t.Context(), inFlightRun)
 	defer cancel()
 	var mu sync.Mutex
-	got, most, looks := 0, 0, 0
-	e.until(ctx, t, claimers+3, func(ctx context.Context, i int, s storage.Store) error {
+	got, peak, samples := 0, 0, 0
+	e.runLoad(ctx, t, claimers+3, func(ctx context.Context, i int, s storage.Store) error {
 		switch {
 		case i < claimers:
 			n, err := e.claimAndEnd(ctx, s)
@@ -94,7 +94,7 @@ func inFlightRace(t *testing.T, e *env) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			most, looks = max(most, n), looks+1
+			peak, samples = max(peak, n), samples+1
 			if n > limit {
 				return errors.New("L1: more leases than the limit allows")
 			}
@@ -103,9 +103,9 @@ func inFlightRace(t *testing.T, e *env) {
 			return e.fill(ctx, s)
 		}
 	})
-	t.Logf("%d claims, at most %d leases in %d samples", got, most, looks)
-	require.GreaterOrEqual(t, most, limit-2, "the load must approach the limit")
-	require.Greater(t, looks, 20)
+	t.Logf("%d claims, at most %d leases in %d samples", got, peak, samples)
+	require.GreaterOrEqual(t, peak, limit-2, "the load must approach the limit")
+	require.Greater(t, samples, 20)
 	require.Greater(t, got, 3*limit, "slots must be reused")
 }
 
@@ -113,7 +113,7 @@ func inFlightRace(t *testing.T, e *env) {
 // granted before the change have ended.
 func inFlightSetUnderLoad(t *testing.T, e *env) {
 	const limit, claimers = 5, 6
-	e.many(t, 500)
+	e.enqueueN(t, 500)
 	ctx, cancel := context.WithTimeout(t.Context(), inFlightRun)
 	defer cancel()
 	var mu sync.Mutex
@@ -130,7 +130,7 @@ func inFlightSetUnderLoad(t *testing.T, e *env) {
 	})
 	defer set.Stop()
 	over, under := 0, 0
-	e.until(ctx, t, claimers+2, func(ctx context.Context, i int, s storage.Store) error {
+	e.runLoad(ctx, t, claimers+2, func(ctx context.Context, i int, s storage.Store) error {
 		switch {
 		case i < claimers:
 			_, err := e.claimAndEnd(ctx, s)
@@ -166,16 +166,16 @@ func rateRace(t *testing.T, e *env) {
 	rates := []float64{0.5, 1, 10, 1000}
 	queues := make([]*env, len(rates))
 	for i, r := range rates {
-		queues[i] = e.limited(t, 0, r)
+		queues[i] = e.withLimits(t, 0, r)
 		for range int(r*rateRun.Seconds()+2*r+10)/1000 + 1 {
-			queues[i].many(t, 1000)
+			queues[i].enqueueN(t, 1000)
 		}
 	}
 	var mu sync.Mutex
 	claims := make([][]time.Time, len(rates))
 	ctx, cancel := context.WithTimeout(t.Context(), rateRun)
 	defer cancel()
-	e.until(ctx, t, 4*len(rates), func(ctx context.Context, i int, s storage.Store) error {
+	e.runLoad(ctx, t, 4*len(rates), func(ctx context.Context, i int, s storage.Store) error {
 		k := i / 4
 		res, err := s.Claim(ctx, storage.ClaimParams{QueueID: queues[k].queue.ID, Calls: []storage.ClaimCall{
 			call("a", 1+rand.IntN(5+int(rates[k])/4), lease),

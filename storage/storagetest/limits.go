@@ -11,28 +11,28 @@ import (
 )
 
 // limitTests covers the in-flight limit (L1) and the rate limit (L2).
-func limitRules() []rule {
-	return []rule{
-		{name: "L1_claim_gets_remaining_capacity", clocks: bothClocks, run: inFlightLeaves},
+func limitTests() []testCase {
+	return []testCase{
+		{name: "L1_claim_gets_remaining_capacity", clocks: bothClocks, run: inFlightRemaining},
 		{name: "L1_C11_a_claim_at_the_limit_writes_nothing", clocks: bothClocks, run: inFlightUnchanged},
 		{name: "L1_every_outcome_frees_slot", clocks: settable, run: inFlightEnds},
-		{name: "L1_C3_lease_expiry_frees_slot", clocks: settable, run: inFlightRunsOut},
+		{name: "L1_C3_lease_expiry_frees_slot", clocks: settable, run: inFlightExpires},
 		{name: "L1_renewed_lease_keeps_slot", clocks: settable, run: inFlightRenewed},
 		{name: "L1_E12_settling_message_keeps_slot", clocks: settable, run: inFlightSettling},
 		{name: "L1_existing_leases_count_toward_new_limit", clocks: bothClocks, run: inFlightSetLate},
 		{name: "L1_limit_lowered_below_usage", clocks: settable, run: inFlightLowered},
-		{name: "L1_limit_toggled", clocks: settable, run: inFlightComesAndGoes},
-		{name: "L1_C14_replay_needs_no_slot", clocks: settable, run: inFlightRepeat},
-		{name: "L1_C15_unclaim_frees_slot", clocks: settable, run: inFlightGivenBack},
-		{name: "L1_limit_is_per_queue", clocks: settable, run: inFlightApart},
+		{name: "L1_limit_toggled", clocks: settable, run: inFlightToggled},
+		{name: "L1_C14_replay_needs_no_slot", clocks: settable, run: inFlightReplay},
+		{name: "L1_C15_unclaim_frees_slot", clocks: settable, run: inFlightUnclaimed},
+		{name: "L1_limit_is_per_queue", clocks: settable, run: inFlightPerQueue},
 		{name: "L1_uncommitted_renewal_keeps_slot", clocks: bothClocks, skip: needsRowLocks, run: inFlightUncommitted},
 		{name: "L1_slots_do_not_leak", clocks: settable, run: inFlightManyRounds},
 		{name: "L1_max_in_flight_under_load", clocks: realClock, run: inFlightRace},
 		{name: "L1_max_in_flight_set_under_load", clocks: realClock, run: inFlightSetUnderLoad},
 		{name: "L2_burst_then_steady_rate", clocks: settable, run: rateExact},
 		{name: "L2_fractional_rate", clocks: settable, run: rateSlow},
-		{name: "L2_C14_replay_costs_no_token", clocks: settable, run: rateRepeat},
-		{name: "L2_C15_unclaim_does_not_refund_token", clocks: settable, run: rateGivenBack},
+		{name: "L2_C14_replay_costs_no_token", clocks: settable, run: rateReplay},
+		{name: "L2_C15_unclaim_does_not_refund_token", clocks: settable, run: rateUnclaimed},
 		{name: "L2_rate_change", clocks: settable, run: rateChanged},
 		{name: "L2_C11_throttled_claim_writes_nothing", clocks: settable, run: rateUnchanged},
 		{name: "L1_L2_stricter_limit_applies", clocks: settable, run: bothLimits},
@@ -42,15 +42,15 @@ func limitRules() []rule {
 }
 
 // withLimits returns a copy of e that uses a new queue with the given limits.
-func (e *env) limited(t *testing.T, inFlight int32, rate float64) *env {
+func (e *env) withLimits(t *testing.T, inFlight int32, rate float64) *env {
 	t.Helper()
 	s := settings()
 	s.MaxInFlight, s.MaxClaimsPerSecond = inFlight, rate
-	return e.on(e.newQueue(t, s))
+	return e.withQueue(e.newQueue(t, s))
 }
 
 // setLimits updates the test queue's limits.
-func (e *env) limits(t *testing.T, inFlight int32, rate float64) {
+func (e *env) setLimits(t *testing.T, inFlight int32, rate float64) {
 	t.Helper()
 	s := e.queue.QueueSettings
 	s.MaxInFlight, s.MaxClaimsPerSecond = inFlight, rate
@@ -72,9 +72,9 @@ func (e *env) claimLimited(t *testing.T, n, want int, limit storage.Limit) ([]st
 	return res.Calls[0].Messages, res
 }
 
-func inFlightLeaves(t *testing.T, e *env) {
-	e = e.limited(t, 5, 0)
-	refs := e.many(t, 20)
+func inFlightRemaining(t *testing.T, e *env) {
+	e = e.withLimits(t, 5, 0)
+	refs := e.enqueueN(t, 20)
 	first, res := e.claimLimited(t, 2, 2, storage.LimitNone)
 	require.True(t, res.More || len(res.Calls[0].Messages) == 2)
 	rest, res := e.claimLimited(t, 100, 3, storage.LimitInFlight)
@@ -92,29 +92,29 @@ func inFlightLeaves(t *testing.T, e *env) {
 	require.Empty(t, res.Calls[2].Messages)
 	require.Equal(t, storage.LimitInFlight, res.Limit)
 	// The limit also applies on the other replica.
-	e.through(e.other).claimLimited(t, 1, 0, storage.LimitInFlight)
+	e.withStore(e.replica).claimLimited(t, 1, 0, storage.LimitInFlight)
 }
 
 func inFlightUnchanged(t *testing.T, e *env) {
-	e = e.limited(t, 2, 0)
-	e.many(t, 5)
+	e = e.withLimits(t, 2, 0)
+	e.enqueueN(t, 5)
 	done, _ := e.claimLimited(t, 1, 1, storage.LimitNone)
 	e.claimLimited(t, 1, 1, storage.LimitNone)
-	e.unchanged(t, func() { e.claimLimited(t, 10, 0, storage.LimitInFlight) })
+	e.requireUnchanged(t, func() { e.claimLimited(t, 10, 0, storage.LimitInFlight) })
 	// A claim on an empty queue also writes nothing, even if slots have been freed.
 	e.complete(t, done[0])
 	got := e.claimOne(t)
-	e.limits(t, 10, 0)
+	e.setLimits(t, 10, 0)
 	rest := e.claimN(t, 10)
 	require.Len(t, rest, 2)
 	e.complete(t, got)
-	e.unchanged(t, func() { e.claimLimited(t, 10, 0, storage.LimitNone) })
+	e.requireUnchanged(t, func() { e.claimLimited(t, 10, 0, storage.LimitNone) })
 }
 
 func inFlightEnds(t *testing.T, e *env) {
 	for _, a := range actions {
-		q := e.limited(t, 1, 0)
-		q.many(t, 3)
+		q := e.withLimits(t, 1, 0)
+		q.enqueueN(t, 3)
 		c := q.claimOne(t)
 		q.claimLimited(t, 1, 0, storage.LimitInFlight)
 		require.Equal(t, storage.ItemApplied, q.settle(t, settlement(c, a.action))[0].Status)
@@ -123,9 +123,9 @@ func inFlightEnds(t *testing.T, e *env) {
 	}
 	// Sweeping a last attempt frees its slot. A cancellation request does not, until the worker
 	// settles.
-	q := e.limited(t, 1, 0)
-	q.one(t, maxAttempts(1))
-	q.many(t, 2)
+	q := e.withLimits(t, 1, 0)
+	q.enqueueOne(t, maxAttempts(1))
+	q.enqueueN(t, 2)
 	last := q.claimOne(t)
 	q.advance(t, lease)
 	res, err := q.store.Sweep(t.Context(), storage.SweepParams{Refs: []storage.Ref{last.Message.Ref}, Limit: 1})
@@ -140,9 +140,9 @@ func inFlightEnds(t *testing.T, e *env) {
 	q.claimLimited(t, 1, 1, storage.LimitNone)
 }
 
-func inFlightRunsOut(t *testing.T, e *env) {
-	e = e.limited(t, 2, 0)
-	refs := e.many(t, 4)
+func inFlightExpires(t *testing.T, e *env) {
+	e = e.withLimits(t, 2, 0)
+	refs := e.enqueueN(t, 4)
 	e.claimAs(t, "A", 1, 10*time.Second)
 	e.claimAs(t, "A", 1, 20*time.Second)
 	e.advance(t, 10*time.Second-e.tick)
@@ -158,8 +158,8 @@ func inFlightRunsOut(t *testing.T, e *env) {
 }
 
 func inFlightRenewed(t *testing.T, e *env) {
-	e = e.limited(t, 1, 0)
-	e.many(t, 2)
+	e = e.withLimits(t, 1, 0)
+	e.enqueueN(t, 2)
 	c := e.claimOneAs(t, "A", 10*time.Second)
 	e.advance(t, 9*time.Second)
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, 20*time.Second))[0].Status)
@@ -175,19 +175,19 @@ func inFlightSettling(t *testing.T, e *env) {
 	if e.in.Mark == nil {
 		t.Skip("Instance.Mark is nil: the layout has no mark")
 	}
-	e = e.limited(t, 1, 0)
-	e.many(t, 2)
+	e = e.withLimits(t, 1, 0)
+	e.enqueueN(t, 2)
 	c := e.claimOneAs(t, "A", 10*time.Second)
 	e.in.Mark(t, c.Message.Ref, e.now)
 	e.advance(t, time.Hour)
 	e.claimLimited(t, 1, 0, storage.LimitInFlight)
-	e.through(e.other).claimLimited(t, 1, 0, storage.LimitInFlight)
+	e.withStore(e.replica).claimLimited(t, 1, 0, storage.LimitInFlight)
 }
 
 func inFlightSetLate(t *testing.T, e *env) {
-	refs := e.many(t, 10)
+	refs := e.enqueueN(t, 10)
 	before := e.claimN(t, 5)
-	e.limits(t, 3, 0)
+	e.setLimits(t, 3, 0)
 	e.claimLimited(t, 10, 0, storage.LimitInFlight)
 	for i := range 3 {
 		e.claimLimited(t, 10, 0, storage.LimitInFlight)
@@ -195,10 +195,10 @@ func inFlightSetLate(t *testing.T, e *env) {
 	}
 	got, _ := e.claimLimited(t, 10, 1, storage.LimitInFlight)
 	require.Equal(t, refs[5:6], refsOf(got))
-	e.limits(t, 0, 0)
+	e.setLimits(t, 0, 0)
 	e.claimLimited(t, 2, 2, storage.LimitNone)
 	// Leases granted while the limit was off count once it is set again.
-	e.limits(t, 6, 0)
+	e.setLimits(t, 6, 0)
 	e.claimLimited(t, 10, 1, storage.LimitInFlight)
 	if e.settable() {
 		// Rescanning for existing leases must not count any twice.
@@ -213,10 +213,10 @@ func inFlightSetLate(t *testing.T, e *env) {
 }
 
 func inFlightLowered(t *testing.T, e *env) {
-	e = e.limited(t, 10, 0)
-	e.many(t, 20)
+	e = e.withLimits(t, 10, 0)
+	e.enqueueN(t, 20)
 	held, _ := e.claimLimited(t, 10, 10, storage.LimitNone)
-	e.limits(t, 3, 0)
+	e.setLimits(t, 3, 0)
 	for i := range 7 {
 		e.claimLimited(t, 1, 0, storage.LimitInFlight)
 		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(held[9], lease))[0].Status, "existing claims stay valid")
@@ -225,28 +225,28 @@ func inFlightLowered(t *testing.T, e *env) {
 	e.claimLimited(t, 1, 0, storage.LimitInFlight)
 	e.complete(t, held[7])
 	e.claimLimited(t, 5, 1, storage.LimitInFlight)
-	e.limits(t, 5, 0)
+	e.setLimits(t, 5, 0)
 	e.claimLimited(t, 5, 2, storage.LimitInFlight)
 }
 
-func inFlightComesAndGoes(t *testing.T, e *env) {
-	e = e.limited(t, 0, 1000)
-	e.many(t, 20)
+func inFlightToggled(t *testing.T, e *env) {
+	e = e.withLimits(t, 0, 1000)
+	e.enqueueN(t, 20)
 	e.claimLimited(t, 4, 4, storage.LimitNone)
-	e.limits(t, 5, 1000)
+	e.setLimits(t, 5, 1000)
 	e.claimLimited(t, 4, 1, storage.LimitInFlight)
-	e.limits(t, 0, 1000)
+	e.setLimits(t, 0, 1000)
 	e.claimLimited(t, 4, 4, storage.LimitNone)
-	e.limits(t, 10, 0)
+	e.setLimits(t, 10, 0)
 	e.claimLimited(t, 4, 1, storage.LimitInFlight)
-	e.limits(t, 0, 0)
+	e.setLimits(t, 0, 0)
 	e.claimLimited(t, 4, 4, storage.LimitNone)
-	e.through(e.other).claimLimited(t, 1, 1, storage.LimitNone)
+	e.withStore(e.replica).claimLimited(t, 1, 1, storage.LimitNone)
 }
 
-func inFlightRepeat(t *testing.T, e *env) {
-	e = e.limited(t, 3, 0)
-	e.many(t, 10)
+func inFlightReplay(t *testing.T, e *env) {
+	e = e.withLimits(t, 3, 0)
+	e.enqueueN(t, 10)
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	require.Len(t, first.Messages, 2)
 	full := e.claimWithID(t, "A", claimID(2), 5)
@@ -269,18 +269,18 @@ func inFlightRepeat(t *testing.T, e *env) {
 	require.Equal(t, storage.LimitInFlight, res.Limit)
 }
 
-func inFlightGivenBack(t *testing.T, e *env) {
-	e = e.limited(t, 2, 0)
-	e.many(t, 3)
+func inFlightUnclaimed(t *testing.T, e *env) {
+	e = e.withLimits(t, 2, 0)
+	e.enqueueN(t, 3)
 	got, _ := e.claimLimited(t, 2, 2, storage.LimitNone)
-	require.Equal(t, 1, e.giveBack(t, storage.UnclaimParams{Claims: held(got[0])}))
+	require.Equal(t, 1, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(got[0])}))
 	e.claimLimited(t, 2, 1, storage.LimitInFlight)
 }
 
-func inFlightApart(t *testing.T, e *env) {
-	one, two, free := e.limited(t, 1, 0), e.limited(t, 2, 0), e
+func inFlightPerQueue(t *testing.T, e *env) {
+	one, two, free := e.withLimits(t, 1, 0), e.withLimits(t, 2, 0), e
 	for _, q := range []*env{one, two, free} {
-		q.many(t, 5)
+		q.enqueueN(t, 5)
 	}
 	one.claimLimited(t, 5, 1, storage.LimitInFlight)
 	two.claimLimited(t, 5, 2, storage.LimitInFlight)
@@ -288,8 +288,8 @@ func inFlightApart(t *testing.T, e *env) {
 }
 
 func inFlightUncommitted(t *testing.T, e *env) {
-	e = e.limited(t, 1, 0)
-	e.many(t, 2)
+	e = e.withLimits(t, 1, 0)
+	e.enqueueN(t, 2)
 	c := e.claimOneAs(t, "A", time.Second)
 	release := e.in.LockRow(t, c.Message.Ref, LockAndExtend)
 	e.waitClock(t, c.Message.LeaseEnd)
@@ -299,8 +299,8 @@ func inFlightUncommitted(t *testing.T, e *env) {
 	release()
 	e.claimLimited(t, 1, 0, storage.LimitInFlight)
 	// If the other session only locks the row, the slot is freed when the lock is released.
-	q := e.limited(t, 1, 0)
-	q.many(t, 2)
+	q := e.withLimits(t, 1, 0)
+	q.enqueueN(t, 2)
 	c = q.claimOneAs(t, "A", time.Second)
 	release = q.in.LockRow(t, c.Message.Ref, LockOnly)
 	q.waitClock(t, c.Message.LeaseEnd)
@@ -312,8 +312,8 @@ func inFlightUncommitted(t *testing.T, e *env) {
 // inFlightManyRounds holds one long claim through hundreds of short ones, to detect leaked or
 // forgotten slots.
 func inFlightManyRounds(t *testing.T, e *env) {
-	e = e.limited(t, 3, 0)
-	e.many(t, 500)
+	e = e.withLimits(t, 3, 0)
+	e.enqueueN(t, 500)
 	long := e.claimOneAs(t, "A", maxLease)
 	for i := range 600 {
 		got := e.claimAs(t, "B", 5, 10*time.Second)
@@ -325,7 +325,7 @@ func inFlightManyRounds(t *testing.T, e *env) {
 		case 1:
 			e.advance(t, 10*time.Second)
 		default:
-			require.Equal(t, 2, e.giveBack(t, storage.UnclaimParams{Claims: held(got...)}))
+			require.Equal(t, 2, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(got...)}))
 		}
 		if i%100 == 99 {
 			require.NoError(t, e.store.Maintain(t.Context()))
@@ -336,11 +336,11 @@ func inFlightManyRounds(t *testing.T, e *env) {
 }
 
 func rateExact(t *testing.T, e *env) {
-	e = e.limited(t, 0, 10)
-	e.many(t, 200)
+	e = e.withLimits(t, 0, 10)
+	e.enqueueN(t, 200)
 	_, res := e.claimLimited(t, 100, 10, storage.LimitRate)
 	sameTime(t, e.now.Add(100*time.Millisecond), res.LimitEnd, "the next token")
-	e.through(e.other).claimLimited(t, 100, 0, storage.LimitRate)
+	e.withStore(e.replica).claimLimited(t, 100, 0, storage.LimitRate)
 	e.advance(t, 100*time.Millisecond-e.tick)
 	_, res = e.claimLimited(t, 100, 0, storage.LimitRate)
 	sameTime(t, e.now.Add(e.tick), res.LimitEnd, "the next token")
@@ -353,20 +353,20 @@ func rateExact(t *testing.T, e *env) {
 	e.claimLimited(t, 100, 1, storage.LimitRate)
 	e.advance(t, time.Hour)
 	e.claimLimited(t, 4, 4, storage.LimitNone)
-	e.through(e.other).claimLimited(t, 3, 3, storage.LimitNone)
+	e.withStore(e.replica).claimLimited(t, 3, 3, storage.LimitNone)
 	e.claimLimited(t, 100, 3, storage.LimitRate)
 
-	fast := e.limited(t, 0, 1000)
-	fast.many(t, 1000)
-	fast.many(t, 500)
+	fast := e.withLimits(t, 0, 1000)
+	fast.enqueueN(t, 1000)
+	fast.enqueueN(t, 500)
 	fast.claimLimited(t, 1000, 1000, storage.LimitNone)
 	fast.advance(t, 40*time.Millisecond)
 	fast.claimLimited(t, 1000, 40, storage.LimitRate)
 }
 
 func rateSlow(t *testing.T, e *env) {
-	e = e.limited(t, 0, 0.5)
-	e.many(t, 5)
+	e = e.withLimits(t, 0, 0.5)
+	e.enqueueN(t, 5)
 	_, res := e.claimLimited(t, 5, 1, storage.LimitRate)
 	sameTime(t, e.now.Add(2*time.Second), res.LimitEnd, "the next token")
 	e.advance(t, 2*time.Second-e.tick)
@@ -377,9 +377,9 @@ func rateSlow(t *testing.T, e *env) {
 	e.claimLimited(t, 5, 1, storage.LimitRate)
 }
 
-func rateRepeat(t *testing.T, e *env) {
-	e = e.limited(t, 0, 2)
-	e.many(t, 5)
+func rateReplay(t *testing.T, e *env) {
+	e = e.withLimits(t, 0, 2)
+	e.enqueueN(t, 5)
 	first := e.claimWithID(t, "A", claimID(1), 1)
 	for range 5 {
 		require.Equal(t, storage.ClaimReplayed, e.claimWithID(t, "A", claimID(1), 1).Status)
@@ -389,38 +389,38 @@ func rateRepeat(t *testing.T, e *env) {
 	require.Equal(t, first.Messages, again.Messages, "a replay works with an empty bucket")
 }
 
-func rateGivenBack(t *testing.T, e *env) {
-	e = e.limited(t, 0, 2)
-	e.many(t, 5)
+func rateUnclaimed(t *testing.T, e *env) {
+	e = e.withLimits(t, 0, 2)
+	e.enqueueN(t, 5)
 	got, _ := e.claimLimited(t, 5, 2, storage.LimitRate)
-	require.Equal(t, 2, e.giveBack(t, storage.UnclaimParams{Claims: held(got...)}))
+	require.Equal(t, 2, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(got...)}))
 	e.claimLimited(t, 5, 0, storage.LimitRate)
 }
 
 func rateChanged(t *testing.T, e *env) {
-	e = e.limited(t, 0, 0.01)
-	e.many(t, 40)
+	e = e.withLimits(t, 0, 0.01)
+	e.enqueueN(t, 40)
 	e.claimLimited(t, 5, 1, storage.LimitRate)
-	e.limits(t, 0, 10)
+	e.setLimits(t, 0, 10)
 	e.claimLimited(t, 40, 9, storage.LimitRate)
-	e.limits(t, 0, 0.5)
+	e.setLimits(t, 0, 0.5)
 	e.claimLimited(t, 40, 0, storage.LimitRate)
 	e.advance(t, 2*time.Second)
 	e.claimLimited(t, 40, 1, storage.LimitRate)
-	e.limits(t, 0, 0)
+	e.setLimits(t, 0, 0)
 	e.claimLimited(t, 20, 20, storage.LimitNone)
 }
 
 func rateUnchanged(t *testing.T, e *env) {
-	e = e.limited(t, 0, 1)
-	e.many(t, 5)
+	e = e.withLimits(t, 0, 1)
+	e.enqueueN(t, 5)
 	e.claimLimited(t, 1, 1, storage.LimitNone)
-	e.unchanged(t, func() { e.claimLimited(t, 5, 0, storage.LimitRate) })
+	e.requireUnchanged(t, func() { e.claimLimited(t, 5, 0, storage.LimitRate) })
 }
 
 func bothLimits(t *testing.T, e *env) {
-	e = e.limited(t, 3, 5)
-	e.many(t, 20)
+	e = e.withLimits(t, 3, 5)
+	e.enqueueN(t, 20)
 	got, _ := e.claimLimited(t, 10, 3, storage.LimitInFlight)
 	for _, c := range got {
 		e.complete(t, c)
@@ -434,8 +434,8 @@ func bothLimits(t *testing.T, e *env) {
 }
 
 func limitPaused(t *testing.T, e *env) {
-	e = e.limited(t, 3, 5)
-	e.many(t, 5)
+	e = e.withLimits(t, 3, 5)
+	e.enqueueN(t, 5)
 	_, err := e.store.SetPaused(t.Context(), e.queue.Name, true)
 	require.NoError(t, err)
 	e.claimLimited(t, 5, 0, storage.LimitNone)
@@ -446,10 +446,10 @@ func limitPaused(t *testing.T, e *env) {
 
 // runLoad calls f repeatedly from n goroutines, split across both replicas, until ctx is done or f
 // fails.
-func (e *env) until(ctx context.Context, t *testing.T, n int, f func(ctx context.Context, i int, s storage.Store) error) {
+func (e *env) runLoad(ctx context.Context, t *testing.T, n int, f func(ctx context.Context, i int, s storage.Store) error) {
 	t.Helper()
 	failed := make(chan error, n)
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for i := range n {

@@ -10,22 +10,22 @@ import (
 )
 
 // checkClaimsTests covers CheckClaims, which the server uses to notify streams of lost claims (T6).
-func lookRules() []rule {
-	return []rule{
-		{name: "T6_reports_each_status", clocks: settable, run: lookTells},
-		{name: "T6_sees_revocation_by_another_replica", clocks: bothClocks, run: lookRevoked},
-		{name: "T6_R6_reports_cancel_request", clocks: settable, run: lookCancelled},
-		{name: "T6_expired_lease_is_held_until_superseded", clocks: settable, run: lookOver},
-		{name: "T6_batch_of_1000", clocks: settable, run: lookMany},
-		{name: "T6_does_not_wait_for_locked_row", clocks: settable, run: lookHeldRow},
+func checkClaimsTests() []testCase {
+	return []testCase{
+		{name: "T6_reports_each_status", clocks: settable, run: checkClaimsStatuses},
+		{name: "T6_sees_revocation_by_another_replica", clocks: bothClocks, run: checkClaimsRevoked},
+		{name: "T6_R6_reports_cancel_request", clocks: settable, run: checkClaimsCancelled},
+		{name: "T6_expired_lease_is_held_until_superseded", clocks: settable, run: checkClaimsExpired},
+		{name: "T6_batch_of_1000", clocks: settable, run: checkClaimsMany},
+		{name: "T6_does_not_wait_for_locked_row", clocks: settable, run: checkClaimsLockedRow},
 	}
 }
 
 // checkClaims calls CheckClaims and asserts that it writes nothing.
-func (e *env) look(t *testing.T, claims ...storage.HeldClaim) []storage.Renewed {
+func (e *env) checkClaims(t *testing.T, claims ...storage.HeldClaim) []storage.Renewed {
 	t.Helper()
 	var res storage.RenewResult
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		var err error
 		res, err = e.store.CheckClaims(t.Context(), claims)
 		require.NoError(t, err, "look")
@@ -44,8 +44,8 @@ func isLost(cause storage.LostCause) storage.Renewed {
 	return storage.Renewed{Status: storage.ItemLost, Cause: cause}
 }
 
-func lookTells(t *testing.T, e *env) {
-	e.many(t, 8)
+func checkClaimsStatuses(t *testing.T, e *env) {
+	e.enqueueN(t, 8)
 	cs := e.claimN(t, 8)
 	var want []storage.Renewed
 	for i, act := range actions {
@@ -53,56 +53,56 @@ func lookTells(t *testing.T, e *env) {
 		want = append(want, storage.Renewed{Status: storage.ItemSettled, Outcome: act.outcome})
 	}
 	e.revoke(t, cs[4].Message.Ref, true)
-	e.giveBack(t, storage.UnclaimParams{Claims: held(cs[5])})
+	e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(cs[5])})
 	want = append(want, isLost(storage.LostRevoked), isLost(storage.LostNotClaimed), isHeld, isHeld)
-	claims := held(cs...)
+	claims := heldClaims(cs...)
 	claims = append(claims,
-		storage.HeldClaim{Ref: cs[6].Message.Ref, Token: never},
+		storage.HeldClaim{Ref: cs[6].Message.Ref, Token: unknownToken},
 		storage.HeldClaim{Ref: cs[6].Message.Ref},
-		storage.HeldClaim{Ref: storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, Token: never},
+		storage.HeldClaim{Ref: storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, Token: unknownToken},
 		claims[7], // duplicate item
 	)
 	want = append(want, isLost(storage.LostSuperseded), isLost(storage.LostSuperseded), storage.Renewed{Status: storage.ItemNotFound}, isHeld)
-	require.Equal(t, want, e.look(t, claims...))
-	require.Empty(t, e.look(t))
+	require.Equal(t, want, e.checkClaims(t, claims...))
+	require.Empty(t, e.checkClaims(t))
 }
 
-func lookRevoked(t *testing.T, e *env) {
-	e.one(t)
+func checkClaimsRevoked(t *testing.T, e *env) {
+	e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", time.Minute)
-	require.Equal(t, []storage.Renewed{isHeld}, e.look(t, held(c)...))
-	e.through(e.other).revoke(t, c.Message.Ref, true)
-	require.Equal(t, []storage.Renewed{isLost(storage.LostRevoked)}, e.look(t, held(c)...))
+	require.Equal(t, []storage.Renewed{isHeld}, e.checkClaims(t, heldClaims(c)...))
+	e.withStore(e.replica).revoke(t, c.Message.Ref, true)
+	require.Equal(t, []storage.Renewed{isLost(storage.LostRevoked)}, e.checkClaims(t, heldClaims(c)...))
 	fresh := e.claimOneAs(t, "B", time.Minute)
-	require.Equal(t, []storage.Renewed{isLost(storage.LostRevoked), isHeld}, e.look(t, held(c, fresh)...))
+	require.Equal(t, []storage.Renewed{isLost(storage.LostRevoked), isHeld}, e.checkClaims(t, heldClaims(c, fresh)...))
 }
 
-func lookCancelled(t *testing.T, e *env) {
-	ref := e.one(t)
+func checkClaimsCancelled(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
 	c := e.claimOne(t)
 	require.Equal(t, storage.StateProcessing, e.cancel(t, ref))
-	require.Equal(t, []storage.Renewed{{Status: storage.ItemApplied, CancelRequested: true}}, e.look(t, held(c)...))
+	require.Equal(t, []storage.Renewed{{Status: storage.ItemApplied, CancelRequested: true}}, e.checkClaims(t, heldClaims(c)...))
 	e.advanceTo(t, c.Message.LeaseEnd)
 	e.sweep(t, ref)
-	require.Equal(t, []storage.Renewed{isLost(storage.LostCancelled)}, e.look(t, held(c)...))
+	require.Equal(t, []storage.Renewed{isLost(storage.LostCancelled)}, e.checkClaims(t, heldClaims(c)...))
 }
 
-func lookOver(t *testing.T, e *env) {
-	e.one(t)
+func checkClaimsExpired(t *testing.T, e *env) {
+	e.enqueueOne(t)
 	c := e.claimOne(t)
 	e.advanceTo(t, c.Message.LeaseEnd)
-	require.Equal(t, []storage.Renewed{isHeld}, e.look(t, held(c)...), "a renewal may be about to commit")
+	require.Equal(t, []storage.Renewed{isHeld}, e.checkClaims(t, heldClaims(c)...), "a renewal may be about to commit")
 	fresh := e.claimOneAs(t, "B", lease)
-	require.Equal(t, []storage.Renewed{isLost(storage.LostSuperseded), isHeld}, e.look(t, held(c, fresh)...))
+	require.Equal(t, []storage.Renewed{isLost(storage.LostSuperseded), isHeld}, e.checkClaims(t, heldClaims(c, fresh)...))
 }
 
-func lookMany(t *testing.T, e *env) {
-	e.many(t, 1000)
+func checkClaimsMany(t *testing.T, e *env) {
+	e.enqueueN(t, 1000)
 	cs := e.claimN(t, 1000)
 	require.Len(t, cs, 1000)
 	e.revoke(t, cs[10].Message.Ref, false)
 	e.cancel(t, cs[990].Message.Ref)
-	got := e.look(t, held(cs...)...)
+	got := e.checkClaims(t, heldClaims(cs...)...)
 	for i, item := range got {
 		switch i {
 		case 10:
@@ -115,12 +115,12 @@ func lookMany(t *testing.T, e *env) {
 	}
 }
 
-func lookHeldRow(t *testing.T, e *env) {
-	ref := e.one(t)
+func checkClaimsLockedRow(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
 	c := e.claimOne(t)
 	release := e.in.LockRow(t, ref, LockAndExtend)
 	defer release()
-	res, err := e.store.CheckClaims(t.Context(), held(c))
+	res, err := e.store.CheckClaims(t.Context(), heldClaims(c))
 	require.NoError(t, err)
 	require.Equal(t, []storage.Renewed{isHeld}, res.Items)
 }

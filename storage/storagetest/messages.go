@@ -11,11 +11,11 @@ import (
 )
 
 // inspectTests covers GetMessage, ListMessages and QueueStats.
-func messageRules() []rule {
-	return []rule{
+func inspectTests() []testCase {
+	return []testCase{
 		{name: "get_in_every_state", clocks: settable, run: messageStates},
 		{name: "S8_unknown_message", clocks: bothClocks, run: messageUnknown},
-		{name: "list_is_newest_first", clocks: settable, run: listAll},
+		{name: "list_is_newest_first", clocks: settable, run: listNewestFirst},
 		{name: "list_filters", clocks: settable, run: listFilters},
 		{name: "pages_are_stable_under_writes", clocks: settable, run: listStable},
 		{name: "list_loads_payload_on_request", clocks: bothClocks, run: listPayload},
@@ -24,7 +24,7 @@ func messageRules() []rule {
 
 func messageStates(t *testing.T, e *env) {
 	created := e.now
-	ref := e.one(t, payload([]byte("body")), keyed("key", "content"), maxAttempts(5))
+	ref := e.enqueueOne(t, payload([]byte("body")), idempotent("key", "content"), maxAttempts(5))
 	m := e.get(t, ref)
 	sameTime(t, created, m.CreateTime, "create time")
 	sameTime(t, created, m.ReadyTime, "ready time")
@@ -60,7 +60,7 @@ func messageStates(t *testing.T, e *env) {
 }
 
 func messageUnknown(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	other := e.newQueue(t, settings())
 	for _, unknown := range []storage.Ref{
 		{},
@@ -84,7 +84,7 @@ func (e *env) list(t require.TestingT, p storage.ListMessagesParams) []storage.M
 	p.QueueID = e.queue.ID
 	var all []storage.Message
 	for range 10000 {
-		res, err := e.store.ListMessages(background(t), p)
+		res, err := e.store.ListMessages(contextOf(t), p)
 		require.NoError(t, err, "list messages")
 		require.LessOrEqual(t, len(res.Messages), p.Limit)
 		all = append(all, res.Messages...)
@@ -114,10 +114,10 @@ func newest(refs ...storage.Ref) []storage.Ref {
 	return out
 }
 
-func listAll(t *testing.T, e *env) {
+func listNewestFirst(t *testing.T, e *env) {
 	require.Empty(t, e.list(t, storage.ListMessagesParams{Limit: 10}))
-	e.on(e.newQueue(t, settings())).many(t, 3)
-	refs := e.many(t, 23)
+	e.withQueue(e.newQueue(t, settings())).enqueueN(t, 3)
+	refs := e.enqueueN(t, 23)
 	for i, c := range e.claimN(t, 15) {
 		if i < 12 {
 			require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, actions[i%4].action))[0].Status)
@@ -134,25 +134,25 @@ func listAll(t *testing.T, e *env) {
 
 func listFilters(t *testing.T, e *env) {
 	t0 := e.now
-	pending := e.one(t)
-	delayed := e.one(t, delay(time.Hour), priority(-1))
+	pending := e.enqueueOne(t)
+	delayed := e.enqueueOne(t, delay(time.Hour), priority(-1))
 	e.advance(t, time.Second)
 	t1 := e.now
-	completed := e.one(t, priority(9))
+	completed := e.enqueueOne(t, priority(9))
 	e.complete(t, e.claimOneAs(t, "worker-1", time.Hour))
-	rejected := e.one(t, priority(9))
+	rejected := e.enqueueOne(t, priority(9))
 	s := settlement(e.claimOneAs(t, "worker-2", time.Hour), storage.ActionDeadLetter)
 	s.ReasonCode, s.Error = "MALFORMED", `50% of "x_y" is 'wrong'`
 	e.settle(t, s)
 	e.advance(t, time.Second)
 	t2 := e.now
-	exhausted := e.one(t, priority(9), maxAttempts(1))
+	exhausted := e.enqueueOne(t, priority(9), maxAttempts(1))
 	s = settlement(e.claimOneAs(t, "worker-1", time.Hour), storage.ActionRetry)
 	s.Error = "Timeout"
 	require.Equal(t, storage.OutcomeDead, e.settle(t, s)[0].Outcome)
-	leased := e.one(t, priority(9))
+	leased := e.enqueueOne(t, priority(9))
 	require.Equal(t, leased, e.claimOneAs(t, "worker-2", time.Hour).Message.Ref)
-	retried := e.one(t, priority(9))
+	retried := e.enqueueOne(t, priority(9))
 	s = settlement(e.claimOneAs(t, "worker-1", time.Hour), storage.ActionRetry)
 	s.Delay, s.Error = time.Hour, "timeout, again"
 	require.Equal(t, retried, s.Ref)
@@ -220,7 +220,7 @@ func listFilters(t *testing.T, e *env) {
 }
 
 func listStable(t *testing.T, e *env) {
-	refs := e.many(t, 30)
+	refs := e.enqueueN(t, 30)
 	p := storage.ListMessagesParams{QueueID: e.queue.ID, Limit: 7}
 	var got []storage.Ref
 	for page := 0; ; page++ {
@@ -232,7 +232,7 @@ func listStable(t *testing.T, e *env) {
 		}
 		p.Before = res.Next
 		// Enqueue, claim and settle messages between pages.
-		e.many(t, 3)
+		e.enqueueN(t, 3)
 		cs := e.claimN(t, 2)
 		e.complete(t, cs[0])
 		require.Equal(t, storage.ItemApplied, e.settle(t, settlement(cs[1], storage.ActionDeadLetter))[0].Status)
@@ -241,7 +241,7 @@ func listStable(t *testing.T, e *env) {
 }
 
 func listPayload(t *testing.T, e *env) {
-	e.many(t, 3, payload([]byte("body")))
+	e.enqueueN(t, 3, payload([]byte("body")))
 	cs := e.claimAs(t, "A", 2, time.Hour)
 	e.complete(t, cs[0])
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(cs[1], storage.ActionDeadLetter))[0].Status)

@@ -11,14 +11,14 @@ import (
 )
 
 // metadataRules check that storage.Metadata survives every path that writes or moves a message.
-func metadataRules() []rule {
+func metadataTests() []testCase {
 	skip := func(in *Instance, _ storage.Capabilities) string {
 		if in.ClientTx == nil {
 			return "Instance.ClientTx is nil"
 		}
 		return ""
 	}
-	return []rule{
+	return []testCase{
 		{name: "survives_enqueue_claim_replay_and_complete", clocks: settable, run: metadataEnqueue},
 		{name: "survives_every_transition", clocks: settable, run: metadataTransitions},
 		{name: "E3_is_not_compared_and_the_first_value_is_kept", clocks: settable, run: metadataDuplicate},
@@ -61,7 +61,7 @@ func metadataEnqueue(t *testing.T, e *env) {
 		{name: "follow_ups_with_keys", n: 4, idempotency: true, ordering: true, followUp: true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			e := e.on(e.newQueue(t, settings()))
+			e := e.withQueue(e.newQueue(t, settings()))
 			ms := make([]storage.NewMessage, tc.n)
 			for i := range ms {
 				ms[i] = e.message()
@@ -78,7 +78,7 @@ func metadataEnqueue(t *testing.T, e *env) {
 			}
 			var refs []storage.Ref
 			if tc.followUp {
-				e.one(t)
+				e.enqueueOne(t)
 				refs, _ = e.completeWith(t, e.claimOne(t), ms...)
 			} else {
 				refs = e.enqueue(t, ms...)
@@ -103,7 +103,7 @@ func metadataEnqueue(t *testing.T, e *env) {
 
 func metadataTransitions(t *testing.T, e *env) {
 	want := sampleMetadata(0)
-	ref := e.one(t, withMetadata, maxAttempts(3))
+	ref := e.enqueueOne(t, withMetadata, maxAttempts(3))
 	claim := func() storage.Claimed {
 		e.advance(t, time.Hour) // past any retry delay
 		c := e.claimOne(t)
@@ -112,9 +112,9 @@ func metadataTransitions(t *testing.T, e *env) {
 	}
 	e.settle(t, settlement(claim(), storage.ActionRetry))
 	e.settle(t, settlement(claim(), storage.ActionRelease))
-	e.revoked(t, claim(), false)
+	e.mustRevoke(t, claim(), false)
 	for _, kill := range []func(storage.Claimed){
-		func(c storage.Claimed) { e.revoked(t, c, false) },
+		func(c storage.Claimed) { e.mustRevoke(t, c, false) },
 		func(c storage.Claimed) { e.settle(t, settlement(c, storage.ActionDeadLetter)) },
 		func(c storage.Claimed) { e.advanceTo(t, c.Message.LeaseEnd); e.sweep(t, ref) },
 	} {
@@ -128,7 +128,7 @@ func metadataTransitions(t *testing.T, e *env) {
 	e.settle(t, withResult)
 	e.requireMetadata(t, ref, storage.StateCompleted, want)
 
-	ref = e.one(t, withMetadata)
+	ref = e.enqueueOne(t, withMetadata)
 	e.cancel(t, ref)
 	e.requireMetadata(t, ref, storage.StateCancelled, want)
 }
@@ -151,9 +151,9 @@ func metadataMarks(t *testing.T, e *env) {
 		storage.ActionRetry:      storage.StatePending,
 		storage.ActionDeadLetter: storage.StateDead,
 	} {
-		e := e.on(e.newQueue(t, settings()))
-		ref := e.one(t, withMetadata)
-		e.marked(t, settlement(e.claimOne(t), action))
+		e := e.withQueue(e.newQueue(t, settings()))
+		ref := e.enqueueOne(t, withMetadata)
+		e.commitMark(t, settlement(e.claimOne(t), action))
 		e.requireMetadata(t, ref, state, sampleMetadata(0))
 		e.finishMarks(t)
 		e.requireMetadata(t, ref, state, sampleMetadata(0))
@@ -161,15 +161,15 @@ func metadataMarks(t *testing.T, e *env) {
 }
 
 func metadataIngest(t *testing.T, e *env) {
-	e.enqueueOwn(t, e.message(), e.message(ordered("key")), e.message(keyed("key", "a")), e.message(keyed("key", "b"), priority(1)))
+	e.commitEnqueue(t, e.message(), e.message(ordered("key")), e.message(idempotent("key", "a")), e.message(idempotent("key", "b"), priority(1)))
 	// The published enqueue statement has no metadata parameter.
 	table := "incoming"
 	if e.caps.Name == "postgres" || e.caps.Name == "mssql" {
 		table = "queuebox.incoming"
 	}
 	e.in.ClientTx.Exec(t, "UPDATE "+table+` SET metadata = '{"traceparent":"p"}'`)
-	require.Equal(t, 1, e.place(t).Reused)
-	ms := e.all(t)
+	require.Equal(t, 1, e.ingest(t).Reused)
+	ms := e.listAll(t)
 	require.Len(t, ms, 4)
 	for _, m := range ms {
 		require.Equal(t, storage.Metadata{TraceParent: "p"}, m.Metadata)

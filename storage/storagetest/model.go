@@ -16,8 +16,8 @@ import (
 
 // modelTests compares random operation sequences with an in-memory model of the contract. On
 // failure, rapid prints the seed and a minimized sequence.
-func modelRules() []rule {
-	return []rule{
+func modelTests() []testCase {
+	return []testCase{
 		{name: "C1_C2_C3_C9_C14_C15_C18_R1_R2_S1_S2_S5_S6_S8_S14_T6_E1_E3_O1_O3_O5_O6_O7_O9_random_operations_against_a_model", clocks: settable, run: randomOperations},
 	}
 }
@@ -25,33 +25,33 @@ func modelRules() []rule {
 const (
 	// The test runs up to modelRuns sequences of up to modelSteps operations. It starts no new
 	// sequence after modelBudget, so a slow database runs fewer.
-	stories    = 80
-	storySteps = 60
-	storyTime  = 8 * time.Second
+	modelRuns   = 80
+	modelSteps  = 60
+	modelBudget = 8 * time.Second
 )
 
 func randomOperations(t *testing.T, e *env) {
-	stores := []storage.Store{e.store, e.other}
-	told, failed := 0, false
-	ctx, cancel := context.WithTimeout(t.Context(), storyTime)
+	stores := []storage.Store{e.store, e.replica}
+	reported, failed := 0, false
+	ctx, cancel := context.WithTimeout(t.Context(), modelBudget)
 	defer cancel()
 	rapid.Check(t, func(rt *rapid.T) {
 		// rapid's check count is global, so enforce this test's budget here. After a failure, keep
 		// running so that rapid can minimize the sequence.
-		if (told >= stories || ctx.Err() != nil) && !failed {
+		if (reported >= modelRuns || ctx.Err() != nil) && !failed {
 			return
 		}
-		told++
+		reported++
 		failed = true // cleared if the sequence passes
 		m := newModel(t, rt, e, stores)
-		steps := rapid.IntRange(storySteps/2, storySteps).Draw(rt, "steps")
+		steps := rapid.IntRange(modelSteps/2, modelSteps).Draw(rt, "steps")
 		for range steps {
 			m.step()
 		}
 		m.compareAll()
 		failed = false
 	})
-	t.Logf("%d stories", told)
+	t.Logf("%d stories", reported)
 }
 
 // model is the expected state of one queue.
@@ -99,17 +99,17 @@ type modelClaim struct {
 	m     *modelMessage
 	token storage.Token
 	// settled is the recorded settlement, or nil.
-	settled *storage.Settled
-	action  storage.Action
-	back    bool
-	revoked bool
+	settled   *storage.Settled
+	action    storage.Action
+	unclaimed bool
+	revoked   bool
 }
 
 type modelCall struct {
-	worker   string
-	claims   []*modelClaim
-	replayed bool
-	back     bool
+	worker    string
+	claims    []*modelClaim
+	replayed  bool
+	unclaimed bool
 }
 
 func newModel(t *testing.T, rt *rapid.T, e *env, stores []storage.Store) *model {
@@ -121,7 +121,7 @@ func newModel(t *testing.T, rt *rapid.T, e *env, stores []storage.Store) *model 
 	s.Ordering = order.mode
 	e.advance(t, time.Second)
 	return &model{
-		t: t, rt: rt, e: e.on(e.newQueue(t, s)), stores: stores,
+		t: t, rt: rt, e: e.withQueue(e.newQueue(t, s)), stores: stores,
 		keys: map[string]*modelMessage{}, calls: map[storage.ClaimID]*modelCall{}, order: order,
 	}
 }
@@ -142,32 +142,32 @@ func (m *model) step() {
 		{"enqueue", 5, m.enqueue},
 		{"claim", 6, m.claim},
 		{"claim with id", 3, m.claimWithID},
-		{"replay claim", 2, m.repeatClaimID},
-		{"unclaim", 2, m.giveBack},
+		{"replay claim", 2, m.replayClaim},
+		{"unclaim", 2, m.unclaim},
 		{"renew", 4, m.renew},
 		{"settle", 8, m.settle},
 		{"advance", 5, m.advance},
 		{"pause or resume", 1, m.pause},
-		{"look", 2, m.look},
+		{"look", 2, m.getOne},
 		{"sweep", 2, m.sweep},
 		{"cancel", 2, m.cancelOne},
 		{"redrive", 2, m.redriveOne},
 		{"sweep keys", 1, m.sweepKeys},
 		{"ordering mode", 1, m.setMode},
 		{"revoke", 2, m.revokeOne},
-		{"check claims", 1, m.lookAtClaims},
+		{"check claims", 1, m.checkClaims},
 		{"explain", 2, m.explainOne},
 	}
-	var wheel []int
+	var weighted []int
 	for i, op := range ops {
 		for range op.weight {
-			wheel = append(wheel, i)
+			weighted = append(weighted, i)
 		}
 	}
-	op := ops[rapid.SampledFrom(wheel).Draw(m.rt, "op")]
+	op := ops[rapid.SampledFrom(weighted).Draw(m.rt, "op")]
 	m.rt.Logf("%s", op.name)
 	op.do()
-	if m.order.astray(m) {
+	if m.order.needsRepair(m) {
 		m.sweepKeys()
 	}
 }
@@ -256,16 +256,16 @@ func (m *model) enqueue() {
 
 func (m *model) advance() {
 	// Favor boundaries: a ready time or lease end, or one tick before it.
-	var moments []time.Time
+	var boundaries []time.Time
 	for _, mm := range m.messages {
 		for _, at := range []time.Time{mm.ready, mm.leaseEnd} {
 			if at.After(m.now()) {
-				moments = append(moments, at, at.Add(-m.e.tick))
+				boundaries = append(boundaries, at, at.Add(-m.e.tick))
 			}
 		}
 	}
-	if len(moments) > 0 && rapid.Bool().Draw(m.rt, "to a boundary") {
-		m.e.advanceTo(m.t, rapid.SampledFrom(moments).Draw(m.rt, "moment"))
+	if len(boundaries) > 0 && rapid.Bool().Draw(m.rt, "to a boundary") {
+		m.e.advanceTo(m.t, rapid.SampledFrom(boundaries).Draw(m.rt, "moment"))
 		return
 	}
 	m.e.advance(m.t, time.Duration(rapid.IntRange(1, 5000).Draw(m.rt, "ms"))*time.Millisecond)
@@ -297,7 +297,7 @@ func (m *model) sweep() {
 		moved = append(moved, mm)
 	}
 	for _, mm := range moved {
-		m.order.arrange(m, mm.key)
+		m.order.promote(m, mm.key)
 	}
 	res, err := m.store().Sweep(m.t.Context(), storage.SweepParams{Refs: refs, Limit: len(refs)})
 	require.NoError(m.rt, err)
@@ -313,7 +313,7 @@ func (m *model) pause() {
 	require.Equal(m.rt, m.paused, q.Paused)
 }
 
-func (m *model) look() {
+func (m *model) getOne() {
 	if len(m.messages) == 0 {
 		return
 	}
@@ -349,7 +349,7 @@ func (m *model) compare(mm *modelMessage, got storage.Message) {
 
 // compareAll compares every message, and the queue statistics, with the model.
 func (m *model) compareAll() {
-	got := m.e.through(m.store()).list(m.rt, storage.ListMessagesParams{Limit: 7, Payload: true})
+	got := m.e.withStore(m.store()).list(m.rt, storage.ListMessagesParams{Limit: 7, Payload: true})
 	require.Len(m.rt, got, len(m.messages), "messages lost or duplicated")
 	var want storage.QueueStats
 	for i, mm := range m.messages {

@@ -31,7 +31,7 @@ func (m *model) claimable(mm *modelMessage) bool {
 }
 
 // claimsBefore reports whether a precedes b in claim order (C9).
-func before(a, b *modelMessage) bool {
+func claimsBefore(a, b *modelMessage) bool {
 	if a.priority != b.priority {
 		return a.priority > b.priority
 	}
@@ -51,7 +51,7 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 			ready = append(ready, mm)
 		}
 	}
-	sort.Slice(ready, func(i, j int) bool { return before(ready[i], ready[j]) })
+	sort.Slice(ready, func(i, j int) bool { return claimsBefore(ready[i], ready[j]) })
 	total := 0
 	for _, c := range calls {
 		total += c.Max
@@ -110,7 +110,7 @@ func (m *model) checkOrder(ready, got []*modelMessage) {
 			continue
 		}
 		if prev := last[true]; prev != nil {
-			require.True(m.rt, before(prev, mm), "%v before %v", prev.ref, mm.ref)
+			require.True(m.rt, claimsBefore(prev, mm), "%v before %v", prev.ref, mm.ref)
 		}
 		last[true] = mm
 	}
@@ -121,7 +121,7 @@ func (m *model) checkOrder(ready, got []*modelMessage) {
 		for _, mm := range got {
 			require.GreaterOrEqual(m.rt, mm.priority, left.priority, "a higher priority was skipped")
 			if !m.expired(left) && !m.expired(mm) {
-				require.True(m.rt, before(mm, left), "%v was skipped in favor of %v", left.ref, mm.ref)
+				require.True(m.rt, claimsBefore(mm, left), "%v was skipped in favor of %v", left.ref, mm.ref)
 			}
 		}
 	}
@@ -165,7 +165,7 @@ func (m *model) claimWithID() {
 func (m *model) drawCallID() (storage.ClaimID, *modelCall, bool) {
 	var ids []storage.ClaimID
 	for id, call := range m.calls {
-		if !call.back {
+		if !call.unclaimed {
 			ids = append(ids, id)
 		}
 	}
@@ -180,7 +180,7 @@ func (m *model) drawCallID() (storage.ClaimID, *modelCall, bool) {
 // held reports whether c is its message's current claim and has a live lease.
 func (m *model) held(c *modelClaim) bool { return c.m.claim == c && m.live(c.m) }
 
-func (m *model) repeatClaimID() {
+func (m *model) replayClaim() {
 	id, call, ok := m.drawCallID()
 	if !ok {
 		return
@@ -222,7 +222,7 @@ func (m *model) byToken(token storage.Token) *modelClaim {
 	return nil
 }
 
-func (m *model) giveBack() {
+func (m *model) unclaim() {
 	var p storage.UnclaimParams
 	var claims []*modelClaim
 	if id, call, ok := m.drawCallID(); ok && rapid.Bool().Draw(m.rt, "with id") {
@@ -230,7 +230,7 @@ func (m *model) giveBack() {
 		if call.replayed {
 			claims = nil
 		} else {
-			call.back = true
+			call.unclaimed = true
 		}
 		for _, c := range call.claims {
 			p.Claims = append(p.Claims, storage.HeldClaim{Ref: c.m.ref, Token: c.token})
@@ -252,7 +252,7 @@ func (m *model) giveBack() {
 			continue
 		}
 		n++
-		c.back = true
+		c.unclaimed = true
 		mm := c.m
 		mm.state, mm.claim, mm.leaseEnd = storage.StatePending, nil, time.Time{}
 		mm.attempt--
@@ -266,7 +266,7 @@ func (m *model) giveBack() {
 		moved = append(moved, mm)
 	}
 	for _, mm := range moved {
-		m.order.arrange(m, mm.key)
+		m.order.promote(m, mm.key)
 	}
 	require.Equal(m.rt, n, res.Unclaimed)
 	m.order.promoted = nil // Unclaim does not report promotions

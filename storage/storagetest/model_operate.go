@@ -49,11 +49,11 @@ func (m *model) revoked(mm *modelMessage, refund bool) {
 		mm.state, mm.ready = storage.StatePending, m.now()
 	}
 	mm.leaseEnd = time.Time{}
-	m.order.arrange(m, mm.key)
+	m.order.promote(m, mm.key)
 }
 
 // checkClaims calls CheckClaims on random current and past claims (T6).
-func (m *model) lookAtClaims() {
+func (m *model) checkClaims() {
 	if len(m.claims) == 0 {
 		return
 	}
@@ -70,7 +70,7 @@ func (m *model) lookAtClaims() {
 	require.Len(m.rt, res.Items, len(cs))
 	for i, c := range cs {
 		got := res.Items[i]
-		status, causes := m.judge(c.m, c)
+		status, causes := m.expectedStatus(c.m, c)
 		if c.m.claim == c && m.expired(c.m) {
 			status = storage.ItemApplied // expired but not yet superseded
 		}
@@ -129,7 +129,7 @@ func (m *model) checkAhead(mm *modelMessage, got int64) {
 		if m.expired(other) {
 			return
 		}
-		if other != mm && m.claimable(other) && before(other, mm) {
+		if other != mm && m.claimable(other) && claimsBefore(other, mm) {
 			want++
 		}
 	}

@@ -46,9 +46,9 @@ func (o *modelOrder) blocker(key string) *modelMessage {
 }
 
 // first returns the key's earliest unfinished message other than except, or nil.
-func (o *modelOrder) first(m *model, key string, but *modelMessage) *modelMessage {
+func (o *modelOrder) first(m *model, key string, except *modelMessage) *modelMessage {
 	for _, mm := range m.messages {
-		if mm != but && mm.key == key && (mm.state == storage.StatePending || mm.state == storage.StateProcessing) {
+		if mm != except && mm.key == key && (mm.state == storage.StatePending || mm.state == storage.StateProcessing) {
 			return mm
 		}
 	}
@@ -83,7 +83,7 @@ func (o *modelOrder) end(mm *modelMessage) {
 
 // promote makes the key's earliest message its head, unless the current head is claimed or the key
 // is blocked (O5, O7). A ready time in the past is moved to now (O6).
-func (o *modelOrder) arrange(m *model, key string) {
+func (o *modelOrder) promote(m *model, key string) {
 	if key == "" {
 		return
 	}
@@ -118,7 +118,7 @@ func (o *modelOrder) due(m *model, key string) *modelMessage {
 // needsRepair reports whether any key has a stale block or an overdue promotion. Any operation on
 // such a key may repair it, even a rejected settlement, so claim results are unpredictable until
 // SweepKeys runs.
-func (o *modelOrder) astray(m *model) bool {
+func (o *modelOrder) needsRepair(m *model) bool {
 	for key := range o.blocked {
 		if o.blocker(key) == nil {
 			return true
@@ -164,7 +164,7 @@ func (m *model) cancelOne() {
 		mm.cancel = true
 	case mm.state == storage.StatePending || mm.state == storage.StateProcessing:
 		m.cancelled(mm)
-		m.order.arrange(m, mm.key)
+		m.order.promote(m, mm.key)
 	}
 	require.Equal(m.rt, mm.state, res.State)
 	if m.order.becameReady(m) {
@@ -193,7 +193,7 @@ func (m *model) redriveOne() {
 	mm.state, mm.cancel, mm.deadReason, mm.finished = storage.StatePending, false, storage.DeadReasonNone, time.Time{}
 	mm.ready = m.now().Add(p.Delay)
 	mm.maxAttempts = mm.attempt + 4
-	m.order.arrange(m, mm.key)
+	m.order.promote(m, mm.key)
 	if m.order.becameReady(m) {
 		require.True(m.rt, res.Ready)
 	}
@@ -212,7 +212,7 @@ func (m *model) setMode() {
 // sweepKeys repairs all keys in both the model and the store.
 func (m *model) sweepKeys() {
 	for _, mm := range m.messages {
-		m.order.arrange(m, mm.key)
+		m.order.promote(m, mm.key)
 	}
 	work := len(m.order.promoted) > 0
 	var ready []int32

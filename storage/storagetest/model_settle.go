@@ -31,7 +31,7 @@ func (m *model) drawTarget() (storage.Ref, storage.Token, *modelMessage, *modelC
 	}
 	switch rapid.IntRange(0, 11).Draw(m.rt, "token") {
 	case 0:
-		return c.m.ref, never, c.m, nil, true
+		return c.m.ref, unknownToken, c.m, nil, true
 	case 1:
 		return c.m.ref, storage.Token{}, c.m, nil, true
 	case 2:
@@ -48,7 +48,7 @@ func (m *model) drawTarget() (storage.Ref, storage.Token, *modelMessage, *modelC
 
 // expectedStatus returns the status that a write with claim c must report and, if the claim is
 // lost, the acceptable causes.
-func (m *model) judge(mm *modelMessage, c *modelClaim) (storage.ItemStatus, []storage.LostCause) {
+func (m *model) expectedStatus(mm *modelMessage, c *modelClaim) (storage.ItemStatus, []storage.LostCause) {
 	switch {
 	case mm == nil:
 		return storage.ItemNotFound, nil
@@ -92,7 +92,7 @@ func (m *model) renew() {
 	require.Len(m.rt, res.Items, 1)
 	m.e.checkNow(m.rt, res.Now)
 	got := res.Items[0]
-	status, causes := m.judge(mm, c)
+	status, causes := m.expectedStatus(mm, c)
 	require.Equal(m.rt, status, got.Status)
 	switch status {
 	case storage.ItemLost:
@@ -139,7 +139,7 @@ func (m *model) settle() {
 	require.Len(m.rt, res.Items, 1)
 	m.e.checkNow(m.rt, res.Now)
 	got := res.Items[0]
-	status, causes := m.judge(mm, c)
+	status, causes := m.expectedStatus(mm, c)
 	if status == storage.ItemSettled && c.action == a {
 		status = storage.ItemAlreadySettled
 	}
@@ -150,10 +150,10 @@ func (m *model) settle() {
 	case storage.ItemSettled:
 		require.Equal(m.rt, c.settled.Outcome, got.Outcome)
 	case storage.ItemAlreadySettled:
-		require.Equal(m.rt, facts(*c.settled), facts(got))
+		require.Equal(m.rt, recorded(*c.settled), recorded(got))
 	case storage.ItemApplied:
 		want := m.apply(mm, s)
-		require.Equal(m.rt, facts(want), facts(got))
+		require.Equal(m.rt, recorded(want), recorded(got))
 		c.action, c.settled = a, &want
 		m.order.requireReady(m, res.Ready)
 	case storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused:
@@ -169,7 +169,7 @@ func (m *model) apply(mm *modelMessage, s storage.Settlement) storage.Settled {
 	finish := func(state storage.State) {
 		mm.state, mm.finished = state, now
 		m.order.end(mm)
-		m.order.arrange(m, mm.key)
+		m.order.promote(m, mm.key)
 	}
 	if mm.cancel && (s.Action == storage.ActionRetry || s.Action == storage.ActionRelease) {
 		if s.Action == storage.ActionRetry {
@@ -191,7 +191,7 @@ func (m *model) apply(mm *modelMessage, s storage.Settlement) storage.Settled {
 		mm.state, mm.ready = storage.StatePending, now.Add(s.Delay)
 		mm.attempt--
 		want.Outcome, want.AvailableTime = storage.OutcomeReleased, mm.ready
-		m.order.arrange(m, mm.key)
+		m.order.promote(m, mm.key)
 	case storage.ActionRetry:
 		mm.lastError, mm.reasonCode = s.Error, s.ReasonCode
 		if mm.maxAttempts > 0 && mm.attempt >= mm.maxAttempts {
@@ -206,7 +206,7 @@ func (m *model) apply(mm *modelMessage, s storage.Settlement) storage.Settled {
 		}
 		mm.state, mm.ready = storage.StatePending, now.Add(d)
 		want.Outcome, want.AvailableTime = storage.OutcomeRetried, mm.ready
-		m.order.arrange(m, mm.key)
+		m.order.promote(m, mm.key)
 	case storage.ActionRevoke:
 		// Not a worker action.
 	}

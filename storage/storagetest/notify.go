@@ -11,8 +11,8 @@ import (
 )
 
 // notifyTests covers Notify and Listen.
-func notifyRules() []rule {
-	return []rule{
+func notifyTests() []testCase {
+	return []testCase{
 		{name: "W1_W5_T6_notifications_reach_other_replicas", clocks: realClock, run: notifications, skip: needsNotifications},
 		{name: "listen_reports_not_supported", clocks: realClock, run: noNotifications, skip: needsNoNotifications},
 	}
@@ -35,7 +35,7 @@ func needsNoNotifications(_ *Instance, c storage.Capabilities) string {
 // notifications sends each kind of notice between two replicas, then checks that the listener
 // reconnects after a disconnect.
 func notifications(t *testing.T, e *env) {
-	other := e.other
+	other := e.replica
 	ctx, stop := context.WithCancel(t.Context())
 	woken := make(chan storage.QueueReady, 100)
 	claims := make(chan storage.Ref, 100)
@@ -58,12 +58,12 @@ func notifications(t *testing.T, e *env) {
 	require.True(t, receive(t, up, "listening"), "connected")
 
 	another := e.newQueue(t, settings())
-	told := []storage.QueueReady{
+	reported := []storage.QueueReady{
 		{QueueID: e.queue.ID}, {QueueID: another.ID, ReadyTime: time.Date(2031, 4, 5, 6, 7, 8, 987654000, time.UTC)},
 	}
-	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Queues: told}))
+	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Queues: reported}))
 	got := []storage.QueueReady{receive(t, woken, "the first queue"), receive(t, woken, "the second queue")}
-	require.ElementsMatch(t, told, got, "W7: ready times must be preserved")
+	require.ElementsMatch(t, reported, got, "W7: ready times must be preserved")
 	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{}), "empty notice")
 
 	ref := storage.Ref{QueueID: e.queue.ID, Position: 1<<62 + 1}
@@ -78,13 +78,13 @@ func notifications(t *testing.T, e *env) {
 	}
 
 	if e.in.Disconnect != nil {
-		e.sever(t)
+		e.disconnect(t)
 		require.False(t, receive(t, up, "disconnect callback"), "Listen must report the disconnect")
 		require.True(t, receive(t, up, "reconnect callback"), "Listen must reconnect")
 		eventually(t, "Notify succeeds after reconnecting", func() bool {
-			return e.store.Notify(t.Context(), storage.Notice{Queues: told}) == nil
+			return e.store.Notify(t.Context(), storage.Notice{Queues: reported}) == nil
 		})
-		for receive(t, woken, "notice after reconnecting") != told[1] {
+		for receive(t, woken, "notice after reconnecting") != reported[1] {
 			continue
 		}
 	}
@@ -103,7 +103,7 @@ func noNotifications(t *testing.T, e *env) {
 // receive returns the next value from c, failing the test after hangTimeout.
 func receive[T any](t *testing.T, c <-chan T, what string) T {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	select {
 	case v := <-c:

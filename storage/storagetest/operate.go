@@ -11,15 +11,15 @@ import (
 )
 
 // operatorVolumeTests covers Redrive and Purge on more messages than one call scans.
-func operateVolumeRules() []rule {
-	return []rule{
+func operatorVolumeTests() []testCase {
+	return []testCase{
 		{name: "O7_redrive_with_selective_filter", clocks: settable, run: redriveFew},
 		{name: "D6_purge_with_selective_filter", clocks: settable, run: purgeFew},
 	}
 }
 
 // allPages calls a paged operation until Next is 0, validates each page and returns the totals.
-func (e *env) pass(t *testing.T, limit int, call func(after int64) (storage.BatchResult, error)) (sum storage.BatchResult) {
+func (e *env) allPages(t *testing.T, limit int, call func(after int64) (storage.BatchResult, error)) (sum storage.BatchResult) {
 	t.Helper()
 	var after int64
 	for calls := 0; ; calls++ {
@@ -41,11 +41,11 @@ func (e *env) pass(t *testing.T, limit int, call func(after int64) (storage.Batc
 
 // seedFilterCases creates messages that vary in every filterable field and returns named filters to
 // try on them.
-func operateStory(t *testing.T, e *env) map[string]storage.ListMessagesParams {
+func seedFilterCases(t *testing.T, e *env) map[string]storage.ListMessagesParams {
 	t.Helper()
 	t0 := e.now
 	finish := func(worker, text, code string, a storage.Action) storage.Ref {
-		ref := e.one(t, priority(9))
+		ref := e.enqueueOne(t, priority(9))
 		c := e.claimOneAs(t, worker, time.Hour)
 		require.Equal(t, ref, c.Message.Ref)
 		s := settlement(c, a)
@@ -53,8 +53,8 @@ func operateStory(t *testing.T, e *env) map[string]storage.ListMessagesParams {
 		require.Equal(t, storage.ItemApplied, e.settle(t, s)[0].Status)
 		return ref
 	}
-	e.one(t)
-	e.one(t, delay(time.Hour))
+	e.enqueueOne(t)
+	e.enqueueOne(t, delay(time.Hour))
 	finish("worker-1", `50% of "x_y" is 'wrong'`, "MALFORMED", storage.ActionDeadLetter)
 	finish("worker-2", "Timeout", "SLOW", storage.ActionDeadLetter)
 	e.advance(t, time.Second)
@@ -62,17 +62,17 @@ func operateStory(t *testing.T, e *env) map[string]storage.ListMessagesParams {
 	finish("worker-1", "timeout", "", storage.ActionDeadLetter)
 	named := finish("worker-2", "timeout, again", "SLOW", storage.ActionRetry)
 	finish("worker-1", "", "", storage.ActionComplete)
-	e.cancel(t, e.one(t))
+	e.cancel(t, e.enqueueOne(t))
 	e.advance(t, time.Second)
 	t2 := e.now
-	ref := e.one(t, priority(9), maxAttempts(1))
+	ref := e.enqueueOne(t, priority(9), maxAttempts(1))
 	c := e.claimOneAs(t, "worker-3", time.Second)
 	e.advanceTo(t, c.Message.LeaseEnd)
 	e.sweep(t, ref)
-	e.one(t, expires(e.now.Add(-time.Second)))
+	e.enqueueOne(t, expires(e.now.Add(-time.Second)))
 	e.sweepAll(t, 100)
 	last := finish("worker-3", "last", "LAST", storage.ActionDeadLetter)
-	held := e.one(t, priority(9))
+	held := e.enqueueOne(t, priority(9))
 	require.Equal(t, held, e.claimOneAs(t, "worker-1", 10*time.Hour).Message.Ref)
 
 	return map[string]storage.ListMessagesParams{
@@ -92,8 +92,8 @@ func operateStory(t *testing.T, e *env) map[string]storage.ListMessagesParams {
 		"from a time":               {MinCreateTime: t1},
 		"before a time":             {MaxCreateTime: t1},
 		"between":                   {MinCreateTime: t0, MaxCreateTime: t2},
-		"positions":                 only(last, held, named, storage.Ref{Position: 1 << 60}),
-		"the same position twice":   only(last, last),
+		"positions":                 filterRefs(last, held, named, storage.Ref{Position: 1 << 60}),
+		"the same position twice":   filterRefs(last, last),
 		"combined filters":          {WorkerID: "worker-2", ErrorContains: "Time"},
 		"another ordering key":      {OrderingKey: "no such key"},
 		"processing":                {States: []storage.State{storage.StateProcessing}},
@@ -101,7 +101,7 @@ func operateStory(t *testing.T, e *env) map[string]storage.ListMessagesParams {
 }
 
 // matching returns the messages that match p and are in one of the given states, oldest first.
-func (e *env) meant(t *testing.T, p storage.ListMessagesParams, states ...storage.State) []storage.Ref {
+func (e *env) matching(t *testing.T, p storage.ListMessagesParams, states ...storage.State) []storage.Ref {
 	t.Helper()
 	p.Limit = 1000
 	refs := []storage.Ref{}
@@ -117,13 +117,13 @@ func (e *env) meant(t *testing.T, p storage.ListMessagesParams, states ...storag
 func redriveFew(t *testing.T, e *env) {
 	const n = 6000
 	for range n / 1000 {
-		e.dead(t, 1000)
+		e.enqueueDead(t, 1000)
 	}
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	s := settlement(e.claimOne(t), storage.ActionDeadLetter)
 	s.ReasonCode = "THE ONE"
 	e.settle(t, s)
-	e.dead(t, 10)
+	e.enqueueDead(t, 10)
 	p := storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID, ReasonCodes: []string{"THE ONE"}}, Limit: 10}
 	count := 0
 	for {
@@ -145,12 +145,12 @@ func redriveFew(t *testing.T, e *env) {
 func purgeFew(t *testing.T, e *env) {
 	const n = 6000
 	for range n / 1000 {
-		e.many(t, 1000)
+		e.enqueueN(t, 1000)
 	}
-	one := e.one(t, delay(time.Hour))
+	one := e.enqueueOne(t, delay(time.Hour))
 	s := e.now
 	e.advance(t, time.Second)
-	last := e.one(t, delay(time.Hour))
+	last := e.enqueueOne(t, delay(time.Hour))
 	p := storage.PurgeParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID, MinCreateTime: s.Add(e.tick)}, Limit: 10}
 	calls, count := 0, 0
 	for {

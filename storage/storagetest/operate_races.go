@@ -11,8 +11,8 @@ import (
 )
 
 // operatorRaceTests runs Redrive and Purge concurrently with each other and with claims.
-func operateRaceRules() []rule {
-	return []rule{
+func operatorRaceTests() []testCase {
+	return []testCase{
 		{name: "O7_D5_concurrent_redrives_move_each_message_once", clocks: realClock, run: raceRedrives},
 		{name: "O7_C1_redrive_against_claims", clocks: realClock, run: raceRedriveClaim},
 		{name: "O7_D6_redrive_against_purge", clocks: realClock, run: raceRedrivePurge},
@@ -51,10 +51,10 @@ func (e *env) rawPurge(ctx context.Context, s storage.Store, limit int, states .
 func raceRedrives(t *testing.T, e *env) {
 	const n = 300
 	for round := range 3 {
-		refs := e.dead(t, n)
+		refs := e.enqueueDead(t, n)
 		counts := make([]int, 4)
-		stores := []storage.Store{e.store, e.other}
-		err := together(4, func(i int) (err error) {
+		stores := []storage.Store{e.store, e.replica}
+		err := concurrently(4, func(i int) (err error) {
 			counts[i], err = e.rawRedrive(t.Context(), stores[i%2], 10+i)
 			return err
 		})
@@ -69,18 +69,18 @@ func raceRedrives(t *testing.T, e *env) {
 		for _, ref := range refs {
 			require.True(t, got[ref])
 		}
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 	}
 }
 
 func raceRedriveClaim(t *testing.T, e *env) {
 	const n = 300
-	refs := e.dead(t, n)
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	refs := e.enqueueDead(t, n)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	taken := make([][]storage.Claimed, 2)
-	stores := []storage.Store{e.store, e.other}
-	err := together(3, func(i int) error {
+	stores := []storage.Store{e.store, e.replica}
+	err := concurrently(3, func(i int) error {
 		if i == 2 {
 			_, err := e.rawRedrive(ctx, e.store, 7)
 			return err
@@ -110,14 +110,14 @@ func raceRedriveClaim(t *testing.T, e *env) {
 func raceRedrivePurge(t *testing.T, e *env) {
 	for round := range 5 {
 		const n = 100
-		refs := e.dead(t, n)
+		refs := e.enqueueDead(t, n)
 		var redriven, purged int
-		err := together(2, func(i int) (err error) {
+		err := concurrently(2, func(i int) (err error) {
 			if i == 0 {
 				redriven, err = e.rawRedrive(t.Context(), e.store, 3)
 				return err
 			}
-			purged, err = e.rawPurge(t.Context(), e.other, 3, storage.StateDead)
+			purged, err = e.rawPurge(t.Context(), e.replica, 3, storage.StateDead)
 			return err
 		})
 		require.NoError(t, err)
@@ -141,9 +141,9 @@ func raceRedrivePurge(t *testing.T, e *env) {
 
 func racePurges(t *testing.T, e *env) {
 	const n = 150
-	refs := e.dead(t, n)
+	refs := e.enqueueDead(t, n)
 	for _, m := range []func(){
-		func() { refs = append(refs, e.many(t, n)...) },
+		func() { refs = append(refs, e.enqueueN(t, n)...) },
 		func() {
 			for _, c := range e.claimAs(t, "A", n/2, time.Hour) {
 				e.complete(t, c)
@@ -153,8 +153,8 @@ func racePurges(t *testing.T, e *env) {
 		m()
 	}
 	counts := make([]int, 4)
-	stores := []storage.Store{e.store, e.other}
-	err := together(4, func(i int) (err error) {
+	stores := []storage.Store{e.store, e.replica}
+	err := concurrently(4, func(i int) (err error) {
 		counts[i], err = e.rawPurge(t.Context(), stores[i%2], 10+i)
 		return err
 	})
@@ -167,16 +167,16 @@ func racePurgeClaim(t *testing.T, e *env) {
 	var purgedAll, claimedAll int
 	for round := range 10 {
 		const n = 60
-		refs := e.many(t, n)
+		refs := e.enqueueN(t, n)
 		var purged int
 		var claims []storage.Claimed
-		err := together(2, func(i int) (err error) {
+		err := concurrently(2, func(i int) (err error) {
 			if i == 0 {
 				purged, err = e.rawPurge(t.Context(), e.store, 3)
 				return err
 			}
 			for range n {
-				out, err := e.rawClaim(t.Context(), e.other, call("A", 2, time.Hour))
+				out, err := e.rawClaim(t.Context(), e.replica, call("A", 2, time.Hour))
 				if err != nil {
 					return err
 				}
@@ -201,13 +201,13 @@ func racePurgeClaim(t *testing.T, e *env) {
 }
 
 func racePurgeKey(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"))
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	m := e.message(idempotent("key", "content"))
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	const rounds = 60
 	var inserted, purged int
 	done := make(chan struct{})
-	err := together(2, func(i int) error {
+	err := concurrently(2, func(i int) error {
 		if i == 0 {
 			defer close(done)
 			for range rounds {
@@ -222,7 +222,7 @@ func racePurgeKey(t *testing.T, e *env) {
 			return nil
 		}
 		for {
-			n, err := e.rawPurge(ctx, e.other, 10)
+			n, err := e.rawPurge(ctx, e.replica, 10)
 			if err != nil {
 				return err
 			}

@@ -10,8 +10,8 @@ import (
 )
 
 // claimOrderTests checks that claims are ordered by priority, ready time and position (C9).
-func orderRules() []rule {
-	return []rule{
+func claimOrderTests() []testCase {
+	return []testCase{
 		{name: "C9_higher_priority_first", clocks: bothClocks, run: orderPriority},
 		{name: "C9_earlier_ready_time_first", clocks: settable, run: orderReadyTime},
 		{name: "C9_lower_position_first", clocks: bothClocks, run: orderPosition},
@@ -26,7 +26,7 @@ func orderPriority(t *testing.T, e *env) {
 	priorities := []int32{0, 5, -3, 2147483647, -2147483648, 1}
 	refs := map[int32]storage.Ref{}
 	for _, p := range priorities {
-		refs[p] = e.one(t, priority(p))
+		refs[p] = e.enqueueOne(t, priority(p))
 	}
 	var want []storage.Ref
 	for _, p := range []int32{2147483647, 5, 1, 0, -3, -2147483648} {
@@ -36,28 +36,28 @@ func orderPriority(t *testing.T, e *env) {
 }
 
 func orderReadyTime(t *testing.T, e *env) {
-	last := e.one(t, delay(3*time.Second))
-	third := e.one(t, delay(3*time.Second-e.tick))
-	second := e.one(t, delay(time.Second))
-	first := e.one(t)
-	early := e.one(t, delay(5*time.Second), priority(1))
+	last := e.enqueueOne(t, delay(3*time.Second))
+	third := e.enqueueOne(t, delay(3*time.Second-e.tick))
+	second := e.enqueueOne(t, delay(time.Second))
+	first := e.enqueueOne(t)
+	early := e.enqueueOne(t, delay(5*time.Second), priority(1))
 	e.advance(t, 10*time.Second)
 	require.Equal(t, []storage.Ref{early, first, second, third, last}, refsOf(e.claimN(t, 10)))
 }
 
 func orderPosition(t *testing.T, e *env) {
 	// Messages in one batch share a ready time, so position determines their order.
-	refs := e.many(t, 50)
+	refs := e.enqueueN(t, 50)
 	for i := 1; i < len(refs); i++ {
 		require.Greater(t, refs[i].Position, refs[i-1].Position, "positions must increase within a batch")
 	}
-	later := e.many(t, 3)
+	later := e.enqueueN(t, 3)
 	require.Greater(t, later[0].Position, refs[49].Position, "positions must increase across batches")
 	require.Equal(t, append(refs, later...), refsOf(e.claimN(t, 100)))
 }
 
 func orderRetries(t *testing.T, e *env) {
-	a, b, c := e.one(t), e.one(t), e.one(t)
+	a, b, c := e.enqueueOne(t), e.enqueueOne(t), e.enqueueOne(t)
 	cs := e.claimN(t, 3)
 	require.Equal(t, []storage.Ref{a, b, c}, refsOf(cs))
 	retry := settlement(cs[0], storage.ActionRetry)
@@ -70,24 +70,24 @@ func orderRetries(t *testing.T, e *env) {
 		require.Equal(t, storage.ItemApplied, got.Status)
 	}
 	e.advance(t, 1500*time.Millisecond)
-	fresh := e.one(t)
+	fresh := e.enqueueOne(t)
 	e.advance(t, time.Second)
 	require.Equal(t, []storage.Ref{c, b, fresh, a}, refsOf(e.claimN(t, 10)))
 }
 
 func orderExpired(t *testing.T, e *env) {
-	low, high := e.one(t), e.one(t, priority(9))
+	low, high := e.enqueueOne(t), e.enqueueOne(t, priority(9))
 	require.Len(t, e.claimAs(t, "A", 2, 10*time.Second), 2)
 	e.advance(t, 20*time.Second)
-	middle := e.one(t, priority(4))
-	lowest := e.one(t, priority(-1))
+	middle := e.enqueueOne(t, priority(4))
+	lowest := e.enqueueOne(t, priority(-1))
 	require.Equal(t, []storage.Ref{high, middle, low, lowest}, refsOf(e.claimN(t, 10)))
 }
 
 func orderCalls(t *testing.T, e *env) {
 	var refs []storage.Ref
 	for i := range 8 {
-		refs = append(refs, e.one(t, priority(int32(-i))))
+		refs = append(refs, e.enqueueOne(t, priority(int32(-i))))
 	}
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
 		call("A", 1, time.Minute), call("B", 3, time.Hour), call("C", 2, time.Second), call("A", 9, 2*time.Hour), call("D", 5, time.Hour),
@@ -108,20 +108,20 @@ func orderCalls(t *testing.T, e *env) {
 
 func orderSingle(t *testing.T, e *env) {
 	fill := func(e *env) map[storage.Ref]int {
-		place := map[storage.Ref]int{}
+		index := map[storage.Ref]int{}
 		for i := range 24 {
-			ref := e.one(t, priority(int32(i%4)), delay(time.Duration(i%5)*time.Second))
-			place[ref] = i
+			ref := e.enqueueOne(t, priority(int32(i%4)), delay(time.Duration(i%5)*time.Second))
+			index[ref] = i
 		}
-		return place
+		return index
 	}
-	other := e.on(e.newQueue(t, settings()))
-	placeA, placeB := fill(e), fill(other)
+	other := e.withQueue(e.newQueue(t, settings()))
+	indexA, indexB := fill(e), fill(other)
 	e.advance(t, 10*time.Second)
 	all := e.claimN(t, 24)
 	require.Len(t, all, 24)
 	for i := range all {
 		c := other.claimOne(t)
-		require.Equal(t, placeA[all[i].Message.Ref], placeB[c.Message.Ref], "index %d", i)
+		require.Equal(t, indexA[all[i].Message.Ref], indexB[c.Message.Ref], "index %d", i)
 	}
 }

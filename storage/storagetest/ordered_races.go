@@ -15,8 +15,8 @@ import (
 )
 
 // operatorOrderingRaceTests redrives and purges keyed messages while workers process them.
-func orderedRaceRules() []rule {
-	return []rule{
+func operatorOrderingRaceTests() []testCase {
+	return []testCase{
 		{name: "O1_O2_O5_redrive_against_claims_of_its_key", clocks: realClock, run: raceRedriveOrdered},
 		{name: "O1_O9_D12_redrive_and_purge_against_enqueues_and_settlements", clocks: realClock, run: raceOperateOrdered},
 	}
@@ -26,20 +26,20 @@ func orderedRaceRules() []rule {
 type holders struct {
 	mu    sync.Mutex
 	byKey map[string]int
-	worst int
+	peak  int
 	order map[string][]storage.Ref
 }
 
-func (h *holders) took(c storage.Claimed) {
+func (h *holders) acquire(c storage.Claimed) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	key := c.Message.OrderingKey
 	h.byKey[key]++
-	h.worst = max(h.worst, h.byKey[key])
+	h.peak = max(h.peak, h.byKey[key])
 	h.order[key] = append(h.order[key], c.Message.Ref)
 }
 
-func (h *holders) leaves(c storage.Claimed) {
+func (h *holders) release(c storage.Claimed) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.byKey[c.Message.OrderingKey]--
@@ -57,10 +57,10 @@ func (e *env) work(ctx context.Context, s storage.Store, h *holders, live func()
 			return err
 		}
 		for _, c := range out.Messages {
-			h.took(c)
+			h.acquire(c)
 		}
 		for _, c := range out.Messages {
-			h.leaves(c)
+			h.release(c)
 			res, err := s.Settle(ctx, storage.SettleParams{Items: []storage.Settlement{settlement(c, storage.ActionComplete)}})
 			if err != nil {
 				return err
@@ -93,23 +93,23 @@ func raceRedriveOrdered(t *testing.T, e *env) {
 		for range 2 {
 			e.reject(t, refs[:keys]...)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), soon)
+		ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 		h := newHolders()
-		stores := []storage.Store{e.store, e.other}
+		stores := []storage.Store{e.store, e.replica}
 		passes := 0
 		// QueueStats can miss a message that is redriven between two of its statements, so workers
 		// ignore the statistics until the redrive is done.
 		var redriven atomic.Bool
-		err := together(3, func(i int) error {
+		err := concurrently(3, func(i int) error {
 			if i == 2 {
 				defer redriven.Store(true)
 				// Redrive skips locked keys, so several passes may be needed.
 				for n := 0; n < 2*keys; passes++ {
-					some, err := e.rawRedrive(ctx, e.store, 1+round%3)
+					matched, err := e.rawRedrive(ctx, e.store, 1+round%3)
 					if err != nil {
 						return err
 					}
-					n += some
+					n += matched
 				}
 				return nil
 			}
@@ -123,7 +123,7 @@ func raceRedriveOrdered(t *testing.T, e *env) {
 		})
 		cancel()
 		require.NoError(t, err, "round %d", round)
-		require.LessOrEqual(t, h.worst, 1, "round %d: O1: one live lease per key", round)
+		require.LessOrEqual(t, h.peak, 1, "round %d: O1: one live lease per key", round)
 		got := []storage.Ref{}
 		for key, order := range h.order {
 			require.Len(t, order, each, "round %d: each message in %s must be delivered once", round, key)
@@ -144,10 +144,10 @@ func raceRedriveOrdered(t *testing.T, e *env) {
 func raceOperateOrdered(t *testing.T, e *env) {
 	// Run two producers, two workers, a redrive loop and a purge loop on three keys. After
 	// draining, every message must have been completed or purged.
-	ctx, cancel := context.WithTimeout(t.Context(), 2*soon)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*hangTimeout)
 	defer cancel()
 	h := newHolders()
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	var mu sync.Mutex
 	var enqueued, completed, purged int
 	add := func(n *int, by int) {
@@ -156,7 +156,7 @@ func raceOperateOrdered(t *testing.T, e *env) {
 		*n += by
 	}
 	until := time.Now().Add(1500 * time.Millisecond)
-	err := together(6, func(i int) error {
+	err := concurrently(6, func(i int) error {
 		s := stores[i%2]
 		for n := 0; time.Now().Before(until); n++ {
 			switch i {
@@ -172,14 +172,14 @@ func raceOperateOrdered(t *testing.T, e *env) {
 					return err
 				}
 				for _, c := range out.Messages {
-					h.took(c)
+					h.acquire(c)
 				}
 				for k, c := range out.Messages {
 					a := storage.ActionComplete
 					if (n+k)%3 == 0 {
 						a = storage.ActionDeadLetter
 					}
-					h.leaves(c)
+					h.release(c)
 					res, err := s.Settle(ctx, storage.SettleParams{Items: []storage.Settlement{settlement(c, a)}})
 					if err != nil {
 						return err
@@ -209,7 +209,7 @@ func raceOperateOrdered(t *testing.T, e *env) {
 		return nil
 	})
 	require.NoError(t, err, "no deadlock or lock timeout may reach the caller")
-	require.LessOrEqual(t, h.worst, 1, "O1: one live lease per key")
+	require.LessOrEqual(t, h.peak, 1, "O1: one live lease per key")
 	e.redriveAll(t, storage.RedriveParams{})
 	e.sweepKeys(t, 100)
 	e.checkKeys(t)

@@ -12,8 +12,8 @@ import (
 )
 
 // orderingTests covers the basic guarantees of ordering keys (O1 to O6).
-func orderingRules() []rule {
-	return []rule{
+func orderingTests() []testCase {
+	return []testCase{
 		{name: "O1_one_live_lease_per_key", clocks: bothClocks, run: orderingOneLease},
 		{name: "O1_D5_across_replicas", clocks: bothClocks, run: orderingTwoStores},
 		{name: "O3_one_message_per_key_per_batch", clocks: bothClocks, run: orderingBatch},
@@ -26,8 +26,8 @@ func orderingRules() []rule {
 		{name: "O5_C9_key_has_priority_of_head", clocks: settable, run: orderingPriority},
 		{name: "O6_a_delayed_head_holds_its_key", clocks: bothClocks, run: orderingDelayed},
 		{name: "O6_C3_a_leased_head_holds_its_key", clocks: bothClocks, run: orderingLeased},
-		{name: "O6_retried_head_holds_key", clocks: settable, run: func(t *testing.T, e *env) { orderingPutBack(t, e, storage.ActionRetry) }},
-		{name: "O6_released_head_holds_key", clocks: settable, run: func(t *testing.T, e *env) { orderingPutBack(t, e, storage.ActionRelease) }},
+		{name: "O6_retried_head_holds_key", clocks: settable, run: func(t *testing.T, e *env) { orderingRequeued(t, e, storage.ActionRetry) }},
+		{name: "O6_released_head_holds_key", clocks: settable, run: func(t *testing.T, e *env) { orderingRequeued(t, e, storage.ActionRelease) }},
 		{name: "O6_promotion_keeps_remaining_delay", clocks: settable, run: orderingPromoted},
 		{name: "O6_C2_promotion_delay_boundary", clocks: settable, run: orderingPromotedTick},
 		{name: "E1_duplicate_does_not_occupy_key", clocks: bothClocks, run: orderingDuplicate},
@@ -39,34 +39,34 @@ func orderingRules() []rule {
 }
 
 func orderingOneLease(t *testing.T, e *env) {
-	refs := e.many(t, 3, ordered("a"))
-	c := e.claimKeyed(t, refs[0])
+	refs := e.enqueueN(t, 3, ordered("a"))
+	c := e.claimExactly(t, refs[0])
 	for range 2 {
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 	}
 	e.checkKeys(t)
-	e.completeNext(t, c[0])
-	c = e.claimKeyed(t, refs[1])
-	e.claimNothing(t)
-	e.completeNext(t, c[0])
-	c = e.claimKeyed(t, refs[2])
+	e.completeHead(t, c[0])
+	c = e.claimExactly(t, refs[1])
+	e.requireEmptyClaim(t)
+	e.completeHead(t, c[0])
+	c = e.claimExactly(t, refs[2])
 	e.complete(t, c[0])
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	// A drained key can be used again.
-	last := e.many(t, 2, ordered("a"))
+	last := e.enqueueN(t, 2, ordered("a"))
 	require.Equal(t, last, e.drain(t))
 }
 
 func orderingTwoStores(t *testing.T, e *env) {
-	stores := []*env{e, e.through(e.other)}
-	refs := e.many(t, 6, ordered("a"))
+	stores := []*env{e, e.withStore(e.replica)}
+	refs := e.enqueueN(t, 6, ordered("a"))
 	for i, ref := range refs {
-		c := stores[i%2].claimKeyed(t, ref)
-		stores[(i+1)%2].claimNothing(t)
+		c := stores[i%2].claimExactly(t, ref)
+		stores[(i+1)%2].requireEmptyClaim(t)
 		stores[i%2].complete(t, c[0])
 	}
 	for i := range 4 {
-		refs[i] = stores[i%2].one(t, ordered("b"))
+		refs[i] = stores[i%2].enqueueOne(t, ordered("b"))
 	}
 	require.Equal(t, refs[:4], stores[1].drain(t))
 }
@@ -79,7 +79,7 @@ func orderingBatch(t *testing.T, e *env) {
 	}
 	refs := e.enqueue(t, ms...)
 	for i := 0; i < n; i += keys {
-		cs := e.claimKeyed(t, refs[i:i+keys]...)
+		cs := e.claimExactly(t, refs[i:i+keys]...)
 		var items []storage.Settlement
 		for _, c := range cs {
 			s := settlement(c, storage.ActionComplete)
@@ -88,12 +88,12 @@ func orderingBatch(t *testing.T, e *env) {
 		}
 		require.Equal(t, i+keys < n, e.settleReady(t, items...))
 	}
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func orderingCalls(t *testing.T, e *env) {
-	a, b := e.many(t, 5, ordered("a")), e.many(t, 5, ordered("b"))
-	free := e.many(t, 3)
+	a, b := e.enqueueN(t, 5, ordered("a")), e.enqueueN(t, 5, ordered("b"))
+	free := e.enqueueN(t, 3)
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 1, lease), call("B", 3, lease), call("C", 9, lease)}})
 	require.Equal(t, []storage.Ref{a[0]}, refsOf(res.Calls[0].Messages))
 	require.Equal(t, []storage.Ref{b[0], free[0], free[1]}, refsOf(res.Calls[1].Messages))
@@ -102,34 +102,34 @@ func orderingCalls(t *testing.T, e *env) {
 }
 
 func orderingIndependent(t *testing.T, e *env) {
-	a, b := e.many(t, 3, ordered("a")), e.many(t, 3, ordered("b"))
-	c := e.claimKeyed(t, a[0], b[0])
-	e.completeNext(t, c[1])
-	c = append(c, e.claimKeyed(t, b[1])...)
-	e.completeNext(t, c[2])
-	e.claimKeyed(t, b[2])
+	a, b := e.enqueueN(t, 3, ordered("a")), e.enqueueN(t, 3, ordered("b"))
+	c := e.claimExactly(t, a[0], b[0])
+	e.completeHead(t, c[1])
+	c = append(c, e.claimExactly(t, b[1])...)
+	e.completeHead(t, c[2])
+	e.claimExactly(t, b[2])
 	require.Equal(t, storage.StateProcessing, e.get(t, a[0]).State, "the other key must not change")
 	e.checkKeys(t)
 	require.Equal(t, append([]storage.Ref{a[1]}, a[2]), func() []storage.Ref {
-		e.completeNext(t, c[0])
+		e.completeHead(t, c[0])
 		order := e.drain(t)
 		return slices.DeleteFunc(order, func(ref storage.Ref) bool { return ref == b[2] })
 	}())
 }
 
 func orderingEmptyKey(t *testing.T, e *env) {
-	refs := e.many(t, 5, ordered(""))
-	e.claimKeyed(t, refs...)
+	refs := e.enqueueN(t, 5, ordered(""))
+	e.claimExactly(t, refs...)
 }
 
 func orderingTwoQueues(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
+	other := e.withQueue(e.newQueue(t, settings()))
 	refs := e.enqueue(t, e.message(ordered("a")), other.message(ordered("a")), e.message(ordered("a")), other.message(ordered("a")))
-	c := e.claimKeyed(t, refs[0])
-	other.claimKeyed(t, refs[1])
-	e.completeNext(t, c[0])
-	e.claimKeyed(t, refs[2])
-	other.claimNothing(t)
+	c := e.claimExactly(t, refs[0])
+	other.claimExactly(t, refs[1])
+	e.completeHead(t, c[0])
+	e.claimExactly(t, refs[2])
+	other.requireEmptyClaim(t)
 	e.checkKeys(t)
 	other.checkKeys(t)
 }
@@ -156,12 +156,12 @@ func orderingPosition(t *testing.T, e *env) {
 		e.message(ordered("a"), priority(-2147483648)),
 		e.message(ordered("a"), priority(0)))
 	for _, ref := range refs {
-		c := e.claimKeyed(t, ref)
+		c := e.claimExactly(t, ref)
 		e.complete(t, c[0])
 	}
 	// Position also determines the order across separate Enqueue calls.
 	for i := range refs {
-		refs[i] = e.one(t, ordered("b"), priority(int32(i*i%3)))
+		refs[i] = e.enqueueOne(t, ordered("b"), priority(int32(i*i%3)))
 	}
 	require.Equal(t, refs, e.drain(t))
 }
@@ -169,40 +169,40 @@ func orderingPosition(t *testing.T, e *env) {
 func orderingPriority(t *testing.T, e *env) {
 	low := e.enqueue(t, e.message(ordered("low"), priority(1)), e.message(ordered("low"), priority(100)))
 	high := e.enqueue(t, e.message(ordered("high"), priority(5)), e.message(ordered("high"), priority(-100)))
-	free := e.one(t, priority(3))
+	free := e.enqueueOne(t, priority(3))
 	e.advance(t, time.Second)
-	cs := e.claimKeyed(t, high[0], free, low[0])
-	e.completeNext(t, cs[2])
-	e.completeNext(t, cs[0])
-	e.claimKeyed(t, low[1], high[1])
+	cs := e.claimExactly(t, high[0], free, low[0])
+	e.completeHead(t, cs[2])
+	e.completeHead(t, cs[0])
+	e.claimExactly(t, low[1], high[1])
 }
 
 func orderingDelayed(t *testing.T, e *env) {
-	head := e.one(t, ordered("a"), delay(10*short))
-	behind := e.one(t, ordered("a"))
-	free := e.one(t)
-	e.complete(t, e.claimKeyed(t, free)[0])
-	e.claimNothing(t)
+	head := e.enqueueOne(t, ordered("a"), delay(10*shortLease))
+	behind := e.enqueueOne(t, ordered("a"))
+	free := e.enqueueOne(t)
+	e.complete(t, e.claimExactly(t, free)[0])
+	e.requireEmptyClaim(t)
 	e.checkKeys(t)
 	if e.settable() {
 		res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 1, lease)}})
 		sameTime(t, e.get(t, head).ReadyTime, res.NextReady, "NextReady is the head's ready time")
 	}
 	e.waitClock(t, e.get(t, head).ReadyTime)
-	c := e.claimKeyed(t, head)
-	e.claimNothing(t)
-	e.completeNext(t, c[0])
-	e.claimKeyed(t, behind)
+	c := e.claimExactly(t, head)
+	e.requireEmptyClaim(t)
+	e.completeHead(t, c[0])
+	e.claimExactly(t, behind)
 }
 
 func orderingLeased(t *testing.T, e *env) {
-	refs := e.many(t, 2, ordered("a"))
-	c := e.claimAs(t, "A", 1, 3*short)
+	refs := e.enqueueN(t, 2, ordered("a"))
+	c := e.claimAs(t, "A", 1, 3*shortLease)
 	require.Equal(t, refs[:1], refsOf(c))
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	if e.settable() {
 		e.advanceTo(t, c[0].Message.LeaseEnd.Add(-e.tick))
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 	}
 	e.waitClock(t, c[0].Message.LeaseEnd)
 	again := e.claimN(t, 10)
@@ -210,56 +210,56 @@ func orderingLeased(t *testing.T, e *env) {
 	require.EqualValues(t, 2, again[0].Message.Attempt)
 	e.requireLost(t, c[0], storage.LostSuperseded)
 	e.checkKeys(t)
-	e.completeNext(t, again[0])
-	e.claimKeyed(t, refs[1])
+	e.completeHead(t, again[0])
+	e.claimExactly(t, refs[1])
 }
 
-func orderingPutBack(t *testing.T, e *env, a storage.Action) {
+func orderingRequeued(t *testing.T, e *env, a storage.Action) {
 	t.Helper()
-	refs := e.many(t, 3, ordered("a"))
-	free := e.one(t)
-	cs := e.claimKeyed(t, refs[0], free)
+	refs := e.enqueueN(t, 3, ordered("a"))
+	free := e.enqueueOne(t)
+	cs := e.claimExactly(t, refs[0], free)
 	s := settlement(cs[0], a)
 	e.settle(t, s)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.checkKeys(t)
 	e.advance(t, s.Delay-e.tick)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advance(t, e.tick)
-	cs = e.claimKeyed(t, refs[0])
+	cs = e.claimExactly(t, refs[0])
 	s = settlement(cs[0], a)
 	s.Delay = 0
 	e.settle(t, s)
 	// The message also remains the head if it is requeued without a delay.
-	cs = e.claimKeyed(t, refs[0])
-	e.completeNext(t, cs[0])
-	cs = e.claimKeyed(t, refs[1])
-	e.completeNext(t, cs[0])
-	e.claimKeyed(t, refs[2])
+	cs = e.claimExactly(t, refs[0])
+	e.completeHead(t, cs[0])
+	cs = e.claimExactly(t, refs[1])
+	e.completeHead(t, cs[0])
+	e.claimExactly(t, refs[2])
 }
 
 func orderingPromoted(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(ordered("a")), e.message(ordered("a")), e.message(ordered("a"), delay(10*time.Second)), e.message(ordered("a"), delay(time.Second)))
 	own := e.now.Add(10 * time.Second)
-	c := e.claimKeyed(t, refs[0])
+	c := e.claimExactly(t, refs[0])
 	e.advance(t, time.Second)
-	between := e.one(t)
+	between := e.enqueueOne(t)
 	e.advance(t, time.Second)
-	e.completeNext(t, c[0])
-	later := e.one(t)
+	e.completeHead(t, c[0])
+	later := e.enqueueOne(t)
 	sameTime(t, e.now, e.get(t, refs[1]).ReadyTime, "a past ready time becomes now")
-	c = e.claimKeyed(t, between, refs[1], later)
+	c = e.claimExactly(t, between, refs[1], later)
 	e.settle(t, settlement(c[1], storage.ActionComplete))
 	sameTime(t, own, e.get(t, refs[2]).ReadyTime, "a future ready time is kept")
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 1, lease)}})
 	sameTime(t, own, res.NextReady, "NextReady")
 	e.checkKeys(t)
 	e.advance(t, 20*time.Second)
-	c = e.claimKeyed(t, refs[2])
-	e.completeNext(t, c[0])
+	c = e.claimExactly(t, refs[2])
+	e.completeHead(t, c[0])
 	sameTime(t, e.now, e.get(t, refs[3]).ReadyTime, "delay elapsed while parked")
-	e.claimKeyed(t, refs[3])
+	e.claimExactly(t, refs[3])
 }
 
 func orderingPromotedTick(t *testing.T, e *env) {
@@ -267,31 +267,31 @@ func orderingPromotedTick(t *testing.T, e *env) {
 		key := fmt.Sprint("key ", left)
 		refs := e.enqueue(t, e.message(ordered(key)), e.message(ordered(key), delay(time.Second)))
 		at := e.now.Add(time.Second)
-		c := e.claimKeyed(t, refs[0])
+		c := e.claimExactly(t, refs[0])
 		e.advanceTo(t, at.Add(-left))
 		e.settle(t, settlement(c[0], storage.ActionComplete))
 		if left > 0 {
-			e.claimNothing(t)
+			e.requireEmptyClaim(t)
 		}
 		e.advanceTo(t, at)
-		e.complete(t, e.claimKeyed(t, refs[1])[0])
+		e.complete(t, e.claimExactly(t, refs[1])[0])
 	}
 }
 
 func orderingDuplicate(t *testing.T, e *env) {
-	first := e.message(ordered("a"), keyed("1", "content"))
+	first := e.message(ordered("a"), idempotent("1", "content"))
 	refs := e.enqueue(t, first, e.message(ordered("a")))
-	c := e.claimKeyed(t, refs[0])
+	c := e.claimExactly(t, refs[0])
 	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, first)[0].Status)
-	e.completeNext(t, c[0])
-	c = e.claimKeyed(t, refs[1])
+	e.completeHead(t, c[0])
+	c = e.claimExactly(t, refs[1])
 	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, first)[0].Status, "duplicate of a completed message")
 	e.complete(t, c[0])
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 
 	// A duplicate must not block the new message after it, whether the original is old or in the
 	// same batch.
-	second := e.message(ordered("b"), keyed("2", "content"))
+	second := e.message(ordered("b"), idempotent("2", "content"))
 	got := e.enqueueResult(t, first, e.message(ordered("a")), second, second, e.message(ordered("b")))
 	require.Equal(t, []storage.EnqueueStatus{
 		storage.EnqueueDuplicate, storage.EnqueueInserted, storage.EnqueueInserted, storage.EnqueueDuplicate, storage.EnqueueInserted,
@@ -301,33 +301,33 @@ func orderingDuplicate(t *testing.T, e *env) {
 }
 
 func orderingRefused(t *testing.T, e *env) {
-	e.enqueue(t, e.message(keyed("key", "content")))
+	e.enqueue(t, e.message(idempotent("key", "content")))
 	e.complete(t, e.claimOne(t))
-	got := e.enqueueResult(t, e.message(ordered("a")), e.message(ordered("a"), keyed("key", "other")), e.message(ordered("b")))
+	got := e.enqueueResult(t, e.message(ordered("a")), e.message(ordered("a"), idempotent("key", "other")), e.message(ordered("b")))
 	require.Equal(t, storage.EnqueueKeyReused, got[1].Status)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	refs := e.enqueue(t, e.message(ordered("a")), e.message(ordered("b")))
-	e.claimKeyed(t, refs...)
+	e.claimExactly(t, refs...)
 	e.checkKeys(t)
 }
 
 func orderingMixed(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
+	other := e.withQueue(e.newQueue(t, settings()))
 	refs := e.enqueue(t,
 		e.message(), e.message(ordered("a")), other.message(ordered("a")), e.message(ordered("b")), e.message(),
-		e.message(ordered("a")), other.message(), e.message(ordered("b"), keyed("key", "content")), e.message(keyed("free", "content")))
+		e.message(ordered("a")), other.message(), e.message(ordered("b"), idempotent("key", "content")), e.message(idempotent("free", "content")))
 	for i := 1; i < len(refs); i++ {
 		require.Greater(t, refs[i].Position, refs[i-1].Position, "positions must increase within a batch")
 	}
 	// The messages share a ready time, so position determines their order.
-	cs := e.claimKeyed(t, refs[0], refs[1], refs[3], refs[4], refs[8])
-	other.claimKeyed(t, refs[2], refs[6])
+	cs := e.claimExactly(t, refs[0], refs[1], refs[3], refs[4], refs[8])
+	other.claimExactly(t, refs[2], refs[6])
 	var items []storage.Settlement
 	for _, c := range cs {
 		items = append(items, settlement(c, storage.ActionComplete))
 	}
 	require.True(t, e.settleReady(t, items...))
-	e.claimKeyed(t, refs[5], refs[7])
+	e.claimExactly(t, refs[5], refs[7])
 	e.checkKeys(t)
 }
 
@@ -342,7 +342,7 @@ func orderingRead(t *testing.T, e *env) {
 		require.Empty(t, e.list(t, storage.ListMessagesParams{OrderingKey: "A", Limit: 100}))
 	}
 	is("a", "a", "b", "")
-	cs := e.claimKeyed(t, refs[0], refs[2], refs[3])
+	cs := e.claimExactly(t, refs[0], refs[2], refs[3])
 	require.Equal(t, []string{"a", "b", ""}, []string{cs[0].Message.OrderingKey, cs[1].Message.OrderingKey, cs[2].Message.OrderingKey})
 	is("a", "a", "b", "")
 	e.complete(t, cs[0])
@@ -354,14 +354,14 @@ func orderingRead(t *testing.T, e *env) {
 }
 
 func orderingRenewed(t *testing.T, e *env) {
-	refs := e.many(t, 2, ordered("a"))
-	c := e.claimKeyed(t, refs[0])[0]
+	refs := e.enqueueN(t, 2, ordered("a"))
+	c := e.claimExactly(t, refs[0])[0]
 	for range 3 {
 		e.advance(t, lease-e.tick)
 		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, lease))[0].Status)
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 	}
 	e.checkKeys(t)
-	e.completeNext(t, c)
-	e.claimKeyed(t, refs[1])
+	e.completeHead(t, c)
+	e.claimExactly(t, refs[1])
 }

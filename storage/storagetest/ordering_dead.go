@@ -11,8 +11,8 @@ import (
 )
 
 // orderingDeadTests covers the effect of a dead head in each ordering mode (O7).
-func orderingDeadRules() []rule {
-	rules := []rule{
+func orderingDeadTests() []testCase {
+	tests := []testCase{
 		{name: "O7_S14_a_cancelled_head_never_blocks", clocks: settable, run: orderingCancelledHead},
 		{name: "O7_mode_change_unblocks", clocks: bothClocks, run: orderingModeChange},
 		{name: "O7_new_message_is_head_after_mode_change", clocks: settable, run: orderingModeFresh},
@@ -22,28 +22,28 @@ func orderingDeadRules() []rule {
 		{name: "O7_E7_swept_parked_message_does_not_block", clocks: settable, run: orderingSweptFollower},
 		{name: "O7_O4_blocked_key_does_not_affect_others", clocks: settable, run: orderingBlockedKeys},
 	}
-	for _, d := range deaths {
-		rules = append(rules,
-			rule{name: "O7_" + d.rules + "_skip_dead_advances_after_" + d.name, clocks: d.clocks, run: func(t *testing.T, e *env) { orderingSkips(t, e, d) }},
-			rule{name: "O7_" + d.rules + "_block_on_dead_waits_after_" + d.name, clocks: d.clocks, run: func(t *testing.T, e *env) { orderingBlocks(t, e, d) }})
+	for _, d := range deadCauses {
+		tests = append(tests,
+			testCase{name: "O7_" + d.rules + "_skip_dead_advances_after_" + d.name, clocks: d.clocks, run: func(t *testing.T, e *env) { orderingSkips(t, e, d) }},
+			testCase{name: "O7_" + d.rules + "_block_on_dead_waits_after_" + d.name, clocks: d.clocks, run: func(t *testing.T, e *env) { orderingBlocks(t, e, d) }})
 	}
-	return rules
+	return tests
 }
 
 // deadCause is one way for a head to become dead. trigger causes it and reports whether the store
 // listed the queue as ready.
-type death struct {
+type deadCause struct {
 	name, rules string
 	clocks      clock
 	mods        func(e *env, now time.Time) []func(*storage.NewMessage)
-	die         func(t *testing.T, e *env, ref storage.Ref) bool
+	trigger     func(t *testing.T, e *env, ref storage.Ref) bool
 	reason      storage.DeadReason
 }
 
-var deaths = []death{
+var deadCauses = []deadCause{
 	{
 		name: "a_dead_letter", rules: "S3", clocks: bothClocks, reason: storage.DeadReasonRejected,
-		die: func(t *testing.T, e *env, _ storage.Ref) bool {
+		trigger: func(t *testing.T, e *env, _ storage.Ref) bool {
 			t.Helper()
 			return e.settleReady(t, settlement(e.claimOne(t), storage.ActionDeadLetter))
 		},
@@ -53,7 +53,7 @@ var deaths = []death{
 		mods: func(*env, time.Time) []func(*storage.NewMessage) {
 			return []func(*storage.NewMessage){maxAttempts(1)}
 		},
-		die: func(t *testing.T, e *env, _ storage.Ref) bool {
+		trigger: func(t *testing.T, e *env, _ storage.Ref) bool {
 			t.Helper()
 			return e.settleReady(t, settlement(e.claimOne(t), storage.ActionRetry))
 		},
@@ -63,11 +63,11 @@ var deaths = []death{
 		mods: func(*env, time.Time) []func(*storage.NewMessage) {
 			return []func(*storage.NewMessage){maxAttempts(1)}
 		},
-		die: func(t *testing.T, e *env, ref storage.Ref) bool {
+		trigger: func(t *testing.T, e *env, ref storage.Ref) bool {
 			t.Helper()
-			c := e.claimOneAs(t, "A", short)
+			c := e.claimOneAs(t, "A", shortLease)
 			e.waitClock(t, c.Message.LeaseEnd)
-			e.claimNothing(t)
+			e.requireEmptyClaim(t)
 			return slices.Contains(e.sweep(t, ref).Ready, e.queue.ID)
 		},
 	},
@@ -76,10 +76,10 @@ var deaths = []death{
 		mods: func(_ *env, now time.Time) []func(*storage.NewMessage) {
 			return []func(*storage.NewMessage){expires(now.Add(time.Second))}
 		},
-		die: func(t *testing.T, e *env, ref storage.Ref) bool {
+		trigger: func(t *testing.T, e *env, ref storage.Ref) bool {
 			t.Helper()
 			e.advance(t, time.Second)
-			e.claimNothing(t)
+			e.requireEmptyClaim(t)
 			return slices.Contains(e.sweep(t, ref).Ready, e.queue.ID)
 		},
 	},
@@ -88,7 +88,7 @@ var deaths = []death{
 		mods: func(_ *env, now time.Time) []func(*storage.NewMessage) {
 			return []func(*storage.NewMessage){expires(now.Add(time.Second))}
 		},
-		die: func(t *testing.T, e *env, _ storage.Ref) bool {
+		trigger: func(t *testing.T, e *env, _ storage.Ref) bool {
 			t.Helper()
 			c := e.claimOne(t)
 			e.advance(t, time.Second)
@@ -100,7 +100,7 @@ var deaths = []death{
 		mods: func(_ *env, now time.Time) []func(*storage.NewMessage) {
 			return []func(*storage.NewMessage){expires(now.Add(time.Second))}
 		},
-		die: func(t *testing.T, e *env, _ storage.Ref) bool {
+		trigger: func(t *testing.T, e *env, _ storage.Ref) bool {
 			t.Helper()
 			c := e.claimOne(t)
 			e.advance(t, time.Second)
@@ -110,22 +110,22 @@ var deaths = []death{
 }
 
 // withBlockOnDead returns a copy of e that uses a new queue in OrderingBlockOnDead mode.
-func (e *env) blocking(t *testing.T) *env {
+func (e *env) withBlockOnDead(t *testing.T) *env {
 	t.Helper()
 	s := settings()
 	s.Ordering = storage.OrderingBlockOnDead
-	return e.on(e.newQueue(t, s))
+	return e.withQueue(e.newQueue(t, s))
 }
 
 // killHead enqueues three messages with one key and makes the first one dead using d.
-func (e *env) kill(t *testing.T, d death) (refs []storage.Ref, ready bool) {
+func (e *env) killHead(t *testing.T, d deadCause) (refs []storage.Ref, ready bool) {
 	t.Helper()
 	var mods []func(*storage.NewMessage)
 	if d.mods != nil {
 		mods = d.mods(e, e.clockNow(t))
 	}
 	refs = e.enqueue(t, e.message(append(mods, ordered("a"))...), e.message(ordered("a")), e.message(ordered("a")))
-	ready = d.die(t, e, refs[0])
+	ready = d.trigger(t, e, refs[0])
 	m := e.get(t, refs[0])
 	require.Equal(t, storage.StateDead, m.State)
 	require.Equal(t, d.reason, m.DeadReason)
@@ -133,24 +133,24 @@ func (e *env) kill(t *testing.T, d death) (refs []storage.Ref, ready bool) {
 	return refs, ready
 }
 
-func orderingSkips(t *testing.T, e *env, d death) {
+func orderingSkips(t *testing.T, e *env, d deadCause) {
 	t.Helper()
-	refs, ready := e.kill(t, d)
+	refs, ready := e.killHead(t, d)
 	require.True(t, ready, "the queue must be reported ready")
 	e.checkKeys(t)
-	e.completeNext(t, e.claimKeyed(t, refs[1])[0])
-	e.claimKeyed(t, refs[2])
+	e.completeHead(t, e.claimExactly(t, refs[1])[0])
+	e.claimExactly(t, refs[2])
 }
 
-func orderingBlocks(t *testing.T, e *env, d death) {
+func orderingBlocks(t *testing.T, e *env, d deadCause) {
 	t.Helper()
-	e = e.blocking(t)
-	refs, _ := e.kill(t, d)
-	e.claimNothing(t)
+	e = e.withBlockOnDead(t)
+	refs, _ := e.killHead(t, d)
+	e.requireEmptyClaim(t)
 	e.checkKeys(t, "a")
-	late := e.one(t, ordered("a"))
-	free, other := e.one(t), e.one(t, ordered("b"))
-	e.claimKeyed(t, free, other)
+	late := e.enqueueOne(t, ordered("a"))
+	free, other := e.enqueueOne(t), e.enqueueOne(t, ordered("b"))
+	e.claimExactly(t, free, other)
 	if e.settable() {
 		e.advance(t, time.Hour)
 	}
@@ -168,8 +168,8 @@ func orderingBlocks(t *testing.T, e *env, d death) {
 }
 
 func orderingCancelledHead(t *testing.T, e *env) {
-	e = e.blocking(t)
-	refs := e.many(t, 5, ordered("a"))
+	e = e.withBlockOnDead(t)
+	refs := e.enqueueN(t, 5, ordered("a"))
 	res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: refs[0]})
 	require.NoError(t, err)
 	require.Equal(t, storage.StateCancelled, res.State)
@@ -177,17 +177,17 @@ func orderingCancelledHead(t *testing.T, e *env) {
 	for _, a := range []storage.Action{storage.ActionRetry, storage.ActionRelease} {
 		ref := refs[1]
 		refs = refs[1:]
-		c := e.claimKeyed(t, ref)[0]
+		c := e.claimExactly(t, ref)[0]
 		require.Equal(t, storage.StateProcessing, e.cancel(t, ref))
 		require.True(t, e.settleReady(t, settlement(c, a)), "settling after a cancel request advances the key")
 		require.Equal(t, storage.StateCancelled, e.get(t, ref).State)
 	}
-	e.claimKeyed(t, refs[1])
+	e.claimExactly(t, refs[1])
 	require.Equal(t, storage.StateProcessing, e.cancel(t, refs[1]))
 	e.advance(t, lease)
 	require.Contains(t, e.sweep(t, refs[1]).Ready, e.queue.ID, "sweeping a cancelled head advances the key")
-	e.complete(t, e.claimKeyed(t, refs[2])[0])
-	e.claimNothing(t)
+	e.complete(t, e.claimExactly(t, refs[2])[0])
+	e.requireEmptyClaim(t)
 }
 
 // setMode updates the test queue's ordering mode.
@@ -201,52 +201,52 @@ func (e *env) setMode(t *testing.T, mode storage.OrderingMode) {
 }
 
 func orderingModeChange(t *testing.T, e *env) {
-	e = e.blocking(t)
-	refs := e.many(t, 3, ordered("a"))
-	e.settle(t, settlement(e.claimKeyed(t, refs[0])[0], storage.ActionDeadLetter))
+	e = e.withBlockOnDead(t)
+	refs := e.enqueueN(t, 3, ordered("a"))
+	e.settle(t, settlement(e.claimExactly(t, refs[0])[0], storage.ActionDeadLetter))
 	e.sweepKeys(t, 100)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.setMode(t, storage.OrderingSkipDead)
 	sum, _ := e.sweepKeys(t, 100)
 	require.Contains(t, sum.Ready, e.queue.ID)
 	e.checkKeys(t)
-	c := e.claimKeyed(t, refs[1])
+	c := e.claimExactly(t, refs[1])
 	// Switching back does not restore the old block.
 	e.setMode(t, storage.OrderingBlockOnDead)
-	e.completeNext(t, c[0])
-	e.claimKeyed(t, refs[2])
+	e.completeHead(t, c[0])
+	e.claimExactly(t, refs[2])
 	e.checkKeys(t)
 }
 
 func orderingModeFresh(t *testing.T, e *env) {
-	e = e.blocking(t)
-	e.settle(t, settlement(e.claimKeyed(t, e.one(t, ordered("a")))[0], storage.ActionDeadLetter))
+	e = e.withBlockOnDead(t)
+	e.settle(t, settlement(e.claimExactly(t, e.enqueueOne(t, ordered("a")))[0], storage.ActionDeadLetter))
 	e.setMode(t, storage.OrderingSkipDead)
-	refs := e.many(t, 2, ordered("a"))
+	refs := e.enqueueN(t, 2, ordered("a"))
 	e.checkKeys(t)
-	e.completeNext(t, e.claimKeyed(t, refs[0])[0])
-	e.claimKeyed(t, refs[1])
+	e.completeHead(t, e.claimExactly(t, refs[0])[0])
+	e.claimExactly(t, refs[1])
 }
 
 func orderingModeLater(t *testing.T, e *env) {
-	refs := e.many(t, 3, ordered("a"))
-	e.settle(t, settlement(e.claimKeyed(t, refs[0])[0], storage.ActionDeadLetter))
+	refs := e.enqueueN(t, 3, ordered("a"))
+	e.settle(t, settlement(e.claimExactly(t, refs[0])[0], storage.ActionDeadLetter))
 	e.setMode(t, storage.OrderingBlockOnDead)
 	e.sweepKeys(t, 100)
-	e.completeNext(t, e.claimKeyed(t, refs[1])[0])
+	e.completeHead(t, e.claimExactly(t, refs[1])[0])
 	// A head that dies after the change does block the key.
-	e.settle(t, settlement(e.claimKeyed(t, refs[2])[0], storage.ActionDeadLetter))
-	e.one(t, ordered("a"))
-	e.claimNothing(t)
+	e.settle(t, settlement(e.claimExactly(t, refs[2])[0], storage.ActionDeadLetter))
+	e.enqueueOne(t, ordered("a"))
+	e.requireEmptyClaim(t)
 	e.checkKeys(t, "a")
 }
 
 func orderingRetained(t *testing.T, e *env) {
 	s := settings()
 	s.Ordering, s.DeadRetention = storage.OrderingBlockOnDead, time.Hour
-	e = e.on(e.newQueue(t, s))
-	refs := e.many(t, 2, ordered("a"))
-	e.settle(t, settlement(e.claimKeyed(t, refs[0])[0], storage.ActionDeadLetter))
+	e = e.withQueue(e.newQueue(t, s))
+	refs := e.enqueueN(t, 2, ordered("a"))
+	e.settle(t, settlement(e.claimExactly(t, refs[0])[0], storage.ActionDeadLetter))
 	e.advance(t, 3*time.Hour)
 	for more := true; more; {
 		res, err := e.store.Retain(t.Context(), storage.RetainParams{Limit: 1000})
@@ -256,13 +256,13 @@ func orderingRetained(t *testing.T, e *env) {
 	_, err := e.store.GetMessage(t.Context(), refs[0], false)
 	require.ErrorIs(t, err, storage.ErrMessageNotFound)
 	e.sweepKeys(t, 100)
-	e.claimKeyed(t, refs[1])
+	e.claimExactly(t, refs[1])
 	e.checkKeys(t)
 }
 
 func orderingExpiredFollower(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(ordered("a")), e.message(ordered("a"), expires(e.now.Add(time.Second))), e.message(ordered("a")))
-	c := e.claimKeyed(t, refs[0])
+	c := e.claimExactly(t, refs[0])
 	e.advance(t, time.Second)
 	e.settle(t, settlement(c[0], storage.ActionComplete))
 	for _, c := range e.claimN(t, 10) {
@@ -271,26 +271,26 @@ func orderingExpiredFollower(t *testing.T, e *env) {
 	require.Equal(t, 1, e.sweep(t, refs[1]).Expired)
 	e.requireDead(t, refs[1], storage.DeadReasonExpired, 0)
 	e.checkKeys(t)
-	e.claimKeyed(t, refs[2])
+	e.claimExactly(t, refs[2])
 }
 
 func orderingSweptFollower(t *testing.T, e *env) {
-	e = e.blocking(t)
+	e = e.withBlockOnDead(t)
 	refs := e.enqueue(t, e.message(ordered("a")), e.message(ordered("a"), expires(e.now.Add(time.Second))), e.message(ordered("a")))
-	c := e.claimKeyed(t, refs[0])
+	c := e.claimExactly(t, refs[0])
 	e.advance(t, time.Second)
 	require.Equal(t, 1, e.sweep(t, refs...).Expired)
 	e.requireDead(t, refs[1], storage.DeadReasonExpired, 0)
 	e.checkKeys(t)
-	e.claimNothing(t)
-	e.completeNext(t, c[0])
-	e.claimKeyed(t, refs[2])
+	e.requireEmptyClaim(t)
+	e.completeHead(t, c[0])
+	e.claimExactly(t, refs[2])
 }
 
 func orderingBlockedKeys(t *testing.T, e *env) {
-	e = e.blocking(t)
-	a, b := e.many(t, 3, ordered("a")), e.many(t, 3, ordered("b"))
-	cs := e.claimKeyed(t, a[0], b[0])
+	e = e.withBlockOnDead(t)
+	a, b := e.enqueueN(t, 3, ordered("a")), e.enqueueN(t, 3, ordered("b"))
+	cs := e.claimExactly(t, a[0], b[0])
 	require.True(t, e.settleReady(t, settlement(cs[0], storage.ActionDeadLetter), settlement(cs[1], storage.ActionComplete)))
 	e.checkKeys(t, "a")
 	require.Equal(t, b[1:], e.drain(t, a[1:]...))

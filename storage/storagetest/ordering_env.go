@@ -16,7 +16,7 @@ func ordered(key string) func(*storage.NewMessage) {
 }
 
 // claimExactly claims all ready messages and asserts that they equal want, in order.
-func (e *env) claimKeyed(t *testing.T, want ...storage.Ref) []storage.Claimed {
+func (e *env) claimExactly(t *testing.T, want ...storage.Ref) []storage.Claimed {
 	t.Helper()
 	got := e.claimN(t, 100)
 	require.Equal(t, want, refsOf(got), "claimed messages")
@@ -37,7 +37,7 @@ func (e *env) settleReady(t *testing.T, items ...storage.Settlement) bool {
 }
 
 // completeHead completes c and asserts that the result lists the test queue as ready.
-func (e *env) completeNext(t *testing.T, c storage.Claimed) {
+func (e *env) completeHead(t *testing.T, c storage.Claimed) {
 	t.Helper()
 	require.True(t, e.settleReady(t, settlement(c, storage.ActionComplete)), "the queue must be reported ready")
 }

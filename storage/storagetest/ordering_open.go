@@ -10,8 +10,8 @@ import (
 )
 
 // uncommittedClaimTests modifies an ordering key while a claim on its head is uncommitted (O2).
-func orderingOpenRules() []rule {
-	return []rule{
+func uncommittedClaimTests() []testCase {
+	return []testCase{
 		{name: "O2_redrive_during_claim_that_commits", clocks: settable, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, true) }},
 		{name: "O2_redrive_during_claim_that_rolls_back", clocks: settable, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, false) }},
 		{name: "O2_enqueue_during_uncommitted_claim", clocks: settable, run: orderingOpenEnqueue},
@@ -38,7 +38,7 @@ func (e *env) openClaim(t *testing.T, ref storage.Ref) (end func(commit bool)) {
 
 // duringOpenClaim runs write while another transaction is open, then calls end. With row locks,
 // write must finish first; otherwise it finishes after end releases the database lock.
-func (e *env) besideOpen(t *testing.T, end func(), write func() error) {
+func (e *env) duringOpenClaim(t *testing.T, end func(), write func() error) {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() { done <- write() }()
@@ -54,9 +54,9 @@ func (e *env) besideOpen(t *testing.T, end func(), write func() error) {
 
 func orderingOpenClaim(t *testing.T, e *env, commit bool) {
 	t.Helper()
-	refs := e.three(t)
+	refs := e.seedDeadHead(t)
 	end := e.openClaim(t, refs[1])
-	e.besideOpen(t, func() { end(commit) }, func() error {
+	e.duringOpenClaim(t, func() { end(commit) }, func() error {
 		_, err := e.store.Redrive(t.Context(), storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID}, Limit: 10})
 		return err
 	})
@@ -64,7 +64,7 @@ func orderingOpenClaim(t *testing.T, e *env, commit bool) {
 	e.checkKeys(t)
 	want := refs
 	if commit {
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 		require.True(t, e.settleReady(t, settlementOf(refs[1], openToken, storage.ActionComplete)))
 		e.checkKeys(t)
 		want = []storage.Ref{refs[0], refs[2]}
@@ -74,12 +74,12 @@ func orderingOpenClaim(t *testing.T, e *env, commit bool) {
 
 func orderingOpenEnqueue(t *testing.T, e *env) {
 	for _, commit := range []bool{true, false} {
-		ref := e.one(t, ordered("a"))
+		ref := e.enqueueOne(t, ordered("a"))
 		end := e.openClaim(t, ref)
 		var later []storage.Ref
-		e.besideOpen(t, func() { end(commit) }, func() error {
+		e.duringOpenClaim(t, func() { end(commit) }, func() error {
 			for range 2 {
-				res, err := e.other.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{e.message(ordered("a"))}})
+				res, err := e.replica.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{e.message(ordered("a"))}})
 				if err != nil {
 					return err
 				}
@@ -89,7 +89,7 @@ func orderingOpenEnqueue(t *testing.T, e *env) {
 		})
 		e.checkKeys(t)
 		if commit {
-			e.claimNothing(t)
+			e.requireEmptyClaim(t)
 			require.True(t, e.settleReady(t, settlementOf(ref, openToken, storage.ActionComplete)))
 			require.Equal(t, later, e.drain(t))
 			continue

@@ -16,8 +16,8 @@ import (
 )
 
 // orderingRaceTests concurrently runs the operations that advance ordering keys.
-func orderingRaceRules() []rule {
-	return []rule{
+func orderingRaceTests() []testCase {
+	return []testCase{
 		{name: "O1_O3_O5_O9_D5_D12_claims_settlements_cancels_and_sweeps_on_few_keys", clocks: realClock, run: raceOrdering},
 		{name: "O1_O9_D5_concurrent_enqueues_create_key", clocks: realClock, run: raceOrderingEnqueue},
 		{name: "O9_D12_key_deletion_races_reuse", clocks: realClock, run: raceOrderingSweepKeys},
@@ -25,39 +25,39 @@ func orderingRaceRules() []rule {
 }
 
 // claimSpan is the interval, in database time, from a claim to its settlement or lease expiry.
-type turn struct {
-	ref        storage.Ref
-	from, till time.Time
+type claimSpan struct {
+	ref         storage.Ref
+	from, until time.Time
 }
 
 // claimSpans collects claim spans by ordering key.
-type turns struct {
+type claimSpans struct {
 	mu    sync.Mutex
-	byKey map[string][]turn
+	byKey map[string][]claimSpan
 }
 
-func (ts *turns) add(key string, t turn) {
+func (ts *claimSpans) add(key string, t claimSpan) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	ts.byKey[key] = append(ts.byKey[key], t)
 }
 
 // check asserts that each key's spans do not overlap (O1) and follow position order (O5).
-func (ts *turns) check(t *testing.T) {
+func (ts *claimSpans) check(t *testing.T) {
 	t.Helper()
 	for key, all := range ts.byKey {
-		slices.SortFunc(all, func(a, b turn) int {
+		slices.SortFunc(all, func(a, b claimSpan) int {
 			if c := a.from.Compare(b.from); c != 0 {
 				return c
 			}
 			if a.ref.Position != b.ref.Position {
 				return int(a.ref.Position - b.ref.Position)
 			}
-			return a.till.Compare(b.till)
+			return a.until.Compare(b.until)
 		})
 		for i := 1; i < len(all); i++ {
 			prev, next := all[i-1], all[i]
-			require.False(t, next.from.Before(prev.till), "O1: two live leases of key %s: %+v and %+v", key, prev, next)
+			require.False(t, next.from.Before(prev.until), "O1: two live leases of key %s: %+v and %+v", key, prev, next)
 			require.GreaterOrEqual(t, next.ref.Position, prev.ref.Position, "O5: key %s", key)
 		}
 	}
@@ -73,7 +73,7 @@ const (
 // orderingRace is the state shared by raceOrdering's goroutines.
 type orderingRace struct {
 	e     *env
-	turns turns
+	spans claimSpans
 
 	mu   sync.Mutex
 	refs []storage.Ref
@@ -86,15 +86,15 @@ func raceOrdering(t *testing.T, e *env) {
 	s := settings()
 	s.MaxAttempts = 3
 	s.Retry = storage.RetryPolicy{Min: time.Millisecond, Max: 20 * time.Millisecond, Multiplier: 2, Jitter: 0.5}
-	e = e.on(e.newQueue(t, s))
-	r := &orderingRace{e: e, turns: turns{byKey: map[string][]turn{}}, producing: 2, done: make(chan struct{})}
-	stores := []storage.Store{e.store, e.other}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*soon)
+	e = e.withQueue(e.newQueue(t, s))
+	r := &orderingRace{e: e, spans: claimSpans{byKey: map[string][]claimSpan{}}, producing: 2, done: make(chan struct{})}
+	stores := []storage.Store{e.store, e.replica}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*hangTimeout)
 	defer cancel()
 	tasks := []func(context.Context, storage.Store, *rand.Rand) error{
 		r.produce, r.produce, r.work, r.work, r.work, r.work, r.cancel, r.sweep, r.sweepKeys,
 	}
-	err := together(len(tasks), func(i int) error {
+	err := concurrently(len(tasks), func(i int) error {
 		err := tasks[i](ctx, stores[i%2], rand.New(rand.NewPCG(1, uint64(i))))
 		if err != nil {
 			cancel()
@@ -107,7 +107,7 @@ func raceOrdering(t *testing.T, e *env) {
 		})
 		require.NoError(t, err, "O9: unfinished messages: %+v", left.Messages)
 	}
-	r.turns.check(t)
+	r.spans.check(t)
 	states := map[storage.State]int{}
 	for _, ref := range r.refs {
 		states[e.get(t, ref).State]++
@@ -118,7 +118,7 @@ func raceOrdering(t *testing.T, e *env) {
 	require.Positive(t, states[storage.StateDead])
 	require.Positive(t, states[storage.StateCancelled])
 	e.sweepKeys(t, 100)
-	e.unchanged(t, func() { e.sweepKeys(t, 100) })
+	e.requireUnchanged(t, func() { e.sweepKeys(t, 100) })
 }
 
 func (r *orderingRace) produce(ctx context.Context, s storage.Store, rnd *rand.Rand) error {
@@ -198,12 +198,12 @@ func (r *orderingRace) work(ctx context.Context, s storage.Store, rnd *rand.Rand
 			settled = res.Items
 		}
 		for i, c := range out.Messages {
-			tn := turn{ref: c.Message.Ref, from: c.Message.LeaseEnd.Add(-raceLease), till: c.Message.LeaseEnd}
+			span := claimSpan{ref: c.Message.Ref, from: c.Message.LeaseEnd.Add(-raceLease), until: c.Message.LeaseEnd}
 			if settled[i].Status == storage.ItemApplied {
-				tn.till = settled[i].SettleTime
+				span.until = settled[i].SettleTime
 			}
 			if c.Message.OrderingKey != "" {
-				r.turns.add(c.Message.OrderingKey, tn)
+				r.spans.add(c.Message.OrderingKey, span)
 			}
 		}
 	}
@@ -262,7 +262,7 @@ func (r *orderingRace) sweep(ctx context.Context, s storage.Store, _ *rand.Rand)
 
 func (r *orderingRace) sweepKeys(ctx context.Context, s storage.Store, _ *rand.Rand) error {
 	for !r.ended() {
-		if err := passKeys(ctx, s); err != nil {
+		if err := rawSweepKeys(ctx, s); err != nil {
 			return err
 		}
 		if err := pause(ctx, 5*time.Millisecond); err != nil {
@@ -273,7 +273,7 @@ func (r *orderingRace) sweepKeys(ctx context.Context, s storage.Store, _ *rand.R
 }
 
 // rawSweepKeys runs SweepKeys over all pages. Any goroutine may call it.
-func passKeys(ctx context.Context, s storage.Store) error {
+func rawSweepKeys(ctx context.Context, s storage.Store) error {
 	for after := int64(0); ; {
 		res, err := s.SweepKeys(ctx, storage.SweepKeysParams{After: after, Limit: 20})
 		if err != nil {
@@ -298,10 +298,10 @@ func pause(ctx context.Context, d time.Duration) error {
 }
 
 func raceOrderingEnqueue(t *testing.T, e *env) {
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	for round := range 5 {
 		key := fmt.Sprint("key ", round)
-		err := together(8, func(i int) error {
+		err := concurrently(8, func(i int) error {
 			_, err := stores[i%2].Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{
 				e.message(ordered(key)), e.message(ordered(fmt.Sprint("other ", (i+round)%3))), e.message(ordered(key)),
 			}})
@@ -316,11 +316,11 @@ func raceOrderingEnqueue(t *testing.T, e *env) {
 
 func raceOrderingSweepKeys(t *testing.T, e *env) {
 	// One goroutine repeatedly fills and drains a key while two others try to delete it.
-	stores := []storage.Store{e.store, e.other}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*soon)
+	stores := []storage.Store{e.store, e.replica}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*hangTimeout)
 	defer cancel()
 	done := make(chan struct{})
-	err := together(3, func(i int) error {
+	err := concurrently(3, func(i int) error {
 		if i > 0 {
 			for {
 				select {
@@ -328,7 +328,7 @@ func raceOrderingSweepKeys(t *testing.T, e *env) {
 					return nil
 				default:
 				}
-				if err := passKeys(ctx, stores[i%2]); err != nil {
+				if err := rawSweepKeys(ctx, stores[i%2]); err != nil {
 					return err
 				}
 			}

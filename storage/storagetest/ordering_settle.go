@@ -13,13 +13,13 @@ import (
 
 // orderingSettleTests checks that finishing a keyed message advances its key exactly once, and that
 // the usual settlement rules still apply.
-func orderingSettleRules() []rule {
-	rules := []rule{
+func orderingSettleTests() []testCase {
+	tests := []testCase{
 		{name: "S3_O9_a_batch_over_many_keys", clocks: bothClocks, run: orderingSettleBatch},
 		{name: "S7_duplicate_item_advances_key_once", clocks: settable, run: orderingSettleTwice},
 		{name: "S2_S8_lost_claim_does_not_advance_key", clocks: settable, run: orderingLostClaim},
 		{name: "C14_claim_replay_returns_same_heads", clocks: bothClocks, run: orderingReplay},
-		{name: "C15_unclaim_keeps_head", clocks: bothClocks, run: orderingGiveBack},
+		{name: "C15_unclaim_keeps_head", clocks: bothClocks, run: orderingUnclaim},
 		{name: "C18_E7_O9_paged_sweep_advances_keys", clocks: settable, run: orderingSweepPages},
 		{name: "C18_sweep_by_reference_advances_keys", clocks: settable, run: orderingSweepRefs},
 		{name: "S14_cancel_parked_message", clocks: settable, run: orderingCancelFollower},
@@ -27,18 +27,18 @@ func orderingSettleRules() []rule {
 		{name: "S14_cancel_head_with_expired_lease", clocks: bothClocks, run: orderingCancelExpired},
 	}
 	for _, act := range actions {
-		rules = append(rules, rule{
+		tests = append(tests, testCase{
 			name: "S3_S5_S6_" + act.name + "_head_then_replay", clocks: bothClocks,
 			run: func(t *testing.T, e *env) { orderingSettled(t, e, act.action, act.outcome) },
 		})
 	}
-	return rules
+	return tests
 }
 
 func orderingSettled(t *testing.T, e *env, a storage.Action, outcome storage.Outcome) {
 	t.Helper()
-	refs := e.many(t, 3, ordered("a"))
-	c := e.claimKeyed(t, refs[0])[0]
+	refs := e.enqueueN(t, 3, ordered("a"))
+	c := e.claimExactly(t, refs[0])[0]
 	s := settlement(c, a)
 	s.Delay = 0
 	got := e.settle(t, s)[0]
@@ -48,27 +48,27 @@ func orderingSettled(t *testing.T, e *env, a storage.Action, outcome storage.Out
 	if a == storage.ActionRetry || a == storage.ActionRelease {
 		next = refs[0]
 	}
-	repeat := func() {
+	retry := func() {
 		t.Helper()
-		e.unchanged(t, func() {
-			res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{s, settlement(c, other(a))}})
+		e.requireUnchanged(t, func() {
+			res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{s, settlement(c, otherAction(a))}})
 			require.NoError(t, err)
 			require.Equal(t, storage.ItemAlreadySettled, res.Items[0].Status, "S5")
-			require.Equal(t, facts(got), facts(res.Items[0]))
+			require.Equal(t, recorded(got), recorded(res.Items[0]))
 			require.Equal(t, storage.ItemSettled, res.Items[1].Status, "S6")
 			require.Equal(t, outcome, res.Items[1].Outcome)
 		})
 	}
-	repeat()
-	cs := e.claimKeyed(t, next)
-	repeat()
-	e.claimNothing(t)
-	e.completeNext(t, cs[0])
-	repeat()
+	retry()
+	cs := e.claimExactly(t, next)
+	retry()
+	e.requireEmptyClaim(t)
+	e.completeHead(t, cs[0])
+	retry()
 	e.checkKeys(t)
 	want := refs[slices.Index(refs, next)+1:]
 	require.Equal(t, want, e.drain(t))
-	repeat()
+	retry()
 }
 
 func orderingSettleBatch(t *testing.T, e *env) {
@@ -78,8 +78,8 @@ func orderingSettleBatch(t *testing.T, e *env) {
 		ms = append(ms, e.message(ordered(fmt.Sprint("key ", i%keys))))
 	}
 	refs := e.enqueue(t, ms...)
-	free := e.many(t, 4)
-	cs := e.claimKeyed(t, slices.Concat(refs[:keys], free)...)
+	free := e.enqueueN(t, 4)
+	cs := e.claimExactly(t, slices.Concat(refs[:keys], free)...)
 	var items []storage.Settlement
 	for i, c := range cs {
 		s := settlement(c, actions[i%4].action)
@@ -110,8 +110,8 @@ func orderingSettleBatch(t *testing.T, e *env) {
 }
 
 func orderingSettleTwice(t *testing.T, e *env) {
-	refs := e.many(t, 3, ordered("a"))
-	c := e.claimKeyed(t, refs[0])[0]
+	refs := e.enqueueN(t, 3, ordered("a"))
+	c := e.claimExactly(t, refs[0])[0]
 	done := settlement(c, storage.ActionComplete)
 	got := e.settle(t, done, settlement(c, storage.ActionDeadLetter), done)
 	require.Equal(t, []storage.ItemStatus{storage.ItemApplied, storage.ItemSettled, storage.ItemAlreadySettled},
@@ -121,11 +121,11 @@ func orderingSettleTwice(t *testing.T, e *env) {
 }
 
 func orderingLostClaim(t *testing.T, e *env) {
-	refs := e.many(t, 2, ordered("a"))
-	c := e.claimKeyed(t, refs[0])[0]
-	e.unchanged(t, func() {
+	refs := e.enqueueN(t, 2, ordered("a"))
+	c := e.claimExactly(t, refs[0])[0]
+	e.requireUnchanged(t, func() {
 		for _, act := range actions {
-			got := e.settle(t, settlementOf(refs[1], c.Token, act.action), settlementOf(refs[0], never, act.action))
+			got := e.settle(t, settlementOf(refs[1], c.Token, act.action), settlementOf(refs[0], unknownToken, act.action))
 			require.Equal(t, storage.ItemLost, got[0].Status, act.name)
 			require.Equal(t, storage.ItemLost, got[1].Status, act.name)
 		}
@@ -137,34 +137,34 @@ func orderingLostClaim(t *testing.T, e *env) {
 }
 
 func orderingReplay(t *testing.T, e *env) {
-	a, b := e.many(t, 2, ordered("a")), e.many(t, 2, ordered("b"))
+	a, b := e.enqueueN(t, 2, ordered("a")), e.enqueueN(t, 2, ordered("b"))
 	first := e.claimWithID(t, "A", claimID(1), 4)
 	require.Equal(t, []storage.Ref{a[0], b[0]}, refsOf(first.Messages))
-	again := e.through(e.other).claimWithID(t, "A", claimID(1), 4)
+	again := e.withStore(e.replica).claimWithID(t, "A", claimID(1), 4)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, first.Messages, again.Messages)
-	e.completeNext(t, first.Messages[0])
+	e.completeHead(t, first.Messages[0])
 	again = e.claimWithID(t, "A", claimID(1), 4)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, []storage.Ref{b[0]}, refsOf(again.Messages), "the new head is not part of the replayed claim")
-	e.claimKeyed(t, a[1])
+	e.claimExactly(t, a[1])
 	e.checkKeys(t)
 }
 
-func orderingGiveBack(t *testing.T, e *env) {
-	a, b := e.many(t, 2, ordered("a")), e.many(t, 2, ordered("b"))
+func orderingUnclaim(t *testing.T, e *env) {
+	a, b := e.enqueueN(t, 2, ordered("a")), e.enqueueN(t, 2, ordered("b"))
 	for range 2 {
 		cs := e.claimN(t, 10)
 		require.ElementsMatch(t, []storage.Ref{a[0], b[0]}, refsOf(cs))
-		require.Equal(t, 2, e.giveBack(t, storage.UnclaimParams{Claims: held(cs...)}))
+		require.Equal(t, 2, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(cs...)}))
 		require.Zero(t, e.get(t, a[0]).Attempt, "attempt refunded")
 		e.checkKeys(t)
 	}
 	cs := e.claimN(t, 10)
 	require.ElementsMatch(t, []storage.Ref{a[0], b[0]}, refsOf(cs), "the same heads are redelivered")
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	for _, c := range cs {
-		e.completeNext(t, c)
+		e.completeHead(t, c)
 	}
 	require.ElementsMatch(t, []storage.Ref{a[1], b[1]}, refsOf(e.claimN(t, 10)))
 }
@@ -213,43 +213,43 @@ func orderingSweepRefs(t *testing.T, e *env) {
 	res := e.sweep(t, refs...)
 	require.Equal(t, [2]int{0, 1}, [2]int{res.Dead, res.Expired}, "a parked message expires independently of its head")
 	e.checkKeys(t)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advance(t, time.Second)
 	res = e.sweep(t, refs[:3]...)
 	require.Equal(t, [2]int{1, 0}, [2]int{res.Dead, res.Expired})
 	require.Contains(t, res.Ready, e.queue.ID)
 	e.checkKeys(t)
-	e.claimKeyed(t, refs[2])
+	e.claimExactly(t, refs[2])
 	require.Equal(t, storage.StateProcessing, e.get(t, refs[3]).State, "this message was not in Refs")
-	require.Contains(t, e.through(e.other).sweep(t, refs...).Ready, e.queue.ID)
-	e.claimKeyed(t, refs[4])
+	require.Contains(t, e.withStore(e.replica).sweep(t, refs...).Ready, e.queue.ID)
+	e.claimExactly(t, refs[4])
 }
 
 func orderingCancelFollower(t *testing.T, e *env) {
-	refs := e.many(t, 4, ordered("a"))
-	c := e.claimKeyed(t, refs[0])[0]
+	refs := e.enqueueN(t, 4, ordered("a"))
+	c := e.claimExactly(t, refs[0])[0]
 	for _, ref := range []storage.Ref{refs[3], refs[1]} {
 		row := e.liveRow(t, refs[0])
 		require.Equal(t, storage.StateCancelled, e.cancel(t, ref))
 		e.requireCancelled(t, ref, 0)
 		require.Equal(t, row, e.liveRow(t, refs[0]), "the head must not change")
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 		e.checkKeys(t)
 	}
-	e.completeNext(t, c)
-	e.complete(t, e.claimKeyed(t, refs[2])[0])
-	e.claimNothing(t)
+	e.completeHead(t, c)
+	e.complete(t, e.claimExactly(t, refs[2])[0])
+	e.requireEmptyClaim(t)
 }
 
 func orderingCancelClaimed(t *testing.T, e *env) {
-	refs := e.many(t, 4, ordered("a"))
+	refs := e.enqueueN(t, 4, ordered("a"))
 	for i, a := range []storage.Action{storage.ActionRetry, storage.ActionComplete, storage.ActionDeadLetter} {
-		c := e.claimKeyed(t, refs[i])[0]
+		c := e.claimExactly(t, refs[i])[0]
 		res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: refs[i]})
 		require.NoError(t, err)
 		require.Equal(t, storage.StateProcessing, res.State)
 		require.False(t, res.Ready, "the worker still holds the head")
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 		require.True(t, e.renew(t, renewal(c, lease))[0].CancelRequested)
 		require.True(t, e.settleReady(t, settlement(c, a)))
 		want := map[storage.Action]storage.State{
@@ -258,18 +258,18 @@ func orderingCancelClaimed(t *testing.T, e *env) {
 		require.Equal(t, want, e.get(t, refs[i]).State)
 		e.checkKeys(t)
 	}
-	e.claimKeyed(t, refs[3])
+	e.claimExactly(t, refs[3])
 }
 
 func orderingCancelExpired(t *testing.T, e *env) {
-	refs := e.many(t, 2, ordered("a"))
-	c := e.claimAs(t, "A", 1, short)
+	refs := e.enqueueN(t, 2, ordered("a"))
+	c := e.claimAs(t, "A", 1, shortLease)
 	e.waitClock(t, c[0].Message.LeaseEnd)
 	res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: refs[0]})
 	require.NoError(t, err)
 	require.Equal(t, storage.StateCancelled, res.State)
 	require.True(t, res.Ready)
 	e.checkKeys(t)
-	e.claimKeyed(t, refs[1])
+	e.claimExactly(t, refs[1])
 	e.requireLost(t, c[0], storage.LostCancelled)
 }

@@ -12,11 +12,11 @@ import (
 )
 
 // outageTests covers lost connections and cancelled contexts (D3, D8).
-func outageRules() []rule {
-	return []rule{
-		{name: "D3_disconnect_preserves_data", clocks: bothClocks, run: severed, skip: needsConnections},
-		{name: "D3_D8_disconnects_under_load", clocks: realClock, run: severedUnderLoad, skip: needsConnections},
-		{name: "D8_cancelled_context_changes_nothing", clocks: bothClocks, run: ctxOver},
+func outageTests() []testCase {
+	return []testCase{
+		{name: "D3_disconnect_preserves_data", clocks: bothClocks, run: disconnectIdle, skip: needsConnections},
+		{name: "D3_D8_disconnects_under_load", clocks: realClock, run: disconnectUnderLoad, skip: needsConnections},
+		{name: "D8_cancelled_context_changes_nothing", clocks: bothClocks, run: contextCancelled},
 		{name: "E10_new_store_sees_committed_data", clocks: bothClocks, run: reopened},
 	}
 }
@@ -30,7 +30,7 @@ func needsConnections(in *Instance, _ storage.Capabilities) string {
 
 // retryOutage retries do until it succeeds. Only ErrUnavailable and ErrOutcomeUnknown are
 // tolerated.
-func heals(t *testing.T, what string, do func() error) {
+func retryOutage(t *testing.T, what string, do func() error) {
 	t.Helper()
 	eventually(t, what, func() bool {
 		err := do()
@@ -43,13 +43,13 @@ func heals(t *testing.T, what string, do func() error) {
 
 // disconnect terminates all connections. During cleanup it flushes dead connections from both
 // stores' pools, so that they do not fail the next test.
-func (e *env) sever(t *testing.T) {
+func (e *env) disconnect(t *testing.T) {
 	t.Helper()
 	e.in.Disconnect(t)
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), soon)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), hangTimeout)
 		defer cancel()
-		for _, s := range []storage.Store{e.store, e.other} {
+		for _, s := range []storage.Store{e.store, e.replica} {
 			for good := 0; good < 30 && ctx.Err() == nil; good++ {
 				if s.Ready(ctx) != nil {
 					good = 0
@@ -59,15 +59,15 @@ func (e *env) sever(t *testing.T) {
 	})
 }
 
-func severed(t *testing.T, e *env) {
-	refs := e.many(t, 4)
+func disconnectIdle(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 4)
 	cs := e.claimAs(t, "A", 2, time.Hour)
 	e.complete(t, cs[0])
 	before := e.in.Dump(t)
-	e.sever(t)
-	heals(t, "the store is ready again", func() error { return e.store.Ready(t.Context()) })
+	e.disconnect(t)
+	retryOutage(t, "the store is ready again", func() error { return e.store.Ready(t.Context()) })
 	require.Equal(t, before, e.in.Dump(t))
-	heals(t, "the lease is still valid", func() error {
+	retryOutage(t, "the lease is still valid", func() error {
 		res, err := e.store.Renew(t.Context(), storage.RenewParams{Items: []storage.Renewal{renewal(cs[1], time.Hour)}})
 		if err == nil {
 			require.Equal(t, storage.ItemApplied, res.Items[0].Status)
@@ -78,15 +78,15 @@ func severed(t *testing.T, e *env) {
 	require.Equal(t, refs[2:], refsOf(e.claimN(t, 10)), "messages lost or duplicated")
 }
 
-func severedUnderLoad(t *testing.T, e *env) {
+func disconnectUnderLoad(t *testing.T, e *env) {
 	// Retry each idempotent enqueue, claim and settlement until it succeeds, while connections are
 	// repeatedly terminated.
 	const n = 80
 	work := make(chan error, 1)
 	completed := map[storage.Ref]int{}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*soon)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*hangTimeout)
 	defer cancel()
-	repeat := func(do func() error) error {
+	retry := func(do func() error) error {
 		for {
 			err := do()
 			if err == nil || ctx.Err() != nil {
@@ -102,22 +102,22 @@ func severedUnderLoad(t *testing.T, e *env) {
 	go func() {
 		work <- func() error {
 			for i := range n {
-				m := e.message(keyed("key-"+time.Duration(i).String(), "content"))
-				if err := repeat(func() error {
+				m := e.message(idempotent("key-"+time.Duration(i).String(), "content"))
+				if err := retry(func() error {
 					_, err := e.store.Enqueue(ctx, storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 					return err
 				}); err != nil {
 					return err
 				}
 				var out storage.ClaimOutcome
-				if err := repeat(func() (err error) {
+				if err := retry(func() (err error) {
 					out, err = e.rawClaim(ctx, e.store, storage.ClaimCall{Max: 1, Lease: time.Hour, WorkerID: "A", ClaimID: claimID(i)})
 					return err
 				}); err != nil {
 					return err
 				}
 				for _, c := range out.Messages {
-					if err := repeat(func() error {
+					if err := retry(func() error {
 						res, err := e.store.Settle(ctx, storage.SettleParams{Items: []storage.Settlement{settlement(c, storage.ActionComplete)}})
 						if err == nil && (res.Items[0].Status == storage.ItemApplied || res.Items[0].Status == storage.ItemAlreadySettled) {
 							completed[c.Message.Ref]++
@@ -146,7 +146,7 @@ func severedUnderLoad(t *testing.T, e *env) {
 				require.FailNow(t, "the load stalled")
 			}
 		}
-		e.sever(t)
+		e.disconnect(t)
 	}
 	require.NoError(t, receive(t, work, "the load to finish"))
 	require.Len(t, completed, n, "retries must not lose or duplicate messages")
@@ -159,12 +159,12 @@ func severedUnderLoad(t *testing.T, e *env) {
 	}
 }
 
-func ctxOver(t *testing.T, e *env) {
-	e.many(t, 2)
+func contextCancelled(t *testing.T, e *env) {
+	e.enqueueN(t, 2)
 	c := e.claimWithID(t, "A", claimID(1), 1).Messages[0]
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		for what, do := range map[string]func() error{
 			"enqueue": func() error {
 				_, err := e.store.Enqueue(ctx, storage.EnqueueParams{Messages: []storage.NewMessage{e.message()}})
@@ -175,7 +175,7 @@ func ctxOver(t *testing.T, e *env) {
 				return err
 			},
 			"unclaim": func() error {
-				_, err := e.store.Unclaim(ctx, storage.UnclaimParams{QueueID: e.queue.ID, ClaimID: claimID(1), Claims: held(c)})
+				_, err := e.store.Unclaim(ctx, storage.UnclaimParams{QueueID: e.queue.ID, ClaimID: claimID(1), Claims: heldClaims(c)})
 				return err
 			},
 			"renew": func() error {
@@ -191,7 +191,7 @@ func ctxOver(t *testing.T, e *env) {
 				return err
 			},
 			"update queue": func() error {
-				_, err := e.store.UpdateQueue(ctx, e.queue.Name, odd(), 0)
+				_, err := e.store.UpdateQueue(ctx, e.queue.Name, customSettings(), 0)
 				return err
 			},
 			"pause": func() error {
@@ -206,11 +206,11 @@ func ctxOver(t *testing.T, e *env) {
 }
 
 func reopened(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"), payload([]byte("kept")))
+	m := e.message(idempotent("key", "content"), payload([]byte("kept")))
 	ref := e.enqueue(t, m)[0]
 	c := e.claimOneAs(t, "A", time.Hour)
-	other := e.one(t)
-	again := e.through(e.in.OpenReplica(t))
+	other := e.enqueueOne(t)
+	again := e.withStore(e.in.OpenReplica(t))
 	require.Equal(t, storage.EnqueueDuplicate, again.enqueueResult(t, m)[0].Status)
 	require.Equal(t, e.get(t, ref), again.get(t, ref))
 	again.complete(t, c)

@@ -14,36 +14,36 @@ import (
 )
 
 // clientTxTests covers client transactions (E12), using the statements that TransactionSQL returns.
-func ownRules() []rule {
-	rules := []rule{
-		{name: "E12_statements_have_each_placeholder_once_and_in_order", clocks: settable, run: ownTexts},
-		{name: "E12_enqueue/ingest_preserves_fields", clocks: settable, run: ownEnqueue},
-		{name: "E12_enqueue/delay_starts_at_statement", clocks: settable, run: ownDelays},
-		{name: "E12_enqueue/limits_are_checked_by_the_statement", clocks: settable, run: ownLimits},
-		{name: "E12_enqueue/a_rolled_back_transaction_leaves_nothing", clocks: settable, run: ownEnqueueRolledBack},
-		{name: "E12_E1_enqueue/duplicate_is_dropped", clocks: settable, run: ownDuplicate},
-		{name: "E12_E3_enqueue/reused_key_becomes_dead_message", clocks: settable, run: ownReused},
-		{name: "E12_enqueue/concurrent_replicas_ingest_once", clocks: bothClocks, run: ownPlacedOnce},
-		{name: "E12_O5_enqueue/sequential_transactions_keep_key_order", clocks: bothClocks, run: ownOrder},
-		{name: "E12_O5_enqueue/locked_idempotency_key_preserves_order", clocks: bothClocks, run: ownHeldKeyOrder, skip: needsHeldKeys},
-		{name: "E12_E6_enqueue/waiting_ingest_does_not_hold_ordering_key", clocks: realClock, run: ownHeldKey, skip: needsHeldKeys},
-		{name: "E12_O6_settle/finish_advances_key", clocks: settable, run: ownKeyGoesOn},
-		{name: "E12_O7_settle/a_dead_head_blocks_its_key", clocks: settable, run: ownBlocks},
-		{name: "E12_outcome/readable_before_and_after_finish", clocks: settable, run: ownOutcome},
-		{name: "E12_settle/retry_on_last_attempt_is_dead", clocks: settable, run: ownLastAttempt},
-		{name: "E12_S14_settle/retry_after_cancel_request_is_cancelled", clocks: settable, run: ownCancelled},
-		{name: "E12_E7_settle/a_retry_after_the_expire_time_is_dead", clocks: settable, run: ownExpired},
-		{name: "E12_settle/retry_uses_delay_or_policy", clocks: settable, run: ownRetryDelay},
-		{name: "E12_S9_settle/error_is_truncated_at_rune_boundary", clocks: settable, run: ownErrorText},
-		{name: "E12_finish/concurrent_replicas_finish_once", clocks: bothClocks, run: ownFinishedOnce},
-		{name: "E12_finish/locked_row_keeps_mark", clocks: settable, run: ownFinishHeld, skip: needsRowLocks},
-		{name: "E12_late_commit_is_not_skipped", clocks: bothClocks, run: ownLateCommit, skip: needsRowLocks},
-		{name: "E12_open_transaction_does_not_block_others", clocks: realClock, run: ownOpen, skip: needsRowLocks},
-		{name: "E12_O1_O9_random_transactions", clocks: realClock, run: ownRandom},
+func clientTxTests() []testCase {
+	tests := []testCase{
+		{name: "E12_statements_have_each_placeholder_once_and_in_order", clocks: settable, run: clientTxPlaceholders},
+		{name: "E12_enqueue/ingest_preserves_fields", clocks: settable, run: clientTxEnqueue},
+		{name: "E12_enqueue/delay_starts_at_statement", clocks: settable, run: clientTxDelays},
+		{name: "E12_enqueue/limits_are_checked_by_the_statement", clocks: settable, run: clientTxLimits},
+		{name: "E12_enqueue/a_rolled_back_transaction_leaves_nothing", clocks: settable, run: clientTxEnqueueRolledBack},
+		{name: "E12_E1_enqueue/duplicate_is_dropped", clocks: settable, run: clientTxDuplicate},
+		{name: "E12_E3_enqueue/reused_key_becomes_dead_message", clocks: settable, run: clientTxReused},
+		{name: "E12_enqueue/concurrent_replicas_ingest_once", clocks: bothClocks, run: clientTxIngestedOnce},
+		{name: "E12_O5_enqueue/sequential_transactions_keep_key_order", clocks: bothClocks, run: clientTxOrder},
+		{name: "E12_O5_enqueue/locked_idempotency_key_preserves_order", clocks: bothClocks, run: clientTxLockedKeyOrder, skip: needsKeyLocks},
+		{name: "E12_E6_enqueue/waiting_ingest_does_not_hold_ordering_key", clocks: realClock, run: clientTxLockedKey, skip: needsKeyLocks},
+		{name: "E12_O6_settle/finish_advances_key", clocks: settable, run: clientTxKeyAdvances},
+		{name: "E12_O7_settle/a_dead_head_blocks_its_key", clocks: settable, run: clientTxBlocks},
+		{name: "E12_outcome/readable_before_and_after_finish", clocks: settable, run: clientTxOutcome},
+		{name: "E12_settle/retry_on_last_attempt_is_dead", clocks: settable, run: clientTxLastAttempt},
+		{name: "E12_S14_settle/retry_after_cancel_request_is_cancelled", clocks: settable, run: clientTxCancelled},
+		{name: "E12_E7_settle/a_retry_after_the_expire_time_is_dead", clocks: settable, run: clientTxExpired},
+		{name: "E12_settle/retry_uses_delay_or_policy", clocks: settable, run: clientTxRetryDelay},
+		{name: "E12_S9_settle/error_is_truncated_at_rune_boundary", clocks: settable, run: clientTxErrorText},
+		{name: "E12_finish/concurrent_replicas_finish_once", clocks: bothClocks, run: clientTxFinishedOnce},
+		{name: "E12_finish/locked_row_keeps_mark", clocks: settable, run: clientTxFinishLocked, skip: needsRowLocks},
+		{name: "E12_late_commit_is_not_skipped", clocks: bothClocks, run: clientTxLateCommit, skip: needsRowLocks},
+		{name: "E12_open_transaction_does_not_block_others", clocks: realClock, run: clientTxOpen, skip: needsRowLocks},
+		{name: "E12_O1_O9_random_transactions", clocks: realClock, run: clientTxRandom},
 	}
 	for _, level := range []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "SNAPSHOT", "IMMEDIATE"} {
-		at := func(name string, clocks clock, run func(*testing.T, *env, string)) rule {
-			return rule{
+		at := func(name string, clocks clock, run func(*testing.T, *env, string)) testCase {
+			return testCase{
 				name: "E12_" + strings.ReplaceAll(strings.ToLower(level), " ", "_") + "/" + name, clocks: clocks,
 				run: func(t *testing.T, e *env) { t.Helper(); run(t, e, level) },
 				skip: func(in *Instance, _ storage.Capabilities) string {
@@ -54,19 +54,19 @@ func ownRules() []rule {
 				},
 			}
 		}
-		rules = append(rules,
-			at("commit_has_same_effect_as_Settle", settable, ownSettle),
-			at("rollback_keeps_claim", settable, ownMarkRolledBack),
-			at("S1_S2_R3_invalid_claim_is_rejected", settable, ownFence),
-			at("commit_after_lease_end_settles", bothClocks, ownLeaseEnds),
-			at("rollback_after_lease_end_allows_reclaim", settable, ownRollbackLate),
-			at("killed_session_releases_row", settable, ownKilled),
-			at("S13_lock_wait_past_lease_end_is_rejected", realClock, ownHeld),
+		tests = append(tests,
+			at("commit_has_same_effect_as_Settle", settable, clientTxSettle),
+			at("rollback_keeps_claim", settable, clientTxMarkRolledBack),
+			at("S1_S2_R3_invalid_claim_is_rejected", settable, clientTxFence),
+			at("commit_after_lease_end_settles", bothClocks, clientTxLeaseEnds),
+			at("rollback_after_lease_end_allows_reclaim", settable, clientTxRollbackLate),
+			at("killed_session_releases_row", settable, clientTxKilled),
+			at("S13_lock_wait_past_lease_end_is_rejected", realClock, clientTxLocked),
 		)
 	}
-	for i := range rules {
-		skip := rules[i].skip
-		rules[i].skip = func(in *Instance, c storage.Capabilities) string {
+	for i := range tests {
+		skip := tests[i].skip
+		tests[i].skip = func(in *Instance, c storage.Capabilities) string {
 			if in.ClientTx == nil {
 				return "Instance.Own is nil: the backend has no statements for a transaction of somebody's own"
 			}
@@ -76,16 +76,16 @@ func ownRules() []rule {
 			return skip(in, c)
 		}
 	}
-	return rules
+	return tests
 }
 
 // clientTxPayload is the payload limit passed to TransactionSQL.
-const ownPayload = 1 << 20
+const clientTxPayload = 1 << 20
 
 // sqlOf returns the named client transaction statement for the test queue.
 func (e *env) sqlOf(t require.TestingT, name string) string {
 	got, err := e.store.TransactionSQL(storage.TransactionSQLParams{
-		QueueID: e.queue.ID, QueueName: e.queue.Name, MaxPayloadBytes: ownPayload,
+		QueueID: e.queue.ID, QueueName: e.queue.Name, MaxPayloadBytes: clientTxPayload,
 	})
 	require.NoError(t, err)
 	for _, s := range got.Statements {
@@ -131,7 +131,7 @@ func markArgs(item storage.Settlement) (name string, args []any) {
 }
 
 // commitMark settles item in a new client transaction, commits and returns the statement's row.
-func (e *env) marked(t *testing.T, item storage.Settlement) []string {
+func (e *env) commitMark(t *testing.T, item storage.Settlement) []string {
 	t.Helper()
 	s := e.begin(t, e.anyLevel())
 	rows, err := e.markAs(s, t, item)
@@ -142,7 +142,7 @@ func (e *env) marked(t *testing.T, item storage.Settlement) []string {
 }
 
 // enqueueInTx runs the client enqueue statement for m, without committing.
-func (e *env) appendOwn(s ClientSession, t require.TestingT, m storage.NewMessage) error {
+func (e *env) enqueueInTx(s ClientSession, t require.TestingT, m storage.NewMessage) error {
 	var attributes, delay, available, expire any
 	if m.Attributes != nil {
 		attributes = jsonOf(m.Attributes)
@@ -151,10 +151,10 @@ func (e *env) appendOwn(s ClientSession, t require.TestingT, m storage.NewMessag
 		delay = m.Delay.Milliseconds()
 	}
 	if !m.AvailableTime.IsZero() {
-		available = e.ownTime(m.AvailableTime)
+		available = e.timeArg(m.AvailableTime)
 	}
 	if !m.ExpireTime.IsZero() {
-		expire = e.ownTime(m.ExpireTime)
+		expire = e.timeArg(m.ExpireTime)
 	}
 	_, err := s.Query(e.sqlOf(t, storage.TransactionEnqueue), m.Payload, m.ContentType, attributes, m.IdempotencyKey,
 		m.OrderingKey, m.Priority, delay, available, m.MaxAttempts, expire)
@@ -162,7 +162,7 @@ func (e *env) appendOwn(s ClientSession, t require.TestingT, m storage.NewMessag
 }
 
 // timeArg converts a time to the type that the engine's client statements expect.
-func (e *env) ownTime(at time.Time) any {
+func (e *env) timeArg(at time.Time) any {
 	if e.caps.Name == "postgres" {
 		return at
 	}
@@ -170,17 +170,17 @@ func (e *env) ownTime(at time.Time) any {
 }
 
 // commitEnqueue enqueues messages in a new client transaction and commits.
-func (e *env) enqueueOwn(t *testing.T, ms ...storage.NewMessage) {
+func (e *env) commitEnqueue(t *testing.T, ms ...storage.NewMessage) {
 	t.Helper()
 	s := e.begin(t, e.anyLevel())
 	for _, m := range ms {
-		require.NoError(t, e.appendOwn(s, t, m))
+		require.NoError(t, e.enqueueInTx(s, t, m))
 	}
 	require.NoError(t, s.Commit())
 }
 
 // ingest calls Ingest until no rows remain and returns the totals.
-func (e *env) place(t *testing.T) (sum storage.IngestResult) {
+func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	t.Helper()
 	for {
 		res, err := e.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
@@ -230,7 +230,7 @@ func (e *env) readOutcome(t *testing.T, c storage.Claimed) []string {
 	return rows[0]
 }
 
-func ownTexts(t *testing.T, e *env) {
+func clientTxPlaceholders(t *testing.T, e *env) {
 	got, err := e.store.TransactionSQL(storage.TransactionSQLParams{QueueID: e.queue.ID, QueueName: e.queue.Name, MaxPayloadBytes: 1})
 	require.NoError(t, err)
 	require.Equal(t, storage.TransactionContract, got.Version)

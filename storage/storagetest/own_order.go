@@ -11,7 +11,7 @@ import (
 
 // clientTxOrder checks that sequential transactions keep their order within a key, regardless of
 // which replica ingests them or in what batch sizes.
-func ownOrder(t *testing.T, e *env) {
+func clientTxOrder(t *testing.T, e *env) {
 	var want []string
 	for i := range 4 {
 		s := e.begin(t, e.anyLevel())
@@ -21,18 +21,18 @@ func ownOrder(t *testing.T, e *env) {
 			if k == 1 {
 				m.IdempotencyKey = text // takes a different ingest path
 			}
-			require.NoError(t, e.appendOwn(s, t, m))
+			require.NoError(t, e.enqueueInTx(s, t, m))
 			want = append(want, text)
 		}
-		require.NoError(t, e.appendOwn(s, t, e.message(ordered("other"))))
+		require.NoError(t, e.enqueueInTx(s, t, e.message(ordered("other"))))
 		require.NoError(t, s.Commit())
 		// Ingest small batches on both replicas between transactions.
-		for _, store := range []storage.Store{e.store, e.other} {
+		for _, store := range []storage.Store{e.store, e.replica} {
 			_, err := store.Ingest(t.Context(), storage.IngestParams{Limit: 2})
 			require.NoError(t, err)
 		}
 	}
-	e.place(t)
+	e.ingest(t)
 	var got []string
 	for len(got) < len(want) {
 		batch := e.claimN(t, 10)
@@ -52,41 +52,41 @@ func ownOrder(t *testing.T, e *env) {
 
 // clientTxKeyAdvances checks that a key advances when Finish processes its head's mark, unless the
 // head was retried (O6).
-func ownKeyGoesOn(t *testing.T, e *env) {
+func clientTxKeyAdvances(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(ordered("key")), e.message(ordered("key")), e.message(ordered("key")))
 	for i, a := range []storage.Action{storage.ActionComplete, storage.ActionDeadLetter} {
 		c := e.claimOne(t)
 		require.Equal(t, refs[i], c.Message.Ref)
-		e.marked(t, settlement(c, a))
-		e.claimNothing(t)
+		e.commitMark(t, settlement(c, a))
+		e.requireEmptyClaim(t)
 		done := e.finishMarks(t)
 		require.Contains(t, done.Ready, storage.QueueReady{QueueID: e.queue.ID, ReadyTime: e.now}, "the queue must be reported ready")
 	}
 	c := e.claimOne(t)
-	behind := e.one(t, ordered("key"))
-	e.marked(t, settlement(c, storage.ActionRetry))
+	behind := e.enqueueOne(t, ordered("key"))
+	e.commitMark(t, settlement(c, storage.ActionRetry))
 	e.finishMarks(t)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advance(t, 7*time.Second)
 	c = e.claimOne(t)
 	require.Equal(t, refs[2], c.Message.Ref, "the head holds its key while it waits for its retry")
-	e.marked(t, settlement(c, storage.ActionComplete))
+	e.commitMark(t, settlement(c, storage.ActionComplete))
 	e.finishMarks(t)
 	require.Equal(t, behind, e.claimOne(t).Message.Ref)
 }
 
 // clientTxBlocks checks OrderingBlockOnDead for a head that is dead-lettered in a client
 // transaction, and for one that is ingested as dead.
-func ownBlocks(t *testing.T, e *env) {
+func clientTxBlocks(t *testing.T, e *env) {
 	set := settings()
 	set.Ordering = storage.OrderingBlockOnDead
-	e = e.on(e.newQueue(t, set))
+	e = e.withQueue(e.newQueue(t, set))
 	e.enqueue(t, e.message(ordered("key")), e.message(ordered("key")))
-	e.marked(t, settlement(e.claimOne(t), storage.ActionDeadLetter))
+	e.commitMark(t, settlement(e.claimOne(t), storage.ActionDeadLetter))
 	e.finishMarks(t)
-	e.claimNothing(t)
-	e.enqueueOwn(t, e.message(ordered("key")), e.message(ordered("free")))
-	require.Equal(t, 2, e.place(t).Inserted)
+	e.requireEmptyClaim(t)
+	e.commitEnqueue(t, e.message(ordered("key")), e.message(ordered("free")))
+	require.Equal(t, 2, e.ingest(t).Inserted)
 	require.Equal(t, "free", e.claimOne(t).Message.OrderingKey, "other keys are unaffected")
 	// A reused idempotency key creates a dead head on an otherwise empty ordering key.
 	m := e.message(payload([]byte("first")), func(m *storage.NewMessage) { m.IdempotencyKey = "idem" })
@@ -94,38 +94,38 @@ func ownBlocks(t *testing.T, e *env) {
 	e.enqueue(t, m)
 	e.complete(t, e.claimOne(t))
 	m.Payload, m.OrderingKey = []byte("second"), "third"
-	e.enqueueOwn(t, m, e.message(ordered("third")))
-	done := e.place(t)
+	e.commitEnqueue(t, m, e.message(ordered("third")))
+	done := e.ingest(t)
 	require.Equal(t, [2]int{1, 1}, [2]int{done.Inserted, done.Reused})
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 // clientTxLateCommit checks that the Ingest and Finish cursors never pass an open transaction, even
 // after later transactions have been processed.
-func ownLateCommit(t *testing.T, e *env) {
-	e.many(t, 12)
+func clientTxLateCommit(t *testing.T, e *env) {
+	e.enqueueN(t, 12)
 	claimed := e.claimN(t, 12)
 	late := e.begin(t, e.anyLevel())
-	require.NoError(t, e.appendOwn(late, t, e.message(payload([]byte("late")))))
-	require.NoError(t, e.appendOwn(late, t, e.message(ordered("key"), payload([]byte("late too")))))
+	require.NoError(t, e.enqueueInTx(late, t, e.message(payload([]byte("late")))))
+	require.NoError(t, e.enqueueInTx(late, t, e.message(ordered("key"), payload([]byte("late too")))))
 	rows, err := e.mark(late, t, claimed[0], storage.ActionComplete)
 	require.NoError(t, err)
 	require.Len(t, rows, 1)
 	for _, c := range claimed[1:] {
 		s := e.begin(t, e.anyLevel())
-		require.NoError(t, e.appendOwn(s, t, e.message(ordered("key"))))
+		require.NoError(t, e.enqueueInTx(s, t, e.message(ordered("key"))))
 		_, err := e.mark(s, t, c, storage.ActionComplete)
 		require.NoError(t, err)
 		require.NoError(t, s.Commit())
-		require.Equal(t, 1, e.place(t).Inserted)
+		require.Equal(t, 1, e.ingest(t).Inserted)
 		require.Len(t, e.finishMarks(t).Finished, 1)
 	}
 	// Empty polls also advance the cursors.
 	for range 3 {
-		require.Zero(t, e.place(t).Inserted)
+		require.Zero(t, e.ingest(t).Inserted)
 		require.Empty(t, e.finishMarks(t).Finished)
 	}
 	require.NoError(t, late.Commit())
-	require.Equal(t, 2, e.place(t).Inserted)
+	require.Equal(t, 2, e.ingest(t).Inserted)
 	require.Equal(t, claimed[0].Message.Ref, e.finishMarks(t).Finished[0].Ref)
 }

@@ -21,7 +21,7 @@ func jsonOf(m map[string]string) string {
 }
 
 // listAll returns the test queue's messages, oldest first.
-func (e *env) all(t *testing.T) []storage.Message {
+func (e *env) listAll(t *testing.T) []storage.Message {
 	t.Helper()
 	ms := e.list(t, storage.ListMessagesParams{Payload: true, Limit: 1000})
 	for i, j := 0, len(ms)-1; i < j; i, j = i+1, j-1 {
@@ -30,7 +30,7 @@ func (e *env) all(t *testing.T) []storage.Message {
 	return ms
 }
 
-func ownEnqueue(t *testing.T, e *env) {
+func clientTxEnqueue(t *testing.T, e *env) {
 	full := e.message(payload([]byte("\x00bytes\xff")))
 	full.ContentType, full.Attributes, full.Priority, full.MaxAttempts = "text/plain", map[string]string{"a": "ü\n\"", "": ""}, -7, 3
 	full.IdempotencyKey, full.ExpireTime = "key", e.now.Add(time.Hour)
@@ -40,25 +40,25 @@ func ownEnqueue(t *testing.T, e *env) {
 	ms[2].Attributes = map[string]string{}
 	s := e.begin(t, e.anyLevel())
 	for _, m := range ms {
-		require.NoError(t, e.appendOwn(s, t, m))
+		require.NoError(t, e.enqueueInTx(s, t, m))
 	}
-	require.Zero(t, e.place(t).Inserted, "nothing before the commit")
-	require.Empty(t, e.all(t))
+	require.Zero(t, e.ingest(t).Inserted, "nothing before the commit")
+	require.Empty(t, e.listAll(t))
 	require.NoError(t, s.Commit())
 	require.Empty(t, e.claimN(t, 10), "not claimable before ingest")
-	done := e.place(t)
+	done := e.ingest(t)
 	require.Equal(t, 3, done.Inserted)
-	require.Zero(t, e.place(t).Inserted, "once")
-	got := e.all(t)
+	require.Zero(t, e.ingest(t).Inserted, "once")
+	got := e.listAll(t)
 	require.Len(t, got, 3)
 	// The result must match the same messages sent through Enqueue to another queue.
-	twin := e.on(e.newQueue(t, settings()))
+	control := e.withQueue(e.newQueue(t, settings()))
 	for i := range ms {
-		ms[i].QueueID = twin.queue.ID
+		ms[i].QueueID = control.queue.ID
 		ms[i].ContentHash = storage.ContentHash(&ms[i])
 	}
-	twin.enqueue(t, ms...)
-	want := twin.all(t)
+	control.enqueue(t, ms...)
+	want := control.listAll(t)
 	byPayload := func(ms []storage.Message, p []byte) storage.Message {
 		for _, m := range ms {
 			if string(m.Payload) == string(p) {
@@ -94,16 +94,16 @@ func positionOf(t *testing.T, ms []storage.Message, p []byte) int64 {
 	return 0
 }
 
-func ownDelays(t *testing.T, e *env) {
+func clientTxDelays(t *testing.T, e *env) {
 	at := e.now
-	e.enqueueOwn(t,
+	e.commitEnqueue(t,
 		e.message(payload([]byte("late")), delay(time.Minute)),
 		e.message(payload([]byte("passed")), delay(2*time.Second)),
 		e.message(payload([]byte("past")), func(m *storage.NewMessage) { m.AvailableTime = at.Add(-time.Hour) }),
 	)
 	e.advance(t, 10*time.Second)
-	require.Equal(t, 3, e.place(t).Inserted)
-	for _, m := range e.all(t) {
+	require.Equal(t, 3, e.ingest(t).Inserted)
+	for _, m := range e.listAll(t) {
 		sameTime(t, at, m.CreateTime, "create time is the statement's time")
 		want := e.now
 		if string(m.Payload) == "late" {
@@ -120,14 +120,14 @@ func ownDelays(t *testing.T, e *env) {
 	require.Len(t, e.claimN(t, 10), 1)
 }
 
-func ownLimits(t *testing.T, e *env) {
+func clientTxLimits(t *testing.T, e *env) {
 	long := strings.Repeat("x", 256)
 	many := map[string]string{}
 	for i := range 65 {
 		many[strings.Repeat("k", i+1)] = ""
 	}
 	bad := map[string]func(*storage.NewMessage){
-		"payload":         payload(make([]byte, ownPayload+1)),
+		"payload":         payload(make([]byte, clientTxPayload+1)),
 		"content type":    func(m *storage.NewMessage) { m.ContentType = long },
 		"idempotency key": func(m *storage.NewMessage) { m.IdempotencyKey = long },
 		"ordering key":    func(m *storage.NewMessage) { m.OrderingKey = strings.Repeat("ü", 128) },
@@ -146,10 +146,10 @@ func ownLimits(t *testing.T, e *env) {
 		"available time": func(m *storage.NewMessage) { m.AvailableTime = time.Date(2201, 1, 1, 0, 0, 0, 0, time.UTC) },
 		"expire time":    func(m *storage.NewMessage) { m.ExpireTime = time.Date(2201, 1, 1, 0, 0, 0, 0, time.UTC) },
 	}
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		for name, mod := range bad {
 			s := e.begin(t, e.anyLevel())
-			err := e.appendOwn(s, t, e.message(mod))
+			err := e.enqueueInTx(s, t, e.message(mod))
 			require.Error(t, err, name)
 			require.True(t, e.in.ClientTx.Refused(err), "%s: %v", name, err)
 			require.NoError(t, s.Rollback())
@@ -173,7 +173,7 @@ func ownLimits(t *testing.T, e *env) {
 		require.NoError(t, s.Rollback())
 	})
 	// Values exactly at the limits are accepted, as is a message with only a payload.
-	e.enqueueOwn(t, e.message(payload(make([]byte, ownPayload)), func(m *storage.NewMessage) {
+	e.commitEnqueue(t, e.message(payload(make([]byte, clientTxPayload)), func(m *storage.NewMessage) {
 		m.ContentType, m.IdempotencyKey = long[1:], long[1:]
 		m.Attributes = map[string]string{"a": strings.Repeat("x", 64<<10-1)}
 	}))
@@ -184,7 +184,7 @@ func ownLimits(t *testing.T, e *env) {
 	_, err = s.Query(e.sqlOf(t, storage.TransactionEnqueue), []byte("x"), nil, `{"a": "1", "b": "\\\\x", "a": "2"}`, nil, nil, nil, nil, nil, nil, nil)
 	require.NoError(t, err)
 	require.NoError(t, s.Commit())
-	require.Equal(t, 3, e.place(t).Inserted)
+	require.Equal(t, 3, e.ingest(t).Inserted)
 	got := e.claimN(t, 10)
 	require.Len(t, got, 3)
 	for _, m := range got {
@@ -195,20 +195,20 @@ func ownLimits(t *testing.T, e *env) {
 	}
 }
 
-func ownEnqueueRolledBack(t *testing.T, e *env) {
-	e.unchanged(t, func() {
+func clientTxEnqueueRolledBack(t *testing.T, e *env) {
+	e.requireUnchanged(t, func() {
 		for _, end := range []func(ClientSession){
 			func(s ClientSession) { require.NoError(t, s.Rollback()) }, func(s ClientSession) { s.Kill() },
 		} {
 			s := e.begin(t, e.anyLevel())
-			require.NoError(t, e.appendOwn(s, t, e.message(keyed("key", "content"))))
+			require.NoError(t, e.enqueueInTx(s, t, e.message(idempotent("key", "content"))))
 			end(s)
-			require.Zero(t, e.place(t).Inserted)
+			require.Zero(t, e.ingest(t).Inserted)
 		}
 	})
 }
 
-func ownDuplicate(t *testing.T, e *env) {
+func clientTxDuplicate(t *testing.T, e *env) {
 	m := e.message(payload([]byte("same\x00")), func(m *storage.NewMessage) {
 		m.IdempotencyKey, m.OrderingKey, m.ContentType, m.Priority, m.MaxAttempts = "key", "ördering", "type/ü", -3, 9
 		m.Attributes = map[string]string{"b": "1", "a": "2", "": "3", "ü": "ß", "B": "\n", "aa": ""}
@@ -217,18 +217,18 @@ func ownDuplicate(t *testing.T, e *env) {
 	// Duplicates of an enqueued message are dropped within one transaction, across transactions and
 	// after the message has completed.
 	first := e.enqueue(t, m)[0]
-	e.enqueueOwn(t, m, m)
-	e.enqueueOwn(t, m)
-	done := e.place(t)
+	e.commitEnqueue(t, m, m)
+	e.commitEnqueue(t, m)
+	done := e.ingest(t)
 	require.Equal(t, [3]int{0, 3, 0}, [3]int{done.Inserted, done.Duplicates, done.Reused})
-	require.Len(t, e.all(t), 1)
+	require.Len(t, e.listAll(t), 1)
 	e.complete(t, e.claimOne(t))
-	e.enqueueOwn(t, m)
-	require.Equal(t, 1, e.place(t).Duplicates)
+	e.commitEnqueue(t, m)
+	require.Equal(t, 1, e.ingest(t).Duplicates)
 	// Conversely, Enqueue recognizes an ingested message as a duplicate.
 	m.IdempotencyKey = "other"
-	e.enqueueOwn(t, m)
-	require.Equal(t, 1, e.place(t).Inserted)
+	e.commitEnqueue(t, m)
+	require.Equal(t, 1, e.ingest(t).Inserted)
 	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 	require.NoError(t, err)
 	require.Equal(t, storage.EnqueueDuplicate, res.Items[0].Status, "both have the same content hash")
@@ -236,11 +236,11 @@ func ownDuplicate(t *testing.T, e *env) {
 	// The key can be reused once its message is past retention (E5).
 	e.advance(t, 2*time.Hour)
 	m.IdempotencyKey = "key"
-	e.enqueueOwn(t, m)
-	require.Equal(t, 1, e.place(t).Inserted)
+	e.commitEnqueue(t, m)
+	require.Equal(t, 1, e.ingest(t).Inserted)
 }
 
-func ownReused(t *testing.T, e *env) {
+func clientTxReused(t *testing.T, e *env) {
 	m := e.message(payload([]byte("first")), func(m *storage.NewMessage) { m.IdempotencyKey = "key" })
 	m.ContentHash = storage.ContentHash(&m)
 	first := e.enqueue(t, m)[0]
@@ -254,8 +254,8 @@ func ownReused(t *testing.T, e *env) {
 		other := m
 		mod(&other)
 		fine := e.message(payload([]byte("fine")))
-		e.enqueueOwn(t, fine, other)
-		done := e.place(t)
+		e.commitEnqueue(t, fine, other)
+		done := e.ingest(t)
 		require.Equal(t, [3]int{1, 0, 1}, [3]int{done.Inserted, done.Duplicates, done.Reused}, "the other row must be ingested")
 		dead := e.list(t, storage.ListMessagesParams{States: []storage.State{storage.StateDead}, Payload: true, Limit: 1})[0]
 		require.Equal(t, storage.DeadReasonKeyReused, dead.DeadReason)
@@ -272,7 +272,7 @@ func ownReused(t *testing.T, e *env) {
 	require.Equal(t, storage.Enqueued{Status: storage.EnqueueDuplicate, Ref: first, State: storage.StateProcessing}, res.Items[0])
 }
 
-func ownPlacedOnce(t *testing.T, e *env) {
+func clientTxIngestedOnce(t *testing.T, e *env) {
 	const transactions, each = 20, 10
 	for i := range transactions {
 		ms := make([]storage.NewMessage, each)
@@ -282,10 +282,10 @@ func ownPlacedOnce(t *testing.T, e *env) {
 				ms[k].IdempotencyKey = string([]byte{'a' + byte(i), 'a' + byte(k)})
 			}
 		}
-		e.enqueueOwn(t, ms...)
+		e.commitEnqueue(t, ms...)
 	}
 	var wg sync.WaitGroup
-	for _, store := range []storage.Store{e.store, e.other, e.store, e.other} {
+	for _, store := range []storage.Store{e.store, e.replica, e.store, e.replica} {
 		wg.Go(func() {
 			for range 30 {
 				_, _ = store.Ingest(t.Context(), storage.IngestParams{Limit: 9})
@@ -293,9 +293,9 @@ func ownPlacedOnce(t *testing.T, e *env) {
 		})
 	}
 	wg.Wait()
-	e.place(t)
+	e.ingest(t)
 	seen := map[string]bool{}
-	for _, m := range e.all(t) {
+	for _, m := range e.listAll(t) {
 		require.False(t, seen[string(m.Payload)], "ingested twice")
 		seen[string(m.Payload)] = true
 	}

@@ -17,11 +17,11 @@ import (
 
 // ownOpenFor is how long the transaction of ownOpen stays open; environment-free, since the
 // rule is the same for a minute, only dearer.
-const ownOpenFor = 3 * time.Second
+const clientTxOpenFor = 3 * time.Second
 
 // clientTxOpen keeps a transaction open after it has marked one message and enqueued others.
 // Operations on other rows in the same tables and ordering keys must not wait for it.
-func ownOpen(t *testing.T, e *env) {
+func clientTxOpen(t *testing.T, e *env) {
 	const slow = time.Second
 	e.enqueue(t, e.message(ordered("k1")), e.message(ordered("k1")), e.message(ordered("k2")), e.message(ordered("k2")))
 	s := e.begin(t, e.anyLevel()) // connect first, because the lease is short
@@ -29,8 +29,8 @@ func ownOpen(t *testing.T, e *env) {
 	rows, err := e.mark(s, t, mine, storage.ActionComplete)
 	require.NoError(t, err)
 	require.Len(t, rows, 1)
-	require.NoError(t, e.appendOwn(s, t, e.message(ordered("k2"), payload([]byte("open")))))
-	require.NoError(t, e.appendOwn(s, t, e.message(payload([]byte("open")))))
+	require.NoError(t, e.enqueueInTx(s, t, e.message(ordered("k2"), payload([]byte("open")))))
+	require.NoError(t, e.enqueueInTx(s, t, e.message(payload([]byte("open")))))
 	quick := func(what string, f func()) {
 		t.Helper()
 		began := time.Now()
@@ -38,10 +38,10 @@ func ownOpen(t *testing.T, e *env) {
 		require.Less(t, time.Since(began), slow, what)
 	}
 	rounds := 0
-	for began := time.Now(); time.Since(began) < ownOpenFor; rounds++ {
+	for began := time.Now(); time.Since(began) < clientTxOpenFor; rounds++ {
 		quick("enqueue", func() { e.enqueue(t, e.message(), e.message(ordered("k2"))) })
-		quick("own enqueue", func() { e.enqueueOwn(t, e.message(), e.message(ordered("k2")), e.message(ordered("k1"))) })
-		quick("place", func() { require.Equal(t, 3, e.place(t).Inserted) })
+		quick("own enqueue", func() { e.commitEnqueue(t, e.message(), e.message(ordered("k2")), e.message(ordered("k1"))) })
+		quick("place", func() { require.Equal(t, 3, e.ingest(t).Inserted) })
 		var got []storage.Claimed
 		quick("claim", func() { got = e.claimN(t, 100) })
 		require.NotEmpty(t, got)
@@ -51,7 +51,7 @@ func ownOpen(t *testing.T, e *env) {
 			if i%2 == 0 {
 				quick("settle", func() { e.complete(t, c) })
 			} else {
-				quick("own settle", func() { e.marked(t, settlement(c, storage.ActionComplete)) })
+				quick("own settle", func() { e.commitMark(t, settlement(c, storage.ActionComplete)) })
 			}
 		}
 		quick("finish", func() { e.finishMarks(t) })
@@ -60,7 +60,7 @@ func ownOpen(t *testing.T, e *env) {
 	require.Greater(t, rounds, 3)
 	require.NoError(t, s.Commit())
 	require.Len(t, e.finishMarks(t).Finished, 1)
-	require.Equal(t, 2, e.place(t).Inserted)
+	require.Equal(t, 2, e.ingest(t).Inserted)
 	found := map[string]bool{}
 	for _, c := range e.claimN(t, 100) {
 		found[c.Message.OrderingKey] = true
@@ -69,7 +69,7 @@ func ownOpen(t *testing.T, e *env) {
 }
 
 // clientTxLoad is the state of a randomized load test on one queue.
-type ownLoad struct {
+type clientTxLoad struct {
 	*env
 
 	t     *testing.T
@@ -78,7 +78,7 @@ type ownLoad struct {
 	// lease is the claim duration. preDelay and holdTime are the longest pauses before and inside a
 	// transaction. Without row locks an open transaction blocks every writer, so holdTime is
 	// shorter and lease is longer.
-	lease, late, long time.Duration
+	lease, preDelay, holdTime time.Duration
 
 	mu sync.Mutex
 	// plain counts committed messages without an idempotency key. idem holds the committed keys.
@@ -89,13 +89,13 @@ type ownLoad struct {
 	faults []string
 }
 
-func (l *ownLoad) count(what string) {
+func (l *clientTxLoad) count(what string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.counts[what]++
 }
 
-func (l *ownLoad) fault(format string, args ...any) {
+func (l *clientTxLoad) fault(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.faults = append(l.faults, fmt.Sprintf(format, args...))
@@ -104,31 +104,31 @@ func (l *ownLoad) fault(format string, args ...any) {
 // clientTxRandom runs client transactions at random isolation levels, and randomly delays, rolls
 // back or kills them. Meanwhile two replicas ingest, finish and settle while losing connections. At
 // the end, the messages must match the committed transactions.
-func ownRandom(t *testing.T, e *env) {
+func clientTxRandom(t *testing.T, e *env) {
 	set := settings()
 	set.MaxAttempts, set.Retry = 6, storage.RetryPolicy{Min: 5 * time.Millisecond, Max: 50 * time.Millisecond, Multiplier: 2}
-	e = e.on(e.newQueue(t, set))
-	l := &ownLoad{
+	e = e.withQueue(e.newQueue(t, set))
+	l := &clientTxLoad{
 		env: e, t: t, table: fmt.Sprintf("own_business_%d", e.queue.ID),
-		lease: 300 * time.Millisecond, late: 400 * time.Millisecond, long: 700 * time.Millisecond,
+		lease: 300 * time.Millisecond, preDelay: 400 * time.Millisecond, holdTime: 700 * time.Millisecond,
 		idem: map[string]bool{}, counts: map[string]int{}, claims: map[storage.Ref]int32{},
 	}
 	if !e.caps.RowLocks {
-		l.lease, l.late, l.long = 1200*time.Millisecond, 1300*time.Millisecond, 30*time.Millisecond
+		l.lease, l.preDelay, l.holdTime = 1200*time.Millisecond, 1300*time.Millisecond, 30*time.Millisecond
 	}
 	e.in.ClientTx.Exec(t, "CREATE TABLE "+l.table+" (message_id TEXT NOT NULL, claim_token TEXT NOT NULL, outcome TEXT NOT NULL)")
-	var load, upkeep sync.WaitGroup
+	var load, jobs sync.WaitGroup
 	for p := range 3 {
 		load.Go(func() { l.produce(p) })
 	}
 	for w := range 5 {
 		load.Go(func() { l.work(w) })
 	}
-	var stopUpkeep atomic.Bool
-	for _, store := range []storage.Store{e.store, e.other} {
-		upkeep.Go(func() { l.serve(store, &stopUpkeep) })
+	var stopJobs atomic.Bool
+	for _, store := range []storage.Store{e.store, e.replica} {
+		jobs.Go(func() { l.serve(store, &stopJobs) })
 	}
-	upkeep.Go(func() { l.check(&stopUpkeep) })
+	jobs.Go(func() { l.check(&stopJobs) })
 	for range 8 {
 		time.Sleep(time.Second) // let the load run between disconnects
 		if e.in.Disconnect != nil {
@@ -137,8 +137,8 @@ func ownRandom(t *testing.T, e *env) {
 	}
 	l.stop.Store(true)
 	load.Wait()
-	stopUpkeep.Store(true)
-	upkeep.Wait()
+	stopJobs.Store(true)
+	jobs.Wait()
 	l.drain()
 	l.verify()
 	t.Logf("%d messages; %v", l.plain+len(l.idem), l.counts)
@@ -147,14 +147,14 @@ func ownRandom(t *testing.T, e *env) {
 	}
 }
 
-func (l *ownLoad) level() string {
+func (l *clientTxLoad) level() string {
 	levels := l.in.ClientTx.Levels
 	return levels[rand.IntN(len(levels))]
 }
 
-func (l *ownLoad) produce(p int) {
+func (l *clientTxLoad) produce(p int) {
 	for n := 0; !l.stop.Load(); {
-		s := l.begin(failLater{}, l.level())
+		s := l.begin(panicT{}, l.level())
 		plain, idem := 0, []string(nil)
 		var err error
 		for range 1 + rand.IntN(5) {
@@ -170,12 +170,12 @@ func (l *ownLoad) produce(p int) {
 			} else {
 				plain++
 			}
-			if err = l.appendOwn(s, failLater{}, m); err != nil {
+			if err = l.enqueueInTx(s, panicT{}, m); err != nil {
 				break
 			}
 		}
 		if rand.IntN(10) == 0 {
-			time.Sleep(rand.N(l.long)) // simulate a slow transaction
+			time.Sleep(rand.N(l.holdTime)) // simulate a slow transaction
 		}
 		switch {
 		case err != nil || rand.IntN(7) == 0:
@@ -204,7 +204,7 @@ func (l *ownLoad) produce(p int) {
 	}
 }
 
-func (l *ownLoad) work(w int) {
+func (l *clientTxLoad) work(w int) {
 	for !l.stop.Load() {
 		res, err := l.store.Claim(l.t.Context(), storage.ClaimParams{
 			QueueID: l.queue.ID, Calls: []storage.ClaimCall{call(fmt.Sprint("w", w), 1+rand.IntN(4), l.lease)},
@@ -219,9 +219,9 @@ func (l *ownLoad) work(w int) {
 			l.mu.Unlock()
 			switch z := rand.IntN(100); {
 			case z < 65:
-				l.settleOwn(c)
+				l.settleInTx(c)
 			case z < 92:
-				a := ownActions[rand.IntN(3)]
+				a := clientTxActions[rand.IntN(3)]
 				_, _ = l.store.Settle(l.t.Context(), storage.SettleParams{Items: []storage.Settlement{
 					{Ref: c.Message.Ref, Token: c.Token, Action: a, HasDelay: true},
 				}})
@@ -234,13 +234,13 @@ func (l *ownLoad) work(w int) {
 }
 
 // settleInTx settles c and inserts an application row in the same transaction.
-func (l *ownLoad) settleOwn(c storage.Claimed) {
+func (l *clientTxLoad) settleInTx(c storage.Claimed) {
 	if rand.IntN(8) == 0 {
-		time.Sleep(rand.N(l.late)) // sometimes outlasts the lease
+		time.Sleep(rand.N(l.preDelay)) // sometimes outlasts the lease
 	}
-	s := l.begin(failLater{}, l.level())
-	item := storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: ownActions[[]int{0, 0, 0, 0, 1, 2}[rand.IntN(6)]], HasDelay: rand.IntN(2) == 0}
-	rows, err := l.markAs(s, failLater{}, item)
+	s := l.begin(panicT{}, l.level())
+	item := storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: clientTxActions[[]int{0, 0, 0, 0, 1, 2}[rand.IntN(6)]], HasDelay: rand.IntN(2) == 0}
+	rows, err := l.markAs(s, panicT{}, item)
 	if err == nil && len(rows) == 1 {
 		_, err = s.Query(fmt.Sprintf("INSERT INTO %s VALUES ('%s', '%s', '%s')", l.table,
 			wireid.Message(c.Message.Ref), wireid.Token(c.Token), rows[0][0]))
@@ -259,7 +259,7 @@ func (l *ownLoad) settleOwn(c storage.Claimed) {
 		return
 	}
 	if rand.IntN(8) == 0 {
-		time.Sleep(rand.N(l.long)) // may keep the transaction open past the lease end
+		time.Sleep(rand.N(l.holdTime)) // may keep the transaction open past the lease end
 	}
 	switch z := rand.IntN(100); {
 	case z < 12:
@@ -281,7 +281,7 @@ func (l *ownLoad) settleOwn(c storage.Claimed) {
 }
 
 // serve runs a replica's background jobs until stop is set.
-func (l *ownLoad) serve(store storage.Store, stop *atomic.Bool) {
+func (l *clientTxLoad) serve(store storage.Store, stop *atomic.Bool) {
 	var after storage.Ref
 	for !stop.Load() {
 		ctx := l.t.Context()
@@ -297,12 +297,12 @@ func (l *ownLoad) serve(store storage.Store, stop *atomic.Bool) {
 }
 
 // check polls for ordering keys that have more than one live lease (O1).
-func (l *ownLoad) check(stop *atomic.Bool) {
+func (l *clientTxLoad) check(stop *atomic.Bool) {
 	for !stop.Load() {
-		res, err := l.other.ListMessages(l.t.Context(), storage.ListMessagesParams{
+		res, err := l.replica.ListMessages(l.t.Context(), storage.ListMessagesParams{
 			QueueID: l.queue.ID, States: []storage.State{storage.StateProcessing}, Limit: 1000,
 		})
-		now, errNow := l.other.Now(l.t.Context())
+		now, errNow := l.replica.Now(l.t.Context())
 		if err == nil && errNow == nil {
 			held := map[string]storage.Ref{}
 			for _, m := range res.Messages {
@@ -321,7 +321,7 @@ func (l *ownLoad) check(stop *atomic.Bool) {
 }
 
 // drain completes the remaining messages and records a failure if any is stuck.
-func (l *ownLoad) drain() {
+func (l *clientTxLoad) drain() {
 	deadline := time.Now().Add(60 * time.Second)
 	for time.Now().Before(deadline) {
 		ctx := l.t.Context()
@@ -346,7 +346,7 @@ func (l *ownLoad) drain() {
 	l.fault("O9: the queue did not drain")
 }
 
-func (l *ownLoad) verify() {
+func (l *clientTxLoad) verify() {
 	t := l.t
 	final := map[storage.Ref]storage.Message{}
 	lastOf := map[string]int{} // producer and key -> number of the last message

@@ -13,7 +13,7 @@ import (
 )
 
 // clientTxActions lists the settlements available in a client transaction.
-var ownActions = []storage.Action{storage.ActionComplete, storage.ActionRetry, storage.ActionDeadLetter}
+var clientTxActions = []storage.Action{storage.ActionComplete, storage.ActionRetry, storage.ActionDeadLetter}
 
 func outcomeText(o storage.Outcome) string {
 	return map[storage.Outcome]string{
@@ -44,13 +44,13 @@ func (e *env) requireMarked(t *testing.T, c storage.Claimed, as storage.Action, 
 	return same
 }
 
-func ownSettle(t *testing.T, e *env, level string) {
+func clientTxSettle(t *testing.T, e *env, level string) {
 	for _, act := range actions[:3] {
 		t.Run(act.name, func(t *testing.T) {
-			e := e.on(e.newQueue(t, settings()))
+			e := e.withQueue(e.newQueue(t, settings()))
 			// Settle an identical message through the store, as the expected result.
-			e.many(t, 2)
-			twin, mine := e.claimOne(t), e.claimOne(t)
+			e.enqueueN(t, 2)
+			control, mine := e.claimOne(t), e.claimOne(t)
 			s := e.begin(t, level)
 			rows, err := e.mark(s, t, mine, act.action)
 			require.NoError(t, err)
@@ -60,11 +60,11 @@ func ownSettle(t *testing.T, e *env, level string) {
 			require.Empty(t, e.finishMarks(t).Finished, "nothing to finish yet")
 			require.NoError(t, s.Commit())
 
-			require.Equal(t, storage.ItemApplied, e.settle(t, settlement(twin, act.action))[0].Status)
-			facts := e.settle(t, settlement(twin, act.action))[0]
+			require.Equal(t, storage.ItemApplied, e.settle(t, settlement(control, act.action))[0].Status)
+			wantResult := e.settle(t, settlement(control, act.action))[0]
 			check := func(when string) {
-				require.Equal(t, facts, e.requireMarked(t, mine, act.action, act.outcome), when)
-				want, got := e.get(t, twin.Message.Ref), e.get(t, mine.Message.Ref)
+				require.Equal(t, wantResult, e.requireMarked(t, mine, act.action, act.outcome), when)
+				want, got := e.get(t, control.Message.Ref), e.get(t, mine.Message.Ref)
 				want.Ref, got.Ref = storage.Ref{}, storage.Ref{}
 				require.Equal(t, want, got, "%s: must match the message settled through the store", when)
 				stats, err := e.store.QueueStats(t.Context(), e.queue.ID)
@@ -72,7 +72,7 @@ func ownSettle(t *testing.T, e *env, level string) {
 				require.Equal(t, [3]int64{2, 0, 0}, [3]int64{stats.Completed + stats.Dead + stats.Delayed, stats.Leased, stats.LeaseExpired}, when)
 			}
 			check("before it is finished")
-			e.unchanged(t, func() {
+			e.requireUnchanged(t, func() {
 				e.sweep(t, mine.Message.Ref)
 				require.Empty(t, e.claimN(t, 10), "a settling message is not claimable")
 			})
@@ -81,7 +81,7 @@ func ownSettle(t *testing.T, e *env, level string) {
 			require.Empty(t, e.finishMarks(t).Finished, "once")
 			check("after it is finished")
 			if act.action == storage.ActionRetry {
-				require.Equal(t, []storage.QueueReady{{QueueID: e.queue.ID, ReadyTime: facts.AvailableTime}}, done.Ready)
+				require.Equal(t, []storage.QueueReady{{QueueID: e.queue.ID, ReadyTime: wantResult.AvailableTime}}, done.Ready)
 				e.advance(t, time.Minute)
 				require.Len(t, e.claimN(t, 10), 2, "both messages are redelivered")
 			}
@@ -89,11 +89,11 @@ func ownSettle(t *testing.T, e *env, level string) {
 	}
 }
 
-func ownMarkRolledBack(t *testing.T, e *env, level string) {
-	e.one(t)
+func clientTxMarkRolledBack(t *testing.T, e *env, level string) {
+	e.enqueueOne(t)
 	c := e.claimOne(t)
-	for _, a := range ownActions {
-		e.unchanged(t, func() {
+	for _, a := range clientTxActions {
+		e.requireUnchanged(t, func() {
 			s := e.begin(t, level)
 			rows, err := e.mark(s, t, c, a)
 			require.NoError(t, err)
@@ -107,11 +107,11 @@ func ownMarkRolledBack(t *testing.T, e *env, level string) {
 }
 
 // clientTxFence violates each fence condition in turn: id, state, token and lease.
-func ownFence(t *testing.T, e *env, level string) {
-	other := e.on(e.newQueue(t, settings()))
-	other.one(t)
+func clientTxFence(t *testing.T, e *env, level string) {
+	other := e.withQueue(e.newQueue(t, settings()))
+	other.enqueueOne(t)
 	foreign := other.claimOne(t)
-	e.many(t, 3)
+	e.enqueueN(t, 3)
 	c, pending := e.claimOne(t), e.claimOneAs(t, "w", 2*lease)
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlementOf(pending.Message.Ref, pending.Token, storage.ActionRelease))[0].Status)
 	over := e.claimOneAs(t, "w", time.Second)
@@ -125,9 +125,9 @@ func ownFence(t *testing.T, e *env, level string) {
 		"another queue": foreign, "no such message": gone, "wrong token": wrong, "no token": none,
 		"not claimed": pending, "lease expired": over,
 	}
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		for name, bad := range refused {
-			for _, a := range ownActions {
+			for _, a := range clientTxActions {
 				s := e.begin(t, level)
 				rows, err := e.mark(s, t, bad, a)
 				require.NoError(t, err, name)
@@ -166,43 +166,43 @@ func ownFence(t *testing.T, e *env, level string) {
 
 // requireSkipsLocked asserts that a claim is empty while a client transaction is open. It does
 // nothing without row locks, because the claim would block.
-func (e *env) claimsNothing(t *testing.T, why string) {
+func (e *env) requireSkipsLocked(t *testing.T, why string) {
 	t.Helper()
 	if e.caps.RowLocks {
 		require.Empty(t, e.claimN(t, 10), why)
 	}
 }
 
-func ownLeaseEnds(t *testing.T, e *env, level string) {
-	e.one(t)
+func clientTxLeaseEnds(t *testing.T, e *env, level string) {
+	e.enqueueOne(t)
 	c := e.claimOneAs(t, "w", 300*time.Millisecond)
 	s := e.begin(t, level)
 	rows, err := e.mark(s, t, c, storage.ActionComplete)
 	require.NoError(t, err)
 	require.Len(t, rows, 1)
 	e.waitClock(t, c.Message.LeaseEnd)
-	e.claimsNothing(t, "the row lock protects the claim after lease expiry")
+	e.requireSkipsLocked(t, "the row lock protects the claim after lease expiry")
 	if e.caps.RowLocks {
 		got := e.renew(t, renewal(c, lease))[0]
 		require.Equal(t, storage.ItemUnknown, got.Status, "the renewal times out on the row lock")
 		e.sweep(t, c.Message.Ref)
 	}
 	require.NoError(t, s.Commit())
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.requireMarked(t, c, storage.ActionComplete, storage.OutcomeCompleted)
 	require.Len(t, e.finishMarks(t).Finished, 1)
 	e.requireMarked(t, c, storage.ActionComplete, storage.OutcomeCompleted)
 	require.Equal(t, storage.StateCompleted, e.get(t, c.Message.Ref).State)
 }
 
-func ownRollbackLate(t *testing.T, e *env, level string) {
-	e.one(t)
+func clientTxRollbackLate(t *testing.T, e *env, level string) {
+	e.enqueueOne(t)
 	c := e.claimOneAs(t, "w", time.Second)
 	s := e.begin(t, level)
 	_, err := e.mark(s, t, c, storage.ActionDeadLetter)
 	require.NoError(t, err)
 	e.advance(t, 2*time.Second)
-	e.claimsNothing(t, "held")
+	e.requireSkipsLocked(t, "held")
 	require.NoError(t, s.Rollback())
 	next := e.claimOne(t)
 	require.Equal(t, c.Message.Ref, next.Message.Ref)
@@ -210,8 +210,8 @@ func ownRollbackLate(t *testing.T, e *env, level string) {
 	require.Empty(t, e.finishMarks(t).Finished)
 }
 
-func ownKilled(t *testing.T, e *env, level string) {
-	e.one(t)
+func clientTxKilled(t *testing.T, e *env, level string) {
+	e.enqueueOne(t)
 	c := e.claimOneAs(t, "w", time.Second)
 	s := e.begin(t, level)
 	_, err := e.mark(s, t, c, storage.ActionComplete)
@@ -222,19 +222,19 @@ func ownKilled(t *testing.T, e *env, level string) {
 	require.Eventually(t, func() bool {
 		got := e.claimN(t, 1)
 		return len(got) == 1 && got[0].Message.Attempt == 2
-	}, soon, pollEvery)
+	}, hangTimeout, pollEvery)
 	require.Empty(t, e.finishMarks(t).Finished)
 }
 
 // clientTxLocked makes the settlement statement wait for a row lock until the lease has expired.
-func ownHeld(t *testing.T, e *env, level string) {
+func clientTxLocked(t *testing.T, e *env, level string) {
 	for _, how := range []struct {
 		name string
 		kind LockKind
 	}{{"only_locked", LockOnly}, {"really_updated", LockAndUpdate}} {
 		t.Run(how.name, func(t *testing.T) {
-			e := e.on(e.newQueue(t, settings()))
-			e.one(t)
+			e := e.withQueue(e.newQueue(t, settings()))
+			e.enqueueOne(t)
 			c := e.claimOneAs(t, "w", 400*time.Millisecond)
 			release := e.in.LockRow(t, c.Message.Ref, how.kind)
 			var (
@@ -243,15 +243,15 @@ func ownHeld(t *testing.T, e *env, level string) {
 				err  error
 			)
 			wg.Go(func() {
-				s := e.begin(failLater{}, level)
-				rows, err = e.mark(s, failLater{}, c, storage.ActionComplete)
+				s := e.begin(panicT{}, level)
+				rows, err = e.mark(s, panicT{}, c, storage.ActionComplete)
 				if err == nil && len(rows) > 0 {
 					err = s.Commit()
 					return
 				}
 				_ = s.Rollback()
 			})
-			e.waitsOrMoment(t)
+			e.awaitLockWait(t)
 			e.waitClock(t, c.Message.LeaseEnd)
 			release()
 			wg.Wait()
@@ -268,30 +268,30 @@ func ownHeld(t *testing.T, e *env, level string) {
 }
 
 // panicT is a require.TestingT that panics on failure, for use outside the test goroutine.
-type failLater struct{}
+type panicT struct{}
 
-func (failLater) Errorf(format string, _ ...any) { panic(format) }
-func (failLater) FailNow()                       { panic("failed") }
+func (panicT) Errorf(format string, _ ...any) { panic(format) }
+func (panicT) FailNow()                       { panic("failed") }
 
 // awaitLockWait returns once a session is waiting for a lock, or after a short sleep if the backend
 // cannot report that.
-func (e *env) waitsOrMoment(t *testing.T) {
+func (e *env) awaitLockWait(t *testing.T) {
 	t.Helper()
 	if e.in.Waiting == nil {
 		time.Sleep(50 * time.Millisecond)
 		return
 	}
-	require.Eventually(t, func() bool { return e.in.Waiting(t) }, soon, pollEvery)
+	require.Eventually(t, func() bool { return e.in.Waiting(t) }, hangTimeout, pollEvery)
 }
 
-func ownOutcome(t *testing.T, e *env) {
+func clientTxOutcome(t *testing.T, e *env) {
 	for _, act := range actions {
-		e.one(t)
+		e.enqueueOne(t)
 		c := e.claimOne(t)
 		require.Nil(t, e.readOutcome(t, c), "not settled")
 		want := settlement(c, act.action)
 		if act.action != storage.ActionRelease {
-			row := e.marked(t, want)
+			row := e.commitMark(t, want)
 			require.Equal(t, row, e.readOutcome(t, c), "from the mark")
 			wrong := c
 			wrong.Token[0] ^= 1
@@ -305,10 +305,10 @@ func ownOutcome(t *testing.T, e *env) {
 	}
 }
 
-func ownLastAttempt(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(1))
+func clientTxLastAttempt(t *testing.T, e *env) {
+	ref := e.enqueueOne(t, maxAttempts(1))
 	c := e.claimOne(t)
-	row := e.marked(t, settlement(c, storage.ActionRetry))
+	row := e.commitMark(t, settlement(c, storage.ActionRetry))
 	require.Equal(t, []string{"DEAD", "ATTEMPTS_EXHAUSTED"}, row[:2])
 	m := e.get(t, ref)
 	require.Equal(t, storage.StateDead, m.State)
@@ -319,12 +319,12 @@ func ownLastAttempt(t *testing.T, e *env) {
 	e.requireMarked(t, c, storage.ActionRetry, storage.OutcomeDead)
 }
 
-func ownCancelled(t *testing.T, e *env) {
-	for _, a := range ownActions {
-		ref := e.one(t)
+func clientTxCancelled(t *testing.T, e *env) {
+	for _, a := range clientTxActions {
+		ref := e.enqueueOne(t)
 		c := e.claimOne(t)
 		require.Equal(t, storage.StateProcessing, e.cancel(t, ref))
-		row := e.marked(t, settlement(c, a))
+		row := e.commitMark(t, settlement(c, a))
 		want := map[storage.Action]string{storage.ActionComplete: "COMPLETED", storage.ActionRetry: "CANCELLED", storage.ActionDeadLetter: "DEAD"}[a]
 		require.Equal(t, want, row[0])
 		state := e.get(t, ref).State
@@ -335,44 +335,44 @@ func ownCancelled(t *testing.T, e *env) {
 	}
 }
 
-func ownExpired(t *testing.T, e *env) {
-	ref := e.one(t, expires(e.now.Add(time.Second)))
+func clientTxExpired(t *testing.T, e *env) {
+	ref := e.enqueueOne(t, expires(e.now.Add(time.Second)))
 	c := e.claimOne(t)
 	e.advance(t, 2*time.Second)
-	row := e.marked(t, settlement(c, storage.ActionRetry))
+	row := e.commitMark(t, settlement(c, storage.ActionRetry))
 	require.Equal(t, []string{"DEAD", "EXPIRED"}, row[:2])
 	e.finishMarks(t)
 	e.requireDead(t, ref, storage.DeadReasonExpired, 1)
 	// A completion succeeds even after the expire time.
-	e.one(t, expires(e.now.Add(time.Second)))
+	e.enqueueOne(t, expires(e.now.Add(time.Second)))
 	c = e.claimOne(t)
 	e.advance(t, 2*time.Second)
-	require.Equal(t, "COMPLETED", e.marked(t, settlement(c, storage.ActionComplete))[0])
+	require.Equal(t, "COMPLETED", e.commitMark(t, settlement(c, storage.ActionComplete))[0])
 }
 
-func ownRetryDelay(t *testing.T, e *env) {
+func clientTxRetryDelay(t *testing.T, e *env) {
 	retry := func(c storage.Claimed, has bool, d time.Duration) storage.Settlement {
 		return storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionRetry, HasDelay: has, Delay: d}
 	}
-	e.one(t)
+	e.enqueueOne(t)
 	c := e.claimOne(t)
-	e.marked(t, retry(c, false, 0))
+	e.commitMark(t, retry(c, false, 0))
 	sameTime(t, e.now.Add(time.Second), e.settle(t, settlement(c, storage.ActionRetry))[0].AvailableTime, "the policy, first attempt")
 	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "ready time before Finish")
 	e.finishMarks(t)
 	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "ready time after Finish")
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advance(t, time.Second)
 	c = e.claimOne(t)
-	e.marked(t, retry(c, false, 0))
+	e.commitMark(t, retry(c, false, 0))
 	e.finishMarks(t)
 	sameTime(t, e.now.Add(2*time.Second), e.get(t, c.Message.Ref).ReadyTime, "the policy, second attempt")
 	e.advance(t, 2*time.Second)
 	c = e.claimOne(t)
-	e.marked(t, retry(c, true, 0))
+	e.commitMark(t, retry(c, true, 0))
 	e.finishMarks(t)
 	c = e.claimOne(t)
-	e.marked(t, retry(c, true, 250*time.Millisecond))
+	e.commitMark(t, retry(c, true, 250*time.Millisecond))
 	// The delay starts at the settlement. If it elapses before Finish, the ready time becomes now.
 	at := e.now
 	e.advance(t, time.Minute)
@@ -382,14 +382,14 @@ func ownRetryDelay(t *testing.T, e *env) {
 	require.EqualValues(t, 5, e.claimOne(t).Message.Attempt)
 }
 
-func ownErrorText(t *testing.T, e *env) {
+func clientTxErrorText(t *testing.T, e *env) {
 	for _, text := range []string{
 		"", "short", strings.Repeat("x", 2000), strings.Repeat("x", 2001), strings.Repeat("ü", 1001), "x" + strings.Repeat("ü", 1000),
 		strings.Repeat("€", 667), "x" + strings.Repeat("€", 700), strings.Repeat("😀", 501), "xyz" + strings.Repeat("😀", 600),
 	} {
-		e.one(t)
+		e.enqueueOne(t)
 		c := e.claimOne(t)
-		e.marked(t, storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionDeadLetter, Error: text, ReasonCode: "bad"})
+		e.commitMark(t, storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionDeadLetter, Error: text, ReasonCode: "bad"})
 		e.finishMarks(t)
 		got := e.get(t, c.Message.Ref)
 		require.True(t, strings.HasPrefix(text, got.LastError))
@@ -401,7 +401,7 @@ func ownErrorText(t *testing.T, e *env) {
 		}
 		require.Equal(t, "bad", got.ReasonCode)
 	}
-	e.one(t)
+	e.enqueueOne(t)
 	c := e.claimOne(t)
 	for _, code := range []string{strings.Repeat("x", 256), "a\x00b"} {
 		s := e.begin(t, e.anyLevel())
@@ -412,19 +412,19 @@ func ownErrorText(t *testing.T, e *env) {
 	}
 }
 
-func ownFinishedOnce(t *testing.T, e *env) {
+func clientTxFinishedOnce(t *testing.T, e *env) {
 	const n = 60
-	e.many(t, n)
+	e.enqueueN(t, n)
 	claimed := e.claimN(t, n)
 	for _, c := range claimed {
-		e.marked(t, settlement(c, storage.ActionComplete))
+		e.commitMark(t, settlement(c, storage.ActionComplete))
 	}
 	var (
 		wg   sync.WaitGroup
 		lock sync.Mutex
 		seen = map[storage.Ref]int{}
 	)
-	for _, store := range []storage.Store{e.store, e.other, e.store, e.other} {
+	for _, store := range []storage.Store{e.store, e.replica, e.store, e.replica} {
 		wg.Go(func() {
 			for range 20 {
 				res, err := store.Finish(t.Context(), storage.FinishParams{Limit: 7})
@@ -452,11 +452,11 @@ func ownFinishedOnce(t *testing.T, e *env) {
 	require.EqualValues(t, n, stats.Completed)
 }
 
-func ownFinishHeld(t *testing.T, e *env) {
-	e.many(t, 3)
+func clientTxFinishLocked(t *testing.T, e *env) {
+	e.enqueueN(t, 3)
 	claimed := e.claimN(t, 3)
 	for _, c := range claimed {
-		e.marked(t, settlement(c, storage.ActionComplete))
+		e.commitMark(t, settlement(c, storage.ActionComplete))
 	}
 	release := e.in.LockRow(t, claimed[1].Message.Ref, LockOnly)
 	require.Len(t, e.finishMarks(t).Finished, 2, "the others are finished")

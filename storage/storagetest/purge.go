@@ -11,8 +11,8 @@ import (
 )
 
 // purgeTests checks that Purge deletes messages completely and never deletes a claimed one (D6).
-func purgeRules() []rule {
-	return []rule{
+func purgeTests() []testCase {
+	return []testCase{
 		{name: "D6_E5_deletes_messages_keys_and_history", clocks: bothClocks, run: purgeAllKinds},
 		{name: "D6_skips_claimed_messages", clocks: bothClocks, run: purgeClaimed},
 		{name: "D6_E12_skips_settling_messages", clocks: settable, run: purgeMarked, skip: needsMarks},
@@ -21,7 +21,7 @@ func purgeRules() []rule {
 		{name: "D6_E5_keeps_key_reused_by_newer_message", clocks: settable, run: purgeKeyReused},
 		{name: "D6_filters_match_list", clocks: settable, run: purgeFilters},
 		{name: "D6_any_page_size", clocks: settable, run: purgePages},
-		{name: "D6_skips_locked_row", clocks: bothClocks, run: purgeHeld, skip: needsRowLocks},
+		{name: "D6_skips_locked_row", clocks: bothClocks, run: purgeLocked, skip: needsRowLocks},
 	}
 }
 
@@ -31,7 +31,7 @@ func (e *env) purgeAll(t *testing.T, p storage.PurgeParams) storage.BatchResult 
 	if p.Limit == 0 {
 		p.Limit = 100
 	}
-	return e.pass(t, p.Limit, func(after int64) (storage.BatchResult, error) {
+	return e.allPages(t, p.Limit, func(after int64) (storage.BatchResult, error) {
 		p.After = after
 		return e.store.Purge(t.Context(), p)
 	})
@@ -56,38 +56,38 @@ func (e *env) requireGone(t *testing.T, refs ...storage.Ref) {
 
 func purgeAllKinds(t *testing.T, e *env) {
 	const trace = "trace-purge"
-	refs := e.finish(t, trace)
+	refs := e.seedFinished(t, trace)
 	keys := []string{"complete", "dead", "cancel", "pending", "delayed", "retried"}
-	retried := e.enqueue(t, e.message(keyed(trace+"-key-retried", "content"), traced(trace)))[0]
+	retried := e.enqueue(t, e.message(idempotent(trace+"-key-retried", "content"), tagged(trace)))[0]
 	s := settlement(e.claimOne(t), storage.ActionRetry)
 	s.Delay = time.Hour
 	require.Equal(t, storage.ItemApplied, e.settle(t, s)[0].Status)
-	pending := e.enqueue(t, e.message(keyed(trace+"-key-pending", "content"), traced(trace)))[0]
-	delayed := e.enqueue(t, e.message(keyed(trace+"-key-delayed", "content"), traced(trace), delay(time.Hour)))[0]
+	pending := e.enqueue(t, e.message(idempotent(trace+"-key-pending", "content"), tagged(trace)))[0]
+	delayed := e.enqueue(t, e.message(idempotent(trace+"-key-delayed", "content"), tagged(trace), delay(time.Hour)))[0]
 	refs = append(refs, retried, pending, delayed)
-	require.True(t, e.traces(t, trace))
+	require.True(t, e.dumpContains(t, trace))
 	e.purge(t, len(refs), storage.ListMessagesParams{})
 	e.requireGone(t, refs...)
-	require.False(t, e.traces(t, trace), "rows and idempotency keys must be deleted")
+	require.False(t, e.dumpContains(t, trace), "rows and idempotency keys must be deleted")
 	require.Equal(t, storage.ItemNotFound, e.settle(t, s)[0].Status, "settlement history must be deleted")
-	e.unchanged(t, func() { e.purge(t, 0, storage.ListMessagesParams{}) })
+	e.requireUnchanged(t, func() { e.purge(t, 0, storage.ListMessagesParams{}) })
 	for _, end := range keys {
-		fresh := e.enqueueResult(t, e.message(keyed(trace+"-key-"+end, "other content")))[0]
+		fresh := e.enqueueResult(t, e.message(idempotent(trace+"-key-"+end, "other content")))[0]
 		require.Equal(t, storage.EnqueueInserted, fresh.Status, "the %s message's key must be reusable", end)
 	}
 	require.Len(t, e.claimN(t, 10), len(keys))
 }
 
 func purgeClaimed(t *testing.T, e *env) {
-	held, over := e.one(t), e.one(t)
+	held, over := e.enqueueOne(t), e.enqueueOne(t)
 	c := e.claimOneAs(t, "worker", time.Hour)
 	require.Equal(t, held, c.Message.Ref)
-	lost := e.claimOneAs(t, "worker", short)
+	lost := e.claimOneAs(t, "worker", shortLease)
 	require.Equal(t, over, lost.Message.Ref)
 	e.waitClock(t, lost.Message.LeaseEnd)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		e.purge(t, 0, storage.ListMessagesParams{})
-		e.purge(t, 0, only(held, over))
+		e.purge(t, 0, filterRefs(held, over))
 		e.purge(t, 0, storage.ListMessagesParams{States: []storage.State{storage.StateProcessing}})
 		sum := e.purgeAll(t, storage.PurgeParams{DryRun: true})
 		require.Zero(t, sum.Count, "a dry run does not count them either")
@@ -101,10 +101,10 @@ func purgeClaimed(t *testing.T, e *env) {
 }
 
 func purgeMarked(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	e.claimOneAs(t, "worker", time.Hour)
 	e.in.Mark(t, ref, e.clockNow(t))
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		e.purge(t, 0, storage.ListMessagesParams{})
 		e.purge(t, 0, storage.ListMessagesParams{States: []storage.State{storage.StateCompleted}})
 	})
@@ -112,12 +112,12 @@ func purgeMarked(t *testing.T, e *env) {
 
 func purgeToken(t *testing.T, e *env) {
 	for _, act := range actions {
-		ref := e.one(t)
+		ref := e.enqueueOne(t)
 		c := e.claimOne(t)
 		s := settlement(c, act.action)
 		require.Equal(t, storage.ItemApplied, e.settle(t, s)[0].Status)
-		e.purge(t, 1, only(ref))
-		e.unchanged(t, func() {
+		e.purge(t, 1, filterRefs(ref))
+		e.requireUnchanged(t, func() {
 			require.Equal(t, storage.ItemNotFound, e.settle(t, s)[0].Status, act.name)
 			require.Equal(t, storage.ItemNotFound, e.renew(t, renewal(c, lease))[0].Status, act.name)
 		})
@@ -125,20 +125,20 @@ func purgeToken(t *testing.T, e *env) {
 }
 
 func purgeQueue(t *testing.T, e *env) {
-	elsewhere := e.on(e.newQueue(t, settings()))
-	there := elsewhere.one(t)
-	refs := e.many(t, 3)
-	before := elsewhere.liveRow(t, there)
-	e.purge(t, 0, only(there))
-	e.purge(t, 1, only(refs[1], there))
+	otherQueue := e.withQueue(e.newQueue(t, settings()))
+	otherRefs := otherQueue.enqueueOne(t)
+	refs := e.enqueueN(t, 3)
+	before := otherQueue.liveRow(t, otherRefs)
+	e.purge(t, 0, filterRefs(otherRefs))
+	e.purge(t, 1, filterRefs(refs[1], otherRefs))
 	e.requireGone(t, refs[1])
 	e.purge(t, 2, storage.ListMessagesParams{})
-	require.Equal(t, before, elsewhere.liveRow(t, there))
+	require.Equal(t, before, otherQueue.liveRow(t, otherRefs))
 }
 
 func purgeKeyReused(t *testing.T, e *env) {
-	e = e.on(e.newQueue(t, retainSettings(time.Hour, time.Hour)))
-	m := e.message(keyed("key", "content"))
+	e = e.withQueue(e.newQueue(t, retainSettings(time.Hour, time.Hour)))
+	m := e.message(idempotent("key", "content"))
 	old := e.enqueue(t, m)[0]
 	e.complete(t, e.claimOne(t))
 	e.advance(t, time.Hour+2*e.tick)
@@ -149,7 +149,7 @@ func purgeKeyReused(t *testing.T, e *env) {
 	// one.
 	_, err := e.store.UpdateQueue(t.Context(), e.queue.Name, retainSettings(100*time.Hour, time.Hour), 0)
 	require.NoError(t, err)
-	e.purge(t, 1, only(old))
+	e.purge(t, 1, filterRefs(old))
 	e.requireGone(t, old)
 	got := e.enqueueResult(t, m)[0]
 	require.Equal(t, storage.EnqueueDuplicate, got.Status, "the key belongs to the newer message")
@@ -161,39 +161,39 @@ var purgeable = []storage.State{storage.StatePending, storage.StateCompleted, st
 
 func purgeFilters(t *testing.T, e *env) {
 	var names []string
-	for name := range operateStory(t, e) {
+	for name := range seedFilterCases(t, e) {
 		names = append(names, name)
 	}
 	slices.Sort(names)
-	some := 0
+	matched := 0
 	for _, name := range names {
-		e := e.on(e.newQueue(t, settings()))
-		p := operateStory(t, e)[name]
-		want := e.meant(t, p, purgeable...)
-		some += min(1, len(want))
+		e := e.withQueue(e.newQueue(t, settings()))
+		p := seedFilterCases(t, e)[name]
+		want := e.matching(t, p, purgeable...)
+		matched += min(1, len(want))
 		all := append(slices.Clone(purgeable), storage.StateProcessing)
-		others := e.meant(t, storage.ListMessagesParams{}, all...)
+		others := e.matching(t, storage.ListMessagesParams{}, all...)
 		others = slices.DeleteFunc(others, func(ref storage.Ref) bool { return slices.Contains(want, ref) })
-		e.unchanged(t, func() {
+		e.requireUnchanged(t, func() {
 			sum := e.purgeAll(t, storage.PurgeParams{Filter: p, Limit: 2, DryRun: true})
 			require.Equal(t, len(want), sum.Count, "%s: dry run count", name)
 		})
 		sum := e.purgeAll(t, storage.PurgeParams{Filter: p, Limit: 2})
 		require.Equal(t, len(want), sum.Count, name)
 		e.requireGone(t, want...)
-		require.Equal(t, others, e.meant(t, storage.ListMessagesParams{}, all...), name)
+		require.Equal(t, others, e.matching(t, storage.ListMessagesParams{}, all...), name)
 	}
-	require.Greater(t, some, len(names)/2, "most filters must match at least one message")
+	require.Greater(t, matched, len(names)/2, "most filters must match at least one message")
 }
 
 func purgePages(t *testing.T, e *env) {
 	for _, limit := range []int{1, 2, 7, 29, 30, 31, 1000} {
-		refs := e.dead(t, 10)
-		refs = append(refs, e.many(t, 10)...)
+		refs := e.enqueueDead(t, 10)
+		refs = append(refs, e.enqueueN(t, 10)...)
 		for _, c := range e.claimN(t, 5) {
 			e.complete(t, c)
 		}
-		for _, ref := range e.many(t, 10) {
+		for _, ref := range e.enqueueN(t, 10) {
 			e.cancel(t, ref)
 			refs = append(refs, ref)
 		}
@@ -203,24 +203,24 @@ func purgePages(t *testing.T, e *env) {
 	}
 }
 
-func purgeHeld(t *testing.T, e *env) {
+func purgeLocked(t *testing.T, e *env) {
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
-		refs := e.many(t, 3)
+		refs := e.enqueueN(t, 3)
 		release := e.in.LockRow(t, refs[1], how)
-		freed := false
+		unlocked := false
 		defer func() {
-			if !freed {
+			if !unlocked {
 				release()
 			}
 		}()
 		began := time.Now()
 		sum := e.purgeAll(t, storage.PurgeParams{})
-		require.Less(t, time.Since(began), soon/2, "it waits for nobody")
+		require.Less(t, time.Since(began), hangTimeout/2, "it waits for nobody")
 		require.Equal(t, [2]int{2, 1}, [2]int{sum.Count, sum.Left})
 		e.requireGone(t, refs[0], refs[2])
 		require.Equal(t, storage.StatePending, e.get(t, refs[1]).State)
 		release()
-		freed = true
+		unlocked = true
 		e.purge(t, 1, storage.ListMessagesParams{})
 		e.requireGone(t, refs[1])
 	}

@@ -10,34 +10,34 @@ import (
 )
 
 // purgeOrderingTests checks that ordering keys advance when their messages are purged (D6, O7).
-func purgeOrderedRules() []rule {
-	return []rule{
+func purgeOrderingTests() []testCase {
+	return []testCase{
 		{name: "O7_O9_purging_head_promotes_next", clocks: bothClocks, run: purgeHead},
 		{name: "O1_keeps_claimed_head", clocks: bothClocks, run: purgeFollowers},
 		{name: "O7_purging_blocker_unblocks_key", clocks: bothClocks, run: purgeBlocker},
 		{name: "O7_purging_other_message_keeps_block", clocks: settable, run: purgeNoBlocker},
 		{name: "O4_O9_whole_keys_in_small_pages", clocks: settable, run: purgeKeys},
-		{name: "O2_O9_skips_locked_head", clocks: settable, run: purgeHeldHead, skip: needsRowLocks},
+		{name: "O2_O9_skips_locked_head", clocks: settable, run: purgeLockedHead, skip: needsRowLocks},
 	}
 }
 
 func purgeHead(t *testing.T, e *env) {
-	refs := e.many(t, 4, ordered("a"))
-	other := e.one(t, ordered("b"))
-	sum := e.purgeAll(t, storage.PurgeParams{Filter: only(refs[0], refs[2])})
+	refs := e.enqueueN(t, 4, ordered("a"))
+	other := e.enqueueOne(t, ordered("b"))
+	sum := e.purgeAll(t, storage.PurgeParams{Filter: filterRefs(refs[0], refs[2])})
 	require.Equal(t, 2, sum.Count)
 	require.True(t, sum.Ready, "the next one is claimable")
 	e.requireGone(t, refs[0], refs[2])
 	e.checkKeys(t)
-	e.completeNext(t, e.claimBoth(t, refs[1], other))
-	e.claimKeyed(t, refs[3])
+	e.completeHead(t, e.claimBoth(t, refs[1], other))
+	e.claimExactly(t, refs[3])
 
 	// A delayed head holds its key until it is purged.
-	delayed := e.one(t, ordered("d"), delay(time.Hour))
-	next := e.one(t, ordered("d"))
-	e.claimNothing(t)
-	e.purge(t, 1, only(delayed))
-	e.claimKeyed(t, next)
+	delayed := e.enqueueOne(t, ordered("d"), delay(time.Hour))
+	next := e.enqueueOne(t, ordered("d"))
+	e.requireEmptyClaim(t)
+	e.purge(t, 1, filterRefs(delayed))
+	e.claimExactly(t, next)
 }
 
 // claimBoth claims two messages in either order and returns the claim on first.
@@ -52,22 +52,22 @@ func (e *env) claimBoth(t *testing.T, first, second storage.Ref) storage.Claimed
 }
 
 func purgeFollowers(t *testing.T, e *env) {
-	refs := e.many(t, 3, ordered("a"))
-	c := e.claimKeyed(t, refs[0])[0]
+	refs := e.enqueueN(t, 3, ordered("a"))
+	c := e.claimExactly(t, refs[0])[0]
 	sum := e.purgeAll(t, storage.PurgeParams{Filter: storage.ListMessagesParams{OrderingKey: "a"}})
 	require.Equal(t, 2, sum.Count)
 	require.False(t, sum.Ready)
 	e.requireGone(t, refs[1:]...)
-	late := e.one(t, ordered("a"))
-	e.claimNothing(t)
-	e.completeNext(t, c)
-	e.claimKeyed(t, late)
+	late := e.enqueueOne(t, ordered("a"))
+	e.requireEmptyClaim(t)
+	e.completeHead(t, c)
+	e.claimExactly(t, late)
 }
 
 func purgeBlocker(t *testing.T, e *env) {
-	e = e.blocking(t)
-	refs := e.three(t)
-	e.claimNothing(t)
+	e = e.withBlockOnDead(t)
+	refs := e.seedDeadHead(t)
+	e.requireEmptyClaim(t)
 	e.checkKeys(t, "a")
 	sum := e.purgeAll(t, storage.PurgeParams{Filter: storage.ListMessagesParams{States: []storage.State{storage.StateDead}}})
 	require.Equal(t, 1, sum.Count)
@@ -78,49 +78,49 @@ func purgeBlocker(t *testing.T, e *env) {
 }
 
 func purgeNoBlocker(t *testing.T, e *env) {
-	refs := e.many(t, 4, ordered("a"))
-	e.settle(t, settlement(e.claimKeyed(t, refs[0])[0], storage.ActionDeadLetter))
+	refs := e.enqueueN(t, 4, ordered("a"))
+	e.settle(t, settlement(e.claimExactly(t, refs[0])[0], storage.ActionDeadLetter))
 	e.setMode(t, storage.OrderingBlockOnDead)
-	e.settle(t, settlement(e.claimKeyed(t, refs[1])[0], storage.ActionDeadLetter))
-	e.purge(t, 1, only(refs[0]))
-	e.claimNothing(t)
+	e.settle(t, settlement(e.claimExactly(t, refs[1])[0], storage.ActionDeadLetter))
+	e.purge(t, 1, filterRefs(refs[0]))
+	e.requireEmptyClaim(t)
 	e.checkKeys(t, "a")
 	// Purging a parked message does not unblock the key either.
-	e.purge(t, 1, only(refs[2]))
-	e.claimNothing(t)
-	e.purge(t, 1, only(refs[1]))
+	e.purge(t, 1, filterRefs(refs[2]))
+	e.requireEmptyClaim(t)
+	e.purge(t, 1, filterRefs(refs[1]))
 	require.Equal(t, refs[3:], e.drain(t))
 }
 
 func purgeKeys(t *testing.T, e *env) {
-	a, b := e.many(t, 10, ordered("a")), e.many(t, 10, ordered("b"))
-	elsewhere := e.on(e.newQueue(t, settings()))
-	there := elsewhere.many(t, 2, ordered("a"))
+	a, b := e.enqueueN(t, 10, ordered("a")), e.enqueueN(t, 10, ordered("b"))
+	otherQueue := e.withQueue(e.newQueue(t, settings()))
+	otherRefs := otherQueue.enqueueN(t, 2, ordered("a"))
 	sum := e.purgeAll(t, storage.PurgeParams{Filter: storage.ListMessagesParams{OrderingKey: "a"}, Limit: 3})
 	require.Equal(t, len(a), sum.Count)
 	e.requireGone(t, a...)
 	e.checkKeys(t)
 	e.sweepKeys(t, 100)
-	late := e.one(t, ordered("a"))
-	e.claimKeyed(t, b[0], late)
-	require.Equal(t, there, elsewhere.drain(t))
+	late := e.enqueueOne(t, ordered("a"))
+	e.claimExactly(t, b[0], late)
+	require.Equal(t, otherRefs, otherQueue.drain(t))
 }
 
-func purgeHeldHead(t *testing.T, e *env) {
-	refs := e.many(t, 3, ordered("a"))
+func purgeLockedHead(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 3, ordered("a"))
 	release := e.in.LockRow(t, refs[0], LockAndUpdate)
-	freed := false
+	unlocked := false
 	defer func() {
-		if !freed {
+		if !unlocked {
 			release()
 		}
 	}()
-	sum := e.purgeAll(t, storage.PurgeParams{Filter: only(refs[0], refs[1])})
+	sum := e.purgeAll(t, storage.PurgeParams{Filter: filterRefs(refs[0], refs[1])})
 	require.Equal(t, [2]int{1, 1}, [2]int{sum.Count, sum.Left})
 	require.Empty(t, e.claimN(t, 10), "the locked head may have an uncommitted claim")
 	release()
-	freed = true
+	unlocked = true
 	e.checkKeys(t)
-	e.purge(t, 1, only(refs[0]))
-	e.claimKeyed(t, refs[2])
+	e.purge(t, 1, filterRefs(refs[0]))
+	e.claimExactly(t, refs[2])
 }

@@ -14,12 +14,12 @@ import (
 )
 
 // raceTests runs concurrent enqueues, claims, renewals and settlements on the real clock.
-func raceRules() []rule {
-	return []rule{
+func raceTests() []testCase {
+	return []testCase{
 		{name: "C1_D5_concurrent_claims_partition_backlog", clocks: realClock, run: raceClaimers},
 		{name: "C1_expiring_leases_count_each_attempt_once", clocks: realClock, run: raceExpiring},
 		{name: "C14_same_claim_id_on_two_replicas", clocks: realClock, run: raceClaimID},
-		{name: "C15_unclaim_races_replay", clocks: realClock, run: raceGiveBack},
+		{name: "C15_unclaim_races_replay", clocks: realClock, run: raceUnclaim},
 		{name: "S7_D5_racing_settlements_are_applied_once", clocks: realClock, run: raceSettlements},
 		{name: "S7_a_settlement_racing_a_reclaim_has_one_winner", clocks: realClock, run: raceReclaim},
 		{name: "R5_renewals_racing_settlements", clocks: realClock, run: raceRenewals},
@@ -32,7 +32,7 @@ func raceRules() []rule {
 }
 
 // contextOf returns t's context if it has one, and context.Background otherwise.
-func background(t any) context.Context {
+func contextOf(t any) context.Context {
 	if c, ok := t.(interface{ Context() context.Context }); ok {
 		return c.Context()
 	}
@@ -40,7 +40,7 @@ func background(t any) context.Context {
 }
 
 // concurrently starts n calls to do at the same time, waits for them and joins their errors.
-func together(n int, do func(i int) error) error {
+func concurrently(n int, do func(i int) error) error {
 	start := make(chan struct{})
 	errs := make([]error, n)
 	var running sync.WaitGroup
@@ -68,14 +68,14 @@ func (e *env) rawClaim(ctx context.Context, s storage.Store, c storage.ClaimCall
 
 func raceClaimers(t *testing.T, e *env) {
 	const n, claimers = 600, 8
-	stores := []storage.Store{e.store, e.other}
-	refs := e.many(t, n)
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	stores := []storage.Store{e.store, e.replica}
+	refs := e.enqueueN(t, n)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	taken := map[storage.Ref]int{}
 	tokens := map[storage.Token]bool{}
-	err := together(claimers, func(i int) error {
+	err := concurrently(claimers, func(i int) error {
 		for {
 			out, err := e.rawClaim(ctx, stores[i%2], call(fmt.Sprintf("worker-%d", i), 1+i, time.Hour))
 			if err != nil {
@@ -112,10 +112,10 @@ func raceExpiring(t *testing.T, e *env) {
 	const n, claimers = 40, 6
 	q := settings()
 	q.MaxAttempts = 0
-	e = e.on(e.newQueue(t, q))
-	e.many(t, n)
-	stores := []storage.Store{e.store, e.other}
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	e = e.withQueue(e.newQueue(t, q))
+	e.enqueueN(t, n)
+	stores := []storage.Store{e.store, e.replica}
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	type span struct {
 		claimed   storage.Claimed
@@ -124,7 +124,7 @@ func raceExpiring(t *testing.T, e *env) {
 	var mu sync.Mutex
 	spans := map[storage.Ref][]span{}
 	done := 0
-	err := together(claimers, func(i int) error {
+	err := concurrently(claimers, func(i int) error {
 		for round := 0; ; round++ {
 			mu.Lock()
 			all := done == n
@@ -192,11 +192,11 @@ func raceExpiring(t *testing.T, e *env) {
 }
 
 func raceClaimID(t *testing.T, e *env) {
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	for round := range 15 {
-		e.many(t, 8)
+		e.enqueueN(t, 8)
 		outs := make([]storage.ClaimOutcome, 6)
-		err := together(len(outs), func(i int) (err error) {
+		err := concurrently(len(outs), func(i int) (err error) {
 			outs[i], err = e.rawClaim(t.Context(), stores[i%2], storage.ClaimCall{
 				Max: 3, Lease: time.Hour, WorkerID: "A", ClaimID: claimID(round),
 			})
@@ -227,19 +227,19 @@ func raceClaimID(t *testing.T, e *env) {
 	}
 }
 
-func raceGiveBack(t *testing.T, e *env) {
-	stores := []storage.Store{e.store, e.other}
-	var givenBack, replayed int
+func raceUnclaim(t *testing.T, e *env) {
+	stores := []storage.Store{e.store, e.replica}
+	var undone, replayed int
 	for round := range 40 {
-		ref := e.one(t)
+		ref := e.enqueueOne(t)
 		first := e.claimWithID(t, "A", claimID(round), 1)
 		require.Equal(t, []storage.Ref{ref}, refsOf(first.Messages))
-		var back storage.UnclaimResult
+		var unclaimed storage.UnclaimResult
 		var again storage.ClaimOutcome
-		err := together(2, func(i int) (err error) {
+		err := concurrently(2, func(i int) (err error) {
 			if i == round%2 {
-				back, err = stores[0].Unclaim(t.Context(), storage.UnclaimParams{
-					QueueID: e.queue.ID, ClaimID: claimID(round), Claims: held(first.Messages...),
+				unclaimed, err = stores[0].Unclaim(t.Context(), storage.UnclaimParams{
+					QueueID: e.queue.ID, ClaimID: claimID(round), Claims: heldClaims(first.Messages...),
 				})
 				return err
 			}
@@ -251,14 +251,14 @@ func raceGiveBack(t *testing.T, e *env) {
 		require.NoError(t, err)
 		m := e.get(t, ref)
 		hasOld := len(again.Messages) == 1 && again.Messages[0].Token == first.Messages[0].Token
-		switch back.Unclaimed {
+		switch unclaimed.Unclaimed {
 		case 0:
 			replayed++
 			require.True(t, hasOld, "round %d: the replay must return a claim that was not undone", round)
 			require.Equal(t, storage.StateProcessing, m.State)
 		default:
-			givenBack++
-			require.Equal(t, 1, back.Unclaimed)
+			undone++
+			require.Equal(t, 1, unclaimed.Unclaimed)
 			require.False(t, hasOld, "round %d: the replay must not return a claim that was undone", round)
 		}
 		// Empty the queue for the next round.
@@ -269,16 +269,16 @@ func raceGiveBack(t *testing.T, e *env) {
 		require.Len(t, again.Messages, 1)
 		e.complete(t, again.Messages[0])
 	}
-	t.Logf("given back %d, replayed %d", givenBack, replayed)
+	t.Logf("given back %d, replayed %d", undone, replayed)
 }
 
 func raceSettlements(t *testing.T, e *env) {
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	for round := range 20 {
-		ref := e.one(t)
+		ref := e.enqueueOne(t)
 		c := e.claimOneAs(t, "A", time.Hour)
 		got := make([]storage.Settled, 8)
-		err := together(len(got), func(i int) error {
+		err := concurrently(len(got), func(i int) error {
 			s := settlement(c, actions[(i/2+round)%4].action)
 			s.Delay = 0
 			res, err := stores[i%2].Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{s}})
@@ -301,7 +301,7 @@ func raceSettlements(t *testing.T, e *env) {
 			case i == winner:
 			case i/2 == winner/2:
 				require.Equal(t, storage.ItemAlreadySettled, item.Status, "round %d", round)
-				require.Equal(t, facts(got[winner]), facts(item), "round %d", round)
+				require.Equal(t, recorded(got[winner]), recorded(item), "round %d", round)
 			default:
 				require.Equal(t, storage.ItemSettled, item.Status, "round %d", round)
 				require.Equal(t, got[winner].Outcome, item.Outcome, "round %d", round)
@@ -321,18 +321,18 @@ func raceSettlements(t *testing.T, e *env) {
 }
 
 func raceReclaim(t *testing.T, e *env) {
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	var settled, lost int
 	for round := range 30 {
-		ref := e.one(t)
+		ref := e.enqueueOne(t)
 		c := e.claimOneAs(t, "A", 25*time.Millisecond)
 		action := actions[round%4].action
 		s := settlement(c, action)
 		s.Delay = 0
 		var got storage.Settled
 		var next storage.Claimed
-		err := together(2, func(i int) error {
-			ctx, cancel := context.WithTimeout(t.Context(), soon)
+		err := concurrently(2, func(i int) error {
+			ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 			defer cancel()
 			if i == 0 {
 				// Settle close to the lease end, so that either side can win.
@@ -395,16 +395,16 @@ func raceReclaim(t *testing.T, e *env) {
 
 func raceRenewals(t *testing.T, e *env) {
 	const n = 60
-	e.many(t, n)
+	e.enqueueN(t, n)
 	cs := e.claimAs(t, "A", n, time.Hour)
 	require.Len(t, cs, n)
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	var renewals []storage.Renewal
 	for _, c := range cs {
 		renewals = append(renewals, renewal(c, 2*time.Hour))
 	}
 	applied := make([]int, n)
-	err := together(4, func(i int) error {
+	err := concurrently(4, func(i int) error {
 		if i < 2 {
 			for range 15 {
 				res, err := stores[i].Renew(t.Context(), storage.RenewParams{Items: renewals})
@@ -441,12 +441,12 @@ func raceRenewals(t *testing.T, e *env) {
 
 func raceOrder(t *testing.T, e *env) {
 	const n = 30
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	for round := range 8 {
-		e.many(t, n)
+		e.enqueueN(t, n)
 		cs := e.claimAs(t, "A", n, time.Hour)
 		require.Len(t, cs, n)
-		err := together(4, func(i int) error {
+		err := concurrently(4, func(i int) error {
 			items := make([]storage.Renewal, n)
 			for j, c := range cs {
 				if i%2 == 0 {
@@ -467,7 +467,7 @@ func raceOrder(t *testing.T, e *env) {
 		})
 		require.NoError(t, err, "round %d: no deadlock reaches the caller", round)
 		applied := make([]int, 4)
-		err = together(4, func(i int) error {
+		err = concurrently(4, func(i int) error {
 			items := make([]storage.Settlement, n)
 			for j, c := range cs {
 				if i%2 == 0 {
@@ -497,10 +497,10 @@ func raceOrder(t *testing.T, e *env) {
 
 func raceKey(t *testing.T, e *env) {
 	const n = 100
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	items := make([]storage.Enqueued, n)
-	m := e.message(keyed("key", "content"))
-	err := together(n, func(i int) error {
+	m := e.message(idempotent("key", "content"))
+	err := concurrently(n, func(i int) error {
 		res, err := stores[i%2].Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 		if err == nil {
 			items[i] = res.Items[0]
@@ -525,16 +525,16 @@ func raceKey(t *testing.T, e *env) {
 
 func raceKeyBatches(t *testing.T, e *env) {
 	const n = 20
-	stores := []storage.Store{e.store, e.other}
+	stores := []storage.Store{e.store, e.replica}
 	for round := range 5 {
 		forward := make([]storage.NewMessage, n)
 		backward := make([]storage.NewMessage, n)
 		for i := range n {
-			m := e.message(keyed(fmt.Sprintf("key-%d-%d", round, i), "content"))
+			m := e.message(idempotent(fmt.Sprintf("key-%d-%d", round, i), "content"))
 			forward[i], backward[n-1-i] = m, m
 		}
 		results := make([]storage.EnqueueResult, 6)
-		err := together(len(results), func(i int) (err error) {
+		err := concurrently(len(results), func(i int) (err error) {
 			ms := forward
 			if i%2 == 1 {
 				ms = backward
@@ -560,11 +560,11 @@ func raceKeyBatches(t *testing.T, e *env) {
 }
 
 func raceQueue(t *testing.T, e *env) {
-	stores := []storage.Store{e.store, e.other}
-	made := make([]bool, 10)
-	err := together(len(made), func(i int) error {
+	stores := []storage.Store{e.store, e.replica}
+	created := make([]bool, 10)
+	err := concurrently(len(created), func(i int) error {
 		_, err := stores[i%2].CreateQueue(t.Context(), "raced", settings(), 0)
-		made[i] = err == nil
+		created[i] = err == nil
 		if errors.Is(err, storage.ErrQueueExists) {
 			return nil
 		}
@@ -572,7 +572,7 @@ func raceQueue(t *testing.T, e *env) {
 	})
 	require.NoError(t, err)
 	n := 0
-	for _, ok := range made {
+	for _, ok := range created {
 		if ok {
 			n++
 		}
@@ -584,11 +584,11 @@ func raceCancelled(t *testing.T, e *env) {
 	// Cancel claims at various points. Each must return its messages, lease nothing, or report
 	// ErrOutcomeUnknown (D8).
 	const n = 60
-	e.many(t, n)
+	e.enqueueN(t, n)
 	var mu sync.Mutex
 	known := map[storage.Ref]bool{}
 	unknown := 0
-	err := together(6, func(i int) error {
+	err := concurrently(6, func(i int) error {
 		for round := range 8 {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Duration(i*round)*200*time.Microsecond)
 			out, err := e.rawClaim(ctx, e.store, call("A", 1, time.Hour))

@@ -12,8 +12,8 @@ import (
 )
 
 // redriveTests covers returning dead messages to the queue (O7).
-func redriveRules() []rule {
-	return []rule{
+func redriveTests() []testCase {
+	return []testCase{
 		{name: "O7_restores_message_at_same_position", clocks: bothClocks, run: redriveOne},
 		{name: "O7_C9_ordered_by_new_ready_time", clocks: settable, run: redriveOrder},
 		{name: "O7_C18_keeps_attempt_count", clocks: settable, run: redriveAttempts},
@@ -31,9 +31,9 @@ func redriveRules() []rule {
 }
 
 // enqueueDead enqueues and dead-letters n messages.
-func (e *env) dead(t *testing.T, n int) []storage.Ref {
+func (e *env) enqueueDead(t *testing.T, n int) []storage.Ref {
 	t.Helper()
-	refs := e.many(t, n)
+	refs := e.enqueueN(t, n)
 	e.reject(t, refs...)
 	return refs
 }
@@ -61,7 +61,7 @@ func (e *env) redriveAll(t *testing.T, p storage.RedriveParams) storage.BatchRes
 	if p.Limit == 0 {
 		p.Limit = 100
 	}
-	return e.pass(t, p.Limit, func(after int64) (storage.BatchResult, error) {
+	return e.allPages(t, p.Limit, func(after int64) (storage.BatchResult, error) {
 		p.After = after
 		return e.store.Redrive(t.Context(), p)
 	})
@@ -76,7 +76,7 @@ func (e *env) redrive(t *testing.T, want int, p storage.RedriveParams) {
 	require.Equal(t, want > 0, sum.Ready)
 }
 
-func only(refs ...storage.Ref) storage.ListMessagesParams {
+func filterRefs(refs ...storage.Ref) storage.ListMessagesParams {
 	var p storage.ListMessagesParams
 	for _, ref := range refs {
 		p.Positions = append(p.Positions, ref.Position)
@@ -85,7 +85,7 @@ func only(refs ...storage.Ref) storage.ListMessagesParams {
 }
 
 func redriveOne(t *testing.T, e *env) {
-	ref := e.one(t, priority(7), payload([]byte("body")), func(m *storage.NewMessage) {
+	ref := e.enqueueOne(t, priority(7), payload([]byte("body")), func(m *storage.NewMessage) {
 		m.ContentType, m.Attributes = "text/plain", map[string]string{"a": "b", "": ""}
 	})
 	before := e.get(t, ref)
@@ -112,7 +112,7 @@ func redriveOne(t *testing.T, e *env) {
 	want.State, want.Attempt, want.MaxAttempts, want.ReadyTime = got.State, 1, 21, got.ReadyTime
 	want.LastError, want.ReasonCode, want.WorkerID = got.LastError, got.ReasonCode, "worker"
 	require.Equal(t, want, got, "nothing else has changed")
-	e.unchanged(t, func() { e.redrive(t, 0, storage.RedriveParams{}) })
+	e.requireUnchanged(t, func() { e.redrive(t, 0, storage.RedriveParams{}) })
 	c := e.claimOne(t)
 	require.Equal(t, ref, c.Message.Ref)
 	require.EqualValues(t, 2, c.Message.Attempt)
@@ -121,8 +121,8 @@ func redriveOne(t *testing.T, e *env) {
 }
 
 func redriveOrder(t *testing.T, e *env) {
-	refs := e.dead(t, 3)
-	later := e.many(t, 2)
+	refs := e.enqueueDead(t, 3)
+	later := e.enqueueN(t, 2)
 	e.advance(t, time.Second)
 	e.redrive(t, 3, storage.RedriveParams{})
 	require.Equal(t, append(slices.Clone(later), refs...), refsOf(e.claimN(t, 10)),
@@ -132,8 +132,8 @@ func redriveOrder(t *testing.T, e *env) {
 func redriveAttempts(t *testing.T, e *env) {
 	q := settings()
 	q.MaxAttempts = 5
-	e = e.on(e.newQueue(t, q))
-	ref := e.one(t, maxAttempts(2))
+	e = e.withQueue(e.newQueue(t, q))
+	ref := e.enqueueOne(t, maxAttempts(2))
 	for range 2 {
 		c := e.claimOneAs(t, "worker", time.Second)
 		e.advanceTo(t, c.Message.LeaseEnd)
@@ -169,13 +169,13 @@ func redriveAttempts(t *testing.T, e *env) {
 }
 
 func redriveSpread(t *testing.T, e *env) {
-	refs := e.dead(t, 5)
-	first := storage.RedriveParams{Filter: only(refs[:3]...), Delay: time.Second, Step: 10 * time.Second}
+	refs := e.enqueueDead(t, 5)
+	first := storage.RedriveParams{Filter: filterRefs(refs[:3]...), Delay: time.Second, Step: 10 * time.Second}
 	e.redrive(t, 3, first)
 	for i, ref := range refs[:3] {
 		sameTime(t, e.now.Add(time.Second+time.Duration(i)*10*time.Second), e.get(t, ref).ReadyTime, fmt.Sprint("message ", i))
 	}
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	for _, ref := range refs[:3] {
 		e.advanceTo(t, e.get(t, ref).ReadyTime.Add(-e.tick))
 		require.Empty(t, e.claimN(t, 10), "claimed before its ready time")
@@ -183,15 +183,15 @@ func redriveSpread(t *testing.T, e *env) {
 		require.Equal(t, ref, e.claimOne(t).Message.Ref)
 	}
 	// Steps smaller than a clock tick must accumulate: only the total delay is truncated.
-	many := e.dead(t, 100)
+	many := e.enqueueDead(t, 100)
 	e.redrive(t, 102, storage.RedriveParams{Step: e.tick / 4, Limit: 1000})
 	sameTime(t, e.now, e.get(t, refs[3]).ReadyTime, "the first one")
 	sameTime(t, e.now.Add((101 * (e.tick / 4)).Truncate(e.tick)), e.get(t, many[99]).ReadyTime, "the last one")
 }
 
 func redriveExpired(t *testing.T, e *env) {
-	gone := e.one(t, expires(e.clockNow(t).Add(time.Minute)))
-	kept := e.one(t, expires(e.clockNow(t).Add(time.Hour)))
+	gone := e.enqueueOne(t, expires(e.clockNow(t).Add(time.Minute)))
+	kept := e.enqueueOne(t, expires(e.clockNow(t).Add(time.Hour)))
 	e.reject(t, gone, kept)
 	e.advance(t, time.Minute)
 	end := e.get(t, kept).ExpireTime
@@ -202,7 +202,7 @@ func redriveExpired(t *testing.T, e *env) {
 	require.Zero(t, res.Expired)
 	require.Equal(t, []storage.Ref{gone, kept}, refsOf(e.claimN(t, 10)))
 
-	died := e.one(t, expires(e.clockNow(t).Add(time.Second)))
+	died := e.enqueueOne(t, expires(e.clockNow(t).Add(time.Second)))
 	e.advance(t, time.Second)
 	e.sweep(t, died)
 	e.requireDead(t, died, storage.DeadReasonExpired, 0)
@@ -213,7 +213,7 @@ func redriveExpired(t *testing.T, e *env) {
 }
 
 func redriveKey(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"))
+	m := e.message(idempotent("key", "content"))
 	ref := e.enqueue(t, m)[0]
 	e.reject(t, ref)
 	e.redrive(t, 1, storage.RedriveParams{})
@@ -232,17 +232,17 @@ func redriveSettledToken(t *testing.T, e *env) {
 		{storage.ActionDeadLetter, nil},
 		{storage.ActionRetry, []func(*storage.NewMessage){maxAttempts(1)}},
 	} {
-		ref := e.one(t, end.mods...)
+		ref := e.enqueueOne(t, end.mods...)
 		c := e.claimOne(t)
 		s := settlement(c, end.action)
 		want := e.settle(t, s)[0]
 		require.Equal(t, storage.OutcomeDead, want.Outcome)
-		e.redrive(t, 1, storage.RedriveParams{Filter: only(ref)})
+		e.redrive(t, 1, storage.RedriveParams{Filter: filterRefs(ref)})
 		check := func(when string) {
-			e.unchanged(t, func() {
+			e.requireUnchanged(t, func() {
 				got := e.settle(t, s)[0]
 				require.Equal(t, storage.ItemAlreadySettled, got.Status, "S5 %s", when)
-				require.Equal(t, facts(want), facts(got), when)
+				require.Equal(t, recorded(want), recorded(got), when)
 				for _, act := range actions {
 					if act.action == end.action {
 						continue
@@ -266,7 +266,7 @@ func redriveSettledToken(t *testing.T, e *env) {
 }
 
 func redriveLostToken(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(1))
+	ref := e.enqueueOne(t, maxAttempts(1))
 	c := e.claimOneAs(t, "worker", time.Second)
 	e.advanceTo(t, c.Message.LeaseEnd)
 	e.sweep(t, ref)
@@ -274,8 +274,8 @@ func redriveLostToken(t *testing.T, e *env) {
 	e.requireLost(t, c, storage.LostLeaseExpired)
 	e.redrive(t, 1, storage.RedriveParams{})
 	e.requireLost(t, c, storage.LostLeaseExpired)
-	never := settlementOf(ref, never, storage.ActionComplete)
-	require.Equal(t, storage.LostNotClaimed, e.settle(t, never)[0].Cause)
+	unknown := settlementOf(ref, unknownToken, storage.ActionComplete)
+	require.Equal(t, storage.LostNotClaimed, e.settle(t, unknown)[0].Cause)
 	next := e.claimOne(t)
 	e.requireLost(t, c, storage.LostSuperseded)
 	e.complete(t, next)
@@ -283,28 +283,28 @@ func redriveLostToken(t *testing.T, e *env) {
 }
 
 func redriveOthers(t *testing.T, e *env) {
-	elsewhere := e.on(e.newQueue(t, settings()))
-	there := elsewhere.dead(t, 1)[0]
-	cancelled := e.one(t)
+	otherQueue := e.withQueue(e.newQueue(t, settings()))
+	otherRefs := otherQueue.enqueueDead(t, 1)[0]
+	cancelled := e.enqueueOne(t)
 	e.cancel(t, cancelled)
-	e.one(t)
+	e.enqueueOne(t)
 	e.complete(t, e.claimOne(t))
-	e.one(t)
+	e.enqueueOne(t)
 	e.claimOneAs(t, "worker", time.Hour)
-	e.one(t, delay(time.Hour))
-	e.unchanged(t, func() {
+	e.enqueueOne(t, delay(time.Hour))
+	e.requireUnchanged(t, func() {
 		e.redrive(t, 0, storage.RedriveParams{})
-		e.redrive(t, 0, storage.RedriveParams{Filter: only(there, cancelled)})
+		e.redrive(t, 0, storage.RedriveParams{Filter: filterRefs(otherRefs, cancelled)})
 		e.redrive(t, 0, storage.RedriveParams{Filter: storage.ListMessagesParams{States: []storage.State{storage.StateCancelled}}})
 	})
-	elsewhere.redrive(t, 1, storage.RedriveParams{})
+	otherQueue.redrive(t, 1, storage.RedriveParams{})
 }
 
 func redriveRetained(t *testing.T, e *env) {
-	e = e.on(e.newQueue(t, retainSettings(time.Hour, time.Hour)))
-	e.dead(t, 1)
+	e = e.withQueue(e.newQueue(t, retainSettings(time.Hour, time.Hour)))
+	e.enqueueDead(t, 1)
 	e.advance(t, time.Hour-e.tick)
-	kept := e.dead(t, 1)[0]
+	kept := e.enqueueDead(t, 1)[0]
 	e.advance(t, e.tick)
 	e.redrive(t, 1, storage.RedriveParams{})
 	require.Equal(t, kept, e.claimOne(t).Message.Ref, "a message past retention is not redriven")
@@ -313,35 +313,35 @@ func redriveRetained(t *testing.T, e *env) {
 func redriveFilters(t *testing.T, e *env) {
 	// Seed once to get the case names. Each case then runs on a new queue.
 	var names []string
-	for name := range operateStory(t, e) {
+	for name := range seedFilterCases(t, e) {
 		names = append(names, name)
 	}
 	slices.Sort(names)
-	some := 0
+	matched := 0
 	for _, name := range names {
-		e := e.on(e.newQueue(t, settings()))
-		p := operateStory(t, e)[name]
+		e := e.withQueue(e.newQueue(t, settings()))
+		p := seedFilterCases(t, e)[name]
 		p.States = nil // Redrive ignores States
-		want := e.meant(t, p, storage.StateDead)
-		some += min(1, len(want))
-		others := e.meant(t, storage.ListMessagesParams{}, storage.StateDead, storage.StateCancelled, storage.StateCompleted)
+		want := e.matching(t, p, storage.StateDead)
+		matched += min(1, len(want))
+		others := e.matching(t, storage.ListMessagesParams{}, storage.StateDead, storage.StateCancelled, storage.StateCompleted)
 		others = slices.DeleteFunc(others, func(ref storage.Ref) bool { return slices.Contains(want, ref) })
-		e.unchanged(t, func() {
+		e.requireUnchanged(t, func() {
 			sum := e.redriveAll(t, storage.RedriveParams{Filter: p, Limit: 2, DryRun: true})
 			require.Equal(t, len(want), sum.Count, "%s: dry run count", name)
 			require.False(t, sum.Ready)
 		})
-		live := e.meant(t, storage.ListMessagesParams{}, storage.StatePending)
+		live := e.matching(t, storage.ListMessagesParams{}, storage.StatePending)
 		e.redrive(t, len(want), storage.RedriveParams{Filter: p, Limit: 2})
-		require.ElementsMatch(t, append(live, want...), e.meant(t, storage.ListMessagesParams{}, storage.StatePending), name)
+		require.ElementsMatch(t, append(live, want...), e.matching(t, storage.ListMessagesParams{}, storage.StatePending), name)
 		require.Equal(t, others,
-			e.meant(t, storage.ListMessagesParams{}, storage.StateDead, storage.StateCancelled, storage.StateCompleted), name)
+			e.matching(t, storage.ListMessagesParams{}, storage.StateDead, storage.StateCancelled, storage.StateCompleted), name)
 	}
-	require.Greater(t, some, len(names)/2, "most filters must match at least one message")
+	require.Greater(t, matched, len(names)/2, "most filters must match at least one message")
 }
 
 func redrivePages(t *testing.T, e *env) {
-	refs := e.dead(t, 23)
+	refs := e.enqueueDead(t, 23)
 	for _, limit := range []int{1, 2, 7, 22, 23, 24, 1000} {
 		e.advance(t, time.Second)
 		p := storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID}, Limit: limit}
@@ -371,7 +371,7 @@ func redrivePages(t *testing.T, e *env) {
 }
 
 func redriveAgain(t *testing.T, e *env) {
-	refs := e.dead(t, 2)
+	refs := e.enqueueDead(t, 2)
 	e.redrive(t, 2, storage.RedriveParams{Delay: time.Hour})
 	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[0]))
 	e.advance(t, time.Hour)
@@ -382,5 +382,5 @@ func redriveAgain(t *testing.T, e *env) {
 	e.redrive(t, 1, storage.RedriveParams{})
 	got := e.settle(t, settlement(c, storage.ActionDeadLetter))[0]
 	require.Equal(t, storage.ItemAlreadySettled, got.Status)
-	require.Equal(t, facts(first), facts(got))
+	require.Equal(t, recorded(first), recorded(got))
 }

@@ -12,16 +12,16 @@ import (
 )
 
 // redriveOrderingTests covers a redriven message's order within its key (O5, O7).
-func redriveOrderedRules() []rule {
-	return []rule{
+func redriveOrderingTests() []testCase {
+	return []testCase{
 		{name: "O5_O7_displaces_unclaimed_head", clocks: bothClocks, run: redriveHead},
 		{name: "O1_O7_waits_behind_live_lease", clocks: bothClocks, run: redriveBehindLease},
 		{name: "O6_O7_displaces_delayed_head", clocks: settable, run: redriveBeforeDelayed},
 		{name: "O7_S8_displaces_head_with_expired_lease", clocks: settable, run: redriveBeforeExpired},
-		{name: "O2_does_not_displace_locked_head", clocks: settable, run: redriveHeldHead, skip: needsRowLocks},
-		{name: "O7_displaces_briefly_locked_head", clocks: settable, run: redriveLockedHead, skip: needsRowLocks},
-		{name: "O5_O7_retry_waits_behind_locked_earlier_message", clocks: settable, run: redriveHeldEarlier, skip: needsRowLocks},
-		{name: "O7_C15_displaces_head_after_unclaim", clocks: bothClocks, run: redriveGivenBack},
+		{name: "O2_does_not_displace_locked_head", clocks: settable, run: redriveLockedHead, skip: needsRowLocks},
+		{name: "O7_displaces_briefly_locked_head", clocks: settable, run: redriveBrieflyLockedHead, skip: needsRowLocks},
+		{name: "O5_O7_retry_waits_behind_locked_earlier_message", clocks: settable, run: redriveLockedEarlier, skip: needsRowLocks},
+		{name: "O7_C15_displaces_head_after_unclaim", clocks: bothClocks, run: redriveUnclaimed},
 		{name: "O7_unblocks_key_until_next_failure", clocks: bothClocks, run: redriveBlocker},
 		{name: "O7_message_before_blocker_is_delivered", clocks: settable, run: redriveBeforeBlocker},
 		{name: "O5_O9_whole_keys_in_small_pages", clocks: bothClocks, run: redriveKeys},
@@ -32,18 +32,18 @@ func redriveOrderedRules() []rule {
 }
 
 // seedDeadHead enqueues three messages with key "a" and dead-letters the first.
-func (e *env) three(t *testing.T) []storage.Ref {
+func (e *env) seedDeadHead(t *testing.T) []storage.Ref {
 	t.Helper()
-	refs := e.many(t, 3, ordered("a"))
-	got := e.settle(t, settlement(e.claimKeyed(t, refs[0])[0], storage.ActionDeadLetter))[0]
+	refs := e.enqueueN(t, 3, ordered("a"))
+	got := e.settle(t, settlement(e.claimExactly(t, refs[0])[0], storage.ActionDeadLetter))[0]
 	require.Equal(t, storage.OutcomeDead, got.Outcome)
 	return refs
 }
 
 func redriveHead(t *testing.T, e *env) {
-	refs := e.three(t)
+	refs := e.seedDeadHead(t)
 	e.checkKeys(t)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		require.Equal(t, 1, e.redriveAll(t, storage.RedriveParams{DryRun: true}).Count)
 	})
 	e.redrive(t, 1, storage.RedriveParams{Filter: storage.ListMessagesParams{OrderingKey: "a"}})
@@ -51,28 +51,28 @@ func redriveHead(t *testing.T, e *env) {
 	m := e.get(t, refs[0])
 	require.Equal(t, "a", m.OrderingKey)
 	require.Equal(t, storage.StatePending, m.State)
-	c := e.claimKeyed(t, refs[0])[0]
+	c := e.claimExactly(t, refs[0])[0]
 	require.EqualValues(t, 2, c.Message.Attempt)
 	require.Equal(t, "a", c.Message.OrderingKey)
-	e.completeNext(t, c)
+	e.completeHead(t, c)
 	require.Equal(t, refs[1:], e.drain(t))
 }
 
 func redriveBehindLease(t *testing.T, e *env) {
-	refs := e.three(t)
-	c := e.claimKeyed(t, refs[1])[0]
+	refs := e.seedDeadHead(t)
+	c := e.claimExactly(t, refs[1])[0]
 	e.redrive(t, 1, storage.RedriveParams{})
 	e.checkKeys(t)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	got := e.renew(t, renewal(c, time.Hour))[0]
 	require.Equal(t, storage.ItemApplied, got.Status, "the lease is still valid")
-	e.completeNext(t, c)
-	e.completeNext(t, e.claimKeyed(t, refs[0])[0])
+	e.completeHead(t, c)
+	e.completeHead(t, e.claimExactly(t, refs[0])[0])
 	require.Equal(t, refs[2:], e.drain(t))
 
 	// If the current head is retried, the redriven message takes its place.
-	refs = e.three(t)
-	c = e.claimKeyed(t, refs[1])[0]
+	refs = e.seedDeadHead(t)
+	c = e.claimExactly(t, refs[1])[0]
 	e.redrive(t, 1, storage.RedriveParams{})
 	s := settlement(c, storage.ActionRetry)
 	s.Delay = 0
@@ -82,53 +82,53 @@ func redriveBehindLease(t *testing.T, e *env) {
 }
 
 func redriveBeforeDelayed(t *testing.T, e *env) {
-	refs := e.three(t)
-	s := settlement(e.claimKeyed(t, refs[1])[0], storage.ActionRetry)
+	refs := e.seedDeadHead(t)
+	s := settlement(e.claimExactly(t, refs[1])[0], storage.ActionRetry)
 	s.Delay = time.Hour
 	e.settle(t, s)
 	at := e.now.Add(time.Hour)
 	e.redrive(t, 1, storage.RedriveParams{})
 	e.checkKeys(t)
-	e.complete(t, e.claimKeyed(t, refs[0])[0])
-	e.claimNothing(t)
+	e.complete(t, e.claimExactly(t, refs[0])[0])
+	e.requireEmptyClaim(t)
 	sameTime(t, at, e.get(t, refs[1]).ReadyTime, "the retry delay still applies")
 	e.advanceTo(t, at)
-	e.completeNext(t, e.claimKeyed(t, refs[1])[0])
-	e.claimKeyed(t, refs[2])
+	e.completeHead(t, e.claimExactly(t, refs[1])[0])
+	e.claimExactly(t, refs[2])
 }
 
 func redriveBeforeExpired(t *testing.T, e *env) {
-	refs := e.three(t)
+	refs := e.seedDeadHead(t)
 	c := e.claimOneAs(t, "worker", time.Second)
 	require.Equal(t, refs[1], c.Message.Ref)
 	e.advanceTo(t, c.Message.LeaseEnd)
 	e.redrive(t, 1, storage.RedriveParams{})
 	e.requireLost(t, c, storage.LostLeaseExpired)
-	first := e.claimKeyed(t, refs[0])[0]
+	first := e.claimExactly(t, refs[0])[0]
 	e.requireLost(t, c, storage.LostLeaseExpired)
-	e.completeNext(t, first)
-	next := e.claimKeyed(t, refs[1])[0]
+	e.completeHead(t, first)
+	next := e.claimExactly(t, refs[1])[0]
 	require.EqualValues(t, 2, next.Message.Attempt)
 	e.requireLost(t, c, storage.LostSuperseded)
-	e.completeNext(t, next)
-	e.claimKeyed(t, refs[2])
+	e.completeHead(t, next)
+	e.claimExactly(t, refs[2])
 }
 
-func redriveHeldHead(t *testing.T, e *env) {
+func redriveLockedHead(t *testing.T, e *env) {
 	// A locked row is indistinguishable from an uncommitted claim, so it must remain the head.
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
-		refs := e.three(t)
+		refs := e.seedDeadHead(t)
 		release := e.in.LockRow(t, refs[1], how)
-		freed := false
+		unlocked := false
 		defer func() {
-			if !freed {
+			if !unlocked {
 				release()
 			}
 		}()
 		e.redrive(t, 1, storage.RedriveParams{})
 		require.Empty(t, e.claimN(t, 10), "O2: the key must not be claimable while its head is locked")
 		release()
-		freed = true
+		unlocked = true
 		e.sweepKeys(t, 100)
 		e.checkKeys(t)
 		require.Equal(t, refs, e.drain(t))
@@ -137,8 +137,8 @@ func redriveHeldHead(t *testing.T, e *env) {
 
 // A claim may briefly lock rows that it does not lease. Redrive must still displace such a head
 // once the lock is released.
-func redriveLockedHead(t *testing.T, e *env) {
-	refs := e.three(t)
+func redriveBrieflyLockedHead(t *testing.T, e *env) {
+	refs := e.seedDeadHead(t)
 	release := e.in.LockRow(t, refs[1], LockOnly)
 	done := make(chan error, 1)
 	go func() {
@@ -156,19 +156,19 @@ func redriveLockedHead(t *testing.T, e *env) {
 
 // A retried message must wait behind an earlier one with the same key, even if a lock prevents
 // promoting the earlier one.
-func redriveHeldEarlier(t *testing.T, e *env) {
+func redriveLockedEarlier(t *testing.T, e *env) {
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
-		refs := e.three(t)
-		c := e.claimKeyed(t, refs[1])[0]
+		refs := e.seedDeadHead(t)
+		c := e.claimExactly(t, refs[1])[0]
 		e.redrive(t, 1, storage.RedriveParams{})
 		release := sync.OnceFunc(e.in.LockRow(t, refs[0], how))
 		defer release()
 		s := settlement(c, storage.ActionRetry)
 		s.Delay = 0
 		e.settle(t, s)
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 		e.sweepKeys(t, 100)
-		e.claimNothing(t)
+		e.requireEmptyClaim(t)
 		release()
 		e.sweepKeys(t, 100)
 		e.checkKeys(t)
@@ -176,42 +176,42 @@ func redriveHeldEarlier(t *testing.T, e *env) {
 	}
 }
 
-func redriveGivenBack(t *testing.T, e *env) {
-	refs := e.three(t)
+func redriveUnclaimed(t *testing.T, e *env) {
+	refs := e.seedDeadHead(t)
 	got := e.claimWithID(t, "A", claimID(1), 1)
 	require.Equal(t, refs[1:2], refsOf(got.Messages))
 	e.redrive(t, 1, storage.RedriveParams{})
-	require.Equal(t, 1, e.giveBack(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: held(got.Messages...)}))
+	require.Equal(t, 1, e.unclaim(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: heldClaims(got.Messages...)}))
 	e.checkKeys(t)
 	require.Equal(t, refs, e.drain(t))
 }
 
 func redriveBlocker(t *testing.T, e *env) {
-	e = e.blocking(t)
-	refs := e.three(t)
-	e.claimNothing(t)
+	e = e.withBlockOnDead(t)
+	refs := e.seedDeadHead(t)
+	e.requireEmptyClaim(t)
 	e.checkKeys(t, "a")
 	e.redrive(t, 1, storage.RedriveParams{})
 	e.checkKeys(t)
-	c := e.claimKeyed(t, refs[0])[0]
+	c := e.claimExactly(t, refs[0])[0]
 	e.settle(t, settlement(c, storage.ActionDeadLetter))
 	e.checkKeys(t, "a")
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.redrive(t, 1, storage.RedriveParams{})
-	e.completeNext(t, e.claimKeyed(t, refs[0])[0])
+	e.completeHead(t, e.claimExactly(t, refs[0])[0])
 	e.checkKeys(t)
 	require.Equal(t, refs[1:], e.drain(t))
 }
 
 func redriveBeforeBlocker(t *testing.T, e *env) {
-	refs := e.many(t, 4, ordered("a"))
-	e.settle(t, settlement(e.claimKeyed(t, refs[0])[0], storage.ActionDeadLetter))
+	refs := e.enqueueN(t, 4, ordered("a"))
+	e.settle(t, settlement(e.claimExactly(t, refs[0])[0], storage.ActionDeadLetter))
 	e.setMode(t, storage.OrderingBlockOnDead)
-	e.settle(t, settlement(e.claimKeyed(t, refs[1])[0], storage.ActionDeadLetter))
-	e.claimNothing(t)
-	e.redrive(t, 1, storage.RedriveParams{Filter: only(refs[0])})
-	e.complete(t, e.claimKeyed(t, refs[0])[0])
-	e.claimNothing(t)
+	e.settle(t, settlement(e.claimExactly(t, refs[1])[0], storage.ActionDeadLetter))
+	e.requireEmptyClaim(t)
+	e.redrive(t, 1, storage.RedriveParams{Filter: filterRefs(refs[0])})
+	e.complete(t, e.claimExactly(t, refs[0])[0])
+	e.requireEmptyClaim(t)
 	e.checkKeys(t, "a")
 	e.redrive(t, 1, storage.RedriveParams{})
 	require.Equal(t, refs[1:], e.drain(t))
@@ -257,33 +257,33 @@ func redriveKeys(t *testing.T, e *env) {
 }
 
 func redriveDelayedHead(t *testing.T, e *env) {
-	refs := e.three(t)
+	refs := e.seedDeadHead(t)
 	e.redrive(t, 1, storage.RedriveParams{Delay: time.Hour})
 	e.checkKeys(t)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advance(t, time.Hour)
-	e.completeNext(t, e.claimKeyed(t, refs[0])[0])
+	e.completeHead(t, e.claimExactly(t, refs[0])[0])
 	require.Equal(t, refs[1:], e.drain(t))
 }
 
 func redriveIdleKey(t *testing.T, e *env) {
-	ref := e.one(t, ordered("a"))
-	e.settle(t, settlement(e.claimKeyed(t, ref)[0], storage.ActionDeadLetter))
+	ref := e.enqueueOne(t, ordered("a"))
+	e.settle(t, settlement(e.claimExactly(t, ref)[0], storage.ActionDeadLetter))
 	e.sweepKeys(t, 100)
 	e.redrive(t, 1, storage.RedriveParams{})
 	e.checkKeys(t)
-	late := e.one(t, ordered("a"))
-	e.completeNext(t, e.claimKeyed(t, ref)[0])
-	e.complete(t, e.claimKeyed(t, late)[0])
+	late := e.enqueueOne(t, ordered("a"))
+	e.completeHead(t, e.claimExactly(t, ref)[0])
+	e.complete(t, e.claimExactly(t, late)[0])
 }
 
 func redriveTwoQueues(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
-	refs, there := e.three(t), other.three(t)
-	held := other.claimKeyed(t, there[1])
+	other := e.withQueue(e.newQueue(t, settings()))
+	refs, otherRefs := e.seedDeadHead(t), other.seedDeadHead(t)
+	held := other.claimExactly(t, otherRefs[1])
 	e.redrive(t, 1, storage.RedriveParams{})
-	e.claimKeyed(t, refs[0])
-	other.claimNothing(t)
+	e.claimExactly(t, refs[0])
+	other.requireEmptyClaim(t)
 	other.complete(t, held[0])
-	require.Equal(t, there[2:], other.drain(t))
+	require.Equal(t, otherRefs[2:], other.drain(t))
 }

@@ -10,8 +10,8 @@ import (
 )
 
 // renewTests covers renewing valid claims (R1 to R5, R7). See fenceTests for invalid ones.
-func renewRules() []rule {
-	return []rule{
+func renewTests() []testCase {
+	return []testCase{
 		{name: "R1_resets_lease_from_current_time", clocks: settable, run: renewSets},
 		{name: "R1_can_shorten_lease", clocks: settable, run: renewShortens},
 		{name: "R1_zero_reuses_last_duration_up_to_max", clocks: settable, run: renewZero},
@@ -20,13 +20,13 @@ func renewRules() []rule {
 		{name: "R5_batch_items_are_independent", clocks: bothClocks, run: renewBatch},
 		{name: "R5_batch_spans_queues", clocks: bothClocks, run: renewQueues},
 		{name: "R5_the_same_claim_twice_in_one_batch", clocks: settable, run: renewTwice},
-		{name: "R7_no_cap_on_the_total_lease", clocks: settable, run: renewForEver},
+		{name: "R7_no_cap_on_the_total_lease", clocks: settable, run: renewForever},
 		{name: "R5_an_empty_batch", clocks: bothClocks, run: renewEmpty},
 	}
 }
 
 func renewSets(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", time.Minute)
 	for _, d := range []time.Duration{time.Minute, time.Hour, 1500 * time.Millisecond} {
 		e.advance(t, time.Second)
@@ -39,22 +39,22 @@ func renewSets(t *testing.T, e *env) {
 }
 
 func renewShortens(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", time.Hour)
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, time.Second))[0].Status)
 	e.advance(t, time.Second-e.tick)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.advance(t, e.tick)
 	require.Equal(t, ref, e.claimOne(t).Message.Ref)
 }
 
 func renewZero(t *testing.T, e *env) {
-	e.one(t)
+	e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", 40*time.Second)
-	zero := func(most time.Duration) time.Time {
+	zero := func(peak time.Duration) time.Time {
 		t.Helper()
 		e.advance(t, time.Second)
-		got := e.renew(t, storage.Renewal{Ref: c.Message.Ref, Token: c.Token, MaxLease: most})[0]
+		got := e.renew(t, storage.Renewal{Ref: c.Message.Ref, Token: c.Token, MaxLease: peak})[0]
 		require.Equal(t, storage.ItemApplied, got.Status)
 		return got.LeaseEnd
 	}
@@ -66,13 +66,13 @@ func renewZero(t *testing.T, e *env) {
 }
 
 func renewAtEnd(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", 10*time.Second)
 	e.advance(t, 10*time.Second-e.tick)
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, 10*time.Second))[0].Status)
 	e.advance(t, 10*time.Second)
 	row := e.liveRow(t, ref)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		got := e.renew(t, renewal(c, 10*time.Second))[0]
 		require.Equal(t, storage.ItemLost, got.Status)
 		require.Equal(t, storage.LostLeaseExpired, got.Cause)
@@ -81,11 +81,11 @@ func renewAtEnd(t *testing.T, e *env) {
 }
 
 func renewTouches(t *testing.T, e *env) {
-	e.many(t, 2, priority(3))
+	e.enqueueN(t, 2, priority(3))
 	cs := e.claimN(t, 2)
 	require.Len(t, cs, 2)
 	e.advance(t, time.Second)
-	before, neighbour := e.liveRow(t, cs[0].Message.Ref), e.liveRow(t, cs[1].Message.Ref)
+	before, other := e.liveRow(t, cs[0].Message.Ref), e.liveRow(t, cs[1].Message.Ref)
 	m := e.get(t, cs[0].Message.Ref)
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(cs[0], time.Hour))[0].Status)
 	after := e.liveRow(t, cs[0].Message.Ref)
@@ -99,14 +99,14 @@ func renewTouches(t *testing.T, e *env) {
 	for _, column := range changed {
 		require.Contains(t, column, "lease", "a renewal may change only lease columns, but changed %v", changed)
 	}
-	require.Equal(t, neighbour, e.liveRow(t, cs[1].Message.Ref))
+	require.Equal(t, other, e.liveRow(t, cs[1].Message.Ref))
 	m.LeaseEnd = e.now.Add(time.Hour)
 	require.Equal(t, m, e.get(t, cs[0].Message.Ref), "token, attempt, state, schedule and order untouched")
 	e.complete(t, cs[0])
 }
 
 func renewBatch(t *testing.T, e *env) {
-	e.many(t, 100)
+	e.enqueueN(t, 100)
 	cs := e.claimAs(t, "A", 100, time.Hour)
 	require.Len(t, cs, 100)
 	items := make([]storage.Renewal, 100)
@@ -137,9 +137,9 @@ func renewBatch(t *testing.T, e *env) {
 }
 
 func renewQueues(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
-	e.one(t)
-	other.one(t)
+	other := e.withQueue(e.newQueue(t, settings()))
+	e.enqueueOne(t)
+	other.enqueueOne(t)
 	a, b := e.claimOne(t), other.claimOne(t)
 	got := e.renew(t, renewal(b, time.Hour), renewal(a, time.Minute))
 	require.Equal(t, storage.ItemApplied, got[0].Status)
@@ -154,7 +154,7 @@ func renewQueues(t *testing.T, e *env) {
 }
 
 func renewTwice(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOne(t)
 	stale := renewal(c, time.Hour)
 	stale.Token[3]++
@@ -165,8 +165,8 @@ func renewTwice(t *testing.T, e *env) {
 	sameTime(t, e.now.Add(time.Hour), e.get(t, ref).LeaseEnd, "stored time")
 }
 
-func renewForEver(t *testing.T, e *env) {
-	ref := e.one(t)
+func renewForever(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", time.Minute)
 	for range 30 {
 		e.advance(t, time.Minute-time.Second)
@@ -177,7 +177,7 @@ func renewForEver(t *testing.T, e *env) {
 }
 
 func renewEmpty(t *testing.T, e *env) {
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		require.Empty(t, e.renew(t))
 		require.Empty(t, e.settle(t))
 	})

@@ -13,12 +13,12 @@ import (
 )
 
 // retainTests checks that Retain deletes exactly the data that is past retention (D6).
-func retainRules() []rule {
-	return []rule{
+func retainTests() []testCase {
+	return []testCase{
 		{name: "D6_E5_deletes_finished_messages_and_keys", clocks: settable, run: retainFinished},
 		{name: "D6_keeps_messages_within_retention", clocks: settable, run: retainYounger},
 		{name: "D6_keeps_unfinished_messages", clocks: settable, run: retainLive},
-		{name: "D6_zero_dead_retention_keeps_forever", clocks: settable, run: retainDeadForEver},
+		{name: "D6_zero_dead_retention_keeps_forever", clocks: settable, run: retainDeadForever},
 		{name: "D6_respects_limit", clocks: settable, run: retainLimit},
 		{name: "D6_each_queue_has_its_own_retention", clocks: settable, run: retainQueues},
 		{name: "D6_E5_keeps_key_reused_by_newer_message", clocks: settable, run: retainKeyReused},
@@ -43,23 +43,23 @@ func (e *env) retainAll(t *testing.T) (sum storage.RetainResult) {
 }
 
 // tagged sets a marker string on a message so that dumpContains can find its rows.
-func traced(trace string) func(*storage.NewMessage) {
+func tagged(trace string) func(*storage.NewMessage) {
 	return func(m *storage.NewMessage) { m.ContentType = trace }
 }
 
 // dumpContains reports whether the string appears anywhere in the database, as text or hex.
-func (e *env) traces(t *testing.T, trace string) bool {
+func (e *env) dumpContains(t *testing.T, trace string) bool {
 	t.Helper()
 	dump := e.in.Dump(t)
 	return strings.Contains(dump, trace) || strings.Contains(dump, hex.EncodeToString([]byte(trace)))
 }
 
 // seedFinished creates a completed, a dead and a cancelled message, in that order.
-func (e *env) finish(t *testing.T, trace string) []storage.Ref {
+func (e *env) seedFinished(t *testing.T, trace string) []storage.Ref {
 	t.Helper()
 	var refs []storage.Ref
 	for _, end := range []string{"complete", "dead", "cancel"} {
-		ref := e.enqueue(t, e.message(keyed(trace+"-key-"+end, "content"), traced(trace)))[0]
+		ref := e.enqueue(t, e.message(idempotent(trace+"-key-"+end, "content"), tagged(trace)))[0]
 		refs = append(refs, ref)
 		if end == "cancel" {
 			require.Equal(t, storage.StateCancelled, e.cancel(t, ref))
@@ -81,29 +81,29 @@ func retainSettings(completed, dead time.Duration) storage.QueueSettings {
 }
 
 func retainFinished(t *testing.T, e *env) {
-	e = e.on(e.newQueue(t, retainSettings(time.Hour, 2*time.Hour)))
+	e = e.withQueue(e.newQueue(t, retainSettings(time.Hour, 2*time.Hour)))
 	const trace = "trace-finished"
-	refs := e.finish(t, trace)
-	require.True(t, e.traces(t, trace))
+	refs := e.seedFinished(t, trace)
+	require.True(t, e.dumpContains(t, trace))
 	e.advance(t, 48*time.Hour)
 	sum := e.retainAll(t)
 	require.Positive(t, sum.Deleted+sum.PartitionsDropped)
-	require.False(t, e.traces(t, trace), "rows and idempotency keys must be deleted")
+	require.False(t, e.dumpContains(t, trace), "rows and idempotency keys must be deleted")
 	for _, ref := range refs {
 		_, err := e.store.GetMessage(t.Context(), ref, true)
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)
 	}
 	for _, end := range []string{"complete", "dead", "cancel"} {
-		fresh := e.enqueueResult(t, e.message(keyed(trace+"-key-"+end, "other content")))[0]
+		fresh := e.enqueueResult(t, e.message(idempotent(trace+"-key-"+end, "other content")))[0]
 		require.Equal(t, storage.EnqueueInserted, fresh.Status, "the key is free")
 	}
-	e.unchanged(t, func() { e.retainAll(t) })
+	e.requireUnchanged(t, func() { e.retainAll(t) })
 }
 
 func retainYounger(t *testing.T, e *env) {
 	e.retainAll(t) // clean up after earlier tests
-	e = e.on(e.newQueue(t, retainSettings(time.Hour, 2*time.Hour)))
-	refs := e.finish(t, "trace-younger")
+	e = e.withQueue(e.newQueue(t, retainSettings(time.Hour, 2*time.Hour)))
+	refs := e.seedFinished(t, "trace-younger")
 	e.advance(t, time.Hour-e.tick)
 	e.retainAll(t)
 	for i, state := range []storage.State{storage.StateCompleted, storage.StateDead, storage.StateCancelled} {
@@ -117,13 +117,13 @@ func retainYounger(t *testing.T, e *env) {
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)
 	}
 	require.Equal(t, storage.EnqueueDuplicate,
-		e.enqueueResult(t, e.message(keyed("trace-younger-key-dead", "content")))[0].Status)
+		e.enqueueResult(t, e.message(idempotent("trace-younger-key-dead", "content")))[0].Status)
 }
 
 func retainLive(t *testing.T, e *env) {
-	e = e.on(e.newQueue(t, retainSettings(10*time.Minute, time.Minute)))
-	pending := e.enqueue(t, e.message(keyed("pending", "content"), delay(10_000*time.Hour)))[0]
-	held := e.enqueue(t, e.message(keyed("held", "content")))[0]
+	e = e.withQueue(e.newQueue(t, retainSettings(10*time.Minute, time.Minute)))
+	pending := e.enqueue(t, e.message(idempotent("pending", "content"), delay(10_000*time.Hour)))[0]
+	held := e.enqueue(t, e.message(idempotent("held", "content")))[0]
 	e.claimOne(t)
 	rows := []map[string]string{e.liveRow(t, pending), e.liveRow(t, held)}
 	e.advance(t, 1000*time.Hour)
@@ -131,27 +131,27 @@ func retainLive(t *testing.T, e *env) {
 	require.Equal(t, rows[0], e.liveRow(t, pending))
 	require.Equal(t, rows[1], e.liveRow(t, held))
 	for _, key := range []string{"pending", "held"} {
-		require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(keyed(key, "content")))[0].Status)
+		require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(idempotent(key, "content")))[0].Status)
 	}
 }
 
-func retainDeadForEver(t *testing.T, e *env) {
-	e = e.on(e.newQueue(t, retainSettings(10*time.Minute, 0)))
-	refs := e.finish(t, "trace-for-ever")
+func retainDeadForever(t *testing.T, e *env) {
+	e = e.withQueue(e.newQueue(t, retainSettings(10*time.Minute, 0)))
+	refs := e.seedFinished(t, "trace-for-ever")
 	e.advance(t, 1000*time.Hour)
 	e.retainAll(t)
 	require.Equal(t, storage.StateDead, e.get(t, refs[1]).State)
 	require.Equal(t, []byte("payload"), e.get(t, refs[1]).Payload)
 	require.Equal(t, storage.EnqueueDuplicate,
-		e.enqueueResult(t, e.message(keyed("trace-for-ever-key-dead", "content")))[0].Status)
+		e.enqueueResult(t, e.message(idempotent("trace-for-ever-key-dead", "content")))[0].Status)
 }
 
 func retainLimit(t *testing.T, e *env) {
 	e.advance(t, 1000*time.Hour)
 	e.retainAll(t)
-	e = e.on(e.newQueue(t, retainSettings(time.Hour, time.Hour)))
+	e = e.withQueue(e.newQueue(t, retainSettings(time.Hour, time.Hour)))
 	const n = 11
-	e.many(t, n)
+	e.enqueueN(t, n)
 	for _, c := range e.claimN(t, n) {
 		require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, storage.ActionDeadLetter))[0].Status)
 	}
@@ -170,12 +170,12 @@ func retainLimit(t *testing.T, e *env) {
 }
 
 func retainQueues(t *testing.T, e *env) {
-	brief := e.on(e.newQueue(t, retainSettings(10*time.Minute, 10*time.Minute)))
-	long := e.on(e.newQueue(t, retainSettings(100*time.Hour, 100*time.Hour)))
-	gone, kept := brief.finish(t, "trace-brief"), long.finish(t, "trace-long")
+	brief := e.withQueue(e.newQueue(t, retainSettings(10*time.Minute, 10*time.Minute)))
+	long := e.withQueue(e.newQueue(t, retainSettings(100*time.Hour, 100*time.Hour)))
+	gone, kept := brief.seedFinished(t, "trace-brief"), long.seedFinished(t, "trace-long")
 	e.advance(t, 10*time.Hour)
 	e.retainAll(t)
-	require.False(t, e.traces(t, "trace-brief"), "another queue's longer retention must not keep these rows")
+	require.False(t, e.dumpContains(t, "trace-brief"), "another queue's longer retention must not keep these rows")
 	for i := range gone {
 		_, err := e.store.GetMessage(t.Context(), gone[i], false)
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)
@@ -185,12 +185,12 @@ func retainQueues(t *testing.T, e *env) {
 	_, err := e.store.UpdateQueue(t.Context(), long.queue.Name, retainSettings(time.Hour, time.Hour), 0)
 	require.NoError(t, err)
 	e.retainAll(t)
-	require.False(t, e.traces(t, "trace-long"), "the queue's current setting applies")
+	require.False(t, e.dumpContains(t, "trace-long"), "the queue's current setting applies")
 }
 
 func retainKeyReused(t *testing.T, e *env) {
-	e = e.on(e.newQueue(t, retainSettings(time.Hour, time.Hour)))
-	m := e.message(keyed("key", "content"))
+	e = e.withQueue(e.newQueue(t, retainSettings(time.Hour, time.Hour)))
+	m := e.message(idempotent("key", "content"))
 	e.enqueue(t, m)
 	e.complete(t, e.claimOne(t))
 	e.advance(t, time.Hour+2*e.tick)
@@ -205,8 +205,8 @@ func retainKeyReused(t *testing.T, e *env) {
 func retainHistory(t *testing.T, e *env) {
 	for i, keep := range []time.Duration{time.Hour, time.Minute} {
 		// History is kept for at least ten minutes, even if retention is shorter.
-		q := e.on(e.newQueue(t, retainSettings(keep, time.Hour)))
-		q.one(t)
+		q := e.withQueue(e.newQueue(t, retainSettings(keep, time.Hour)))
+		q.enqueueOne(t)
 		c := q.claimOne(t)
 		s := settlement(c, storage.ActionRetry)
 		want := q.settle(t, s)[0]
@@ -215,7 +215,7 @@ func retainHistory(t *testing.T, e *env) {
 		e.retainAll(t)
 		got := q.settle(t, s)[0]
 		require.Equal(t, storage.ItemAlreadySettled, got.Status, "retention %d", i)
-		require.Equal(t, facts(want), facts(got))
+		require.Equal(t, recorded(want), recorded(got))
 		e.advance(t, 48*time.Hour)
 		e.retainAll(t)
 		require.Equal(t, storage.ItemLost, q.settle(t, s)[0].Status, fmt.Sprint("history must eventually be deleted; retention=", keep))

@@ -11,15 +11,15 @@ import (
 
 // retentionTests checks that a message past retention is hidden and its idempotency key is
 // reusable, even before Retain deletes it (E5, D6).
-func retentionRules() []rule {
-	return []rule{
+func retentionTests() []testCase {
+	return []testCase{
 		{name: "E5_D6_a_completed_message_past_its_retention", clocks: settable, run: func(t *testing.T, e *env) {
 			retention(t, e, storage.ActionComplete, storage.StateCompleted)
 		}},
 		{name: "E5_D6_a_dead_message_past_its_retention", clocks: settable, run: func(t *testing.T, e *env) {
 			retention(t, e, storage.ActionDeadLetter, storage.StateDead)
 		}},
-		{name: "E5_D6_zero_dead_retention_keeps_forever", clocks: settable, run: retentionForEver},
+		{name: "E5_D6_zero_dead_retention_keeps_forever", clocks: settable, run: retentionForever},
 		{name: "E5_D6_does_not_apply_to_unfinished_messages", clocks: settable, run: retentionLive},
 		{name: "E5_D6_starts_at_finish_time", clocks: settable, run: retentionFromFinish},
 	}
@@ -29,8 +29,8 @@ func retention(t *testing.T, e *env, a storage.Action, state storage.State) {
 	t.Helper()
 	s := settings()
 	s.CompletedRetention, s.DeadRetention = 2*time.Hour, 2*time.Hour
-	e = e.on(e.newQueue(t, s))
-	m := e.message(keyed("key", "content"))
+	e = e.withQueue(e.newQueue(t, s))
+	m := e.message(idempotent("key", "content"))
 	ref := e.enqueue(t, m)[0]
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(e.claimOne(t), a))[0].Status)
 
@@ -41,7 +41,7 @@ func retention(t *testing.T, e *env, a storage.Action, state storage.State) {
 	got := e.enqueueResult(t, m)[0]
 	require.Equal(t, storage.EnqueueDuplicate, got.Status)
 	require.Equal(t, state, got.State)
-	reused := e.message(keyed("key", "other content"))
+	reused := e.message(idempotent("key", "other content"))
 	require.Equal(t, storage.EnqueueKeyReused, e.enqueueResult(t, reused)[0].Status)
 
 	e.advance(t, 2*e.tick)
@@ -61,8 +61,8 @@ func retention(t *testing.T, e *env, a storage.Action, state storage.State) {
 	require.Equal(t, []storage.Ref{fresh.Ref}, refsOf(e.claimN(t, 10)))
 }
 
-func retentionForEver(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"))
+func retentionForever(t *testing.T, e *env) {
+	m := e.message(idempotent("key", "content"))
 	ref := e.enqueue(t, m)[0]
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(e.claimOne(t), storage.ActionDeadLetter))[0].Status)
 	e.advance(t, 300*time.Hour)
@@ -74,9 +74,9 @@ func retentionForEver(t *testing.T, e *env) {
 func retentionLive(t *testing.T, e *env) {
 	s := settings()
 	s.CompletedRetention, s.DeadRetention = 10*time.Minute, time.Minute
-	e = e.on(e.newQueue(t, s))
-	pending := e.enqueue(t, e.message(keyed("pending", "content"), delay(100*time.Hour)))[0]
-	leased := e.enqueue(t, e.message(keyed("leased", "content")))[0]
+	e = e.withQueue(e.newQueue(t, s))
+	pending := e.enqueue(t, e.message(idempotent("pending", "content"), delay(100*time.Hour)))[0]
+	leased := e.enqueue(t, e.message(idempotent("leased", "content")))[0]
 	c := e.claimOne(t)
 	for range 6 {
 		e.advance(t, 5*time.Minute)
@@ -84,14 +84,14 @@ func retentionLive(t *testing.T, e *env) {
 	require.NoError(t, e.store.Maintain(t.Context()))
 	require.Equal(t, storage.StatePending, e.get(t, pending).State)
 	require.Equal(t, storage.StateProcessing, e.get(t, leased).State)
-	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(keyed("pending", "content")))[0].Status)
-	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(keyed("leased", "content")))[0].Status)
+	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(idempotent("pending", "content")))[0].Status)
+	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(idempotent("leased", "content")))[0].Status)
 	require.Equal(t, storage.ItemLost, e.settle(t, settlement(c, storage.ActionComplete))[0].Status)
 	e.complete(t, e.claimOne(t))
 }
 
 func retentionFromFinish(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"))
+	m := e.message(idempotent("key", "content"))
 	ref := e.enqueue(t, m)[0]
 	e.advance(t, 10*time.Hour)
 	e.complete(t, e.claimOne(t))

@@ -13,9 +13,9 @@ import (
 )
 
 // revokeTests covers Revoke and the LostRevoked cause (S8).
-func revokeRules() []rule {
-	return []rule{
-		{name: "S8_invalidates_token_and_requeues", clocks: bothClocks, run: revokeHeld},
+func revokeTests() []testCase {
+	return []testCase{
+		{name: "S8_invalidates_token_and_requeues", clocks: bothClocks, run: revokeClaimed},
 		{name: "S8_REVOKED_after_another_worker_has_completed_the_message", clocks: bothClocks, run: revokeThenCompleted},
 		{name: "S8_REVOKED_while_another_worker_holds_the_message", clocks: settable, run: revokeThenClaimed},
 		{name: "S8_successive_claims", clocks: settable, run: revokeTwice},
@@ -23,20 +23,20 @@ func revokeRules() []rule {
 		{name: "S8_S4_on_the_last_attempt", clocks: settable, run: revokeLastAttempt},
 		{name: "S8_S14_after_cancel_request", clocks: settable, run: revokeCancelled},
 		{name: "S8_E7_expired_message", clocks: settable, run: revokeExpired},
-		{name: "S8_unclaimed_message", clocks: settable, run: revokeNobody},
+		{name: "S8_unclaimed_message", clocks: settable, run: revokeUnheld},
 		{name: "S8_C3_lease_end_boundary", clocks: settable, run: revokeTick},
 		{name: "S8_no_such_message", clocks: settable, run: revokeNotFound},
 		{name: "S8_E12_settling_message_is_unchanged", clocks: settable, run: revokeMarked, skip: needsMark},
 		{name: "S8_C14_claim_replay_omits_revoked_claim", clocks: settable, run: revokeReplay},
-		{name: "S8_C15_later_unclaim_changes_nothing", clocks: settable, run: revokeGivenBack},
+		{name: "S8_C15_later_unclaim_changes_nothing", clocks: settable, run: revokeUnclaimed},
 		{name: "S8_C9_requeues_at_current_time", clocks: settable, run: revokeReady},
 		{name: "S8_D6_cause_is_reported_after_history_expires", clocks: settable, run: revokeRemembered},
-		{name: "S8_S13_locked_row_times_out", clocks: settable, run: revokeHeldRow, skip: needsRowLocks},
+		{name: "S8_S13_locked_row_times_out", clocks: settable, run: revokeLockedRow, skip: needsRowLocks},
 		{name: "S8_S13_lease_expires_during_lock_wait", clocks: settable, run: revokeAcrossLeaseEnd},
 		{name: "O6_S8_a_revoked_head_stays_the_head_of_its_key", clocks: bothClocks, run: revokeOrdered},
 		{name: "O7_S8_finished_head_advances_key", clocks: settable, run: revokeOrderedEnds},
 		{name: "O7_S8_dead_head_blocks_key", clocks: settable, run: revokeOrderedBlocks},
-		{name: "D12_S8_lock_wait_does_not_hold_key", clocks: settable, run: revokeOrderedHeld, skip: needsRowLocks},
+		{name: "D12_S8_lock_wait_does_not_hold_key", clocks: settable, run: revokeOrderedLocked, skip: needsRowLocks},
 		{name: "O1_O5_S8_revocations_preserve_key_order", clocks: realClock, run: raceRevokeOrdered},
 		{name: "S8_S7_a_revocation_racing_a_completion_has_one_winner", clocks: realClock, run: raceRevokeComplete},
 		{name: "S8_R3_a_revocation_racing_a_renewal", clocks: realClock, run: raceRevokeRenew},
@@ -58,7 +58,7 @@ func (e *env) revoke(t *testing.T, ref storage.Ref, refund bool) storage.RevokeR
 }
 
 // mustRevoke revokes c and asserts that its token is no longer valid.
-func (e *env) revoked(t *testing.T, c storage.Claimed, refund bool) storage.RevokeResult {
+func (e *env) mustRevoke(t *testing.T, c storage.Claimed, refund bool) storage.RevokeResult {
 	t.Helper()
 	res := e.revoke(t, c.Message.Ref, refund)
 	require.True(t, res.Revoked)
@@ -68,9 +68,9 @@ func (e *env) revoked(t *testing.T, c storage.Claimed, refund bool) storage.Revo
 }
 
 // requireNotRevoked asserts that Revoke finds no claim on ref and changes nothing.
-func (e *env) notRevoked(t *testing.T, ref storage.Ref, state storage.State) {
+func (e *env) requireNotRevoked(t *testing.T, ref storage.Ref, state storage.State) {
 	t.Helper()
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		res := e.revoke(t, ref, true)
 		require.False(t, res.Revoked)
 		require.False(t, res.Ready)
@@ -79,11 +79,11 @@ func (e *env) notRevoked(t *testing.T, ref storage.Ref, state storage.State) {
 	})
 }
 
-func revokeHeld(t *testing.T, e *env) {
-	refs := e.many(t, 2)
+func revokeClaimed(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 2)
 	cs := e.claimAs(t, "A", 2, lease)
-	neighbour := e.liveRow(t, refs[1])
-	res := e.through(e.other).revoked(t, cs[0], true)
+	other := e.liveRow(t, refs[1])
+	res := e.withStore(e.replica).mustRevoke(t, cs[0], true)
 	require.True(t, res.Ready)
 	m := res.Message
 	require.Equal(t, storage.StatePending, m.State)
@@ -92,8 +92,8 @@ func revokeHeld(t *testing.T, e *env) {
 	if e.settable() {
 		sameTime(t, e.now, m.ReadyTime, "ready now")
 	}
-	require.Equal(t, neighbour, e.liveRow(t, refs[1]), "the other message must not change")
-	e.notRevoked(t, refs[0], storage.StatePending)
+	require.Equal(t, other, e.liveRow(t, refs[1]), "the other message must not change")
+	e.requireNotRevoked(t, refs[0], storage.StatePending)
 
 	again := e.claimOneAs(t, "B", lease)
 	require.Equal(t, refs[0], again.Message.Ref, "claimable immediately")
@@ -104,20 +104,20 @@ func revokeHeld(t *testing.T, e *env) {
 }
 
 func revokeThenCompleted(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	old := e.claimOneAs(t, "A", lease)
-	e.revoked(t, old, true)
+	e.mustRevoke(t, old, true)
 	fresh := e.claimOneAs(t, "B", lease)
 	e.complete(t, fresh)
 	e.requireLost(t, old, storage.LostRevoked)
 	require.Equal(t, storage.ItemAlreadySettled, e.settle(t, settlement(fresh, storage.ActionComplete))[0].Status, "S5: the new claim is replayable")
-	e.notRevoked(t, ref, storage.StateCompleted)
+	e.requireNotRevoked(t, ref, storage.StateCompleted)
 }
 
 func revokeThenClaimed(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	old := e.claimOneAs(t, "A", lease)
-	e.revoked(t, old, false)
+	e.mustRevoke(t, old, false)
 	fresh := e.claimOneAs(t, "B", lease)
 	row := e.liveRow(t, ref)
 	e.requireLost(t, old, storage.LostRevoked)
@@ -127,84 +127,84 @@ func revokeThenClaimed(t *testing.T, e *env) {
 }
 
 func revokeTwice(t *testing.T, e *env) {
-	e.one(t)
+	e.enqueueOne(t)
 	first := e.claimOneAs(t, "A", lease)
-	e.revoked(t, first, true)
+	e.mustRevoke(t, first, true)
 	second := e.claimOneAs(t, "A", lease)
 	require.NotEqual(t, first.Token, second.Token)
-	e.revoked(t, second, true)
+	e.mustRevoke(t, second, true)
 	e.requireLost(t, first, storage.LostRevoked)
 }
 
 func revokeCounted(t *testing.T, e *env) {
-	e.one(t, maxAttempts(2))
+	e.enqueueOne(t, maxAttempts(2))
 	c := e.claimOne(t)
-	res := e.revoked(t, c, false)
+	res := e.mustRevoke(t, c, false)
 	require.EqualValues(t, 1, res.Message.Attempt)
 	require.EqualValues(t, 2, e.claimOne(t).Message.Attempt)
 }
 
 func revokeLastAttempt(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(1))
+	ref := e.enqueueOne(t, maxAttempts(1))
 	c := e.claimOne(t)
-	res := e.revoked(t, c, true)
+	res := e.mustRevoke(t, c, true)
 	require.Equal(t, storage.StatePending, res.Message.State, "a refunded attempt can be made again")
 	c = e.claimOne(t)
-	res = e.revoked(t, c, false)
+	res = e.mustRevoke(t, c, false)
 	require.False(t, res.Ready)
 	e.requireDead(t, ref, storage.DeadReasonAttemptsExhausted, 1)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func revokeCancelled(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOne(t)
 	require.Equal(t, storage.StateProcessing, e.cancel(t, ref))
-	res := e.revoked(t, c, false)
+	res := e.mustRevoke(t, c, false)
 	require.False(t, res.Ready)
 	e.requireCancelled(t, ref, 1)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func revokeExpired(t *testing.T, e *env) {
 	at := e.now.Add(time.Second)
-	ref := e.one(t, expires(at))
+	ref := e.enqueueOne(t, expires(at))
 	c := e.claimOne(t)
 	e.advanceTo(t, at)
-	e.revoked(t, c, false)
+	e.mustRevoke(t, c, false)
 	e.requireDead(t, ref, storage.DeadReasonExpired, 1)
 }
 
-func revokeNobody(t *testing.T, e *env) {
-	ref := e.one(t)
-	e.notRevoked(t, ref, storage.StatePending)
-	delayed := e.one(t, delay(time.Hour))
-	e.notRevoked(t, delayed, storage.StatePending)
+func revokeUnheld(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
+	e.requireNotRevoked(t, ref, storage.StatePending)
+	delayed := e.enqueueOne(t, delay(time.Hour))
+	e.requireNotRevoked(t, delayed, storage.StatePending)
 	c := e.claimOne(t)
 	require.Equal(t, ref, c.Message.Ref)
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, storage.ActionDeadLetter))[0].Status)
-	e.notRevoked(t, ref, storage.StateDead)
+	e.requireNotRevoked(t, ref, storage.StateDead)
 	require.Equal(t, storage.ItemAlreadySettled, e.settle(t, settlement(c, storage.ActionDeadLetter))[0].Status, "settled, not revoked")
-	gone := e.one(t)
+	gone := e.enqueueOne(t)
 	require.Equal(t, storage.StateCancelled, e.cancel(t, gone))
-	e.notRevoked(t, gone, storage.StateCancelled)
+	e.requireNotRevoked(t, gone, storage.StateCancelled)
 }
 
 func revokeTick(t *testing.T, e *env) {
-	refs := e.many(t, 2)
+	refs := e.enqueueN(t, 2)
 	cs := e.claimN(t, 2)
 	e.advanceTo(t, cs[0].Message.LeaseEnd.Add(-e.tick))
-	e.revoked(t, cs[0], true)
+	e.mustRevoke(t, cs[0], true)
 	e.advanceTo(t, cs[1].Message.LeaseEnd)
-	e.notRevoked(t, refs[1], storage.StateProcessing)
+	e.requireNotRevoked(t, refs[1], storage.StateProcessing)
 	e.requireLost(t, cs[1], storage.LostLeaseExpired)
 }
 
 func revokeNotFound(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	e.claimOne(t)
 	other := e.newQueue(t, settings())
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		for _, r := range []storage.Ref{
 			{QueueID: e.queue.ID, Position: 1 << 60},
 			{QueueID: other.ID, Position: ref.Position},
@@ -217,19 +217,19 @@ func revokeNotFound(t *testing.T, e *env) {
 }
 
 func revokeMarked(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOne(t)
 	e.in.Mark(t, ref, e.now)
-	e.notRevoked(t, ref, storage.StateCompleted)
+	e.requireNotRevoked(t, ref, storage.StateCompleted)
 	got := e.settle(t, settlement(c, storage.ActionComplete))[0]
 	require.Equal(t, storage.ItemAlreadySettled, got.Status, "the mark is unaffected")
 }
 
 func revokeReplay(t *testing.T, e *env) {
-	refs := e.many(t, 2)
+	refs := e.enqueueN(t, 2)
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	require.Len(t, first.Messages, 2)
-	e.revoked(t, first.Messages[0], true)
+	e.mustRevoke(t, first.Messages[0], true)
 	again := e.claimWithID(t, "A", claimID(1), 2)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, refs[1:], refsOf(again.Messages), "the other one is still held")
@@ -237,38 +237,38 @@ func revokeReplay(t *testing.T, e *env) {
 	require.Equal(t, refs[0], fresh.Message.Ref)
 	again = e.claimWithID(t, "A", claimID(1), 2)
 	require.Equal(t, refs[1:], refsOf(again.Messages), "a replay must not return another worker's claim")
-	e.revoked(t, again.Messages[0], true)
+	e.mustRevoke(t, again.Messages[0], true)
 	again = e.claimWithID(t, "A", claimID(1), 2)
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Empty(t, again.Messages)
 }
 
-func revokeGivenBack(t *testing.T, e *env) {
-	e.one(t)
+func revokeUnclaimed(t *testing.T, e *env) {
+	e.enqueueOne(t)
 	c := e.claimOne(t)
-	e.revoked(t, c, true)
-	e.unchanged(t, func() {
-		require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
+	e.mustRevoke(t, c, true)
+	e.requireUnchanged(t, func() {
+		require.Zero(t, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(c)}))
 	})
 	fresh := e.claimOneAs(t, "B", lease)
-	e.unchanged(t, func() {
-		require.Zero(t, e.giveBack(t, storage.UnclaimParams{Claims: held(c)}))
+	e.requireUnchanged(t, func() {
+		require.Zero(t, e.unclaim(t, storage.UnclaimParams{Claims: heldClaims(c)}))
 	})
 	e.complete(t, fresh)
 }
 
 func revokeReady(t *testing.T, e *env) {
-	refs := e.many(t, 3)
+	refs := e.enqueueN(t, 3)
 	c := e.claimOne(t)
 	e.advance(t, time.Second)
-	e.revoked(t, c, true)
+	e.mustRevoke(t, c, true)
 	require.Equal(t, []storage.Ref{refs[1], refs[2], refs[0]}, refsOf(e.claimN(t, 10)))
 }
 
 func revokeRemembered(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(1))
+	ref := e.enqueueOne(t, maxAttempts(1))
 	c := e.claimOne(t)
-	e.revoked(t, c, false)
+	e.mustRevoke(t, c, false)
 	// After the settlement history expires, the dead row still records the revocation.
 	e.advance(t, time.Hour+time.Second)
 	for {
@@ -282,36 +282,36 @@ func revokeRemembered(t *testing.T, e *env) {
 	e.requireLost(t, c, storage.LostRevoked)
 }
 
-func revokeHeldRow(t *testing.T, e *env) {
-	ref := e.one(t)
+func revokeLockedRow(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", time.Hour)
 	release := e.in.LockRow(t, ref, LockOnly)
-	ctx, stop := context.WithTimeout(t.Context(), soon)
+	ctx, stop := context.WithTimeout(t.Context(), hangTimeout)
 	defer stop()
 	_, err := e.store.Revoke(ctx, storage.RevokeParams{Ref: ref})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	require.NoError(t, ctx.Err(), "the backend must apply its own lock timeout")
 	release()
 	require.Equal(t, storage.StateProcessing, e.get(t, ref).State, "the failed call must not take effect later")
-	e.revoked(t, c, true)
+	e.mustRevoke(t, c, true)
 }
 
 // revokeAcrossLeaseEnd lets the lease expire while Revoke waits for the row lock, which leaves
 // nothing to revoke.
 func revokeAcrossLeaseEnd(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOne(t)
 	release := e.in.LockRow(t, ref, LockAndUpdate)
-	type answer struct {
+	type result struct {
 		res storage.RevokeResult
 		err error
 	}
-	done := make(chan answer, 1)
-	ctx, stop := context.WithTimeout(t.Context(), soon)
+	done := make(chan result, 1)
+	ctx, stop := context.WithTimeout(t.Context(), hangTimeout)
 	defer stop()
 	go func() {
 		res, err := e.store.Revoke(ctx, storage.RevokeParams{Ref: ref, Refund: true})
-		done <- answer{res, err}
+		done <- result{res, err}
 	}()
 	if e.in.Waiting != nil {
 		eventually(t, "the revocation waits for the row", func() bool { return e.in.Waiting(t) })
@@ -328,12 +328,12 @@ func revokeAcrossLeaseEnd(t *testing.T, e *env) {
 func raceRevokeComplete(t *testing.T, e *env) {
 	var completed, revoked int
 	for round := range 40 {
-		ref := e.one(t)
+		ref := e.enqueueOne(t)
 		c := e.claimOneAs(t, "A", time.Hour)
 		var got storage.Settled
-		var took storage.RevokeResult
-		err := together(2, func(i int) (err error) {
-			ctx, cancel := context.WithTimeout(t.Context(), soon)
+		var revocation storage.RevokeResult
+		err := concurrently(2, func(i int) (err error) {
+			ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 			defer cancel()
 			if i == 0 {
 				res, err := e.store.Settle(ctx, storage.SettleParams{Items: []storage.Settlement{settlement(c, storage.ActionComplete)}})
@@ -342,18 +342,18 @@ func raceRevokeComplete(t *testing.T, e *env) {
 				}
 				return err
 			}
-			took, err = e.other.Revoke(ctx, storage.RevokeParams{Ref: ref, Refund: round%2 == 0})
+			revocation, err = e.replica.Revoke(ctx, storage.RevokeParams{Ref: ref, Refund: round%2 == 0})
 			return err
 		})
 		require.NoError(t, err)
 		if got.Status == storage.ItemApplied {
 			completed++
-			require.False(t, took.Revoked, "round %d: both won", round)
-			require.Equal(t, storage.StateCompleted, took.Message.State)
+			require.False(t, revocation.Revoked, "round %d: both won", round)
+			require.Equal(t, storage.StateCompleted, revocation.Message.State)
 			continue
 		}
 		revoked++
-		require.True(t, took.Revoked, "round %d: neither call won: %+v", round, got)
+		require.True(t, revocation.Revoked, "round %d: neither call won: %+v", round, got)
 		require.Equal(t, storage.ItemLost, got.Status)
 		require.Equal(t, storage.LostRevoked, got.Cause)
 		e.requireLost(t, c, storage.LostRevoked)
@@ -364,15 +364,15 @@ func raceRevokeComplete(t *testing.T, e *env) {
 
 func raceRevokeRenew(t *testing.T, e *env) {
 	for range 30 {
-		ref := e.one(t)
+		ref := e.enqueueOne(t)
 		c := e.claimOneAs(t, "A", time.Minute)
 		// Renew in a loop. Once one renewal is rejected, no later one may succeed.
 		refused := 0
-		err := together(2, func(i int) error {
-			ctx, cancel := context.WithTimeout(t.Context(), soon)
+		err := concurrently(2, func(i int) error {
+			ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 			defer cancel()
 			if i == 1 {
-				res, err := e.other.Revoke(ctx, storage.RevokeParams{Ref: ref, Refund: true})
+				res, err := e.replica.Revoke(ctx, storage.RevokeParams{Ref: ref, Refund: true})
 				if err == nil && !res.Revoked {
 					err = fmt.Errorf("live lease was not revoked: %+v", res)
 				}
@@ -406,15 +406,15 @@ func raceRevokeClaim(t *testing.T, e *env) {
 	const n, claimers, revocations = 20, 3, 300
 	q := settings()
 	q.MaxAttempts = 0
-	e = e.on(e.newQueue(t, q))
-	refs := e.many(t, n)
-	stores := []storage.Store{e.store, e.other}
+	e = e.withQueue(e.newQueue(t, q))
+	refs := e.enqueueN(t, n)
+	stores := []storage.Store{e.store, e.replica}
 	done := make(chan struct{})
 	claims := make([][]storage.Claimed, claimers)
 	taken := 0
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
-	err := together(1+claimers, func(i int) error {
+	err := concurrently(1+claimers, func(i int) error {
 		if i == 0 {
 			defer close(done)
 			for k := range revocations {
@@ -469,52 +469,52 @@ func raceRevokeClaim(t *testing.T, e *env) {
 }
 
 func revokeOrdered(t *testing.T, e *env) {
-	refs := e.many(t, 3, ordered("a"))
-	other := e.one(t, ordered("b"))
-	cs := e.claimKeyed(t, refs[0], other)
-	res := e.revoked(t, cs[0], true)
+	refs := e.enqueueN(t, 3, ordered("a"))
+	other := e.enqueueOne(t, ordered("b"))
+	cs := e.claimExactly(t, refs[0], other)
+	res := e.mustRevoke(t, cs[0], true)
 	require.True(t, res.Ready)
 	e.checkKeys(t)
-	again := e.claimKeyed(t, refs[0])[0]
-	e.completeNext(t, again)
+	again := e.claimExactly(t, refs[0])[0]
+	e.completeHead(t, again)
 	e.requireLost(t, cs[0], storage.LostRevoked)
 	e.complete(t, cs[1])
 	require.Equal(t, refs[1:], e.drain(t))
 }
 
 func revokeOrderedEnds(t *testing.T, e *env) {
-	dead := e.one(t, ordered("a"), maxAttempts(1))
-	cancelled := e.one(t, ordered("a"))
-	last := e.one(t, ordered("a"))
-	res := e.revoked(t, e.claimKeyed(t, dead)[0], false)
+	dead := e.enqueueOne(t, ordered("a"), maxAttempts(1))
+	cancelled := e.enqueueOne(t, ordered("a"))
+	last := e.enqueueOne(t, ordered("a"))
+	res := e.mustRevoke(t, e.claimExactly(t, dead)[0], false)
 	require.Equal(t, storage.StateDead, res.Message.State)
 	require.Equal(t, "a", res.Message.OrderingKey)
 	require.True(t, res.Ready, "the key must advance")
 	e.checkKeys(t)
-	c := e.claimKeyed(t, cancelled)[0]
+	c := e.claimExactly(t, cancelled)[0]
 	require.Equal(t, storage.StateProcessing, e.cancel(t, cancelled))
-	res = e.revoked(t, c, true)
+	res = e.mustRevoke(t, c, true)
 	require.Equal(t, storage.StateCancelled, res.Message.State)
 	require.True(t, res.Ready)
 	e.checkKeys(t)
-	e.complete(t, e.claimKeyed(t, last)[0])
+	e.complete(t, e.claimExactly(t, last)[0])
 }
 
 func revokeOrderedBlocks(t *testing.T, e *env) {
-	e = e.blocking(t)
-	dead := e.one(t, ordered("a"), maxAttempts(1))
-	e.one(t, ordered("a"))
-	res := e.revoked(t, e.claimKeyed(t, dead)[0], false)
+	e = e.withBlockOnDead(t)
+	dead := e.enqueueOne(t, ordered("a"), maxAttempts(1))
+	e.enqueueOne(t, ordered("a"))
+	res := e.mustRevoke(t, e.claimExactly(t, dead)[0], false)
 	require.Equal(t, storage.StateDead, res.Message.State)
 	require.False(t, res.Ready, "O7: the dead head blocks the key")
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	e.checkKeys(t, "a")
 }
 
 // revokeOrderedLocked checks that a Revoke waiting for a locked head does not block enqueues to the
 // same key.
-func revokeOrderedHeld(t *testing.T, e *env) {
-	ref := e.one(t, ordered("a"))
+func revokeOrderedLocked(t *testing.T, e *env) {
+	ref := e.enqueueOne(t, ordered("a"))
 	c := e.claimOneAs(t, "A", time.Hour)
 	release := e.in.LockRow(t, ref, LockOnly)
 	done := make(chan error, 1)
@@ -525,12 +525,12 @@ func revokeOrderedHeld(t *testing.T, e *env) {
 	if e.in.Waiting != nil {
 		eventually(t, "the revocation waits", func() bool { return e.in.Waiting(t) })
 	}
-	next := e.one(t, ordered("a"))
+	next := e.enqueueOne(t, ordered("a"))
 	require.ErrorIs(t, receive(t, done, "lock timeout"), storage.ErrUnavailable)
 	release()
-	e.revoked(t, c, true)
-	e.completeNext(t, e.claimKeyed(t, ref)[0])
-	e.complete(t, e.claimKeyed(t, next)[0])
+	e.mustRevoke(t, c, true)
+	e.completeHead(t, e.claimExactly(t, ref)[0])
+	e.complete(t, e.claimExactly(t, next)[0])
 }
 
 // raceRevokeOrdered revokes claims while workers on two replicas process ordering keys. Every
@@ -539,18 +539,18 @@ func raceRevokeOrdered(t *testing.T, e *env) {
 	const keys, each, workers = 4, 12, 3
 	q := settings()
 	q.MaxAttempts = 0
-	e = e.on(e.newQueue(t, q))
+	e = e.withQueue(e.newQueue(t, q))
 	var ms []storage.NewMessage
 	for i := range keys * each {
 		ms = append(ms, e.message(ordered(fmt.Sprint("key ", i%keys))))
 	}
 	refs := e.enqueue(t, ms...)
-	stores := []storage.Store{e.store, e.other}
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	stores := []storage.Store{e.store, e.replica}
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	var completed, revoked atomic.Int64
 	var last atomic.Pointer[storage.Ref] // most recently claimed message
-	err := together(workers+1, func(i int) error {
+	err := concurrently(workers+1, func(i int) error {
 		if i == workers {
 			for k := 0; completed.Load() < keys*each; k++ {
 				ref := refs[k%len(refs)]

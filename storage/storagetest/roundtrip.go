@@ -13,22 +13,22 @@ import (
 )
 
 // roundTripTests checks that values are stored exactly (E8) and compared bytewise (E11).
-func roundTripRules() []rule {
-	return []rule{
-		{name: "E8_binary_payloads", clocks: bothClocks, run: tripPayloads},
-		{name: "E8_attributes", clocks: bothClocks, run: tripAttributes},
-		{name: "E8_unicode_strings", clocks: settable, run: tripStrings},
-		{name: "E8_results", clocks: bothClocks, run: tripResults},
-		{name: "E11_queue_names_compare_by_bytes", clocks: bothClocks, run: tripNames},
-		{name: "E11_idempotency_keys_compare_by_bytes", clocks: bothClocks, run: tripKeys},
-		{name: "E11_worker_ids_compare_by_bytes", clocks: settable, run: tripWorkers},
-		{name: "E8_timestamp_precision", clocks: settable, run: tripTimes},
+func roundTripTests() []testCase {
+	return []testCase{
+		{name: "E8_binary_payloads", clocks: bothClocks, run: roundTripPayloads},
+		{name: "E8_attributes", clocks: bothClocks, run: roundTripAttributes},
+		{name: "E8_unicode_strings", clocks: settable, run: roundTripStrings},
+		{name: "E8_results", clocks: bothClocks, run: roundTripResults},
+		{name: "E11_queue_names_compare_by_bytes", clocks: bothClocks, run: roundTripNames},
+		{name: "E11_idempotency_keys_compare_by_bytes", clocks: bothClocks, run: roundTripKeys},
+		{name: "E11_worker_ids_compare_by_bytes", clocks: settable, run: roundTripWorkers},
+		{name: "E8_timestamp_precision", clocks: settable, run: roundTripTimes},
 	}
 }
 
 // confusableStrings returns distinct strings that a collation, normalization or encoding might
 // treat as equal or alter.
-func words() []string {
+func confusableStrings() []string {
 	return []string{
 		"plain", "Plain", "PLAIN", "plain ", " plain", "plain\t", "plain\n",
 		"e\u0301t\u00e9", "\u00e9te\u0301", "\u00e9t\u00e9", "ete", // combining, precomposed and unaccented
@@ -40,7 +40,7 @@ func words() []string {
 	}
 }
 
-func tripPayloads(t *testing.T, e *env) {
+func roundTripPayloads(t *testing.T, e *env) {
 	all := make([]byte, 256)
 	for i := range all {
 		all[i] = byte(i)
@@ -79,9 +79,9 @@ func tripPayloads(t *testing.T, e *env) {
 	}
 }
 
-func tripAttributes(t *testing.T, e *env) {
+func roundTripAttributes(t *testing.T, e *env) {
 	full := map[string]string{}
-	for i, w := range words() {
+	for i, w := range confusableStrings() {
 		full[w] = fmt.Sprintf("%d %s", i, w)
 	}
 	big := map[string]string{}
@@ -89,7 +89,7 @@ func tripAttributes(t *testing.T, e *env) {
 		big[fmt.Sprintf("key-%02d", i)] = strings.Repeat("v", 900)
 	}
 	for i, attributes := range []map[string]string{nil, {}, {"": ""}, {"a": ""}, {"k": "v", "K": "V"}, full, big} {
-		ref := e.one(t, func(m *storage.NewMessage) { m.Attributes = attributes })
+		ref := e.enqueueOne(t, func(m *storage.NewMessage) { m.Attributes = attributes })
 		c := e.claimOne(t)
 		require.Equal(t, ref, c.Message.Ref)
 		check := func(m storage.Message, where string) {
@@ -108,9 +108,9 @@ func tripAttributes(t *testing.T, e *env) {
 	}
 }
 
-func tripStrings(t *testing.T, e *env) {
-	for i, w := range words() {
-		ref := e.one(t, keyed(w, "content"), func(m *storage.NewMessage) { m.ContentType = w })
+func roundTripStrings(t *testing.T, e *env) {
+	for i, w := range confusableStrings() {
+		ref := e.enqueueOne(t, idempotent(w, "content"), func(m *storage.NewMessage) { m.ContentType = w })
 		c := e.claimOneAs(t, w, lease)
 		require.Equal(t, ref, c.Message.Ref)
 		require.Equal(t, w, c.Message.ContentType)
@@ -136,9 +136,9 @@ func tripStrings(t *testing.T, e *env) {
 	}
 }
 
-func tripResults(t *testing.T, e *env) {
+func roundTripResults(t *testing.T, e *env) {
 	for _, result := range [][]byte{nil, {}, {0}, []byte(`{"ok":true}`), bytes.Repeat([]byte{0xff}, 100000)} {
-		ref := e.one(t)
+		ref := e.enqueueOne(t)
 		s := settlement(e.claimOne(t), storage.ActionComplete)
 		s.Result = result
 		require.Equal(t, storage.ItemApplied, e.settle(t, s)[0].Status)
@@ -146,8 +146,8 @@ func tripResults(t *testing.T, e *env) {
 	}
 }
 
-func tripNames(t *testing.T, e *env) {
-	names := words()
+func roundTripNames(t *testing.T, e *env) {
+	names := confusableStrings()
 	ids := map[string]int32{}
 	for _, name := range names {
 		q, err := e.store.CreateQueue(t.Context(), name, settings(), 0)
@@ -169,20 +169,20 @@ func tripNames(t *testing.T, e *env) {
 	}
 }
 
-func tripKeys(t *testing.T, e *env) {
+func roundTripKeys(t *testing.T, e *env) {
 	refs := map[string]storage.Ref{}
-	for _, w := range words() {
-		refs[w] = e.one(t, keyed(w, "content"))
+	for _, w := range confusableStrings() {
+		refs[w] = e.enqueueOne(t, idempotent(w, "content"))
 	}
-	for _, w := range words() {
-		got := e.enqueueResult(t, e.message(keyed(w, "content")))[0]
+	for _, w := range confusableStrings() {
+		got := e.enqueueResult(t, e.message(idempotent(w, "content")))[0]
 		require.Equal(t, storage.EnqueueDuplicate, got.Status, "%q", w)
 		require.Equal(t, refs[w], got.Ref, "%q", w)
 	}
 }
 
-func tripWorkers(t *testing.T, e *env) {
-	e.one(t)
+func roundTripWorkers(t *testing.T, e *env) {
+	e.enqueueOne(t)
 	got := e.claimWithID(t, "worker", claimID(1), 1)
 	require.Len(t, got.Messages, 1)
 	for _, other := range []string{"Worker", "worker ", " worker", "w\u00f6rker"} {
@@ -191,9 +191,9 @@ func tripWorkers(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimReplayed, e.claimWithID(t, "worker", claimID(1), 1).Status)
 }
 
-func tripTimes(t *testing.T, e *env) {
+func roundTripTimes(t *testing.T, e *env) {
 	ready := e.now.Add(time.Hour + 7*e.tick)
-	ref := e.one(t, func(m *storage.NewMessage) { m.AvailableTime = ready })
+	ref := e.enqueueOne(t, func(m *storage.NewMessage) { m.AvailableTime = ready })
 	sameTime(t, ready, e.get(t, ref).ReadyTime, "ready time")
 	e.advance(t, time.Hour+7*e.tick)
 	c := e.claimOneAs(t, "A", time.Second+3*time.Millisecond)

@@ -19,7 +19,7 @@ const (
 )
 
 // rule is one test. Its name starts with the ids of the rules that it checks.
-type rule struct {
+type testCase struct {
 	name   string
 	clocks clock
 	run    func(t *testing.T, e *env)
@@ -30,7 +30,7 @@ type rule struct {
 // group is a set of rules about one concern.
 type group struct {
 	name  string
-	rules []rule
+	tests []testCase
 }
 
 // section is a set of groups that share one database: to make one costs more than
@@ -45,70 +45,70 @@ type section struct {
 func sections() []section {
 	return []section{
 		{"claims", []group{
-			{"case1", caseOneRules()},
-			{"claim", claimRules()},
-			{"order", orderRules()},
-			{"claim_id", claimIDRules()},
-			{"give_back", giveBackRules()},
-			{"renew", renewRules()},
+			{"case1", staleWorkerTests()},
+			{"claim", claimTests()},
+			{"order", claimOrderTests()},
+			{"claim_id", claimReplayTests()},
+			{"give_back", unclaimTests()},
+			{"renew", renewTests()},
 		}},
 		{"settlements", []group{
-			{"settle", settleRules()},
-			{"repeat", repeatRules()},
+			{"settle", settleTests()},
+			{"repeat", settleReplayTests()},
 		}},
-		{"fences", []group{{"fence", fenceRules()}}},
+		{"fences", []group{{"fence", fenceTests()}}},
 		{"messages", []group{
-			{"enqueue", enqueueRules()},
-			{"admin", adminRules()},
-			{"message", messageRules()},
+			{"enqueue", enqueueTests()},
+			{"admin", queueTests()},
+			{"message", inspectTests()},
 		}},
-		{"bytes", []group{{"round_trip", roundTripRules()}, {"metadata", metadataRules()}}},
-		{"volume", []group{{"volume", volumeRules()}, {"explain_volume", explainVolumeRules()}, {"operate_volume", operateVolumeRules()}}},
-		{"retention", []group{{"retention", retentionRules()}}},
+		{"bytes", []group{{"round_trip", roundTripTests()}, {"metadata", metadataTests()}}},
+		{"volume", []group{{"volume", volumeTests()}, {"explain_volume", explainVolumeTests()}, {"operate_volume", operatorVolumeTests()}}},
+		{"retention", []group{{"retention", retentionTests()}}},
 		{"upkeep", []group{
-			{"sweep", sweepRules()},
-			{"cancel", cancelRules()},
-			{"revoke", revokeRules()},
-			{"look", lookRules()},
-			{"first_ready", firstReadyRules()},
-			{"explain", explainRules()},
-			{"upkeep_race", upkeepRaceRules()},
+			{"sweep", sweepTests()},
+			{"cancel", cancelTests()},
+			{"revoke", revokeTests()},
+			{"look", checkClaimsTests()},
+			{"first_ready", probeTests()},
+			{"explain", explainTests()},
+			{"upkeep_race", sweepRaceTests()},
 		}},
 		{"ordering", []group{
-			{"ordering", orderingRules()},
-			{"ordering_dead", orderingDeadRules()},
-			{"ordering_settle", orderingSettleRules()},
-			{"ordering_open", orderingOpenRules()},
-			{"sweep_keys", sweepKeysRules()},
+			{"ordering", orderingTests()},
+			{"ordering_dead", orderingDeadTests()},
+			{"ordering_settle", orderingSettleTests()},
+			{"ordering_open", uncommittedClaimTests()},
+			{"sweep_keys", sweepKeysTests()},
 		}},
 		{"follow_ups", []group{
-			{"blocked", blockedRules()},
-			{"follow_ups", followUpRules()},
-			{"follow_ups_race", followUpRaceRules()},
+			{"blocked", blockedTests()},
+			{"follow_ups", followUpTests()},
+			{"follow_ups_race", followUpRaceTests()},
 		}},
-		{"retain", []group{{"retain", retainRules()}}},
-		{"own", []group{{"own_transaction", ownRules()}}},
+		{"retain", []group{{"retain", retainTests()}}},
+		{"own", []group{{"own_transaction", clientTxTests()}}},
 		{"operate", []group{
-			{"redrive", redriveRules()},
-			{"purge", purgeRules()},
-			{"redrive_ordered", redriveOrderedRules()},
-			{"purge_ordered", purgeOrderedRules()},
-			{"operate_race", operateRaceRules()},
-			{"ordered_race", orderedRaceRules()},
+			{"redrive", redriveTests()},
+			{"purge", purgeTests()},
+			{"redrive_ordered", redriveOrderingTests()},
+			{"purge_ordered", purgeOrderingTests()},
+			{"operate_race", operatorRaceTests()},
+			{"ordered_race", operatorOrderingRaceTests()},
 		}},
-		{"limits", []group{{"limit", limitRules()}}},
-		{"counts", []group{{"count", countRules()}}},
+		{"limits", []group{{"limit", limitTests()}}},
+		{"counts", []group{{"count", countTests()}}},
 		{"sessions", []group{
-			{"held", heldRules()},
-			{"joined", joinedRules()},
-			{"notify", notifyRules()},
-			{"outage", outageRules()},
+			{"held", lockTests()},
+			{"joined", batchedTests()},
+			{"notify", notifyTests()},
+			{"outage", outageTests()},
 		}},
 		{"races", []group{
-			{"race", raceRules()},
-			{"ordering_race", orderingRaceRules()},
+			{"race", raceTests()},
+			{"ordering_race", orderingRaceTests()},
 		}},
-		{"model", []group{{"model", modelRules()}}},
+		{"model", []group{{"model", modelTests()}}},
 	}
 }
 
@@ -128,7 +128,7 @@ func runOn(t *testing.T, b Backend, c clock) {
 			continue
 		}
 		t.Run(s.name, func(t *testing.T) {
-			w := newWorld(t, b, c == settable)
+			w := newFixture(t, b, c == settable)
 			for _, g := range groups {
 				t.Run(g.name, func(t *testing.T) { w.runGroup(t, g) })
 			}
@@ -140,22 +140,22 @@ func runOn(t *testing.T, b Backend, c clock) {
 func (s section) on(c clock) []group {
 	var groups []group
 	for _, g := range s.groups {
-		var rules []rule
-		for _, r := range g.rules {
+		var tests []testCase
+		for _, r := range g.tests {
 			if r.clocks&c != 0 {
-				rules = append(rules, r)
+				tests = append(tests, r)
 			}
 		}
-		if len(rules) > 0 {
-			groups = append(groups, group{g.name, rules})
+		if len(tests) > 0 {
+			groups = append(groups, group{g.name, tests})
 		}
 	}
 	return groups
 }
 
-func (w *world) runGroup(t *testing.T, g group) {
+func (w *fixture) runGroup(t *testing.T, g group) {
 	t.Helper()
-	for _, r := range g.rules {
+	for _, r := range g.tests {
 		t.Run(r.name, func(t *testing.T) {
 			if r.skip != nil {
 				if why := r.skip(w.in, w.caps); why != "" {

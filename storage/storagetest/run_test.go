@@ -28,21 +28,21 @@ func idsOf(name string) []string {
 func TestThePageOfTheTestsIsTrue(t *testing.T) {
 	page, err := os.ReadFile("../../docs/internals/testing.md")
 	require.NoError(t, err)
-	told := map[string]string{}
+	reported := map[string]string{}
 	for line := range strings.Lines(string(page)) {
 		cells := strings.Split(line, "|")
 		if len(cells) < 4 {
 			continue
 		}
 		for _, id := range idsOf(strings.TrimSpace(cells[1])) {
-			told[id] = strings.TrimSpace(cells[2])
+			reported[id] = strings.TrimSpace(cells[2])
 		}
 	}
-	require.NotEmpty(t, told)
+	require.NotEmpty(t, reported)
 	groups := map[string]map[string]bool{}
 	for _, s := range sections() {
 		for _, g := range s.groups {
-			for _, r := range g.rules {
+			for _, r := range g.tests {
 				for _, id := range idsOf(r.name) {
 					if groups[id] == nil {
 						groups[id] = map[string]bool{}
@@ -53,12 +53,12 @@ func TestThePageOfTheTestsIsTrue(t *testing.T) {
 		}
 	}
 	for id, in := range groups {
-		require.Contains(t, told, id, "docs/internals/testing.md has no line for %s", id)
+		require.Contains(t, reported, id, "docs/internals/testing.md has no line for %s", id)
 		for name := range in {
-			require.Contains(t, strings.Split(told[id], ", "), name, "docs/internals/testing.md, %s", id)
+			require.Contains(t, strings.Split(reported[id], ", "), name, "docs/internals/testing.md, %s", id)
 		}
 	}
-	for id, cell := range told {
+	for id, cell := range reported {
 		for name := range strings.SplitSeq(cell, ", ") {
 			if name == "-" {
 				continue
@@ -72,7 +72,7 @@ func TestNamesOfTestsAreUnique(t *testing.T) {
 	seen := map[string]bool{}
 	for _, s := range sections() {
 		for _, g := range s.groups {
-			for _, r := range g.rules {
+			for _, r := range g.tests {
 				name := s.name + "/" + g.name + "/" + r.name
 				require.False(t, seen[name], name)
 				require.NotZero(t, r.clocks, name)

@@ -12,8 +12,8 @@ import (
 
 // settleTests covers successful settlements. See fenceTests for rejected ones and settleReplayTests
 // for replays.
-func settleRules() []rule {
-	return []rule{
+func settleTests() []testCase {
+	return []testCase{
 		{name: "S3_complete_finishes_and_keeps_the_result", clocks: settable, run: settleComplete},
 		{name: "S3_retry_with_a_delay", clocks: settable, run: settleRetry},
 		{name: "S3_retry_with_delay_zero_is_ready_now", clocks: settable, run: settleRetryNow},
@@ -35,7 +35,7 @@ func settleRules() []rule {
 }
 
 func settleComplete(t *testing.T, e *env) {
-	ref := e.one(t, payload([]byte("work")), priority(2))
+	ref := e.enqueueOne(t, payload([]byte("work")), priority(2))
 	c := e.claimOneAs(t, "A", time.Minute)
 	e.advance(t, time.Second)
 	s := settlement(c, storage.ActionComplete)
@@ -56,11 +56,11 @@ func settleComplete(t *testing.T, e *env) {
 	require.Equal(t, "A", m.WorkerID)
 	require.Nil(t, e.in.Row(t, ref))
 	e.advance(t, maxLease)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func settleRetry(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", time.Minute)
 	e.advance(t, time.Second)
 	s := settlement(c, storage.ActionRetry)
@@ -83,7 +83,7 @@ func settleRetry(t *testing.T, e *env) {
 }
 
 func settleRetryNow(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	for i := range 3 {
 		c := e.claimOne(t)
 		require.EqualValues(t, i+1, c.Message.Attempt)
@@ -120,20 +120,20 @@ func (e *env) retryByPolicy(t *testing.T, attempt int) time.Duration {
 func settleRetryPolicy(t *testing.T, e *env) {
 	s := settings()
 	s.Retry = storage.RetryPolicy{Min: 2 * time.Second, Max: 30 * time.Second, Multiplier: 3, Jitter: 0}
-	e = e.on(e.newQueue(t, s))
-	e.one(t)
+	e = e.withQueue(e.newQueue(t, s))
+	e.enqueueOne(t)
 	for i, want := range []int{2, 6, 18, 30, 30, 30} {
 		require.Equal(t, time.Duration(want)*time.Second, e.retryByPolicy(t, i+1), "attempt %d", i+1)
 	}
 	s.Retry = storage.RetryPolicy{Min: 5 * time.Second, Max: time.Minute, Multiplier: 1, Jitter: 0}
-	e = e.on(e.newQueue(t, s))
-	e.one(t)
+	e = e.withQueue(e.newQueue(t, s))
+	e.enqueueOne(t)
 	for i := range 3 {
 		require.Equal(t, 5*time.Second, e.retryByPolicy(t, i+1))
 	}
 	s.Retry = storage.RetryPolicy{Min: 1000 * time.Millisecond, Max: time.Hour, Multiplier: 1.5, Jitter: 0}
-	e = e.on(e.newQueue(t, s))
-	e.one(t)
+	e = e.withQueue(e.newQueue(t, s))
+	e.enqueueOne(t)
 	for i, want := range []int{1000, 1500, 2250} {
 		require.InDelta(t, float64(time.Duration(want)*time.Millisecond), float64(e.retryByPolicy(t, i+1)), float64(time.Millisecond))
 	}
@@ -142,10 +142,10 @@ func settleRetryPolicy(t *testing.T, e *env) {
 func settleJitter(t *testing.T, e *env) {
 	s := settings()
 	s.Retry = storage.RetryPolicy{Min: 10 * time.Second, Max: 20 * time.Second, Multiplier: 4, Jitter: 0.5}
-	e = e.on(e.newQueue(t, s))
+	e = e.withQueue(e.newQueue(t, s))
 	const n = 60
-	e.many(t, n)
-	for attempt, most := range []time.Duration{10 * time.Second, 20 * time.Second} {
+	e.enqueueN(t, n)
+	for attempt, peak := range []time.Duration{10 * time.Second, 20 * time.Second} {
 		cs := e.claimN(t, n)
 		require.Len(t, cs, n)
 		items := make([]storage.Settlement, n)
@@ -153,21 +153,21 @@ func settleJitter(t *testing.T, e *env) {
 			items[i] = storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionRetry}
 		}
 		seen := map[time.Duration]bool{}
-		low, high := most, time.Duration(0)
+		low, high := peak, time.Duration(0)
 		for _, got := range e.settle(t, items...) {
 			d := got.AvailableTime.Sub(e.now)
-			require.LessOrEqual(t, d, most, "jitter must not increase the delay")
-			require.GreaterOrEqual(t, d, most/2-e.tick)
+			require.LessOrEqual(t, d, peak, "jitter must not increase the delay")
+			require.GreaterOrEqual(t, d, peak/2-e.tick)
 			seen[d], low, high = true, min(low, d), max(high, d)
 		}
 		require.Greater(t, len(seen), n/4, "attempt %d: jitter must vary by item", attempt+1)
-		require.Greater(t, high-low, most/8, "jitter must spread across its range")
-		e.advance(t, most)
+		require.Greater(t, high-low, peak/8, "jitter must spread across its range")
+		e.advance(t, peak)
 	}
 }
 
 func settlePolicyUpdated(t *testing.T, e *env) {
-	e.one(t)
+	e.enqueueOne(t)
 	require.Equal(t, time.Second, e.retryByPolicy(t, 1))
 	s := settings()
 	s.Retry.Min, s.Retry.Multiplier = 11*time.Second, 1
@@ -181,8 +181,8 @@ func settlePolicyLarge(t *testing.T, e *env) {
 	s := settings()
 	s.MaxAttempts = 0
 	s.Retry = storage.RetryPolicy{Min: time.Second, Max: 2 * time.Second, Multiplier: 1e10, Jitter: 0}
-	e = e.on(e.newQueue(t, s))
-	e.one(t)
+	e = e.withQueue(e.newQueue(t, s))
+	e.enqueueOne(t)
 	for i := range 40 {
 		want := 2 * time.Second
 		if i == 0 {
@@ -197,7 +197,7 @@ func settlePolicyLarge(t *testing.T, e *env) {
 }
 
 func settleDead(t *testing.T, e *env) {
-	ref := e.one(t, payload([]byte("bad")))
+	ref := e.enqueueOne(t, payload([]byte("bad")))
 	c := e.claimOneAs(t, "A", time.Minute)
 	e.advance(t, time.Second)
 	s := settlement(c, storage.ActionDeadLetter)
@@ -216,11 +216,11 @@ func settleDead(t *testing.T, e *env) {
 	require.EqualValues(t, 1, m.Attempt)
 	sameTime(t, e.now, m.FinishTime, "finish time")
 	e.advance(t, maxLease)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func settleRelease(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(2))
+	ref := e.enqueueOne(t, maxAttempts(2))
 	for i := range 5 {
 		c := e.claimOne(t)
 		require.EqualValues(t, 1, c.Message.Attempt, "a release must not use up an attempt")
@@ -241,7 +241,7 @@ func settleRelease(t *testing.T, e *env) {
 
 func settleJustInTime(t *testing.T, e *env) {
 	for _, a := range actions {
-		e.one(t)
+		e.enqueueOne(t)
 		c := e.claimOneAs(t, "A", 10*time.Second)
 		e.advance(t, 10*time.Second-e.tick)
 		got := e.settle(t, settlement(c, a.action))[0]
@@ -255,7 +255,7 @@ func settleJustInTime(t *testing.T, e *env) {
 }
 
 func settleExhausted(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(2))
+	ref := e.enqueueOne(t, maxAttempts(2))
 	s := settlement(e.claimOne(t), storage.ActionRetry)
 	s.Delay = 0
 	require.Equal(t, storage.OutcomeRetried, e.settle(t, s)[0].Outcome, "max_attempts = n allows n deliveries")
@@ -274,13 +274,13 @@ func settleExhausted(t *testing.T, e *env) {
 	require.EqualValues(t, 2, m.Attempt)
 	require.Nil(t, e.in.Row(t, ref))
 	e.advance(t, 2*time.Hour)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 
 	// A message without its own limit uses the queue's limit as of enqueue time.
 	q := settings()
 	q.MaxAttempts = 1
-	other := e.on(e.newQueue(t, q))
-	ref = other.one(t)
+	other := e.withQueue(e.newQueue(t, q))
+	ref = other.enqueueOne(t)
 	require.EqualValues(t, 1, other.get(t, ref).MaxAttempts)
 	q.MaxAttempts = 5
 	_, err := e.store.UpdateQueue(t.Context(), other.queue.Name, q, 0)
@@ -290,7 +290,7 @@ func settleExhausted(t *testing.T, e *env) {
 }
 
 func settleLastAttempt(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(1))
+	ref := e.enqueueOne(t, maxAttempts(1))
 	s := settlement(e.claimOne(t), storage.ActionRelease)
 	s.Delay = 0
 	require.Equal(t, storage.OutcomeReleased, e.settle(t, s)[0].Outcome)
@@ -303,8 +303,8 @@ func settleLastAttempt(t *testing.T, e *env) {
 func settleNoLimit(t *testing.T, e *env) {
 	q := settings()
 	q.MaxAttempts = 0
-	e = e.on(e.newQueue(t, q))
-	ref := e.one(t)
+	e = e.withQueue(e.newQueue(t, q))
+	ref := e.enqueueOne(t)
 	require.Zero(t, e.get(t, ref).MaxAttempts)
 	for i := range 30 {
 		c := e.claimOne(t)
@@ -319,7 +319,7 @@ func settleLongError(t *testing.T, e *env) {
 	texts := []string{strings.Repeat("x", 2000), strings.Repeat("é", 1000), strings.Repeat("😀", 500)}
 	for _, text := range texts {
 		for _, a := range []storage.Action{storage.ActionRetry, storage.ActionDeadLetter} {
-			ref := e.one(t)
+			ref := e.enqueueOne(t)
 			s := settlement(e.claimOne(t), a)
 			s.Error = text
 			require.Equal(t, storage.ItemApplied, e.settle(t, s)[0].Status)
@@ -329,7 +329,7 @@ func settleLongError(t *testing.T, e *env) {
 }
 
 func settleBatch(t *testing.T, e *env) {
-	e.many(t, 100)
+	e.enqueueN(t, 100)
 	cs := e.claimAs(t, "A", 100, time.Hour)
 	require.Len(t, cs, 100)
 	items := make([]storage.Settlement, 100)
@@ -362,9 +362,9 @@ func settleBatch(t *testing.T, e *env) {
 }
 
 func settleMixed(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
-	e.many(t, 4)
-	other.many(t, 4)
+	other := e.withQueue(e.newQueue(t, settings()))
+	e.enqueueN(t, 4)
+	other.enqueueN(t, 4)
 	as, bs := e.claimN(t, 4), other.claimN(t, 4)
 	var items []storage.Settlement
 	for i, a := range actions {
@@ -386,7 +386,7 @@ func settleMixed(t *testing.T, e *env) {
 }
 
 func settleSameTwice(t *testing.T, e *env) {
-	ref := e.one(t)
+	ref := e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", time.Hour)
 	complete := settlement(c, storage.ActionComplete)
 	stale := complete

@@ -11,8 +11,8 @@ import (
 )
 
 // sweepTests covers lease expiry on the last attempt (C18) and message expiry (E7).
-func sweepRules() []rule {
-	return []rule{
+func sweepTests() []testCase {
+	return []testCase{
 		{name: "C18_S8_expired_last_attempt_is_dead", clocks: bothClocks, run: sweepLastAttempt},
 		{name: "C18_lease_end_boundary", clocks: settable, run: sweepTick},
 		{name: "C18_skips_deliverable_messages", clocks: settable, run: sweepLeavesAlone},
@@ -24,7 +24,7 @@ func sweepRules() []rule {
 		{name: "C18_a_sweep_that_finds_nothing_writes_nothing", clocks: settable, run: sweepNothing},
 		{name: "W7_reports_expired_leases", clocks: settable, run: sweepOverdue},
 		{name: "C18_a_marked_message_is_not_swept", clocks: settable, run: sweepMarked, skip: needsMark},
-		{name: "C18_S13_skips_locked_row", clocks: bothClocks, run: sweepHeld, skip: needsRowLocks},
+		{name: "C18_S13_skips_locked_row", clocks: bothClocks, run: sweepLocked, skip: needsRowLocks},
 		{name: "C18_E1_idempotency_key_stays_reserved", clocks: settable, run: sweepKey},
 		{name: "S5_keeps_settlement_history", clocks: settable, run: sweepHistory},
 		{name: "E7_expired_before_it_was_claimed", clocks: bothClocks, run: expirePending},
@@ -48,14 +48,14 @@ func needsMark(in *Instance, _ storage.Capabilities) string {
 }
 
 // shortLease is for tests that wait for a lease to expire.
-const short = 60 * time.Millisecond
+const shortLease = 60 * time.Millisecond
 
 func sweepLastAttempt(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(1))
-	c := e.claimOneAs(t, "worker", short)
+	ref := e.enqueueOne(t, maxAttempts(1))
+	c := e.claimOneAs(t, "worker", shortLease)
 	require.Zero(t, e.sweep(t, ref).Dead, "a live lease")
 	e.waitClock(t, c.Message.LeaseEnd)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	res := e.sweep(t, ref)
 	require.Equal(t, [3]int{1, 0, 0}, [3]int{res.Dead, res.Expired, res.Cancelled})
 	e.requireDead(t, ref, storage.DeadReasonLeaseExpired, 1)
@@ -65,22 +65,22 @@ func sweepLastAttempt(t *testing.T, e *env) {
 	require.NoError(t, err)
 	require.EqualValues(t, 1, stats.Dead)
 	require.Zero(t, stats.Leased+stats.LeaseExpired)
-	e.unchanged(t, func() { require.Zero(t, e.sweep(t, ref).Dead, "once") })
+	e.requireUnchanged(t, func() { require.Zero(t, e.sweep(t, ref).Dead, "once") })
 }
 
 func sweepTick(t *testing.T, e *env) {
 	e.sweepAll(t, 100) // clean up after earlier tests
-	ref := e.one(t, maxAttempts(1))
+	ref := e.enqueueOne(t, maxAttempts(1))
 	c := e.claimOne(t)
 	e.advanceTo(t, c.Message.LeaseEnd.Add(-e.tick))
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		e.sweep(t, ref)
 		e.sweepAll(t, 10)
 	})
 	got := e.renew(t, renewal(c, lease))[0]
 	require.Equal(t, storage.ItemApplied, got.Status)
 	e.advanceTo(t, c.Message.LeaseEnd)
-	e.unchanged(t, func() { e.sweep(t, ref) })
+	e.requireUnchanged(t, func() { e.sweep(t, ref) })
 	e.advanceTo(t, got.LeaseEnd)
 	require.Equal(t, 1, e.sweep(t, ref).Dead)
 	e.requireDead(t, ref, storage.DeadReasonLeaseExpired, 1)
@@ -89,11 +89,11 @@ func sweepTick(t *testing.T, e *env) {
 func sweepLeavesAlone(t *testing.T, e *env) {
 	e.sweepAll(t, 100) // clean up after earlier tests
 	refs := []storage.Ref{
-		e.one(t, maxAttempts(2)), e.one(t, maxAttempts(1)), e.one(t, maxAttempts(1), delay(time.Hour)),
+		e.enqueueOne(t, maxAttempts(2)), e.enqueueOne(t, maxAttempts(1)), e.enqueueOne(t, maxAttempts(1), delay(time.Hour)),
 	}
 	cs := e.claimN(t, 1)
 	e.advanceTo(t, cs[0].Message.LeaseEnd)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		e.sweep(t, refs...)
 		e.sweepAll(t, 100)
 	})
@@ -103,39 +103,39 @@ func sweepLeavesAlone(t *testing.T, e *env) {
 func sweepUnlimited(t *testing.T, e *env) {
 	s := settings()
 	s.MaxAttempts = 0
-	e = e.on(e.newQueue(t, s))
-	ref := e.one(t)
+	e = e.withQueue(e.newQueue(t, s))
+	ref := e.enqueueOne(t)
 	for range 30 {
 		c := e.claimOne(t)
 		e.advanceTo(t, c.Message.LeaseEnd)
 	}
-	e.unchanged(t, func() { e.sweep(t, ref) })
+	e.requireUnchanged(t, func() { e.sweep(t, ref) })
 	require.EqualValues(t, 31, e.claimOne(t).Message.Attempt)
 }
 
 func sweepEveryAttempt(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(3))
+	ref := e.enqueueOne(t, maxAttempts(3))
 	for n := int32(1); n <= 3; n++ {
 		require.Zero(t, e.sweep(t, ref).Dead)
-		c := e.claimOneAs(t, "worker", short)
+		c := e.claimOneAs(t, "worker", shortLease)
 		require.Equal(t, n, c.Message.Attempt)
 		e.waitClock(t, c.Message.LeaseEnd)
 	}
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	require.Equal(t, 1, e.sweep(t, ref).Dead)
 	e.requireDead(t, ref, storage.DeadReasonLeaseExpired, 3)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func sweepPages(t *testing.T, e *env) {
 	e.sweepAll(t, 100) // clean up after earlier tests
 	// Interleave last attempts in two queues with messages that must not be swept.
-	other := e.on(e.newQueue(t, settings()))
+	other := e.withQueue(e.newQueue(t, settings()))
 	var dead, stay []storage.Ref
 	for _, q := range []*env{e, other} {
 		for range 5 {
-			dead = append(dead, q.one(t, maxAttempts(1)))
-			stay = append(stay, q.one(t, maxAttempts(1), delay(time.Hour)))
+			dead = append(dead, q.enqueueOne(t, maxAttempts(1)))
+			stay = append(stay, q.enqueueOne(t, maxAttempts(1), delay(time.Hour)))
 		}
 		require.Len(t, q.claimN(t, 100), 5)
 	}
@@ -166,16 +166,16 @@ func sweepOverdue(t *testing.T, e *env) {
 		}
 		return ready
 	}
-	keyed, ending := e.on(e.newQueue(t, settings())), e.on(e.newQueue(t, settings()))
-	e.many(t, 4)
+	keyed, ending := e.withQueue(e.newQueue(t, settings())), e.withQueue(e.newQueue(t, settings()))
+	e.enqueueN(t, 4)
 	first := e.claimN(t, 1)[0]
 	e.advance(t, e.tick)
 	rest := e.claimN(t, 2)
-	e.many(t, 2, delay(time.Hour))
-	keyed.many(t, 3, ordered("k"))
+	e.enqueueN(t, 2, delay(time.Hour))
+	keyed.enqueueN(t, 3, ordered("k"))
 	head := keyed.claimOne(t)
-	ending.one(t, maxAttempts(1))
-	ending.one(t, expires(e.clockNow(t).Add(e.tick)))
+	ending.enqueueOne(t, maxAttempts(1))
+	ending.enqueueOne(t, expires(e.clockNow(t).Add(e.tick)))
 	require.Len(t, ending.claimN(t, 2), 2)
 	last := rest[1].Message.LeaseEnd
 	e.advanceTo(t, first.Message.LeaseEnd.Add(-e.tick))
@@ -184,14 +184,14 @@ func sweepOverdue(t *testing.T, e *env) {
 	require.Equal(t, []time.Time{first.Message.ReadyTime}, overdue(e))
 	e.advanceTo(t, last.Add(lease))
 	require.Empty(t, overdue(ending), "swept messages are not overdue")
-	e.unchanged(t, func() { require.Equal(t, []time.Time{first.Message.ReadyTime}, overdue(e), "the earliest of three") })
+	e.requireUnchanged(t, func() { require.Equal(t, []time.Time{first.Message.ReadyTime}, overdue(e), "the earliest of three") })
 	require.Equal(t, []time.Time{head.Message.ReadyTime}, overdue(keyed))
 	require.Len(t, e.claimN(t, 10), 4)
 	require.Empty(t, overdue(e), "claimed again")
 }
 
 func sweepByRefs(t *testing.T, e *env) {
-	refs := e.many(t, 6, maxAttempts(1))
+	refs := e.enqueueN(t, 6, maxAttempts(1))
 	e.claimN(t, 6)
 	e.advance(t, lease)
 	rows := map[storage.Ref]map[string]string{}
@@ -204,13 +204,13 @@ func sweepByRefs(t *testing.T, e *env) {
 	for ref, row := range rows {
 		require.Equal(t, row, e.liveRow(t, ref))
 	}
-	require.Equal(t, 3, e.through(e.other).sweep(t, refs...).Dead, "D5: another replica sweeps the rest")
+	require.Equal(t, 3, e.withStore(e.replica).sweep(t, refs...).Dead, "D5: another replica sweeps the rest")
 }
 
 func sweepUnknown(t *testing.T, e *env) {
-	done := e.one(t)
+	done := e.enqueueOne(t)
 	e.complete(t, e.claimOne(t))
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		res := e.sweep(t, done, storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, storage.Ref{QueueID: 1 << 30, Position: done.Position})
 		require.Zero(t, res.Dead+res.Expired+res.Cancelled)
 	})
@@ -218,29 +218,29 @@ func sweepUnknown(t *testing.T, e *env) {
 
 func sweepNothing(t *testing.T, e *env) {
 	e.sweepAll(t, 100) // clean up after earlier tests
-	e.many(t, 5)
+	e.enqueueN(t, 5)
 	e.claimN(t, 2)
-	e.unchanged(t, func() { e.sweepAll(t, 2) })
+	e.requireUnchanged(t, func() { e.sweepAll(t, 2) })
 }
 
 func sweepMarked(t *testing.T, e *env) {
 	e.sweepAll(t, 100) // clean up after earlier tests
-	ref := e.one(t, maxAttempts(1))
+	ref := e.enqueueOne(t, maxAttempts(1))
 	e.claimOne(t)
 	e.in.Mark(t, ref, e.now)
 	e.advance(t, 10*lease)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		e.sweep(t, ref)
 		e.sweepAll(t, 100)
 	})
 }
 
-func sweepHeld(t *testing.T, e *env) {
-	refs := e.many(t, 3, maxAttempts(1))
-	cs := e.claimAs(t, "worker", 3, short)
+func sweepLocked(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 3, maxAttempts(1))
+	cs := e.claimAs(t, "worker", 3, shortLease)
 	e.waitClock(t, cs[0].Message.LeaseEnd)
 	release := e.in.LockRow(t, refs[1], LockAndUpdate)
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	res, err := e.store.Sweep(ctx, storage.SweepParams{Refs: refs, Limit: 3})
 	require.NoError(t, err, "Sweep must not wait for the lock")
@@ -256,7 +256,7 @@ func sweepHeld(t *testing.T, e *env) {
 }
 
 func sweepKey(t *testing.T, e *env) {
-	m := e.message(keyed("key", "content"), maxAttempts(1))
+	m := e.message(idempotent("key", "content"), maxAttempts(1))
 	ref := e.enqueue(t, m)[0]
 	c := e.claimOne(t)
 	e.advanceTo(t, c.Message.LeaseEnd)
@@ -268,7 +268,7 @@ func sweepKey(t *testing.T, e *env) {
 }
 
 func sweepHistory(t *testing.T, e *env) {
-	ref := e.one(t, maxAttempts(2))
+	ref := e.enqueueOne(t, maxAttempts(2))
 	first := e.claimOne(t)
 	s := settlement(first, storage.ActionRetry)
 	s.Delay = 0
@@ -278,24 +278,24 @@ func sweepHistory(t *testing.T, e *env) {
 	require.Equal(t, 1, e.sweep(t, ref).Dead)
 	got := e.settle(t, s)[0]
 	require.Equal(t, storage.ItemAlreadySettled, got.Status)
-	require.Equal(t, facts(want), facts(got))
-	differs := e.settle(t, settlement(first, storage.ActionComplete))[0]
-	require.Equal(t, storage.ItemSettled, differs.Status)
-	require.Equal(t, storage.OutcomeRetried, differs.Outcome)
+	require.Equal(t, recorded(want), recorded(got))
+	conflict := e.settle(t, settlement(first, storage.ActionComplete))[0]
+	require.Equal(t, storage.ItemSettled, conflict.Status)
+	require.Equal(t, storage.OutcomeRetried, conflict.Outcome)
 	e.requireLost(t, last, storage.LostLeaseExpired)
 	require.Equal(t, "try again", e.get(t, ref).LastError, "the last retry's error is kept")
 }
 
 func expirePending(t *testing.T, e *env) {
-	at := e.clockNow(t).Add(short)
-	ref := e.one(t, expires(at))
+	at := e.clockNow(t).Add(shortLease)
+	ref := e.enqueueOne(t, expires(at))
 	require.Equal(t, storage.StatePending, e.get(t, ref).State)
 	e.waitClock(t, at)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	res := e.sweep(t, ref)
 	require.Equal(t, [3]int{0, 1, 0}, [3]int{res.Dead, res.Expired, res.Cancelled})
 	e.requireDead(t, ref, storage.DeadReasonExpired, 0)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 func expireAtOnce(t *testing.T, e *env) {
@@ -308,12 +308,12 @@ func expireAtOnce(t *testing.T, e *env) {
 }
 
 func expireDelayed(t *testing.T, e *env) {
-	ref := e.one(t, delay(time.Hour), expires(e.now.Add(time.Minute)))
+	ref := e.enqueueOne(t, delay(time.Hour), expires(e.now.Add(time.Minute)))
 	e.advance(t, time.Minute)
 	require.Equal(t, 1, e.sweep(t, ref).Expired, "a delayed message can expire")
 	e.requireDead(t, ref, storage.DeadReasonExpired, 0)
 	// This message becomes due and then expires before any claim moves it to the ready set.
-	ref = e.one(t, delay(time.Second), expires(e.now.Add(time.Minute)))
+	ref = e.enqueueOne(t, delay(time.Second), expires(e.now.Add(time.Minute)))
 	e.advance(t, time.Minute)
 	require.Empty(t, e.claimN(t, 10))
 	require.Equal(t, 1, e.sweep(t, ref).Expired)
@@ -322,13 +322,13 @@ func expireDelayed(t *testing.T, e *env) {
 
 func expireTick(t *testing.T, e *env) {
 	at := e.now.Add(time.Minute)
-	refs := e.many(t, 2, expires(at))
+	refs := e.enqueueN(t, 2, expires(at))
 	e.advanceTo(t, at.Add(-e.tick))
-	e.unchanged(t, func() { e.sweep(t, refs...) })
+	e.requireUnchanged(t, func() { e.sweep(t, refs...) })
 	c := e.claimN(t, 1)
 	require.Equal(t, refs[:1], refsOf(c), "one tick earlier it is delivered")
 	e.advanceTo(t, at)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	require.Equal(t, 1, e.sweep(t, refs...).Expired)
 	e.requireDead(t, refs[1], storage.DeadReasonExpired, 0)
 	e.complete(t, c[0])
@@ -336,10 +336,10 @@ func expireTick(t *testing.T, e *env) {
 
 func expireOutlived(t *testing.T, e *env) {
 	e.sweepAll(t, 100) // clean up after earlier tests
-	refs := e.many(t, 2, expires(e.now.Add(time.Second)))
+	refs := e.enqueueN(t, 2, expires(e.now.Add(time.Second)))
 	cs := e.claimN(t, 2)
 	e.advance(t, 10*time.Second)
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		e.sweep(t, refs...)
 		e.sweepAll(t, 100)
 	})
@@ -353,15 +353,15 @@ func expireOutlived(t *testing.T, e *env) {
 }
 
 func expireReclaim(t *testing.T, e *env) {
-	at := e.clockNow(t).Add(short)
+	at := e.clockNow(t).Add(shortLease)
 	if !e.settable() {
 		at = at.Add(time.Second) // leave time to claim before the message expires
 	}
-	ref := e.one(t, expires(at))
-	c := e.claimOneAs(t, "worker", 2*short)
+	ref := e.enqueueOne(t, expires(at))
+	c := e.claimOneAs(t, "worker", 2*shortLease)
 	e.waitClock(t, at)
 	e.waitClock(t, c.Message.LeaseEnd)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 	require.Equal(t, 1, e.sweep(t, ref).Expired)
 	e.requireDead(t, ref, storage.DeadReasonExpired, 1)
 	e.requireLost(t, c, storage.LostLeaseExpired)
@@ -370,7 +370,7 @@ func expireReclaim(t *testing.T, e *env) {
 func expireSettled(t *testing.T, e *env, a storage.Action) {
 	t.Helper()
 	at := e.now.Add(2 * time.Second)
-	refs := e.many(t, 2, expires(at))
+	refs := e.enqueueN(t, 2, expires(at))
 	cs := e.claimN(t, 2)
 	e.advanceTo(t, at.Add(-e.tick))
 	before := e.settle(t, settlement(cs[0], a))[0]
@@ -388,7 +388,7 @@ func expireSettled(t *testing.T, e *env, a storage.Action) {
 	require.Equal(t, storage.DeadReasonExpired, m.DeadReason)
 	again := e.settle(t, s)[0]
 	require.Equal(t, storage.ItemAlreadySettled, again.Status, "S5")
-	require.Equal(t, facts(got), facts(again))
+	require.Equal(t, recorded(got), recorded(again))
 	other := e.settle(t, settlement(cs[1], storage.ActionComplete))[0]
 	require.Equal(t, storage.ItemSettled, other.Status, "S6")
 	require.Equal(t, storage.OutcomeDead, other.Outcome)
@@ -397,21 +397,21 @@ func expireSettled(t *testing.T, e *env, a storage.Action) {
 
 func expireRead(t *testing.T, e *env) {
 	at := e.now.Add(time.Hour + 123*time.Millisecond)
-	ref := e.one(t, expires(at))
+	ref := e.enqueueOne(t, expires(at))
 	sameTime(t, at, e.get(t, ref).ExpireTime, "pending")
 	c := e.claimOne(t)
 	sameTime(t, at, c.Message.ExpireTime, "claimed")
 	e.complete(t, c)
 	sameTime(t, at, e.get(t, ref).ExpireTime, "completed")
-	ref = e.one(t, expires(at))
+	ref = e.enqueueOne(t, expires(at))
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(e.claimOne(t), storage.ActionDeadLetter))[0].Status)
 	sameTime(t, at, e.get(t, ref).ExpireTime, "dead")
-	require.True(t, e.get(t, e.one(t)).ExpireTime.IsZero(), "none")
+	require.True(t, e.get(t, e.enqueueOne(t)).ExpireTime.IsZero(), "none")
 }
 
 func expireContent(t *testing.T, e *env) {
-	ref := e.enqueue(t, e.message(keyed("key", "content"), expires(e.now.Add(time.Hour))))[0]
-	got := e.enqueueResult(t, e.message(keyed("key", "content"), expires(e.now.Add(time.Minute))))[0]
+	ref := e.enqueue(t, e.message(idempotent("key", "content"), expires(e.now.Add(time.Hour))))[0]
+	got := e.enqueueResult(t, e.message(idempotent("key", "content"), expires(e.now.Add(time.Minute))))[0]
 	require.Equal(t, storage.EnqueueDuplicate, got.Status)
 	require.Equal(t, ref, got.Ref)
 	sameTime(t, e.now.Add(time.Hour), e.get(t, ref).ExpireTime, "the original expire time is kept")

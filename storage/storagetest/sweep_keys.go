@@ -12,8 +12,8 @@ import (
 )
 
 // sweepKeysTests checks that SweepKeys deletes idle ordering keys and nothing else.
-func sweepKeysRules() []rule {
-	return []rule{
+func sweepKeysTests() []testCase {
+	return []testCase{
 		{name: "O9_deletes_only_idle_keys", clocks: bothClocks, run: sweepKeysIdle},
 		{name: "O9_idle_for_may_defer_deletion", clocks: bothClocks, run: sweepKeysIdleFor},
 		{name: "O9_paging_covers_all_keys", clocks: settable, run: sweepKeysPages},
@@ -48,8 +48,8 @@ func (e *env) sweepKeys(t *testing.T, limit int) (sum storage.SweepKeysResult, p
 func sweepKeysIdle(t *testing.T, e *env) {
 	e.sweepKeys(t, 100) // clean up after earlier tests
 	refs := e.enqueue(t, e.message(ordered("a")), e.message(ordered("a")), e.message(ordered("b")), e.message(ordered("c"), delay(time.Hour)))
-	cs := e.claimKeyed(t, refs[0], refs[2])
-	e.unchanged(t, func() {
+	cs := e.claimExactly(t, refs[0], refs[2])
+	e.requireUnchanged(t, func() {
 		sum, _ := e.sweepKeys(t, 100)
 		require.Zero(t, sum.Removed, "all are in use")
 		require.Empty(t, sum.Ready)
@@ -62,14 +62,14 @@ func sweepKeysIdle(t *testing.T, e *env) {
 		require.Equal(t, rows[i], e.liveRow(t, ref))
 	}
 	require.Equal(t, "b", e.get(t, refs[2]).OrderingKey, "a finished message keeps its ordering key")
-	e.unchanged(t, func() {
-		sum, _ := e.through(e.other).sweepKeys(t, 100)
+	e.requireUnchanged(t, func() {
+		sum, _ := e.withStore(e.replica).sweepKeys(t, 100)
 		require.Zero(t, sum.Removed, "once")
 	})
 	// A deleted key is recreated on its next use.
-	again := e.many(t, 2, ordered("b"))
-	e.completeNext(t, e.claimKeyed(t, again[0])[0])
-	e.completeNext(t, cs[0])
+	again := e.enqueueN(t, 2, ordered("b"))
+	e.completeHead(t, e.claimExactly(t, again[0])[0])
+	e.completeHead(t, cs[0])
 	e.checkKeys(t)
 	e.claimN(t, 10)
 }
@@ -82,17 +82,17 @@ func sweepKeysIdleFor(t *testing.T, e *env) {
 		require.NoError(t, err)
 		return res.Removed
 	}
-	refs := e.many(t, 2, ordered("a"))
-	cs := e.claimKeyed(t, refs[0])
+	refs := e.enqueueN(t, 2, ordered("a"))
+	cs := e.claimExactly(t, refs[0])
 	require.Zero(t, sweep(), "in use")
-	e.completeNext(t, cs[0])
-	e.complete(t, e.claimKeyed(t, refs[1])[0])
+	e.completeHead(t, cs[0])
+	e.complete(t, e.claimExactly(t, refs[1])[0])
 	removed := sweep()
 	require.LessOrEqual(t, removed, 1)
-	again := e.many(t, 2, ordered("a"))
-	e.completeNext(t, e.claimKeyed(t, again[0])[0])
+	again := e.enqueueN(t, 2, ordered("a"))
+	e.completeHead(t, e.claimExactly(t, again[0])[0])
 	e.checkKeys(t)
-	e.complete(t, e.claimKeyed(t, again[1])[0])
+	e.complete(t, e.claimExactly(t, again[1])[0])
 	sum, _ := e.sweepKeys(t, 100)
 	require.Equal(t, 1, sum.Removed, "the key must be deleted if IdleFor is 0")
 }
@@ -102,16 +102,16 @@ func sweepKeysPages(t *testing.T, e *env) {
 	_, before := e.sweepKeys(t, 3)
 	var refs []storage.Ref
 	for i := range 10 {
-		refs = append(refs, e.one(t, ordered(fmt.Sprint("key ", i))))
-		e.one(t, ordered(fmt.Sprint("used ", i)), delay(time.Hour))
+		refs = append(refs, e.enqueueOne(t, ordered(fmt.Sprint("key ", i))))
+		e.enqueueOne(t, ordered(fmt.Sprint("used ", i)), delay(time.Hour))
 	}
-	for _, c := range e.claimKeyed(t, refs...) {
+	for _, c := range e.claimExactly(t, refs...) {
 		e.complete(t, c)
 	}
 	sum, pages := e.sweepKeys(t, 3)
 	require.Equal(t, 10, sum.Removed)
 	require.GreaterOrEqual(t, pages, before+5, "Limit must bound the page size")
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		sum, _ := e.sweepKeys(t, 3)
 		require.Zero(t, sum.Removed)
 	})
@@ -119,13 +119,13 @@ func sweepKeysPages(t *testing.T, e *env) {
 
 func sweepKeysBlocked(t *testing.T, e *env) {
 	e.sweepKeys(t, 100) // clean up after earlier tests
-	e = e.blocking(t)
-	ref := e.one(t, ordered("a"))
-	e.settle(t, settlement(e.claimKeyed(t, ref)[0], storage.ActionDeadLetter))
-	e.unchanged(t, func() { e.sweepKeys(t, 100) })
-	behind := e.one(t, ordered("a"))
-	e.claimNothing(t)
-	e.unchanged(t, func() { e.sweepKeys(t, 100) })
+	e = e.withBlockOnDead(t)
+	ref := e.enqueueOne(t, ordered("a"))
+	e.settle(t, settlement(e.claimExactly(t, ref)[0], storage.ActionDeadLetter))
+	e.requireUnchanged(t, func() { e.sweepKeys(t, 100) })
+	behind := e.enqueueOne(t, ordered("a"))
+	e.requireEmptyClaim(t)
+	e.requireUnchanged(t, func() { e.sweepKeys(t, 100) })
 	e.checkKeys(t, "a")
 	require.Equal(t, storage.StatePending, e.get(t, behind).State)
 }

@@ -120,7 +120,7 @@ func refsOfMessages(ms []storage.Message) []storage.Ref {
 // requireLost asserts that every write with c is rejected with the given cause and changes nothing.
 func (e *env) requireLost(t *testing.T, c storage.Claimed, cause storage.LostCause) {
 	t.Helper()
-	e.unchanged(t, func() {
+	e.requireUnchanged(t, func() {
 		for _, act := range actions {
 			got := e.settle(t, settlement(c, act.action))[0]
 			require.Equal(t, storage.ItemLost, got.Status, "S2: %s", act.name)

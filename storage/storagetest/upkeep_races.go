@@ -12,8 +12,8 @@ import (
 )
 
 // sweepRaceTests runs Sweep and Cancel concurrently with claims, renewals and settlements.
-func upkeepRaceRules() []rule {
-	return []rule{
+func sweepRaceTests() []testCase {
+	return []testCase{
 		{name: "C18_D5_sweeps_against_claims", clocks: realClock, run: raceSweepClaim},
 		{name: "C18_S7_a_sweep_against_a_completion_at_the_lease_end", clocks: realClock, run: raceSweepComplete},
 		{name: "C18_R2_a_sweep_against_a_renewal_at_the_lease_end", clocks: realClock, run: raceSweepRenew},
@@ -23,7 +23,7 @@ func upkeepRaceRules() []rule {
 }
 
 // spinUntilNear polls the database clock until it is within d of at.
-func near(ctx context.Context, s storage.Store, at time.Time, d time.Duration) error {
+func spinUntilNear(ctx context.Context, s storage.Store, at time.Time, d time.Duration) error {
 	for {
 		now, err := s.Now(ctx)
 		if err != nil || now.Add(d).After(at) {
@@ -36,14 +36,14 @@ func raceSweepClaim(t *testing.T, e *env) {
 	// Three claimers never settle while two sweepers run. Every message must become dead after
 	// exactly three deliveries.
 	const n, attempts = 30, 3
-	refs := e.many(t, n, maxAttempts(attempts))
-	stores := []storage.Store{e.store, e.other}
-	ctx, cancel := context.WithTimeout(t.Context(), soon)
+	refs := e.enqueueN(t, n, maxAttempts(attempts))
+	stores := []storage.Store{e.store, e.replica}
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	deliveries := make([]map[storage.Ref]int, 3)
 	dead := make([]int, 2)
 	done := make(chan struct{})
-	err := together(5, func(i int) error {
+	err := concurrently(5, func(i int) error {
 		if i < 2 {
 			defer func() {
 				if i == 0 {
@@ -92,14 +92,14 @@ func raceSweepClaim(t *testing.T, e *env) {
 func raceSweepComplete(t *testing.T, e *env) {
 	var completed, died int
 	for round := range 25 {
-		ref := e.one(t, maxAttempts(1))
+		ref := e.enqueueOne(t, maxAttempts(1))
 		c := e.claimOneAs(t, "A", 15*time.Millisecond)
-		ctx, cancel := context.WithTimeout(t.Context(), soon)
+		ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 		var got storage.Settled
 		dead := 0
-		err := together(2, func(i int) error {
+		err := concurrently(2, func(i int) error {
 			if i == 0 {
-				if err := near(ctx, e.store, c.Message.LeaseEnd, time.Duration(round%3)*time.Millisecond); err != nil {
+				if err := spinUntilNear(ctx, e.store, c.Message.LeaseEnd, time.Duration(round%3)*time.Millisecond); err != nil {
 					return err
 				}
 				res, err := e.store.Settle(ctx, storage.SettleParams{Items: []storage.Settlement{settlement(c, storage.ActionComplete)}})
@@ -109,12 +109,12 @@ func raceSweepComplete(t *testing.T, e *env) {
 				return err
 			}
 			for {
-				res, err := e.other.Sweep(ctx, storage.SweepParams{Refs: []storage.Ref{ref}, Limit: 1})
+				res, err := e.replica.Sweep(ctx, storage.SweepParams{Refs: []storage.Ref{ref}, Limit: 1})
 				if err != nil {
 					return err
 				}
 				dead += res.Dead
-				if now, err := e.other.Now(ctx); err != nil || now.After(c.Message.LeaseEnd.Add(20*time.Millisecond)) {
+				if now, err := e.replica.Now(ctx); err != nil || now.After(c.Message.LeaseEnd.Add(20*time.Millisecond)) {
 					return err
 				}
 			}
@@ -141,14 +141,14 @@ func raceSweepComplete(t *testing.T, e *env) {
 func raceSweepRenew(t *testing.T, e *env) {
 	var renewed, died int
 	for round := range 25 {
-		ref := e.one(t, maxAttempts(1))
+		ref := e.enqueueOne(t, maxAttempts(1))
 		c := e.claimOneAs(t, "A", 15*time.Millisecond)
-		ctx, cancel := context.WithTimeout(t.Context(), soon)
+		ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 		var got storage.Renewed
 		dead := 0
-		err := together(2, func(i int) error {
+		err := concurrently(2, func(i int) error {
 			if i == 0 {
-				if err := near(ctx, e.store, c.Message.LeaseEnd, time.Duration(round%3)*time.Millisecond); err != nil {
+				if err := spinUntilNear(ctx, e.store, c.Message.LeaseEnd, time.Duration(round%3)*time.Millisecond); err != nil {
 					return err
 				}
 				res, err := e.store.Renew(ctx, storage.RenewParams{Items: []storage.Renewal{renewal(c, time.Hour)}})
@@ -158,12 +158,12 @@ func raceSweepRenew(t *testing.T, e *env) {
 				return err
 			}
 			for {
-				res, err := e.other.Sweep(ctx, storage.SweepParams{Refs: []storage.Ref{ref}, Limit: 1})
+				res, err := e.replica.Sweep(ctx, storage.SweepParams{Refs: []storage.Ref{ref}, Limit: 1})
 				if err != nil {
 					return err
 				}
 				dead += res.Dead
-				if now, err := e.other.Now(ctx); err != nil || now.After(c.Message.LeaseEnd.Add(20*time.Millisecond)) {
+				if now, err := e.replica.Now(ctx); err != nil || now.After(c.Message.LeaseEnd.Add(20*time.Millisecond)) {
 					return err
 				}
 			}
@@ -186,14 +186,14 @@ func raceSweepRenew(t *testing.T, e *env) {
 
 func raceCancelComplete(t *testing.T, e *env) {
 	for round := range 25 {
-		ref := e.one(t)
+		ref := e.enqueueOne(t)
 		c := e.claimOneAs(t, "A", time.Hour)
 		a := actions[round%4]
 		var got storage.Settled
-		var told storage.CancelResult
-		err := together(2, func(i int) (err error) {
+		var reported storage.CancelResult
+		err := concurrently(2, func(i int) (err error) {
 			if i == round%2 {
-				told, err = e.other.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
+				reported, err = e.replica.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
 				return err
 			}
 			s := settlement(c, a.action)
@@ -210,15 +210,15 @@ func raceCancelComplete(t *testing.T, e *env) {
 		switch a.action {
 		case storage.ActionComplete:
 			require.Equal(t, storage.StateCompleted, state)
-			require.Contains(t, []storage.State{storage.StateProcessing, storage.StateCompleted}, told.State)
+			require.Contains(t, []storage.State{storage.StateProcessing, storage.StateCompleted}, reported.State)
 		case storage.ActionDeadLetter:
 			require.Equal(t, storage.StateDead, state)
-			require.Contains(t, []storage.State{storage.StateProcessing, storage.StateDead}, told.State)
+			require.Contains(t, []storage.State{storage.StateProcessing, storage.StateDead}, reported.State)
 		case storage.ActionRetry, storage.ActionRelease:
 			require.Equal(t, storage.StateCancelled, state, "round %d: cancelled in either order", round)
 			if got.Outcome != storage.OutcomeCancelled {
 				require.Equal(t, a.outcome, got.Outcome)
-				require.Equal(t, storage.StateCancelled, told.State, "Cancel ran after the settlement")
+				require.Equal(t, storage.StateCancelled, reported.State, "Cancel ran after the settlement")
 			}
 		case storage.ActionRevoke: // not a worker action
 		}
@@ -227,22 +227,22 @@ func raceCancelComplete(t *testing.T, e *env) {
 
 func raceCancelClaim(t *testing.T, e *env) {
 	for round := range 15 {
-		refs := e.many(t, 6)
-		told := make([]storage.State, len(refs))
+		refs := e.enqueueN(t, 6)
+		reported := make([]storage.State, len(refs))
 		var claims []storage.Claimed
-		err := together(2, func(i int) error {
+		err := concurrently(2, func(i int) error {
 			if i == 0 {
 				for k, ref := range refs {
 					res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
 					if err != nil {
 						return err
 					}
-					told[k] = res.State
+					reported[k] = res.State
 				}
 				return nil
 			}
 			for range refs {
-				out, err := e.rawClaim(t.Context(), e.other, call("A", 1, time.Hour))
+				out, err := e.rawClaim(t.Context(), e.replica, call("A", 1, time.Hour))
 				if err != nil {
 					return err
 				}
@@ -257,7 +257,7 @@ func raceCancelClaim(t *testing.T, e *env) {
 		}
 		for k, ref := range refs {
 			c, ok := taken[ref]
-			switch told[k] {
+			switch reported[k] {
 			case storage.StateCancelled:
 				require.False(t, ok, "round %d: a cancelled message was delivered", round)
 				require.Equal(t, storage.StateCancelled, e.get(t, ref).State)
@@ -266,7 +266,7 @@ func raceCancelClaim(t *testing.T, e *env) {
 				require.True(t, e.renew(t, renewal(c, time.Hour))[0].CancelRequested)
 				e.complete(t, c)
 			default:
-				require.Fail(t, "unexpected state", "round %d: %d", round, told[k])
+				require.Fail(t, "unexpected state", "round %d: %d", round, reported[k])
 			}
 		}
 	}

@@ -11,17 +11,17 @@ import (
 
 // volumeTests uses maximum-size batches. It needs a separate database, because its rows would make
 // every later requireUnchanged slow.
-func volumeRules() []rule {
-	return []rule{
+func volumeTests() []testCase {
+	return []testCase{
 		{name: "E9_1000_messages_over_many_queues", clocks: bothClocks, run: enqueueThousand},
 		{name: "S3_S5_R5_1000_items_in_one_batch", clocks: bothClocks, run: settleThousand},
-		{name: "O8_C12_large_key_does_not_block_others", clocks: bothClocks, run: orderingCrowd},
+		{name: "O8_C12_large_key_does_not_block_others", clocks: bothClocks, run: orderingLargeKey},
 		{name: "C2_more_covers_all_due_messages", clocks: settable, run: claimDelayed},
 	}
 }
 
 func enqueueThousand(t *testing.T, e *env) {
-	other := e.on(e.newQueue(t, settings()))
+	other := e.withQueue(e.newQueue(t, settings()))
 	var ms []storage.NewMessage
 	for i := range 1000 {
 		from := e
@@ -29,7 +29,7 @@ func enqueueThousand(t *testing.T, e *env) {
 			from = other
 		}
 		if i%3 == 0 {
-			ms = append(ms, from.message(keyed("key-"+string(rune('a'+i%26))+time.Duration(i).String(), "content")))
+			ms = append(ms, from.message(idempotent("key-"+string(rune('a'+i%26))+time.Duration(i).String(), "content")))
 			continue
 		}
 		ms = append(ms, from.message())
@@ -45,7 +45,7 @@ func enqueueThousand(t *testing.T, e *env) {
 
 func settleThousand(t *testing.T, e *env) {
 	const n = 1000
-	refs := e.many(t, n)
+	refs := e.enqueueN(t, n)
 	cs := e.claimAs(t, "A", n, time.Hour)
 	require.Equal(t, refs, refsOf(cs))
 	renewals := make([]storage.Renewal, n)
@@ -71,7 +71,7 @@ func claimDelayed(t *testing.T, e *env) {
 	// A claim may move only some of the due messages to the ready set, but claiming until More is
 	// false must find them all.
 	const n = 2500
-	e.many(t, n, delay(time.Second))
+	e.enqueueN(t, n, delay(time.Second))
 	e.advance(t, time.Second)
 	got := 0
 	for range n {
@@ -82,19 +82,19 @@ func claimDelayed(t *testing.T, e *env) {
 		}
 	}
 	require.Equal(t, n, got)
-	e.claimNothing(t)
+	e.requireEmptyClaim(t)
 }
 
 // orderingLargeKey checks that thousands of parked messages neither hide other keys from a claim
 // nor stop their own key from advancing. Each backend tests the query cost separately.
-func orderingCrowd(t *testing.T, e *env) {
+func orderingLargeKey(t *testing.T, e *env) {
 	const n = 3000
-	head := e.one(t, ordered("crowd"), priority(9))
-	var crowd []storage.Ref
+	head := e.enqueueOne(t, ordered("crowd"), priority(9))
+	var backlog []storage.Ref
 	for range n / 1000 {
-		crowd = append(crowd, e.many(t, 1000, ordered("crowd"), priority(9))...)
+		backlog = append(backlog, e.enqueueN(t, 1000, ordered("crowd"), priority(9))...)
 	}
-	c := e.claimKeyed(t, head)[0]
+	c := e.claimExactly(t, head)[0]
 	others := e.enqueue(t, e.message(ordered("a")), e.message(), e.message(ordered("b")))
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("A", 10, time.Hour)}})
 	require.Equal(t, others, refsOf(res.Calls[0].Messages))
@@ -104,8 +104,8 @@ func orderingCrowd(t *testing.T, e *env) {
 	require.EqualValues(t, n, st.Blocked)
 	require.EqualValues(t, 4, st.Leased)
 	require.Zero(t, st.Ready+st.Delayed)
-	for _, ref := range crowd[:20] {
-		e.completeNext(t, c)
-		c = e.claimKeyed(t, ref)[0]
+	for _, ref := range backlog[:20] {
+		e.completeHead(t, c)
+		c = e.claimExactly(t, ref)[0]
 	}
 }
