@@ -19,17 +19,17 @@ func batchedTests() []testCase {
 			if key != "" {
 				name += "_with_ordering_key"
 			}
-			tests = append(tests, testCase{name: name, clocks: settable, skip: needsRowLocks, run: func(t *testing.T, e *env) {
+			tests = append(tests, testCase{name: name, clocks: settable, needs: capRowLocks, run: func(t *testing.T, e *env) {
 				batchedLockedRow(t, e, w, key)
 			}})
 		}
 	}
 	return append(
 		tests,
-		testCase{name: "E6_E9_enqueue_times_out_on_locked_key", clocks: bothClocks, run: batchedLockedKey, skip: needsKeyLocks},
-		testCase{name: "E6_E9_enqueue_reports_locked_keys", clocks: bothClocks, run: batchedFindLocked, skip: needsKeyLocks},
-		testCase{name: "S10_E6_follow_up_times_out_on_locked_key", clocks: bothClocks, run: batchedLockedFollowUp, skip: needsKeyLocks},
-		testCase{name: "O1_position_parity_shows_ordering_key", clocks: settable, run: oddKeyed, skip: needsOddKeyed},
+		testCase{name: "E6_E9_enqueue_times_out_on_locked_key", clocks: bothClocks, run: batchedLockedKey, needs: capKeyLocks},
+		testCase{name: "E6_E9_enqueue_reports_locked_keys", clocks: bothClocks, run: batchedFindLocked, needs: capKeyLocks},
+		testCase{name: "S10_E6_follow_up_times_out_on_locked_key", clocks: bothClocks, run: batchedLockedFollowUp, needs: capKeyLocks},
+		testCase{name: "O1_position_parity_shows_ordering_key", clocks: settable, run: oddKeyed, needs: capOddKeyed},
 	)
 }
 
@@ -45,7 +45,7 @@ func batchedLockedRow(t *testing.T, e *env, w batchWrite, key string) {
 	held := e.claimOneAs(t, "holder", time.Hour)
 	require.Equal(t, ref, held.Message.Ref)
 	e.enqueueN(t, 3)
-	others := e.claimAs(t, "neighbour", 3, time.Hour)
+	others := e.claimAs(t, "other", 3, time.Hour)
 	require.Len(t, others, 3)
 	release := e.in.LockRow(t, ref, LockOnly)
 	defer func() { release() }()
@@ -144,13 +144,6 @@ func batchedLockedFollowUp(t *testing.T, e *env) {
 	res, err = e.store.Settle(t.Context(), storage.SettleParams{Items: items[:1], LockWait: batchLockWait})
 	require.NoError(t, err)
 	require.Equal(t, storage.ItemApplied, res.Items[0].Status, "the claim is still held")
-}
-
-func needsOddKeyed(_ *Instance, c storage.Capabilities) string {
-	if !c.OddKeyed {
-		return "Capabilities.OddKeyed is false"
-	}
-	return ""
 }
 
 func oddKeyed(t *testing.T, e *env) {

@@ -14,7 +14,7 @@ func blockedTests() []testCase {
 	return []testCase{
 		{name: "C17_reports_parked_messages", clocks: bothClocks, run: blocked},
 		{name: "C17_O7_reports_messages_behind_dead_head", clocks: settable, run: blockedDead},
-		{name: "C17_sweep_keys_reports_queues", clocks: bothClocks, run: blockedQueues},
+		{name: "C17_sweep_keys_reports_queues", clocks: bothClocks, stage: stageMaintenance, run: blockedQueues},
 	}
 }
 

@@ -28,7 +28,7 @@ func cancelTests() []testCase {
 		{name: "S14_S8_earlier_retry_stays_replayable", clocks: settable, run: cancelRetried},
 		{name: "S14_C15_unclaimed_message_is_not_redelivered", clocks: settable, run: cancelUnclaimed},
 		{name: "S14_C14_claim_replay_includes_flagged_message", clocks: settable, run: cancelReplay},
-		{name: "S14_S13_locked_row_times_out", clocks: settable, run: cancelLockedRow, skip: needsRowLocks},
+		{name: "S14_S13_locked_row_times_out", clocks: settable, run: cancelLockedRow, needs: capRowLocks},
 	}
 	for _, act := range actions {
 		tests = append(tests, testCase{
@@ -198,7 +198,7 @@ func cancelLastAttempt(t *testing.T, e *env) {
 
 func cancelSwept(t *testing.T, e *env) {
 	ref := e.enqueueOne(t)
-	c := e.claimOneAs(t, "worker", 5*shortLease)
+	c := e.claimOneAs(t, "worker", briefLease)
 	require.Equal(t, storage.StateProcessing, e.cancel(t, ref))
 	e.waitClock(t, c.Message.LeaseEnd)
 	e.requireEmptyClaim(t)

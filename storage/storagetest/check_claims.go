@@ -12,11 +12,11 @@ import (
 // checkClaimsTests covers CheckClaims, which the server uses to notify streams of lost claims (T6).
 func checkClaimsTests() []testCase {
 	return []testCase{
-		{name: "T6_reports_each_status", clocks: settable, run: checkClaimsStatuses},
-		{name: "T6_sees_revocation_by_another_replica", clocks: bothClocks, run: checkClaimsRevoked},
-		{name: "T6_R6_reports_cancel_request", clocks: settable, run: checkClaimsCancelled},
+		{name: "T6_reports_each_status", clocks: settable, stage: stageOperator, run: checkClaimsStatuses},
+		{name: "T6_sees_revocation_by_another_replica", clocks: bothClocks, stage: stageOperator, run: checkClaimsRevoked},
+		{name: "T6_R6_reports_cancel_request", clocks: settable, stage: stageMaintenance, run: checkClaimsCancelled},
 		{name: "T6_expired_lease_is_held_until_superseded", clocks: settable, run: checkClaimsExpired},
-		{name: "T6_batch_of_1000", clocks: settable, run: checkClaimsMany},
+		{name: "T6_batch_of_1000", clocks: settable, stage: stageOperator, run: checkClaimsMany},
 		{name: "T6_does_not_wait_for_locked_row", clocks: settable, run: checkClaimsLockedRow},
 	}
 }
@@ -28,7 +28,7 @@ func (e *env) checkClaims(t *testing.T, claims ...storage.HeldClaim) []storage.R
 	e.requireUnchanged(t, func() {
 		var err error
 		res, err = e.store.CheckClaims(t.Context(), claims)
-		require.NoError(t, err, "look")
+		require.NoError(t, err, "check claims")
 	})
 	require.Len(t, res.Items, len(claims))
 	e.checkNow(t, res.Now)

@@ -14,6 +14,7 @@ import (
 // claimTests covers which messages Claim selects and what it writes.
 func claimTests() []testCase {
 	return []testCase{
+		{name: "D5_replicas_share_state", clocks: bothClocks, run: replicaSharesState},
 		{name: "C2_ready_time_boundary", clocks: settable, run: claimAtReadyTime},
 		{name: "C2_retry_and_release_delay_boundary", clocks: settable, run: claimAtNextReadyTime},
 		{name: "C3_lease_end_boundary", clocks: settable, run: claimAtLeaseEnd},
@@ -24,13 +25,13 @@ func claimTests() []testCase {
 		{name: "C6_paused_queue", clocks: bothClocks, run: claimPaused},
 		{name: "C7_C19_respects_max", clocks: bothClocks, run: claimAtMost},
 		{name: "C10_failed_claim_changes_nothing", clocks: bothClocks, run: claimFails},
-		{name: "C11_an_empty_claim_writes_nothing", clocks: settable, run: claimEmpty},
+		{name: "C11_empty_claim_writes_nothing", clocks: settable, run: claimEmpty},
 		{name: "C12_scan_cursor_preserves_results", clocks: settable, run: claimWithCursor},
 		{name: "C12_scan_cursor_skips_only_earlier_rows", clocks: settable, run: claimAboveCursor},
 		{name: "C13_payload_limit_applies_before_leasing", clocks: settable, run: claimPayloadBytes},
 		{name: "C13_wire_limit_applies_before_leasing", clocks: settable, run: claimWireBytes},
 		{name: "C13_one_message_is_always_allowed", clocks: settable, run: claimOneAllowed},
-		{name: "C18_a_claim_skips_an_expired_last_attempt", clocks: settable, run: claimSkipsLastAttempt},
+		{name: "C18_claim_skips_an_expired_last_attempt", clocks: settable, run: claimSkipsLastAttempt},
 		{name: "returns_all_fields", clocks: settable, run: claimedFields},
 		{name: "reports_next_ready_time", clocks: settable, run: claimNextReady},
 		{name: "reports_more", clocks: settable, run: claimMore},
@@ -417,4 +418,18 @@ func claimMore(t *testing.T, e *env) {
 	require.Len(t, res.Calls[0].Messages, 2)
 	require.True(t, res.More, "three are left")
 	require.Len(t, e.claimAs(t, "A", 10, time.Hour), 3)
+}
+
+func replicaSharesState(t *testing.T, e *env) {
+	other := e.withStore(e.replica)
+	require.Equal(t, e.caps.Name, other.store.Capabilities().Name)
+	require.NoError(t, other.store.Ready(t.Context()))
+	ref := e.enqueueOne(t)
+	require.Equal(t, e.get(t, ref), other.get(t, ref))
+	c := other.claimOneAs(t, "B", time.Hour)
+	require.Equal(t, ref, c.Message.Ref)
+	e.requireEmptyClaim(t)
+	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, time.Hour))[0].Status, "a claim is valid on every replica")
+	e.complete(t, c)
+	require.Equal(t, storage.StateCompleted, other.get(t, ref).State)
 }

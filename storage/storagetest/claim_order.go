@@ -16,7 +16,7 @@ func claimOrderTests() []testCase {
 		{name: "C9_earlier_ready_time_first", clocks: settable, run: orderReadyTime},
 		{name: "C9_lower_position_first", clocks: bothClocks, run: orderPosition},
 		{name: "C9_requeued_messages_use_new_ready_time", clocks: settable, run: orderRetries},
-		{name: "C9_an_expired_lease_keeps_its_priority", clocks: settable, run: orderExpired},
+		{name: "C9_expired_lease_keeps_its_priority", clocks: settable, run: orderExpired},
 		{name: "C9_calls_are_served_in_order", clocks: settable, run: orderCalls},
 		{name: "C9_order_is_independent_of_batch_size", clocks: settable, run: orderSingle},
 	}

@@ -1,7 +1,6 @@
 package storagetest
 
 import (
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -20,38 +19,33 @@ func clientTxTests() []testCase {
 		{name: "E12_enqueue/ingest_preserves_fields", clocks: settable, run: clientTxEnqueue},
 		{name: "E12_enqueue/delay_starts_at_statement", clocks: settable, run: clientTxDelays},
 		{name: "E12_enqueue/limits_are_checked_by_the_statement", clocks: settable, run: clientTxLimits},
-		{name: "E12_enqueue/a_rolled_back_transaction_leaves_nothing", clocks: settable, run: clientTxEnqueueRolledBack},
+		{name: "E12_enqueue/rolled_back_transaction_leaves_nothing", clocks: settable, run: clientTxEnqueueRolledBack},
 		{name: "E12_E1_enqueue/duplicate_is_dropped", clocks: settable, run: clientTxDuplicate},
 		{name: "E12_E3_enqueue/reused_key_becomes_dead_message", clocks: settable, run: clientTxReused},
 		{name: "E12_enqueue/concurrent_replicas_ingest_once", clocks: bothClocks, run: clientTxIngestedOnce},
 		{name: "E12_O5_enqueue/sequential_transactions_keep_key_order", clocks: bothClocks, run: clientTxOrder},
-		{name: "E12_O5_enqueue/locked_idempotency_key_preserves_order", clocks: bothClocks, run: clientTxLockedKeyOrder, skip: needsKeyLocks},
-		{name: "E12_E6_enqueue/waiting_ingest_does_not_hold_ordering_key", clocks: realClock, run: clientTxLockedKey, skip: needsKeyLocks},
+		{name: "E12_O5_enqueue/locked_idempotency_key_preserves_order", clocks: bothClocks, run: clientTxLockedKeyOrder, needs: capKeyLocks},
+		{name: "E12_E6_enqueue/waiting_ingest_does_not_hold_ordering_key", clocks: realClock, run: clientTxLockedKey, needs: capKeyLocks},
 		{name: "E12_O6_settle/finish_advances_key", clocks: settable, run: clientTxKeyAdvances},
-		{name: "E12_O7_settle/a_dead_head_blocks_its_key", clocks: settable, run: clientTxBlocks},
+		{name: "E12_O7_settle/dead_head_blocks_its_key", clocks: settable, run: clientTxBlocks},
 		{name: "E12_outcome/readable_before_and_after_finish", clocks: settable, run: clientTxOutcome},
 		{name: "E12_settle/retry_on_last_attempt_is_dead", clocks: settable, run: clientTxLastAttempt},
 		{name: "E12_S14_settle/retry_after_cancel_request_is_cancelled", clocks: settable, run: clientTxCancelled},
-		{name: "E12_E7_settle/a_retry_after_the_expire_time_is_dead", clocks: settable, run: clientTxExpired},
+		{name: "E12_E7_settle/retry_after_the_expire_time_is_dead", clocks: settable, run: clientTxExpired},
 		{name: "E12_settle/retry_uses_delay_or_policy", clocks: settable, run: clientTxRetryDelay},
 		{name: "E12_S9_settle/error_is_truncated_at_rune_boundary", clocks: settable, run: clientTxErrorText},
 		{name: "E12_finish/concurrent_replicas_finish_once", clocks: bothClocks, run: clientTxFinishedOnce},
-		{name: "E12_finish/locked_row_keeps_mark", clocks: settable, run: clientTxFinishLocked, skip: needsRowLocks},
-		{name: "E12_late_commit_is_not_skipped", clocks: bothClocks, run: clientTxLateCommit, skip: needsRowLocks},
-		{name: "E12_open_transaction_does_not_block_others", clocks: realClock, run: clientTxOpen, skip: needsRowLocks},
-		{name: "E12_O1_O9_random_transactions", clocks: realClock, run: clientTxRandom},
+		{name: "E12_finish/locked_row_keeps_mark", clocks: settable, run: clientTxFinishLocked, needs: capRowLocks},
+		{name: "E12_late_commit_is_not_skipped", clocks: bothClocks, run: clientTxLateCommit, needs: capRowLocks},
+		{name: "E12_open_transaction_does_not_block_others", clocks: realClock, run: clientTxOpen, slow: true, needs: capRowLocks},
+		{name: "E12_O1_O9_random_transactions", clocks: realClock, run: clientTxRandom, slow: true},
 	}
 	for _, level := range []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "SNAPSHOT", "IMMEDIATE"} {
 		at := func(name string, clocks clock, run func(*testing.T, *env, string)) testCase {
 			return testCase{
 				name: "E12_" + strings.ReplaceAll(strings.ToLower(level), " ", "_") + "/" + name, clocks: clocks,
-				run: func(t *testing.T, e *env) { t.Helper(); run(t, e, level) },
-				skip: func(in *Instance, _ storage.Capabilities) string {
-					if in.ClientTx != nil && !slices.Contains(in.ClientTx.Levels, level) {
-						return "the engine has no isolation level " + level
-					}
-					return ""
-				},
+				run:   func(t *testing.T, e *env) { t.Helper(); run(t, e, level) },
+				needs: capIsolation(level),
 			}
 		}
 		tests = append(tests,
@@ -63,18 +57,6 @@ func clientTxTests() []testCase {
 			at("killed_session_releases_row", settable, clientTxKilled),
 			at("S13_lock_wait_past_lease_end_is_rejected", realClock, clientTxLocked),
 		)
-	}
-	for i := range tests {
-		skip := tests[i].skip
-		tests[i].skip = func(in *Instance, c storage.Capabilities) string {
-			if in.ClientTx == nil {
-				return "Instance.Own is nil: the backend has no statements for a transaction of somebody's own"
-			}
-			if skip == nil {
-				return ""
-			}
-			return skip(in, c)
-		}
 	}
 	return tests
 }
@@ -184,7 +166,7 @@ func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	t.Helper()
 	for {
 		res, err := e.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
-		require.NoError(t, err, "place")
+		require.NoError(t, err, "ingest")
 		e.checkNow(t, res.Now)
 		sum.Inserted += res.Inserted
 		sum.Duplicates += res.Duplicates

@@ -3,6 +3,7 @@ package storagetest
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -15,49 +16,36 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// ownOpenFor is how long the transaction of ownOpen stays open; environment-free, since the
-// rule is the same for a minute, only dearer.
-const clientTxOpenFor = 3 * time.Second
-
 // clientTxOpen keeps a transaction open after it has marked one message and enqueued others.
 // Operations on other rows in the same tables and ordering keys must not wait for it.
 func clientTxOpen(t *testing.T, e *env) {
-	const slow = time.Second
 	e.enqueue(t, e.message(ordered("k1")), e.message(ordered("k1")), e.message(ordered("k2")), e.message(ordered("k2")))
 	s := e.begin(t, e.anyLevel()) // connect first, because the lease is short
-	mine := e.claimOneAs(t, "mine", 200*time.Millisecond)
+	mine := e.claimOneAs(t, "mine", briefLease)
 	rows, err := e.mark(s, t, mine, storage.ActionComplete)
 	require.NoError(t, err)
 	require.Len(t, rows, 1)
 	require.NoError(t, e.enqueueInTx(s, t, e.message(ordered("k2"), payload([]byte("open")))))
 	require.NoError(t, e.enqueueInTx(s, t, e.message(payload([]byte("open")))))
-	quick := func(what string, f func()) {
-		t.Helper()
-		began := time.Now()
-		f()
-		require.Less(t, time.Since(began), slow, what)
-	}
-	rounds := 0
-	for began := time.Now(); time.Since(began) < clientTxOpenFor; rounds++ {
-		quick("enqueue", func() { e.enqueue(t, e.message(), e.message(ordered("k2"))) })
-		quick("own enqueue", func() { e.commitEnqueue(t, e.message(), e.message(ordered("k2")), e.message(ordered("k1"))) })
-		quick("place", func() { require.Equal(t, 3, e.ingest(t).Inserted) })
-		var got []storage.Claimed
-		quick("claim", func() { got = e.claimN(t, 100) })
+	e.waitClock(t, mine.Message.LeaseEnd)
+	requireNoLockWaits(t, func() {
+		e.enqueue(t, e.message(), e.message(ordered("k2")))
+		e.commitEnqueue(t, e.message(), e.message(ordered("k2")), e.message(ordered("k1")))
+		require.Equal(t, 3, e.ingest(t).Inserted)
+		got := e.claimN(t, 100)
 		require.NotEmpty(t, got)
 		for i, c := range got {
 			require.NotEqual(t, mine.Message.Ref, c.Message.Ref, "the row lock holds the claim")
 			require.NotEqual(t, "k1", c.Message.OrderingKey, "the marked message's key must not advance")
 			if i%2 == 0 {
-				quick("settle", func() { e.complete(t, c) })
+				e.complete(t, c)
 			} else {
-				quick("own settle", func() { e.commitMark(t, settlement(c, storage.ActionComplete)) })
+				e.commitMark(t, settlement(c, storage.ActionComplete))
 			}
 		}
-		quick("finish", func() { e.finishMarks(t) })
-		quick("sweep", func() { e.sweepAll(t, 100) })
-	}
-	require.Greater(t, rounds, 3)
+		e.finishMarks(t)
+		e.sweepAll(t, 100)
+	})
 	require.NoError(t, s.Commit())
 	require.Len(t, e.finishMarks(t).Finished, 1)
 	require.Equal(t, 2, e.ingest(t).Inserted)
@@ -95,6 +83,12 @@ func (l *clientTxLoad) count(what string) {
 	l.counts[what]++
 }
 
+func (l *clientTxLoad) missing(what string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.counts[what] == 0
+}
+
 func (l *clientTxLoad) fault(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -109,7 +103,7 @@ func clientTxRandom(t *testing.T, e *env) {
 	set.MaxAttempts, set.Retry = 6, storage.RetryPolicy{Min: 5 * time.Millisecond, Max: 50 * time.Millisecond, Multiplier: 2}
 	e = e.withQueue(e.newQueue(t, set))
 	l := &clientTxLoad{
-		env: e, t: t, table: fmt.Sprintf("own_business_%d", e.queue.ID),
+		env: e, t: t, table: fmt.Sprintf("application_%d", e.queue.ID),
 		lease: 300 * time.Millisecond, preDelay: 400 * time.Millisecond, holdTime: 700 * time.Millisecond,
 		idem: map[string]bool{}, counts: map[string]int{}, claims: map[storage.Ref]int32{},
 	}
@@ -129,7 +123,9 @@ func clientTxRandom(t *testing.T, e *env) {
 		jobs.Go(func() { l.serve(store, &stopJobs) })
 	}
 	jobs.Go(func() { l.check(&stopJobs) })
-	for range 8 {
+	cases := []string{"mark committed", "mark rolled back", "mark killed", "mark lost", "enqueue rolled back"}
+	// Run for 8 s, or longer on a slow machine until every case has occurred.
+	for i := 0; i < 8 || i < 60 && slices.ContainsFunc(cases, l.missing); i++ {
 		time.Sleep(time.Second) // let the load run between disconnects
 		if e.in.Disconnect != nil {
 			e.in.Disconnect(t)
@@ -142,7 +138,7 @@ func clientTxRandom(t *testing.T, e *env) {
 	l.drain()
 	l.verify()
 	t.Logf("%d messages; %v", l.plain+len(l.idem), l.counts)
-	for _, what := range []string{"mark committed", "mark rolled back", "mark killed", "mark lost", "enqueue rolled back"} {
+	for _, what := range cases {
 		require.NotZero(t, l.counts[what], "case not exercised: %s", what)
 	}
 }
@@ -314,7 +310,7 @@ func (l *clientTxLoad) check(stop *atomic.Bool) {
 				}
 				held[m.OrderingKey] = m.Ref
 			}
-			l.count("looks")
+			l.count("samples")
 		}
 		time.Sleep(20 * time.Millisecond)
 	}

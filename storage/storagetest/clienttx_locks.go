@@ -3,7 +3,6 @@ package storagetest
 import (
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -38,7 +37,6 @@ func clientTxLockedKeyOrder(t *testing.T, e *env) {
 // clientTxLockedKey checks that Ingest does not monopolize a row's ordering key while it keeps
 // retrying a locked idempotency key.
 func clientTxLockedKey(t *testing.T, e *env) {
-	const slow = time.Second
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	release := sync.OnceFunc(func() { end(false) })
 	defer release()
@@ -59,14 +57,24 @@ func clientTxLockedKey(t *testing.T, e *env) {
 	})
 	defer ingesting.Wait()
 	defer stop()
-	for range 10 {
-		began := time.Now()
+	requireNoLockWaits(t, func() {
 		other.enqueueOne(t, ordered("order"))
 		other.complete(t, other.claimOne(t))
-		require.Less(t, time.Since(began), slow, "a neighbour waited with it")
-	}
+	})
 	stop()
 	ingesting.Wait()
 	release()
 	require.Equal(t, 1, e.ingest(t).Inserted)
+}
+
+// requireNoLockWaits repeats round so often that waiting out a lock timeout (one second or more)
+// in each round would exceed hangTimeout.
+func requireNoLockWaits(t *testing.T, round func()) {
+	t.Helper()
+	left := 25
+	eventually(t, "operations that must not wait for a lock", func() bool {
+		round()
+		left--
+		return left == 0
+	})
 }

@@ -175,7 +175,7 @@ func (e *env) requireSkipsLocked(t *testing.T, why string) {
 
 func clientTxLeaseEnds(t *testing.T, e *env, level string) {
 	e.enqueueOne(t)
-	c := e.claimOneAs(t, "w", 300*time.Millisecond)
+	c := e.claimOneAs(t, "w", briefLease)
 	s := e.begin(t, level)
 	rows, err := e.mark(s, t, c, storage.ActionComplete)
 	require.NoError(t, err)
@@ -231,7 +231,7 @@ func clientTxLocked(t *testing.T, e *env, level string) {
 	for _, how := range []struct {
 		name string
 		kind LockKind
-	}{{"only_locked", LockOnly}, {"really_updated", LockAndUpdate}} {
+	}{{"locked", LockOnly}, {"updated", LockAndUpdate}} {
 		t.Run(how.name, func(t *testing.T) {
 			e := e.withQueue(e.newQueue(t, settings()))
 			e.enqueueOne(t)

@@ -17,7 +17,7 @@ func countTests() []testCase {
 		{name: "L3_named_queue_is_counted_immediately", clocks: bothClocks, run: countsOfOne},
 		{name: "L3_large_queue", clocks: settable, run: countsOfMany},
 		{name: "L3_one_replica_counts_at_a_time", clocks: bothClocks, run: countsByOne},
-		{name: "L3_E7_an_expired_message_is_not_ready", clocks: settable, run: countsExpired},
+		{name: "L3_E7_expired_message_is_not_ready", clocks: settable, run: countsExpired},
 		{name: "L3_unknown_queue", clocks: bothClocks, run: countsUnknown},
 	}
 }

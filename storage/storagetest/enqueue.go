@@ -16,7 +16,7 @@ func enqueueTests() []testCase {
 		{name: "E1_duplicate_returns_existing_message", clocks: settable, run: enqueueTwice},
 		{name: "E1_duplicate_in_any_state", clocks: settable, run: enqueueAnyState},
 		{name: "E1_duplicate_within_batch", clocks: bothClocks, run: enqueueTwiceInOne},
-		{name: "E1_a_duplicate_between_new_messages", clocks: bothClocks, run: enqueueMixed},
+		{name: "E1_duplicate_between_new_messages", clocks: bothClocks, run: enqueueMixed},
 		{name: "E1_duplicate_on_another_replica", clocks: bothClocks, run: enqueueOnReplica},
 		{name: "E3_reused_key_is_rejected", clocks: settable, run: enqueueReused},
 		{name: "E3_E9_reused_key_rejects_whole_batch", clocks: bothClocks, run: enqueueReusedBatch},

@@ -29,7 +29,7 @@ type fixture struct {
 	in   *Instance
 	caps storage.Capabilities
 	// second is another store on the same database.
-	replica storage.Store
+	second storage.Store
 	// tick is the resolution of the database clock.
 	tick time.Duration
 	// now is the settable clock's current time, or zero on the real clock.
@@ -40,19 +40,19 @@ type fixture struct {
 func newFixture(t *testing.T, b Backend, testClock bool) *fixture {
 	t.Helper()
 	in := b.New(t, testClock)
-	w := &fixture{in: in, caps: in.Store.Capabilities(), replica: in.OpenReplica(t)}
-	require.Positive(t, w.caps.ClockTick, "Capabilities.ClockTick")
-	require.NotEmpty(t, w.caps.Name, "Capabilities.Name")
-	w.tick = w.caps.ClockTick
+	f := &fixture{in: in, caps: in.Store.Capabilities(), second: in.OpenReplica(t)}
+	require.Positive(t, f.caps.ClockTick, "Capabilities.ClockTick")
+	require.NotEmpty(t, f.caps.Name, "Capabilities.Name")
+	f.tick = f.caps.ClockTick
 	if testClock {
 		require.NotNil(t, in.SetClock, "Instance.SetClock is required with testClock")
 		// Start hours away from the host clock to expose any use of host time (C5). Use whole
 		// milliseconds, which every backend stores exactly.
 		host := time.Now()
-		w.now = host.UTC().Add(3 * time.Hour).Truncate(time.Millisecond)
-		in.SetClock(t, w.now)
+		f.now = host.UTC().Add(3 * time.Hour).Truncate(time.Millisecond)
+		in.SetClock(t, f.now)
 	}
-	return w
+	return f
 }
 
 // env is one test's environment: its own queue in a shared database, and two stores that act as
@@ -60,21 +60,24 @@ func newFixture(t *testing.T, b Backend, testClock bool) *fixture {
 type env struct {
 	*fixture
 
-	store storage.Store
-	queue storage.Queue
+	stage          stage
+	store, replica storage.Store
+	queue          storage.Queue
 }
 
-func (w *fixture) env(t *testing.T) *env {
+func (f *fixture) env(t *testing.T, s stage) *env {
 	t.Helper()
-	e := &env{fixture: w, store: w.in.Store}
-	if w.settable() {
+	e := &env{fixture: f, stage: s, store: s.restrict(t, f.in.Store), replica: s.restrict(t, f.second)}
+	if f.settable() {
 		e.advance(t, time.Second)
 	}
-	e.queue = e.newQueue(t, settings())
+	if s >= stageQueues {
+		e.queue = e.newQueue(t, settings())
+	}
 	return e
 }
 
-func (w *fixture) settable() bool { return !w.now.IsZero() }
+func (f *fixture) settable() bool { return !f.now.IsZero() }
 
 // settings returns the default queue settings for tests.
 func settings() storage.QueueSettings {
@@ -114,18 +117,18 @@ func (e *env) withStore(s storage.Store) *env {
 }
 
 // advance moves the settable clock forward by d.
-func (w *fixture) advance(t *testing.T, d time.Duration) {
+func (f *fixture) advance(t *testing.T, d time.Duration) {
 	t.Helper()
-	require.True(t, w.settable(), "this test needs the settable clock")
-	w.now = w.now.Add(d)
-	w.in.SetClock(t, w.now)
+	require.True(t, f.settable(), "this test needs the settable clock")
+	f.now = f.now.Add(d)
+	f.in.SetClock(t, f.now)
 }
 
 // advanceTo moves the settable clock forward to the given time.
-func (w *fixture) advanceTo(t *testing.T, to time.Time) {
+func (f *fixture) advanceTo(t *testing.T, to time.Time) {
 	t.Helper()
-	require.False(t, to.Before(w.now), "the clock must not move backward")
-	w.advance(t, to.Sub(w.now))
+	require.False(t, to.Before(f.now), "the clock must not move backward")
+	f.advance(t, to.Sub(f.now))
 }
 
 // waitClock returns once the database clock has reached until. It advances a settable clock and
@@ -138,7 +141,7 @@ func (e *env) waitClock(t *testing.T, until time.Time) {
 		}
 		return
 	}
-	eventually(t, "the storage clock reaches "+until.String(), func() bool {
+	eventually(t, "the database clock reaches "+until.String(), func() bool {
 		now, err := e.store.Now(t.Context())
 		require.NoError(t, err)
 		return !now.Before(until)
@@ -157,7 +160,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			require.FailNow(t, "never happened: "+what)
+			require.FailNow(t, "timed out waiting for: "+what)
 		}
 	}
 }
@@ -282,7 +285,7 @@ func (e *env) checkNow(t require.TestingT, now time.Time) {
 		h.Helper()
 	}
 	if e.settable() {
-		require.True(t, e.now.Equal(now), "D11: Now is the storage clock: want %v, got %v", e.now, now)
+		require.True(t, e.now.Equal(now), "D11: Now is the database clock: want %v, got %v", e.now, now)
 		return
 	}
 	require.False(t, now.IsZero(), "D11: Now is set")

@@ -71,7 +71,9 @@ func (e *env) drain(t *testing.T, stay ...storage.Ref) []storage.Ref {
 	t.Helper()
 	var order []storage.Ref
 	for idle := 0; idle < 100; {
-		e.sweepAll(t, 1000)
+		if e.stage >= stageMaintenance {
+			e.sweepAll(t, 1000)
+		}
 		res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("drain", 100, time.Hour)}})
 		got := res.Calls[0].Messages
 		seen := map[string]bool{}

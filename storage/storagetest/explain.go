@@ -15,21 +15,21 @@ import (
 // explainTests covers Explain. Each test is named after the rule that holds the message back.
 func explainTests() []testCase {
 	return []testCase{
-		{name: "C2_a_ready_message", clocks: bothClocks, run: explainReady},
+		{name: "C2_ready_message", clocks: bothClocks, run: explainReady},
 		{name: "C2_delay_boundary", clocks: settable, run: explainDelayed},
-		{name: "C6_a_leased_message", clocks: settable, run: explainLeased},
+		{name: "C6_leased_message", clocks: settable, run: explainLeased},
 		{name: "C3_expired_lease", clocks: settable, run: explainExpired},
-		{name: "C18_S14_last_attempt_and_cancel_request", clocks: settable, run: explainEnding},
-		{name: "a_paused_queue", clocks: settable, run: explainPaused},
-		{name: "L1_L2_queue_limits", clocks: settable, run: explainLimits},
-		{name: "S3_a_retry", clocks: settable, run: explainRetried},
-		{name: "S8_finished_messages", clocks: settable, run: explainFinished},
+		{name: "C18_S14_last_attempt_and_cancel_request", clocks: settable, stage: stageMaintenance, run: explainEnding},
+		{name: "paused_queue", clocks: settable, stage: stageMaintenance, run: explainPaused},
+		{name: "L1_L2_queue_limits", clocks: settable, stage: stageOperator, run: explainLimits},
+		{name: "S3_retry", clocks: settable, run: explainRetried},
+		{name: "S8_finished_messages", clocks: settable, stage: stageMaintenance, run: explainFinished},
 		{name: "S8_no_such_message", clocks: settable, run: explainNotFound},
-		{name: "E12_settlement_mark", clocks: settable, run: explainMarked, skip: needsMark},
+		{name: "E12_settlement_mark", clocks: settable, run: explainMarked, needs: capMark},
 		{name: "O6_parked_message", clocks: settable, run: explainParked},
-		{name: "O7_parked_behind_dead_head", clocks: settable, run: explainBlocked},
+		{name: "O7_parked_behind_dead_head", clocks: settable, stage: stageMaintenance, run: explainBlocked},
 		{name: "C9_ahead_matches_claim_order", clocks: settable, run: explainAhead},
-		{name: "C6_result_is_a_consistent_snapshot", clocks: realClock, run: raceExplain},
+		{name: "C6_result_is_a_consistent_snapshot", clocks: realClock, stage: stageOperator, run: raceExplain},
 	}
 }
 

@@ -96,19 +96,19 @@ func invalidClaims() []invalidClaim {
 	}
 	return []invalidClaim{
 		{
-			name: "a_wrong_token_on_a_live_claim", clocks: bothClocks, status: storage.ItemLost, causes: superseded,
+			name: "wrong_token_on_a_live_claim", clocks: bothClocks, status: storage.ItemLost, causes: superseded,
 			setup: live(func(storage.Claimed) storage.Token { return unknownToken }),
 		},
 		{
-			name: "a_token_wrong_in_its_last_bit", clocks: settable, status: storage.ItemLost, causes: superseded,
+			name: "token_wrong_in_its_last_bit", clocks: settable, status: storage.ItemLost, causes: superseded,
 			setup: live(func(c storage.Claimed) storage.Token { c.Token[15] ^= 1; return c.Token }),
 		},
 		{
-			name: "a_zero_token_on_a_live_claim", clocks: bothClocks, status: storage.ItemLost, causes: either,
+			name: "zero_token_on_a_live_claim", clocks: bothClocks, status: storage.ItemLost, causes: either,
 			setup: live(func(storage.Claimed) storage.Token { return storage.Token{} }),
 		},
 		{
-			name: "the_token_of_another_message", clocks: bothClocks, status: storage.ItemLost, causes: superseded,
+			name: "token_of_another_message", clocks: bothClocks, status: storage.ItemLost, causes: superseded,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.enqueueN(t, 2)
@@ -118,7 +118,7 @@ func invalidClaims() []invalidClaim {
 			},
 		},
 		{
-			name: "an_old_token_after_a_reclaim", clocks: settable, status: storage.ItemLost, causes: superseded,
+			name: "old_token_after_a_reclaim", clocks: settable, status: storage.ItemLost, causes: superseded,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.enqueueOne(t)
@@ -129,7 +129,7 @@ func invalidClaims() []invalidClaim {
 			},
 		},
 		{
-			name: "an_old_token_after_a_reclaim_that_was_retried", clocks: settable, status: storage.ItemLost, causes: superseded,
+			name: "old_token_after_a_reclaim_that_was_retried", clocks: settable, status: storage.ItemLost, causes: superseded,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.enqueueOne(t)
@@ -141,7 +141,7 @@ func invalidClaims() []invalidClaim {
 			},
 		},
 		{
-			name: "an_old_token_after_a_reclaim_by_the_same_worker", clocks: settable, status: storage.ItemLost, causes: superseded,
+			name: "old_token_after_a_reclaim_by_the_same_worker", clocks: settable, status: storage.ItemLost, causes: superseded,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.enqueueOne(t)
@@ -164,7 +164,7 @@ func invalidClaims() []invalidClaim {
 			},
 		},
 		{
-			name: "an_old_token_after_the_reclaim_was_retried", clocks: settable, status: storage.ItemLost, causes: either,
+			name: "old_token_after_the_reclaim_was_retried", clocks: settable, status: storage.ItemLost, causes: either,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.enqueueOne(t)
@@ -176,7 +176,7 @@ func invalidClaims() []invalidClaim {
 			},
 		},
 		{
-			name: "an_old_token_after_the_reclaim_was_completed", clocks: settable, status: storage.ItemLost, causes: superseded,
+			name: "old_token_after_the_reclaim_was_completed", clocks: settable, status: storage.ItemLost, causes: superseded,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.enqueueOne(t)
@@ -209,52 +209,52 @@ func invalidClaims() []invalidClaim {
 			},
 		},
 		{
-			name: "a_message_that_was_never_claimed", clocks: bothClocks, status: storage.ItemLost, causes: notClaimed,
+			name: "message_that_was_never_claimed", clocks: bothClocks, status: storage.ItemLost, causes: notClaimed,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				return e.enqueueOne(t), unknownToken, nil
 			},
 		},
 		{
-			name: "a_message_that_was_never_claimed_with_a_zero_token", clocks: bothClocks, status: storage.ItemLost, causes: notClaimed,
+			name: "message_that_was_never_claimed_with_a_zero_token", clocks: bothClocks, status: storage.ItemLost, causes: notClaimed,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				return e.enqueueOne(t), storage.Token{}, nil
 			},
 		},
 		{
-			name: "a_retried_message_with_a_zero_token", clocks: settable, status: storage.ItemLost, causes: either,
+			name: "retried_message_with_a_zero_token", clocks: settable, status: storage.ItemLost, causes: either,
 			setup: finished(storage.ActionRetry, storage.Token{}),
 		},
 		{
-			name: "a_released_message_with_a_wrong_token", clocks: settable, status: storage.ItemLost, causes: either,
+			name: "released_message_with_a_wrong_token", clocks: settable, status: storage.ItemLost, causes: either,
 			setup: finished(storage.ActionRelease, unknownToken),
 		},
 		{
-			name: "a_completed_message_with_a_wrong_token", clocks: bothClocks, status: storage.ItemLost, causes: either,
+			name: "completed_message_with_a_wrong_token", clocks: bothClocks, status: storage.ItemLost, causes: either,
 			setup: finished(storage.ActionComplete, unknownToken),
 		},
 		{
-			name: "a_completed_message_with_a_zero_token", clocks: settable, status: storage.ItemLost, causes: either,
+			name: "completed_message_with_a_zero_token", clocks: settable, status: storage.ItemLost, causes: either,
 			setup: finished(storage.ActionComplete, storage.Token{}),
 		},
 		{
-			name: "a_dead_message_with_a_wrong_token", clocks: bothClocks, status: storage.ItemLost, causes: either,
+			name: "dead_message_with_a_wrong_token", clocks: bothClocks, status: storage.ItemLost, causes: either,
 			setup: finished(storage.ActionDeadLetter, unknownToken),
 		},
 		{
-			name: "a_dead_message_with_a_zero_token", clocks: settable, status: storage.ItemLost, causes: either,
+			name: "dead_message_with_a_zero_token", clocks: settable, status: storage.ItemLost, causes: either,
 			setup: finished(storage.ActionDeadLetter, storage.Token{}),
 		},
 		{
-			name: "S8_an_unknown_position", clocks: bothClocks, status: storage.ItemNotFound,
+			name: "S8_unknown_position", clocks: bothClocks, status: storage.ItemNotFound,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				return storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}, unknownToken, nil
 			},
 		},
 		{
-			name: "S8_an_unknown_queue", clocks: bothClocks, status: storage.ItemNotFound,
+			name: "S8_unknown_queue", clocks: bothClocks, status: storage.ItemNotFound,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.enqueueOne(t)
@@ -263,7 +263,7 @@ func invalidClaims() []invalidClaim {
 			},
 		},
 		{
-			name: "S8_the_id_of_another_queue", clocks: bothClocks, status: storage.ItemNotFound,
+			name: "S8_id_of_another_queue", clocks: bothClocks, status: storage.ItemNotFound,
 			setup: func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {
 				t.Helper()
 				e.enqueueOne(t)
@@ -292,14 +292,7 @@ func fenceTests() []testCase {
 		}
 	}
 	return append(tests,
-		testCase{name: "E12_S1_S2_settlement_mark_fences_all_writes", clocks: settable, run: fenceSettling, skip: needsMarks})
-}
-
-func needsMarks(in *Instance, _ storage.Capabilities) string {
-	if in.Mark == nil {
-		return "Instance.Mark is nil: the layout has no mark"
-	}
-	return ""
+		testCase{name: "E12_S1_S2_settlement_mark_fences_all_writes", clocks: settable, run: fenceSettling, needs: capMark})
 }
 
 // fenceSettling checks that a settlement mark ends the claim. The row keeps its token and has an

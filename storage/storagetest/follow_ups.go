@@ -19,7 +19,7 @@ func followUpTests() []testCase {
 		{name: "S10_enqueued_with_completion", clocks: bothClocks, run: followUps},
 		{name: "S10_E7_delayed", clocks: settable, run: followUpDelayed},
 		{name: "S10_S6_not_enqueued_after_conflicting_settlement", clocks: settable, run: followUpSettled},
-		{name: "S10_S14_enqueued_despite_cancel_request", clocks: settable, run: followUpCancelled},
+		{name: "S10_S14_enqueued_despite_cancel_request", clocks: settable, stage: stageMaintenance, run: followUpCancelled},
 		{name: "S10_S11_batch_items_are_independent", clocks: bothClocks, run: followUpBatch},
 		{name: "S10_S11_duplicate_item_enqueues_once", clocks: settable, run: followUpTwice},
 		{name: "S5_retry_returns_same_ids", clocks: settable, run: followUpReplay},
@@ -34,7 +34,7 @@ func followUpTests() []testCase {
 		{name: "S10_O4_other_ordering_keys", clocks: bothClocks, run: followUpOtherKeys},
 		{name: "S10_O7_behind_a_dead_message", clocks: settable, run: followUpBlocked},
 		{name: "S10_unknown_queue", clocks: bothClocks, run: followUpNoQueue},
-		{name: "S10_E6_locked_key_yields_unknown", clocks: bothClocks, run: followUpKeyLocked, skip: needsKeyLocks},
+		{name: "S10_E6_locked_key_yields_unknown", clocks: bothClocks, run: followUpKeyLocked, needs: capKeyLocks},
 	}
 }
 

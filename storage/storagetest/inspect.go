@@ -13,6 +13,7 @@ import (
 // inspectTests covers GetMessage, ListMessages and QueueStats.
 func inspectTests() []testCase {
 	return []testCase{
+		{name: "stats_count_every_state", clocks: settable, run: queueStats},
 		{name: "get_in_every_state", clocks: settable, run: messageStates},
 		{name: "S8_unknown_message", clocks: bothClocks, run: messageUnknown},
 		{name: "list_is_newest_first", clocks: settable, run: listNewestFirst},
@@ -252,4 +253,46 @@ func listPayload(t *testing.T, e *env) {
 	for _, m := range e.list(t, storage.ListMessagesParams{Limit: 10, Payload: true}) {
 		require.Equal(t, []byte("body"), m.Payload)
 	}
+}
+
+func queueStats(t *testing.T, e *env) {
+	stats := func() storage.QueueStats {
+		t.Helper()
+		s, err := e.store.QueueStats(t.Context(), e.queue.ID)
+		require.NoError(t, err)
+		sameTime(t, e.now, s.AsOf, "as of")
+		if !s.OldestReady.IsZero() {
+			require.Equal(t, time.UTC, s.OldestReady.Location())
+		}
+		s.AsOf = time.Time{}
+		return s
+	}
+	require.Equal(t, storage.QueueStats{}, stats(), "an empty queue")
+	e.withQueue(e.newQueue(t, settings())).enqueueN(t, 3) // another queue is not counted
+	e.enqueueN(t, 10)
+	oldest := e.now
+	e.advance(t, time.Second)
+	e.enqueueN(t, 2, delay(time.Minute))
+	require.Equal(t, storage.QueueStats{Ready: 10, Delayed: 2, OldestReady: oldest}, stats())
+
+	short := e.claimAs(t, "A", 2, 10*time.Second)
+	long := e.claimAs(t, "A", 5, time.Hour)
+	require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 2, Leased: 7, OldestReady: oldest}, stats())
+	e.complete(t, long[0])
+	e.complete(t, long[1])
+	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(long[2], storage.ActionDeadLetter))[0].Status)
+	retry := settlement(long[3], storage.ActionRetry)
+	retry.Delay = time.Minute
+	require.Equal(t, storage.ItemApplied, e.settle(t, retry)[0].Status)
+	require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 3, Leased: 3, Completed: 2, Dead: 1, OldestReady: oldest}, stats())
+	e.advance(t, 10*time.Second)
+	require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 3, Leased: 1, LeaseExpired: 2, Completed: 2, Dead: 1, OldestReady: oldest}, stats())
+	require.Len(t, e.claimAs(t, "B", 5, time.Hour), 5, "three ready and two expired")
+	require.Equal(t, storage.QueueStats{Delayed: 3, Leased: 6, Completed: 2, Dead: 1}, stats())
+	require.Equal(t, storage.ItemLost, e.settle(t, settlement(short[0], storage.ActionComplete))[0].Status)
+	e.advance(t, time.Minute)
+	s := stats()
+	require.EqualValues(t, 3, s.Ready, "due messages count as ready before a claim moves them")
+	require.Zero(t, s.Delayed)
+	sameTime(t, oldest.Add(time.Second+time.Minute), s.OldestReady, "the oldest ready time")
 }

@@ -75,8 +75,9 @@ func inFlightRace(t *testing.T, e *env) {
 	const limit, claimers = 7, 8
 	e = e.withLimits(t, limit, 0)
 	e.enqueueN(t, 500)
-	ctx, cancel := context.WithTimeout(t.Context(), inFlightRun)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
+	start := time.Now()
 	var mu sync.Mutex
 	got, peak, samples := 0, 0, 0
 	e.runLoad(ctx, t, claimers+3, func(ctx context.Context, i int, s storage.Store) error {
@@ -98,6 +99,9 @@ func inFlightRace(t *testing.T, e *env) {
 			if n > limit {
 				return errors.New("L1: more leases than the limit allows")
 			}
+			if time.Since(start) > inFlightRun && peak >= limit-2 && samples > 20 && got > 3*limit {
+				cancel()
+			}
 			return nil
 		default:
 			return e.fill(ctx, s)
@@ -114,49 +118,48 @@ func inFlightRace(t *testing.T, e *env) {
 func inFlightSetUnderLoad(t *testing.T, e *env) {
 	const limit, claimers = 5, 6
 	e.enqueueN(t, 500)
-	ctx, cancel := context.WithTimeout(t.Context(), inFlightRun)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
-	var mu sync.Mutex
-	last := time.Time{}
-	set := time.AfterFunc(inFlightRun/4, func() {
+	start := time.Now()
+	var claiming sync.RWMutex // read-locked for each claimer's round
+	setLimit := sync.OnceValue(func() error {
+		time.Sleep(inFlightRun / 4) // let the claimers run without a limit first
 		s := e.queue.QueueSettings
 		s.MaxInFlight = limit
-		_, err := e.store.UpdateQueue(context.WithoutCancel(ctx), e.queue.Name, s, 0)
-		mu.Lock()
-		defer mu.Unlock()
-		if err == nil {
-			last = time.Now()
-		}
+		_, err := e.store.UpdateQueue(ctx, e.queue.Name, s, 0)
+		// Wait for the rounds that may predate the limit, then for their leases (under 160 ms).
+		claiming.Lock()
+		expired := time.After(200 * time.Millisecond)
+		claiming.Unlock()
+		<-expired
+		return err
 	})
-	defer set.Stop()
-	over, under := 0, 0
+	exceeded, samples := 0, 0
 	e.runLoad(ctx, t, claimers+2, func(ctx context.Context, i int, s storage.Store) error {
 		switch {
 		case i < claimers:
+			claiming.RLock()
+			defer claiming.RUnlock()
 			_, err := e.claimAndEnd(ctx, s)
 			return err
 		case i == claimers:
-			mu.Lock()
-			at := last
-			mu.Unlock()
-			n, err := e.in.Leased(ctx, e.queue.ID)
-			if err != nil {
+			if err := setLimit(); err != nil {
 				return err
 			}
-			// No lease of this test lasts longer than 160 ms and no statement 500.
-			if at.IsZero() || time.Since(at) < 660*time.Millisecond {
-				return nil
+			n, err := e.in.Leased(ctx, e.queue.ID)
+			if samples++; n > limit {
+				exceeded++
 			}
-			if under++; n > limit {
-				over++
+			if time.Since(start) > inFlightRun && samples > 20 {
+				cancel()
 			}
-			return nil
+			return err
 		default:
 			return e.fill(ctx, s)
 		}
 	})
-	require.Positive(t, under, "no samples taken")
-	require.Zero(t, over, "L1: limit exceeded in some of %d samples", under)
+	require.Positive(t, samples, "no samples taken")
+	require.Zero(t, exceeded, "L1: limit exceeded in some of %d samples", samples)
 }
 
 // rateRun is the duration of the rate limit load test.

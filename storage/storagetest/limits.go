@@ -14,21 +14,21 @@ import (
 func limitTests() []testCase {
 	return []testCase{
 		{name: "L1_claim_gets_remaining_capacity", clocks: bothClocks, run: inFlightRemaining},
-		{name: "L1_C11_a_claim_at_the_limit_writes_nothing", clocks: bothClocks, run: inFlightUnchanged},
-		{name: "L1_every_outcome_frees_slot", clocks: settable, run: inFlightEnds},
+		{name: "L1_C11_claim_at_the_limit_writes_nothing", clocks: bothClocks, run: inFlightUnchanged},
+		{name: "L1_every_outcome_frees_slot", clocks: settable, stage: stageMaintenance, run: inFlightEnds},
 		{name: "L1_C3_lease_expiry_frees_slot", clocks: settable, run: inFlightExpires},
 		{name: "L1_renewed_lease_keeps_slot", clocks: settable, run: inFlightRenewed},
-		{name: "L1_E12_settling_message_keeps_slot", clocks: settable, run: inFlightSettling},
+		{name: "L1_E12_settling_message_keeps_slot", clocks: settable, run: inFlightSettling, needs: capMark},
 		{name: "L1_existing_leases_count_toward_new_limit", clocks: bothClocks, run: inFlightSetLate},
 		{name: "L1_limit_lowered_below_usage", clocks: settable, run: inFlightLowered},
 		{name: "L1_limit_toggled", clocks: settable, run: inFlightToggled},
 		{name: "L1_C14_replay_needs_no_slot", clocks: settable, run: inFlightReplay},
 		{name: "L1_C15_unclaim_frees_slot", clocks: settable, run: inFlightUnclaimed},
 		{name: "L1_limit_is_per_queue", clocks: settable, run: inFlightPerQueue},
-		{name: "L1_uncommitted_renewal_keeps_slot", clocks: bothClocks, skip: needsRowLocks, run: inFlightUncommitted},
+		{name: "L1_uncommitted_renewal_keeps_slot", clocks: bothClocks, needs: capRowLocks, run: inFlightUncommitted},
 		{name: "L1_slots_do_not_leak", clocks: settable, run: inFlightManyRounds},
 		{name: "L1_max_in_flight_under_load", clocks: realClock, run: inFlightRace},
-		{name: "L1_max_in_flight_set_under_load", clocks: realClock, run: inFlightSetUnderLoad},
+		{name: "L1_max_in_flight_set_under_load", clocks: realClock, run: inFlightSetUnderLoad, slow: true},
 		{name: "L2_burst_then_steady_rate", clocks: settable, run: rateExact},
 		{name: "L2_fractional_rate", clocks: settable, run: rateSlow},
 		{name: "L2_C14_replay_costs_no_token", clocks: settable, run: rateReplay},
@@ -36,7 +36,7 @@ func limitTests() []testCase {
 		{name: "L2_rate_change", clocks: settable, run: rateChanged},
 		{name: "L2_C11_throttled_claim_writes_nothing", clocks: settable, run: rateUnchanged},
 		{name: "L1_L2_stricter_limit_applies", clocks: settable, run: bothLimits},
-		{name: "L2_windows_under_load", clocks: realClock, run: rateRace},
+		{name: "L2_windows_under_load", clocks: realClock, run: rateRace, slow: true},
 		{name: "L1_L2_paused_queue", clocks: settable, run: limitPaused},
 	}
 }
@@ -172,9 +172,6 @@ func inFlightRenewed(t *testing.T, e *env) {
 }
 
 func inFlightSettling(t *testing.T, e *env) {
-	if e.in.Mark == nil {
-		t.Skip("Instance.Mark is nil: the layout has no mark")
-	}
 	e = e.withLimits(t, 1, 0)
 	e.enqueueN(t, 2)
 	c := e.claimOneAs(t, "A", 10*time.Second)

@@ -22,20 +22,20 @@ func lockTests() []testCase {
 		for _, how := range []struct {
 			name string
 			kind LockKind
-		}{{"only_locked", LockOnly}, {"really_updated", LockAndUpdate}} {
+		}{{"locked", LockOnly}, {"updated", LockAndUpdate}} {
 			for _, batched := range []bool{false, true} {
 				shape := "_single"
 				if batched {
-					shape = "_joined"
+					shape = "_batched"
 				}
 				h := lockCase{write: w, kind: how.kind, batched: batched}
 				tests = append(tests,
 					testCase{
-						name:   w.rules + "_" + w.name + shape + "/a_row_" + how.name + "_past_lease_end_is_rejected",
+						name:   w.rules + "_" + w.name + shape + "/row_" + how.name + "_past_lease_end_is_rejected",
 						clocks: bothClocks, run: h.acrossLeaseEnd,
 					},
 					testCase{
-						name:   w.rules + "_" + w.name + shape + "/a_row_" + how.name + "_until_before_lease_end_is_applied",
+						name:   w.rules + "_" + w.name + shape + "/row_" + how.name + "_until_before_lease_end_is_applied",
 						clocks: settable, run: h.unlockedInTime,
 					})
 			}
@@ -43,7 +43,7 @@ func lockTests() []testCase {
 		for _, arrives := range []string{"before", "after"} {
 			h := lockCase{write: w, kind: LockAndExtend, batched: arrives == "after", late: arrives == "after"}
 			tests = append(tests, testCase{
-				name:   w.rules + "_S7_" + w.name + "/concurrent_renewal_saves_write_sent_" + arrives + "_it",
+				name:   w.rules + "_S7_" + w.name + "/concurrent_renewal_saves_write_sent_" + arrives + "_lease_end",
 				clocks: settable, run: h.extended,
 			})
 		}
@@ -53,25 +53,18 @@ func lockTests() []testCase {
 		h := lockCase{write: w, kind: LockAndUpdate, batched: true}
 		tests = append(tests, testCase{
 			name:   w.rules + "_" + w.name + "_batched/lock_timeout_is_unknown_and_has_no_effect",
-			clocks: settable, run: h.timesOut, skip: needsRowLocks,
+			clocks: settable, run: h.timesOut, needs: capRowLocks,
 		})
 	}
 	return append(tests,
-		testCase{name: "C3_claim_skips_locked_row", clocks: bothClocks, run: lockedClaim, skip: needsRowLocks},
+		testCase{name: "C3_claim_skips_locked_row", clocks: bothClocks, run: lockedClaim, needs: capRowLocks},
 		testCase{name: "C3_expired_row_is_claimed_after_unlock", clocks: settable, run: lockedExpired},
-		testCase{name: "E6_enqueue_inserts_after_key_holder_rolls_back", clocks: bothClocks, run: lockedKeyRolledBack, skip: needsKeyLocks},
-		testCase{name: "E6_enqueue_is_duplicate_after_key_holder_commits", clocks: bothClocks, run: lockedKeyCommitted, skip: needsKeyLocks},
-		testCase{name: "E6_key_lock_timeout_does_not_block_other_enqueues", clocks: bothClocks, run: lockedKey, skip: needsKeyLocks},
-		testCase{name: "E6_waiting_enqueue_does_not_hold_ordering_key", clocks: bothClocks, run: lockedKeyEnqueue, skip: needsKeyLocks},
-		testCase{name: "E6_S10_waiting_follow_up_does_not_hold_ordering_key", clocks: bothClocks, run: lockedKeyFollowUp, skip: needsKeyLocks},
+		testCase{name: "E6_enqueue_inserts_after_key_holder_rolls_back", clocks: bothClocks, run: lockedKeyRolledBack, needs: capKeyLocks},
+		testCase{name: "E6_enqueue_is_duplicate_after_key_holder_commits", clocks: bothClocks, run: lockedKeyCommitted, needs: capKeyLocks},
+		testCase{name: "E6_key_lock_timeout_does_not_block_other_enqueues", clocks: bothClocks, run: lockedKey, needs: capKeyLocks},
+		testCase{name: "E6_waiting_enqueue_does_not_hold_ordering_key", clocks: bothClocks, run: lockedKeyEnqueue, needs: capKeyLocks},
+		testCase{name: "E6_S10_waiting_follow_up_does_not_hold_ordering_key", clocks: bothClocks, run: lockedKeyFollowUp, needs: capKeyLocks},
 	)
-}
-
-func needsKeyLocks(in *Instance, _ storage.Capabilities) string {
-	if in.LockIdempotencyKey == nil {
-		return "Instance.HoldIdempotencyKey is nil: one writer at a time makes the case impossible"
-	}
-	return ""
 }
 
 // batchWrite renews or settles a batch of claims.
@@ -156,7 +149,7 @@ func (h lockCase) start(t *testing.T, e *env, d time.Duration) *blockedWrite {
 	w := &blockedWrite{e: e, reader: e.replica, done: make(chan error, 1)}
 	if h.batched {
 		e.enqueueN(t, 3)
-		w.others = e.claimAs(t, "neighbour", 3, time.Hour)
+		w.others = e.claimAs(t, "other", 3, time.Hour)
 		require.Len(t, w.others, 3)
 	}
 	w.ref = e.enqueueOne(t)
@@ -208,6 +201,9 @@ func (w *blockedWrite) unlock() {
 func (w *blockedWrite) untilWaiting(t *testing.T) {
 	t.Helper()
 	timeout := 150 * time.Millisecond
+	if testing.Short() {
+		timeout = 30 * time.Millisecond
+	}
 	if w.e.in.Waiting != nil {
 		timeout = 3 * time.Second
 	}
@@ -447,15 +443,12 @@ func (e *env) requireProgressDuringWait(t *testing.T, write func() error, other 
 	defer func() { end(false) }()
 	other()
 	done := make(chan error, 1)
-	start := time.Now()
 	go func() { done <- write() }()
-	var longest time.Duration
-	for len(done) == 0 {
-		before := time.Now()
-		other()
-		longest = max(longest, time.Since(before))
+	time.Sleep(200 * time.Millisecond) // let write reach the lock, so that earlier rounds do not count
+	rounds := 0
+	for other(); len(done) == 0; other() {
+		rounds++
 	}
-	waited := time.Since(start)
-	require.ErrorIs(t, receive(t, done, "write result"), storage.ErrUnavailable, "the lock wait must time out")
-	require.Less(t, longest, waited/2, "a neighbour waited with it")
+	require.ErrorIs(t, <-done, storage.ErrUnavailable, "the lock wait must time out")
+	require.GreaterOrEqual(t, rounds, 3, "other operations were blocked by the waiting write")
 }

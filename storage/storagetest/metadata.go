@@ -10,20 +10,14 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// metadataRules check that storage.Metadata survives every path that writes or moves a message.
+// metadataTests checks that storage.Metadata survives every path that writes or moves a message.
 func metadataTests() []testCase {
-	skip := func(in *Instance, _ storage.Capabilities) string {
-		if in.ClientTx == nil {
-			return "Instance.ClientTx is nil"
-		}
-		return ""
-	}
 	return []testCase{
 		{name: "survives_enqueue_claim_replay_and_complete", clocks: settable, run: metadataEnqueue},
-		{name: "survives_every_transition", clocks: settable, run: metadataTransitions},
+		{name: "survives_every_transition", clocks: settable, stage: stageOperator, run: metadataTransitions},
 		{name: "E3_is_not_compared_and_the_first_value_is_kept", clocks: settable, run: metadataDuplicate},
-		{name: "E12_survives_settlement_marks", clocks: settable, run: metadataMarks, skip: skip},
-		{name: "E12_is_copied_by_ingest", clocks: settable, run: metadataIngest, skip: skip},
+		{name: "E12_survives_settlement_marks", clocks: settable, run: metadataMarks, needs: capClientTx, stage: stageClientTx},
+		{name: "E12_is_copied_by_ingest", clocks: settable, run: metadataIngest, needs: capClientTx, stage: stageClientTx},
 	}
 }
 

@@ -32,16 +32,16 @@ const (
 
 func randomOperations(t *testing.T, e *env) {
 	stores := []storage.Store{e.store, e.replica}
-	reported, failed := 0, false
+	runs, failed := 0, false
 	ctx, cancel := context.WithTimeout(t.Context(), modelBudget)
 	defer cancel()
 	rapid.Check(t, func(rt *rapid.T) {
 		// rapid's check count is global, so enforce this test's budget here. After a failure, keep
 		// running so that rapid can minimize the sequence.
-		if (reported >= modelRuns || ctx.Err() != nil) && !failed {
+		if (runs >= modelRuns || ctx.Err() != nil) && !failed {
 			return
 		}
-		reported++
+		runs++
 		failed = true // cleared if the sequence passes
 		m := newModel(t, rt, e, stores)
 		steps := rapid.IntRange(modelSteps/2, modelSteps).Draw(rt, "steps")
@@ -51,7 +51,7 @@ func randomOperations(t *testing.T, e *env) {
 		m.compareAll()
 		failed = false
 	})
-	t.Logf("%d stories", reported)
+	t.Logf("%d sequences", runs)
 }
 
 // model is the expected state of one queue.
@@ -148,7 +148,7 @@ func (m *model) step() {
 		{"settle", 8, m.settle},
 		{"advance", 5, m.advance},
 		{"pause or resume", 1, m.pause},
-		{"look", 2, m.getOne},
+		{"get message", 2, m.getOne},
 		{"sweep", 2, m.sweep},
 		{"cancel", 2, m.cancelOne},
 		{"redrive", 2, m.redriveOne},

@@ -168,7 +168,7 @@ func (m *model) cancelOne() {
 	}
 	require.Equal(m.rt, mm.state, res.State)
 	if m.order.becameReady(m) {
-		require.True(m.rt, res.Ready, "the next one became claimable")
+		require.True(m.rt, res.Ready, "the next message became claimable")
 	}
 }
 

@@ -13,28 +13,17 @@ import (
 // notifyTests covers Notify and Listen.
 func notifyTests() []testCase {
 	return []testCase{
-		{name: "W1_W5_T6_notifications_reach_other_replicas", clocks: realClock, run: notifications, skip: needsNotifications},
-		{name: "listen_reports_not_supported", clocks: realClock, run: noNotifications, skip: needsNoNotifications},
+		{name: "W1_W5_T6_notifications_reach_other_replicas", clocks: realClock, run: notifications},
 	}
-}
-
-func needsNotifications(_ *Instance, c storage.Capabilities) string {
-	if !c.Notifications {
-		return "Capabilities.Notifications is false: servers poll"
-	}
-	return ""
-}
-
-func needsNoNotifications(_ *Instance, c storage.Capabilities) string {
-	if c.Notifications {
-		return "Capabilities.Notifications is true"
-	}
-	return ""
 }
 
 // notifications sends each kind of notice between two replicas, then checks that the listener
 // reconnects after a disconnect.
 func notifications(t *testing.T, e *env) {
+	if !e.caps.Notifications {
+		noNotifications(t, e)
+	}
+	e.skipWithout(t, capNotifications)
 	other := e.replica
 	ctx, stop := context.WithCancel(t.Context())
 	woken := make(chan storage.QueueReady, 100)
@@ -58,12 +47,12 @@ func notifications(t *testing.T, e *env) {
 	require.True(t, receive(t, up, "listening"), "connected")
 
 	another := e.newQueue(t, settings())
-	reported := []storage.QueueReady{
+	sent := []storage.QueueReady{
 		{QueueID: e.queue.ID}, {QueueID: another.ID, ReadyTime: time.Date(2031, 4, 5, 6, 7, 8, 987654000, time.UTC)},
 	}
-	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Queues: reported}))
+	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Queues: sent}))
 	got := []storage.QueueReady{receive(t, woken, "the first queue"), receive(t, woken, "the second queue")}
-	require.ElementsMatch(t, reported, got, "W7: ready times must be preserved")
+	require.ElementsMatch(t, sent, got, "W7: ready times must be preserved")
 	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{}), "empty notice")
 
 	ref := storage.Ref{QueueID: e.queue.ID, Position: 1<<62 + 1}
@@ -82,9 +71,9 @@ func notifications(t *testing.T, e *env) {
 		require.False(t, receive(t, up, "disconnect callback"), "Listen must report the disconnect")
 		require.True(t, receive(t, up, "reconnect callback"), "Listen must reconnect")
 		eventually(t, "Notify succeeds after reconnecting", func() bool {
-			return e.store.Notify(t.Context(), storage.Notice{Queues: reported}) == nil
+			return e.store.Notify(t.Context(), storage.Notice{Queues: sent}) == nil
 		})
-		for receive(t, woken, "notice after reconnecting") != reported[1] {
+		for receive(t, woken, "notice after reconnecting") != sent[1] {
 			continue
 		}
 	}
@@ -109,7 +98,7 @@ func receive[T any](t *testing.T, c <-chan T, what string) T {
 	case v := <-c:
 		return v
 	case <-ctx.Done():
-		require.FailNow(t, "never came: "+what)
+		require.FailNow(t, "timed out waiting for: "+what)
 		panic("unreachable")
 	}
 }

@@ -20,21 +20,21 @@ func orderingTests() []testCase {
 		{name: "O3_C19_one_message_per_key_across_batched_calls", clocks: settable, run: orderingCalls},
 		{name: "O4_keys_are_independent", clocks: settable, run: orderingIndependent},
 		{name: "O4_empty_key_is_unordered", clocks: bothClocks, run: orderingEmptyKey},
-		{name: "O4_the_same_key_in_two_queues", clocks: settable, run: orderingTwoQueues},
+		{name: "O4_same_key_in_two_queues", clocks: settable, run: orderingTwoQueues},
 		{name: "O4_E11_keys_compare_by_bytes", clocks: settable, run: orderingBytes},
 		{name: "O5_key_is_ordered_by_position", clocks: bothClocks, run: orderingPosition},
 		{name: "O5_C9_key_has_priority_of_head", clocks: settable, run: orderingPriority},
-		{name: "O6_a_delayed_head_holds_its_key", clocks: bothClocks, run: orderingDelayed},
-		{name: "O6_C3_a_leased_head_holds_its_key", clocks: bothClocks, run: orderingLeased},
+		{name: "O6_delayed_head_holds_its_key", clocks: bothClocks, run: orderingDelayed},
+		{name: "O6_C3_leased_head_holds_its_key", clocks: bothClocks, run: orderingLeased},
 		{name: "O6_retried_head_holds_key", clocks: settable, run: func(t *testing.T, e *env) { orderingRequeued(t, e, storage.ActionRetry) }},
 		{name: "O6_released_head_holds_key", clocks: settable, run: func(t *testing.T, e *env) { orderingRequeued(t, e, storage.ActionRelease) }},
 		{name: "O6_promotion_keeps_remaining_delay", clocks: settable, run: orderingPromoted},
 		{name: "O6_C2_promotion_delay_boundary", clocks: settable, run: orderingPromotedTick},
 		{name: "E1_duplicate_does_not_occupy_key", clocks: bothClocks, run: orderingDuplicate},
 		{name: "E3_E9_rejected_batch_does_not_occupy_key", clocks: settable, run: orderingRefused},
-		{name: "E9_a_batch_of_keyed_and_unkeyed_messages", clocks: bothClocks, run: orderingMixed},
-		{name: "E8_key_round_trips", clocks: settable, run: orderingRead},
-		{name: "R1_R4_a_renewal_keeps_the_head", clocks: settable, run: orderingRenewed},
+		{name: "E9_batch_of_keyed_and_unkeyed_messages", clocks: bothClocks, run: orderingMixed},
+		{name: "E8_key_round_trips", clocks: settable, stage: stageMaintenance, run: orderingRead},
+		{name: "R1_R4_renewal_keeps_the_head", clocks: settable, run: orderingRenewed},
 	}
 }
 
@@ -178,7 +178,7 @@ func orderingPriority(t *testing.T, e *env) {
 }
 
 func orderingDelayed(t *testing.T, e *env) {
-	head := e.enqueueOne(t, ordered("a"), delay(10*shortLease))
+	head := e.enqueueOne(t, ordered("a"), delay(briefLease))
 	behind := e.enqueueOne(t, ordered("a"))
 	free := e.enqueueOne(t)
 	e.complete(t, e.claimExactly(t, free)[0])
@@ -197,7 +197,7 @@ func orderingDelayed(t *testing.T, e *env) {
 
 func orderingLeased(t *testing.T, e *env) {
 	refs := e.enqueueN(t, 2, ordered("a"))
-	c := e.claimAs(t, "A", 1, 3*shortLease)
+	c := e.claimAs(t, "A", 1, briefLease)
 	require.Equal(t, refs[:1], refsOf(c))
 	e.requireEmptyClaim(t)
 	if e.settable() {

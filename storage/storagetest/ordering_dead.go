@@ -13,19 +13,19 @@ import (
 // orderingDeadTests covers the effect of a dead head in each ordering mode (O7).
 func orderingDeadTests() []testCase {
 	tests := []testCase{
-		{name: "O7_S14_a_cancelled_head_never_blocks", clocks: settable, run: orderingCancelledHead},
-		{name: "O7_mode_change_unblocks", clocks: bothClocks, run: orderingModeChange},
+		{name: "O7_S14_cancelled_head_never_blocks", clocks: settable, stage: stageMaintenance, run: orderingCancelledHead},
+		{name: "O7_mode_change_unblocks", clocks: bothClocks, stage: stageMaintenance, run: orderingModeChange},
 		{name: "O7_new_message_is_head_after_mode_change", clocks: settable, run: orderingModeFresh},
-		{name: "O7_mode_change_is_not_retroactive", clocks: settable, run: orderingModeLater},
-		{name: "O7_D6_deleted_dead_head_unblocks", clocks: settable, run: orderingRetained},
-		{name: "O7_E7_expired_parked_message_is_not_delivered", clocks: settable, run: orderingExpiredFollower},
-		{name: "O7_E7_swept_parked_message_does_not_block", clocks: settable, run: orderingSweptFollower},
+		{name: "O7_mode_change_is_not_retroactive", clocks: settable, stage: stageMaintenance, run: orderingModeLater},
+		{name: "O7_D6_deleted_dead_head_unblocks", clocks: settable, stage: stageMaintenance, run: orderingRetained},
+		{name: "O7_E7_expired_parked_message_is_not_delivered", clocks: settable, stage: stageMaintenance, run: orderingExpiredFollower},
+		{name: "O7_E7_swept_parked_message_does_not_block", clocks: settable, stage: stageMaintenance, run: orderingSweptFollower},
 		{name: "O7_O4_blocked_key_does_not_affect_others", clocks: settable, run: orderingBlockedKeys},
 	}
 	for _, d := range deadCauses {
 		tests = append(tests,
-			testCase{name: "O7_" + d.rules + "_skip_dead_advances_after_" + d.name, clocks: d.clocks, run: func(t *testing.T, e *env) { orderingSkips(t, e, d) }},
-			testCase{name: "O7_" + d.rules + "_block_on_dead_waits_after_" + d.name, clocks: d.clocks, run: func(t *testing.T, e *env) { orderingBlocks(t, e, d) }})
+			testCase{name: "O7_" + d.rules + "_skip_dead_advances_after_" + d.name, clocks: d.clocks, stage: stageMaintenance, run: func(t *testing.T, e *env) { orderingSkips(t, e, d) }},
+			testCase{name: "O7_" + d.rules + "_block_on_dead_waits_after_" + d.name, clocks: d.clocks, stage: stageMaintenance, run: func(t *testing.T, e *env) { orderingBlocks(t, e, d) }})
 	}
 	return tests
 }
@@ -42,14 +42,14 @@ type deadCause struct {
 
 var deadCauses = []deadCause{
 	{
-		name: "a_dead_letter", rules: "S3", clocks: bothClocks, reason: storage.DeadReasonRejected,
+		name: "dead_letter", rules: "S3", clocks: bothClocks, reason: storage.DeadReasonRejected,
 		trigger: func(t *testing.T, e *env, _ storage.Ref) bool {
 			t.Helper()
 			return e.settleReady(t, settlement(e.claimOne(t), storage.ActionDeadLetter))
 		},
 	},
 	{
-		name: "the_last_attempt", rules: "S4", clocks: bothClocks, reason: storage.DeadReasonAttemptsExhausted,
+		name: "last_attempt", rules: "S4", clocks: bothClocks, reason: storage.DeadReasonAttemptsExhausted,
 		mods: func(*env, time.Time) []func(*storage.NewMessage) {
 			return []func(*storage.NewMessage){maxAttempts(1)}
 		},

@@ -15,16 +15,16 @@ import (
 // the usual settlement rules still apply.
 func orderingSettleTests() []testCase {
 	tests := []testCase{
-		{name: "S3_O9_a_batch_over_many_keys", clocks: bothClocks, run: orderingSettleBatch},
+		{name: "S3_O9_batch_over_many_keys", clocks: bothClocks, run: orderingSettleBatch},
 		{name: "S7_duplicate_item_advances_key_once", clocks: settable, run: orderingSettleTwice},
 		{name: "S2_S8_lost_claim_does_not_advance_key", clocks: settable, run: orderingLostClaim},
 		{name: "C14_claim_replay_returns_same_heads", clocks: bothClocks, run: orderingReplay},
 		{name: "C15_unclaim_keeps_head", clocks: bothClocks, run: orderingUnclaim},
-		{name: "C18_E7_O9_paged_sweep_advances_keys", clocks: settable, run: orderingSweepPages},
-		{name: "C18_sweep_by_reference_advances_keys", clocks: settable, run: orderingSweepRefs},
-		{name: "S14_cancel_parked_message", clocks: settable, run: orderingCancelFollower},
-		{name: "S14_cancel_claimed_head", clocks: settable, run: orderingCancelClaimed},
-		{name: "S14_cancel_head_with_expired_lease", clocks: bothClocks, run: orderingCancelExpired},
+		{name: "C18_E7_O9_paged_sweep_advances_keys", clocks: settable, stage: stageMaintenance, run: orderingSweepPages},
+		{name: "C18_sweep_by_reference_advances_keys", clocks: settable, stage: stageMaintenance, run: orderingSweepRefs},
+		{name: "S14_cancel_parked_message", clocks: settable, stage: stageMaintenance, run: orderingCancelFollower},
+		{name: "S14_cancel_claimed_head", clocks: settable, stage: stageMaintenance, run: orderingCancelClaimed},
+		{name: "S14_cancel_head_with_expired_lease", clocks: bothClocks, stage: stageMaintenance, run: orderingCancelExpired},
 	}
 	for _, act := range actions {
 		tests = append(tests, testCase{

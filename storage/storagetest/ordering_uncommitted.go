@@ -12,8 +12,8 @@ import (
 // uncommittedClaimTests modifies an ordering key while a claim on its head is uncommitted (O2).
 func uncommittedClaimTests() []testCase {
 	return []testCase{
-		{name: "O2_redrive_during_claim_that_commits", clocks: settable, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, true) }},
-		{name: "O2_redrive_during_claim_that_rolls_back", clocks: settable, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, false) }},
+		{name: "O2_redrive_during_claim_that_commits", clocks: settable, stage: stageOperator, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, true) }},
+		{name: "O2_redrive_during_claim_that_rolls_back", clocks: settable, stage: stageOperator, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, false) }},
 		{name: "O2_enqueue_during_uncommitted_claim", clocks: settable, run: orderingOpenEnqueue},
 	}
 }

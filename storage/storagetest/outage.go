@@ -14,18 +14,11 @@ import (
 // outageTests covers lost connections and cancelled contexts (D3, D8).
 func outageTests() []testCase {
 	return []testCase{
-		{name: "D3_disconnect_preserves_data", clocks: bothClocks, run: disconnectIdle, skip: needsConnections},
-		{name: "D3_D8_disconnects_under_load", clocks: realClock, run: disconnectUnderLoad, skip: needsConnections},
+		{name: "D3_disconnect_preserves_data", clocks: bothClocks, run: disconnectIdle, needs: capDisconnect},
+		{name: "D3_D8_disconnects_under_load", clocks: realClock, run: disconnectUnderLoad, needs: capDisconnect},
 		{name: "D8_cancelled_context_changes_nothing", clocks: bothClocks, run: contextCancelled},
 		{name: "E10_new_store_sees_committed_data", clocks: bothClocks, run: reopened},
 	}
-}
-
-func needsConnections(in *Instance, _ storage.Capabilities) string {
-	if in.Disconnect == nil {
-		return "Instance.Sever is nil: the backend has no connections"
-	}
-	return ""
 }
 
 // retryOutage retries do until it succeeds. Only ErrUnavailable and ErrOutcomeUnknown are

@@ -15,7 +15,7 @@ func probeTests() []testCase {
 	return []testCase{
 		{name: "W7_finds_first_message_before_each_cursor", clocks: settable, run: probeFinds},
 		{name: "W7_C3_finds_expired_lease", clocks: settable, run: probeLease},
-		{name: "W7_C6_ignores_unclaimable_messages", clocks: settable, run: probeNothing},
+		{name: "W7_C6_ignores_unclaimable_messages", clocks: settable, stage: stageMaintenance, run: probeNothing},
 		{name: "W7_does_not_wait_for_locked_row", clocks: settable, run: probeLockedRow},
 		{name: "W7_finds_skipped_delayed_messages", clocks: settable, run: dueBelow},
 		{name: "W7_claim_reports_due_end", clocks: settable, run: claimDueEnd},

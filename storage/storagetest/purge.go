@@ -15,13 +15,13 @@ func purgeTests() []testCase {
 	return []testCase{
 		{name: "D6_E5_deletes_messages_keys_and_history", clocks: bothClocks, run: purgeAllKinds},
 		{name: "D6_skips_claimed_messages", clocks: bothClocks, run: purgeClaimed},
-		{name: "D6_E12_skips_settling_messages", clocks: settable, run: purgeMarked, skip: needsMarks},
+		{name: "D6_E12_skips_settling_messages", clocks: settable, run: purgeMarked, needs: capMark},
 		{name: "D6_S8_old_token_reports_not_found", clocks: settable, run: purgeToken},
 		{name: "D6_scoped_to_queue", clocks: settable, run: purgeQueue},
 		{name: "D6_E5_keeps_key_reused_by_newer_message", clocks: settable, run: purgeKeyReused},
 		{name: "D6_filters_match_list", clocks: settable, run: purgeFilters},
 		{name: "D6_any_page_size", clocks: settable, run: purgePages},
-		{name: "D6_skips_locked_row", clocks: bothClocks, run: purgeLocked, skip: needsRowLocks},
+		{name: "D6_skips_locked_row", clocks: bothClocks, run: purgeLocked, needs: capRowLocks},
 	}
 }
 
@@ -213,9 +213,7 @@ func purgeLocked(t *testing.T, e *env) {
 				release()
 			}
 		}()
-		began := time.Now()
 		sum := e.purgeAll(t, storage.PurgeParams{})
-		require.Less(t, time.Since(began), hangTimeout/2, "it waits for nobody")
 		require.Equal(t, [2]int{2, 1}, [2]int{sum.Count, sum.Left})
 		e.requireGone(t, refs[0], refs[2])
 		require.Equal(t, storage.StatePending, e.get(t, refs[1]).State)

@@ -17,7 +17,7 @@ func purgeOrderingTests() []testCase {
 		{name: "O7_purging_blocker_unblocks_key", clocks: bothClocks, run: purgeBlocker},
 		{name: "O7_purging_other_message_keeps_block", clocks: settable, run: purgeNoBlocker},
 		{name: "O4_O9_whole_keys_in_small_pages", clocks: settable, run: purgeKeys},
-		{name: "O2_O9_skips_locked_head", clocks: settable, run: purgeLockedHead, skip: needsRowLocks},
+		{name: "O2_O9_skips_locked_head", clocks: settable, run: purgeLockedHead, needs: capRowLocks},
 	}
 }
 
@@ -26,7 +26,7 @@ func purgeHead(t *testing.T, e *env) {
 	other := e.enqueueOne(t, ordered("b"))
 	sum := e.purgeAll(t, storage.PurgeParams{Filter: filterRefs(refs[0], refs[2])})
 	require.Equal(t, 2, sum.Count)
-	require.True(t, sum.Ready, "the next one is claimable")
+	require.True(t, sum.Ready, "the next message is claimable")
 	e.requireGone(t, refs[0], refs[2])
 	e.checkKeys(t)
 	e.completeHead(t, e.claimBoth(t, refs[1], other))
@@ -71,7 +71,7 @@ func purgeBlocker(t *testing.T, e *env) {
 	e.checkKeys(t, "a")
 	sum := e.purgeAll(t, storage.PurgeParams{Filter: storage.ListMessagesParams{States: []storage.State{storage.StateDead}}})
 	require.Equal(t, 1, sum.Count)
-	require.True(t, sum.Ready, "the next one is claimable")
+	require.True(t, sum.Ready, "the next message is claimable")
 	e.requireGone(t, refs[0])
 	e.checkKeys(t)
 	require.Equal(t, refs[1:], e.drain(t))

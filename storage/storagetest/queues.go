@@ -21,11 +21,8 @@ func queueTests() []testCase {
 		{name: "pause_increments_version_only_on_change", clocks: bothClocks, run: queuePause},
 		{name: "E11_list_pages_in_byte_order", clocks: bothClocks, run: queuePages},
 		{name: "unknown_queue", clocks: bothClocks, run: queueUnknown},
-		{name: "stats_count_every_state", clocks: settable, run: queueStats},
-		{name: "D11_now_returns_database_clock", clocks: settable, run: storageNow},
-		{name: "D7_ready_on_a_fresh_database", clocks: bothClocks, run: storageReady},
-		{name: "D5_replicas_share_state", clocks: bothClocks, run: replicaSharesState},
-		{name: "maintain_keeps_claim_ids_and_idempotency_keys", clocks: settable, run: maintain},
+		{name: "concurrent_creates_have_one_winner", clocks: realClock, run: raceQueue},
+		{name: "E11_queue_names_compare_by_bytes", clocks: bothClocks, run: roundTripNames},
 	}
 }
 
@@ -180,103 +177,4 @@ func queueUnknown(t *testing.T, e *env) {
 		_, err = e.store.SetPaused(t.Context(), "no such queue", true)
 		require.ErrorIs(t, err, storage.ErrQueueNotFound)
 	})
-}
-
-func queueStats(t *testing.T, e *env) {
-	stats := func() storage.QueueStats {
-		t.Helper()
-		s, err := e.store.QueueStats(t.Context(), e.queue.ID)
-		require.NoError(t, err)
-		sameTime(t, e.now, s.AsOf, "as of")
-		if !s.OldestReady.IsZero() {
-			require.Equal(t, time.UTC, s.OldestReady.Location())
-		}
-		s.AsOf = time.Time{}
-		return s
-	}
-	require.Equal(t, storage.QueueStats{}, stats(), "an empty queue")
-	e.withQueue(e.newQueue(t, settings())).enqueueN(t, 3) // another queue is not counted
-	e.enqueueN(t, 10)
-	oldest := e.now
-	e.advance(t, time.Second)
-	e.enqueueN(t, 2, delay(time.Minute))
-	require.Equal(t, storage.QueueStats{Ready: 10, Delayed: 2, OldestReady: oldest}, stats())
-
-	short := e.claimAs(t, "A", 2, 10*time.Second)
-	long := e.claimAs(t, "A", 5, time.Hour)
-	require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 2, Leased: 7, OldestReady: oldest}, stats())
-	e.complete(t, long[0])
-	e.complete(t, long[1])
-	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(long[2], storage.ActionDeadLetter))[0].Status)
-	retry := settlement(long[3], storage.ActionRetry)
-	retry.Delay = time.Minute
-	require.Equal(t, storage.ItemApplied, e.settle(t, retry)[0].Status)
-	require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 3, Leased: 3, Completed: 2, Dead: 1, OldestReady: oldest}, stats())
-	e.advance(t, 10*time.Second)
-	require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 3, Leased: 1, LeaseExpired: 2, Completed: 2, Dead: 1, OldestReady: oldest}, stats())
-	require.Len(t, e.claimAs(t, "B", 5, time.Hour), 5, "three ready and two expired")
-	require.Equal(t, storage.QueueStats{Delayed: 3, Leased: 6, Completed: 2, Dead: 1}, stats())
-	require.Equal(t, storage.ItemLost, e.settle(t, settlement(short[0], storage.ActionComplete))[0].Status)
-	e.advance(t, time.Minute)
-	s := stats()
-	require.EqualValues(t, 3, s.Ready, "due messages count as ready before a claim moves them")
-	require.Zero(t, s.Delayed)
-	sameTime(t, oldest.Add(time.Second+time.Minute), s.OldestReady, "the oldest ready time")
-}
-
-func storageNow(t *testing.T, e *env) {
-	for range 3 {
-		e.advance(t, e.tick)
-		now, err := e.store.Now(t.Context())
-		require.NoError(t, err)
-		sameTime(t, e.now, now, "Now")
-	}
-}
-
-func storageReady(t *testing.T, e *env) {
-	require.NoError(t, e.store.Ready(t.Context()))
-	require.Equal(t, e.caps, e.store.Capabilities(), "capabilities must not change")
-	require.NotEmpty(t, e.caps.Durability)
-	require.NotEmpty(t, e.caps.Version)
-}
-
-func replicaSharesState(t *testing.T, e *env) {
-	other := e.withStore(e.replica)
-	require.Equal(t, e.caps.Name, other.store.Capabilities().Name)
-	require.NoError(t, other.store.Ready(t.Context()))
-	ref := e.enqueueOne(t)
-	require.Equal(t, e.get(t, ref), other.get(t, ref))
-	c := other.claimOneAs(t, "B", time.Hour)
-	require.Equal(t, ref, c.Message.Ref)
-	e.requireEmptyClaim(t)
-	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(c, time.Hour))[0].Status, "a claim is valid on every replica")
-	e.complete(t, c)
-	require.Equal(t, storage.StateCompleted, other.get(t, ref).State)
-}
-
-func maintain(t *testing.T, e *env) {
-	e.enqueueN(t, 6)
-	first := e.claimWithID(t, "A", claimID(1), 2)
-	for i, a := range actions {
-		c := e.claimOneAs(t, "B", time.Hour)
-		require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, a.action))[0].Status, "%d", i)
-	}
-	e.enqueueOne(t, idempotent("key", "content"))
-	for range 2 {
-		require.NoError(t, e.store.Maintain(t.Context()))
-	}
-	again := e.claimWithID(t, "A", claimID(1), 2)
-	require.Equal(t, storage.ClaimReplayed, again.Status)
-	require.Equal(t, first.Messages, again.Messages)
-	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(idempotent("key", "content")))[0].Status)
-
-	// The claim id remains replayable while its claim is being renewed.
-	for range 20 {
-		e.advance(t, 20*time.Second)
-		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(first.Messages[0], lease))[0].Status)
-	}
-	require.NoError(t, e.store.Maintain(t.Context()))
-	again = e.claimWithID(t, "A", claimID(1), 2)
-	require.Equal(t, storage.ClaimReplayed, again.Status)
-	require.Equal(t, refsOf(first.Messages[:1]), refsOf(again.Messages))
 }

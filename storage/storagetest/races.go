@@ -21,12 +21,11 @@ func raceTests() []testCase {
 		{name: "C14_same_claim_id_on_two_replicas", clocks: realClock, run: raceClaimID},
 		{name: "C15_unclaim_races_replay", clocks: realClock, run: raceUnclaim},
 		{name: "S7_D5_racing_settlements_are_applied_once", clocks: realClock, run: raceSettlements},
-		{name: "S7_a_settlement_racing_a_reclaim_has_one_winner", clocks: realClock, run: raceReclaim},
+		{name: "S7_settlement_racing_a_reclaim_has_one_winner", clocks: realClock, run: raceReclaim},
 		{name: "R5_renewals_racing_settlements", clocks: realClock, run: raceRenewals},
 		{name: "D2_D12_batches_in_opposite_order", clocks: realClock, run: raceOrder},
 		{name: "E2_D5_concurrent_duplicates_insert_once", clocks: realClock, run: raceKey},
 		{name: "E2_batches_with_the_same_keys_in_opposite_order", clocks: realClock, run: raceKeyBatches},
-		{name: "concurrent_creates_have_one_winner", clocks: realClock, run: raceQueue},
 		{name: "C10_cancelled_claims_leak_no_leases", clocks: realClock, run: raceCancelled},
 	}
 }
@@ -269,7 +268,7 @@ func raceUnclaim(t *testing.T, e *env) {
 		require.Len(t, again.Messages, 1)
 		e.complete(t, again.Messages[0])
 	}
-	t.Logf("given back %d, replayed %d", undone, replayed)
+	t.Logf("unclaimed %d, replayed %d", undone, replayed)
 }
 
 func raceSettlements(t *testing.T, e *env) {

@@ -38,7 +38,7 @@ func (e *env) enqueueDead(t *testing.T, n int) []storage.Ref {
 	return refs
 }
 
-// reject claims and dead-letters len(refs) messages, which must be the next ones in claim order.
+// reject claims and dead-letters len(refs) messages, which must be the next messages in claim order.
 func (e *env) reject(t *testing.T, refs ...storage.Ref) {
 	t.Helper()
 	for left := len(refs); left > 0; {

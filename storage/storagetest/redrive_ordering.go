@@ -18,16 +18,16 @@ func redriveOrderingTests() []testCase {
 		{name: "O1_O7_waits_behind_live_lease", clocks: bothClocks, run: redriveBehindLease},
 		{name: "O6_O7_displaces_delayed_head", clocks: settable, run: redriveBeforeDelayed},
 		{name: "O7_S8_displaces_head_with_expired_lease", clocks: settable, run: redriveBeforeExpired},
-		{name: "O2_does_not_displace_locked_head", clocks: settable, run: redriveLockedHead, skip: needsRowLocks},
-		{name: "O7_displaces_briefly_locked_head", clocks: settable, run: redriveBrieflyLockedHead, skip: needsRowLocks},
-		{name: "O5_O7_retry_waits_behind_locked_earlier_message", clocks: settable, run: redriveLockedEarlier, skip: needsRowLocks},
+		{name: "O2_does_not_displace_locked_head", clocks: settable, run: redriveLockedHead, needs: capRowLocks},
+		{name: "O7_displaces_briefly_locked_head", clocks: settable, run: redriveBrieflyLockedHead, needs: capRowLocks},
+		{name: "O5_O7_retry_waits_behind_locked_earlier_message", clocks: settable, run: redriveLockedEarlier, needs: capRowLocks},
 		{name: "O7_C15_displaces_head_after_unclaim", clocks: bothClocks, run: redriveUnclaimed},
 		{name: "O7_unblocks_key_until_next_failure", clocks: bothClocks, run: redriveBlocker},
 		{name: "O7_message_before_blocker_is_delivered", clocks: settable, run: redriveBeforeBlocker},
 		{name: "O5_O9_whole_keys_in_small_pages", clocks: bothClocks, run: redriveKeys},
 		{name: "O6_O7_delayed_message_holds_key", clocks: settable, run: redriveDelayedHead},
 		{name: "O7_O9_recreates_deleted_key", clocks: bothClocks, run: redriveIdleKey},
-		{name: "O4_the_same_key_in_two_queues", clocks: settable, run: redriveTwoQueues},
+		{name: "O4_same_key_in_two_queues", clocks: settable, run: redriveTwoQueues},
 	}
 }
 

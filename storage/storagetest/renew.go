@@ -19,9 +19,9 @@ func renewTests() []testCase {
 		{name: "R4_changes_only_lease", clocks: settable, run: renewTouches},
 		{name: "R5_batch_items_are_independent", clocks: bothClocks, run: renewBatch},
 		{name: "R5_batch_spans_queues", clocks: bothClocks, run: renewQueues},
-		{name: "R5_the_same_claim_twice_in_one_batch", clocks: settable, run: renewTwice},
+		{name: "R5_same_claim_twice_in_one_batch", clocks: settable, run: renewTwice},
 		{name: "R7_no_cap_on_the_total_lease", clocks: settable, run: renewForever},
-		{name: "R5_an_empty_batch", clocks: bothClocks, run: renewEmpty},
+		{name: "R5_empty_batch", clocks: bothClocks, run: renewEmpty},
 	}
 }
 
@@ -51,10 +51,10 @@ func renewShortens(t *testing.T, e *env) {
 func renewZero(t *testing.T, e *env) {
 	e.enqueueOne(t)
 	c := e.claimOneAs(t, "A", 40*time.Second)
-	zero := func(peak time.Duration) time.Time {
+	zero := func(limit time.Duration) time.Time {
 		t.Helper()
 		e.advance(t, time.Second)
-		got := e.renew(t, storage.Renewal{Ref: c.Message.Ref, Token: c.Token, MaxLease: peak})[0]
+		got := e.renew(t, storage.Renewal{Ref: c.Message.Ref, Token: c.Token, MaxLease: limit})[0]
 		require.Equal(t, storage.ItemApplied, got.Status)
 		return got.LeaseEnd
 	}

@@ -15,6 +15,7 @@ import (
 // retainTests checks that Retain deletes exactly the data that is past retention (D6).
 func retainTests() []testCase {
 	return []testCase{
+		{name: "maintain_keeps_claim_ids_and_idempotency_keys", clocks: settable, run: maintain},
 		{name: "D6_E5_deletes_finished_messages_and_keys", clocks: settable, run: retainFinished},
 		{name: "D6_keeps_messages_within_retention", clocks: settable, run: retainYounger},
 		{name: "D6_keeps_unfinished_messages", clocks: settable, run: retainLive},
@@ -220,4 +221,31 @@ func retainHistory(t *testing.T, e *env) {
 		e.retainAll(t)
 		require.Equal(t, storage.ItemLost, q.settle(t, s)[0].Status, fmt.Sprint("history must eventually be deleted; retention=", keep))
 	}
+}
+
+func maintain(t *testing.T, e *env) {
+	e.enqueueN(t, 6)
+	first := e.claimWithID(t, "A", claimID(1), 2)
+	for i, a := range actions {
+		c := e.claimOneAs(t, "B", time.Hour)
+		require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, a.action))[0].Status, "%d", i)
+	}
+	e.enqueueOne(t, idempotent("key", "content"))
+	for range 2 {
+		require.NoError(t, e.store.Maintain(t.Context()))
+	}
+	again := e.claimWithID(t, "A", claimID(1), 2)
+	require.Equal(t, storage.ClaimReplayed, again.Status)
+	require.Equal(t, first.Messages, again.Messages)
+	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(idempotent("key", "content")))[0].Status)
+
+	// The claim id remains replayable while its claim is being renewed.
+	for range 20 {
+		e.advance(t, 20*time.Second)
+		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(first.Messages[0], lease))[0].Status)
+	}
+	require.NoError(t, e.store.Maintain(t.Context()))
+	again = e.claimWithID(t, "A", claimID(1), 2)
+	require.Equal(t, storage.ClaimReplayed, again.Status)
+	require.Equal(t, refsOf(first.Messages[:1]), refsOf(again.Messages))
 }

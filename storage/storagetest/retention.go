@@ -13,10 +13,10 @@ import (
 // reusable, even before Retain deletes it (E5, D6).
 func retentionTests() []testCase {
 	return []testCase{
-		{name: "E5_D6_a_completed_message_past_its_retention", clocks: settable, run: func(t *testing.T, e *env) {
+		{name: "E5_D6_completed_message_past_its_retention", clocks: settable, run: func(t *testing.T, e *env) {
 			retention(t, e, storage.ActionComplete, storage.StateCompleted)
 		}},
-		{name: "E5_D6_a_dead_message_past_its_retention", clocks: settable, run: func(t *testing.T, e *env) {
+		{name: "E5_D6_dead_message_past_its_retention", clocks: settable, run: func(t *testing.T, e *env) {
 			retention(t, e, storage.ActionDeadLetter, storage.StateDead)
 		}},
 		{name: "E5_D6_zero_dead_retention_keeps_forever", clocks: settable, run: retentionForever},

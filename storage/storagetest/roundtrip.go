@@ -19,7 +19,6 @@ func roundTripTests() []testCase {
 		{name: "E8_attributes", clocks: bothClocks, run: roundTripAttributes},
 		{name: "E8_unicode_strings", clocks: settable, run: roundTripStrings},
 		{name: "E8_results", clocks: bothClocks, run: roundTripResults},
-		{name: "E11_queue_names_compare_by_bytes", clocks: bothClocks, run: roundTripNames},
 		{name: "E11_idempotency_keys_compare_by_bytes", clocks: bothClocks, run: roundTripKeys},
 		{name: "E11_worker_ids_compare_by_bytes", clocks: settable, run: roundTripWorkers},
 		{name: "E8_timestamp_precision", clocks: settable, run: roundTripTimes},

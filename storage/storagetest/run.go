@@ -1,176 +1,168 @@
 package storagetest
 
 import (
+	"context"
+	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/intercept"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// clock says on which clocks a test runs.
-type clock int
-
-const (
-	// settable tests move the clock and compare times exactly.
-	settable clock = 1 << iota
-	// realClock tests run on the clock that production has, with short leases.
-	realClock
-
-	bothClocks = settable | realClock
-)
-
-// rule is one test. Its name starts with the ids of the rules that it checks.
-type testCase struct {
-	name   string
-	clocks clock
-	run    func(t *testing.T, e *env)
-	// skip returns why a backend of these abilities cannot run the test, or "".
-	skip func(in *Instance, c storage.Capabilities) string
-}
-
-// group is a set of rules about one concern.
-type group struct {
-	name  string
-	tests []testCase
-}
-
-// section is a set of groups that share one database: to make one costs more than
-// most groups take, and to compare one with all that every group left behind would
-// cost more still.
-type section struct {
-	name   string
-	groups []group
-}
-
-// sections is the suite, in the order in which it runs: case 1 first.
-func sections() []section {
-	return []section{
-		{"claims", []group{
-			{"case1", staleWorkerTests()},
-			{"claim", claimTests()},
-			{"order", claimOrderTests()},
-			{"claim_id", claimReplayTests()},
-			{"give_back", unclaimTests()},
-			{"renew", renewTests()},
-		}},
-		{"settlements", []group{
-			{"settle", settleTests()},
-			{"repeat", settleReplayTests()},
-		}},
-		{"fences", []group{{"fence", fenceTests()}}},
-		{"messages", []group{
-			{"enqueue", enqueueTests()},
-			{"admin", queueTests()},
-			{"message", inspectTests()},
-		}},
-		{"bytes", []group{{"round_trip", roundTripTests()}, {"metadata", metadataTests()}}},
-		{"volume", []group{{"volume", volumeTests()}, {"explain_volume", explainVolumeTests()}, {"operate_volume", operatorVolumeTests()}}},
-		{"retention", []group{{"retention", retentionTests()}}},
-		{"upkeep", []group{
-			{"sweep", sweepTests()},
-			{"cancel", cancelTests()},
-			{"revoke", revokeTests()},
-			{"look", checkClaimsTests()},
-			{"first_ready", probeTests()},
-			{"explain", explainTests()},
-			{"upkeep_race", sweepRaceTests()},
-		}},
-		{"ordering", []group{
-			{"ordering", orderingTests()},
-			{"ordering_dead", orderingDeadTests()},
-			{"ordering_settle", orderingSettleTests()},
-			{"ordering_open", uncommittedClaimTests()},
-			{"sweep_keys", sweepKeysTests()},
-		}},
-		{"follow_ups", []group{
-			{"blocked", blockedTests()},
-			{"follow_ups", followUpTests()},
-			{"follow_ups_race", followUpRaceTests()},
-		}},
-		{"retain", []group{{"retain", retainTests()}}},
-		{"own", []group{{"own_transaction", clientTxTests()}}},
-		{"operate", []group{
-			{"redrive", redriveTests()},
-			{"purge", purgeTests()},
-			{"redrive_ordered", redriveOrderingTests()},
-			{"purge_ordered", purgeOrderingTests()},
-			{"operate_race", operatorRaceTests()},
-			{"ordered_race", operatorOrderingRaceTests()},
-		}},
-		{"limits", []group{{"limit", limitTests()}}},
-		{"counts", []group{{"count", countTests()}}},
-		{"sessions", []group{
-			{"held", lockTests()},
-			{"joined", batchedTests()},
-			{"notify", notifyTests()},
-			{"outage", outageTests()},
-		}},
-		{"races", []group{
-			{"race", raceTests()},
-			{"ordering_race", orderingRaceTests()},
-		}},
-		{"model", []group{{"model", modelTests()}}},
-	}
-}
-
-// Run runs the whole suite against a backend: on the settable clock, then what
-// time and concurrency decide once more on the real clock.
+// Run runs the whole suite, with one subtest per storage interface.
 func Run(t *testing.T, b Backend) {
 	t.Helper()
-	t.Run("settable_clock", func(t *testing.T) { runOn(t, b, settable) })
-	t.Run("real_clock", func(t *testing.T) { runOn(t, b, realClock) })
+	t.Run("Lifecycle", func(t *testing.T) { RunLifecycle(t, b) })
+	t.Run("Queues", func(t *testing.T) { RunQueues(t, b) })
+	t.Run("Messages", func(t *testing.T) { RunMessages(t, b) })
+	t.Run("Inspector", func(t *testing.T) { RunInspector(t, b) })
+	t.Run("Maintenance", func(t *testing.T) { RunMaintenance(t, b) })
+	t.Run("Operator", func(t *testing.T) { RunOperator(t, b) })
+	t.Run("Notifier", func(t *testing.T) { RunNotifier(t, b) })
+	t.Run("ClientTx", func(t *testing.T) { RunClientTx(t, b) })
 }
 
-func runOn(t *testing.T, b Backend, c clock) {
+// RunLifecycle tests [storage.Lifecycle].
+func RunLifecycle(t *testing.T, b Backend) {
 	t.Helper()
-	for _, s := range sections() {
-		groups := s.on(c)
-		if len(groups) == 0 {
-			continue
+	stageLifecycle.run(t, b)
+}
+
+// RunQueues tests [storage.Queues].
+func RunQueues(t *testing.T, b Backend) {
+	t.Helper()
+	stageQueues.run(t, b)
+}
+
+// RunMessages tests [storage.Messages]. To observe results it also needs GetMessage, ListMessages
+// and QueueStats. It calls Maintain, which may still do nothing.
+func RunMessages(t *testing.T, b Backend) {
+	t.Helper()
+	stageMessages.run(t, b)
+}
+
+// RunInspector tests [storage.Inspector].
+func RunInspector(t *testing.T, b Backend) {
+	t.Helper()
+	stageInspector.run(t, b)
+}
+
+// RunMaintenance tests [storage.Maintenance]. It also needs Cancel, to set up cancelled messages.
+func RunMaintenance(t *testing.T, b Backend) {
+	t.Helper()
+	stageMaintenance.run(t, b)
+}
+
+// RunOperator tests [storage.Operator].
+func RunOperator(t *testing.T, b Backend) {
+	t.Helper()
+	stageOperator.run(t, b)
+}
+
+// RunNotifier tests [storage.Notifier]. Without Capabilities.Notifications, it checks that
+// Notify does nothing and Listen returns ErrNotSupported.
+func RunNotifier(t *testing.T, b Backend) {
+	t.Helper()
+	stageNotifier.run(t, b)
+}
+
+// RunClientTx tests [storage.ClientTx]. It is skipped if [Instance.ClientTx] is nil.
+func RunClientTx(t *testing.T, b Backend) {
+	t.Helper()
+	stageClientTx.run(t, b)
+}
+
+// stage identifies a storage interface. Stages are in the order that a new backend implements them.
+type stage int
+
+const (
+	stageLifecycle stage = iota
+	stageQueues
+	stageMessages
+	stageInspector
+	stageMaintenance
+	stageOperator
+	stageNotifier
+	stageClientTx
+)
+
+var stageInterfaces = []reflect.Type{
+	stageLifecycle:   reflect.TypeFor[storage.Lifecycle](),
+	stageQueues:      reflect.TypeFor[storage.Queues](),
+	stageMessages:    reflect.TypeFor[storage.Messages](),
+	stageInspector:   reflect.TypeFor[storage.Inspector](),
+	stageMaintenance: reflect.TypeFor[storage.Maintenance](),
+	stageOperator:    reflect.TypeFor[storage.Operator](),
+	stageNotifier:    reflect.TypeFor[storage.Notifier](),
+	stageClientTx:    reflect.TypeFor[storage.ClientTx](),
+}
+
+// stageOf returns the first stage whose tests may call the given Store method.
+func stageOf(method string) stage {
+	switch method {
+	case "GetMessage", "ListMessages", "QueueStats", "Maintain":
+		return stageMessages
+	case "Cancel":
+		return stageMaintenance
+	}
+	return stage(slices.IndexFunc(stageInterfaces, func(iface reflect.Type) bool {
+		_, ok := iface.MethodByName(method)
+		return ok
+	}))
+}
+
+// restrict wraps store so that calling a method from a later stage fails the test. This keeps
+// each stage runnable on a partly implemented backend.
+func (s stage) restrict(t *testing.T, store storage.Store) storage.Store {
+	t.Helper()
+	return intercept.Wrap(store, func(_ context.Context, method string, call func() error) error {
+		if needed := stageOf(method); needed > s {
+			t.Errorf("%s calls %s; set its stage to stage%s", t.Name(), method, stageInterfaces[needed].Name())
 		}
-		t.Run(s.name, func(t *testing.T) {
-			w := newFixture(t, b, c == settable)
-			for _, g := range groups {
-				t.Run(g.name, func(t *testing.T) { w.runGroup(t, g) })
+		return call()
+	})
+}
+
+func (s stage) run(t *testing.T, b Backend) {
+	t.Helper()
+	t.Run("settable_clock", func(t *testing.T) { s.runOn(t, b, settable) })
+	t.Run("real_clock", func(t *testing.T) { s.runOn(t, b, realClock) })
+}
+
+func (s stage) runOn(t *testing.T, b Backend, c clock) {
+	t.Helper()
+	for _, sec := range s.sections(c) {
+		t.Run(sec.name, func(t *testing.T) {
+			f := newFixture(t, b, c == settable)
+			for _, g := range sec.groups {
+				t.Run(g.name, func(t *testing.T) { f.runGroup(t, s, g) })
 			}
 		})
 	}
 }
 
-// on returns the groups that have rules for a clock, with those alone.
-func (s section) on(c clock) []group {
-	var groups []group
-	for _, g := range s.groups {
-		var tests []testCase
-		for _, r := range g.tests {
-			if r.clocks&c != 0 {
-				tests = append(tests, r)
-			}
-		}
-		if len(tests) > 0 {
-			groups = append(groups, group{g.name, tests})
-		}
-	}
-	return groups
-}
-
-func (w *fixture) runGroup(t *testing.T, g group) {
+func (f *fixture) runGroup(t *testing.T, s stage, g group) {
 	t.Helper()
-	for _, r := range g.tests {
-		t.Run(r.name, func(t *testing.T) {
-			if r.skip != nil {
-				if why := r.skip(w.in, w.caps); why != "" {
-					t.Skipf("%s: %s", w.caps.Name, why)
-				}
+	f.skipWithout(t, g.needs)
+	for _, tc := range g.tests {
+		t.Run(tc.name, func(t *testing.T) {
+			f.skipWithout(t, tc.needs)
+			if tc.slow {
+				need.Slow(t, "storage load test")
 			}
-			r.run(t, w.env(t))
+			if tc.clocks == bothClocks && !f.settable() {
+				need.Slow(t, "repeats a settable-clock test on the real clock")
+			}
+			tc.run(t, f.env(t, s))
 		})
 	}
 }
 
-// needsRowLocks skips where another session cannot hold one row alone.
-func needsRowLocks(_ *Instance, c storage.Capabilities) string {
-	if !c.RowLocks {
-		return "Capabilities.RowLocks is false: whoever writes holds the whole database"
+func (f *fixture) skipWithout(t *testing.T, c *capability) {
+	t.Helper()
+	if c != nil && !c.present(f) {
+		t.Skipf("%s does not have %s", f.caps.Name, c.name)
 	}
-	return ""
 }

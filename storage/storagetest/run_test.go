@@ -1,83 +1,102 @@
 package storagetest
 
 import (
+	"io/fs"
 	"os"
 	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// ruleID is how a rule of the contract stands in the name of a test.
-var ruleID = regexp.MustCompile(`(?:^|[_/])([CRSEDWOLT]\d+)(?:$|[_/])`)
+var (
+	ruleID       = regexp.MustCompile(`[A-Z]\d+`)
+	contractRule = regexp.MustCompile(`(?m)^- \*\*([A-Z]\d+)\*\*`)
+	testFunc     = regexp.MustCompile(`(?m)^func Test\w+`)
+)
 
-// idsOf returns the rules that a test names.
-func idsOf(name string) []string {
-	var ids []string
-	for _, part := range strings.FieldsFunc(name, func(r rune) bool { return r == '_' || r == '/' }) {
-		if m := ruleID.FindStringSubmatch(part); m != nil {
-			ids = append(ids, m[1])
+func allTests() (tests []testCase) {
+	for _, sec := range suite() {
+		for _, g := range sec.groups {
+			for _, tc := range g.tests {
+				tc.name = g.name + "/" + tc.name
+				tests = append(tests, tc)
+			}
 		}
 	}
-	return ids
+	return tests
 }
 
-// TestThePageOfTheTestsIsTrue compares docs/internals/testing.md with the names of the rules of
-// this suite, both ways.
-func TestThePageOfTheTestsIsTrue(t *testing.T) {
-	page, err := os.ReadFile("../../docs/internals/testing.md")
+// Every contract rule must appear in a test name: in this suite or, for rules that storage does
+// not implement, in a test function elsewhere in the repository.
+func TestEveryContractRuleIsTested(t *testing.T) {
+	repo := os.DirFS("../..")
+	contract, err := fs.ReadFile(repo, "docs/reference/contract.md")
 	require.NoError(t, err)
-	reported := map[string]string{}
-	for line := range strings.Lines(string(page)) {
-		cells := strings.Split(line, "|")
-		if len(cells) < 4 {
-			continue
-		}
-		for _, id := range idsOf(strings.TrimSpace(cells[1])) {
-			reported[id] = strings.TrimSpace(cells[2])
+	var rules []string
+	for _, m := range contractRule.FindAllStringSubmatch(string(contract), -1) {
+		rules = append(rules, m[1])
+	}
+
+	tested := map[string]bool{}
+	for _, tc := range allTests() {
+		for _, id := range ruleID.FindAllString(tc.name, -1) {
+			require.Contains(t, rules, id, "%s names a rule that is not in the contract", tc.name)
+			tested[id] = true
 		}
 	}
-	require.NotEmpty(t, reported)
-	groups := map[string]map[string]bool{}
-	for _, s := range sections() {
-		for _, g := range s.groups {
-			for _, r := range g.tests {
-				for _, id := range idsOf(r.name) {
-					if groups[id] == nil {
-						groups[id] = map[string]bool{}
+	require.NoError(t, fs.WalkDir(repo, ".", func(path string, d fs.DirEntry, err error) error {
+		if path != "." && d.IsDir() && strings.HasPrefix(d.Name(), ".") {
+			return fs.SkipDir
+		}
+		if err != nil || !strings.HasSuffix(path, "_test.go") {
+			return err
+		}
+		source, err := fs.ReadFile(repo, path)
+		for _, name := range testFunc.FindAllString(string(source), -1) {
+			for _, id := range ruleID.FindAllString(name, -1) {
+				tested[id] = true
+			}
+		}
+		return err
+	}))
+	for _, id := range rules {
+		assert.True(t, tested[id], "no test name contains rule %s", id)
+	}
+}
+
+func TestShortModeCoversSameRules(t *testing.T) {
+	fast := map[string]bool{}
+	for _, tc := range allTests() {
+		for _, id := range ruleID.FindAllString(tc.name, -1) {
+			fast[id] = fast[id] || !tc.slow && tc.needs == nil
+		}
+	}
+	for _, tc := range allTests() {
+		for _, id := range ruleID.FindAllString(tc.name, -1) {
+			assert.True(t, !tc.slow || fast[id], "%s is slow, and no fast test covers %s on all backends", tc.name, id)
+		}
+	}
+}
+
+func TestEachTestRunsOncePerClock(t *testing.T) {
+	want, got := map[string]clock{}, map[string]clock{}
+	for _, tc := range allTests() {
+		require.NotContains(t, want, tc.name, "duplicate test name")
+		want[tc.name] = tc.clocks
+	}
+	for s := range stage(len(stageInterfaces)) {
+		for _, c := range []clock{settable, realClock} {
+			for _, sec := range s.sections(c) {
+				for _, g := range sec.groups {
+					for _, tc := range g.tests {
+						got[g.name+"/"+tc.name] += c
 					}
-					groups[id][g.name] = true
 				}
 			}
 		}
 	}
-	for id, in := range groups {
-		require.Contains(t, reported, id, "docs/internals/testing.md has no line for %s", id)
-		for name := range in {
-			require.Contains(t, strings.Split(reported[id], ", "), name, "docs/internals/testing.md, %s", id)
-		}
-	}
-	for id, cell := range reported {
-		for name := range strings.SplitSeq(cell, ", ") {
-			if name == "-" {
-				continue
-			}
-			require.True(t, groups[id][name], "docs/internals/testing.md says that %s is tested in %q; no test there names it", id, name)
-		}
-	}
-}
-
-func TestNamesOfTestsAreUnique(t *testing.T) {
-	seen := map[string]bool{}
-	for _, s := range sections() {
-		for _, g := range s.groups {
-			for _, r := range g.tests {
-				name := s.name + "/" + g.name + "/" + r.name
-				require.False(t, seen[name], name)
-				require.NotZero(t, r.clocks, name)
-				seen[name] = true
-			}
-		}
-	}
+	require.Equal(t, want, got)
 }

@@ -27,10 +27,10 @@ func settleTests() []testCase {
 		{name: "S4_retry_on_last_attempt_is_dead", clocks: settable, run: settleExhausted},
 		{name: "S4_release_and_complete_on_the_last_attempt", clocks: settable, run: settleLastAttempt},
 		{name: "S4_unlimited_attempts", clocks: settable, run: settleNoLimit},
-		{name: "S9_an_error_of_2000_bytes_round_trips", clocks: settable, run: settleLongError},
+		{name: "S9_error_of_2000_bytes_round_trips", clocks: settable, run: settleLongError},
 		{name: "S11_invalid_items_do_not_affect_batch", clocks: bothClocks, run: settleBatch},
 		{name: "S11_all_actions_and_many_queues_in_one_batch", clocks: bothClocks, run: settleMixed},
-		{name: "S7_the_same_message_in_several_items_is_applied_once", clocks: bothClocks, run: settleSameTwice},
+		{name: "S7_same_message_in_several_items_is_applied_once", clocks: bothClocks, run: settleSameTwice},
 	}
 }
 
@@ -145,7 +145,7 @@ func settleJitter(t *testing.T, e *env) {
 	e = e.withQueue(e.newQueue(t, s))
 	const n = 60
 	e.enqueueN(t, n)
-	for attempt, peak := range []time.Duration{10 * time.Second, 20 * time.Second} {
+	for attempt, maxDelay := range []time.Duration{10 * time.Second, 20 * time.Second} {
 		cs := e.claimN(t, n)
 		require.Len(t, cs, n)
 		items := make([]storage.Settlement, n)
@@ -153,16 +153,16 @@ func settleJitter(t *testing.T, e *env) {
 			items[i] = storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionRetry}
 		}
 		seen := map[time.Duration]bool{}
-		low, high := peak, time.Duration(0)
+		low, high := maxDelay, time.Duration(0)
 		for _, got := range e.settle(t, items...) {
 			d := got.AvailableTime.Sub(e.now)
-			require.LessOrEqual(t, d, peak, "jitter must not increase the delay")
-			require.GreaterOrEqual(t, d, peak/2-e.tick)
+			require.LessOrEqual(t, d, maxDelay, "jitter must not increase the delay")
+			require.GreaterOrEqual(t, d, maxDelay/2-e.tick)
 			seen[d], low, high = true, min(low, d), max(high, d)
 		}
 		require.Greater(t, len(seen), n/4, "attempt %d: jitter must vary by item", attempt+1)
-		require.Greater(t, high-low, peak/8, "jitter must spread across its range")
-		e.advance(t, peak)
+		require.Greater(t, high-low, maxDelay/8, "jitter must spread across its range")
+		e.advance(t, maxDelay)
 	}
 }
 

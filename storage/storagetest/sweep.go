@@ -21,10 +21,10 @@ func sweepTests() []testCase {
 		{name: "C18_paging_covers_all_messages", clocks: settable, run: sweepPages},
 		{name: "C18_checks_only_given_references", clocks: settable, run: sweepByRefs},
 		{name: "C18_unknown_references", clocks: settable, run: sweepUnknown},
-		{name: "C18_a_sweep_that_finds_nothing_writes_nothing", clocks: settable, run: sweepNothing},
+		{name: "C18_sweep_that_finds_nothing_writes_nothing", clocks: settable, run: sweepNothing},
 		{name: "W7_reports_expired_leases", clocks: settable, run: sweepOverdue},
-		{name: "C18_a_marked_message_is_not_swept", clocks: settable, run: sweepMarked, skip: needsMark},
-		{name: "C18_S13_skips_locked_row", clocks: bothClocks, run: sweepLocked, skip: needsRowLocks},
+		{name: "C18_marked_message_is_not_swept", clocks: settable, run: sweepMarked, needs: capMark},
+		{name: "C18_S13_skips_locked_row", clocks: bothClocks, run: sweepLocked, needs: capRowLocks},
 		{name: "C18_E1_idempotency_key_stays_reserved", clocks: settable, run: sweepKey},
 		{name: "S5_keeps_settlement_history", clocks: settable, run: sweepHistory},
 		{name: "E7_expired_before_it_was_claimed", clocks: bothClocks, run: expirePending},
@@ -40,19 +40,15 @@ func sweepTests() []testCase {
 	}
 }
 
-func needsMark(in *Instance, _ storage.Capabilities) string {
-	if in.Mark == nil {
-		return "Instance.Mark is nil: the layout has no mark"
-	}
-	return ""
-}
-
 // shortLease is for tests that wait for a lease to expire.
 const shortLease = 60 * time.Millisecond
 
+// briefLease is for tests that must act while the lease is live and then wait for it to expire.
+const briefLease = time.Second
+
 func sweepLastAttempt(t *testing.T, e *env) {
 	ref := e.enqueueOne(t, maxAttempts(1))
-	c := e.claimOneAs(t, "worker", shortLease)
+	c := e.claimOneAs(t, "worker", briefLease)
 	require.Zero(t, e.sweep(t, ref).Dead, "a live lease")
 	e.waitClock(t, c.Message.LeaseEnd)
 	e.requireEmptyClaim(t)

@@ -15,8 +15,8 @@ import (
 func sweepRaceTests() []testCase {
 	return []testCase{
 		{name: "C18_D5_sweeps_against_claims", clocks: realClock, run: raceSweepClaim},
-		{name: "C18_S7_a_sweep_against_a_completion_at_the_lease_end", clocks: realClock, run: raceSweepComplete},
-		{name: "C18_R2_a_sweep_against_a_renewal_at_the_lease_end", clocks: realClock, run: raceSweepRenew},
+		{name: "C18_S7_sweep_against_a_completion_at_the_lease_end", clocks: realClock, run: raceSweepComplete},
+		{name: "C18_R2_sweep_against_a_renewal_at_the_lease_end", clocks: realClock, run: raceSweepRenew},
 		{name: "S14_S7_cancel_against_complete", clocks: realClock, run: raceCancelComplete},
 		{name: "S14_C6_cancel_against_claims", clocks: realClock, run: raceCancelClaim},
 	}

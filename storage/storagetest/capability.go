@@ -1,0 +1,25 @@
+package storagetest
+
+import "slices"
+
+// capability is an optional backend feature. Tests and groups that need it are skipped without it.
+type capability struct {
+	name    string
+	present func(f *fixture) bool
+}
+
+var (
+	capRowLocks      = &capability{"Capabilities.RowLocks", func(f *fixture) bool { return f.caps.RowLocks }}
+	capOddKeyed      = &capability{"Capabilities.OddKeyed", func(f *fixture) bool { return f.caps.OddKeyed }}
+	capNotifications = &capability{"Capabilities.Notifications", func(f *fixture) bool { return f.caps.Notifications }}
+	capKeyLocks      = &capability{"Instance.LockIdempotencyKey", func(f *fixture) bool { return f.in.LockIdempotencyKey != nil }}
+	capMark          = &capability{"Instance.Mark", func(f *fixture) bool { return f.in.Mark != nil }}
+	capClientTx      = &capability{"Instance.ClientTx", func(f *fixture) bool { return f.in.ClientTx != nil }}
+	capDisconnect    = &capability{"Instance.Disconnect", func(f *fixture) bool { return f.in.Disconnect != nil }}
+)
+
+func capIsolation(level string) *capability {
+	return &capability{"isolation level " + level, func(f *fixture) bool {
+		return f.in.ClientTx != nil && slices.Contains(f.in.ClientTx.Levels, level)
+	}}
+}

@@ -1,0 +1,31 @@
+package storagetest
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// lifecycleTests covers Capabilities, Now and Ready.
+func lifecycleTests() []testCase {
+	return []testCase{
+		{name: "D7_ready_on_a_fresh_database", clocks: bothClocks, run: storageReady},
+		{name: "D11_now_returns_database_clock", clocks: settable, run: storageNow},
+	}
+}
+
+func storageNow(t *testing.T, e *env) {
+	for range 3 {
+		e.advance(t, e.tick)
+		now, err := e.store.Now(t.Context())
+		require.NoError(t, err)
+		sameTime(t, e.now, now, "Now")
+	}
+}
+
+func storageReady(t *testing.T, e *env) {
+	require.NoError(t, e.store.Ready(t.Context()))
+	require.Equal(t, e.caps, e.store.Capabilities(), "capabilities must not change")
+	require.NotEmpty(t, e.caps.Durability)
+	require.NotEmpty(t, e.caps.Version)
+}

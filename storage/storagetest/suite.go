@@ -1,0 +1,173 @@
+package storagetest
+
+import (
+	"slices"
+	"testing"
+)
+
+// clock is the set of clocks that a test runs on.
+type clock int
+
+const (
+	// settable tests advance the clock themselves and compare times exactly.
+	settable clock = 1 << iota
+	// realClock tests use the production clock and short leases.
+	realClock
+
+	bothClocks = settable | realClock
+)
+
+// testCase is one conformance test.
+type testCase struct {
+	// name starts with the ids of the contract rules that the test checks.
+	name   string
+	clocks clock
+	run    func(t *testing.T, e *env)
+	needs  *capability
+	// stage, if set, postpones the test because it uses an interface later than its section's.
+	stage stage
+	// slow tests are skipped with -short. A faster test must cover the same rules.
+	slow bool
+}
+
+// group holds the tests for one feature.
+type group struct {
+	name  string
+	tests []testCase
+	needs *capability
+}
+
+// section holds groups that share a database. Creating a database is slow on some engines, but
+// requireUnchanged slows down as one fills up, so put groups that leave many rows last.
+type section struct {
+	stage  stage
+	name   string
+	groups []group
+}
+
+// suite lists every test. Register new groups here.
+func suite() []section {
+	return []section{
+		{stageLifecycle, "basics", []group{
+			{name: "lifecycle", tests: lifecycleTests()},
+		}},
+		{stageQueues, "basics", []group{
+			{name: "queue", tests: queueTests()},
+		}},
+		{stageMessages, "claims", []group{
+			{name: "stale_worker", tests: staleWorkerTests()},
+			{name: "enqueue", tests: enqueueTests()},
+			{name: "claim", tests: claimTests()},
+			{name: "claim_order", tests: claimOrderTests()},
+			{name: "claim_replay", tests: claimReplayTests()},
+			{name: "unclaim", tests: unclaimTests()},
+			{name: "renew", tests: renewTests()},
+			{name: "probe", tests: probeTests()},
+		}},
+		{stageMessages, "settlements", []group{
+			{name: "settle", tests: settleTests()},
+			{name: "settle_replay", tests: settleReplayTests()},
+			{name: "check_claims", tests: checkClaimsTests()},
+		}},
+		{stageMessages, "fences", []group{
+			{name: "fence", tests: fenceTests()},
+		}},
+		{stageMessages, "values", []group{
+			{name: "round_trip", tests: roundTripTests()},
+			{name: "metadata", tests: metadataTests()},
+		}},
+		{stageMessages, "volume", []group{
+			{name: "volume", tests: volumeTests()},
+		}},
+		{stageMessages, "ordering", []group{
+			{name: "ordering", tests: orderingTests()},
+			{name: "ordering_dead", tests: orderingDeadTests()},
+			{name: "ordering_settle", tests: orderingSettleTests()},
+			{name: "uncommitted_claim", tests: uncommittedClaimTests()},
+		}},
+		{stageMessages, "follow_ups", []group{
+			{name: "follow_up", tests: followUpTests()},
+			{name: "follow_up_race", tests: followUpRaceTests()},
+		}},
+		{stageMessages, "limits", []group{
+			{name: "limit", tests: limitTests()},
+		}},
+		{stageMessages, "sessions", []group{
+			{name: "lock", tests: lockTests()},
+			{name: "batched", tests: batchedTests()},
+			{name: "outage", tests: outageTests()},
+		}},
+		{stageMessages, "races", []group{
+			{name: "race", tests: raceTests()},
+			{name: "ordering_race", tests: orderingRaceTests()},
+		}},
+		{stageInspector, "reads", []group{
+			{name: "inspect", tests: inspectTests()},
+			{name: "blocked", tests: blockedTests()},
+			{name: "explain", tests: explainTests()},
+			{name: "retention", tests: retentionTests()},
+			{name: "explain_volume", tests: explainVolumeTests()},
+		}},
+		{stageMaintenance, "sweeps", []group{
+			{name: "sweep", tests: sweepTests()},
+			{name: "sweep_keys", tests: sweepKeysTests()},
+			{name: "sweep_race", tests: sweepRaceTests()},
+		}},
+		{stageMaintenance, "deletion", []group{
+			{name: "retain", tests: retainTests()},
+		}},
+		{stageMaintenance, "statistics", []group{
+			{name: "count", tests: countTests()},
+		}},
+		{stageOperator, "claims", []group{
+			{name: "cancel", tests: cancelTests()},
+			{name: "revoke", tests: revokeTests()},
+		}},
+		{stageOperator, "redrives", []group{
+			{name: "redrive_ordering", tests: redriveOrderingTests()},
+			{name: "redrive", tests: redriveTests()},
+		}},
+		{stageOperator, "purges", []group{
+			{name: "purge_ordering", tests: purgeOrderingTests()},
+			{name: "purge", tests: purgeTests()},
+		}},
+		{stageOperator, "load", []group{
+			{name: "operator_race", tests: operatorRaceTests()},
+			{name: "operator_ordering_race", tests: operatorOrderingRaceTests()},
+			{name: "operator_volume", tests: operatorVolumeTests()},
+		}},
+		{stageOperator, "random", []group{
+			{name: "model", tests: modelTests()},
+		}},
+		{stageNotifier, "basics", []group{
+			{name: "notify", tests: notifyTests()},
+		}},
+		{stageClientTx, "transactions", []group{
+			{name: "client_tx", tests: clientTxTests(), needs: capClientTx},
+		}},
+	}
+}
+
+// sections returns the tests that run in stage s on clock c. Tests postponed from earlier stages
+// form a final section named "combined".
+func (s stage) sections(c clock) []section {
+	var sections []section
+	combined := section{stage: s, name: "combined"}
+	for _, sec := range suite() {
+		var groups []group
+		for _, g := range sec.groups {
+			g.tests = slices.DeleteFunc(g.tests, func(tc testCase) bool {
+				return tc.clocks&c == 0 || max(sec.stage, tc.stage) != s
+			})
+			if len(g.tests) > 0 {
+				groups = append(groups, g)
+			}
+		}
+		if sec.stage == s {
+			sections = append(sections, section{s, sec.name, groups})
+		} else {
+			combined.groups = append(combined.groups, groups...)
+		}
+	}
+	return slices.DeleteFunc(append(sections, combined), func(sec section) bool { return len(sec.groups) == 0 })
+}
