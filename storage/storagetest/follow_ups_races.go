@@ -120,7 +120,7 @@ func followUpCrossing(t *testing.T, e *env) {
 	require.NoError(t, err)
 }
 
-// followUpSameKeys has completions enqueue the same idempotency keys in opposite order.
+// followUpSameKeys races completions that lock the same idempotency keys in opposite orders.
 func followUpSameKeys(t *testing.T, e *env) {
 	stores := []storage.Store{e.store, e.replica}
 	for round := range 10 {

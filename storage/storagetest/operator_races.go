@@ -14,11 +14,11 @@ import (
 func operatorRaceTests() []testCase {
 	return []testCase{
 		{name: "O7_D5_concurrent_redrives_move_each_message_once", clocks: realClock, run: raceRedrives},
-		{name: "O7_C1_redrive_against_claims", clocks: realClock, run: raceRedriveClaim},
-		{name: "O7_D6_redrive_against_purge", clocks: realClock, run: raceRedrivePurge},
+		{name: "O7_C1_redrive_racing_claims", clocks: realClock, run: raceRedriveClaim},
+		{name: "O7_D6_redrive_racing_purge", clocks: realClock, run: raceRedrivePurge},
 		{name: "D6_D5_concurrent_purges_delete_each_message_once", clocks: realClock, run: racePurges},
-		{name: "D6_C6_purge_against_claims", clocks: realClock, run: racePurgeClaim},
-		{name: "D6_E1_purge_against_enqueues_of_the_same_key", clocks: realClock, run: racePurgeKey},
+		{name: "D6_C6_purge_racing_claims", clocks: realClock, run: racePurgeClaim},
+		{name: "D6_E1_purge_racing_enqueues_of_the_same_key", clocks: realClock, run: racePurgeKey},
 	}
 }
 

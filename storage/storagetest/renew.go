@@ -22,6 +22,7 @@ func renewTests() []testCase {
 		{name: "R5_same_claim_twice_in_one_batch", clocks: settable, run: renewTwice},
 		{name: "R7_no_cap_on_the_total_lease", clocks: settable, run: renewForever},
 		{name: "R5_empty_batch", clocks: bothClocks, run: renewEmpty},
+		{name: "D10_renewal_that_changes_no_value_is_applied", clocks: settable, run: renewNoChange},
 	}
 }
 
@@ -181,4 +182,14 @@ func renewEmpty(t *testing.T, e *env) {
 		require.Empty(t, e.renew(t))
 		require.Empty(t, e.settle(t))
 	})
+}
+
+// With the clock stopped, the renewal writes the values that the row already has. MySQL counts
+// that as zero affected rows by default, which must not be mistaken for a lost claim.
+func renewNoChange(t *testing.T, e *env) {
+	e.enqueueOne(t)
+	c := e.claimOne(t)
+	got := e.renew(t, renewal(c, lease))[0]
+	require.Equal(t, storage.ItemApplied, got.Status)
+	sameTime(t, c.Message.LeaseEnd, got.LeaseEnd, "lease end")
 }

@@ -14,11 +14,11 @@ import (
 // sweepRaceTests runs Sweep and Cancel concurrently with claims, renewals and settlements.
 func sweepRaceTests() []testCase {
 	return []testCase{
-		{name: "C18_D5_sweeps_against_claims", clocks: realClock, run: raceSweepClaim},
-		{name: "C18_S7_sweep_against_a_completion_at_the_lease_end", clocks: realClock, run: raceSweepComplete},
-		{name: "C18_R2_sweep_against_a_renewal_at_the_lease_end", clocks: realClock, run: raceSweepRenew},
-		{name: "S14_S7_cancel_against_complete", clocks: realClock, run: raceCancelComplete},
-		{name: "S14_C6_cancel_against_claims", clocks: realClock, run: raceCancelClaim},
+		{name: "C18_D5_sweeps_racing_claims", clocks: realClock, run: raceSweepClaim},
+		{name: "C18_S7_sweep_racing_a_completion_at_the_lease_end", clocks: realClock, run: raceSweepComplete},
+		{name: "C18_R2_sweep_racing_a_renewal_at_the_lease_end", clocks: realClock, run: raceSweepRenew},
+		{name: "S14_S7_cancel_racing_complete", clocks: realClock, run: raceCancelComplete},
+		{name: "S14_C6_cancel_racing_claims", clocks: realClock, run: raceCancelClaim},
 	}
 }
 
