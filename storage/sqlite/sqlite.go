@@ -166,6 +166,9 @@ func (c Config) dsn(readOnly bool) string {
 		"busy_timeout(" + strconv.FormatInt(c.BusyTimeout.Milliseconds(), 10) + ")",
 		"journal_mode(WAL)",
 		"synchronous(" + c.Synchronous + ")",
+		// On macOS, plain fsync does not flush the drive cache. Other systems ignore these.
+		"fullfsync(ON)",
+		"checkpoint_fullfsync(ON)",
 		"temp_store(MEMORY)",
 		"cache_size(-32768)",
 		// Checkpoint every 16 MiB, so that a page modified by many commits is copied only once.

@@ -99,3 +99,16 @@ func TestClock_IsExactToTheMillisecond(t *testing.T) {
 	require.GreaterOrEqual(t, now.UnixMilli(), before)
 	require.LessOrEqual(t, now.UnixMilli(), time.Now().UnixMilli())
 }
+
+// On macOS, only F_FULLFSYNC flushes the drive's write cache. Readers need it too, because the
+// last connection to close runs a checkpoint.
+func TestD9_FullFsyncIsEnabled(t *testing.T) {
+	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
+	for _, readOnly := range []bool{false, true} {
+		for _, pragma := range []string{"fullfsync", "checkpoint_fullfsync"} {
+			var enabled bool
+			require.NoError(t, openDB(t, s, readOnly).QueryRowContext(t.Context(), "PRAGMA "+pragma).Scan(&enabled))
+			require.True(t, enabled, "%s, readOnly=%v", pragma, readOnly)
+		}
+	}
+}
