@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	driversqlite "modernc.org/sqlite"
 )
 
 // directDBs caches the handles returned by openDB.
@@ -33,4 +34,43 @@ func openDB(t testing.TB, s *Store, readOnly bool) *sql.DB {
 		require.NoError(t, db.Close())
 	})
 	return db
+}
+
+// pagesRead returns the number of database pages that the store's connections access during fn.
+func pagesRead(t *testing.T, s *Store, fn func()) int {
+	t.Helper()
+	total := func() (pages int) {
+		s.writer.mu.Lock()
+		defer s.writer.mu.Unlock()
+		for s.writer.running {
+			s.writer.idle.Wait()
+		}
+		sessions := []*session{s.writer.session}
+		for range cap(s.readers) {
+			c := <-s.readers
+			s.readers <- c
+			if c != nil {
+				sessions = append(sessions, c)
+			}
+		}
+		for _, c := range sessions {
+			for _, op := range []driversqlite.DBStatusOp{driversqlite.DBStatusCacheHit, driversqlite.DBStatusCacheMiss} {
+				n, _, err := c.conn.(driversqlite.DBStatus).Status(op, false)
+				require.NoError(t, err)
+				pages += n
+			}
+		}
+		return pages
+	}
+	before := total()
+	fn()
+	return total() - before
+}
+
+// scaled returns n, or a twentieth of n with -short.
+func scaled(n int) int {
+	if testing.Short() {
+		return n / 20
+	}
+	return n
 }

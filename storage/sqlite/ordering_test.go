@@ -89,7 +89,7 @@ func TestO9_KeysThatArePutRight(t *testing.T) {
 		head      int // expected head position, none, or gone if the key is deleted
 		blocked   bool
 	}{
-		{name: "right", mode: skip, rows: []keyRow{live(placeReady), behind}, head: 20},
+		{name: "correct head", mode: skip, rows: []keyRow{live(placeReady), behind}, head: 20},
 		{name: "delayed head", mode: skip, rows: []keyRow{live(placeDelayed), behind}, head: 20},
 		{name: "idle", mode: skip, head: gone},
 		{name: "idle after a dead message", mode: skip, dead: storage.StateDead, head: gone},
@@ -204,60 +204,51 @@ func fillKey(t *testing.T, s *Store, queueID int32, key string, n int) {
 	require.NoError(t, err)
 }
 
-// TestO8_CostOfAnotherKey compares the time of a whole cycle of one message of a key on an
-// empty table with that beside a key of very many that are parked. The bound is far above the
-// noise and far below a walk over them.
+// A key with many parked messages at most triples the pages read to process another key's message.
 func TestO8_CostOfAnotherKey(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills 200,000 rows")
-	}
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "cost", storage.OrderingSkipDead)
 	empty := costOfKey(t, s, q.ID)
-	fillKey(t, s, q.ID, "parked", 200_000)
-	// What was written so far is not what is measured.
-	_, err := openDB(t, s, false).ExecContext(t.Context(), "PRAGMA wal_checkpoint(TRUNCATE)")
-	require.NoError(t, err)
+	fillKey(t, s, q.ID, "parked", scaled(200_000))
 	parked := costOfKey(t, s, q.ID)
-	t.Logf("a cycle of one keyed message: empty %v, 200k of another key %v", empty, parked)
-	require.Less(t, parked, 3*empty+20*time.Millisecond)
+	t.Logf("pages per cycle: empty %d, with a large key %d", empty, parked)
+	require.LessOrEqual(t, parked, 3*empty)
 
-	// The crowded key itself moves on at the cost of one message.
-	moved := make([]time.Duration, 11)
+	// Advancing the large key itself is just as cheap.
+	moved := make([]int, 11)
 	for i := range moved {
 		var head int64
 		require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(), "SELECT min(position) FROM message").Scan(&head))
-		start := time.Now()
-		res, err := s.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: storage.Ref{QueueID: q.ID, Position: head}})
-		moved[i] = time.Since(start)
-		require.NoError(t, err)
-		require.True(t, res.Ready)
+		moved[i] = pagesRead(t, s, func() {
+			res, err := s.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: storage.Ref{QueueID: q.ID, Position: head}})
+			require.NoError(t, err)
+			require.True(t, res.Ready)
+		})
 	}
-	t.Logf("a cancel of the head of 200k: %v", slices.Min(moved))
-	require.Less(t, slices.Min(moved), 3*empty+20*time.Millisecond)
+	t.Logf("pages to cancel the head: %d", slices.Min(moved))
+	require.LessOrEqual(t, slices.Min(moved), 3*empty)
 	st, err := s.QueueStats(t.Context(), q.ID)
 	require.NoError(t, err)
-	require.EqualValues(t, 199_989, st.Blocked)
+	require.EqualValues(t, scaled(200_000)-11, st.Blocked)
 }
 
-// costOfKey is the best of some cycles of one message of a key of its own: what others do on
-// the machine makes some of them slower, and none quicker.
-func costOfKey(t *testing.T, s *Store, queueID int32) time.Duration {
+// costOfKey returns the fewest pages read by an enqueue, claim and complete of one keyed message.
+func costOfKey(t *testing.T, s *Store, queueID int32) int {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())
-	var took []time.Duration
+	var pages []int
 	for i := range 11 {
-		start := time.Now()
-		_, err := s.Enqueue(ctx, storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: queueID, OrderingKey: fmt.Sprint("other ", i%3)}}})
-		require.NoError(t, err)
-		c, err := s.Claim(ctx, storage.ClaimParams{QueueID: queueID, Calls: []storage.ClaimCall{{Max: 10, Lease: time.Hour}}})
-		require.NoError(t, err)
-		require.Len(t, c.Calls[0].Messages, 1)
-		m := c.Calls[0].Messages[0]
-		st, err := s.Settle(ctx, storage.SettleParams{Items: []storage.Settlement{{Ref: m.Message.Ref, Token: m.Token, Action: storage.ActionComplete}}})
-		require.NoError(t, err)
-		require.Equal(t, storage.ItemApplied, st.Items[0].Status)
-		took = append(took, time.Since(start))
+		pages = append(pages, pagesRead(t, s, func() {
+			_, err := s.Enqueue(ctx, storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: queueID, OrderingKey: fmt.Sprint("other ", i%3)}}})
+			require.NoError(t, err)
+			c, err := s.Claim(ctx, storage.ClaimParams{QueueID: queueID, Calls: []storage.ClaimCall{{Max: 10, Lease: time.Hour}}})
+			require.NoError(t, err)
+			require.Len(t, c.Calls[0].Messages, 1)
+			m := c.Calls[0].Messages[0]
+			st, err := s.Settle(ctx, storage.SettleParams{Items: []storage.Settlement{{Ref: m.Message.Ref, Token: m.Token, Action: storage.ActionComplete}}})
+			require.NoError(t, err)
+			require.Equal(t, storage.ItemApplied, st.Items[0].Status)
+		}))
 	}
-	return slices.Min(took)
+	return slices.Min(pages)
 }

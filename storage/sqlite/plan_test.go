@@ -231,49 +231,47 @@ func TestQueriesShareTheClock(t *testing.T) {
 	}
 }
 
-// TestC12_CostOfAClaim compares the time of a claim of one ready message on an empty table
-// with one among very many that are not claimable. The bound is far above the noise and far
-// below a walk over them, which takes over 50 ms.
+// A claim among many delayed or leased messages reads at most three times as many pages as one on
+// an empty table.
 func TestC12_CostOfAClaim(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills 400,000 rows")
-	}
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "cost", storage.QueueSettings{CompletedRetention: time.Hour}, 0)
 	require.NoError(t, err)
 	empty := costOfClaim(t, s, q.ID, nil)
-	fill(t, s, q.ID, 300_000, time.Hour)
+	fill(t, s, q.ID, scaled(300_000), time.Hour)
 	delayed := costOfClaim(t, s, q.ID, nil)
 
-	fill(t, s, q.ID, 100_000, 0)
-	for range 100 {
+	fill(t, s, q.ID, scaled(100_000), 0)
+	for range scaled(100) {
 		_, err = s.Claim(t.Context(), storage.ClaimParams{QueueID: q.ID, Calls: []storage.ClaimCall{{Max: 1000, Lease: time.Hour}}})
 		require.NoError(t, err)
 	}
+	time.Sleep(2 * time.Millisecond) // the cursor must be later than the leased rows
 	now, err := s.Now(t.Context())
 	require.NoError(t, err)
-	warmUp := costOfClaim(t, s, q.ID, nil)
+	noCursor := costOfClaim(t, s, q.ID, nil)
 	leased := costOfClaim(t, s, q.ID, []storage.ScanCursor{{ReadyTime: now}})
-	t.Logf("claim of one: empty %v, 300k delayed %v, 100k leased with a hint %v, without %v", empty, delayed, leased, warmUp)
-	require.Less(t, delayed, 3*empty+20*time.Millisecond)
-	require.Less(t, leased, 3*empty+20*time.Millisecond)
+	t.Logf("pages per claim: empty %d, delayed %d, leased %d, leased without cursor %d", empty, delayed, leased, noCursor)
+	require.Greater(t, noCursor, 3*empty, "the measurement must detect a scan")
+	require.LessOrEqual(t, delayed, 3*empty)
+	require.LessOrEqual(t, leased, 3*empty)
 }
 
-// costOfClaim is the median of some claims of one message each.
-func costOfClaim(t *testing.T, s *Store, queueID int32, hints []storage.ScanCursor) time.Duration {
+// costOfClaim returns the median number of pages read by a single-message claim.
+func costOfClaim(t *testing.T, s *Store, queueID int32, cursors []storage.ScanCursor) int {
 	t.Helper()
-	var took []time.Duration
+	var pages []int
 	for range 11 {
 		_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: queueID}}})
 		require.NoError(t, err)
-		start := time.Now()
-		c, err := s.Claim(t.Context(), storage.ClaimParams{
-			QueueID: queueID, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Hour}}, ScanFrom: hints,
-		})
-		took = append(took, time.Since(start))
-		require.NoError(t, err)
-		require.Len(t, c.Calls[0].Messages, 1)
+		pages = append(pages, pagesRead(t, s, func() {
+			c, err := s.Claim(t.Context(), storage.ClaimParams{
+				QueueID: queueID, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Hour}}, ScanFrom: cursors,
+			})
+			require.NoError(t, err)
+			require.Len(t, c.Calls[0].Messages, 1)
+		}))
 	}
-	slices.Sort(took)
-	return took[len(took)/2]
+	slices.Sort(pages)
+	return pages[len(pages)/2]
 }

@@ -29,22 +29,18 @@ func TestNameless(t *testing.T) {
 	}
 }
 
-// TestNameless_EveryStatement means the same without the numbers: SQLite counts as many
-// parameters as we do.
+// SQLite must agree with stripParamNumbers on the number of parameters in every statement.
 func TestNameless_EveryStatement(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
-	c, err := s.openWriter(t.Context())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, c.close()) }()
-	for q := range c.queries {
-		st, err := c.prepared(t.Context(), q)
-		if err != nil {
-			continue // client transaction statements may need substitution first
+	for q, text := range s.queries {
+		text, order := nameless(text)
+		values := make([]any, len(order))
+		_, err := openDB(t, s, false).ExecContext(t.Context(), "EXPLAIN "+text, values...)
+		require.NoError(t, err, q)
+		if len(values) > 0 {
+			_, err = openDB(t, s, false).ExecContext(t.Context(), "EXPLAIN "+text, values[1:]...)
+			require.Error(t, err, "%s accepts too few arguments", q)
 		}
-		values := make([]any, 64)
-		bound, err := st.bind(values)
-		require.NoError(t, err)
-		require.Len(t, bound, len(st.order))
 	}
 }
 
