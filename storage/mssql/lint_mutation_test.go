@@ -50,7 +50,7 @@ func TestLintDetectsStatementDefects(t *testing.T) {
 		{"extra statement", "cancel_request", "SELECT @@ROWCOUNT", "DELETE FROM queuebox.message WHERE id = @id; SELECT @@ROWCOUNT", "statement kinds are UPDATE DELETE SELECT"},
 		{"every column", "queue_get", "{{queue_columns}}", "*", "SELECT *"},
 		{"isolation level not restored", "message_live", "\nSET TRANSACTION ISOLATION LEVEL READ COMMITTED;", "", "isolation level not restored"},
-		{"no index named", "queue_get", "Leans on queue_name.", "", "the header comment names no index"},
+		{"no index named", "queue_get", "Index: queue_name.", "", "the header comment names no index"},
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			whole := readFile(t, c.name)

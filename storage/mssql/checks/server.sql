@@ -1,5 +1,6 @@
--- What Open asks of the server and the database. One row. The own database can always be seen
--- in sys.databases, and is found by its name there: on Azure SQL DB_ID() counts otherwise.
+-- Returns the server and database properties that Open checks. The current database is always
+-- visible in sys.databases. It is matched by name because DB_ID() can differ from database_id on
+-- Azure SQL.
 SELECT CAST(SERVERPROPERTY('EngineEdition') AS int) AS edition,
     CAST(SERVERPROPERTY('ProductVersion') AS nvarchar(128)) AS product,
     @@VERSION AS version,

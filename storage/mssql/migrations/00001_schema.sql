@@ -1,16 +1,16 @@
--- The layout of QueueBox on SQL Server; docs/reference/engines.md has the reasons. Everything lies in
--- the schema queuebox, which Migrate makes first. Durations are microseconds, times are UTC.
+-- The QueueBox schema for SQL Server. Migrate creates the queuebox schema beforehand. Durations are
+-- in microseconds, and times are UTC.
 --
--- Names and keys are varbinary(255), the bytes of their UTF-8: SQL Server pads texts before
--- it compares them, so that 'a' and 'a ' would be one name under every collation (E11). To
--- read one: CAST(name AS varchar(255)).
+-- Names and keys are stored as UTF-8 in varbinary(255), because text comparison ignores trailing
+-- spaces under every collation (E11). To read one, use CAST(name AS varchar(255)).
 --
--- Every index has ALLOW_PAGE_LOCKS = OFF, since READPAST skips rows and waits for pages, and
--- every table LOCK_ESCALATION = DISABLE, since nobody skips a table. An index without page
--- locks cannot be reorganized: rebuild it. There are no foreign keys and no triggers: both
--- read or write other tables under a statement that must not wait, and a trigger makes OUTPUT
--- an error. Whoever writes to a table with a filtered index, such as message, needs
--- QUOTED_IDENTIFIER and ANSI_NULLS on, as every driver has them (sqlcmd: -I).
+-- READPAST skips only row locks, so page locks and lock escalation are disabled everywhere. An
+-- index without page locks cannot be reorganized; rebuild it instead. There are no foreign keys or
+-- triggers: they would access other tables from statements that must not wait, and a trigger would
+-- make OUTPUT fail.
+--
+-- Writing to a table with a filtered index, such as message, requires QUOTED_IDENTIFIER and
+-- ANSI_NULLS. Drivers enable both by default; for sqlcmd, pass -I.
 
 -- +goose Up
 CREATE TABLE queuebox.queue (
@@ -38,8 +38,8 @@ CREATE TABLE queuebox.queue (
 );
 ALTER TABLE queuebox.queue SET (LOCK_ESCALATION = DISABLE);
 
--- One row for each live ordering key; its row lock is the lock of the key. blocked_by is the
--- position of the dead message that blocks the key (O7), as long as that message is there.
+-- One row per ordering key in use. Locking the row locks the key. blocked_by is the position of a
+-- dead message that blocks the key (O7); it has no effect once that message is gone.
 CREATE TABLE queuebox.ordering_key (
     key_id      bigint IDENTITY NOT NULL,
     queue_id    int NOT NULL,
@@ -50,17 +50,17 @@ CREATE TABLE queuebox.ordering_key (
 );
 ALTER TABLE queuebox.ordering_key SET (LOCK_ESCALATION = DISABLE);
 
--- Live messages alone. id is half of the position, rounded down: a position is odd where the
--- message has an ordering key. state: 0 pending, 1 processing, 3 settling. place: 0 ready,
--- 1 delayed, 2 parked behind the head of its key. urgency is the priority with its sign
--- turned. What a claim or a renewal writes stands in no index.
+-- Live (unfinished) messages. The position is 2 * id, plus 1 if the message has an ordering key. No
+-- index includes the lease columns that claims and renewals change. neg_priority is the negated
+-- priority.
+-- state: 0 pending, 1 processing, 3 settling.
+-- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 --
--- The columns that a claim writes have a fixed length, but for worker_id, so that a row
--- hardly grows. Payloads of up to about 8,000 bytes lie in the row, where the claim that
--- returns them finds them. With large payloads, or where row versioning copies them at each
--- write (RCSI, as Azure SQL has it), EXEC sp_tableoption 'queuebox.message', 'large value
--- types out of row', 1 keeps the rows narrow at the cost of one more page for each message;
--- nothing else changes.
+-- Except for worker_id, the columns that a claim writes have a fixed length, so rows barely grow.
+-- Payloads of up to about 8,000 bytes are stored in the row. If payloads are large, or row
+-- versioning copies them on every write (RCSI, the default on Azure SQL), this option keeps rows
+-- narrow at the cost of one more page per message:
+--   EXEC sp_tableoption 'queuebox.message', 'large value types out of row', 1
 CREATE TABLE queuebox.message (
     id                bigint IDENTITY NOT NULL,
     queue_id          int NOT NULL,
@@ -80,7 +80,7 @@ CREATE TABLE queuebox.message (
     payload_bytes     int NOT NULL,
     wire_bytes        bigint NOT NULL,
     cancel_requested  bit NOT NULL CONSTRAINT message_cancel_no DEFAULT 0,
-    -- The mark: what a transaction of the worker has decided (E12).
+    -- The settlement mark: the outcome recorded by a client transaction (E12).
     outcome           smallint NULL,
     mark_action       smallint NULL,
     mark_dead_reason  smallint NULL,
@@ -101,23 +101,24 @@ CREATE TABLE queuebox.message (
     CONSTRAINT message_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
 ALTER TABLE queuebox.message SET (LOCK_ESCALATION = DISABLE);
--- The order of a claim.
+-- Ready messages in claim order.
 CREATE INDEX message_ready ON queuebox.message (queue_id, neg_priority, ready_time, id)
     WHERE stage = 0 WITH (ALLOW_PAGE_LOCKS = OFF);
--- Delayed messages by the time at which they become ready.
+-- Delayed messages by ready time.
 CREATE INDEX message_delayed ON queuebox.message (queue_id, ready_time, id)
     WHERE stage = 1 WITH (ALLOW_PAGE_LOCKS = OFF);
--- Those that wait behind the head of their key.
+-- Messages parked behind the head of their ordering key.
 CREATE INDEX message_parked ON queuebox.message (queue_id, id)
     WHERE stage = 2 WITH (ALLOW_PAGE_LOCKS = OFF);
--- A key has one head: the database itself refuses a second one (O1).
+-- Enforces at most one head per ordering key (O1).
 CREATE UNIQUE INDEX message_head ON queuebox.message (key_id)
     WHERE key_id IS NOT NULL AND stage < 2 WITH (ALLOW_PAGE_LOCKS = OFF);
--- Those of a key, in their order.
+-- The messages of each ordering key, in order.
 CREATE INDEX message_key ON queuebox.message (key_id, stage, id)
     WHERE key_id IS NOT NULL WITH (ALLOW_PAGE_LOCKS = OFF);
 
--- Completed messages. The token makes a row the settlement history of its completion too.
+-- Completed messages. Each row keeps its token and so also serves as the settlement history of the
+-- completion.
 CREATE TABLE queuebox.completed (
     id               bigint NOT NULL,
     queue_id         int NOT NULL,
@@ -134,22 +135,23 @@ CREATE TABLE queuebox.completed (
     last_error       nvarchar(2000) COLLATE Latin1_General_100_BIN2 NULL,
     reason_code      nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL,
     content_type     nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL,
-    -- Empty where there is none: a position is odd where there is one.
+    -- Empty if the message has no ordering key.
     ordering_key     varbinary(255) NOT NULL,
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     result           varbinary(max) NULL,
-    -- Queue and position of the messages that the completion made (S10), as JSON.
+    -- Queue ids and positions of the follow-ups enqueued by the completion (S10), as JSON.
     follow_ups       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
     CONSTRAINT completed_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
 ALTER TABLE queuebox.completed SET (LOCK_ESCALATION = DISABLE);
--- Retention takes the oldest of a queue first.
+-- Lets retention delete the oldest rows first.
 CREATE INDEX completed_finish ON queuebox.completed (queue_id, finish_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 
--- Dead and cancelled messages (state 4 and 5). action is 0 where no settlement ended the message.
+-- Dead (state 4) and cancelled (state 5) messages. action is 0 if the message ended without a
+-- settlement.
 CREATE TABLE queuebox.dead (
     id               bigint NOT NULL,
     queue_id         int NOT NULL,
@@ -178,11 +180,11 @@ CREATE TABLE queuebox.dead (
     CONSTRAINT dead_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
 ALTER TABLE queuebox.dead SET (LOCK_ESCALATION = DISABLE);
--- Retention takes the oldest of a queue and state first.
+-- Lets retention delete the oldest rows first.
 CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 CREATE INDEX dead_queue ON queuebox.dead (queue_id, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 
--- The settlement history of everything but completions (S5).
+-- History of all settlements except completions (S5).
 CREATE TABLE queuebox.settlement (
     id              bigint NOT NULL,
     token           uniqueidentifier NOT NULL,
@@ -197,8 +199,8 @@ CREATE TABLE queuebox.settlement (
 ALTER TABLE queuebox.settlement SET (LOCK_ESCALATION = DISABLE);
 CREATE INDEX settlement_time ON queuebox.settlement (queue_id, settle_time) WITH (ALLOW_PAGE_LOCKS = OFF);
 
--- Idempotency keys of messages that have one. position is 0 only inside the transaction that
--- inserts the row.
+-- Maps each idempotency key to its message. position is 0 only within the transaction that inserts
+-- the row.
 CREATE TABLE queuebox.idempotency_key (
     queue_id      int NOT NULL,
     name          varbinary(255) NOT NULL,
@@ -209,9 +211,9 @@ CREATE TABLE queuebox.idempotency_key (
 );
 ALTER TABLE queuebox.idempotency_key SET (LOCK_ESCALATION = DISABLE);
 
--- One row for each claim call that has an id and got messages (C14). held is position
--- (8 bytes, big-endian) and token (16 bytes) of each message. Clustered by time, since ids are
--- random and Maintain removes the oldest.
+-- One row per Claim call that had a claim id and received messages, for claim replay (C14). held
+-- contains the position (8 bytes, big-endian) and token (16 bytes) of each message. The table is
+-- clustered by time, because claim ids are random and Maintain deletes the oldest rows.
 CREATE TABLE queuebox.claim_call (
     queue_id    int NOT NULL,
     claim_id    uniqueidentifier NOT NULL,
@@ -224,9 +226,10 @@ CREATE TABLE queuebox.claim_call (
 ALTER TABLE queuebox.claim_call SET (LOCK_ESCALATION = DISABLE);
 CREATE CLUSTERED INDEX claim_call_time ON queuebox.claim_call (claim_time, queue_id) WITH (ALLOW_PAGE_LOCKS = OFF);
 
--- One row for each queue that ever had a limit (L1, L2); its row lock is that of the limit.
--- rate and full_ns are the bucket of max_claims_per_second. in_flight says that leases are
--- counted, since set_time; those that were granted before are looked for at fill_time.
+-- One row per queue that has ever had a limit (L1, L2). Claims lock the row to serialize limit
+-- checks. rate and full_ns are the max_claims_per_second token bucket. in_flight is true if leases
+-- have been counted since set_time. fill_time is when a claim next searches for leases granted
+-- before that.
 CREATE TABLE queuebox.claim_limit (
     queue_id   int NOT NULL,
     in_flight  bit NOT NULL,
@@ -238,9 +241,8 @@ CREATE TABLE queuebox.claim_limit (
 );
 ALTER TABLE queuebox.claim_limit SET (LOCK_ESCALATION = DISABLE);
 
--- Which messages of a queue with max_in_flight may be leased (L1); the row of the message
--- decides. A slot whose message is not leased any more is given to the next one, so rows are
--- written in place and there are no more of them than leases at a time.
+-- Messages that may be leased in a queue with max_in_flight (L1). The message row is authoritative.
+-- Stale slots are reused in place, so a queue has no more slots than its peak number of leases.
 CREATE TABLE queuebox.claim_slot (
     queue_id  int NOT NULL,
     slot      int NOT NULL,
@@ -249,7 +251,7 @@ CREATE TABLE queuebox.claim_slot (
 );
 ALTER TABLE queuebox.claim_slot SET (LOCK_ESCALATION = DISABLE);
 
--- The counts of each queue as they were last taken.
+-- The most recent message counts of each queue.
 CREATE TABLE queuebox.queue_stats (
     queue_id       int NOT NULL,
     as_of          datetime2(6) NOT NULL,
@@ -265,9 +267,9 @@ CREATE TABLE queuebox.queue_stats (
 );
 ALTER TABLE queuebox.queue_stats SET (LOCK_ESCALATION = DISABLE);
 
--- Whose turn it is to count (1): one server at a time, until it has ended or has not been heard
--- of for a few seconds. The other two rows are only locked: 2 by who removes what has passed
--- its retention, 3 by who makes a queue.
+-- Limits jobs to one replica at a time. Row 1 is a lease for counting messages, which expires after
+-- a few seconds unless renewed. Rows 2 (retention) and 3 (queue creation) are used only as row
+-- locks.
 CREATE TABLE queuebox.job_lock (
     id          int NOT NULL,
     next_time   datetime2(6) NOT NULL,
@@ -280,7 +282,7 @@ INSERT INTO queuebox.job_lock (id, next_time, held_until)
 VALUES (1, '1970-01-01T00:00:00', '1970-01-01T00:00:00'), (2, '1970-01-01T00:00:00', '1970-01-01T00:00:00'),
     (3, '1970-01-01T00:00:00', '1970-01-01T00:00:00');
 
--- What transactions of others enqueue (E12); the server places it after the commit.
+-- Messages enqueued by client transactions and not yet ingested (E12).
 CREATE TABLE queuebox.incoming (
     id               bigint IDENTITY NOT NULL,
     queue_id         int NOT NULL,
@@ -297,31 +299,29 @@ CREATE TABLE queuebox.incoming (
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
-    -- Why the row can never become a message; null while it may.
+    -- The reason that ingest rejected the row, or NULL if it has not been rejected.
     refused          nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     CONSTRAINT incoming_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
 ALTER TABLE queuebox.incoming SET (LOCK_ESCALATION = DISABLE);
 
--- Which messages transactions of others have marked (E12).
+-- Messages that client transactions have settled and the server has not yet finished (E12).
 CREATE TABLE queuebox.marked (
     seq       bigint IDENTITY NOT NULL,
     queue_id  int NOT NULL,
     id        bigint NOT NULL,
-    -- The ordering key of the message, so that it is locked before the message is looked at.
+    -- The message's ordering key, which must be locked before the message is read.
     key_id    bigint NULL,
     CONSTRAINT marked_seq PRIMARY KEY CLUSTERED (seq) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
 ALTER TABLE queuebox.marked SET (LOCK_ESCALATION = DISABLE);
 
--- What transactions of others run (E12). The procedures and the tables have one owner, so a
--- role that may execute them needs no other right, and cannot read the tokens of others. They are
--- called in a transaction that is open, at any isolation level; docs/guides/client-transactions.md tells
--- the rest. Their hints make each read lock or not lock as READ COMMITTED does, so that at
--- SERIALIZABLE nothing of a neighbour is held.
+-- Procedures for client transactions (E12); see docs/guides/client-transactions.md. Through
+-- ownership chaining a client needs only EXECUTE and cannot read other workers' tokens. They work
+-- in an open transaction at any isolation level. Table hints make every read lock as in READ
+-- COMMITTED, so SERIALIZABLE takes no range locks on other messages.
 
--- The message and the token that the wire names: base 32, five bits a letter, so that eight
--- letters are five bytes. What no server made names nothing: null.
+-- Decodes a base32 message id and claim token. The outputs are NULL if either is malformed.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.decode_claim
     @message_id nvarchar(max), @claim_token nvarchar(max),
@@ -340,7 +340,7 @@ BEGIN
         SELECT @value = 0, @n = 1;
         WHILE @n <= 8
         BEGIN
-            -- The letters leave i, l, o and u out.
+            -- The alphabet omits i, l, o and u.
             SET @digit = UNICODE(SUBSTRING(@text, @letters + @n, 1));
             SET @digit = CASE
                 WHEN @digit BETWEEN 48 AND 57 THEN @digit - 48
@@ -355,21 +355,26 @@ BEGIN
         END;
         SELECT @bytes = @bytes + SUBSTRING(CAST(@value AS binary(8)), 4, 5), @letters = @letters + 8;
     END;
-    -- As text the bytes of a token stand in their order; as bytes three of its groups would be turned.
+    -- Convert through text, because a cast from binary would reverse the bytes of the first three
+    -- groups.
     SET @hex = CONVERT(char(32), SUBSTRING(@bytes, 16, 16), 2);
     SELECT @queue_id = CAST(SUBSTRING(@bytes, 1, 4) AS int), @position = CAST(SUBSTRING(@bytes, 5, 8) AS bigint),
         @token = CAST(STUFF(STUFF(STUFF(STUFF(@hex, 21, 0, '-'), 17, 0, '-'), 13, 0, '-'), 9, 0, '-') AS uniqueidentifier);
 END;
 -- +goose StatementEnd
 
--- The mark: 1 completes, 2 retries, 3 dead-letters. The row is locked first, and the fence (id,
--- state, token, lease) is judged of the row that the lock returned, by a clock that is read
--- after it (S13); at SNAPSHOT a row that has changed since fails the update (3960), and the
--- transaction is to be run again. State 3 takes the message out of every other fence; a lease
--- that never ends is the second lock. Every value that the server needs to finish is decided
--- here. The row of marked comes first: a mark without a settlement does nothing, and a
--- settlement without a mark would never be finished. No row: the claim is lost, roll back.
--- Leans on the primary keys.
+-- Writes a settlement mark. The action is 1 (complete), 2 (retry) or 3 (dead-letter). If no row is
+-- returned, the claim is lost and the client must roll back.
+--
+-- It locks the message, reads the clock and then checks the fence: id, state, token and lease
+-- (S13). At SNAPSHOT isolation a concurrent change raises error 3960, and the client must retry the
+-- transaction. State 3 makes every other fence fail, and the maximal lease end is a second
+-- safeguard. The mark stores every value that the server needs to finish the settlement.
+--
+-- The marked row is inserted first, in case the client commits after an error. A stray marked row
+-- is harmless, but a settling message without one would never be finished.
+--
+-- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.mark_settlement
     @queue_id int, @action int, @max_result bigint, @message_id nvarchar(max), @claim_token nvarchar(max),
@@ -419,7 +424,7 @@ BEGIN
             SET @delay_us = CASE WHEN @delay_ms < 0 THEN 0 WHEN @delay_ms > 315360000000 THEN 315360000000 ELSE @delay_ms END * 1000;
         ELSE IF @outcome = 2
         BEGIN
-            -- The policy of the queue, as for a Retry without a delay.
+            -- A retry without an explicit delay uses the queue's retry policy.
             SELECT @retry_min = q.retry_min_us, @retry_max = q.retry_max_us, @multiplier = q.retry_multiplier, @jitter = q.retry_jitter
             FROM queuebox.queue AS q WITH (READCOMMITTEDLOCK)
             WHERE q.queue_id = @queue_id;
@@ -432,8 +437,9 @@ BEGIN
             END;
         END;
         SET @available = DATEADD(microsecond, CAST(@delay_us % 1000000 AS int), DATEADD(second, CAST(@delay_us / 1000000 AS int), @now));
-        -- At most 2000 bytes of UTF-8, cut where a character begins (S9). What is too long by so
-        -- many bytes is so by a third of it in characters at least, and half of a pair goes too.
+        -- Truncate to 2000 bytes of UTF-8 on a character boundary (S9). A UTF-16 code unit takes at
+        -- most three bytes, so each pass removes a third of the excess. A trailing high surrogate
+        -- is dropped.
         SELECT @over = DATALENGTH(CAST(v.utf8 AS varchar(max))) - 2000
         FROM (SELECT g.error COLLATE Latin1_General_100_BIN2_UTF8 AS utf8
         FROM (SELECT @error AS error) AS g) AS v;
@@ -470,9 +476,9 @@ BEGIN
 END;
 -- +goose StatementEnd
 
--- What a claim was settled as: by a mark whose transaction has committed, or by anybody with
--- this token. No row where it was not settled, or is past the retention of the history.
--- Leans on the primary keys.
+-- Returns how a claim was settled, either by a committed mark or through the API. Returns no row if
+-- the claim was not settled or its history is past retention.
+-- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.read_outcome
     @queue_id int, @message_id nvarchar(max), @claim_token nvarchar(max)
@@ -507,9 +513,10 @@ BEGIN
 END;
 -- +goose StatementEnd
 
--- Enqueues: appends to incoming, and the server makes a message of it after the commit. All but
--- the payload may be null; times are milliseconds since the epoch. What Enqueue refuses, this
--- refuses with a text that names it. Leans on the primary keys.
+-- Appends a message to incoming; the server ingests it after the commit. Only the payload is
+-- required, and times are Unix milliseconds. An invalid argument raises an error that names the
+-- violated rule.
+-- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.enqueue_message
     @queue_id int, @overhead bigint, @max_payload bigint, @payload varbinary(max), @content_type nvarchar(max),
@@ -550,8 +557,8 @@ BEGIN
         FROM (SELECT @content_type AS content_type, @idempotency_key AS idempotency_key, @ordering_key AS ordering_key) AS g) AS v;
     IF @violation IS NULL AND @attributes IS NOT NULL
     BEGIN
-        -- An array has members too, by which it cannot be told from an object; as the member of
-        -- another one it has a type (4, and an object 5; 1 is a text).
+        -- OPENJSON cannot tell a top-level array from an object, so nest the value and read its
+        -- type (1 string, 4 array, 5 object).
         SET @violation = CASE WHEN 5 <> (SELECT w.[type] FROM OPENJSON(N'{"a":' + @attributes + N'}') AS w) THEN N'attributes_not_string_map' END;
         SELECT @count = COUNT(*), @texts = COUNT(CASE WHEN a.[type] = 1 THEN 1 END),
             @bytes = COALESCE(SUM(CAST(DATALENGTH(CAST(a.key_utf8 AS varchar(max))) AS bigint)

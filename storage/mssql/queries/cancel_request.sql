@@ -1,5 +1,5 @@
--- Asks the holder of a message to stop (S14). The caller has the lock of the row.
--- Leans on the primary key and writes no indexed column.
+-- Requests cancellation of a processing message (S14). The caller has locked the row.
+-- Index: primary key.
 UPDATE queuebox.message WITH (ROWLOCK)
 SET cancel_requested = 1
 WHERE id = @id AND queue_id = @queue_id AND state = 1;

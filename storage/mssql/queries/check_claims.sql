@@ -1,5 +1,6 @@
--- Which of the listed claims are not plainly held: their row is gone, another's, or locked by
--- somebody, or their holder was asked to stop. No row for the others. Leans on the primary key.
+-- Returns the listed claims that need attention: the message is no longer processing under that
+-- token, its row is locked, or its cancellation was requested.
+-- Index: primary key.
 SELECT j.ord, m.cancel_requested
 FROM OPENJSON(@list) WITH (ord int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
 LEFT OUTER LOOP JOIN queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK)

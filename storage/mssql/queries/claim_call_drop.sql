@@ -1,5 +1,6 @@
--- Forgets calls that got nothing or are given back, unless a repeat has received what they got
--- (C15). A repeat that is running is waited for. Leans on claim_call_id.
+-- Deletes calls that received no messages or are being unclaimed, unless they have been replayed
+-- (C15). Waits for a replay in progress.
+-- Index: claim_call_id.
 DELETE c
 FROM OPENJSON(@list) WITH (claim_id uniqueidentifier '$[0]') AS j
 INNER LOOP JOIN queuebox.claim_call AS c WITH (ROWLOCK) ON c.queue_id = @queue_id AND c.claim_id = j.claim_id

@@ -1,5 +1,5 @@
--- Notes which messages the calls have got, in rows that this transaction has made. Leans on
--- claim_call_id.
+-- Stores the claims of each call in the row that claim_call_add.sql inserted.
+-- Index: claim_call_id.
 UPDATE c
 SET held = j.held
 FROM OPENJSON(@list) WITH (claim_id uniqueidentifier '$[0]', held varbinary(max) '$[1]') AS j

@@ -1,5 +1,6 @@
--- Notes that a repeat has received the claims of these calls, so that they are never given back
--- (C15). The caller has locked the rows. Leans on claim_call_id.
+-- Marks calls as replayed, after which they cannot be unclaimed (C15). The caller has locked the
+-- rows.
+-- Index: claim_call_id.
 UPDATE c
 SET replayed = 1
 FROM OPENJSON(@list) WITH (claim_id uniqueidentifier '$[0]') AS j

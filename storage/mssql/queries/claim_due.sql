@@ -1,5 +1,6 @@
--- Locks delayed messages whose time has come, the earliest first, and tells which of them are
--- claimable. The time is the one that the look has read. Leans on message_delayed.
+-- Locks the delayed messages that are due, earliest first, and reports whether each is claimable.
+-- Skips locked rows. The current time is the one that claim_poll.sql returned.
+-- Index: message_delayed.
 SELECT TOP (@limit) m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes,
     CAST(CASE WHEN {{claimable}} THEN 1 ELSE 0 END AS bit) AS claimable
 FROM queuebox.message AS m WITH (UPDLOCK, READPAST, ROWLOCK, INDEX (message_delayed))

@@ -1,8 +1,8 @@
--- Locks claimable messages at or after a place in the order of a claim, in that order, and
--- passes over what somebody else has locked (C3, C9, C19). Payloads are not read: what is cut
--- or left is not paid for (C13). The claims of a queue come one after the other, by their
--- application lock.
--- Leans on message_ready, whose order it is; the rows behind the last one are not touched.
+-- Locks up to @limit claimable messages in claim order, starting at the scan cursor (C3, C9, C19).
+-- Skips locked rows. It does not read payloads, because the byte limit may still exclude some rows
+-- (C13). It needs no sort, so it locks no rows past the limit. An application lock serializes the
+-- claims of each queue.
+-- Index: message_ready.
 SELECT TOP (@limit) m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, CAST(1 AS bit) AS claimable
 FROM queuebox.message AS m WITH (UPDLOCK, READPAST, ROWLOCK, INDEX (message_ready))
 WHERE m.queue_id = @queue_id AND m.stage = 0 AND m.neg_priority >= @neg_priority AND m.neg_priority <= @last_neg_priority

@@ -1,5 +1,5 @@
--- Moves messages whose delay is over to the ready set, at the listed times. The caller has
--- locked them. Leans on the primary key; the loop over the list never scans.
+-- Moves due messages to the ready set with the listed ready times. The caller has locked the rows.
+-- Index: primary key.
 UPDATE m
 SET stage = 0, ready_time = j.ready_time
 FROM OPENJSON(@list) WITH (id bigint '$[0]', ready_time datetime2(6) '$[1]') AS j

@@ -1,8 +1,8 @@
--- Whether there is anything to claim, without a lock that lasts (C11): the queue, the earliest of
--- its delayed messages, the first claimable message at or after a place in the order of a claim,
--- and how many of the claim ids were used before (C14). What somebody has locked is passed over:
--- a claim could not have it either.
--- Leans on the primary keys, message_delayed and message_ready, whose order it is.
+-- Checks for work before a claim opens a transaction (C11). Returns the queue's settings, the
+-- earliest delayed ready time, the first claimable message from the scan cursor onwards, and how
+-- many of @claim_ids are already recorded (C14). Keeps no locks. Skips locked messages, as the
+-- claim would.
+-- Indexes: primary keys, message_delayed, message_ready.
 SELECT {{now}} AS now, q.paused, q.max_in_flight, q.max_claims_per_second,
     n.ready_time AS next_ready, f.neg_priority, f.ready_time,
     (SELECT COUNT(*) FROM OPENJSON(@claim_ids) WITH (claim_id uniqueidentifier '$[0]') AS j

@@ -1,5 +1,6 @@
--- Which of the listed claims are still held, and their messages (C14). The four conditions of
--- the fence. A row that somebody else is writing is waited for. Leans on the primary key.
+-- Returns the messages of the listed claims that still pass the fence (C14). Waits for rows that
+-- are being written.
+-- Index: primary key.
 SELECT {{message_columns}}, m.payload
 FROM OPENJSON(@list) WITH (id bigint '$[0]', token uniqueidentifier '$[1]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (READCOMMITTEDLOCK) ON m.id = j.id

@@ -1,6 +1,7 @@
--- Copies messages whose claims hold to the completed ones; the caller has the locks of the rows
--- since an earlier statement, and runs again where not all of them are copied. message_delete
--- removes them in the same transaction. Leans on the primary key.
+-- Copies the listed messages that pass the fence to the completed table. The caller has locked the
+-- rows in an earlier statement and retries if any row fails the fence. message_delete.sql removes
+-- the live rows in the same transaction.
+-- Index: primary key.
 INSERT INTO queuebox.completed ({{copied_columns}},
     id, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error, reason_code,
     ordering_key, result)

@@ -1,6 +1,7 @@
--- Counts the first @limit completed messages of the queues after @after, by queue: how many there
--- are, and how many of those are kept. Leans on completed_finish alone; takes no lock. What is not
--- committed yet is counted as it stands: nobody is waited for.
+-- Scans up to @limit completed messages in the queues after @after. Returns, per queue, how many it
+-- scanned and how many are within retention. Takes no locks. The result may include uncommitted
+-- changes.
+-- Index: completed_finish.
 SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN {{retained_completed}} THEN 1 END) AS retained
 FROM (
     SELECT TOP (@limit) c.queue_id, c.finish_time

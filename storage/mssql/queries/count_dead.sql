@@ -1,6 +1,7 @@
--- Counts the first @limit dead and cancelled messages of the queues after @after, by queue: how
--- many there are, and how many of those are dead and kept. Leans on dead_finish alone; takes no
--- lock. What is not committed yet is counted as it stands: nobody is waited for.
+-- Scans up to @limit dead and cancelled messages in the queues after @after. Returns, per queue,
+-- how many it scanned and how many are dead and within retention. Takes no locks. The result may
+-- include uncommitted changes.
+-- Index: dead_finish.
 SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN m.state = 4 AND {{retained_dead}} THEN 1 END) AS retained
 FROM (
     SELECT TOP (@limit) d.queue_id, d.state, d.finish_time

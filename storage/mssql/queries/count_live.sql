@@ -1,6 +1,6 @@
--- Counts the next @limit live messages after the id @after, by queue. The time @now was read by
--- an earlier statement. Leans on the primary key; takes no lock. What is not
--- committed yet is counted as it stands: nobody is waited for.
+-- Counts up to @limit live messages after id @after, by queue, as of @now. Takes no locks. The
+-- result may include uncommitted changes.
+-- Index: primary key.
 SELECT s.queue_id, {{count_columns}}
 FROM (
     SELECT TOP (@limit) {{count_rows}}

@@ -1,6 +1,6 @@
--- Counts the live messages of one queue. The time @now was read by an earlier statement. Leans on
--- message_ready, message_delayed and message_parked; takes no lock. What is not committed yet is
--- counted as it stands: nobody is waited for.
+-- Counts the live messages of one queue as of @now. Takes no locks. The result may include
+-- uncommitted changes.
+-- Indexes: message_ready, message_delayed, message_parked.
 SELECT s.queue_id, {{count_columns}}
 FROM (
     SELECT {{count_rows}}

@@ -1,4 +1,5 @@
--- Ends the turn; the next one may begin after @rest_us microseconds. Leans on the primary key.
+-- Releases the counting lease. The next count may start in @pause_us microseconds.
+-- Index: primary key.
 UPDATE queuebox.job_lock
 SET holder = NULL, held_until = {{now}}, next_time = DATEADD(microsecond, CAST(@pause_us % 1000000 AS int), DATEADD(second, CAST(@pause_us / 1000000 AS int), {{now}}))
 WHERE id = 1 AND holder = @holder;

@@ -1,6 +1,6 @@
--- The ends of messages that are finished and kept: the state, whether this token was the last,
--- and what it did. It waits for one that is being written, as diagnose_history does.
--- Leans on the primary keys.
+-- Returns how the listed retained messages finished, and whether the given token was their last.
+-- Waits for rows that are being written, as diagnose_history.sql does.
+-- Indexes: primary keys.
 SELECT j.i, CAST(CASE WHEN m.ordering_key = 0x THEN 0 ELSE 1 END AS bit) AS keyed, 2 AS state, CAST(CASE WHEN m.token = j.token THEN 1 ELSE 0 END AS bit) AS token_matches,
     1 AS action, 0 AS dead_reason, m.finish_time, m.follow_ups
 FROM OPENJSON(@list) WITH (i int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j

@@ -1,6 +1,7 @@
--- What tokens did to their messages, as long as the history is kept (S5, S6). It waits for a
--- settlement that is being written, whatever the database's READ_COMMITTED_SNAPSHOT: the live
--- message is gone for those who look already. Leans on the primary keys.
+-- Returns the retained settlements that were made with the listed tokens (S5, S6). It waits for an
+-- uncommitted settlement even with READ_COMMITTED_SNAPSHOT, because diagnose_live.sql already sees
+-- that message as deleted.
+-- Indexes: primary keys.
 SELECT j.i, s.action, s.outcome, s.dead_reason, s.settle_time, s.available_time
 FROM OPENJSON(@list) WITH (i int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
 INNER LOOP JOIN queuebox.settlement AS s WITH (READCOMMITTEDLOCK)

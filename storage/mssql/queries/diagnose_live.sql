@@ -1,6 +1,6 @@
--- The claims of live messages, to say why a fence did not hold. It waits for nobody: a row that
--- somebody else is changing is only told to be locked, and who has its lock can say more.
--- Leans on the primary key.
+-- Returns the current claims and marks of live messages, to explain why claims did not pass the
+-- fence. It never waits: a row that is being written is only reported as locked.
+-- Index: primary key.
 SELECT j.i, o.key_id, CAST(CASE WHEN m.id IS NULL THEN 1 ELSE 0 END AS bit) AS locked,
     COALESCE(m.state, 0) AS state, CAST(CASE WHEN m.token = j.token THEN 1 ELSE 0 END AS bit) AS token_matches,
     COALESCE(m.attempt, 0) AS attempt, m.outcome, m.mark_action, m.mark_dead_reason, m.settle_time, m.mark_delay_us

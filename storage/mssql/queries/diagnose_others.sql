@@ -1,5 +1,5 @@
--- Of which messages another claim was settled (S8), as long as the history is kept.
--- Leans on the primary keys.
+-- Returns the listed messages that have a retained settlement by a different token (S8).
+-- Indexes: primary keys.
 SELECT j.i
 FROM OPENJSON(@list) WITH (i int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
 INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = j.queue_id

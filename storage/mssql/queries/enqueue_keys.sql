@@ -1,8 +1,8 @@
--- Whether a new message of an ordering key stands behind others: a live one, or the dead one
--- that blocks the key (O7). The caller has the locks of the keys since an earlier statement, and
--- without it nobody adds or ends a message of a key: so reading past the locks of its messages
--- finds the right ones, and waits for no claim (NOLOCK).
--- Leans on the primary keys and on message_key.
+-- Reports, for each ordering key, whether a new message must be parked because the key has a live
+-- message or is blocked by a dead one (O7). The caller has locked the keys in an earlier statement,
+-- so no message of theirs can be added or finished. NOLOCK is therefore safe, and it avoids waiting
+-- for claims.
+-- Indexes: primary keys, message_key.
 SELECT k.key_id,
     CAST(CASE WHEN EXISTS (SELECT 1 FROM queuebox.message AS m WITH (NOLOCK) WHERE m.key_id = k.key_id) THEN 1
         WHEN k.blocked_by IS NULL THEN 0

@@ -1,5 +1,6 @@
--- The clock, and what the queues of new messages give to those. No row for a queue that is not
--- there. Settings are read past the locks of who is changing them. Leans on the primary key.
+-- Returns the database clock and the default max_attempts of each listed queue that exists. Uses
+-- NOLOCK so that it never waits for a queue update.
+-- Index: primary key.
 SELECT {{now}} AS now, q.queue_id, q.max_attempts
 FROM OPENJSON(@list) WITH (queue_id int '$[0]') AS j
 INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = j.queue_id

@@ -1,7 +1,7 @@
--- How many messages a claim would take before the given one of a queue, up to 10,001: those
--- that are ready with a larger priority, those of its own in front of it, and delayed ones that
--- are due. What no claim would take is not counted. The given time is the storage clock. It
--- waits for nobody. Leans on message_ready and message_delayed.
+-- Counts the claimable messages that precede the given one in claim order, up to 10,001. Delayed
+-- messages that are due at @now are included. Takes no locks. The result may include uncommitted
+-- changes.
+-- Indexes: message_ready, message_delayed.
 SELECT COUNT(*) AS ahead FROM (
     SELECT TOP (10001) u.one FROM (
         SELECT 1 AS one FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_ready))

@@ -1,6 +1,6 @@
--- What is used up of the limits of a queue (L1, L2): the bucket of its claims, and how many
--- leases are alive. The given time is the storage clock. No row where it never had a limit. It
--- waits for nobody. Leans on the primary keys.
+-- Returns a queue's token bucket and its number of live leases at @now (L1, L2), or no row if it
+-- has never had a limit. Takes no locks. The result may include uncommitted changes.
+-- Indexes: primary keys.
 SELECT l.rate, l.full_ns, (
     SELECT COUNT(*) FROM queuebox.claim_slot AS s WITH (NOLOCK)
     INNER JOIN queuebox.message AS m WITH (NOLOCK) ON m.id = s.id

@@ -1,7 +1,7 @@
--- What keeps a live message from being claimed, but for those in front of it: where it stands,
--- the head of its key where it is parked, and the dead message that blocks the key; the given
--- time is the storage clock. No row where the message is not live. It waits for nobody: what it
--- shows may be about to change. Leans on the primary keys and message_head.
+-- Reports what prevents a live message from being claimed at @now: its stage, the head of its
+-- ordering key and any dead message that blocks the key. Returns no row if the message is not live.
+-- Takes no locks. The result may include uncommitted changes.
+-- Indexes: primary keys, message_head.
 SELECT m.stage, m.state, m.cancel_requested, m.neg_priority, m.ready_time,
     h.id AS head, CASE h.state WHEN 3 THEN 1 ELSE h.state END AS head_state,
     CASE WHEN m.stage = 2 AND q.ordering_mode = 2 THEN (

@@ -1,5 +1,6 @@
--- Copies marked messages to the completed ones, as complete_copy does; message_delete removes
--- them in the same transaction, which has the locks of the rows. Leans on the primary key.
+-- Copies messages marked as completed to the completed table. The caller has locked the rows.
+-- message_delete.sql removes the live rows in the same transaction.
+-- Index: primary key.
 INSERT INTO queuebox.completed ({{copied_columns}},
     id, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error, reason_code,
     ordering_key, result)

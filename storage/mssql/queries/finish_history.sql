@@ -1,5 +1,6 @@
--- Appends what the marks of messages say to the history (S5), but for completions, which are
--- their own. The transaction has the locks of the rows. Leans on the primary key.
+-- Appends settlement marks to the history (S5), except completions, which the completed table
+-- records. The caller has locked the rows.
+-- Index: primary key.
 INSERT INTO queuebox.settlement (id, token, queue_id, settle_time, available_time, action, outcome, dead_reason)
 SELECT m.id, m.token, m.queue_id, m.settle_time,
     DATEADD(microsecond, CAST(m.mark_delay_us % 1000000 AS int), DATEADD(second, CAST(m.mark_delay_us / 1000000 AS int), m.settle_time)),

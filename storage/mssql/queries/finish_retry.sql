@@ -1,6 +1,6 @@
--- Puts marked messages back, each ready or delayed as its mark says; nothing becomes claimable
--- before the given time, since a claim may start its scan behind it. The transaction has the
--- locks of the rows. Leans on the primary key.
+-- Returns messages marked for retry to pending, each after the delay in its mark. A ready time is
+-- never in the past, where a scan cursor could skip it. The caller has locked the rows.
+-- Index: primary key.
 UPDATE m
 SET stage = CASE WHEN a.at > @now THEN 1 ELSE 0 END, ready_time = CASE WHEN a.at > @now THEN a.at ELSE @now END,
     last_error = m.mark_error, reason_code = COALESCE(m.mark_reason_code, N''),

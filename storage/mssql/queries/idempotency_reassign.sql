@@ -1,5 +1,6 @@
--- Takes idempotency keys over from messages that are gone or past their retention (E5). The
--- caller has locked the keys and looked. Leans on the primary key.
+-- Reassigns idempotency keys whose messages are gone or past retention (E5). The caller has locked
+-- the keys.
+-- Index: primary key.
 UPDATE k
 SET position = j.position, content_hash = CAST(j.content_hash AS binary(32)), create_time = {{now}}
 FROM OPENJSON(@list) WITH (queue_id int '$[0]', name varbinary(max) '$[1]', position bigint '$[2]',

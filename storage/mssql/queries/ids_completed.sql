@@ -1,6 +1,6 @@
--- The ids of the completed messages of a queue, @limit at most, whichever: where there are more, a
--- list walks over the table. Leans on completed_finish alone; waits for nobody, and what it gives is
--- looked at again.
+-- Returns up to @limit completed message ids of a queue. If there are more, ListMessages scans the
+-- table instead. Takes no locks. It may read uncommitted rows, so the caller rechecks the result.
+-- Index: completed_finish.
 SELECT TOP (@limit) m.id
 FROM queuebox.completed AS m WITH (NOLOCK, INDEX (completed_finish))
 WHERE m.queue_id = @queue_id

@@ -1,6 +1,6 @@
--- The ids of the live messages of a queue, @limit at most, whichever: where there are more, a list
--- walks over the table. Leans on message_ready, message_delayed and message_parked alone; waits for
--- nobody, and what it gives is looked at again.
+-- Returns up to @limit live message ids of a queue. If there are more, ListMessages scans the table
+-- instead. Takes no locks. It may read uncommitted rows, so the caller rechecks the result.
+-- Indexes: message_ready, message_delayed, message_parked.
 SELECT TOP (@limit) s.id
 FROM (
     SELECT m.id FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_ready)) WHERE m.queue_id = @queue_id AND m.stage = 0

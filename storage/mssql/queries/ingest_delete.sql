@@ -1,5 +1,6 @@
--- Removes rows that the transaction has taken: they were placed, or are duplicates.
--- Leans on the primary key.
+-- Deletes incoming rows that have been ingested or found to be duplicates. The caller has locked
+-- the rows.
+-- Index: primary key.
 DELETE i FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.incoming AS i WITH (ROWLOCK) ON i.id = j.id
 OPTION (FORCE ORDER);

@@ -1,5 +1,6 @@
--- The first row that is there, committed or not; where somebody has it locked, it fails at once.
--- Walks the primary key from the given id on.
+-- Returns the first incoming row from the given id onwards, to advance the scan's lower bound.
+-- Fails at once if that row is locked or uncommitted.
+-- Index: primary key.
 SELECT TOP (1) i.id FROM queuebox.incoming AS i WITH (UPDLOCK, ROWLOCK, NOWAIT, INDEX (incoming_id))
 WHERE i.id >= @from AND i.refused IS NULL
 ORDER BY i.id

@@ -1,4 +1,4 @@
--- Sets aside a row that can never become a message, so that it blocks nothing.
--- Leans on the primary key.
+-- Records why an incoming row cannot be ingested, so that later scans skip it.
+-- Index: primary key.
 UPDATE queuebox.incoming SET refused = @reason WHERE id = @id AND refused IS NULL;
 SELECT @@ROWCOUNT AS changed;

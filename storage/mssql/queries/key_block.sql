@@ -1,5 +1,6 @@
--- Notes which dead message blocks each of the keys, whose locks the caller has: the later one,
--- where another does already. Leans on the primary key; the loop over the list never scans.
+-- Records the dead message that blocks each ordering key. If a key is already blocked, the later
+-- position wins. The caller has locked the keys.
+-- Index: primary key.
 UPDATE k
 SET blocked_by = j.position
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]', position bigint '$[1]') AS j

@@ -1,6 +1,6 @@
--- Those of the keys, each with the position of its dead head, of which the queue blocks a key
--- behind such a one (O7). It waits for nobody: the settings of a queue are read as they stand.
--- Leans on the primary keys.
+-- Returns the listed (ordering key, dead position) pairs whose queue uses BLOCK_ON_DEAD (O7). Uses
+-- NOLOCK so that it never waits for a queue update.
+-- Indexes: primary keys.
 SELECT j.key_id, j.position
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]', position bigint '$[1]') AS j
 INNER LOOP JOIN queuebox.ordering_key AS k WITH (NOLOCK) ON k.key_id = j.key_id

@@ -1,6 +1,7 @@
--- Locks heads that may have to step back, and those that would take their places, unless
--- somebody else has locked them, and tells of each where it stands and whether nobody holds a
--- claim of it. It never waits, so the clock of its start does. Leans on the primary key.
+-- Locks current and prospective heads of ordering keys, and returns the stage of each and whether
+-- it is unleased. Skips locked rows. It never waits, so the statement's start time is accurate
+-- enough.
+-- Index: primary key.
 SELECT m.id, m.stage,
     CAST(CASE WHEN m.state = 0 OR (m.state = 1 AND m.lease_end <= {{now}}) THEN 1 ELSE 0 END AS bit) AS free,
     {{now}} AS now

@@ -1,5 +1,6 @@
--- The next ordering keys in the order of their ids. It waits for nobody: what is found is
--- looked at again under the lock of the key. Walks the primary key.
+-- Returns up to @limit ordering keys after id @after. It may read uncommitted rows, so the caller
+-- rechecks the result.
+-- Index: primary key.
 SELECT TOP (@limit) k.key_id, k.queue_id
 FROM queuebox.ordering_key AS k WITH (NOLOCK)
 WHERE k.key_id > @after

@@ -1,6 +1,6 @@
--- Takes heads back behind others of their keys. It comes before key_promote, since a key has
--- one head at a time. The caller has the locks of the rows. Leans on the primary key; the loop
--- over the list never scans.
+-- Parks the listed heads. Must run before key_promote.sql, because a key can have only one head.
+-- The caller has locked the rows.
+-- Index: primary key.
 UPDATE m
 SET stage = 2
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

@@ -1,6 +1,6 @@
--- Makes messages the heads of their keys, ready at their own time or now, whichever is later
--- (O6). The caller has the locks of the rows. message_head refuses a second head.
--- Leans on the primary key; the loop over the list never scans.
+-- Makes the listed messages the heads of their ordering keys. A ready time in the past becomes now
+-- (O6). The caller has locked the rows.
+-- Index: primary key.
 UPDATE m
 SET stage = CASE WHEN m.ready_time > @now THEN 1 ELSE 0 END,
     ready_time = CASE WHEN m.ready_time > @now THEN m.ready_time ELSE @now END

@@ -1,10 +1,9 @@
--- How ordering keys stand: what is noted to block each and whether it still does, its head and
--- whether somebody holds that, and the first of those that are parked. It waits for nobody: the
--- caller has the lock of the key, without which nobody adds, ends or moves a message of it, so
--- reading past the locks of messages finds the right ones (NOLOCK); whoever looks without the
--- lock looks again under it. A head that somebody has locked counts as one that nobody holds,
--- and key_heads, which cannot have its lock, tells.
--- Leans on the primary keys, message_head and message_key, one seek each.
+-- Returns, for each ordering key, its blocking position and whether the block still applies, its
+-- head and whether that is unleased, and its first parked message. Never waits. The caller must
+-- either hold the key lock or recheck the result under it. NOLOCK is safe because adding, finishing
+-- or moving a message requires the key lock. A locked head is reported as unleased; key_heads.sql
+-- then fails to lock it.
+-- Indexes: primary keys, message_head, message_key.
 SELECT k.key_id, k.queue_id, k.blocked_by,
     CAST(CASE WHEN k.blocked_by IS NOT NULL
         AND EXISTS (SELECT 1 FROM queuebox.queue AS q WITH (NOLOCK)

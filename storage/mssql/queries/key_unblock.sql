@@ -1,5 +1,5 @@
--- Forgets what blocked keys, whose locks the caller has. Leans on the primary key; the loop over
--- the list never scans.
+-- Unblocks the listed ordering keys. The caller has locked the keys.
+-- Index: primary key.
 UPDATE k
 SET blocked_by = NULL
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]') AS j

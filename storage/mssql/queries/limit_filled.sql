@@ -1,7 +1,7 @@
--- Notes that the leases were looked for which were granted while nobody counted (L1). A claim
--- that began before max_in_flight was set may commit after, so they are looked for a second and
--- twelve seconds later once more; no statement of a server runs that long. Leans on
--- claim_limit_queue.
+-- Schedules the next search for leases granted before max_in_flight was set (L1). The search is
+-- repeated 1 and 12 seconds after the change, because a claim that started earlier may commit
+-- later. No server statement runs longer than that.
+-- Index: claim_limit_queue.
 UPDATE queuebox.claim_limit
 SET fill_time = CASE
     WHEN {{now}} < DATEADD(second, 1, set_time) THEN DATEADD(second, 1, set_time)

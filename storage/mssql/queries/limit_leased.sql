@@ -1,7 +1,7 @@
--- The messages of a queue that are leased or settling, for the slots that are missing (L1), those
--- too of which a transaction that is open says so: one slot too many is removed by the next
--- claim. Walks the ready messages of the queue, once after max_in_flight was set and twice more.
--- Leans on message_ready; takes no lock.
+-- Returns the processing and settling messages of a queue so that missing slots can be created
+-- (L1). It scans the whole ready set, but runs only three times after max_in_flight is set. Takes
+-- no locks. It may include uncommitted claims; the next claim frees any surplus slot.
+-- Index: message_ready.
 SELECT m.id
 FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_ready))
 WHERE m.queue_id = @queue_id AND m.stage = 0 AND m.state IN (1, 3);

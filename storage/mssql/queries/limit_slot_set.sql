@@ -1,5 +1,5 @@
--- Gives slots whose messages are not leased any more to those that are leased just now (L1). The
--- transaction has the lock of the limit. Leans on claim_slot_number.
+-- Reassigns free slots to newly leased messages (L1). The caller has locked the limit row.
+-- Index: claim_slot_number.
 UPDATE s
 SET id = j.id
 FROM OPENJSON(@list) WITH (slot int '$[0]', id bigint '$[1]') AS j

@@ -1,9 +1,8 @@
--- The slots of a queue with what their messages are, read after the lock of the limit: 2 where
--- the message is leased, settling or locked by somebody, 1 where its lease looks over, 0 where it
--- is neither or gone. A row that somebody has locked, such as an open transaction of a worker, is
--- not waited for: it counts. One that cannot be seen at all is gone, or just being deleted by a
--- server, whose transactions are short: that alone is waited for. Leans on claim_slot_number and
--- message_id.
+-- Returns the slots of a queue. held is 2 if the message is leased or settling, 1 if its lease
+-- appears expired and otherwise 0. The caller has locked the limit row. A locked message counts as
+-- leased, so the statement never waits for a client transaction. It waits only for a row that a
+-- replica is deleting, which is brief.
+-- Indexes: claim_slot_number, message_id.
 SELECT s.slot, s.id,
     CASE WHEN m.id IS NULL AND (o.id IS NOT NULL OR w.id IS NOT NULL) THEN 2
         WHEN m.state = 3 THEN 2

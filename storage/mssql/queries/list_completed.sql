@@ -1,5 +1,6 @@
--- Of the ids @first to @last those that are completed messages of the queue and kept, and are
--- meant, newest first, @limit at most. Leans on the primary key, walked backwards.
+-- Returns up to @limit retained completed messages with ids from @first to @last that match the
+-- filter, newest first.
+-- Index: primary key.
 {{snapshot_read}}
 SELECT TOP (@limit) {{finished_columns}},
     2 AS state, 0 AS dead_reason, m.result, CASE WHEN @payload = 1 THEN m.payload END AS payload

@@ -1,5 +1,6 @@
--- Of the ids @first to @last those that are dead and cancelled messages of the queue and kept, and
--- are meant, newest first, @limit at most. Leans on dead_queue, walked backwards.
+-- Returns up to @limit retained dead and cancelled messages with ids from @first to @last that
+-- match the filter, newest first.
+-- Index: dead_queue.
 {{snapshot_read}}
 SELECT TOP (@limit) {{finished_columns}},
     m.state, m.dead_reason, CAST(NULL AS varbinary(max)) AS result, CASE WHEN @payload = 1 THEN m.payload END AS payload

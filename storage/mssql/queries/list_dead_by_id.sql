@@ -1,5 +1,5 @@
--- Those of the named messages that are dead and cancelled messages of the queue and kept, and are
--- meant. Leans on the primary key.
+-- Returns the listed dead and cancelled messages that are retained and match the filter.
+-- Index: primary key.
 {{snapshot_read}}
 SELECT {{finished_columns}},
     m.state, m.dead_reason, CAST(NULL AS varbinary(max)) AS result, CASE WHEN @payload = 1 THEN m.payload END AS payload

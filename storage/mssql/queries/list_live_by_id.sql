@@ -1,5 +1,5 @@
--- Those of the named messages that are live messages of the queue, and are meant. Leans on
--- the primary key.
+-- Returns the listed live messages that match the filter.
+-- Index: primary key.
 {{snapshot_read}}
 SELECT {{message_columns}},
     CASE WHEN @payload = 1 THEN m.payload END AS payload, {{mark_columns}}

@@ -1,5 +1,5 @@
--- The oldest claim calls after a time and queue, up to another time, in the order of time. The
--- clock was read by an earlier statement. Leans on claim_call_time.
+-- Returns the next page of claim calls made up to @until, oldest first. Skips locked rows.
+-- Index: claim_call_time.
 SELECT TOP (@limit) c.queue_id, c.claim_id, c.claim_time, c.held
 FROM queuebox.claim_call AS c WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, INDEX (claim_call_time))
 WHERE c.claim_time >= @after_time AND c.claim_time <= @until

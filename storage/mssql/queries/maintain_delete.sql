@@ -1,5 +1,6 @@
--- Removes claim calls; one whose claim id was used anew meanwhile has another time and stays. Leans
--- on the primary key.
+-- Deletes the listed claim calls. Matching on claim_time protects a newer call that has reused the
+-- claim id.
+-- Index: primary key.
 DELETE c
 FROM OPENJSON(@list) WITH (queue_id int '$[0]', claim_id uniqueidentifier '$[1]', claim_time datetime2(6) '$[2]') AS j
 INNER LOOP JOIN queuebox.claim_call AS c WITH (ROWLOCK) ON c.queue_id = j.queue_id AND c.claim_id = j.claim_id

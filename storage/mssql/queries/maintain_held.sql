@@ -1,5 +1,5 @@
--- Which of the claim calls have a message whose token is still theirs, leased or settling. Leans on
--- the primary key; takes no lock.
+-- Returns the listed claim calls that still have a processing or settling message. Takes no locks.
+-- Index: primary key.
 SELECT DISTINCT j.n
 FROM OPENJSON(@list) WITH (n int '$[0]', id bigint '$[1]', token uniqueidentifier '$[2]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (NOLOCK) ON m.id = j.id

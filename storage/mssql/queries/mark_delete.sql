@@ -1,4 +1,5 @@
--- Removes marks that the transaction has taken and finished. Leans on the primary key.
+-- Deletes settlement marks that this transaction has locked and applied.
+-- Index: primary key.
 DELETE k FROM OPENJSON(@list) WITH (seq bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.marked AS k WITH (ROWLOCK) ON k.seq = j.seq
 OPTION (FORCE ORDER);

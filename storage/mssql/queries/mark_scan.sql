@@ -1,5 +1,6 @@
--- Which messages committed transactions have marked (E12), with their ordering keys. It passes
--- over what is not committed yet. Walks the primary key from the given number on.
+-- Lists up to @limit committed settlement marks with their ordering keys, starting at @from (E12).
+-- Never waits.
+-- Index: primary key.
 SELECT TOP (@limit) k.seq, k.queue_id, k.id, k.key_id
 FROM queuebox.marked AS k WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, INDEX (marked_seq))
 WHERE k.seq >= @from

@@ -1,4 +1,5 @@
--- A dead or cancelled message that is kept. Leans on the primary keys.
+-- Returns a dead or cancelled message if it is within retention.
+-- Indexes: primary keys.
 {{snapshot_read}}
 SELECT {{finished_columns}},
     m.state, m.dead_reason, CAST(NULL AS varbinary(max)) AS result, CASE WHEN @payload = 1 THEN m.payload END AS payload

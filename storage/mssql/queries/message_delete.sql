@@ -1,5 +1,5 @@
--- Removes live messages that were copied to where finished ones are, in the same transaction,
--- which has the locks of the rows. Leans on the primary key; the loop over the list never scans.
+-- Deletes live messages that this transaction has locked and copied to the completed or dead table.
+-- Index: primary key.
 DELETE m
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id;

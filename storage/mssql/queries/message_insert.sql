@@ -1,8 +1,6 @@
--- Inserts messages and gives their ids. The ids rise in the order of i, which ORDER BY promises
--- for an IDENTITY; the rows of OUTPUT come in any order. The payloads lie one behind the other
--- in @payloads, so that they travel as they are and a statement has one text.
--- Writes the primary key and the one of message_ready, message_delayed and message_parked that
--- the place says, and for a message with an ordering key message_head and message_key.
+-- Inserts messages and returns their ids in no particular order. ORDER BY makes the IDENTITY values
+-- follow the input order. The payloads are concatenated in @payloads, so that they need no encoding
+-- and the statement text is constant.
 INSERT INTO queuebox.message (queue_id, stage, neg_priority, ready_time, create_time, expire_time, key_id, max_attempts,
     payload_bytes, wire_bytes, content_type, idempotency_key, attributes, metadata, payload)
 OUTPUT inserted.id

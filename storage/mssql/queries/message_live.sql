@@ -1,4 +1,5 @@
--- A live message, as everybody sees it. Leans on the primary key.
+-- Returns a live message and its settlement mark.
+-- Index: primary key.
 {{snapshot_read}}
 SELECT {{message_columns}},
     CASE WHEN @payload = 1 THEN m.payload END AS payload, {{mark_columns}}

@@ -1,9 +1,8 @@
--- The state that everybody sees of the listed messages, live or finished and kept; no row for one
--- that is not there or past its retention. A live message is not waited for, whoever holds it
--- (NOLOCK): the caller has the lock of its idempotency key, so that it is there is certain, and
--- only the state may be a moment ahead. It is looked for once more at the end, since one that is
--- redriven moves from the last table to the first.
--- Leans on the primary keys.
+-- Returns the visible state of each listed message that is live or within retention. Live rows are
+-- read with NOLOCK: the caller has locked the idempotency key, so the message exists and only its
+-- state may be uncommitted. The message table is read again at the end, because a concurrent
+-- redrive moves a row from the last table to the first.
+-- Indexes: primary keys.
 SELECT m.id, CASE WHEN m.state <> 3 THEN m.state WHEN m.outcome = 1 THEN 2 WHEN m.outcome = 3 THEN 4
     WHEN m.outcome = 5 THEN 5 ELSE 0 END AS state
 FROM OPENJSON(@list) WITH (queue_id int '$[0]', id bigint '$[1]') AS j

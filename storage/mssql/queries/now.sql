@@ -1,2 +1,2 @@
--- The clock of the database, UTC, as it is stored and compared everywhere.
+-- Returns the database clock in UTC.
 SELECT {{now}} AS now

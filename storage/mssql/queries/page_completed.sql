@@ -1,6 +1,6 @@
--- Where the next page of ids begins that a list looks at: the id that stands @rows rows of the
--- table below @last; no row where there are not so many. It reads ids alone, and waits for
--- nobody. Leans on the primary key.
+-- Returns the boundary of a ListMessages scan: the id @rows rows below @last, counting all queues.
+-- Returns no row on the last page. Takes no locks.
+-- Index: primary key.
 SELECT m.id
 FROM queuebox.completed AS m WITH (NOLOCK, INDEX (completed_id))
 WHERE m.id <= @last

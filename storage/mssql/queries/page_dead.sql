@@ -1,6 +1,6 @@
--- Where the next page of ids begins that a list looks at: the id that stands @rows rows of the
--- queue below @last; no row where there are not so many. It reads ids alone, and waits for
--- nobody. Leans on dead_queue.
+-- Returns the boundary of a ListMessages scan: the id @rows rows below @last in one queue. Returns
+-- no row on the last page. Takes no locks.
+-- Index: dead_queue.
 SELECT m.id
 FROM queuebox.dead AS m WITH (NOLOCK, INDEX (dead_queue))
 WHERE m.queue_id = @queue_id AND m.id <= @last

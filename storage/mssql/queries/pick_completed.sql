@@ -1,6 +1,6 @@
--- Those of the listed completed messages that are kept and meant, in their order. It locks
--- nothing, and passes over what somebody else writes; who moves one looks again.
--- Leans on the primary key.
+-- Returns the listed completed messages that are retained and match the filter. Keeps no locks, so
+-- the statement that changes a message must recheck it. Skips locked rows.
+-- Index: primary key.
 SELECT m.id, m.ordering_key, m.payload_bytes, CAST(0 AS bit) AS blocks
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.completed AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK) ON m.id = j.id

@@ -1,6 +1,7 @@
--- Those of the listed dead and cancelled messages that are kept and meant, in their order, and
--- whether each blocks its ordering key. It locks nothing, and passes over what somebody else
--- writes; who moves one looks again. Leans on the primary keys and ordering_key_name.
+-- Returns the listed dead and cancelled messages that are retained and match the filter, and
+-- whether each blocks its ordering key. Keeps no locks, so the statement that changes a message
+-- must recheck it. Skips locked rows.
+-- Indexes: primary keys, ordering_key_name.
 SELECT m.id, m.ordering_key, m.payload_bytes,
     CAST(CASE WHEN m.ordering_key <> 0x AND EXISTS (SELECT 1 FROM queuebox.ordering_key AS k WITH (NOLOCK)
         WHERE k.queue_id = m.queue_id AND k.name = m.ordering_key AND k.blocked_by = m.id * 2 + 1) THEN 1 ELSE 0 END AS bit) AS blocks

@@ -1,4 +1,4 @@
--- The next completed messages after an id, of all queues: the key of the table is the id alone,
--- and a page is bounded by what it walks over. It waits for nobody; what it finds is judged
--- again. Leans on the primary key.
+-- Returns the next @limit completed ids after @after. It does not filter by queue, so that the
+-- limit bounds the rows scanned. It may read uncommitted rows, so the caller rechecks the result.
+-- Index: primary key.
 SELECT TOP (@limit) m.id FROM queuebox.completed AS m WITH (NOLOCK) WHERE m.id > @after ORDER BY m.id

@@ -1,4 +1,5 @@
--- The next dead and cancelled messages of a queue after an id. It waits for nobody; what it
--- finds is judged again. Leans on dead_queue.
+-- Returns the next @limit dead or cancelled ids of a queue after @after. It may read uncommitted
+-- rows, so the caller rechecks the result.
+-- Index: dead_queue.
 SELECT TOP (@limit) m.id FROM queuebox.dead AS m WITH (NOLOCK, INDEX (dead_queue))
 WHERE m.queue_id = @queue_id AND m.id > @after ORDER BY m.id

@@ -1,6 +1,7 @@
--- Those of the listed live messages that nobody holds and that are meant, in their order:
--- neither processing, whatever the lease says, nor settling. It locks nothing, and passes over
--- what somebody else writes; who moves one looks again. Leans on the primary keys.
+-- Returns the listed pending messages that match the filter. A processing message is excluded even
+-- if its lease has expired. Keeps no locks, so the statement that changes a message must recheck
+-- it. Skips locked rows.
+-- Indexes: primary keys.
 SELECT m.id, COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK) WHERE k.key_id = m.key_id), 0x) AS ordering_key,
     m.payload_bytes, CAST(0 AS bit) AS blocks
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

@@ -1,5 +1,6 @@
--- Locks those of the listed dead and cancelled messages of a queue that nobody else holds, and tells
--- what keys each has. They never change, so nothing is judged again. Leans on the primary key.
+-- Locks the listed dead and cancelled messages and returns their keys. Skips locked rows. Finished
+-- rows never change, so the filter is not rechecked.
+-- Index: primary key.
 SELECT m.id, m.idempotency_key, m.ordering_key
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.dead AS m WITH (UPDLOCK, READPAST, ROWLOCK) ON m.id = j.id

@@ -1,4 +1,4 @@
--- How many queues there are, for the limit of CreateQueue. It is asked for under the lock of
--- queue_turn, so that no two servers make the last one. Leans on
--- queue_name, which it counts whole: there are few queues.
+-- Counts the queues so that CreateQueue can enforce the queue limit. The caller has run
+-- queue_create_lock.sql.
+-- Index: queue_name.
 SELECT COUNT(*) FROM queuebox.queue AS q;

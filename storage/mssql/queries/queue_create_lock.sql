@@ -1,3 +1,3 @@
--- Locks the right to make a queue, so that the limit of their number holds across servers. Leans
--- on the primary key, one row.
+-- Locks the row that serializes queue creation, so that the queue limit holds across replicas.
+-- Index: primary key.
 SELECT t.id FROM queuebox.job_lock AS t WITH (UPDLOCK, ROWLOCK) WHERE t.id = 3;

@@ -1,4 +1,5 @@
--- Queues after a name, in the order of its bytes. Leans on queue_name.
+-- Returns the next page of queues in byte order of their names.
+-- Index: queue_name.
 SELECT TOP (@limit) {{queue_columns}}
 FROM queuebox.queue AS q
 WHERE q.name > COALESCE(@after, 0x)

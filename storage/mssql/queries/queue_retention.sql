@@ -1,5 +1,5 @@
--- Queues in the order of their ids, with what they keep and for how long, and the clock. Leans on
--- the primary key.
+-- Returns the next page of queues with their retention settings and the database clock.
+-- Index: primary key.
 SELECT TOP (@limit) q.queue_id, q.completed_retention_us, q.dead_retention_us, {{now}} AS now
 FROM queuebox.queue AS q
 WHERE q.queue_id > @after

@@ -1,5 +1,5 @@
--- All settings of a queue anew, and the next version. The caller holds its row. Leans on the
--- primary key.
+-- Replaces the settings of a queue and increments its version. The caller has locked the row.
+-- Index: primary key.
 UPDATE queuebox.queue
 SET version = version + 1, paused = @paused, default_lease_us = @default_lease_us, min_lease_us = @min_lease_us,
     max_lease_us = @max_lease_us, max_attempts = @max_attempts, retry_min_us = @retry_min_us,

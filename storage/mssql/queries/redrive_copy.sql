@@ -1,11 +1,13 @@
--- Copies the listed dead messages, which the transaction has locked, to the live ones, each with
--- its id and its attempts, ready so many microseconds after the given time. max_attempts are
--- allowed on top of those made; 0 takes the setting of the queue, where 0 is no limit. An expire
--- time that has passed is dropped, or the message would die at once. One with an ordering key,
--- which the list names, is parked: promote makes it the head where it comes first (O7). A claim
--- that ended by itself (action 0) leaves its token in the row, so that its holder is told that
--- his lease ran out; what was settled stands in the history. IDENTITY_INSERT needs a login that
--- may alter the table, as the one that migrates may. Leans on the primary keys.
+-- Copies the listed dead messages to the message table, each ready delay_us after @now.
+-- @max_attempts is the number of additional attempts; 0 uses the queue's setting. The caller has
+-- locked the rows.
+--
+-- Messages keep their position and attempt count. An expire time in the past is cleared, because
+-- the message would otherwise expire again at once. The token of a claim that was never settled
+-- (action 0) is kept, so that its worker is told that the lease expired. A message with an ordering
+-- key is parked until it is promoted (O7). IDENTITY_INSERT requires ALTER permission on the table.
+--
+-- Indexes: primary keys.
 SET IDENTITY_INSERT queuebox.message ON;
 INSERT INTO queuebox.message ({{copied_columns}},
     id, stage, neg_priority, ready_time, expire_time, key_id, token, attempt, max_attempts, wire_bytes, last_error,

@@ -1,6 +1,7 @@
--- Sets lease ends anew from the clock and touches nothing else but the length (R1, R4). A length
--- of 0 repeats the last one, cut to the maximum. The caller has locked the messages in an earlier
--- statement (S13). Leans on the primary key, writes no index.
+-- Renews the listed claims for lease_us from now (R1, R4). A length of 0 reuses the previous one,
+-- capped at max_us. The caller has locked the rows in an earlier statement (S13). Changes no
+-- indexed column.
+-- Index: primary key.
 UPDATE m
 SET lease_end = DATEADD(microsecond, CAST(l.lease_us % 1000000 AS int),
         DATEADD(second, CAST(l.lease_us / 1000000 AS int), {{now}})),

@@ -1,4 +1,5 @@
--- Deletes dead and cancelled messages that the transaction has locked. Leans on the primary key.
+-- Deletes the listed rows from the dead table. The caller has locked the rows.
+-- Index: primary key.
 DELETE m
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.dead AS m WITH (ROWLOCK) ON m.id = j.id

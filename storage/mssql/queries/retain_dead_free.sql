@@ -1,5 +1,6 @@
--- Frees the idempotency keys of the dead and cancelled messages (E5). The transaction has locked both.
--- Leans on the primary keys.
+-- Deletes the idempotency keys of the listed messages (E5). The caller has locked both the messages
+-- and the keys.
+-- Indexes: primary keys.
 DELETE k
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.dead AS m WITH (ROWLOCK) ON m.id = j.id

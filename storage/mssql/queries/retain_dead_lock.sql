@@ -1,5 +1,6 @@
--- Locks the idempotency keys that name the dead and cancelled messages, those that nobody else has; the
--- transaction has the messages. Leans on the primary keys.
+-- Locks the idempotency keys of the listed messages, skipping locked keys. The caller has locked
+-- the messages.
+-- Indexes: primary keys.
 SELECT m.id
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.dead AS m WITH (ROWLOCK) ON m.id = j.id

@@ -1,5 +1,6 @@
--- The time of the oldest dead messages of a queue from a time on: nothing has to be looked for
--- before that has passed its retention. Leans on dead_finish; takes no lock.
+-- Returns the finish time of a queue's oldest dead message from the given time onwards, which
+-- determines when retention must next run. Takes no locks.
+-- Index: dead_finish.
 SELECT TOP (1) m.finish_time
 FROM queuebox.dead AS m WITH (NOLOCK, INDEX (dead_finish))
 WHERE m.queue_id = @queue_id AND m.state = 4 AND m.finish_time >= @from

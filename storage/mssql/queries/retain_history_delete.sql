@@ -1,4 +1,5 @@
--- Deletes settlements that the transaction has locked. Leans on the primary key.
+-- Deletes the listed settlements. The caller has locked the rows.
+-- Index: primary key.
 DELETE m
 FROM OPENJSON(@list) WITH (id bigint '$[0]', token uniqueidentifier '$[1]') AS j
 INNER LOOP JOIN queuebox.settlement AS m WITH (ROWLOCK) ON m.id = j.id AND m.token = j.token

@@ -1,5 +1,6 @@
--- The time of the oldest settlements of a queue from a time on: nothing has to be looked for
--- before that has passed its retention. Leans on settlement_time; takes no lock.
+-- Returns the time of a queue's oldest settlement from the given time onwards, which determines
+-- when retention must next run. Takes no locks.
+-- Index: settlement_time.
 SELECT TOP (1) m.settle_time
 FROM queuebox.settlement AS m WITH (NOLOCK, INDEX (settlement_time))
 WHERE m.queue_id = @queue_id AND m.settle_time >= @from

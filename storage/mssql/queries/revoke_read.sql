@@ -1,5 +1,6 @@
--- What the decision about a revocation needs, where somebody holds the message. The caller has
--- the lock of the row since an earlier statement. Leans on the primary key.
+-- Returns the values that decide the outcome of a revocation, or no row if the message has no live
+-- lease. The caller has locked the row in an earlier statement.
+-- Index: primary key.
 SELECT {{now}} AS now, m.token, m.worker_id, m.key_id, CAST(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END AS bit) AS head,
     m.cancel_requested, CAST(CASE WHEN m.expire_time <= {{now}} THEN 1 ELSE 0 END AS bit) AS expired,
     m.attempt, m.max_attempts

@@ -1,8 +1,8 @@
--- Copies messages whose claims hold to the dead ones, dead or cancelled, by the action of their
--- workers, with the error and code of it; a Release (4) has none, and leaves those of the try
--- before. The caller has the locks of the rows since an earlier statement, and runs again where
--- not all of them are copied. message_delete removes them in the same transaction.
--- Leans on the primary key.
+-- Copies the listed messages that pass the fence to the dead table, with the worker's action, error
+-- and reason code. A release (action 4) keeps the previous error and reason code. The caller has
+-- locked the rows in an earlier statement and retries if any row fails the fence.
+-- message_delete.sql removes the live rows in the same transaction.
+-- Index: primary key.
 INSERT INTO queuebox.dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
     max_attempts, wire_bytes, last_error, reason_code, ordering_key)

@@ -1,6 +1,7 @@
--- Locks messages by their claims, unless somebody else has locked them, and tells what the
--- decision needs. The clock is that of the start of the statement, which never waits; the
--- statement that writes tests the lease again, under the lock (S13). Leans on the primary key.
+-- Locks the messages of the listed claims and returns the values that decide each outcome. Skips
+-- locked rows. The clock is the statement's start time, so the statement that writes checks the
+-- lease again (S13).
+-- Index: primary key.
 SELECT j.i, {{now}} AS now, m.lease_end, m.key_id, CAST(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END AS bit) AS head,
     m.cancel_requested, CAST(CASE WHEN m.expire_time <= {{now}} THEN 1 ELSE 0 END AS bit) AS expired,
     m.attempt, m.max_attempts

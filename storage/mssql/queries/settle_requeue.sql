@@ -1,7 +1,7 @@
--- Puts messages back after a Retry (2), with the error and code of the try, or a Release (4),
--- with the attempt refunded: ready at once or delayed. The caller has the locks of the rows
--- since an earlier statement, and runs again where not all of them matched.
--- Leans on the primary key.
+-- Returns the listed messages that pass the fence to pending. A retry (action 2) records the error
+-- and reason code, and a release (action 4) refunds the attempt. The caller has locked the rows in
+-- an earlier statement and retries if any row fails the fence.
+-- Index: primary key.
 UPDATE m
 SET state = 0, stage = CASE WHEN j.available > @now THEN 1 ELSE 0 END, ready_time = j.available,
     attempt = m.attempt - CASE WHEN j.action = 4 THEN 1 ELSE 0 END,

@@ -1,4 +1,5 @@
--- Keeps the counts of queues that have none yet. Leans on queue_stats_queue.
+-- Stores the counts of queues that have none yet.
+-- Index: queue_stats_queue.
 INSERT INTO queuebox.queue_stats (queue_id, as_of, ready, delayed_count, blocked, leased, lease_expired, completed, dead, oldest_ready)
 SELECT j.queue_id, @as_of, j.ready, j.delayed_count, j.blocked, j.leased, j.lease_expired, j.completed, j.dead, j.oldest_ready
 FROM OPENJSON(@list) WITH (queue_id int '$[0]', ready bigint '$[1]', delayed_count bigint '$[2]', blocked bigint '$[3]',

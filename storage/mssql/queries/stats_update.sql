@@ -1,5 +1,6 @@
--- Keeps counts where older ones are; those that are younger than @idle_time and the same stay as
--- they are. Leans on queue_stats_queue.
+-- Replaces older stored counts. Unchanged counts are rewritten only if they date from @idle_time or
+-- earlier.
+-- Index: queue_stats_queue.
 UPDATE t
 SET ready = j.ready, delayed_count = j.delayed_count, blocked = j.blocked, leased = j.leased,
     lease_expired = j.lease_expired, completed = j.completed, dead = j.dead, oldest_ready = j.oldest_ready, as_of = @as_of

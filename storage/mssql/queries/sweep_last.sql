@@ -1,5 +1,6 @@
--- The live message that stands @rows messages after the first one after an id; no row where there
--- are not so many. It only bounds a look, so it waits for nobody. Walks message_id.
+-- Returns the end of a sweep page: the message at offset @rows among those after id @after. Returns
+-- no row on the last page. Takes no locks.
+-- Index: message_id.
 SELECT m.queue_id, m.id
 FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_id))
 WHERE m.id > @after

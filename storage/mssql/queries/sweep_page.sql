@@ -1,7 +1,7 @@
--- The messages after one id and up to another that nobody holds, and that are over (ends), or whose
--- lease is over and which a claim may take (W7): @now was read by an earlier statement. Walks the
--- primary key between the two; a row that
--- somebody has locked is looked at the next time.
+-- Scans the ids in (@after, @last] for unleased messages that can no longer be claimed at @now
+-- (terminal), and for claimable messages whose lease has expired (W7). Keeps no locks. Locked rows
+-- are left for the next sweep.
+-- Index: primary key.
 SELECT p.id, p.queue_id, p.key_id, p.payload_bytes, p.ready_time, p.terminal
 FROM (
     SELECT m.id, m.queue_id, m.key_id, m.payload_bytes, m.ready_time, m.state, m.stage,

@@ -1,8 +1,8 @@
--- Locks those of the messages that nobody holds and that end without a settlement, and tells
--- how: all of them as cancelled where @cancel is set, else those that were asked to be cancelled
--- (S14), that have expired (E7), or whose last attempt ran out (C18). What somebody else has
--- locked is passed over, so it never waits, and the clock of its start tells: what was over then
--- is over. Leans on the primary key.
+-- Locks the listed unleased messages that must move to the dead table, and returns their final
+-- state and reason. If @cancel is set, all are cancelled. Otherwise it selects those that have a
+-- cancellation request (S14), have expired (E7) or whose final lease has expired (C18). Skips
+-- locked rows. It never waits, so the statement's start time is accurate enough.
+-- Index: primary key.
 SELECT m.id, m.queue_id, m.key_id, CAST(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END AS bit) AS head,
     CASE WHEN @cancel = 1 OR m.cancel_requested = 1 THEN 5 ELSE 4 END AS state,
     CASE WHEN @cancel = 1 OR m.cancel_requested = 1 THEN 0 WHEN m.expire_time <= {{now}} THEN 4 ELSE 3 END AS reason,

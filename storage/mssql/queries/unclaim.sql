@@ -1,5 +1,6 @@
--- Gives claims back whose caller never had them: pending, claimable at once, the attempt
--- refunded, no trace in the history (C15). The caller has locked them. Leans on the primary key.
+-- Undoes claims that never reached their worker (C15). The attempt is refunded, the message is
+-- ready at once and no history is written. The caller has locked the rows.
+-- Index: primary key.
 UPDATE m
 SET state = 0, stage = 0, ready_time = {{now}}, attempt = m.attempt - 1,
     token = NULL, lease_end = NULL, lease_us = NULL, claim_time = NULL

@@ -1,9 +1,9 @@
--- The layout of QueueBox on MySQL and MariaDB; docs/reference/engines.md has the reasons. {{bytes}}
--- stands for the collation that compares by bytes and without padding, which has another
--- name on each of the two, and {{utc}} for the time in a session of anybody. Durations are
--- microseconds, times are UTC. The row format is named because older ones, which a server may
--- have as its default, do not take a key of 255 characters. Each statement may run
--- twice: neither database takes a new table back when a migration breaks off.
+-- The QueueBox schema for MySQL and MariaDB. Durations are in microseconds, and times are UTC.
+--
+-- Migrate replaces two placeholders: "bytes" with the server's binary NO PAD collation, and "utc"
+-- with a clock expression that ignores the session time zone. ROW_FORMAT is explicit because older
+-- formats cannot index 255 characters. DDL is not transactional, so every statement is safe to
+-- rerun after an interrupted migration.
 
 -- +goose Up
 CREATE TABLE IF NOT EXISTS queue (
@@ -29,8 +29,8 @@ CREATE TABLE IF NOT EXISTS queue (
     UNIQUE KEY queue_name (name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- One row for each live ordering key; its row lock is the lock of the key. blocked_by is the
--- position of the dead message that blocks the key (O7), as long as that message is there.
+-- One row per ordering key in use. Locking the row locks the key. blocked_by is the position of a
+-- dead message that blocks the key (O7); it has no effect once that message is gone.
 CREATE TABLE IF NOT EXISTS ordering_key (
     key_id      BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id    INT NOT NULL,
@@ -39,11 +39,11 @@ CREATE TABLE IF NOT EXISTS ordering_key (
     UNIQUE KEY ordering_key_name (queue_id, name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Live messages alone. id is half of the position, rounded down: a position is odd where the
--- message has an ordering key. state: 0 pending, 1 processing, 3 settling. place: 0 ready,
--- 1 delayed, 2 parked behind the head of its key. urgency is the priority with its sign
--- turned, since an index of MariaDB before 10.8 cannot go down. What a claim or a renewal
--- writes stands in no index.
+-- Live (unfinished) messages. The position is 2 * id, plus 1 if the message has an ordering key. No
+-- index includes the lease columns that claims and renewals change. neg_priority is the negated
+-- priority, because MariaDB before 10.8 has no descending indexes.
+-- state: 0 pending, 1 processing, 3 settling.
+-- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 CREATE TABLE IF NOT EXISTS message (
     id                BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id          INT NOT NULL,
@@ -56,7 +56,7 @@ CREATE TABLE IF NOT EXISTS message (
     claim_time        DATETIME(6),
     expire_time       DATETIME(6),
     key_id            BIGINT,
-    -- The key that this message is the head of.
+    -- The ordering key if this message is its head, otherwise NULL.
     head_of           BIGINT GENERATED ALWAYS AS (CASE WHEN stage < 2 THEN key_id END) VIRTUAL,
     token             BINARY(16),
     lease_us          BIGINT,
@@ -65,7 +65,7 @@ CREATE TABLE IF NOT EXISTS message (
     payload_bytes     INT NOT NULL,
     wire_bytes        BIGINT NOT NULL,
     cancel_requested  BOOLEAN NOT NULL DEFAULT FALSE,
-    -- The mark: what a transaction of the worker has decided (E12).
+    -- The settlement mark: the outcome recorded by a client transaction (E12).
     outcome           SMALLINT,
     mark_action       SMALLINT,
     mark_dead_reason  SMALLINT,
@@ -83,17 +83,18 @@ CREATE TABLE IF NOT EXISTS message (
     -- storage.Metadata as JSON, or NULL if it is empty. Statements only copy it.
     metadata          MEDIUMTEXT,
     payload           LONGBLOB NOT NULL,
-    -- The order of a claim. The primary key, which ends it, is in every index by itself.
+    -- Ready messages in claim order.
     KEY message_ready (queue_id, stage, neg_priority, ready_time, id),
-    -- Delayed messages by the time at which they become ready.
+    -- Delayed messages by ready time.
     KEY message_delayed (queue_id, stage, ready_time, id),
-    -- A key has one head: the database itself refuses a second one (O1).
+    -- Enforces at most one head per ordering key (O1).
     UNIQUE KEY message_head (head_of),
-    -- Those of a key, in their order.
+    -- The messages of each ordering key, in order.
     KEY message_key (key_id, stage, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Completed messages. The token makes a row the settlement history of its completion too.
+-- Completed messages. Each row keeps its token and so also serves as the settlement history of the
+-- completion.
 CREATE TABLE IF NOT EXISTS completed (
     id               BIGINT NOT NULL PRIMARY KEY,
     queue_id         INT NOT NULL,
@@ -110,19 +111,20 @@ CREATE TABLE IF NOT EXISTS completed (
     last_error       TEXT,
     reason_code      VARCHAR(255) NOT NULL,
     content_type     VARCHAR(255) NOT NULL,
-    -- Empty where there is none: a position is odd where there is one.
+    -- Empty if the message has no ordering key.
     ordering_key     VARCHAR(255) NOT NULL,
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
     result           LONGBLOB,
-    -- Queue and position of the messages that the completion made (S10), as JSON.
+    -- Queue ids and positions of the follow-ups enqueued by the completion (S10), as JSON.
     follow_ups       MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
     KEY completed_finish (queue_id, finish_time, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Dead and cancelled messages (state 4 and 5). action is 0 where no settlement ended the message.
+-- Dead (state 4) and cancelled (state 5) messages. action is 0 if the message ended without a
+-- settlement.
 CREATE TABLE IF NOT EXISTS dead (
     id               BIGINT NOT NULL PRIMARY KEY,
     queue_id         INT NOT NULL,
@@ -148,12 +150,12 @@ CREATE TABLE IF NOT EXISTS dead (
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
-    -- Retention takes the oldest of a queue and state first.
+    -- Lets retention delete the oldest rows first.
     KEY dead_finish (queue_id, state, finish_time, id),
     KEY dead_queue (queue_id, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- The settlement history of everything but completions (S5).
+-- History of all settlements except completions (S5).
 CREATE TABLE IF NOT EXISTS settlement (
     id              BIGINT NOT NULL,
     token           BINARY(16) NOT NULL,
@@ -167,8 +169,8 @@ CREATE TABLE IF NOT EXISTS settlement (
     KEY settlement_time (queue_id, settle_time)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Idempotency keys of messages that have one. position is 0 only inside the transaction that
--- inserts the row.
+-- Maps each idempotency key to its message. position is 0 only within the transaction that inserts
+-- the row.
 CREATE TABLE IF NOT EXISTS idempotency_key (
     queue_id      INT NOT NULL,
     name          VARCHAR(255) COLLATE {{bytes}} NOT NULL,
@@ -178,8 +180,8 @@ CREATE TABLE IF NOT EXISTS idempotency_key (
     PRIMARY KEY (queue_id, name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- One row for each claim call that has an id and got messages (C14). held is position
--- (8 bytes, big-endian) and token (16 bytes) of each message.
+-- One row per Claim call that had a claim id and received messages, for claim replay (C14). held
+-- contains the position (8 bytes, big-endian) and token (16 bytes) of each message.
 CREATE TABLE IF NOT EXISTS claim_call (
     queue_id    INT NOT NULL,
     claim_id    BINARY(16) NOT NULL,
@@ -191,9 +193,10 @@ CREATE TABLE IF NOT EXISTS claim_call (
     KEY claim_call_time (claim_time)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- One row for each queue that ever had a limit (L1, L2); its row lock is that of the limit.
--- rate and full_ns are the bucket of max_claims_per_second. in_flight says that leases are
--- counted, since set_time; those that were granted before are looked for at fill_time.
+-- One row per queue that has ever had a limit (L1, L2). Claims lock the row to serialize limit
+-- checks. rate and full_ns are the max_claims_per_second token bucket. in_flight is true if leases
+-- have been counted since set_time. fill_time is when a claim next searches for leases granted
+-- before that.
 CREATE TABLE IF NOT EXISTS claim_limit (
     queue_id   INT NOT NULL PRIMARY KEY,
     in_flight  BOOLEAN NOT NULL,
@@ -203,9 +206,8 @@ CREATE TABLE IF NOT EXISTS claim_limit (
     fill_time  DATETIME(6)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Which messages of a queue with max_in_flight may be leased (L1); the row of the message
--- decides. A slot whose message is not leased any more is given to the next one, so rows are
--- written in place and there are no more of them than leases at a time.
+-- Messages that may be leased in a queue with max_in_flight (L1). The message row is authoritative.
+-- Stale slots are reused in place, so a queue has no more slots than its peak number of leases.
 CREATE TABLE IF NOT EXISTS claim_slot (
     queue_id  INT NOT NULL,
     slot      INT NOT NULL,
@@ -213,7 +215,7 @@ CREATE TABLE IF NOT EXISTS claim_slot (
     PRIMARY KEY (queue_id, slot)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- The counts of each queue as they were last taken.
+-- The most recent message counts of each queue.
 CREATE TABLE IF NOT EXISTS queue_stats (
     queue_id       INT NOT NULL PRIMARY KEY,
     as_of          DATETIME(6) NOT NULL,
@@ -227,9 +229,9 @@ CREATE TABLE IF NOT EXISTS queue_stats (
     oldest_ready   DATETIME(6)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Whose turn it is to count (1): one server at a time, until it has ended or has not been heard
--- of for a few seconds. The other two rows are only locked: 2 by who removes what has passed
--- its retention, 3 by who makes a queue.
+-- Limits jobs to one replica at a time. Row 1 is a lease for counting messages, which expires after
+-- a few seconds unless renewed. Rows 2 (retention) and 3 (queue creation) are used only as row
+-- locks.
 CREATE TABLE IF NOT EXISTS job_lock (
     id          INT NOT NULL PRIMARY KEY,
     next_time   DATETIME(6) NOT NULL,
@@ -240,7 +242,7 @@ INSERT INTO job_lock (id, next_time, held_until)
 VALUES (1, '1970-01-01', '1970-01-01'), (2, '1970-01-01', '1970-01-01'), (3, '1970-01-01', '1970-01-01')
 ON DUPLICATE KEY UPDATE id = job_lock.id;
 
--- What transactions of others enqueue (E12); the server places it after the commit.
+-- Messages enqueued by client transactions and not yet ingested (E12).
 CREATE TABLE IF NOT EXISTS incoming (
     id               BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id         INT NOT NULL,
@@ -257,27 +259,24 @@ CREATE TABLE IF NOT EXISTS incoming (
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
-    -- Why the row can never become a message; null while it may.
+    -- The reason that ingest rejected the row, or NULL if it has not been rejected.
     refused          TEXT
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Which messages transactions of others have marked (E12).
+-- Messages that client transactions have settled and the server has not yet finished (E12).
 CREATE TABLE IF NOT EXISTS marked (
     seq       BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id  INT NOT NULL,
     id        BIGINT NOT NULL,
-    -- The ordering key of the message, so that it is locked before the message is looked at.
+    -- The message's ordering key, which must be locked before the message is read.
     key_id    BIGINT
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- What transactions of others run (E12). The procedures have the rights of who made them: a
--- role that may execute them needs no other, and cannot read the tokens of others. They are
--- called in a transaction that is open, at any isolation level; docs/guides/client-transactions.md tells
--- the rest. The clock is the time of the statement and what has passed since, in UTC, whatever
--- the time zone of the session is.
+-- Procedures for client transactions (E12); see docs/guides/client-transactions.md. They run with
+-- the definer's privileges, so a client needs only EXECUTE and cannot read other workers' tokens.
+-- They work in an open transaction at any isolation level and in any session time zone.
 
--- The message and the token that the wire names: base 32, five bits a letter, with an alphabet
--- that leaves i, l, o and u out. What no server made names nothing: null.
+-- Decodes a base32 message id and claim token. The outputs are NULL if either is malformed.
 DROP PROCEDURE IF EXISTS queuebox_decode_claim;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_decode_claim(
@@ -291,14 +290,15 @@ BEGIN
     SET o_queue_id = NULL, o_position = NULL, o_token = NULL;
     IF CHAR_LENGTH(p_message_id) = 27 AND CHAR_LENGTH(p_claim_token) = 33
         AND p_message_id REGEXP '^m[0-9a-hjkmnp-tv-z]{26}$' AND p_claim_token REGEXP '^t[0-9a-hjkmnp-tv-z]{32}$' THEN
-        -- The digits of CONV are 0 to 9 and a to v: every letter behind a gap moves down to it.
+        -- Map the id alphabet, which omits i, l, o and u, to the digits 0-9 and a-v that CONV uses.
         SET v_text = CONCAT(SUBSTRING(p_message_id, 2), SUBSTRING(p_claim_token, 2));
         SET v_text = REPLACE(REPLACE(REPLACE(v_text, 'j', 'i'), 'k', 'j'), 'm', 'k');
         SET v_text = REPLACE(REPLACE(REPLACE(v_text, 'n', 'l'), 'p', 'm'), 'q', 'n');
         SET v_text = REPLACE(REPLACE(REPLACE(v_text, 'r', 'o'), 's', 'p'), 't', 'q');
         SET v_text = REPLACE(REPLACE(REPLACE(v_text, 'v', 'r'), 'w', 's'), 'x', 't');
         SET v_text = REPLACE(REPLACE(v_text, 'y', 'u'), 'z', 'v');
-        -- Eight letters are five bytes. The queue is the first four of the id, the position the eight behind.
+        -- Eight characters encode five bytes. The id starts with the queue id (4 bytes) and
+        -- position (8 bytes).
         SET v_hex = CONCAT(
             LPAD(CONV(SUBSTRING(v_text, 1, 8), 32, 16), 10, '0'), LPAD(CONV(SUBSTRING(v_text, 9, 8), 32, 16), 10, '0'),
             LPAD(CONV(SUBSTRING(v_text, 17, 8), 32, 16), 10, '0'), LPAD(CONV(SUBSTRING(v_text, 27, 8), 32, 16), 10, '0'),
@@ -311,14 +311,18 @@ BEGIN
 END
 -- +goose StatementEnd
 
--- The mark: 1 completes, 2 retries, 3 dead-letters. The row is locked first, and the fence (id,
--- state, token, lease) is judged of the row that the lock returned, by a clock that is read
--- after it (S13); a locking read sees what is committed, whatever the snapshot of the
--- transaction is. State 3 takes the message out of every other fence; a lease that never ends
--- is the second lock. Every value that the server needs to finish is decided here. The row of
--- marked comes first: where a statement fails and the caller commits all the same, a mark
--- without a settlement does nothing, and a settlement without a mark would never be finished.
--- No row: the claim is lost, roll back. Leans on the primary keys.
+-- Writes a settlement mark. The action is 1 (complete), 2 (retry) or 3 (dead-letter). If no row is
+-- returned, the claim is lost and the client must roll back.
+--
+-- It locks the message, reads the clock and then checks the fence: id, state, token and lease
+-- (S13). A locking read sees the latest committed row, regardless of the transaction's snapshot.
+-- State 3 makes every other fence fail, and the maximal lease end is a second safeguard. The mark
+-- stores every value that the server needs to finish the settlement.
+--
+-- The marked row is inserted first, in case the client commits after an error. A stray marked row
+-- is harmless, but a settling message without one would never be finished.
+--
+-- Indexes: primary keys.
 DROP PROCEDURE IF EXISTS queuebox_mark;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_mark(
@@ -378,14 +382,14 @@ BEGIN
         IF v_outcome = 2 AND p_delay_ms IS NOT NULL THEN
             SET v_delay_us = LEAST(GREATEST(p_delay_ms, 0), 315360000000) * 1000;
         ELSEIF v_outcome = 2 THEN
-            -- The policy of the queue, as for a Retry without a delay.
+            -- A retry without an explicit delay uses the queue's retry policy.
             SET v_delay_us = (
                 SELECT CASE WHEN q.retry_min_us <= 0 OR q.retry_multiplier <= 0 THEN 0
                     ELSE ROUND((1 - q.retry_jitter * RAND()) * LEAST(q.retry_max_us,
                         q.retry_min_us * EXP(LEAST(600, GREATEST(-600, (v_attempt - 1) * LN(q.retry_multiplier)))))) END
                 FROM queue AS q WHERE q.queue_id = p_queue_id);
         END IF;
-        -- At most 2000 bytes, cut where a character begins (S9).
+        -- Truncate to 2000 bytes on a character boundary (S9).
         IF OCTET_LENGTH(p_error) > 2000 THEN
             WHILE ASCII(SUBSTRING(CAST(p_error AS BINARY), v_cut + 1, 1)) & 192 = 128 DO
                 SET v_cut = v_cut - 1;
@@ -408,9 +412,9 @@ BEGIN
 END
 -- +goose StatementEnd
 
--- What a claim was settled as: by a mark whose transaction has committed, or by anybody with
--- this token. No row where it was not settled, or is past the retention of the history.
--- Leans on the primary keys.
+-- Returns how a claim was settled, either by a committed mark or through the API. Returns no row if
+-- the claim was not settled or its history is past retention.
+-- Indexes: primary keys.
 DROP PROCEDURE IF EXISTS queuebox_outcome;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_outcome(
@@ -450,9 +454,10 @@ BEGIN
 END
 -- +goose StatementEnd
 
--- Enqueues: appends to incoming, and the server makes a message of it after the commit. All but
--- the payload may be null; times are milliseconds since the epoch. What Enqueue refuses, this
--- refuses with a text that names it. Leans on the primary keys.
+-- Appends a message to incoming; the server ingests it after the commit. Only the payload is
+-- required, and times are Unix milliseconds. An invalid argument raises an error that names the
+-- violated rule.
+-- Indexes: primary keys.
 DROP PROCEDURE IF EXISTS queuebox_enqueue;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_enqueue(
@@ -493,7 +498,8 @@ BEGIN
         WHEN p_expire_time NOT BETWEEN 0 AND 7258118400000 THEN 'expire_time_out_of_range'
         WHEN p_attributes IS NULL THEN NULL
         WHEN NOT JSON_VALID(p_attributes) THEN 'attributes_not_json'
-        -- MariaDB takes a backslash before any letter. What stands behind a doubled one is no escape.
+        -- MariaDB accepts invalid escape sequences. Remove escaped backslashes, then check the
+        -- rest.
         WHEN REPLACE(p_attributes, '\\\\', '') REGEXP '\\\\[^"/bfnrtu]' THEN 'attributes_not_json'
         WHEN JSON_TYPE(p_attributes) <> 'OBJECT' THEN 'attributes_not_string_map'
         WHEN JSON_LENGTH(p_attributes) > 64 THEN 'attributes_too_many'
@@ -502,7 +508,7 @@ BEGIN
         SET v_count = JSON_LENGTH(p_attributes), v_keys = JSON_KEYS(p_attributes), v_values = JSON_EXTRACT(p_attributes, '$.*');
         WHILE v_n < v_count DO
             SET v_text = JSON_UNQUOTE(JSON_EXTRACT(v_keys, CONCAT('$[', v_n, ']')));
-            -- A key that stands there twice is listed once, and the last value holds.
+            -- A duplicate key is listed once, and its last value wins.
             SET v_bytes = v_bytes + COALESCE(OCTET_LENGTH(v_text), 0);
             IF LOCATE(CHAR(0), CAST(v_text AS BINARY)) > 0 THEN
                 SET v_violation = 'attributes_contain_nul';

@@ -1,6 +1,6 @@
--- Tells whether a message of the queue waits behind the head of its ordering key. Only the
--- first 1,000 keys are looked at: the answer is for people, and its cost is bounded.
--- Leans on ordering_key_name and message_key.
+-- Reports whether the queue has a message parked behind the head of its ordering key. The result is
+-- only diagnostic, so the scan stops after 1,000 keys.
+-- Indexes: ordering_key_name, message_key.
 SELECT EXISTS (
     SELECT 1
     FROM (SELECT k.key_id FROM ordering_key AS k FORCE INDEX (ordering_key_name)

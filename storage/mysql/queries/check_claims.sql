@@ -1,5 +1,6 @@
--- Which of the listed claims are not plainly held: their row is gone or another's, or their
--- holder was asked to stop. No row for the others. Leans on the primary key.
+-- Returns the listed claims that need attention: the message is no longer processing under that
+-- token, or its cancellation was requested. Takes no locks.
+-- Index: primary key.
 SELECT j.ord, m.cancel_requested
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (ord INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]',
     token CHAR(32) PATH '$[3]')) AS j

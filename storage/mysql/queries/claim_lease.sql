@@ -1,7 +1,7 @@
--- Leases messages, each with its token, length and worker: token, lease end, claim time, worker
--- and attempt in one statement. The caller has locked them by claim_lock or claim_due in the same
--- transaction. Leans on the primary key; writes no indexed column but the place of those that
--- were delayed.
+-- Leases the listed messages, each with its own token, lease length and worker id. The caller has
+-- locked them with claim_lock.sql or claim_due.sql. The only indexed column that changes is the
+-- stage of a delayed message.
+-- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', token CHAR(32) PATH '$[1]', lease_us BIGINT PATH '$[2]',
     worker_id VARCHAR(255) CHARACTER SET utf8mb4 PATH '$[3]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

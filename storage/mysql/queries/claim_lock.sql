@@ -1,7 +1,7 @@
--- Locks claimable messages at or after a place in the order of a claim, in that order, and
--- passes over what somebody else has locked (C3, C9, C19). Payloads are not read: what is cut
--- or left is not paid for (C13).
--- Leans on message_ready, whose order it is; the rows behind the last one are not touched.
+-- Locks up to :limit claimable messages in claim order, starting at the scan cursor (C3, C9, C19).
+-- Skips locked rows. It does not read payloads, because the byte limit may still exclude some rows
+-- (C13). It needs no sort, so it locks no rows past the limit.
+-- Index: message_ready.
 SELECT m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, 1
 FROM message AS m FORCE INDEX (message_ready)
 WHERE m.queue_id = :queue_id AND m.stage = 0 AND m.neg_priority <= :last_neg_priority

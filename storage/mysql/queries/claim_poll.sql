@@ -1,7 +1,7 @@
--- Whether there is anything to claim, without a lock (C11): the queue, the earliest of its
--- delayed messages, the first claimable message at or after a place in the order of a claim, and
--- how many of the claim ids were used before (C14).
--- Leans on the primary keys, message_delayed and message_ready, whose order it is.
+-- Checks for work before a claim opens a transaction (C11). Returns the queue's settings, the
+-- earliest delayed ready time, the first claimable message from the scan cursor onwards, and how
+-- many of :claim_ids are already recorded (C14). Keeps no locks.
+-- Indexes: primary keys, message_delayed, message_ready.
 SELECT {{now}}, q.paused, q.max_in_flight, q.max_claims_per_second,
     (SELECT d.ready_time FROM message AS d FORCE INDEX (message_delayed)
         WHERE d.queue_id = :queue_id AND d.stage = 1 ORDER BY d.ready_time, d.id LIMIT 1),

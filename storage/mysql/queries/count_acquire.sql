@@ -1,5 +1,6 @@
--- Takes the turn to count, or says that it is still taken: :holder is who asks. No row: it is not
--- time, or somebody else counts. Leans on the primary key.
+-- Acquires or renews the counting lease for :holder. Changes no row if no count is due or another
+-- replica holds the lease.
+-- Index: primary key.
 UPDATE job_lock
 SET holder = :holder, held_until = {{now}} + INTERVAL 6 SECOND
 WHERE id = 1 AND next_time <= {{now}}

@@ -1,5 +1,6 @@
--- Counts the first :limit completed messages of the queues after :after, by queue: how many there
--- are, and how many of those are kept. Leans on completed_finish alone; takes no lock.
+-- Scans up to :limit completed messages in the queues after :after. Returns, per queue, how many it
+-- scanned and how many are within retention. Takes no locks.
+-- Index: completed_finish.
 SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN {{retained_completed}} THEN 1 END) AS retained
 FROM (
     SELECT c.queue_id, c.finish_time

@@ -1,5 +1,6 @@
--- Counts the next :limit completed messages of one queue that finished after a time and id, and
--- tells those of the last one. Leans on completed_finish alone; takes no lock.
+-- Counts up to :limit completed messages of one queue after (:after_time, :after_id), and returns
+-- where to continue. Takes no locks.
+-- Index: completed_finish.
 SELECT COUNT(*) AS n, MAX(CASE WHEN s.row_num = :limit THEN s.finish_time END) AS last_time,
     MAX(CASE WHEN s.row_num = :limit THEN s.id END) AS last_id
 FROM (

@@ -1,6 +1,6 @@
--- Counts the first :limit dead and cancelled messages of the queues after :after, by queue: how
--- many there are, and how many of those are dead and kept. Leans on dead_finish alone; takes no
--- lock.
+-- Scans up to :limit dead and cancelled messages in the queues after :after. Returns, per queue,
+-- how many it scanned and how many are dead and within retention. Takes no locks.
+-- Index: dead_finish.
 SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN m.state = 4 AND {{retained_dead}} THEN 1 END) AS retained
 FROM (
     SELECT d.queue_id, d.state, d.finish_time

@@ -1,5 +1,5 @@
--- Counts the next :limit live messages after the id :after, by queue. The time :now was read by
--- an earlier statement. Leans on the primary key; takes no lock.
+-- Counts up to :limit live messages after id :after, by queue, as of :now. Takes no locks.
+-- Index: primary key.
 SELECT s.queue_id, {{count_columns}}
 FROM (
     SELECT {{count_rows}}

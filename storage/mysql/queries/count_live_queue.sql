@@ -1,5 +1,5 @@
--- Counts the live messages of one queue. The time :now was read by an earlier statement. Leans on
--- message_ready; takes no lock.
+-- Counts the live messages of one queue as of :now. Takes no locks.
+-- Index: message_ready.
 SELECT s.queue_id, {{count_columns}}
 FROM (
     SELECT {{count_rows}}

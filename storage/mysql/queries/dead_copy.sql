@@ -1,7 +1,7 @@
--- Copies messages to the dead ones that end without a settlement of their worker: the caller has
--- the locks of the rows since an earlier statement, and has judged them under it. The token is
--- kept, so that the last holder is told that he lost the claim. message_delete removes them in
--- the same transaction. Leans on the primary key.
+-- Copies messages that end without a settlement to the dead table. The caller has locked and
+-- checked the rows. The token is kept so that its claim is reported as lost. message_delete.sql
+-- removes the live rows in the same transaction.
+-- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
     max_attempts, wire_bytes, last_error, reason_code, ordering_key)

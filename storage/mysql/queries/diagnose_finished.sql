@@ -1,5 +1,5 @@
--- The ends of messages that are finished and kept: the state, whether this token was the last,
--- and what it did. Leans on the primary keys.
+-- Returns how the listed retained messages finished, and whether the given token was their last.
+-- Indexes: primary keys.
 SELECT j.i, m.ordering_key <> '', 2, m.token = UNHEX(j.token), 1, 0, m.finish_time, m.follow_ups
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (
     i INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]', token CHAR(32) PATH '$[3]')) AS j

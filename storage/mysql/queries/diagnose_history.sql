@@ -1,5 +1,5 @@
--- What tokens did to their messages, as long as the history is kept (S5, S6).
--- Leans on the primary keys.
+-- Returns the retained settlements that were made with the listed tokens (S5, S6).
+-- Indexes: primary keys.
 SELECT j.i, s.action, s.outcome, s.dead_reason, s.settle_time, s.available_time
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (
     i INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]', token CHAR(32) PATH '$[3]')) AS j

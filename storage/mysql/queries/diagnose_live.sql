@@ -1,6 +1,6 @@
--- The claims of live messages, to say why a fence did not hold. The rows are as they were
--- committed last, so none counts as locked: one that somebody is changing shows the claim that
--- it had. Leans on the primary key.
+-- Returns the current claims and marks of live messages, to explain why claims did not pass the
+-- fence. It reads the last committed version, so the third column (locked) is always 0.
+-- Index: primary key.
 SELECT j.i, m.key_id, 0, m.state, m.token <=> UNHEX(j.token), m.attempt,
     m.outcome, m.mark_action, m.mark_dead_reason, m.settle_time, m.mark_delay_us
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (

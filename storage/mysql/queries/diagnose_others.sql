@@ -1,5 +1,5 @@
--- Of which messages another claim was settled (S8), as long as the history is kept.
--- Leans on the primary keys.
+-- Returns the listed messages that have a retained settlement by a different token (S8).
+-- Indexes: primary keys.
 SELECT DISTINCT j.i
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (
     i INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]', token CHAR(32) PATH '$[3]')) AS j

@@ -1,7 +1,7 @@
--- Whether a new message of an ordering key stands behind others: a live one, or the dead one
--- that blocks the key (O7). The caller has the locks of the keys since an earlier statement, and
--- without it nobody adds or ends a message of a key.
--- Leans on the primary keys and on message_key.
+-- Reports, for each ordering key, whether a new message must be parked because the key has a live
+-- message or is blocked by a dead one (O7). The caller has locked the keys in an earlier statement,
+-- so no message of theirs can be added or finished.
+-- Indexes: primary keys, message_key.
 SELECT k.key_id,
     CASE WHEN EXISTS (SELECT 1 FROM message AS m FORCE INDEX (message_key) WHERE m.key_id = k.key_id) THEN 1
          WHEN k.blocked_by IS NULL THEN 0

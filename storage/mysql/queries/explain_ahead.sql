@@ -1,7 +1,6 @@
--- How many messages a claim would take before the given one of a queue, up to 10,001: those
--- that are ready with a larger priority, those of its own in front of it, and delayed ones that
--- are due. What no claim would take is not counted. The given time is the storage clock.
--- Leans on message_ready and message_delayed.
+-- Counts the claimable messages that precede the given one in claim order, up to 10,001. Delayed
+-- messages that are due at :now are included. Takes no locks.
+-- Indexes: message_ready, message_delayed.
 SELECT COUNT(*) FROM (
     SELECT 1 AS one FROM message AS m FORCE INDEX (message_ready)
     WHERE m.queue_id = :queue_id AND m.stage = 0 AND m.neg_priority < :neg_priority AND m.ready_time <= :now

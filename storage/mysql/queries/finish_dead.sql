@@ -1,6 +1,6 @@
--- Copies marked messages to the dead ones, dead or cancelled as their marks say, as settle_dead
--- does; message_delete removes them in the same transaction, which has the locks of the rows.
--- Leans on the primary key.
+-- Copies messages marked as dead or cancelled to the dead table. The caller has locked the rows.
+-- message_delete.sql removes the live rows in the same transaction.
+-- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
     max_attempts, wire_bytes, last_error, reason_code, ordering_key)

@@ -1,5 +1,6 @@
--- Appends what the marks of messages say to the history (S5), but for completions, which are
--- their own. The transaction has the locks of the rows. Leans on the primary key.
+-- Appends settlement marks to the history (S5), except completions, which the completed table
+-- records. The caller has locked the rows.
+-- Index: primary key.
 INSERT INTO settlement (id, token, queue_id, settle_time, available_time, action, outcome, dead_reason)
 SELECT m.id, m.token, m.queue_id, m.settle_time, m.settle_time + INTERVAL m.mark_delay_us MICROSECOND, m.mark_action, m.outcome,
     COALESCE(m.mark_dead_reason, 0)

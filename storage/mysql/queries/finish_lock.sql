@@ -1,5 +1,5 @@
--- Locks those of the listed messages that nobody else has locked, and tells what their marks
--- say. Leans on the primary key.
+-- Locks the listed messages and returns their settlement marks. Skips locked rows.
+-- Index: primary key.
 SELECT m.id, m.key_id, m.stage < 2, m.state, m.outcome, m.settle_time, m.mark_delay_us
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id INT PATH '$[1]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

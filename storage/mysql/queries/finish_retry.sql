@@ -1,6 +1,6 @@
--- Puts marked messages back, each ready or delayed as its mark says; nothing becomes claimable
--- before the given time, since a claim may start its scan behind it. The transaction has the
--- locks of the rows. Leans on the primary key.
+-- Returns messages marked for retry to pending, each after the delay in its mark. A ready time is
+-- never in the past, where a scan cursor could skip it. The caller has locked the rows.
+-- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 SET m.stage = IF(m.settle_time + INTERVAL m.mark_delay_us MICROSECOND > :now, 1, 0),

@@ -1,5 +1,6 @@
--- Takes idempotency keys over from messages that are gone or past their retention (E5). The
--- caller has locked the keys and looked. Leans on the primary key.
+-- Reassigns idempotency keys whose messages are gone or past retention (E5). The caller has locked
+-- the keys.
+-- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', name VARCHAR(255) CHARACTER SET utf8mb4 PATH '$[1]', position BIGINT PATH '$[2]',
     content_hash VARCHAR(64) CHARACTER SET utf8mb4 PATH '$[3]')) AS j
 STRAIGHT_JOIN idempotency_key AS k FORCE INDEX (PRIMARY) ON k.queue_id = j.queue_id AND k.name = j.name

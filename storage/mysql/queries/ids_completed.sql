@@ -1,5 +1,6 @@
--- The ids of the completed messages of a queue, :limit at most, whichever: where there are more, a
--- list walks over the table. Leans on completed_finish alone; takes no lock.
+-- Returns up to :limit completed message ids of a queue. If there are more, ListMessages scans the
+-- table instead. Takes no locks.
+-- Index: completed_finish.
 SELECT m.id
 FROM completed AS m FORCE INDEX (completed_finish)
 WHERE m.queue_id = :queue_id

@@ -1,5 +1,6 @@
--- The ids of the live messages of a queue, :limit at most, whichever: where there are more, a list
--- walks over the table. Leans on message_ready alone; takes no lock.
+-- Returns up to :limit live message ids of a queue. If there are more, ListMessages scans the table
+-- instead. Takes no locks.
+-- Index: message_ready.
 SELECT m.id
 FROM message AS m FORCE INDEX (message_ready)
 WHERE m.queue_id = :queue_id

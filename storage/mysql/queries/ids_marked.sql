@@ -1,5 +1,6 @@
--- The messages of a queue that transactions of others have marked and no server has finished yet
--- (E12), the newest :limit. The table is small. Walks the primary key; takes no lock.
+-- Returns the newest :limit messages of a queue that have a pending settlement mark (E12). The
+-- table is small enough to scan.
+-- Index: primary key.
 SELECT m.id
 FROM marked AS m
 WHERE m.queue_id = :queue_id

@@ -1,4 +1,5 @@
--- Removes rows that the transaction has taken: they were placed, or are duplicates.
--- Leans on the primary key.
+-- Deletes incoming rows that have been ingested or found to be duplicates. The caller has locked
+-- the rows.
+-- Index: primary key.
 DELETE i FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN incoming AS i FORCE INDEX (PRIMARY) ON i.id = j.id

@@ -1,5 +1,5 @@
--- Takes those of the listed rows that nobody else is at; their locks are held until the
--- transaction ends. Leans on the primary key.
+-- Locks and returns the listed incoming rows, skipping those that another replica is processing.
+-- Index: primary key.
 SELECT i.id, i.queue_id, i.create_time, i.delay_us, i.available_time, i.expire_time, i.priority, i.max_attempts,
     i.idempotency_key, i.ordering_key, i.wire_bytes, {{content_columns "i"}}, i.payload
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j

@@ -1,5 +1,6 @@
--- What committed transactions of others have enqueued (E12), in the order in which it is placed.
--- It locks nothing and waits for nobody. Walks the primary key from the given id on.
+-- Lists up to :limit committed rows of incoming in ingest order, starting at id :from (E12). Never
+-- waits.
+-- Index: primary key.
 SELECT i.id, i.queue_id, i.ordering_key, i.idempotency_key <> '', i.wire_bytes
 FROM incoming AS i FORCE INDEX (PRIMARY)
 WHERE i.id >= :from AND i.refused IS NULL

@@ -1,5 +1,5 @@
--- Those of the keys, each with the position of its dead head, of which the queue blocks a key
--- behind such a one (O7). Leans on the primary keys.
+-- Returns the listed (ordering key, dead position) pairs whose queue uses BLOCK_ON_DEAD (O7).
+-- Indexes: primary keys.
 SELECT j.key_id, j.position
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (key_id BIGINT PATH '$[0]', position BIGINT PATH '$[1]')) AS j
 STRAIGHT_JOIN ordering_key AS k FORCE INDEX (PRIMARY) ON k.key_id = j.key_id

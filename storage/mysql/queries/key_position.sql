@@ -1,2 +1,3 @@
--- Which message an idempotency key names. Leans on the primary key.
+-- Returns the position of the message with the given idempotency key.
+-- Index: primary key.
 SELECT i.position FROM idempotency_key AS i WHERE i.queue_id = :queue_id AND i.name = :name

@@ -1,7 +1,7 @@
--- How ordering keys stand: what is noted to block each and whether it still does, its head and
--- whether somebody holds that, and the first of those that are parked. Takes no lock and waits
--- for nobody; the caller has the lock of the key since an earlier statement, or looks again
--- under it. Leans on the primary keys, message_head and message_key, one seek each.
+-- Returns, for each ordering key, its blocking position and whether the block still applies, its
+-- head and whether that is unleased, and its first parked message. Never waits. The caller must
+-- either hold the key lock or recheck the result under it.
+-- Indexes: primary keys, message_head, message_key.
 SELECT k.key_id, k.queue_id, k.blocked_by,
     k.blocked_by IS NOT NULL
     AND COALESCE((SELECT q.ordering_mode = 2 FROM queue AS q WHERE q.queue_id = k.queue_id), 0)

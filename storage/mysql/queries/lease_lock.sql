@@ -1,5 +1,5 @@
--- As held_lock, and waits for what somebody else has locked, as long as the session waits for a
--- lock. Leans on the primary key.
+-- Like lease_try_lock.sql, but waits for locked rows up to the session's lock timeout.
+-- Index: primary key.
 SELECT j.ord, m.lease_end
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (ord INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]',
     token CHAR(32) PATH '$[3]')) AS j

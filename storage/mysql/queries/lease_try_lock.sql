@@ -1,6 +1,6 @@
--- Locks the messages of the listed claims, and passes over those that somebody else has locked:
--- what is not returned is unknown, not lost. Whether the lease is over is judged afterwards
--- (S13). Leans on the primary key.
+-- Locks the messages of the listed claims. Locked rows are skipped, so a claim that is not returned
+-- is unknown rather than lost. A later statement checks the lease (S13).
+-- Index: primary key.
 SELECT j.ord, m.lease_end
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (ord INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]',
     token CHAR(32) PATH '$[3]')) AS j

@@ -1,3 +1,3 @@
--- The bucket of a queue after a claim (L2). The caller has locked the row. Leans on the primary
--- key.
+-- Stores the token bucket after a claim (L2). The caller has locked the row.
+-- Index: primary key.
 UPDATE claim_limit SET rate = :rate, full_ns = :full_ns WHERE queue_id = :queue_id

@@ -1,2 +1,3 @@
--- Removes the slots of a queue that does not count its leases any more. Leans on the primary key.
+-- Deletes the slots of a queue that no longer sets max_in_flight.
+-- Index: primary key.
 DELETE FROM claim_slot WHERE queue_id = :queue_id

@@ -1,6 +1,6 @@
--- Of the messages whose lease looks over, those whose lease is over: a renewal or a mark that has
--- not committed has the row, and is passed over here. Their locks last to the end of the
--- transaction, and nobody renews a lease that is over. Leans on the primary key.
+-- Confirms under row locks that the listed leases have expired. A locked row is skipped, because an
+-- uncommitted renewal or settlement mark may hold it.
+-- Index: primary key.
 SELECT STRAIGHT_JOIN m.id
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

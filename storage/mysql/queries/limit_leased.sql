@@ -1,6 +1,7 @@
--- The messages of a queue that are leased or settling, for the slots that are missing (L1). Walks
--- the ready messages of the queue, once after max_in_flight was set and twice more. Leans on
--- message_ready; takes no lock.
+-- Returns the processing and settling messages of a queue so that missing slots can be created
+-- (L1). It scans the whole ready set, but runs only three times after max_in_flight is set. Takes
+-- no locks.
+-- Index: message_ready.
 SELECT m.id
 FROM message AS m FORCE INDEX (message_ready)
 WHERE m.queue_id = :queue_id AND m.stage = 0 AND m.state IN (1, 3)

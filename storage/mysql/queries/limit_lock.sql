@@ -1,7 +1,7 @@
--- Locks the limit of a queue and reads its bucket, and whether leases are to be looked for that
--- were granted while nobody counted: claims of the queue stand in line, across servers. Nobody
--- reads an older version of this row, so it may be written at every claim. Leans on the primary
--- key.
+-- Locks the limit row of a queue, which serializes its claims across replicas. Returns the token
+-- bucket and whether a search for uncounted leases is due. Claims never read old versions of this
+-- row, so updating it on every claim stays cheap.
+-- Index: primary key.
 SELECT l.in_flight, l.rate, l.full_ns, COALESCE(l.fill_time <= {{now}}, FALSE) AS due
 FROM claim_limit AS l
 WHERE l.queue_id = :queue_id

@@ -1,6 +1,6 @@
--- The slots of a queue with what their messages are, read after the lock of the limit: 2 where
--- the message is leased or settling, 1 where its lease looks over, 0 where it is neither or gone.
--- Leans on the primary keys; takes no lock.
+-- Returns the slots of a queue. held is 2 if the message is leased or settling, 1 if its lease
+-- appears expired and otherwise 0. The caller has locked the limit row.
+-- Indexes: primary keys.
 SELECT s.slot, s.id,
     CASE m.state WHEN 3 THEN 2 WHEN 1 THEN CASE WHEN m.lease_end > {{now}} THEN 2 ELSE 1 END ELSE 0 END AS held,
     CASE m.state WHEN 1 THEN m.lease_end END AS lease_end

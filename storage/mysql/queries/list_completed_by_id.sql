@@ -1,5 +1,5 @@
--- Those of the named messages that are completed messages of the queue and kept, and are meant.
--- Leans on the primary key.
+-- Returns the listed completed messages that are retained and match the filter.
+-- Index: primary key.
 SELECT {{finished_columns}},
     2 AS state, 0 AS dead_reason, m.result, CASE WHEN :payload THEN m.payload END AS payload
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j

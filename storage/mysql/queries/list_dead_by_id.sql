@@ -1,5 +1,5 @@
--- Those of the named messages that are dead and cancelled messages of the queue and kept, and are
--- meant. Leans on the primary key.
+-- Returns the listed dead and cancelled messages that are retained and match the filter.
+-- Index: primary key.
 SELECT {{finished_columns}},
     m.state, m.dead_reason, NULL AS result, CASE WHEN :payload THEN m.payload END AS payload
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j

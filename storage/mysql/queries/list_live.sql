@@ -1,5 +1,6 @@
--- Of the ids :first to :last those that are live messages of the queue, and are
--- meant, newest first, :limit at most. Leans on the primary key, walked backwards.
+-- Returns up to :limit live messages with ids from :first to :last that match the filter, newest
+-- first.
+-- Index: primary key.
 SELECT {{message_columns}},
     CASE WHEN :payload THEN m.payload END AS payload, {{mark_columns}}
 FROM message AS m FORCE INDEX (PRIMARY)

@@ -1,5 +1,5 @@
--- Those of the named messages that are live messages of the queue, and are meant. Leans on
--- the primary key.
+-- Returns the listed live messages that match the filter.
+-- Index: primary key.
 SELECT {{message_columns}},
     CASE WHEN :payload THEN m.payload END AS payload, {{mark_columns}}
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j

@@ -1,5 +1,5 @@
--- Which of the claim calls have a message whose token is still theirs, leased or settling. Leans on
--- the primary key; takes no lock.
+-- Returns the listed claim calls that still have a processing or settling message. Takes no locks.
+-- Index: primary key.
 SELECT DISTINCT j.n
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (n INT PATH '$[0]', id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

@@ -1,3 +1,4 @@
--- Removes marks that the transaction has taken and finished. Leans on the primary key.
+-- Deletes settlement marks that this transaction has locked and applied.
+-- Index: primary key.
 DELETE k FROM JSON_TABLE(:list, '$[*]' COLUMNS (seq BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN marked AS k FORCE INDEX (PRIMARY) ON k.seq = j.seq

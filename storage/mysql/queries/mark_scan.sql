@@ -1,5 +1,6 @@
--- Which messages committed transactions have marked (E12), with their ordering keys. It locks
--- nothing and waits for nobody. Walks the primary key from the given number on.
+-- Lists up to :limit committed settlement marks with their ordering keys, starting at :from (E12).
+-- Never waits.
+-- Index: primary key.
 SELECT k.seq, k.queue_id, k.id, k.key_id
 FROM marked AS k FORCE INDEX (PRIMARY)
 WHERE k.seq >= :from

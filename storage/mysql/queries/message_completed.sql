@@ -1,4 +1,5 @@
--- A completed message that is kept. Leans on the primary keys.
+-- Returns a completed message if it is within retention.
+-- Indexes: primary keys.
 SELECT {{finished_columns}},
     2 AS state, 0 AS dead_reason, m.result, CASE WHEN :payload THEN m.payload END AS payload
 FROM completed AS m

@@ -1,4 +1,5 @@
--- A dead or cancelled message that is kept. Leans on the primary keys.
+-- Returns a dead or cancelled message if it is within retention.
+-- Indexes: primary keys.
 SELECT {{finished_columns}},
     m.state, m.dead_reason, NULL AS result, CASE WHEN :payload THEN m.payload END AS payload
 FROM dead AS m

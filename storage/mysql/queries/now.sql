@@ -1,3 +1,3 @@
--- The clock of the database. sysdate is read anew wherever it stands; now() would be the
--- start of the statement, before it waited for a lock.
+-- Returns the database clock. The clock is SYSDATE, because NOW returns the statement's start time
+-- even after a lock wait.
 SELECT {{now}}

@@ -1,5 +1,6 @@
--- Where the next page of ids begins that a list looks at: the id that stands :rows rows of the
--- queue below :last; no row where there are not so many. Leans on dead_queue, which it walks alone.
+-- Returns the boundary of a ListMessages scan: the id :rows rows below :last in one queue. Returns
+-- no row on the last page. Takes no locks.
+-- Index: dead_queue.
 SELECT m.id
 FROM dead AS m FORCE INDEX (dead_queue)
 WHERE m.queue_id = :queue_id AND m.id <= :last

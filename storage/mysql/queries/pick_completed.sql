@@ -1,5 +1,6 @@
--- Those of the listed completed messages that are kept and meant, in their order. It locks
--- nothing; who moves one looks again. Leans on the primary key.
+-- Returns the listed completed messages that are retained and match the filter. Keeps no locks, so
+-- the statement that changes a message must recheck it.
+-- Index: primary key.
 SELECT m.id, m.ordering_key, m.payload_bytes, FALSE
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN completed AS m FORCE INDEX (PRIMARY) ON m.id = j.id

@@ -1,6 +1,7 @@
--- Those of the listed dead and cancelled messages that are kept and meant, in their order, and
--- whether each blocks its ordering key. It locks nothing; who moves one looks again.
--- Leans on the primary keys and ordering_key_name.
+-- Returns the listed dead and cancelled messages that are retained and match the filter, and
+-- whether each blocks its ordering key. Keeps no locks, so the statement that changes a message
+-- must recheck it.
+-- Indexes: primary keys, ordering_key_name.
 SELECT m.id, m.ordering_key, m.payload_bytes,
     m.ordering_key <> '' AND EXISTS (SELECT 1 FROM ordering_key AS k
         WHERE k.queue_id = m.queue_id AND k.name = m.ordering_key AND k.blocked_by = m.id * 2 + 1)

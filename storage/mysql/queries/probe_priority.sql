@@ -1,4 +1,5 @@
--- The next priority that the ready set has, with its sign turned. Leans on message_ready, one seek.
+-- Returns the next neg_priority that occurs in a queue's ready set.
+-- Index: message_ready.
 SELECT m.neg_priority
 FROM message AS m FORCE INDEX (message_ready)
 WHERE m.queue_id = :queue_id AND m.stage = 0 AND m.neg_priority >= :neg_priority

@@ -1,5 +1,6 @@
--- The first claimable message of one priority before a ready time (W7), in time that grows with
--- what lies before it. Leans on message_ready, whose order it is.
+-- Returns the first claimable message of one priority before :ready_time (W7). The cost grows with
+-- the number of rows before that message.
+-- Index: message_ready.
 SELECT m.ready_time
 FROM message AS m FORCE INDEX (message_ready)
 WHERE m.queue_id = :queue_id AND m.stage = 0 AND m.neg_priority = :neg_priority AND m.ready_time < :ready_time

@@ -1,5 +1,6 @@
--- Locks those of the listed completed messages of a queue that nobody else holds, and tells
--- what keys each has. They never change, so nothing is judged again. Leans on the primary key.
+-- Locks the listed completed messages and returns their keys. Skips locked rows. Finished rows
+-- never change, so the filter is not rechecked.
+-- Index: primary key.
 SELECT m.id, m.idempotency_key, m.ordering_key
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN completed AS m FORCE INDEX (PRIMARY) ON m.id = j.id

@@ -1,5 +1,6 @@
--- Which of the listed idempotency keys name the listed messages, locked or not: a message stays
--- whose key somebody else has. Leans on the primary key.
+-- Returns the listed idempotency keys that still refer to their messages, whether locked or not.
+-- Purge skips a message whose key it could not lock.
+-- Index: primary key.
 SELECT k.position
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', name VARCHAR(255) CHARACTER SET utf8mb4 PATH '$[1]', position BIGINT PATH '$[2]')) AS j
 STRAIGHT_JOIN idempotency_key AS k FORCE INDEX (PRIMARY) ON k.queue_id = j.queue_id AND k.name = j.name

@@ -1,3 +1,3 @@
--- How many queues there are, for the limit of CreateQueue. It is asked for under the lock of
--- queue_turn, so that no two servers make the last one.
+-- Counts the queues so that CreateQueue can enforce the queue limit. The caller has run
+-- queue_create_lock.sql.
 SELECT COUNT(*) FROM queue AS q

@@ -1,4 +1,4 @@
--- Locks the right to make a queue, so that the limit of their number holds across servers. Leans
--- on the primary key, one row.
+-- Locks the row that serializes queue creation, so that the queue limit holds across replicas.
+-- Index: primary key.
 SELECT t.id FROM job_lock AS t WHERE t.id = 3
 FOR UPDATE

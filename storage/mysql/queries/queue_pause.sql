@@ -1,4 +1,5 @@
--- Pauses or resumes a queue that is not so already, at a new version. Leans on the primary key.
+-- Pauses or resumes a queue. The version increases only if the state changes.
+-- Index: primary key.
 UPDATE queue
 SET version = version + 1, paused = :paused
 WHERE queue_id = :queue_id AND paused <> :paused

@@ -1,5 +1,6 @@
--- Locks those of the listed dead messages of a queue that nobody else holds, and tells what
--- ordering key each has. A cancelled one stays. Leans on the primary key.
+-- Locks the listed dead messages, excluding cancelled ones, and returns their ordering keys. Skips
+-- locked rows.
+-- Index: primary key.
 SELECT d.id, d.ordering_key
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN dead AS d FORCE INDEX (PRIMARY) ON d.id = j.id

@@ -1,6 +1,7 @@
--- Sets lease ends anew from the clock and touches nothing else but the length (R1, R4). A length
--- of 0 repeats the last one, cut to the maximum. The caller has locked the messages in an earlier
--- statement (S13). Leans on the primary key, writes no index.
+-- Renews the listed claims for lease_us from now (R1, R4). A length of 0 reuses the previous one,
+-- capped at max_us. The caller has locked the rows in an earlier statement (S13). Changes no
+-- indexed column.
+-- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]',
     lease_us BIGINT PATH '$[3]', max_us BIGINT PATH '$[4]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

@@ -1,4 +1,5 @@
--- The leases of messages after renew, under their locks. Leans on the primary key.
+-- Returns the lease ends after renew.sql, while the rows are still locked.
+-- Index: primary key.
 SELECT {{now}}, j.ord, m.lease_end, m.cancel_requested
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (ord INT PATH '$[0]', id BIGINT PATH '$[1]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

@@ -1,5 +1,5 @@
--- Which of the completed messages an idempotency key names still (E5).
--- Leans on the primary keys; takes no lock.
+-- Returns the listed messages that an idempotency key still refers to (E5). Takes no locks.
+-- Indexes: primary keys.
 SELECT m.id
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN completed AS m FORCE INDEX (PRIMARY) ON m.id = j.id

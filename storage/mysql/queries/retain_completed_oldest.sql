@@ -1,5 +1,6 @@
--- The time of the oldest completed messages of a queue from a time on: nothing has to be looked for
--- before that has passed its retention. Leans on completed_finish; takes no lock.
+-- Returns the finish time of a queue's oldest completed message from the given time onwards, which
+-- determines when retention must next run. Takes no locks.
+-- Index: completed_finish.
 SELECT m.finish_time
 FROM completed AS m FORCE INDEX (completed_finish)
 WHERE m.queue_id = :queue_id AND m.finish_time >= :from

@@ -1,5 +1,6 @@
--- Frees the idempotency keys of the dead and cancelled messages (E5). The transaction has locked both.
--- Leans on the primary keys.
+-- Deletes the idempotency keys of the listed messages (E5). The caller has locked both the messages
+-- and the keys.
+-- Indexes: primary keys.
 DELETE k
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN dead AS m FORCE INDEX (PRIMARY) ON m.id = j.id

@@ -1,5 +1,6 @@
--- Locks the idempotency keys that name the dead and cancelled messages, those that nobody else has; the
--- transaction has the messages. Leans on the primary keys.
+-- Locks the idempotency keys of the listed messages, skipping locked keys. The caller has locked
+-- the messages.
+-- Indexes: primary keys.
 SELECT m.id
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN dead AS m FORCE INDEX (PRIMARY) ON m.id = j.id

@@ -1,5 +1,6 @@
--- The time of the oldest settlements of a queue from a time on: nothing has to be looked for
--- before that has passed its retention. Leans on settlement_time; takes no lock.
+-- Returns the time of a queue's oldest settlement from the given time onwards, which determines
+-- when retention must next run. Takes no locks.
+-- Index: settlement_time.
 SELECT m.settle_time
 FROM settlement AS m FORCE INDEX (settlement_time)
 WHERE m.queue_id = :queue_id AND m.settle_time >= :from

@@ -1,4 +1,5 @@
--- Tries for the lock that makes one server at a time remove what has passed its retention; no row
--- where another one has it. Leans on the primary key.
+-- Locks the row that limits retention to one replica at a time. Returns no row if another replica
+-- has it.
+-- Index: primary key.
 SELECT t.id FROM job_lock AS t WHERE t.id = 2
 FOR UPDATE SKIP LOCKED

@@ -1,5 +1,5 @@
--- Puts a message back whose claim is taken away: ready now, the attempt refunded where :refund
--- is set. Leans on the primary key.
+-- Makes a revoked message ready now, refunding the attempt if :refund is set.
+-- Index: primary key.
 UPDATE message
 SET state = 0, stage = 0, ready_time = :now, attempt = attempt - IF(:refund, 1, 0),
     token = NULL, lease_end = NULL, claim_time = NULL, lease_us = NULL

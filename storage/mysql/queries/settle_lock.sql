@@ -1,6 +1,7 @@
--- Locks messages by their claims, unless somebody else has locked them, and tells what the
--- decision needs. Whether the lease is over is judged by the clock of each row, read when its
--- lock is held (S13), and once more by the statement that writes. Leans on the primary key.
+-- Locks the messages of the listed claims and returns the values that decide each outcome. Skips
+-- locked rows. The clock is read after each row is locked, and the statement that writes checks the
+-- lease again (S13).
+-- Index: primary key.
 SELECT j.i, {{now}}, m.lease_end, m.key_id, m.stage < 2, m.cancel_requested,
     COALESCE(m.expire_time <= {{now}}, 0), m.attempt, m.max_attempts
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (

@@ -1,7 +1,7 @@
--- Puts messages back after a Retry (2), with the error and code of the try, or a Release (4),
--- with the attempt refunded: ready at once or delayed. The caller has the locks of the rows
--- since an earlier statement, and runs again where not all of them matched.
--- Leans on the primary key.
+-- Returns the listed messages that pass the fence to pending. A retry (action 2) records the error
+-- and reason code, and a release (action 4) refunds the attempt. The caller has locked the rows in
+-- an earlier statement and retries if any row fails the fence.
+-- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id INT PATH '$[1]', token CHAR(32) PATH '$[2]',
     available DATETIME(6) PATH '$[3]', action INT PATH '$[4]', error TEXT CHARACTER SET utf8mb4 PATH '$[5]',
     reason_code VARCHAR(255) CHARACTER SET utf8mb4 PATH '$[6]')) AS j

@@ -1,4 +1,5 @@
--- Keeps the counts of queues that have none yet. Leans on the primary key.
+-- Stores the counts of queues that have none yet.
+-- Index: primary key.
 INSERT INTO queue_stats (queue_id, as_of, ready, delayed_count, blocked, leased, lease_expired, completed, dead, oldest_ready)
 SELECT j.queue_id, :as_of, j.ready, j.delayed_count, j.blocked, j.leased, j.lease_expired, j.completed, j.dead, j.oldest_ready
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', ready BIGINT PATH '$[1]', delayed_count BIGINT PATH '$[2]',

@@ -1,5 +1,6 @@
--- Keeps counts where older ones are; those that are younger than :idle_time and the same stay as
--- they are. Leans on the primary key.
+-- Replaces older stored counts. Unchanged counts are rewritten only if they date from :idle_time or
+-- earlier.
+-- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', ready BIGINT PATH '$[1]', delayed_count BIGINT PATH '$[2]',
     blocked BIGINT PATH '$[3]', leased BIGINT PATH '$[4]', lease_expired BIGINT PATH '$[5]', completed BIGINT PATH '$[6]',
     dead BIGINT PATH '$[7]', oldest_ready DATETIME(6) PATH '$[8]')) AS j

@@ -1,5 +1,6 @@
--- The live message that stands :rows messages after the first one after an id; no row where there
--- are not so many. Walks the primary key.
+-- Returns the end of a sweep page: the message at offset :rows among those after id :after. Returns
+-- no row on the last page. Takes no locks.
+-- Index: primary key.
 SELECT m.queue_id, m.id
 FROM message AS m FORCE INDEX (PRIMARY)
 WHERE m.id > :after

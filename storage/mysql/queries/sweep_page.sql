@@ -1,6 +1,6 @@
--- The messages after one id and up to another that nobody holds, and that are over (ends), or whose
--- lease is over and which a claim may take (W7): :now was read by an earlier statement. Walks the
--- primary key between the two; takes no lock.
+-- Scans the ids in (:after, :last] for unleased messages that can no longer be claimed at :now
+-- (terminal), and for claimable messages whose lease has expired (W7). Keeps no locks.
+-- Index: primary key.
 SELECT p.id, p.queue_id, p.key_id, p.payload_bytes, p.ready_time, p.terminal
 FROM (
     SELECT m.id, m.queue_id, m.key_id, m.payload_bytes, m.ready_time, m.state, m.stage,

@@ -1,5 +1,6 @@
--- Gives claims back whose caller never had them: pending, claimable at once, the attempt
--- refunded, no trace in the history (C15). The caller has locked them. Leans on the primary key.
+-- Undoes claims that never reached their worker (C15). The attempt is refunded, the message is
+-- ready at once and no history is written. The caller has locked the rows.
+-- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 SET m.state = 0, m.stage = 0, m.ready_time = {{now}}, m.attempt = m.attempt - 1,

@@ -1,10 +1,9 @@
--- The layout of QueueBox on PostgreSQL; docs/internals/adr/0002-postgres-layout.md has the reasons.
--- Everything lies in the schema queuebox, which Migrate makes first, since the table
--- of versions lies there too.
+-- The QueueBox schema for PostgreSQL. See docs/internals/adr/0002-postgres-layout.md for the
+-- design. Migrate creates the queuebox schema beforehand, because it also holds the version table.
 
 -- +goose Up
 
--- Settings of queues. Durations are microseconds, the tick of the clock.
+-- Queues and their settings. Durations are in microseconds.
 CREATE TABLE queuebox.queue (
     queue_id                integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     name                    text COLLATE "C" NOT NULL,
@@ -28,13 +27,12 @@ CREATE TABLE queuebox.queue (
     CONSTRAINT queue_name_key UNIQUE (name)
 );
 
--- One sequence for all queues: positions rise, gaps mean nothing. A message with an
--- ordering key takes the odd number above the one drawn, so its reference alone tells that
--- its key must be locked, and the others never pay for a look.
+-- Positions of all queues. They increase and may have gaps. The sequence yields even numbers, and a
+-- message with an ordering key adds one, so the position alone shows whether a key must be locked.
 CREATE SEQUENCE queuebox.message_position AS bigint INCREMENT BY 2 START WITH 2;
 
--- One row for each live ordering key; its row lock is the lock of the key. blocked_by is the
--- position of the dead message that blocks the key (O7), as long as that message is there.
+-- One row per ordering key in use. Locking the row locks the key. blocked_by is the position of a
+-- dead message that blocks the key (O7); it has no effect once that message is gone.
 CREATE TABLE queuebox.ordering_key (
     key_id      bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     queue_id    integer NOT NULL,
@@ -43,11 +41,10 @@ CREATE TABLE queuebox.ordering_key (
     CONSTRAINT ordering_key_name_key UNIQUE (queue_id, name)
 );
 
--- The hot table: live messages only. What a claim, a renewal or a mark writes (state,
--- token, the lease, attempt, worker, the mark) stands in no index and no predicate, so
--- that they stay HOT in the free half of the page.
--- state: 0 pending, 1 processing, 3 settling. place: 0 ready, 1 delayed, 2 parked
--- behind the head of its key.
+-- Live (unfinished) messages. No index or index predicate includes a column that a claim, renewal
+-- or settlement mark changes, so those updates are HOT and use the space left by the fillfactor.
+-- state: 0 pending, 1 processing, 3 settling.
+-- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 CREATE TABLE queuebox.message (
     queue_id          integer NOT NULL,
     position          bigint NOT NULL,
@@ -67,7 +64,7 @@ CREATE TABLE queuebox.message (
     stage             smallint NOT NULL,
     state             smallint NOT NULL DEFAULT 0,
     cancel_requested  boolean NOT NULL DEFAULT false,
-    -- The mark: what a transaction of the worker has decided (E12).
+    -- The settlement mark: the outcome recorded by a client transaction (E12).
     outcome           smallint,
     mark_action       smallint,
     mark_dead_reason  smallint,
@@ -97,18 +94,18 @@ CREATE TABLE queuebox.message (
     toast.autovacuum_vacuum_scale_factor = 0.02,
     toast.autovacuum_vacuum_cost_delay = 0
 );
--- The claim walks this one, in its order.
+-- Ready messages in claim order.
 CREATE INDEX message_ready ON queuebox.message (queue_id, priority DESC, ready_time, position) WHERE stage = 0;
--- Delayed messages wait here, where no claim walks over them.
+-- Delayed messages have a separate index so that claims do not scan them.
 CREATE INDEX message_delayed ON queuebox.message (queue_id, ready_time, position) WHERE stage = 1;
--- The head of a key: the database itself refuses a second one (O1).
+-- Enforces at most one head per ordering key (O1).
 CREATE UNIQUE INDEX message_head ON queuebox.message (key_id) WHERE stage < 2 AND key_id IS NOT NULL;
--- Those behind it, in their order. No message stands in both, so a look for one kind cannot
--- be planned over the other.
+-- Parked messages in key order. This index and message_head are disjoint, so the planner cannot
+-- choose the wrong one.
 CREATE INDEX message_parked ON queuebox.message (key_id, position) WHERE stage = 2;
 
--- Completed messages, by hour of their finish. The token makes a row the settlement
--- history of its completion too.
+-- Completed messages, partitioned by the hour of finish_time. Each row keeps its token and so also
+-- serves as the settlement history of the completion.
 CREATE TABLE queuebox.completed (
     queue_id         integer NOT NULL,
     position         bigint NOT NULL,
@@ -130,17 +127,18 @@ CREATE TABLE queuebox.completed (
     attributes       jsonb,
     metadata         text,
     result           bytea,
-    -- The messages that the completion made (S10), in their order: queue and position of each.
+    -- The follow-ups enqueued by the completion (S10), as alternating queue ids and positions.
     follow_ups       bigint[],
     payload          bytea NOT NULL
 ) PARTITION BY RANGE (finish_time);
 CREATE INDEX completed_position ON queuebox.completed (queue_id, position);
 CREATE TABLE queuebox.completed_default PARTITION OF queuebox.completed DEFAULT;
--- Retention takes the oldest of a queue first. An hour needs no such index: it is dropped,
--- or its rows pass the retention of their queue all together.
+-- Lets retention delete the oldest rows first. Hourly partitions do not need this index: they are
+-- dropped whole, or all rows of a queue in them are deleted together.
 CREATE INDEX completed_default_finish ON queuebox.completed_default (queue_id, finish_time);
 
--- Dead and cancelled messages. action is 0 where no settlement ended the message.
+-- Dead (state 4) and cancelled (state 5) messages. action is 0 if the message ended without a
+-- settlement.
 CREATE TABLE queuebox.dead (
     queue_id         integer NOT NULL,
     position         bigint NOT NULL,
@@ -168,10 +166,10 @@ CREATE TABLE queuebox.dead (
     payload          bytea NOT NULL,
     CONSTRAINT dead_pkey PRIMARY KEY (queue_id, position)
 );
--- Retention takes the oldest of a queue and state first.
+-- Lets retention delete the oldest rows first.
 CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time);
 
--- The settlement history of everything but completions, by hour.
+-- History of all settlements except completions (S5), partitioned by hour.
 CREATE TABLE queuebox.settlement (
     queue_id        integer NOT NULL,
     position        bigint NOT NULL,
@@ -186,7 +184,7 @@ CREATE INDEX settlement_position ON queuebox.settlement (queue_id, position);
 CREATE TABLE queuebox.settlement_default PARTITION OF queuebox.settlement DEFAULT;
 CREATE INDEX settlement_default_time ON queuebox.settlement_default (queue_id, settle_time);
 
--- Idempotency keys of messages that have one.
+-- Maps each idempotency key to its message.
 CREATE TABLE queuebox.idempotency_key (
     queue_id      integer NOT NULL,
     key           text COLLATE "C" NOT NULL,
@@ -196,7 +194,7 @@ CREATE TABLE queuebox.idempotency_key (
     CONSTRAINT idempotency_key_pkey PRIMARY KEY (queue_id, key)
 );
 
--- One row for each claim call that has an id and got messages (C14).
+-- One row per Claim call that had a claim id and received messages, for claim replay (C14).
 CREATE TABLE queuebox.claim_call (
     queue_id    integer NOT NULL,
     claim_id    uuid NOT NULL,
@@ -211,12 +209,12 @@ CREATE TABLE queuebox.claim_call (
     autovacuum_vacuum_scale_factor = 0.05,
     autovacuum_vacuum_cost_delay = 0
 );
--- Maintain takes the oldest first.
+-- Lets Maintain delete the oldest rows first.
 CREATE INDEX claim_call_time ON queuebox.claim_call (claim_time);
 
--- One row for each queue that ever had a limit (L1, L2); its row lock is that of the limit.
--- A claim locks it and never updates it. fill_time is when the leases that nobody counted
--- yet are looked for: where max_in_flight is set they may be running.
+-- One row per queue that has ever had a limit (L1, L2). Claims lock the row to serialize limit
+-- checks, but do not normally update it. fill_time is when limit_fill.sql next searches for leases
+-- granted before max_in_flight was set.
 CREATE TABLE queuebox.claim_limit (
     queue_id   integer PRIMARY KEY,
     in_flight  boolean NOT NULL,
@@ -224,9 +222,9 @@ CREATE TABLE queuebox.claim_limit (
     fill_time  timestamptz
 );
 
--- Which messages of a queue with max_in_flight may be leased (L1). The row of the message
--- decides; a claim removes those that are not, and moves old ones to the end, so that it
--- never walks over what was removed before.
+-- Messages that may be leased in a queue with max_in_flight (L1). The message row is authoritative.
+-- Claims delete stale slots and re-append old live ones, so that scans can start after the dead
+-- tuples.
 CREATE TABLE queuebox.claim_slot (
     queue_id  integer NOT NULL,
     seq       bigint GENERATED ALWAYS AS IDENTITY,
@@ -237,9 +235,9 @@ CREATE TABLE queuebox.claim_slot (
     autovacuum_vacuum_cost_delay = 0
 );
 
--- One row for each claim statement of a queue with a limit; the newest holds the state:
--- the bucket of max_claims_per_second (L2) and the oldest slot that counts. Appended and
--- never updated; Maintain removes all but the newest.
+-- Append-only limit state, one row per claim statement on a limited queue. The newest row holds the
+-- max_claims_per_second token bucket (L2) and the oldest slot still in use. Maintain deletes the
+-- other rows.
 CREATE TABLE queuebox.claim_rate (
     queue_id  integer NOT NULL,
     seq       bigint GENERATED ALWAYS AS IDENTITY,
@@ -252,7 +250,7 @@ CREATE TABLE queuebox.claim_rate (
     autovacuum_vacuum_cost_delay = 0
 );
 
--- The counts of each queue as they were last taken.
+-- The most recent message counts of each queue.
 CREATE TABLE queuebox.queue_stats (
     queue_id       integer PRIMARY KEY,
     as_of          timestamptz NOT NULL,
@@ -266,8 +264,8 @@ CREATE TABLE queuebox.queue_stats (
     oldest_ready   timestamptz
 ) WITH (fillfactor = 50);
 
--- Whose turn it is to count: one server at a time, until it has ended or has not been heard
--- of for a few seconds.
+-- A lease that lets one replica at a time count messages. It expires after a few seconds unless the
+-- holder renews it.
 CREATE TABLE queuebox.job_lock (
     id         smallint PRIMARY KEY CHECK (id = 1),
     next_time  timestamptz NOT NULL,
@@ -276,10 +274,10 @@ CREATE TABLE queuebox.job_lock (
 ) WITH (fillfactor = 50);
 INSERT INTO queuebox.job_lock (id, next_time, held_until) VALUES (1, '-infinity', '-infinity');
 
--- What a foreign transaction enqueues (E12); the server places it after the commit.
--- The transaction id bounds the scan: below the oldest running one nothing appears any
--- more, so dead rows there are never walked over. The constraints are what Enqueue checks;
--- their names are what the caller of the statement reads.
+-- Messages enqueued by client transactions and not yet ingested (E12). Scans start at a transaction
+-- id: no row can appear below the oldest running transaction, so dead tuples there are never
+-- rescanned. The constraints repeat the validation of Enqueue, and clients see their names in
+-- errors.
 CREATE TABLE queuebox.incoming (
     xid              xid8 NOT NULL DEFAULT pg_current_xact_id(),
     seq              bigint GENERATED ALWAYS AS IDENTITY,
@@ -300,7 +298,7 @@ CREATE TABLE queuebox.incoming (
     attributes       jsonb,
     metadata         text,
     payload          bytea NOT NULL,
-    -- Why the row can never become a message; null while it may.
+    -- The reason that ingest rejected the row, or NULL if it has not been rejected.
     refused          text,
     CONSTRAINT payload_too_large CHECK (octet_length(payload) <= payload_limit),
     CONSTRAINT content_type_too_long CHECK (octet_length(content_type) <= 255),
@@ -321,7 +319,7 @@ CREATE TABLE queuebox.incoming (
 );
 CREATE INDEX incoming_order ON queuebox.incoming (xid, seq) WHERE refused IS NULL;
 
--- Which messages foreign transactions have marked (E12).
+-- Messages that client transactions have settled and the server has not yet finished (E12).
 CREATE TABLE queuebox.marked (
     xid       xid8 NOT NULL DEFAULT pg_current_xact_id(),
     seq       bigint GENERATED ALWAYS AS IDENTITY,

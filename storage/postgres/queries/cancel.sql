@@ -1,16 +1,18 @@
--- Cancels a message that is not finished (S14). It waits for the row, as long as lock_timeout
--- says. Nobody holds it: it moves to the dead ones, with the token of its last holder and no
--- action. Somebody does: the row says so from now on, and stays his. A settling message (state
--- 3) has its end already. No row where the message is not among the live ones. The state is
--- told as it is now; null for a settling one, of which the caller asks message_get.
--- Leans on message_pkey; the request is HOT.
+-- Cancels the live message ($1 queue id, $2 position) (S14), waiting up to lock_timeout for its
+-- row. An unleased message moves to the dead table with its last token and action 0. A leased
+-- message gets cancel_requested (a HOT update) and stays with its worker. A settling message is
+-- unchanged.
+--
+-- Returns the new state, NULL for a settling message, or no row if the message is not live.
+--
+-- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.cancel_requested
     FROM queuebox.message m
     WHERE m.queue_id = $1::integer AND m.position = $2::bigint
     FOR UPDATE
 ),
--- One clock for all that is judged of the row, read when its lock is held.
+-- Read the clock once per row, after the row is locked.
 timed AS MATERIALIZED (
     SELECT l.*, clock_timestamp() AS now FROM locked l
 ),

@@ -1,5 +1,6 @@
--- Which of these claims are not plainly held: their row is gone or another's, or their holder was
--- asked to stop. No row for the others. Leans on message_pkey.
+-- Returns the listed claims that need attention: the message is no longer processing under that
+-- token, or its cancellation was requested. Takes no locks.
+-- Index: message_pkey.
 SELECT u.ord, m.cancel_requested
 FROM unnest($1::integer[], $2::bigint[], $3::uuid[]) WITH ORDINALITY AS u (queue_id, position, token, ord)
 LEFT JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position

@@ -1,13 +1,19 @@
--- Leases up to $2 ready messages of a queue, in the order priority, ready time, position.
--- Delayed messages that became ready stand in line like the others, a bounded number a
--- claim; those of them that are not taken move into the ready set. Writes nothing where
--- nothing is ready (C11); never waits for a row; cuts by bytes before it leases (C13); leases
--- no more than it returns (C19: what a LIMIT picks is materialized). The ready set is walked in
--- segments ($9 to $12): a range of priorities from its start, or one priority from a hint on,
--- and what is delayed from $15 on. claim_ready.sql goes before it.
--- The tokens ($14) come from the caller, one for each row that may be taken, since the database
--- takes longer to draw one than for all the rest of a row. A queue that has a limit is closed and says so: claim_limited.sql is its way.
--- Leans on message_ready and message_delayed.
+-- Leases up to $2 messages of queue $1, ordered by priority, ready time and position. It runs when
+-- the faster claim_ready.sql does not apply. Up to 200 delayed messages that are due compete with
+-- the ready ones; those not leased move to the ready set.
+--
+-- The statement skips locked rows and writes nothing if no message is ready (C11). It applies the
+-- byte limits before leasing (C13), and materializes each LIMIT so that it never leases more than
+-- it returns (C19). For a queue with limits it leases nothing and returns limited = true; the
+-- caller then runs claim_limited.sql.
+--
+-- $3, $4: limits on wire and payload bytes, or 0.
+-- $5: the call that receives each rank. $6 to $8: lease, worker id and claim id of each call.
+-- $9 to $12: the segments to scan (parts/claimable.sql). $13: whether scan cursors are in use.
+-- $14: one token per rank. Generating them here would cost more than the rest of the claim.
+-- $15: where to start scanning delayed messages.
+--
+-- Indexes: message_ready, message_delayed.
 WITH gate AS MATERIALIZED (
     SELECT clock_timestamp() AS now, NOT q.paused{{if ne . "limited"}} AND NOT q.limited{{end}} AS open, q.limited
     FROM (SELECT 1) one
@@ -51,7 +57,7 @@ ranked AS (
     ) c
     WINDOW w AS (ORDER BY c.claimable DESC, c.priority DESC, c.ready_time, c.position ROWS UNBOUNDED PRECEDING)
 ),
--- call is null for rows that are not taken.
+-- call is NULL for rows that will not be leased.
 taken AS (
     SELECT l.tid, l.rank, l.due,
         CASE WHEN l.claimable AND l.rank <= $2
@@ -59,14 +65,13 @@ taken AS (
             THEN ($5::integer[])[l.rank] END AS call
     FROM ranked l
 ),
--- Leases what is taken, and moves to the ready set what was delayed and is not. It finds its
--- rows by ctid, which cannot change while this statement holds the locks. By queue_id and
--- position a plan that was made while the table was empty starts from the whole queue and runs
--- over all that was picked for each of its rows.
--- Where servers give hints ($13) a row that is moved with its old ready time may be
--- hidden, so it becomes ready now; the order among those moved together is kept by the
--- microsecond. The rows are locked, so their place need not be asked again; naming it here would
--- let the planner start from all that is delayed.
+-- Lease the chosen rows and move the other due rows to the ready set. Rows are addressed by ctid,
+-- which is stable while they are locked. With a join on (queue_id, position), a plan cached on an
+-- empty table would scan the whole queue. A condition on stage would likewise let the planner scan
+-- all delayed rows.
+--
+-- A scan cursor ($13) could skip a moved row that kept its old ready time, so moved rows become
+-- ready now, one microsecond apart to preserve their order.
 written AS (
     UPDATE queuebox.message m
     SET stage = 0,
@@ -89,7 +94,7 @@ written AS (
 leased AS NOT MATERIALIZED (
     SELECT * FROM written w WHERE w.call IS NOT NULL
 ),
--- The insert is the guard against two running calls of one claim id (C14).
+-- The primary key rejects a concurrent call with the same claim id (C14).
 calls AS (
     INSERT INTO queuebox.claim_call (queue_id, claim_id, claim_time, worker_id, positions, tokens)
     SELECT $1, ($8::uuid[])[l.call], clock_timestamp(), ($7::text[])[l.call],

@@ -1,11 +1,14 @@
--- claim.sql for what nearly all claims are: no claim id, no bound on payloads, nothing delayed that
--- became ready, no limit, and all that is picked fits the answer. It leases what it has picked
--- or, where any of this is not so, nothing; claim.sql comes after it then. Without the line of
--- ready and delayed messages there is nothing to sort and to number, and the rows go out as
--- the UPDATE returns them, and are not stored before.
--- Segments are $7 to $10: highest and lowest priority, ready time and position to start from.
--- What is delayed is looked for from $12 on. Tokens ($11) and calls ($4) go by rank.
--- Leans on message_ready and message_delayed.
+-- Fast path for claim.sql, which needs no sort and does not materialize its result. It applies if
+-- there is no claim id, payload limit, queue limit or due delayed message, and if the selected rows
+-- fit in the response. Otherwise it leases nothing, and the caller runs claim.sql. Skips locked
+-- rows.
+--
+-- $1: queue id. $2: maximum rows. $3: limit on wire bytes, or 0.
+-- $4, $11: call and token of each rank. $5, $6: lease and worker id of each call.
+-- $7 to $10: the segments to scan (parts/claimable.sql).
+-- $12: where to start scanning delayed messages.
+--
+-- Indexes: message_ready, message_delayed.
 WITH gate AS MATERIALIZED (
     SELECT clock_timestamp() AS now, NOT q.paused AND q.max_in_flight = 0 AND q.max_claims_per_second = 0
         AND (d.ready_time > statement_timestamp()) IS NOT FALSE AS open, d.ready_time AS next
@@ -35,9 +38,8 @@ picked AS MATERIALIZED (
         LIMIT $2
     ) r
 )
--- The rows are locked and found by ctid, as in claim.sql; a row that somebody wrote after this
--- statement began is not found. Each row tells what is not of a message, too, since none of
--- them is sure to be returned.
+-- Rows are addressed by ctid, as in claim.sql, so a row updated after this statement began is not
+-- found. Any row may be missing for that reason, so each one repeats the statement-level results.
 UPDATE queuebox.message m
 SET state = 1,
     token = ($11::uuid[])[t.rank],

@@ -1,5 +1,6 @@
--- Reads the claims of a call that are still held, same tokens, nothing extended (C14). It
--- runs after claim_replayed in the same transaction. Leans on claim_call_pkey, message_pkey.
+-- Returns the claims of call $2 on queue $1 that are still held, with their original tokens and
+-- lease ends (C14). Runs after claim_replayed.sql in the same transaction.
+-- Indexes: claim_call_pkey, message_pkey.
 SELECT m.token, m.worker_id, m.position, m.idempotency_key, m.payload, {{content_columns "m"}},
     m.priority, m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error,
     m.reason_code, m.lease_end,

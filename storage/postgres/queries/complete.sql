@@ -1,16 +1,16 @@
--- Completes messages: what settle.sql does where every item is a completion, in as few steps
--- as it takes, since this is what nearly all calls ask for. The rows are locked first, by their
--- ids, states and tokens (the CASE keeps the planner from starting anywhere but at the ids),
--- then the leases that the locks returned are judged by one clock, which was read when all
--- locks were held (S2, S13). No position stands here twice.
--- Rows are copied and deleted by their ctids, which cannot change while this statement holds
--- the locks; all of them in one scan each, not one scan for each of them. Where somebody wrote a
--- row after this statement began, neither finds anything, and the slow lane comes back for it.
--- One row is returned. Only where not all of them were completed, it lists those that were, and
--- those that were locked and whose lease was over: these are lost for certain, which a look
--- without the lock could not say. What is in neither list is unknown.
--- Messages with ordering keys are completed after lock_keys.sql, by this and complete_ordered.sql.
--- Leans on message_pkey and ordering_key_pkey.
+-- Fast path for settle.sql when every item is a completion. $1 to $3 are queue ids, distinct
+-- positions and tokens.
+--
+-- It locks the rows by id, state and token, skipping locked ones; the CASE forces the planner to
+-- start from the ids. It then reads the clock and checks the leases of the locked rows (S2, S13).
+-- The copy and the delete each use a single ctid scan. Both miss a row that was updated after this
+-- statement began, and the caller retries that item.
+--
+-- Returns one row. If some items were not completed, the row lists the completed positions and
+-- those whose lease had expired under the lock, which are definitely lost. The status of any other
+-- item is unknown.
+--
+-- Indexes: message_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.position, m.tid, m.lease_end
     FROM (
@@ -24,7 +24,7 @@ WITH locked AS MATERIALIZED (
         FOR UPDATE SKIP LOCKED
     ) m
 ),
--- The count is what takes all locks before the clock is read.
+-- count(*) forces all locks to be taken before the clock is read.
 checked AS MATERIALIZED (
     SELECT c.now, ARRAY(SELECT l.tid FROM locked l WHERE l.lease_end > c.now) AS tids
     FROM (SELECT clock_timestamp() AS now FROM (SELECT count(*) FROM locked) all_locks OFFSET 0) c

@@ -1,9 +1,11 @@
--- complete.sql for one message without an ordering key, as a caller alone sends it: no arrays, no join,
--- and a plan of half as many nodes, whose start is what such a statement mostly costs. The
--- clock is read outside the SELECT that locks, whose own list is computed before the lock.
--- Returns nothing where the row was not locked, and a position only where the message was
--- completed; where the lease was over, it is lost for certain, else unknown.
--- Leans on message_pkey.
+-- Fast path for complete.sql with one message and no ordering key. Executor startup dominates the
+-- cost, and this plan has half as many nodes. The clock is read outside the locking SELECT, whose
+-- select list is evaluated before the lock is taken.
+--
+-- Returns no row if the message could not be locked, and its position if it was completed.
+-- Otherwise the claim is lost if the lease had expired, and unknown if not.
+--
+-- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT h.tid, h.lease_end, clock_timestamp() AS now
     FROM (

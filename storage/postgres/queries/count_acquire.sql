@@ -1,5 +1,6 @@
--- Takes the turn to count, or says that it is still taken: $1 is who asks. No row: it is not
--- time, or somebody else counts. Leans on count_turn_pkey.
+-- Acquires or renews the counting lease for holder $1. Returns no row if no count is due or another
+-- replica holds the lease.
+-- Index: job_lock_pkey.
 UPDATE queuebox.job_lock t
 SET holder = $1::uuid, held_until = clock_timestamp() + interval '6 seconds'
 WHERE t.id = 1 AND t.next_time <= clock_timestamp()

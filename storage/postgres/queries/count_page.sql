@@ -1,7 +1,7 @@
--- Counts a page of each queue: up to $5 live, completed and dead messages after a position,
--- nothing where that is null. A marked message counts as what its mark says, one whose expire
--- time has passed is not ready any more (E7). Takes no lock. Leans on message_pkey,
--- completed_position, dead_pkey.
+-- Counts up to $5 live, completed and dead messages for each queue in $1, starting after the
+-- positions $2, $3 and $4. A NULL position skips that table. A marked message counts as its
+-- outcome, and an expired message does not count as ready (E7). Takes no locks.
+-- Indexes: message_pkey, completed_position, dead_pkey.
 WITH c AS MATERIALIZED (SELECT clock_timestamp() AS now)
 SELECT u.queue_id, c.now,
     live.n, live.last, live.ready, live.delayed, live.blocked, live.leased, live.expired, live.completed, live.dead, live.oldest,

@@ -1,4 +1,5 @@
--- Keeps counts, unless younger ones are there. Leans on queue_stats_pkey.
+-- Stores queue counts unless newer ones are already stored.
+-- Index: queue_stats_pkey.
 INSERT INTO queuebox.queue_stats AS s (queue_id, as_of, ready, delayed, blocked, leased, lease_expired, completed, dead, oldest_ready)
 SELECT * FROM unnest($1::integer[], $2::timestamptz[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[],
     $8::bigint[], $9::bigint[], $10::timestamptz[])

@@ -1,4 +1,5 @@
--- Ends the turn; the next one may begin after $2 microseconds. Leans on count_turn_pkey.
+-- Releases the counting lease held by $1. The next count may start in $2 microseconds.
+-- Index: job_lock_pkey.
 UPDATE queuebox.job_lock t
 SET holder = NULL, held_until = clock_timestamp(), next_time = clock_timestamp() + $2::bigint * interval '1 microsecond'
 WHERE t.id = 1 AND t.holder = $1::uuid

@@ -1,6 +1,7 @@
--- Tells what is known of claims that a settlement or renewal did not find: the live row, what
--- the token was settled as, what has become of the message since. Changes nothing; one
--- snapshot for all items. Leans on the position indexes of the message tables.
+-- Collects the facts that explain why claims ($1 queue ids, $2 positions, $3 tokens) did not pass
+-- the fence: the live row, the settlement history and any finished row. Reads one snapshot and
+-- takes no locks.
+-- Indexes: the position index of each message table.
 SELECT clock_timestamp(), u.ord,
     live.state, live.token_matches, live.attempt, live.outcome, live.mark_action, live.mark_dead_reason, live.settle_time,
     live.available_time,

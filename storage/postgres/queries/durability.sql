@@ -1,5 +1,5 @@
--- Tells what Open wants to know of the database: its version, encoding, role in
--- replication, and the settings that D9 names, as this session sees them.
+-- Returns what Open checks: the server version, the encoding, this session's durability settings
+-- (D9) and whether the schema exists.
 SELECT current_setting('server_version_num')::integer, current_setting('server_version'),
     current_setting('server_encoding'), current_setting('fsync'), current_setting('full_page_writes'),
     current_setting('synchronous_commit'), to_regclass('queuebox.goose_db_version') IS NOT NULL

@@ -1,8 +1,8 @@
--- Inserts messages without any key, all or none, positions in the order of the items. The
--- arrays that nobody needs are empty, which costs nothing: past its end one gives null. $1 are
--- the queues that the items name, each once, and $3 which of them an item means. A queue that
--- is not there makes max_attempts null, which the table refuses.
--- Leans on queue_pkey; writes message_pkey and one place index a row.
+-- Inserts messages that have no idempotency or ordering key, assigning positions in input order. $1
+-- lists the distinct queue ids, and $3 holds each message's index into $1. An array of default
+-- values may be sent empty, because unnest pads it with NULL. A missing queue violates NOT NULL on
+-- max_attempts.
+-- Index: queue_pkey.
 WITH shared AS MATERIALIZED (
     SELECT clock_timestamp() AS now, ARRAY(
         SELECT (SELECT q.max_attempts FROM queuebox.queue q WHERE q.queue_id = u.queue_id)

@@ -1,6 +1,6 @@
--- Inserts messages at positions drawn before, in the transaction that took their
--- idempotency keys; otherwise as enqueue.sql.
--- Leans on queue_pkey; writes message_pkey and one place index a row.
+-- Like enqueue.sql, but for messages with idempotency keys. This transaction has already reserved
+-- the keys and assigned the positions with enqueue_keys.sql.
+-- Index: queue_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 item AS (
     SELECT u.*, clock.now,

@@ -1,8 +1,8 @@
--- Draws positions for the items, in their order, odd ones for those with an ordering key (whose
--- lock the transaction has by now), and takes the idempotency keys that
--- nobody has. A key of an open transaction is waited for, as long as lock_timeout says
--- (E6). Keys are taken in one order everywhere, so that two batches cannot deadlock.
--- Leans on idempotency_key_pkey.
+-- Assigns positions in input order and inserts the idempotency keys that do not exist yet. A
+-- message with an ordering key, which the caller has locked, gets an odd position. Waits up to
+-- lock_timeout for a key inserted by an open transaction (E6). Keys are inserted in sorted order so
+-- that batches cannot deadlock.
+-- Index: idempotency_key_pkey.
 WITH item AS MATERIALIZED (
     SELECT s.*, nextval('queuebox.message_position') + CASE WHEN s.ordered THEN 1 ELSE 0 END AS position
     FROM (

@@ -1,8 +1,7 @@
--- Locks the keys of the items, in the same order as they are taken. A later statement than
--- the one that takes keys, so that it finds what that one waited for, and an earlier one
--- than the read of what they stand for: a statement that waits for a lock and then looks at
--- other rows sees those as they were before it waited.
--- Leans on idempotency_key_pkey.
+-- Locks idempotency keys in sorted order. This must be a separate statement between
+-- enqueue_keys.sql and enqueue_keys_read.sql, because a statement that waits for a lock still reads
+-- other rows from the snapshot taken before the wait.
+-- Index: idempotency_key_pkey.
 SELECT 1
 FROM (
     SELECT DISTINCT u.queue_id, u.key COLLATE "C" AS key

@@ -1,8 +1,7 @@
--- Tells what each key of the items stands for: the position and content of its message, the
--- state that everybody sees, and whether that message is past its retention, so that the key
--- is free again (E5). The caller holds the locks of the keys since an earlier statement, so
--- one snapshot shows a key and its message alike.
--- Leans on idempotency_key_pkey and the position indexes of the message tables.
+-- Returns the position, content hash and visible state of the message behind each idempotency key.
+-- The state is NULL if the message is gone or past retention, which frees the key (E5). The caller
+-- has locked the keys in an earlier statement, so each key is consistent with its message.
+-- Indexes: idempotency_key_pkey and the position index of each message table.
 WITH wanted AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.key COLLATE "C" AS key
     FROM unnest($1::integer[], $2::text[]) AS u (queue_id, key)

@@ -1,6 +1,6 @@
--- enqueue.sql for one message: no arrays, and a shorter plan, whose start is what such a
--- statement mostly costs. Returns nothing where there is no queue.
--- Leans on queue_pkey; writes message_pkey and one place index.
+-- Fast path for enqueue.sql with one message. Executor startup dominates the cost, and this plan is
+-- smaller. Returns no row if the queue does not exist.
+-- Index: queue_pkey.
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
     max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload)
 SELECT i.queue_id, nextval('queuebox.message_position'), i.ready_time, i.now, $9::timestamptz, $5::integer,

@@ -1,14 +1,16 @@
--- Inserts messages of which some have ordering keys, whose locks the transaction has since an
--- earlier statement (take_names.sql, lock_completion.sql); otherwise as enqueue.sql. $12 says which
--- of the locked keys a message has, counted from 1, and 0 for none; $13 that another message of
--- this call stands before it in its key. Positions are drawn here, under the locks, so that within a
--- key they rise as the transactions commit (O5), or were ($14) drawn before; those of messages with a
--- key are odd. A message is parked behind another one of its key, and behind a dead one that blocks
--- the key (O7); else it is the head at once. A key that went away makes the place null, which the
--- table refuses.
--- What is asked of a key stands in subqueries that give a value: of an EXISTS the planner may make a
--- hash of all messages.
--- Leans on queue_pkey, message_head, message_parked, ordering_key_pkey and dead_pkey.
+-- Like enqueue.sql, but some messages have ordering keys. The caller has locked those with
+-- key_create_and_lock.sql or lock_completion.sql. Positions are assigned under the key locks, so
+-- within a key they follow commit order (O5).
+--
+-- A message is parked if its key has another message or is blocked by a dead one (O7); otherwise it
+-- becomes the head. A concurrently deleted key violates NOT NULL on stage. Keys are checked with
+-- scalar subqueries, because the planner may implement EXISTS by hashing all messages.
+--
+-- $13: each message's 1-based index into the locked keys, or 0 for no key.
+-- $14: whether an earlier message in this batch has the same key.
+-- $15, $16: positions and idempotency keys, if enqueue_keys.sql has run.
+--
+-- Indexes: queue_pkey, message_head, message_parked, ordering_key_pkey, dead_pkey.
 WITH shared AS MATERIALIZED (
     SELECT clock_timestamp() AS now, ARRAY(
         SELECT (SELECT q.max_attempts FROM queuebox.queue q WHERE q.queue_id = u.queue_id)

@@ -1,10 +1,12 @@
--- What keeps a live message from being claimed, read on the snapshot of message_get.sql, which
--- runs before it; the clock is read after both, so that nothing which they show lies ahead of it
--- by mistake. What blocks its key counts where it has no head. Ahead counts what a claim would
--- take first, up to 10,001, and skips what no claim would take; null where the message is not
--- ready itself. What the limits of the queue leave is read as limit_state.sql reads it. One row, whether or not the message is live.
--- Leans on message_pkey, message_head, message_ready, message_delayed, queue_pkey, ordering_key_pkey, dead_pkey,
--- claim_pace_pkey, claim_slot_pkey.
+-- Reports what prevents the message ($1 queue id, $2 position) from being claimed: the head of its
+-- key, a blocking dead message, the claimable messages ahead of it (up to 10,001) and the queue's
+-- limits. Always returns one row and takes no locks.
+--
+-- It runs after message_get.sql on the same snapshot. The clock is read after the snapshot was
+-- taken, so no visible change appears to be in the future.
+--
+-- Indexes: message_pkey, message_head, message_ready, message_delayed, queue_pkey,
+-- ordering_key_pkey, dead_pkey, claim_rate_pkey, claim_slot_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 live AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.stage, m.state, m.key_id, m.priority, m.ready_time, m.lease_end, m.cancel_requested

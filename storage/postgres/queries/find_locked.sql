@@ -1,8 +1,9 @@
--- Tells which of the keys in queuebox.names other sessions hold: idempotency keys, and the rows of
--- ordering keys. Each is taken and given back at once, in a subtransaction of its own, so that
--- nobody waits for this and it never waits with a key in hand; one that is not had within
--- lock_timeout is held. A key that an open transaction has just made cannot be seen, only run into.
--- Leans on idempotency_key_pkey and ordering_key_name_key.
+-- Finds which of the idempotency and ordering keys in the setting queuebox.names are locked by
+-- other sessions, and stores their ordinals in queuebox.locked. Each key is locked in a
+-- subtransaction that rolls back at once, so the block never holds one key while waiting for
+-- another. A key counts as locked if lock_timeout expires. An uncommitted key is invisible and can
+-- be detected only by trying to insert it.
+-- Indexes: idempotency_key_pkey, ordering_key_name_key.
 DO LANGUAGE plpgsql $find$
 DECLARE
     item record;

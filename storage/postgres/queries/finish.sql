@@ -1,10 +1,12 @@
--- Finishes marks that this transaction has taken ($1 to $4), with the same end as settle.sql:
--- the mark has decided everything. A message whose row somebody else has locked keeps its
--- mark for the next time, and so does one with an ordering key (its position is odd) whose lock the
--- transaction does not have; a mark whose message is not there, or no longer settling, goes.
--- The times are those of the mark, but nothing becomes claimable in the past: a claim may
--- start its scan behind it.
--- Leans on message_pkey and marked_order.
+-- Applies the settlement marks ($1 to $4) that this transaction has locked, with the same effect as
+-- settle.sql. A mark is left for the next run if another transaction has locked its message, or if
+-- this transaction has not locked its ordering key. A mark is discarded if its message is gone or
+-- no longer settling.
+--
+-- Times come from the mark, except that a ready time is never in the past, where a scan cursor
+-- could skip it.
+--
+-- Indexes: message_pkey, marked_order.
 WITH taken AS MATERIALIZED (
     SELECT * FROM unnest($1::text[], $2::bigint[], $3::integer[], $4::bigint[]) AS u (xid, seq, queue_id, position)
 ),
@@ -65,7 +67,7 @@ dead AS (
     FROM removed r
     WHERE r.decided IN (3, 5)
 ),
--- As in settle.sql: a head that dies blocks its key, where the queue says so (O7).
+-- In a BLOCK_ON_DEAD queue a dead head blocks its key (O7), as in settle.sql.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (

@@ -1,11 +1,14 @@
--- Makes messages of rows of incoming that this transaction has taken ($1, $2), at positions
--- drawn before ($3). $4 tells what their idempotency keys decided: 1 a message, 2 a duplicate,
--- which vanishes, 3 a reused key, which becomes a dead message that says so (E3). The ordering
--- keys are locked since an earlier statement and put right by promote.sql after this one; a
--- message is parked as in enqueue_ordered.sql. A dead one that would have been the head of its
--- key blocks it, where the queue says so (O7). A key that went away, or is not the one that is
--- locked, makes the place null, a queue that is not there makes max_attempts null, and the table refuses either.
--- Leans on incoming_order, queue_pkey, ordering_key_name_key, message_head, message_parked, dead_pkey.
+-- Ingests the locked incoming rows ($1 transaction ids, $2 sequence numbers) at the positions $3.
+-- $4 is the result of each idempotency check: 1 inserts the message, 2 drops a duplicate and 3
+-- inserts a dead message for a reused key (E3).
+--
+-- The caller has locked the ordering keys and runs promote.sql afterwards. Messages are parked as
+-- in enqueue_ordered.sql. In a BLOCK_ON_DEAD queue, a dead message that would have been the head
+-- blocks its key (O7). A missing or unlocked key violates NOT NULL on stage, and a missing queue
+-- violates it on max_attempts.
+--
+-- Indexes: incoming_order, queue_pkey, ordering_key_name_key, message_head, message_parked,
+-- dead_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 locked AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids

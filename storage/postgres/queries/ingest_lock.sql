@@ -1,7 +1,7 @@
--- Takes rows of incoming that have a key ($1, $2: transaction and number), those that nobody
--- else is at, and tells what their keys are. The hash is that of storage.ContentHash. It runs
--- after the statement that locked their ordering keys.
--- Leans on incoming_order.
+-- Locks incoming rows ($1 transaction ids, $2 sequence numbers), skipping locked ones, and returns
+-- their keys and content hashes. The hash must match storage.ContentHash. The caller has locked the
+-- ordering keys in an earlier statement.
+-- Index: incoming_order.
 SELECT i.xid::text, i.seq, i.queue_id, i.ordering_key, i.idempotency_key,
     CASE WHEN i.idempotency_key IS NOT NULL THEN sha256(
         int8send(1) || int8send(octet_length(i.payload)::bigint) || i.payload

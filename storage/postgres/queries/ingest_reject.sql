@@ -1,4 +1,4 @@
--- Sets aside a row of incoming that can never become a message, so that it blocks nothing.
--- Leans on incoming_order, which it leaves.
+-- Records why an incoming row cannot be ingested, so that later scans skip it.
+-- Index: incoming_order.
 UPDATE queuebox.incoming i SET refused = $3::text
 WHERE i.xid = $1::text::xid8 AND i.seq = $2::bigint AND i.refused IS NULL

@@ -1,9 +1,12 @@
--- Tells what committed transactions have enqueued (E12), in the order in which it is placed: by
--- transaction, then by statement. The scan starts at the bound $1, or at the oldest running
--- transaction where that is earlier, as after a failover. The new bound is the first row seen,
--- or the oldest transaction that ran when this snapshot was made: below it nothing can appear
--- any more, so the dead rows there are never walked over again.
--- Leans on incoming_order.
+-- Lists up to $2 committed rows of incoming in ingest order: by transaction, then by statement
+-- (E12). Takes no locks.
+--
+-- The scan starts at transaction id $1, or at the oldest running transaction if that is lower, as
+-- after a failover. It also returns the start of the next scan: the lower of the first row's
+-- transaction and the oldest running one. No row can appear below that, so dead tuples there are
+-- never rescanned.
+--
+-- Index: incoming_order.
 WITH seen AS MATERIALIZED (
     SELECT i.xid, i.seq, i.queue_id, i.ordering_key, i.idempotency_key, octet_length(i.payload) AS payload_bytes
     FROM queuebox.incoming i

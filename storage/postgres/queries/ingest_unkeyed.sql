@@ -1,8 +1,7 @@
--- Places rows of incoming that have no key of any kind, those that nobody else is at ($1, $2:
--- transaction and number). Positions rise in their order; a time that has passed while the
--- transaction was open means now. A queue that is not there makes max_attempts null, which
--- the table refuses.
--- Leans on incoming_order and queue_pkey; writes message_pkey and one place index a row.
+-- Ingests incoming rows ($1 transaction ids, $2 sequence numbers) that have no idempotency or
+-- ordering key, skipping locked ones. Positions follow the row order, and a ready time in the past
+-- becomes now. A missing queue violates NOT NULL on max_attempts.
+-- Indexes: incoming_order, queue_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 locked AS MATERIALIZED (
     SELECT i.xid, i.seq

@@ -1,7 +1,7 @@
--- Makes the rows of ordering keys that have none, in the order in which keys are locked. A
--- key that is there is not touched: it is only read and locked afterwards, which is cheaper
--- than an update. A key that another transaction is just making is waited for.
--- Leans on ordering_key_name_key.
+-- Creates the missing ordering keys among ($1 queue ids, $2 names), in lock order. Existing keys
+-- are left alone, because locking them later is cheaper than an upsert. Waits for any transaction
+-- that is creating the same key.
+-- Index: ordering_key_name_key.
 WITH requested AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.name COLLATE "C" AS name
     FROM unnest($1::integer[], $2::text[]) AS u (queue_id, name)

@@ -1,12 +1,12 @@
--- Locks ordering keys by their names ($1, $2), and makes the rows of those that have none. Each
--- name stands here once, in the one order in which keys are locked (D12): by queue, then by the
--- bytes of the name. What is missing is made before anything is locked. $3 bounds the waits, in
--- milliseconds; where it is empty, the bound of the session does.
--- The ids stay in a setting of the transaction, in the order of the names, where the statements
--- after this one find them without a round trip; another setting tells whether a dead message may
--- block one of them. A key that vanished meanwhile, as one that nobody needed, or that another
--- transaction was just making, is 0: the statement that needs it fails, and all is run again.
--- Leans on ordering_key_name_key and ordering_key_pkey.
+-- Creates any missing ordering keys among ($1 queue ids, $2 names), then locks the others. The
+-- input must be distinct and in the global lock order (D12): by queue, then by name bytes. $3 is
+-- the lock timeout in milliseconds, or empty for the session's.
+--
+-- Sets queuebox.keys, in input order, and queuebox.blocked as lock_keys.sql does. A key that was
+-- concurrently deleted or created gets no valid id. The statement that needs it then fails, and the
+-- caller retries the transaction.
+--
+-- Indexes: ordering_key_name_key, ordering_key_pkey.
 WITH bound AS MATERIALIZED (
     SELECT CASE WHEN $3::text <> '' THEN set_config('lock_timeout', $3::text, true) ELSE '' END AS lock_timeout
 ),
@@ -37,7 +37,7 @@ locked AS MATERIALIZED (
         FOR UPDATE
     ) k ON true
 ),
--- Where one of the new names was there after all, none of the new ones counts.
+-- If another transaction created one of the keys first, report no keys so that the caller retries.
 taken AS (
     SELECT CASE WHEN (SELECT count(*) FROM created) = (SELECT count(*) FROM requested n WHERE n.new IS NOT NULL)
         THEN string_agg(coalesce(l.key_id, 0)::text, ',' ORDER BY l.ord) ELSE '' END AS keys,

@@ -1,13 +1,15 @@
--- Looks at the next $2 ordering keys in some parts of them, each from $1 up to $4, without locks, and names those with work to do:
--- a key that no message needs, whose row can go; a block by a message that is there no more, or
--- in a queue that passes over dead ones now; and a key without a head, or with one that has let
--- an earlier message wait and that nobody holds. Each is looked at again under its lock.
--- A key that was made or locked by transaction $3 or a later one, which its xmin and xmax tell for
--- as long as nothing froze them, was in use a while ago and is left where it is. age() of no
--- transaction, or of a frozen one, is the largest there is. But where it took long to find that
--- there is no message, many have died while somebody held a snapshot: the next message makes the
--- key anew, and nobody walks over their index entries any more.
--- Leans on ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
+-- Scans up to $2 ordering keys in the id ranges [$1, $4) without locks and returns those that need
+-- maintenance. The caller rechecks each under its lock. A key needs maintenance if:
+--   - no message uses it;
+--   - its blocking message is gone, or the queue no longer blocks on dead messages;
+--   - it has no head, or its head is unleased and an earlier message is parked.
+--
+-- An unused key is kept if xmin or xmax shows that transaction $3 or a later one created or locked
+-- it; age() is maximal for frozen and invalid ids. The exception is a key that took $5 microseconds
+-- or more to check. An old snapshot has then preserved many dead index entries, and re-creating the
+-- key with a new id avoids them.
+--
+-- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
 WITH page AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.blocked_by,
         age(k.xmin) BETWEEN 0 AND n.since OR age(k.xmax) BETWEEN 0 AND n.since AS used
@@ -52,7 +54,7 @@ SELECT clock_timestamp(), (SELECT array_agg(DISTINCT p.queue_id) FROM page p), r
     pg_snapshot_xmax(pg_current_snapshot())::text::bigint, scanned.newest, scanned.us,
     CASE WHEN scanned.us >= $6::bigint THEN (SELECT array_agg(p.key_id ORDER BY p.key_id) FROM page p) END
 FROM (
-    -- What it looked at, and how long that took.
+    -- The extent and duration of the scan.
     SELECT max(p.key_id) AS newest, (extract(epoch FROM clock_timestamp() - statement_timestamp()) * 1000000)::bigint AS us
     FROM page p
 ) scanned

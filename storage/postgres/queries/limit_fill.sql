@@ -1,7 +1,8 @@
--- Finds the leases that were granted while nobody counted (L1): at the first claim after
--- max_in_flight was set, and, since a claim that began before may commit after, a second
--- and twelve seconds later once more; no statement of a server runs that long. Does nothing
--- at all where it is not due. Leans on claim_limit_pkey, message_ready.
+-- Creates slots for leases of queue $1 that were granted before max_in_flight was set (L1). It acts
+-- on the first claim after the change, and again after 1 and 12 seconds, because a claim that
+-- started earlier may commit later. No server statement runs longer than that. At other times it
+-- does nothing.
+-- Indexes: claim_limit_pkey, message_ready.
 WITH due AS MATERIALIZED (
     UPDATE queuebox.claim_limit l
     SET fill_time = CASE

@@ -1,5 +1,6 @@
--- Notes, in the transaction that changed a queue, what of it is limited. Where leases are
--- counted from now on, those that run must be looked for. Leans on queue_name_key.
+-- Records whether the queue named $1 has limits, in the transaction that changed its settings.
+-- Turning max_in_flight on schedules limit_fill.sql.
+-- Index: queue_name_key.
 INSERT INTO queuebox.claim_limit AS l (queue_id, in_flight, set_time, fill_time)
 SELECT q.queue_id, q.max_in_flight > 0, clock_timestamp(), clock_timestamp()
 FROM queuebox.queue q

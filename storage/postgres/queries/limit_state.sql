@@ -1,11 +1,15 @@
--- What a limit leaves, read under its lock in a statement after the one that took it. A slot
--- counts while its message is leased: settling, or its lease end lies ahead. A lease that
--- looks over may be renewed or marked by a transaction that has not committed: the slot
--- counts unless this statement gets the lock of the row and the lease is over then. It tells
--- too which slots a claim that takes something shall remove: those that do not count, and
--- old ones that do, which it appends anew. Rows are sought one by one (LATERAL and LIMIT),
--- since a join would be planned by what the tables held when the plan was made.
--- Leans on queue_pkey, claim_pace_pkey, claim_slot_pkey, message_pkey, message_delayed.
+-- Returns the remaining capacity of queue $1 (L1, L2). The caller has run limit_lock.sql in an
+-- earlier statement.
+--
+-- A slot is in use while its message is settling or has a live lease. An uncommitted transaction
+-- may have renewed or marked a lease that appears expired, so a slot is free only if this statement
+-- can lock the message and still finds the lease expired. The result also lists the slots that the
+-- claim should delete, and the old live ones that it should re-append.
+--
+-- LATERAL with LIMIT forces one lookup per row; a join would depend on the table sizes at planning
+-- time.
+--
+-- Indexes: queue_pkey, claim_rate_pkey, claim_slot_pkey, message_pkey, message_delayed.
 WITH q AS MATERIALIZED (
     SELECT clock_timestamp() AS now, g.paused, g.max_in_flight, g.max_claims_per_second
     FROM queuebox.queue g WHERE g.queue_id = $1::integer

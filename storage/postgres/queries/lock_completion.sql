@@ -1,8 +1,8 @@
--- Locks the ordering keys of a completion with follow-ups: that of the message ($1, $2), where it is
--- live and has one, and those that are named for the follow-ups ($3, $4), all in the one order that
--- is used everywhere (D12). add_names.sql has made what was missing. The settings are those of
--- take_names.sql: the ids of the names stand first, in their order, and then that of the message.
--- Leans on message_pkey, ordering_key_pkey and ordering_key_name_key.
+-- Locks the ordering keys of a completion with follow-ups, in the global lock order (D12): the key
+-- of the message ($1, $2), if any, and the keys of the follow-ups ($3, $4). key_create.sql has
+-- created any missing keys. Sets the same settings as key_create_and_lock.sql, with the key of the
+-- completed message last.
+-- Indexes: message_pkey, ordering_key_pkey, ordering_key_name_key.
 WITH found AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.name, NULL::integer AS ord
     FROM (

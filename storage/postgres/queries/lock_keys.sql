@@ -1,10 +1,12 @@
--- Locks the ordering keys of the live messages that are named, in the one order that is used
--- everywhere (D12), and leaves their ids in a setting of the transaction, where the statements
--- after it find them without a round trip; another setting tells whether a dead message may block one
--- of them. It is a statement of its own, before every look at the messages of a key: a statement
--- that waits for a lock and then looks at other rows sees those as they were before it waited.
--- $3 bounds the waits, as in take_names.sql.
--- Leans on message_pkey and ordering_key_pkey.
+-- Locks the ordering keys of the live messages ($1 queue ids, $2 positions) in the global lock
+-- order (D12). $3 is the lock timeout in milliseconds, or empty for the session's.
+--
+-- Two transaction-local settings pass the result to later statements without a round trip:
+-- queuebox.keys lists the key ids, and queuebox.blocked is true if a dead message may block any of
+-- them. The messages of these keys must be read in a later statement, because this one's snapshot
+-- predates any lock wait.
+--
+-- Indexes: message_pkey, ordering_key_pkey.
 WITH bound AS MATERIALIZED (
     SELECT CASE WHEN $3::text <> '' THEN set_config('lock_timeout', $3::text, true) ELSE '' END AS lock_timeout
 ),

@@ -1,7 +1,7 @@
--- Locks ordering keys by their names, as lock_keys.sql does by messages. A key that has no row
--- is passed over: add_names.sql has just made one, so it can only be that the sweep removed an
--- idle key in between, and then the insert that needs it fails and all is run again.
--- Leans on ordering_key_name_key.
+-- Locks the ordering keys ($1 queue ids, $2 names) and stores their ids in queuebox.keys (see
+-- lock_keys.sql). A key is missing only if SweepKeys deleted it after key_create.sql ran. The
+-- insert that needs it then fails, and the caller retries the transaction.
+-- Index: ordering_key_name_key.
 WITH requested AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.name COLLATE "C" AS name
     FROM unnest($1::integer[], $2::text[]) AS u (queue_id, name)

@@ -1,7 +1,6 @@
--- Removes rows of claim calls that are older than an hour and of which no claim is held any
--- more (a repeat would be an empty answer, which it then is as a new claim too). $1 bounds
--- the batch. Rows that somebody else holds wait for the next time.
--- Leans on claim_call_time and message_pkey.
+-- Deletes up to $1 claim calls that are over an hour old and no longer hold any message. Skips
+-- locked rows.
+-- Indexes: claim_call_time, message_pkey.
 WITH old AS MATERIALIZED (
     SELECT c.queue_id, c.claim_id
     FROM queuebox.claim_call c

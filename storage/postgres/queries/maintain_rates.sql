@@ -1,5 +1,5 @@
--- Removes up to $1 states of limits that are not the newest of their queue any more.
--- Leans on claim_pace_pkey.
+-- Deletes up to $1 claim_rate rows that a newer row of the same queue has superseded.
+-- Index: claim_rate_pkey.
 DELETE FROM queuebox.claim_rate p
 USING (
     SELECT o.queue_id, o.seq

@@ -1,5 +1,5 @@
--- Removes up to $1 slots of queues that do not count their leases any more.
--- Leans on claim_slot_pkey and queue_pkey.
+-- Deletes up to $1 slots of queues that no longer set max_in_flight.
+-- Indexes: claim_slot_pkey, queue_pkey.
 DELETE FROM queuebox.claim_slot s
 USING (
     SELECT o.queue_id, o.seq

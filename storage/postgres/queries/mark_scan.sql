@@ -1,6 +1,5 @@
--- Tells which messages committed transactions have marked (E12). The bound is as in
--- own_incoming.sql.
--- Leans on marked_order.
+-- Lists up to $2 committed settlement marks (E12). $1 bounds the scan as in ingest_scan.sql.
+-- Index: marked_order.
 WITH seen AS MATERIALIZED (
     SELECT k.xid, k.seq, k.queue_id, k.position
     FROM queuebox.marked k

@@ -1,6 +1,7 @@
--- Reads one message, live or finished and kept, at one snapshot, so that a message on its way
--- between the tables is never missed. A marked one shows what its mark says.
--- Leans on message_pkey, completed_position, dead_pkey.
+-- Returns the live or retained message ($1 queue id, $2 position), with its payload if $3 is true.
+-- All tables are read on one snapshot, so a message moving between them is never missed. A marked
+-- message shows the outcome of its mark.
+-- Indexes: message_pkey, completed_position, dead_pkey.
 SELECT a.queue_id, a.position, a.idempotency_key, CASE WHEN $3::boolean THEN a.payload END, a.payload_bytes, {{content_columns "a"}},
     a.ordering_key, a.priority, a.state, a.attempt, a.max_attempts, a.create_time, a.ready_time, a.expire_time,
     a.last_error, a.dead_reason, a.reason_code, a.worker_id, a.lease_end, a.finish_time, a.result

@@ -1,7 +1,7 @@
--- Reads a page of the messages of a queue, newest position first, below position $11 (the
--- first page passes the highest number). One snapshot, and positions never change: a message
--- that stays as it is stands on exactly one page. A marked message shows what its mark says.
--- Leans on message_pkey, completed_position, dead_pkey, each walked backwards.
+-- Returns up to $12 messages of queue $1 below position $11 that match parts/filter.sql, newest
+-- first, with payloads if $13 is true. Positions never change, so an unchanged message appears on
+-- exactly one page. A marked message shows the outcome of its mark.
+-- Indexes: message_pkey, completed_position, dead_pkey.
 SELECT s.queue_id, s.position, s.idempotency_key, CASE WHEN $13::boolean THEN s.payload END, s.payload_bytes, {{content_columns "s"}},
     s.ordering_key, s.priority, s.state, s.attempt, s.max_attempts, s.create_time, s.ready_time, s.expire_time,
     s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time, s.result

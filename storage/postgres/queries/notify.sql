@@ -1,3 +1,3 @@
--- Tells all servers which queues to look at, one notification for all of them: NOTIFY
--- takes a lock of the whole database at commit.
+-- Sends the payload $1 to all replicas. One notification covers many queues, because NOTIFY takes a
+-- database-wide lock at commit.
 SELECT pg_notify('queuebox', $1::text)

@@ -1,2 +1,2 @@
--- Reads the clock of the database.
+-- Returns the database clock.
 SELECT clock_timestamp()

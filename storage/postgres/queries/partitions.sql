@@ -1,5 +1,5 @@
--- Lists the hours from now on, up to $1 ahead, for which $2 has no partition, and the name
--- that each would have. Hours are those of UTC. A look at the catalog.
+-- Returns the bounds and names of the hourly (UTC) partitions that table $2 lacks, from now to $1
+-- hours ahead. Reads only the catalog.
 SELECT h.start, h.start + interval '1 hour',
     $2::text || to_char(h.start AT TIME ZONE 'UTC', '"_"YYYYMMDDHH24')
 FROM (

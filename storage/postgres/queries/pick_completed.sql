@@ -1,4 +1,5 @@
--- As pick_dead.sql, for completed messages. Leans on completed_position.
+-- Like pick_dead.sql, for completed messages.
+-- Index: completed_position.
 WITH retention AS MATERIALIZED (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention
     FROM queuebox.queue q WHERE q.queue_id = $1::integer

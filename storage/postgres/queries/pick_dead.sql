@@ -1,8 +1,9 @@
--- Looks at the next $12 dead and cancelled messages of a queue after position $11, or at those
--- that the filter names, in their order, and tells which are meant. The last row tells the last
--- position looked at, where there may be more. It locks nothing; who moves a message looks again.
--- It tells too whether a dead message blocks its ordering key.
--- Leans on dead_pkey and ordering_key_name_key.
+-- Selects dead and cancelled messages of queue $1 to redrive or purge. It scans up to $12 rows
+-- after position $11, restricted to the positions $10 if any are given. It returns those that match
+-- the filter, and whether each blocks its ordering key. If more rows may remain, a final row holds
+-- the last position scanned. Takes no locks, so the statement that changes a message must recheck
+-- it.
+-- Indexes: dead_pkey, ordering_key_name_key.
 WITH retention AS MATERIALIZED (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention,
         q.dead_retention_us * interval '1 microsecond' AS dead_retention

@@ -1,5 +1,6 @@
--- As pick_dead.sql, for live messages that nobody holds: neither processing, whatever its lease
--- says, nor settling. Leans on message_pkey and ordering_key_pkey.
+-- Like pick_dead.sql, for pending messages. A processing message is excluded even if its lease has
+-- expired.
+-- Indexes: message_pkey, ordering_key_pkey.
 WITH page AS MATERIALIZED (
     SELECT * FROM (
         SELECT m.position, m.state, 0::smallint AS dead_reason, m.key_id, m.reason_code, m.last_error, m.worker_id,

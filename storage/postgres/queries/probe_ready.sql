@@ -1,9 +1,10 @@
--- What the hints of a claim would hide (W7): for each named priority ($2) its first claimable
--- message before a place ($3, $4), in time that grows with what lies there; and of the
--- priorities without one, which stand in gaps between them ($5 to $6), the largest that the
--- ready set has, each with its first claimable message; and the first of
--- what is delayed before $8. Reads only. What is claimable is what
--- claim.sql takes. Leans on message_ready and message_delayed.
+-- Finds claimable messages of queue $1 that scan cursors would skip (W7). Takes no locks. Returns:
+--   - for each priority in $2, the first claimable message before its cursor ($3, $4);
+--   - up to $7 other priorities in the ranges $5 to $6, each with its first claimable message;
+--   - the earliest ready time of a delayed message before $8.
+-- The cost grows with the number of rows before the cursors.
+--
+-- Indexes: message_ready, message_delayed.
 WITH RECURSIVE present (lowest, priority) AS (
     SELECT g.lowest, (SELECT m.priority FROM queuebox.message m
         WHERE m.queue_id = $1::integer AND m.stage = 0 AND m.priority <= g.highest AND m.priority >= g.lowest

@@ -1,14 +1,16 @@
--- Puts every ordering key right whose lock the transaction has, by the setting that
--- lock_keys.sql or lock_names.sql left, and tells in which queues a message became the head of
--- its key. It runs after all that the transaction does to messages of the keys, in a statement
--- of its own. The first of the parked messages becomes the head where there is none, or where
--- it comes before the head (O5, O7); a head that somebody holds stays (O1, O2): one that is
--- leased, settling, or locked by a claim or a user whose transaction is open. Nothing is
--- promoted from behind the dead message that blocks the key; where that is there no more, or
--- the queue passes over dead ones, the block is lifted. A head steps back also where the message
--- before it is locked by somebody, so that it does not go first (O5): the key has no head then. The
--- sweep of the keys comes back for it, and for every other row that is locked (O9).
--- Leans on ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
+-- Gives each ordering key in queuebox.keys (see lock_keys.sql) its correct head, and returns the
+-- queues that have a new head. Runs as a separate statement after all other changes to those keys.
+--
+-- The first parked message becomes the head if the key has none or if it precedes the current head
+-- (O5, O7). A head that is leased, settling or locked is never replaced (O1, O2). No message behind
+-- a blocking dead message is promoted. The block is cleared if that message is gone or the queue no
+-- longer blocks on dead messages.
+--
+-- If the earlier message is locked, the head is still parked so that it cannot be delivered first
+-- (O5), which leaves the key without a head. SweepKeys repairs every key affected by a locked row
+-- (O9).
+--
+-- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 keys AS MATERIALIZED (
     SELECT k.tid, k.queue_id, k.blocked_by, k.blocked,
@@ -33,7 +35,7 @@ unblocked AS (
     FROM keys s
     WHERE k.ctid = s.tid AND s.blocked_by IS NOT NULL AND NOT s.blocked
 ),
--- tid is null where somebody has locked the row.
+-- tid is NULL if another transaction has locked the row.
 successors AS MATERIALIZED (
     SELECT s.queue_id, s.head, (
         SELECT m.ctid FROM queuebox.message m
@@ -43,8 +45,8 @@ successors AS MATERIALIZED (
     FROM keys s
     WHERE (s.head IS NULL OR s.next < s.head) AND (NOT s.blocked OR s.next < s.blocked_by)
 ),
--- What is tested of the head stands where it is locked, so that it is tested again on a row
--- that a claim has changed meanwhile.
+-- The conditions are in the locking subquery so that PostgreSQL rechecks them after a concurrent
+-- claim.
 heads AS MATERIALIZED (
     SELECT m.tid, n.head, n.tid AS next
     FROM successors n CROSS JOIN LATERAL (
@@ -62,8 +64,7 @@ demoted AS (
     WHERE m.ctid = h.tid
     RETURNING h.next
 ),
--- A message that takes the place of a head is found through the step back of that one, so
--- that there are never two at once.
+-- Reading from demoted ensures that the old head is parked before the new one is promoted.
 promoted AS (
     UPDATE queuebox.message m
     SET stage = CASE WHEN m.ready_time > clock.now THEN 1 ELSE 0 END,
@@ -76,9 +77,8 @@ promoted AS (
     WHERE m.ctid = p.tid
     RETURNING m.queue_id
 )
--- held says that a pending head was passed over which somebody had locked, or that one stepped back
--- behind a message which somebody had locked. He may have been a claim that takes other messages
--- than this one.
+-- locked reports that a row lock prevented a change of head. The lock may belong to a claim that
+-- ends up leasing other messages.
 SELECT DISTINCT p.queue_id, false AS locked FROM promoted p
 UNION ALL
 SELECT NULL, true

@@ -1,5 +1,5 @@
--- As purge_dead.sql, for completed messages. Their finish times $3 lead to their hours.
--- Leans on completed_position, idempotency_key_pkey, settlement_position.
+-- Like purge_dead.sql, for completed messages. The finish times $3 select the partitions.
+-- Indexes: completed_position, idempotency_key_pkey, settlement_position.
 WITH locked AS MATERIALIZED (
     SELECT c.queue_id, c.position, c.finish_time, c.create_time, c.idempotency_key
     FROM unnest($2::bigint[], $3::timestamptz[]) AS u (position, finish_time)

@@ -1,8 +1,8 @@
--- Deletes those of the dead and cancelled messages $2 of a queue that nobody else holds, with
--- their idempotency keys and their history. They never change, so nothing is judged again.
--- One that blocks an ordering key goes where the transaction has the lock of the key; promote.sql
--- lets the key go on (O7).
--- Leans on dead_pkey, ordering_key_name_key, idempotency_key_pkey, settlement_position.
+-- Deletes the dead and cancelled messages $2 of queue $1 with their idempotency keys and history,
+-- skipping locked rows. Finished rows never change, so the filter is not rechecked. A message that
+-- blocks an ordering key is deleted only if this transaction has locked the key; promote.sql then
+-- unblocks it (O7).
+-- Indexes: dead_pkey, ordering_key_name_key, idempotency_key_pkey, settlement_position.
 WITH locked_keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),

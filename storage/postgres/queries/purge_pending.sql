@@ -1,9 +1,7 @@
--- Deletes those of the messages $10 of a queue that nobody holds, neither as a claim nor in a
--- transaction, and that are meant by the filter still, with their idempotency keys and their
--- history: the row that the lock returned is judged again. One
--- with an ordering key goes where the transaction has the lock of the key; promote.sql lets the
--- key go on.
--- Leans on message_pkey, ordering_key_pkey, idempotency_key_pkey, settlement_position.
+-- Deletes the pending messages $10 of queue $1 with their idempotency keys and history. It skips
+-- locked rows and rechecks the state and filter under the lock. A message with an ordering key is
+-- deleted only if this transaction has locked the key; promote.sql then chooses the next head.
+-- Indexes: message_pkey, ordering_key_pkey, idempotency_key_pkey, settlement_position.
 WITH locked_keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),

@@ -1,5 +1,6 @@
--- Makes a queue, unless the name is taken or the number of queues is at its bound ($2, 0 for
--- none). Leans on queue_name_key.
+-- Creates the queue named $1. Returns no row if the name exists or there are already $2 queues (0
+-- means no limit).
+-- Index: queue_name_key.
 INSERT INTO queuebox.queue AS q (name, create_time, paused, default_lease_us, min_lease_us, max_lease_us, max_attempts,
     retry_min_us, retry_max_us, retry_multiplier, retry_jitter, max_in_flight, max_claims_per_second,
     ordering_mode, completed_retention_us, dead_retention_us, max_messages)

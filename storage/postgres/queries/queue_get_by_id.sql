@@ -1,3 +1,4 @@
--- Reads a queue by its id. Leans on queue_pkey.
+-- Returns a queue by id.
+-- Index: queue_pkey.
 SELECT {{queue_columns}}
 FROM queuebox.queue q WHERE q.queue_id = $1::integer

@@ -1,2 +1,2 @@
--- Serializes the making of queues, so that the bound on their number holds exactly.
+-- Takes the advisory lock that serializes queue creation, so that the queue limit is exact.
 SELECT pg_advisory_xact_lock(7420742074207421)

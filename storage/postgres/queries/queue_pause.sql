@@ -1,4 +1,5 @@
--- Pauses or resumes; the version rises where that changes something. Leans on queue_name_key.
+-- Pauses or resumes a queue. The version increases only if the state changes.
+-- Index: queue_name_key.
 UPDATE queuebox.queue q
 SET paused = $2::boolean, version = q.version + CASE WHEN q.paused = $2::boolean THEN 0 ELSE 1 END
 WHERE q.name = $1::text

@@ -1,4 +1,5 @@
--- Stores all settings, where the version is the one named (0: any). Leans on queue_name_key.
+-- Replaces the settings of the queue named $1 if its version is $2 (0 matches any version).
+-- Index: queue_name_key.
 UPDATE queuebox.queue q
 SET version = q.version + 1, paused = $3::boolean, default_lease_us = $4::bigint, min_lease_us = $5::bigint,
     max_lease_us = $6::bigint, max_attempts = $7::integer, retry_min_us = $8::bigint, retry_max_us = $9::bigint,

@@ -1,3 +1,2 @@
--- Tells the version of the schema, null where there is none that this role can see (D7).
--- A handful of rows; no index.
+-- Returns the schema version, or NULL if no migration has been applied (D7).
 SELECT max(version_id) FROM queuebox.goose_db_version WHERE is_applied

@@ -1,12 +1,14 @@
--- Returns those of the dead messages $2 of a queue to the live ones that nobody else holds, each
--- with its position and its attempts. The first one is ready in $3 nanoseconds and each
--- following one $4 later. $5 attempts are allowed on top of those made; 0 takes the setting of
--- the queue, where 0 is no limit. An expire time that has passed is dropped, or the message
--- would die at once. A claim that ended by itself (action 0) leaves its token in the row, so
--- that its holder is told that his lease ran out; what was settled stands in the history.
--- A message with an ordering key moves where the transaction has the lock of its key, and is
--- parked; promote.sql makes it the head where it comes first (O7).
--- Leans on dead_pkey, queue_pkey, ordering_key_name_key; writes message_pkey and a place index a row.
+-- Moves the dead messages $2 of queue $1 back to the message table, skipping locked rows. The first
+-- is ready in $3 nanoseconds, and each further one $4 nanoseconds later. $5 is the number of
+-- additional attempts; 0 uses the queue's setting.
+--
+-- Messages keep their position and attempt count. An expire time in the past is cleared, because
+-- the message would otherwise expire again at once. The token of a claim that was never settled
+-- (action 0) is kept, so that its worker is told that the lease expired. A message with an ordering
+-- key moves only if this transaction has locked the key. It is parked until promote.sql makes it
+-- the head (O7).
+--
+-- Indexes: dead_pkey, queue_pkey, ordering_key_name_key.
 WITH keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),

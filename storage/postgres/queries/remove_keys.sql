@@ -1,7 +1,8 @@
--- Removes those of the locked ordering keys that no message needs: none is live, and no dead
--- one blocks. Who was about to use such a key finds it gone and runs again; while somebody does that
--- (keepKeys), none is removed. One transaction at a time does this.
--- Leans on ordering_key_pkey, message_head, message_parked, queue_pkey, dead_pkey.
+-- Deletes the locked ordering keys (queuebox.keys) that have no live message and no blocking dead
+-- one. A transaction that was about to use a deleted key retries, and during that retry it holds
+-- the advisory lock below so that no more keys are deleted. The lock also limits this statement to
+-- one transaction at a time.
+-- Indexes: ordering_key_pkey, message_head, message_parked, queue_pkey, dead_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207424) AS acquired),
 idle AS MATERIALIZED (
     SELECT k.tid

@@ -1,6 +1,7 @@
--- Sets lease ends anew, each from the clock after its row was locked (R1, S13); what is not
--- returned is unknown, not lost. HOT: nothing that it writes is indexed.
--- Leans on message_pkey.
+-- Renews claims ($1 queue ids, $2 positions, $3 tokens) for $4 microseconds, measured after the row
+-- is locked (R1, S13). A length of 0 reuses the previous one, capped at $5. Locked rows are
+-- skipped, so an item that is not returned is unknown rather than lost. The update is HOT.
+-- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.max_us, u.lease_us, m.queue_id, m.position, m.lease_end, m.lease_ms
     FROM unnest($1::integer[], $2::bigint[], $3::uuid[], $4::bigint[], $5::bigint[])
@@ -9,7 +10,7 @@ WITH locked AS MATERIALIZED (
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END
     FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
 ),
--- One clock for the lease of a row, read when its lock is held.
+-- Read the clock once per row, after the row is locked.
 timed AS MATERIALIZED (
     SELECT l.*, clock_timestamp() AS now FROM locked l
 ),
@@ -33,6 +34,6 @@ SELECT clock_timestamp(), r.ord, r.lease_end, r.cancel_requested
 FROM (SELECT 1) one LEFT JOIN (
     SELECT ord, lease_end, cancel_requested FROM renewed
     UNION ALL
-    -- Locked, and the lease was over: lost for certain, which a look without the lock could not say.
+    -- These leases had expired when checked under the row lock, so the claims are definitely lost.
     SELECT t.ord, NULL, NULL FROM timed t WHERE t.lease_end <= t.now
 ) r ON true

@@ -1,5 +1,5 @@
--- As retain_dead.sql, for completed messages that lie in no hour.
--- Leans on completed_default_finish, the position index of that table, idempotency_key_pkey.
+-- Like retain_dead.sql, for the default partition of completed.
+-- Indexes: completed_default_finish, completed_position, idempotency_key_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (
     SELECT o.*
@@ -24,7 +24,7 @@ capped AS MATERIALIZED (
     ) m
     WHERE m.rank = 1 OR m.bytes <= $2::bigint
 ),
--- A key that somebody else holds keeps its row until the next time.
+-- A message whose idempotency key is locked is left for the next run.
 keys AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position
     FROM capped c

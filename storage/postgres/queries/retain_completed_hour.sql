@@ -1,6 +1,6 @@
--- As retain_completed.sql, for one queue ($3) in one hour ($4 to $5) whose every row has passed
--- the retention of that queue; the caller has seen to that. Only that partition is looked at.
--- Leans on completed_position, idempotency_key_pkey.
+-- Like retain_completed.sql, for queue $3 in the hourly partition from $4 to $5. The caller has
+-- checked that the whole hour is past the queue's retention.
+-- Indexes: completed_position, idempotency_key_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (
     SELECT c.queue_id, c.position, c.token, c.idempotency_key, c.payload_bytes
@@ -18,7 +18,7 @@ capped AS MATERIALIZED (
     ) m
     WHERE m.rank = 1 OR m.bytes <= $2::bigint
 ),
--- A key that somebody else holds keeps its row until the next time.
+-- A message whose idempotency key is locked is left for the next run.
 keys AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position
     FROM capped c

@@ -1,7 +1,7 @@
--- Deletes dead and cancelled messages that have passed the retention of their queue, the oldest
--- first, with the keys that still name them (D6, E5): at most $1 rows and about $2 bytes. One
--- replica at a time, by a lock that the transaction holds; rows that somebody else holds are
--- left. Leans on dead_finish, dead_pkey, idempotency_key_pkey.
+-- Deletes dead and cancelled messages that are past retention, oldest first, along with their
+-- idempotency keys (D6, E5). It deletes at most $1 rows and about $2 payload bytes, and skips
+-- locked rows. An advisory lock limits retention to one replica at a time.
+-- Indexes: dead_finish, dead_pkey, idempotency_key_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (
     SELECT o.*
@@ -27,7 +27,7 @@ capped AS MATERIALIZED (
     ) m
     WHERE m.rank = 1 OR m.bytes <= $2::bigint
 ),
--- A key that somebody else holds keeps its row until the next time.
+-- A message whose idempotency key is locked is left for the next run.
 keys AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position
     FROM capped c

@@ -1,9 +1,11 @@
--- Lists the hours of completed and settlement that are over for some queue: every row of it there
--- has passed what the queue keeps. The hour stands in the name of its partition. An hour that
--- is over for all queues, and for one hour more, may be dropped, where this role may do that;
--- queue_id is null then. Rows of other hours are to be deleted one by one, but only where the
--- drop is more than $1 microseconds away: a drop costs nothing. The oldest hours first.
--- A look at the catalog, and one at the position index for each queue and hour.
+-- Lists retention work on the hourly partitions of completed and settlement, oldest first. The hour
+-- is parsed from the partition name.
+--
+-- A NULL queue_id means that the partition can be dropped: it has been past every queue's retention
+-- for an hour, and this role owns it. Otherwise the rows of that queue must be deleted
+-- individually. Such rows are not listed if the much cheaper drop is due within $1 microseconds.
+--
+-- Indexes: the position index, once per queue and partition.
 WITH clock AS MATERIALIZED (SELECT statement_timestamp() AS now),
 longest AS MATERIALIZED (
     SELECT coalesce(max(q.completed_retention_us), 0) AS completed_us,

@@ -1,7 +1,7 @@
--- Frees the idempotency keys of the next $1 completed messages of an hour ($2 to $3) after ($4, $5),
--- where they still name them (E5), before the hour is dropped. Tells how many keys somebody
--- else holds, and where to go on. Only that partition is looked at.
--- Leans on completed_position, idempotency_key_pkey.
+-- Deletes the idempotency keys of completed messages before their partition ($2 to $3) is dropped
+-- (E5). It processes $1 messages after ($4 queue id, $5 position). Returns the number of locked
+-- keys that it skipped, and where to continue.
+-- Indexes: completed_position, idempotency_key_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 page AS MATERIALIZED (
     SELECT c.queue_id, c.position, c.idempotency_key

@@ -1,6 +1,6 @@
--- Deletes settlement history that is older than its queue keeps it (S5): the retention of completed
--- messages, ten minutes at least. Otherwise as retain_completed.sql.
--- Leans on settlement_default_time and the position index of that table.
+-- Like retain_completed.sql, for settlement history. History is kept as long as completed messages,
+-- but at least ten minutes (S5).
+-- Indexes: settlement_default_time, settlement_position.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (
     SELECT o.*

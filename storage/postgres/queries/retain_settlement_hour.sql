@@ -1,6 +1,6 @@
--- As retain_settlement.sql, for one queue ($2) in one hour ($3 to $4) whose every row is older than that
--- queue keeps them; the caller has seen to that. Only that partition is looked at.
--- Leans on settlement_position.
+-- Like retain_settlement.sql, for queue $2 in the hourly partition from $3 to $4. The caller has
+-- checked that the whole hour is past the queue's retention.
+-- Index: settlement_position.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (
     SELECT s.queue_id, s.position, s.token

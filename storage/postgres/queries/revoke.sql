@@ -1,11 +1,12 @@
--- Takes a claim away (S8 REVOKED). It waits for the row, as long as lock_timeout says, and judges
--- the claim under the lock: only a live lease can be revoked; a lease that is over, a message that
--- waits and a settling one (state 3, which a transaction of its worker has marked) stay as they
--- are. The message is ready now, its attempt given back where $3 says so, or it ends: 5 cancelled,
--- where that was asked for, 3 dead, where it has expired or no attempt is left. The history keeps
--- the token with action 5, which says lost and not settled. No row where the message is not among
--- the live ones; a null outcome where nobody holds it.
--- Leans on message_pkey, queue_pkey and ordering_key_pkey.
+-- Revokes the claim on the message ($1 queue id, $2 position) (S8), refunding the attempt if $3 is
+-- true. It waits up to lock_timeout for the row and acts only on a live lease.
+--
+-- The message becomes ready (outcome 4), cancelled if that was requested (5), or dead if it has
+-- expired or has no attempts left (3). The history records the token with action 5, so that the
+-- claim is reported as lost rather than settled. Returns no row if the message is not live, and a
+-- NULL outcome if it is not leased.
+--
+-- Indexes: message_pkey, queue_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.token, m.lease_end, m.expire_time, m.attempt, m.max_attempts,
         m.cancel_requested, m.worker_id
@@ -13,7 +14,7 @@ WITH locked AS MATERIALIZED (
     WHERE m.queue_id = $1::integer AND m.position = $2::bigint
     FOR UPDATE
 ),
--- One clock for all that is judged of the row, read when its lock is held.
+-- Read the clock once per row, after the row is locked.
 timed AS MATERIALIZED (
     SELECT l.*, clock_timestamp() AS now FROM locked l
 ),
@@ -55,8 +56,8 @@ dead AS (
         (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 ),
--- A head that dies blocks its key, where the queue says so (O7); the caller has the lock of
--- the key. The later of two dead ones blocks: nothing behind it may go before it is gone.
+-- In a BLOCK_ON_DEAD queue a dead head blocks its key (O7), which the caller has locked. If two
+-- messages of a key are dead, blocked_by records the later one.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (

@@ -1,10 +1,13 @@
--- Applies settlements. The row is locked first, by its id, state and token (the CASE keeps
--- the planner from starting anywhere but at the ids), then the lease that the lock returned
--- is judged (S2, S13). What is not returned is unknown, not lost. Of two items for one
--- message the first is applied. Outcomes: 1 completed, 2 retried, 3 dead, 4 released, 5
--- cancelled; actions: 1 complete, 2 retry, 3 dead-letter, 4 release.
--- Messages with ordering keys are settled between lock_keys.sql and promote.sql.
--- Leans on message_pkey, queue_pkey and ordering_key_pkey.
+-- Applies a batch of settlements ($1 to $8). It locks each row by id, state and token, and then
+-- checks the lease of the locked row (S2, S13). The CASE forces the planner to start from the ids.
+-- Locked rows are skipped, so an item that is not returned is unknown rather than lost. If two
+-- items refer to one message, the first is applied. For messages with ordering keys, this runs
+-- between lock_keys.sql and promote.sql.
+--
+-- Actions: 1 complete, 2 retry, 3 dead-letter, 4 release.
+-- Outcomes: 1 completed, 2 retried, 3 dead, 4 released, 5 cancelled.
+--
+-- Indexes: message_pkey, queue_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.token, u.action, u.delay_us, u.error, u.reason_code, u.result,
         m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested
@@ -14,7 +17,7 @@ WITH locked AS MATERIALIZED (
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END
     FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
 ),
--- One clock for all that is judged of a row, read when its lock is held.
+-- Read the clock once per row, after the row is locked.
 timed AS MATERIALIZED (
     SELECT l.*, clock_timestamp() AS now FROM locked l
 ),
@@ -38,9 +41,8 @@ checked AS MATERIALIZED (
     WHERE t.lease_end > t.now
     ORDER BY t.queue_id, t.position, t.ord
 ),
--- A retry without a delay takes the policy of its queue: min * multiplier ^ (attempt - 1),
--- never above max, of which the part jitter is drawn. The exponent is bounded: a million
--- attempts are no reason to overflow.
+-- A retry without an explicit delay uses the queue's policy: min * multiplier ^ (attempt - 1),
+-- capped at max and reduced by random jitter. The exponent is clamped to prevent overflow.
 decided AS MATERIALIZED (
     SELECT j.*,
         CASE WHEN j.outcome IN (2, 4) THEN j.now + interval '1 microsecond' * coalesce(j.delay_us, (
@@ -93,8 +95,8 @@ dead AS (
     FROM removed r
     WHERE r.decided IN (3, 5)
 ),
--- A head that dies blocks its key, where the queue says so (O7); the caller has the lock of
--- the key. The later of two dead ones blocks: nothing behind it may go before it is gone.
+-- In a BLOCK_ON_DEAD queue a dead head blocks its key (O7), which the caller has locked. If two
+-- messages of a key are dead, blocked_by records the later one.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (
@@ -119,6 +121,6 @@ SELECT clock_timestamp(), d.ord, d.outcome, d.dead_reason, d.now, d.available_ti
 FROM (SELECT 1) one LEFT JOIN (
     SELECT ord, outcome, dead_reason, now, available_time FROM decided
     UNION ALL
-    -- Locked, and the lease was over: lost for certain, which a look without the lock could not say.
+    -- These leases had expired when checked under the row lock, so the claims are definitely lost.
     SELECT t.ord, NULL, NULL, NULL, NULL FROM timed t WHERE t.lease_end <= t.now
 ) d ON true

@@ -1,13 +1,15 @@
--- Ends messages that no claim may take any more, out of those named ($1, $2), or out of the
--- next $5 in the order of the primary key in some parts of it, each from ($3, $4) up to ($9, $10). What a look without locks finds is
--- locked, unless somebody else holds it, and judged again under the lock (C18, E7, S14): a
--- live lease and a settling message (state 3) stay, whatever else is true. A statement ends
--- at most $6 messages and about $7 bytes, so that no lock lasts; the rest is left for the
--- next page, which starts after the row that is returned. Ends: 5 cancelled, else the reason.
--- A message with an ordering key (its position is odd) is only told of, and is ended by a second
--- run ($8) between lock_keys.sql and promote.sql, where its key could be locked.
--- What a page meets whose lease is over, or whose delay has long been, and which a claim may take is told of, by queue (W7).
--- Leans on message_pkey and ordering_key_pkey; writes dead_pkey and dead_finish.
+-- Moves messages that can no longer be claimed to the dead table (C18, E7, S14). It finds
+-- candidates without locks, then locks and rechecks them, skipping locked rows. Leased and settling
+-- messages are never moved. end_reason is 5 for a cancellation and otherwise the dead reason. The
+-- result also reports claimable messages that scan cursors may have missed (W7).
+--
+-- $1, $2: specific messages to check.
+-- $3, $4 to $9, $10: primary key ranges to scan, up to $5 rows.
+-- $6, $7: limits on rows and payload bytes moved, which keep locks short.
+-- $8: if false, messages with ordering keys are only reported. The caller moves them in a second
+-- run, with $8 true, between lock_keys.sql and promote.sql.
+--
+-- Indexes: message_pkey, ordering_key_pkey.
 WITH page AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
         m.payload_bytes, m.stage, m.ready_time
@@ -57,7 +59,7 @@ locked AS MATERIALIZED (
     WHERE CASE WHEN $8 THEN m.key_id = ANY ((SELECT k.ids FROM keys k)::bigint[]) ELSE true END
     FOR UPDATE OF m SKIP LOCKED
 ),
--- One clock for all that is judged of a row, read when its lock is held.
+-- Read the clock once per row, after the row is locked.
 timed AS MATERIALIZED (
     SELECT l.*, clock_timestamp() AS now FROM locked l
 ),
@@ -75,7 +77,7 @@ removed AS (
     WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.end_reason IS NOT NULL
     RETURNING d.end_reason, d.now, m.*
 ),
--- The token of the last holder stays in the row, and no action: he is told that he lost.
+-- Keep the last token with action 0, so that its claim is reported as lost.
 dead AS (
     INSERT INTO queuebox.dead ({{copied_columns}},
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
@@ -86,7 +88,7 @@ dead AS (
         r.last_error, r.reason_code, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 ),
--- A head that dies blocks its key, as in settle.sql.
+-- In a BLOCK_ON_DEAD queue a dead head blocks its key (O7), as in settle.sql.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (
@@ -115,7 +117,7 @@ CROSS JOIN (
 ) deferred
 LEFT JOIN LATERAL (
     SELECT * FROM (
-        -- The last one ended, where the bounds left others.
+        -- If a limit was reached, resume after the last message moved.
         SELECT e.queue_id, e.position, true AS truncated
         FROM ending e
         WHERE (e.rank = 1 OR (e.rank <= $6::bigint AND e.bytes <= $7::bigint))
@@ -124,7 +126,7 @@ LEFT JOIN LATERAL (
     ) early
     UNION ALL
     SELECT * FROM (
-        -- The last one looked at, where there may be more.
+        -- Otherwise, if the page was full, resume after the last message scanned.
         SELECT p.queue_id, p.position, false
         FROM page p
         WHERE $5::bigint > 0 AND (SELECT count(*) FROM page) >= $5::bigint
@@ -132,7 +134,7 @@ LEFT JOIN LATERAL (
     ) late
     LIMIT 1
 ) resume ON true
--- What it looked at, and how long that took. Where it was at least $11 microseconds, all of it.
+-- The extent and duration of the scan, with all scanned ids if it took $11 microseconds or more.
 CROSS JOIN LATERAL (
     SELECT n.newest, n.us,
         CASE WHEN n.us >= $11::bigint THEN (SELECT array_agg(p.queue_id ORDER BY p.queue_id, p.position) FROM page p) END AS queue_ids,
@@ -149,7 +151,7 @@ CROSS JOIN (
         SELECT p.queue_id, min(p.ready_time) AS ready_time
         FROM page p
         WHERE (p.state = 1 AND p.stage = 0 AND p.lease_end <= clock_timestamp()
-               -- What a claim should have moved long ago: its row was locked then.
+               -- A claim should have made this message ready, but skipped it while it was locked.
             OR p.state = 0 AND p.stage = 1 AND p.ready_time <= clock_timestamp() - interval '3 seconds')
           AND NOT p.cancel_requested
           AND (p.expire_time IS NULL OR p.expire_time > clock_timestamp()) AND (p.max_attempts = 0 OR p.attempt < p.max_attempts)

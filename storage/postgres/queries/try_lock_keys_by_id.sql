@@ -1,5 +1,6 @@
--- Locks ordering keys by their ids, as lock_keys.sql does by messages, and passes over those
--- that somebody has. Leans on ordering_key_pkey.
+-- Locks the ordering keys with ids $1, skipping locked ones, and stores the ids it locked in
+-- queuebox.keys (see lock_keys.sql).
+-- Index: ordering_key_pkey.
 WITH found AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.name
     FROM (SELECT DISTINCT u.key_id FROM unnest($1::bigint[]) AS u (key_id)) u

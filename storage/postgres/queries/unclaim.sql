@@ -1,6 +1,6 @@
--- Gives claims back whose caller never had them: attempt refunded, claimable at once, no
--- trace in the history. Rows that somebody else holds stay as they are.
--- Leans on message_pkey.
+-- Undoes claims ($2 positions, $3 tokens) on queue $1 that never reached their worker (C15). The
+-- attempt is refunded, the message is ready at once and no history is written. Skips locked rows.
+-- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.lease_end
     FROM unnest($2::bigint[], $3::uuid[]) AS u (position, token)

@@ -1,6 +1,6 @@
--- As give_back.sql, for a call that had a claim id: what a repeat has received stays with
--- it, all of it (C15). The row of the call decides; a repeat that is running is waited for.
--- Leans on claim_call_pkey and message_pkey.
+-- Like unclaim.sql, for a call with claim id $4. Does nothing if the call has been replayed (C15).
+-- Deleting the claim_call row waits for a replay in progress.
+-- Indexes: claim_call_pkey, message_pkey.
 WITH deleted AS MATERIALIZED (
     DELETE FROM queuebox.claim_call c
     WHERE c.queue_id = $1 AND c.claim_id = $4 AND NOT c.replayed

@@ -1,13 +1,13 @@
--- Tells which of the tables that change with every message have enough dead rows for a VACUUM,
--- and may be vacuumed by this role: its owner, or one with MAINTAIN where the database knows it.
--- horizon is the oldest transaction that any session still sees: what died after it stays, and
--- while it has not moved since the last VACUUM another one would remove nothing. Sessions of other
--- roles show it only to members of pg_read_all_stats; what is not seen does not count. sees says
--- whether this role is one, and prompt whether what a VACUUM has left is known as soon as it ended.
--- held is for how many seconds whoever holds the horizon has had a transaction open: 0 where nobody
--- does, and -1 where that is not known, as of a replication slot.
--- A transaction is told by 32 bits; the other half of horizon is that of the newest one, which is less
--- than 2^31 away. Their difference by age() would not do: that is read a moment later.
+-- Returns dead and live tuple counts for those tables in $1 that this role may vacuum, as owner or
+-- with the MAINTAIN privilege. The other columns are:
+--   - horizon: the oldest transaction that any session can still see. Until it advances, another
+--     VACUUM would remove nothing. It is widened from 32 bits using the newest transaction id,
+--     because age() would read that id at a slightly later time.
+--   - held: the age in seconds of the transaction that holds back the horizon. It is 0 if there is
+--     none and -1 if unknown, as for a replication slot.
+--   - sees_all_sessions: whether this role has pg_read_all_stats, which it needs to see the
+--     sessions of other roles.
+--   - stats_are_current: whether statistics reflect a VACUUM as soon as it ends.
 WITH oldest AS MATERIALIZED (
     SELECT h.xmin::text::bigint AS xmin, h.since FROM (
         SELECT a.backend_xmin AS xmin, a.xact_start AS since FROM pg_stat_activity a

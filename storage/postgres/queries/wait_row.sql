@@ -1,4 +1,5 @@
--- Waits for a message, as long as lock_timeout says, and lets it go at once. Who has the lock
--- of an ordering key waits for nothing else, so one who must wait for a message with a key
--- does so before. Leans on message_pkey.
+-- Waits up to lock_timeout for the row lock of a message; the caller releases it at once. A
+-- transaction must not wait while holding an ordering key lock, so callers run this before locking
+-- the key.
+-- Index: message_pkey.
 SELECT 1 FROM queuebox.message m WHERE m.queue_id = $1::integer AND m.position = $2::bigint FOR UPDATE

@@ -1,5 +1,5 @@
--- The whole layout, final from the first migration: docs/internals/adr/0003-sqlite.md gives
--- the reasons. Times are milliseconds since the epoch. Text compares by bytes.
+-- The QueueBox schema for SQLite. See docs/internals/adr/0003-sqlite.md for the design. Times are
+-- Unix milliseconds, and text is compared by bytes.
 
 -- +goose Up
 CREATE TABLE queue (
@@ -24,9 +24,8 @@ CREATE TABLE queue (
     max_messages           INTEGER NOT NULL
 ) STRICT;
 
--- The last position that was given out. Positions are drawn here and not by
--- AUTOINCREMENT, so that a batch costs one update and its positions are known
--- before its rows are written.
+-- The last position assigned. Unlike AUTOINCREMENT, this costs one update per batch and yields the
+-- positions before the rows are inserted.
 CREATE TABLE position_sequence (
     id   INTEGER PRIMARY KEY CHECK (id = 1),
     last INTEGER NOT NULL
@@ -34,9 +33,8 @@ CREATE TABLE position_sequence (
 
 INSERT INTO position_sequence (id, last) VALUES (1, 0);
 
--- One row for each ordering key that is in use; message.key_id names it. blocked_by is the
--- position of the dead head behind which the key waits (O7); it counts only as long as that
--- message is dead and the queue blocks.
+-- One row per ordering key in use. blocked_by is the position of a dead message that blocks the key
+-- (O7). It has an effect only while that message is dead and the queue uses BLOCK_ON_DEAD.
 CREATE TABLE ordering_key (
     id         INTEGER PRIMARY KEY AUTOINCREMENT,
     queue_id   INTEGER NOT NULL,
@@ -45,9 +43,10 @@ CREATE TABLE ordering_key (
     UNIQUE (queue_id, key)
 ) STRICT;
 
--- Live messages alone. The payload stands last, so that what a claim, a renewal or
--- a fence reads and writes never lies on an overflow page.
--- state: 0 pending, 1 processing, 3 settling. place: 0 ready, 1 delayed, 2 parked.
+-- Live (unfinished) messages. The payload is the last column so that the columns used by claims,
+-- renewals and fences never spill to an overflow page.
+-- state: 0 pending, 1 processing, 3 settling.
+-- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 CREATE TABLE message (
     position         INTEGER PRIMARY KEY,
     queue_id         INTEGER NOT NULL,
@@ -67,7 +66,7 @@ CREATE TABLE message (
     create_time      INTEGER NOT NULL,
     expire_time      INTEGER,
     wire_bytes       INTEGER NOT NULL,
-    -- The mark of a transaction of the worker (E12).
+    -- The settlement mark: the outcome recorded by a client transaction (E12).
     outcome          INTEGER,
     settle_time      INTEGER,
     mark_action      INTEGER,
@@ -87,15 +86,16 @@ CREATE TABLE message (
     payload          BLOB    NOT NULL
 ) STRICT;
 
--- The order of a claim; the rowid, which is the position, is its last column by itself.
--- No column that a claim or a renewal writes stands in an index or in a predicate.
+-- Ready messages in claim order; the position (the rowid) is the implicit last column. No index or
+-- index predicate includes a column that a claim or renewal changes.
 CREATE INDEX message_ready ON message (queue_id, priority DESC, ready_time) WHERE stage = 0;
 CREATE INDEX message_delayed ON message (queue_id, ready_time) WHERE stage = 1;
 CREATE INDEX message_key ON message (key_id) WHERE key_id IS NOT NULL;
--- A key has one head: the database itself refuses a second one (O1).
+-- Enforces at most one head per ordering key (O1).
 CREATE UNIQUE INDEX message_head ON message (key_id) WHERE stage < 2 AND key_id IS NOT NULL;
 
--- Completed messages, and with their token the settlement history of completions.
+-- Completed messages. Each row keeps its token and so also serves as the settlement history of the
+-- completion.
 CREATE TABLE completed (
     position        INTEGER PRIMARY KEY,
     queue_id        INTEGER NOT NULL,
@@ -113,7 +113,7 @@ CREATE TABLE completed (
     content_type    TEXT    NOT NULL,
     idempotency_key TEXT    NOT NULL,
     ordering_key    TEXT    NOT NULL,
-    -- Queue and position of the messages that the completion enqueued, as JSON (S10).
+    -- Queue ids and positions of the follow-ups enqueued by the completion (S10), as JSON.
     follow_ups      TEXT,
     attributes      TEXT,
     metadata        TEXT,
@@ -124,8 +124,8 @@ CREATE TABLE completed (
 
 CREATE INDEX completed_finish ON completed (queue_id, finish_time);
 
--- Dead and cancelled messages (state 4 and 5). The token is that of the last claim. The
--- action is that of the settlement that ended the message, 0 where none did.
+-- Dead (state 4) and cancelled (state 5) messages, with the token of their last claim. action is 0
+-- if the message ended without a settlement.
 CREATE TABLE dead (
     position        INTEGER PRIMARY KEY,
     queue_id        INTEGER NOT NULL,
@@ -156,7 +156,7 @@ CREATE TABLE dead (
 CREATE INDEX dead_finish ON dead (queue_id, state, finish_time);
 CREATE INDEX dead_queue ON dead (queue_id);
 
--- The settlement history of everything but completions (S5).
+-- History of all settlements except completions (S5).
 CREATE TABLE settlement (
     position    INTEGER NOT NULL,
     token       BLOB    NOT NULL,
@@ -180,9 +180,9 @@ CREATE TABLE idempotency_key (
     PRIMARY KEY (queue_id, key)
 ) STRICT, WITHOUT ROWID;
 
--- One row for each claim call that had a claim id and got messages. Rows are appended
--- in the order of time, so that the oldest are found without an index. held is
--- position (8 bytes, big-endian) and token (16 bytes) of each message.
+-- One row per Claim call that had a claim id and received messages, for claim replay (C14). held
+-- contains the position (8 bytes, big-endian) and token (16 bytes) of each message. Rows are
+-- appended in time order, so finding the oldest needs no index.
 CREATE TABLE claim_call (
     id         INTEGER PRIMARY KEY AUTOINCREMENT,
     queue_id   INTEGER NOT NULL,
@@ -194,23 +194,23 @@ CREATE TABLE claim_call (
     UNIQUE (queue_id, claim_id)
 ) STRICT;
 
--- Which messages of a queue with max_in_flight may be leased (L1); the row of the message
--- decides, and a claim removes those that are not.
+-- Messages that may be leased in a queue with max_in_flight (L1). The message row is authoritative,
+-- and claims delete stale slots.
 CREATE TABLE claim_slot (
     queue_id INTEGER NOT NULL,
     position INTEGER NOT NULL,
     PRIMARY KEY (queue_id, position)
 ) STRICT, WITHOUT ROWID;
 
--- The bucket of max_claims_per_second (L2): the rate at which it fills and when it is full
--- again, in nanoseconds.
+-- The max_claims_per_second token bucket (L2): its refill rate and the time, in nanoseconds, at
+-- which it is full.
 CREATE TABLE claim_rate (
     queue_id INTEGER PRIMARY KEY,
     rate     REAL    NOT NULL,
     full_ns  INTEGER NOT NULL
 ) STRICT;
 
--- The counts of each queue as they were last taken.
+-- The most recent message counts of each queue.
 CREATE TABLE queue_stats (
     queue_id      INTEGER PRIMARY KEY,
     as_of         INTEGER NOT NULL,
@@ -224,7 +224,7 @@ CREATE TABLE queue_stats (
     oldest_ready  INTEGER
 ) STRICT;
 
--- When it is time to count again.
+-- The time at which the next message count is due.
 CREATE TABLE job_lock (
     id        INTEGER PRIMARY KEY CHECK (id = 1),
     next_time INTEGER NOT NULL
@@ -232,8 +232,8 @@ CREATE TABLE job_lock (
 
 INSERT INTO job_lock (id, next_time) VALUES (1, 0);
 
--- What transactions of others enqueued and the server has not placed yet (E12). The
--- constraints are what Enqueue checks; their names are what the caller reads.
+-- Messages enqueued by client transactions and not yet ingested (E12). The constraints repeat the
+-- validation of Enqueue, and clients see their names in errors.
 CREATE TABLE incoming (
     id              INTEGER PRIMARY KEY AUTOINCREMENT,
     queue_id        INTEGER NOT NULL,
@@ -250,7 +250,7 @@ CREATE TABLE incoming (
     content_type    TEXT    NOT NULL,
     attributes      TEXT,
     metadata        TEXT,
-    -- Why the row can never become a message; NULL while it may.
+    -- The reason that ingest rejected the row, or NULL if it has not been rejected.
     refused         TEXT,
     payload         BLOB    NOT NULL,
     CONSTRAINT payload_too_large CHECK (length(payload) <= payload_limit),
@@ -268,11 +268,11 @@ CREATE TABLE incoming (
     CONSTRAINT expire_time_out_of_range CHECK (expire_time BETWEEN 0 AND 7258118400000)
 ) STRICT;
 
--- What a constraint cannot say.
+-- Validates attributes in a trigger, because CHECK constraints cannot contain subqueries.
 -- +goose StatementBegin
 CREATE TRIGGER incoming_attributes BEFORE INSERT ON incoming WHEN new.attributes IS NOT NULL
 BEGIN
-    -- The functions of SQLite take JSON5 too, which others who read the text do not.
+    -- The other JSON functions also accept JSON5, which the server cannot decode.
     SELECT RAISE(ABORT, 'CHECK constraint failed: attributes_not_json') WHERE NOT json_valid(new.attributes);
     SELECT RAISE(ABORT, 'CHECK constraint failed: attributes_not_string_map')
         WHERE json_type(new.attributes) <> 'object' OR EXISTS (SELECT 1 FROM json_each(new.attributes) WHERE type <> 'text');
@@ -286,15 +286,15 @@ BEGIN
 END;
 -- +goose StatementEnd
 
--- Messages that were marked and not finished yet (E12).
+-- Messages that client transactions have settled and the server has not yet finished (E12).
 CREATE TABLE marked (
     id       INTEGER PRIMARY KEY AUTOINCREMENT,
     queue_id INTEGER NOT NULL,
     position INTEGER NOT NULL
 ) STRICT;
 
--- UPDATE cannot stand inside another statement in SQLite, so a trigger appends what the
--- mark has marked. It looks at statements that write the outcome, which are no others.
+-- Adds each marked message to the marked table. This needs a trigger because SQLite does not allow
+-- UPDATE in a CTE. Only settlement marks set outcome, so other statements are unaffected.
 -- +goose StatementBegin
 CREATE TRIGGER message_marked AFTER UPDATE OF outcome ON message WHEN new.state = 3 AND old.state = 1
 BEGIN

@@ -1,6 +1,6 @@
--- Asks the holder of a message to stop (S14), where nobody asked before. A lease that has run
--- out since end_copy looked makes no difference: the sweep ends the message then.
--- Leans on the primary key and writes no indexed column.
+-- Requests cancellation of a processing message (S14). If the lease has expired since
+-- terminate_copy.sql checked it, the sweep cancels the message.
+-- Index: primary key.
 UPDATE message SET cancel_requested = 1
 WHERE position = ?2 AND queue_id = ?1
   AND state = 1

@@ -1,2 +1,3 @@
--- The call that has this claim id. Leans on the unique index.
+-- Returns the call with claim id ?2 on queue ?1.
+-- Index: unique (queue_id, claim_id).
 SELECT id, worker_id, replayed, held FROM claim_call WHERE queue_id = ?1 AND claim_id = ?2

@@ -1,7 +1,7 @@
--- Moves delayed messages whose time has come to the ready set, the earliest first, ?2 at
--- most. Leans on message_delayed. A message that would land below the scan hint of its
--- priority (?3, an object from priority to time) enters at the hint, so that it is seen.
--- ?4 is the storage clock as the transaction has read it, which is that of the scan.
+-- Moves up to ?2 delayed messages of queue ?1 that are due at time ?4 to the ready set, earliest
+-- first. ?3 is a JSON object that maps each priority to its scan cursor. A ready time before the
+-- cursor is raised to it, so that the scan finds the message.
+-- Index: message_delayed.
 UPDATE message
 SET stage = 0, ready_time = max(ready_time, coalesce((SELECT h.value FROM json_each(?3) AS h WHERE h.key = CAST(message.priority AS TEXT)), ready_time))
 WHERE position IN (

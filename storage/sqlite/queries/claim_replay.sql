@@ -1,4 +1,4 @@
--- A message that is still held by this token (C14). The four conditions of the fence.
+-- Returns the message (?1 queue id, ?2 position) if token ?3 still passes the fence (C14).
 SELECT token, position, queue_id, idempotency_key, payload_bytes, {{content_columns}},
        coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = key_id), ''), priority, state, outcome,
        attempt, max_attempts, create_time, ready_time, expire_time, last_error, reason_code, worker_id, lease_end, payload

@@ -1,10 +1,12 @@
--- Claimable messages of one priority from a ready time on, in the order of a claim: pending
--- and ready, or processing with the lease over, with an attempt left, not expired (E7) and not
--- asked to be cancelled (S14); what is skipped, the sweep ends (C2, C3, C6, C9, C18).
--- ?5 is the storage clock as the transaction has read it: the lease that follows counts from
--- there, so an old lease must be over by then. What the claim writes itself is not read, and what
--- most messages do not have is NULL, since every column that has a value costs as much as the row.
--- Leans on message_ready alone, whose order it is: the caller stops reading when he has enough.
+-- Returns up to ?4 claimable messages of queue ?1 with priority ?2, starting at ready time ?3, in
+-- claim order (C2, C3, C6, C9). Messages that have expired (E7), have a cancellation request (S14)
+-- or have no attempts left (C18) are left for the sweep. ?5 is the transaction's clock, at which
+-- the new lease starts.
+--
+-- Reading a value is expensive in the driver, so the statement omits columns that the claim
+-- overwrites and returns NULL for empty strings. It needs no sort, so the caller can stop early.
+--
+-- Index: message_ready.
 SELECT position, wire_bytes, payload_bytes, {{content_columns}}, attempt, max_attempts, create_time, ready_time, expire_time,
        nullif(idempotency_key, ''),
        CASE WHEN key_id IS NOT NULL THEN (SELECT k.key FROM ordering_key AS k WHERE k.id = key_id) END,

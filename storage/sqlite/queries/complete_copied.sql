@@ -1,5 +1,6 @@
--- Which of the listed messages complete_copy has copied: those that are live and completed at
--- once, which only the same transaction can see. Leans on the primary keys.
+-- Returns the positions in ?1 that complete_copy.sql has copied. Until complete_delete.sql runs,
+-- they exist in both tables.
+-- Indexes: primary keys.
 SELECT m.position
 FROM json_each(?1) AS j
 CROSS JOIN message AS m

@@ -1,6 +1,7 @@
--- Copies messages of queue ?1 whose claims hold to the completed ones. ?2 lists the positions,
--- ?3 holds their tokens one after the other, ?4 is the storage clock as the transaction has
--- read it, ?5 the result of a single one. Leans on the primary key.
+-- Copies the messages of queue ?1 that pass the fence to the completed table. ?2 lists the
+-- positions, ?3 is their concatenated tokens, ?4 the transaction's clock and ?5 the result (for a
+-- single message only).
+-- Index: primary key.
 INSERT INTO completed ({{copied_columns}},
     position, finish_time, token, attempt, max_attempts, priority, ready_time, expire_time, last_error,
     reason_code, ordering_key, result)

@@ -1,5 +1,5 @@
--- As complete_copy, for the messages at the positions ?2 to ?6: ?3 holds their tokens one after
--- the other. Leans on the primary key.
+-- Like complete_copy.sql, for the consecutive positions ?2 to ?6.
+-- Index: primary key.
 INSERT INTO completed ({{copied_columns}},
     position, finish_time, token, attempt, max_attempts, priority, ready_time, expire_time, last_error,
     reason_code, ordering_key, result)

@@ -1,2 +1,3 @@
--- Removes the live rows that complete_copy or settle_dead has copied. Leans on the primary key.
+-- Deletes the live messages ?1 after they have been copied to the completed or dead table.
+-- Index: primary key.
 DELETE FROM message WHERE position IN (SELECT value FROM json_each(?1))

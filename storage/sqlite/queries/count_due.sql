@@ -1,2 +1,2 @@
--- Whether it is time to count.
+-- Reports whether a count is due.
 SELECT next_time <= {{now}} FROM job_lock WHERE id = 1

@@ -1,2 +1,3 @@
--- Queues to count, in the order of their ids. Leans on the primary key.
+-- Returns the next page of queue ids to count.
+-- Index: primary key.
 SELECT id FROM queue WHERE id > ?1 ORDER BY id LIMIT ?2

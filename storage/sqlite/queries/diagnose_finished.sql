@@ -1,4 +1,4 @@
--- The end of a message that is finished and kept, to say why a fence did not hold.
+-- Returns how a retained message finished, to explain why a claim did not pass the fence.
 SELECT 2, c.token, c.finish_time, 1, 0, c.follow_ups FROM completed AS c CROSS JOIN queue AS q ON q.id = c.queue_id
 WHERE c.position = ?2 AND c.queue_id = ?1
   AND c.finish_time + q.completed_retention > {{now}}

@@ -1,5 +1,6 @@
--- Whether another claim of this pending message was settled and counted (S8). Leans on the
--- primary keys; the plus keeps the planner off the index by time.
+-- Reports whether a token other than ?3 settled this message and an attempt was counted (S8). The
+-- unary plus stops the planner from using settlement_time.
+-- Indexes: primary keys.
 SELECT 1 FROM settlement
 WHERE position = ?2 AND token <> ?3 AND +queue_id = ?1
   AND EXISTS (SELECT 1 FROM message WHERE position = ?2 AND attempt > 0)

@@ -1,7 +1,6 @@
--- How many messages a claim would take before the one of queue ?1 with the priority ?2, the ready
--- time ?3 and the position ?4, up to 10,001: those that are ready with a larger priority, those of
--- its own in front of it, and delayed ones that are due. What no claim would take is not counted.
--- ?5 is the storage clock as the snapshot has read it. Leans on message_ready and message_delayed.
+-- Counts the claimable messages of queue ?1, up to 10,001, that precede a message with priority ?2,
+-- ready time ?3 and position ?4. Delayed messages that are due at time ?5 are included.
+-- Indexes: message_ready, message_delayed.
 SELECT count(*) FROM (
 SELECT 1 FROM message
 WHERE queue_id = ?1 AND stage = 0 AND priority > ?2 AND ready_time <= ?5

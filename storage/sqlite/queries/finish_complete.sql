@@ -1,5 +1,6 @@
--- Copies a marked message to the completed ones; complete_delete removes it in the same
--- transaction. Leans on the primary key.
+-- Copies the marked message ?1 to the completed table. The caller deletes the live row in the same
+-- transaction.
+-- Index: primary key.
 INSERT INTO completed ({{copied_columns}},
     position, finish_time, token, attempt, max_attempts, priority, ready_time, expire_time, last_error,
     reason_code, ordering_key, result)

@@ -1,5 +1,6 @@
--- Copies a marked message to the dead ones, dead or cancelled as ?2 says; complete_delete removes
--- it in the same transaction. Leans on the primary key.
+-- Copies the marked message ?1 to the dead table with state ?2. The caller deletes the live row in
+-- the same transaction.
+-- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
     position, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
     expire_time, last_error, reason_code, ordering_key, wire_bytes)

@@ -1,5 +1,6 @@
--- Puts a marked message back: ready or delayed as its mark says, but nothing becomes ready in the
--- past. Leans on the primary key.
+-- Returns the marked message ?1 to pending after the delay in its mark. It becomes ready no earlier
+-- than the current time ?2.
+-- Index: primary key.
 UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL,
     stage = CASE WHEN settle_time + mark_delay > ?2 THEN 1 ELSE 0 END, ready_time = max(settle_time + mark_delay, ?2),

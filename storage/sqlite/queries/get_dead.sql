@@ -1,5 +1,5 @@
--- A dead or cancelled message that is kept. Leans on the primary key. The payload only where
--- ?3 is set.
+-- Returns a retained dead or cancelled message, with its payload if ?3 is true.
+-- Index: primary key.
 SELECT m.position, m.queue_id, m.idempotency_key, m.payload_bytes, {{content_columns "m"}}, m.ordering_key, m.priority, m.state, m.dead_reason,
        m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code, m.worker_id, m.finish_time, NULL,
        CASE WHEN ?3 THEN m.payload END

@@ -1,4 +1,5 @@
--- A live message. Leans on the primary key. The payload only where ?3 is set.
+-- Returns a live message and its settlement mark, with its payload if ?3 is true.
+-- Index: primary key.
 SELECT token, position, queue_id, idempotency_key, payload_bytes, {{content_columns}},
        coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = key_id), ''), priority, state, outcome,
        attempt, max_attempts, create_time, ready_time, expire_time, last_error, reason_code, worker_id, lease_end,

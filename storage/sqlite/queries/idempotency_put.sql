@@ -1,5 +1,5 @@
--- Takes an idempotency key, or takes it over from a message that has passed its
--- retention (E5): the caller has looked at that message under the write lock.
+-- Inserts an idempotency key, or reassigns one whose message is past retention (E5). The caller has
+-- checked that under the write lock.
 INSERT INTO idempotency_key (queue_id, key, position, content_hash, create_time)
 VALUES (?1, ?2, ?3, ?4, {{now}})
 ON CONFLICT (queue_id, key) DO UPDATE

@@ -1,2 +1,3 @@
--- Removes a row that was placed, or whose message is a duplicate. Leans on the primary key.
+-- Deletes an incoming row after it has been ingested or found to be a duplicate.
+-- Index: primary key.
 DELETE FROM incoming WHERE id = ?1

@@ -1,2 +1,2 @@
--- Sets aside a row that can never become a message, so that it blocks nothing.
+-- Records why an incoming row cannot be ingested, so that later scans skip it.
 UPDATE incoming SET refused = ?2 WHERE id = ?1

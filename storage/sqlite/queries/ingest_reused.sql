@@ -1,4 +1,5 @@
--- A message whose idempotency key names another one of other content (E3): dead from the start.
+-- Inserts an incoming message as dead, because its idempotency key is used by a message with
+-- different content (E3).
 INSERT INTO dead (position, queue_id, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
                   create_time, expire_time, worker_id, last_error, reason_code, content_type, idempotency_key,
                   ordering_key, wire_bytes, attributes, payload_bytes, payload, metadata)

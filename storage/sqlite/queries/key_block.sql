@@ -1,5 +1,5 @@
--- Notes that the head of a key is dead, where its queue blocks a key behind such a one (O7).
--- Leans on the primary keys.
+-- Blocks ordering key ?1 behind the dead message ?2 if the queue uses BLOCK_ON_DEAD (O7).
+-- Indexes: primary keys.
 UPDATE ordering_key
 SET blocked_by = max(coalesce(blocked_by, 0), ?2)
 WHERE id = ?1 AND (SELECT q.ordering FROM queue AS q WHERE q.id = ordering_key.queue_id) = 2

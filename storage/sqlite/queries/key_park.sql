@@ -1,3 +1,3 @@
--- Takes heads back behind others of their keys. It comes before key_promote, since a key has
--- one head at a time. Leans on the primary key.
+-- Parks the listed heads. Must run before key_promote.sql, because a key can have only one head.
+-- Index: primary key.
 UPDATE message SET stage = 2 WHERE position IN (SELECT value FROM json_each(?1))

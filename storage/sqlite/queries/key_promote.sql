@@ -1,5 +1,6 @@
--- Makes messages the heads of their keys, ready at their own time or now, whichever is later
--- (O6). Leans on the primary key.
+-- Makes the listed messages the heads of their ordering keys. A ready time in the past becomes now
+-- (O6).
+-- Index: primary key.
 UPDATE message
 SET stage = CASE WHEN ready_time > {{now}} THEN 1 ELSE 0 END,
     ready_time = max(ready_time, {{now}})

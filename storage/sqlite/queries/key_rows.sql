@@ -1,5 +1,6 @@
--- Those of the listed live messages that have an ordering key, and whether each is its head.
--- Leans on the primary key; the plus keeps the planner off message_key.
+-- Returns the messages in ?1 that have an ordering key, and whether each is the head. The unary
+-- plus stops the planner from using message_key.
+-- Index: primary key.
 SELECT m.key_id, m.position, m.stage < 2
 FROM json_each(?1) AS j
 CROSS JOIN message AS m

@@ -1,6 +1,6 @@
--- How the listed ordering keys stand: what is noted to block each and whether it still does,
--- its first message by position, its head, and whether somebody holds that. Leans on the
--- primary keys, and on message_key and message_head, one seek each.
+-- Returns, for each ordering key in ?1, its blocking position and whether the block still applies,
+-- its first message, its head and whether the head is leased or settling.
+-- Indexes: primary keys, message_key, message_head.
 SELECT k.id, k.queue_id, k.blocked_by,
        q.ordering = 2 AND EXISTS (SELECT 1 FROM dead AS d WHERE d.position = k.blocked_by AND d.state = 4),
        (SELECT m.position FROM message AS m WHERE m.key_id = k.id ORDER BY m.position LIMIT 1),

@@ -1,2 +1,3 @@
--- Forgets what blocked keys. Leans on the primary key.
+-- Unblocks the listed ordering keys.
+-- Index: primary key.
 UPDATE ordering_key SET blocked_by = NULL WHERE id IN (SELECT value FROM json_each(?1))

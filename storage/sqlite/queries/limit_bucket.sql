@@ -1,2 +1,3 @@
--- The bucket of a queue (L2). Leans on the primary key.
+-- Returns the token bucket of queue ?1 (L2).
+-- Index: primary key.
 SELECT rate, full_ns FROM claim_rate WHERE queue_id = ?1

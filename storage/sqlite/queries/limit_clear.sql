@@ -1,2 +1,2 @@
--- The queue does not count its leases any more.
+-- Deletes the slots of a queue that no longer sets max_in_flight.
 DELETE FROM claim_slot WHERE queue_id = ?1

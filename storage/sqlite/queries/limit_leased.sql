@@ -1,5 +1,5 @@
--- How many messages of a queue are leased, settling ones too, and when the first lease
--- ends (L1). Leans on the primary keys of claim_slot and message.
+-- Returns the number of leased or settling messages in queue ?1 and the earliest lease end (L1).
+-- Indexes: primary keys.
 SELECT count(*), min(CASE m.state WHEN 1 THEN m.lease_end END)
 FROM claim_slot AS s CROSS JOIN message AS m ON m.position = s.position
 WHERE s.queue_id = ?1

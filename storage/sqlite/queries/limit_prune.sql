@@ -1,5 +1,5 @@
--- Removes the slots of messages that are not leased any more. Leans on the primary keys of
--- claim_slot and message.
+-- Deletes the slots of messages that are no longer leased or settling.
+-- Indexes: primary keys.
 DELETE FROM claim_slot
 WHERE queue_id = ?1
   AND NOT EXISTS (

@@ -1,5 +1,6 @@
--- A page of completed messages that are kept, newest first, before position ?2 and from ?13 on. Walks the
--- primary key downwards; the plus sign keeps it from sorting what an index gives.
+-- Returns up to ?12 retained completed messages that match the filter, newest first, with positions
+-- in [?13, ?2). The unary plus stops the planner from choosing an index that needs a sort.
+-- Index: primary key.
 SELECT m.position, m.queue_id, m.idempotency_key, m.payload_bytes, {{content_columns "m"}}, m.ordering_key, m.priority, 2, 0,
        m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code, m.worker_id, m.finish_time, m.result,
        CASE WHEN ?11 THEN m.payload END

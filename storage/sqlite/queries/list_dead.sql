@@ -1,5 +1,6 @@
--- A page of dead and cancelled messages that are kept, newest first, before position ?2 and from ?13 on.
--- Leans on dead_queue.
+-- Returns up to ?12 retained dead and cancelled messages that match the filter, newest first, with
+-- positions in [?13, ?2).
+-- Index: dead_queue.
 SELECT m.position, m.queue_id, m.idempotency_key, m.payload_bytes, {{content_columns "m"}}, m.ordering_key, m.priority, m.state, m.dead_reason,
        m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code, m.worker_id, m.finish_time, NULL,
        CASE WHEN ?11 THEN m.payload END

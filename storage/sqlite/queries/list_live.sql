@@ -1,4 +1,5 @@
--- A page of live messages, newest first, before position ?2 and from ?13 on. Walks the primary key downwards.
+-- Returns up to ?12 live messages that match the filter, newest first, with positions in [?13, ?2).
+-- Index: primary key.
 SELECT m.token, m.position, m.queue_id, m.idempotency_key, m.payload_bytes, {{content_columns "m"}}, coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = m.key_id), ''), m.priority, m.state, m.outcome,
        m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code, m.worker_id, m.lease_end,
        CASE WHEN ?11 THEN m.payload END,

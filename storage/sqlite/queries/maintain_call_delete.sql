@@ -1,2 +1,2 @@
--- Removes a claim call.
+-- Deletes a claim call.
 DELETE FROM claim_call WHERE id = ?1

@@ -1,4 +1,4 @@
--- Whether a claim is still held. The four conditions of the fence.
+-- Returns a row if the claim still passes the fence.
 SELECT 1 FROM message
 WHERE position = ?2 AND queue_id = ?1
   AND state = 1

@@ -1,2 +1,3 @@
--- Removes a mark that is finished. Leans on the primary key.
+-- Deletes a settlement mark after it has been applied.
+-- Index: primary key.
 DELETE FROM marked WHERE id = ?1

@@ -1,2 +1,2 @@
--- Whether there is anything to finish, asked without the write lock.
+-- Reports whether there are settlement marks to apply. Runs without the write lock.
 SELECT EXISTS (SELECT 1 FROM marked)

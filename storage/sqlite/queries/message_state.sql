@@ -1,5 +1,5 @@
--- The state of a message, live or finished and kept; no row where there is none.
--- Leans on the primary keys.
+-- Returns the visible state of a live or retained message, or no row if there is no such message.
+-- Indexes: primary keys.
 SELECT CASE WHEN state = 3
             THEN CASE outcome WHEN 1 THEN 2 WHEN 3 THEN 4 WHEN 5 THEN 5 ELSE 0 END
             ELSE state END

@@ -1,2 +1,2 @@
--- The storage clock in milliseconds since the epoch.
+-- Returns the database clock in Unix milliseconds.
 SELECT {{now}}

@@ -1,5 +1,6 @@
--- An ordering key, and whether a new message of it stands behind others: a live one, or the
--- dead one that blocks it (O7). Leans on the unique index, and on message_key.
+-- Returns the id of an ordering key and whether a new message must be parked, because the key has a
+-- live message or is blocked by a dead one (O7).
+-- Indexes: unique (queue_id, key), message_key.
 SELECT k.id,
        EXISTS (SELECT 1 FROM message AS m WHERE m.key_id = k.id)
        OR EXISTS (SELECT 1 FROM dead AS d CROSS JOIN queue AS q ON q.id = d.queue_id

@@ -1,2 +1,2 @@
--- The row of an ordering key that has none yet; the caller has looked under the write lock.
+-- Creates an ordering key. The caller has checked under the write lock that it does not exist.
 INSERT INTO ordering_key (queue_id, key) VALUES (?1, ?2) RETURNING id

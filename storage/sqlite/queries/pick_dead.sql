@@ -1,5 +1,6 @@
--- Those of the dead and cancelled messages ?10, after position ?2, that are kept and meant, in
--- their order. Leans on the primary key.
+-- Returns the retained dead and cancelled messages among ?10, after position ?2, that match the
+-- filter.
+-- Index: primary key.
 SELECT m.position, m.payload_bytes, m.ordering_key
 FROM json_each(?10) AS j CROSS JOIN dead AS m CROSS JOIN queue AS q ON q.id = m.queue_id
 WHERE m.position = j.value AND m.queue_id = ?1 AND m.position > ?2

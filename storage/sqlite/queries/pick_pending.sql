@@ -1,5 +1,6 @@
--- Those of the live messages ?10, after position ?2, that nobody holds and that are meant, in
--- their order: neither processing, whatever the lease says, nor settling. Leans on the primary key.
+-- Returns the pending messages among ?10, after position ?2, that match the filter. A processing
+-- message is excluded even if its lease has expired.
+-- Index: primary key.
 SELECT m.position, m.payload_bytes, coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = m.key_id), '')
 FROM json_each(?10) AS j CROSS JOIN message AS m
 WHERE m.position = j.value AND m.queue_id = ?1 AND m.position > ?2

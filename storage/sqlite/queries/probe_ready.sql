@@ -1,6 +1,6 @@
--- The first claimable message of one priority before a ready time (W7), in time that grows with
--- what lies before it. What is claimable is what claim_scan takes; ?4 is the storage clock.
--- Leans on message_ready alone, whose order it is.
+-- Returns the first message of queue ?1 with priority ?2 and a ready time before ?3 that is
+-- claimable at time ?4 (W7). The cost grows with the number of rows before that message.
+-- Index: message_ready.
 SELECT ready_time, position
 FROM message
 WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time < min(?3, ?4 + 1)

@@ -1,2 +1,2 @@
--- How many queues there are, for the limit of CreateQueue.
+-- Counts the queues so that CreateQueue can enforce the queue limit.
 SELECT count(*) FROM queue

@@ -1,4 +1,5 @@
--- One queue by name. Leans on the unique index of the name.
+-- Returns a queue by name.
+-- Index: unique (name).
 SELECT {{queue_columns}}
 FROM queue
 WHERE name = ?1

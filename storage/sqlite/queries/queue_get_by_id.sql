@@ -1,4 +1,5 @@
--- One queue by id. Leans on the primary key.
+-- Returns a queue by id.
+-- Index: primary key.
 SELECT {{queue_columns}}
 FROM queue
 WHERE id = ?1

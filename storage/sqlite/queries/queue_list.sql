@@ -1,4 +1,5 @@
--- Queues after a name, in the order of its bytes. Leans on the unique index of the name.
+-- Returns the next page of queues in byte order of their names.
+-- Index: unique (name).
 SELECT {{queue_columns}}
 FROM queue
 WHERE name > ?1

@@ -1,11 +1,13 @@
--- Copies the dead messages ?1, which the caller has picked under the write lock, to the live
--- ones, each with its position and its attempts. The first one is ready in ?2 nanoseconds and
--- each following one ?3 later. ?4 attempts are allowed on top of those made; 0 takes the setting
--- of the queue, where 0 is no limit. An expire time that has passed is dropped, or the message
--- would die at once. One with an ordering key is parked: promote makes it the head where it comes
--- first (O7). A claim that ended by itself (action 0) leaves its token in the row, so
--- that its holder is told that his lease ran out; what was settled stands in the history.
--- Leans on the primary keys, and on the unique index of the ordering keys.
+-- Copies the dead messages ?1, which the caller selected under the write lock, to the message
+-- table. The first is ready in ?2 nanoseconds, and each further one ?3 nanoseconds later. ?4 is the
+-- number of additional attempts; 0 uses the queue's setting.
+--
+-- Messages keep their position and attempt count. An expire time in the past is cleared, because
+-- the message would otherwise expire again at once. The token of a claim that was never settled
+-- (action 0) is kept, so that its worker is told that the lease expired. A message with an ordering
+-- key is parked until it is promoted (O7).
+--
+-- Indexes: primary keys, unique (queue_id, key).
 INSERT INTO message ({{copied_columns}},
     position, stage, priority, ready_time, key_id, token, attempt, max_attempts, expire_time, wire_bytes,
     last_error, reason_code)

@@ -1,2 +1,3 @@
--- Removes the dead rows that redrive_copy has copied. Leans on the primary key.
+-- Deletes the dead rows that redrive_copy.sql has copied.
+-- Index: primary key.
 DELETE FROM dead WHERE position IN (SELECT value FROM json_each(?1))

@@ -1,5 +1,6 @@
--- Sets a lease end anew from the clock and touches nothing else but the length (R1, R4). A
--- length of 0 repeats the last one, cut to ?5. Leans on the primary key, writes no index.
+-- Renews a claim for ?4 milliseconds from now (R1, R4). A length of 0 reuses the previous one,
+-- capped at ?5. Changes no indexed column.
+-- Index: primary key.
 UPDATE message
 SET lease_end = {{now}} + CASE WHEN ?4 > 0 THEN ?4 ELSE min(lease, ?5) END,
     lease = CASE WHEN ?4 > 0 THEN ?4 ELSE min(lease, ?5) END

@@ -1,5 +1,5 @@
--- Deletes those of the listed completed messages that have passed the retention that their
--- queue has by now. Leans on the primary keys.
+-- Deletes the completed messages among ?1 that are past their queue's current retention.
+-- Indexes: primary keys.
 DELETE FROM completed
 WHERE position IN (SELECT value FROM json_each(?1))
   AND finish_time <= {{now}} - (SELECT q.completed_retention FROM queue AS q WHERE q.id = completed.queue_id)

@@ -1,5 +1,5 @@
--- Completed messages that have passed the retention of their queue, ?1 at most. Reads the
--- queues, and for each of them leans on completed_finish.
+-- Returns up to ?1 completed messages that are past retention.
+-- Index: completed_finish.
 SELECT c.position, c.payload_bytes
 FROM queue AS q
 CROSS JOIN completed AS c

@@ -1,5 +1,6 @@
--- Deletes those of the listed dead and cancelled messages that have passed the retention that
--- their queue has by now; no retention (NULL) deletes nothing. Leans on the primary keys.
+-- Deletes the dead and cancelled messages among ?1 that are past their queue's current retention. A
+-- dead retention of 0 keeps dead messages forever.
+-- Indexes: primary keys.
 DELETE FROM dead
 WHERE position IN (SELECT value FROM json_each(?1))
   AND finish_time <= {{now}} - (

@@ -1,6 +1,6 @@
--- Dead and cancelled messages that have passed the retention of their queue, ?1 at most:
--- cancelled ones are kept as long as completed ones, and a dead retention of 0 is for ever.
--- Reads the queues, and for each of them leans on dead_finish.
+-- Returns up to ?1 dead and cancelled messages that are past retention. Cancelled messages use the
+-- completed retention, and a dead retention of 0 means forever.
+-- Index: dead_finish.
 SELECT d.position, d.payload_bytes
 FROM queue AS q
 CROSS JOIN json_each('[4,5]') AS j

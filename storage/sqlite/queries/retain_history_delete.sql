@@ -1,5 +1,6 @@
--- Deletes settlements that are older than the completed retention of their queue and than ten
--- minutes (S5), ?1 at most. Reads the queues, and for each of them leans on settlement_time.
+-- Deletes up to ?1 settlements that are older than both ten minutes and their queue's completed
+-- retention (S5).
+-- Index: settlement_time.
 DELETE FROM settlement
 WHERE (position, token) IN (
     SELECT s.position, s.token

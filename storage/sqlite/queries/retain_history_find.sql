@@ -1,4 +1,4 @@
--- Whether there are settlements that retain_history_delete would delete.
+-- Returns a row if retain_history_delete.sql has anything to delete.
 SELECT 1
 FROM queue AS q
 CROSS JOIN settlement AS s

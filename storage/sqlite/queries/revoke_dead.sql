@@ -1,6 +1,7 @@
--- Copies a message whose claim was taken away to the dead ones, in the state ?3, for the reason
--- ?4, the attempt refunded where ?5 is set. The action 5 says that its token is lost, not settled.
--- The caller removes the live row in the same transaction. Leans on the primary key.
+-- Copies a revoked message to the dead table with state ?3 and dead reason ?4, refunding the
+-- attempt if ?5 is true. Action 5 makes the claim report as lost rather than settled. The caller
+-- deletes the live row in the same transaction.
+-- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
     position, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
     expire_time, last_error, reason_code, ordering_key, wire_bytes)

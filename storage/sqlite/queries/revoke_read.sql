@@ -1,5 +1,6 @@
--- What the decision about a revocation needs, where the claim holds. The write lock is held
--- from before this statement to the commit, so the row stays as it is. Leans on the primary key.
+-- Returns the values that decide the outcome of a revocation, or no row if the message has no live
+-- lease. The caller holds the write lock.
+-- Index: primary key.
 SELECT token, worker_id, cancel_requested, coalesce(expire_time <= {{now}}, 0), attempt, max_attempts
 FROM message
 WHERE position = ?2 AND queue_id = ?1

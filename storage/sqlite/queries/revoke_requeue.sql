@@ -1,5 +1,5 @@
--- Puts a message back whose claim was taken away: ready now, the attempt refunded where ?3 is set.
--- Leans on the primary key.
+-- Makes a revoked message ready now, refunding the attempt if ?3 is true.
+-- Index: primary key.
 UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL, attempt = attempt - iif(?3, 1, 0),
     stage = 0, ready_time = {{now}}

@@ -1,3 +1,4 @@
--- The storage clock, and whether there is any ordering key at all: where there is none, nobody
--- has to ask which of the settled messages have one. Leans on the primary key, one seek.
+-- Returns the database clock and whether any ordering key exists. If none does, Settle skips its
+-- key lookups.
+-- Index: primary key.
 SELECT {{now}}, EXISTS (SELECT 1 FROM ordering_key WHERE id > 0)

@@ -1,6 +1,5 @@
--- What the decision about a Retry or Release needs, where the claim holds, and
--- the retry policy of the queue. The write lock is held from before this statement to the
--- commit, so the row stays as it is.
+-- Returns the values that decide the outcome of a retry or release, including the queue's retry
+-- policy, or no row if the claim does not pass the fence. The caller holds the write lock.
 SELECT m.cancel_requested, coalesce(m.expire_time <= {{now}}, 0),
        m.attempt, m.max_attempts, q.retry_min, q.retry_max, q.retry_multiplier, q.retry_jitter, m.key_id
 FROM message AS m CROSS JOIN queue AS q ON q.id = m.queue_id

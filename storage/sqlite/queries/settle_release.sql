@@ -1,4 +1,4 @@
--- Puts a message back after a Release: ready or delayed by ?4, the attempt refunded.
+-- Releases a claim: refunds the attempt and makes the message ready in ?4 milliseconds.
 UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL, attempt = attempt - 1,
     stage = CASE WHEN ?4 > 0 THEN 1 ELSE 0 END, ready_time = {{now}} + ?4

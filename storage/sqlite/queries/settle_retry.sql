@@ -1,4 +1,4 @@
--- Puts a message back after a Retry: ready or delayed by ?4, with the error of the try.
+-- Retries a message in ?4 milliseconds and records the error ?5 and reason code ?6.
 UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL,
     stage = CASE WHEN ?4 > 0 THEN 1 ELSE 0 END, ready_time = {{now}} + ?4,

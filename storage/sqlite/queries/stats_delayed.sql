@@ -1,5 +1,6 @@
--- Counts of the delayed messages: not ready yet, ready by now, and the earliest of those.
--- Leans on message_delayed alone.
+-- Counts the delayed messages of queue ?1 that are not yet due and those that are, and returns the
+-- earliest ready time of the latter.
+-- Index: message_delayed.
 SELECT count(*) FILTER (WHERE ready_time > {{now}}),
        count(*) FILTER (WHERE ready_time <= {{now}}),
        min(ready_time) FILTER (WHERE ready_time <= {{now}})

@@ -1,4 +1,5 @@
--- Counts of what is finished and kept. Leans on completed_finish and dead_finish.
+-- Counts the retained completed and dead messages of queue ?1.
+-- Indexes: completed_finish, dead_finish.
 SELECT (SELECT count(*) FROM completed WHERE queue_id = q.id AND finish_time > {{now}} - q.completed_retention),
        (SELECT count(*) FROM dead WHERE queue_id = q.id AND state = 4
            AND finish_time > CASE WHEN q.dead_retention = 0 THEN -1 ELSE {{now}} - q.dead_retention END)

@@ -1,5 +1,6 @@
--- Counts of the live messages by what a claim would find. Leans on message_ready and
--- message_delayed for the rows of the queue. One whose expire time has passed is not ready (E7).
+-- Counts the ready set of queue ?1 as ready, delayed, leased and lease expired. An expired message
+-- does not count as ready (E7).
+-- Index: message_ready.
 SELECT count(*) FILTER (WHERE state = 0 AND (expire_time IS NULL OR expire_time > {{now}}) AND ready_time <= {{now}}),
        count(*) FILTER (WHERE state = 0 AND ready_time > {{now}}),
        count(*) FILTER (WHERE state = 1 AND lease_end > {{now}}),

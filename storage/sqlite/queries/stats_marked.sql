@@ -1,5 +1,5 @@
--- Counts the marked messages that are not finished yet by what their marks say (E12): completed,
--- dead, ready again, and waiting for it.
+-- Counts the marked messages of queue ?1 by outcome (E12): completed, dead, retried and ready,
+-- retried and delayed.
 SELECT count(*) FILTER (WHERE m.outcome = 1), count(*) FILTER (WHERE m.outcome = 3),
        count(*) FILTER (WHERE m.outcome = 2 AND m.settle_time + m.mark_delay <= {{now}}),
        count(*) FILTER (WHERE m.outcome = 2 AND m.settle_time + m.mark_delay > {{now}})

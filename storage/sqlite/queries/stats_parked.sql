@@ -1,6 +1,6 @@
--- Counts the messages that are parked behind the head of their key, or behind the dead one
--- that blocks it: pending ones, and those whose lease was over when an earlier one came back
--- (O7). Leans on the unique index of the keys, and on message_key for the rows of each.
+-- Counts the parked messages of queue ?1: pending ones, and former heads whose lease had expired
+-- when an earlier message was redriven (O7).
+-- Indexes: unique (queue_id, key), message_key.
 SELECT count(*) FILTER (WHERE m.state = 0),
        count(*) FILTER (WHERE m.state = 1)
 FROM ordering_key AS k

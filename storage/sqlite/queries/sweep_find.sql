@@ -1,6 +1,6 @@
--- The messages after position ?1 and up to ?2 that nobody holds, and that no claim may take any
--- more (ends), or whose lease is over and which a claim may take (W7). Walks the primary key
--- between the two.
+-- Scans the positions in (?1, ?2] for unleased messages that can no longer be claimed (terminal),
+-- and for claimable messages whose lease has expired (W7).
+-- Index: primary key.
 SELECT position, payload_bytes, queue_id, ready_time,
     cancel_requested OR coalesce(expire_time <= {{now}}, 0)
         OR state = 1 AND max_attempts > 0 AND attempt >= max_attempts AS terminal

@@ -1,5 +1,6 @@
--- Those of the listed messages, pairs of queue and position, that nobody holds and no claim
--- may take any more. Leans on the primary key.
+-- Returns the unleased messages among ?1, a list of [queue id, position] pairs, that can no longer
+-- be claimed.
+-- Index: primary key.
 SELECT m.position, m.payload_bytes
 FROM json_each(?1) AS j
 CROSS JOIN message AS m

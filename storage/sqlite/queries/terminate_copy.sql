@@ -1,9 +1,8 @@
--- Copies to the dead ones those of the listed messages that nobody holds and that end without
--- a settlement: all of them as cancelled where ?2 is set, else those that were asked to be
--- cancelled (S14), that have expired (E7), or whose last attempt ran out (C18). The token is
--- kept and the action is 0, so that the last holder is told that he lost the claim, and not
--- that he settled it. What it returns, complete_delete removes in the same transaction.
--- Leans on the primary key.
+-- Copies unleased messages among ?1 to the dead table. If ?2 is true, all are cancelled. Otherwise
+-- it copies those that have a cancellation request (S14), have expired (E7) or whose final lease
+-- has expired (C18). The token is kept with action 0, so that its claim is reported as lost. The
+-- caller deletes the live rows in the same transaction.
+-- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
     position, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
     expire_time, last_error, reason_code, ordering_key, wire_bytes)

@@ -1,4 +1,5 @@
--- Gives a claim back: pending, claimable at once, the attempt refunded (C15).
+-- Undoes a claim that never reached its worker (C15). The attempt is refunded and the message is
+-- ready at once.
 UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL, attempt = attempt - 1,
     stage = 0, ready_time = {{now}}

@@ -1,4 +1,4 @@
--- What {{count_columns}} needs of a live message m.
+-- The columns of live message m that count_columns.sql aggregates.
 m.id, m.queue_id, m.stage, m.state, m.outcome, m.lease_end,
         CASE WHEN m.state = 3 AND m.outcome = 2 THEN DATEADD(microsecond, CAST(m.mark_delay_us % 1000000 AS int), DATEADD(second, CAST(m.mark_delay_us / 1000000 AS int), m.settle_time))
             ELSE m.ready_time END AS ready_time,

@@ -1,7 +1,6 @@
--- Which messages m are meant, as far as it is said of every kind in the same way: what
--- filterArgs of rowlock gives. Lists, Redrive and Purge share this text, so that they mean the
--- same. Texts are compared as bytes, since the equals sign passes over blanks at the end;
--- CHARINDEX compares as the column does, by bytes too.
+-- Applies the ListMessagesParams conditions that are the same for every table to row m.
+-- ListMessages, Redrive and Purge share it so that they select the same messages. Text is compared
+-- as varbinary because = ignores trailing spaces. CHARINDEX uses the column's binary collation.
 (@reason_codes IS NULL OR EXISTS (
         SELECT 1 FROM OPENJSON(@reason_codes) WITH (code nvarchar(255) '$[0]') AS j
         WHERE CAST(j.code AS varbinary(510)) = CAST(m.reason_code AS varbinary(510))))

@@ -1,4 +1,4 @@
--- Which completed messages m are meant.
+-- True if completed message m matches the filter. States and dead reasons are bit masks.
 (@states = 0 OR @states & POWER(2, 2) <> 0)
     AND @dead_reasons = 0
     AND (@ordering_key IS NULL OR m.ordering_key = @ordering_key)

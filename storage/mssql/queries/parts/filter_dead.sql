@@ -1,4 +1,4 @@
--- Which dead and cancelled messages m are meant.
+-- True if dead or cancelled message m matches the filter. States and dead reasons are bit masks.
 (@states = 0 OR @states & POWER(2, m.state) <> 0)
     AND (@dead_reasons = 0 OR @dead_reasons & POWER(2, m.dead_reason) <> 0)
     AND (@ordering_key IS NULL OR m.ordering_key = @ordering_key)

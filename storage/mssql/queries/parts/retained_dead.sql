@@ -1,5 +1,5 @@
--- Whether a dead or cancelled message m of the queue q has not passed its retention: cancelled
--- ones are kept as long as completed ones, and a dead retention of 0 is for ever.
+-- True if dead or cancelled message m is within the retention of queue q. Cancelled messages use
+-- the completed retention, and a dead retention of 0 means forever.
 m.finish_time > CASE
         WHEN m.state = 5 THEN DATEADD(microsecond, -CAST(q.completed_retention_us % 1000000 AS int),
             DATEADD(second, -CAST(q.completed_retention_us / 1000000 AS int), {{now}}))

@@ -1,6 +1,5 @@
--- Whether a message m in the ready set is claimable now: ready, pending or its lease over, with
--- an attempt left, not expired (E7) and not asked to be cancelled (S14); what is skipped, the
--- sweep ends (C2, C3, C6, C18).
+-- True if message m can be claimed now (C2, C3, C6). Messages that have expired (E7), have a
+-- cancellation request (S14) or have no attempts left (C18) are left for the sweep.
 m.ready_time <= {{now}}
       AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= {{now}}))
       AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)

@@ -1,5 +1,5 @@
--- What tallyPage of rowlock reads: counts of the live messages s of a queue. A marked one
--- counts as what its mark says (E12), one whose expire time has passed is not ready any more (E7).
+-- Aggregates the rows s from count_rows.sql into queue statistics. A marked message counts as its
+-- outcome (E12), and an expired message does not count as ready (E7).
 COUNT(*) AS n, MAX(s.id) AS last_id,
     COUNT(CASE WHEN s.pending = 1 AND s.stage <> 2 AND s.ready_time <= :now THEN 1 END) AS ready,
     COUNT(CASE WHEN s.pending = 1 AND s.stage <> 2 AND s.ready_time > :now THEN 1 END) AS delayed_count,

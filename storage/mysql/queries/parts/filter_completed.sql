@@ -1,4 +1,4 @@
--- Which completed messages m are meant.
+-- True if completed message m matches the filter. States and dead reasons are bit masks.
 (:states = 0 OR (:states >> 2) & 1 = 1)
     AND :dead_reasons = 0
     AND (COALESCE(:ordering_key, '') = '' OR m.ordering_key = :ordering_key)

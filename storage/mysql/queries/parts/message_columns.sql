@@ -1,5 +1,7 @@
--- What rowlock's scanClaimed reads of a live message m before its payload. The name of the
--- ordering key is read without a lock: it never changes. Leans on the primary keys.
+-- The columns of live message m, in the order that sqlengine scans them. The payload must follow.
+-- The ordering key is read without a lock, because its name never changes and it outlives its
+-- messages.
+-- Indexes: primary keys.
 m.id, m.queue_id, m.key_id, m.token, m.state, m.outcome, m.neg_priority, m.attempt, m.max_attempts, m.payload_bytes,
     m.idempotency_key, {{content_columns "m"}},
     (SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id) AS ordering_key,

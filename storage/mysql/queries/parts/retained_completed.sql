@@ -1,2 +1,2 @@
--- Whether a completed message m of the queue q has not passed its retention.
+-- True if completed message m is within the retention of queue q.
 m.finish_time > {{now}} - INTERVAL q.completed_retention_us MICROSECOND

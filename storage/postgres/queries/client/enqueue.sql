@@ -1,8 +1,7 @@
--- Enqueues in the caller's own transaction (E12): appends to incoming, and the server makes a
--- message of it after the commit. A queue that is gone makes queue_id null, which the table
--- refuses; constraints of the table refuse what is too large or too long, by their names.
--- Only $1 must not be null. Every placeholder stands once and in order.
--- Leans on queue_pkey.
+-- Enqueues a message in a client transaction by appending it to incoming; the server ingests it
+-- after the commit (E12). Only $1 is required. A missing queue violates NOT NULL on queue_id, and
+-- an invalid value violates a named constraint. Each placeholder appears once, in order.
+-- Index: queue_pkey.
 WITH params AS MATERIALIZED (
     SELECT CAST($1 AS bytea) AS payload, CAST($2 AS text) AS content_type, CAST(CAST($3 AS text) AS jsonb) AS attributes,
         CAST($4 AS text) AS idempotency_key, CAST($5 AS text) AS ordering_key, CAST($6 AS integer) AS priority,

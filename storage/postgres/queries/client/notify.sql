@@ -1,4 +1,4 @@
--- Tells every server that this transaction has something for it (E12), at its commit. Optional:
--- without it the server looks within a second. NOTIFY takes a lock of the whole database at
--- commit and cannot stand in a transaction that is prepared (two-phase commit).
+-- Wakes the replicas when a client transaction commits (E12). It is optional, because they also
+-- poll every second. NOTIFY takes a database-wide lock at commit and cannot be used in a prepared
+-- (two-phase) transaction.
 SELECT pg_notify('queuebox', 'client_tx')

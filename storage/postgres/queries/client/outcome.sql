@@ -1,7 +1,7 @@
--- Reads what a claim was settled as (E12): by a mark whose transaction has committed, or by
--- anybody with this token (0 is nobody, 5 an operator who revoked it). One row where it was settled, no row where it was not, or is past
--- the retention of the history. Every placeholder stands once and in order.
--- Leans on message_pkey, settlement_position, completed_position, dead_pkey.
+-- Returns how a claim was settled, either by a committed mark or through the API (E12). Returns no
+-- row if the claim was not settled or its history is past retention. Actions 0 (none) and 5
+-- (revoke) are not settlements. Each placeholder appears once, in order.
+-- Indexes: message_pkey, settlement_position, completed_position, dead_pkey.
 WITH params AS MATERIALIZED (
     SELECT CAST($1 AS text) AS message_id, CAST($2 AS text) AS claim_token
 ),

@@ -1,6 +1,6 @@
--- The ready messages of one segment of the walk, locked, in claim order. A segment is a range
--- of priorities; the comparison of rows is the place to start from in the index, in the first
--- priority of the range, so a hint (which names one priority) and a whole range are one text.
+-- Locks the claimable messages of one scan segment in claim order, skipping locked rows. A segment
+-- is either a whole range of priorities, or a single priority starting at its scan cursor
+-- (ready_from, position_from).
 WHERE m.queue_id = $1 AND m.stage = 0 AND m.ready_time <= statement_timestamp()
   AND m.priority <= seg.highest AND m.priority >= seg.lowest
   AND (m.ready_time, m.position) >= (seg.ready_from, seg.position_from)

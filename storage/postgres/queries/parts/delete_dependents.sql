@@ -1,8 +1,7 @@
--- What a statement deletes besides the rows that it has locked: the idempotency keys that still
--- name them, and their settlement history. A message whose key somebody else holds stays. A
--- settlement is looked for in the hours from the making of the message until now, and one more on
--- either side: a clock may have been set. Which message a key names is read as a value: behind an OR,
--- PostgreSQL 18 answers NOT EXISTS by reading all keys there are, once.
+-- Deletes the idempotency keys and settlement history of the messages in the CTE locked. A message
+-- is left out of deletable if another transaction has locked its key. The history search covers the
+-- message's lifetime plus an hour on each side, in case the clock was adjusted. The key check is a
+-- scalar subquery because PostgreSQL 18 evaluates NOT EXISTS under OR by reading all keys.
 keys AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position
     FROM locked l

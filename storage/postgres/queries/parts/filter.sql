@@ -1,5 +1,5 @@
--- Which messages are meant: what ListMessagesParams says of a row a, in the parameters $2 to $10.
--- ListMessages, Redrive and Purge share this text, so that they mean the same.
+-- Applies the ListMessagesParams filter ($2 to $10) to row a. ListMessages, Redrive and Purge share
+-- it so that they select the same messages.
 (cardinality($2::smallint[]) = 0 OR a.state = ANY ($2::smallint[]))
 AND ($3::text = '' OR a.ordering_key = $3::text COLLATE "C")
 AND (cardinality($4::smallint[]) = 0 OR a.dead_reason = ANY ($4::smallint[]))

@@ -1,11 +1,11 @@
--- What a completion of messages with ordering keys does more than complete.sql, after whose last
--- CTE this stands: it makes the next message of each key the head, as promote.sql would. A message that was
--- held was the head, so there is none any more, and the first of the parked takes its place (O5),
--- unless a dead message blocks the key (O7). The keys are locked since an earlier statement
--- (lock_keys.sql), and this one waits for nobody. A row that somebody has locked is passed over, and
--- never for the one behind it: it is found first and locked then; the sweep of the keys comes back
--- for it (O9), as for a block that is none any more.
--- Leans on message_parked, ordering_key_pkey, queue_pkey and dead_pkey.
+-- The CTEs that complete_ordered.sql adds to complete.sql. Each completed message was the head of
+-- its ordering key, so the first parked message becomes the head (O5), unless a dead message blocks
+-- the key (O7). The caller has locked the keys with lock_keys.sql.
+--
+-- The successor is chosen first and locked afterwards, so SKIP LOCKED can never promote a later
+-- message instead. SweepKeys repairs keys whose successor was locked and clears stale blocks (O9).
+--
+-- Indexes: message_parked, ordering_key_pkey, queue_pkey, dead_pkey.
 successors AS MATERIALIZED (
     SELECT p.tid
     FROM removed r CROSS JOIN LATERAL (

@@ -1,8 +1,8 @@
--- What claim.sql does more in a queue with a limit (L1, L2), under the lock of claim_limit:
--- it stands there before the last SELECT. It appends a slot for each message taken where
--- leases are counted ($18) and for those that were moved ($19), removes what limit_state.sql
--- found ($21), and appends the state after the claim: the bucket ($16 when it was full, $17
--- its rate) and the oldest slot that counts ($20). Nothing of it where nothing was taken.
+-- The CTEs that claim_limited.sql adds to claim.sql (L1, L2). They do nothing unless a message was
+-- leased. If leases are counted ($18), they append a slot for each new lease and for each old lease
+-- in $19. They delete the slots $21, found by limit_state.sql. Finally they append the new limit
+-- state, computed from the time at which the token bucket is full ($16), its rate ($17) and the
+-- oldest slot in use ($20).
 slots AS (
     INSERT INTO queuebox.claim_slot (queue_id, position)
     SELECT $1, p.position

@@ -1,12 +1,16 @@
--- The mark (E12), the same for the three ways to settle, whose heads stand before it. It runs
--- in a transaction of a worker, at any isolation level and under any settings. The row is
--- locked first, then the fence (id, state, token, lease) is judged of the row that the lock
--- returned: a fence on the outer row leaks (docs/guides/client-transactions.md). State 3 takes the
--- message out of every other fence; a lease end that never comes is the second lock. Every
--- value that the finisher needs is decided here. No row: the claim is lost, roll back.
--- Every placeholder stands once and in order, so that a driver of another style can number
--- them anew; no percent sign, no colon and no question mark, for the same reason.
--- Leans on message_pkey and queue_pkey. HOT: nothing that it writes to message is indexed.
+-- Writes a settlement mark (E12). Shared by client/complete.sql, retry.sql and dead_letter.sql,
+-- which define params. It runs in a client transaction, at any isolation level and with any
+-- settings. If it returns no row, the claim is lost and the client must roll back.
+--
+-- It locks the message and then checks the fence (id, state, token, lease) on the row that the lock
+-- returned. Checking the outer row instead could accept an expired lease. State 3 makes every other
+-- fence fail, and the infinite lease end is a second safeguard. The mark stores every value that
+-- finish.sql needs. The update is HOT.
+--
+-- Each placeholder appears once, in order, and the text has no percent sign, colon or question
+-- mark, so clients can convert it to any placeholder style.
+--
+-- Indexes: message_pkey, queue_pkey.
 bits AS MATERIALIZED (
     SELECT g.*,
         (SELECT string_agg(CAST(CAST(strpos('0123456789abcdefghjkmnpqrstvwxyz', c) - 1 AS bit(5)) AS text), '' ORDER BY n)
@@ -19,7 +23,7 @@ bits AS MATERIALIZED (
 ),
 decoded AS MATERIALIZED (
     SELECT b.action, CASE WHEN b.delay_ms IS NOT NULL THEN least(greatest(b.delay_ms, 0), 315360000000) * 1000 END AS delay_us,
-        -- What is too large fails the statement, with a text that says so.
+        -- An invalid cast raises an error that describes the oversized value.
         CASE WHEN octet_length(b.result) > 1048576 /* max_payload_bytes */
             THEN CAST('result of ' || octet_length(b.result) || ' bytes is too large' AS integer) ELSE 0 END AS too_large,
         CASE WHEN octet_length(b.reason_code) > 255
@@ -38,13 +42,13 @@ locked AS MATERIALIZED (
       AND m.position = (SELECT n.position + n.too_large + n.too_long FROM decoded n WHERE n.queue_id = 0 /* queue_id */)
     FOR UPDATE
 ),
--- One clock for all that is judged of the row, read when its lock is held.
+-- Read the clock once per row, after the row is locked.
 timed AS MATERIALIZED (
     SELECT l.*, clock_timestamp() AS now FROM locked l
 ),
 checked AS MATERIALIZED (
     SELECT t.queue_id, t.position, t.now, t.attempt, n.action, n.delay_us, n.result, n.reason_code,
-        -- At most 2000 bytes, cut where a character begins (S9).
+        -- Truncate to 2000 bytes on a character boundary (S9).
         CASE WHEN octet_length(n.raw) <= 2000 THEN n.error
             ELSE convert_from(substring(n.raw FROM 1 FOR CASE WHEN get_byte(n.raw, 2000) & 192 <> 128 THEN 2000
                 WHEN get_byte(n.raw, 1999) & 192 <> 128 THEN 1999 WHEN get_byte(n.raw, 1998) & 192 <> 128 THEN 1998
@@ -64,7 +68,7 @@ checked AS MATERIALIZED (
     FROM timed t CROSS JOIN decoded n
     WHERE t.state = 1 AND t.token = n.token AND t.lease_end > t.now
 ),
--- A retry without a delay takes the policy of its queue, as in settle.sql.
+-- A retry without an explicit delay uses the queue's retry policy.
 decided AS MATERIALIZED (
     SELECT j.*,
         CASE WHEN j.outcome = 2 THEN coalesce(j.delay_us, (

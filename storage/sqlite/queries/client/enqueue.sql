@@ -1,9 +1,9 @@
--- Enqueues in the caller's own transaction (E12): appends to incoming, and the server makes a
--- message of it after the commit. A queue that is gone makes queue_id NULL, which the table
--- refuses. Only the payload must not be NULL; times are milliseconds since the epoch. Every
--- placeholder stands once and in order, and INSERT comes first, since there are drivers that
--- begin a transaction by themselves only before such a statement.
--- Leans on the primary key.
+-- Enqueues a message in a client transaction by appending it to incoming; the server ingests it
+-- after the commit (E12). Only the payload is required, and times are Unix milliseconds. A missing
+-- queue violates NOT NULL on queue_id. Each placeholder appears once, in order. The text starts
+-- with INSERT rather than WITH because some drivers use the first keyword to begin a transaction
+-- implicitly.
+-- Index: primary key.
 INSERT INTO incoming (queue_id, create_time, delay, available_time, expire_time, priority, max_attempts, idempotency_key,
     ordering_key, wire_bytes, payload_limit, content_type, attributes, payload)
 WITH params AS (

@@ -1,6 +1,5 @@
--- The message and the token that the wire names: base 32, five bits a letter. The position is the
--- bits 32 to 95 of the id, and the token is told as hexadecimal. What no server made names
--- nothing.
+-- Decodes the base32 message id and claim token in params. The position is bits 32 to 95 of the id,
+-- and the token is returned in hexadecimal. Malformed input yields no row.
 position_bits (n, v) AS (
     SELECT 6, (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(message_id, 8, 1)) - 1) & 7 FROM params
     UNION ALL

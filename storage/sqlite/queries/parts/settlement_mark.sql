@@ -1,6 +1,7 @@
--- The mark (E12), the same for the three ways to settle. The statement holds the write lock of the
--- file from its begin on, so that what is judged is what is there (S13). A trigger appends the
--- message to marked. No row: the claim is lost, roll back.
+-- Writes a settlement mark (E12). Shared by client/complete.sql, retry.sql and dead_letter.sql,
+-- which define params with each placeholder once, in order. The statement holds the write lock from
+-- its start, so the row cannot change after the fence is checked (S13). A trigger adds the message
+-- to the marked table. If no row is returned, the claim is lost and the client must roll back.
 {{decode_claim}},
 checked AS (
     SELECT m.position AS at, m.attempt, n.action, n.delay_ms, n.error, n.reason_code, n.result, {{client_now}} AS now,
@@ -14,7 +15,7 @@ checked AS (
     WHERE m.position = n.position AND m.queue_id = 0 /* queue_id */
       AND m.state = 1 AND hex(m.token) = n.token AND m.lease_end > {{client_now}}
 ),
--- The policy of the queue: min * multiplier ^ (attempt - 1), never above max.
+-- The queue's retry policy: min * multiplier ^ (attempt - 1), capped at max.
 backoff (n, v) AS (
     SELECT 1, CAST(retry_min AS REAL) FROM queue WHERE id = 0 /* queue_id */
     UNION ALL
@@ -29,7 +30,7 @@ policy AS (
 decided AS (
     SELECT j.*,
         CASE WHEN j.outcome = 2 THEN min(max(coalesce(j.delay_ms, (SELECT delay FROM policy)), 0), 315360000000) END AS wait,
-        -- At most 2000 bytes, cut where a character begins (S9).
+        -- Truncate to 2000 bytes on a character boundary (S9).
         CASE WHEN length(CAST(j.error AS BLOB)) <= 2000 THEN j.error
             ELSE CAST(substr(CAST(j.error AS BLOB), 1, CASE
                 WHEN hex(substr(CAST(j.error AS BLOB), 2001, 1)) NOT BETWEEN '80' AND 'BF' THEN 2000
