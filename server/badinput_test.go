@@ -128,7 +128,9 @@ func badInputs() []badInput {
 		{"E11 Enqueue, long ordering key", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.OrderingKey = strings.Repeat("k", 256) }), bad, invalid, "ordering_key"},
 		{"Enqueue, NUL in the ordering key", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.OrderingKey = "\x00" }), bad, invalid, "ordering_key"},
 		{"E7 Enqueue, invalid expire time", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.ExpireTime = &timestamppb.Timestamp{Nanos: -1} }), codes.InvalidArgument, "INVALID_ARGUMENT", "expire_time"},
-		{"E7 Enqueue, expire time in the year 2200", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.ExpireTime = timestamppb.New(maxTime().Add(1)) }), codes.InvalidArgument, "INVALID_ARGUMENT", "expire_time"},
+		{"E7 Enqueue, expire time in the year 2200", enqueueWith(func(r *queueboxv1.EnqueueRequest) {
+			r.ExpireTime = timestamppb.New(time.Date(2200, 1, 1, 0, 0, 0, 1, time.UTC))
+		}), codes.InvalidArgument, "INVALID_ARGUMENT", "expire_time"},
 		{"E9 BatchEnqueue, one wrong", func(h *harness, _ *queueboxv1.ClaimedMessage) error {
 			_, err := h.BatchEnqueue(h.ctx(), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{{Queue: "q"}, {Queue: "q", DelayMs: -1}}})
 			return err

@@ -20,13 +20,13 @@ type claimed struct {
 // waitIn starts a claim and returns when it waits.
 func (h *harness) waitIn(ctx context.Context, r *queueboxv1.ClaimRequest) <-chan claimed {
 	h.t.Helper()
-	before := h.server.api.dispatch.Waiters()
+	before := h.server.Broker().WaitingClaims()
 	ch := make(chan claimed, 1)
 	go func() {
 		out, err := h.Claim(ctx, r)
 		ch <- claimed{out, err}
 	}()
-	require.Eventually(h.t, func() bool { return h.server.api.dispatch.Waiters() == before+1 }, 10*time.Second, time.Millisecond)
+	require.Eventually(h.t, func() bool { return h.server.Broker().WaitingClaims() == before+1 }, 10*time.Second, time.Millisecond)
 	return ch
 }
 
@@ -62,7 +62,7 @@ func TestC17EmptyReasons(t *testing.T) {
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED, reason(&queueboxv1.ClaimRequest{Queue: "ordered", WaitMs: 50}))
 	// Where something is delayed, that comes first; where the storage fails, the claim did not.
 	h.faults.Inject(faults.Blocked, faults.Fault{Refuse: true, Times: 1})
-	time.Sleep(blockedTTL)
+	time.Sleep(200 * time.Millisecond) // until the cached result expires
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
 	_, err = h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "ordered", DelayMs: 60_000})
 	require.NoError(t, err)
@@ -123,7 +123,7 @@ func TestC15AnswerThatNobodyTakes(t *testing.T) {
 	out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, out.GetMessages()[0].GetMessage().GetAttempt())
-	require.Contains(t, h.scrape(), `queuebox_claims_given_back_total{result="given_back"} 1`)
+	require.Contains(t, h.scrape(), `queuebox_unclaims_total{result="unclaimed"} 1`)
 }
 
 func TestTooManyWaitersAreRefused(t *testing.T) {
@@ -220,15 +220,4 @@ func TestD11EveryAnswerTellsTheClock(t *testing.T) {
 	done, err = h.Complete(h.ctx(), completeItem(m).GetComplete())
 	require.NoError(t, err)
 	require.True(t, done.GetAlreadySettled(), "S5")
-}
-
-func TestS9ErrorTextIsCut(t *testing.T) {
-	require.Equal(t, "ab", cutError("a\x00b"))
-	long := "x"
-	for len(long) < 3000 {
-		long += "ä"
-	}
-	cut := cutError(long)
-	require.Len(t, cut, 1999, "on a rune boundary")
-	require.Equal(t, long[:1999], cut)
 }

@@ -20,7 +20,7 @@ func TestUpkeep_C18_ASweepThatFailsIsTriedAgainAndToldOnce(t *testing.T) {
 	require.NoError(t, err)
 	before := h.faults.Calls(faults.Sweep)
 	require.Eventually(t, func() bool { return h.faults.Calls(faults.Sweep) >= before+2 }, 20*time.Second, 10*time.Millisecond)
-	require.Equal(t, 1, strings.Count(h.log.String(), "upkeep failed"))
+	require.Equal(t, 1, strings.Count(h.log.String(), "maintenance failed"))
 	h.faults.Clear(faults.Sweep)
 	require.Eventually(t, func() bool {
 		m, err := h.GetMessage(h.ctx(), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: out.GetMessageId()})

@@ -1,15 +1,7 @@
 package server
 
 import (
-	"context"
-	"errors"
-	"fmt"
-	"log/slog"
-	"os"
-	"regexp"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
@@ -18,86 +10,8 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	batching "github.com/queuebox/queuebox/server/internal/batch"
-	"github.com/queuebox/queuebox/server/internal/dispatch"
-	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
-
-// TestEveryReasonIsDocumented compares the reasons of the wire, the codes that the
-// server gives them, the proto comments and the table of docs/reference/errors.md.
-func TestEveryReasonIsDocumented(t *testing.T) {
-	page, err := os.ReadFile("../docs/reference/errors.md")
-	require.NoError(t, err)
-	rows := map[string]string{}
-	for _, m := range regexp.MustCompile("(?m)^\\| `([A-Z_]+)` \\| `([A-Z_]+)` \\|").FindAllStringSubmatch(string(page), -1) {
-		rows[m[1]] = m[2]
-	}
-	comments, err := os.ReadFile("../proto/queuebox/v1/message.proto")
-	require.NoError(t, err)
-	for n := range queueboxv1.ErrorReason_name {
-		r := queueboxv1.ErrorReason(n)
-		if r == queueboxv1.ErrorReason_ERROR_REASON_UNSPECIFIED {
-			continue
-		}
-		name, code := reasonString(r), upperSnake(codeOf(r))
-		require.Equal(t, code, rows[name], "docs/reference/errors.md, %s", name)
-		delete(rows, name)
-		require.Regexp(t, `// `+code+`\. (?:.*\n)(?:\s*//.*\n)*\s*ERROR_REASON_`+name+` =`, string(comments))
-		retries := codeOf(r) == codes.Unavailable || codeOf(r) == codes.ResourceExhausted
-		require.Equal(t, retries, retryDelay(r) > 0, "%s: RetryInfo", name)
-	}
-	require.Empty(t, rows, "docs/reference/errors.md has reasons that the wire does not have")
-}
-
-func upperSnake(c codes.Code) string {
-	return strings.ToUpper(regexp.MustCompile(`([a-z])([A-Z])`).ReplaceAllString(c.String(), "${1}_${2}"))
-}
-
-func TestStorageErrorsAreMapped(t *testing.T) {
-	m := &errorMapper{log: serveLog(), newID: func() string { return "id-1" }}
-	for _, tc := range []struct {
-		err    error
-		code   codes.Code
-		reason string
-		meta   map[string]string
-	}{
-		{storage.ErrUnavailable, codes.Unavailable, "STORAGE_UNAVAILABLE", nil},
-		{storage.ErrOutcomeUnknown, codes.Unavailable, "STORAGE_UNAVAILABLE", map[string]string{"outcome": "unknown"}},
-		{storage.ErrSchema, codes.Unavailable, "STORAGE_UNAVAILABLE", nil},
-		{storage.ErrQueueNotFound, codes.NotFound, "QUEUE_NOT_FOUND", nil},
-		{storage.ErrQueueExists, codes.AlreadyExists, "QUEUE_EXISTS", nil},
-		{storage.ErrQueueLimit, codes.ResourceExhausted, "QUEUE_LIMIT", nil},
-		{storage.ErrVersionMismatch, codes.Aborted, "ETAG_MISMATCH", nil},
-		{storage.ErrMessageNotFound, codes.NotFound, "MESSAGE_NOT_FOUND", nil},
-		{dispatch.ErrTooManyWaiters, codes.ResourceExhausted, "TOO_MANY_WAITERS", nil},
-		{batching.ErrLaneFull, codes.ResourceExhausted, "TOO_MANY_WAITERS", nil},
-		{dispatch.ErrClaimIDReused, codes.FailedPrecondition, "CLAIM_ID_REUSED", nil},
-		{errors.New("a defect"), codes.Internal, "INTERNAL", map[string]string{"error_id": "id-1"}},
-	} {
-		t.Run(tc.err.Error(), func(t *testing.T) {
-			wrapped := fmt.Errorf("settle: %w: driver says secret", tc.err)
-			d := requireReason(t, m.status(t.Context(), wrapped), tc.code, tc.reason)
-			require.NotContains(t, m.status(t.Context(), wrapped).Error(), "secret")
-			require.Equal(t, tc.meta, d.metadata)
-			require.Equal(t, tc.code == codes.Unavailable || tc.code == codes.ResourceExhausted, d.retry > 0)
-			item := m.item(t.Context(), wrapped)
-			require.Equal(t, int32(tc.code), item.GetCode())
-			require.Equal(t, tc.reason, reasonString(item.GetReason()))
-			require.Equal(t, tc.meta, item.GetMetadata())
-		})
-	}
-}
-
-func TestCallerThatIsGoneGetsItsOwnError(t *testing.T) {
-	m := &errorMapper{log: serveLog(), newID: randomID}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	require.Equal(t, codes.Canceled, detailsOf(t, m.status(ctx, storage.ErrUnavailable)).code)
-	ctx, cancel = context.WithDeadline(t.Context(), time.Unix(0, 0))
-	defer cancel()
-	require.Equal(t, codes.DeadlineExceeded, detailsOf(t, m.status(ctx, storage.ErrOutcomeUnknown)).code)
-}
 
 // TestD3DatabaseAway: every call says UNAVAILABLE with what to do, and all is well
 // again afterwards.
@@ -239,8 +153,6 @@ func (rawCodec) Marshal(v any) ([]byte, error) { return v.(rawMessage), nil }
 func (rawCodec) Unmarshal(data []byte, v any) error { return proto.Unmarshal(data, v.(proto.Message)) }
 
 func (rawCodec) Name() string { return "proto" }
-
-func serveLog() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 func completeItem(m *queueboxv1.ClaimedMessage) *queueboxv1.SettleItem {
 	return &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Complete{Complete: &queueboxv1.CompleteRequest{

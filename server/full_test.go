@@ -4,13 +4,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/storage"
 )
 
 // full makes a queue that holds at most n messages.
@@ -70,24 +68,4 @@ func TestL3ManyProducersAtOnce(t *testing.T) {
 	wg.Wait()
 	require.EqualValues(t, 20, ok.Load(), "one server lets no more in, whoever asks at the same time")
 	require.EqualValues(t, 30, full.Load())
-}
-
-// What the counts do not know of yet is counted once.
-func TestL3WhatCameSinceTheCounts(t *testing.T) {
-	at := time.Unix(1_900_000_000, 0)
-	x := &fill{}
-	for i := range 10 {
-		x.add(at.Add(time.Duration(i)*time.Second), 2)
-	}
-	x.add(at.Add(9*time.Second+time.Millisecond), -1)
-	require.EqualValues(t, 19, x.since(at.Add(-time.Second)))
-	require.EqualValues(t, 9, x.since(at.Add(4*time.Second)))
-	require.Len(t, x.moves, 5)
-	require.Zero(t, x.since(at.Add(time.Minute)))
-	require.Empty(t, x.moves)
-	for i := range 2 * maxMoves {
-		x.add(at.Add(time.Duration(i)*time.Second), 1)
-	}
-	require.Len(t, x.moves, maxMoves, "bounded")
-	require.EqualValues(t, 7, storage.QueueStats{Ready: 1, Delayed: 1, Blocked: 1, Leased: 2, LeaseExpired: 2, Completed: 9, Dead: 9}.Live())
 }

@@ -3,11 +3,14 @@ package server
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http/httptest"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -70,7 +73,7 @@ func serve(t *testing.T, change ...func(*Config)) *harness {
 	cfg := DefaultConfig()
 	cfg.Store = h.faults
 	cfg.Registry = prometheus.NewRegistry()
-	cfg.DrainTimeout = time.Second
+	cfg.DrainTimeout = 100 * time.Millisecond
 	cfg.Logger = slog.New(slog.NewTextHandler(h.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	for _, c := range change {
 		c(&cfg)
@@ -182,4 +185,35 @@ func requireReason(t *testing.T, err error, code codes.Code, reason string) deta
 	require.Equal(t, code, d.code, "%v", err)
 	require.Equal(t, reason, d.reason, "%v", err)
 	return d
+}
+
+// eventually waits until something has come about.
+func (h *harness) eventually(what string, ok func() bool) {
+	h.t.Helper()
+	require.Eventually(h.t, ok, 10*time.Second, time.Millisecond, what)
+}
+
+func (h *harness) metric(line string) bool {
+	_, body := h.get("/metrics")
+	return containsLine(body, line)
+}
+
+func (h *harness) enqueueMany(n int) {
+	h.t.Helper()
+	req := &queueboxv1.BatchEnqueueRequest{}
+	for i := range n {
+		req.Requests = append(req.Requests, &queueboxv1.EnqueueRequest{Queue: "q", Payload: fmt.Appendf(nil, "%d", i)})
+	}
+	_, err := h.BatchEnqueue(h.ctx(), req)
+	require.NoError(h.t, err)
+}
+
+// value returns the current value of a metric series.
+func (h *harness) value(series string) int {
+	h.t.Helper()
+	_, rest, _ := strings.Cut(h.scrape(), "\n"+series+" ")
+	text, _, _ := strings.Cut(rest, "\n")
+	v, err := strconv.ParseFloat(text, 64)
+	require.NoError(h.t, err, series)
+	return int(v)
 }

@@ -1,10 +1,8 @@
 package server
 
 import (
-	"go/build"
 	"net"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -14,14 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
-	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
-
-func protoSize(m proto.Message) int { return proto.Size(m) }
 
 func containsLine(page, line string) bool { return slices.Contains(strings.Split(page, "\n"), line) }
 
@@ -149,18 +144,5 @@ func TestConfigIsChecked(t *testing.T) {
 			_, err := New(cfg)
 			require.Error(t, err)
 		})
-	}
-}
-
-// TestServerKnowsNoBackend: no file of the server, tests apart, imports a database.
-func TestServerKnowsNoBackend(t *testing.T) {
-	for _, dir := range []string{".", "internal/batch", "internal/dispatch", "../storage/wireid", "../storage/observe"} {
-		abs, err := filepath.Abs(dir)
-		require.NoError(t, err)
-		pkg, err := build.ImportDir(abs, 0)
-		require.NoError(t, err)
-		for _, path := range pkg.Imports {
-			require.NotRegexp(t, `^database/sql|/storage/(sqlite|postgres|mssql|mysql|backends|faults|storagetest)$|pgx|modernc`, path, dir)
-		}
 	}
 }

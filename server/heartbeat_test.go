@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"io"
-	"net"
 	"testing"
 	"time"
 
@@ -182,68 +181,4 @@ func TestT5StreamLeavesBeforeItsConnection(t *testing.T) {
 	require.EqualValues(t, 1, out.GetSequence())
 	_, err = stream.Recv()
 	require.ErrorIs(t, err, io.EOF)
-}
-
-// slowStream is a stream whose answers nobody reads.
-type slowStream struct {
-	heartbeatStream
-	ctx  context.Context //nolint:containedctx // a stream has one
-	recv chan *queueboxv1.HeartbeatRequest
-}
-
-func (s *slowStream) Context() context.Context { return s.ctx }
-
-func (s *slowStream) Send(*queueboxv1.HeartbeatResponse) error {
-	<-s.ctx.Done()
-	return s.ctx.Err()
-}
-
-func (s *slowStream) Recv() (*queueboxv1.HeartbeatRequest, error) {
-	select {
-	case r := <-s.recv:
-		return r, nil
-	case <-s.ctx.Done():
-		return nil, s.ctx.Err()
-	}
-}
-
-// TestT4SlowReaderIsCutOff: the server stops to read when its few answers are not
-// taken, and then ends the stream.
-func TestT4SlowReaderIsCutOff(t *testing.T) {
-	h := serve(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	s := &slowStream{ctx: ctx, recv: make(chan *queueboxv1.HeartbeatRequest)}
-	ended := make(chan error, 1)
-	go func() { ended <- h.server.api.Heartbeat(s) }()
-	taken := 0
-	for {
-		select {
-		case s.recv <- &queueboxv1.HeartbeatRequest{Sequence: int64(taken + 1)}:
-			taken++
-		case err := <-ended:
-			require.LessOrEqual(t, taken, heartbeatQueue+2, "nothing is buffered without bound")
-			require.Equal(t, codes.ResourceExhausted, codeOf(classify(err).reason))
-			require.Contains(t, h.scrape(), "queuebox_streams_cut_total 1")
-			return
-		}
-	}
-}
-
-func TestBornListenerTellsTheAgeOfAConnection(t *testing.T) {
-	lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer func() { _ = lis.Close() }()
-	at := time.Unix(77, 0)
-	born := bornListener{Listener: lis, now: func() time.Time { return at }}
-	client, err := new(net.Dialer).DialContext(t.Context(), "tcp", lis.Addr().String())
-	require.NoError(t, err)
-	defer func() { _ = client.Close() }()
-	conn, err := born.Accept()
-	require.NoError(t, err)
-	defer func() { _ = conn.Close() }()
-	addr, ok := conn.RemoteAddr().(bornAddr)
-	require.True(t, ok)
-	require.Equal(t, at, addr.born)
-	require.Equal(t, client.LocalAddr().String(), addr.String())
 }

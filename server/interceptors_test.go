@@ -4,7 +4,6 @@ import (
 	"context"
 	"testing"
 
-	grpcprom "github.com/grpc-ecosystem/go-grpc-middleware/providers/prometheus"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -25,14 +24,14 @@ func TestInterceptorOrder(t *testing.T) {
 	m := h.claim()
 	h.faults.Inject(faults.Settle, faults.Fault{Strike: func() { panic("a secret cause") }, Times: 1})
 	var header metadata.MD
-	ctx := metadata.AppendToOutgoingContext(h.ctx(), requestIDHeader, "req-77")
+	ctx := metadata.AppendToOutgoingContext(h.ctx(), "x-request-id", "req-77")
 	_, err := h.Complete(ctx, &queueboxv1.CompleteRequest{
 		Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(),
 	}, grpc.Header(&header))
 	d := requireReason(t, err, codes.Internal, "INTERNAL")
 	require.NotContains(t, err.Error(), "secret", "the cause is only in the log")
 	require.NotEmpty(t, d.metadata["error_id"])
-	require.Equal(t, []string{"req-77"}, header.Get(requestIDHeader))
+	require.Equal(t, []string{"req-77"}, header.Get("x-request-id"))
 
 	scrape := h.scrape()
 	require.Contains(t, scrape, `grpc_server_started_total{grpc_method="Complete",grpc_service="queuebox.v1.WorkerService",grpc_type="unary"} 1`)
@@ -48,18 +47,6 @@ func TestInterceptorOrder(t *testing.T) {
 	// The claim is as it was.
 	_, err = h.Complete(h.ctx(), &queueboxv1.CompleteRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 	require.NoError(t, err)
-}
-
-func TestInterceptorTableIsTheSameForBothChains(t *testing.T) {
-	h := serve(t)
-	table := interceptors(callLog{}, grpcprom.NewServerMetrics(), h.server.api.errors, func() {})
-	var names []string
-	for _, i := range table {
-		names = append(names, i.name)
-		require.NotNil(t, i.unary, i.name)
-		require.NotNil(t, i.stream, i.name)
-	}
-	require.Equal(t, []string{"request id", "metrics", "logging", "recovery", "error mapping"}, names)
 }
 
 func TestPanicInAStreamIsCaught(t *testing.T) {
@@ -113,13 +100,13 @@ func TestRequestIDIsMadeWhereNoneIsFit(t *testing.T) {
 	for _, sent := range []string{"", "with space", "\x7f"} {
 		ctx := h.ctx()
 		if sent == "with space" {
-			ctx = metadata.AppendToOutgoingContext(ctx, requestIDHeader, sent)
+			ctx = metadata.AppendToOutgoingContext(ctx, "x-request-id", sent)
 		}
 		var header metadata.MD
 		_, err := h.GetServerInfo(ctx, &queueboxv1.GetServerInfoRequest{}, grpc.Header(&header))
 		require.NoError(t, err)
-		require.Len(t, header.Get(requestIDHeader), 1)
-		require.Len(t, header.Get(requestIDHeader)[0], 32)
+		require.Len(t, header.Get("x-request-id"), 1)
+		require.Len(t, header.Get("x-request-id")[0], 32)
 	}
 }
 

@@ -27,12 +27,3 @@ func TestALostClaimIsFoundInTheLog(t *testing.T) {
 	require.Contains(t, log, "cause=SUPERSEDED")
 	require.NotContains(t, log, token)
 }
-
-// TestEachViolationHasItsOwnReason: a field is not blamed for the fault of another.
-func TestEachViolationHasItsOwnReason(t *testing.T) {
-	c := &check{}
-	c.wrongFor(queueboxv1.ErrorReason_ERROR_REASON_LEASE_OUT_OF_RANGE, "lease_ms", "is -1")
-	c.wrong("max_messages", "is -4")
-	require.Equal(t, queueboxv1.ErrorReason_ERROR_REASON_LEASE_OUT_OF_RANGE, c.violations[0].reason)
-	require.Equal(t, queueboxv1.ErrorReason_ERROR_REASON_INVALID_ARGUMENT, c.violations[1].reason)
-}

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 func TestCreateQueueFillsDefaults(t *testing.T) {
@@ -193,13 +193,13 @@ func TestStatsCount(t *testing.T) {
 	require.Zero(t, st.GetWaitingClaims())
 	require.NotNil(t, st.GetAsOfTime())
 	// A call of a user counts nothing, however often it comes.
-	counts := h.faults.Calls("queue stats")
+	counts := h.faults.Calls(faults.QueueStats)
 	for range 50 {
 		_, err := h.GetQueueStats(h.ctx(), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 		require.NoError(t, err)
 	}
-	require.Equal(t, counts, h.faults.Calls("queue stats"))
-	require.LessOrEqual(t, h.faults.Calls("stored stats"), 10, "reads are shared")
+	require.Equal(t, counts, h.faults.Calls(faults.QueueStats))
+	require.LessOrEqual(t, h.faults.Calls(faults.StoredStats), 10, "reads are shared")
 }
 
 func TestE7PastTimesMeanNow(t *testing.T) {
@@ -209,36 +209,4 @@ func TestE7PastTimesMeanNow(t *testing.T) {
 		require.NoError(t, err)
 		h.claim()
 	}
-}
-
-func TestContentHashTellsContentsApart(t *testing.T) {
-	base := &queueboxv1.EnqueueRequest{Payload: []byte("ab"), ContentType: "c", Attributes: map[string]string{"k": "v", "l": "w"}, Priority: 1, MaxAttempts: 2}
-	seen := map[[32]byte]string{contentHash(base): "base"}
-	for name, r := range map[string]*queueboxv1.EnqueueRequest{
-		"payload and type run together": {Payload: []byte("a"), ContentType: "bc", Attributes: base.GetAttributes(), Priority: 1, MaxAttempts: 2},
-		"priority":                      {Payload: []byte("ab"), ContentType: "c", Attributes: base.GetAttributes(), Priority: 2, MaxAttempts: 2},
-		"attempts":                      {Payload: []byte("ab"), ContentType: "c", Attributes: base.GetAttributes(), Priority: 1, MaxAttempts: 3},
-		"attributes":                    {Payload: []byte("ab"), ContentType: "c", Attributes: map[string]string{"k": "vl", "": "w"}, Priority: 1, MaxAttempts: 2},
-		"no attributes":                 {Payload: []byte("ab"), ContentType: "c", Priority: 1, MaxAttempts: 2},
-	} {
-		sum := contentHash(r)
-		require.Empty(t, seen[sum], name)
-		seen[sum] = name
-	}
-	later := &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "k", DelayMs: 5, Payload: []byte("ab"), ContentType: "c", Attributes: base.GetAttributes(), Priority: 1, MaxAttempts: 2}
-	require.Equal(t, contentHash(base), contentHash(later), "times are no content")
-}
-
-func TestWireBytesBoundsTheAnswer(t *testing.T) {
-	req := &queueboxv1.EnqueueRequest{Queue: "q", Payload: make([]byte, 1000), Attributes: map[string]string{"": "", "k": "v"}}
-	m := storage.Message{
-		Ref: storage.Ref{QueueID: 1<<31 - 1, Position: 1<<63 - 1}, Payload: req.GetPayload(), PayloadBytes: 1000, Attributes: req.GetAttributes(),
-		LastError: string(make([]byte, 2000)), WorkerID: string(make([]byte, 255)), ReasonCode: string(make([]byte, 255)),
-		Priority: -1, State: storage.StateProcessing, Attempt: 1 << 30, MaxAttempts: 1 << 30,
-		CreateTime: time.Unix(1<<32, 999_999_999), ReadyTime: time.Unix(1<<32, 999_999_999), LeaseEnd: time.Unix(1<<32, 999_999_999),
-	}
-	full := &queueboxv1.ClaimedMessage{
-		Message: wireMessage("q", &m), ClaimToken: string(make([]byte, 33)), LeaseExpireTime: timestamppb.New(m.LeaseEnd), LeaseRemainingMs: 1 << 40,
-	}
-	require.LessOrEqual(t, int64(protoSize(&queueboxv1.ClaimResponse{Messages: []*queueboxv1.ClaimedMessage{full}})), wireBytes(req))
 }

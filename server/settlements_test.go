@@ -79,5 +79,5 @@ func TestS11ABatchIsCountedItemByItem(t *testing.T) {
 		require.Len(t, again.GetMessages(), 1)
 		require.EqualValues(t, 1, again.GetMessages()[0].GetMessage().GetAttempt())
 	}
-	require.Equal(t, 4, h.server.api.leases.Len(), "two of lost tokens, two claimed again")
+	require.Equal(t, 4, h.server.Broker().ActiveLeases(), "two of lost tokens, two claimed again")
 }

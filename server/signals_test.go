@@ -73,7 +73,7 @@ func (p *pulse) signal(lost bool, claims ...*queueboxv1.ClaimedMessage) {
 	}
 }
 
-func (h *harness) watchedClaims() int { return h.server.api.leases.Watched() }
+func (h *harness) watchedClaims() int { return h.value("queuebox_watched_claims") }
 
 func TestT6RevokeClaimSignalsTheStreamsThatShowedTheClaim(t *testing.T) {
 	h := serve(t)
@@ -134,7 +134,6 @@ func (h *harness) looked(times int) {
 	h.t.Helper()
 	for range times {
 		before := h.faults.Calls(faults.CheckClaims)
-		h.server.api.leases.Listening(false)
 		require.Eventually(h.t, func() bool {
 			return h.watchedClaims() == 0 || h.faults.Calls(faults.CheckClaims) > before
 		}, 10*time.Second, time.Millisecond)

@@ -4,10 +4,8 @@ import (
 	"context"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
-	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/testutil/faults"
@@ -27,14 +25,7 @@ func TestT3ReleaseOnCloseOfManyStreamsIsJoined(t *testing.T) {
 	}
 	renewals := 0
 	var first sync.Once
-	waiting := func() (items int) {
-		h.server.api.join.Waiting(func(lane string, n int) {
-			if lane == "renew" {
-				items += n
-			}
-		})
-		return items
-	}
+	waiting := func() int { return h.value(`queuebox_batch_waiting{lane="renew"}`) }
 	h.faults.Inject(faults.Renew, faults.Fault{Strike: func() {
 		renewals++ // one statement at a time
 		first.Do(func() { h.eventually("the others wait", func() bool { return waiting() == n-1 }) })
@@ -46,31 +37,6 @@ func TestT3ReleaseOnCloseOfManyStreamsIsJoined(t *testing.T) {
 	out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: n, WaitMs: 5000})
 	require.NoError(t, err)
 	require.NotEmpty(t, out.GetMessages())
-}
-
-// TestD3AWorkStreamEndsWithoutItsDatabase: when claims have failed for long, the worker may have
-// a better way to the database than this server. Its leases stay as they are, also where they end
-// with the stream otherwise.
-func TestD3AWorkStreamEndsWithoutItsDatabase(t *testing.T) {
-	const patience = 300 * time.Millisecond
-	h := serve(t, func(c *Config) { c.workPatience, c.MaxWait = patience, 50*time.Millisecond })
-	require.Equal(t, 30*time.Second, workPatience, "where no test says otherwise; docs/reference/work-stream.md")
-	h.enqueueMany(2)
-	w := h.work(h.ctx(), 1, func(s *queueboxv1.WorkStart) { s.ReleaseOnClose = true })
-	m := w.Take(1)[0]
-	before := h.dump()
-	h.faults.Inject(faults.Any, faults.Fault{Refuse: true})
-	start := time.Now()
-	w.Write(&queueboxv1.WorkRequest{Credit: 1})
-	_, err := w.Recv()
-	requireReason(t, err, codes.Unavailable, "STORAGE_UNAVAILABLE")
-	require.GreaterOrEqual(t, time.Since(start), patience)
-	h.faults.Clear()
-	h.eventually("it is gone", func() bool { return h.metric("queuebox_work_streams 0") })
-	require.Equal(t, before, h.dump(), "the leases are as they were")
-	require.True(t, h.metric("queuebox_work_leases_ended_total 0"))
-	_, err = h.Complete(h.ctx(), completeItem(m).GetComplete())
-	require.NoError(t, err)
 }
 
 // TestD8AStreamThatIsGoneLogsNoError: nobody would read the answers of its frames, and that it went
@@ -87,14 +53,7 @@ func TestD8AStreamThatIsGoneLogsNoError(t *testing.T) {
 	w.Write(worktest.Completions(1, ms[0]))
 	h.eventually("the first settlement is under way", func() bool { return h.faults.Calls(faults.Settle) > 0 })
 	w.Write(worktest.Completions(2, ms[1]))
-	waiting := func() (items int) {
-		h.server.api.join.Waiting(func(lane string, n int) {
-			if lane == "settle" {
-				items = n
-			}
-		})
-		return items
-	}
+	waiting := func() int { return h.value(`queuebox_batch_waiting{lane="settle"}`) }
 	h.eventually("the second one waits for it", func() bool { return waiting() == 1 })
 	cancel()
 	h.eventually("the second one has left", func() bool { return waiting() == 0 })

@@ -22,14 +22,7 @@ func TestT3ReleaseOnCloseWhereAFrameWasUnderWay(t *testing.T) {
 	gate := make(chan struct{})
 	open := sync.OnceFunc(func() { close(gate) })
 	t.Cleanup(open)
-	waiting := func() (items int) {
-		h.server.api.join.Waiting(func(lane string, n int) {
-			if lane == "settle" {
-				items = n
-			}
-		})
-		return items
-	}
+	waiting := func() int { return h.value(`queuebox_batch_waiting{lane="settle"}`) }
 	h.faults.Inject(faults.Settle, faults.Fault{Strike: func() { <-gate }})
 	for i := range n {
 		h.enqueueMany(2)

@@ -7,84 +7,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
-
-func TestC15AFrameThatCannotBeSentGoesBack(t *testing.T) {
-	h := serve(t)
-	h.enqueueMany(1)
-	ctx, cancel := context.WithCancel(t.Context())
-	s := &slowWork{ctx: ctx, recv: make(chan *queueboxv1.WorkRequest), sending: make(chan struct{}, 10)}
-	ended := make(chan error, 1)
-	go func() { ended <- h.server.api.Work(s) }()
-	s.recv <- &queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "q", WorkerId: "w"}, Credit: 5}
-	<-s.sending
-	cancel()
-	require.Equal(t, codes.Canceled, status.Code(status.FromContextError(<-ended).Err()))
-	var m *queueboxv1.ClaimedMessage
-	h.eventually("it is back", func() bool {
-		out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q"})
-		require.NoError(t, err)
-		if len(out.GetMessages()) == 1 {
-			m = out.GetMessages()[0]
-		}
-		return m != nil
-	})
-	require.EqualValues(t, 1, m.GetMessage().GetAttempt(), "the attempt is refunded")
-	require.True(t, h.metric("queuebox_watched_claims 0"))
-	require.True(t, h.metric("queuebox_work_delivered_total 0"))
-}
-
-// slowWork is a stream whose frames nobody reads.
-type slowWork struct {
-	workStream
-	ctx     context.Context //nolint:containedctx // a stream has one
-	recv    chan *queueboxv1.WorkRequest
-	sending chan struct{}
-}
-
-func (s *slowWork) Context() context.Context { return s.ctx }
-
-func (s *slowWork) Send(*queueboxv1.WorkResponse) error {
-	s.sending <- struct{}{}
-	<-s.ctx.Done()
-	return s.ctx.Err()
-}
-
-func (s *slowWork) Recv() (*queueboxv1.WorkRequest, error) {
-	select {
-	case r := <-s.recv:
-		return r, nil
-	case <-s.ctx.Done():
-		return nil, s.ctx.Err()
-	}
-}
-
-func TestT4SlowReaderOfAWorkStreamIsCutOff(t *testing.T) {
-	h := serve(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	s := &slowWork{ctx: ctx, recv: make(chan *queueboxv1.WorkRequest), sending: make(chan struct{}, 10)}
-	ended := make(chan error, 1)
-	go func() { ended <- h.server.api.Work(s) }()
-	s.recv <- &queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "q"}}
-	taken := 0
-	for {
-		select {
-		case s.recv <- &queueboxv1.WorkRequest{Sequence: int64(taken + 1)}:
-			taken++
-		case err := <-ended:
-			require.LessOrEqual(t, taken, workFlights+1, "nothing is buffered without bound")
-			require.Equal(t, codes.ResourceExhausted, codeOf(classify(err).reason))
-			require.True(t, h.metric("queuebox_streams_cut_total 1"))
-			return
-		}
-	}
-}
 
 func TestT5DrainTellsWorkStreams(t *testing.T) {
 	h := serve(t, func(c *Config) { c.DrainTimeout = 20 * time.Second })

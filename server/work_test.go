@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
@@ -23,27 +24,6 @@ func (h *harness) work(ctx context.Context, credit int32, change ...func(*queueb
 		c(start)
 	}
 	return worktest.Open(ctx, h.t, h.WorkerServiceClient, start, credit)
-}
-
-// eventually waits until something has come about.
-func (h *harness) eventually(what string, ok func() bool) {
-	h.t.Helper()
-	require.Eventually(h.t, ok, 10*time.Second, time.Millisecond, what)
-}
-
-func (h *harness) metric(line string) bool {
-	_, body := h.get("/metrics")
-	return containsLine(body, line)
-}
-
-func (h *harness) enqueueMany(n int) {
-	h.t.Helper()
-	req := &queueboxv1.BatchEnqueueRequest{}
-	for i := range n {
-		req.Requests = append(req.Requests, &queueboxv1.EnqueueRequest{Queue: "q", Payload: fmt.Appendf(nil, "%d", i)})
-	}
-	_, err := h.BatchEnqueue(h.ctx(), req)
-	require.NoError(h.t, err)
 }
 
 func TestT3NeverMoreDeliveriesThanCredit(t *testing.T) {
@@ -103,16 +83,17 @@ func TestT1EachFrameGetsOneAnswerInPlace(t *testing.T) {
 	require.Equal(t, queueboxv1.ErrorReason_ERROR_REASON_INVALID_ARGUMENT, out.GetRenewResults()[1].GetError().GetReason())
 
 	// More frames at once than the server answers at a time.
-	for i := range 2 * workFlights {
+	const requests = 512
+	for i := range requests {
 		w.Write(worktest.Completions(int64(10_000+i), ms[0]))
 	}
 	seen := map[int64]int{}
-	for range 2 * workFlights {
+	for range requests {
 		f := w.Next()
 		seen[f.GetSequence()]++
 		require.True(t, f.GetSettleResults()[0].GetAlreadySettled(), "S5")
 	}
-	require.Len(t, seen, 2*workFlights)
+	require.Len(t, seen, requests)
 
 	// What was sent before the half-close is answered.
 	w.Write(worktest.Completions(200, ms[2]))
@@ -148,7 +129,7 @@ func TestWorkBadFramesEndTheStreamAndChangeNothing(t *testing.T) {
 		"negative lease":     {frames: []*queueboxv1.WorkRequest{{Start: &queueboxv1.WorkStart{Queue: "q", LeaseMs: -1}}}, field: "start.lease_ms", reason: "LEASE_OUT_OF_RANGE"},
 		"short lease":        {frames: []*queueboxv1.WorkRequest{{Start: &queueboxv1.WorkStart{Queue: "q", LeaseMs: 1}, Credit: 1}}, field: "start.lease_ms", reason: "LEASE_OUT_OF_RANGE"},
 		"negative credit":    {frames: []*queueboxv1.WorkRequest{{Start: start, Credit: -1}}, field: "credit"},
-		"too much credit":    {frames: []*queueboxv1.WorkRequest{{Start: start, Credit: maxCredit + 1}}, field: "credit"},
+		"too much credit":    {frames: []*queueboxv1.WorkRequest{{Start: start, Credit: broker.MaxCredit + 1}}, field: "credit"},
 		"sequence 0":         {frames: []*queueboxv1.WorkRequest{{Start: start}, {Settlements: settle, Credit: 1}}, field: "sequence"},
 		"negative sequence":  {frames: []*queueboxv1.WorkRequest{{Start: start}, {Sequence: -1}}, field: "sequence"},
 		"1001 settlements":   {frames: []*queueboxv1.WorkRequest{{Start: start}, {Sequence: 1, Settlements: make1001(settle[0])}}, field: "settlements"},
@@ -179,7 +160,7 @@ func TestWorkBadFramesEndTheStreamAndChangeNothing(t *testing.T) {
 		requireReason(t, err, codes.InvalidArgument, "INVALID_ARGUMENT")
 	})
 	t.Run("the bound counts what is in hand", func(t *testing.T) {
-		w := h.work(h.ctx(), maxCredit)
+		w := h.work(h.ctx(), broker.MaxCredit)
 		w.Take(1)
 		w.Write(&queueboxv1.WorkRequest{Credit: 1})
 		w.Ask(&queueboxv1.WorkRequest{Sequence: 1})
@@ -217,7 +198,7 @@ func TestWorkSurvivesTheDatabase(t *testing.T) {
 func TestC17AWorkStreamWaitsForItsQueue(t *testing.T) {
 	h := serve(t)
 	w := h.work(h.ctx(), 10)
-	h.eventually("it waits", func() bool { return h.server.api.dispatch.Waiters() == 1 })
+	h.eventually("it waits", func() bool { return h.server.Broker().WaitingClaims() == 1 })
 	h.enqueue("q", "x")
 	w.Take(1)
 	_, err := h.PauseQueue(h.ctx(), &queueboxv1.PauseQueueRequest{Queue: "q"})
@@ -240,5 +221,5 @@ func TestWorkNeverLoops(t *testing.T) {
 	h.eventually("it claims", func() bool { return claims.Load() > 0 })
 	start, before := time.Now(), claims.Load()
 	h.eventually("a few times", func() bool { return claims.Load() >= before+4 })
-	require.Greater(t, time.Since(start), 3*minWorkPause)
+	require.Greater(t, time.Since(start), 150*time.Millisecond)
 }

@@ -31,6 +31,8 @@ type EnqueueParams struct {
 // NewMessage is a message to enqueue. At most one of Delay and AvailableTime may be set. An
 // AvailableTime in the past means now (E7).
 type NewMessage struct {
+	// Queue is the name that the broker resolves to QueueID. Backends ignore it.
+	Queue          string
 	QueueID        int32
 	Payload        []byte
 	ContentType    string

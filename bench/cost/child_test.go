@@ -85,6 +85,7 @@ func child(role string) int {
 		if os.Getenv(plainVariable) == "" {
 			gctune.Tune(gctune.Headroom)
 		}
+		gctune.SetGRPCBufferPool()
 		s, err := server.New(cfg)
 		if err != nil {
 			return complain(err)

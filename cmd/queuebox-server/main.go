@@ -16,6 +16,7 @@ import (
 
 	"github.com/queuebox/queuebox/cmd/queuebox-server/ops"
 	"github.com/queuebox/queuebox/internal/config"
+	"github.com/queuebox/queuebox/internal/gctune"
 )
 
 // Exit codes. exitUsage means an invalid flag, environment variable or configuration file.
@@ -41,6 +42,7 @@ type app struct {
 }
 
 func main() {
+	gctune.SetGRPCBufferPool()
 	os.Exit(run(os.Args[1:], os.Environ(), os.Stdout, os.Stderr))
 }
 

@@ -153,7 +153,7 @@ func TestT4SlowReaderIsCutOff(t *testing.T) {
 			}
 		}()
 		start := time.Now()
-		cut := func() float64 { n, _ := s.Metric(t, "queuebox_streams_cut_total"); return n }
+		cut := func() float64 { n, _ := s.Metric(t, "queuebox_slow_streams_closed_total"); return n }
 		for cut() == 0 && time.Since(start) < time.Minute {
 			time.Sleep(100 * time.Millisecond)
 		}

@@ -189,7 +189,7 @@ func TestT4SlowReaderOfDeliveriesIsCutOff(t *testing.T) {
 		defer cancel()
 		w := openWork(ctx, t, s.Client(t), 100, &queueboxv1.WorkStart{LeaseMs: 20_000})
 		start := time.Now()
-		cut := func() float64 { n, _ := s.Metric(t, "queuebox_streams_cut_total"); return n }
+		cut := func() float64 { n, _ := s.Metric(t, "queuebox_slow_streams_closed_total"); return n }
 		for cut() == 0 && time.Since(start) < time.Minute {
 			time.Sleep(100 * time.Millisecond)
 		}

@@ -1,0 +1,220 @@
+// Package broker implements every queue operation in plain Go types, independent of any transport.
+// It validates requests, resolves queues, applies limits, calls storage and wakes waiting claims.
+//
+// Most programs obtain a [Broker] from package server, which also manages its lifecycle. All
+// methods are safe for concurrent use. They return an [*Error], or the context's error if the
+// context ended first. A write that has reached the database finishes even if its context ends.
+//
+// Fields named Now hold the database clock. Identifiers such as C14 refer to rules in
+// docs/reference/contract.md.
+package broker
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/batch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
+	"github.com/queuebox/queuebox/server/internal/lease"
+	"github.com/queuebox/queuebox/server/internal/maintenance"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/observe"
+)
+
+// statementTimeout limits one storage call.
+const statementTimeout = 10 * time.Second
+
+// Caller identifies the origin of a request. The zero value is an anonymous caller.
+type Caller struct {
+	// Principal is the caller's identity, if known. It appears in logs.
+	Principal string
+	// FairnessKey groups requests that share one allowance of batch capacity and stream memory,
+	// such as the requests of one connection. It must be usable as a map key.
+	FairnessKey any
+	// ReconnectAt, if set, is when the caller's streams are asked to reconnect (T5).
+	ReconnectAt time.Time
+}
+
+// Broker provides the operations of all its parts. Code that needs only some operations can
+// depend on a single part or declare its own interface.
+type Broker struct {
+	*Producer
+	*Worker
+	*Streams
+	*Queues
+	*Inspector
+	*Operator
+
+	env         *env
+	maintenance *maintenance.Runner
+	stop        context.CancelFunc
+}
+
+// env holds the dependencies that the parts of a Broker share.
+type env struct {
+	cfg      Config
+	log      *slog.Logger
+	now      func() time.Time
+	metrics  *metrics
+	clock    *dbClock
+	catalog  *catalog
+	keyed    *maintenance.KeyedQueues
+	dispatch *dispatch.Dispatcher
+	leases   *lease.Table
+	// draining is closed by Drain.
+	draining  chan struct{}
+	drainOnce sync.Once
+	life      context.Context //nolint:containedctx // storage calls end with the broker, not with their caller
+}
+
+// New returns a Broker without querying the database. The caller must call [Broker.Run].
+func New(cfg Config) (*Broker, error) {
+	if err := cfg.validate(); err != nil {
+		return nil, fmt.Errorf("invalid configuration: %w", err)
+	}
+	store, err := observe.New(cfg.Store, cfg.Registry)
+	if err != nil {
+		return nil, fmt.Errorf("register metrics: %w", err)
+	}
+	cfg.Store = store
+	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
+	e := &env{
+		cfg: cfg, log: cfg.Logger, now: now, metrics: newMetrics(cfg.QueueLabels), clock: newDBClock(store, now),
+		keyed: &maintenance.KeyedQueues{}, draining: make(chan struct{}),
+	}
+	b := &Broker{env: e}
+	e.life, b.stop = context.WithCancel(context.Background())
+	e.catalog = newCatalog(e, store)
+	e.leases = lease.New(lease.Config{Now: now, CheckClaims: store.CheckClaims, StatementTimeout: statementTimeout, Logger: e.log})
+	e.dispatch = dispatch.New(dispatch.Config{
+		Store: store, Resolve: e.catalog.find,
+		Leases: e.leases, Claims: e.leases.Changed, Listening: e.leases.Listening,
+		ClientTx: func() { b.maintenance.WakeClientTx() },
+		Logger:   e.log, Metrics: e.metrics,
+		PollInterval: cfg.PollInterval, MaxWait: cfg.MaxWait, MaxWaiters: cfg.MaxWaiters,
+		NoBatching: !cfg.Batching, StatementTimeout: statementTimeout, MaxWireBytes: cfg.maxResponseBytes(),
+		Now: now, Jitter: rand.Float64,
+	})
+	b.maintenance = maintenance.New(maintenance.Config{
+		Store: store, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
+		Finished: func(ref storage.Ref, o storage.Outcome) {
+			e.forgetLeases(ref)
+			e.metrics.clientTxFinished.WithLabelValues(outcomeLabel(o)).Inc()
+		},
+		StatementTimeout: statementTimeout, Logger: e.log, Now: now, Jitter: rand.Float64,
+	})
+	batcher := batch.New(e.life, batch.Config{
+		Store: store, Disabled: !cfg.Batching, StatementTimeout: statementTimeout,
+		Enqueued: e.announceEnqueued,
+		Settled: func(res storage.SettleResult, took time.Duration) {
+			e.clock.observe(res.Now, now())
+			for _, id := range res.Ready {
+				e.dispatch.Announce(id, maintenance.EarliestStart(res.Now, took))
+			}
+		},
+		Renewed:   func(res storage.RenewResult) { e.clock.observe(res.Now, now()) },
+		Recovered: e.recovered, Metrics: e.metrics, Now: now,
+	})
+	counts := newStatsCache(store, now)
+	room := &capacity{stats: counts, byID: map[int32]*depth{}}
+
+	b.Producer = &Producer{env: e, batcher: batcher, capacity: room}
+	b.Worker = &Worker{
+		env: e, store: store, batcher: batcher, capacity: room,
+		blocked: newCache(now, blockedTTL, blockedTimeout, store.Blocked),
+	}
+	b.Streams = &Streams{
+		env: e, worker: b.Worker, memory: newStreamMemory(cfg.MaxStreamBytes, e.metrics.streamBytes),
+		sendTimeout: sendTimeout, claimRetryTimeout: claimRetryTimeout,
+	}
+	b.Queues = &Queues{env: e}
+	b.Inspector = &Inspector{env: e, store: store, stats: counts}
+	b.Operator = &Operator{env: e, store: store}
+
+	e.metrics.observeState(e, batcher)
+	for _, c := range slices.Concat(e.metrics.collectors, b.maintenance.Collectors()) {
+		if err := cfg.Registry.Register(c); err != nil {
+			b.stop()
+			return nil, fmt.Errorf("register metrics: %w", err)
+		}
+	}
+	return b, nil
+}
+
+// Run performs notifications and maintenance until ctx ends, then aborts running storage calls and
+// waits for the broker's goroutines. It must be called exactly once and does not close the store.
+// For a graceful stop, call [Broker.Drain] and [Broker.Flush] before ending ctx.
+func (b *Broker) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	wg.Go(func() { b.env.dispatch.Run(ctx) })
+	wg.Go(func() { b.env.leases.Run(ctx) })
+	wg.Go(func() { b.maintenance.Run(ctx) })
+	<-ctx.Done()
+	b.Drain()
+	b.stop()
+	b.Producer.batcher.Close()
+	b.env.dispatch.Close() //nolint:contextcheck // must wait although ctx has ended
+	wg.Wait()
+}
+
+// Drain stops deliveries: claims return [EmptyDraining] and streams are asked to reconnect. Other
+// operations keep working, so that workers can settle the messages they hold.
+func (b *Broker) Drain() {
+	b.env.dispatch.Drain()
+	b.env.drainOnce.Do(func() { close(b.env.draining) })
+}
+
+// Flush waits, after Drain, until undelivered messages have been unclaimed (C15) or ctx ends.
+func (b *Broker) Flush(ctx context.Context) { b.env.dispatch.Wait(ctx) }
+
+// WaitingClaims returns the number of claims in progress on this replica.
+func (b *Broker) WaitingClaims() int { return b.env.dispatch.Waiters() }
+
+// ActiveLeases returns the number of leases that this replica granted and has not seen end.
+func (b *Broker) ActiveLeases() int { return b.env.leases.Len() }
+
+// Ready returns nil if the database is reachable and its schema is supported (D7).
+func (b *Broker) Ready(ctx context.Context) error {
+	if err := b.env.cfg.Store.Ready(ctx); err != nil {
+		return AsError(err)
+	}
+	return nil
+}
+
+// Recovered counts a panic that a transport recovered and converts it to an error. Call it from the
+// deferred function, so that the error includes the stack of the panic.
+func (b *Broker) Recovered(value any) error { return b.env.recovered(value) }
+
+func (e *env) recovered(value any) error {
+	e.metrics.panics.Inc()
+	return panicError(value)
+}
+
+// catch converts a panic to an error. It must be deferred directly.
+func (e *env) catch(err *error) {
+	if p := recover(); p != nil {
+		*err = e.recovered(p)
+	}
+}
+
+// statement returns the context for one storage call. It ignores the caller's cancellation because
+// cancelling a statement discards its database connection.
+func (e *env) statement(ctx context.Context) (context.Context, context.CancelFunc) {
+	call, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), statementTimeout, dispatch.ErrStatementTimeout)
+	stop := context.AfterFunc(e.life, cancel)
+	return call, func() {
+		stop()
+		cancel()
+	}
+}
+
+// announce wakes a queue's waiting claims on all replicas, after a storage call that started at
+// local time began and returned database time now.
+func (e *env) announce(queueID int32, began, now time.Time) {
+	e.dispatch.Announce(queueID, maintenance.EarliestStart(now, e.now().Sub(began)))
+}

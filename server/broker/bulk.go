@@ -1,0 +1,241 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// Messages per storage call when modifying and when counting.
+	bulkPageSize, bulkCountPageSize = 500, 10_000
+	// bulkTimeout ends a request before the grace period of an aging connection does.
+	bulkTimeout = 5 * time.Minute
+	// bulkSlack is the time reserved for returning a partial result before the caller's deadline.
+	bulkSlack = time.Second
+)
+
+// BulkRequest selects the messages to redrive or purge.
+type BulkRequest struct {
+	Queue string
+	// Filter must not be empty, so that an omitted field cannot affect a whole queue.
+	Filter Filter
+	// MaxMessages limits the messages affected. Zero means all that match.
+	MaxMessages int64
+	// DryRun counts the messages without changing them.
+	DryRun bool
+}
+
+// RedriveRequest selects dead messages and schedules their redelivery.
+type RedriveRequest struct {
+	BulkRequest
+	// MaxAttempts is the number of additional attempts. Zero selects the queue's setting.
+	MaxAttempts int32
+	// Spread distributes the ready times evenly over this period.
+	Spread time.Duration
+}
+
+// BulkResult reports the progress of a redrive or purge. These operations use many small
+// transactions. They stop early before the context's deadline, after five minutes, when the broker
+// drains, or when storage fails after some progress.
+type BulkResult struct {
+	Count int64
+	// More reports that matching messages may remain. Repeat the request to continue.
+	More bool
+}
+
+// Redrive returns dead messages to the pending state, oldest first.
+func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res BulkResult, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.queue("queue", r.Queue)
+	if r.Filter.empty() {
+		v.invalid("filter", "is empty; to redrive all dead messages, set filter.states to DEAD")
+	}
+	for i, s := range r.Filter.States {
+		if filterable(s) && s != storage.StateDead {
+			v.invalid(fmt.Sprintf("filter.states[%d]", i), "must be DEAD; only dead messages can be redriven")
+		}
+	}
+	v.nonNegative("max_attempts", int64(r.MaxAttempts))
+	v.delay("spread_ms", r.Spread)
+	job, err := o.newBulkJob(ctx, c, &v, r.BulkRequest)
+	if err != nil || job.noMatch {
+		return res, err
+	}
+	defer func() { job.logResult(ctx, c, "messages redriven", res, err) }()
+
+	var step time.Duration
+	job.counter = o.metrics.queue(r.Queue).redriven
+	job.page = func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error) {
+		return o.store.Redrive(ctx, storage.RedriveParams{
+			Filter: job.filter, After: after, Limit: limit, DryRun: dryRun,
+			Delay: time.Duration(done) * step, Step: step, MaxAttempts: r.MaxAttempts,
+		})
+	}
+	if r.Spread > 0 && !r.DryRun {
+		// Count first and redrive no more than that, so that the last message falls within Spread.
+		counted, err := job.run(ctx, true)
+		if err != nil {
+			return res, err
+		}
+		if counted.Count == 0 || job.outOfTime() {
+			return BulkResult{More: counted.More || counted.Count > 0}, nil
+		}
+		job.req.MaxMessages, step = counted.Count, r.Spread/time.Duration(counted.Count)
+	}
+	return job.run(ctx, r.DryRun)
+}
+
+// Purge permanently deletes messages. It never deletes a message in the processing state.
+func (o *Operator) Purge(ctx context.Context, c Caller, r BulkRequest) (res BulkResult, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.queue("queue", r.Queue)
+	if r.Filter.empty() {
+		v.invalid("filter", "is empty; to empty the queue, set filter.states to PENDING, COMPLETED, DEAD and CANCELLED")
+	}
+	if i := slices.Index(r.Filter.States, storage.StateProcessing); i >= 0 {
+		v.invalid(fmt.Sprintf("filter.states[%d]", i), "must not be PROCESSING; cancel those messages or revoke their claims first")
+	}
+	job, err := o.newBulkJob(ctx, c, &v, r)
+	if err != nil || job.noMatch {
+		return res, err
+	}
+	job.counter = o.metrics.queue(r.Queue).purged
+	job.page = func(ctx context.Context, after int64, limit int, _ int64, dryRun bool) (storage.BatchResult, error) {
+		return o.store.Purge(ctx, storage.PurgeParams{Filter: job.filter, After: after, Limit: limit, DryRun: dryRun})
+	}
+	res, err = job.run(ctx, r.DryRun)
+	job.logResult(ctx, c, "messages purged", res, err)
+	return res, err
+}
+
+// bulkJob pages through the messages of one bulk request.
+type bulkJob struct {
+	*env
+	req     BulkRequest
+	filter  storage.ListMessagesParams
+	noMatch bool // the filter lists only ids from other queues
+	// page processes up to limit messages after a cursor. done is the number processed so far.
+	page    func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error)
+	counter prometheus.Counter
+
+	began, deadline time.Time
+	slowestPage     time.Duration
+	skipped         int   // matching messages that were locked
+	failure         error // the error that ended the job after some progress
+}
+
+// newBulkJob finishes the validation begun in v and resolves the queue.
+func (o *Operator) newBulkJob(ctx context.Context, c Caller, v *validator, r BulkRequest) (*bulkJob, error) {
+	filter, refs := v.filter(r.Filter)
+	v.nonNegative("max_messages", r.MaxMessages)
+	if err := v.err(); err != nil {
+		return nil, err
+	}
+	q, err := o.resolver(c).queue(ctx, r.Queue)
+	if err != nil {
+		return nil, err
+	}
+	j := &bulkJob{env: o.env, req: r, filter: filter, began: o.now()}
+	j.noMatch = !restrict(&j.filter, q, refs)
+	timeout := bulkTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		left := deadline.Sub(j.began)
+		timeout = min(timeout, left-min(bulkSlack, left/4))
+	}
+	j.deadline = j.began.Add(timeout)
+	return j, nil
+}
+
+// outOfTime reports whether the broker is draining or another page could miss the deadline.
+func (j *bulkJob) outOfTime() bool {
+	select {
+	case <-j.draining:
+		return true
+	default:
+		return !j.now().Add(j.slowestPage).Before(j.deadline)
+	}
+}
+
+func (j *bulkJob) run(ctx context.Context, dryRun bool) (out BulkResult, _ error) {
+	size, limit := int64(bulkPageSize), cmp.Or(j.req.MaxMessages, math.MaxInt64)
+	if dryRun {
+		size = bulkCountPageSize
+	}
+	j.skipped = 0
+	for after := int64(0); ; {
+		res, err := j.runPage(ctx, after, int(min(size, limit-out.Count)), out.Count, dryRun)
+		if err != nil {
+			if dryRun || out.Count == 0 {
+				return out, err
+			}
+			out.More, j.failure = true, err
+			return out, nil
+		}
+		out.Count += int64(res.Count)
+		j.skipped += res.Left
+		switch after = res.Next; {
+		case after == 0 || out.Count >= limit:
+			out.More = j.skipped > 0 || j.hasMore(ctx, after)
+			return out, nil
+		case ctx.Err() != nil:
+			return out, ctx.Err()
+		case j.outOfTime():
+			out.More = true
+			return out, nil
+		}
+	}
+}
+
+// hasMore reports whether a message after the cursor matches. It returns true if in doubt.
+func (j *bulkJob) hasMore(ctx context.Context, after int64) bool {
+	for after != 0 && ctx.Err() == nil && !j.outOfTime() {
+		res, err := j.runPage(ctx, after, 1, 0, true)
+		if err != nil || res.Count > 0 {
+			return true
+		}
+		after = res.Next
+	}
+	return after != 0
+}
+
+func (j *bulkJob) runPage(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error) {
+	call, cancel := j.statement(ctx)
+	defer cancel()
+	began := j.now()
+	res, err := j.page(call, after, limit, done, dryRun)
+	j.slowestPage = max(j.slowestPage, j.now().Sub(began))
+	if err != nil {
+		return res, err
+	}
+	j.clock.observe(res.Now, j.now())
+	if !dryRun {
+		j.counter.Add(float64(res.Count))
+	}
+	if res.Ready {
+		j.announce(j.filter.QueueID, began, res.Now)
+	}
+	return res, nil
+}
+
+func (j *bulkJob) logResult(ctx context.Context, c Caller, msg string, res BulkResult, err error) {
+	level := slog.LevelInfo
+	attrs := []any{"queue", j.req.Queue, "count", res.Count, "skipped", j.skipped, "more", res.More, "duration", j.now().Sub(j.began), c.logAttr()}
+	if j.req.DryRun {
+		msg += ": dry run"
+	}
+	if err = cmp.Or(err, j.failure); err != nil {
+		level, msg, attrs = slog.LevelWarn, msg+": ended early", append(attrs, "error", err)
+	}
+	j.log.Log(ctx, level, msg, attrs...) //nolint:sloglint // built from constants
+}

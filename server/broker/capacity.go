@@ -1,0 +1,139 @@
+package broker
+
+import (
+	"context"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// deltaResolution is the interval within which depth changes are merged into one entry.
+	deltaResolution = 20 * time.Millisecond
+	// maxDeltas bounds a queue's history, which is otherwise trimmed only by enqueues.
+	maxDeltas = 1 << 14
+)
+
+// capacity enforces max_messages (L3). It estimates a queue's depth from the stored statistics plus
+// the messages that this replica has inserted and finished since they were collected.
+type capacity struct {
+	stats *cache[int32, storage.QueueStats]
+
+	mu   sync.Mutex
+	byID map[int32]*depth
+}
+
+// depth holds the changes that a queue's stored statistics do not include yet.
+type depth struct {
+	reserved int64 // messages being inserted
+	deltas   []delta
+}
+
+type delta struct {
+	at time.Time // database clock
+	n  int64
+}
+
+// reservation maps a queue id to the number of messages that one request has reserved in it.
+type reservation map[int32]int64
+
+// reserve reserves capacity for ms in each limited queue that held does not cover yet. The caller
+// must release held even if reserve fails.
+func (c *capacity) reserve(ctx context.Context, held *reservation, queues map[string]storage.Queue, ms []NewMessage) error {
+	for name, q := range queues {
+		if q.MaxMessages == 0 || (*held)[q.ID] > 0 {
+			continue
+		}
+		n := countFor(ms, name)
+		if err := c.reserveIn(ctx, q, n); err != nil {
+			return err
+		}
+		if *held == nil {
+			*held = reservation{}
+		}
+		(*held)[q.ID] = n
+	}
+	return nil
+}
+
+func (c *capacity) reserveIn(ctx context.Context, q storage.Queue, n int64) error {
+	st, err := c.stats.get(ctx, q.ID)
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	d := c.byID[q.ID]
+	if d == nil {
+		d = &depth{}
+		c.byID[q.ID] = d
+	}
+	have := max(0, st.Live()+d.since(st.AsOf)) + d.reserved
+	if have+n > q.MaxMessages {
+		return queueFull(q.Name, have, q.MaxMessages)
+	}
+	d.reserved += n
+	return nil
+}
+
+// release ends a reservation and records the messages that were inserted.
+func (c *capacity) release(held reservation, ms []NewMessage, res EnqueueResult) {
+	if len(held) == 0 {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for id, n := range held {
+		c.byID[id].reserved -= n
+	}
+	for i := range res.Items {
+		if id := ms[i].QueueID; held[id] > 0 && res.Items[i].Status == storage.EnqueueInserted {
+			c.byID[id].add(res.Now, 1)
+		}
+	}
+}
+
+// finished records that n messages reached a final state at the given database time.
+func (c *capacity) finished(queueID int32, at time.Time, n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d := c.byID[queueID]; d != nil {
+		d.add(at, -n)
+	}
+}
+
+// since returns the net change after asOf and discards older entries.
+func (d *depth) since(asOf time.Time) (sum int64) {
+	for len(d.deltas) > 0 && !d.deltas[0].at.After(asOf) {
+		d.deltas = d.deltas[1:]
+	}
+	for _, x := range d.deltas {
+		sum += x.n
+	}
+	return sum
+}
+
+func (d *depth) add(at time.Time, n int64) {
+	if last := len(d.deltas) - 1; last >= 0 && at.Sub(d.deltas[last].at) < deltaResolution {
+		d.deltas[last].n += n
+	} else if d.deltas = append(d.deltas, delta{at, n}); len(d.deltas) > maxDeltas {
+		d.deltas = d.deltas[1:]
+	}
+}
+
+func countFor(ms []NewMessage, queue string) (n int64) {
+	for i := range ms {
+		if ms[i].Queue == queue {
+			n++
+		}
+	}
+	return n
+}
+
+func queueFull(name string, have, limit int64) error {
+	return errorf(ReasonQueueFull, "queue %q has no room for the request (%d of %d messages); nothing was enqueued; "+
+		"retry later or raise max_messages", name, have, limit).
+		with("queue", name).with("max_messages", strconv.FormatInt(limit, 10)).with("messages", strconv.FormatInt(have, 10))
+}

@@ -1,0 +1,209 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// catalogTTL is how long a replica may use outdated queue settings.
+const catalogTTL = time.Second
+
+// catalog caches queues by name. It does not cache misses, because any replica may create a queue
+// at any time.
+type catalog struct {
+	env    *env
+	store  storage.Queues
+	byName *cache[string, storage.Queue]
+}
+
+func newCatalog(e *env, store storage.Queues) *catalog {
+	byName := newCache(e.now, catalogTTL, statementTimeout, store.GetQueue)
+	byName.newer = func(a, b storage.Queue) bool { return a.Version > b.Version }
+	return &catalog{env: e, store: store, byName: byName}
+}
+
+func (c *catalog) find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
+	q, err = c.byName.get(ctx, name)
+	if errors.Is(err, storage.ErrQueueNotFound) {
+		return q, false, nil
+	}
+	return q, err == nil, err
+}
+
+// resolver is one caller's view of the catalog. Operations reach queues only through a resolver,
+// including queues named in batch items, follow-ups and stream requests. Access control therefore
+// belongs in its three entry points: find, direct and list.
+type resolver struct {
+	catalog *catalog
+	caller  Caller
+}
+
+func (e *env) resolver(c Caller) resolver { return resolver{e.catalog, c} }
+
+// find returns a queue from the cache, or the zero Queue if it does not exist.
+func (r resolver) find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
+	return r.catalog.find(ctx, name)
+}
+
+// direct runs a storage operation that reads or writes the named queue, and caches the result.
+func (r resolver) direct(ctx context.Context, name string, op func(context.Context, storage.Queues) (storage.Queue, error)) (storage.Queue, error) {
+	call, cancel := r.catalog.env.statement(ctx)
+	defer cancel()
+	q, err := op(call, r.catalog.store)
+	switch {
+	case err == nil:
+		r.catalog.byName.put(name, q)
+	case errors.Is(err, storage.ErrQueueNotFound):
+		err = queueNotFound(name)
+	case errors.Is(err, storage.ErrQueueLimit):
+		err = queueLimit(name, r.catalog.env.cfg.MaxQueues)
+	}
+	return q, err
+}
+
+// list returns up to limit queues whose names sort after the given name.
+func (r resolver) list(ctx context.Context, after string, limit int) ([]storage.Queue, error) {
+	call, cancel := r.catalog.env.statement(ctx)
+	defer cancel()
+	return r.catalog.store.ListQueues(call, after, limit)
+}
+
+// queue is like find, but a missing queue is an error.
+func (r resolver) queue(ctx context.Context, name string) (storage.Queue, error) {
+	if err := validateQueue(name); err != nil {
+		return storage.Queue{}, err
+	}
+	q, found, err := r.find(ctx, name)
+	if err == nil && !found {
+		err = queueNotFound(name)
+	}
+	return q, err
+}
+
+// message parses a message id and checks that it belongs to the named queue (S8).
+func (r resolver) message(ctx context.Context, queue, id string) (storage.Ref, error) {
+	var v validator
+	v.queue("queue", queue)
+	ref := v.messageID("message_id", id)
+	if err := v.err(); err != nil {
+		return ref, err
+	}
+	q, _, err := r.find(ctx, queue)
+	if err == nil && !contains(q, ref) {
+		err = messageNotFound()
+	}
+	return ref, err
+}
+
+// contains reports whether q exists and ref points into it.
+func contains(q storage.Queue, ref storage.Ref) bool { return q.ID != 0 && q.ID == ref.QueueID }
+
+// targets sets the QueueID of each message whose queue exists, and adds that queue to found. For
+// each missing queue it returns the index of the first message. It stops as soon as more queues are
+// missing than one request may create.
+func (r resolver) targets(ctx context.Context, ms []NewMessage, found map[string]storage.Queue) (missing []int, err error) {
+	for i := range ms {
+		name := ms[i].Queue
+		q, ok := found[name]
+		if !ok && !slices.ContainsFunc(missing, func(k int) bool { return ms[k].Queue == name }) {
+			if q, ok, err = r.find(ctx, name); err != nil {
+				return nil, err
+			}
+			if ok {
+				found[name] = q
+			} else if missing = append(missing, i); len(missing) > MaxNewQueues {
+				break
+			}
+		}
+		ms[i].QueueID = q.ID
+	}
+	return missing, nil
+}
+
+// createTargets creates the queues that targets reported missing and finishes its work. Creation
+// cannot be rolled back, so it first checks that all of them fit the request's remaining budget and
+// MaxQueues. On failure it returns the index of the message concerned.
+func (r resolver) createTargets(ctx context.Context, ms []NewMessage, missing []int, found map[string]storage.Queue, budget *int) (int, error) {
+	cfg := &r.catalog.env.cfg
+	if !cfg.CreateQueues {
+		return missing[0], queueNotFound(ms[missing[0]].Queue)
+	}
+	if len(missing) > *budget {
+		i := missing[*budget]
+		return i, InvalidField(ReasonInvalidArgument, "queue",
+			"cannot create queue %q: one request may create at most %d queues; create them first or split the request", ms[i].Queue, MaxNewQueues)
+	}
+	if len(missing) > 1 && cfg.MaxQueues > 0 {
+		if err := r.catalog.checkLimit(ctx, ms, missing); err != nil {
+			return missing[0], err
+		}
+	}
+	for _, i := range missing {
+		*budget--
+		q, err := r.ensure(ctx, ms[i].Queue)
+		if err != nil {
+			return i, err
+		}
+		found[q.Name] = q
+	}
+	for i := range ms {
+		ms[i].QueueID = found[ms[i].Queue].ID
+	}
+	return 0, nil
+}
+
+// checkLimit returns an error if creating all missing queues would exceed MaxQueues.
+func (c *catalog) checkLimit(ctx context.Context, ms []NewMessage, missing []int) error {
+	call, cancel := c.env.statement(ctx)
+	defer cancel()
+	names := map[string]bool{} // a set, because another request may be creating the same queues
+	for _, i := range missing {
+		names[ms[i].Queue] = true
+	}
+	for after := ""; ; {
+		page, err := c.store.ListQueues(call, after, maxPageSize)
+		if err != nil {
+			return err
+		}
+		for _, q := range page {
+			names[q.Name], after = true, q.Name
+		}
+		if len(names) > c.env.cfg.MaxQueues {
+			return queueLimit(ms[missing[0]].Queue, c.env.cfg.MaxQueues)
+		}
+		if len(page) < maxPageSize {
+			return nil
+		}
+	}
+}
+
+// ensure creates a queue with the default settings, or returns it if another request just did.
+func (r resolver) ensure(ctx context.Context, name string) (storage.Queue, error) {
+	e, created := r.catalog.env, false
+	q, err := r.direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
+		q, err := store.CreateQueue(ctx, name, e.cfg.QueueDefaults, e.cfg.MaxQueues)
+		if errors.Is(err, storage.ErrQueueExists) {
+			return r.catalog.byName.reload(ctx, name)
+		}
+		created = err == nil
+		return q, err
+	})
+	if created {
+		e.log.InfoContext(ctx, "queue created by its first enqueue", "queue", name, r.caller.logAttr())
+		e.dispatch.WakeName(name)
+	}
+	return q, err
+}
+
+// logAttr returns the principal as a log attribute. Handlers omit it for an anonymous caller.
+func (c Caller) logAttr() slog.Attr {
+	if c.Principal == "" {
+		return slog.Attr{}
+	}
+	return slog.String("principal", c.Principal)
+}

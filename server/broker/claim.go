@@ -1,0 +1,203 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/batch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+const (
+	// blockedTTL lets claims that time out together share one Blocked query.
+	blockedTTL = 200 * time.Millisecond
+	// blockedTimeout is short because the query runs after the wait, close to the caller's deadline.
+	blockedTimeout = 100 * time.Millisecond
+)
+
+// Worker claims, renews and settles messages.
+type Worker struct {
+	*env
+	store    claimReader
+	batcher  *batch.Batcher
+	capacity *capacity
+	// blocked caches whether a queue has messages waiting behind an ordering key (C17).
+	blocked *cache[int32, bool]
+}
+
+// claimReader is the part of the store that a Worker calls without batching.
+type claimReader interface {
+	storage.Inspector
+	Now(ctx context.Context) (time.Time, error)
+	CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error)
+}
+
+// ClaimRef identifies a claim in a renewal or settlement. Token is a secret; do not log it.
+type ClaimRef struct {
+	MessageID string
+	Token     string
+}
+
+// RefOf returns the ClaimRef of a claimed message.
+func RefOf(m storage.Claimed) ClaimRef {
+	return ClaimRef{wireid.Message(m.Message.Ref), wireid.Token(m.Token)}
+}
+
+// ClaimRequest asks for messages from one queue. Only Queue is required.
+type ClaimRequest struct {
+	Queue string
+	// Lease must be within the queue's limits. Zero selects the queue's default.
+	Lease time.Duration
+	// MaxMessages is at most MaxClaimMessages. Zero means 1.
+	MaxMessages int
+	// MaxBytes, if set, limits the total payload size. One message is always allowed.
+	MaxBytes int64
+	// Wait is how long to wait for the first message, capped at Config.MaxWait.
+	Wait     time.Duration
+	WorkerID string
+	// ClaimID is a UUID that makes the request safe to retry: a retry returns the same claims
+	// (C14). It requires WorkerID.
+	ClaimID string
+}
+
+// EmptyReason explains why a claim returned no messages (C17).
+type EmptyReason int32
+
+// The values match the EmptyReason enum of the API.
+const (
+	NotEmpty EmptyReason = iota
+	EmptyNoneReady
+	EmptyPaused
+	EmptyConcurrencyLimit
+	EmptyRateLimit
+	EmptyOrderingBlocked
+	EmptyDraining
+	EmptyQueueUnknown
+	EmptyDeadlineTooShort
+)
+
+// ClaimResult holds claimed messages in delivery order (C9).
+type ClaimResult struct {
+	Queue    string
+	Messages []storage.Claimed
+	// Replayed reports that the ClaimID matched an earlier request.
+	Replayed bool
+	Empty    EmptyReason
+	Now      time.Time
+
+	sent time.Time // local time just before the statement that read Now
+}
+
+// LeaseClock returns an upper bound on the current database time. Subtracting it from the LeaseEnd
+// of one of r's messages never overestimates the remaining lease.
+func (r *ClaimResult) LeaseClock() time.Time { return r.Now.Add(time.Since(r.sent)) }
+
+// Claim leases ready messages and returns as soon as there is at least one. An empty, paused or
+// unknown queue yields an empty result, not an error. If ctx ends first, messages already claimed
+// for the request become ready again without losing an attempt (C15).
+func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimResult, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.queue("queue", r.Queue)
+	v.lease("lease_ms", r.Lease)
+	if r.MaxMessages < 0 || r.MaxMessages > MaxClaimMessages {
+		v.invalid("max_messages", "is %d; it must be between 0 (which means 1) and %d", r.MaxMessages, MaxClaimMessages)
+	}
+	v.nonNegative("wait_ms", int64(r.Wait))
+	v.name("worker_id", r.WorkerID)
+	claimID := v.claimID(r.ClaimID)
+	if r.ClaimID != "" && r.WorkerID == "" {
+		v.invalid("worker_id", "is required when claim_id is set")
+	}
+	v.nonNegative("max_bytes", r.MaxBytes)
+	if err := v.err(); err != nil {
+		return ClaimResult{}, err
+	}
+
+	got, err := w.claim(ctx, c, dispatch.Request{
+		Name: r.Queue, LeaseFor: leaseFor("lease_ms", r.Lease), Max: max(1, r.MaxMessages),
+		WorkerID: r.WorkerID, ClaimID: claimID, MaxPayloadBytes: r.MaxBytes, Wait: min(r.Wait, w.cfg.MaxWait),
+	})
+	if err != nil {
+		return ClaimResult{}, err
+	}
+	res := w.accept(r.Queue, got)
+	if len(res.Messages) == 0 {
+		res.Now = time.Time{} // the last statement may be a whole polling interval old
+		if err := w.clock.fill(ctx, &res.Now); err != nil {
+			return ClaimResult{}, err
+		}
+		res.Empty = w.emptyReason(ctx, c, r.Queue, got)
+	}
+	if ctx.Err() != nil {
+		w.dispatch.Unclaim(got) //nolint:contextcheck // the unclaim outlives the request
+		return ClaimResult{}, ctx.Err()
+	}
+	w.metrics.claimed(r.Queue, len(res.Messages))
+	return res, nil
+}
+
+// leaseFor defers the choice of a lease, because the queue may be created while the claim waits.
+func leaseFor(field string, d time.Duration) func(storage.Queue) (time.Duration, error) {
+	return func(q storage.Queue) (time.Duration, error) {
+		return cmp.Or(d, q.DefaultLease), checkLease(q, field, d)
+	}
+}
+
+// claim resolves the queue and waits for messages. It treats a missing queue as empty.
+func (w *Worker) claim(ctx context.Context, c Caller, r dispatch.Request) (dispatch.Result, error) {
+	q, found, err := w.resolver(c).find(ctx, r.Name)
+	if found {
+		_, err = r.LeaseFor(q)
+	}
+	if err != nil {
+		return dispatch.Result{}, err
+	}
+	r.Queue = q
+	if r.MaxPayloadBytes >= w.cfg.maxResponseBytes() {
+		r.MaxPayloadBytes = 0 // the limit is redundant and would prevent batching
+	}
+	return w.dispatch.Claim(ctx, r)
+}
+
+// accept records claims that are about to be delivered.
+func (w *Worker) accept(queue string, got dispatch.Result) ClaimResult {
+	w.clock.observe(got.Now, got.Sent)
+	for i := range got.Messages {
+		if m := &got.Messages[i].Message; m.OrderingKey != "" {
+			w.keyed.Add(m.Ref.QueueID)
+			break
+		}
+	}
+	return ClaimResult{Queue: queue, Messages: got.Messages, Replayed: got.Replayed, Now: got.Now, sent: got.Sent}
+}
+
+// emptyReason ignores storage errors: the claim succeeded, so they only make the reason less exact.
+func (w *Worker) emptyReason(ctx context.Context, c Caller, queue string, got dispatch.Result) EmptyReason {
+	switch got.Empty {
+	case dispatch.Draining:
+		return EmptyDraining
+	case dispatch.DeadlineTooShort:
+		return EmptyDeadlineTooShort
+	case dispatch.QueueUnknown:
+		return EmptyQueueUnknown
+	default:
+	}
+	q, found, _ := w.resolver(c).find(ctx, queue)
+	switch {
+	case q.Paused:
+		return EmptyPaused
+	case got.Empty == dispatch.InFlightLimit:
+		return EmptyConcurrencyLimit
+	case got.Empty == dispatch.RateLimit:
+		return EmptyRateLimit
+	case found && !got.HasDelayed && !got.Replayed && w.keyed.Has(q.ID):
+		if blocked, _ := w.blocked.get(ctx, q.ID); blocked {
+			return EmptyOrderingBlocked
+		}
+	}
+	return EmptyNoneReady
+}

@@ -1,0 +1,101 @@
+package broker
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// MaxPayloadLimit is the largest allowed Config.MaxPayloadBytes.
+const MaxPayloadLimit = 32 << 20
+
+// Config configures a Broker. Start from [DefaultConfig] and set Store.
+type Config struct {
+	Store  storage.Store
+	Logger *slog.Logger
+	// Registry receives the metrics. Brokers cannot share one unless it adds distinguishing labels.
+	Registry prometheus.Registerer
+	// Version is reported by Info and by the queuebox_build_info metric.
+	Version string
+
+	// CreateQueues lets enqueues and follow-ups create missing queues with QueueDefaults.
+	CreateQueues bool
+	// MaxQueues limits the number of queues, however they are created. Zero means no limit.
+	MaxQueues int
+	// QueueDefaults also supplies the settings that a QueueSpec leaves unset.
+	QueueDefaults storage.QueueSettings
+	// MaxPayloadBytes limits a message's payload and a completion's result.
+	MaxPayloadBytes int64
+	// MaxWait caps ClaimRequest.Wait.
+	MaxWait time.Duration
+	// PollInterval is the fallback polling interval for queues with waiting claims, at most 1s.
+	PollInterval time.Duration
+	// MaxWaiters limits concurrent claims.
+	MaxWaiters int
+	// MaxStreamBytes limits the memory used by pending requests and deliveries of all streams.
+	MaxStreamBytes int64
+	// Batching combines concurrent requests of the same kind into one storage call.
+	Batching bool
+	// QueueLabels is the number of queues that get their own metric label.
+	QueueLabels int
+}
+
+// DefaultConfig returns a Config that lacks only a Store. It discards logs and uses a new registry.
+func DefaultConfig() Config {
+	return Config{
+		Logger:       slog.New(slog.DiscardHandler),
+		Registry:     prometheus.NewRegistry(),
+		Version:      "dev",
+		CreateQueues: true,
+		MaxQueues:    10_000,
+		QueueDefaults: storage.QueueSettings{
+			DefaultLease:       30 * time.Second,
+			MinLease:           time.Second,
+			MaxLease:           12 * time.Hour,
+			MaxAttempts:        20,
+			Retry:              storage.RetryPolicy{Min: time.Second, Max: time.Hour, Multiplier: 2, Jitter: 0.2},
+			Ordering:           storage.OrderingSkipDead,
+			CompletedRetention: time.Hour,
+		},
+		MaxPayloadBytes: 1 << 20,
+		MaxWait:         20 * time.Second,
+		PollInterval:    time.Second,
+		MaxWaiters:      10_000,
+		MaxStreamBytes:  256 << 20,
+		Batching:        true,
+		QueueLabels:     100,
+	}
+}
+
+func (c *Config) validate() error {
+	switch {
+	case c.Store == nil || c.Logger == nil || c.Registry == nil:
+		return errors.New("the fields Store, Logger and Registry are required; start from DefaultConfig and set Store")
+	case c.MaxPayloadBytes < 1 || c.MaxPayloadBytes > MaxPayloadLimit:
+		return fmt.Errorf("MaxPayloadBytes is %d; it must be between 1 and %d", c.MaxPayloadBytes, MaxPayloadLimit)
+	case c.PollInterval <= 0 || c.PollInterval > time.Second:
+		return fmt.Errorf("PollInterval is %v; it must be positive and at most 1s", c.PollInterval)
+	case c.MaxWait <= 0 || c.MaxWaiters < 1 || c.MaxStreamBytes < 1:
+		return fmt.Errorf("MaxWait (%v), MaxWaiters (%d) and MaxStreamBytes (%d) must be positive", c.MaxWait, c.MaxWaiters, c.MaxStreamBytes)
+	case c.MaxQueues < 0 || c.QueueLabels < 0:
+		return fmt.Errorf("MaxQueues (%d) and QueueLabels (%d) must not be negative", c.MaxQueues, c.QueueLabels)
+	}
+	var v validator
+	if v.settings(c.QueueDefaults); len(v.violations) > 0 {
+		return fmt.Errorf("queue defaults: %s %s", v.violations[0].Field, v.violations[0].Description)
+	}
+	if limit := c.Store.Capabilities().MaxPayload; limit > 0 && c.MaxPayloadBytes > limit {
+		return fmt.Errorf("MaxPayloadBytes is %d, but the database accepts at most %d; lower --max-payload-bytes "+
+			"or raise the database's limit (max_allowed_packet on MySQL and MariaDB)", c.MaxPayloadBytes, limit)
+	}
+	return nil
+}
+
+// maxResponseBytes limits the encoded size of a claim result or a page of messages. Unless the
+// payload limit requires more, it stays below the 4 MiB that gRPC clients accept by default.
+func (c *Config) maxResponseBytes() int64 { return max(7<<19, c.MaxPayloadBytes+1<<20) }

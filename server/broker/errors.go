@@ -1,0 +1,238 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"strings"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/batch"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Reason is the stable, machine-readable classification of an [Error].
+type Reason string
+
+// The reasons are described in docs/reference/errors.md.
+const (
+	ReasonClaimLost            Reason = "CLAIM_LOST"
+	ReasonClaimSettled         Reason = "CLAIM_SETTLED"
+	ReasonClaimIDReused        Reason = "CLAIM_ID_REUSED"
+	ReasonMessageState         Reason = "MESSAGE_STATE"
+	ReasonMessageNotFound      Reason = "MESSAGE_NOT_FOUND"
+	ReasonQueueNotFound        Reason = "QUEUE_NOT_FOUND"
+	ReasonIdempotencyKeyReused Reason = "IDEMPOTENCY_KEY_REUSED"
+	ReasonQueueExists          Reason = "QUEUE_EXISTS"
+	ReasonInvalidArgument      Reason = "INVALID_ARGUMENT"
+	ReasonPayloadTooLarge      Reason = "PAYLOAD_TOO_LARGE"
+	ReasonLeaseOutOfRange      Reason = "LEASE_OUT_OF_RANGE"
+	ReasonTooManyWaiters       Reason = "TOO_MANY_WAITERS"
+	ReasonQueueFull            Reason = "QUEUE_FULL"
+	ReasonQueueLimit           Reason = "QUEUE_LIMIT"
+	ReasonStorageUnavailable   Reason = "STORAGE_UNAVAILABLE"
+	ReasonDraining             Reason = "DRAINING"
+	ReasonUnauthenticated      Reason = "UNAUTHENTICATED"
+	ReasonPermissionDenied     Reason = "PERMISSION_DENIED"
+	ReasonUnimplemented        Reason = "UNIMPLEMENTED"
+	ReasonETagMismatch         Reason = "ETAG_MISMATCH"
+	ReasonInternal             Reason = "INTERNAL"
+)
+
+// RetryDelay returns how long to wait before retrying the same request, or zero if a retry would
+// not help.
+func (r Reason) RetryDelay() time.Duration {
+	switch r {
+	case ReasonDraining:
+		return 100 * time.Millisecond
+	case ReasonStorageUnavailable:
+		return 500 * time.Millisecond
+	case ReasonTooManyWaiters:
+		return time.Second
+	case ReasonQueueFull:
+		return 5 * time.Second
+	case ReasonQueueLimit:
+		return time.Minute
+	default:
+		return 0
+	}
+}
+
+// Error describes a failed request or batch item. Its exported fields are safe to send to a remote
+// caller. The wrapped cause, which the Error method includes, is not.
+type Error struct {
+	Reason Reason
+	// Message explains the failure to a person. Its wording may change.
+	Message string
+	// Field is the API path of the offending field, such as "requests[2].delay_ms", if there is one.
+	Field string
+	// Metadata holds details that depend on Reason, such as the "cause" of a lost claim.
+	Metadata map[string]string
+	// Violations lists up to 20 invalid fields. The first determines Reason, Message and Field.
+	Violations []Violation
+
+	cause error
+}
+
+// Violation describes one invalid field.
+type Violation struct {
+	Field       string
+	Description string
+	Reason      Reason
+}
+
+func (e *Error) Error() string {
+	if e.cause != nil {
+		return fmt.Sprintf("%s: %s: %v", e.Reason, e.Message, e.cause)
+	}
+	return string(e.Reason) + ": " + e.Message
+}
+
+// Unwrap returns the underlying error, if any.
+func (e *Error) Unwrap() error { return e.cause }
+
+func errorf(reason Reason, format string, args ...any) *Error {
+	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...)}
+}
+
+func (e *Error) with(key, value string) *Error {
+	if e.Metadata == nil {
+		e.Metadata = map[string]string{}
+	}
+	e.Metadata[key] = value
+	return e
+}
+
+// at returns a copy of e that is attributed to the given field.
+func (e *Error) at(field string) *Error {
+	if len(e.Violations) > 0 {
+		return InvalidField(e.Reason, field, "%s", e.Violations[0].Description)
+	}
+	out := *e
+	out.Field, out.Message = field, field+": "+e.Message
+	return &out
+}
+
+// InvalidField returns an Error with one violation. Transports use it for input that they cannot
+// convert.
+func InvalidField(reason Reason, field, format string, args ...any) *Error {
+	return violationError([]Violation{{field, fmt.Sprintf(format, args...), reason}})
+}
+
+func violationError(vs []Violation) *Error {
+	return &Error{Reason: vs[0].Reason, Message: vs[0].Field + ": " + vs[0].Description, Field: vs[0].Field, Violations: vs}
+}
+
+// AsError returns the Error in err's chain, or else classifies err. Unrecognized errors get
+// [ReasonInternal]. err must not be nil.
+func AsError(err error) *Error {
+	e, ok := errors.AsType[*Error](err)
+	switch {
+	case ok:
+		return e
+	case errors.Is(err, storage.ErrOutcomeUnknown):
+		e = errorf(ReasonStorageUnavailable, "commit outcome unknown: the database did not confirm it; "+
+			"retry with the same idempotency_key, claim_id or claim_token").with("outcome", "unknown")
+	case errors.Is(err, storage.ErrLocked):
+		e = errorf(ReasonStorageUnavailable, "timed out waiting for a lock held by another transaction; nothing changed; retry, or end that transaction")
+	case errors.Is(err, storage.ErrUnavailable):
+		e = errorf(ReasonStorageUnavailable, "the database is unreachable or rejected the transaction; nothing changed; retry the request")
+	case errors.Is(err, storage.ErrSchema):
+		e = errorf(ReasonStorageUnavailable, "unsupported database schema version; run queuebox-server migrate or deploy a matching server version")
+	case errors.Is(err, dispatch.ErrTooManyWaiters):
+		e = errorf(ReasonTooManyWaiters, "too many claims are waiting on this server; claim more messages per request, raise --max-waiters or add a replica")
+	case errors.Is(err, batch.ErrLaneFull):
+		e = errorf(ReasonTooManyWaiters, "too many requests are waiting for the database; nothing changed; retry later, use batch requests or add a replica")
+	case errors.Is(err, dispatch.ErrClaimIDReused):
+		e = errorf(ReasonClaimIDReused, "claim_id was already used by another worker_id; generate a new claim_id for each claim and reuse it only for retries")
+	case errors.Is(err, storage.ErrMessageNotFound):
+		e = messageNotFound()
+	case errors.Is(err, storage.ErrQueueNotFound):
+		e = errorf(ReasonQueueNotFound, "queue not found; check the name or create the queue")
+	case errors.Is(err, storage.ErrQueueExists):
+		e = errorf(ReasonQueueExists, "a queue with this name already exists; use UpdateQueue to change it")
+	case errors.Is(err, storage.ErrQueueLimit):
+		e = errorf(ReasonQueueLimit, "queue limit reached; raise --max-queues")
+	case errors.Is(err, storage.ErrVersionMismatch):
+		e = errorf(ReasonETagMismatch, "the queue has changed since its etag was read; read the queue again and retry the update")
+	default:
+		e = errorf(ReasonInternal, "internal error")
+	}
+	e.cause = err
+	return e
+}
+
+// wrapError converts *err to an Error or a context error. Every exported operation defers it.
+func wrapError(ctx context.Context, err *error) {
+	if *err == nil {
+		return
+	}
+	if _, ok := errors.AsType[*Error](*err); !ok && ctx.Err() != nil {
+		*err = ctx.Err() // the cancellation probably caused the failure
+		return
+	}
+	*err = AsError(*err)
+}
+
+// PanicError is the cause of an internal Error that resulted from a recovered panic.
+type PanicError struct {
+	Value any
+	Stack []byte
+}
+
+func (p *PanicError) Error() string { return fmt.Sprintf("panic: %v", p.Value) }
+
+func panicError(value any) error { return AsError(&PanicError{value, debug.Stack()}) }
+
+func queueNotFound(name string) *Error {
+	return errorf(ReasonQueueNotFound, "queue %q not found; check the name or create the queue", name)
+}
+
+func queueLimit(name string, limit int) *Error {
+	return errorf(ReasonQueueLimit, "cannot create queue %q: limit of %d queues reached; raise --max-queues", name, limit)
+}
+
+func messageNotFound() *Error {
+	return errorf(ReasonMessageNotFound, "message not found in this queue; it may belong to another queue or have been deleted after its retention period")
+}
+
+func keyReused() *Error {
+	return errorf(ReasonIdempotencyKeyReused, "idempotency_key was already used for different content; nothing was enqueued; use a new key for new content")
+}
+
+// itemError returns the error for a renewal or settlement that storage did not apply, or nil.
+func itemError(status storage.ItemStatus, cause storage.LostCause, outcome storage.Outcome) error {
+	switch status {
+	case storage.ItemApplied, storage.ItemAlreadySettled:
+		return nil
+	case storage.ItemSettled:
+		name := strings.ToUpper(outcomeLabel(outcome))
+		return errorf(ReasonClaimSettled, "claim already settled as %s; nothing changed; a claim can be settled only once", name).with("outcome", name)
+	case storage.ItemLost:
+		return claimLost(cause)
+	case storage.ItemNotFound:
+		return messageNotFound()
+	case storage.ItemUnknown, storage.ItemLocked:
+		return errorf(ReasonStorageUnavailable, "the message is locked by another transaction; nothing changed; retry the request")
+	default:
+		return AsError(fmt.Errorf("unexpected item status %d", status))
+	}
+}
+
+func claimLost(cause storage.LostCause) error {
+	name, why := "NOT_CLAIMED", "the message is not claimed, and this token never held it"
+	switch cause {
+	case storage.LostLeaseExpired:
+		name, why = "LEASE_EXPIRED", "the lease expired"
+	case storage.LostSuperseded:
+		name, why = "SUPERSEDED", "another claim holds or has settled the message"
+	case storage.LostRevoked:
+		name, why = "REVOKED", "an operator revoked it"
+	case storage.LostCancelled:
+		name, why = "CANCELLED", "the message was cancelled after the claim ended"
+	case storage.LostNotClaimed:
+	}
+	return errorf(ReasonClaimLost, "claim lost: %s; nothing changed; stop processing, roll back and do not retry", why).with("cause", name)
+}

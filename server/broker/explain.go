@@ -1,0 +1,154 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+// Explanation says whether a message can be claimed now and, if not, why.
+type Explanation struct {
+	Claimable bool
+	// Blockers are phrases for people to read. docs/guides/troubleshoot.md lists them.
+	Blockers []string
+	// BlockingMessageID is the head of the ordering key, if that is another message.
+	BlockingMessageID string
+	// EarliestClaim is zero if it cannot be predicted.
+	EarliestClaim time.Time
+	// Ahead counts the ready messages that would be claimed first, or is -1 above 10,000.
+	Ahead int64
+}
+
+// Explain reports what prevents a message from being claimed.
+func (in *Inspector) Explain(ctx context.Context, c Caller, queue, messageID string) (_ Explanation, err error) {
+	defer wrapError(ctx, &err)
+	ref, err := in.resolver(c).message(ctx, queue, messageID)
+	if err != nil {
+		return Explanation{}, err
+	}
+	call, cancel := in.statement(ctx)
+	defer cancel()
+	x, err := in.store.Explain(call, ref)
+	if err != nil {
+		return Explanation{}, err
+	}
+	in.clock.observe(x.Now, in.now())
+	return explain(&x), nil
+}
+
+func explain(x *storage.Explanation) Explanation {
+	out := Explanation{Blockers: blockers(x)}
+	if x.Head != (storage.Ref{}) {
+		out.BlockingMessageID = wireid.Message(x.Head)
+	}
+	out.Claimable = len(out.Blockers) == 0
+	out.EarliestClaim = earliest(x, out.Claimable)
+	if leaseExpired(x) && !out.Claimable && !terminal(x) {
+		out.Blockers = append(out.Blockers, "lease expired at "+formatTime(x.Message.LeaseEnd)+", will be reclaimed")
+	}
+	out.Ahead = x.Ahead
+	return out
+}
+
+func blockers(x *storage.Explanation) []string {
+	m := &x.Message
+	var why []string
+	add := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
+	switch {
+	case x.Settling:
+		add("settled by a client transaction: %s", outcomeText(m))
+		return why
+	case m.State == storage.StateCompleted || m.State == storage.StateDead || m.State == storage.StateCancelled:
+		add("finished: %s at %s", outcomeText(m), formatTime(m.FinishTime))
+		return why
+	}
+	if x.Paused {
+		add("paused")
+	}
+	live := m.State == storage.StateProcessing && m.LeaseEnd.After(x.Now)
+	switch {
+	case live && m.WorkerID == "":
+		add("leased by an unnamed worker until %s", formatTime(m.LeaseEnd))
+	case live:
+		add("leased by %q until %s", m.WorkerID, formatTime(m.LeaseEnd))
+	case m.State == storage.StatePending && m.ReadyTime.After(x.Now) && m.Attempt > 0:
+		add("waiting for a retry until %s", formatTime(m.ReadyTime))
+	case m.State == storage.StatePending && m.ReadyTime.After(x.Now):
+		add("delayed until %s", formatTime(m.ReadyTime))
+	}
+	switch {
+	case x.Head != (storage.Ref{}) && x.HeadState == storage.StateDead:
+		add("key blocked by dead message %s", wireid.Message(x.Head))
+	case x.Head != (storage.Ref{}):
+		add("behind message %s of its key", wireid.Message(x.Head))
+	case x.Parked:
+		add("waiting for its ordering key to advance")
+	}
+	if x.CancelRequested {
+		add("cancel requested")
+	}
+	if x.LastAttempt {
+		add("last attempt: %d of %d", m.Attempt, m.MaxAttempts)
+	}
+	if expired(x) {
+		add("expired at %s", formatTime(m.ExpireTime))
+	}
+	if x.InFlightLimit {
+		add("max_in_flight limit reached")
+	}
+	if x.RateLimit {
+		add("rate limit reached")
+	}
+	return why
+}
+
+func outcomeText(m *storage.Message) string {
+	switch m.State {
+	case storage.StateCompleted:
+		return "completed"
+	case storage.StateDead:
+		return "dead (" + deadReasonName(m.DeadReason) + ")"
+	case storage.StateCancelled:
+		return "cancelled"
+	case storage.StatePending, storage.StateProcessing, storage.StateSettling:
+	}
+	return "retry"
+}
+
+func expired(x *storage.Explanation) bool {
+	return !x.Message.ExpireTime.IsZero() && !x.Message.ExpireTime.After(x.Now)
+}
+
+func leaseExpired(x *storage.Explanation) bool {
+	return x.Message.State == storage.StateProcessing && !x.Settling && !x.Message.LeaseEnd.After(x.Now)
+}
+
+// terminal reports whether the message will never be claimed again.
+func terminal(x *storage.Explanation) bool {
+	finished := x.Message.State != storage.StatePending && x.Message.State != storage.StateProcessing
+	return finished || x.CancelRequested || x.LastAttempt || expired(x)
+}
+
+func earliest(x *storage.Explanation, claimable bool) time.Time {
+	m := &x.Message
+	at := x.Now
+	switch {
+	case claimable:
+		return at
+	case terminal(x), x.Settling, x.Paused, x.Parked, x.InFlightLimit, x.RateLimit:
+		return time.Time{}
+	case m.State == storage.StateProcessing:
+		at = m.LeaseEnd
+	default:
+		at = m.ReadyTime
+	}
+	if !m.ExpireTime.IsZero() && !m.ExpireTime.After(at) {
+		return time.Time{}
+	}
+	return at
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }

@@ -1,0 +1,94 @@
+package broker
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Filter selects the messages that match all of its non-empty fields. A list field matches if any
+// of its elements does.
+type Filter struct {
+	States        []storage.State
+	OrderingKey   string
+	DeadReasons   []storage.DeadReason
+	ReasonCodes   []string
+	ErrorContains string
+	WorkerID      string
+	MinCreateTime time.Time // inclusive
+	MaxCreateTime time.Time // exclusive
+	MessageIDs    []string
+}
+
+func (f *Filter) empty() bool {
+	return len(f.States)+len(f.DeadReasons)+len(f.ReasonCodes)+len(f.MessageIDs) == 0 &&
+		f.OrderingKey == "" && f.ErrorContains == "" && f.WorkerID == "" && f.MinCreateTime.IsZero() && f.MaxCreateTime.IsZero()
+}
+
+// filter validates f. Pass both results to restrict once the queue is known.
+func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref) {
+	defer v.qualify(len(v.violations), "filter.")
+	v.count("states", len(f.States))
+	for i, s := range f.States {
+		if !filterable(s) {
+			v.invalid(fmt.Sprintf("states[%d]", i), "is not a valid message state")
+		}
+	}
+	v.name("ordering_key", f.OrderingKey)
+	v.count("dead_reasons", len(f.DeadReasons))
+	for i, r := range f.DeadReasons {
+		if deadReasonName(r) == "" {
+			v.invalid(fmt.Sprintf("dead_reasons[%d]", i), "is not a valid dead reason")
+		}
+	}
+	v.count("reason_codes", len(f.ReasonCodes))
+	for i, code := range f.ReasonCodes {
+		v.name(fmt.Sprintf("reason_codes[%d]", i), code)
+	}
+	v.text("error_contains", f.ErrorContains, maxErrorBytes)
+	v.name("worker_id", f.WorkerID)
+	v.count("message_ids", len(f.MessageIDs))
+	refs := make([]storage.Ref, len(f.MessageIDs))
+	for i, id := range f.MessageIDs {
+		refs[i] = v.messageID(fmt.Sprintf("message_ids[%d]", i), id)
+	}
+	return storage.ListMessagesParams{
+		States: f.States, OrderingKey: f.OrderingKey, DeadReasons: f.DeadReasons, ReasonCodes: f.ReasonCodes,
+		ErrorContains: f.ErrorContains, WorkerID: f.WorkerID,
+		MinCreateTime: v.time("min_create_time", f.MinCreateTime), MaxCreateTime: v.time("max_create_time", f.MaxCreateTime),
+	}, refs
+}
+
+// restrict limits p to q and to refs. It returns false if nothing can match because all refs
+// belong to other queues.
+func restrict(p *storage.ListMessagesParams, q storage.Queue, refs []storage.Ref) bool {
+	p.QueueID = q.ID
+	for _, ref := range refs {
+		if contains(q, ref) {
+			p.Positions = append(p.Positions, ref.Position)
+		}
+	}
+	return len(refs) == 0 || len(p.Positions) > 0
+}
+
+func filterable(s storage.State) bool { return s != storage.StateSettling && stateLabel(s) != "" }
+
+// stateLabel returns the lowercase API name of a state, or "" if the state is invalid.
+func stateLabel(s storage.State) string {
+	return map[storage.State]string{
+		storage.StatePending: "pending", storage.StateProcessing: "processing", storage.StateSettling: "processing",
+		storage.StateCompleted: "completed", storage.StateDead: "dead", storage.StateCancelled: "cancelled",
+	}[s]
+}
+
+// deadReasonName returns the API name of a reason, or "" if the reason is invalid.
+func deadReasonName(r storage.DeadReason) string {
+	return map[storage.DeadReason]string{
+		storage.DeadReasonRejected:          "REJECTED",
+		storage.DeadReasonAttemptsExhausted: "ATTEMPTS_EXHAUSTED",
+		storage.DeadReasonLeaseExpired:      "LEASE_EXPIRED",
+		storage.DeadReasonExpired:           "EXPIRED",
+		storage.DeadReasonKeyReused:         "IDEMPOTENCY_KEY_REUSED",
+	}[r]
+}

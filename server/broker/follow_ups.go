@@ -1,0 +1,99 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// resolveFollowUps sets the queue ids of item i's follow-ups and reports whether s should go to
+// storage. Queues are created outside the settlement's transaction, so a missing queue is created
+// only after the claim has been verified. Otherwise stale or forged tokens could use up MaxQueues.
+func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Settlement) (bool, error) {
+	r, queues := b.resolver(b.caller), make(map[string]storage.Queue, 1)
+	missing, err := r.targets(ctx, s.FollowUps, queues)
+	if err != nil || len(missing) == 0 {
+		return err == nil, err
+	}
+	if slices.ContainsFunc(b.pending, func(p storage.Settlement) bool { return p.Ref == s.Ref && p.Token == s.Token }) {
+		b.postponed = append(b.postponed, i)
+		return false, nil
+	}
+
+	item, claim := &b.out.Items[i], storage.HeldClaim{Ref: s.Ref, Token: s.Token}
+	state, err := b.verifyClaim(ctx, claim)
+	if err != nil {
+		return false, err
+	}
+	switch state.Status {
+	case storage.ItemApplied:
+	case storage.ItemSettled, storage.ItemAlreadySettled:
+		// The claim cannot be settled again. Storage returns the recorded result (S5, S6).
+		s.FollowUps = nil
+		return true, nil
+	default:
+		item.Status, item.Cause = state.Status, state.Cause
+		item.Err = itemError(state.Status, state.Cause, state.Outcome)
+		b.metrics.settled(b.queue.Name, state.Status, state.Outcome, 1)
+		return false, nil
+	}
+
+	if k := conflictingKey(s.FollowUps); k >= 0 {
+		item.Err = b.followUpError(i, k, "idempotency_key", keyReused())
+		b.metrics.settled(b.queue.Name, storage.ItemKeyReused, storage.OutcomeNone, 1)
+		return false, nil
+	}
+	k, err := r.createTargets(ctx, s.FollowUps, missing, queues, &b.queueBudget)
+	if e, ok := errors.AsType[*Error](err); ok {
+		item.Err = b.followUpError(i, k, "queue", e)
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// verifyClaim returns ItemApplied if the claim is held and its lease has not expired.
+func (b *settleBatch) verifyClaim(ctx context.Context, claim storage.HeldClaim) (storage.Renewed, error) {
+	call, cancel := b.statement(ctx)
+	defer cancel()
+	res, err := b.store.CheckClaims(call, []storage.HeldClaim{claim})
+	if err != nil {
+		return storage.Renewed{}, err
+	}
+	if res.Items[0].Status != storage.ItemApplied {
+		return res.Items[0], nil
+	}
+	// CheckClaims ignores expiry, so compare the lease with the database clock.
+	m, err := b.store.GetMessage(call, claim.Ref, false)
+	if err != nil && !errors.Is(err, storage.ErrMessageNotFound) {
+		return storage.Renewed{}, err
+	}
+	now, err := b.store.Now(call)
+	if err != nil || m.LeaseEnd.After(now) {
+		return res.Items[0], err
+	}
+	// The lease appears to have expired, but a concurrent renewal may be about to commit. Only a
+	// fenced write can decide. Renewing an expired lease changes nothing.
+	res, err = b.renewLeases(call, b.caller, []storage.Renewal{{Ref: claim.Ref, Token: claim.Token, MaxLease: b.queue.MaxLease}})
+	if err != nil {
+		return storage.Renewed{}, err
+	}
+	return res.Items[0], nil
+}
+
+// followUpError attributes e to a field of follow-up k of item i.
+func (b *settleBatch) followUpError(i, k int, field string, e *Error) error {
+	e = e.at(b.path(i) + itemPrefix("follow_ups", k) + field)
+	e.Message += "; the message was not completed and the claim is still held"
+	return e
+}
+
+func (b *settleBatch) recordFollowUps(ms []NewMessage, duplicates []bool) {
+	for i := range ms {
+		b.metrics.enqueued(ms[i].Queue, duplicates[i])
+		if ms[i].OrderingKey != "" {
+			b.keyed.Add(ms[i].QueueID)
+		}
+	}
+}

@@ -1,0 +1,93 @@
+package broker
+
+import (
+	"context"
+	"time"
+)
+
+// heartbeatQueue is the number of unsent responses at which a session stops reading (T4).
+const heartbeatQueue = 4
+
+// HeartbeatRequest renews leases in one queue. A request without renewals is a ping.
+type HeartbeatRequest struct {
+	// Sequence must be positive. The response echoes it.
+	Sequence int64
+	Queue    string
+	WorkerID string
+	Renewals []Renewal
+}
+
+// Heartbeat runs a session that responds to each request in order (T1) and signals the revocation
+// or cancellation of the claims it has renewed (T6). Ending the session changes no lease (T2).
+//
+// It returns nil after io.EOF or a reconnect signal, and an error if a request is invalid or the
+// worker stops reading. Errors from the stream are returned unchanged.
+func (s *Streams) Heartbeat(ctx context.Context, c Caller, stream Stream[HeartbeatRequest]) error {
+	s.metrics.heartbeatStreams.Inc()
+	defer s.metrics.heartbeatStreams.Dec()
+	h := s.newSession(c, heartbeatQueue, nil)
+	defer h.close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	read := h.spawn(func() error { return h.readHeartbeats(ctx, stream) })
+	sent := h.spawn(func() error { return h.sendLoop(ctx, stream.Send) })
+
+	var grace <-chan time.Time
+	aged, draining := h.reconnectTimer(), s.draining
+	for {
+		select {
+		case <-draining:
+			aged, draining, grace = nil, nil, h.askToReconnect(ctx)
+		case <-aged:
+			aged, draining, grace = nil, nil, h.askToReconnect(ctx)
+		case <-grace:
+			return nil
+		case <-h.stalled:
+			return h.slowReader()
+		case err := <-sent:
+			if err != nil {
+				return err
+			}
+			return <-read // the reader has closed sendQueue, and all responses are sent
+		}
+	}
+}
+
+func (s *session) readHeartbeats(ctx context.Context, stream Stream[HeartbeatRequest]) error {
+	defer close(s.sendQueue)
+	for {
+		req, err := receive(ctx, s, stream)
+		if err != nil {
+			return ignoreEOF(err)
+		}
+		if err := req.validate(); err != nil {
+			return err
+		}
+		size := requestBytes(req.Renewals, nil)
+		if err := s.account.admit(size); err != nil {
+			return err
+		}
+		resp, err := s.process(ctx, req.Sequence, req.Queue, req.Renewals, nil)
+		if err != nil {
+			return err
+		}
+		select {
+		case s.sendQueue <- outgoing{resp: resp, size: size}:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func (r *HeartbeatRequest) validate() error {
+	var v validator
+	if r.Sequence < 1 {
+		v.invalid("sequence", "must be at least 1; 0 is reserved for server signals")
+	}
+	if len(r.Renewals) > 0 || r.Queue != "" {
+		v.queue("queue", r.Queue)
+	}
+	v.name("worker_id", r.WorkerID)
+	v.count("renewals", len(r.Renewals))
+	return v.err()
+}

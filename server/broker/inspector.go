@@ -1,0 +1,175 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+const (
+	statsTTL = 500 * time.Millisecond
+	// statsTimeout allows for the first count of a large queue.
+	statsTimeout = 30 * time.Second
+	// maxPayloadPage is small because payloads are read before the page is trimmed to size.
+	maxPayloadPage = 50
+)
+
+// Inspector provides read-only access to messages, statistics and server information.
+type Inspector struct {
+	*env
+	store storage.Inspector
+	stats *cache[int32, storage.QueueStats]
+}
+
+// GetMessage returns a live or retained message, or fails with [ReasonMessageNotFound].
+func (in *Inspector) GetMessage(ctx context.Context, c Caller, queue, messageID string, withPayload bool) (m storage.Message, err error) {
+	defer wrapError(ctx, &err)
+	ref, err := in.resolver(c).message(ctx, queue, messageID)
+	if err != nil {
+		return m, err
+	}
+	call, cancel := in.statement(ctx)
+	defer cancel()
+	return in.store.GetMessage(call, ref, withPayload)
+}
+
+// ListRequest selects a page of one queue's messages.
+type ListRequest struct {
+	Queue  string
+	Filter Filter
+	Page   Page
+	// IncludePayload also caps the page size at 50.
+	IncludePayload bool
+}
+
+// ListMessages returns a page of messages, newest first. Any page may be short; only an empty
+// token marks the last one.
+func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) (_ []storage.Message, nextToken string, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.queue("queue", r.Queue)
+	size := v.pageSize(r.Page.Size)
+	if r.IncludePayload {
+		size = min(size, maxPayloadPage)
+	}
+	p, refs := v.filter(r.Filter)
+	var before storage.Ref
+	if r.Page.Token != "" {
+		before = v.messageID("page_token", r.Page.Token)
+	}
+	if err := v.err(); err != nil {
+		return nil, "", err
+	}
+	q, err := in.resolver(c).queue(ctx, r.Queue)
+	if err != nil {
+		return nil, "", err
+	}
+	if r.Page.Token != "" && !contains(q, before) {
+		return nil, "", InvalidField(ReasonInvalidArgument, "page_token", "belongs to another queue")
+	}
+	if !restrict(&p, q, refs) {
+		return nil, "", nil
+	}
+	p.Payload, p.Limit, p.Before = r.IncludePayload, size, before.Position
+
+	call, cancel := in.statement(ctx)
+	defer cancel()
+	res, err := in.store.ListMessages(call, p)
+	if err != nil {
+		return nil, "", err
+	}
+	var total int64
+	for i := range res.Messages {
+		if total += messageBytes(q.Name, &res.Messages[i]); i > 0 && total > in.cfg.maxResponseBytes() {
+			res.Messages, res.Next = res.Messages[:i], res.Messages[i-1].Ref.Position
+			break
+		}
+	}
+	if res.Next != 0 {
+		nextToken = wireid.Message(storage.Ref{QueueID: q.ID, Position: res.Next})
+	}
+	return res.Messages, nextToken, nil
+}
+
+// messageBytes returns an upper bound on the encoded size of a stored message.
+func messageBytes(queue string, m *storage.Message) int64 {
+	return int64(envelopeBytes + len(m.Result) + len(m.LastError) + len(m.ReasonCode) + len(m.WorkerID) + contentBytes(&NewMessage{
+		Queue: queue, Payload: m.Payload, ContentType: m.ContentType, Attributes: m.Attributes,
+		IdempotencyKey: m.IdempotencyKey, OrderingKey: m.OrderingKey, Metadata: m.Metadata,
+	}))
+}
+
+// Stats holds a queue's message counts.
+type Stats struct {
+	storage.QueueStats
+	// WaitingClaims counts only the claims on this replica.
+	WaitingClaims int
+	Now           time.Time
+}
+
+// QueueStats returns the counts that maintenance last collected, usually a few seconds ago.
+func (in *Inspector) QueueStats(ctx context.Context, c Caller, queue string) (st Stats, err error) {
+	defer wrapError(ctx, &err)
+	q, err := in.resolver(c).queue(ctx, queue)
+	if err != nil {
+		return st, err
+	}
+	if st.QueueStats, err = in.stats.get(ctx, q.ID); err != nil {
+		return st, err
+	}
+	st.WaitingClaims = in.dispatch.Waiting(q.ID)
+	err = in.clock.fill(ctx, &st.Now)
+	return st, err
+}
+
+func newStatsCache(store storage.Store, now func() time.Time) *cache[int32, storage.QueueStats] {
+	return newCache(now, statsTTL, statsTimeout, func(ctx context.Context, id int32) (storage.QueueStats, error) {
+		st, err := store.StoredStats(ctx, id)
+		if err != nil || !st.AsOf.IsZero() {
+			return st, err
+		}
+		// Maintenance has not counted this queue yet.
+		if _, err := store.Count(ctx, storage.CountParams{Queues: []int32{id}}); err != nil {
+			return st, err
+		}
+		return store.StoredStats(ctx, id)
+	})
+}
+
+// Info describes a broker and its configurable limits.
+type Info struct {
+	Version string
+	// Storage is the name of the backend, such as "postgres".
+	Storage         string
+	MaxPayloadBytes int64
+	MaxWait         time.Duration
+	Now             time.Time
+}
+
+// Info returns the broker's version and limits.
+func (in *Inspector) Info(ctx context.Context, _ Caller) (info Info, err error) {
+	defer wrapError(ctx, &err)
+	info = Info{Version: in.cfg.Version, Storage: in.cfg.Store.Capabilities().Name, MaxPayloadBytes: in.cfg.MaxPayloadBytes, MaxWait: in.cfg.MaxWait}
+	err = in.clock.fill(ctx, &info.Now)
+	return info, err
+}
+
+// TransactionSQL returns the statements that enqueue to and settle in a queue from a client
+// transaction (E12). They embed the queue's id and the payload limit. It fails with
+// [ReasonUnimplemented] if the backend does not support client transactions.
+func (in *Inspector) TransactionSQL(ctx context.Context, c Caller, queue string) (res storage.TransactionSQL, dialect string, err error) {
+	defer wrapError(ctx, &err)
+	q, err := in.resolver(c).queue(ctx, queue)
+	if err != nil {
+		return res, "", err
+	}
+	dialect = in.cfg.Store.Capabilities().Name
+	res, err = in.cfg.Store.TransactionSQL(storage.TransactionSQLParams{QueueID: q.ID, QueueName: q.Name, MaxPayloadBytes: in.cfg.MaxPayloadBytes})
+	if errors.Is(err, storage.ErrNotSupported) {
+		err = errorf(ReasonUnimplemented, "the %s backend does not support client transactions; enqueue and settle through the API", dialect)
+	}
+	return res, dialect, err
+}

@@ -1,0 +1,110 @@
+package broker
+
+import (
+	"context"
+	"strings"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Operator changes messages without a claim token.
+type Operator struct {
+	*env
+	store storage.Operator
+}
+
+// CancelRequest identifies a message by exactly one of MessageID and IdempotencyKey.
+type CancelRequest struct {
+	Queue          string
+	MessageID      string
+	IdempotencyKey string
+}
+
+// Cancel cancels a pending message, or asks the worker that holds it to stop (S14). It leaves a
+// finished message unchanged. The result has the message's state after the call.
+func (o *Operator) Cancel(ctx context.Context, c Caller, r CancelRequest) (res storage.CancelResult, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.queue("queue", r.Queue)
+	v.name("idempotency_key", r.IdempotencyKey)
+	p := storage.CancelParams{IdempotencyKey: r.IdempotencyKey}
+	if (r.MessageID == "") == (r.IdempotencyKey == "") {
+		v.invalid("target", "requires exactly one of message_id and idempotency_key")
+	} else if r.MessageID != "" {
+		p.Ref = v.messageID("message_id", r.MessageID)
+	}
+	if err := v.err(); err != nil {
+		return res, err
+	}
+	q, found, err := o.resolver(c).find(ctx, r.Queue)
+	if err != nil {
+		return res, err
+	}
+	if !found || r.MessageID != "" && !contains(q, p.Ref) {
+		return res, messageNotFound()
+	}
+	p.QueueID = q.ID
+
+	call, cancel := o.statement(ctx)
+	defer cancel()
+	began := o.now()
+	if res, err = o.store.Cancel(call, p); err != nil {
+		return res, err
+	}
+	o.clock.observe(res.Now, o.now())
+	label := "finished"
+	switch res.State {
+	case storage.StateCancelled:
+		label = "cancelled"
+		o.forgetLeases(res.Ref)
+	case storage.StateProcessing, storage.StateSettling:
+		label = "requested"
+		o.claimChanged(res.Ref)
+	default:
+	}
+	o.metrics.cancels.WithLabelValues(o.metrics.queue(q.Name).label, label).Inc()
+	if res.Ready {
+		o.announce(q.ID, began, res.Now)
+	}
+	return res, nil
+}
+
+// RevokeClaim ends a message's current claim and returns the updated message. If refund is set, the
+// attempt does not count. It fails with [ReasonMessageState] if no worker holds the message.
+func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID string, refund bool) (m storage.Message, err error) {
+	defer wrapError(ctx, &err)
+	ref, err := o.resolver(c).message(ctx, queue, messageID)
+	if err != nil {
+		return m, err
+	}
+	call, cancel := o.statement(ctx)
+	defer cancel()
+	began := o.now()
+	res, err := o.store.Revoke(call, storage.RevokeParams{Ref: ref, Refund: refund})
+	if err != nil {
+		return m, err
+	}
+	o.clock.observe(res.Now, o.now())
+	state, label := stateLabel(res.Message.State), o.metrics.queue(queue).label
+	if !res.Revoked {
+		o.metrics.revokes.WithLabelValues(label, "not_claimed").Inc()
+		why := "the message is " + state
+		if res.Message.State == storage.StateProcessing {
+			why = "the lease has already expired"
+		}
+		return m, errorf(ReasonMessageState, "no claim to revoke: %s; nothing changed", why).with("state", strings.ToUpper(state))
+	}
+	o.metrics.revokes.WithLabelValues(label, state).Inc()
+	o.forgetLeases(ref)
+	o.claimChanged(ref)
+	// Even if this message has ended, it may have unblocked its key or freed an in-flight slot.
+	o.announce(ref.QueueID, began, res.Now)
+	o.log.InfoContext(ctx, "claim revoked", "queue", queue, "message_id", messageID, "worker_id", res.WorkerID, "state", state, c.logAttr())
+	return res.Message, nil
+}
+
+// claimChanged makes every replica recheck the message's claim and signal its worker (T6).
+func (o *Operator) claimChanged(ref storage.Ref) {
+	o.leases.Changed([]storage.Ref{ref})
+	o.dispatch.AnnounceClaim(ref)
+}

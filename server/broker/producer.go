@@ -1,0 +1,150 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/batch"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// NewMessage is a message to enqueue. Only Queue is required.
+//
+// To avoid copying batches, the broker updates a []NewMessage in place: it normalizes the times and
+// overwrites QueueID, ContentHash and WireBytes. Concurrent calls must not share a slice.
+type NewMessage = storage.NewMessage
+
+// EnqueueResult has one item per message, in request order. [wireid.Message] converts an item's Ref
+// to a message id.
+type EnqueueResult = storage.EnqueueResult
+
+// Producer enqueues messages.
+type Producer struct {
+	*env
+	batcher  *batch.Batcher
+	capacity *capacity
+}
+
+// Enqueue inserts up to [MaxBatchItems] messages atomically (E9). A message whose idempotency key
+// exists with the same content is reported as a duplicate; different content fails the request with
+// [ReasonIdempotencyKeyReused]. Missing queues are created if Config.CreateQueues is set.
+func (p *Producer) Enqueue(ctx context.Context, c Caller, ms []NewMessage) (EnqueueResult, error) {
+	return p.enqueue(ctx, c, "requests", ms)
+}
+
+// EnqueueOne is like Enqueue for a single message. Field paths in its errors have no list index.
+func (p *Producer) EnqueueOne(ctx context.Context, c Caller, m NewMessage) (EnqueueResult, error) {
+	return p.enqueue(ctx, c, "", []NewMessage{m})
+}
+
+func (p *Producer) enqueue(ctx context.Context, c Caller, list string, ms []NewMessage) (res EnqueueResult, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.messages(list, ms, p.cfg.MaxPayloadBytes)
+	if err := v.err(); err != nil {
+		return res, err
+	}
+	if len(ms) == 0 {
+		err = p.clock.fill(ctx, &res.Now)
+		return res, err
+	}
+
+	queues := make(map[string]storage.Queue, 1)
+	missing, err := p.resolver(c).targets(ctx, ms, queues)
+	if err != nil {
+		return res, err
+	}
+	// Reserve capacity first, so that a request rejected by a full queue creates no other queue.
+	var held reservation
+	defer func() { p.capacity.release(held, ms, res) }()
+	if err := p.capacity.reserve(ctx, &held, queues, ms); err != nil {
+		return res, err
+	}
+	if len(missing) > 0 {
+		if err := p.createQueues(ctx, c, list, ms, missing, queues); err != nil {
+			return res, err
+		}
+		if err := p.capacity.reserve(ctx, &held, queues, ms); err != nil {
+			return res, err
+		}
+	}
+
+	if res, err = p.batcher.Enqueue(ctx, c.FairnessKey, ms); err != nil {
+		return EnqueueResult{}, err
+	}
+	for i := range res.Items {
+		if res.Items[i].Status == storage.EnqueueKeyReused {
+			return EnqueueResult{}, batchKeyReused(i, len(ms))
+		}
+	}
+	for i := range ms {
+		p.metrics.enqueued(ms[i].Queue, res.Items[i].Status == storage.EnqueueDuplicate)
+	}
+	return res, nil
+}
+
+// createQueues creates the missing queues of a batch, unless the batch is certain to be rejected.
+func (p *Producer) createQueues(ctx context.Context, c Caller, list string, ms []NewMessage, missing []int, queues map[string]storage.Queue) error {
+	if i := conflictingKey(ms); i >= 0 {
+		return batchKeyReused(i, len(ms))
+	}
+	if limit := p.cfg.QueueDefaults.MaxMessages; limit > 0 && p.cfg.CreateQueues {
+		for _, i := range missing {
+			if countFor(ms, ms[i].Queue) > limit {
+				return queueFull(ms[i].Queue, 0, limit)
+			}
+		}
+	}
+	i, err := p.resolver(c).createTargets(ctx, ms, missing, queues, new(MaxNewQueues))
+	if e, ok := errors.AsType[*Error](err); ok && e.Field != "" {
+		return e.at(itemPrefix(list, i) + e.Field)
+	}
+	return err
+}
+
+// conflictingKey returns the index of the first message that reuses an earlier message's
+// idempotency key for different content (E3), or -1.
+func conflictingKey(ms []NewMessage) int {
+	seen := map[[2]string][32]byte{}
+	for i := range ms {
+		key := [2]string{ms[i].Queue, ms[i].IdempotencyKey}
+		if hash, ok := seen[key]; ok && hash != ms[i].ContentHash { // the hash is zero without a key
+			return i
+		}
+		seen[key] = ms[i].ContentHash
+	}
+	return -1
+}
+
+func batchKeyReused(index, size int) error {
+	e := keyReused()
+	if size > 1 {
+		e.Message = fmt.Sprintf("requests[%d]: %s", index, e.Message)
+		return e.with("index", strconv.Itoa(index))
+	}
+	return e
+}
+
+// announceEnqueued schedules one wake-up per queue, for the earliest inserted message.
+func (e *env) announceEnqueued(ms []NewMessage, res EnqueueResult) {
+	e.clock.observe(res.Now, e.now())
+	earliest := map[int32]time.Time{}
+	for i, item := range res.Items {
+		if item.Status != storage.EnqueueInserted {
+			continue
+		}
+		id := ms[i].QueueID
+		if ms[i].OrderingKey != "" {
+			e.keyed.Add(id)
+		}
+		if t, ok := earliest[id]; !ok || item.ReadyTime.Before(t) {
+			earliest[id] = item.ReadyTime
+		}
+	}
+	for id, ready := range earliest {
+		e.dispatch.ReadyAt(id, ready, res.Now)
+	}
+}

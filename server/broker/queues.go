@@ -1,0 +1,162 @@
+package broker
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Queues creates, reads and configures queues. Its reads bypass the cache.
+type Queues struct{ *env }
+
+// QueueSpec describes a queue to create or update.
+type QueueSpec struct {
+	Name string
+	// Settings are the requested settings. Zero leases, CompletedRetention, backoffs and Multiplier
+	// take their values from Config.QueueDefaults, and a zero Ordering means OrderingSkipDead. Other
+	// limits are unlimited if zero.
+	Settings storage.QueueSettings
+	// HasRetry distinguishes a zero Settings.Retry, which has no jitter, from an omitted one, which
+	// takes the default jitter.
+	HasRetry bool
+	// ETag, if set, makes an update fail with ReasonETagMismatch if the queue has changed.
+	ETag string
+}
+
+// ETag returns the opaque version of a queue's settings.
+func ETag(q storage.Queue) string { return "v" + strconv.FormatInt(q.Version, 10) }
+
+// CreateQueue creates a queue. It fails with [ReasonQueueExists] or [ReasonQueueLimit].
+func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q storage.Queue, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.queue("queue", spec.Name)
+	if spec.ETag != "" {
+		v.invalid("etag", "is set by the server; leave it unset when creating a queue")
+	}
+	s := spec.withDefaults(qs.cfg.QueueDefaults)
+	v.settings(s)
+	v.qualify(0, "queue.")
+	if err := v.err(); err != nil {
+		return q, err
+	}
+	q, err = qs.resolver(c).direct(ctx, spec.Name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
+		return store.CreateQueue(ctx, spec.Name, s, qs.cfg.MaxQueues)
+	})
+	if err == nil {
+		qs.dispatch.WakeName(q.Name)
+	}
+	return q, err
+}
+
+// GetQueue returns a queue, or fails with [ReasonQueueNotFound].
+func (qs *Queues) GetQueue(ctx context.Context, c Caller, name string) (q storage.Queue, err error) {
+	defer wrapError(ctx, &err)
+	if err := validateQueue(name); err != nil {
+		return q, err
+	}
+	return qs.resolver(c).direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
+		return store.GetQueue(ctx, name)
+	})
+}
+
+// SetPaused pauses or resumes claims from a queue on all replicas. Existing leases are unaffected.
+func (qs *Queues) SetPaused(ctx context.Context, c Caller, name string, paused bool) (q storage.Queue, err error) {
+	defer wrapError(ctx, &err)
+	if err := validateQueue(name); err != nil {
+		return q, err
+	}
+	q, err = qs.resolver(c).direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
+		return store.SetPaused(ctx, name, paused)
+	})
+	if err == nil && !paused {
+		qs.dispatch.Announce(q.ID, time.Time{})
+	}
+	return q, err
+}
+
+// updateAttempts limits how often an update without an etag is tried against concurrent updates.
+const updateAttempts = 5
+
+// UpdateQueue changes the settings that mask lists by API name, such as "default_lease_ms". The
+// single entry "*" selects all settings.
+func (qs *Queues) UpdateQueue(ctx context.Context, c Caller, spec QueueSpec, mask []string) (q storage.Queue, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.queue("queue.queue", spec.Name)
+	if spec.ETag != "" {
+		version, _ := strconv.ParseInt(spec.ETag[1:], 10, 64)
+		if version < 1 || ETag(storage.Queue{Version: version}) != spec.ETag {
+			v.malformed("queue.etag")
+		}
+	}
+	setters := v.mask(mask, spec.withDefaults(qs.cfg.QueueDefaults))
+	if err := v.err(); err != nil {
+		return q, err
+	}
+
+	var old storage.Queue
+	q, err = qs.resolver(c).direct(ctx, spec.Name, func(ctx context.Context, store storage.Queues) (q storage.Queue, err error) {
+		for range updateAttempts {
+			if old, err = store.GetQueue(ctx, spec.Name); err != nil {
+				return q, err
+			}
+			if spec.ETag != "" && spec.ETag != ETag(old) {
+				return q, storage.ErrVersionMismatch
+			}
+			s := old.QueueSettings
+			for _, set := range setters {
+				set(&s)
+			}
+			v.settings(s)
+			v.qualify(0, "queue.")
+			if err := v.err(); err != nil {
+				return q, err
+			}
+			if q, err = store.UpdateQueue(ctx, spec.Name, s, old.Version); !errors.Is(err, storage.ErrVersionMismatch) {
+				break
+			}
+		}
+		return q, err
+	})
+	if err == nil && (old.Paused && !q.Paused || old.MaxInFlight != q.MaxInFlight || old.MaxClaimsPerSecond != q.MaxClaimsPerSecond) {
+		qs.dispatch.Announce(q.ID, time.Time{})
+	}
+	return q, err
+}
+
+// Page selects a page of a list.
+type Page struct {
+	// Size defaults to 100 and is capped at 1000.
+	Size int
+	// Token is the value returned with the previous page, or empty for the first page.
+	Token string
+}
+
+// ListQueues returns a page of queues in bytewise name order. The token is empty on the last page.
+func (qs *Queues) ListQueues(ctx context.Context, c Caller, p Page) (_ []storage.Queue, nextToken string, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	size := v.pageSize(p.Size)
+	after, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(p.Token, "q"))
+	if p.Token != "" && (queuePageToken(string(after)) != p.Token || validateQueue(string(after)) != nil) {
+		v.malformed("page_token")
+	}
+	if err := v.err(); err != nil {
+		return nil, "", err
+	}
+	list, err := qs.resolver(c).list(ctx, string(after), size+1) // the extra row reveals a next page
+	if len(list) > size {
+		return list[:size], queuePageToken(list[size-1].Name), err
+	}
+	return list, "", err
+}
+
+func queuePageToken(name string) string {
+	return "q" + base64.RawURLEncoding.EncodeToString([]byte(name))
+}

@@ -1,0 +1,143 @@
+package broker
+
+import (
+	"context"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/lease"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Renewal resets the end of a lease to Lease from now (R1). Zero repeats the previous length.
+type Renewal struct {
+	Claim ClaimRef
+	Lease time.Duration
+}
+
+// Renewed is the result of one Renewal.
+type Renewed struct {
+	Claim ClaimRef
+	// Err is an *Error if the lease was not renewed. The fields below are then unset.
+	Err error
+	// LeaseEnd is in database time. Remaining is a lower bound on the time left until then.
+	LeaseEnd  time.Time
+	Remaining time.Duration
+	// CancelRequested reports that the worker should stop processing the message (S14).
+	CancelRequested bool
+}
+
+// RenewResult has one item per renewal, in request order.
+type RenewResult struct {
+	Items []Renewed
+	Now   time.Time
+}
+
+// Renew renews up to [MaxBatchItems] leases in one queue. Items succeed or fail independently (R5),
+// so check each item's Err.
+func (w *Worker) Renew(ctx context.Context, c Caller, queue string, rs []Renewal) (res RenewResult, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.queue("queue", queue)
+	v.count("items", len(rs))
+	if err := v.err(); err != nil {
+		return res, err
+	}
+	if res, err = w.renew(ctx, c, queue, rs, nil); err == nil {
+		err = w.clock.fill(ctx, &res.Now)
+	}
+	return res, err
+}
+
+// renew renews leases and, if watch is not nil, subscribes it to their signals (T6). The result
+// has an item for every renewal even if the whole request fails.
+func (w *Worker) renew(ctx context.Context, c Caller, queue string, rs []Renewal, watch *lease.Watch) (RenewResult, error) {
+	if len(rs) == 0 {
+		return RenewResult{}, nil
+	}
+	out := RenewResult{Items: make([]Renewed, len(rs))}
+	for i := range rs {
+		out.Items[i].Claim = rs[i].Claim
+	}
+	q, _, err := w.resolver(c).find(ctx, queue)
+	if err != nil {
+		return out, err
+	}
+	valid := make([]storage.Renewal, 0, len(rs))
+	for i := range rs {
+		r, err := parseRenewal(q, rs[i])
+		if out.Items[i].Err = err; err == nil {
+			valid = append(valid, r)
+		}
+	}
+	if len(valid) == 0 {
+		return out, nil
+	}
+
+	sent := w.now()
+	watch.BeforeRenew(valid)
+	res, err := w.renewLeases(ctx, c, valid)
+	watch.AfterRenew(valid, res, err)
+	if err != nil {
+		return out, err
+	}
+	out.Now = res.Now
+	clock, next := res.Now.Add(w.now().Sub(sent)), 0
+	for i := range out.Items {
+		item := &out.Items[i]
+		if item.Err != nil {
+			continue
+		}
+		r := &res.Items[next]
+		next++
+		if item.Err = itemError(r.Status, r.Cause, r.Outcome); item.Err != nil {
+			w.metrics.renewalsLost.Inc()
+			continue
+		}
+		w.metrics.renewalsOK.Inc()
+		item.LeaseEnd, item.Remaining, item.CancelRequested = r.LeaseEnd, max(0, r.LeaseEnd.Sub(clock)), r.CancelRequested
+	}
+	return out, nil
+}
+
+func parseRenewal(q storage.Queue, r Renewal) (storage.Renewal, error) {
+	var v validator
+	ref, token := v.claim(r.Claim)
+	v.lease("lease_ms", r.Lease)
+	if err := v.err(); err != nil {
+		return storage.Renewal{}, err
+	}
+	if !contains(q, ref) {
+		return storage.Renewal{}, messageNotFound()
+	}
+	return storage.Renewal{Ref: ref, Token: token, Lease: r.Lease, MaxLease: q.MaxLease}, checkLease(q, "lease_ms", r.Lease)
+}
+
+// renewLeases renews leases in storage and updates this replica's record of them.
+func (w *Worker) renewLeases(ctx context.Context, c Caller, items []storage.Renewal) (storage.RenewResult, error) {
+	res, err := w.batcher.Renew(ctx, c.FairnessKey, items)
+	if err != nil {
+		return res, err
+	}
+	for i, r := range res.Items {
+		switch ref := items[i].Ref; r.Status {
+		case storage.ItemApplied:
+			w.dispatch.Renewed(ref, r, res.Now)
+		case storage.ItemSettled, storage.ItemNotFound:
+			w.forgetLeases(ref)
+		default:
+		}
+	}
+	return res, nil
+}
+
+// forgetLeases stops tracking leases that are known to have ended.
+func (e *env) forgetLeases(refs ...storage.Ref) {
+	positions := make([]int64, 0, len(refs))
+	for i, ref := range refs {
+		positions = append(positions, ref.Position)
+		if i+1 == len(refs) || refs[i+1].QueueID != ref.QueueID {
+			e.dispatch.Settled(ref.QueueID, positions...)
+			positions = positions[:0]
+		}
+	}
+}

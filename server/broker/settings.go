@@ -1,0 +1,120 @@
+package broker
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Bounds on queue settings.
+const (
+	leaseFloor     = time.Millisecond
+	leaseCeiling   = 7 * 24 * time.Hour
+	retentionFloor = 10 * time.Minute
+	maxMultiplier  = 10
+	minClaimRate   = 1e-5 // about one claim a day
+	maxClaimRate   = 1e6
+)
+
+func (spec QueueSpec) withDefaults(d storage.QueueSettings) storage.QueueSettings {
+	s := spec.Settings
+	s.DefaultLease = cmp.Or(s.DefaultLease, d.DefaultLease)
+	s.MinLease = cmp.Or(s.MinLease, d.MinLease)
+	s.MaxLease = cmp.Or(s.MaxLease, d.MaxLease)
+	s.CompletedRetention = cmp.Or(s.CompletedRetention, d.CompletedRetention)
+	s.Ordering = cmp.Or(s.Ordering, storage.OrderingSkipDead)
+	if !spec.HasRetry && s.Retry == (storage.RetryPolicy{}) {
+		s.Retry = d.Retry
+	}
+	// A default backoff yields to the other bound if that was given and is valid.
+	s.Retry.Max = cmp.Or(s.Retry.Max, max(d.Retry.Max, min(s.Retry.Min, maxDelay)))
+	s.Retry.Min = cmp.Or(s.Retry.Min, min(d.Retry.Min, max(s.Retry.Max, 0)))
+	s.Retry.Multiplier = cmp.Or(s.Retry.Multiplier, d.Retry.Multiplier)
+	return s
+}
+
+// settings validates queue settings after defaults have been applied.
+func (v *validator) settings(s storage.QueueSettings) {
+	start := len(v.violations)
+	v.delay("default_lease_ms", s.DefaultLease)
+	v.delay("min_lease_ms", s.MinLease)
+	v.delay("max_lease_ms", s.MaxLease)
+	v.delay("retry_policy.min_backoff_ms", s.Retry.Min)
+	v.delay("retry_policy.max_backoff_ms", s.Retry.Max)
+	v.delay("completed_retention_ms", s.CompletedRetention)
+	v.delay("dead_retention_ms", s.DeadRetention)
+	if len(v.violations) > start {
+		return // comparisons with an invalid duration would blame valid fields
+	}
+	if s.MinLease < leaseFloor || s.MinLease > s.MaxLease {
+		v.invalid("min_lease_ms", "is %d; it must be between 1 and max_lease_ms (%d)", s.MinLease.Milliseconds(), s.MaxLease.Milliseconds())
+	}
+	if s.MaxLease > leaseCeiling {
+		v.invalid("max_lease_ms", "is %d; it must not exceed 7 days", s.MaxLease.Milliseconds())
+	}
+	if s.DefaultLease < s.MinLease || s.DefaultLease > s.MaxLease {
+		v.invalid("default_lease_ms", "is %d; it must be between min_lease_ms (%d) and max_lease_ms (%d)",
+			s.DefaultLease.Milliseconds(), s.MinLease.Milliseconds(), s.MaxLease.Milliseconds())
+	}
+	v.nonNegative("max_attempts", int64(s.MaxAttempts))
+	if s.Retry.Min > s.Retry.Max {
+		v.invalid("retry_policy.min_backoff_ms", "is %d; it must not exceed max_backoff_ms (%d)", s.Retry.Min.Milliseconds(), s.Retry.Max.Milliseconds())
+	}
+	v.between("retry_policy.multiplier", s.Retry.Multiplier, 1, maxMultiplier)
+	v.between("retry_policy.jitter", s.Retry.Jitter, 0, 1)
+	if s.Ordering != storage.OrderingSkipDead && s.Ordering != storage.OrderingBlockOnDead {
+		v.invalid("ordering_mode", "must be SKIP_DEAD or BLOCK_ON_DEAD")
+	}
+	if s.CompletedRetention < retentionFloor {
+		v.invalid("completed_retention_ms", "is %d; it must be at least 10 minutes", s.CompletedRetention.Milliseconds())
+	}
+	v.nonNegative("max_in_flight", int64(s.MaxInFlight))
+	if s.MaxClaimsPerSecond != 0 {
+		v.between("max_claims_per_second", s.MaxClaimsPerSecond, minClaimRate, maxClaimRate)
+	}
+	v.nonNegative("max_messages", s.MaxMessages)
+}
+
+func (v *validator) between(field string, x, low, high float64) {
+	if math.IsNaN(x) || x < low || x > high {
+		v.invalid(field, "is %g; it must be between %g and %g", x, low, high)
+	}
+}
+
+// mask returns, for each path of an update mask, a function that copies that setting from src.
+func (v *validator) mask(paths []string, src storage.QueueSettings) []func(*storage.QueueSettings) {
+	type settings = storage.QueueSettings
+	all := map[string]func(*settings){
+		"paused":                 func(s *settings) { s.Paused = src.Paused },
+		"default_lease_ms":       func(s *settings) { s.DefaultLease = src.DefaultLease },
+		"min_lease_ms":           func(s *settings) { s.MinLease = src.MinLease },
+		"max_lease_ms":           func(s *settings) { s.MaxLease = src.MaxLease },
+		"max_attempts":           func(s *settings) { s.MaxAttempts = src.MaxAttempts },
+		"retry_policy":           func(s *settings) { s.Retry = src.Retry },
+		"max_in_flight":          func(s *settings) { s.MaxInFlight = src.MaxInFlight },
+		"max_claims_per_second":  func(s *settings) { s.MaxClaimsPerSecond = src.MaxClaimsPerSecond },
+		"ordering_mode":          func(s *settings) { s.Ordering = src.Ordering },
+		"completed_retention_ms": func(s *settings) { s.CompletedRetention = src.CompletedRetention },
+		"dead_retention_ms":      func(s *settings) { s.DeadRetention = src.DeadRetention },
+		"max_messages":           func(s *settings) { s.MaxMessages = src.MaxMessages },
+	}
+	if slices.Equal(paths, []string{"*"}) {
+		return slices.Collect(maps.Values(all))
+	}
+	if len(paths) == 0 {
+		v.invalid("update_mask", `is empty; list the fields to change, or "*" for all`)
+	}
+	v.count("update_mask.paths", len(paths))
+	setters := make([]func(*settings), len(paths))
+	for i, path := range paths {
+		if setters[i] = all[path]; setters[i] == nil {
+			v.invalid(fmt.Sprintf("update_mask.paths[%d]", i), "is not an updatable field; use one of %v", slices.Sorted(maps.Keys(all)))
+		}
+	}
+	return setters
+}

@@ -1,0 +1,281 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Settlement ends a claim. Setting a field that does not apply to its Action is an error.
+type Settlement struct {
+	Queue string
+	Claim ClaimRef
+	// Action is ActionComplete, ActionRetry, ActionDeadLetter or ActionRelease.
+	Action storage.Action
+	// Delay postpones the next delivery after a retry or release. A retry without a Delay follows
+	// the queue's retry policy, unless HasDelay is set to request an immediate retry.
+	Delay    time.Duration
+	HasDelay bool
+	// Error describes the failure behind a retry or dead-letter. It is truncated to 2000 bytes.
+	Error string
+	// ReasonCode is an application-defined category for a dead-letter.
+	ReasonCode string
+	// Result is stored with a completed message.
+	Result []byte
+	// FollowUps are enqueued in the same transaction as a completion (S10).
+	FollowUps []NewMessage
+}
+
+// Settled is the result of one Settlement.
+type Settled struct {
+	storage.Settled
+	Claim ClaimRef
+	// Err is an *Error if the settlement was rejected. Retrying a successful settlement succeeds
+	// with Status ItemAlreadySettled (S5).
+	Err error
+}
+
+// SettleResult has one item per settlement, in request order.
+type SettleResult struct {
+	Items []Settled
+	Now   time.Time
+}
+
+// Settle applies up to [MaxBatchItems] settlements. Items succeed or fail independently (S11), so
+// check each item's Err.
+func (w *Worker) Settle(ctx context.Context, c Caller, ss []Settlement) (res SettleResult, err error) {
+	defer wrapError(ctx, &err)
+	var v validator
+	v.settlementCounts("items", ss)
+	if err := v.err(); err != nil {
+		return res, err
+	}
+	if res, err = w.settle(ctx, c, "items", ss); err == nil {
+		err = w.clock.fill(ctx, &res.Now)
+	}
+	return res, err
+}
+
+// SettleOne applies one settlement and returns its result and the database time. It returns a
+// rejection, such as [ReasonClaimLost], as its error.
+func (w *Worker) SettleOne(ctx context.Context, c Caller, s Settlement) (_ storage.Settled, now time.Time, err error) {
+	defer wrapError(ctx, &err)
+	res, err := w.settle(ctx, c, "", []Settlement{s})
+	return res.Items[0].Settled, res.Now, cmp.Or(err, res.Items[0].Err)
+}
+
+func (v *validator) settlementCounts(list string, ss []Settlement) {
+	v.count(list, len(ss))
+	n := 0
+	for i := range ss {
+		n += len(ss[i].FollowUps)
+	}
+	if n > MaxBatchItems {
+		v.invalid(list, "have %d follow_ups in total; at most %d are allowed in one request", n, MaxBatchItems)
+	}
+}
+
+func (v *validator) settlement(s *Settlement, maxPayload int64) storage.Settlement {
+	out := storage.Settlement{Action: s.Action, Delay: s.Delay, ReasonCode: s.ReasonCode, Result: s.Result, FollowUps: s.FollowUps}
+	if actionName(s.Action) == "" {
+		v.invalid("action", "is required; set one of complete, retry, dead_letter or release")
+		return out
+	}
+	v.queue("queue", s.Queue)
+	out.Ref, out.Token = v.claim(s.Claim)
+	v.payload("result", s.Result, maxPayload)
+	v.messages("follow_ups", s.FollowUps, maxPayload)
+	v.delay("delay_ms", s.Delay)
+	v.name("reason_code", s.ReasonCode)
+	out.Error = v.errorText(s.Error)
+	out.HasDelay = s.HasDelay || s.Delay != 0 || s.Action == storage.ActionRelease
+
+	only := func(field string, set bool, actions ...storage.Action) {
+		if set && !slices.Contains(actions, s.Action) {
+			v.invalid(field, "does not apply to %s; leave it unset", actionName(s.Action))
+		}
+	}
+	only("result", len(s.Result) > 0, storage.ActionComplete)
+	only("follow_ups", len(s.FollowUps) > 0, storage.ActionComplete)
+	only("delay_ms", out.HasDelay, storage.ActionRetry, storage.ActionRelease)
+	only("error", s.Error != "", storage.ActionRetry, storage.ActionDeadLetter)
+	only("reason_code", s.ReasonCode != "", storage.ActionDeadLetter)
+	return out
+}
+
+// actionName returns the API name of an action, or "" if a worker may not request it.
+func actionName(a storage.Action) string {
+	switch a {
+	case storage.ActionComplete:
+		return "complete"
+	case storage.ActionRetry:
+		return "retry"
+	case storage.ActionDeadLetter:
+		return "dead_letter"
+	case storage.ActionRelease:
+		return "release"
+	default:
+		return ""
+	}
+}
+
+// settleBatch is the state of one settle request.
+type settleBatch struct {
+	*Worker
+	caller Caller
+	list   string // name of the list in field paths
+	in     []Settlement
+	out    SettleResult
+	// pending holds the items for the next storage call; pending[k] came from in[index[k]].
+	pending []storage.Settlement
+	index   []int
+	// postponed lists the items whose claim can be checked only after pending has been applied.
+	postponed []int
+	// queue is the previous item's queue. limited lists the queues that have max_in_flight.
+	queue   storage.Queue
+	limited []int32
+	// queueBudget is the number of queues that the request may still create.
+	queueBudget int
+}
+
+// settle returns an item for every settlement even if the whole request fails.
+func (w *Worker) settle(ctx context.Context, c Caller, list string, ss []Settlement) (SettleResult, error) {
+	b := settleBatch{
+		Worker: w, caller: c, list: list, in: ss, out: SettleResult{Items: make([]Settled, len(ss))},
+		pending: make([]storage.Settlement, 0, len(ss)), index: make([]int, 0, len(ss)), queueBudget: MaxNewQueues,
+	}
+	for i := range ss {
+		b.out.Items[i].Claim = ss[i].Claim
+	}
+	for i := range ss {
+		if err := b.add(ctx, i); err != nil {
+			return b.out, err
+		}
+	}
+	if err := b.flush(ctx); err != nil {
+		return b.out, err
+	}
+	for _, i := range b.postponed {
+		// Other items have committed, so a failure here must not fail the whole request.
+		if err := cmp.Or(b.add(ctx, i), b.flush(ctx)); err != nil {
+			b.out.Items[i].Err = AsError(err)
+		}
+	}
+	return b.out, nil
+}
+
+// path returns the prefix of item i's field paths.
+func (b *settleBatch) path(i int) string {
+	if action := actionName(b.in[i].Action); b.list != "" && action != "" {
+		return itemPrefix(b.list, i) + action + "."
+	}
+	return itemPrefix(b.list, i)
+}
+
+// add validates item i and appends it to pending, or records its rejection in the result. It
+// returns an error only if storage fails.
+func (b *settleBatch) add(ctx context.Context, i int) (err error) {
+	var v validator
+	s := v.settlement(&b.in[i], b.cfg.MaxPayloadBytes)
+	if len(v.violations) > 0 {
+		v.qualify(0, b.path(i))
+		b.out.Items[i].Err = v.err()
+		return nil
+	}
+	if name := b.in[i].Queue; name != b.queue.Name {
+		if b.queue, _, err = b.resolver(b.caller).find(ctx, name); err != nil {
+			return err
+		}
+		if b.queue.MaxInFlight > 0 && !slices.Contains(b.limited, b.queue.ID) {
+			b.limited = append(b.limited, b.queue.ID)
+		}
+	}
+	if !contains(b.queue, s.Ref) {
+		b.out.Items[i].Err = messageNotFound()
+		return nil
+	}
+	if len(s.FollowUps) > 0 {
+		if ok, err := b.resolveFollowUps(ctx, i, &s); !ok {
+			return err
+		}
+	}
+	b.pending, b.index = append(b.pending, s), append(b.index, i)
+	return nil
+}
+
+// flush applies the pending settlements and records their results.
+func (b *settleBatch) flush(ctx context.Context) error {
+	sent, index := b.pending, b.index
+	if len(sent) == 0 {
+		return nil
+	}
+	b.pending, b.index = nil, nil
+	results, now, err := b.batcher.Settle(ctx, b.caller.FairnessKey, sent)
+	if err != nil {
+		return err
+	}
+	b.out.Now = now
+	run := 0
+	for k := range results {
+		r, i := &results[k], index[k]
+		item := &b.out.Items[i]
+		if item.Settled = *r; r.Status == storage.ItemKeyReused {
+			item.Err = b.followUpError(i, r.KeyReused, "idempotency_key", keyReused())
+		} else {
+			item.Err = itemError(r.Status, r.Cause, r.Outcome)
+		}
+		if r.Status == storage.ItemApplied {
+			b.recordFollowUps(sent[k].FollowUps, r.Duplicates)
+		}
+		// Count consecutive equal results together, to avoid taking locks for every item.
+		id := sent[k].Ref.QueueID
+		if run++; k+1 < len(results) && sent[k+1].Ref.QueueID == id && results[k+1].Status == r.Status && results[k+1].Outcome == r.Outcome {
+			continue
+		}
+		b.metrics.settled(b.in[i].Queue, r.Status, r.Outcome, run)
+		if r.Status == storage.ItemApplied && !redelivers(r.Outcome) {
+			b.capacity.finished(id, now, int64(run))
+		}
+		run = 0
+	}
+	b.announceSettled(sent, results, now)
+	return nil
+}
+
+// announceSettled stops tracking the settled leases and wakes the claims that can now proceed.
+func (b *settleBatch) announceSettled(sent []storage.Settlement, results []storage.Settled, now time.Time) {
+	ended, decided := make([]storage.Ref, 0, len(sent)), make([]storage.HeldClaim, 0, len(sent))
+	for k := range results {
+		s, status := &sent[k], results[k].Status
+		if status != storage.ItemUnknown && status != storage.ItemKeyReused {
+			decided = append(decided, storage.HeldClaim{Ref: s.Ref, Token: s.Token})
+		}
+		if status == storage.ItemApplied || status == storage.ItemSettled || status == storage.ItemNotFound {
+			ended = append(ended, s.Ref)
+		}
+	}
+	b.forgetLeases(ended...)
+	b.leases.Unwatch(decided)
+
+	var freed []int32
+	for k := range results {
+		r, id := &results[k], sent[k].Ref.QueueID
+		if r.Status != storage.ItemApplied {
+			continue
+		}
+		if redelivers(r.Outcome) {
+			b.dispatch.ReadyAt(id, r.AvailableTime, now)
+		}
+		if slices.Contains(b.limited, id) && !slices.Contains(freed, id) {
+			freed = append(freed, id)
+			b.dispatch.Freed(id)
+		}
+	}
+}
+
+func redelivers(o storage.Outcome) bool {
+	return o == storage.OutcomeRetried || o == storage.OutcomeReleased
+}

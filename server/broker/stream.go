@@ -1,0 +1,222 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/lease"
+)
+
+const (
+	// sendTimeout is how long one Send may block before its stream is closed (T4).
+	sendTimeout = 10 * time.Second
+	// reconnectGrace is how long a stream stays usable after the worker is asked to reconnect (T5).
+	reconnectGrace = 2 * time.Second
+)
+
+// ErrDisconnected is the error that a [Stream] returns, or wraps, when its connection is lost.
+var ErrDisconnected = errors.New("worker disconnected")
+
+// Stream connects a session to a worker. One goroutine calls Recv and another calls Send. Either
+// may still be blocked when the session returns, and the caller must then unblock it.
+type Stream[Request any] interface {
+	// Recv returns the next request, or io.EOF after the last. The session takes ownership of it.
+	Recv() (*Request, error)
+	// Send delivers a response. It must return an error if the response was not handed over.
+	Send(*StreamResponse) error
+}
+
+// StreamResponse is a response to a request or, if Sequence is zero, a delivery or signal.
+type StreamResponse struct {
+	Sequence    int64
+	Renewed     RenewResult
+	Settled     []Settled
+	Deliveries  ClaimResult
+	Revocations []Revocation
+	// Draining asks the worker to open a new stream. This one ends two seconds later.
+	Draining bool
+	// Now is zero if the database is unreachable.
+	Now time.Time
+}
+
+// Revocation identifies a claim by Ref and Token. If Lost is set, the claim has ended; otherwise
+// its message was cancelled and the worker should stop (T6).
+type Revocation = lease.Revocation
+
+// Streams runs Work and Heartbeat sessions. See docs/reference/work-stream.md for the protocol.
+type Streams struct {
+	*env
+	worker *Worker
+	memory *streamMemory
+
+	sendTimeout, claimRetryTimeout time.Duration
+}
+
+// session holds the state common to Work and Heartbeat sessions.
+type session struct {
+	*Streams
+	caller Caller
+	// watch tracks the claims that were delivered or renewed on this stream.
+	watch     *lease.Watch
+	account   *streamAccount
+	sendQueue chan outgoing
+	// drainSignal bypasses sendQueue, so that the supervising goroutine never blocks on it.
+	drainSignal chan *StreamResponse
+	// stalled is closed when a Send exceeds sendTimeout, and senderDone when sendLoop returns.
+	stalled, senderDone chan struct{}
+}
+
+type outgoing struct {
+	resp *StreamResponse
+	size int64        // bytes to release from the account after the Send
+	sent chan<- error // optional; must be buffered
+}
+
+func (s *Streams) newSession(c Caller, queueLen int, claimEnded chan<- struct{}) *session {
+	return &session{
+		Streams: s, caller: c, watch: s.leases.Watch(claimEnded), account: s.memory.open(c.FairnessKey),
+		sendQueue: make(chan outgoing, queueLen), drainSignal: make(chan *StreamResponse, 1),
+		stalled: make(chan struct{}), senderDone: make(chan struct{}),
+	}
+}
+
+func (s *session) close() {
+	s.account.close()
+	s.watch.Close()
+}
+
+// spawn runs f in a goroutine and delivers its result, converting a panic to an error.
+func (s *session) spawn(f func() error) <-chan error {
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		defer func() { done <- err }()
+		defer s.catch(&err)
+		err = f()
+	}()
+	return done
+}
+
+// sendLoop sends responses and signals until sendQueue is closed, ctx ends or a send fails.
+func (s *session) sendLoop(ctx context.Context, send func(*StreamResponse) error) error {
+	defer close(s.senderDone)
+	timeout := time.AfterFunc(s.sendTimeout, sync.OnceFunc(func() { close(s.stalled) }))
+	defer timeout.Stop()
+	for {
+		timeout.Stop()
+		var next outgoing
+		select {
+		case next.resp = <-s.drainSignal:
+		case <-s.watch.Ready():
+			rs, now := s.watch.Revocations()
+			if len(rs) == 0 {
+				continue
+			}
+			for _, r := range rs {
+				s.metrics.signalled(r.Lost)
+			}
+			next.resp = &StreamResponse{Revocations: rs, Now: now}
+		case next = <-s.sendQueue:
+			if next.resp == nil {
+				return nil
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		timeout.Reset(s.sendTimeout)
+		err := func() (err error) {
+			defer s.catch(&err)
+			return send(next.resp)
+		}()
+		s.account.release(next.size)
+		if next.sent != nil {
+			next.sent <- err
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// sendAndWait returns nil once resp has been sent. It requires an unbuffered sendQueue.
+func (s *session) sendAndWait(ctx context.Context, resp *StreamResponse) error {
+	sent := make(chan error, 1)
+	select {
+	case s.sendQueue <- outgoing{resp: resp, sent: sent}:
+		return <-sent
+	case <-s.senderDone:
+		return ErrDisconnected
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// reconnectTimer fires at the caller's ReconnectAt, or never if that is not set.
+func (s *session) reconnectTimer() <-chan time.Time {
+	if s.caller.ReconnectAt.IsZero() {
+		return nil
+	}
+	return time.After(s.caller.ReconnectAt.Sub(s.now()))
+}
+
+// askToReconnect sends the draining signal. The returned channel fires when the session must end.
+func (s *session) askToReconnect(ctx context.Context) <-chan time.Time {
+	resp := &StreamResponse{Draining: true}
+	_ = s.clock.fill(ctx, &resp.Now) // the signal is sent even without a time
+	s.drainSignal <- resp
+	return time.After(reconnectGrace)
+}
+
+// slowReader counts a stalled stream and returns the error that ends it.
+func (s *session) slowReader() error {
+	s.metrics.slowStreams.Inc()
+	return errorf(ReasonTooManyWaiters, "stream closed: the client did not read a response for %v; open a new stream and keep reading it", s.sendTimeout)
+}
+
+// process applies one request, renewals first because they are urgent. A storage failure is
+// reported on each item and does not end the stream, because the claims may still be held.
+func (s *session) process(ctx context.Context, sequence int64, queue string, rs []Renewal, ss []Settlement) (_ *StreamResponse, err error) {
+	defer s.catch(&err)
+	renewed, err := s.worker.renew(ctx, s.caller, queue, rs, s.watch)
+	if err != nil {
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		failure := AsError(err)
+		for i := range renewed.Items {
+			renewed.Items[i].Err = failure
+		}
+	}
+	settled, err := s.worker.settle(ctx, s.caller, "settlements", ss)
+	if err != nil {
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		failure := AsError(err)
+		for i := range settled.Items {
+			settled.Items[i].Err = failure
+		}
+	}
+	resp := &StreamResponse{Sequence: sequence, Renewed: renewed, Settled: settled.Items, Now: cmp.Or(settled.Now, renewed.Now)}
+	_ = s.clock.fill(ctx, &resp.Now) // pings get a response while the database is down
+	return resp, nil
+}
+
+// receive waits until the stream memory limit allows another request, and then reads one.
+func receive[R any](ctx context.Context, s *session, stream Stream[R]) (*R, error) {
+	if err := s.account.wait(ctx); err != nil {
+		return nil, err
+	}
+	return stream.Recv()
+}
+
+func ignoreEOF(err error) error {
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}

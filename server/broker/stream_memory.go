@@ -1,0 +1,152 @@
+package broker
+
+import (
+	"context"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// Estimated memory overhead of one item with its result, and of one request in progress.
+	itemOverhead, requestOverhead = 1 << 10, 4 << 10
+	// smallRequest is the size up to which a request is always admitted. The transport buffers
+	// about this much per stream anyway.
+	smallRequest = 256 << 10
+)
+
+// streamMemory limits the memory held by the pending requests and deliveries of all streams.
+//
+// At half the limit, sessions stop reading and claiming, which applies backpressure to workers. The
+// other half is for sessions already blocked in Recv, whose next request has an unknown size. A
+// large request that exceeds the full limit ends its stream. Each fairness key gets half of both
+// thresholds.
+type streamMemory struct {
+	limit int64
+	gauge prometheus.Gauge
+
+	mu    sync.Mutex
+	used  int64
+	byKey map[any]int64
+	freed chan struct{} // closed when memory is released; nil if no session is waiting
+}
+
+func newStreamMemory(limit int64, gauge prometheus.Gauge) *streamMemory {
+	return &streamMemory{limit: limit, gauge: gauge, byKey: map[any]int64{}}
+}
+
+// streamAccount is one stream's share of a streamMemory, whose mutex guards it.
+type streamAccount struct {
+	pool   *streamMemory
+	key    any
+	used   int64
+	closed bool
+}
+
+func (m *streamMemory) open(key any) *streamAccount { return &streamAccount{pool: m, key: key} }
+
+// wait blocks until usage is below the backpressure threshold or ctx ends.
+func (a *streamAccount) wait(ctx context.Context) error {
+	for m := a.pool; ; {
+		m.mu.Lock()
+		if a.hasRoomLocked() {
+			m.mu.Unlock()
+			return nil
+		}
+		if m.freed == nil {
+			m.freed = make(chan struct{})
+		}
+		freed := m.freed
+		m.mu.Unlock()
+		select {
+		case <-freed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func (a *streamAccount) hasRoomLocked() bool {
+	return a.pool.used < max(1, a.pool.limit/2) && a.pool.byKey[a.key] < max(1, a.pool.limit/4)
+}
+
+// admit acquires n bytes for a received request or rejects it. Below the backpressure threshold it
+// admits a request of any size.
+func (a *streamAccount) admit(n int64) error {
+	m := a.pool
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if n > smallRequest && !a.hasRoomLocked() && (m.used+n > m.limit || m.byKey[a.key]+n > m.limit/2) {
+		return errorf(ReasonTooManyWaiters, "stream memory limit reached; this request (about %d bytes) was not applied; "+
+			"resend it on a new stream, send smaller requests or raise --max-stream-bytes", n)
+	}
+	a.addLocked(n)
+	return nil
+}
+
+func (a *streamAccount) acquire(n int64) {
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	a.addLocked(n)
+}
+
+func (a *streamAccount) release(n int64) {
+	if n != 0 {
+		a.acquire(-n)
+	}
+}
+
+// close releases everything. Later changes to the account are ignored.
+func (a *streamAccount) close() {
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	a.addLocked(-a.used)
+	a.closed = true
+}
+
+func (a *streamAccount) addLocked(n int64) {
+	if n == 0 || a.closed {
+		return
+	}
+	m := a.pool
+	a.used += n
+	m.used += n
+	if m.byKey[a.key] += n; m.byKey[a.key] == 0 {
+		delete(m.byKey, a.key)
+	}
+	m.gauge.Set(float64(m.used))
+	if n < 0 && m.freed != nil {
+		close(m.freed)
+		m.freed = nil
+	}
+}
+
+// requestBytes estimates the memory that a request holds until its response is sent.
+func requestBytes(rs []Renewal, ss []Settlement) int64 {
+	if len(rs)+len(ss) == 0 {
+		return 0
+	}
+	n := requestOverhead + (len(rs)+len(ss))*itemOverhead
+	for i := range rs {
+		n += len(rs[i].Claim.MessageID) + len(rs[i].Claim.Token)
+	}
+	for i := range ss {
+		s := &ss[i]
+		n += len(s.Queue) + len(s.Claim.MessageID) + len(s.Claim.Token) + len(s.Error) + len(s.ReasonCode) + len(s.Result)
+		for k := range s.FollowUps {
+			n += contentBytes(&s.FollowUps[k])
+		}
+	}
+	return int64(n)
+}
+
+// deliveryBytes estimates the memory that messages hold until they are sent.
+func deliveryBytes(ms []storage.Claimed) int64 {
+	n := len(ms) * itemOverhead
+	for i := range ms {
+		n += len(ms[i].Message.Payload)
+	}
+	return int64(n)
+}

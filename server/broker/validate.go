@@ -1,0 +1,293 @@
+package broker
+
+import (
+	"cmp"
+	"encoding/hex"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+// Request limits. They are the same on every backend (E11).
+const (
+	// MaxNameBytes limits queue names, keys, worker ids, content types and reason codes.
+	MaxNameBytes = 255
+	// MaxAttributes limits the number of attributes of one message.
+	MaxAttributes = 64
+	// MaxAttributeBytes limits the total size of one message's attribute keys and values.
+	MaxAttributeBytes = 64 << 10
+	// MaxMetadataBytes limits the encoded size of one message's metadata.
+	MaxMetadataBytes = 4 << 10
+	// MaxBatchItems limits each list in a request, and a request's follow-ups in total.
+	MaxBatchItems = 1000
+	// MaxClaimMessages limits the messages returned by one claim.
+	MaxClaimMessages = 1000
+	// MaxNewQueues limits the queues that one request may create implicitly.
+	MaxNewQueues = 100
+)
+
+const (
+	maxErrorBytes = 2000
+	// maxDelay and maxUnixTime (the start of 2200) keep time arithmetic in range on every backend.
+	maxDelay    = 10 * 365 * 24 * time.Hour
+	maxUnixTime = 7_258_118_400
+	// maxViolations keeps an error small enough for response headers.
+	maxViolations   = 20
+	defaultPageSize = 100
+	maxPageSize     = 1000
+)
+
+// validator collects the violations of one request or item. It allocates nothing for valid input.
+type validator struct {
+	violations []Violation
+}
+
+func (v *validator) invalid(field, format string, args ...any) {
+	v.reject(ReasonInvalidArgument, field, format, args...)
+}
+
+func (v *validator) reject(reason Reason, field, format string, args ...any) {
+	if len(v.violations) < maxViolations {
+		v.violations = append(v.violations, Violation{field, fmt.Sprintf(format, args...), reason})
+	}
+}
+
+// qualify prefixes the field paths of the violations from index start onward.
+func (v *validator) qualify(start int, prefix string) {
+	for i := start; i < len(v.violations); i++ {
+		v.violations[i].Field = prefix + v.violations[i].Field
+	}
+}
+
+func (v *validator) err() error {
+	if len(v.violations) == 0 {
+		return nil
+	}
+	return violationError(v.violations)
+}
+
+// itemPrefix returns the path prefix for item i of a list. An empty list name denotes a
+// single-item request, whose fields have no prefix.
+func itemPrefix(list string, i int) string {
+	if list == "" {
+		return ""
+	}
+	return fmt.Sprintf("%s[%d].", list, i)
+}
+
+func (v *validator) name(field, s string) { v.text(field, s, MaxNameBytes) }
+
+func (v *validator) text(field, s string, limit int) (ok bool) {
+	switch {
+	case len(s) > limit:
+		v.invalid(field, "has %d bytes; at most %d are allowed", len(s), limit)
+	case !utf8.ValidString(s):
+		v.invalid(field, "is not valid UTF-8")
+	case strings.IndexByte(s, 0) >= 0:
+		v.invalid(field, "must not contain a NUL byte")
+	default:
+		return true
+	}
+	return false
+}
+
+func (v *validator) queue(field, name string) {
+	if name == "" {
+		v.invalid(field, "is required")
+	}
+	v.name(field, name)
+}
+
+func validateQueue(name string) error {
+	var v validator
+	v.queue("queue", name)
+	return v.err()
+}
+
+func (v *validator) malformed(field string) {
+	v.invalid(field, "is malformed; pass the value exactly as the server returned it")
+}
+
+func (v *validator) messageID(field, id string) storage.Ref {
+	ref, err := wireid.ParseMessage(id)
+	if id == "" {
+		v.invalid(field, "is required")
+	} else if err != nil {
+		v.malformed(field)
+	}
+	return ref
+}
+
+// claim parses a ClaimRef. An empty token is valid and matches no claim (R3).
+func (v *validator) claim(c ClaimRef) (storage.Ref, storage.Token) {
+	ref := v.messageID("message_id", c.MessageID)
+	token, err := wireid.ParseToken(c.Token)
+	if err != nil {
+		v.malformed("claim_token")
+	}
+	return ref, token
+}
+
+func (v *validator) claimID(s string) (id storage.ClaimID) {
+	if s == "" {
+		return id
+	}
+	raw, err := hex.DecodeString(strings.ReplaceAll(s, "-", ""))
+	if err != nil || len(raw) != len(id) || len(s) != 36 || s[8] != '-' || s[13] != '-' || s[18] != '-' || s[23] != '-' {
+		v.invalid("claim_id", "must be a UUID such as 6f1c3c7a-25c6-4a53-9a94-4a54be1c5ab9")
+	} else if id = storage.ClaimID(raw); id == (storage.ClaimID{}) {
+		v.invalid("claim_id", "must not be the nil UUID; generate a random one")
+	}
+	return id
+}
+
+func (v *validator) nonNegative(field string, n int64) {
+	if n < 0 {
+		v.invalid(field, "must not be negative")
+	}
+}
+
+func (v *validator) delay(field string, d time.Duration) {
+	v.nonNegative(field, int64(d))
+	if d > maxDelay {
+		v.invalid(field, "must not exceed 10 years")
+	}
+}
+
+// time checks an optional time. It raises times before 1970 to the epoch, which is equally in the
+// past but cannot overflow.
+func (v *validator) time(field string, t time.Time) time.Time {
+	switch {
+	case t.IsZero():
+	case t.After(time.Unix(maxUnixTime, 0)):
+		v.invalid(field, "must be a valid timestamp before the year 2200")
+	case t.Unix() < 0:
+		t = time.Unix(0, 0)
+	}
+	return t.UTC()
+}
+
+func (v *validator) payload(field string, data []byte, limit int64) {
+	if int64(len(data)) > limit {
+		v.reject(ReasonPayloadTooLarge, field,
+			"has %d bytes; this server accepts at most %d; store large data elsewhere and send a reference", len(data), limit)
+	}
+}
+
+func (v *validator) count(field string, n int) (ok bool) {
+	if n > MaxBatchItems {
+		v.invalid(field, "has %d items; at most %d are allowed in one request", n, MaxBatchItems)
+	}
+	return n <= MaxBatchItems
+}
+
+func (v *validator) pageSize(n int) int {
+	v.nonNegative("page_size", int64(n))
+	return min(cmp.Or(n, defaultPageSize), maxPageSize)
+}
+
+// lease rejects a negative lease. checkLease applies the queue's limits once the queue is known.
+func (v *validator) lease(field string, d time.Duration) {
+	if d < 0 {
+		v.reject(ReasonLeaseOutOfRange, field, "must not be negative")
+	}
+}
+
+// checkLease checks d against the queue's limits. Zero selects a default and is always valid (C8).
+func checkLease(q storage.Queue, field string, d time.Duration) error {
+	if d != 0 && (d < q.MinLease || d > q.MaxLease) {
+		return InvalidField(ReasonLeaseOutOfRange, field, "is %d; this queue allows %d to %d",
+			d.Milliseconds(), q.MinLease.Milliseconds(), q.MaxLease.Milliseconds())
+	}
+	return nil
+}
+
+// messages validates new messages and overwrites their derived fields, except QueueID.
+func (v *validator) messages(list string, ms []NewMessage, maxPayload int64) {
+	if !v.count(list, len(ms)) {
+		return
+	}
+	for i := 0; i < len(ms) && len(v.violations) < maxViolations; i++ {
+		start := len(v.violations)
+		if v.message(&ms[i], maxPayload); len(v.violations) > start {
+			v.qualify(start, itemPrefix(list, i))
+		}
+	}
+}
+
+func (v *validator) message(m *NewMessage, maxPayload int64) {
+	v.queue("queue", m.Queue)
+	v.payload("payload", m.Payload, maxPayload)
+	v.name("content_type", m.ContentType)
+	v.attributes(m.Attributes)
+	v.name("idempotency_key", m.IdempotencyKey)
+	v.name("ordering_key", m.OrderingKey)
+	v.delay("delay_ms", m.Delay)
+	m.AvailableTime = v.time("available_time", m.AvailableTime)
+	m.ExpireTime = v.time("expire_time", m.ExpireTime)
+	if m.Delay != 0 && !m.AvailableTime.IsZero() {
+		v.invalid("available_time", "cannot be combined with delay_ms; set only one")
+	}
+	v.nonNegative("max_attempts", int64(m.MaxAttempts))
+	encoded := m.Metadata.Encode()
+	if len(encoded) > MaxMetadataBytes {
+		v.invalid("metadata", "has %d bytes; at most %d are allowed", len(encoded), MaxMetadataBytes)
+	} else if storage.DecodeMetadata(encoded) != m.Metadata {
+		v.invalid("metadata", "is not valid UTF-8") // encoding replaced the invalid bytes
+	}
+
+	m.ContentHash = [32]byte{}
+	if m.IdempotencyKey != "" {
+		m.ContentHash = storage.ContentHash(m)
+	}
+	// Attempts can add an error text, a reason code and a worker id (C13).
+	m.WireBytes = int64(contentBytes(m) + maxErrorBytes + 2*MaxNameBytes + envelopeBytes)
+}
+
+func (v *validator) attributes(attrs map[string]string) {
+	if len(attrs) > MaxAttributes {
+		v.invalid("attributes", "has %d entries; at most %d are allowed", len(attrs), MaxAttributes)
+	}
+	if n := mapBytes(attrs, 0); n > MaxAttributeBytes {
+		v.invalid("attributes", "has %d bytes; at most %d are allowed", n, MaxAttributeBytes)
+		return
+	}
+	for key, value := range attrs {
+		if !v.text("attributes", key, MaxAttributeBytes) || !v.text("attributes", value, MaxAttributeBytes) {
+			return
+		}
+	}
+}
+
+// Upper bounds on encoding overhead: envelopeBytes covers a message's ids, token, times, numbers
+// and field tags, and entryBytes covers the framing of one attribute.
+const envelopeBytes, entryBytes = 512, 16
+
+// contentBytes returns an upper bound on the encoded size of m's variable-length fields.
+func contentBytes(m *NewMessage) int {
+	return len(m.Queue) + len(m.Payload) + len(m.ContentType) + len(m.IdempotencyKey) + len(m.OrderingKey) +
+		mapBytes(m.Attributes, entryBytes) + len(m.Metadata.Encode())
+}
+
+func mapBytes(m map[string]string, perEntry int) (n int) {
+	for key, value := range m {
+		n += len(key) + len(value) + perEntry
+	}
+	return n
+}
+
+// errorText removes NUL bytes from s and truncates it at a rune boundary (S9).
+func (v *validator) errorText(s string) string {
+	if !utf8.ValidString(s) {
+		v.invalid("error", "is not valid UTF-8")
+	}
+	s = strings.ReplaceAll(s, "\x00", "")
+	if len(s) > maxErrorBytes {
+		s = strings.ToValidUTF8(s[:maxErrorBytes], "")
+	}
+	return s
+}

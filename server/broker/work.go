@@ -1,0 +1,247 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// maxConcurrentRequests limits the requests in progress on one Work stream. It is high so that
+	// settlements waiting for row locks do not delay a later renewal.
+	maxConcurrentRequests = 256
+	// MaxCredit limits the unused credit of a Work stream.
+	MaxCredit = 100_000
+)
+
+// WorkStart configures a Work session.
+type WorkStart struct {
+	Queue    string
+	WorkerID string
+	// Lease applies to every delivery. Zero selects the queue's default.
+	Lease time.Duration
+	// MaxOutstandingBytes, if set, limits the total payload size of unsettled deliveries. One
+	// message is always allowed.
+	MaxOutstandingBytes int64
+	// ReleaseOnClose ends the stream's leases when the worker closes it or disconnects. The
+	// attempts still count.
+	ReleaseOnClose bool
+}
+
+// WorkRequest is one request on a Work stream.
+type WorkRequest struct {
+	// Start must be set in the first request and in no other.
+	Start *WorkStart
+	// Credit allows this many additional deliveries.
+	Credit int
+	// Sequence, if positive, requests a response that echoes it. Settlements and Renewals need one.
+	Sequence int64
+	// Settlements with an empty Queue refer to the stream's queue.
+	Settlements []Settlement
+	Renewals    []Renewal
+}
+
+// Work runs a session that delivers messages up to the credit granted (T3) and applies settlements
+// and renewals. Requests run concurrently, so responses may be out of order. It signals and returns
+// like [Streams.Heartbeat], and also fails if claims keep failing for 30 seconds.
+func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]) error {
+	s.metrics.workStreams.Inc()
+	defer s.metrics.workStreams.Dec()
+	wake := make(chan struct{}, 1)
+	w := &workSession{
+		session: s.newSession(c, 0, wake), slots: make(chan struct{}, maxConcurrentRequests),
+		wake: wake, failed: make(chan error, 1),
+	}
+	defer w.close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	delivering, stopDelivering := context.WithCancel(ctx)
+	defer stopDelivering()
+	read := w.spawn(func() error { return w.readLoop(ctx, stream, func() error { return w.deliverLoop(delivering) }) })
+	sent := w.spawn(func() error { return w.sendLoop(ctx, stream.Send) })
+
+	closedByWorker, err := w.supervise(ctx, read, sent, stopDelivering)
+	stopDelivering()
+	select {
+	case <-w.stalled:
+		return w.slowReader() // running tasks are blocked behind the Send until Work returns
+	case <-w.stopTasks():
+	}
+	if start := w.start.Load(); closedByWorker && start != nil && start.ReleaseOnClose {
+		w.endLeases(ctx)
+	}
+	return err
+}
+
+// workSession is one Work stream. It has goroutines to read, send and deliver, plus one for each
+// request in progress.
+type workSession struct {
+	*session
+	start  atomic.Pointer[WorkStart]
+	credit atomic.Int64
+	// slots is a semaphore for requests in progress.
+	slots chan struct{}
+	// wake notifies deliverLoop that credit was granted or a claim ended.
+	wake chan struct{}
+	// failed receives the first error from a task.
+	failed chan error
+
+	mu      sync.Mutex
+	stopped bool
+	tasks   sync.WaitGroup
+}
+
+// supervise waits for a reason to end the session. closedByWorker is false if the worker was asked
+// to reconnect, because it then continues its work on another stream.
+func (w *workSession) supervise(ctx context.Context, read, sent <-chan error, stopDelivering func()) (closedByWorker bool, err error) {
+	var grace <-chan time.Time
+	aged, draining := w.reconnectTimer(), w.draining
+	byWorker := func(err error) bool {
+		return grace == nil && (err == nil || ctx.Err() != nil || errors.Is(err, ErrDisconnected))
+	}
+	for {
+		select {
+		case err := <-read:
+			return byWorker(err), err
+		case err := <-sent:
+			return byWorker(err), err
+		case err := <-w.failed:
+			return byWorker(err), err
+		case <-grace:
+			return false, nil
+		case <-w.stalled:
+			return false, nil
+		case <-draining:
+		case <-aged:
+		}
+		stopDelivering()
+		aged, draining, grace = nil, nil, w.askToReconnect(ctx)
+	}
+}
+
+// startTask runs f in a goroutine, unless the session is ending. An error from f ends the session.
+func (w *workSession) startTask(f func() error) (started bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.stopped {
+		return false
+	}
+	w.tasks.Go(func() {
+		if err := f(); err != nil {
+			select {
+			case w.failed <- err:
+			default:
+			}
+		}
+	})
+	return true
+}
+
+// stopTasks prevents new tasks. The returned channel is closed when the running ones have ended.
+func (w *workSession) stopTasks() <-chan struct{} {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.stopped = true
+	idle := make(chan struct{})
+	go func() {
+		w.tasks.Wait()
+		close(idle)
+	}()
+	return idle
+}
+
+// readLoop reads requests until the stream ends. The first request starts deliver.
+func (w *workSession) readLoop(ctx context.Context, stream Stream[WorkRequest], deliver func() error) error {
+	for {
+		req, err := receive(ctx, w.session, stream)
+		if err != nil {
+			return ignoreEOF(err)
+		}
+		if err := w.validate(ctx, req); err != nil {
+			return err
+		}
+		size := requestBytes(req.Renewals, req.Settlements)
+		if err := w.account.admit(size); err != nil {
+			return err
+		}
+		if start := req.Start; start != nil {
+			w.start.Store(start)
+			if start.MaxOutstandingBytes > 0 || start.ReleaseOnClose {
+				w.watch.KeepDeliveries(MaxCredit)
+			}
+			w.startTask(deliver)
+		}
+		if req.Credit > 0 {
+			w.credit.Add(int64(req.Credit))
+			select {
+			case w.wake <- struct{}{}:
+			default:
+			}
+		}
+		if req.Sequence == 0 {
+			continue
+		}
+		select {
+		case w.slots <- struct{}{}:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		if !w.startTask(func() error { return w.respond(ctx, req, size) }) {
+			return nil
+		}
+	}
+}
+
+// validate checks the request as a whole, before any part of it takes effect.
+func (w *workSession) validate(ctx context.Context, req *WorkRequest) error {
+	var v validator
+	start, first := req.Start, w.start.Load() == nil
+	switch {
+	case first && start == nil:
+		v.invalid("start", "is required in the first request of a stream")
+	case !first && start != nil:
+		v.invalid("start", "is allowed only in the first request of a stream")
+	case first:
+		v.queue("start.queue", start.Queue)
+		v.name("start.worker_id", start.WorkerID)
+		v.lease("start.lease_ms", start.Lease)
+		v.nonNegative("start.max_outstanding_bytes", start.MaxOutstandingBytes)
+	}
+	v.nonNegative("credit", int64(req.Credit))
+	if int64(req.Credit) > MaxCredit-w.credit.Load() {
+		v.invalid("credit", "would raise the unused credit above %d; grant only what the worker can process", MaxCredit)
+	}
+	v.nonNegative("sequence", req.Sequence)
+	if req.Sequence == 0 && len(req.Settlements)+len(req.Renewals) > 0 {
+		v.invalid("sequence", "must be at least 1 in a request with settlements or renewals")
+	}
+	v.settlementCounts("settlements", req.Settlements)
+	v.count("renewals", len(req.Renewals))
+	if err := v.err(); err != nil || !first {
+		return err
+	}
+	// If the queue is missing or the database is down, the first claim checks the lease instead.
+	if q, found, _ := w.resolver(w.caller).find(ctx, start.Queue); found {
+		return checkLease(q, "start.lease_ms", start.Lease)
+	}
+	return nil
+}
+
+// respond processes one request. It holds the slot and the memory until the response is sent.
+func (w *workSession) respond(ctx context.Context, req *WorkRequest, size int64) error {
+	queue := w.start.Load().Queue
+	for i := range req.Settlements {
+		req.Settlements[i].Queue = cmp.Or(req.Settlements[i].Queue, queue)
+	}
+	resp, err := w.process(ctx, req.Sequence, queue, req.Renewals, req.Settlements)
+	if err != nil {
+		return err
+	}
+	_ = w.sendAndWait(ctx, resp) // sendLoop reports a failure
+	w.account.release(size)
+	<-w.slots
+	return nil
+}

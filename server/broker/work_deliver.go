@@ -1,0 +1,175 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
+	"github.com/queuebox/queuebox/server/internal/lease"
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// Backoff after a claim that failed or returned empty immediately.
+	minClaimBackoff, maxClaimBackoff = 50 * time.Millisecond, 2 * time.Second
+	// claimRetryTimeout is how long claims may fail before the stream ends, which lets the worker
+	// try another replica.
+	claimRetryTimeout = 30 * time.Second
+	// releasePageSize is the number of leases that one storage call ends for ReleaseOnClose.
+	releasePageSize = 500
+)
+
+// deliverLoop claims and sends messages until ctx ends.
+//
+//nolint:contextcheck // unclaims outlive the stream
+func (w *workSession) deliverLoop(ctx context.Context) (err error) {
+	defer w.catch(&err)
+	start := w.start.Load()
+	req := dispatch.Request{Name: start.Queue, WorkerID: start.WorkerID, Wait: w.cfg.MaxWait, LeaseFor: leaseFor("start.lease_ms", start.Lease)}
+	var (
+		nextSize     int64 // expected payload size of the next message
+		failingSince time.Time
+		backoff      time.Duration
+	)
+	for w.awaitDemand(ctx, &req, nextSize) {
+		began := w.now()
+		got, err := w.worker.claim(ctx, w.caller, req)
+		if err == nil {
+			failingSince = time.Time{}
+		}
+		switch {
+		case ctx.Err() != nil, got.Empty == dispatch.Draining, got.Empty == dispatch.DeadlineTooShort:
+			w.dispatch.Unclaim(got)
+			return nil
+		case err != nil:
+			// An invalid request fails immediately. Storage errors are retried.
+			failingSince = cmp.Or(failingSince, w.now())
+			if _, final := errors.AsType[*Error](err); final || w.now().Sub(failingSince) >= w.claimRetryTimeout {
+				return AsError(err)
+			}
+		case len(got.Messages) > 0:
+			backoff, nextSize = 0, 0
+			for i := range got.Messages {
+				nextSize = max(nextSize, int64(len(got.Messages[i].Message.Payload)))
+			}
+			if len(got.Messages) == 1 && !w.fits(nextSize) {
+				// A claim may exceed the byte limit by returning one message. Wait until it fits.
+				w.dispatch.Unclaim(got)
+			} else if !w.deliver(ctx, got) {
+				w.dispatch.Unclaim(got) // C15
+				return nil
+			}
+			continue
+		case w.now().Sub(began) >= minClaimBackoff:
+			backoff = 0
+			continue
+		}
+		backoff = min(max(2*backoff, minClaimBackoff), maxClaimBackoff)
+		_ = retry.Sleep(ctx, backoff)
+	}
+	return nil
+}
+
+// awaitDemand waits for credit and for room for a payload of nextSize bytes, and then sets the
+// limits of req. It returns false when ctx ends.
+func (w *workSession) awaitDemand(ctx context.Context, req *dispatch.Request, nextSize int64) bool {
+	for ctx.Err() == nil {
+		if w.credit.Load() > 0 {
+			if w.account.wait(ctx) != nil {
+				return false
+			}
+			if room, ok := w.watch.Room(w.start.Load().MaxOutstandingBytes, nextSize); ok {
+				req.Max, req.MaxPayloadBytes = int(min(w.credit.Load(), MaxClaimMessages)), room
+				return true
+			}
+		}
+		select {
+		case <-w.wake:
+		case <-ctx.Done():
+		}
+	}
+	return false
+}
+
+func (w *workSession) fits(size int64) bool {
+	limit := w.start.Load().MaxOutstandingBytes
+	if limit == 0 {
+		return true
+	}
+	_, ok := w.watch.Room(limit, size)
+	return ok
+}
+
+// deliver sends claimed messages and reports whether they were handed over.
+func (w *workSession) deliver(ctx context.Context, got dispatch.Result) bool {
+	res, ms := w.worker.accept(w.start.Load().Queue, got), got.Messages
+	w.credit.Add(-int64(len(ms)))
+	size := deliveryBytes(ms)
+	w.account.acquire(size)
+	defer w.account.release(size)
+	// Watch the claims before sending, so that no signal is missed or precedes its delivery.
+	w.watch.BeforeSend(ms)
+	err := w.sendAndWait(ctx, &StreamResponse{Deliveries: res, Now: res.Now})
+	w.watch.AfterSend(ms, got.Now, got.Sent, err)
+	if err != nil {
+		return false
+	}
+	w.metrics.claimed(res.Queue, len(ms))
+	w.metrics.workDelivered.Add(float64(len(ms)))
+	return true
+}
+
+// endLeases implements ReleaseOnClose (T3). On failure the leases simply expire.
+func (w *workSession) endLeases(ctx context.Context) {
+	for page := range slices.Chunk(w.watch.Held(), releasePageSize) {
+		if err := w.endLeasePage(ctx, page); err != nil {
+			w.log.WarnContext(ctx, "cannot end the leases of a closed Work stream; they will expire", "error", err)
+			return
+		}
+	}
+}
+
+// endLeasePage skips a lease whose stored end differs from the one that the stream last saw: it was
+// renewed elsewhere and is still in use. A renewal between that check and the update is overridden.
+func (w *workSession) endLeasePage(ctx context.Context, held []lease.Held) error {
+	call, cancel := w.statement(ctx)
+	defer cancel()
+	queueID := held[0].Claim.Ref.QueueID // a stream delivers and renews in one queue only
+	p := storage.ListMessagesParams{QueueID: queueID, States: []storage.State{storage.StateProcessing}, Limit: len(held)}
+	for _, h := range held {
+		p.Positions = append(p.Positions, h.Claim.Ref.Position)
+	}
+	stored, err := w.worker.store.ListMessages(call, p)
+	if err != nil {
+		return err
+	}
+	leaseEnds := make(map[storage.Ref]time.Time, len(held))
+	for i := range stored.Messages {
+		leaseEnds[stored.Messages[i].Ref] = stored.Messages[i].LeaseEnd
+	}
+	var items []storage.Renewal
+	for _, h := range held {
+		if leaseEnds[h.Claim.Ref].Equal(h.LeaseEnd) {
+			// Use the shortest lease, because zero would repeat the previous length.
+			items = append(items, storage.Renewal{Ref: h.Claim.Ref, Token: h.Claim.Token, Lease: leaseFloor, MaxLease: leaseFloor})
+		}
+	}
+	if len(items) == 0 {
+		return nil
+	}
+	res, err := w.worker.batcher.Renew(call, w.caller.FairnessKey, items)
+	if err != nil {
+		return err
+	}
+	w.dispatch.LeasesCut(items, res)
+	for _, r := range res.Items {
+		if r.Status == storage.ItemApplied {
+			w.metrics.workLeasesEnded.Inc()
+		}
+	}
+	return nil
+}

@@ -1,0 +1,37 @@
+package server
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// Behind a proxy, one connection carries the streams of many clients.
+func TestT4SlowStreamLeavesItsConnectionOpen(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: waits for the 10 s send timeout")
+	}
+	h := serve(t)
+	neighbor := h.pulse()
+	neighbor.beat()
+	slow, err := h.Heartbeat(h.ctx())
+	require.NoError(t, err)
+	// Responses echo the token, so they soon fill the flow-control window.
+	req := &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []*queueboxv1.RenewItem{{ClaimToken: strings.Repeat("x", 1<<20)}}}
+	go func() {
+		for slow.Send(req) == nil {
+			req.Sequence++
+		}
+	}()
+	require.Eventually(t, func() bool { return h.metric("queuebox_slow_streams_closed_total 1") }, 25*time.Second, 50*time.Millisecond)
+	for err == nil {
+		_, err = slow.Recv()
+	}
+	neighbor.beat()
+	requireReason(t, err, codes.ResourceExhausted, "TOO_MANY_WAITERS")
+}

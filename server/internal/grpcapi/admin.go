@@ -1,0 +1,219 @@
+package grpcapi
+
+import (
+	"context"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+)
+
+type adminService struct {
+	queueboxv1.UnimplementedAdminServiceServer
+	broker *broker.Broker
+}
+
+func (s *adminService) CreateQueue(ctx context.Context, req *queueboxv1.CreateQueueRequest) (*queueboxv1.CreateQueueResponse, error) {
+	if req.GetQueue().GetCreateTime() != nil {
+		return nil, invalidField("queue.create_time", "is set by the server; leave it unset")
+	}
+	q, err := s.broker.CreateQueue(ctx, caller(ctx), fromQueue(req.GetQueue()))
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.CreateQueueResponse{Queue: toQueue(q)}, nil
+}
+
+func (s *adminService) GetQueue(ctx context.Context, req *queueboxv1.GetQueueRequest) (*queueboxv1.GetQueueResponse, error) {
+	q, err := s.broker.GetQueue(ctx, caller(ctx), req.GetQueue())
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.GetQueueResponse{Queue: toQueue(q)}, nil
+}
+
+func (s *adminService) UpdateQueue(ctx context.Context, req *queueboxv1.UpdateQueueRequest) (*queueboxv1.UpdateQueueResponse, error) {
+	q, err := s.broker.UpdateQueue(ctx, caller(ctx), fromQueue(req.GetQueue()), req.GetUpdateMask().GetPaths())
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.UpdateQueueResponse{Queue: toQueue(q)}, nil
+}
+
+func (s *adminService) PauseQueue(ctx context.Context, req *queueboxv1.PauseQueueRequest) (*queueboxv1.PauseQueueResponse, error) {
+	q, err := s.broker.SetPaused(ctx, caller(ctx), req.GetQueue(), true)
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.PauseQueueResponse{Queue: toQueue(q)}, nil
+}
+
+func (s *adminService) ResumeQueue(ctx context.Context, req *queueboxv1.ResumeQueueRequest) (*queueboxv1.ResumeQueueResponse, error) {
+	q, err := s.broker.SetPaused(ctx, caller(ctx), req.GetQueue(), false)
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.ResumeQueueResponse{Queue: toQueue(q)}, nil
+}
+
+func (s *adminService) ListQueues(ctx context.Context, req *queueboxv1.ListQueuesRequest) (*queueboxv1.ListQueuesResponse, error) {
+	qs, next, err := s.broker.ListQueues(ctx, caller(ctx), broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.ListQueuesResponse{Queues: convertAll(qs, toQueue), NextPageToken: next}, nil
+}
+
+func (s *adminService) GetQueueStats(ctx context.Context, req *queueboxv1.GetQueueStatsRequest) (*queueboxv1.GetQueueStatsResponse, error) {
+	st, err := s.broker.QueueStats(ctx, caller(ctx), req.GetQueue())
+	if err != nil {
+		return nil, err
+	}
+	resp := &queueboxv1.GetQueueStatsResponse{
+		ReadyCount: st.Ready, DelayedCount: st.Delayed, BlockedCount: st.Blocked, LeasedCount: st.Leased,
+		LeaseExpiredCount: st.LeaseExpired, CompletedCount: st.Completed, DeadCount: st.Dead,
+		WaitingClaims: int32(st.WaitingClaims), ServerTime: toTime(st.Now), AsOfTime: toTime(st.AsOf),
+	}
+	if !st.OldestReady.IsZero() {
+		resp.OldestReadyAgeMs = max(0, st.AsOf.Sub(st.OldestReady).Milliseconds())
+	}
+	return resp, nil
+}
+
+func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessageRequest) (*queueboxv1.GetMessageResponse, error) {
+	m, err := s.broker.GetMessage(ctx, caller(ctx), req.GetQueue(), req.GetMessageId(), req.GetIncludePayload())
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.GetMessageResponse{Message: toMessage(req.GetQueue(), &m)}, nil
+}
+
+func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMessagesRequest) (*queueboxv1.ListMessagesResponse, error) {
+	ms, next, err := s.broker.ListMessages(ctx, caller(ctx), broker.ListRequest{
+		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), IncludePayload: req.GetIncludePayload(),
+		Page: broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()},
+	})
+	if err != nil {
+		return nil, err
+	}
+	out := convertAll(ms, func(m storage.Message) *queueboxv1.Message { return toMessage(req.GetQueue(), &m) })
+	return &queueboxv1.ListMessagesResponse{Messages: out, NextPageToken: next}, nil
+}
+
+func (s *adminService) ExplainMessage(ctx context.Context, req *queueboxv1.ExplainMessageRequest) (*queueboxv1.ExplainMessageResponse, error) {
+	x, err := s.broker.Explain(ctx, caller(ctx), req.GetQueue(), req.GetMessageId())
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.ExplainMessageResponse{
+		Claimable: x.Claimable, Blockers: x.Blockers, BlockingMessageId: x.BlockingMessageID,
+		EarliestClaimTime: toTime(x.EarliestClaim), MessagesAhead: x.Ahead,
+	}, nil
+}
+
+func (s *adminService) RevokeClaim(ctx context.Context, req *queueboxv1.RevokeClaimRequest) (*queueboxv1.RevokeClaimResponse, error) {
+	m, err := s.broker.RevokeClaim(ctx, caller(ctx), req.GetQueue(), req.GetMessageId(), req.GetRefundAttempt())
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.RevokeClaimResponse{Message: toMessage(req.GetQueue(), &m)}, nil
+}
+
+func (s *adminService) RedriveMessages(ctx context.Context, req *queueboxv1.RedriveMessagesRequest) (*queueboxv1.RedriveMessagesResponse, error) {
+	res, err := s.broker.Redrive(ctx, caller(ctx), broker.RedriveRequest{
+		BulkRequest: broker.BulkRequest{
+			Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
+		},
+		MaxAttempts: req.GetMaxAttempts(), Spread: fromMillis(req.GetSpreadMs()),
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.RedriveMessagesResponse{MessageCount: res.Count, More: res.More}, nil
+}
+
+func (s *adminService) PurgeMessages(ctx context.Context, req *queueboxv1.PurgeMessagesRequest) (*queueboxv1.PurgeMessagesResponse, error) {
+	res, err := s.broker.Purge(ctx, caller(ctx), broker.BulkRequest{
+		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.PurgeMessagesResponse{MessageCount: res.Count, More: res.More}, nil
+}
+
+func (s *adminService) GetServerInfo(ctx context.Context, _ *queueboxv1.GetServerInfoRequest) (*queueboxv1.GetServerInfoResponse, error) {
+	info, err := s.broker.Info(ctx, caller(ctx))
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.GetServerInfoResponse{
+		Version: info.Version, Storage: info.Storage, MaxPayloadBytes: info.MaxPayloadBytes, MaxWaitMs: info.MaxWait.Milliseconds(),
+		MaxClaimMessages: broker.MaxClaimMessages, MaxBatchItems: broker.MaxBatchItems, ServerTime: toTime(info.Now),
+	}, nil
+}
+
+//nolint:revive // the name is generated
+func (s *adminService) GetTransactionSql(ctx context.Context, req *queueboxv1.GetTransactionSqlRequest) (*queueboxv1.GetTransactionSqlResponse, error) {
+	res, dialect, err := s.broker.TransactionSQL(ctx, caller(ctx), req.GetQueue())
+	if err != nil {
+		return nil, err
+	}
+	resp := &queueboxv1.GetTransactionSqlResponse{ContractVersion: int32(res.Version), Dialect: dialect}
+	for _, st := range res.Statements {
+		resp.Statements = append(resp.Statements, &queueboxv1.TransactionSql{Name: st.Name, Sql: st.SQL, Parameters: st.Parameters})
+	}
+	return resp, nil
+}
+
+func fromFilter(f *queueboxv1.MessageFilter) broker.Filter {
+	return broker.Filter{
+		States: convertAll(f.GetStates(), fromState), DeadReasons: convertAll(f.GetDeadReasons(), fromEnum[storage.DeadReason]),
+		OrderingKey: f.GetOrderingKey(), ReasonCodes: f.GetReasonCodes(), ErrorContains: f.GetErrorContains(),
+		WorkerID: f.GetWorkerId(), MessageIDs: f.GetMessageIds(),
+		MinCreateTime: fromTime(f.GetMinCreateTime()), MaxCreateTime: fromTime(f.GetMaxCreateTime()),
+	}
+}
+
+func fromQueue(q *queueboxv1.Queue) broker.QueueSpec {
+	p := q.GetRetryPolicy()
+	return broker.QueueSpec{Name: q.GetQueue(), ETag: q.GetEtag(), HasRetry: p != nil, Settings: storage.QueueSettings{
+		Paused:       q.GetPaused(),
+		DefaultLease: fromMillis(q.GetDefaultLeaseMs()),
+		MinLease:     fromMillis(q.GetMinLeaseMs()),
+		MaxLease:     fromMillis(q.GetMaxLeaseMs()),
+		MaxAttempts:  q.GetMaxAttempts(),
+		Retry: storage.RetryPolicy{
+			Min: fromMillis(p.GetMinBackoffMs()), Max: fromMillis(p.GetMaxBackoffMs()), Multiplier: p.GetMultiplier(), Jitter: p.GetJitter(),
+		},
+		MaxInFlight:        q.GetMaxInFlight(),
+		MaxClaimsPerSecond: q.GetMaxClaimsPerSecond(),
+		Ordering:           fromEnum[storage.OrderingMode](q.GetOrderingMode()),
+		CompletedRetention: fromMillis(q.GetCompletedRetentionMs()),
+		DeadRetention:      fromMillis(q.GetDeadRetentionMs()),
+		MaxMessages:        q.GetMaxMessages(),
+	}}
+}
+
+func toQueue(q storage.Queue) *queueboxv1.Queue {
+	return &queueboxv1.Queue{
+		Queue:          q.Name,
+		Paused:         q.Paused,
+		DefaultLeaseMs: q.DefaultLease.Milliseconds(),
+		MinLeaseMs:     q.MinLease.Milliseconds(),
+		MaxLeaseMs:     q.MaxLease.Milliseconds(),
+		MaxAttempts:    q.MaxAttempts,
+		RetryPolicy: &queueboxv1.RetryPolicy{
+			MinBackoffMs: q.Retry.Min.Milliseconds(), MaxBackoffMs: q.Retry.Max.Milliseconds(),
+			Multiplier: q.Retry.Multiplier, Jitter: q.Retry.Jitter,
+		},
+		MaxInFlight:          q.MaxInFlight,
+		MaxClaimsPerSecond:   q.MaxClaimsPerSecond,
+		OrderingMode:         queueboxv1.OrderingMode(q.Ordering),
+		CompletedRetentionMs: q.CompletedRetention.Milliseconds(),
+		DeadRetentionMs:      q.DeadRetention.Milliseconds(),
+		CreateTime:           toTime(q.CreateTime),
+		Etag:                 broker.ETag(q),
+		MaxMessages:          q.MaxMessages,
+	}
+}

@@ -1,0 +1,222 @@
+package grpcapi
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/queuebox/queuebox/server/broker"
+)
+
+// decodeTarget receives a request or its decoding error. gRPC reports a codec error as INTERNAL and
+// bypasses the interceptors. Returning the error from the handler instead gets it counted, logged
+// and mapped like any other.
+type decodeTarget struct {
+	msg proto.Message
+	err error
+}
+
+// requestCodec extends the standard protobuf codec with decodeTarget and the request scan.
+type requestCodec struct {
+	encoding.CodecV2
+	// plans covers every request type. It is read-only after construction.
+	plans map[protoreflect.FullName]*plan
+}
+
+func newRequestCodec() requestCodec {
+	c := requestCodec{encoding.GetCodecV2("proto"), map[protoreflect.FullName]*plan{}}
+	for _, service := range services() {
+		for i := range service.Methods().Len() {
+			newPlan(service.Methods().Get(i).Input(), c.plans)
+		}
+	}
+	return c
+}
+
+func (c requestCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	f, ok := v.(*decodeTarget)
+	if !ok {
+		return c.CodecV2.Unmarshal(data, v)
+	}
+	f.err = c.decode(data, f.msg)
+	return nil
+}
+
+func (c requestCodec) decode(data mem.BufferSlice, msg proto.Message) error {
+	// This copies only if the request spans several buffers.
+	buf := data.MaterializeToBuffer(mem.DefaultBufferPool())
+	defer buf.Free()
+	raw := buf.ReadOnlyData()
+	var s scan
+	s.message(raw, c.plans[msg.ProtoReflect().Descriptor().FullName()])
+	if err := s.err(); err != nil {
+		return err
+	}
+	// Unmarshal copies the bytes it keeps, so buf can be freed.
+	if err := proto.Unmarshal(raw, msg); err != nil {
+		return undecodable(raw, msg)
+	}
+	if s.suspect {
+		return unknownFields(msg)
+	}
+	return nil
+}
+
+// withDecodeErrors returns a copy of desc whose handlers decode requests into a decodeTarget.
+func withDecodeErrors(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
+	out := *desc
+	out.Methods = make([]grpc.MethodDesc, len(desc.Methods))
+	for i, m := range desc.Methods {
+		out.Methods[i] = grpc.MethodDesc{MethodName: m.MethodName, Handler: decodeUnary(m.Handler)}
+	}
+	out.Streams = make([]grpc.StreamDesc, len(desc.Streams))
+	for i, s := range desc.Streams {
+		out.Streams[i] = s
+		out.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error {
+			return s.Handler(srv, decodingStream{stream})
+		}
+	}
+	return &out
+}
+
+func decodeUnary(next grpc.MethodHandler) grpc.MethodHandler {
+	return func(srv any, ctx context.Context, dec func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+		var f decodeTarget
+		decode := func(v any) error {
+			f.msg = v.(proto.Message)
+			return dec(&f)
+		}
+		return next(srv, ctx, decode, func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+			if f.err != nil {
+				handler = func(context.Context, any) (any, error) { return nil, f.err }
+			}
+			if intercept == nil {
+				return handler(ctx, req)
+			}
+			return intercept(ctx, req, info, handler)
+		})
+	}
+}
+
+type decodingStream struct {
+	grpc.ServerStream
+}
+
+func (s decodingStream) RecvMsg(m any) error {
+	f := decodeTarget{msg: m.(proto.Message)}
+	if err := s.ServerStream.RecvMsg(&f); err != nil {
+		return err
+	}
+	return f.err
+}
+
+// undecodable returns the error for a request that protobuf rejected, naming the field if possible.
+func undecodable(data []byte, msg proto.Message) error {
+	desc := msg.ProtoReflect().Descriptor()
+	if field := invalidText(data, desc); field != "" {
+		return invalidField(field, "is not valid UTF-8")
+	}
+	return invalidField("(request)", "is not a valid %s; generate the client from the proto files of this server version", desc.FullName())
+}
+
+// invalidText returns the path of the first string field that is not valid UTF-8, or "".
+func invalidText(data []byte, desc protoreflect.MessageDescriptor) string {
+	seen := map[protowire.Number]int{}
+	for len(data) > 0 {
+		num, typ, n := protowire.ConsumeTag(data)
+		if n < 0 {
+			return ""
+		}
+		data = data[n:]
+		if typ != protowire.BytesType {
+			n = protowire.ConsumeFieldValue(num, typ, data)
+			if n < 0 {
+				return ""
+			}
+			data = data[n:]
+			continue
+		}
+		value, n := protowire.ConsumeBytes(data)
+		if n < 0 {
+			return ""
+		}
+		data = data[n:]
+		fd := desc.Fields().ByNumber(num)
+		if fd == nil {
+			continue
+		}
+		name := string(fd.Name())
+		if fd.IsList() {
+			name = fmt.Sprintf("%s[%d]", name, seen[num])
+			seen[num]++
+		}
+		switch fd.Kind() { //nolint:exhaustive // other kinds contain no strings
+		case protoreflect.StringKind:
+			if !utf8.Valid(value) {
+				return name
+			}
+		case protoreflect.MessageKind:
+			inner := invalidText(value, fd.Message())
+			switch {
+			case inner == "":
+			case fd.IsMap():
+				return name
+			default:
+				return name + "." + inner
+			}
+		}
+	}
+	return ""
+}
+
+// unknownFields rejects fields from a newer API version, which must not be silently ignored (E13).
+func unknownFields(msg proto.Message) error {
+	var err error
+	walkUnknown(msg.ProtoReflect(), "", func(path string, num protowire.Number) {
+		if err == nil {
+			err = broker.InvalidField(broker.ReasonUnimplemented, fmt.Sprintf("%s%d", path, num),
+				"is not a field that this server version supports; leave it unset or upgrade the server")
+		}
+	})
+	return err
+}
+
+// wellKnown reports whether desc is a protobuf well-known type, in which unknown fields are
+// allowed.
+func wellKnown(desc protoreflect.MessageDescriptor) bool {
+	return strings.HasPrefix(string(desc.FullName()), "google.protobuf.")
+}
+
+func walkUnknown(m protoreflect.Message, path string, found func(path string, num protowire.Number)) {
+	if unknown := m.GetUnknown(); len(unknown) > 0 {
+		if num, _, n := protowire.ConsumeTag(unknown); n > 0 {
+			found(path, num)
+		}
+	}
+	fields := m.Descriptor().Fields()
+	for i := range fields.Len() {
+		fd := fields.Get(i)
+		if fd.Kind() != protoreflect.MessageKind || fd.IsMap() || !m.Has(fd) {
+			continue
+		}
+		if wellKnown(fd.Message()) {
+			continue
+		}
+		if !fd.IsList() {
+			walkUnknown(m.Get(fd).Message(), path+string(fd.Name())+".", found)
+			continue
+		}
+		list := m.Get(fd).List()
+		for j := range list.Len() {
+			walkUnknown(list.Get(j).Message(), fmt.Sprintf("%s%s[%d].", path, fd.Name(), j), found)
+		}
+	}
+}

@@ -1,0 +1,210 @@
+package grpcapi
+
+import (
+	"math"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+// Functions named from* convert protobuf to broker types, and to* the reverse. A from* function
+// never fails: it maps a value that it cannot represent to one that the broker rejects.
+
+func convertAll[A, B any](in []A, convert func(A) B) []B {
+	if len(in) == 0 {
+		return nil
+	}
+	out := make([]B, len(in))
+	for i := range in {
+		out[i] = convert(in[i])
+	}
+	return out
+}
+
+// allocate returns pointers to n zero values that share one allocation.
+func allocate[T any](n int) []*T {
+	values, out := make([]T, n), make([]*T, n)
+	for i := range out {
+		out[i] = &values[i]
+	}
+	return out
+}
+
+func invalidField(field, format string, args ...any) error {
+	return broker.InvalidField(broker.ReasonInvalidArgument, field, format, args...)
+}
+
+// fromMillis saturates instead of overflowing.
+func fromMillis(ms int64) time.Duration {
+	const limit = math.MaxInt64 / int64(time.Millisecond)
+	return time.Duration(min(max(ms, -limit), limit)) * time.Millisecond
+}
+
+// fromEnum narrows an enum without wrapping an invalid number around to a valid one.
+func fromEnum[To ~int16, From ~int32](n From) To { return To(min(max(n, -1), math.MaxInt16)) }
+
+func fromTime(ts *timestamppb.Timestamp) time.Time {
+	switch {
+	case ts == nil:
+		return time.Time{}
+	case !ts.IsValid():
+		return time.Date(10000, time.January, 1, 0, 0, 0, 0, time.UTC)
+	case ts.AsTime().IsZero():
+		return time.Unix(0, 0) // the zero Time would mean "not set"
+	}
+	return ts.AsTime()
+}
+
+func toTime(t time.Time) *timestamppb.Timestamp {
+	if t.IsZero() {
+		return nil
+	}
+	return timestamppb.New(t)
+}
+
+// toTimeIn is like toTime, but writes to dst instead of allocating.
+func toTimeIn(dst *timestamppb.Timestamp, t time.Time) *timestamppb.Timestamp {
+	if t.IsZero() {
+		return nil
+	}
+	dst.Seconds, dst.Nanos = t.Unix(), int32(t.Nanosecond())
+	return dst
+}
+
+// timeCache reuses one Timestamp for consecutive equal times, which are common within a batch.
+type timeCache struct {
+	last time.Time
+	ts   *timestamppb.Timestamp
+}
+
+func (c *timeCache) convert(t time.Time) *timestamppb.Timestamp {
+	if !t.Equal(c.last) {
+		c.last, c.ts = t, toTime(t)
+	}
+	return c.ts
+}
+
+func fromState(s queueboxv1.MessageState) storage.State {
+	for state := storage.StatePending; state <= storage.StateCancelled; state++ {
+		if toState(state) == s {
+			return state
+		}
+	}
+	return -1
+}
+
+func fromEnqueue(r *queueboxv1.EnqueueRequest) broker.NewMessage {
+	return broker.NewMessage{
+		Queue:          r.GetQueue(),
+		Payload:        r.GetPayload(),
+		ContentType:    r.GetContentType(),
+		Attributes:     r.GetAttributes(),
+		IdempotencyKey: r.GetIdempotencyKey(),
+		OrderingKey:    r.GetOrderingKey(),
+		Priority:       r.GetPriority(),
+		Delay:          fromMillis(r.GetDelayMs()),
+		AvailableTime:  fromTime(r.GetAvailableTime()),
+		MaxAttempts:    r.GetMaxAttempts(),
+		ExpireTime:     fromTime(r.GetExpireTime()),
+	}
+}
+
+// toState reports a message with a settlement mark as processing.
+func toState(s storage.State) queueboxv1.MessageState {
+	switch s {
+	case storage.StatePending:
+		return queueboxv1.MessageState_MESSAGE_STATE_PENDING
+	case storage.StateProcessing, storage.StateSettling:
+		return queueboxv1.MessageState_MESSAGE_STATE_PROCESSING
+	case storage.StateCompleted:
+		return queueboxv1.MessageState_MESSAGE_STATE_COMPLETED
+	case storage.StateDead:
+		return queueboxv1.MessageState_MESSAGE_STATE_DEAD
+	case storage.StateCancelled:
+		return queueboxv1.MessageState_MESSAGE_STATE_CANCELLED
+	}
+	return queueboxv1.MessageState_MESSAGE_STATE_UNSPECIFIED
+}
+
+// messageParts holds a message and everything it points to, so that a batch needs one allocation
+// instead of several per message.
+type messageParts struct {
+	claimed                             queueboxv1.ClaimedMessage
+	message                             queueboxv1.Message
+	create, available, expire, leaseEnd timestamppb.Timestamp
+}
+
+func (p *messageParts) fill(queue, id string, m *storage.Message) *queueboxv1.Message {
+	w := &p.message
+	w.MessageId = id
+	w.Queue = queue
+	w.IdempotencyKey = m.IdempotencyKey
+	w.Payload = m.Payload
+	w.ContentType = m.ContentType
+	w.Attributes = m.Attributes
+	w.OrderingKey = m.OrderingKey
+	w.Priority = m.Priority
+	w.State = toState(m.State)
+	w.Attempt = m.Attempt
+	w.MaxAttempts = m.MaxAttempts
+	w.CreateTime = toTimeIn(&p.create, m.CreateTime)
+	w.AvailableTime = toTimeIn(&p.available, m.ReadyTime)
+	w.ExpireTime = toTimeIn(&p.expire, m.ExpireTime)
+	w.LastError = m.LastError
+	w.DeadReason = queueboxv1.DeadReason(m.DeadReason)
+	w.WorkerId = m.WorkerID
+	w.LeaseExpireTime = toTimeIn(&p.leaseEnd, m.LeaseEnd)
+	w.PayloadBytes = m.PayloadBytes
+	w.Result = m.Result
+	w.ReasonCode = m.ReasonCode
+	return w
+}
+
+func toMessage(queue string, m *storage.Message) *queueboxv1.Message {
+	return new(messageParts).fill(queue, wireid.Message(m.Ref), m)
+}
+
+// toClaims converts claimed messages. Their ids and tokens share one string allocation.
+func toClaims(res *broker.ClaimResult) []*queueboxv1.ClaimedMessage {
+	ms, clock := res.Messages, res.LeaseClock()
+	out := make([]*queueboxv1.ClaimedMessage, len(ms))
+	parts := make([]messageParts, len(ms))
+	text := make([]byte, 0, len(ms)*(wireid.MessageLen+wireid.TokenLen))
+	for i := range ms {
+		text = wireid.AppendToken(wireid.AppendMessage(text, ms[i].Message.Ref), ms[i].Token)
+	}
+	names := string(text)
+	for i := range ms {
+		m, p := &ms[i].Message, &parts[i]
+		id, rest := names[:wireid.MessageLen], names[wireid.MessageLen:]
+		c := &p.claimed
+		c.Message = p.fill(res.Queue, id, m)
+		c.ClaimToken, names = rest[:wireid.TokenLen], rest[wireid.TokenLen:]
+		c.LeaseExpireTime = c.GetMessage().GetLeaseExpireTime()
+		c.LeaseRemainingMs = max(0, m.LeaseEnd.Sub(clock).Milliseconds())
+		out[i] = c
+	}
+	return out
+}
+
+// toMessageIDs encodes ids that share one string allocation.
+func toMessageIDs(refs []storage.Ref) []string {
+	if len(refs) == 0 {
+		return nil
+	}
+	text := make([]byte, 0, len(refs)*wireid.MessageLen)
+	for _, ref := range refs {
+		text = wireid.AppendMessage(text, ref)
+	}
+	names := string(text)
+	ids := make([]string, len(refs))
+	for i := range ids {
+		ids[i], names = names[:wireid.MessageLen], names[wireid.MessageLen:]
+	}
+	return ids
+}

@@ -1,0 +1,56 @@
+package grpcapi
+
+import (
+	"math"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/sqlite"
+)
+
+func TestWireBytesBoundsTheAnswer(t *testing.T) {
+	req := &queueboxv1.EnqueueRequest{Queue: "q", Payload: make([]byte, 1000), Attributes: map[string]string{"": "", "k": "v"}}
+	m := storage.Message{
+		Ref: storage.Ref{QueueID: 1<<31 - 1, Position: 1<<63 - 1}, Payload: req.GetPayload(), PayloadBytes: 1000, Attributes: req.GetAttributes(),
+		LastError: string(make([]byte, 2000)), WorkerID: string(make([]byte, 255)), ReasonCode: string(make([]byte, 255)),
+		Priority: -1, State: storage.StateProcessing, Attempt: 1 << 30, MaxAttempts: 1 << 30,
+		CreateTime: time.Unix(1<<32, 999_999_999), ReadyTime: time.Unix(1<<32, 999_999_999), LeaseEnd: time.Unix(1<<32, 999_999_999),
+	}
+	full := &queueboxv1.ClaimedMessage{
+		Message: toMessage("q", &m), ClaimToken: string(make([]byte, 33)), LeaseExpireTime: timestamppb.New(m.LeaseEnd), LeaseRemainingMs: 1 << 40,
+	}
+
+	// Enqueue sets WireBytes in place.
+	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
+	require.NoError(t, err)
+	cfg := broker.DefaultConfig()
+	cfg.Store = store
+	b, err := broker.New(cfg)
+	require.NoError(t, err)
+	var wg sync.WaitGroup
+	wg.Go(func() { b.Run(t.Context()) })
+	t.Cleanup(func() {
+		wg.Wait()
+		require.NoError(t, store.Close())
+	})
+	ms := []broker.NewMessage{fromEnqueue(req)}
+	_, err = b.Enqueue(t.Context(), broker.Caller{}, ms)
+	require.NoError(t, err)
+	require.LessOrEqual(t, int64(proto.Size(&queueboxv1.ClaimResponse{Messages: []*queueboxv1.ClaimedMessage{full}})), ms[0].WireBytes)
+}
+
+func TestConversionsKeepInvalidValuesInvalid(t *testing.T) {
+	require.Greater(t, fromMillis(1<<62), 100*365*24*time.Hour)
+	require.Negative(t, fromMillis(math.MinInt64))
+	require.NotEqual(t, storage.OrderingSkipDead, fromEnum[storage.OrderingMode](queueboxv1.OrderingMode(1<<16+1)))
+	require.False(t, fromTime(timestamppb.New(time.Time{})).IsZero(), "an expire time in year 1 is still set")
+}

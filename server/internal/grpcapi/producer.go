@@ -1,0 +1,58 @@
+package grpcapi
+
+import (
+	"context"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+type producerService struct {
+	queueboxv1.UnimplementedProducerServiceServer
+	broker *broker.Broker
+}
+
+func (s *producerService) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
+	res, err := s.broker.EnqueueOne(ctx, caller(ctx), fromEnqueue(req))
+	if err != nil {
+		return nil, err
+	}
+	item := &res.Items[0]
+	return &queueboxv1.EnqueueResponse{
+		MessageId: wireid.Message(item.Ref), Duplicate: item.Status == storage.EnqueueDuplicate,
+		State: toState(item.State), ServerTime: toTime(res.Now),
+	}, nil
+}
+
+func (s *producerService) BatchEnqueue(ctx context.Context, req *queueboxv1.BatchEnqueueRequest) (*queueboxv1.BatchEnqueueResponse, error) {
+	res, err := s.broker.Enqueue(ctx, caller(ctx), convertAll(req.GetRequests(), fromEnqueue))
+	if err != nil {
+		return nil, err
+	}
+	now, out := toTime(res.Now), allocate[queueboxv1.EnqueueResponse](len(res.Items))
+	for i, id := range toMessageIDs(convertAll(res.Items, func(e storage.Enqueued) storage.Ref { return e.Ref })) {
+		r, item := out[i], &res.Items[i]
+		r.MessageId, r.Duplicate, r.State, r.ServerTime = id, item.Status == storage.EnqueueDuplicate, toState(item.State), now
+	}
+	return &queueboxv1.BatchEnqueueResponse{Responses: out, ServerTime: now}, nil
+}
+
+func (s *producerService) Cancel(ctx context.Context, req *queueboxv1.CancelRequest) (*queueboxv1.CancelResponse, error) {
+	if req.GetTarget() != nil && req.GetMessageId() == "" && req.GetIdempotencyKey() == "" {
+		// Only the oneof shows which field the client meant to set.
+		field := "idempotency_key"
+		if _, ok := req.GetTarget().(*queueboxv1.CancelRequest_MessageId); ok {
+			field = "message_id"
+		}
+		return nil, invalidField(field, "must not be empty")
+	}
+	res, err := s.broker.Cancel(ctx, caller(ctx), broker.CancelRequest{
+		Queue: req.GetQueue(), MessageID: req.GetMessageId(), IdempotencyKey: req.GetIdempotencyKey(),
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.CancelResponse{State: toState(res.State), ServerTime: toTime(res.Now)}, nil
+}

@@ -1,0 +1,198 @@
+package grpcapi
+
+import (
+	"fmt"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/queuebox/queuebox/server/broker"
+)
+
+// Each request is scanned before it is decoded. An empty list item takes two bytes on the wire but
+// hundreds in memory, so a request of a few megabytes could decode to gigabytes. The scan rejects
+// oversized lists first. It also detects unknown fields, so that only requests that have one need
+// the expensive reflection walk.
+
+// maxElements limits the list and map entries of a whole request. It allows 1000 messages with 64
+// attributes each.
+const maxElements = 100_000
+
+// plan describes a message type to the scanner.
+type plan struct {
+	// fields is indexed by field number.
+	fields []planField
+	// lists is the number of repeated fields.
+	lists int
+}
+
+type planField struct {
+	known bool
+	typ   protowire.Type
+	// packed marks a repeated numeric field, which may use the packed encoding.
+	packed bool
+	// list is the 1-based index of the field among its message's repeated fields, or 0. limit is
+	// its maximum length.
+	list, limit int
+	// inner is the plan of a message field. It is nil for maps, whose entries contain only strings.
+	inner *plan
+	name  protoreflect.Name
+}
+
+// maxPlanned limits the field numbers in a plan. The scanner treats higher numbers as unknown.
+const maxPlanned = 256
+
+// stackLists is the number of repeated fields per message that can be counted without allocating.
+const stackLists = 8
+
+func newPlan(desc protoreflect.MessageDescriptor, plans map[protoreflect.FullName]*plan) *plan {
+	if p := plans[desc.FullName()]; p != nil {
+		return p // already planned, or recursive
+	}
+	p := &plan{}
+	plans[desc.FullName()] = p
+	fields := desc.Fields()
+	for i := range fields.Len() {
+		fd := fields.Get(i)
+		if fd.Number() >= maxPlanned {
+			continue
+		}
+		for len(p.fields) <= int(fd.Number()) {
+			p.fields = append(p.fields, planField{})
+		}
+		f := planField{known: true, typ: wireType(fd.Kind()), name: fd.Name()}
+		if fd.Cardinality() == protoreflect.Repeated {
+			p.lists++
+			f.list, f.limit = p.lists, broker.MaxBatchItems
+			if fd.IsMap() {
+				f.limit = broker.MaxAttributes
+			}
+			f.packed = f.typ == protowire.VarintType || f.typ == protowire.Fixed32Type || f.typ == protowire.Fixed64Type
+		}
+		if fd.Kind() == protoreflect.MessageKind && !fd.IsMap() {
+			f.inner = newPlan(fd.Message(), plans)
+		}
+		p.fields[fd.Number()] = f
+	}
+	return p
+}
+
+func wireType(k protoreflect.Kind) protowire.Type {
+	switch k {
+	case protoreflect.Fixed32Kind, protoreflect.Sfixed32Kind, protoreflect.FloatKind:
+		return protowire.Fixed32Type
+	case protoreflect.Fixed64Kind, protoreflect.Sfixed64Kind, protoreflect.DoubleKind:
+		return protowire.Fixed64Type
+	case protoreflect.StringKind, protoreflect.BytesKind, protoreflect.MessageKind:
+		return protowire.BytesType
+	case protoreflect.GroupKind:
+		return protowire.StartGroupType
+	case protoreflect.BoolKind, protoreflect.EnumKind, protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Uint32Kind,
+		protoreflect.Int64Kind, protoreflect.Sint64Kind, protoreflect.Uint64Kind:
+	}
+	return protowire.VarintType
+}
+
+// scan holds the result of scanning one request.
+type scan struct {
+	total int
+	field string // path of the oversized list
+	limit int
+	// suspect is set if the request is malformed or may contain an unknown field.
+	suspect bool
+}
+
+// err returns an error if a list is too long. Malformed input is left for the decoder to report.
+func (s *scan) err() error {
+	switch {
+	case s.field != "":
+		return invalidField(s.field, "has more than %d items; at most %d are allowed", s.limit, s.limit)
+	case s.total > maxElements:
+		return invalidField("(request)", "has more than %d items in total; split it into smaller requests", maxElements)
+	}
+	return nil
+}
+
+// message scans one message and reports whether scanning should continue.
+func (s *scan) message(data []byte, p *plan) bool {
+	seen := make([]int, stackLists+1)
+	if p.lists > stackLists {
+		seen = make([]int, p.lists+1)
+	}
+	for len(data) > 0 {
+		num, typ, n := protowire.ConsumeTag(data)
+		if n < 0 {
+			s.suspect = true
+			return false
+		}
+		data = data[n:]
+		n = protowire.ConsumeFieldValue(num, typ, data)
+		if n < 0 {
+			s.suspect = true
+			return false
+		}
+		value := data[:n]
+		data = data[n:]
+		if int(num) >= len(p.fields) || !p.fields[num].known {
+			s.suspect = true
+			continue
+		}
+		f := &p.fields[num]
+		if typ != f.typ && (!f.packed || typ != protowire.BytesType) {
+			s.suspect = true // protobuf treats a wrong wire type as an unknown field
+		}
+		if f.list > 0 {
+			more := f.entries(typ, value)
+			seen[f.list] += more
+			s.total += more
+			if seen[f.list] > f.limit {
+				s.field, s.limit = string(f.name), f.limit
+				return false
+			}
+			if s.total > maxElements {
+				return false
+			}
+		}
+		if f.inner == nil || typ != protowire.BytesType {
+			continue
+		}
+		inner, n := protowire.ConsumeBytes(value)
+		if n < 0 {
+			s.suspect = true
+			return false
+		}
+		if !s.message(inner, f.inner) {
+			if s.field != "" {
+				s.field = f.path(seen[f.list]) + "." + s.field
+			}
+			return false
+		}
+	}
+	return true
+}
+
+// path returns the field's name, with the index of the current item if it is repeated.
+func (f *planField) path(count int) string {
+	if f.list == 0 {
+		return string(f.name)
+	}
+	return fmt.Sprintf("%s[%d]", f.name, count-1)
+}
+
+// entries returns the number of list items in one encoded value.
+func (f *planField) entries(typ protowire.Type, value []byte) int {
+	if !f.packed || typ != protowire.BytesType {
+		return 1
+	}
+	packed, n := protowire.ConsumeBytes(value)
+	if n < 0 {
+		return 1
+	}
+	count := 0
+	for _, b := range packed {
+		if b < 0x80 {
+			count++ // the last byte of a varint
+		}
+	}
+	return count
+}

@@ -1,0 +1,116 @@
+// Package grpcapi serves a broker over gRPC. Its handlers only convert between protobuf and broker
+// types; validation and queue logic belong in package broker.
+package grpcapi
+
+import (
+	"fmt"
+	"time"
+
+	grpcprom "github.com/grpc-ecosystem/go-grpc-middleware/providers/prometheus"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/reflection"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/broker"
+)
+
+const (
+	maxHeaderBytes = 64 << 10
+	// maxStreams limits concurrent RPCs on one connection, including waiting claims.
+	maxStreams = 4096
+	// Static flow-control windows, enough for 25 MB/s per stream at 10 ms latency. Dynamic windows
+	// would buffer up to 16 MiB per stream and add a PING to every call of a sequential client.
+	streamWindow, connWindow = 256 << 10, 4 << 20
+	// streamWorkers is the number of reusable handler goroutines, each with about 16 KiB of stack.
+	// Growing a new stack for every call took an eighth of the server's CPU time at 256 clients.
+	streamWorkers = 512
+	// recvHeadroom lets a moderately oversized payload reach the broker, whose error states the limit.
+	recvHeadroom = 16 << 20
+)
+
+// Config configures a Server.
+type Config struct {
+	broker.Config
+	// MaxConnectionAge is the approximate lifetime of a connection. Zero means no limit.
+	MaxConnectionAge time.Duration
+	// Options are applied after the built-in options.
+	Options []grpc.ServerOption
+}
+
+// Server is a gRPC server with the QueueBox, health and reflection services.
+type Server struct {
+	*grpc.Server
+	health *health.Server
+}
+
+// New returns a Server whose health status is NOT_SERVING.
+func New(b *broker.Broker, cfg Config) (*Server, error) {
+	calls := grpcprom.NewServerMetrics(grpcprom.WithServerHandlingTimeHistogram())
+	if err := cfg.Registry.Register(calls); err != nil {
+		return nil, fmt.Errorf("register metrics: %w", err)
+	}
+	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
+	mapper := &errorMapper{log: cfg.Logger, newID: randomID}
+	params := keepalive.ServerParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}
+	if age := cfg.MaxConnectionAge; age > 0 {
+		// gRPC sends GOAWAY at 80% of the age, with 10% jitter. Streams are asked to reconnect at
+		// 90%, so they move to a new connection. The grace period lets waiting claims finish (T5).
+		params.MaxConnectionAge = age * 8 / 10
+		params.MaxConnectionAgeGrace = age*2/10 + cfg.MaxWait + 5*time.Second
+	}
+	opts := []grpc.ServerOption{
+		grpc.ForceServerCodecV2(newRequestCodec()),
+		grpc.StatsHandler(connTagger{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}),
+		grpc.UnknownServiceHandler(unknownMethod),
+		grpc.MaxRecvMsgSize(int(cfg.MaxPayloadBytes) + recvHeadroom),
+		grpc.MaxHeaderListSize(maxHeaderBytes),
+		grpc.MaxConcurrentStreams(maxStreams),
+		grpc.StaticStreamWindowSize(streamWindow),
+		grpc.StaticConnWindowSize(connWindow),
+		grpc.NumStreamWorkers(streamWorkers),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
+		grpc.KeepaliveParams(params),
+	}
+	for _, i := range interceptors(callLog{cfg.Logger, now}, calls, mapper, b.Recovered) {
+		opts = append(opts, grpc.ChainUnaryInterceptor(i.unary), grpc.ChainStreamInterceptor(i.stream))
+	}
+	s := &Server{Server: grpc.NewServer(append(opts, cfg.Options...)...), health: health.NewServer()}
+	s.RegisterService(withDecodeErrors(&queueboxv1.ProducerService_ServiceDesc), &producerService{broker: b})
+	s.RegisterService(withDecodeErrors(&queueboxv1.WorkerService_ServiceDesc), &workerService{broker: b, errors: mapper})
+	s.RegisterService(withDecodeErrors(&queueboxv1.AdminService_ServiceDesc), &adminService{broker: b})
+	healthpb.RegisterHealthServer(s.Server, s.health)
+	reflection.Register(s.Server)
+	calls.InitializeMetrics(s.Server)
+	s.SetServing(false)
+	return s, nil
+}
+
+// SetServing sets the health status of the server and of each QueueBox service.
+func (s *Server) SetServing(serving bool) {
+	state := healthpb.HealthCheckResponse_NOT_SERVING
+	if serving {
+		state = healthpb.HealthCheckResponse_SERVING
+	}
+	s.health.SetServingStatus("", state)
+	for _, service := range services() {
+		s.health.SetServingStatus(string(service.FullName()), state)
+	}
+}
+
+func services() []protoreflect.ServiceDescriptor {
+	return []protoreflect.ServiceDescriptor{
+		queueboxv1.File_queuebox_v1_producer_service_proto.Services().Get(0),
+		queueboxv1.File_queuebox_v1_worker_service_proto.Services().Get(0),
+		queueboxv1.File_queuebox_v1_admin_service_proto.Services().Get(0),
+	}
+}
+
+// unknownMethod replaces gRPC's default error with one that carries an ErrorInfo.
+func unknownMethod(_ any, stream grpc.ServerStream) error {
+	method, _ := grpc.MethodFromServerStream(stream)
+	return &broker.Error{Reason: broker.ReasonUnimplemented, Message: "unknown method " + method + "; check the name or upgrade the server"}
+}

@@ -1,0 +1,150 @@
+package grpcapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/protoadapt"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/broker"
+)
+
+const errorDomain = "queuebox.dev"
+
+// codeOf maps a reason to its gRPC code. A test compares it with docs/reference/errors.md.
+func codeOf(r broker.Reason) codes.Code {
+	switch r {
+	case broker.ReasonClaimLost, broker.ReasonClaimSettled, broker.ReasonClaimIDReused, broker.ReasonMessageState:
+		return codes.FailedPrecondition
+	case broker.ReasonMessageNotFound, broker.ReasonQueueNotFound:
+		return codes.NotFound
+	case broker.ReasonIdempotencyKeyReused, broker.ReasonQueueExists:
+		return codes.AlreadyExists
+	case broker.ReasonInvalidArgument, broker.ReasonPayloadTooLarge, broker.ReasonLeaseOutOfRange:
+		return codes.InvalidArgument
+	case broker.ReasonTooManyWaiters, broker.ReasonQueueFull, broker.ReasonQueueLimit:
+		return codes.ResourceExhausted
+	case broker.ReasonStorageUnavailable, broker.ReasonDraining:
+		return codes.Unavailable
+	case broker.ReasonUnauthenticated:
+		return codes.Unauthenticated
+	case broker.ReasonPermissionDenied:
+		return codes.PermissionDenied
+	case broker.ReasonUnimplemented:
+		return codes.Unimplemented
+	case broker.ReasonETagMismatch:
+		return codes.Aborted
+	case broker.ReasonInternal:
+	}
+	return codes.Internal
+}
+
+// errorMapper converts errors to gRPC statuses and item errors.
+type errorMapper struct {
+	log   *slog.Logger
+	newID func() string
+}
+
+// report classifies err and logs any cause that the client must not see. An internal error gets
+// an id that links the response to the log entry.
+func (m *errorMapper) report(ctx context.Context, err error) *broker.Error {
+	e := broker.AsError(err)
+	if e.Reason == broker.ReasonStorageUnavailable {
+		m.log.WarnContext(ctx, "storage unavailable", "request_id", requestID(ctx), "cause", cmp.Or(e.Unwrap(), err))
+	}
+	if e.Reason != broker.ReasonInternal {
+		return e
+	}
+	id := m.newID()
+	attrs := []any{"error_id", id, "request_id", requestID(ctx), "cause", e.Unwrap()}
+	if p, ok := errors.AsType[*broker.PanicError](err); ok {
+		attrs = append(attrs, "stack", string(p.Stack))
+	}
+	m.log.ErrorContext(ctx, "internal error", attrs...)
+	return &broker.Error{
+		Reason: e.Reason, Message: "internal error; report metadata.error_id to the server's operator",
+		Metadata: map[string]string{"error_id": id},
+	}
+}
+
+// status converts the error of an RPC. It returns nil if err is nil.
+func (m *errorMapper) status(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
+	if _, ok := errors.AsType[*broker.Error](err); !ok {
+		if ctx.Err() != nil {
+			return status.FromContextError(ctx.Err()).Err()
+		}
+		if st, ok := status.FromError(err); ok {
+			return withErrorInfo(st)
+		}
+	}
+	return toStatus(m.report(ctx, err))
+}
+
+// withErrorInfo adds details to a status from gRPC or an interceptor if its code implies a reason.
+func withErrorInfo(st *status.Status) error {
+	for _, r := range []broker.Reason{broker.ReasonInvalidArgument, broker.ReasonUnimplemented} {
+		if st.Code() == codeOf(r) && len(st.Details()) == 0 {
+			return toStatus(&broker.Error{Reason: r, Message: st.Message()})
+		}
+	}
+	return st.Err()
+}
+
+func toStatus(e *broker.Error) error {
+	details := []protoadapt.MessageV1{&errdetails.ErrorInfo{Reason: string(e.Reason), Domain: errorDomain, Metadata: errorMetadata(e)}}
+	if d := e.Reason.RetryDelay(); d > 0 {
+		details = append(details, &errdetails.RetryInfo{RetryDelay: durationpb.New(d)})
+	}
+	if len(e.Violations) > 0 {
+		details = append(details, &errdetails.BadRequest{
+			FieldViolations: convertAll(e.Violations, func(v broker.Violation) *errdetails.BadRequest_FieldViolation {
+				return &errdetails.BadRequest_FieldViolation{Field: v.Field, Description: v.Description, Reason: string(v.Reason)}
+			}),
+		})
+	}
+	st := status.New(codeOf(e.Reason), e.Message)
+	if detailed, err := st.WithDetails(details...); err == nil {
+		st = detailed
+	}
+	return st.Err()
+}
+
+// errorMetadata includes the offending field, because item errors have no BadRequest detail.
+func errorMetadata(e *broker.Error) map[string]string {
+	if e.Field == "" {
+		return e.Metadata
+	}
+	out := map[string]string{"field": e.Field}
+	maps.Copy(out, e.Metadata)
+	return out
+}
+
+// itemErrors converts the item errors of one response. An error shared by consecutive items is
+// converted and logged once.
+type itemErrors struct {
+	mapper    *errorMapper
+	last      error
+	converted *queueboxv1.ItemError
+}
+
+func (c *itemErrors) convert(ctx context.Context, err error) *queueboxv1.ItemError {
+	if !errors.Is(err, c.last) {
+		e := c.mapper.report(ctx, err)
+		c.last, c.converted = err, &queueboxv1.ItemError{
+			Code: int32(codeOf(e.Reason)), Message: e.Message, Metadata: errorMetadata(e),
+			Reason: queueboxv1.ErrorReason(queueboxv1.ErrorReason_value["ERROR_REASON_"+string(e.Reason)]),
+		}
+	}
+	return c.converted
+}

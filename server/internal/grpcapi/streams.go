@@ -1,0 +1,89 @@
+package grpcapi
+
+import (
+	"fmt"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+func (s *workerService) Heartbeat(stream queueboxv1.WorkerService_HeartbeatServer) error {
+	return s.broker.Heartbeat(stream.Context(), caller(stream.Context()), heartbeatStream{s, stream})
+}
+
+func (s *workerService) Work(stream queueboxv1.WorkerService_WorkServer) error {
+	return s.broker.Work(stream.Context(), caller(stream.Context()), workStream{s, stream})
+}
+
+// heartbeatStream adapts a gRPC stream to broker.Stream. When the handler returns, gRPC unblocks a
+// pending Recv or Send and leaves the connection's other streams open.
+type heartbeatStream struct {
+	service *workerService
+	stream  queueboxv1.WorkerService_HeartbeatServer
+}
+
+func (s heartbeatStream) Recv() (*broker.HeartbeatRequest, error) {
+	req, err := s.stream.Recv()
+	if err != nil {
+		return nil, err
+	}
+	return &broker.HeartbeatRequest{
+		Sequence: req.GetSequence(), Queue: req.GetQueue(), WorkerID: req.GetWorkerId(), Renewals: convertAll(req.GetRenewals(), fromRenewal),
+	}, nil
+}
+
+func (s heartbeatStream) Send(r *broker.StreamResponse) error {
+	return s.stream.Send(&queueboxv1.HeartbeatResponse{
+		Sequence: r.Sequence, Results: s.service.toRenewResults(s.stream.Context(), r.Renewed),
+		Revocations: convertAll(r.Revocations, toRevocation), Draining: r.Draining, ServerTime: toTime(r.Now),
+	})
+}
+
+// workStream is the equivalent of heartbeatStream for Work.
+type workStream struct {
+	service *workerService
+	stream  queueboxv1.WorkerService_WorkServer
+}
+
+func (s workStream) Recv() (*broker.WorkRequest, error) {
+	req, err := s.stream.Recv()
+	if err != nil {
+		return nil, markDisconnect(err)
+	}
+	out := &broker.WorkRequest{
+		Sequence: req.GetSequence(), Credit: int(req.GetCredit()),
+		Settlements: convertAll(req.GetSettlements(), fromSettleItem), Renewals: convertAll(req.GetRenewals(), fromRenewal),
+	}
+	if start := req.GetStart(); start != nil {
+		out.Start = &broker.WorkStart{
+			Queue: start.GetQueue(), WorkerID: start.GetWorkerId(), Lease: fromMillis(start.GetLeaseMs()),
+			MaxOutstandingBytes: start.GetMaxOutstandingBytes(), ReleaseOnClose: start.GetReleaseOnClose(),
+		}
+	}
+	return out, nil
+}
+
+func (s workStream) Send(r *broker.StreamResponse) error {
+	ctx := s.stream.Context()
+	return markDisconnect(s.stream.Send(&queueboxv1.WorkResponse{
+		Sequence: r.Sequence, Deliveries: toClaims(&r.Deliveries),
+		SettleResults: s.service.toSettleResults(ctx, r.Settled), RenewResults: s.service.toRenewResults(ctx, r.Renewed),
+		Revocations: convertAll(r.Revocations, toRevocation), Draining: r.Draining, ServerTime: toTime(r.Now),
+	}))
+}
+
+// markDisconnect identifies errors caused by a lost client, which trigger release_on_close.
+func markDisconnect(err error) error {
+	if c := status.Code(err); c == codes.Canceled || c == codes.DeadlineExceeded || c == codes.Unavailable {
+		return fmt.Errorf("%w: %w", broker.ErrDisconnected, err)
+	}
+	return err
+}
+
+func toRevocation(r broker.Revocation) *queueboxv1.Revocation {
+	return &queueboxv1.Revocation{MessageId: wireid.Message(r.Ref), ClaimToken: wireid.Token(r.Token), ClaimLost: r.Lost}
+}

@@ -1,0 +1,66 @@
+package maintenance
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/lease"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/leaktest"
+)
+
+func TestMain(m *testing.M) { leaktest.Main(m) }
+
+const statementTimeout = 10 * time.Second
+
+func newRunner(s Store, w Waker, jitter float64) *Runner {
+	return New(Config{
+		Store: s, Waker: w, Keyed: &KeyedQueues{}, Leases: lease.New(lease.Config{Now: time.Now}),
+		StatementTimeout: statementTimeout, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
+		Jitter: func() float64 { return jitter },
+	})
+}
+
+type recordingWaker struct {
+	Waker
+	mu    sync.Mutex
+	woken []int32
+}
+
+func (w *recordingWaker) Announce(id int32, _ time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.woken = append(w.woken, id)
+}
+
+// idleStore has no work for any job.
+type idleStore struct{ Store }
+
+func (idleStore) Maintain(context.Context) error { return nil }
+
+func (idleStore) Sweep(context.Context, storage.SweepParams) (storage.SweepResult, error) {
+	return storage.SweepResult{}, nil
+}
+
+func (idleStore) SweepKeys(context.Context, storage.SweepKeysParams) (storage.SweepKeysResult, error) {
+	return storage.SweepKeysResult{}, nil
+}
+
+func (idleStore) Retain(context.Context, storage.RetainParams) (storage.RetainResult, error) {
+	return storage.RetainResult{}, nil
+}
+
+func (idleStore) Count(context.Context, storage.CountParams) (storage.CountResult, error) {
+	return storage.CountResult{}, nil
+}
+
+func (idleStore) Ingest(context.Context, storage.IngestParams) (storage.IngestResult, error) {
+	return storage.IngestResult{}, nil
+}
+
+func (idleStore) Finish(context.Context, storage.FinishParams) (storage.FinishResult, error) {
+	return storage.FinishResult{}, nil
+}

@@ -1,0 +1,181 @@
+// Package maintenance runs the periodic jobs: ending expired messages, repairing ordering keys,
+// enforcing retention, collecting statistics and processing client transactions. Every replica
+// runs every job; the storage methods are safe to call concurrently.
+package maintenance
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/queuebox/queuebox/server/internal/lease"
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// After a storage call, a paging job pauses pauseFactor times as long as the call took.
+	pauseFactor = 20
+	// maxPause caps that pause, so that one stalled call does not suspend a job for minutes (O9, C18).
+	maxPause = 3 * time.Second
+	// maxBackoff caps the pause after consecutive failures.
+	maxBackoff = 10 * time.Second
+)
+
+// Store is the part of a backend that the jobs use.
+type Store interface {
+	storage.Maintenance
+	storage.ClientTx
+}
+
+// Waker wakes waiting claims when a job makes messages claimable. The dispatcher implements it.
+type Waker interface {
+	Announce(queueID int32, since time.Time)
+	ReadyAt(queueID int32, ready, now time.Time)
+	Overdue(queueID int32, ready time.Time)
+}
+
+// Config configures a Runner. All fields are required.
+type Config struct {
+	Store Store
+	Waker Waker
+	// Keyed receives the queues in which the key sweep finds ordering keys.
+	Keyed *KeyedQueues
+	// Leases reports the expired leases that terminate their message.
+	Leases *lease.Table
+	// Finished is called for each message whose settlement mark has been processed.
+	Finished func(storage.Ref, storage.Outcome)
+
+	StatementTimeout time.Duration
+	Logger           *slog.Logger
+	Now              func() time.Time
+	// Jitter returns a random number in [0, 1).
+	Jitter func() float64
+}
+
+// Runner runs the jobs of one replica.
+type Runner struct {
+	cfg                    Config
+	wakeIngest, wakeFinish chan struct{}
+	// failing records by job name whether the last call failed, so that an outage is logged once.
+	failing sync.Map
+
+	failures, swept, ingested *prometheus.CounterVec
+	deleted, dropped          prometheus.Counter
+}
+
+// New returns a Runner. The caller registers its [Runner.Collectors].
+func New(cfg Config) *Runner {
+	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	}
+	r := &Runner{
+		cfg: cfg, wakeIngest: make(chan struct{}, 1), wakeFinish: make(chan struct{}, 1),
+		failures: counter("queuebox_maintenance_failures_total", "Failed maintenance calls, by job.", "job_name"),
+		swept:    counter("queuebox_swept_total", "Messages ended by the sweeper, by outcome.", "outcome"),
+		ingested: counter("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result"),
+		deleted:  counter("queuebox_retention_deleted_total", "Rows deleted after their retention period.").WithLabelValues(),
+		dropped:  counter("queuebox_partitions_dropped_total", "Partitions dropped after their retention period.").WithLabelValues(),
+	}
+	// Start every series at zero.
+	r.countSwept(storage.SweepResult{})
+	r.countIngested(storage.IngestResult{})
+	for _, j := range r.jobs() {
+		r.failures.WithLabelValues(j.name)
+	}
+	return r
+}
+
+// Collectors returns the Runner's metrics.
+func (r *Runner) Collectors() []prometheus.Collector {
+	return []prometheus.Collector{r.failures, r.swept, r.ingested, r.deleted, r.dropped}
+}
+
+// WakeClientTx reports that a client transaction has committed. It does not block.
+func (r *Runner) WakeClientTx() {
+	for _, c := range []chan struct{}{r.wakeIngest, r.wakeFinish} {
+		select {
+		case c <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// Run runs all jobs until ctx ends.
+func (r *Runner) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	for _, j := range r.jobs() {
+		wg.Go(func() { r.loop(ctx, j) })
+	}
+	r.sweepFinalLeases(ctx)
+	wg.Wait()
+}
+
+type job struct {
+	name    string
+	timeout time.Duration
+	step    step
+	// wake, if set, interrupts the pause between steps.
+	wake <-chan struct{}
+}
+
+// step makes one storage call and returns the pause before the next. An error with a zero pause
+// selects exponential backoff. woken reports whether the job's wake channel ended the last pause.
+type step func(ctx context.Context, woken bool) (pause time.Duration, err error)
+
+func (r *Runner) loop(ctx context.Context, j job) {
+	for backoff, woken := time.Second, false; ctx.Err() == nil; {
+		call, cancel := context.WithTimeout(ctx, j.timeout)
+		pause, err := j.step(call, woken)
+		cancel()
+		if errors.Is(err, storage.ErrNotSupported) {
+			return
+		}
+		r.report(ctx, j.name, err)
+		if err == nil {
+			backoff = time.Second
+		} else if pause == 0 {
+			pause, backoff = r.jitter(backoff, 5), min(2*backoff, maxBackoff)
+		}
+		woken = sleep(ctx, pause, j.wake)
+	}
+}
+
+// report counts every failure and logs the first of a series.
+func (r *Runner) report(ctx context.Context, name string, err error) {
+	previous, _ := r.failing.Swap(name, err != nil)
+	if err == nil || ctx.Err() != nil {
+		return
+	}
+	r.failures.WithLabelValues(name).Inc()
+	if logged, _ := previous.(bool); !logged {
+		r.cfg.Logger.WarnContext(ctx, "maintenance failed; retrying", "job", name, "error", err)
+	}
+}
+
+// jitter shortens d by a random amount of up to d/divisor.
+func (r *Runner) jitter(d time.Duration, divisor float64) time.Duration {
+	return d - time.Duration(r.cfg.Jitter()*float64(d)/divisor)
+}
+
+func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) (woken bool) {
+	select {
+	case <-wake:
+		return true
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return false
+}
+
+// EarliestStart returns a lower bound, in database time, for the start of a storage call that
+// lasted took and returned now. Messages that the call made claimable are not ready before it (W7).
+func EarliestStart(now time.Time, took time.Duration) time.Time {
+	if now.IsZero() {
+		return time.Unix(0, 0) // the call failed before it read the clock
+	}
+	return now.Add(-took)
+}
