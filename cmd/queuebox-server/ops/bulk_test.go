@@ -236,11 +236,11 @@ func TestRedriveWithInexactCount(t *testing.T) {
 }
 
 func TestExplainOutput(t *testing.T) {
-	answer := &queueboxv1.ExplainMessageResponse{Blockers: []string{"the queue is paused", "a\x1b"}, BlockingMessageId: "m1", MessagesAhead: -1}
-	b := serveFake(t, &fake{explain: func() (*queueboxv1.ExplainMessageResponse, error) { return answer, nil }})
+	resp := &queueboxv1.ExplainMessageResponse{Blockers: []string{"the queue is paused", "a\x1b"}, BlockingMessageId: "m1", MessagesAhead: -1}
+	b := serveFake(t, &fake{explain: func() (*queueboxv1.ExplainMessageResponse, error) { return resp, nil }})
 	require.Equal(t, fmt.Sprintf("%-14s  no\n%-14s  the queue is paused\n%-14s  a\\x1b\n%-14s  m1\n%-14s  more than 10,000 messages\n",
 		"claimable now", "blocked by", "blocked by", "behind message", "ahead in queue"), b.ok("explain", "jobs", "m2"))
 	require.Equal(t, []any{"the queue is paused", "a\x1b"}, b.object("explain", "jobs", "m2")["blockers"])
-	answer = &queueboxv1.ExplainMessageResponse{Claimable: true}
+	resp = &queueboxv1.ExplainMessageResponse{Claimable: true}
 	require.Equal(t, "claimable now   yes\nahead in queue  0 messages\n", b.ok("explain", "jobs", "m2"))
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/queuebox/queuebox/server"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/test/testutil/leaktest"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/testserver"
 )
 
@@ -145,6 +146,7 @@ func (b *fixture) object(args ...string) map[string]any {
 // waitForStats waits for the server's next periodic refresh of queue statistics.
 func (b *fixture) waitForStats() {
 	b.t.Helper()
+	need.Slow(b.t, "waits for the periodic statistics refresh")
 	stats := func() *queueboxv1.GetQueueStatsResponse {
 		out, err := b.admin.GetQueueStats(b.t.Context(), &queueboxv1.GetQueueStatsRequest{Queue: "jobs"})
 		require.NoError(b.t, err)
