@@ -1,9 +1,11 @@
 package batch
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -14,27 +16,29 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// joinFake is the part of a store that enqueues, settles and renews. A call waits for the gate,
-// where there is one, so that others arrive meanwhile.
-type joinFake struct {
+// fakeStore is an in-memory Store. If gate is set, statements block on it, so that later calls
+// queue behind them.
+type fakeStore struct {
 	gate chan struct{}
 
-	mu       sync.Mutex
-	next     int64
-	keys     map[string]storage.NewMessage
-	held     map[int64]bool  // positions whose row somebody holds
-	heldKeys map[string]bool // idempotency keys that somebody holds
-	blind    bool            // it cannot find out who holds them
-	enqueues []storage.EnqueueParams
-	settles  []storage.SettleParams
-	renewals []storage.RenewParams
-	told     int
-	fail     error
+	mu           sync.Mutex
+	next         int64
+	keys         map[string]storage.NewMessage
+	lockedRows   map[int64]bool  // by position
+	lockedKeys   map[string]bool // by idempotency key
+	noFindLocked bool            // ignore FindLocked
+	enqueues     []storage.EnqueueParams
+	settles      []storage.SettleParams
+	renewals     []storage.RenewParams
+	reported     int
+	fail         error
+	// lockedOrderingKey is a position whose settlement fails its whole statement, as on PostgreSQL.
+	lockedOrderingKey int64
 }
 
-func (*joinFake) Capabilities() storage.Capabilities { return storage.Capabilities{OddKeyed: true} }
+func (*fakeStore) Capabilities() storage.Capabilities { return storage.Capabilities{OddKeyed: true} }
 
-func (f *joinFake) pass(ctx context.Context) error {
+func (f *fakeStore) awaitGate(ctx context.Context) error {
 	if f.gate != nil {
 		select {
 		case <-f.gate:
@@ -45,28 +49,28 @@ func (f *joinFake) pass(ctx context.Context) error {
 	return f.fail
 }
 
-func (f *joinFake) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
+func (f *fakeStore) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
 	f.mu.Lock()
 	f.enqueues = append(f.enqueues, p)
 	f.mu.Unlock()
-	if err := f.pass(ctx); err != nil {
+	if err := f.awaitGate(ctx); err != nil {
 		return storage.EnqueueResult{}, err
 	}
 	f.mu.Lock()
 	found := storage.EnqueueResult{Items: make([]storage.Enqueued, len(p.Messages))}
-	held := 0
+	blocked := 0
 	for i, m := range p.Messages {
-		if m.IdempotencyKey != "" && f.heldKeys[m.IdempotencyKey] {
+		if m.IdempotencyKey != "" && f.lockedKeys[m.IdempotencyKey] {
 			found.Items[i].Status = storage.EnqueueLocked
-			held++
+			blocked++
 		}
 	}
 	f.mu.Unlock()
-	if held > 0 && p.FindLocked && !f.blind {
-		time.Sleep(time.Duration(held) * time.Millisecond)
+	if blocked > 0 && p.FindLocked && !f.noFindLocked {
+		time.Sleep(time.Duration(blocked) * time.Millisecond)
 		return found, nil
 	}
-	if held > 0 {
+	if blocked > 0 {
 		wait := 2 * time.Second
 		if p.LockWait > 0 {
 			wait = p.LockWait
@@ -77,12 +81,12 @@ func (f *joinFake) Enqueue(ctx context.Context, p storage.EnqueueParams) (storag
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	res := storage.EnqueueResult{Items: make([]storage.Enqueued, len(p.Messages)), Now: time.Now()}
-	mine := map[string]storage.NewMessage{}
+	inserted := map[string]storage.NewMessage{}
 	reused := false
 	for i, m := range p.Messages {
 		old, ok := f.keys[m.IdempotencyKey]
 		if !ok {
-			old, ok = mine[m.IdempotencyKey]
+			old, ok = inserted[m.IdempotencyKey]
 		}
 		switch {
 		case m.IdempotencyKey != "" && ok && old.ContentHash != m.ContentHash:
@@ -91,7 +95,7 @@ func (f *joinFake) Enqueue(ctx context.Context, p storage.EnqueueParams) (storag
 			res.Items[i].Status = storage.EnqueueDuplicate
 		default:
 			f.next++
-			mine[m.IdempotencyKey] = m
+			inserted[m.IdempotencyKey] = m
 			res.Items[i] = storage.Enqueued{Status: storage.EnqueueInserted, Ref: storage.Ref{QueueID: m.QueueID, Position: f.next}}
 		}
 	}
@@ -103,21 +107,25 @@ func (f *joinFake) Enqueue(ctx context.Context, p storage.EnqueueParams) (storag
 		}
 		return res, nil
 	}
-	maps.Copy(f.keys, mine)
+	maps.Copy(f.keys, inserted)
 	return res, nil
 }
 
-func (f *joinFake) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
+func (f *fakeStore) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
 	f.mu.Lock()
 	f.settles = append(f.settles, p)
 	f.mu.Unlock()
-	if err := f.pass(ctx); err != nil {
+	if err := f.awaitGate(ctx); err != nil {
 		return storage.SettleResult{}, err
 	}
 	res := storage.SettleResult{Now: time.Now()}
 	for _, it := range p.Items {
+		if it.Ref.Position == f.lockedOrderingKey {
+			time.Sleep(cmp.Or(p.LockWait, defaultLockTimeout))
+			return storage.SettleResult{}, storage.ErrLocked
+		}
 		out := storage.Settled{Status: storage.ItemApplied, Outcome: storage.Outcome(it.Action)}
-		if f.held[it.Ref.Position] {
+		if f.lockedRows[it.Ref.Position] {
 			out = storage.Settled{Status: storage.ItemLocked}
 			if p.LockWait == 0 {
 				time.Sleep(3 * time.Second)
@@ -129,21 +137,21 @@ func (f *joinFake) Settle(ctx context.Context, p storage.SettleParams) (storage.
 	return res, nil
 }
 
-func (f *joinFake) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
+func (f *fakeStore) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
 	f.mu.Lock()
 	f.renewals = append(f.renewals, p)
 	f.mu.Unlock()
-	if err := f.pass(ctx); err != nil {
+	if err := f.awaitGate(ctx); err != nil {
 		return storage.RenewResult{}, err
 	}
 	res := storage.RenewResult{Now: time.Now()}
 	for _, it := range p.Items {
 		out := storage.Renewed{Status: storage.ItemApplied}
-		if f.held[it.Ref.Position] {
+		if f.lockedRows[it.Ref.Position] {
 			out.Status = storage.ItemLocked
 			if p.LockWait == 0 {
 				time.Sleep(3 * time.Second)
-				out.Status = storage.ItemApplied // it was let go in time
+				out.Status = storage.ItemApplied // the lock was released in time
 			}
 		}
 		res.Items = append(res.Items, out)
@@ -151,32 +159,32 @@ func (f *joinFake) Renew(ctx context.Context, p storage.RenewParams) (storage.Re
 	return res, nil
 }
 
-func newJoinFake() *joinFake {
-	return &joinFake{keys: map[string]storage.NewMessage{}, held: map[int64]bool{}, heldKeys: map[string]bool{}}
+func newFakeStore() *fakeStore {
+	return &fakeStore{keys: map[string]storage.NewMessage{}, lockedRows: map[int64]bool{}, lockedKeys: map[string]bool{}}
 }
 
-func join(t *testing.T, f *joinFake, change ...func(*Config)) *Batcher {
+func newBatcher(t *testing.T, f *fakeStore, change ...func(*Config)) *Batcher {
 	t.Helper()
 	cfg := Config{
 		Store: f, StatementTimeout: 10 * time.Second, Now: time.Now, Metrics: &laneCounts{},
 		Enqueued: func(_ []storage.NewMessage, res storage.EnqueueResult) {
 			f.mu.Lock()
 			defer f.mu.Unlock()
-			f.told += len(res.Items)
+			f.reported += len(res.Items)
 		},
 		Settled: func(storage.SettleResult, time.Duration) {}, Renewed: func(storage.RenewResult) {},
-		Recovered: func(p any) error { return fmt.Errorf("caught: %v", p) },
+		Recovered: func(p any) error { return fmt.Errorf("recovered: %v", p) },
 	}
 	for _, c := range change {
 		c(&cfg)
 	}
-	j := New(t.Context(), cfg)
-	t.Cleanup(j.Close)
-	return j
+	b := New(t.Context(), cfg)
+	t.Cleanup(b.Close)
+	return b
 }
 
-// behind starts calls that arrive while a statement of the lane runs, and lets it go on.
-func (f *joinFake) behind(first func(), calls ...func()) (wait func()) {
+// queueBehind starts first, queues calls while its statement is blocked, and then unblocks it.
+func (f *fakeStore) queueBehind(first func(), calls ...func()) (wait func()) {
 	f.gate = make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(first)
@@ -193,13 +201,13 @@ func message(key string, content byte) storage.NewMessage {
 	return storage.NewMessage{QueueID: 1, IdempotencyKey: key, ContentHash: [32]byte{content}}
 }
 
-func TestE9_Join_a_batch_stays_whole_and_each_call_gets_its_own_messages(t *testing.T) {
+func TestE9EachCallGetsItsOwnResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newJoinFake()
-		j := join(t, f)
+		f := newFakeStore()
+		b := newBatcher(t, f)
 		enqueue := func(n int) func() {
 			return func() {
-				res, err := j.Enqueue(t.Context(), n, make([]storage.NewMessage, n))
+				res, err := b.Enqueue(t.Context(), n, make([]storage.NewMessage, n))
 				require.NoError(t, err)
 				require.Len(t, res.Items, n)
 				for i := range res.Items {
@@ -207,54 +215,54 @@ func TestE9_Join_a_batch_stays_whole_and_each_call_gets_its_own_messages(t *test
 				}
 			}
 		}
-		f.behind(enqueue(1), enqueue(3), enqueue(1), enqueue(5))()
+		f.queueBehind(enqueue(1), enqueue(3), enqueue(1), enqueue(5))()
 		require.Len(t, f.enqueues, 2)
 		require.Len(t, f.enqueues[1].Messages, 9)
-		require.Equal(t, 10, f.told)
+		require.Equal(t, 10, f.reported)
 	})
 }
 
-func TestE3_Join_a_reused_idempotency_key_fails_its_call_and_no_neighbour(t *testing.T) {
+func TestE3ReusedKeyFailsOnlyItsCall(t *testing.T) {
 	for name, tc := range map[string]struct {
 		calls [][]storage.NewMessage
-		want  []storage.EnqueueStatus // of the first message of each call
+		want  []storage.EnqueueStatus // status of each call's first message
 	}{
-		"of a message that is there": {
+		"conflict with a stored message": {
 			[][]storage.NewMessage{{message("new", 1)}, {message("old", 2)}, {message("third", 1)}, {message("old", 1)}},
 			[]storage.EnqueueStatus{storage.EnqueueInserted, storage.EnqueueKeyReused, storage.EnqueueInserted, storage.EnqueueDuplicate},
 		},
-		"of a call before it in the statement": {
+		"conflict with an earlier call in the batch": {
 			[][]storage.NewMessage{{message("a", 1)}, {message("a", 2)}, {message("a", 1)}, {message("b", 1)}},
 			[]storage.EnqueueStatus{storage.EnqueueInserted, storage.EnqueueKeyReused, storage.EnqueueDuplicate, storage.EnqueueInserted},
 		},
-		"of a call before it that is refused itself, so that the key is free": {
+		"conflict with an earlier call that fails": {
 			[][]storage.NewMessage{{message("old", 2), message("a", 1)}, {message("a", 2)}, {message("a", 2)}},
 			[]storage.EnqueueStatus{storage.EnqueueKeyReused, storage.EnqueueInserted, storage.EnqueueDuplicate},
 		},
-		"twice in one call": {
+		"conflict within one call": {
 			[][]storage.NewMessage{{message("x", 1), message("a", 1), message("a", 2)}, {message("b", 1)}},
 			[]storage.EnqueueStatus{0, storage.EnqueueInserted},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := newJoinFake()
+				f := newFakeStore()
 				f.keys["old"] = message("old", 1)
-				j := join(t, f)
+				b := newBatcher(t, f)
 				got := make([]storage.EnqueueResult, len(tc.calls))
 				calls := make([]func(), len(tc.calls))
 				for i, ms := range tc.calls {
 					calls[i] = func() {
 						var err error
-						got[i], err = j.Enqueue(t.Context(), nil, ms)
+						got[i], err = b.Enqueue(t.Context(), nil, ms)
 						require.NoError(t, err)
 					}
 				}
-				f.behind(func() { _, _ = j.Enqueue(t.Context(), nil, []storage.NewMessage{message("first", 1)}) }, calls...)()
+				f.queueBehind(func() { _, _ = b.Enqueue(t.Context(), nil, []storage.NewMessage{message("first", 1)}) }, calls...)()
 				for i := range got {
 					require.Equal(t, tc.want[i], got[i].Items[0].Status, i)
 				}
-				if name == "twice in one call" {
+				if name == "conflict within one call" {
 					require.Equal(t, storage.EnqueueKeyReused, got[0].Items[2].Status)
 					require.NotContains(t, f.keys, "x")
 				}
@@ -263,104 +271,104 @@ func TestE3_Join_a_reused_idempotency_key_fails_its_call_and_no_neighbour(t *tes
 						n += len(ms)
 					}
 					return n
-				}(), "they were joined")
+				}(), "the calls shared a batch")
 			})
 		})
 	}
 }
 
-func TestE6_Join_a_held_idempotency_key_holds_no_neighbour_up(t *testing.T) {
+func TestE6LockedKeyDoesNotBlockOtherCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newJoinFake()
-		f.heldKeys["held"] = true
-		j := join(t, f)
-		var neighbours, plainly sync.WaitGroup
+		f := newFakeStore()
+		f.lockedKeys["locked"] = true
+		b := newBatcher(t, f)
+		var others, unkeyed sync.WaitGroup
 		start := time.Now()
 		var calls []func()
 		for i := range 63 {
-			neighbours.Add(1)
+			others.Add(1)
 			calls = append(calls, func() {
-				defer neighbours.Done()
-				res, err := j.Enqueue(t.Context(), i, []storage.NewMessage{message(fmt.Sprint("k", i), 1)})
+				defer others.Done()
+				res, err := b.Enqueue(t.Context(), i, []storage.NewMessage{message(fmt.Sprint("k", i), 1)})
 				require.NoError(t, err)
 				require.Equal(t, storage.EnqueueInserted, res.Items[0].Status)
 			})
 		}
-		var held error
-		calls = append(calls, func() { _, held = j.Enqueue(t.Context(), nil, []storage.NewMessage{message("held", 1)}) })
-		wait := f.behind(func() { _, _ = j.Enqueue(t.Context(), nil, []storage.NewMessage{message("first", 1)}) }, calls...)
-		plainly.Go(func() {
-			_, err := j.Enqueue(t.Context(), nil, make([]storage.NewMessage, 1))
+		var blocked error
+		calls = append(calls, func() { _, blocked = b.Enqueue(t.Context(), nil, []storage.NewMessage{message("locked", 1)}) })
+		wait := f.queueBehind(func() { _, _ = b.Enqueue(t.Context(), nil, []storage.NewMessage{message("first", 1)}) }, calls...)
+		unkeyed.Go(func() {
+			_, err := b.Enqueue(t.Context(), nil, make([]storage.NewMessage, 1))
 			require.NoError(t, err)
-			require.Zero(t, time.Since(start), "messages without keys are in another lane")
+			require.Zero(t, time.Since(start), "messages without keys use another lane")
 		})
-		neighbours.Wait()
+		others.Wait()
 		require.Less(t, time.Since(start), 500*time.Millisecond)
-		plainly.Wait()
+		unkeyed.Wait()
 		wait()
-		require.ErrorIs(t, held, storage.ErrLocked, "after the usual wait")
+		require.ErrorIs(t, blocked, storage.ErrLocked, "after the default lock timeout")
 		require.Greater(t, time.Since(start), 2*time.Second)
 	})
 }
 
-// Hundreds of held keys come together with as many others, from which the store can tell them or
-// not, and again.
-func TestE6_Join_hundreds_of_held_keys_hold_no_neighbour_up(t *testing.T) {
-	for name, blind := range map[string]bool{"the store finds them": false, "it does not": true} {
+// Calls for 200 locked keys arrive mixed with 200 other calls, twice.
+func TestE6ManyLockedKeysDoNotBlockOtherCalls(t *testing.T) {
+	for name, noFindLocked := range map[string]bool{"with FindLocked": false, "without FindLocked": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const n = 200
-				f := newJoinFake()
-				f.blind = blind
+				f := newFakeStore()
+				f.noFindLocked = noFindLocked
 				for i := range n {
-					f.heldKeys[fmt.Sprint("held", i)] = true
+					f.lockedKeys[fmt.Sprint("locked", i)] = true
 				}
-				j := join(t, f)
-				round := func(round int) (slowest, held time.Duration) {
+				b := newBatcher(t, f)
+				round := func(round int) (slowest, blocked time.Duration) {
 					start := time.Now()
 					var mu sync.Mutex
 					var calls []func()
 					for i := range n {
 						calls = append(calls, func() {
-							res, err := j.Enqueue(t.Context(), i, []storage.NewMessage{message(fmt.Sprint("free", round, i), 1)})
+							res, err := b.Enqueue(t.Context(), i, []storage.NewMessage{message(fmt.Sprint("free", round, i), 1)})
 							mu.Lock()
 							defer mu.Unlock()
 							slowest = max(slowest, time.Since(start))
-							if !blind {
+							if !noFindLocked {
 								require.NoError(t, err)
 								require.Equal(t, storage.EnqueueInserted, res.Items[0].Status)
 							}
 						}, func() {
-							_, err := j.Enqueue(t.Context(), n+i, []storage.NewMessage{message(fmt.Sprint("held", i), 1)})
+							_, err := b.Enqueue(t.Context(), n+i, []storage.NewMessage{message(fmt.Sprint("locked", i), 1)})
 							require.ErrorIs(t, err, storage.ErrLocked)
 							mu.Lock()
 							defer mu.Unlock()
-							held = max(held, time.Since(start))
+							blocked = max(blocked, time.Since(start))
 						})
 					}
-					f.behind(func() {
-						_, _ = j.Enqueue(t.Context(), nil, []storage.NewMessage{message(fmt.Sprint("first", round), 1)})
+					f.queueBehind(func() {
+						_, _ = b.Enqueue(t.Context(), nil, []storage.NewMessage{message(fmt.Sprint("first", round), 1)})
 					}, calls...)()
-					return slowest, held
+					return slowest, blocked
 				}
-				slowest, held := round(1)
-				require.Less(t, held, 10*time.Second, "all have their turn in the slow lane")
-				if blind {
-					require.Less(t, slowest, 10*time.Second, "the search is bounded, and so is the slow lane")
+				slowest, blocked := round(1)
+				t.Logf("slowest unblocked call: %v", slowest)
+				require.Less(t, blocked, 10*time.Second, "every blocked call gets a turn")
+				if noFindLocked {
+					require.Less(t, slowest, 10*time.Second, "bisection and lock waits are bounded")
 					return
 				}
-				require.Less(t, slowest, lockWait+splitTime)
-				slowest, held = round(2)
-				require.Zero(t, slowest, "the held keys are known by now")
-				require.Less(t, held, 10*time.Second)
-				clear(f.heldKeys)
+				require.Less(t, slowest, batchLockTimeout+isolateTimeout)
+				slowest, blocked = round(2)
+				require.Zero(t, slowest, "the locked keys are cached")
+				require.Less(t, blocked, 10*time.Second)
+				clear(f.lockedKeys)
 				start := time.Now()
 				for i := range n {
-					_, err := j.Enqueue(t.Context(), nil, []storage.NewMessage{message(fmt.Sprint("held", i), 1)})
+					_, err := b.Enqueue(t.Context(), nil, []storage.NewMessage{message(fmt.Sprint("locked", i), 1)})
 					require.NoError(t, err)
 				}
-				require.Zero(t, time.Since(start), "and had at once when they are let go")
-				require.Empty(t, j.held.until, "and forgotten")
+				require.Zero(t, time.Since(start), "released keys are usable immediately")
+				require.Empty(t, b.lockedKeys.until, "released keys leave the cache")
 			})
 		})
 	}
@@ -370,11 +378,11 @@ func settlementAt(position int64) storage.Settlement {
 	return storage.Settlement{Ref: storage.Ref{QueueID: 1, Position: position}, Action: storage.ActionComplete}
 }
 
-func TestS13_Join_a_held_row_holds_no_neighbour_up(t *testing.T) {
+func TestS13LockedRowDoesNotBlockOtherCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newJoinFake()
-		f.held[4] = true
-		j := join(t, f)
+		f := newFakeStore()
+		f.lockedRows[4] = true
+		b := newBatcher(t, f)
 		start := time.Now()
 		var late []storage.Settled
 		var renewed storage.RenewResult
@@ -384,33 +392,33 @@ func TestS13_Join_a_held_row_holds_no_neighbour_up(t *testing.T) {
 				for _, p := range ps {
 					items = append(items, settlementAt(p))
 				}
-				out, _, err := j.Settle(t.Context(), nil, items)
+				out, _, err := b.Settle(t.Context(), nil, items)
 				require.NoError(t, err)
 				require.Len(t, out, len(ps))
 				require.Zero(t, time.Since(start))
 			}
 		}
-		f.behind(quick(2), quick(6), func() {
+		f.queueBehind(quick(2), quick(6), func() {
 			var err error
-			late, _, err = j.Settle(t.Context(), nil, []storage.Settlement{settlementAt(8), settlementAt(4), settlementAt(10)})
+			late, _, err = b.Settle(t.Context(), nil, []storage.Settlement{settlementAt(8), settlementAt(4), settlementAt(10)})
 			require.NoError(t, err)
 		}, quick(12, 14))()
 		require.Equal(t, []storage.ItemStatus{storage.ItemApplied, storage.ItemUnknown, storage.ItemApplied},
 			[]storage.ItemStatus{late[0].Status, late[1].Status, late[2].Status})
 		require.Len(t, f.settles, 3)
 		require.Len(t, f.settles[1].Items, 6)
-		require.Equal(t, []storage.Settlement{settlementAt(4)}, f.settles[2].Items, "what was settled is not settled again")
+		require.Equal(t, []storage.Settlement{settlementAt(4)}, f.settles[2].Items, "only the locked item is retried")
 
 		start = time.Now()
 		renewal := func(p int64) storage.Renewal { return storage.Renewal{Ref: storage.Ref{QueueID: 1, Position: p}} }
-		f.behind(func() {}, func() {
-			res, err := j.Renew(t.Context(), nil, []storage.Renewal{renewal(2)})
+		f.queueBehind(func() {}, func() {
+			res, err := b.Renew(t.Context(), nil, []storage.Renewal{renewal(2)})
 			require.NoError(t, err)
 			require.Equal(t, storage.ItemApplied, res.Items[0].Status)
 			require.Zero(t, time.Since(start))
 		}, func() {
 			var err error
-			renewed, err = j.Renew(t.Context(), nil, []storage.Renewal{renewal(4), renewal(6)})
+			renewed, err = b.Renew(t.Context(), nil, []storage.Renewal{renewal(4), renewal(6)})
 			require.NoError(t, err)
 		})()
 		require.Equal(t, storage.ItemApplied, renewed.Items[0].Status)
@@ -418,15 +426,15 @@ func TestS13_Join_a_held_row_holds_no_neighbour_up(t *testing.T) {
 	})
 }
 
-func TestS11_Join_a_batch_of_all_kinds_goes_through_the_lanes_of_each(t *testing.T) {
+func TestS11MixedSettlementsUseSeparateLanes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newJoinFake()
-		j := join(t, f)
+		f := newFakeStore()
+		b := newBatcher(t, f)
 		follow := settlementAt(6)
 		follow.FollowUps = make([]storage.NewMessage, 2)
 		retry := settlementAt(8)
 		retry.Action = storage.ActionRetry
-		out, now, err := j.Settle(t.Context(), nil, []storage.Settlement{settlementAt(3), settlementAt(2), follow, retry, settlementAt(5)})
+		out, now, err := b.Settle(t.Context(), nil, []storage.Settlement{settlementAt(3), settlementAt(2), follow, retry, settlementAt(5)})
 		require.NoError(t, err)
 		require.False(t, now.IsZero())
 		require.Len(t, f.settles, 3)
@@ -436,40 +444,40 @@ func TestS11_Join_a_batch_of_all_kinds_goes_through_the_lanes_of_each(t *testing
 		}
 
 		f.fail = storage.ErrOutcomeUnknown
-		_, _, err = j.Settle(t.Context(), nil, []storage.Settlement{settlementAt(3), settlementAt(2)})
+		_, _, err = b.Settle(t.Context(), nil, []storage.Settlement{settlementAt(3), settlementAt(2)})
 		require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
 	})
 }
 
-func TestJoin_switched_off_sends_each_call_as_it_comes(t *testing.T) {
+func TestDisabledRunsOneCallPerBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newJoinFake()
-		j := join(t, f, func(c *Config) { c.Disabled = true })
+		f := newFakeStore()
+		b := newBatcher(t, f, func(c *Config) { c.Disabled = true })
 		settle := func() {
-			out, _, err := j.Settle(t.Context(), nil, []storage.Settlement{settlementAt(3), settlementAt(2)})
+			out, _, err := b.Settle(t.Context(), nil, []storage.Settlement{settlementAt(4), settlementAt(2)})
 			require.NoError(t, err)
 			require.Len(t, out, 2)
 		}
-		f.behind(settle, settle, settle)()
-		require.Len(t, f.settles, 3)
-		require.Zero(t, f.settles[0].LockWait, "it may wait: nobody else does")
+		const calls = unbatchedConcurrency + 10
+		f.queueBehind(settle, slices.Repeat([]func(){settle}, calls-1)...)()
+		require.Len(t, f.settles, calls)
 	})
 }
 
-func TestJoin_the_end_of_the_server_answers_everybody(t *testing.T) {
+func TestCloseFailsPendingCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newJoinFake()
-		j := join(t, f)
+		f := newFakeStore()
+		b := newBatcher(t, f)
 		f.gate = make(chan struct{})
 		errs := make(chan error, 3)
 		for range 3 {
 			go func() {
-				_, err := j.Enqueue(t.Context(), nil, make([]storage.NewMessage, 1))
+				_, err := b.Enqueue(t.Context(), nil, make([]storage.NewMessage, 1))
 				errs <- err
 			}()
 			synctest.Wait()
 		}
-		j.Close()
+		b.Close()
 		for range 3 {
 			require.ErrorIs(t, <-errs, storage.ErrUnavailable)
 		}
@@ -477,8 +485,44 @@ func TestJoin_the_end_of_the_server_answers_everybody(t *testing.T) {
 	})
 }
 
-func TestLaneNames_lists_the_lanes(t *testing.T) {
+func TestLaneNames(t *testing.T) {
 	var names []string
-	join(t, newJoinFake()).Waiting(func(lane string, _ int) { names = append(names, lane) })
+	newBatcher(t, newFakeStore()).Waiting(func(lane string, _ int) { names = append(names, lane) })
 	require.ElementsMatch(t, LaneNames(), names)
+}
+
+// Blocked enqueues fill the lock_wait lane. A settlement with a locked ordering key must wait for
+// a slot, but the rest of its batch must not.
+func TestE6KeyWaitsShareOneLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFakeStore()
+		f.lockedKeys["locked"], f.lockedOrderingKey = true, 33
+		b := newBatcher(t, f)
+		m := message("locked", 1)
+		b.lockedKeys.add(&m)
+		start := time.Now()
+		var calls []func()
+		for range maxLockWaits {
+			calls = append(calls, func() { _, _ = b.Enqueue(t.Context(), nil, []storage.NewMessage{m}) })
+		}
+		var errs [64]error
+		var took [64]time.Duration
+		for i := range int64(len(errs)) {
+			calls = append(calls, func() {
+				_, _, errs[i] = b.Settle(t.Context(), nil, []storage.Settlement{settlementAt(2*i + 1)})
+				took[i] = time.Since(start)
+			})
+		}
+		f.queueBehind(calls[0], calls[1:]...)()
+		t.Logf("last unblocked settlement: %v", took[63])
+		for i := range int64(len(errs)) {
+			if 2*i+1 == f.lockedOrderingKey {
+				require.ErrorIs(t, errs[i], storage.ErrLocked)
+				require.Equal(t, 2*defaultLockTimeout, took[i], "one wait for a slot and one for the key")
+				continue
+			}
+			require.NoError(t, errs[i])
+			require.Less(t, took[i], batchLockTimeout+isolateTimeout)
+		}
+	})
 }

@@ -12,78 +12,78 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// moody is a store that does what it is asked for, or some of it, or nothing, and tells so.
-type moody struct {
+// flakyStore fails at random, fully or in part, and records which items it applied.
+type flakyStore struct {
 	mu   sync.Mutex
-	done map[int64]int // how often a position was enqueued, settled or renewed
+	done map[int64]int // number of writes per position
 }
 
-func (*moody) Capabilities() storage.Capabilities { return storage.Capabilities{OddKeyed: true} }
+func (*flakyStore) Capabilities() storage.Capabilities { return storage.Capabilities{OddKeyed: true} }
 
-// mood is how a statement of n items ends: with an error before anything has happened, or with
-// some that are held, and with an error after all has happened.
-func (s *moody) mood(n int) (before error, held []bool, after error) {
+// roll picks the fate of a statement with n items: an error before it takes effect, locked items,
+// or an error after it takes effect.
+func (s *flakyStore) roll(n int) (before error, isLocked []bool, after error) {
 	time.Sleep(time.Duration(rand.IntN(300)) * time.Microsecond)
 	switch rand.IntN(12) {
 	case 0:
-		return fmt.Errorf("moody: %w", storage.ErrLocked), nil, nil
+		return fmt.Errorf("flaky: %w", storage.ErrLocked), nil, nil
 	case 1:
-		return fmt.Errorf("moody: %w", storage.ErrRefused), nil, nil
+		return fmt.Errorf("flaky: %w", storage.ErrRefused), nil, nil
 	case 2:
-		return fmt.Errorf("moody: %w", storage.ErrUnavailable), nil, nil
+		return fmt.Errorf("flaky: %w", storage.ErrUnavailable), nil, nil
 	case 3:
 		if rand.IntN(2) == 0 {
-			return fmt.Errorf("moody: %w", storage.ErrOutcomeUnknown), nil, nil
+			return fmt.Errorf("flaky: %w", storage.ErrOutcomeUnknown), nil, nil
 		}
-		return nil, make([]bool, n), fmt.Errorf("moody: %w", storage.ErrOutcomeUnknown)
+		return nil, make([]bool, n), fmt.Errorf("flaky: %w", storage.ErrOutcomeUnknown)
 	case 4:
-		panic("moody")
+		panic("flaky")
 	case 5, 6:
-		held = make([]bool, n)
-		for i := range held {
-			held[i] = rand.IntN(3) == 0
+		isLocked = make([]bool, n)
+		for i := range isLocked {
+			isLocked[i] = rand.IntN(3) == 0
 		}
-		return nil, held, nil
+		return nil, isLocked, nil
 	}
 	return nil, make([]bool, n), nil
 }
 
-func (s *moody) note(position int64) {
+func (s *flakyStore) record(position int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.done[position]++
 }
 
-func (s *moody) times(position int64) int {
+func (s *flakyStore) times(position int64) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.done[position]
 }
 
-func (s *moody) Enqueue(_ context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
-	before, held, after := s.mood(len(p.Messages))
+func (s *flakyStore) Enqueue(_ context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
+	before, isLocked, after := s.roll(len(p.Messages))
 	if before != nil {
 		return storage.EnqueueResult{}, before
 	}
 	res := storage.EnqueueResult{Items: make([]storage.Enqueued, len(p.Messages)), Now: time.Now()}
-	some := false
-	for i := range held {
-		if held[i] && p.FindLocked {
-			res.Items[i].Status, some = storage.EnqueueLocked, true
+	anyLocked := false
+	for i := range isLocked {
+		if isLocked[i] && p.FindLocked {
+			res.Items[i].Status, anyLocked = storage.EnqueueLocked, true
 		}
 	}
-	if some {
+	if anyLocked {
 		return res, nil
 	}
 	for i := range p.Messages {
-		s.note(int64(p.Messages[i].Priority))
+		s.record(int64(p.Messages[i].Priority))
 		res.Items[i].Status = storage.EnqueueInserted
 	}
 	return res, after
 }
 
-func (s *moody) Settle(_ context.Context, p storage.SettleParams) (storage.SettleResult, error) {
-	before, held, after := s.mood(len(p.Items))
+func (s *flakyStore) Settle(_ context.Context, p storage.SettleParams) (storage.SettleResult, error) {
+	before, isLocked, after := s.roll(len(p.Items))
 	if before != nil {
 		return storage.SettleResult{}, before
 	}
@@ -91,19 +91,19 @@ func (s *moody) Settle(_ context.Context, p storage.SettleParams) (storage.Settl
 	for i := range p.Items {
 		res.Items[i].Status = storage.ItemApplied
 		switch {
-		case held[i] && p.LockWait > 0:
+		case isLocked[i] && p.LockWait > 0:
 			res.Items[i].Status = storage.ItemLocked
-		case held[i]:
+		case isLocked[i]:
 			res.Items[i].Status = storage.ItemUnknown
 		default:
-			s.note(p.Items[i].Ref.Position)
+			s.record(p.Items[i].Ref.Position)
 		}
 	}
 	return res, after
 }
 
-func (s *moody) Renew(_ context.Context, p storage.RenewParams) (storage.RenewResult, error) {
-	before, held, after := s.mood(len(p.Items))
+func (s *flakyStore) Renew(_ context.Context, p storage.RenewParams) (storage.RenewResult, error) {
+	before, isLocked, after := s.roll(len(p.Items))
 	if before != nil {
 		return storage.RenewResult{}, before
 	}
@@ -111,62 +111,61 @@ func (s *moody) Renew(_ context.Context, p storage.RenewParams) (storage.RenewRe
 	for i := range p.Items {
 		res.Items[i].Status = storage.ItemApplied
 		switch {
-		case held[i] && p.LockWait > 0:
+		case isLocked[i] && p.LockWait > 0:
 			res.Items[i].Status = storage.ItemLocked
-		case held[i]:
+		case isLocked[i]:
 			res.Items[i].Status = storage.ItemUnknown
 		default:
-			s.note(p.Items[i].Ref.Position)
+			s.record(p.Items[i].Ref.Position)
 		}
 	}
 	return res, after
 }
 
-var errMoody = errors.New("a panic")
+var errPanic = errors.New("a panic")
 
-// TestJoin_D8_a_crowd_before_a_moody_database: callers come and leave at any moment, and statements
-// fail in every way, at the end of the server too. Each call has an answer, nothing is done twice, what
-// is told to be done was done, and what is told not to have happened has not.
-func TestJoin_D8_a_crowd_before_a_moody_database(t *testing.T) {
+// Callers cancel at random while statements fail in every way and the batcher closes. Every call
+// must return, no item may be applied twice, and each result must match what the store did.
+func TestD8RandomFailuresAndCancellations(t *testing.T) {
 	const callers, rounds = 40, 60
-	s := &moody{done: map[int64]int{}}
-	j := New(t.Context(), Config{
+	s := &flakyStore{done: map[int64]int{}}
+	b := New(t.Context(), Config{
 		Store: s, StatementTimeout: 10 * time.Second, Now: time.Now, Metrics: &laneCounts{},
 		Enqueued:  func([]storage.NewMessage, storage.EnqueueResult) {},
 		Settled:   func(storage.SettleResult, time.Duration) {},
 		Renewed:   func(storage.RenewResult) {},
-		Recovered: func(any) error { return errMoody },
+		Recovered: func(any) error { return errPanic },
 	})
-	var crowd sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range callers {
-		crowd.Go(func() {
+		wg.Go(func() {
 			for n := range rounds {
-				ctx, leave := context.WithCancel(t.Context())
+				ctx, cancel := context.WithCancel(t.Context())
 				if rand.IntN(2) == 0 {
-					time.AfterFunc(time.Duration(rand.IntN(2000))*time.Microsecond, leave)
+					time.AfterFunc(time.Duration(rand.IntN(2000))*time.Microsecond, cancel)
 				}
 				first := int64((i*rounds + n) * 10)
-				crowdCall(ctx, t, j, s, first, 1+rand.IntN(4))
-				leave()
+				checkRandomCall(ctx, t, b, s, first, 1+rand.IntN(4))
+				cancel()
 			}
 		})
 	}
 	ended := make(chan struct{})
 	go func() {
 		time.Sleep(time.Duration(rand.IntN(2000)) * time.Millisecond)
-		j.Close() // some come too late
-		crowd.Wait()
+		b.Close() // later calls are rejected
+		wg.Wait()
 		close(ended)
 	}()
 	select {
 	case <-ended:
 	case <-time.After(2 * time.Minute):
-		t.Fatal("somebody has no answer")
+		t.Fatal("a call did not return")
 	}
 }
 
-// crowdCall makes one call of n items, which have the positions from first on, and judges its answer.
-func crowdCall(ctx context.Context, t *testing.T, j *Batcher, s *moody, first int64, n int) {
+// checkRandomCall makes a call with n items, numbered from first, and checks its result.
+func checkRandomCall(ctx context.Context, t *testing.T, b *Batcher, s *flakyStore, first int64, n int) {
 	t.Helper()
 	statuses := make([]storage.ItemStatus, n)
 	var err error
@@ -180,7 +179,7 @@ func crowdCall(ctx context.Context, t *testing.T, j *Batcher, s *moody, first in
 			}
 			statuses[k] = storage.ItemApplied
 		}
-		_, err = j.Enqueue(ctx, nil, ms)
+		_, err = b.Enqueue(ctx, nil, ms)
 	case 1:
 		items := make([]storage.Settlement, n)
 		for k := range items {
@@ -190,7 +189,7 @@ func crowdCall(ctx context.Context, t *testing.T, j *Batcher, s *moody, first in
 			}
 		}
 		var out []storage.Settled
-		out, _, err = j.Settle(ctx, nil, items)
+		out, _, err = b.Settle(ctx, nil, items)
 		for k := range out {
 			statuses[k] = out[k].Status
 		}
@@ -200,7 +199,7 @@ func crowdCall(ctx context.Context, t *testing.T, j *Batcher, s *moody, first in
 			items[k].Ref.Position = first + int64(k)
 		}
 		var res storage.RenewResult
-		res, err = j.Renew(ctx, nil, items)
+		res, err = b.Renew(ctx, nil, items)
 		for k := range res.Items {
 			statuses[k] = res.Items[k].Status
 		}
@@ -210,22 +209,22 @@ func crowdCall(ctx context.Context, t *testing.T, j *Batcher, s *moody, first in
 		switch {
 		case errors.Is(err, storage.ErrOutcomeUnknown):
 			if times > 1 {
-				t.Errorf("done %d times, outcome unknown", times)
+				t.Errorf("applied %d times with an unknown outcome, want at most 1", times)
 			}
 		case err != nil:
 			if times != 0 {
-				t.Errorf("done %d times, though the answer is %v", times, err)
+				t.Errorf("applied %d times despite error %v", times, err)
 			}
 		case statuses[k] == storage.ItemApplied:
 			if times != 1 {
-				t.Errorf("done %d times, though it was applied", times)
+				t.Errorf("applied %d times, want 1", times)
 			}
 		case statuses[k] == storage.ItemUnknown:
 			if times != 0 {
-				t.Errorf("done %d times, though nothing has happened", times)
+				t.Errorf("applied %d times, want 0", times)
 			}
 		default:
-			t.Errorf("status %d", statuses[k])
+			t.Errorf("unexpected status %d", statuses[k])
 		}
 	}
 }

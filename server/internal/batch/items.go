@@ -1,0 +1,78 @@
+package batch
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// itemsCall is a settle or renew call, whose items of type I succeed or fail independently.
+type itemsCall[I, R any] struct {
+	pending []I // items without a final result, in their original order
+	results []R // one per original item
+	status  func(*R) *storage.ItemStatus
+	now     time.Time // database time of the last statement
+}
+
+func (c *itemsCall[I, R]) pendingItems() []I { return c.pending }
+
+// finish returns the call's error, given that of its last statement. If some items already have
+// results, the call succeeds and the others become ItemUnknown. An unknown commit outcome always
+// fails the call, so that the client retries it (D8).
+func (c *itemsCall[I, R]) finish(err error) error {
+	if err == nil || len(c.pending) == len(c.results) || errors.Is(err, storage.ErrOutcomeUnknown) {
+		return err
+	}
+	for i := range c.results {
+		if s := c.status(&c.results[i]); *s == 0 {
+			*s = storage.ItemUnknown
+		}
+	}
+	return nil
+}
+
+// distribute assigns a batch's results to the pending items of its calls. Locked items stay
+// pending.
+func distribute[I, R any](calls []*itemsCall[I, R], results []R, now time.Time) []disposition {
+	var dispositions []disposition
+	for n, c := range calls {
+		sent := c.pending
+		c.pending, c.now = nil, now
+		for i := range c.results {
+			if *c.status(&c.results[i]) != 0 {
+				continue
+			}
+			if *c.status(&results[0]) == storage.ItemLocked {
+				c.pending = append(c.pending, sent[0])
+				dispositions = markLocked(dispositions, len(calls), n, done)
+			} else {
+				c.results[i] = results[0]
+			}
+			sent, results = sent[1:], results[1:]
+		}
+	}
+	return dispositions
+}
+
+// markLocked marks call i of n as locked. If dispositions is nil, the rest are set to others.
+func markLocked(dispositions []disposition, n, i int, others disposition) []disposition {
+	if dispositions == nil {
+		dispositions = slices.Repeat([]disposition{others}, n)
+	}
+	dispositions[i] = locked
+	return dispositions
+}
+
+// concat returns the items of all calls. It does not copy if there is only one call.
+func concat[C, T any](calls []C, items func(C) []T) []T {
+	if len(calls) == 1 {
+		return items(calls[0])
+	}
+	parts := make([][]T, len(calls))
+	for i, c := range calls {
+		parts[i] = items(c)
+	}
+	return slices.Concat(parts...)
+}

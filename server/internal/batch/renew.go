@@ -1,0 +1,36 @@
+package batch
+
+import (
+	"context"
+	"errors"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+type renewCall = itemsCall[storage.Renewal, storage.Renewed]
+
+// Renew renews leases in a batch with other calls. items must not be empty.
+func (b *Batcher) Renew(ctx context.Context, conn any, items []storage.Renewal) (storage.RenewResult, error) {
+	call := &renewCall{
+		pending: items, results: make([]storage.Renewed, len(items)),
+		status: func(r *storage.Renewed) *storage.ItemStatus { return &r.Status },
+	}
+	err := b.renew.do(ctx, flowKey{items[0].Ref.QueueID, conn}, weight{items: len(items)}, call)
+	if errors.Is(err, storage.ErrLocked) && ctx.Err() == nil {
+		b.cfg.Metrics.Batched(b.lockWait.name, 1, len(call.pending))
+		err = b.renew.doAlone(call, lockPolicy{})
+	}
+	if err := call.finish(err); err != nil {
+		return storage.RenewResult{}, err
+	}
+	return storage.RenewResult{Items: call.results, Now: call.now}, nil
+}
+
+func (b *Batcher) runRenew(ctx context.Context, calls []*renewCall, p lockPolicy) ([]disposition, error) {
+	res, err := b.cfg.Store.Renew(ctx, storage.RenewParams{Items: concat(calls, (*renewCall).pendingItems), LockWait: p.timeout})
+	if err != nil {
+		return nil, err
+	}
+	b.cfg.Renewed(res)
+	return distribute(calls, res.Items, res.Now), nil
+}

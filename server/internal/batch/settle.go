@@ -1,0 +1,124 @@
+package batch
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Kinds of settlement. Each has its own lane.
+const (
+	plain = iota
+	ordered
+	withFollowUps
+	settleKinds
+)
+
+type settleCall = itemsCall[storage.Settlement, storage.Settled]
+
+// Settle applies settlements in batches with other calls. It returns one result per item and the
+// database time of the last statement. items must not be empty.
+func (b *Batcher) Settle(ctx context.Context, conn any, items []storage.Settlement) ([]storage.Settled, time.Time, error) {
+	var indexes [settleKinds][]int
+	for i := range items {
+		kind := plain
+		switch {
+		case len(items[i].FollowUps) > 0:
+			kind = withFollowUps
+		case b.caps.Keyed(items[i].Ref):
+			kind = ordered
+		}
+		indexes[kind] = append(indexes[kind], i)
+	}
+	for kind := range indexes {
+		if len(indexes[kind]) == len(items) {
+			return b.settleKind(ctx, conn, kind, items)
+		}
+	}
+	return b.settleMixed(ctx, conn, items, indexes)
+}
+
+// settleMixed settles each kind in its own lane, concurrently. It handles partial failure like
+// itemsCall.finish.
+func (b *Batcher) settleMixed(
+	ctx context.Context, conn any, items []storage.Settlement, indexes [settleKinds][]int,
+) ([]storage.Settled, time.Time, error) {
+	var (
+		wg        sync.WaitGroup
+		mu        sync.Mutex
+		out       = make([]storage.Settled, len(items))
+		latest    time.Time
+		failure   error
+		succeeded bool
+	)
+	for kind, index := range indexes {
+		if len(index) == 0 {
+			continue
+		}
+		part := make([]storage.Settlement, len(index))
+		for k, i := range index {
+			part[k], out[i].Status = items[i], storage.ItemUnknown
+		}
+		wg.Go(func() {
+			results, now, err := b.settleKind(ctx, conn, kind, part)
+			mu.Lock()
+			defer mu.Unlock()
+			for k := range results {
+				out[index[k]] = results[k]
+			}
+			if now.After(latest) {
+				latest = now
+			}
+			succeeded = succeeded || err == nil
+			if failure == nil || errors.Is(err, storage.ErrOutcomeUnknown) {
+				failure = err
+			}
+		})
+	}
+	wg.Wait()
+	if !succeeded || errors.Is(failure, storage.ErrOutcomeUnknown) {
+		return nil, time.Time{}, failure
+	}
+	return out, latest, nil
+}
+
+func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []storage.Settlement) ([]storage.Settled, time.Time, error) {
+	call := &settleCall{
+		pending: items, results: make([]storage.Settled, len(items)),
+		status: func(s *storage.Settled) *storage.ItemStatus { return &s.Status },
+	}
+	l, key, size := b.settle[kind], flowKey{items[0].Ref.QueueID, conn}, weight{}
+	for i := range items {
+		it := &items[i]
+		size = size.plus(weight{1, int64(len(it.Result) + len(it.Error))})
+		for k := range it.FollowUps {
+			size = size.plus(weight{1, it.FollowUps[k].WireBytes})
+		}
+	}
+	err := l.do(ctx, key, size, call)
+	switch {
+	case !errors.Is(err, storage.ErrLocked) || ctx.Err() != nil:
+	case kind == plain: // it takes no key lock, so it is waiting for a row
+		b.cfg.Metrics.Batched(b.lockWait.name, 1, len(call.pending))
+		err = l.doAlone(call, lockPolicy{})
+	default:
+		err = b.lockWait.do(ctx, key, size, func() error { return l.doAlone(call, lockPolicy{}) })
+	}
+	if err := call.finish(err); err != nil {
+		return nil, time.Time{}, err
+	}
+	return call.results, call.now, nil
+}
+
+func (b *Batcher) runSettle(ctx context.Context, calls []*settleCall, p lockPolicy) ([]disposition, error) {
+	start := b.cfg.Now()
+	res, err := b.cfg.Store.Settle(ctx, storage.SettleParams{Items: concat(calls, (*settleCall).pendingItems), LockWait: p.timeout})
+	if err != nil {
+		return nil, err
+	}
+	b.cfg.Settled(res, b.cfg.Now().Sub(start))
+	return distribute(calls, res.Items, res.Now), nil
+}
