@@ -12,41 +12,40 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// row is a message of a table.
 type row struct {
 	position int64
 	queue    int32
 	priority int32
 	ready    time.Time
-	commit   time.Time // nobody sees it before
+	commit   time.Time // the row is invisible until then
 	delayed  bool
 	locked   bool
 	leaseEnd time.Time
 	gone     bool
 }
 
-// table is a queue in memory that takes scan hints at their word: what stands below one is not
-// found. Several servers may use it.
+// table is an in-memory queue that honors scan cursors: a claim never finds a row behind one.
+// Several replicas may share it.
 type table struct {
-	mu         sync.Mutex
-	rows       []*row
-	paused     bool
-	most       int           // messages a claim may take, as a limit leaves them; 0: any number
-	skew       time.Duration // of the clock of the database
-	slow       time.Duration // of a claim, after it has read
-	fail       error
-	deaf       bool // notifications are lost
-	failNotify int  // so many fail
-	tells      bool // the engine has notifications
-	claims     []storage.ClaimParams
-	looks      int
-	heard      []func(storage.Notice)
-	lookFor    time.Duration // how long a look takes
+	mu           sync.Mutex
+	rows         []*row
+	paused       bool
+	maxClaim     int           // simulates a rate limit; 0 is unlimited
+	skew         time.Duration // offset of the database clock
+	slow         time.Duration // Claim latency after it reads rows
+	fail         error
+	dropNotices  bool
+	failNotify   int  // number of Notify calls to fail
+	notifies     bool // the engine supports notifications
+	claims       []storage.ClaimParams
+	probes       int
+	receive      []func(storage.Notice)
+	probeLatency time.Duration
 }
 
 func (s *table) now() time.Time { return time.Now().Add(s.skew) }
 
-// add inserts a row that was made so long ago and is committed now.
+// add commits a row whose ready time is ago in the past.
 func (s *table) add(ago time.Duration, change ...func(*row)) *row {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -58,7 +57,7 @@ func (s *table) add(ago time.Duration, change ...func(*row)) *row {
 	return r
 }
 
-// with changes a row, or the table.
+// with runs change under the table's lock.
 func (s *table) with(change func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,7 +65,7 @@ func (s *table) with(change func()) {
 }
 
 func (s *table) Capabilities() storage.Capabilities {
-	return storage.Capabilities{Name: "table", Notifications: s.tells}
+	return storage.Capabilities{Name: "table", Notifications: s.notifies}
 }
 
 func (r *row) claimable(now time.Time) bool {
@@ -74,7 +73,7 @@ func (r *row) claimable(now time.Time) bool {
 }
 
 func (r *row) below(h storage.ScanCursor) bool {
-	return r.priority == h.Priority && (place{r.ready.UnixMicro(), r.position}).before(place{h.ReadyTime.UnixMicro(), h.Position})
+	return r.priority == h.Priority && (sortKey{r.ready.UnixMicro(), r.position}).before(sortKey{h.ReadyTime.UnixMicro(), h.Position})
 }
 
 func inOrder(a, b *row) int {
@@ -102,36 +101,36 @@ func (s *table) Claim(_ context.Context, p storage.ClaimParams) (storage.ClaimRe
 		res.Calls[i].Status = storage.ClaimServed
 		want += c.Max
 	}
-	var line []*row
+	var candidates []*row
 	for _, r := range s.rows {
 		hidden := slices.ContainsFunc(p.ScanFrom, r.below)
 		if r.delayed {
 			hidden = r.ready.Before(p.DueFrom)
 		}
 		if r.queue == p.QueueID && r.claimable(now) && !r.locked && !hidden {
-			line = append(line, r)
+			candidates = append(candidates, r)
 		}
 		if r.queue == p.QueueID && r.delayed && r.ready.After(now) && (res.NextReady.IsZero() || r.ready.Before(res.NextReady)) {
 			res.NextReady = r.ready
 		}
 	}
-	slices.SortFunc(line, inOrder)
+	slices.SortFunc(candidates, inOrder)
 	if s.paused {
-		line = nil
+		candidates = nil
 	}
-	if s.most > 0 && want > s.most {
-		want = s.most
-		if len(line) >= want {
+	if s.maxClaim > 0 && want > s.maxClaim {
+		want = s.maxClaim
+		if len(candidates) >= want {
 			res.Limit = storage.LimitRate
 		}
 	}
-	taken := line[:min(want, len(line))]
-	for i, r := range line[len(taken):] {
+	taken := candidates[:min(want, len(candidates))]
+	for i, r := range candidates[len(taken):] {
 		if r.delayed {
-			r.delayed, r.ready = false, now.Add(time.Duration(i-len(line))*time.Microsecond)
+			r.delayed, r.ready = false, now.Add(time.Duration(i-len(candidates))*time.Microsecond)
 		}
 	}
-	res.More = len(line) >= want
+	res.More = len(candidates) >= want
 	res.DueEnd = !s.paused && res.Limit == storage.LimitNone
 	res.End = !s.paused && !res.More && res.Limit == storage.LimitNone
 	for i, c := range p.Calls {
@@ -156,7 +155,7 @@ func (s *table) Claim(_ context.Context, p storage.ClaimParams) (storage.ClaimRe
 func (s *table) ProbeReady(_ context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.looks++
+	s.probes++
 	now := s.now()
 	res := storage.ProbeReadyResult{Now: now}
 	first := map[int32]*row{}
@@ -185,9 +184,9 @@ func (s *table) ProbeReady(_ context.Context, p storage.ProbeReadyParams) (stora
 		res.Priorities = append(res.Priorities, f)
 	}
 	storage.SortFirstReady(res.Priorities)
-	if s.lookFor > 0 {
+	if s.probeLatency > 0 {
 		s.mu.Unlock()
-		time.Sleep(s.lookFor)
+		time.Sleep(s.probeLatency)
 		s.mu.Lock()
 	}
 	return res, nil
@@ -206,55 +205,54 @@ func (s *table) Unclaim(_ context.Context, p storage.UnclaimParams) (storage.Unc
 
 func (s *table) Notify(_ context.Context, n storage.Notice) error {
 	s.mu.Lock()
-	heard := slices.Clone(s.heard)
-	deaf := s.deaf
+	receive := slices.Clone(s.receive)
+	dropNotices := s.dropNotices
 	if s.failNotify > 0 {
 		s.failNotify--
 		s.mu.Unlock()
 		return storage.ErrUnavailable
 	}
 	s.mu.Unlock()
-	if deaf {
+	if dropNotices {
 		return nil
 	}
-	for _, h := range heard {
+	for _, h := range receive {
 		h(n)
 	}
 	return nil
 }
 
-func (s *table) Listen(ctx context.Context, heard func(storage.Notice), up func(bool)) error {
-	s.with(func() { s.heard = append(s.heard, heard) })
+func (s *table) Listen(ctx context.Context, receive func(storage.Notice), up func(bool)) error {
+	s.with(func() { s.receive = append(s.receive, receive) })
 	up(true)
 	<-ctx.Done()
 	return nil
 }
 
-// house is some servers over one table.
-type house struct {
+// cluster is two replicas that share a table.
+type cluster struct {
 	*table
 
 	a, b *Dispatcher
-	id   int32 // of the queue, as callers know it
+	id   int32 // queue id used in requests
 }
 
-func (h *house) request(wait time.Duration) Request {
+func (h *cluster) request(wait time.Duration) Request {
 	r := request(wait)
 	r.Queue.ID = h.id
 	return r
 }
 
-// openHouse starts two servers, in a synctest bubble.
-func openHouse(t *testing.T, tells bool) *house {
+// newCluster must be called inside a synctest bubble.
+func newCluster(t *testing.T, notifies bool) *cluster {
 	t.Helper()
-	h := &house{table: &table{tells: tells}, id: 1}
-	h.a, h.b = h.server(t), h.server(t)
+	h := &cluster{table: &table{notifies: notifies}, id: 1}
+	h.a, h.b = h.startReplica(t), h.startReplica(t)
 	time.Sleep(time.Millisecond)
 	return h
 }
 
-// server starts one more.
-func (h *house) server(t *testing.T) *Dispatcher {
+func (h *cluster) startReplica(t *testing.T) *Dispatcher {
 	t.Helper()
 	d := New(config(h.table))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -264,8 +262,8 @@ func (h *house) server(t *testing.T) *Dispatcher {
 	return d
 }
 
-// pass lets a message go through server a, so that its front moves on.
-func (h *house) pass(t *testing.T) {
+// advance enqueues, claims and settles a message on replica a, which advances its cursor.
+func (h *cluster) advance(t *testing.T) {
 	t.Helper()
 	r := h.add(0, func(r *row) { r.queue = h.id })
 	h.a.ReadyAt(h.id, r.ready, r.ready)
@@ -273,19 +271,19 @@ func (h *house) pass(t *testing.T) {
 	h.settle(r)
 }
 
-func (h *house) settle(r *row) {
+func (h *cluster) settle(r *row) {
 	h.with(func() { r.gone = true })
 	h.a.Settled(r.queue, r.position)
 }
 
-// find waits for the next message through server a, for so long at most.
-func (h *house) find(t *testing.T, within time.Duration) int64 {
+// find claims the next message on replica a and fails if that takes longer than within.
+func (h *cluster) find(t *testing.T, within time.Duration) int64 {
 	t.Helper()
 	until := time.Now().Add(within)
 	for {
 		a, err := h.a.Claim(t.Context(), h.request(20*time.Second))
 		require.NoError(t, err)
-		require.False(t, time.Now().After(until), "found too late, or never")
+		require.False(t, time.Now().After(until), "message not found in time")
 		if len(a.Messages) > 0 {
 			return a.Messages[0].Message.Ref.Position
 		}

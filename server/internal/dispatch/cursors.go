@@ -7,103 +7,98 @@ import (
 )
 
 const (
-	// maxFronts bounds the priorities remembered for one queue; beyond it the one that gave a
-	// message longest ago is forgotten, and scanned whole.
-	maxFronts = 32
-	// maxSuspects bounds the rows that are looked for below the fronts.
-	maxSuspects = 1000
-	// suspectLife is how long a row is looked for that should be claimable and is not: somebody
-	// has locked it for a moment, or it was claimed or renewed elsewhere.
-	suspectLife = 3 * time.Second
-	// nearMargin is how far a front stays behind the clock, since a row may be committed a moment
-	// after the clock that its ready time was read from. What is committed later than that hides
-	// behind the front. Where notifications tell of it the front comes back for it; where nobody
-	// does, some claims start behind their front, so far that they meet what was committed within
-	// farMargin. Not all of them, for behind a snapshot that somebody holds they walk over all that
-	// died in that time; but one in farEvery, so that a poll is always one of them.
-	nearMargin = 50 * time.Millisecond
-	farMargin  = 2 * time.Second
-	farEvery   = 500 * time.Millisecond
-	// frontLife is how long the fronts of a queue are kept that nobody claims from: the paced
-	// look that keeps them honest rests with the claims (W7).
-	frontLife = 20 * time.Second
+	// maxCursors limits the cursors per queue. The least recently used one is evicted, and its
+	// priority is scanned from the start.
+	maxCursors = 32
+	maxPins    = 1000
+	// pinTTL is how long scans keep starting at a message whose lease expired. Its row may be
+	// locked briefly, or another replica may have renewed or claimed it.
+	pinTTL = 3 * time.Second
+	// A row commits some time after its ready time was read, so cursors trail the database clock by
+	// nearMargin. To find later commits that are not announced, one scan per lookbackInterval
+	// starts lookbackMargin earlier. Doing so on every scan would be too slow while an old snapshot
+	// retains dead rows.
+	nearMargin       = 50 * time.Millisecond
+	lookbackMargin   = 2 * time.Second
+	lookbackInterval = 500 * time.Millisecond
+	// cursorTTL is how long the cursors of an idle queue are kept. Ready probes do not run on idle
+	// queues, so older cursors cannot be trusted (W7).
+	cursorTTL = 20 * time.Second
 )
 
-// place is where a row stands among those of its priority: by its ready time on the clock of
-// the database, in microseconds, then by its position.
-type place struct{ ready, position int64 }
+// sortKey orders the messages of one priority: by ready time (database clock, in microseconds),
+// then by position.
+type sortKey struct{ ready, position int64 }
 
-func (p place) before(o place) bool {
+func (p sortKey) before(o sortKey) bool {
 	return p.ready < o.ready || p.ready == o.ready && p.position < o.position
 }
 
-func (p place) min(o place) place {
+func (p sortKey) min(o sortKey) sortKey {
 	if o.before(p) {
 		return o
 	}
 	return p
 }
 
-func placeAt(t time.Time) place { return place{ready: t.UnixMicro()} }
+func keyAt(t time.Time) sortKey { return sortKey{ready: t.UnixMicro()} }
 
-func placeOf(m *storage.Message) place {
-	return place{ready: m.ReadyTime.UnixMicro(), position: m.Ref.Position}
+func keyOf(m *storage.Message) sortKey {
+	return sortKey{ready: m.ReadyTime.UnixMicro(), position: m.Ref.Position}
 }
 
-// fronts remembers, for the priorities of one queue, the place before which nothing is ready
-// as far as this server knows: what stands there is leased, gone, or in somebody's hands. A
-// claim that starts there pays nothing for it. They are hints and no more: whatever makes a
-// row claimable that may stand below its front lowers the front, and what nobody tells of is
-// found by the paced look (W7). The lock of the queue is held in all methods.
-type fronts struct {
-	at   map[int32]*front
-	turn uint64
-	// due is the time before which no delayed message is left, zero where that is not known.
+// cursors holds a queue's scan cursors, one per priority. A scan starts at the cursor and so skips
+// leased and dead rows (C12). Cursors are hints: an event that makes an earlier message claimable
+// rewinds them, and the ready probe finds messages that were not announced (W7). All methods
+// require queue.mu.
+type cursors struct {
+	byPriority map[int32]*cursor
+	turn       uint64
+	// due is the cursor into the delayed messages, or zero if unknown.
 	due time.Time
-	// suspects are rows below the fronts that should be claimable, by position.
-	suspects map[int64]suspect
-	// far is the clock of the database at the last claim that started far behind the fronts, zero
-	// where there was none, farAt when the next one is due, in local time, and flyingFar that the
-	// claim under way is one.
-	far, farAt time.Time
-	flyingFar  bool
-	// claim and look are what came up while one of them is under way.
-	claim, look *sunk
+	// pins holds, by position, messages behind the cursors that should be claimable.
+	pins         map[int64]pin
+	lastLookback time.Time // database time
+	nextLookback time.Time // local time
+	inLookback   bool      // the running scan is a lookback
+	// claim and probe collect rewinds while the respective statement is running.
+	claim, probe *pendingRewind
 }
 
-type front struct {
-	place
+type cursor struct {
+	sortKey
 
-	used uint64 // the turn in which it gave a message last
+	used uint64 // cursors.turn when this priority last yielded a message
 }
 
-type suspect struct {
+type pin struct {
 	priority int32
-	place    place
-	until    time.Time // local
+	sortKey  sortKey
+	until    time.Time // local time
 }
 
-// sunk is what became known while a statement was under way that may not have seen it.
-type sunk struct {
-	all *place
-	at  map[int32]place
-	due time.Time // of the first delayed message that became known, zero where none did
+// pendingRewind collects rewinds that arrive during a statement. The statement may not have seen
+// those messages, so its result must not advance a cursor past them.
+type pendingRewind struct {
+	all        *sortKey
+	byPriority map[int32]sortKey
+	due        time.Time // earliest ready time of a delayed message, or zero
 }
 
-func (s *sunk) lower(priority int32, p place) {
+func (s *pendingRewind) rewind(priority int32, p sortKey) {
 	if s == nil {
 		return
 	}
-	if old, ok := s.at[priority]; ok {
+	if old, ok := s.byPriority[priority]; ok {
 		p = p.min(old)
 	}
-	if s.at == nil {
-		s.at = map[int32]place{}
+	if s.byPriority == nil {
+		s.byPriority = map[int32]sortKey{}
 	}
-	s.at[priority] = p
+	s.byPriority[priority] = p
 }
 
-func (s *sunk) lowerAll(p place) {
+func (s *pendingRewind) rewindAll(p sortKey) {
 	if s == nil {
 		return
 	}
@@ -113,104 +108,104 @@ func (s *sunk) lowerAll(p place) {
 	s.all = &p
 }
 
-// cut takes back from a new place of a priority what came up meanwhile.
-func (s *sunk) cut(priority int32, p place) place {
+// clamp limits a new cursor position to the pending rewinds.
+func (s *pendingRewind) clamp(priority int32, p sortKey) sortKey {
 	if s == nil {
 		return p
 	}
 	if s.all != nil {
 		p = p.min(*s.all)
 	}
-	if low, ok := s.at[priority]; ok {
+	if low, ok := s.byPriority[priority]; ok {
 		p = p.min(low)
 	}
 	return p
 }
 
-// forget forgets all places, also for a look under way: it only looks before those it was given.
-func (f *fronts) forget() {
-	f.at, f.suspects, f.due, f.far, f.look = nil, nil, time.Time{}, time.Time{}, nil
+// reset discards all cursors. It also stops a running probe from creating any, since that probe
+// covers only the range behind the old cursors.
+func (c *cursors) reset() {
+	c.byPriority, c.pins, c.due, c.lastLookback, c.probe = nil, nil, time.Time{}, time.Time{}, nil
 }
 
-func (f *fronts) known() bool { return len(f.at) > 0 }
+func (c *cursors) known() bool { return len(c.byPriority) > 0 }
 
-// lower says that a row of a priority may be claimable at a place.
-func (f *fronts) lower(priority int32, p place) {
-	if old := f.at[priority]; old != nil {
-		old.place = old.min(p)
+// rewind moves one priority's cursor back to p.
+func (c *cursors) rewind(priority int32, p sortKey) {
+	if old := c.byPriority[priority]; old != nil {
+		old.sortKey = old.min(p)
 	}
-	f.claim.lower(priority, p)
-	f.look.lower(priority, p)
+	c.claim.rewind(priority, p)
+	c.probe.rewind(priority, p)
 }
 
-// lowerDue says that a delayed message may be due since then.
-func (f *fronts) lowerDue(ready time.Time) {
-	if ready.Before(f.due) {
-		f.due = ready
-	}
-	if c := f.claim; c != nil && (c.due.IsZero() || ready.Before(c.due)) {
+// rewindDue moves the delayed-message cursor back to ready.
+func (c *cursors) rewindDue(ready time.Time) {
+	if ready.Before(c.due) {
 		c.due = ready
 	}
-}
-
-// lowerAll says that a row of any priority may be claimable, with this ready time or a later one.
-func (f *fronts) lowerAll(ready time.Time) {
-	p := placeAt(ready)
-	for _, old := range f.at {
-		old.place = old.min(p)
+	if c.claim != nil {
+		c.claim.due = earliest(c.claim.due, ready)
 	}
-	f.lowerDue(ready)
-	f.claim.lowerAll(p)
-	f.look.lowerAll(p)
 }
 
-// hides tells whether a claim would start behind what is ready since then, in any priority or
-// among the delayed.
-func (f *fronts) hides(ready time.Time) bool {
-	if ready.Before(f.due) {
+// rewindAll moves every cursor back to ready.
+func (c *cursors) rewindAll(ready time.Time) {
+	p := keyAt(ready)
+	for _, old := range c.byPriority {
+		old.sortKey = old.min(p)
+	}
+	c.rewindDue(ready)
+	c.claim.rewindAll(p)
+	c.probe.rewindAll(p)
+}
+
+// hides reports whether any cursor has passed the given ready time.
+func (c *cursors) hides(ready time.Time) bool {
+	if ready.Before(c.due) {
 		return true
 	}
-	p := placeAt(ready)
-	for _, at := range f.at {
-		if p.before(at.place) {
+	p := keyAt(ready)
+	for _, cur := range c.byPriority {
+		if p.before(cur.sortKey) {
 			return true
 		}
 	}
 	return false
 }
 
-// suspect says that a row is claimable by now, and stays so until a claim has got it: it may
-// be locked for a moment.
-func (f *fronts) suspect(position int64, priority int32, p place, until time.Time) {
-	f.lower(priority, p)
-	if len(f.suspects) >= maxSuspects {
+// pin rewinds to a message and keeps scans starting there until it is claimed or the pin expires. A
+// single rewind would miss a row that is briefly locked.
+func (c *cursors) pin(position int64, priority int32, p sortKey, until time.Time) {
+	c.rewind(priority, p)
+	if len(c.pins) >= maxPins {
 		return
 	}
-	if f.suspects == nil {
-		f.suspects = map[int64]suspect{}
+	if c.pins == nil {
+		c.pins = map[int64]pin{}
 	}
-	f.suspects[position] = suspect{priority, p, until}
+	c.pins[position] = pin{priority, p, until}
 }
 
-// clear says that a row is not claimable, or not at that place.
-func (f *fronts) clear(position int64) { delete(f.suspects, position) }
+func (c *cursors) unpin(position int64) { delete(c.pins, position) }
 
-// hints are what a claim is given. They are never nil, which tells it that hints are in use.
-func (f *fronts) hints(now time.Time) []storage.ScanCursor {
-	low := map[int32]place{}
-	for position, s := range f.suspects {
+// snapshot returns the cursors, adjusted for pins. The result is never nil, because storage treats
+// nil as "cursors are not in use".
+func (c *cursors) snapshot(now time.Time) []storage.ScanCursor {
+	low := map[int32]sortKey{}
+	for position, s := range c.pins {
 		if !s.until.After(now) {
-			delete(f.suspects, position)
+			delete(c.pins, position)
 			continue
 		}
 		if old, ok := low[s.priority]; ok {
-			s.place = s.place.min(old)
+			s.sortKey = s.sortKey.min(old)
 		}
-		low[s.priority] = s.place
+		low[s.priority] = s.sortKey
 	}
-	out := make([]storage.ScanCursor, 0, len(f.at))
-	for priority, at := range f.at {
-		p := at.place
+	out := make([]storage.ScanCursor, 0, len(c.byPriority))
+	for priority, cur := range c.byPriority {
+		p := cur.sortKey
 		if s, ok := low[priority]; ok {
 			p = p.min(s)
 		}
@@ -219,50 +214,48 @@ func (f *fronts) hints(now time.Time) []storage.ScanCursor {
 	return out
 }
 
-// begin says that a claim is under way from now on, and gives what it is told. Nobody tells of a
-// delayed message again when it is due; told says whether others tell of the rest.
-func (f *fronts) begin(now time.Time, told bool) (from []storage.ScanCursor, due time.Time) {
-	f.claim = &sunk{}
-	from, due = f.hints(now), f.due
-	if f.flyingFar = !now.Before(f.farAt); !f.flyingFar {
+// begin marks the start of a scan and returns its cursors. If notifications are arriving, only the
+// delayed-message cursor needs a lookback, since delayed messages are never announced.
+func (c *cursors) begin(now time.Time, listening bool) (from []storage.ScanCursor, due time.Time) {
+	c.claim = &pendingRewind{}
+	from, due = c.snapshot(now), c.due
+	if c.inLookback = !now.Before(c.nextLookback); !c.inLookback {
 		return from, due
 	}
-	f.farAt = now.Add(farEvery)
-	if f.far.IsZero() {
+	c.nextLookback = now.Add(lookbackInterval)
+	if c.lastLookback.IsZero() {
 		return from, due
 	}
-	low := f.far.Add(-farMargin)
+	low := c.lastLookback.Add(-lookbackMargin)
 	if low.Before(due) {
 		due = low
 	}
 	for i := range from {
-		if !told && low.Before(from[i].ReadyTime) {
+		if !listening && low.Before(from[i].ReadyTime) {
 			from[i].ReadyTime, from[i].Position = low, 0
 		}
 	}
 	return from, due
 }
 
-// beginLook says that a paced look is under way from now on.
-func (f *fronts) beginLook() { f.look = &sunk{} }
+func (c *cursors) beginProbe() { c.probe = &pendingRewind{} }
 
-// end moves the fronts by what a claim has found, and never beyond the margin behind its clock.
-// Of the rows that were taken the last one says most: what stood before it in the order of a
-// claim was taken, or could not be.
-func (f *fronts) end(res storage.ClaimResult) {
-	meanwhile := f.claim
-	f.claim = nil
-	if f.flyingFar || f.far.IsZero() {
-		f.far = res.Now
+// end advances the cursors past the last message that a scan claimed: every earlier message was
+// claimed or unavailable. No cursor gets closer than nearMargin to the database clock.
+func (c *cursors) end(res storage.ClaimResult) {
+	pending := c.claim
+	c.claim = nil
+	if c.inLookback || c.lastLookback.IsZero() {
+		c.lastLookback = res.Now
 	}
-	limit := placeAt(res.Now.Add(-nearMargin))
-	if limit := res.Now.Add(-nearMargin); res.DueEnd || limit.Before(f.due) {
-		f.due = limit
-		if meanwhile != nil && !meanwhile.due.IsZero() && meanwhile.due.Before(limit) {
-			f.due = meanwhile.due
+	limit := keyAt(res.Now.Add(-nearMargin))
+	if limit := res.Now.Add(-nearMargin); res.DueEnd || limit.Before(c.due) {
+		c.due = limit
+		if pending != nil && !pending.due.IsZero() && pending.due.Before(limit) {
+			c.due = pending.due
 		}
 	}
-	f.turn++
+	c.turn++
 	var last *storage.Message
 	for _, call := range res.Calls {
 		if call.Status != storage.ClaimServed {
@@ -270,100 +263,97 @@ func (f *fronts) end(res storage.ClaimResult) {
 		}
 		for i := range call.Messages {
 			m := &call.Messages[i].Message
-			f.clear(m.Ref.Position)
-			f.use(m.Priority)
-			if last == nil || behind(m, last) {
+			c.unpin(m.Ref.Position)
+			c.touch(m.Priority)
+			if last == nil || sortsAfter(m, last) {
 				last = m
 			}
 		}
 	}
-	if res.End && f.at[0] == nil {
-		// Most queues know no other priority, and it may be that all their messages go to others.
-		f.use(0)
+	if res.End && c.byPriority[0] == nil {
+		// Create a cursor for the default priority even if other replicas claim all its messages.
+		c.touch(0)
 	}
-	for priority, at := range f.at {
-		p := at.place
+	for priority, cur := range c.byPriority {
+		p := cur.sortKey
 		switch {
 		case res.End, last != nil && priority > last.Priority:
 			p = limit
 		case last != nil && priority == last.Priority:
-			p = placeOf(last)
+			p = keyOf(last)
 			p.position++
 		}
-		if p.before(at.place) {
-			p = at.place // a suspect below the front was the last one
+		if p.before(cur.sortKey) {
+			p = cur.sortKey // the last message was a pinned one, behind the cursor
 		}
-		at.place = meanwhile.cut(priority, p.min(limit))
+		cur.sortKey = pending.clamp(priority, p.min(limit))
 	}
 }
 
-// behind tells whether a message stands behind another one in the order of a claim.
-func behind(m, o *storage.Message) bool {
+// sortsAfter reports whether m follows o in claim order.
+func sortsAfter(m, o *storage.Message) bool {
 	if m.Priority != o.Priority {
 		return m.Priority < o.Priority
 	}
-	return placeOf(o).before(placeOf(m))
+	return keyOf(o).before(keyOf(m))
 }
 
-// use makes a priority known, from its start on, and notes that it was met now.
-func (f *fronts) use(priority int32) {
-	at := f.at[priority]
-	if at == nil {
-		if f.at == nil {
-			f.at = map[int32]*front{}
+// touch marks a priority's cursor as recently used, creating it at the start of the index if
+// needed.
+func (c *cursors) touch(priority int32) {
+	cur := c.byPriority[priority]
+	if cur == nil {
+		if c.byPriority == nil {
+			c.byPriority = map[int32]*cursor{}
 		}
-		at = &front{place: lowest}
-		f.at[priority] = at
+		cur = &cursor{}
+		c.byPriority[priority] = cur
 	}
-	at.used = f.turn
-	if len(f.at) <= maxFronts {
+	cur.used = c.turn
+	if len(c.byPriority) <= maxCursors {
 		return
 	}
 	oldest := priority
-	for p, o := range f.at {
-		if o.used < f.at[oldest].used {
+	for p, o := range c.byPriority {
+		if o.used < c.byPriority[oldest].used {
 			oldest = p
 		}
 	}
 	if oldest != priority {
-		delete(f.at, oldest)
+		delete(c.byPriority, oldest)
 		return
 	}
-	for p := range f.at { // all of them were met now
+	for p := range c.byPriority { // all are equally recent; evict any other
 		if p != priority {
-			delete(f.at, p)
+			delete(c.byPriority, p)
 			return
 		}
 	}
 }
 
-// lowest is before every row.
-var lowest = placeAt(time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC))
-
-// endLook takes in what a paced look has found: it lowers the fronts to the rows that they
-// hide, and tells whether there were any. A priority that it met without anything claimable
-// becomes known, as if a claim had come to the end of it.
-func (f *fronts) endLook(res storage.ProbeReadyResult) (found bool) {
-	meanwhile := f.look
-	f.look = nil
-	limit := placeAt(res.Now.Add(-nearMargin))
+// endProbe rewinds to the messages that a ready probe found and reports whether a cursor hid any.
+// It also creates cursors for priorities that have no claimable messages.
+func (c *cursors) endProbe(res storage.ProbeReadyResult) (found bool) {
+	pending := c.probe
+	c.probe = nil
+	limit := keyAt(res.Now.Add(-nearMargin))
 	if !res.Due.IsZero() {
-		found = res.Due.Before(f.due)
-		f.lowerDue(res.Due)
+		found = res.Due.Before(c.due)
+		c.rewindDue(res.Due)
 	}
 	for _, r := range res.Priorities {
-		at := f.at[r.Priority]
+		cur := c.byPriority[r.Priority]
 		switch {
 		case r.Found:
-			p := placeAt(r.ReadyTime)
+			p := keyAt(r.ReadyTime)
 			p.position = r.Position
-			if at != nil && p.before(at.place) {
+			if cur != nil && p.before(cur.sortKey) {
 				found = true
 			}
-			f.lower(r.Priority, p)
-		case at == nil && meanwhile != nil && len(f.at) < maxFronts:
-			f.use(r.Priority)
-			f.at[r.Priority].place = meanwhile.cut(r.Priority, limit)
+			c.rewind(r.Priority, p)
+		case cur == nil && pending != nil && len(c.byPriority) < maxCursors:
+			c.touch(r.Priority)
+			c.byPriority[r.Priority].sortKey = pending.clamp(r.Priority, limit)
 		}
 	}
 	return found

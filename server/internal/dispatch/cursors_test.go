@@ -9,24 +9,24 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestW7WhatALookFindsAmongTheDelayedIsNotLostToAClaim: the look is made beside the claims, so one
-// is mostly under way when it answers, and that one began behind what the look has found.
-func TestW7WhatALookFindsAmongTheDelayedIsNotLostToAClaim(t *testing.T) {
+// A probe usually finishes during a scan that started past the probe's finding. That scan must not
+// undo the rewind.
+func TestW7ConcurrentScanKeepsProbeRewind(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
-	f := &fronts{}
+	f := &cursors{}
 	f.begin(now, true)
 	f.end(storage.ClaimResult{Now: now, DueEnd: true, End: true})
-	hidden := now.Add(-10 * time.Second) // somebody had locked it
+	hidden := now.Add(-10 * time.Second) // skipped while its row was locked
 	for range 2 {
-		f.beginLook()
+		f.beginProbe()
 		now = now.Add(time.Second)
 		f.begin(now, true)
-		require.True(t, f.endLook(storage.ProbeReadyResult{Now: now, Due: hidden}), "the next claim must look")
+		require.True(t, f.endProbe(storage.ProbeReadyResult{Now: now, Due: hidden}), "the probe must trigger a scan")
 		f.end(storage.ClaimResult{Now: now, DueEnd: true, End: true})
 		_, due := f.begin(now, true)
 		require.Equal(t, hidden, due)
-		f.end(storage.ClaimResult{Now: now, DueEnd: true, End: true}) // it had the message
+		f.end(storage.ClaimResult{Now: now, DueEnd: true, End: true}) // this scan claims the message
 	}
 	require.False(t, f.hides(now))
-	require.True(t, f.hides(hidden), "what a pass over all messages meets")
+	require.True(t, f.hides(hidden), "the cursor has advanced again")
 }

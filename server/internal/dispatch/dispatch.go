@@ -1,13 +1,12 @@
-// Package dispatch lets claims wait. It holds, per queue, the calls that wait in the
-// order of their arrival, and one poller that runs only while somebody waits: it makes
-// one storage claim for the sum of their wishes and deals the rows out in order.
+// Package dispatch implements long polling for claims.
 //
-// A poller looks when a call arrives, when somebody says that a message may be there
-// (Wake, a notification of the database), when a delay or a lease that this server
-// knows of ends, and, since any of these may be lost, once a second.
+// Each queue has a FIFO list of waiting calls and, while that list is not empty, one poller
+// goroutine. The poller performs scans: a scan is one Store.Claim on behalf of many waiters. It
+// scans when a call arrives, a message is announced, or a known delay or lease expires. Because
+// announcements can be lost, it also scans every PollInterval.
 //
-// Nothing here outlives the process, and nothing here matters to the contract but the
-// waiting: the storage alone decides who gets a message.
+// All state is in memory and affects only timing; the database decides which call gets a message.
+// See docs/internals/scan-cursors.md.
 package dispatch
 
 import (
@@ -23,38 +22,37 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Errors of Claim beside those of the storage.
+// Errors that Claim returns in addition to storage errors.
 var (
-	// ErrTooManyWaiters says that Config.MaxWaiters calls wait already.
+	// ErrTooManyWaiters reports that Config.MaxWaiters calls are already waiting.
 	ErrTooManyWaiters = errors.New("dispatch: too many waiting claims")
-	// ErrClaimIDReused says that another worker used the claim id (C14).
-	ErrClaimIDReused = errors.New("dispatch: claim id of another worker")
+	// ErrClaimIDReused reports that the claim id belongs to another worker (C14).
+	ErrClaimIDReused = errors.New("dispatch: claim id belongs to another worker")
 )
 
-// MinDeadline is how much time a caller must have left for a claim to start: rows that
-// are claimed for a caller whose deadline passes meanwhile must be given back (C15).
+// MinDeadline is the time that must remain before a caller's deadline for a claim to start. With
+// less, the messages would probably have to be unclaimed again (C15).
 const MinDeadline = 250 * time.Millisecond
 
 const (
-	// maxRows bounds one statement, in messages and in calls.
+	// maxRows limits both the messages and the calls in one scan.
 	maxRows = 1000
-	// minSpin and maxSpin bound the pause before a row that was ready but could not be
-	// had (somebody else has locked it) is tried again (C3).
-	minSpin = 50 * time.Millisecond
-	maxSpin = time.Second
-	// minLimit is the shortest pause before a queue is asked again whose rate left nothing:
-	// at a high rate several tokens are worth one statement.
-	minLimit = 10 * time.Millisecond
-	// restart is for how long a poller that stopped still knows its queue to be empty.
-	restart = 100 * time.Millisecond
-	// minPoll is the shortest pause between polls of a busy queue on an engine that has
-	// no notifications.
+	// minBackoff and maxBackoff bound the delay before rescanning after an error or a locked row
+	// (C3).
+	minBackoff = 50 * time.Millisecond
+	maxBackoff = time.Second
+	// minLimitDelay is the minimum delay before rescanning a throttled queue, so that at high rates
+	// one scan uses several rate-limit tokens.
+	minLimitDelay = 10 * time.Millisecond
+	// emptyTTL is how long an empty scan result stays valid after the poller stops.
+	emptyTTL = 100 * time.Millisecond
+	// minPoll is the shortest adaptive polling interval on engines without notifications.
 	minPoll = 50 * time.Millisecond
-	// cutAgain is longer than what is left of a lease that is cut short.
-	cutAgain = 10 * time.Millisecond
+	// reannounceDelay exceeds the remainder of a lease passed to LeasesCut.
+	reannounceDelay = 10 * time.Millisecond
 )
 
-// Store is what dispatch needs of a storage.Store.
+// Store is the part of storage.Store that a Dispatcher uses.
 type Store interface {
 	Capabilities() storage.Capabilities
 	Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error)
@@ -64,61 +62,59 @@ type Store interface {
 	Listen(ctx context.Context, heard func(storage.Notice), up func(bool)) error
 }
 
-// Config of a Dispatcher. All fields but MaxWireBytes are needed.
+// Config configures a Dispatcher. Fields are required unless noted.
 type Config struct {
 	Store Store
 	// Leases records granted leases. New registers the dispatcher for its expiries.
 	Leases *lease.Table
-	// Resolve finds a queue by name; false where there is none.
+	// Resolve looks up a queue by name and reports whether it exists.
 	Resolve func(ctx context.Context, name string) (storage.Queue, bool, error)
 	Logger  *slog.Logger
 	Metrics Metrics
-	// Claims, where set, is told of messages whose holder may have lost his claim, or was
-	// asked to stop, on any server (T6); Listening whether it will be, by all other servers.
-	// They must not wait.
+	// Claims receives messages whose claims another replica revoked or cancelled (T6). Listening
+	// receives whether notifications are arriving. Both are optional and must not block.
 	Claims    func(refs []storage.Ref)
 	Listening func(up bool)
-	// ClientTx, where set, is told that a transaction of somebody's own has something for this
-	// server (E12). It must not wait.
+	// ClientTx, if set, is called when a client transaction commits (E12). It must not block.
 	ClientTx func()
-	// PollInterval is the longest pause between two looks while somebody waits.
+	// PollInterval is the maximum time between scans of a queue with waiters.
 	PollInterval time.Duration
-	// MaxWait cuts the wait of a call.
+	// MaxWait caps Request.Wait.
 	MaxWait time.Duration
-	// MaxWaiters bounds the calls that wait at a time, over all queues.
+	// MaxWaiters limits waiting calls across all queues.
 	MaxWaiters int
-	// NoBatching gives every call a statement of its own.
+	// NoBatching optionally limits each scan to one call.
 	NoBatching bool
-	// StatementTimeout is the deadline of a storage call. It is not the caller's: a
-	// caller that leaves cancels nobody else.
+	// StatementTimeout limits each storage call. Callers' deadlines do not apply, because one
+	// statement serves many callers.
 	StatementTimeout time.Duration
-	// MaxWireBytes bounds the answer of a statement (C13).
+	// MaxWireBytes optionally limits the size of a scan's result (C13).
 	MaxWireBytes int64
-	// Now is the local clock. It measures pauses and is never compared with a column.
+	// Now is the local clock. It is never compared with database time.
 	Now func() time.Time
 	// Jitter returns a number in [0, 1).
 	Jitter func() float64
 }
 
-// Metrics is told what happens.
+// Metrics receives dispatcher events.
 type Metrics interface {
-	// Statement counts a storage claim by the cause that started it.
+	// Statement records a scan.
 	Statement(cause Cause)
-	// Limited counts storage claims that got less than they asked for by a limit.
+	// Limited records a scan that a queue limit cut short.
 	Limited(limit storage.Limit)
-	// GaveBack counts claims returned for callers that went away.
+	// Unclaimed records claims that were undone because they could not be delivered.
 	Unclaimed(n int, err error)
 	// NotifySent and NotifyReceived count notifications.
 	NotifySent(err error)
 	NotifyReceived()
-	// ListenUp tells whether the notification connection stands.
+	// ListenUp records the state of the notification connection.
 	ListenUp(up bool)
 }
 
-// Cause says why a poller looked.
+// Cause is the trigger of a scan.
 type Cause string
 
-// The causes.
+// Scan causes.
 const (
 	CauseCall  Cause = "call"
 	CauseWake  Cause = "wake"
@@ -127,90 +123,90 @@ const (
 	CausePoll  Cause = "poll"
 )
 
-// Causes lists them all.
+// Causes returns all Cause values.
 func Causes() []Cause { return []Cause{CauseCall, CauseWake, CauseTimer, CauseMore, CausePoll} }
 
-// Request is one call of Claim.
+// Request holds the parameters of a Claim.
 type Request struct {
 	Name string
-	// Queue of that name as the caller knows it; ID 0 where there is none yet.
+	// Queue is the caller's cached copy of the named queue. Its ID is 0 if it does not exist yet.
 	Queue storage.Queue
-	// LeaseFor finds the lease of the call for the queue, which may appear while the
-	// call waits.
+	// LeaseFor returns the lease duration. It is a callback because the duration depends on queue
+	// settings, and the queue may be created while the call waits.
 	LeaseFor        func(q storage.Queue) (time.Duration, error)
 	Max             int
 	WorkerID        string
 	ClaimID         storage.ClaimID
 	MaxPayloadBytes int64
-	// Wait is the longest wait for the first message; 0 looks once.
+	// Wait is the maximum wait for the first message. Zero scans once.
 	Wait time.Duration
 }
 
-// Empty says why an answer holds no messages, as far as dispatch knows.
+// Empty is the reason that a Result has no messages.
 type Empty int
 
-// The reasons.
+// Reasons for an empty result.
 const (
 	NotEmpty Empty = iota
 	NoneReady
 	QueueUnknown
 	Draining
 	DeadlineTooShort
-	// InFlightLimit and RateLimit: a limit of the queue left nothing for now (L1, L2).
+	// InFlightLimit and RateLimit mean that the queue is throttled (L1, L2).
 	InFlightLimit
 	RateLimit
 )
 
-// Answer is what a call got.
+// Result is the outcome of a Claim.
 type Result struct {
 	Messages []storage.Claimed
 	Replayed bool
 	Empty    Empty
-	// HasDelayed: the last look for an empty answer saw a delayed message.
+	// HasDelayed is set on an empty result if the last scan saw a delayed message.
 	HasDelayed bool
-	// Now is the database clock of the statement, zero where there was none.
+	// Now is the database time of the scan, or zero if none ran.
 	Now time.Time
-	// Sent is the local time just before the statement.
+	// Sent is the local time at which the scan started.
 	Sent time.Time
 
 	queueID int32
 	claimID storage.ClaimID
 }
 
-// Dispatcher is one for a server. Make it with New, start it with Run.
+// Dispatcher serves the claims of one replica. It is safe for concurrent use.
 type Dispatcher struct {
 	cfg   Config
 	store Store
 	log   *slog.Logger
 
-	// base is the context of all statements; it ends with Close, not with Drain.
-	base   context.Context //nolint:containedctx // statements run under the dispatcher's life, not a caller's
+	// base is the parent context of all statements. Close cancels it; Drain does not.
+	base   context.Context //nolint:containedctx // statements outlive their callers
 	cancel context.CancelFunc
-	work   running // pollers and give-backs
+	work   taskGroup // pollers, probes and unclaims
 
 	waiters   atomic.Int64
 	notifies  bool        // the engine supports notifications
 	listening atomic.Bool // notifications are known to arrive
 	sender    uint64      // identifies this replica's notifications
 
-	// draining is set under mu, so that nobody enters once it is; it is read anywhere.
+	// draining is written under mu, so no waiter can register after it is set.
 	draining atomic.Bool
 
-	// mu is taken before the lock of a queue, and never under it.
+	// mu must be acquired before queue.mu.
 	mu     sync.Mutex
 	closed bool
 	byName map[string]*queue
 	byID   map[int32]*queue
-	// announced are the queues that a notification ever named.
+	// announced holds every queue id received in a notification.
 	announced map[int32]struct{}
 
 	notifyMu sync.Mutex
-	pending  map[int32]time.Time      // queues to be told to other servers, with the time of their notice
-	claims   map[storage.Ref]struct{} // to be told to other servers
+	pending  map[int32]time.Time      // queues for the next notification, with their earliest ready time
+	claims   map[storage.Ref]struct{} // changed claims for the next notification
 	notify   chan struct{}
 }
 
-// New makes a Dispatcher.
+// New returns a Dispatcher. Call Run to enable notifications and Close to stop it.
 func New(cfg Config) *Dispatcher {
 	base, cancel := context.WithCancel(context.Background())
 	d := &Dispatcher{
@@ -229,8 +225,8 @@ func New(cfg Config) *Dispatcher {
 	return d
 }
 
-// Claim waits for messages as the request says. An error of the storage is returned
-// as it is; the error of ctx where the caller went away, and then nothing is kept.
+// Claim leases messages, waiting up to req.Wait for the first. Storage errors are returned
+// unchanged. If ctx is done first, Claim returns its cause and unclaims anything it leased (C15).
 func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 	now := d.cfg.Now()
 	until := now.Add(min(req.Wait, d.cfg.MaxWait))
@@ -244,11 +240,11 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 			until = last
 		}
 	}
-	w := &waiter{req: req, since: now, until: until, answer: make(chan reply, 1)}
+	w := &waiter{req: req, since: now, until: until, result: make(chan reply, 1)}
 	if hasDeadline {
 		w.deadline = deadline
 	}
-	q, entered, err := d.enter(w, until.After(now)) //nolint:contextcheck // the poller serves many callers and outlives each
+	q, entered, err := d.enter(w, until.After(now)) //nolint:contextcheck // the poller outlives the caller
 	if err != nil {
 		return Result{}, err
 	}
@@ -261,25 +257,25 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 	defer timer.Stop()
 	for {
 		select {
-		case r := <-w.answer:
+		case r := <-w.result:
 			if ctx.Err() != nil {
-				d.Unclaim(r.answer) //nolint:contextcheck // the give-back outlives the caller
+				d.Unclaim(r.result) //nolint:contextcheck // the unclaim outlives the caller
 				return Result{}, context.Cause(ctx)
 			}
-			return r.answer, r.err
+			return r.result, r.err
 		case <-timer.C:
 			q.expire(w)
 		case <-ctx.Done():
-			if r, ok := q.leave(w); ok {
-				d.Unclaim(r.answer) //nolint:contextcheck // the give-back outlives the caller
+			if r, ok := q.abandon(w); ok {
+				d.Unclaim(r.result) //nolint:contextcheck // the unclaim outlives the caller
 			}
 			return Result{}, context.Cause(ctx)
 		}
 	}
 }
 
-// enter registers the waiter, before anybody looks for it (W1). It returns false while
-// draining.
+// enter registers w before its first scan, so that no wake-up is missed (W1). It returns false
+// while draining.
 func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
 	if int(d.waiters.Add(1)) > d.cfg.MaxWaiters {
 		d.waiters.Add(-1)
@@ -303,8 +299,7 @@ func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
 	return q, true, nil
 }
 
-// retire forgets a queue for which nothing is known and nobody waits. While a pause
-// after an error runs, it is known.
+// retire discards an idle queue's state once its error backoff and scan cursors have expired.
 func (d *Dispatcher) retire(q *queue) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -315,9 +310,9 @@ func (d *Dispatcher) retire(q *queue) {
 		return
 	}
 	keep := q.notBefore.Sub(now)
-	// A worker that asks again and again without a wait finds its hints again.
-	if q.looksBelow || q.fronts.known() {
-		keep = max(keep, frontLife-now.Sub(q.claimed))
+	// Keep the cursors for workers that poll without waiting.
+	if q.probing || q.cursors.known() {
+		keep = max(keep, cursorTTL-now.Sub(q.claimed))
 	}
 	if keep > 0 {
 		if !q.retiring {
@@ -332,7 +327,6 @@ func (d *Dispatcher) retire(q *queue) {
 	}
 }
 
-// retireLater is retire when its time has come.
 func (d *Dispatcher) retireLater(q *queue) {
 	q.mu.Lock()
 	q.retiring = false
@@ -340,22 +334,21 @@ func (d *Dispatcher) retireLater(q *queue) {
 	d.retire(q)
 }
 
-// queue finds a queue by id; nil where nobody waited for it.
+// queue returns a queue's state, or nil if it has had no recent claims.
 func (d *Dispatcher) queue(id int32) *queue {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.byID[id]
 }
 
-// Wake says that messages of a queue may have become claimable, on this server or on
-// another.
+// Wake triggers a scan of the queue on this replica, without rewinding its cursors.
 func (d *Dispatcher) Wake(queueID int32) {
 	if q := d.queue(queueID); q != nil {
 		q.wake()
 	}
 }
 
-// WakeName is Wake for a queue that may have been unknown until now.
+// WakeName is like Wake, for a queue that may have just been created.
 func (d *Dispatcher) WakeName(name string) {
 	d.mu.Lock()
 	q := d.byName[name]
@@ -365,9 +358,9 @@ func (d *Dispatcher) WakeName(name string) {
 	}
 }
 
-// Announce is Wake on this server and on all others. since is a time of the database's clock
-// before which none of the messages is ready that became claimable; zero where none did, but a
-// limit or a pause is over. A claim that starts behind it would miss them (W7).
+// Announce wakes the queue's waiters on all replicas. since is a lower bound, in database time, for
+// the ready times of the newly claimable messages; scan cursors rewind to it (W7). Pass zero if
+// only a limit or pause has ended.
 func (d *Dispatcher) Announce(queueID int32, since time.Time) {
 	if q := d.queue(queueID); q != nil {
 		q.wakeSince(since)
@@ -375,9 +368,8 @@ func (d *Dispatcher) Announce(queueID int32, since time.Time) {
 	d.notifyQueue(queueID, since)
 }
 
-// Freed says that a lease of a queue with max_in_flight is over, beside Settled, to the
-// other servers: their waiters may be held up by the limit. Where a look of this server was
-// not, they are not either.
+// Freed notifies other replicas that a lease has ended in a queue with max_in_flight. It does
+// nothing if the local poller has found the queue to be below that limit.
 func (d *Dispatcher) Freed(queueID int32) {
 	if q := d.queue(queueID); q != nil && q.unlimited() {
 		return
@@ -385,8 +377,8 @@ func (d *Dispatcher) Freed(queueID int32) {
 	d.notifyQueue(queueID, time.Time{})
 }
 
-// ReadyAt says that a message of a queue is claimable from ready on; now is the
-// database clock that belongs to it, read a moment ago.
+// ReadyAt wakes waiters for a message that becomes claimable at ready. Both ready and now are in
+// database time.
 func (d *Dispatcher) ReadyAt(queueID int32, ready, now time.Time) {
 	if !ready.After(now) {
 		d.Announce(queueID, ready)
@@ -424,7 +416,7 @@ func (d *Dispatcher) LeasesCut(items []storage.Renewal, res storage.RenewResult)
 	}
 	for id, since := range queues {
 		d.Announce(id, since)
-		time.AfterFunc(cutAgain, func() { d.Announce(id, since) })
+		time.AfterFunc(reannounceDelay, func() { d.Announce(id, since) })
 	}
 }
 
@@ -436,17 +428,15 @@ func earliest(a, b time.Time) time.Time {
 	return a
 }
 
-// Overdue says that a queue has messages that should have been claimed by now: their lease or their delay
-// is over, and they are ready from a time of the
-// database's clock on. Those of this server's own leases it knows by itself; others a claim would
-// pass over that starts behind them, until somebody looks below (W7).
+// Overdue reports that the sweeper found messages with an expired lease or delay, the earliest with
+// the given ready time. Cursors that have passed that time are rewound (W7).
 func (d *Dispatcher) Overdue(queueID int32, ready time.Time) {
 	if q := d.queue(queueID); q != nil {
 		q.overdueSince(ready)
 	}
 }
 
-// Settled says that the leases of messages are over by settlements.
+// Settled records that the leases on these messages have ended.
 func (d *Dispatcher) Settled(queueID int32, positions ...int64) {
 	d.cfg.Leases.Ended(queueID, positions...)
 	if q := d.queue(queueID); q != nil {
@@ -454,7 +444,7 @@ func (d *Dispatcher) Settled(queueID int32, positions ...int64) {
 	}
 }
 
-// Waiting counts the calls that wait on a queue.
+// Waiting returns the number of calls waiting on a queue.
 func (d *Dispatcher) Waiting(queueID int32) int {
 	if q := d.queue(queueID); q != nil {
 		return q.count()
@@ -462,7 +452,7 @@ func (d *Dispatcher) Waiting(queueID int32) int {
 	return 0
 }
 
-// Waiters counts the calls that wait on any queue.
+// Waiters returns the number of calls waiting on all queues.
 func (d *Dispatcher) Waiters() int { return int(d.waiters.Load()) }
 
 func (d *Dispatcher) all() []*queue {
@@ -475,8 +465,7 @@ func (d *Dispatcher) all() []*queue {
 	return out
 }
 
-// Drain answers everybody who waits with Draining, now and from now on. A statement
-// that runs is finished, and its rows are dealt out.
+// Drain makes waiting and future calls return Draining. A running scan still delivers its messages.
 func (d *Dispatcher) Drain() {
 	d.mu.Lock()
 	d.draining.Store(true)
@@ -486,22 +475,21 @@ func (d *Dispatcher) Drain() {
 	}
 }
 
-// Close ends all statements and waits for everything that the dispatcher started. Run
-// must have been told to end.
+// Close cancels running statements and waits for them to return. Cancel Run's context first.
 func (d *Dispatcher) Close() {
 	d.Drain()
 	d.mu.Lock()
 	d.closed = true
 	d.mu.Unlock()
 	d.cancel()
-	d.work.wait(context.Background()) // all of it has to end before the store does
+	d.work.wait(context.Background()) // the store may be closed next
 }
 
-// Settle waits until running statements and give-backs have ended, or ctx has.
+// Wait blocks until all pollers, probes and unclaims have finished or ctx is done.
 func (d *Dispatcher) Wait(ctx context.Context) { d.work.wait(ctx) }
 
-// GiveBack returns the rows of an answer that could not be handed over (C15). It does
-// not wait. What a repeat of the claim received stays claimed.
+// Unclaim asynchronously undoes the claims of a result that could not be delivered (C15). Messages
+// that a claim replay has returned stay claimed.
 func (d *Dispatcher) Unclaim(a Result) {
 	if len(a.Messages) == 0 || a.Replayed {
 		return
@@ -517,7 +505,7 @@ func (d *Dispatcher) Unclaim(a Result) {
 	}
 	d.mu.Unlock()
 	if closed {
-		return // the leases run out
+		return // the leases will expire
 	}
 	go func() {
 		defer d.work.end()
@@ -527,7 +515,7 @@ func (d *Dispatcher) Unclaim(a Result) {
 		res, err := d.store.Unclaim(ctx, p)
 		d.cfg.Metrics.Unclaimed(res.Unclaimed, err)
 		if err != nil {
-			d.log.WarnContext(ctx, "claims of a caller that went away were not given back; their leases run out",
+			d.log.WarnContext(ctx, "unclaiming undelivered messages failed; their leases will expire",
 				"queue_id", p.QueueID, "claims", len(p.Claims), "error", err)
 			return
 		}

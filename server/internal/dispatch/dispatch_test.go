@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestC16ReadyMessageComesAtOnce(t *testing.T) {
+func TestC16ReadyMessageReturnsImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -24,7 +24,7 @@ func TestC16ReadyMessageComesAtOnce(t *testing.T) {
 	})
 }
 
-func TestW1WakeServesTheWaiterAtOnce(t *testing.T) {
+func TestW1WakeServesWaiterImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -38,9 +38,8 @@ func TestW1WakeServesTheWaiterAtOnce(t *testing.T) {
 	})
 }
 
-// TestW1WakeDuringALookIsNotMissed: the message appears after the statement has read
-// and before its answer is there.
-func TestW1WakeDuringALookIsNotMissed(t *testing.T) {
+// The message is enqueued after the scan has read the table but before it returns.
+func TestW1WakeDuringScanIsNotMissed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slowAfter = 100 * time.Millisecond
@@ -51,11 +50,11 @@ func TestW1WakeDuringALookIsNotMissed(t *testing.T) {
 		d.Wake(1)
 		c := <-ch
 		position(t, c)
-		require.Equal(t, 200*time.Millisecond, c.took, "the second look follows the first")
+		require.Equal(t, 200*time.Millisecond, c.took, "a second scan starts immediately")
 	})
 }
 
-func TestW1WithoutAWakeThePollFindsIt(t *testing.T) {
+func TestW1PollFindsUnannouncedMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -73,13 +72,13 @@ func TestW2EmptyWaitEndsInTime(t *testing.T) {
 		wait, deadline, want time.Duration
 		empty                Empty
 	}{
-		"no wait":                   {0, 0, 0, NoneReady},
-		"the wait":                  {3 * time.Second, 0, 3 * time.Second, NoneReady},
-		"the limit of the server":   {time.Hour, 0, 20 * time.Second, NoneReady},
-		"before the deadline":       {10 * time.Second, 2 * time.Second, 1750 * time.Millisecond, NoneReady},
-		"C15 deadline too short":    {10 * time.Second, 200 * time.Millisecond, 0, DeadlineTooShort},
-		"C15 deadline just enough":  {10 * time.Second, 250 * time.Millisecond, 0, NoneReady},
-		"the wait ends before that": {time.Second, 10 * time.Second, time.Second, NoneReady},
+		"no wait":                        {0, 0, 0, NoneReady},
+		"requested wait":                 {3 * time.Second, 0, 3 * time.Second, NoneReady},
+		"capped by MaxWait":              {time.Hour, 0, 20 * time.Second, NoneReady},
+		"capped by the deadline":         {10 * time.Second, 2 * time.Second, 1750 * time.Millisecond, NoneReady},
+		"C15 deadline too short":         {10 * time.Second, 200 * time.Millisecond, 0, DeadlineTooShort},
+		"C15 deadline just enough":       {10 * time.Second, 250 * time.Millisecond, 0, NoneReady},
+		"wait shorter than the deadline": {time.Second, 10 * time.Second, time.Second, NoneReady},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -93,10 +92,10 @@ func TestW2EmptyWaitEndsInTime(t *testing.T) {
 				}
 				c := <-begin(ctx, d, request(tc.wait))
 				require.NoError(t, c.err)
-				require.Equal(t, tc.empty, c.answer.Empty)
+				require.Equal(t, tc.empty, c.result.Empty)
 				require.Equal(t, tc.want, c.took)
 				if tc.empty == DeadlineTooShort {
-					require.Zero(t, f.looks(), "no claim was started")
+					require.Zero(t, f.scans(), "no claim was started")
 				}
 			})
 		})
@@ -104,7 +103,7 @@ func TestW2EmptyWaitEndsInTime(t *testing.T) {
 }
 
 func TestW3DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
-	t.Run("known from an empty claim", func(t *testing.T) {
+	t.Run("reported by an empty scan", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake()
 			d := start(t, f)
@@ -114,7 +113,7 @@ func TestW3DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
 			require.Equal(t, 1337*time.Millisecond, c.took)
 		})
 	})
-	t.Run("enqueued while somebody waits", func(t *testing.T) {
+	t.Run("enqueued during the wait", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake()
 			d := start(t, f)
@@ -127,7 +126,7 @@ func TestW3DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
 			require.Equal(t, 350*time.Millisecond, c.took)
 		})
 	})
-	t.Run("enqueued while a look runs that does not see it", func(t *testing.T) {
+	t.Run("enqueued during a scan that misses it", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake()
 			f.slowAfter = 100 * time.Millisecond
@@ -138,16 +137,16 @@ func TestW3DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
 			d.ReadyAt(1, time.Now().Add(250*time.Millisecond), time.Now())
 			c := <-ch
 			position(t, c)
-			require.Equal(t, 400*time.Millisecond, c.took, "ready at 300 ms; the look takes 100 ms")
+			require.Equal(t, 400*time.Millisecond, c.took, "ready at 300 ms, plus a 100 ms scan")
 		})
 	})
 }
 
-func TestW3EndOfALeaseWakesAWaiter(t *testing.T) {
+func TestW3LeaseExpiryWakesWaiter(t *testing.T) {
 	lease := func(d time.Duration) func(storage.Queue) (time.Duration, error) {
 		return func(storage.Queue) (time.Duration, error) { return d, nil }
 	}
-	t.Run("granted here", func(t *testing.T) {
+	t.Run("granted locally", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake()
 			d := start(t, f)
@@ -160,7 +159,7 @@ func TestW3EndOfALeaseWakesAWaiter(t *testing.T) {
 			require.Equal(t, 1250*time.Millisecond, c.took)
 		})
 	})
-	t.Run("renewed here", func(t *testing.T) {
+	t.Run("renewed locally", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake()
 			d := start(t, f)
@@ -179,7 +178,7 @@ func TestW3EndOfALeaseWakesAWaiter(t *testing.T) {
 			require.Equal(t, 2100*time.Millisecond, c.took)
 		})
 	})
-	t.Run("settled here: nobody is woken for it", func(t *testing.T) {
+	t.Run("no wake-up after a local settlement", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake()
 			d := start(t, f)
@@ -193,14 +192,14 @@ func TestW3EndOfALeaseWakesAWaiter(t *testing.T) {
 			f.mu.Unlock()
 			d.Settled(1, pos)
 			require.Zero(t, d.cfg.Leases.Len())
-			before := f.looks()
+			before := f.scans()
 			<-begin(t.Context(), d, request(1900*time.Millisecond))
-			require.Equal(t, 1, f.looks()-before, "one poll: the claim had told that nothing more is there")
+			require.Equal(t, 1, f.scans()-before, "only the fallback poll runs")
 		})
 	})
 }
 
-// TestC3TimerDoesNotSpin: a lease ended, and somebody else holds the row.
+// A lease expires while another transaction has its row locked.
 func TestC3TimerDoesNotSpin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -227,9 +226,9 @@ func TestC3TimerDoesNotSpin(t *testing.T) {
 		f.mu.Unlock()
 		ms := time.Millisecond
 		require.Equal(t, []time.Duration{
-			100 * ms, // the lease ends
+			100 * ms, // lease expiry
 			50 * ms, 100 * ms, 200 * ms, 400 * ms, 800 * ms,
-			time.Second, // and from here on the polls alone
+			time.Second, // fallback polling from here on
 		}, pauses[:7])
 		f.lock(pos, false)
 		position(t, <-ch)
@@ -265,9 +264,9 @@ func TestW4ThousandWaitersCostOnePoller(t *testing.T) {
 		}
 		synctest.Wait()
 		require.Equal(t, 1000, d.Waiting(1))
-		began := f.looks()
+		began := f.scans()
 		time.Sleep(10 * time.Second)
-		require.LessOrEqual(t, f.looks()-began, 11)
+		require.LessOrEqual(t, f.scans()-began, 11)
 		f.mu.Lock()
 		require.False(t, f.overlap)
 		f.mu.Unlock()
@@ -278,12 +277,11 @@ func TestW4ThousandWaitersCostOnePoller(t *testing.T) {
 		for _, ch := range chs {
 			position(t, <-ch)
 		}
-		require.LessOrEqual(t, f.looks()-began, 13)
+		require.LessOrEqual(t, f.scans()-began, 13)
 	})
 }
 
-// TestW4ManyQueues: 100 queues with waiters that come and go cost about a look a
-// second each.
+// Each idle queue with waiters costs about one scan per second.
 func TestW4ManyQueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -303,23 +301,23 @@ func TestW4ManyQueues(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Second)
-		began := f.looks()
+		began := f.scans()
 		time.Sleep(20 * time.Second)
-		require.LessOrEqual(t, f.looks()-began, 20*110)
+		require.LessOrEqual(t, f.scans()-began, 20*110)
 		cancel()
 		synctest.Wait()
-		ended := f.looks()
-		time.Sleep(frontLife + time.Second)
-		require.Equal(t, ended, f.looks(), "nobody waits, so nobody looks")
+		ended := f.scans()
+		time.Sleep(cursorTTL + time.Second)
+		require.Equal(t, ended, f.scans(), "no scans without waiters")
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		require.Empty(t, d.byName, "nothing is kept")
+		require.Empty(t, d.byName, "idle queues are retired")
 	})
 }
 
-// TestW4CallerWhoComesBackCostsNoLook: a worker that waits again as soon as it was served, as a
-// stream does, costs one statement a message, whatever happens or does not happen between.
-func TestW4CallerWhoComesBackCostsNoLook(t *testing.T) {
+// A worker that claims again immediately, as a Work stream does, causes no empty scan but misses no
+// event between its calls.
+func TestW4ReturningCallerCausesNoExtraScan(t *testing.T) {
 	wide := func() Request {
 		r := request(20 * time.Second)
 		r.Max = 100
@@ -327,42 +325,42 @@ func TestW4CallerWhoComesBackCostsNoLook(t *testing.T) {
 	}
 	for name, between := range map[string]struct {
 		happens func(f *fakeStore, d *Dispatcher)
-		took    time.Duration // of the next call
-		looks   int           // until it is answered
+		took    time.Duration // duration of the second call
+		scans   int           // scans during the second call
 	}{
-		"nothing, then a wake": {
+		"wake-up during the second call": {
 			happens: func(f *fakeStore, d *Dispatcher) {
 				time.AfterFunc(300*time.Millisecond, func() {
 					f.add(0)
 					d.Wake(1)
 				})
 			},
-			took: 300 * time.Millisecond, looks: 1,
+			took: 300 * time.Millisecond, scans: 1,
 		},
-		"a wake before it comes back": {
+		"wake-up between calls": {
 			happens: func(f *fakeStore, d *Dispatcher) {
 				f.add(0)
 				d.Wake(1)
 			},
-			looks: 1,
+			scans: 1,
 		},
-		"a delayed message before it comes back": {
+		"delayed message between calls": {
 			happens: func(f *fakeStore, d *Dispatcher) {
 				f.add(50 * time.Millisecond)
 				d.ReadyAt(1, time.Now().Add(50*time.Millisecond), time.Now())
 			},
-			took: 50 * time.Millisecond, looks: 2,
+			took: 50 * time.Millisecond, scans: 2,
 		},
-		"a message that nobody tells of": {
+		"unannounced message": {
 			happens: func(f *fakeStore, _ *Dispatcher) { f.add(0) },
-			took:    time.Second, looks: 1,
+			took:    time.Second, scans: 1,
 		},
-		"a while, and a message that nobody tells of": {
+		"unannounced message after emptyTTL": {
 			happens: func(f *fakeStore, _ *Dispatcher) {
-				time.Sleep(restart)
+				time.Sleep(emptyTTL)
 				f.add(0)
 			},
-			looks: 1,
+			scans: 1,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -372,21 +370,20 @@ func TestW4CallerWhoComesBackCostsNoLook(t *testing.T) {
 				f.add(0)
 				position(t, <-begin(t.Context(), d, wide()))
 				synctest.Wait()
-				before := f.looks()
+				before := f.scans()
 				require.Equal(t, 1, before)
 				between.happens(f, d)
 				c := <-begin(t.Context(), d, wide())
 				require.Equal(t, int64(1), position(t, c))
 				require.Equal(t, between.took, c.took)
-				require.Equal(t, between.looks, f.looks()-before)
+				require.Equal(t, between.scans, f.scans()-before)
 			})
 		})
 	}
 }
 
-// TestW3DelayedMessageThatAClaimToldOf: the answer that dealt out all that was ready told when
-// the next one is.
-func TestW3DelayedMessageThatAClaimToldOf(t *testing.T) {
+// A scan that claims all ready messages also reports when the next delayed one is due.
+func TestW3ScanReportsNextReadyTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -398,7 +395,7 @@ func TestW3DelayedMessageThatAClaimToldOf(t *testing.T) {
 		c := <-begin(t.Context(), d, r)
 		require.Equal(t, int64(1), position(t, c))
 		require.Equal(t, 400*time.Millisecond, c.took)
-		require.Equal(t, 2, f.looks())
+		require.Equal(t, 2, f.scans())
 	})
 }
 
@@ -412,7 +409,7 @@ func TestTooManyWaiters(t *testing.T) {
 		require.ErrorIs(t, c.err, ErrTooManyWaiters)
 		require.NoError(t, (<-a).err)
 		require.NoError(t, (<-b).err)
-		require.NoError(t, (<-begin(t.Context(), d, request(0))).err, "there is room again")
+		require.NoError(t, (<-begin(t.Context(), d, request(0))).err, "capacity is available again")
 	})
 }
 
@@ -445,7 +442,7 @@ func TestMaxBytesRunsAlone(t *testing.T) {
 	})
 }
 
-func TestPollAdaptsWhereNobodyTells(t *testing.T) {
+func TestPollAdaptsWithoutNotifications(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -462,7 +459,7 @@ func TestPollAdaptsWhereNobodyTells(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		// Another server enqueues, and the engine has no notifications.
+		// Simulate enqueues on another replica.
 		for range 100 {
 			time.Sleep(100 * time.Millisecond)
 			f.add(0)
@@ -481,20 +478,20 @@ func TestPollAdaptsWhereNobodyTells(t *testing.T) {
 	})
 }
 
-// TestClaimsAlone: where calls are not joined each one that waits has a statement of its own, in
-// the order of arrival, and an empty queue is looked at once for all of them (W4).
-func TestClaimsAlone(t *testing.T) {
+// With NoBatching, each waiter gets its own scan in arrival order, but one empty scan still covers
+// all of them (W4).
+func TestNoBatching(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for _, alone := range []bool{false, true} {
+		for _, noBatching := range []bool{false, true} {
 			f := newFake()
-			d := start(t, f, func(c *Config) { c.NoBatching = alone })
+			d := start(t, f, func(c *Config) { c.NoBatching = noBatching })
 			var calls []<-chan call
 			for range 10 {
 				calls = append(calls, begin(t.Context(), d, request(20*time.Second)))
 				synctest.Wait()
 			}
-			looks := f.looks()
-			require.Equal(t, 1, looks, "an empty look counts for everybody")
+			scans := f.scans()
+			require.Equal(t, 1, scans, "one empty scan covers all waiters")
 			for range calls {
 				f.add(0)
 			}
@@ -502,13 +499,13 @@ func TestClaimsAlone(t *testing.T) {
 			for i, ch := range calls {
 				require.EqualValues(t, i, position(t, <-ch))
 			}
-			for _, p := range f.claimed()[looks:] {
-				require.Equal(t, alone, len(p.Calls) == 1)
+			for _, p := range f.claimed()[scans:] {
+				require.Equal(t, noBatching, len(p.Calls) == 1)
 			}
-			if alone {
-				require.Equal(t, looks+10, f.looks())
+			if noBatching {
+				require.Equal(t, scans+10, f.scans())
 			} else {
-				require.Equal(t, looks+1, f.looks())
+				require.Equal(t, scans+1, f.scans())
 			}
 		}
 	})

@@ -14,37 +14,36 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// fakeStore is a queue in memory, for the timers alone: what a claim may take is
-// tested against real databases elsewhere.
+// fakeStore is an in-memory queue for testing timers and wake-ups. It ignores scan cursors.
 type fakeStore struct {
 	notifications bool
 
-	mu         sync.Mutex
-	ready      []time.Time // ready times, by position
-	taken      map[int64]bool
-	locked     map[int64]bool // ready, but held by somebody else
-	leases     map[int64]time.Time
-	ids        map[storage.ClaimID]storage.ClaimOutcome
-	workers    map[storage.ClaimID]string
-	statements []storage.ClaimParams
-	at         []time.Time
-	gaveBack   []storage.UnclaimParams
-	sent       [][]int32
-	claims     []storage.Ref
-	failNotify int
-	mute       bool // notifications are not delivered
-	// maxLeases and rate are limits of the queue.
+	mu          sync.Mutex
+	ready       []time.Time // ready times, by position
+	taken       map[int64]bool
+	locked      map[int64]bool // rows locked by another transaction
+	leases      map[int64]time.Time
+	ids         map[storage.ClaimID]storage.ClaimOutcome
+	workers     map[storage.ClaimID]string
+	statements  []storage.ClaimParams
+	at          []time.Time
+	unclaimed   []storage.UnclaimParams
+	sent        [][]int32
+	claims      []storage.Ref
+	failNotify  int
+	dropNotices bool // notifications are not delivered
+	// maxLeases and rate are the queue's limits.
 	maxLeases int
 	rate      float64
 	bucket    storage.Bucket
-	slow      time.Duration // of a claim, before it reads
-	slowAfter time.Duration // of a claim, after it has read
+	slow      time.Duration // Claim latency before it reads rows
+	slowAfter time.Duration // Claim latency after it reads rows
 	fail      error
 	panics    bool
 	running   int
 	overlap   bool
 	wake      func(int32)
-	heard     func(storage.Notice)
+	receive   func(storage.Notice)
 	up        func(bool)
 }
 
@@ -90,7 +89,7 @@ func (f *fakeStore) Claim(_ context.Context, p storage.ClaimParams) (storage.Cla
 	}
 	now := time.Now()
 	res := storage.ClaimResult{Now: now}
-	left := f.leaves(now, &res)
+	left := f.allowance(now, &res)
 	for _, c := range p.Calls {
 		c.Max = max(0, min(c.Max, left))
 		out := f.call(c, now)
@@ -111,8 +110,8 @@ func (f *fakeStore) Claim(_ context.Context, p storage.ClaimParams) (storage.Cla
 	return res, nil
 }
 
-// leaves tells how many messages the limits leave.
-func (f *fakeStore) leaves(now time.Time, res *storage.ClaimResult) int {
+// allowance returns how many messages the queue's limits permit.
+func (f *fakeStore) allowance(now time.Time, res *storage.ClaimResult) int {
 	left := 1 << 30
 	if f.maxLeases > 0 {
 		left = f.maxLeases
@@ -133,7 +132,7 @@ func (f *fakeStore) leaves(now time.Time, res *storage.ClaimResult) int {
 	return left
 }
 
-// spend notes what was taken, and forgets a limit that left something.
+// spend consumes rate-limit tokens and clears res.Limit if the limit was not reached.
 func (f *fakeStore) spend(now time.Time, left int, res *storage.ClaimResult) {
 	taken := 0
 	for _, c := range res.Calls {
@@ -148,7 +147,7 @@ func (f *fakeStore) spend(now time.Time, left int, res *storage.ClaimResult) {
 	}
 }
 
-// settle ends the lease of a message for good.
+// settle ends a lease and makes the message unclaimable.
 func (f *fakeStore) settle(position int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -156,7 +155,7 @@ func (f *fakeStore) settle(position int64) {
 	f.ready[position] = time.Now().Add(1000 * time.Hour)
 }
 
-// pause sleeps without the lock, as a database does.
+// pause sleeps with f.mu released.
 func (f *fakeStore) pause(d time.Duration) {
 	if d > 0 {
 		f.mu.Unlock()
@@ -203,7 +202,7 @@ func (f *fakeStore) ProbeReady(context.Context, storage.ProbeReadyParams) (stora
 func (f *fakeStore) Unclaim(_ context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.gaveBack = append(f.gaveBack, p)
+	f.unclaimed = append(f.unclaimed, p)
 	for _, c := range p.Claims {
 		f.taken[c.Ref.Position] = false
 		f.leases[c.Ref.Position] = time.Time{}
@@ -213,8 +212,8 @@ func (f *fakeStore) Unclaim(_ context.Context, p storage.UnclaimParams) (storage
 
 func (f *fakeStore) Notify(_ context.Context, n storage.Notice) error {
 	f.mu.Lock()
-	if f.heard != nil && !f.mute {
-		defer f.heard(n)
+	if f.receive != nil && !f.dropNotices {
+		defer f.receive(n)
 	}
 	defer f.mu.Unlock()
 	if len(n.Queues)+len(n.Claims) == 0 {
@@ -233,25 +232,25 @@ func (f *fakeStore) Notify(_ context.Context, n storage.Notice) error {
 	return nil
 }
 
-func (f *fakeStore) Listen(ctx context.Context, heard func(storage.Notice), up func(bool)) error {
+func (f *fakeStore) Listen(ctx context.Context, receive func(storage.Notice), up func(bool)) error {
 	f.mu.Lock()
-	f.heard, f.up = heard, up
-	f.wake = func(id int32) { heard(storage.Notice{Queues: []storage.QueueReady{{QueueID: id}}}) }
+	f.receive, f.up = receive, up
+	f.wake = func(id int32) { receive(storage.Notice{Queues: []storage.QueueReady{{QueueID: id}}}) }
 	f.mu.Unlock()
 	up(true)
 	<-ctx.Done()
 	return nil
 }
 
-// claimed returns the statements that there were.
+// claimed returns the parameters of every Claim so far.
 func (f *fakeStore) claimed() []storage.ClaimParams {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.statements)
 }
 
-// looks returns how many statements there were.
-func (f *fakeStore) looks() int {
+// scans returns the number of Claim calls so far.
+func (f *fakeStore) scans() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return len(f.statements)
@@ -266,7 +265,6 @@ func (noMetrics) NotifySent(error)      {}
 func (noMetrics) NotifyReceived()       {}
 func (noMetrics) ListenUp(bool)         {}
 
-// config is one for a store of a test.
 func config(store Store, change ...func(*Config)) Config {
 	cfg := Config{
 		Store: store, Leases: lease.New(lease.Config{Now: time.Now}),
@@ -284,7 +282,7 @@ func config(store Store, change ...func(*Config)) Config {
 	return cfg
 }
 
-// start makes a dispatcher over a fake, inside a synctest bubble.
+// start runs a dispatcher until the test ends. Call it inside a synctest bubble.
 func start(t *testing.T, f *fakeStore, change ...func(*Config)) *Dispatcher {
 	t.Helper()
 	d := New(config(f, change...))
@@ -312,9 +310,9 @@ func request(wait time.Duration) Request {
 	}
 }
 
-// waiting starts a call and returns its answer to come.
+// call is the outcome of a Claim started by begin.
 type call struct {
-	answer Result
+	result Result
 	err    error
 	took   time.Duration
 }
@@ -332,6 +330,6 @@ func begin(ctx context.Context, d *Dispatcher, r Request) <-chan call {
 func position(t *testing.T, c call) int64 {
 	t.Helper()
 	require.NoError(t, c.err)
-	require.Len(t, c.answer.Messages, 1)
-	return c.answer.Messages[0].Message.Ref.Position
+	require.Len(t, c.result.Messages, 1)
+	return c.result.Messages[0].Message.Ref.Position
 }

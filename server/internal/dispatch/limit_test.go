@@ -8,49 +8,47 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// L1: waiters behind max_in_flight are woken by a settlement, and nobody asks in between
-// more often than a poll does.
-func TestL1ASettlementWakesAWaiter(t *testing.T) {
+// A settlement wakes waiters blocked by max_in_flight. Until then, only fallback polls run.
+func TestL1SettlementWakesWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.maxLeases = 1
 		d := start(t, f)
 		first, second := f.add(0), f.add(0)
 		got := <-begin(t.Context(), d, request(0))
-		require.Equal(t, first, got.answer.Messages[0].Message.Ref.Position)
+		require.Equal(t, first, got.result.Messages[0].Message.Ref.Position)
 		waits := begin(t.Context(), d, request(10*time.Second))
 		time.Sleep(2500 * time.Millisecond)
-		require.LessOrEqual(t, f.looks(), 5, "one look and the polls")
+		require.LessOrEqual(t, f.scans(), 5, "initial scans and fallback polls")
 		f.settle(first)
 		d.Settled(1, first)
 		out := <-waits
-		require.Equal(t, second, out.answer.Messages[0].Message.Ref.Position)
-		require.Equal(t, 2500*time.Millisecond, out.took, "at once")
+		require.Equal(t, second, out.result.Messages[0].Message.Ref.Position)
+		require.Equal(t, 2500*time.Millisecond, out.took, "woken immediately")
 	})
 }
 
-// A settlement that comes while the statement runs is not missed.
-func TestL1ASettlementBesideALook(t *testing.T) {
+func TestL1SettlementDuringScanIsNotMissed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.maxLeases = 1
 		d := start(t, f)
 		first, _ := f.add(0), f.add(0)
 		<-begin(t.Context(), d, request(0))
-		time.Sleep(restart) // what the first look has told is forgotten
+		time.Sleep(emptyTTL) // let the first scan's result expire
 		f.slowAfter = 100 * time.Millisecond
 		waits := begin(t.Context(), d, request(10*time.Second))
 		time.Sleep(50 * time.Millisecond)
 		f.settle(first)
 		d.Settled(1, first)
 		out := <-waits
-		require.Len(t, out.answer.Messages, 1)
+		require.Len(t, out.result.Messages, 1)
 		require.Equal(t, 200*time.Millisecond, out.took)
 	})
 }
 
-// The end of a lease that another server granted is known from the answer of the claim.
-func TestL1TheEndOfALeaseWakesAWaiter(t *testing.T) {
+// The scan result reports when another replica's lease will free a slot.
+func TestL1RemoteLeaseExpiryWakesWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.maxLeases = 1
@@ -58,14 +56,14 @@ func TestL1TheEndOfALeaseWakesAWaiter(t *testing.T) {
 		f.add(0)
 		f.leases[77] = time.Now().Add(5 * time.Second)
 		out := <-begin(t.Context(), d, request(time.Minute))
-		require.Len(t, out.answer.Messages, 1)
+		require.Len(t, out.result.Messages, 1)
 		require.Equal(t, 5*time.Second, out.took)
-		require.Equal(t, 2, f.looks())
+		require.Equal(t, 2, f.scans())
 	})
 }
 
-// L2: the next look is when the next token is there, and a high rate is not asked for each.
-func TestL2ATokenWakesAWaiter(t *testing.T) {
+// The poller scans when the next rate-limit token is due. At high rates it waits for several.
+func TestL2RateTokenWakesWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.rate = 2
@@ -75,9 +73,9 @@ func TestL2ATokenWakesAWaiter(t *testing.T) {
 		}
 		r := request(10 * time.Second)
 		r.Max = 10
-		require.Len(t, (<-begin(t.Context(), d, r)).answer.Messages, 2, "what the limit leaves")
+		require.Len(t, (<-begin(t.Context(), d, r)).result.Messages, 2, "the initial burst")
 		out := <-begin(t.Context(), d, r)
-		require.Len(t, out.answer.Messages, 1)
+		require.Len(t, out.result.Messages, 1)
 		require.Equal(t, 500*time.Millisecond, out.took)
 	})
 	synctest.Test(t, func(t *testing.T) {
@@ -89,20 +87,19 @@ func TestL2ATokenWakesAWaiter(t *testing.T) {
 		}
 		r := request(10 * time.Second)
 		r.Max = 1000
-		require.Len(t, (<-begin(t.Context(), d, r)).answer.Messages, 1000)
-		before := f.looks()
+		require.Len(t, (<-begin(t.Context(), d, r)).result.Messages, 1000)
+		before := f.scans()
 		began := time.Now()
 		for got := 0; got < 500; {
-			got += len((<-begin(t.Context(), d, r)).answer.Messages)
+			got += len((<-begin(t.Context(), d, r)).result.Messages)
 		}
 		require.Less(t, time.Since(began), time.Second)
-		require.LessOrEqual(t, f.looks()-before, 102, "two looks for each ten tokens")
+		require.LessOrEqual(t, f.scans()-before, 102, "at most two scans per ten tokens")
 	})
 }
 
-// C17: an empty answer says which limit it was, also to those who came later and were not
-// looked for by a statement of their own.
-func TestC17TheLimitIsTold(t *testing.T) {
+// An empty result names the limit, even for waiters that had no scan of their own.
+func TestC17EmptyResultNamesLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.maxLeases = 1
@@ -110,12 +107,12 @@ func TestC17TheLimitIsTold(t *testing.T) {
 		f.add(0)
 		f.add(0)
 		<-begin(t.Context(), d, request(0))
-		require.Equal(t, InFlightLimit, (<-begin(t.Context(), d, request(0))).answer.Empty)
+		require.Equal(t, InFlightLimit, (<-begin(t.Context(), d, request(0))).result.Empty)
 		one := begin(t.Context(), d, request(300*time.Millisecond))
 		synctest.Wait()
 		two := begin(t.Context(), d, request(200*time.Millisecond))
-		require.Equal(t, InFlightLimit, (<-two).answer.Empty)
-		require.Equal(t, InFlightLimit, (<-one).answer.Empty)
+		require.Equal(t, InFlightLimit, (<-two).result.Empty)
+		require.Equal(t, InFlightLimit, (<-one).result.Empty)
 	})
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -124,34 +121,34 @@ func TestC17TheLimitIsTold(t *testing.T) {
 		f.add(0)
 		f.add(0)
 		<-begin(t.Context(), d, request(0))
-		require.Equal(t, RateLimit, (<-begin(t.Context(), d, request(200*time.Millisecond))).answer.Empty)
+		require.Equal(t, RateLimit, (<-begin(t.Context(), d, request(200*time.Millisecond))).result.Empty)
 		f.mu.Lock()
 		f.rate = 0
 		f.mu.Unlock()
 		<-begin(t.Context(), d, request(0))
-		require.Equal(t, NoneReady, (<-begin(t.Context(), d, request(0))).answer.Empty)
+		require.Equal(t, NoneReady, (<-begin(t.Context(), d, request(0))).result.Empty)
 	})
 }
 
-// The other servers hear of a lease that is over, unless the limit held nobody up here.
-func TestL1OtherServersAreTold(t *testing.T) {
+// Other replicas are notified of a freed slot unless the queue is known to be below its limit.
+func TestL1FreedSlotNotifiesReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.notifications = true
 		d := start(t, f)
 		synctest.Wait()
-		told := func() int {
+		sent := func() int {
 			time.Sleep(time.Second)
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			return len(f.sent)
 		}
 		d.Freed(1)
-		require.Equal(t, 1, told(), "nobody waits here, perhaps elsewhere")
+		require.Equal(t, 1, sent(), "no local poller, so the limit may be reached")
 		waits := begin(t.Context(), d, request(10*time.Second))
 		synctest.Wait()
 		d.Freed(1)
-		require.Equal(t, 1, told(), "this server has looked, and no limit held it up")
+		require.Equal(t, 1, sent(), "the local poller found the queue below its limit")
 		f.mu.Lock()
 		f.maxLeases = 1
 		f.leases[77] = time.Now().Add(5 * time.Second)
@@ -159,7 +156,7 @@ func TestL1OtherServersAreTold(t *testing.T) {
 		d.Wake(1)
 		synctest.Wait()
 		d.Freed(1)
-		require.Equal(t, 2, told())
+		require.Equal(t, 2, sent())
 		<-waits
 	})
 }

@@ -12,10 +12,10 @@ import (
 
 func TestW1NewReplicaIsNotifiedImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := &house{table: &table{tells: true}, id: 1}
-		h.a = h.server(t)
+		h := &cluster{table: &table{notifies: true}, id: 1}
+		h.a = h.startReplica(t)
 		time.Sleep(time.Minute)
-		h.b = h.server(t)
+		h.b = h.startReplica(t)
 		for range 50 {
 			ch := begin(t.Context(), h.b, h.request(20*time.Second))
 			time.Sleep(307 * time.Millisecond)
@@ -36,10 +36,10 @@ func TestW4OwnNotificationsCauseNoScan(t *testing.T) {
 		d := start(t, f)
 		begin(t.Context(), d, request(20*time.Second))
 		time.Sleep(100 * time.Millisecond)
-		before := f.looks()
+		before := f.scans()
 		d.notifyQueue(1, time.Now())
 		time.Sleep(100 * time.Millisecond)
-		require.Equal(t, before, f.looks())
+		require.Equal(t, before, f.scans())
 		time.Sleep(time.Minute)
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -55,7 +55,7 @@ func TestW5W7ConnectionIsTrustedOnlyAfterAnEcho(t *testing.T) {
 		time.Sleep(time.Second)
 		require.True(t, d.listening.Load())
 		f.mu.Lock()
-		f.mute = true
+		f.dropNotices = true
 		f.mu.Unlock()
 		f.up(false)
 		require.False(t, d.listening.Load())
@@ -86,7 +86,7 @@ func TestNotifications(t *testing.T) {
 		position(t, c)
 		require.Equal(t, 300*time.Millisecond, c.took)
 
-		// What was sent while the connection was down is looked for when it is back.
+		// Reconnecting triggers a scan, because notifications may have been lost.
 		ch = begin(t.Context(), d, request(20*time.Second))
 		time.Sleep(300 * time.Millisecond)
 		up(false)
@@ -96,7 +96,7 @@ func TestNotifications(t *testing.T) {
 		position(t, c)
 		require.Equal(t, 300*time.Millisecond, c.took)
 
-		// Many announcements are few notifications.
+		// Announcements are coalesced.
 		for range 100 {
 			d.Announce(1, time.Now())
 			d.Announce(2, time.Time{})
@@ -110,16 +110,15 @@ func TestNotifications(t *testing.T) {
 	})
 }
 
-// TestT6ClaimsAreAnnouncedUntilTheyAreTold: a claim that ended is told to the other servers
-// beside the queues, and once more where that failed; what they tell is passed on.
-func TestT6ClaimsAreAnnouncedUntilTheyAreTold(t *testing.T) {
+// Outgoing claim changes are deduplicated and retried. Incoming ones reach Config.Claims.
+func TestT6ClaimNotifications(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.notifications, f.failNotify = true, 2
-		var told []storage.Ref
+		var received []storage.Ref
 		var up []bool
 		d := start(t, f, func(c *Config) {
-			c.Claims = func(refs []storage.Ref) { told = append(told, refs...) }
+			c.Claims = func(refs []storage.Ref) { received = append(received, refs...) }
 			c.Listening = func(is bool) {
 				f.mu.Lock()
 				defer f.mu.Unlock()
@@ -132,13 +131,13 @@ func TestT6ClaimsAreAnnouncedUntilTheyAreTold(t *testing.T) {
 		d.AnnounceClaim(ref)
 		time.Sleep(5 * time.Second)
 		f.mu.Lock()
-		require.Equal(t, []storage.Ref{ref}, f.claims, "once, though two tries failed")
+		require.Equal(t, []storage.Ref{ref}, f.claims, "sent once after two failures")
 		require.Equal(t, []bool{false, true}, up)
-		heard := f.heard
+		receive := f.receive
 		f.mu.Unlock()
-		heard(storage.Notice{Queues: []storage.QueueReady{{QueueID: 3}}})
-		require.Empty(t, told)
-		heard(storage.Notice{Queues: []storage.QueueReady{{QueueID: 3}}, Claims: []storage.Ref{ref, ref}})
-		require.Equal(t, []storage.Ref{ref, ref}, told)
+		receive(storage.Notice{Queues: []storage.QueueReady{{QueueID: 3}}})
+		require.Empty(t, received)
+		receive(storage.Notice{Queues: []storage.QueueReady{{QueueID: 3}}, Claims: []storage.Ref{ref, ref}})
+		require.Equal(t, []storage.Ref{ref, ref}, received)
 	})
 }

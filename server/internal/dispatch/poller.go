@@ -9,7 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// run is the poller of a queue. It ends when nobody waits.
+// run is the queue's poller. It returns when no waiters remain.
 func (q *queue) run() {
 	defer q.d.work.end()
 	for {
@@ -26,28 +26,28 @@ func (q *queue) run() {
 			q.sleep(wait)
 			continue
 		}
-		q.lookSafely(cause)
+		q.scanWithRecover(cause)
 	}
 }
 
-// stop ends the poller. What it knows holds for as long as nothing happens to the queue, so that
-// a caller who comes back at once, as a Work stream does after each delivery, costs no look.
+// stop marks the poller as stopped. It keeps q.empty, so a caller that returns immediately, as a
+// Work stream does after each delivery, causes no extra scan.
 func (q *queue) stop() {
-	q.running, q.look, q.tail = false, false, false
+	q.running, q.scanWanted, q.unscannedOnly = false, false, false
 	q.stopped = q.d.cfg.Now()
 }
 
-// start begins a poller. Where the last one knew the queue to be empty a moment ago, and nothing
-// has happened since, it goes on where that one stopped.
+// start marks the poller as running and resets its timers, unless the queue is still known to be
+// empty.
 func (q *queue) start() {
 	q.running = true
-	if q.empty && q.stopped.Add(restart).After(q.d.cfg.Now()) {
+	if q.empty && q.stopped.Add(emptyTTL).After(q.d.cfg.Now()) {
 		return
 	}
 	q.empty = false
 	q.due, q.retryAt, q.pollAt, q.limitAt = time.Time{}, time.Time{}, time.Time{}, time.Time{}
 	q.limit = storage.LimitNone
-	q.spin, q.poll = 0, q.d.cfg.PollInterval
+	q.retryBackoff, q.poll = 0, q.d.cfg.PollInterval
 }
 
 func (q *queue) sleep(wait time.Duration) {
@@ -59,16 +59,16 @@ func (q *queue) sleep(wait time.Duration) {
 	}
 }
 
-// next says why to look now, or how long to wait. The lock is held.
+// next returns the cause of the next scan and the time until it is due. q.mu must be held.
 func (q *queue) next(now time.Time) (Cause, time.Duration) {
 	if wait := q.notBefore.Sub(now); wait > 0 {
 		return "", wait
 	}
-	if q.look {
+	if q.scanWanted {
 		return q.cause, 0
 	}
 	if q.pollAt.IsZero() {
-		q.pollAt = now.Add(q.pollPause())
+		q.pollAt = now.Add(q.pollDelay())
 	}
 	at, cause := q.pollAt, CausePoll
 	for _, t := range []time.Time{q.due, q.retryAt, q.limitAt} {
@@ -79,15 +79,15 @@ func (q *queue) next(now time.Time) (Cause, time.Duration) {
 	return cause, at.Sub(now)
 }
 
-// pollPause is the present pause with up to a fiftieth taken off, so that the polls
-// of many queues and servers drift apart.
-func (q *queue) pollPause() time.Duration {
+// pollDelay returns the polling interval less up to 2% jitter, so that queues and replicas do not
+// poll in step.
+func (q *queue) pollDelay() time.Duration {
 	return q.poll - time.Duration(float64(q.poll)*q.d.cfg.Jitter()/50)
 }
 
-// lookSafely looks, and where that panics answers everybody: a waiter that nobody
-// looks for would hang until its deadline.
-func (q *queue) lookSafely(cause Cause) {
+// scanWithRecover fails all waiters if the scan panics. Otherwise they would hang until their
+// deadlines.
+func (q *queue) scanWithRecover(cause Cause) {
 	defer func() {
 		p := recover()
 		if p == nil {
@@ -98,42 +98,44 @@ func (q *queue) lookSafely(cause Cause) {
 		defer q.mu.Unlock()
 		q.fail(q.all(), fmt.Errorf("claim: panic: %v", p))
 	}()
-	q.lookOnce(cause)
+	q.scanOnce(cause)
 }
 
-// flight is a statement with the waiters that it asks for.
-type flight struct {
-	cause   Cause
-	tail    bool
-	calls   []*waiter
-	params  storage.ClaimParams
-	sent    time.Time
-	timer   bool   // a delay or a lease ended before the look
-	retried bool   // the look repeats one that could not have what was ready
-	last    uint64 // the last waiter that was there when the look began
-	freed   uint64 // queue.freed when the look began
+// scan is one claim statement and the waiters that it serves.
+type scan struct {
+	cause         Cause
+	unscannedOnly bool
+	calls         []*waiter
+	params        storage.ClaimParams
+	sent          time.Time
+	timer         bool   // a delay or lease has expired, so a message is expected
+	retried       bool   // an earlier scan missed an expected message
+	last          uint64 // queue.seq when the scan began
+	freed         uint64 // queue.freed when the scan began
 }
 
-func (q *queue) lookOnce(cause Cause) {
+func (q *queue) scanOnce(cause Cause) {
 	if !q.known() {
 		if !q.resolve(cause) {
 			return
 		}
 	}
 	q.d.cfg.Leases.Expire() // C3: rewind the cursors even if the expiry timer is late
-	f := q.pick(cause)
-	if len(f.calls) == 0 {
+	s := q.prepare(cause)
+	if len(s.calls) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(q.d.base, q.d.cfg.StatementTimeout)
 	defer cancel()
-	q.d.cfg.Metrics.Statement(f.cause)
-	f.sent = q.d.cfg.Now()
-	res, err := q.d.store.Claim(ctx, f.params)
-	if err == nil && len(res.Calls) != len(f.calls) {
-		err = fmt.Errorf("claim: %d answers for %d calls", len(res.Calls), len(f.calls))
+	q.d.cfg.Metrics.Statement(s.cause)
+	s.sent = q.d.cfg.Now()
+	res, err := q.d.store.Claim(ctx, s.params)
+	if err == nil && len(res.Calls) != len(s.calls) {
+		err = fmt.Errorf("claim: storage returned %d results for %d calls", len(res.Calls), len(s.calls))
 	}
-	q.deal(f, res, err)
+	for _, a := range q.distribute(s, res, err) {
+		q.d.Unclaim(a) // acquires Dispatcher.mu, so q.mu must not be held
+	}
 }
 
 func (q *queue) known() bool {
@@ -142,11 +144,11 @@ func (q *queue) known() bool {
 	return q.info.ID != 0
 }
 
-// ErrStatementTimeout is why the context of a look or a statement ends that takes too long: it is no deadline
-// of a caller, whose own may be later (D3).
-var ErrStatementTimeout = fmt.Errorf("%w: the database did not answer in time", storage.ErrUnavailable)
+// ErrStatementTimeout reports that the server's statement timeout expired. It is distinct from
+// context.DeadlineExceeded, because the caller's own deadline may not have passed (D3).
+var ErrStatementTimeout = fmt.Errorf("%w: statement timed out", storage.ErrUnavailable)
 
-// resolve looks whether the queue exists by now.
+// resolve looks up the queue by name and reports whether it exists.
 func (q *queue) resolve(cause Cause) bool {
 	q.mu.Lock()
 	q.begin()
@@ -167,31 +169,30 @@ func (q *queue) resolve(cause Cause) bool {
 		q.fail(present, err)
 		return false
 	}
-	q.errorPause = 0
+	q.errorBackoff = 0
 	if !ok {
 		for _, w := range present {
 			if w.state == stateWaiting {
-				w.looked = true
+				w.scanned = true
 			}
 		}
-		q.empty = !q.look
-		q.endExpired()
+		q.empty = !q.scanWanted
+		q.finishExpired()
 		return false
 	}
-	q.learn(info)
-	q.lookFor(cause)
+	q.setInfo(info)
+	q.requestScan(cause)
 	return true
 }
 
-// begin marks the start of a look: what happens from here on asks for another one.
-// The lock is held.
+// begin clears the scan request, so that any later wake-up causes another scan. q.mu must be held.
 func (q *queue) begin() {
 	now := q.d.cfg.Now()
-	q.look, q.tail = false, false
-	q.pollAt = now.Add(q.pollPause())
+	q.scanWanted, q.unscannedOnly = false, false
+	q.pollAt = now.Add(q.pollDelay())
 }
 
-// all returns the waiters in order. The lock is held.
+// all returns the waiters in arrival order. q.mu must be held.
 func (q *queue) all() []*waiter {
 	out := make([]*waiter, 0, q.waiting.Len())
 	for e := q.waiting.Front(); e != nil; e = e.Next() {
@@ -200,45 +201,43 @@ func (q *queue) all() []*waiter {
 	return out
 }
 
-// pick begins a look: it takes waiters in the order of their arrival into one
-// statement. A call with its own bound on bytes is alone in its statement, as is every call
-// where claims are not joined, and two calls with one claim id are never in the same.
-func (q *queue) pick(cause Cause) *flight {
+// prepare builds a scan from the waiters in arrival order. A call with its own byte limit runs
+// alone, and two calls with the same claim id never share a scan.
+func (q *queue) prepare(cause Cause) *scan {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	now := q.d.cfg.Now()
-	f := &flight{cause: cause, tail: q.tail}
-	f.params = storage.ClaimParams{QueueID: q.info.ID, MaxWireBytes: q.d.cfg.MaxWireBytes}
-	f.timer, q.expiryPending = q.expiryPending, false
+	s := &scan{cause: cause, unscannedOnly: q.unscannedOnly}
+	s.params = storage.ClaimParams{QueueID: q.info.ID, MaxWireBytes: q.d.cfg.MaxWireBytes}
+	s.timer, q.expiryPending = q.expiryPending, false
 	if !q.due.IsZero() && !q.due.After(now) {
-		f.timer = true
+		s.timer = true
 	}
-	f.retried = !q.retryAt.IsZero() && !q.retryAt.After(now)
-	// The result tells the next ready time; a message that is enqueued while the
-	// statement runs sets it again.
+	s.retried = !q.retryAt.IsZero() && !q.retryAt.After(now)
+	// The scan's result, or a concurrent enqueue, sets these timers again.
 	q.due, q.retryAt, q.limitAt = time.Time{}, time.Time{}, time.Time{}
 	q.begin()
-	if q.claimed.Add(frontLife).Before(now) {
-		q.fronts.forget() // nobody has kept them honest
+	if q.claimed.Add(cursorTTL).Before(now) {
+		q.cursors.reset() // no probe has verified them recently
 	}
-	q.lookBelow(now)
-	f.params.ScanFrom, f.params.DueFrom = q.fronts.begin(now, q.d.listening.Load())
+	q.maybeProbe(now)
+	s.params.ScanFrom, s.params.DueFrom = q.cursors.begin(now, q.d.listening.Load())
 
-	f.last, f.freed = q.seq, q.freed
+	s.last, s.freed = q.seq, q.freed
 	rows, ids := 0, map[storage.ClaimID]bool{}
 	for _, w := range q.all() {
 		if !w.deadline.IsZero() && w.deadline.Sub(now) < MinDeadline {
-			q.endLate(w)
+			q.finishLate(w)
 			continue
 		}
 		id := w.req.ClaimID
-		if f.tail && w.looked || id != (storage.ClaimID{}) && ids[id] {
+		if s.unscannedOnly && w.scanned || id != (storage.ClaimID{}) && ids[id] {
 			continue
 		}
-		if rows >= maxRows || len(f.calls) >= maxRows {
+		if rows >= maxRows || len(s.calls) >= maxRows {
 			break
 		}
-		if w.req.MaxPayloadBytes > 0 && len(f.calls) > 0 {
+		if w.req.MaxPayloadBytes > 0 && len(s.calls) > 0 {
 			break
 		}
 		if id != (storage.ClaimID{}) {
@@ -246,9 +245,9 @@ func (q *queue) pick(cause Cause) *flight {
 		}
 		want := min(w.req.Max, maxRows-rows)
 		rows += want
-		w.state = stateFlying
-		f.calls = append(f.calls, w)
-		f.params.Calls = append(f.params.Calls, storage.ClaimCall{
+		w.state = stateScanning
+		s.calls = append(s.calls, w)
+		s.params.Calls = append(s.params.Calls, storage.ClaimCall{
 			Max: want, Lease: w.lease, WorkerID: w.req.WorkerID, ClaimID: id,
 			MaxPayloadBytes: w.req.MaxPayloadBytes,
 		})
@@ -256,52 +255,45 @@ func (q *queue) pick(cause Cause) *flight {
 			break
 		}
 	}
-	if len(f.calls) == 0 && q.waiting.Len() > 0 {
-		// Those for whom it was have left. What was known of the next look is forgotten by now, so
-		// the others need one.
-		q.lookFor(CauseMore)
+	if len(s.calls) == 0 && q.waiting.Len() > 0 {
+		// The waiters that this scan was for are gone. The timers were cleared above, so the
+		// remaining waiters need a scan to restore them.
+		q.requestScan(CauseMore)
 	}
-	return f
+	return s
 }
 
-// endLate answers a waiter whose deadline is too near for a claim. The lock is held.
-func (q *queue) endLate(w *waiter) {
-	if w.looked {
+// finishLate releases a waiter whose deadline is too close for a scan. q.mu must be held.
+func (q *queue) finishLate(w *waiter) {
+	if w.scanned {
 		q.finishEmpty(w, NoneReady)
 		return
 	}
 	q.finishEmpty(w, DeadlineTooShort)
 }
 
-// deal hands out the rows of a statement, and gives back those of callers that went away
-// meanwhile.
-func (q *queue) deal(f *flight, res storage.ClaimResult, err error) {
-	for _, a := range q.handOut(f, res, err) {
-		q.d.Unclaim(a) // not under the lock of the queue: it takes that of the dispatcher
-	}
-}
-
-// handOut hands out the rows of a statement in the order of the calls. It returns the answers
-// of those who went away.
-func (q *queue) handOut(f *flight, res storage.ClaimResult, err error) (gone []Result) {
+// distribute passes a scan's messages to its waiters. It returns the results of callers that have
+// cancelled, which must be unclaimed.
+func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancelled []Result) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err != nil {
-		// Its rows may be leased, and a database that failed may have lost what it had promised.
-		q.belowAt = q.belowSoon(q.d.cfg.Now())
-		q.failWaited()
-		q.fail(f.calls, err)
+		// The claim may have committed, or a failover may have lost earlier commits. Either can
+		// leave messages behind the cursors.
+		q.probeAt = q.probeSoon(q.d.cfg.Now())
+		q.failStarved()
+		q.fail(s.calls, err)
 		return nil
 	}
 	q.claimed = q.d.cfg.Now()
-	q.fronts.end(res)
-	q.now, q.sent, q.later = res.Now, f.sent, !res.NextReady.IsZero()
-	q.errorPause, q.notBefore = 0, time.Time{}
-	dealt, unfed := 0, 0
-	for i, w := range f.calls {
+	q.cursors.end(res)
+	q.now, q.sent, q.hasDelayed = res.Now, s.sent, !res.NextReady.IsZero()
+	q.errorBackoff, q.notBefore = 0, time.Time{}
+	delivered, unserved := 0, 0
+	for i, w := range s.calls {
 		out := res.Calls[i]
 		a := Result{
-			Messages: out.Messages, Replayed: out.Status == storage.ClaimReplayed, Now: res.Now, Sent: f.sent,
+			Messages: out.Messages, Replayed: out.Status == storage.ClaimReplayed, Now: res.Now, Sent: s.sent,
 			queueID: q.info.ID, claimID: w.req.ClaimID,
 		}
 		switch {
@@ -310,58 +302,59 @@ func (q *queue) handOut(f *flight, res storage.ClaimResult, err error) (gone []R
 		case a.Replayed, len(out.Messages) > 0:
 			q.d.cfg.Leases.Granted(out.Messages, res.Now)
 			if !a.Replayed {
-				dealt += len(out.Messages)
+				delivered += len(out.Messages)
 			}
 			if len(out.Messages) == 0 {
 				a.Empty = NoneReady
 			}
-			q.finish(w, reply{answer: a})
-			if w.gone {
-				gone = append(gone, a)
+			q.finish(w, reply{result: a})
+			if w.cancelled {
+				cancelled = append(cancelled, a)
 			}
-			// Another call with this claim id can be answered with the same leases now.
+			// Other waiters with this claim id can now get a replay.
 			if q.ids[w.req.ClaimID] > 0 {
-				q.unlook(w.req.ClaimID)
+				q.rescanClaimID(w.req.ClaimID)
 			}
 		default:
-			unfed++
-			w.looked, w.state = true, stateWaiting
-			if w.gone {
+			unserved++
+			w.scanned, w.state = true, stateWaiting
+			if w.cancelled {
 				q.remove(w)
 				w.state = stateDone
 			}
 		}
 	}
-	q.after(f, res, dealt, unfed)
-	q.endExpired()
-	return gone
+	q.scheduleNext(s, res, delivered, unserved)
+	q.finishExpired()
+	return cancelled
 }
 
-// unlook makes the waiters with a claim id be looked at again. The lock is held.
-func (q *queue) unlook(id storage.ClaimID) {
+// rescanClaimID requests another scan for the waiters with this claim id. q.mu must be held.
+func (q *queue) rescanClaimID(id storage.ClaimID) {
 	for _, w := range q.all() {
 		if w.req.ClaimID == id {
-			w.looked = false
+			w.scanned = false
 		}
 	}
-	q.lookFor(CauseCall)
+	q.requestScan(CauseCall)
 }
 
-// after decides when to look next. The lock is held.
-func (q *queue) after(f *flight, res storage.ClaimResult, dealt, unfed int) {
+// scheduleNext plans the next scan, given the number of messages delivered and of waiters that got
+// none. q.mu must be held.
+func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserved int) {
 	now := q.d.cfg.Now()
-	if dealt > 0 {
-		q.spin = 0
+	if delivered > 0 {
+		q.retryBackoff = 0
 	}
-	q.adapt(f.cause, dealt)
+	q.adapt(s.cause, delivered)
 	if q.limit = res.Limit; q.limit != storage.LimitNone {
-		q.limited(f, res, now)
+		q.scheduleLimited(s, res, now)
 		return
 	}
-	if unfed == 0 && !res.End || res.More && dealt > 0 {
-		// Every call was served, and more may be there.
+	if unserved == 0 && !res.End || res.More && delivered > 0 {
+		// More messages may be ready.
 		if q.waiting.Len() > 0 {
-			q.lookFor(CauseMore)
+			q.requestScan(CauseMore)
 		}
 		return
 	}
@@ -371,83 +364,82 @@ func (q *queue) after(f *flight, res storage.ClaimResult, dealt, unfed int) {
 			q.due = at
 		}
 	}
-	// Something should have been there: somebody else holds its row, or it was moved
-	// into the ready set just now. Try again soon, but never in a tight loop.
+	// If an expected message was missing, its row is locked or has only just entered the ready set.
+	// Retry with backoff.
 	overdue := !res.NextReady.IsZero() && !res.NextReady.After(res.Now)
-	if f.timer && !f.retried {
-		q.spin = 0
+	if s.timer && !s.retried {
+		q.retryBackoff = 0
 	}
-	if dealt == 0 && (f.timer || f.retried || overdue || res.More) {
-		q.spin = min(max(2*q.spin, minSpin), maxSpin)
-		if q.spin < maxSpin {
-			q.retryAt = now.Add(q.spin)
+	if delivered == 0 && (s.timer || s.retried || overdue || res.More) {
+		q.retryBackoff = min(max(2*q.retryBackoff, minBackoff), maxBackoff)
+		if q.retryBackoff < maxBackoff {
+			q.retryAt = now.Add(q.retryBackoff)
 		} else if res.More || overdue {
-			q.retryAt = now.Add(maxSpin)
+			q.retryAt = now.Add(maxBackoff)
 		}
 	}
-	q.settleLooks(f)
-	q.empty = !q.look
+	q.markScanned(s)
+	q.empty = !q.scanWanted
 }
 
-// limited decides when to look next where a limit of the queue left less than was asked for:
-// not before it may leave more. The lock is held.
-func (q *queue) limited(f *flight, res storage.ClaimResult, now time.Time) {
+// scheduleLimited plans the next scan for when the queue's limit may allow more claims. q.mu must
+// be held.
+func (q *queue) scheduleLimited(s *scan, res storage.ClaimResult, now time.Time) {
 	q.d.cfg.Metrics.Limited(res.Limit)
 	switch wait := res.LimitEnd.Sub(res.Now); {
-	case res.LimitEnd.IsZero(): // a settlement tells, or the poll
+	case res.LimitEnd.IsZero(): // wait for a settlement or the next poll
 	case wait > 0:
-		q.spin = 0
-		q.limitAt = now.Add(max(wait, minLimit))
+		q.retryBackoff = 0
+		q.limitAt = now.Add(max(wait, minLimitDelay))
 	default:
-		// A lease that looks over still counts: somebody else has locked its row.
-		q.spin = min(max(2*q.spin, minSpin), maxSpin)
-		q.limitAt = now.Add(q.spin)
+		// An expired lease still counts toward the limit while its row is locked.
+		q.retryBackoff = min(max(2*q.retryBackoff, minBackoff), maxBackoff)
+		q.limitAt = now.Add(q.retryBackoff)
 	}
-	q.settleLooks(f)
-	if res.Limit == storage.LimitInFlight && q.freed != f.freed {
-		// A lease ended while the statement ran, perhaps after it had counted.
-		q.lookFor(CauseWake)
+	q.markScanned(s)
+	if res.Limit == storage.LimitInFlight && q.freed != s.freed {
+		// A lease ended during the scan, possibly after the leases were counted.
+		q.requestScan(CauseWake)
 	}
-	q.empty = !q.look
+	q.empty = !q.scanWanted
 }
 
-// settleLooks notes that the queue was found empty, which counts for everybody who was
-// there when the look began. Only a claim id may still find something: leases that it
-// got before. The lock is held.
-func (q *queue) settleLooks(f *flight) {
+// markScanned applies an empty scan to every waiter that was registered when it began. Waiters with
+// a claim id still need their own scan, because they may be replays. q.mu must be held.
+func (q *queue) markScanned(s *scan) {
 	again := false
 	for _, w := range q.all() {
-		if w.seq > f.last || w.looked {
+		if w.seq > s.last || w.scanned {
 			continue
 		}
 		if w.req.ClaimID == (storage.ClaimID{}) {
-			w.looked = true
+			w.scanned = true
 		} else {
 			again = true
 		}
 	}
-	if again && !q.look {
-		q.lookFor(CauseMore)
-		q.tail = true
+	if again && !q.scanWanted {
+		q.requestScan(CauseMore)
+		q.unscannedOnly = true
 	}
 }
 
-// adapt makes polls more frequent while polls, and nothing else, find messages: then
-// another server enqueues and the engine cannot tell. The lock is held.
-func (q *queue) adapt(cause Cause, dealt int) {
+// adapt halves the polling interval when a poll finds messages and doubles it otherwise. It applies
+// only to engines without notifications. q.mu must be held.
+func (q *queue) adapt(cause Cause, delivered int) {
 	if q.d.notifies || cause != CausePoll {
 		return
 	}
-	if dealt > 0 {
+	if delivered > 0 {
 		q.poll = max(q.poll/2, min(minPoll, q.d.cfg.PollInterval))
 	} else {
 		q.poll = min(2*q.poll, q.d.cfg.PollInterval)
 	}
 }
 
-// endExpired answers those whose wait is over and who have been looked for, and
-// everybody while draining. The lock is held.
-func (q *queue) endExpired() {
+// finishExpired releases scanned waiters whose wait has elapsed, or all waiters while draining.
+// q.mu must be held.
+func (q *queue) finishExpired() {
 	now := q.d.cfg.Now()
 	draining := q.d.draining.Load()
 	for _, w := range q.all() {
@@ -455,27 +447,26 @@ func (q *queue) endExpired() {
 		case w.state != stateWaiting:
 		case draining:
 			q.finishEmpty(w, Draining)
-		case w.looked && (w.expired || !w.until.After(now)):
+		case w.scanned && (w.expired || !w.until.After(now)):
 			q.finishEmpty(w, NoneReady)
 		}
 	}
 }
 
-// failWaited answers those, after a statement that failed, for whom none could be made for longer than
-// a statement may take: the database hangs. Calls that go alone stand one behind the other, each for
-// as long as its statement may take, and the last of them would wait for minutes, without
-// an answer at its deadline. Who was looked for goes on waiting until his wait ends. The lock is held.
-func (q *queue) failWaited() {
+// failStarved fails waiters that have had no scan for a whole StatementTimeout. If the database
+// hangs, calls that run alone would otherwise time out one after another, for minutes. q.mu must be
+// held.
+func (q *queue) failStarved() {
 	now := q.d.cfg.Now()
 	for _, w := range q.all() {
-		if w.state == stateWaiting && !w.looked && now.Sub(w.since) >= q.d.cfg.StatementTimeout {
+		if w.state == stateWaiting && !w.scanned && now.Sub(w.since) >= q.d.cfg.StatementTimeout {
 			q.finish(w, reply{err: ErrStatementTimeout})
 		}
 	}
 }
 
-// fail answers waiters with an error and makes the next look wait, twice as long as
-// the last time, so that a broken database is not asked in a loop. The lock is held.
+// fail sends err to the waiters and delays the next scan with exponential backoff. q.mu must be
+// held.
 func (q *queue) fail(ws []*waiter, err error) {
 	for _, w := range ws {
 		if w.state == stateDone {
@@ -483,10 +474,10 @@ func (q *queue) fail(ws []*waiter, err error) {
 		}
 		q.finish(w, reply{err: err})
 	}
-	q.empty = false // what there is was not seen, and when the next delay ends is forgotten
-	q.errorPause = min(max(2*q.errorPause, minSpin), maxSpin)
-	q.notBefore = q.d.cfg.Now().Add(q.errorPause)
+	q.empty = false // the queue's contents and next ready time are now unknown
+	q.errorBackoff = min(max(2*q.errorBackoff, minBackoff), maxBackoff)
+	q.notBefore = q.d.cfg.Now().Add(q.errorBackoff)
 	if q.waiting.Len() > 0 {
-		q.lookFor(CauseCall)
+		q.requestScan(CauseCall)
 	}
 }

@@ -10,79 +10,76 @@ import (
 )
 
 const (
-	// belowEvery and belowMost bound the pause between two looks below the fronts of a queue:
-	// W4 says what the looks of a hundred queues may cost together, W7 how late a message may
-	// be found. Between them it is belowRest times as long as the last look took, which may be
-	// dear: behind a snapshot that somebody holds it walks over all that is dead.
-	belowEvery = 15 * time.Second
-	belowMost  = 25 * time.Second
-	belowRest  = 20
-	// belowAgain is the pause after a look that failed, at least.
-	belowAgain = time.Second
+	// The interval between ready probes is bounded below by the statement budget (W4) and above by
+	// the delivery deadline (W7). Within those bounds, it is at least probeIdleFactor times the
+	// last probe's duration, because an old snapshot makes a probe read many dead rows.
+	minProbeInterval = 15 * time.Second
+	maxProbeInterval = 25 * time.Second
+	probeIdleFactor  = 20
+	// probeRetryDelay is the minimum delay after a failed probe.
+	probeRetryDelay = time.Second
 )
 
-// lookBelow starts the paced look for what the fronts hide, where it is time (W7). It is made
-// beside the claims, which go on, and only while there are some. The lock is held, and the
-// poller runs.
-func (q *queue) lookBelow(now time.Time) {
-	if q.looksBelow || q.info.ID == 0 || q.belowAt.After(now) {
+// maybeProbe starts a ready probe if one is due. The probe runs concurrently with scans and
+// searches behind the cursors for claimable messages (W7). q.mu must be held.
+func (q *queue) maybeProbe(now time.Time) {
+	if q.probing || q.info.ID == 0 || q.probeAt.After(now) {
 		return
 	}
-	// What asks for a look while this one is under way asks for another.
-	q.looksBelow, q.belowAt = true, now.Add(belowMost)
-	rest := q.belowAt
-	p := storage.ProbeReadyParams{QueueID: q.info.ID, Below: q.fronts.hints(now), DueBelow: q.fronts.due}
-	q.fronts.beginLook()
+	// If probeAt is lowered while this probe runs, runProbe keeps the earlier time.
+	q.probing, q.probeAt = true, now.Add(maxProbeInterval)
+	scheduled := q.probeAt
+	p := storage.ProbeReadyParams{QueueID: q.info.ID, Below: q.cursors.snapshot(now), DueBelow: q.cursors.due}
+	q.cursors.beginProbe()
 	q.d.work.begin()
-	go q.runBelow(p, rest)
+	go q.runProbe(p, scheduled)
 }
 
-func (q *queue) runBelow(p storage.ProbeReadyParams, rest time.Time) {
+func (q *queue) runProbe(p storage.ProbeReadyParams, scheduled time.Time) {
 	defer q.d.work.end()
 	ctx, cancel := context.WithTimeout(q.d.base, q.d.cfg.StatementTimeout)
 	defer cancel()
 	began := q.d.cfg.Now()
-	res, err := q.askBelow(ctx, p)
+	res, err := q.probeWithRecover(ctx, p)
 	now := q.d.cfg.Now()
 	if err != nil && q.d.base.Err() == nil {
-		q.d.log.WarnContext(ctx, "the look for messages below the scan hints failed; it is tried again",
+		q.d.log.WarnContext(ctx, "ready probe failed; retrying",
 			"queue", q.name, "error", err)
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	least := belowEvery + time.Duration(q.d.cfg.Jitter()*float64(belowMost-belowEvery))
+	minDelay := minProbeInterval + time.Duration(q.d.cfg.Jitter()*float64(maxProbeInterval-minProbeInterval))
 	if err != nil {
-		least = belowAgain // it may have been asked for
+		minDelay = probeRetryDelay
 	}
-	pause := max(belowRest*now.Sub(began), least)
-	q.looksBelow = false
-	if next := now.Add(min(pause, belowMost)); !q.belowAt.Before(rest) || next.Before(q.belowAt) {
-		q.belowAt = next
+	delay := max(probeIdleFactor*now.Sub(began), minDelay)
+	q.probing = false
+	if next := now.Add(min(delay, maxProbeInterval)); !q.probeAt.Before(scheduled) || next.Before(q.probeAt) {
+		q.probeAt = next
 	}
 	if err != nil || q.info.ID != p.QueueID {
 		return
 	}
-	if q.fronts.endLook(res) {
-		q.happened()
+	if q.cursors.endProbe(res) {
+		q.invalidate()
 	}
 }
 
-// askBelow asks the store; a panic is an error like another.
-func (q *queue) askBelow(ctx context.Context, p storage.ProbeReadyParams) (res storage.ProbeReadyResult, err error) {
+func (q *queue) probeWithRecover(ctx context.Context, p storage.ProbeReadyParams) (res storage.ProbeReadyResult, err error) {
 	defer func() {
 		if panicked := recover(); panicked != nil {
-			q.d.log.ErrorContext(ctx, "panic while looking below the scan hints", "queue", q.name,
+			q.d.log.ErrorContext(ctx, "panic in ready probe", "queue", q.name,
 				"panic", fmt.Sprint(panicked), "stack", string(debug.Stack()))
-			err = fmt.Errorf("first ready: panic: %v", panicked)
+			err = fmt.Errorf("ready probe: panic: %v", panicked)
 		}
 	}()
 	return q.d.store.ProbeReady(ctx, p)
 }
 
-// belowSoon is when the next look below the fronts may be where there is a reason for one.
-func (q *queue) belowSoon(now time.Time) time.Time {
-	if soon := now.Add(time.Second); q.belowAt.After(soon) {
+// probeSoon returns the next probe time, brought forward to at most a second from now.
+func (q *queue) probeSoon(now time.Time) time.Time {
+	if soon := now.Add(time.Second); q.probeAt.After(soon) {
 		return soon
 	}
-	return q.belowAt
+	return q.probeAt
 }

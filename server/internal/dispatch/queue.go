@@ -9,87 +9,84 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// waiterState is where a waiter stands. It changes under the lock of its queue.
 type waiterState int
 
 const (
 	stateWaiting waiterState = iota
-	// stateFlying: a statement that asks for this waiter is running.
-	stateFlying
-	// stateDone: the answer is in the channel, or the waiter left.
+	// stateScanning means that the running scan includes the waiter.
+	stateScanning
+	// stateDone means that the reply was sent or the caller cancelled.
 	stateDone
 )
 
-// waiter is one call of Claim that waits.
+// waiter is a pending Claim call.
 type waiter struct {
 	req      Request
-	since    time.Time // when the call came
+	since    time.Time // arrival time
 	until    time.Time // end of the wait
-	deadline time.Time // of the caller, zero where it has none
-	answer   chan reply
+	deadline time.Time // the caller's deadline, or zero
+	result   chan reply
 
-	// Under the lock of the queue:
-	state   waiterState
-	place   *list.Element
-	seq     uint64
-	lease   time.Duration
-	looked  bool // a look that began after the waiter came has found nothing for it
-	expired bool // the wait is over; the look that is due ends it
-	gone    bool // the caller left while a statement ran
+	// Guarded by queue.mu.
+	state     waiterState
+	elem      *list.Element
+	seq       uint64
+	lease     time.Duration
+	scanned   bool // a scan found nothing for this waiter, so it may return empty
+	expired   bool // the wait has elapsed; return after the pending scan
+	cancelled bool // the caller cancelled during a scan
 }
 
 type reply struct {
-	answer Result
+	result Result
 	err    error
 }
 
-// queue holds the waiters of one queue, and what is known about when to look.
+// queue holds the waiters and polling state of one queue. Times are local unless noted; zero means
+// unset.
 type queue struct {
 	d    *Dispatcher
 	name string
-	// signal wakes the poller out of its pause.
+	// signal interrupts the poller's sleep.
 	signal chan struct{}
 
 	mu      sync.Mutex
-	info    storage.Queue // ID 0: not known to exist
+	info    storage.Queue // ID is 0 until the queue is known to exist
 	waiting *list.List    // of *waiter, in order of arrival
 	ids     map[storage.ClaimID]int
-	seq     uint64 // of the waiter that came last
+	seq     uint64 // sequence number of the newest waiter
 	running bool
 
-	// look is set when there is a reason to look now, with its cause; tail narrows that
-	// look to the waiters that had none.
-	look  bool
-	cause Cause
-	tail  bool
-	// empty: the last look found the end of what is ready, and nothing has happened since; also
-	// for a while after the poller stopped, at stopped.
+	// scanWanted requests an immediate scan. unscannedOnly restricts it to waiters that have not
+	// had one.
+	scanWanted    bool
+	cause         Cause
+	unscannedOnly bool
+	// empty means that the last scan exhausted the ready messages and no wake-up has arrived since.
+	// It stays valid until emptyTTL after stopped.
 	empty   bool
 	stopped time.Time
 
-	// due is when the next delayed message is ready; retryAt when something that was
-	// ready but could not be had is tried again; pollAt the next poll; notBefore the end
-	// of the pause after an error. Local time, zero where there is none.
-	due, retryAt, pollAt, notBefore time.Time
-	// limit is what kept messages back from the last look, limitAt when that may be over
-	// without anybody telling; freed counts the leases that were told to be over.
-	limit         storage.Limit
-	limitAt       time.Time
-	freed         uint64
-	expiryPending bool // a lease has expired since the last scan began
-	fronts        fronts
-	// claimed is when the last claim was answered, belowAt when the next look below the fronts
-	// is due, looksBelow that one is under way. Local time.
-	claimed, belowAt time.Time
-	looksBelow       bool
-	// retiring: a timer will look whether the queue can be forgotten.
-	retiring   bool
-	spin       time.Duration
-	errorPause time.Duration
-	poll       time.Duration
-	// now, sent and later belong to the last look; later: it saw a delayed message.
-	now, sent time.Time
-	later     bool
+	due       time.Time // the next delayed message becomes ready
+	retryAt   time.Time // rescan for an expected message that was missing
+	pollAt    time.Time // next fallback poll
+	limitAt   time.Time // the queue's limit may allow more claims
+	probeAt   time.Time // next ready probe
+	notBefore time.Time // end of the error backoff
+	claimed   time.Time // end of the last successful scan
+
+	poll, retryBackoff, errorBackoff time.Duration
+
+	cursors       cursors
+	limit         storage.Limit // the limit that cut the last scan short
+	freed         uint64        // number of leases reported as ended
+	expiryPending bool          // a lease has expired since the last scan began
+	probing       bool
+	retiring      bool // a timer will call retire
+
+	// now, sent and hasDelayed describe the last scan; see Result.
+	now, sent  time.Time
+	hasDelayed bool
 }
 
 func newQueue(d *Dispatcher, name string) *queue {
@@ -99,34 +96,32 @@ func newQueue(d *Dispatcher, name string) *queue {
 	}
 }
 
-// register adds a waiter at the end and starts the poller where none runs. The
-// dispatcher's lock is held.
+// register appends a waiter and starts the poller if necessary. Dispatcher.mu must be held.
 func (q *queue) register(w *waiter, waits bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if w.req.Queue.ID != 0 {
-		q.learn(w.req.Queue)
+		q.setInfo(w.req.Queue)
 	}
 	if q.info.ID != 0 && !q.setLease(w) {
 		return
 	}
 	q.seq++
 	w.seq = q.seq
-	w.place = q.waiting.PushBack(w)
+	w.elem = q.waiting.PushBack(w)
 	if w.req.ClaimID != (storage.ClaimID{}) {
 		q.ids[w.req.ClaimID]++
 	}
-	// A poller that knows the queue to be empty need not look for one more that waits:
-	// it will look when something happens, and once a second. A call with a claim id may
-	// be the repeat of one that was served, so it is looked at once.
+	// A new waiter needs no scan if the queue is known to be empty. A call with a claim id always
+	// gets one, because it may be a replay.
 	running := q.running
 	if !running {
 		q.start()
 	}
 	if q.empty && waits && w.req.ClaimID == (storage.ClaimID{}) {
-		w.looked = true
+		w.scanned = true
 	} else {
-		q.lookFor(CauseCall)
+		q.requestScan(CauseCall)
 	}
 	if !running {
 		q.d.work.begin()
@@ -134,26 +129,25 @@ func (q *queue) register(w *waiter, waits bool) {
 	}
 }
 
-// learn notes the queue, as it is by now. Where it was unknown, those who wait get
-// their lease, or an error where they asked for one that the queue does not allow. The
-// lock is held.
-func (q *queue) learn(info storage.Queue) {
+// setInfo updates the queue's settings. If the queue has just appeared, it also resolves the lease
+// duration of each waiter. q.mu must be held.
+func (q *queue) setInfo(info storage.Queue) {
 	unknown := q.info.ID == 0
 	if q.info.ID != info.ID {
-		q.fronts.forget()
-		q.belowAt = time.Time{}
+		q.cursors.reset()
+		q.probeAt = time.Time{}
 	}
 	q.info = info
 	if !unknown {
 		return
 	}
-	q.empty = false // what nobody looked for
+	q.empty = false // the new queue has not been scanned
 	for _, w := range q.all() {
 		q.setLease(w)
 	}
 }
 
-// setLease finds the lease of a waiter; where that fails the waiter is answered.
+// setLease resolves the waiter's lease duration. On error, it fails the waiter and returns false.
 func (q *queue) setLease(w *waiter) bool {
 	length, err := w.req.LeaseFor(q.info)
 	if err != nil {
@@ -164,31 +158,31 @@ func (q *queue) setLease(w *waiter) bool {
 	return true
 }
 
-// lookFor makes the poller look. The lock is held.
-func (q *queue) lookFor(cause Cause) {
-	if !q.look {
-		q.look, q.cause = true, cause
+// requestScan makes the poller scan as soon as possible. q.mu must be held.
+func (q *queue) requestScan(cause Cause) {
+	if !q.scanWanted {
+		q.scanWanted, q.cause = true, cause
 	}
 	if cause != CauseMore {
-		q.tail = false
+		q.unscannedOnly = false
 	}
 	q.empty = false
 	signal(q.signal)
 }
 
-// finish answers a waiter and removes it. The lock is held.
+// finish removes a waiter and sends its reply. q.mu must be held.
 func (q *queue) finish(w *waiter, r reply) {
 	q.remove(w)
 	w.state = stateDone
-	w.answer <- r
+	w.result <- r
 }
 
 func (q *queue) remove(w *waiter) {
-	if w.place == nil {
+	if w.elem == nil {
 		return
 	}
-	q.waiting.Remove(w.place)
-	w.place = nil
+	q.waiting.Remove(w.elem)
+	w.elem = nil
 	if id := w.req.ClaimID; id != (storage.ClaimID{}) {
 		if q.ids[id]--; q.ids[id] == 0 {
 			delete(q.ids, id)
@@ -196,7 +190,7 @@ func (q *queue) remove(w *waiter) {
 	}
 }
 
-// finishEmpty answers a waiter that got nothing. The lock is held.
+// finishEmpty sends an empty result with the most specific known reason. q.mu must be held.
 func (q *queue) finishEmpty(w *waiter, why Empty) {
 	switch {
 	case why != NoneReady:
@@ -208,26 +202,26 @@ func (q *queue) finishEmpty(w *waiter, why Empty) {
 		why = RateLimit
 	}
 	a := Result{Empty: why}
-	if w.looked {
-		a.Now, a.Sent, a.HasDelayed = q.now, q.sent, q.later
+	if w.scanned {
+		a.Now, a.Sent, a.HasDelayed = q.now, q.sent, q.hasDelayed
 	}
-	q.finish(w, reply{answer: a})
+	q.finish(w, reply{result: a})
 }
 
-// expire ends the wait of a waiter, or leaves that to the look that is due.
+// expire ends a wait that has elapsed. A waiter that has not had a scan yet stays for one.
 func (q *queue) expire(w *waiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	w.expired = true
-	if w.state == stateWaiting && w.looked {
+	if w.state == stateWaiting && w.scanned {
 		q.finishEmpty(w, NoneReady)
 		signal(q.signal)
 	}
 }
 
-// leave removes a waiter whose caller went away; true with the answer where it was
-// answered already.
-func (q *queue) leave(w *waiter) (reply, bool) {
+// abandon removes a cancelled waiter. If its reply was already sent, abandon returns it so that the
+// messages can be unclaimed.
+func (q *queue) abandon(w *waiter) (reply, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	switch w.state {
@@ -235,11 +229,11 @@ func (q *queue) leave(w *waiter) (reply, bool) {
 		q.remove(w)
 		w.state = stateDone
 		signal(q.signal)
-	case stateFlying:
-		w.gone = true
+	case stateScanning:
+		w.cancelled = true
 	case stateDone:
 		select {
-		case r := <-w.answer:
+		case r := <-w.result:
 			return r, true
 		default:
 		}
@@ -247,7 +241,7 @@ func (q *queue) leave(w *waiter) (reply, bool) {
 	return reply{}, false
 }
 
-// drain answers everybody for whom no statement runs.
+// drain releases all waiters except those in the running scan.
 func (q *queue) drain() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -263,50 +257,49 @@ func (q *queue) drain() {
 
 func (q *queue) wake() { q.wakeSince(time.Time{}) }
 
-// wakeSince is wake where messages became claimable whose ready time is not before since, on
-// the clock of the database; zero where none did.
+// wakeSince rewinds the cursors to database time since, unless it is zero, and wakes the poller.
 func (q *queue) wakeSince(since time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if !since.IsZero() {
-		q.fronts.lowerAll(since)
+		q.cursors.rewindAll(since)
 	}
-	q.happened()
+	q.invalidate()
 }
 
-// overdueSince is wakeSince where a front hides messages that are ready since then. One that
-// nobody may take now, for its queue is paused, stays before the fronts and wakes nobody again.
+// overdueSince is like wakeSince but does nothing unless a cursor has passed ready. This keeps an
+// overdue message in a paused queue from causing a scan on every sweep.
 func (q *queue) overdueSince(ready time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.fronts.hides(ready) {
-		q.fronts.lowerAll(ready)
-		q.happened()
+	if q.cursors.hides(ready) {
+		q.cursors.rewindAll(ready)
+		q.invalidate()
 	}
 }
 
-// happened makes the poller look, and one that starts later too. The lock is held.
-func (q *queue) happened() {
+// invalidate discards the last scan's result and wakes the poller, if any. q.mu must be held.
+func (q *queue) invalidate() {
 	if q.running {
-		q.lookFor(CauseWake)
+		q.requestScan(CauseWake)
 	}
 	q.empty = false
 }
 
-// missed is wake where it is not known what became claimable, nor since when it is ready.
+// missed recovers from lost notifications with a scan and an early ready probe.
 func (q *queue) missed() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.belowAt = q.belowSoon(q.d.cfg.Now())
-	q.happened()
+	q.probeAt = q.probeSoon(q.d.cfg.Now())
+	q.invalidate()
 }
 
-// delayed says that a message is ready at local time at, and on the clock of the database at
-// ready.
+// delayed schedules a scan for a delayed message. at and ready are its ready time on the local and
+// database clocks.
 func (q *queue) delayed(at, ready time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.fronts.lowerAll(ready)
+	q.cursors.rewindAll(ready)
 	switch {
 	case !q.running:
 		q.empty = false
@@ -319,7 +312,7 @@ func (q *queue) delayed(at, ready time.Time) {
 func (q *queue) renewed(position int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.fronts.clear(position)
+	q.cursors.unpin(position)
 }
 
 // leaseExpired rewinds the cursor to the message and wakes the poller (W3). If the message's
@@ -328,13 +321,13 @@ func (q *queue) leaseExpired(l lease.Lease) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if now := q.d.cfg.Now(); l.ReadyTime.IsZero() {
-		q.belowAt = q.belowSoon(now)
+		q.probeAt = q.probeSoon(now)
 	} else {
-		q.fronts.suspect(l.Ref.Position, l.Priority, place{l.ReadyTime.UnixMicro(), l.Ref.Position}, now.Add(suspectLife))
+		q.cursors.pin(l.Ref.Position, l.Priority, sortKey{l.ReadyTime.UnixMicro(), l.Ref.Position}, now.Add(pinTTL))
 	}
 	q.expiryPending, q.empty = true, false
 	if q.running {
-		q.lookFor(CauseTimer)
+		q.requestScan(CauseTimer)
 	}
 }
 
@@ -342,15 +335,15 @@ func (q *queue) settled(positions []int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, position := range positions {
-		q.fronts.clear(position)
+		q.cursors.unpin(position)
 	}
 	q.freed += uint64(len(positions))
 	if q.limit == storage.LimitInFlight {
-		q.happened()
+		q.invalidate()
 	}
 }
 
-// unlimited tells whether a look was made that no limit of leases has cut short.
+// unlimited reports whether the poller is running and its last scan did not hit max_in_flight.
 func (q *queue) unlimited() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

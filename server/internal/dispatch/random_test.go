@@ -13,19 +13,19 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestC15ACrowdThatComesAndLeaves: hundreds of callers come at any moment and leave at any moment, of
-// a statement too. Nobody hangs, and no message is lost to one who left, or handed to two.
-func TestC15ACrowdThatComesAndLeaves(t *testing.T) {
+// Callers arrive and cancel at random, including during scans. No call may hang, and each message
+// must be delivered exactly once.
+func TestC15RandomCancellations(t *testing.T) {
 	const callers, messages = 60, 600
 	f := newFake()
 	f.slow, f.slowAfter = 50*time.Microsecond, 50*time.Microsecond
 	d := New(config(f))
 	ctx := t.Context()
-	var crowd sync.WaitGroup
+	var wg sync.WaitGroup
 	var left, got atomic.Int64
 	seen := make([]atomic.Int64, messages)
 	for i := range callers {
-		crowd.Go(func() {
+		wg.Go(func() {
 			for n := 0; ctx.Err() == nil && got.Load() < messages; n++ {
 				r := request(time.Duration(rand.IntN(20)) * time.Millisecond)
 				r.LeaseFor = func(storage.Queue) (time.Duration, error) { return time.Hour, nil }
@@ -33,12 +33,12 @@ func TestC15ACrowdThatComesAndLeaves(t *testing.T) {
 				if i%3 == 0 {
 					r.ClaimID, r.WorkerID = storage.ClaimID{byte(i), byte(n), byte(n >> 8)}, "w"
 				}
-				call, leave := context.WithCancel(ctx)
+				call, cancel := context.WithCancel(ctx)
 				if i%2 == 0 {
-					time.AfterFunc(time.Duration(rand.IntN(1000))*time.Microsecond, leave)
+					time.AfterFunc(time.Duration(rand.IntN(1000))*time.Microsecond, cancel)
 				}
 				a, err := d.Claim(call, r)
-				leave()
+				cancel()
 				if err != nil {
 					left.Add(1)
 				}
@@ -58,13 +58,13 @@ func TestC15ACrowdThatComesAndLeaves(t *testing.T) {
 	}
 	done := make(chan struct{})
 	go func() {
-		crowd.Wait()
+		wg.Wait()
 		close(done)
 	}()
 	select {
 	case <-done:
 	case <-time.After(2 * time.Minute):
-		t.Fatal("they hang, or a message is lost") // and so might Close
+		t.Fatal("callers hung or a message was lost") // skip Close, which could hang too
 	}
 	d.Close()
 	require.Positive(t, left.Load())

@@ -12,169 +12,169 @@ import (
 )
 
 const (
-	// atOnce is what the server knows of, secondly what a poll finds, worst the rest (W7).
-	atOnce   = 20 * time.Millisecond
-	secondly = 1100 * time.Millisecond
-	worst    = 30 * time.Second
+	// W7 deadlines for messages found by a wake-up, a fallback poll and a ready probe.
+	byWakeUp = 20 * time.Millisecond
+	byPoll   = 1100 * time.Millisecond
+	byProbe  = 30 * time.Second
 )
 
-// hiding are the ways in which a row comes to stand below the front of server a. Each returns
-// the row, which is claimable from then on, and how soon it must be found.
-var hiding = map[string]func(t *testing.T, h *house) (*row, time.Duration){
-	"an enqueue of this server that commits late": func(_ *testing.T, h *house) (*row, time.Duration) {
+// hiddenRowCases lists the ways in which a row can become claimable behind replica a's cursor. Each
+// case returns the row and the deadline for finding it.
+var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Duration){
+	"late local commit": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(5 * time.Second)
 		h.a.ReadyAt(1, r.ready, h.now())
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"an enqueue of another server that commits late": func(_ *testing.T, h *house) (*row, time.Duration) {
+	"late remote commit": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(5 * time.Second)
 		h.b.ReadyAt(1, r.ready, h.now())
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"the same, and a wake without a time after it": func(_ *testing.T, h *house) (*row, time.Duration) {
+	"late remote commit followed by an untimed wake-up": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(5 * time.Second)
 		h.b.ReadyAt(1, r.ready, h.now())
 		h.b.Freed(1)
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"the same, and the notification is lost": func(_ *testing.T, h *house) (*row, time.Duration) {
-		h.with(func() { h.deaf = true })
+	"late remote commit with a lost notification": func(_ *testing.T, h *cluster) (*row, time.Duration) {
+		h.with(func() { h.dropNotices = true })
 		r := h.add(5 * time.Second)
 		h.b.ReadyAt(1, r.ready, h.now())
-		return r, worst
+		return r, byProbe
 	},
-	"the same, and the notification fails at first": func(_ *testing.T, h *house) (*row, time.Duration) {
+	"late remote commit with a retried notification": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		h.with(func() { h.failNotify = 2 })
 		r := h.add(5 * time.Second)
 		h.b.ReadyAt(1, r.ready, h.now())
 		return r, 3 * time.Second
 	},
-	"a retry or a release of this server": func(t *testing.T, h *house) (*row, time.Duration) {
+	"local retry or release": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := claimed(t, h, time.Hour)
 		ready := h.now()
 		time.Sleep(time.Second)
-		h.pass(t)
-		h.with(func() { r.ready, r.leaseEnd = ready, time.Time{} }) // it commits
+		h.advance(t)
+		h.with(func() { r.ready, r.leaseEnd = ready, time.Time{} }) // the settlement commits late
 		h.a.Settled(1, r.position)
 		h.a.ReadyAt(1, ready, h.now())
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"what follows an operator's call or a settlement": func(_ *testing.T, h *house) (*row, time.Duration) {
+	"announcement after an admin call or settlement": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(3 * time.Second)
 		h.b.Announce(1, r.ready.Add(-time.Second))
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"a claim that is given back": func(t *testing.T, h *house) (*row, time.Duration) {
+	"unclaim": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := claimed(t, h, time.Hour)
 		h.a.Unclaim(Result{
 			Messages: []storage.Claimed{{Message: storage.Message{Ref: storage.Ref{QueueID: 1, Position: r.position}}}}, queueID: 1,
 		})
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"a lease of this server that ends": func(t *testing.T, h *house) (*row, time.Duration) {
+	"local lease expires": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := claimed(t, h, 5*time.Second)
 		time.Sleep(time.Until(r.leaseEnd))
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"the same, and its row is locked just then": func(t *testing.T, h *house) (*row, time.Duration) {
+	"local lease expires while its row is locked": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := claimed(t, h, 5*time.Second)
 		h.with(func() { r.locked = true })
 		time.Sleep(time.Until(r.leaseEnd))
-		h.pass(t) // a claim that cannot have it
+		h.advance(t) // this scan skips the locked row
 		time.Sleep(400 * time.Millisecond)
 		h.with(func() { r.locked = false })
-		return r, secondly
+		return r, byPoll
 	},
-	"a lease of this server that was renewed here": func(t *testing.T, h *house) (*row, time.Duration) {
+	"local lease expires after a local renewal": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := claimed(t, h, 5*time.Second)
 		h.with(func() { r.leaseEnd = h.now().Add(5 * time.Second) })
 		h.a.Renewed(storage.Ref{QueueID: 1, Position: r.position}, storage.Renewed{LeaseEnd: r.leaseEnd}, h.now())
 		time.Sleep(time.Until(r.leaseEnd))
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"a lease of another server that it cuts short": func(t *testing.T, h *house) (*row, time.Duration) {
+	"remote lease is cut short": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(0)
 		a, err := h.b.Claim(t.Context(), h.request(time.Second))
 		require.NoError(t, err)
 		require.Len(t, a.Messages, 1)
 		time.Sleep(time.Second)
-		h.pass(t)
+		h.advance(t)
 		h.with(func() { r.leaseEnd = h.now().Add(time.Millisecond) })
 		h.b.LeasesCut([]storage.Renewal{{Ref: a.Messages[0].Message.Ref}}, storage.RenewResult{
 			Items: []storage.Renewed{{Status: storage.ItemApplied, LeaseEnd: r.leaseEnd}}, Now: h.now(),
 		})
 		time.Sleep(time.Millisecond)
-		return r, secondly
+		return r, byPoll
 	},
-	"a lease of another server that was renewed here": func(t *testing.T, h *house) (*row, time.Duration) {
+	"remote lease expires after a local renewal": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(0, func(r *row) { r.leaseEnd = h.now().Add(2 * time.Second) })
 		time.Sleep(time.Second)
-		h.pass(t)
+		h.advance(t)
 		h.with(func() { r.leaseEnd = h.now().Add(3 * time.Second) })
 		h.a.Renewed(storage.Ref{QueueID: 1, Position: r.position}, storage.Renewed{LeaseEnd: r.leaseEnd}, h.now())
 		time.Sleep(time.Until(r.leaseEnd))
 		return r, 3 * time.Second
 	},
-	"a lease of a server that died": func(_ *testing.T, h *house) (*row, time.Duration) {
-		return h.add(time.Hour), worst
+	"lease of a crashed replica": func(_ *testing.T, h *cluster) (*row, time.Duration) {
+		return h.add(time.Hour), byProbe
 	},
-	"the same, and the pass over all messages meets it": func(_ *testing.T, h *house) (*row, time.Duration) {
+	"lease of a crashed replica found by the sweeper": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(time.Hour)
 		h.a.Overdue(1, r.ready)
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"a row that somebody had locked": func(t *testing.T, h *house) (*row, time.Duration) {
+	"row was locked": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(0, func(r *row) { r.locked = true })
 		time.Sleep(time.Minute)
-		h.pass(t)
+		h.advance(t)
 		h.with(func() { r.locked = false })
-		return r, worst
+		return r, byProbe
 	},
-	"a delayed row that becomes due": func(t *testing.T, h *house) (*row, time.Duration) {
+	"delayed row becomes due": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(-3*time.Second, func(r *row) { r.delayed = true })
 		time.Sleep(2 * time.Second)
-		h.pass(t)
+		h.advance(t)
 		time.Sleep(time.Second)
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"a delayed row that another server moves to the ready set": func(t *testing.T, h *house) (*row, time.Duration) {
+	"another replica moves a delayed row to the ready set": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		h.add(-3*time.Second, func(r *row) { r.delayed = true })
 		r := h.add(-3*time.Second, func(r *row) { r.delayed = true })
-		h.pass(t)
+		h.advance(t)
 		time.Sleep(5 * time.Second)
 		a, err := h.b.Claim(t.Context(), h.request(0))
 		require.NoError(t, err)
-		require.Len(t, a.Messages, 1, "the other one")
-		return r, atOnce
+		require.Len(t, a.Messages, 1, "replica b claims the first row")
+		return r, byWakeUp
 	},
-	"a delayed message of this server that commits after its time": func(_ *testing.T, h *house) (*row, time.Duration) {
+	"local delayed row commits after it is due": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(5*time.Second, func(r *row) { r.delayed = true })
 		h.a.ReadyAt(1, r.ready, r.ready.Add(-time.Millisecond))
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"a delayed message of another server that commits after its time": func(_ *testing.T, h *house) (*row, time.Duration) {
-		return h.add(5*time.Second, func(r *row) { r.delayed = true }), worst
+	"remote delayed row commits after it is due": func(_ *testing.T, h *cluster) (*row, time.Duration) {
+		return h.add(5*time.Second, func(r *row) { r.delayed = true }), byProbe
 	},
-	"a delayed message whose row was locked": func(t *testing.T, h *house) (*row, time.Duration) {
+	"delayed row was locked": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(-time.Second, func(r *row) { r.delayed, r.locked = true, true })
 		time.Sleep(5 * time.Second)
-		h.pass(t)
+		h.advance(t)
 		h.with(func() { r.locked = false })
-		return r, worst
+		return r, byProbe
 	},
-	"a delayed message whose row was locked for a moment": func(t *testing.T, h *house) (*row, time.Duration) {
+	"delayed row was locked briefly": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(-time.Second, func(r *row) { r.delayed, r.locked = true, true })
 		time.Sleep(1500 * time.Millisecond)
-		h.pass(t)
+		h.advance(t)
 		h.with(func() { r.locked = false })
-		return r, secondly
+		return r, byPoll
 	},
-	"a message of a new priority": func(_ *testing.T, h *house) (*row, time.Duration) {
+	"new priority": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(5*time.Second, func(r *row) { r.priority = 7 })
 		h.a.Wake(1)
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"an enqueue while the queue is paused": func(t *testing.T, h *house) (*row, time.Duration) {
+	"enqueue while paused": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		h.with(func() { h.paused = true })
 		r := h.add(0)
 		for range 5 {
@@ -183,17 +183,17 @@ var hiding = map[string]func(t *testing.T, h *house) (*row, time.Duration){
 		}
 		h.with(func() { h.paused = false })
 		h.a.Announce(1, time.Time{})
-		return r, atOnce
+		return r, byWakeUp
 	},
-	"the clock of the database is set back": func(_ *testing.T, h *house) (*row, time.Duration) {
+	"database clock steps back": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		h.with(func() { h.skew = -time.Minute })
-		return h.add(0), secondly
+		return h.add(0), byPoll
 	},
-	"the queue is made anew": func(_ *testing.T, h *house) (*row, time.Duration) {
+	"queue is recreated": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		h.id = 2
-		return h.add(time.Minute, func(r *row) { r.queue = 2 }), atOnce
+		return h.add(time.Minute, func(r *row) { r.queue = 2 }), byWakeUp
 	},
-	"the database fails and comes back without what it promised": func(t *testing.T, h *house) (*row, time.Duration) {
+	"failover loses a committed claim": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := claimed(t, h, time.Hour)
 		h.with(func() { h.fail = storage.ErrUnavailable })
 		_, err := h.a.Claim(t.Context(), h.request(0))
@@ -203,8 +203,8 @@ var hiding = map[string]func(t *testing.T, h *house) (*row, time.Duration){
 	},
 }
 
-// claimed makes a message, claims it through server a, and lets its front pass it.
-func claimed(t *testing.T, h *house, lease time.Duration) *row {
+// claimed returns a row that replica a has leased and whose position its cursor has passed.
+func claimed(t *testing.T, h *cluster, lease time.Duration) *row {
 	t.Helper()
 	r := h.add(0)
 	h.a.ReadyAt(1, r.ready, r.ready)
@@ -215,21 +215,20 @@ func claimed(t *testing.T, h *house, lease time.Duration) *row {
 	require.Len(t, a.Messages, 1)
 	require.Equal(t, r.position, a.Messages[0].Message.Ref.Position)
 	time.Sleep(time.Second)
-	h.pass(t)
+	h.advance(t)
 	return r
 }
 
-// W7: whatever makes a row claimable below a scan hint, it is found in time.
 func TestW7HiddenRowsAreFound(t *testing.T) {
-	for name, hide := range hiding {
+	for name, hide := range hiddenRowCases {
 		t.Run(name, func(t *testing.T) {
-			for kind, idle := range map[string]time.Duration{"on a busy server": 0, "on one that rested for ten seconds": 10 * time.Second} {
+			for kind, idle := range map[string]time.Duration{"busy replica": 0, "replica idle for ten seconds": 10 * time.Second} {
 				t.Run(kind, func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
-						h := openHouse(t, true)
-						h.pass(t)
+						h := newCluster(t, true)
+						h.advance(t)
 						time.Sleep(time.Second)
-						h.pass(t)
+						h.advance(t)
 						time.Sleep(idle)
 						r, within := hide(t, h)
 						require.Equal(t, r.position, h.find(t, within))
@@ -240,13 +239,13 @@ func TestW7HiddenRowsAreFound(t *testing.T) {
 	}
 }
 
-// Without this the test above would prove nothing: the rows are hidden indeed.
-func TestW7ARowBelowTheFrontIsHidden(t *testing.T) {
+// This is the control for TestW7HiddenRowsAreFound: without a rewind, a scan misses the row.
+func TestW7CursorHidesEarlierRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := openHouse(t, true)
-		h.pass(t)
+		h := newCluster(t, true)
+		h.advance(t)
 		time.Sleep(time.Second)
-		h.pass(t)
+		h.advance(t)
 		h.add(5 * time.Second)
 		a, err := h.a.Claim(t.Context(), h.request(500*time.Millisecond))
 		require.NoError(t, err)
@@ -254,66 +253,63 @@ func TestW7ARowBelowTheFrontIsHidden(t *testing.T) {
 	})
 }
 
-// W1, W7: where nobody tells, a poll finds a row of another server that was committed within a
-// second of its ready time.
+// Without notifications, a poll finds a row that committed within a second of its ready time.
 func TestW7W1WithoutNotificationsThePollFindsALateCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := openHouse(t, false)
+		h := newCluster(t, false)
 		for range 5 {
-			h.pass(t)
+			h.advance(t)
 			time.Sleep(time.Second)
 		}
 		r := h.add(900 * time.Millisecond)
-		require.Equal(t, r.position, h.find(t, secondly))
-		// The same where the claim before it has left some.
+		require.Equal(t, r.position, h.find(t, byPoll))
+		// This also holds if the previous scan left a backlog.
 		h.add(100 * time.Millisecond)
 		h.add(100 * time.Millisecond)
-		require.Equal(t, r.position+1, h.find(t, secondly))
+		require.Equal(t, r.position+1, h.find(t, byPoll))
 		r = h.add(900 * time.Millisecond)
-		if got := h.find(t, secondly); got != r.position {
-			require.Equal(t, r.position-1, got, "the one that was left")
-			require.Equal(t, r.position, h.find(t, secondly))
+		if got := h.find(t, byPoll); got != r.position {
+			require.Equal(t, r.position-1, got, "the backlog row")
+			require.Equal(t, r.position, h.find(t, byPoll))
 		}
 	})
 }
 
-// C12, W7: where nobody tells, and for what is delayed always, claims look behind their hints for what was
-// committed late. Only some do, since behind a snapshot that somebody holds they meet all that died in
-// that time; on a busy queue they would be many.
-func TestC12W7FewClaimsLookFarBehindTheirHints(t *testing.T) {
-	for _, tells := range []bool{false, true} {
+// Lookback scans are expensive under an old snapshot, so a busy queue runs only two per second.
+func TestC12W7LookbackScansAreRare(t *testing.T) {
+	for _, notifies := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			h := openHouse(t, tells)
-			h.pass(t)
+			h := newCluster(t, notifies)
+			h.advance(t)
 			time.Sleep(5 * time.Second)
 			h.with(func() { h.claims = nil })
 			for range 400 {
 				r := h.add(0)
 				h.a.ReadyAt(1, r.ready, h.now())
-				require.Equal(t, r.position, h.find(t, atOnce))
+				require.Equal(t, r.position, h.find(t, byWakeUp))
 				time.Sleep(10 * time.Millisecond)
 			}
 			h.mu.Lock()
 			defer h.mu.Unlock()
-			var ready, due time.Time // the latest that claims started from
-			far, farDue := 0, 0
+			var ready, due time.Time // furthest cursor positions so far
+			lookbacks, dueLookbacks := 0, 0
 			for _, p := range h.claims {
 				require.Len(t, p.ScanFrom, 1)
 				at := p.ScanFrom[0].ReadyTime
 				if ready.Sub(at) > time.Second {
-					far++
+					lookbacks++
 				}
 				if due.Sub(p.DueFrom) > time.Second {
-					farDue++
+					dueLookbacks++
 				}
 				ready, due = later(ready, at), later(due, p.DueFrom)
 			}
-			t.Logf("others tell: %v; of %d claims %d looked far behind for what is ready, %d for what is delayed", tells, len(h.claims), far, farDue)
-			require.InDelta(t, 8, farDue, 3, "four seconds, two in each")
-			if tells {
-				require.Zero(t, far)
+			t.Logf("notifications: %v; scans: %d; ready lookbacks: %d; delayed lookbacks: %d", notifies, len(h.claims), lookbacks, dueLookbacks)
+			require.InDelta(t, 8, dueLookbacks, 3, "two per second for four seconds")
+			if notifies {
+				require.Zero(t, lookbacks)
 			} else {
-				require.InDelta(t, 8, far, 3)
+				require.InDelta(t, 8, lookbacks, 3)
 			}
 		})
 	}
@@ -326,16 +322,16 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
-// W7: what is announced while a claim is under way that did not see it counts for its front.
-func TestW7ALateCommitDuringAClaimIsFound(t *testing.T) {
+// A scan must not advance the cursor past a message that was announced while it ran.
+func TestW7LateCommitDuringScanIsFound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := openHouse(t, true)
-		h.pass(t)
+		h := newCluster(t, true)
+		h.advance(t)
 		time.Sleep(time.Second)
 		h.with(func() { h.slow = 300 * time.Millisecond })
 		first := h.add(0)
 		got := begin(t.Context(), h.a, h.request(10*time.Second))
-		synctest.Wait() // the claim has read
+		synctest.Wait() // the scan has read the table
 		late := h.add(700 * time.Millisecond)
 		h.a.ReadyAt(1, late.ready, h.now())
 		require.Equal(t, first.position, position(t, <-got))
@@ -343,12 +339,12 @@ func TestW7ALateCommitDuringAClaimIsFound(t *testing.T) {
 	})
 }
 
-// C9, C12: a limit or a cut answer leaves rows, and no front passes them.
-func TestW7C9ACutClaimLeavesTheRestInOrder(t *testing.T) {
+// Cursors must not pass rows that a scan left behind because of a limit.
+func TestW7C9LimitedScanPreservesOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := openHouse(t, true)
-		h.pass(t)
-		h.with(func() { h.most = 1 })
+		h := newCluster(t, true)
+		h.advance(t)
+		h.with(func() { h.maxClaim = 1 })
 		var want []int64
 		for i := range 20 {
 			r := h.add(time.Hour-time.Duration(i)*time.Second, func(r *row) { r.priority = int32(3 - i/5) })
@@ -363,15 +359,14 @@ func TestW7C9ACutClaimLeavesTheRestInOrder(t *testing.T) {
 	})
 }
 
-// C12: behind many leased messages a claim starts at its hint, also for a worker who asks
-// again and again without a wait; the look below it goes on at its own pace.
-func TestW7C12HintsStayWithAWorkerThatDoesNotWait(t *testing.T) {
+// Cursors survive between non-waiting claims, and ready probes keep their own schedule.
+func TestW7C12CursorsSurviveNonWaitingClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := openHouse(t, true)
+		h := newCluster(t, true)
 		for range 10 {
 			h.add(time.Hour, func(r *row) { r.leaseEnd = time.Now().Add(time.Hour); r.priority = 5 })
 		}
-		h.with(func() { h.lookFor = 100 * time.Millisecond })
+		h.with(func() { h.probeLatency = 100 * time.Millisecond })
 		for range 300 {
 			_, err := h.a.Claim(t.Context(), h.request(0))
 			require.NoError(t, err)
@@ -383,52 +378,50 @@ func TestW7C12HintsStayWithAWorkerThatDoesNotWait(t *testing.T) {
 			require.NotEmpty(t, p.ScanFrom, "claim %d", i+4)
 			require.EqualValues(t, 5, max(p.ScanFrom[0].Priority, p.ScanFrom[len(p.ScanFrom)-1].Priority))
 		}
-		require.Greater(t, h.looks, 5)
-		require.Less(t, h.looks, 20, "150 seconds, one in fifteen")
+		require.Greater(t, h.probes, 5)
+		require.Less(t, h.probes, 20, "about one probe per 15 s for 150 s")
 	})
 }
 
-// W7: a look that takes long is made less often, and never less than W7 bears.
-func TestW7ASlowLookIsPaced(t *testing.T) {
+// Slow probes run less often, but still often enough for W7.
+func TestW7SlowProbesRunLessOften(t *testing.T) {
 	for took, want := range map[time.Duration]int{100 * time.Millisecond: 7, time.Second: 5, 5 * time.Second: 4} {
 		synctest.Test(t, func(t *testing.T) {
-			h := openHouse(t, true)
-			h.with(func() { h.lookFor = took })
+			h := newCluster(t, true)
+			h.with(func() { h.probeLatency = took })
 			for range 100 {
 				_, err := h.a.Claim(t.Context(), h.request(time.Second))
 				require.NoError(t, err)
 			}
 			h.mu.Lock()
 			defer h.mu.Unlock()
-			require.InDelta(t, want, h.looks, 1, "looks of %s in 100 seconds", took)
+			require.InDelta(t, want, h.probes, 1, "probes in 100 s when each takes %s", took)
 		})
 	}
 }
 
-// A queue that nobody asks for is forgotten, with its hints.
-func TestW7AnIdleQueueForgetsItsHints(t *testing.T) {
+func TestW7IdleQueueDropsCursors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := openHouse(t, true)
-		h.pass(t)
+		h := newCluster(t, true)
+		h.advance(t)
 		_, err := h.a.Claim(t.Context(), h.request(0))
 		require.NoError(t, err)
 		require.NotEmpty(t, h.claims[len(h.claims)-1].ScanFrom)
-		time.Sleep(frontLife + time.Second)
+		time.Sleep(cursorTTL + time.Second)
 		require.Empty(t, h.a.all())
 		_, err = h.a.Claim(t.Context(), h.request(0))
 		require.NoError(t, err)
-		require.Empty(t, h.claims[len(h.claims)-1].ScanFrom, "a warm-up scan")
+		require.Empty(t, h.claims[len(h.claims)-1].ScanFrom, "the first scan has no cursors")
 	})
 }
 
-// W7 at random: messages of several priorities are enqueued on two servers and committed late,
-// told or not, locked for a while, claimed with short leases, and settled or not. In the end
-// every one is found in time.
+// Two replicas enqueue with random priorities, commit delays, locks and lost announcements, and
+// some leases expire. Every message must be found within the W7 deadline.
 func TestW7RandomRowsAreFound(t *testing.T) {
 	for seed := range uint64(8) {
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 7))
-			h := openHouse(t, seed%4 != 0)
+			h := newCluster(t, seed%4 != 0)
 			left := map[int64]*row{}
 			claim := func() {
 				r := h.request(time.Duration(rng.IntN(2)) * 50 * time.Millisecond)
@@ -459,11 +452,11 @@ func TestW7RandomRowsAreFound(t *testing.T) {
 						made = r.ready
 					})
 					left[r.position] = r
-					d, tell, now := h.a, rng.IntN(3) > 0, h.now()
+					d, announce, now := h.a, rng.IntN(3) > 0, h.now()
 					if rng.IntN(2) == 0 {
 						d = h.b
 					}
-					if tell {
+					if announce {
 						time.AfterFunc(late, func() { d.ReadyAt(1, made, now.Add(late)) })
 					}
 					time.AfterFunc(time.Second, func() { h.with(func() { r.locked = false }) })
@@ -472,8 +465,8 @@ func TestW7RandomRowsAreFound(t *testing.T) {
 				}
 			}
 			time.Sleep(3 * time.Second)
-			for until := time.Now().Add(worst + time.Second); len(left) > 0; {
-				require.True(t, time.Now().Before(until), "seed %d: %d are left", seed, len(left))
+			for until := time.Now().Add(byProbe + time.Second); len(left) > 0; {
+				require.True(t, time.Now().Before(until), "seed %d: %d messages not found", seed, len(left))
 				claim()
 			}
 		})

@@ -5,41 +5,41 @@ import (
 	"sync"
 )
 
-// running counts what goes on. Other than a sync.WaitGroup it can be waited for while more begins:
-// a stream that is cut during a drain gives rows back at the moment at which the last one ended.
-type running struct {
+// taskGroup counts running tasks. Unlike sync.WaitGroup, it allows a task to start from zero
+// concurrently with wait, as happens when a stream breaks during a drain.
+type taskGroup struct {
 	mu   sync.Mutex
 	n    int
-	none chan struct{} // closed when n is 0 again
+	idle chan struct{} // closed when n returns to 0
 }
 
-func (r *running) begin() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.n == 0 {
-		r.none = make(chan struct{})
+func (g *taskGroup) begin() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.n == 0 {
+		g.idle = make(chan struct{})
 	}
-	r.n++
+	g.n++
 }
 
-func (r *running) end() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.n--; r.n == 0 {
-		close(r.none)
+func (g *taskGroup) end() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.n--; g.n == 0 {
+		close(g.idle)
 	}
 }
 
-// wait returns when nothing goes on, or ctx has ended.
-func (r *running) wait(ctx context.Context) {
-	r.mu.Lock()
-	n, none := r.n, r.none
-	r.mu.Unlock()
+// wait blocks until no task is running or ctx is done.
+func (g *taskGroup) wait(ctx context.Context) {
+	g.mu.Lock()
+	n, idle := g.n, g.idle
+	g.mu.Unlock()
 	if n == 0 {
 		return
 	}
 	select {
-	case <-none:
+	case <-idle:
 	case <-ctx.Done():
 	}
 }

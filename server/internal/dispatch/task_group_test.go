@@ -8,40 +8,40 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestRunning: it is waited for while more begins and ends, which a sync.WaitGroup does not allow.
-func TestRunning(t *testing.T) {
+// Tasks may start and end concurrently with wait.
+func TestTaskGroup(t *testing.T) {
 	t.Parallel()
-	var r running
-	r.wait(t.Context()) // nothing has begun
-	r.begin()
+	var g taskGroup
+	g.wait(t.Context()) // returns immediately without tasks
+	g.begin()
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	r.wait(ended)
+	g.wait(ended)
 	done := make(chan struct{})
 	go func() {
-		r.wait(t.Context())
+		g.wait(t.Context())
 		close(done)
 	}()
-	r.begin()
-	r.end()
+	g.begin()
+	g.end()
 	require.Empty(t, done)
-	r.end()
+	g.end()
 	<-done
 
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
 			for range 10_000 {
-				r.begin()
-				r.end()
+				g.begin()
+				g.end()
 			}
 		})
 		wg.Go(func() {
 			for range 10_000 {
-				r.wait(t.Context())
+				g.wait(t.Context())
 			}
 		})
 	}
 	wg.Wait()
-	r.wait(t.Context())
+	g.wait(t.Context())
 }

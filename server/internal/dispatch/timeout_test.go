@@ -11,10 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestD3CallsThatGoAloneWaitNotForEachOtherWhileTheDatabaseHangs: calls with a bound of their own on
-// bytes have a statement each, one after the other. While each of them hangs until its
-// deadline, the last call is still answered after no more than two.
-func TestD3CallsThatGoAloneWaitNotForEachOtherWhileTheDatabaseHangs(t *testing.T) {
+// Calls with a byte limit run one statement each, in sequence. If every statement hangs, no call
+// may wait for more than two statement timeouts.
+func TestD3HungDatabaseDoesNotStarveWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slow, f.fail = 10*time.Second, storage.ErrUnavailable
@@ -31,22 +30,21 @@ func TestD3CallsThatGoAloneWaitNotForEachOtherWhileTheDatabaseHangs(t *testing.T
 		for _, ch := range calls {
 			c := <-ch
 			require.ErrorIs(t, c.err, storage.ErrUnavailable)
-			require.LessOrEqual(t, c.took, 2*10*time.Second+2*maxSpin)
+			require.LessOrEqual(t, c.took, 2*10*time.Second+2*maxBackoff)
 		}
-		// What comes when the database is back is served at once.
+		// The database recovers.
 		f.mu.Lock()
 		f.slow, f.fail = 0, nil
 		f.mu.Unlock()
 		f.add(0)
 		c := <-begin(t.Context(), d, request(0))
 		position(t, c)
-		require.LessOrEqual(t, c.took, maxSpin)
+		require.LessOrEqual(t, c.took, maxBackoff)
 	})
 }
 
-// TestD3LookForAQueueThatHangsIsNoDeadlineOfTheCaller: who waits for a queue that is not known hears
-// that the database is away, though it is a deadline that ended the look.
-func TestD3LookForAQueueThatHangsIsNoDeadlineOfTheCaller(t *testing.T) {
+// A queue lookup that times out must not be reported as the caller's deadline expiring.
+func TestD3LookupTimeoutIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := start(t, newFake(), func(c *Config) {
 			c.Resolve = func(ctx context.Context, _ string) (storage.Queue, bool, error) {

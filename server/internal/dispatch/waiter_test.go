@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestC15CallerThatLeavesWhileItWaits(t *testing.T) {
+func TestC15CancelWhileWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -28,13 +28,12 @@ func TestC15CallerThatLeavesWhileItWaits(t *testing.T) {
 		d.Wake(1)
 		synctest.Wait()
 		position(t, <-begin(t.Context(), d, request(0)))
-		require.Empty(t, f.gaveBack)
+		require.Empty(t, f.unclaimed)
 	})
 }
 
-// TestC15CallerThatLeavesDuringTheStatement: the statement goes on under its own
-// deadline, its row goes back, and the next waiter gets it.
-func TestC15CallerThatLeavesDuringTheStatement(t *testing.T) {
+// The scan completes, its message is unclaimed, and the next waiter receives it.
+func TestC15CancelDuringScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slow = 100 * time.Millisecond
@@ -50,13 +49,13 @@ func TestC15CallerThatLeavesDuringTheStatement(t *testing.T) {
 		cancel()
 		require.ErrorIs(t, (<-gone).err, context.Canceled)
 		require.Equal(t, int64(0), position(t, <-next))
-		require.Len(t, f.gaveBack, 1)
-		require.Equal(t, storage.ClaimID{7}, f.gaveBack[0].ClaimID)
-		require.Len(t, f.gaveBack[0].Claims, 1)
+		require.Len(t, f.unclaimed, 1)
+		require.Equal(t, storage.ClaimID{7}, f.unclaimed[0].ClaimID)
+		require.Len(t, f.unclaimed[0].Claims, 1)
 	})
 }
 
-func TestC15NobodyElseIsCancelled(t *testing.T) {
+func TestC15CancelDoesNotAffectOtherWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slow = 100 * time.Millisecond
@@ -70,7 +69,7 @@ func TestC15NobodyElseIsCancelled(t *testing.T) {
 		synctest.Wait()
 		stays := begin(t.Context(), d, request(20*time.Second))
 		position(t, <-blocker)
-		time.Sleep(50 * time.Millisecond) // both are in the second statement
+		time.Sleep(50 * time.Millisecond) // both calls are now in the second scan
 		cancel()
 		<-gone
 		position(t, <-stays)
@@ -92,9 +91,9 @@ func TestC14SameClaimIDWaitsTwice(t *testing.T) {
 		d.Wake(1)
 		a, b := <-first, <-second
 		require.Equal(t, position(t, a), position(t, b))
-		require.Equal(t, a.answer.Messages[0].Token, b.answer.Messages[0].Token)
-		require.NotEqual(t, a.answer.Replayed, b.answer.Replayed, "one of them is the repeat")
-		require.Zero(t, b.took, "right after the first")
+		require.Equal(t, a.result.Messages[0].Token, b.result.Messages[0].Token)
+		require.NotEqual(t, a.result.Replayed, b.result.Replayed, "exactly one call is a replay")
+		require.Zero(t, b.took, "the replay follows immediately")
 		for _, p := range f.claimed() {
 			ids := map[storage.ClaimID]bool{}
 			for _, c := range p.Calls {
@@ -105,7 +104,7 @@ func TestC14SameClaimIDWaitsTwice(t *testing.T) {
 	})
 }
 
-func TestC14RepeatIsAnsweredThoughTheQueueIsEmpty(t *testing.T) {
+func TestC14ReplayOnEmptyQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -114,21 +113,20 @@ func TestC14RepeatIsAnsweredThoughTheQueueIsEmpty(t *testing.T) {
 		r.ClaimID, r.WorkerID = storage.ClaimID{1}, "w"
 		position(t, <-begin(t.Context(), d, r))
 		for range 3 {
-			begin(t.Context(), d, request(20*time.Second)) // others wait in front
+			begin(t.Context(), d, request(20*time.Second)) // earlier waiters
 		}
 		synctest.Wait()
 		c := <-begin(t.Context(), d, r)
 		position(t, c)
-		require.True(t, c.answer.Replayed)
+		require.True(t, c.result.Replayed)
 		require.Zero(t, c.took)
 		r.WorkerID = "other"
 		require.ErrorIs(t, (<-begin(t.Context(), d, r)).err, ErrClaimIDReused)
 	})
 }
 
-// TestC14RepeatBehindACallThatRunsAlone: the call in front has its own bound, so the
-// repeat needs a look of its own.
-func TestC14RepeatBehindACallThatRunsAlone(t *testing.T) {
+// The first waiter has a byte limit and runs alone, so the replay needs a separate scan.
+func TestC14ReplayBehindByteLimitedCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -141,12 +139,12 @@ func TestC14RepeatBehindACallThatRunsAlone(t *testing.T) {
 		begin(t.Context(), d, bounded)
 		synctest.Wait()
 		c := <-begin(t.Context(), d, r)
-		require.True(t, c.answer.Replayed)
+		require.True(t, c.result.Replayed)
 		require.Zero(t, c.took)
 	})
 }
 
-func TestStorageErrorAnswersThoseOfTheStatement(t *testing.T) {
+func TestStorageErrorFailsScanAndBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.fail = fmt.Errorf("claim: %w", storage.ErrUnavailable)
@@ -154,8 +152,8 @@ func TestStorageErrorAnswersThoseOfTheStatement(t *testing.T) {
 		c := <-begin(t.Context(), d, request(20*time.Second))
 		require.ErrorIs(t, c.err, storage.ErrUnavailable)
 		require.Zero(t, c.took)
-		// Callers that come again at once do not make a hot loop.
-		began := f.looks()
+		// Callers that retry immediately must not cause a busy loop.
+		began := f.scans()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for range 8 {
@@ -166,22 +164,22 @@ func TestStorageErrorAnswersThoseOfTheStatement(t *testing.T) {
 			}()
 		}
 		time.Sleep(9 * time.Second)
-		require.Less(t, f.looks()-began, 30)
+		require.Less(t, f.scans()-began, 30)
 		f.mu.Lock()
 		f.fail = nil
 		f.mu.Unlock()
 		f.add(0)
 		c = <-begin(t.Context(), d, request(5*time.Second))
-		if c.err == nil && len(c.answer.Messages) == 0 {
+		if c.err == nil && len(c.result.Messages) == 0 {
 			f.mu.Lock()
-			require.NotEmpty(t, f.taken, "another of the callers got it")
+			require.NotEmpty(t, f.taken, "another caller received the message")
 			f.mu.Unlock()
 		}
 		cancel()
 	})
 }
 
-func TestPanicAnswersEveryWaiter(t *testing.T) {
+func TestPanicFailsAllWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.panics = true
@@ -199,7 +197,7 @@ func TestPanicAnswersEveryWaiter(t *testing.T) {
 	})
 }
 
-func TestDrainAnswersWhoWaits(t *testing.T) {
+func TestDrainReleasesWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -208,16 +206,14 @@ func TestDrainAnswersWhoWaits(t *testing.T) {
 		d.Drain()
 		c := <-a
 		require.NoError(t, c.err)
-		require.Equal(t, Draining, c.answer.Empty)
+		require.Equal(t, Draining, c.result.Empty)
 		require.Zero(t, c.took)
 		c = <-begin(t.Context(), d, request(20*time.Second))
-		require.Equal(t, Draining, c.answer.Empty)
+		require.Equal(t, Draining, c.result.Empty)
 	})
 }
 
-// TestDrainKeepsWhatAStatementClaimed: rows of a running statement reach their
-// caller, and who got nothing is told to go.
-func TestDrainKeepsWhatAStatementClaimed(t *testing.T) {
+func TestDrainDeliversRunningScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slow = 100 * time.Millisecond
@@ -228,7 +224,7 @@ func TestDrainKeepsWhatAStatementClaimed(t *testing.T) {
 		b := begin(t.Context(), d, request(20*time.Second))
 		synctest.Wait()
 		d.Drain()
-		require.Equal(t, Draining, (<-b).answer.Empty)
+		require.Equal(t, Draining, (<-b).result.Empty)
 		position(t, <-a)
 	})
 }
@@ -239,37 +235,37 @@ func TestUnknownQueueIsServedWhenItAppears(t *testing.T) {
 		r.Queue = storage.Queue{}
 		return r
 	}
-	resolver := func(known *atomic.Bool, asked *atomic.Int32) func(*Config) {
+	resolver := func(known *atomic.Bool, lookups *atomic.Int32) func(*Config) {
 		return func(c *Config) {
 			c.Resolve = func(context.Context, string) (storage.Queue, bool, error) {
-				asked.Add(1)
+				lookups.Add(1)
 				return storage.Queue{ID: 1, Name: "q"}, known.Load(), nil
 			}
 		}
 	}
-	t.Run("it does not appear", func(t *testing.T) {
+	t.Run("never created", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var known atomic.Bool
-			var asked atomic.Int32
-			d := start(t, newFake(), resolver(&known, &asked))
+			var lookups atomic.Int32
+			d := start(t, newFake(), resolver(&known, &lookups))
 			for range 9 {
 				begin(t.Context(), d, unknown(3*time.Second))
-				// A call that comes while one is being answered asks for another look.
+				// A call that arrived during a lookup would trigger another one.
 				synctest.Wait()
 			}
 			c := <-begin(t.Context(), d, unknown(3*time.Second))
-			require.Equal(t, QueueUnknown, c.answer.Empty)
+			require.Equal(t, QueueUnknown, c.result.Empty)
 			require.Equal(t, 3*time.Second, c.took)
-			require.LessOrEqual(t, asked.Load(), int32(5), "one poller for all")
-			require.Equal(t, QueueUnknown, (<-begin(t.Context(), d, unknown(0))).answer.Empty)
+			require.LessOrEqual(t, lookups.Load(), int32(5), "waiters share one poller")
+			require.Equal(t, QueueUnknown, (<-begin(t.Context(), d, unknown(0))).result.Empty)
 		})
 	})
-	t.Run("made on this server", func(t *testing.T) {
+	t.Run("created on this replica", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var known atomic.Bool
-			var asked atomic.Int32
+			var lookups atomic.Int32
 			f := newFake()
-			d := start(t, f, resolver(&known, &asked))
+			d := start(t, f, resolver(&known, &lookups))
 			ch := begin(t.Context(), d, unknown(20*time.Second))
 			time.Sleep(300 * time.Millisecond)
 			f.add(0)
@@ -280,12 +276,12 @@ func TestUnknownQueueIsServedWhenItAppears(t *testing.T) {
 			require.Equal(t, 300*time.Millisecond, c.took)
 		})
 	})
-	t.Run("made on another server", func(t *testing.T) {
+	t.Run("created on another replica", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var known atomic.Bool
-			var asked atomic.Int32
+			var lookups atomic.Int32
 			f := newFake()
-			d := start(t, f, resolver(&known, &asked))
+			d := start(t, f, resolver(&known, &lookups))
 			ch := begin(t.Context(), d, unknown(20*time.Second))
 			time.Sleep(300 * time.Millisecond)
 			f.add(0)
@@ -295,11 +291,11 @@ func TestUnknownQueueIsServedWhenItAppears(t *testing.T) {
 			require.Equal(t, time.Second, c.took)
 		})
 	})
-	t.Run("C8 and does not allow the lease", func(t *testing.T) {
+	t.Run("C8 created with limits that reject the lease", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var known atomic.Bool
-			var asked atomic.Int32
-			d := start(t, newFake(), resolver(&known, &asked))
+			var lookups atomic.Int32
+			d := start(t, newFake(), resolver(&known, &lookups))
 			refused := errors.New("out of range")
 			r := unknown(20 * time.Second)
 			r.LeaseFor = func(storage.Queue) (time.Duration, error) { return 0, refused }
@@ -310,12 +306,12 @@ func TestUnknownQueueIsServedWhenItAppears(t *testing.T) {
 			require.ErrorIs(t, (<-ch).err, refused)
 		})
 	})
-	t.Run("known to a later caller first", func(t *testing.T) {
+	t.Run("resolved by a later caller", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var known atomic.Bool
-			var asked atomic.Int32
+			var lookups atomic.Int32
 			f := newFake()
-			d := start(t, f, resolver(&known, &asked))
+			d := start(t, f, resolver(&known, &lookups))
 			ch := begin(t.Context(), d, unknown(20*time.Second))
 			synctest.Wait()
 			f.add(0)
