@@ -203,6 +203,8 @@ type Dispatcher struct {
 	notifyMu sync.Mutex
 	pending  map[int32]time.Time      // queues for the next notification, with their earliest ready time
 	claims   map[storage.Ref]struct{} // changed claims for the next notification
+	senders  map[uint64]bool          // other replicas that have sent a notification
+	peerSeen chan struct{}            // closed once senders is not empty
 	notify   chan struct{}
 }
 
@@ -219,6 +221,8 @@ func New(cfg Config) *Dispatcher {
 		announced: map[int32]struct{}{},
 		pending:   map[int32]time.Time{},
 		claims:    map[storage.Ref]struct{}{},
+		senders:   map[uint64]bool{},
+		peerSeen:  make(chan struct{}),
 		notify:    make(chan struct{}, 1),
 	}
 	cfg.Leases.OnExpiry(d.leasesExpired)

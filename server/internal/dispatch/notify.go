@@ -16,6 +16,10 @@ const (
 	// notifyInterval is the minimum time between notifications. Each one is a commit, so
 	// announcements made in the meantime are merged into the next.
 	notifyInterval = 5 * time.Millisecond
+	// soloDelay postpones notifications until another replica has been seen, so that they cost a
+	// lone replica neither throughput nor latency (ADR 7).
+	soloDelay  = 200 * time.Millisecond
+	maxSenders = 10_000
 	// maxPendingClaims limits the changed claims queued for notification. Other replicas find
 	// the rest by polling.
 	maxPendingClaims = 10_000
@@ -73,6 +77,7 @@ func (d *Dispatcher) receive(n storage.Notice) {
 		}
 		return // local waiters were woken when the notification was queued
 	}
+	d.noteSender(n.Sender)
 	d.cfg.Metrics.NotifyReceived()
 	for _, q := range n.Queues {
 		d.notified(q)
@@ -83,6 +88,23 @@ func (d *Dispatcher) receive(n storage.Notice) {
 	if d.cfg.ClientTx != nil && n.ClientTx {
 		d.cfg.ClientTx()
 	}
+}
+
+// noteSender replies to a replica's first notification, so that both sides stop using soloDelay.
+func (d *Dispatcher) noteSender(sender uint64) {
+	d.notifyMu.Lock()
+	defer d.notifyMu.Unlock()
+	if sender == 0 || d.senders[sender] {
+		return
+	}
+	switch len(d.senders) {
+	case 0:
+		close(d.peerSeen)
+	case maxSenders:
+		clear(d.senders)
+	}
+	d.senders[sender] = true
+	signal(d.notify)
 }
 
 // notified wakes the queue that another replica announced. An id seen for the first time may
@@ -133,6 +155,14 @@ func (d *Dispatcher) send(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-d.notify:
+		}
+		if d.listening.Load() {
+			select {
+			case <-d.peerSeen:
+			case <-time.After(soloDelay):
+			case <-ctx.Done():
+				return
+			}
 		}
 		n := d.takeNotice()
 		// A failed notification is retried: listening replicas rarely poll for revoked claims,

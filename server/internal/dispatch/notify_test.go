@@ -15,7 +15,7 @@ func TestW1NewReplicaIsNotifiedImmediately(t *testing.T) {
 		h := &cluster{table: &table{notifies: true}, id: 1}
 		h.a = h.startReplica(t)
 		time.Sleep(time.Minute)
-		h.b = h.startReplica(t)
+		h.a, h.b = h.startReplica(t), h.a // the older replica has had nothing to announce
 		for range 50 {
 			ch := begin(t.Context(), h.b, h.request(20*time.Second))
 			time.Sleep(307 * time.Millisecond)
@@ -25,6 +25,7 @@ func TestW1NewReplicaIsNotifiedImmediately(t *testing.T) {
 			require.Equal(t, r.position, position(t, c))
 			require.Less(t, c.took, 320*time.Millisecond)
 			h.settle(r)
+			h.a, h.b = h.b, h.a
 		}
 	})
 }
@@ -38,7 +39,7 @@ func TestW4OwnNotificationsCauseNoScan(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		before := f.scans()
 		d.notifyQueue(1, time.Now())
-		time.Sleep(100 * time.Millisecond)
+		time.Sleep(2 * soloDelay)
 		require.Equal(t, before, f.scans())
 		time.Sleep(time.Minute)
 		f.mu.Lock()
@@ -97,6 +98,7 @@ func TestNotifications(t *testing.T) {
 		require.Equal(t, 300*time.Millisecond, c.took)
 
 		// Announcements are coalesced.
+		d.receive(storage.Notice{Sender: 2})
 		for range 100 {
 			d.Announce(1, time.Now())
 			d.Announce(2, time.Time{})
@@ -139,5 +141,22 @@ func TestT6ClaimNotifications(t *testing.T) {
 		require.Empty(t, received)
 		receive(storage.Notice{Queues: []storage.QueueReady{{QueueID: 3}}, Claims: []storage.Ref{ref, ref}})
 		require.Equal(t, []storage.Ref{ref, ref}, received)
+	})
+}
+
+func TestLoneReplicaNotifiesRarely(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake()
+		f.notifications = true
+		d := start(t, f)
+		time.Sleep(time.Second)
+		for range 1000 {
+			d.Announce(1, time.Now())
+			time.Sleep(time.Millisecond)
+		}
+		time.Sleep(time.Second)
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		require.Len(t, f.sent, int(time.Second/soloDelay))
 	})
 }
