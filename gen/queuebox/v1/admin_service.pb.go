@@ -23,13 +23,13 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// OrderingMode says what a dead message does to its ordering key.
+// OrderingMode controls whether a dead message blocks later messages with its ordering key.
 type OrderingMode int32
 
 const (
 	// Not set.
 	OrderingMode_ORDERING_MODE_UNSPECIFIED OrderingMode = 0
-	// The key goes on after a dead message.
+	// Delivery continues with the next message. This is the default.
 	OrderingMode_ORDERING_MODE_SKIP_DEAD OrderingMode = 1
 	// The key stays blocked until the dead message is redriven or purged.
 	OrderingMode_ORDERING_MODE_BLOCK_ON_DEAD OrderingMode = 2
@@ -76,7 +76,7 @@ func (OrderingMode) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{0}
 }
 
-// GetServerInfoRequest asks for the facts of the server.
+// GetServerInfoRequest has no parameters.
 type GetServerInfoRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -113,22 +113,22 @@ func (*GetServerInfoRequest) Descriptor() ([]byte, []int) {
 	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{0}
 }
 
-// GetServerInfoResponse tells the facts of the server.
+// GetServerInfoResponse describes the server.
 type GetServerInfoResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Version of the server, as its build says it.
+	// Server build version.
 	Version string `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
 	// Storage backend: "sqlite", "postgres", "mssql" or "mysql".
 	Storage string `protobuf:"bytes,2,opt,name=storage,proto3" json:"storage,omitempty"`
-	// Largest payload that Enqueue takes, in bytes.
+	// Maximum payload size, in bytes.
 	MaxPayloadBytes int64 `protobuf:"varint,3,opt,name=max_payload_bytes,json=maxPayloadBytes,proto3" json:"max_payload_bytes,omitempty"`
-	// Most messages in one Claim.
+	// Maximum number of messages per Claim.
 	MaxClaimMessages int32 `protobuf:"varint,4,opt,name=max_claim_messages,json=maxClaimMessages,proto3" json:"max_claim_messages,omitempty"`
-	// Most items in one batch call.
+	// Maximum number of items per batch call.
 	MaxBatchItems int32 `protobuf:"varint,5,opt,name=max_batch_items,json=maxBatchItems,proto3" json:"max_batch_items,omitempty"`
-	// Longest wait of one Claim.
+	// Maximum time that a Claim waits, in milliseconds.
 	MaxWaitMs int64 `protobuf:"varint,6,opt,name=max_wait_ms,json=maxWaitMs,proto3" json:"max_wait_ms,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -213,10 +213,10 @@ func (x *GetServerInfoResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// GetTransactionSqlRequest asks for the statements of one queue.
+// GetTransactionSqlRequest selects the queue to generate SQL for.
 type GetTransactionSqlRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name.
+	// Name of the queue.
 	Queue         string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -259,17 +259,18 @@ func (x *GetTransactionSqlRequest) GetQueue() string {
 	return ""
 }
 
-// GetTransactionSqlResponse holds the statements. Each of the settling ones marks exactly one
-// message and returns its outcome, or returns no row: then the claim is lost and the
-// transaction must be rolled back, as after a serialization failure. The server finishes what
-// was marked, and places what was enqueued, after the commit.
+// GetTransactionSqlResponse contains the SQL for client transactions.
+//
+// A settlement statement marks one message and returns its outcome. If it returns no row, the claim
+// is lost and the application must roll back, as it must after a serialization failure. After the
+// commit, the server finishes the settlements and ingests the enqueued messages.
 type GetTransactionSqlResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Version of this contract; it changes when a statement or its parameters do.
+	// Version of the SQL interface. It changes whenever a statement or its parameters change.
 	ContractVersion int32 `protobuf:"varint,1,opt,name=contract_version,json=contractVersion,proto3" json:"contract_version,omitempty"`
 	// Dialect: "sqlite", "postgres", "mssql" or "mysql".
 	Dialect string `protobuf:"bytes,2,opt,name=dialect,proto3" json:"dialect,omitempty"`
-	// The statements.
+	// Statements for this queue and dialect.
 	Statements    []*TransactionSql `protobuf:"bytes,3,rep,name=statements,proto3" json:"statements,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -326,15 +327,15 @@ func (x *GetTransactionSqlResponse) GetStatements() []*TransactionSql {
 	return nil
 }
 
-// TransactionSql is one statement.
+// TransactionSql is a parameterized SQL statement.
 type TransactionSql struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What it does: "enqueue", "complete", "retry", "dead_letter", "outcome", or "notify", which is
-	// optional and stands last before COMMIT where the database can notify.
+	// Operation: "enqueue", "complete", "retry", "dead_letter", "outcome" or "notify". Running
+	// "notify" is optional; on databases that support it, run it just before COMMIT.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The text, with the placeholders of the dialect.
+	// SQL text, in the dialect's placeholder syntax.
 	Sql string `protobuf:"bytes,2,opt,name=sql,proto3" json:"sql,omitempty"`
-	// What each placeholder takes, in order.
+	// The parameter for each placeholder, in order.
 	Parameters    []string `protobuf:"bytes,3,rep,name=parameters,proto3" json:"parameters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -391,17 +392,17 @@ func (x *TransactionSql) GetParameters() []string {
 	return nil
 }
 
-// RetryPolicy is used where Retry names no delay. A lease that ran out makes its message
-// claimable at once.
+// RetryPolicy defines the exponential backoff for Retry calls without delay_ms. It does not apply
+// to expired leases, whose messages are claimable immediately.
 type RetryPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// First delay.
+	// Delay after the first attempt, in milliseconds.
 	MinBackoffMs int64 `protobuf:"varint,1,opt,name=min_backoff_ms,json=minBackoffMs,proto3" json:"min_backoff_ms,omitempty"`
-	// Longest delay.
+	// Maximum delay, in milliseconds.
 	MaxBackoffMs int64 `protobuf:"varint,2,opt,name=max_backoff_ms,json=maxBackoffMs,proto3" json:"max_backoff_ms,omitempty"`
-	// Growth, 1 to 10; 0 means 2.
+	// Factor by which the delay grows with each attempt, from 1 to 10; 0 means 2.
 	Multiplier float64 `protobuf:"fixed64,3,opt,name=multiplier,proto3" json:"multiplier,omitempty"`
-	// Part of the delay drawn at random, 0 to 1; the drawn delay never passes max_backoff_ms.
+	// Fraction of the delay to randomize, from 0 to 1. The result never exceeds max_backoff_ms.
 	Jitter        float64 `protobuf:"fixed64,4,opt,name=jitter,proto3" json:"jitter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -465,39 +466,41 @@ func (x *RetryPolicy) GetJitter() float64 {
 	return 0
 }
 
-// Queue is the settings of a queue.
+// Queue holds a queue's name and settings.
 type Queue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name.
+	// Name of the queue. Case-sensitive; at most 255 bytes.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// True while paused.
+	// True if claims are paused. Change it with PauseQueue and ResumeQueue.
 	Paused bool `protobuf:"varint,2,opt,name=paused,proto3" json:"paused,omitempty"`
-	// Lease used where a claim names none.
+	// Lease duration for claims that do not specify one, in milliseconds.
 	DefaultLeaseMs int64 `protobuf:"varint,3,opt,name=default_lease_ms,json=defaultLeaseMs,proto3" json:"default_lease_ms,omitempty"`
-	// Shortest lease allowed.
+	// Minimum lease duration, in milliseconds.
 	MinLeaseMs int64 `protobuf:"varint,4,opt,name=min_lease_ms,json=minLeaseMs,proto3" json:"min_lease_ms,omitempty"`
-	// Longest lease allowed.
+	// Maximum duration of one claim or renewal, in milliseconds.
 	MaxLeaseMs int64 `protobuf:"varint,5,opt,name=max_lease_ms,json=maxLeaseMs,proto3" json:"max_lease_ms,omitempty"`
-	// Claims allowed for a message; 0 means no limit.
+	// Default maximum number of attempts per message; 0 means unlimited.
 	MaxAttempts int32 `protobuf:"varint,6,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
-	// Delays between attempts.
+	// Backoff between attempts.
 	RetryPolicy *RetryPolicy `protobuf:"bytes,7,opt,name=retry_policy,json=retryPolicy,proto3" json:"retry_policy,omitempty"`
-	// Most messages leased at a time; 0 means no limit.
+	// Maximum number of active leases across all servers; 0 means unlimited.
 	MaxInFlight int32 `protobuf:"varint,8,opt,name=max_in_flight,json=maxInFlight,proto3" json:"max_in_flight,omitempty"`
-	// Most claims in a second; 0 means no limit.
+	// Maximum number of messages claimed per second across all servers; 0 means unlimited.
 	MaxClaimsPerSecond float64 `protobuf:"fixed64,9,opt,name=max_claims_per_second,json=maxClaimsPerSecond,proto3" json:"max_claims_per_second,omitempty"`
-	// What a dead message does to its key.
+	// Whether a dead message blocks its ordering key.
 	OrderingMode OrderingMode `protobuf:"varint,10,opt,name=ordering_mode,json=orderingMode,proto3,enum=queuebox.v1.OrderingMode" json:"ordering_mode,omitempty"`
-	// How long completed rows are kept; 0 takes the default, less than 10 minutes is refused.
+	// How long completed and cancelled messages are kept, in milliseconds. At least 10 minutes; 0
+	// uses the server's default.
 	CompletedRetentionMs int64 `protobuf:"varint,11,opt,name=completed_retention_ms,json=completedRetentionMs,proto3" json:"completed_retention_ms,omitempty"`
-	// How long dead rows are kept; 0 means for ever.
+	// How long dead messages are kept, in milliseconds; 0 keeps them indefinitely.
 	DeadRetentionMs int64 `protobuf:"varint,12,opt,name=dead_retention_ms,json=deadRetentionMs,proto3" json:"dead_retention_ms,omitempty"`
-	// When the queue was made.
+	// When the queue was created. Output only.
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// Changes with every update; send it back to guard against a lost update.
+	// Opaque version of the settings. If it is passed to UpdateQueue and the queue has changed since,
+	// the update fails with ETAG_MISMATCH.
 	Etag string `protobuf:"bytes,14,opt,name=etag,proto3" json:"etag,omitempty"`
-	// Live messages the queue may hold; 0 means no limit. Checked against statistics that may
-	// be a few seconds old.
+	// Maximum number of unfinished messages; 0 means unlimited. Beyond it, Enqueue fails with
+	// QUEUE_FULL. The limit is approximate, because it uses counts that may be a few seconds old.
 	MaxMessages   int64 `protobuf:"varint,15,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -638,10 +641,10 @@ func (x *Queue) GetMaxMessages() int64 {
 	return 0
 }
 
-// CreateQueueRequest makes a queue.
+// CreateQueueRequest describes the queue to create.
 type CreateQueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The queue.
+	// The queue's name and settings.
 	Queue         *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -684,10 +687,10 @@ func (x *CreateQueueRequest) GetQueue() *Queue {
 	return nil
 }
 
-// CreateQueueResponse returns it.
+// CreateQueueResponse contains the new queue, with defaults applied.
 type CreateQueueResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The queue.
+	// The queue's name and settings.
 	Queue         *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -730,10 +733,10 @@ func (x *CreateQueueResponse) GetQueue() *Queue {
 	return nil
 }
 
-// GetQueueRequest reads a queue.
+// GetQueueRequest identifies a queue.
 type GetQueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name.
+	// Name of the queue.
 	Queue         string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -776,10 +779,10 @@ func (x *GetQueueRequest) GetQueue() string {
 	return ""
 }
 
-// GetQueueResponse returns it.
+// GetQueueResponse contains the requested queue.
 type GetQueueResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The queue.
+	// The queue's name and settings.
 	Queue         *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -822,12 +825,12 @@ func (x *GetQueueResponse) GetQueue() *Queue {
 	return nil
 }
 
-// ListQueuesRequest lists queues.
+// ListQueuesRequest selects a page of queues.
 type ListQueuesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Most to return.
+	// Maximum number of results; 0 means 100. Values above 1000 are capped.
 	PageSize int32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the answer before.
+	// next_page_token from the previous response, or empty for the first page.
 	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -877,12 +880,12 @@ func (x *ListQueuesRequest) GetPageToken() string {
 	return ""
 }
 
-// ListQueuesResponse is a page.
+// ListQueuesResponse is a page of queues.
 type ListQueuesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The queues.
+	// Queues on this page.
 	Queues []*Queue `protobuf:"bytes,1,rep,name=queues,proto3" json:"queues,omitempty"`
-	// Empty on the last page.
+	// Token for the next page, or empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -932,12 +935,12 @@ func (x *ListQueuesResponse) GetNextPageToken() string {
 	return ""
 }
 
-// UpdateQueueRequest changes settings.
+// UpdateQueueRequest contains new settings for a queue.
 type UpdateQueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The queue.
+	// The queue's name and settings.
 	Queue *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Fields to change.
+	// Fields to change, or "*" for all settings. Required.
 	UpdateMask    *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -987,10 +990,10 @@ func (x *UpdateQueueRequest) GetUpdateMask() *fieldmaskpb.FieldMask {
 	return nil
 }
 
-// UpdateQueueResponse returns the queue.
+// UpdateQueueResponse contains the updated queue.
 type UpdateQueueResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The queue.
+	// The queue's name and settings.
 	Queue         *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1033,10 +1036,10 @@ func (x *UpdateQueueResponse) GetQueue() *Queue {
 	return nil
 }
 
-// PauseQueueRequest pauses.
+// PauseQueueRequest identifies the queue to pause.
 type PauseQueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name.
+	// Name of the queue.
 	Queue         string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1079,10 +1082,10 @@ func (x *PauseQueueRequest) GetQueue() string {
 	return ""
 }
 
-// PauseQueueResponse returns the queue.
+// PauseQueueResponse contains the paused queue.
 type PauseQueueResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The queue.
+	// The queue's name and settings.
 	Queue         *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1125,10 +1128,10 @@ func (x *PauseQueueResponse) GetQueue() *Queue {
 	return nil
 }
 
-// ResumeQueueRequest resumes.
+// ResumeQueueRequest identifies the queue to resume.
 type ResumeQueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name.
+	// Name of the queue.
 	Queue         string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1171,10 +1174,10 @@ func (x *ResumeQueueRequest) GetQueue() string {
 	return ""
 }
 
-// ResumeQueueResponse returns the queue.
+// ResumeQueueResponse contains the resumed queue.
 type ResumeQueueResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The queue.
+	// The queue's name and settings.
 	Queue         *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1217,10 +1220,10 @@ func (x *ResumeQueueResponse) GetQueue() *Queue {
 	return nil
 }
 
-// GetQueueStatsRequest counts.
+// GetQueueStatsRequest identifies a queue.
 type GetQueueStatsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name.
+	// Name of the queue.
 	Queue         string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1263,30 +1266,30 @@ func (x *GetQueueStatsRequest) GetQueue() string {
 	return ""
 }
 
-// GetQueueStatsResponse is the state of a queue at as_of_time, a few seconds old at most.
+// GetQueueStatsResponse describes a queue at as_of_time, which may be a few seconds ago.
 type GetQueueStatsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Claimable now.
+	// Pending messages that are ready to be claimed.
 	ReadyCount int64 `protobuf:"varint,1,opt,name=ready_count,json=readyCount,proto3" json:"ready_count,omitempty"`
-	// Pending, not ready yet.
+	// Pending messages whose available_time is in the future.
 	DelayedCount int64 `protobuf:"varint,2,opt,name=delayed_count,json=delayedCount,proto3" json:"delayed_count,omitempty"`
-	// Leased, lease running.
+	// Messages with an active lease.
 	LeasedCount int64 `protobuf:"varint,3,opt,name=leased_count,json=leasedCount,proto3" json:"leased_count,omitempty"`
-	// Processing with a lease that ran out.
+	// Messages whose lease has expired and that have not been claimed again.
 	LeaseExpiredCount int64 `protobuf:"varint,4,opt,name=lease_expired_count,json=leaseExpiredCount,proto3" json:"lease_expired_count,omitempty"`
-	// Completed and kept.
+	// Completed messages that are still retained.
 	CompletedCount int64 `protobuf:"varint,5,opt,name=completed_count,json=completedCount,proto3" json:"completed_count,omitempty"`
-	// Dead.
+	// Dead messages that are still retained.
 	DeadCount int64 `protobuf:"varint,6,opt,name=dead_count,json=deadCount,proto3" json:"dead_count,omitempty"`
-	// Age of the oldest ready message.
+	// Age of the oldest ready message, in milliseconds.
 	OldestReadyAgeMs int64 `protobuf:"varint,7,opt,name=oldest_ready_age_ms,json=oldestReadyAgeMs,proto3" json:"oldest_ready_age_ms,omitempty"`
-	// Claim calls waiting on this server.
+	// Claims waiting on this server. Other replicas are not included.
 	WaitingClaims int32 `protobuf:"varint,8,opt,name=waiting_claims,json=waitingClaims,proto3" json:"waiting_claims,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	// When the counts were taken.
 	AsOfTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=as_of_time,json=asOfTime,proto3" json:"as_of_time,omitempty"`
-	// Pending behind the head of their ordering key.
+	// Pending messages waiting for an earlier message with the same ordering key.
 	BlockedCount  int64 `protobuf:"varint,11,opt,name=blocked_count,json=blockedCount,proto3" json:"blocked_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1399,14 +1402,14 @@ func (x *GetQueueStatsResponse) GetBlockedCount() int64 {
 	return 0
 }
 
-// GetMessageRequest reads a message.
+// GetMessageRequest identifies a message.
 type GetMessageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Return the body too.
+	// Whether to return the payload.
 	IncludePayload bool `protobuf:"varint,3,opt,name=include_payload,json=includePayload,proto3" json:"include_payload,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1463,10 +1466,10 @@ func (x *GetMessageRequest) GetIncludePayload() bool {
 	return false
 }
 
-// GetMessageResponse returns it.
+// GetMessageResponse contains the requested message.
 type GetMessageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The message.
+	// Content and current state of the message.
 	Message       *Message `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1509,18 +1512,18 @@ func (x *GetMessageResponse) GetMessage() *Message {
 	return nil
 }
 
-// ListMessagesRequest lists messages.
+// ListMessagesRequest selects a page of messages.
 type ListMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue to list.
+	// Name of the queue.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Which messages.
+	// Optional conditions that messages must match.
 	Filter *MessageFilter `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Return bodies too.
+	// Whether to return payloads.
 	IncludePayload bool `protobuf:"varint,3,opt,name=include_payload,json=includePayload,proto3" json:"include_payload,omitempty"`
-	// Most to return.
+	// Maximum number of results; 0 means 100. Values above 1000 are capped.
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the answer before.
+	// next_page_token from the previous response, or empty for the first page.
 	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1591,7 +1594,8 @@ func (x *ListMessagesRequest) GetPageToken() string {
 	return ""
 }
 
-// MessageFilter picks messages; all set fields must match.
+// MessageFilter selects messages. A message must match every field that is set; a repeated field
+// matches any of its values.
 type MessageFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// States to match.
@@ -1600,15 +1604,15 @@ type MessageFilter struct {
 	OrderingKey string `protobuf:"bytes,2,opt,name=ordering_key,json=orderingKey,proto3" json:"ordering_key,omitempty"`
 	// Dead reasons to match.
 	DeadReasons []DeadReason `protobuf:"varint,3,rep,packed,name=dead_reasons,json=deadReasons,proto3,enum=queuebox.v1.DeadReason" json:"dead_reasons,omitempty"`
-	// Text that the last error holds.
+	// Substring of last_error.
 	ErrorContains string `protobuf:"bytes,4,opt,name=error_contains,json=errorContains,proto3" json:"error_contains,omitempty"`
-	// Made at or after.
+	// Inclusive lower bound on create_time.
 	MinCreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=min_create_time,json=minCreateTime,proto3" json:"min_create_time,omitempty"`
-	// Made before.
+	// Exclusive upper bound on create_time.
 	MaxCreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=max_create_time,json=maxCreateTime,proto3" json:"max_create_time,omitempty"`
 	// Worker that holds or last held the claim.
 	WorkerId string `protobuf:"bytes,7,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
-	// These messages only.
+	// Message IDs to match.
 	MessageIds []string `protobuf:"bytes,8,rep,name=message_ids,json=messageIds,proto3" json:"message_ids,omitempty"`
 	// Reason codes to match.
 	ReasonCodes   []string `protobuf:"bytes,9,rep,name=reason_codes,json=reasonCodes,proto3" json:"reason_codes,omitempty"`
@@ -1709,12 +1713,12 @@ func (x *MessageFilter) GetReasonCodes() []string {
 	return nil
 }
 
-// ListMessagesResponse is a page.
+// ListMessagesResponse is a page of messages.
 type ListMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The messages.
+	// Messages on this page.
 	Messages []*Message `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
-	// Empty on the last page.
+	// Token for the next page, or empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1764,12 +1768,12 @@ func (x *ListMessagesResponse) GetNextPageToken() string {
 	return ""
 }
 
-// ExplainMessageRequest asks about one message.
+// ExplainMessageRequest identifies a message.
 type ExplainMessageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The message.
+	// ID of the message.
 	MessageId     string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1819,18 +1823,19 @@ func (x *ExplainMessageRequest) GetMessageId() string {
 	return ""
 }
 
-// ExplainMessageResponse answers.
+// ExplainMessageResponse describes what prevents a message from being claimed.
 type ExplainMessageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Claimable at this moment.
+	// True if the message can be claimed now.
 	Claimable bool `protobuf:"varint,1,opt,name=claimable,proto3" json:"claimable,omitempty"`
-	// Everything that holds it back.
+	// Human-readable reasons that the message is not claimable. For a claimable message, it may note
+	// an expired lease.
 	Blockers []string `protobuf:"bytes,2,rep,name=blockers,proto3" json:"blockers,omitempty"`
-	// The message that blocks its ordering key.
+	// ID of the message that blocks this one's ordering key, if any.
 	BlockingMessageId string `protobuf:"bytes,3,opt,name=blocking_message_id,json=blockingMessageId,proto3" json:"blocking_message_id,omitempty"`
-	// When it is expected to be claimable, as far as that is known.
+	// When the message is expected to become claimable. Unset if unknown.
 	EarliestClaimTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=earliest_claim_time,json=earliestClaimTime,proto3" json:"earliest_claim_time,omitempty"`
-	// Messages that would be claimed before it; -1 where there are more than 10,000.
+	// Number of messages that would be claimed first, or -1 if there are more than 10,000.
 	MessagesAhead int64 `protobuf:"varint,5,opt,name=messages_ahead,json=messagesAhead,proto3" json:"messages_ahead,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1901,14 +1906,14 @@ func (x *ExplainMessageResponse) GetMessagesAhead() int64 {
 	return 0
 }
 
-// RevokeClaimRequest takes a claim away.
+// RevokeClaimRequest identifies the message whose claim to revoke.
 type RevokeClaimRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Give the attempt back.
+	// If true, the revoked attempt does not count toward max_attempts.
 	RefundAttempt bool `protobuf:"varint,3,opt,name=refund_attempt,json=refundAttempt,proto3" json:"refund_attempt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1965,10 +1970,10 @@ func (x *RevokeClaimRequest) GetRefundAttempt() bool {
 	return false
 }
 
-// RevokeClaimResponse confirms.
+// RevokeClaimResponse confirms a revocation.
 type RevokeClaimResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The message after the call.
+	// The message after the revocation.
 	Message       *Message `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2011,20 +2016,20 @@ func (x *RevokeClaimResponse) GetMessage() *Message {
 	return nil
 }
 
-// RedriveMessagesRequest returns dead messages.
+// RedriveMessagesRequest selects dead messages to requeue.
 type RedriveMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the messages.
+	// Name of the queue that contains the messages.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Which messages; DEAD is implied.
+	// Conditions that messages must match. Only dead messages are considered.
 	Filter *MessageFilter `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Most to move in this call.
+	// Maximum number of messages to redrive; 0 means all matches.
 	MaxMessages int32 `protobuf:"varint,3,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
-	// Count only.
+	// If true, count the matching messages without changing them.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Spread over this time instead of all at once.
+	// Period over which the messages become claimable, in milliseconds; 0 means all at once.
 	SpreadMs int64 `protobuf:"varint,5,opt,name=spread_ms,json=spreadMs,proto3" json:"spread_ms,omitempty"`
-	// Attempts to allow on top of those made; 0 takes the setting of the queue.
+	// Number of additional attempts to allow; 0 uses the queue's max_attempts.
 	MaxAttempts   int32 `protobuf:"varint,6,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2102,12 +2107,13 @@ func (x *RedriveMessagesRequest) GetMaxAttempts() int32 {
 	return 0
 }
 
-// RedriveMessagesResponse counts.
+// RedriveMessagesResponse reports the progress of a redrive.
 type RedriveMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Moved, or matched in a dry run.
+	// Number of messages redriven, or matched in a dry run.
 	MessageCount int64 `protobuf:"varint,1,opt,name=message_count,json=messageCount,proto3" json:"message_count,omitempty"`
-	// True where more match.
+	// True if more messages may match, because the call reached max_messages, ran out of time or
+	// skipped locked rows.
 	More          bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2157,16 +2163,16 @@ func (x *RedriveMessagesResponse) GetMore() bool {
 	return false
 }
 
-// PurgeMessagesRequest deletes messages.
+// PurgeMessagesRequest selects messages to delete.
 type PurgeMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the messages.
+	// Name of the queue that contains the messages.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Which messages. An empty filter is refused.
+	// Conditions that messages must match. Must not be empty.
 	Filter *MessageFilter `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Most to delete in this call.
+	// Maximum number of messages to delete; 0 means all matches.
 	MaxMessages int32 `protobuf:"varint,3,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
-	// Count only.
+	// If true, count the matching messages without changing them.
 	DryRun        bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2230,12 +2236,13 @@ func (x *PurgeMessagesRequest) GetDryRun() bool {
 	return false
 }
 
-// PurgeMessagesResponse counts.
+// PurgeMessagesResponse reports the progress of a purge.
 type PurgeMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Deleted, or matched in a dry run.
+	// Number of messages deleted, or matched in a dry run.
 	MessageCount int64 `protobuf:"varint,1,opt,name=message_count,json=messageCount,proto3" json:"message_count,omitempty"`
-	// True where more match.
+	// True if more messages may match, because the call reached max_messages, ran out of time or
+	// skipped locked rows.
 	More          bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -40,39 +40,40 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// AdminService is what operators call, mostly with grpcurl.
+// AdminService manages queues and lets operators inspect and repair messages.
 type AdminServiceClient interface {
-	// GetServerInfo tells version, storage backend, limits and the database clock. Any
-	// authenticated caller may call it.
+	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(ctx context.Context, in *GetServerInfoRequest, opts ...grpc.CallOption) (*GetServerInfoResponse, error)
-	// GetTransactionSql returns the fenced statements of this database, so that a worker or
-	// producer that shares it can run them inside its own transaction.
+	// GetTransactionSql returns SQL with which an application that shares the database can enqueue
+	// and settle messages inside its own transactions.
 	GetTransactionSql(ctx context.Context, in *GetTransactionSqlRequest, opts ...grpc.CallOption) (*GetTransactionSqlResponse, error)
-	// CreateQueue makes a queue.
+	// CreateQueue creates a queue. It fails with QUEUE_EXISTS if the name is taken.
 	CreateQueue(ctx context.Context, in *CreateQueueRequest, opts ...grpc.CallOption) (*CreateQueueResponse, error)
-	// GetQueue reads a queue.
+	// GetQueue returns a queue's settings.
 	GetQueue(ctx context.Context, in *GetQueueRequest, opts ...grpc.CallOption) (*GetQueueResponse, error)
-	// ListQueues lists queues.
+	// ListQueues returns a page of queues.
 	ListQueues(ctx context.Context, in *ListQueuesRequest, opts ...grpc.CallOption) (*ListQueuesResponse, error)
-	// UpdateQueue changes settings.
+	// UpdateQueue changes the settings named in update_mask.
 	UpdateQueue(ctx context.Context, in *UpdateQueueRequest, opts ...grpc.CallOption) (*UpdateQueueResponse, error)
-	// PauseQueue stops claims; renewals and settlements still work.
+	// PauseQueue stops new claims. Enqueues, renewals and settlements continue to work.
 	PauseQueue(ctx context.Context, in *PauseQueueRequest, opts ...grpc.CallOption) (*PauseQueueResponse, error)
-	// ResumeQueue lets claims through again and wakes waiters.
+	// ResumeQueue allows claims again and wakes waiting workers.
 	ResumeQueue(ctx context.Context, in *ResumeQueueRequest, opts ...grpc.CallOption) (*ResumeQueueResponse, error)
-	// GetQueueStats counts rows by state and tells the oldest ages.
+	// GetQueueStats returns message counts by state and the age of the oldest ready message.
 	GetQueueStats(ctx context.Context, in *GetQueueStatsRequest, opts ...grpc.CallOption) (*GetQueueStatsResponse, error)
-	// GetMessage reads one message.
+	// GetMessage returns a message without claiming it.
 	GetMessage(ctx context.Context, in *GetMessageRequest, opts ...grpc.CallOption) (*GetMessageResponse, error)
-	// ListMessages lists messages by state, newest first, without bodies unless asked.
+	// ListMessages returns a page of messages that match a filter, newest first.
 	ListMessages(ctx context.Context, in *ListMessagesRequest, opts ...grpc.CallOption) (*ListMessagesResponse, error)
-	// ExplainMessage says why a message is not claimable now.
+	// ExplainMessage reports whether a message is claimable and, if not, why.
 	ExplainMessage(ctx context.Context, in *ExplainMessageRequest, opts ...grpc.CallOption) (*ExplainMessageResponse, error)
-	// RevokeClaim takes a claim away; the old token is dead from then on.
+	// RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
 	RevokeClaim(ctx context.Context, in *RevokeClaimRequest, opts ...grpc.CallOption) (*RevokeClaimResponse, error)
-	// RedriveMessages returns dead messages to pending, by filter, in batches.
+	// RedriveMessages makes matching dead messages pending again. It commits in batches and is not
+	// atomic.
 	RedriveMessages(ctx context.Context, in *RedriveMessagesRequest, opts ...grpc.CallOption) (*RedriveMessagesResponse, error)
-	// PurgeMessages deletes finished or pending messages by filter, never a claimed one.
+	// PurgeMessages permanently deletes matching messages, except claimed ones. It commits in batches
+	// and is not atomic.
 	PurgeMessages(ctx context.Context, in *PurgeMessagesRequest, opts ...grpc.CallOption) (*PurgeMessagesResponse, error)
 }
 
@@ -238,39 +239,40 @@ func (c *adminServiceClient) PurgeMessages(ctx context.Context, in *PurgeMessage
 // All implementations must embed UnimplementedAdminServiceServer
 // for forward compatibility.
 //
-// AdminService is what operators call, mostly with grpcurl.
+// AdminService manages queues and lets operators inspect and repair messages.
 type AdminServiceServer interface {
-	// GetServerInfo tells version, storage backend, limits and the database clock. Any
-	// authenticated caller may call it.
+	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(context.Context, *GetServerInfoRequest) (*GetServerInfoResponse, error)
-	// GetTransactionSql returns the fenced statements of this database, so that a worker or
-	// producer that shares it can run them inside its own transaction.
+	// GetTransactionSql returns SQL with which an application that shares the database can enqueue
+	// and settle messages inside its own transactions.
 	GetTransactionSql(context.Context, *GetTransactionSqlRequest) (*GetTransactionSqlResponse, error)
-	// CreateQueue makes a queue.
+	// CreateQueue creates a queue. It fails with QUEUE_EXISTS if the name is taken.
 	CreateQueue(context.Context, *CreateQueueRequest) (*CreateQueueResponse, error)
-	// GetQueue reads a queue.
+	// GetQueue returns a queue's settings.
 	GetQueue(context.Context, *GetQueueRequest) (*GetQueueResponse, error)
-	// ListQueues lists queues.
+	// ListQueues returns a page of queues.
 	ListQueues(context.Context, *ListQueuesRequest) (*ListQueuesResponse, error)
-	// UpdateQueue changes settings.
+	// UpdateQueue changes the settings named in update_mask.
 	UpdateQueue(context.Context, *UpdateQueueRequest) (*UpdateQueueResponse, error)
-	// PauseQueue stops claims; renewals and settlements still work.
+	// PauseQueue stops new claims. Enqueues, renewals and settlements continue to work.
 	PauseQueue(context.Context, *PauseQueueRequest) (*PauseQueueResponse, error)
-	// ResumeQueue lets claims through again and wakes waiters.
+	// ResumeQueue allows claims again and wakes waiting workers.
 	ResumeQueue(context.Context, *ResumeQueueRequest) (*ResumeQueueResponse, error)
-	// GetQueueStats counts rows by state and tells the oldest ages.
+	// GetQueueStats returns message counts by state and the age of the oldest ready message.
 	GetQueueStats(context.Context, *GetQueueStatsRequest) (*GetQueueStatsResponse, error)
-	// GetMessage reads one message.
+	// GetMessage returns a message without claiming it.
 	GetMessage(context.Context, *GetMessageRequest) (*GetMessageResponse, error)
-	// ListMessages lists messages by state, newest first, without bodies unless asked.
+	// ListMessages returns a page of messages that match a filter, newest first.
 	ListMessages(context.Context, *ListMessagesRequest) (*ListMessagesResponse, error)
-	// ExplainMessage says why a message is not claimable now.
+	// ExplainMessage reports whether a message is claimable and, if not, why.
 	ExplainMessage(context.Context, *ExplainMessageRequest) (*ExplainMessageResponse, error)
-	// RevokeClaim takes a claim away; the old token is dead from then on.
+	// RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
 	RevokeClaim(context.Context, *RevokeClaimRequest) (*RevokeClaimResponse, error)
-	// RedriveMessages returns dead messages to pending, by filter, in batches.
+	// RedriveMessages makes matching dead messages pending again. It commits in batches and is not
+	// atomic.
 	RedriveMessages(context.Context, *RedriveMessagesRequest) (*RedriveMessagesResponse, error)
-	// PurgeMessages deletes finished or pending messages by filter, never a claimed one.
+	// PurgeMessages permanently deletes matching messages, except claimed ones. It commits in batches
+	// and is not atomic.
 	PurgeMessages(context.Context, *PurgeMessagesRequest) (*PurgeMessagesResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
 }

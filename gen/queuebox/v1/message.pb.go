@@ -22,19 +22,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// MessageState is the state of a message row.
+// MessageState is the stage of a message in its lifecycle.
 type MessageState int32
 
 const (
 	// Not set.
 	MessageState_MESSAGE_STATE_UNSPECIFIED MessageState = 0
-	// Waiting; claimable once available_time has passed.
+	// Waiting to be claimed, no earlier than available_time.
 	MessageState_MESSAGE_STATE_PENDING MessageState = 1
-	// Claimed; the lease may have run out.
+	// Claimed by a worker. If the lease has expired, another worker can claim it.
 	MessageState_MESSAGE_STATE_PROCESSING MessageState = 2
-	// Completed by the holder of the claim.
+	// Completed by a worker.
 	MessageState_MESSAGE_STATE_COMPLETED MessageState = 3
-	// Dead-lettered.
+	// Dead-lettered. The message is not delivered again unless it is redriven.
 	MessageState_MESSAGE_STATE_DEAD MessageState = 4
 	// Cancelled by a producer or an operator.
 	MessageState_MESSAGE_STATE_CANCELLED MessageState = 5
@@ -87,7 +87,7 @@ func (MessageState) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{0}
 }
 
-// DeadReason says why a message is dead.
+// DeadReason is the reason that a message was dead-lettered.
 type DeadReason int32
 
 const (
@@ -95,13 +95,14 @@ const (
 	DeadReason_DEAD_REASON_UNSPECIFIED DeadReason = 0
 	// The worker called DeadLetter.
 	DeadReason_DEAD_REASON_REJECTED DeadReason = 1
-	// The worker called Retry and no attempt was left.
+	// The worker called Retry on the last attempt.
 	DeadReason_DEAD_REASON_ATTEMPTS_EXHAUSTED DeadReason = 2
-	// The lease ran out on the last attempt: the worker crashed, hung or vanished.
+	// The lease expired on the last attempt, usually because the worker crashed or hung.
 	DeadReason_DEAD_REASON_LEASE_EXPIRED DeadReason = 3
 	// The message passed its expire_time before it was completed.
 	DeadReason_DEAD_REASON_EXPIRED DeadReason = 4
-	// A message enqueued in a transaction reused the idempotency key of another content.
+	// The message was enqueued in a client transaction, and its idempotency key already belonged to a
+	// message with different content.
 	DeadReason_DEAD_REASON_IDEMPOTENCY_KEY_REUSED DeadReason = 5
 )
 
@@ -152,56 +153,59 @@ func (DeadReason) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{1}
 }
 
-// ErrorReason lists every google.rpc.ErrorInfo.reason of the domain
-// "queuebox.dev". The reason string is the value name without its prefix.
+// ErrorReason lists the values of google.rpc.ErrorInfo.reason in the domain "queuebox.dev". The
+// reason string is the enum name without the ERROR_REASON_ prefix. Each description starts with the
+// gRPC status code.
 type ErrorReason int32
 
 const (
 	// Not set.
 	ErrorReason_ERROR_REASON_UNSPECIFIED ErrorReason = 0
-	// FAILED_PRECONDITION. The caller does not hold the claim: stop the work, roll
-	// back, never try again with another token. metadata.cause is one of
-	// LEASE_EXPIRED, SUPERSEDED, REVOKED, CANCELLED, NOT_CLAIMED.
+	// FAILED_PRECONDITION. The caller no longer holds the claim. Stop the work and roll it back; do
+	// not retry with another token. metadata.cause is LEASE_EXPIRED, SUPERSEDED, REVOKED, CANCELLED
+	// or NOT_CLAIMED.
 	ErrorReason_ERROR_REASON_CLAIM_LOST ErrorReason = 1
-	// FAILED_PRECONDITION. This token was settled already; metadata.outcome says how.
+	// FAILED_PRECONDITION. The claim is already settled. metadata.outcome holds the recorded outcome.
 	ErrorReason_ERROR_REASON_CLAIM_SETTLED ErrorReason = 2
-	// NOT_FOUND. No such message in this queue.
+	// NOT_FOUND. The message does not exist in this queue.
 	ErrorReason_ERROR_REASON_MESSAGE_NOT_FOUND ErrorReason = 3
-	// NOT_FOUND. No such queue.
+	// NOT_FOUND. The queue does not exist.
 	ErrorReason_ERROR_REASON_QUEUE_NOT_FOUND ErrorReason = 4
-	// ALREADY_EXISTS. The idempotency key names a message with other content.
+	// ALREADY_EXISTS. The idempotency key belongs to a message with different content.
 	ErrorReason_ERROR_REASON_IDEMPOTENCY_KEY_REUSED ErrorReason = 5
-	// INVALID_ARGUMENT. The payload is larger than the server can ever deliver.
+	// INVALID_ARGUMENT. The payload exceeds the server's max_payload_bytes.
 	ErrorReason_ERROR_REASON_PAYLOAD_TOO_LARGE ErrorReason = 6
-	// INVALID_ARGUMENT. lease_ms is outside the limits of the queue.
+	// INVALID_ARGUMENT. lease_ms is outside the queue's min_lease_ms and max_lease_ms.
 	ErrorReason_ERROR_REASON_LEASE_OUT_OF_RANGE ErrorReason = 7
-	// RESOURCE_EXHAUSTED. Too many waiting calls or open streams.
+	// RESOURCE_EXHAUSTED. The server has too many waiting calls or open streams. Retry later.
 	ErrorReason_ERROR_REASON_TOO_MANY_WAITERS ErrorReason = 8
-	// RESOURCE_EXHAUSTED. The queue holds as many messages as it may.
+	// RESOURCE_EXHAUSTED. The queue has reached max_messages. Retry later.
 	ErrorReason_ERROR_REASON_QUEUE_FULL ErrorReason = 9
-	// UNAVAILABLE. The database cannot be reached or refused the transaction.
+	// UNAVAILABLE. The database is unreachable or could not complete the transaction. The call may
+	// have taken effect; retry with the same idempotency_key, claim_id or claim_token.
 	ErrorReason_ERROR_REASON_STORAGE_UNAVAILABLE ErrorReason = 10
-	// UNAVAILABLE. The server is shutting down; connect again.
+	// UNAVAILABLE. The server is shutting down. Reconnect and retry.
 	ErrorReason_ERROR_REASON_DRAINING ErrorReason = 11
 	// FAILED_PRECONDITION. The claim_id was used by another worker.
 	ErrorReason_ERROR_REASON_CLAIM_ID_REUSED ErrorReason = 12
-	// INVALID_ARGUMENT. A field is wrong; BadRequest names it.
+	// INVALID_ARGUMENT. The request is invalid. The google.rpc.BadRequest detail names the fields.
 	ErrorReason_ERROR_REASON_INVALID_ARGUMENT ErrorReason = 13
-	// UNAUTHENTICATED. No credentials, or wrong ones.
+	// UNAUTHENTICATED. Credentials are missing or invalid.
 	ErrorReason_ERROR_REASON_UNAUTHENTICATED ErrorReason = 14
-	// PERMISSION_DENIED. Not allowed on this queue, whether or not it exists.
+	// PERMISSION_DENIED. The caller may not use this queue. This does not reveal whether the queue
+	// exists.
 	ErrorReason_ERROR_REASON_PERMISSION_DENIED ErrorReason = 15
-	// INTERNAL. metadata.error_id finds the cause in the log of the server.
+	// INTERNAL. An unexpected error occurred. Search the server log for metadata.error_id.
 	ErrorReason_ERROR_REASON_INTERNAL ErrorReason = 16
-	// UNIMPLEMENTED. This server does not have the call or the field yet.
+	// UNIMPLEMENTED. This server does not support the method or field.
 	ErrorReason_ERROR_REASON_UNIMPLEMENTED ErrorReason = 17
-	// ALREADY_EXISTS. The queue is there already.
+	// ALREADY_EXISTS. A queue with this name already exists.
 	ErrorReason_ERROR_REASON_QUEUE_EXISTS ErrorReason = 18
-	// ABORTED. The etag is not the present one: read again.
+	// ABORTED. The queue has changed since the etag was read. Read it again and retry.
 	ErrorReason_ERROR_REASON_ETAG_MISMATCH ErrorReason = 19
-	// FAILED_PRECONDITION. The state of the message does not allow the call.
+	// FAILED_PRECONDITION. The operation is not allowed in the message's current state.
 	ErrorReason_ERROR_REASON_MESSAGE_STATE ErrorReason = 20
-	// RESOURCE_EXHAUSTED. The server has as many queues as it may.
+	// RESOURCE_EXHAUSTED. The server has reached its limit on the number of queues.
 	ErrorReason_ERROR_REASON_QUEUE_LIMIT ErrorReason = 21
 )
 
@@ -284,50 +288,51 @@ func (ErrorReason) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{2}
 }
 
-// Message is one row of a queue.
+// Message is a stored message and its delivery state. Timestamps use the database clock.
 type Message struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Server-assigned identifier, opaque to clients.
 	MessageId string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
 	// Producer-chosen key, unique within the queue.
 	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
-	// Body. Left out of BASIC views.
+	// Message body. AdminService omits it unless include_payload is set.
 	Payload []byte `protobuf:"bytes,4,opt,name=payload,proto3" json:"payload,omitempty"`
-	// Media type of the body.
+	// Media type of the payload, such as "application/json". At most 255 bytes.
 	ContentType string `protobuf:"bytes,5,opt,name=content_type,json=contentType,proto3" json:"content_type,omitempty"`
-	// Headers, among them W3C traceparent.
+	// Key-value headers set by the producer.
 	Attributes map[string]string `protobuf:"bytes,6,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Messages of one ordering key are claimed one at a time, in order.
+	// Messages with the same ordering key are claimed one at a time, in enqueue order.
 	OrderingKey string `protobuf:"bytes,7,opt,name=ordering_key,json=orderingKey,proto3" json:"ordering_key,omitempty"`
-	// Larger runs sooner.
+	// Messages with a higher priority are claimed first. The default is 0.
 	Priority int32 `protobuf:"varint,8,opt,name=priority,proto3" json:"priority,omitempty"`
-	// State of the row.
+	// Current state.
 	State MessageState `protobuf:"varint,9,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
-	// Deliveries counted so far; 1 on the first. Counted when claimed, given back by Release.
+	// Number of attempts so far; 1 on the first delivery. A claim increments it, and Release undoes
+	// the increment.
 	Attempt int32 `protobuf:"varint,10,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// Claims allowed; 0 means no limit.
+	// Maximum number of attempts; 0 means unlimited.
 	MaxAttempts int32 `protobuf:"varint,11,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
-	// When the row was inserted, by the database clock.
+	// When the message was enqueued.
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// When the row is or was next claimable, by the database clock.
+	// When the message became or will become claimable.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
-	// When the row stops being worth running.
+	// When the message expires, if set. An expired message is dead-lettered instead of delivered.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
-	// Error text given by the last Retry or DeadLetter.
+	// Error text from the most recent Retry or DeadLetter.
 	LastError string `protobuf:"bytes,15,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
-	// Why the message is dead.
+	// Why the message was dead-lettered.
 	DeadReason DeadReason `protobuf:"varint,16,opt,name=dead_reason,json=deadReason,proto3,enum=queuebox.v1.DeadReason" json:"dead_reason,omitempty"`
 	// Worker that holds or last held the claim.
 	WorkerId string `protobuf:"bytes,17,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
-	// End of the present lease.
+	// When the current lease expires.
 	LeaseExpireTime *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=lease_expire_time,json=leaseExpireTime,proto3" json:"lease_expire_time,omitempty"`
-	// Size of the body in bytes, also where the body is left out.
+	// Payload size in bytes. Set even if the payload is omitted.
 	PayloadBytes int64 `protobuf:"varint,19,opt,name=payload_bytes,json=payloadBytes,proto3" json:"payload_bytes,omitempty"`
-	// Output given to Complete, kept for the retention time of the queue.
+	// Result passed to Complete.
 	Result []byte `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
-	// Code given by the last DeadLetter.
+	// Reason code from the most recent DeadLetter.
 	ReasonCode    string `protobuf:"bytes,21,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -510,17 +515,17 @@ func (x *Message) GetReasonCode() string {
 	return ""
 }
 
-// ItemError is the outcome of one failed item of a batch or stream. It says what
-// the unary call would have said in google.rpc.Status and google.rpc.ErrorInfo.
+// ItemError describes a failed item in a batch or stream. It carries the status and error details
+// that the equivalent unary call would return.
 type ItemError struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// google.rpc.Code.
+	// Status code, as a google.rpc.Code value.
 	Code int32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
 	// Machine-readable reason.
 	Reason ErrorReason `protobuf:"varint,2,opt,name=reason,proto3,enum=queuebox.v1.ErrorReason" json:"reason,omitempty"`
-	// Text for people.
+	// Human-readable description. Do not parse it.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	// The metadata of the ErrorInfo.
+	// Additional details, as in google.rpc.ErrorInfo.metadata.
 	Metadata      map[string]string `protobuf:"bytes,4,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

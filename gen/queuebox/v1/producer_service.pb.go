@@ -22,30 +22,34 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// EnqueueRequest inserts a message.
+// EnqueueRequest describes a message to enqueue.
 type EnqueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue.
+	// Name of the destination queue. Required; at most 255 bytes.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Body.
+	// Message body, up to the max_payload_bytes reported by GetServerInfo.
 	Payload []byte `protobuf:"bytes,2,opt,name=payload,proto3" json:"payload,omitempty"`
-	// Media type of the body.
+	// Media type of the payload, such as "application/json". At most 255 bytes.
 	ContentType string `protobuf:"bytes,3,opt,name=content_type,json=contentType,proto3" json:"content_type,omitempty"`
-	// Headers.
+	// Key-value headers delivered with the message. At most 64 entries and 64 KiB in total.
 	Attributes map[string]string `protobuf:"bytes,4,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Unique within the queue for as long as the row is kept.
+	// Optional deduplication key, at most 255 bytes. While the queue retains a message with this key,
+	// enqueuing the same content returns that message, and different content fails with
+	// IDEMPOTENCY_KEY_REUSED.
 	IdempotencyKey string `protobuf:"bytes,5,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
-	// One message of a key is claimed at a time, in order.
+	// Optional, at most 255 bytes. Messages with the same ordering key are claimed one at a time, in
+	// enqueue order.
 	OrderingKey string `protobuf:"bytes,6,opt,name=ordering_key,json=orderingKey,proto3" json:"ordering_key,omitempty"`
-	// Larger runs sooner.
+	// Messages with a higher priority are claimed first. The default is 0.
 	Priority int32 `protobuf:"varint,7,opt,name=priority,proto3" json:"priority,omitempty"`
-	// Delay in milliseconds by the database clock.
+	// Delay before the message becomes claimable, in milliseconds.
 	DelayMs int64 `protobuf:"varint,8,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
-	// Absolute time instead of a delay. Both set: INVALID_ARGUMENT.
+	// When the message becomes claimable; a past time means now. Cannot be combined with delay_ms.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
-	// Claims allowed; 0 takes the setting of the queue.
+	// Maximum number of attempts; 0 uses the queue's setting.
 	MaxAttempts int32 `protobuf:"varint,10,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
-	// When the message stops being worth running.
+	// Optional time after which the message is dead-lettered instead of delivered. It does not
+	// interrupt an active lease.
 	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -158,16 +162,16 @@ func (x *EnqueueRequest) GetExpireTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// EnqueueResponse names the message.
+// EnqueueResponse identifies the stored message.
 type EnqueueResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The new message, or the one that holds the idempotency key.
+	// ID of the new message or, for a duplicate, of the existing one.
 	MessageId string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// True where the idempotency key was there already.
+	// True if the idempotency key matched an existing message and nothing was inserted.
 	Duplicate bool `protobuf:"varint,2,opt,name=duplicate,proto3" json:"duplicate,omitempty"`
-	// State of that message.
+	// Current state of the message.
 	State MessageState `protobuf:"varint,3,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -231,10 +235,10 @@ func (x *EnqueueResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// BatchEnqueueRequest inserts messages in one transaction.
+// BatchEnqueueRequest lists messages to enqueue in one transaction.
 type BatchEnqueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 1000.
+	// The batch, with at most 1000 entries.
 	Requests      []*EnqueueRequest `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -277,12 +281,12 @@ func (x *BatchEnqueueRequest) GetRequests() []*EnqueueRequest {
 	return nil
 }
 
-// BatchEnqueueResponse answers in the order of the requests.
+// BatchEnqueueResponse identifies the stored messages.
 type BatchEnqueueResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// responses[i] answers requests[i].
+	// One response per request, in the same order.
 	Responses []*EnqueueResponse `protobuf:"bytes,1,rep,name=responses,proto3" json:"responses,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -332,12 +336,12 @@ func (x *BatchEnqueueResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// CancelRequest cancels by identifier or by idempotency key.
+// CancelRequest identifies the message to cancel.
 type CancelRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Which message.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Target:
 	//
@@ -415,12 +419,12 @@ type isCancelRequest_Target interface {
 }
 
 type CancelRequest_MessageId struct {
-	// Its identifier.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3,oneof"`
 }
 
 type CancelRequest_IdempotencyKey struct {
-	// Its idempotency key.
+	// Idempotency key of the message.
 	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3,oneof"`
 }
 
@@ -428,12 +432,13 @@ func (*CancelRequest_MessageId) isCancelRequest_Target() {}
 
 func (*CancelRequest_IdempotencyKey) isCancelRequest_Target() {}
 
-// CancelResponse tells the state after the call.
+// CancelResponse reports the message's resulting state.
 type CancelResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// CANCELLED, or PROCESSING where a worker holds it and was asked to stop.
+	// CANCELLED, or PROCESSING if a worker holds the message and has been asked to stop.
+	// A message that had already finished keeps its state.
 	State MessageState `protobuf:"varint,1,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -28,13 +28,14 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ProducerService is what a producer calls.
+// ProducerService enqueues and cancels messages.
 type ProducerServiceClient interface {
-	// Enqueue inserts one message. Safe to repeat with an idempotency_key.
+	// Enqueue stores one message. It is safe to retry if idempotency_key is set.
 	Enqueue(ctx context.Context, in *EnqueueRequest, opts ...grpc.CallOption) (*EnqueueResponse, error)
-	// BatchEnqueue inserts many messages, all or none.
+	// BatchEnqueue stores up to 1000 messages atomically: either all are enqueued or none.
 	BatchEnqueue(ctx context.Context, in *BatchEnqueueRequest, opts ...grpc.CallOption) (*BatchEnqueueResponse, error)
-	// Cancel stops a message that is not finished; a running worker is told at its next renewal.
+	// Cancel cancels a pending message. If a worker holds the message, Cancel asks it to stop,
+	// through its stream or next renewal; the worker may still complete the message.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 }
 
@@ -80,13 +81,14 @@ func (c *producerServiceClient) Cancel(ctx context.Context, in *CancelRequest, o
 // All implementations must embed UnimplementedProducerServiceServer
 // for forward compatibility.
 //
-// ProducerService is what a producer calls.
+// ProducerService enqueues and cancels messages.
 type ProducerServiceServer interface {
-	// Enqueue inserts one message. Safe to repeat with an idempotency_key.
+	// Enqueue stores one message. It is safe to retry if idempotency_key is set.
 	Enqueue(context.Context, *EnqueueRequest) (*EnqueueResponse, error)
-	// BatchEnqueue inserts many messages, all or none.
+	// BatchEnqueue stores up to 1000 messages atomically: either all are enqueued or none.
 	BatchEnqueue(context.Context, *BatchEnqueueRequest) (*BatchEnqueueResponse, error)
-	// Cancel stops a message that is not finished; a running worker is told at its next renewal.
+	// Cancel cancels a pending message. If a worker holds the message, Cancel asks it to stop,
+	// through its stream or next renewal; the worker may still complete the message.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	mustEmbedUnimplementedProducerServiceServer()
 }

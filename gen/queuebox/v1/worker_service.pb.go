@@ -22,27 +22,27 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// EmptyReason says why a claim returned nothing.
+// EmptyReason explains why a Claim returned no messages.
 type EmptyReason int32
 
 const (
-	// Not set, or not empty.
+	// Not set, as when the response contains messages.
 	EmptyReason_EMPTY_REASON_UNSPECIFIED EmptyReason = 0
-	// Nothing is ready.
+	// No message is ready.
 	EmptyReason_EMPTY_REASON_NONE_READY EmptyReason = 1
 	// The queue is paused.
 	EmptyReason_EMPTY_REASON_PAUSED EmptyReason = 2
-	// The concurrency limit of the queue is reached.
+	// The queue has reached max_in_flight.
 	EmptyReason_EMPTY_REASON_CONCURRENCY_LIMIT EmptyReason = 3
-	// The rate limit of the queue is reached.
+	// The queue has reached max_claims_per_second.
 	EmptyReason_EMPTY_REASON_RATE_LIMIT EmptyReason = 4
-	// All that is ready waits behind its ordering key.
+	// All otherwise ready messages are waiting for an earlier message with the same ordering key.
 	EmptyReason_EMPTY_REASON_ORDERING_BLOCKED EmptyReason = 5
-	// The server is draining; connect again at once.
+	// The server is shutting down. Reconnect and claim again.
 	EmptyReason_EMPTY_REASON_DRAINING EmptyReason = 6
-	// There is no such queue yet.
+	// The queue does not exist yet.
 	EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN EmptyReason = 7
-	// The caller's deadline was too near to claim anything safely.
+	// Less than 250 ms remained before the call's deadline, so no claim was attempted.
 	EmptyReason_EMPTY_REASON_DEADLINE_TOO_SHORT EmptyReason = 8
 )
 
@@ -99,21 +99,21 @@ func (EmptyReason) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_worker_service_proto_rawDescGZIP(), []int{0}
 }
 
-// SettleOutcome is what became of a message.
+// SettleOutcome is the effect of a settlement on its message.
 type SettleOutcome int32
 
 const (
 	// Not set.
 	SettleOutcome_SETTLE_OUTCOME_UNSPECIFIED SettleOutcome = 0
-	// Completed.
+	// The message was completed.
 	SettleOutcome_SETTLE_OUTCOME_COMPLETED SettleOutcome = 1
-	// Back to pending with a delay.
+	// The message is pending again, for another attempt.
 	SettleOutcome_SETTLE_OUTCOME_RETRIED SettleOutcome = 2
-	// Dead-lettered.
+	// Dead-lettered. The message is not delivered again unless it is redriven.
 	SettleOutcome_SETTLE_OUTCOME_DEAD SettleOutcome = 3
-	// Given back, attempt refunded.
+	// The message is pending again, and the attempt was not counted.
 	SettleOutcome_SETTLE_OUTCOME_RELEASED SettleOutcome = 4
-	// A cancel was asked for, so Retry, Release or the end of the lease cancelled it.
+	// The message was cancelled instead of requeued, because cancellation had been requested.
 	SettleOutcome_SETTLE_OUTCOME_CANCELLED SettleOutcome = 5
 )
 
@@ -164,23 +164,25 @@ func (SettleOutcome) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_worker_service_proto_rawDescGZIP(), []int{1}
 }
 
-// ClaimRequest asks for leases.
+// ClaimRequest specifies which messages to lease and for how long.
 type ClaimRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue to claim from.
+	// Name of the queue to claim from.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Lease in milliseconds. 0 takes the default of the queue.
+	// Lease duration in milliseconds, within the queue's limits; 0 uses the queue's default.
 	LeaseMs int64 `protobuf:"varint,2,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// Most messages to return. 0 means 1.
+	// Maximum number of messages to return, up to 1000; 0 means 1.
 	MaxMessages int32 `protobuf:"varint,3,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
-	// Longest wait for the first message; 0 answers at once. Cut to the caller's deadline
-	// and to max_wait_ms of the server.
+	// How long to wait for the first message, in milliseconds; 0 does not wait. Capped by the call's
+	// deadline and the server's max_wait_ms.
 	WaitMs int64 `protobuf:"varint,4,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
-	// Name of the worker, for operators and for claim_id.
+	// Worker name, shown to operators. Required if claim_id is set.
 	WorkerId string `protobuf:"bytes,5,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
-	// UUID chosen by the client for this claim and kept over its retries.
+	// Optional client-generated UUID. Use a new one for each claim and keep it for retries: a retry
+	// returns the leases still held from the original call, without extending them.
 	ClaimId string `protobuf:"bytes,6,opt,name=claim_id,json=claimId,proto3" json:"claim_id,omitempty"`
-	// Most payload bytes to return; one message is always allowed. 0 takes the server limit.
+	// Maximum total payload size in bytes; 0 uses the server's limit. The first message is returned
+	// even if it is larger.
 	MaxBytes      int64 `protobuf:"varint,7,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -265,16 +267,17 @@ func (x *ClaimRequest) GetMaxBytes() int64 {
 	return 0
 }
 
-// ClaimedMessage is a message with the lease on it.
+// ClaimedMessage is a message together with its lease.
 type ClaimedMessage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The message.
+	// Content and current state of the message.
 	Message *Message `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
-	// Names the owner; needed for every later call about this message.
+	// Secret that proves ownership of the claim. Pass it to every renewal and settlement.
 	ClaimToken string `protobuf:"bytes,2,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// End of the lease by the database clock.
+	// When the lease expires, by the database clock.
 	LeaseExpireTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=lease_expire_time,json=leaseExpireTime,proto3" json:"lease_expire_time,omitempty"`
-	// Milliseconds left when the answer was built; count these down on a monotonic clock.
+	// Milliseconds left on the lease when the response was built. Count this down on a monotonic
+	// clock instead of comparing lease_expire_time with local time.
 	LeaseRemainingMs int64 `protobuf:"varint,4,opt,name=lease_remaining_ms,json=leaseRemainingMs,proto3" json:"lease_remaining_ms,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -338,16 +341,17 @@ func (x *ClaimedMessage) GetLeaseRemainingMs() int64 {
 	return 0
 }
 
-// ClaimResponse carries the leases.
+// ClaimResponse contains the leased messages.
 type ClaimResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The claimed messages, in claim order.
+	// Claimed messages, ordered by priority (highest first), then available_time, then enqueue order.
 	Messages []*ClaimedMessage `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
-	// Why the list is empty.
+	// Set if messages is empty.
 	EmptyReason EmptyReason `protobuf:"varint,2,opt,name=empty_reason,json=emptyReason,proto3,enum=queuebox.v1.EmptyReason" json:"empty_reason,omitempty"`
-	// True where claim_id named a claim made before.
+	// True if claim_id matched an earlier claim. messages then lists the leases it still holds, if
+	// any.
 	Replayed bool `protobuf:"varint,3,opt,name=replayed,proto3" json:"replayed,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -411,16 +415,16 @@ func (x *ClaimResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// RenewRequest renews one lease.
+// RenewRequest identifies a lease to renew.
 type RenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Token of the claim.
+	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// New lease in milliseconds from now. 0 repeats the last one.
+	// New lease duration in milliseconds, measured from now; 0 reuses the previous duration.
 	LeaseMs       int64 `protobuf:"varint,4,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -484,16 +488,16 @@ func (x *RenewRequest) GetLeaseMs() int64 {
 	return 0
 }
 
-// RenewResponse tells the new end of the lease.
+// RenewResponse describes the renewed lease.
 type RenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// End of the lease by the database clock.
+	// When the lease expires, by the database clock.
 	LeaseExpireTime *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=lease_expire_time,json=leaseExpireTime,proto3" json:"lease_expire_time,omitempty"`
-	// Milliseconds left when the answer was built.
+	// Milliseconds left on the lease when the response was built.
 	LeaseRemainingMs int64 `protobuf:"varint,2,opt,name=lease_remaining_ms,json=leaseRemainingMs,proto3" json:"lease_remaining_ms,omitempty"`
-	// An operator or producer asked for this work to stop; the lease still holds.
+	// True if cancellation was requested. The lease is still valid; stop the work and settle.
 	CancelRequested bool `protobuf:"varint,3,opt,name=cancel_requested,json=cancelRequested,proto3" json:"cancel_requested,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -557,14 +561,14 @@ func (x *RenewResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// RenewItem is one lease of a batch or stream.
+// RenewItem is one renewal in a batch or stream.
 type RenewItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Token of the claim.
+	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,2,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// New lease in milliseconds from now. 0 repeats the last one.
+	// New lease duration in milliseconds, measured from now; 0 reuses the previous duration.
 	LeaseMs       int64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -621,14 +625,14 @@ func (x *RenewItem) GetLeaseMs() int64 {
 	return 0
 }
 
-// RenewResult answers one RenewItem.
+// RenewResult is the result of one RenewItem.
 type RenewResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Token of the claim.
+	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,2,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// What happened.
+	// Exactly one field is set.
 	//
 	// Types that are valid to be assigned to Outcome:
 	//
@@ -713,12 +717,12 @@ type isRenewResult_Outcome interface {
 }
 
 type RenewResult_Renewed struct {
-	// Renewed.
+	// The renewed lease.
 	Renewed *RenewResponse `protobuf:"bytes,3,opt,name=renewed,proto3,oneof"`
 }
 
 type RenewResult_Error struct {
-	// Not renewed.
+	// Why the renewal failed.
 	Error *ItemError `protobuf:"bytes,4,opt,name=error,proto3,oneof"`
 }
 
@@ -726,12 +730,12 @@ func (*RenewResult_Renewed) isRenewResult_Outcome() {}
 
 func (*RenewResult_Error) isRenewResult_Outcome() {}
 
-// BatchRenewRequest renews many leases of one queue.
+// BatchRenewRequest lists leases to renew in one queue.
 type BatchRenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the messages.
+	// Name of the queue that contains the messages.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// At most 1000.
+	// The batch, with at most 1000 entries.
 	Items         []*RenewItem `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -781,12 +785,12 @@ func (x *BatchRenewRequest) GetItems() []*RenewItem {
 	return nil
 }
 
-// BatchRenewResponse answers in the order of the items.
+// BatchRenewResponse contains the result of each renewal.
 type BatchRenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// results[i] answers items[i].
+	// One result per item, in the same order.
 	Results []*RenewResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -836,18 +840,19 @@ func (x *BatchRenewResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// CompleteRequest finishes a message.
+// CompleteRequest identifies a claim to complete.
 type CompleteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Token of the claim.
+	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// Output to keep for the retention time of the queue.
+	// Optional output, stored with the completed message. The payload size limit applies.
 	Result []byte `protobuf:"bytes,4,opt,name=result,proto3" json:"result,omitempty"`
-	// Messages to enqueue in the transaction that completes this one.
+	// Messages to enqueue atomically with the completion. At most 1000 per call, counted across all
+	// items of a batch.
 	FollowUps     []*EnqueueRequest `protobuf:"bytes,5,rep,name=follow_ups,json=followUps,proto3" json:"follow_ups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -918,16 +923,16 @@ func (x *CompleteRequest) GetFollowUps() []*EnqueueRequest {
 	return nil
 }
 
-// CompleteResponse confirms.
+// CompleteResponse confirms a completion.
 type CompleteResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// True where this token had completed the message before (a repeated call).
+	// True if an earlier call with this token already completed the message.
 	AlreadySettled bool `protobuf:"varint,1,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
 	// When the message was completed, by the database clock.
 	CompleteTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=complete_time,json=completeTime,proto3" json:"complete_time,omitempty"`
-	// Identifiers of the follow-ups, in order.
+	// IDs of the follow-up messages, in request order.
 	FollowUpMessageIds []string `protobuf:"bytes,3,rep,name=follow_up_message_ids,json=followUpMessageIds,proto3" json:"follow_up_message_ids,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -991,18 +996,19 @@ func (x *CompleteResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// RetryRequest returns a message for another attempt.
+// RetryRequest reports a failed attempt.
 type RetryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Token of the claim.
+	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// Delay in milliseconds. Unset takes the retry policy of the queue; 0 is at once.
+	// Delay before the next attempt, in milliseconds; 0 retries immediately. If unset, the queue's
+	// retry policy applies.
 	DelayMs *int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3,oneof" json:"delay_ms,omitempty"`
-	// Error text to keep.
+	// Error text, stored as last_error. Truncated to 2000 bytes.
 	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1073,16 +1079,16 @@ func (x *RetryRequest) GetError() string {
 	return ""
 }
 
-// RetryResponse tells what became of it.
+// RetryResponse reports whether and when the message will be retried.
 type RetryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// RETRIED; DEAD where no attempt was left; CANCELLED where a cancel was asked for.
+	// RETRIED, DEAD if no attempts remain, or CANCELLED if cancellation was requested.
 	Outcome SettleOutcome `protobuf:"varint,1,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
-	// When the message is next claimable.
+	// When the message becomes claimable again.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
-	// True where this token had retried the message before (a repeated call).
+	// True if an earlier Retry with this token already took effect.
 	AlreadySettled bool `protobuf:"varint,3,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1146,18 +1152,18 @@ func (x *RetryResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// DeadLetterRequest sets a message aside.
+// DeadLetterRequest reports a permanent failure.
 type DeadLetterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Token of the claim.
+	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// Short code for filters and metrics.
+	// Short application-defined code that operators can filter by, such as "invalid_address".
 	ReasonCode string `protobuf:"bytes,4,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
-	// Error text to keep.
+	// Error text, stored as last_error. Truncated to 2000 bytes.
 	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1228,12 +1234,12 @@ func (x *DeadLetterRequest) GetError() string {
 	return ""
 }
 
-// DeadLetterResponse confirms.
+// DeadLetterResponse confirms that the message was dead-lettered.
 type DeadLetterResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// True where this token had dead-lettered the message before (a repeated call).
+	// True if an earlier call with this token already dead-lettered the message.
 	AlreadySettled bool `protobuf:"varint,1,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1283,16 +1289,16 @@ func (x *DeadLetterResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// ReleaseRequest gives a claim back.
+// ReleaseRequest identifies a claim to release.
 type ReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue of the message.
+	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Token of the claim.
+	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// Delay in milliseconds before it can be claimed again; 0 is now.
+	// Delay before the message becomes claimable again, in milliseconds.
 	DelayMs       int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1356,16 +1362,16 @@ func (x *ReleaseRequest) GetDelayMs() int64 {
 	return 0
 }
 
-// ReleaseResponse confirms.
+// ReleaseResponse confirms a release.
 type ReleaseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// True where this token had released the message before (a repeated call).
+	// True if an earlier call with this token already released the message.
 	AlreadySettled bool `protobuf:"varint,1,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
-	// RELEASED; CANCELLED where a cancel was asked for.
+	// RELEASED, or CANCELLED if cancellation was requested.
 	Outcome SettleOutcome `protobuf:"varint,2,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
-	// When the message is next claimable.
+	// When the message becomes claimable again.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1429,10 +1435,10 @@ func (x *ReleaseResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// SettleItem is one settlement of a batch or stream.
+// SettleItem is one settlement in a batch or stream.
 type SettleItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What to do.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Action:
 	//
@@ -1523,22 +1529,22 @@ type isSettleItem_Action interface {
 }
 
 type SettleItem_Complete struct {
-	// Complete it.
+	// Complete the message.
 	Complete *CompleteRequest `protobuf:"bytes,1,opt,name=complete,proto3,oneof"`
 }
 
 type SettleItem_Retry struct {
-	// Retry it.
+	// Schedule another attempt.
 	Retry *RetryRequest `protobuf:"bytes,2,opt,name=retry,proto3,oneof"`
 }
 
 type SettleItem_DeadLetter struct {
-	// Dead-letter it.
+	// Dead-letter the message.
 	DeadLetter *DeadLetterRequest `protobuf:"bytes,3,opt,name=dead_letter,json=deadLetter,proto3,oneof"`
 }
 
 type SettleItem_Release struct {
-	// Give it back.
+	// Requeue the message without counting the attempt.
 	Release *ReleaseRequest `protobuf:"bytes,4,opt,name=release,proto3,oneof"`
 }
 
@@ -1550,24 +1556,24 @@ func (*SettleItem_DeadLetter) isSettleItem_Action() {}
 
 func (*SettleItem_Release) isSettleItem_Action() {}
 
-// SettleResult answers one SettleItem.
+// SettleResult is the result of one SettleItem.
 type SettleResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Token of the claim.
+	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,2,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// What became of it; set where error is not.
+	// Effect on the message. Set if the settlement succeeded.
 	Outcome SettleOutcome `protobuf:"varint,3,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
-	// True for a repeated call.
+	// True if an earlier call already applied this settlement.
 	AlreadySettled bool `protobuf:"varint,4,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
-	// Set where it failed.
+	// Set if the settlement failed.
 	Error *ItemError `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
-	// When the message is next claimable; set for RETRIED and RELEASED.
+	// When the message becomes claimable again. Set for RETRIED and RELEASED.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
 	// When the message was completed; set for COMPLETED.
 	CompleteTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=complete_time,json=completeTime,proto3" json:"complete_time,omitempty"`
-	// Identifiers of the follow-ups of a completion, in order.
+	// IDs of a completion's follow-up messages, in request order.
 	FollowUpMessageIds []string `protobuf:"bytes,8,rep,name=follow_up_message_ids,json=followUpMessageIds,proto3" json:"follow_up_message_ids,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -1659,10 +1665,10 @@ func (x *SettleResult) GetFollowUpMessageIds() []string {
 	return nil
 }
 
-// BatchSettleRequest settles many messages.
+// BatchSettleRequest lists claims to settle.
 type BatchSettleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 1000.
+	// The batch, with at most 1000 entries.
 	Items         []*SettleItem `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1705,12 +1711,12 @@ func (x *BatchSettleRequest) GetItems() []*SettleItem {
 	return nil
 }
 
-// BatchSettleResponse answers in the order of the items.
+// BatchSettleResponse contains the result of each settlement.
 type BatchSettleResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// results[i] answers items[i].
+	// One result per item, in the same order.
 	Results []*SettleResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1760,17 +1766,17 @@ func (x *BatchSettleResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// HeartbeatRequest renews leases; without renewals it is a ping.
+// HeartbeatRequest renews leases. A request without renewals is a ping.
 type HeartbeatRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Chosen by the client, at least 1; the answer repeats it. Let it rise, so that each answer is
-	// known by it: the server does not compare it with others.
+	// Client-chosen number, at least 1, that the response echoes. Increment it for each request; the
+	// server does not check order or uniqueness.
 	Sequence int64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// Queue of the messages. Each request names one queue.
+	// Queue that the renewals belong to. It may differ between requests.
 	Queue string `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Name of the worker.
+	// Name that identifies the worker.
 	WorkerId string `protobuf:"bytes,3,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
-	// Leases to renew.
+	// Leases to renew, at most 1000.
 	Renewals      []*RenewItem `protobuf:"bytes,4,rep,name=renewals,proto3" json:"renewals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1834,18 +1840,18 @@ func (x *HeartbeatRequest) GetRenewals() []*RenewItem {
 	return nil
 }
 
-// HeartbeatResponse answers one request, or brings a signal (sequence 0).
+// HeartbeatResponse is either the response to a request or a signal initiated by the server.
 type HeartbeatResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The sequence of the request it answers; 0 for a signal from the server.
+	// Sequence number of the request, or 0 for a signal.
 	Sequence int64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// results[i] answers renewals[i].
+	// One result per renewal, in the same order.
 	Results []*RenewResult `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`
-	// Claims that the worker should stop now.
+	// Claims renewed on this stream that the worker should stop processing.
 	Revocations []*Revocation `protobuf:"bytes,3,rep,name=revocations,proto3" json:"revocations,omitempty"`
-	// The server is draining: open a stream on another connection.
+	// True if the server is about to close the stream. Open a new one on another connection.
 	Draining bool `protobuf:"varint,4,opt,name=draining,proto3" json:"draining,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1916,14 +1922,15 @@ func (x *HeartbeatResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// Revocation tells a worker to stop.
+// Revocation asks a worker to stop processing a message.
 type Revocation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The message.
+	// ID of the message.
 	MessageId string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Token of the claim.
+	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,2,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// True where the claim is gone already; false where a stop is only asked for.
+	// True if the claim is lost and must not be settled. False if cancellation was requested and the
+	// lease is still valid.
 	ClaimLost     bool `protobuf:"varint,3,opt,name=claim_lost,json=claimLost,proto3" json:"claim_lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1980,28 +1987,26 @@ func (x *Revocation) GetClaimLost() bool {
 	return false
 }
 
-// WorkRequest is one frame that a worker sends on a work stream. Every field may stand
-// beside the others; start stands in the first frame and only there. A frame that breaks a
-// rule written here ends the stream with INVALID_ARGUMENT, and nothing of it is done.
+// WorkRequest is a frame sent by the worker. Its fields may be combined. An invalid frame has no
+// effect and ends the stream with INVALID_ARGUMENT.
 type WorkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// First frame of the stream, and only there.
+	// Required in the first frame and not allowed in later ones.
 	Start *WorkStart `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
-	// Deliveries wanted on top of those asked for before. The server never claims
-	// beyond the credit in hand, which is what was given less what was delivered; a settlement
-	// gives none back. At most 100000 in hand.
+	// Number of additional messages that the server may deliver. Each delivery uses one credit;
+	// settling does not restore it. Unused credit must not exceed 100000.
 	Credit int32 `protobuf:"varint,2,opt,name=credit,proto3" json:"credit,omitempty"`
-	// Settlements; each gets one SettleResult. At most 1000. An item that names no queue means
-	// that of the stream.
+	// Claims to settle, at most 1000. An empty queue name means the stream's queue.
 	Settlements []*SettleItem `protobuf:"bytes,3,rep,name=settlements,proto3" json:"settlements,omitempty"`
-	// Leases of the queue of the stream to renew; each gets one RenewResult. At most 1000. They
-	// are done before the settlements of the same frame.
+	// Leases to renew in the stream's queue, at most 1000. They are applied before this frame's
+	// settlements.
 	Renewals []*RenewItem `protobuf:"bytes,4,rep,name=renewals,proto3" json:"renewals,omitempty"`
-	// Chosen by the client, not below 0; the answer to this frame repeats it. A frame with 0 gets no
-	// answer and may carry only start and credit. Every other frame gets exactly one, an empty
-	// frame too (a ping). The server works on up to four frames of a stream at a time, so that
-	// answers may come in another order. Let it rise, so that each answer is known by it: the
-	// server does not compare it with others.
+	// Client-chosen, non-negative number that the response echoes. A frame with sequence 0 gets no
+	// response and may contain only start and credit. Any other frame gets exactly one, so an empty
+	// frame is a ping.
+	//
+	// The server processes up to four frames concurrently, so responses may arrive out of order.
+	// Increment the number for each frame; the server does not check order or uniqueness.
 	Sequence      int64 `protobuf:"varint,5,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2072,26 +2077,26 @@ func (x *WorkRequest) GetSequence() int64 {
 	return 0
 }
 
-// WorkStart opens a work stream.
+// WorkStart configures a Work stream.
 type WorkStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queue to work. One that does not exist yet, or is paused, delivers when it can.
+	// Name of the queue to claim from. If it is paused or does not exist yet, the stream waits.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Name of the worker.
+	// Name that identifies the worker.
 	WorkerId string `protobuf:"bytes,2,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
-	// Lease in milliseconds. 0 takes the default of the queue.
+	// Lease duration in milliseconds, within the queue's limits; 0 uses the queue's default.
 	LeaseMs int64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// Most payload bytes that are delivered on this stream and neither settled (by any call on
-	// this server) nor past their lease; one message is always allowed where there are none. 0
-	// sets no limit but the credit and what fits in a frame.
+	// Limit on the total payload bytes of outstanding deliveries; 0 means unlimited. A delivery is
+	// outstanding until its lease expires or it is settled through this server. If nothing is
+	// outstanding, one message is delivered regardless of its size.
 	MaxOutstandingBytes int64 `protobuf:"varint,4,opt,name=max_outstanding_bytes,json=maxOutstandingBytes,proto3" json:"max_outstanding_bytes,omitempty"`
-	// End the leases that this stream still holds when the client ends it or its connection
-	// breaks, instead of letting them run out. The attempts stay counted. A stream holds what
-	// was delivered or renewed on it until it is settled, lost, or renewed by another call.
-	// Where the server ends the stream, or has said draining before, the leases are left alone:
-	// the worker goes on elsewhere. Where the server dies the leases run out. A stream that sets
-	// this or max_outstanding_bytes has at most 100000 messages unsettled, and 16384 where the
-	// server watches about 262000 claims in all.
+	// If true, the stream's leases expire as soon as the client closes it or the connection breaks.
+	// The attempts still count. This covers claims delivered or renewed on the stream, unless another
+	// call has renewed them since. Leases are unaffected if the server ends the stream, has sent
+	// draining, or crashes.
+	//
+	// Setting this or max_outstanding_bytes limits the stream to 100000 unsettled messages, or to
+	// 16384 while the server's streams hold 262144 claims or more in total.
 	ReleaseOnClose bool `protobuf:"varint,5,opt,name=release_on_close,json=releaseOnClose,proto3" json:"release_on_close,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2162,27 +2167,25 @@ func (x *WorkStart) GetReleaseOnClose() bool {
 	return false
 }
 
-// WorkResponse is one frame that the server sends on a work stream: deliveries, an answer, or
-// a signal.
+// WorkResponse is a frame sent by the server: deliveries, the response to a frame, or a signal.
 type WorkResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The sequence of the frame it answers; 0 for deliveries and signals.
+	// Sequence number of the request frame, or 0 for deliveries and signals.
 	Sequence int64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// Messages leased to this worker, each taken from the credit.
+	// Newly leased messages. Each uses one credit.
 	Deliveries []*ClaimedMessage `protobuf:"bytes,2,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
-	// settle_results[i] answers settlements[i] of the frame.
+	// One result per settlement in the request frame, in the same order.
 	SettleResults []*SettleResult `protobuf:"bytes,3,rep,name=settle_results,json=settleResults,proto3" json:"settle_results,omitempty"`
-	// renew_results[i] answers renewals[i] of the frame.
+	// One result per renewal in the request frame, in the same order.
 	RenewResults []*RenewResult `protobuf:"bytes,4,rep,name=renew_results,json=renewResults,proto3" json:"renew_results,omitempty"`
-	// Claims that the worker should stop now. Only those that this stream was delivered, or
-	// renewed.
+	// Claims delivered or renewed on this stream that the worker should stop processing.
 	Revocations []*Revocation `protobuf:"bytes,5,rep,name=revocations,proto3" json:"revocations,omitempty"`
-	// The server is draining, or the connection is old: open a stream on another connection, after a
-	// pause that grows while each stream says so at once.
-	// Nothing more is delivered. Settlements and renewals are still answered until the client
-	// half-closes, or for two seconds; then the stream ends OK.
+	// True if the server is shutting down or the connection is near its maximum age. Deliveries stop.
+	// Settlements and renewals are accepted for two more seconds or until the client half-closes;
+	// then the stream ends with OK. Open a new stream on another connection, and back off if that one
+	// also drains immediately.
 	Draining bool `protobuf:"varint,6,opt,name=draining,proto3" json:"draining,omitempty"`
-	// Database clock.
+	// Database time associated with this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -35,31 +35,36 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// WorkerService is what a pull worker calls.
+// WorkerService claims messages, renews their leases and settles them.
+//
+// To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
+// same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
+// CLAIM_LOST and change nothing.
 type WorkerServiceClient interface {
-	// Claim leases up to max_messages messages, waiting up to wait_ms for the first.
-	// With claim_id a repeated call returns the same leases.
+	// Claim leases up to max_messages messages, waiting up to wait_ms for the first. It is safe to
+	// retry if claim_id is set. A paused or unknown queue gives an empty response, not an error.
 	Claim(ctx context.Context, in *ClaimRequest, opts ...grpc.CallOption) (*ClaimResponse, error)
-	// Renew sets the lease to the database clock plus lease_ms.
+	// Renew resets a lease to expire lease_ms from now. This can shorten the lease.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
-	// BatchRenew renews many leases in one statement. Not atomic: one answer an item.
+	// BatchRenew renews up to 1000 leases. Each item succeeds or fails independently.
 	BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchRenewResponse, error)
-	// Complete finishes the message. Safe to repeat with the same token.
+	// Complete marks a message as successfully processed.
 	Complete(ctx context.Context, in *CompleteRequest, opts ...grpc.CallOption) (*CompleteResponse, error)
-	// Retry returns the message with a delay, or dead-letters it when no attempt is left.
+	// Retry schedules another attempt, or dead-letters the message if no attempts remain.
 	Retry(ctx context.Context, in *RetryRequest, opts ...grpc.CallOption) (*RetryResponse, error)
-	// DeadLetter sets the message aside with a reason.
+	// DeadLetter marks a message as permanently failed.
 	DeadLetter(ctx context.Context, in *DeadLetterRequest, opts ...grpc.CallOption) (*DeadLetterResponse, error)
-	// Release gives the claim back and the attempt with it; for shutdown and full buffers.
+	// Release returns a message to the queue without counting the attempt. Use it for messages that
+	// the worker cannot process, for example during shutdown.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
-	// BatchSettle applies many settlements. Not atomic: one answer an item.
+	// BatchSettle settles up to 1000 claims. Each item succeeds or fails independently.
 	BatchSettle(ctx context.Context, in *BatchSettleRequest, opts ...grpc.CallOption) (*BatchSettleResponse, error)
-	// Heartbeat renews over one stream and carries cancel and drain signals back.
+	// Heartbeat renews leases over a stream, on which the server also reports revocations,
+	// cancellations and draining. Closing the stream does not affect any lease.
 	Heartbeat(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[HeartbeatRequest, HeartbeatResponse], error)
-	// Work delivers messages as they become claimable, never more than the credit given, and
-	// takes settlements and renewals. While the database is away the stream stays open for half
-	// a minute; the client ends it by a half-close, after which nothing more is delivered and
-	// what was sent before is answered.
+	// Work delivers messages as they become claimable, up to the credit that the worker grants, and
+	// accepts settlements and renewals. The stream survives a database outage of up to 30 seconds. To
+	// finish, half-close it: the server stops delivering and responds to the frames already sent.
 	Work(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WorkRequest, WorkResponse], error)
 }
 
@@ -181,31 +186,36 @@ type WorkerService_WorkClient = grpc.BidiStreamingClient[WorkRequest, WorkRespon
 // All implementations must embed UnimplementedWorkerServiceServer
 // for forward compatibility.
 //
-// WorkerService is what a pull worker calls.
+// WorkerService claims messages, renews their leases and settles them.
+//
+// To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
+// same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
+// CLAIM_LOST and change nothing.
 type WorkerServiceServer interface {
-	// Claim leases up to max_messages messages, waiting up to wait_ms for the first.
-	// With claim_id a repeated call returns the same leases.
+	// Claim leases up to max_messages messages, waiting up to wait_ms for the first. It is safe to
+	// retry if claim_id is set. A paused or unknown queue gives an empty response, not an error.
 	Claim(context.Context, *ClaimRequest) (*ClaimResponse, error)
-	// Renew sets the lease to the database clock plus lease_ms.
+	// Renew resets a lease to expire lease_ms from now. This can shorten the lease.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
-	// BatchRenew renews many leases in one statement. Not atomic: one answer an item.
+	// BatchRenew renews up to 1000 leases. Each item succeeds or fails independently.
 	BatchRenew(context.Context, *BatchRenewRequest) (*BatchRenewResponse, error)
-	// Complete finishes the message. Safe to repeat with the same token.
+	// Complete marks a message as successfully processed.
 	Complete(context.Context, *CompleteRequest) (*CompleteResponse, error)
-	// Retry returns the message with a delay, or dead-letters it when no attempt is left.
+	// Retry schedules another attempt, or dead-letters the message if no attempts remain.
 	Retry(context.Context, *RetryRequest) (*RetryResponse, error)
-	// DeadLetter sets the message aside with a reason.
+	// DeadLetter marks a message as permanently failed.
 	DeadLetter(context.Context, *DeadLetterRequest) (*DeadLetterResponse, error)
-	// Release gives the claim back and the attempt with it; for shutdown and full buffers.
+	// Release returns a message to the queue without counting the attempt. Use it for messages that
+	// the worker cannot process, for example during shutdown.
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
-	// BatchSettle applies many settlements. Not atomic: one answer an item.
+	// BatchSettle settles up to 1000 claims. Each item succeeds or fails independently.
 	BatchSettle(context.Context, *BatchSettleRequest) (*BatchSettleResponse, error)
-	// Heartbeat renews over one stream and carries cancel and drain signals back.
+	// Heartbeat renews leases over a stream, on which the server also reports revocations,
+	// cancellations and draining. Closing the stream does not affect any lease.
 	Heartbeat(grpc.BidiStreamingServer[HeartbeatRequest, HeartbeatResponse]) error
-	// Work delivers messages as they become claimable, never more than the credit given, and
-	// takes settlements and renewals. While the database is away the stream stays open for half
-	// a minute; the client ends it by a half-close, after which nothing more is delivered and
-	// what was sent before is answered.
+	// Work delivers messages as they become claimable, up to the credit that the worker grants, and
+	// accepts settlements and renewals. The stream survives a database outage of up to 30 seconds. To
+	// finish, half-close it: the server stops delivering and responds to the frames already sent.
 	Work(grpc.BidiStreamingServer[WorkRequest, WorkResponse]) error
 	mustEmbedUnimplementedWorkerServiceServer()
 }

@@ -6,7 +6,7 @@ from queuebox.v1 import admin_service_pb2 as queuebox_dot_v1_dot_admin__service_
 
 
 class AdminServiceStub(object):
-    """AdminService is what operators call, mostly with grpcurl.
+    """AdminService manages queues and lets operators inspect and repair messages.
     """
 
     def __init__(self, channel):
@@ -93,111 +93,112 @@ class AdminServiceStub(object):
 
 
 class AdminServiceServicer(object):
-    """AdminService is what operators call, mostly with grpcurl.
+    """AdminService manages queues and lets operators inspect and repair messages.
     """
 
     def GetServerInfo(self, request, context):
-        """GetServerInfo tells version, storage backend, limits and the database clock. Any
-        authenticated caller may call it.
+        """GetServerInfo returns the server's version, storage backend and limits.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetTransactionSql(self, request, context):
-        """GetTransactionSql returns the fenced statements of this database, so that a worker or
-        producer that shares it can run them inside its own transaction.
+        """GetTransactionSql returns SQL with which an application that shares the database can enqueue
+        and settle messages inside its own transactions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateQueue(self, request, context):
-        """CreateQueue makes a queue.
+        """CreateQueue creates a queue. It fails with QUEUE_EXISTS if the name is taken.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetQueue(self, request, context):
-        """GetQueue reads a queue.
+        """GetQueue returns a queue's settings.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListQueues(self, request, context):
-        """ListQueues lists queues.
+        """ListQueues returns a page of queues.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateQueue(self, request, context):
-        """UpdateQueue changes settings.
+        """UpdateQueue changes the settings named in update_mask.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PauseQueue(self, request, context):
-        """PauseQueue stops claims; renewals and settlements still work.
+        """PauseQueue stops new claims. Enqueues, renewals and settlements continue to work.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ResumeQueue(self, request, context):
-        """ResumeQueue lets claims through again and wakes waiters.
+        """ResumeQueue allows claims again and wakes waiting workers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetQueueStats(self, request, context):
-        """GetQueueStats counts rows by state and tells the oldest ages.
+        """GetQueueStats returns message counts by state and the age of the oldest ready message.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetMessage(self, request, context):
-        """GetMessage reads one message.
+        """GetMessage returns a message without claiming it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListMessages(self, request, context):
-        """ListMessages lists messages by state, newest first, without bodies unless asked.
+        """ListMessages returns a page of messages that match a filter, newest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExplainMessage(self, request, context):
-        """ExplainMessage says why a message is not claimable now.
+        """ExplainMessage reports whether a message is claimable and, if not, why.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeClaim(self, request, context):
-        """RevokeClaim takes a claim away; the old token is dead from then on.
+        """RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RedriveMessages(self, request, context):
-        """RedriveMessages returns dead messages to pending, by filter, in batches.
+        """RedriveMessages makes matching dead messages pending again. It commits in batches and is not
+        atomic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PurgeMessages(self, request, context):
-        """PurgeMessages deletes finished or pending messages by filter, never a claimed one.
+        """PurgeMessages permanently deletes matching messages, except claimed ones. It commits in batches
+        and is not atomic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -289,7 +290,7 @@ def add_AdminServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AdminService(object):
-    """AdminService is what operators call, mostly with grpcurl.
+    """AdminService manages queues and lets operators inspect and repair messages.
     """
 
     @staticmethod

@@ -6,7 +6,7 @@ from queuebox.v1 import producer_service_pb2 as queuebox_dot_v1_dot_producer__se
 
 
 class ProducerServiceStub(object):
-    """ProducerService is what a producer calls.
+    """ProducerService enqueues and cancels messages.
     """
 
     def __init__(self, channel):
@@ -33,25 +33,26 @@ class ProducerServiceStub(object):
 
 
 class ProducerServiceServicer(object):
-    """ProducerService is what a producer calls.
+    """ProducerService enqueues and cancels messages.
     """
 
     def Enqueue(self, request, context):
-        """Enqueue inserts one message. Safe to repeat with an idempotency_key.
+        """Enqueue stores one message. It is safe to retry if idempotency_key is set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchEnqueue(self, request, context):
-        """BatchEnqueue inserts many messages, all or none.
+        """BatchEnqueue stores up to 1000 messages atomically: either all are enqueued or none.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Cancel(self, request, context):
-        """Cancel stops a message that is not finished; a running worker is told at its next renewal.
+        """Cancel cancels a pending message. If a worker holds the message, Cancel asks it to stop,
+        through its stream or next renewal; the worker may still complete the message.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -83,7 +84,7 @@ def add_ProducerServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ProducerService(object):
-    """ProducerService is what a producer calls.
+    """ProducerService enqueues and cancels messages.
     """
 
     @staticmethod

@@ -6,7 +6,11 @@ from queuebox.v1 import worker_service_pb2 as queuebox_dot_v1_dot_worker__servic
 
 
 class WorkerServiceStub(object):
-    """WorkerService is what a pull worker calls.
+    """WorkerService claims messages, renews their leases and settles them.
+
+    To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
+    same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
+    CLAIM_LOST and change nothing.
     """
 
     def __init__(self, channel):
@@ -68,78 +72,83 @@ class WorkerServiceStub(object):
 
 
 class WorkerServiceServicer(object):
-    """WorkerService is what a pull worker calls.
+    """WorkerService claims messages, renews their leases and settles them.
+
+    To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
+    same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
+    CLAIM_LOST and change nothing.
     """
 
     def Claim(self, request, context):
-        """Claim leases up to max_messages messages, waiting up to wait_ms for the first.
-        With claim_id a repeated call returns the same leases.
+        """Claim leases up to max_messages messages, waiting up to wait_ms for the first. It is safe to
+        retry if claim_id is set. A paused or unknown queue gives an empty response, not an error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Renew(self, request, context):
-        """Renew sets the lease to the database clock plus lease_ms.
+        """Renew resets a lease to expire lease_ms from now. This can shorten the lease.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchRenew(self, request, context):
-        """BatchRenew renews many leases in one statement. Not atomic: one answer an item.
+        """BatchRenew renews up to 1000 leases. Each item succeeds or fails independently.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Complete(self, request, context):
-        """Complete finishes the message. Safe to repeat with the same token.
+        """Complete marks a message as successfully processed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Retry(self, request, context):
-        """Retry returns the message with a delay, or dead-letters it when no attempt is left.
+        """Retry schedules another attempt, or dead-letters the message if no attempts remain.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeadLetter(self, request, context):
-        """DeadLetter sets the message aside with a reason.
+        """DeadLetter marks a message as permanently failed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Release(self, request, context):
-        """Release gives the claim back and the attempt with it; for shutdown and full buffers.
+        """Release returns a message to the queue without counting the attempt. Use it for messages that
+        the worker cannot process, for example during shutdown.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchSettle(self, request, context):
-        """BatchSettle applies many settlements. Not atomic: one answer an item.
+        """BatchSettle settles up to 1000 claims. Each item succeeds or fails independently.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Heartbeat(self, request_iterator, context):
-        """Heartbeat renews over one stream and carries cancel and drain signals back.
+        """Heartbeat renews leases over a stream, on which the server also reports revocations,
+        cancellations and draining. Closing the stream does not affect any lease.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Work(self, request_iterator, context):
-        """Work delivers messages as they become claimable, never more than the credit given, and
-        takes settlements and renewals. While the database is away the stream stays open for half
-        a minute; the client ends it by a half-close, after which nothing more is delivered and
-        what was sent before is answered.
+        """Work delivers messages as they become claimable, up to the credit that the worker grants, and
+        accepts settlements and renewals. The stream survives a database outage of up to 30 seconds. To
+        finish, half-close it: the server stops delivering and responds to the frames already sent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -206,7 +215,11 @@ def add_WorkerServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class WorkerService(object):
-    """WorkerService is what a pull worker calls.
+    """WorkerService claims messages, renews their leases and settles them.
+
+    To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
+    same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
+    CLAIM_LOST and change nothing.
     """
 
     @staticmethod
