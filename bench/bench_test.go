@@ -1,6 +1,5 @@
-// Package bench measures the full cycle of a message, enqueue, claim and complete, on
-// every engine: straight on the storage, and over gRPC against the real server. See
-// docs/internals/benchmarks.md.
+// Package bench benchmarks QueueBox on every engine, both at the storage layer and over gRPC. A
+// cycle enqueues, claims and completes a message. See docs/internals/benchmarks.md.
 package bench
 
 import (
@@ -17,38 +16,37 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 
-// cycler runs the three steps of a cycle for n messages at once.
+// cycler enqueues and claims messages through one layer, storage or gRPC.
 type cycler interface {
 	enqueue(ctx context.Context, n int) error
-	// claim takes up to n messages into a batch of its own.
+	// claim claims up to n messages.
 	claim(ctx context.Context, n int) (claimed batch, err error)
 }
 
-// batch is what one claim took.
+// batch is the result of one claim.
 type batch interface {
 	size() int
 	complete(ctx context.Context) error
 }
 
-// shapes are the batch sizes, each with the number of callers beside each other that a
-// worker fleet of that kind has.
+// shapes pairs each batch size with a typical number of concurrent callers.
 var shapes = []struct{ batch, callers int }{
 	{1, 1}, {1, 64}, {1, 256}, {10, 16}, {100, 8}, {1000, 4},
 }
 
-// BenchmarkCycle runs cycles of one batch each. msg/s is the throughput of whole
-// cycles; the percentiles are those of single calls.
+// BenchmarkCycle enqueues, claims and completes one batch per iteration. It reports completed
+// messages per second and the latency percentiles of each call.
 func BenchmarkCycle(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL, e2e.EngineMSSQL} {
 		b.Run("engine="+engine, func(b *testing.B) {
-			for _, layer := range []string{"storage", "grpc", "grpc-alone"} {
+			for _, layer := range []string{"storage", "grpc", "grpc-unbatched"} {
 				b.Run("layer="+layer, func(b *testing.B) {
 					db := open(b, engine)
 					connect := overStorage
 					switch layer {
 					case "grpc":
 						connect = overGRPC
-					case "grpc-alone": // each call is a transaction of its own
+					case "grpc-unbatched": // one transaction per call
 						connect = func(b *testing.B, db *e2e.Database) func(int) cycler {
 							b.Helper()
 							return serverOver(b, db, "--no-batching")
@@ -71,7 +69,7 @@ func open(b *testing.B, engine string) *e2e.Database {
 	return e2e.EngineNamed(engine).NewDatabase(b)
 }
 
-// timings are the durations of the calls of one kind.
+// timings collects call durations.
 type timings struct {
 	mu  sync.Mutex
 	all []time.Duration
@@ -87,7 +85,7 @@ func (t *timings) time(call func() error) error {
 	return err
 }
 
-// run does b.N cycles, shared by the callers.
+// run distributes b.N cycles among the callers.
 func run(b *testing.B, db *e2e.Database, connect func(caller int) cycler, size, callers int) {
 	b.Helper()
 	var (
@@ -108,7 +106,7 @@ func run(b *testing.B, db *e2e.Database, connect func(caller int) cycler, size, 
 				fail("enqueue", err)
 				return
 			}
-			// Callers take each other's messages, so one may come back with fewer than it put in.
+			// Callers claim each other's messages, so a claim may return a partial batch.
 			for left := size; left > 0; {
 				var got batch
 				err := claim.time(func() (err error) {

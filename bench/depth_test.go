@@ -9,53 +9,53 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// depth is a queue with a lot in it that no claim may walk over (C12, O8).
+// depth describes a large set of unclaimable messages that must not slow down claims (C12, O8).
 type depth struct {
 	name string
-	fill func(b *testing.B, d *deep)
-	// hint starts the scan where the filling ended, as a server does that remembers it.
-	hint bool
+	fill func(b *testing.B, d *fixture)
+	// cursor starts each claim after the filled rows, as a server's scan cursor would.
+	cursor bool
 }
 
-// deep is a store with one queue.
-type deep struct {
+// fixture is a store with one queue.
+type fixture struct {
 	db    *e2e.Database
 	conn  *sql.DB
 	store storage.Store
 	queue int32
-	// filled is the time of the database when the filling was done.
+	// filled is the database time of the last enqueue.
 	filled time.Time
 }
 
 func depths() []depth {
 	return []depth{
-		{name: "empty", fill: func(*testing.B, *deep) {}},
-		{name: "delayed-300k", fill: func(b *testing.B, d *deep) {
+		{name: "empty", fill: func(*testing.B, *fixture) {}},
+		{name: "delayed-300k", fill: func(b *testing.B, d *fixture) {
 			b.Helper()
 			d.enqueue(b, 300_000, storage.NewMessage{Delay: time.Hour, Priority: 5})
 		}},
-		{name: "one-key-200k", fill: func(b *testing.B, d *deep) {
+		{name: "one-key-200k", fill: func(b *testing.B, d *fixture) {
 			b.Helper()
-			// Its head is leased and everything else stands behind it, at a higher priority than
-			// what the claims are for.
+			// Lease the head, which blocks the key's other messages. They have a higher priority
+			// than the measured messages.
 			d.enqueue(b, 200_000, storage.NewMessage{OrderingKey: "one", Priority: 5})
 			d.lease(b, 1)
 		}},
 		{name: "settled-1M", fill: settled},
 		{name: "leased-100k", fill: leased},
-		{name: "leased-100k-hint", fill: leased, hint: true},
+		{name: "leased-100k-cursor", fill: leased, cursor: true},
 	}
 }
 
-func leased(b *testing.B, d *deep) {
+func leased(b *testing.B, d *fixture) {
 	b.Helper()
 	d.enqueue(b, 100_000, storage.NewMessage{})
 	d.lease(b, 100_000)
 }
 
-// settled keeps a million completed messages. They are written by SQL, for a million cycles
-// would take longer than all the rest.
-func settled(b *testing.B, d *deep) {
+// settled inserts a million completed messages directly, because running that many cycles would
+// take too long.
+func settled(b *testing.B, d *fixture) {
 	b.Helper()
 	d.enqueue(b, 1, storage.NewMessage{})
 	d.claim(b, nil)
@@ -70,14 +70,14 @@ func settled(b *testing.B, d *deep) {
 	d.exec(b, text)
 }
 
-func (d *deep) exec(b *testing.B, text string) {
+func (d *fixture) exec(b *testing.B, text string) {
 	b.Helper()
 	if _, err := d.conn.ExecContext(b.Context(), text); err != nil {
 		b.Fatal(err)
 	}
 }
 
-func (d *deep) enqueue(b *testing.B, n int, m storage.NewMessage) {
+func (d *fixture) enqueue(b *testing.B, n int, m storage.NewMessage) {
 	b.Helper()
 	m.QueueID, m.Payload, m.WireBytes = d.queue, payload, 300
 	for n > 0 {
@@ -94,8 +94,8 @@ func (d *deep) enqueue(b *testing.B, n int, m storage.NewMessage) {
 	}
 }
 
-// lease leases n messages for hours.
-func (d *deep) lease(b *testing.B, n int) {
+// lease claims n messages for ten hours.
+func (d *fixture) lease(b *testing.B, n int) {
 	b.Helper()
 	for n > 0 {
 		out, err := d.store.Claim(b.Context(), storage.ClaimParams{QueueID: d.queue, Calls: []storage.ClaimCall{{Max: min(n, 1000), Lease: 10 * time.Hour}}})
@@ -109,12 +109,12 @@ func (d *deep) lease(b *testing.B, n int) {
 	}
 }
 
-// claim claims the one ready message and completes it; it returns the time of the claim.
-func (d *deep) claim(b *testing.B, hint []storage.ScanCursor) time.Duration {
+// claim claims and completes one message, and returns the claim's latency.
+func (d *fixture) claim(b *testing.B, cursor []storage.ScanCursor) time.Duration {
 	b.Helper()
 	start := time.Now()
 	out, err := d.store.Claim(b.Context(), storage.ClaimParams{
-		QueueID: d.queue, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Minute}}, ScanFrom: hint,
+		QueueID: d.queue, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Minute}}, ScanFrom: cursor,
 	})
 	took := time.Since(start)
 	if err != nil {
@@ -129,17 +129,16 @@ func (d *deep) claim(b *testing.B, hint []storage.ScanCursor) time.Duration {
 	return took
 }
 
-// BenchmarkClaimDepth claims one ready message from a queue with a lot in front of it, on
-// tables that were analysed after the filling. rows/claim and buffers/claim are what the
-// claim statement read of the tables of messages, on PostgreSQL.
+// BenchmarkClaimDepth claims one ready message from a queue full of unclaimable ones, with
+// up-to-date planner statistics. On PostgreSQL it also reports the rows and buffers read per claim.
 func BenchmarkClaimDepth(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(all *testing.B) {
 			for _, c := range depths() {
-				var d *deep // filled once, whatever b.N
+				var d *fixture // filled once and reused
 				all.Run("depth="+c.name, func(b *testing.B) {
 					if d == nil {
-						d = deepen(all, engine) // lives on from one b.N to the next
+						d = newFixture(all, engine) // owned by the parent, so it survives reruns with a larger b.N
 						c.fill(b, d)
 						if engine == e2e.EnginePostgres {
 							d.exec(b, `VACUUM ANALYZE`)
@@ -147,26 +146,26 @@ func BenchmarkClaimDepth(b *testing.B) {
 							d.exec(b, `ANALYZE`)
 						}
 					}
-					d.measure(b, c.hint)
+					d.measure(b, c.cursor)
 				})
 			}
 		})
 	}
 }
 
-func deepen(b *testing.B, engine string) *deep {
+func newFixture(b *testing.B, engine string) *fixture {
 	b.Helper()
-	d := &deep{db: open(b, engine)}
+	d := &fixture{db: open(b, engine)}
 	d.store, d.queue = openQueue(b, d.db, 4, 24*time.Hour)
 	d.conn = d.db.Open(b)
 	return d
 }
 
-func (d *deep) measure(b *testing.B, hinted bool) {
+func (d *fixture) measure(b *testing.B, useCursor bool) {
 	b.Helper()
-	var hint []storage.ScanCursor
-	if hinted {
-		hint = []storage.ScanCursor{{Priority: 0, ReadyTime: d.filled.Add(d.store.Capabilities().ClockTick)}}
+	var cursor []storage.ScanCursor
+	if useCursor {
+		cursor = []storage.ScanCursor{{Priority: 0, ReadyTime: d.filled.Add(d.store.Capabilities().ClockTick)}}
 	}
 	var all []time.Duration
 	var before reads
@@ -181,7 +180,7 @@ func (d *deep) measure(b *testing.B, hinted bool) {
 			b.Fatal(err)
 		}
 		b.StartTimer()
-		took := d.claim(b, hint)
+		took := d.claim(b, cursor)
 		if i >= warm {
 			all = append(all, took)
 		}
@@ -194,19 +193,19 @@ func (d *deep) measure(b *testing.B, hinted bool) {
 		b.ReportMetric((after.buffers-before.buffers)/float64(b.N), "buffers/claim")
 		b.ReportMetric((after.rows-before.rows)/float64(b.N), "rows/claim")
 	}
-	b.ReportMetric(0, "ns/op") // the completion is in it
+	b.ReportMetric(0, "ns/op") // suppressed because it includes the completion
 }
 
-// reads is what claim statements have read so far.
+// reads holds the cumulative reads of claim statements.
 type reads struct{ buffers, rows float64 }
 
-func (d *deep) reads(b *testing.B) reads {
+func (d *fixture) reads(b *testing.B) reads {
 	b.Helper()
 	if d.db.Name != e2e.EnginePostgres {
 		return reads{}
 	}
 	d.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements`)
-	// Counters of idle sessions are told within a second.
+	// Wait for idle sessions to flush their statistics.
 	time.Sleep(1200 * time.Millisecond)
 	var r reads
 	err := d.conn.QueryRowContext(b.Context(), `SELECT

@@ -14,19 +14,19 @@ var payload = make([]byte, 100)
 
 const queueName = "bench"
 
-// overGRPC starts the real server.
+// overGRPC starts a server and returns a cycler for each caller.
 func overGRPC(b *testing.B, db *e2e.Database) func(int) cycler {
 	b.Helper()
 	return serverOver(b, db)
 }
 
-// serverOver starts the real server with some flags.
+// serverOver is like overGRPC with extra server flags.
 func serverOver(b *testing.B, db *e2e.Database, args ...string) func(int) cycler {
 	b.Helper()
 	return callersOf(b, db.Start(b, args...))
 }
 
-// callersOf are callers of a server that share four connections.
+// callersOf returns cyclers that share four connections to s.
 func callersOf(b *testing.B, s *e2e.Server) func(int) cycler {
 	b.Helper()
 	conns := make([]*e2e.Client, 4)
@@ -36,7 +36,7 @@ func callersOf(b *testing.B, s *e2e.Server) func(int) cycler {
 	return func(caller int) cycler { return grpcCycler{conns[caller%len(conns)]} }
 }
 
-// grpcCycler uses the plain calls for one message and the batch calls for more.
+// grpcCycler uses the single-message RPCs for one message and the batch RPCs otherwise.
 type grpcCycler struct{ c *e2e.Client }
 
 func (g grpcCycler) enqueue(ctx context.Context, n int) error {

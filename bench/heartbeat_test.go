@@ -14,14 +14,13 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// BenchmarkHeartbeat renews 10,000 leases of a real server on PostgreSQL, each once in ten seconds,
-// over Heartbeat streams that take turns evenly. An iteration is ten seconds:
+// BenchmarkHeartbeat renews 10,000 leases on PostgreSQL over evenly staggered Heartbeat streams.
+// Each iteration renews every lease once and takes ten seconds:
 //
-//	go test ./bench -run xxx -bench Heartbeat -benchtime 3x
+//	go test ./bench -run '^$' -bench Heartbeat -benchtime 3x
 //
-// statements/s are those of the renewals, BEGIN and COMMIT counted, idle/s what the server runs by
-// itself beside them; HOT-% is the part of the updates that touched no index, and core-% that of a
-// core which the server took in all.
+// statements/s counts renewals and idle/s all other statements. HOT-% is the share of updates that
+// changed no index, and core-% is the server's CPU utilization.
 func BenchmarkHeartbeat(b *testing.B) {
 	const leases, every = 10_000, 10 * time.Second
 	for _, streams := range []int{10, 100, 1000} {
@@ -36,7 +35,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 			count := e2e.CountStatements(b, db)
 			watch := db.Open(b)
 			updates := func() (all, hot float64) {
-				// A session tells what it did when it is idle, a second later.
+				// Wait for idle sessions to flush their statistics.
 				time.Sleep(2 * time.Second)
 				row := watch.QueryRowContext(b.Context(), `SELECT n_tup_upd, n_tup_hot_upd FROM pg_stat_user_tables
 					WHERE schemaname = 'queuebox' AND relname = 'message'`)
@@ -56,7 +55,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 				for i := range streams {
 					wg.Go(func() {
 						n, err := renewAll(b, conns[i%len(conns)], renewals[i*leases/streams:(i+1)*leases/streams], func(round int) bool {
-							// Each stream has its own moment.
+							// Stagger the streams across the interval.
 							time.Sleep(time.Until(start.Add(time.Duration(round)*every + every*time.Duration(i)/time.Duration(streams))))
 							return round < b.N
 						})
@@ -92,8 +91,8 @@ func BenchmarkHeartbeat(b *testing.B) {
 	}
 }
 
-// renewAll renews the leases over a stream of its own, whenever next says so, and counts those that
-// were refused.
+// renewAll opens a stream and renews the leases until next returns false. It returns the number of
+// rejected renewals.
 func renewAll(b *testing.B, c *e2e.Client, renewals []*queueboxv1.RenewItem, next func(round int) bool) (lost int, err error) {
 	b.Helper()
 	stream, err := c.Heartbeat(b.Context())
@@ -139,7 +138,7 @@ func holdLeases(b *testing.B, c *e2e.Client, n int) (held []*queueboxv1.RenewIte
 	return held[:n]
 }
 
-// cpuOf is the processor time of a process so far, by Linux, whose clock for it ticks every 10 ms.
+// cpuOf returns a process's cumulative CPU time from /proc, with 10 ms resolution.
 func cpuOf(b *testing.B, pid int) time.Duration {
 	b.Helper()
 	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))

@@ -17,18 +17,18 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// heldFor says how long BenchmarkHeldSnapshot runs; without it the benchmark is left out, for it
-// is only worth something over minutes.
-const heldFor = "QUEUEBOX_BENCH_HELD"
+// envHeldDuration sets the duration of BenchmarkHeldSnapshot. The benchmark is opt-in because
+// degradation takes minutes to appear.
+const envHeldDuration = "QUEUEBOX_BENCH_HELD"
 
-// BenchmarkHeldSnapshot sends 3,000 messages a second, four of ten with one of 400 ordering keys
-// (every third of each ten, of a thousand keys), through the real server while another session holds a snapshot open (snapshot=held), and
-// without one (snapshot=none), which shows whether a claim grows slower by itself. It tells by
-// the minute how many were done, how long a claim took, and at the end what each statement read.
+// BenchmarkHeldSnapshot checks whether claims slow down over time, with and without another session
+// holding a snapshot. It sends 3,000 messages per second through a server; 40% of them use one of
+// 400 ordering keys. For each interval it logs throughput, claim latency and the most expensive
+// statements.
 func BenchmarkHeldSnapshot(b *testing.B) {
-	length, err := time.ParseDuration(os.Getenv(heldFor))
+	length, err := time.ParseDuration(os.Getenv(envHeldDuration))
 	if err != nil {
-		b.Skipf("SKIPPED: %s does not say for how long", heldFor)
+		b.Skipf("set %s to a duration, such as 10m", envHeldDuration)
 	}
 	for _, held := range []bool{false, true} {
 		name := map[bool]string{false: "none", true: "held"}[held]
@@ -82,7 +82,7 @@ func heldSnapshot(b *testing.B, held bool, length time.Duration) {
 	)
 	at := func() int { return min(int(time.Since(start)/slice), len(done)-1) }
 	fail := func(what string, err error) {
-		// The last calls are cut off by the end of the time, which the server may notice first.
+		// The deadline interrupts the last calls, and the server may notice it before ctx does.
 		if code := status.Code(err); ctx.Err() == nil && code != codes.DeadlineExceeded && code != codes.Canceled {
 			failed.Do(func() { b.Errorf("%s: %v", what, err) })
 		}
@@ -90,7 +90,7 @@ func heldSnapshot(b *testing.B, held bool, length time.Duration) {
 	for range 4 {
 		wg.Go(func() {
 			for ctx.Err() == nil && !b.Failed() {
-				// As many as are due by the clock: who was late makes up for it.
+				// Follow a fixed schedule, so that a late producer catches up.
 				n := sent.Add(heldBatch)
 				due := start.Add(time.Duration(n) * time.Second / heldRate)
 				select {
@@ -143,7 +143,7 @@ func heldSnapshot(b *testing.B, held bool, length time.Duration) {
 		case <-ctx.Done():
 		case <-time.After(time.Until(start.Add(time.Duration(k+1) * slice))):
 		}
-		// What a statement of each kind took and read in this part alone.
+		// Collect per-statement costs for this interval.
 		part := e2e.Rows(b, watch, `SELECT format('%s calls, %s ms, %s buffers: %s', calls, round(mean_exec_time::numeric, 2),
 			(shared_blks_hit + shared_blks_read) / calls, left(regexp_replace(query, '\s+', ' ', 'g'), 70))
 			FROM pg_stat_statements WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())

@@ -10,9 +10,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// BenchmarkHotKeys works off messages of eight ordering keys with eight workers, each of them
-// a claim and a completion at a time: only eight messages can be out at any moment. It is run on
-// a server that joins calls and on one that does not.
+// BenchmarkHotKeys drains eight ordering keys with eight unary workers, with and without request
+// batching. At most eight messages can be in flight.
 func BenchmarkHotKeys(b *testing.B) {
 	const keys = 8
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL} {

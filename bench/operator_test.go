@@ -14,21 +14,20 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// million is how many dead messages the queue of BenchmarkOperator has.
+// million is the number of dead messages in BenchmarkOperator.
 const million = 1_000_000
 
-// BenchmarkOperator runs the commands of an operator against a queue of a million dead
-// messages: the built program, over gRPC. client-MB is the most memory that the command
-// had, server-MB that of the server behind it after the command.
+// BenchmarkOperator runs CLI commands against a queue with a million dead messages. client-MB is
+// the command's peak memory, and server-MB is the server's memory afterwards.
 func BenchmarkOperator(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(all *testing.B) {
-			var server *e2e.Server // filled once, whatever b.N
+			var server *e2e.Server // filled once and reused
 			for _, c := range []struct {
 				name  string
 				args  []string
-				lines int    // of the answer
-				holds string // text that stands in the answer
+				lines int    // expected number of output lines
+				want  string // expected substring of the output
 			}{
 				{"list", []string{"messages", "list", queueName, "--state=dead", "--all", "-o", "json"}, million, `"connection refused"`},
 				{"list-filtered", []string{"messages", "list", queueName, "--all", "-o", "json", "--error-contains=refused"}, million, `"connection refused"`},
@@ -40,12 +39,12 @@ func BenchmarkOperator(b *testing.B) {
 			} {
 				all.Run("command="+c.name, func(b *testing.B) {
 					if server == nil {
-						d := deepen(all, engine)
-						die(all, d)
+						d := newFixture(all, engine)
+						insertDead(all, d)
 						server = d.db.Start(all)
 					}
-					command := operate(b, server, c.args)
-					if command.lines != c.lines || !bytes.Contains(command.tail, []byte(c.holds)) {
+					command := runCommand(b, server, c.args)
+					if command.lines != c.lines || !bytes.Contains(command.tail, []byte(c.want)) {
 						b.Fatalf("%d lines, at the end %q", command.lines, command.tail)
 					}
 					b.ReportMetric(command.took.Seconds(), "s")
@@ -60,8 +59,8 @@ func BenchmarkOperator(b *testing.B) {
 	}
 }
 
-// die writes a million dead messages by SQL.
-func die(b *testing.B, d *deep) {
+// insertDead inserts a million dead messages directly.
+func insertDead(b *testing.B, d *fixture) {
 	b.Helper()
 	d.enqueue(b, 1, storage.NewMessage{})
 	d.claim(b, nil)
@@ -79,16 +78,15 @@ func die(b *testing.B, d *deep) {
 	d.exec(b, `VACUUM ANALYZE`)
 }
 
-// operated is a command that ended. It counts what was printed and keeps the last of it.
-type operated struct {
+// commandResult records a command's line count, last output and resource usage.
+type commandResult struct {
 	lines  int
 	tail   []byte
 	took   time.Duration
-	memory int64 // the most it had, in bytes; 0 where the system does not tell
+	memory int64 // peak RSS in bytes, or 0 if unavailable
 }
 
-// Write takes what the command prints.
-func (o *operated) Write(p []byte) (int, error) {
+func (o *commandResult) Write(p []byte) (int, error) {
 	o.lines += bytes.Count(p, []byte{'\n'})
 	o.tail = append(o.tail, p...)
 	if over := len(o.tail) - 2000; over > 0 {
@@ -97,9 +95,9 @@ func (o *operated) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func operate(b *testing.B, server *e2e.Server, args []string) *operated {
+func runCommand(b *testing.B, server *e2e.Server, args []string) *commandResult {
 	b.Helper()
-	o, stderr := &operated{}, &operated{}
+	o, stderr := &commandResult{}, &commandResult{}
 	cmd := exec.CommandContext(b.Context(), e2e.Binary(b), args...)
 	cmd.Env = append(cmd.Environ(), "QUEUEBOX_SERVER="+server.Addr)
 	cmd.Stdout, cmd.Stderr = o, stderr
@@ -123,8 +121,8 @@ func operate(b *testing.B, server *e2e.Server, args []string) *operated {
 	}
 }
 
-// peak is the most memory that a process had so far, where Linux tells it. The usage that
-// waiting for a process returns also has that of the process which started it.
+// peak returns a process's peak RSS from /proc, or 0 if unavailable. The rusage returned by wait is
+// unsuitable because it includes the parent's memory at fork.
 func peak(pid int) int64 {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {

@@ -16,15 +16,14 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// BenchmarkPrice says what a message costs PostgreSQL and the program that calls it, in figures
-// that other work on the machine hardly touches: processor time of the sessions, WAL, buffers,
-// statements and the share of HOT updates. One caller goes around with batches of one size,
-// on a standing backlog that is served in turn, as a queue does. b.N counts batches.
+// BenchmarkPrice measures the cost per message on PostgreSQL with metrics that are insensitive to
+// machine load: CPU time, WAL, buffers, statements and the share of HOT updates. One caller cycles
+// b.N batches through a constant backlog.
 func BenchmarkPrice(b *testing.B) {
 	for _, keys := range []int{0, 10_000, 8} {
 		for _, size := range []int{1, 25, 100, 1000} {
 			if keys == 8 && size > 25 {
-				continue // no claim ever gets more than the heads of eight keys
+				continue // a claim cannot return more than one message per key
 			}
 			b.Run(fmt.Sprintf("keys=%d/batch=%d", keys, size), func(b *testing.B) {
 				p := newPrice(b, keys, size)
@@ -44,11 +43,11 @@ type price struct {
 	keys  int
 	size  int
 	next  int // the key of the next message
-	// from is what a server would give a claim: where its last one ended. Messages with keys come
-	// back before it, so they are claimed without.
+	// from is the scan cursor after the last claim. It is unused with ordering keys, because
+	// promoted messages can sort before it.
 	from []storage.ScanCursor
 	pids []int
-	// spent by each step: processor time of the sessions and of this process.
+	// CPU time per step, for the database sessions and for this process.
 	sessions, process map[string]time.Duration
 }
 
@@ -99,7 +98,7 @@ func (p *price) enqueue(b *testing.B, n int) {
 	}
 }
 
-// cycle sends one batch once around, and returns how many messages were claimed.
+// cycle enqueues, claims and completes one batch, and returns its size.
 func (p *price) cycle(b *testing.B) int {
 	b.Helper()
 	p.spend("enqueue", func() { p.enqueue(b, p.size) })
@@ -143,7 +142,7 @@ func (p *price) spend(step string, do func()) {
 	p.process[step] += cputime.Self() - own
 }
 
-// sessionTime is the processor time of the sessions of the store so far, to the nanosecond.
+// sessionTime returns the cumulative CPU time of the store's database sessions.
 func (p *price) sessionTime() time.Duration {
 	var sum time.Duration
 	for _, pid := range p.pids {
@@ -197,7 +196,7 @@ func (p *price) measure(b *testing.B) {
 	b.ReportMetric(float64(own.Nanoseconds())/1000/each, "go-us/msg")
 	b.ReportMetric(p.number(b, `SELECT sum(calls) `+ours)/each, "stmts/msg")
 	b.ReportMetric(p.number(b, `SELECT sum(shared_blks_hit + shared_blks_read) `+ours)/each, "buffers/msg")
-	time.Sleep(1200 * time.Millisecond) // sessions that rest tell their counters within a second
+	time.Sleep(1200 * time.Millisecond) // wait for idle sessions to flush their statistics
 	b.ReportMetric(100*p.number(b, `SELECT n_tup_hot_upd::float8 / greatest(n_tup_upd, 1) FROM pg_stat_user_tables
 		WHERE schemaname = 'queuebox' AND relname = 'message'`), "HOT-%")
 	b.ReportMetric(0, "ns/op")
@@ -206,7 +205,7 @@ func (p *price) measure(b *testing.B) {
 	}
 }
 
-// statements lists what each statement cost a message.
+// statements logs each statement's cost per message.
 func (p *price) statements(b *testing.B, each float64) {
 	b.Helper()
 	all := e2e.Rows(b, p.conn, `SELECT format('%s us %s WAL %s buffers %s calls  %s', round((total_exec_time * 1000)::numeric / `+fmt.Sprint(each)+`, 2),

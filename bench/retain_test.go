@@ -9,33 +9,32 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// BenchmarkRetain lets a million finished messages pass their retention: 500,000 dead ones,
-// 250,000 completed ones of an hour that has no partition, and as many of one that has.
-// Meanwhile one caller goes on with cycles. lock-ms is the longest statement, and so the
-// longest time for which a row was locked (D6: not over 100 ms on a machine that is not
-// loaded); cycle-p99 are those of the caller, once before it and once beside it.
+// BenchmarkRetain deletes 500,000 dead and 500,000 completed messages while one caller runs cycles.
+// On PostgreSQL, half of the completed ones are in a partition that can be dropped. lock-ms is the
+// longest statement, which D6 limits to 100 ms. The cycle-p99 metrics compare the caller's latency
+// before and during retention.
 func BenchmarkRetain(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(b *testing.B) {
 			for range b.N {
 				b.StopTimer()
-				retain(b, deepen(b, engine))
+				retain(b, newFixture(b, engine))
 			}
 			b.ReportMetric(0, "ns/op")
 		})
 	}
 }
 
-func retain(b *testing.B, d *deep) {
+func retain(b *testing.B, d *fixture) {
 	b.Helper()
-	past(b, d)
+	insertExpired(b, d)
 	cycle := func() time.Duration {
 		start := time.Now()
 		d.enqueue(b, 1, storage.NewMessage{})
 		d.claim(b, nil)
 		return time.Since(start)
 	}
-	var before, beside []time.Duration
+	var before, during []time.Duration
 	for range 300 {
 		before = append(before, cycle())
 	}
@@ -47,7 +46,7 @@ func retain(b *testing.B, d *deep) {
 			case <-stop:
 				return
 			default:
-				beside = append(beside, cycle())
+				during = append(during, cycle())
 			}
 		}
 	})
@@ -55,7 +54,7 @@ func retain(b *testing.B, d *deep) {
 		d.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements; SELECT pg_stat_statements_reset()`)
 	}
 	var calls []time.Duration
-	gone, dropped := 0, 0
+	deleted, dropped := 0, 0
 	b.StartTimer()
 	for more := true; more; {
 		start := time.Now()
@@ -64,13 +63,13 @@ func retain(b *testing.B, d *deep) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		gone, dropped, more = gone+out.Deleted, dropped+out.PartitionsDropped, out.More
+		deleted, dropped, more = deleted+out.Deleted, dropped+out.PartitionsDropped, out.More
 	}
 	b.StopTimer()
 	close(stop)
 	wg.Wait()
-	if gone+dropped*250_000 < 1_000_000 {
-		b.Fatalf("%d rows and %d partitions went", gone, dropped)
+	if deleted+dropped*250_000 < 1_000_000 {
+		b.Fatalf("only %d rows and %d partitions were removed", deleted, dropped)
 	}
 	milli := func(t time.Duration) float64 { return float64(t.Microseconds()) / 1000 }
 	longest := milli(e2e.Percentile(calls, 1)) // one call is one transaction on SQLite
@@ -82,14 +81,14 @@ func retain(b *testing.B, d *deep) {
 		}
 	}
 	b.ReportMetric(longest, "lock-ms")
-	b.ReportMetric(float64(gone)/b.Elapsed().Seconds(), "rows/s")
+	b.ReportMetric(float64(deleted)/b.Elapsed().Seconds(), "rows/s")
 	b.ReportMetric(float64(dropped), "partitions")
 	b.ReportMetric(milli(e2e.Percentile(before, 0.99)), "cycle-p99-before-ms")
-	b.ReportMetric(milli(e2e.Percentile(beside, 0.99)), "cycle-p99-beside-ms")
+	b.ReportMetric(milli(e2e.Percentile(during, 0.99)), "cycle-p99-during-ms")
 }
 
-// past writes the messages, all of them finished long ago.
-func past(b *testing.B, d *deep) {
+// insertExpired inserts finished messages that are past their retention.
+func insertExpired(b *testing.B, d *fixture) {
 	b.Helper()
 	q, err := d.store.GetQueue(b.Context(), queueName)
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// scaleRows says how many rows BenchmarkScale fills a queue with; without it the benchmark is
-// left out, for ten million take minutes and 10 GB of disk.
+// scaleRows sets the queue size for BenchmarkScale. The benchmark is opt-in because ten million
+// rows take minutes and 10 GB of disk.
 const scaleRows = "QUEUEBOX_BENCH_SCALE"
 
 const (
@@ -21,18 +21,17 @@ const (
 	scaleClaims = 3000
 )
 
-// BenchmarkScale compares the claims of one message from a queue with 10,000 rows and from one with as many as
-// the environment says, in turns, so that what else the machine does is in both: through the
-// storage with the hint that a server would hold, and through the real server with all its
-// upkeep. For the large one it tells what a page of each kind of upkeep costs as well.
+// BenchmarkScale interleaves single claims on a 10,000-row queue and a large one, first at the
+// storage layer with a scan cursor and then through a server. It also measures maintenance on the
+// large queue.
 func BenchmarkScale(b *testing.B) {
 	rows, err := strconv.Atoi(os.Getenv(scaleRows))
 	if err != nil {
-		b.Skipf("SKIPPED: %s does not say how many rows", scaleRows)
+		b.Skipf("set %s to a row count, such as 10000000", scaleRows)
 	}
-	live := func(b *testing.B, d *deep, n int, shape string) {
+	live := func(b *testing.B, d *fixture, n int, shape string) {
 		b.Helper()
-		d.parts(b, n, `INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
+		d.insertChunks(b, n, `INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
 			wire_bytes, content_type, payload, stage, priority, ready_time, state, lease_end, token, lease_ms, attempt, claim_time)
 			SELECT `+strconv.Itoa(int(d.queue))+`, nextval('queuebox.message_position'), now(), 20, 100, 300, '',
 			decode(repeat('ab', 100), 'hex'), 0, 0, now() - interval '1 minute', `+shape+` FROM generate_series(%[1]d, %[2]d) g`)
@@ -40,27 +39,27 @@ func BenchmarkScale(b *testing.B) {
 	for _, c := range []struct {
 		name string
 		rows int
-		fill func(b *testing.B, d *deep, n int)
+		fill func(b *testing.B, d *fixture, n int)
 	}{
-		{name: "pending", rows: rows, fill: func(b *testing.B, d *deep, n int) {
+		{name: "pending", rows: rows, fill: func(b *testing.B, d *fixture, n int) {
 			b.Helper()
 			live(b, d, n, `0, NULL, NULL, NULL, 0, NULL`)
 		}},
-		{name: "settled", rows: rows, fill: func(b *testing.B, d *deep, n int) {
+		{name: "settled", rows: rows, fill: func(b *testing.B, d *fixture, n int) {
 			b.Helper()
 			d.enqueue(b, 1, storage.NewMessage{})
 			d.claim(b, nil)
 			columns := `queue_id, finish_time, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes, content_type, payload`
-			d.parts(b, n, `INSERT INTO queuebox.completed (position, `+columns+`)
+			d.insertChunks(b, n, `INSERT INTO queuebox.completed (position, `+columns+`)
 				SELECT nextval('queuebox.message_position'), `+columns+` FROM (SELECT * FROM queuebox.completed LIMIT 1) c, generate_series(%[1]d, %[2]d) g`)
 		}},
-		{name: "leased", rows: min(rows, 100_000), fill: func(b *testing.B, d *deep, n int) {
+		{name: "leased", rows: min(rows, 100_000), fill: func(b *testing.B, d *fixture, n int) {
 			b.Helper()
 			live(b, d, n, `1, now() + interval '10 hours', gen_random_uuid(), 36000000, 1, now()`)
 		}},
 	} {
 		b.Run(fmt.Sprintf("%s=%d", c.name, c.rows), func(b *testing.B) {
-			two := []*deep{deepen(b, e2e.EnginePostgres), deepen(b, e2e.EnginePostgres)}
+			two := []*fixture{newFixture(b, e2e.EnginePostgres), newFixture(b, e2e.EnginePostgres)}
 			for i, n := range []int{scaleSmall, c.rows} {
 				began := time.Now()
 				c.fill(b, two[i], n)
@@ -68,14 +67,14 @@ func BenchmarkScale(b *testing.B) {
 				b.Logf("%d rows filled in %v", n, time.Since(began).Round(time.Second))
 			}
 			two[0].exec(b, `CHECKPOINT`)
-			scaleUpkeep(b, two[1])
+			scaleMaintenance(b, two[1])
 			var over [2]func() time.Duration
 			for i, d := range two {
-				var hint []storage.ScanCursor
+				var cursor []storage.ScanCursor
 				over[i] = func() time.Duration {
 					d.enqueue(b, 1, storage.NewMessage{})
 					var took time.Duration
-					took, hint = d.claimFrom(b, hint)
+					took, cursor = d.claimFrom(b, cursor)
 					return took
 				}
 			}
@@ -90,20 +89,20 @@ func BenchmarkScale(b *testing.B) {
 	}
 }
 
-// parts runs an insert for 1..n, a million at a time.
-func (d *deep) parts(b *testing.B, n int, text string) {
+// insertChunks runs an INSERT for rows 1 to n, a million at a time.
+func (d *fixture) insertChunks(b *testing.B, n int, text string) {
 	b.Helper()
 	for from := 1; from <= n; from += 1_000_000 {
 		d.exec(b, fmt.Sprintf(text, from, min(from+999_999, n)))
 	}
 }
 
-// claimFrom is claim with the hint that a server holds, and returns the next one.
-func (d *deep) claimFrom(b *testing.B, hint []storage.ScanCursor) (time.Duration, []storage.ScanCursor) {
+// claimFrom is like claim, but also returns the next scan cursor.
+func (d *fixture) claimFrom(b *testing.B, cursor []storage.ScanCursor) (time.Duration, []storage.ScanCursor) {
 	b.Helper()
 	start := time.Now()
 	out, err := d.store.Claim(b.Context(), storage.ClaimParams{
-		QueueID: d.queue, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Minute}}, ScanFrom: hint,
+		QueueID: d.queue, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Minute}}, ScanFrom: cursor,
 	})
 	took := time.Since(start)
 	if err != nil {
@@ -120,7 +119,7 @@ func (d *deep) claimFrom(b *testing.B, hint []storage.ScanCursor) (time.Duration
 	return took, []storage.ScanCursor{{Priority: m.Priority, ReadyTime: m.ReadyTime, Position: m.Ref.Position + 1}}
 }
 
-// scaleCycle sends one message around and returns the time of the claim.
+// scaleCycle runs one cycle and returns the claim's latency.
 func scaleCycle(b *testing.B, g grpcCycler) time.Duration {
 	b.Helper()
 	if err := g.enqueue(b.Context(), 1); err != nil {
@@ -138,7 +137,7 @@ func scaleCycle(b *testing.B, g grpcCycler) time.Duration {
 	return took
 }
 
-// scaleClaim takes the times of small and large in turns, each first as often as the other.
+// scaleClaim measures the small and the large queue in alternating order.
 func scaleClaim(b *testing.B, layer string, over [2]func() time.Duration) {
 	b.Helper()
 	var all [2][]time.Duration
@@ -158,8 +157,8 @@ func scaleClaim(b *testing.B, layer string, over [2]func() time.Duration) {
 	}
 }
 
-// scaleUpkeep tells what the calls of the upkeep take, the slowest and the middle one of the pages.
-func scaleUpkeep(b *testing.B, d *deep) {
+// scaleMaintenance reports the latency of sweeps, retention and counting.
+func scaleMaintenance(b *testing.B, d *fixture) {
 	b.Helper()
 	timed := func(do func(ctx context.Context) error) time.Duration {
 		start := time.Now()
@@ -184,7 +183,7 @@ func scaleUpkeep(b *testing.B, d *deep) {
 		_, err := d.store.Retain(ctx, storage.RetainParams{Limit: 1000})
 		return err
 	})), "retain-nothing-ms")
-	// Everything that is finished passes its retention for a moment.
+	// Temporarily shorten retention so that all completed messages expire.
 	d.exec(b, `UPDATE queuebox.queue SET completed_retention_us = 1`)
 	var removals []time.Duration
 	removed := 0

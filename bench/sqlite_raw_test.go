@@ -18,11 +18,9 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// The raw program is the least that a queue on SQLite can be: one goroutine, one connection of
-// the same driver, write-ahead log, synchronous FULL, and one transaction that enqueues K
-// messages, claims K and completes K. It checks no ordering key, no idempotency key, no limit and
-// no expiry, remembers no worker, keeps no history but, where it says so, the completed row, and
-// answers nobody.
+// rawSchema defines the baseline: a minimal SQLite queue with the same driver and durability as
+// QueueBox. One goroutine enqueues, claims and completes K messages in a single transaction. It has
+// no ordering keys, idempotency, limits or expiry.
 const rawSchema = `
 CREATE TABLE job (
     id        INTEGER PRIMARY KEY,
@@ -45,7 +43,7 @@ CREATE TABLE done (
     payload  BLOB NOT NULL
 );`
 
-// raw is the raw program, with a backlog of its own.
+// raw is the baseline queue. If kept is set, it retains completed rows.
 type raw struct {
 	db                                           *sql.DB
 	begin, insert, claim, keep, remove, commitTx *sql.Stmt
@@ -87,7 +85,7 @@ func openRaw(b *testing.B, kept bool) *raw {
 	return r
 }
 
-// cycle is one transaction for k messages; the backlog is filled by one that claims nothing.
+// cycle enqueues, claims and completes the given numbers of messages in one transaction.
 func (r *raw) cycle(enqueue, claim int) error {
 	ctx := context.Background()
 	if _, err := r.begin.ExecContext(ctx); err != nil {
@@ -142,18 +140,18 @@ func (r *raw) claimAndComplete(ctx context.Context, now int64, n int) error {
 	if err != nil {
 		return err
 	}
-	if gone, err := res.RowsAffected(); err != nil || gone != int64(n) {
-		return fmt.Errorf("completed %d of %d: %w", gone, n, err)
+	if deleted, err := res.RowsAffected(); err != nil || deleted != int64(n) {
+		return fmt.Errorf("completed %d of %d: %w", deleted, n, err)
 	}
 	return nil
 }
 
-// contender runs cycles of k messages until the time is up, and tells how many messages.
+// contender is one implementation under comparison. run cycles batches of k messages until the
+// deadline and returns the number completed.
 type contender struct {
 	name string
 	run  func(b *testing.B, k, callers int, until time.Time) int
-	// server tells how much processor time the process of the server has taken; nil where there
-	// is none.
+	// server returns the server's cumulative CPU time. It is nil for in-process contenders.
 	server func() time.Duration
 }
 
@@ -234,10 +232,9 @@ func cycleOnce(ctx context.Context, c cycler, k int) (int, error) {
 	return got.size(), got.complete(ctx)
 }
 
-// BenchmarkSQLiteRaw compares the storage and the server on SQLite with the raw program: in
-// windows that take turns, so that whatever else the machine does meets all of them. The ratios
-// are the median of the rounds; one operation is one round. The processor time of this process
-// and of the server, which other work hardly touches, is that of all rounds.
+// BenchmarkSQLiteRaw compares the SQLite backend and the server with the baseline queue. Each
+// iteration gives every contender a 500 ms window. Throughput and ratios are medians over the
+// iterations, and CPU time is the mean.
 func BenchmarkSQLiteRaw(b *testing.B) {
 	for _, s := range []struct{ batch, callers int }{{1, 1}, {1, 64}, {10, 16}, {100, 8}, {1000, 4}} {
 		b.Run(fmt.Sprintf("batch=%d/callers=%d", s.batch, s.callers), func(b *testing.B) {

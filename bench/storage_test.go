@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// openQueue opens the storage in this process and makes the queue of the benchmark, whose
-// completed messages are kept for so long. The storage is closed with b.
+// openQueue opens a store for the duration of b and creates the benchmark queue. kept is the
+// retention for completed messages.
 func openQueue(b *testing.B, db *e2e.Database, conns int, kept time.Duration) (storage.Store, int32) {
 	b.Helper()
 	store, err := backends.Open(b.Context(), db.URL, backends.Options{Migrate: true, MaxConns: conns})
@@ -31,8 +31,7 @@ func openQueue(b *testing.B, db *e2e.Database, conns int, kept time.Duration) (s
 	return store, q.ID
 }
 
-// overStorage calls the storage in this process: what the server adds is left out, the
-// joining of calls, too.
+// overStorage returns cyclers that call the store directly, without gRPC or request batching.
 func overStorage(b *testing.B, db *e2e.Database) func(int) cycler {
 	b.Helper()
 	store, queue := openQueue(b, db, 16, time.Hour)

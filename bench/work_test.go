@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// BenchmarkWorkStream runs the full cycle with Work streams: four streams of 512 messages in
-// flight complete what two producers enqueue in batches of 1000. An operation is a message.
+// BenchmarkWorkStream completes b.N messages over four Work streams with 512 in flight each, while
+// two producers enqueue batches of 1000.
 func BenchmarkWorkStream(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL, e2e.EngineMSSQL} {
 		b.Run("engine="+engine, func(b *testing.B) {

@@ -14,20 +14,19 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// workers are the ways of a Go Worker to its messages and of its settlements back.
+// workers lists the delivery and settlement modes of the Go Worker.
 var workers = []struct {
 	name    string
 	options []queuebox.Option
 	config  queuebox.WorkerConfig
 }{
 	{"poll/settle=single", []queuebox.Option{queuebox.WithSeparateSettlements()}, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll}},
-	{"poll/settle=joined", nil, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll}},
-	{"stream/settle=joined", nil, queuebox.WorkerConfig{}},
+	{"poll/settle=batched", nil, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll}},
+	{"stream/settle=batched", nil, queuebox.WorkerConfig{}},
 }
 
-// BenchmarkWorker brings b.N messages through one Go Worker, one message a handler, beside a
-// producer that enqueues them in batches of 1000. msg/s is the throughput of whole cycles;
-// client-µs/msg is the processor time of this process, so of worker and producer.
+// BenchmarkWorker processes b.N messages with one Go Worker while a producer enqueues batches of
+// 1000. client-µs/msg is the combined CPU time of worker and producer.
 func BenchmarkWorker(b *testing.B) {
 	for _, engine := range []string{e2e.EnginePostgres, e2e.EngineSQLite} {
 		b.Run("engine="+engine, func(b *testing.B) {
@@ -62,7 +61,7 @@ func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options 
 			b.Errorf("enqueue: %v", err)
 		}
 	}
-	// The first messages make the queue and the connection, and warm both sides.
+	// Warm up: create the queue and establish the connection.
 	const warm = 100
 	enqueue(warm)
 
@@ -98,7 +97,7 @@ func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options 
 	case <-b.Context().Done():
 	}
 	stop()
-	if err := <-ended; err != nil { // with the last message settled
+	if err := <-ended; err != nil { // returns after the last settlement
 		b.Fatal(err)
 	}
 	b.StopTimer()
@@ -109,7 +108,7 @@ func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options 
 	b.ReportMetric(float64((cputime.Self()-began).Microseconds())/float64(b.N), "client-µs/msg")
 }
 
-// wire counts what goes over the wire: calls, and frames of streams in both directions.
+// wire counts unary calls and stream frames.
 type wire struct{ calls, sent, received atomic.Int64 }
 
 func (w *wire) option() queuebox.Option {

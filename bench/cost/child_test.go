@@ -25,11 +25,11 @@ import (
 	"github.com/queuebox/queuebox/server"
 )
 
-// The roles of a child process, told by a variable.
+// Environment variables and roles that configure a child process.
 const (
 	roleVariable  = "QUEUEBOX_TEST_COST_ROLE"
 	pauseVariable = "QUEUEBOX_TEST_COST_PAUSE"
-	// plainVariable leaves the collector as Go has it.
+	// plainVariable disables garbage collector tuning.
 	plainVariable = "QUEUEBOX_TEST_COST_PLAIN"
 	// profilesVariable names a directory for profiles of the server process.
 	profilesVariable = "QUEUEBOX_TEST_COST_PROFILES"
@@ -40,17 +40,17 @@ const (
 // addresses is the first line that a child prints.
 type addresses struct{ GRPC, Control string }
 
-// usage is what a child tells of itself.
+// usage is a child process's resource usage.
 type usage struct {
 	CPU     time.Duration // user and system
 	Mallocs uint64
-	Bytes   uint64 // allocated, freed or not
+	Bytes   uint64 // cumulative allocation
 	RSS     int64  // bytes
 	Stacks  uint64
 	Heap    uint64 // in use
 }
 
-// waiters is the number of claims that wait, as the server tells it.
+// waiters returns the value of the server's queuebox_waiting_claims gauge.
 func (p *process) waiters(tb testing.TB) int {
 	tb.Helper()
 	var n int
@@ -62,15 +62,15 @@ func (p *process) waiters(tb testing.TB) int {
 	return n
 }
 
-// child is the main function of a child process. It ends when its standard input does.
+// child is the main function of a child process. It returns when standard input is closed.
 func child(role string) int {
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return complain(err)
+		return printError(err)
 	}
 	control, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return complain(err)
+		return printError(err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -88,7 +88,7 @@ func child(role string) int {
 		gctune.SetGRPCBufferPool()
 		s, err := server.New(cfg)
 		if err != nil {
-			return complain(err)
+			return printError(err)
 		}
 		mux.Handle("/metrics", s.HTTP())
 		go func() { failed <- s.Serve(ctx, lis) }()
@@ -109,16 +109,16 @@ func child(role string) int {
 	case <-ended:
 		return 0
 	case err := <-failed:
-		return complain(err)
+		return printError(err)
 	}
 }
 
-func complain(err error) int {
+func printError(err error) int {
 	_, _ = fmt.Fprintln(os.Stderr, err)
 	return 1
 }
 
-// controls answers with the usage of the process, and with profiles.
+// controls serves the process's resource usage and profiles over HTTP.
 func controls() *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/usage", func(w http.ResponseWriter, r *http.Request) {
@@ -146,7 +146,7 @@ func controls() *http.ServeMux {
 	return mux
 }
 
-// echoService answers a message with itself.
+// echoService returns each request unchanged.
 var echoService = grpc.ServiceDesc{
 	ServiceName: "cost.Echo",
 	HandlerType: (*any)(nil),
@@ -160,12 +160,12 @@ var echoService = grpc.ServiceDesc{
 	}},
 }
 
-// process is a child that runs.
+// process is a running child process.
 type process struct {
 	addresses
 }
 
-// start starts a child of a role and stops it with the test.
+// start starts a child with the given role. The child exits when the test ends.
 func start(tb testing.TB, role string, pause time.Duration) *process {
 	tb.Helper()
 	self, err := os.Executable()
@@ -189,7 +189,7 @@ func start(tb testing.TB, role string, pause time.Duration) *process {
 	return p
 }
 
-// usage asks the child what it has used so far; with gc after a collection.
+// usage returns the child's resource usage, after a garbage collection if gc is set.
 func (p *process) usage(tb testing.TB, gc bool) usage {
 	tb.Helper()
 	path := "/usage"
@@ -222,7 +222,7 @@ func (p *process) fetch(ctx context.Context, path string) ([]byte, error) {
 	return io.ReadAll(resp.Body)
 }
 
-// profile writes the profiles of the child's load into a directory, where one is asked for.
+// profile runs load. If profilesVariable is set, it also saves the child's profiles.
 func (p *process) profile(tb testing.TB, name string, load func()) {
 	tb.Helper()
 	dir := os.Getenv(profilesVariable)
@@ -248,8 +248,7 @@ func (p *process) profile(tb testing.TB, name string, load func()) {
 	}
 }
 
-// heap writes what is alive in the child into the directory of the profiles, where one is asked
-// for.
+// heap saves the child's heap profile if profilesVariable is set.
 func (p *process) heap(tb testing.TB, name string) {
 	tb.Helper()
 	if dir := os.Getenv(profilesVariable); dir != "" {

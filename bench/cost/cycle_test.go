@@ -19,7 +19,7 @@ import (
 const (
 	connections = 4
 	queueName   = "bench"
-	// pause is about what a joined statement takes on a database on the same machine.
+	// pause approximates the duration of a batched statement on a local database.
 	pause = time.Millisecond
 )
 
@@ -39,10 +39,10 @@ func dial(tb testing.TB, addr string) []*grpc.ClientConn {
 	return conns
 }
 
-// cycle is one round of a caller.
+// cycle is one iteration of a caller's workload.
 type cycle func(ctx context.Context, conn *grpc.ClientConn) error
 
-// drive runs n cycles, shared by the callers, and returns how long that took.
+// drive distributes n cycles among the callers and returns the elapsed time.
 func drive(b *testing.B, conns []*grpc.ClientConn, callers, n int, run cycle) time.Duration {
 	b.Helper()
 	var (
@@ -64,9 +64,9 @@ func drive(b *testing.B, conns []*grpc.ClientConn, callers, n int, run cycle) ti
 	return time.Since(began)
 }
 
-// BenchmarkCycle runs enqueue, claim and complete, and in turns with them three echoes for
-// each cycle. cpu-µs/msg is the CPU time of the server process, echo-µs/msg that of the echo
-// server for as many calls; of-echo is the throughput as a part of the echo server's.
+// BenchmarkCycle alternates between QueueBox cycles and an equal number of echo calls. cpu-µs/msg
+// and echo-µs/msg are the CPU times of the two servers. of-echo is QueueBox's throughput relative
+// to the echo server's.
 func BenchmarkCycle(b *testing.B) {
 	for _, s := range []struct {
 		batch, callers int

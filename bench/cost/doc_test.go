@@ -1,8 +1,6 @@
-// Package cost measures what a call costs in the server itself: CPU time, allocations and
-// memory of the server process, with a storage in memory that costs next to nothing, beside an
-// echo server with the defaults of gRPC. Both are processes of their own, this test binary
-// started again, and are driven in turns within one run, so that a noisy machine is noisy to
-// both. See "In the server" in docs/internals/benchmarks.md.
+// Package cost measures the server's own CPU time, allocations and memory, using an in-memory
+// store. A default gRPC echo server is the baseline. Both servers run as child processes of the
+// test binary, and their workloads are interleaved so that machine noise affects them equally.
 package cost
 
 import (

@@ -12,8 +12,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// BenchmarkHeartbeat renews 10,000 leases over Heartbeat streams, once each a round. Such a
-// round comes every ten seconds, so core-% is the part of one core that the server needs for it.
+// BenchmarkHeartbeat renews 10,000 leases per iteration over Heartbeat streams. core-% is the
+// server's CPU utilization if each lease is renewed every ten seconds.
 func BenchmarkHeartbeat(b *testing.B) {
 	const leases = 10_000
 	for _, streams := range []int{10, 100, 1000} {
@@ -61,7 +61,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 	}
 }
 
-// hold enqueues and claims messages and returns the renewals of their leases.
+// hold enqueues and claims n messages and returns a renewal item for each.
 func hold(tb testing.TB, conn *grpc.ClientConn, n int) []*queueboxv1.RenewItem {
 	tb.Helper()
 	ctx := context.WithoutCancel(tb.Context())

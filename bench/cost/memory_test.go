@@ -10,13 +10,12 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// memory is a storage that does the least that the server can live with. It keeps what the
-// benchmarks look at (every message is delivered once and settled once) and no other rule.
+// memory is a minimal in-memory store. It delivers and settles each message once and implements no
+// other part of the contract.
 type memory struct {
-	storage.Store // nil: what is not here is not called
+	storage.Store // nil; the benchmarks call only the methods below
 
-	// pause is how long a statement takes, so that concurrent calls can be joined as they are
-	// with a database.
+	// pause simulates statement latency, so that concurrent calls are batched as with a database.
 	pause time.Duration
 
 	mu       sync.Mutex

@@ -2,5 +2,5 @@
 
 package cost
 
-// raceEnabled: the race detector keeps several times the memory of the program.
+// raceEnabled reports whether the race detector, which multiplies memory use, is on.
 const raceEnabled = true

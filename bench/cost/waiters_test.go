@@ -16,21 +16,20 @@ import (
 )
 
 const (
-	waiting   = 10_000
-	streams   = 1000
-	mostBytes = 250_000_000
+	waiting = 10_000
+	streams = 1000
+	maxRSS  = 250_000_000
 )
 
-// TestMemoryOfWaitersAndStreams opens 1,000 Heartbeat streams, each of which has renewed a
-// lease, and lets 10,000 claims wait: 1,000 of them are Work streams, the others calls. The
-// server process may take 250 MB for it, whatever it took on the way there.
+// The server's resident memory must stay below 250 MB with 1,000 Heartbeat streams and 10,000
+// waiting claims, 1,000 of which are Work streams.
 func TestMemoryOfWaitersAndStreams(t *testing.T) {
 	need.Slow(t, "opens 11,000 concurrent calls")
 	if runtime.GOOS != "linux" {
 		need.Missing(t, "linux", "resident memory is read from /proc")
 	}
 	if raceEnabled {
-		t.Skip("the race detector takes memory of its own; 'make test' runs this without it")
+		t.Skip("the race detector inflates memory use; make test-all runs this test without it")
 	}
 	p := start(t, roleServer, 0)
 	conns := dial(t, p.GRPC)
@@ -72,8 +71,8 @@ func TestMemoryOfWaitersAndStreams(t *testing.T) {
 	require.Eventually(t, func() bool { return p.waiters(t) == waiting }, 15*time.Second, 50*time.Millisecond)
 	full := p.usage(t, false)
 	p.heap(t, t.Name())
-	t.Logf("resident: idle %d MiB, with %d Heartbeat streams %d MiB, with as many Work streams too %d MiB, with %d waiting claims in all %d MiB (heap %d MiB, stacks %d MiB)",
+	t.Logf("RSS: idle %d MiB; with %d Heartbeat streams %d MiB; adding Work streams %d MiB; with %d waiting claims %d MiB (heap %d MiB, stacks %d MiB)",
 		idle.RSS>>20, streams, open.RSS>>20, work.RSS>>20, waiting, full.RSS>>20, full.Heap>>20, full.Stacks>>20)
 	require.Positive(t, full.RSS, "resident memory could not be read")
-	require.Less(t, full.RSS, int64(mostBytes))
+	require.Less(t, full.RSS, int64(maxRSS))
 }

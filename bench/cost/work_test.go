@@ -13,8 +13,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// BenchmarkWork completes messages over four Work streams of 512 messages in flight, while two
-// producers enqueue them in batches of 1000. An operation is a message.
+// BenchmarkWork completes b.N messages over four Work streams with 512 in flight each, while two
+// producers enqueue batches of 1000.
 func BenchmarkWork(b *testing.B) {
 	p := start(b, roleServer, pause)
 	conns := dial(b, p.GRPC)

@@ -1,5 +1,4 @@
-// Package stream is the load of a worker that works over Work streams: what the benchmarks of
-// this repository measure them with.
+// Package stream generates Work stream load for benchmarks.
 package stream
 
 import (
@@ -14,17 +13,17 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Load is what the streams of a Run have in common.
+// Load configures the streams that Run opens.
 type Load struct {
 	Queue string
 	// Window is how many messages each stream may hold at a time.
 	Window int
-	// Frames bounds the settlement frames of a stream that are not answered.
+	// Frames limits the settlement frames per stream that await a response.
 	Frames int
 }
 
-// Run opens a stream on each connection and completes n messages with them. It returns how
-// many deliveries a frame had, and settlements, on average.
+// Run opens one stream per connection and completes n messages. It returns the mean number of
+// deliveries and of settlements per frame.
 func (l Load) Run(ctx context.Context, conns []*grpc.ClientConn, n int) (deliveries, settlements float64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -59,7 +58,7 @@ func (l Load) Run(ctx context.Context, conns []*grpc.ClientConn, n int) (deliver
 
 func per(n, of int64) float64 { return float64(n) / float64(max(1, of)) }
 
-// tally counts over all streams.
+// tally holds the counters shared by all streams.
 type tally struct {
 	want                                  int64
 	delivered, frames, completed, settles atomic.Int64
@@ -85,7 +84,7 @@ type stream struct {
 	flights int
 }
 
-// receive takes deliveries, whose work is done at once, and answers.
+// receive queues a completion for each delivery and counts settlement results.
 func (s *stream) receive(context.Context) error {
 	for {
 		out, err := s.wire.Recv()
@@ -93,7 +92,7 @@ func (s *stream) receive(context.Context) error {
 			return err
 		}
 		if out.GetDraining() || len(out.GetRevocations()) > 0 {
-			return errors.New("a signal that nobody asked for")
+			return errors.New("unexpected draining or revocation signal")
 		}
 		for _, r := range out.GetSettleResults() {
 			if r.GetError() != nil {
@@ -122,8 +121,8 @@ func (s *stream) receive(context.Context) error {
 	}
 }
 
-// settle sends what is done, with credit for as many again: at once where few frames are
-// under way, else with what comes meanwhile.
+// settle sends pending completions with matching credit. While the frame limit is reached,
+// completions accumulate into a larger frame.
 func (s *stream) settle(ctx context.Context) error {
 	sequence := int64(0)
 	for {
@@ -149,7 +148,7 @@ func (s *stream) settle(ctx context.Context) error {
 		sequence++
 		s.all.settles.Add(1)
 		if err := s.wire.Send(&queueboxv1.WorkRequest{Sequence: sequence, Settlements: items, Credit: int32(n)}); err != nil {
-			return nil //nolint:nilerr // the receiver knows why
+			return nil //nolint:nilerr // receive returns the stream's error
 		}
 	}
 }

@@ -1,6 +1,6 @@
-// Command queuebox-bench measures QueueBox and other queues on the same work, in turns, on one
-// private PostgreSQL. docs/internals/benchmarks.md says what it does and how to read it; `make bench-peers`
-// runs it.
+// Command queuebox-bench compares QueueBox with other queues by interleaving the same workload on
+// one temporary PostgreSQL server. Run it with `make bench-peers`; see
+// docs/internals/benchmarks.md.
 package main
 
 import (
@@ -19,30 +19,30 @@ import (
 
 type commands struct {
 	Run    runCmd    `cmd:"" default:"withargs" help:"Run the benchmark (the default)."`
-	Report reportCmd `cmd:"" help:"Show a JSON report again: as table, and in Markdown and the charts where they are named."`
-	Drive  driveCmd  `cmd:"" hidden:"" help:"Be the client of one window."`
-	Echo   echoCmd   `cmd:"" hidden:"" help:"Be a gRPC server that answers at once."`
+	Report reportCmd `cmd:"" help:"Render a saved JSON report as text, and optionally as Markdown and charts."`
+	Drive  driveCmd  `cmd:"" hidden:"" help:"Generate load for one window."`
+	Echo   echoCmd   `cmd:"" hidden:"" help:"Run the gRPC echo server."`
 }
 
 func main() {
-	// SIGHUP too: a terminal that is closed must leave nothing behind.
+	// Handle SIGHUP so that closing the terminal also cleans up.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	var c commands
 	parsed := kong.Parse(&c,
 		kong.Name("queuebox-bench"),
-		kong.Description("Measures QueueBox and other queues on the same work, in turns, on one private PostgreSQL."),
+		kong.Description("Compare QueueBox with other queues on a temporary PostgreSQL server."),
 		kong.BindTo(ctx, (*context.Context)(nil)))
 	err := parsed.Run()
 	if ctx.Err() != nil && err != nil {
-		err = errors.New("interrupted; what was measured before is lost but for the measures that were done")
+		err = errors.New("interrupted; only completed measures were saved")
 	}
 	parsed.FatalIfErrorf(err)
 }
 
-// driveCmd is what this program starts of itself for each window.
+// driveCmd is the subprocess that generates load for one window.
 type driveCmd struct {
-	Spec string `arg:"" help:"What to do, as JSON."`
+	Spec string `arg:"" help:"Workload specification as JSON."`
 }
 
 func (d *driveCmd) Run(ctx context.Context) error {
@@ -54,8 +54,8 @@ func (d *driveCmd) Run(ctx context.Context) error {
 }
 
 type echoCmd struct {
-	Listen  string `required:"" help:"Address."`
-	Payload int    `help:"Bytes of the message that a claim gets." default:"100"`
+	Listen  string `required:"" help:"Listen address."`
+	Payload int    `help:"Payload size of claimed messages, in bytes." default:"100"`
 }
 
 func (e *echoCmd) Run(ctx context.Context) error { return drive.ServeEcho(ctx, e.Listen, e.Payload) }

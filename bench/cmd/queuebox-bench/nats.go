@@ -13,12 +13,12 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/host"
 )
 
-// natsSystem is nats-server with JetStream on files.
+// natsSystem is nats-server with file-backed JetStream.
 type natsSystem struct{ session *session }
 
 func (*natsSystem) missing(context.Context) error {
 	if _, err := host.Program("nats-server"); err != nil {
-		return fmt.Errorf("%w: Debian has it as apt-get install nats-server", err)
+		return fmt.Errorf("%w (Debian: apt-get install nats-server)", err)
 	}
 	return nil
 }
@@ -53,7 +53,7 @@ func (n *natsSystem) start(ctx context.Context, i *instance) error {
 		return err
 	}
 	i.address = "nats://" + address
-	return i.process.WaitUntil(ctx, func(ctx context.Context) bool { return host.Answers(ctx, address) })
+	return i.process.WaitUntil(ctx, func(ctx context.Context) bool { return host.Listening(ctx, address) })
 }
 
 func (*natsSystem) stop(i *instance) {

@@ -14,30 +14,30 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/report"
 )
 
-// runCmd is what a run can be told.
+// runCmd holds the flags of the run command.
 type runCmd struct {
-	Measures   []string      `help:"Measures to take, all where none is named: throughput, payload-4k, ordering, published, latency, alone." placeholder:"NAME"`
-	Contenders []string      `help:"Contenders to run, all where none is named; those whose names begin with one of these." placeholder:"PREFIX"`
-	Window     time.Duration `help:"Length of a window." default:"3s"`
-	Warmup     time.Duration `help:"What runs before a window and is not measured." default:"1s"`
-	Rounds     int           `help:"Windows of each contender." default:"3"`
-	Backlog    int           `help:"Messages that stand in a queue before the first window." default:"100000"`
-	Quick      bool          `help:"A smoke test: some of the contenders, one short window, a small backlog. Its figures mean nothing, and no target is judged."`
+	Measures   []string      `help:"Measures to run (default all): throughput, payload-4k, ordering, published, latency, alone." placeholder:"NAME"`
+	Contenders []string      `help:"Run only the contenders whose names start with one of these prefixes." placeholder:"PREFIX"`
+	Window     time.Duration `help:"Length of each measurement window." default:"3s"`
+	Warmup     time.Duration `help:"Unmeasured warm-up before each window." default:"1s"`
+	Rounds     int           `help:"Number of windows per contender." default:"3"`
+	Backlog    int           `help:"Number of messages enqueued before the first window." default:"100000"`
+	Quick      bool          `help:"Run a short smoke test. Its figures are not meaningful."`
 
 	ServerBinary string `help:"Server to measure, instead of one built from --source." placeholder:"PATH"`
-	Source       string `help:"Clone to build the server from; by default the one around the working directory." placeholder:"DIR"`
+	Source       string `help:"Clone to build the server from (default: the current one)." placeholder:"DIR"`
 
 	Output
 }
 
-// Output says where a report goes.
+// Output holds the flags that select the report files.
 type Output struct {
-	JSON     string `help:"JSON file of the report; the measures of this run replace those in it." default:"queuebox-bench.json" placeholder:"PATH"`
-	Markdown string `help:"Page that has the section between the markers of this program." placeholder:"PATH"`
+	JSON     string `help:"JSON report to update. Measures that are not run are kept." default:"queuebox-bench.json" placeholder:"PATH"`
+	Markdown string `help:"Markdown file whose generated section is replaced." placeholder:"PATH"`
 	Charts   string `help:"Directory that the SVG charts are written to." placeholder:"DIR"`
 }
 
-// write shows a report everywhere.
+// write prints the report and updates the requested page and charts.
 func (o *Output) write(r *report.Report) error {
 	if err := r.Table(os.Stdout); err != nil {
 		return err
@@ -53,7 +53,7 @@ func (o *Output) write(r *report.Report) error {
 	return nil
 }
 
-// reportCmd shows what was measured before.
+// reportCmd renders a saved report.
 type reportCmd struct{ Output }
 
 func (c *reportCmd) Run() error {
@@ -64,10 +64,10 @@ func (c *reportCmd) Run() error {
 	return c.write(r)
 }
 
-// smoke is what --quick changes.
+// smoke applies the settings of --quick.
 func (c *runCmd) smoke() {
 	c.Window, c.Warmup, c.Rounds, c.Backlog = time.Second, time.Second, 1, 2000
-	// Its figures are worth nothing, so they never stand in for others.
+	// A smoke test must not overwrite real results.
 	c.Markdown, c.Charts = "", ""
 	if _, err := os.Stat(c.JSON); err == nil {
 		c.JSON = ""
@@ -97,7 +97,7 @@ func (c *runCmd) Run(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", m.name, err)
 		}
-		// Each measure is kept as soon as it is there.
+		// Save after each measure, in case the run is interrupted.
 		r.Put(*taken, order())
 		if c.JSON == "" {
 			continue
@@ -107,7 +107,7 @@ func (c *runCmd) Run(ctx context.Context) error {
 		}
 	}
 	if c.Quick {
-		s.say("it runs here; the figures of --quick mean nothing")
+		s.logf("smoke test finished; its figures are not meaningful")
 	}
 	return errors.Join(c.write(r), errors.Join(s.failures...))
 }
@@ -121,8 +121,7 @@ func order() []string {
 	return names
 }
 
-// commandLine is what this run was started with, for its report. Paths are the business of the
-// machine that it ran on.
+// commandLine returns the command line for the report, without machine-specific paths.
 func commandLine() string {
 	line := []string{"queuebox-bench"}
 	for _, a := range os.Args[1:] {
@@ -133,11 +132,11 @@ func commandLine() string {
 	return strings.Join(line, " ")
 }
 
-// plan is what is to be measured.
+// plan returns the measures and contenders that the flags select.
 func (c *runCmd) plan() ([]measure, error) {
 	for _, name := range c.Measures {
 		if !slices.Contains(order(), name) {
-			return nil, fmt.Errorf("there is no measure %q, only %s", name, strings.Join(order(), ", "))
+			return nil, fmt.Errorf("unknown measure %q; choose from %s", name, strings.Join(order(), ", "))
 		}
 	}
 	var out []measure
@@ -153,38 +152,38 @@ func (c *runCmd) plan() ([]measure, error) {
 		}
 	}
 	if len(out) == 0 {
-		return nil, errors.New("no contender has such a name")
+		return nil, errors.New("no contender matches the selection; check --contenders and --measures")
 	}
 	return out, nil
 }
 
-// running is a contender with what it runs on.
+// running holds a contender's state during a measure.
 type running struct {
 	contender
 
 	system   system
 	instance instance
 	command  []string
-	found    *report.Contender
+	result   *report.Contender
 }
 
-// take runs one measure: all contenders are prepared, then they have their windows in turns.
+// take prepares all contenders of a measure and then interleaves their windows.
 func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Measure, error) {
 	s.payload = m.payload
-	s.say("%s: %d contenders, %d rounds of %s", m.title, len(m.contenders), c.Rounds, c.Window)
+	s.logf("%s: %d contenders, %d rounds of %s", m.title, len(m.contenders), c.Rounds, c.Window)
 	out := &report.Measure{
 		Name: m.name, Title: m.title, Taken: time.Now().UTC().Truncate(time.Second),
 		Revision: s.revision, Machine: s.machine, Postgres: s.postgres.Version, Settings: s.settings(),
-		Window: c.Window.Seconds(), Rounds: c.Rounds, Payload: m.payload, Backlog: c.standing(m),
+		Window: c.Window.Seconds(), Rounds: c.Rounds, Payload: m.payload, Backlog: c.backlogFor(m),
 		Bodies: drive.Bodies, Command: commandLine(), Warmup: c.Warmup.Seconds(), Quick: c.Quick,
 	}
 	out.Contenders = make([]report.Contender, len(m.contenders))
 	all := make([]*running, 0, len(m.contenders))
 	systems := s.systems()
 	for i, x := range m.contenders {
-		found := &out.Contenders[i]
-		found.Name, found.Title, found.Settings = x.name, x.title, x.settings
-		r := &running{contender: x, system: systems[x.system], found: found}
+		result := &out.Contenders[i]
+		result.Name, result.Title, result.Settings = x.name, x.title, x.settings
+		r := &running{contender: x, system: systems[x.system], result: result}
 		if r.system == nil {
 			return nil, fmt.Errorf("%s has no system %q", x.name, x.system)
 		}
@@ -193,7 +192,7 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 			s.skip(r, err.Error())
 			continue
 		}
-		found.Version, r.command = r.system.version(ctx), s.command(r.system)
+		result.Version, r.command = r.system.version(ctx), s.command(r.system)
 		if x.do == drive.Burn {
 			all = append(all, r)
 			continue
@@ -203,14 +202,14 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 				return nil, err
 			}
 		}
-		if found.Skipped == "" {
+		if result.Skipped == "" {
 			all = append(all, r)
 		}
 	}
 	for round := range c.Rounds {
 		for i := range all {
 			r := all[turn(i, round, len(all))]
-			if r.found.Skipped != "" {
+			if r.result.Skipped != "" {
 				continue
 			}
 			if err := c.once(ctx, s, m, r, round+1); err != nil {
@@ -223,8 +222,8 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 	return out, nil
 }
 
-// turn is who is i-th in a round. Every other round goes backwards, so that nobody always comes
-// after the same neighbour, whose tables may still be vacuumed.
+// turn returns the index of the i-th contender in a round. Odd rounds run in reverse, so that no
+// contender always follows the same one, whose tables autovacuum may still be processing.
 func turn(i, round, n int) int {
 	if round%2 == 1 {
 		return n - 1 - i
@@ -232,26 +231,26 @@ func turn(i, round, n int) int {
 	return i
 }
 
-// skip says loudly that a contender does not run.
+// skip records and prints why a contender cannot run.
 func (s *session) skip(r *running, reason string) {
-	r.found.Skipped = reason
-	s.say("  SKIPPED %s: %s", r.title, reason)
+	r.result.Skipped = reason
+	s.logf("  SKIPPED %s: %s", r.title, reason)
 }
 
-// fail ends a contender that broke, and lets the others go on; the run ends with its error all the
-// same. After an interrupt nobody goes on.
+// fail disables a contender and records its error, which fails the run at the end. It returns the
+// error immediately only after an interrupt.
 func (s *session) fail(ctx context.Context, r *running, err error) error {
 	err = fmt.Errorf("%s: %w", r.title, err)
 	if ctx.Err() != nil {
 		return err
 	}
 	s.failures = append(s.failures, err)
-	s.say("  FAILED %v", err)
-	r.found.Skipped, r.found.Windows = "it failed: "+err.Error(), nil
+	s.logf("  FAILED %v", err)
+	r.result.Skipped, r.result.Windows = "it failed: "+err.Error(), nil
 	return nil
 }
 
-// prepare makes database and schema and fills the queue.
+// prepare creates the database and schema and enqueues the backlog.
 func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running) error {
 	if err := r.system.prepare(ctx, &r.instance); err != nil {
 		return err
@@ -261,17 +260,17 @@ func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running
 	case none:
 		return nil
 	case 0:
-		backlog = c.standing(m)
+		backlog = c.backlogFor(m)
 	}
-	s.say("  %s: filling %d messages", r.title, backlog)
+	s.logf("  %s: filling %d messages", r.title, backlog)
 	spec := c.spec(s, m, r)
 	spec.Do, spec.Count = drive.Fill, backlog
-	_, err := c.turn(ctx, s, spec, r)
+	_, err := c.runClient(ctx, s, spec, r)
 	return err
 }
 
-// standing is the backlog of a measure: its own, or a smaller one of the run.
-func (c *runCmd) standing(m *measure) int {
+// backlogFor returns --backlog, capped by m's limit.
+func (c *runCmd) backlogFor(m *measure) int {
 	if m.backlog > 0 {
 		return min(m.backlog, c.Backlog)
 	}
@@ -286,12 +285,12 @@ func (c *runCmd) spec(s *session, m *measure, r *running) drive.Spec {
 	if r.do != "" {
 		spec.Do = r.do
 	}
-	spec.Count = c.standing(m) // what is burnt down; nothing else asks
+	spec.Count = c.backlogFor(m) // used only by drive.Burn
 	return spec
 }
 
-// turn lets a client run against the server of its contender.
-func (c *runCmd) turn(ctx context.Context, s *session, spec drive.Spec, r *running) (*report.Window, error) {
+// runClient starts the contender's server, runs one client process and stops the server.
+func (c *runCmd) runClient(ctx context.Context, s *session, spec drive.Spec, r *running) (*report.Window, error) {
 	if err := r.system.start(ctx, &r.instance); err != nil {
 		return nil, err
 	}
@@ -300,7 +299,7 @@ func (c *runCmd) turn(ctx context.Context, s *session, spec drive.Spec, r *runni
 	w, err := s.window(ctx, r.command, spec, &r.instance)
 	if skipped, ok := errors.AsType[*skippedError](err); ok {
 		s.skip(r, skipped.reason)
-		return nil, nil //nolint:nilnil // it has said why it has no window
+		return nil, nil //nolint:nilnil // a skipped contender has no window
 	}
 	return w, err
 }
@@ -308,21 +307,21 @@ func (c *runCmd) turn(ctx context.Context, s *session, spec drive.Spec, r *runni
 // once runs one window.
 func (c *runCmd) once(ctx context.Context, s *session, m *measure, r *running, round int) error {
 	if r.do == drive.Burn {
-		// What is burnt down is filled anew, in a database that has no history.
+		// Each burn-down starts with a freshly filled database.
 		r.instance.database = fmt.Sprintf("%s_%s_%d", m.name, strings.ReplaceAll(r.name, "-", "_"), round)
-		if err := c.prepare(ctx, s, m, r); err != nil || r.found.Skipped != "" {
+		if err := c.prepare(ctx, s, m, r); err != nil || r.result.Skipped != "" {
 			return err
 		}
 	}
-	w, err := c.turn(ctx, s, c.spec(s, m, r), r)
-	if err != nil || r.found.Skipped != "" {
+	w, err := c.runClient(ctx, s, c.spec(s, m, r), r)
+	if err != nil || r.result.Skipped != "" {
 		return err
 	}
 	if w == nil {
-		return errors.New("the client ended without measuring")
+		return errors.New("the client exited without a result")
 	}
 	w.Round = round
-	r.found.Windows = append(r.found.Windows, *w)
-	s.say("  round %d  %-48s %10s messages/s", round, r.title, report.Number(w.Rate(), 0))
+	r.result.Windows = append(r.result.Windows, *w)
+	s.logf("  round %d  %-48s %10s messages/s", round, r.title, report.Number(w.Rate(), 0))
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/host"
 )
 
-// session is what the windows of a run share.
+// session holds the resources shared by all windows of a run.
 type session struct {
 	dir      string
 	self     string
@@ -29,12 +29,12 @@ type session struct {
 	progress io.Writer
 	begun    time.Time
 	node     *nodePeers
-	// failures are the contenders that broke.
+	// failures holds the errors of failed contenders.
 	failures []error
 }
 
-// openSession builds the server, unless one is named, and starts PostgreSQL. Everything is under
-// one temporary directory, which close removes.
+// openSession starts PostgreSQL and builds the server if no binary is given. All files go in one
+// temporary directory, which close removes.
 func openSession(ctx context.Context, server, source string, progress io.Writer) (_ *session, err error) {
 	s := &session{progress: progress, begun: time.Now(), machine: machine()}
 	s.node = &nodePeers{session: s}
@@ -44,7 +44,7 @@ func openSession(ctx context.Context, server, source string, progress io.Writer)
 		}
 	}()
 	if s.self, err = os.Executable(); err != nil {
-		return nil, fmt.Errorf("path of this program: %w", err)
+		return nil, fmt.Errorf("locate queuebox-bench executable: %w", err)
 	}
 	if s.dir, err = os.MkdirTemp("", "queuebox-bench-"); err != nil {
 		return nil, fmt.Errorf("temporary directory: %w", err)
@@ -56,7 +56,7 @@ func openSession(ctx context.Context, server, source string, progress io.Writer)
 	s.revision = revision(ctx, source)
 	s.server = server
 	if server == "" {
-		s.say("building the server of %s", source)
+		s.logf("building the server in %s", source)
 		if s.server, err = buildServer(ctx, source, s.dir); err != nil {
 			return nil, err
 		}
@@ -64,7 +64,7 @@ func openSession(ctx context.Context, server, source string, progress io.Writer)
 	if s.postgres, err = host.StartPostgres(ctx, s.dir); err != nil {
 		return nil, err
 	}
-	s.say("PostgreSQL %s on %s", s.postgres.Version, s.machine)
+	s.logf("PostgreSQL %s on %s", s.postgres.Version, s.machine)
 	s.counters, err = host.NewCounters(ctx, s.postgres)
 	return s, err
 }
@@ -81,13 +81,12 @@ func (s *session) close() {
 	}
 }
 
-// say tells a person how far it is.
-func (s *session) say(format string, args ...any) {
+// logf prints a progress message.
+func (s *session) logf(format string, args ...any) {
 	_, _ = fmt.Fprintf(s.progress, "%5.0fs  "+format+"\n", append([]any{time.Since(s.begun).Seconds()}, args...)...)
 }
 
-// sourceDir is the root of the main module: the one that was named, or the one around the
-// working directory.
+// sourceDir returns named, or else the repository root above the working directory.
 func sourceDir(named string) (string, error) {
 	if named != "" {
 		return named, nil
@@ -102,12 +101,12 @@ func sourceDir(named string) (string, error) {
 			return dir, nil
 		}
 		if dir == filepath.Dir(dir) {
-			return "", errors.New("this is not within a clone of QueueBox: --source or --server-binary says where the server is")
+			return "", errors.New("not inside a QueueBox clone; pass --source or --server-binary")
 		}
 	}
 }
 
-// revision names what is built, as git does; unknown where there is no git.
+// revision returns the output of git describe for source, or "unknown".
 func revision(ctx context.Context, source string) string {
 	if source == "" {
 		return "of --server-binary"
@@ -119,7 +118,7 @@ func revision(ctx context.Context, source string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// machine describes the processor, as far as the system tells.
+// machine describes the CPU and operating system.
 func machine() string {
 	name := runtime.GOARCH
 	if text, err := os.ReadFile("/proc/cpuinfo"); err == nil {
@@ -133,7 +132,7 @@ func machine() string {
 	return fmt.Sprintf("%d cores, %s, %s", runtime.NumCPU(), name, runtime.GOOS)
 }
 
-// moduleVersion is that of a module that is linked in.
+// moduleVersion returns the name and version of a linked module.
 func moduleVersion(path string) string {
 	name := path[strings.LastIndexByte(path, '/')+1:]
 	info, ok := debug.ReadBuildInfo()
@@ -148,13 +147,13 @@ func moduleVersion(path string) string {
 	return name
 }
 
-// command is the client program of a system, to which the spec is added.
+// command returns the command line of a system's load generator, without the spec argument.
 func (s *session) command(of system) []string {
-	if f, ok := of.(foreign); ok {
+	if f, ok := of.(external); ok {
 		return f.command()
 	}
 	return []string{s.self, "drive"}
 }
 
-// settings are those of PostgreSQL, as they are printed.
+// settings returns the PostgreSQL settings for the report.
 func (*session) settings() []string { return host.Settings() }

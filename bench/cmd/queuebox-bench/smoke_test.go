@@ -19,7 +19,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// programs are this one and the server, built once for all tests.
+// programs builds queuebox-bench and the server and returns their paths.
 func programs(t *testing.T) (bench, server string) {
 	t.Helper()
 	need.Slow(t, "runs the comparison benchmark")
@@ -35,12 +35,11 @@ func programs(t *testing.T) (bench, server string) {
 	return bench, server
 }
 
-// TestQuickRun runs every contender of the smoke test that is installed here, and looks for what
-// it must bring: whole cycles, costs, a report, and nothing left behind.
+// TestQuickRun runs the installed --quick contenders and checks the report and the cleanup.
 func TestQuickRun(t *testing.T) {
 	bench, server := programs(t)
 	dir, temp := t.TempDir(), t.TempDir()
-	// PostgreSQL may run as another user, who needs a way to its directory.
+	// PostgreSQL may run as another user, which needs access to the parent directories.
 	for path := temp; path != filepath.Dir(path) && path != os.TempDir(); path = filepath.Dir(path) {
 		require.NoError(t, os.Chmod(path, 0o755))
 	}
@@ -59,7 +58,7 @@ func TestQuickRun(t *testing.T) {
 		c := &m.Contenders[i]
 		if c.Skipped != "" {
 			t.Logf("SKIPPED %s: %s", c.Title, c.Skipped)
-			require.Contains(t, stderr.String(), "SKIPPED "+c.Title, "a skip is loud")
+			require.Contains(t, stderr.String(), "SKIPPED "+c.Title, "a skip must be reported")
 			continue
 		}
 		require.Len(t, c.Windows, 1, c.Name)
@@ -100,7 +99,7 @@ func TestInterruptLeavesNothing(t *testing.T) {
 	}
 	require.NoError(t, cmd.Process.Signal(syscall.SIGINT))
 	var exit *exec.ExitError
-	require.ErrorAs(t, <-ended, &exit, "an interrupted run is no success")
+	require.ErrorAs(t, <-ended, &exit, "an interrupted run must fail")
 	left, err := os.ReadDir(temp)
 	require.NoError(t, err)
 	require.Empty(t, left)
@@ -111,12 +110,12 @@ func TestInterruptLeavesNothing(t *testing.T) {
 		if errors.Is(err, os.ErrNotExist) || err != nil {
 			continue
 		}
-		require.NotContains(t, string(text), temp, "a process of the run is still there")
-		require.NotContains(t, string(text), server, "a server of the run is still there")
+		require.NotContains(t, string(text), temp, "a child process is still running")
+		require.NotContains(t, string(text), server, "a server is still running")
 	}
 }
 
-// TestTurns: every contender has one window a round, and not always the same one before it.
+// Each contender runs once per round, and the order alternates.
 func TestTurns(t *testing.T) {
 	var forth, back []int
 	for i := range 3 {
@@ -126,7 +125,7 @@ func TestTurns(t *testing.T) {
 	require.Equal(t, []int{2, 1, 0}, back)
 }
 
-// lines hands on what a process writes.
+// lines forwards process output to a channel.
 type lines struct{ seen chan string }
 
 func (l *lines) Write(p []byte) (int, error) {
@@ -137,7 +136,7 @@ func (l *lines) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// next is what was written next; the test fails where the process ends instead.
+// next returns the next chunk of output. It fails the test if the process exits first.
 func (l *lines) next(t *testing.T, ended <-chan error) string {
 	t.Helper()
 	select {

@@ -13,15 +13,15 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/host"
 )
 
-// instance is what one contender runs on: a database of its own, and a server where it has one.
+// instance is one contender's database and, if it has one, its server.
 type instance struct {
-	// database is empty where the contender uses none.
+	// database is the database name.
 	database string
 	address  string
 	process  *host.Process
 }
 
-// serverID is the process id of the server, 0 where there is none.
+// serverID returns the server's process id, or 0 if there is no server.
 func (i *instance) serverID() int {
 	if i.process == nil {
 		return 0
@@ -29,39 +29,39 @@ func (i *instance) serverID() int {
 	return i.process.ID()
 }
 
-// system is a kind of instance.
+// system sets up and runs one kind of queue.
 type system interface {
-	// missing says what would have to be installed; nil where everything is there.
+	// missing returns an error that names any software that must be installed.
 	missing(ctx context.Context) error
 	version(ctx context.Context) string
-	// prepare makes database and schema, once.
+	// prepare creates the database and schema.
 	prepare(ctx context.Context, i *instance) error
-	// start starts the server before a window, which stops after it: an idle server of one
-	// contender must not stand in another's way.
+	// start starts the server for one window. Servers are stopped between windows, so that they do
+	// not affect other contenders.
 	start(ctx context.Context, i *instance) error
 	stop(i *instance)
 }
 
-// foreign is a system whose client is a program of its own.
-type foreign interface{ command() []string }
+// external is a system whose load generator is a separate program.
+type external interface{ command() []string }
 
-// systems are all kinds, by name.
+// systems returns all systems by name.
 func (s *session) systems() map[string]system {
 	node := s.node
 	return map[string]system{
 		"queuebox": &queueboxSystem{session: s},
-		// The same server, each call a transaction of its own.
-		"queuebox-unjoined": &queueboxSystem{session: s, extra: []string{"--no-batching"}},
-		"echo":              &echoSystem{session: s},
-		"nats":              &natsSystem{session: s},
-		"graphile":          &nodeSystem{peers: node, program: "graphile.mjs", npmName: "graphile-worker"},
-		"pgboss":            &nodeSystem{peers: node, program: "pgboss.mjs", npmName: "pg-boss"},
-		"river":             &schemaSystem{session: s, named: moduleVersion("github.com/riverqueue/river"), schema: drive.PrepareRiver},
-		"table":             &schemaSystem{session: s, named: "raw SQL after pgmq", schema: drive.PrepareTable},
+		// The same server with one transaction per call.
+		"queuebox-unbatched": &queueboxSystem{session: s, extra: []string{"--no-batching"}},
+		"echo":               &echoSystem{session: s},
+		"nats":               &natsSystem{session: s},
+		"graphile":           &nodeSystem{peers: node, program: "graphile.mjs", npmName: "graphile-worker"},
+		"pgboss":             &nodeSystem{peers: node, program: "pgboss.mjs", npmName: "pg-boss"},
+		"river":              &schemaSystem{session: s, named: moduleVersion("github.com/riverqueue/river"), schema: drive.PrepareRiver},
+		"table":              &schemaSystem{session: s, named: "pgmq-style SQL", schema: drive.PrepareTable},
 	}
 }
 
-// queueboxSystem is the server of this tree on a database of its own.
+// queueboxSystem runs queuebox-server.
 type queueboxSystem struct {
 	session *session
 	extra   []string
@@ -91,7 +91,7 @@ func (q *queueboxSystem) start(ctx context.Context, i *instance) error {
 		return err
 	}
 	i.address = address
-	return i.process.WaitUntil(ctx, func(ctx context.Context) bool { return host.Answers(ctx, address) })
+	return i.process.WaitUntil(ctx, func(ctx context.Context) bool { return host.Listening(ctx, address) })
 }
 
 func (*queueboxSystem) stop(i *instance) {
@@ -116,7 +116,7 @@ func (e *echoSystem) start(ctx context.Context, i *instance) error {
 		return err
 	}
 	i.address = address
-	return i.process.WaitUntil(ctx, func(ctx context.Context) bool { return host.Answers(ctx, address) })
+	return i.process.WaitUntil(ctx, func(ctx context.Context) bool { return host.Listening(ctx, address) })
 }
 
 func (*echoSystem) stop(i *instance) {
@@ -124,7 +124,7 @@ func (*echoSystem) stop(i *instance) {
 	i.process = nil
 }
 
-// schemaSystem is a queue that is only a schema: its clients speak to the database.
+// schemaSystem is a queue without a server: its clients connect to the database.
 type schemaSystem struct {
 	session *session
 	named   string
@@ -144,14 +144,14 @@ func (s *schemaSystem) prepare(ctx context.Context, i *instance) error {
 func (*schemaSystem) start(context.Context, *instance) error { return nil }
 func (*schemaSystem) stop(*instance)                         {}
 
-// buildServer builds the server of the tree that this program belongs to.
+// buildServer builds queuebox-server from source into dir and returns its path.
 func buildServer(ctx context.Context, source, dir string) (string, error) {
 	path := dir + "/queuebox-server"
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", path, "./cmd/queuebox-server")
 	cmd.Dir = source
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build of the server in %s: %w\n%s", source, err, out)
+		return "", fmt.Errorf("build server in %s: %w\n%s", source, err, out)
 	}
 	return path, nil
 }

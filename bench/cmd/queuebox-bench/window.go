@@ -16,17 +16,16 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/report"
 )
 
-// skippedError ends a contender that cannot run here, with what it said.
+// skippedError carries the reason why a client cannot run.
 type skippedError struct{ reason string }
 
 func (e *skippedError) Error() string { return e.reason }
 
-// costs is what server and database had spent at one moment, in seconds of processor time; unread
-// where it could not be read. The client tells its own with its events: it may have ended when
-// they are read.
+// costs is a snapshot of cumulative CPU seconds and database counters. The client reports its own
+// CPU time in events, because it may exit before the snapshot is taken.
 type costs struct {
 	server, database float64
-	// machine is that of everything on this machine.
+	// machine covers all processes.
 	machine float64
 	count   host.Count
 }
@@ -50,7 +49,7 @@ func (s *session) costs(ctx context.Context, i *instance) (costs, error) {
 	return c, err
 }
 
-// between is the difference of two readings.
+// between returns after minus before, or unread if either is unavailable.
 func between(before, after float64) float64 {
 	if before == unread || after == unread {
 		return unread
@@ -58,7 +57,7 @@ func between(before, after float64) float64 {
 	return after - before
 }
 
-// loadBefore is the load average now; unread where the system does not tell.
+// loadBefore returns the current load average, or unread if it is unavailable.
 func loadBefore() float64 {
 	load, err := host.Load()
 	if err != nil {
@@ -67,8 +66,8 @@ func loadBefore() float64 {
 	return load
 }
 
-// window runs a client process to its end and reads what it cost while it measured. There is no
-// window where the process does not measure.
+// window runs a client process and records resource usage between its begin and end events. It
+// returns nil if the client measured nothing, as with drive.Fill.
 func (s *session) window(ctx context.Context, command []string, spec drive.Spec, i *instance) (*report.Window, error) {
 	load := loadBefore()
 	text, err := json.Marshal(spec)
@@ -99,7 +98,7 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 			}
 		}
 	}()
-	// Whatever comes after an early return is read away, so that the scanner ends.
+	// Drain the channel after an early return, so that the scanner goroutine exits.
 	defer func() {
 		go func() {
 			for range lines {
@@ -109,20 +108,20 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 	var (
 		before costs
 		begun  float64
-		found  *report.Window
+		result *report.Window
 	)
-	patience := time.NewTimer(spec.Warmup + spec.Window + 3*time.Minute)
-	defer patience.Stop()
+	timeout := time.NewTimer(spec.Warmup + spec.Window + 3*time.Minute)
+	defer timeout.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case <-patience.C:
-			return nil, fmt.Errorf("%s did not end", spec.Load)
+		case <-timeout.C:
+			return nil, fmt.Errorf("%s timed out", spec.Load)
 		case e, ok := <-lines:
 			if !ok {
 				<-client.Exited()
-				return found, client.Err()
+				return result, client.Err()
 			}
 			switch e.Event {
 			case drive.EventSkip:
@@ -140,7 +139,7 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 				if err != nil {
 					return nil, err
 				}
-				found = &report.Window{
+				result = &report.Window{
 					LoadBefore:  load,
 					MachineCPU:  between(before.machine, after.machine),
 					Result:      *e.Result,

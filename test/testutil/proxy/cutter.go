@@ -13,8 +13,7 @@ type Moment int
 const (
 	// BeforeRequest drops the statement before it reaches the database.
 	BeforeRequest Moment = iota + 1
-	// BeforeResponse: the database has carried the statement out, committed where it
-	// stands alone or is a COMMIT, and the client never hears of it.
+	// BeforeResponse lets the database execute the statement and drops the response.
 	BeforeResponse
 )
 

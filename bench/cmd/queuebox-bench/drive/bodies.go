@@ -6,22 +6,21 @@ import (
 	"sync/atomic"
 )
 
-// Bodies says what a payload consists of.
+// Bodies describes the payloads in reports.
 const Bodies = "random text"
 
-// bodies are the payloads of all contenders: random texts, which neither a database nor a server
-// can make smaller. They are texts and not bytes, since some queues take JSON alone. There is a
-// store of them, drawn before the window, so that drawing costs nobody anything while it runs.
+// bodies is a pool of payloads generated before measurement starts. They are random so that
+// PostgreSQL cannot compress them, and text because some queues accept only JSON.
 type bodies struct {
 	texts  []string
-	raw    [][]byte // the same
+	raw    [][]byte // texts as byte slices
 	number atomic.Int64
 }
 
-// bodyStore is how many differ; compression looks at one row at a time, never at this many.
+// bodyStore is the pool size. Compression is per row, so reusing payloads does not help it.
 const bodyStore = 256
 
-// newBodies draws texts of size bytes; wrap, where it is not nil, makes the payload of a text.
+// newBodies generates payloads of size bytes and passes each through wrap, if it is not nil.
 func newBodies(size int, wrap func(string) string) *bodies {
 	b := &bodies{texts: make([]string, bodyStore), raw: make([][]byte, bodyStore)}
 	for i := range b.texts {
@@ -34,13 +33,13 @@ func newBodies(size int, wrap func(string) string) *bodies {
 	return b
 }
 
-// text and bytes are the body of one more message; nobody writes to it.
+// text and bytes return the next payload. The caller must not modify it.
 func (b *bodies) text() string  { return b.texts[b.number.Add(1)%bodyStore] }
 func (b *bodies) bytes() []byte { return b.raw[b.number.Add(1)%bodyStore] }
 
-// randomText draws a text of size letters out of 64, all alike.
+// randomText returns size random base64 characters.
 func randomText(size int) string {
 	raw := make([]byte, size)
-	_, _ = rand.Read(raw) // it never fails
+	_, _ = rand.Read(raw) // never fails
 	return base64.RawURLEncoding.EncodeToString(raw)[:size]
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestBodiesCannotBeCompressed: a database that makes its rows smaller saves nothing. 64 letters
-// are six bits in eight for a code of letters, and PostgreSQL looks for repetitions alone.
+// Payloads must not contain repetition, which PostgreSQL would compress. Entropy coding still
+// reduces base64 text to 75%, but PostgreSQL does not use it.
 func TestBodiesCannotBeCompressed(t *testing.T) {
 	b := newBodies(4096, nil)
 	first, second := b.bytes(), b.bytes()
@@ -25,8 +25,8 @@ func TestBodiesCannotBeCompressed(t *testing.T) {
 	require.Contains(t, newBodies(8, func(s string) string { return "<" + s + ">" }).text(), "<")
 }
 
-// TestWindowOfABurnDownEndsWithTheLast: what comes after it, to end the client, is not in it.
-func TestWindowOfABurnDownEndsWithTheLast(t *testing.T) {
+// A burn-down window closes at the last message and excludes client shutdown.
+func TestBurnDownEndsAtLastMessage(t *testing.T) {
 	m, ended := &Meter{}, 0
 	m.Open()
 	done := countdown(3, m, func() { ended++ })

@@ -16,10 +16,10 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// connections is how many connections the callers of one process share.
+// connections is the number of gRPC connections that a client process uses.
 const connections = 4
 
-// stubs are the services over one connection.
+// stubs bundles the service clients of one connection.
 type stubs struct {
 	queueboxv1.ProducerServiceClient
 	queueboxv1.WorkerServiceClient
@@ -27,7 +27,7 @@ type stubs struct {
 
 func dial(address string) ([]stubs, func(), error) {
 	conns := make([]*grpc.ClientConn, 0, connections)
-	shut := func() {
+	closeAll := func() {
 		for _, c := range conns {
 			_ = c.Close()
 		}
@@ -37,48 +37,48 @@ func dial(address string) ([]stubs, func(), error) {
 		c, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
 		if err != nil {
-			shut()
+			closeAll()
 			return nil, nil, fmt.Errorf("dial %s: %w", address, err)
 		}
 		conns = append(conns, c)
 		out[i] = stubs{queueboxv1.NewProducerServiceClient(c), queueboxv1.NewWorkerServiceClient(c)}
 	}
-	return out, shut, nil
+	return out, closeAll, nil
 }
 
-// missing turns the answer of a server that does not have a call into a skip.
-func missing(err error) error {
+// skipUnimplemented converts an UNIMPLEMENTED status to ErrSkip.
+func skipUnimplemented(err error) error {
 	if status.Code(err) == codes.Unimplemented {
-		return fmt.Errorf("%w: the server answers UNIMPLEMENTED: %s", ErrSkip, status.Convert(err).Message())
+		return fmt.Errorf("%w: the server returned UNIMPLEMENTED: %s", ErrSkip, status.Convert(err).Message())
 	}
 	return err
 }
 
-// callers call the RPCs: the plain ones for single messages, the batch ones for more. Each
-// enqueues a batch, claims as many and completes them.
+// callers is a load in which each goroutine enqueues, claims and completes a batch in a loop. A
+// batch size of 1 uses the single-message RPCs.
 type callers struct {
 	callers, batch int
 
-	spec   Spec
-	stubs  []stubs
-	shut   func()
-	bodies *bodies
-	number *atomic.Int64
+	spec     Spec
+	stubs    []stubs
+	closeAll func()
+	bodies   *bodies
+	number   *atomic.Int64
 }
 
 func (c callers) open(_ context.Context, s Spec) (load, error) {
 	var err error
 	c.spec, c.bodies, c.number = s, newBodies(s.Payload, nil), &atomic.Int64{}
-	c.stubs, c.shut, err = dial(s.Server)
+	c.stubs, c.closeAll, err = dial(s.Server)
 	return &c, err
 }
 
-func (c *callers) close() { c.shut() }
+func (c *callers) close() { c.closeAll() }
 
 func (c *callers) fill(ctx context.Context, n int) error {
-	const most = 1000
-	for ; n > 0; n -= most {
-		if err := c.enqueue(ctx, c.stubs[0], min(n, most)); err != nil {
+	const maxBatch = 1000
+	for ; n > 0; n -= maxBatch {
+		if err := c.enqueue(ctx, c.stubs[0], min(n, maxBatch)); err != nil {
 			return err
 		}
 	}
@@ -86,10 +86,10 @@ func (c *callers) fill(ctx context.Context, n int) error {
 }
 
 func (c *callers) cycle(ctx context.Context, m *Meter) error {
-	return crowd(ctx, c.callers, func(ctx context.Context, i int) error {
+	return runGroup(ctx, c.callers, func(ctx context.Context, i int) error {
 		s := c.stubs[i%len(c.stubs)]
-		// A cycle that has begun is brought to its end: a lease that is left behind would block its
-		// ordering key for half a minute, into the next window.
+		// Finish the current cycle after cancellation. An abandoned lease would block its ordering
+		// key for 30 s, into the next window.
 		call := context.WithoutCancel(ctx)
 		for ctx.Err() == nil {
 			start := time.Now()
@@ -125,13 +125,13 @@ func (c *callers) cycle(ctx context.Context, m *Meter) error {
 	})
 }
 
-// burn works off n messages: the callers claim and complete, and enqueue nothing.
+// burn claims and completes n existing messages.
 func (c *callers) burn(ctx context.Context, n int, begin func(), m *Meter) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := countdown(n, m, cancel)
 	begin()
-	return crowd(ctx, c.callers, func(ctx context.Context, i int) error {
+	return runGroup(ctx, c.callers, func(ctx context.Context, i int) error {
 		s := c.stubs[i%len(c.stubs)]
 		for ctx.Err() == nil {
 			start := time.Now()
@@ -182,11 +182,11 @@ func (c *callers) complete(ctx context.Context, s stubs, messages []*queueboxv1.
 		_, err := s.Complete(ctx, completion(c.spec.Queue, messages[0]))
 		return err
 	}
-	answer, err := s.BatchSettle(ctx, &queueboxv1.BatchSettleRequest{Items: completions(c.spec.Queue, messages)})
+	response, err := s.BatchSettle(ctx, &queueboxv1.BatchSettleRequest{Items: completions(c.spec.Queue, messages)})
 	if err != nil {
 		return err
 	}
-	return settled(answer.GetResults())
+	return settled(response.GetResults())
 }
 
 func completion(queue string, m *queueboxv1.ClaimedMessage) *queueboxv1.CompleteRequest {
@@ -212,10 +212,10 @@ func settled(results []*queueboxv1.SettleResult) error {
 	return nil
 }
 
-// latency enqueues at an even rate and lets waiting unary claims take the messages.
+// latency enqueues at a fixed rate while unary claims wait for the messages.
 func (c *callers) latency(ctx context.Context, rate int, m *Meter) error {
 	started := newStarts(m, c.spec.Payload)
-	return crowd(ctx, c.callers+1, func(ctx context.Context, i int) error {
+	return runGroup(ctx, c.callers+1, func(ctx context.Context, i int) error {
 		if i == c.callers {
 			return paced(ctx, rate, func(ctx context.Context) error {
 				_, err := c.stubs[0].Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: c.spec.Queue, Payload: started.body(c.spec.Payload)})

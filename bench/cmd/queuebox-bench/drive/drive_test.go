@@ -20,11 +20,11 @@ func TestPercentiles(t *testing.T) {
 		all = append(all, time.Duration(i)*time.Millisecond)
 	}
 	require.Equal(t, Percentiles{Count: 100, P50: 51, P95: 96, P99: 100}, percentiles(all))
-	require.Equal(t, 100*time.Millisecond, all[0], "what was measured stays as it was")
+	require.Equal(t, 100*time.Millisecond, all[0], "the input must not be modified")
 	require.Equal(t, Percentiles{}, percentiles(nil))
 }
 
-// TestMeterCountsWithinTheWindow: warm-up and end are not measured.
+// Work before Open and after Close is not measured.
 func TestMeterCountsWithinTheWindow(t *testing.T) {
 	m := &Meter{}
 	m.Done(5)
@@ -43,7 +43,7 @@ func TestMeterCountsWithinTheWindow(t *testing.T) {
 	require.Equal(t, 1, r.Steps[StepEnqueue].Count)
 }
 
-// TestBalanceKeepsTheBacklog: a producer waits for completions, a worker for what was enqueued.
+// Producers wait for completions, and workers wait for enqueues.
 func TestBalanceKeepsTheBacklog(t *testing.T) {
 	b := newBalance(10)
 	ctx := t.Context()
@@ -60,7 +60,7 @@ func TestBalanceKeepsTheBacklog(t *testing.T) {
 	require.NoError(t, b.start(ctx, 6))
 }
 
-// TestStartsMeasureTheirOwnMessages: those of an earlier window are not taken for new ones.
+// Messages left over from an earlier window are ignored.
 func TestStartsMeasureTheirOwnMessages(t *testing.T) {
 	m := &Meter{}
 	m.Open()
@@ -68,16 +68,16 @@ func TestStartsMeasureTheirOwnMessages(t *testing.T) {
 	body := s.body(100)
 	require.Len(t, body, 100)
 	s.handle(body)
-	s.handle(body) // a second delivery has no start of its own
+	s.handle(body) // a redelivery is not measured
 	s.handle([]byte("99 x"))
 	s.handle([]byte("xxx"))
 	m.Close()
 	require.Equal(t, 1, m.Result().Steps[StepStart].Count)
 }
 
-func TestCrowdEndsWithTheFirstFailure(t *testing.T) {
+func TestRunGroupStopsOnFirstFailure(t *testing.T) {
 	broken := errors.New("broken")
-	err := crowd(t.Context(), 3, func(ctx context.Context, i int) error {
+	err := runGroup(t.Context(), 3, func(ctx context.Context, i int) error {
 		if i == 1 {
 			return broken
 		}
@@ -86,17 +86,17 @@ func TestCrowdEndsWithTheFirstFailure(t *testing.T) {
 	})
 	require.ErrorIs(t, err, broken)
 	ctx, cancel := context.WithCancel(t.Context())
-	err = crowd(ctx, 3, func(ctx context.Context, i int) error {
+	err = runGroup(ctx, 3, func(ctx context.Context, i int) error {
 		if i == 0 {
 			cancel()
 		}
 		<-ctx.Done()
 		return ctx.Err()
 	})
-	require.NoError(t, err, "the end of a window is no failure")
+	require.NoError(t, err, "cancellation is not a failure")
 }
 
-// events runs a spec against an echo server and returns what it said.
+// events runs s against an echo server and returns the emitted events.
 func events(t *testing.T, s Spec) []Event {
 	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
@@ -126,7 +126,7 @@ func events(t *testing.T, s Spec) []Event {
 	return all
 }
 
-func TestWindowTellsBeginAndEnd(t *testing.T) {
+func TestWindowEmitsBeginAndEnd(t *testing.T) {
 	all := events(t, Spec{Load: "queuebox-unary-8", Do: Cycle, Queue: "q", Payload: 10, Warmup: 500 * time.Millisecond, Window: time.Second})
 	require.Len(t, all, 2)
 	require.Equal(t, EventBegin, all[0].Event)
@@ -140,11 +140,11 @@ func TestWindowTellsBeginAndEnd(t *testing.T) {
 	}
 }
 
-func TestFillSaysNothing(t *testing.T) {
+func TestFillEmitsNoEvents(t *testing.T) {
 	require.Empty(t, events(t, Spec{Load: "queuebox-batch-100", Do: Fill, Queue: "q", Count: 1500}))
 }
 
-// TestUnimplementedIsASkip: a server without Work streams does not fail the run.
+// A server without Work streams skips the contender instead of failing the run.
 func TestUnimplementedIsASkip(t *testing.T) {
 	all := events(t, Spec{Load: "queuebox-stream", Do: Cycle, Queue: "q", Warmup: time.Minute})
 	require.Len(t, all, 1)

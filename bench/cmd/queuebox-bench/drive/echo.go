@@ -12,8 +12,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// echo answers the three plain calls at once, with messages of the size that the real server
-// sends: what gRPC alone takes for a cycle on this machine.
+// echo responds immediately with messages of realistic size. It measures the cost of gRPC alone.
 type echo struct {
 	queueboxv1.UnimplementedProducerServiceServer
 	queueboxv1.UnimplementedWorkerServiceServer
@@ -42,7 +41,7 @@ func (*echo) BatchEnqueue(context.Context, *queueboxv1.BatchEnqueueRequest) (*qu
 	return &queueboxv1.BatchEnqueueResponse{}, nil
 }
 
-// ServeEcho serves until ctx ends.
+// ServeEcho runs the echo server until ctx is done.
 func ServeEcho(ctx context.Context, address string, payload int) error {
 	lis, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
 	if err != nil {

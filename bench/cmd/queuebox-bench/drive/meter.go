@@ -12,11 +12,11 @@ const (
 	StepEnqueue  = "enqueue"
 	StepClaim    = "claim"
 	StepComplete = "complete"
-	// StepStart is from the call of enqueue to the start of the handler.
+	// StepStart is the time from calling enqueue until the handler starts.
 	StepStart = "enqueue-to-start"
 )
 
-// Meter counts while the window is open, and only then.
+// Meter records completions and latencies between Open and Close.
 type Meter struct {
 	open     atomic.Bool
 	messages atomic.Int64
@@ -27,7 +27,7 @@ type Meter struct {
 	steps map[string][]time.Duration
 }
 
-// Open begins the window.
+// Open starts the measurement window.
 func (m *Meter) Open() {
 	m.mu.Lock()
 	m.steps = map[string][]time.Duration{}
@@ -36,15 +36,14 @@ func (m *Meter) Open() {
 	m.open.Store(true)
 }
 
-// Close ends it; only the first call does, which is that of a load that knows its last message.
+// Close ends the measurement window. Later calls have no effect.
 func (m *Meter) Close() {
 	if m.open.CompareAndSwap(true, false) {
 		m.seconds = time.Since(m.begin).Seconds()
 	}
 }
 
-// countdown returns what counts the messages of a burn-down. The window ends with the last of n,
-// and so does the work, by end.
+// countdown returns a function that counts completions. After n of them, it closes m and calls end.
 func countdown(n int, m *Meter, end func()) func(done int) {
 	left := &atomic.Int64{}
 	left.Store(int64(n))
@@ -57,14 +56,14 @@ func countdown(n int, m *Meter, end func()) func(done int) {
 	}
 }
 
-// Done counts whole cycles.
+// Done records n completed messages.
 func (m *Meter) Done(n int) {
 	if m.open.Load() {
 		m.messages.Add(int64(n))
 	}
 }
 
-// Took records the time of one call that began at start.
+// Took records the duration of a call that began at start.
 func (m *Meter) Took(step string, start time.Time) {
 	if !m.open.Load() {
 		return
@@ -75,7 +74,7 @@ func (m *Meter) Took(step string, start time.Time) {
 	m.mu.Unlock()
 }
 
-// Result is what was counted; the window must be closed.
+// Result returns the measurements. Call it after Close.
 func (m *Meter) Result() *Result {
 	m.mu.Lock()
 	defer m.mu.Unlock()

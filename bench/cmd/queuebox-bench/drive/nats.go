@@ -9,8 +9,8 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// natsShape publishes to a work queue of JetStream and pulls from it. Completion is a double
-// ack: the caller waits until the server has confirmed each acknowledgement.
+// natsShape is a load on a JetStream work queue. A message counts as completed once the server has
+// confirmed its acknowledgement ("double ack").
 type natsShape struct {
 	spec   Spec
 	conn   *nats.Conn
@@ -23,8 +23,8 @@ const (
 	natsBatch   = 100
 	natsSubject = "bench"
 	natsStream  = "BENCH"
-	// natsPatience bounds a call; the window ends long before.
-	natsPatience = 30 * time.Second
+	// natsTimeout limits each call. It is much longer than a window.
+	natsTimeout = 30 * time.Second
 )
 
 func (n natsShape) open(_ context.Context, s Spec) (load, error) {
@@ -33,16 +33,16 @@ func (n natsShape) open(_ context.Context, s Spec) (load, error) {
 	if n.conn, err = nats.Connect(s.Server); err != nil {
 		return nil, fmt.Errorf("nats: %w", err)
 	}
-	n.stream, err = n.conn.JetStream(nats.PublishAsyncMaxPending(natsCallers*natsBatch*2), nats.MaxWait(natsPatience))
+	n.stream, err = n.conn.JetStream(nats.PublishAsyncMaxPending(natsCallers*natsBatch*2), nats.MaxWait(natsTimeout))
 	if err != nil {
 		return nil, fmt.Errorf("nats: %w", err)
 	}
-	// Both are there already in all windows but the first; then these change nothing.
+	// AddStream and AddConsumer are no-ops after the first window.
 	_, err = n.stream.AddStream(&nats.StreamConfig{Name: natsStream, Subjects: []string{natsSubject}, Storage: nats.FileStorage, Retention: nats.WorkQueuePolicy})
 	if err != nil {
 		return nil, fmt.Errorf("nats: %w", err)
 	}
-	_, err = n.stream.AddConsumer(natsStream, &nats.ConsumerConfig{Durable: natsSubject, AckPolicy: nats.AckExplicitPolicy, AckWait: natsPatience, MaxAckPending: 100_000, MaxWaiting: 512})
+	_, err = n.stream.AddConsumer(natsStream, &nats.ConsumerConfig{Durable: natsSubject, AckPolicy: nats.AckExplicitPolicy, AckWait: natsTimeout, MaxAckPending: 100_000, MaxWaiting: 512})
 	if err != nil {
 		return nil, fmt.Errorf("nats: %w", err)
 	}
@@ -80,13 +80,12 @@ func (n *natsShape) publish(count int) error {
 }
 
 func (n *natsShape) cycle(ctx context.Context, m *Meter) error {
-	return crowd(ctx, natsCallers, func(ctx context.Context, _ int) error {
+	return runGroup(ctx, natsCallers, func(ctx context.Context, _ int) error {
 		pull, err := n.stream.PullSubscribe(natsSubject, natsSubject, nats.Bind(natsStream, natsSubject))
 		if err != nil {
 			return fmt.Errorf("nats: subscribe: %w", err)
 		}
-		// The confirmations of all acknowledgements of a batch come to one inbox, so that they
-		// are waited for together.
+		// Use one inbox for all confirmations, so that a batch's acks are pipelined.
 		inbox := nats.NewInbox()
 		confirmed, err := n.conn.SubscribeSync(inbox)
 		if err != nil {
@@ -100,7 +99,7 @@ func (n *natsShape) cycle(ctx context.Context, m *Meter) error {
 			m.Took(StepEnqueue, start)
 			for left := natsBatch; left > 0 && ctx.Err() == nil; {
 				start = time.Now()
-				messages, err := pull.Fetch(left, nats.MaxWait(natsPatience))
+				messages, err := pull.Fetch(left, nats.MaxWait(natsTimeout))
 				if err != nil && !errors.Is(err, nats.ErrTimeout) {
 					return fmt.Errorf("nats: fetch: %w", err)
 				}
@@ -112,8 +111,8 @@ func (n *natsShape) cycle(ctx context.Context, m *Meter) error {
 					}
 				}
 				for range messages {
-					if _, err := confirmed.NextMsg(natsPatience); err != nil {
-						return fmt.Errorf("nats: confirmation of an ack: %w", err)
+					if _, err := confirmed.NextMsg(natsTimeout); err != nil {
+						return fmt.Errorf("nats: confirm ack: %w", err)
 					}
 				}
 				m.Took(StepComplete, start)

@@ -13,21 +13,20 @@ import (
 	"github.com/riverqueue/river/rivermigrate"
 )
 
-// The settings of River's own benchmark, which its documentation gives as those of the highest
-// throughput.
+// Settings from River's own benchmark, which its documentation recommends for throughput.
 const (
 	riverWorkers  = 2000
 	riverCooldown = 2 * time.Millisecond
 	riverPoll     = 20 * time.Millisecond
-	// riverFastest is the shortest cooldown and poll interval that River takes.
+	// riverFastest is the minimum cooldown and poll interval that River accepts.
 	riverFastest = time.Millisecond
-	// riverConns lets inserts, fetches and completions run beside each other.
+	// riverConns lets inserts, fetches and completions run concurrently.
 	riverConns = 20
-	// riverInserters insert singly.
+	// riverInserters is the number of goroutines that insert single jobs.
 	riverInserters = 64
 )
 
-// riverShape inserts by InsertManyFast(1000), or singly from many callers.
+// riverShape is a River load. It inserts with InsertManyFast, or with Insert if single is set.
 type riverShape struct {
 	single bool
 
@@ -53,7 +52,7 @@ func (w *riverWorker) Work(ctx context.Context, job *river.Job[riverArgs]) error
 	return w.work(ctx, job.Args)
 }
 
-// PrepareRiver makes the tables of River.
+// PrepareRiver runs River's migrations.
 func PrepareRiver(ctx context.Context, url string) error {
 	pool, err := pgxpool.New(ctx, url)
 	if err != nil {
@@ -107,8 +106,8 @@ func (r *riverShape) insertMany(ctx context.Context, n int) error {
 	return err
 }
 
-// serve runs a client with workers until ctx ends; completed is called for each job whose
-// completion is in the database.
+// serve runs River workers until ctx is done. It calls completed after each job's completion is
+// stored.
 func (r *riverShape) serve(ctx context.Context, cooldown, poll time.Duration, work func(context.Context, riverArgs) error, completed func()) error {
 	all := river.NewWorkers()
 	river.AddWorker(all, &riverWorker{work: work})
@@ -130,7 +129,7 @@ func (r *riverShape) serve(ctx context.Context, cooldown, poll time.Duration, wo
 	for {
 		select {
 		case <-ctx.Done():
-			// Handlers end by themselves once ctx has ended.
+			// The handlers return because ctx is done.
 			stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 			defer cancel()
 			return client.Stop(stop)
@@ -143,15 +142,15 @@ func (r *riverShape) serve(ctx context.Context, cooldown, poll time.Duration, wo
 }
 
 func (r *riverShape) cycle(ctx context.Context, m *Meter) error {
-	inserters, batch, between := producers, producerBatch, producerBalance
+	inserters, batch, maxAhead := producers, producerBatch, producerBalance
 	if r.single {
-		inserters, batch, between = riverInserters, 1, singleBalance
+		inserters, batch, maxAhead = riverInserters, 1, singleBalance
 	}
-	b := newBalance(between)
-	return crowd(ctx, inserters+1, func(ctx context.Context, i int) error {
+	b := newBalance(maxAhead)
+	return runGroup(ctx, inserters+1, func(ctx context.Context, i int) error {
 		if i == inserters {
 			return r.serve(ctx, riverCooldown, riverPoll, func(context.Context, riverArgs) error {
-				_ = b.start(ctx, 1) // the end of the window lets the job complete
+				_ = b.start(ctx, 1) // on cancellation, complete the job anyway
 				return nil
 			}, func() {
 				m.Done(1)
@@ -181,7 +180,7 @@ func (r *riverShape) enqueue(ctx context.Context, n int) error {
 	return err
 }
 
-// burn works off n jobs, as `river bench --num-total-jobs` does. The window ends with the last.
+// burn completes n existing jobs, as `river bench --num-total-jobs` does.
 func (r *riverShape) burn(ctx context.Context, n int, begin func(), m *Meter) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -190,10 +189,10 @@ func (r *riverShape) burn(ctx context.Context, n int, begin func(), m *Meter) er
 	return r.serve(ctx, riverCooldown, riverPoll, func(context.Context, riverArgs) error { return nil }, func() { done(1) })
 }
 
-// latency uses the shortest cooldown and poll interval that River takes.
+// latency runs River with its minimum cooldown and poll interval.
 func (r *riverShape) latency(ctx context.Context, rate int, m *Meter) error {
 	started := newStarts(m, r.spec.Payload)
-	return crowd(ctx, 2, func(ctx context.Context, i int) error {
+	return runGroup(ctx, 2, func(ctx context.Context, i int) error {
 		if i == 0 {
 			return paced(ctx, rate, func(ctx context.Context) error {
 				_, err := r.insert.Insert(ctx, riverArgs{Body: string(started.body(r.spec.Payload))}, nil)

@@ -11,19 +11,19 @@ import (
 	"github.com/queuebox/queuebox/bench/internal/cputime"
 )
 
-// ErrSkip says that this server or machine cannot run a load; it wraps the reason.
+// ErrSkip indicates that this server or machine does not support a load.
 var ErrSkip = errors.New("cannot run here")
 
-// load is a client program.
+// load generates traffic for one contender.
 type load interface {
 	// fill enqueues n messages.
 	fill(ctx context.Context, n int) error
-	// cycle runs whole cycles until ctx ends, and returns nil then.
+	// cycle enqueues, claims and completes messages until ctx is done, then returns nil.
 	cycle(ctx context.Context, m *Meter) error
 	close()
 }
 
-// burner is a load that can work off what is there, without enqueuing.
+// burner is a load that can drain an existing backlog.
 type burner interface {
 	burn(ctx context.Context, n int, begin func(), m *Meter) error
 }
@@ -33,7 +33,7 @@ type latency interface {
 	latency(ctx context.Context, rate int, m *Meter) error
 }
 
-// loads make the client programs, by the name in a spec.
+// loads maps each Spec.Load name to its constructor.
 func loads() map[string]func(context.Context, Spec) (load, error) {
 	return map[string]func(context.Context, Spec) (load, error){
 		"queuebox-unary-1":     callers{callers: 1, batch: 1}.open,
@@ -45,7 +45,7 @@ func loads() map[string]func(context.Context, Spec) (load, error) {
 		"queuebox-stream":      openStream,
 		"queuebox-worker-256":  workers{handlers: 256}.open,
 		"queuebox-worker-2000": workers{handlers: 2000}.open,
-		// Enqueued singly, by as many callers as what they are compared with has.
+		// These use unary Enqueue, with as many callers as the contender they are compared with.
 		"queuebox-worker-256-single":  workers{handlers: 256, single: 256}.open,
 		"queuebox-worker-2000-single": workers{handlers: 2000, single: riverInserters}.open,
 		"river":                       riverShape{}.open,
@@ -60,11 +60,11 @@ func loads() map[string]func(context.Context, Spec) (load, error) {
 	}
 }
 
-// Run does what the spec says and tells of it on w.
+// Run executes s and writes its events to w.
 func Run(ctx context.Context, s Spec, w io.Writer) error {
 	err := run(ctx, s, w)
 	if errors.Is(err, ErrSkip) {
-		return Say(w, Event{Event: EventSkip, Reason: err.Error()})
+		return Emit(w, Event{Event: EventSkip, Reason: err.Error()})
 	}
 	return err
 }
@@ -72,7 +72,7 @@ func Run(ctx context.Context, s Spec, w io.Writer) error {
 func run(ctx context.Context, s Spec, w io.Writer) error {
 	open := loads()[s.Load]
 	if open == nil {
-		return fmt.Errorf("there is no load %q", s.Load)
+		return fmt.Errorf("unknown load %q", s.Load)
 	}
 	l, err := open(ctx, s)
 	if err != nil {
@@ -82,8 +82,8 @@ func run(ctx context.Context, s Spec, w io.Writer) error {
 	m := &Meter{}
 	begin := func() {
 		m.Open()
-		// Who reads has ended where this fails, and then so does the run.
-		_ = Say(w, Event{Event: EventBegin, CPU: cputime.Self().Seconds()})
+		// A write fails only if the parent process has exited.
+		_ = Emit(w, Event{Event: EventBegin, CPU: cputime.Self().Seconds()})
 	}
 	switch s.Do {
 	case Fill:
@@ -98,7 +98,7 @@ func run(ctx context.Context, s Spec, w io.Writer) error {
 		}
 		m.Close()
 		cpu := cputime.Self().Seconds()
-		return Say(w, Event{Event: EventEnd, CPU: cpu, Result: m.Result()})
+		return Emit(w, Event{Event: EventEnd, CPU: cpu, Result: m.Result()})
 	case Latency:
 		lat, ok := l.(latency)
 		if !ok {
@@ -110,18 +110,18 @@ func run(ctx context.Context, s Spec, w io.Writer) error {
 	}
 }
 
-// window runs work for the warm-up and the measured part.
+// window runs work through the warm-up and the measurement window.
 func window(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func(), work func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() { ended <- work(ctx) }()
-	// wait returns early where the work ends before its time, which is always a failure.
+	// wait sleeps for d. It returns an error if work exits first.
 	wait := func(d time.Duration) error {
 		select {
 		case err := <-ended:
 			if err == nil {
-				err = fmt.Errorf("%s ended before its window did", s.Load)
+				err = fmt.Errorf("%s exited before the window ended", s.Load)
 			}
 			return err
 		case <-time.After(d):
@@ -137,15 +137,16 @@ func window(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func(), wo
 	}
 	m.Close()
 	cpu := cputime.Self().Seconds()
-	if err := Say(w, Event{Event: EventEnd, CPU: cpu, Result: m.Result()}); err != nil {
+	if err := Emit(w, Event{Event: EventEnd, CPU: cpu, Result: m.Result()}); err != nil {
 		return err
 	}
 	cancel()
 	return <-ended
 }
 
-// crowd runs n workers until ctx ends or one fails; then all end.
-func crowd(ctx context.Context, n int, work func(ctx context.Context, i int) error) error {
+// runGroup runs n goroutines and cancels all of them when one fails. Cancelling ctx is not an
+// error.
+func runGroup(ctx context.Context, n int, work func(ctx context.Context, i int) error) error {
 	inner, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var wg sync.WaitGroup

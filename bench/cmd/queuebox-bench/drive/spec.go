@@ -7,27 +7,26 @@ import (
 	"time"
 )
 
-// What a process is to do.
+// Values of Spec.Do.
 const (
-	// Fill enqueues Count messages and ends.
+	// Fill enqueues Count messages and exits.
 	Fill = "fill"
 	// Cycle enqueues, claims and completes for the length of a window.
 	Cycle = "cycle"
-	// Burn works off the Count messages that Fill left and ends; nothing is enqueued beside it.
+	// Burn completes the Count messages that Fill enqueued and exits.
 	Burn = "burn"
-	// Latency enqueues Rate messages a second into an idle queue and measures until a handler
-	// starts.
+	// Latency enqueues Rate messages per second into an idle queue and measures the time until each
+	// handler starts.
 	Latency = "latency"
 )
 
-// Spec is the order to a process.
+// Spec configures one client process.
 type Spec struct {
-	// Load names the client program, with its shape.
+	// Load names the load generator and its configuration.
 	Load string `json:"load"`
-	// Do is one of the constants above.
+	// Do is Fill, Cycle, Burn or Latency.
 	Do string `json:"do"`
-	// Database is the URL of the database, Server the address of the server of the contender;
-	// each only where there is one.
+	// Database is the PostgreSQL URL. Server is the address of the contender's server, if any.
 	Database string `json:"database,omitempty"`
 	Server   string `json:"server,omitempty"`
 	Queue    string `json:"queue"`
@@ -42,29 +41,29 @@ type Spec struct {
 	Window time.Duration `json:"window"`
 }
 
-// What a line says.
+// Event types.
 const (
 	EventBegin = "begin"
 	EventEnd   = "end"
-	// EventSkip ends a contender that this server or this machine cannot run, with the reason.
+	// EventSkip reports that the contender cannot run. Event.Reason says why.
 	EventSkip = "skip"
 )
 
-// Event is one line that a process writes.
+// Event is one line of a client process's output.
 type Event struct {
 	Event string `json:"event"`
-	// CPU is the processor time that the process has used so far, in seconds.
+	// CPU is the process's cumulative CPU time in seconds.
 	CPU    float64 `json:"cpu,omitempty"`
 	Result *Result `json:"result,omitempty"`
 	Reason string  `json:"reason,omitempty"`
 }
 
-// Result is what one window brought.
+// Result holds the measurements of one window.
 type Result struct {
-	// Messages are whole cycles.
+	// Messages is the number of completed messages.
 	Messages int64   `json:"messages"`
 	Seconds  float64 `json:"seconds"`
-	// Steps are the times of single calls, by the name of the step.
+	// Steps holds call latencies by step name.
 	Steps map[string]Percentiles `json:"steps,omitempty"`
 }
 
@@ -76,8 +75,8 @@ type Percentiles struct {
 	P99   float64 `json:"p99"`
 }
 
-// Say writes one event as a line.
-func Say(w io.Writer, e Event) error {
+// Emit writes e as one line of JSON.
+func Emit(w io.Writer, e Event) error {
 	line, err := json.Marshal(e)
 	if err != nil {
 		return fmt.Errorf("event: %w", err)

@@ -9,19 +9,19 @@ import (
 	"time"
 )
 
-// starts measures from the call of enqueue to the start of the handler. Both are in one process,
-// so its monotonic clock tells; the body of a message carries its number.
+// starts measures the time from enqueue to handler start on the monotonic clock. Each payload
+// begins with a sequence number that identifies its enqueue.
 type starts struct {
 	meter  *Meter
 	number atomic.Int64
 	called sync.Map // number -> time.Time
-	// padding brings a body to its size.
+	// padding fills the rest of each payload.
 	padding *bodies
 }
 
 func newStarts(m *Meter, size int) *starts { return &starts{meter: m, padding: newBodies(size, nil)} }
 
-// body makes the payload of the next message, which is enqueued at once.
+// body returns the next payload and starts its timer. The caller must enqueue it immediately.
 func (s *starts) body(size int) []byte {
 	n := s.number.Add(1)
 	text := strconv.AppendInt(nil, n, 10)
@@ -33,27 +33,27 @@ func (s *starts) body(size int) []byte {
 	return text
 }
 
-// handle is the start of a handler.
+// handle records that a handler has started for body.
 func (s *starts) handle(body []byte) {
 	digits, _, _ := bytes.Cut(body, []byte{' '})
 	n, err := strconv.ParseInt(string(digits), 10, 64)
 	if err != nil {
-		return // of an earlier window
+		return // left over from an earlier window
 	}
 	if at, ok := s.called.LoadAndDelete(n); ok {
-		s.meter.Took(StepStart, at.(time.Time)) //nolint:forcetypeassert // nothing else is stored
+		s.meter.Took(StepStart, at.(time.Time)) //nolint:forcetypeassert // the map holds only times
 	}
 }
 
-// pacers is how many enqueues may be under way beside each other, so that a slow one does not
-// make the next ones late.
+// pacers is the maximum number of concurrent enqueues. Concurrency keeps a slow call from delaying
+// the schedule.
 const pacers = 32
 
-// paced calls enqueue at an even rate until ctx ends.
+// paced calls enqueue rate times per second until ctx is done.
 func paced(ctx context.Context, rate int, enqueue func(context.Context) error, m *Meter) error {
 	var next atomic.Int64
 	begin := time.Now()
-	return crowd(ctx, pacers, func(ctx context.Context, _ int) error {
+	return runGroup(ctx, pacers, func(ctx context.Context, _ int) error {
 		for {
 			due := begin.Add(time.Duration(next.Add(1)) * time.Second / time.Duration(rate))
 			select {

@@ -13,9 +13,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// streams works a queue over Work streams, one a connection: every frame of deliveries is
-// answered by one frame with their completions and as much new credit. Producers beside it call
-// BatchEnqueue.
+// streams is a load with one Work stream per connection. It responds to each delivery frame with
+// completions and the same amount of new credit. Separate producers call BatchEnqueue.
 type streams struct {
 	*callers
 }
@@ -25,8 +24,8 @@ const (
 	producers       = 2
 	producerBatch   = 1000
 	producerBalance = 8000
-	// singleBalance is that of those who enqueue singly: it is full before the warm-up is over, so
-	// that as much is enqueued in a window as is completed.
+	// singleBalance limits how far single-message producers run ahead. It is small enough to be
+	// reached during the warm-up, so enqueues match completions in the window.
 	singleBalance = 2000
 )
 
@@ -35,7 +34,7 @@ func openStream(ctx context.Context, s Spec) (load, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &streams{l.(*callers)}, nil //nolint:forcetypeassert // it is what open makes
+	return &streams{l.(*callers)}, nil //nolint:forcetypeassert // open always returns *callers
 }
 
 type workStream = grpc.BidiStreamingClient[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
@@ -43,7 +42,7 @@ type workStream = grpc.BidiStreamingClient[queueboxv1.WorkRequest, queueboxv1.Wo
 func (l *streams) start(ctx context.Context, i int, credit int32) (workStream, error) {
 	stream, err := l.stubs[i%len(l.stubs)].Work(ctx)
 	if err != nil {
-		return nil, missing(err)
+		return nil, skipUnimplemented(err)
 	}
 	err = stream.Send(&queueboxv1.WorkRequest{
 		Start:    &queueboxv1.WorkStart{Queue: l.spec.Queue, WorkerId: workerName(i), ReleaseOnClose: true},
@@ -51,15 +50,15 @@ func (l *streams) start(ctx context.Context, i int, credit int32) (workStream, e
 		Sequence: 1,
 	})
 	if err != nil {
-		// The status of a stream stands in its receiving half.
+		// Only Recv returns the stream's status.
 		_, err = stream.Recv()
 	}
-	return stream, missing(err)
+	return stream, skipUnimplemented(err)
 }
 
 func (l *streams) cycle(ctx context.Context, m *Meter) error {
 	b := newBalance(producerBalance)
-	return crowd(ctx, producers+connections, func(ctx context.Context, i int) error {
+	return runGroup(ctx, producers+connections, func(ctx context.Context, i int) error {
 		if i < producers {
 			return l.produce(ctx, l.stubs[i], b, m)
 		}
@@ -70,27 +69,27 @@ func (l *streams) cycle(ctx context.Context, m *Meter) error {
 	})
 }
 
-// burn works off n messages; nothing is enqueued beside it.
+// burn completes n existing messages.
 func (l *streams) burn(ctx context.Context, n int, begin func(), m *Meter) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := countdown(n, m, cancel)
 	begin()
-	return crowd(ctx, connections, func(ctx context.Context, i int) error {
+	return runGroup(ctx, connections, func(ctx context.Context, i int) error {
 		return l.work(ctx, i, m, func(int) error { return nil }, done)
 	})
 }
 
-// work completes what one stream delivers: begin comes before the messages of a frame are
-// handled, done once they are completed. The answers are read while begin waits: what they tell is
-// what lets others go on.
+// work completes the deliveries of one stream. It calls begin before handling a frame and done
+// after its completions are acknowledged. A separate goroutine receives, because begin may block
+// until done is called.
 func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) error, done func(n int)) error {
-	group, ctx := errgroup.WithContext(ctx) // the stream ends with the first of the two below
+	group, ctx := errgroup.WithContext(ctx) // a failure of either goroutine cancels the stream
 	stream, err := l.start(ctx, i, streamCredit)
 	if err != nil {
 		return err
 	}
-	// There are never more frames than messages that the credit allows.
+	// Credit bounds the number of pending frames.
 	frames := make(chan []*queueboxv1.ClaimedMessage, streamCredit)
 	var mu sync.Mutex
 	sent := map[int64]time.Time{}
@@ -99,7 +98,7 @@ func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) e
 		for {
 			frame, err := stream.Recv()
 			if err != nil {
-				return missing(err)
+				return skipUnimplemented(err)
 			}
 			if results := frame.GetSettleResults(); len(results) > 0 {
 				if err := settled(results); err != nil {
@@ -126,7 +125,7 @@ func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) e
 				return context.Cause(ctx)
 			}
 			if deliveries == nil {
-				return nil // the reader says why
+				return nil // the receiver returns the error
 			}
 			if err := begin(len(deliveries)); err != nil {
 				return err
@@ -148,7 +147,7 @@ func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) e
 	return group.Wait()
 }
 
-// produce enqueues batches as room comes.
+// produce enqueues batches as fast as b allows.
 func (l *streams) produce(ctx context.Context, s stubs, b *balance, m *Meter) error {
 	for {
 		if err := b.reserve(ctx, producerBatch); err != nil {
@@ -163,10 +162,10 @@ func (l *streams) produce(ctx context.Context, s stubs, b *balance, m *Meter) er
 	}
 }
 
-// latency lets one stream take what is enqueued singly.
+// latency enqueues at a fixed rate and receives the messages on one stream.
 func (l *streams) latency(ctx context.Context, rate int, m *Meter) error {
 	started := newStarts(m, l.spec.Payload)
-	return crowd(ctx, 2, func(ctx context.Context, i int) error {
+	return runGroup(ctx, 2, func(ctx context.Context, i int) error {
 		if i == 0 {
 			return paced(ctx, rate, func(ctx context.Context) error {
 				_, err := l.stubs[0].Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: l.spec.Queue, Payload: started.body(l.spec.Payload)})
@@ -181,7 +180,7 @@ func (l *streams) latency(ctx context.Context, rate int, m *Meter) error {
 		for sequence := int64(2); ; sequence++ {
 			frame, err := stream.Recv()
 			if err != nil {
-				return missing(err)
+				return skipUnimplemented(err)
 			}
 			if results := frame.GetSettleResults(); len(results) > 0 {
 				m.Took(StepComplete, sent[frame.GetSequence()])

@@ -9,9 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// tableShape is the SQL of pgmq, written by hand: one table, an index on the visibility time,
-// read by FOR UPDATE SKIP LOCKED, and delete or archive by identifier. It has no fence: whoever
-// knows an identifier deletes the message.
+// tableShape is a load that uses pgmq-style SQL. It reads from one table with FOR UPDATE SKIP
+// LOCKED, then deletes or archives by id. It has no fencing: any caller can delete any message.
 type tableShape struct {
 	callers, batch int
 	archive        bool
@@ -55,7 +54,7 @@ INSERT INTO a (msg_id, vt, read_ct, enqueued_at, message) SELECT msg_id, vt, rea
 RETURNING msg_id`
 )
 
-// PrepareTable makes the tables of the raw SQL.
+// PrepareTable creates the tables for the raw SQL contenders.
 func PrepareTable(ctx context.Context, url string) error {
 	pool, err := pgxpool.New(ctx, url)
 	if err != nil {
@@ -82,9 +81,9 @@ func (t tableShape) open(ctx context.Context, s Spec) (load, error) {
 func (t *tableShape) close() { t.pool.Close() }
 
 func (t *tableShape) fill(ctx context.Context, n int) error {
-	const most = 1000
-	for ; n > 0; n -= most {
-		if err := t.send(ctx, min(n, most)); err != nil {
+	const maxBatch = 1000
+	for ; n > 0; n -= maxBatch {
+		if err := t.send(ctx, min(n, maxBatch)); err != nil {
 			return err
 		}
 	}
@@ -121,7 +120,7 @@ func (t *tableShape) ids(ctx context.Context, sql string, args ...any) ([]int64,
 	return out, rows.Err()
 }
 
-// read takes every column, as a worker would.
+// read claims n messages and scans every column, as a worker would.
 func (t *tableShape) read(ctx context.Context, n int) ([]int64, error) {
 	rows, err := t.pool.Query(ctx, tableRead, n)
 	if err != nil {
@@ -149,7 +148,7 @@ func (t *tableShape) cycle(ctx context.Context, m *Meter) error {
 	if t.archive {
 		finish = tableArchive
 	}
-	return crowd(ctx, t.callers, func(ctx context.Context, _ int) error {
+	return runGroup(ctx, t.callers, func(ctx context.Context, _ int) error {
 		for ctx.Err() == nil {
 			start := time.Now()
 			if err := t.send(ctx, t.batch); err != nil {

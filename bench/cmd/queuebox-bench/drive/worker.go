@@ -9,11 +9,11 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
-// workers runs the Worker of client/go with many handlers, each of which completes one message
-// and waits until that is durable. Producers beside it call EnqueueBatch, or many callers Enqueue, on a client of their own.
+// workers is a load that runs the Go client's Worker. Each handler waits for its completion to be
+// acknowledged. Producers use a separate client.
 type workers struct {
 	handlers int
-	// single is how many callers enqueue one message each; where it is 0, producers enqueue batches.
+	// single is the number of unary Enqueue callers. If it is 0, producers use EnqueueBatch.
 	single int
 
 	spec              Spec
@@ -67,12 +67,12 @@ func (w *workers) run(ctx context.Context, handler queuebox.Handler) error {
 }
 
 func (w *workers) cycle(ctx context.Context, m *Meter) error {
-	enqueuers, batch, between := producers, producerBatch, producerBalance
+	enqueuers, batch, maxAhead := producers, producerBatch, producerBalance
 	if w.single > 0 {
-		enqueuers, batch, between = w.single, 1, singleBalance
+		enqueuers, batch, maxAhead = w.single, 1, singleBalance
 	}
-	b := newBalance(between)
-	return crowd(ctx, enqueuers+1, func(ctx context.Context, i int) error {
+	b := newBalance(maxAhead)
+	return runGroup(ctx, enqueuers+1, func(ctx context.Context, i int) error {
 		if i == enqueuers {
 			return w.run(ctx, func(_ context.Context, h *queuebox.Handle) error {
 				if b.start(ctx, 1) != nil {
@@ -80,7 +80,7 @@ func (w *workers) cycle(ctx context.Context, m *Meter) error {
 					return err
 				}
 				start := time.Now()
-				// The context of the handle ends with its settlement; the call is not to.
+				// Settling cancels the handle's context, so the call needs a different one.
 				if _, err := h.Complete(context.WithoutCancel(ctx)); err != nil {
 					return err
 				}
@@ -106,7 +106,7 @@ func (w *workers) cycle(ctx context.Context, m *Meter) error {
 
 func (w *workers) latency(ctx context.Context, rate int, m *Meter) error {
 	started := newStarts(m, w.spec.Payload)
-	return crowd(ctx, 2, func(ctx context.Context, i int) error {
+	return runGroup(ctx, 2, func(ctx context.Context, i int) error {
 		if i == 0 {
 			return paced(ctx, rate, func(ctx context.Context) error {
 				_, err := w.producing.Enqueue(ctx, w.spec.Queue, queuebox.NewMessage{Payload: started.body(w.spec.Payload)})

@@ -7,11 +7,11 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Counters reads what a database has done so far. It keeps one connection, to the database
-// postgres, so that its own statements count for no contender.
+// Counters reads cumulative PostgreSQL statistics. It connects to the postgres database, so that
+// its queries are not attributed to a contender.
 type Counters struct{ conn *pgx.Conn }
 
-// NewCounters connects.
+// NewCounters connects to p.
 func NewCounters(ctx context.Context, p *Postgres) (*Counters, error) {
 	conn, err := pgx.Connect(ctx, p.URL("postgres"))
 	if err != nil {
@@ -20,16 +20,15 @@ func NewCounters(ctx context.Context, p *Postgres) (*Counters, error) {
 	return &Counters{conn: conn}, nil
 }
 
-// Count is the state of the counters at one moment.
+// Count is a snapshot of the counters.
 type Count struct {
-	// Statements is the number of calls in the database by pg_stat_statements, BEGIN and COMMIT
-	// among them.
+	// Statements is the database's call count in pg_stat_statements, including BEGIN and COMMIT.
 	Statements int64
-	// WAL is the place in the write-ahead log of the whole server, in bytes.
+	// WAL is the server-wide write-ahead log position in bytes.
 	WAL int64
 }
 
-// Read reads the counters.
+// Read returns the current counters for a database.
 func (c *Counters) Read(ctx context.Context, database string) (Count, error) {
 	var n Count
 	err := c.conn.QueryRow(ctx, `
@@ -37,10 +36,10 @@ func (c *Counters) Read(ctx context.Context, database string) (Count, error) {
 		                 JOIN pg_database d ON d.oid = s.dbid WHERE d.datname = $1), 0),
 		       (pg_current_wal_insert_lsn() - '0/0')::bigint`, database).Scan(&n.Statements, &n.WAL)
 	if err != nil {
-		return Count{}, fmt.Errorf("counters of PostgreSQL: %w", err)
+		return Count{}, fmt.Errorf("read PostgreSQL counters: %w", err)
 	}
 	return n, nil
 }
 
-// Close ends the connection.
+// Close closes the connection.
 func (c *Counters) Close(ctx context.Context) { _ = c.conn.Close(ctx) }

@@ -9,24 +9,24 @@ import (
 	"time"
 )
 
-// clockTick is the unit of the times in /proc, the same on every Linux that Go runs on.
+// clockTick is the unit of CPU times in /proc (USER_HZ).
 const clockTick = 10 * time.Millisecond
 
-// times is what /proc says about a process.
+// times holds a process's parent pid and CPU time.
 type times struct {
 	parent int
 	used   time.Duration
 }
 
-// CPU is the processor time that the process and all its descendants have used so far, those
-// that have ended among them as long as their parents waited for them. A pid of 0 has used none.
+// CPU returns the cumulative CPU time of a process and its descendants, including reaped ones. It
+// returns zero for pid 0.
 func CPU(pid int) (time.Duration, error) {
 	if pid == 0 {
 		return 0, nil
 	}
 	paths, err := filepath.Glob("/proc/[0-9]*/stat")
 	if err != nil || len(paths) == 0 {
-		return 0, fmt.Errorf("processor time of process %d: this system has no /proc", pid)
+		return 0, fmt.Errorf("read CPU time of process %d: /proc is unavailable", pid)
 	}
 	all := make(map[int]times, len(paths))
 	for _, path := range paths {
@@ -36,14 +36,14 @@ func CPU(pid int) (time.Duration, error) {
 		}
 		text, err := os.ReadFile(path)
 		if err != nil {
-			continue // it has just ended
+			continue // the process has exited
 		}
 		if t, err := parseStat(string(text)); err == nil {
 			all[id] = t
 		}
 	}
 	if _, ok := all[pid]; !ok {
-		return 0, fmt.Errorf("processor time of process %d: it has ended", pid)
+		return 0, fmt.Errorf("read CPU time of process %d: no such process", pid)
 	}
 	var sum time.Duration
 	for id, t := range all {
@@ -54,9 +54,9 @@ func CPU(pid int) (time.Duration, error) {
 	return sum, nil
 }
 
-// descends tells whether a process is of the tree of another.
+// descends reports whether id is root or one of its descendants.
 func descends(all map[int]times, id, root int) bool {
-	for range 64 { // a pid that was used again could close a circle
+	for range 64 { // pid reuse could create a cycle
 		if id == root {
 			return true
 		}
@@ -69,9 +69,8 @@ func descends(all map[int]times, id, root int) bool {
 	return false
 }
 
-// parseStat reads a line of /proc/<pid>/stat: the name stands in parentheses and may hold spaces
-// and parentheses itself. Used are the times of the process and of the children that it waited
-// for.
+// parseStat parses /proc/<pid>/stat, adding the CPU time of reaped children. It starts after the
+// last ")" because the command name may contain spaces and parentheses.
 func parseStat(text string) (times, error) {
 	fields := strings.Fields(text[strings.LastIndexByte(text, ')')+1:])
 	const (
@@ -79,7 +78,7 @@ func parseStat(text string) (times, error) {
 		utime = 11 // field 14; then stime, cutime, cstime
 	)
 	if len(fields) < utime+4 {
-		return times{}, fmt.Errorf("no line of /proc/<pid>/stat: %q", text)
+		return times{}, fmt.Errorf("malformed /proc/<pid>/stat: %q", text)
 	}
 	parent, err := strconv.Atoi(fields[ppid])
 	if err != nil {

@@ -38,7 +38,7 @@ func TestDescends(t *testing.T) {
 	require.True(t, descends(all, 12, 10))
 	require.True(t, descends(all, 10, 10))
 	require.False(t, descends(all, 20, 10))
-	require.False(t, descends(all, 30, 10), "a circle ends")
+	require.False(t, descends(all, 30, 10), "a cycle must terminate")
 }
 
 func TestCPUOfThisProcess(t *testing.T) {
@@ -50,16 +50,16 @@ func TestCPUOfThisProcess(t *testing.T) {
 	require.Eventually(t, func() bool {
 		now, err := CPU(os.Getpid())
 		return err == nil && now > before
-	}, 30*time.Second, time.Millisecond, "who asks again and again uses the processor")
+	}, 30*time.Second, time.Millisecond, "polling must consume CPU time")
 	used, err := CPU(0)
 	require.NoError(t, err)
-	require.Zero(t, used, "no process has used nothing")
+	require.Zero(t, used, "pid 0 has no CPU time")
 	_, err = CPU(1 << 30)
 	require.Error(t, err)
 }
 
-// TestStopByPatience: a process that ignores the signal is killed, by its id.
-func TestStopByPatience(t *testing.T) {
+// Stop kills a process that ignores the signal.
+func TestStopKillsAfterTimeout(t *testing.T) {
 	p, err := Start("stubborn", exec.Command("sh", "-c", "trap '' TERM; echo ready >&2; while :; do sleep 1; done"))
 	require.NoError(t, err)
 	require.NoError(t, p.WaitUntil(t.Context(), func(context.Context) bool { return p.output.String() != "" }))
@@ -67,10 +67,10 @@ func TestStopByPatience(t *testing.T) {
 	select {
 	case <-p.Exited():
 	default:
-		t.Fatal("it is still there")
+		t.Fatal("the process is still running")
 	}
-	require.ErrorContains(t, p.Err(), "ready", "what it wrote last is told")
-	p.Stop(syscall.SIGTERM, time.Second) // it has ended already
+	require.ErrorContains(t, p.Err(), "ready", "the error must include the last output")
+	p.Stop(syscall.SIGTERM, time.Second) // stopping twice is harmless
 }
 
 func TestWaitUntilEndsWithTheProcess(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Load is the load average of the last minute.
+// Load returns the one-minute load average.
 func Load() (float64, error) {
 	text, err := os.ReadFile("/proc/loadavg")
 	if err != nil {
@@ -22,12 +22,11 @@ func Load() (float64, error) {
 	return load, nil
 }
 
-// Busy is the processor time that the whole machine has used since it started, with that of the
-// kernel and what other machines on the same processor took from it.
+// Busy returns the machine's total CPU time since boot, including kernel and steal time.
 func Busy() (time.Duration, error) {
 	text, err := os.ReadFile("/proc/stat")
 	if err != nil {
-		return 0, fmt.Errorf("processor time of the machine: %w", err)
+		return 0, fmt.Errorf("read machine CPU time: %w", err)
 	}
 	return busy(string(text))
 }
@@ -36,16 +35,17 @@ func Busy() (time.Duration, error) {
 func busy(text string) (time.Duration, error) {
 	line, _, _ := strings.Cut(text, "\n")
 	fields := strings.Fields(line)
-	// user, nice, system, idle, iowait, irq, softirq, steal; what guests take is in user already.
+	// The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is
+	// included in user.
 	const idle, iowait, last = 4, 5, 8
 	if len(fields) <= last || fields[0] != "cpu" {
-		return 0, fmt.Errorf("processor time of the machine: %q", line)
+		return 0, fmt.Errorf("malformed /proc/stat: %q", line)
 	}
 	var ticks int64
 	for i, f := range fields[1 : last+1] {
 		n, err := strconv.ParseInt(f, 10, 64)
 		if err != nil {
-			return 0, fmt.Errorf("processor time of the machine: %w", err)
+			return 0, fmt.Errorf("read machine CPU time: %w", err)
 		}
 		if at := i + 1; at != idle && at != iowait {
 			ticks += n

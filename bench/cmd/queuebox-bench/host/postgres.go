@@ -18,11 +18,11 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// ErrNoPostgres says that no binaries of PostgreSQL were found.
-var ErrNoPostgres = errors.New("no PostgreSQL found: install it (Debian: apt-get install postgresql), or let QUEUEBOX_PG_BIN name the directory of initdb and postgres")
+// ErrNoPostgres indicates that the PostgreSQL binaries were not found.
+var ErrNoPostgres = errors.New("PostgreSQL not found: install it (Debian: postgresql) or set QUEUEBOX_PG_BIN to the directory that contains initdb")
 
-// Settings are the lines of postgresql.conf that differ from what initdb writes. Durability is
-// the default; the rest keeps a checkpoint out of a window, where it would hit one contender.
+// Settings returns the lines appended to postgresql.conf. They keep the default durability and
+// postpone checkpoints, which would penalize whichever contender was running.
 func Settings() []string {
 	return []string{
 		"fsync = on",
@@ -39,7 +39,7 @@ func Settings() []string {
 
 // Postgres is a private server in a temporary directory.
 type Postgres struct {
-	// Version is what the server says about itself.
+	// Version is the value of server_version.
 	Version string
 
 	dir     string
@@ -47,8 +47,8 @@ type Postgres struct {
 	process *Process
 }
 
-// BinDir finds the directory of initdb and postgres, the newest first, as scripts/with-postgres
-// does.
+// BinDir returns the directory that contains initdb and postgres. It searches the same locations as
+// scripts/with-postgres.
 func BinDir() (string, error) {
 	var dirs []string
 	if dir := os.Getenv("QUEUEBOX_PG_BIN"); dir != "" {
@@ -84,7 +84,7 @@ func executable(path string) bool {
 	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0
 }
 
-// StartPostgres makes a cluster in a new directory under parent and starts it.
+// StartPostgres initializes and starts a cluster in a new directory under parent.
 func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) {
 	bin, err := BinDir()
 	if err != nil {
@@ -92,7 +92,7 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 	}
 	dir, err := os.MkdirTemp(parent, "postgres-")
 	if err != nil {
-		return nil, fmt.Errorf("directory of PostgreSQL: %w", err)
+		return nil, fmt.Errorf("prepare PostgreSQL directory: %w", err)
 	}
 	p := &Postgres{dir: dir}
 	defer func() {
@@ -137,21 +137,21 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 		return nil, err
 	}
 	if err := p.Exec(ctx, "postgres", "CREATE EXTENSION pg_stat_statements"); err != nil {
-		return nil, fmt.Errorf("%w: its contributed modules are not installed", err)
+		return nil, fmt.Errorf("%w: install the PostgreSQL contrib modules", err)
 	}
 	return p, p.query(ctx, "SHOW server_version", &p.Version)
 }
 
-// addSettings appends to a file that belongs to the owner of the cluster.
+// addSettings appends Settings to the file at path, preserving its owner.
 func addSettings(path string) error {
 	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
-		return fmt.Errorf("configuration of PostgreSQL: %w", err)
+		return fmt.Errorf("write postgresql.conf: %w", err)
 	}
 	for _, line := range Settings() {
 		if _, err := f.WriteString(line + "\n"); err != nil {
 			_ = f.Close()
-			return fmt.Errorf("configuration of PostgreSQL: %w", err)
+			return fmt.Errorf("write postgresql.conf: %w", err)
 		}
 	}
 	return f.Close()
@@ -160,37 +160,37 @@ func addSettings(path string) error {
 // account identifies an operating system user.
 type account struct{ uid, gid uint32 }
 
-// unprivileged gives the directory to the user postgres where we are root, which initdb and
-// postgres refuse; nil means to run them as we are.
+// unprivileged returns the user that should run PostgreSQL, or nil for the current one. PostgreSQL
+// refuses to run as root, so root transfers dir to the postgres user.
 func unprivileged(dir string) (*account, error) {
 	if os.Getuid() != 0 {
 		return nil, nil //nolint:nilnil // no other user is needed
 	}
 	u, err := user.Lookup("postgres")
 	if err != nil {
-		return nil, fmt.Errorf("PostgreSQL does not run as root, and there is no user postgres: %w", err)
+		return nil, fmt.Errorf("cannot run PostgreSQL as root, and user postgres does not exist: %w", err)
 	}
 	uid, _ := strconv.Atoi(u.Uid)
 	gid, _ := strconv.Atoi(u.Gid)
 	if err := os.Chown(dir, uid, gid); err != nil {
-		return nil, fmt.Errorf("directory of PostgreSQL: %w", err)
+		return nil, fmt.Errorf("prepare PostgreSQL directory: %w", err)
 	}
-	// The user must be able to reach it.
+	// The postgres user must be able to traverse the parent directory.
 	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil {
-		return nil, fmt.Errorf("directory of PostgreSQL: %w", err)
+		return nil, fmt.Errorf("prepare PostgreSQL directory: %w", err)
 	}
 	return &account{uid: uint32(uid), gid: uint32(gid)}, nil
 }
 
-// URL is that of a database, as a superuser.
+// URL returns a superuser URL for a database.
 func (p *Postgres) URL(database string) string {
 	return "postgres://postgres@" + p.address + "/" + database + "?sslmode=disable"
 }
 
-// ID is the process id of the postmaster.
+// ID returns the postmaster's process id.
 func (p *Postgres) ID() int { return p.process.ID() }
 
-// CreateDatabase makes an empty database.
+// CreateDatabase creates an empty database.
 func (p *Postgres) CreateDatabase(ctx context.Context, name string) error {
 	return p.Exec(ctx, "postgres", "CREATE DATABASE "+pgx.Identifier{name}.Sanitize())
 }
@@ -220,7 +220,7 @@ func (p *Postgres) query(ctx context.Context, sql string, into ...any) error {
 	return nil
 }
 
-// Stop ends the server by a fast shutdown and removes its directory.
+// Stop performs a fast shutdown and removes the data directory.
 func (p *Postgres) Stop() {
 	p.process.Stop(syscall.SIGINT, 20*time.Second)
 	_ = os.RemoveAll(p.dir)

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// Process is a program that runs beside the benchmark.
+// Process is a child process.
 type Process struct {
 	name   string
 	cmd    *exec.Cmd
@@ -24,9 +24,8 @@ type Process struct {
 	err    error
 }
 
-// Start starts a program. It outlives the context of a window and ends with Stop. It gets a
-// process group of its own, so that an interrupt at the terminal reaches the benchmark alone,
-// which then ends the others in order.
+// Start starts cmd, which runs until Stop. The child gets its own process group, so that Ctrl-C
+// reaches only the benchmark, which then stops its children in order.
 func Start(name string, cmd *exec.Cmd) (*Process, error) {
 	p := &Process{name: name, cmd: cmd, output: &tail{}, exited: make(chan struct{})}
 	if cmd.Stdout == nil {
@@ -46,14 +45,14 @@ func Start(name string, cmd *exec.Cmd) (*Process, error) {
 	return p, nil
 }
 
-// ID is the process id.
+// ID returns the process id.
 func (p *Process) ID() int { return p.cmd.Process.Pid }
 
-// Exited is closed when the process has ended.
+// Exited returns a channel that is closed when the process exits.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
 
-// Err says how the process ended, with the last lines that it wrote; nil where it ended well.
-// It is known once Exited is closed.
+// Err returns the exit error and the last output, or nil after a successful exit. It is valid once
+// Exited is closed.
 func (p *Process) Err() error {
 	if p.err == nil {
 		return nil
@@ -61,8 +60,8 @@ func (p *Process) Err() error {
 	return fmt.Errorf("%s: %w\n%s", p.name, p.err, p.output)
 }
 
-// Stop asks the process to end with a signal and kills it when it has not within the patience.
-func (p *Process) Stop(signal syscall.Signal, patience time.Duration) {
+// Stop sends signal and kills the process if it has not exited within timeout.
+func (p *Process) Stop(signal syscall.Signal, timeout time.Duration) {
 	if p == nil {
 		return
 	}
@@ -73,13 +72,13 @@ func (p *Process) Stop(signal syscall.Signal, patience time.Duration) {
 	}
 	select {
 	case <-p.exited:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		_ = p.cmd.Process.Kill()
 		<-p.exited
 	}
 }
 
-// WaitUntil asks ready until it says yes; the end of the process is an error.
+// WaitUntil polls ready for up to a minute. It fails if the process exits first.
 func (p *Process) WaitUntil(ctx context.Context, ready func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
@@ -89,7 +88,7 @@ func (p *Process) WaitUntil(ctx context.Context, ready func(context.Context) boo
 		}
 		select {
 		case <-p.exited:
-			return fmt.Errorf("%s ended before it was ready: %w", p.name, errors.Join(p.Err(), errors.New(p.output.String())))
+			return fmt.Errorf("%s exited before it was ready: %w", p.name, errors.Join(p.Err(), errors.New(p.output.String())))
 		case <-ctx.Done():
 			return fmt.Errorf("%s was not ready in time: %w\n%s", p.name, ctx.Err(), p.output)
 		case <-time.After(10 * time.Millisecond):
@@ -97,18 +96,18 @@ func (p *Process) WaitUntil(ctx context.Context, ready func(context.Context) boo
 	}
 }
 
-// FreeAddress returns an address of 127.0.0.1 on which nobody listened a moment ago.
+// FreeAddress returns a loopback address that is currently unused.
 func FreeAddress(ctx context.Context) (string, error) {
 	lis, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
-		return "", fmt.Errorf("look for a free port: %w", err)
+		return "", fmt.Errorf("find a free port: %w", err)
 	}
 	defer func() { _ = lis.Close() }()
 	return lis.Addr().String(), nil
 }
 
-// Answers tells whether somebody listens at the address.
-func Answers(ctx context.Context, address string) bool {
+// Listening reports whether address accepts TCP connections.
+func Listening(ctx context.Context, address string) bool {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return false
@@ -117,7 +116,7 @@ func Answers(ctx context.Context, address string) bool {
 	return true
 }
 
-// Program finds a program on the path and in the directories where Debian puts servers.
+// Program finds an executable in PATH or in the usual directories for servers.
 func Program(name string) (string, error) {
 	if path, err := exec.LookPath(name); err == nil {
 		return path, nil
@@ -131,7 +130,7 @@ func Program(name string) (string, error) {
 	return "", fmt.Errorf("%s is not installed", name)
 }
 
-// tail keeps the end of what a process wrote.
+// tail keeps the last tailBytes of a process's output.
 type tail struct {
 	mu  sync.Mutex
 	buf bytes.Buffer

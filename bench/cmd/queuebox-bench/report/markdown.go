@@ -9,16 +9,16 @@ import (
 	"strings"
 )
 
-// The markers of the section in a page that a run replaces.
+// Markers that delimit the generated section of a page.
 const (
-	markBegin = "<!-- What stands from here to the end mark is written by queuebox-bench. -->"
-	markEnd   = "<!-- End of what queuebox-bench writes. -->"
+	markBegin = "<!-- Begin queuebox-bench output. Do not edit. -->"
+	markEnd   = "<!-- End queuebox-bench output. -->"
 )
 
-// ErrNoMarkers says that a page has no place for the section.
-var ErrNoMarkers = errors.New("the page does not have both markers of queuebox-bench, one after the other")
+// ErrNoMarkers indicates that a page has no generated section to replace.
+var ErrNoMarkers = errors.New("the page must contain the queuebox-bench begin and end markers, in that order")
 
-// Page replaces the section of a page.
+// Page replaces the generated section of the Markdown file at path.
 func (r *Report) Page(path string) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -44,24 +44,23 @@ func splice(page, section string) (string, error) {
 	return head + markBegin + "\n\n" + strings.TrimSpace(section) + "\n\n" + markEnd + foot, nil
 }
 
-// howFormed says what a figure of the section is.
-const howFormed = `A figure in a table is formed column by column over the windows of a contender: the median of them, which of two windows is their mean. A
-percentile is that of the calls of one window, whose numbers stand in a column of their own in the order of the steps; over the windows it is formed in the
-same way. A ratio divides the figures of one round, and stands as the median of the rounds (of two rounds the mean), with the least and the most of them in parentheses. So it is not the ratio of two figures of a table, and where least and most lie far apart neither
-of them is worth much. This holds for the ratios that look good as well as for the others: a p99 of one bad moment of a peer makes a target met as that of one of ours makes it missed.
+// howFormed explains how the figures are aggregated.
+const howFormed = `Each figure, including each percentile, is the median over a contender's windows. Ratios are
+computed within each round and shown as median (minimum–maximum), so they can differ from the
+ratio of two table entries. A wide range indicates noise, whether or not the target is met.
 
-Three targets are set between unlike things, a batch of 1000 against single calls or 256 callers against 64. The line below each has the same with like on both sides.
+Three targets compare different batch sizes or caller counts. A like-for-like row follows each.
 
 `
 
-// Markdown shows the report as a section of a page, with the charts beside it in benchmarks/.
+// Markdown renders the report. It links to charts in the benchmarks/ subdirectory.
 func (r *Report) Markdown() string {
 	var s strings.Builder
-	s.WriteString("### Targets\n\n")
+	s.WriteString("## Targets\n\n")
 	s.WriteString(howFormed)
 	s.WriteString("| measure | target | measured | |\n|---|---|---|---|\n")
-	for _, v := range r.Verdicts() {
-		fmt.Fprintf(&s, "| %s | %s | %s | %s |\n", v.What, v.Target, v.Measured, v.Word())
+	for _, v := range r.Evaluate() {
+		fmt.Fprintf(&s, "| %s | %s | %s | %s |\n", v.What, v.Target, v.Measured, v.Status())
 	}
 	for i := range r.Measures {
 		r.Measures[i].markdown(&s)
@@ -70,7 +69,7 @@ func (r *Report) Markdown() string {
 }
 
 func (m *Measure) markdown(s *strings.Builder) {
-	fmt.Fprintf(s, "\n### %s\n\n", m.Title)
+	fmt.Fprintf(s, "\n## %s\n\n", m.Title)
 	s.WriteString(m.conditions() + "\n\n")
 	if m.chart() != "" {
 		fmt.Fprintf(s, "![%s](benchmarks/%s.svg)\n\n", m.Title, m.Name)
@@ -101,42 +100,42 @@ func (m *Measure) markdown(s *strings.Builder) {
 	}
 }
 
-// conditions says under which a measure was taken.
+// conditions describes when, where and how m was measured.
 func (m *Measure) conditions() string {
 	var s strings.Builder
 	if m.Quick {
-		s.WriteString("A smoke test: its figures mean nothing. ")
+		s.WriteString("Smoke test: the figures are not meaningful. ")
 	}
-	fmt.Fprintf(&s, "Taken %s at revision `%s`, on %s, PostgreSQL %s", m.Taken.Format("2006-01-02 15:04 MST"), m.Revision, m.Machine, m.Postgres)
+	fmt.Fprintf(&s, "Measured %s at revision `%s`, on %s, PostgreSQL %s", m.Taken.Format("2006-01-02 15:04 MST"), m.Revision, m.Machine, m.Postgres)
 	if m.Command != "" {
 		fmt.Fprintf(&s, ", by `%s`", m.Command)
 	}
 	seconds, load, others := m.span((*Window).length), m.span((*Window).load), m.span((*Window).Others)
 	windows := Number(m.Window, 1)
 	if m.Name == Published && seconds != "" {
-		windows = seconds // each ends with its last message
+		windows = seconds // a burn-down lasts until its last message
 	}
 	fmt.Fprintf(&s, "; rounds: %d, windows of %s s", m.Rounds, windows)
 	if m.Name == Published {
-		s.WriteString(" (each from the start of the client's work to its last message, without a warm-up)")
+		s.WriteString(" (until the backlog is empty, without a warm-up)")
 	} else if m.Warmup > 0 {
 		fmt.Fprintf(&s, " after a warm-up of %s s", Number(m.Warmup, 1))
 	}
-	fmt.Fprintf(&s, ", a figure is the %s; payload %s bytes of %s", m.middle(), Number(float64(m.Payload), 0), cmp.Or(m.Bodies, "one letter repeated"))
+	fmt.Fprintf(&s, ", each figure is the %s; payload %s bytes of %s", m.middle(), Number(float64(m.Payload), 0), cmp.Or(m.Bodies, "one letter repeated"))
 	if m.Name != LatencyOf {
 		fmt.Fprintf(&s, ", backlog %s", Number(float64(m.Backlog), 0))
 	}
 	s.WriteString(".")
 	if load != "" {
-		fmt.Fprintf(&s, " The load average before a window was %s, in which the windows before it are counted.", load)
+		fmt.Fprintf(&s, " The load average before a window was %s, including earlier windows.", load)
 	}
 	if others != "" {
-		fmt.Fprintf(&s, " All else on the machine, the kernel's own threads among it, used %s cores during the windows.", others)
+		fmt.Fprintf(&s, " Other processes and kernel threads used %s cores during the windows.", others)
 	}
 	return s.String()
 }
 
-// middle names what a figure is of its windows.
+// middle names the statistic that combines m's windows.
 func (m *Measure) middle() string {
 	switch m.Rounds {
 	case 1:
@@ -156,7 +155,7 @@ func (w *Window) load() float64 {
 	return w.LoadBefore
 }
 
-// span is the least and the most of a figure over all windows; empty where none has it.
+// span formats the range of f over all windows. It returns "" if f is never known.
 func (m *Measure) span(f Figure) string {
 	var all []float64
 	for i := range m.Contenders {
@@ -176,7 +175,7 @@ func (m *Measure) span(f Figure) string {
 	return least + "–" + most
 }
 
-// ratios compares the shapes of ours with each peer.
+// ratios writes a table that compares each QueueBox contender with each other queue.
 func (m *Measure) ratios(s *strings.Builder) {
 	if m.Name != Throughput && m.Name != Payload4K {
 		return
@@ -195,7 +194,7 @@ func (m *Measure) ratios(s *strings.Builder) {
 	if len(ours) == 0 || len(peers) == 0 {
 		return
 	}
-	s.WriteString("\nHow many times the messages/s of each peer, " + m.middle() + " (least–most) of those within a round:\n\n| against |")
+	s.WriteString("\nThroughput relative to each other queue, " + m.middle() + " (minimum–maximum) over the rounds:\n\n| against |")
 	for _, c := range ours {
 		s.WriteString(" " + strings.TrimPrefix(c.Title, "QueueBox ") + " |")
 	}
@@ -213,7 +212,7 @@ func (m *Measure) ratios(s *strings.Builder) {
 	}
 }
 
-// oneLine makes text fit into a cell; what a program wrote before it broke may be long.
+// oneLine flattens and truncates text to fit in a table cell.
 func oneLine(text string) string {
 	const most = 200
 	line := []rune(strings.ReplaceAll(strings.Join(strings.Fields(text), " "), "|", "/"))

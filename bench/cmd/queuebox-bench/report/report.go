@@ -1,5 +1,4 @@
-// Package report holds what a run of the benchmark found, and shows it: as a table, JSON,
-// Markdown and a chart. It knows nothing of how it was measured.
+// Package report stores benchmark results as JSON and renders them as text, Markdown and SVG.
 package report
 
 import (
@@ -15,52 +14,52 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/drive"
 )
 
-// Report is everything that was measured, measure by measure. A run replaces the measures that it
-// took and leaves the others, so every figure stands with its own date, and ratios are made
-// within a measure only.
+// Report holds the latest result of each measure. Measures may come from different runs, so ratios
+// are computed only within one measure.
 type Report struct {
 	Measures []Measure `json:"measures"`
 }
 
-// Measure is a group of contenders that ran in turns on one database server.
+// Measure holds the results of contenders that were interleaved on one database server.
 type Measure struct {
 	Name  string    `json:"name"`
 	Title string    `json:"title"`
 	Taken time.Time `json:"taken"`
-	// Revision is what was built.
+	// Revision is the commit that was measured.
 	Revision string   `json:"revision"`
 	Machine  string   `json:"machine"`
 	Postgres string   `json:"postgres"`
 	Settings []string `json:"settings"`
-	// Window is the length of one in seconds, Rounds how many each contender had.
+	// Window is the window length in seconds. Each contender runs one window per round.
 	Window float64 `json:"window"`
 	Rounds int     `json:"rounds"`
-	// Warmup is in seconds, too.
+	// Warmup is the warm-up length in seconds.
 	Warmup float64 `json:"warmup,omitempty"`
 	// Command is the command line of the run.
 	Command string `json:"command,omitempty"`
-	// Quick is set for a smoke test, whose figures mean nothing.
+	// Quick marks a smoke test, whose figures are not meaningful.
 	Quick   bool `json:"quick,omitempty"`
 	Payload int  `json:"payload"`
-	// Bodies says what a payload consists of; empty is one letter repeated, as it was at first.
+	// Bodies describes the payloads. It is empty in old reports, which repeated a single letter.
 	Bodies  string `json:"bodies,omitempty"`
 	Backlog int    `json:"backlog"`
 
 	Contenders []Contender `json:"contenders"`
 }
 
-// Contender is one program in one shape.
+// Contender holds the results of one queue system and client configuration.
 type Contender struct {
 	Name     string `json:"name"`
 	Title    string `json:"title"`
 	Version  string `json:"version"`
 	Settings string `json:"settings"`
-	// Skipped says why it did not run.
+	// Skipped is the reason why the contender did not run, if any.
 	Skipped string   `json:"skipped,omitempty"`
 	Windows []Window `json:"windows,omitempty"`
 }
 
-// Window is what one window brought, and what it cost. A cost of -1 could not be read.
+// Window holds the results and resource usage of one window. CPU times are in seconds, and -1 means
+// unavailable.
 type Window struct {
 	Round int `json:"round"`
 	drive.Result
@@ -68,15 +67,14 @@ type Window struct {
 	ClientCPU   float64 `json:"client_cpu"`
 	ServerCPU   float64 `json:"server_cpu"`
 	DatabaseCPU float64 `json:"database_cpu"`
-	// MachineCPU is the processor time of everything on the machine, LoadBefore the load average of
-	// the minute before the window.
+	// MachineCPU covers all processes. LoadBefore is the one-minute load average before the window.
 	MachineCPU float64 `json:"machine_cpu,omitempty"`
 	LoadBefore float64 `json:"load_before,omitempty"`
 	Statements float64 `json:"statements"`
 	WAL        float64 `json:"wal"`
 }
 
-// Rate is messages a second.
+// Rate returns messages per second.
 func (w *Window) Rate() float64 { return w.per(float64(w.Messages), w.Seconds) }
 
 func (*Window) per(a, b float64) float64 {
@@ -86,13 +84,13 @@ func (*Window) per(a, b float64) float64 {
 	return a / b
 }
 
-// Figure is one number that a window has.
+// Figure extracts one metric from a window.
 type Figure func(*Window) float64
 
-// unknown stands for a figure that a window does not have.
+// unknown is the value of a Figure that was not measured.
 const unknown = -1
 
-// The figures of a window, each for one message.
+// Common figures. All but Rate are per message, with CPU time in microseconds.
 var (
 	Rate        Figure = (*Window).Rate
 	ClientCPU   Figure = func(w *Window) float64 { return w.per(w.ClientCPU*1e6, float64(w.Messages)) }
@@ -108,8 +106,7 @@ var (
 	WAL        Figure = func(w *Window) float64 { return w.per(w.WAL, float64(w.Messages)) }
 )
 
-// Others is how many cores the rest of the machine used in a window: all that is not of the client,
-// the server or the database.
+// Others returns the number of cores used by processes other than the client, server and database.
 func (w *Window) Others() float64 {
 	if w.MachineCPU <= 0 || AllCPU(w) == unknown {
 		return unknown
@@ -117,7 +114,7 @@ func (w *Window) Others() float64 {
 	return max(0, w.per(w.MachineCPU-w.ClientCPU-w.ServerCPU-w.DatabaseCPU, w.Seconds))
 }
 
-// Calls is how many calls of a step a window has, behind its percentiles.
+// Calls returns the sample count behind a step's percentiles.
 func Calls(step string) Figure {
 	return func(w *Window) float64 {
 		s, ok := w.Steps[step]
@@ -128,7 +125,7 @@ func Calls(step string) Figure {
 	}
 }
 
-// Percentile is a figure of a step: 50, 95 or 99.
+// Percentile returns a step's latency percentile. p must be 50, 95 or 99.
 func Percentile(step string, p int) Figure {
 	return func(w *Window) float64 {
 		s, ok := w.Steps[step]
@@ -146,7 +143,7 @@ func Percentile(step string, p int) Figure {
 	}
 }
 
-// Median is the median of a figure over the windows of a contender; false where no window has it.
+// Median returns the median of f over c's windows, or false if f is never known.
 func (c *Contender) Median(f Figure) (float64, bool) {
 	var all []float64
 	for i := range c.Windows {
@@ -160,7 +157,7 @@ func (c *Contender) Median(f Figure) (float64, bool) {
 	return median(all), true
 }
 
-// Contender finds one that ran; nil where there is none or it was skipped.
+// Contender returns the named contender, or nil if it did not run.
 func (m *Measure) Contender(name string) *Contender {
 	if m == nil {
 		return nil
@@ -173,7 +170,7 @@ func (m *Measure) Contender(name string) *Contender {
 	return nil
 }
 
-// Measure finds a measure; nil where it was not taken.
+// Measure returns the named measure, or nil if the report lacks it.
 func (r *Report) Measure(name string) *Measure {
 	for i := range r.Measures {
 		if r.Measures[i].Name == name {
@@ -183,7 +180,7 @@ func (r *Report) Measure(name string) *Measure {
 	return nil
 }
 
-// Put replaces the measure of the same name, or adds it. order is that of the names.
+// Put adds or replaces m, and sorts the measures by the position of their names in order.
 func (r *Report) Put(m Measure, order []string) {
 	r.Measures = append(slices.DeleteFunc(r.Measures, func(old Measure) bool { return old.Name == m.Name }), m)
 	slices.SortStableFunc(r.Measures, func(a, b Measure) int {
@@ -191,7 +188,7 @@ func (r *Report) Put(m Measure, order []string) {
 	})
 }
 
-// Load reads a report; an empty one where there is no file.
+// Load reads a JSON report. A missing file yields an empty report.
 func Load(path string) (*Report, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -207,7 +204,7 @@ func Load(path string) (*Report, error) {
 	return r, nil
 }
 
-// Save writes it as JSON.
+// Save writes the report to path as JSON.
 func (r *Report) Save(path string) error {
 	text, err := json.MarshalIndent(r, "", " ")
 	if err != nil {
@@ -216,13 +213,13 @@ func (r *Report) Save(path string) error {
 	return Replace(path, append(text, '\n'))
 }
 
-// Replace writes a file aside and moves it, so that an interrupt leaves the old one.
+// Replace writes a file atomically by renaming a temporary one.
 func Replace(path string, content []byte) error {
-	aside := path + ".new"
-	if err := os.WriteFile(aside, content, 0o644); err != nil {
+	temp := path + ".new"
+	if err := os.WriteFile(temp, content, 0o644); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	if err := os.Rename(aside, path); err != nil {
+	if err := os.Rename(temp, path); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return nil

@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/drive"
 )
 
-// window is one of a contender that handled messages in a second.
+// window returns a one-second window with the given number of messages.
 func window(round int, messages int64) Window {
 	return Window{
 		Round: round,
@@ -42,13 +42,13 @@ func TestMedian(t *testing.T) {
 	require.InDelta(t, 7, median([]float64{7}), 0)
 }
 
-// TestRatiosAreOfOneRound: the second round was a fast moment of the machine for both, and a
-// ratio of medians would not know.
-func TestRatiosAreOfOneRound(t *testing.T) {
+// Ratios are computed per round, which cancels out changes in machine speed such as the fast second
+// round here.
+func TestRatiosArePerRound(t *testing.T) {
 	m := sample().Measure(Throughput)
 	r, ok := Compare(m.Contender(batch1000), m.Contender(rivers), Rate)
 	require.True(t, ok)
-	require.Equal(t, Ratio{Median: 5, Least: 4, Most: 5, Rounds: 3}, r)
+	require.Equal(t, Ratio{Median: 5, Min: 4, Max: 5, Rounds: 3}, r)
 	require.Equal(t, "5.00 (4.00–5.00)", r.String())
 
 	_, ok = Compare(m.Contender(batch1000), m.Contender("nats-jetstream"), Rate)
@@ -59,7 +59,7 @@ func TestRatiosAreOfOneRound(t *testing.T) {
 	require.Nil(t, (*Measure)(nil).Contender("x"), "a measure that was not taken has no contenders")
 }
 
-func TestFiguresOfAMessage(t *testing.T) {
+func TestPerMessageFigures(t *testing.T) {
 	w := window(1, 1000)
 	require.InDelta(t, 500, ClientCPU(&w), 1e-9)
 	require.InDelta(t, 1000, AllCPU(&w), 1e-9)
@@ -68,7 +68,7 @@ func TestFiguresOfAMessage(t *testing.T) {
 	require.InDelta(t, 3, Percentile("complete", 95)(&w), 0)
 	require.InDelta(t, unknown, Percentile("claim", 95)(&w), 0)
 	w.ServerCPU = -1
-	require.InDelta(t, unknown, ServerCPU(&w), 0, "what could not be read is not nothing")
+	require.InDelta(t, unknown, ServerCPU(&w), 0, "an unavailable value must not become zero")
 	require.InDelta(t, unknown, AllCPU(&w), 0)
 	c := Contender{Windows: []Window{w}}
 	_, ok := c.Median(ServerCPU)
@@ -81,32 +81,32 @@ func TestNumber(t *testing.T) {
 	}
 }
 
-func TestVerdicts(t *testing.T) {
+func TestEvaluate(t *testing.T) {
 	words := map[string]string{}
-	for _, v := range sample().Verdicts() {
-		words[v.What] = v.Word()
+	for _, v := range sample().Evaluate() {
+		words[v.What] = v.Status()
 	}
 	require.Equal(t, "met", words["batch 1000, messages/s, against River"])
-	require.Equal(t, "**not met**", words["WAL a message, batch 1000, against River"])
+	require.Equal(t, "**not met**", words["WAL per message, batch 1000, against River"])
 	require.Equal(t, "not measured", words["batch 1000 against NATS JetStream, double ack"])
-	require.Equal(t, "not measured", words["statements a message, plain unary, 256 callers"])
-	require.Empty(t, (&Report{}).Verdicts())
+	require.Equal(t, "not measured", words["statements per message, unary, 256 callers"])
+	require.Empty(t, (&Report{}).Evaluate())
 }
 
-// TestVerdictOfOneCaller: the bare statement and the echo call of the same round are added.
-func TestVerdictOfOneCaller(t *testing.T) {
+// The single-caller baseline is the bare statement plus the echo call from the same round.
+func TestSingleCallerTarget(t *testing.T) {
 	at := func(name string, p50 float64) Contender {
 		w := window(1, 10)
 		w.Steps = map[string]drive.Percentiles{"complete": {Count: 1, P50: p50}}
 		return Contender{Name: name, Windows: []Window{w}}
 	}
-	judge := func(ours float64) Verdict {
+	evaluate := func(ours float64) Evaluation {
 		r := &Report{Measures: []Measure{{Name: Alone, Contenders: []Contender{at("queuebox-unary-1", ours), at("bare-statement", 1.5), at("echo-1", 0.5)}}}}
 		return r.alone()
 	}
-	require.Equal(t, "met", new(judge(2.4)).Word())
-	require.Equal(t, "1.20x", judge(2.4).Measured)
-	require.Equal(t, "**not met**", new(judge(2.5)).Word())
+	require.Equal(t, "met", new(evaluate(2.4)).Status())
+	require.Equal(t, "1.20x", evaluate(2.4).Measured)
+	require.Equal(t, "**not met**", new(evaluate(2.5)).Status())
 }
 
 func TestSaveAndLoad(t *testing.T) {
@@ -156,8 +156,8 @@ func TestMarkdown(t *testing.T) {
 	}
 }
 
-// TestAPageTellsItsConditions: command, load, calls and the true length of windows.
-func TestAPageTellsItsConditions(t *testing.T) {
+// The page states the command, machine load, sample counts and actual window lengths.
+func TestPageStatesConditions(t *testing.T) {
 	r := sample()
 	m := &r.Measures[0]
 	m.Command, m.Warmup = "queuebox-bench --rounds=3", 1
@@ -170,36 +170,36 @@ func TestAPageTellsItsConditions(t *testing.T) {
 	text := r.Markdown()
 	for _, want := range []string{
 		"by `queuebox-bench --rounds=3`", "windows of 3.0 s after a warm-up of 1.0 s", "load average before a window was 1.00–4.00", "used 0.25 cores",
-		"calls behind these", "a figure is the median",
+		"samples per window", "each figure is the median",
 	} {
 		require.Contains(t, text, want)
 	}
 	m.Name, m.Rounds = Published, 2
-	require.Contains(t, r.Markdown(), "windows of 1.00 s (each from")
+	require.Contains(t, r.Markdown(), "windows of 1.00 s (until")
 	require.Contains(t, r.Markdown(), "mean of two")
 }
 
-// TestQuickJudgesNothing: neither in a table nor beside measures that mean something.
-func TestQuickJudgesNothing(t *testing.T) {
+// Results of --quick are never evaluated against targets.
+func TestQuickIsNotEvaluated(t *testing.T) {
 	r := sample()
 	r.Measures[0].Quick = true
-	require.Empty(t, r.Verdicts())
+	require.Empty(t, r.Evaluate())
 	var s strings.Builder
 	require.NoError(t, r.Table(&s))
-	require.Contains(t, s.String(), "mean nothing")
+	require.Contains(t, s.String(), "not meaningful")
 	require.NotContains(t, s.String(), "Targets")
 	r.Put(Measure{Name: Alone}, []string{Throughput, Alone})
-	for _, v := range r.Verdicts() {
-		require.Equal(t, "not measured", v.Word(), v.What)
+	for _, v := range r.Evaluate() {
+		require.Equal(t, "not measured", v.Status(), v.What)
 	}
 }
 
-// TestLikeForLikeIsNoTarget: it stands beside one and is neither met nor missed.
-func TestLikeForLikeIsNoTarget(t *testing.T) {
+// A like-for-like comparison is informational and is neither met nor missed.
+func TestLikeForLikeHasNoTarget(t *testing.T) {
 	r := sample()
 	r.Measures[0].Contenders = append(r.Measures[0].Contenders,
 		Contender{Name: "queuebox-unary-64", Windows: []Window{window(1, 100)}}, Contender{Name: riverOne, Windows: []Window{window(1, 200)}})
-	require.Contains(t, r.Markdown(), "| – like for like: plain unary against River inserting singly, 64 callers each | – | 0.50x | no target |")
+	require.Contains(t, r.Markdown(), "| – like for like: unary against River inserting singly, 64 callers each | – | 0.50x | no target |")
 }
 
 func TestCellIsOneLine(t *testing.T) {
@@ -207,7 +207,7 @@ func TestCellIsOneLine(t *testing.T) {
 	require.Len(t, []rune(oneLine(strings.Repeat("ü", 500))), 201)
 }
 
-func TestPageKeepsWhatIsAround(t *testing.T) {
+func TestPageKeepsSurroundingText(t *testing.T) {
 	page, err := splice("before\n"+markBegin+"\nold\n"+markEnd+"\nafter\n", "new\n")
 	require.NoError(t, err)
 	require.Equal(t, "before\n"+markBegin+"\n\nnew\n\n"+markEnd+"\nafter\n", page)
@@ -234,7 +234,7 @@ func TestChartIsSVG(t *testing.T) {
 	}
 	require.NoError(t, xml.Unmarshal(text, &root))
 	require.Equal(t, "svg", root.XMLName.Local)
-	require.Len(t, root.Rects, 3, "a background and one bar for each that ran")
+	require.Len(t, root.Rects, 3, "one background and one bar per contender that ran")
 	require.Contains(t, root.Texts, "Whole cycles <100> bytes")
 	require.Contains(t, root.Texts, "5,000")
 	require.NotEqual(t, root.Rects[1].Width, root.Rects[2].Width)

@@ -2,7 +2,7 @@ package report
 
 import "slices"
 
-// median of at least one number.
+// median returns the median of all, which must not be empty.
 func median(all []float64) float64 {
 	all = slices.Sorted(slices.Values(all))
 	n := len(all)
@@ -12,18 +12,17 @@ func median(all []float64) float64 {
 	return (all[n/2-1] + all[n/2]) / 2
 }
 
-// Ratio is how two contenders compare: the median of the ratios within rounds, and the smallest
-// and largest of them. A round is a few windows after each other, so what else the machine did
-// touched both much alike.
+// Ratio summarizes the per-round ratios between two contenders. The windows of a round run close
+// together, so background load affects both similarly.
 type Ratio struct {
-	Median, Least, Most float64
-	Rounds              int
+	Median, Min, Max float64
+	Rounds           int
 }
 
-// Compare divides a figure of a by that of b, round by round; false where no round has both.
+// Compare computes f(a)/f(b) for each round. It returns false if no round has both values.
 func Compare(a, b *Contender, f Figure) (Ratio, bool) { return CompareTwo(a, f, b, f) }
 
-// CompareTwo divides one figure of a by another of b.
+// CompareTwo is like [Compare] with a different figure for each contender.
 func CompareTwo(a *Contender, fa Figure, b *Contender, fb Figure) (Ratio, bool) {
 	if a == nil || b == nil {
 		return Ratio{}, false
@@ -43,5 +42,5 @@ func CompareTwo(a *Contender, fa Figure, b *Contender, fb Figure) (Ratio, bool) 
 	if len(all) == 0 {
 		return Ratio{}, false
 	}
-	return Ratio{Median: median(all), Least: slices.Min(all), Most: slices.Max(all), Rounds: len(all)}, true
+	return Ratio{Median: median(all), Min: slices.Min(all), Max: slices.Max(all), Rounds: len(all)}, true
 }

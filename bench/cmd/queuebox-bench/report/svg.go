@@ -9,14 +9,14 @@ import (
 	"strings"
 )
 
-// bar is a row of a chart: the median, and a line from the least to the most.
+// bar is one chart row: a median and its range.
 type bar struct {
 	label              string
 	value, least, most float64
 	ours               bool
 }
 
-// What a chart measures, in pixels.
+// Chart dimensions in pixels.
 const (
 	chartWidth  = 960
 	labelWidth  = 340
@@ -25,7 +25,7 @@ const (
 	headHeight  = 44
 )
 
-// Charts writes one chart for each measure that has something to draw.
+// Charts writes an SVG file to dir for each measure that has results.
 func (r *Report) Charts(dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("charts: %w", err)
@@ -43,14 +43,14 @@ func (r *Report) Charts(dir string) error {
 	return nil
 }
 
-// chart draws the rates of a measure; where the rate was given, the latency.
+// chart plots m's main figure, which is either throughput or latency.
 func (m *Measure) chart() string {
 	f, unit, digits := Rate, "messages/s, median of the windows", 0
 	switch m.Name {
 	case LatencyOf:
 		f, unit, digits = Percentile("enqueue-to-start", 50), "ms from enqueue to start, p50, median of the windows", 2
 	case Alone:
-		f, unit, digits = Percentile("complete", 50), "ms of one completion, p50, median of the windows", 2
+		f, unit, digits = Percentile("complete", 50), "ms per completion, p50, median of the windows", 2
 	}
 	var bars []bar
 	for i := range m.Contenders {
@@ -71,8 +71,7 @@ func (m *Measure) chart() string {
 	return draw(m.Title, unit, bars, digits)
 }
 
-// draw makes the SVG of horizontal bars. It brings its own background, so that it can be read on
-// a dark page too.
+// draw renders a horizontal bar chart. Its white background keeps it readable in dark themes.
 func draw(title, unit string, bars []bar, digits int) string {
 	most := 0.0
 	for _, b := range bars {
@@ -88,7 +87,7 @@ func draw(title, unit string, bars []bar, digits int) string {
 	fmt.Fprintf(&s, `<title>%s</title>`+"\n", escape(title))
 	fmt.Fprintf(&s, `<rect width="%d" height="%d" fill="#ffffff"/>`+"\n", chartWidth, height)
 	fmt.Fprintf(&s, `<text x="12" y="20" font-size="15" font-weight="bold" fill="#1f2328">%s</text>`+"\n", escape(title))
-	fmt.Fprintf(&s, `<text x="12" y="37" font-size="11" fill="#59636e">%s; the thin line goes from the least to the most</text>`+"\n", escape(unit))
+	fmt.Fprintf(&s, `<text x="12" y="37" font-size="11" fill="#59636e">%s; the thin line shows the range</text>`+"\n", escape(unit))
 	for i, b := range bars {
 		y := headHeight + i*rowHeight
 		color := "#8c959f"
@@ -106,6 +105,6 @@ func draw(title, unit string, bars []bar, digits int) string {
 
 func escape(text string) string {
 	var s strings.Builder
-	_ = xml.EscapeText(&s, []byte(text)) // a strings.Builder takes everything
+	_ = xml.EscapeText(&s, []byte(text)) // writing to a strings.Builder cannot fail
 	return s.String()
 }

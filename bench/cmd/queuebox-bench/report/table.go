@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/drive"
 )
 
-// column is one of a table of contenders.
+// column defines one column of a results table.
 type column struct {
 	title string
 	cell  func(*Contender) string
@@ -42,7 +42,7 @@ func steps(step string) func(*Contender) string {
 	}
 }
 
-// calls shows how many calls of each step a window has: a percentile of few says little.
+// calls formats each step's sample count, which shows how reliable its percentiles are.
 func calls(c *Contender) string {
 	var parts []string
 	for _, step := range []string{drive.StepEnqueue, drive.StepClaim, drive.StepComplete, drive.StepStart} {
@@ -56,8 +56,8 @@ func calls(c *Contender) string {
 	return strings.Join(parts, " / ")
 }
 
-// Number writes a number with three significant digits or so: digits after the point are only
-// for small ones.
+// Number formats v with thousands separators and up to digits decimals. Larger values get fewer
+// decimals.
 func Number(v float64, digits int) string {
 	switch {
 	case v >= 100:
@@ -80,10 +80,10 @@ func (r Ratio) String() string {
 	if r.Rounds == 1 {
 		return Number(r.Median, 2)
 	}
-	return fmt.Sprintf("%s (%s–%s)", Number(r.Median, 2), Number(r.Least, 2), Number(r.Most, 2))
+	return fmt.Sprintf("%s (%s–%s)", Number(r.Median, 2), Number(r.Min, 2), Number(r.Max, 2))
 }
 
-// columns are those that at least one contender of the measure has something in.
+// columns returns the columns for which at least one contender has a value.
 func (m *Measure) columns() []column {
 	all := []column{
 		{"messages/s", figure(Rate, 0)},
@@ -91,7 +91,7 @@ func (m *Measure) columns() []column {
 		{"claim p50/p95/p99 ms", steps("claim")},
 		{"complete p50/p95/p99 ms", steps("complete")},
 		{"enqueue to start p50/p95/p99 ms", steps("enqueue-to-start")},
-		{"calls behind these, a window", calls},
+		{"samples per window", calls},
 		{"CPU µs/message client", figure(ClientCPU, 1)},
 		{"server", figure(ServerCPU, 1)},
 		{"database", figure(DatabaseCPU, 1)},
@@ -136,13 +136,13 @@ func (r *Report) Table(w io.Writer) error {
 		}
 	}
 	if slices.ContainsFunc(r.Measures, func(m Measure) bool { return m.Quick }) {
-		_, _ = fmt.Fprint(tw, "\nFigures of --quick mean nothing; no target is judged by them.\n")
+		_, _ = fmt.Fprint(tw, "\nResults of --quick are not meaningful and are not compared with targets.\n")
 	}
-	// A page has room for what was not measured.
-	if verdicts := slices.DeleteFunc(r.Verdicts(), func(v Verdict) bool { return !v.Known }); len(verdicts) > 0 {
-		_, _ = fmt.Fprint(tw, "\nTargets\nmeasure\ttarget\tmeasured\tverdict\n")
-		for _, v := range verdicts {
-			_, _ = fmt.Fprintf(tw, "%s\t%s\t%s\t%s\n", v.What, v.Target, v.Measured, v.Word())
+	// Unlike the Markdown page, the terminal omits unmeasured targets.
+	if evaluations := slices.DeleteFunc(r.Evaluate(), func(v Evaluation) bool { return !v.Known }); len(evaluations) > 0 {
+		_, _ = fmt.Fprint(tw, "\nTargets\nmeasure\ttarget\tmeasured\tstatus\n")
+		for _, v := range evaluations {
+			_, _ = fmt.Fprintf(tw, "%s\t%s\t%s\t%s\n", v.What, v.Target, v.Measured, v.Status())
 		}
 	}
 	if err := tw.Flush(); err != nil {

@@ -6,20 +6,20 @@ import (
 	"strings"
 )
 
-// Verdict is a target and what was measured.
-type Verdict struct {
+// Evaluation compares a measurement with its target.
+type Evaluation struct {
 	What, Target, Measured string
 	Known, Met             bool
-	// Beside is set where there is no target: it only stands beside one, with like for like.
-	Beside bool
+	// Informational marks a like-for-like comparison that has no target.
+	Informational bool
 }
 
-// Word is met, not met or not measured.
-func (v *Verdict) Word() string {
+// Status returns the text for the status column.
+func (v *Evaluation) Status() string {
 	switch {
 	case !v.Known:
 		return "not measured"
-	case v.Beside:
+	case v.Informational:
 		return "no target"
 	case v.Met:
 		return "met"
@@ -27,19 +27,18 @@ func (v *Verdict) Word() string {
 	return "**not met**"
 }
 
-// target is a bound on a ratio of two contenders of one measure.
+// target is a bound on the ratio between two contenders in one measure.
 type target struct {
 	what, measure string
 	a, b          string
 	fa, fb        Figure
-	// unit says what the two are; bound is what the ratio may be, least is set where it must be
-	// at least that, else it may be at most that.
+	// least makes bound a minimum; otherwise it is a maximum.
 	least   bool
 	bound   float64
 	stretch float64
 }
 
-// The measures of the benchmark.
+// Measure names.
 const (
 	Throughput = "throughput"
 	Payload4K  = "payload-4k"
@@ -58,22 +57,22 @@ const (
 	riverOne   = "river-single"
 )
 
-// faster asks that a makes at least bound times the messages of b.
+// faster requires a's throughput to be at least bound times b's.
 func faster(what, measure, a, b string, bound, stretch float64) target {
 	return target{what: what, measure: measure, a: a, b: b, fa: Rate, fb: Rate, least: true, bound: bound, stretch: stretch}
 }
 
-// beside compares what a target does not: like with like. It has no bound.
-func beside(what, a, b string) target {
+// likeForLike compares the throughput of a and b without setting a target.
+func likeForLike(what, a, b string) target {
 	return target{what: "– like for like: " + what, measure: Throughput, a: a, b: b, fa: Rate, fb: Rate}
 }
 
-// atMost asks that a figure of a is at most bound times that of b.
+// atMost requires f(a) to be at most bound times f(b).
 func atMost(what, measure, a, b string, f Figure, bound float64) target {
 	return target{what: what, measure: measure, a: a, b: b, fa: f, fb: f, bound: bound}
 }
 
-// targets are those that this program can judge.
+// targets returns the performance targets that are ratios between two contenders.
 func targets() []target {
 	all := []target{
 		faster("batch 1000, messages/s, against River", Throughput, batch1000, rivers, 4, 5),
@@ -82,19 +81,19 @@ func targets() []target {
 		faster("batch 1000 against raw SQL, read + archive 1000", Throughput, batch1000, "pgmq-archive-1000", 1.1, 1.3),
 		faster("batch 1000 against NATS JetStream, double ack", Throughput, batch1000, "nats-jetstream", 1.5, 0),
 		faster("batch 1000, an ordering key on every message, 10k keys, against unkeyed", Ordering, "queuebox-batch-1000-keyed", batch1000, 0.5, 0),
-		faster("8 hot keys, 8 workers, against joining switched off", Ordering, "queuebox-hot-keys", "queuebox-hot-keys-unjoined", 2, 0),
+		faster("8 hot keys, 8 workers, against --no-batching", Ordering, "queuebox-hot-keys", "queuebox-hot-keys-unbatched", 2, 0),
 		faster("Go Worker, 2000 handlers, against River", Throughput, worker2000, rivers, 3, 0),
 		faster("Go Worker, 2000 handlers, enqueued in batches of 1000, against River inserting singly", Throughput, worker2000, riverOne, 7, 0),
-		beside("Go Worker, 2000 handlers, against River, each enqueued singly by 64 callers", "queuebox-worker-2000-single", riverOne),
-		faster("Go Worker, 256 handlers, enqueued in batches of 1000, against plain unary with 256 callers", Throughput, "queuebox-worker-256", unary256, 2.5, 0),
-		beside("Go Worker, 256 handlers, against plain unary, each enqueued singly by 256 callers", "queuebox-worker-256-single", unary256),
-		faster("plain unary, 256 callers, against River inserting singly from 64 callers", Throughput, unary256, riverOne, 1, 0),
-		beside("plain unary against River inserting singly, 64 callers each", "queuebox-unary-64", riverOne),
-		faster("plain unary, 256 callers, against raw SQL singly, 16 connections", Throughput, unary256, "pgmq-delete-1", 5, 0),
-		faster("plain unary, 256 callers, against an echo server", Throughput, unary256, "echo", 0.6, 0),
-		atMost("WAL a message, batch 1000, against River", Throughput, batch1000, rivers, WAL, 0.25),
-		atMost("WAL a message, Work stream, against River", Throughput, stream, rivers, WAL, 0.25),
-		atMost("WAL a message, unary with 256 callers, against River", Throughput, unary256, rivers, WAL, 1.0/3),
+		likeForLike("Go Worker, 2000 handlers, against River, each enqueued singly by 64 callers", "queuebox-worker-2000-single", riverOne),
+		faster("Go Worker, 256 handlers, enqueued in batches of 1000, against unary with 256 callers", Throughput, "queuebox-worker-256", unary256, 2.5, 0),
+		likeForLike("Go Worker, 256 handlers, against unary, each enqueued singly by 256 callers", "queuebox-worker-256-single", unary256),
+		faster("unary, 256 callers, against River inserting singly from 64 callers", Throughput, unary256, riverOne, 1, 0),
+		likeForLike("unary against River inserting singly, 64 callers each", "queuebox-unary-64", riverOne),
+		faster("unary, 256 callers, against raw SQL singly, 16 connections", Throughput, unary256, "pgmq-delete-1", 5, 0),
+		faster("unary, 256 callers, against an echo server", Throughput, unary256, "echo", 0.6, 0),
+		atMost("WAL per message, batch 1000, against River", Throughput, batch1000, rivers, WAL, 0.25),
+		atMost("WAL per message, Work stream, against River", Throughput, stream, rivers, WAL, 0.25),
+		atMost("WAL per message, unary with 256 callers, against River", Throughput, unary256, rivers, WAL, 1.0/3),
 	}
 	all = slices.Grow(all, 12)
 	for _, rate := range []string{"200", "1000"} {
@@ -110,46 +109,46 @@ func targets() []target {
 	return all
 }
 
-// judged is a measure whose figures mean something; nil where there is none.
-func (r *Report) judged(name string) *Measure {
+// fullMeasure returns the named measure, or nil if it is missing or came from --quick.
+func (r *Report) fullMeasure(name string) *Measure {
 	if m := r.Measure(name); m != nil && !m.Quick {
 		return m
 	}
 	return nil
 }
 
-// Verdicts judges every target; those of which a contender did not run are not measured.
-func (r *Report) Verdicts() []Verdict {
+// Evaluate checks every target. A target whose contenders did not run is reported as not measured.
+func (r *Report) Evaluate() []Evaluation {
 	if !slices.ContainsFunc(r.Measures, func(m Measure) bool { return !m.Quick }) {
-		return nil // there is nothing, or nothing that means anything
+		return nil
 	}
-	var out []Verdict
+	var out []Evaluation
 	for _, t := range targets() {
-		out = append(out, t.judge(r))
+		out = append(out, t.evaluate(r))
 	}
 	return append(out, r.statements(), r.alone())
 }
 
-func (t *target) judge(r *Report) Verdict {
+func (t *target) evaluate(r *Report) Evaluation {
 	word := "at most"
 	if t.least {
 		word = "at least"
 	}
-	v := Verdict{What: t.what, Target: fmt.Sprintf("%s %sx", word, Number(t.bound, 2))}
+	v := Evaluation{What: t.what, Target: fmt.Sprintf("%s %sx", word, Number(t.bound, 2))}
 	if t.bound == 0 {
-		v.Target, v.Beside = "–", true
+		v.Target, v.Informational = "–", true
 	}
 	if t.stretch > 0 {
 		v.Target += fmt.Sprintf(" (stretch %sx)", strings.TrimSuffix(Number(t.stretch, 1), ".0"))
 	}
-	m := r.judged(t.measure)
+	m := r.fullMeasure(t.measure)
 	ratio, ok := CompareTwo(m.Contender(t.a), t.fa, m.Contender(t.b), t.fb)
 	if !ok {
 		v.Measured = "–"
 		return v
 	}
 	v.Known, v.Measured = true, ratio.String()+"x"
-	if v.Beside {
+	if v.Informational {
 		return v
 	}
 	if t.least {
@@ -160,10 +159,10 @@ func (t *target) judge(r *Report) Verdict {
 	return v
 }
 
-// statements judges the number of statements of the plain calls.
-func (r *Report) statements() Verdict {
-	v := Verdict{What: "statements a message, plain unary, 256 callers", Target: "at most 0.2", Measured: "–"}
-	c := r.judged(Throughput).Contender(unary256)
+// statements evaluates the target for statements per message with unary calls.
+func (r *Report) statements() Evaluation {
+	v := Evaluation{What: "statements per message, unary, 256 callers", Target: "at most 0.2", Measured: "–"}
+	c := r.fullMeasure(Throughput).Contender(unary256)
 	if c == nil {
 		return v
 	}
@@ -173,16 +172,16 @@ func (r *Report) statements() Verdict {
 	return v
 }
 
-// alone judges one caller: a completion against the bare statement plus an echo call.
-func (r *Report) alone() Verdict {
-	v := Verdict{What: "one caller alone, p50 of Complete against the bare statement plus an echo call", Target: "at most 1.20x", Measured: "–"}
-	m := r.judged(Alone)
+// alone compares a single caller's Complete latency with a bare statement plus an echo call.
+func (r *Report) alone() Evaluation {
+	v := Evaluation{What: "single caller, p50 of Complete against the bare statement plus an echo call", Target: "at most 1.20x", Measured: "–"}
+	m := r.fullMeasure(Alone)
 	p50 := Percentile("complete", 50)
 	ours, bare, echo := m.Contender("queuebox-unary-1"), m.Contender("bare-statement"), m.Contender("echo-1")
 	if ours == nil || bare == nil || echo == nil {
 		return v
 	}
-	// The two that are added are of the same round.
+	// Add the two baseline latencies within each round.
 	sum := Contender{}
 	for i := range bare.Windows {
 		for j := range echo.Windows {
