@@ -134,7 +134,7 @@ func env(c compose, service string) map[string]string { return c.Services[servic
 
 // Additional engines are opt-in profiles, so a first run does not start SQL Server. Their health
 // checks must run a query.
-func TestEnginesOfTheComposeFile(t *testing.T) {
+func TestComposeProfiles(t *testing.T) {
 	var c compose
 	decode(t, &c, "docker-compose.yml")
 	for profile, image := range map[string]string{
@@ -184,7 +184,7 @@ type step struct {
 	Run  string `yaml:"run"`
 }
 
-func TestImageAndWorkflowUseTheToolchainOfTheModule(t *testing.T) {
+func TestDockerfileAndWorkflow(t *testing.T) {
 	match := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(read(t, "go.mod"))
 	require.Len(t, match, 2)
 	dockerfile := read(t, "Dockerfile")

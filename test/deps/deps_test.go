@@ -78,7 +78,7 @@ func drivers() []string {
 	return []string{"github.com/jackc/pgx", "modernc.org/sqlite", "github.com/go-sql-driver/mysql", "github.com/microsoft/go-mssqldb", "github.com/pressly/goose"}
 }
 
-func TestServerKnowsNoBackend(t *testing.T) {
+func TestServerImportsNoBackend(t *testing.T) {
 	packages := list(t, "./server/...")
 	requireNone(t, packages, "the server must use only the storage interfaces",
 		append(drivers(), ours("storage/backends"), ours("storage/postgres"), ours("storage/sqlite"),
@@ -88,7 +88,7 @@ func TestServerKnowsNoBackend(t *testing.T) {
 	}
 }
 
-func TestBackendsKnowNeitherWireNorEachOther(t *testing.T) {
+func TestBackendsAreIndependent(t *testing.T) {
 	wire := []string{ours("gen"), ours("server"), ours("storage/backends"), "google.golang.org/grpc", "google.golang.org/protobuf"}
 	own := map[string][]string{
 		"postgres": {"github.com/jackc/pgx"},
@@ -119,7 +119,7 @@ func TestBackendsKnowNeitherWireNorEachOther(t *testing.T) {
 }
 
 // Importing the client must not pull in a database driver or the server.
-func TestClientLinksNothingElseOfOurs(t *testing.T) {
+func TestClientDependencies(t *testing.T) {
 	for _, p := range list(t, "-deps", ours("client/go")) {
 		if within(p.ImportPath, module) {
 			require.True(t, within(p.ImportPath, ours("client/go"), ours("gen")), "client/go depends on %s", p.ImportPath)
@@ -132,7 +132,7 @@ func TestClientLinksNothingElseOfOurs(t *testing.T) {
 }
 
 // Only pgxtx depends on pgx. With sqltx, the application chooses the driver.
-func TestHelpersOfOwnTransactionsLinkTheirDriverAlone(t *testing.T) {
+func TestClientTxHelperDependencies(t *testing.T) {
 	requireNone(t, list(t, ours("client/go/sqltx"), ours("client/go/internal/...")), "the application chooses the driver",
 		append(drivers(), ours("storage"), ours("server"))...)
 	requireNone(t, list(t, ours("client/go/pgxtx")), "pgxtx may use only pgx and the client",
@@ -153,7 +153,7 @@ func TestOnlyCommandsAndTestsOpenABackend(t *testing.T) {
 	}
 }
 
-func TestNothingMadeForTestsReachesABinary(t *testing.T) {
+func TestBinariesExcludeTestCode(t *testing.T) {
 	binaries := slices.DeleteFunc(list(t, "./..."), func(p pkg) bool { return p.Name != "main" })
 	require.NotEmpty(t, binaries)
 	requireNone(t, binaries, "test code must not be linked into a binary",
@@ -162,7 +162,7 @@ func TestNothingMadeForTestsReachesABinary(t *testing.T) {
 }
 
 // The comparison benchmark depends on other queues, so it must remain a separate module.
-func TestPeersOfTheBenchmarkStayInTheirModule(t *testing.T) {
+func TestComparisonBenchmarkIsASeparateModule(t *testing.T) {
 	packages := list(t, "./...")
 	requireNone(t, packages, "it belongs to the module bench/cmd/queuebox-bench", "github.com/riverqueue/river", "github.com/nats-io", ours("bench/cmd/queuebox-bench"))
 	for _, p := range packages {

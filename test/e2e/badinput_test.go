@@ -541,7 +541,7 @@ func TestBadInputsChangeNothing(t *testing.T) {
 }
 
 // Values exactly at their limits must be accepted.
-func TestBadInputLimitsThatHold(t *testing.T) {
+func TestInputsAtTheLimitAreAccepted(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		const maxPayload = 64 << 10
 		c := db.Start(t, fmt.Sprintf("--max-payload-bytes=%d", maxPayload)).Client(t)

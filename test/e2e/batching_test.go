@@ -23,7 +23,7 @@ import (
 const maxBatchedStatements = 0.3
 
 // Batching must reduce three unary calls per message to less than one statement.
-func TestStatementsOfManyCallers(t *testing.T) {
+func TestBatchingReducesStatements(t *testing.T) {
 	for name, tc := range map[string]struct {
 		args []string
 		key  func(caller int) string
@@ -81,7 +81,7 @@ func TestStatementsOfManyCallers(t *testing.T) {
 
 // Among 100 concurrent completions, a stale, an unknown and a malformed request each get their own
 // error. The rest succeed.
-func TestS11AmongConcurrentCallersEachHearsOfHisOwn(t *testing.T) {
+func TestS11ConcurrentCallersGetIndependentResults(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		enqueueMany(t, c, "q", 99)
@@ -190,10 +190,10 @@ func onRowLockEngines(t *testing.T, test func(t *testing.T, db *Database)) {
 
 // blockedThreshold separates calls that waited for the 2 s lock timeout from those that did not. It
 // scales with the duration of the same calls without a lock, to tolerate machine load.
-func heldFor(alone time.Duration) time.Duration { return 1500*time.Millisecond + 4*alone }
+func blockedThreshold(alone time.Duration) time.Duration { return 1500*time.Millisecond + 4*alone }
 
 // An idempotency key locked by an open transaction blocks only the request that uses that key.
-func TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp(t *testing.T) {
+func TestE6LockedIdempotencyKeyDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	onRowLockEngines(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -223,7 +223,7 @@ func TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp(t *testing.T) {
 			}
 			return keyed(fmt.Sprint("key ", i))
 		})
-		require.Less(t, slowest, heldFor(alone))
+		require.Less(t, slowest, blockedThreshold(alone))
 		select {
 		case err := <-held:
 			RequireStatus(t, err, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})
@@ -235,7 +235,7 @@ func TestE6AHeldIdempotencyKeyHoldsNoNeighbourUp(t *testing.T) {
 }
 
 // Hundreds of locked idempotency keys must not block concurrent requests for other keys.
-func TestE6HundredsOfHeldKeysHoldNoNeighbourUp(t *testing.T) {
+func TestE6ManyLockedKeysDoNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	const n = 400
 	onRowLockEngines(t, func(t *testing.T, db *Database) {
@@ -272,18 +272,18 @@ func TestE6HundredsOfHeldKeysHoldNoNeighbourUp(t *testing.T) {
 		}
 		first := slowestOf(t, n, func(i int) error { return keyed(callContext(t), fmt.Sprint("key ", i)) })
 		// Allow extra time for the server to discover which keys are locked.
-		require.Less(t, first, 3*heldFor(alone), "requests that arrive together with the locked keys")
+		require.Less(t, first, 3*blockedThreshold(alone), "requests that arrive together with the locked keys")
 		require.Less(t, slowestOf(t, n, func(i int) error {
 			if i%8 == 0 {
 				held.Go(func() { _ = keyed(ctx, fmt.Sprint("held ", i)) })
 			}
 			return keyed(callContext(t), fmt.Sprint("later key ", i))
-		}), heldFor(alone), "requests that arrive later")
+		}), blockedThreshold(alone), "requests that arrive later")
 	})
 }
 
 // A locked ordering key must not block enqueues or settlements for other keys.
-func TestE6AHeldOrderingKeyHoldsNoNeighbourUp(t *testing.T) {
+func TestE6LockedOrderingKeyDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	const n = 64
 	onRowLockEngines(t, func(t *testing.T, db *Database) {
@@ -314,9 +314,9 @@ func TestE6AHeldOrderingKeyHoldsNoNeighbourUp(t *testing.T) {
 		}
 		held := make(chan error, 2)
 		go func() { held <- put(0) }()
-		require.Less(t, slowestOf(t, n-1, func(i int) error { return put(i + 1) }), heldFor(alone))
+		require.Less(t, slowestOf(t, n-1, func(i int) error { return put(i + 1) }), blockedThreshold(alone))
 		go func() { held <- complete(0) }()
-		require.Less(t, slowestOf(t, n-1, func(i int) error { return complete(i + 1) }), heldFor(alone))
+		require.Less(t, slowestOf(t, n-1, func(i int) error { return complete(i + 1) }), blockedThreshold(alone))
 		require.NoError(t, tx.Rollback())
 		for range 2 {
 			// The blocked calls may have timed out before the rollback.
@@ -346,7 +346,7 @@ func slowestOf(t *testing.T, n int, call func(i int) error) time.Duration {
 }
 
 // A locked message row blocks only the renewal and settlement of that message.
-func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
+func TestS13LockedRowDoesNotBlockOthers(t *testing.T) {
 	for _, key := range []string{"", "key"} {
 		t.Run("ordering key "+key, func(t *testing.T) {
 			onRowLockEngines(t, func(t *testing.T, db *Database) {
@@ -381,7 +381,7 @@ func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
 				require.NoError(t, err)
 				held := make(chan error, 2)
 				go func() { held <- renew(got[0]) }()
-				require.Less(t, slowestOf(t, n-1, func(i int) error { return renew(got[i+1]) }), heldFor(alone))
+				require.Less(t, slowestOf(t, n-1, func(i int) error { return renew(got[i+1]) }), blockedThreshold(alone))
 				go func() {
 					_, err := c.Complete(callContext(t), completion("q", got[0]))
 					held <- err
@@ -389,7 +389,7 @@ func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
 				require.Less(t, slowestOf(t, n-1, func(i int) error {
 					_, err := c.Complete(callContext(t), completion("q", got[i+1]))
 					return err
-				}), heldFor(alone))
+				}), blockedThreshold(alone))
 				for range cap(held) {
 					RequireStatus(t, <-held, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})
 				}
@@ -402,7 +402,7 @@ func TestS13AHeldRowHoldsNoNeighbourUp(t *testing.T) {
 }
 
 // The server must also work with --no-batching.
-func TestNoJoinCalls(t *testing.T) {
+func TestNoBatching(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--no-batching").Client(t)
 		slowestOf(t, 32, func(i int) error {

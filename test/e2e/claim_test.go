@@ -232,7 +232,7 @@ func TestClaim(t *testing.T) {
 
 // A caller that disconnects must not keep a claim, even if the disconnect races with delivery. The
 // exception is a response that was already sent: that claim lasts until its lease expires.
-func TestC15CallerThatVanished(t *testing.T) {
+func TestC15DisconnectedCaller(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)

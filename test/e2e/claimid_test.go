@@ -153,7 +153,7 @@ func TestC14ClaimID(t *testing.T) {
 }
 
 // A claim can be replayed on another replica after the original one is killed.
-func TestC14RepeatOnAnotherProcess(t *testing.T) {
+func TestC14ReplayOnAnotherReplica(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)

@@ -125,7 +125,7 @@ func TestD4AKilledServerLeavesMarksForTheNextOne(t *testing.T) {
 
 // SQLite accepts invalid UTF-8 from a client transaction, while the other engines reject it. In
 // both cases later messages must be delivered and the API must return valid text.
-func TestE12TextThatIsNone(t *testing.T) {
+func TestE12InvalidUTF8(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		enqueue(t, c, "q", "first")
@@ -176,7 +176,7 @@ func TestE12TextThatIsNone(t *testing.T) {
 
 // If an open client transaction has locked a message, Cancel and RevokeClaim must report the lock
 // rather than a database outage.
-func TestE12AHeldClaimSaysWhoHoldsIt(t *testing.T) {
+func TestE12LockedClaimErrorNamesTheTransaction(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)
 	c := db.Start(t, shortLeases).Client(t)

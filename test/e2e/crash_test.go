@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
@@ -262,6 +263,7 @@ const maxOpen = 40
 //
 // QUEUEBOX_TEST_KILLS sets the number of kills and QUEUEBOX_TEST_SEED the random seed.
 func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would starve tests that use short leases
+	need.Slow(t, "kills the server 50 times")
 	kills := int(envUint(t, "QUEUEBOX_TEST_KILLS", 50))
 	seed := envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
 	EachConcurrently(t, func(t *testing.T, db *Database) {

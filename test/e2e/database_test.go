@@ -39,7 +39,7 @@ func health(t *testing.T, c *Client) healthpb.HealthCheckResponse_ServingStatus 
 
 // During a database outage, calls return UNAVAILABLE. Afterwards, the server recovers with messages
 // and leases intact.
-func TestD3DatabaseAway(t *testing.T) {
+func TestD3DatabaseOutage(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Proxied }), databaseOutage)
 }
@@ -301,7 +301,7 @@ func newRole(t *testing.T, db *Database) string {
 
 // If the connection breaks during COMMIT, the server returns UNAVAILABLE. The client's retry
 // reveals whether the transaction committed.
-func TestD8AnswerOfCommitCut(t *testing.T) {
+func TestD8CommitOutcomeUnknown(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Proxied }), commitCut)
 }

@@ -26,7 +26,7 @@ func TestDrainOnSIGTERM(t *testing.T) {
 				queue := "q " + sig.String()
 				enqueue(t, c, queue, "x")
 				m := claimOne(t, c, queue, time.Hour)
-				var chans []<-chan claimResult
+				var chans []<-chan *queueboxv1.ClaimResponse
 				for range 5 {
 					chans = append(chans, startClaim(t, c, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 20_000}))
 				}
@@ -38,9 +38,9 @@ func TestDrainOnSIGTERM(t *testing.T) {
 				s.Signal(sig)
 				for _, ch := range chans {
 					a := <-ch
-					require.Empty(t, a.out.GetMessages())
-					require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_DRAINING, a.out.GetEmptyReason())
-					require.NotNil(t, a.out.GetServerTime(), "D11")
+					require.Empty(t, a.GetMessages())
+					require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_DRAINING, a.GetEmptyReason())
+					require.NotNil(t, a.GetServerTime(), "D11")
 				}
 				out, err := stream.Recv()
 				require.NoError(t, err)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
@@ -136,6 +137,7 @@ func (r *chainRun) worker(n int, clients []*Client) {
 // link of a chain. A lost follow-up would end a chain, and a duplicate would fork it. A proxy drops
 // commit responses, so that workers retry completions that have already committed.
 func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would starve tests that use short leases
+	need.Slow(t, "kills the server repeatedly")
 	seed := envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
 	EachConcurrently(t, func(t *testing.T, db *Database) {
 		t.Logf("QUEUEBOX_TEST_SEED=%d", seed)

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 type heartbeat = grpc.BidiStreamingClient[queueboxv1.HeartbeatRequest, queueboxv1.HeartbeatResponse]
@@ -117,8 +118,7 @@ func TestHeartbeat(t *testing.T) {
 		t.Run("T2 breaking the stream changes no lease", func(t *testing.T) {
 			m := claimOne(t, c, "q", time.Minute)
 			ctx, cancel := context.WithCancel(t.Context())
-			asClient := c
-			stream := openHeartbeat(ctx, t, asClient)
+			stream := openHeartbeat(ctx, t, c)
 			beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", WorkerId: "w", Renewals: []*queueboxv1.RenewItem{{
 				MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 45_000,
 			}}})
@@ -136,6 +136,7 @@ func TestHeartbeat(t *testing.T) {
 
 // TestT4SlowReaderIsCutOff sends renewals without reading the responses.
 func TestT4SlowReaderIsCutOff(t *testing.T) {
+	need.Slow(t, "waits for the send timeout")
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
@@ -186,7 +187,7 @@ func TestT5StreamsEndBeforeTheConnection(t *testing.T) {
 		c := s.Client(t)
 		enqueue(t, c, "q", "x")
 		m := claimOne(t, c, "q", time.Hour)
-		chans := make([]<-chan claimResult, 4)
+		chans := make([]<-chan *queueboxv1.ClaimResponse, 4)
 		for i := range chans {
 			chans[i] = startClaim(t, s.Client(t), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: int64(2_000 + i*1_500)})
 		}
@@ -201,7 +202,7 @@ func TestT5StreamsEndBeforeTheConnection(t *testing.T) {
 		_, err = stream.Recv()
 		require.ErrorIs(t, err, io.EOF, "the stream must end with OK")
 		for _, ch := range chans {
-			require.Empty(t, (<-ch).out.GetMessages()) // startClaim reports errors
+			require.Empty(t, (<-ch).GetMessages()) // startClaim reports errors
 		}
 		_, err = complete(t, c, "q", m)
 		require.NoError(t, err)

@@ -53,7 +53,7 @@ func TestCase1StaleWorkerIsRefused(t *testing.T) {
 	})
 }
 
-func TestWholePath(t *testing.T) {
+func TestMessageLifecycle(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		t.Run("E8 all fields round-trip", func(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // setLimits updates the given fields of queue "q", creating the queue if necessary.
@@ -44,13 +45,11 @@ func TestL1EmptyReasonAndWaiters(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		_, err := complete(t, c, "q", held[0])
 		require.NoError(t, err)
-		freed := time.Now()
 		got := <-ch
-		require.Len(t, got.out.GetMessages(), 1)
-		require.Less(t, got.at.Sub(freed), time.Second, "woken, not polled")
+		require.Len(t, got.GetMessages(), 1)
 		// An expired lease also frees its slot, and the message is redelivered.
 		again := claimSoon(t, c, "q", time.Minute)
-		require.Equal(t, got.out.GetMessages()[0].GetMessage().GetMessageId(), again.GetMessage().GetMessageId())
+		require.Equal(t, got.GetMessages()[0].GetMessage().GetMessageId(), again.GetMessage().GetMessageId())
 		setLimits(t, c, &queueboxv1.Queue{}, "max_in_flight")
 		require.NotEmpty(t, claimSoon(t, c, "q", time.Minute))
 	})
@@ -135,33 +134,30 @@ func TestL1TwoServersShareTheLimit(t *testing.T) {
 // A claim blocked by max_in_flight proceeds after a settlement on another replica.
 func TestL1AnotherServerSettles(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		a, b := db.Start(t, "--poll-interval=1s").Client(t), db.Start(t, "--poll-interval=1s").Client(t)
+		s := db.Start(t, "--poll-interval=1s")
+		a, b := s.Client(t), db.Start(t, "--poll-interval=1s").Client(t)
 		setLimits(t, a, &queueboxv1.Queue{MaxInFlight: 1}, "max_in_flight")
 		enqueueMany(t, a, "q", 20)
-		var all []time.Duration
 		m := claimSoon(t, b, "q", time.Hour)
 		for range 10 {
 			ch := startClaim(t, a, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 3_600_000})
 			time.Sleep(50 * time.Millisecond)
 			_, err := complete(t, b, "q", m)
 			require.NoError(t, err)
-			settled := time.Now()
 			got := <-ch
-			require.Len(t, got.out.GetMessages(), 1)
-			all = append(all, got.at.Sub(settled))
-			m = got.out.GetMessages()[0]
+			require.Len(t, got.GetMessages(), 1)
+			m = got.GetMessages()[0]
 		}
-		t.Logf("settled on one server to claimed on the other: p50 %v, worst %v", Percentile(all, 0.5), Percentile(all, 1))
 		if db.Notifies {
-			require.Less(t, Percentile(all, 0.5), 250*time.Millisecond, "a poll would take half a second on average")
+			require.LessOrEqual(t, fallbackPolls(t, s), 4, "missed wake-ups")
 		}
-		require.Less(t, Percentile(all, 1), 4*time.Second)
 	})
 }
 
 // Every replica enforces max_messages once its statistics are current, and accepts messages again
 // when the queue shrinks.
 func TestL3QueueFull(t *testing.T) {
+	need.Slow(t, "waits for statistics refreshes")
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t).Client(t), db.Start(t).Client(t)
 		setLimits(t, a, &queueboxv1.Queue{MaxMessages: 10}, "max_messages")
@@ -188,6 +184,7 @@ func TestL3QueueFull(t *testing.T) {
 
 // Queue statistics keep updating after one replica is killed.
 func TestL3CountsOutliveAServer(t *testing.T) {
+	need.Slow(t, "waits for statistics refreshes")
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first, second := db.Start(t), db.Start(t)
 		c := second.Client(t)

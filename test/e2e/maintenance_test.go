@@ -32,7 +32,7 @@ func waitForState(t *testing.T, c *Client, id string, want queueboxv1.MessageSta
 }
 
 // The sweep dead-letters a message after max_attempts leases have expired.
-func TestC18APoisonMessageEndsByItself(t *testing.T) {
+func TestC18PoisonMessageIsDeadLettered(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 3, Payload: []byte("poison")})
@@ -53,7 +53,7 @@ func TestC18APoisonMessageEndsByItself(t *testing.T) {
 }
 
 // A new server must sweep an expired final attempt whose lease a killed server granted.
-func TestC18AnotherServerEndsWhatAKilledOneLeft(t *testing.T) {
+func TestC18SweepAfterServerCrash(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first := db.Start(t, shortLeases)
 		c := first.Client(t)
@@ -67,7 +67,7 @@ func TestC18AnotherServerEndsWhatAKilledOneLeft(t *testing.T) {
 	})
 }
 
-func TestE7ExpiredMessagesEndByThemselves(t *testing.T) {
+func TestE7ExpiredMessagesAreDeadLettered(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		at := timestamppb.New(time.Now().Add(-time.Second))

@@ -27,29 +27,24 @@ func TestW1TwoServers(t *testing.T) {
 	a, b := db.Start(t, "--poll-interval=1s"), db.Start(t, "--poll-interval=1s")
 	enqueue(t, b.Client(t), "q", "creates the queue")
 	claimSoon(t, a.Client(t), "q", time.Hour)
-	all := deliveries(t, b.Client(t), a.Client(t), "q", 200)
-	t.Logf("enqueue answered to claim answered on the other server: p50 %v, p99 %v, worst %v", Percentile(all, 0.5), Percentile(all, 0.99), Percentile(all, 1))
-	require.Less(t, Percentile(all, 0.5), 100*time.Millisecond)
-	require.LessOrEqual(t, over(all, 300*time.Millisecond), 4, "of 200; a wake-up that was missed would show here")
+	deliveries(t, b.Client(t), a.Client(t), "q", 200)
+	require.LessOrEqual(t, fallbackPolls(t, a), 4, "missed wake-ups")
 }
 
 // A claim that waits on an unknown queue is served when another replica creates the queue by
 // enqueuing.
-func TestW1QueueMadeByAnotherServer(t *testing.T) {
+func TestW1QueueCreatedByAnotherReplica(t *testing.T) {
 	db := Postgres(t)
-	a, b := db.Start(t, "--poll-interval=1s").Client(t), db.Start(t, "--poll-interval=1s").Client(t)
-	var all []time.Duration
+	s := db.Start(t, "--poll-interval=1s")
+	a, b := s.Client(t), db.Start(t, "--poll-interval=1s").Client(t)
 	for i := range 10 {
 		ch := startClaim(t, a, &queueboxv1.ClaimRequest{Queue: fmt.Sprint(i), WaitMs: 20_000, LeaseMs: 60_000})
 		time.Sleep(50 * time.Millisecond)
 		enqueue(t, b, fmt.Sprint(i), "x")
-		sent := time.Now()
 		got := <-ch
-		require.Len(t, got.out.GetMessages(), 1)
-		all = append(all, got.at.Sub(sent))
+		require.Len(t, got.GetMessages(), 1)
 	}
-	t.Logf("enqueue answered to claim answered: p50 %v, worst %v", Percentile(all, 0.5), Percentile(all, 1))
-	require.Less(t, Percentile(all, 0.5), 250*time.Millisecond, "a poll would take half a second on average")
+	require.LessOrEqual(t, fallbackPolls(t, s), 4, "missed wake-ups")
 }
 
 // A new replica sends and receives notifications from the start, even if it replaces one that was
@@ -62,11 +57,10 @@ func TestW1ServersStartedOneAfterTheOther(t *testing.T) {
 	for range 2 {
 		b := db.Start(t, "--poll-interval=1s")
 		second := b.Client(t)
-		all := deliveries(t, first, second, "q", 60)
-		all = append(all, deliveries(t, second, first, "q", 60)...)
-		t.Logf("from the first second of the new server on: p50 %v, p99 %v, worst %v", Percentile(all, 0.5), Percentile(all, 0.99), Percentile(all, 1))
-		require.Less(t, Percentile(all, 0.5), 100*time.Millisecond)
-		require.LessOrEqual(t, over(all, 300*time.Millisecond), 4, "of 120; a wake-up that was missed would show here")
+		polls := fallbackPolls(t, a, b)
+		deliveries(t, first, second, "q", 60)
+		deliveries(t, second, first, "q", 60)
+		require.LessOrEqual(t, fallbackPolls(t, a, b)-polls, 4, "missed wake-ups")
 		b.Kill()
 		deliveries(t, first, first, "q", 10)
 	}
@@ -76,9 +70,7 @@ func TestW1ServersStartedOneAfterTheOther(t *testing.T) {
 func TestW1TwoServersWithoutNotifications(t *testing.T) {
 	withoutNotifications(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t), db.Start(t)
-		all := deliveries(t, b.Client(t), a.Client(t), "q", 5)
-		t.Logf("enqueue answered to claim answered on the other server: p50 %v, worst %v", Percentile(all, 0.5), Percentile(all, 1))
-		require.Less(t, Percentile(all, 1), 3*time.Second, "at most one poll, and room for a busy machine")
+		deliveries(t, b.Client(t), a.Client(t), "q", 5)
 	})
 }
 
@@ -114,24 +106,15 @@ func TestW5ListenConnectionDies(t *testing.T) {
 			return len(listening(t, conn)) >= 2 && listenUp(t, a) == 1
 		})
 	}
-	// served checks one delivery against the bound that W5 gives; a machine that is busy
-	// elsewhere may cost one of three tries.
+	// served requires three deliveries. TestW1W5L1T6Deadlines checks their deadline.
 	served := func(t *testing.T, breakIt func()) {
 		t.Helper()
-		good := 0
-		var all []time.Duration
 		for range 3 {
 			if breakIt != nil {
 				breakIt()
 			}
-			d := deliveries(t, producer, worker, "q", 1)[0]
-			all = append(all, d)
-			if d < 1500*time.Millisecond {
-				good++
-			}
+			deliveries(t, producer, worker, "q", 1)
 		}
-		t.Logf("served after %v", all)
-		require.GreaterOrEqual(t, good, 2)
 	}
 
 	up(t)
@@ -158,8 +141,9 @@ func TestW5ListenConnectionDies(t *testing.T) {
 		p.BlackHole(false)
 		up(t)
 	})
-	all := deliveries(t, producer, worker, "q", 30)
-	require.Less(t, Percentile(all, 0.5), 100*time.Millisecond, "healed")
+	polls := fallbackPolls(t, a)
+	deliveries(t, producer, worker, "q", 30)
+	require.LessOrEqual(t, fallbackPolls(t, a)-polls, 4, "missed wake-ups")
 }
 
 // listenUp returns the value of the queuebox_listen_connected gauge.
@@ -180,13 +164,12 @@ func TestW6TransactionModePooler(t *testing.T) {
 		"with a direct listen URL": {"--listen-url=" + db.URL},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := Start(t, Options{Storage: pooled, Args: args}).Client(t)
+			s := Start(t, Options{Storage: pooled, Args: args})
+			a := s.Client(t)
 			b := Start(t, Options{Storage: pooled, Args: args}).Client(t)
-			all := deliveries(t, b, a, name, 10)
-			t.Logf("enqueue answered to claim answered on the other server: p50 %v, worst %v", Percentile(all, 0.5), Percentile(all, 1))
-			require.Less(t, Percentile(all, 1), 3*time.Second)
+			deliveries(t, b, a, name, 10)
 			if args != nil {
-				require.Less(t, Percentile(all, 0.5), 100*time.Millisecond, "notified over the direct connection")
+				require.LessOrEqual(t, fallbackPolls(t, s), 4, "missed wake-ups")
 			}
 			enqueueMany(t, a, name, 60)
 			for n := 0; n < 60; {

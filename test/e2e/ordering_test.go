@@ -173,11 +173,15 @@ func TestO1O5UnderLoad(t *testing.T) {
 	})
 }
 
-// TestW1TheNextOfAKeyWakesItsWaiter: a Claim that waits is served as soon as the head of the key
-// has gone, far below the poll, also on the other server where the database notifies it.
-func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
+// Finishing a key's head wakes a claim that waits for the next message, without a fallback poll.
+// This also holds across replicas if the engine has notifications.
+func TestW1PromotionWakesWaiter(t *testing.T) {
 	Each(t, func(t *testing.T, db *Database) {
-		a, b := startReplicas(t, db, shortLeases, "--poll-interval=1s")
+		var servers []*Server
+		for range db.Servers {
+			servers = append(servers, db.Start(t, shortLeases, "--poll-interval=1s"))
+		}
+		a, b := servers[0].Client(t), servers[db.Servers-1].Client(t)
 		cancel := func(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 			t.Helper()
 			// End the claim first, so that Cancel takes effect immediately.
@@ -217,10 +221,10 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 					waiter, where = b, "the other server"
 				}
 				t.Run(name+" on "+where, func(t *testing.T) {
-					var all []time.Duration
-					rounds, limit := 15, 150*time.Millisecond // a poll would take half a second
-					if other && !db.Notifies {
-						rounds, limit = 3, 1500*time.Millisecond // which it does here
+					rounds, polls := 15, fallbackPolls(t, servers...)
+					wakes := !other || db.Notifies
+					if !wakes {
+						rounds = 3 // each round waits for a poll
 					}
 					for range rounds {
 						for range 2 {
@@ -230,12 +234,10 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 						ch := startClaim(t, waiter, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 15_000, LeaseMs: 60_000})
 						eventually(t, "the claim waits", func() bool { return waiting(t, waiter, "q") == 1 })
 						method(t, a, head)
-						at := time.Now()
 						got := <-ch
-						require.Len(t, got.out.GetMessages(), 1)
-						all = append(all, got.at.Sub(at))
+						require.Len(t, got.GetMessages(), 1)
 						// Drain the queue so that the next round starts empty.
-						left := got.out.GetMessages()
+						left := got.GetMessages()
 						if name == "follow-up of another queue" {
 							left = append(left, head)
 						}
@@ -247,8 +249,9 @@ func TestW1TheNextOfAKeyWakesItsWaiter(t *testing.T) {
 							left = claim(t, a, "q", 10, time.Minute)
 						}
 					}
-					t.Logf("from the end of the head to the next one: p50 %v, worst %v", Percentile(all, 0.5), Percentile(all, 1))
-					require.Less(t, Percentile(all, 0.5), limit)
+					if wakes {
+						require.LessOrEqual(t, fallbackPolls(t, servers...)-polls, rounds/2, "missed wake-ups")
+					}
 				})
 			}
 		}
@@ -281,7 +284,7 @@ func TestO7BlockOnDead(t *testing.T) {
 		})
 		require.NoError(t, err)
 		start := time.Now()
-		got := (<-ch).out.GetMessages()
+		got := (<-ch).GetMessages()
 		t.Logf("the key was unblocked after %v", time.Since(start))
 		require.Len(t, got, 1)
 		require.Equal(t, next, got[0].GetMessage().GetMessageId())

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 func states(s ...queueboxv1.MessageState) *queueboxv1.MessageFilter {
@@ -110,7 +111,7 @@ func TestW1RedriveOnAnotherServerWakesAWaiter(t *testing.T) {
 		eventually(t, "the worker waits", func() bool { return waiting(t, worker, "q") == 1 })
 		require.EqualValues(t, 1, redriveAll(t, operator, &queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: states(dead)}))
 		got := <-wait
-		require.Len(t, got.out.GetMessages(), 1)
+		require.Len(t, got.GetMessages(), 1)
 	})
 }
 
@@ -149,6 +150,7 @@ func TestD6PurgeOverTheWire(t *testing.T) {
 // TestO7RedriveAndPurgeOfMany processes 20,000 dead messages, first in calls limited by
 // max_messages and then in two concurrent unlimited calls.
 func TestO7RedriveAndPurgeOfMany(t *testing.T) {
+	need.Slow(t, "processes 20,000 messages")
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const n = 20_000
 		c := db.Start(t).Client(t)

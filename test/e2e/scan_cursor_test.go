@@ -101,7 +101,7 @@ func cycleDelayed(t *testing.T, c *Client, queue string, rounds int) {
 }
 
 // After a replica's first claim, 100,000 leased messages must not make claims more expensive.
-func TestC12W7ClaimsPassWhatOthersHaveLeased(t *testing.T) {
+func TestC12W7ClaimsSkipLeasedRows(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)
 	c := db.Start(t).Client(t)
@@ -131,7 +131,7 @@ func TestC12W7ClaimsPassWhatOthersHaveLeased(t *testing.T) {
 
 // While another session holds a snapshot, dead tuples accumulate at the start of the index. The
 // scan cursor must let claims skip them.
-func TestC12W7AHeldSnapshotSlowsNoClaim(t *testing.T) {
+func TestC12W7HeldSnapshotDoesNotSlowClaims(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)
 	c := db.Start(t).Client(t)

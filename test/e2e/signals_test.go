@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
@@ -65,8 +66,9 @@ func cancelClaimed(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 }
 
 // deliverSignals renews n claims on a stream of holder, then revokes or cancels them through
-// operator. Each signal must arrive once, and only on that stream. It returns the latencies.
-func deliverSignals(t *testing.T, holder, operator *Client, n int32) []time.Duration {
+// operator. Each signal must arrive once, and only on that stream.
+// TestW1W5L1T6Deadlines checks how soon signals arrive.
+func deliverSignals(t *testing.T, holder, operator *Client, n int32) {
 	t.Helper()
 	enqueueMany(t, operator, "q", int(n)+1)
 	held := claim(t, holder, "q", n+1, time.Hour)
@@ -75,17 +77,14 @@ func deliverSignals(t *testing.T, holder, operator *Client, n int32) []time.Dura
 	stream, otherStream := openHeartbeat(callContext(t), t, holder), openHeartbeat(callContext(t), t, holder)
 	renewOnStream(t, stream, 1, held...)
 	renewOnStream(t, otherStream, 1, other)
-	var took []time.Duration
 	for i, m := range held {
 		lost := i%2 == 0
-		start := time.Now()
 		if lost {
 			revoke(t, operator, m)
 		} else {
 			cancelClaimed(t, operator, m)
 		}
 		nextSignal(t, stream, m, lost)
-		took = append(took, time.Since(start))
 	}
 	renewOnStream(t, otherStream, 2, other)
 	_, err := complete(t, holder, "q", held[0])
@@ -98,8 +97,6 @@ func deliverSignals(t *testing.T, holder, operator *Client, n int32) []time.Dura
 	time.Sleep(1500 * time.Millisecond)
 	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 2, Queue: "q", WorkerId: "w", Renewals: renewals(held[0])})
 	RequireItem(t, out.GetResults()[0].GetError(), lost("REVOKED"))
-	t.Logf("call begun to signal received: p50 %v, p90 %v, worst %v", Percentile(took, 0.5), Percentile(took, 0.9), Percentile(took, 1))
-	return took
 }
 
 // RevokeClaim and Cancel on one replica signal the holder's stream on another.
@@ -107,8 +104,7 @@ func TestT6SignalsReachAnyServer(t *testing.T) {
 	db := Postgres(t)
 	a, b := db.Start(t), db.Start(t)
 	eventually(t, "both replicas are listening", func() bool { return listenUp(t, a) == 1 && listenUp(t, b) == 1 })
-	took := deliverSignals(t, b.Client(t), a.Client(t), 40)
-	require.Less(t, Percentile(took, 0.5), 300*time.Millisecond, "a look would take about a third of a second, and the next renewal 20 minutes")
+	deliverSignals(t, b.Client(t), a.Client(t), 40)
 	n, ok := b.Metric(t, `queuebox_signals_total{signal="lost"}`)
 	require.True(t, ok)
 	require.InDelta(t, 20, n, 0)
@@ -118,16 +114,14 @@ func TestT6SignalsReachAnyServer(t *testing.T) {
 func TestT6OnTheSameServer(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
-		took := deliverSignals(t, c, c, 20)
-		require.Less(t, Percentile(took, 0.5), 300*time.Millisecond)
+		deliverSignals(t, c, c, 20)
 	})
 }
 
 // On engines without notifications, polling delivers signals across replicas.
 func TestT6TwoServersWithoutNotifications(t *testing.T) {
 	withoutNotifications(t, func(t *testing.T, db *Database) {
-		took := deliverSignals(t, db.Start(t).Client(t), db.Start(t).Client(t), 6)
-		require.Less(t, Percentile(took, 0.5), 2*time.Second, "at most one look, and room for a busy machine")
+		deliverSignals(t, db.Start(t).Client(t), db.Start(t).Client(t), 6)
 	})
 }
 
@@ -144,16 +138,15 @@ func TestT6WithoutTheListenConnection(t *testing.T) {
 	p.Refuse(true)
 	p.Cut()
 	eventually(t, "the metric reports the disconnect", func() bool { return listenUp(t, b) == 0 })
-	took := deliverSignals(t, b.Client(t), a.Client(t), 6)
-	require.Less(t, Percentile(took, 0.5), 2*time.Second, "at most one look, and room for a busy machine")
+	deliverSignals(t, b.Client(t), a.Client(t), 6)
 	p.Refuse(false)
 	eventually(t, "the replica has reconnected", func() bool { return listenUp(t, b) == 1 })
-	took = deliverSignals(t, b.Client(t), a.Client(t), 20)
-	require.Less(t, Percentile(took, 0.5), 300*time.Millisecond, "healed")
+	deliverSignals(t, b.Client(t), a.Client(t), 20)
 }
 
 // A stream that renews 25,000 invalid claims must not be subscribed to any of them.
 func TestT6AHostileStreamIsBounded(t *testing.T) {
+	need.Slow(t, "sends 25,000 renewals")
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
@@ -217,9 +210,9 @@ func TestRevokeClaimOverTheWire(t *testing.T) {
 		eventually(t, "the claim is waiting", func() bool { return waiting(t, b, "q") == 1 })
 		revoke(t, a, m)
 		got := <-wait
-		require.Len(t, got.out.GetMessages(), 1)
-		require.Equal(t, ids[0], got.out.GetMessages()[0].GetMessage().GetMessageId(), "O1: the revoked head must be delivered first")
-		_, err = complete(t, b, "q", got.out.GetMessages()[0])
+		require.Len(t, got.GetMessages(), 1)
+		require.Equal(t, ids[0], got.GetMessages()[0].GetMessage().GetMessageId(), "O1: the revoked head must be delivered first")
+		_, err = complete(t, b, "q", got.GetMessages()[0])
 		require.NoError(t, err)
 		_, err = complete(t, b, "q", m)
 		RequireStatus(t, err, lost("REVOKED"))

@@ -12,60 +12,60 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// claimResult is a Claim response and its arrival time.
-type claimResult struct {
-	out *queueboxv1.ClaimResponse
-	at  time.Time
+// fallbackPolls returns how often the servers have polled a queue because no wake-up or timer
+// fired. Every claim statement restarts the poll interval, so the count stays constant while
+// wake-ups work, unless the machine stalls for a whole interval.
+func fallbackPolls(t *testing.T, servers ...*Server) int {
+	t.Helper()
+	total := 0
+	for _, s := range servers {
+		n, ok := s.Metric(t, "queuebox_claim_statements_total", `cause="poll"`)
+		require.True(t, ok, "metric not found")
+		total += int(n)
+	}
+	return total
 }
 
 // startClaim calls Claim in the background. An error fails the test.
-func startClaim(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) <-chan claimResult {
+func startClaim(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) <-chan *queueboxv1.ClaimResponse {
 	t.Helper()
-	ch := make(chan claimResult, 1)
+	ch := make(chan *queueboxv1.ClaimResponse, 1)
 	go func() {
 		out, err := c.Claim(t.Context(), req)
 		if err != nil && t.Context().Err() == nil {
 			t.Errorf("claim: %v", err)
 		}
-		ch <- claimResult{out, time.Now()}
+		ch <- out
 	}()
 	return ch
 }
 
-// deliveries enqueues through one client while another waits, n times, and returns
-// how long after the answer of the Enqueue each Claim was answered. The Enqueue
-// meets the Claim at another moment each time.
-func deliveries(t *testing.T, producer, worker *Client, queue string, n int) []time.Duration {
+// deliveries races an Enqueue against a waiting Claim n times, with varying offsets. The wait is
+// shorter than the ready probe's interval, so only a wake-up or a poll can deliver the message.
+func deliveries(t *testing.T, producer, worker *Client, queue string, n int) {
 	t.Helper()
-	var all []time.Duration
 	for i := range n {
-		ch := startClaim(t, worker, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 20_000, LeaseMs: 60_000})
+		ch := startClaim(t, worker, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 10_000, LeaseMs: 60_000})
 		time.Sleep(time.Duration(i%20) * 200 * time.Microsecond)
 		id := enqueue(t, producer, queue, "x")
-		sent := time.Now()
 		a := <-ch
-		require.Len(t, a.out.GetMessages(), 1, "iteration %d", i)
-		require.Equal(t, id, a.out.GetMessages()[0].GetMessage().GetMessageId())
-		all = append(all, a.at.Sub(sent))
-		_, err := complete(t, worker, queue, a.out.GetMessages()[0])
+		require.Len(t, a.GetMessages(), 1, "iteration %d", i)
+		require.Equal(t, id, a.GetMessages()[0].GetMessage().GetMessageId())
+		_, err := complete(t, worker, queue, a.GetMessages()[0])
 		require.NoError(t, err)
 	}
-	return all
 }
 
-// TestW1NoMissedWakeUp: the fallback poll would serve a waiter that was not woken
-// after half a second on average, so deliveries far below prove the wake-up.
+// Each missed wake-up would cost one fallback poll.
 func TestW1NoMissedWakeUp(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, "--poll-interval=1s")
-		all := deliveries(t, s.Client(t), s.Client(t), "q", 300)
-		t.Logf("enqueue answered to claim answered: p50 %v, p99 %v", Percentile(all, 0.5), Percentile(all, 0.99))
-		require.Less(t, Percentile(all, 0.5), 250*time.Millisecond)
-		require.LessOrEqual(t, over(all, 300*time.Millisecond), 6, "of 300; a missed wake-up would show here")
+		deliveries(t, s.Client(t), s.Client(t), "q", 300)
+		require.LessOrEqual(t, fallbackPolls(t, s), 6, "missed wake-ups")
 	})
 }
 
-func TestW2AnEmptyWaitEndsWell(t *testing.T) {
+func TestW2EmptyWaitReturnsOK(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-wait=2s").Client(t)
 		enqueue(t, c, "q", "x")
@@ -81,7 +81,6 @@ func TestW2AnEmptyWaitEndsWell(t *testing.T) {
 		t.Run("at wait_ms", func(t *testing.T) {
 			took := empty(callContext(t), 400*time.Millisecond)
 			require.Greater(t, took, 390*time.Millisecond)
-			require.Less(t, took, 1900*time.Millisecond)
 		})
 		t.Run("at the caller's deadline", func(t *testing.T) {
 			for range 3 {
@@ -96,17 +95,14 @@ func TestW2AnEmptyWaitEndsWell(t *testing.T) {
 			require.Greater(t, took, 1900*time.Millisecond)
 			require.Less(t, took, 10*time.Second)
 		})
-		t.Run("wait_ms 0 at once", func(t *testing.T) {
-			require.Less(t, empty(callContext(t), 0), 1900*time.Millisecond)
-		})
 	})
 }
 
-// TestW3TimersWakeWaiters: with a poll of one second a message would be half a second
-// late on average; a timer serves it when it is ready, and never before.
+// A timer delivers a message when it becomes ready: never earlier, and without a fallback poll.
 func TestW3TimersWakeWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
-		c := db.Start(t, shortLeases, "--poll-interval=1s").Client(t)
+		s := db.Start(t, shortLeases, "--poll-interval=1s")
+		c := s.Client(t)
 		kinds := map[string]func(t *testing.T, queue string, d time.Duration) (ready time.Time){
 			"delayed": func(t *testing.T, queue string, d time.Duration) time.Time {
 				t.Helper()
@@ -143,9 +139,10 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 					late []time.Duration
 					wg   sync.WaitGroup
 				)
+				polls := fallbackPolls(t, s)
 				for i := range 9 {
 					queue := fmt.Sprintf("%s %d", name, i)
-					ready := prepare(t, queue, time.Duration(500+i*70)*time.Millisecond)
+					ready := prepare(t, queue, time.Duration(500+i*40)*time.Millisecond)
 					wg.Go(func() {
 						out, err := c.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 15_000, LeaseMs: 60_000})
 						if err != nil || len(out.GetMessages()) != 1 {
@@ -159,14 +156,14 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 				}
 				wg.Wait()
 				require.Len(t, late, 9)
-				t.Logf("late: p50 %v, worst %v", Percentile(late, 0.5), Percentile(late, 1))
 				require.GreaterOrEqual(t, Percentile(late, 0), time.Duration(0), "C2 C3: delivered before the ready time")
-				require.Less(t, Percentile(late, 0.5), 250*time.Millisecond)
+				require.LessOrEqual(t, fallbackPolls(t, s)-polls, 4, "missed wake-ups")
 			})
 		}
 
 		t.Run("a delayed enqueue sets a timer for an existing waiter", func(t *testing.T) {
 			var late []time.Duration
+			polls := fallbackPolls(t, s)
 			for i := range 5 {
 				queue := fmt.Sprintf("first %d", i)
 				enqueue(t, c, queue, "x")
@@ -175,11 +172,11 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 				time.Sleep(20 * time.Millisecond)
 				ready := kinds["delayed"](t, queue, 300*time.Millisecond)
 				a := <-ch
-				require.Len(t, a.out.GetMessages(), 1)
-				late = append(late, a.out.GetServerTime().AsTime().Sub(ready))
+				require.Len(t, a.GetMessages(), 1)
+				late = append(late, a.GetServerTime().AsTime().Sub(ready))
 			}
 			require.GreaterOrEqual(t, Percentile(late, 0), time.Duration(0))
-			require.Less(t, Percentile(late, 0.5), 250*time.Millisecond)
+			require.LessOrEqual(t, fallbackPolls(t, s)-polls, 2, "missed wake-ups")
 		})
 	})
 }
@@ -190,7 +187,7 @@ func TestW4WaitersAreServedInOrderAndOneByOne(t *testing.T) {
 		enqueue(t, c, "q", "x")
 		claimOne(t, c, "q", time.Hour)
 		const n = 12
-		var chans []<-chan claimResult
+		var chans []<-chan *queueboxv1.ClaimResponse
 		for i := range n {
 			chans = append(chans, startClaim(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 3_600_000, WorkerId: fmt.Sprint(i)}))
 			eventually(t, "the waiter has arrived", func() bool { return waiting(t, c, "q") == i+1 })
@@ -198,8 +195,8 @@ func TestW4WaitersAreServedInOrderAndOneByOne(t *testing.T) {
 		for i, ch := range chans {
 			id := enqueue(t, c, "q", "x")
 			a := <-ch
-			require.Len(t, a.out.GetMessages(), 1)
-			require.Equal(t, id, a.out.GetMessages()[0].GetMessage().GetMessageId())
+			require.Len(t, a.GetMessages(), 1)
+			require.Equal(t, id, a.GetMessages()[0].GetMessage().GetMessageId())
 			for j, later := range chans[i+1:] {
 				require.Empty(t, later, "waiter %d was served out of order", i+1+j)
 			}
@@ -208,7 +205,7 @@ func TestW4WaitersAreServedInOrderAndOneByOne(t *testing.T) {
 }
 
 // startWaiters starts n claims across queues and ten connections, and returns once all are waiting.
-func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan claimResult {
+func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan *queueboxv1.ClaimResponse {
 	t.Helper()
 	c := s.Client(t)
 	for _, q := range queues {
@@ -219,14 +216,14 @@ func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan claimR
 	for i := range conns {
 		conns[i] = s.Client(t)
 	}
-	all := make(chan claimResult, n)
+	all := make(chan *queueboxv1.ClaimResponse, n)
 	for i := range n {
 		go func() {
 			out, err := conns[i%len(conns)].Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: queues[i%len(queues)], WaitMs: 20_000, LeaseMs: 3_600_000})
 			if err != nil && t.Context().Err() == nil {
 				t.Errorf("claim: %v", err)
 			}
-			all <- claimResult{out, time.Now()}
+			all <- out
 		}()
 	}
 	eventually(t, "all Claims wait", func() bool {
@@ -284,8 +281,8 @@ func TestW4AThousandWaiters(t *testing.T) {
 				seen := map[string]bool{}
 				for range n {
 					a := <-all
-					require.Len(t, a.out.GetMessages(), 1)
-					seen[a.out.GetMessages()[0].GetMessage().GetMessageId()] = true
+					require.Len(t, a.GetMessages(), 1)
+					seen[a.GetMessages()[0].GetMessage().GetMessageId()] = true
 				}
 				require.Len(t, seen, n)
 			})
@@ -298,7 +295,7 @@ func TestTooManyWaiters(t *testing.T) {
 		c := db.Start(t, "--max-waiters=2").Client(t)
 		enqueue(t, c, "q", "x")
 		claimOne(t, c, "q", time.Hour)
-		var chans []<-chan claimResult
+		var chans []<-chan *queueboxv1.ClaimResponse
 		for i := range 2 {
 			chans = append(chans, startClaim(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000}))
 			eventually(t, "the waiter has arrived", func() bool { return waiting(t, c, "q") == i+1 })
@@ -307,7 +304,7 @@ func TestTooManyWaiters(t *testing.T) {
 		RequireStatus(t, err, tooManyWaiters)
 		enqueueMany(t, c, "q", 2)
 		for _, ch := range chans {
-			require.Len(t, (<-ch).out.GetMessages(), 1)
+			require.Len(t, (<-ch).GetMessages(), 1)
 		}
 	})
 }

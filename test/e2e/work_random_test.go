@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
@@ -175,6 +176,7 @@ func (r *streamRun) checkResults(items []*queueboxv1.SettleItem, results []*queu
 // Despite disconnects and server crashes, no stream receives more messages than its credit, and
 // every message completes once.
 func TestT3RandomWorkStreams(t *testing.T) {
+	need.Slow(t, "random load with server crashes")
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const n, workers = 2_000, 6
 		var servers []*Server

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
@@ -178,6 +179,7 @@ func TestWorkStream(t *testing.T) {
 
 // The server closes a Work stream that does not read its deliveries, and no message is lost.
 func TestT4SlowReaderOfDeliveriesIsCutOff(t *testing.T) {
+	need.Slow(t, "waits for the send timeout")
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
@@ -208,7 +210,7 @@ func TestT4SlowReaderOfDeliveriesIsCutOff(t *testing.T) {
 
 // A Work stream receives a draining signal before its connection reaches the maximum age, and can
 // still renew afterwards.
-func TestT5WorkStreamsAreToldToLeave(t *testing.T) {
+func TestT5WorkStreamsReceiveDraining(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-connection-age=3s").Client(t)
 		enqueue(t, c, "q", "x")
@@ -225,7 +227,7 @@ func TestT5WorkStreamsAreToldToLeave(t *testing.T) {
 }
 
 // A revocation reaches only the stream that received the message, even across replicas.
-func TestT6RevocationsReachOnlyTheStreamThatWasDelivered(t *testing.T) {
+func TestT6RevocationsReachOnlyTheHolder(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)
 		enqueueMany(t, a, "q", 2)
@@ -249,7 +251,7 @@ func TestT6RevocationsReachOnlyTheStreamThatWasDelivered(t *testing.T) {
 }
 
 // A Work stream receives messages enqueued on another replica.
-func TestW1WorkStreamsHearOfOtherServers(t *testing.T) {
+func TestW1WorkStreamsAcrossReplicas(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)
 		w := openWork(callContext(t), t, b, 1000, minuteLease())

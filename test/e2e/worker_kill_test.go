@@ -12,6 +12,7 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // workerLog records handler activity by message id.
@@ -28,6 +29,7 @@ type workerLog struct {
 // message may be lost, completed twice or handled twice concurrently (K8), and the worker must stop
 // cleanly.
 func TestD4_K7_KillUnderAWorkerWith200Handlers(t *testing.T) {
+	need.Slow(t, "kills the server under load")
 	t.Parallel()
 	for name, method := range map[string]queuebox.Delivery{"stream": queuebox.DeliverStream, "poll": queuebox.DeliverPoll} {
 		t.Run(name, func(t *testing.T) {

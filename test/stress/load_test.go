@@ -251,7 +251,7 @@ func (r *run) redriver() {
 func (r *run) sampleDead() []storage.Ref {
 	rows, err := r.db.QueryContext(r.t.Context(), r.sql().dead)
 	if err != nil {
-		r.history.Fail("look", "%v", err)
+		r.history.Fail("query", "%v", err)
 		return nil
 	}
 	defer func() { _ = rows.Close() }()
@@ -260,13 +260,13 @@ func (r *run) sampleDead() []storage.Ref {
 		var id storage.Ref
 		var finish float64
 		if err := rows.Scan(&id.QueueID, &id.Position, &finish); err != nil {
-			r.history.Fail("look", "%v", err)
+			r.history.Fail("query", "%v", err)
 		}
 		r.history.SeenDead(id, time.UnixMicro(int64(finish*1e6)))
 		dead = append(dead, id)
 	}
 	if err := rows.Err(); err != nil {
-		r.history.Fail("look", "%v", err)
+		r.history.Fail("query", "%v", err)
 	}
 	return dead
 }

@@ -13,6 +13,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 var (
@@ -48,6 +49,7 @@ const (
 
 // TestStress runs the workload on every engine. `make torture` extends it with the -stress flag.
 func TestStress(t *testing.T) {
+	need.Slow(t, "random load with server crashes")
 	for _, e := range e2e.Engines() {
 		t.Run(e.Name, func(t *testing.T) { stress(t, e.NewDatabase(t)) })
 	}
@@ -253,7 +255,7 @@ func (r *run) deadlocks() int {
 func (r *run) query(text string) []string {
 	rows, err := r.db.QueryContext(r.t.Context(), text)
 	if err != nil {
-		r.history.Fail("look", "%v", err)
+		r.history.Fail("query", "%v", err)
 		return nil
 	}
 	defer func() { _ = rows.Close() }()
@@ -265,7 +267,7 @@ func (r *run) query(text string) []string {
 			into[i] = &values[i]
 		}
 		if err := rows.Scan(into...); err != nil {
-			r.history.Fail("look", "%v", err)
+			r.history.Fail("query", "%v", err)
 			return out
 		}
 		line := ""
@@ -278,7 +280,7 @@ func (r *run) query(text string) []string {
 		out = append(out, line)
 	}
 	if err := rows.Err(); err != nil {
-		r.history.Fail("look", "%v", err)
+		r.history.Fail("query", "%v", err)
 	}
 	return out
 }

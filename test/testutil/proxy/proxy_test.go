@@ -94,7 +94,7 @@ func TestProxyRefuses(t *testing.T) {
 	require.NoError(t, roundTrip(t, dial(t, p.Addr()), "four"))
 }
 
-func TestProxyBlackHoleHoldsBackAndLetsGo(t *testing.T) {
+func TestProxyBlackHoleSuspendsForwarding(t *testing.T) {
 	p := proxy.New(t, echo(t))
 	c := dial(t, p.Addr())
 	require.NoError(t, roundTrip(t, c, "one"))

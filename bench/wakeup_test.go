@@ -1,0 +1,63 @@
+package bench
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/e2e"
+)
+
+// BenchmarkWakeUp measures how quickly an idle worker learns of an enqueue (W1) and of a revocation
+// (T6), from the start of the call. With two replicas, the worker and the caller use different ones.
+func BenchmarkWakeUp(b *testing.B) {
+	for _, engine := range e2e.Engines() {
+		for replicas := 1; replicas <= engine.Servers; replicas++ {
+			b.Run(fmt.Sprintf("engine=%s/replicas=%d", engine, replicas), func(b *testing.B) {
+				db := engine.NewDatabase(b)
+				worker := db.Start(b).Client(b)
+				caller := worker
+				if replicas > 1 {
+					caller = db.Start(b).Client(b)
+				}
+				wakeUp(b, worker, caller)
+			})
+		}
+	}
+}
+
+func wakeUp(b *testing.B, worker, caller *e2e.Client) {
+	b.Helper()
+	stream, err := worker.Work(b.Context())
+	require.NoError(b, err)
+	require.NoError(b, stream.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: queueName, WorkerId: "w"}}))
+	latencies := map[string][]time.Duration{}
+	receive := func(name string, start time.Time) *queueboxv1.WorkResponse {
+		frame, err := stream.Recv()
+		require.NoError(b, err)
+		latencies[name] = append(latencies[name], time.Since(start))
+		return frame
+	}
+	for b.Loop() {
+		require.NoError(b, stream.Send(&queueboxv1.WorkRequest{Credit: 1}))
+		time.Sleep(5 * time.Millisecond) // let the server find the queue empty
+		start := time.Now()
+		// With one attempt, the revocation dead-letters the message and leaves the queue empty.
+		out, err := caller.Enqueue(b.Context(), &queueboxv1.EnqueueRequest{Queue: queueName, Payload: payload, MaxAttempts: 1})
+		require.NoError(b, err)
+		require.Len(b, receive("delivery", start).GetDeliveries(), 1)
+
+		start = time.Now()
+		_, err = caller.Admin.RevokeClaim(b.Context(), &queueboxv1.RevokeClaimRequest{Queue: queueName, MessageId: out.GetMessageId()})
+		require.NoError(b, err)
+		require.Len(b, receive("signal", start).GetRevocations(), 1)
+	}
+	b.ReportMetric(0, "ns/op")
+	for name, all := range latencies {
+		b.ReportMetric(e2e.Percentile(all, 0.5).Seconds()*1000, name+"-p50-ms")
+		b.ReportMetric(e2e.Percentile(all, 0.99).Seconds()*1000, name+"-p99-ms")
+	}
+}

@@ -1,0 +1,171 @@
+package e2e
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/test/bufconn"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/backends"
+)
+
+// The tests in this file check the contract's deadlines in virtual time, so machine load cannot
+// affect them. Their servers run in this process on SQLite. The database clock stays real, so they
+// cannot test lease expiry or delays.
+
+// notifyingStore adds in-memory notifications to a store that replicas share.
+type notifyingStore struct {
+	storage.Store
+	connected bool
+	listeners sync.Map // set of chan storage.Notice
+}
+
+func (s *notifyingStore) Capabilities() storage.Capabilities {
+	c := s.Store.Capabilities()
+	c.Notifications = true
+	return c
+}
+
+func (s *notifyingStore) Notify(_ context.Context, n storage.Notice) error {
+	if s.connected {
+		for ch := range s.listeners.Range {
+			ch.(chan storage.Notice) <- n
+		}
+	}
+	return nil
+}
+
+func (s *notifyingStore) Listen(ctx context.Context, receive func(storage.Notice), up func(bool)) error {
+	ch := make(chan storage.Notice, 100)
+	s.listeners.Store(ch, nil)
+	defer s.listeners.Delete(ch)
+	up(true)
+	if !s.connected {
+		up(false)
+	}
+	for {
+		select {
+		case n := <-ch:
+			receive(n)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func openSQLite(t *testing.T) storage.Store {
+	t.Helper()
+	store, err := backends.Open(t.Context(), SQLite(t).URL, backends.Options{Migrate: true})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, store.Close()) })
+	return store
+}
+
+// serveInProcess starts a replica on an in-memory listener and returns a client for it.
+func serveInProcess(t *testing.T, store storage.Store) *Client {
+	t.Helper()
+	config := server.DefaultConfig()
+	config.Store, config.PollInterval, config.DrainTimeout = store, time.Second, time.Second
+	config.Logger = slog.New(slog.DiscardHandler)
+	s, err := server.New(config)
+	require.NoError(t, err)
+	lis, done := bufconn.Listen(1<<20), make(chan error, 1)
+	go func() { done <- s.Serve(t.Context(), lis) }()
+	t.Cleanup(func() { require.NoError(t, <-done) })
+	return Dial(t, "passthrough:///memory", grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+		return lis.DialContext(ctx)
+	}))
+}
+
+// A change reaches a waiting worker almost immediately within one replica or by notification, and
+// otherwise within one second.
+func TestW1W5L1T6Deadlines(t *testing.T) {
+	const immediate = 50 * time.Millisecond
+	for name, tc := range map[string]struct {
+		twoReplicas, notifies, connected bool
+		deadline                         time.Duration
+	}{
+		"one replica":            {deadline: immediate},
+		"notifications":          {twoReplicas: true, notifies: true, connected: true, deadline: immediate},
+		"listen connection down": {twoReplicas: true, notifies: true, deadline: time.Second},
+		"no notifications":       {twoReplicas: true, deadline: time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				store := openSQLite(t)
+				if tc.notifies {
+					store = &notifyingStore{Store: store, connected: tc.connected}
+				}
+				worker := serveInProcess(t, store)
+				other := worker
+				if tc.twoReplicas {
+					other = serveInProcess(t, store)
+				}
+				// deliveredAfter makes a change while a claim is waiting, and returns the delivery.
+				deliveredAfter := func(what string, change func()) *queueboxv1.ClaimedMessage {
+					result := startClaim(t, worker, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 3_600_000})
+					time.Sleep(100 * time.Millisecond)
+					require.Empty(t, result, "the claim returned before the %s", what)
+					change()
+					start := time.Now()
+					got := <-result
+					require.Len(t, got.GetMessages(), 1, what)
+					require.LessOrEqual(t, time.Since(start), tc.deadline, what)
+					return got.GetMessages()[0]
+				}
+				m := deliveredAfter("first enqueue", func() { enqueue(t, other, "q", "x") })
+				settle := func() {
+					_, err := complete(t, other, "q", m)
+					require.NoError(t, err)
+				}
+				settle()
+				m = deliveredAfter("enqueue", func() { enqueueOrdered(t, other, "key", "head") })
+
+				enqueueOrdered(t, other, "key", "next")
+				m = deliveredAfter("completion of the head", settle)
+
+				setLimits(t, other, &queueboxv1.Queue{MaxInFlight: 1}, "max_in_flight")
+				enqueue(t, other, "q", "x")
+				m = deliveredAfter("completion at max_in_flight", settle)
+
+				stream := openHeartbeat(callContext(t), t, worker)
+				renewOnStream(t, stream, 1, m)
+				start := time.Now()
+				cancelClaimed(t, other, m)
+				nextSignal(t, stream, m, false)
+				require.LessOrEqual(t, time.Since(start), tc.deadline, "cancel signal")
+
+				settle()
+				m = deliveredAfter("enqueue", func() { enqueue(t, other, "q", "x") })
+				renewOnStream(t, stream, 2, m)
+				start = time.Now()
+				revoke(t, other, m)
+				nextSignal(t, stream, m, true)
+				require.LessOrEqual(t, time.Since(start), tc.deadline, "revocation signal")
+			})
+		})
+	}
+}
+
+func TestW2EmptyWaitDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := serveInProcess(t, openSQLite(t))
+		enqueue(t, c, "q", "x")
+		claimOne(t, c, "q", time.Hour)
+		for _, wait := range []time.Duration{0, 400 * time.Millisecond, time.Hour} {
+			start := time.Now()
+			require.Empty(t, claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: wait.Milliseconds()}).GetMessages())
+			require.Equal(t, min(wait, 20*time.Second), time.Since(start))
+		}
+	})
+}
