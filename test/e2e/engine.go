@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"github.com/go-sql-driver/mysql"
-	_ "github.com/jackc/pgx/v5/stdlib" // the driver "pgx", to look at the database from outside
+	_ "github.com/jackc/pgx/v5/stdlib" // registers the "pgx" driver
 	mssql "github.com/microsoft/go-mssqldb"
-	_ "modernc.org/sqlite" // the driver "sqlite", likewise
+	_ "modernc.org/sqlite" // registers the "sqlite" driver
 
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )

@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	_ "github.com/microsoft/go-mssqldb" // the driver "sqlserver"
+	_ "github.com/microsoft/go-mssqldb" // registers the "sqlserver" driver
 )
 
 // EnvMSSQLSnapshot, if set to "on", enables READ_COMMITTED_SNAPSHOT on test databases, as Azure SQL
