@@ -13,7 +13,7 @@ import (
 
 // A concurrent claim can briefly lock hundreds of leased rows. Settlements and renewals of those
 // rows must be retried as a batch, not one by one (S7, R1).
-func TestS7ManyRowsThatSomebodyHoldsAreTriedTogether(t *testing.T) {
+func TestS7LockedRowsAreRetriedAsBatch(t *testing.T) {
 	const n = 300
 	for _, what := range []string{"complete", "retry", "renew"} {
 		t.Run(what, func(t *testing.T) {
@@ -31,7 +31,7 @@ func TestS7ManyRowsThatSomebodyHoldsAreTriedTogether(t *testing.T) {
 				_, err = tx.Exec(ctx, "SELECT 1 FROM queuebox.message FOR UPDATE")
 				require.NoError(t, err)
 				done := make(chan error, 1)
-				go func() { done <- d.endAll(t.Context(), what, held) }()
+				go func() { done <- d.applyAll(t.Context(), what, held) }()
 				// Release the rows once the store has retried the batch or started to wait for a
 				// row.
 				require.Eventually(t, func() bool {
@@ -49,7 +49,7 @@ func TestS7ManyRowsThatSomebodyHoldsAreTriedTogether(t *testing.T) {
 }
 
 // applyAll settles or renews the claims and returns an error unless every item is applied.
-func (d *database) endAll(ctx context.Context, what string, held []storage.Claimed) error {
+func (d *database) applyAll(ctx context.Context, what string, held []storage.Claimed) error {
 	var (
 		p storage.SettleParams
 		r storage.RenewParams

@@ -10,7 +10,7 @@ import (
 )
 
 // The codecs must produce the same bytes as pgx, except for the unused has-nulls flag.
-func TestArraysAreThoseOfPgx(t *testing.T) {
+func TestArrayEncodingMatchesPgx(t *testing.T) {
 	usual, quick := pgtype.NewMap(), pgtype.NewMap()
 	for _, m := range []*pgtype.Map{usual, quick} {
 		m.RegisterDefaultPgType([][16]byte(nil), "_uuid")

@@ -12,7 +12,7 @@ import (
 )
 
 // finishAll moves all of a queue's messages directly into the dead or completed table.
-func (d *database) ended(t testing.TB, queueID int32, table string) {
+func (d *database) finishAll(t testing.TB, queueID int32, table string) {
 	t.Helper()
 	columns := `queue_id, position, finish_time, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes,
 		content_type, payload`
@@ -30,7 +30,7 @@ func (d *database) ended(t testing.TB, queueID int32, table string) {
 
 // Redrive and purge use index lookups and read a bounded number of pages, regardless of table
 // statistics (C12, D6).
-func TestC12PlansOfRedriveAndPurge(t *testing.T) {
+func TestC12RedriveAndPurgePlans(t *testing.T) {
 	const rows, batch = 20000, 100
 	for _, at := range []string{"empty", "full"} {
 		t.Run("analysed "+at, func(t *testing.T) {
@@ -45,8 +45,8 @@ func TestC12PlansOfRedriveAndPurge(t *testing.T) {
 			for _, q := range []int32{dead.ID, done.ID, live.ID} {
 				d.fill(t, q, rows, pendingShape)
 			}
-			d.ended(t, dead.ID, "dead")
-			d.ended(t, done.ID, "completed")
+			d.finishAll(t, dead.ID, "dead")
+			d.finishAll(t, done.ID, "completed")
 			d.exec(t, "VACUUM queuebox.message, queuebox.dead, queuebox.completed, queuebox.settlement")
 			if at == "full" {
 				analyse()
@@ -91,7 +91,7 @@ func TestC12PlansOfRedriveAndPurge(t *testing.T) {
 
 // While an uncommitted claim holds a key's head, a redriven earlier message must not be delivered.
 // It is delivered next (O1, O2).
-func TestO2RedriveBesideAnOpenClaim(t *testing.T) {
+func TestO2RedriveDuringOpenClaim(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
 			ctx := t.Context()
@@ -140,7 +140,7 @@ func TestO2RedriveBesideAnOpenClaim(t *testing.T) {
 }
 
 // Redrive and purge skip the messages of a locked ordering key and process the rest (D12).
-func TestD12RedriveAndPurgeLeaveAHeldKey(t *testing.T) {
+func TestD12RedriveAndPurgeSkipLockedKey(t *testing.T) {
 	ctx := t.Context()
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")

@@ -10,7 +10,7 @@ import (
 )
 
 // Claims stay correct when the fast statement is tried first but does not apply (C9, C12, C13).
-func TestC9WhatTheShorterClaimLeavesAlone(t *testing.T) {
+func TestC9FastClaimFallsBack(t *testing.T) {
 	d := newDatabase(t, false)
 	s := d.store
 	// begin enqueues eight messages and claims one through the fast statement.
@@ -69,7 +69,7 @@ func TestC9WhatTheShorterClaimLeavesAlone(t *testing.T) {
 }
 
 // The fast statement skips exactly the locked rows (C19, C1).
-func TestC19TheShorterClaimPassesHeldRows(t *testing.T) {
+func TestC19FastClaimSkipsLockedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	refs := enqueue(t, d.store, q.ID, 10)

@@ -11,13 +11,13 @@ import (
 
 // If a key's next message is locked, a completion neither waits for it nor promotes a later one.
 // The key sweep promotes it afterwards (O5, O9).
-func TestO5ACompletionDoesNotJumpALockedMessage(t *testing.T) {
+func TestO5PromotionStopsAtLockedMessage(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
-	refs := refsOf(enqueue(t, d.store, q.ID, 3, under("a")))
+	refs := refsOf(enqueue(t, d.store, q.ID, 3, withKey("a")))
 	held := claim(t, d.store, q.ID, 10, time.Minute)
 	s := d.session(t)
-	s.end(t, "BEGIN")
+	s.exec(t, "BEGIN")
 	_, err := s.Exec(t.Context(), "SELECT FROM queuebox.message WHERE position = $1 FOR UPDATE", refs[1].Position)
 	require.NoError(t, err)
 	r, err := d.store.Settle(t.Context(), storage.SettleParams{Items: completions(held)})
@@ -25,7 +25,7 @@ func TestO5ACompletionDoesNotJumpALockedMessage(t *testing.T) {
 	require.Equal(t, storage.ItemApplied, r.Items[0].Status)
 	require.Empty(t, r.Ready)
 	require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute))
-	s.end(t, "ROLLBACK")
+	s.exec(t, "ROLLBACK")
 	swept, err := d.store.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 100})
 	require.NoError(t, err)
 	require.Equal(t, []int32{q.ID}, swept.Ready)
@@ -33,13 +33,13 @@ func TestO5ACompletionDoesNotJumpALockedMessage(t *testing.T) {
 }
 
 // A completion promotes the next message unless an earlier dead message still blocks the key (O7).
-func TestO7ACompletionInABlockedKey(t *testing.T) {
+func TestO7CompletionOnBlockedKey(t *testing.T) {
 	for _, c := range []struct {
 		name      string
 		mode      storage.OrderingMode
 		blockedBy int // index of the blocking message
 		dead      bool
-		goesOn    bool
+		advances  bool
 	}{
 		{"blocker precedes the next message", storage.OrderingBlockOnDead, 1, true, false},
 		{"blocker follows the next message", storage.OrderingBlockOnDead, 3, true, true},
@@ -52,7 +52,7 @@ func TestO7ACompletionInABlockedKey(t *testing.T) {
 			set.Ordering = c.mode
 			q, err := d.store.CreateQueue(t.Context(), "blocked", set, 0)
 			require.NoError(t, err)
-			refs := refsOf(enqueue(t, d.store, q.ID, 4, under("a")))
+			refs := refsOf(enqueue(t, d.store, q.ID, 4, withKey("a")))
 			held := claim(t, d.store, q.ID, 10, time.Minute)
 			// Simulate the state after a redrive, in which the head precedes the blocking message.
 			at := refs[c.blockedBy].Position
@@ -68,7 +68,7 @@ func TestO7ACompletionInABlockedKey(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, storage.ItemApplied, r.Items[0].Status)
 			next := claim(t, d.store, q.ID, 10, time.Minute)
-			if !c.goesOn {
+			if !c.advances {
 				require.Empty(t, r.Ready)
 				require.Empty(t, next)
 				return

@@ -151,7 +151,7 @@ func TestClaimsAndRenewalsStayHOT(t *testing.T) {
 }
 
 // An empty claim must not be assigned a transaction id (C11).
-func TestC11AnEmptyClaimHasNoTransactionID(t *testing.T) {
+func TestC11EmptyClaimHasNoTransactionID(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "nothing")
 	d.fill(t, q.ID, 10, delayedShape)
@@ -174,7 +174,7 @@ func TestC11AnEmptyClaimHasNoTransactionID(t *testing.T) {
 
 // The work of a batched statement must be linear in its items. With hash and merge joins disabled,
 // joining two item sets would be quadratic.
-func TestJoinedStatementsAreLinear(t *testing.T) {
+func TestBatchedStatementsAreLinear(t *testing.T) {
 	const n = 500
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "linear")

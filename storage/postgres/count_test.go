@@ -10,7 +10,7 @@ import (
 )
 
 // Another replica takes over counting exactly when a dead replica's lease on the job expires.
-func TestL3AKilledCounterIsReplaced(t *testing.T) {
+func TestL3CountFailover(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
 	d.setClock(t, now)
@@ -34,18 +34,18 @@ func TestL3AKilledCounterIsReplaced(t *testing.T) {
 
 // The pause between counts is proportional to their cost. A one-second stall must not be charged in
 // full.
-func TestL3AHeldUpCountIsNotRestedFor(t *testing.T) {
+func TestL3StallDoesNotExtendCountPause(t *testing.T) {
 	d := newDatabase(t, false)
 	queue(t, d.store, "counted")
 	holder := d.session(t)
-	holder.end(t, "BEGIN")
-	holder.end(t, "SELECT 1 FROM queuebox.job_lock FOR UPDATE")
+	holder.exec(t, "BEGIN")
+	holder.exec(t, "SELECT 1 FROM queuebox.job_lock FOR UPDATE")
 	done := background(func() (storage.CountResult, error) { return d.store.Count(t.Context(), storage.CountParams{}) })
 	require.Eventually(t, func() bool {
 		return d.lines(t, `SELECT count(*)::text FROM pg_stat_activity WHERE datname = current_database()
 			AND wait_event_type = 'Lock' AND clock_timestamp() - query_start > interval '1 second'`)[0] != "0"
 	}, 20*time.Second, 20*time.Millisecond)
-	holder.end(t, "ROLLBACK")
+	holder.exec(t, "ROLLBACK")
 	r := <-done
 	require.NoError(t, r.err)
 	require.Equal(t, 1, r.value.Counted)
@@ -53,7 +53,7 @@ func TestL3AHeldUpCountIsNotRestedFor(t *testing.T) {
 }
 
 // Counts use index scans even if they were planned on empty tables.
-func TestL3PlansOfCounts(t *testing.T) {
+func TestL3CountPlans(t *testing.T) {
 	d := newDatabase(t, false)
 	q, other := queue(t, d.store, "count"), queue(t, d.store, "other")
 	p := newPlanner(t, d)

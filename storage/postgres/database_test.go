@@ -42,14 +42,14 @@ func (d *database) role(t *testing.T, sql string) string {
 }
 
 // smokeTest runs each main store operation on a new queue.
-func story(t *testing.T, s storage.Store, name string) {
+func smokeTest(t *testing.T, s storage.Store, name string) {
 	t.Helper()
-	require.Equal(t, 1, storyBeside(t, s, name))
+	require.Equal(t, 1, runSmokeTest(t, s, name))
 }
 
 // runSmokeTest is smokeTest for concurrent use. It returns the number of keys that its sweep
 // removed, because concurrent runs can remove each other's keys.
-func storyBeside(t *testing.T, s storage.Store, name string) int {
+func runSmokeTest(t *testing.T, s storage.Store, name string) int {
 	t.Helper()
 	q := queue(t, s, name)
 	_, err := s.SetPaused(t.Context(), name, false)
@@ -95,7 +95,7 @@ func storyBeside(t *testing.T, s storage.Store, name string) int {
 	require.NoError(t, err)
 	require.Len(t, page.Messages, 5)
 	// Messages of one key are delivered in order, and the unused key row is then removed.
-	ordered := enqueue(t, s, q.ID, 3, under("order"))
+	ordered := enqueue(t, s, q.ID, 3, withKey("order"))
 	for _, it := range ordered[:2] {
 		next := completions(claim(t, s, q.ID, 10, time.Minute))
 		next = slices.DeleteFunc(next, func(st storage.Settlement) bool { return st.Ref.Position&1 == 0 })
@@ -126,7 +126,7 @@ func TestD1RoleDefaultsDoNotMatter(t *testing.T) {
 		ALTER ROLE % SET enable_nestloop = 'on';
 		ALTER ROLE % SET default_transaction_deferrable = 'on'`)
 	s := open(t, postgres.Config{URL: u})
-	story(t, s, "defaults")
+	smokeTest(t, s, "defaults")
 	before := time.Now().Add(-time.Minute)
 	now, err := s.Now(t.Context())
 	require.NoError(t, err)
@@ -167,16 +167,16 @@ func TestLeastPrivilegeRole(t *testing.T) {
 		}
 	}
 	s := open(t, postgres.Config{URL: d.role(t, grants)})
-	story(t, s, "restricted")
+	smokeTest(t, s, "restricted")
 	require.Equal(t, []string{"4"}, d.lines(t, "SELECT count(*)::text FROM queuebox.completed_default"))
 	// The owner can still create partitions for hours that have no rows in the default partition.
 	require.NoError(t, d.store.Maintain(t.Context()))
 	made := d.lines(t, `SELECT count(*)::text FROM pg_inherits WHERE inhparent = 'queuebox.completed'::regclass`)
 	require.NotEqual(t, []string{"1"}, made)
-	story(t, s, "still works")
+	smokeTest(t, s, "still works")
 }
 
-func TestPartitionsAreMadeAhead(t *testing.T) {
+func TestPartitionsAreCreatedAhead(t *testing.T) {
 	d := newDatabase(t, false)
 	count := func() []string {
 		return d.lines(t, `SELECT count(*)::text FROM pg_inherits WHERE inhparent = 'queuebox.completed'::regclass`)
@@ -184,7 +184,7 @@ func TestPartitionsAreMadeAhead(t *testing.T) {
 	made := count()
 	require.NoError(t, d.store.Maintain(t.Context()))
 	require.Equal(t, made, count(), "nothing to do")
-	story(t, d.store, "partitions")
+	smokeTest(t, d.store, "partitions")
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.completed_default"))
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.settlement_default"))
 }
@@ -205,7 +205,7 @@ func TestD7SchemaVersion(t *testing.T) {
 	require.EqualValues(t, 1, to)
 
 	d := &database{url: u}
-	d.beside = d.connect(t)
+	d.conn = d.connect(t)
 	s := open(t, postgres.Config{URL: u})
 	require.NoError(t, s.Ready(t.Context()))
 	d.exec(t, "INSERT INTO queuebox.goose_db_version (version_id, is_applied) VALUES (2, true)")
@@ -221,7 +221,7 @@ func TestD7SchemaVersion(t *testing.T) {
 }
 
 // Exactly one of several concurrent migrations applies the schema.
-func TestMigrateBesideMigrate(t *testing.T) {
+func TestConcurrentMigrations(t *testing.T) {
 	u := testdb.Postgres(t)
 	errs := make(chan error)
 	var migrated atomic.Int64
@@ -251,7 +251,7 @@ func TestD9UnsafeDurability(t *testing.T) {
 	require.Contains(t, d.store.Capabilities().Durability, "durable")
 }
 
-func TestErrorsHoldNoSecrets(t *testing.T) {
+func TestErrorsOmitCredentials(t *testing.T) {
 	for _, u := range []string{
 		"postgres://queue:hunter2@127.0.0.1:1/none", // nothing listens on port 1
 		"postgres://queue:hunter2@127.0.0.1:port/none",
@@ -267,20 +267,20 @@ func TestErrorsHoldNoSecrets(t *testing.T) {
 }
 
 // openProxied opens a store that connects through a fault-injecting proxy.
-func through(t *testing.T, d *database) (*postgres.Store, *proxy.Proxy) {
+func openProxied(t *testing.T, d *database) (*postgres.Store, *proxy.Proxy) {
 	t.Helper()
 	u, err := url.Parse(d.url)
 	require.NoError(t, err)
 	p := proxy.New(t, u.Host)
-	by, err := p.URL(d.url)
+	proxyURL, err := p.URL(d.url)
 	require.NoError(t, err)
-	return open(t, postgres.Config{URL: by}), p
+	return open(t, postgres.Config{URL: proxyURL}), p
 }
 
 // A lost response gives an unknown outcome, which the caller's retry resolves (D8).
-func TestD8LostAnswerIsUnknown(t *testing.T) {
+func TestD8LostResponseIsUnknown(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "unknown")
 	enqueue(t, s, q.ID, 1)
 	claimed := claim(t, s, q.ID, 1, time.Hour)
@@ -296,7 +296,7 @@ func TestD8LostAnswerIsUnknown(t *testing.T) {
 // unknown outcome (D3, D8).
 func TestD3Unreachable(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "away")
 	p.CutAt(proxy.BeforeResponse, func(st proxy.Statement) bool { return strings.Contains(st.SQL, "FROM queuebox.queue q") })
 	_, err := s.GetQueueByID(t.Context(), q.ID)
@@ -312,5 +312,5 @@ func TestD3Unreachable(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	p.Refuse(false)
 	require.Eventually(t, func() bool { return s.Ready(t.Context()) == nil }, 20*time.Second, 20*time.Millisecond)
-	story(t, s, "back")
+	smokeTest(t, s, "back")
 }

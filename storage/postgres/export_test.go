@@ -54,10 +54,10 @@ func (v *Vacuumer) Vacuum(ctx context.Context, s *Store, rows int64) ([]string, 
 }
 
 // SetOldSnapshotAge sets the snapshot age that triggers a warning.
-func (v *Vacuumer) CallOld(age time.Duration) { v.v.old = age }
+func (v *Vacuumer) SetOldSnapshotAge(age time.Duration) { v.v.old = age }
 
 // Backoff returns the time until the table may be vacuumed again.
-func (v *Vacuumer) Rests(table string) time.Duration { return time.Until(v.v.rest[table]) }
+func (v *Vacuumer) Backoff(table string) time.Duration { return time.Until(v.v.rest[table]) }
 
 // SweepKeysAt is SweepKeys with an explicit local time.
 func (s *Store) SweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now time.Time) (storage.SweepKeysResult, error) {
@@ -70,7 +70,7 @@ func (s *Store) SweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 }
 
 // ZeroCostThresholds makes sweeps record every empty range and remove unused keys immediately.
-func (s *Store) RememberAll() {
+func (s *Store) ZeroCostThresholds() {
 	s.emptyMessages.costly, s.emptyKeys.costly, s.keyCost = 0, 0, 0
 }
 
@@ -78,6 +78,6 @@ func (s *Store) RememberAll() {
 func (s *Store) KeepKeys() { s.keyCost = time.Hour }
 
 // SkippedRanges returns the number of empty ranges that each sweep skips.
-func (s *Store) LeftOut() (messages, keys int) {
+func (s *Store) SkippedRanges() (messages, keys int) {
 	return len(s.emptyMessages.empty), len(s.emptyKeys.empty)
 }

@@ -11,11 +11,11 @@ import (
 )
 
 // A locked ordering key delays only its own settlement marks (E12).
-func TestE12AHeldOrderingKeyKeepsItsOwnMarksAlone(t *testing.T) {
+func TestE12FinishSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
-	enqueue(t, d.store, q.ID, 3, under("a", "b", ""))
-	enqueue(t, d.store, q.ID, 1, under("a"))
+	enqueue(t, d.store, q.ID, 3, withKey("a", "b", ""))
+	enqueue(t, d.store, q.ID, 1, withKey("a"))
 	claimed := claim(t, d.store, q.ID, 10, time.Minute)
 	require.Len(t, claimed, 3)
 	d.exec(t, `WITH m AS (
@@ -23,7 +23,7 @@ func TestE12AHeldOrderingKeyKeepsItsOwnMarksAlone(t *testing.T) {
 			WHERE state = 1 RETURNING queue_id, position)
 		INSERT INTO queuebox.marked (queue_id, position) SELECT queue_id, position FROM m`)
 	s := d.session(t)
-	s.end(t, "BEGIN")
+	s.exec(t, "BEGIN")
 	s.run(t, "lock_keys_by_name", []int32{q.ID}, []string{"a"})
 	finished := func() (refs []storage.Ref) {
 		r, err := d.store.(storage.ClientTx).Finish(context.WithoutCancel(t.Context()), storage.FinishParams{Limit: 100})
@@ -35,7 +35,7 @@ func TestE12AHeldOrderingKeyKeepsItsOwnMarksAlone(t *testing.T) {
 	}
 	require.ElementsMatch(t, claimedRefs(claimed)[1:], finished())
 	require.Empty(t, finished())
-	s.end(t, "COMMIT")
+	s.exec(t, "COMMIT")
 	require.Equal(t, claimedRefs(claimed)[:1], finished())
 	require.Len(t, claim(t, d.store, q.ID, 10, time.Minute), 1, "the key's next message must be promoted")
 }

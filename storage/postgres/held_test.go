@@ -26,21 +26,21 @@ func (d *database) snapshot(t *testing.T) (end func()) {
 }
 
 // sweeper runs a store's sweeps on a simulated local clock.
-type keeper struct {
+type sweeper struct {
 	*postgres.Store
 
 	now time.Time
 }
 
-func (d *database) keeper(t *testing.T) *keeper {
+func (d *database) sweeper(t *testing.T) *sweeper {
 	t.Helper()
 	s := d.store.(*postgres.Store)
-	s.RememberAll()
-	return &keeper{Store: s, now: time.Now()}
+	s.ZeroCostThresholds()
+	return &sweeper{Store: s, now: time.Now()}
 }
 
 // pass advances the clock by four seconds and sweeps all messages and keys.
-func (k *keeper) pass(t *testing.T) (sum storage.SweepResult) {
+func (k *sweeper) pass(t *testing.T) (sum storage.SweepResult) {
 	t.Helper()
 	k.now = k.now.Add(4 * time.Second)
 	for p := (storage.SweepParams{Limit: 100}); ; {
@@ -72,49 +72,49 @@ func (d *database) blocks(t *testing.T, part string) (blocks float64) {
 	return blocks
 }
 
-const forget = "SELECT pg_stat_statements_reset(0, (SELECT oid FROM pg_database WHERE datname = current_database()), 0)"
+const resetStats = "SELECT pg_stat_statements_reset(0, (SELECT oid FROM pg_database WHERE datname = current_database()), 0)"
 
 // An old snapshot keeps deleted messages in the indexes. The cost of a sweep must not grow with
 // their number (C12, C18).
-func TestC12C18AHeldSnapshotSlowsNoSweep(t *testing.T) {
+func TestC12C18OldSnapshotDoesNotSlowSweep(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
 	q := queue(t, d.store, "held")
 	other := queue(t, d.store, "other")
 	defer d.snapshot(t)()
-	k := d.keeper(t)
+	k := d.sweeper(t)
 	later := func(_ int, m *storage.NewMessage) { m.Delay = time.Hour }
-	const died, parts = 2000, 20
+	const deleted, parts = 2000, 20
 	var read [parts]float64
 	for part := range read {
 		for _, id := range []int32{q.ID, other.ID} {
-			d.fill(t, id, died, pendingShape)
+			d.fill(t, id, deleted, pendingShape)
 			d.exec(t, "DELETE FROM queuebox.message WHERE stage = 0")
 			enqueue(t, d.store, id, 1, later) // a live row between the deleted ones
 		}
 		k.pass(t)
 		k.pass(t)
-		d.exec(t, forget)
+		d.exec(t, resetStats)
 		k.pass(t)
 		read[part] = d.blocks(t, "UNION ALL SELECT * FROM ( SELECT m.*")
 	}
-	messages, _ := k.LeftOut()
+	messages, _ := k.SkippedRanges()
 	t.Logf("blocks per statement: %.0f; %d ranges skipped", read, messages)
 	require.Positive(t, messages)
 	// A pass scans the recently deleted rows and rechecks some of the skipped ranges.
 	for _, blocks := range read {
-		require.Less(t, blocks, 2.5*died)
+		require.Less(t, blocks, 2.5*deleted)
 	}
 }
 
 // Under an old snapshot, key sweeps, enqueues and settlements must not slow down as deleted
 // messages of the same keys accumulate (C12, O9).
-func TestC12O9AHeldSnapshotSlowsNoKeys(t *testing.T) {
+func TestC12O9OldSnapshotDoesNotSlowKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
 	q := queue(t, d.store, "held")
 	defer d.snapshot(t)()
-	k := d.keeper(t)
+	k := d.sweeper(t)
 	names := make([]string, 10)
 	for i := range names {
 		names[i] = fmt.Sprint("key-", i)
@@ -122,10 +122,10 @@ func TestC12O9AHeldSnapshotSlowsNoKeys(t *testing.T) {
 	statements := []string{"CROSS JOIN unnest($1::bigint[], $4::bigint[])", "INSERT INTO queuebox.message", "nexts AS MATERIALIZED"}
 	var read [5][]float64
 	for part := range read {
-		d.exec(t, forget)
+		d.exec(t, resetStats)
 		for range 4 {
 			for range 25 {
-				enqueue(t, d.store, q.ID, len(names), under(names...))
+				enqueue(t, d.store, q.ID, len(names), withKey(names...))
 				settle(t, d.store, completions(claim(t, d.store, q.ID, len(names), time.Minute))...)
 			}
 			k.pass(t)
@@ -142,11 +142,11 @@ func TestC12O9AHeldSnapshotSlowsNoKeys(t *testing.T) {
 
 // A late commit or a redrive can put a row into a range that the sweep skips. The periodic recheck
 // must find it within 30 seconds (C18, W7).
-func TestC18W7WhatComesBackIntoAnEmptyStretchIsFound(t *testing.T) {
+func TestC18W7RecheckFindsRowsInSkippedRange(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	defer d.snapshot(t)()
-	k := d.keeper(t)
+	k := d.sweeper(t)
 	dead := enqueue(t, d.store, q.ID, 1)[0].Ref
 	settle(t, d.store, storage.Settlement{
 		Ref: dead, Token: claim(t, d.store, q.ID, 1, time.Minute)[0].Token, Action: storage.ActionDeadLetter,
@@ -157,7 +157,7 @@ func TestC18W7WhatComesBackIntoAnEmptyStretchIsFound(t *testing.T) {
 	ctx := context.WithoutCancel(t.Context())
 	tx, err := late.Begin(ctx)
 	require.NoError(t, err)
-	shape := overShape
+	shape := expiredShape
 	_, err = tx.Exec(ctx, fmt.Sprintf(`INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
 		wire_bytes, content_type, payload, stage, state, ready_time, lease_end, token, priority, lease_ms, attempt)
 		SELECT %d, nextval('queuebox.message_position'), now(), 1, 1, 200, '', 'x', %s, 30000, 1`, q.ID, shape))
@@ -168,7 +168,7 @@ func TestC18W7WhatComesBackIntoAnEmptyStretchIsFound(t *testing.T) {
 	for range 4 {
 		require.Zero(t, k.pass(t).Dead)
 	}
-	messages, _ := k.LeftOut()
+	messages, _ := k.SkippedRanges()
 	require.Positive(t, messages, "test precondition")
 
 	// found runs passes until they have dead-lettered n messages.

@@ -18,7 +18,7 @@ import (
 
 // Concurrent enqueues must not deadlock on a mix of existing keys, new keys and keys that another
 // call is creating.
-func TestD12NoDeadlockOverKeysThatAreJustMade(t *testing.T) {
+func TestD12NoDeadlockOnKeyCreation(t *testing.T) {
 	const servers, rounds, keys, batch = 6, 40, 60, 25
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "made")
@@ -61,7 +61,7 @@ func TestD12NoDeadlockOverKeysThatAreJustMade(t *testing.T) {
 }
 
 // Two replicas must not deadlock while they create, use and delete overlapping keys.
-func TestD12NoDeadlockWhateverIsDoneToKeys(t *testing.T) {
+func TestD12NoDeadlockUnderMixedLoad(t *testing.T) {
 	const rounds = 100
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")

@@ -77,7 +77,7 @@ func TestL1PlansArePinned(t *testing.T) {
 }
 
 // A claim on a limited queue takes four statements.
-func TestL1StatementsOfAClaim(t *testing.T) {
+func TestL1ClaimStatementCount(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
 	q := limitedQueue(t, d.store, "count", 10, 1000)
@@ -95,7 +95,7 @@ func TestL1StatementsOfAClaim(t *testing.T) {
 }
 
 // Row versions kept by an old snapshot must not make claims on a limited queue slower.
-func TestL1L2AHeldSnapshotSlowsNoClaim(t *testing.T) {
+func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	need.Slow(t, "makes thousands of claims")
 	const rounds = 2000
 	d := newDatabase(t, false)

@@ -65,7 +65,7 @@ func await[T any](t *testing.T, from <-chan T, what string) T {
 	}
 }
 
-func TestNotificationsReachAnotherServer(t *testing.T) {
+func TestNotificationsReachOtherReplica(t *testing.T) {
 	d := newDatabase(t, false)
 	other := open(t, d.config)
 	l := listen(t, other)
@@ -101,7 +101,7 @@ func TestNotificationsReachAnotherServer(t *testing.T) {
 }
 
 // The listener reconnects after its session is killed (W5).
-func TestW5KilledListenerHeals(t *testing.T) {
+func TestW5KilledListenerReconnects(t *testing.T) {
 	d := newDatabase(t, false)
 	l := listen(t, d.store)
 	require.True(t, await(t, l.ups, "up"))
@@ -113,9 +113,9 @@ func TestW5KilledListenerHeals(t *testing.T) {
 }
 
 // The listener detects a half-open connection (W5).
-func TestW5HalfOpenListenerIsNoticed(t *testing.T) {
+func TestW5HalfOpenListenerReconnects(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	l := listen(t, s)
 	require.True(t, await(t, l.ups, "up"))
 	p.BlackHole(true)

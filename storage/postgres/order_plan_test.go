@@ -61,7 +61,7 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 				_, err := p.conn.Exec(t.Context(), "SELECT set_config('queuebox.keys', coalesce(("+sql+"), ''), false)")
 				require.NoError(t, err)
 			}
-			most := func(name string, items int, limit int, args ...string) {
+			check := func(name string, items int, limit int, args ...string) {
 				t.Helper()
 				plan := p.explain(t, name, args...)
 				pinned(t, name, plan)
@@ -82,34 +82,34 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 			}
 			all := func(ids, positions, tokens, ordering string) {
 				t.Helper()
-				most("key_create_and_lock", batch, 12, repeat(batch, id), names(batch), "'100'")
-				most("key_create", batch, 10, repeat(batch, id), names(batch))
-				most("lock_keys_by_name", batch, 12, repeat(batch, id), names(batch))
-				most("lock_keys", batch, 20, ids, positions, "''")
-				most("try_lock_keys", batch, 20, ids, positions, "''")
-				most("lock_completion", batch+1, 20, id, "1", repeat(batch, id), names(batch))
-				most("blocked", 1, 20, id)
-				most("complete_follow_ups", 1, 20, id, "1", "clock_timestamp()", "'{1,2}'")
-				most("try_lock_keys_by_id", batch, 12, serial(batch))
+				check("key_create_and_lock", batch, 12, repeat(batch, id), names(batch), "'100'")
+				check("key_create", batch, 10, repeat(batch, id), names(batch))
+				check("lock_keys_by_name", batch, 12, repeat(batch, id), names(batch))
+				check("lock_keys", batch, 20, ids, positions, "''")
+				check("try_lock_keys", batch, 20, ids, positions, "''")
+				check("lock_completion", batch+1, 20, id, "1", repeat(batch, id), names(batch))
+				check("blocked", 1, 20, id)
+				check("complete_follow_ups", 1, 20, id, "1", "clock_timestamp()", "'{1,2}'")
+				check("try_lock_keys_by_id", batch, 12, serial(batch))
 				null, none := repeat(batch, "NULL"), "'{}'"
 				keys("SELECT string_agg(key_id::text, ',') FROM queuebox.ordering_key WHERE name = ANY (" + ordering + "::text[])")
 				which := serial(batch)
 				if at == "planned empty" && ids == "'{}'" {
 					which = repeat(batch, "0") // no keys exist yet
 				}
-				most("enqueue_ordered", batch, 40, "'{"+id+"}'", repeat(batch, "x"), none, none, none, none, none, none, none, none,
+				check("enqueue_ordered", batch, 40, "'{"+id+"}'", repeat(batch, "x"), none, none, none, none, none, none, none, none,
 					repeat(batch, "100"), none, which, none, none, none)
 				keys("SELECT string_agg(key_id::text, ',') FROM (SELECT key_id FROM queuebox.ordering_key ORDER BY key_id LIMIT 50) k")
-				most("promote", batch, 16)
-				most("remove_keys", batch, 16)
-				most("key_scan", batch, 16, "'{1}'", "50", "0", "'{1000000}'", "150", "0")
-				most("complete_ordered", batch, 40, ids, positions, tokens)
+				check("promote", batch, 16)
+				check("remove_keys", batch, 16)
+				check("key_scan", batch, 16, "'{1}'", "50", "0", "'{1000000}'", "150", "0")
+				check("complete_ordered", batch, 40, ids, positions, tokens)
 				for _, action := range []string{"1", "3"} {
-					most("settle", batch, 40, ids, positions, tokens, repeat(batch, action), null, null, null, null)
+					check("settle", batch, 40, ids, positions, tokens, repeat(batch, action), null, null, null, null)
 				}
-				most("sweep", batch, 40, ids, positions, "NULL", "NULL", "0", "500", "4194304", "true", "NULL", "NULL", "0")
+				check("sweep", batch, 40, ids, positions, "NULL", "NULL", "0", "500", "4194304", "true", "NULL", "NULL", "0")
 				keys("SELECT ''")
-				most("promote", 0, 0)
+				check("promote", 0, 0)
 			}
 			switch at {
 			case "planned empty":
@@ -133,22 +133,22 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 			// blocked.
 			d.exec(t, "DELETE FROM queuebox.message m USING queuebox.ordering_key k WHERE k.key_id = m.key_id AND k.name = 'big' AND m.stage = 0")
 			keys("SELECT key_id::text FROM queuebox.ordering_key WHERE name = 'big'")
-			most("promote", 1, 60)
-			most("key_scan", 1, 20, "'{1}'", "1", "0", "'{1000000}'", "150", "0")
+			check("promote", 1, 60)
+			check("key_scan", 1, 20, "'{1}'", "1", "0", "'{1000000}'", "150", "0")
 			d.exec(t, `UPDATE queuebox.ordering_key SET blocked_by = 1 WHERE name = 'big';
 				INSERT INTO queuebox.dead (queue_id, position, finish_time, create_time, ready_time, priority, attempt, max_attempts,
 					payload_bytes, wire_bytes, state, action, dead_reason, content_type, payload)
 				SELECT queue_id, 1, now(), now(), now(), 0, 1, 1, 0, 0, 4, 0, 3, '', '' FROM queuebox.queue`)
-			most("promote", 1, 20)
+			check("promote", 1, 20)
 			// A claim does not scan the parked messages (O8).
 			d.exec(t, "UPDATE queuebox.message SET state = 0, lease_end = NULL, token = NULL WHERE stage = 0")
-			most("claim", 1, 10, claimArgs(q.ID, 1)...)
+			check("claim", 1, 10, claimArgs(q.ID, 1)...)
 		})
 	}
 }
 
 // A key with 200,000 messages does not slow down other keys (O8).
-func TestO8ABigKeyCostsOthersNothing(t *testing.T) {
+func TestO8LargeKeyDoesNotSlowOthers(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
@@ -156,7 +156,7 @@ func TestO8ABigKeyCostsOthersNothing(t *testing.T) {
 	// round processes three messages and returns the statements and pages used.
 	round := func() (statements, pages int) {
 		statements, _ = c.of(t, func() {
-			enqueue(t, d.store, q.ID, 3, under("other"))
+			enqueue(t, d.store, q.ID, 3, withKey("other"))
 			for range 3 {
 				settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
 			}
@@ -171,7 +171,7 @@ func TestO8ABigKeyCostsOthersNothing(t *testing.T) {
 	n, alone := round()
 	require.Equal(t, 2+3*(1+2), n, "want two statements per enqueue, one per claim and two per completion")
 	d.fillKeys(t, q.ID, 200000, 0)
-	_, beside := round()
-	t.Logf("three messages: %d pages alone, %d with 200,000 messages on another key", alone, beside)
-	require.LessOrEqual(t, beside, 3*alone)
+	_, withLargeKey := round()
+	t.Logf("three messages: %d pages alone, %d with 200,000 messages on another key", alone, withLargeKey)
+	require.LessOrEqual(t, withLargeKey, 3*alone)
 }

@@ -40,7 +40,7 @@ func (s *session) run(t testing.TB, name string, args ...any) {
 	require.NoError(t, err, name)
 }
 
-func (s *session) end(t testing.TB, how string) {
+func (s *session) exec(t testing.TB, how string) {
 	t.Helper()
 	_, err := s.Exec(context.WithoutCancel(t.Context()), how)
 	require.NoError(t, err)
@@ -57,7 +57,7 @@ func (s *session) claimByHand(t testing.TB, queueID int32) {
 }
 
 // awaitLockWait blocks until some session is waiting for a lock.
-func (d *database) waiting(t testing.TB, what string) {
+func (d *database) awaitLockWait(t testing.TB, what string) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		return d.lines(t, `SELECT count(*)::text FROM pg_stat_activity
@@ -81,37 +81,37 @@ type result[T any] struct {
 }
 
 // simulateRedrive locks a key, inserts a parked message at the given position and runs promotion.
-func (d *database) reappear(t testing.TB, queueID int32, key string, position int64) storage.Ref {
+func (d *database) simulateRedrive(t testing.TB, queueID int32, key string, position int64) storage.Ref {
 	t.Helper()
 	s := d.session(t)
-	s.end(t, "BEGIN")
+	s.exec(t, "BEGIN")
 	s.run(t, "lock_keys_by_name", []int32{queueID}, []string{key})
 	_, err := s.Exec(t.Context(), `INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, priority,
 		max_attempts, payload_bytes, wire_bytes, stage, content_type, payload)
 		SELECT queue_id, $1, key_id, now(), now(), 0, 20, 1, 100, 2, '', 'x' FROM queuebox.ordering_key WHERE name = $2`, position, key)
 	require.NoError(t, err)
 	s.run(t, "promote")
-	s.end(t, "COMMIT")
+	s.exec(t, "COMMIT")
 	return storage.Ref{QueueID: queueID, Position: position}
 }
 
 // An earlier message that appears during an uncommitted claim of its key must not be delivered
 // (O2).
-func TestO2AnEarlierMessageBesideAnOpenClaim(t *testing.T) {
+func TestO2EarlierMessageDuringOpenClaim(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
 			d := newDatabase(t, false)
 			q := queue(t, d.store, "open")
-			refs := refsOf(enqueue(t, d.store, q.ID, 2, under("a")))
+			refs := refsOf(enqueue(t, d.store, q.ID, 2, withKey("a")))
 			s := d.session(t)
-			s.end(t, "BEGIN")
+			s.exec(t, "BEGIN")
 			s.claimByHand(t, q.ID)
-			early := d.reappear(t, q.ID, "a", 1)
+			early := d.simulateRedrive(t, q.ID, "a", 1)
 			require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "the open claim holds the key")
 			_, err := d.store.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 100})
 			require.NoError(t, err)
 			require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "the sweep must not release the key")
-			s.end(t, end)
+			s.exec(t, end)
 			if end == "COMMIT" {
 				require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "one live lease")
 				require.Equal(t, "1", d.row(t, refs[0])["state"])
@@ -132,7 +132,7 @@ func TestO2AnEarlierMessageBesideAnOpenClaim(t *testing.T) {
 }
 
 // A claim must not lease a head that was parked between the claim's snapshot and its row lock (O2).
-func TestO2AClaimLooksAgainUnderTheLock(t *testing.T) {
+func TestO2ClaimRechecksUnderLock(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "again")
 	// Wrap the clock in an advisory lock to pause the claim after it takes its snapshot.
@@ -140,9 +140,9 @@ func TestO2AClaimLooksAgainUnderTheLock(t *testing.T) {
 		CREATE FUNCTION gate.statement_timestamp() RETURNS timestamptz LANGUAGE plpgsql STABLE AS
 		$$ BEGIN PERFORM pg_advisory_xact_lock_shared(4711); RETURN pg_catalog.statement_timestamp(); END $$;`)
 	s := d.session(t)
-	s.end(t, "SET search_path = gate, pg_catalog")
+	s.exec(t, "SET search_path = gate, pg_catalog")
 	s.claimByHand(t, q.ID) // caches the plan
-	refs := refsOf(enqueue(t, d.store, q.ID, 2, under("a")))
+	refs := refsOf(enqueue(t, d.store, q.ID, 2, withKey("a")))
 	gate := d.connect(t)
 	_, err := gate.Exec(t.Context(), "SELECT pg_advisory_lock(4711)")
 	require.NoError(t, err)
@@ -150,8 +150,8 @@ func TestO2AClaimLooksAgainUnderTheLock(t *testing.T) {
 		tag, err := s.Exec(context.WithoutCancel(t.Context()), "EXECUTE claim("+strings.Join(claimArgs(q.ID, 10), ", ")+")", pgx.QueryExecModeSimpleProtocol)
 		return tag.RowsAffected(), err
 	})
-	d.waiting(t, "the claim must block on the advisory lock")
-	early := d.reappear(t, q.ID, "a", 1)
+	d.awaitLockWait(t, "the claim must block on the advisory lock")
+	early := d.simulateRedrive(t, q.ID, "a", 1)
 	require.Equal(t, "2", d.row(t, refs[0])["stage"], "the old head must be parked")
 	require.Equal(t, "0", d.row(t, early)["stage"])
 	_, err = gate.Exec(t.Context(), "SELECT pg_advisory_unlock(4711)")
@@ -164,21 +164,21 @@ func TestO2AClaimLooksAgainUnderTheLock(t *testing.T) {
 
 // Settling a head waits for an open enqueue on the same key, and promotes the new message if that
 // enqueue commits (O9).
-func TestO9ASettlementBesideAnOpenEnqueue(t *testing.T) {
+func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
 			d := newDatabase(t, false)
 			q := queue(t, d.store, "open")
-			enqueue(t, d.store, q.ID, 1, under("a"))
+			enqueue(t, d.store, q.ID, 1, withKey("a"))
 			held := claim(t, d.store, q.ID, 10, time.Minute)
 			s := d.session(t)
-			s.end(t, "BEGIN")
+			s.exec(t, "BEGIN")
 			s.enqueueByHand(t, q.ID, "a")
 			done := background(func() (storage.SettleResult, error) {
 				return d.store.Settle(context.WithoutCancel(t.Context()), storage.SettleParams{Items: completions(held)})
 			})
-			d.waiting(t, "the settlement waits for the key")
-			s.end(t, end)
+			d.awaitLockWait(t, "the settlement waits for the key")
+			s.exec(t, end)
 			r := await(t, done, "the settlement")
 			require.NoError(t, r.err)
 			require.Equal(t, storage.ItemApplied, r.value.Items[0].Status)
@@ -195,14 +195,14 @@ func TestO9ASettlementBesideAnOpenEnqueue(t *testing.T) {
 }
 
 // A message enqueued during the settlement of its key's head becomes the new head (O9).
-func TestO9AnEnqueueBesideAnOpenSettlement(t *testing.T) {
+func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "open")
-	enqueue(t, d.store, q.ID, 1, under("a"))
+	enqueue(t, d.store, q.ID, 1, withKey("a"))
 	held := claim(t, d.store, q.ID, 10, time.Minute)
 	ref := held[0].Message.Ref
 	s := d.session(t)
-	s.end(t, "BEGIN")
+	s.exec(t, "BEGIN")
 	s.run(t, "lock_keys", []int32{ref.QueueID}, []int64{ref.Position}, "")
 	_, err := s.Exec(t.Context(), "DELETE FROM queuebox.message WHERE position = $1", ref.Position)
 	require.NoError(t, err)
@@ -210,8 +210,8 @@ func TestO9AnEnqueueBesideAnOpenSettlement(t *testing.T) {
 	done := background(func() (storage.EnqueueResult, error) {
 		return d.store.Enqueue(context.WithoutCancel(t.Context()), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, OrderingKey: "a"}}})
 	})
-	d.waiting(t, "the enqueue waits for the key")
-	s.end(t, "COMMIT")
+	d.awaitLockWait(t, "the enqueue waits for the key")
+	s.exec(t, "COMMIT")
 	r := await(t, done, "the enqueue")
 	require.NoError(t, r.err)
 	require.Equal(t, []storage.Ref{r.value.Items[0].Ref}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
@@ -226,25 +226,25 @@ func (s *session) enqueueByHand(t testing.TB, queueID int32, key string) {
 
 // If the sweep deletes an idle key after an enqueue has found it but before it is locked, the
 // enqueue retries and recreates the key.
-func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
+func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 	for _, idempotency := range []string{"", "once"} {
 		t.Run("idempotency key "+idempotency, func(t *testing.T) {
 			d := newDatabase(t, false)
 			q := queue(t, d.store, "vanish")
-			enqueue(t, d.store, q.ID, 1, under("a"))
+			enqueue(t, d.store, q.ID, 1, withKey("a"))
 			settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
 			old := d.lines(t, "SELECT key_id::text FROM queuebox.ordering_key")
 			s := d.session(t)
-			s.end(t, "BEGIN")
+			s.exec(t, "BEGIN")
 			s.run(t, "lock_keys_by_name", []int32{q.ID}, []string{"a"})
 			done := background(func() (storage.EnqueueResult, error) {
 				return d.store.Enqueue(context.WithoutCancel(t.Context()), storage.EnqueueParams{Messages: []storage.NewMessage{
 					{QueueID: q.ID, OrderingKey: "a", IdempotencyKey: idempotency}, {QueueID: q.ID}, {QueueID: q.ID, OrderingKey: "a"},
 				}})
 			})
-			d.waiting(t, "the enqueue waits for the key")
+			d.awaitLockWait(t, "the enqueue waits for the key")
 			s.run(t, "remove_keys")
-			s.end(t, "COMMIT")
+			s.exec(t, "COMMIT")
 			r := await(t, done, "the enqueue")
 			require.NoError(t, r.err)
 			require.Len(t, r.value.Items, 3)
@@ -265,10 +265,10 @@ func TestAKeyThatVanishesIsMadeAgain(t *testing.T) {
 }
 
 // A call must not hold an ordering key's lock while it waits for a message row.
-func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
+func TestRowWaitDoesNotLockKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
-	enqueue(t, d.store, q.ID, 2, under("a"))
+	enqueue(t, d.store, q.ID, 2, withKey("a"))
 	held := claim(t, d.store, q.ID, 1, time.Minute)
 	conn := d.connect(t)
 	tx, err := conn.Begin(t.Context())
@@ -278,8 +278,8 @@ func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 	settled := background(func() (storage.SettleResult, error) {
 		return d.store.Settle(context.WithoutCancel(t.Context()), storage.SettleParams{Items: completions(held)})
 	})
-	d.waiting(t, "the settlement waits for the row")
-	enqueue(t, d.store, q.ID, 1, under("a"))
+	d.awaitLockWait(t, "the settlement waits for the row")
+	enqueue(t, d.store, q.ID, 1, withKey("a"))
 	require.Empty(t, settled, "test precondition")
 	require.NoError(t, tx.Rollback(t.Context()))
 	r := await(t, settled, "the settlement")
@@ -290,41 +290,41 @@ func TestAWaitForARowDoesNotHoldItsKey(t *testing.T) {
 
 // A settlement keeps waiting if a second transaction takes the row lock after the first. Giving up
 // would make the worker repeat its work.
-func TestAWaitForARowGoesOn(t *testing.T) {
+func TestRowWaitSurvivesLockHandover(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
-	are := func(n int) bool {
+	hasWaiters := func(n int) bool {
 		return d.lines(t, `SELECT count(*)::text FROM pg_stat_activity
 			WHERE datname = current_database() AND wait_event_type = 'Lock'`)[0] == strconv.Itoa(n)
 	}
 	waiters := func(n int) {
-		require.Eventually(t, func() bool { return are(n) }, 20*time.Second, 2*time.Millisecond)
+		require.Eventually(t, func() bool { return hasWaiters(n) }, 20*time.Second, 2*time.Millisecond)
 	}
 	ctx := context.WithoutCancel(t.Context())
 	for _, followUp := range []bool{false, true} {
-		enqueue(t, d.store, q.ID, 1, under("a"))
+		enqueue(t, d.store, q.ID, 1, withKey("a"))
 		items := completions(claim(t, d.store, q.ID, 1, time.Minute))
 		if followUp {
 			items[0].FollowUps = []storage.NewMessage{{QueueID: q.ID, WireBytes: 100, Delay: time.Hour}}
 		}
 		lock := "SELECT 1 FROM queuebox.message WHERE position = " + strconv.FormatInt(items[0].Ref.Position, 10) + " FOR UPDATE"
 		first, second := d.session(t), d.session(t)
-		first.end(t, "BEGIN")
-		first.end(t, lock)
+		first.exec(t, "BEGIN")
+		first.exec(t, lock)
 		settled := background(func() (storage.SettleResult, error) {
 			return d.store.Settle(ctx, storage.SettleParams{Items: items})
 		})
 		waiters(1)
-		second.end(t, "BEGIN")
+		second.exec(t, "BEGIN")
 		has := background(func() (int, error) {
 			_, err := second.Exec(ctx, lock)
 			return 0, err
 		})
 		waiters(2)
-		first.end(t, "ROLLBACK")
+		first.exec(t, "ROLLBACK")
 		require.NoError(t, await(t, has, "the row").err)
-		require.Eventually(t, func() bool { return len(settled) > 0 || are(1) }, 20*time.Second, 2*time.Millisecond)
-		second.end(t, "ROLLBACK")
+		require.Eventually(t, func() bool { return len(settled) > 0 || hasWaiters(1) }, 20*time.Second, 2*time.Millisecond)
+		second.exec(t, "ROLLBACK")
 		r := await(t, settled, "the settlement")
 		require.NoError(t, r.err)
 		require.Equal(t, storage.ItemApplied, r.value.Items[0].Status)
@@ -397,25 +397,25 @@ func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 
 // An ordering key is deleted and recreated while an enqueue waits for an idempotency key. That
 // enqueue must allocate a new position under the new key's lock (O1, O5).
-func TestO5AKeyThatCameBackMeanwhile(t *testing.T) {
+func TestO5KeyRecreatedDuringEnqueue(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "came back")
 	d.lines(t, `INSERT INTO queuebox.ordering_key (queue_id, name) VALUES ($1, 'a') RETURNING name`, q.ID)
-	release := d.holdKey(t, q.ID, "held")
+	release := d.lockIdempotencyKey(t, q.ID, "held")
 	sweep := d.session(t)
-	sweep.end(t, "BEGIN")
-	sweep.end(t, "DELETE FROM queuebox.ordering_key")
+	sweep.exec(t, "BEGIN")
+	sweep.exec(t, "DELETE FROM queuebox.ordering_key")
 	first := background(func() (storage.EnqueueResult, error) {
 		m := storage.NewMessage{QueueID: q.ID, Payload: []byte("x"), WireBytes: 100, OrderingKey: "a", IdempotencyKey: "held"}
 		return d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 	})
-	d.waiting(t, "the first enqueue waits for the key that is being removed")
-	sweep.end(t, "COMMIT")
+	d.awaitLockWait(t, "the first enqueue waits for the key that is being removed")
+	sweep.exec(t, "COMMIT")
 	require.Eventually(t, func() bool {
 		return d.lines(t, `SELECT count(*)::text FROM pg_stat_activity WHERE datname = current_database()
 			AND wait_event_type = 'Lock' AND query LIKE '%idempotency_key%'`)[0] == "1"
 	}, 20*time.Second, 2*time.Millisecond, "the first enqueue waits for the idempotency key")
-	second := enqueue(t, d.store, q.ID, 1, under("a"))[0]
+	second := enqueue(t, d.store, q.ID, 1, withKey("a"))[0]
 	release(false)
 	got := <-first
 	require.NoError(t, got.err)

@@ -18,19 +18,19 @@ import (
 )
 
 // orderChecker verifies that each key has one live lease (O1) and is delivered in order (O5).
-type witness struct {
-	lock   sync.Mutex
-	leases map[string]map[int64]time.Time // lower bounds on lease ends, in local time
-	last   map[string]int64
-	back   map[int64]bool // positions that may arrive out of order
-	faults []string
-	claims int
+type orderChecker struct {
+	mu         sync.Mutex
+	leases     map[string]map[int64]time.Time // lower bounds on lease ends, in local time
+	last       map[string]int64
+	redriven   map[int64]bool // positions that may arrive out of order
+	violations []string
+	claims     int
 }
 
 // recordClaim checks and records the result of a claim that was sent at the given time.
-func (w *witness) saw(claimed []storage.Claimed, sent time.Time, lease time.Duration) {
-	w.lock.Lock()
-	defer w.lock.Unlock()
+func (w *orderChecker) recordClaim(claimed []storage.Claimed, sent time.Time, lease time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	w.claims += len(claimed)
 	for _, c := range claimed {
 		key, position := c.Message.OrderingKey, c.Message.Ref.Position
@@ -42,11 +42,11 @@ func (w *witness) saw(claimed []storage.Claimed, sent time.Time, lease time.Dura
 		}
 		for other, until := range w.leases[key] {
 			if until.After(time.Now()) && other != position {
-				w.faults = append(w.faults, fmt.Sprintf("O1: key %s has %d and %d", key, other, position))
+				w.violations = append(w.violations, fmt.Sprintf("O1: key %s has %d and %d", key, other, position))
 			}
 		}
-		if position < w.last[key] && !w.back[position] {
-			w.faults = append(w.faults, fmt.Sprintf("O5: key %s gave %d after %d", key, position, w.last[key]))
+		if position < w.last[key] && !w.redriven[position] {
+			w.violations = append(w.violations, fmt.Sprintf("O5: key %s gave %d after %d", key, position, w.last[key]))
 		}
 		w.last[key] = max(w.last[key], position)
 		w.leases[key][position] = sent.Add(lease)
@@ -54,18 +54,18 @@ func (w *witness) saw(claimed []storage.Claimed, sent time.Time, lease time.Dura
 }
 
 // beforeRedrive exempts positions from the order check.
-func (w *witness) redrives(positions []int64) {
-	w.lock.Lock()
-	defer w.lock.Unlock()
+func (w *orderChecker) beforeRedrive(positions []int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	for _, p := range positions {
-		w.back[p] = true
+		w.redriven[p] = true
 	}
 }
 
 // beforeSettle removes the leases of claims that are about to be settled.
-func (w *witness) lets(claimed []storage.Claimed) {
-	w.lock.Lock()
-	defer w.lock.Unlock()
+func (w *orderChecker) beforeSettle(claimed []storage.Claimed) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	for _, c := range claimed {
 		delete(w.leases[c.Message.OrderingKey], c.Message.Ref.Position)
 	}
@@ -91,7 +91,7 @@ func TestO9RandomLoad(t *testing.T) {
 	require.NoError(t, err)
 	stores := []storage.Store{d.store, open(t, d.config)}
 	queues := []storage.Queue{skip, block}
-	w := &witness{leases: make(map[string]map[int64]time.Time), last: make(map[string]int64), back: make(map[int64]bool)}
+	w := &orderChecker{leases: make(map[string]map[int64]time.Time), last: make(map[string]int64), redriven: make(map[int64]bool)}
 	ctx := context.WithoutCancel(t.Context())
 	var (
 		enqueued, settled, cancelled, swept, redriven atomic.Int64
@@ -158,7 +158,7 @@ func TestO9RandomLoad(t *testing.T) {
 				return fmt.Errorf("claim: %w", err)
 			}
 			claimed := got.Calls[0].Messages
-			w.saw(claimed, sent, lease)
+			w.recordClaim(claimed, sent, lease)
 			var items []storage.Settlement
 			var mine []storage.Claimed
 			for _, c := range claimed {
@@ -176,7 +176,7 @@ func TestO9RandomLoad(t *testing.T) {
 				items, mine = append(items, item), append(mine, c)
 			}
 			r.Shuffle(len(items), func(a, b int) { items[a], items[b] = items[b], items[a] })
-			w.lets(mine)
+			w.beforeSettle(mine)
 			if len(items) == 0 {
 				return nil
 			}
@@ -238,7 +238,7 @@ func TestO9RandomLoad(t *testing.T) {
 		if len(positions) == 0 {
 			return nil
 		}
-		w.redrives(positions)
+		w.beforeRedrive(positions)
 		out, err := stores[r.IntN(2)].Redrive(ctx, storage.RedriveParams{
 			Filter: storage.ListMessagesParams{QueueID: q.ID, Positions: positions}, Limit: 10, MaxAttempts: 1,
 		})
@@ -263,7 +263,7 @@ func TestO9RandomLoad(t *testing.T) {
 	}
 	t.Logf("%d enqueued, %d claims, %d settlements, %d cancels, %d ended by the sweep, %d redriven",
 		enqueued.Load(), w.claims, settled.Load(), cancelled.Load(), swept.Load(), redriven.Load())
-	require.Empty(t, w.faults)
+	require.Empty(t, w.violations)
 	if left != "0" {
 		require.Empty(t, d.lines(t, `SELECT m.key_id || ' ' || coalesce(k.blocked_by::text, '-') || ': ' || string_agg(m.position || '/' || m.stage || '/' || m.state, ' ' ORDER BY m.position)
 			FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id GROUP BY m.key_id, k.blocked_by`), "stuck: key, block, position/place/state")

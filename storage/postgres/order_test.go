@@ -13,7 +13,7 @@ import (
 )
 
 // withKey assigns the ordering keys to messages round-robin.
-func under(keys ...string) func(int, *storage.NewMessage) {
+func withKey(keys ...string) func(int, *storage.NewMessage) {
 	return func(i int, m *storage.NewMessage) { m.OrderingKey = keys[i%len(keys)] }
 }
 
@@ -39,9 +39,9 @@ func (d *database) promote(t testing.TB, key string) {
 	statements, err := postgres.Statements()
 	require.NoError(t, err)
 	ctx := context.WithoutCancel(t.Context())
-	d.lock.Lock()
-	defer d.lock.Unlock()
-	tx, err := d.beside.Begin(ctx)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	tx, err := d.conn.Begin(ctx)
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, statements["lock_keys_by_name"], []int32{1}, []string{key})
 	require.NoError(t, err)
@@ -51,13 +51,13 @@ func (d *database) promote(t testing.TB, key string) {
 }
 
 // In block-on-dead mode, a dead head blocks its key until it is deleted (O7).
-func TestO7ADeadHeadBlocks(t *testing.T) {
+func TestO7DeadHeadBlocksKey(t *testing.T) {
 	d := newDatabase(t, false)
 	s := settings()
 	s.Ordering = storage.OrderingBlockOnDead
 	q, err := d.store.CreateQueue(t.Context(), "block", s, 0)
 	require.NoError(t, err)
-	refs := refsOf(enqueue(t, d.store, q.ID, 2, under("a")))
+	refs := refsOf(enqueue(t, d.store, q.ID, 2, withKey("a")))
 	dead := completions(claim(t, d.store, q.ID, 1, time.Minute))
 	dead[0].Action = storage.ActionDeadLetter
 	r, err := d.store.Settle(t.Context(), storage.SettleParams{Items: dead})
@@ -67,8 +67,8 @@ func TestO7ADeadHeadBlocks(t *testing.T) {
 	require.Equal(t, []string{strconv.FormatInt(refs[0].Position, 10)}, d.lines(t, "SELECT blocked_by::text FROM queuebox.ordering_key"))
 	require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute))
 	// New messages of the key are blocked too. Other keys are not.
-	enqueue(t, d.store, q.ID, 1, under("a"))
-	b := refsOf(enqueue(t, d.store, q.ID, 1, under("b")))
+	enqueue(t, d.store, q.ID, 1, withKey("a"))
+	b := refsOf(enqueue(t, d.store, q.ID, 1, withKey("b")))
 	require.Equal(t, b, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 	stats, err := d.store.QueueStats(t.Context(), q.ID)
 	require.NoError(t, err)
@@ -81,10 +81,10 @@ func TestO7ADeadHeadBlocks(t *testing.T) {
 }
 
 // An earlier message replaces an unleased head but waits for a leased one (O7).
-func TestO7AnEarlierMessageStepsInFront(t *testing.T) {
+func TestO7EarlierMessageBecomesHead(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "front")
-	refs := refsOf(enqueue(t, d.store, q.ID, 3, under("a")))
+	refs := refsOf(enqueue(t, d.store, q.ID, 3, withKey("a")))
 	// Simulate a redrive: the first message is parked and the second is the head.
 	d.exec(t, "UPDATE queuebox.message SET stage = 2")
 	d.exec(t, "UPDATE queuebox.message SET stage = 0 WHERE position = $1", refs[1].Position)
@@ -111,15 +111,15 @@ func TestO7AnEarlierMessageStepsInFront(t *testing.T) {
 func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "two")
-	refs := refsOf(enqueue(t, d.store, q.ID, 2, under("a")))
+	refs := refsOf(enqueue(t, d.store, q.ID, 2, withKey("a")))
 	for _, place := range []int{0, 1} {
-		_, err := d.beside.Exec(t.Context(), "UPDATE queuebox.message SET stage = $1 WHERE position = $2", place, refs[1].Position)
+		_, err := d.conn.Exec(t.Context(), "UPDATE queuebox.message SET stage = $1 WHERE position = $2", place, refs[1].Position)
 		require.ErrorContains(t, err, "message_head")
 	}
 }
 
 // One batch can mix idempotency keys and ordering keys.
-func TestO5KeysOfBothKinds(t *testing.T) {
+func TestO5MixedKeyKinds(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "both")
 	send := func() []storage.Enqueued {
@@ -147,7 +147,7 @@ func TestO5KeysOfBothKinds(t *testing.T) {
 }
 
 // An enqueue that names a missing queue creates no messages or keys (E9).
-func TestAnEnqueueThatFailsLeavesNoKey(t *testing.T) {
+func TestFailedEnqueueCreatesNoKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "there")
 	before := d.dump(t)

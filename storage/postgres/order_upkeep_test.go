@@ -13,7 +13,7 @@ import (
 
 // Both forms of Sweep dead-letter a head whose last lease expired. The key then advances or blocks
 // according to the ordering mode (C18, O7).
-func TestC18TheKeyOfACrashMovesOn(t *testing.T) {
+func TestC18SweepAdvancesKey(t *testing.T) {
 	for _, mode := range []storage.OrderingMode{storage.OrderingSkipDead, storage.OrderingBlockOnDead} {
 		for _, named := range []bool{false, true} {
 			t.Run(fmt.Sprintf("mode %d named %t", mode, named), func(t *testing.T) {
@@ -26,7 +26,7 @@ func TestC18TheKeyOfACrashMovesOn(t *testing.T) {
 				require.NoError(t, err)
 				last := func(_ int, m *storage.NewMessage) { m.MaxAttempts = 1 }
 				plain := refsOf(enqueue(t, d.store, q.ID, 1, last))
-				refs := refsOf(enqueue(t, d.store, q.ID, 3, under("a"), last))
+				refs := refsOf(enqueue(t, d.store, q.ID, 3, withKey("a"), last))
 				require.Len(t, claim(t, d.store, q.ID, 10, time.Minute), 2)
 				d.setClock(t, now.Add(time.Minute))
 				p := storage.SweepParams{Limit: 1000}
@@ -49,12 +49,12 @@ func TestC18TheKeyOfACrashMovesOn(t *testing.T) {
 }
 
 // The sweep skips the messages of a locked key and handles them on the next run.
-func TestASweepPassesOverHeldKeys(t *testing.T) {
+func TestSweepSkipsLockedKeys(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	d.setClock(t, now)
 	q := queue(t, d.store, "held")
-	refs := refsOf(enqueue(t, d.store, q.ID, 2, under("a", "b"), func(_ int, m *storage.NewMessage) {
+	refs := refsOf(enqueue(t, d.store, q.ID, 2, withKey("a", "b"), func(_ int, m *storage.NewMessage) {
 		m.ExpireTime = now.Add(time.Second)
 	}))
 	d.setClock(t, now.Add(time.Second))
@@ -93,9 +93,9 @@ func TestSweepKeys(t *testing.T) {
 			}
 		}
 	}
-	enqueue(t, d.store, q.ID, 2, under("a"))
-	enqueue(t, d.store, q.ID, 1, under("b"))
-	enqueue(t, d.store, q.ID, 1, under("c"))
+	enqueue(t, d.store, q.ID, 2, withKey("a"))
+	enqueue(t, d.store, q.ID, 1, withKey("b"))
+	enqueue(t, d.store, q.ID, 1, withKey("c"))
 	for range 2 {
 		require.Zero(t, sweep().Removed, "all keys are in use")
 	}
@@ -106,7 +106,7 @@ func TestSweepKeys(t *testing.T) {
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.ordering_key"))
 
 	// Lock the key's next message while its head is settled.
-	a := refsOf(enqueue(t, d.store, q.ID, 2, under("a")))
+	a := refsOf(enqueue(t, d.store, q.ID, 2, withKey("a")))
 	head := claim(t, d.store, q.ID, 10, time.Minute)
 	conn := d.connect(t)
 	tx, err := conn.Begin(t.Context())
@@ -126,8 +126,8 @@ func TestSweepKeys(t *testing.T) {
 		set.Ordering = storage.OrderingBlockOnDead
 		q, err := d.store.CreateQueue(t.Context(), "block "+lift, set, 0)
 		require.NoError(t, err)
-		refs := refsOf(enqueue(t, d.store, q.ID, 2, under("x")))
-		enqueue(t, d.store, q.ID, 1, under("y"))
+		refs := refsOf(enqueue(t, d.store, q.ID, 2, withKey("x")))
+		enqueue(t, d.store, q.ID, 1, withKey("y"))
 		dead := completions(claim(t, d.store, q.ID, 10, time.Minute))
 		dead[0].Action, dead[1].Action = storage.ActionDeadLetter, storage.ActionDeadLetter
 		settle(t, d.store, dead...)

@@ -22,7 +22,7 @@ import (
 )
 
 // clientSessions provides the sessions in which the conformance suite runs client transactions.
-func (d *database) own() *storagetest.ClientSessions {
+func (d *database) clientSessions() *storagetest.ClientSessions {
 	sqlstate := func(err error, codes ...string) bool {
 		pg, ok := errors.AsType[*pgconn.PgError](err)
 		if !ok {
@@ -37,12 +37,12 @@ func (d *database) own() *storagetest.ClientSessions {
 			require.NoError(t, err)
 			tx, err := conn.BeginTx(context.Background(), pgx.TxOptions{IsoLevel: pgx.TxIsoLevel(level)})
 			require.NoError(t, err)
-			return &ownSession{conn: conn, tx: tx}
+			return &clientSession{conn: conn, tx: tx}
 		},
 		Exec: func(t require.TestingT, sql string) {
-			d.lock.Lock()
-			defer d.lock.Unlock()
-			_, err := d.beside.Exec(context.Background(), sql)
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			_, err := d.conn.Exec(context.Background(), sql)
 			require.NoError(t, err)
 		},
 		Conflict: func(err error) bool { return sqlstate(err, "40001", "40P01") },
@@ -53,12 +53,12 @@ func (d *database) own() *storagetest.ClientSessions {
 }
 
 // clientSession is an application's open transaction.
-type ownSession struct {
+type clientSession struct {
 	conn *pgx.Conn
 	tx   pgx.Tx
 }
 
-func (s *ownSession) Query(sql string, args ...any) ([][]string, error) {
+func (s *clientSession) Query(sql string, args ...any) ([][]string, error) {
 	rows, err := s.tx.Query(context.Background(), sql, args...)
 	if err != nil {
 		return nil, err
@@ -82,18 +82,18 @@ func (s *ownSession) Query(sql string, args ...any) ([][]string, error) {
 	})
 }
 
-func (s *ownSession) Commit() error {
+func (s *clientSession) Commit() error {
 	defer func() { _ = s.conn.Close(context.Background()) }()
 	return s.tx.Commit(context.Background())
 }
 
-func (s *ownSession) Rollback() error {
+func (s *clientSession) Rollback() error {
 	defer func() { _ = s.conn.Close(context.Background()) }()
 	return s.tx.Rollback(context.Background())
 }
 
 // Kill closes the connection without ending the transaction.
-func (s *ownSession) Kill() { _ = s.conn.PgConn().Conn().Close() }
+func (s *clientSession) Kill() { _ = s.conn.PgConn().Conn().Close() }
 
 // statement returns the named client transaction statement for a queue.
 func statement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
@@ -132,8 +132,8 @@ func TestE12Plans(t *testing.T) {
 	require.NoError(t, err)
 	copy(raw[:], decoded)
 	id, claim := literal(wireid.Message(storage.Ref{QueueID: q.ID, Position: n})), literal(wireid.Token(raw))
-	stranger := &planner{conn: d.connect(t), statements: map[string]string{}}
-	for _, who := range []*planner{p, stranger} {
+	client := &planner{conn: d.connect(t), statements: map[string]string{}}
+	for _, session := range []*planner{p, client} {
 		for name, args := range map[string][]string{
 			storage.TransactionEnqueue:    {"'x'", "'t'", `'{"a":"b"}'`, "'k'", "'o'", "1", "NULL", "NULL", "NULL", "NULL"},
 			storage.TransactionComplete:   {id, claim, "'result'"},
@@ -141,8 +141,8 @@ func TestE12Plans(t *testing.T) {
 			storage.TransactionDeadLetter: {id, claim, "'code'", "'error'"},
 			storage.TransactionOutcome:    {id, claim},
 		} {
-			who.statements[name] = statement(t, d.store, q, name)
-			plan := who.explain(t, name, args...)
+			session.statements[name] = statement(t, d.store, q, name)
+			plan := session.explain(t, name, args...)
 			plan.walk(func(n planNode) {
 				// With default settings, a sequential scan of an empty partition is expected.
 				if n.Table == "message" {
@@ -164,7 +164,7 @@ func TestE12Plans(t *testing.T) {
 	d.exec(t, fmt.Sprintf("INSERT INTO queuebox.marked (queue_id, position) SELECT %d, g FROM generate_series(1, 5000) g", q.ID))
 	bound := d.lines(t, "SELECT pg_current_xact_id()::text")[0]
 	d.exec(t, "DELETE FROM queuebox.incoming; DELETE FROM queuebox.marked")
-	_, err = d.beside.Exec(t.Context(), "ANALYZE queuebox.incoming; ANALYZE queuebox.marked")
+	_, err = d.conn.Exec(t.Context(), "ANALYZE queuebox.incoming; ANALYZE queuebox.marked")
 	require.NoError(t, err)
 	// The cursor takes effect only when no older transaction is running anywhere in the cluster.
 	require.Eventually(t, func() bool {
@@ -216,7 +216,7 @@ func TestE12Plans(t *testing.T) {
 
 // clientGrants holds the privileges for client transactions, as documented in
 // docs/guides/client-transactions.md.
-const ownGrants = `
+const clientGrants = `
 GRANT USAGE ON SCHEMA queuebox TO %;
 GRANT INSERT ON queuebox.incoming, queuebox.marked TO %;
 GRANT SELECT (queue_id, retry_min_us, retry_max_us, retry_multiplier, retry_jitter) ON queuebox.queue TO %;
@@ -232,7 +232,7 @@ GRANT SELECT (queue_id, position, token, state, action, dead_reason, finish_time
 func TestE12LeastPrivilegeRole(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "restricted")
-	u := d.role(t, ownGrants)
+	u := d.role(t, clientGrants)
 	conn, err := pgx.Connect(t.Context(), u)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close(context.Background()) })
@@ -274,7 +274,7 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 
 // An incoming row that cannot be ingested, such as one for a missing queue, is reported once and
 // blocks no other row (E12).
-func TestE12PoisonBlocksNobody(t *testing.T) {
+func TestE12InvalidRowDoesNotBlockIngest(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "well")
 	put := func(queueID int32, keys string) {
@@ -298,7 +298,7 @@ func TestE12PoisonBlocksNobody(t *testing.T) {
 	// A locked ordering key delays only its own messages.
 	put(q.ID, "'held', NULL")
 	put(q.ID, "'free', NULL")
-	enqueue(t, d.store, q.ID, 1, under("held"))
+	enqueue(t, d.store, q.ID, 1, withKey("held"))
 	holder := d.connect(t)
 	_, err = holder.Exec(t.Context(), "BEGIN; SELECT 1 FROM queuebox.ordering_key WHERE name = 'held' FOR UPDATE")
 	require.NoError(t, err)
@@ -313,7 +313,7 @@ func TestE12PoisonBlocksNobody(t *testing.T) {
 }
 
 // A settlement mark writes no indexed column, so it is a HOT update (E12).
-func TestE12TheMarkStaysHOT(t *testing.T) {
+func TestE12MarkStaysHOT(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "hot")
 	enqueue(t, d.store, q.ID, 300)
@@ -340,11 +340,11 @@ func TestE12TheMarkStaysHOT(t *testing.T) {
 }
 
 // The guide must list the tested grants and each statement's actual parameters.
-func TestE12ThePageIsTrue(t *testing.T) {
+func TestE12GuideMatchesCode(t *testing.T) {
 	raw, err := os.ReadFile("../../docs/guides/client-transactions.md")
 	require.NoError(t, err)
 	page := string(raw)
-	require.Contains(t, page, "```sql"+strings.ReplaceAll(ownGrants, "%", "worker")+"\n```")
+	require.Contains(t, page, "```sql"+strings.ReplaceAll(clientGrants, "%", "worker")+"\n```")
 	d := newDatabase(t, false)
 	got, err := d.store.TransactionSQL(storage.TransactionSQLParams{QueueID: 1, QueueName: "q", MaxPayloadBytes: 1})
 	require.NoError(t, err)

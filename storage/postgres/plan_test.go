@@ -116,7 +116,7 @@ func claimArgs(queueID int32, n int) []string {
 	}
 }
 
-func hintArgs(queueID int32, n int, hint string) []string {
+func cursorArgs(queueID int32, n int, hint string) []string {
 	a := claimArgs(queueID, n)
 	a[8] = "'{0,0,0}'"
 	a[9], a[10], a[11], a[12] = "'{2147483647,0,-1}'", "'{1,0,-2147483648}'", "ARRAY['-infinity',"+hint+",'-infinity']::timestamptz[]", "true"
@@ -212,8 +212,8 @@ func TestC12PlansArePinned(t *testing.T) {
 			}
 			hint := "(SELECT max(ready_time) FROM queuebox.message WHERE queue_id = " + fmt.Sprint(q.ID) + ") - interval '10 milliseconds'"
 			got := d.lines(t, "SELECT ("+hint+")::text")
-			check("claim", batch, hintArgs(q.ID, batch, "'"+got[0]+"'")...)
-			check("claim_ready", batch, readyArgs(hintArgs(q.ID, batch, "'"+got[0]+"'"))...)
+			check("claim", batch, cursorArgs(q.ID, batch, "'"+got[0]+"'")...)
+			check("claim_ready", batch, readyArgs(cursorArgs(q.ID, batch, "'"+got[0]+"'"))...)
 			// The ready probe, with and without a scan cursor (W7).
 			at := "ARRAY['" + got[0] + "']::timestamptz[]"
 			for _, args := range [][]string{
@@ -266,7 +266,7 @@ func TestC12PlansArePinned(t *testing.T) {
 }
 
 // The cost of a claim does not grow with the number of delayed or leased messages (C12).
-func TestC12CostOfAClaim(t *testing.T) {
+func TestC12ClaimCost(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	d := newDatabase(t, false)
 	empty, delayed, leased := queue(t, d.store, "empty"), queue(t, d.store, "delayed"), queue(t, d.store, "leased")
@@ -289,16 +289,16 @@ func TestC12CostOfAClaim(t *testing.T) {
 	got := p.explain(t, "claim", claimArgs(delayed.ID, 1)...).buffers()
 	t.Logf("one ready message: %d buffers alone, %d with 300k delayed", base, got)
 	require.LessOrEqual(t, got, 3*base)
-	unhinted := p.explain(t, "claim", claimArgs(leased.ID, 1)...).buffers()
-	hinted := p.explain(t, "claim", hintArgs(leased.ID, 1, "now() - interval '5 minutes'")...).buffers()
-	t.Logf("one ready message behind 100k leased: %d buffers without a cursor, %d with one", unhinted, hinted)
+	fromStart := p.explain(t, "claim", claimArgs(leased.ID, 1)...).buffers()
+	hinted := p.explain(t, "claim", cursorArgs(leased.ID, 1, "now() - interval '5 minutes'")...).buffers()
+	t.Logf("one ready message behind 100k leased: %d buffers without a cursor, %d with one", fromStart, hinted)
 	require.LessOrEqual(t, hinted, 3*base)
 	for _, q := range []int32{empty.ID, delayed.ID} {
 		ready := p.explain(t, "claim_ready", readyArgs(claimArgs(q, 1))...).buffers()
 		require.LessOrEqual(t, ready, base+10, "claim_ready of one message")
 	}
-	ready := p.explain(t, "claim_ready", readyArgs(hintArgs(leased.ID, 1, "now() - interval '5 minutes'"))...).buffers()
+	ready := p.explain(t, "claim_ready", readyArgs(cursorArgs(leased.ID, 1, "now() - interval '5 minutes'"))...).buffers()
 	t.Logf("claim_ready: %d buffers with a cursor", ready)
 	require.LessOrEqual(t, ready, 3*base)
-	require.Greater(t, unhinted, hinted, "control: a claim without a cursor must scan the leased rows")
+	require.Greater(t, fromStart, hinted, "control: a claim without a cursor must scan the leased rows")
 }

@@ -26,7 +26,7 @@ import (
 // The store works without session state (W6).
 func TestW6TransactionModeWithoutPooler(t *testing.T) {
 	d := newDatabase(t, false)
-	story(t, open(t, postgres.Config{URL: d.url + "&pooler=transaction"}), "sessionless")
+	smokeTest(t, open(t, postgres.Config{URL: d.url + "&pooler=transaction"}), "sessionless")
 }
 
 // pgbouncer starts a transaction-mode pooler with three server connections and returns its URL.
@@ -89,14 +89,14 @@ ignore_startup_parameters = extra_float_digits
 func TestW6PgBouncer(t *testing.T) {
 	d := newDatabase(t, false)
 	s := open(t, postgres.Config{URL: pgbouncer(t, d), MaxConns: 20})
-	const stories = 8
+	const runs = 8
 	var removed atomic.Int64
 	t.Run("at once", func(t *testing.T) {
-		for i := range stories {
+		for i := range runs {
 			name := fmt.Sprintf("pooled %d", i)
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				removed.Add(int64(storyBeside(t, s, name)))
+				removed.Add(int64(runSmokeTest(t, s, name)))
 			})
 		}
 	})
@@ -109,7 +109,7 @@ func TestW6PgBouncer(t *testing.T) {
 			break
 		}
 	}
-	require.EqualValues(t, stories, removed.Load(), "each run's key must be removed exactly once")
+	require.EqualValues(t, runs, removed.Load(), "each run's key must be removed exactly once")
 	// Cancelling running statements must not break the pooler.
 	q := queue(t, s, "leaving")
 	enqueue(t, s, q.ID, 50)
@@ -123,7 +123,7 @@ func TestW6PgBouncer(t *testing.T) {
 	}
 	wg.Wait()
 	require.NoError(t, s.Ready(t.Context()))
-	story(t, s, "after cancellation")
+	smokeTest(t, s, "after cancellation")
 	// Migrate also works through the pooler.
 	_, _, err := postgres.Migrate(t.Context(), postgres.Config{URL: pgbouncer(t, d)})
 	require.NoError(t, err)

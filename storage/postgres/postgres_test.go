@@ -40,8 +40,8 @@ type database struct {
 	url    string
 	config postgres.Config
 	store  storage.Store
-	beside *pgx.Conn
-	lock   sync.Mutex // guards conn
+	conn   *pgx.Conn
+	mu     sync.Mutex // guards conn
 }
 
 func open(t testing.TB, c postgres.Config) *postgres.Store {
@@ -56,7 +56,7 @@ func open(t testing.TB, c postgres.Config) *postgres.Store {
 func newDatabase(t testing.TB, clock bool) *database {
 	t.Helper()
 	d := &database{url: testdb.Postgres(t)}
-	d.beside = d.connect(t)
+	d.conn = d.connect(t)
 	d.config = postgres.Config{URL: d.url, Migrate: true}
 	if clock {
 		d.exec(t, testClock)
@@ -77,14 +77,14 @@ func (d *database) connect(t testing.TB) *pgx.Conn {
 
 func (d *database) exec(t testing.TB, sql string, args ...any) {
 	t.Helper()
-	d.lock.Lock()
-	defer d.lock.Unlock()
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	ctx := context.WithoutCancel(t.Context())
 	var err error
 	if len(args) == 0 {
-		_, err = d.beside.PgConn().Exec(ctx, sql).ReadAll() // may be several statements
+		_, err = d.conn.PgConn().Exec(ctx, sql).ReadAll() // may be several statements
 	} else {
-		_, err = d.beside.Exec(ctx, sql, args...)
+		_, err = d.conn.Exec(ctx, sql, args...)
 	}
 	require.NoError(t, err)
 }
@@ -92,9 +92,9 @@ func (d *database) exec(t testing.TB, sql string, args ...any) {
 // lines returns the results of a query with one text column.
 func (d *database) lines(t testing.TB, sql string, args ...any) []string {
 	t.Helper()
-	d.lock.Lock()
-	defer d.lock.Unlock()
-	rows, err := d.beside.Query(context.WithoutCancel(t.Context()), sql, args...)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	rows, err := d.conn.Query(context.WithoutCancel(t.Context()), sql, args...)
 	require.NoError(t, err)
 	out, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	require.NoError(t, err)
@@ -137,7 +137,7 @@ func (d *database) dump(t testing.TB) string {
 }
 
 // lockRow locks a message row in another session until the returned function is called.
-func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind) func() {
+func (d *database) lockRow(t testing.TB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
 	sql := "SELECT 1 FROM queuebox.message WHERE queue_id = $1 AND position = $2 FOR UPDATE"
 	if how == storagetest.LockAndUpdate {
@@ -162,7 +162,7 @@ func (d *database) hold(t testing.TB, ref storage.Ref, how storagetest.LockKind)
 
 // beginClaim claims a message in a transaction that stays open until the returned function is
 // called.
-func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
+func (d *database) beginClaim(t testing.TB, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 	t.Helper()
 	conn := d.connect(t)
 	ctx := context.WithoutCancel(t.Context())
@@ -184,7 +184,7 @@ func (d *database) holdClaim(t testing.TB, ref storage.Ref, token storage.Token,
 	}
 }
 
-func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
+func (d *database) lockIdempotencyKey(t testing.TB, queueID int32, key string) func(bool) {
 	t.Helper()
 	conn := d.connect(t)
 	ctx := context.WithoutCancel(t.Context())
@@ -211,7 +211,7 @@ func (d *database) holdKey(t testing.TB, queueID int32, key string) func(bool) {
 }
 
 // disconnect kills all store connections and waits for them to end.
-func (d *database) sever(t testing.TB) {
+func (d *database) disconnect(t testing.TB) {
 	t.Helper()
 	d.lines(t, `SELECT pg_terminate_backend(pid, 5000)::text FROM pg_stat_activity
 		WHERE datname = current_database() AND pid <> pg_backend_pid() AND application_name = 'queuebox'`)
@@ -225,9 +225,9 @@ func (d *database) instance(clock bool) *storagetest.Instance {
 		Dump:        func(t *testing.T) string { t.Helper(); return d.dump(t) },
 		LockIdempotencyKey: func(t *testing.T, queueID int32, key string) func(bool) {
 			t.Helper()
-			return d.holdKey(t, queueID, key)
+			return d.lockIdempotencyKey(t, queueID, key)
 		},
-		Disconnect: func(t *testing.T) { t.Helper(); d.sever(t) },
+		Disconnect: func(t *testing.T) { t.Helper(); d.disconnect(t) },
 		Waiting: func(t *testing.T) bool {
 			t.Helper()
 			return len(d.lines(t, `SELECT 'x' FROM pg_stat_activity WHERE datname = current_database()
@@ -235,18 +235,18 @@ func (d *database) instance(clock bool) *storagetest.Instance {
 		},
 		LockRow: func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 			t.Helper()
-			return d.hold(t, ref, how)
+			return d.lockRow(t, ref, how)
 		},
 	}
 	in.BeginClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 		t.Helper()
-		return d.holdClaim(t, ref, token, leaseEnd)
+		return d.beginClaim(t, ref, token, leaseEnd)
 	}
-	in.ClientTx = d.own()
+	in.ClientTx = d.clientSessions()
 	in.Leased = func(ctx context.Context, queueID int32) (n int, err error) {
-		d.lock.Lock()
-		defer d.lock.Unlock()
-		err = d.beside.QueryRow(ctx, `SELECT count(*) FROM queuebox.message WHERE queue_id = $1
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		err = d.conn.QueryRow(ctx, `SELECT count(*) FROM queuebox.message WHERE queue_id = $1
 			AND (state = 3 OR state = 1 AND lease_end > clock_timestamp())`, queueID).Scan(&n)
 		return n, err
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // Duplicate items in a batch must all be applied, not mistaken for locked rows (R5).
-func TestR5RenewOfOneClaimManyTimesInABatch(t *testing.T) {
+func TestR5ManyDuplicateRenewals(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "twice")
 	enqueue(t, d.store, q.ID, 1)

@@ -14,7 +14,7 @@ import (
 
 // failInserts makes the next n message inserts fail with the given SQLSTATE. The counter is a
 // sequence so that it survives rollbacks.
-func (d *database) failing(t *testing.T, code string, n int) {
+func (d *database) failInserts(t *testing.T, code string, n int) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`
 		CREATE SCHEMA IF NOT EXISTS broken;
@@ -56,26 +56,26 @@ func TestD2D8Failures(t *testing.T) {
 		for i, key := range []string{"", s.name} {
 			t.Run(fmt.Sprintf("%s keyed %d", s.name, i), func(t *testing.T) {
 				for _, code := range []string{"40001", "40P01"} {
-					d.failing(t, code, 2)
+					d.failInserts(t, code, 2)
 					if key != "" {
 						key += code
 					}
 					require.NoError(t, one(key), "D2: %s must be retried", code)
 					require.Equal(t, 3, d.tries(t))
-					d.failing(t, code, 1000)
+					d.failInserts(t, code, 1000)
 					require.ErrorIs(t, one(key+"x"), storage.ErrUnavailable, code)
 					require.LessOrEqual(t, d.tries(t), 10, "retries must be bounded")
 				}
 				for _, code := range []string{"57P01", "57P02", "57P03", "25P04", "08006", "40003"} {
-					d.failing(t, code, 1000)
+					d.failInserts(t, code, 1000)
 					require.ErrorIs(t, one(key+"y"), storage.ErrOutcomeUnknown, code)
 					require.Equal(t, 1, d.tries(t), "D8: %s does not prove a rollback and must not be retried", code)
 				}
 				for _, code := range []string{"55P03", "57014", "25006", "25P03", "57P05", "53100", "53200"} {
-					d.failing(t, code, 1000)
+					d.failInserts(t, code, 1000)
 					require.ErrorIs(t, one(key+"z"), storage.ErrUnavailable, code)
 				}
-				d.failing(t, "22012", 1000)
+				d.failInserts(t, "22012", 1000)
 				err := one(key + "w")
 				require.Error(t, err)
 				require.NotErrorIs(t, err, storage.ErrUnavailable, "an internal error must not be reported as an outage")
@@ -88,12 +88,12 @@ func TestD2D8Failures(t *testing.T) {
 
 // When a call's context ends during a lock wait, its statement is cancelled and has no later
 // effect.
-func TestALeavingCallerStopsItsStatement(t *testing.T) {
+func TestCancelledCallHasNoEffect(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "leaving")
 	items := enqueue(t, d.store, q.ID, 1)
 	claimed := claim(t, d.store, q.ID, 1, time.Hour)
-	release := d.hold(t, items[0].Ref, 1)
+	release := d.lockRow(t, items[0].Ref, 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	_, err := d.store.Settle(ctx, storage.SettleParams{Items: completions(claimed)})

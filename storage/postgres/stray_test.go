@@ -10,15 +10,15 @@ import (
 
 // A late cancel request can hit the next statement on the connection. The store retries that
 // statement transparently (D2, C10).
-func TestD2StrayCancelIsRepeatedOnce(t *testing.T) {
+func TestD2StrayCancelIsRetriedOnce(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "stray")
 	for _, key := range []string{"", "key"} {
-		d.failing(t, "57014", 1)
+		d.failInserts(t, "57014", 1)
 		_, err := d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, IdempotencyKey: key}}})
 		require.NoError(t, err)
 		require.Equal(t, 2, d.tries(t))
-		d.failing(t, "57014", 1000)
+		d.failInserts(t, "57014", 1000)
 		_, err = d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, IdempotencyKey: key + "x"}}})
 		require.ErrorIs(t, err, storage.ErrUnavailable)
 		require.Equal(t, 2, d.tries(t), "only one retry, because a statement timeout has the same code")

@@ -14,12 +14,12 @@ import (
 )
 
 // index simulates an index that keeps the entries of deleted rows.
-type index struct{ live, dead places }
+type index struct{ live, dead refSet }
 
 // refSet is a sorted set of references.
-type places []storage.Ref
+type refSet []storage.Ref
 
-func (p *places) add(r storage.Ref) (added bool) {
+func (p *refSet) add(r storage.Ref) (added bool) {
 	i, found := slices.BinarySearchFunc(*p, r, core.CompareRefs)
 	if !found {
 		*p = slices.Insert(*p, i, r)
@@ -28,21 +28,21 @@ func (p *places) add(r storage.Ref) (added bool) {
 }
 
 // take removes and returns a random element.
-func (p *places) take(rng *rand.Rand) storage.Ref {
+func (p *refSet) take(rng *rand.Rand) storage.Ref {
 	i := rng.IntN(len(*p))
 	r := (*p)[i]
 	*p = slices.Delete(*p, i, i+1)
 	return r
 }
 
-func (p places) in(s stretch) places {
+func (p refSet) in(s stretch) refSet {
 	from, _ := slices.BinarySearchFunc(p, s.from, core.CompareRefs)
 	to, _ := slices.BinarySearchFunc(p, s.to, core.CompareRefs)
 	return p[from:max(from, to)]
 }
 
 // read returns up to limit live rows in p and a simulated cost of one microsecond per entry.
-func (x *index) read(p stretch, limit int) (rows places, took time.Duration) {
+func (x *index) read(p stretch, limit int) (rows refSet, took time.Duration) {
 	rows = slices.Clone(x.live.in(p))
 	if len(rows) > limit {
 		rows = rows[:limit]
@@ -55,7 +55,7 @@ func (x *index) read(p stretch, limit int) (rows places, took time.Duration) {
 
 // Simulate random inserts, deletes and redrives under an old snapshot. Sweeps must see every live
 // row within a minute, and their cost must stay bounded (C18).
-func TestC18StretchesHideNothingForLong(t *testing.T) {
+func TestC18EmptyRangesSimulation(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 18))
@@ -93,7 +93,7 @@ func TestC18StretchesHideNothingForLong(t *testing.T) {
 					live(x.dead.take(rng))
 				}
 				var pass time.Duration
-				met := func(rows places) {
+				met := func(rows refSet) {
 					for _, r := range rows {
 						delete(seen, r)
 					}
@@ -111,7 +111,7 @@ func TestC18StretchesHideNothingForLong(t *testing.T) {
 				}
 				for last := (storage.Ref{}); ; {
 					parts := s.parts(last)
-					var rows places
+					var rows refSet
 					var took time.Duration
 					for _, p := range parts {
 						more, n := x.read(p, 10-len(rows))
@@ -152,7 +152,7 @@ func TestC18StretchesHideNothingForLong(t *testing.T) {
 
 // A range must not extend to a position until rangeLag has passed, because rows just below it may
 // be about to commit (C18, W7).
-func TestC18AStretchEndsBeforeWhatIsNew(t *testing.T) {
+func TestC18EmptyRangeExcludesRecentPositions(t *testing.T) {
 	s := newStretches()
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	met := func(positions ...int64) {

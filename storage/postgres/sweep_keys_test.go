@@ -12,7 +12,7 @@ import (
 )
 
 // A replica deletes a key only after it has observed the key to be unused for IdleFor (O9).
-func TestO9_SweepKeysKeepsWhatWasUsedAWhileAgo(t *testing.T) {
+func TestO9_SweepKeysKeepsRecentlyUsedKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
 	other := open(t, d.config)
@@ -28,7 +28,7 @@ func TestO9_SweepKeysKeepsWhatWasUsedAWhileAgo(t *testing.T) {
 	use := func(keys ...string) {
 		t.Helper()
 		for _, key := range keys {
-			enqueue(t, d.store, q.ID, 1, under(key))
+			enqueue(t, d.store, q.ID, 1, withKey(key))
 		}
 		settle(t, d.store, completions(claim(t, d.store, q.ID, 10, time.Minute))...)
 	}
@@ -38,7 +38,7 @@ func TestO9_SweepKeysKeepsWhatWasUsedAWhileAgo(t *testing.T) {
 	require.Zero(t, sweep(d.store, 0, idle), "the idle time is not yet known")
 	require.Zero(t, sweep(d.store, idle-1, idle))
 	use("b")
-	enqueue(t, d.store, q.ID, 1, under("d"))
+	enqueue(t, d.store, q.ID, 1, withKey("d"))
 	require.Zero(t, sweep(other, idle, idle), "each replica measures idle time separately")
 	require.Equal(t, 2, sweep(d.store, idle, idle))
 	require.Equal(t, []string{"b", "d"}, rows())

@@ -13,7 +13,7 @@ import (
 
 // When concurrent enqueues reuse an expired idempotency key, one inserts. The others wait for the
 // key's lock and must then see the new message (E2, E5).
-func TestTakeoverOfAFreeKeyRacesADuplicate(t *testing.T) {
+func TestE2E5ConcurrentReuseOfExpiredKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "takeover")
 	message := storage.NewMessage{

@@ -43,7 +43,7 @@ func (l *logText) count(part string) int {
 func (l *logText) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
 
 // Connection errors state their cause without exposing the driver's error text.
-func TestConnectErrorsSayWhyAndNoSecret(t *testing.T) {
+func TestConnectErrorCauses(t *testing.T) {
 	dial := func(err error) error { return &net.OpError{Op: "dial", Net: "tcp", Err: err} }
 	for want, err := range map[string]error{
 		"connection refused":          dial(os.NewSyscallError("connect", syscall.ECONNREFUSED)),
@@ -68,7 +68,7 @@ func TestConnectErrorsSayWhyAndNoSecret(t *testing.T) {
 	require.NotContains(t, err.Error(), "hunter2")
 }
 
-func TestARoleWithoutRightsIsToldWhatToDo(t *testing.T) {
+func TestMissingPrivilegeErrorCitesDocs(t *testing.T) {
 	d := newDatabase(t, false)
 	u := d.role(t, "")
 	for _, migrate := range []bool{false, true} {
@@ -79,7 +79,7 @@ func TestARoleWithoutRightsIsToldWhatToDo(t *testing.T) {
 	}
 }
 
-func TestAnEmptyDatabaseIsToldFromAnOtherVersion(t *testing.T) {
+func TestMissingSchemaDiffersFromWrongVersion(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "UPDATE queuebox.goose_db_version SET version_id = 99 WHERE version_id = 1")
 	_, err := postgres.Open(t.Context(), postgres.Config{URL: d.url})
@@ -91,7 +91,7 @@ func TestAnEmptyDatabaseIsToldFromAnOtherVersion(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrSchema)
 }
 
-func TestARoleThatMayNotMakePartitionsIsToldOnce(t *testing.T) {
+func TestPartitionPrivilegeWarningIsLoggedOnce(t *testing.T) {
 	d := newDatabase(t, false)
 	for _, p := range d.lines(t, `SELECT inhrelid::regclass::text FROM pg_inherits
 		WHERE inhparent = 'queuebox.completed'::regclass AND inhrelid::regclass::text NOT LIKE '%default'`) {
@@ -106,15 +106,15 @@ func TestARoleThatMayNotMakePartitionsIsToldOnce(t *testing.T) {
 }
 
 // A notification outage is logged when it starts and ends, with retries at debug level (W5).
-func TestW5AnOutageOfNotificationsIsToldOnceAndSoIsItsEnd(t *testing.T) {
+func TestW5NotificationOutageLogging(t *testing.T) {
 	d := newDatabase(t, false)
 	u, err := url.Parse(d.url)
 	require.NoError(t, err)
 	p := proxy.New(t, u.Host)
-	by, err := p.URL(d.url)
+	proxyURL, err := p.URL(d.url)
 	require.NoError(t, err)
 	var log logText
-	l := listen(t, open(t, postgres.Config{URL: by, Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))}))
+	l := listen(t, open(t, postgres.Config{URL: proxyURL, Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))}))
 	require.True(t, await(t, l.ups, "up"))
 	require.Zero(t, log.count("notification connection"), "the initial connection must not be logged")
 	p.Refuse(true)

@@ -12,9 +12,9 @@ import (
 )
 
 // If a claim replay in a batch fails, the messages claimed for the other calls are unclaimed (C10).
-func TestC10AClaimThatFailsHalfwayLeavesNothingLeased(t *testing.T) {
+func TestC10PartialFailureLeavesNothingLeased(t *testing.T) {
 	d := newDatabase(t, false)
-	s, p := through(t, d)
+	s, p := openProxied(t, d)
 	q := queue(t, s, "halfway")
 	first := storage.ClaimCall{Max: 1, Lease: time.Hour, WorkerID: "w", ClaimID: storage.ClaimID{1}}
 	second := storage.ClaimCall{Max: 2, Lease: time.Hour, WorkerID: "v", ClaimID: storage.ClaimID{2}}

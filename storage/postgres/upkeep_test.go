@@ -44,7 +44,7 @@ func retainAll(t testing.TB, s storage.Store) (sum storage.RetainResult) {
 	}
 }
 
-const overShape = "0, 1, now() - interval '1 hour', now() - interval '1 minute', gen_random_uuid(), 0"
+const expiredShape = "0, 1, now() - interval '1 hour', now() - interval '1 minute', gen_random_uuid(), 0"
 
 // A sweep page reads only its part of the primary key (C12, C18).
 func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
@@ -78,15 +78,15 @@ func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 
 // The sweep skips a locked row, terminates the rest in several statements and handles the skipped
 // row on the next run (C18).
-func TestC18SweepLeavesAHeldRow(t *testing.T) {
+func TestC18SweepSkipsLockedRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
-	d.fill(t, q.ID, 1200, overShape)
+	d.fill(t, q.ID, 1200, expiredShape)
 	d.exec(t, "UPDATE queuebox.message SET max_attempts = 1")
 	var first int64
-	require.NoError(t, d.beside.QueryRow(t.Context(), "SELECT min(position) FROM queuebox.message").Scan(&first))
+	require.NoError(t, d.conn.QueryRow(t.Context(), "SELECT min(position) FROM queuebox.message").Scan(&first))
 	held := storage.Ref{QueueID: q.ID, Position: first}
-	release := d.hold(t, held, storagetest.LockOnly)
+	release := d.lockRow(t, held, storagetest.LockOnly)
 	require.Equal(t, 1199, sweepAll(t, d.store, 2000).Dead)
 	require.NotNil(t, d.row(t, held))
 	release()
@@ -94,7 +94,7 @@ func TestC18SweepLeavesAHeldRow(t *testing.T) {
 }
 
 // When the sweep races with renewals and completions, each message ends exactly once (C18, S7).
-func TestC18SweepRacesTheHolder(t *testing.T) {
+func TestC18SweepRacesWorker(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "race")
 	const n = 150
@@ -167,7 +167,7 @@ func keyedMessage(queueID int32, key string) storage.EnqueueParams {
 
 // Retention deletes an expired partition's idempotency keys, drops it and keeps live messages (D6,
 // E5).
-func TestD6OldHoursAreDropped(t *testing.T) {
+func TestD6ExpiredPartitionsAreDropped(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "drop")
 	_, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, "k"))
@@ -179,7 +179,7 @@ func TestD6OldHoursAreDropped(t *testing.T) {
 	d.exec(t, "UPDATE queuebox.message SET create_time = now() - interval '1 year'")
 
 	// One locked idempotency key prevents the drop.
-	tx, err := d.beside.Begin(t.Context())
+	tx, err := d.conn.Begin(t.Context())
 	require.NoError(t, err)
 	_, err = tx.Exec(t.Context(), "SELECT 1 FROM queuebox.idempotency_key FOR UPDATE")
 	require.NoError(t, err)
@@ -198,7 +198,7 @@ func TestD6OldHoursAreDropped(t *testing.T) {
 }
 
 // A partition too large for one Retain call is dropped after several (D6).
-func TestD6AnHourLargerThanOneCall(t *testing.T) {
+func TestD6LargePartitionIsDropped(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "large")
 	_, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, "k"))
@@ -216,7 +216,7 @@ func TestD6AnHourLargerThanOneCall(t *testing.T) {
 
 // A role that cannot drop partitions deletes rows and their idempotency keys instead. A key that
 // has been reused for a new message is kept (D6).
-func TestD6RetentionWithoutTheRightToDrop(t *testing.T) {
+func TestD6RetentionWithoutDropPrivilege(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "restricted")
 	for _, key := range []string{"k", "moved"} {
@@ -243,7 +243,7 @@ func TestD6OneReplicaAtATime(t *testing.T) {
 	enqueue(t, d.store, q.ID, 1)
 	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
 	d.age(t)
-	tx, err := d.beside.Begin(t.Context())
+	tx, err := d.conn.Begin(t.Context())
 	require.NoError(t, err)
 	_, err = tx.Exec(t.Context(), "SELECT pg_advisory_xact_lock(7420742074207423)")
 	require.NoError(t, err)

@@ -15,7 +15,7 @@ import (
 )
 
 // awaitDeadRows waits until the statistics show at least n dead rows in the message table.
-func (d *database) dead(t *testing.T, n int) {
+func (d *database) awaitDeadRows(t *testing.T, n int) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		return d.lines(t, `SELECT (n_dead_tup >= $1)::text FROM pg_stat_user_tables
@@ -35,9 +35,9 @@ func TestVacuumIsPaced(t *testing.T) {
 		require.NoError(t, err)
 		return done
 	}
-	die := func() { d.die(t, q.ID) }
+	addDeadRows := func() { d.addDeadRows(t, q.ID) }
 	require.Empty(t, vacuum(d.store), "nothing is dead")
-	die()
+	addDeadRows()
 
 	// Open the snapshot before the first VACUUM. Otherwise transactions in other databases could
 	// advance the horizon in between.
@@ -49,7 +49,7 @@ func TestVacuumIsPaced(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"message"}, vacuum(d.store), "rows deleted before the snapshot are removable")
 	require.Empty(t, vacuum(d.store), "the table was just vacuumed")
-	die()
+	addDeadRows()
 	require.Empty(t, vacuum(d.store), "rows deleted after the snapshot are not removable")
 	require.NoError(t, tx.Rollback(ctx))
 	require.Equal(t, []string{"message"}, vacuum(d.store))
@@ -63,36 +63,36 @@ func TestVacuumIsPaced(t *testing.T) {
 }
 
 // addDeadRows creates 1,000 dead rows.
-func (d *database) die(t *testing.T, queueID int32) {
+func (d *database) addDeadRows(t *testing.T, queueID int32) {
 	t.Helper()
 	d.fill(t, queueID, 1000, pendingShape)
 	d.exec(t, "DELETE FROM queuebox.message")
-	d.dead(t, 900)
+	d.awaitDeadRows(t, 900)
 }
 
 // countLogged returns the number of occurrences of text in log.
-func heard(log *bytes.Buffer, text string) int { return strings.Count(log.String(), text) }
+func countLogged(log *bytes.Buffer, text string) int { return strings.Count(log.String(), text) }
 
 // Vacuuming requires ownership or, from PostgreSQL 17, MAINTAIN. A role with neither logs this
 // once.
-func TestVacuumByTheRightsOfTheRole(t *testing.T) {
+func TestVacuumPrivileges(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
 	q := queue(t, d.store, "rights")
-	d.die(t, q.ID)
+	d.addDeadRows(t, q.ID)
 	var log bytes.Buffer
 	as := func(sql string) *postgres.Store {
 		return open(t, postgres.Config{URL: d.role(t, grants+sql), Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	}
-	poor := as("")
+	restricted := as("")
 	var v postgres.Vacuumer
 	for range 3 {
-		done, err := v.Vacuum(t.Context(), poor, 900)
+		done, err := v.Vacuum(t.Context(), restricted, 900)
 		require.NoError(t, err)
 		require.Empty(t, done)
 	}
-	require.Zero(t, poor.Vacuums().Tables)
-	require.Equal(t, 1, heard(&log, "cannot vacuum"))
+	require.Zero(t, restricted.Vacuums().Tables)
+	require.Equal(t, 1, countLogged(&log, "cannot vacuum"))
 
 	if d.lines(t, "SELECT (current_setting('server_version_num')::integer < 170000)::text")[0] == "true" {
 		t.Log("MAINTAIN requires PostgreSQL 17; testing ownership instead")
@@ -109,11 +109,11 @@ func TestVacuumByTheRightsOfTheRole(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"message"}, done)
 	require.Equal(t, 5, maintainer.Vacuums().Tables)
-	require.Equal(t, 1, heard(&log, "cannot vacuum"))
+	require.Equal(t, 1, countLogged(&log, "cannot vacuum"))
 }
 
 // A role that cannot see other sessions detects ineffective vacuums, warns once and backs off.
-func TestVacuumBesideASnapshotThatTheRoleCannotSee(t *testing.T) {
+func TestVacuumBacksOffForInvisibleSnapshot(t *testing.T) {
 	d := newDatabase(t, false)
 	if d.lines(t, "SELECT (current_setting('server_version_num')::integer < 150000)::text")[0] == "true" {
 		t.Skip("requires PostgreSQL 15, which updates statistics immediately after VACUUM")
@@ -126,58 +126,58 @@ func TestVacuumBesideASnapshotThatTheRoleCannotSee(t *testing.T) {
 	})
 	defer d.exec(t, "ALTER TABLE queuebox.message OWNER TO CURRENT_USER")
 	end := d.snapshot(t)
-	d.die(t, q.ID)
+	d.addDeadRows(t, q.ID)
 	var v postgres.Vacuumer
 	for n := range 4 {
 		done, err := v.Vacuum(t.Context(), s, 900)
 		require.NoError(t, err)
 		require.Equal(t, []string{"message"}, done)
-		require.Greater(t, v.Rests("message"), 9*time.Second<<n)
+		require.Greater(t, v.Backoff("message"), 9*time.Second<<n)
 		d.exec(t, "SELECT pg_current_xact_id()") // advances the transaction counter
 	}
 	require.EqualValues(t, 4, s.Vacuums().Ineffective)
-	require.Equal(t, 1, heard(&log, "vacuum is ineffective"))
+	require.Equal(t, 1, countLogged(&log, "vacuum is ineffective"))
 	require.Contains(t, log.String(), "sees_all_sessions=false")
 	end()
 	done, err := v.Vacuum(t.Context(), s, 900)
 	require.NoError(t, err)
 	require.Equal(t, []string{"message"}, done)
 	require.EqualValues(t, 1, s.Vacuums().Done)
-	require.Less(t, v.Rests("message"), 9*time.Second)
+	require.Less(t, v.Backoff("message"), 9*time.Second)
 }
 
 // An old snapshot appears in the statistics and in a rate-limited warning that includes its age.
-func TestVacuumTellsOfAnOldSnapshot(t *testing.T) {
+func TestVacuumReportsOldSnapshot(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
 	q := queue(t, d.store, "held")
 	var log bytes.Buffer
 	s := open(t, postgres.Config{URL: d.url, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	var v postgres.Vacuumer
-	look := func() {
+	vacuum := func() {
 		t.Helper()
 		_, err := v.Vacuum(t.Context(), s, 900)
 		require.NoError(t, err)
 	}
-	warnings := func() int { return heard(&log, "level=WARN msg=\"vacuum is ineffective") }
+	warnings := func() int { return countLogged(&log, "level=WARN msg=\"vacuum is ineffective") }
 	end := d.snapshot(t)
-	d.die(t, q.ID)
-	look()
-	look()
+	d.addDeadRows(t, q.ID)
+	vacuum()
+	vacuum()
 	require.Zero(t, warnings(), "the snapshot is young")
 	require.GreaterOrEqual(t, s.Vacuums().Dead, int64(900))
 	require.Positive(t, s.Vacuums().OldestSnapshot)
 
-	v.CallOld(time.Nanosecond)
-	look()
-	look()
+	v.SetOldSnapshotAge(time.Nanosecond)
+	vacuum()
+	vacuum()
 	require.Equal(t, 1, warnings(), "once a minute at most")
 	require.Regexp(t, `table=queuebox.message dead=\d+ sees_all_sessions=true oldest_transaction=\d+s`, log.String())
 
 	end()
 	d.exec(t, "SELECT pg_current_xact_id()") // advances the transaction counter
-	look()
-	look()
+	vacuum()
+	vacuum()
 	require.Less(t, s.Vacuums().Dead, int64(900))
 	require.Zero(t, s.Vacuums().OldestSnapshot)
 	require.Equal(t, 1, warnings())

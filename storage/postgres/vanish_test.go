@@ -14,14 +14,14 @@ import (
 
 // Enqueues and follow-ups must succeed while other sessions delete their unused ordering keys as
 // fast as possible.
-func TestO9AnOrderedEnqueueOutlivesKeysThatVanish(t *testing.T) {
+func TestO9EnqueueSurvivesKeyDeletion(t *testing.T) {
 	d := newDatabase(t, true)
 	q, other := queue(t, d.store, "q"), queue(t, d.store, "other")
 	ctx, stop := context.WithCancel(t.Context())
-	var vanishing, callers sync.WaitGroup
+	var deleters, callers sync.WaitGroup
 	for range 3 {
 		s := d.session(t)
-		vanishing.Go(func() {
+		deleters.Go(func() {
 			for ctx.Err() == nil {
 				for _, sql := range []string{
 					"BEGIN",
@@ -66,7 +66,7 @@ func TestO9AnOrderedEnqueueOutlivesKeysThatVanish(t *testing.T) {
 	}
 	callers.Wait()
 	stop()
-	vanishing.Wait()
+	deleters.Wait()
 	select {
 	case err := <-failed:
 		require.NoError(t, err)
