@@ -175,7 +175,7 @@ func TestInvalidURLIsUsageError(t *testing.T) {
 		{[]string{"--storage=foo.db"}, "for the SQLite file write sqlite://foo.db\n"},
 		{[]string{"migrate", "--storage=foo.db"}, "for the SQLite file write sqlite://foo.db\n"},
 		{[]string{"--storage=sqlite://a%zz.db"}, "as %25"},
-		{[]string{"--storage=postgres://u:hunter2%@db/q"}, "special characters of a name or a password are percent-encoded"},
+		{[]string{"--storage=postgres://u:hunter2%@db/q"}, "must be percent-encoded"},
 		{[]string{"--storage=oracle://u:hunter2@db/q"}, "is not one of sqlite, postgres"},
 		{[]string{"--listen-url=oracle://u:hunter2@db/q"}, "listen-url"},
 		{[]string{"--storage", "--insecure"}, "--storage needs a value (see queuebox-server serve --help)"},
