@@ -10,6 +10,7 @@ import (
 
 type adminService struct {
 	queueboxv1.UnimplementedAdminServiceServer
+	*connections
 	broker *broker.Broker
 }
 
@@ -17,7 +18,7 @@ func (s *adminService) CreateQueue(ctx context.Context, req *queueboxv1.CreateQu
 	if req.GetQueue().GetCreateTime() != nil {
 		return nil, invalidField("queue.create_time", "is set by the server; leave it unset")
 	}
-	q, err := s.broker.CreateQueue(ctx, caller(ctx), fromQueue(req.GetQueue()))
+	q, err := s.broker.CreateQueue(ctx, s.caller(ctx), fromQueue(req.GetQueue()))
 	if err != nil {
 		return nil, err
 	}
@@ -25,7 +26,7 @@ func (s *adminService) CreateQueue(ctx context.Context, req *queueboxv1.CreateQu
 }
 
 func (s *adminService) GetQueue(ctx context.Context, req *queueboxv1.GetQueueRequest) (*queueboxv1.GetQueueResponse, error) {
-	q, err := s.broker.GetQueue(ctx, caller(ctx), req.GetQueue())
+	q, err := s.broker.GetQueue(ctx, s.caller(ctx), req.GetQueue())
 	if err != nil {
 		return nil, err
 	}
@@ -33,7 +34,7 @@ func (s *adminService) GetQueue(ctx context.Context, req *queueboxv1.GetQueueReq
 }
 
 func (s *adminService) UpdateQueue(ctx context.Context, req *queueboxv1.UpdateQueueRequest) (*queueboxv1.UpdateQueueResponse, error) {
-	q, err := s.broker.UpdateQueue(ctx, caller(ctx), fromQueue(req.GetQueue()), req.GetUpdateMask().GetPaths())
+	q, err := s.broker.UpdateQueue(ctx, s.caller(ctx), fromQueue(req.GetQueue()), req.GetUpdateMask().GetPaths())
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +42,7 @@ func (s *adminService) UpdateQueue(ctx context.Context, req *queueboxv1.UpdateQu
 }
 
 func (s *adminService) PauseQueue(ctx context.Context, req *queueboxv1.PauseQueueRequest) (*queueboxv1.PauseQueueResponse, error) {
-	q, err := s.broker.SetPaused(ctx, caller(ctx), req.GetQueue(), true)
+	q, err := s.broker.SetPaused(ctx, s.caller(ctx), req.GetQueue(), true)
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +50,7 @@ func (s *adminService) PauseQueue(ctx context.Context, req *queueboxv1.PauseQueu
 }
 
 func (s *adminService) ResumeQueue(ctx context.Context, req *queueboxv1.ResumeQueueRequest) (*queueboxv1.ResumeQueueResponse, error) {
-	q, err := s.broker.SetPaused(ctx, caller(ctx), req.GetQueue(), false)
+	q, err := s.broker.SetPaused(ctx, s.caller(ctx), req.GetQueue(), false)
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +58,7 @@ func (s *adminService) ResumeQueue(ctx context.Context, req *queueboxv1.ResumeQu
 }
 
 func (s *adminService) ListQueues(ctx context.Context, req *queueboxv1.ListQueuesRequest) (*queueboxv1.ListQueuesResponse, error) {
-	qs, next, err := s.broker.ListQueues(ctx, caller(ctx), broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
+	qs, next, err := s.broker.ListQueues(ctx, s.caller(ctx), broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +66,7 @@ func (s *adminService) ListQueues(ctx context.Context, req *queueboxv1.ListQueue
 }
 
 func (s *adminService) GetQueueStats(ctx context.Context, req *queueboxv1.GetQueueStatsRequest) (*queueboxv1.GetQueueStatsResponse, error) {
-	st, err := s.broker.QueueStats(ctx, caller(ctx), req.GetQueue())
+	st, err := s.broker.QueueStats(ctx, s.caller(ctx), req.GetQueue())
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +82,7 @@ func (s *adminService) GetQueueStats(ctx context.Context, req *queueboxv1.GetQue
 }
 
 func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessageRequest) (*queueboxv1.GetMessageResponse, error) {
-	m, err := s.broker.GetMessage(ctx, caller(ctx), req.GetQueue(), req.GetMessageId(), req.GetIncludePayload())
+	m, err := s.broker.GetMessage(ctx, s.caller(ctx), req.GetQueue(), req.GetMessageId(), req.GetIncludePayload())
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +90,7 @@ func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessag
 }
 
 func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMessagesRequest) (*queueboxv1.ListMessagesResponse, error) {
-	ms, next, err := s.broker.ListMessages(ctx, caller(ctx), broker.ListRequest{
+	ms, next, err := s.broker.ListMessages(ctx, s.caller(ctx), broker.ListRequest{
 		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), IncludePayload: req.GetIncludePayload(),
 		Page: broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()},
 	})
@@ -101,7 +102,7 @@ func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMes
 }
 
 func (s *adminService) ExplainMessage(ctx context.Context, req *queueboxv1.ExplainMessageRequest) (*queueboxv1.ExplainMessageResponse, error) {
-	x, err := s.broker.Explain(ctx, caller(ctx), req.GetQueue(), req.GetMessageId())
+	x, err := s.broker.Explain(ctx, s.caller(ctx), req.GetQueue(), req.GetMessageId())
 	if err != nil {
 		return nil, err
 	}
@@ -112,7 +113,7 @@ func (s *adminService) ExplainMessage(ctx context.Context, req *queueboxv1.Expla
 }
 
 func (s *adminService) RevokeClaim(ctx context.Context, req *queueboxv1.RevokeClaimRequest) (*queueboxv1.RevokeClaimResponse, error) {
-	m, err := s.broker.RevokeClaim(ctx, caller(ctx), req.GetQueue(), req.GetMessageId(), req.GetRefundAttempt())
+	m, err := s.broker.RevokeClaim(ctx, s.caller(ctx), req.GetQueue(), req.GetMessageId(), req.GetRefundAttempt())
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +121,7 @@ func (s *adminService) RevokeClaim(ctx context.Context, req *queueboxv1.RevokeCl
 }
 
 func (s *adminService) RedriveMessages(ctx context.Context, req *queueboxv1.RedriveMessagesRequest) (*queueboxv1.RedriveMessagesResponse, error) {
-	res, err := s.broker.Redrive(ctx, caller(ctx), broker.RedriveRequest{
+	res, err := s.broker.Redrive(ctx, s.caller(ctx), broker.RedriveRequest{
 		BulkRequest: broker.BulkRequest{
 			Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 		},
@@ -133,7 +134,7 @@ func (s *adminService) RedriveMessages(ctx context.Context, req *queueboxv1.Redr
 }
 
 func (s *adminService) PurgeMessages(ctx context.Context, req *queueboxv1.PurgeMessagesRequest) (*queueboxv1.PurgeMessagesResponse, error) {
-	res, err := s.broker.Purge(ctx, caller(ctx), broker.BulkRequest{
+	res, err := s.broker.Purge(ctx, s.caller(ctx), broker.BulkRequest{
 		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 	})
 	if err != nil {
@@ -143,7 +144,7 @@ func (s *adminService) PurgeMessages(ctx context.Context, req *queueboxv1.PurgeM
 }
 
 func (s *adminService) GetServerInfo(ctx context.Context, _ *queueboxv1.GetServerInfoRequest) (*queueboxv1.GetServerInfoResponse, error) {
-	info, err := s.broker.Info(ctx, caller(ctx))
+	info, err := s.broker.Info(ctx, s.caller(ctx))
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +156,7 @@ func (s *adminService) GetServerInfo(ctx context.Context, _ *queueboxv1.GetServe
 
 //nolint:revive // the name is generated
 func (s *adminService) GetTransactionSql(ctx context.Context, req *queueboxv1.GetTransactionSqlRequest) (*queueboxv1.GetTransactionSqlResponse, error) {
-	res, dialect, err := s.broker.TransactionSQL(ctx, caller(ctx), req.GetQueue())
+	res, dialect, err := s.broker.TransactionSQL(ctx, s.caller(ctx), req.GetQueue())
 	if err != nil {
 		return nil, err
 	}

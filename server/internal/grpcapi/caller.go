@@ -2,38 +2,70 @@ package grpcapi
 
 import (
 	"context"
+	"net"
+	"runtime"
+	"sync"
 	"time"
 
-	"google.golang.org/grpc/stats"
+	"google.golang.org/grpc/peer"
 
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-type callerKey struct{}
-
-// caller returns the broker identity of the connection that carries an RPC.
-func caller(ctx context.Context) broker.Caller {
-	c, _ := ctx.Value(callerKey{}).(broker.Caller)
-	return c
-}
-
-// connTagger is a stats.Handler that attaches a Caller to each connection. Wrapping the net.Conn
-// instead would stop gRPC from setting TCP_USER_TIMEOUT, which requires a *net.TCPConn.
-type connTagger struct {
+// connections holds the Caller of each accepted connection. The key is the pointer that RemoteAddr
+// returns, which gRPC passes to every RPC.
+//
+// The usual alternatives are worse. Wrapping a *net.TCPConn stops gRPC from setting
+// TCP_USER_TIMEOUT, and any stats.Handler adds about 19 allocations to every RPC.
+type connections struct {
 	now            func() time.Time
 	reconnectAfter time.Duration
+	callers        sync.Map // net.Addr to broker.Caller
 }
 
-func (t connTagger) TagConn(ctx context.Context, info *stats.ConnTagInfo) context.Context {
-	c := broker.Caller{FairnessKey: info}
-	if t.reconnectAfter > 0 {
-		c.ReconnectAt = t.now().Add(t.reconnectAfter)
+// caller returns the Caller of an RPC's connection, or the zero Caller if it is unknown.
+func (c *connections) caller(ctx context.Context) broker.Caller {
+	if p, ok := peer.FromContext(ctx); ok {
+		if v, ok := c.callers.Load(p.Addr); ok {
+			return v.(broker.Caller)
+		}
 	}
-	return context.WithValue(ctx, callerKey{}, c)
+	return broker.Caller{}
 }
 
-func (connTagger) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
+// track registers a connection until it is garbage collected.
+func track[T any](c *connections, conn *T, addr net.Addr) {
+	caller := broker.Caller{FairnessKey: addr}
+	if c.reconnectAfter > 0 {
+		caller.ReconnectAt = c.now().Add(c.reconnectAfter)
+	}
+	c.callers.Store(addr, caller)
+	runtime.AddCleanup(conn, c.callers.Delete, any(addr))
+}
 
-func (connTagger) HandleConn(context.Context, stats.ConnStats) {}
+type trackingListener struct {
+	net.Listener
+	conns *connections
+}
 
-func (connTagger) HandleRPC(context.Context, stats.RPCStats) {}
+func (l trackingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		track(l.conns, tcp, tcp.RemoteAddr())
+		return tcp, nil
+	}
+	unique := &uniqueAddrConn{conn, &struct{ net.Addr }{conn.RemoteAddr()}}
+	track(l.conns, unique, unique.addr)
+	return unique, nil
+}
+
+// uniqueAddrConn gives a distinct address pointer to a connection that may lack one, such as a pipe.
+type uniqueAddrConn struct {
+	net.Conn
+	addr net.Addr
+}
+
+func (c *uniqueAddrConn) RemoteAddr() net.Addr { return c.addr }

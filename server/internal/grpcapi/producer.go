@@ -11,11 +11,12 @@ import (
 
 type producerService struct {
 	queueboxv1.UnimplementedProducerServiceServer
+	*connections
 	broker *broker.Broker
 }
 
 func (s *producerService) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
-	res, err := s.broker.EnqueueOne(ctx, caller(ctx), fromEnqueue(req))
+	res, err := s.broker.EnqueueOne(ctx, s.caller(ctx), fromEnqueue(req))
 	if err != nil {
 		return nil, err
 	}
@@ -27,7 +28,7 @@ func (s *producerService) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRe
 }
 
 func (s *producerService) BatchEnqueue(ctx context.Context, req *queueboxv1.BatchEnqueueRequest) (*queueboxv1.BatchEnqueueResponse, error) {
-	res, err := s.broker.Enqueue(ctx, caller(ctx), convertAll(req.GetRequests(), fromEnqueue))
+	res, err := s.broker.Enqueue(ctx, s.caller(ctx), convertAll(req.GetRequests(), fromEnqueue))
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +49,7 @@ func (s *producerService) Cancel(ctx context.Context, req *queueboxv1.CancelRequ
 		}
 		return nil, invalidField(field, "must not be empty")
 	}
-	res, err := s.broker.Cancel(ctx, caller(ctx), broker.CancelRequest{
+	res, err := s.broker.Cancel(ctx, s.caller(ctx), broker.CancelRequest{
 		Queue: req.GetQueue(), MessageID: req.GetMessageId(), IdempotencyKey: req.GetIdempotencyKey(),
 	})
 	if err != nil {

@@ -4,6 +4,7 @@ package grpcapi
 
 import (
 	"fmt"
+	"net"
 	"time"
 
 	grpcprom "github.com/grpc-ecosystem/go-grpc-middleware/providers/prometheus"
@@ -45,6 +46,7 @@ type Config struct {
 type Server struct {
 	*grpc.Server
 	health *health.Server
+	conns  *connections
 }
 
 // New returns a Server whose health status is NOT_SERVING.
@@ -64,7 +66,6 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	}
 	opts := []grpc.ServerOption{
 		grpc.ForceServerCodecV2(newRequestCodec()),
-		grpc.StatsHandler(connTagger{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}),
 		grpc.UnknownServiceHandler(unknownMethod),
 		grpc.MaxRecvMsgSize(int(cfg.MaxPayloadBytes) + recvHeadroom),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
@@ -79,15 +80,19 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 		opts = append(opts, grpc.ChainUnaryInterceptor(i.unary), grpc.ChainStreamInterceptor(i.stream))
 	}
 	s := &Server{Server: grpc.NewServer(append(opts, cfg.Options...)...), health: health.NewServer()}
-	s.RegisterService(withDecodeErrors(&queueboxv1.ProducerService_ServiceDesc), &producerService{broker: b})
-	s.RegisterService(withDecodeErrors(&queueboxv1.WorkerService_ServiceDesc), &workerService{broker: b, errors: mapper})
-	s.RegisterService(withDecodeErrors(&queueboxv1.AdminService_ServiceDesc), &adminService{broker: b})
+	s.conns = &connections{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}
+	s.RegisterService(withDecodeErrors(&queueboxv1.ProducerService_ServiceDesc), &producerService{connections: s.conns, broker: b})
+	s.RegisterService(withDecodeErrors(&queueboxv1.WorkerService_ServiceDesc), &workerService{connections: s.conns, broker: b, errors: mapper})
+	s.RegisterService(withDecodeErrors(&queueboxv1.AdminService_ServiceDesc), &adminService{connections: s.conns, broker: b})
 	healthpb.RegisterHealthServer(s.Server, s.health)
 	reflection.Register(s.Server)
 	calls.InitializeMetrics(s.Server)
 	s.SetServing(false)
 	return s, nil
 }
+
+// Serve accepts connections until the server is stopped or the listener fails.
+func (s *Server) Serve(lis net.Listener) error { return s.Server.Serve(trackingListener{lis, s.conns}) }
 
 // SetServing sets the health status of the server and of each QueueBox service.
 func (s *Server) SetServing(serving bool) {

@@ -12,11 +12,11 @@ import (
 )
 
 func (s *workerService) Heartbeat(stream queueboxv1.WorkerService_HeartbeatServer) error {
-	return s.broker.Heartbeat(stream.Context(), caller(stream.Context()), heartbeatStream{s, stream})
+	return s.broker.Heartbeat(stream.Context(), s.caller(stream.Context()), heartbeatStream{s, stream})
 }
 
 func (s *workerService) Work(stream queueboxv1.WorkerService_WorkServer) error {
-	return s.broker.Work(stream.Context(), caller(stream.Context()), workStream{s, stream})
+	return s.broker.Work(stream.Context(), s.caller(stream.Context()), workStream{s, stream})
 }
 
 // heartbeatStream adapts a gRPC stream to broker.Stream. When the handler returns, gRPC unblocks a

@@ -12,12 +12,13 @@ import (
 
 type workerService struct {
 	queueboxv1.UnimplementedWorkerServiceServer
+	*connections
 	broker *broker.Broker
 	errors *errorMapper
 }
 
 func (s *workerService) Claim(ctx context.Context, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
-	res, err := s.broker.Claim(ctx, caller(ctx), broker.ClaimRequest{
+	res, err := s.broker.Claim(ctx, s.caller(ctx), broker.ClaimRequest{
 		Queue: req.GetQueue(), Lease: fromMillis(req.GetLeaseMs()), Wait: fromMillis(req.GetWaitMs()),
 		MaxMessages: int(req.GetMaxMessages()), MaxBytes: req.GetMaxBytes(), WorkerID: req.GetWorkerId(), ClaimID: req.GetClaimId(),
 	})
@@ -30,7 +31,7 @@ func (s *workerService) Claim(ctx context.Context, req *queueboxv1.ClaimRequest)
 }
 
 func (s *workerService) Renew(ctx context.Context, req *queueboxv1.RenewRequest) (*queueboxv1.RenewResponse, error) {
-	res, err := s.broker.Renew(ctx, caller(ctx), req.GetQueue(), []broker.Renewal{{Claim: fromClaim(req), Lease: fromMillis(req.GetLeaseMs())}})
+	res, err := s.broker.Renew(ctx, s.caller(ctx), req.GetQueue(), []broker.Renewal{{Claim: fromClaim(req), Lease: fromMillis(req.GetLeaseMs())}})
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +42,7 @@ func (s *workerService) Renew(ctx context.Context, req *queueboxv1.RenewRequest)
 }
 
 func (s *workerService) BatchRenew(ctx context.Context, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
-	res, err := s.broker.Renew(ctx, caller(ctx), req.GetQueue(), convertAll(req.GetItems(), fromRenewal))
+	res, err := s.broker.Renew(ctx, s.caller(ctx), req.GetQueue(), convertAll(req.GetItems(), fromRenewal))
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +50,7 @@ func (s *workerService) BatchRenew(ctx context.Context, req *queueboxv1.BatchRen
 }
 
 func (s *workerService) Complete(ctx context.Context, req *queueboxv1.CompleteRequest) (*queueboxv1.CompleteResponse, error) {
-	res, now, err := s.broker.SettleOne(ctx, caller(ctx), fromComplete(req))
+	res, now, err := s.broker.SettleOne(ctx, s.caller(ctx), fromComplete(req))
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +61,7 @@ func (s *workerService) Complete(ctx context.Context, req *queueboxv1.CompleteRe
 }
 
 func (s *workerService) Retry(ctx context.Context, req *queueboxv1.RetryRequest) (*queueboxv1.RetryResponse, error) {
-	res, now, err := s.broker.SettleOne(ctx, caller(ctx), fromRetry(req))
+	res, now, err := s.broker.SettleOne(ctx, s.caller(ctx), fromRetry(req))
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +72,7 @@ func (s *workerService) Retry(ctx context.Context, req *queueboxv1.RetryRequest)
 }
 
 func (s *workerService) DeadLetter(ctx context.Context, req *queueboxv1.DeadLetterRequest) (*queueboxv1.DeadLetterResponse, error) {
-	res, now, err := s.broker.SettleOne(ctx, caller(ctx), fromDeadLetter(req))
+	res, now, err := s.broker.SettleOne(ctx, s.caller(ctx), fromDeadLetter(req))
 	if err != nil {
 		return nil, err
 	}
@@ -79,7 +80,7 @@ func (s *workerService) DeadLetter(ctx context.Context, req *queueboxv1.DeadLett
 }
 
 func (s *workerService) Release(ctx context.Context, req *queueboxv1.ReleaseRequest) (*queueboxv1.ReleaseResponse, error) {
-	res, now, err := s.broker.SettleOne(ctx, caller(ctx), fromRelease(req))
+	res, now, err := s.broker.SettleOne(ctx, s.caller(ctx), fromRelease(req))
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +91,7 @@ func (s *workerService) Release(ctx context.Context, req *queueboxv1.ReleaseRequ
 }
 
 func (s *workerService) BatchSettle(ctx context.Context, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
-	res, err := s.broker.Settle(ctx, caller(ctx), convertAll(req.GetItems(), fromSettleItem))
+	res, err := s.broker.Settle(ctx, s.caller(ctx), convertAll(req.GetItems(), fromSettleItem))
 	if err != nil {
 		return nil, err
 	}

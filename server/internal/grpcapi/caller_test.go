@@ -1,0 +1,48 @@
+package grpcapi
+
+import (
+	"net"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/peer"
+)
+
+type pipeListener struct{ net.Listener }
+
+func (pipeListener) Accept() (net.Conn, error) {
+	conn, _ := net.Pipe()
+	return conn, nil
+}
+
+func TestEachConnectionHasItsOwnCaller(t *testing.T) {
+	tcp, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer func() { _ = tcp.Close() }()
+	for range 2 {
+		client, err := net.Dial("tcp", tcp.Addr().String())
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = client.Close() })
+	}
+
+	conns := &connections{now: func() time.Time { return time.Unix(70, 0) }, reconnectAfter: 7 * time.Second}
+	keys := map[any]bool{}
+	for _, lis := range []net.Listener{tcp, tcp, pipeListener{}, pipeListener{}} {
+		conn, err := trackingListener{lis, conns}.Accept()
+		require.NoError(t, err)
+		c := conns.caller(peer.NewContext(t.Context(), &peer.Peer{Addr: conn.RemoteAddr()}))
+		require.Equal(t, time.Unix(77, 0), c.ReconnectAt)
+		keys[c.FairnessKey] = true
+		require.NoError(t, conn.Close())
+	}
+	require.Len(t, keys, 4)
+	require.Eventually(t, func() bool {
+		runtime.GC()
+		for range conns.callers.Range {
+			return false
+		}
+		return true
+	}, 30*time.Second, 10*time.Millisecond, "closed connections are forgotten")
+}
