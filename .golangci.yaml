@@ -125,6 +125,30 @@ linters:
               desc: use the interfaces of package storage
             - pkg: github.com/queuebox/queuebox/storage/sqlite
               desc: use the interfaces of package storage
+        # The broker and the packages below it are independent of any transport.
+        broker:
+          files:
+            - "**/server/broker/**"
+            - "**/server/internal/batch/**"
+            - "**/server/internal/dispatch/**"
+            - "**/server/internal/lease/**"
+            - "**/server/internal/maintenance/**"
+            - "!$test"
+          deny:
+            - pkg: google.golang.org/grpc
+              desc: transport types belong in server/internal/grpcapi
+            - pkg: google.golang.org/protobuf
+              desc: transport types belong in server/internal/grpcapi
+            - pkg: github.com/queuebox/queuebox/gen
+              desc: transport types belong in server/internal/grpcapi
+        # Transports only convert.
+        grpcapi:
+          files:
+            - "**/server/internal/grpcapi/**"
+            - "!$test"
+          deny:
+            - pkg: github.com/queuebox/queuebox/server/internal
+              desc: add an operation to server/broker instead
         # The client depends only on gRPC, protobuf and the generated types.
         client:
           files:

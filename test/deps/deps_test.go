@@ -173,3 +173,19 @@ func TestComparisonBenchmarkIsASeparateModule(t *testing.T) {
 	require.NotContains(t, string(text), "riverqueue")
 	require.NotContains(t, string(text), "nats-io")
 }
+
+func TestBrokerIsIndependentOfTransports(t *testing.T) {
+	requireNone(t, list(t, "./server/broker"), "transport types belong in grpcapi", "google.golang.org/grpc", ours("gen"))
+	// The Prometheus client uses the protobuf runtime for its own data model. No other dependency may.
+	for _, p := range list(t, "-deps", "./server/broker") {
+		if within(p.ImportPath, "github.com/prometheus", "google.golang.org/protobuf") {
+			continue
+		}
+		for _, imported := range p.Imports {
+			require.False(t, within(imported, "google.golang.org/protobuf"), "%s imports %s", p.ImportPath, imported)
+		}
+	}
+	for _, imported := range list(t, "./server/internal/grpcapi")[0].Imports {
+		require.False(t, within(imported, ours("server/internal")), "grpcapi bypasses the broker by importing %s", imported)
+	}
+}
