@@ -18,13 +18,13 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// badInput is one wrong request: what it answers, and that it changes nothing.
+// badInput is an invalid request and the error that it must produce.
 type badInput struct {
 	name   string
 	call   func(h *harness, m *queueboxv1.ClaimedMessage) error
 	code   codes.Code
 	reason string
-	field  string // empty where no field is wrong
+	field  string // empty if the error names no field
 }
 
 const (
@@ -107,9 +107,9 @@ func badInputs() []badInput {
 		{"Enqueue, long key", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.IdempotencyKey = long }), bad, invalid, "idempotency_key"},
 		{"Enqueue, long content type", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.ContentType = long }), bad, invalid, "content_type"},
 		{"Enqueue, negative delay", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.DelayMs = -1 }), bad, invalid, "delay_ms"},
-		{"Enqueue, endless delay", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.DelayMs = 1 << 62 }), bad, invalid, "delay_ms"},
+		{"Enqueue, overflowing delay", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.DelayMs = 1 << 62 }), bad, invalid, "delay_ms"},
 		{"E7 Enqueue, delay and time", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.DelayMs, r.AvailableTime = 1, timestamppb.Now() }), bad, invalid, "available_time"},
-		{"Enqueue, no such time", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.AvailableTime = &timestamppb.Timestamp{Nanos: -5} }), bad, invalid, "available_time"},
+		{"Enqueue, invalid timestamp", enqueueWith(func(r *queueboxv1.EnqueueRequest) { r.AvailableTime = &timestamppb.Timestamp{Nanos: -5} }), bad, invalid, "available_time"},
 		{"Enqueue, year 9000", enqueueWith(func(r *queueboxv1.EnqueueRequest) {
 			r.AvailableTime = timestamppb.New(time.Date(9000, 1, 1, 0, 0, 0, 0, time.UTC))
 		}), bad, invalid, "available_time"},
@@ -131,7 +131,7 @@ func badInputs() []badInput {
 		{"E7 Enqueue, expire time in the year 2200", enqueueWith(func(r *queueboxv1.EnqueueRequest) {
 			r.ExpireTime = timestamppb.New(time.Date(2200, 1, 1, 0, 0, 0, 1, time.UTC))
 		}), codes.InvalidArgument, "INVALID_ARGUMENT", "expire_time"},
-		{"E9 BatchEnqueue, one wrong", func(h *harness, _ *queueboxv1.ClaimedMessage) error {
+		{"E9 BatchEnqueue, one invalid item", func(h *harness, _ *queueboxv1.ClaimedMessage) error {
 			_, err := h.BatchEnqueue(h.ctx(), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{{Queue: "q"}, {Queue: "q", DelayMs: -1}}})
 			return err
 		}, bad, invalid, "requests[1].delay_ms"},
@@ -143,7 +143,7 @@ func badInputs() []badInput {
 			_, err := h.BatchEnqueue(h.ctx(), r)
 			return err
 		}, bad, invalid, "requests"},
-		{"E3 Enqueue, key of other content", func(h *harness, _ *queueboxv1.ClaimedMessage) error {
+		{"E3 Enqueue, key reused for different content", func(h *harness, _ *queueboxv1.ClaimedMessage) error {
 			_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "taken", Payload: []byte("other")})
 			return err
 		}, codes.AlreadyExists, "IDEMPOTENCY_KEY_REUSED", ""},
@@ -153,17 +153,17 @@ func badInputs() []badInput {
 		{"C7 Claim, 1001", claimWith(func(r *queueboxv1.ClaimRequest) { r.MaxMessages = 1001 }), bad, invalid, "max_messages"},
 		{"C8 Claim, short lease", claimWith(func(r *queueboxv1.ClaimRequest) { r.LeaseMs = 999 }), bad, "LEASE_OUT_OF_RANGE", "lease_ms"},
 		{"C8 Claim, long lease", claimWith(func(r *queueboxv1.ClaimRequest) { r.LeaseMs = 12*3600*1000 + 1 }), bad, "LEASE_OUT_OF_RANGE", "lease_ms"},
-		{"C8 Claim, endless lease", claimWith(func(r *queueboxv1.ClaimRequest) { r.LeaseMs = 1<<63 - 1 }), bad, "LEASE_OUT_OF_RANGE", "lease_ms"},
+		{"C8 Claim, overflowing lease", claimWith(func(r *queueboxv1.ClaimRequest) { r.LeaseMs = 1<<63 - 1 }), bad, "LEASE_OUT_OF_RANGE", "lease_ms"},
 		{"C8 Claim, negative lease", claimWith(func(r *queueboxv1.ClaimRequest) { r.LeaseMs = -1 }), bad, "LEASE_OUT_OF_RANGE", "lease_ms"},
 		{"Claim, negative wait", claimWith(func(r *queueboxv1.ClaimRequest) { r.WaitMs = -1 }), bad, invalid, "wait_ms"},
 		{"Claim, negative bytes", claimWith(func(r *queueboxv1.ClaimRequest) { r.MaxBytes = -1 }), bad, invalid, "max_bytes"},
 		{"Claim, long worker", claimWith(func(r *queueboxv1.ClaimRequest) { r.WorkerId = long }), bad, invalid, "worker_id"},
 		{"C14 claim_id without a worker", claimWith(func(r *queueboxv1.ClaimRequest) { r.ClaimId = aUUID }), bad, invalid, "worker_id"},
-		{"C14 claim_id that is none", claimWith(func(r *queueboxv1.ClaimRequest) { r.ClaimId, r.WorkerId = "abc", "w" }), bad, invalid, "claim_id"},
+		{"C14 claim_id is not a UUID", claimWith(func(r *queueboxv1.ClaimRequest) { r.ClaimId, r.WorkerId = "abc", "w" }), bad, invalid, "claim_id"},
 		{"C14 nil claim_id", claimWith(func(r *queueboxv1.ClaimRequest) {
 			r.ClaimId, r.WorkerId = "00000000-0000-0000-0000-000000000000", "w"
 		}), bad, invalid, "claim_id"},
-		{"C14 claim_id with a letter", claimWith(func(r *queueboxv1.ClaimRequest) {
+		{"C14 claim_id is not hexadecimal", claimWith(func(r *queueboxv1.ClaimRequest) {
 			r.ClaimId, r.WorkerId = strings.Replace(aUUID, "6", "g", 1), "w"
 		}), bad, invalid, "claim_id"},
 		{"C14 claim_id of another worker", claimWith(func(r *queueboxv1.ClaimRequest) { r.ClaimId, r.WorkerId = aUUID, "other" }), codes.FailedPrecondition, "CLAIM_ID_REUSED", ""},
@@ -213,7 +213,7 @@ func badInputs() []badInput {
 			_, err := h.Retry(h.ctx(), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: &delay})
 			return err
 		}, bad, invalid, "delay_ms"},
-		{"Release, endless delay", func(h *harness, m *queueboxv1.ClaimedMessage) error {
+		{"Release, overflowing delay", func(h *harness, m *queueboxv1.ClaimedMessage) error {
 			_, err := h.Release(h.ctx(), &queueboxv1.ReleaseRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), DelayMs: 1 << 60})
 			return err
 		}, bad, invalid, "delay_ms"},
@@ -231,7 +231,7 @@ func badInputs() []badInput {
 		}, bad, invalid, "items"},
 
 		{"CreateQueue without a name", createWith(func(q *queueboxv1.Queue) { q.Queue = "" }), bad, invalid, "queue.queue"},
-		{"CreateQueue that is there", createWith(func(q *queueboxv1.Queue) { q.Queue = "q" }), codes.AlreadyExists, "QUEUE_EXISTS", ""},
+		{"CreateQueue, existing name", createWith(func(q *queueboxv1.Queue) { q.Queue = "q" }), codes.AlreadyExists, "QUEUE_EXISTS", ""},
 		{"CreateQueue, etag", createWith(func(q *queueboxv1.Queue) { q.Etag = "v1" }), bad, invalid, "queue.etag"},
 		{"CreateQueue, create time", createWith(func(q *queueboxv1.Queue) { q.CreateTime = timestamppb.Now() }), bad, invalid, "queue.create_time"},
 		{"CreateQueue, default below min", createWith(func(q *queueboxv1.Queue) { q.DefaultLeaseMs = 10 }), bad, invalid, "queue.default_lease_ms"},
@@ -246,9 +246,9 @@ func badInputs() []badInput {
 		{"CreateQueue, ordering mode", createWith(func(q *queueboxv1.Queue) { q.OrderingMode = 9 }), bad, invalid, "queue.ordering_mode"},
 		{"CreateQueue, in flight", createWith(func(q *queueboxv1.Queue) { q.MaxInFlight = -1 }), bad, invalid, "queue.max_in_flight"},
 		{"CreateQueue, rate", createWith(func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = -1 }), bad, invalid, "queue.max_claims_per_second"},
-		{"CreateQueue, no rate at all", createWith(func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = math.NaN() }), bad, invalid, "queue.max_claims_per_second"},
-		{"CreateQueue, rate of one in years", createWith(func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = 1e-9 }), bad, invalid, "queue.max_claims_per_second"},
-		{"CreateQueue, rate without end", createWith(func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = math.Inf(1) }), bad, invalid, "queue.max_claims_per_second"},
+		{"CreateQueue, NaN rate", createWith(func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = math.NaN() }), bad, invalid, "queue.max_claims_per_second"},
+		{"CreateQueue, rate too low", createWith(func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = 1e-9 }), bad, invalid, "queue.max_claims_per_second"},
+		{"CreateQueue, infinite rate", createWith(func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = math.Inf(1) }), bad, invalid, "queue.max_claims_per_second"},
 		{"CreateQueue, messages", createWith(func(q *queueboxv1.Queue) { q.MaxMessages = -1 }), bad, invalid, "queue.max_messages"},
 		{"UpdateQueue without a mask", updateWith(&queueboxv1.Queue{}), bad, invalid, "update_mask"},
 		{"UpdateQueue, unknown path", updateWith(&queueboxv1.Queue{}, "max_attempts", "name"), bad, invalid, "update_mask.paths[1]"},
@@ -283,7 +283,7 @@ func badInputs() []badInput {
 		{"ListMessages, no such state", listWith(func(r *queueboxv1.ListMessagesRequest) { r.Filter.States = []queueboxv1.MessageState{1, 77} }), bad, invalid, "filter.states[1]"},
 		{"ListMessages, no such dead reason", listWith(func(r *queueboxv1.ListMessagesRequest) { r.Filter.DeadReasons = []queueboxv1.DeadReason{77} }), bad, invalid, "filter.dead_reasons[0]"},
 		{"ListMessages, malformed id", listWith(func(r *queueboxv1.ListMessagesRequest) { r.Filter.MessageIds = []string{"x"} }), bad, invalid, "filter.message_ids[0]"},
-		{"ListMessages, no such time", listWith(func(r *queueboxv1.ListMessagesRequest) {
+		{"ListMessages, invalid timestamp", listWith(func(r *queueboxv1.ListMessagesRequest) {
 			r.Filter.MinCreateTime = &timestamppb.Timestamp{Seconds: 1 << 60}
 		}), bad, invalid, "filter.min_create_time"},
 	}
@@ -322,14 +322,13 @@ func TestBadInputsAreRefusedAndChangeNothing(t *testing.T) {
 			require.Equal(t, before, h.dump(), "nothing changed")
 		})
 	}
-	// The good request still works, so the cases above failed for their reason.
+	// The unmodified request succeeds, so each case failed only because of its modification.
 	_, err = h.Complete(h.ctx(), completeItem(m).GetComplete())
 	require.NoError(t, err)
 	require.NotEqual(t, before, h.dump())
 }
 
-// TestS11BadItemsStandInTheirPlace: what is wrong with an item is told in its place.
-func TestS11BadItemsStandInTheirPlace(t *testing.T) {
+func TestS11InvalidItemsFailIndividually(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -366,8 +365,7 @@ func TestS11BadItemsStandInTheirPlace(t *testing.T) {
 	require.NotNil(t, empty.GetServerTime(), "D11")
 }
 
-// dump is the whole content of the database, read past the store, but for the counts that a
-// server takes by itself.
+// dump returns the contents of all tables except the statistics, which maintenance keeps updating.
 func (h *harness) dump() string {
 	h.t.Helper()
 	db, err := sql.Open("sqlite", "file:"+h.path+"?mode=ro")
@@ -409,7 +407,7 @@ func (h *harness) dumpTable(db *sql.DB, table string, out *strings.Builder) {
 	require.NoError(h.t, rows.Err())
 }
 
-// followWith completes with two follow-ups, of which the second is bad.
+// followWith sends a completion with two follow-ups and applies change to the second.
 func followWith(change func(*queueboxv1.EnqueueRequest)) func(*harness, *queueboxv1.ClaimedMessage) error {
 	return completeWith(func(r *queueboxv1.CompleteRequest) {
 		bad := &queueboxv1.EnqueueRequest{Queue: "q"}

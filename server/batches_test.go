@@ -12,22 +12,23 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 var allDead = &queueboxv1.MessageFilter{States: []queueboxv1.MessageState{queueboxv1.MessageState_MESSAGE_STATE_DEAD}}
 
-// dead makes n dead messages in the queue "q".
-func (h *harness) dead(n int) {
+// addDead adds n dead messages to queue "q".
+func (h *harness) addDead(n int) {
 	h.t.Helper()
 	for left := n; left > 0; {
-		some := min(left, 250)
+		size := min(left, 250)
 		req := &queueboxv1.BatchEnqueueRequest{}
-		for range some {
+		for range size {
 			req.Requests = append(req.Requests, &queueboxv1.EnqueueRequest{Queue: "q"})
 		}
 		_, err := h.BatchEnqueue(h.ctx(), req)
 		require.NoError(h.t, err)
-		got, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: int32(some)})
+		got, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: int32(size)})
 		require.NoError(h.t, err)
 		settle := &queueboxv1.BatchSettleRequest{}
 		for _, m := range got.GetMessages() {
@@ -51,37 +52,37 @@ func (h *harness) redrive(req *queueboxv1.RedriveMessagesRequest) *queueboxv1.Re
 	return out
 }
 
-// TestO7RedriveWakesAWaiter: whoever waits for messages gets what is redriven at once.
 func TestO7RedriveWakesAWaiter(t *testing.T) {
 	h := serve(t)
 	const n = 3
-	best := time.Hour
+	const wakeups = `queuebox_claim_statements_total{cause="wake"}`
+	woken := 0
 	for range n {
-		h.dead(1)
-		wait := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
-		began := time.Now()
+		h.addDead(1)
+		wait := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
+		before := h.value(wakeups)
 		out := h.redrive(&queueboxv1.RedriveMessagesRequest{Filter: allDead})
 		require.EqualValues(t, 1, out.GetMessageCount())
 		require.False(t, out.GetMore())
 		next := <-wait
 		require.NoError(t, next.err)
 		require.Len(t, next.out.GetMessages(), 1)
-		best = min(best, time.Since(began))
+		woken += h.value(wakeups) - before
 		_, err := h.Complete(h.ctx(), completeItem(next.out.GetMessages()[0]).GetComplete())
 		require.NoError(t, err)
 	}
-	require.Less(t, best, 900*time.Millisecond, "not at the next poll")
+	require.Positive(t, woken, "the waiter must not depend on the fallback poll")
 	require.True(t, containsLine(h.scrape(), `queuebox_redriven_total{queue="q"} 3`))
 	require.Contains(t, h.log.String(), "messages redriven")
 	require.NotContains(t, h.log.String(), "broken")
 }
 
-// TestRedriveSpread: the messages of a call have their times in the span, evenly, whatever the
-// pages are; a call that is cut at max_messages has those of the span for itself.
+// Ready times are spread evenly across pages. If max_messages truncates the request, the redriven
+// messages still cover the whole period.
 func TestRedriveSpread(t *testing.T) {
 	h := serve(t)
 	const n = 600
-	h.dead(n)
+	h.addDead(n)
 	began := time.Now()
 	out := h.redrive(&queueboxv1.RedriveMessagesRequest{Filter: allDead, SpreadMs: 3_600_000, MaxMessages: n - 1})
 	require.EqualValues(t, n-1, out.GetMessageCount())
@@ -102,35 +103,35 @@ func TestRedriveSpread(t *testing.T) {
 	}
 	require.Len(t, times, n-1)
 	last, first := times[0], times[n-2]
-	require.WithinDuration(t, began, first, 10*time.Second, "the oldest one is ready now")
-	require.InDelta(t, time.Hour.Seconds(), last.Sub(first).Seconds(), 30, "the newest one at the end of the span")
+	require.WithinDuration(t, began, first, 10*time.Second, "the oldest message is ready now")
+	require.InDelta(t, time.Hour.Seconds(), last.Sub(first).Seconds(), 30, "the newest message is ready at the end of the period")
 	for i := 1; i < len(times); i++ {
-		require.Less(t, times[i-1].Sub(times[i]), 30*time.Second, "evenly: %d", i)
-		require.False(t, times[i-1].Before(times[i]), "in their order")
+		require.Less(t, times[i-1].Sub(times[i]), 30*time.Second, "gap before message %d", i)
+		require.False(t, times[i-1].Before(times[i]), "the order is preserved")
 	}
 }
 
-// TestBatchesAnswerBeforeTheDeadline: what was done stays done and is told, with more = true.
-func TestBatchesAnswerBeforeTheDeadline(t *testing.T) {
-	for _, what := range []faults.Method{faults.Redrive, faults.Purge} {
-		t.Run(string(what), func(t *testing.T) {
+func TestBulkReturnsPartialResultBeforeDeadline(t *testing.T) {
+	need.Slow(t, "waits for request deadlines")
+	for _, method := range []faults.Method{faults.Redrive, faults.Purge} {
+		t.Run(string(method), func(t *testing.T) {
 			h := serve(t)
 			const n = 2500
-			h.dead(n)
-			h.faults.Inject(what, faults.Fault{DelayAfter: 400 * time.Millisecond})
+			h.addDead(n)
+			h.faults.Inject(method, faults.Fault{DelayAfter: 400 * time.Millisecond})
 			ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 			defer cancel()
-			count, more, err := h.batch(ctx, what, false)
+			count, more, err := h.bulk(ctx, method, false)
 			require.NoError(t, err, "no DEADLINE_EXCEEDED")
 			require.True(t, more)
 			require.Positive(t, count)
 			require.Less(t, count, int64(n))
 			h.faults.Clear()
-			dry, more, err := h.batch(h.ctx(), what, true)
+			dry, more, err := h.bulk(h.ctx(), method, true)
 			require.NoError(t, err)
 			require.False(t, more)
-			require.Equal(t, n-count, dry, "the rest is there")
-			rest, more, err := h.batch(h.ctx(), what, false)
+			require.Equal(t, n-count, dry, "the other messages remain")
+			rest, more, err := h.bulk(h.ctx(), method, false)
 			require.NoError(t, err)
 			require.False(t, more)
 			require.Equal(t, n-count, rest)
@@ -138,8 +139,8 @@ func TestBatchesAnswerBeforeTheDeadline(t *testing.T) {
 	}
 }
 
-func (h *harness) batch(ctx context.Context, what faults.Method, dryRun bool) (int64, bool, error) {
-	if what == faults.Purge {
+func (h *harness) bulk(ctx context.Context, method faults.Method, dryRun bool) (int64, bool, error) {
+	if method == faults.Purge {
 		out, err := h.PurgeMessages(ctx, &queueboxv1.PurgeMessagesRequest{Queue: "q", Filter: allDead, DryRun: dryRun})
 		return out.GetMessageCount(), out.GetMore(), err
 	}
@@ -147,30 +148,29 @@ func (h *harness) batch(ctx context.Context, what faults.Method, dryRun bool) (i
 	return out.GetMessageCount(), out.GetMore(), err
 }
 
-// TestD3BatchesTellWhatWasDone: an error after some messages were moved answers with their
-// number; one before that is an error, and nothing changed.
-func TestD3BatchesTellWhatWasDone(t *testing.T) {
-	for _, what := range []faults.Method{faults.Redrive, faults.Purge} {
-		t.Run(string(what), func(t *testing.T) {
+// A failure on the first page is an error. A later failure returns the count so far.
+func TestD3BulkReportsProgressAfterFailure(t *testing.T) {
+	for _, method := range []faults.Method{faults.Redrive, faults.Purge} {
+		t.Run(string(method), func(t *testing.T) {
 			h := serve(t)
 			const n = 800
-			h.dead(n)
+			h.addDead(n)
 			before := h.dump()
-			h.faults.Inject(what, faults.Fault{Refuse: true})
-			_, _, err := h.batch(h.ctx(), what, false)
+			h.faults.Inject(method, faults.Fault{Refuse: true})
+			_, _, err := h.bulk(h.ctx(), method, false)
 			requireReason(t, err, codes.Unavailable, "STORAGE_UNAVAILABLE")
-			_, _, err = h.batch(h.ctx(), what, true)
+			_, _, err = h.bulk(h.ctx(), method, true)
 			requireReason(t, err, codes.Unavailable, "STORAGE_UNAVAILABLE")
 			require.Equal(t, before, h.dump())
-			h.faults.Inject(what, faults.Fault{After: 2, Refuse: true})
-			count, more, err := h.batch(h.ctx(), what, false)
+			h.faults.Inject(method, faults.Fault{After: 2, Refuse: true})
+			count, more, err := h.bulk(h.ctx(), method, false)
 			require.NoError(t, err)
 			require.True(t, more)
 			require.Positive(t, count)
 			require.Less(t, count, int64(n))
 			require.Contains(t, h.log.String(), "ended early")
 			h.faults.Clear()
-			rest, more, err := h.batch(h.ctx(), what, false)
+			rest, more, err := h.bulk(h.ctx(), method, false)
 			require.NoError(t, err)
 			require.False(t, more)
 			require.Equal(t, n-count, rest)
@@ -178,21 +178,20 @@ func TestD3BatchesTellWhatWasDone(t *testing.T) {
 	}
 }
 
-// TestBatchesEndWithTheServer: a server that drains does not wait for the end of a long call.
-func TestBatchesEndWithTheServer(t *testing.T) {
+func TestBulkStopsOnDrain(t *testing.T) {
 	h := serve(t, func(c *Config) { c.DrainTimeout = 20 * time.Second })
-	h.dead(1500)
+	h.addDead(1500)
 	arrived := make(chan struct{}, 100)
 	h.faults.Inject(faults.Redrive, faults.Fault{DelayAfter: 300 * time.Millisecond, Strike: func() { arrived <- struct{}{} }})
-	type answer struct {
+	type result struct {
 		count int64
 		more  bool
 		err   error
 	}
-	done := make(chan answer, 1)
+	done := make(chan result, 1)
 	go func() {
-		count, more, err := h.batch(h.ctx(), faults.Redrive, false)
-		done <- answer{count, more, err}
+		count, more, err := h.bulk(h.ctx(), faults.Redrive, false)
+		done <- result{count, more, err}
 	}()
 	<-arrived
 	go h.stop()
@@ -203,11 +202,9 @@ func TestBatchesEndWithTheServer(t *testing.T) {
 	require.Less(t, got.count, int64(1500))
 }
 
-// TestBatchesMore: more says whether another message matches, exactly, where max_messages cut
-// the call.
-func TestBatchesMore(t *testing.T) {
+func TestBulkMoreIsExact(t *testing.T) {
 	h := serve(t)
-	h.dead(10)
+	h.addDead(10)
 	for _, c := range []struct {
 		limit int32
 		count int64

@@ -17,8 +17,8 @@ type claimed struct {
 	err error
 }
 
-// waitIn starts a claim and returns when it waits.
-func (h *harness) waitIn(ctx context.Context, r *queueboxv1.ClaimRequest) <-chan claimed {
+// startClaim starts a claim in the background and returns once the server has registered it.
+func (h *harness) startClaim(ctx context.Context, r *queueboxv1.ClaimRequest) <-chan claimed {
 	h.t.Helper()
 	before := h.server.Broker().WaitingClaims()
 	ch := make(chan claimed, 1)
@@ -49,7 +49,7 @@ func TestC17EmptyReasons(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_PAUSED, reason(&queueboxv1.ClaimRequest{Queue: "q"}))
 
-	// All that is pending waits behind its key.
+	// The only pending message is blocked by its ordering key.
 	for range 2 {
 		_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "ordered", OrderingKey: "a"})
 		require.NoError(t, err)
@@ -60,7 +60,7 @@ func TestC17EmptyReasons(t *testing.T) {
 	require.Equal(t, "a", got.GetMessages()[0].GetMessage().GetOrderingKey())
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED, reason(&queueboxv1.ClaimRequest{Queue: "ordered", WaitMs: 50}))
-	// Where something is delayed, that comes first; where the storage fails, the claim did not.
+	// The reason falls back to NONE_READY if the Blocked query fails or a delayed message exists.
 	h.faults.Inject(faults.Blocked, faults.Fault{Refuse: true, Times: 1})
 	time.Sleep(200 * time.Millisecond) // until the cached result expires
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
@@ -75,12 +75,12 @@ func TestC17EmptyReasons(t *testing.T) {
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_DEADLINE_TOO_SHORT, out.GetEmptyReason())
 }
 
-func TestResumeWakesWhoWaits(t *testing.T) {
+func TestResumeWakesWaitingClaims(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	_, err := h.PauseQueue(h.ctx(), &queueboxv1.PauseQueueRequest{Queue: "q"})
 	require.NoError(t, err)
-	ch := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
+	ch := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 	_, err = h.ResumeQueue(h.ctx(), &queueboxv1.ResumeQueueRequest{Queue: "q"})
 	require.NoError(t, err)
 	c := <-ch
@@ -90,7 +90,7 @@ func TestResumeWakesWhoWaits(t *testing.T) {
 
 func TestW1ClaimOnAnUnknownQueueIsServedByItsFirstEnqueue(t *testing.T) {
 	h := serve(t)
-	ch := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 5000})
+	ch := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 5000})
 	id := h.enqueue("q", "x")
 	c := <-ch
 	require.NoError(t, c.err)
@@ -98,17 +98,17 @@ func TestW1ClaimOnAnUnknownQueueIsServedByItsFirstEnqueue(t *testing.T) {
 	require.InDelta(t, 5000, c.out.GetMessages()[0].GetLeaseRemainingMs(), 2000)
 }
 
-func TestC8LeaseOfAQueueThatAppears(t *testing.T) {
+func TestC8LeaseIsCheckedWhenQueueIsCreated(t *testing.T) {
 	h := serve(t)
-	ch := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 5})
+	ch := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 5})
 	h.enqueue("q", "x")
 	c := <-ch
 	requireReason(t, c.err, codes.InvalidArgument, "LEASE_OUT_OF_RANGE")
 }
 
-// TestC15AnswerThatNobodyTakes: the caller leaves while the statement runs; its row is
-// claimable again at once, attempt refunded.
-func TestC15AnswerThatNobodyTakes(t *testing.T) {
+// The client cancels during the claim statement. The message becomes ready with its attempt
+// refunded.
+func TestC15CancelledClaimIsUnclaimed(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	struck := make(chan struct{})
@@ -128,14 +128,13 @@ func TestC15AnswerThatNobodyTakes(t *testing.T) {
 
 func TestTooManyWaitersAreRefused(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxWaiters = 1 })
-	h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 2000})
+	h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 2000})
 	_, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q"})
 	require.Positive(t, requireReason(t, err, codes.ResourceExhausted, "TOO_MANY_WAITERS").retry)
 }
 
-// TestC13AnswerFitsTheClient: a thousand large messages are wanted; what comes is what
-// the answer can carry, and nothing more is leased.
-func TestC13AnswerFitsTheClient(t *testing.T) {
+// The server leases only as many large messages as fit into one response.
+func TestC13ResponseSizeIsLimited(t *testing.T) {
 	h := serve(t)
 	payload := string(make([]byte, 1<<20))
 	for range 6 {
@@ -150,7 +149,7 @@ func TestC13AnswerFitsTheClient(t *testing.T) {
 		got += len(out.GetMessages())
 	}
 	require.Equal(t, 6, got)
-	// Counts are taken beside, every few seconds: a list tells of the present.
+	// List the messages, because statistics lag by a few seconds.
 	list, err := h.ListMessages(h.ctx(), &queueboxv1.ListMessagesRequest{
 		Queue:  "q",
 		Filter: &queueboxv1.MessageFilter{States: []queueboxv1.MessageState{queueboxv1.MessageState_MESSAGE_STATE_PROCESSING}},
@@ -169,11 +168,10 @@ func TestC13MaxBytes(t *testing.T) {
 	require.Len(t, out.GetMessages(), 2)
 	out, err = h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 5, MaxBytes: 1})
 	require.NoError(t, err)
-	require.Len(t, out.GetMessages(), 1, "one is always allowed")
+	require.Len(t, out.GetMessages(), 1, "one message is always allowed")
 }
 
-// TestD11EveryAnswerTellsTheClock of WorkerService and ProducerService.
-func TestD11EveryAnswerTellsTheClock(t *testing.T) {
+func TestD11ResponsesIncludeServerTime(t *testing.T) {
 	h := serve(t)
 	enq, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"})
 	require.NoError(t, err)

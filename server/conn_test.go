@@ -9,15 +9,14 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // Behind a proxy, one connection carries the streams of many clients.
 func TestT4SlowStreamLeavesItsConnectionOpen(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow: waits for the 10 s send timeout")
-	}
+	need.Slow(t, "waits for the 10 s send timeout")
 	h := serve(t)
-	neighbor := h.pulse()
+	neighbor := h.openHeartbeat()
 	neighbor.beat()
 	slow, err := h.Heartbeat(h.ctx())
 	require.NoError(t, err)

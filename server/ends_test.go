@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestUpkeep_C18_ASweepThatFailsIsTriedAgainAndToldOnce(t *testing.T) {
+func TestC18FailedSweepIsRetriedAndLoggedOnce(t *testing.T) {
 	h := serve(t, func(c *Config) { c.QueueDefaults.MinLease = time.Millisecond })
 	h.faults.Inject(faults.Sweep, faults.Fault{Refuse: true})
 	out, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 1})

@@ -13,15 +13,14 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// TestD3DatabaseAway: every call says UNAVAILABLE with what to do, and all is well
-// again afterwards.
-func TestD3DatabaseAway(t *testing.T) {
+// During an outage every RPC returns UNAVAILABLE with a retry delay. Leases survive the outage.
+func TestD3DatabaseOutage(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
 	h.faults.Inject(faults.Any, faults.Fault{Refuse: true})
 	id, token := m.GetMessage().GetMessageId(), m.GetClaimToken()
-	// Another queue, since what is known of this one is cached.
+	// Queue "q" is cached, so the new queue covers a failing lookup.
 	for name, call := range map[string]func() error{
 		"Enqueue": func() error {
 			_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"})
@@ -62,14 +61,14 @@ func TestD3DatabaseAway(t *testing.T) {
 	}
 	h.faults.Clear()
 	_, err := h.Complete(h.ctx(), &queueboxv1.CompleteRequest{Queue: "q", MessageId: id, ClaimToken: token})
-	require.NoError(t, err, "the lease still counts")
+	require.NoError(t, err, "the lease is still valid")
 }
 
-// TestD8OutcomeUnknown: the repeat tells.
+// After a lost commit acknowledgement, a retry reports the result of the first attempt.
 func TestD8OutcomeUnknown(t *testing.T) {
 	h := serve(t)
 	enqueue := &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: "k"}
-	h.enqueue("q", "first, so that the queue is there")
+	h.enqueue("q", "creates the queue")
 	h.claim()
 	h.faults.Inject(faults.Enqueue, faults.Fault{Lose: true, Times: 1})
 	_, err := h.Enqueue(h.ctx(), enqueue)
@@ -97,7 +96,7 @@ func TestD8OutcomeUnknown(t *testing.T) {
 	require.True(t, done.GetAlreadySettled())
 }
 
-func TestErrorsOfGRPCItself(t *testing.T) {
+func TestTransportErrors(t *testing.T) {
 	h := serve(t)
 	t.Run("unknown method", func(t *testing.T) {
 		err := h.conn.Invoke(h.ctx(), "/queuebox.v1.WorkerService/Nap", &emptypb.Empty{}, &emptypb.Empty{})
@@ -107,11 +106,11 @@ func TestErrorsOfGRPCItself(t *testing.T) {
 		err := h.conn.Invoke(h.ctx(), "/queuebox.v9.WorkerService/Claim", &emptypb.Empty{}, &emptypb.Empty{})
 		requireReason(t, err, codes.Unimplemented, "UNIMPLEMENTED")
 	})
-	t.Run("a request that is no message", func(t *testing.T) {
+	t.Run("malformed protobuf", func(t *testing.T) {
 		err := h.conn.Invoke(h.ctx(), "/queuebox.v1.WorkerService/Claim", rawMessage{0x0a, 0xff}, &queueboxv1.ClaimResponse{}, grpc.ForceCodec(rawCodec{}))
 		d := requireReason(t, err, codes.InvalidArgument, "INVALID_ARGUMENT")
 		require.Equal(t, []string{"(request)"}, d.fields)
-		require.Contains(t, h.scrape(), `grpc_server_handled_total{grpc_code="InvalidArgument",grpc_method="Claim"`, "it is counted")
+		require.Contains(t, h.scrape(), `grpc_server_handled_total{grpc_code="InvalidArgument",grpc_method="Claim"`, "decoding errors are counted")
 	})
 	t.Run("invalid UTF-8 names its field", func(t *testing.T) {
 		for field, raw := range map[string]rawMessage{
@@ -126,12 +125,12 @@ func TestErrorsOfGRPCItself(t *testing.T) {
 		err := h.conn.Invoke(h.ctx(), "/queuebox.v1.ProducerService/BatchEnqueue", raw, &queueboxv1.BatchEnqueueResponse{}, grpc.ForceCodec(rawCodec{}))
 		require.Equal(t, []string{"requests[0].content_type"}, requireReason(t, err, codes.InvalidArgument, "INVALID_ARGUMENT").fields)
 	})
-	t.Run("E13 a field that this build does not know", func(t *testing.T) {
+	t.Run("E13 unknown field", func(t *testing.T) {
 		raw := rawMessage{0x0a, 0x01, 'q', 0xa0, 0x06, 0x01} // field 100 = 1
 		err := h.conn.Invoke(h.ctx(), "/queuebox.v1.ProducerService/Enqueue", raw, &queueboxv1.EnqueueResponse{}, grpc.ForceCodec(rawCodec{}))
 		require.Equal(t, []string{"100"}, requireReason(t, err, codes.Unimplemented, "UNIMPLEMENTED").fields)
 	})
-	t.Run("a bad frame of a stream", func(t *testing.T) {
+	t.Run("malformed stream request", func(t *testing.T) {
 		stream, err := h.Heartbeat(h.ctx(), grpc.ForceCodec(rawCodec{}))
 		require.NoError(t, err)
 		require.NoError(t, stream.SendMsg(rawMessage{0x12, 0x01, 0xff}))
@@ -139,11 +138,11 @@ func TestErrorsOfGRPCItself(t *testing.T) {
 	})
 	t.Run("far too large", func(t *testing.T) {
 		_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", Payload: make([]byte, 20<<20)})
-		require.Equal(t, codes.ResourceExhausted, detailsOf(t, err).code, "gRPC refuses it before anybody else sees it")
+		require.Equal(t, codes.ResourceExhausted, detailsOf(t, err).code, "gRPC rejects the request before the handler runs")
 	})
 }
 
-// rawMessage is sent as it is.
+// rawMessage is sent without encoding.
 type rawMessage []byte
 
 type rawCodec struct{}

@@ -10,7 +10,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestS10_FollowUpsOfACompletion(t *testing.T) {
+func TestS10FollowUps(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -20,8 +20,8 @@ func TestS10_FollowUpsOfACompletion(t *testing.T) {
 		{Queue: "next", Payload: []byte("b"), IdempotencyKey: "i"},
 		{Queue: "next", Payload: []byte("b"), IdempotencyKey: "i"},
 	}
-	// Whoever waits for the queue of a follow-up, which does not exist yet, is woken.
-	waits := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "next", MaxMessages: 10, WaitMs: 15_000, LeaseMs: 60_000})
+	// A claim that waits for the follow-ups' queue is woken when that queue is created.
+	waits := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "next", MaxMessages: 10, WaitMs: 15_000, LeaseMs: 60_000})
 	out, err := h.Complete(h.ctx(), req)
 	require.NoError(t, err)
 	require.False(t, out.GetAlreadySettled())
@@ -45,7 +45,7 @@ func TestS10_FollowUpsOfACompletion(t *testing.T) {
 	require.Contains(t, body, `queuebox_enqueue_duplicates_total{queue="next"} 1`)
 }
 
-func TestS10_AFollowUpHasNoQueueToGoTo(t *testing.T) {
+func TestS10FollowUpToMissingQueue(t *testing.T) {
 	h := serve(t, func(c *Config) { c.CreateQueues = false })
 	_, err := h.CreateQueue(h.ctx(), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q"}})
 	require.NoError(t, err)
@@ -62,20 +62,18 @@ func TestS10_AFollowUpHasNoQueueToGoTo(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, queueboxv1.ErrorReason_ERROR_REASON_QUEUE_NOT_FOUND, batch.GetResults()[0].GetError().GetReason())
 	require.Equal(t, "items[0].complete.follow_ups[1].queue", batch.GetResults()[0].GetError().GetMetadata()["field"])
-	require.Nil(t, batch.GetResults()[1].GetError(), "the claim was held as before")
+	require.Nil(t, batch.GetResults()[1].GetError(), "the claim was still held")
 	empty, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q"})
 	require.NoError(t, err)
 	require.Empty(t, empty.GetMessages(), "nothing was enqueued")
 }
 
-// TestW3_ADelayedFollowUpIsServedWhenItIsReady: its time is known to those who wait already.
-func TestW3_ADelayedFollowUpIsServedWhenItIsReady(t *testing.T) {
+func TestW3DelayedFollowUpWakesWaiter(t *testing.T) {
 	h := serve(t)
-	var late []time.Duration
 	for range 5 {
 		h.enqueue("q", "x")
 		m := h.claim()
-		waits := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 15_000, LeaseMs: 60_000})
+		waits := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 15_000, LeaseMs: 60_000})
 		req := completeItem(m).GetComplete()
 		req.FollowUps = []*queueboxv1.EnqueueRequest{{Queue: "q", DelayMs: 200}}
 		out, err := h.Complete(h.ctx(), req)
@@ -86,14 +84,9 @@ func TestW3_ADelayedFollowUpIsServedWhenItIsReady(t *testing.T) {
 		require.Equal(t, out.GetFollowUpMessageIds()[0], got.out.GetMessages()[0].GetMessage().GetMessageId())
 		d := got.out.GetServerTime().AsTime().Sub(got.out.GetMessages()[0].GetMessage().GetAvailableTime().AsTime())
 		require.GreaterOrEqual(t, d, time.Duration(0))
-		late = append(late, d)
 		next := completeItem(got.out.GetMessages()[0]).GetComplete()
 		_, err = h.Complete(h.ctx(), next)
 		require.NoError(t, err)
 	}
-	best := late[0]
-	for _, d := range late {
-		best = min(best, d)
-	}
-	require.Less(t, best, 300*time.Millisecond, "not at the next poll")
+	require.Positive(t, h.value(`queuebox_claim_statements_total{cause="timer"}`), "the waiter must not depend on the fallback poll")
 }

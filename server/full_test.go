@@ -11,16 +11,16 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// full makes a queue that holds at most n messages.
-func (h *harness) full(name string, n int64) {
+// createBounded creates a queue that holds at most n messages.
+func (h *harness) createBounded(name string, n int64) {
 	h.t.Helper()
 	_, err := h.CreateQueue(h.ctx(), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: name, MaxMessages: n}})
 	require.NoError(h.t, err)
 }
 
-func TestL3AFullQueueRefuses(t *testing.T) {
+func TestL3FullQueueRejectsEnqueue(t *testing.T) {
 	h := serve(t)
-	h.full("q", 3)
+	h.createBounded("q", 3)
 	for range 3 {
 		h.enqueue("q", "x")
 	}
@@ -30,13 +30,13 @@ func TestL3AFullQueueRefuses(t *testing.T) {
 	require.Equal(t, "q", got.metadata["queue"])
 	require.Equal(t, "3", got.metadata["max_messages"])
 	require.Equal(t, "3", got.metadata["messages"])
-	// A batch is refused whole, also where only one of its queues is full (E9).
+	// One full queue rejects the whole batch (E9).
 	_, err = h.BatchEnqueue(h.ctx(), &queueboxv1.BatchEnqueueRequest{Requests: []*queueboxv1.EnqueueRequest{{Queue: "other"}, {Queue: "q"}}})
 	requireReason(t, err, codes.ResourceExhausted, "QUEUE_FULL")
 	out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "other"})
 	require.NoError(t, err)
 	require.Empty(t, out.GetMessages())
-	// What this server ends makes room at once; a retry does not.
+	// A completion on this replica frees capacity immediately. A retry does not.
 	m := h.claim()
 	_, err = h.Retry(h.ctx(), &queueboxv1.RetryRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 	require.NoError(t, err)
@@ -50,9 +50,9 @@ func TestL3AFullQueueRefuses(t *testing.T) {
 	requireReason(t, err, codes.ResourceExhausted, "QUEUE_FULL")
 }
 
-func TestL3ManyProducersAtOnce(t *testing.T) {
+func TestL3ConcurrentProducers(t *testing.T) {
 	h := serve(t)
-	h.full("q", 20)
+	h.createBounded("q", 20)
 	var ok, full atomic.Int64
 	var wg sync.WaitGroup
 	for range 50 {
@@ -66,6 +66,6 @@ func TestL3ManyProducersAtOnce(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	require.EqualValues(t, 20, ok.Load(), "one server lets no more in, whoever asks at the same time")
+	require.EqualValues(t, 20, ok.Load(), "concurrent requests to one replica must not exceed the limit")
 	require.EqualValues(t, 30, full.Load())
 }

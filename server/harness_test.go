@@ -28,8 +28,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// harness is a server on a real SQLite file, served over loopback, with a store
-// that breaks when the test says so.
+// harness is a server on a SQLite file with fault injection, and gRPC clients connected to it.
 type harness struct {
 	queueboxv1.WorkerServiceClient
 	queueboxv1.ProducerServiceClient
@@ -39,14 +38,14 @@ type harness struct {
 	server *Server
 	faults *faults.Store
 	addr   string
-	path   string // of the database file
+	path   string // database file
 	conn   *grpc.ClientConn
 	log    *logBuffer
-	// stop ends Serve and waits for it.
+	// stop drains the server and waits for Serve to return.
 	stop func()
 }
 
-// logBuffer keeps the log for tests that look into it.
+// logBuffer is a concurrency-safe buffer for log output.
 type logBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -122,7 +121,7 @@ func (h *harness) enqueue(queue, payload string) string {
 	return out.GetMessageId()
 }
 
-// claim takes one message of the queue "q".
+// claim claims one message from queue "q".
 func (h *harness) claim() *queueboxv1.ClaimedMessage {
 	h.t.Helper()
 	out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q"})
@@ -148,7 +147,7 @@ func (h *harness) get(path string) (int, string) {
 	return rec.Code, string(body)
 }
 
-// details are the parts of an error that a client reads.
+// details holds the machine-readable parts of a gRPC error.
 type details struct {
 	code     codes.Code
 	reason   string
@@ -187,7 +186,6 @@ func requireReason(t *testing.T, err error, code codes.Code, reason string) deta
 	return d
 }
 
-// eventually waits until something has come about.
 func (h *harness) eventually(what string, ok func() bool) {
 	h.t.Helper()
 	require.Eventually(h.t, ok, 10*time.Second, time.Millisecond, what)

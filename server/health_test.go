@@ -20,8 +20,7 @@ import (
 
 func containsLine(page, line string) bool { return slices.Contains(strings.Split(page, "\n"), line) }
 
-// TestD7ReadinessFollowsTheDatabase: not ready while it is away or its schema is
-// another one, ready again afterwards; alive all the time.
+// An outage or an unsupported schema affects readiness but not liveness.
 func TestD7ReadinessFollowsTheDatabase(t *testing.T) {
 	h := serve(t)
 	client := healthpb.NewHealthClient(h.conn)
@@ -75,7 +74,7 @@ func TestReflectionNamesTheServices(t *testing.T) {
 	require.NoError(t, stream.CloseSend())
 }
 
-// TestMetricsPage compares docs/reference/metrics.md with a live scrape, both ways.
+// docs/reference/metrics.md must list exactly the metrics of a running server.
 func TestMetricsPage(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
@@ -96,7 +95,7 @@ func TestMetricsPage(t *testing.T) {
 	var documented []string
 	for _, m := range regexp.MustCompile("(?m)^\\| `([a-z_]+)` \\|[^|]*\\|[^|]*\\| (.*) \\|$").FindAllStringSubmatch(string(page), -1) {
 		documented = append(documented, m[1])
-		require.Greater(t, len(m[2]), 20, "%s: what to do when it moves", m[1])
+		require.Greater(t, len(m[2]), 20, "%s needs a description", m[1])
 	}
 	slices.Sort(scraped)
 	slices.Sort(documented)
@@ -118,7 +117,7 @@ func TestQueueLabelsAreBounded(t *testing.T) {
 
 func TestServesOnce(t *testing.T) {
 	h := serve(t)
-	h.enqueue("q", "so that it serves")
+	h.enqueue("q", "proves that the server has started")
 	lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer func() { _ = lis.Close() }()
@@ -127,13 +126,13 @@ func TestServesOnce(t *testing.T) {
 
 func TestConfigIsChecked(t *testing.T) {
 	for name, change := range map[string]func(*Config){
-		"no store":          func(*Config) {},
-		"no logger":         func(c *Config) { c.Logger = nil },
-		"payload limit":     func(c *Config) { c.MaxPayloadBytes = 33 << 20 },
-		"a slow poll":       func(c *Config) { c.PollInterval = 2 * time.Second },
-		"no wait":           func(c *Config) { c.MaxWait = 0 },
-		"no waiters":        func(c *Config) { c.MaxWaiters = 0 },
-		"lease of defaults": func(c *Config) { c.QueueDefaults.DefaultLease = time.Millisecond },
+		"no store":               func(*Config) {},
+		"no logger":              func(c *Config) { c.Logger = nil },
+		"payload limit":          func(c *Config) { c.MaxPayloadBytes = 33 << 20 },
+		"poll interval above 1s": func(c *Config) { c.PollInterval = 2 * time.Second },
+		"no wait":                func(c *Config) { c.MaxWait = 0 },
+		"no waiters":             func(c *Config) { c.MaxWaiters = 0 },
+		"invalid default lease":  func(c *Config) { c.QueueDefaults.DefaultLease = time.Millisecond },
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := DefaultConfig()

@@ -13,9 +13,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
 	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-func TestT1EachRequestGetsOneAnswer(t *testing.T) {
+func TestT1HeartbeatRespondsOncePerRequest(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -51,7 +52,7 @@ func TestT1EachRequestGetsOneAnswer(t *testing.T) {
 
 	require.NoError(t, stream.CloseSend())
 	_, err = stream.Recv()
-	require.ErrorIs(t, err, io.EOF, "the caller ended it, so it ends OK")
+	require.ErrorIs(t, err, io.EOF, "a half-close ends the stream with OK")
 }
 
 func TestHeartbeatBadRequestEndsTheStream(t *testing.T) {
@@ -71,16 +72,15 @@ func TestHeartbeatBadRequestEndsTheStream(t *testing.T) {
 			require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1}))
 			require.NoError(t, stream.Send(tc.req))
 			_, err = stream.Recv()
-			require.NoError(t, err, "what was answered before is sent")
+			require.NoError(t, err, "earlier requests still get their responses")
 			_, err = stream.Recv()
 			require.Equal(t, []string{tc.field}, requireReason(t, err, codes.InvalidArgument, "INVALID_ARGUMENT").fields)
 		})
 	}
 }
 
-// TestHeartbeatSurvivesTheDatabase: a renewal that failed is unknown, not lost, and
-// the stream goes on.
-func TestHeartbeatSurvivesTheDatabase(t *testing.T) {
+// A storage failure is reported on the item and leaves the stream open.
+func TestHeartbeatSurvivesStorageFailure(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -118,7 +118,7 @@ func TestT2BreakingTheStreamChangesNoLease(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestT5DrainTellsTheStreams(t *testing.T) {
+func TestT5DrainSignalsHeartbeatStreams(t *testing.T) {
 	h := serve(t, func(c *Config) { c.DrainTimeout = 20 * time.Second })
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -127,7 +127,7 @@ func TestT5DrainTellsTheStreams(t *testing.T) {
 	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1}))
 	_, err = stream.Recv()
 	require.NoError(t, err)
-	wait := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
+	wait := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -141,7 +141,7 @@ func TestT5DrainTellsTheStreams(t *testing.T) {
 	require.Zero(t, out.GetSequence())
 	require.True(t, out.GetDraining())
 
-	// What has a lease is still served, on the stream and beside it; claims are not.
+	// Renewals and settlements still work during the drain, but claims return nothing.
 	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 2, Queue: "q", Renewals: []*queueboxv1.RenewItem{renewItem(m)}}))
 	out, err = stream.Recv()
 	require.NoError(t, err)
@@ -160,8 +160,8 @@ func TestT5DrainTellsTheStreams(t *testing.T) {
 	<-stopped
 }
 
-// TestT5StreamLeavesBeforeItsConnection: the connection's time is nearly up.
-func TestT5StreamLeavesBeforeItsConnection(t *testing.T) {
+func TestT5HeartbeatEndsBeforeMaxConnectionAge(t *testing.T) {
+	need.Slow(t, "waits for the maximum connection age")
 	h := serve(t, func(c *Config) { c.MaxConnectionAge = 2 * time.Second })
 	stream, err := h.Heartbeat(h.ctx())
 	require.NoError(t, err)
@@ -172,7 +172,7 @@ func TestT5StreamLeavesBeforeItsConnection(t *testing.T) {
 	out, err = stream.Recv()
 	require.NoError(t, err)
 	require.True(t, out.GetDraining())
-	// The next stream goes over another connection, so it is not told to leave at once.
+	// The next stream uses a new connection, so it is not asked to reconnect yet.
 	next, err := h.Heartbeat(h.ctx())
 	require.NoError(t, err)
 	require.NoError(t, next.Send(&queueboxv1.HeartbeatRequest{Sequence: 1}))

@@ -16,8 +16,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// TestInterceptorOrder panics in a handler and looks at what each interceptor made of
-// it: recovery inside of metrics and logging, the request id outside of all.
+// A panic must appear as INTERNAL in the metrics and in the log, together with the request id.
 func TestInterceptorOrder(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
@@ -36,15 +35,15 @@ func TestInterceptorOrder(t *testing.T) {
 	scrape := h.scrape()
 	require.Contains(t, scrape, `grpc_server_started_total{grpc_method="Complete",grpc_service="queuebox.v1.WorkerService",grpc_type="unary"} 1`)
 	require.Contains(t, scrape, `grpc_server_handled_total{grpc_code="Internal",grpc_method="Complete",grpc_service="queuebox.v1.WorkerService",grpc_type="unary"} 1`,
-		"metrics stand outside of recovery")
+		"metrics wrap recovery")
 	require.Contains(t, scrape, "queuebox_panics_total 1")
 
 	log := h.log.String()
 	require.Contains(t, log, "a secret cause")
 	require.Contains(t, log, "error_id="+d.metadata["error_id"])
-	require.Regexp(t, `level=ERROR msg="finished call" request_id=req-77 .*grpc.method=Complete .*grpc.code=Internal`, log, "logging stands outside of recovery")
+	require.Regexp(t, `level=ERROR msg="finished call" request_id=req-77 .*grpc.method=Complete .*grpc.code=Internal`, log, "logging wraps recovery")
 
-	// The claim is as it was.
+	// The claim is still held.
 	_, err = h.Complete(h.ctx(), &queueboxv1.CompleteRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 	require.NoError(t, err)
 }
@@ -57,7 +56,7 @@ func TestPanicInAStreamIsCaught(t *testing.T) {
 	stream, err := h.Heartbeat(h.ctx())
 	require.NoError(t, err)
 	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []*queueboxv1.RenewItem{renewItem(m)}}))
-	// It is the renewal that has failed, beside whatever was joined with it; the stream goes on.
+	// The panic fails the renewal but not the stream.
 	resp, err := stream.Recv()
 	require.NoError(t, err)
 	failed := resp.GetResults()[0].GetError()
@@ -68,7 +67,7 @@ func TestPanicInAStreamIsCaught(t *testing.T) {
 	resp, err = stream.Recv()
 	require.NoError(t, err)
 	require.NotNil(t, resp.GetResults()[0].GetRenewed())
-	h.enqueue("q", "the server lives")
+	h.enqueue("q", "the server is still running")
 }
 
 func TestNoSecretsInTheLog(t *testing.T) {
@@ -95,7 +94,7 @@ func TestNoSecretsInTheLog(t *testing.T) {
 	require.Contains(t, log, "grpc.method=Complete")
 }
 
-func TestRequestIDIsMadeWhereNoneIsFit(t *testing.T) {
+func TestRequestIDIsGeneratedIfMissingOrUnsafe(t *testing.T) {
 	h := serve(t)
 	for _, sent := range []string{"", "with space", "\x7f"} {
 		ctx := h.ctx()
@@ -114,9 +113,8 @@ func renewItem(m *queueboxv1.ClaimedMessage) *queueboxv1.RenewItem {
 	return &queueboxv1.RenewItem{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()}
 }
 
-// TestMethodsThatTheServerDoesNotHaveAreNotCounted: their names come from callers, and each
-// would be a series that stays.
-func TestMethodsThatTheServerDoesNotHaveAreNotCounted(t *testing.T) {
+// Clients choose method names, so counting unknown ones would allow unlimited series.
+func TestUnknownMethodsAreNotCounted(t *testing.T) {
 	h := serve(t)
 	for _, name := range []string{"/queuebox.v1.WorkerService/Nothing", "/nobody.Knows/It", "/queuebox.v1.AdminService/Nothing"} {
 		err := h.conn.Invoke(h.ctx(), name, &queueboxv1.GetServerInfoRequest{}, &queueboxv1.GetServerInfoResponse{})

@@ -12,8 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// TestALostClaimIsFoundInTheLog: an operator asks which worker lost what, and why.
-func TestALostClaimIsFoundInTheLog(t *testing.T) {
+func TestLostClaimIsLogged(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()

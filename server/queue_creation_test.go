@@ -124,7 +124,7 @@ func TestE9RejectedBatchCreatesNoQueue(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := serve(t, func(c *Config) { c.MaxQueues, c.QueueDefaults.MaxMessages = 3, 2 })
-			h.full("q", 1)
+			h.createBounded("q", 1)
 			_, err := h.BatchEnqueue(h.ctx(), &queueboxv1.BatchEnqueueRequest{Requests: tc.reqs})
 			require.Equal(t, tc.reason, detailsOf(t, err).reason)
 			h.requireQueues(1)

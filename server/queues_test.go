@@ -37,39 +37,39 @@ func TestCreateQueueFillsDefaults(t *testing.T) {
 	require.Equal(t, q.String(), got.GetQueue().String())
 }
 
-func TestUpdateQueueChangesWhatTheMaskNames(t *testing.T) {
+func TestUpdateQueueAppliesMask(t *testing.T) {
 	h := serve(t)
-	made, err := h.CreateQueue(h.ctx(), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q", MaxAttempts: 3}})
+	created, err := h.CreateQueue(h.ctx(), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q", MaxAttempts: 3}})
 	require.NoError(t, err)
 	update := func(q *queueboxv1.Queue, paths ...string) (*queueboxv1.Queue, error) {
 		q.Queue = "q"
 		out, err := h.UpdateQueue(h.ctx(), &queueboxv1.UpdateQueueRequest{Queue: q, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}})
 		return out.GetQueue(), err
 	}
-	q, err := update(&queueboxv1.Queue{DefaultLeaseMs: 5000, MaxAttempts: 9, Etag: made.GetQueue().GetEtag()}, "default_lease_ms")
+	q, err := update(&queueboxv1.Queue{DefaultLeaseMs: 5000, MaxAttempts: 9, Etag: created.GetQueue().GetEtag()}, "default_lease_ms")
 	require.NoError(t, err)
 	require.EqualValues(t, 5000, q.GetDefaultLeaseMs())
 	require.EqualValues(t, 3, q.GetMaxAttempts(), "not in the mask")
-	_, err = update(&queueboxv1.Queue{Etag: made.GetQueue().GetEtag()}, "default_lease_ms")
+	_, err = update(&queueboxv1.Queue{Etag: created.GetQueue().GetEtag()}, "default_lease_ms")
 	requireReason(t, err, codes.Aborted, "ETAG_MISMATCH")
 	q, err = update(&queueboxv1.Queue{Paused: true, MaxAttempts: 7}, "*")
 	require.NoError(t, err)
 	require.True(t, q.GetPaused())
 	require.EqualValues(t, 7, q.GetMaxAttempts())
 	require.EqualValues(t, 30_000, q.GetDefaultLeaseMs(), "zero takes the default")
-	// The new limits count at once on this server.
+	// The new limits apply immediately on this replica.
 	_, err = update(&queueboxv1.Queue{MinLeaseMs: 10, MaxLeaseMs: 20, DefaultLeaseMs: 15}, "min_lease_ms", "max_lease_ms", "default_lease_ms")
 	require.NoError(t, err)
 	_, err = h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: 21})
 	requireReason(t, err, codes.InvalidArgument, "LEASE_OUT_OF_RANGE")
 }
 
-func TestUpdateQueueResumesToo(t *testing.T) {
+func TestUpdateQueueCanResume(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	_, err := h.PauseQueue(h.ctx(), &queueboxv1.PauseQueueRequest{Queue: "q"})
 	require.NoError(t, err)
-	ch := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
+	ch := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 	_, err = h.UpdateQueue(h.ctx(), &queueboxv1.UpdateQueueRequest{
 		Queue: &queueboxv1.Queue{Queue: "q"}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"paused"}},
 	})
@@ -98,8 +98,8 @@ func TestListQueuesPages(t *testing.T) {
 	require.Equal(t, []string{"q0", "q1", "q2", "q3", "q4"}, names)
 }
 
-func TestQueuesThatTheServerMayNotMake(t *testing.T) {
-	t.Run("not by an enqueue", func(t *testing.T) {
+func TestQueueCreationRestrictions(t *testing.T) {
+	t.Run("automatic creation disabled", func(t *testing.T) {
 		h := serve(t, func(c *Config) { c.CreateQueues = false })
 		_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"})
 		requireReason(t, err, codes.NotFound, "QUEUE_NOT_FOUND")
@@ -107,7 +107,7 @@ func TestQueuesThatTheServerMayNotMake(t *testing.T) {
 		require.NoError(t, err)
 		h.enqueue("q", "x")
 	})
-	t.Run("not so many", func(t *testing.T) {
+	t.Run("queue limit reached", func(t *testing.T) {
 		h := serve(t, func(c *Config) { c.MaxQueues = 1 })
 		h.enqueue("q", "x")
 		_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "r"})
@@ -155,8 +155,7 @@ func TestMessagesAreReadAndListed(t *testing.T) {
 	require.Empty(t, other.GetMessages(), "ids of another queue match nothing")
 }
 
-// TestListMessagesWithBodiesFitsTheClient: the page is cut where it grows too large.
-func TestListMessagesWithBodiesFitsTheClient(t *testing.T) {
+func TestListMessagesLimitsResponseSize(t *testing.T) {
 	h := serve(t)
 	for range 8 {
 		h.enqueue("q", string(make([]byte, 1<<20)))
@@ -181,25 +180,25 @@ func TestStatsCount(t *testing.T) {
 	h.claim()
 	_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", DelayMs: 3_600_000})
 	require.NoError(t, err)
-	h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "elsewhere", WaitMs: 1000})
+	h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "elsewhere", WaitMs: 1000})
 	var st *queueboxv1.GetQueueStatsResponse
 	require.Eventually(t, func() bool {
 		st, err = h.GetQueueStats(h.ctx(), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 		return err == nil && st.GetReadyCount()+st.GetLeasedCount()+st.GetDelayedCount() == 4
-	}, 20*time.Second, 50*time.Millisecond, "counts are taken beside, every few seconds")
+	}, 20*time.Second, 50*time.Millisecond, "maintenance refreshes the statistics every few seconds")
 	require.EqualValues(t, 2, st.GetReadyCount())
 	require.EqualValues(t, 1, st.GetLeasedCount())
 	require.EqualValues(t, 1, st.GetDelayedCount())
 	require.Zero(t, st.GetWaitingClaims())
 	require.NotNil(t, st.GetAsOfTime())
-	// A call of a user counts nothing, however often it comes.
+	// Requests read the stored statistics and do not trigger a count.
 	counts := h.faults.Calls(faults.QueueStats)
 	for range 50 {
 		_, err := h.GetQueueStats(h.ctx(), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 		require.NoError(t, err)
 	}
 	require.Equal(t, counts, h.faults.Calls(faults.QueueStats))
-	require.LessOrEqual(t, h.faults.Calls(faults.StoredStats), 10, "reads are shared")
+	require.LessOrEqual(t, h.faults.Calls(faults.StoredStats), 10, "reads are cached")
 }
 
 func TestE7PastTimesMeanNow(t *testing.T) {

@@ -16,13 +16,12 @@ func (h *harness) revoke(id string, refund bool) (*queueboxv1.Message, error) {
 	return out.GetMessage(), err
 }
 
-// TestS8RevokeClaim: the message is ready again, a waiter gets it at once, and the old
-// token is dead.
+// Revoking a claim delivers the message to a waiting worker and invalidates the old token.
 func TestS8RevokeClaim(t *testing.T) {
 	h := serve(t)
 	id := h.enqueue("q", "x")
 	old := h.claim()
-	wait := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, WorkerId: "next"})
+	wait := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, WorkerId: "next"})
 	m, err := h.revoke(id, true)
 	require.NoError(t, err)
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PENDING, m.GetState())
@@ -39,7 +38,7 @@ func TestS8RevokeClaim(t *testing.T) {
 	_, err = h.Complete(h.ctx(), completeItem(next.out.GetMessages()[0]).GetComplete())
 	require.NoError(t, err)
 	_, err = h.Complete(h.ctx(), completeItem(old).GetComplete())
-	require.Equal(t, "REVOKED", requireReason(t, err, codes.FailedPrecondition, "CLAIM_LOST").metadata["cause"], "also after another has completed it")
+	require.Equal(t, "REVOKED", requireReason(t, err, codes.FailedPrecondition, "CLAIM_LOST").metadata["cause"], "the cause persists after another worker completes the message")
 
 	_, err = h.revoke(id, true)
 	d := requireReason(t, err, codes.FailedPrecondition, "MESSAGE_STATE")
@@ -50,7 +49,7 @@ func TestS8RevokeClaim(t *testing.T) {
 	require.NotContains(t, h.log.String(), old.GetClaimToken())
 }
 
-func TestRevokeClaimOfAMessageThatNobodyHolds(t *testing.T) {
+func TestRevokeClaimOfUnclaimedMessage(t *testing.T) {
 	h := serve(t)
 	id := h.enqueue("q", "x")
 	before := h.dump()
@@ -65,7 +64,7 @@ func TestRevokeClaimOfAMessageThatNobodyHolds(t *testing.T) {
 	require.Equal(t, before, h.dump())
 }
 
-// TestRevokeClaimForgetsTheLease: a server that drains does not wait for it.
+// A draining server would otherwise wait for the revoked lease.
 func TestRevokeClaimForgetsTheLease(t *testing.T) {
 	h := serve(t)
 	id := h.enqueue("q", "x")

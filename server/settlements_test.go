@@ -11,9 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// TestS11ABatchIsCountedItemByItem settles messages of two queues in one batch, in many ways:
-// what is noted for all of them at once must be what was noted for each of them.
-func TestS11ABatchIsCountedItemByItem(t *testing.T) {
+// Consecutive equal results are counted together. A batch that mixes queues and outcomes must still
+// produce exact counts.
+func TestS11MixedBatchIsCountedExactly(t *testing.T) {
 	h := serve(t)
 	var items []*queueboxv1.SettleItem
 	for i := range 10 {
@@ -72,12 +72,12 @@ func TestS11ABatchIsCountedItemByItem(t *testing.T) {
 		}
 		require.Contains(t, scrape, fmt.Sprintf("queuebox_settlements_refused_total{queue=%q,reason=\"claim_lost\"} 1\n", queue))
 	}
-	// What was released wakes a waiter at once, and its lease is forgotten.
+	// Released messages are claimable immediately, and their old leases are no longer tracked.
 	for _, queue := range []string{"q0", "q1"} {
 		again, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 5000})
 		require.NoError(t, err)
 		require.Len(t, again.GetMessages(), 1)
 		require.EqualValues(t, 1, again.GetMessages()[0].GetMessage().GetAttempt())
 	}
-	require.Equal(t, 4, h.server.Broker().ActiveLeases(), "two of lost tokens, two claimed again")
+	require.Equal(t, 4, h.server.Broker().ActiveLeases(), "two leases with a rejected settlement, and two new ones")
 }

@@ -15,44 +15,44 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// pulse is a Heartbeat stream of a test.
-type pulse struct {
+// heartbeatClient is the client side of a Heartbeat stream.
+type heartbeatClient struct {
 	t      *testing.T
 	stream queueboxv1.WorkerService_HeartbeatClient
 	seq    int64
 }
 
-func (h *harness) pulse() *pulse {
+func (h *harness) openHeartbeat() *heartbeatClient {
 	h.t.Helper()
 	stream, err := h.Heartbeat(h.ctx())
 	require.NoError(h.t, err)
-	return &pulse{t: h.t, stream: stream}
+	return &heartbeatClient{t: h.t, stream: stream}
 }
 
-func (p *pulse) send(queue string, items ...*queueboxv1.RenewItem) {
+func (p *heartbeatClient) send(queue string, items ...*queueboxv1.RenewItem) {
 	p.t.Helper()
 	p.seq++
 	require.NoError(p.t, p.stream.Send(&queueboxv1.HeartbeatRequest{Sequence: p.seq, Queue: queue, WorkerId: "w", Renewals: items}))
 }
 
-func (p *pulse) recv() *queueboxv1.HeartbeatResponse {
+func (p *heartbeatClient) recv() *queueboxv1.HeartbeatResponse {
 	p.t.Helper()
 	out, err := p.stream.Recv()
 	require.NoError(p.t, err)
 	return out
 }
 
-// beat renews and requires that the answer comes next, without a signal before it.
-func (p *pulse) beat(items ...*queueboxv1.RenewItem) *queueboxv1.HeartbeatResponse {
+// beat sends renewals and requires that no signal precedes the response.
+func (p *heartbeatClient) beat(items ...*queueboxv1.RenewItem) *queueboxv1.HeartbeatResponse {
 	p.t.Helper()
 	p.send("q", items...)
 	out := p.recv()
-	require.Equal(p.t, p.seq, out.GetSequence(), "no signal: %v", out)
+	require.Equal(p.t, p.seq, out.GetSequence(), "unexpected signal: %v", out)
 	return out
 }
 
-// signal requires that the next frame is a signal about these claims.
-func (p *pulse) signal(lost bool, claims ...*queueboxv1.ClaimedMessage) {
+// signal requires that the next responses signal exactly these claims.
+func (p *heartbeatClient) signal(lost bool, claims ...*queueboxv1.ClaimedMessage) {
 	p.t.Helper()
 	left := map[string]string{}
 	for _, m := range claims {
@@ -67,7 +67,7 @@ func (p *pulse) signal(lost bool, claims ...*queueboxv1.ClaimedMessage) {
 		require.NotEmpty(p.t, out.GetRevocations())
 		for _, r := range out.GetRevocations() {
 			require.Equal(p.t, lost, r.GetClaimLost())
-			require.Equal(p.t, left[r.GetMessageId()], r.GetClaimToken(), "one of the claims, once")
+			require.Equal(p.t, left[r.GetMessageId()], r.GetClaimToken(), "each expected claim is signalled once")
 			delete(left, r.GetMessageId())
 		}
 	}
@@ -75,25 +75,25 @@ func (p *pulse) signal(lost bool, claims ...*queueboxv1.ClaimedMessage) {
 
 func (h *harness) watchedClaims() int { return h.value("queuebox_watched_claims") }
 
-func TestT6RevokeClaimSignalsTheStreamsThatShowedTheClaim(t *testing.T) {
+func TestT6RevocationReachesOnlyWatchingStreams(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "a")
 	h.enqueue("q", "b")
 	a, b := h.claim(), h.claim()
-	holder, second, stranger, idle := h.pulse(), h.pulse(), h.pulse(), h.pulse()
+	holder, second, unrelated, idle := h.openHeartbeat(), h.openHeartbeat(), h.openHeartbeat(), h.openHeartbeat()
 	holder.beat(renewItem(a), renewItem(b))
 	second.beat(renewItem(a))
-	stranger.beat(renewItem(b))
+	unrelated.beat(renewItem(b))
 	wrong := &queueboxv1.RenewItem{MessageId: a.GetMessage().GetMessageId(), ClaimToken: wireid.Token(storage.Token{1})}
-	require.NotNil(t, stranger.beat(wrong).GetResults()[0].GetError(), "a token that it made up")
+	require.NotNil(t, unrelated.beat(wrong).GetResults()[0].GetError(), "a forged token is rejected")
 	idle.beat()
-	require.Equal(t, 4, h.watchedClaims(), "the made-up token is not watched")
+	require.Equal(t, 4, h.watchedClaims(), "the forged token is not watched")
 
 	_, err := h.revoke(a.GetMessage().GetMessageId(), true)
 	require.NoError(t, err)
 	holder.signal(true, a)
 	second.signal(true, a)
-	stranger.beat(renewItem(b))
+	unrelated.beat(renewItem(b))
 	idle.beat()
 
 	out := holder.beat(renewItem(a), renewItem(b))
@@ -105,11 +105,11 @@ func TestT6RevokeClaimSignalsTheStreamsThatShowedTheClaim(t *testing.T) {
 	require.True(t, containsLine(body, `queuebox_watched_claims 2`))
 }
 
-func TestT6CancelAsksOverTheStreamOnce(t *testing.T) {
+func TestT6CancellationIsSignalledOnce(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
-	p := h.pulse()
+	p := h.openHeartbeat()
 	p.beat(renewItem(m))
 	cancel := func() {
 		out, err := h.Cancel(h.ctx(), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{MessageId: m.GetMessage().GetMessageId()}})
@@ -118,19 +118,19 @@ func TestT6CancelAsksOverTheStreamOnce(t *testing.T) {
 	}
 	cancel()
 	p.signal(false, m)
-	require.True(t, p.beat(renewItem(m)).GetResults()[0].GetRenewed().GetCancelRequested(), "R6, and the lease holds")
+	require.True(t, p.beat(renewItem(m)).GetResults()[0].GetRenewed().GetCancelRequested(), "R6: the renewal succeeds and reports the cancellation")
 	cancel()
-	h.looked(2)
+	h.awaitClaimChecks(2)
 	p.beat(renewItem(m))
 	_, err := h.Complete(h.ctx(), completeItem(m).GetComplete())
 	require.NoError(t, err, "S14: Complete still completes")
 	require.Zero(t, h.watchedClaims())
-	h.looked(2)
+	h.awaitClaimChecks(2)
 	p.beat()
 }
 
-// looked waits until everything was looked at some times.
-func (h *harness) looked(times int) {
+// awaitClaimChecks waits until the server has polled the watched claims the given number of times.
+func (h *harness) awaitClaimChecks(times int) {
 	h.t.Helper()
 	for range times {
 		before := h.faults.Calls(faults.CheckClaims)
@@ -140,36 +140,35 @@ func (h *harness) looked(times int) {
 	}
 }
 
-func TestT6AClaimIsForgotten(t *testing.T) {
+func TestT6EndedClaimsAreUnwatched(t *testing.T) {
 	h := serve(t, func(c *Config) { c.QueueDefaults.MinLease = time.Millisecond })
 	for range 4 {
 		h.enqueue("q", "x")
 	}
 	a, b, c, d := h.claim(), h.claim(), h.claim(), h.claim()
-	stays, goes := h.pulse(), h.pulse()
-	stays.beat(renewItem(a), renewItem(b))
-	goes.beat(renewItem(c))
+	kept, closing := h.openHeartbeat(), h.openHeartbeat()
+	kept.beat(renewItem(a), renewItem(b))
+	closing.beat(renewItem(c))
 	short := renewItem(d)
 	short.LeaseMs = 1
-	stays.beat(short)
+	kept.beat(short)
 	gone := func(n int, why string) {
 		require.Eventually(t, func() bool { return h.watchedClaims() == n }, 10*time.Second, time.Millisecond, why)
 	}
-	gone(3, "not renewed for its lease")
+	gone(3, "lease expired")
 	_, err := h.Release(h.ctx(), &queueboxv1.ReleaseRequest{Queue: "q", MessageId: a.GetMessage().GetMessageId(), ClaimToken: a.GetClaimToken()})
 	require.NoError(t, err)
 	gone(2, "settled")
-	require.NoError(t, goes.stream.CloseSend())
-	gone(1, "its stream has ended")
-	stays.beat(renewItem(b))
+	require.NoError(t, closing.stream.CloseSend())
+	gone(1, "stream closed")
+	kept.beat(renewItem(b))
 }
 
-// TestT6TheDatabaseFails: what could not be looked at is looked at again.
-func TestT6TheDatabaseFails(t *testing.T) {
+func TestT6FailedClaimCheckIsRetried(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
-	p := h.pulse()
+	p := h.openHeartbeat()
 	p.beat(renewItem(m))
 	h.faults.Inject(faults.CheckClaims, faults.Fault{Refuse: true, Times: 4})
 	_, err := h.revoke(m.GetMessage().GetMessageId(), true)
@@ -177,8 +176,7 @@ func TestT6TheDatabaseFails(t *testing.T) {
 	p.signal(true, m)
 }
 
-// TestT6TwoServersOnOneFile: without notifications another server's streams hear within
-// about a second.
+// Without notifications, polling detects a revocation made by another replica.
 func TestT6TwoServersOnOneFile(t *testing.T) {
 	h := serve(t)
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(filepath.Dir(h.path), filepath.Base(h.path))})
@@ -186,7 +184,7 @@ func TestT6TwoServersOnOneFile(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
 	h.enqueue("q", "x")
 	m := h.claim()
-	p := h.pulse()
+	p := h.openHeartbeat()
 	p.beat(renewItem(m))
 	ref, err := wireid.ParseMessage(m.GetMessage().GetMessageId())
 	require.NoError(t, err)
@@ -195,11 +193,10 @@ func TestT6TwoServersOnOneFile(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, res.Revoked)
 	p.signal(true, m)
-	t.Logf("heard after %v", time.Since(start))
+	t.Logf("signalled after %v", time.Since(start))
 }
 
-// TestT6AThousandAtOnce: many claims that end together are told in few frames.
-func TestT6AThousandAtOnce(t *testing.T) {
+func TestT6ManyRevocations(t *testing.T) {
 	h := serve(t)
 	const n = 300
 	var batch []*queueboxv1.EnqueueRequest
@@ -211,7 +208,7 @@ func TestT6AThousandAtOnce(t *testing.T) {
 	out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: n})
 	require.NoError(t, err)
 	require.Len(t, out.GetMessages(), n)
-	p := h.pulse()
+	p := h.openHeartbeat()
 	var items []*queueboxv1.RenewItem
 	for _, m := range out.GetMessages() {
 		items = append(items, renewItem(m))

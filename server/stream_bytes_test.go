@@ -11,15 +11,14 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// TestT4StreamsThatAreNotReadShareOneBound: many streams of one client send frames of a megabyte
-// and read no answer. What the server keeps of them is bounded over all, half of it for a
-// connection, and others are served meanwhile.
-func TestT4StreamsThatAreNotReadShareOneBound(t *testing.T) {
+// One client sends 1 MB requests on many streams and reads no responses. It can use at most half of
+// the memory limit, and other clients are still served.
+func TestT4UnreadStreamsShareMemoryLimit(t *testing.T) {
 	const limit, streams = 16 << 20, 20
 	h := serve(t, func(c *Config) { c.MaxStreamBytes = limit })
 	h.enqueueMany(1)
 	m := h.claim()
-	// Refused one by one, so that the database has nothing to do with it.
+	// The items fail validation, so the database is not involved.
 	bad := &queueboxv1.ClaimedMessage{Message: m.GetMessage(), ClaimToken: "x"}
 	large := &queueboxv1.WorkRequest{}
 	for range 1000 {
@@ -59,23 +58,23 @@ func TestT4StreamsThatAreNotReadShareOneBound(t *testing.T) {
 			}
 		})
 	}
-	var most int64
-	h.eventually("they are not read any more", func() bool {
+	var peak int64
+	h.eventually("backpressure starts", func() bool {
 		used := int64(h.value("queuebox_stream_bytes"))
-		most = max(most, used)
+		peak = max(peak, used)
 		return used >= limit/4
 	})
 	for range 20 {
-		// Others are answered: a call, and a stream of another connection.
+		// Unary requests on another connection still succeed.
 		h.enqueueMany(1)
 		used := int64(h.value("queuebox_stream_bytes"))
-		most = max(most, used)
+		peak = max(peak, used)
 	}
 	w := h.work(h.ctx(), 0)
 	w.Ask(&queueboxv1.WorkRequest{Sequence: 1, Renewals: []*queueboxv1.RenewItem{renewItem(m)}})
-	require.LessOrEqual(t, most, int64(limit/2)+256<<10, "what they sent at the same time counts too")
+	require.LessOrEqual(t, peak, int64(limit/2)+256<<10, "concurrent requests stay within the connection's share")
 	cancel()
-	h.eventually("all of it is given back", func() bool {
+	h.eventually("all memory is released", func() bool {
 		return h.metric("queuebox_stream_bytes 0")
 	})
 }

@@ -14,12 +14,12 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// frameCounter counts the HTTP/2 frames that come over a connection, by their type.
+// frameCounter counts received HTTP/2 frames by type.
 type frameCounter struct {
 	net.Conn
 
 	mu   sync.Mutex
-	left []byte // of a frame whose end has not come yet
+	left []byte // incomplete frame
 	seen map[byte]int
 }
 
@@ -34,12 +34,12 @@ func (f *frameCounter) Read(p []byte) (int, error) {
 			break
 		}
 		kind, flags := f.left[3], f.left[4]
-		if kind != framePing || flags&flagAck == 0 { // the answer to a PING of the client
+		if kind != framePing || flags&flagAck == 0 { // ignore acknowledgements of the client's pings
 			f.seen[kind]++
 		}
 		f.left = f.left[frameHeader+length:]
 	}
-	return n, err //nolint:wrapcheck // what the connection says
+	return n, err //nolint:wrapcheck // passed through
 }
 
 func (f *frameCounter) count(kind byte) int {
@@ -56,16 +56,15 @@ const (
 	flagAck      = 1
 )
 
-// A call of a caller alone is a packet there and a packet back: no PING by which gRPC measures the
-// line, and no window that is told anew for each message.
-func TestCallsCostNoPing(t *testing.T) {
+// With static flow-control windows, sequential calls cause no PING or WINDOW_UPDATE frames.
+func TestSequentialCallsSendNoPing(t *testing.T) {
 	h := serve(t)
 	var frames *frameCounter
 	conn, err := grpc.NewClient(h.addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 			frames = &frameCounter{Conn: c, seen: map[byte]int{}}
-			return frames, err //nolint:wrapcheck // what the dialer says
+			return frames, err //nolint:wrapcheck // passed through
 		}))
 	require.NoError(t, err)
 	defer func() { _ = conn.Close() }()

@@ -11,13 +11,13 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// TestT3CreditGivenOneByOneIsClaimedTogether: a worker asks for many messages in as many frames.
-// What it has asked for by the time of a claim is claimed by that one, and none waits until the
-// lease of another has run out, though the stream has more of them in hand than one that only
-// renews may show.
-func TestT3CreditGivenOneByOneIsClaimedTogether(t *testing.T) {
+// Credit granted in many small requests is combined into few claim statements. A stream with
+// release_on_close may hold more than lease.MaxWatched deliveries.
+func TestT3IncrementalCreditIsBatched(t *testing.T) {
+	need.Slow(t, "delivers 18,000 messages")
 	const n = lease.MaxWatched + 2000
 	h := serve(t)
 	for left := n; left > 0; left -= 1000 {
@@ -25,7 +25,7 @@ func TestT3CreditGivenOneByOneIsClaimedTogether(t *testing.T) {
 	}
 	var claims atomic.Int64
 	h.faults.Inject(faults.Claim, faults.Fault{Strike: func() { claims.Add(1) }})
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // a busy machine takes more than one
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // allow for a loaded machine
 	defer cancel()
 	w := h.work(ctx, 0, func(s *queueboxv1.WorkStart) {
 		s.ReleaseOnClose = true
@@ -38,12 +38,12 @@ func TestT3CreditGivenOneByOneIsClaimedTogether(t *testing.T) {
 			}
 		}
 	}()
-	delivered, answered := 0, 0
-	for delivered < n || answered < n {
+	delivered, responses := 0, 0
+	for delivered < n || responses < n {
 		out, err := w.Recv()
 		require.NoError(t, err)
 		if out.GetSequence() > 0 {
-			answered++
+			responses++
 		}
 		delivered += len(out.GetDeliveries())
 	}

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"testing"
 
@@ -12,9 +13,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
-// TestT3ReleaseOnCloseOfManyStreamsIsJoined: a connection breaks with many streams on it. The
-// leases of all of them end in few statements.
-func TestT3ReleaseOnCloseOfManyStreamsIsJoined(t *testing.T) {
+func TestT3ReleaseOnCloseIsBatchedAcrossStreams(t *testing.T) {
 	const n = 20
 	h := serve(t)
 	ctx, cancel := context.WithCancel(h.ctx())
@@ -28,10 +27,10 @@ func TestT3ReleaseOnCloseOfManyStreamsIsJoined(t *testing.T) {
 	waiting := func() int { return h.value(`queuebox_batch_waiting{lane="renew"}`) }
 	h.faults.Inject(faults.Renew, faults.Fault{Strike: func() {
 		renewals++ // one statement at a time
-		first.Do(func() { h.eventually("the others wait", func() bool { return waiting() == n-1 }) })
+		first.Do(func() { h.eventually("the other renewals are queued", func() bool { return waiting() == n-1 }) })
 	}})
 	cancel()
-	h.eventually("all were ended", func() bool { return h.metric("queuebox_work_leases_ended_total 20") })
+	h.eventually("all leases have ended", func() bool { return h.metric("queuebox_work_leases_ended_total 20") })
 	h.faults.Clear()
 	require.LessOrEqual(t, renewals, 3)
 	out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: n, WaitMs: 5000})
@@ -39,9 +38,7 @@ func TestT3ReleaseOnCloseOfManyStreamsIsJoined(t *testing.T) {
 	require.NotEmpty(t, out.GetMessages())
 }
 
-// TestD8AStreamThatIsGoneLogsNoError: nobody would read the answers of its frames, and that it went
-// is no error of the server.
-func TestD8AStreamThatIsGoneLogsNoError(t *testing.T) {
+func TestD8DisconnectLogsNoInternalError(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(2)
 	ctx, cancel := context.WithCancel(h.ctx())
@@ -51,20 +48,19 @@ func TestD8AStreamThatIsGoneLogsNoError(t *testing.T) {
 	gate := make(chan struct{})
 	h.faults.Inject(faults.Settle, faults.Fault{Strike: func() { <-gate }})
 	w.Write(worktest.Completions(1, ms[0]))
-	h.eventually("the first settlement is under way", func() bool { return h.faults.Calls(faults.Settle) > 0 })
+	h.eventually("the first settlement is running", func() bool { return h.faults.Calls(faults.Settle) > 0 })
 	w.Write(worktest.Completions(2, ms[1]))
 	waiting := func() int { return h.value(`queuebox_batch_waiting{lane="settle"}`) }
-	h.eventually("the second one waits for it", func() bool { return waiting() == 1 })
+	h.eventually("the second settlement is queued", func() bool { return waiting() == 1 })
 	cancel()
-	h.eventually("the second one has left", func() bool { return waiting() == 0 })
+	h.eventually("the second settlement has been cancelled", func() bool { return waiting() == 0 })
 	close(gate)
-	h.eventually("it is gone", func() bool { return h.metric("queuebox_work_streams 0") })
+	h.eventually("the stream has closed", func() bool { return h.metric("queuebox_work_streams 0") })
 	require.NotContains(t, h.log.String(), "internal error")
 }
 
-// TestR5ARenewalWaitsForNoSettlementBeforeIt: frames whose messages somebody holds are under way for
-// seconds, and a renewal of other messages is urgent.
-func TestR5ARenewalWaitsForNoSettlementBeforeIt(t *testing.T) {
+// A settlement can wait seconds for a row lock, which must not delay a later renewal.
+func TestR5RenewalOvertakesBlockedSettlements(t *testing.T) {
 	const held = 20
 	h := serve(t)
 	h.enqueueMany(held + 1)
@@ -82,9 +78,39 @@ func TestR5ARenewalWaitsForNoSettlementBeforeIt(t *testing.T) {
 	}}})
 	first := w.Next()
 	open()
-	require.EqualValues(t, 100, first.GetSequence(), "before all settlements")
+	require.EqualValues(t, 100, first.GetSequence(), "the renewal finishes first")
 	require.Positive(t, first.GetRenewResults()[0].GetRenewed().GetLeaseRemainingMs())
 	for range held {
 		require.Nil(t, w.Next().GetSettleResults()[0].GetError())
 	}
+}
+
+// A disconnect fails both the read and a queued settlement, and the leases must end whichever
+// failure is seen first. The test uses many streams to cover both orders.
+func TestT3ReleaseOnCloseWithPendingRequest(t *testing.T) {
+	const n = 20
+	h := serve(t)
+	ctx, cancel := context.WithCancel(h.ctx())
+	defer cancel()
+	gate := make(chan struct{})
+	open := sync.OnceFunc(func() { close(gate) })
+	t.Cleanup(open)
+	waiting := func() int { return h.value(`queuebox_batch_waiting{lane="settle"}`) }
+	h.faults.Inject(faults.Settle, faults.Fault{Strike: func() { <-gate }})
+	for i := range n {
+		h.enqueueMany(2)
+		w := h.work(ctx, 2, func(s *queueboxv1.WorkStart) { s.ReleaseOnClose = true })
+		ms := w.Take(2)
+		w.Write(worktest.Completions(1, ms[0]))
+		if i == 0 {
+			h.eventually("the first settlement is running", func() bool { return h.faults.Calls(faults.Settle) > 0 })
+		}
+	}
+	h.eventually("the other settlements are queued", func() bool { return waiting() == n-1 })
+	cancel()
+	h.eventually("the queued settlements have been cancelled", func() bool { return waiting() == 0 })
+	open()
+	h.eventually("all streams have closed", func() bool { return h.metric("queuebox_work_streams 0") })
+	// Only the first stream's settlement was applied.
+	h.eventually("all leases were ended", func() bool { return h.metric(fmt.Sprintf("queuebox_work_leases_ended_total %d", 2*n-1)) })
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
-func TestT5DrainTellsWorkStreams(t *testing.T) {
+func TestT5DrainSignalsWorkStreams(t *testing.T) {
 	h := serve(t, func(c *Config) { c.DrainTimeout = 20 * time.Second })
 	h.enqueueMany(1)
 	w := h.work(h.ctx(), 5, func(s *queueboxv1.WorkStart) { s.ReleaseOnClose = true })
@@ -26,18 +26,18 @@ func TestT5DrainTellsWorkStreams(t *testing.T) {
 	out := w.Next()
 	require.Zero(t, out.GetSequence())
 	require.True(t, out.GetDraining())
-	// What has a lease is still served; nothing is delivered any more.
+	// Renewals still work, but deliveries have stopped.
 	h.enqueueMany(1)
 	got := w.Ask(&queueboxv1.WorkRequest{Sequence: 2, Credit: 5, Renewals: []*queueboxv1.RenewItem{renewItem(m)}})
 	require.Positive(t, got.GetRenewResults()[0].GetRenewed().GetLeaseRemainingMs())
 	w.Ends()
-	// The worker goes on elsewhere, so its lease was left alone.
+	// The server ended the stream, so release_on_close does not apply.
 	_, err := h.Complete(h.ctx(), completeItem(m).GetComplete())
 	require.NoError(t, err)
 	<-stopped
 }
 
-func TestT5WorkStreamLeavesBeforeItsConnection(t *testing.T) {
+func TestT5WorkEndsBeforeMaxConnectionAge(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxConnectionAge = 2 * time.Second })
 	h.enqueueMany(1)
 	w := h.work(h.ctx(), 5, func(s *queueboxv1.WorkStart) { s.ReleaseOnClose = true })
@@ -45,10 +45,10 @@ func TestT5WorkStreamLeavesBeforeItsConnection(t *testing.T) {
 	require.True(t, w.Next().GetDraining())
 	w.Leave()
 	_, err := h.Complete(h.ctx(), completeItem(m).GetComplete())
-	require.NoError(t, err, "told to leave, the worker ends the stream and works on")
+	require.NoError(t, err, "a worker that was asked to reconnect keeps its lease")
 }
 
-// TestT3ReleaseOnClose: with the stream its leases end, the attempts stay counted.
+// Closing the stream ends its leases without refunding the attempts.
 func TestT3ReleaseOnClose(t *testing.T) {
 	for name, leave := range map[string]func(w worktest.Stream, cancel func()){
 		"half-close": func(w worktest.Stream, _ func()) {
@@ -64,15 +64,15 @@ func TestT3ReleaseOnClose(t *testing.T) {
 			w := h.work(ctx, 5, func(s *queueboxv1.WorkStart) { s.ReleaseOnClose = true })
 			ms := w.Take(5)
 			w.Ask(worktest.Completions(1, ms[0]))
-			// Renewed on the stream it is the stream's as before, renewed elsewhere it is not,
-			// and a settlement elsewhere is seen too.
+			// Message 1 is renewed on the stream and will be released. Messages 2 and 3 are renewed
+			// and completed by unary calls and will not.
 			w.Ask(&queueboxv1.WorkRequest{Sequence: 2, Renewals: []*queueboxv1.RenewItem{renewItem(ms[1])}})
 			_, err := h.Renew(h.ctx(), &queueboxv1.RenewRequest{Queue: "q", MessageId: ms[2].GetMessage().GetMessageId(), ClaimToken: ms[2].GetClaimToken(), LeaseMs: 90_000})
 			require.NoError(t, err)
 			_, err = h.Complete(h.ctx(), completeItem(ms[3]).GetComplete())
 			require.NoError(t, err)
 
-			got := h.waitIn(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, MaxMessages: 10})
+			got := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, MaxMessages: 10})
 			leave(w, cancel)
 			c := <-got
 			require.NoError(t, c.err)
@@ -86,19 +86,18 @@ func TestT3ReleaseOnClose(t *testing.T) {
 			require.ElementsMatch(t, []string{ms[1].GetMessage().GetMessageId(), ms[4].GetMessage().GetMessageId()},
 				[]string{again[0].GetMessage().GetMessageId(), again[1].GetMessage().GetMessageId()})
 			for _, m := range again {
-				require.EqualValues(t, 2, m.GetMessage().GetAttempt(), "it stays counted")
+				require.EqualValues(t, 2, m.GetMessage().GetAttempt(), "the attempt is not refunded")
 			}
 			_, err = h.Complete(h.ctx(), completeItem(ms[4]).GetComplete())
 			requireReason(t, err, codes.FailedPrecondition, "CLAIM_LOST")
 			_, err = h.Complete(h.ctx(), completeItem(ms[2]).GetComplete())
 			require.NoError(t, err)
-			h.eventually("two were ended", func() bool { return h.metric("queuebox_work_leases_ended_total 2") })
+			h.eventually("two leases have ended", func() bool { return h.metric("queuebox_work_leases_ended_total 2") })
 		})
 	}
 }
 
-// TestT3ACutStreamLeavesItsLeases unless it has asked for the other.
-func TestT3ACutStreamLeavesItsLeases(t *testing.T) {
+func TestT3DisconnectKeepsLeasesByDefault(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(1)
 	ctx, cancel := context.WithCancel(h.ctx())
@@ -106,21 +105,20 @@ func TestT3ACutStreamLeavesItsLeases(t *testing.T) {
 	m := w.Take(1)[0]
 	before := h.dump()
 	cancel()
-	h.eventually("it is gone", func() bool { return h.metric("queuebox_work_streams 0") })
+	h.eventually("the stream has closed", func() bool { return h.metric("queuebox_work_streams 0") })
 	require.Equal(t, before, h.dump())
 	_, err := h.Complete(h.ctx(), completeItem(m).GetComplete())
 	require.NoError(t, err)
 }
 
-// TestC18ReleaseOnCloseOfALastAttempt ends the message.
-func TestC18ReleaseOnCloseOfALastAttempt(t *testing.T) {
+func TestC18ReleaseOnCloseDeadLettersLastAttempt(t *testing.T) {
 	h := serve(t)
 	out, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 1})
 	require.NoError(t, err)
 	w := h.work(h.ctx(), 5, func(s *queueboxv1.WorkStart) { s.ReleaseOnClose = true })
 	w.Take(1)
 	w.Leave()
-	h.eventually("it is dead", func() bool {
+	h.eventually("the message is dead", func() bool {
 		m, err := h.GetMessage(h.ctx(), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: out.GetMessageId()})
 		require.NoError(t, err)
 		return m.GetMessage().GetState() == queueboxv1.MessageState_MESSAGE_STATE_DEAD
@@ -138,21 +136,21 @@ func TestT3OutstandingBytes(t *testing.T) {
 	out := w.Ask(worktest.Completions(1, first[0]))
 	require.Nil(t, out.GetSettleResults()[0].GetError())
 	third := w.Take(1)[0]
-	// The next one is larger than the bound, so it comes when nothing else is outstanding,
-	// also where another call settles what is.
+	// The next message exceeds the limit, so it is delivered only when nothing is outstanding. A
+	// unary settlement frees bytes too.
 	w.Ask(worktest.Completions(2, third))
 	_, err := h.Complete(h.ctx(), completeItem(first[1]).GetComplete())
 	require.NoError(t, err)
 	large := w.Take(1)[0]
 	require.Len(t, large.GetMessage().GetPayload(), 2000)
-	require.EqualValues(t, 1, large.GetMessage().GetAttempt(), "what did not fit was refunded")
+	require.EqualValues(t, 1, large.GetMessage().GetAttempt(), "claims that did not fit were refunded")
 	h.enqueue("q", size(10))
-	require.Empty(t, w.Ask(&queueboxv1.WorkRequest{Sequence: 3}).GetDeliveries(), "the bound is reached")
+	require.Empty(t, w.Ask(&queueboxv1.WorkRequest{Sequence: 3}).GetDeliveries(), "the byte limit is reached")
 	w.Ask(worktest.Completions(4, large))
 	w.Take(1)
 }
 
-func TestT6WorkStreamsHearOfWhatTheyWereDelivered(t *testing.T) {
+func TestT6WorkSignalsDeliveredClaims(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(3)
 	w := h.work(h.ctx(), 2)
@@ -174,8 +172,7 @@ func TestT6WorkStreamsHearOfWhatTheyWereDelivered(t *testing.T) {
 	require.Empty(t, other.Ask(&queueboxv1.WorkRequest{Sequence: 1}).GetRevocations())
 }
 
-// TestWorkPanicsInTheStoreFailWhatWasAskedOfIt and nothing else: others may be joined with it.
-func TestWorkPanicsInTheStoreFailWhatWasAskedOfIt(t *testing.T) {
+func TestWorkReportsStoragePanicPerItem(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(1)
 	m := h.claim()

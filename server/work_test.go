@@ -16,7 +16,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
-// work opens a Work stream on the queue "q" with some credit.
+// work opens a Work stream on queue "q" with the given credit.
 func (h *harness) work(ctx context.Context, credit int32, change ...func(*queueboxv1.WorkStart)) worktest.Stream {
 	h.t.Helper()
 	start := &queueboxv1.WorkStart{Queue: "q", WorkerId: "w"}
@@ -43,7 +43,7 @@ func TestT3NeverMoreDeliveriesThanCredit(t *testing.T) {
 		require.Equal(t, queueboxv1.SettleOutcome_SETTLE_OUTCOME_COMPLETED, r.GetOutcome(), "%v", r)
 		require.Equal(t, ms[i].GetMessage().GetMessageId(), r.GetMessageId())
 	}
-	// A settlement gives none back, so nothing comes but answers; then the worker asks again.
+	// Settlements do not restore credit, so deliveries resume only after the worker grants more.
 	require.Empty(t, w.Ask(&queueboxv1.WorkRequest{Sequence: 2}).GetDeliveries())
 	w.Write(&queueboxv1.WorkRequest{Credit: 2})
 	w.Write(&queueboxv1.WorkRequest{Credit: 1})
@@ -53,7 +53,7 @@ func TestT3NeverMoreDeliveriesThanCredit(t *testing.T) {
 	require.True(t, h.metric("queuebox_work_streams 0"))
 }
 
-func TestT1EachFrameGetsOneAnswerInPlace(t *testing.T) {
+func TestT1WorkRespondsOncePerRequest(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(3)
 	w := h.work(h.ctx(), 3)
@@ -82,7 +82,7 @@ func TestT1EachFrameGetsOneAnswerInPlace(t *testing.T) {
 	require.Positive(t, out.GetRenewResults()[0].GetRenewed().GetLeaseRemainingMs())
 	require.Equal(t, queueboxv1.ErrorReason_ERROR_REASON_INVALID_ARGUMENT, out.GetRenewResults()[1].GetError().GetReason())
 
-	// More frames at once than the server answers at a time.
+	// Send twice as many requests as the server processes concurrently.
 	const requests = 512
 	for i := range requests {
 		w.Write(worktest.Completions(int64(10_000+i), ms[0]))
@@ -95,7 +95,7 @@ func TestT1EachFrameGetsOneAnswerInPlace(t *testing.T) {
 	}
 	require.Len(t, seen, requests)
 
-	// What was sent before the half-close is answered.
+	// A request sent before the half-close still gets its response.
 	w.Write(worktest.Completions(200, ms[2]))
 	require.NoError(t, w.CloseSend())
 	require.EqualValues(t, 200, w.Next().GetSequence())
@@ -151,7 +151,7 @@ func TestWorkBadFramesEndTheStreamAndChangeNothing(t *testing.T) {
 			require.Equal(t, before, h.dump())
 		})
 	}
-	t.Run("what was asked before a bad frame is answered", func(t *testing.T) {
+	t.Run("requests before an invalid one get responses", func(t *testing.T) {
 		w := h.work(h.ctx(), 0)
 		w.Write(worktest.Completions(1, m))
 		w.Write(&queueboxv1.WorkRequest{Credit: -1})
@@ -159,7 +159,7 @@ func TestWorkBadFramesEndTheStreamAndChangeNothing(t *testing.T) {
 		_, err := w.Recv()
 		requireReason(t, err, codes.InvalidArgument, "INVALID_ARGUMENT")
 	})
-	t.Run("the bound counts what is in hand", func(t *testing.T) {
+	t.Run("the credit limit applies to unused credit", func(t *testing.T) {
 		w := h.work(h.ctx(), broker.MaxCredit)
 		w.Take(1)
 		w.Write(&queueboxv1.WorkRequest{Credit: 1})
@@ -170,9 +170,9 @@ func TestWorkBadFramesEndTheStreamAndChangeNothing(t *testing.T) {
 	})
 }
 
-// TestWorkSurvivesTheDatabase: claims, settlements and renewals that fail are tried again, by
-// the server or by the worker, on the same stream.
-func TestWorkSurvivesTheDatabase(t *testing.T) {
+// The stream kept open after storage failures. The server retries claims, and the worker retries
+// settlements and renewals.
+func TestWorkSurvivesStorageFailure(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(1)
 	h.faults.Inject(faults.Claim, faults.Fault{Refuse: true, Times: 3})
@@ -194,11 +194,10 @@ func TestWorkSurvivesTheDatabase(t *testing.T) {
 	w.Take(1)
 }
 
-// TestC17AWorkStreamWaitsForItsQueue: a paused and an unknown queue are no errors.
-func TestC17AWorkStreamWaitsForItsQueue(t *testing.T) {
+func TestC17WorkWaitsForMissingOrPausedQueue(t *testing.T) {
 	h := serve(t)
 	w := h.work(h.ctx(), 10)
-	h.eventually("it waits", func() bool { return h.server.Broker().WaitingClaims() == 1 })
+	h.eventually("the stream is waiting for messages", func() bool { return h.server.Broker().WaitingClaims() == 1 })
 	h.enqueue("q", "x")
 	w.Take(1)
 	_, err := h.PauseQueue(h.ctx(), &queueboxv1.PauseQueueRequest{Queue: "q"})
@@ -210,16 +209,15 @@ func TestC17AWorkStreamWaitsForItsQueue(t *testing.T) {
 	w.Take(1)
 }
 
-// TestWorkNeverLoops: a claim that comes back empty at once is not repeated at once.
-func TestWorkNeverLoops(t *testing.T) {
+func TestWorkBacksOffAfterEmptyClaim(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxWait = time.Microsecond })
 	h.enqueue("q", "x")
 	h.claim()
 	var claims atomic.Int64
 	h.faults.Inject(faults.Claim, faults.Fault{Strike: func() { claims.Add(1) }})
 	h.work(h.ctx(), 1)
-	h.eventually("it claims", func() bool { return claims.Load() > 0 })
+	h.eventually("the first claim has run", func() bool { return claims.Load() > 0 })
 	start, before := time.Now(), claims.Load()
-	h.eventually("a few times", func() bool { return claims.Load() >= before+4 })
+	h.eventually("four more claims have run", func() bool { return claims.Load() >= before+4 })
 	require.Greater(t, time.Since(start), 150*time.Millisecond)
 }

@@ -9,8 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// What the counts do not know of yet is counted once.
-func TestL3WhatCameSinceTheCounts(t *testing.T) {
+func TestL3DepthChangesSinceStatistics(t *testing.T) {
 	at := time.Unix(1_900_000_000, 0)
 	x := &depth{}
 	for i := range 10 {

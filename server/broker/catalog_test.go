@@ -11,58 +11,57 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// lateLooks is a store in which a queue is made while a look is on its way that began before.
-type lateLooks struct {
+// racingStore lets a test create a queue while an earlier lookup is still in progress.
+type racingStore struct {
 	storage.Queues
 
-	looks    chan chan storage.Queue
+	lookups  chan chan storage.Queue
 	creating chan struct{}
-	made     chan struct{}
+	created  chan struct{}
 }
 
-// GetQueue answers when the test says what it has seen.
-func (s *lateLooks) GetQueue(ctx context.Context, _ string) (storage.Queue, error) {
-	seen := make(chan storage.Queue, 1) // whether or not it is waited for yet
+// GetQueue blocks until the test supplies its result.
+func (s *racingStore) GetQueue(ctx context.Context, _ string) (storage.Queue, error) {
+	reply := make(chan storage.Queue, 1) // buffered, so that the test never blocks
 	select {
-	case s.looks <- seen:
+	case s.lookups <- reply:
 	case <-ctx.Done():
 		return storage.Queue{}, ctx.Err()
 	}
-	if q := <-seen; q.Name != "" {
+	if q := <-reply; q.Name != "" {
 		return q, nil
 	}
 	return storage.Queue{}, storage.ErrQueueNotFound
 }
 
-// CreateQueue meets a queue that somebody else has made.
-func (s *lateLooks) CreateQueue(context.Context, string, storage.QueueSettings, int) (storage.Queue, error) {
+// CreateQueue always loses the race against another creator.
+func (s *racingStore) CreateQueue(context.Context, string, storage.QueueSettings, int) (storage.Queue, error) {
 	close(s.creating)
-	<-s.made
+	<-s.created
 	return storage.Queue{}, storage.ErrQueueExists
 }
 
-// A caller that another one was faster than looks once more, and takes no answer of a look that
-// began before the queue was there.
-func TestE13AQueueThatAnotherCallerMadeIsFound(t *testing.T) {
-	store := &lateLooks{looks: make(chan chan storage.Queue), creating: make(chan struct{}), made: make(chan struct{})}
+// The loser of a creation race must not share a lookup that started before the queue existed.
+func TestConcurrentlyCreatedQueueIsFound(t *testing.T) {
+	store := &racingStore{lookups: make(chan chan storage.Queue), creating: make(chan struct{}), created: make(chan struct{})}
 	c := testResolver(t, store)
 	q := storage.Queue{ID: 7, Name: "q"}
-	type answer struct {
+	type result struct {
 		q   storage.Queue
 		err error
 	}
-	first := make(chan answer, 1)
+	first := make(chan result, 1)
 	go func() {
 		q, err := c.ensure(t.Context(), "q")
-		first <- answer{q, err}
+		first <- result{q, err}
 	}()
 	<-store.creating
 	go func() { _, _ = c.queue(t.Context(), "q") }()
-	stale := <-store.looks // begun before the queue is there
-	close(store.made)
+	stale := <-store.lookups // started before the queue exists
+	close(store.created)
 	select {
-	case seen := <-store.looks: // the look of the first caller, which joined nobody
-		seen <- q
+	case reply := <-store.lookups: // the first caller's new lookup
+		reply <- q
 	case <-time.After(10 * time.Second):
 		stale <- storage.Queue{}
 	}
@@ -71,31 +70,31 @@ func TestE13AQueueThatAnotherCallerMadeIsFound(t *testing.T) {
 	require.Equal(t, q.ID, got.q.ID)
 	select {
 	case stale <- storage.Queue{}:
-	default: // it was answered before
+	default: // already unblocked
 	}
 }
 
-// hungLooks is a store that does not answer.
-type hungLooks struct{ storage.Queues }
+// hungStore blocks every lookup until it times out.
+type hungStore struct{ storage.Queues }
 
-func (hungLooks) GetQueue(ctx context.Context, _ string) (storage.Queue, error) {
+func (hungStore) GetQueue(ctx context.Context, _ string) (storage.Queue, error) {
 	<-ctx.Done()
 	return storage.Queue{}, storage.ErrUnavailable
 }
 
-// An enqueue finds its queue within the deadline of a statement. Where that strikes while the
-// caller has time left, he hears that the database is away, and not of a deadline.
-func TestD3DeadlineOfAStatementIsNoDeadlineOfTheCaller(t *testing.T) {
+// If the statement timeout expires while the caller still has time, the error reports an
+// unavailable database rather than an exceeded deadline.
+func TestD3StatementTimeoutMeansUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := testResolver(t, hungLooks{})
+		c := testResolver(t, hungStore{})
 		c.catalog.byName.timeout = 2 * statementTimeout
 		_, err := c.ensure(t.Context(), "q")
 		require.ErrorIs(t, err, storage.ErrUnavailable)
-		time.Sleep(2 * statementTimeout) // until the look has ended, too
+		time.Sleep(2 * statementTimeout) // let the shared lookup end
 	})
 }
 
-func (hungLooks) CreateQueue(context.Context, string, storage.QueueSettings, int) (storage.Queue, error) {
+func (hungStore) CreateQueue(context.Context, string, storage.QueueSettings, int) (storage.Queue, error) {
 	return storage.Queue{}, storage.ErrQueueExists
 }
 

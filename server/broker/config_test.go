@@ -10,18 +10,17 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// narrow is a store whose database takes less than a server may be set to.
-type narrow struct{ storage.Store }
+// smallPayloadStore accepts payloads of up to 2 MiB.
+type smallPayloadStore struct{ storage.Store }
 
-func (narrow) Capabilities() storage.Capabilities {
-	return storage.Capabilities{Name: "narrow", MaxPayload: 2 << 20}
+func (smallPayloadStore) Capabilities() storage.Capabilities {
+	return storage.Capabilities{Name: "smallPayloadStore", MaxPayload: 2 << 20}
 }
 
-// C13: what the database could not take is refused by Enqueue, so a server with a larger limit
-// than that of the database does not start.
+// A broker must not start with a payload limit that its database cannot store.
 func TestC13PayloadLimitBeyondTheDatabase(t *testing.T) {
 	cfg := DefaultConfig()
-	cfg.Store, cfg.Logger, cfg.Registry = narrow{}, slog.New(slog.DiscardHandler), prometheus.NewRegistry()
+	cfg.Store, cfg.Logger, cfg.Registry = smallPayloadStore{}, slog.New(slog.DiscardHandler), prometheus.NewRegistry()
 	require.NoError(t, cfg.validate())
 	cfg.MaxPayloadBytes = 2 << 20
 	require.NoError(t, cfg.validate())

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// TestExplanations holds the sentences that docs/guides/deploy.md promises.
+// The expected phrases are documented in docs/guides/troubleshoot.md.
 func TestExplanations(t *testing.T) {
 	now := time.Date(2026, time.March, 1, 12, 0, 0, 0, time.UTC)
 	later, before := now.Add(90*time.Second+time.Millisecond), now.Add(-time.Second)
@@ -46,28 +46,28 @@ func TestExplanations(t *testing.T) {
 		"leased, no name":  {x: storage.Explanation{Message: with(leased, func(m *storage.Message) { m.WorkerID = "" })}, blockers: []string{"leased by an unnamed worker until " + laterText}, earliest: later},
 		"last attempt":     {x: storage.Explanation{Message: with(leased, func(m *storage.Message) { m.Attempt = 3 }), LastAttempt: true}, blockers: []string{`leased by "w 1" until ` + laterText, "last attempt: 3 of 3"}},
 		"cancel requested": {x: storage.Explanation{Message: leased, CancelRequested: true}, blockers: []string{`leased by "w 1" until ` + laterText, "cancel requested"}},
-		"lease over":       {x: storage.Explanation{Message: over}, earliest: now},
-		"lease over, paused": {
+		"lease expired":    {x: storage.Explanation{Message: over}, earliest: now},
+		"lease expired, paused": {
 			x: storage.Explanation{Message: over, Paused: true}, blockers: []string{"paused", "lease expired at 2026-03-01T12:00:00Z, will be reclaimed"},
 		},
-		"lease over on the last attempt": {x: storage.Explanation{Message: over, LastAttempt: true}, blockers: []string{"last attempt: 2 of 3"}},
-		"behind":                         {x: storage.Explanation{Message: pending, Parked: true, Head: head}, blockers: []string{"behind message " + id + " of its key"}, blocking: id},
-		"blocked":                        {x: storage.Explanation{Message: pending, Parked: true, Head: head, HeadState: storage.StateDead}, blockers: []string{"key blocked by dead message " + id}, blocking: id},
-		"its key moves on":               {x: storage.Explanation{Message: pending, Parked: true}, blockers: []string{"waiting for its ordering key to advance"}},
-		"limits":                         {x: storage.Explanation{Message: pending, InFlightLimit: true, RateLimit: true, Ahead: 2}, blockers: []string{"max_in_flight limit reached", "rate limit reached"}},
-		"expired":                        {x: storage.Explanation{Message: with(pending, func(m *storage.Message) { m.ExpireTime = now })}, blockers: []string{"expired at 2026-03-01T12:00:00Z"}},
-		"expires before it is ready":     {x: storage.Explanation{Message: with(delayed, func(m *storage.Message) { m.ExpireTime = later })}, blockers: []string{"delayed until " + laterText}},
-		"completed":                      {x: storage.Explanation{Message: finished(storage.StateCompleted, 0), Paused: true}, blockers: []string{"finished: completed at " + beforeText}},
-		"dead":                           {x: storage.Explanation{Message: finished(storage.StateDead, storage.DeadReasonLeaseExpired)}, blockers: []string{"finished: dead (LEASE_EXPIRED) at " + beforeText}},
-		"cancelled":                      {x: storage.Explanation{Message: finished(storage.StateCancelled, 0)}, blockers: []string{"finished: cancelled at " + beforeText}},
-		"settling":                       {x: storage.Explanation{Message: finished(storage.StateCompleted, 0), Settling: true}, blockers: []string{"settled by a client transaction: completed"}},
-		"settling, retry":                {x: storage.Explanation{Message: pending, Settling: true}, blockers: []string{"settled by a client transaction: retry"}},
+		"lease expired on the last attempt": {x: storage.Explanation{Message: over, LastAttempt: true}, blockers: []string{"last attempt: 2 of 3"}},
+		"behind":                            {x: storage.Explanation{Message: pending, Parked: true, Head: head}, blockers: []string{"behind message " + id + " of its key"}, blocking: id},
+		"blocked":                           {x: storage.Explanation{Message: pending, Parked: true, Head: head, HeadState: storage.StateDead}, blockers: []string{"key blocked by dead message " + id}, blocking: id},
+		"key is advancing":                  {x: storage.Explanation{Message: pending, Parked: true}, blockers: []string{"waiting for its ordering key to advance"}},
+		"limits":                            {x: storage.Explanation{Message: pending, InFlightLimit: true, RateLimit: true, Ahead: 2}, blockers: []string{"max_in_flight limit reached", "rate limit reached"}},
+		"expired":                           {x: storage.Explanation{Message: with(pending, func(m *storage.Message) { m.ExpireTime = now })}, blockers: []string{"expired at 2026-03-01T12:00:00Z"}},
+		"expires before it is ready":        {x: storage.Explanation{Message: with(delayed, func(m *storage.Message) { m.ExpireTime = later })}, blockers: []string{"delayed until " + laterText}},
+		"completed":                         {x: storage.Explanation{Message: finished(storage.StateCompleted, 0), Paused: true}, blockers: []string{"finished: completed at " + beforeText}},
+		"dead":                              {x: storage.Explanation{Message: finished(storage.StateDead, storage.DeadReasonLeaseExpired)}, blockers: []string{"finished: dead (LEASE_EXPIRED) at " + beforeText}},
+		"cancelled":                         {x: storage.Explanation{Message: finished(storage.StateCancelled, 0)}, blockers: []string{"finished: cancelled at " + beforeText}},
+		"settling":                          {x: storage.Explanation{Message: finished(storage.StateCompleted, 0), Settling: true}, blockers: []string{"settled by a client transaction: completed"}},
+		"settling, retry":                   {x: storage.Explanation{Message: pending, Settling: true}, blockers: []string{"settled by a client transaction: retry"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tc.x.Now = now
 			got := explain(&tc.x)
 			require.Equal(t, tc.blockers, got.Blockers)
-			require.Equal(t, len(tc.blockers) == 0, got.Claimable, "claimable and held back by nothing are the same")
+			require.Equal(t, len(tc.blockers) == 0, got.Claimable, "a message is claimable exactly if it has no blockers")
 			require.Equal(t, tc.blocking, got.BlockingMessageID)
 			require.Equal(t, tc.x.Ahead, got.Ahead)
 			if tc.earliest.IsZero() {

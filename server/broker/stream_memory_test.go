@@ -8,27 +8,26 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// look tells what all streams hold, and how many connections they belong to.
+// usage returns the bytes in use and the number of fairness keys that hold them.
 func (b *streamMemory) usage() (used int64, conns int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.used, len(b.byKey)
 }
 
-// TestT4AStreamWaitsForRoom is the bound by itself.
-func TestT4AStreamWaitsForRoom(t *testing.T) {
+func TestT4MemoryBackpressure(t *testing.T) {
 	b := newStreamMemory(200, prometheus.NewGauge(prometheus.GaugeOpts{Name: "queuebox_x", Help: "Test gauge."}))
 	one, two, other := b.open("a"), b.open("a"), b.open("b")
 	require.NoError(t, one.wait(t.Context()))
 	require.NoError(t, one.admit(60))
-	require.NoError(t, other.wait(t.Context()), "half of it is for one connection")
+	require.NoError(t, other.wait(t.Context()), "another key has its own share")
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.ErrorIs(t, two.wait(ended), context.Canceled)
 	waited := make(chan error, 1)
 	go func() { waited <- two.wait(t.Context()) }()
 	other.acquire(50)
-	require.ErrorIs(t, other.wait(ended), context.Canceled, "half of all is held")
+	require.ErrorIs(t, other.wait(ended), context.Canceled, "half of the total is in use")
 	other.close()
 	one.release(20)
 	require.NoError(t, <-waited)
@@ -40,24 +39,23 @@ func TestT4AStreamWaitsForRoom(t *testing.T) {
 	require.Zero(t, conns)
 }
 
-// TestT4AFrameIsAdmittedOrRefused is the bound on what arrives: the other half of the limit is for
-// frames that were being received when the first half was taken.
-func TestT4AFrameIsAdmittedOrRefused(t *testing.T) {
+// The upper half of the limit is for requests that were in transit when backpressure began.
+func TestT4MemoryAdmission(t *testing.T) {
 	const mib = 1 << 20
 	b := newStreamMemory(16*mib, prometheus.NewGauge(prometheus.GaugeOpts{Name: "queuebox_x", Help: "Test gauge."}))
 	one, two, other := b.open("a"), b.open("a"), b.open("b")
 	require.NoError(t, one.admit(3*mib))
 	require.NoError(t, two.admit(3*mib))
-	require.NoError(t, two.admit(2*mib), "it came when there was no room, and fits into the other half")
-	require.Error(t, two.admit(smallRequest+1), "half of all is for one connection")
-	require.NoError(t, two.admit(smallRequest), "as much may wait to be read anyway")
+	require.NoError(t, two.admit(2*mib), "the request fits into the upper half")
+	require.Error(t, two.admit(smallRequest+1), "one key gets half of the limit")
+	require.NoError(t, two.admit(smallRequest), "small requests are always admitted")
 	two.release(smallRequest)
 	require.NoError(t, other.admit(8*mib))
 	require.Error(t, b.open("c").admit(smallRequest+1))
 	used, _ := b.usage()
-	require.EqualValues(t, 16*mib, used, "what was refused is not held")
+	require.EqualValues(t, 16*mib, used, "rejected requests hold no memory")
 	one.close()
 	two.close()
 	other.close()
-	require.NoError(t, b.open("d").admit(20*mib), "where there is room any frame is admitted")
+	require.NoError(t, b.open("d").admit(20*mib), "any size is admitted below the threshold")
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestViolationsAreBounded: a status travels in headers, which clients bound.
+// An error is sent in response headers, whose size clients limit.
 func TestViolationsAreBounded(t *testing.T) {
 	c := &validator{}
 	for range 10 * maxViolations {
@@ -17,7 +17,6 @@ func TestViolationsAreBounded(t *testing.T) {
 	require.Len(t, c.violations, maxViolations)
 }
 
-// TestEachViolationHasItsOwnReason: a field is not blamed for the fault of another.
 func TestEachViolationHasItsOwnReason(t *testing.T) {
 	c := &validator{}
 	c.reject(ReasonLeaseOutOfRange, "lease_ms", "is -1")
@@ -26,7 +25,7 @@ func TestEachViolationHasItsOwnReason(t *testing.T) {
 	require.Equal(t, ReasonInvalidArgument, c.violations[1].Reason)
 }
 
-func TestS9ErrorTextIsCut(t *testing.T) {
+func TestS9ErrorTextIsTruncated(t *testing.T) {
 	require.Equal(t, "ab", new(validator).errorText("a\x00b"))
 	long := "x"
 	for len(long) < 3000 {
@@ -37,20 +36,20 @@ func TestS9ErrorTextIsCut(t *testing.T) {
 	require.Equal(t, long[:1999], cut)
 }
 
-func TestContentHashTellsContentsApart(t *testing.T) {
+func TestContentHashDistinguishesContent(t *testing.T) {
 	base := &NewMessage{Payload: []byte("ab"), ContentType: "c", Attributes: map[string]string{"k": "v", "l": "w"}, Priority: 1, MaxAttempts: 2}
 	seen := map[[32]byte]string{storage.ContentHash(base): "base"}
 	for name, r := range map[string]*NewMessage{
-		"payload and type run together": {Payload: []byte("a"), ContentType: "bc", Attributes: base.Attributes, Priority: 1, MaxAttempts: 2},
-		"priority":                      {Payload: []byte("ab"), ContentType: "c", Attributes: base.Attributes, Priority: 2, MaxAttempts: 2},
-		"attempts":                      {Payload: []byte("ab"), ContentType: "c", Attributes: base.Attributes, Priority: 1, MaxAttempts: 3},
-		"attributes":                    {Payload: []byte("ab"), ContentType: "c", Attributes: map[string]string{"k": "vl", "": "w"}, Priority: 1, MaxAttempts: 2},
-		"no attributes":                 {Payload: []byte("ab"), ContentType: "c", Priority: 1, MaxAttempts: 2},
+		"boundary between payload and type": {Payload: []byte("a"), ContentType: "bc", Attributes: base.Attributes, Priority: 1, MaxAttempts: 2},
+		"priority":                          {Payload: []byte("ab"), ContentType: "c", Attributes: base.Attributes, Priority: 2, MaxAttempts: 2},
+		"attempts":                          {Payload: []byte("ab"), ContentType: "c", Attributes: base.Attributes, Priority: 1, MaxAttempts: 3},
+		"attributes":                        {Payload: []byte("ab"), ContentType: "c", Attributes: map[string]string{"k": "vl", "": "w"}, Priority: 1, MaxAttempts: 2},
+		"no attributes":                     {Payload: []byte("ab"), ContentType: "c", Priority: 1, MaxAttempts: 2},
 	} {
 		sum := storage.ContentHash(r)
 		require.Empty(t, seen[sum], name)
 		seen[sum] = name
 	}
 	later := &NewMessage{Queue: "q", IdempotencyKey: "k", Delay: 5, Payload: []byte("ab"), ContentType: "c", Attributes: base.Attributes, Priority: 1, MaxAttempts: 2}
-	require.Equal(t, storage.ContentHash(base), storage.ContentHash(later), "times are no content")
+	require.Equal(t, storage.ContentHash(base), storage.ContentHash(later), "times are not part of the content")
 }

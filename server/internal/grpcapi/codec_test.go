@@ -16,10 +16,9 @@ import (
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-// slowDecode is the plain way to decode a request, with a walk by reflection over every
-// message: what the codec says must be what it says.
+// slowDecode is a simple, reflection-based reference implementation of requestCodec.decode.
 func slowDecode(data []byte, msg proto.Message) error {
-	if err := slowOverlong(data, msg.ProtoReflect().Descriptor()); err != nil {
+	if err := slowScan(data, msg.ProtoReflect().Descriptor()); err != nil {
 		return err
 	}
 	if err := proto.Unmarshal(data, msg); err != nil {
@@ -28,7 +27,7 @@ func slowDecode(data []byte, msg proto.Message) error {
 	return unknownFields(msg)
 }
 
-// decodable are requests of every shape: lists, lists in lists, maps, choices, packed numbers.
+// decodable returns requests that cover lists, nested lists, maps, oneofs and packed numbers.
 func decodable() []proto.Message {
 	enqueue := func() *queueboxv1.EnqueueRequest {
 		return &queueboxv1.EnqueueRequest{
@@ -75,9 +74,7 @@ func requireSameResult(t *testing.T, codec requestCodec, data []byte, msg proto.
 	return got
 }
 
-// FuzzE13TheScanSaysWhatTheWalkSays decodes whatever bytes, as every type of request, with the
-// scan and with the walk by reflection.
-func FuzzE13TheScanSaysWhatTheWalkSays(f *testing.F) {
+func FuzzE13ScanMatchesReference(f *testing.F) {
 	for i, msg := range decodable() {
 		data, err := proto.Marshal(msg)
 		require.NoError(f, err)
@@ -92,16 +89,15 @@ func FuzzE13TheScanSaysWhatTheWalkSays(f *testing.F) {
 	})
 }
 
-// TestE13AnUnknownFieldIsFoundWhereverItStands puts a field that this build does not know, or
-// one of another type than it knows, at every place of every request, and cuts and changes bytes
-// at random.
-func TestE13AnUnknownFieldIsFoundWhereverItStands(t *testing.T) {
+// The test inserts unknown and mistyped fields into every nested message, and then corrupts and
+// truncates the requests at random.
+func TestE13UnknownFieldsAreDetectedAtAnyDepth(t *testing.T) {
 	codec := newRequestCodec()
 	suspect := map[string][]byte{
-		"a number that is not known":  protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1),
-		"a text that is not known":    protowire.AppendString(protowire.AppendTag(nil, 1000, protowire.BytesType), "x"),
-		"a group":                     protowire.AppendTag(protowire.AppendTag(nil, 77, protowire.StartGroupType), 77, protowire.EndGroupType),
-		"the first field as a number": protowire.AppendFixed64(protowire.AppendTag(nil, 1, protowire.Fixed64Type), 1),
+		"unknown varint field":            protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1),
+		"unknown string field":            protowire.AppendString(protowire.AppendTag(nil, 1000, protowire.BytesType), "x"),
+		"a group":                         protowire.AppendTag(protowire.AppendTag(nil, 77, protowire.StartGroupType), 77, protowire.EndGroupType),
+		"known field with the wrong type": protowire.AppendFixed64(protowire.AppendTag(nil, 1, protowire.Fixed64Type), 1),
 	}
 	for _, msg := range decodable() {
 		for name, extra := range suspect {
@@ -135,8 +131,7 @@ func TestE13AnUnknownFieldIsFoundWhereverItStands(t *testing.T) {
 	}
 }
 
-// TestTheScanOfARequestAllocatesNothing: it runs over every request.
-func TestTheScanOfARequestAllocatesNothing(t *testing.T) {
+func TestScanDoesNotAllocate(t *testing.T) {
 	plans := newRequestCodec().plans
 	for _, msg := range decodable() {
 		data, err := proto.Marshal(msg)
@@ -146,7 +141,7 @@ func TestTheScanOfARequestAllocatesNothing(t *testing.T) {
 			var s scan
 			s.message(data, plans[desc.FullName()])
 			if s.suspect || s.err() != nil {
-				t.Error("a good request looks strange")
+				t.Error("the scan flagged a valid request")
 			}
 		}), "%T", msg)
 	}
@@ -168,16 +163,15 @@ func everyMessage(m protoreflect.Message, f func(protoreflect.Message)) {
 	})
 }
 
-// slowCounter counts the entries of lists.
+// slowCounter is the reference implementation of scan.
 type slowCounter struct {
 	total int
 	field string // the first list that is too long
 	limit int
 }
 
-// slowOverlong returns the error for a request whose lists are too long, nil where none is.
-// What is no valid message it leaves to the decoder.
-func slowOverlong(data []byte, desc protoreflect.MessageDescriptor) error {
+// slowScan returns an error if a list is too long. It ignores malformed input.
+func slowScan(data []byte, desc protoreflect.MessageDescriptor) error {
 	var t slowCounter
 	t.message(data, desc, "")
 	switch {
@@ -189,8 +183,7 @@ func slowOverlong(data []byte, desc protoreflect.MessageDescriptor) error {
 	return nil
 }
 
-// message counts the lists of one message. It returns false where there is no need to
-// go on.
+// message counts the list items of one message and reports whether to continue.
 func (t *slowCounter) message(data []byte, desc protoreflect.MessageDescriptor, path string) bool {
 	seen := map[protowire.Number]int{}
 	for len(data) > 0 {
@@ -238,7 +231,7 @@ func (t *slowCounter) message(data []byte, desc protoreflect.MessageDescriptor, 
 	return true
 }
 
-// slowEntries counts what one field value adds to a list: numbers may come packed.
+// slowEntries returns the number of list items in one encoded value, which may be packed.
 func slowEntries(fd protoreflect.FieldDescriptor, typ protowire.Type, value []byte) int {
 	if !fd.IsPacked() || typ != protowire.BytesType {
 		return 1

@@ -17,7 +17,7 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-func TestWireBytesBoundsTheAnswer(t *testing.T) {
+func TestWireBytesBoundsEncodedSize(t *testing.T) {
 	req := &queueboxv1.EnqueueRequest{Queue: "q", Payload: make([]byte, 1000), Attributes: map[string]string{"": "", "k": "v"}}
 	m := storage.Message{
 		Ref: storage.Ref{QueueID: 1<<31 - 1, Position: 1<<63 - 1}, Payload: req.GetPayload(), PayloadBytes: 1000, Attributes: req.GetAttributes(),

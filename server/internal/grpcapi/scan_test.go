@@ -16,10 +16,9 @@ import (
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-// TestOverlongListsAreRefusedBeforeTheyAreDecoded: two bytes on the wire are an empty
-// item of a list, so a request that fits the size limit could fill the memory of the
-// server.
-func TestOverlongListsAreRefusedBeforeTheyAreDecoded(t *testing.T) {
+// An empty list item takes two bytes on the wire, so a request within the size limit could
+// otherwise exhaust the server's memory.
+func TestScanRejectsOversizedLists(t *testing.T) {
 	empty := func(num protowire.Number, n int) []byte {
 		return bytes.Repeat(protowire.AppendBytes(protowire.AppendTag(nil, num, protowire.BytesType), nil), n)
 	}
@@ -27,7 +26,7 @@ func TestOverlongListsAreRefusedBeforeTheyAreDecoded(t *testing.T) {
 		return protowire.AppendBytes(protowire.AppendTag(nil, num, protowire.BytesType), inner)
 	}
 	packed := func(num protowire.Number, n int) []byte { return nested(num, make([]byte, n)) }
-	item := nested(2, empty(5, 900)) // an item of BatchSettle may hold a list, too
+	item := nested(2, empty(5, 900)) // a BatchSettle item with a nested list
 
 	for name, tc := range map[string]struct {
 		msg   proto.Message
@@ -42,7 +41,7 @@ func TestOverlongListsAreRefusedBeforeTheyAreDecoded(t *testing.T) {
 		"packed numbers":        {&queueboxv1.ListMessagesRequest{}, nested(2, packed(1, 1001)), "filter.states"},
 		"texts":                 {&queueboxv1.ListMessagesRequest{}, nested(2, empty(8, 1001)), "filter.message_ids"},
 		"all lists together":    {&queueboxv1.BatchSettleRequest{}, bytes.Repeat(nested(1, nested(1, empty(5, 900))), 150), "(request)"},
-		"one field again and again": {
+		"repeated singular field": {
 			&queueboxv1.BatchSettleRequest{}, nested(1, bytes.Repeat(nested(1, empty(5, 900)), 150)), "(request)",
 		},
 	} {
@@ -57,10 +56,10 @@ func TestOverlongListsAreRefusedBeforeTheyAreDecoded(t *testing.T) {
 		desc proto.Message
 		data []byte
 	}{
-		"as many as are allowed": {&queueboxv1.BatchEnqueueRequest{}, empty(1, 1000)},
-		"as many attributes":     {&queueboxv1.EnqueueRequest{}, empty(4, 64)},
-		"two lists in an item":   {&queueboxv1.BatchSettleRequest{}, nested(1, item)},
-		"no message at all":      {&queueboxv1.EnqueueRequest{}, []byte{0xff}},
+		"maximum items":        {&queueboxv1.BatchEnqueueRequest{}, empty(1, 1000)},
+		"maximum attributes":   {&queueboxv1.EnqueueRequest{}, empty(4, 64)},
+		"two lists in an item": {&queueboxv1.BatchSettleRequest{}, nested(1, item)},
+		"malformed input":      {&queueboxv1.EnqueueRequest{}, []byte{0xff}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			require.NoError(t, scanRequest(tc.data, tc.desc))

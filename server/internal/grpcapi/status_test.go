@@ -23,8 +23,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestEveryReasonIsDocumented compares the reasons of the wire, the codes that the
-// server gives them, the proto comments and the table of docs/reference/errors.md.
+// The code of each reason must agree with the proto comments and docs/reference/errors.md.
 func TestEveryReasonIsDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/errors.md")
 	require.NoError(t, err)
@@ -46,7 +45,7 @@ func TestEveryReasonIsDocumented(t *testing.T) {
 		retries := codeOf(r) == codes.Unavailable || codeOf(r) == codes.ResourceExhausted
 		require.Equal(t, retries, r.RetryDelay() > 0, "%s: RetryInfo", name)
 	}
-	require.Empty(t, rows, "docs/reference/errors.md has reasons that the wire does not have")
+	require.Empty(t, rows, "docs/reference/errors.md lists reasons that the API does not define")
 }
 
 func upperSnake(c codes.Code) string {
@@ -92,7 +91,7 @@ func TestStorageErrorsAreMapped(t *testing.T) {
 	}
 }
 
-func TestCallerThatIsGoneGetsItsOwnError(t *testing.T) {
+func TestContextErrorTakesPrecedence(t *testing.T) {
 	m := &errorMapper{log: slog.New(slog.DiscardHandler), newID: randomID}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -13,23 +13,23 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// shelf is a storage in which own transactions leave things.
-type shelf struct {
+// ingestStore simulates rows committed by client transactions.
+type ingestStore struct {
 	idleStore
 
 	mu    sync.Mutex
-	left  int // messages to place, one at a call
+	left  int // messages to ingest, one per call
 	fails int
 	at    []time.Time
 }
 
-func (s *shelf) Ingest(context.Context, storage.IngestParams) (storage.IngestResult, error) {
+func (s *ingestStore) Ingest(context.Context, storage.IngestParams) (storage.IngestResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.at = append(s.at, time.Now())
 	if s.fails > 0 {
 		s.fails--
-		return storage.IngestResult{}, errors.New("away")
+		return storage.IngestResult{}, errors.New("unavailable")
 	}
 	if s.left == 0 {
 		return storage.IngestResult{}, nil
@@ -38,52 +38,51 @@ func (s *shelf) Ingest(context.Context, storage.IngestParams) (storage.IngestRes
 	return storage.IngestResult{Inserted: 1, More: s.left > 0}, nil
 }
 
-func (s *shelf) put(n, fails int) {
+func (s *ingestStore) put(n, fails int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.left, s.fails, s.at = n, fails, nil
 }
 
-// looks returns when it was looked at since the last put, and how many are left.
-func (s *shelf) looks() ([]time.Time, int) {
+// polls returns the times of the Ingest calls since the last put, and the messages remaining.
+func (s *ingestStore) polls() ([]time.Time, int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.at, s.left
 }
 
-// TestOwn_E12_LooksWithinASecond also checks that it looks at once when it is told, again while
-// there is more, and goes on after failures.
-func TestOwn_E12_LooksWithinASecond(t *testing.T) {
+// The job must also poll immediately when woken, continue while rows remain, and survive failures.
+func TestE12IngestPollsEverySecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &shelf{}
+		s := &ingestStore{}
 		o := newRunner(s, &recordingWaker{}, 0)
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { o.Run(ctx) })
 
-		time.Sleep(10 * time.Second) // of the bubble: nothing is there
-		looks, _ := s.looks()
-		require.GreaterOrEqual(t, len(looks), 10, "at least once a second")
-		require.LessOrEqual(t, len(looks), 20, "and not much more often")
+		time.Sleep(10 * time.Second) // idle, in virtual time
+		polls, _ := s.polls()
+		require.GreaterOrEqual(t, len(polls), 10, "at least once a second")
+		require.LessOrEqual(t, len(polls), 20, "at most twice a second")
 
 		began := time.Now()
 		s.put(5, 0)
 		o.WakeClientTx()
 		synctest.Wait()
-		looks, left := s.looks()
-		require.Zero(t, left, "all of it at once")
-		require.Zero(t, looks[4].Sub(began))
+		polls, left := s.polls()
+		require.Zero(t, left, "all rows are ingested without a pause")
+		require.Zero(t, polls[4].Sub(began))
 
 		time.Sleep(10 * time.Second)
 		s.put(3, 0)
 		time.Sleep(time.Second)
-		_, left = s.looks()
-		require.Zero(t, left, "within a second, told or not")
+		_, left = s.polls()
+		require.Zero(t, left, "rows are ingested within a second without a notification")
 
 		s.put(1, 2)
 		time.Sleep(5 * time.Second)
-		_, left = s.looks()
-		require.Zero(t, left, "after failures too")
+		_, left = s.polls()
+		require.Zero(t, left, "the job recovers from failures")
 		stop()
 		wg.Wait()
 	})

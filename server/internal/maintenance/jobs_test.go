@@ -13,9 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// keeper is an upkeep of a database whose keys fill three pages, and in which every call
-// makes a message claimable.
-type keeper struct {
+// pagedStore has three pages of ordering keys. Every sweep makes a message claimable.
+type pagedStore struct {
 	idleStore
 
 	mu    sync.Mutex
@@ -23,7 +22,7 @@ type keeper struct {
 	at    []time.Time
 }
 
-func (k *keeper) SweepKeys(_ context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
+func (k *pagedStore) SweepKeys(_ context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.pages = append(k.pages, p.After)
@@ -36,19 +35,18 @@ func (k *keeper) SweepKeys(_ context.Context, p storage.SweepKeysParams) (storag
 	return res, nil
 }
 
-func (k *keeper) Sweep(_ context.Context, p storage.SweepParams) (storage.SweepResult, error) {
+func (k *pagedStore) Sweep(_ context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	if len(p.Refs) > 0 {
 		return storage.SweepResult{Dead: 1, Ready: []int32{8}}, nil
 	}
 	return storage.SweepResult{Ready: []int32{9}}, nil
 }
 
-// TestUpkeep_O9_KeysGoPageByPage also checks that whatever the upkeep makes claimable wakes
-// those who wait.
-func TestUpkeep_O9_KeysGoPageByPage(t *testing.T) {
+// The test also checks that each kind of sweep wakes waiting claims.
+func TestO9KeySweepIsPagedAndPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waker := &recordingWaker{}
-		k := &keeper{}
+		k := &pagedStore{}
 		u := newRunner(k, waker, 0.5)
 		u.cfg.Leases.Renewed(storage.Ref{QueueID: 8, Position: 1}, storage.Renewed{LeaseEnd: time.Now().Add(time.Second), CancelRequested: true}, time.Now())
 		ctx, cancel := context.WithCancel(t.Context())
@@ -66,7 +64,8 @@ func TestUpkeep_O9_KeysGoPageByPage(t *testing.T) {
 		}
 		require.GreaterOrEqual(t, len(k.pages), 6)
 		for i := 1; i < len(k.at); i++ {
-			// The loop has a twentieth of the time, and looks about once a second.
+			// The job pauses for 20 times the 10 ms call between pages, and about a second between
+			// passes.
 			pause := 210 * time.Millisecond
 			if i%3 == 0 {
 				pause = 985 * time.Millisecond
@@ -82,9 +81,8 @@ func TestUpkeep_O9_KeysGoPageByPage(t *testing.T) {
 	})
 }
 
-// hanging is an upkeep of a database that hangs once, for as long as hang, in the first call of
-// each loop.
-type hanging struct {
+// hangingStore blocks the first call of each job for the duration hang.
+type hangingStore struct {
 	idleStore
 
 	hang time.Duration
@@ -93,7 +91,7 @@ type hanging struct {
 	calls map[string][]time.Time
 }
 
-func (h *hanging) call(name string) {
+func (h *hangingStore) call(name string) {
 	h.mu.Lock()
 	h.calls[name] = append(h.calls[name], time.Now())
 	first := len(h.calls[name]) == 1
@@ -105,26 +103,25 @@ func (h *hanging) call(name string) {
 	}
 }
 
-func (h *hanging) Sweep(context.Context, storage.SweepParams) (storage.SweepResult, error) {
+func (h *hangingStore) Sweep(context.Context, storage.SweepParams) (storage.SweepResult, error) {
 	h.call("sweep")
 	return storage.SweepResult{}, nil
 }
 
-func (h *hanging) SweepKeys(context.Context, storage.SweepKeysParams) (storage.SweepKeysResult, error) {
+func (h *hangingStore) SweepKeys(context.Context, storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	h.call("keys")
 	return storage.SweepKeysResult{}, nil
 }
 
-func (h *hanging) Retain(context.Context, storage.RetainParams) (storage.RetainResult, error) {
+func (h *hangingStore) Retain(context.Context, storage.RetainParams) (storage.RetainResult, error) {
 	h.call("retention")
 	return storage.RetainResult{More: true}, nil
 }
 
-// TestUpkeep_O9_C18_ADatabaseThatHungIsSweptAgainSoon has calls that take as long as a statement
-// may: what they left undone is not left for twenty times as long.
-func TestUpkeep_O9_C18_ADatabaseThatHungIsSweptAgainSoon(t *testing.T) {
+// A call that nearly times out must not be followed by a pause 20 times as long.
+func TestO9_C18_JobsResumeSoonAfterHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := &hanging{hang: statementTimeout - time.Millisecond, calls: map[string][]time.Time{}}
+		h := &hangingStore{hang: statementTimeout - time.Millisecond, calls: map[string][]time.Time{}}
 		u := newRunner(h, &recordingWaker{}, 0.5)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
