@@ -66,9 +66,13 @@ func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]
 	closedByWorker, err := w.supervise(ctx, read, sent, stopDelivering)
 	stopDelivering()
 	select {
-	case <-w.stalled:
-		return w.slowReader() // running tasks are blocked behind the Send until Work returns
 	case <-w.stopTasks():
+	case <-w.stalled: // running tasks are blocked behind the Send until Work returns
+	}
+	select {
+	case <-w.stalled:
+		return w.slowReader()
+	default:
 	}
 	if start := w.start.Load(); closedByWorker && start != nil && start.ReleaseOnClose {
 		w.endLeases(ctx)

@@ -59,7 +59,7 @@ func decodable() []proto.Message {
 	}
 }
 
-// requireSameResult decodes both ways.
+// requireSameResult checks that the codec and the reference implementation agree on data.
 func requireSameResult(t *testing.T, codec requestCodec, data []byte, msg proto.Message) error {
 	t.Helper()
 	fast, slow := msg.ProtoReflect().New().Interface(), msg.ProtoReflect().New().Interface()
