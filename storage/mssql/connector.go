@@ -18,8 +18,6 @@ import (
 const (
 	// maxIdle is shorter than the idle timeout of the Azure SQL gateway.
 	maxIdle = 5 * time.Minute
-	// maxLife recycles connections so that they follow DNS changes.
-	maxLife = 30 * time.Minute
 	// connectTimeout limits one connection attempt, including the login.
 	connectTimeout = 5 * time.Second
 )

@@ -1,6 +1,7 @@
 package mssql
 
 import (
+	"cmp"
 	"database/sql/driver"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	mssqldb "github.com/microsoft/go-mssqldb"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
@@ -211,7 +213,7 @@ func (classifier) Plain(err error) error {
 	if e, ok := errors.AsType[mssqldb.Error](err); ok {
 		return &databaseError{cause: e}
 	}
-	return sqlengine.ConnectCause(err, "check the URL's host, certificate and hostnameincertificate: see docs/reference/sqlserver.md")
+	return cmp.Or(core.NetworkCause(err, "check the URL's host, certificate and hostnameincertificate: see docs/reference/sqlserver.md"), err)
 }
 
 // databaseError formats a SQL Server error with row values, logins and database names redacted.

@@ -95,14 +95,14 @@ func TestErrorRedaction(t *testing.T) {
 			dbError(229, "The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'."),
 			`The SELECT permission was denied on the object 'queue', database 'd', schema 'queuebox'. (error 229, state 2); grant the missing privileges: see "Privileges" in docs/reference/sqlserver.md`,
 		},
-		{&net.DNSError{Name: "secret", IsNotFound: true}, "connection not made: no such host"},
-		{fmt.Errorf("dial secret: %w", os.NewSyscallError("connect", syscall.ECONNREFUSED)), "connection not made: connection refused"},
+		{&net.DNSError{Name: "secret", IsNotFound: true}, "connection failed: no such host"},
+		{fmt.Errorf("dial secret: %w", os.NewSyscallError("connect", syscall.ECONNREFUSED)), "connection failed: connection refused"},
 		{
 			fmt.Errorf("secret: %w", &tls.CertificateVerificationError{Err: errors.New("secret")}),
-			"connection not made: the certificate of the database is not accepted; check the URL's host, certificate and hostnameincertificate: see docs/reference/sqlserver.md",
+			"connection failed: cannot verify the database's certificate; check the URL's host, certificate and hostnameincertificate: see docs/reference/sqlserver.md",
 		},
-		{&net.OpError{Op: "read", Net: "tcp", Addr: &net.UnixAddr{Name: "secret"}, Err: io.EOF}, "connection broken: EOF"},
-		{context.DeadlineExceeded, "the database did not answer in time: context deadline exceeded"},
+		{&net.OpError{Op: "read", Net: "tcp", Addr: &net.UnixAddr{Name: "secret"}, Err: io.EOF}, "connection failed: EOF"},
+		{context.DeadlineExceeded, "connection failed: timeout: context deadline exceeded"},
 		{&lockError{procedure: "sp_getapplock", code: lockVictim}, "sp_getapplock: deadlock victim (code -3)"},
 	} {
 		got := classifier{}.Plain(c.err)

@@ -3,7 +3,6 @@ package mssql
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
 	"embed"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 //go:embed migrations/*.sql
@@ -88,7 +88,7 @@ func lockMigration(ctx context.Context, conn *sql.Conn) error {
 			err = &lockError{procedure: "sp_getapplock", code: code}
 		}
 		if err != nil {
-			discard(conn) // the lock may have been granted despite the error
+			sqlengine.Discard(conn) // the lock may have been granted despite the error
 			return fmt.Errorf("wait for another migration: %w", err)
 		}
 		if code >= 0 {
@@ -104,7 +104,7 @@ func unlockMigration(ctx context.Context, conn *sql.Conn) {
 	defer cancel()
 	code, err := call(ctx, conn, "sys.sp_releaseapplock", sql.Named("Resource", migrationLock), sql.Named("LockOwner", "Session"))
 	if err != nil || code < 0 {
-		discard(conn)
+		sqlengine.Discard(conn)
 	}
 }
 
@@ -138,9 +138,4 @@ func prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
 		return 0, fmt.Errorf("%w: schema queuebox contains objects from another program; use a different database", storage.ErrSchema)
 	}
 	return version, nil
-}
-
-// discard makes the pool close conn instead of reusing it.
-func discard(conn *sql.Conn) {
-	_ = conn.Raw(func(any) error { return driver.ErrBadConn })
 }

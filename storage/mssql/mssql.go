@@ -1,11 +1,11 @@
 package mssql
 
 import (
+	"cmp"
 	"context"
 	"embed"
 	"fmt"
 	"log/slog"
-	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
@@ -19,8 +19,6 @@ var checks embed.FS
 
 // clockExpr reads the database clock; see the package documentation.
 const clockExpr = "CAST(SYSUTCDATETIME() AS datetime2(6))"
-
-const defaultMaxConns = 10
 
 // Config configures Open and Migrate.
 type Config struct {
@@ -59,14 +57,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 		}
 	}
 	db := t.pool("")
-	conns := defaultMaxConns
-	if c.MaxConns > 0 {
-		conns = c.MaxConns
-	}
-	db.SetMaxOpenConns(conns)
-	db.SetMaxIdleConns(conns)
-	db.SetConnMaxIdleTime(maxIdle)
-	db.SetConnMaxLifetime(maxLife)
+	sqlengine.ConfigurePool(db, c.MaxConns, maxIdle)
 	s, err := func() (*sqlengine.Store, error) {
 		found, err := readServerInfo(ctx, db)
 		if err != nil {
@@ -84,14 +75,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 				"including exclusive claims, are unverified on it", "version", found.version)
 		}
 		s, err := sqlengine.New(db, engine(c), sqlengine.Options{
-			Capabilities: storage.Capabilities{
-				Name:       "mssql",
-				ClockTick:  time.Microsecond,
-				RowLocks:   true,
-				OddKeyed:   true,
-				Durability: res.durability,
-				Version:    found.product,
-			},
+			Capabilities:  storage.Capabilities{Durability: res.durability, Version: found.product},
 			Schema:        schemaVersion,
 			SchemaVersion: readVersion,
 		}, c.log())
@@ -109,14 +93,10 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 
 // engine returns this package's dialect for sqlengine.
 func engine(c Config) *sqlengine.Engine {
-	now := clockExpr
-	if c.ClockExpr != "" {
-		now = c.ClockExpr
-	}
 	return &sqlengine.Engine{
 		Name:       "mssql",
 		Queries:    queries,
-		Now:        now,
+		Now:        cmp.Or(c.ClockExpr, clockExpr),
 		Compile:    compile,
 		Begin:      begin,
 		CountByRow: true,

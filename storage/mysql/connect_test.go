@@ -28,10 +28,10 @@ func TestHandshakeTimeout(t *testing.T) {
 	_, err = mysql.Open(ctx, c)
 	require.NoError(t, ctx.Err(), "Open has no timeout of its own")
 	require.ErrorIs(t, err, storage.ErrUnavailable)
-	require.ErrorContains(t, err, "the database did not answer in time")
+	require.ErrorContains(t, err, "connection failed: timeout")
 
 	_, _, err = mysql.Migrate(ctx, c)
 	require.NoError(t, ctx.Err(), "Migrate has no timeout of its own")
 	require.ErrorIs(t, err, storage.ErrUnavailable)
-	require.ErrorContains(t, err, "the database did not answer in time")
+	require.ErrorContains(t, err, "connection failed: timeout")
 }

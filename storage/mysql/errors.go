@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"cmp"
 	"database/sql/driver"
 	"errors"
 	"fmt"
@@ -10,7 +11,7 @@ import (
 	driversql "github.com/go-sql-driver/mysql"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Server error numbers, with their names in the manuals. Numbers that have different meanings in
@@ -233,12 +234,12 @@ func redact(number int, message string) string {
 // hosts and user names.
 func connectCause(err error) error {
 	if errors.Is(err, driversql.ErrNoTLS) {
-		return &sqlengine.AdvisedError{Err: errors.New("cannot connect: the database does not support TLS"), Text: "enable TLS on the database or remove tls from the URL"}
+		return &core.AdvisedError{Err: errors.New("cannot connect: the database does not support TLS"), Text: "enable TLS on the database or remove tls from the URL"}
 	}
 	if errors.Is(err, driversql.ErrInvalidConn) || errors.Is(err, driversql.ErrMalformPkt) {
 		return fmt.Errorf("connection lost, or the server is not MySQL or MariaDB: %w", err)
 	}
-	return sqlengine.ConnectCause(err, "check the URL's host, ca and server-name: see docs/reference/mysql.md")
+	return cmp.Or(core.NetworkCause(err, "check the URL's host, ca and server-name: see docs/reference/mysql.md"), err)
 }
 
 // wrapError wraps an error from Open or Migrate in the matching storage sentinel.

@@ -93,11 +93,11 @@ func TestErrorRedaction(t *testing.T) {
 		{dbError(1366, "Incorrect string value: '\\xFFsecret\nsecret' for column"), "Incorrect string value: '…' for column (error 1366)"},
 		{dbError(1064, "You have an error near 'FORM message WHERE name = 'secret' AND' at line 1"), "You have an error near 'FORM message WHERE name = … (error 1064)"},
 		{dbError(1146, "Table 'q.message' doesn't exist"), "Table 'q.message' doesn't exist (error 1146)"},
-		{&net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "secret.example", IsNotFound: true}}, "connection not made: no such host"},
-		{fmt.Errorf("secret: %w", &tls.CertificateVerificationError{Err: errors.New("secret")}), "connection not made: the certificate of the database is not accepted; check the URL's host, ca and server-name: see docs/reference/mysql.md"},
+		{&net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "secret.example", IsNotFound: true}}, "connection failed: no such host"},
+		{fmt.Errorf("secret: %w", &tls.CertificateVerificationError{Err: errors.New("secret")}), "connection failed: cannot verify the database's certificate; check the URL's host, ca and server-name: see docs/reference/mysql.md"},
 		{driversql.ErrNoTLS, "cannot connect: the database does not support TLS; enable TLS on the database or remove tls from the URL"},
 		{driversql.ErrInvalidConn, "connection lost, or the server is not MySQL or MariaDB: invalid connection"},
-		{&net.OpError{Op: "read", Net: "tcp", Addr: &net.TCPAddr{}, Err: errors.New("reset")}, "connection broken: reset"},
+		{&net.OpError{Op: "read", Net: "tcp", Addr: &net.TCPAddr{}, Err: errors.New("reset")}, "connection failed: reset"},
 	} {
 		got := mysql.Errors.Plain(c.err).Error()
 		require.Equal(t, c.want, got)

@@ -15,7 +15,6 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
-	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 //go:embed migrations/*.sql
@@ -156,7 +155,7 @@ func refuseForeign(ctx context.Context, conn *sql.Conn) error {
 		return err
 	}
 	if tables > 0 && ours == 0 {
-		return &sqlengine.AdvisedError{
+		return &core.AdvisedError{
 			Err:  fmt.Errorf("%w: the database contains tables from another program", storage.ErrSchema),
 			Text: "QueueBox needs a dedicated database; name an empty or new one in the URL",
 		}

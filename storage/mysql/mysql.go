@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"embed"
@@ -8,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
-	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
@@ -23,8 +23,6 @@ const clockExpr = "SYSDATE(6)"
 // procedureClockExpr is SYSDATE(6) in UTC. The client transaction procedures (E12) need it because
 // they run in the application's session, which can have any time zone.
 const procedureClockExpr = "UTC_TIMESTAMP(6) + INTERVAL TIMESTAMPDIFF(MICROSECOND, NOW(6), SYSDATE(6)) MICROSECOND"
-
-const defaultMaxConns = 10
 
 var plainName = regexp.MustCompile(`^[A-Za-z0-9_]+$`)
 
@@ -87,24 +85,9 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	conns := defaultMaxConns
-	if c.MaxConns > 0 {
-		conns = c.MaxConns
-	}
-	db.SetMaxOpenConns(conns)
-	db.SetMaxIdleConns(conns)
-	db.SetConnMaxIdleTime(maxIdle)
-	db.SetConnMaxLifetime(maxLife)
+	sqlengine.ConfigurePool(db, c.MaxConns, maxIdle)
 	s, err := sqlengine.New(db, engine(c, t.config.DBName), sqlengine.Options{
-		Capabilities: storage.Capabilities{
-			Name:       "mysql",
-			ClockTick:  time.Microsecond,
-			RowLocks:   true,
-			OddKeyed:   true,
-			Durability: checked.durability,
-			Version:    found.version,
-			MaxPayload: maxPayload(found.maxPacket),
-		},
+		Capabilities:  storage.Capabilities{Durability: checked.durability, Version: found.version, MaxPayload: maxPayload(found.maxPacket)},
 		Schema:        schemaVersion,
 		SchemaVersion: readVersion,
 	}, c.log())
@@ -128,10 +111,6 @@ func maxPayload(maxPacket int) int64 {
 
 // engine returns this package's dialect for sqlengine.
 func engine(c Config, database string) *sqlengine.Engine {
-	now := clockExpr
-	if c.ClockExpr != "" {
-		now = c.ClockExpr
-	}
 	qualifier := ""
 	if plainName.MatchString(database) {
 		// Other characters could be mistaken for placeholders in client SQL.
@@ -140,7 +119,7 @@ func engine(c Config, database string) *sqlengine.Engine {
 	return &sqlengine.Engine{
 		Name:    "mysql",
 		Queries: queries,
-		Now:     now,
+		Now:     cmp.Or(c.ClockExpr, clockExpr),
 		Compile: sqlengine.Positional,
 		Begin:   begin,
 		Insert:  insert,

@@ -34,8 +34,6 @@ const (
 	// maxIdle is well below wait_timeout, so that the pool closes a connection before the
 	// server does.
 	maxIdle = 30 * time.Second
-	// maxLife recycles connections so that they follow DNS changes.
-	maxLife = 30 * time.Minute
 	// connectTimeout limits one connection attempt, including login and session setup.
 	connectTimeout = 5 * time.Second
 	// commitGrace is how long a commit may continue after its context ends. Interrupting it would

@@ -73,9 +73,9 @@ func TestEncryptedConnections(t *testing.T) {
 	}
 	for bad, want := range map[string]string{
 		with("tls", "false"): "Access denied",
-		with("ca", cert):     "certificate of the database is not accepted", // host name mismatch
-		with("ca", other, "server-name", "database.example"): "certificate of the database is not accepted",
-		with("tls", "true"): "certificate of the database is not accepted",
+		with("ca", cert):     "cannot verify the database's certificate", // host name mismatch
+		with("ca", other, "server-name", "database.example"): "cannot verify the database's certificate",
+		with("tls", "true"): "cannot verify the database's certificate",
 	} {
 		_, err := mysql.Open(t.Context(), mysql.Config{URL: bad})
 		require.ErrorContains(t, err, want, bad)

@@ -1,13 +1,10 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"syscall"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -147,34 +144,7 @@ func plain(err error) error {
 // connectCause describes a connection failure by its error type, because the error text contains
 // the user and database names.
 func connectCause(err error) error {
-	if dns, ok := errors.AsType[*net.DNSError](err); ok {
-		switch {
-		case dns.IsNotFound:
-			return errors.New("connection not made: no such host")
-		case dns.IsTimeout:
-			return errors.New("connection not made: timeout of the name service")
-		}
-		return errors.New("connection not made: the name service failed")
-	}
-	if errors.Is(err, syscall.ECONNREFUSED) {
-		return fmt.Errorf("connection not made: %w", syscall.ECONNREFUSED)
-	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("connection not made: timeout: %w", context.DeadlineExceeded)
-	}
-	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
-		return errors.New("connection not made: timeout")
-	}
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return errors.New("connection not made: the certificate of the database is not accepted")
-	}
-	if op, ok := errors.AsType[*net.OpError](err); ok {
-		return fmt.Errorf("connection not made: %w", op.Err)
-	}
-	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return errors.New("connection not made: closed by the other side")
-	}
-	return errors.New("connection not made")
+	return cmp.Or(core.NetworkCause(err, "check the URL's host and sslrootcert: see docs/reference/postgres.md"), errors.New("connection failed"))
 }
 
 // databaseError formats only the message and SQLSTATE of a server error.

@@ -46,25 +46,25 @@ func (l *logText) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l,
 func TestConnectErrorCauses(t *testing.T) {
 	dial := func(err error) error { return &net.OpError{Op: "dial", Net: "tcp", Err: err} }
 	for want, err := range map[string]error{
-		"connection refused":          dial(os.NewSyscallError("connect", syscall.ECONNREFUSED)),
-		"no such host":                dial(&net.DNSError{Err: "no such host", Name: "db-hunter2", IsNotFound: true}),
-		"timeout of the name service": &net.DNSError{Err: "i/o timeout", Name: "db-hunter2", IsTimeout: true},
-		"the name service failed":     &net.DNSError{Err: "server misbehaving", Name: "db-hunter2", IsTemporary: true},
-		"timeout":                     dial(os.ErrDeadlineExceeded),
-		"timeout: context deadline":   dial(context.DeadlineExceeded),
-		"no route to host":            dial(os.NewSyscallError("connect", syscall.EHOSTUNREACH)),
-		"closed by the other side":    io.ErrUnexpectedEOF,
-		"not made":                    errors.New("hunter2"),
+		"connection refused":        dial(os.NewSyscallError("connect", syscall.ECONNREFUSED)),
+		"no such host":              dial(&net.DNSError{Err: "no such host", Name: "db-hunter2", IsNotFound: true}),
+		"DNS lookup timed out":      &net.DNSError{Err: "i/o timeout", Name: "db-hunter2", IsTimeout: true},
+		"DNS lookup failed":         &net.DNSError{Err: "server misbehaving", Name: "db-hunter2", IsTemporary: true},
+		"timeout":                   dial(os.ErrDeadlineExceeded),
+		"timeout: context deadline": dial(context.DeadlineExceeded),
+		"no route to host":          dial(os.NewSyscallError("connect", syscall.EHOSTUNREACH)),
+		"closed by the database":    io.ErrUnexpectedEOF,
+		"failed":                    errors.New("hunter2"),
 	} {
 		err := fmt.Errorf("user=u password=hunter2: %w", errors.Join(errors.New("hunter2"), err))
 		got := postgres.ConnectCause(err)
-		require.ErrorContains(t, got, "connection not made")
+		require.ErrorContains(t, got, "connection failed")
 		require.ErrorContains(t, got, want)
 		require.NotContains(t, got.Error(), "hunter2")
 	}
 	_, err := postgres.Open(t.Context(), postgres.Config{URL: "postgres://u:hunter2@127.0.0.1:1/q"})
 	require.ErrorIs(t, err, storage.ErrUnavailable)
-	require.ErrorContains(t, err, "connection not made: connection refused")
+	require.ErrorContains(t, err, "connection failed: connection refused")
 	require.NotContains(t, err.Error(), "hunter2")
 }
 

@@ -217,7 +217,7 @@ func (k *claiming) replay(ctx context.Context, i int, call storage.ClaimCall) (b
 	for _, h := range core.DecodeClaims(k.p.QueueID, held) {
 		err := k.c.each(ctx, qClaimHeld, args(k.p.QueueID, h.Ref.Position, h.Token[:]), func(rows *row) error {
 			m, err := scanLive(rows)
-			m.Message = withPayload(m.Message, true)
+			m.Message = core.WithPayload(m.Message, true)
 			out.Messages = append(out.Messages, m)
 			return err
 		})
@@ -326,7 +326,7 @@ func (k *claiming) lease(ctx context.Context, call storage.ClaimCall, messages [
 	for i := range messages {
 		m := &messages[i]
 		copy(m.Token[:], tokens[tokenBytes*i:])
-		m.Message = withPayload(m.Message, true)
+		m.Message = core.WithPayload(m.Message, true)
 		m.Message.State = storage.StateProcessing
 		m.Message.Attempt++
 		m.Message.WorkerID = call.WorkerID

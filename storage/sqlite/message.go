@@ -31,7 +31,7 @@ func scanLive(rows interface{ Scan(...any) error }, more ...any) (storage.Claime
 		return c, err
 	}
 	copy(c.Token[:], token)
-	m.LastError, m.ReasonCode = readable(m.LastError), readable(m.ReasonCode)
+	m.LastError, m.ReasonCode = core.SanitizeText(m.LastError), core.SanitizeText(m.ReasonCode)
 	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
 	m.CreateTime, m.ReadyTime = fromMillis(create), fromMillis(ready)
 	m.ExpireTime = fromNullMillis(expire)
@@ -59,7 +59,7 @@ func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 		return c, wire, err
 	}
 	m.IdempotencyKey, m.OrderingKey = idempotency.String, ordering.String
-	m.LastError, m.ReasonCode = readable(failure.String), readable(code.String)
+	m.LastError, m.ReasonCode = core.SanitizeText(failure.String), core.SanitizeText(code.String)
 	m.CreateTime, m.ReadyTime = fromMillis(create), fromMillis(ready)
 	m.ExpireTime = fromNullMillis(expire)
 	m.Attributes, m.Metadata, err = encoded.Decode()
@@ -88,7 +88,7 @@ func scanShown(rows interface{ Scan(...any) error }) (storage.Message, error) {
 		m.FinishTime = fromNullMillis(settled)
 	}
 	if m.State != storage.StateCompleted {
-		m.LastError, m.ReasonCode = readable(failure.String), readable(reasonCode.String)
+		m.LastError, m.ReasonCode = core.SanitizeText(failure.String), core.SanitizeText(reasonCode.String)
 	}
 	return m, nil
 }
@@ -107,23 +107,11 @@ func scanFinished(rows interface{ Scan(...any) error }) (storage.Message, error)
 	if err != nil {
 		return m, err
 	}
-	m.LastError, m.ReasonCode = readable(m.LastError), readable(m.ReasonCode)
+	m.LastError, m.ReasonCode = core.SanitizeText(m.LastError), core.SanitizeText(m.ReasonCode)
 	m.CreateTime, m.ReadyTime, m.FinishTime = fromMillis(create), fromMillis(ready), fromMillis(finish)
 	m.ExpireTime = fromNullMillis(expire)
 	m.Attributes, m.Metadata, err = encoded.Decode()
 	return m, err
-}
-
-// withPayload turns the empty payload, which the driver reads as nil, into one that is
-// there, and takes away one that was not asked for.
-func withPayload(m storage.Message, wanted bool) storage.Message {
-	switch {
-	case !wanted:
-		m.Payload = nil
-	case m.Payload == nil:
-		m.Payload = []byte{}
-	}
-	return m
 }
 
 // GetMessage implements storage.Inspector.
@@ -160,7 +148,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 	if err == nil && m.Ref.Position == 0 {
 		err = storage.ErrMessageNotFound
 	}
-	return withPayload(m, payload), err
+	return core.WithPayload(m, payload), err
 }
 
 // ListMessages implements [storage.Inspector]. It reads the message, completed and dead tables on
@@ -223,7 +211,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 		res.Next = all[p.Limit-1].Ref.Position
 	}
 	for i := range all {
-		all[i] = withPayload(all[i], p.Payload)
+		all[i] = core.WithPayload(all[i], p.Payload)
 	}
 	res.Messages = all
 	return res, nil

@@ -4,63 +4,22 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"log/slog"
-	"strconv"
-	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-// Placeholders in the client transaction statements, which TransactionSQL replaces per queue.
-const (
-	ownQueueID    = "0 /* queue_id */"
-	ownQueueName  = "3277 /* queue_name */"
-	ownMaxPayload = "1048576 /* max_payload_bytes */"
-	// wireOverhead is the part of a message's wire size reserved for fields that later attempts
-	// set, such as the last error. It must match the server's estimate for Enqueue.
-	ownLater = 2000 + 2*255 + 512
-	// clientTxRows is the maximum number of rows per Ingest or Finish transaction.
-	ownRows = 200
-)
+// clientTxRows is the maximum number of rows per Ingest or Finish transaction.
+const ownRows = 200
 
 // TransactionSQL implements storage.ClientTx.
 func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
-	if p.QueueID <= 0 || p.MaxPayloadBytes < 1 {
-		return storage.TransactionSQL{}, fmt.Errorf("transaction sql: queue %d, payload limit %d", p.QueueID, p.MaxPayloadBytes)
-	}
-	of := strings.NewReplacer(
-		ownQueueID, strconv.Itoa(int(p.QueueID)),
-		ownQueueName, strconv.Itoa(ownLater+len(p.QueueName)),
-		ownMaxPayload, strconv.FormatInt(p.MaxPayloadBytes, 10),
-	)
-	out := storage.TransactionSQL{Version: storage.TransactionContract}
-	for _, st := range []struct {
-		name       string
-		text       query
-		parameters []string
-	}{
-		{storage.TransactionEnqueue, qOwnEnqueue, []string{
-			"payload blob", "content_type text", "attributes text, a JSON object of strings", "idempotency_key text",
-			"ordering_key text", "priority integer", "delay_ms integer", "available_time integer, milliseconds since the epoch",
-			"max_attempts integer", "expire_time integer, milliseconds since the epoch",
-		}},
-		{storage.TransactionComplete, qOwnComplete, []string{"message_id text", "claim_token text", "result blob"}},
-		{storage.TransactionRetry, qOwnRetry, []string{
-			"message_id text", "claim_token text", "delay_ms integer, null takes the retry policy of the queue", "error text",
-		}},
-		{storage.TransactionDeadLetter, qOwnDeadLetter, []string{"message_id text", "claim_token text", "reason_code text", "error text"}},
-		{storage.TransactionOutcome, qOwnOutcome, []string{"message_id text", "claim_token text"}},
-	} {
-		out.Statements = append(out.Statements, storage.TransactionStatement{
-			Name: st.name, SQL: of.Replace(s.queries[st.text]), Parameters: st.parameters,
-		})
-	}
-	return out, nil
+	types := sqlfile.ClientTypes{Bytes: "blob", Millis: "integer", Time: sqlfile.EpochMillis}
+	return sqlfile.ClientStatements(p, types, func(name string) string { return s.queries[query(name)] })
 }
 
 // hasWork runs the existence query q on a snapshot, without taking the write lock.
@@ -147,28 +106,11 @@ func (c *session) incoming(ctx context.Context, limit int) ([]incomingRow, error
 			available = sql.NullInt64{Int64: r.created + delay.Int64, Valid: true}
 		}
 		r.AvailableTime, r.ExpireTime = fromNullMillis(available), fromNullMillis(expire)
-		r.read()
-		r.ContentHash = storage.ContentHash(&r.NewMessage)
+		r.unreadable = r.encoded.DecodeIncoming(&r.NewMessage)
 		all = append(all, r)
 		return nil
 	})
 	return all, err
-}
-
-// validate decodes the attributes and checks for invalid UTF-8, which SQLite accepts as text. It
-// records a failure in r.invalid so that one bad row does not fail the batch.
-func (r *incomingRow) read() {
-	if r.Attributes, r.Metadata, r.unreadable = r.encoded.Decode(); r.unreadable != nil {
-		return
-	}
-	for _, text := range []struct{ column, value string }{
-		{"content_type", r.ContentType}, {"idempotency_key", r.IdempotencyKey}, {"ordering_key", r.OrderingKey}, {"attributes", r.encoded.Attributes.String},
-	} {
-		if !utf8.ValidString(text.value) {
-			r.unreadable = fmt.Errorf("%s is not valid UTF-8", text.column)
-			return
-		}
-	}
 }
 
 // refuse flags an invalid row so that later Ingest calls skip it.

@@ -156,7 +156,6 @@ const (
 	qOwnFinishDead     query = "finish_dead"
 	qOwnFinishRetry    query = "finish_retry"
 
-	qOwnEnqueue    query = "client/enqueue"
 	qOwnComplete   query = "client/complete"
 	qOwnRetry      query = "client/retry"
 	qOwnDeadLetter query = "client/dead_letter"

@@ -4,7 +4,6 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
-	"strings"
 	"time"
 )
 
@@ -63,15 +62,6 @@ func toJSON(v any) (string, error) {
 		return "", fmt.Errorf("list: %w", err)
 	}
 	return string(text), nil
-}
-
-// readable is a text that a worker gave in a transaction of his own (E12), where SQLite takes any
-// bytes: the wire carries valid UTF-8 alone, and S9 removes NUL. It never grows.
-func readable(s string) string {
-	if strings.IndexByte(s, 0) >= 0 {
-		s = strings.ReplaceAll(s, "\x00", "")
-	}
-	return strings.ToValidUTF8(s, "?")
 }
 
 // nullText converts s to a value that binds without reflection.

@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
+	"unicode/utf8"
 
 	"github.com/queuebox/queuebox/storage"
 )
@@ -56,4 +57,20 @@ func (e Encoded) Decode() (map[string]string, storage.Metadata, error) {
 		return nil, metadata, fmt.Errorf("decode attributes: %w", err)
 	}
 	return attributes, metadata, nil
+}
+
+// DecodeIncoming completes a message that a client transaction enqueued (E12): it decodes the JSON
+// columns into m and sets the content hash. It rejects text that is not valid UTF-8, which table
+// constraints cannot check on every engine.
+func (e Encoded) DecodeIncoming(m *storage.NewMessage) (err error) {
+	for _, text := range []struct{ column, value string }{
+		{"content_type", m.ContentType}, {"idempotency_key", m.IdempotencyKey}, {"ordering_key", m.OrderingKey}, {"attributes", e.Attributes.String},
+	} {
+		if !utf8.ValidString(text.value) {
+			return fmt.Errorf("%s is not valid UTF-8", text.column)
+		}
+	}
+	m.Attributes, m.Metadata, err = e.Decode()
+	m.ContentHash = storage.ContentHash(m)
+	return err
 }

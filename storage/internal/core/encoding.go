@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"strings"
 
 	"github.com/queuebox/queuebox/storage"
 )
@@ -51,4 +52,21 @@ func DecodeRefs(text string) ([]storage.Ref, error) {
 		return nil, fmt.Errorf("decode message references: %w", err)
 	}
 	return Map(pairs, func(p [2]int64) storage.Ref { return storage.Ref{QueueID: int32(p[0]), Position: p[1]} }), nil
+}
+
+// SanitizeText removes NUL bytes (S9) and replaces invalid UTF-8, both of which a client
+// transaction can store. The result is never longer than s.
+func SanitizeText(s string) string {
+	return strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "?")
+}
+
+// WithPayload returns m with a payload that is nil exactly if it was not requested. Some drivers
+// read an empty payload as nil.
+func WithPayload(m storage.Message, requested bool) storage.Message {
+	if !requested {
+		m.Payload = nil
+	} else if m.Payload == nil {
+		m.Payload = []byte{}
+	}
+	return m
 }

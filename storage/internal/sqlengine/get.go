@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -74,7 +75,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 		}
 		// The last bit of a position is part of it, and no part of the id.
 		if m.Ref == ref && ref.Position > 0 {
-			return withPayload(m, payload), nil
+			return core.WithPayload(m, payload), nil
 		}
 	}
 	return storage.Message{}, storage.ErrMessageNotFound
@@ -143,7 +144,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 		res.Next = all[p.Limit-1].Ref.Position
 	}
 	for i := range all {
-		all[i] = withPayload(all[i], p.Payload)
+		all[i] = core.WithPayload(all[i], p.Payload)
 	}
 	res.Messages = all
 	return res, nil

@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"database/sql"
-	"strings"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -25,7 +24,7 @@ func idOf(position int64) int64 { return position >> 1 }
 // a statement has beyond them. The message is as its row says: a claim fills in what it writes.
 func (c *session) scanClaimed(rows *sql.Rows, more ...any) (storage.Claimed, error) {
 	out, _, err := c.scanLive(rows, more...)
-	out.Message = withPayload(out.Message, true)
+	out.Message = core.WithPayload(out.Message, true)
 	return out, err
 }
 
@@ -50,7 +49,7 @@ func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, st
 	}
 	m.Ref.Position = positionOf(id, key.Valid)
 	m.Priority = int32(-urgency)
-	m.OrderingKey, m.LastError, m.ReasonCode = orderingKey.String, readable(lastError.String), readable(m.ReasonCode)
+	m.OrderingKey, m.LastError, m.ReasonCode = orderingKey.String, core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
 	m.CreateTime, m.ReadyTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), utc(expire)
 	if state == storage.StateProcessing {
@@ -82,7 +81,7 @@ func (c *session) scanShown(rows *sql.Rows) (storage.Message, error) {
 		m.FinishTime = utc(settled)
 	}
 	if m.State != storage.StateCompleted {
-		m.LastError, m.ReasonCode = readable(failure.String), readable(reasonCode.String)
+		m.LastError, m.ReasonCode = core.SanitizeText(failure.String), core.SanitizeText(reasonCode.String)
 	}
 	return m, nil
 }
@@ -104,31 +103,10 @@ func scanFinished(rows *sql.Rows) (storage.Message, error) {
 		return m, err
 	}
 	m.Ref.Position = positionOf(id, m.OrderingKey != "")
-	m.LastError, m.ReasonCode = readable(lastError.String), readable(m.ReasonCode)
+	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.CreateTime, m.ReadyTime, m.FinishTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), m.FinishTime.UTC(), utc(expire)
 	m.Attributes, m.Metadata, err = encoded.Decode()
 	return m, err
-}
-
-// withPayload turns the empty payload, which a driver may read as nil, into one that is there,
-// and takes away one that was not asked for.
-func withPayload(m storage.Message, wanted bool) storage.Message {
-	switch {
-	case !wanted:
-		m.Payload = nil
-	case m.Payload == nil:
-		m.Payload = []byte{}
-	}
-	return m
-}
-
-// readable is a text that a worker may have given in a transaction of his own (E12): the wire
-// carries valid UTF-8 alone, and S9 removes NUL. It never grows.
-func readable(s string) string {
-	if strings.IndexByte(s, 0) >= 0 {
-		s = strings.ReplaceAll(s, "\x00", "")
-	}
-	return strings.ToValidUTF8(s, "?")
 }
 
 func utc(t sql.NullTime) time.Time {

@@ -4,10 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
-	"unicode/utf8"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
@@ -258,15 +256,7 @@ func scanArrival(r *sql.Rows) (arrival, error) {
 		// A delay counts from the statement that asked for it.
 		m.AvailableTime = m.created.Add(microseconds(delay.Int64))
 	}
-	m.Attributes, m.Metadata, m.unreadable = m.encoded.Decode()
-	for _, text := range []struct{ column, value string }{
-		{"content_type", m.ContentType}, {"idempotency_key", m.IdempotencyKey}, {"ordering_key", m.OrderingKey}, {"attributes", m.encoded.Attributes.String},
-	} {
-		if m.unreadable == nil && !utf8.ValidString(text.value) {
-			m.unreadable = fmt.Errorf("%s is not valid UTF-8", text.column)
-		}
-	}
-	m.ContentHash = storage.ContentHash(&m.NewMessage)
+	m.unreadable = m.encoded.DecodeIncoming(&m.NewMessage)
 	return m, nil
 }
 

@@ -202,7 +202,7 @@ func (s *Store) transact(ctx context.Context, fn func(c *session) (verdict, erro
 	ended := false
 	defer func() {
 		if !ended { // also where fn panics: the next one on this connection would commit what stands
-			discard(conn)
+			Discard(conn)
 		}
 		_ = conn.Close()
 	}()
@@ -246,7 +246,7 @@ func (s *Store) acquire(ctx context.Context) (*sql.Conn, error) {
 }
 
 // discard sees to it that the pool closes a connection which may stand in a transaction.
-func discard(conn *sql.Conn) {
+func Discard(conn *sql.Conn) {
 	_ = conn.Raw(func(any) error { return driver.ErrBadConn })
 }
 
@@ -254,7 +254,7 @@ func discard(conn *sql.Conn) {
 // lead to another, while the old one still answers and takes no writes.
 func (s *Store) leave(conn *sql.Conn, err error) {
 	if err != nil && s.engine.Errors.Unavailable(err) {
-		discard(conn)
+		Discard(conn)
 	}
 }
 

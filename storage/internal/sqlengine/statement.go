@@ -4,11 +4,14 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // statement is the name of a file of queries, without .sql.
 type statement string
+
+const qNow statement = "now"
 
 // compiled is a statement as the driver takes it.
 type compiled struct {
@@ -89,3 +92,11 @@ type missing struct{ name string }
 
 func isNameStart(c byte) bool { return c >= 'a' && c <= 'z' }
 func isName(c byte) bool      { return isNameStart(c) || c >= '0' && c <= '9' || c == '_' }
+
+// TransactionSQL implements storage.ClientTx. Each statement calls a stored procedure.
+func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
+	types := sqlfile.ClientTypes{Bytes: "bytes", Millis: "integer", Time: sqlfile.EpochMillis}
+	return sqlfile.ClientStatements(p, types, func(name string) string {
+		return strings.ReplaceAll(s.statements[statement(name)].source, "CALL queuebox_", "CALL "+s.engine.Qualifier+"queuebox_")
+	})
+}

@@ -37,6 +37,8 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", e.Name, err)
 	}
+	o.Capabilities.Name, o.Capabilities.ClockTick = e.Name, time.Microsecond
+	o.Capabilities.RowLocks, o.Capabilities.OddKeyed = true, true
 	s := &Store{
 		db: db, engine: e, options: o, statements: statements, log: log,
 		incomingBound: newOwnBound(), markedBound: newOwnBound(),
@@ -87,4 +89,16 @@ func (s *Store) Listen(context.Context, func(storage.Notice), func(bool)) error 
 func (s *Store) Close() error {
 	s.closeOnce.Do(func() { s.closed = s.db.Close() })
 	return s.closed
+}
+
+// ConfigurePool sizes the connection pool; a maxConns below 1 means 10. Connections are closed
+// after maxIdle without use, and recycled every 30 minutes so that they follow DNS changes.
+func ConfigurePool(db *sql.DB, maxConns int, maxIdle time.Duration) {
+	if maxConns < 1 {
+		maxConns = 10
+	}
+	db.SetMaxOpenConns(maxConns)
+	db.SetMaxIdleConns(maxConns)
+	db.SetConnMaxIdleTime(maxIdle)
+	db.SetConnMaxLifetime(30 * time.Minute)
 }

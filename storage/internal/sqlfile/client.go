@@ -1,0 +1,49 @@
+package sqlfile
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// wireOverhead is the part of a message's wire size reserved for fields that later attempts set,
+// such as the last error. It must match the broker's estimate for Enqueue.
+const wireOverhead = 2000 + 2*255 + 512
+
+// EpochMillis describes a time parameter on engines that take times as integers.
+const EpochMillis = "integer, milliseconds since the epoch"
+
+// ClientTypes holds an engine's names for the parameter types of client statements.
+type ClientTypes struct{ Bytes, Millis, Time string }
+
+// ClientStatements implements TransactionSQL of [storage.ClientTx]. source returns the rendered
+// statement of a name such as "client/enqueue", or "" if the engine does not have it.
+func ClientStatements(p storage.TransactionSQLParams, t ClientTypes, source func(name string) string) (storage.TransactionSQL, error) {
+	if p.QueueID <= 0 || p.MaxPayloadBytes < 1 {
+		return storage.TransactionSQL{}, fmt.Errorf("transaction sql: queue id %d and payload limit %d must be positive", p.QueueID, p.MaxPayloadBytes)
+	}
+	// The files contain example values, so that they are valid SQL on their own.
+	values := strings.NewReplacer(
+		"0 /* queue_id */", strconv.Itoa(int(p.QueueID)),
+		"3277 /* queue_name */", strconv.Itoa(wireOverhead+len(p.QueueName)),
+		"1048576 /* max_payload_bytes */", strconv.FormatInt(p.MaxPayloadBytes, 10),
+	)
+	out := storage.TransactionSQL{Version: storage.TransactionContract}
+	add := func(name string, parameters ...string) {
+		if text := source("client/" + name); text != "" {
+			out.Statements = append(out.Statements, storage.TransactionStatement{Name: name, SQL: values.Replace(text), Parameters: parameters})
+		}
+	}
+	const id, token = "message_id text", "claim_token text"
+	add(storage.TransactionEnqueue, "payload "+t.Bytes, "content_type text", "attributes text, a JSON object of strings",
+		"idempotency_key text", "ordering_key text", "priority integer", "delay_ms "+t.Millis, "available_time "+t.Time,
+		"max_attempts integer", "expire_time "+t.Time)
+	add(storage.TransactionComplete, id, token, "result "+t.Bytes)
+	add(storage.TransactionRetry, id, token, "delay_ms "+t.Millis+", null uses the queue's retry policy", "error text")
+	add(storage.TransactionDeadLetter, id, token, "reason_code text", "error text")
+	add(storage.TransactionOutcome, id, token)
+	add(storage.TransactionNotify)
+	return out, nil
+}
