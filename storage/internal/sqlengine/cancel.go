@@ -15,7 +15,7 @@ const (
 	qKeyPosition statement = "key_position"
 )
 
-// Cancel implements storage.Operator. The row is locked before it is judged (S13).
+// Cancel implements storage.Operator. It locks the row before checking its state (S13).
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
 	ref := p.Ref
 	if ref == (storage.Ref{}) {
@@ -50,8 +50,8 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	return out, nil
 }
 
-// cancel ends a message that nobody holds, or asks its holder to (S14). The transaction has the
-// lock of the row. The state stays 0 where the message is neither, since it has its end already.
+// cancel ends an unclaimed message or requests cancellation from its worker (S14). The row must be
+// locked. out.State stays zero if the message is already settled.
 func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lockedKeys) (verdict, error) {
 	ended, err := c.end(ctx, []storage.Ref{out.Ref}, true, keys)
 	if err != nil {
@@ -62,7 +62,7 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 		out.State, out.Ready = storage.StateCancelled, len(ready) > 0
 		return commit, err
 	}
-	// A lease that has run out since makes no difference: the sweep ends the message then.
+	// If the lease has expired since the check above, the sweep will end the message.
 	n, err := c.change(ctx, qCancelAsk, a("queue_id", out.Ref.QueueID), a("id", idOf(out.Ref.Position)))
 	if err == nil && n > 0 {
 		out.State = storage.StateProcessing
@@ -70,12 +70,12 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 	return verdict(n > 0), err
 }
 
-// refOfKey tells which message an idempotency key names.
+// refByIdempotencyKey returns the message that an idempotency key refers to.
 func (s *Store) refOfKey(ctx context.Context, queueID int32, key string) (storage.Ref, error) {
 	ref := storage.Ref{QueueID: queueID}
 	err := s.read(ctx, "cancel: key", func(c *session) error {
 		if key == "" {
-			return storage.ErrMessageNotFound // no key names no message
+			return storage.ErrMessageNotFound
 		}
 		err := c.one(ctx, qKeyPosition, args(a("queue_id", queueID), a("name", c.s.engine.Values.Name(key))), &ref.Position)
 		if errors.Is(err, sql.ErrNoRows) {
@@ -86,10 +86,9 @@ func (s *Store) refOfKey(ctx context.Context, queueID int32, key string) (storag
 	return ref, err
 }
 
-// onRow runs fn in a transaction that has the lock of a live message, and before it that of its
-// ordering key; locked is false where the message is not live. One whose row somebody else has
-// is waited for, as long as a session waits for locks. That wait comes before the lock of the
-// key: who has one waits for nothing else.
+// withMessageLock runs fn in a transaction that has locked the message's ordering key, if any, and
+// then its row. locked is false if the message is not live. The wait for a locked row happens
+// before the key is locked (D12) and ends with ErrLocked after the lock timeout.
 func (s *Store) onRow(
 	ctx context.Context, what string, ref storage.Ref, fn func(c *session, keys lockedKeys, locked bool) (verdict, error),
 ) error {

@@ -25,17 +25,16 @@ const (
 	qClaimNext  statement = "claim_next"
 )
 
-// maxDue bounds how many delayed messages one claim moves to the ready set, so that a claim
-// stays short when very many become due at once.
+// maxDue limits how many delayed messages one claim moves to the ready set, which keeps the claim
+// short when many become due at once.
 const maxDue = 200
 
-// claimTries bounds how often a claim looks anew because a claim id came up meanwhile.
+// maxClaimAttempts limits restarts caused by concurrent calls with the same claim id.
 const claimTries = 5
 
-// Claim implements storage.Messages. A look that takes no lock comes first: it answers where there
-// is nothing to do, and else tells where in the order of a claim the first message stands, so
-// that the locks begin there. The transaction that follows locks messages, writes their leases,
-// and reads what it has written.
+// Claim implements storage.Messages. It first probes the queue without locks and returns early if
+// there is nothing to claim. Otherwise a transaction locks messages, starting at the first one that
+// the probe found, writes their leases and reads them back.
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
 	if len(p.Calls) == 0 {
 		return storage.ClaimResult{}, nil
@@ -49,7 +48,7 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 			return storage.ClaimResult{}, err
 		}
 	}
-	return storage.ClaimResult{}, fmt.Errorf("%s: claim: %w: the claim ids keep changing", s.engine.Name, storage.ErrUnavailable)
+	return storage.ClaimResult{}, fmt.Errorf("%s: claim: %w: every attempt conflicted with a concurrent call using the same claim id", s.engine.Name, storage.ErrUnavailable)
 }
 
 func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams) (*claiming, error) {
@@ -71,41 +70,41 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams) (*claiming
 	return k, err
 }
 
-// claiming is one claim.
+// claimer holds the state of one Claim attempt.
 type claiming struct {
 	c   *session
 	p   storage.ClaimParams
 	res storage.ClaimResult
 
-	// What the look found: the settings of the queue, whether delayed messages are due, where
-	// the first claimable message stands, and whether a claim id was used before.
+	// Probe results: the queue's settings, whether delayed messages are due, the segments that
+	// remain from the first claimable message on, and whether a claim id was used before.
 	paused, limited bool
 	due             bool
 	from            []segment
 	known           bool
 
-	// met says that a claim id came up since the look, so nothing happened.
+	// idConflict reports that another call stored one of the claim ids after the probe.
 	met  bool
 	size core.ResponseSize
-	// moved says that delayed messages were moved.
+	// moved reports that due messages were moved to the ready set.
 	moved bool
-	// guards makes the rows of the calls with a claim id, and goes with what locks the first
-	// messages.
+	// reservations inserts the claim ids. It is pipelined with the first locking statement.
 	guards []step
 }
 
-// segment is a part of the ready set in the order of a claim: from a place on up to an urgency,
-// the priority with its sign turned.
+// segment is a range of the ready set in claim order. It starts at (negPriority, ready) and
+// includes all negated priorities up to last.
 type segment struct {
 	urgency int64
 	ready   time.Time
 	last    int64
 }
 
-// earliest is before every ready time, as far as the databases know one.
+// earliest precedes every stored time and is valid on all engines.
 var earliest = time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// segments are the parts of the ready set that a claim walks: all of it, or what hints leave.
+// segments returns the ranges of the ready set that a claim scans, omitting the rows before each
+// scan cursor.
 func segments(hints []storage.ScanCursor) []segment {
 	sorted := slices.Clone(hints)
 	slices.SortFunc(sorted, func(a, b storage.ScanCursor) int {
@@ -115,7 +114,7 @@ func segments(hints []storage.ScanCursor) []segment {
 	for _, h := range sorted {
 		urgency, end := -int64(h.Priority), &all[len(all)-1]
 		if urgency == end.urgency {
-			continue // the same priority twice: the earlier hint hides less
+			continue // of two cursors for one priority, keep the earlier
 		}
 		next := segment{urgency: urgency, ready: h.ReadyTime, last: end.last}
 		end.last = urgency - 1
@@ -124,7 +123,7 @@ func segments(hints []storage.ScanCursor) []segment {
 	return all
 }
 
-// look tells whether there is something to do, and answers for the case that there is not.
+// probe checks for work without locking, and prepares the result to return if there is none.
 func (k *claiming) look(ctx context.Context, c *session) error {
 	p := k.p
 	*k = claiming{c: c, p: p}
@@ -166,7 +165,7 @@ func (k *claiming) look(ctx context.Context, c *session) error {
 	return nil
 }
 
-// run claims in a transaction.
+// run is the body of the claim transaction.
 func (k *claiming) run(ctx context.Context) (verdict, error) {
 	there := !k.paused && (k.due || k.from != nil)
 	if err := k.serialise(ctx, there); err != nil {
@@ -218,9 +217,8 @@ func (k *claiming) run(ctx context.Context) (verdict, error) {
 	return verdict(wrote || k.moved || len(taken) > 0), nil
 }
 
-// serialise takes the locks that come before all others, where there is something to claim:
-// that of the claims of the queue, where the engine needs one, and that of its limit, where it
-// has one.
+// serialize takes the locks that precede all others: the engine's per-queue claim lock and, before
+// a claim replay, the queue's limit row. It takes none if there is nothing to claim.
 func (k *claiming) serialise(ctx context.Context, there bool) error {
 	if !there {
 		return nil
@@ -228,7 +226,7 @@ func (k *claiming) serialise(ctx context.Context, there bool) error {
 	if lock := k.c.s.engine.ClaimLock; lock != nil {
 		tx, ok := k.c.q.(Transaction)
 		if !ok {
-			return errors.New("a claim without a transaction")
+			return errors.New("the claim lock requires a transaction")
 		}
 		if err := lock(ctx, tx, k.p.QueueID); err != nil {
 			return err
@@ -241,7 +239,7 @@ func (k *claiming) serialise(ctx context.Context, there bool) error {
 	return nil
 }
 
-// next reads when the next delayed message becomes ready: what was due is in the ready set now.
+// nextReadyStep reads the earliest ready time among the messages that are still delayed.
 func (k *claiming) next() step {
 	k.res.NextReady = time.Time{}
 	list := args(a("queue_id", k.p.QueueID), a("now", k.c.s.engine.Values.Time(k.res.Now)))
@@ -252,7 +250,7 @@ func (k *claiming) next() step {
 	})
 }
 
-// candidate is a message that the transaction has locked.
+// candidate is a locked message that the claim may lease.
 type candidate struct {
 	id                      int64
 	urgency                 int64
@@ -265,9 +263,9 @@ func compareCandidates(x, y candidate) int {
 	return cmp.Or(cmp.Compare(x.urgency, y.urgency), x.ready.Compare(y.ready), cmp.Compare(x.id, y.id))
 }
 
-// take locks messages in the order of a claim and tells which of them the calls may have: so
-// many, and as much as the answer can carry (C13). Delayed ones that became ready stand in line
-// like the others, and those of them that are not taken move to the ready set.
+// selectCandidates locks messages in claim order and returns up to limit of them, as many as fit in
+// the response (C13). Due delayed messages compete in the same order. Those that are not selected
+// move to the ready set.
 func (k *claiming) take(ctx context.Context, limit int) ([]candidate, error) {
 	if limit == 0 {
 		return nil, nil
@@ -317,8 +315,8 @@ func (k *claiming) take(ctx context.Context, limit int) ([]candidate, error) {
 	return taken, k.move(ctx, behind)
 }
 
-// lock locks messages by a statement. The first one of a claim makes the rows of its claim ids
-// before; where one of them is there meanwhile, met says so, and nothing has happened.
+// lock runs a locking query and appends its rows to into. The first call also reserves the claim
+// ids. If one already exists, it sets idConflict and the transaction must roll back.
 func (k *claiming) lock(ctx context.Context, q statement, into *[]candidate, list []Arg) error {
 	guards := k.guards
 	k.guards = nil
@@ -336,9 +334,9 @@ func (k *claiming) lock(ctx context.Context, q statement, into *[]candidate, lis
 	return err
 }
 
-// move moves delayed messages that are due to the ready set. Where servers give hints, one with
-// its old ready time may be hidden, so it becomes ready now, and not before the hint of this
-// claim; the order among those moved together is kept by the microsecond.
+// moveDue moves due messages to the ready set. Scan cursors could hide a message that kept its old
+// ready time, so when they are in use the time is raised to now or to this claim's cursor.
+// Microsecond offsets preserve the order of the moved messages.
 func (k *claiming) move(ctx context.Context, due []candidate) error {
 	if len(due) == 0 {
 		return nil
@@ -362,8 +360,8 @@ func (k *claiming) move(ctx context.Context, due []candidate) error {
 	return k.c.exactly(ctx, qClaimMove, len(due), k.c.list(list))
 }
 
-// deal leases messages to the calls, in the order of the calls, and runs what is to be read
-// besides.
+// lease assigns messages to the calls, in call order, and writes their leases. The extra steps run
+// in the same pipeline.
 func (k *claiming) deal(ctx context.Context, taken []candidate, besides []step) ([]storage.Claimed, error) {
 	if len(taken) == 0 {
 		return nil, k.c.together(ctx, besides...)
@@ -415,7 +413,7 @@ func (k *claiming) deal(ctx context.Context, taken []candidate, besides []step) 
 	}
 	for i := range claimed {
 		if claimed[i].Token != tokens[i] {
-			return nil, fmt.Errorf("message %d was leased and is not there", taken[i].id)
+			return nil, fmt.Errorf("cannot read back leased message %d", taken[i].id)
 		}
 	}
 	return claimed, nil

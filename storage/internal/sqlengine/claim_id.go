@@ -19,7 +19,7 @@ const (
 	qClaimHeld         statement = "claim_replay"
 )
 
-// claimIDs lists the claim ids of those of the calls that have one, of all where some is nil.
+// claimIDs lists the claim ids of the calls that include selects, or of all calls if it is nil.
 func (k *claiming) claimIDs(some func(i int) bool) [][]any {
 	var list [][]any
 	for i, call := range k.p.Calls {
@@ -32,16 +32,16 @@ func (k *claiming) claimIDs(some func(i int) bool) [][]any {
 
 func (k *claiming) tokenText(id [16]byte) string { return k.c.s.engine.Values.TokenText(id) }
 
-// earlier is a call that had a claim id.
+// storedCall is a row of claim_call.
 type earlier struct {
 	worker   string
 	replayed bool
 	held     []byte
 }
 
-// replay answers the calls whose claim id was used before (C14), and tells whether it wrote.
-// From its first statement on the rows of those calls are locked: a give-back waits, and finds
-// them replayed, or was faster, and then the call is a new one.
+// replay serves the calls whose claim ids were used before (C14) and reports whether it wrote. It
+// locks their claim_call rows first. A concurrent Unclaim therefore either sees them marked as
+// replayed or has already deleted them, in which case the call counts as new.
 func (k *claiming) replay(ctx context.Context) (wrote bool, err error) {
 	if !k.known {
 		return false, nil
@@ -92,7 +92,8 @@ func (k *claiming) replay(ctx context.Context) (wrote bool, err error) {
 			}
 		}
 	}
-	// Also where nothing is held any more: the caller has had its answer, so the id stays its own.
+	// Mark the call even if it no longer holds messages: the worker has received a response for
+	// this id.
 	received := k.claimIDs(func(i int) bool {
 		return k.res.Calls[i].Status == storage.ClaimReplayed && !calls[k.p.Calls[i].ClaimID].replayed
 	})
@@ -102,9 +103,9 @@ func (k *claiming) replay(ctx context.Context) (wrote bool, err error) {
 	return true, k.c.exactly(ctx, qClaimCallReplayed, len(received), a("queue_id", k.p.QueueID), k.c.list(received))
 }
 
-// guard makes the rows of the calls that have a claim id, before the claim looks for messages.
-// The key of the rows is what two running calls of one id meet at (C14): the second waits for the
-// first, nothing of it happens, and its next look finds the row.
+// reserveClaimIDs prepares the insert of a claim_call row for each new claim id. The primary key
+// serializes concurrent calls with the same id (C14): the second waits, fails with a duplicate key,
+// and finds the row in its next probe.
 func (k *claiming) guard() {
 	var list [][]any
 	for i, call := range k.p.Calls {
@@ -115,13 +116,13 @@ func (k *claiming) guard() {
 	if len(list) == 0 {
 		return
 	}
-	// In one order, whatever that of the calls: two claims may have several ids in common.
+	// Sort to avoid a deadlock between batches that share several ids.
 	slices.SortFunc(list, func(x, y []any) int { return cmp.Compare(x[0].(string), y[0].(string)) })
 	k.guards = []step{matching(qClaimCallAdd, len(list), a("queue_id", k.p.QueueID), k.c.list(list))}
 }
 
-// note keeps which messages the calls with a claim id have got; a call that got none leaves no
-// row (C11).
+// recordCalls stores the claims granted under each claim id. It deletes the reservations of calls
+// that received nothing (C11).
 func (k *claiming) note(ctx context.Context) error {
 	var got, none [][]any
 	for i, call := range k.p.Calls {

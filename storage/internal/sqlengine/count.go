@@ -29,23 +29,22 @@ const (
 )
 
 const (
-	// countFew rows are counted in the first statement of a count, and countMany in each one
-	// after it.
+	// The first statement of a count scans up to firstCountRows rows, and later ones countRows.
 	countFew  = 1000
 	countMany = 20000
-	// countQueues are read, and countKept are kept, in one statement.
+	// One statement reads up to queuesPerRead queues or stores the counts of queuesPerWrite.
 	countQueues = 500
 	countKept   = 200
 )
 
-// queueTimes is a queue with what it keeps and for how long.
+// queueRetention holds a queue's retention periods.
 type queueTimes struct {
 	id                           int32
 	completedKept, deadRetention time.Duration
 }
 
-// completedFrom and deadFrom tell when the oldest completed and dead messages finished that
-// the queue still keeps; what finished then or before has passed its retention.
+// completedCutoff and deadCutoff return the finish time at or before which a message has passed its
+// retention.
 func (q queueTimes) completedFrom(now time.Time) time.Time { return now.Add(-q.completedKept) }
 
 func (q queueTimes) deadFrom(now time.Time) time.Time {
@@ -55,7 +54,8 @@ func (q queueTimes) deadFrom(now time.Time) time.Time {
 	return now.Add(-q.deadRetention)
 }
 
-// queueTimes reads up to limit queues after an id, and the clock where there is one.
+// readRetentions reads up to limit queues with ids greater than after. now is zero if there are
+// none.
 func (c *session) queueTimes(ctx context.Context, after int32, limit int) (queues []queueTimes, now time.Time, err error) {
 	by := args(a("after", after), a("limit", int64(limit)))
 	err = c.each(ctx, qQueueTimes, by, func(rows *sql.Rows) error {
@@ -71,7 +71,7 @@ func (c *session) queueTimes(ctx context.Context, after int32, limit int) (queue
 	return queues, now.UTC(), err
 }
 
-// allQueues reads all queues, in the order of their ids.
+// allQueues reads the retention periods of all queues, ordered by id.
 func (c *session) allQueues(ctx context.Context) (queues []queueTimes, now time.Time, err error) {
 	for after := int32(0); ; {
 		some, at, err := c.queueTimes(ctx, after, countQueues)
@@ -87,18 +87,19 @@ func (c *session) allQueues(ctx context.Context) (queues []queueTimes, now time.
 	}
 }
 
-// counting is one count, of all queues or of one. The counts of a queue are those of several
-// moments where it is large: each statement sees what is there when it runs.
+// counter accumulates queue statistics. Its statements share no snapshot, so the counts of a large,
+// busy queue are approximate.
 type counting struct {
 	s       *Store
 	now     time.Time
-	between func() error // called before each statement
+	between func() error // called before each page
 	stats   map[int32]*storage.QueueStats
-	// statements that have counted so far.
+	// statements is the number of pages read so far.
 	statements int
 }
 
-// of are the counts of a queue; those of one that was made meanwhile are nobody's.
+// statsFor returns a queue's counts, or a throwaway value if the queue was created after the count
+// began.
 func (k *counting) of(id int32) *storage.QueueStats {
 	if st := k.stats[id]; st != nil {
 		return st
@@ -106,7 +107,7 @@ func (k *counting) of(id int32) *storage.QueueStats {
 	return &storage.QueueStats{}
 }
 
-// page runs a statement that counts up to limit rows.
+// page calls fn to count one page of up to limit rows.
 func (k *counting) page(ctx context.Context, fn func(c *session, limit int64) error) error {
 	if err := k.between(); err != nil {
 		return err
@@ -118,7 +119,7 @@ func (k *counting) page(ctx context.Context, fn func(c *session, limit int64) er
 	return k.s.read(ctx, "count", func(c *session) error { return fn(c, limit) })
 }
 
-// all counts all queues, in one pass over each table.
+// countAll counts every queue in one pass over each table.
 func (k *counting) all(ctx context.Context, queues []queueTimes) error {
 	last, more := int64(0), true
 	for more {
@@ -141,8 +142,8 @@ func (k *counting) all(ctx context.Context, queues []queueTimes) error {
 	return k.finished(ctx, queues, qCountDead, dead, k.dead)
 }
 
-// one counts one queue. Its live messages are one statement: who asks for the counts of one queue
-// does so for one that is new, of which none were kept yet.
+// countQueue counts one queue. Its live messages are not paged, because callers normally use this
+// only for new queues that have no stored counts yet.
 func (k *counting) one(ctx context.Context, q queueTimes) error {
 	err := k.s.read(ctx, "count", func(c *session) error {
 		_, _, err := k.live(ctx, c, qCountLiveQueue, args(a("queue_id", q.id), k.at()))
@@ -159,9 +160,10 @@ func (k *counting) one(ctx context.Context, q queueTimes) error {
 
 func (k *counting) at() Arg { return a("now", k.s.engine.Values.Time(k.now)) }
 
-// live adds {{count_columns}} by queue, and tells how many rows those were, and the last id.
+// addLive adds per-queue rows of {{count_columns}}. It returns the number of messages scanned and
+// the highest id.
 func (k *counting) live(ctx context.Context, c *session, q statement, by []Arg) (n, last int64, err error) {
-	// A read may run again on another connection: what it adds is added at its end.
+	// A failed read may be retried, so apply the counts only after it succeeds.
 	var pages []func()
 	err = c.each(ctx, q, by, func(rows *sql.Rows) error {
 		var (
@@ -196,8 +198,8 @@ func addStats(st *storage.QueueStats, p storage.QueueStats) {
 	st.OldestReady = core.Earlier(st.OldestReady, p.OldestReady)
 }
 
-// finished adds the finished messages of all queues, many queues a statement. The last queue of
-// a page that is full may have more, so it is counted by itself.
+// addFinished counts finished messages, many queues per statement. A full page may end in the
+// middle of its last queue, so that queue is counted separately with single.
 func (k *counting) finished(
 	ctx context.Context, queues []queueTimes, q statement, of func(*storage.QueueStats) *int64, single func(context.Context, queueTimes) error,
 ) error {
@@ -250,7 +252,7 @@ func (k *counting) dead(ctx context.Context, q queueTimes) error {
 	return k.finishedOf(ctx, q, qCountDeadQueue, q.deadFrom(k.now), &k.of(q.id).Dead)
 }
 
-// finishedOf adds the finished messages of one queue that finished after a time.
+// addFinishedInQueue adds to sum the queue's messages that finished after the given time.
 func (k *counting) finishedOf(ctx context.Context, q queueTimes, st statement, after time.Time, sum *int64) error {
 	lastID := int64(math.MaxInt64)
 	for {
@@ -276,7 +278,7 @@ func (k *counting) finishedOf(ctx context.Context, q queueTimes, st statement, a
 	}
 }
 
-// take counts the queues, those that are named or all, and tells of which queues.
+// count counts the given queues, or all queues if ids is empty.
 func (s *Store) take(ctx context.Context, ids []int32, between func() error) (*counting, error) {
 	k := &counting{s: s, between: between, stats: make(map[int32]*storage.QueueStats)}
 	var queues []queueTimes
@@ -350,8 +352,8 @@ func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueSt
 	return st, nil
 }
 
-// Count implements storage.Maintenance. The turn to count is a row of its own: whoever has it says
-// so every few seconds, and who takes it over when it was not heard of counts anew.
+// Count implements storage.Maintenance. A row of job_lock serves as the lease that elects one
+// replica to count all queues.
 func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
 	if len(p.Queues) > 0 {
 		k, err := s.take(ctx, p.Queues, func() error { return nil })
@@ -374,7 +376,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 	})
 }
 
-// countTurn takes the turn to count, or says that it still goes on.
+// acquireCountLease takes or renews the count lease and reports whether it succeeded.
 func (s *Store) countTurn(ctx context.Context, me [16]byte) (mine bool, err error) {
 	err = s.write(ctx, "count", func(c *session) (verdict, error) {
 		n, err := c.change(ctx, qTurnTake, a("holder", s.engine.Values.Token(me)))
@@ -384,8 +386,8 @@ func (s *Store) countTurn(ctx context.Context, me [16]byte) (mine bool, err erro
 	return mine, err
 }
 
-// keepCounts keeps counts for everybody, a few queues a transaction, unless younger ones are
-// there, or the same, not older than idle.
+// storeCounts stores the counts in small transactions. It skips a queue whose stored counts are
+// newer, or are equal and younger than idle.
 func (s *Store) keepCounts(ctx context.Context, k *counting, idle time.Duration) error {
 	ids := slices.Sorted(maps.Keys(k.stats))
 	for some := range slices.Chunk(ids, countKept) {
@@ -404,7 +406,7 @@ func (s *Store) keepCounts(ctx context.Context, k *counting, idle time.Duration)
 				_, err = c.change(ctx, qStatsInsert, c.list(rows), asOf)
 			}
 			if err != nil && s.engine.Errors.Duplicate(err) {
-				err = errAgain // another server has kept counts of the same queue just now
+				err = errAgain // another replica inserted counts for the same queue
 			}
 			return commit, err
 		})

@@ -14,18 +14,17 @@ const (
 	qMessageDelete statement = "message_delete"
 )
 
-// burial is a message that moves to the dead ones.
+// deadMove describes a message to move to the dead table.
 type burial struct {
 	ref    storage.Ref
-	state  storage.State // dead or cancelled
+	state  storage.State // StateDead or StateCancelled
 	reason storage.DeadReason
-	action storage.Action // 0 where no settlement ended it
-	refund bool           // the attempt is given back
+	action storage.Action // zero unless a settlement or revocation ended it
+	refund bool           // do not count the last attempt
 }
 
-// bury moves messages to the dead ones; the transaction has the locks of their rows and keys.
-// The token of the last holder stays with them. What their keys wait for is the caller's:
-// block, then promote.
+// moveToDead moves messages to the dead table, keeping their last tokens. Their rows and ordering
+// keys must be locked. The caller must then call blockKeys and promote.
 func (c *session) bury(ctx context.Context, now time.Time, what []burial) error {
 	if len(what) == 0 {
 		return nil
@@ -45,9 +44,8 @@ func (c *session) bury(ctx context.Context, now time.Time, what []burial) error 
 	)
 }
 
-// exactly runs a statement that has to match so many rows. Where it matches others, something
-// that was true of them is so no more, such as a lease that was running, and the transaction
-// runs again.
+// execExpect runs a write that must match exactly the given number of rows. Any other count means
+// that a precondition, such as an unexpired lease, no longer holds, and the transaction is retried.
 func (c *session) exactly(ctx context.Context, q statement, rows int, args ...Arg) error {
 	n, err := c.change(ctx, q, args...)
 	if err == nil && n != int64(rows) {
@@ -56,17 +54,16 @@ func (c *session) exactly(ctx context.Context, q statement, rows int, args ...Ar
 	return err
 }
 
-// ending is what became of a message that ended without a settlement.
+// termination is the final state of a message that ended without a settlement.
 type ending struct {
 	ref    storage.Ref
 	state  storage.State
 	reason storage.DeadReason
 }
 
-// end moves those of the messages that nobody holds, and that no claim may take any more, to
-// the dead ones (C18, E7, S14); with cancel, all that nobody holds. What somebody else has
-// locked is passed over, and so is a message whose ordering key is not among those that the
-// transaction has locked. The caller promotes afterwards, where it has locked keys.
+// terminate moves unclaimed messages that can never be claimed again to the dead table (C18, E7,
+// S14). With cancel set, it moves any unclaimed message. It skips rows locked by other transactions
+// and messages whose ordering key is not in keys. The caller must promote those keys afterwards.
 func (c *session) end(ctx context.Context, refs []storage.Ref, cancel bool, keys lockedKeys) ([]ending, error) {
 	if len(refs) == 0 {
 		return nil, nil

@@ -9,111 +9,106 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Engine is what an engine brings.
+// Engine supplies the database-specific parts of a [Store].
 type Engine struct {
-	// Name is that of storage.Capabilities and stands in front of errors.
+	// Name is reported in storage.Capabilities and prefixes errors.
 	Name string
-	// Queries holds queries/*.sql and queries/parts/*.sql.
+	// Queries contains the queries directory; see package sqlfile.
 	Queries fs.FS
-	// Now is the clock of the database as its SQL spells it.
+	// Now is the SQL expression for the current UTC time.
 	Now string
-	// Compile makes of the text of a statement, with :name for each parameter, what the
-	// driver takes, and a function that orders the arguments for it.
+	// Compile converts a statement with :name parameters to the driver's syntax. bind converts
+	// named arguments to the driver's argument list.
 	Compile func(text string) (compiled string, bind func([]Arg) []any, err error)
-	// Begin starts a transaction at READ COMMITTED, whatever the default of the role is (D1).
+	// Begin starts a READ COMMITTED transaction regardless of the role's default (D1).
 	Begin func(ctx context.Context, conn *sql.Conn) (Transaction, error)
-	// CountByRow: a statement that changes rows returns the count as a row (SQL Server).
+	// CountByRow is set if writes return their row count as a result row, as on SQL Server.
 	CountByRow bool
-	// MatchedRows is the statement that tells how many rows the one before it in the same text
-	// matched. Where it is set, the driver takes several statements in one text, and several of a
-	// transaction go in one round trip (session.together); else they go one after the other.
+	// MatchedRows is a query that returns the number of rows matched by the preceding statement.
+	// Setting it enables pipelining, which requires multi-statement support in the driver.
 	MatchedRows string
-	// ClaimLock serialises the claims of a queue, within the transaction; nil where row locks
-	// suffice. An error that matches ErrBusy says that the lock was not had in time.
+	// ClaimLock serializes a queue's claims until the transaction ends, or fails with [ErrBusy]
+	// after a timeout. It is nil if row locks suffice.
 	ClaimLock func(ctx context.Context, tx Transaction, queueID int32) error
-	// Insert runs message_insert for some messages and gives their ids, which the database
-	// counts up, in the order of the rows.
+	// Insert runs message_insert and returns the generated ids, which MUST increase in row order.
 	Insert func(ctx context.Context, q Querier, st Statement, rows []MessageRow) ([]int64, error)
-	// Qualifier stands in front of the procedures that others call (E12), so that they are found
-	// from another database of the server; empty where the text has what it needs.
+	// Qualifier prefixes the procedure names in client statements (E12), so that sessions using
+	// another database on the same server can call them. It may be empty.
 	Qualifier string
 	Values    Values
 	Errors    Errors
 }
 
-// Arg is a parameter of a statement with its name.
+// Arg is a named statement argument.
 type Arg struct {
 	Name  string
 	Value any
 }
 
-// Querier runs statements.
+// Querier runs statements on one connection.
 type Querier interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 }
 
-// Transaction is one transaction on one connection. Rollback may be called after any error
-// and after Commit. Where Rollback fails, the connection must not be used again.
+// Transaction is a transaction on one connection. Rollback may be called after any error and after
+// Commit. If Rollback fails, the connection is discarded.
 type Transaction interface {
 	Querier
 	Commit(ctx context.Context) error
 	Rollback(ctx context.Context) error
 }
 
-// Values makes the values that a driver takes, each always of the same type and size, so
-// that a statement has one plan. The zero of each is NULL, but for Bytes, where nil is.
-// Numbers and bool are passed as they are, an int32 where the column is an int; one that may
-// be NULL is a sql.NullInt64 or a sql.NullInt32. A bare nil has no type and is refused.
+// Values converts Go values to driver arguments. Each method MUST always produce the same SQL type
+// and size, so that a statement has one cached plan. Zero values become NULL; for Bytes, only nil
+// does.
+//
+// Numbers and booleans need no conversion. Use int32 for an int column, and sql.NullInt32 or
+// sql.NullInt64 if the value can be NULL. An untyped nil is rejected.
 type Values interface {
 	Time(t time.Time) any
 	Token(t [16]byte) any
 	Bytes(b []byte) any
-	Text(s string) any // up to 2000 bytes
-	// Name is the name of a queue or a key, as its columns are compared: by bytes, trailing
-	// blanks too (E11). On SQL Server that is varbinary(255), since blanks at the end are no
-	// difference to a text there.
+	Text(s string) any // at most 2000 bytes
+	// Name converts a queue or key name, which compares bytewise, including trailing spaces (E11).
+	// SQL Server uses varbinary(255) because its text comparisons ignore those spaces.
 	Name(s string) any
-	// List is JSON text of any length.
+	// List converts JSON text of any length.
 	List(json []byte) any
-	// TokenText is a token as it stands in the JSON of a list.
+	// TokenText formats a token for a JSON list.
 	TokenText(t [16]byte) string
-	// NameText is a name as it stands in the JSON of a list: itself, or base64 where names
-	// are bytes.
+	// NameText formats a name for a JSON list. Engines with binary names use base64.
 	NameText(s string) string
-	// ScanToken reads a token column, null as the zero token.
+	// ScanToken returns a scanner for a token column. NULL becomes the zero token.
 	ScanToken(into *[16]byte) sql.Scanner
 }
 
-// Errors tells what an error of the driver means. Whichever it is, the transaction has ended
-// with it: SQL Server rolls back at once (XACT_ABORT), so a duplicate or a lock that was not
-// had is answered by another transaction, never by going on.
+// Errors classifies driver errors. The store never continues a transaction after an error, not even
+// a duplicate key or lock timeout, because SQL Server has already rolled it back (XACT_ABORT).
 type Errors interface {
-	// RolledBack: the error proves that the transaction left nothing (D8).
+	// RolledBack reports whether err proves that the transaction did not commit (D8).
 	RolledBack(err error) bool
-	// Again: the same transaction, run once more, may well pass (D2): a deadlock.
+	// Retryable reports a transient conflict, such as a deadlock (D2).
 	Again(err error) bool
-	// Duplicate: a unique index refused a row.
+	// Duplicate reports a unique index violation.
 	Duplicate(err error) bool
-	// LockTimeout: a lock was not had in time.
+	// LockTimeout reports that a lock wait timed out.
 	LockTimeout(err error) bool
-	// Broken: the connection is gone or unusable, in the words of the driver or the database;
-	// what package net says of it need not be told here.
+	// Broken reports an unusable connection. It need not recognize errors from package net.
 	Broken(err error) bool
-	// Schema: a table or column is missing.
+	// Schema reports a missing table or column.
 	Schema(err error) bool
-	// Unavailable: the database answers and cannot serve: read-only, out of space or of
-	// connections, shutting down, refusing the login.
+	// Unavailable reports a database that responds but cannot serve: it is read-only, full, out of
+	// connections, shutting down or rejecting the login.
 	Unavailable(err error) bool
-	// Plain drops what a log should not hold, such as values of rows, user and database.
+	// Redact removes details that must not be logged, such as row values and user names.
 	Plain(err error) error
 }
 
-// Options of New.
+// Options configures [New]. In Capabilities, set only Durability, Version and MaxPayload.
 type Options struct {
 	Capabilities storage.Capabilities
-	// Schema is the version that this build works with (D7); SchemaVersion reads the one
-	// that the database has.
+	// Schema is the version that this build requires (D7). SchemaVersion reads the database's.
 	Schema        int64
 	SchemaVersion func(ctx context.Context, q Querier) (int64, error)
 }

@@ -15,9 +15,9 @@ const (
 	qEnqueueKeys   statement = "enqueue_keys"
 )
 
-// Enqueue implements storage.Messages. Messages without keys are one INSERT, which is its own
-// transaction, after a look at the clock and the queues. Keys are locked in front of that, so
-// that messages without one pay nothing for them.
+// Enqueue implements storage.Messages. A small batch without keys reads the clock and queue
+// settings and then runs one autocommit INSERT. Any other batch uses a transaction that locks its
+// keys first.
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
 	if len(p.Messages) == 0 {
 		now, err := s.Now(ctx)
@@ -81,7 +81,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	return res, nil
 }
 
-// plain tells that messages have no keys of either kind and go into one INSERT.
+// isSingleInsert reports whether the messages have no keys and fit in one INSERT.
 func plain(messages []storage.NewMessage, encoded []column.Encoded) bool {
 	rows := make([]MessageRow, len(messages))
 	for i := range messages {
@@ -94,38 +94,33 @@ func plain(messages []storage.NewMessage, encoded []column.Encoded) bool {
 	return insertable(rows) == len(rows)
 }
 
-// batch is what one transaction enqueues: new messages, the follow-ups of a completion (S10) or
-// what a transaction of somebody's own has committed (E12). The caller locks the ordering keys
-// first, then decide takes the lock of the idempotency keys and tells what becomes of each
-// message, then put inserts those that are new. What the caller does to other messages it does
-// after decide (D12).
+// batch holds the messages that one transaction enqueues: new messages, follow-ups (S10) or
+// ingested rows (E12). The caller locks the ordering keys, calls plan to lock the idempotency keys,
+// and then calls insertNew. It may lock other messages only after plan (D12).
 type batch struct {
 	c        *session
 	messages []storage.NewMessage
 	encoded  []column.Encoded
-	// created tells when a message was made that is only placed here; nil means now.
+	// created holds the creation times of ingested messages. Nil means now.
 	created []time.Time
 
-	// tries says that an idempotency key which somebody has locked is not waited for: the caller
-	// has a storage.LockWait, or the locks of ordering keys, whose neighbours would wait with it
-	// (E6). The engines count that wait in seconds, or not for one statement alone, so that a
-	// short one is no wait at all. Without a LockWait the caller waits with slowlane.UntilFree.
+	// noWait makes a locked idempotency key fail at once. It is set if the call has a LockWait,
+	// which is shorter than these engines can time, or has locked ordering keys that other
+	// transactions may need (E6). Calls without a LockWait then use core.RetryLocked.
 	tries bool
 
 	now time.Time
 	core.EnqueuePlan
-	// free are those of the fresh ones whose idempotency key is to be taken over, add those
-	// whose key nobody has.
+	// Indexes of the new messages whose idempotency key row must be updated or inserted.
 	free, add []int
 }
 
-// newBatch makes a batch of messages.
 func (c *session) newBatch(messages []storage.NewMessage) *batch {
 	return &batch{c: c, messages: messages, encoded: column.EncodeAll(messages)}
 }
 
-// put inserts the fresh messages; keys has the ids of their ordering keys. Where they are none,
-// it only reads the clock.
+// insertNew inserts the new messages and their idempotency keys. keys maps ordering keys to their
+// ids. If there are no new messages, it only reads the clock.
 func (b *batch) put(ctx context.Context, keys map[core.Key]int64) error {
 	if len(b.New) == 0 {
 		var err error
@@ -144,7 +139,7 @@ func (b *batch) put(ctx context.Context, keys map[core.Key]int64) error {
 	return b.putKeys(ctx)
 }
 
-// rows makes the rows of the fresh messages.
+// buildRows returns the rows to insert for the new messages.
 func (b *batch) rows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow, error) {
 	most, err := b.queues(ctx)
 	if err != nil {
@@ -183,7 +178,7 @@ func (b *batch) rows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow
 			row.KeyID = keys[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]
 			parked, ok := behind[row.KeyID]
 			if !ok {
-				// The sweep of the keys removed it before this transaction had its lock.
+				// SweepKeys deleted the key before this transaction locked it.
 				return nil, errAgain
 			}
 			if parked {
@@ -196,7 +191,7 @@ func (b *batch) rows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow
 	return rows, nil
 }
 
-// queues reads the clock, and the limits of attempts of the queues of the fresh messages.
+// readMaxAttempts returns the default attempt limit of each target queue and sets b.now.
 func (b *batch) queues(ctx context.Context) (map[int32]int32, error) {
 	most := make(map[int32]int32, 1)
 	var list [][]any
@@ -218,7 +213,7 @@ func (b *batch) queues(ctx context.Context) (map[int32]int32, error) {
 	return most, err
 }
 
-// behind tells for each ordering key whether a new message of it stands behind others.
+// occupiedKeys reports, by ordering key id, whether a new message must be parked.
 func (b *batch) behind(ctx context.Context, keys map[core.Key]int64) (map[int64]bool, error) {
 	behind := make(map[int64]bool, len(keys))
 	var list []int64
@@ -247,14 +242,13 @@ func (b *batch) behind(ctx context.Context, keys map[core.Key]int64) (map[int64]
 	return behind, err
 }
 
-// answer fills in what was inserted.
 func (b *batch) answer(rows []MessageRow, ids []int64) {
 	for n, i := range b.New {
 		b.Inserted(i, storage.Ref{QueueID: rows[n].QueueID, Position: positionOf(ids[n], rows[n].KeyID != 0)}, rows[n].ReadyTime)
 	}
 }
 
-// ceil rounds a time up to what a column holds, so that nothing is ready or over too early.
+// ceil rounds a time up to microseconds, so that no message becomes ready or expires early.
 func ceil(t time.Time) time.Time {
 	if t.IsZero() {
 		return t

@@ -16,9 +16,9 @@ const (
 	qMessageStates   statement = "message_states"
 )
 
-// decide locks the idempotency keys of the messages and tells what becomes of each. A key that
-// nobody has is not locked: the primary key decides when it is inserted, and where somebody was
-// faster the transaction runs again. E1 to E6.
+// plan locks the existing idempotency keys and decides which messages to insert (E1 to E6). A
+// missing key cannot be locked. If another transaction inserts it first, this one fails on the
+// primary key and is retried.
 func (b *batch) decide(ctx context.Context) error {
 	held, err := b.holders(ctx)
 	if err != nil {
@@ -39,7 +39,7 @@ func (b *batch) decide(ctx context.Context) error {
 	return err
 }
 
-// holders locks the idempotency keys that somebody has and tells who.
+// lockOwners locks the batch's existing idempotency keys and returns the messages they refer to.
 func (b *batch) holders(ctx context.Context) (map[core.Key]core.KeyOwner, error) {
 	var names []core.Key
 	for i := range b.messages {
@@ -84,7 +84,7 @@ func (b *batch) holders(ctx context.Context) (map[core.Key]core.KeyOwner, error)
 	return held, err
 }
 
-// putKeys writes the idempotency keys of the messages that were inserted.
+// storeKeys stores the idempotency keys of the inserted messages.
 func (b *batch) putKeys(ctx context.Context) error {
 	if len(b.free) > 0 {
 		if _, err := b.c.change(ctx, qIdempotencyTake, b.keyList(b.free)); err != nil {
@@ -101,7 +101,7 @@ func (b *batch) putKeys(ctx context.Context) error {
 	return err
 }
 
-// keyList lists the idempotency keys of some messages in the order of their locks.
+// keyList returns the idempotency keys of the given messages as a list argument, in lock order.
 func (b *batch) keyList(some []int) Arg {
 	of := make(map[core.Key]int, len(some))
 	names := make([]core.Key, len(some))

@@ -11,11 +11,11 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// ErrBusy says that the lock that serialises the claims of a queue was not had in time.
-var ErrBusy = fmt.Errorf("%w: other claims of the queue are running", storage.ErrLocked)
+// ErrBusy reports a timeout in [Engine.ClaimLock].
+var ErrBusy = fmt.Errorf("%w: concurrent claims hold the queue's claim lock", storage.ErrLocked)
 
-// classify puts the sentinel of package storage in front of an error. unknown says that
-// the transaction may have been committed.
+// classify wraps err in the matching sentinel of package storage. unknown means that the
+// transaction may have committed.
 func (s *Store) classify(what string, err error, unknown bool) error {
 	if err == nil {
 		return nil

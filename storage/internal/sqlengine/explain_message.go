@@ -16,9 +16,8 @@ const (
 	qExplainLimit   statement = "explain_limit"
 )
 
-// Explain implements storage.Inspector. Each of its statements sees what is committed by then;
-// the clock is read after the message, so that nothing which that shows lies ahead of the clock
-// by mistake.
+// Explain implements storage.Inspector. It reads the clock after the message, so that a message
+// written concurrently does not appear to be ready only in the future.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {
 	var x storage.Explanation
 	err := s.read(ctx, "explain", func(c *session) error {
@@ -38,7 +37,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	return x, nil
 }
 
-// keepsBack reads what keeps a live message from being claimed.
+// readBlockers fills in the reasons why a live message cannot be claimed.
 func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 	var (
 		m               = &x.Message
@@ -89,7 +88,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 	return err
 }
 
-// limitsReached tells which limits of the queue would keep the next message back. L1, L2.
+// limitsReached records which queue limits would block the next claim (L1, L2).
 func (c *session) limitsReached(ctx context.Context, q storage.Queue, x *storage.Explanation) error {
 	if q.MaxClaimsPerSecond <= 0 && q.MaxInFlight <= 0 {
 		return nil

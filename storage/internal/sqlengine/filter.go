@@ -7,9 +7,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// filterArgs are the parameters by which the statements that share {{filter}} pick messages:
-// those of that part, and what each kind of message reads in its own way: states and
-// dead_reasons, a bit for each and 0 for all, and the ordering key.
+// filterArgs returns the arguments of the {{filter}} fragments. states and dead_reasons are bit
+// sets in which zero matches everything.
 func filterArgs(v Values, p storage.ListMessagesParams) ([]Arg, error) {
 	codes, err := rowList(p.ReasonCodes)
 	if err != nil {
@@ -28,7 +27,7 @@ func filterArgs(v Values, p storage.ListMessagesParams) ([]Arg, error) {
 	), nil
 }
 
-// bits has one bit for each number of a list.
+// bits returns a bit set containing the listed values.
 func bits[T ~int16](list []T) int32 {
 	var set int32
 	for _, n := range list {
@@ -37,7 +36,7 @@ func bits[T ~int16](list []T) int32 {
 	return set
 }
 
-// rowList is a list of rows with one column each; nil where there are none.
+// rowList encodes values as a JSON list of one-column rows, or returns nil if there are none.
 func rowList[T any](list []T) ([]byte, error) {
 	if len(list) == 0 {
 		return nil, nil

@@ -8,13 +8,12 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// findHeld answers the messages of which another session holds a key (storage.EnqueueHeld); some
-// is false where there is none. Each key is tried in a statement of its own, which waits for
-// nobody and lets go what it had.
+// findLocked marks as EnqueueLocked the messages that need a key locked by another transaction, and
+// reports whether there are any. Its autocommit statements neither wait for locks nor keep them.
 func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, some bool, err error) {
 	var held map[core.Key]bool // idempotency keys
 	ordering := make(map[core.Key]bool)
-	err = s.read(ctx, "enqueue: find held keys", func(c *session) error {
+	err = s.read(ctx, "enqueue: find locked keys", func(c *session) error {
 		held = make(map[core.Key]bool)
 		for i := range messages {
 			name := core.Key{QueueID: messages[i].QueueID, Name: messages[i].IdempotencyKey}
@@ -47,7 +46,7 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 	return out, some, nil
 }
 
-// heldNames notes which of the ordering keys that have a row somebody else has locked.
+// findLockedOrderingKeys adds to locked the keys that another transaction has locked.
 func (c *session) heldNames(ctx context.Context, names []core.Key, held map[core.Key]bool) error {
 	if len(names) == 0 {
 		return nil

@@ -22,7 +22,7 @@ const (
 	qOwnFinishReturn   statement = "finish_retry"
 )
 
-// mark is a row of marked.
+// mark is a row of the marked table, which lists the messages with settlement marks.
 type mark struct {
 	seq     int64
 	queueID int32
@@ -34,8 +34,8 @@ func (m mark) ref() storage.Ref {
 	return storage.Ref{QueueID: m.queueID, Position: positionOf(m.id, m.key.Valid)}
 }
 
-// Finish implements storage.ClientTx: one look, then transactions that take marks and settle what
-// they name, with the same end as Settle has.
+// Finish implements storage.ClientTx. It scans for settlement marks without locking and applies
+// them in small transactions.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	var (
 		out   storage.FinishResult
@@ -44,7 +44,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 	limit := max(p.Limit, 1)
 	s.moveBound(ctx, "finish", s.markedBound, qOwnMarkedFirst)
 	from := s.markedBound.start()
-	err := s.read(ctx, "finish: look", func(c *session) error {
+	err := s.read(ctx, "finish: scan", func(c *session) error {
 		marks = nil
 		err := c.each(ctx, qOwnMarked, args(a("from", from), a("limit", limit)), func(r *sql.Rows) error {
 			var m mark
@@ -71,15 +71,16 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 			return out, err
 		}
 		if done < len(some) {
-			// Somebody else is at the others, or has their rows or keys locked: no reason to hurry.
+			// The remaining marks are locked by other transactions, so an immediate retry would not
+			// help.
 			out.More = false
 		}
 	}
 	return out, nil
 }
 
-// finishSome finishes what it can have of some marks, and tells of how many. It waits for no
-// ordering key while it holds others: those that somebody has are tried again a few times.
+// finishBatch applies the marks that it can lock and returns how many it removed. Marks with locked
+// ordering keys are retried a few times.
 func (s *Store) finishSome(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, err error) {
 	for range keyRetry().Attempts(ctx) {
 		var n int
@@ -91,7 +92,7 @@ func (s *Store) finishSome(ctx context.Context, marks []mark, out *storage.Finis
 	return done, err
 }
 
-// marked is a message whose row the transaction has locked, with what its mark says.
+// markedMessage is a locked message together with its settlement mark.
 type marked struct {
 	mark
 
@@ -102,8 +103,8 @@ type marked struct {
 	delay   time.Duration
 }
 
-// finishOnce finishes what it can have of some marks, in one transaction, and tells of how many,
-// and which it left since somebody has their ordering keys.
+// finishOnce applies marks in one transaction. It returns how many it removed and those it skipped
+// because their ordering keys were locked.
 func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, busy []mark, err error) {
 	var res storage.FinishResult
 	err = s.write(ctx, "finish", func(c *session) (verdict, error) {
@@ -142,16 +143,16 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Finis
 	return done, busy, nil
 }
 
-// takeMarks takes marks that no other server is at.
+// lockMarks locks and returns the marks that no other replica is processing.
 func (c *session) takeMarks(ctx context.Context, marks []mark) ([]mark, error) {
 	seqs := core.Map(marks, func(m mark) int64 { return m.seq })
 	got, err := c.idsOf(ctx, qOwnMarkedTake, c.ids(seqs))
 	return slices.DeleteFunc(slices.Clone(marks), func(m mark) bool { return !got[m.seq] }), err
 }
 
-// finish settles the messages that marks name, as the marks say, and gives the marks that may
-// go: those whose message it had, and those whose message is not there. The mark of a message
-// that somebody else has locked stays for the next time; busy are those that wait for a key.
+// finish settles the marked messages. cleared lists the marks to delete, including those whose
+// message no longer exists. busy lists those whose ordering key is not in keys. A mark whose
+// message is locked by another transaction is in neither list.
 func (c *session) finish(
 	ctx context.Context, marks []mark, keys lockedKeys, res *storage.FinishResult,
 ) (cleared []int64, busy []mark, err error) {
@@ -219,7 +220,7 @@ func (c *session) finish(
 	return cleared, busy, c.block(ctx, heads)
 }
 
-// lockMarked locks those of the messages that nobody else has locked.
+// lockMarkedMessages locks the marks' messages, skipping locked rows, and returns them by id.
 func (c *session) lockMarked(ctx context.Context, marks []mark) (map[int64]marked, error) {
 	rows := make([][]any, len(marks))
 	for i, m := range marks {
@@ -247,7 +248,7 @@ func (c *session) lockMarked(ctx context.Context, marks []mark) (map[int64]marke
 	return had, err
 }
 
-// liveAmong tells which of the messages are live, whoever has locked them.
+// liveMessages returns the ids of the marked messages that still exist, locked or not.
 func (c *session) liveAmong(ctx context.Context, marks []mark) (map[int64]bool, error) {
 	ids := core.Map(marks, func(m mark) int64 { return m.id })
 	return c.idsOf(ctx, qOwnFinishThere, c.ids(ids))

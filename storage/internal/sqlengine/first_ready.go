@@ -15,13 +15,13 @@ const (
 	qFirstUrgency statement = "probe_priority"
 )
 
-// latest is after every ready time.
+// latest is later than every ready time.
 var latest = time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// ProbeReady implements storage.Messages. W7.
+// ProbeReady implements storage.Messages (W7).
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	var out storage.ProbeReadyResult
-	err := s.read(ctx, "first ready", func(c *session) error {
+	err := s.read(ctx, "probe ready", func(c *session) error {
 		out = storage.ProbeReadyResult{}
 		var err error
 		if out.Now, err = c.now(ctx); err != nil {
@@ -35,7 +35,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 		named := map[int64]bool{}
 		for _, part := range segments(p.Below) {
 			if part.urgency < -math.MaxInt32 {
-				continue // what stands before all places
+				continue // the leading segment has no cursor
 			}
 			named[part.urgency] = true
 			if err := add(part.urgency, part.ready); err != nil {
@@ -65,7 +65,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 	return out, nil
 }
 
-// firstUrgency finds the next priority of the ready set, by its urgency.
+// nextPriority returns the smallest negated priority in the ready set that is at least from.
 func (c *session) firstUrgency(ctx context.Context, queueID int32, from int64) (urgency int64, found bool, err error) {
 	list := args(a("queue_id", queueID), a("neg_priority", from))
 	err = c.each(ctx, qFirstUrgency, list, func(rows *sql.Rows) error {
@@ -75,7 +75,7 @@ func (c *session) firstUrgency(ctx context.Context, queueID int32, from int64) (
 	return urgency, found, err
 }
 
-// firstReady finds the first claimable message of a priority before a ready time.
+// firstReady finds a priority's first claimable message that became ready before the given time.
 func (c *session) firstReady(ctx context.Context, queueID int32, urgency int64, before time.Time) (storage.FirstReady, error) {
 	f := storage.FirstReady{Priority: int32(-urgency)}
 	list := args(a("queue_id", queueID), a("neg_priority", urgency), a("ready_time", c.s.engine.Values.Time(before)))

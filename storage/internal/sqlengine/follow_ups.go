@@ -22,7 +22,9 @@ func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mo
 	return out, err
 }
 
-// completeOnce is completeWith; tries says that it waits for no idempotency key.
+// completeOnce completes a message and enqueues its follow-ups in one transaction. It locks all
+// ordering keys, then the idempotency keys, then the message (D12). With noWait, a locked
+// idempotency key fails at once.
 func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, tries bool) (out storage.SettleResult, err error) {
 	err = s.write(ctx, "settle", func(c *session) (verdict, error) {
 		out = storage.SettleResult{Items: make([]storage.Settled, 1)}

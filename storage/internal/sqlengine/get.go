@@ -31,8 +31,7 @@ const (
 	qIDsMarked          statement = "ids_marked"
 )
 
-// listLooks is how many rows one statement of a list looks at, and listNamed how many it reads by
-// their ids.
+// One ListMessages statement scans up to listScanRows rows or fetches up to listFetchRows by id.
 const (
 	listLooks = 5000
 	listNamed = 500
@@ -51,9 +50,8 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 	return m, nil
 }
 
-// message reads a message, live or finished and kept; ErrMessageNotFound where there is none. A
-// message moves between the tables, from the live ones and back again (O7), so the live ones
-// are asked once more at the end.
+// message reads a live or retained message, or returns ErrMessageNotFound. It checks the live table
+// again at the end in case a concurrent redrive moved the message back (O7).
 func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
 	by := args(a("id", idOf(ref.Position)), a("queue_id", ref.QueueID), a("payload", payload))
 	for _, look := range []struct {
@@ -73,7 +71,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 		if err != nil {
 			return m, err
 		}
-		// The last bit of a position is part of it, and no part of the id.
+		// The query matches by id, so the position's keyed bit must be checked here.
 		if m.Ref == ref && ref.Position > 0 {
 			return core.WithPayload(m, payload), nil
 		}
@@ -81,16 +79,15 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 	return storage.Message{}, storage.ErrMessageNotFound
 }
 
-// kind is one of the tables that messages are in, with the statements that list them: list a
-// range of ids that page has found, named those of a list of ids, and ids gives the ids of the
-// queue where there is an index that is not in their order.
+// listSource holds the statements that list one table. page finds an id range and list reads it.
+// Alternatively, ids reads a queue's ids from a secondary index and byIDs fetches them.
 type kind struct {
 	list, named, page, ids statement
 	scan                   func(c *session, rows *sql.Rows) (storage.Message, error)
 }
 
-// kinds gives those in which messages may be that are meant, in the order in which messages
-// move from one to the next.
+// listSources returns the tables that can match the filter, in the order in which messages move
+// through them.
 func kinds(p storage.ListMessagesParams) []kind {
 	has := func(states ...storage.State) bool {
 		return len(p.States) == 0 || slices.ContainsFunc(p.States, func(s storage.State) bool { return slices.Contains(states, s) })
@@ -98,7 +95,7 @@ func kinds(p storage.ListMessagesParams) []kind {
 	finished := func(_ *session, rows *sql.Rows) (storage.Message, error) { return scanFinished(rows) }
 	live := kind{qListLive, qListLiveNamed, qPageLive, qIDsLive, (*session).scanShown}
 	if !has(storage.StatePending, storage.StateProcessing) || len(p.DeadReasons) > 0 {
-		live.page, live.ids = "", qIDsMarked // only the mark of a live message says so (E12)
+		live.page, live.ids = "", qIDsMarked // only marked live messages can match (E12)
 	}
 	all := []kind{live}
 	if has(storage.StateCompleted) && len(p.DeadReasons) == 0 {
@@ -110,10 +107,9 @@ func kinds(p storage.ListMessagesParams) []kind {
 	return all
 }
 
-// ListMessages implements storage.Inspector. A message is in one of three tables. Where the queue
-// has few messages in one, they are found by the queue; else the table is walked downwards by
-// the id, in statements that look at a bounded number of rows. What is found is merged by
-// position, which never changes, so that pages are stable.
+// ListMessages implements storage.Inspector. It uses a table's queue index if the queue has few
+// rows there, and otherwise scans by descending id in bounded steps. The results are merged by
+// position, which never changes, so pages are stable.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	p.Limit = max(p.Limit, 1)
 	if p.Before <= 0 {
@@ -150,7 +146,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	return res, nil
 }
 
-// listKind finds the newest messages of a kind that are meant, one more than a page has.
+// listTable returns the newest matches in one table: more than p.Limit, if there are that many.
 func (c *session) listKind(ctx context.Context, k kind, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
 	var ids []int64
 	if len(p.Positions) > 0 {
@@ -175,9 +171,9 @@ func (c *session) listKind(ctx context.Context, k kind, p storage.ListMessagesPa
 	return c.listPages(ctx, k, p, filters)
 }
 
-// listNamed reads those of the messages that are of a kind and are meant, the newest first.
+// listByIDs returns the matching messages among ids, newest first.
 func (c *session) listNamed(ctx context.Context, k kind, p storage.ListMessagesParams, filters []Arg, ids []int64) ([]storage.Message, error) {
-	// The two positions that an id may stand for are one message.
+	// Two positions can map to the same id.
 	slices.Sort(ids)
 	ids = slices.Compact(ids)
 	slices.Reverse(ids)
@@ -202,8 +198,8 @@ func (c *session) listNamed(ctx context.Context, k kind, p storage.ListMessagesP
 	return mergeNewest(nil, found), nil
 }
 
-// listPages walks over a table from Before downwards, until one message more than the page has
-// was found or the end was reached.
+// listPages scans a table downwards from p.Before until it has more than p.Limit matches or reaches
+// the end.
 func (c *session) listPages(ctx context.Context, k kind, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
 	var found []storage.Message
 	add := func(rows *sql.Rows) error {
@@ -221,8 +217,7 @@ func (c *session) listPages(ctx context.Context, k kind, p storage.ListMessagesP
 		if err != nil {
 			return nil, err
 		}
-		// Two more than are missing: one tells that there is a next page, and one may be the
-		// message at Before itself.
+		// Fetch two extra rows: one shows that a next page exists, and one may be p.Before itself.
 		by := append(args(a("first", first), a("last", last), a("limit", int64(p.Limit+2-len(found))), a("payload", p.Payload)), filters...)
 		if err := c.each(ctx, k.list, by, add); err != nil {
 			return nil, err
@@ -235,8 +230,8 @@ func (c *session) listPages(ctx context.Context, k kind, p storage.ListMessagesP
 	return found, nil
 }
 
-// mergeNewest merges messages of another kind into a list, newest first. One that is in both
-// has moved in between, and is as the second list has it.
+// mergeNewest merges two lists, newest first. A message in both moved between the two reads, so the
+// copy in more wins.
 func mergeNewest(all, more []storage.Message) []storage.Message {
 	all = append(slices.Clip(more), all...)
 	slices.SortStableFunc(all, func(a, b storage.Message) int { return cmp.Compare(b.Ref.Position, a.Ref.Position) })

@@ -8,9 +8,8 @@ import (
 
 const qGiveBack statement = "unclaim"
 
-// Unclaim implements storage.Messages. The row of a call with a claim id decides between it and a
-// repeat: who has it first excludes the other (C15). Messages that somebody else has locked stay
-// as they are.
+// Unclaim implements storage.Messages. It races with a claim replay for the claim_call row, and
+// only the first to lock it takes effect (C15). Locked messages are skipped.
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	var claims []storage.HeldClaim
 	var refs []storage.Ref
@@ -21,9 +20,9 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 		}
 	}
 	var res storage.UnclaimResult
-	err := s.write(ctx, "give back", func(c *session) (_ verdict, err error) {
+	err := s.write(ctx, "unclaim", func(c *session) (_ verdict, err error) {
 		res = storage.UnclaimResult{}
-		// A head that is given back steps behind one that was redriven meanwhile (O7).
+		// Lock the keys: an unclaimed head must yield to an older message redriven meanwhile (O7).
 		keys, err := c.lockKeys(ctx, refs, waitTaken)
 		if err != nil {
 			return rollback, err

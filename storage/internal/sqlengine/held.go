@@ -14,25 +14,26 @@ const (
 	qHeldWait statement = "lease_lock"
 )
 
-// lockedClaim is a claim whose message the transaction has locked.
+// lockedClaim is a claim whose row this transaction has locked.
 type lockedClaim struct {
-	item int // its place among those that were asked for
-	// leaseEnd may be over: a later statement judges it (S13).
+	item int // index in the request
+	// leaseEnd may have passed; a later statement checks it (S13).
 	leaseEnd time.Time
 }
 
-// claimRow is a claim as the statements with a fence list it.
+// claimRow formats a claim as a list row for fenced statements.
 func (c *session) claimRow(h storage.HeldClaim) []any {
 	return []any{h.Ref.QueueID, idOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)}
 }
 
-// lockingHeld is the step of lockHeld; there are claims.
+// lockClaimsStep locks the messages that still carry their claims' tokens and appends them to
+// locked. claims must not be empty.
 func (c *session) lockingHeld(how taken, claims []storage.HeldClaim, locked *[]lockedClaim) step {
 	rows := make([][]any, len(claims))
 	for i, h := range claims {
 		rows[i] = append([]any{i}, c.claimRow(h)...)
 	}
-	// By id, as all who wait for several do (D12).
+	// Lock in id order (D12).
 	slices.SortFunc(rows, func(a, b []any) int { return cmp.Compare(a[2].(int64), b[2].(int64)) })
 	q := qHeldLock
 	if how == waitTaken {

@@ -5,12 +5,11 @@ import (
 	"time"
 )
 
-// list is the argument :list, which a statement reads row by row: JSON text, an array of
-// arrays. Numbers, texts, booleans and null stand in it as they are, a token as
-// Values.TokenText gives it, a name as Values.NameText does, bytes as base64, a time as instant.
+// list encodes rows as the :list argument, a JSON array of arrays. Byte slices become base64. The
+// caller formats tokens with Values.TokenText, names with Values.NameText and times with jsonTime.
 func (c *session) list(rows [][]any) Arg { return c.named("list", rows) }
 
-// ids is the argument :list of a statement that takes ids alone.
+// ids encodes a :list argument with one id per row.
 func (c *session) ids(ids []int64) Arg {
 	rows := make([][]any, len(ids))
 	for i, id := range ids {
@@ -19,27 +18,27 @@ func (c *session) ids(ids []int64) Arg {
 	return c.list(rows)
 }
 
-// named is a list under another name, where a statement takes two.
+// namedList is like list but uses the given parameter name.
 func (c *session) named(name string, rows [][]any) Arg {
 	if rows == nil {
 		rows = [][]any{}
 	}
 	text, err := json.Marshal(rows)
 	if err != nil {
-		// No driver takes it, so the statement fails and tells why.
+		// Every driver rejects this type, which makes the statement fail.
 		return a(name, missing{err.Error()})
 	}
 	return a(name, c.s.engine.Values.List(text))
 }
 
-// instant is a time as it stands in the JSON of a list; every engine reads it as UTC.
+// jsonTime formats a time in UTC for a JSON list.
 func instant(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000000") }
 
-// maxListBytes cuts a list whose texts are long, such as the results of completions: a
-// statement has to fit into what the database takes at once.
+// maxListBytes keeps lists of long strings, such as completion results, within the database's
+// packet size.
 const maxListBytes = 4 << 20
 
-// listable tells how many of the rows go into one list: one at least.
+// rowsPerList returns how many leading rows fit in one list. The first always fits.
 func listable(rows [][]any) int {
 	bytes := 0
 	for i, row := range rows {

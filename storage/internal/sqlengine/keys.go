@@ -27,48 +27,46 @@ const (
 	qMessageThere statement = "message_exists"
 )
 
-// taken says what becomes of a key that somebody else has locked.
+// lockPolicy says how to treat a row that another transaction has locked.
 type taken bool
 
 const (
-	// waitTaken waits for it, as long as the session waits for locks.
+	// waitLocked waits for the row, up to the session's lock timeout.
 	waitTaken taken = false
-	// skipTaken passes it over, as upkeep does, which waits for nobody.
+	// skipLocked omits the row from the result.
 	skipTaken taken = true
 )
 
-// lockedKeys are the ordering keys that a transaction has locked.
+// lockedKeys holds the ordering keys that this transaction has locked.
 type lockedKeys struct {
-	// ids are those of all of them, in the order of the locks: promote takes them.
+	// ids lists all key ids in lock order.
 	ids []int64
-	// named has the keys that were asked for by name.
+	// byName holds the ids of the keys requested by name.
 	named map[core.Key]int64
-	// of has the keys of live messages, by the id of the message.
+	// byMessage maps message ids to key ids.
 	of map[int64]int64
-	// missed are the live messages whose key somebody else has, where it was passed over.
+	// skipped holds the ids of the messages whose keys could not be locked.
 	missed map[int64]bool
 }
 
-// has tells whether the transaction may end or move a message: one without an ordering key,
-// or one whose key is locked.
+// has reports whether key is locked or NULL. Only then may the transaction end or move the key's
+// message.
 func (k lockedKeys) has(key sql.NullInt64) bool {
 	return !key.Valid || slices.Contains(k.ids, key.Int64)
 }
 
-// lockKeys locks the ordering keys of those of the messages that are live and have one, in the
-// one order that is used everywhere (D12). It comes before every look at the messages of a
-// key: whoever waits for a lock and has looked before knows what was so before he waited.
+// lockKeys locks the ordering keys of live messages (D12). Call it before reading a key's messages,
+// because anything read before a lock wait may be stale afterwards.
 func (c *session) lockKeys(ctx context.Context, refs []storage.Ref, how taken) (lockedKeys, error) {
 	return c.lockAll(ctx, refs, nil, how)
 }
 
-// lockNames makes the rows of ordering keys that have none, and locks them all. A message that
-// is inserted has its key from here.
+// lockNames locks ordering keys by name, creating those that do not exist.
 func (c *session) lockNames(ctx context.Context, names []core.Key, how taken) (lockedKeys, error) {
 	return c.lockAll(ctx, nil, names, how)
 }
 
-// lockAll locks the keys of messages and those that are named, together.
+// lockAll locks the keys of refs and the named keys in a single sorted pass.
 func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.Key, how taken) (lockedKeys, error) {
 	k := lockedKeys{named: make(map[core.Key]int64), of: make(map[int64]int64), missed: make(map[int64]bool)}
 	found := make(map[int64]core.Key)
@@ -99,19 +97,18 @@ func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.
 		return k, nil
 	}
 	if len(k.ids) != len(found) {
-		// The sweep of the keys has removed one in between, which its message has left, or
-		// which nobody needed yet.
+		// SweepKeys deleted an unused key between the lookup and the lock.
 		return k, errAgain
 	}
 	return k, nil
 }
 
-// errKeyTaken is the ErrLocked of an ordering key that somebody else has and that was not waited for.
-var errKeyTaken = fmt.Errorf("%w: an ordering key", storage.ErrLocked)
+// errKeyLocked reports that a required ordering key was skipped because it is locked.
+var errKeyTaken = fmt.Errorf("%w: an ordering key is locked", storage.ErrLocked)
 
-// untilKeys runs a transaction that locks ordering keys first. Where its waits are bounded
-// (storage.LockWait) it passes over keys that somebody else has, and runs again with errKeyTaken
-// until it has them or that time is over: the engines count their own waits in seconds.
+// withKeyTimeout runs a transaction that locks ordering keys. These engines time lock waits in
+// seconds, so a positive timeout is implemented by polling: run skips locked keys and is repeated
+// for about that long while it returns errKeyLocked.
 func (s *Store) untilKeys(ctx context.Context, most storage.LockWait, run func(how taken) error) error {
 	if most <= 0 {
 		return run(waitTaken)
@@ -126,7 +123,7 @@ func (s *Store) untilKeys(ctx context.Context, most storage.LockWait, run func(h
 	return err
 }
 
-// lockKeyIDs locks those of the keys that are there.
+// lockKeyIDs locks ordering keys by id, ignoring those that no longer exist.
 func (c *session) lockKeyIDs(ctx context.Context, ids []int64, how taken) (lockedKeys, error) {
 	var k lockedKeys
 	found := make(map[int64]core.Key, len(ids))
@@ -146,7 +143,7 @@ func (c *session) lockKeyIDs(ctx context.Context, ids []int64, how taken) (locke
 	return k, c.lockFound(ctx, found, how, &k)
 }
 
-// lockFound locks keys in their order and notes those that it got.
+// lockSorted locks keys in lock order and sets k.ids to those it acquired.
 func (c *session) lockFound(ctx context.Context, found map[int64]core.Key, how taken, k *lockedKeys) (err error) {
 	if len(found) == 0 {
 		return nil
@@ -162,8 +159,8 @@ func (c *session) lockFound(ctx context.Context, found map[int64]core.Key, how t
 	return err
 }
 
-// findNames gives the ids of the named keys and makes the rows that are missing. Where another
-// transaction is just making one, this one runs again and finds it.
+// ensureKeys adds the ids of the named keys to ids, creating missing keys. If another transaction
+// creates one concurrently, this one is retried.
 func (c *session) findNames(ctx context.Context, names []core.Key, ids map[core.Key]int64) error {
 	if len(names) == 0 {
 		return nil
@@ -210,7 +207,7 @@ func (c *session) names(names []core.Key) Arg {
 	return c.list(rows)
 }
 
-// findKeysOf finds the keys of live messages.
+// findKeysOf looks up the ordering keys of live messages without locking them.
 func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, of map[int64]int64, found map[int64]core.Key) error {
 	var rows [][]any
 	for _, ref := range refs {
@@ -230,15 +227,13 @@ func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, of map[int
 	})
 }
 
-// waitRow waits for a live message that somebody else holds, as long as the session waits for
-// locks, and has its lock until the transaction ends; false where the message is not live. Who
-// has the lock of an ordering key waits for nothing else, so one who must wait for a message
-// with a key does so before.
+// waitRow locks a message, waiting up to the lock timeout, and reports whether it is live. The
+// transaction must not hold an ordering key (D12).
 func (c *session) waitRow(ctx context.Context, ref storage.Ref) (bool, error) {
 	return c.some(ctx, qMessageWait, ref)
 }
 
-// tryRow locks a live message unless somebody else has. live is false where there is none.
+// tryRow locks a message without waiting. live reports whether the row exists.
 func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked bool, err error) {
 	if locked, err = c.some(ctx, qMessageTry, ref); err != nil || locked {
 		return locked, locked, err
@@ -247,8 +242,8 @@ func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked boo
 	return live, false, err
 }
 
-// some runs a statement about one message and tells whether it gave that one: the last bit of a
-// position is part of it, and no part of the id.
+// selectsMessage runs a query by message id and reports whether it returned a row that also matches
+// the position's keyed bit.
 func (c *session) some(ctx context.Context, q statement, ref storage.Ref) (found bool, err error) {
 	err = c.each(ctx, q, args(a("queue_id", ref.QueueID), a("id", idOf(ref.Position))), func(rows *sql.Rows) error {
 		var key sql.NullInt64

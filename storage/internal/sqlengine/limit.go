@@ -25,19 +25,19 @@ const (
 	qLimitBucket  statement = "limit_bucket"
 )
 
-// limited tells whether a claim of the queue has to ask what its limits leave.
+// limited reports whether the queue has an in-flight or rate limit.
 func limited(q storage.Queue) bool { return q.MaxInFlight > 0 || q.MaxClaimsPerSecond > 0 }
 
-// limitRow is the row of claim_limit of a queue.
+// limitRow is a queue's row in claim_limit.
 type limitRow struct {
 	inFlight bool
 	bucket   storage.Bucket
-	// due says that leases are to be looked for which were granted while nobody counted.
+	// needsBackfill is set while leases granted before the limit took effect may lack slots.
 	due bool
 }
 
-// lockLimit locks the limit of a queue, where it ever had one. It is the first lock of a
-// transaction: whoever has it waits for nobody but, in a change of the queue, for its row.
+// lockLimit locks the queue's limit row, which exists if the queue ever had a limit. It must be the
+// transaction's first row lock.
 func (c *session) lockLimit(ctx context.Context, queueID int32) (row limitRow, found bool, err error) {
 	err = c.one(ctx, qLimitLock, args(a("queue_id", queueID)), &row.inFlight, &row.bucket.Rate, &row.bucket.Full, &row.due)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -46,7 +46,7 @@ func (c *session) lockLimit(ctx context.Context, queueID int32) (row limitRow, f
 	return row, err == nil, err
 }
 
-// noteLimit notes, in the transaction that has made or changed a queue, what of it is limited.
+// syncLimit updates the limit row in the transaction that created or changed the queue.
 func (c *session) noteLimit(ctx context.Context, q storage.Queue) error {
 	row, found, err := c.lockLimit(ctx, q.ID)
 	counts := q.MaxInFlight > 0
@@ -62,37 +62,35 @@ func (c *session) noteLimit(ctx context.Context, q storage.Queue) error {
 	return err
 }
 
-// limits is what the limits of a queue leave to one claim of it (L1, L2). The transaction has
-// the lock of claim_limit, so claims of the queue come one after the other, whoever serves
-// them, and each counts what those before it took.
+// allowance is what a queue's limits permit one claim to take (L1, L2). The lock on claim_limit
+// serializes the queue's claims across replicas, so each sees the leases of those before it.
 type limits struct {
 	c *session
-	// queue has the settings that were read under the lock.
+	// queue holds the settings as read under the lock.
 	queue storage.Queue
-	// allowed is how many messages the claim may take; why, where that is fewer than it wants,
-	// says which limit it is.
+	// allowed is the number of messages that the claim may take. If it wanted more, reason is the
+	// limit that applies.
 	allowed int
 	why     storage.Limit
-	// wrote says that the transaction is worth a commit, whatever the claim finds.
+	// wrote is set if the transaction must commit even if it claims nothing.
 	wrote bool
 
 	bucket storage.Bucket
-	// slots are those that there are; firstEnd is the earliest end of a lease of those that count.
+	// slots holds all of the queue's slots, and firstEnd the earliest end of an active lease.
 	slots    []slot
 	firstEnd time.Time
 }
 
-// slot is a row of claim_slot.
+// slot is a row of claim_slot, which tracks one lease for the in-flight limit.
 type slot struct {
 	number int32
 	id     int64
-	// counts: its message is leased.
+	// active is set while the slot's message is leased.
 	counts bool
 }
 
-// limit finds out how many of the messages that a claim wants the limits of the queue leave. It
-// is called before the claim looks for messages, and in the same transaction: what it decides
-// holds until the commit. The claim takes no more than allowed, and calls spend then.
+// readAllowance locks the queue's limit row and computes how many of the wanted messages the claim
+// may take. The result holds until commit. The claim must call spend after leasing.
 func (c *session) limit(ctx context.Context, queueID int32, want int) (*limits, error) {
 	row, found, err := c.lockLimit(ctx, queueID)
 	if err != nil {
@@ -106,7 +104,7 @@ func (c *session) limit(ctx context.Context, queueID int32, want int) (*limits, 
 		return l, nil
 	}
 	if !found {
-		// Settings that came another way than through UpdateQueue have no row to lock yet.
+		// A limit that was set directly in the database has no row yet.
 		if err := c.noteLimit(ctx, l.queue); err != nil {
 			return nil, err
 		}
@@ -135,7 +133,7 @@ func (c *session) limit(ctx context.Context, queueID int32, want int) (*limits, 
 	return l, nil
 }
 
-// count tells how many leases run.
+// countLeases returns the number of active leases.
 func (l *limits) count(ctx context.Context, fill bool) (leased int, err error) {
 	over, err := l.look(ctx)
 	if err == nil && fill {
@@ -147,8 +145,8 @@ func (l *limits) count(ctx context.Context, fill bool) (leased int, err error) {
 		return 0, err
 	}
 	if len(over) > 0 {
-		// A lease that looks over may be renewed or marked by a transaction that has not committed.
-		// It is over where this transaction gets the row, which nobody renews from then on.
+		// An uncommitted transaction may have renewed or marked a lease that appears expired. Treat
+		// it as expired only if its row can be locked.
 		slices.Sort(over)
 		ended, err := l.c.idsOf(ctx, qLimitOver, l.c.ids(over))
 		if err != nil {
@@ -166,7 +164,7 @@ func (l *limits) count(ctx context.Context, fill bool) (leased int, err error) {
 	return leased, nil
 }
 
-// look reads the slots, and gives the messages whose lease looks over.
+// readSlots loads the slots and returns the messages whose leases appear expired.
 func (l *limits) look(ctx context.Context) (over []int64, err error) {
 	l.slots, l.firstEnd = nil, time.Time{}
 	err = l.c.each(ctx, qLimitSlots, args(a("queue_id", l.queue.ID)), func(rows *sql.Rows) error {
@@ -191,7 +189,7 @@ func (l *limits) look(ctx context.Context) (over []int64, err error) {
 	return over, err
 }
 
-// fill gives slots to the leases that were granted while nobody counted (L1).
+// backfill assigns slots to leases granted before the limit took effect (L1).
 func (l *limits) fill(ctx context.Context) error {
 	queue := a("queue_id", l.queue.ID)
 	ids, err := l.c.queryIDs(ctx, qLimitLeased, queue)
@@ -206,8 +204,8 @@ func (l *limits) fill(ctx context.Context) error {
 	return err
 }
 
-// give sees to it that each of the messages has a slot: that which it has, else one whose
-// message is not leased any more, else a new one.
+// assignSlots gives each message a slot. It prefers the message's existing slot, then an inactive
+// one, then a new one.
 func (l *limits) give(ctx context.Context, ids []int64) error {
 	has := make(map[int64]int, len(l.slots))
 	var free []int
@@ -255,11 +253,11 @@ func (l *limits) give(ctx context.Context, ids []int64) error {
 	return nil
 }
 
-// spend notes what the claim took, after it has leased it, and says in the answer which limit
-// kept messages back.
+// spend charges the leased messages against the limits and records in res which limit, if any,
+// restricted the claim.
 func (l *limits) spend(ctx context.Context, taken []storage.Claimed, res *storage.ClaimResult) error {
 	if len(taken) < l.allowed {
-		l.why = storage.LimitNone // fewer were there than it left
+		l.why = storage.LimitNone // the queue ran out of messages before the limit applied
 	}
 	if len(taken) > 0 && l.queue.MaxInFlight > 0 {
 		ids := make([]int64, len(taken))
@@ -272,7 +270,7 @@ func (l *limits) spend(ctx context.Context, taken []storage.Claimed, res *storag
 		}
 	}
 	if len(taken) > 0 && l.queue.MaxClaimsPerSecond > 0 {
-		// The bucket counts from the last of the claims, so that a wait before them gives nothing.
+		// Read the clock again, so that time spent waiting before the leases earns no tokens.
 		now, err := l.c.now(ctx)
 		if err != nil {
 			return err

@@ -10,8 +10,8 @@ import (
 
 const qLook statement = "check_claims"
 
-// CheckClaims implements storage.Messages: one statement that most often returns no row, and the facts of
-// those claims that are not held any more. T6.
+// CheckClaims implements storage.Messages (T6). Its query returns only claims that are lost or have
+// a cancellation request, so it usually returns no rows.
 func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	var (
 		items []storage.Renewed

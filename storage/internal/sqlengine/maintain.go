@@ -14,16 +14,15 @@ const (
 	qMaintainDelete statement = "maintain_delete"
 )
 
-// Each batch of Maintain is a transaction of its own, small enough that nobody waits for it;
-// the rest is left for the next minute.
+// Maintain deletes in small transactions and leaves any remainder for its next run.
 const (
 	maintainBatch   = 200
 	maintainBatches = 50
-	// maintainAge is the age from which on a repeat of a claim is taken for a new one (C14).
+	// claimIDRetention is how long a claim id remains available for replay (C14).
 	maintainAge = time.Hour
 )
 
-// oldCall is a claim call that may go.
+// oldCall is a claim_call row older than claimIDRetention.
 type oldCall struct {
 	queueID int32
 	claimID [16]byte
@@ -31,9 +30,8 @@ type oldCall struct {
 	held    []byte
 }
 
-// Maintain implements storage.Maintenance: it removes claim calls that are an hour old and of which
-// nothing is held any more. The old ones come first, in the order of time; those that are
-// still held are stepped over.
+// Maintain implements storage.Maintenance. It deletes expired claim_call rows, oldest first, except
+// those that still hold a message.
 func (s *Store) Maintain(ctx context.Context) error {
 	from := oldCall{time: earliest}
 	for range maintainBatches {
@@ -65,7 +63,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 	return nil
 }
 
-// oldCalls reads the next calls after one, in the order of time, up to a time.
+// oldCalls reads the next page of calls after from, in time order, up to the given time.
 func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) ([]oldCall, error) {
 	v := c.s.engine.Values
 	var calls []oldCall
@@ -80,11 +78,11 @@ func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) (
 	return calls, err
 }
 
-// notHeld are the calls of which no message is held any more.
+// inactiveCalls returns the calls that no longer hold any message.
 func (c *session) notHeld(ctx context.Context, calls []oldCall) ([]oldCall, error) {
 	var gone []oldCall
 	for len(calls) > 0 {
-		// Few calls with many messages are looked for at once, or many with few.
+		// Check about 1000 claims per statement.
 		n := 0
 		var rows [][]any
 		for n < len(calls) && (n == 0 || len(rows) < 1000) {
@@ -107,7 +105,7 @@ func (c *session) notHeld(ctx context.Context, calls []oldCall) ([]oldCall, erro
 	return gone, nil
 }
 
-// removeCalls removes claim calls. A claim id that was used anew meanwhile has another time.
+// removeCalls deletes claim calls. Matching on the time protects ids that were reused meanwhile.
 func (s *Store) removeCalls(ctx context.Context, gone []oldCall) error {
 	return s.write(ctx, "maintain claim calls", func(c *session) (verdict, error) {
 		rows := make([][]any, len(gone))

@@ -9,7 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// positionOf is the position of the message that has an id: odd where it has an ordering key.
+// positionOf returns the position for a message id. It is odd if the message has an ordering key.
 func positionOf(id int64, keyed bool) int64 {
 	if keyed {
 		return id<<1 | 1
@@ -17,18 +17,18 @@ func positionOf(id int64, keyed bool) int64 {
 	return id << 1
 }
 
-// idOf is the id of the message at a position.
+// idOf returns the message id for a position.
 func idOf(position int64) int64 { return position >> 1 }
 
-// scanClaimed reads {{message_columns}} and the payload of a live message, and into more what
-// a statement has beyond them. The message is as its row says: a claim fills in what it writes.
+// scanClaimed scans {{message_columns}} and the payload of a live message. Any further columns go
+// into more.
 func (c *session) scanClaimed(rows *sql.Rows, more ...any) (storage.Claimed, error) {
 	out, _, err := c.scanLive(rows, more...)
 	out.Message = core.WithPayload(out.Message, true)
 	return out, err
 }
 
-// scanLive is scanClaimed, and tells the state that stands in the row.
+// scanLive is like scanClaimed but also returns the stored state, which may be StateSettling.
 func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, state storage.State, err error) {
 	var (
 		id, urgency            int64
@@ -59,8 +59,8 @@ func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, st
 	return out, state, err
 }
 
-// scanShown reads {{message_columns}}, the payload and {{mark_columns}} of a live message, as
-// everybody sees it: a marked one shows what its mark says (E12).
+// scanVisible scans {{message_columns}}, the payload and {{mark_columns}}. It returns a message
+// with a settlement mark as if it were already settled (E12).
 func (c *session) scanShown(rows *sql.Rows) (storage.Message, error) {
 	var (
 		reason              sql.NullInt16
@@ -86,8 +86,7 @@ func (c *session) scanShown(rows *sql.Rows) (storage.Message, error) {
 	return m, nil
 }
 
-// scanFinished reads {{finished_columns}}, the state, the reason of the death, the result and
-// the payload of a finished message.
+// scanFinished scans {{finished_columns}} followed by the state, dead reason, result and payload.
 func scanFinished(rows *sql.Rows) (storage.Message, error) {
 	var (
 		m         storage.Message

@@ -16,33 +16,31 @@ const (
 )
 
 const (
-	// ownMove is how often the start of a scan is moved. It is far longer than a row is on its
-	// way between the drawing of its id and its insert.
+	// cursorAdvanceInterval is how often a cursor advances. It far exceeds the usual delay between
+	// allocating a row's id and inserting the row.
 	ownMove = 5 * time.Second
-	// ownRescan is how often a scan starts at the beginning, for a row whose insert waited longer
-	// than that, and after a failover that lost commits (W7).
+	// fullScanInterval is how often a scan ignores the cursor. This finds rows whose insert took
+	// longer, and rows that reappear after a failover lost commits (W7).
 	ownRescan = 30 * time.Second
 )
 
-// ownBound is where a scan of incoming or marked starts. Rows that are gone cost every scan that
-// walks over them, as long as somebody's snapshot keeps them from being removed for good:
-// 150,000 of them 20 ms. Ids are drawn before the commit, so a row may come behind the start; but
-// until it is committed or rolled back it is there and locked, and the look for the first
-// row meets it.
+// tableCursor is the id at which scans of the incoming or marked table start. It skips deleted rows
+// that an old snapshot keeps in the index; 150,000 of them add 20 ms to a scan. Rows can commit out
+// of id order, but an uncommitted row is locked, and the cursor never advances past a locked row.
 type ownBound struct {
 	mu sync.Mutex
-	// from is the start; before is the first row that the look before the last one found, and
-	// last the largest id that a scan has seen.
+	// from is the cursor, previous the first id found by the previous probe, and last the highest
+	// id that a scan has returned.
 	from, before, last int64
 	moved, rescanned   time.Time
 	now                func() time.Time
 }
 
 func newOwnBound() *ownBound {
-	return &ownBound{now: time.Now} //nolint:forbidigo // measures pauses; it is never compared with a column
+	return &ownBound{now: time.Now} //nolint:forbidigo // Measures local intervals.
 }
 
-// start is where the next scan starts.
+// start returns the id at which the next scan starts.
 func (b *ownBound) start() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -53,14 +51,14 @@ func (b *ownBound) start() int64 {
 	return b.from
 }
 
-// saw takes the first and the last id that a scan has seen.
+// observe records the id range that a scan returned.
 func (b *ownBound) saw(first, last int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.from, b.last = min(b.from, first), max(b.last, last)
 }
 
-// due tells, once in a while, that the start may be moved, and where from.
+// due returns the cursor and reports true once per cursorAdvanceInterval.
 func (b *ownBound) due() (from int64, due bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -71,9 +69,8 @@ func (b *ownBound) due() (from int64, due bool) {
 	return b.from, due
 }
 
-// move moves the start up to the first row that is there, committed or not, or behind all that
-// were seen where there is none; but not beyond what the look before has said, since a row
-// may have been on its way then.
+// advance moves the cursor to the first existing row or, if none was found, past all observed rows.
+// It lags one probe behind, because a lower id may be allocated but not yet inserted.
 func (b *ownBound) move(first int64, some bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -86,8 +83,7 @@ func (b *ownBound) move(first int64, some bool) {
 	b.before = first
 }
 
-// moveBound looks for the first row and moves the start of the scans to it. Where somebody has
-// the row locked, the start stays.
+// advanceCursor probes for the first row and advances the cursor, unless that row is locked.
 func (s *Store) moveBound(ctx context.Context, what string, b *ownBound, q statement) {
 	from, due := b.due()
 	if !due {
@@ -103,6 +99,6 @@ func (s *Store) moveBound(ctx context.Context, what string, b *ownBound, q state
 	case errors.Is(err, sql.ErrNoRows):
 		b.move(0, false)
 	case !errors.Is(err, storage.ErrLocked):
-		s.log.DebugContext(ctx, "the start of a scan stays", "scan", what, "error", err)
+		s.log.DebugContext(ctx, "cannot advance scan cursor", "scan", what, "error", err)
 	}
 }

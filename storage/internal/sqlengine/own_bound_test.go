@@ -8,37 +8,36 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// E12, W7: the start of a scan passes what is gone, and never a row that is there or was on its
-// way a moment ago.
+// The cursor skips deleted rows but never an existing row or a recently allocated id (E12, W7).
 func TestE12_TheStartOfAScanPassesNoRow(t *testing.T) {
 	at := time.Now()
 	b := newOwnBound()
 	b.now = func() time.Time { return at }
-	require.Zero(t, b.start(), "the first scan starts at the beginning")
+	require.Zero(t, b.start(), "the first scan is a full scan")
 	b.saw(5, 9)
 	move := func(first int64, some bool) int64 {
 		at = at.Add(ownMove)
 		_, due := b.due()
 		require.True(t, due)
 		_, due = b.due()
-		require.False(t, due, "once in a while")
+		require.False(t, due, "due once per interval")
 		b.move(first, some)
 		return b.from
 	}
-	require.Zero(t, move(5, true), "one look says nothing of what was on its way")
+	require.Zero(t, move(5, true), "one probe cannot rule out an insert in progress")
 	require.EqualValues(t, 5, move(9, true))
-	require.EqualValues(t, 9, move(0, false), "behind all that were seen, but not beyond the look before")
+	require.EqualValues(t, 9, move(0, false), "must not pass the previous probe")
 	require.EqualValues(t, 10, move(0, false))
 	require.EqualValues(t, 10, b.start())
 	at = at.Add(ownRescan)
-	require.Zero(t, b.start(), "from the beginning, once in a while")
+	require.Zero(t, b.start(), "periodic full scan")
 	require.EqualValues(t, 10, b.start())
 	b.saw(3, 12)
-	require.EqualValues(t, 3, b.start(), "a row that was hidden")
+	require.EqualValues(t, 3, b.start(), "a missed row rewinds the cursor")
 	require.EqualValues(t, 10, move(13, true))
 }
 
-// The same at random: rows are drawn, inserted, committed out of order, or rolled back.
+// The cursor misses no row when transactions commit out of order or roll back at random.
 func TestE12_TheStartOfAScanAtRandom(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	b := newOwnBound()
@@ -61,7 +60,7 @@ func TestE12_TheStartOfAScanAtRandom(t *testing.T) {
 		case 0:
 			next++
 			rows[next] = &row{committed: random.IntN(3) > 0}
-		case 1: // somebody commits or rolls back, late
+		case 1: // late commits and rollbacks
 			for id, r := range rows {
 				if !r.committed && random.IntN(10) == 0 {
 					r.committed = true
@@ -70,10 +69,10 @@ func TestE12_TheStartOfAScanAtRandom(t *testing.T) {
 					}
 				}
 			}
-		case 2: // a scan, whose rows are placed
+		case 2: // scan and ingest
 			from := b.start()
 			if id, some := lowest(func(r *row) bool { return r.committed }); some {
-				require.GreaterOrEqual(t, id, from, "a committed row is hidden")
+				require.GreaterOrEqual(t, id, from, "the cursor skipped a committed row")
 				var last int64
 				for i, r := range rows {
 					if r.committed {
@@ -83,7 +82,7 @@ func TestE12_TheStartOfAScanAtRandom(t *testing.T) {
 				}
 				b.saw(id, last)
 			}
-		case 3: // the look meets a row that somebody has locked, and the start stays
+		case 3: // probe; an uncommitted first row stops the cursor
 			at = at.Add(time.Second)
 			if _, due := b.due(); due {
 				id, some := lowest(func(*row) bool { return true })

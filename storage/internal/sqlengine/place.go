@@ -25,7 +25,7 @@ const (
 // clientTxRows limits the rows that one transaction of Ingest or Finish processes.
 const ownRows = 200
 
-// incoming is a row that waits to be placed.
+// incoming summarizes a row of the incoming table.
 type incoming struct {
 	id          int64
 	queueID     int32
@@ -36,8 +36,8 @@ type incoming struct {
 
 func (r incoming) plain() bool { return r.orderingKey == "" && !r.idempotent }
 
-// Ingest implements storage.ClientTx: one look, then small transactions. Messages with keys go by
-// themselves, so that a key which somebody has keeps nobody else back.
+// Ingest implements storage.ClientTx. It scans without locking and then ingests in small
+// transactions. Rows with keys use separate ones, so that a locked key cannot delay the other rows.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	var (
 		out  storage.IngestResult
@@ -46,7 +46,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	limit := max(p.Limit, 1)
 	s.moveBound(ctx, "place", s.incomingBound, qOwnIncomingFirst)
 	from := s.incomingBound.start()
-	err := s.read(ctx, "place: look", func(c *session) error {
+	err := s.read(ctx, "ingest: scan", func(c *session) error {
 		rows = nil
 		err := c.each(ctx, qOwnIncoming, args(a("from", from), a("limit", limit)), func(r *sql.Rows) error {
 			var row incoming
@@ -63,8 +63,8 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 		return out, err
 	}
 	s.incomingBound.saw(rows[0].id, rows[len(rows)-1].id)
-	// The order of a key is that of all its rows, so those of an earlier transaction that failed
-	// are looked for once more with each later one.
+	// Every batch rescans from this id, so that it cannot overtake rows of the same ordering key
+	// that an earlier batch failed to ingest.
 	first := rows[0].id
 	var plain, keyed []incoming
 	for _, r := range rows {
@@ -85,9 +85,8 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	return out, err
 }
 
-// placeOrSplit places a batch. Where it fails, since somebody has an idempotency key for long or
-// something is wrong with one of the rows, the others go on without it. A row whose queue is
-// gone can never be a message and is set aside.
+// ingestOrSplit ingests a batch. After a lock timeout or an invalid row, it bisects the batch so
+// that the other rows proceed. A row whose queue does not exist is rejected.
 func (s *Store) placeOrSplit(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	err := s.placeSome(ctx, first, batch, out)
 	switch {
@@ -99,8 +98,8 @@ func (s *Store) placeOrSplit(ctx context.Context, first int64, batch []incoming,
 		half := len(batch) / 2
 		return errors.Join(s.placeOrSplit(ctx, first, batch[:half], out), s.placeOrSplit(ctx, first, batch[half:], out))
 	case errors.Is(err, storage.ErrQueueNotFound):
-		return s.write(ctx, "place: refuse", func(c *session) (verdict, error) {
-			n, err := c.refuse(ctx, batch[0].id, batch[0].queueID, "the queue is gone")
+		return s.write(ctx, "ingest: reject", func(c *session) (verdict, error) {
+			n, err := c.refuse(ctx, batch[0].id, batch[0].queueID, "the queue does not exist")
 			out.Refused += n
 			return commit, err
 		})
@@ -108,17 +107,17 @@ func (s *Store) placeOrSplit(ctx context.Context, first int64, batch []incoming,
 	return err
 }
 
-// refuse sets a row aside, so that it blocks nothing.
+// reject flags an incoming row so that later scans skip it, and returns the number of rows flagged.
 func (c *session) refuse(ctx context.Context, id int64, queueID int32, why string) (int, error) {
 	n, err := c.change(ctx, qOwnRefuse, a("id", id), a("reason", c.s.engine.Values.Text(why)))
 	if err == nil && n > 0 {
-		c.s.log.ErrorContext(ctx, "a row of incoming can never become a message and was set aside", "id", id, "queue_id", queueID, "error", why)
+		c.s.log.ErrorContext(ctx, "rejected an invalid row in the incoming table", "id", id, "queue_id", queueID, "error", why)
 	}
 	return int(n), err
 }
 
-// placeSome places what it can have of some rows. It waits for no ordering key while it holds
-// others: those that somebody has are tried again a few times, and left to the next call.
+// ingestBatch ingests a batch. Rows with locked ordering keys are retried a few times and then left
+// for the next call.
 func (s *Store) placeSome(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	for range keyRetry().Attempts(ctx) {
 		if busy, err := s.placeOnce(ctx, first, batch, out); err != nil || !busy {
@@ -128,9 +127,8 @@ func (s *Store) placeSome(ctx context.Context, first int64, batch []incoming, ou
 	return nil
 }
 
-// placeOnce places what it can have of some rows, in one transaction: the ordering keys that
-// nobody has are locked, then the rows are looked for once more and taken (D12), then their
-// idempotency keys decide what becomes of each. busy says that somebody has an ordering key.
+// ingestOnce runs one ingest transaction. It locks the free ordering keys, then the incoming rows,
+// then their idempotency keys (D12). busy reports that an ordering key was skipped.
 func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) (busy bool, err error) {
 	var res storage.IngestResult
 	err = s.write(ctx, "place", func(c *session) (verdict, error) {
@@ -164,20 +162,21 @@ func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, ou
 	return busy, nil
 }
 
-// arrival is a row of incoming that the transaction has taken.
+// incomingMessage is the full content of a locked incoming row.
 type arrival struct {
 	storage.NewMessage
 
 	id      int64
 	created time.Time
 	encoded column.Encoded
-	// unreadable says why the row cannot be a message; nil where it can.
+	// invalid is the reason to reject the row, or nil.
 	unreadable error
 }
 
-// takeIncoming takes rows in the order of their ids, those that nobody else is at: of each
-// ordering key that is locked all rows up to the last one of the batch, and none behind one
-// that somebody else is at; of the others those of the batch.
+// lockIncoming locks incoming rows in id order, skipping those that another replica has locked. For
+// each ordering key in keys, it returns every row up to the end of the batch, but stops at the
+// first skipped one to preserve the key's order. Other rows are returned only if they are in the
+// batch.
 func (c *session) takeIncoming(ctx context.Context, first int64, batch []incoming, keys lockedKeys) ([]arrival, error) {
 	mine := make(map[int64]bool, len(batch))
 	for _, r := range batch {
@@ -253,14 +252,14 @@ func scanArrival(r *sql.Rows) (arrival, error) {
 	}
 	m.created, m.AvailableTime, m.ExpireTime = m.created.UTC(), utc(available), utc(expire)
 	if delay.Valid {
-		// A delay counts from the statement that asked for it.
+		// The delay runs from the client's enqueue statement.
 		m.AvailableTime = m.created.Add(microseconds(delay.Int64))
 	}
 	m.unreadable = m.encoded.DecodeIncoming(&m.NewMessage)
 	return m, nil
 }
 
-// placeRows makes messages of rows that the transaction has taken.
+// ingestRows turns locked incoming rows into messages and deletes the rows.
 func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys, res *storage.IngestResult) error {
 	b := &batch{c: c, tries: len(keys.named) > 0}
 	var gone []int64
@@ -284,8 +283,8 @@ func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys
 	if err := b.decide(ctx); err != nil {
 		return err
 	}
-	// Who enqueued is gone and cannot be told of a reused key, so that becomes a message too, at
-	// its place among the others, and dies at once (E3).
+	// The producer has already committed and cannot receive an error. A row that reuses a key is
+	// therefore inserted in order and dead-lettered at once (E3).
 	var reused []int
 	for i, item := range b.Items {
 		if item.Status == storage.EnqueueKeyReused {
@@ -315,8 +314,8 @@ func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys
 	return c.exactly(ctx, qOwnIncomingDelete, len(gone), c.ids(gone))
 }
 
-// buryReused ends messages whose idempotency keys name others. One that is the head of its
-// ordering key blocks it as any dead head does (O7).
+// deadLetterReused dead-letters messages that reused an idempotency key. A head blocks its ordering
+// key like any other dead head (O7).
 func (c *session) buryReused(ctx context.Context, now time.Time, what []burial) error {
 	if len(what) == 0 {
 		return nil

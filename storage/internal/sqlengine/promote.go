@@ -19,28 +19,28 @@ const (
 	qKeyBlock    statement = "key_block"
 )
 
-// keyState is how an ordering key stands.
+// keyState is the current state of an ordering key.
 type keyState struct {
 	id      int64
 	queueID int32
-	// blockedBy is the position that was noted to block the key, and blocked whether it still does.
+	// blockedBy is the position of the dead message recorded as blocking the key. blocked reports
+	// whether it still does.
 	blockedBy sql.NullInt64
 	blocked   bool
-	// head is the message that is not parked, and parked the first one of those that are.
+	// The ids of the key's head and of its first parked message.
 	head, parked sql.NullInt64
-	// pending: nobody holds the head, as far as a look without its lock tells.
+	// pending reports that the head was unclaimed when read, without a lock.
 	pending bool
 }
 
-// stale tells that what blocked the key is gone, or that its queue does not block any more.
+// stale reports that the blocking message is gone or the queue no longer blocks on dead messages.
 func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 
-// idle tells that nothing needs the row of the key.
+// idle reports that the key's row can be deleted.
 func (k keyState) idle() bool { return !k.head.Valid && !k.parked.Valid && !k.blocked }
 
-// next tells whether a parked message should be the head: there is none, or it has let an
-// earlier one wait (O5, O7). What stands before the dead one is not behind it, so that does
-// not wait.
+// needsPromotion reports whether the first parked message should become the head, because there is
+// no head or the head is newer (O5, O7). A dead message blocks only newer messages.
 func (k keyState) next() bool {
 	switch {
 	case !k.parked.Valid:
@@ -52,7 +52,7 @@ func (k keyState) next() bool {
 	}
 }
 
-// lookAtKeys reads how keys stand. It waits for nobody.
+// readKeys reads the state of ordering keys without taking locks.
 func (c *session) lookAtKeys(ctx context.Context, ids []int64) ([]keyState, error) {
 	states := make([]keyState, 0, len(ids))
 	if len(ids) == 0 {
@@ -67,12 +67,9 @@ func (c *session) lookAtKeys(ctx context.Context, ids []int64) ([]keyState, erro
 	return states, err
 }
 
-// promote sees to it that each of the keys, which the transaction has locked, has the head that
-// it should have, and gives the queues in which a message became one. It comes after all that
-// the transaction does to messages of the keys. held says that a head should have stepped back
-// that nobody holds, but that somebody has locked, or that it did behind a message that somebody has
-// locked: he may have been a claim that takes other messages than this one, so the caller looks
-// again after the commit (headsAgain).
+// promote gives each locked key its correct head and returns the queues that gained one. Call it
+// after all other changes to the keys' messages. incomplete reports that a row lock prevented the
+// replacement of an unclaimed head; the caller may retry after commit with core.RetryPromotion.
 func (c *session) promote(ctx context.Context, keys []int64) (ready []int32, held bool, err error) {
 	states, err := c.lookAtKeys(ctx, keys)
 	if err != nil {
@@ -81,14 +78,14 @@ func (c *session) promote(ctx context.Context, keys []int64) (ready []int32, hel
 	return c.arrange(ctx, states)
 }
 
-// lockedRow is a message that arrange has locked.
+// lockedRow is a current or future head that this transaction has locked.
 type lockedRow struct {
 	place int
-	free  bool // nobody holds a claim of it
+	free  bool // not claimed
 }
 
-// arrange does what promote found. A row that somebody has locked is passed over; the sweep
-// of the keys comes back for it (O9).
+// updateHeads unblocks keys, parks outdated heads and promotes new ones. It skips locked rows,
+// which SweepKeys repairs later (O9).
 func (c *session) arrange(ctx context.Context, states []keyState) (ready []int32, held bool, err error) {
 	var unblock, rows, park, heads []int64
 	for _, k := range states {
@@ -119,7 +116,8 @@ func (c *session) arrange(ctx context.Context, states []keyState) (ready []int32
 			if !had || !head.free || head.place == placeParked || ok && next.place != placeParked {
 				continue
 			}
-			// It steps back also where somebody has the one before it, and does not go first (O5).
+			// Park the head even if the older message is locked, so that it is not delivered first
+			// (O5).
 			park = append(park, k.head.Int64)
 			held = held || !ok
 		}
@@ -140,10 +138,10 @@ func (c *session) arrange(ctx context.Context, states []keyState) (ready []int32
 		}
 	}
 	if len(heads) > 0 {
-		// One clock for all of them, so that those of one call keep their order (C9).
+		// Use one ready time for all heads, so that they are claimed in position order (C9).
 		err := c.exactly(ctx, qKeyPromote, len(heads), c.ids(heads), a("now", c.s.engine.Values.Time(now)))
 		if err != nil && c.s.engine.Errors.Duplicate(err) {
-			err = errAgain // there is a head that the look has not seen
+			err = errAgain // the key gained a head after it was read
 		}
 		if err != nil {
 			return nil, false, err
@@ -152,7 +150,7 @@ func (c *session) arrange(ctx context.Context, states []keyState) (ready []int32
 	return ready, held, nil
 }
 
-// lockHeads locks those of the messages that nobody else has locked, and reads the clock.
+// lockHeads locks messages, skipping locked rows, and returns them with the database time.
 func (c *session) lockHeads(ctx context.Context, ids []int64) (locked map[int64]lockedRow, now time.Time, err error) {
 	locked = make(map[int64]lockedRow, len(ids))
 	if len(ids) == 0 {
@@ -174,15 +172,14 @@ func (c *session) lockHeads(ctx context.Context, ids []int64) (locked map[int64]
 	return locked, now, err
 }
 
-// died is a message with an ordering key that has died just now as the head of its key.
+// deadHead is the head of an ordering key that this transaction dead-lettered.
 type died struct {
 	keyID int64
 	ref   storage.Ref
 }
 
-// block notes what waits behind them, where their queue says so: a key behind its head (O7). A
-// message that died behind the head blocks nothing, so it is not among them. Of two dead ones
-// the later blocks: nothing behind it may go before it is gone.
+// blockKeys blocks the keys of dead heads in queues that block on dead messages (O7). If a key is
+// already blocked, the later of the two messages becomes its blocker.
 func (c *session) block(ctx context.Context, heads []died) error {
 	if len(heads) == 0 {
 		return nil

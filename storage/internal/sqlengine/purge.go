@@ -38,14 +38,14 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 	return out, err
 }
 
-// doomed is a message that the transaction has locked, to delete it.
+// purgeRow is a message locked for deletion.
 type doomed struct {
 	id, position   int64
 	idempotencyKey string
 }
 
-// purge deletes those of the messages that nobody else holds, with their idempotency keys and
-// their history.
+// purge deletes messages with their idempotency keys and settlement history, skipping locked rows.
+// It returns the number deleted.
 func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, ids []int64) (int, error) {
 	filter, err := filterArgs(c.s.engine.Values, f)
 	if err != nil || len(ids) == 0 {
@@ -72,13 +72,14 @@ func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessage
 	}
 	n, err := c.change(ctx, tableSQL[t].purge, a("queue_id", f.QueueID), c.ids(gone))
 	if err == nil && int(n) != len(gone) {
-		err = fmt.Errorf("purge: %d messages locked, %d removed", len(gone), n)
+		err = fmt.Errorf("purge: locked %d messages but deleted %d", len(gone), n)
 	}
 	return int(n), err
 }
 
-// freeNames removes the idempotency keys that name the messages, and leaves the messages out
-// whose keys somebody else has: nobody who has a message waits for a key.
+// purgeIdempotencyKeys deletes the messages' idempotency keys and returns the messages that can now
+// be deleted. It skips locked keys, because a transaction that has locked messages must not wait
+// for a key (D12).
 func (c *session) freeNames(ctx context.Context, queueID int32, rows []doomed) ([]doomed, error) {
 	var list [][]any
 	for _, m := range rows {
@@ -97,7 +98,7 @@ func (c *session) freeNames(ctx context.Context, queueID int32, rows []doomed) (
 	if err != nil {
 		return nil, err
 	}
-	list = slices.DeleteFunc(list, func(k []any) bool { return !locked[k[2].(int64)] }) //nolint:forcetypeassert // It is what stands there.
+	list = slices.DeleteFunc(list, func(k []any) bool { return !locked[k[2].(int64)] }) //nolint:forcetypeassert // Built above.
 	if len(list) > 0 {
 		if _, err := c.change(ctx, qPurgeKeysDelete, c.list(list)); err != nil {
 			return nil, err

@@ -21,7 +21,7 @@ const (
 	qQueuePause   statement = "queue_pause"
 )
 
-// scanQueue reads {{queue_columns}}.
+// scanQueue scans {{queue_columns}}.
 func scanQueue(rows *sql.Rows) (storage.Queue, error) {
 	var (
 		q                                                storage.Queue
@@ -37,7 +37,7 @@ func scanQueue(rows *sql.Rows) (storage.Queue, error) {
 	return q, err
 }
 
-// settingsArgs are the parameters of the settings in queue_insert and queue_update.
+// settingsArgs returns the settings as arguments for queue_insert and queue_update.
 func settingsArgs(s storage.QueueSettings) []Arg {
 	us := func(d time.Duration) int64 { return d.Microseconds() }
 	return args(
@@ -53,7 +53,7 @@ func settingsArgs(s storage.QueueSettings) []Arg {
 	)
 }
 
-// queueBy reads a queue by q, which selects {{queue_columns}}.
+// queueBy runs a query for one row of {{queue_columns}}, or returns ErrQueueNotFound.
 func (c *session) queueBy(ctx context.Context, q statement, key Arg) (storage.Queue, error) {
 	var out storage.Queue
 	found := false
@@ -76,7 +76,6 @@ func (c *session) queueByID(ctx context.Context, id int32) (storage.Queue, error
 	return c.queueBy(ctx, qQueueGetByID, a("queue_id", id))
 }
 
-// holdQueue locks a queue and reads it.
 func (c *session) holdQueue(ctx context.Context, name string) (storage.Queue, error) {
 	return c.queueBy(ctx, qQueueHold, a("name", c.s.engine.Values.Name(name)))
 }
@@ -185,8 +184,8 @@ func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storag
 	})
 }
 
-// changeQueue changes a queue under its lock, and under that of its limit, which comes first:
-// a claim has that one while it reads the settings.
+// changeQueue locks a queue and calls fn, which reports whether it changed anything. The limit row
+// is locked first, because claims hold that lock while they read the settings.
 func (s *Store) changeQueue(ctx context.Context, what, name string, fn func(c *session, q storage.Queue) (bool, error)) (storage.Queue, error) {
 	var q storage.Queue
 	err := s.write(ctx, what, func(c *session) (verdict, error) {

@@ -41,7 +41,7 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 	return out, nil
 }
 
-// hasAll tells whether each of the named keys is locked.
+// hasAll reports whether k contains every named key.
 func hasAll(k lockedKeys, names []core.Key) bool {
 	for _, n := range names {
 		if _, ok := k.named[n]; !ok {
@@ -51,8 +51,8 @@ func hasAll(k lockedKeys, names []core.Key) bool {
 	return true
 }
 
-// redrive moves those of the dead messages to the live ones that nobody else holds, and whose
-// ordering keys the transaction has.
+// redrive moves dead messages to the live table, skipping locked rows, and returns how many it
+// moved. k must contain their ordering keys.
 func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match, k lockedKeys) (int, error) {
 	ids := core.MatchIDs(rows)
 	if len(ids) == 0 {
@@ -71,7 +71,7 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []c
 	if err != nil || len(locked) == 0 {
 		return 0, err
 	}
-	// The clock is read when the locks are had, and is one for all of them.
+	// Read the clock once, after locking, so that all delays share the same base.
 	now, err := c.now(ctx)
 	if err != nil {
 		return 0, err
@@ -93,7 +93,7 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []c
 	}
 	removed, err := c.change(ctx, qDeadDelete, a("queue_id", p.Filter.QueueID), c.ids(gone))
 	if err == nil && (copied != removed || int(copied) != len(moved)) {
-		err = fmt.Errorf("redrive: %d messages locked, %d copied, %d removed", len(moved), copied, removed)
+		err = fmt.Errorf("redrive: locked %d messages but copied %d and deleted %d", len(moved), copied, removed)
 	}
 	return len(moved), err
 }

@@ -60,8 +60,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			now, end = now.UTC(), end.UTC()
 			answers[k] = storage.Renewed{Status: storage.ItemApplied, LeaseEnd: end, CancelRequested: asked}
 			if int(n) < len(locked) && end.Equal(before[k]) && !end.After(now) {
-				// Locked, and the lease was over: lost for certain, which a look without the
-				// lock could not say.
+				// The lease was found expired under the row lock, so the loss is certain.
 				answers[k] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 			}
 			return nil

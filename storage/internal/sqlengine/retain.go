@@ -36,22 +36,22 @@ const (
 )
 
 const (
-	// retainRows and retainBytes bound one transaction of Retain.
+	// retainRows and retainBytes limit one Retain transaction.
 	retainRows  = 500
 	retainBytes = 8 << 20
-	// retainBatches bounds the transactions of one call, whatever its limit.
+	// retainBatches limits the transactions per call, regardless of RetainParams.Limit.
 	retainBatches = 40
-	// historyKept is how long settlements are kept at least (S5).
+	// minHistoryRetention is the minimum lifetime of a settlement history entry (S5).
 	historyKept = 10 * time.Minute
-	// A row may be committed some time after the time that stands in it, but not much.
+	// retainSlack is the longest expected delay between a row's timestamp and its commit.
 	retainSlack = time.Minute
-	// retainAnew is how often a server looks for rows from the start.
+	// watermarkLifetime is how often a replica discards its watermarks and scans from the start.
 	retainAnew = time.Hour
 )
 
-// aging is a kind of rows that go when they are old, with the statements for it. find locks the
-// oldest ones; keys tells which of them an idempotency key names, lock locks those keys and
-// free deletes them; remove deletes the rows; oldest reads the time of the first one.
+// retentionRule holds the statements that delete one kind of expired row. find locks the oldest
+// rows and remove deletes them. keys selects the rows that own an idempotency key, lock locks those
+// keys and free deletes them. oldest reads the earliest remaining timestamp.
 type aging struct {
 	find, keys, lock, free, remove, oldest statement
 	kept                                   func(q queueTimes) (d time.Duration, forEver bool)
@@ -70,7 +70,7 @@ func agings() []aging {
 			qRetainDead, qRetainDeadKeys, qRetainDeadLock, qRetainDeadFree, qRetainDeadDelete,
 			qRetainDeadOldest, dead,
 		},
-		// Cancelled messages are kept as long as completed ones.
+		// Cancelled messages use the retention period of completed messages.
 		{
 			qRetainCancelled, qRetainDeadKeys, qRetainDeadLock, qRetainDeadFree, qRetainDeadDelete,
 			qRetainCancelledOldest, completed,
@@ -79,10 +79,9 @@ func agings() []aging {
 	}
 }
 
-// floors remembers for each queue and kind a time before which no row is, as far as this server
-// knows. So a call asks the database only about queues of which something is old enough, and
-// starts where the last one ended: what was deleted stays in the indexes for a while, and
-// whoever starts at their beginning walks over it. Only a hint: once an hour it is forgotten.
+// watermarks caches, per queue and rule, a time before which no rows remain. Retain uses it to skip
+// queues that have nothing to delete and to avoid scanning the index entries of deleted rows. It is
+// only a hint and is reset hourly.
 type floors struct {
 	mu    sync.Mutex
 	since time.Time
@@ -94,18 +93,17 @@ type floor struct {
 	kind    int
 }
 
-// Retain implements storage.Maintenance. Each batch is a small transaction of its own, which locks
-// only rows that nobody else has, and the lock of a row of count_turn makes one server at a
-// time do this; whoever has it not does nothing. There are no partitions to drop: rows are
-// deleted, the oldest first.
+// Retain implements storage.Maintenance. It deletes the oldest rows first, in small transactions
+// that skip locked rows. Each one locks a row of job_lock, and Retain returns early if another
+// replica holds that lock.
 func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.RetainResult, error) {
 	if !s.floors.mu.TryLock() {
-		now, err := s.Now(ctx) // another call of this store is at it
+		now, err := s.Now(ctx) // another Retain is running on this store
 		return storage.RetainResult{Now: now}, err
 	}
 	defer s.floors.mu.Unlock()
 	if s.floors.of == nil || time.Since(s.floors.since) > retainAnew {
-		s.floors.of, s.floors.since = make(map[floor]time.Time), time.Now() //nolint:forbidigo // paces a look, decides nothing
+		s.floors.of, s.floors.since = make(map[floor]time.Time), time.Now() //nolint:forbidigo // Measures a local interval.
 	}
 	r := retention{s: s, left: max(p.Limit, 1)}
 	var queues []queueTimes
@@ -138,16 +136,16 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 	return r.out, nil
 }
 
-// retention is one call of Retain.
+// retention holds the state of one Retain call.
 type retention struct {
 	s       *Store
-	left    int // rows that the call may still delete
+	left    int // remaining row budget
 	batches int
 	out     storage.RetainResult
-	beaten  bool // another server is at it
+	beaten  bool // another replica holds the job lock
 }
 
-// old is a row that has passed its retention.
+// expiredRow is a row past its retention period.
 type old struct {
 	id    int64
 	token [16]byte
@@ -155,8 +153,8 @@ type old struct {
 	bytes int64
 }
 
-// run deletes the old rows of one queue and kind, until none is left or a bound is met, and
-// notes where the next call starts.
+// run applies one rule to one queue until no expired rows remain or a limit is reached, and then
+// updates the watermark.
 func (r *retention) run(ctx context.Context, queueID int32, k aging, f floor) error {
 	start := r.s.floors.of[f]
 	if start.Before(earliest) {
@@ -183,14 +181,15 @@ func (r *retention) run(ctx context.Context, queueID int32, k aging, f floor) er
 		if !b.last.IsZero() {
 			from = b.last
 		}
-		// Where nothing went although there is something, somebody holds it: not now.
+		// A batch that deleted nothing found only locked rows or keys; leave them for the next
+		// call.
 		more = b.more && b.gone > 0
 	}
-	// From the start of this call, since a row may have been passed over that somebody held.
+	// Search from the old watermark, because locked rows may have been skipped.
 	return r.note(ctx, queueID, k, f, start)
 }
 
-// note notes the time of the oldest row that is left.
+// updateWatermark records the timestamp of the oldest remaining row.
 func (r *retention) note(ctx context.Context, queueID int32, k aging, f floor, from time.Time) error {
 	return r.s.read(ctx, "retain", func(c *session) error {
 		now, err := c.now(ctx)
@@ -214,12 +213,12 @@ func (r *retention) note(ctx context.Context, queueID int32, k aging, f floor, f
 	})
 }
 
-// retained is what one batch did.
+// retentionBatch is the result of one Retain transaction.
 type retained struct {
 	beaten bool
 	gone   int
-	more   bool      // there may be more
-	last   time.Time // of the last row that was looked at
+	more   bool      // more expired rows may remain
+	last   time.Time // timestamp of the last row examined
 }
 
 func (r *retention) batch(ctx context.Context, queueID int32, k aging, from time.Time) (out retained, err error) {
@@ -229,7 +228,7 @@ func (r *retention) batch(ctx context.Context, queueID int32, k aging, from time
 		if err != nil || out.beaten {
 			return rollback, err
 		}
-		// The retention that the queue has by now.
+		// Read the retention period again in case it has changed.
 		queues, now, err := c.queueTimes(ctx, queueID-1, 1)
 		if err != nil || len(queues) == 0 || queues[0].id != queueID {
 			return rollback, err
@@ -261,8 +260,7 @@ func (r *retention) batch(ctx context.Context, queueID int32, k aging, from time
 	return out, err
 }
 
-// oldRows locks the oldest rows of a queue and kind between two times, those that nobody else
-// has, and reads them.
+// lockExpired locks and returns the queue's oldest rows between two times, skipping locked rows.
 func (c *session) oldRows(ctx context.Context, queueID int32, k aging, from, until time.Time, limit int) ([]old, error) {
 	v := c.s.engine.Values
 	var rows []old
@@ -277,7 +275,8 @@ func (c *session) oldRows(ctx context.Context, queueID int32, k aging, from, unt
 	return rows, err
 }
 
-// oldList is the list of some rows: the id, and the token where it is part of the key.
+// expiredList encodes rows as a list of id and token. Only the history's primary key uses the
+// token.
 func (c *session) oldList(rows []old) Arg {
 	list := make([][]any, len(rows))
 	for i, o := range rows {
@@ -286,8 +285,8 @@ func (c *session) oldList(rows []old) Arg {
 	return c.list(list)
 }
 
-// freeKeys deletes the idempotency keys that still name the messages (E5), and tells which of
-// the messages may go. One whose key somebody else holds keeps its row until the next time.
+// freeKeys deletes the idempotency keys that still refer to the rows (E5) and returns the rows that
+// can be deleted. A row whose key is locked is left for the next call.
 func (c *session) freeKeys(ctx context.Context, k aging, rows []old) ([]old, error) {
 	named, err := c.idsOf(ctx, k.keys, c.oldList(rows))
 	if err != nil || len(named) == 0 {
@@ -320,7 +319,7 @@ func (c *session) freeKeys(ctx context.Context, k aging, rows []old) ([]old, err
 	return going, err
 }
 
-// idsOf reads the ids that a statement gives.
+// queryIDSet is like queryIDs but returns a set.
 func (c *session) idsOf(ctx context.Context, q statement, list Arg) (map[int64]bool, error) {
 	ids := make(map[int64]bool)
 	err := c.each(ctx, q, args(list), func(rows *sql.Rows) error {

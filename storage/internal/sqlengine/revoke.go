@@ -15,8 +15,8 @@ const (
 	qRevokeReturn statement = "revoke_requeue"
 )
 
-// Revoke implements storage.Operator. The row is locked before the claim is judged (S13), so
-// the claim that is judged is the one that is taken away.
+// Revoke implements storage.Operator. It locks the row before reading the claim (S13), so the claim
+// cannot change in between.
 func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.RevokeResult, error) {
 	var out storage.RevokeResult
 	err := s.onRow(ctx, "revoke", p.Ref, func(c *session, keys lockedKeys, locked bool) (verdict, error) {
@@ -43,9 +43,8 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 	return out, nil
 }
 
-// revoke takes the claim away where somebody holds the message: it is ready now, its attempt
-// given back where that was asked for, or it ends, as a Release would end it, and without an
-// attempt left. The history keeps the token with an action that says lost and not settled.
+// revoke ends the message's current claim, if any, and applies core.DecideRevoke. The history
+// records the token with ActionRevoke, so that its worker gets LostRevoked.
 func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *storage.RevokeResult, keys lockedKeys) (verdict, error) {
 	var (
 		token   [16]byte

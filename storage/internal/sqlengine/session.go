@@ -14,25 +14,24 @@ import (
 // rollbackTimeout limits a ROLLBACK, which runs even after the caller's context has ended.
 const rollbackTimeout = time.Second
 
-// session runs the statements of one call, in a transaction or each by itself.
+// session runs statements on one connection, in a transaction or in autocommit mode.
 type session struct {
 	s *Store
 	q Querier
 }
 
-// a names an argument of a statement.
+// arg returns a named statement argument.
 func a(name string, value any) Arg { return Arg{Name: name, Value: value} }
 
 func (c *session) statement(q statement) (compiled, error) {
 	st, ok := c.s.statements[q]
 	if !ok {
-		return st, fmt.Errorf("statement %s is missing", q)
+		return st, fmt.Errorf("the engine has no statement %s", q)
 	}
 	return st, nil
 }
 
-// change runs a statement that inserts, updates or deletes, and tells how many rows it
-// matched.
+// exec runs an INSERT, UPDATE or DELETE and returns the number of rows it matched.
 func (c *session) change(ctx context.Context, q statement, args ...Arg) (int64, error) {
 	if c.s.engine.CountByRow {
 		var n int64
@@ -50,12 +49,12 @@ func (c *session) change(ctx context.Context, q statement, args ...Arg) (int64, 
 	return res.RowsAffected()
 }
 
-// one reads one row; sql.ErrNoRows where there is none.
+// one scans exactly one row into dest, or returns sql.ErrNoRows.
 func (c *session) one(ctx context.Context, q statement, args []Arg, dest ...any) error {
 	found := false
 	err := c.each(ctx, q, args, func(rows *sql.Rows) error {
 		if found {
-			return errors.New("more than one row")
+			return errors.New("query returned more than one row")
 		}
 		found = true
 		return rows.Scan(dest...)
@@ -66,9 +65,9 @@ func (c *session) one(ctx context.Context, q statement, args []Arg, dest ...any)
 	return err
 }
 
-// each calls fn for every row. fn runs no statement: a connection has one at a time. The rows
-// are read to their end: rows that are closed before it cancel their statement, which on SQL
-// Server may take the transaction with it.
+// each calls fn for every row. fn must not run statements, because the connection is busy. There is
+// no way to stop early without an error: closing unread rows cancels the statement, which can abort
+// the transaction on SQL Server.
 func (c *session) each(ctx context.Context, q statement, args []Arg, fn func(rows *sql.Rows) error) error {
 	st, err := c.statement(q)
 	if err != nil {
@@ -98,7 +97,7 @@ func (c *session) now(ctx context.Context) (time.Time, error) {
 
 func args(list ...Arg) []Arg { return list }
 
-// verdict is how a transaction shall end when nothing failed.
+// txAction says how to end a transaction whose body succeeded.
 type verdict bool
 
 const (
@@ -106,8 +105,8 @@ const (
 	rollback verdict = false
 )
 
-// read runs statements that change nothing, each by itself. fn runs a second time on another
-// connection where the first one broke, so it starts from nothing each time.
+// read runs read-only statements in autocommit mode. It retries once after a broken connection or a
+// deadlock, so fn must reset its results.
 func (s *Store) read(ctx context.Context, what string, fn func(c *session) error) error {
 	run := func() error {
 		conn, err := s.acquire(ctx)
@@ -126,14 +125,14 @@ func (s *Store) read(ctx context.Context, what string, fn func(c *session) error
 	return s.classify(what, err, false)
 }
 
-// write runs fn in a transaction. Where fn fails, or says so, it is rolled back and nothing
-// has changed. It may run again, so it starts from nothing each time.
+// write runs fn in a transaction, which rolls back if fn fails or returns rollback. The transaction
+// may be retried, so fn must reset its results.
 func (s *Store) write(ctx context.Context, what string, fn func(c *session) (verdict, error)) error {
 	return s.retry(ctx, what, func() (unknown bool, err error) { return s.transact(ctx, fn) })
 }
 
-// single runs look, which changes nothing, and then put, whose one statement is a transaction
-// by itself: two round trips less than write. Both may run again.
+// autocommit runs prepare, which only reads, and then apply, which runs a single write. This saves
+// the BEGIN and COMMIT round trips. Both functions may be retried.
 func (s *Store) single(ctx context.Context, what string, look, put func(c *session) error) error {
 	return s.retry(ctx, what, func() (unknown bool, err error) {
 		conn, err := s.acquire(ctx)
@@ -154,8 +153,7 @@ func (s *Store) single(ctx context.Context, what string, look, put func(c *sessi
 	})
 }
 
-// mayHaveHappened tells of the error of a statement that is its own transaction whether its end
-// is unknown (D8): the answer did not come, or was about the commit.
+// mayHaveCommitted reports whether an autocommit write may have taken effect despite err (D8).
 func (s *Store) mayHaveHappened(err error) bool {
 	e := s.engine.Errors
 	return !e.RolledBack(err) && (s.broken(err) || e.Unavailable(err) ||
@@ -190,10 +188,11 @@ func (c *session) queryIDs(ctx context.Context, q statement, args ...Arg) (ids [
 	return ids, err
 }
 
-// errAgain asks for the transaction to be run again from its start.
-var errAgain = errors.New("the rows have changed meanwhile")
+// errConflict makes write roll back and retry the transaction.
+var errAgain = errors.New("rows were modified concurrently")
 
-// transact runs fn once. unknown says that the commit may or may not have happened (D8).
+// transact runs fn in one transaction. unknown reports that a failed commit may have taken effect
+// (D8).
 func (s *Store) transact(ctx context.Context, fn func(c *session) (verdict, error)) (unknown bool, err error) {
 	conn, err := s.acquire(ctx)
 	if err != nil {
@@ -201,7 +200,7 @@ func (s *Store) transact(ctx context.Context, fn func(c *session) (verdict, erro
 	}
 	ended := false
 	defer func() {
-		if !ended { // also where fn panics: the next one on this connection would commit what stands
+		if !ended { // also on panic: the connection's next user could commit the open transaction
 			Discard(conn)
 		}
 		_ = conn.Close()
@@ -231,7 +230,7 @@ func (s *Store) transact(ctx context.Context, fn func(c *session) (verdict, erro
 	return false, nil
 }
 
-// connectError marks an error that happened before anything was sent.
+// connectError wraps a failure to get a connection. No statement was sent.
 type connectError struct{ err error }
 
 func (e *connectError) Error() string { return e.err.Error() }
@@ -245,20 +244,20 @@ func (s *Store) acquire(ctx context.Context) (*sql.Conn, error) {
 	return conn, nil
 }
 
-// discard sees to it that the pool closes a connection which may stand in a transaction.
+// Discard makes the pool close conn. Use it if conn may still hold a transaction or a lock.
 func Discard(conn *sql.Conn) {
 	_ = conn.Raw(func(any) error { return driver.ErrBadConn })
 }
 
-// leave gives up a connection to a database that cannot serve: after a failover the next one may
-// lead to another, while the old one still answers and takes no writes.
+// discardIfUnavailable closes a connection to a database that cannot serve. After a failover, the
+// old primary may still respond but reject writes, while a new connection reaches the new primary.
 func (s *Store) leave(conn *sql.Conn, err error) {
 	if err != nil && s.engine.Errors.Unavailable(err) {
 		Discard(conn)
 	}
 }
 
-// broken tells a connection that died under a statement.
+// broken reports whether an established connection failed.
 func (s *Store) broken(err error) bool {
 	_, connecting := errors.AsType[*connectError](err)
 	return !connecting && (errors.Is(err, driver.ErrBadConn) || errors.Is(err, sql.ErrConnDone) || isNetError(err) ||

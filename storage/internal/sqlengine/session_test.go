@@ -12,8 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A transaction whose end is not known leaves its connection to nobody: whoever began the next
-// one there would commit what stands.
+// A connection that may have an open transaction must be closed, or its next user could commit it.
 func TestAConnectionInATransactionIsNotUsedAgain(t *testing.T) {
 	failed := errors.New("failed")
 	for _, c := range []struct {
@@ -24,10 +23,10 @@ func TestAConnectionInATransactionIsNotUsedAgain(t *testing.T) {
 	}{
 		{name: "committed", run: func() (verdict, error) { return commit, nil }},
 		{name: "rolled back", run: func() (verdict, error) { return rollback, nil }},
-		{name: "an error", run: func() (verdict, error) { return commit, failed }},
-		{name: "the rollback fails", run: func() (verdict, error) { return commit, failed }, rollback: failed, closed: 1},
-		{name: "the commit fails", run: func() (verdict, error) { return commit, nil }, commit: failed, closed: 1},
-		{name: "a panic", run: func() (verdict, error) { panic("on purpose") }, closed: 1},
+		{name: "body fails", run: func() (verdict, error) { return commit, failed }},
+		{name: "rollback fails", run: func() (verdict, error) { return commit, failed }, rollback: failed, closed: 1},
+		{name: "commit fails", run: func() (verdict, error) { return commit, nil }, commit: failed, closed: 1},
+		{name: "a panic", run: func() (verdict, error) { panic("test panic") }, closed: 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			conns := &countedConns{}
@@ -45,7 +44,7 @@ func TestAConnectionInATransactionIsNotUsedAgain(t *testing.T) {
 			}()
 			require.Equal(t, 1, conns.opened)
 			require.Equal(t, c.closed, conns.closed)
-			require.Equal(t, 0, db.Stats().InUse, "the connection is back")
+			require.Equal(t, 0, db.Stats().InUse, "the connection must be released")
 			require.NoError(t, s.Close())
 		})
 	}
@@ -60,7 +59,7 @@ type fakeTransaction struct {
 func (f *fakeTransaction) Commit(context.Context) error   { return f.commit }
 func (f *fakeTransaction) Rollback(context.Context) error { return f.rollback }
 
-// countedConns makes connections that do nothing.
+// countedConns is a connector that counts how many connections are opened and closed.
 type countedConns struct{ opened, closed int }
 
 func (c *countedConns) Connect(context.Context) (driver.Conn, error) {
@@ -86,7 +85,7 @@ func (noMeaning) Schema(error) bool      { return false }
 func (noMeaning) Unavailable(error) bool { return false }
 func (noMeaning) Plain(err error) error  { return err }
 
-// An argument that is missing or has no type fails the statement, on every driver.
+// A missing or untyped nil argument must become a value that drivers reject.
 func TestPositionalBindsByName(t *testing.T) {
 	text, bind, err := Positional("SELECT :a, ':a', `:b`, :b_2, :a FROM t WHERE x = 'it''s :c'")
 	require.NoError(t, err)

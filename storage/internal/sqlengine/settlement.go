@@ -22,28 +22,27 @@ const (
 	qSettleHistory statement = "settle_history"
 )
 
-// claimed is a message whose row a settlement has locked, while its claim had this token.
+// settleRow is a locked message whose token matches a settlement.
 type claimed struct {
-	item     int // the settlement
+	item     int // index of the settlement
 	leaseEnd time.Time
 	key      sql.NullInt64
 	head     bool
 	attempt  core.Attempt
 }
 
-// decided is what becomes of it.
+// decision is the outcome to write for a settleRow.
 type decided struct {
 	claimed
 
 	outcome   storage.Outcome
 	reason    storage.DeadReason
-	available time.Time // of a message that goes back
+	available time.Time // next ready time after a retry or release
 }
 
-// settle applies what it can of some settlements, and answers those items, and those of which
-// it saw under the lock that the lease is over. What is not answered was not found: somebody
-// else has locked the row, the claim does not hold, or an item before it is about the same
-// message. The transaction has the locks of the keys.
+// settle applies the settlements at the given indexes. Their ordering keys must be locked. It
+// stores a result for each item that it applied or whose lease had expired. An item stays undecided
+// if its row is locked, its token does not match, or an earlier item settled the same message.
 func (c *session) settle(
 	ctx context.Context, items []storage.Settlement, some []int, keys lockedKeys, out *storage.SettleResult,
 ) (verdict, error) {
@@ -57,14 +56,14 @@ func (c *session) settle(
 	for _, f := range found {
 		it := &items[f.item]
 		switch {
-		case f.key.Valid != core.Keyed(it.Ref): // another position
+		case f.key.Valid != core.Keyed(it.Ref): // same id, different position
 		case !keys.has(f.key):
-			return rollback, errAgain // redriven since the keys were looked for
+			return rollback, errAgain // redriven after the keys were locked
 		case taken[it.Ref]:
 		case it.Action < storage.ActionComplete || it.Action > storage.ActionRelease:
-			return rollback, fmt.Errorf("action %d is not known", it.Action)
+			return rollback, fmt.Errorf("unknown settlement action %d", it.Action)
 		case !f.leaseEnd.After(now):
-			// Lost for certain, which a look without the lock could not say.
+			// The lease was found expired under the row lock, so the loss is certain.
 			out.Items[f.item] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 		default:
 			taken[it.Ref] = true
@@ -89,8 +88,8 @@ func (c *session) settle(
 	return commit, nil
 }
 
-// lockClaims locks the rows of claims by their tokens, unless somebody else has locked them,
-// and reads the clock. They come in the order of the items.
+// lockSettleRows locks the messages whose tokens match, skipping locked rows. It returns them in
+// item order, with the database time.
 func (c *session) lockClaims(ctx context.Context, items []storage.Settlement, some []int) ([]claimed, time.Time, error) {
 	rows := make([][]any, len(some))
 	for k, i := range some {
@@ -115,8 +114,8 @@ func (c *session) lockClaims(ctx context.Context, items []storage.Settlement, so
 	return found, now, err
 }
 
-// schedule says when messages that go back are claimable again: after the delay that the item
-// names, or after that of the policy of its queue.
+// schedule sets the next ready time of retried and released messages, from the item's delay or the
+// queue's retry policy.
 func (c *session) schedule(ctx context.Context, items []storage.Settlement, all []decided, now time.Time) error {
 	var queues []int64
 	for _, d := range all {
@@ -149,14 +148,14 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 		case d.outcome == storage.OutcomeReleased || it.HasDelay:
 			d.available = now.Add(max(it.Delay, 0).Truncate(time.Microsecond))
 		default:
-			d.available = now.Add(policies[it.Ref.QueueID].Backoff(d.attempt.Number, rand.Float64()).Truncate(time.Microsecond)) //nolint:gosec // Jitter is no secret.
+			d.available = now.Add(policies[it.Ref.QueueID].Backoff(d.attempt.Number, rand.Float64()).Truncate(time.Microsecond)) //nolint:gosec // Jitter need not be unpredictable.
 		}
 	}
 	return nil
 }
 
-// apply writes what was decided. Each statement tests the fence again, and has to match all of
-// its rows: else a lease has ended since, and the transaction runs again (S2).
+// apply writes the decisions. Each statement checks the fence again and must match all its rows. If
+// a lease has expired meanwhile, the transaction is retried (S2).
 func (c *session) apply(ctx context.Context, items []storage.Settlement, all []decided, now time.Time) error {
 	var (
 		completed, dead, back [][]any
@@ -213,7 +212,7 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 	return c.block(ctx, heads)
 }
 
-// resultText is a result in a list: hexadecimal, null where there is none.
+// resultText formats a completion result for a JSON list: hexadecimal, or null if empty.
 func resultText(result []byte) any {
 	if len(result) == 0 {
 		return nil

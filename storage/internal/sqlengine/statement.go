@@ -8,12 +8,12 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-// statement is the name of a file of queries, without .sql.
+// statement is the name of a file in the queries directory, without the .sql extension.
 type statement string
 
 const qNow statement = "now"
 
-// compiled is a statement as the driver takes it.
+// compiled is a statement in the driver's syntax.
 type compiled struct {
 	source string // the rendered SQL, before Engine.Compile
 	text   string
@@ -42,9 +42,8 @@ func load(e *Engine) (map[statement]compiled, error) {
 	return all, nil
 }
 
-// Positional compiles for a driver whose placeholders are question marks: each :name
-// becomes one, and its argument is repeated as often as the name stands in the text. Texts
-// in quotes are left alone.
+// Positional implements [Engine.Compile] for drivers with ? placeholders. It replaces each :name
+// outside quotes and binds the argument once per occurrence.
 func Positional(text string) (string, func([]Arg) []any, error) {
 	var (
 		b     strings.Builder
@@ -55,7 +54,7 @@ func Positional(text string) (string, func([]Arg) []any, error) {
 		case c == '\'' || c == '"' || c == '`':
 			end := strings.IndexByte(text[i+1:], c)
 			if end < 0 {
-				return "", nil, fmt.Errorf("a quote %q without end", c)
+				return "", nil, fmt.Errorf("unterminated quote %q", c)
 			}
 			b.WriteString(text[i : i+end+2])
 			i += end + 2
@@ -77,7 +76,7 @@ func Positional(text string) (string, func([]Arg) []any, error) {
 		for i, name := range names {
 			values[i] = missing{name}
 			for _, a := range args {
-				if a.Name == name && a.Value != nil { // a nil without a type would fail elsewhere
+				if a.Name == name && a.Value != nil { // reject an untyped nil, as SQL Server does
 					values[i] = a.Value
 				}
 			}
@@ -86,8 +85,7 @@ func Positional(text string) (string, func([]Arg) []any, error) {
 	}, nil
 }
 
-// missing is an argument that was not given, or has no type: no driver takes it, so the
-// statement fails.
+// missing replaces an absent or untyped argument. Every driver rejects it, so the statement fails.
 type missing struct{ name string }
 
 func isNameStart(c byte) bool { return c >= 'a' && c <= 'z' }

@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Store implements storage.Store on an engine.
+// Store implements storage.Store for an [Engine].
 type Store struct {
 	db         *sql.DB
 	engine     *Engine
@@ -22,7 +22,7 @@ type Store struct {
 	fence      *core.Fence
 	floors     floors
 
-	// Where the scans of what transactions of others left start.
+	// Scan cursors for the tables that client transactions write to.
 	incomingBound, markedBound *ownBound
 
 	closeOnce sync.Once
@@ -31,7 +31,7 @@ type Store struct {
 
 var _ storage.Store = (*Store)(nil)
 
-// New makes a store on an open database. Close closes the database.
+// New returns a store that uses db. Closing the store closes db.
 func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	statements, err := load(e)
 	if err != nil {
@@ -49,7 +49,7 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	return s, nil
 }
 
-// GoString keeps the inside of a store, statements and addresses, out of logs.
+// GoString keeps statements and addresses out of logs.
 func (s *Store) GoString() string { return s.engine.Name + ".Store" }
 
 // Capabilities implements storage.Lifecycle.
@@ -65,7 +65,7 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	return now, err
 }
 
-// Ready implements storage.Lifecycle: the database answers and has the schema of this build (D7).
+// Ready implements storage.Lifecycle by checking the schema version (D7).
 func (s *Store) Ready(ctx context.Context) error {
 	return s.read(ctx, "ready", func(c *session) error {
 		have, err := s.options.SchemaVersion(ctx, c.q)
@@ -76,8 +76,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	})
 }
 
-// Notify implements storage.Notifier. These engines have no notifications: servers find each
-// other's messages by polling.
+// Notify implements storage.Notifier. These engines have no notifications, so replicas poll.
 func (s *Store) Notify(context.Context, storage.Notice) error { return nil }
 
 // Listen implements storage.Notifier.

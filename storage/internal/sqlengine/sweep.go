@@ -21,16 +21,15 @@ const (
 // sweepRows limits the messages that one sweep transaction locks.
 const sweepRows = 200
 
-// finding is a message that upkeep has found without a lock, and will look at again under one.
+// sweepCandidate is a message that an unlocked scan selected for termination.
 type finding struct {
 	ref   storage.Ref
 	bytes int64
 }
 
-// Sweep implements storage.Maintenance. The rows are looked at without a lock; what is found is
-// judged again under one, by the clock of then, and messages with ordering keys in transactions
-// of their own that lock the keys first (D12). What somebody else has locked, row or key, is
-// left for the next time. Where it fails, what it ended before stays ended.
+// Sweep implements storage.Maintenance. It scans without locking and rechecks each candidate under
+// its row lock. Keyed messages use separate transactions that lock their keys first (D12). Locked
+// rows and keys are skipped. Batches that committed before an error remain in effect.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	var (
 		res   storage.SweepResult
@@ -64,8 +63,7 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 	return res, nil
 }
 
-// sweep ends those of the messages that end, in one transaction, and adds up what became of
-// them.
+// sweep terminates the eligible messages among refs in one transaction and adds them to res.
 func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, res *storage.SweepResult) error {
 	var (
 		ended []ending
@@ -98,9 +96,8 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 	return nil
 }
 
-// sweepPage looks at the next messages after an id. Ids are counted up for all queues and are
-// the primary key, so a pass goes by the id alone. It returns those that end, and tells of those
-// whose lease is over and which stay.
+// sweepPage scans up to limit messages of all queues in id order. It returns the candidates and
+// reports in res.Overdue the queues that have claimable messages with expired leases.
 func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg, res *storage.SweepResult) (found []finding, err error) {
 	last := int64(math.MaxInt64)
 	err = c.one(ctx, qSweepLast, args(a("after", after), a("rows", int64(limit-1))), &res.Next.QueueID, &last)
@@ -131,7 +128,7 @@ func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg
 	return found, err
 }
 
-// sweepNamed looks at messages that the caller named.
+// sweepRefs returns the candidates among the first limit refs.
 func (c *session) sweepNamed(ctx context.Context, refs []storage.Ref, limit int, now Arg) (found []finding, next storage.Ref, err error) {
 	if len(refs) > limit {
 		refs = refs[:limit]
@@ -142,14 +139,12 @@ func (c *session) sweepNamed(ctx context.Context, refs []storage.Ref, limit int,
 		rows[i] = []any{idOf(ref.Position), ref.QueueID}
 	}
 	found, err = c.find(ctx, qSweepNamed, args(c.list(rows), now))
-	// One may be named twice, and can end but once; another may be named by a position that is
-	// not its own.
+	// Drop duplicates, and rows that match a ref's id but not its keyed bit.
 	found = slices.DeleteFunc(found, func(f finding) bool { return !slices.Contains(refs, f.ref) })
 	slices.SortFunc(found, func(a, b finding) int { return core.CompareRefs(a.ref, b.ref) })
 	return slices.Compact(found), next, err
 }
 
-// find reads the rows of a statement that gives findings.
 func (c *session) find(ctx context.Context, q statement, by []Arg) ([]finding, error) {
 	var found []finding
 	err := c.each(ctx, q, by, func(rows *sql.Rows) error {

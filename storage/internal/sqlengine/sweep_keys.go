@@ -15,12 +15,12 @@ const (
 	qBlocked   statement = "blocked"
 )
 
-// keysAtOnce bounds the keys that one transaction of SweepKeys locks.
+// keysPerSweep limits the keys that one SweepKeys transaction locks.
 const keysAtOnce = 200
 
-// SweepKeys implements storage.Maintenance. A page is looked at without locks, which is all where
-// nothing is to be done (C11), and then each key that needs something again under its lock; one
-// that somebody has is left for the next time. Where it fails, what it did before stays done.
+// SweepKeys implements storage.Maintenance. It scans a page without locking and writes only if a
+// key needs repair or deletion (C11). Such keys are rechecked under their locks, and locked ones
+// are skipped. Batches that committed before an error remain in effect.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	var (
 		out        storage.SweepKeysResult
@@ -61,7 +61,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	if err != nil {
 		return storage.SweepKeysResult{}, err
 	}
-	// Those that somebody waits for come first.
+	// Repair keys with waiting messages before deleting idle ones.
 	for some := range slices.Chunk(append(rest, idle...), keysAtOnce) {
 		var (
 			removed int
@@ -80,8 +80,8 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	return out, nil
 }
 
-// tidy removes those of the keys that nothing needs, and puts the others right. Who was about to
-// use a key that is gone finds that and runs again.
+// repairKeys deletes idle keys and corrects the heads of the others. A transaction that was about
+// to lock a deleted key detects this and is retried.
 func (c *session) tidy(ctx context.Context, keys []int64) (removed int, ready []int32, err error) {
 	locked, err := c.lockKeyIDs(ctx, keys, skipTaken)
 	if err != nil {

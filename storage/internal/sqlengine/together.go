@@ -9,22 +9,22 @@ import (
 	"time"
 )
 
-// step is one of several statements that need nothing of each other's answers.
+// step is one statement of a pipeline.
 type step struct {
 	q    statement
 	args []Arg
-	// rows is called for every row of a statement that reads; where it is nil, the statement
-	// changes rows, and changed is called with how many it matched.
+	// A query sets rows, which is called for each row. A write sets changed, which receives the
+	// number of matched rows.
 	rows    func(rows *sql.Rows) error
 	changed func(n int64) error
 }
 
-// reading is a step that reads rows.
+// queryStep returns a step that calls rows for each result row.
 func reading(q statement, args []Arg, rows func(rows *sql.Rows) error) step {
 	return step{q: q, args: args, rows: rows}
 }
 
-// changing is a step that changes rows, and puts down how many it matched.
+// execStep returns a write step that stores the number of matched rows in n.
 func changing(q statement, n *int64, args ...Arg) step {
 	return step{q: q, args: args, changed: func(matched int64) error {
 		*n = matched
@@ -32,7 +32,7 @@ func changing(q statement, n *int64, args ...Arg) step {
 	}}
 }
 
-// matching is a step that has to match so many rows, see exactly.
+// expectStep is the pipeline form of execExpect.
 func matching(q statement, rows int, args ...Arg) step {
 	return step{q: q, args: args, changed: func(n int64) error {
 		if n != int64(rows) {
@@ -42,7 +42,7 @@ func matching(q statement, rows int, args ...Arg) step {
 	}}
 }
 
-// clock is a step that reads the clock of the database.
+// clockStep returns a step that reads the database clock.
 func clock(now *time.Time) step {
 	return reading(qNow, nil, func(rows *sql.Rows) error {
 		err := rows.Scan(now)
@@ -51,15 +51,13 @@ func clock(now *time.Time) step {
 	})
 }
 
-// maxTogether bounds the arguments of statements that go in one text: a driver that finds no
-// room for them there would prepare it, which is for single statements.
+// maxPipelineBytes limits the total argument size of a pipeline. A driver that cannot interpolate
+// the arguments falls back to a prepared statement, which cannot contain multiple statements.
 const maxTogether = 4 << 20
 
-// together runs statements in their order, in one round trip where the engine can. Each of them
-// is a statement by itself to the database, with its own view of what is committed, so the order
-// of locks, looks and writes is as if they were sent one by one. What a step says of its answer
-// ends the call with an error, while the steps after it may have run: whoever writes rolls back
-// then, as after every error.
+// pipeline runs steps in order, in one round trip if the engine supports it. Each remains a
+// separate statement with its own snapshot, exactly as if sent alone. If a step's callback fails,
+// later steps may already have run, so the caller must roll back.
 func (c *session) together(ctx context.Context, steps ...step) error {
 	if len(steps) < 2 || c.s.engine.MatchedRows == "" {
 		return c.oneByOne(ctx, steps)
@@ -92,14 +90,14 @@ func (c *session) together(ctx context.Context, steps ...step) error {
 	}
 	rows, err := c.q.QueryContext(ctx, text.String(), all...)
 	if err != nil {
-		return fmt.Errorf("%s and what goes with it: %w", steps[0].q, err)
+		return fmt.Errorf("pipeline starting with %s: %w", steps[0].q, err)
 	}
 	defer func() { _ = rows.Close() }()
 	for i, st := range steps {
 		if i > 0 && !rows.NextResultSet() {
 			err := rows.Err()
 			if err == nil {
-				err = errors.New("the database has not answered it")
+				err = errors.New("missing result set")
 			}
 			return fmt.Errorf("%s: %w", st.q, err)
 		}
@@ -107,14 +105,14 @@ func (c *session) together(ctx context.Context, steps ...step) error {
 			return fmt.Errorf("%s: %w", st.q, err)
 		}
 	}
-	// What comes after the last answer may be an error.
+	// Read past the last result set to detect a trailing error.
 	if rows.NextResultSet() {
-		return fmt.Errorf("%s: more answers than statements", steps[len(steps)-1].q)
+		return fmt.Errorf("%s: more result sets than statements", steps[len(steps)-1].q)
 	}
 	return rows.Err()
 }
 
-// read reads the answer of one of several statements to its end.
+// read consumes the step's result set.
 func (st step) read(rows *sql.Rows) error {
 	count, found := int64(0), false
 	for rows.Next() {
@@ -159,7 +157,7 @@ func (c *session) oneByOne(ctx context.Context, steps []step) error {
 	return nil
 }
 
-// byteSize is about how much room a value takes in the text of a statement.
+// byteSize estimates the size of an argument once it is interpolated into SQL.
 func byteSize(v any) int {
 	switch v := v.(type) {
 	case string:
