@@ -16,7 +16,7 @@ import (
 // call is a call site in package sqlengine that runs a statement.
 type call struct {
 	at     string
-	method string   // change, one or each
+	method string   // exec, one or each
 	names  []string // sorted argument names
 	opaque string   // why the names could not be determined, if so
 	shared bool     // several statements share these arguments and may each use a subset
@@ -24,10 +24,10 @@ type call struct {
 }
 
 // runMethods lists the session methods that run a statement.
-var runMethods = []string{"change", "one", "each"}
+var runMethods = []string{"exec", "one", "each"}
 
 // steps maps each pipeline step constructor to the equivalent session method.
-var steps = map[string]string{"reading": "each", "changing": "change", "matching": "change"}
+var steps = map[string]string{"queryStep": "each", "execStep": "exec", "expectStep": "exec"}
 
 // runBy returns the session method that runs c's statement, or "" if c runs no statement.
 func runBy(c *ast.CallExpr) string {
@@ -41,7 +41,7 @@ func runBy(c *ast.CallExpr) string {
 // isRun reports whether fn is a session method that runs statements or pipeline steps. The analysis
 // skips these and records their callers instead.
 func isRun(fn *ast.FuncDecl) bool {
-	if fn.Recv == nil || !slices.Contains(append([]string{"together", "oneByOne"}, runMethods...), fn.Name.Name) {
+	if fn.Recv == nil || !slices.Contains(append([]string{"pipeline", "runSequentially"}, runMethods...), fn.Name.Name) {
 		return false
 	}
 	star, ok := fn.Recv.List[0].Type.(*ast.StarExpr)
@@ -413,7 +413,7 @@ func (g *goSource) call(fn *ast.FuncDecl, method string, c *ast.CallExpr) call {
 func (g *goSource) step(fn *ast.FuncDecl, name string, c *ast.CallExpr) call {
 	out := call{at: g.fset.Position(c.Pos()).String(), method: steps[name], names: []string{}, dest: -1}
 	given := c.Args[2:]
-	if name == "reading" {
+	if name == "queryStep" {
 		given = c.Args[1:2]
 		out.dest = scanned(c.Args[2])
 	}
@@ -446,7 +446,7 @@ func (g *goSource) collect(fn *ast.FuncDecl, e ast.Expr, out *call, seen map[str
 	case *ast.CallExpr:
 		name := called(e)
 		switch {
-		case name == "a":
+		case name == "arg":
 			g.name(e.Args[0], out)
 		case name == "args" || name == "append" || name == "Concat":
 			for _, x := range e.Args {
@@ -532,7 +532,7 @@ func (g *goSource) collectBuilt(fn *ast.FuncDecl, values []ast.Expr, out *call) 
 		if !ok {
 			return true
 		}
-		if name := called(c); name == "a" {
+		if name := called(c); name == "arg" {
 			g.name(value(c.Args[0]), out)
 		} else if name != fn.Name.Name && g.argBuilder(name) != nil {
 			passed := make([]ast.Expr, len(c.Args))
@@ -587,7 +587,7 @@ func (g *goSource) fromCallers(fn *ast.FuncDecl, parameter string, out *call, se
 		if mentioned && !direct {
 			found = true
 			ast.Inspect(other.Body, func(n ast.Node) bool {
-				if c, ok := n.(*ast.CallExpr); ok && (called(c) == "a" || g.argBuilder(called(c)) != nil) {
+				if c, ok := n.(*ast.CallExpr); ok && (called(c) == "arg" || g.argBuilder(called(c)) != nil) {
 					g.collect(other, c, out, seen)
 				}
 				return true

@@ -52,11 +52,11 @@ func TestClaimLock_Codes(t *testing.T) {
 			require.ErrorIs(t, err, storage.ErrLocked)
 		},
 		-2: func(t *testing.T, err error) { t.Helper(); require.True(t, classifier{}.Unavailable(err)) },
-		-3: func(t *testing.T, err error) { t.Helper(); require.True(t, classifier{}.Again(err)) },
+		-3: func(t *testing.T, err error) { t.Helper(); require.True(t, classifier{}.Retryable(err)) },
 		-999: func(t *testing.T, err error) {
 			t.Helper()
 			require.ErrorContains(t, err, "-999")
-			require.False(t, classifier{}.Again(err) || classifier{}.Unavailable(err) || classifier{}.LockTimeout(err))
+			require.False(t, classifier{}.Retryable(err) || classifier{}.Unavailable(err) || classifier{}.LockTimeout(err))
 		},
 	} {
 		_, conn, _ := connect(t, func(r faketds.Request) faketds.Response {

@@ -138,8 +138,8 @@ func (classifier) RolledBack(err error) bool {
 	return false
 }
 
-// Again implements sqlengine.Errors.
-func (classifier) Again(err error) bool {
+// Retryable implements sqlengine.Errors.
+func (classifier) Retryable(err error) bool {
 	if e, ok := errors.AsType[*lockError](err); ok {
 		return e.code == lockVictim
 	}
@@ -205,8 +205,8 @@ func (m classifier) Unavailable(err error) bool {
 	return m.Broken(err)
 }
 
-// Plain implements sqlengine.Errors.
-func (classifier) Plain(err error) error {
+// Redact implements sqlengine.Errors.
+func (classifier) Redact(err error) error {
 	if _, ok := errors.AsType[*lockError](err); ok {
 		return err
 	}
@@ -274,10 +274,10 @@ func wrapError(what string, err error) error {
 	case n == errNoDatabase:
 		return fmt.Errorf("mssql: %s: %w: the database in the URL does not exist or the login cannot open it; "+
 			"run CREATE DATABASE or grant the login access", what, storage.ErrUnavailable)
-	case n == -1, m.LockTimeout(err), m.Again(err), m.Unavailable(err):
-		return fmt.Errorf("mssql: %s: %w: %w", what, storage.ErrUnavailable, m.Plain(err))
+	case n == -1, m.LockTimeout(err), m.Retryable(err), m.Unavailable(err):
+		return fmt.Errorf("mssql: %s: %w: %w", what, storage.ErrUnavailable, m.Redact(err))
 	case m.Schema(err):
-		return fmt.Errorf("mssql: %s: %w: %w", what, storage.ErrSchema, m.Plain(err))
+		return fmt.Errorf("mssql: %s: %w: %w", what, storage.ErrSchema, m.Redact(err))
 	}
-	return fmt.Errorf("mssql: %s: %w", what, m.Plain(err))
+	return fmt.Errorf("mssql: %s: %w", what, m.Redact(err))
 }

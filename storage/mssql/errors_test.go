@@ -34,7 +34,7 @@ func TestD8_ErrorClassification(t *testing.T) {
 	classify := func(err error) (out int) {
 		m := classifier{}
 		for bit, yes := range map[int]bool{
-			rolledBack: m.RolledBack(err), again: m.Again(err), duplicate: m.Duplicate(err), lockTimeout: m.LockTimeout(err),
+			rolledBack: m.RolledBack(err), again: m.Retryable(err), duplicate: m.Duplicate(err), lockTimeout: m.LockTimeout(err),
 			broken: m.Broken(err), schema: m.Schema(err), unavailable: m.Unavailable(err),
 		} {
 			if yes {
@@ -105,7 +105,7 @@ func TestErrorRedaction(t *testing.T) {
 		{context.DeadlineExceeded, "connection failed: timeout: context deadline exceeded"},
 		{&lockError{procedure: "sp_getapplock", code: lockVictim}, "sp_getapplock: deadlock victim (code -3)"},
 	} {
-		got := classifier{}.Plain(c.err)
+		got := classifier{}.Redact(c.err)
 		require.EqualError(t, got, c.want)
 		require.NotContains(t, got.Error(), "secret")
 	}

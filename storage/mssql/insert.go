@@ -19,7 +19,7 @@ func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, ro
 	for i := range rows {
 		m := &rows[i]
 		list[i] = []any{
-			i, m.QueueID, m.Place, -int64(m.Priority), timeText(m.ReadyTime), timeText(m.CreateTime), timeText(m.ExpireTime),
+			i, m.QueueID, m.Stage, -int64(m.Priority), timeText(m.ReadyTime), timeText(m.CreateTime), timeText(m.ExpireTime),
 			orNull(m.KeyID, m.KeyID != 0), m.MaxAttempts, len(payloads) + 1, len(m.Payload), m.WireBytes,
 			m.ContentType, v.NameText(m.IdempotencyKey),
 			orNull(m.Attributes.String, m.Attributes.Valid), orNull(m.Metadata.String, m.Metadata.Valid),

@@ -124,7 +124,7 @@ func calledBy(f file, w want, calls []call) []string {
 	params := f.tree.parameters()
 	results := f.tree.results()
 	for _, c := range calls {
-		if (c.method == "change") != (w.gives == change) {
+		if (c.method == "exec") != (w.gives == change) {
 			found = append(found, fmt.Sprintf("%s: run with %s, but the result kind is %s", c.at, c.method, w.gives))
 		}
 		if c.opaque != "" {

@@ -46,7 +46,7 @@ func TestParameters_HaveOneTypeEach(t *testing.T) {
 			if !ok || len(call.Args) != 2 {
 				return true
 			}
-			if fn, ok := call.Fun.(*ast.Ident); !ok || fn.Name != "a" {
+			if fn, ok := call.Fun.(*ast.Ident); !ok || fn.Name != "arg" {
 				return true
 			}
 			at := fset.Position(call.Pos()).String()

@@ -101,9 +101,9 @@ func (classifier) RolledBack(err error) bool {
 	return false
 }
 
-// Again implements sqlengine.Errors. MariaDB's snapshot conflict (innodb_snapshot_isolation) is not
+// Retryable implements sqlengine.Errors. MariaDB's snapshot conflict (innodb_snapshot_isolation) is not
 // expected at READ COMMITTED, but is as safe to retry as a deadlock.
-func (classifier) Again(err error) bool {
+func (classifier) Retryable(err error) bool {
 	switch errorNumber(err) {
 	case errDeadlock, errRecordChanged, errHookRolledBack, errDefinitionChanged, errReprepare:
 		return true
@@ -163,8 +163,8 @@ func (m classifier) Unavailable(err error) bool {
 	return m.Broken(err)
 }
 
-// Plain implements sqlengine.Errors.
-func (classifier) Plain(err error) error {
+// Redact implements sqlengine.Errors.
+func (classifier) Redact(err error) error {
 	if e, ok := errors.AsType[*driversql.MySQLError](err); ok {
 		return &databaseError{cause: e}
 	}
@@ -251,9 +251,9 @@ func wrapError(what string, err error) error {
 	case errorNumber(err) == errUnknownDatabase:
 		return fmt.Errorf("mysql: %s: %w: the database in the URL does not exist", what, storage.ErrNoSchema)
 	case m.Schema(err):
-		return fmt.Errorf("mysql: %s: %w: %w", what, storage.ErrSchema, m.Plain(err))
-	case errorNumber(err) == 0, m.LockTimeout(err), m.Again(err), m.Unavailable(err):
-		return fmt.Errorf("mysql: %s: %w: %w", what, storage.ErrUnavailable, m.Plain(err))
+		return fmt.Errorf("mysql: %s: %w: %w", what, storage.ErrSchema, m.Redact(err))
+	case errorNumber(err) == 0, m.LockTimeout(err), m.Retryable(err), m.Unavailable(err):
+		return fmt.Errorf("mysql: %s: %w: %w", what, storage.ErrUnavailable, m.Redact(err))
 	}
-	return fmt.Errorf("mysql: %s: %w", what, m.Plain(err))
+	return fmt.Errorf("mysql: %s: %w", what, m.Redact(err))
 }

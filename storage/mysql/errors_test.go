@@ -40,7 +40,7 @@ func TestD8RollbackErrors(t *testing.T) {
 
 func TestErrorClassification(t *testing.T) {
 	is := map[string]func(error) bool{
-		"again": mysql.Errors.Again, "duplicate": mysql.Errors.Duplicate, "locked": mysql.Errors.LockTimeout,
+		"again": mysql.Errors.Retryable, "duplicate": mysql.Errors.Duplicate, "locked": mysql.Errors.LockTimeout,
 		"schema": mysql.Errors.Schema, "broken": mysql.Errors.Broken, "unavailable": mysql.Errors.Unavailable,
 	}
 	for n, want := range map[uint16][]string{
@@ -99,10 +99,10 @@ func TestErrorRedaction(t *testing.T) {
 		{driversql.ErrInvalidConn, "connection lost, or the server is not MySQL or MariaDB: invalid connection"},
 		{&net.OpError{Op: "read", Net: "tcp", Addr: &net.TCPAddr{}, Err: errors.New("reset")}, "connection failed: reset"},
 	} {
-		got := mysql.Errors.Plain(c.err).Error()
+		got := mysql.Errors.Redact(c.err).Error()
 		require.Equal(t, c.want, got)
 		require.NotContains(t, got, "secret")
 	}
-	err := mysql.Errors.Plain(dbError(1213, "Deadlock found when trying to get lock; try restarting transaction"))
-	require.True(t, mysql.Errors.Again(err), "redaction must preserve the error number")
+	err := mysql.Errors.Redact(dbError(1213, "Deadlock found when trying to get lock; try restarting transaction"))
+	require.True(t, mysql.Errors.Retryable(err), "redaction must preserve the error number")
 }

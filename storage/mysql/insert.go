@@ -55,7 +55,7 @@ func rowArgs(m *sqlengine.MessageRow) []sqlengine.Arg {
 		payload = []byte{}
 	}
 	return []sqlengine.Arg{
-		a("queue_id", m.QueueID), a("stage", m.Place), a("neg_priority", -int64(m.Priority)),
+		a("queue_id", m.QueueID), a("stage", m.Stage), a("neg_priority", -int64(m.Priority)),
 		a("ready_time", v.Time(m.ReadyTime)), a("create_time", v.Time(m.CreateTime)), a("expire_time", v.Time(m.ExpireTime)),
 		a("key_id", sql.NullInt64{Int64: m.KeyID, Valid: m.KeyID != 0}), a("max_attempts", m.MaxAttempts),
 		a("payload_bytes", len(m.Payload)), a("wire_bytes", m.WireBytes), a("content_type", m.ContentType),

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	qCancelAsk   statement = "cancel_request"
-	qKeyPosition statement = "key_position"
+	qCancelRequest statement = "cancel_request"
+	qKeyPosition   statement = "key_position"
 )
 
 // Cancel implements storage.Operator. It locks the row before checking its state (S13).
@@ -20,7 +20,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	ref := p.Ref
 	if ref == (storage.Ref{}) {
 		var err error
-		if ref, err = s.refOfKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
+		if ref, err = s.refByIdempotencyKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
 			return storage.CancelResult{}, err
 		}
 	}
@@ -28,7 +28,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 		return storage.CancelResult{}, fmt.Errorf("%s: cancel: %w", s.engine.Name, storage.ErrMessageNotFound)
 	}
 	var out storage.CancelResult
-	err := s.onRow(ctx, "cancel", ref, func(c *session, keys lockedKeys, locked bool) (verdict, error) {
+	err := s.withMessageLock(ctx, "cancel", ref, func(c *session, keys lockedKeys, locked bool) (txAction, error) {
 		out = storage.CancelResult{Ref: ref}
 		var err error
 		if out.Now, err = c.now(ctx); err != nil {
@@ -52,8 +52,8 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 
 // cancel ends an unclaimed message or requests cancellation from its worker (S14). The row must be
 // locked. out.State stays zero if the message is already settled.
-func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lockedKeys) (verdict, error) {
-	ended, err := c.end(ctx, []storage.Ref{out.Ref}, true, keys)
+func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lockedKeys) (txAction, error) {
+	ended, err := c.terminate(ctx, []storage.Ref{out.Ref}, true, keys)
 	if err != nil {
 		return rollback, err
 	}
@@ -63,21 +63,21 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 		return commit, err
 	}
 	// If the lease has expired since the check above, the sweep will end the message.
-	n, err := c.change(ctx, qCancelAsk, a("queue_id", out.Ref.QueueID), a("id", idOf(out.Ref.Position)))
+	n, err := c.exec(ctx, qCancelRequest, arg("queue_id", out.Ref.QueueID), arg("id", idOf(out.Ref.Position)))
 	if err == nil && n > 0 {
 		out.State = storage.StateProcessing
 	}
-	return verdict(n > 0), err
+	return txAction(n > 0), err
 }
 
 // refByIdempotencyKey returns the message that an idempotency key refers to.
-func (s *Store) refOfKey(ctx context.Context, queueID int32, key string) (storage.Ref, error) {
+func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int32, key string) (storage.Ref, error) {
 	ref := storage.Ref{QueueID: queueID}
 	err := s.read(ctx, "cancel: key", func(c *session) error {
 		if key == "" {
 			return storage.ErrMessageNotFound
 		}
-		err := c.one(ctx, qKeyPosition, args(a("queue_id", queueID), a("name", c.s.engine.Values.Name(key))), &ref.Position)
+		err := c.one(ctx, qKeyPosition, args(arg("queue_id", queueID), arg("name", c.s.engine.Values.Name(key))), &ref.Position)
 		if errors.Is(err, sql.ErrNoRows) {
 			return storage.ErrMessageNotFound
 		}
@@ -89,11 +89,11 @@ func (s *Store) refOfKey(ctx context.Context, queueID int32, key string) (storag
 // withMessageLock runs fn in a transaction that has locked the message's ordering key, if any, and
 // then its row. locked is false if the message is not live. The wait for a locked row happens
 // before the key is locked (D12) and ends with ErrLocked after the lock timeout.
-func (s *Store) onRow(
-	ctx context.Context, what string, ref storage.Ref, fn func(c *session, keys lockedKeys, locked bool) (verdict, error),
+func (s *Store) withMessageLock(
+	ctx context.Context, op string, ref storage.Ref, fn func(c *session, keys lockedKeys, locked bool) (txAction, error),
 ) error {
 	if !core.Keyed(ref) {
-		return s.write(ctx, what, func(c *session) (verdict, error) {
+		return s.write(ctx, op, func(c *session) (txAction, error) {
 			locked, err := c.waitRow(ctx, ref)
 			if err != nil {
 				return rollback, err
@@ -103,10 +103,10 @@ func (s *Store) onRow(
 	}
 	ctx, cancel := context.WithTimeout(ctx, core.MaxRowWait)
 	defer cancel()
-	had := false
+	done := false
 	err := s.fence.WhenUnlocked(ctx, ref, func() (bool, error) {
-		err := s.write(ctx, what, func(c *session) (verdict, error) {
-			keys, err := c.lockKeys(ctx, []storage.Ref{ref}, waitTaken)
+		err := s.write(ctx, op, func(c *session) (txAction, error) {
+			keys, err := c.lockKeys(ctx, []storage.Ref{ref}, waitLocked)
 			if err != nil {
 				return rollback, err
 			}
@@ -114,15 +114,15 @@ func (s *Store) onRow(
 			if live, locked, err = c.tryRow(ctx, ref); err != nil {
 				return rollback, err
 			}
-			if had = locked || !live; !had {
+			if done = locked || !live; !done {
 				return rollback, nil
 			}
 			return fn(c, keys, locked)
 		})
-		return had, err
+		return done, err
 	})
-	if err == nil && !had {
-		err = fmt.Errorf("%s: %s: %w", s.engine.Name, what, storage.ErrLocked)
+	if err == nil && !done {
+		err = fmt.Errorf("%s: %s: %w", s.engine.Name, op, storage.ErrLocked)
 	}
 	return err
 }

@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	qClaimLook  statement = "claim_poll"
+	qClaimPoll  statement = "claim_poll"
 	qClaimLock  statement = "claim_lock"
 	qClaimDue   statement = "claim_due"
 	qClaimMove  statement = "claim_move"
 	qClaimLease statement = "claim_lease"
-	qClaimTaken statement = "claim_read"
+	qClaimRead  statement = "claim_read"
 	qClaimNext  statement = "claim_next"
 )
 
@@ -30,7 +30,7 @@ const (
 const maxDue = 200
 
 // maxClaimAttempts limits restarts caused by concurrent calls with the same claim id.
-const claimTries = 5
+const maxClaimAttempts = 5
 
 // Claim implements storage.Messages. It first probes the queue without locks and returns early if
 // there is nothing to claim. Otherwise a transaction locks messages, starting at the first one that
@@ -39,9 +39,9 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	if len(p.Calls) == 0 {
 		return storage.ClaimResult{}, nil
 	}
-	for range claimTries {
+	for range maxClaimAttempts {
 		k, err := s.claimOnce(ctx, p)
-		if err == nil && !k.met {
+		if err == nil && !k.idConflict {
 			return k.res, nil
 		}
 		if err != nil {
@@ -51,19 +51,19 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	return storage.ClaimResult{}, fmt.Errorf("%s: claim: %w: every attempt conflicted with a concurrent call using the same claim id", s.engine.Name, storage.ErrUnavailable)
 }
 
-func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams) (*claiming, error) {
-	k := &claiming{p: p}
-	if err := s.read(ctx, "claim", func(c *session) error { return k.look(ctx, c) }); err != nil {
+func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams) (*claimer, error) {
+	k := &claimer{p: p}
+	if err := s.read(ctx, "claim", func(c *session) error { return k.probe(ctx, c) }); err != nil {
 		return nil, err
 	}
-	if !k.known && (k.paused || !k.due && k.from == nil) {
+	if !k.hasReplay && (k.paused || !k.due && k.from == nil) {
 		k.res.End = !k.paused
 		return k, nil
 	}
-	looked := *k
-	err := s.write(ctx, "claim", func(c *session) (verdict, error) {
-		again := looked
-		k = &again
+	probed := *k
+	err := s.write(ctx, "claim", func(c *session) (txAction, error) {
+		attempt := probed
+		k = &attempt
 		k.c, k.res.Calls = c, core.ServedCalls(len(p.Calls))
 		return k.run(ctx)
 	})
@@ -71,7 +71,7 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams) (*claiming
 }
 
 // claimer holds the state of one Claim attempt.
-type claiming struct {
+type claimer struct {
 	c   *session
 	p   storage.ClaimParams
 	res storage.ClaimResult
@@ -81,23 +81,23 @@ type claiming struct {
 	paused, limited bool
 	due             bool
 	from            []segment
-	known           bool
+	hasReplay       bool
 
 	// idConflict reports that another call stored one of the claim ids after the probe.
-	met  bool
-	size core.ResponseSize
+	idConflict bool
+	size       core.ResponseSize
 	// moved reports that due messages were moved to the ready set.
 	moved bool
 	// reservations inserts the claim ids. It is pipelined with the first locking statement.
-	guards []step
+	reservations []step
 }
 
 // segment is a range of the ready set in claim order. It starts at (negPriority, ready) and
 // includes all negated priorities up to last.
 type segment struct {
-	urgency int64
-	ready   time.Time
-	last    int64
+	negPriority int64
+	ready       time.Time
+	last        int64
 }
 
 // earliest precedes every stored time and is valid on all engines.
@@ -105,44 +105,44 @@ var earliest = time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // segments returns the ranges of the ready set that a claim scans, omitting the rows before each
 // scan cursor.
-func segments(hints []storage.ScanCursor) []segment {
-	sorted := slices.Clone(hints)
+func segments(cursors []storage.ScanCursor) []segment {
+	sorted := slices.Clone(cursors)
 	slices.SortFunc(sorted, func(a, b storage.ScanCursor) int {
 		return cmp.Or(cmp.Compare(b.Priority, a.Priority), a.ReadyTime.Compare(b.ReadyTime))
 	})
-	all := []segment{{urgency: math.MinInt32 - 1, ready: earliest, last: math.MaxInt32 + 1}}
+	all := []segment{{negPriority: math.MinInt32 - 1, ready: earliest, last: math.MaxInt32 + 1}}
 	for _, h := range sorted {
-		urgency, end := -int64(h.Priority), &all[len(all)-1]
-		if urgency == end.urgency {
+		negPriority, end := -int64(h.Priority), &all[len(all)-1]
+		if negPriority == end.negPriority {
 			continue // of two cursors for one priority, keep the earlier
 		}
-		next := segment{urgency: urgency, ready: h.ReadyTime, last: end.last}
-		end.last = urgency - 1
+		next := segment{negPriority: negPriority, ready: h.ReadyTime, last: end.last}
+		end.last = negPriority - 1
 		all = append(all, next)
 	}
 	return all
 }
 
 // probe checks for work without locking, and prepares the result to return if there is none.
-func (k *claiming) look(ctx context.Context, c *session) error {
+func (k *claimer) probe(ctx context.Context, c *session) error {
 	p := k.p
-	*k = claiming{c: c, p: p}
+	*k = claimer{c: c, p: p}
 	k.res.Calls = core.ServedCalls(len(p.Calls))
 	v := c.s.engine.Values
-	ids := c.named("claim_ids", k.claimIDs(nil))
+	ids := c.namedList("claim_ids", k.claimIDs(nil))
 	parts := segments(p.ScanFrom)
 	for n, part := range parts {
 		var (
 			next, ready sql.NullTime
-			urgency     sql.NullInt64
+			negPriority sql.NullInt64
 			known       int64
 			inFlight    int32
 			perSecond   float64
 		)
 		err := c.one(
-			ctx, qClaimLook,
-			args(a("queue_id", p.QueueID), a("neg_priority", part.urgency), a("ready_time", v.Time(part.ready)), a("last_neg_priority", part.last), ids),
-			&k.res.Now, &k.paused, &inFlight, &perSecond, &next, &urgency, &ready, &known,
+			ctx, qClaimPoll,
+			args(arg("queue_id", p.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", v.Time(part.ready)), arg("last_neg_priority", part.last), ids),
+			&k.res.Now, &k.paused, &inFlight, &perSecond, &next, &negPriority, &ready, &known,
 		)
 		if errors.Is(err, sql.ErrNoRows) {
 			return storage.ErrQueueNotFound
@@ -150,12 +150,12 @@ func (k *claiming) look(ctx context.Context, c *session) error {
 		if err != nil {
 			return err
 		}
-		k.res.Now, k.res.NextReady, k.known = k.res.Now.UTC(), utc(next), known > 0
+		k.res.Now, k.res.NextReady, k.hasReplay = k.res.Now.UTC(), utc(next), known > 0
 		k.limited = inFlight > 0 || perSecond > 0
 		k.due = next.Valid && !k.res.NextReady.After(k.res.Now)
-		if urgency.Valid {
+		if negPriority.Valid {
 			k.from = slices.Clone(parts[n:])
-			k.from[0].urgency, k.from[0].ready = urgency.Int64, ready.Time
+			k.from[0].negPriority, k.from[0].ready = negPriority.Int64, ready.Time
 			break
 		}
 		if k.paused {
@@ -166,9 +166,9 @@ func (k *claiming) look(ctx context.Context, c *session) error {
 }
 
 // run is the body of the claim transaction.
-func (k *claiming) run(ctx context.Context) (verdict, error) {
-	there := !k.paused && (k.due || k.from != nil)
-	if err := k.serialise(ctx, there); err != nil {
+func (k *claimer) run(ctx context.Context) (txAction, error) {
+	hasWork := !k.paused && (k.due || k.from != nil)
+	if err := k.serialize(ctx, hasWork); err != nil {
 		return rollback, err
 	}
 	wrote, err := k.replay(ctx)
@@ -176,36 +176,36 @@ func (k *claiming) run(ctx context.Context) (verdict, error) {
 		return rollback, err
 	}
 	want := core.Wanted(k.p.Calls, k.res.Calls)
-	if !there || want == 0 {
-		return verdict(wrote), nil
+	if !hasWork || want == 0 {
+		return txAction(wrote), nil
 	}
 	allowed := want
-	var l *limits
+	var l *allowance
 	if k.limited {
-		if l, err = k.c.limit(ctx, k.p.QueueID, want); err != nil {
+		if l, err = k.c.readAllowance(ctx, k.p.QueueID, want); err != nil {
 			return rollback, err
 		}
 		if allowed, wrote = l.allowed, wrote || l.wrote; l.queue.Paused {
-			return verdict(wrote), nil
+			return txAction(wrote), nil
 		}
 	}
 	if allowed > 0 {
-		k.guard()
+		k.reserveClaimIDs()
 	}
-	taken, err := k.take(ctx, allowed)
-	if err != nil || k.met {
+	selected, err := k.selectCandidates(ctx, allowed)
+	if err != nil || k.idConflict {
 		return rollback, err
 	}
 	var next []step
-	if k.due && len(taken) < want {
-		next = append(next, k.next())
+	if k.due && len(selected) < want {
+		next = append(next, k.nextReadyStep())
 	}
-	claimed, err := k.deal(ctx, taken, next)
+	claimed, err := k.lease(ctx, selected, next)
 	if err != nil {
 		return rollback, err
 	}
-	if allowed > 0 && (len(taken) > 0 || k.moved) {
-		if err := k.note(ctx); err != nil {
+	if allowed > 0 && (len(selected) > 0 || k.moved) {
+		if err := k.recordCalls(ctx); err != nil {
 			return rollback, err
 		}
 	}
@@ -214,13 +214,13 @@ func (k *claiming) run(ctx context.Context) (verdict, error) {
 			return rollback, err
 		}
 	}
-	return verdict(wrote || k.moved || len(taken) > 0), nil
+	return txAction(wrote || k.moved || len(selected) > 0), nil
 }
 
 // serialize takes the locks that precede all others: the engine's per-queue claim lock and, before
 // a claim replay, the queue's limit row. It takes none if there is nothing to claim.
-func (k *claiming) serialise(ctx context.Context, there bool) error {
-	if !there {
+func (k *claimer) serialize(ctx context.Context, hasWork bool) error {
+	if !hasWork {
 		return nil
 	}
 	if lock := k.c.s.engine.ClaimLock; lock != nil {
@@ -232,7 +232,7 @@ func (k *claiming) serialise(ctx context.Context, there bool) error {
 			return err
 		}
 	}
-	if k.limited && k.known {
+	if k.limited && k.hasReplay {
 		_, _, err := k.c.lockLimit(ctx, k.p.QueueID)
 		return err
 	}
@@ -240,10 +240,10 @@ func (k *claiming) serialise(ctx context.Context, there bool) error {
 }
 
 // nextReadyStep reads the earliest ready time among the messages that are still delayed.
-func (k *claiming) next() step {
+func (k *claimer) nextReadyStep() step {
 	k.res.NextReady = time.Time{}
-	list := args(a("queue_id", k.p.QueueID), a("now", k.c.s.engine.Values.Time(k.res.Now)))
-	return reading(qClaimNext, list, func(rows *sql.Rows) error {
+	list := args(arg("queue_id", k.p.QueueID), arg("now", k.c.s.engine.Values.Time(k.res.Now)))
+	return queryStep(qClaimNext, list, func(rows *sql.Rows) error {
 		err := rows.Scan(&k.res.NextReady)
 		k.res.NextReady = k.res.NextReady.UTC()
 		return err
@@ -253,82 +253,82 @@ func (k *claiming) next() step {
 // candidate is a locked message that the claim may lease.
 type candidate struct {
 	id                      int64
-	urgency                 int64
+	negPriority             int64
 	ready                   time.Time
 	payloadBytes, wireBytes int64
 	claimable, delayed      bool
 }
 
 func compareCandidates(x, y candidate) int {
-	return cmp.Or(cmp.Compare(x.urgency, y.urgency), x.ready.Compare(y.ready), cmp.Compare(x.id, y.id))
+	return cmp.Or(cmp.Compare(x.negPriority, y.negPriority), x.ready.Compare(y.ready), cmp.Compare(x.id, y.id))
 }
 
 // selectCandidates locks messages in claim order and returns up to limit of them, as many as fit in
 // the response (C13). Due delayed messages compete in the same order. Those that are not selected
 // move to the ready set.
-func (k *claiming) take(ctx context.Context, limit int) ([]candidate, error) {
+func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate, error) {
 	if limit == 0 {
 		return nil, nil
 	}
-	var line, behind []candidate
+	var candidates, unselected []candidate
 	v := k.c.s.engine.Values
 	due := 0
 	if k.due {
-		err := k.lock(ctx, qClaimDue, &line, args(a("queue_id", k.p.QueueID), a("now", v.Time(k.res.Now)), a("limit", int64(maxDue))))
-		if err != nil || k.met {
+		err := k.lock(ctx, qClaimDue, &candidates, args(arg("queue_id", k.p.QueueID), arg("now", v.Time(k.res.Now)), arg("limit", int64(maxDue))))
+		if err != nil || k.idConflict {
 			return nil, err
 		}
-		due = len(line)
-		for i := range line {
-			line[i].delayed = true
+		due = len(candidates)
+		for i := range candidates {
+			candidates[i].delayed = true
 		}
 	}
 	for _, part := range k.from {
-		n := limit - (len(line) - due)
+		n := limit - (len(candidates) - due)
 		if n == 0 {
 			break
 		}
-		err := k.lock(ctx, qClaimLock, &line, args(
-			a("queue_id", k.p.QueueID), a("neg_priority", part.urgency), a("ready_time", v.Time(part.ready)), a("last_neg_priority", part.last),
-			a("limit", int64(n)),
+		err := k.lock(ctx, qClaimLock, &candidates, args(
+			arg("queue_id", k.p.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", v.Time(part.ready)), arg("last_neg_priority", part.last),
+			arg("limit", int64(n)),
 		))
-		if err != nil || k.met {
+		if err != nil || k.idConflict {
 			return nil, err
 		}
 	}
-	ready := len(line) - due
-	slices.SortFunc(line, compareCandidates)
-	var taken []candidate
-	cut := false
-	for _, m := range line {
-		if m.claimable && !cut && len(taken) < limit && k.size.Add(&k.p, m.wireBytes, m.payloadBytes) {
-			taken = append(taken, m)
+	ready := len(candidates) - due
+	slices.SortFunc(candidates, compareCandidates)
+	var selected []candidate
+	truncated := false
+	for _, m := range candidates {
+		if m.claimable && !truncated && len(selected) < limit && k.size.Add(&k.p, m.wireBytes, m.payloadBytes) {
+			selected = append(selected, m)
 			continue
 		}
-		cut = cut || m.claimable
+		truncated = truncated || m.claimable
 		if m.delayed {
-			behind = append(behind, m)
+			unselected = append(unselected, m)
 		}
 	}
-	k.res.More = ready >= limit || due >= maxDue || cut
-	k.res.End = !k.res.More && len(behind) == 0
-	return taken, k.move(ctx, behind)
+	k.res.More = ready >= limit || due >= maxDue || truncated
+	k.res.End = !k.res.More && len(unselected) == 0
+	return selected, k.moveDue(ctx, unselected)
 }
 
 // lock runs a locking query and appends its rows to into. The first call also reserves the claim
 // ids. If one already exists, it sets idConflict and the transaction must roll back.
-func (k *claiming) lock(ctx context.Context, q statement, into *[]candidate, list []Arg) error {
-	guards := k.guards
-	k.guards = nil
-	err := k.c.together(ctx, append(guards, reading(q, list, func(rows *sql.Rows) error {
+func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list []Arg) error {
+	reservations := k.reservations
+	k.reservations = nil
+	err := k.c.pipeline(ctx, append(reservations, queryStep(q, list, func(rows *sql.Rows) error {
 		var m candidate
-		err := rows.Scan(&m.id, &m.urgency, &m.ready, &m.payloadBytes, &m.wireBytes, &m.claimable)
+		err := rows.Scan(&m.id, &m.negPriority, &m.ready, &m.payloadBytes, &m.wireBytes, &m.claimable)
 		m.ready = m.ready.UTC()
 		*into = append(*into, m)
 		return err
 	}))...)
-	if err != nil && len(guards) > 0 && k.c.s.engine.Errors.Duplicate(err) {
-		k.met = true
+	if err != nil && len(reservations) > 0 && k.c.s.engine.Errors.Duplicate(err) {
+		k.idConflict = true
 		return nil
 	}
 	return err
@@ -337,13 +337,13 @@ func (k *claiming) lock(ctx context.Context, q statement, into *[]candidate, lis
 // moveDue moves due messages to the ready set. Scan cursors could hide a message that kept its old
 // ready time, so when they are in use the time is raised to now or to this claim's cursor.
 // Microsecond offsets preserve the order of the moved messages.
-func (k *claiming) move(ctx context.Context, due []candidate) error {
+func (k *claimer) moveDue(ctx context.Context, due []candidate) error {
 	if len(due) == 0 {
 		return nil
 	}
-	hints := make(map[int64]time.Time, len(k.p.ScanFrom))
+	cursors := make(map[int64]time.Time, len(k.p.ScanFrom))
 	for _, h := range k.p.ScanFrom {
-		hints[-int64(h.Priority)] = h.ReadyTime
+		cursors[-int64(h.Priority)] = h.ReadyTime
 	}
 	list := make([][]any, len(due))
 	for i, m := range due {
@@ -351,56 +351,56 @@ func (k *claiming) move(ctx context.Context, due []candidate) error {
 		if now := k.res.Now.Add(time.Duration(i-len(due)) * time.Microsecond); k.p.ScanFrom != nil && now.After(ready) {
 			ready = now
 		}
-		if hint, ok := hints[m.urgency]; ok && hint.After(ready) {
-			ready = ceil(hint)
+		if cursor, ok := cursors[m.negPriority]; ok && cursor.After(ready) {
+			ready = ceil(cursor)
 		}
-		list[i] = []any{m.id, instant(ready)}
+		list[i] = []any{m.id, jsonTime(ready)}
 	}
 	k.moved = true
-	return k.c.exactly(ctx, qClaimMove, len(due), k.c.list(list))
+	return k.c.execExpect(ctx, qClaimMove, len(due), k.c.list(list))
 }
 
 // lease assigns messages to the calls, in call order, and writes their leases. The extra steps run
 // in the same pipeline.
-func (k *claiming) deal(ctx context.Context, taken []candidate, besides []step) ([]storage.Claimed, error) {
-	if len(taken) == 0 {
-		return nil, k.c.together(ctx, besides...)
+func (k *claimer) lease(ctx context.Context, selected []candidate, extra []step) ([]storage.Claimed, error) {
+	if len(selected) == 0 {
+		return nil, k.c.pipeline(ctx, extra...)
 	}
 	var (
-		tokens = make([]storage.Token, len(taken))
-		leases = make([][]any, 0, len(taken))
-		ids    = make([]int64, len(taken))
-		place  = make(map[int64]int, len(taken))
-		ends   = make([]int, len(k.p.Calls))
-		v      = k.c.s.engine.Values
+		tokens    = make([]storage.Token, len(selected))
+		leases    = make([][]any, 0, len(selected))
+		ids       = make([]int64, len(selected))
+		indexByID = make(map[int64]int, len(selected))
+		ends      = make([]int, len(k.p.Calls))
+		v         = k.c.s.engine.Values
 	)
 	for i := range tokens {
 		if _, err := rand.Read(tokens[i][:]); err != nil {
 			return nil, err
 		}
-		ids[i], place[taken[i].id] = taken[i].id, i
+		ids[i], indexByID[selected[i].id] = selected[i].id, i
 	}
 	for i, call := range k.p.Calls {
 		n := len(leases)
 		if k.res.Calls[i].Status == storage.ClaimServed {
-			n = min(n+call.Max, len(taken))
+			n = min(n+call.Max, len(selected))
 		}
 		for at := len(leases); at < n; at++ {
 			leases = append(leases, []any{ids[at], v.TokenText(tokens[at]), ceilDuration(call.Lease).Microseconds(), call.WorkerID})
 		}
 		ends[i] = n
 	}
-	claimed := make([]storage.Claimed, len(taken))
-	err := k.c.together(ctx, append([]step{
-		matching(qClaimLease, len(taken), k.c.list(leases), a("queue_id", k.p.QueueID)),
-		reading(qClaimTaken, args(k.c.ids(ids)), func(rows *sql.Rows) error {
+	claimed := make([]storage.Claimed, len(selected))
+	err := k.c.pipeline(ctx, append([]step{
+		expectStep(qClaimLease, len(selected), k.c.list(leases), arg("queue_id", k.p.QueueID)),
+		queryStep(qClaimRead, args(k.c.ids(ids)), func(rows *sql.Rows) error {
 			m, err := k.c.scanClaimed(rows)
-			if i, ok := place[idOf(m.Message.Ref.Position)]; ok {
+			if i, ok := indexByID[idOf(m.Message.Ref.Position)]; ok {
 				claimed[i] = m
 			}
 			return err
 		}),
-	}, besides...)...)
+	}, extra...)...)
 	if err != nil {
 		return nil, err
 	}
@@ -413,7 +413,7 @@ func (k *claiming) deal(ctx context.Context, taken []candidate, besides []step) 
 	}
 	for i := range claimed {
 		if claimed[i].Token != tokens[i] {
-			return nil, fmt.Errorf("cannot read back leased message %d", taken[i].id)
+			return nil, fmt.Errorf("cannot read back leased message %d", selected[i].id)
 		}
 	}
 	return claimed, nil

@@ -13,27 +13,27 @@ import (
 const (
 	qClaimCallLock     statement = "claim_call_lock"
 	qClaimCallAdd      statement = "claim_call_add"
-	qClaimCallHeld     statement = "claim_call_record"
+	qClaimCallRecord   statement = "claim_call_record"
 	qClaimCallReplayed statement = "claim_call_replayed"
 	qClaimCallDrop     statement = "claim_call_drop"
-	qClaimHeld         statement = "claim_replay"
+	qClaimReplay       statement = "claim_replay"
 )
 
 // claimIDs lists the claim ids of the calls that include selects, or of all calls if it is nil.
-func (k *claiming) claimIDs(some func(i int) bool) [][]any {
+func (k *claimer) claimIDs(include func(i int) bool) [][]any {
 	var list [][]any
 	for i, call := range k.p.Calls {
-		if call.ClaimID != (storage.ClaimID{}) && (some == nil || some(i)) {
+		if call.ClaimID != (storage.ClaimID{}) && (include == nil || include(i)) {
 			list = append(list, []any{k.tokenText(call.ClaimID)})
 		}
 	}
 	return list
 }
 
-func (k *claiming) tokenText(id [16]byte) string { return k.c.s.engine.Values.TokenText(id) }
+func (k *claimer) tokenText(id [16]byte) string { return k.c.s.engine.Values.TokenText(id) }
 
 // storedCall is a row of claim_call.
-type earlier struct {
+type storedCall struct {
 	worker   string
 	replayed bool
 	held     []byte
@@ -42,14 +42,14 @@ type earlier struct {
 // replay serves the calls whose claim ids were used before (C14) and reports whether it wrote. It
 // locks their claim_call rows first. A concurrent Unclaim therefore either sees them marked as
 // replayed or has already deleted them, in which case the call counts as new.
-func (k *claiming) replay(ctx context.Context) (wrote bool, err error) {
-	if !k.known {
+func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
+	if !k.hasReplay {
 		return false, nil
 	}
-	calls := make(map[storage.ClaimID]earlier)
-	err = k.c.each(ctx, qClaimCallLock, args(a("queue_id", k.p.QueueID), k.c.list(k.claimIDs(nil))), func(rows *sql.Rows) error {
+	calls := make(map[storage.ClaimID]storedCall)
+	err = k.c.each(ctx, qClaimCallLock, args(arg("queue_id", k.p.QueueID), k.c.list(k.claimIDs(nil))), func(rows *sql.Rows) error {
 		var id storage.ClaimID
-		var call earlier
+		var call storedCall
 		err := rows.Scan(k.c.s.engine.Values.ScanToken((*[16]byte)(&id)), &call.worker, &call.replayed, &call.held)
 		calls[id] = call
 		return err
@@ -59,21 +59,21 @@ func (k *claiming) replay(ctx context.Context) (wrote bool, err error) {
 	}
 	var list [][]any
 	for i, call := range k.p.Calls {
-		before, ok := calls[call.ClaimID]
+		stored, ok := calls[call.ClaimID]
 		switch {
 		case !ok || call.ClaimID == (storage.ClaimID{}):
-		case before.worker != call.WorkerID:
+		case stored.worker != call.WorkerID:
 			k.res.Calls[i].Status = storage.ClaimIDReused
 		default:
 			k.res.Calls[i].Status = storage.ClaimReplayed
-			for _, h := range core.DecodeClaims(k.p.QueueID, before.held) {
+			for _, h := range core.DecodeClaims(k.p.QueueID, stored.held) {
 				list = append(list, []any{idOf(h.Ref.Position), k.tokenText(h.Token)})
 			}
 		}
 	}
 	found := make(map[storage.HeldClaim]storage.Claimed, len(list))
 	if len(list) > 0 {
-		err = k.c.each(ctx, qClaimHeld, args(a("queue_id", k.p.QueueID), k.c.list(list)), func(rows *sql.Rows) error {
+		err = k.c.each(ctx, qClaimReplay, args(arg("queue_id", k.p.QueueID), k.c.list(list)), func(rows *sql.Rows) error {
 			m, err := k.c.scanClaimed(rows)
 			found[storage.HeldClaim{Ref: m.Message.Ref, Token: m.Token}] = m
 			return err
@@ -100,13 +100,13 @@ func (k *claiming) replay(ctx context.Context) (wrote bool, err error) {
 	if len(received) == 0 {
 		return false, nil
 	}
-	return true, k.c.exactly(ctx, qClaimCallReplayed, len(received), a("queue_id", k.p.QueueID), k.c.list(received))
+	return true, k.c.execExpect(ctx, qClaimCallReplayed, len(received), arg("queue_id", k.p.QueueID), k.c.list(received))
 }
 
 // reserveClaimIDs prepares the insert of a claim_call row for each new claim id. The primary key
 // serializes concurrent calls with the same id (C14): the second waits, fails with a duplicate key,
 // and finds the row in its next probe.
-func (k *claiming) guard() {
+func (k *claimer) reserveClaimIDs() {
 	var list [][]any
 	for i, call := range k.p.Calls {
 		if call.ClaimID != (storage.ClaimID{}) && k.res.Calls[i].Status == storage.ClaimServed {
@@ -118,12 +118,12 @@ func (k *claiming) guard() {
 	}
 	// Sort to avoid a deadlock between batches that share several ids.
 	slices.SortFunc(list, func(x, y []any) int { return cmp.Compare(x[0].(string), y[0].(string)) })
-	k.guards = []step{matching(qClaimCallAdd, len(list), a("queue_id", k.p.QueueID), k.c.list(list))}
+	k.reservations = []step{expectStep(qClaimCallAdd, len(list), arg("queue_id", k.p.QueueID), k.c.list(list))}
 }
 
 // recordCalls stores the claims granted under each claim id. It deletes the reservations of calls
 // that received nothing (C11).
-func (k *claiming) note(ctx context.Context) error {
+func (k *claimer) recordCalls(ctx context.Context) error {
 	var got, none [][]any
 	for i, call := range k.p.Calls {
 		out := k.res.Calls[i]
@@ -137,12 +137,12 @@ func (k *claiming) note(ctx context.Context) error {
 		}
 	}
 	if len(got) > 0 {
-		if err := k.c.exactly(ctx, qClaimCallHeld, len(got), a("queue_id", k.p.QueueID), k.c.list(got)); err != nil {
+		if err := k.c.execExpect(ctx, qClaimCallRecord, len(got), arg("queue_id", k.p.QueueID), k.c.list(got)); err != nil {
 			return err
 		}
 	}
 	if len(none) > 0 {
-		return k.c.exactly(ctx, qClaimCallDrop, len(none), a("queue_id", k.p.QueueID), k.c.list(none))
+		return k.c.execExpect(ctx, qClaimCallDrop, len(none), arg("queue_id", k.p.QueueID), k.c.list(none))
 	}
 	return nil
 }

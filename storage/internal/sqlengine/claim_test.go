@@ -13,30 +13,30 @@ import (
 )
 
 // Segments are contiguous and omit only the rows before each cursor.
-func TestC12SegmentsOfHints(t *testing.T) {
+func TestC12SegmentsFollowScanCursors(t *testing.T) {
 	const first, last = math.MinInt32 - 1, math.MaxInt32 + 1
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	hint := func(priority int32, ready time.Time) storage.ScanCursor {
+	cursor := func(priority int32, ready time.Time) storage.ScanCursor {
 		return storage.ScanCursor{Priority: priority, ReadyTime: ready}
 	}
 	require.Equal(t, []segment{{first, earliest, last}}, segments(nil))
-	require.Equal(t, []segment{{first, earliest, -1}, {0, at, last}}, segments([]storage.ScanCursor{hint(0, at)}))
+	require.Equal(t, []segment{{first, earliest, -1}, {0, at, last}}, segments([]storage.ScanCursor{cursor(0, at)}))
 	require.Equal(
 		t, []segment{{first, earliest, -6}, {-5, at, 0}, {1, at, last}},
-		segments([]storage.ScanCursor{hint(-1, at), hint(5, at)}), "higher priorities come first",
+		segments([]storage.ScanCursor{cursor(-1, at), cursor(5, at)}), "higher priorities come first",
 	)
 	require.Equal(
 		t, []segment{{first, earliest, -6}, {-5, at, last}},
-		segments([]storage.ScanCursor{hint(5, at.Add(time.Second)), hint(5, at)}), "the earlier cursor of a priority wins",
+		segments([]storage.ScanCursor{cursor(5, at.Add(time.Second)), cursor(5, at)}), "the earlier cursor of a priority wins",
 	)
 	require.Equal(
 		t, []segment{{first, earliest, math.MinInt32}, {-math.MaxInt32, at, math.MaxInt32}, {math.MaxInt32 + 1, at, last}},
-		segments([]storage.ScanCursor{hint(math.MaxInt32, at), hint(math.MinInt32, at)}), "extreme priorities",
+		segments([]storage.ScanCursor{cursor(math.MaxInt32, at), cursor(math.MinInt32, at)}), "extreme priorities",
 	)
 }
 
 // An INSERT is limited by rows and bytes but always includes at least one row.
-func TestE9WhatGoesIntoOneInsert(t *testing.T) {
+func TestE9InsertLimits(t *testing.T) {
 	rows := func(n, payload, attributes int) []MessageRow {
 		all := make([]MessageRow, n)
 		for i := range all {
@@ -44,16 +44,16 @@ func TestE9WhatGoesIntoOneInsert(t *testing.T) {
 		}
 		return all
 	}
-	require.Equal(t, 1, insertable(rows(1, 0, 0)))
-	require.Equal(t, maxInsertRows, insertable(rows(maxInsertRows, 10, 10)))
-	require.Equal(t, maxInsertRows, insertable(rows(maxInsertRows+1, 10, 10)))
-	require.Equal(t, 1, insertable(rows(1, 40<<20, 0)), "a single row always fits")
-	require.Equal(t, 1, insertable(rows(2, 0, maxInsertBytes)))
-	require.Equal(t, 2, insertable(rows(3, maxInsertBytes/2, 0)), "the limit is inclusive")
+	require.Equal(t, 1, rowsPerInsert(rows(1, 0, 0)))
+	require.Equal(t, maxInsertRows, rowsPerInsert(rows(maxInsertRows, 10, 10)))
+	require.Equal(t, maxInsertRows, rowsPerInsert(rows(maxInsertRows+1, 10, 10)))
+	require.Equal(t, 1, rowsPerInsert(rows(1, 40<<20, 0)), "a single row always fits")
+	require.Equal(t, 1, rowsPerInsert(rows(2, 0, maxInsertBytes)))
+	require.Equal(t, 2, rowsPerInsert(rows(3, maxInsertBytes/2, 0)), "the limit is inclusive")
 
 	keyed := []storage.NewMessage{{IdempotencyKey: "x"}}
-	require.False(t, plain(keyed, make([]column.Encoded, 1)))
-	require.False(t, plain([]storage.NewMessage{{OrderingKey: "x"}}, make([]column.Encoded, 1)))
-	require.True(t, plain(make([]storage.NewMessage, 2), make([]column.Encoded, 2)))
-	require.False(t, plain(make([]storage.NewMessage, 2), []column.Encoded{{Attributes: sql.NullString{String: string(make([]byte, maxInsertBytes))}}, {Metadata: sql.NullString{String: "x"}}}), "two INSERTs need a transaction")
+	require.False(t, isSingleInsert(keyed, make([]column.Encoded, 1)))
+	require.False(t, isSingleInsert([]storage.NewMessage{{OrderingKey: "x"}}, make([]column.Encoded, 1)))
+	require.True(t, isSingleInsert(make([]storage.NewMessage, 2), make([]column.Encoded, 2)))
+	require.False(t, isSingleInsert(make([]storage.NewMessage, 2), []column.Encoded{{Attributes: sql.NullString{String: string(make([]byte, maxInsertBytes))}}, {Metadata: sql.NullString{String: "x"}}}), "two INSERTs need a transaction")
 }

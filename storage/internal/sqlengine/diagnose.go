@@ -46,7 +46,7 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim)
 			if len(list) == 0 {
 				continue
 			}
-			if err := c.together(ctx, stage.read(c, list), clock(&now)); err != nil {
+			if err := c.pipeline(ctx, stage.read(c, list), clockStep(&now)); err != nil {
 				return err
 			}
 		}
@@ -63,7 +63,7 @@ type diagnosis struct {
 }
 
 func (d diagnosis) readLive(c *session, list [][]any) step {
-	return reading(qDiagnoseLive, args(c.list(list)), func(rows *sql.Rows) error {
+	return queryStep(qDiagnoseLive, args(c.list(list)), func(rows *sql.Rows) error {
 		var (
 			i                       int
 			key, delay              sql.NullInt64
@@ -90,7 +90,7 @@ func (d diagnosis) readLive(c *session, list [][]any) step {
 }
 
 func (d diagnosis) readHistory(c *session, list [][]any) step {
-	return reading(qDiagnoseHistory, args(c.list(list)), func(rows *sql.Rows) error {
+	return queryStep(qDiagnoseHistory, args(c.list(list)), func(rows *sql.Rows) error {
 		var i int
 		var r core.Record
 		var settled, available sql.NullTime
@@ -102,7 +102,7 @@ func (d diagnosis) readHistory(c *session, list [][]any) step {
 }
 
 func (d diagnosis) readFinished(c *session, list [][]any) step {
-	return reading(qDiagnoseFinished, args(c.list(list)), func(rows *sql.Rows) error {
+	return queryStep(qDiagnoseFinished, args(c.list(list)), func(rows *sql.Rows) error {
 		var (
 			i         int
 			hasKey    bool
@@ -122,7 +122,7 @@ func (d diagnosis) readFinished(c *session, list [][]any) step {
 }
 
 func (d diagnosis) readOthers(c *session, list [][]any) step {
-	return reading(qDiagnoseOthers, args(c.list(list)), func(rows *sql.Rows) error {
+	return queryStep(qDiagnoseOthers, args(c.list(list)), func(rows *sql.Rows) error {
 		var i int
 		err := rows.Scan(&i)
 		d.facts[i].OtherTokens = true

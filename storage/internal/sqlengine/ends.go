@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	qEndLock       statement = "terminate_lock"
+	qTerminateLock statement = "terminate_lock"
 	qDeadCopy      statement = "dead_copy"
 	qMessageDelete statement = "message_delete"
 )
 
 // deadMove describes a message to move to the dead table.
-type burial struct {
+type deadMove struct {
 	ref    storage.Ref
 	state  storage.State // StateDead or StateCancelled
 	reason storage.DeadReason
@@ -25,13 +25,13 @@ type burial struct {
 
 // moveToDead moves messages to the dead table, keeping their last tokens. Their rows and ordering
 // keys must be locked. The caller must then call blockKeys and promote.
-func (c *session) bury(ctx context.Context, now time.Time, what []burial) error {
-	if len(what) == 0 {
+func (c *session) moveToDead(ctx context.Context, now time.Time, moves []deadMove) error {
+	if len(moves) == 0 {
 		return nil
 	}
-	rows := make([][]any, len(what))
-	ids := make([]int64, len(what))
-	for i, b := range what {
+	rows := make([][]any, len(moves))
+	ids := make([]int64, len(moves))
+	for i, b := range moves {
 		refund := 0
 		if b.refund {
 			refund = 1
@@ -39,23 +39,23 @@ func (c *session) bury(ctx context.Context, now time.Time, what []burial) error 
 		ids[i] = idOf(b.ref.Position)
 		rows[i] = []any{ids[i], b.ref.QueueID, b.state, b.reason, b.action, refund}
 	}
-	return c.together(
-		ctx, matching(qDeadCopy, len(rows), c.list(rows), a("now", c.s.engine.Values.Time(now))), matching(qMessageDelete, len(ids), c.ids(ids)),
+	return c.pipeline(
+		ctx, expectStep(qDeadCopy, len(rows), c.list(rows), arg("now", c.s.engine.Values.Time(now))), expectStep(qMessageDelete, len(ids), c.ids(ids)),
 	)
 }
 
 // execExpect runs a write that must match exactly the given number of rows. Any other count means
 // that a precondition, such as an unexpired lease, no longer holds, and the transaction is retried.
-func (c *session) exactly(ctx context.Context, q statement, rows int, args ...Arg) error {
-	n, err := c.change(ctx, q, args...)
+func (c *session) execExpect(ctx context.Context, q statement, rows int, args ...Arg) error {
+	n, err := c.exec(ctx, q, args...)
 	if err == nil && n != int64(rows) {
-		err = errAgain
+		err = errConflict
 	}
 	return err
 }
 
 // termination is the final state of a message that ended without a settlement.
-type ending struct {
+type termination struct {
 	ref    storage.Ref
 	state  storage.State
 	reason storage.DeadReason
@@ -64,7 +64,7 @@ type ending struct {
 // terminate moves unclaimed messages that can never be claimed again to the dead table (C18, E7,
 // S14). With cancel set, it moves any unclaimed message. It skips rows locked by other transactions
 // and messages whose ordering key is not in keys. The caller must promote those keys afterwards.
-func (c *session) end(ctx context.Context, refs []storage.Ref, cancel bool, keys lockedKeys) ([]ending, error) {
+func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool, keys lockedKeys) ([]termination, error) {
 	if len(refs) == 0 {
 		return nil, nil
 	}
@@ -73,18 +73,18 @@ func (c *session) end(ctx context.Context, refs []storage.Ref, cancel bool, keys
 		rows[i] = []any{idOf(ref.Position), ref.QueueID}
 	}
 	var (
-		ended []ending
-		what  []burial
-		heads []died
+		ended []termination
+		moves []deadMove
+		heads []deadHead
 		now   time.Time
 	)
-	err := c.each(ctx, qEndLock, args(c.list(rows), a("cancel", cancel)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qTerminateLock, args(c.list(rows), arg("cancel", cancel)), func(rows *sql.Rows) error {
 		var (
 			id   int64
 			key  sql.NullInt64
 			head bool
 			at   time.Time
-			e    ending
+			e    termination
 		)
 		err := rows.Scan(&id, &e.ref.QueueID, &key, &head, &e.state, &e.reason, &at)
 		if err != nil || !keys.has(key) {
@@ -95,17 +95,17 @@ func (c *session) end(ctx context.Context, refs []storage.Ref, cancel bool, keys
 		}
 		e.ref.Position = positionOf(id, key.Valid)
 		ended = append(ended, e)
-		what = append(what, burial{ref: e.ref, state: e.state, reason: e.reason})
+		moves = append(moves, deadMove{ref: e.ref, state: e.state, reason: e.reason})
 		if head && key.Valid && e.state == storage.StateDead {
-			heads = append(heads, died{keyID: key.Int64, ref: e.ref})
+			heads = append(heads, deadHead{keyID: key.Int64, ref: e.ref})
 		}
 		return nil
 	})
 	if err != nil || len(ended) == 0 {
 		return nil, err
 	}
-	if err := c.bury(ctx, now, what); err != nil {
+	if err := c.moveToDead(ctx, now, moves); err != nil {
 		return nil, err
 	}
-	return ended, c.block(ctx, heads)
+	return ended, c.blockKeys(ctx, heads)
 }

@@ -89,7 +89,7 @@ type Errors interface {
 	// RolledBack reports whether err proves that the transaction did not commit (D8).
 	RolledBack(err error) bool
 	// Retryable reports a transient conflict, such as a deadlock (D2).
-	Again(err error) bool
+	Retryable(err error) bool
 	// Duplicate reports a unique index violation.
 	Duplicate(err error) bool
 	// LockTimeout reports that a lock wait timed out.
@@ -102,7 +102,7 @@ type Errors interface {
 	// connections, shutting down or rejecting the login.
 	Unavailable(err error) bool
 	// Redact removes details that must not be logged, such as row values and user names.
-	Plain(err error) error
+	Redact(err error) error
 }
 
 // Options configures [New]. In Capabilities, set only Durability, Version and MaxPayload.

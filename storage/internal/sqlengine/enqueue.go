@@ -25,54 +25,54 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	}
 	encoded := column.EncodeAll(p.Messages)
 	if p.FindLocked && p.LockWait > 0 {
-		if out, some, err := s.findHeld(ctx, p.Messages); some || err != nil {
+		if out, found, err := s.findLocked(ctx, p.Messages); found || err != nil {
 			return out, err
 		}
 	}
 	var res storage.EnqueueResult
 	var err error
-	if plain(p.Messages, encoded) {
+	if isSingleInsert(p.Messages, encoded) {
 		var b *batch
 		var rows []MessageRow
-		err = s.single(ctx, "enqueue", func(c *session) (err error) {
+		err = s.autocommit(ctx, "enqueue", func(c *session) (err error) {
 			b = &batch{c: c, messages: p.Messages, encoded: encoded}
 			b.EnqueuePlan = core.PlanEnqueue(p.Messages, nil)
-			rows, err = b.rows(ctx, nil)
+			rows, err = b.buildRows(ctx, nil)
 			return err
 		}, func(c *session) error {
 			ids, err := c.insert(ctx, rows)
 			if err == nil {
-				b.answer(rows, ids)
+				b.recordInserted(rows, ids)
 			}
 			res = storage.EnqueueResult{Items: b.Items, Now: b.now}
 			return err
 		})
 	} else {
 		names := core.OrderingKeys(p.Messages)
-		put := func(how taken) error {
-			return s.write(ctx, "enqueue", func(c *session) (verdict, error) {
-				b := &batch{c: c, messages: p.Messages, encoded: encoded, tries: p.LockWait > 0 || len(names) > 0}
-				keys, err := c.lockNames(ctx, names, how)
-				if err == nil && len(keys.named) < len(names) {
-					err = errKeyTaken
+		enqueue := func(policy lockPolicy) error {
+			return s.write(ctx, "enqueue", func(c *session) (txAction, error) {
+				b := &batch{c: c, messages: p.Messages, encoded: encoded, noWait: p.LockWait > 0 || len(names) > 0}
+				keys, err := c.lockNames(ctx, names, policy)
+				if err == nil && len(keys.byName) < len(names) {
+					err = errKeyLocked
 				}
 				if err != nil {
 					return rollback, err
 				}
-				if err := b.decide(ctx); err != nil {
+				if err := b.plan(ctx); err != nil {
 					return rollback, err
 				}
 				if !b.Reused {
-					err = b.put(ctx, keys.named)
+					err = b.insertNew(ctx, keys.byName)
 				}
 				res = storage.EnqueueResult{Items: b.Items, Now: b.now}
-				return verdict(!b.Reused && len(b.New) > 0), err
+				return txAction(!b.Reused && len(b.New) > 0), err
 			})
 		}
 		if p.LockWait <= 0 && len(names) > 0 {
-			err = core.RetryLocked(ctx, core.LockTimeout, func(time.Duration) error { return put(waitTaken) })
+			err = core.RetryLocked(ctx, core.LockTimeout, func(time.Duration) error { return enqueue(waitLocked) })
 		} else {
-			err = s.untilKeys(ctx, p.LockWait, put)
+			err = s.withKeyTimeout(ctx, p.LockWait, enqueue)
 		}
 	}
 	if err != nil {
@@ -82,7 +82,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 }
 
 // isSingleInsert reports whether the messages have no keys and fit in one INSERT.
-func plain(messages []storage.NewMessage, encoded []column.Encoded) bool {
+func isSingleInsert(messages []storage.NewMessage, encoded []column.Encoded) bool {
 	rows := make([]MessageRow, len(messages))
 	for i := range messages {
 		m := &messages[i]
@@ -91,7 +91,7 @@ func plain(messages []storage.NewMessage, encoded []column.Encoded) bool {
 		}
 		rows[i].Payload, rows[i].Encoded = m.Payload, encoded[i]
 	}
-	return insertable(rows) == len(rows)
+	return rowsPerInsert(rows) == len(rows)
 }
 
 // batch holds the messages that one transaction enqueues: new messages, follow-ups (S10) or
@@ -107,12 +107,12 @@ type batch struct {
 	// noWait makes a locked idempotency key fail at once. It is set if the call has a LockWait,
 	// which is shorter than these engines can time, or has locked ordering keys that other
 	// transactions may need (E6). Calls without a LockWait then use core.RetryLocked.
-	tries bool
+	noWait bool
 
 	now time.Time
 	core.EnqueuePlan
 	// Indexes of the new messages whose idempotency key row must be updated or inserted.
-	free, add []int
+	updateKeys, insertKeys []int
 }
 
 func (c *session) newBatch(messages []storage.NewMessage) *batch {
@@ -121,13 +121,13 @@ func (c *session) newBatch(messages []storage.NewMessage) *batch {
 
 // insertNew inserts the new messages and their idempotency keys. keys maps ordering keys to their
 // ids. If there are no new messages, it only reads the clock.
-func (b *batch) put(ctx context.Context, keys map[core.Key]int64) error {
+func (b *batch) insertNew(ctx context.Context, keys map[core.Key]int64) error {
 	if len(b.New) == 0 {
 		var err error
 		b.now, err = b.c.now(ctx)
 		return err
 	}
-	rows, err := b.rows(ctx, keys)
+	rows, err := b.buildRows(ctx, keys)
 	if err != nil {
 		return err
 	}
@@ -135,24 +135,24 @@ func (b *batch) put(ctx context.Context, keys map[core.Key]int64) error {
 	if err != nil {
 		return err
 	}
-	b.answer(rows, ids)
-	return b.putKeys(ctx)
+	b.recordInserted(rows, ids)
+	return b.storeKeys(ctx)
 }
 
 // buildRows returns the rows to insert for the new messages.
-func (b *batch) rows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow, error) {
-	most, err := b.queues(ctx)
+func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow, error) {
+	attemptLimits, err := b.readMaxAttempts(ctx)
 	if err != nil {
 		return nil, err
 	}
-	behind, err := b.behind(ctx, keys)
+	occupied, err := b.occupiedKeys(ctx, keys)
 	if err != nil {
 		return nil, err
 	}
 	rows := make([]MessageRow, 0, len(b.New))
 	for _, i := range b.New {
 		m := &b.messages[i]
-		maxAttempts, ok := most[m.QueueID]
+		maxAttempts, ok := attemptLimits[m.QueueID]
 		if !ok {
 			return nil, storage.ErrQueueNotFound
 		}
@@ -160,7 +160,7 @@ func (b *batch) rows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow
 			maxAttempts = m.MaxAttempts
 		}
 		row := MessageRow{
-			QueueID: m.QueueID, Place: placeReady, Priority: m.Priority, ReadyTime: b.now, CreateTime: b.now,
+			QueueID: m.QueueID, Stage: stageReady, Priority: m.Priority, ReadyTime: b.now, CreateTime: b.now,
 			ExpireTime: ceil(m.ExpireTime), MaxAttempts: maxAttempts, WireBytes: max(m.WireBytes, int64(len(m.Payload))),
 			ContentType: m.ContentType, IdempotencyKey: m.IdempotencyKey, Encoded: b.encoded[i], Payload: m.Payload,
 		}
@@ -172,19 +172,19 @@ func (b *batch) rows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow
 			at = b.now.Add(ceilDuration(m.Delay))
 		}
 		if at.After(b.now) {
-			row.ReadyTime, row.Place = at, placeDelayed
+			row.ReadyTime, row.Stage = at, stageDelayed
 		}
 		if m.OrderingKey != "" {
 			row.KeyID = keys[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]
-			parked, ok := behind[row.KeyID]
+			parked, ok := occupied[row.KeyID]
 			if !ok {
 				// SweepKeys deleted the key before this transaction locked it.
-				return nil, errAgain
+				return nil, errConflict
 			}
 			if parked {
-				row.Place = placeParked
+				row.Stage = stageParked
 			}
-			behind[row.KeyID] = true
+			occupied[row.KeyID] = true
 		}
 		rows = append(rows, row)
 	}
@@ -192,30 +192,30 @@ func (b *batch) rows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow
 }
 
 // readMaxAttempts returns the default attempt limit of each target queue and sets b.now.
-func (b *batch) queues(ctx context.Context) (map[int32]int32, error) {
-	most := make(map[int32]int32, 1)
+func (b *batch) readMaxAttempts(ctx context.Context) (map[int32]int32, error) {
+	attemptLimits := make(map[int32]int32, 1)
 	var list [][]any
 	for _, i := range b.New {
 		id := b.messages[i].QueueID
-		if _, ok := most[id]; !ok {
-			most[id] = 0
+		if _, ok := attemptLimits[id]; !ok {
+			attemptLimits[id] = 0
 			list = append(list, []any{id})
 		}
 	}
-	clear(most)
+	clear(attemptLimits)
 	err := b.c.each(ctx, qEnqueueQueues, args(b.c.list(list)), func(rows *sql.Rows) error {
 		var id, maxAttempts int32
 		err := rows.Scan(&b.now, &id, &maxAttempts)
-		most[id] = maxAttempts
+		attemptLimits[id] = maxAttempts
 		return err
 	})
 	b.now = b.now.UTC()
-	return most, err
+	return attemptLimits, err
 }
 
 // occupiedKeys reports, by ordering key id, whether a new message must be parked.
-func (b *batch) behind(ctx context.Context, keys map[core.Key]int64) (map[int64]bool, error) {
-	behind := make(map[int64]bool, len(keys))
+func (b *batch) occupiedKeys(ctx context.Context, keys map[core.Key]int64) (map[int64]bool, error) {
+	occupied := make(map[int64]bool, len(keys))
 	var list []int64
 	for _, i := range b.New {
 		m := &b.messages[i]
@@ -223,26 +223,26 @@ func (b *batch) behind(ctx context.Context, keys map[core.Key]int64) (map[int64]
 			continue
 		}
 		id := keys[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]
-		if _, ok := behind[id]; !ok {
-			behind[id] = false
+		if _, ok := occupied[id]; !ok {
+			occupied[id] = false
 			list = append(list, id)
 		}
 	}
 	if len(list) == 0 {
-		return behind, nil
+		return occupied, nil
 	}
-	clear(behind)
+	clear(occupied)
 	err := b.c.each(ctx, qEnqueueKeys, args(b.c.ids(list)), func(rows *sql.Rows) error {
 		var id int64
 		var parked bool
 		err := rows.Scan(&id, &parked)
-		behind[id] = parked
+		occupied[id] = parked
 		return err
 	})
-	return behind, err
+	return occupied, err
 }
 
-func (b *batch) answer(rows []MessageRow, ids []int64) {
+func (b *batch) recordInserted(rows []MessageRow, ids []int64) {
 	for n, i := range b.New {
 		b.Inserted(i, storage.Ref{QueueID: rows[n].QueueID, Position: positionOf(ids[n], rows[n].KeyID != 0)}, rows[n].ReadyTime)
 	}

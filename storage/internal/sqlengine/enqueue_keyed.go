@@ -9,27 +9,27 @@ import (
 )
 
 const (
-	qIdempotencyLock statement = "idempotency_lock"
-	qIdempotencyTry  statement = "idempotency_try_lock"
-	qIdempotencyAdd  statement = "idempotency_add"
-	qIdempotencyTake statement = "idempotency_reassign"
-	qMessageStates   statement = "message_states"
+	qIdempotencyLock     statement = "idempotency_lock"
+	qIdempotencyTryLock  statement = "idempotency_try_lock"
+	qIdempotencyAdd      statement = "idempotency_add"
+	qIdempotencyReassign statement = "idempotency_reassign"
+	qMessageStates       statement = "message_states"
 )
 
 // plan locks the existing idempotency keys and decides which messages to insert (E1 to E6). A
 // missing key cannot be locked. If another transaction inserts it first, this one fails on the
 // primary key and is retried.
-func (b *batch) decide(ctx context.Context) error {
-	held, err := b.holders(ctx)
+func (b *batch) plan(ctx context.Context) error {
+	owners, err := b.lockOwners(ctx)
 	if err != nil {
 		return err
 	}
 	b.EnqueuePlan = core.PlanEnqueue(b.messages, func(i int, k core.Key) core.KeyOwner {
-		owner, found := held[k]
+		owner, found := owners[k]
 		if !found {
-			b.add = append(b.add, i)
+			b.insertKeys = append(b.insertKeys, i)
 		} else if !owner.Exists {
-			b.free = append(b.free, i)
+			b.updateKeys = append(b.updateKeys, i)
 		}
 		return owner
 	})
@@ -40,7 +40,7 @@ func (b *batch) decide(ctx context.Context) error {
 }
 
 // lockOwners locks the batch's existing idempotency keys and returns the messages they refer to.
-func (b *batch) holders(ctx context.Context) (map[core.Key]core.KeyOwner, error) {
+func (b *batch) lockOwners(ctx context.Context) (map[core.Key]core.KeyOwner, error) {
 	var names []core.Key
 	for i := range b.messages {
 		if m := &b.messages[i]; m.IdempotencyKey != "" {
@@ -50,22 +50,22 @@ func (b *batch) holders(ctx context.Context) (map[core.Key]core.KeyOwner, error)
 	if len(names) == 0 {
 		return nil, nil
 	}
-	held := make(map[core.Key]core.KeyOwner)
+	owners := make(map[core.Key]core.KeyOwner)
 	var messages [][]any
 	lock := qIdempotencyLock
-	if b.tries {
-		lock = qIdempotencyTry
+	if b.noWait {
+		lock = qIdempotencyTryLock
 	}
 	err := b.c.each(ctx, lock, args(b.c.names(core.SortKeys(names))), func(rows *sql.Rows) error {
 		var k core.Key
 		var h core.KeyOwner
 		err := rows.Scan(&k.QueueID, &k.Name, &h.Position, &h.Hash)
-		held[k] = h
+		owners[k] = h
 		messages = append(messages, []any{k.QueueID, idOf(h.Position)})
 		return err
 	})
-	if err != nil || len(held) == 0 {
-		return held, err
+	if err != nil || len(owners) == 0 {
+		return owners, err
 	}
 	states := make(map[int64]storage.State, len(messages))
 	err = b.c.each(ctx, qMessageStates, args(b.c.list(messages)), func(rows *sql.Rows) error {
@@ -77,41 +77,41 @@ func (b *batch) holders(ctx context.Context) (map[core.Key]core.KeyOwner, error)
 		}
 		return err
 	})
-	for k, h := range held {
+	for k, h := range owners {
 		h.State, h.Exists = states[idOf(h.Position)]
-		held[k] = h
+		owners[k] = h
 	}
-	return held, err
+	return owners, err
 }
 
 // storeKeys stores the idempotency keys of the inserted messages.
-func (b *batch) putKeys(ctx context.Context) error {
-	if len(b.free) > 0 {
-		if _, err := b.c.change(ctx, qIdempotencyTake, b.keyList(b.free)); err != nil {
+func (b *batch) storeKeys(ctx context.Context) error {
+	if len(b.updateKeys) > 0 {
+		if _, err := b.c.exec(ctx, qIdempotencyReassign, b.keyList(b.updateKeys)); err != nil {
 			return err
 		}
 	}
-	if len(b.add) == 0 {
+	if len(b.insertKeys) == 0 {
 		return nil
 	}
-	_, err := b.c.change(ctx, qIdempotencyAdd, b.keyList(b.add))
+	_, err := b.c.exec(ctx, qIdempotencyAdd, b.keyList(b.insertKeys))
 	if err != nil && b.c.s.engine.Errors.Duplicate(err) {
-		return errAgain
+		return errConflict
 	}
 	return err
 }
 
 // keyList returns the idempotency keys of the given messages as a list argument, in lock order.
-func (b *batch) keyList(some []int) Arg {
-	of := make(map[core.Key]int, len(some))
-	names := make([]core.Key, len(some))
-	for n, i := range some {
+func (b *batch) keyList(indexes []int) Arg {
+	indexByKey := make(map[core.Key]int, len(indexes))
+	names := make([]core.Key, len(indexes))
+	for n, i := range indexes {
 		names[n] = core.Key{QueueID: b.messages[i].QueueID, Name: b.messages[i].IdempotencyKey}
-		of[names[n]] = i
+		indexByKey[names[n]] = i
 	}
-	list := make([][]any, len(some))
+	list := make([][]any, len(indexes))
 	for n, name := range core.SortKeys(names) {
-		i := of[name]
+		i := indexByKey[name]
 		list[n] = []any{
 			name.QueueID, b.c.s.engine.Values.NameText(name.Name), b.Items[i].Ref.Position,
 			b.messages[i].ContentHash[:],

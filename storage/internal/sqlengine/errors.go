@@ -16,46 +16,46 @@ var ErrBusy = fmt.Errorf("%w: concurrent claims hold the queue's claim lock", st
 
 // classify wraps err in the matching sentinel of package storage. unknown means that the
 // transaction may have committed.
-func (s *Store) classify(what string, err error, unknown bool) error {
+func (s *Store) classify(op string, err error, unknown bool) error {
 	if err == nil {
 		return nil
 	}
 	e := s.engine.Errors
-	plain := err
+	redacted := err
 	if !core.IsClassified(err) {
-		plain = s.plain(err)
+		redacted = s.redact(err)
 	}
 	wrap := func(sentinel error) error {
-		return fmt.Errorf("%s: %s: %w: %w", s.engine.Name, what, sentinel, plain)
+		return fmt.Errorf("%s: %s: %w: %w", s.engine.Name, op, sentinel, redacted)
 	}
 	_, connecting := errors.AsType[*connectError](err)
 	switch {
 	case unknown:
 		return wrap(storage.ErrOutcomeUnknown)
 	case core.IsClassified(err):
-		return fmt.Errorf("%s: %s: %w", s.engine.Name, what, err)
+		return fmt.Errorf("%s: %s: %w", s.engine.Name, op, err)
 	case e.LockTimeout(err):
 		return wrap(storage.ErrLocked)
 	case e.Schema(err):
 		return wrap(storage.ErrSchema)
 	case connecting, s.broken(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded),
-		errors.Is(err, errAgain), e.Again(err), e.Unavailable(err):
+		errors.Is(err, errConflict), e.Retryable(err), e.Unavailable(err):
 		return wrap(storage.ErrUnavailable)
 	case e.RolledBack(err):
 		return wrap(storage.ErrRefused)
 	default:
-		return fmt.Errorf("%s: %s: %w", s.engine.Name, what, plain)
+		return fmt.Errorf("%s: %s: %w", s.engine.Name, op, redacted)
 	}
 }
 
-func (s *Store) plain(err error) error {
+func (s *Store) redact(err error) error {
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return context.DeadlineExceeded
 	case errors.Is(err, context.Canceled):
 		return context.Canceled
 	default:
-		return s.engine.Errors.Plain(err)
+		return s.engine.Errors.Redact(err)
 	}
 }
 

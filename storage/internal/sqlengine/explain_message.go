@@ -29,7 +29,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		if x.Now, err = c.now(ctx); err != nil {
 			return err
 		}
-		return c.keepsBack(ctx, &x)
+		return c.readBlockers(ctx, &x)
 	})
 	if err != nil {
 		return storage.Explanation{}, err
@@ -38,15 +38,15 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 }
 
 // readBlockers fills in the reasons why a live message cannot be claimed.
-func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
+func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) error {
 	var (
 		m               = &x.Message
 		v               = c.s.engine.Values
-		now             = a("now", v.Time(x.Now))
-		queue           = a("queue_id", m.Ref.QueueID)
-		id              = a("id", idOf(m.Ref.Position))
-		place, state    int
-		urgency         int64
+		now             = arg("now", v.Time(x.Now))
+		queue           = arg("queue_id", m.Ref.QueueID)
+		id              = arg("id", idOf(m.Ref.Position))
+		stage, state    int
+		negPriority     int64
 		readyTime       time.Time
 		head, blockedBy sql.NullInt64
 		headState       sql.NullInt16
@@ -61,7 +61,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 		return err
 	}
 	err = c.one(ctx, qExplainMessage, args(queue, id, now),
-		&place, &state, &x.CancelRequested, &urgency, &readyTime, &head, &headState, &blockedBy, &ready)
+		&stage, &state, &x.CancelRequested, &negPriority, &readyTime, &head, &headState, &blockedBy, &ready)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil
 	}
@@ -70,7 +70,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 	}
 	x.Settling = storage.State(state) == storage.StateSettling
 	x.LastAttempt = m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
-	x.Parked = place == placeParked
+	x.Parked = stage == stageParked
 	switch {
 	case head.Valid:
 		x.Head = storage.Ref{QueueID: m.Ref.QueueID, Position: positionOf(head.Int64, true)}
@@ -81,7 +81,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 	if !ready {
 		return nil
 	}
-	err = c.one(ctx, qExplainAhead, args(queue, id, now, a("neg_priority", urgency), a("ready_time", v.Time(readyTime))), &x.Ahead)
+	err = c.one(ctx, qExplainAhead, args(queue, id, now, arg("neg_priority", negPriority), arg("ready_time", v.Time(readyTime))), &x.Ahead)
 	if x.Ahead > core.MaxAhead {
 		x.Ahead = -1
 	}
@@ -97,7 +97,7 @@ func (c *session) limitsReached(ctx context.Context, q storage.Queue, x *storage
 		b      storage.Bucket
 		leased int32
 	)
-	err := c.one(ctx, qExplainLimit, args(a("queue_id", q.ID), a("now", c.s.engine.Values.Time(x.Now))), &b.Rate, &b.Full, &leased)
+	err := c.one(ctx, qExplainLimit, args(arg("queue_id", q.ID), arg("now", c.s.engine.Values.Time(x.Now))), &b.Rate, &b.Full, &leased)
 	if err != nil && !errors.Is(err, sql.ErrNoRows) {
 		return err
 	}

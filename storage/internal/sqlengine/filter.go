@@ -15,15 +15,15 @@ func filterArgs(v Values, p storage.ListMessagesParams) ([]Arg, error) {
 		return nil, fmt.Errorf("reason codes: %w", err)
 	}
 	return args(
-		a("queue_id", p.QueueID),
-		a("states", bits(p.States)),
-		a("dead_reasons", bits(p.DeadReasons)),
-		a("ordering_key", v.Name(p.OrderingKey)),
-		a("reason_codes", v.List(codes)),
-		a("error_contains", v.Text(p.ErrorContains)),
-		a("worker_id", v.Text(p.WorkerID)),
-		a("min_create_time", v.Time(p.MinCreateTime)),
-		a("max_create_time", v.Time(p.MaxCreateTime)),
+		arg("queue_id", p.QueueID),
+		arg("states", bits(p.States)),
+		arg("dead_reasons", bits(p.DeadReasons)),
+		arg("ordering_key", v.Name(p.OrderingKey)),
+		arg("reason_codes", v.List(codes)),
+		arg("error_contains", v.Text(p.ErrorContains)),
+		arg("worker_id", v.Text(p.WorkerID)),
+		arg("min_create_time", v.Time(p.MinCreateTime)),
+		arg("max_create_time", v.Time(p.MaxCreateTime)),
 	), nil
 }
 

@@ -10,24 +10,24 @@ import (
 
 // findLocked marks as EnqueueLocked the messages that need a key locked by another transaction, and
 // reports whether there are any. Its autocommit statements neither wait for locks nor keep them.
-func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, some bool, err error) {
-	var held map[core.Key]bool // idempotency keys
+func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, found bool, err error) {
+	var locked map[core.Key]bool // idempotency keys
 	ordering := make(map[core.Key]bool)
 	err = s.read(ctx, "enqueue: find locked keys", func(c *session) error {
-		held = make(map[core.Key]bool)
+		locked = make(map[core.Key]bool)
 		for i := range messages {
 			name := core.Key{QueueID: messages[i].QueueID, Name: messages[i].IdempotencyKey}
-			if _, known := held[name]; known || name.Name == "" {
+			if _, known := locked[name]; known || name.Name == "" {
 				continue
 			}
 			list := c.list([][]any{{name.QueueID, c.s.engine.Values.NameText(name.Name)}})
-			err := c.each(ctx, qIdempotencyTry, args(list), func(*sql.Rows) error { return nil })
-			if held[name] = err != nil; err != nil && !s.engine.Errors.LockTimeout(err) {
+			err := c.each(ctx, qIdempotencyTryLock, args(list), func(*sql.Rows) error { return nil })
+			if locked[name] = err != nil; err != nil && !s.engine.Errors.LockTimeout(err) {
 				return err
 			}
 		}
 		clear(ordering)
-		if err := c.heldNames(ctx, core.OrderingKeys(messages), ordering); err != nil {
+		if err := c.findLockedOrderingKeys(ctx, core.OrderingKeys(messages), ordering); err != nil {
 			return err
 		}
 		out.Now, err = c.now(ctx)
@@ -39,15 +39,15 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 	out.Items = make([]storage.Enqueued, len(messages))
 	for i := range messages {
 		m := &messages[i]
-		if held[core.Key{QueueID: m.QueueID, Name: m.IdempotencyKey}] || ordering[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}] {
-			out.Items[i].Status, some = storage.EnqueueLocked, true
+		if locked[core.Key{QueueID: m.QueueID, Name: m.IdempotencyKey}] || ordering[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}] {
+			out.Items[i].Status, found = storage.EnqueueLocked, true
 		}
 	}
-	return out, some, nil
+	return out, found, nil
 }
 
 // findLockedOrderingKeys adds to locked the keys that another transaction has locked.
-func (c *session) heldNames(ctx context.Context, names []core.Key, held map[core.Key]bool) error {
+func (c *session) findLockedOrderingKeys(ctx context.Context, names []core.Key, locked map[core.Key]bool) error {
 	if len(names) == 0 {
 		return nil
 	}
@@ -56,7 +56,7 @@ func (c *session) heldNames(ctx context.Context, names []core.Key, held map[core
 		var id int64
 		var n core.Key
 		err := rows.Scan(&id, &n.QueueID, &n.Name)
-		byID[id], held[n] = n, true
+		byID[id], locked[n] = n, true
 		return err
 	})
 	if err != nil || len(byID) == 0 {
@@ -66,10 +66,10 @@ func (c *session) heldNames(ctx context.Context, names []core.Key, held map[core
 	for id := range byID {
 		ids = append(ids, id)
 	}
-	return c.each(ctx, qKeyLockFree, args(c.ids(ids)), func(rows *sql.Rows) error {
+	return c.each(ctx, qKeyTryLock, args(c.ids(ids)), func(rows *sql.Rows) error {
 		var id int64
 		err := rows.Scan(&id)
-		delete(held, byID[id])
+		delete(locked, byID[id])
 		return err
 	})
 }

@@ -11,15 +11,15 @@ import (
 )
 
 const (
-	qOwnMarked         statement = "mark_scan"
-	qOwnMarkedTake     statement = "mark_lock"
-	qOwnMarkedDelete   statement = "mark_delete"
-	qOwnFinishLock     statement = "finish_lock"
-	qOwnFinishThere    statement = "finish_exists"
-	qOwnFinishHistory  statement = "finish_history"
-	qOwnFinishComplete statement = "finish_complete"
-	qOwnFinishDead     statement = "finish_dead"
-	qOwnFinishReturn   statement = "finish_retry"
+	qMarkScan       statement = "mark_scan"
+	qMarkLock       statement = "mark_lock"
+	qMarkDelete     statement = "mark_delete"
+	qFinishLock     statement = "finish_lock"
+	qFinishExists   statement = "finish_exists"
+	qFinishHistory  statement = "finish_history"
+	qFinishComplete statement = "finish_complete"
+	qFinishDead     statement = "finish_dead"
+	qFinishRetry    statement = "finish_retry"
 )
 
 // mark is a row of the marked table, which lists the messages with settlement marks.
@@ -42,11 +42,11 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 		marks []mark
 	)
 	limit := max(p.Limit, 1)
-	s.moveBound(ctx, "finish", s.markedBound, qOwnMarkedFirst)
-	from := s.markedBound.start()
+	s.advanceCursor(ctx, "finish", s.markedCursor, qMarkFirst)
+	from := s.markedCursor.start()
 	err := s.read(ctx, "finish: scan", func(c *session) error {
 		marks = nil
-		err := c.each(ctx, qOwnMarked, args(a("from", from), a("limit", limit)), func(r *sql.Rows) error {
+		err := c.each(ctx, qMarkScan, args(arg("from", from), arg("limit", limit)), func(r *sql.Rows) error {
 			var m mark
 			err := r.Scan(&m.seq, &m.queueID, &m.id, &m.key)
 			marks = append(marks, m)
@@ -61,16 +61,16 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 		return out, err
 	}
 	if len(marks) > 0 {
-		s.markedBound.saw(marks[0].seq, marks[len(marks)-1].seq)
+		s.markedCursor.observe(marks[0].seq, marks[len(marks)-1].seq)
 	}
 	out.More = len(marks) >= limit
-	for some := range slices.Chunk(marks, ownRows) {
-		done, err := s.finishSome(ctx, some, &out)
+	for chunk := range slices.Chunk(marks, clientTxRows) {
+		done, err := s.finishBatch(ctx, chunk, &out)
 		if err != nil {
 			out.More = false
 			return out, err
 		}
-		if done < len(some) {
+		if done < len(chunk) {
 			// The remaining marks are locked by other transactions, so an immediate retry would not
 			// help.
 			out.More = false
@@ -81,7 +81,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 
 // finishBatch applies the marks that it can lock and returns how many it removed. Marks with locked
 // ordering keys are retried a few times.
-func (s *Store) finishSome(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, err error) {
+func (s *Store) finishBatch(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, err error) {
 	for range keyRetry().Attempts(ctx) {
 		var n int
 		n, marks, err = s.finishOnce(ctx, marks, out)
@@ -93,7 +93,7 @@ func (s *Store) finishSome(ctx context.Context, marks []mark, out *storage.Finis
 }
 
 // markedMessage is a locked message together with its settlement mark.
-type marked struct {
+type markedMessage struct {
 	mark
 
 	head    bool
@@ -107,28 +107,28 @@ type marked struct {
 // because their ordering keys were locked.
 func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, busy []mark, err error) {
 	var res storage.FinishResult
-	err = s.write(ctx, "finish", func(c *session) (verdict, error) {
+	err = s.write(ctx, "finish", func(c *session) (txAction, error) {
 		res, done, busy = storage.FinishResult{}, 0, nil
-		taken, err := c.takeMarks(ctx, marks)
-		if err != nil || len(taken) == 0 {
+		locked, err := c.lockMarks(ctx, marks)
+		if err != nil || len(locked) == 0 {
 			return rollback, err
 		}
 		var ids []int64
-		for _, m := range taken {
+		for _, m := range locked {
 			if m.key.Valid && !slices.Contains(ids, m.key.Int64) {
 				ids = append(ids, m.key.Int64)
 			}
 		}
-		keys, err := c.lockKeyIDs(ctx, ids, skipTaken)
+		keys, err := c.lockKeyIDs(ctx, ids, skipLocked)
 		if err != nil {
 			return rollback, err
 		}
 		var cleared []int64
-		if cleared, busy, err = c.finish(ctx, taken, keys, &res); err != nil || len(cleared) == 0 {
+		if cleared, busy, err = c.finish(ctx, locked, keys, &res); err != nil || len(cleared) == 0 {
 			return rollback, err
 		}
 		done = len(cleared)
-		if err := c.exactly(ctx, qOwnMarkedDelete, len(cleared), c.ids(cleared)); err != nil {
+		if err := c.execExpect(ctx, qMarkDelete, len(cleared), c.ids(cleared)); err != nil {
 			return rollback, err
 		}
 		heads, _, err := c.promote(ctx, keys.ids)
@@ -144,9 +144,9 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Finis
 }
 
 // lockMarks locks and returns the marks that no other replica is processing.
-func (c *session) takeMarks(ctx context.Context, marks []mark) ([]mark, error) {
+func (c *session) lockMarks(ctx context.Context, marks []mark) ([]mark, error) {
 	seqs := core.Map(marks, func(m mark) int64 { return m.seq })
-	got, err := c.idsOf(ctx, qOwnMarkedTake, c.ids(seqs))
+	got, err := c.queryIDSet(ctx, qMarkLock, c.ids(seqs))
 	return slices.DeleteFunc(slices.Clone(marks), func(m mark) bool { return !got[m.seq] }), err
 }
 
@@ -156,11 +156,11 @@ func (c *session) takeMarks(ctx context.Context, marks []mark) ([]mark, error) {
 func (c *session) finish(
 	ctx context.Context, marks []mark, keys lockedKeys, res *storage.FinishResult,
 ) (cleared []int64, busy []mark, err error) {
-	had, err := c.lockMarked(ctx, marks)
+	locked, err := c.lockMarkedMessages(ctx, marks)
 	if err != nil {
 		return nil, nil, err
 	}
-	there, err := c.liveAmong(ctx, marks)
+	live, err := c.liveMessages(ctx, marks)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -168,17 +168,17 @@ func (c *session) finish(
 		return nil, nil, err
 	}
 	var (
-		completed, dead, back, told, ending []int64
-		heads                               []died
-		seen                                = make(map[int64]bool, len(marks))
+		completed, dead, requeued, history, finished []int64
+		heads                                        []deadHead
+		seen                                         = make(map[int64]bool, len(marks))
 	)
 	for _, k := range marks {
-		m, ok := had[k.id]
+		m, ok := locked[k.id]
 		switch {
 		case ok && !keys.has(m.key):
 			busy = append(busy, k)
 			continue
-		case !ok && there[k.id]:
+		case !ok && live[k.id]:
 			continue
 		}
 		cleared = append(cleared, k.seq)
@@ -188,68 +188,68 @@ func (c *session) finish(
 		seen[k.id] = true
 		switch m.outcome {
 		case storage.OutcomeCompleted:
-			completed, ending = append(completed, m.id), append(ending, m.id)
+			completed, finished = append(completed, m.id), append(finished, m.id)
 		case storage.OutcomeRetried:
-			back, told = append(back, m.id), append(told, m.id)
+			requeued, history = append(requeued, m.id), append(history, m.id)
 			res.Ready = core.AddReady(res.Ready, core.Later(m.settled.Add(m.delay), res.Now), m.queueID)
 		default:
-			dead, told, ending = append(dead, m.id), append(told, m.id), append(ending, m.id)
+			dead, history, finished = append(dead, m.id), append(history, m.id), append(finished, m.id)
 			if m.outcome == storage.OutcomeDead && m.key.Valid && m.head {
-				heads = append(heads, died{keyID: m.key.Int64, ref: m.ref()})
+				heads = append(heads, deadHead{keyID: m.key.Int64, ref: m.ref()})
 			}
 		}
 		res.Finished = append(res.Finished, storage.FinishedMark{Ref: m.ref(), Outcome: m.outcome})
 	}
 	for _, step := range []struct {
-		q  statement
-		on []int64
-	}{{qOwnFinishHistory, told}, {qOwnFinishComplete, completed}, {qOwnFinishDead, dead}, {qMessageDelete, ending}} {
-		if len(step.on) == 0 {
+		q   statement
+		ids []int64
+	}{{qFinishHistory, history}, {qFinishComplete, completed}, {qFinishDead, dead}, {qMessageDelete, finished}} {
+		if len(step.ids) == 0 {
 			continue
 		}
-		if err := c.exactly(ctx, step.q, len(step.on), c.ids(step.on)); err != nil {
+		if err := c.execExpect(ctx, step.q, len(step.ids), c.ids(step.ids)); err != nil {
 			return nil, nil, err
 		}
 	}
-	if len(back) > 0 {
-		now := a("now", c.s.engine.Values.Time(res.Now))
-		if err := c.exactly(ctx, qOwnFinishReturn, len(back), c.ids(back), now); err != nil {
+	if len(requeued) > 0 {
+		now := arg("now", c.s.engine.Values.Time(res.Now))
+		if err := c.execExpect(ctx, qFinishRetry, len(requeued), c.ids(requeued), now); err != nil {
 			return nil, nil, err
 		}
 	}
-	return cleared, busy, c.block(ctx, heads)
+	return cleared, busy, c.blockKeys(ctx, heads)
 }
 
 // lockMarkedMessages locks the marks' messages, skipping locked rows, and returns them by id.
-func (c *session) lockMarked(ctx context.Context, marks []mark) (map[int64]marked, error) {
+func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int64]markedMessage, error) {
 	rows := make([][]any, len(marks))
 	for i, m := range marks {
 		rows[i] = []any{m.id, m.queueID}
 	}
-	had := make(map[int64]marked, len(marks))
-	err := c.each(ctx, qOwnFinishLock, args(c.list(rows)), func(rows *sql.Rows) error {
+	locked := make(map[int64]markedMessage, len(marks))
+	err := c.each(ctx, qFinishLock, args(c.list(rows)), func(rows *sql.Rows) error {
 		var (
-			m       marked
+			m       markedMessage
 			outcome sql.NullInt16
 			settled sql.NullTime
 			delay   sql.NullInt64
 		)
 		err := rows.Scan(&m.id, &m.key, &m.head, &m.state, &outcome, &settled, &delay)
 		m.outcome, m.settled, m.delay = storage.Outcome(outcome.Int16), utc(settled), microseconds(delay.Int64)
-		had[m.id] = m
+		locked[m.id] = m
 		return err
 	})
 	for _, k := range marks {
-		if m, ok := had[k.id]; ok {
+		if m, ok := locked[k.id]; ok {
 			m.queueID = k.queueID
-			had[k.id] = m
+			locked[k.id] = m
 		}
 	}
-	return had, err
+	return locked, err
 }
 
 // liveMessages returns the ids of the marked messages that still exist, locked or not.
-func (c *session) liveAmong(ctx context.Context, marks []mark) (map[int64]bool, error) {
+func (c *session) liveMessages(ctx context.Context, marks []mark) (map[int64]bool, error) {
 	ids := core.Map(marks, func(m mark) int64 { return m.id })
-	return c.idsOf(ctx, qOwnFinishThere, c.ids(ids))
+	return c.queryIDSet(ctx, qFinishExists, c.ids(ids))
 }

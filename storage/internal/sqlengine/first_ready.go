@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	qFirstReady   statement = "probe_ready"
-	qFirstUrgency statement = "probe_priority"
+	qProbeReady    statement = "probe_ready"
+	qProbePriority statement = "probe_priority"
 )
 
 // latest is later than every ready time.
@@ -27,31 +27,31 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 		if out.Now, err = c.now(ctx); err != nil {
 			return err
 		}
-		add := func(urgency int64, before time.Time) error {
-			f, err := c.firstReady(ctx, p.QueueID, urgency, before)
+		add := func(negPriority int64, before time.Time) error {
+			f, err := c.firstReady(ctx, p.QueueID, negPriority, before)
 			out.Priorities = append(out.Priorities, f)
 			return err
 		}
-		named := map[int64]bool{}
+		hasCursor := map[int64]bool{}
 		for _, part := range segments(p.Below) {
-			if part.urgency < -math.MaxInt32 {
+			if part.negPriority < -math.MaxInt32 {
 				continue // the leading segment has no cursor
 			}
-			named[part.urgency] = true
-			if err := add(part.urgency, part.ready); err != nil {
+			hasCursor[part.negPriority] = true
+			if err := add(part.negPriority, part.ready); err != nil {
 				return err
 			}
 		}
 		for from, others := int64(-math.MaxInt32), 0; others < core.MaxProbedPriorities; {
-			urgency, found, err := c.firstUrgency(ctx, p.QueueID, from)
+			negPriority, found, err := c.nextPriority(ctx, p.QueueID, from)
 			if err != nil || !found {
 				return err
 			}
-			from = urgency + 1
-			if named[urgency] {
+			from = negPriority + 1
+			if hasCursor[negPriority] {
 				continue
 			}
-			if err := add(urgency, latest); err != nil {
+			if err := add(negPriority, latest); err != nil {
 				return err
 			}
 			others++
@@ -66,20 +66,20 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 }
 
 // nextPriority returns the smallest negated priority in the ready set that is at least from.
-func (c *session) firstUrgency(ctx context.Context, queueID int32, from int64) (urgency int64, found bool, err error) {
-	list := args(a("queue_id", queueID), a("neg_priority", from))
-	err = c.each(ctx, qFirstUrgency, list, func(rows *sql.Rows) error {
+func (c *session) nextPriority(ctx context.Context, queueID int32, from int64) (negPriority int64, found bool, err error) {
+	list := args(arg("queue_id", queueID), arg("neg_priority", from))
+	err = c.each(ctx, qProbePriority, list, func(rows *sql.Rows) error {
 		found = true
-		return rows.Scan(&urgency)
+		return rows.Scan(&negPriority)
 	})
-	return urgency, found, err
+	return negPriority, found, err
 }
 
 // firstReady finds a priority's first claimable message that became ready before the given time.
-func (c *session) firstReady(ctx context.Context, queueID int32, urgency int64, before time.Time) (storage.FirstReady, error) {
-	f := storage.FirstReady{Priority: int32(-urgency)}
-	list := args(a("queue_id", queueID), a("neg_priority", urgency), a("ready_time", c.s.engine.Values.Time(before)))
-	err := c.each(ctx, qFirstReady, list, func(rows *sql.Rows) error {
+func (c *session) firstReady(ctx context.Context, queueID int32, negPriority int64, before time.Time) (storage.FirstReady, error) {
+	f := storage.FirstReady{Priority: int32(-negPriority)}
+	list := args(arg("queue_id", queueID), arg("neg_priority", negPriority), arg("ready_time", c.s.engine.Values.Time(before)))
+	err := c.each(ctx, qProbeReady, list, func(rows *sql.Rows) error {
 		f.Found = true
 		err := rows.Scan(&f.ReadyTime)
 		f.ReadyTime = f.ReadyTime.UTC()

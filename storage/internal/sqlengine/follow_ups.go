@@ -25,30 +25,30 @@ func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mo
 // completeOnce completes a message and enqueues its follow-ups in one transaction. It locks all
 // ordering keys, then the idempotency keys, then the message (D12). With noWait, a locked
 // idempotency key fails at once.
-func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, tries bool) (out storage.SettleResult, err error) {
-	err = s.write(ctx, "settle", func(c *session) (verdict, error) {
+func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait bool) (out storage.SettleResult, err error) {
+	err = s.write(ctx, "settle", func(c *session) (txAction, error) {
 		out = storage.SettleResult{Items: make([]storage.Settled, 1)}
 		b := c.newBatch(it.FollowUps)
-		b.tries = tries
-		keys, err := c.lockAll(ctx, []storage.Ref{it.Ref}, core.OrderingKeys(it.FollowUps), waitTaken)
+		b.noWait = noWait
+		keys, err := c.lockAll(ctx, []storage.Ref{it.Ref}, core.OrderingKeys(it.FollowUps), waitLocked)
 		if err != nil {
 			return rollback, err
 		}
-		if err := b.decide(ctx); err != nil {
+		if err := b.plan(ctx); err != nil {
 			return rollback, err
 		}
 		if action, err := c.settle(ctx, []storage.Settlement{*it}, []int{0}, keys, &out); err != nil || action == rollback {
 			return rollback, err
 		}
 		if !b.Reused {
-			err = b.put(ctx, keys.named)
+			err = b.insertNew(ctx, keys.byName)
 		}
 		if out.Ready = core.AddFollowUps(&out.Items[0], b.Items); err != nil || b.Reused {
 			return rollback, err
 		}
 		// Store the references, so that a retried completion can return them (S5).
-		refs := a("follow_ups", s.engine.Values.List(core.EncodeRefs(out.Items[0].FollowUps)))
-		if err := c.exactly(ctx, qCompleteFollowUps, 1, a("queue_id", it.Ref.QueueID), a("id", idOf(it.Ref.Position)), refs); err != nil {
+		refs := arg("follow_ups", s.engine.Values.List(core.EncodeRefs(out.Items[0].FollowUps)))
+		if err := c.execExpect(ctx, qCompleteFollowUps, 1, arg("queue_id", it.Ref.QueueID), arg("id", idOf(it.Ref.Position)), refs); err != nil {
 			return rollback, err
 		}
 		ready, _, err := c.promote(ctx, keys.ids)

@@ -17,24 +17,24 @@ const (
 	qMessageCompleted statement = "message_completed"
 	qMessageDead      statement = "message_dead"
 
-	qListLive           statement = "list_live"
-	qListLiveNamed      statement = "list_live_by_id"
-	qListCompleted      statement = "list_completed"
-	qListCompletedNamed statement = "list_completed_by_id"
-	qListDead           statement = "list_dead"
-	qListDeadNamed      statement = "list_dead_by_id"
-	qPageLive           statement = "page_live"
-	qPageCompleted      statement = "page_completed"
-	qPageDead           statement = "page_dead"
-	qIDsLive            statement = "ids_live"
-	qIDsCompleted       statement = "ids_completed"
-	qIDsMarked          statement = "ids_marked"
+	qListLive          statement = "list_live"
+	qListLiveByID      statement = "list_live_by_id"
+	qListCompleted     statement = "list_completed"
+	qListCompletedByID statement = "list_completed_by_id"
+	qListDead          statement = "list_dead"
+	qListDeadByID      statement = "list_dead_by_id"
+	qPageLive          statement = "page_live"
+	qPageCompleted     statement = "page_completed"
+	qPageDead          statement = "page_dead"
+	qIDsLive           statement = "ids_live"
+	qIDsCompleted      statement = "ids_completed"
+	qIDsMarked         statement = "ids_marked"
 )
 
 // One ListMessages statement scans up to listScanRows rows or fetches up to listFetchRows by id.
 const (
-	listLooks = 5000
-	listNamed = 500
+	listScanRows  = 5000
+	listFetchRows = 500
 )
 
 // GetMessage implements storage.Inspector.
@@ -53,19 +53,19 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 // message reads a live or retained message, or returns ErrMessageNotFound. It checks the live table
 // again at the end in case a concurrent redrive moved the message back (O7).
 func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
-	by := args(a("id", idOf(ref.Position)), a("queue_id", ref.QueueID), a("payload", payload))
-	for _, look := range []struct {
+	params := args(arg("id", idOf(ref.Position)), arg("queue_id", ref.QueueID), arg("payload", payload))
+	for _, lookup := range []struct {
 		q    statement
 		scan func(rows *sql.Rows) (storage.Message, error)
 	}{
-		{qMessageLive, c.scanShown},
+		{qMessageLive, c.scanVisible},
 		{qMessageCompleted, scanFinished},
 		{qMessageDead, scanFinished},
-		{qMessageLive, c.scanShown},
+		{qMessageLive, c.scanVisible},
 	} {
 		var m storage.Message
-		err := c.each(ctx, look.q, by, func(rows *sql.Rows) (err error) {
-			m, err = look.scan(rows)
+		err := c.each(ctx, lookup.q, params, func(rows *sql.Rows) (err error) {
+			m, err = lookup.scan(rows)
 			return err
 		})
 		if err != nil {
@@ -81,28 +81,28 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 
 // listSource holds the statements that list one table. page finds an id range and list reads it.
 // Alternatively, ids reads a queue's ids from a secondary index and byIDs fetches them.
-type kind struct {
-	list, named, page, ids statement
+type listSource struct {
+	list, byIDs, page, ids statement
 	scan                   func(c *session, rows *sql.Rows) (storage.Message, error)
 }
 
 // listSources returns the tables that can match the filter, in the order in which messages move
 // through them.
-func kinds(p storage.ListMessagesParams) []kind {
+func listSources(p storage.ListMessagesParams) []listSource {
 	has := func(states ...storage.State) bool {
 		return len(p.States) == 0 || slices.ContainsFunc(p.States, func(s storage.State) bool { return slices.Contains(states, s) })
 	}
 	finished := func(_ *session, rows *sql.Rows) (storage.Message, error) { return scanFinished(rows) }
-	live := kind{qListLive, qListLiveNamed, qPageLive, qIDsLive, (*session).scanShown}
+	live := listSource{qListLive, qListLiveByID, qPageLive, qIDsLive, (*session).scanVisible}
 	if !has(storage.StatePending, storage.StateProcessing) || len(p.DeadReasons) > 0 {
 		live.page, live.ids = "", qIDsMarked // only marked live messages can match (E12)
 	}
-	all := []kind{live}
+	all := []listSource{live}
 	if has(storage.StateCompleted) && len(p.DeadReasons) == 0 {
-		all = append(all, kind{qListCompleted, qListCompletedNamed, qPageCompleted, qIDsCompleted, finished})
+		all = append(all, listSource{qListCompleted, qListCompletedByID, qPageCompleted, qIDsCompleted, finished})
 	}
 	if has(storage.StateDead, storage.StateCancelled) {
-		all = append(all, kind{list: qListDead, named: qListDeadNamed, page: qPageDead, scan: finished})
+		all = append(all, listSource{list: qListDead, byIDs: qListDeadByID, page: qPageDead, scan: finished})
 	}
 	return all
 }
@@ -122,12 +122,12 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	var all []storage.Message
 	err = s.read(ctx, "list messages", func(c *session) error {
 		all = nil
-		for _, k := range kinds(p) {
-			some, err := c.listKind(ctx, k, p, filters)
+		for _, k := range listSources(p) {
+			chunk, err := c.listTable(ctx, k, p, filters)
 			if err != nil {
 				return err
 			}
-			all = mergeNewest(all, some)
+			all = mergeNewest(all, chunk)
 		}
 		return nil
 	})
@@ -147,7 +147,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 }
 
 // listTable returns the newest matches in one table: more than p.Limit, if there are that many.
-func (c *session) listKind(ctx context.Context, k kind, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
+func (c *session) listTable(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
 	var ids []int64
 	if len(p.Positions) > 0 {
 		for _, position := range p.Positions {
@@ -155,38 +155,38 @@ func (c *session) listKind(ctx context.Context, k kind, p storage.ListMessagesPa
 				ids = append(ids, idOf(position))
 			}
 		}
-		return c.listNamed(ctx, k, p, filters, ids)
+		return c.listByIDs(ctx, k, p, filters, ids)
 	}
 	if k.ids != "" {
-		err := c.each(ctx, k.ids, args(a("queue_id", p.QueueID), a("limit", int64(listLooks+1))), func(rows *sql.Rows) error {
+		err := c.each(ctx, k.ids, args(arg("queue_id", p.QueueID), arg("limit", int64(listScanRows+1))), func(rows *sql.Rows) error {
 			var id int64
 			err := rows.Scan(&id)
 			ids = append(ids, id)
 			return err
 		})
-		if err != nil || len(ids) <= listLooks || k.page == "" {
-			return c.listNamed(ctx, k, p, filters, ids)
+		if err != nil || len(ids) <= listScanRows || k.page == "" {
+			return c.listByIDs(ctx, k, p, filters, ids)
 		}
 	}
 	return c.listPages(ctx, k, p, filters)
 }
 
 // listByIDs returns the matching messages among ids, newest first.
-func (c *session) listNamed(ctx context.Context, k kind, p storage.ListMessagesParams, filters []Arg, ids []int64) ([]storage.Message, error) {
+func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg, ids []int64) ([]storage.Message, error) {
 	// Two positions can map to the same id.
 	slices.Sort(ids)
 	ids = slices.Compact(ids)
 	slices.Reverse(ids)
 	var found []storage.Message
-	for some := range slices.Chunk(ids, listNamed) {
-		if some[len(some)-1] > idOf(p.Before) {
+	for chunk := range slices.Chunk(ids, listFetchRows) {
+		if chunk[len(chunk)-1] > idOf(p.Before) {
 			continue
 		}
-		by := append(args(c.ids(some), a("payload", p.Payload)), filters...)
-		err := c.each(ctx, k.named, by, func(rows *sql.Rows) error {
+		params := append(args(c.ids(chunk), arg("payload", p.Payload)), filters...)
+		err := c.each(ctx, k.byIDs, params, func(rows *sql.Rows) error {
 			m, err := k.scan(c, rows)
-			named := len(p.Positions) == 0 || slices.Contains(p.Positions, m.Ref.Position)
-			if m.Ref.Position < p.Before && named {
+			requested := len(p.Positions) == 0 || slices.Contains(p.Positions, m.Ref.Position)
+			if m.Ref.Position < p.Before && requested {
 				found = append(found, m)
 			}
 			return err
@@ -200,7 +200,7 @@ func (c *session) listNamed(ctx context.Context, k kind, p storage.ListMessagesP
 
 // listPages scans a table downwards from p.Before until it has more than p.Limit matches or reaches
 // the end.
-func (c *session) listPages(ctx context.Context, k kind, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
+func (c *session) listPages(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
 	var found []storage.Message
 	add := func(rows *sql.Rows) error {
 		m, err := k.scan(c, rows)
@@ -211,15 +211,15 @@ func (c *session) listPages(ctx context.Context, k kind, p storage.ListMessagesP
 	}
 	for last := idOf(p.Before); last > 0 && len(found) <= p.Limit; {
 		var first int64
-		err := c.each(ctx, k.page, args(a("queue_id", p.QueueID), a("last", last), a("rows", int64(listLooks-1))), func(rows *sql.Rows) error {
+		err := c.each(ctx, k.page, args(arg("queue_id", p.QueueID), arg("last", last), arg("rows", int64(listScanRows-1))), func(rows *sql.Rows) error {
 			return rows.Scan(&first)
 		})
 		if err != nil {
 			return nil, err
 		}
 		// Fetch two extra rows: one shows that a next page exists, and one may be p.Before itself.
-		by := append(args(a("first", first), a("last", last), a("limit", int64(p.Limit+2-len(found))), a("payload", p.Payload)), filters...)
-		if err := c.each(ctx, k.list, by, add); err != nil {
+		params := append(args(arg("first", first), arg("last", last), arg("limit", int64(p.Limit+2-len(found))), arg("payload", p.Payload)), filters...)
+		if err := c.each(ctx, k.list, params, add); err != nil {
 			return nil, err
 		}
 		if first == 0 {

@@ -6,7 +6,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-const qGiveBack statement = "unclaim"
+const qUnclaim statement = "unclaim"
 
 // Unclaim implements storage.Messages. It races with a claim replay for the claim_call row, and
 // only the first to lock it takes effect (C15). Locked messages are skipped.
@@ -20,27 +20,27 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 		}
 	}
 	var res storage.UnclaimResult
-	err := s.write(ctx, "unclaim", func(c *session) (_ verdict, err error) {
+	err := s.write(ctx, "unclaim", func(c *session) (_ txAction, err error) {
 		res = storage.UnclaimResult{}
 		// Lock the keys: an unclaimed head must yield to an older message redriven meanwhile (O7).
-		keys, err := c.lockKeys(ctx, refs, waitTaken)
+		keys, err := c.lockKeys(ctx, refs, waitLocked)
 		if err != nil {
 			return rollback, err
 		}
 		var (
 			locked []lockedClaim
 			calls  = int64(1)
-			steps  = []step{clock(&res.Now)}
+			steps  = []step{clockStep(&res.Now)}
 		)
 		if p.ClaimID != (storage.ClaimID{}) {
-			steps = append(steps, changing(
-				qClaimCallDrop, &calls, a("queue_id", p.QueueID), c.list([][]any{{s.engine.Values.TokenText(p.ClaimID)}}),
+			steps = append(steps, execStep(
+				qClaimCallDrop, &calls, arg("queue_id", p.QueueID), c.list([][]any{{s.engine.Values.TokenText(p.ClaimID)}}),
 			))
 		}
 		if len(claims) > 0 {
-			steps = append(steps, c.lockingHeld(skipTaken, claims, &locked))
+			steps = append(steps, c.lockClaimsStep(skipLocked, claims, &locked))
 		}
-		if err := c.together(ctx, steps...); err != nil || calls == 0 {
+		if err := c.pipeline(ctx, steps...); err != nil || calls == 0 {
 			return rollback, err
 		}
 		if len(locked) == 0 {
@@ -50,7 +50,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 		for _, l := range locked {
 			rows = append(rows, c.claimRow(claims[l.item]))
 		}
-		n, err := c.change(ctx, qGiveBack, c.list(rows))
+		n, err := c.exec(ctx, qUnclaim, c.list(rows))
 		if err != nil {
 			return rollback, err
 		}

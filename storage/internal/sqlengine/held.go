@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	qHeldLock statement = "lease_try_lock"
-	qHeldWait statement = "lease_lock"
+	qLeaseTryLock statement = "lease_try_lock"
+	qLeaseLock    statement = "lease_lock"
 )
 
 // lockedClaim is a claim whose row this transaction has locked.
@@ -28,18 +28,18 @@ func (c *session) claimRow(h storage.HeldClaim) []any {
 
 // lockClaimsStep locks the messages that still carry their claims' tokens and appends them to
 // locked. claims must not be empty.
-func (c *session) lockingHeld(how taken, claims []storage.HeldClaim, locked *[]lockedClaim) step {
+func (c *session) lockClaimsStep(policy lockPolicy, claims []storage.HeldClaim, locked *[]lockedClaim) step {
 	rows := make([][]any, len(claims))
 	for i, h := range claims {
 		rows[i] = append([]any{i}, c.claimRow(h)...)
 	}
 	// Lock in id order (D12).
 	slices.SortFunc(rows, func(a, b []any) int { return cmp.Compare(a[2].(int64), b[2].(int64)) })
-	q := qHeldLock
-	if how == waitTaken {
-		q = qHeldWait
+	q := qLeaseTryLock
+	if policy == waitLocked {
+		q = qLeaseLock
 	}
-	return reading(q, args(c.list(rows)), func(rows *sql.Rows) error {
+	return queryStep(q, args(c.list(rows)), func(rows *sql.Rows) error {
 		var l lockedClaim
 		err := rows.Scan(&l.item, &l.leaseEnd)
 		l.leaseEnd = l.leaseEnd.UTC()

@@ -13,9 +13,9 @@ const qMessageInsert statement = "message_insert"
 
 // Values of the stage column of a live message.
 const (
-	placeReady   = 0
-	placeDelayed = 1
-	placeParked  = 2
+	stageReady   = 0
+	stageDelayed = 1
+	stageParked  = 2
 )
 
 // MessageRow is a message to insert. The database assigns its id.
@@ -23,7 +23,7 @@ type MessageRow struct {
 	column.Encoded
 
 	QueueID        int32
-	Place          int8
+	Stage          int8
 	Priority       int32
 	ReadyTime      time.Time
 	CreateTime     time.Time
@@ -56,21 +56,21 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 	}
 	ids := make([]int64, 0, len(rows))
 	for len(rows) > 0 {
-		n := insertable(rows)
-		some, err := c.s.engine.Insert(ctx, c.q, Statement{Text: st.text, Bind: st.bind}, rows[:n:n])
+		n := rowsPerInsert(rows)
+		inserted, err := c.s.engine.Insert(ctx, c.q, Statement{Text: st.text, Bind: st.bind}, rows[:n:n])
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", qMessageInsert, err)
 		}
-		if len(some) != n {
-			return nil, fmt.Errorf("%s: got %d ids for %d messages", qMessageInsert, len(some), n)
+		if len(inserted) != n {
+			return nil, fmt.Errorf("%s: got %d ids for %d messages", qMessageInsert, len(inserted), n)
 		}
-		ids, rows = append(ids, some...), rows[n:]
+		ids, rows = append(ids, inserted...), rows[n:]
 	}
 	return ids, nil
 }
 
 // rowsPerInsert returns how many leading rows fit in one INSERT. The first always fits.
-func insertable(rows []MessageRow) int {
+func rowsPerInsert(rows []MessageRow) int {
 	return core.Fit(rows, maxInsertRows, maxInsertBytes, func(r *MessageRow) int64 {
 		return int64(len(r.Payload) + len(r.Attributes.String) + len(r.Metadata.String))
 	})

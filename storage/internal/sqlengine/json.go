@@ -7,7 +7,7 @@ import (
 
 // list encodes rows as the :list argument, a JSON array of arrays. Byte slices become base64. The
 // caller formats tokens with Values.TokenText, names with Values.NameText and times with jsonTime.
-func (c *session) list(rows [][]any) Arg { return c.named("list", rows) }
+func (c *session) list(rows [][]any) Arg { return c.namedList("list", rows) }
 
 // ids encodes a :list argument with one id per row.
 func (c *session) ids(ids []int64) Arg {
@@ -19,27 +19,27 @@ func (c *session) ids(ids []int64) Arg {
 }
 
 // namedList is like list but uses the given parameter name.
-func (c *session) named(name string, rows [][]any) Arg {
+func (c *session) namedList(name string, rows [][]any) Arg {
 	if rows == nil {
 		rows = [][]any{}
 	}
 	text, err := json.Marshal(rows)
 	if err != nil {
 		// Every driver rejects this type, which makes the statement fail.
-		return a(name, missing{err.Error()})
+		return arg(name, missing{err.Error()})
 	}
-	return a(name, c.s.engine.Values.List(text))
+	return arg(name, c.s.engine.Values.List(text))
 }
 
 // jsonTime formats a time in UTC for a JSON list.
-func instant(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000000") }
+func jsonTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000000") }
 
 // maxListBytes keeps lists of long strings, such as completion results, within the database's
 // packet size.
 const maxListBytes = 4 << 20
 
 // rowsPerList returns how many leading rows fit in one list. The first always fits.
-func listable(rows [][]any) int {
+func rowsPerList(rows [][]any) int {
 	bytes := 0
 	for i, row := range rows {
 		for _, v := range row {

@@ -16,25 +16,25 @@ import (
 )
 
 const (
-	qKeyAdd       statement = "key_add"
-	qKeyIDs       statement = "key_ids"
-	qKeyNames     statement = "key_names"
-	qKeysOf       statement = "message_keys"
-	qKeyLock      statement = "key_lock"
-	qKeyLockFree  statement = "key_try_lock"
-	qMessageWait  statement = "message_lock"
-	qMessageTry   statement = "message_try_lock"
-	qMessageThere statement = "message_exists"
+	qKeyAdd         statement = "key_add"
+	qKeyIDs         statement = "key_ids"
+	qKeyNames       statement = "key_names"
+	qMessageKeys    statement = "message_keys"
+	qKeyLock        statement = "key_lock"
+	qKeyTryLock     statement = "key_try_lock"
+	qMessageLock    statement = "message_lock"
+	qMessageTryLock statement = "message_try_lock"
+	qMessageExists  statement = "message_exists"
 )
 
 // lockPolicy says how to treat a row that another transaction has locked.
-type taken bool
+type lockPolicy bool
 
 const (
 	// waitLocked waits for the row, up to the session's lock timeout.
-	waitTaken taken = false
+	waitLocked lockPolicy = false
 	// skipLocked omits the row from the result.
-	skipTaken taken = true
+	skipLocked lockPolicy = true
 )
 
 // lockedKeys holds the ordering keys that this transaction has locked.
@@ -42,11 +42,11 @@ type lockedKeys struct {
 	// ids lists all key ids in lock order.
 	ids []int64
 	// byName holds the ids of the keys requested by name.
-	named map[core.Key]int64
+	byName map[core.Key]int64
 	// byMessage maps message ids to key ids.
-	of map[int64]int64
+	byMessage map[int64]int64
 	// skipped holds the ids of the messages whose keys could not be locked.
-	missed map[int64]bool
+	skipped map[int64]bool
 }
 
 // has reports whether key is locked or NULL. Only then may the transaction end or move the key's
@@ -57,66 +57,66 @@ func (k lockedKeys) has(key sql.NullInt64) bool {
 
 // lockKeys locks the ordering keys of live messages (D12). Call it before reading a key's messages,
 // because anything read before a lock wait may be stale afterwards.
-func (c *session) lockKeys(ctx context.Context, refs []storage.Ref, how taken) (lockedKeys, error) {
-	return c.lockAll(ctx, refs, nil, how)
+func (c *session) lockKeys(ctx context.Context, refs []storage.Ref, policy lockPolicy) (lockedKeys, error) {
+	return c.lockAll(ctx, refs, nil, policy)
 }
 
 // lockNames locks ordering keys by name, creating those that do not exist.
-func (c *session) lockNames(ctx context.Context, names []core.Key, how taken) (lockedKeys, error) {
-	return c.lockAll(ctx, nil, names, how)
+func (c *session) lockNames(ctx context.Context, names []core.Key, policy lockPolicy) (lockedKeys, error) {
+	return c.lockAll(ctx, nil, names, policy)
 }
 
 // lockAll locks the keys of refs and the named keys in a single sorted pass.
-func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.Key, how taken) (lockedKeys, error) {
-	k := lockedKeys{named: make(map[core.Key]int64), of: make(map[int64]int64), missed: make(map[int64]bool)}
+func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.Key, policy lockPolicy) (lockedKeys, error) {
+	k := lockedKeys{byName: make(map[core.Key]int64), byMessage: make(map[int64]int64), skipped: make(map[int64]bool)}
 	found := make(map[int64]core.Key)
-	if err := c.findNames(ctx, names, k.named); err != nil {
+	if err := c.ensureKeys(ctx, names, k.byName); err != nil {
 		return k, err
 	}
-	for name, id := range k.named {
+	for name, id := range k.byName {
 		found[id] = name
 	}
-	if err := c.findKeysOf(ctx, refs, k.of, found); err != nil {
+	if err := c.findKeysOf(ctx, refs, k.byMessage, found); err != nil {
 		return k, err
 	}
-	if err := c.lockFound(ctx, found, how, &k); err != nil {
+	if err := c.lockSorted(ctx, found, policy, &k); err != nil {
 		return k, err
 	}
-	if how == skipTaken {
-		for name, id := range k.named {
+	if policy == skipLocked {
+		for name, id := range k.byName {
 			if !slices.Contains(k.ids, id) {
-				delete(k.named, name)
+				delete(k.byName, name)
 			}
 		}
-		for message, id := range k.of {
+		for message, id := range k.byMessage {
 			if !slices.Contains(k.ids, id) {
-				delete(k.of, message)
-				k.missed[message] = true
+				delete(k.byMessage, message)
+				k.skipped[message] = true
 			}
 		}
 		return k, nil
 	}
 	if len(k.ids) != len(found) {
 		// SweepKeys deleted an unused key between the lookup and the lock.
-		return k, errAgain
+		return k, errConflict
 	}
 	return k, nil
 }
 
 // errKeyLocked reports that a required ordering key was skipped because it is locked.
-var errKeyTaken = fmt.Errorf("%w: an ordering key is locked", storage.ErrLocked)
+var errKeyLocked = fmt.Errorf("%w: an ordering key is locked", storage.ErrLocked)
 
 // withKeyTimeout runs a transaction that locks ordering keys. These engines time lock waits in
 // seconds, so a positive timeout is implemented by polling: run skips locked keys and is repeated
 // for about that long while it returns errKeyLocked.
-func (s *Store) untilKeys(ctx context.Context, most storage.LockWait, run func(how taken) error) error {
-	if most <= 0 {
-		return run(waitTaken)
+func (s *Store) withKeyTimeout(ctx context.Context, timeout storage.LockWait, run func(policy lockPolicy) error) error {
+	if timeout <= 0 {
+		return run(waitLocked)
 	}
 	const maxDelay = 16 * time.Millisecond
 	var err error
-	for range (retry.Policy{Delay: 2 * time.Millisecond, MaxDelay: maxDelay, MaxRetries: 2 + int(most/maxDelay)}).Attempts(ctx) {
-		if err = run(skipTaken); !errors.Is(err, errKeyTaken) {
+	for range (retry.Policy{Delay: 2 * time.Millisecond, MaxDelay: maxDelay, MaxRetries: 2 + int(timeout/maxDelay)}).Attempts(ctx) {
+		if err = run(skipLocked); !errors.Is(err, errKeyLocked) {
 			break
 		}
 	}
@@ -124,7 +124,7 @@ func (s *Store) untilKeys(ctx context.Context, most storage.LockWait, run func(h
 }
 
 // lockKeyIDs locks ordering keys by id, ignoring those that no longer exist.
-func (c *session) lockKeyIDs(ctx context.Context, ids []int64, how taken) (lockedKeys, error) {
+func (c *session) lockKeyIDs(ctx context.Context, ids []int64, policy lockPolicy) (lockedKeys, error) {
 	var k lockedKeys
 	found := make(map[int64]core.Key, len(ids))
 	if len(ids) == 0 {
@@ -140,11 +140,11 @@ func (c *session) lockKeyIDs(ctx context.Context, ids []int64, how taken) (locke
 	if err != nil {
 		return k, err
 	}
-	return k, c.lockFound(ctx, found, how, &k)
+	return k, c.lockSorted(ctx, found, policy, &k)
 }
 
 // lockSorted locks keys in lock order and sets k.ids to those it acquired.
-func (c *session) lockFound(ctx context.Context, found map[int64]core.Key, how taken, k *lockedKeys) (err error) {
+func (c *session) lockSorted(ctx context.Context, found map[int64]core.Key, policy lockPolicy, k *lockedKeys) (err error) {
 	if len(found) == 0 {
 		return nil
 	}
@@ -152,8 +152,8 @@ func (c *session) lockFound(ctx context.Context, found map[int64]core.Key, how t
 		return cmp.Or(core.CompareKeys(found[a], found[b]), cmp.Compare(a, b))
 	})
 	q := qKeyLock
-	if how == skipTaken {
-		q = qKeyLockFree
+	if policy == skipLocked {
+		q = qKeyTryLock
 	}
 	k.ids, err = c.queryIDs(ctx, q, c.ids(sorted))
 	return err
@@ -161,7 +161,7 @@ func (c *session) lockFound(ctx context.Context, found map[int64]core.Key, how t
 
 // ensureKeys adds the ids of the named keys to ids, creating missing keys. If another transaction
 // creates one concurrently, this one is retried.
-func (c *session) findNames(ctx context.Context, names []core.Key, ids map[core.Key]int64) error {
+func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core.Key]int64) error {
 	if len(names) == 0 {
 		return nil
 	}
@@ -183,10 +183,10 @@ func (c *session) findNames(ctx context.Context, names []core.Key, ids map[core.
 		return nil
 	}
 	want := len(ids) + len(missing)
-	_, err := c.change(ctx, qKeyAdd, c.names(missing))
+	_, err := c.exec(ctx, qKeyAdd, c.names(missing))
 	switch {
 	case err != nil && c.s.engine.Errors.Duplicate(err):
-		return errAgain
+		return errConflict
 	case err != nil:
 		return err
 	}
@@ -194,7 +194,7 @@ func (c *session) findNames(ctx context.Context, names []core.Key, ids map[core.
 		return err
 	}
 	if len(ids) != want {
-		return errAgain
+		return errConflict
 	}
 	return nil
 }
@@ -208,7 +208,7 @@ func (c *session) names(names []core.Key) Arg {
 }
 
 // findKeysOf looks up the ordering keys of live messages without locking them.
-func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, of map[int64]int64, found map[int64]core.Key) error {
+func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, byMessage map[int64]int64, found map[int64]core.Key) error {
 	var rows [][]any
 	for _, ref := range refs {
 		if core.Keyed(ref) {
@@ -218,11 +218,11 @@ func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, of map[int
 	if len(rows) == 0 {
 		return nil
 	}
-	return c.each(ctx, qKeysOf, args(c.list(rows)), func(rows *sql.Rows) error {
+	return c.each(ctx, qMessageKeys, args(c.list(rows)), func(rows *sql.Rows) error {
 		var message, id int64
 		var n core.Key
 		err := rows.Scan(&message, &id, &n.QueueID, &n.Name)
-		of[message], found[id] = id, n
+		byMessage[message], found[id] = id, n
 		return err
 	})
 }
@@ -230,22 +230,22 @@ func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, of map[int
 // waitRow locks a message, waiting up to the lock timeout, and reports whether it is live. The
 // transaction must not hold an ordering key (D12).
 func (c *session) waitRow(ctx context.Context, ref storage.Ref) (bool, error) {
-	return c.some(ctx, qMessageWait, ref)
+	return c.selectsMessage(ctx, qMessageLock, ref)
 }
 
 // tryRow locks a message without waiting. live reports whether the row exists.
 func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked bool, err error) {
-	if locked, err = c.some(ctx, qMessageTry, ref); err != nil || locked {
+	if locked, err = c.selectsMessage(ctx, qMessageTryLock, ref); err != nil || locked {
 		return locked, locked, err
 	}
-	live, err = c.some(ctx, qMessageThere, ref)
+	live, err = c.selectsMessage(ctx, qMessageExists, ref)
 	return live, false, err
 }
 
 // selectsMessage runs a query by message id and reports whether it returned a row that also matches
 // the position's keyed bit.
-func (c *session) some(ctx context.Context, q statement, ref storage.Ref) (found bool, err error) {
-	err = c.each(ctx, q, args(a("queue_id", ref.QueueID), a("id", idOf(ref.Position))), func(rows *sql.Rows) error {
+func (c *session) selectsMessage(ctx context.Context, q statement, ref storage.Ref) (found bool, err error) {
+	err = c.each(ctx, q, args(arg("queue_id", ref.QueueID), arg("id", idOf(ref.Position))), func(rows *sql.Rows) error {
 		var key sql.NullInt64
 		err := rows.Scan(&key)
 		found = key.Valid == core.Keyed(ref)

@@ -18,10 +18,10 @@ const (
 	qLimitLeased  statement = "limit_leased"
 	qLimitFilled  statement = "limit_filled"
 	qLimitSlots   statement = "limit_slots"
-	qLimitOver    statement = "limit_expired"
+	qLimitExpired statement = "limit_expired"
 	qLimitSlotAdd statement = "limit_slot_add"
 	qLimitSlotSet statement = "limit_slot_set"
-	qLimitForget  statement = "limit_clear"
+	qLimitClear   statement = "limit_clear"
 	qLimitBucket  statement = "limit_bucket"
 )
 
@@ -33,13 +33,13 @@ type limitRow struct {
 	inFlight bool
 	bucket   storage.Bucket
 	// needsBackfill is set while leases granted before the limit took effect may lack slots.
-	due bool
+	needsBackfill bool
 }
 
 // lockLimit locks the queue's limit row, which exists if the queue ever had a limit. It must be the
 // transaction's first row lock.
 func (c *session) lockLimit(ctx context.Context, queueID int32) (row limitRow, found bool, err error) {
-	err = c.one(ctx, qLimitLock, args(a("queue_id", queueID)), &row.inFlight, &row.bucket.Rate, &row.bucket.Full, &row.due)
+	err = c.one(ctx, qLimitLock, args(arg("queue_id", queueID)), &row.inFlight, &row.bucket.Rate, &row.bucket.Full, &row.needsBackfill)
 	if errors.Is(err, sql.ErrNoRows) {
 		return row, false, nil
 	}
@@ -47,16 +47,16 @@ func (c *session) lockLimit(ctx context.Context, queueID int32) (row limitRow, f
 }
 
 // syncLimit updates the limit row in the transaction that created or changed the queue.
-func (c *session) noteLimit(ctx context.Context, q storage.Queue) error {
+func (c *session) syncLimit(ctx context.Context, q storage.Queue) error {
 	row, found, err := c.lockLimit(ctx, q.ID)
-	counts := q.MaxInFlight > 0
+	inFlight := q.MaxInFlight > 0
 	switch {
 	case err != nil:
 	case !found && limited(q):
-		_, err = c.change(ctx, qLimitAdd, a("queue_id", q.ID), a("in_flight", counts))
-	case found && row.inFlight != counts:
-		if _, err = c.change(ctx, qLimitSet, a("queue_id", q.ID), a("in_flight", counts)); err == nil && !counts {
-			_, err = c.change(ctx, qLimitForget, a("queue_id", q.ID))
+		_, err = c.exec(ctx, qLimitAdd, arg("queue_id", q.ID), arg("in_flight", inFlight))
+	case found && row.inFlight != inFlight:
+		if _, err = c.exec(ctx, qLimitSet, arg("queue_id", q.ID), arg("in_flight", inFlight)); err == nil && !inFlight {
+			_, err = c.exec(ctx, qLimitClear, arg("queue_id", q.ID))
 		}
 	}
 	return err
@@ -64,14 +64,14 @@ func (c *session) noteLimit(ctx context.Context, q storage.Queue) error {
 
 // allowance is what a queue's limits permit one claim to take (L1, L2). The lock on claim_limit
 // serializes the queue's claims across replicas, so each sees the leases of those before it.
-type limits struct {
+type allowance struct {
 	c *session
 	// queue holds the settings as read under the lock.
 	queue storage.Queue
 	// allowed is the number of messages that the claim may take. If it wanted more, reason is the
 	// limit that applies.
 	allowed int
-	why     storage.Limit
+	reason  storage.Limit
 	// wrote is set if the transaction must commit even if it claims nothing.
 	wrote bool
 
@@ -86,17 +86,17 @@ type slot struct {
 	number int32
 	id     int64
 	// active is set while the slot's message is leased.
-	counts bool
+	active bool
 }
 
 // readAllowance locks the queue's limit row and computes how many of the wanted messages the claim
 // may take. The result holds until commit. The claim must call spend after leasing.
-func (c *session) limit(ctx context.Context, queueID int32, want int) (*limits, error) {
+func (c *session) readAllowance(ctx context.Context, queueID int32, want int) (*allowance, error) {
 	row, found, err := c.lockLimit(ctx, queueID)
 	if err != nil {
 		return nil, err
 	}
-	l := &limits{c: c, allowed: want}
+	l := &allowance{c: c, allowed: want}
 	if l.queue, err = c.queueByID(ctx, queueID); err != nil {
 		return nil, err
 	}
@@ -105,7 +105,7 @@ func (c *session) limit(ctx context.Context, queueID int32, want int) (*limits, 
 	}
 	if !found {
 		// A limit that was set directly in the database has no row yet.
-		if err := c.noteLimit(ctx, l.queue); err != nil {
+		if err := c.syncLimit(ctx, l.queue); err != nil {
 			return nil, err
 		}
 		l.wrote = true
@@ -113,7 +113,7 @@ func (c *session) limit(ctx context.Context, queueID int32, want int) (*limits, 
 			return nil, err
 		}
 		if !found {
-			return nil, errAgain
+			return nil, errConflict
 		}
 	}
 	now, err := c.now(ctx)
@@ -125,39 +125,39 @@ func (c *session) limit(ctx context.Context, queueID int32, want int) (*limits, 
 	}
 	leased := 0
 	if l.queue.MaxInFlight > 0 {
-		if leased, err = l.count(ctx, row.due); err != nil {
+		if leased, err = l.countLeases(ctx, row.needsBackfill); err != nil {
 			return nil, err
 		}
 	}
-	l.allowed, l.why = core.Allow(want, l.queue.MaxInFlight, leased, l.bucket, now)
+	l.allowed, l.reason = core.Allow(want, l.queue.MaxInFlight, leased, l.bucket, now)
 	return l, nil
 }
 
 // countLeases returns the number of active leases.
-func (l *limits) count(ctx context.Context, fill bool) (leased int, err error) {
-	over, err := l.look(ctx)
+func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err error) {
+	expired, err := l.readSlots(ctx)
 	if err == nil && fill {
-		if err = l.fill(ctx); err == nil {
-			over, err = l.look(ctx)
+		if err = l.backfill(ctx); err == nil {
+			expired, err = l.readSlots(ctx)
 		}
 	}
 	if err != nil {
 		return 0, err
 	}
-	if len(over) > 0 {
+	if len(expired) > 0 {
 		// An uncommitted transaction may have renewed or marked a lease that appears expired. Treat
 		// it as expired only if its row can be locked.
-		slices.Sort(over)
-		ended, err := l.c.idsOf(ctx, qLimitOver, l.c.ids(over))
+		slices.Sort(expired)
+		ended, err := l.c.queryIDSet(ctx, qLimitExpired, l.c.ids(expired))
 		if err != nil {
 			return 0, err
 		}
 		for i := range l.slots {
-			l.slots[i].counts = l.slots[i].counts && !ended[l.slots[i].id]
+			l.slots[i].active = l.slots[i].active && !ended[l.slots[i].id]
 		}
 	}
 	for _, s := range l.slots {
-		if s.counts {
+		if s.active {
 			leased++
 		}
 	}
@@ -165,73 +165,73 @@ func (l *limits) count(ctx context.Context, fill bool) (leased int, err error) {
 }
 
 // readSlots loads the slots and returns the messages whose leases appear expired.
-func (l *limits) look(ctx context.Context) (over []int64, err error) {
+func (l *allowance) readSlots(ctx context.Context) (expired []int64, err error) {
 	l.slots, l.firstEnd = nil, time.Time{}
-	err = l.c.each(ctx, qLimitSlots, args(a("queue_id", l.queue.ID)), func(rows *sql.Rows) error {
+	err = l.c.each(ctx, qLimitSlots, args(arg("queue_id", l.queue.ID)), func(rows *sql.Rows) error {
 		var (
-			s    slot
-			held int
-			end  sql.NullTime
+			s          slot
+			leaseState int
+			end        sql.NullTime
 		)
-		if err := rows.Scan(&s.number, &s.id, &held, &end); err != nil {
+		if err := rows.Scan(&s.number, &s.id, &leaseState, &end); err != nil {
 			return err
 		}
-		switch held {
+		switch leaseState {
 		case 1:
-			over = append(over, s.id)
+			expired = append(expired, s.id)
 		case 2:
 			l.firstEnd = core.Earlier(l.firstEnd, utc(end))
 		}
-		s.counts = held > 0
+		s.active = leaseState > 0
 		l.slots = append(l.slots, s)
 		return nil
 	})
-	return over, err
+	return expired, err
 }
 
 // backfill assigns slots to leases granted before the limit took effect (L1).
-func (l *limits) fill(ctx context.Context) error {
-	queue := a("queue_id", l.queue.ID)
+func (l *allowance) backfill(ctx context.Context) error {
+	queue := arg("queue_id", l.queue.ID)
 	ids, err := l.c.queryIDs(ctx, qLimitLeased, queue)
 	if err != nil {
 		return err
 	}
-	if err := l.give(ctx, ids); err != nil {
+	if err := l.assignSlots(ctx, ids); err != nil {
 		return err
 	}
 	l.wrote = true
-	_, err = l.c.change(ctx, qLimitFilled, queue)
+	_, err = l.c.exec(ctx, qLimitFilled, queue)
 	return err
 }
 
 // assignSlots gives each message a slot. It prefers the message's existing slot, then an inactive
 // one, then a new one.
-func (l *limits) give(ctx context.Context, ids []int64) error {
-	has := make(map[int64]int, len(l.slots))
+func (l *allowance) assignSlots(ctx context.Context, ids []int64) error {
+	slotByID := make(map[int64]int, len(l.slots))
 	var free []int
 	next := int32(1)
 	for i, s := range l.slots {
-		has[s.id] = i
+		slotByID[s.id] = i
 		next = max(next, s.number+1)
 	}
 	for _, id := range ids {
-		if i, there := has[id]; there {
-			l.slots[i].counts = true
+		if i, ok := slotByID[id]; ok {
+			l.slots[i].active = true
 		}
 	}
 	for i, s := range l.slots {
-		if !s.counts {
+		if !s.active {
 			free = append(free, i)
 		}
 	}
 	var set, add [][]any
 	for _, id := range ids {
-		if _, there := has[id]; there {
+		if _, ok := slotByID[id]; ok {
 			continue
 		}
 		if len(free) > 0 {
 			s := &l.slots[free[0]]
-			s.id, s.counts = id, true
+			s.id, s.active = id, true
 			set, free = append(set, []any{s.number, id}), free[1:]
 			continue
 		}
@@ -239,14 +239,14 @@ func (l *limits) give(ctx context.Context, ids []int64) error {
 		add = append(add, []any{next, id})
 		next++
 	}
-	queue := a("queue_id", l.queue.ID)
+	queue := arg("queue_id", l.queue.ID)
 	if len(set) > 0 {
-		if _, err := l.c.change(ctx, qLimitSlotSet, queue, l.c.list(set)); err != nil {
+		if _, err := l.c.exec(ctx, qLimitSlotSet, queue, l.c.list(set)); err != nil {
 			return err
 		}
 	}
 	if len(add) > 0 {
-		if _, err := l.c.change(ctx, qLimitSlotAdd, queue, l.c.list(add)); err != nil {
+		if _, err := l.c.exec(ctx, qLimitSlotAdd, queue, l.c.list(add)); err != nil {
 			return err
 		}
 	}
@@ -255,37 +255,37 @@ func (l *limits) give(ctx context.Context, ids []int64) error {
 
 // spend charges the leased messages against the limits and records in res which limit, if any,
 // restricted the claim.
-func (l *limits) spend(ctx context.Context, taken []storage.Claimed, res *storage.ClaimResult) error {
-	if len(taken) < l.allowed {
-		l.why = storage.LimitNone // the queue ran out of messages before the limit applied
+func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *storage.ClaimResult) error {
+	if len(claimed) < l.allowed {
+		l.reason = storage.LimitNone // the queue ran out of messages before the limit applied
 	}
-	if len(taken) > 0 && l.queue.MaxInFlight > 0 {
-		ids := make([]int64, len(taken))
-		for i, m := range taken {
+	if len(claimed) > 0 && l.queue.MaxInFlight > 0 {
+		ids := make([]int64, len(claimed))
+		for i, m := range claimed {
 			ids[i] = idOf(m.Message.Ref.Position)
 			l.firstEnd = core.Earlier(l.firstEnd, m.Message.LeaseEnd)
 		}
-		if err := l.give(ctx, ids); err != nil {
+		if err := l.assignSlots(ctx, ids); err != nil {
 			return err
 		}
 	}
-	if len(taken) > 0 && l.queue.MaxClaimsPerSecond > 0 {
+	if len(claimed) > 0 && l.queue.MaxClaimsPerSecond > 0 {
 		// Read the clock again, so that time spent waiting before the leases earns no tokens.
 		now, err := l.c.now(ctx)
 		if err != nil {
 			return err
 		}
-		l.bucket = l.bucket.Take(now, len(taken))
-		_, err = l.c.change(ctx, qLimitBucket, a("queue_id", l.queue.ID), a("rate", l.bucket.Rate), a("full_ns", l.bucket.Full))
+		l.bucket = l.bucket.Take(now, len(claimed))
+		_, err = l.c.exec(ctx, qLimitBucket, arg("queue_id", l.queue.ID), arg("rate", l.bucket.Rate), arg("full_ns", l.bucket.Full))
 		if err != nil {
 			return err
 		}
 	}
-	res.Limit = l.why
-	if l.why != storage.LimitNone {
+	res.Limit = l.reason
+	if l.reason != storage.LimitNone {
 		res.More, res.End, res.LimitEnd = false, false, l.firstEnd
 	}
-	if l.why == storage.LimitRate {
+	if l.reason == storage.LimitRate {
 		res.LimitEnd = l.bucket.Next()
 	}
 	return nil

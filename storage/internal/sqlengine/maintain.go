@@ -19,7 +19,7 @@ const (
 	maintainBatch   = 200
 	maintainBatches = 50
 	// claimIDRetention is how long a claim id remains available for replay (C14).
-	maintainAge = time.Hour
+	claimIDRetention = time.Hour
 )
 
 // oldCall is a claim_call row older than claimIDRetention.
@@ -35,23 +35,23 @@ type oldCall struct {
 func (s *Store) Maintain(ctx context.Context) error {
 	from := oldCall{time: earliest}
 	for range maintainBatches {
-		var calls, gone []oldCall
+		var calls, inactive []oldCall
 		err := s.read(ctx, "maintain claim calls", func(c *session) error {
 			now, err := c.now(ctx)
 			if err != nil {
 				return err
 			}
-			if calls, err = c.oldCalls(ctx, from, now.Add(-maintainAge)); err != nil {
+			if calls, err = c.oldCalls(ctx, from, now.Add(-claimIDRetention)); err != nil {
 				return err
 			}
-			gone, err = c.notHeld(ctx, calls)
+			inactive, err = c.inactiveCalls(ctx, calls)
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		if len(gone) > 0 {
-			if err := s.removeCalls(ctx, gone); err != nil {
+		if len(inactive) > 0 {
+			if err := s.removeCalls(ctx, inactive); err != nil {
 				return err
 			}
 		}
@@ -67,8 +67,8 @@ func (s *Store) Maintain(ctx context.Context) error {
 func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) ([]oldCall, error) {
 	v := c.s.engine.Values
 	var calls []oldCall
-	by := args(a("after_time", v.Time(from.time)), a("after_queue_id", from.queueID), a("until", v.Time(until)), a("limit", int64(maintainBatch)))
-	err := c.each(ctx, qMaintainCalls, by, func(rows *sql.Rows) error {
+	params := args(arg("after_time", v.Time(from.time)), arg("after_queue_id", from.queueID), arg("until", v.Time(until)), arg("limit", int64(maintainBatch)))
+	err := c.each(ctx, qMaintainCalls, params, func(rows *sql.Rows) error {
 		var k oldCall
 		err := rows.Scan(&k.queueID, v.ScanToken(&k.claimID), &k.time, &k.held)
 		k.time = k.time.UTC()
@@ -79,8 +79,8 @@ func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) (
 }
 
 // inactiveCalls returns the calls that no longer hold any message.
-func (c *session) notHeld(ctx context.Context, calls []oldCall) ([]oldCall, error) {
-	var gone []oldCall
+func (c *session) inactiveCalls(ctx context.Context, calls []oldCall) ([]oldCall, error) {
+	var inactive []oldCall
 	for len(calls) > 0 {
 		// Check about 1000 claims per statement.
 		n := 0
@@ -91,28 +91,28 @@ func (c *session) notHeld(ctx context.Context, calls []oldCall) ([]oldCall, erro
 			}
 			n++
 		}
-		live, err := c.idsOf(ctx, qMaintainHeld, c.list(rows))
+		live, err := c.queryIDSet(ctx, qMaintainHeld, c.list(rows))
 		if err != nil {
 			return nil, err
 		}
 		for i, call := range calls[:n] {
 			if !live[int64(i)] {
-				gone = append(gone, call)
+				inactive = append(inactive, call)
 			}
 		}
 		calls = calls[n:]
 	}
-	return gone, nil
+	return inactive, nil
 }
 
 // removeCalls deletes claim calls. Matching on the time protects ids that were reused meanwhile.
-func (s *Store) removeCalls(ctx context.Context, gone []oldCall) error {
-	return s.write(ctx, "maintain claim calls", func(c *session) (verdict, error) {
-		rows := make([][]any, len(gone))
-		for i, k := range gone {
-			rows[i] = []any{k.queueID, s.engine.Values.TokenText(k.claimID), instant(k.time)}
+func (s *Store) removeCalls(ctx context.Context, inactive []oldCall) error {
+	return s.write(ctx, "maintain claim calls", func(c *session) (txAction, error) {
+		rows := make([][]any, len(inactive))
+		for i, k := range inactive {
+			rows[i] = []any{k.queueID, s.engine.Values.TokenText(k.claimID), jsonTime(k.time)}
 		}
-		n, err := c.change(ctx, qMaintainDelete, c.list(rows))
-		return verdict(n > 0), err
+		n, err := c.exec(ctx, qMaintainDelete, c.list(rows))
+		return txAction(n > 0), err
 	})
 }

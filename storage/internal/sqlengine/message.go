@@ -31,7 +31,7 @@ func (c *session) scanClaimed(rows *sql.Rows, more ...any) (storage.Claimed, err
 // scanLive is like scanClaimed but also returns the stored state, which may be StateSettling.
 func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, state storage.State, err error) {
 	var (
-		id, urgency            int64
+		id, negPriority        int64
 		key                    sql.NullInt64
 		outcome                sql.NullInt16
 		expire, leaseEnd       sql.NullTime
@@ -40,7 +40,7 @@ func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, st
 		m                      = &out.Message
 	)
 	into := append(make([]any, 0, 24+len(more)),
-		&id, &m.Ref.QueueID, &key, c.s.engine.Values.ScanToken((*[16]byte)(&out.Token)), &state, &outcome, &urgency,
+		&id, &m.Ref.QueueID, &key, c.s.engine.Values.ScanToken((*[16]byte)(&out.Token)), &state, &outcome, &negPriority,
 		&m.Attempt, &m.MaxAttempts, &m.PayloadBytes, &m.IdempotencyKey, &m.ContentType, &encoded.Attributes, &encoded.Metadata, &orderingKey,
 		&m.CreateTime, &m.ReadyTime, &expire, &leaseEnd, &lastError, &m.ReasonCode, &m.WorkerID, &m.Payload,
 	)
@@ -48,7 +48,7 @@ func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, st
 		return out, state, err
 	}
 	m.Ref.Position = positionOf(id, key.Valid)
-	m.Priority = int32(-urgency)
+	m.Priority = int32(-negPriority)
 	m.OrderingKey, m.LastError, m.ReasonCode = orderingKey.String, core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
 	m.CreateTime, m.ReadyTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), utc(expire)
@@ -61,7 +61,7 @@ func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, st
 
 // scanVisible scans {{message_columns}}, the payload and {{mark_columns}}. It returns a message
 // with a settlement mark as if it were already settled (E12).
-func (c *session) scanShown(rows *sql.Rows) (storage.Message, error) {
+func (c *session) scanVisible(rows *sql.Rows) (storage.Message, error) {
 	var (
 		reason              sql.NullInt16
 		settled             sql.NullTime

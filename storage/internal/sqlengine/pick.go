@@ -43,7 +43,7 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 		out = core.Page{}
 		ids := core.NextIDs(core.Map(f.Positions, idOf), after, limit)
 		if len(f.Positions) == 0 {
-			ids, err = c.queryIDs(ctx, tableSQL[t].nextIDs, a("queue_id", f.QueueID), a("after", after), a("limit", limit))
+			ids, err = c.queryIDs(ctx, tableSQL[t].nextIDs, arg("queue_id", f.QueueID), arg("after", after), arg("limit", limit))
 		}
 		if err != nil || len(ids) == 0 {
 			return err
@@ -72,7 +72,7 @@ func keyRetry() retry.Policy { return retry.Policy{Delay: 20 * time.Millisecond,
 // leaves out that key's rows. change returns how many rows it changed. If a locked head prevented
 // a promotion, unpromoted lists the keys to promote again.
 func (s *Store) changePage(
-	ctx context.Context, what string, queueID int32, rows []core.Match, needsKey func(core.Match) bool,
+	ctx context.Context, op string, queueID int32, rows []core.Match, needsKey func(core.Match) bool,
 	change func(*session, []core.Match, lockedKeys) (int, error),
 ) (out storage.BatchResult, unpromoted []int64, err error) {
 	var names []core.Key
@@ -82,18 +82,18 @@ func (s *Store) changePage(
 		}
 	}
 	for n := range keyRetry().Attempts(ctx) {
-		err = s.write(ctx, what, func(c *session) (verdict, error) {
+		err = s.write(ctx, op, func(c *session) (txAction, error) {
 			out, unpromoted = storage.BatchResult{}, nil
-			keys, err := c.lockNames(ctx, names, skipTaken)
+			keys, err := c.lockNames(ctx, names, skipLocked)
 			if err != nil {
 				return rollback, err
 			}
 			free := slices.DeleteFunc(slices.Clone(rows), func(m core.Match) bool {
-				_, locked := keys.named[core.Key{QueueID: queueID, Name: m.OrderingKey}]
+				_, locked := keys.byName[core.Key{QueueID: queueID, Name: m.OrderingKey}]
 				return needsKey(m) && !locked
 			})
 			if len(free) < len(rows) && n < keyRetry().MaxRetries {
-				return rollback, errKeyTaken
+				return rollback, errKeyLocked
 			}
 			if out.Count, err = change(c, free, keys); err != nil {
 				return rollback, err
@@ -107,7 +107,7 @@ func (s *Store) changePage(
 			}
 			return commit, err
 		})
-		if !errors.Is(err, errKeyTaken) {
+		if !errors.Is(err, errKeyLocked) {
 			break
 		}
 	}

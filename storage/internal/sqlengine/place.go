@@ -13,17 +13,17 @@ import (
 )
 
 const (
-	qOwnIncoming       statement = "ingest_scan"
-	qOwnKeyed          statement = "ingest_scan_keyed"
-	qOwnTake           statement = "ingest_lock"
-	qOwnIncomingDelete statement = "ingest_delete"
-	qOwnRefuse         statement = "ingest_reject"
-	qOwnReused         statement = "ingest_reused"
-	qOwnReusedHeads    statement = "ingest_reused_heads"
+	qIngestScan        statement = "ingest_scan"
+	qIngestScanKeyed   statement = "ingest_scan_keyed"
+	qIngestLock        statement = "ingest_lock"
+	qIngestDelete      statement = "ingest_delete"
+	qIngestReject      statement = "ingest_reject"
+	qIngestReused      statement = "ingest_reused"
+	qIngestReusedHeads statement = "ingest_reused_heads"
 )
 
 // clientTxRows limits the rows that one transaction of Ingest or Finish processes.
-const ownRows = 200
+const clientTxRows = 200
 
 // incoming summarizes a row of the incoming table.
 type incoming struct {
@@ -34,7 +34,7 @@ type incoming struct {
 	bytes       int64
 }
 
-func (r incoming) plain() bool { return r.orderingKey == "" && !r.idempotent }
+func (r incoming) unkeyed() bool { return r.orderingKey == "" && !r.idempotent }
 
 // Ingest implements storage.ClientTx. It scans without locking and then ingests in small
 // transactions. Rows with keys use separate ones, so that a locked key cannot delay the other rows.
@@ -44,11 +44,11 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 		rows []incoming
 	)
 	limit := max(p.Limit, 1)
-	s.moveBound(ctx, "place", s.incomingBound, qOwnIncomingFirst)
-	from := s.incomingBound.start()
+	s.advanceCursor(ctx, "ingest", s.incomingCursor, qIngestFirst)
+	from := s.incomingCursor.start()
 	err := s.read(ctx, "ingest: scan", func(c *session) error {
 		rows = nil
-		err := c.each(ctx, qOwnIncoming, args(a("from", from), a("limit", limit)), func(r *sql.Rows) error {
+		err := c.each(ctx, qIngestScan, args(arg("from", from), arg("limit", limit)), func(r *sql.Rows) error {
 			var row incoming
 			err := r.Scan(&row.id, &row.queueID, &row.orderingKey, &row.idempotent, &row.bytes)
 			rows = append(rows, row)
@@ -62,21 +62,21 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	if err != nil || len(rows) == 0 {
 		return out, err
 	}
-	s.incomingBound.saw(rows[0].id, rows[len(rows)-1].id)
+	s.incomingCursor.observe(rows[0].id, rows[len(rows)-1].id)
 	// Every batch rescans from this id, so that it cannot overtake rows of the same ordering key
 	// that an earlier batch failed to ingest.
 	first := rows[0].id
-	var plain, keyed []incoming
+	var unkeyed, keyed []incoming
 	for _, r := range rows {
-		if r.plain() {
-			plain = append(plain, r)
+		if r.unkeyed() {
+			unkeyed = append(unkeyed, r)
 		} else {
 			keyed = append(keyed, r)
 		}
 	}
-	for _, left := range [][]incoming{plain, keyed} {
-		for batch := range core.Batches(left, ownRows, func(r *incoming) int64 { return r.bytes }) {
-			if failed := s.placeOrSplit(ctx, first, batch, &out); failed != nil && err == nil {
+	for _, group := range [][]incoming{unkeyed, keyed} {
+		for batch := range core.Batches(group, clientTxRows, func(r *incoming) int64 { return r.bytes }) {
+			if failed := s.ingestOrSplit(ctx, first, batch, &out); failed != nil && err == nil {
 				err = failed
 			}
 		}
@@ -87,8 +87,8 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 
 // ingestOrSplit ingests a batch. After a lock timeout or an invalid row, it bisects the batch so
 // that the other rows proceed. A row whose queue does not exist is rejected.
-func (s *Store) placeOrSplit(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
-	err := s.placeSome(ctx, first, batch, out)
+func (s *Store) ingestOrSplit(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
+	err := s.ingestBatch(ctx, first, batch, out)
 	switch {
 	case err == nil, ctx.Err() != nil, errors.Is(err, storage.ErrOutcomeUnknown):
 		return err
@@ -96,10 +96,10 @@ func (s *Store) placeOrSplit(ctx context.Context, first int64, batch []incoming,
 		return err
 	case len(batch) > 1:
 		half := len(batch) / 2
-		return errors.Join(s.placeOrSplit(ctx, first, batch[:half], out), s.placeOrSplit(ctx, first, batch[half:], out))
+		return errors.Join(s.ingestOrSplit(ctx, first, batch[:half], out), s.ingestOrSplit(ctx, first, batch[half:], out))
 	case errors.Is(err, storage.ErrQueueNotFound):
-		return s.write(ctx, "ingest: reject", func(c *session) (verdict, error) {
-			n, err := c.refuse(ctx, batch[0].id, batch[0].queueID, "the queue does not exist")
+		return s.write(ctx, "ingest: reject", func(c *session) (txAction, error) {
+			n, err := c.reject(ctx, batch[0].id, batch[0].queueID, "the queue does not exist")
 			out.Refused += n
 			return commit, err
 		})
@@ -108,19 +108,19 @@ func (s *Store) placeOrSplit(ctx context.Context, first int64, batch []incoming,
 }
 
 // reject flags an incoming row so that later scans skip it, and returns the number of rows flagged.
-func (c *session) refuse(ctx context.Context, id int64, queueID int32, why string) (int, error) {
-	n, err := c.change(ctx, qOwnRefuse, a("id", id), a("reason", c.s.engine.Values.Text(why)))
+func (c *session) reject(ctx context.Context, id int64, queueID int32, reason string) (int, error) {
+	n, err := c.exec(ctx, qIngestReject, arg("id", id), arg("reason", c.s.engine.Values.Text(reason)))
 	if err == nil && n > 0 {
-		c.s.log.ErrorContext(ctx, "rejected an invalid row in the incoming table", "id", id, "queue_id", queueID, "error", why)
+		c.s.log.ErrorContext(ctx, "rejected an invalid row in the incoming table", "id", id, "queue_id", queueID, "error", reason)
 	}
 	return int(n), err
 }
 
 // ingestBatch ingests a batch. Rows with locked ordering keys are retried a few times and then left
 // for the next call.
-func (s *Store) placeSome(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
+func (s *Store) ingestBatch(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	for range keyRetry().Attempts(ctx) {
-		if busy, err := s.placeOnce(ctx, first, batch, out); err != nil || !busy {
+		if busy, err := s.ingestOnce(ctx, first, batch, out); err != nil || !busy {
 			return err
 		}
 	}
@@ -129,9 +129,9 @@ func (s *Store) placeSome(ctx context.Context, first int64, batch []incoming, ou
 
 // ingestOnce runs one ingest transaction. It locks the free ordering keys, then the incoming rows,
 // then their idempotency keys (D12). busy reports that an ordering key was skipped.
-func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) (busy bool, err error) {
+func (s *Store) ingestOnce(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) (busy bool, err error) {
 	var res storage.IngestResult
-	err = s.write(ctx, "place", func(c *session) (verdict, error) {
+	err = s.write(ctx, "ingest", func(c *session) (txAction, error) {
 		res, busy = storage.IngestResult{}, false
 		var names []core.Key
 		for _, r := range batch {
@@ -139,16 +139,16 @@ func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, ou
 				names = append(names, core.Key{QueueID: r.queueID, Name: r.orderingKey})
 			}
 		}
-		keys, err := c.lockNames(ctx, names, skipTaken)
+		keys, err := c.lockNames(ctx, names, skipLocked)
 		if err != nil {
 			return rollback, err
 		}
 		busy = !hasAll(keys, names)
-		rows, err := c.takeIncoming(ctx, first, batch, keys)
+		rows, err := c.lockIncoming(ctx, first, batch, keys)
 		if err != nil || len(rows) == 0 {
 			return rollback, err
 		}
-		if err := c.placeRows(ctx, rows, keys, &res); err != nil {
+		if err := c.ingestRows(ctx, rows, keys, &res); err != nil {
 			return rollback, err
 		}
 		heads, _, err := c.promote(ctx, keys.ids)
@@ -163,24 +163,24 @@ func (s *Store) placeOnce(ctx context.Context, first int64, batch []incoming, ou
 }
 
 // incomingMessage is the full content of a locked incoming row.
-type arrival struct {
+type incomingMessage struct {
 	storage.NewMessage
 
 	id      int64
 	created time.Time
 	encoded column.Encoded
 	// invalid is the reason to reject the row, or nil.
-	unreadable error
+	invalid error
 }
 
 // lockIncoming locks incoming rows in id order, skipping those that another replica has locked. For
 // each ordering key in keys, it returns every row up to the end of the batch, but stops at the
 // first skipped one to preserve the key's order. Other rows are returned only if they are in the
 // batch.
-func (c *session) takeIncoming(ctx context.Context, first int64, batch []incoming, keys lockedKeys) ([]arrival, error) {
-	mine := make(map[int64]bool, len(batch))
+func (c *session) lockIncoming(ctx context.Context, first int64, batch []incoming, keys lockedKeys) ([]incomingMessage, error) {
+	inBatch := make(map[int64]bool, len(batch))
 	for _, r := range batch {
-		mine[r.id] = true
+		inBatch[r.id] = true
 	}
 	type seen struct {
 		id  int64
@@ -190,16 +190,16 @@ func (c *session) takeIncoming(ctx context.Context, first int64, batch []incomin
 		rows []seen
 		list []int64
 	)
-	if batch[0].plain() {
+	if batch[0].unkeyed() {
 		for _, r := range batch {
 			rows = append(rows, seen{id: r.id})
 		}
 	} else {
-		err := c.each(ctx, qOwnKeyed, args(a("from", first), a("last", batch[len(batch)-1].id)), func(r *sql.Rows) error {
+		err := c.each(ctx, qIngestScanKeyed, args(arg("from", first), arg("last", batch[len(batch)-1].id)), func(r *sql.Rows) error {
 			var row seen
 			err := r.Scan(&row.id, &row.key.QueueID, &row.key.Name)
-			_, locked := keys.named[row.key]
-			if locked && row.key.Name != "" || row.key.Name == "" && mine[row.id] {
+			_, locked := keys.byName[row.key]
+			if locked && row.key.Name != "" || row.key.Name == "" && inBatch[row.id] {
 				rows = append(rows, row)
 			}
 			return err
@@ -214,21 +214,21 @@ func (c *session) takeIncoming(ctx context.Context, first int64, batch []incomin
 	if len(list) == 0 {
 		return nil, nil
 	}
-	taken := make(map[int64]arrival, len(list))
-	err := c.each(ctx, qOwnTake, args(c.ids(list)), func(r *sql.Rows) error {
-		row, err := scanArrival(r)
-		taken[row.id] = row
+	locked := make(map[int64]incomingMessage, len(list))
+	err := c.each(ctx, qIngestLock, args(c.ids(list)), func(r *sql.Rows) error {
+		row, err := scanIncoming(r)
+		locked[row.id] = row
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
 	var (
-		out     []arrival
+		out     []incomingMessage
 		stopped = make(map[core.Key]bool)
 	)
 	for _, r := range rows {
-		row, ok := taken[r.id]
+		row, ok := locked[r.id]
 		switch {
 		case !ok && r.key.Name != "":
 			stopped[r.key] = true
@@ -239,9 +239,9 @@ func (c *session) takeIncoming(ctx context.Context, first int64, batch []incomin
 	return out, nil
 }
 
-func scanArrival(r *sql.Rows) (arrival, error) {
+func scanIncoming(r *sql.Rows) (incomingMessage, error) {
 	var (
-		m                 arrival
+		m                 incomingMessage
 		delay             sql.NullInt64
 		available, expire sql.NullTime
 	)
@@ -255,32 +255,32 @@ func scanArrival(r *sql.Rows) (arrival, error) {
 		// The delay runs from the client's enqueue statement.
 		m.AvailableTime = m.created.Add(microseconds(delay.Int64))
 	}
-	m.unreadable = m.encoded.DecodeIncoming(&m.NewMessage)
+	m.invalid = m.encoded.DecodeIncoming(&m.NewMessage)
 	return m, nil
 }
 
 // ingestRows turns locked incoming rows into messages and deletes the rows.
-func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys, res *storage.IngestResult) error {
-	b := &batch{c: c, tries: len(keys.named) > 0}
-	var gone []int64
+func (c *session) ingestRows(ctx context.Context, rows []incomingMessage, keys lockedKeys, res *storage.IngestResult) error {
+	b := &batch{c: c, noWait: len(keys.byName) > 0}
+	var ingested []int64
 	for _, r := range rows {
-		if r.unreadable != nil {
-			n, err := c.refuse(ctx, r.id, r.QueueID, r.unreadable.Error())
+		if r.invalid != nil {
+			n, err := c.reject(ctx, r.id, r.QueueID, r.invalid.Error())
 			if err != nil {
 				return err
 			}
 			res.Refused += n
 			continue
 		}
-		gone = append(gone, r.id)
+		ingested = append(ingested, r.id)
 		b.messages = append(b.messages, r.NewMessage)
 		b.encoded = append(b.encoded, r.encoded)
 		b.created = append(b.created, r.created)
 	}
-	if len(gone) == 0 {
+	if len(ingested) == 0 {
 		return nil
 	}
-	if err := b.decide(ctx); err != nil {
+	if err := b.plan(ctx); err != nil {
 		return err
 	}
 	// The producer has already committed and cannot receive an error. A row that reuses a key is
@@ -296,53 +296,53 @@ func (c *session) placeRows(ctx context.Context, rows []arrival, keys lockedKeys
 	res.Reused = len(reused)
 	res.Inserted = len(b.New) - len(reused)
 	res.Duplicates = len(b.messages) - len(b.New)
-	if err := b.put(ctx, keys.named); err != nil {
+	if err := b.insertNew(ctx, keys.byName); err != nil {
 		return err
 	}
 	res.Now = b.now
-	var what []burial
+	var moves []deadMove
 	for _, i := range b.New {
 		if slices.Contains(reused, i) {
-			what = append(what, burial{ref: b.Items[i].Ref, state: storage.StateDead, reason: storage.DeadReasonKeyReused})
+			moves = append(moves, deadMove{ref: b.Items[i].Ref, state: storage.StateDead, reason: storage.DeadReasonKeyReused})
 			continue
 		}
 		res.Ready = core.AddReady(res.Ready, b.Items[i].ReadyTime, b.Items[i].Ref.QueueID)
 	}
-	if err := c.buryReused(ctx, b.now, what); err != nil {
+	if err := c.deadLetterReused(ctx, b.now, moves); err != nil {
 		return err
 	}
-	return c.exactly(ctx, qOwnIncomingDelete, len(gone), c.ids(gone))
+	return c.execExpect(ctx, qIngestDelete, len(ingested), c.ids(ingested))
 }
 
 // deadLetterReused dead-letters messages that reused an idempotency key. A head blocks its ordering
 // key like any other dead head (O7).
-func (c *session) buryReused(ctx context.Context, now time.Time, what []burial) error {
-	if len(what) == 0 {
+func (c *session) deadLetterReused(ctx context.Context, now time.Time, moves []deadMove) error {
+	if len(moves) == 0 {
 		return nil
 	}
-	ids := make([]int64, len(what))
-	for i, b := range what {
+	ids := make([]int64, len(moves))
+	for i, b := range moves {
 		ids[i] = idOf(b.ref.Position)
 	}
-	if err := c.exactly(ctx, qOwnReused, len(ids), c.ids(ids)); err != nil {
+	if err := c.execExpect(ctx, qIngestReused, len(ids), c.ids(ids)); err != nil {
 		return err
 	}
-	var heads []died
-	err := c.each(ctx, qOwnReusedHeads, args(c.ids(ids)), func(rows *sql.Rows) error {
+	var heads []deadHead
+	err := c.each(ctx, qIngestReusedHeads, args(c.ids(ids)), func(rows *sql.Rows) error {
 		var (
 			id int64
-			d  died
+			d  deadHead
 		)
 		err := rows.Scan(&id, &d.keyID)
-		d.ref = what[slices.Index(ids, id)].ref
+		d.ref = moves[slices.Index(ids, id)].ref
 		heads = append(heads, d)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	if err := c.bury(ctx, now, what); err != nil {
+	if err := c.moveToDead(ctx, now, moves); err != nil {
 		return err
 	}
-	return c.block(ctx, heads)
+	return c.blockKeys(ctx, heads)
 }

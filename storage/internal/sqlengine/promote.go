@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	qKeyLook     statement = "key_status"
+	qKeyStatus   statement = "key_status"
 	qKeyHeads    statement = "key_heads"
 	qKeyPark     statement = "key_park"
 	qKeyPromote  statement = "key_promote"
@@ -41,7 +41,7 @@ func (k keyState) idle() bool { return !k.head.Valid && !k.parked.Valid && !k.bl
 
 // needsPromotion reports whether the first parked message should become the head, because there is
 // no head or the head is newer (O5, O7). A dead message blocks only newer messages.
-func (k keyState) next() bool {
+func (k keyState) needsPromotion() bool {
 	switch {
 	case !k.parked.Valid:
 		return false
@@ -53,12 +53,12 @@ func (k keyState) next() bool {
 }
 
 // readKeys reads the state of ordering keys without taking locks.
-func (c *session) lookAtKeys(ctx context.Context, ids []int64) ([]keyState, error) {
+func (c *session) readKeys(ctx context.Context, ids []int64) ([]keyState, error) {
 	states := make([]keyState, 0, len(ids))
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	err := c.each(ctx, qKeyLook, args(c.ids(ids)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qKeyStatus, args(c.ids(ids)), func(rows *sql.Rows) error {
 		var k keyState
 		err := rows.Scan(&k.id, &k.queueID, &k.blockedBy, &k.blocked, &k.head, &k.pending, &k.parked)
 		states = append(states, k)
@@ -70,29 +70,29 @@ func (c *session) lookAtKeys(ctx context.Context, ids []int64) ([]keyState, erro
 // promote gives each locked key its correct head and returns the queues that gained one. Call it
 // after all other changes to the keys' messages. incomplete reports that a row lock prevented the
 // replacement of an unclaimed head; the caller may retry after commit with core.RetryPromotion.
-func (c *session) promote(ctx context.Context, keys []int64) (ready []int32, held bool, err error) {
-	states, err := c.lookAtKeys(ctx, keys)
+func (c *session) promote(ctx context.Context, keys []int64) (ready []int32, incomplete bool, err error) {
+	states, err := c.readKeys(ctx, keys)
 	if err != nil {
 		return nil, false, err
 	}
-	return c.arrange(ctx, states)
+	return c.updateHeads(ctx, states)
 }
 
 // lockedRow is a current or future head that this transaction has locked.
 type lockedRow struct {
-	place int
+	stage int
 	free  bool // not claimed
 }
 
 // updateHeads unblocks keys, parks outdated heads and promotes new ones. It skips locked rows,
 // which SweepKeys repairs later (O9).
-func (c *session) arrange(ctx context.Context, states []keyState) (ready []int32, held bool, err error) {
+func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []int32, incomplete bool, err error) {
 	var unblock, rows, park, heads []int64
 	for _, k := range states {
 		if k.stale() {
 			unblock = append(unblock, k.id)
 		}
-		if k.next() {
+		if k.needsPromotion() {
 			rows = append(rows, k.parked.Int64)
 			if k.head.Valid {
 				rows = append(rows, k.head.Int64)
@@ -104,50 +104,50 @@ func (c *session) arrange(ctx context.Context, states []keyState) (ready []int32
 		return nil, false, err
 	}
 	for _, k := range states {
-		if !k.next() {
+		if !k.needsPromotion() {
 			continue
 		}
 		next, ok := locked[k.parked.Int64]
 		if k.head.Valid {
-			head, had := locked[k.head.Int64]
-			if !had && k.pending {
-				held = true
+			head, headLocked := locked[k.head.Int64]
+			if !headLocked && k.pending {
+				incomplete = true
 			}
-			if !had || !head.free || head.place == placeParked || ok && next.place != placeParked {
+			if !headLocked || !head.free || head.stage == stageParked || ok && next.stage != stageParked {
 				continue
 			}
 			// Park the head even if the older message is locked, so that it is not delivered first
 			// (O5).
 			park = append(park, k.head.Int64)
-			held = held || !ok
+			incomplete = incomplete || !ok
 		}
-		if !ok || next.place != placeParked {
+		if !ok || next.stage != stageParked {
 			continue
 		}
 		heads = append(heads, k.parked.Int64)
 		ready = core.Union(ready, k.queueID)
 	}
 	if len(unblock) > 0 {
-		if err := c.exactly(ctx, qKeyUnblock, len(unblock), c.ids(unblock)); err != nil {
+		if err := c.execExpect(ctx, qKeyUnblock, len(unblock), c.ids(unblock)); err != nil {
 			return nil, false, err
 		}
 	}
 	if len(park) > 0 {
-		if err := c.exactly(ctx, qKeyPark, len(park), c.ids(park)); err != nil {
+		if err := c.execExpect(ctx, qKeyPark, len(park), c.ids(park)); err != nil {
 			return nil, false, err
 		}
 	}
 	if len(heads) > 0 {
 		// Use one ready time for all heads, so that they are claimed in position order (C9).
-		err := c.exactly(ctx, qKeyPromote, len(heads), c.ids(heads), a("now", c.s.engine.Values.Time(now)))
+		err := c.execExpect(ctx, qKeyPromote, len(heads), c.ids(heads), arg("now", c.s.engine.Values.Time(now)))
 		if err != nil && c.s.engine.Errors.Duplicate(err) {
-			err = errAgain // the key gained a head after it was read
+			err = errConflict // the key gained a head after it was read
 		}
 		if err != nil {
 			return nil, false, err
 		}
 	}
-	return ready, held, nil
+	return ready, incomplete, nil
 }
 
 // lockHeads locks messages, skipping locked rows, and returns them with the database time.
@@ -162,7 +162,7 @@ func (c *session) lockHeads(ctx context.Context, ids []int64) (locked map[int64]
 			r  lockedRow
 			at time.Time
 		)
-		err := rows.Scan(&id, &r.place, &r.free, &at)
+		err := rows.Scan(&id, &r.stage, &r.free, &at)
 		locked[id] = r
 		if at.After(now) {
 			now = at.UTC()
@@ -173,14 +173,14 @@ func (c *session) lockHeads(ctx context.Context, ids []int64) (locked map[int64]
 }
 
 // deadHead is the head of an ordering key that this transaction dead-lettered.
-type died struct {
+type deadHead struct {
 	keyID int64
 	ref   storage.Ref
 }
 
 // blockKeys blocks the keys of dead heads in queues that block on dead messages (O7). If a key is
 // already blocked, the later of the two messages becomes its blocker.
-func (c *session) block(ctx context.Context, heads []died) error {
+func (c *session) blockKeys(ctx context.Context, heads []deadHead) error {
 	if len(heads) == 0 {
 		return nil
 	}
@@ -198,6 +198,6 @@ func (c *session) block(ctx context.Context, heads []died) error {
 	if err != nil || len(blocking) == 0 {
 		return err
 	}
-	_, err = c.change(ctx, qKeyBlock, c.list(blocking))
+	_, err = c.exec(ctx, qKeyBlock, c.list(blocking))
 	return err
 }

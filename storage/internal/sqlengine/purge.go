@@ -18,7 +18,7 @@ const (
 	qPurgePendingDelete   statement = "purge_pending_delete"
 	qPurgeHistory         statement = "purge_history"
 	qPurgeKeysLock        statement = "purge_keys_lock"
-	qPurgeKeysLeft        statement = "purge_keys_existing"
+	qPurgeKeysExisting    statement = "purge_keys_existing"
 	qPurgeKeysDelete      statement = "purge_keys_delete"
 )
 
@@ -39,7 +39,7 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 }
 
 // purgeRow is a message locked for deletion.
-type doomed struct {
+type purgeRow struct {
 	id, position   int64
 	idempotencyKey string
 }
@@ -51,9 +51,9 @@ func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessage
 	if err != nil || len(ids) == 0 {
 		return 0, err
 	}
-	var rows []doomed
+	var rows []purgeRow
 	err = c.each(ctx, tableSQL[t].tryLock, append(filter, c.ids(ids)), func(r *sql.Rows) error {
-		var m doomed
+		var m purgeRow
 		var orderingKey string
 		err := r.Scan(&m.id, &m.idempotencyKey, &orderingKey)
 		m.position = positionOf(m.id, orderingKey != "")
@@ -63,16 +63,16 @@ func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessage
 	if err != nil {
 		return 0, err
 	}
-	if rows, err = c.freeNames(ctx, f.QueueID, rows); err != nil || len(rows) == 0 {
+	if rows, err = c.purgeIdempotencyKeys(ctx, f.QueueID, rows); err != nil || len(rows) == 0 {
 		return 0, err
 	}
-	gone := core.Map(rows, func(m doomed) int64 { return m.id })
-	if _, err := c.change(ctx, qPurgeHistory, a("queue_id", f.QueueID), c.ids(gone)); err != nil {
+	deleted := core.Map(rows, func(m purgeRow) int64 { return m.id })
+	if _, err := c.exec(ctx, qPurgeHistory, arg("queue_id", f.QueueID), c.ids(deleted)); err != nil {
 		return 0, err
 	}
-	n, err := c.change(ctx, tableSQL[t].purge, a("queue_id", f.QueueID), c.ids(gone))
-	if err == nil && int(n) != len(gone) {
-		err = fmt.Errorf("purge: locked %d messages but deleted %d", len(gone), n)
+	n, err := c.exec(ctx, tableSQL[t].purge, arg("queue_id", f.QueueID), c.ids(deleted))
+	if err == nil && int(n) != len(deleted) {
+		err = fmt.Errorf("purge: locked %d messages but deleted %d", len(deleted), n)
 	}
 	return int(n), err
 }
@@ -80,7 +80,7 @@ func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessage
 // purgeIdempotencyKeys deletes the messages' idempotency keys and returns the messages that can now
 // be deleted. It skips locked keys, because a transaction that has locked messages must not wait
 // for a key (D12).
-func (c *session) freeNames(ctx context.Context, queueID int32, rows []doomed) ([]doomed, error) {
+func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int32, rows []purgeRow) ([]purgeRow, error) {
 	var list [][]any
 	for _, m := range rows {
 		if m.idempotencyKey != "" {
@@ -90,19 +90,19 @@ func (c *session) freeNames(ctx context.Context, queueID int32, rows []doomed) (
 	if len(list) == 0 {
 		return rows, nil
 	}
-	locked, err := c.idsOf(ctx, qPurgeKeysLock, c.list(list))
+	locked, err := c.queryIDSet(ctx, qPurgeKeysLock, c.list(list))
 	if err != nil {
 		return nil, err
 	}
-	left, err := c.idsOf(ctx, qPurgeKeysLeft, c.list(list))
+	existing, err := c.queryIDSet(ctx, qPurgeKeysExisting, c.list(list))
 	if err != nil {
 		return nil, err
 	}
 	list = slices.DeleteFunc(list, func(k []any) bool { return !locked[k[2].(int64)] }) //nolint:forcetypeassert // Built above.
 	if len(list) > 0 {
-		if _, err := c.change(ctx, qPurgeKeysDelete, c.list(list)); err != nil {
+		if _, err := c.exec(ctx, qPurgeKeysDelete, c.list(list)); err != nil {
 			return nil, err
 		}
 	}
-	return slices.DeleteFunc(rows, func(m doomed) bool { return left[m.position] && !locked[m.position] }), nil
+	return slices.DeleteFunc(rows, func(m purgeRow) bool { return existing[m.position] && !locked[m.position] }), nil
 }

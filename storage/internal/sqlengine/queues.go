@@ -10,28 +10,28 @@ import (
 )
 
 const (
-	qQueueGet     statement = "queue_get"
-	qQueueGetByID statement = "queue_get_by_id"
-	qQueueHold    statement = "queue_lock"
-	qQueueList    statement = "queue_list"
-	qQueueCount   statement = "queue_count"
-	qQueueTurn    statement = "queue_create_lock"
-	qQueueInsert  statement = "queue_insert"
-	qQueueUpdate  statement = "queue_update"
-	qQueuePause   statement = "queue_pause"
+	qQueueGet        statement = "queue_get"
+	qQueueGetByID    statement = "queue_get_by_id"
+	qQueueLock       statement = "queue_lock"
+	qQueueList       statement = "queue_list"
+	qQueueCount      statement = "queue_count"
+	qQueueCreateLock statement = "queue_create_lock"
+	qQueueInsert     statement = "queue_insert"
+	qQueueUpdate     statement = "queue_update"
+	qQueuePause      statement = "queue_pause"
 )
 
 // scanQueue scans {{queue_columns}}.
 func scanQueue(rows *sql.Rows) (storage.Queue, error) {
 	var (
-		q                                                storage.Queue
-		lease, least, most, first, last, completed, dead int64
+		q                                                 storage.Queue
+		lease, lower, upper, first, last, completed, dead int64
 	)
-	err := rows.Scan(&q.ID, &q.Name, &q.Version, &q.CreateTime, &q.Paused, &lease, &least, &most, &q.MaxAttempts,
+	err := rows.Scan(&q.ID, &q.Name, &q.Version, &q.CreateTime, &q.Paused, &lease, &lower, &upper, &q.MaxAttempts,
 		&first, &last, &q.Retry.Multiplier, &q.Retry.Jitter, &q.MaxInFlight, &q.MaxClaimsPerSecond,
 		&q.Ordering, &completed, &dead, &q.MaxMessages)
 	q.CreateTime = q.CreateTime.UTC()
-	q.DefaultLease, q.MinLease, q.MaxLease = microseconds(lease), microseconds(least), microseconds(most)
+	q.DefaultLease, q.MinLease, q.MaxLease = microseconds(lease), microseconds(lower), microseconds(upper)
 	q.Retry.Min, q.Retry.Max = microseconds(first), microseconds(last)
 	q.CompletedRetention, q.DeadRetention = microseconds(completed), microseconds(dead)
 	return q, err
@@ -41,15 +41,15 @@ func scanQueue(rows *sql.Rows) (storage.Queue, error) {
 func settingsArgs(s storage.QueueSettings) []Arg {
 	us := func(d time.Duration) int64 { return d.Microseconds() }
 	return args(
-		a("paused", s.Paused),
-		a("default_lease_us", us(s.DefaultLease)), a("min_lease_us", us(s.MinLease)), a("max_lease_us", us(s.MaxLease)),
-		a("max_attempts", s.MaxAttempts),
-		a("retry_min_us", us(s.Retry.Min)), a("retry_max_us", us(s.Retry.Max)),
-		a("retry_multiplier", s.Retry.Multiplier), a("retry_jitter", s.Retry.Jitter),
-		a("max_in_flight", s.MaxInFlight), a("max_claims_per_second", s.MaxClaimsPerSecond),
-		a("ordering_mode", int16(s.Ordering)),
-		a("completed_retention_us", us(s.CompletedRetention)), a("dead_retention_us", us(s.DeadRetention)),
-		a("max_messages", s.MaxMessages),
+		arg("paused", s.Paused),
+		arg("default_lease_us", us(s.DefaultLease)), arg("min_lease_us", us(s.MinLease)), arg("max_lease_us", us(s.MaxLease)),
+		arg("max_attempts", s.MaxAttempts),
+		arg("retry_min_us", us(s.Retry.Min)), arg("retry_max_us", us(s.Retry.Max)),
+		arg("retry_multiplier", s.Retry.Multiplier), arg("retry_jitter", s.Retry.Jitter),
+		arg("max_in_flight", s.MaxInFlight), arg("max_claims_per_second", s.MaxClaimsPerSecond),
+		arg("ordering_mode", int16(s.Ordering)),
+		arg("completed_retention_us", us(s.CompletedRetention)), arg("dead_retention_us", us(s.DeadRetention)),
+		arg("max_messages", s.MaxMessages),
 	)
 }
 
@@ -69,23 +69,23 @@ func (c *session) queueBy(ctx context.Context, q statement, key Arg) (storage.Qu
 }
 
 func (c *session) queueByName(ctx context.Context, name string) (storage.Queue, error) {
-	return c.queueBy(ctx, qQueueGet, a("name", c.s.engine.Values.Name(name)))
+	return c.queueBy(ctx, qQueueGet, arg("name", c.s.engine.Values.Name(name)))
 }
 
 func (c *session) queueByID(ctx context.Context, id int32) (storage.Queue, error) {
-	return c.queueBy(ctx, qQueueGetByID, a("queue_id", id))
+	return c.queueBy(ctx, qQueueGetByID, arg("queue_id", id))
 }
 
-func (c *session) holdQueue(ctx context.Context, name string) (storage.Queue, error) {
-	return c.queueBy(ctx, qQueueHold, a("name", c.s.engine.Values.Name(name)))
+func (c *session) lockQueue(ctx context.Context, name string) (storage.Queue, error) {
+	return c.queueBy(ctx, qQueueLock, arg("name", c.s.engine.Values.Name(name)))
 }
 
 // CreateQueue implements storage.Queues.
 func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.QueueSettings, maxQueues int) (storage.Queue, error) {
 	var q storage.Queue
-	err := s.write(ctx, "create queue", func(c *session) (verdict, error) {
-		var turn int32
-		if err := c.one(ctx, qQueueTurn, nil, &turn); err != nil {
+	err := s.write(ctx, "create queue", func(c *session) (txAction, error) {
+		var lockID int32
+		if err := c.one(ctx, qQueueCreateLock, nil, &lockID); err != nil {
 			return rollback, err
 		}
 		_, err := c.queueByName(ctx, name)
@@ -104,7 +104,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 				return rollback, storage.ErrQueueLimit
 			}
 		}
-		_, err = c.change(ctx, qQueueInsert, append(args(a("name", s.engine.Values.Name(name))), settingsArgs(settings)...)...)
+		_, err = c.exec(ctx, qQueueInsert, append(args(arg("name", s.engine.Values.Name(name))), settingsArgs(settings)...)...)
 		if s.engine.Errors.Duplicate(err) {
 			return rollback, storage.ErrQueueExists
 		}
@@ -114,7 +114,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		if q, err = c.queueByName(ctx, name); err != nil {
 			return rollback, err
 		}
-		return commit, c.noteLimit(ctx, q)
+		return commit, c.syncLimit(ctx, q)
 	})
 	if err != nil {
 		return storage.Queue{}, err
@@ -147,10 +147,10 @@ func (s *Store) getQueue(ctx context.Context, get func(c *session) (storage.Queu
 // ListQueues implements storage.Queues.
 func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]storage.Queue, error) {
 	var out []storage.Queue
-	by := args(a("after", s.engine.Values.Name(after)), a("limit", int64(max(limit, 0))))
+	params := args(arg("after", s.engine.Values.Name(after)), arg("limit", int64(max(limit, 0))))
 	err := s.read(ctx, "list queues", func(c *session) error {
 		out = nil
-		return c.each(ctx, qQueueList, by, func(rows *sql.Rows) error {
+		return c.each(ctx, qQueueList, params, func(rows *sql.Rows) error {
 			q, err := scanQueue(rows)
 			out = append(out, q)
 			return err
@@ -168,7 +168,7 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 		if version != 0 && version != q.Version {
 			return false, storage.ErrVersionMismatch
 		}
-		n, err := c.change(ctx, qQueueUpdate, append(args(a("queue_id", q.ID)), settingsArgs(settings)...)...)
+		n, err := c.exec(ctx, qQueueUpdate, append(args(arg("queue_id", q.ID)), settingsArgs(settings)...)...)
 		return n > 0, err
 	})
 }
@@ -179,24 +179,24 @@ func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storag
 		if q.Paused == paused {
 			return false, nil
 		}
-		n, err := c.change(ctx, qQueuePause, a("queue_id", q.ID), a("paused", paused))
+		n, err := c.exec(ctx, qQueuePause, arg("queue_id", q.ID), arg("paused", paused))
 		return n > 0, err
 	})
 }
 
 // changeQueue locks a queue and calls fn, which reports whether it changed anything. The limit row
 // is locked first, because claims hold that lock while they read the settings.
-func (s *Store) changeQueue(ctx context.Context, what, name string, fn func(c *session, q storage.Queue) (bool, error)) (storage.Queue, error) {
+func (s *Store) changeQueue(ctx context.Context, op, name string, fn func(c *session, q storage.Queue) (bool, error)) (storage.Queue, error) {
 	var q storage.Queue
-	err := s.write(ctx, what, func(c *session) (verdict, error) {
-		named, err := c.queueByName(ctx, name)
+	err := s.write(ctx, op, func(c *session) (txAction, error) {
+		current, err := c.queueByName(ctx, name)
 		if err != nil {
 			return rollback, err
 		}
-		if _, _, err := c.lockLimit(ctx, named.ID); err != nil {
+		if _, _, err := c.lockLimit(ctx, current.ID); err != nil {
 			return rollback, err
 		}
-		if q, err = c.holdQueue(ctx, name); err != nil {
+		if q, err = c.lockQueue(ctx, name); err != nil {
 			return rollback, err
 		}
 		changed, err := fn(c, q)
@@ -206,7 +206,7 @@ func (s *Store) changeQueue(ctx context.Context, what, name string, fn func(c *s
 		if q, err = c.queueByID(ctx, q.ID); err != nil {
 			return rollback, err
 		}
-		return commit, c.noteLimit(ctx, q)
+		return commit, c.syncLimit(ctx, q)
 	})
 	if err != nil {
 		return storage.Queue{}, err

@@ -29,8 +29,8 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 		return out, err
 	}
 	core.RetryPromotion(ctx, s.log, func() (locked bool, err error) {
-		err = s.write(ctx, "redrive: promote", func(c *session) (verdict, error) {
-			keys, err := c.lockKeyIDs(ctx, unpromoted, waitTaken)
+		err = s.write(ctx, "redrive: promote", func(c *session) (txAction, error) {
+			keys, err := c.lockKeyIDs(ctx, unpromoted, waitLocked)
 			if err == nil {
 				_, locked, err = c.promote(ctx, keys.ids)
 			}
@@ -44,7 +44,7 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 // hasAll reports whether k contains every named key.
 func hasAll(k lockedKeys, names []core.Key) bool {
 	for _, n := range names {
-		if _, ok := k.named[n]; !ok {
+		if _, ok := k.byName[n]; !ok {
 			return false
 		}
 	}
@@ -59,7 +59,7 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []c
 		return 0, nil
 	}
 	locked := make(map[int64]bool, len(ids))
-	err := c.each(ctx, qRedriveLock, args(a("queue_id", p.Filter.QueueID), c.ids(ids)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qRedriveLock, args(arg("queue_id", p.Filter.QueueID), c.ids(ids)), func(rows *sql.Rows) error {
 		var (
 			id   int64
 			name string
@@ -77,21 +77,21 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []c
 		return 0, err
 	}
 	moved := make([][]any, 0, len(locked))
-	gone := make([]int64, 0, len(locked))
+	deleted := make([]int64, 0, len(locked))
 	for _, m := range rows {
-		id, keyID := m.ID, k.named[core.Key{QueueID: p.Filter.QueueID, Name: m.OrderingKey}]
+		id, keyID := m.ID, k.byName[core.Key{QueueID: p.Filter.QueueID, Name: m.OrderingKey}]
 		if !locked[id] {
 			continue
 		}
 		after := (p.Delay + time.Duration(len(moved))*p.Step).Microseconds()
-		moved, gone = append(moved, []any{id, after, keyID}), append(gone, id)
+		moved, deleted = append(moved, []any{id, after, keyID}), append(deleted, id)
 	}
 	v := c.s.engine.Values
-	copied, err := c.change(ctx, qRedriveCopy, c.list(moved), a("now", v.Time(now)), a("max_attempts", p.MaxAttempts))
+	copied, err := c.exec(ctx, qRedriveCopy, c.list(moved), arg("now", v.Time(now)), arg("max_attempts", p.MaxAttempts))
 	if err != nil {
 		return 0, err
 	}
-	removed, err := c.change(ctx, qDeadDelete, a("queue_id", p.Filter.QueueID), c.ids(gone))
+	removed, err := c.exec(ctx, qDeadDelete, arg("queue_id", p.Filter.QueueID), c.ids(deleted))
 	if err == nil && (copied != removed || int(copied) != len(moved)) {
 		err = fmt.Errorf("redrive: locked %d messages but copied %d and deleted %d", len(moved), copied, removed)
 	}

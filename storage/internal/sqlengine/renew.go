@@ -22,16 +22,16 @@ func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 // TryRenew implements core.ClaimDriver. It locks the rows, extends the leases and reads them back.
 func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode core.LockMode) (storage.RenewResult, error) {
 	claims := core.Map(items, func(it storage.Renewal) storage.HeldClaim { return storage.HeldClaim{Ref: it.Ref, Token: it.Token} })
-	how := skipTaken
+	policy := skipLocked
 	if mode.WaitForRow {
-		how = waitTaken
+		policy = waitLocked
 	}
-	answers := make([]storage.Renewed, len(items))
+	results := make([]storage.Renewed, len(items))
 	var now time.Time
-	err := s.write(ctx, "renew", func(c *session) (verdict, error) {
-		clear(answers)
+	err := s.write(ctx, "renew", func(c *session) (txAction, error) {
+		clear(results)
 		var locked []lockedClaim
-		err := c.together(ctx, c.lockingHeld(how, claims, &locked))
+		err := c.pipeline(ctx, c.lockClaimsStep(policy, claims, &locked))
 		if err != nil {
 			return rollback, err
 		}
@@ -48,24 +48,24 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			leases[n] = []any{l.item, idOf(it.Ref.Position)}
 		}
 		var n int64
-		err = c.together(ctx, changing(qRenew, &n, c.list(renewals)), reading(qRenewed, args(c.list(leases)), func(rows *sql.Rows) error {
+		err = c.pipeline(ctx, execStep(qRenew, &n, c.list(renewals)), queryStep(qRenewed, args(c.list(leases)), func(rows *sql.Rows) error {
 			var (
-				k     int
-				end   time.Time
-				asked bool
+				k               int
+				end             time.Time
+				cancelRequested bool
 			)
-			if err := rows.Scan(&now, &k, &end, &asked); err != nil {
+			if err := rows.Scan(&now, &k, &end, &cancelRequested); err != nil {
 				return err
 			}
 			now, end = now.UTC(), end.UTC()
-			answers[k] = storage.Renewed{Status: storage.ItemApplied, LeaseEnd: end, CancelRequested: asked}
+			results[k] = storage.Renewed{Status: storage.ItemApplied, LeaseEnd: end, CancelRequested: cancelRequested}
 			if int(n) < len(locked) && end.Equal(before[k]) && !end.After(now) {
 				// The lease was found expired under the row lock, so the loss is certain.
-				answers[k] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
+				results[k] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 			}
 			return nil
 		}))
-		return verdict(n > 0), err
+		return txAction(n > 0), err
 	})
-	return storage.RenewResult{Items: answers, Now: now}, err
+	return storage.RenewResult{Items: results, Now: now}, err
 }

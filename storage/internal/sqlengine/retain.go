@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	qRetainTurn statement = "retain_lock"
+	qRetainLock statement = "retain_lock"
 
 	qRetainCompleted       statement = "retain_completed"
 	qRetainCompletedKeys   statement = "retain_completed_keys"
@@ -42,26 +42,28 @@ const (
 	// retainBatches limits the transactions per call, regardless of RetainParams.Limit.
 	retainBatches = 40
 	// minHistoryRetention is the minimum lifetime of a settlement history entry (S5).
-	historyKept = 10 * time.Minute
+	minHistoryRetention = 10 * time.Minute
 	// retainSlack is the longest expected delay between a row's timestamp and its commit.
 	retainSlack = time.Minute
 	// watermarkLifetime is how often a replica discards its watermarks and scans from the start.
-	retainAnew = time.Hour
+	watermarkLifetime = time.Hour
 )
 
 // retentionRule holds the statements that delete one kind of expired row. find locks the oldest
 // rows and remove deletes them. keys selects the rows that own an idempotency key, lock locks those
 // keys and free deletes them. oldest reads the earliest remaining timestamp.
-type aging struct {
+type retentionRule struct {
 	find, keys, lock, free, remove, oldest statement
-	kept                                   func(q queueTimes) (d time.Duration, forEver bool)
+	period                                 func(q queueRetention) (d time.Duration, forever bool)
 }
 
-func agings() []aging {
-	completed := func(q queueTimes) (time.Duration, bool) { return q.completedKept, false }
-	dead := func(q queueTimes) (time.Duration, bool) { return q.deadRetention, q.deadRetention == 0 }
-	history := func(q queueTimes) (time.Duration, bool) { return max(q.completedKept, historyKept), false }
-	return []aging{
+func retentionRules() []retentionRule {
+	completed := func(q queueRetention) (time.Duration, bool) { return q.completedRetention, false }
+	dead := func(q queueRetention) (time.Duration, bool) { return q.deadRetention, q.deadRetention == 0 }
+	history := func(q queueRetention) (time.Duration, bool) {
+		return max(q.completedRetention, minHistoryRetention), false
+	}
+	return []retentionRule{
 		{
 			qRetainCompleted, qRetainCompletedKeys, qRetainCompletedLock, qRetainCompletedFree, qRetainCompletedDelete,
 			qRetainCompletedOldest, completed,
@@ -75,20 +77,20 @@ func agings() []aging {
 			qRetainCancelled, qRetainDeadKeys, qRetainDeadLock, qRetainDeadFree, qRetainDeadDelete,
 			qRetainCancelledOldest, completed,
 		},
-		{find: qRetainHistory, remove: qRetainHistoryDelete, oldest: qRetainHistoryOldest, kept: history},
+		{find: qRetainHistory, remove: qRetainHistoryDelete, oldest: qRetainHistoryOldest, period: history},
 	}
 }
 
 // watermarks caches, per queue and rule, a time before which no rows remain. Retain uses it to skip
 // queues that have nothing to delete and to avoid scanning the index entries of deleted rows. It is
 // only a hint and is reset hourly.
-type floors struct {
+type watermarks struct {
 	mu    sync.Mutex
 	since time.Time
-	of    map[floor]time.Time
+	times map[watermarkKey]time.Time
 }
 
-type floor struct {
+type watermarkKey struct {
 	queueID int32
 	kind    int
 }
@@ -97,16 +99,16 @@ type floor struct {
 // that skip locked rows. Each one locks a row of job_lock, and Retain returns early if another
 // replica holds that lock.
 func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.RetainResult, error) {
-	if !s.floors.mu.TryLock() {
+	if !s.watermarks.mu.TryLock() {
 		now, err := s.Now(ctx) // another Retain is running on this store
 		return storage.RetainResult{Now: now}, err
 	}
-	defer s.floors.mu.Unlock()
-	if s.floors.of == nil || time.Since(s.floors.since) > retainAnew {
-		s.floors.of, s.floors.since = make(map[floor]time.Time), time.Now() //nolint:forbidigo // Measures a local interval.
+	defer s.watermarks.mu.Unlock()
+	if s.watermarks.times == nil || time.Since(s.watermarks.since) > watermarkLifetime {
+		s.watermarks.times, s.watermarks.since = make(map[watermarkKey]time.Time), time.Now() //nolint:forbidigo // Measures a local interval.
 	}
 	r := retention{s: s, left: max(p.Limit, 1)}
-	var queues []queueTimes
+	var queues []queueRetention
 	err := s.read(ctx, "retain", func(c *session) (err error) {
 		if queues, r.out.Now, err = c.allQueues(ctx); err == nil && len(queues) == 0 {
 			r.out.Now, err = c.now(ctx)
@@ -117,17 +119,17 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 		return storage.RetainResult{}, err
 	}
 	for _, q := range queues {
-		for n, k := range agings() {
-			kept, forEver := k.kept(q)
-			from := s.floors.of[floor{q.id, n}]
-			if forEver || from.Add(kept).After(r.out.Now) {
+		for n, k := range retentionRules() {
+			period, forever := k.period(q)
+			from := s.watermarks.times[watermarkKey{q.id, n}]
+			if forever || from.Add(period).After(r.out.Now) {
 				continue
 			}
 			if r.left <= 0 || r.batches >= retainBatches {
 				r.out.More = true
 				return r.out, nil
 			}
-			if err := r.run(ctx, q.id, k, floor{q.id, n}); err != nil || r.beaten {
+			if err := r.run(ctx, q.id, k, watermarkKey{q.id, n}); err != nil || r.contended {
 				return r.out, err
 			}
 		}
@@ -138,15 +140,15 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 
 // retention holds the state of one Retain call.
 type retention struct {
-	s       *Store
-	left    int // remaining row budget
-	batches int
-	out     storage.RetainResult
-	beaten  bool // another replica holds the job lock
+	s         *Store
+	left      int // remaining row budget
+	batches   int
+	out       storage.RetainResult
+	contended bool // another replica holds the job lock
 }
 
 // expiredRow is a row past its retention period.
-type old struct {
+type expiredRow struct {
 	id    int64
 	token [16]byte
 	time  time.Time
@@ -155,8 +157,8 @@ type old struct {
 
 // run applies one rule to one queue until no expired rows remain or a limit is reached, and then
 // updates the watermark.
-func (r *retention) run(ctx context.Context, queueID int32, k aging, f floor) error {
-	start := r.s.floors.of[f]
+func (r *retention) run(ctx context.Context, queueID int32, k retentionRule, f watermarkKey) error {
+	start := r.s.watermarks.times[f]
 	if start.Before(earliest) {
 		start = earliest
 	}
@@ -171,34 +173,34 @@ func (r *retention) run(ctx context.Context, queueID int32, k aging, f floor) er
 		if err != nil {
 			return err
 		}
-		if r.beaten = b.beaten; r.beaten {
+		if r.contended = b.contended; r.contended {
 			return nil
 		}
-		r.left -= b.gone
+		r.left -= b.deleted
 		if k.keys != "" {
-			r.out.Deleted += b.gone
+			r.out.Deleted += b.deleted
 		}
 		if !b.last.IsZero() {
 			from = b.last
 		}
 		// A batch that deleted nothing found only locked rows or keys; leave them for the next
 		// call.
-		more = b.more && b.gone > 0
+		more = b.more && b.deleted > 0
 	}
 	// Search from the old watermark, because locked rows may have been skipped.
-	return r.note(ctx, queueID, k, f, start)
+	return r.updateWatermark(ctx, queueID, k, f, start)
 }
 
 // updateWatermark records the timestamp of the oldest remaining row.
-func (r *retention) note(ctx context.Context, queueID int32, k aging, f floor, from time.Time) error {
+func (r *retention) updateWatermark(ctx context.Context, queueID int32, k retentionRule, f watermarkKey, from time.Time) error {
 	return r.s.read(ctx, "retain", func(c *session) error {
 		now, err := c.now(ctx)
 		if err != nil {
 			return err
 		}
 		next := now.Add(-retainSlack)
-		by := args(a("queue_id", queueID), a("from", c.s.engine.Values.Time(from)))
-		err = c.each(ctx, k.oldest, by, func(rows *sql.Rows) error {
+		params := args(arg("queue_id", queueID), arg("from", c.s.engine.Values.Time(from)))
+		err = c.each(ctx, k.oldest, params, func(rows *sql.Rows) error {
 			var oldest time.Time
 			err := rows.Scan(&oldest)
 			if oldest = oldest.UTC(); oldest.Before(next) {
@@ -207,43 +209,43 @@ func (r *retention) note(ctx context.Context, queueID int32, k aging, f floor, f
 			return err
 		})
 		if err == nil {
-			r.s.floors.of[f] = next
+			r.s.watermarks.times[f] = next
 		}
 		return err
 	})
 }
 
 // retentionBatch is the result of one Retain transaction.
-type retained struct {
-	beaten bool
-	gone   int
-	more   bool      // more expired rows may remain
-	last   time.Time // timestamp of the last row examined
+type retentionBatch struct {
+	contended bool
+	deleted   int
+	more      bool      // more expired rows may remain
+	last      time.Time // timestamp of the last row examined
 }
 
-func (r *retention) batch(ctx context.Context, queueID int32, k aging, from time.Time) (out retained, err error) {
-	err = r.s.write(ctx, "retain", func(c *session) (verdict, error) {
-		out = retained{beaten: true}
-		err := c.each(ctx, qRetainTurn, nil, func(*sql.Rows) error { out.beaten = false; return nil })
-		if err != nil || out.beaten {
+func (r *retention) batch(ctx context.Context, queueID int32, k retentionRule, from time.Time) (out retentionBatch, err error) {
+	err = r.s.write(ctx, "retain", func(c *session) (txAction, error) {
+		out = retentionBatch{contended: true}
+		err := c.each(ctx, qRetainLock, nil, func(*sql.Rows) error { out.contended = false; return nil })
+		if err != nil || out.contended {
 			return rollback, err
 		}
 		// Read the retention period again in case it has changed.
-		queues, now, err := c.queueTimes(ctx, queueID-1, 1)
+		queues, now, err := c.readRetentions(ctx, queueID-1, 1)
 		if err != nil || len(queues) == 0 || queues[0].id != queueID {
 			return rollback, err
 		}
-		kept, forEver := k.kept(queues[0])
-		if forEver {
+		period, forever := k.period(queues[0])
+		if forever {
 			return rollback, nil
 		}
 		limit := min(retainRows, r.left)
-		rows, err := c.oldRows(ctx, queueID, k, from, now.Add(-kept), limit)
+		rows, err := c.lockExpired(ctx, queueID, k, from, now.Add(-period), limit)
 		if err != nil || len(rows) == 0 {
 			return rollback, err
 		}
 		out.more = len(rows) == limit
-		n := core.Fit(rows, limit, retainBytes, func(o *old) int64 { return o.bytes })
+		n := core.Fit(rows, limit, retainBytes, func(o *expiredRow) int64 { return o.bytes })
 		out.more = out.more || n < len(rows)
 		rows = rows[:n]
 		out.last = rows[n-1].time
@@ -253,20 +255,20 @@ func (r *retention) batch(ctx context.Context, queueID int32, k aging, from time
 		if err != nil || len(rows) == 0 {
 			return rollback, err
 		}
-		gone, err := c.change(ctx, k.remove, c.oldList(rows))
-		out.gone = int(gone)
-		return verdict(gone > 0), err
+		deleted, err := c.exec(ctx, k.remove, c.expiredList(rows))
+		out.deleted = int(deleted)
+		return txAction(deleted > 0), err
 	})
 	return out, err
 }
 
 // lockExpired locks and returns the queue's oldest rows between two times, skipping locked rows.
-func (c *session) oldRows(ctx context.Context, queueID int32, k aging, from, until time.Time, limit int) ([]old, error) {
+func (c *session) lockExpired(ctx context.Context, queueID int32, k retentionRule, from, until time.Time, limit int) ([]expiredRow, error) {
 	v := c.s.engine.Values
-	var rows []old
-	by := args(a("queue_id", queueID), a("from", v.Time(from)), a("until", v.Time(until)), a("limit", int64(limit)))
-	err := c.each(ctx, k.find, by, func(r *sql.Rows) error {
-		var o old
+	var rows []expiredRow
+	params := args(arg("queue_id", queueID), arg("from", v.Time(from)), arg("until", v.Time(until)), arg("limit", int64(limit)))
+	err := c.each(ctx, k.find, params, func(r *sql.Rows) error {
+		var o expiredRow
 		err := r.Scan(&o.id, v.ScanToken(&o.token), &o.time, &o.bytes)
 		o.time = o.time.UTC()
 		rows = append(rows, o)
@@ -277,7 +279,7 @@ func (c *session) oldRows(ctx context.Context, queueID int32, k aging, from, unt
 
 // expiredList encodes rows as a list of id and token. Only the history's primary key uses the
 // token.
-func (c *session) oldList(rows []old) Arg {
+func (c *session) expiredList(rows []expiredRow) Arg {
 	list := make([][]any, len(rows))
 	for i, o := range rows {
 		list[i] = []any{o.id, c.s.engine.Values.TokenText(o.token)}
@@ -287,40 +289,40 @@ func (c *session) oldList(rows []old) Arg {
 
 // freeKeys deletes the idempotency keys that still refer to the rows (E5) and returns the rows that
 // can be deleted. A row whose key is locked is left for the next call.
-func (c *session) freeKeys(ctx context.Context, k aging, rows []old) ([]old, error) {
-	named, err := c.idsOf(ctx, k.keys, c.oldList(rows))
-	if err != nil || len(named) == 0 {
+func (c *session) freeKeys(ctx context.Context, k retentionRule, rows []expiredRow) ([]expiredRow, error) {
+	hasKey, err := c.queryIDSet(ctx, k.keys, c.expiredList(rows))
+	if err != nil || len(hasKey) == 0 {
 		return rows, err
 	}
-	ids := make([]int64, 0, len(named))
+	ids := make([]int64, 0, len(hasKey))
 	for _, o := range rows {
-		if named[o.id] {
+		if hasKey[o.id] {
 			ids = append(ids, o.id)
 		}
 	}
-	locked, err := c.idsOf(ctx, k.lock, c.ids(ids))
+	locked, err := c.queryIDSet(ctx, k.lock, c.ids(ids))
 	if err != nil {
 		return nil, err
 	}
 	ids = ids[:0]
-	var going []old
+	var deletable []expiredRow
 	for _, o := range rows {
 		switch {
 		case locked[o.id]:
 			ids = append(ids, o.id)
-		case named[o.id]:
+		case hasKey[o.id]:
 			continue
 		}
-		going = append(going, o)
+		deletable = append(deletable, o)
 	}
 	if len(ids) > 0 {
-		_, err = c.change(ctx, k.free, c.ids(ids))
+		_, err = c.exec(ctx, k.free, c.ids(ids))
 	}
-	return going, err
+	return deletable, err
 }
 
 // queryIDSet is like queryIDs but returns a set.
-func (c *session) idsOf(ctx context.Context, q statement, list Arg) (map[int64]bool, error) {
+func (c *session) queryIDSet(ctx context.Context, q statement, list Arg) (map[int64]bool, error) {
 	ids := make(map[int64]bool)
 	err := c.each(ctx, q, args(list), func(rows *sql.Rows) error {
 		var id int64

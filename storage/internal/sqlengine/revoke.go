@@ -11,15 +11,15 @@ import (
 )
 
 const (
-	qRevokeHold   statement = "revoke_read"
-	qRevokeReturn statement = "revoke_requeue"
+	qRevokeRead    statement = "revoke_read"
+	qRevokeRequeue statement = "revoke_requeue"
 )
 
 // Revoke implements storage.Operator. It locks the row before reading the claim (S13), so the claim
 // cannot change in between.
 func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.RevokeResult, error) {
 	var out storage.RevokeResult
-	err := s.onRow(ctx, "revoke", p.Ref, func(c *session, keys lockedKeys, locked bool) (verdict, error) {
+	err := s.withMessageLock(ctx, "revoke", p.Ref, func(c *session, keys lockedKeys, locked bool) (txAction, error) {
 		out = storage.RevokeResult{}
 		v := rollback
 		if locked {
@@ -45,7 +45,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 
 // revoke ends the message's current claim, if any, and applies core.DecideRevoke. The history
 // records the token with ActionRevoke, so that its worker gets LostRevoked.
-func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *storage.RevokeResult, keys lockedKeys) (verdict, error) {
+func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *storage.RevokeResult, keys lockedKeys) (txAction, error) {
 	var (
 		token   [16]byte
 		key     sql.NullInt64
@@ -53,7 +53,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 		attempt core.Attempt
 		now     time.Time
 	)
-	err := c.one(ctx, qRevokeHold, args(a("queue_id", p.Ref.QueueID), a("id", idOf(p.Ref.Position))),
+	err := c.one(ctx, qRevokeRead, args(arg("queue_id", p.Ref.QueueID), arg("id", idOf(p.Ref.Position))),
 		&now, c.s.engine.Values.ScanToken(&token), &out.WorkerID, &key, &head,
 		&attempt.CancelRequested, &attempt.Expired, &attempt.Number, &attempt.Max)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -63,21 +63,21 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 		return rollback, err
 	}
 	if !keys.has(key) {
-		return rollback, errAgain
+		return rollback, errConflict
 	}
 	out.Revoked, out.Now = true, now.UTC()
 	outcome, reason := core.DecideRevoke(p.Refund, attempt)
-	end := burial{ref: p.Ref, state: core.StateAfter(outcome), reason: reason, action: storage.ActionRevoke, refund: p.Refund}
-	clock := a("now", c.s.engine.Values.Time(out.Now))
+	end := deadMove{ref: p.Ref, state: core.StateAfter(outcome), reason: reason, action: storage.ActionRevoke, refund: p.Refund}
+	clock := arg("now", c.s.engine.Values.Time(out.Now))
 	var available any
 	if outcome == storage.OutcomeReleased {
-		available = instant(out.Now)
-		err = c.exactly(ctx, qRevokeReturn, 1, a("queue_id", p.Ref.QueueID), a("id", idOf(p.Ref.Position)),
-			a("token", c.s.engine.Values.Token(token)), a("refund", p.Refund), clock)
+		available = jsonTime(out.Now)
+		err = c.execExpect(ctx, qRevokeRequeue, 1, arg("queue_id", p.Ref.QueueID), arg("id", idOf(p.Ref.Position)),
+			arg("token", c.s.engine.Values.Token(token)), arg("refund", p.Refund), clock)
 	} else {
-		err = c.bury(ctx, out.Now, []burial{end})
+		err = c.moveToDead(ctx, out.Now, []deadMove{end})
 		if err == nil && head && key.Valid && outcome == storage.OutcomeDead {
-			err = c.block(ctx, []died{{keyID: key.Int64, ref: p.Ref}})
+			err = c.blockKeys(ctx, []deadHead{{keyID: key.Int64, ref: p.Ref}})
 		}
 	}
 	if err != nil {
@@ -87,7 +87,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 		idOf(p.Ref.Position), c.s.engine.Values.TokenText(token), p.Ref.QueueID, available,
 		storage.ActionRevoke, outcome, end.reason,
 	}}
-	if err := c.exactly(ctx, qSettleHistory, 1, c.list(history), clock); err != nil {
+	if err := c.execExpect(ctx, qSettleHistory, 1, c.list(history), clock); err != nil {
 		return rollback, err
 	}
 	ready, _, err := c.promote(ctx, keys.ids)

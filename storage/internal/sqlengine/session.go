@@ -21,7 +21,7 @@ type session struct {
 }
 
 // arg returns a named statement argument.
-func a(name string, value any) Arg { return Arg{Name: name, Value: value} }
+func arg(name string, value any) Arg { return Arg{Name: name, Value: value} }
 
 func (c *session) statement(q statement) (compiled, error) {
 	st, ok := c.s.statements[q]
@@ -32,7 +32,7 @@ func (c *session) statement(q statement) (compiled, error) {
 }
 
 // exec runs an INSERT, UPDATE or DELETE and returns the number of rows it matched.
-func (c *session) change(ctx context.Context, q statement, args ...Arg) (int64, error) {
+func (c *session) exec(ctx context.Context, q statement, args ...Arg) (int64, error) {
 	if c.s.engine.CountByRow {
 		var n int64
 		err := c.one(ctx, q, args, &n)
@@ -98,16 +98,16 @@ func (c *session) now(ctx context.Context) (time.Time, error) {
 func args(list ...Arg) []Arg { return list }
 
 // txAction says how to end a transaction whose body succeeded.
-type verdict bool
+type txAction bool
 
 const (
-	commit   verdict = true
-	rollback verdict = false
+	commit   txAction = true
+	rollback txAction = false
 )
 
 // read runs read-only statements in autocommit mode. It retries once after a broken connection or a
 // deadlock, so fn must reset its results.
-func (s *Store) read(ctx context.Context, what string, fn func(c *session) error) error {
+func (s *Store) read(ctx context.Context, op string, fn func(c *session) error) error {
 	run := func() error {
 		conn, err := s.acquire(ctx)
 		if err != nil {
@@ -115,53 +115,53 @@ func (s *Store) read(ctx context.Context, what string, fn func(c *session) error
 		}
 		defer func() { _ = conn.Close() }()
 		err = fn(&session{s: s, q: conn})
-		s.leave(conn, err)
+		s.discardIfUnavailable(conn, err)
 		return err
 	}
 	err := run()
-	if err != nil && ctx.Err() == nil && (s.broken(err) || s.engine.Errors.Again(err)) {
+	if err != nil && ctx.Err() == nil && (s.broken(err) || s.engine.Errors.Retryable(err)) {
 		err = run()
 	}
-	return s.classify(what, err, false)
+	return s.classify(op, err, false)
 }
 
 // write runs fn in a transaction, which rolls back if fn fails or returns rollback. The transaction
 // may be retried, so fn must reset its results.
-func (s *Store) write(ctx context.Context, what string, fn func(c *session) (verdict, error)) error {
-	return s.retry(ctx, what, func() (unknown bool, err error) { return s.transact(ctx, fn) })
+func (s *Store) write(ctx context.Context, op string, fn func(c *session) (txAction, error)) error {
+	return s.retry(ctx, op, func() (unknown bool, err error) { return s.transact(ctx, fn) })
 }
 
 // autocommit runs prepare, which only reads, and then apply, which runs a single write. This saves
 // the BEGIN and COMMIT round trips. Both functions may be retried.
-func (s *Store) single(ctx context.Context, what string, look, put func(c *session) error) error {
-	return s.retry(ctx, what, func() (unknown bool, err error) {
+func (s *Store) autocommit(ctx context.Context, op string, prepare, apply func(c *session) error) error {
+	return s.retry(ctx, op, func() (unknown bool, err error) {
 		conn, err := s.acquire(ctx)
 		if err != nil {
 			return false, err
 		}
 		defer func() { _ = conn.Close() }()
 		c := &session{s: s, q: conn}
-		if err := look(c); err != nil {
+		if err := prepare(c); err != nil {
 			return false, err
 		}
 		if err := ctx.Err(); err != nil {
 			return false, err
 		}
-		err = put(c)
-		s.leave(conn, err)
-		return err != nil && s.mayHaveHappened(err), err
+		err = apply(c)
+		s.discardIfUnavailable(conn, err)
+		return err != nil && s.mayHaveCommitted(err), err
 	})
 }
 
 // mayHaveCommitted reports whether an autocommit write may have taken effect despite err (D8).
-func (s *Store) mayHaveHappened(err error) bool {
+func (s *Store) mayHaveCommitted(err error) bool {
 	e := s.engine.Errors
 	return !e.RolledBack(err) && (s.broken(err) || e.Unavailable(err) ||
 		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
 }
 
 // retry runs a transaction and retries it unless it may have committed (D2, D8).
-func (s *Store) retry(ctx context.Context, what string, run func() (unknown bool, err error)) error {
+func (s *Store) retry(ctx context.Context, op string, run func() (unknown bool, err error)) error {
 	unknown := false
 	err := core.RunTx(ctx, func(bool) (err error) {
 		unknown, err = run()
@@ -169,14 +169,14 @@ func (s *Store) retry(ctx context.Context, what string, run func() (unknown bool
 	}, func(err error) core.Failure {
 		switch {
 		case unknown:
-		case errors.Is(err, errAgain), s.engine.Errors.Again(err):
+		case errors.Is(err, errConflict), s.engine.Errors.Retryable(err):
 			return core.Conflict
 		case s.broken(err):
 			return core.Interrupted
 		}
 		return core.Final
 	})
-	return s.classify(what, err, unknown)
+	return s.classify(op, err, unknown)
 }
 
 // queryIDs returns the values of a statement's single integer column, in order.
@@ -189,11 +189,11 @@ func (c *session) queryIDs(ctx context.Context, q statement, args ...Arg) (ids [
 }
 
 // errConflict makes write roll back and retry the transaction.
-var errAgain = errors.New("rows were modified concurrently")
+var errConflict = errors.New("rows were modified concurrently")
 
 // transact runs fn in one transaction. unknown reports that a failed commit may have taken effect
 // (D8).
-func (s *Store) transact(ctx context.Context, fn func(c *session) (verdict, error)) (unknown bool, err error) {
+func (s *Store) transact(ctx context.Context, fn func(c *session) (txAction, error)) (unknown bool, err error) {
 	conn, err := s.acquire(ctx)
 	if err != nil {
 		return false, err
@@ -214,16 +214,16 @@ func (s *Store) transact(ctx context.Context, fn func(c *session) (verdict, erro
 		err = ctx.Err()
 	}
 	if err != nil || v == rollback {
-		quiet, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
+		cleanupCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
 		defer cancel()
-		ended = tx.Rollback(quiet) == nil
-		s.leave(conn, err)
+		ended = tx.Rollback(cleanupCtx) == nil
+		s.discardIfUnavailable(conn, err)
 		return false, err
 	}
 	if err := tx.Commit(ctx); err != nil {
-		quiet, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
+		cleanupCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
 		defer cancel()
-		_ = tx.Rollback(quiet)
+		_ = tx.Rollback(cleanupCtx)
 		return !s.engine.Errors.RolledBack(err), err
 	}
 	ended = true
@@ -251,7 +251,7 @@ func Discard(conn *sql.Conn) {
 
 // discardIfUnavailable closes a connection to a database that cannot serve. After a failover, the
 // old primary may still respond but reject writes, while a new connection reaches the new primary.
-func (s *Store) leave(conn *sql.Conn, err error) {
+func (s *Store) discardIfUnavailable(conn *sql.Conn, err error) {
 	if err != nil && s.engine.Errors.Unavailable(err) {
 		Discard(conn)
 	}

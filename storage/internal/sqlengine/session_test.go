@@ -13,26 +13,26 @@ import (
 )
 
 // A connection that may have an open transaction must be closed, or its next user could commit it.
-func TestAConnectionInATransactionIsNotUsedAgain(t *testing.T) {
+func TestConnectionWithOpenTransactionIsDiscarded(t *testing.T) {
 	failed := errors.New("failed")
 	for _, c := range []struct {
 		name             string
-		run              func() (verdict, error)
+		run              func() (txAction, error)
 		rollback, commit error
 		closed           int
 	}{
-		{name: "committed", run: func() (verdict, error) { return commit, nil }},
-		{name: "rolled back", run: func() (verdict, error) { return rollback, nil }},
-		{name: "body fails", run: func() (verdict, error) { return commit, failed }},
-		{name: "rollback fails", run: func() (verdict, error) { return commit, failed }, rollback: failed, closed: 1},
-		{name: "commit fails", run: func() (verdict, error) { return commit, nil }, commit: failed, closed: 1},
-		{name: "a panic", run: func() (verdict, error) { panic("test panic") }, closed: 1},
+		{name: "committed", run: func() (txAction, error) { return commit, nil }},
+		{name: "rolled back", run: func() (txAction, error) { return rollback, nil }},
+		{name: "body fails", run: func() (txAction, error) { return commit, failed }},
+		{name: "rollback fails", run: func() (txAction, error) { return commit, failed }, rollback: failed, closed: 1},
+		{name: "commit fails", run: func() (txAction, error) { return commit, nil }, commit: failed, closed: 1},
+		{name: "a panic", run: func() (txAction, error) { panic("test panic") }, closed: 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			conns := &countedConns{}
 			db := sql.OpenDB(conns)
 			s, err := New(db, &Engine{
-				Name: "fake", Queries: fstest.MapFS{"queries/now.sql": {}}, Compile: Positional, Errors: noMeaning{},
+				Name: "fake", Queries: fstest.MapFS{"queries/now.sql": {}}, Compile: Positional, Errors: unclassifiedErrors{},
 				Begin: func(context.Context, *sql.Conn) (Transaction, error) {
 					return &fakeTransaction{rollback: c.rollback, commit: c.commit}, nil
 				},
@@ -40,7 +40,7 @@ func TestAConnectionInATransactionIsNotUsedAgain(t *testing.T) {
 			require.NoError(t, err)
 			func() {
 				defer func() { _ = recover() }()
-				_ = s.write(t.Context(), "test", func(*session) (verdict, error) { return c.run() })
+				_ = s.write(t.Context(), "test", func(*session) (txAction, error) { return c.run() })
 			}()
 			require.Equal(t, 1, conns.opened)
 			require.Equal(t, c.closed, conns.closed)
@@ -74,24 +74,24 @@ func (c *countedConn) Prepare(string) (driver.Stmt, error) { return nil, driver.
 func (c *countedConn) Begin() (driver.Tx, error)           { return nil, driver.ErrSkip }
 func (c *countedConn) Close() error                        { c.all.closed++; return nil }
 
-type noMeaning struct{}
+type unclassifiedErrors struct{}
 
-func (noMeaning) RolledBack(error) bool  { return false }
-func (noMeaning) Again(error) bool       { return false }
-func (noMeaning) Duplicate(error) bool   { return false }
-func (noMeaning) LockTimeout(error) bool { return false }
-func (noMeaning) Broken(error) bool      { return false }
-func (noMeaning) Schema(error) bool      { return false }
-func (noMeaning) Unavailable(error) bool { return false }
-func (noMeaning) Plain(err error) error  { return err }
+func (unclassifiedErrors) RolledBack(error) bool  { return false }
+func (unclassifiedErrors) Retryable(error) bool   { return false }
+func (unclassifiedErrors) Duplicate(error) bool   { return false }
+func (unclassifiedErrors) LockTimeout(error) bool { return false }
+func (unclassifiedErrors) Broken(error) bool      { return false }
+func (unclassifiedErrors) Schema(error) bool      { return false }
+func (unclassifiedErrors) Unavailable(error) bool { return false }
+func (unclassifiedErrors) Redact(err error) error { return err }
 
 // A missing or untyped nil argument must become a value that drivers reject.
 func TestPositionalBindsByName(t *testing.T) {
 	text, bind, err := Positional("SELECT :a, ':a', `:b`, :b_2, :a FROM t WHERE x = 'it''s :c'")
 	require.NoError(t, err)
 	require.Equal(t, "SELECT ?, ':a', `:b`, ?, ? FROM t WHERE x = 'it''s :c'", text)
-	require.Equal(t, []any{1, "two", 1}, bind(args(a("b_2", "two"), a("a", 1), a("other", 3))))
-	for _, v := range bind(args(a("a", nil))) {
+	require.Equal(t, []any{1, "two", 1}, bind(args(arg("b_2", "two"), arg("a", 1), arg("other", 3))))
+	for _, v := range bind(args(arg("a", nil))) {
 		require.False(t, driver.IsValue(v))
 		_, err := driver.DefaultParameterConverter.ConvertValue(v)
 		require.Error(t, err)

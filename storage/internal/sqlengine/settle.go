@@ -24,7 +24,7 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 
 // WaitRow implements core.ClaimDriver.
 func (s claimDriver) WaitRow(ctx context.Context, ref storage.Ref) error {
-	return s.write(ctx, "wait for message", func(c *session) (verdict, error) {
+	return s.write(ctx, "wait for message", func(c *session) (txAction, error) {
 		_, err := c.waitRow(ctx, ref)
 		return rollback, err
 	})
@@ -34,15 +34,15 @@ func (s claimDriver) WaitRow(ctx context.Context, ref storage.Ref) error {
 // keys are free, briefly retries the others and reports the rest as ItemLocked.
 func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, mode core.LockMode) (storage.SettleResult, error) {
 	if mode.KeyTimeout <= 0 || !core.Keyed(items[0].Ref) {
-		return s.settleOnce(ctx, items, mode.WaitForRow, waitTaken)
+		return s.settleOnce(ctx, items, mode.WaitForRow, waitLocked)
 	}
 	out := storage.SettleResult{Items: make([]storage.Settled, len(items))}
 	pending := make([]int, len(items))
 	for i := range pending {
 		pending[i] = i
 	}
-	err := s.untilKeys(ctx, min(mode.KeyTimeout, batchKeyTimeout), func(how taken) error {
-		res, err := s.settleOnce(ctx, core.Map(pending, func(i int) storage.Settlement { return items[i] }), false, how)
+	err := s.withKeyTimeout(ctx, min(mode.KeyTimeout, batchKeyTimeout), func(policy lockPolicy) error {
+		res, err := s.settleOnce(ctx, core.Map(pending, func(i int) storage.Settlement { return items[i] }), false, policy)
 		if err != nil {
 			return err
 		}
@@ -51,24 +51,24 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 		}
 		out.Now, out.Ready = res.Now, core.Union(out.Ready, res.Ready...)
 		if pending = slices.DeleteFunc(pending, func(i int) bool { return out.Items[i].Status != storage.ItemLocked }); len(pending) > 0 {
-			return errKeyTaken
+			return errKeyLocked
 		}
 		return nil
 	})
 	// After a partial commit, a retry that rolled back only leaves its items ItemLocked.
-	if errors.Is(err, errKeyTaken) || len(pending) < len(items) && !errors.Is(err, storage.ErrOutcomeUnknown) {
+	if errors.Is(err, errKeyLocked) || len(pending) < len(items) && !errors.Is(err, storage.ErrOutcomeUnknown) {
 		err = nil
 	}
 	return out, err
 }
 
 // settleOnce settles items in one transaction. Those whose keys were skipped become ItemLocked.
-func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, waitForRow bool, how taken) (out storage.SettleResult, err error) {
-	err = s.write(ctx, "settle", func(c *session) (_ verdict, err error) {
+func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, waitForRow bool, policy lockPolicy) (out storage.SettleResult, err error) {
+	err = s.write(ctx, "settle", func(c *session) (_ txAction, err error) {
 		out = storage.SettleResult{Items: make([]storage.Settled, len(items))}
 		var keys lockedKeys
 		if core.Keyed(items[0].Ref) {
-			keys, err = c.lockKeys(ctx, core.Map(items, func(it storage.Settlement) storage.Ref { return it.Ref }), how)
+			keys, err = c.lockKeys(ctx, core.Map(items, func(it storage.Settlement) storage.Ref { return it.Ref }), policy)
 		} else if waitForRow {
 			_, err = c.waitRow(ctx, items[0].Ref)
 		}
@@ -77,7 +77,7 @@ func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, wait
 		}
 		free := make([]int, 0, len(items))
 		for i := range items {
-			if keys.missed[idOf(items[i].Ref.Position)] {
+			if keys.skipped[idOf(items[i].Ref.Position)] {
 				out.Items[i].Status = storage.ItemLocked
 			} else {
 				free = append(free, i)

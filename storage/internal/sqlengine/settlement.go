@@ -18,12 +18,12 @@ const (
 	qSettlePolicy  statement = "settle_policy"
 	qCompleteCopy  statement = "complete_copy"
 	qSettleDead    statement = "settle_dead"
-	qSettleReturn  statement = "settle_requeue"
+	qSettleRequeue statement = "settle_requeue"
 	qSettleHistory statement = "settle_history"
 )
 
 // settleRow is a locked message whose token matches a settlement.
-type claimed struct {
+type settleRow struct {
 	item     int // index of the settlement
 	leaseEnd time.Time
 	key      sql.NullInt64
@@ -32,8 +32,8 @@ type claimed struct {
 }
 
 // decision is the outcome to write for a settleRow.
-type decided struct {
-	claimed
+type decision struct {
+	settleRow
 
 	outcome   storage.Outcome
 	reason    storage.DeadReason
@@ -44,31 +44,31 @@ type decided struct {
 // stores a result for each item that it applied or whose lease had expired. An item stays undecided
 // if its row is locked, its token does not match, or an earlier item settled the same message.
 func (c *session) settle(
-	ctx context.Context, items []storage.Settlement, some []int, keys lockedKeys, out *storage.SettleResult,
-) (verdict, error) {
-	found, now, err := c.lockClaims(ctx, items, some)
+	ctx context.Context, items []storage.Settlement, indexes []int, keys lockedKeys, out *storage.SettleResult,
+) (txAction, error) {
+	found, now, err := c.lockSettleRows(ctx, items, indexes)
 	if err != nil || len(found) == 0 {
 		return rollback, err
 	}
 	out.Now = now
-	var all []decided
-	taken := make(map[storage.Ref]bool, len(found))
+	var all []decision
+	settled := make(map[storage.Ref]bool, len(found))
 	for _, f := range found {
 		it := &items[f.item]
 		switch {
 		case f.key.Valid != core.Keyed(it.Ref): // same id, different position
 		case !keys.has(f.key):
-			return rollback, errAgain // redriven after the keys were locked
-		case taken[it.Ref]:
+			return rollback, errConflict // redriven after the keys were locked
+		case settled[it.Ref]:
 		case it.Action < storage.ActionComplete || it.Action > storage.ActionRelease:
 			return rollback, fmt.Errorf("unknown settlement action %d", it.Action)
 		case !f.leaseEnd.After(now):
 			// The lease was found expired under the row lock, so the loss is certain.
 			out.Items[f.item] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 		default:
-			taken[it.Ref] = true
+			settled[it.Ref] = true
 			outcome, reason := core.Decide(it.Action, f.attempt)
-			all = append(all, decided{claimed: f, outcome: outcome, reason: reason})
+			all = append(all, decision{settleRow: f, outcome: outcome, reason: reason})
 		}
 	}
 	if len(all) == 0 {
@@ -90,18 +90,18 @@ func (c *session) settle(
 
 // lockSettleRows locks the messages whose tokens match, skipping locked rows. It returns them in
 // item order, with the database time.
-func (c *session) lockClaims(ctx context.Context, items []storage.Settlement, some []int) ([]claimed, time.Time, error) {
-	rows := make([][]any, len(some))
-	for k, i := range some {
+func (c *session) lockSettleRows(ctx context.Context, items []storage.Settlement, indexes []int) ([]settleRow, time.Time, error) {
+	rows := make([][]any, len(indexes))
+	for k, i := range indexes {
 		it := &items[i]
 		rows[k] = []any{i, it.Ref.QueueID, idOf(it.Ref.Position), c.s.engine.Values.TokenText(it.Token)}
 	}
 	var (
-		found []claimed
+		found []settleRow
 		now   time.Time
 	)
 	err := c.each(ctx, qSettleLock, args(c.list(rows)), func(rows *sql.Rows) error {
-		var f claimed
+		var f settleRow
 		var at, end sql.NullTime
 		err := rows.Scan(&f.item, &at, &end, &f.key, &f.head, &f.attempt.CancelRequested, &f.attempt.Expired, &f.attempt.Number, &f.attempt.Max)
 		if f.leaseEnd = utc(end); utc(at).After(now) {
@@ -110,13 +110,13 @@ func (c *session) lockClaims(ctx context.Context, items []storage.Settlement, so
 		found = append(found, f)
 		return err
 	})
-	slices.SortFunc(found, func(a, b claimed) int { return a.item - b.item })
+	slices.SortFunc(found, func(a, b settleRow) int { return a.item - b.item })
 	return found, now, err
 }
 
 // schedule sets the next ready time of retried and released messages, from the item's delay or the
 // queue's retry policy.
-func (c *session) schedule(ctx context.Context, items []storage.Settlement, all []decided, now time.Time) error {
+func (c *session) schedule(ctx context.Context, items []storage.Settlement, all []decision, now time.Time) error {
 	var queues []int64
 	for _, d := range all {
 		if it := &items[d.item]; d.outcome == storage.OutcomeRetried && !it.HasDelay {
@@ -127,12 +127,12 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 	if len(queues) > 0 {
 		err := c.each(ctx, qSettlePolicy, args(c.ids(queues)), func(rows *sql.Rows) error {
 			var (
-				id          int32
-				least, most int64
-				p           storage.RetryPolicy
+				id           int32
+				lower, upper int64
+				p            storage.RetryPolicy
 			)
-			err := rows.Scan(&id, &least, &most, &p.Multiplier, &p.Jitter)
-			p.Min, p.Max = microseconds(least), microseconds(most)
+			err := rows.Scan(&id, &lower, &upper, &p.Multiplier, &p.Jitter)
+			p.Min, p.Max = microseconds(lower), microseconds(upper)
 			policies[id] = p
 			return err
 		})
@@ -156,13 +156,13 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 
 // apply writes the decisions. Each statement checks the fence again and must match all its rows. If
 // a lease has expired meanwhile, the transaction is retried (S2).
-func (c *session) apply(ctx context.Context, items []storage.Settlement, all []decided, now time.Time) error {
+func (c *session) apply(ctx context.Context, items []storage.Settlement, all []decision, now time.Time) error {
 	var (
-		completed, dead, back [][]any
-		history               = make([][]any, 0, len(all))
-		gone                  []int64
-		heads                 []died
-		clock                 = a("now", c.s.engine.Values.Time(now))
+		completed, dead, requeued [][]any
+		history                   = make([][]any, 0, len(all))
+		finished                  []int64
+		heads                     []deadHead
+		clock                     = arg("now", c.s.engine.Values.Time(now))
 	)
 	for _, d := range all {
 		it := &items[d.item]
@@ -170,25 +170,25 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 		switch d.outcome {
 		case storage.OutcomeCompleted:
 			completed = append(completed, []any{id, it.Ref.QueueID, token, resultText(it.Result)})
-			gone = append(gone, id)
+			finished = append(finished, id)
 			continue
 		case storage.OutcomeDead, storage.OutcomeCancelled:
 			state := core.StateAfter(d.outcome)
 			dead = append(dead, []any{
 				id, it.Ref.QueueID, token, state, d.reason, it.Action, nullText(it.Error), it.ReasonCode,
 			})
-			gone = append(gone, id)
+			finished = append(finished, id)
 			if d.key.Valid && d.head && state == storage.StateDead {
-				heads = append(heads, died{keyID: d.key.Int64, ref: it.Ref})
+				heads = append(heads, deadHead{keyID: d.key.Int64, ref: it.Ref})
 			}
 		default:
-			back = append(back, []any{
-				id, it.Ref.QueueID, token, instant(d.available), it.Action, nullText(it.Error), it.ReasonCode,
+			requeued = append(requeued, []any{
+				id, it.Ref.QueueID, token, jsonTime(d.available), it.Action, nullText(it.Error), it.ReasonCode,
 			})
 		}
 		var available any
 		if !d.available.IsZero() {
-			available = instant(d.available)
+			available = jsonTime(d.available)
 		}
 		history = append(history, []any{id, token, it.Ref.QueueID, available, it.Action, d.outcome, d.reason})
 	}
@@ -196,20 +196,20 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 	for _, part := range []struct {
 		q    statement
 		rows [][]any
-	}{{qCompleteCopy, completed}, {qSettleDead, dead}, {qSettleReturn, back}, {qSettleHistory, history}} {
+	}{{qCompleteCopy, completed}, {qSettleDead, dead}, {qSettleRequeue, requeued}, {qSettleHistory, history}} {
 		for rows := part.rows; len(rows) > 0; {
-			n := listable(rows)
-			steps = append(steps, matching(part.q, n, c.list(rows[:n:n]), clock))
+			n := rowsPerList(rows)
+			steps = append(steps, expectStep(part.q, n, c.list(rows[:n:n]), clock))
 			rows = rows[n:]
 		}
 	}
-	if len(gone) > 0 {
-		steps = append(steps, matching(qMessageDelete, len(gone), c.ids(gone)))
+	if len(finished) > 0 {
+		steps = append(steps, expectStep(qMessageDelete, len(finished), c.ids(finished)))
 	}
-	if err := c.together(ctx, steps...); err != nil {
+	if err := c.pipeline(ctx, steps...); err != nil {
 		return err
 	}
-	return c.block(ctx, heads)
+	return c.blockKeys(ctx, heads)
 }
 
 // resultText formats a completion result for a JSON list: hexadecimal, or null if empty.

@@ -20,10 +20,10 @@ type Store struct {
 	statements map[statement]compiled
 	log        *slog.Logger
 	fence      *core.Fence
-	floors     floors
+	watermarks watermarks
 
 	// Scan cursors for the tables that client transactions write to.
-	incomingBound, markedBound *ownBound
+	incomingCursor, markedCursor *tableCursor
 
 	closeOnce sync.Once
 	closed    error
@@ -41,7 +41,7 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	o.Capabilities.RowLocks, o.Capabilities.OddKeyed = true, true
 	s := &Store{
 		db: db, engine: e, options: o, statements: statements, log: log,
-		incomingBound: newOwnBound(), markedBound: newOwnBound(),
+		incomingCursor: newTableCursor(), markedCursor: newTableCursor(),
 	}
 	// Even one locked row is worth retrying. On MariaDB, a claim keeps every leased row that it
 	// scans locked until it commits: InnoDB unlocks non-matching rows only in primary key scans.

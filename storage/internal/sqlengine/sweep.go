@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	qSweepLast  statement = "sweep_last"
-	qSweepPage  statement = "sweep_page"
-	qSweepNamed statement = "sweep_by_id"
+	qSweepLast statement = "sweep_last"
+	qSweepPage statement = "sweep_page"
+	qSweepByID statement = "sweep_by_id"
 )
 
 // sweepRows limits the messages that one sweep transaction locks.
 const sweepRows = 200
 
 // sweepCandidate is a message that an unlocked scan selected for termination.
-type finding struct {
+type sweepCandidate struct {
 	ref   storage.Ref
 	bytes int64
 }
@@ -33,7 +33,7 @@ type finding struct {
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	var (
 		res   storage.SweepResult
-		found []finding
+		found []sweepCandidate
 		limit = max(p.Limit, 1)
 	)
 	err := s.read(ctx, "sweep", func(c *session) (err error) {
@@ -41,9 +41,9 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		if res.Now, err = c.now(ctx); err != nil {
 			return err
 		}
-		now := a("now", s.engine.Values.Time(res.Now))
+		now := arg("now", s.engine.Values.Time(res.Now))
 		if len(p.Refs) > 0 {
-			found, res.Next, err = c.sweepNamed(ctx, p.Refs, limit, now)
+			found, res.Next, err = c.sweepRefs(ctx, p.Refs, limit, now)
 		} else {
 			found, err = c.sweepPage(ctx, idOf(p.After.Position), limit, now, &res)
 		}
@@ -53,9 +53,9 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		return storage.SweepResult{}, err
 	}
 	for _, withKeys := range []bool{false, true} {
-		some := slices.DeleteFunc(slices.Clone(found), func(f finding) bool { return core.Keyed(f.ref) != withKeys })
-		for batch := range core.Batches(some, sweepRows, func(f *finding) int64 { return f.bytes }) {
-			if err := s.sweep(ctx, core.Map(batch, func(f finding) storage.Ref { return f.ref }), withKeys, &res); err != nil {
+		group := slices.DeleteFunc(slices.Clone(found), func(f sweepCandidate) bool { return core.Keyed(f.ref) != withKeys })
+		for batch := range core.Batches(group, sweepRows, func(f *sweepCandidate) int64 { return f.bytes }) {
+			if err := s.sweep(ctx, core.Map(batch, func(f sweepCandidate) storage.Ref { return f.ref }), withKeys, &res); err != nil {
 				return res, err
 			}
 		}
@@ -66,19 +66,19 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 // sweep terminates the eligible messages among refs in one transaction and adds them to res.
 func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, res *storage.SweepResult) error {
 	var (
-		ended []ending
+		ended []termination
 		ready []int32
 	)
-	err := s.write(ctx, "sweep", func(c *session) (verdict, error) {
+	err := s.write(ctx, "sweep", func(c *session) (txAction, error) {
 		ended, ready = nil, nil
 		var keys lockedKeys
 		var err error
 		if withKeys {
-			if keys, err = c.lockKeys(ctx, refs, skipTaken); err != nil {
+			if keys, err = c.lockKeys(ctx, refs, skipLocked); err != nil {
 				return rollback, err
 			}
 		}
-		if ended, err = c.end(ctx, refs, false, keys); err != nil || len(ended) == 0 {
+		if ended, err = c.terminate(ctx, refs, false, keys); err != nil || len(ended) == 0 {
 			return rollback, err
 		}
 		if withKeys {
@@ -98,19 +98,19 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 
 // sweepPage scans up to limit messages of all queues in id order. It returns the candidates and
 // reports in res.Overdue the queues that have claimable messages with expired leases.
-func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg, res *storage.SweepResult) (found []finding, err error) {
+func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg, res *storage.SweepResult) (found []sweepCandidate, err error) {
 	last := int64(math.MaxInt64)
-	err = c.one(ctx, qSweepLast, args(a("after", after), a("rows", int64(limit-1))), &res.Next.QueueID, &last)
+	err = c.one(ctx, qSweepLast, args(arg("after", after), arg("rows", int64(limit-1))), &res.Next.QueueID, &last)
 	switch {
 	case err == nil:
 		res.Next.Position = positionOf(last, false)
 	case !errors.Is(err, sql.ErrNoRows):
 		return nil, err
 	}
-	list := args(a("after", after), a("last", last), now)
+	list := args(arg("after", after), arg("last", last), now)
 	err = c.each(ctx, qSweepPage, list, func(rows *sql.Rows) error {
 		var (
-			f     finding
+			f     sweepCandidate
 			id    int64
 			key   sql.NullInt64
 			ready time.Time
@@ -129,7 +129,7 @@ func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg
 }
 
 // sweepRefs returns the candidates among the first limit refs.
-func (c *session) sweepNamed(ctx context.Context, refs []storage.Ref, limit int, now Arg) (found []finding, next storage.Ref, err error) {
+func (c *session) sweepRefs(ctx context.Context, refs []storage.Ref, limit int, now Arg) (found []sweepCandidate, next storage.Ref, err error) {
 	if len(refs) > limit {
 		refs = refs[:limit]
 		next = refs[limit-1]
@@ -138,18 +138,18 @@ func (c *session) sweepNamed(ctx context.Context, refs []storage.Ref, limit int,
 	for i, ref := range refs {
 		rows[i] = []any{idOf(ref.Position), ref.QueueID}
 	}
-	found, err = c.find(ctx, qSweepNamed, args(c.list(rows), now))
+	found, err = c.querySweepCandidates(ctx, qSweepByID, args(c.list(rows), now))
 	// Drop duplicates, and rows that match a ref's id but not its keyed bit.
-	found = slices.DeleteFunc(found, func(f finding) bool { return !slices.Contains(refs, f.ref) })
-	slices.SortFunc(found, func(a, b finding) int { return core.CompareRefs(a.ref, b.ref) })
+	found = slices.DeleteFunc(found, func(f sweepCandidate) bool { return !slices.Contains(refs, f.ref) })
+	slices.SortFunc(found, func(a, b sweepCandidate) int { return core.CompareRefs(a.ref, b.ref) })
 	return slices.Compact(found), next, err
 }
 
-func (c *session) find(ctx context.Context, q statement, by []Arg) ([]finding, error) {
-	var found []finding
-	err := c.each(ctx, q, by, func(rows *sql.Rows) error {
+func (c *session) querySweepCandidates(ctx context.Context, q statement, params []Arg) ([]sweepCandidate, error) {
+	var found []sweepCandidate
+	err := c.each(ctx, q, params, func(rows *sql.Rows) error {
 		var (
-			f   finding
+			f   sweepCandidate
 			id  int64
 			key sql.NullInt64
 		)

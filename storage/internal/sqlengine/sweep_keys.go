@@ -16,24 +16,24 @@ const (
 )
 
 // keysPerSweep limits the keys that one SweepKeys transaction locks.
-const keysAtOnce = 200
+const keysPerSweep = 200
 
 // SweepKeys implements storage.Maintenance. It scans a page without locking and writes only if a
 // key needs repair or deletion (C11). Such keys are rechecked under their locks, and locked ones
 // are skipped. Batches that committed before an error remain in effect.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	var (
-		out        storage.SweepKeysResult
-		idle, rest []int64
+		out            storage.SweepKeysResult
+		idle, outdated []int64
 	)
 	limit := max(p.Limit, 1)
 	err := s.read(ctx, "sweep keys", func(c *session) (err error) {
-		out, idle, rest = storage.SweepKeysResult{}, nil, nil
+		out, idle, outdated = storage.SweepKeysResult{}, nil, nil
 		if out.Now, err = c.now(ctx); err != nil {
 			return err
 		}
 		var page []int64
-		err = c.each(ctx, qKeyPage, args(a("after", p.After), a("limit", limit)), func(rows *sql.Rows) error {
+		err = c.each(ctx, qKeyPage, args(arg("after", p.After), arg("limit", limit)), func(rows *sql.Rows) error {
 			var id int64
 			var queueID int32
 			err := rows.Scan(&id, &queueID)
@@ -47,13 +47,13 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		if len(page) == limit {
 			out.Next = page[limit-1]
 		}
-		states, err := c.lookAtKeys(ctx, page)
+		states, err := c.readKeys(ctx, page)
 		for _, k := range states {
 			switch {
 			case k.idle():
 				idle = append(idle, k.id)
-			case k.stale(), k.next() && (!k.head.Valid || k.pending):
-				rest = append(rest, k.id)
+			case k.stale(), k.needsPromotion() && (!k.head.Valid || k.pending):
+				outdated = append(outdated, k.id)
 			}
 		}
 		return err
@@ -62,13 +62,13 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		return storage.SweepKeysResult{}, err
 	}
 	// Repair keys with waiting messages before deleting idle ones.
-	for some := range slices.Chunk(append(rest, idle...), keysAtOnce) {
+	for chunk := range slices.Chunk(append(outdated, idle...), keysPerSweep) {
 		var (
 			removed int
 			ready   []int32
 		)
-		err := s.write(ctx, "sweep keys", func(c *session) (_ verdict, err error) {
-			removed, ready, err = c.tidy(ctx, some)
+		err := s.write(ctx, "sweep keys", func(c *session) (_ txAction, err error) {
+			removed, ready, err = c.repairKeys(ctx, chunk)
 			return commit, err
 		})
 		if err != nil {
@@ -82,12 +82,12 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 
 // repairKeys deletes idle keys and corrects the heads of the others. A transaction that was about
 // to lock a deleted key detects this and is retried.
-func (c *session) tidy(ctx context.Context, keys []int64) (removed int, ready []int32, err error) {
-	locked, err := c.lockKeyIDs(ctx, keys, skipTaken)
+func (c *session) repairKeys(ctx context.Context, keys []int64) (removed int, ready []int32, err error) {
+	locked, err := c.lockKeyIDs(ctx, keys, skipLocked)
 	if err != nil {
 		return 0, nil, err
 	}
-	states, err := c.lookAtKeys(ctx, locked.ids)
+	states, err := c.readKeys(ctx, locked.ids)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -98,18 +98,18 @@ func (c *session) tidy(ctx context.Context, keys []int64) (removed int, ready []
 		}
 	}
 	if len(idle) > 0 {
-		if err := c.exactly(ctx, qKeyDelete, len(idle), c.ids(idle)); err != nil {
+		if err := c.execExpect(ctx, qKeyDelete, len(idle), c.ids(idle)); err != nil {
 			return 0, nil, err
 		}
 	}
-	ready, _, err = c.arrange(ctx, slices.DeleteFunc(states, keyState.idle))
+	ready, _, err = c.updateHeads(ctx, slices.DeleteFunc(states, keyState.idle))
 	return len(idle), ready, err
 }
 
 // Blocked implements storage.Inspector.
 func (s *Store) Blocked(ctx context.Context, queueID int32) (blocked bool, err error) {
 	err = s.read(ctx, "blocked", func(c *session) error {
-		return c.one(ctx, qBlocked, args(a("queue_id", queueID)), &blocked)
+		return c.one(ctx, qBlocked, args(arg("queue_id", queueID)), &blocked)
 	})
 	return blocked, err
 }

@@ -20,12 +20,12 @@ type step struct {
 }
 
 // queryStep returns a step that calls rows for each result row.
-func reading(q statement, args []Arg, rows func(rows *sql.Rows) error) step {
+func queryStep(q statement, args []Arg, rows func(rows *sql.Rows) error) step {
 	return step{q: q, args: args, rows: rows}
 }
 
 // execStep returns a write step that stores the number of matched rows in n.
-func changing(q statement, n *int64, args ...Arg) step {
+func execStep(q statement, n *int64, args ...Arg) step {
 	return step{q: q, args: args, changed: func(matched int64) error {
 		*n = matched
 		return nil
@@ -33,18 +33,18 @@ func changing(q statement, n *int64, args ...Arg) step {
 }
 
 // expectStep is the pipeline form of execExpect.
-func matching(q statement, rows int, args ...Arg) step {
+func expectStep(q statement, rows int, args ...Arg) step {
 	return step{q: q, args: args, changed: func(n int64) error {
 		if n != int64(rows) {
-			return errAgain
+			return errConflict
 		}
 		return nil
 	}}
 }
 
 // clockStep returns a step that reads the database clock.
-func clock(now *time.Time) step {
-	return reading(qNow, nil, func(rows *sql.Rows) error {
+func clockStep(now *time.Time) step {
+	return queryStep(qNow, nil, func(rows *sql.Rows) error {
 		err := rows.Scan(now)
 		*now = now.UTC()
 		return err
@@ -53,14 +53,14 @@ func clock(now *time.Time) step {
 
 // maxPipelineBytes limits the total argument size of a pipeline. A driver that cannot interpolate
 // the arguments falls back to a prepared statement, which cannot contain multiple statements.
-const maxTogether = 4 << 20
+const maxPipelineBytes = 4 << 20
 
 // pipeline runs steps in order, in one round trip if the engine supports it. Each remains a
 // separate statement with its own snapshot, exactly as if sent alone. If a step's callback fails,
 // later steps may already have run, so the caller must roll back.
-func (c *session) together(ctx context.Context, steps ...step) error {
+func (c *session) pipeline(ctx context.Context, steps ...step) error {
 	if len(steps) < 2 || c.s.engine.MatchedRows == "" {
-		return c.oneByOne(ctx, steps)
+		return c.runSequentially(ctx, steps)
 	}
 	var (
 		text  strings.Builder
@@ -85,8 +85,8 @@ func (c *session) together(ctx context.Context, steps ...step) error {
 			all = append(all, v)
 		}
 	}
-	if bytes > maxTogether {
-		return c.oneByOne(ctx, steps)
+	if bytes > maxPipelineBytes {
+		return c.runSequentially(ctx, steps)
 	}
 	rows, err := c.q.QueryContext(ctx, text.String(), all...)
 	if err != nil {
@@ -138,7 +138,7 @@ func (st step) read(rows *sql.Rows) error {
 	return st.changed(count)
 }
 
-func (c *session) oneByOne(ctx context.Context, steps []step) error {
+func (c *session) runSequentially(ctx context.Context, steps []step) error {
 	for _, st := range steps {
 		if st.rows != nil {
 			if err := c.each(ctx, st.q, st.args, st.rows); err != nil {
@@ -146,7 +146,7 @@ func (c *session) oneByOne(ctx context.Context, steps []step) error {
 			}
 			continue
 		}
-		n, err := c.change(ctx, st.q, st.args...)
+		n, err := c.exec(ctx, st.q, st.args...)
 		if err == nil {
 			err = st.changed(n)
 		}
