@@ -158,13 +158,11 @@ func (c *session) listTable(ctx context.Context, k listSource, p storage.ListMes
 		return c.listByIDs(ctx, k, p, filters, ids)
 	}
 	if k.ids != "" {
-		err := c.each(ctx, k.ids, args(arg("queue_id", p.QueueID), arg("limit", int64(listScanRows+1))), func(rows *sql.Rows) error {
-			var id int64
-			err := rows.Scan(&id)
-			ids = append(ids, id)
-			return err
-		})
-		if err != nil || len(ids) <= listScanRows || k.page == "" {
+		ids, err := c.queryIDs(ctx, k.ids, arg("queue_id", p.QueueID), arg("limit", int64(listScanRows+1)))
+		if err != nil {
+			return nil, err
+		}
+		if len(ids) <= listScanRows || k.page == "" {
 			return c.listByIDs(ctx, k, p, filters, ids)
 		}
 	}
