@@ -105,7 +105,9 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 // maxPayload returns the size of the largest payload or result that fits in a packet. The worst
 // case is a result, which is hex-encoded in a JSON list with its message id and token.
 func maxPayload(maxPacket int) int64 {
-	const overhead = 1 << 10
+	// Leave room for the whole statement. The driver checks the size only up to the last argument,
+	// and fails instead of preparing the statement if the SQL after that overflows the packet.
+	const overhead = 8 << 10
 	return int64(maxPacket-overhead) / 2
 }
 
