@@ -122,6 +122,7 @@ func suite() []section {
 		{stageOperator, "claims", []group{
 			{name: "cancel", tests: cancelTests()},
 			{name: "revoke", tests: revokeTests()},
+			{name: "outcomes", tests: outcomeTests()},
 		}},
 		{stageOperator, "redrives", []group{
 			{name: "redrive_ordering", tests: redriveOrderingTests()},
