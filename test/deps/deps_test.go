@@ -109,7 +109,7 @@ func TestBackendsAreIndependent(t *testing.T) {
 	// Shared storage code must not depend on a backend or a driver.
 	requireNone(t, list(t, "./storage/internal/sqlengine/..."), "shared code must be independent of the engine",
 		append(append(wire, drivers()...), ours("storage/mysql"), ours("storage/mssql"))...)
-	requireNone(t, list(t, "./storage/internal/slowlane/..."), "this package must be independent of the database",
+	requireNone(t, list(t, "./storage/internal/core/..."), "this package must be independent of the database",
 		append(append(wire, drivers()...), "database/sql", ours("storage/mysql"), ours("storage/mssql"), ours("storage/postgres"), ours("storage/internal/sqlengine"))...)
 	for _, p := range list(t, "./...") {
 		if !within(p.ImportPath, ours("storage/mysql"), ours("storage/mssql"), ours("storage/internal/sqlengine")) {
