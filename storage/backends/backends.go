@@ -18,7 +18,7 @@ import (
 	"strings"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/mssql"
 	"github.com/queuebox/queuebox/storage/mysql"
 	"github.com/queuebox/queuebox/storage/postgres"
@@ -64,7 +64,7 @@ func Open(ctx context.Context, storageURL string, o Options) (storage.Store, err
 		return s, nil
 	}
 	_ = s.Close()
-	return nil, &sqlengine.AdvisedError{
+	return nil, &core.AdvisedError{
 		Err:  fmt.Errorf("%w: cannot read the message tables: %w", storage.ErrSchema, err),
 		Text: "if a pre-release build created them, start with an empty database",
 	}
