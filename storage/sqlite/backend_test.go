@@ -118,72 +118,63 @@ func openOutside(t *testing.T, path string) *sql.DB {
 
 func readRow(t *testing.T, db *sql.DB, ref storage.Ref) map[string]string {
 	t.Helper()
-	rows, err := db.QueryContext(t.Context(), "SELECT * FROM message WHERE position = ? AND queue_id = ?", ref.Position, ref.QueueID)
-	require.NoError(t, err)
-	defer func() { _ = rows.Close() }()
-	found := readRows(t, rows)
-	if len(found) == 0 {
+	names, rows := queryText(t, db, "SELECT * FROM message WHERE position = ? AND queue_id = ?", ref.Position, ref.QueueID)
+	if len(rows) == 0 {
 		return nil
 	}
-	return found[0]
+	row := map[string]string{}
+	for i, name := range names {
+		row[name] = rows[0][i]
+	}
+	return row
 }
 
-func readRows(t *testing.T, rows *sql.Rows) []map[string]string {
+// queryText returns a query's column names and rows. Each value's format shows its type.
+func queryText(t *testing.T, db *sql.DB, query string, args ...any) (names []string, found [][]string) {
 	t.Helper()
-	names, err := rows.Columns()
+	rows, err := db.QueryContext(context.WithoutCancel(t.Context()), query, args...)
 	require.NoError(t, err)
-	var found []map[string]string
+	defer func() { _ = rows.Close() }()
+	names, err = rows.Columns()
+	require.NoError(t, err)
+	values, pointers := make([]any, len(names)), make([]any, len(names))
+	for i := range values {
+		pointers[i] = &values[i]
+	}
 	for rows.Next() {
-		values := make([]any, len(names))
-		pointers := make([]any, len(names))
-		for i := range values {
-			pointers[i] = &values[i]
-		}
 		require.NoError(t, rows.Scan(pointers...))
-		row := make(map[string]string, len(names))
-		for i, name := range names {
-			// Keep text readable, because some tests search the dump for it.
-			format := "%T %x"
-			if _, ok := values[i].(string); ok {
-				format = "%T %q"
+		row := make([]string, len(names))
+		for i, value := range values {
+			switch v := value.(type) {
+			case nil:
+				row[i] = "NULL"
+			case int64:
+				row[i] = strconv.FormatInt(v, 10)
+			case string:
+				row[i] = strconv.Quote(v)
+			default:
+				row[i] = fmt.Sprintf("%T %x", v, v)
 			}
-			row[name] = fmt.Sprintf(format, values[i], values[i])
 		}
 		found = append(found, row)
 	}
 	require.NoError(t, rows.Err())
-	return found
+	return names, found
 }
 
 // dump returns every table except the migration log, in a stable order.
 func dump(t *testing.T, db *sql.DB) string {
 	t.Helper()
-	var tables []string
-	rows, err := db.QueryContext(t.Context(), `SELECT name FROM sqlite_schema WHERE type = 'table' AND name <> 'goose_db_version' ORDER BY name`)
-	require.NoError(t, err)
-	defer func() { _ = rows.Close() }()
-	for rows.Next() {
-		var name string
-		require.NoError(t, rows.Scan(&name))
-		tables = append(tables, name)
-	}
-	require.NoError(t, rows.Err())
-	var b strings.Builder
+	_, tables := queryText(t, db, `SELECT name FROM sqlite_schema WHERE type = 'table' AND name <> 'goose_db_version' ORDER BY name`)
+	var lines []string
 	for _, table := range tables {
-		fmt.Fprintf(&b, "%s\n", table)
-		for _, row := range readTable(t, db, table) {
-			fmt.Fprintf(&b, "  %v\n", row)
+		names, rows := queryText(t, db, "SELECT * FROM "+table[0]+" ORDER BY 1, 2")
+		lines = append(lines, table[0], strings.Join(names, " "))
+		for _, row := range rows {
+			lines = append(lines, strings.Join(row, " "))
 		}
 	}
-	return b.String()
-}
-
-func readTable(t *testing.T, db *sql.DB, table string) []map[string]string {
-	t.Helper()
-	rows, err := db.QueryContext(t.Context(), `SELECT * FROM "`+table+`" ORDER BY 1, 2`)
-	require.NoError(t, err)
-	defer func() { _ = rows.Close() }()
-	return readRows(t, rows)
+	return strings.Join(lines, "\n")
 }
 
 // beginClaim claims a message in a separate transaction and leaves that transaction open.

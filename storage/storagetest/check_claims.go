@@ -16,7 +16,6 @@ func checkClaimsTests() []testCase {
 		{name: "T6_sees_revocation_by_another_replica", clocks: bothClocks, stage: stageOperator, run: checkClaimsRevoked},
 		{name: "T6_R6_reports_cancel_request", clocks: settable, stage: stageMaintenance, run: checkClaimsCancelled},
 		{name: "T6_expired_lease_is_held_until_superseded", clocks: settable, run: checkClaimsExpired},
-		{name: "T6_batch_of_1000", clocks: settable, stage: stageOperator, run: checkClaimsMany},
 		{name: "T6_does_not_wait_for_locked_row", clocks: settable, run: checkClaimsLockedRow},
 	}
 }

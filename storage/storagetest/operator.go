@@ -10,9 +10,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// operatorVolumeTests covers Redrive and Purge on more messages than one call scans.
+// operatorVolumeTests covers operator actions on thousands of messages.
 func operatorVolumeTests() []testCase {
 	return []testCase{
+		{name: "T6_check_claims_batch_of_1000", clocks: settable, run: checkClaimsMany},
 		{name: "O7_redrive_with_selective_filter", clocks: settable, run: redriveFew},
 		{name: "D6_purge_with_selective_filter", clocks: settable, run: purgeFew},
 	}
