@@ -86,7 +86,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 	}
 	in.LockRow = func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 		t.Helper()
-		return hold(t, outside, ref, how)
+		return lockFile(t, outside, ref, how)
 	}
 	in.Leased = func(ctx context.Context, queueID int32) (n int, err error) {
 		err = outside.QueryRowContext(ctx, `SELECT count(*) FROM message WHERE queue_id = ?1
@@ -95,9 +95,9 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 	}
 	in.BeginClaim = func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 		t.Helper()
-		return holdClaim(t, outside, ref, token, leaseEnd)
+		return beginClaim(t, outside, ref, token, leaseEnd)
 	}
-	in.ClientTx = ownSessions(path)
+	in.ClientTx = clientSessions(path)
 	in.Mark = func(t *testing.T, ref storage.Ref, settleTime time.Time) {
 		t.Helper()
 		_, err := outside.ExecContext(t.Context(), `UPDATE message SET state = 3, lease_end = ?3, outcome = 1, mark_action = 1, settle_time = ?4
@@ -178,7 +178,7 @@ func dump(t *testing.T, db *sql.DB) string {
 }
 
 // beginClaim claims a message in a separate transaction and leaves that transaction open.
-func holdClaim(t *testing.T, db *sql.DB, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
+func beginClaim(t *testing.T, db *sql.DB, ref storage.Ref, token storage.Token, leaseEnd time.Time) func(bool) {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())
 	conn, err := db.Conn(ctx)
@@ -206,7 +206,7 @@ func holdClaim(t *testing.T, db *sql.DB, ref storage.Ref, token storage.Token, l
 
 // lockFile takes the database write lock, updates the row if how asks for it, and returns a
 // function that commits.
-func hold(t *testing.T, db *sql.DB, ref storage.Ref, how storagetest.LockKind) func() {
+func lockFile(t *testing.T, db *sql.DB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())
 	conn, err := db.Conn(ctx)

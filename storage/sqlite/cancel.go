@@ -12,22 +12,22 @@ import (
 // cannot change before the commit.
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
 	var res storage.CancelResult
-	err := s.write(ctx, "cancel", func(quiet context.Context, c *session) (verdict, error) {
+	err := s.write(ctx, "cancel", func(txCtx context.Context, c *session) (txAction, error) {
 		var err error
-		if res.Now, err = c.now(quiet); err != nil {
+		if res.Now, err = c.now(txCtx); err != nil {
 			return rollback, err
 		}
-		if res.Ref, err = c.cancelRef(quiet, p); err != nil {
+		if res.Ref, err = c.cancelRef(txCtx, p); err != nil {
 			return rollback, err
 		}
-		err = c.one(quiet, qMessageState, args(res.Ref.QueueID, res.Ref.Position), &res.State)
+		err = c.one(txCtx, qMessageState, args(res.Ref.QueueID, res.Ref.Position), &res.State)
 		if errors.Is(err, sql.ErrNoRows) {
 			return rollback, storage.ErrMessageNotFound
 		}
 		if err != nil {
 			return rollback, err
 		}
-		return c.cancel(quiet, &res)
+		return c.cancel(txCtx, &res)
 	})
 	if err != nil {
 		return storage.CancelResult{}, err
@@ -54,11 +54,11 @@ func (c *session) cancelRef(ctx context.Context, p storage.CancelParams) (storag
 
 // cancel cancels an unclaimed message or flags a claimed one for cancellation (S14), and updates
 // res. It does not change a finished message.
-func (c *session) cancel(ctx context.Context, res *storage.CancelResult) (verdict, error) {
+func (c *session) cancel(ctx context.Context, res *storage.CancelResult) (txAction, error) {
 	if res.State != storage.StatePending && res.State != storage.StateProcessing {
 		return rollback, nil
 	}
-	ended, ready, err := c.end(ctx, []int64{res.Ref.Position}, true)
+	ended, ready, err := c.terminate(ctx, []int64{res.Ref.Position}, true)
 	if err != nil {
 		return rollback, err
 	}
@@ -66,6 +66,6 @@ func (c *session) cancel(ctx context.Context, res *storage.CancelResult) (verdic
 		res.State, res.Ready = storage.StateCancelled, len(ready) > 0
 		return commit, nil
 	}
-	n, err := c.exec(ctx, qCancelAsk, res.Ref.QueueID, res.Ref.Position)
-	return verdict(n > 0), err
+	n, err := c.exec(ctx, qCancelRequest, res.Ref.QueueID, res.Ref.Position)
+	return txAction(n > 0), err
 }

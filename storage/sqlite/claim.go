@@ -25,7 +25,7 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	// Check a snapshot first so that an empty claim does not take the write lock. Skip the check if
 	// the previous claim found messages, since this one probably will too.
 	if _, ok := s.busy.Load(p.QueueID); !ok {
-		res, empty, err := s.look(ctx, p)
+		res, empty, err := s.precheck(ctx, p)
 		if err != nil {
 			return storage.ClaimResult{}, err
 		}
@@ -34,9 +34,9 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 		}
 	}
 	var res storage.ClaimResult
-	err := s.write(ctx, "claim", func(quiet context.Context, c *session) (verdict, error) {
-		k := claiming{c: c, p: p, hints: scanHints(p.ScanFrom)}
-		v, err := k.run(ctx, quiet)
+	err := s.write(ctx, "claim", func(txCtx context.Context, c *session) (txAction, error) {
+		k := claimTx{c: c, p: p, cursors: cursorTimes(p.ScanFrom)}
+		v, err := k.run(ctx, txCtx)
 		res = k.res
 		return v, err
 	})
@@ -59,11 +59,11 @@ func (s *Store) noteBusy(queueID int32, res storage.ClaimResult) {
 
 // precheck reports whether the claim needs no write because there is nothing to lease, no delayed
 // message is due and no call is a replay. If so, it also returns the claim's result.
-func (s *Store) look(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, bool, error) {
+func (s *Store) precheck(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, bool, error) {
 	var res storage.ClaimResult
 	empty := false
 	err := s.read(ctx, "claim", func(c *session) error {
-		k := claiming{c: c, p: p, hints: scanHints(p.ScanFrom)}
+		k := claimTx{c: c, p: p, cursors: cursorTimes(p.ScanFrom)}
 		var err error
 		if k.res.Now, err = c.now(ctx); err != nil {
 			return err
@@ -95,7 +95,7 @@ func (s *Store) look(ctx context.Context, p storage.ClaimParams) (storage.ClaimR
 			if len(found) > 0 || more {
 				// Messages are ready, but a queue limit may still prevent claiming them.
 				k.res.End = false
-				allowed, err := k.leave(ctx, q, core.Wanted(k.p.Calls, k.res.Calls))
+				allowed, err := k.applyLimits(ctx, q, core.Wanted(k.p.Calls, k.res.Calls))
 				if err != nil || allowed > 0 {
 					return err
 				}
@@ -108,52 +108,52 @@ func (s *Store) look(ctx context.Context, p storage.ClaimParams) (storage.ClaimR
 }
 
 // claimTx holds the state of one Claim call.
-type claiming struct {
-	c     *session
-	p     storage.ClaimParams
-	hints map[int32]int64
-	res   storage.ClaimResult
-	size  core.ResponseSize
+type claimTx struct {
+	c       *session
+	p       storage.ClaimParams
+	cursors map[int32]int64
+	res     storage.ClaimResult
+	size    core.ResponseSize
 	// bucket is the queue's token bucket, if it has a rate limit (L2).
 	bucket storage.Bucket
 }
 
-func scanHints(hints []storage.ScanCursor) map[int32]int64 {
-	m := make(map[int32]int64, len(hints))
-	for _, h := range hints {
+func cursorTimes(cursors []storage.ScanCursor) map[int32]int64 {
+	m := make(map[int32]int64, len(cursors))
+	for _, h := range cursors {
 		m[h.Priority] = h.ReadyTime.UnixMilli()
 	}
 	return m
 }
 
 // run performs the claim. The caller holds the write lock.
-func (k *claiming) run(ctx, quiet context.Context) (verdict, error) {
+func (k *claimTx) run(ctx, txCtx context.Context) (txAction, error) {
 	var err error
-	if k.res.Now, err = k.c.now(quiet); err != nil {
+	if k.res.Now, err = k.c.now(txCtx); err != nil {
 		return rollback, err
 	}
-	q, err := k.c.queueBy(quiet, qQueueGetByID, k.p.QueueID)
+	q, err := k.c.queueBy(txCtx, qQueueGetByID, k.p.QueueID)
 	if err != nil {
 		return rollback, err
 	}
 	k.res.Calls = core.ServedCalls(len(k.p.Calls))
 	wrote := false
 	for i, call := range k.p.Calls {
-		replayed, err := k.replay(quiet, i, call)
+		replayed, err := k.replay(txCtx, i, call)
 		if err != nil {
 			return rollback, err
 		}
 		wrote = wrote || replayed
 	}
 	if q.Paused {
-		return verdict(wrote), k.nextReady(quiet)
+		return txAction(wrote), k.nextReady(txCtx)
 	}
-	want, err := k.leave(quiet, q, core.Wanted(k.p.Calls, k.res.Calls))
+	want, err := k.applyLimits(txCtx, q, core.Wanted(k.p.Calls, k.res.Calls))
 	if err != nil {
 		return rollback, err
 	}
 	if want > 0 {
-		moved, err := k.moveDue(quiet)
+		moved, err := k.moveDue(txCtx)
 		if err != nil {
 			return rollback, err
 		}
@@ -162,10 +162,10 @@ func (k *claiming) run(ctx, quiet context.Context) (verdict, error) {
 			return rollback, err
 		}
 		k.res.More = more || moved == dueLimit
-		if err := k.deal(ctx, quiet, found); err != nil {
+		if err := k.distribute(ctx, txCtx, found); err != nil {
 			return rollback, err
 		}
-		if err := k.spend(quiet, q, want, found); err != nil {
+		if err := k.chargeLimits(txCtx, q, want, found); err != nil {
 			return rollback, err
 		}
 		k.res.End = !k.res.More && k.res.Limit == storage.LimitNone
@@ -173,13 +173,13 @@ func (k *claiming) run(ctx, quiet context.Context) (verdict, error) {
 	}
 	empty := func(call storage.ClaimOutcome) bool { return len(call.Messages) == 0 }
 	if k.res.End || slices.ContainsFunc(k.res.Calls, empty) {
-		return verdict(wrote), k.nextReady(quiet)
+		return txAction(wrote), k.nextReady(txCtx)
 	}
-	return verdict(wrote), nil
+	return txAction(wrote), nil
 }
 
 // known reports whether the call's claim id has been used before.
-func (k *claiming) known(ctx context.Context, call storage.ClaimCall) (bool, error) {
+func (k *claimTx) known(ctx context.Context, call storage.ClaimCall) (bool, error) {
 	if call.ClaimID == (storage.ClaimID{}) {
 		return false, nil
 	}
@@ -193,7 +193,7 @@ func (k *claiming) known(ctx context.Context, call storage.ClaimCall) (bool, err
 
 // replay fills in the result for a call whose claim id has been used before (C14). It reports
 // whether it wrote to the database.
-func (k *claiming) replay(ctx context.Context, i int, call storage.ClaimCall) (bool, error) {
+func (k *claimTx) replay(ctx context.Context, i int, call storage.ClaimCall) (bool, error) {
 	if call.ClaimID == (storage.ClaimID{}) {
 		return false, nil
 	}
@@ -215,7 +215,7 @@ func (k *claiming) replay(ctx context.Context, i int, call storage.ClaimCall) (b
 	}
 	out.Status = storage.ClaimReplayed
 	for _, h := range core.DecodeClaims(k.p.QueueID, held) {
-		err := k.c.each(ctx, qClaimHeld, args(k.p.QueueID, h.Ref.Position, h.Token[:]), func(rows *row) error {
+		err := k.c.each(ctx, qClaimReplay, args(k.p.QueueID, h.Ref.Position, h.Token[:]), func(rows *row) error {
 			m, err := scanLive(rows)
 			m.Message = core.WithPayload(m.Message, true)
 			out.Messages = append(out.Messages, m)
@@ -233,12 +233,12 @@ func (k *claiming) replay(ctx context.Context, i int, call storage.ClaimCall) (b
 }
 
 // moveDue moves due delayed messages to the ready set and returns their number.
-func (k *claiming) moveDue(ctx context.Context) (int64, error) {
-	hints := make(map[string]int64, len(k.hints))
-	for priority, ms := range k.hints {
-		hints[strconv.Itoa(int(priority))] = ms
+func (k *claimTx) moveDue(ctx context.Context) (int64, error) {
+	cursors := make(map[string]int64, len(k.cursors))
+	for priority, ms := range k.cursors {
+		cursors[strconv.Itoa(int(priority))] = ms
 	}
-	text, err := toJSON(hints)
+	text, err := toJSON(cursors)
 	if err != nil {
 		return 0, err
 	}
@@ -248,7 +248,7 @@ func (k *claiming) moveDue(ctx context.Context) (int64, error) {
 // scan returns, in claim order, up to limit claimable messages that fit in the response, and
 // reports whether more remain. It queries each priority separately because each has its own scan
 // cursor.
-func (k *claiming) scan(ctx context.Context, limit int) (found []storage.Claimed, more bool, err error) {
+func (k *claimTx) scan(ctx context.Context, limit int) (found []storage.Claimed, more bool, err error) {
 	for from := int64(math.MaxInt32); !more; {
 		var priority int64
 		err := k.c.one(ctx, qClaimPriority, args(k.p.QueueID, from), &priority)
@@ -258,12 +258,12 @@ func (k *claiming) scan(ctx context.Context, limit int) (found []storage.Claimed
 		if err != nil {
 			return nil, false, err
 		}
-		hint, ok := k.hints[int32(priority)]
+		cursor, ok := k.cursors[int32(priority)]
 		if !ok {
-			hint = math.MinInt64
+			cursor = math.MinInt64
 		}
 		// Fetch one extra row to detect whether more remain.
-		err = k.c.each(ctx, qClaimScan, args(k.p.QueueID, priority, hint, limit-len(found)+1, k.res.Now.UnixMilli()), func(rows *row) error {
+		err = k.c.each(ctx, qClaimScan, args(k.p.QueueID, priority, cursor, limit-len(found)+1, k.res.Now.UnixMilli()), func(rows *row) error {
 			m, wire, err := scanClaimable(rows)
 			if err != nil {
 				return err
@@ -271,7 +271,7 @@ func (k *claiming) scan(ctx context.Context, limit int) (found []storage.Claimed
 			m.Message.Ref.QueueID, m.Message.Priority = k.p.QueueID, int32(priority)
 			if len(found) == limit || !k.size.Add(&k.p, wire, m.Message.PayloadBytes) {
 				more = true
-				return errEnough
+				return errStopIteration
 			}
 			found = append(found, m)
 			return nil
@@ -285,7 +285,7 @@ func (k *claiming) scan(ctx context.Context, limit int) (found []storage.Claimed
 }
 
 // distribute leases the messages to the calls in request order.
-func (k *claiming) deal(ctx, quiet context.Context, found []storage.Claimed) error {
+func (k *claimTx) distribute(ctx, txCtx context.Context, found []storage.Claimed) error {
 	for i, call := range k.p.Calls {
 		if k.res.Calls[i].Status != storage.ClaimServed || len(found) == 0 {
 			continue
@@ -294,7 +294,7 @@ func (k *claiming) deal(ctx, quiet context.Context, found []storage.Claimed) err
 			return err
 		}
 		n := min(call.Max, len(found))
-		if err := k.lease(quiet, call, found[:n:n]); err != nil {
+		if err := k.lease(txCtx, call, found[:n:n]); err != nil {
 			return err
 		}
 		k.res.Calls[i].Messages = found[:n:n]
@@ -304,7 +304,7 @@ func (k *claiming) deal(ctx, quiet context.Context, found []storage.Claimed) err
 }
 
 // lease claims messages for one call and updates them in place with their tokens and leases.
-func (k *claiming) lease(ctx context.Context, call storage.ClaimCall, messages []storage.Claimed) error {
+func (k *claimTx) lease(ctx context.Context, call storage.ClaimCall, messages []storage.Claimed) error {
 	tokens := make([]byte, tokenBytes*len(messages))
 	if _, err := rand.Read(tokens); err != nil {
 		return err
@@ -351,7 +351,7 @@ func endOfRun(messages []storage.Claimed, from int) int {
 }
 
 // nextReady sets NextReady to the earliest ready time of any delayed message.
-func (k *claiming) nextReady(ctx context.Context) error {
+func (k *claimTx) nextReady(ctx context.Context) error {
 	return k.c.each(ctx, qClaimNextReady, args(k.p.QueueID), func(rows *row) error {
 		var ms int64
 		err := rows.Scan(&ms)
@@ -364,9 +364,9 @@ func (k *claiming) nextReady(ctx context.Context) error {
 // read the same claim_call row under the write lock.
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	var res storage.UnclaimResult
-	err := s.write(ctx, "unclaim", func(quiet context.Context, c *session) (verdict, error) {
+	err := s.write(ctx, "unclaim", func(txCtx context.Context, c *session) (txAction, error) {
 		var err error
-		if res.Now, err = c.now(quiet); err != nil {
+		if res.Now, err = c.now(txCtx); err != nil {
 			return rollback, err
 		}
 		if p.ClaimID != (storage.ClaimID{}) {
@@ -374,7 +374,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			var worker string
 			var replayed bool
 			var held []byte
-			err := c.one(quiet, qClaimCallGet, args(p.QueueID, p.ClaimID[:]), &id, &worker, &replayed, &held)
+			err := c.one(txCtx, qClaimCallGet, args(p.QueueID, p.ClaimID[:]), &id, &worker, &replayed, &held)
 			if err != nil && !errors.Is(err, sql.ErrNoRows) {
 				return rollback, err
 			}
@@ -384,7 +384,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 		}
 		keys := make(keySet)
 		for _, h := range p.Claims {
-			err := c.each(quiet, qGiveBack, args(h.Ref.QueueID, h.Ref.Position, h.Token[:]), func(rows *row) error {
+			err := c.each(txCtx, qUnclaim, args(h.Ref.QueueID, h.Ref.Position, h.Token[:]), func(rows *row) error {
 				var key sql.NullInt64
 				err := rows.Scan(&key)
 				if key.Valid {
@@ -397,8 +397,8 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 				return rollback, err
 			}
 		}
-		_, err = c.promote(quiet, keys.sorted())
-		return verdict(res.Unclaimed > 0), err
+		_, err = c.promote(txCtx, keys.sorted())
+		return txAction(res.Unclaimed > 0), err
 	})
 	if err != nil {
 		return storage.UnclaimResult{}, err

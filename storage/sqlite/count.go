@@ -39,15 +39,15 @@ func (c *session) count(ctx context.Context, queueID int32) (storage.QueueStats,
 	if err := c.one(ctx, qStatsDelayed, args(queueID), &st.Delayed, &due, &oldestDue); err != nil {
 		return st, err
 	}
-	var over int64
-	if err := c.one(ctx, qStatsParked, args(queueID), &st.Blocked, &over); err != nil {
+	var expired int64
+	if err := c.one(ctx, qStatsParked, args(queueID), &st.Blocked, &expired); err != nil {
 		return st, err
 	}
 	var completed, dead, ready, delayed int64
 	if err := c.one(ctx, qStatsMarked, args(queueID), &completed, &dead, &ready, &delayed); err != nil {
 		return st, err
 	}
-	st.LeaseExpired += over
+	st.LeaseExpired += expired
 	st.Completed += completed
 	st.Dead += dead
 	st.Ready += due + ready
@@ -116,8 +116,8 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 			return storage.CountResult{}, err
 		}
 	}
-	rest := core.CountPause(time.Since(began))
-	if len(counts) == 0 && rest <= storage.CountInterval {
+	pause := core.CountPause(time.Since(began))
+	if len(counts) == 0 && pause <= storage.CountInterval {
 		// Skip the write: nothing changed, and the caller waits at least CountInterval anyway. The
 		// statistics may match only because another replica has just saved them, in which case this
 		// call must not report a count.
@@ -128,8 +128,8 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 		}
 		return res, nil
 	}
-	kept, err := s.keepCounts(ctx, counts, all, rest)
-	if err != nil || !kept {
+	saved, err := s.saveCounts(ctx, counts, all, pause)
+	if err != nil || !saved {
 		return storage.CountResult{}, err
 	}
 	return res, nil
@@ -155,26 +155,26 @@ func (s *Store) queuesToCount(ctx context.Context) (ids []int32, err error) {
 
 // saveCounts stores statistics. If all is set, it also schedules the next count, or does nothing if
 // another replica finished counting first.
-func (s *Store) keepCounts(ctx context.Context, counts map[int32]storage.QueueStats, all bool, rest time.Duration) (kept bool, err error) {
-	err = s.write(ctx, "count", func(quiet context.Context, c *session) (verdict, error) {
-		if kept = true; all {
-			if err := c.one(quiet, qCountDue, nil, &kept); err != nil || !kept {
+func (s *Store) saveCounts(ctx context.Context, counts map[int32]storage.QueueStats, all bool, pause time.Duration) (saved bool, err error) {
+	err = s.write(ctx, "count", func(txCtx context.Context, c *session) (txAction, error) {
+		if saved = true; all {
+			if err := c.one(txCtx, qCountDue, nil, &saved); err != nil || !saved {
 				return rollback, err
 			}
 		}
 		for id, st := range counts {
-			_, err := c.exec(quiet, qCountPut, id, toInstant(st.AsOf), st.Ready, st.Delayed, st.Blocked, st.Leased,
+			_, err := c.exec(txCtx, qCountPut, id, toInstant(st.AsOf), st.Ready, st.Delayed, st.Blocked, st.Leased,
 				st.LeaseExpired, st.Completed, st.Dead, toInstant(st.OldestReady))
 			if err != nil {
 				return rollback, err
 			}
 		}
 		if all {
-			if _, err := c.exec(quiet, qCountDone, toMillis(rest)); err != nil {
+			if _, err := c.exec(txCtx, qCountDone, toMillis(pause)); err != nil {
 				return rollback, err
 			}
 		}
 		return commit, nil
 	})
-	return kept, err
+	return saved, err
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-func TestD9_UnsafeDurabilityStopsTheStart(t *testing.T) {
+func TestD9_OpenRejectsUnsafeDurability(t *testing.T) {
 	for _, level := range []string{"NORMAL", "off"} {
 		t.Run(level, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "q.db")
@@ -51,14 +51,14 @@ func runAsWriter() bool {
 	if path == "" {
 		return false
 	}
-	if err := writeForEver(path); err != nil {
+	if err := writeForever(path); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 	return true
 }
 
-func writeForEver(path string) error {
+func writeForever(path string) error {
 	ctx := context.Background()
 	s, err := sqlite.Open(ctx, sqlite.Config{Path: path})
 	if err != nil {

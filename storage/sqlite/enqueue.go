@@ -11,19 +11,19 @@ import (
 )
 
 const (
-	placeReady   = 0
-	placeDelayed = 1
-	placeParked  = 2
+	stageReady   = 0
+	stageDelayed = 1
+	stageParked  = 2
 )
 
 // Enqueue implements storage.Messages.
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
 	encoded := column.EncodeAll(p.Messages)
 	var res storage.EnqueueResult
-	err := s.write(ctx, "enqueue", func(quiet context.Context, c *session) (verdict, error) {
+	err := s.write(ctx, "enqueue", func(txCtx context.Context, c *session) (txAction, error) {
 		b := newEnqueueBatch(c)
 		var err error
-		res, err = b.run(ctx, quiet, p.Messages, encoded)
+		res, err = b.run(ctx, txCtx, p.Messages, encoded)
 		if err != nil || b.reused || b.inserted == 0 {
 			return rollback, err
 		}
@@ -61,14 +61,14 @@ func newEnqueueBatch(c *session) *enqueueBatch {
 	return &enqueueBatch{c: c, maxAttempts: make(map[int32]int32), keys: make(map[orderingKey]int64)}
 }
 
-func (b *enqueueBatch) run(ctx, quiet context.Context, messages []storage.NewMessage, encoded []column.Encoded) (storage.EnqueueResult, error) {
+func (b *enqueueBatch) run(ctx, txCtx context.Context, messages []storage.NewMessage, encoded []column.Encoded) (storage.EnqueueResult, error) {
 	res := storage.EnqueueResult{Items: make([]storage.Enqueued, len(messages))}
 	var err error
-	if res.Now, err = b.c.now(quiet); err != nil {
+	if res.Now, err = b.c.now(txCtx); err != nil {
 		return res, err
 	}
 	var last int64
-	if err := b.c.one(quiet, qEnqueueDraw, args(len(messages)), &last); err != nil {
+	if err := b.c.one(txCtx, qEnqueuePositions, args(len(messages)), &last); err != nil {
 		return res, err
 	}
 	position := last - int64(len(messages))
@@ -77,11 +77,11 @@ func (b *enqueueBatch) run(ctx, quiet context.Context, messages []storage.NewMes
 			return res, err
 		}
 		position++
-		if res.Items[i], err = b.add(quiet, &messages[i], encoded[i], position, res.Now.UnixMilli()); err != nil {
+		if res.Items[i], err = b.add(txCtx, &messages[i], encoded[i], position, res.Now.UnixMilli()); err != nil {
 			return res, err
 		}
 	}
-	if err := b.flush(quiet, 1); err != nil {
+	if err := b.flush(txCtx, 1); err != nil {
 		return res, err
 	}
 	if b.reused {
@@ -112,41 +112,41 @@ func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, encoded c
 		maxAttempts = m.MaxAttempts
 	}
 	if m.IdempotencyKey != "" {
-		held, err := b.key(ctx, m)
+		held, err := b.lookupIdempotencyKey(ctx, m)
 		if err != nil || held.Status != 0 {
 			return held, err
 		}
 	}
-	ready, place := now, placeReady
+	ready, stage := now, stageReady
 	if m.Delay > 0 {
 		ready = now + toMillis(m.Delay)
 	} else if at, ok := toInstant(m.AvailableTime).(int64); ok && at > now {
 		ready = at
 	}
 	if ready > now {
-		place = placeDelayed
+		stage = stageDelayed
 	}
 	keyID, behind, err := b.orderingKey(ctx, m)
 	if err != nil {
 		return storage.Enqueued{}, err
 	}
 	if behind {
-		place = placeParked
+		stage = stageParked
 	}
 	created := now
 	if b.created != 0 {
 		created = b.created
 	}
 	if m.IdempotencyKey == "" && !keyID.Valid {
-		err = b.pend(ctx, enqueueRow{
-			shared:   enqueueShared{m.QueueID, place, m.Priority, ready, maxAttempts, created, toInstant(m.ExpireTime), m.ContentType, encoded.Metadata},
+		err = b.buffer(ctx, enqueueRow{
+			shared:   enqueueShared{m.QueueID, stage, m.Priority, ready, maxAttempts, created, toInstant(m.ExpireTime), m.ContentType, encoded.Metadata},
 			position: position, wireBytes: m.WireBytes, attributes: nullText(encoded.Attributes), payload: m.Payload,
 		})
 	} else {
 		if err = b.flush(ctx, 1); err != nil {
 			return storage.Enqueued{}, err
 		}
-		_, err = b.c.exec(ctx, qEnqueueInsert, position, m.QueueID, place, ready, m.Priority, maxAttempts, created,
+		_, err = b.c.exec(ctx, qEnqueueInsert, position, m.QueueID, stage, ready, m.Priority, maxAttempts, created,
 			toInstant(m.ExpireTime), m.WireBytes, m.ContentType, m.IdempotencyKey, keyID, nullText(encoded.Attributes),
 			len(m.Payload), blob(m.Payload), nullText(encoded.Metadata))
 	}
@@ -203,7 +203,7 @@ func (b *enqueueBatch) orderingKey(ctx context.Context, m *storage.NewMessage) (
 
 // lookupIdempotencyKey returns the existing message with m's idempotency key. Status is 0 if the
 // key is unused, or if its message was deleted or is past retention (E5).
-func (b *enqueueBatch) key(ctx context.Context, m *storage.NewMessage) (storage.Enqueued, error) {
+func (b *enqueueBatch) lookupIdempotencyKey(ctx context.Context, m *storage.NewMessage) (storage.Enqueued, error) {
 	var position int64
 	var hash []byte
 	err := b.c.one(ctx, qIdempotencyGet, args(m.QueueID, m.IdempotencyKey), &position, &hash)

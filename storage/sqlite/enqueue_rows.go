@@ -20,7 +20,7 @@ type enqueueRow struct {
 // enqueueShared holds the columns that are usually identical across a batch.
 type enqueueShared struct {
 	queueID     int32
-	place       int
+	stage       int
 	priority    int32
 	ready       int64
 	maxAttempts int32
@@ -31,25 +31,25 @@ type enqueueShared struct {
 }
 
 // insertSizes lists the row counts of the prepared INSERT statements, largest first.
-var rowsTogether = []int{32, 8, 1}
+var insertSizes = []int{32, 8, 1}
 
 // buffer adds r to the pending multi-row INSERT, flushing first if r cannot share it.
-func (b *enqueueBatch) pend(ctx context.Context, r enqueueRow) error {
+func (b *enqueueBatch) buffer(ctx context.Context, r enqueueRow) error {
 	if n := len(b.pending); n > 0 && (b.pending[0].shared != r.shared || b.pending[n-1].position+1 != r.position) {
 		if err := b.flush(ctx, 1); err != nil {
 			return err
 		}
 	}
-	if b.pending = append(b.pending, r); len(b.pending) < rowsTogether[0] {
+	if b.pending = append(b.pending, r); len(b.pending) < insertSizes[0] {
 		return nil
 	}
-	return b.flush(ctx, rowsTogether[0])
+	return b.flush(ctx, insertSizes[0])
 }
 
 // flush inserts pending rows using statements of atLeast rows or more. Any remainder stays pending.
 func (b *enqueueBatch) flush(ctx context.Context, atLeast int) error {
 	rows := b.pending
-	for _, n := range rowsTogether {
+	for _, n := range insertSizes {
 		for n >= atLeast && len(rows) >= n {
 			if err := b.c.insertRows(ctx, rows[:n]); err != nil {
 				return err
@@ -65,8 +65,8 @@ func (b *enqueueBatch) flush(ctx context.Context, atLeast int) error {
 // the shared columns once, because binding a value costs about as much as writing it.
 func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 	s := rows[0].shared
-	args := append(make([]any, 0, sharedColumns+ownColumns*len(rows)),
-		rows[0].position, s.queueID, s.place, s.priority, s.ready, s.maxAttempts, s.created, s.expire, s.contentType, nullText(s.metadata))
+	args := append(make([]any, 0, sharedColumns+perRowColumns*len(rows)),
+		rows[0].position, s.queueID, s.stage, s.priority, s.ready, s.maxAttempts, s.created, s.expire, s.contentType, nullText(s.metadata))
 	for i := range rows {
 		r := &rows[i]
 		args = append(args, r.wireBytes, r.attributes, len(r.payload), blob(r.payload))
@@ -91,7 +91,7 @@ func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 // The number of parameters that insertRows binds per statement and per row.
 const (
 	sharedColumns = 10
-	ownColumns    = 4
+	perRowColumns = 4
 )
 
 // insertRowsText returns the INSERT statement that insertRows uses for n rows.

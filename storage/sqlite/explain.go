@@ -20,14 +20,14 @@ func (c *session) claimFacts(ctx context.Context, ref storage.Ref, token storage
 		followUps       sql.NullString
 	)
 	claim := args(ref.QueueID, ref.Position, token[:])
-	err = c.one(ctx, qExplainHistory, claim, &f.History.Action, &f.History.Outcome, &f.History.DeadReason, &settled, &ready)
+	err = c.one(ctx, qDiagnoseHistory, claim, &f.History.Action, &f.History.Outcome, &f.History.DeadReason, &settled, &ready)
 	if !errors.Is(err, sql.ErrNoRows) {
 		f.History.SettleTime, f.History.AvailableTime = fromNullMillis(settled), fromNullMillis(ready)
 		return f, err
 	}
-	err = c.one(ctx, qExplainLive, claim, &f.State, &rowToken, &f.Attempt, &outcome, &action, &settled, &ready, &f.Row.DeadReason)
+	err = c.one(ctx, qDiagnoseLive, claim, &f.State, &rowToken, &f.Attempt, &outcome, &action, &settled, &ready, &f.Row.DeadReason)
 	if errors.Is(err, sql.ErrNoRows) {
-		err = c.one(ctx, qExplainFinished, claim, &f.State, &rowToken, &settled, &f.Row.Action, &f.Row.DeadReason, &followUps)
+		err = c.one(ctx, qDiagnoseFinished, claim, &f.State, &rowToken, &settled, &f.Row.Action, &f.Row.DeadReason, &followUps)
 		f.Row.Outcome = core.OutcomeOf(f.State)
 	}
 	f.Found, f.TokenMatches = err == nil, bytes.Equal(rowToken, token[:])
@@ -37,7 +37,7 @@ func (c *session) claimFacts(ctx context.Context, ref storage.Ref, token storage
 	case f.State == storage.StateSettling:
 		f.Row.Action, f.Row.Outcome = storage.Action(action.Int16), storage.Outcome(outcome.Int16)
 	case f.State == storage.StatePending:
-		err = c.one(ctx, qExplainOthers, claim, &f.OtherTokens)
+		err = c.one(ctx, qDiagnoseOthers, claim, &f.OtherTokens)
 	case f.State == storage.StateCompleted:
 		f.Row.FollowUps, err = core.DecodeRefs(followUps.String)
 	}

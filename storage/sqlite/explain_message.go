@@ -22,7 +22,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		if x.Now, err = c.now(ctx); err != nil {
 			return err
 		}
-		return c.keepsBack(ctx, &x)
+		return c.readBlockers(ctx, &x)
 	})
 	if err != nil {
 		return storage.Explanation{}, err
@@ -31,10 +31,10 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 }
 
 // readBlockers fills in the conditions that prevent an unfinished message from being claimed.
-func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
+func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) error {
 	m := &x.Message
 	var (
-		place         int
+		stage         int
 		state         storage.State
 		head, blocked sql.NullInt64
 		headState     sql.NullInt16
@@ -49,7 +49,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 		return err
 	}
 	err = c.one(ctx, qExplainMessage, args(m.Ref.QueueID, m.Ref.Position, x.Now.UnixMilli()),
-		&place, &state, &x.CancelRequested, &head, &headState, &blocked, &ready)
+		&stage, &state, &x.CancelRequested, &head, &headState, &blocked, &ready)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil
 	}
@@ -58,7 +58,7 @@ func (c *session) keepsBack(ctx context.Context, x *storage.Explanation) error {
 	}
 	x.Settling = state == storage.StateSettling
 	x.LastAttempt = m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
-	x.Parked = place == placeParked
+	x.Parked = stage == stageParked
 	switch {
 	case head.Valid:
 		x.Head, x.HeadState = storage.Ref{QueueID: m.Ref.QueueID, Position: head.Int64}, storage.State(headState.Int16)

@@ -13,17 +13,17 @@ import (
 // ProbeReady implements [storage.Messages] using a single snapshot (W7).
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	var res storage.ProbeReadyResult
-	below := scanHints(p.Below)
+	below := cursorTimes(p.Below)
 	err := s.read(ctx, "probe ready", func(c *session) error {
 		res = storage.ProbeReadyResult{}
 		var err error
 		if res.Now, err = c.now(ctx); err != nil {
 			return err
 		}
-		look := func(priority int32, before int64) error {
+		probe := func(priority int32, before int64) error {
 			f := storage.FirstReady{Priority: priority}
 			var at int64
-			err := c.one(ctx, qFirstReady, args(p.QueueID, priority, before, res.Now.UnixMilli()), &at, &f.Position)
+			err := c.one(ctx, qProbeReady, args(p.QueueID, priority, before, res.Now.UnixMilli()), &at, &f.Position)
 			switch {
 			case err == nil:
 				f.Found, f.ReadyTime = true, fromMillis(at)
@@ -34,7 +34,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 			return nil
 		}
 		for priority, before := range below {
-			if err := look(priority, before); err != nil {
+			if err := probe(priority, before); err != nil {
 				return err
 			}
 		}
@@ -51,7 +51,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 			if _, ok := below[priority]; ok {
 				continue
 			}
-			if err := look(priority, math.MaxInt64); err != nil {
+			if err := probe(priority, math.MaxInt64); err != nil {
 				return err
 			}
 			others++

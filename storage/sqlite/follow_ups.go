@@ -12,27 +12,27 @@ import (
 // completeWith atomically completes a message and enqueues its follow-ups (S10), and returns the
 // queues that received one. If a follow-up reuses an idempotency key (E3), a savepoint undoes this
 // item without affecting the rest of the batch.
-func (c *session) completeWith(ctx, quiet context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, []int32, error) {
+func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, []int32, error) {
 	encoded := column.EncodeAll(it.FollowUps)
-	if err := c.control(quiet, "SAVEPOINT completion"); err != nil {
+	if err := c.control(txCtx, "SAVEPOINT completion"); err != nil {
 		return storage.Settled{}, nil, err
 	}
 	var touched keySet
 	if keys != nil {
 		touched = make(keySet)
 	}
-	res, err := c.settle(quiet, now, touched, it)
+	res, err := c.settle(txCtx, now, touched, it)
 	if err != nil {
 		return storage.Settled{}, nil, err
 	}
 	var queues []int32
 	if res.Status == storage.ItemApplied {
-		if queues, err = c.followUp(ctx, quiet, it, encoded, &res); err != nil {
+		if queues, err = c.followUp(ctx, txCtx, it, encoded, &res); err != nil {
 			return storage.Settled{}, nil, err
 		}
 	}
 	if res.Status == storage.ItemKeyReused {
-		if err := c.control(quiet, "ROLLBACK TO completion"); err != nil {
+		if err := c.control(txCtx, "ROLLBACK TO completion"); err != nil {
 			return storage.Settled{}, nil, err
 		}
 		touched = nil
@@ -40,15 +40,15 @@ func (c *session) completeWith(ctx, quiet context.Context, now time.Time, keys k
 	for id := range touched {
 		keys[id] = struct{}{}
 	}
-	err = c.control(quiet, "RELEASE completion")
+	err = c.control(txCtx, "RELEASE completion")
 	return res, queues, err
 }
 
 // followUp enqueues a completed message's follow-ups and stores their references with it, so that a
 // retried completion returns the same ids (S5).
-func (c *session) followUp(ctx, quiet context.Context, it storage.Settlement, encoded []column.Encoded, res *storage.Settled) ([]int32, error) {
+func (c *session) followUp(ctx, txCtx context.Context, it storage.Settlement, encoded []column.Encoded, res *storage.Settled) ([]int32, error) {
 	b := newEnqueueBatch(c)
-	out, err := b.run(ctx, quiet, it.FollowUps, encoded)
+	out, err := b.run(ctx, txCtx, it.FollowUps, encoded)
 	if err != nil {
 		return nil, err
 	}
@@ -56,6 +56,6 @@ func (c *session) followUp(ctx, quiet context.Context, it storage.Settlement, en
 	if b.reused {
 		return nil, nil
 	}
-	_, err = c.exec(quiet, qCompleteFollowUps, it.Ref.Position, string(core.EncodeRefs(res.FollowUps)))
+	_, err = c.exec(txCtx, qCompleteFollowUps, it.Ref.Position, string(core.EncodeRefs(res.FollowUps)))
 	return queues, err
 }

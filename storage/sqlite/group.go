@@ -25,7 +25,7 @@ const (
 //
 // txCtx is never cancelled, because the driver starts a goroutine for each statement with a
 // cancellable context. Long statements and loops should check the caller's context instead.
-type writing func(quiet context.Context, c *session) (verdict, error)
+type writeFunc func(txCtx context.Context, c *session) (txAction, error)
 
 // writer serializes a store's writes and commits them in groups. Calls that arrive during one
 // commit share the next transaction; an idle writer starts immediately. Savepoints make each call
@@ -44,17 +44,17 @@ type writer struct {
 	arrived uint64    // total calls submitted
 	running bool
 
-	session   *session
-	neighbour neighbour
+	session *session
+	peers   peerTracker
 }
 
 // callState is a call's progress through the writer.
-type stage int
+type callState int
 
 const (
-	waiting stage = iota
+	waiting callState = iota
 	// abandoned means that the caller's context was cancelled before the call started.
-	left
+	abandoned
 	running
 	// ran means that the function has returned and the call is waiting for COMMIT.
 	ran
@@ -63,20 +63,20 @@ const (
 // call is one write submitted to the writer.
 type call struct {
 	ctx   context.Context //nolint:containedctx // the caller is blocked in writer.do
-	fn    writing
+	fn    writeFunc
 	alone bool
 	// number is the call's sequence number.
 	number uint64
 	// state and ended are guarded by writer.mu. A caller that is cancelled while fn is running
 	// creates ended and waits for it to close, because fn may still write to the caller's
 	// variables.
-	stage stage
+	state callState
 	ended chan struct{}
 	// result receives at most one value.
-	answer chan error
+	result chan error
 	// action and err are fn's return values.
-	verdict verdict
-	err     error
+	action txAction
+	err    error
 }
 
 func newWriter(s *Store) *writer {
@@ -100,22 +100,22 @@ func (w *writer) do(k *call) error {
 	}
 	w.mu.Unlock()
 	select {
-	case err := <-k.answer:
+	case err := <-k.result:
 		return err
 	case <-k.ctx.Done():
-		return w.leave(k)
+		return w.abandon(k)
 	}
 }
 
-func (w *writer) leave(k *call) error {
+func (w *writer) abandon(k *call) error {
 	w.mu.Lock()
-	if k.stage == waiting {
-		k.stage = left
+	if k.state == waiting {
+		k.state = abandoned
 		w.mu.Unlock()
 		return classify(k.ctx.Err())
 	}
 	var ended chan struct{}
-	if k.stage == running {
+	if k.state == running {
 		ended = make(chan struct{})
 		k.ended = ended
 	}
@@ -124,7 +124,7 @@ func (w *writer) leave(k *call) error {
 		<-ended
 	}
 	select {
-	case err := <-k.answer:
+	case err := <-k.result:
 		return err
 	default:
 		return fmt.Errorf("%w: commit: %w", storage.ErrOutcomeUnknown, k.ctx.Err())
@@ -145,7 +145,7 @@ func (w *writer) run() {
 		last := w.arrived
 		w.mu.Unlock()
 		if !first {
-			w.neighbour.yield()
+			w.peers.yield()
 		}
 		w.transact(last)
 	}
@@ -154,14 +154,14 @@ func (w *writer) run() {
 // drop removes abandoned calls from the front of the queue. The caller holds w.mu.
 func (w *writer) drop() {
 	n := 0
-	for n < len(w.queue) && w.queue[n].stage == left {
+	for n < len(w.queue) && w.queue[n].state == abandoned {
 		n++
 	}
 	w.queue = slices.Delete(w.queue, 0, n)
 }
 
 // hasWaiters reports whether any queued call is still waiting.
-func (w *writer) awaited() bool {
+func (w *writer) hasWaiters() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.drop()
@@ -187,7 +187,7 @@ func (w *writer) transact(last uint64) {
 	ctx := context.Background()
 	if err := w.begin(ctx); err != nil {
 		w.discard(ctx)
-		w.refuse(last, err)
+		w.failWaiting(last, err)
 		return
 	}
 	g := group{w: w, c: w.session, began: time.Now()} //nolint:forbidigo // bounds the transaction
@@ -207,9 +207,9 @@ func (w *writer) begin(ctx context.Context) error {
 		}
 		w.session = c
 	}
-	err := w.s.begin(ctx, w.session, w.awaited)
+	err := w.s.begin(ctx, w.session, w.hasWaiters)
 	if err == nil {
-		err = w.neighbour.look(ctx, w.session)
+		err = w.peers.check(ctx, w.session)
 	}
 	if err != nil && !isBusy(err) {
 		w.session.broken = true
@@ -225,18 +225,18 @@ func (w *writer) discard(ctx context.Context) {
 	if err := w.session.close(); err != nil {
 		w.s.log.WarnContext(ctx, "closing a broken connection failed", "error", err)
 	}
-	w.session, w.neighbour.version = nil, 0
+	w.session, w.peers.version = nil, 0
 }
 
 // failWaiting returns err to the waiting calls numbered up to last.
-func (w *writer) refuse(last uint64, err error) {
+func (w *writer) failWaiting(last uint64, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := 0
 	for ; n < len(w.queue) && w.queue[n].number <= last; n++ {
-		if k := w.queue[n]; k.stage == waiting {
-			k.stage = ran
-			k.answer <- err
+		if k := w.queue[n]; k.state == waiting {
+			k.state = ran
+			k.result <- err
 		}
 	}
 	w.queue = slices.Delete(w.queue, 0, n)
@@ -252,14 +252,14 @@ type group struct {
 	// dirty is set once there are changes to commit.
 	dirty bool
 	// closed is set once the group accepts no more calls.
-	over bool
+	closed bool
 	// abortErr is the error that aborted the whole transaction, if any.
-	lost error
+	abortErr error
 }
 
 // next dequeues the next call for this group, or returns nil if the group should end.
 func (g *group) next() *call {
-	if g.over || len(g.calls) >= g.w.groupCalls || len(g.calls) > 0 && time.Since(g.began) > g.w.groupTime {
+	if g.closed || len(g.calls) >= g.w.groupCalls || len(g.calls) > 0 && time.Since(g.began) > g.w.groupTime {
 		return nil
 	}
 	g.w.mu.Lock()
@@ -274,10 +274,10 @@ func (g *group) next() *call {
 		if len(g.calls) > 0 {
 			return nil
 		}
-		g.over = true
+		g.closed = true
 	}
 	g.w.queue = slices.Delete(g.w.queue, 0, 1)
-	k.stage = running
+	k.state = running
 	return k
 }
 
@@ -287,33 +287,33 @@ const savepoint = "call"
 // only to protect earlier calls' changes. Without those, run ends the group so that the whole
 // transaction rolls back.
 func (g *group) run(ctx context.Context, k *call) {
-	marked := g.dirty
-	if marked {
+	useSavepoint := g.dirty
+	if useSavepoint {
 		if k.err = g.c.control(ctx, "SAVEPOINT "+savepoint); k.err != nil {
 			g.fail(k.err)
 		}
 	}
 	if k.err == nil {
-		k.verdict, k.err = g.call(k) //nolint:contextcheck // uses the caller's context
+		k.action, k.err = g.call(k) //nolint:contextcheck // uses the caller's context
 	}
-	left := k.ctx.Err()
-	if k.err = classify(k.err); left != nil && k.read() {
-		k.err = classify(left)
+	ctxErr := k.ctx.Err()
+	if k.err = classify(k.err); ctxErr != nil && k.sawData() {
+		k.err = classify(ctxErr)
 	}
-	switch keep := k.err == nil && k.verdict == commit; {
-	case g.lost != nil:
-	case marked:
-		g.leave(ctx, keep)
+	switch keep := k.err == nil && k.action == commit; {
+	case g.abortErr != nil:
+	case useSavepoint:
+		g.endSavepoint(ctx, keep)
 	case keep:
 		g.dirty = true
 	default:
-		g.over = true
+		g.closed = true
 	}
 	g.w.mu.Lock()
-	k.stage = ran
-	if left != nil {
+	k.state = ran
+	if ctxErr != nil {
 		// A cancelled call's changes are not committed, so it need not wait for the group.
-		k.answer <- k.err
+		k.result <- k.err
 	} else {
 		g.calls = append(g.calls, k)
 	}
@@ -324,12 +324,12 @@ func (g *group) run(ctx context.Context, k *call) {
 }
 
 // call runs k.fn, converting a panic into an error for that call only.
-func (g *group) call(k *call) (v verdict, err error) {
+func (g *group) call(k *call) (v txAction, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			g.w.s.log.ErrorContext(k.ctx, "panic in write transaction", "panic", p, "stack", string(debug.Stack()))
 			// The connection's state is unknown, so do not reuse it after this group.
-			g.c.broken, g.over = true, true
+			g.c.broken, g.closed = true, true
 			v, err = rollback, fmt.Errorf("panic: %v", p)
 		}
 	}()
@@ -339,7 +339,7 @@ func (g *group) call(k *call) (v verdict, err error) {
 // endSavepoint releases the current call's savepoint, rolling back to it first unless keep is set.
 // Some errors make SQLite roll back the whole transaction; the savepoint is then missing and the
 // group fails.
-func (g *group) leave(ctx context.Context, keep bool) {
+func (g *group) endSavepoint(ctx context.Context, keep bool) {
 	if !keep {
 		if err := g.c.control(ctx, "ROLLBACK TO "+savepoint); err != nil {
 			g.fail(err)
@@ -353,7 +353,7 @@ func (g *group) leave(ctx context.Context, keep bool) {
 
 // fail aborts the group, so that none of its calls commit.
 func (g *group) fail(err error) {
-	g.lost, g.over = err, true
+	g.abortErr, g.closed = err, true
 	g.c.broken = true
 }
 
@@ -362,15 +362,15 @@ func (g *group) fail(err error) {
 // deleted, end rolls back: the changes would be lost on restart (E10).
 func (g *group) end(ctx context.Context) {
 	var outcome error
-	if g.lost == nil && g.dirty {
-		g.lost = g.w.s.atItsPath()
+	if g.abortErr == nil && g.dirty {
+		g.abortErr = g.w.s.checkPath()
 	}
 	switch {
-	case g.lost != nil:
+	case g.abortErr != nil:
 		g.c.rollback(ctx)
-		outcome = fmt.Errorf("%w: rolled back because another write in the same transaction failed: %w", storage.ErrUnavailable, g.lost)
-		if errors.Is(g.lost, storage.ErrUnavailable) {
-			outcome = g.lost
+		outcome = fmt.Errorf("%w: rolled back because another write in the same transaction failed: %w", storage.ErrUnavailable, g.abortErr)
+		if errors.Is(g.abortErr, storage.ErrUnavailable) {
+			outcome = g.abortErr
 		}
 	case g.dirty:
 		outcome = g.c.commit(ctx)
@@ -378,7 +378,7 @@ func (g *group) end(ctx context.Context) {
 		g.c.rollback(ctx)
 	}
 	for _, k := range g.calls {
-		k.answer <- k.outcome(outcome)
+		k.result <- k.outcome(outcome)
 	}
 }
 
@@ -387,9 +387,9 @@ func (g *group) end(ctx context.Context) {
 // read gets ErrUnavailable, because it may have seen uncommitted data.
 func (k *call) outcome(end error) error {
 	switch {
-	case end == nil, k.err != nil && !k.read():
+	case end == nil, k.err != nil && !k.sawData():
 		return k.err
-	case k.err == nil && k.verdict == commit || !errors.Is(end, storage.ErrOutcomeUnknown):
+	case k.err == nil && k.action == commit || !errors.Is(end, storage.ErrOutcomeUnknown):
 		return end
 	default:
 		return fmt.Errorf("%w: an earlier write in the same transaction failed to commit", storage.ErrUnavailable)
@@ -398,4 +398,4 @@ func (k *call) outcome(end error) error {
 
 // sawData reports whether k's result, which may be an error such as ErrQueueExists, depends on the
 // data it read.
-func (k *call) read() bool { return !errors.Is(k.err, storage.ErrUnavailable) }
+func (k *call) sawData() bool { return !errors.Is(k.err, storage.ErrUnavailable) }

@@ -18,26 +18,26 @@ import (
 
 // blockedWriter is a store whose write lock is held by the test. Calls submitted before release
 // therefore share one transaction.
-type gathering struct {
+type blockedWriter struct {
 	t       *testing.T
 	s       *Store
 	release func()
 	calls   []<-chan error
 }
 
-func gather(t *testing.T) *gathering {
+func newBlockedWriter(t *testing.T) *blockedWriter {
 	t.Helper()
 	s, err := Open(t.Context(), Config{Path: filepath.Join(t.TempDir(), "q.db"), BusyTimeout: time.Minute})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	s.writer.groupTime = time.Hour
-	g := &gathering{t: t, s: s}
+	g := &blockedWriter{t: t, s: s}
 	g.hold()
 	return g
 }
 
 // hold takes the write lock on a separate connection.
-func (g *gathering) hold() {
+func (g *blockedWriter) hold() {
 	g.t.Helper()
 	conn, err := openDB(g.t, g.s, false).Conn(g.t.Context())
 	require.NoError(g.t, err)
@@ -51,45 +51,45 @@ func (g *gathering) hold() {
 }
 
 // call submits a write and waits until it is queued, which fixes the arrival order.
-func (g *gathering) call(ctx context.Context, fn writing) <-chan error {
-	return g.submit(&call{ctx: ctx, fn: fn, answer: make(chan error, 1)})
+func (g *blockedWriter) call(ctx context.Context, fn writeFunc) <-chan error {
+	return g.submit(&call{ctx: ctx, fn: fn, result: make(chan error, 1)})
 }
 
-func (g *gathering) submit(k *call) <-chan error {
+func (g *blockedWriter) submit(k *call) <-chan error {
 	g.t.Helper()
-	answer := make(chan error, 1)
+	result := make(chan error, 1)
 	before := g.arrived()
-	go func() { answer <- g.s.submit("test", k) }()
+	go func() { result <- g.s.submit("test", k) }()
 	require.Eventually(g.t, func() bool { return g.arrived() > before }, time.Minute, time.Microsecond*100)
-	g.calls = append(g.calls, answer)
-	return answer
+	g.calls = append(g.calls, result)
+	return result
 }
 
-func (g *gathering) arrived() uint64 {
+func (g *blockedWriter) arrived() uint64 {
 	g.s.writer.mu.Lock()
 	defer g.s.writer.mu.Unlock()
 	return g.s.writer.arrived
 }
 
 // creates returns a write that creates the named queue.
-func creates(name string) writing {
-	return func(quiet context.Context, c *session) (verdict, error) {
-		_, err := c.exec(quiet, qQueueInsert, append(args(name), settingsArgs(storage.QueueSettings{})...)...)
+func creates(name string) writeFunc {
+	return func(txCtx context.Context, c *session) (txAction, error) {
+		_, err := c.exec(txCtx, qQueueInsert, append(args(name), settingsArgs(storage.QueueSettings{})...)...)
 		return commit, err
 	}
 }
 
 // createsThen returns a write that creates the named queue and then calls fn.
-func then(name string, fn writing) writing {
-	return func(quiet context.Context, c *session) (verdict, error) {
-		if _, err := creates(name)(quiet, c); err != nil {
+func createsThen(name string, fn writeFunc) writeFunc {
+	return func(txCtx context.Context, c *session) (txAction, error) {
+		if _, err := creates(name)(txCtx, c); err != nil {
 			return rollback, err
 		}
-		return fn(quiet, c)
+		return fn(txCtx, c)
 	}
 }
 
-func (g *gathering) has(name string) bool {
+func (g *blockedWriter) has(name string) bool {
 	g.t.Helper()
 	_, err := g.s.GetQueue(g.t.Context(), name)
 	if !errors.Is(err, storage.ErrQueueNotFound) {
@@ -100,10 +100,10 @@ func (g *gathering) has(name string) bool {
 
 // No call returns, and no change is visible, before the shared COMMIT.
 func TestE10_GroupOfCallsIsOneTransaction(t *testing.T) {
-	g := gather(t)
+	g := newBlockedWriter(t)
 	first := g.call(t.Context(), creates("first"))
-	last := g.call(t.Context(), then("last", func(quiet context.Context, c *session) (verdict, error) {
-		q, err := c.queueBy(quiet, qQueueGet, "first")
+	last := g.call(t.Context(), createsThen("last", func(txCtx context.Context, c *session) (txAction, error) {
+		q, err := c.queueBy(txCtx, qQueueGet, "first")
 		assert.Equal(t, "first", q.Name, "the calls must share a transaction: %v", err)
 		assert.False(t, g.has("first"), "the first call must not be committed yet")
 		assert.Empty(t, first, "the first call must not have returned yet")
@@ -116,39 +116,39 @@ func TestE10_GroupOfCallsIsOneTransaction(t *testing.T) {
 	require.True(t, g.has("last"))
 }
 
-func TestC10_CallThatFailsIsTakenBackAlone(t *testing.T) {
+func TestC10_FailedCallDoesNotAffectGroup(t *testing.T) {
 	failure := errors.New("refused")
 	for name, c := range map[string]struct {
-		fn    func(cancel func()) (verdict, error)
+		fn    func(cancel func()) (txAction, error)
 		check func(t *testing.T, err error)
 	}{
 		"error": {
-			func(func()) (verdict, error) { return commit, failure },
+			func(func()) (txAction, error) { return commit, failure },
 			func(t *testing.T, err error) { t.Helper(); require.ErrorIs(t, err, failure) },
 		},
-		"verdict": {
-			func(func()) (verdict, error) { return rollback, nil },
+		"rollback": {
+			func(func()) (txAction, error) { return rollback, nil },
 			func(t *testing.T, err error) { t.Helper(); require.NoError(t, err) },
 		},
 		"panic": {
-			func(func()) (verdict, error) { panic("boom") },
+			func(func()) (txAction, error) { panic("boom") },
 			func(t *testing.T, err error) { t.Helper(); require.ErrorContains(t, err, "boom") },
 		},
 		"ctx": {
-			func(cancel func()) (verdict, error) { cancel(); return commit, nil },
+			func(cancel func()) (txAction, error) { cancel(); return commit, nil },
 			func(t *testing.T, err error) { t.Helper(); require.ErrorIs(t, err, storage.ErrUnavailable) },
 		},
 	} {
-		for _, place := range []string{"first", "middle"} {
-			t.Run(name+" "+place, func(t *testing.T) {
+		for _, order := range []string{"first", "middle"} {
+			t.Run(name+" "+order, func(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
-				g := gather(t)
+				g := newBlockedWriter(t)
 				var before <-chan error
-				if place == "middle" {
+				if order == "middle" {
 					before = g.call(t.Context(), creates("before"))
 				}
-				bad := g.call(ctx, then("bad", func(context.Context, *session) (verdict, error) { return c.fn(cancel) }))
+				bad := g.call(ctx, createsThen("bad", func(context.Context, *session) (txAction, error) { return c.fn(cancel) }))
 				after := g.call(t.Context(), creates("after"))
 				g.release()
 				c.check(t, <-bad)
@@ -167,8 +167,8 @@ func TestC10_CallThatFailsIsTakenBackAlone(t *testing.T) {
 }
 
 // A call that is cancelled while queued returns immediately and never runs.
-func TestD8_CallerLeavesTheQueue(t *testing.T) {
-	g := gather(t)
+func TestD8_CancelWhileQueued(t *testing.T) {
+	g := newBlockedWriter(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	before := g.call(t.Context(), creates("before"))
 	gone := g.call(ctx, creates("gone"))
@@ -184,12 +184,12 @@ func TestD8_CallerLeavesTheQueue(t *testing.T) {
 
 // A call that is cancelled while waiting for COMMIT returns ErrOutcomeUnknown immediately. The
 // group still commits.
-func TestD8_CallerLeavesBeforeTheCommit(t *testing.T) {
-	g := gather(t)
+func TestD8_CancelBeforeCommit(t *testing.T) {
+	g := newBlockedWriter(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	gone := g.call(ctx, creates("gone"))
-	after := g.call(t.Context(), func(context.Context, *session) (verdict, error) {
+	after := g.call(t.Context(), func(context.Context, *session) (txAction, error) {
 		cancel()
 		assert.ErrorIs(t, <-gone, storage.ErrOutcomeUnknown)
 		return commit, nil
@@ -200,17 +200,17 @@ func TestD8_CallerLeavesBeforeTheCommit(t *testing.T) {
 }
 
 // If COMMIT fails, the outcome is unknown for every call that wrote.
-func TestD8_CommitOfAGroupFails(t *testing.T) {
-	g := gather(t)
+func TestD8_GroupCommitFails(t *testing.T) {
+	g := newBlockedWriter(t)
 	first := g.call(t.Context(), creates("first"))
-	second := g.call(t.Context(), func(quiet context.Context, c *session) (verdict, error) {
+	second := g.call(t.Context(), func(txCtx context.Context, c *session) (txAction, error) {
 		// End the transaction early to make the writer's COMMIT fail.
-		if err := c.control(quiet, "ROLLBACK"); err != nil {
+		if err := c.control(txCtx, "ROLLBACK"); err != nil {
 			return rollback, err
 		}
-		return commit, c.control(quiet, "SAVEPOINT "+savepoint)
+		return commit, c.control(txCtx, "SAVEPOINT "+savepoint)
 	})
-	reader := g.call(t.Context(), func(context.Context, *session) (verdict, error) { return rollback, storage.ErrQueueExists })
+	reader := g.call(t.Context(), func(context.Context, *session) (txAction, error) { return rollback, storage.ErrQueueExists })
 	g.release()
 	require.ErrorIs(t, <-first, storage.ErrOutcomeUnknown)
 	require.ErrorIs(t, <-second, storage.ErrOutcomeUnknown)
@@ -222,11 +222,11 @@ func TestD8_CommitOfAGroupFails(t *testing.T) {
 }
 
 // If SQLite aborts the transaction, the outcome is known: nothing was committed.
-func TestD8_TransactionIsLost(t *testing.T) {
-	g := gather(t)
+func TestD8_TransactionAborts(t *testing.T) {
+	g := newBlockedWriter(t)
 	first := g.call(t.Context(), creates("first"))
-	second := g.call(t.Context(), func(quiet context.Context, c *session) (verdict, error) {
-		return rollback, c.control(quiet, "ROLLBACK")
+	second := g.call(t.Context(), func(txCtx context.Context, c *session) (txAction, error) {
+		return rollback, c.control(txCtx, "ROLLBACK")
 	})
 	third := g.call(t.Context(), creates("third"))
 	g.release()
@@ -240,15 +240,15 @@ func TestD8_TransactionIsLost(t *testing.T) {
 
 // A group ends at the call limit, at the time limit, and before and after a writeAlone call.
 func TestE10_GroupIsBounded(t *testing.T) {
-	for name, bound := range map[string]func(g *gathering){
-		"calls": func(g *gathering) { g.s.writer.groupCalls = 1 },
-		"time":  func(g *gathering) { g.s.writer.groupTime = 0 },
+	for name, bound := range map[string]func(g *blockedWriter){
+		"calls": func(g *blockedWriter) { g.s.writer.groupCalls = 1 },
+		"time":  func(g *blockedWriter) { g.s.writer.groupTime = 0 },
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := gather(t)
+			g := newBlockedWriter(t)
 			bound(g)
 			first := g.call(t.Context(), creates("first"))
-			second := g.call(t.Context(), func(context.Context, *session) (verdict, error) {
+			second := g.call(t.Context(), func(context.Context, *session) (txAction, error) {
 				assert.True(t, g.has("first"))
 				return rollback, nil
 			})
@@ -258,14 +258,14 @@ func TestE10_GroupIsBounded(t *testing.T) {
 		})
 	}
 	t.Run("alone", func(t *testing.T) {
-		g := gather(t)
+		g := newBlockedWriter(t)
 		first := g.call(t.Context(), creates("first"))
-		alone := g.submit(&call{ctx: t.Context(), alone: true, answer: make(chan error, 1), fn: then("alone",
-			func(context.Context, *session) (verdict, error) {
+		alone := g.submit(&call{ctx: t.Context(), alone: true, result: make(chan error, 1), fn: createsThen("alone",
+			func(context.Context, *session) (txAction, error) {
 				assert.True(t, g.has("first"))
 				return commit, nil
 			})})
-		last := g.call(t.Context(), func(context.Context, *session) (verdict, error) {
+		last := g.call(t.Context(), func(context.Context, *session) (txAction, error) {
 			assert.True(t, g.has("alone"))
 			return rollback, nil
 		})
@@ -276,18 +276,18 @@ func TestE10_GroupIsBounded(t *testing.T) {
 	})
 }
 
-func TestO1_GroupKeepsTheOrderOfArrival(t *testing.T) {
-	g := gather(t)
+func TestO1_GroupRunsInArrivalOrder(t *testing.T) {
+	g := newBlockedWriter(t)
 	var order []int
 	for i := range 50 {
-		g.call(t.Context(), then(fmt.Sprint("q", i), func(context.Context, *session) (verdict, error) {
+		g.call(t.Context(), createsThen(fmt.Sprint("q", i), func(context.Context, *session) (txAction, error) {
 			order = append(order, i)
-			return verdict(i%3 > 0), nil
+			return txAction(i%3 > 0), nil
 		}))
 	}
 	g.release()
-	for _, answer := range g.calls {
-		require.NoError(t, <-answer)
+	for _, result := range g.calls {
+		require.NoError(t, <-result)
 	}
 	for i := range 50 {
 		require.Equal(t, i, order[i])
@@ -296,8 +296,8 @@ func TestO1_GroupKeepsTheOrderOfArrival(t *testing.T) {
 }
 
 // A group without changes does not commit, so the WAL does not grow.
-func TestC11_GroupThatWroteNothing(t *testing.T) {
-	g := gather(t)
+func TestC11_EmptyGroupDoesNotCommit(t *testing.T) {
+	g := newBlockedWriter(t)
 	frames := func() (n int) {
 		row := openDB(g.t, g.s, true).QueryRowContext(t.Context(), "PRAGMA wal_checkpoint(NOOP)")
 		var busy, done int
@@ -306,11 +306,11 @@ func TestC11_GroupThatWroteNothing(t *testing.T) {
 	}
 	before := frames()
 	for range 3 {
-		g.call(t.Context(), then("nothing", func(context.Context, *session) (verdict, error) { return rollback, nil }))
+		g.call(t.Context(), createsThen("nothing", func(context.Context, *session) (txAction, error) { return rollback, nil }))
 	}
 	g.release()
-	for _, answer := range g.calls {
-		require.NoError(t, <-answer)
+	for _, result := range g.calls {
+		require.NoError(t, <-result)
 	}
 	require.Equal(t, before, frames())
 }
@@ -346,7 +346,7 @@ func TestD5_TwoWritersOnOneFile(t *testing.T) {
 }
 
 // The writer detects commits by another store, and ignores its own commits and all readers.
-func TestD5_WriterKnowsItsNeighbour(t *testing.T) {
+func TestD5_WriterDetectsPeer(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s := openAt(t, path)
 	create := func(s *Store, name string) {
@@ -361,7 +361,7 @@ func TestD5_WriterKnowsItsNeighbour(t *testing.T) {
 		for s.writer.running {
 			s.writer.idle.Wait()
 		}
-		return !s.writer.neighbour.wrote.IsZero()
+		return !s.writer.peers.wrote.IsZero()
 	}
 	create(s, "own")
 	create(s, "too")
@@ -381,7 +381,7 @@ func TestD8_CloseWaitsForTheWriter(t *testing.T) {
 	entered, answered, closing := make(chan struct{}), make(chan error), make(chan struct{})
 	go func() { answered <- s.write(ctx, "test", creates("left")) }()
 	go func() {
-		_ = s.write(t.Context(), "test", func(context.Context, *session) (verdict, error) {
+		_ = s.write(t.Context(), "test", func(context.Context, *session) (txAction, error) {
 			close(entered)
 			<-closing
 			return rollback, nil

@@ -10,9 +10,9 @@ import (
 )
 
 // directDBs caches the handles returned by openDB.
-var besides sync.Map
+var directDBs sync.Map
 
-type beside struct {
+type directDBKey struct {
 	s        *Store
 	readOnly bool
 }
@@ -20,7 +20,7 @@ type beside struct {
 // openDB opens the store's file through database/sql, with the store's reader or writer settings.
 func openDB(t testing.TB, s *Store, readOnly bool) *sql.DB {
 	t.Helper()
-	if db, ok := besides.Load(beside{s, readOnly}); ok {
+	if db, ok := directDBs.Load(directDBKey{s, readOnly}); ok {
 		return db.(*sql.DB)
 	}
 	connector := s.writeConnector
@@ -28,9 +28,9 @@ func openDB(t testing.TB, s *Store, readOnly bool) *sql.DB {
 		connector = s.readConnector
 	}
 	db := sql.OpenDB(connector)
-	besides.Store(beside{s, readOnly}, db)
+	directDBs.Store(directDBKey{s, readOnly}, db)
 	t.Cleanup(func() {
-		besides.Delete(beside{s, readOnly})
+		directDBs.Delete(directDBKey{s, readOnly})
 		require.NoError(t, db.Close())
 	})
 	return db

@@ -12,7 +12,7 @@ import (
 
 // applyLimits returns how many of the wanted messages the queue's limits allow, and records the
 // restricting limit in the result (L1, L2). The write lock keeps that number valid until commit.
-func (k *claiming) leave(ctx context.Context, q storage.Queue, want int) (int, error) {
+func (k *claimTx) applyLimits(ctx context.Context, q storage.Queue, want int) (int, error) {
 	var leased int
 	var end sql.NullInt64
 	if q.MaxClaimsPerSecond > 0 {
@@ -39,14 +39,14 @@ func (k *claiming) leave(ctx context.Context, q storage.Queue, want int) (int, e
 }
 
 // chargeLimits records the claimed messages against the in-flight and rate limits.
-func (k *claiming) spend(ctx context.Context, q storage.Queue, allowed int, taken []storage.Claimed) error {
+func (k *claimTx) chargeLimits(ctx context.Context, q storage.Queue, allowed int, taken []storage.Claimed) error {
 	if len(taken) < allowed {
 		k.res.Limit, k.res.LimitEnd = storage.LimitNone, time.Time{}
 	} else if k.res.Limit != storage.LimitNone {
 		k.res.More = false
 	}
 	if q.MaxInFlight > 0 && len(taken) > 0 {
-		if _, err := k.c.exec(ctx, qLimitTidy, q.ID); err != nil {
+		if _, err := k.c.exec(ctx, qLimitPrune, q.ID); err != nil {
 			return err
 		}
 		for _, m := range taken {

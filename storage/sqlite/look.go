@@ -23,16 +23,16 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 	if err != nil {
 		return storage.RenewResult{}, err
 	}
-	err = s.read(ctx, "look", func(c *session) error {
+	err = s.read(ctx, "check claims", func(c *session) error {
 		var gone []int
-		err := c.each(ctx, qLook, args(list, tokens), func(rows *row) error {
+		err := c.each(ctx, qCheckClaims, args(list, tokens), func(rows *row) error {
 			var i int
-			var asked sql.NullBool
-			err := rows.Scan(&i, &asked)
-			if err == nil && !asked.Valid {
+			var cancelRequested sql.NullBool
+			err := rows.Scan(&i, &cancelRequested)
+			if err == nil && !cancelRequested.Valid {
 				gone = append(gone, i)
 			} else if err == nil {
-				res.Items[i].CancelRequested = asked.Bool
+				res.Items[i].CancelRequested = cancelRequested.Bool
 			}
 			return err
 		})

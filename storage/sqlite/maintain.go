@@ -37,18 +37,18 @@ func (s *Store) Maintain(ctx context.Context) error {
 		if err != nil || len(calls) == 0 {
 			return err
 		}
-		err = s.writeAlone(ctx, "maintain claim calls", func(quiet context.Context, c *session) (verdict, error) {
+		err = s.writeAlone(ctx, "maintain claim calls", func(txCtx context.Context, c *session) (txAction, error) {
 			v := rollback
 			for _, k := range calls {
 				last = k.id
-				live, err := c.anyHeld(quiet, k.queueID, k.held)
+				live, err := c.anyHeld(txCtx, k.queueID, k.held)
 				if err != nil {
 					return rollback, err
 				}
 				if live {
 					continue
 				}
-				if _, err := c.exec(quiet, qMaintainCallDelete, k.id); err != nil {
+				if _, err := c.exec(txCtx, qMaintainCallDelete, k.id); err != nil {
 					return rollback, err
 				}
 				v = commit

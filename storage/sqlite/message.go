@@ -68,7 +68,7 @@ func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 
 // scanVisible scans a get_live or list_live row. If a client transaction has settled the message,
 // it reports the outcome from the settlement mark (E12).
-func scanShown(rows interface{ Scan(...any) error }) (storage.Message, error) {
+func scanVisible(rows interface{ Scan(...any) error }) (storage.Message, error) {
 	var (
 		settling, retried   bool
 		reason              storage.DeadReason
@@ -133,7 +133,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 	a := args(ref.QueueID, ref.Position, payload)
 	err := c.each(ctx, qGetLive, a, func(rows *row) error {
 		var err error
-		m, err = scanShown(rows)
+		m, err = scanVisible(rows)
 		return err
 	})
 	for _, q := range []query{qGetCompleted, qGetDead} {
@@ -174,7 +174,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 		var live, completed, dead []storage.Message
 		if len(p.DeadReasons) == 0 {
 			err := c.each(ctx, qListLive, a, func(rows *row) error {
-				m, err := scanShown(rows)
+				m, err := scanVisible(rows)
 				live = append(live, m)
 				return err
 			})

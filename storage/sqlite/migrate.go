@@ -49,7 +49,7 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	// another process is doing the same, so retry here.
 	policy := retry.Policy{Delay: migratePause, MaxRetries: migrateTries - 1}
 	for range policy.Attempts(ctx) {
-		if err = refuseForeign(ctx, db); !isBusy(err) {
+		if err = checkOwnership(ctx, db); !isBusy(err) {
 			break
 		}
 	}
@@ -97,7 +97,7 @@ func migrateOnce(ctx context.Context, db *sql.DB, files fs.FS) (MigrateResult, e
 }
 
 // checkOwnership returns ErrSchema unless the file is empty or is a QueueBox database.
-func refuseForeign(ctx context.Context, db *sql.DB) error {
+func checkOwnership(ctx context.Context, db *sql.DB) error {
 	var foreign int
 	err := db.QueryRowContext(ctx, `
 		SELECT count(*) FROM sqlite_schema

@@ -16,7 +16,7 @@ const (
 )
 
 // peerTracker detects other processes that write to the same file.
-type neighbour struct {
+type peerTracker struct {
 	// version is the last PRAGMA data_version seen, or 0. Only other connections' commits change
 	// it.
 	version int64
@@ -29,7 +29,7 @@ const dataVersion = query("PRAGMA data_version")
 
 // check records whether another process has committed since the writer's previous transaction. It
 // must be called inside a transaction.
-func (n *neighbour) look(ctx context.Context, c *session) error {
+func (n *peerTracker) check(ctx context.Context, c *session) error {
 	if _, ok := c.stmts[dataVersion]; !ok {
 		if _, err := c.prepare(ctx, dataVersion, string(dataVersion)); err != nil {
 			return err
@@ -48,10 +48,10 @@ func (n *neighbour) look(ctx context.Context, c *session) error {
 
 // yield pauses if another process has written recently and a pause is due. It must be called
 // outside a transaction.
-func (n *neighbour) yield() {
+func (n *peerTracker) yield() {
 	if time.Since(n.wrote) > yieldFor || time.Since(n.yielded) < yieldEvery {
 		return
 	}
 	time.Sleep(yieldPause)
-	n.yielded = time.Now() //nolint:forbidigo // as above
+	n.yielded = time.Now() //nolint:forbidigo // measures elapsed time
 }

@@ -35,7 +35,7 @@ func TestD7_OtherSchemaVersion(t *testing.T) {
 	require.NoError(t, s.Ready(t.Context()), "ready once the version is restored")
 }
 
-func TestOpen_RefusesWhatIsNotItsOwn(t *testing.T) {
+func TestOpen_RejectsUnusablePaths(t *testing.T) {
 	t.Run("non-database file is left unchanged", func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "notes.txt")
 		text := []byte("This is a plain text file. It is longer than the 100-byte SQLite header, but it is not a database of any kind.")
@@ -86,7 +86,7 @@ func TestOpen_RefusesWhatIsNotItsOwn(t *testing.T) {
 }
 
 // Stores that race to create and migrate the same file must all succeed.
-func TestOpen_ManyAtOnce(t *testing.T) {
+func TestOpen_Concurrent(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	var wg sync.WaitGroup
 	errs := make([]error, 8)
@@ -117,30 +117,30 @@ func TestD3_LockedFile(t *testing.T) {
 	_, err = s.CreateQueue(t.Context(), "one", settings(), 0)
 	require.NoError(t, err)
 
-	release := hold(t, openOutside(t, path), storage.Ref{}, 0)
+	release := lockFile(t, openOutside(t, path), storage.Ref{}, 0)
 	_, err = s.CreateQueue(t.Context(), "two", settings(), 0)
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	_, err = s.GetQueue(t.Context(), "one")
 	require.NoError(t, err, "reads must not block")
 
-	patient := openFile(t, path)
+	other := openFile(t, path)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	_, err = patient.CreateQueue(ctx, "three", settings(), 0)
+	_, err = other.CreateQueue(ctx, "three", settings(), 0)
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	release()
 
-	_, err = patient.CreateQueue(t.Context(), "three", settings(), 0)
+	_, err = other.CreateQueue(t.Context(), "three", settings(), 0)
 	require.NoError(t, err)
 	queues, err := s.ListQueues(t.Context(), "", 10)
 	require.NoError(t, err)
 	require.Len(t, queues, 2)
 }
 
-func TestD5_NeighbourGetsItsTurn(t *testing.T) {
+func TestD5_BusyWriterDoesNotStarvePeer(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
-	greedy, modest := openFile(t, path), openFile(t, path)
-	q, err := greedy.CreateQueue(t.Context(), "turns", settings(), 0)
+	busy, peer := openFile(t, path), openFile(t, path)
+	q, err := busy.CreateQueue(t.Context(), "turns", settings(), 0)
 	require.NoError(t, err)
 	p := storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, Payload: []byte("x")}}}
 	ctx, stop := context.WithCancel(t.Context())
@@ -148,12 +148,12 @@ func TestD5_NeighbourGetsItsTurn(t *testing.T) {
 	for range 8 {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				_, _ = greedy.Enqueue(ctx, p)
+				_, _ = busy.Enqueue(ctx, p)
 			}
 		})
 	}
 	for range 50 {
-		_, err := modest.Enqueue(t.Context(), p)
+		_, err := peer.Enqueue(t.Context(), p)
 		require.NoError(t, err)
 	}
 	stop()

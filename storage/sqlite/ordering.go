@@ -90,13 +90,13 @@ func (k keyState) next() (promote, park bool) {
 }
 
 // loadKeys reads the state of the given ordering keys.
-func (c *session) look(ctx context.Context, keyIDs []int64) ([]keyState, error) {
+func (c *session) loadKeys(ctx context.Context, keyIDs []int64) ([]keyState, error) {
 	list, err := toJSON(keyIDs)
 	if err != nil {
 		return nil, err
 	}
 	states := make([]keyState, 0, len(keyIDs))
-	err = c.each(ctx, qKeyLook, args(list), func(rows *row) error {
+	err = c.each(ctx, qKeyStatus, args(list), func(rows *row) error {
 		var k keyState
 		err := rows.Scan(&k.id, &k.queueID, &k.blockedBy, &k.blocked, &k.first, &k.head, &k.held)
 		states = append(states, k)
@@ -111,15 +111,15 @@ func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int32, error) 
 	if len(keyIDs) == 0 {
 		return nil, nil
 	}
-	states, err := c.look(ctx, keyIDs)
+	states, err := c.loadKeys(ctx, keyIDs)
 	if err != nil {
 		return nil, err
 	}
-	return c.arrange(ctx, states)
+	return c.updateHeads(ctx, states)
 }
 
 // updateHeads clears stale blocks, parks displaced heads and promotes new ones.
-func (c *session) arrange(ctx context.Context, states []keyState) ([]int32, error) {
+func (c *session) updateHeads(ctx context.Context, states []keyState) ([]int32, error) {
 	var unblock, park, heads []int64
 	var ready []int32
 	for _, k := range states {

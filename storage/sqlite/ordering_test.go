@@ -16,7 +16,7 @@ import (
 // keyRow describes a keyed message that a test inserts directly, to build states that are hard or
 // impossible to reach through the API.
 type keyRow struct {
-	position, place int
+	position, stage int
 	state           storage.State
 	leased          bool // has a live lease
 }
@@ -36,7 +36,7 @@ func writeKey(t *testing.T, s *Store, queueID int32, key string, blockedBy any, 
 			INSERT INTO message (position, queue_id, stage, priority, ready_time, state, token, lease_end, attempt, max_attempts, key_id,
 			                     create_time, wire_bytes, content_type, idempotency_key, payload_bytes, payload)
 			VALUES (?1, ?2, ?3, 0, 0, ?4, zeroblob(16), `+clockExpr+` + ?5 * 3600000, 1, 0, ?6, 0, 0, '', '', 0, x'')`,
-			r.position, queueID, r.place, r.state, end, id)
+			r.position, queueID, r.stage, r.state, end, id)
 		require.NoError(t, err)
 	}
 	return id
@@ -62,9 +62,9 @@ func orderedQueue(t *testing.T, s *Store, name string, mode storage.OrderingMode
 func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "heads", storage.OrderingSkipDead)
-	writeKey(t, s, q.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, place: placeParked})
-	for _, place := range []int{placeReady, placeDelayed} {
-		_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET stage = ? WHERE position = 2", place)
+	writeKey(t, s, q.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, stage: stageParked})
+	for _, stage := range []int{stageReady, stageDelayed} {
+		_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET stage = ? WHERE position = 2", stage)
 		require.ErrorContains(t, err, "UNIQUE constraint failed")
 	}
 	_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET stage = 1 WHERE position = 1")
@@ -72,10 +72,10 @@ func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 }
 
 // For each possible key state, check the head and the key row after SweepKeys.
-func TestO9_KeysThatArePutRight(t *testing.T) {
+func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 	const gone, none = -1, 0
-	live := func(place int) keyRow { return keyRow{position: 20, place: place} }
-	behind := keyRow{position: 30, place: placeParked}
+	live := func(stage int) keyRow { return keyRow{position: 20, stage: stage} }
+	behind := keyRow{position: 30, stage: stageParked}
 	processing := func(position int, leased bool) keyRow {
 		return keyRow{position: position, state: storage.StateProcessing, leased: leased}
 	}
@@ -89,37 +89,37 @@ func TestO9_KeysThatArePutRight(t *testing.T) {
 		head      int // expected head position, none, or gone if the key is deleted
 		blocked   bool
 	}{
-		{name: "correct head", mode: skip, rows: []keyRow{live(placeReady), behind}, head: 20},
-		{name: "delayed head", mode: skip, rows: []keyRow{live(placeDelayed), behind}, head: 20},
+		{name: "correct head", mode: skip, rows: []keyRow{live(stageReady), behind}, head: 20},
+		{name: "delayed head", mode: skip, rows: []keyRow{live(stageDelayed), behind}, head: 20},
 		{name: "idle", mode: skip, head: gone},
 		{name: "idle after a dead message", mode: skip, dead: storage.StateDead, head: gone},
-		{name: "no head", mode: skip, rows: []keyRow{live(placeParked), behind}, head: 20},
-		{name: "wrong head", mode: skip, rows: []keyRow{live(placeParked), {position: 30}}, head: 20},
-		{name: "wrong head with expired lease", mode: skip, rows: []keyRow{live(placeParked), processing(30, false)}, head: 20},
-		{name: "wrong head with live lease", mode: skip, rows: []keyRow{live(placeParked), processing(30, true)}, head: 30},
-		{name: "wrong head with settlement mark", mode: skip, rows: []keyRow{live(placeParked), {position: 30, state: storage.StateSettling}}, head: 30},
-		{name: "parked message with expired lease", mode: skip, rows: []keyRow{{position: 20, place: placeParked, state: storage.StateProcessing}, behind}, head: 20},
-		{name: "blocked", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{live(placeParked), behind}, head: none, blocked: true},
+		{name: "no head", mode: skip, rows: []keyRow{live(stageParked), behind}, head: 20},
+		{name: "wrong head", mode: skip, rows: []keyRow{live(stageParked), {position: 30}}, head: 20},
+		{name: "wrong head with expired lease", mode: skip, rows: []keyRow{live(stageParked), processing(30, false)}, head: 20},
+		{name: "wrong head with live lease", mode: skip, rows: []keyRow{live(stageParked), processing(30, true)}, head: 30},
+		{name: "wrong head with settlement mark", mode: skip, rows: []keyRow{live(stageParked), {position: 30, state: storage.StateSettling}}, head: 30},
+		{name: "parked message with expired lease", mode: skip, rows: []keyRow{{position: 20, stage: stageParked, state: storage.StateProcessing}, behind}, head: 20},
+		{name: "blocked", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{live(stageParked), behind}, head: none, blocked: true},
 		{name: "blocked and empty", mode: block, blockedBy: 10, dead: storage.StateDead, head: none, blocked: true},
-		{name: "message precedes blocker", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{{position: 5, place: placeParked}, behind}, head: 5, blocked: true},
-		{name: "blocker deleted", mode: block, blockedBy: 10, rows: []keyRow{live(placeParked), behind}, head: 20},
-		{name: "blocker cancelled", mode: block, blockedBy: 10, dead: storage.StateCancelled, rows: []keyRow{live(placeParked)}, head: 20},
-		{name: "blocker redriven", mode: block, blockedBy: 20, rows: []keyRow{live(placeParked), behind}, head: 20},
+		{name: "message precedes blocker", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{{position: 5, stage: stageParked}, behind}, head: 5, blocked: true},
+		{name: "blocker deleted", mode: block, blockedBy: 10, rows: []keyRow{live(stageParked), behind}, head: 20},
+		{name: "blocker cancelled", mode: block, blockedBy: 10, dead: storage.StateCancelled, rows: []keyRow{live(stageParked)}, head: 20},
+		{name: "blocker redriven", mode: block, blockedBy: 20, rows: []keyRow{live(stageParked), behind}, head: 20},
 		{name: "blocker deleted and key empty", mode: block, blockedBy: 10, head: gone},
-		{name: "mode changed", mode: skip, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{live(placeParked)}, head: 20},
+		{name: "mode changed", mode: skip, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{live(stageParked)}, head: 20},
 		{name: "mode changed and key empty", mode: skip, blockedBy: 10, dead: storage.StateDead, head: gone},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 			q := orderedQueue(t, s, "repaired", c.mode)
 			right := orderedQueue(t, s, "right", c.mode)
-			writeKey(t, s, right.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, place: placeParked})
+			writeKey(t, s, right.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, stage: stageParked})
 			if c.dead != 0 {
 				writeDead(t, s, q.ID, 10, c.dead)
 			}
 			before := none
 			for _, r := range c.rows {
-				if r.place != placeParked {
+				if r.stage != stageParked {
 					before = r.position
 				}
 			}
@@ -148,13 +148,13 @@ func TestO9_KeysThatArePutRight(t *testing.T) {
 	}
 }
 
-func TestC11_SweepKeysThatFindsNothing(t *testing.T) {
+func TestC11_IdleSweepKeysTakesNoWriteLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path, BusyTimeout: 20 * time.Millisecond})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	q := orderedQueue(t, s, "idle", storage.OrderingSkipDead)
-	writeKey(t, s, q.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, place: placeParked})
+	writeKey(t, s, q.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, stage: stageParked})
 	lock, err := openDB(t, openAt(t, path), false).Conn(t.Context())
 	require.NoError(t, err)
 	_, err = lock.ExecContext(t.Context(), "BEGIN IMMEDIATE")
@@ -181,11 +181,11 @@ func TestC11_SweepKeysThatFindsNothing(t *testing.T) {
 func TestO9_SweepKeysInBatches(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "batches", storage.OrderingSkipDead)
-	const n = 2*upkeepRows + 10
+	const n = 2*maintenanceRows + 10
 	for i := range n {
 		writeKey(t, s, q.ID, fmt.Sprint(i), nil)
 	}
-	writeKey(t, s, q.ID, "used", nil, keyRow{position: 1, place: placeParked})
+	writeKey(t, s, q.ID, "used", nil, keyRow{position: 1, stage: stageParked})
 	res, err := s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: n + 1})
 	require.NoError(t, err)
 	require.Equal(t, n, res.Removed)

@@ -14,7 +14,7 @@ import (
 )
 
 // clientTxRows is the maximum number of rows per Ingest or Finish transaction.
-const ownRows = 200
+const clientTxRows = 200
 
 // TransactionSQL implements storage.ClientTx.
 func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
@@ -23,36 +23,36 @@ func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.Transact
 }
 
 // hasWork runs the existence query q on a snapshot, without taking the write lock.
-func (s *Store) some(ctx context.Context, noun string, q query) (some bool, now time.Time, err error) {
-	err = s.read(ctx, noun, func(c *session) error {
+func (s *Store) hasWork(ctx context.Context, op string, q query) (exists bool, now time.Time, err error) {
+	err = s.read(ctx, op, func(c *session) error {
 		if now, err = c.now(ctx); err != nil {
 			return err
 		}
-		return c.one(ctx, q, nil, &some)
+		return c.one(ctx, q, nil, &exists)
 	})
-	return some, now, err
+	return exists, now, err
 }
 
 // Ingest implements [storage.ClientTx]. SQLite has a single writer, so row order in the incoming
 // table is commit order.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	var res storage.IngestResult
-	some, now, err := s.some(ctx, "place", qOwnIncomingSome)
+	exists, now, err := s.hasWork(ctx, "ingest", qIngestExists)
 	res.Now = now
-	if err != nil || !some {
+	if err != nil || !exists {
 		return res, err
 	}
-	limit := min(max(p.Limit, 1), ownRows)
-	err = s.write(ctx, "place", func(quiet context.Context, c *session) (verdict, error) {
+	limit := min(max(p.Limit, 1), clientTxRows)
+	err = s.write(ctx, "ingest", func(txCtx context.Context, c *session) (txAction, error) {
 		res = storage.IngestResult{}
-		rows, err := c.incoming(quiet, limit)
+		rows, err := c.incoming(txCtx, limit)
 		if err != nil {
 			return rollback, err
 		}
-		if res.Now, err = c.now(quiet); err != nil {
+		if res.Now, err = c.now(txCtx); err != nil {
 			return rollback, err
 		}
-		b := placeBatch{
+		b := ingestBatch{
 			enqueueBatch: enqueueBatch{c: c, maxAttempts: make(map[int32]int32), keys: make(map[orderingKey]int64)},
 			now:          res.Now, touched: make(keySet), log: s.log,
 		}
@@ -60,14 +60,14 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 			if err := ctx.Err(); err != nil {
 				return rollback, err
 			}
-			if err := b.place(quiet, &rows[i], &res); err != nil {
+			if err := b.ingest(txCtx, &rows[i], &res); err != nil {
 				return rollback, err
 			}
 		}
-		if err := b.flush(quiet, 1); err != nil {
+		if err := b.flush(txCtx, 1); err != nil {
 			return rollback, err
 		}
-		heads, err := c.promote(quiet, b.touched.sorted())
+		heads, err := c.promote(txCtx, b.touched.sorted())
 		res.Ready = core.AddReady(res.Ready, res.Now, heads...)
 		res.More = len(rows) >= limit
 		return commit, err
@@ -86,12 +86,12 @@ type incomingRow struct {
 	created int64
 	encoded column.Encoded
 	// invalid is the reason that the row cannot be ingested, or nil.
-	unreadable error
+	invalid error
 }
 
 func (c *session) incoming(ctx context.Context, limit int) ([]incomingRow, error) {
 	var all []incomingRow
-	err := c.each(ctx, qOwnIncoming, args(limit), func(rows *row) error {
+	err := c.each(ctx, qIngestScan, args(limit), func(rows *row) error {
 		var (
 			r                        incomingRow
 			delay, available, expire sql.NullInt64
@@ -106,7 +106,7 @@ func (c *session) incoming(ctx context.Context, limit int) ([]incomingRow, error
 			available = sql.NullInt64{Int64: r.created + delay.Int64, Valid: true}
 		}
 		r.AvailableTime, r.ExpireTime = fromNullMillis(available), fromNullMillis(expire)
-		r.unreadable = r.encoded.DecodeIncoming(&r.NewMessage)
+		r.invalid = r.encoded.DecodeIncoming(&r.NewMessage)
 		all = append(all, r)
 		return nil
 	})
@@ -114,8 +114,8 @@ func (c *session) incoming(ctx context.Context, limit int) ([]incomingRow, error
 }
 
 // refuse flags an invalid row so that later Ingest calls skip it.
-func (b *placeBatch) refuse(ctx context.Context, r *incomingRow, why string, res *storage.IngestResult) error {
-	if _, err := b.c.exec(ctx, qOwnRefuse, r.id, why); err != nil {
+func (b *ingestBatch) refuse(ctx context.Context, r *incomingRow, why string, res *storage.IngestResult) error {
+	if _, err := b.c.exec(ctx, qIngestReject, r.id, why); err != nil {
 		return err
 	}
 	res.Refused++
@@ -124,7 +124,7 @@ func (b *placeBatch) refuse(ctx context.Context, r *incomingRow, why string, res
 }
 
 // ingestBatch holds the state of one Ingest transaction.
-type placeBatch struct {
+type ingestBatch struct {
 	enqueueBatch
 
 	now     time.Time
@@ -133,9 +133,9 @@ type placeBatch struct {
 }
 
 // ingest converts one incoming row to a message, or flags it as invalid.
-func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.IngestResult) error {
-	if r.unreadable != nil {
-		return b.refuse(ctx, r, r.unreadable.Error(), res)
+func (b *ingestBatch) ingest(ctx context.Context, r *incomingRow, res *storage.IngestResult) error {
+	if r.invalid != nil {
+		return b.refuse(ctx, r, r.invalid.Error(), res)
 	}
 	if _, err := b.queue(ctx, r.QueueID); errors.Is(err, storage.ErrQueueNotFound) {
 		return b.refuse(ctx, r, "queue does not exist", res)
@@ -143,7 +143,7 @@ func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.Ing
 		return err
 	}
 	var position int64
-	if err := b.c.one(ctx, qEnqueueDraw, args(1), &position); err != nil {
+	if err := b.c.one(ctx, qEnqueuePositions, args(1), &position); err != nil {
 		return err
 	}
 	b.created = r.created
@@ -159,18 +159,18 @@ func (b *placeBatch) place(ctx context.Context, r *incomingRow, res *storage.Ing
 		res.Duplicates++
 	case storage.EnqueueKeyReused:
 		res.Reused++
-		if err := b.reuse(ctx, r, position); err != nil {
+		if err := b.insertReused(ctx, r, position); err != nil {
 			return err
 		}
 	case storage.EnqueueLocked: // impossible with a single writer
 	}
-	_, err = b.c.exec(ctx, qOwnIncomingDelete, r.id)
+	_, err = b.c.exec(ctx, qIngestDelete, r.id)
 	return err
 }
 
 // insertReused stores a row with a conflicting idempotency key as a dead message (E3). If it would
 // have been the head of its ordering key, it blocks the key like any dead head (O7).
-func (b *placeBatch) reuse(ctx context.Context, r *incomingRow, position int64) error {
+func (b *ingestBatch) insertReused(ctx context.Context, r *incomingRow, position int64) error {
 	maxAttempts := b.maxAttempts[r.QueueID]
 	if r.MaxAttempts != 0 {
 		maxAttempts = r.MaxAttempts
@@ -180,7 +180,7 @@ func (b *placeBatch) reuse(ctx context.Context, r *incomingRow, position int64) 
 	if at, ok := toInstant(r.AvailableTime).(int64); ok && at > now {
 		ready = at
 	}
-	_, err := b.c.exec(ctx, qOwnReused, position, r.QueueID, now, maxAttempts, r.Priority, ready, r.created,
+	_, err := b.c.exec(ctx, qIngestReused, position, r.QueueID, now, maxAttempts, r.Priority, ready, r.created,
 		toInstant(r.ExpireTime), r.ContentType, r.IdempotencyKey, r.OrderingKey, r.WireBytes,
 		nullText(r.encoded.Attributes), len(r.Payload), blob(r.Payload), nullText(r.encoded.Metadata))
 	if err != nil || r.OrderingKey == "" {
@@ -213,20 +213,20 @@ type markedRow struct {
 // Finish implements storage.ClientTx.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	var res storage.FinishResult
-	some, now, err := s.some(ctx, "finish", qOwnMarkedSome)
+	exists, now, err := s.hasWork(ctx, "finish", qMarkExists)
 	res.Now = now
-	if err != nil || !some {
+	if err != nil || !exists {
 		return res, err
 	}
-	limit := min(max(p.Limit, 1), ownRows)
-	err = s.write(ctx, "finish", func(quiet context.Context, c *session) (verdict, error) {
+	limit := min(max(p.Limit, 1), clientTxRows)
+	err = s.write(ctx, "finish", func(txCtx context.Context, c *session) (txAction, error) {
 		res = storage.FinishResult{}
 		var err error
-		if res.Now, err = c.now(quiet); err != nil {
+		if res.Now, err = c.now(txCtx); err != nil {
 			return rollback, err
 		}
 		var marks []markedRow
-		err = c.each(quiet, qOwnMarked, args(limit), func(rows *row) error {
+		err = c.each(txCtx, qMarkScan, args(limit), func(rows *row) error {
 			var m markedRow
 			err := rows.Scan(&m.id, &m.ref.QueueID, &m.ref.Position, &m.state, &m.outcome, &m.action, &m.deadReason, &m.settled, &m.ready, &m.token)
 			marks = append(marks, m)
@@ -240,11 +240,11 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 			if err := ctx.Err(); err != nil {
 				return rollback, err
 			}
-			if err := c.finish(quiet, &marks[i], keys, &res); err != nil {
+			if err := c.finish(txCtx, &marks[i], keys, &res); err != nil {
 				return rollback, err
 			}
 		}
-		heads, err := c.promote(quiet, keys.sorted())
+		heads, err := c.promote(txCtx, keys.sorted())
 		res.Ready = core.AddReady(res.Ready, res.Now, heads...)
 		res.More = len(marks) >= limit
 		return commit, err
@@ -271,7 +271,7 @@ func (c *session) finish(ctx context.Context, m *markedRow, keys keySet, res *st
 		}
 		res.Finished = append(res.Finished, storage.FinishedMark{Ref: m.ref, Outcome: outcome})
 	}
-	_, err := c.exec(ctx, qOwnMarkedDelete, m.id)
+	_, err := c.exec(ctx, qMarkDelete, m.id)
 	return err
 }
 
@@ -280,7 +280,7 @@ func (c *session) finishAs(ctx context.Context, m *markedRow, outcome storage.Ou
 	case storage.OutcomeRetried:
 		var ready int64
 		var key sql.NullInt64
-		if err := c.one(ctx, qOwnFinishRetry, args(m.ref.Position, res.Now.UnixMilli()), &ready, &key); err != nil {
+		if err := c.one(ctx, qFinishRetry, args(m.ref.Position, res.Now.UnixMilli()), &ready, &key); err != nil {
 			return err
 		}
 		if key.Valid {
@@ -289,12 +289,12 @@ func (c *session) finishAs(ctx context.Context, m *markedRow, outcome storage.Ou
 		res.Ready = core.AddReady(res.Ready, fromMillis(ready), m.ref.QueueID)
 		return nil
 	case storage.OutcomeCompleted:
-		if _, err := c.exec(ctx, qOwnFinishComplete, m.ref.Position); err != nil {
+		if _, err := c.exec(ctx, qFinishComplete, m.ref.Position); err != nil {
 			return err
 		}
 	default:
 		state := core.StateAfter(outcome)
-		if _, err := c.exec(ctx, qOwnFinishDead, m.ref.Position, state); err != nil {
+		if _, err := c.exec(ctx, qFinishDead, m.ref.Position, state); err != nil {
 			return err
 		}
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // clientSessions opens client transactions on separate connections, as an application would.
-func ownSessions(path string) *storagetest.ClientSessions {
+func clientSessions(path string) *storagetest.ClientSessions {
 	open := func(t require.TestingT) *sql.DB {
 		db, err := sql.Open("sqlite", "file:"+url.PathEscape(path)+"?_pragma=busy_timeout(20000)")
 		require.NoError(t, err)
@@ -34,7 +34,7 @@ func ownSessions(path string) *storagetest.ClientSessions {
 			db := open(t)
 			conn, err := db.Conn(context.Background())
 			require.NoError(t, err)
-			return &ownSession{db: db, conn: conn}
+			return &clientSession{db: db, conn: conn}
 		},
 		Exec: func(t require.TestingT, text string) {
 			db := open(t)
@@ -52,13 +52,13 @@ func ownSessions(path string) *storagetest.ClientSessions {
 
 // clientSession defers BEGIN IMMEDIATE until its first statement, so that an unused session does
 // not hold the write lock.
-type ownSession struct {
+type clientSession struct {
 	db    *sql.DB
 	conn  *sql.Conn
 	begun bool
 }
 
-func (s *ownSession) Query(text string, args ...any) ([][]string, error) {
+func (s *clientSession) Query(text string, args ...any) ([][]string, error) {
 	ctx := context.Background()
 	if !s.begun {
 		if _, err := s.conn.ExecContext(ctx, "BEGIN IMMEDIATE"); err != nil {
@@ -95,7 +95,7 @@ func (s *ownSession) Query(text string, args ...any) ([][]string, error) {
 	return out, rows.Err()
 }
 
-func (s *ownSession) end(text string) error {
+func (s *clientSession) end(text string) error {
 	defer s.Kill()
 	if !s.begun {
 		return nil
@@ -104,11 +104,11 @@ func (s *ownSession) end(text string) error {
 	return err
 }
 
-func (s *ownSession) Commit() error   { return s.end("COMMIT") }
-func (s *ownSession) Rollback() error { return s.end("ROLLBACK") }
+func (s *clientSession) Commit() error   { return s.end("COMMIT") }
+func (s *clientSession) Rollback() error { return s.end("ROLLBACK") }
 
 // Kill closes the connection without committing, as a crash would.
-func (s *ownSession) Kill() {
+func (s *clientSession) Kill() {
 	_ = s.conn.Close()
 	_ = s.db.Close()
 }

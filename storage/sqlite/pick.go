@@ -50,22 +50,22 @@ func (s *Store) changePage(
 ) (storage.BatchResult, error) {
 	var res storage.BatchResult
 	f.Positions = core.MatchIDs(scanned)
-	err := s.writeAlone(ctx, op, func(quiet context.Context, c *session) (_ verdict, err error) {
-		if res.Now, err = c.now(quiet); err != nil {
+	err := s.writeAlone(ctx, op, func(txCtx context.Context, c *session) (_ txAction, err error) {
+		if res.Now, err = c.now(txCtx); err != nil {
 			return rollback, err
 		}
-		rows, err := c.pick(quiet, t, f)
+		rows, err := c.pick(txCtx, t, f)
 		if err != nil || len(rows) == 0 {
 			return rollback, err
 		}
-		ready, err := change(quiet, c, rows)
+		ready, err := change(txCtx, c, rows)
 		res.Count, res.Ready = len(rows), len(ready) > 0
 		return commit, err
 	})
 	return res, err
 }
 
-// pick tells which of the messages that the filter names it means, in their order.
+// pick returns the messages in f.Positions that match the rest of the filter, in position order.
 func (c *session) pick(ctx context.Context, t core.Table, f storage.ListMessagesParams) ([]core.Match, error) {
 	filters, err := listFilters(f)
 	if err != nil {

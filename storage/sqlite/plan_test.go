@@ -19,31 +19,31 @@ import (
 var plans = map[query]string{
 	qClaimPriority:     "message_ready",
 	qClaimScan:         "message_ready (queue_id=? AND priority=? AND ready_time>? AND ready_time<?)",
-	qFirstReady:        "message_ready (queue_id=? AND priority=? AND ready_time<?)",
+	qProbeReady:        "message_ready (queue_id=? AND priority=? AND ready_time<?)",
 	qClaimDue:          "message_delayed (queue_id=? AND ready_time<?)",
 	qClaimNextReady:    "message_delayed",
 	qClaimLease:        "SEARCH message USING INTEGER PRIMARY KEY",
-	qClaimHeld:         "SEARCH message USING INTEGER PRIMARY KEY",
+	qClaimReplay:       "SEARCH message USING INTEGER PRIMARY KEY",
 	qClaimCallGet:      "sqlite_autoindex_claim_call",
 	qRenew:             "SEARCH message USING INTEGER PRIMARY KEY",
-	qGiveBack:          "SEARCH message USING INTEGER PRIMARY KEY",
+	qUnclaim:           "SEARCH message USING INTEGER PRIMARY KEY",
 	qCompleteCopy:      "SEARCH m USING INTEGER PRIMARY KEY",
 	qCompleteDelete:    "SEARCH message USING INTEGER PRIMARY KEY",
 	qCompleteCopyRun:   "SEARCH m USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
 	qCompleteDeleteRun: "SEARCH message USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
-	qSettleHold:        "SEARCH m USING INTEGER PRIMARY KEY",
+	qSettleRead:        "SEARCH m USING INTEGER PRIMARY KEY",
 	qSettleRetry:       "SEARCH message USING INTEGER PRIMARY KEY",
 	qSettleRelease:     "SEARCH message USING INTEGER PRIMARY KEY",
 	qSettleDead:        "SEARCH message USING INTEGER PRIMARY KEY",
-	qExplainHistory:    "SEARCH settlement USING PRIMARY KEY",
-	qExplainOthers:     "SEARCH settlement USING PRIMARY KEY",
+	qDiagnoseHistory:   "SEARCH settlement USING PRIMARY KEY",
+	qDiagnoseOthers:    "SEARCH settlement USING PRIMARY KEY",
 	qIdempotencyGet:    "SEARCH idempotency_key USING PRIMARY KEY",
 	qListDead:          "dead_queue (queue_id=? AND rowid>? AND rowid<?)",
 	qSweepPage:         "SEARCH message USING INTEGER PRIMARY KEY (rowid>?)",
 	qSweepFind:         "SEARCH message USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
 	qSweepFindRefs:     "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyRows:           "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qKeyLook:           "SEARCH h USING INDEX message_head (key_id=?)",
+	qKeyStatus:         "SEARCH h USING INDEX message_head (key_id=?)",
 	qKeyPage:           "SEARCH ordering_key USING INTEGER PRIMARY KEY (rowid>?)",
 	qKeyPark:           "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyPromote:        "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
@@ -51,13 +51,13 @@ var plans = map[query]string{
 	qKeyUnblock:        "SEARCH ordering_key USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyDelete:         "SEARCH ordering_key USING INTEGER PRIMARY KEY (rowid=?)",
 	qOrderingKeyGet:    "SEARCH m USING COVERING INDEX message_key (key_id=?)",
-	qEndCopy:           "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qCancelAsk:         "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
+	qTerminateCopy:     "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	qCancelRequest:     "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
 	qExplainMessage:    "SEARCH m USING INTEGER PRIMARY KEY",
 	qExplainAhead:      "message_ready (queue_id=? AND priority=? AND ready_time<?)",
-	qLook:              "SEARCH m USING INTEGER PRIMARY KEY",
-	qRevokeHold:        "SEARCH message USING INTEGER PRIMARY KEY",
-	qRevokeReturn:      "SEARCH message USING INTEGER PRIMARY KEY",
+	qCheckClaims:       "SEARCH m USING INTEGER PRIMARY KEY",
+	qRevokeRead:        "SEARCH message USING INTEGER PRIMARY KEY",
+	qRevokeRequeue:     "SEARCH message USING INTEGER PRIMARY KEY",
 	qRevokeDead:        "SEARCH message USING INTEGER PRIMARY KEY",
 
 	qRetainCompletedFind:   "completed_finish (queue_id=? AND finish_time<?)",
@@ -90,15 +90,15 @@ var plans = map[query]string{
 
 	qBlocked: "message_key (key_id=?)",
 
-	qOwnComplete:       "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qOwnRetry:          "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qOwnDeadLetter:     "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qOwnOutcome:        "SEARCH s USING PRIMARY KEY (position=?)",
-	qOwnMarked:         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qOwnFinishComplete: "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qOwnFinishDead:     "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
-	qOwnFinishRetry:    "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
-	qStatsMarked:       "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	qClientComplete:   "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	qClientRetry:      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	qClientDeadLetter: "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	qClientOutcome:    "SEARCH s USING PRIMARY KEY (position=?)",
+	qMarkScan:         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	qFinishComplete:   "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	qFinishDead:       "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
+	qFinishRetry:      "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
+	qStatsMarked:      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 }
 
 // mayScan maps a statement to the small table, or alias, that it may scan in full. Retention scans
@@ -134,16 +134,16 @@ func TestC12_Plans(t *testing.T) {
 		_, err := s.CreateQueue(t.Context(), fmt.Sprint("other ", i), storage.QueueSettings{}, 0)
 		require.NoError(t, err)
 	}
-	analyse(t, s)
-	checkPlans(t, s, "analysed empty")
+	analyze(t, s)
+	checkPlans(t, s, "analyzed empty")
 	fill(t, s, q.ID, 2000, 0)
 	fill(t, s, q.ID, 2000, time.Hour)
-	analyse(t, s)
-	checkPlans(t, s, "analysed full")
+	analyze(t, s)
+	checkPlans(t, s, "analyzed full")
 	_, err = s.Claim(t.Context(), storage.ClaimParams{QueueID: q.ID, Calls: []storage.ClaimCall{{Max: 2000, Lease: time.Hour}}})
 	require.NoError(t, err)
-	analyse(t, s)
-	checkPlans(t, s, "analysed all leased")
+	analyze(t, s)
+	checkPlans(t, s, "analyzed all leased")
 }
 
 func checkPlans(t *testing.T, s *Store, when string) {
@@ -190,7 +190,7 @@ func explainPlan(t *testing.T, s *Store, text string) string {
 	return b.String()
 }
 
-func analyse(t *testing.T, s *Store) {
+func analyze(t *testing.T, s *Store) {
 	t.Helper()
 	_, err := openDB(t, s, false).ExecContext(t.Context(), "ANALYZE")
 	require.NoError(t, err)
@@ -207,16 +207,16 @@ func openAt(t *testing.T, path string) *Store {
 // fill inserts messages with plain SQL, which is faster than Enqueue.
 func fill(t *testing.T, s *Store, queueID int32, n int, delay time.Duration) {
 	t.Helper()
-	place := placeReady
+	stage := stageReady
 	if delay > 0 {
-		place = placeDelayed
+		stage = stageDelayed
 	}
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `
 		WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
 		INSERT INTO message (position, queue_id, stage, priority, ready_time, max_attempts, create_time, wire_bytes,
 		                     content_type, idempotency_key, payload_bytes, payload)
 		SELECT (SELECT last FROM position_sequence) + i, ?2, ?3, 0, `+clockExpr+` + ?4, 0, `+clockExpr+`, 200, '', '', 100, zeroblob(100)
-		FROM n`, n, queueID, place, delay.Milliseconds())
+		FROM n`, n, queueID, stage, delay.Milliseconds())
 	require.NoError(t, err)
 	_, err = openDB(t, s, false).ExecContext(t.Context(), "UPDATE position_sequence SET last = last + ?", n)
 	require.NoError(t, err)

@@ -42,7 +42,7 @@ func (c *session) purge(ctx context.Context, t core.Table, queueID int32, rows [
 			return nil, err
 		}
 	}
-	n, err := c.forget(ctx, tableSQL[t].remove, positions)
+	n, err := c.deleteMessages(ctx, tableSQL[t].remove, positions)
 	if err != nil {
 		return nil, err
 	}

@@ -30,45 +30,45 @@ const (
 	qQueuePause   query = "queue_pause"
 	qBlocked      query = "blocked"
 
-	qEnqueueDraw    query = "enqueue_positions"
-	qEnqueueInsert  query = "enqueue_insert"
-	qIdempotencyGet query = "idempotency_get"
-	qIdempotencyPut query = "idempotency_put"
-	qMessageState   query = "message_state"
-	qOrderingKeyGet query = "ordering_key_get"
-	qOrderingKeyPut query = "ordering_key_put"
+	qEnqueuePositions query = "enqueue_positions"
+	qEnqueueInsert    query = "enqueue_insert"
+	qIdempotencyGet   query = "idempotency_get"
+	qIdempotencyPut   query = "idempotency_put"
+	qMessageState     query = "message_state"
+	qOrderingKeyGet   query = "ordering_key_get"
+	qOrderingKeyPut   query = "ordering_key_put"
 
 	qKeyRows    query = "key_rows"
 	qKeyBlock   query = "key_block"
 	qKeyUnblock query = "key_unblock"
-	qKeyLook    query = "key_status"
+	qKeyStatus  query = "key_status"
 	qKeyPage    query = "key_page"
 	qKeyPark    query = "key_park"
 	qKeyPromote query = "key_promote"
 	qKeyDelete  query = "key_delete"
 
-	qFirstReady        query = "probe_ready"
+	qProbeReady        query = "probe_ready"
 	qClaimDue          query = "claim_due"
 	qClaimPriority     query = "claim_priority"
 	qClaimScan         query = "claim_scan"
 	qClaimNextReady    query = "claim_next_ready"
 	qClaimLease        query = "claim_lease"
-	qClaimHeld         query = "claim_replay"
+	qClaimReplay       query = "claim_replay"
 	qClaimCallGet      query = "claim_call_get"
 	qClaimCallPut      query = "claim_call_put"
 	qClaimCallReplayed query = "claim_call_replayed"
-	qGiveBack          query = "unclaim"
+	qUnclaim           query = "unclaim"
 
 	qLimitLeased    query = "limit_leased"
-	qLimitTidy      query = "limit_prune"
+	qLimitPrune     query = "limit_prune"
 	qLimitSlot      query = "limit_slot"
 	qLimitFill      query = "limit_fill"
-	qLimitForget    query = "limit_clear"
+	qLimitClear     query = "limit_clear"
 	qLimitBucket    query = "limit_bucket"
 	qLimitBucketPut query = "limit_bucket_put"
 
-	qRenew query = "renew"
-	qLook  query = "check_claims"
+	qRenew       query = "renew"
+	qCheckClaims query = "check_claims"
 
 	qSettleBegin       query = "settle_begin"
 	qCompleteCopy      query = "complete_copy"
@@ -76,15 +76,15 @@ const (
 	qCompleteDelete    query = "complete_delete"
 	qCompleteCopyRun   query = "complete_copy_run"
 	qCompleteDeleteRun query = "complete_delete_run"
-	qSettleHold        query = "settle_read"
+	qSettleRead        query = "settle_read"
 	qSettleRetry       query = "settle_retry"
 	qSettleRelease     query = "settle_release"
 	qSettleDead        query = "settle_dead"
 	qSettleHistory     query = "settle_history"
-	qExplainLive       query = "diagnose_live"
-	qExplainFinished   query = "diagnose_finished"
-	qExplainHistory    query = "diagnose_history"
-	qExplainOthers     query = "diagnose_others"
+	qDiagnoseLive      query = "diagnose_live"
+	qDiagnoseFinished  query = "diagnose_finished"
+	qDiagnoseHistory   query = "diagnose_history"
+	qDiagnoseOthers    query = "diagnose_others"
 	qExplainMessage    query = "explain_message"
 	qExplainAhead      query = "explain_ahead"
 
@@ -93,10 +93,10 @@ const (
 	qSweepPage     query = "sweep_page"
 	qSweepFind     query = "sweep_find"
 	qSweepFindRefs query = "sweep_find_refs"
-	qEndCopy       query = "terminate_copy"
-	qCancelAsk     query = "cancel_request"
-	qRevokeHold    query = "revoke_read"
-	qRevokeReturn  query = "revoke_requeue"
+	qTerminateCopy query = "terminate_copy"
+	qCancelRequest query = "cancel_request"
+	qRevokeRead    query = "revoke_read"
+	qRevokeRequeue query = "revoke_requeue"
 	qRevokeDead    query = "revoke_dead"
 
 	qRetainCompletedFind   query = "retain_completed_find"
@@ -144,32 +144,32 @@ const (
 
 // Client transaction statements (E12), both server-side and client-side.
 const (
-	qOwnIncoming       query = "ingest_scan"
-	qOwnIncomingSome   query = "ingest_exists"
-	qOwnIncomingDelete query = "ingest_delete"
-	qOwnRefuse         query = "ingest_reject"
-	qOwnReused         query = "ingest_reused"
-	qOwnMarked         query = "mark_scan"
-	qOwnMarkedSome     query = "mark_exists"
-	qOwnMarkedDelete   query = "mark_delete"
-	qOwnFinishComplete query = "finish_complete"
-	qOwnFinishDead     query = "finish_dead"
-	qOwnFinishRetry    query = "finish_retry"
+	qIngestScan     query = "ingest_scan"
+	qIngestExists   query = "ingest_exists"
+	qIngestDelete   query = "ingest_delete"
+	qIngestReject   query = "ingest_reject"
+	qIngestReused   query = "ingest_reused"
+	qMarkScan       query = "mark_scan"
+	qMarkExists     query = "mark_exists"
+	qMarkDelete     query = "mark_delete"
+	qFinishComplete query = "finish_complete"
+	qFinishDead     query = "finish_dead"
+	qFinishRetry    query = "finish_retry"
 
-	qOwnComplete   query = "client/complete"
-	qOwnRetry      query = "client/retry"
-	qOwnDeadLetter query = "client/dead_letter"
-	qOwnOutcome    query = "client/outcome"
+	qClientComplete   query = "client/complete"
+	qClientRetry      query = "client/retry"
+	qClientDeadLetter query = "client/dead_letter"
+	qClientOutcome    query = "client/outcome"
 )
 
 // clientClockExpr is clockExpr for applications, whose SQLite may predate the subsec modifier.
-const ownClockExpr = "CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)"
+const clientClockExpr = "CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)"
 
 // loadQueries renders the embedded statements with the given clock expression.
 func loadQueries(clock string) (map[query]string, error) {
 	vars := map[string]string{"now": clock, "client_now": clock}
 	if clock == clockExpr {
-		vars["client_now"] = ownClockExpr
+		vars["client_now"] = clientClockExpr
 	}
 	rendered, err := sqlfile.Load(queryFiles, vars)
 	queries := make(map[query]string, len(rendered))

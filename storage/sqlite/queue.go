@@ -47,8 +47,8 @@ func (c *session) queueBy(ctx context.Context, q query, key any) (storage.Queue,
 // CreateQueue implements storage.Queues.
 func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.QueueSettings, maxQueues int) (storage.Queue, error) {
 	var q storage.Queue
-	err := s.write(ctx, "create queue", func(quiet context.Context, c *session) (verdict, error) {
-		_, err := c.queueBy(quiet, qQueueGet, name)
+	err := s.write(ctx, "create queue", func(txCtx context.Context, c *session) (txAction, error) {
+		_, err := c.queueBy(txCtx, qQueueGet, name)
 		if err == nil {
 			return rollback, storage.ErrQueueExists
 		}
@@ -57,17 +57,17 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		}
 		if maxQueues > 0 {
 			var n int
-			if err := c.one(quiet, qQueueCount, nil, &n); err != nil {
+			if err := c.one(txCtx, qQueueCount, nil, &n); err != nil {
 				return rollback, err
 			}
 			if n >= maxQueues {
 				return rollback, storage.ErrQueueLimit
 			}
 		}
-		if _, err := c.exec(quiet, qQueueInsert, append(args(name), settingsArgs(settings)...)...); err != nil {
+		if _, err := c.exec(txCtx, qQueueInsert, append(args(name), settingsArgs(settings)...)...); err != nil {
 			return rollback, err
 		}
-		q, err = c.queueBy(quiet, qQueueGet, name)
+		q, err = c.queueBy(txCtx, qQueueGet, name)
 		return commit, err
 	})
 	return q, err
@@ -108,25 +108,25 @@ func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]stor
 // UpdateQueue implements storage.Queues.
 func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.QueueSettings, version int64) (storage.Queue, error) {
 	var q storage.Queue
-	err := s.write(ctx, "update queue", func(quiet context.Context, c *session) (verdict, error) {
-		have, err := c.queueBy(quiet, qQueueGet, name)
+	err := s.write(ctx, "update queue", func(txCtx context.Context, c *session) (txAction, error) {
+		have, err := c.queueBy(txCtx, qQueueGet, name)
 		if err != nil {
 			return rollback, err
 		}
 		if version != 0 && version != have.Version {
 			return rollback, storage.ErrVersionMismatch
 		}
-		if _, err := c.exec(quiet, qQueueUpdate, append(args(name), settingsArgs(settings)...)...); err != nil {
+		if _, err := c.exec(txCtx, qQueueUpdate, append(args(name), settingsArgs(settings)...)...); err != nil {
 			return rollback, err
 		}
-		if q, err = c.queueBy(quiet, qQueueGet, name); err != nil {
+		if q, err = c.queueBy(txCtx, qQueueGet, name); err != nil {
 			return rollback, err
 		}
 		switch {
 		case have.MaxInFlight == 0 && q.MaxInFlight > 0:
-			_, err = c.exec(quiet, qLimitFill, q.ID)
+			_, err = c.exec(txCtx, qLimitFill, q.ID)
 		case have.MaxInFlight > 0 && q.MaxInFlight == 0:
-			_, err = c.exec(quiet, qLimitForget, q.ID)
+			_, err = c.exec(txCtx, qLimitClear, q.ID)
 		}
 		return commit, err
 	})
@@ -136,13 +136,13 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 // SetPaused implements storage.Queues.
 func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storage.Queue, error) {
 	var q storage.Queue
-	err := s.write(ctx, "pause queue", func(quiet context.Context, c *session) (verdict, error) {
-		n, err := c.exec(quiet, qQueuePause, name, paused)
+	err := s.write(ctx, "pause queue", func(txCtx context.Context, c *session) (txAction, error) {
+		n, err := c.exec(txCtx, qQueuePause, name, paused)
 		if err != nil {
 			return rollback, err
 		}
-		q, err = c.queueBy(quiet, qQueueGet, name)
-		return verdict(n > 0), err
+		q, err = c.queueBy(txCtx, qQueueGet, name)
+		return txAction(n > 0), err
 	})
 	return q, err
 }

@@ -12,9 +12,9 @@ import (
 // a renewal that waits past its lease end fails (S13).
 func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
 	res := storage.RenewResult{Items: make([]storage.Renewed, len(p.Items))}
-	err := s.write(ctx, "renew", func(quiet context.Context, c *session) (verdict, error) {
+	err := s.write(ctx, "renew", func(txCtx context.Context, c *session) (txAction, error) {
 		var err error
-		if res.Now, err = c.now(quiet); err != nil {
+		if res.Now, err = c.now(txCtx); err != nil {
 			return rollback, err
 		}
 		v := rollback
@@ -22,7 +22,7 @@ func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 			if err := ctx.Err(); err != nil {
 				return rollback, err
 			}
-			if res.Items[i], err = c.renew(quiet, it); err != nil {
+			if res.Items[i], err = c.renew(txCtx, it); err != nil {
 				return rollback, err
 			}
 			if res.Items[i].Status == storage.ItemApplied {

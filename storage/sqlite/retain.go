@@ -46,7 +46,7 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 // retainMessages deletes up to limit messages from one table. deleted is less than found if, for
 // example, the retention period was extended between the search and the delete.
 func (s *Store) retainMessages(ctx context.Context, find, remove query, limit int) (found, deleted int, err error) {
-	var old []finding
+	var old []candidate
 	err = s.read(ctx, "retain", func(c *session) (err error) {
 		old, err = c.find(ctx, find, args(limit))
 		return err
@@ -56,10 +56,10 @@ func (s *Store) retainMessages(ctx context.Context, find, remove query, limit in
 	}
 	err = inBatches(ctx, old, func(positions []int64) error {
 		n := 0
-		err := s.writeAlone(ctx, "retain", func(quiet context.Context, c *session) (verdict, error) {
+		err := s.writeAlone(ctx, "retain", func(txCtx context.Context, c *session) (txAction, error) {
 			var err error
-			n, err = c.forget(quiet, remove, positions)
-			return verdict(n > 0), err
+			n, err = c.deleteMessages(txCtx, remove, positions)
+			return txAction(n > 0), err
 		})
 		if err == nil {
 			deleted += n
@@ -70,7 +70,7 @@ func (s *Store) retainMessages(ctx context.Context, find, remove query, limit in
 }
 
 // deleteMessages deletes messages using q, frees their idempotency keys and returns their number.
-func (c *session) forget(ctx context.Context, q query, positions []int64) (int, error) {
+func (c *session) deleteMessages(ctx context.Context, q query, positions []int64) (int, error) {
 	list, err := toJSON(positions)
 	if err != nil {
 		return 0, err
@@ -102,32 +102,32 @@ func (c *session) forget(ctx context.Context, q query, positions []int64) (int, 
 
 // retainHistory deletes up to limit settlement records that are past retention (S5).
 func (s *Store) retainHistory(ctx context.Context, limit int) (int, error) {
-	some := false
+	exists := false
 	err := s.read(ctx, "retain", func(c *session) error {
 		var one int
 		err := c.one(ctx, qRetainHistoryFind, nil, &one)
 		if errors.Is(err, sql.ErrNoRows) {
 			return nil
 		}
-		some = err == nil
+		exists = err == nil
 		return err
 	})
-	if err != nil || !some {
+	if err != nil || !exists {
 		return 0, err
 	}
 	deleted := 0
 	for deleted < limit {
 		if deleted > 0 {
-			if err := upkeepBreak(ctx); err != nil {
+			if err := pauseMaintenance(ctx); err != nil {
 				return deleted, err
 			}
 		}
-		batch := min(limit-deleted, upkeepRows)
+		batch := min(limit-deleted, maintenanceRows)
 		var n int64
-		err := s.writeAlone(ctx, "retain", func(quiet context.Context, c *session) (verdict, error) {
+		err := s.writeAlone(ctx, "retain", func(txCtx context.Context, c *session) (txAction, error) {
 			var err error
-			n, err = c.exec(quiet, qRetainHistoryDelete, batch)
-			return verdict(n > 0), err
+			n, err = c.exec(txCtx, qRetainHistoryDelete, batch)
+			return txAction(n > 0), err
 		})
 		if err != nil {
 			return deleted, err

@@ -14,17 +14,17 @@ import (
 // claim cannot be replaced in between.
 func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.RevokeResult, error) {
 	var res storage.RevokeResult
-	err := s.write(ctx, "revoke", func(quiet context.Context, c *session) (verdict, error) {
+	err := s.write(ctx, "revoke", func(txCtx context.Context, c *session) (txAction, error) {
 		res = storage.RevokeResult{}
 		var err error
-		if res.Now, err = c.now(quiet); err != nil {
+		if res.Now, err = c.now(txCtx); err != nil {
 			return rollback, err
 		}
-		if err := c.revoke(quiet, p, &res); err != nil {
+		if err := c.revoke(txCtx, p, &res); err != nil {
 			return rollback, err
 		}
-		res.Message, err = c.message(quiet, p.Ref, false)
-		return verdict(res.Revoked), err
+		res.Message, err = c.message(txCtx, p.Ref, false)
+		return txAction(res.Revoked), err
 	})
 	if err != nil {
 		return storage.RevokeResult{}, err
@@ -36,7 +36,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 func (c *session) revoke(ctx context.Context, p storage.RevokeParams, res *storage.RevokeResult) error {
 	var token []byte
 	var attempt core.Attempt
-	err := c.one(ctx, qRevokeHold, args(p.Ref.QueueID, p.Ref.Position),
+	err := c.one(ctx, qRevokeRead, args(p.Ref.QueueID, p.Ref.Position),
 		&token, &res.WorkerID, &attempt.CancelRequested, &attempt.Expired, &attempt.Number, &attempt.Max)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil
@@ -53,7 +53,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, res *stora
 	var at int64
 	var ready any
 	if outcome == storage.OutcomeReleased {
-		err = c.one(ctx, qRevokeReturn, args(p.Ref.QueueID, p.Ref.Position, p.Refund), &at)
+		err = c.one(ctx, qRevokeRequeue, args(p.Ref.QueueID, p.Ref.Position, p.Refund), &at)
 		ready, res.Ready = at, true
 	} else {
 		state := core.StateAfter(outcome)

@@ -123,7 +123,7 @@ func toValue(a any) (driver.Value, error) {
 // stripParamNumbers rewrites ?N parameters as ? and returns each one's zero-based argument index.
 // The driver looks up a numbered parameter's name on every execution, which costs more than binding
 // a repeated value twice.
-func nameless(text string) (string, []int) {
+func stripParamNumbers(text string) (string, []int) {
 	var b strings.Builder
 	var order []int
 	for text != "" {
@@ -148,11 +148,11 @@ func nameless(text string) (string, []int) {
 			text = text[n:]
 			continue
 		case text[0] == '\'':
-			n = through(text, 1, "'")
+			n = skipPast(text, 1, "'")
 		case strings.HasPrefix(text, "--"):
-			n = through(text, 2, "\n")
+			n = skipPast(text, 2, "\n")
 		case strings.HasPrefix(text, "/*"):
-			n = through(text, 2, "*/")
+			n = skipPast(text, 2, "*/")
 		}
 		b.WriteString(text[:n])
 		text = text[n:]
@@ -162,7 +162,7 @@ func nameless(text string) (string, []int) {
 }
 
 // skipPast returns the index just past the first mark at or after from, or len(text).
-func through(text string, from int, mark string) int {
+func skipPast(text string, from int, mark string) int {
 	if i := strings.Index(text[from:], mark); i >= 0 {
 		return from + i + len(mark)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestNameless(t *testing.T) {
+func TestStripParamNumbers(t *testing.T) {
 	for _, c := range []struct {
 		text, want string
 		order      []int
@@ -23,17 +23,17 @@ func TestNameless(t *testing.T) {
 		{"SELECT /* ?1 */ 4 / ?3 - ?1", "SELECT /* ?1 */ 4 / ? - ?", []int{2, 0}},
 		{"SELECT 'open ?1", "SELECT 'open ?1", nil},
 	} {
-		text, order := nameless(c.text)
+		text, order := stripParamNumbers(c.text)
 		require.Equal(t, c.want, text)
 		require.Equal(t, c.order, order)
 	}
 }
 
 // SQLite must agree with stripParamNumbers on the number of parameters in every statement.
-func TestNameless_EveryStatement(t *testing.T) {
+func TestStripParamNumbers_EveryStatement(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	for q, text := range s.queries {
-		text, order := nameless(text)
+		text, order := stripParamNumbers(text)
 		values := make([]any, len(order))
 		_, err := openDB(t, s, false).ExecContext(t.Context(), "EXPLAIN "+text, values...)
 		require.NoError(t, err, q)

@@ -3,17 +3,17 @@ package sqlite
 import "sort"
 
 // claimList holds message positions and their concatenated tokens, sortable by position.
-type together struct {
+type claimList struct {
 	positions []int64
 	tokens    []byte
 }
 
-var _ sort.Interface = (*together)(nil)
+var _ sort.Interface = (*claimList)(nil)
 
-func (t *together) Len() int           { return len(t.positions) }
-func (t *together) Less(i, j int) bool { return t.positions[i] < t.positions[j] }
+func (t *claimList) Len() int           { return len(t.positions) }
+func (t *claimList) Less(i, j int) bool { return t.positions[i] < t.positions[j] }
 
-func (t *together) Swap(i, j int) {
+func (t *claimList) Swap(i, j int) {
 	t.positions[i], t.positions[j] = t.positions[j], t.positions[i]
 	a, b := t.tokens[tokenBytes*i:tokenBytes*(i+1)], t.tokens[tokenBytes*j:tokenBytes*(j+1)]
 	var token [tokenBytes]byte
@@ -22,8 +22,8 @@ func (t *together) Swap(i, j int) {
 	copy(b, token[:])
 }
 
-func (t *together) part(r run) together {
-	return together{t.positions[r.from:r.to], t.tokens[tokenBytes*r.from : tokenBytes*r.to]}
+func (t *claimList) part(r run) claimList {
+	return claimList{t.positions[r.from:r.to], t.tokens[tokenBytes*r.from : tokenBytes*r.to]}
 }
 
 // run is the range [from, to) in a list of positions.
@@ -31,7 +31,7 @@ type run struct {
 	from, to int
 	// contiguous reports that the run has every position from first to last. A primary key range
 	// costs about half as much as a list of keys.
-	whole       bool
+	contiguous  bool
 	first, last int64
 }
 
@@ -50,7 +50,7 @@ func runsOf(positions []int64) []run {
 		if i < len(positions) && positions[i] == positions[i-1]+1 {
 			continue
 		}
-		runs = append(runs, run{from: from, to: i, whole: true, first: positions[from], last: positions[i-1]})
+		runs = append(runs, run{from: from, to: i, contiguous: true, first: positions[from], last: positions[i-1]})
 		from = i
 	}
 	if len(runs) > 1 && len(runs)*minRun > len(positions) {

@@ -13,16 +13,16 @@ import (
 
 func TestRunsOf(t *testing.T) {
 	require.Empty(t, runsOf(nil))
-	require.Equal(t, []run{{from: 0, to: 1, whole: true, first: 7, last: 7}}, runsOf([]int64{7}))
+	require.Equal(t, []run{{from: 0, to: 1, contiguous: true, first: 7, last: 7}}, runsOf([]int64{7}))
 	require.Equal(t, []run{
-		{from: 0, to: 4, whole: true, first: 1, last: 4}, {from: 4, to: 8, whole: true, first: 6, last: 9},
+		{from: 0, to: 4, contiguous: true, first: 1, last: 4}, {from: 4, to: 8, contiguous: true, first: 6, last: 9},
 	}, runsOf([]int64{1, 2, 3, 4, 6, 7, 8, 9}))
 	require.Equal(t, []run{{from: 0, to: 3}}, runsOf([]int64{1, 2, 4}))
 	require.Equal(t, []run{{from: 0, to: 4}}, runsOf([]int64{4, 3, 2, 1}), "unsorted input has no contiguous runs")
 }
 
-func TestTogether_KeepsTokensWithTheirPositions(t *testing.T) {
-	var q together
+func TestClaimListSortKeepsTokensAligned(t *testing.T) {
+	var q claimList
 	for _, position := range []int64{5, 3, 9, 1, 2} {
 		q.positions = append(q.positions, position)
 		token := storage.Token{byte(position)}
@@ -87,7 +87,7 @@ func TestS1_RunsAndLists(t *testing.T) {
 }
 
 // Multi-row inserts must preserve order and field values for any batch size and mix of messages.
-func TestE9_RowsTogether(t *testing.T) {
+func TestE9_MultiRowInsert(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "q", storage.QueueSettings{MaxAttempts: 9, Ordering: storage.OrderingSkipDead}, 0)
 	require.NoError(t, err)

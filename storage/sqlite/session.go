@@ -64,7 +64,7 @@ func (c *session) prepared(ctx context.Context, q query) (*statement, error) {
 }
 
 func (c *session) prepare(ctx context.Context, q query, text string) (*statement, error) {
-	text, order := nameless(text)
+	text, order := stripParamNumbers(text)
 	return c.prepareAs(ctx, q, text, order)
 }
 
@@ -145,7 +145,7 @@ func (c *session) one(ctx context.Context, q query, args []any, dest ...any) err
 		if err := r.Scan(dest...); err != nil {
 			return err
 		}
-		return errEnough
+		return errStopIteration
 	})
 	if err == nil && !found {
 		err = fmt.Errorf("%s: %w", q, sql.ErrNoRows)
@@ -154,7 +154,7 @@ func (c *session) one(ctx context.Context, q query, args []any, dest ...any) err
 }
 
 // errStopIteration is returned by a row callback to stop early without failing the query.
-var errEnough = errors.New("enough")
+var errStopIteration = errors.New("stop iteration")
 
 // each calls fn for every result row, stopping early if fn returns an error.
 func (c *session) each(ctx context.Context, q query, args []any, fn func(r *row) error) error {
@@ -190,7 +190,7 @@ func eachRow(ctx context.Context, rows driver.Rows, fn func(r *row) error) error
 		case err != nil:
 			return err
 		}
-		if err := fn(&r); errors.Is(err, errEnough) {
+		if err := fn(&r); errors.Is(err, errStopIteration) {
 			return nil
 		} else if err != nil {
 			return err

@@ -18,13 +18,13 @@ import (
 // order. Leases are checked only after the write lock is acquired (S13).
 func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
 	res := storage.SettleResult{Items: make([]storage.Settled, len(p.Items))}
-	err := s.write(ctx, "settle", func(quiet context.Context, c *session) (verdict, error) {
+	err := s.write(ctx, "settle", func(txCtx context.Context, c *session) (txAction, error) {
 		var err error
 		var keys keySet
-		if res.Now, keys, err = c.beginSettle(quiet); err != nil {
+		if res.Now, keys, err = c.beginSettle(txCtx); err != nil {
 			return rollback, err
 		}
-		if err := c.completeAll(quiet, res.Now, keys, p.Items, res.Items); err != nil {
+		if err := c.completeAll(txCtx, res.Now, keys, p.Items, res.Items); err != nil {
 			return rollback, err
 		}
 		v := rollback
@@ -35,10 +35,10 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 				}
 				if len(it.FollowUps) > 0 {
 					var queues []int32
-					res.Items[i], queues, err = c.completeWith(ctx, quiet, res.Now, keys, it)
+					res.Items[i], queues, err = c.completeWith(ctx, txCtx, res.Now, keys, it)
 					res.Ready = core.Union(res.Ready, queues...)
 				} else {
-					res.Items[i], err = c.settle(quiet, res.Now, keys, it)
+					res.Items[i], err = c.settle(txCtx, res.Now, keys, it)
 				}
 				if err != nil {
 					return rollback, err
@@ -48,7 +48,7 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 				v = commit
 			}
 		}
-		heads, err := c.promote(quiet, keys.sorted())
+		heads, err := c.promote(txCtx, keys.sorted())
 		res.Ready = core.Union(res.Ready, heads...)
 		return v, err
 	})
@@ -62,8 +62,8 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 // ordering keys, which lets unkeyed workloads skip key handling.
 func (c *session) beginSettle(ctx context.Context) (time.Time, keySet, error) {
 	var ms int64
-	var some bool
-	if err := c.one(ctx, qSettleBegin, nil, &ms, &some); err != nil || !some {
+	var exists bool
+	if err := c.one(ctx, qSettleBegin, nil, &ms, &exists); err != nil || !exists {
 		return fromMillis(ms), nil, err
 	}
 	return fromMillis(ms), make(keySet), nil
@@ -72,21 +72,21 @@ func (c *session) beginSettle(ctx context.Context) (time.Time, keySet, error) {
 // completeAll applies simple completions in bulk, one queue at a time. It leaves a zero status in
 // out for every item that it does not apply.
 func (c *session) completeAll(ctx context.Context, now time.Time, keys keySet, items []storage.Settlement, out []storage.Settled) error {
-	place := make(map[int64]int, len(items))
+	index := make(map[int64]int, len(items))
 	for i, it := range items {
-		if _, ok := place[it.Ref.Position]; ok {
+		if _, ok := index[it.Ref.Position]; ok {
 			i = -1 // appears more than once
 		}
-		place[it.Ref.Position] = i
+		index[it.Ref.Position] = i
 	}
-	queues := make(map[int32]*together, 1)
+	queues := make(map[int32]*claimList, 1)
 	for i, it := range items {
-		if it.Action != storage.ActionComplete || len(it.Result) > 0 || len(it.FollowUps) > 0 || place[it.Ref.Position] != i {
+		if it.Action != storage.ActionComplete || len(it.Result) > 0 || len(it.FollowUps) > 0 || index[it.Ref.Position] != i {
 			continue
 		}
 		q := queues[it.Ref.QueueID]
 		if q == nil {
-			q = &together{}
+			q = &claimList{}
 			queues[it.Ref.QueueID] = q
 		}
 		q.positions = append(q.positions, it.Ref.Position)
@@ -99,7 +99,7 @@ func (c *session) completeAll(ctx context.Context, now time.Time, keys keySet, i
 			return err
 		}
 		for _, position := range done {
-			out[place[position]] = completedAt(now)
+			out[index[position]] = completedAt(now)
 		}
 	}
 	return nil
@@ -110,8 +110,8 @@ func completedAt(t time.Time) storage.Settled {
 }
 
 // complete moves messages with valid claims to the completed table and returns their positions.
-func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queueID int32, what together, result []byte) ([]int64, error) {
-	done, err := c.copyCompleted(ctx, now, queueID, what, result)
+func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queueID int32, claims claimList, result []byte) ([]int64, error) {
+	done, err := c.copyCompleted(ctx, now, queueID, claims, result)
 	if err != nil || len(done) == 0 {
 		return nil, err
 	}
@@ -125,16 +125,16 @@ func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queu
 
 // copyCompleted copies messages with valid claims to the completed table. It queries which ones
 // were copied only if the row count shows that some were not.
-func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int32, what together, result []byte) ([]int64, error) {
+func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int32, claims claimList, result []byte) ([]int64, error) {
 	var done []int64
-	for _, r := range runsOf(what.positions) {
-		part := what.part(r)
+	for _, r := range runsOf(claims.positions) {
+		part := claims.part(r)
 		list, err := toJSON(part.positions)
 		if err != nil {
 			return nil, err
 		}
 		var n int64
-		if r.whole {
+		if r.contiguous {
 			n, err = c.exec(ctx, qCompleteCopyRun, queueID, r.first, part.tokens, now.UnixMilli(), nullBlob(result), r.last)
 		} else {
 			n, err = c.exec(ctx, qCompleteCopy, queueID, list, part.tokens, now.UnixMilli(), nullBlob(result))
@@ -178,7 +178,7 @@ func (c *session) drop(ctx context.Context, positions []int64) error {
 	for _, r := range runsOf(positions) {
 		var n int64
 		var err error
-		if r.whole {
+		if r.contiguous {
 			n, err = c.exec(ctx, qCompleteDeleteRun, r.first, r.last)
 		} else {
 			var list string
@@ -203,14 +203,14 @@ func (c *session) settle(ctx context.Context, now time.Time, keys keySet, it sto
 	switch it.Action {
 	case storage.ActionComplete:
 		var done []int64
-		done, err = c.complete(ctx, now, keys, it.Ref.QueueID, together{[]int64{it.Ref.Position}, it.Token[:]}, it.Result)
+		done, err = c.complete(ctx, now, keys, it.Ref.QueueID, claimList{[]int64{it.Ref.Position}, it.Token[:]}, it.Result)
 		if len(done) > 0 {
 			res = completedAt(now)
 		}
 	case storage.ActionRetry, storage.ActionRelease:
-		res, err = c.giveUp(ctx, keys, it)
+		res, err = c.retryOrRelease(ctx, keys, it)
 	case storage.ActionDeadLetter:
-		res, err = c.bury(ctx, keys, it, storage.StateDead, storage.DeadReasonRejected)
+		res, err = c.moveToDead(ctx, keys, it, storage.StateDead, storage.DeadReasonRejected)
 	default:
 		err = fmt.Errorf("unknown action %d", it.Action)
 	}
@@ -221,18 +221,18 @@ func (c *session) settle(ctx context.Context, now time.Time, keys keySet, it sto
 	return facts.Settled(it.Action), err
 }
 
-// hold is what the decision about a Retry or Release needs.
-type hold struct {
+// claimState holds the fields that determine the outcome of a retry, release or revocation.
+type claimState struct {
 	core.Attempt
 	policy storage.RetryPolicy
 	key    sql.NullInt64
 }
 
-// hold reads it where the claim holds; sql.ErrNoRows where it does not.
-func (c *session) hold(ctx context.Context, it storage.Settlement) (hold, error) {
-	var h hold
+// loadClaim reads the state of a held claim, or returns sql.ErrNoRows if the claim is not held.
+func (c *session) loadClaim(ctx context.Context, it storage.Settlement) (claimState, error) {
+	var h claimState
 	var minDelay, maxDelay int64
-	err := c.one(ctx, qSettleHold, args(it.Ref.QueueID, it.Ref.Position, it.Token[:]),
+	err := c.one(ctx, qSettleRead, args(it.Ref.QueueID, it.Ref.Position, it.Token[:]),
 		&h.CancelRequested, &h.Expired, &h.Number, &h.Max, &minDelay, &maxDelay, &h.policy.Multiplier, &h.policy.Jitter, &h.key)
 	h.policy.Min, h.policy.Max = fromDuration(minDelay), fromDuration(maxDelay)
 	return h, err
@@ -240,8 +240,8 @@ func (c *session) hold(ctx context.Context, it storage.Settlement) (hold, error)
 
 // retryOrRelease requeues a message, or finishes it if cancellation was requested (S14), it has
 // expired (E7) or a retry has no attempts left (S4). Status is 0 if the claim is not held.
-func (c *session) giveUp(ctx context.Context, keys keySet, it storage.Settlement) (storage.Settled, error) {
-	h, err := c.hold(ctx, it)
+func (c *session) retryOrRelease(ctx context.Context, keys keySet, it storage.Settlement) (storage.Settled, error) {
+	h, err := c.loadClaim(ctx, it)
 	if errors.Is(err, sql.ErrNoRows) {
 		return storage.Settled{}, nil
 	}
@@ -255,15 +255,15 @@ func (c *session) giveUp(ctx context.Context, keys keySet, it storage.Settlement
 	delay := toMillis(it.Delay)
 	outcome, reason := core.Decide(it.Action, h.Attempt)
 	if state := core.StateAfter(outcome); state != storage.StatePending {
-		return c.bury(ctx, keys, it, state, reason)
+		return c.moveToDead(ctx, keys, it, state, reason)
 	}
 	if outcome == storage.OutcomeReleased {
-		return c.putBack(ctx, it, qSettleRelease, outcome, args(it.Ref.QueueID, it.Ref.Position, it.Token[:], delay))
+		return c.requeue(ctx, it, qSettleRelease, outcome, args(it.Ref.QueueID, it.Ref.Position, it.Token[:], delay))
 	}
 	if !it.HasDelay {
 		delay = backoff(h.policy, h.Number, rand.Float64()) //nolint:gosec // jitter does not need a secure source
 	}
-	return c.putBack(ctx, it, qSettleRetry, storage.OutcomeRetried,
+	return c.requeue(ctx, it, qSettleRetry, storage.OutcomeRetried,
 		args(it.Ref.QueueID, it.Ref.Position, it.Token[:], delay, it.Error, it.ReasonCode))
 }
 
@@ -273,7 +273,7 @@ func backoff(p storage.RetryPolicy, attempt int32, draw float64) int64 {
 }
 
 // requeue returns a message to pending using q and records the settlement.
-func (c *session) putBack(ctx context.Context, it storage.Settlement, q query, outcome storage.Outcome, a []any) (storage.Settled, error) {
+func (c *session) requeue(ctx context.Context, it storage.Settlement, q query, outcome storage.Outcome, a []any) (storage.Settled, error) {
 	var ready, now int64
 	err := c.one(ctx, q, a, &ready, &now)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -293,7 +293,7 @@ func (c *session) putBack(ctx context.Context, it storage.Settlement, q query, o
 }
 
 // moveToDead moves a dead or cancelled message to the dead table and records the settlement.
-func (c *session) bury(ctx context.Context, keys keySet, it storage.Settlement, state storage.State, reason storage.DeadReason) (storage.Settled, error) {
+func (c *session) moveToDead(ctx context.Context, keys keySet, it storage.Settlement, state storage.State, reason storage.DeadReason) (storage.Settled, error) {
 	var now int64
 	err := c.one(ctx, qSettleDead,
 		args(it.Ref.QueueID, it.Ref.Position, it.Token[:], reason, it.Error, it.ReasonCode, it.Action, state), &now)

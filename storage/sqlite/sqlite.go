@@ -121,7 +121,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	for range cfg.Readers {
 		s.readers <- nil
 	}
-	if err := s.prove(ctx); err != nil {
+	if err := s.verifySettings(ctx); err != nil {
 		_ = s.Close()
 		return nil, err
 	}
@@ -188,7 +188,7 @@ func (c Config) dsn(readOnly bool) string {
 
 // verifySettings opens the writer session and reads back the effective settings. SQLite can
 // silently ignore one, such as WAL mode on a file system without shared memory.
-func (s *Store) prove(ctx context.Context) error {
+func (s *Store) verifySettings(ctx context.Context) error {
 	c, err := s.openWriter(ctx)
 	if err != nil {
 		return err
@@ -207,7 +207,7 @@ func (s *Store) prove(ctx context.Context) error {
 			return fmt.Errorf("read settings of %s: %w", s.cfg.Path, classify(err))
 		}
 	}
-	durability, err := judgeDurability(journal, synchronous, s.cfg.AllowUnsafeDurability)
+	durability, err := checkDurability(journal, synchronous, s.cfg.AllowUnsafeDurability)
 	if err != nil {
 		return err
 	}
@@ -222,7 +222,7 @@ func (s *Store) prove(ctx context.Context) error {
 
 // checkDurability describes the durability of the settings, and rejects unsafe ones unless allow is
 // set (D9). In a power failure test, FULL kept 300 of 300 writes and NORMAL kept none.
-func judgeDurability(journal string, synchronous int, allow bool) (string, error) {
+func checkDurability(journal string, synchronous int, allow bool) (string, error) {
 	const full = 2
 	var unsafe []string
 	if !strings.EqualFold(journal, "wal") {
@@ -261,7 +261,7 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 // Ready implements [storage.Lifecycle]. It checks that the file is still at its path, is readable
 // and has the expected schema version (D7).
 func (s *Store) Ready(ctx context.Context) error {
-	if err := s.atItsPath(); err != nil {
+	if err := s.checkPath(); err != nil {
 		return fmt.Errorf("ready: %w", err)
 	}
 	return s.read(ctx, "ready", func(c *session) error {
@@ -275,7 +275,7 @@ func (s *Store) Ready(ctx context.Context) error {
 
 // checkPath returns an error if the open file has been moved, deleted or replaced. SQLite would
 // keep writing to it, and those writes would be lost on restart.
-func (s *Store) atItsPath() error {
+func (s *Store) checkPath() error {
 	if file, err := os.Stat(s.cfg.Path); err != nil || !os.SameFile(file, s.file) {
 		return fmt.Errorf("%w: the database file was moved, deleted or replaced; stop the server, restore the file and restart",
 			storage.ErrUnavailable)

@@ -11,7 +11,7 @@ import (
 // lock only for keys that need repair or deletion (C11). An error does not undo earlier batches.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	var res storage.SweepKeysResult
-	var found []finding
+	var found []candidate
 	err := s.read(ctx, "sweep keys", func(c *session) error {
 		var err error
 		if res.Now, err = c.now(ctx); err != nil {
@@ -30,11 +30,11 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		if len(page) == p.Limit {
 			res.Next = page[len(page)-1]
 		}
-		states, err := c.look(ctx, page)
+		states, err := c.loadKeys(ctx, page)
 		for _, k := range states {
 			res.Queues = core.Union(res.Queues, k.queueID)
 			if promote, _ := k.next(); promote || k.stale() || k.idle() {
-				found = append(found, finding{position: k.id})
+				found = append(found, candidate{position: k.id})
 			}
 		}
 		return err
@@ -45,9 +45,9 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	err = inBatches(ctx, found, func(keyIDs []int64) error {
 		var removed int64
 		var ready []int32
-		err := s.writeAlone(ctx, "sweep keys", func(quiet context.Context, c *session) (verdict, error) {
+		err := s.writeAlone(ctx, "sweep keys", func(txCtx context.Context, c *session) (txAction, error) {
 			var err error
-			removed, ready, err = c.tidy(quiet, keyIDs)
+			removed, ready, err = c.repairKeys(txCtx, keyIDs)
 			return commit, err
 		})
 		if err != nil {
@@ -61,8 +61,8 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 }
 
 // repairKeys deletes idle keys and corrects the heads of the others.
-func (c *session) tidy(ctx context.Context, keyIDs []int64) (int64, []int32, error) {
-	states, err := c.look(ctx, keyIDs)
+func (c *session) repairKeys(ctx context.Context, keyIDs []int64) (int64, []int32, error) {
+	states, err := c.loadKeys(ctx, keyIDs)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -85,6 +85,6 @@ func (c *session) tidy(ctx context.Context, keyIDs []int64) (int64, []int32, err
 			return 0, nil, err
 		}
 	}
-	ready, err := c.arrange(ctx, used)
+	ready, err := c.updateHeads(ctx, used)
 	return removed, ready, err
 }

@@ -15,7 +15,7 @@ import (
 
 // retentionQueue creates a queue that retains completed messages for one hour and dead ones for
 // two.
-func upkeepQueue(t *testing.T, s *Store, name string) storage.Queue {
+func retentionQueue(t *testing.T, s *Store, name string) storage.Queue {
 	t.Helper()
 	q, err := s.CreateQueue(t.Context(), name, storage.QueueSettings{
 		CompletedRetention: time.Hour, DeadRetention: 2 * time.Hour,
@@ -48,9 +48,9 @@ func fillCompleted(t *testing.T, s *Store, queueID int32, n int, age time.Durati
 
 // Compare Sweep with an independent statement of the rules, for every combination of state, lease,
 // cancellation, expiry and attempts.
-func TestC18_E7_S14_SweepEndsNoMore(t *testing.T) {
+func TestC18_E7_S14_SweepOutcomes(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
-	q := upkeepQueue(t, s, "mix")
+	q := retentionQueue(t, s, "mix")
 	now, err := s.Now(t.Context())
 	require.NoError(t, err)
 	past, future := now.Add(-time.Minute).UnixMilli(), now.Add(time.Hour).UnixMilli()
@@ -120,9 +120,9 @@ func TestC18_E7_S14_SweepEndsNoMore(t *testing.T) {
 	require.Equal(t, len(wants), count(t, s, "SELECT (SELECT count(*) FROM message) + (SELECT count(*) FROM dead)"))
 }
 
-func TestC18_SweepOfOneMessageNamedTwice(t *testing.T) {
+func TestC18_SweepIgnoresDuplicateRefs(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
-	q := upkeepQueue(t, s, "twice")
+	q := retentionQueue(t, s, "twice")
 	e, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, ExpireTime: time.UnixMilli(1)}}})
 	require.NoError(t, err)
 	ref := e.Items[0].Ref
@@ -135,12 +135,12 @@ func TestC18_SweepOfOneMessageNamedTwice(t *testing.T) {
 	require.Equal(t, 1, res.Expired)
 }
 
-func TestC11_UpkeepThatFindsNothing(t *testing.T) {
+func TestC11_IdleMaintenanceTakesNoWriteLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path, BusyTimeout: 20 * time.Millisecond})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
-	q := upkeepQueue(t, s, "idle")
+	q := retentionQueue(t, s, "idle")
 	fill(t, s, q.ID, 100, 0)
 	fillCompleted(t, s, q.ID, 10, 0)
 	lock, err := openDB(t, openAt(t, path), false).Conn(t.Context())
@@ -174,27 +174,27 @@ func TestC11_UpkeepThatFindsNothing(t *testing.T) {
 }
 
 // A large Retain call must not starve writers on this store or on another one.
-func TestD6_RetentionLetsWritersIn(t *testing.T) {
+func TestD6_RetainDoesNotStarveWriters(t *testing.T) {
 	const rows = 4000
 	path := filepath.Join(t.TempDir(), "q.db")
-	s, neighbour := openAt(t, path), openAt(t, path)
-	q := upkeepQueue(t, s, "old")
+	s, peer := openAt(t, path), openAt(t, path)
+	q := retentionQueue(t, s, "old")
 	fillCompleted(t, s, q.ID, rows, 2*time.Hour)
 	fillCompleted(t, s, q.ID, 7, 50*time.Minute)
 
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	type writer struct {
-		turns int
-		err   error
+		writes int
+		err    error
 	}
 	done := make(chan writer, 2)
-	for _, w := range []*Store{s, neighbour} {
+	for _, w := range []*Store{s, peer} {
 		go func() {
 			var res writer
 			for ctx.Err() == nil && res.err == nil {
 				_, res.err = w.Enqueue(context.WithoutCancel(ctx), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID}}})
-				res.turns++
+				res.writes++
 			}
 			done <- res
 		}()
@@ -203,21 +203,21 @@ func TestD6_RetentionLetsWritersIn(t *testing.T) {
 	stop()
 	require.NoError(t, err)
 	require.Equal(t, rows, res.Deleted)
-	turns := 0
+	writes := 0
 	for range 2 {
 		w := <-done
 		require.NoError(t, w.err)
-		require.Positive(t, w.turns, "each writer must make progress")
-		turns += w.turns
+		require.Positive(t, w.writes, "each writer must make progress")
+		writes += w.writes
 	}
 	// Which writer runs between two batches depends on scheduling, so check the total.
-	require.Greater(t, turns, rows/upkeepRows/4, "writes between batches")
+	require.Greater(t, writes, rows/maintenanceRows/4, "writes between batches")
 	require.Equal(t, 7, count(t, s, "SELECT count(*) FROM completed"), "messages within retention must remain")
 }
 
 // Maintenance batches are limited by both rows and bytes.
 func TestD6_Batches(t *testing.T) {
-	batches := func(found []finding) [][]int64 {
+	batches := func(found []candidate) [][]int64 {
 		var got [][]int64
 		require.NoError(t, inBatches(t.Context(), found, func(positions []int64) error {
 			got = append(got, slices.Clone(positions))
@@ -226,16 +226,16 @@ func TestD6_Batches(t *testing.T) {
 		return got
 	}
 	require.Empty(t, batches(nil))
-	small := make([]finding, 2*upkeepRows+1)
+	small := make([]candidate, 2*maintenanceRows+1)
 	for i := range small {
 		small[i].position = int64(i)
 	}
 	got := batches(small)
 	require.Len(t, got, 3)
-	require.Len(t, got[0], upkeepRows)
-	require.Equal(t, []int64{2 * upkeepRows}, got[2])
+	require.Len(t, got[0], maintenanceRows)
+	require.Equal(t, []int64{2 * maintenanceRows}, got[2])
 	require.Equal(t, [][]int64{{1}, {2, 3}, {4}},
-		batches([]finding{{1, 10 * upkeepBytes}, {2, 1}, {3, upkeepBytes - 1}, {4, 1}}), "an oversized message gets its own batch")
+		batches([]candidate{{1, 10 * maintenanceBytes}, {2, 1}, {3, maintenanceBytes - 1}, {4, 1}}), "an oversized message gets its own batch")
 
 	err := inBatches(t.Context(), small, func([]int64) error { return storage.ErrUnavailable })
 	require.ErrorIs(t, err, storage.ErrUnavailable)
@@ -248,15 +248,15 @@ func TestD6_Batches(t *testing.T) {
 // deletes them.
 func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
-	q := upkeepQueue(t, s, "keys")
+	q := retentionQueue(t, s, "keys")
 	fillCompleted(t, s, q.ID, 2, 90*time.Minute)
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `INSERT INTO idempotency_key (queue_id, key, position, content_hash, create_time)
 		VALUES (?1, 'k1', 1, x'', 0), (?1, 'k2', 77, x'', 0)`, q.ID)
 	require.NoError(t, err)
 
-	forget := func(positions ...int64) (n int) {
-		require.NoError(t, s.write(t.Context(), "test", func(quiet context.Context, c *session) (_ verdict, err error) {
-			n, err = c.forget(quiet, qRetainCompletedDelete, positions)
+	deleteMessages := func(positions ...int64) (n int) {
+		require.NoError(t, s.write(t.Context(), "test", func(txCtx context.Context, c *session) (_ txAction, err error) {
+			n, err = c.deleteMessages(txCtx, qRetainCompletedDelete, positions)
 			return commit, err
 		}))
 		return n
@@ -265,7 +265,7 @@ func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 	longer.CompletedRetention = 3 * time.Hour
 	_, err = s.UpdateQueue(t.Context(), q.Name, longer, 0)
 	require.NoError(t, err)
-	require.Zero(t, forget(1, 2), "retention was extended after the search")
+	require.Zero(t, deleteMessages(1, 2), "retention was extended after the search")
 	_, err = s.UpdateQueue(t.Context(), q.Name, q.QueueSettings, 0)
 	require.NoError(t, err)
 
@@ -282,12 +282,12 @@ func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 }
 
 // Settlement history is kept for at least ten minutes, and its deletion respects Limit.
-func TestD6_S5_HistoryGoesInBatches(t *testing.T) {
+func TestD6_S5_HistoryIsDeletedInBatches(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	brief, err := s.CreateQueue(t.Context(), "brief", storage.QueueSettings{CompletedRetention: time.Minute}, 0)
 	require.NoError(t, err)
-	long := upkeepQueue(t, s, "long")
-	const old = 2*upkeepRows + 10
+	long := retentionQueue(t, s, "long")
+	const old = 2*maintenanceRows + 10
 	add := func(queueID int32, from, n int, age time.Duration) {
 		_, err := openDB(t, s, false).ExecContext(t.Context(), `
 			WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?3)

@@ -17,26 +17,26 @@ const (
 )
 
 // txAction says whether to keep the changes of a write that returned no error.
-type verdict bool
+type txAction bool
 
 const (
-	commit   verdict = true
-	rollback verdict = false
+	commit   txAction = true
+	rollback txAction = false
 )
 
 // write runs fn under the write lock, in a transaction that other calls may share. If fn fails or
 // returns rollback, only its own changes are undone. op prefixes any error.
-func (s *Store) write(ctx context.Context, noun string, fn writing) error {
-	return s.submit(noun, &call{ctx: ctx, fn: fn, answer: make(chan error, 1)}) //nolint:contextcheck // the writer outlives any one caller
+func (s *Store) write(ctx context.Context, op string, fn writeFunc) error {
+	return s.submit(op, &call{ctx: ctx, fn: fn, result: make(chan error, 1)}) //nolint:contextcheck // the writer outlives any one caller
 }
 
 // writeAlone is like write but uses a separate transaction, so that a slow fn does not delay the
 // commit of earlier calls.
-func (s *Store) writeAlone(ctx context.Context, noun string, fn writing) error {
-	return s.submit(noun, &call{ctx: ctx, fn: fn, answer: make(chan error, 1), alone: true}) //nolint:contextcheck // as above
+func (s *Store) writeAlone(ctx context.Context, op string, fn writeFunc) error {
+	return s.submit(op, &call{ctx: ctx, fn: fn, result: make(chan error, 1), alone: true}) //nolint:contextcheck // the writer outlives any one caller
 }
 
-func (s *Store) submit(noun string, k *call) error {
+func (s *Store) submit(op string, k *call) error {
 	s.open.RLock()
 	defer s.open.RUnlock()
 	err := classify(k.ctx.Err())
@@ -47,7 +47,7 @@ func (s *Store) submit(noun string, k *call) error {
 		err = s.writer.do(k)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", noun, err)
+		return fmt.Errorf("%s: %w", op, err)
 	}
 	return nil
 }
@@ -55,7 +55,7 @@ func (s *Store) submit(noun string, k *call) error {
 // begin takes the write lock, polling until BusyTimeout expires or no caller is waiting. It does
 // not use SQLite's busy handler, which polls only every 100 ms and so rarely finds the lock free
 // while another process writes continuously.
-func (s *Store) begin(ctx context.Context, c *session, awaited func() bool) error {
+func (s *Store) begin(ctx context.Context, c *session, hasWaiters func() bool) error {
 	err := c.control(ctx, "BEGIN IMMEDIATE")
 	if !isBusy(err) {
 		return err
@@ -63,7 +63,7 @@ func (s *Store) begin(ctx context.Context, c *session, awaited func() bool) erro
 	wait, cancel := context.WithTimeout(ctx, s.cfg.BusyTimeout)
 	defer cancel()
 	for range (retry.Policy{Delay: minBusyPause, MaxDelay: maxBusyPause, JitterPercent: 50}).Retries(wait) {
-		if !awaited() {
+		if !hasWaiters() {
 			break
 		}
 		if err = c.control(ctx, "BEGIN IMMEDIATE"); !isBusy(err) {
@@ -75,8 +75,8 @@ func (s *Store) begin(ctx context.Context, c *session, awaited func() bool) erro
 
 // rollback rolls back the transaction. That fails if SQLite has already done so; replacing the
 // connection is simpler than distinguishing this from a real failure.
-func (c *session) rollback(quiet context.Context) {
-	if err := c.control(quiet, "ROLLBACK"); err != nil {
+func (c *session) rollback(txCtx context.Context) {
+	if err := c.control(txCtx, "ROLLBACK"); err != nil {
 		c.broken = true
 	}
 }
@@ -84,16 +84,16 @@ func (c *session) rollback(quiet context.Context) {
 // commit commits the transaction. It is never cancelled, since that would leave the outcome
 // unknown. A failed commit returns ErrOutcomeUnknown because crash recovery may still find it in
 // the WAL (D8).
-func (c *session) commit(quiet context.Context) error {
-	if err := c.control(quiet, "COMMIT"); err != nil {
-		c.rollback(quiet)
+func (c *session) commit(txCtx context.Context) error {
+	if err := c.control(txCtx, "COMMIT"); err != nil {
+		c.rollback(txCtx)
 		return fmt.Errorf("%w: commit: %w", storage.ErrOutcomeUnknown, err)
 	}
 	return nil
 }
 
 // read runs fn on a snapshot, concurrently with the writer.
-func (s *Store) read(ctx context.Context, noun string, fn func(c *session) error) error {
+func (s *Store) read(ctx context.Context, op string, fn func(c *session) error) error {
 	err := s.withReader(ctx, func(c *session) error {
 		if err := c.control(ctx, "BEGIN"); err != nil {
 			c.broken = c.broken || ctx.Err() != nil
@@ -104,7 +104,7 @@ func (s *Store) read(ctx context.Context, noun string, fn func(c *session) error
 		return classify(err)
 	})
 	if err != nil {
-		return fmt.Errorf("%s: %w", noun, err)
+		return fmt.Errorf("%s: %w", op, err)
 	}
 	return nil
 }

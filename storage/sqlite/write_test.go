@@ -16,11 +16,11 @@ import (
 )
 
 // A failed COMMIT reports an unknown outcome, and the next write succeeds on a new connection.
-func TestD8_CommitThatFails(t *testing.T) {
+func TestD8_CommitFails(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
-	err := s.write(t.Context(), "test", func(quiet context.Context, c *session) (verdict, error) {
+	err := s.write(t.Context(), "test", func(txCtx context.Context, c *session) (txAction, error) {
 		// End the transaction early to make the writer's COMMIT fail.
-		return commit, c.control(quiet, "ROLLBACK")
+		return commit, c.control(txCtx, "ROLLBACK")
 	})
 	require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
 	require.NotErrorIs(t, err, storage.ErrUnavailable)
@@ -29,11 +29,11 @@ func TestD8_CommitThatFails(t *testing.T) {
 }
 
 // A write that is cancelled while running is rolled back.
-func TestD8_CallerLeavesBeforeTheEnd(t *testing.T) {
+func TestD8_CancelWhileRunning(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	ctx, cancel := context.WithCancel(t.Context())
-	err := s.write(ctx, "test", func(quiet context.Context, c *session) (verdict, error) {
-		_, err := c.exec(quiet, qQueueInsert, append(args("gone"), settingsArgs(storage.QueueSettings{})...)...)
+	err := s.write(ctx, "test", func(txCtx context.Context, c *session) (txAction, error) {
+		_, err := c.exec(txCtx, qQueueInsert, append(args("gone"), settingsArgs(storage.QueueSettings{})...)...)
 		cancel()
 		return commit, err
 	})
