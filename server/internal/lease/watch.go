@@ -13,6 +13,9 @@ const (
 	maxWatchedTotal = 1 << 18
 )
 
+// claimsPerAlloc is small because one live claim keeps its whole allocation in memory.
+const claimsPerAlloc = 8
+
 // Revocation notifies a worker that its claim was lost or, if Lost is false, that cancellation
 // was requested.
 type Revocation struct {
@@ -37,7 +40,8 @@ type Watch struct {
 
 	// Guarded by table.mu.
 	claims    []*claim
-	bytes     int64 // payload bytes of delivered claims
+	spare     []claim // allocated but unused
+	bytes     int64   // payload bytes of delivered claims
 	keepLimit int
 	pending   []Revocation
 	pendingAt time.Time // database time of the latest revocation
@@ -231,7 +235,11 @@ func (w *Watch) add(ref storage.Ref, token storage.Token, force bool) *claim {
 		return nil
 	}
 	e := t.entryFor(ref)
-	e.claims = &claim{entry: e, sibling: e.claims, watch: w, index: len(w.claims), token: token}
+	if len(w.spare) == 0 {
+		w.spare = make([]claim, claimsPerAlloc)
+	}
+	w.spare[0] = claim{entry: e, sibling: e.claims, watch: w, index: len(w.claims), token: token}
+	e.claims, w.spare = &w.spare[0], w.spare[1:]
 	w.claims = append(w.claims, e.claims)
 	t.watched++
 	return e.claims
