@@ -9,7 +9,7 @@ import (
 // arrayCodec encodes []T directly in the binary array format. pgx's generic codec inspects and
 // boxes each element, which took a third of the time to send a batch. Other Go types and the text
 // format fall back to pgx.
-type arrayOf[T any] struct {
+type arrayCodec[T any] struct {
 	*pgtype.ArrayCodec
 
 	// size returns an element's length without its length prefix. put appends prefix and element.
@@ -18,7 +18,7 @@ type arrayOf[T any] struct {
 }
 
 // PlanEncode implements pgtype.Codec.
-func (a arrayOf[T]) PlanEncode(m *pgtype.Map, oid uint32, format int16, value any) pgtype.EncodePlan {
+func (a arrayCodec[T]) PlanEncode(m *pgtype.Map, oid uint32, format int16, value any) pgtype.EncodePlan {
 	if _, ok := value.([]T); ok && format == pgtype.BinaryFormatCode {
 		return a
 	}
@@ -26,22 +26,22 @@ func (a arrayOf[T]) PlanEncode(m *pgtype.Map, oid uint32, format int16, value an
 }
 
 const (
-	arrayHead = 20 // dimensions, flags, type, length, lower bound
-	nullSize  = ^uint32(0)
+	arrayHeaderSize = 20 // dimensions, flags, type, length, lower bound
+	nullSize        = ^uint32(0)
 )
 
 // Encode implements pgtype.EncodePlan. A nil slice encodes as NULL.
-func (a arrayOf[T]) Encode(value any, buf []byte) ([]byte, error) {
+func (a arrayCodec[T]) Encode(value any, buf []byte) ([]byte, error) {
 	values := value.([]T) //nolint:forcetypeassert // Checked by PlanEncode.
 	if values == nil {
 		return nil, nil
 	}
-	need := arrayHead
+	need := arrayHeaderSize
 	for _, v := range values {
 		need += 4 + a.size(v)
 	}
 	if cap(buf)-len(buf) < need {
-		buf = append(make([]byte, 0, len(buf)+need+arrayRoom), buf...)
+		buf = append(make([]byte, 0, len(buf)+need+arraySlack), buf...)
 	}
 	buf = binary.BigEndian.AppendUint32(buf, 1)
 	// The has-nulls flag can stay 0: the server detects nulls from the element lengths.
@@ -56,22 +56,22 @@ func (a arrayOf[T]) Encode(value any, buf []byte) ([]byte, error) {
 }
 
 // arraySlack is extra buffer capacity for the parameters that follow an array.
-const arrayRoom = 512
+const arraySlack = 512
 
-func fixed[T any](n int) func(T) int { return func(T) int { return n } }
+func fixedSize[T any](n int) func(T) int { return func(T) int { return n } }
 
 // registerArrayCodecs replaces pgx's codecs for the array types used on the hot path.
-func quickArrays(m *pgtype.Map) {
-	quickArray(m, pgtype.Int4ArrayOID, fixed[int32](4), func(buf []byte, v int32) []byte {
+func registerArrayCodecs(m *pgtype.Map) {
+	registerArrayCodec(m, pgtype.Int4ArrayOID, fixedSize[int32](4), func(buf []byte, v int32) []byte {
 		return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(buf, 4), uint32(v))
 	})
-	quickArray(m, pgtype.Int8ArrayOID, fixed[int64](8), func(buf []byte, v int64) []byte {
+	registerArrayCodec(m, pgtype.Int8ArrayOID, fixedSize[int64](8), func(buf []byte, v int64) []byte {
 		return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(buf, 8), uint64(v))
 	})
-	quickArray(m, pgtype.UUIDArrayOID, fixed[[16]byte](16), func(buf []byte, v [16]byte) []byte {
+	registerArrayCodec(m, pgtype.UUIDArrayOID, fixedSize[[16]byte](16), func(buf []byte, v [16]byte) []byte {
 		return append(binary.BigEndian.AppendUint32(buf, 16), v[:]...)
 	})
-	quickArray(m, pgtype.ByteaArrayOID, func(v []byte) int { return len(v) }, func(buf []byte, v []byte) []byte {
+	registerArrayCodec(m, pgtype.ByteaArrayOID, func(v []byte) int { return len(v) }, func(buf []byte, v []byte) []byte {
 		if v == nil {
 			return binary.BigEndian.AppendUint32(buf, nullSize)
 		}
@@ -79,12 +79,12 @@ func quickArrays(m *pgtype.Map) {
 	})
 }
 
-func quickArray[T any](m *pgtype.Map, oid uint32, size func(T) int, put func([]byte, T) []byte) {
+func registerArrayCodec[T any](m *pgtype.Map, oid uint32, size func(T) int, put func([]byte, T) []byte) {
 	t, ok := m.TypeForOID(oid)
 	if !ok {
 		return
 	}
-	if usual, ok := t.Codec.(*pgtype.ArrayCodec); ok {
-		m.RegisterType(&pgtype.Type{Name: t.Name, OID: oid, Codec: arrayOf[T]{usual, size, put}})
+	if standard, ok := t.Codec.(*pgtype.ArrayCodec); ok {
+		m.RegisterType(&pgtype.Type{Name: t.Name, OID: oid, Codec: arrayCodec[T]{standard, size, put}})
 	}
 }

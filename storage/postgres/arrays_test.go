@@ -11,11 +11,11 @@ import (
 
 // The codecs must produce the same bytes as pgx, except for the unused has-nulls flag.
 func TestArrayEncodingMatchesPgx(t *testing.T) {
-	usual, quick := pgtype.NewMap(), pgtype.NewMap()
-	for _, m := range []*pgtype.Map{usual, quick} {
+	standard, quick := pgtype.NewMap(), pgtype.NewMap()
+	for _, m := range []*pgtype.Map{standard, quick} {
 		m.RegisterDefaultPgType([][16]byte(nil), "_uuid")
 	}
-	quickArrays(quick)
+	registerArrayCodecs(quick)
 	for name, c := range map[string]struct {
 		oid   uint32
 		value any
@@ -34,19 +34,19 @@ func TestArrayEncodingMatchesPgx(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			before := []byte("existing bytes")
-			want, err := usual.Encode(c.oid, pgtype.BinaryFormatCode, c.value, bytes.Clone(before))
+			want, err := standard.Encode(c.oid, pgtype.BinaryFormatCode, c.value, bytes.Clone(before))
 			require.NoError(t, err)
 			got, err := quick.Encode(c.oid, pgtype.BinaryFormatCode, c.value, bytes.Clone(before))
 			require.NoError(t, err)
 			require.Equal(t, want, got)
-			want, err = usual.Encode(c.oid, pgtype.TextFormatCode, c.value, nil)
+			want, err = standard.Encode(c.oid, pgtype.TextFormatCode, c.value, nil)
 			require.NoError(t, err)
 			got, err = quick.Encode(c.oid, pgtype.TextFormatCode, c.value, nil)
 			require.NoError(t, err)
 			require.Equal(t, want, got, "text format, as used behind a pooler")
 			plan := quick.PlanEncode(c.oid, pgtype.BinaryFormatCode, c.value)
 			switch plan.(type) {
-			case arrayOf[int32], arrayOf[int64], arrayOf[[16]byte], arrayOf[[]byte]:
+			case arrayCodec[int32], arrayCodec[int64], arrayCodec[[16]byte], arrayCodec[[]byte]:
 				require.True(t, c.fast)
 			default:
 				require.False(t, c.fast)
@@ -57,7 +57,7 @@ func TestArrayEncodingMatchesPgx(t *testing.T) {
 
 func TestNullsInBytesArrays(t *testing.T) {
 	m := pgtype.NewMap()
-	quickArrays(m)
+	registerArrayCodecs(m)
 	raw, err := m.Encode(pgtype.ByteaArrayOID, pgtype.BinaryFormatCode, [][]byte{nil, {}, {1}}, nil)
 	require.NoError(t, err)
 	var back [][]byte
@@ -71,7 +71,7 @@ func BenchmarkArrays(b *testing.B) {
 		payloads[i] = make([]byte, 100)
 	}
 	m := pgtype.NewMap()
-	quickArrays(m)
+	registerArrayCodecs(m)
 	for b.Loop() {
 		buf, err := m.Encode(pgtype.UUIDArrayOID, pgtype.BinaryFormatCode, tokens, make([]byte, 0, 256))
 		if err == nil {

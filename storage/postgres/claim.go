@@ -22,18 +22,18 @@ type segments struct {
 	highest, lowest []int32
 	from            []time.Time
 	position        []int64
-	hinted          []bool
+	hasCursor       []bool
 }
 
-func segmentsOf(hints []storage.ScanCursor) segments {
-	sorted := slices.Clone(hints)
+func segmentsOf(cursors []storage.ScanCursor) segments {
+	sorted := slices.Clone(cursors)
 	slices.SortFunc(sorted, func(a, b storage.ScanCursor) int {
 		return cmp.Or(
 			cmp.Compare(b.Priority, a.Priority), a.ReadyTime.Compare(b.ReadyTime), cmp.Compare(a.Position, b.Position),
 		)
 	})
 	var g segments
-	add := func(highest, lowest int64, from time.Time, position int64, hinted bool) {
+	add := func(highest, lowest int64, from time.Time, position int64, hasCursor bool) {
 		if highest < lowest {
 			return
 		}
@@ -41,7 +41,7 @@ func segmentsOf(hints []storage.ScanCursor) segments {
 		g.lowest = append(g.lowest, int32(lowest))
 		g.from = append(g.from, from)
 		g.position = append(g.position, position)
-		g.hinted = append(g.hinted, hinted)
+		g.hasCursor = append(g.hasCursor, hasCursor)
 	}
 	next := int64(math.MaxInt32)
 	for _, h := range sorted {
@@ -66,7 +66,7 @@ type claimRows struct {
 	next   time.Time
 	// rows is sorted by rank. owners[i] describes rows[i].
 	rows   []storage.Claimed
-	places []rowPlace
+	owners []rowOwner
 	// limited is set if the queue has a limit, in which case the unlimited statement claims
 	// nothing.
 	limited bool
@@ -77,7 +77,7 @@ type claimRows struct {
 }
 
 // addTo merges the result of a statement that served the calls in todo into out.
-func (c *claimRows) note(p storage.ClaimParams, todo []int, out *storage.ClaimResult) {
+func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimResult) {
 	out.Now, out.NextReady, out.Limit, out.LimitEnd = c.now, c.next, c.limit, c.limitEnd
 	want := int64(wanted(p, todo))
 	more := c.picked >= want || c.due >= maxDue || c.picked+c.due > int64(len(c.rows))
@@ -87,10 +87,10 @@ func (c *claimRows) note(p storage.ClaimParams, todo []int, out *storage.ClaimRe
 	// Each call's rows are contiguous, so it can take a subslice without copying.
 	for from := 0; from < len(c.rows); {
 		to := from + 1
-		for to < len(c.rows) && c.places[to].call == c.places[from].call {
+		for to < len(c.rows) && c.owners[to].call == c.owners[from].call {
 			to++
 		}
-		call := &out.Calls[c.places[from].call]
+		call := &out.Calls[c.owners[from].call]
 		if call.Messages == nil {
 			call.Messages = c.rows[from:to:to]
 		} else {
@@ -109,7 +109,7 @@ func wanted(p storage.ClaimParams, todo []int) int {
 }
 
 // rowOwner holds the index of the call that receives a row, and the row's rank in claim order.
-type rowPlace struct {
+type rowOwner struct {
 	call int
 	rank int64
 }
@@ -137,13 +137,13 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 }
 
 func (s *Store) claimAll(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) error {
-	met, err := s.claimCalls(ctx, p, todo, out)
+	replays, err := s.claimCalls(ctx, p, todo, out)
 	if err != nil {
 		return err
 	}
 	// Claim replays (C14) are rare, so handle them one at a time.
-	for _, i := range met {
-		if err := s.claimAgain(ctx, p, i, out); err != nil {
+	for _, i := range replays {
+		if err := s.replayOrClaim(ctx, p, i, out); err != nil {
 			return err
 		}
 	}
@@ -173,31 +173,31 @@ func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storag
 
 // claimCalls serves the calls in todo and returns those whose claim id already exists. They receive
 // no rows, because the unique index on claim_call would abort the statement.
-func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (met []int, err error) {
-	rows, met, err := s.claimOnce(ctx, p, todo)
+func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (replays []int, err error) {
+	rows, replays, err := s.claimOnce(ctx, p, todo)
 	if hasCode(err, codeUniqueViolation) {
 		// A claim id already exists, so the statement rolled back. Retry without the known
 		// duplicates. If none is known, a concurrent call won the race; run the calls separately to
 		// find which.
-		if len(met) == 0 {
+		if len(replays) == 0 {
 			return s.claimSingly(ctx, p, todo, out)
 		}
-		rest := slices.DeleteFunc(slices.Clone(todo), func(i int) bool { return slices.Contains(met, i) })
+		rest := slices.DeleteFunc(slices.Clone(todo), func(i int) bool { return slices.Contains(replays, i) })
 		if len(rest) == 0 {
-			return met, nil
+			return replays, nil
 		}
 		more, err := s.claimCalls(ctx, p, rest, out)
-		return append(met, more...), err
+		return append(replays, more...), err
 	}
 	if err != nil {
 		return nil, err
 	}
-	rows.note(p, todo, out)
-	return met, nil
+	rows.addTo(p, todo, out)
+	return replays, nil
 }
 
 // claimSingly serves each call with a separate statement.
-func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (met []int, err error) {
+func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (replays []int, err error) {
 	if len(todo) == 1 {
 		return todo, nil
 	}
@@ -206,13 +206,13 @@ func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []i
 		if err != nil {
 			return nil, err
 		}
-		met = append(met, known...)
+		replays = append(replays, known...)
 	}
-	return met, nil
+	return replays, nil
 }
 
 // replayOrClaim serves a call whose claim id already exists.
-func (s *Store) claimAgain(ctx context.Context, p storage.ClaimParams, i int, out *storage.ClaimResult) error {
+func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int, out *storage.ClaimResult) error {
 	call := p.Calls[i]
 	for range 3 {
 		outcome, now, found, err := s.replay(ctx, p.QueueID, call)
@@ -232,7 +232,7 @@ func (s *Store) claimAgain(ctx context.Context, p storage.ClaimParams, i int, ou
 		if err != nil {
 			return err
 		}
-		rows.note(p, []int{i}, out)
+		rows.addTo(p, []int{i}, out)
 		return nil
 	}
 	return fmt.Errorf("postgres: claim: %w: concurrent calls are using the same claim id; retry", storage.ErrUnavailable)
@@ -242,7 +242,7 @@ func (s *Store) claimAgain(ctx context.Context, p storage.ClaimParams, i int, ou
 // calls whose claim id exists, even if err is not nil.
 func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	if !s.limited.has(p.QueueID) {
-		out, known, err = s.claimFree(ctx, p, todo)
+		out, known, err = s.claimUnlimited(ctx, p, todo)
 		if err != nil || !out.limited {
 			return out, known, err
 		}
@@ -256,7 +256,7 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 	if err == nil && !out.limited {
 		// The limit was removed, so switch back to the unlimited statement.
 		s.limited.set(p.QueueID, false)
-		out, more, err = s.claimFree(ctx, p, todo)
+		out, more, err = s.claimUnlimited(ctx, p, todo)
 		if err == nil && out.limited {
 			err = fmt.Errorf("postgres: claim: %w: the queue's limits changed during the claim; retry", storage.ErrUnavailable)
 		}
@@ -268,9 +268,9 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 
 // claimUnlimited tries the fast statement if it applies, then the general one. If the queue has a
 // limit, it claims nothing and sets out.limited.
-func (s *Store) claimFree(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
+func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	b := bind(p, todo)
-	if b.ready() && !s.whole.has(p.QueueID) {
+	if b.fastPath() && !s.skipFastPath.has(p.QueueID) {
 		if err := s.write(ctx, "claim", b.readyStep(p, s.sql.claimReady, &out)); err != nil {
 			return claimRows{}, nil, err
 		}
@@ -278,14 +278,14 @@ func (s *Store) claimFree(ctx context.Context, p storage.ClaimParams, todo []int
 			out.sort()
 			return out, nil, nil
 		}
-		s.whole.set(p.QueueID, true)
+		s.skipFastPath.set(p.QueueID, true)
 	}
 	defer func() {
-		if err == nil && out.plain() {
-			s.whole.set(p.QueueID, false)
+		if err == nil && out.suitsFastPath() {
+			s.skipFastPath.set(p.QueueID, false)
 		}
 	}()
-	steps := s.lookForCalls(p, b, &known)
+	steps := s.findCalls(p, b, &known)
 	if err := s.write(ctx, "claim", append(steps, b.step(p, s.sql.claim, &out))...); err != nil {
 		return claimRows{}, known, err
 	}
@@ -293,21 +293,21 @@ func (s *Store) claimFree(ctx context.Context, p storage.ClaimParams, todo []int
 	return out, known, nil
 }
 
-// claimArgs holds the arguments of a claim statement for a set of calls.
-type bound struct {
+// claimRequest holds the arguments of a claim statement for a set of calls.
+type claimRequest struct {
 	todo []int
 	args []any
 	// byID maps each of claimIDs to the index of its call.
-	asked [][16]byte
-	byID  map[[16]byte]int
+	claimIDs [][16]byte
+	byID     map[[16]byte]int
 	// callOf and tokens hold, for each rank, the 1-based index in todo and the token to assign.
 	callOf []int32
 	tokens [][16]byte
 }
 
-func bind(p storage.ClaimParams, todo []int) *bound {
+func bind(p storage.ClaimParams, todo []int) *claimRequest {
 	var (
-		b         = &bound{todo: todo, byID: make(map[[16]byte]int)}
+		b         = &claimRequest{todo: todo, byID: make(map[[16]byte]int)}
 		leases    = make([]int64, 0, len(todo))
 		workers   = make([]string, 0, len(todo))
 		ids       = make([]*[16]byte, 0, len(todo))
@@ -324,7 +324,7 @@ func bind(p storage.ClaimParams, todo []int) *bound {
 		if call.ClaimID != (storage.ClaimID{}) {
 			raw := [16]byte(call.ClaimID)
 			id = &raw
-			b.asked = append(b.asked, raw)
+			b.claimIDs = append(b.claimIDs, raw)
 			b.byID[raw] = i
 		}
 		ids = append(ids, id)
@@ -342,16 +342,16 @@ func bind(p storage.ClaimParams, todo []int) *bound {
 // newTokens returns n cryptographically random claim tokens.
 func newTokens(n int) [][16]byte {
 	tokens := make([][16]byte, n)
-	drawn := make([]byte, n*len(storage.Token{}))
-	_, _ = rand.Read(drawn) // crypto/rand.Read never returns an error
+	random := make([]byte, n*len(storage.Token{}))
+	_, _ = rand.Read(random) // crypto/rand.Read never returns an error
 	for i := range tokens {
-		tokens[i] = [16]byte(drawn[i*len(tokens[i]):])
+		tokens[i] = [16]byte(random[i*len(tokens[i]):])
 	}
 	return tokens
 }
 
 // truncate limits the claim to n rows. The last calls lose their rows first.
-func (b *bound) atMost(n int) {
+func (b *claimRequest) truncate(n int) {
 	if n < len(b.callOf) {
 		b.callOf, b.tokens = b.callOf[:n], b.tokens[:n]
 		b.args[1], b.args[4], b.args[13] = int64(n), b.callOf, b.tokens
@@ -359,11 +359,11 @@ func (b *bound) atMost(n int) {
 }
 
 // findCalls returns the steps that store in known the calls whose claim id already exists.
-func (s *Store) lookForCalls(p storage.ClaimParams, b *bound, known *[]int) []step {
-	if len(b.asked) == 0 {
+func (s *Store) findCalls(p storage.ClaimParams, b *claimRequest, known *[]int) []step {
+	if len(b.claimIDs) == 0 {
 		return nil
 	}
-	return []step{{sql: s.sql.claimCalls, args: []any{p.QueueID, b.asked}, scan: each(
+	return []step{{sql: s.sql.claimCalls, args: []any{p.QueueID, b.claimIDs}, scan: each(
 		func() { *known = nil },
 		func(r pgx.Rows) error {
 			var id [16]byte
@@ -378,7 +378,7 @@ func (s *Store) lookForCalls(p storage.ClaimParams, b *bound, known *[]int) []st
 }
 
 // step returns the claim statement, with any extra arguments that sql takes.
-func (b *bound) step(p storage.ClaimParams, sql string, out *claimRows, more ...any) step {
+func (b *claimRequest) step(p storage.ClaimParams, sql string, out *claimRows, more ...any) step {
 	args := append(slices.Clone(b.args), more...)
 	return step{sql: sql, args: args, scan: each(
 		func() { *out = claimRows{} },
@@ -388,24 +388,24 @@ func (b *bound) step(p storage.ClaimParams, sql string, out *claimRows, more ...
 
 // sort orders the rows by rank. They usually arrive sorted.
 func (c *claimRows) sort() {
-	byRank := func(a, b rowPlace) int { return cmp.Compare(a.rank, b.rank) }
-	if slices.IsSortedFunc(c.places, byRank) {
+	byRank := func(a, b rowOwner) int { return cmp.Compare(a.rank, b.rank) }
+	if slices.IsSortedFunc(c.owners, byRank) {
 		return
 	}
 	order := make([]int, len(c.rows))
 	for i := range order {
 		order[i] = i
 	}
-	slices.SortFunc(order, func(a, b int) int { return byRank(c.places[a], c.places[b]) })
-	rows, places := c.rows, c.places
-	c.rows, c.places = make([]storage.Claimed, 0, len(rows)), make([]rowPlace, 0, len(rows))
+	slices.SortFunc(order, func(a, b int) int { return byRank(c.owners[a], c.owners[b]) })
+	rows, owners := c.rows, c.owners
+	c.rows, c.owners = make([]storage.Claimed, 0, len(rows)), make([]rowOwner, 0, len(rows))
 	for _, i := range order {
-		c.rows, c.places = append(c.rows, rows[i]), append(c.places, places[i])
+		c.rows, c.owners = append(c.rows, rows[i]), append(c.owners, owners[i])
 	}
 }
 
 // scan reads a row of claim.sql. The first six columns are a summary that every row repeats.
-func (c *claimRows) scan(b *bound, p storage.ClaimParams, r pgx.Rows) error {
+func (c *claimRows) scan(b *claimRequest, p storage.ClaimParams, r pgx.Rows) error {
 	row := raw(r)
 	if c.rows == nil {
 		c.now, c.next, c.open, c.limited = row.time(0), row.time(5), row.bool(1), row.bool(2)
@@ -418,17 +418,17 @@ func (c *claimRows) scan(b *bound, p storage.ClaimParams, r pgx.Rows) error {
 }
 
 // add appends the message whose columns start at index at.
-func (c *claimRows) add(b *bound, p storage.ClaimParams, row *row, at int) error {
+func (c *claimRows) add(b *claimRequest, p storage.ClaimParams, row *row, at int) error {
 	before := &storage.Message{} // the previous message, whose strings can often be shared
 	if n := len(c.rows); n > 0 {
 		before = &c.rows[n-1].Message
 	} else {
-		most := min(c.picked+c.due, int64(len(b.callOf)))
-		c.rows, c.places = make([]storage.Claimed, 0, most), make([]rowPlace, 0, most)
+		size := min(c.picked+c.due, int64(len(b.callOf)))
+		c.rows, c.owners = make([]storage.Claimed, 0, size), make([]rowOwner, 0, size)
 	}
 	rank := row.int(at)
 	call := b.todo[b.callOf[rank-1]-1]
-	c.places = append(c.places, rowPlace{call, rank})
+	c.owners = append(c.owners, rowOwner{call, rank})
 	m := row.claimed(at+1, p.QueueID, p.Calls[call].WorkerID, before)
 	c.rows = append(c.rows, storage.Claimed{Token: storage.Token(b.tokens[rank-1]), Message: m})
 	return row.err

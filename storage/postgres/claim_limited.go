@@ -58,7 +58,7 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 		l       limitState
 		filled  int64
 		allowed int
-		why     storage.Limit
+		reason  storage.Limit
 		want    int
 	)
 	first := append(make([]step, 0, 4),
@@ -72,7 +72,7 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 			l.scan,
 		)},
 	)
-	first = append(first, s.lookForCalls(p, bind(p, todo), known)...)
+	first = append(first, s.findCalls(p, bind(p, todo), known)...)
 	err = s.transact(ctx, "claim", first, func() ([]step, bool) {
 		*out = claimRows{now: l.now, next: l.next, limited: l.limited()}
 		fresh := without(todo, *known)
@@ -80,9 +80,9 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 			return nil, false
 		}
 		want = wanted(p, fresh)
-		allowed, why = core.Allow(want, l.maxInFlight, int(l.leased), l.bucket, l.now)
+		allowed, reason = core.Allow(want, l.maxInFlight, int(l.leased), l.bucket, l.now)
 		b := bind(p, fresh)
-		b.atMost(allowed)
+		b.truncate(allowed)
 		if allowed == 0 {
 			return nil, filled > 0 // commit any slots that were backfilled
 		}
@@ -94,8 +94,8 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 	}
 	out.limited = l.limited()
 	out.sort()
-	if why != storage.LimitNone && len(out.rows) == allowed {
-		out.limit, out.limitEnd = why, l.end(why, out.rows)
+	if reason != storage.LimitNone && len(out.rows) == allowed {
+		out.limit, out.limitEnd = reason, l.end(reason, out.rows)
 	}
 	return locked, nil
 }
@@ -114,8 +114,8 @@ func (l *limitState) scan(r pgx.Rows) error {
 }
 
 // end returns when the limit will allow another claim, given that rows were just claimed.
-func (l *limitState) end(why storage.Limit, rows []storage.Claimed) time.Time {
-	if why == storage.LimitRate {
+func (l *limitState) end(reason storage.Limit, rows []storage.Claimed) time.Time {
+	if reason == storage.LimitRate {
 		b := l.bucket
 		if len(rows) > 0 {
 			b = b.Take(l.now, len(rows))
@@ -129,6 +129,6 @@ func (l *limitState) end(why storage.Limit, rows []storage.Claimed) time.Time {
 	return first
 }
 
-func without(all, some []int) []int {
-	return slices.DeleteFunc(slices.Clone(all), func(i int) bool { return slices.Contains(some, i) })
+func without(all, exclude []int) []int {
+	return slices.DeleteFunc(slices.Clone(all), func(i int) bool { return slices.Contains(exclude, i) })
 }

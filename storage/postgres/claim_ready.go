@@ -23,12 +23,12 @@ func (s *queueSet) set(id int32, in bool) {
 
 // fastPath reports whether claim_ready.sql can serve the calls: they have no claim id or payload
 // limit.
-func (b *bound) ready() bool {
-	return len(b.asked) == 0 && b.args[3] == int64(0)
+func (b *claimRequest) fastPath() bool {
+	return len(b.claimIDs) == 0 && b.args[3] == int64(0)
 }
 
 // readyStep runs claim_ready.sql. An empty result does not mean that the queue is empty.
-func (b *bound) readyStep(p storage.ClaimParams, sql string, out *claimRows) step {
+func (b *claimRequest) readyStep(p storage.ClaimParams, sql string, out *claimRows) step {
 	a := b.args
 	return step{
 		sql: sql, args: []any{a[0], a[1], a[2], a[4], a[5], a[6], a[9], a[10], a[11], a[8], a[13], a[14]},
@@ -46,6 +46,6 @@ func (b *bound) readyStep(p storage.ClaimParams, sql string, out *claimRows) ste
 }
 
 // suitsFastPath reports whether claim_ready.sql would have claimed the same nonempty set of rows.
-func (c *claimRows) plain() bool {
+func (c *claimRows) suitsFastPath() bool {
 	return len(c.rows) > 0 && c.due == 0 && c.picked == int64(len(c.rows))
 }

@@ -242,9 +242,9 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 		require.NoError(t, err)
 	}
 	enqueue(t, d.store, q.ID, 2)
-	placed, err := d.store.Ingest(ctx, storage.IngestParams{Limit: 10})
+	ingested, err := d.store.Ingest(ctx, storage.IngestParams{Limit: 10})
 	require.NoError(t, err)
-	require.Equal(t, [2]int{1, 2}, [2]int{placed.Inserted, placed.Duplicates})
+	require.Equal(t, [2]int{1, 2}, [2]int{ingested.Inserted, ingested.Duplicates})
 	claimed := claim(t, d.store, q.ID, 10, time.Minute)
 	require.Len(t, claimed, 3)
 	for i, name := range []string{storage.TransactionComplete, storage.TransactionRetry, storage.TransactionDeadLetter} {

@@ -69,7 +69,7 @@ func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *stor
 			row := raw(r)
 			out.Now = row.time(0)
 			if ordered {
-				row.usual(5, &out.Ready)
+				row.scan(5, &out.Ready)
 			}
 			done := completedAt(row.time(1))
 			if row.int(2) == int64(len(positions)) {
@@ -78,9 +78,9 @@ func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *stor
 				}
 				return row.err
 			}
-			var applied, over []int64
-			row.usual(3, &applied)
-			row.usual(4, &over)
+			var applied, expired []int64
+			row.scan(3, &applied)
+			row.scan(4, &expired)
 			at := make(map[int64]int, len(positions))
 			for n, position := range positions {
 				at[position] = of[n]
@@ -88,7 +88,7 @@ func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *stor
 			for _, position := range applied {
 				out.Items[at[position]] = done
 			}
-			for _, position := range over {
+			for _, position := range expired {
 				out.Items[at[position]] = lost
 			}
 			return row.err

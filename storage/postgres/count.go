@@ -14,9 +14,9 @@ import (
 const (
 	// One statement counts up to countSmallPage rows in each of countQueues queues. Larger queues
 	// are then counted separately, countLargePage rows at a time.
-	countQueues = 100
-	countFew    = 1000
-	countMany   = 20000
+	countQueues    = 100
+	countSmallPage = 1000
+	countLargePage = 20000
 )
 
 // tally accumulates a queue's counts across pages.
@@ -36,22 +36,22 @@ func (y *tally) open() bool { return y.live != nil || y.completed != nil || y.de
 
 // countedPage is a row of count_page.sql.
 type countedPage struct {
-	id                                                               int32
-	now                                                              time.Time
-	n, ready, delayed, blocked, leased, over, completed, dead, doneN int64
-	kept, goneN, keptDead                                            int64
-	last, doneLast, goneLast                                         *int64
-	oldest                                                           *time.Time
+	id                                                                  int32
+	now                                                                 time.Time
+	n, ready, delayed, blocked, leased, expired, completed, dead, doneN int64
+	kept, deadN, keptDead                                               int64
+	last, doneLast, deadLast                                            *int64
+	oldest                                                              *time.Time
 }
 
 func (p *countedPage) targets() []any {
 	return []any{
-		&p.id, &p.now, &p.n, &p.last, &p.ready, &p.delayed, &p.blocked, &p.leased, &p.over, &p.completed, &p.dead, &p.oldest,
-		&p.doneN, &p.doneLast, &p.kept, &p.goneN, &p.goneLast, &p.keptDead,
+		&p.id, &p.now, &p.n, &p.last, &p.ready, &p.delayed, &p.blocked, &p.leased, &p.expired, &p.completed, &p.dead, &p.oldest,
+		&p.doneN, &p.doneLast, &p.kept, &p.deadN, &p.deadLast, &p.keptDead,
 	}
 }
 
-// add counts a page of at most limit rows of each kind.
+// add adds a page that has at most limit rows from each table.
 func (y *tally) add(p *countedPage, limit int64) {
 	st := &y.stats
 	if !y.found {
@@ -61,15 +61,15 @@ func (y *tally) add(p *countedPage, limit int64) {
 	st.Delayed += p.delayed
 	st.Blocked += p.blocked
 	st.Leased += p.leased
-	st.LeaseExpired += p.over
+	st.LeaseExpired += p.expired
 	st.Completed += p.completed + p.kept
 	st.Dead += p.dead + p.keptDead
 	st.OldestReady = core.Earlier(st.OldestReady, utc(p.oldest))
-	y.live, y.completed, y.dead = after(p.last, p.n, limit), after(p.doneLast, p.doneN, limit), after(p.goneLast, p.goneN, limit)
+	y.live, y.completed, y.dead = nextPage(p.last, p.n, limit), nextPage(p.doneLast, p.doneN, limit), nextPage(p.deadLast, p.deadN, limit)
 }
 
 // nextPage returns the start of the next page, or nil if this page was not full.
-func after(last *int64, n, limit int64) *int64 {
+func nextPage(last *int64, n, limit int64) *int64 {
 	if n < limit {
 		return nil
 	}
@@ -79,9 +79,9 @@ func after(last *int64, n, limit int64) *int64 {
 // countAll counts the given queues and calls between before each statement after the first.
 func (s *Store) countAll(ctx context.Context, ids []int32, between func() error) (map[int32]*tally, error) {
 	all := make(map[int32]*tally, len(ids))
-	limit := int64(countFew)
+	limit := int64(countSmallPage)
 	if len(ids) == 1 {
-		limit = countMany
+		limit = countLargePage
 	}
 	for _, id := range ids {
 		all[id] = newTally()
@@ -94,7 +94,7 @@ func (s *Store) countAll(ctx context.Context, ids []int32, between func() error)
 			if err := between(); err != nil {
 				return nil, err
 			}
-			if err := s.countPage(ctx, []int32{id}, all, countMany); err != nil {
+			if err := s.countPage(ctx, []int32{id}, all, countLargePage); err != nil {
 				return nil, err
 			}
 		}
@@ -166,15 +166,14 @@ func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueSt
 	}, nil
 }
 
-// Count implements storage.Maintenance. The turn to count is a row of its own: whoever has it
-// says so every few seconds, and who takes it over when it was not heard of counts anew.
+// Count implements storage.Maintenance. A lease in job_lock lets one replica count at a time.
 func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
 	if len(p.Queues) > 0 {
-		n, err := s.countAndKeep(ctx, p.Queues, func() error { return nil })
+		n, err := s.countAndStore(ctx, p.Queues, func() error { return nil })
 		return storage.CountResult{Counted: n}, err
 	}
-	return core.CountAll(ctx, s.countTurn, s.countEveryQueue, func(ctx context.Context, holder [16]byte, pause time.Duration) error {
-		return s.write(ctx, "count", step{sql: s.sql.countDone, args: []any{holder, pause.Microseconds()}})
+	return core.CountAll(ctx, s.countAcquire, s.countEveryQueue, func(ctx context.Context, holder [16]byte, pause time.Duration) error {
+		return s.write(ctx, "count", step{sql: s.sql.countRelease, args: []any{holder, pause.Microseconds()}})
 	})
 }
 
@@ -187,7 +186,7 @@ func (s *Store) countEveryQueue(ctx context.Context, checkpoint func() error) (t
 		if err != nil || len(ids) == 0 {
 			return total, err
 		}
-		n, err := s.countAndKeep(ctx, ids, checkpoint)
+		n, err := s.countAndStore(ctx, ids, checkpoint)
 		if total += n; err != nil || len(ids) < countQueues {
 			return total, err
 		}
@@ -195,12 +194,12 @@ func (s *Store) countEveryQueue(ctx context.Context, checkpoint func() error) (t
 	}
 }
 
-func (s *Store) countTurn(ctx context.Context, me [16]byte) (mine bool, err error) {
-	err = s.write(ctx, "count", step{sql: s.sql.countTurn, args: []any{me}, scan: each(
-		func() { mine = false },
-		func(pgx.Rows) error { mine = true; return nil },
+func (s *Store) countAcquire(ctx context.Context, me [16]byte) (acquired bool, err error) {
+	err = s.write(ctx, "count", step{sql: s.sql.countAcquire, args: []any{me}, scan: each(
+		func() { acquired = false },
+		func(pgx.Rows) error { acquired = true; return nil },
 	)})
-	return mine, err
+	return acquired, err
 }
 
 func (s *Store) queuesToCount(ctx context.Context, from int32) (ids []int32, err error) {
@@ -216,7 +215,7 @@ func (s *Store) queuesToCount(ctx context.Context, from int32) (ids []int32, err
 	return ids, err
 }
 
-func (s *Store) countAndKeep(ctx context.Context, ids []int32, between func() error) (int, error) {
+func (s *Store) countAndStore(ctx context.Context, ids []int32, between func() error) (int, error) {
 	all, err := s.countAll(ctx, ids, between)
 	if err != nil {
 		return 0, err

@@ -171,8 +171,8 @@ func TestLeastPrivilegeRole(t *testing.T) {
 	require.Equal(t, []string{"4"}, d.lines(t, "SELECT count(*)::text FROM queuebox.completed_default"))
 	// The owner can still create partitions for hours that have no rows in the default partition.
 	require.NoError(t, d.store.Maintain(t.Context()))
-	made := d.lines(t, `SELECT count(*)::text FROM pg_inherits WHERE inhparent = 'queuebox.completed'::regclass`)
-	require.NotEqual(t, []string{"1"}, made)
+	created := d.lines(t, `SELECT count(*)::text FROM pg_inherits WHERE inhparent = 'queuebox.completed'::regclass`)
+	require.NotEqual(t, []string{"1"}, created)
 	smokeTest(t, s, "still works")
 }
 
@@ -181,9 +181,9 @@ func TestPartitionsAreCreatedAhead(t *testing.T) {
 	count := func() []string {
 		return d.lines(t, `SELECT count(*)::text FROM pg_inherits WHERE inhparent = 'queuebox.completed'::regclass`)
 	}
-	made := count()
+	created := count()
 	require.NoError(t, d.store.Maintain(t.Context()))
-	require.Equal(t, made, count(), "nothing to do")
+	require.Equal(t, created, count(), "nothing to do")
 	smokeTest(t, d.store, "partitions")
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.completed_default"))
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.settlement_default"))

@@ -67,9 +67,9 @@ func TestD12NoDeadlockUnderMixedLoad(t *testing.T) {
 	q := queue(t, d.store, "keys")
 	stores := []*postgres.Store{d.store.(*postgres.Store), open(t, d.config)}
 	ctx := context.WithoutCancel(t.Context())
-	var made atomic.Int64 // the key names change every 500 messages
+	var created atomic.Int64 // the key names change every 500 messages
 	message := func(rng *rand.Rand) storage.NewMessage {
-		some := made.Add(1) / 500
+		some := created.Add(1) / 500
 		m := storage.NewMessage{QueueID: q.ID, WireBytes: 100, OrderingKey: fmt.Sprintf("key-%d-%d", some, rng.IntN(40))}
 		if rng.IntN(4) == 0 {
 			m.IdempotencyKey = fmt.Sprintf("once-%d-%d", some, rng.IntN(60))
@@ -106,7 +106,7 @@ func TestD12NoDeadlockUnderMixedLoad(t *testing.T) {
 		_, err = s.Settle(ctx, storage.SettleParams{Items: items})
 		return err
 	}
-	upkeep := func(s *postgres.Store) error {
+	maintain := func(s *postgres.Store) error {
 		_, err := s.SweepKeys(ctx, storage.SweepKeysParams{Limit: 1000})
 		if err == nil {
 			_, err = s.Redrive(ctx, storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: q.ID}, Limit: 50})
@@ -131,7 +131,7 @@ func TestD12NoDeadlockUnderMixedLoad(t *testing.T) {
 				case 3:
 					err = complete(s, rng, 100, 0)
 				default:
-					err = upkeep(s)
+					err = maintain(s)
 				}
 				if err != nil {
 					t.Log(err) // lock timeouts are allowed; deadlocks are counted below

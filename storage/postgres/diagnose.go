@@ -40,7 +40,7 @@ func scanFacts(r *row) core.Facts {
 		}
 	case !r.null(completed):
 		var followUps []int64
-		r.usual(completed+2, &followUps)
+		r.scan(completed+2, &followUps)
 		f.State, f.TokenMatches = storage.StateCompleted, r.bool(completed)
 		f.Row = core.Record{
 			Action: storage.ActionComplete, Outcome: storage.OutcomeCompleted,

@@ -118,13 +118,13 @@ func (c columns) sparse() []any {
 		}
 	}
 	return []any{
-		queues, c.payload, filled(which), some(c.contentType), c.attributes, some(c.priority), some(c.delay),
-		some(c.available), some(c.maxAttempts), some(c.expire), c.wireBytes, c.metadata,
+		queues, c.payload, nonNil(which), omitZeros(c.contentType), c.attributes, omitZeros(c.priority), omitZeros(c.delay),
+		omitZeros(c.available), omitZeros(c.maxAttempts), omitZeros(c.expire), c.wireBytes, c.metadata,
 	}
 }
 
 // omitZeros returns an empty slice if all values are zero, and values otherwise.
-func some[T comparable](values []T) []T {
+func omitZeros[T comparable](values []T) []T {
 	var zero T
 	for _, v := range values {
 		if v != zero {
@@ -135,7 +135,7 @@ func some[T comparable](values []T) []T {
 }
 
 // nonNil replaces a nil slice, which would encode as NULL, with an empty one.
-func filled[T any](values []T) []T {
+func nonNil[T any](values []T) []T {
 	if values == nil {
 		return []T{}
 	}
@@ -166,7 +166,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	}
 	c := columnsOf(p.Messages)
 	if p.FindLocked && p.LockWait > 0 {
-		if out, some := s.findHeld(ctx, p.Messages); some {
+		if out, found := s.findLocked(ctx, p.Messages); found {
 			return out, nil
 		}
 	}
@@ -180,16 +180,16 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	var steps []step
 	switch keys := orderingKeys(p.Messages); {
 	case len(keys) > 0:
-		steps = s.takeNames(keys, p.LockWait)
-		which, behind := keys.places(p.Messages)
-		insert.sql, insert.args = s.sql.enqueueOrdered, append(c.sparse(), which, some(behind), []int64{}, []string{})
+		steps = s.lockOrCreateKeys(keys, p.LockWait)
+		which, behind := keys.indexes(p.Messages)
+		insert.sql, insert.args = s.sql.enqueueOrdered, append(c.sparse(), which, omitZeros(behind), []int64{}, []string{})
 	case len(p.Messages) == 1:
 		insert.sql, insert.args = s.sql.enqueueOne, c.first()
 	default:
 		insert.args = c.sparse()
 	}
 	if err := s.write(ctx, "enqueue", append(steps, insert)...); err != nil {
-		return storage.EnqueueResult{}, noQueue("enqueue", err)
+		return storage.EnqueueResult{}, mapMissingQueue("enqueue", err)
 	}
 	// RETURNING has no guaranteed order, but positions increase in message order.
 	slices.SortFunc(rows, func(a, b inserted) int { return int(a.position - b.position) })
@@ -217,9 +217,9 @@ func orderingKeys(messages []storage.NewMessage) namedKeys { return core.Orderin
 
 // mapMissingQueue converts a NOT NULL violation on max_attempts to ErrQueueNotFound. The insert
 // statements produce that null if the queue does not exist.
-func noQueue(what string, err error) error {
+func mapMissingQueue(op string, err error) error {
 	if nullColumn(err) == "max_attempts" {
-		return fmt.Errorf("postgres: %s: %w", what, storage.ErrQueueNotFound)
+		return fmt.Errorf("postgres: %s: %w", op, storage.ErrQueueNotFound)
 	}
 	return err
 }

@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	setNames = `SELECT set_config('queuebox.names', $1, true)`
-	getHeld  = `SELECT current_setting('queuebox.locked')`
+	setNames  = `SELECT set_config('queuebox.names', $1, true)`
+	getLocked = `SELECT current_setting('queuebox.locked')`
 	// probeTimeout is the lock timeout for each key that findLocked tests. It is PostgreSQL's
 	// minimum.
-	findWait = time.Millisecond
+	probeTimeout = time.Millisecond
 )
 
 // findLocked marks messages as storage.EnqueueLocked if another transaction has locked one of their
 // keys. It returns false if there are none or the probe failed, and the enqueue then proceeds.
-func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, some bool) {
+func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, found bool) {
 	type name struct {
 		Ord      int    `json:"ord"`
 		QueueID  int32  `json:"queue_id"`
@@ -58,11 +58,11 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 	if err != nil {
 		return out, false
 	}
-	var held string
-	steps := append(atMost(findWait),
+	var locked string
+	steps := append(setLockTimeout(probeTimeout),
 		step{sql: setNames, args: []any{string(raw)}},
-		step{sql: s.sql.findHeld},
-		step{sql: getHeld, scan: one(func(r pgx.Rows) error { return r.Scan(&held) })},
+		step{sql: s.sql.findLocked},
+		step{sql: getLocked, scan: one(func(r pgx.Rows) error { return r.Scan(&locked) })},
 		step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&out.Now) })})
 	// The probe always rolls back.
 	err = s.transact(ctx, "enqueue: find locked keys", steps, func() ([]step, bool) { return nil, false })
@@ -71,14 +71,14 @@ func (s *Store) findHeld(ctx context.Context, messages []storage.NewMessage) (ou
 	}
 	out.Now = out.Now.UTC()
 	out.Items = make([]storage.Enqueued, len(messages))
-	for ord := range strings.SplitSeq(held, ",") {
+	for ord := range strings.SplitSeq(locked, ",") {
 		k, err := strconv.Atoi(ord)
 		if err != nil || k < 0 || k >= len(users) {
 			continue // empty element after the trailing comma
 		}
 		for _, i := range users[k] {
-			out.Items[i].Status, some = storage.EnqueueLocked, true
+			out.Items[i].Status, found = storage.EnqueueLocked, true
 		}
 	}
-	return out, some
+	return out, found
 }

@@ -18,7 +18,7 @@ const keyTries = 3
 // briefLockTimeout limits the wait for an idempotency key while ordering keys are locked, so that
 // other users of those keys are not delayed (E6). The caller then retries after releasing its
 // locks.
-const briefly = 10 * time.Millisecond
+const briefLockTimeout = 10 * time.Millisecond
 
 // enqueueKeyed inserts a batch that has idempotency keys (E1 to E6). The first round trip locks
 // ordering keys, allocates positions in message order and locks the idempotency keys. The second
@@ -34,14 +34,14 @@ func (s *Store) enqueueKeyed(ctx context.Context, p storage.EnqueueParams) (out 
 // retryKeyed runs a transaction that locks idempotency keys, and repeats it if it reports that
 // retention deleted a key between two statements. If ordered is set, the transaction also locks
 // ordering keys, so it waits for idempotency keys between attempts rather than inside one (E6).
-func retryKeyed(ctx context.Context, what string, ordered bool, wait storage.LockWait, tx func(storage.LockWait) (again bool, err error)) error {
+func retryKeyed(ctx context.Context, op string, ordered bool, wait storage.LockWait, tx func(storage.LockWait) (again bool, err error)) error {
 	try := func(wait storage.LockWait) error {
 		for range keyTries {
 			if again, err := tx(wait); err != nil || !again {
 				return err
 			}
 		}
-		return fmt.Errorf("postgres: %s: %w: an idempotency key was deleted concurrently on every attempt", what, storage.ErrUnavailable)
+		return fmt.Errorf("postgres: %s: %w: an idempotency key was deleted concurrently on every attempt", op, storage.ErrUnavailable)
 	}
 	if ordered {
 		return core.RetryLocked(ctx, cmp.Or(wait, core.LockTimeout), try)
@@ -59,23 +59,23 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 	ordering := orderingKeys(messages)
 	var first []step
 	if len(ordering) > 0 {
-		first = s.takeNames(ordering, wait)
+		first = s.lockOrCreateKeys(ordering, wait)
 	} else {
-		first = atMost(wait)
+		first = setLockTimeout(wait)
 	}
-	taken := s.takeKeys(messages, wait, len(ordering) > 0)
-	first = append(first, taken.steps...)
+	reserved := s.reserve(messages, wait, len(ordering) > 0)
+	first = append(first, reserved.steps...)
 	first = append(first, step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&now) })})
 	err = s.transact(ctx, "enqueue", first, func() ([]step, bool) {
-		plan = planKeyed(messages, taken)
+		plan = planKeyed(messages, reserved)
 		again = plan.again
 		if plan.again || plan.Reused || len(plan.New) == 0 {
 			return nil, false
 		}
-		return s.insertKeyed(messages, &plan, taken, ordering, &rows), true
+		return s.insertKeyed(messages, &plan, reserved, ordering, &rows), true
 	})
 	if err != nil {
-		return storage.EnqueueResult{}, false, noQueue("enqueue", err)
+		return storage.EnqueueResult{}, false, mapMissingQueue("enqueue", err)
 	}
 	if again {
 		return storage.EnqueueResult{}, true, nil
@@ -90,9 +90,9 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 		out.Now = row.created.UTC()
 	}
 	for _, i := range plan.New {
-		at, ok := ready[taken.positions[i]]
+		at, ok := ready[reserved.positions[i]]
 		if !ok {
-			return out, false, fmt.Errorf("postgres: enqueue: no row for position %d", taken.positions[i])
+			return out, false, fmt.Errorf("postgres: enqueue: no row for position %d", reserved.positions[i])
 		}
 		out.Items[i].ReadyTime = at
 	}
@@ -100,48 +100,48 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 }
 
 // reservation holds the positions allocated for a batch and the idempotency keys locked for it.
-type takenKeys struct {
+type reservation struct {
 	steps     []step
 	keys      []string
 	positions []int64
-	held      map[core.Key]core.KeyOwner
+	records   map[core.Key]core.KeyOwner
 }
 
 // reserve returns a reservation that is filled in when its steps run. If ordering is set, the
 // transaction has locked ordering keys, so the steps use briefLockTimeout and then restore wait.
-func (s *Store) takeKeys(messages []storage.NewMessage, wait storage.LockWait, ordering bool) *takenKeys {
+func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, ordering bool) *reservation {
 	var (
 		n       = len(messages)
-		t       = &takenKeys{keys: make([]string, n), positions: make([]int64, n)}
+		t       = &reservation{keys: make([]string, n), positions: make([]int64, n)}
 		ids     = make([]int32, n)
 		hashes  = make([][]byte, n)
 		ordered = make([]bool, n)
-		some    bool
+		hasKeys bool
 	)
 	for i := range messages {
 		ids[i], t.keys[i], hashes[i] = messages[i].QueueID, messages[i].IdempotencyKey, messages[i].ContentHash[:]
 		ordered[i] = messages[i].OrderingKey != ""
-		some = some || t.keys[i] != ""
+		hasKeys = hasKeys || t.keys[i] != ""
 	}
 	t.steps = []step{{sql: s.sql.enqueueKeys, args: []any{ids, t.keys, hashes, ordered}, scan: each(nil, func(r pgx.Rows) error {
-		var ord, position, taken int64
-		if err := r.Scan(&ord, &position, &taken); err != nil {
+		var ord, position, reserved int64
+		if err := r.Scan(&ord, &position, &reserved); err != nil {
 			return err
 		}
 		t.positions[ord-1] = position
 		return nil
 	})}}
-	if !some {
+	if !hasKeys {
 		return t
 	}
 	t.steps = append(
 		t.steps,
 		step{sql: s.sql.enqueueKeysLock, args: []any{ids, t.keys}},
 		step{sql: s.sql.enqueueKeysRead, args: []any{ids, t.keys}, scan: each(
-			func() { t.held = make(map[core.Key]core.KeyOwner) },
+			func() { t.records = make(map[core.Key]core.KeyOwner) },
 			func(r pgx.Rows) error {
 				row := raw(r)
-				t.held[core.Key{QueueID: row.int32(0), Name: row.text(1)}] = core.KeyOwner{
+				t.records[core.Key{QueueID: row.int32(0), Name: row.text(1)}] = core.KeyOwner{
 					Position: row.int(2), Hash: row.bytes(3), State: storage.State(row.int(4)), Exists: !row.null(4),
 				}
 				return row.err
@@ -149,14 +149,14 @@ func (s *Store) takeKeys(messages []storage.NewMessage, wait storage.LockWait, o
 		)},
 	)
 	if ordering {
-		t.steps = append(append(atMost(min(wait, briefly)), t.steps...), atMost(wait)...)
+		t.steps = append(append(setLockTimeout(min(wait, briefLockTimeout)), t.steps...), setLockTimeout(wait)...)
 	}
 	return t
 }
 
 // insertKeyed returns the steps that reassign expired idempotency keys and insert the plan's new
 // messages. ordering lists the locked ordering keys.
-func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, taken *takenKeys, ordering namedKeys, rows *[]inserted) []step {
+func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, reserved *reservation, ordering namedKeys, rows *[]inserted) []step {
 	if len(plan.New) == 0 {
 		return nil
 	}
@@ -166,14 +166,14 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, take
 	named := make([]string, 0, len(plan.New))
 	for _, i := range plan.New {
 		insert = append(insert, messages[i])
-		at = append(at, taken.positions[i])
-		named = append(named, taken.keys[i])
+		at = append(at, reserved.positions[i])
+		named = append(named, reserved.keys[i])
 	}
 	c := columnsOf(insert)
 	put := step{sql: s.sql.enqueueKeyed, args: append(c.args(), at, named), scan: scanInserted(rows)}
 	if len(ordering) > 0 {
-		which, behind := ordering.places(insert)
-		put.sql, put.args = s.sql.enqueueOrdered, append(c.sparse(), which, some(behind), at, named)
+		which, behind := ordering.indexes(insert)
+		put.sql, put.args = s.sql.enqueueOrdered, append(c.sparse(), which, omitZeros(behind), at, named)
 	}
 	return append(steps, put)
 }
@@ -190,23 +190,23 @@ type keyedPlan struct {
 	}
 }
 
-func planKeyed(messages []storage.NewMessage, taken *takenKeys) (p keyedPlan) {
+func planKeyed(messages []storage.NewMessage, reserved *reservation) (p keyedPlan) {
 	p.EnqueuePlan = core.PlanEnqueue(messages, func(i int, k core.Key) core.KeyOwner {
-		owner, found := taken.held[k]
+		owner, found := reserved.records[k]
 		switch {
 		case !found:
 			p.again = true // retention deleted the key between the two statements
-		case owner.Position == taken.positions[i]:
+		case owner.Position == reserved.positions[i]:
 			owner.Exists = false // this transaction inserted the key
 		case !owner.Exists:
 			p.take.ids, p.take.keys = append(p.take.ids, k.QueueID), append(p.take.keys, k.Name)
-			p.take.positions, p.take.hashes = append(p.take.positions, taken.positions[i]), append(p.take.hashes, messages[i].ContentHash[:])
+			p.take.positions, p.take.hashes = append(p.take.positions, reserved.positions[i]), append(p.take.hashes, messages[i].ContentHash[:])
 		}
 		return owner
 	})
 	if !p.Reused {
 		for _, i := range p.New {
-			p.Inserted(i, storage.Ref{QueueID: messages[i].QueueID, Position: taken.positions[i]}, time.Time{})
+			p.Inserted(i, storage.Ref{QueueID: messages[i].QueueID, Position: reserved.positions[i]}, time.Time{})
 		}
 	}
 	return p
@@ -217,5 +217,5 @@ func (s *Store) reassignKeys(p *keyedPlan) []step {
 	if len(p.take.ids) == 0 {
 		return nil
 	}
-	return []step{{sql: s.sql.enqueueKeysTake, args: []any{p.take.ids, p.take.keys, p.take.positions, p.take.hashes}}}
+	return []step{{sql: s.sql.enqueueKeysReassign, args: []any{p.take.ids, p.take.keys, p.take.positions, p.take.hashes}}}
 }

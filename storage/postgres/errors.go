@@ -66,9 +66,9 @@ func rolledBack(err error) bool {
 }
 
 // retryable reports whether err is a transient conflict (D2).
-func again(err error) bool {
+func retryable(err error) bool {
 	c := code(err)
-	return c == codeSerializationFailure || c == codeDeadlockDetected || keyVanished(err)
+	return c == codeSerializationFailure || c == codeDeadlockDetected || keyConflict(err)
 }
 
 // connectError marks an error that happened before anything was sent.
@@ -79,15 +79,15 @@ func (e *connectError) Unwrap() error { return e.err }
 
 // classify wraps a driver error in the matching storage sentinel. write is whether the operation
 // could have modified data.
-func classify(what string, err error, write bool) error {
+func classify(op string, err error, write bool) error {
 	if err == nil {
 		return nil
 	}
 	wrap := func(sentinel error) error {
-		return fmt.Errorf("postgres: %s: %w: %w", what, sentinel, plain(err))
+		return fmt.Errorf("postgres: %s: %w: %w", op, sentinel, redact(err))
 	}
 	if core.IsClassified(err) {
-		return fmt.Errorf("postgres: %s: %w", what, err)
+		return fmt.Errorf("postgres: %s: %w", op, err)
 	}
 	if _, ok := errors.AsType[*connectError](err); ok {
 		return wrap(storage.ErrUnavailable)
@@ -102,7 +102,7 @@ func classify(what string, err error, write bool) error {
 	}
 	switch c {
 	case codeInsufficientPrivilege:
-		return fmt.Errorf("postgres: %s: %w; grant the missing privileges: see \"Privileges\" in docs/reference/postgres.md", what, plain(err))
+		return fmt.Errorf("postgres: %s: %w; grant the missing privileges: see \"Privileges\" in docs/reference/postgres.md", op, redact(err))
 	case codeLockNotAvailable:
 		return wrap(storage.ErrLocked)
 	case codeSerializationFailure, codeDeadlockDetected, codeQueryCanceled, codeReadOnlyTransaction,
@@ -112,7 +112,7 @@ func classify(what string, err error, write bool) error {
 	case codeUndefinedTable, codeUndefinedColumn, codeInvalidSchemaName:
 		return wrap(storage.ErrSchema)
 	}
-	if keyVanished(err) {
+	if keyConflict(err) {
 		return wrap(storage.ErrUnavailable)
 	}
 	switch c[:2] {
@@ -124,7 +124,7 @@ func classify(what string, err error, write bool) error {
 
 // redact removes the user and database names from connection errors, and the detail field, which
 // can contain row values, from server errors.
-func plain(err error) error {
+func redact(err error) error {
 	_, connecting := errors.AsType[*pgconn.ConnectError](err)
 	if errors.Is(err, context.DeadlineExceeded) && !connecting {
 		return context.DeadlineExceeded

@@ -14,15 +14,15 @@ import (
 // Explain implements storage.Inspector. It reads everything from one snapshot.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {
 	var (
-		out           storage.Explanation
-		found         bool
-		paused, asked *bool
-		place, state  *int16
-		head, blocked *int64
-		headState     *int16
-		ahead         *int64
-		now           time.Time
-		limits        explainedLimits
+		out                     storage.Explanation
+		found                   bool
+		paused, cancelRequested *bool
+		stage, state            *int16
+		head, blocked           *int64
+		headState               *int16
+		ahead                   *int64
+		now                     time.Time
+		limits                  explainedLimits
 	)
 	err := s.snapshot(
 		ctx, "explain",
@@ -35,7 +35,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 			},
 		)},
 		step{sql: s.sql.explain, args: []any{ref.QueueID, ref.Position}, scan: one(func(r pgx.Rows) error {
-			return r.Scan(&now, &paused, &place, &state, &asked, &head, &headState, &blocked, &ahead,
+			return r.Scan(&now, &paused, &stage, &state, &cancelRequested, &head, &headState, &blocked, &ahead,
 				&limits.inFlight, &limits.perSecond, &limits.leased, &limits.rate, &limits.full)
 		})},
 	)
@@ -46,10 +46,10 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		return storage.Explanation{}, fmt.Errorf("postgres: explain: %w", storage.ErrMessageNotFound)
 	}
 	m := &out.Message
-	out.Now, out.Paused, out.CancelRequested = now.UTC(), is(paused), is(asked)
+	out.Now, out.Paused, out.CancelRequested = now.UTC(), is(paused), is(cancelRequested)
 	out.Settling = stateIs(state, storage.StateSettling)
 	out.LastAttempt = state != nil && m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
-	out.Parked = place != nil && *place == 2
+	out.Parked = stage != nil && *stage == 2
 	switch {
 	case head != nil:
 		out.Head, out.HeadState = storage.Ref{QueueID: ref.QueueID, Position: *head}, storage.State(*headState)

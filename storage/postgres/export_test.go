@@ -14,25 +14,25 @@ const SessionSettings = sessionSettings
 func Statements() (map[string]string, error) {
 	s, err := loadStatements("")
 	return map[string]string{
-		"ingest_scan": s.own.incoming, "ingest_unkeyed": s.own.place, "ingest_lock": s.own.take, "ingest_keyed": s.own.insert,
-		"ingest_reject": s.own.refuse, "mark_scan": s.own.marked, "mark_lock": s.own.markedTake, "finish": s.own.finish,
+		"ingest_scan": s.client.ingestScan, "ingest_unkeyed": s.client.ingestUnkeyed, "ingest_lock": s.client.ingestLock, "ingest_keyed": s.client.ingestKeyed,
+		"ingest_reject": s.client.ingestReject, "mark_scan": s.client.markScan, "mark_lock": s.client.markLock, "finish": s.client.finish,
 
-		"claim": s.claim, "claim_ready": s.claimReady, "probe_ready": s.firstReady, "claim_calls": s.claimCalls, "claim_replay": s.claimReplay, "claim_replayed": s.claimReplayed,
-		"unclaim": s.giveBack, "unclaim_call": s.giveBackCall,
+		"claim": s.claim, "claim_ready": s.claimReady, "probe_ready": s.probeReady, "claim_calls": s.claimCalls, "claim_replay": s.claimReplay, "claim_replayed": s.claimReplayed,
+		"unclaim": s.unclaim, "unclaim_call": s.unclaimCall,
 		"renew": s.renew, "renew_wait": s.renewWait, "settle": s.settle, "settle_wait": s.settleWait,
 		"diagnose": s.diagnose, "complete": s.complete, "complete_one": s.completeOne, "enqueue": s.enqueue, "enqueue_one": s.enqueueOne, "enqueue_keys": s.enqueueKeys,
 		"enqueue_keys_read": s.enqueueKeysRead, "enqueue_keyed": s.enqueueKeyed,
 		"message_get": s.messageGet, "message_list": s.messageList, "blocked": s.blocked,
-		"enqueue_ordered": s.enqueueOrdered, "key_create_and_lock": s.takeNames, "complete_ordered": s.completeOrdered, "key_create": s.addNames, "lock_keys_by_name": s.lockNames,
-		"lock_keys": s.lockKeys, "promote": s.promote, "wait_row": s.waitRow, "try_lock_keys": s.lockKeysFree,
-		"key_scan": s.keysLook, "try_lock_keys_by_id": s.lockKeyIDs, "remove_keys": s.removeKeys,
+		"enqueue_ordered": s.enqueueOrdered, "key_create_and_lock": s.keyCreateAndLock, "complete_ordered": s.completeOrdered, "key_create": s.keyCreate, "lock_keys_by_name": s.lockKeysByName,
+		"lock_keys": s.lockKeys, "promote": s.promote, "wait_row": s.waitRow, "try_lock_keys": s.tryLockKeys,
+		"key_scan": s.keyScan, "try_lock_keys_by_id": s.tryLockKeysByID, "remove_keys": s.removeKeys,
 		"count_page": s.countPage, "count_queues": s.countQueues, "stats_get": s.statsGet,
 		"claim_limited": s.claimLimited, "limit_lock": s.limitLock, "limit_fill": s.limitFill, "limit_state": s.limitState,
-		"maintain_rates": s.maintainPaces, "maintain_slots": s.maintainSlots,
+		"maintain_rates": s.maintainRates, "maintain_slots": s.maintainSlots,
 		"maintain_calls": s.maintainCalls, "sweep": s.sweep, "cancel": s.cancel,
 		"retain_dead": s.retainDead, "retain_completed": s.retainCompleted, "retain_settlement": s.retainSettlement,
 		"lock_completion": s.lockCompletion, "complete_follow_ups": s.completeFollowUps,
-		"revoke": s.revoke, "explain": s.explain, "check_claims": s.look,
+		"revoke": s.revoke, "explain": s.explain, "check_claims": s.checkClaims,
 		"pick_pending": s.pickPending, "pick_completed": s.pickCompleted, "pick_dead": s.pickDead, "redrive": s.redrive,
 		"purge_pending": s.purgePending, "purge_completed": s.purgeCompleted, "purge_dead": s.purgeDead,
 	}, err
@@ -49,7 +49,7 @@ func (v *Vacuumer) Vacuum(ctx context.Context, s *Store, rows int64) ([]string, 
 	if v.v == nil {
 		v.v = newVacuumer()
 	}
-	clear(v.v.rest)
+	clear(v.v.notBefore)
 	return s.vacuum(ctx, v.v, rows)
 }
 
@@ -57,7 +57,7 @@ func (v *Vacuumer) Vacuum(ctx context.Context, s *Store, rows int64) ([]string, 
 func (v *Vacuumer) SetOldSnapshotAge(age time.Duration) { v.v.old = age }
 
 // Backoff returns the time until the table may be vacuumed again.
-func (v *Vacuumer) Backoff(table string) time.Duration { return time.Until(v.v.rest[table]) }
+func (v *Vacuumer) Backoff(table string) time.Duration { return time.Until(v.v.notBefore[table]) }
 
 // SweepKeysAt is SweepKeys with an explicit local time.
 func (s *Store) SweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now time.Time) (storage.SweepKeysResult, error) {
@@ -71,7 +71,7 @@ func (s *Store) SweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 
 // ZeroCostThresholds makes sweeps record every empty range and remove unused keys immediately.
 func (s *Store) ZeroCostThresholds() {
-	s.emptyMessages.costly, s.emptyKeys.costly, s.keyCost = 0, 0, 0
+	s.emptyMessages.slowPage, s.emptyKeys.slowPage, s.keyCost = 0, 0, 0
 }
 
 // KeepKeys disables the early removal of keys that are slow to check.

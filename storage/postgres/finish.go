@@ -13,7 +13,7 @@ import (
 
 // mark is a settlement mark: a row of the marked table.
 type mark struct {
-	ownRow
+	rowID
 
 	ref storage.Ref
 }
@@ -21,14 +21,14 @@ type mark struct {
 // Finish implements storage.ClientTx. It scans for marks without locking, then locks and applies
 // them in batches.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
-	marks, out, err := s.marked(ctx, int64(max(p.Limit, 1)))
+	marks, out, err := s.scanMarks(ctx, int64(max(p.Limit, 1)))
 	if err != nil {
-		s.markedBound.forget()
+		s.markedCursor.reset()
 		return out, err
 	}
 	out.More = len(marks) >= max(p.Limit, 1)
 	for len(marks) > 0 {
-		n := min(len(marks), ownRows)
+		n := min(len(marks), clientTxRows)
 		done, err := s.finishOnce(ctx, marks[:n], false, &out)
 		if hasCode(err, codeLockNotAvailable) {
 			// An ordering key is locked. Retry, skipping the messages of locked keys.
@@ -47,10 +47,10 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 }
 
 // scanMarks returns up to limit committed settlement marks.
-func (s *Store) marked(ctx context.Context, limit int64) (marks []mark, out storage.FinishResult, err error) {
+func (s *Store) scanMarks(ctx context.Context, limit int64) (marks []mark, out storage.FinishResult, err error) {
 	var bound string
 	err = s.read(ctx, "finish: scan", step{
-		sql: s.sql.own.marked, args: []any{s.markedBound.from(), limit},
+		sql: s.sql.client.markScan, args: []any{s.markedCursor.from(), limit},
 		scan: each(func() { marks = marks[:0] }, func(r pgx.Rows) error {
 			var (
 				xid      *string
@@ -63,14 +63,14 @@ func (s *Store) marked(ctx context.Context, limit int64) (marks []mark, out stor
 			}
 			if xid != nil {
 				marks = append(marks, mark{
-					ownRow: ownRow{xid: *xid, seq: *seq}, ref: storage.Ref{QueueID: *queueID, Position: *position},
+					rowID: rowID{xid: *xid, seq: *seq}, ref: storage.Ref{QueueID: *queueID, Position: *position},
 				})
 			}
 			return nil
 		}),
 	})
 	if err == nil {
-		s.markedBound.set(bound)
+		s.markedCursor.set(bound)
 	}
 	out.Now = out.Now.UTC()
 	return marks, out, err
@@ -78,16 +78,16 @@ func (s *Store) marked(ctx context.Context, limit int64) (marks []mark, out stor
 
 // finishOnce applies the marks that it can lock and returns their number. If skipLocked is set, it
 // skips messages whose ordering key is locked instead of waiting.
-func (s *Store) finishOnce(ctx context.Context, marks []mark, free bool, out *storage.FinishResult) (done int, err error) {
+func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, out *storage.FinishResult) (done int, err error) {
 	var (
-		xids, seqs = namesOf(marks, func(m mark) ownRow { return m.ownRow })
+		xids, seqs = splitRowIDs(marks, func(m mark) rowID { return m.rowID })
 		taken      []mark
 		finished   []storage.FinishedMark
 		ready      []storage.QueueReady
 		heads      []int32
 		now        time.Time
 	)
-	first := step{sql: s.sql.own.markedTake, args: []any{xids, seqs}, scan: each(
+	first := step{sql: s.sql.client.markLock, args: []any{xids, seqs}, scan: each(
 		func() { taken = taken[:0] },
 		func(r pgx.Rows) error {
 			var m mark
@@ -103,13 +103,13 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, free bool, out *st
 		if len(taken) == 0 {
 			return nil, false
 		}
-		xids, seqs := namesOf(taken, func(m mark) ownRow { return m.ownRow })
+		xids, seqs := splitRowIDs(taken, func(m mark) rowID { return m.rowID })
 		refs := make([]storage.Ref, 0, len(taken))
 		for _, m := range taken {
 			refs = append(refs, m.ref)
 		}
 		ids, positions := splitRefs(refs)
-		finish := step{sql: s.sql.own.finish, args: []any{xids, seqs, ids, positions}, scan: each(
+		finish := step{sql: s.sql.client.finish, args: []any{xids, seqs, ids, positions}, scan: each(
 			func() { finished, ready = finished[:0], ready[:0] },
 			func(r pgx.Rows) error {
 				var (
@@ -137,10 +137,10 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, free bool, out *st
 		)}
 		heads = nil
 		if ordered := slices.DeleteFunc(refs, func(r storage.Ref) bool { return !core.Keyed(r) }); len(ordered) > 0 {
-			if free {
+			if skipLocked {
 				return s.withFreeKeys(ordered, &heads, finish), true
 			}
-			return s.withKeys(ordered, ownKeyWait, &heads, finish), true
+			return s.withKeys(ordered, clientKeyTimeout, &heads, finish), true
 		}
 		return []step{finish}, true
 	})

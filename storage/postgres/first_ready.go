@@ -20,15 +20,15 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 		highest, lowest []int32
 	)
 	g := segmentsOf(p.Below)
-	for i, hinted := range g.hinted {
-		if hinted {
+	for i, hasCursor := range g.hasCursor {
+		if hasCursor {
 			priorities, times, positions = append(priorities, g.highest[i]), append(times, g.from[i]), append(positions, g.position[i])
 		} else {
 			highest, lowest = append(highest, g.highest[i]), append(lowest, g.lowest[i])
 		}
 	}
 	err := s.read(ctx, "probe ready", step{
-		sql: s.sql.firstReady, args: []any{p.QueueID, priorities, times, positions, highest, lowest, core.MaxProbedPriorities, p.DueBelow},
+		sql: s.sql.probeReady, args: []any{p.QueueID, priorities, times, positions, highest, lowest, core.MaxProbedPriorities, p.DueBelow},
 		scan: each(
 			func() { out = storage.ProbeReadyResult{} },
 			func(r pgx.Rows) error {

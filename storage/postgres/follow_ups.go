@@ -18,15 +18,15 @@ func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mo
 	return out, err
 }
 
-// completeOnce takes two round trips: the keys are locked, the ordering keys before all else
-// (D12), positions are drawn and the message is settled; then, where the claim holds and the
-// idempotency keys allow it, the follow-ups are inserted and the ordering keys put right.
+// completeOnce completes a message and enqueues its follow-ups in one transaction (S10). The first
+// round trip locks the keys (D12), allocates positions and settles the message. If that succeeds,
+// the second inserts the follow-ups and promotes new heads.
 func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait storage.LockWait) (out storage.SettleResult, again bool, err error) {
 	var (
 		ordering       = orderingKeys(it.FollowUps)
 		first          = s.lockCompletion(it.Ref, ordering, wait)
 		promotes       = len(first) > 0
-		taken          = s.takeKeys(it.FollowUps, wait, promotes)
+		reserved       = s.reserve(it.FollowUps, wait, promotes)
 		plan           keyedPlan
 		rows           []inserted
 		followUpQueues []int32
@@ -34,20 +34,20 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 	out.Items = make([]storage.Settled, 1)
 	settled := &out.Items[0]
 	if !promotes {
-		first = atMost(wait)
+		first = setLockTimeout(wait)
 	}
-	first = append(first, taken.steps...)
+	first = append(first, reserved.steps...)
 	first = append(first, settleStep(s.sql.settle, []storage.Settlement{*it}, &out))
 	err = s.transact(ctx, "settle", first, func() ([]step, bool) {
 		if out.Ready, again = nil, false; settled.Status != storage.ItemApplied {
 			return nil, false
 		}
-		plan = planKeyed(it.FollowUps, taken)
+		plan = planKeyed(it.FollowUps, reserved)
 		followUpQueues = core.AddFollowUps(settled, plan.Items)
 		if again = plan.again; again || plan.Reused {
 			return nil, false
 		}
-		steps := s.insertKeyed(it.FollowUps, &plan, taken, ordering, &rows)
+		steps := s.insertKeyed(it.FollowUps, &plan, reserved, ordering, &rows)
 		refs := make([]int64, 0, 2*len(settled.FollowUps))
 		for _, ref := range settled.FollowUps {
 			refs = append(refs, int64(ref.QueueID), ref.Position)
@@ -61,7 +61,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		return steps, true
 	})
 	if err != nil || again || settled.Status != storage.ItemApplied {
-		return out, again, noQueue("settle", err)
+		return out, again, mapMissingQueue("settle", err)
 	}
 	if len(rows) != len(plan.New) {
 		return out, false, fmt.Errorf("postgres: settle: inserted %d rows for %d follow-ups", len(rows), len(plan.New))
@@ -70,26 +70,25 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 	return out, false, nil
 }
 
-// lockCompletion gives the steps that lock the ordering keys of a completion, none where there
-// are none.
+// lockCompletion returns the steps that lock the ordering keys of a message and its follow-ups.
 func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storage.LockWait) []step {
 	switch {
 	case len(followUps) == 0 && !core.Keyed(ref):
 		return nil
 	case !core.Keyed(ref):
-		return s.takeNames(followUps, wait)
+		return s.lockOrCreateKeys(followUps, wait)
 	case len(followUps) == 0:
 		return []step{lockRefs(s.sql.lockKeys, []storage.Ref{ref}, wait)}
 	}
 	ids, names := followUps.columns()
 	return append(
-		append(keep(wait), atMost(wait)...),
-		step{sql: s.sql.addNames, args: []any{ids, names}},
+		append(keepKeysOnRetry(wait), setLockTimeout(wait)...),
+		step{sql: s.sql.keyCreate, args: []any{ids, names}},
 		step{sql: s.sql.lockCompletion, args: []any{ref.QueueID, ref.Position, ids, names}},
 	)
 }
 
-// fromFollowUps reads what complete_follow_ups.sql has kept.
+// fromFollowUps decodes the queue id and position pairs stored with a completed message.
 func fromFollowUps(pairs []int64) []storage.Ref {
 	var refs []storage.Ref
 	for i := 0; i+1 < len(pairs); i += 2 {

@@ -25,7 +25,7 @@ func (k namedKeys) columns() (ids []int32, names []string) {
 
 // indexes returns, for each message, the 1-based index of its key (0 if it has none) and whether an
 // earlier message in the batch has the same key.
-func (k namedKeys) places(messages []storage.NewMessage) (which []int32, behind []bool) {
+func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, behind []bool) {
 	at := make(map[core.Key]int32, len(k))
 	for i, key := range k {
 		at[key] = int32(i + 1)
@@ -52,7 +52,7 @@ func (s *Store) withKeys(refs []storage.Ref, wait storage.LockWait, ready *[]int
 // withFreeKeys is like withKeys but skips locked keys. The steps must touch only messages whose
 // keys are listed in the transaction's queuebox.keys setting.
 func (s *Store) withFreeKeys(refs []storage.Ref, ready *[]int32, steps ...step) []step {
-	return s.locked(s.sql.lockKeysFree, refs, 0, ready, steps)
+	return s.locked(s.sql.tryLockKeys, refs, 0, ready, steps)
 }
 
 func (s *Store) locked(lock string, refs []storage.Ref, wait storage.LockWait, ready *[]int32, steps []step) []step {
@@ -65,18 +65,18 @@ func (s *Store) locked(lock string, refs []storage.Ref, wait storage.LockWait, r
 // lockRefs returns a step that locks the ordering keys of refs with the given statement.
 func lockRefs(lock string, refs []storage.Ref, wait storage.LockWait) step {
 	ids, positions := splitRefs(refs)
-	return step{sql: lock, args: []any{ids, positions, waits(wait)}}
+	return step{sql: lock, args: []any{ids, positions, lockTimeoutArg(wait)}}
 }
 
 // lockOrCreateKeys returns the steps that lock ordering keys and create missing ones. If a key is
 // created or deleted concurrently, the later message insert fails (see keyConflict). The retry then
 // blocks deletions and creates the keys before locking them.
-func (s *Store) takeNames(keys namedKeys, wait storage.LockWait) []step {
+func (s *Store) lockOrCreateKeys(keys namedKeys, wait storage.LockWait) []step {
 	ids, names := keys.columns()
 	return append(
-		keep(wait),
-		step{sql: s.sql.addNames, args: []any{ids, names}, rerun: true},
-		step{sql: s.sql.takeNames, args: []any{ids, names, waits(wait)}},
+		keepKeysOnRetry(wait),
+		step{sql: s.sql.keyCreate, args: []any{ids, names}, rerun: true},
+		step{sql: s.sql.keyCreateAndLock, args: []any{ids, names, lockTimeoutArg(wait)}},
 	)
 }
 
@@ -85,8 +85,8 @@ func (s *Store) takeNames(keys namedKeys, wait storage.LockWait) []step {
 const keepKeys = "SELECT pg_advisory_xact_lock_shared(7420742074207424)"
 
 // keepKeysOnRetry returns steps that run keepKeys only when the transaction is retried.
-func keep(wait storage.LockWait) []step {
-	steps := append(atMost(wait), step{sql: keepKeys})
+func keepKeysOnRetry(wait storage.LockWait) []step {
+	steps := append(setLockTimeout(wait), step{sql: keepKeys})
 	for i := range steps {
 		steps[i].rerun = true
 	}
@@ -98,14 +98,14 @@ func (s *Store) promoteStep(ready *[]int32) step { return s.headsStep(ready, nil
 
 // headsStep is like promoteStep, and also reports whether it skipped a pending head that was
 // locked.
-func (s *Store) headsStep(ready *[]int32, held *bool) step {
+func (s *Store) headsStep(ready *[]int32, skipped *bool) step {
 	return step{sql: s.sql.promote, scan: each(
 		func() {
 			if ready != nil {
 				*ready = nil
 			}
-			if held != nil {
-				*held = false
+			if skipped != nil {
+				*skipped = false
 			}
 		},
 		func(r pgx.Rows) error {
@@ -117,8 +117,8 @@ func (s *Store) headsStep(ready *[]int32, held *bool) step {
 			if ready != nil && id != nil {
 				*ready = append(*ready, *id)
 			}
-			if held != nil && locked {
-				*held = true
+			if skipped != nil && locked {
+				*skipped = true
 			}
 			return err
 		},
@@ -127,8 +127,8 @@ func (s *Store) headsStep(ready *[]int32, held *bool) step {
 
 // waitRow waits until a message row is unlocked. Call it before locking the ordering key, so that
 // the wait does not block the key's other messages.
-func (s *Store) waitRow(ctx context.Context, what string, ref storage.Ref) error {
-	return s.write(ctx, what+": wait", step{sql: s.sql.waitRow, args: []any{ref.QueueID, ref.Position}})
+func (s *Store) waitRow(ctx context.Context, op string, ref storage.Ref) error {
+	return s.write(ctx, op+": wait", step{sql: s.sql.waitRow, args: []any{ref.QueueID, ref.Position}})
 }
 
 func splitRefs(refs []storage.Ref) (ids []int32, positions []int64) {
@@ -141,7 +141,7 @@ func splitRefs(refs []storage.Ref) (ids []int32, positions []int64) {
 
 // keyConflict reports whether an insert failed because its ordering key was created or deleted
 // concurrently. The statement signals this with a null stage.
-func keyVanished(err error) bool { return nullColumn(err) == "stage" }
+func keyConflict(err error) bool { return nullColumn(err) == "stage" }
 
 // nullColumn returns the column of a NOT NULL violation, or "" for any other error.
 func nullColumn(err error) string {

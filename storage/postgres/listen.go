@@ -18,17 +18,17 @@ import (
 const (
 	channel = "queuebox"
 	// clientTxPayload is the notification that client transactions send (E12).
-	ownWord = "client_tx"
+	clientTxPayload = "client_tx"
 	// maxNotify keeps a payload below PostgreSQL's limit of 8000 bytes.
 	maxNotify = 7900
 	// pingInterval is how long the LISTEN connection may be idle before a ping, and also the ping's
 	// timeout (W5).
-	quiet = 500 * time.Millisecond
+	pingInterval = 500 * time.Millisecond
 	// Bounds of the reconnect backoff.
 	minReconnect = 75 * time.Millisecond
 	maxReconnect = 1500 * time.Millisecond
 	// warnEvery is the number of failed reconnects per warning: about 30 s at the maximum backoff.
-	repeatEvery = 15
+	warnEvery = 15
 )
 
 // Notify implements storage.Notifier. Each payload is a comma-separated list of s<sender in hex>,
@@ -54,8 +54,8 @@ func payloads(n storage.Notice) []string {
 		sender = "s" + strconv.FormatUint(n.Sender, 16)
 	}
 	b.WriteString(sender)
-	add := func(word string) {
-		if b.Len()+1+len(word) > maxNotify {
+	add := func(entry string) {
+		if b.Len()+1+len(entry) > maxNotify {
 			out = append(out, b.String())
 			b.Reset()
 			b.WriteString(sender)
@@ -63,14 +63,14 @@ func payloads(n storage.Notice) []string {
 		if b.Len() > 0 {
 			b.WriteByte(',')
 		}
-		b.WriteString(word)
+		b.WriteString(entry)
 	}
 	for _, q := range n.Queues {
-		word := strconv.Itoa(int(q.QueueID))
+		entry := strconv.Itoa(int(q.QueueID))
 		if !q.ReadyTime.IsZero() {
-			word += "@" + strconv.FormatInt(q.ReadyTime.UnixMicro(), 10)
+			entry += "@" + strconv.FormatInt(q.ReadyTime.UnixMicro(), 10)
 		}
-		add(word)
+		add(entry)
 	}
 	for _, ref := range n.Claims {
 		add(fmt.Sprintf("c%d:%d", ref.QueueID, ref.Position))
@@ -83,14 +83,14 @@ func payloads(n storage.Notice) []string {
 
 // parseNotice decodes a payload. It ignores unknown entries, which may come from a newer version or
 // another program.
-func noticeOf(payload string) storage.Notice {
+func parseNotice(payload string) storage.Notice {
 	var n storage.Notice
-	for word := range strings.SplitSeq(payload, ",") {
-		if word == ownWord {
+	for entry := range strings.SplitSeq(payload, ",") {
+		if entry == clientTxPayload {
 			n.ClientTx = true
 			continue
 		}
-		if claim, ok := strings.CutPrefix(word, "c"); ok {
+		if claim, ok := strings.CutPrefix(entry, "c"); ok {
 			queue, position, _ := strings.Cut(claim, ":")
 			id, err := strconv.ParseInt(queue, 10, 32)
 			at, err2 := strconv.ParseInt(position, 10, 64)
@@ -99,13 +99,13 @@ func noticeOf(payload string) storage.Notice {
 			}
 			continue
 		}
-		if sender, ok := strings.CutPrefix(word, "s"); ok {
+		if sender, ok := strings.CutPrefix(entry, "s"); ok {
 			if id, err := strconv.ParseUint(sender, 16, 64); err == nil {
 				n.Sender = id
 			}
 			continue
 		}
-		if q, ok := readyQueue(word); ok {
+		if q, ok := parseQueueReady(entry); ok {
 			n.Queues = append(n.Queues, q)
 		}
 	}
@@ -113,8 +113,8 @@ func noticeOf(payload string) storage.Notice {
 }
 
 // parseQueueReady decodes a queue entry of a payload.
-func readyQueue(word string) (storage.QueueReady, bool) {
-	queue, at, timed := strings.Cut(word, "@")
+func parseQueueReady(entry string) (storage.QueueReady, bool) {
+	queue, at, timed := strings.Cut(entry, "@")
 	id, err := strconv.ParseInt(queue, 10, 32)
 	if err != nil {
 		return storage.QueueReady{}, false
@@ -131,7 +131,7 @@ func readyQueue(word string) (storage.QueueReady, bool) {
 }
 
 // Listen implements storage.Notifier. It uses a dedicated connection.
-func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(bool)) error {
+func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up func(bool)) error {
 	if s.listen == nil {
 		return fmt.Errorf("postgres: listen: %w: LISTEN does not work through a transaction-mode pooler; set --listen-url to a direct address", storage.ErrNotSupported)
 	}
@@ -145,7 +145,7 @@ func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(
 	}
 	// listen reports whether it had connected, which resets the backoff.
 	listen := func() bool {
-		connected, err := s.listenOnce(ctx, heard, restored)
+		connected, err := s.listenOnce(ctx, onNotice, restored)
 		if ctx.Err() != nil {
 			return connected
 		}
@@ -154,7 +154,7 @@ func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(
 		}
 		failures++
 		level := slog.LevelDebug
-		if failures%repeatEvery == 1 {
+		if failures%warnEvery == 1 {
 			level = slog.LevelWarn
 		}
 		s.log.Log(ctx, level, "notification connection lost", "error", classify("listen", err, false), "tries", failures)
@@ -172,13 +172,13 @@ func (s *Store) Listen(ctx context.Context, heard func(storage.Notice), up func(
 }
 
 // listenOnce listens until the connection breaks.
-func (s *Store) listenOnce(ctx context.Context, heard func(storage.Notice), up func(bool)) (connected bool, err error) {
+func (s *Store) listenOnce(ctx context.Context, onNotice func(storage.Notice), up func(bool)) (connected bool, err error) {
 	conn, err := pgx.ConnectConfig(ctx, s.listen.Copy())
 	if err != nil {
 		return false, &connectError{err: err}
 	}
 	defer func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quiet)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pingInterval)
 		defer cancel()
 		_ = conn.Close(ctx)
 	}()
@@ -187,28 +187,28 @@ func (s *Store) listenOnce(ctx context.Context, heard func(storage.Notice), up f
 	}
 	up(true)
 	for {
-		if err := s.await(ctx, conn, heard); err != nil {
+		if err := s.await(ctx, conn, onNotice); err != nil {
 			return true, err
 		}
 	}
 }
 
 // await delivers one notification, or pings the database if none arrives within pingInterval.
-func (s *Store) await(ctx context.Context, conn *pgx.Conn, heard func(storage.Notice)) error {
-	wait, cancel := context.WithTimeout(ctx, quiet)
+func (s *Store) await(ctx context.Context, conn *pgx.Conn, onNotice func(storage.Notice)) error {
+	wait, cancel := context.WithTimeout(ctx, pingInterval)
 	defer cancel()
 	n, err := conn.WaitForNotification(wait)
 	if err == nil {
-		said := noticeOf(n.Payload)
-		if len(said.Queues) > 0 || len(said.Claims) > 0 || said.ClientTx || said.Sender != 0 {
-			heard(said)
+		notice := parseNotice(n.Payload)
+		if len(notice.Queues) > 0 || len(notice.Claims) > 0 || notice.ClientTx || notice.Sender != 0 {
+			onNotice(notice)
 		}
 		return nil
 	}
 	if ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) || conn.IsClosed() {
 		return err
 	}
-	ping, done := context.WithTimeout(ctx, quiet)
+	ping, done := context.WithTimeout(ctx, pingInterval)
 	defer done()
 	return conn.Ping(ping)
 }

@@ -9,16 +9,16 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// CheckClaims implements storage.Messages: one statement that most often returns no row, and the facts
-// of those claims that are not held any more. T6.
+// CheckClaims implements storage.Messages (T6). Its statement returns rows only for claims that
+// have ended or have a cancel request.
 func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	out := storage.RenewResult{Items: make([]storage.Renewed, len(claims))}
 	var gone []int
 	var now time.Time
 	err := s.read(
-		ctx, "look",
+		ctx, "check claims",
 		step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&now) })},
-		step{sql: s.sql.look, args: claimArgs(claims), scan: each(
+		step{sql: s.sql.checkClaims, args: claimArgs(claims), scan: each(
 			func() {
 				gone = gone[:0]
 				for i := range out.Items {
@@ -27,11 +27,11 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 			},
 			func(r pgx.Rows) error {
 				var ord int64
-				var asked *bool
-				if err := r.Scan(&ord, &asked); err != nil {
+				var cancelRequested *bool
+				if err := r.Scan(&ord, &cancelRequested); err != nil {
 					return err
 				}
-				if out.Items[ord-1].CancelRequested = is(asked); asked == nil {
+				if out.Items[ord-1].CancelRequested = is(cancelRequested); cancelRequested == nil {
 					gone = append(gone, int(ord-1))
 				}
 				return nil

@@ -14,8 +14,8 @@ const (
 	partitionsAheadServe = 3
 	maintainBatch        = 500
 	maintainBatches      = 20
-	maintainPaceBatch    = 2000
-	maintainPaceBatches  = 200
+	maintainRateBatch    = 2000
+	maintainRateBatches  = 200
 )
 
 // partitioned returns the tables that are partitioned by hour.
@@ -24,15 +24,15 @@ func partitioned() []string { return []string{"completed", "settlement"} }
 // Maintain implements storage.Maintenance. It deletes old claim calls and obsolete limit state and
 // creates upcoming partitions. The first call also starts the vacuum loop.
 func (s *Store) Maintain(ctx context.Context) error {
-	s.keepVacuumed() //nolint:contextcheck // The loop runs until Close.
+	s.startVacuum() //nolint:contextcheck // The loop runs until Close.
 	for _, m := range []struct {
 		sql            string
 		rows, attempts int
 	}{
 		{s.sql.maintainCalls, maintainBatch, maintainBatches},
 		// Each claim on a limited queue adds a row here, so allow more batches.
-		{s.sql.maintainPaces, maintainPaceBatch, maintainPaceBatches},
-		{s.sql.maintainSlots, maintainPaceBatch, maintainBatches},
+		{s.sql.maintainRates, maintainRateBatch, maintainRateBatches},
+		{s.sql.maintainSlots, maintainRateBatch, maintainBatches},
 	} {
 		for range m.attempts {
 			var gone int64
@@ -54,7 +54,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 		return classify("maintain", err, false)
 	}
 	defer conn.Release()
-	err = makePartitions(ctx, conn.Conn(), s.sql.partitions, partitionsAheadServe, s.log, func() {
+	err = createPartitions(ctx, conn.Conn(), s.sql.partitions, partitionsAheadServe, s.log, func() {
 		s.denied.Do(func() { warnDenied(ctx, s.log) })
 	})
 	return classify("maintain: partitions", err, true)
@@ -67,7 +67,7 @@ func warnDenied(ctx context.Context, log *slog.Logger) {
 
 // createPartitions creates the missing partitions for the next hours. If the role lacks the
 // privilege, it calls denied and returns nil, and rows go to the default partition.
-func makePartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int32, log *slog.Logger, denied func()) error {
+func createPartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int32, log *slog.Logger, denied func()) error {
 	for _, table := range partitioned() {
 		rows, err := conn.Query(ctx, list, ahead, table)
 		if err != nil {
@@ -84,7 +84,7 @@ func makePartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int3
 			return err
 		}
 		for _, p := range missing {
-			err := makePartition(ctx, conn, table, p.name, p.from, p.to)
+			err := createPartition(ctx, conn, table, p.name, p.from, p.to)
 			switch code(err) {
 			case codeInsufficientPrivilege:
 				denied()
@@ -105,7 +105,7 @@ func makePartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int3
 
 // createPartition creates a table and attaches it in one transaction. Attaching blocks only the
 // default partition, whereas CREATE TABLE ... PARTITION OF would block all writers.
-func makePartition(ctx context.Context, conn *pgx.Conn, table, name string, from, to time.Time) error {
+func createPartition(ctx context.Context, conn *pgx.Conn, table, name string, from, to time.Time) error {
 	full := pgx.Identifier{"queuebox", name}.Sanitize()
 	parent := pgx.Identifier{"queuebox", table}.Sanitize()
 	const stamp = "2006-01-02 15:04:05+00"

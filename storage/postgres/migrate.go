@@ -50,7 +50,7 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 		return 0, 0, err
 	}
 	log := loggerOf(c)
-	if err := makePartitions(ctx, conn, queries.partitions, partitionsAheadMigrate, log, func() { warnDenied(ctx, log) }); err != nil {
+	if err := createPartitions(ctx, conn, queries.partitions, partitionsAheadMigrate, log, func() { warnDenied(ctx, log) }); err != nil {
 		return 0, 0, classify("migrate: create partitions", err, false)
 	}
 	return from, to, nil

@@ -32,7 +32,7 @@ func TestC12OperatorsPlansArePinned(t *testing.T) {
 				plan := p.explain(t, "check_claims", ids, positions, tokens)
 				pinned(t, "check_claims", plan)
 				t.Logf("check claims: %d claims, %d buffers", n, plan.buffers())
-				require.LessOrEqual(t, plan.buffers(), 5*n+10, "look")
+				require.LessOrEqual(t, plan.buffers(), 5*n+10, "check_claims")
 			}
 			// Explain counts the messages ahead, so test both ends of the queue.
 			for _, which := range []string{"min", "max"} {

@@ -160,7 +160,7 @@ func TestO9RandomLoad(t *testing.T) {
 			claimed := got.Calls[0].Messages
 			w.recordClaim(claimed, sent, lease)
 			var items []storage.Settlement
-			var mine []storage.Claimed
+			var acquired []storage.Claimed
 			for _, c := range claimed {
 				item := storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionComplete}
 				switch n := r.IntN(100); {
@@ -173,10 +173,10 @@ func TestO9RandomLoad(t *testing.T) {
 				case n < 12:
 					item.Action = storage.ActionDeadLetter
 				}
-				items, mine = append(items, item), append(mine, c)
+				items, acquired = append(items, item), append(acquired, c)
 			}
 			r.Shuffle(len(items), func(a, b int) { items[a], items[b] = items[b], items[a] })
-			w.beforeSettle(mine)
+			w.beforeSettle(acquired)
 			if len(items) == 0 {
 				return nil
 			}
@@ -266,7 +266,7 @@ func TestO9RandomLoad(t *testing.T) {
 	require.Empty(t, w.violations)
 	if left != "0" {
 		require.Empty(t, d.lines(t, `SELECT m.key_id || ' ' || coalesce(k.blocked_by::text, '-') || ': ' || string_agg(m.position || '/' || m.stage || '/' || m.state, ' ' ORDER BY m.position)
-			FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id GROUP BY m.key_id, k.blocked_by`), "stuck: key, block, position/place/state")
+			FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id GROUP BY m.key_id, k.blocked_by`), "stuck: key, block, position/stage/state")
 	}
 	require.Equal(t, "0", left, "stuck messages")
 	require.Greater(t, settled.Load(), int64(100), "test precondition")

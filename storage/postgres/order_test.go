@@ -112,8 +112,8 @@ func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "two")
 	refs := refsOf(enqueue(t, d.store, q.ID, 2, withKey("a")))
-	for _, place := range []int{0, 1} {
-		_, err := d.conn.Exec(t.Context(), "UPDATE queuebox.message SET stage = $1 WHERE position = $2", place, refs[1].Position)
+	for _, stage := range []int{0, 1} {
+		_, err := d.conn.Exec(t.Context(), "UPDATE queuebox.message SET stage = $1 WHERE position = $2", stage, refs[1].Position)
 		require.ErrorContains(t, err, "message_head")
 	}
 }

@@ -8,59 +8,59 @@ import (
 const (
 	// rescanInterval is how often the scans of incoming and marked restart from the beginning. A
 	// failover that loses commits can restore already processed rows below the cursor.
-	ownRescan = 30 * time.Second
+	rescanInterval = 30 * time.Second
 	// Limits for one transaction of Ingest or Finish.
-	ownRows = 500
+	clientTxRows = 500
 	// clientKeyTimeout limits how long Ingest and Finish wait for an ordering key while they have
 	// others locked. They then continue without that key's messages.
-	ownKeyWait = 100 * time.Millisecond
+	clientKeyTimeout = 100 * time.Millisecond
 )
 
 // xidCursor is the transaction id at which the next scan of incoming or marked starts.
-type ownBound struct {
+type xidCursor struct {
 	mu    sync.Mutex
 	xid   string
 	until time.Time // time of the next full scan
 	now   func() time.Time
 }
 
-func newOwnBound() *ownBound {
-	return &ownBound{xid: "0", now: time.Now} //nolint:forbidigo // Local pacing; never compared with database time.
+func newXIDCursor() *xidCursor {
+	return &xidCursor{xid: "0", now: time.Now} //nolint:forbidigo // Local pacing; never compared with database time.
 }
 
 // from returns the start of the next scan.
-func (b *ownBound) from() string {
+func (b *xidCursor) from() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if at := b.now(); !at.Before(b.until) {
-		b.until, b.xid = at.Add(ownRescan), "0"
+		b.until, b.xid = at.Add(rescanInterval), "0"
 	}
 	return b.xid
 }
 
 // set stores the cursor that a scan returned. Concurrent scans can move it backward, which only
 // causes some dead rows to be rescanned.
-func (b *ownBound) set(xid string) {
+func (b *xidCursor) set(xid string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.xid = xid
 }
 
 // reset makes the next scan start at the beginning.
-func (b *ownBound) forget() {
+func (b *xidCursor) reset() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.xid = "0"
 }
 
 // rowID identifies a row of incoming or marked.
-type ownRow struct {
+type rowID struct {
 	xid string
 	seq int64
 }
 
 // splitRowIDs returns the ids of rows as statement arguments.
-func namesOf[R any](rows []R, name func(R) ownRow) (xids []string, seqs []int64) {
+func splitRowIDs[R any](rows []R, name func(R) rowID) (xids []string, seqs []int64) {
 	xids, seqs = make([]string, 0, len(rows)), make([]int64, 0, len(rows))
 	for _, r := range rows {
 		n := name(r)

@@ -7,18 +7,17 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-// ownStatements are those of the own transaction: what a server runs for it, and what others
-// run in theirs.
-type ownStatements struct {
-	incoming, place, take, insert, refuse, marked, markedTake, finish string
-	enqueue, complete, retry, deadLetter, outcome, notify             string
+// clientStatements holds the server's and the application's SQL for client transactions (E12).
+type clientStatements struct {
+	ingestScan, ingestUnkeyed, ingestLock, ingestKeyed, ingestReject, markScan, markLock, finish string
+	enqueue, complete, retry, deadLetter, outcome, notify                                        string
 }
 
-// fields adds the statements to those of the hot path, by the names of their files.
-func (o *ownStatements) fields(all map[string]*string) map[string]*string {
+// fields adds the statements to all, keyed by file name.
+func (o *clientStatements) fields(all map[string]*string) map[string]*string {
 	maps.Copy(all, map[string]*string{
-		"ingest_scan": &o.incoming, "ingest_unkeyed": &o.place, "ingest_lock": &o.take, "ingest_keyed": &o.insert, "ingest_reject": &o.refuse,
-		"mark_scan": &o.marked, "mark_lock": &o.markedTake, "finish": &o.finish,
+		"ingest_scan": &o.ingestScan, "ingest_unkeyed": &o.ingestUnkeyed, "ingest_lock": &o.ingestLock, "ingest_keyed": &o.ingestKeyed, "ingest_reject": &o.ingestReject,
+		"mark_scan": &o.markScan, "mark_lock": &o.markLock, "finish": &o.finish,
 		"client/enqueue": &o.enqueue, "client/complete": &o.complete, "client/retry": &o.retry, "client/dead_letter": &o.deadLetter,
 		"client/outcome": &o.outcome, "client/notify": &o.notify,
 	})
@@ -28,6 +27,6 @@ func (o *ownStatements) fields(all map[string]*string) map[string]*string {
 // TransactionSQL implements storage.ClientTx.
 func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
 	types := sqlfile.ClientTypes{Bytes: "bytea", Millis: "bigint", Time: "timestamptz"}
-	byName := s.sql.own.fields(map[string]*string{})
+	byName := s.sql.client.fields(map[string]*string{})
 	return sqlfile.ClientStatements(p, types, func(name string) string { return *byName[name] })
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// pick looks at the next messages of one kind; sql says which.
+// pager returns the paging driver for Redrive and Purge.
 func (s *Store) pager() core.Pager {
 	return core.Pager{TxRows: 500, DryRunRows: 10_000, Now: s.Now, Scan: s.scanTable}
 }
@@ -47,33 +47,32 @@ func keyedMatches(queueID int32, rows []core.Match, blocking bool) (refs []stora
 	return refs, []any{slices.Repeat([]int32{queueID}, len(names)), names}
 }
 
-func (s *Store) lockNamesSQL(free bool) string {
-	if free {
-		return s.sql.lockNamesFree
+func (s *Store) lockNamesSQL(skipLocked bool) string {
+	if skipLocked {
+		return s.sql.tryLockKeysByName
 	}
-	return s.sql.lockNames
+	return s.sql.lockKeysByName
 }
 
-// keyWait is how long an operator's call waits for an ordering key that somebody has. It holds
-// other keys meanwhile, which somebody may wait for in turn.
-const keyWait = "SELECT set_config('lock_timeout', '100ms', true)"
+// operatorKeyTimeout keeps lock waits in Redrive and Purge short, because they have other keys
+// locked while they wait.
+const operatorKeyTimeout = "SELECT set_config('lock_timeout', '100ms', true)"
 
-// operate runs a statement that moves messages, between the locks of their ordering keys and the
-// promotion of those. Who has a key lets it go soon; where one does not, the keys that nobody
-// has are enough: lock gives the steps for both. held is that of headsStep.
-func (s *Store) operate(ctx context.Context, what string, lock func(free bool) []step, ready *[]int32, held *bool, st step) error {
-	steps := func(free bool) []step {
-		all := append([]step{{sql: keyWait}}, lock(free)...)
-		return append(all, st, s.headsStep(ready, held))
+// operate locks ordering keys, runs st and promotes new heads. After a lock timeout, it retries
+// with only the unlocked keys. ready and skipped are passed to headsStep.
+func (s *Store) operate(ctx context.Context, op string, lock func(skipLocked bool) []step, ready *[]int32, skipped *bool, st step) error {
+	steps := func(skipLocked bool) []step {
+		all := append([]step{{sql: operatorKeyTimeout}}, lock(skipLocked)...)
+		return append(all, st, s.headsStep(ready, skipped))
 	}
-	err := s.write(ctx, what, steps(false)...)
+	err := s.write(ctx, op, steps(false)...)
 	if hasCode(err, codeLockNotAvailable) {
-		err = s.write(ctx, what, steps(true)...)
+		err = s.write(ctx, op, steps(true)...)
 	}
 	return err
 }
 
-// counted reads the answer of a statement that moves messages.
+// counted returns a scanner for the time and row count that a redrive or purge statement returns.
 func counted(out *storage.BatchResult) func(pgx.Rows) error {
 	return one(func(r pgx.Rows) error {
 		var n int64

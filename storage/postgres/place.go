@@ -14,7 +14,7 @@ import (
 
 // incoming is a row that a client transaction enqueued and that awaits ingest.
 type incoming struct {
-	ownRow
+	rowID
 
 	queueID     int32
 	orderingKey string
@@ -28,21 +28,21 @@ func (r incoming) plain() bool { return r.orderingKey == "" && !r.idempotent }
 func (r incoming) name() core.Key { return core.Key{QueueID: r.queueID, Name: r.orderingKey} }
 
 // ingester holds the state of one Ingest call for either keyed or unkeyed rows.
-type placing struct {
-	store *Store
-	out   *storage.IngestResult
-	place func(context.Context, []incoming, *storage.IngestResult) error
+type ingester struct {
+	store  *Store
+	out    *storage.IngestResult
+	ingest func(context.Context, []incoming, *storage.IngestResult) error
 	// deferred holds the ordering keys of rows that could not be ingested. Later rows of those keys
 	// also wait for the next call, to preserve their order (O5).
-	left map[core.Key]bool
+	deferred map[core.Key]bool
 }
 
 // Ingest implements storage.ClientTx. It scans without locking, then ingests the rows in small
 // transactions. A row that the database rejects is marked as refused so that it blocks no others.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
-	rows, out, err := s.incoming(ctx, int64(max(p.Limit, 1)))
+	rows, out, err := s.scanIncoming(ctx, int64(max(p.Limit, 1)))
 	if err != nil {
-		s.incomingBound.forget()
+		s.incomingCursor.reset()
 		return out, err
 	}
 	var plain, keyed []incoming
@@ -55,12 +55,12 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	}
 	var first error
 	for _, lane := range []struct {
-		rows  []incoming
-		place func(context.Context, []incoming, *storage.IngestResult) error
-	}{{plain, s.placePlain}, {keyed, s.placeKeyed}} {
-		p := placing{store: s, out: &out, place: lane.place, left: map[core.Key]bool{}}
-		for batch := range core.Batches(lane.rows, ownRows, func(r *incoming) int64 { return r.bytes }) {
-			if err := p.orRefuse(ctx, batch); err != nil && first == nil {
+		rows   []incoming
+		ingest func(context.Context, []incoming, *storage.IngestResult) error
+	}{{plain, s.ingestPlain}, {keyed, s.ingestKeyed}} {
+		p := ingester{store: s, out: &out, ingest: lane.ingest, deferred: map[core.Key]bool{}}
+		for batch := range core.Batches(lane.rows, clientTxRows, func(r *incoming) int64 { return r.bytes }) {
+			if err := p.ingestOrRefuse(ctx, batch); err != nil && first == nil {
 				first = err
 			}
 		}
@@ -70,10 +70,10 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 }
 
 // scanIncoming returns up to limit rows that client transactions have committed.
-func (s *Store) incoming(ctx context.Context, limit int64) (rows []incoming, out storage.IngestResult, err error) {
+func (s *Store) scanIncoming(ctx context.Context, limit int64) (rows []incoming, out storage.IngestResult, err error) {
 	var bound string
 	err = s.read(ctx, "ingest: scan", step{
-		sql: s.sql.own.incoming, args: []any{s.incomingBound.from(), limit},
+		sql: s.sql.client.ingestScan, args: []any{s.incomingCursor.from(), limit},
 		scan: each(func() { rows = rows[:0] }, func(r pgx.Rows) error {
 			var (
 				xid, key   *string
@@ -86,50 +86,50 @@ func (s *Store) incoming(ctx context.Context, limit int64) (rows []incoming, out
 			}
 			if xid != nil {
 				rows = append(rows, incoming{
-					ownRow: ownRow{xid: *xid, seq: *seq}, queueID: *queueID, orderingKey: text(key), idempotent: is(idempotent), bytes: *bytes,
+					rowID: rowID{xid: *xid, seq: *seq}, queueID: *queueID, orderingKey: text(key), idempotent: is(idempotent), bytes: *bytes,
 				})
 			}
 			return nil
 		}),
 	})
 	if err == nil {
-		s.incomingBound.set(bound)
+		s.incomingCursor.set(bound)
 	}
 	out.Now = out.Now.UTC()
 	return rows, out, err
 }
 
 // ingestOrRefuse ingests a batch. On failure it splits the batch to isolate locked or invalid rows.
-func (p *placing) orRefuse(ctx context.Context, batch []incoming) error {
-	batch = slices.DeleteFunc(slices.Clone(batch), func(r incoming) bool { return p.left[r.name()] })
+func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
+	batch = slices.DeleteFunc(slices.Clone(batch), func(r incoming) bool { return p.deferred[r.name()] })
 	if len(batch) == 0 {
 		return nil
 	}
-	err := p.place(ctx, batch, p.out)
+	err := p.ingest(ctx, batch, p.out)
 	if err == nil {
 		return nil
 	}
 	if hasCode(err, codeLockNotAvailable) && len(batch) > 1 {
 		// A key is locked. Bisect so that the other rows can proceed.
 		half := len(batch) / 2
-		return errors.Join(p.orRefuse(ctx, batch[:half]), p.orRefuse(ctx, batch[half:]))
+		return errors.Join(p.ingestOrRefuse(ctx, batch[:half]), p.ingestOrRefuse(ctx, batch[half:]))
 	}
-	if !poison(err) {
-		p.leave(batch)
+	if !invalidRow(err) {
+		p.deferKeys(batch)
 		return err
 	}
 	if len(batch) > 1 {
 		for i := range batch {
-			if err := p.orRefuse(ctx, batch[i:i+1]); err != nil {
-				p.leave(batch[i:])
+			if err := p.ingestOrRefuse(ctx, batch[i:i+1]); err != nil {
+				p.deferKeys(batch[i:])
 				return err
 			}
 		}
 		return nil
 	}
-	s, why := p.store, code(err)
-	if err := s.write(ctx, "ingest: refuse", step{sql: s.sql.own.refuse, args: []any{batch[0].xid, batch[0].seq, why}}); err != nil {
-		p.leave(batch)
+	s, reason := p.store, code(err)
+	if err := s.write(ctx, "ingest: refuse", step{sql: s.sql.client.ingestReject, args: []any{batch[0].xid, batch[0].seq, reason}}); err != nil {
+		p.deferKeys(batch)
 		return err
 	}
 	s.log.ErrorContext(ctx, "cannot ingest a row of queuebox.incoming; it is marked as refused, so inspect and delete it",
@@ -139,33 +139,33 @@ func (p *placing) orRefuse(ctx context.Context, batch []incoming) error {
 }
 
 // deferKeys records the ordering keys of rows that were not ingested.
-func (p *placing) leave(rows []incoming) {
+func (p *ingester) deferKeys(rows []incoming) {
 	for _, r := range rows {
 		if r.orderingKey != "" {
-			p.left[r.name()] = true
+			p.deferred[r.name()] = true
 		}
 	}
 }
 
 // invalidRow reports whether err was caused by a row's values.
-func poison(err error) bool {
+func invalidRow(err error) bool {
 	if errors.Is(err, storage.ErrUnavailable) || errors.Is(err, storage.ErrOutcomeUnknown) {
 		return false
 	}
 	c := code(err)
-	return c != "" && (c[:2] == classData || c[:2] == classIntegrity) && !keyVanished(err)
+	return c != "" && (c[:2] == classData || c[:2] == classIntegrity) && !keyConflict(err)
 }
 
 // ingestPlain ingests rows without keys in one statement.
-func (s *Store) placePlain(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
-	xids, seqs := namesOf(batch, func(r incoming) ownRow { return r.ownRow })
+func (s *Store) ingestPlain(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
+	xids, seqs := splitRowIDs(batch, func(r incoming) rowID { return r.rowID })
 	var (
-		now    time.Time
-		placed int64
-		ready  []storage.QueueReady
+		now      time.Time
+		ingested int64
+		ready    []storage.QueueReady
 	)
-	err := s.write(ctx, "ingest", step{sql: s.sql.own.place, args: []any{xids, seqs}, scan: each(
-		func() { placed, ready = 0, nil },
+	err := s.write(ctx, "ingest", step{sql: s.sql.client.ingestUnkeyed, args: []any{xids, seqs}, scan: each(
+		func() { ingested, ready = 0, nil },
 		func(r pgx.Rows) error {
 			var (
 				queueID *int32
@@ -176,7 +176,7 @@ func (s *Store) placePlain(ctx context.Context, batch []incoming, out *storage.I
 				return err
 			}
 			if queueID != nil {
-				placed += *n
+				ingested += *n
 				ready = append(ready, storage.QueueReady{QueueID: *queueID, ReadyTime: at.UTC()})
 			}
 			return nil
@@ -185,6 +185,6 @@ func (s *Store) placePlain(ctx context.Context, batch []incoming, out *storage.I
 	if err != nil {
 		return err
 	}
-	core.AddIngested(out, storage.IngestResult{Inserted: int(placed), Ready: ready, Now: now.UTC()})
+	core.AddIngested(out, storage.IngestResult{Inserted: int(ingested), Ready: ready, Now: now.UTC()})
 	return nil
 }

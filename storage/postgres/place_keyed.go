@@ -15,27 +15,27 @@ import (
 
 // Dispositions of an incoming row, determined by its idempotency key.
 const (
-	verdictPlace     int16 = 1
-	verdictDuplicate int16 = 2
-	verdictReused    int16 = 3
+	dispositionInsert    int16 = 1
+	dispositionDuplicate int16 = 2
+	dispositionReused    int16 = 3
 )
 
 // lockedRow is an incoming row that this transaction has locked.
-type taken struct {
-	ownRow
+type lockedRow struct {
+	rowID
 
 	message storage.NewMessage // only the queue, the keys and the hash are set
 }
 
 // ingestKeyed ingests rows that have ordering or idempotency keys.
-func (s *Store) placeKeyed(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
-	return retryKeyed(ctx, "ingest", false, 0, func(storage.LockWait) (bool, error) { return s.placeKeyedOnce(ctx, batch, out) })
+func (s *Store) ingestKeyed(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
+	return retryKeyed(ctx, "ingest", false, 0, func(storage.LockWait) (bool, error) { return s.ingestKeyedOnce(ctx, batch, out) })
 }
 
 // ingestKeyedOnce runs one transaction. It locks the ordering keys and then the rows (D12),
 // allocates positions, locks the idempotency keys and inserts the messages. It rolls back and
 // returns true if an idempotency key was deleted concurrently.
-func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *storage.IngestResult) (again bool, err error) {
+func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *storage.IngestResult) (again bool, err error) {
 	var keys []core.Key
 	for _, r := range batch {
 		if r.orderingKey != "" {
@@ -46,26 +46,26 @@ func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *stora
 		res   storage.IngestResult
 		heads []int32
 	)
-	err = s.converse(ctx, "ingest", func(send func(...step) error) (bool, error) {
+	err = s.withTx(ctx, "ingest", func(send func(...step) error) (bool, error) {
 		res, heads, again = storage.IngestResult{}, nil, false
-		rows, err := s.takeIncoming(send, keys, batch)
+		rows, err := s.lockIncoming(send, keys, batch)
 		if err != nil || len(rows) == 0 {
 			return false, err
 		}
 		// Wait only briefly for a locked idempotency key, so that it delays neither the other rows
 		// nor transactions that need these ordering keys (E6). The next Ingest tries again.
-		messages := core.Map(rows, func(r taken) storage.NewMessage { return r.message })
-		locked := s.takeKeys(messages, 0, false)
-		if err := send(append(atMost(briefly), locked.steps...)...); err != nil {
+		messages := core.Map(rows, func(r lockedRow) storage.NewMessage { return r.message })
+		locked := s.reserve(messages, 0, false)
+		if err := send(append(setLockTimeout(briefLockTimeout), locked.steps...)...); err != nil {
 			return false, err
 		}
 		plan := planKeyed(messages, locked)
 		if again = plan.again; again {
 			return false, nil
 		}
-		steps := append(atMost(ownKeyWait), s.reassignKeys(&plan)...)
-		xids, seqs := namesOf(rows, func(r taken) ownRow { return r.ownRow })
-		steps = append(steps, step{sql: s.sql.own.insert, args: []any{xids, seqs, locked.positions, decideKeyed(&plan, &res)}, scan: each(nil, func(r pgx.Rows) error {
+		steps := append(setLockTimeout(clientKeyTimeout), s.reassignKeys(&plan)...)
+		xids, seqs := splitRowIDs(rows, func(r lockedRow) rowID { return r.rowID })
+		steps = append(steps, step{sql: s.sql.client.ingestKeyed, args: []any{xids, seqs, locked.positions, decideKeyed(&plan, &res)}, scan: each(nil, func(r pgx.Rows) error {
 			var (
 				gone    int64
 				queueID *int32
@@ -95,18 +95,18 @@ func (s *Store) placeKeyedOnce(ctx context.Context, batch []incoming, out *stora
 
 // lockIncoming locks the ordering keys and then the rows. It returns the rows sorted by transaction
 // id and insertion order.
-func (s *Store) takeIncoming(send func(...step) error, keys []core.Key, batch []incoming) ([]taken, error) {
+func (s *Store) lockIncoming(send func(...step) error, keys []core.Key, batch []incoming) ([]lockedRow, error) {
 	var (
 		steps      []step
-		rows       []taken
-		xids, seqs = namesOf(batch, func(r incoming) ownRow { return r.ownRow })
+		rows       []lockedRow
+		xids, seqs = splitRowIDs(batch, func(r incoming) rowID { return r.rowID })
 	)
 	if len(keys) > 0 {
-		steps = s.takeNames(core.SortKeys(slices.Clone(keys)), ownKeyWait)
+		steps = s.lockOrCreateKeys(core.SortKeys(slices.Clone(keys)), clientKeyTimeout)
 	}
-	err := send(append(steps, step{sql: s.sql.own.take, args: []any{xids, seqs}, scan: each(nil, func(r pgx.Rows) error {
+	err := send(append(steps, step{sql: s.sql.client.ingestLock, args: []any{xids, seqs}, scan: each(nil, func(r pgx.Rows) error {
 		var (
-			row               taken
+			row               lockedRow
 			ordering, idemKey *string
 			hash              []byte
 		)
@@ -118,11 +118,11 @@ func (s *Store) takeIncoming(send func(...step) error, keys []core.Key, batch []
 		rows = append(rows, row)
 		return nil
 	})})...)
-	number := func(r taken) uint64 {
+	number := func(r lockedRow) uint64 {
 		n, _ := strconv.ParseUint(r.xid, 10, 64) // an xid8 is always a decimal number
 		return n
 	}
-	slices.SortFunc(rows, func(a, b taken) int {
+	slices.SortFunc(rows, func(a, b lockedRow) int {
 		return cmp.Or(cmp.Compare(number(a), number(b)), cmp.Compare(a.seq, b.seq))
 	})
 	return rows, err
@@ -130,16 +130,16 @@ func (s *Store) takeIncoming(send func(...step) error, keys []core.Key, batch []
 
 // decideKeyed returns the disposition of each row and counts them in res.
 func decideKeyed(plan *keyedPlan, res *storage.IngestResult) []int16 {
-	verdicts := slices.Repeat([]int16{verdictDuplicate}, len(plan.Items))
+	dispositions := slices.Repeat([]int16{dispositionDuplicate}, len(plan.Items))
 	for _, i := range plan.New {
-		verdicts[i] = verdictPlace
+		dispositions[i] = dispositionInsert
 	}
 	for i, item := range plan.Items {
 		if item.Status == storage.EnqueueKeyReused {
-			verdicts[i] = verdictReused
+			dispositions[i] = dispositionReused
 			res.Reused++
 		}
 	}
 	res.Inserted, res.Duplicates = len(plan.New), len(plan.Items)-len(plan.New)-res.Reused
-	return verdicts
+	return dispositions
 }

@@ -116,10 +116,10 @@ func claimArgs(queueID int32, n int) []string {
 	}
 }
 
-func cursorArgs(queueID int32, n int, hint string) []string {
+func cursorArgs(queueID int32, n int, cursor string) []string {
 	a := claimArgs(queueID, n)
 	a[8] = "'{0,0,0}'"
-	a[9], a[10], a[11], a[12] = "'{2147483647,0,-1}'", "'{1,0,-2147483648}'", "ARRAY['-infinity',"+hint+",'-infinity']::timestamptz[]", "true"
+	a[9], a[10], a[11], a[12] = "'{2147483647,0,-1}'", "'{1,0,-2147483648}'", "ARRAY['-infinity',"+cursor+",'-infinity']::timestamptz[]", "true"
 	return a
 }
 
@@ -210,8 +210,8 @@ func TestC12PlansArePinned(t *testing.T) {
 				check("claim_ready", 1, readyArgs(claimArgs(q.ID, 1))...)
 				check("claim_ready", batch, readyArgs(claimArgs(q.ID, batch))...)
 			}
-			hint := "(SELECT max(ready_time) FROM queuebox.message WHERE queue_id = " + fmt.Sprint(q.ID) + ") - interval '10 milliseconds'"
-			got := d.lines(t, "SELECT ("+hint+")::text")
+			cursor := "(SELECT max(ready_time) FROM queuebox.message WHERE queue_id = " + fmt.Sprint(q.ID) + ") - interval '10 milliseconds'"
+			got := d.lines(t, "SELECT ("+cursor+")::text")
 			check("claim", batch, cursorArgs(q.ID, batch, "'"+got[0]+"'")...)
 			check("claim_ready", batch, readyArgs(cursorArgs(q.ID, batch, "'"+got[0]+"'"))...)
 			// The ready probe, with and without a scan cursor (W7).
@@ -290,9 +290,9 @@ func TestC12ClaimCost(t *testing.T) {
 	t.Logf("one ready message: %d buffers alone, %d with 300k delayed", base, got)
 	require.LessOrEqual(t, got, 3*base)
 	fromStart := p.explain(t, "claim", claimArgs(leased.ID, 1)...).buffers()
-	hinted := p.explain(t, "claim", cursorArgs(leased.ID, 1, "now() - interval '5 minutes'")...).buffers()
-	t.Logf("one ready message behind 100k leased: %d buffers without a cursor, %d with one", fromStart, hinted)
-	require.LessOrEqual(t, hinted, 3*base)
+	hasCursor := p.explain(t, "claim", cursorArgs(leased.ID, 1, "now() - interval '5 minutes'")...).buffers()
+	t.Logf("one ready message behind 100k leased: %d buffers without a cursor, %d with one", fromStart, hasCursor)
+	require.LessOrEqual(t, hasCursor, 3*base)
 	for _, q := range []int32{empty.ID, delayed.ID} {
 		ready := p.explain(t, "claim_ready", readyArgs(claimArgs(q, 1))...).buffers()
 		require.LessOrEqual(t, ready, base+10, "claim_ready of one message")
@@ -300,5 +300,5 @@ func TestC12ClaimCost(t *testing.T) {
 	ready := p.explain(t, "claim_ready", readyArgs(cursorArgs(leased.ID, 1, "now() - interval '5 minutes'"))...).buffers()
 	t.Logf("claim_ready: %d buffers with a cursor", ready)
 	require.LessOrEqual(t, ready, 3*base)
-	require.Greater(t, fromStart, hinted, "control: a claim without a cursor must scan the leased rows")
+	require.Greater(t, fromStart, hasCursor, "control: a claim without a cursor must scan the leased rows")
 }

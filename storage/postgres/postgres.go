@@ -62,7 +62,7 @@ type Store struct {
 	limited queueSet
 	// skipFastPath holds the queues for which claim_ready.sql last returned nothing. They use
 	// claim.sql until it returns rows that the fast statement could have claimed.
-	whole queueSet
+	skipFastPath queueSet
 
 	retainLock sync.Mutex // guards retainKeys
 	retainKeys keyPass
@@ -70,9 +70,9 @@ type Store struct {
 	keyUse  keyUse
 	keyCost time.Duration // overridden in tests
 	// Index ranges that the message and key sweeps skip.
-	emptyMessages, emptyKeys *stretches
+	emptyMessages, emptyKeys *emptyRanges
 
-	incomingBound, markedBound *ownBound
+	incomingCursor, markedCursor *xidCursor
 
 	vacuumOnce sync.Once
 	vacuums    vacuums
@@ -98,8 +98,8 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 	}
 	s := &Store{
 		pooled: t.pooled, log: loggerOf(c),
-		incomingBound: newOwnBound(), markedBound: newOwnBound(),
-		emptyMessages: newStretches(), emptyKeys: newStretches(), keyCost: keyCost,
+		incomingCursor: newXIDCursor(), markedCursor: newXIDCursor(),
+		emptyMessages: newEmptyRanges(), emptyKeys: newEmptyRanges(), keyCost: keyCost,
 	}
 	// A claim whose snapshot predates a lease briefly locks the leased rows, so even batched
 	// calls retry when many rows are locked.

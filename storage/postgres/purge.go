@@ -36,7 +36,7 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 			case t == core.Dead:
 				return []step{{sql: s.lockNamesSQL(skipLocked), args: keys}}
 			case skipLocked:
-				return []step{lockRefs(s.sql.lockKeysFree, refs, 0)}
+				return []step{lockRefs(s.sql.tryLockKeys, refs, 0)}
 			}
 			return []step{lockRefs(s.sql.lockKeys, refs, 0)}
 		}, &ready, nil, st)

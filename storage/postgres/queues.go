@@ -15,18 +15,18 @@ func us(d int64) time.Duration { return time.Duration(d) * time.Microsecond }
 
 func scanQueue(r pgx.Rows) (storage.Queue, error) {
 	var (
-		q                                                storage.Queue
-		mode                                             int16
-		lease, least, most, first, last, completed, dead int64
+		q                                                       storage.Queue
+		mode                                                    int16
+		lease, minLease, maxLease, first, last, completed, dead int64
 	)
 	err := r.Scan(
-		&q.ID, &q.Name, &q.Version, &q.CreateTime, &q.Paused, &lease, &least, &most, &q.MaxAttempts,
+		&q.ID, &q.Name, &q.Version, &q.CreateTime, &q.Paused, &lease, &minLease, &maxLease, &q.MaxAttempts,
 		&first, &last, &q.Retry.Multiplier, &q.Retry.Jitter, &q.MaxInFlight, &q.MaxClaimsPerSecond,
 		&mode, &completed, &dead, &q.MaxMessages,
 	)
 	q.CreateTime = q.CreateTime.UTC()
 	q.Ordering = storage.OrderingMode(mode)
-	q.DefaultLease, q.MinLease, q.MaxLease = us(lease), us(least), us(most)
+	q.DefaultLease, q.MinLease, q.MaxLease = us(lease), us(minLease), us(maxLease)
 	q.Retry.Min, q.Retry.Max = us(first), us(last)
 	q.CompletedRetention, q.DeadRetention = us(completed), us(dead)
 	return q, err
@@ -53,22 +53,22 @@ func oneQueue(q *storage.Queue, found *bool) func(pgx.Rows) error {
 // CreateQueue implements storage.Queues.
 func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.QueueSettings, maxQueues int) (storage.Queue, error) {
 	var (
-		made, old       storage.Queue
-		isMade, existed bool
+		created, old       storage.Queue
+		isCreated, existed bool
 	)
 	args := append([]any{name, int64(maxQueues)}, settingsArgs(settings)...)
 	err := s.write(
 		ctx, "create queue",
 		step{sql: s.sql.queueLock},
-		step{sql: s.sql.queueCreate, args: args, scan: oneQueue(&made, &isMade)},
+		step{sql: s.sql.queueCreate, args: args, scan: oneQueue(&created, &isCreated)},
 		step{sql: s.sql.limitSet, args: []any{name}},
 		step{sql: s.sql.queueGet, args: []any{name}, scan: oneQueue(&old, &existed)},
 	)
 	switch {
 	case err != nil:
 		return storage.Queue{}, err
-	case isMade:
-		return made, nil
+	case isCreated:
+		return created, nil
 	case existed:
 		return storage.Queue{}, fmt.Errorf("postgres: create queue: %w", storage.ErrQueueExists)
 	default:
@@ -134,14 +134,14 @@ func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storag
 	return s.changeQueue(ctx, "pause queue", step{sql: s.sql.queuePause, args: []any{name, paused}})
 }
 
-func (s *Store) changeQueue(ctx context.Context, what string, st step, after ...step) (q storage.Queue, err error) {
+func (s *Store) changeQueue(ctx context.Context, op string, st step, after ...step) (q storage.Queue, err error) {
 	var found bool
 	st.scan = oneQueue(&q, &found)
-	if err := s.write(ctx, what, append([]step{st}, after...)...); err != nil {
+	if err := s.write(ctx, op, append([]step{st}, after...)...); err != nil {
 		return storage.Queue{}, err
 	}
 	if !found {
-		return storage.Queue{}, fmt.Errorf("postgres: %s: %w", what, storage.ErrQueueNotFound)
+		return storage.Queue{}, fmt.Errorf("postgres: %s: %w", op, storage.ErrQueueNotFound)
 	}
 	return q, nil
 }

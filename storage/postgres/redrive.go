@@ -22,7 +22,7 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 		err = s.write(ctx, "redrive", st)
 	} else {
 		err = s.operate(ctx, "redrive", func(skipLocked bool) []step {
-			return []step{{sql: s.sql.addNames, args: keys}, {sql: s.lockNamesSQL(skipLocked), args: keys}}
+			return []step{{sql: s.sql.keyCreate, args: keys}, {sql: s.lockNamesSQL(skipLocked), args: keys}}
 		}, nil, &headLocked, st)
 	}
 	if err != nil {
@@ -30,7 +30,7 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 	}
 	// Redriven messages keep their positions, which may lie in ranges that the sweep skips.
 	for _, m := range rows {
-		s.emptyMessages.open(storage.Ref{QueueID: p.Filter.QueueID, Position: m.ID})
+		s.emptyMessages.markLive(storage.Ref{QueueID: p.Filter.QueueID, Position: m.ID})
 	}
 	if headLocked {
 		core.RetryPromotion(ctx, s.log, func() (locked bool, err error) {

@@ -37,7 +37,7 @@ func (s *Store) replay(ctx context.Context, queueID int32, call storage.ClaimCal
 			func(r pgx.Rows) error {
 				var token [16]byte
 				row := raw(r)
-				row.usual(0, &token)
+				row.scan(0, &token)
 				message := row.claimed(2, queueID, row.text(1), &storage.Message{})
 				out.Messages = append(out.Messages, storage.Claimed{Message: message, Token: storage.Token(token)})
 				return row.err
@@ -68,9 +68,9 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			}
 		}
 	}
-	st := step{sql: s.sql.giveBack, args: []any{p.QueueID, positions, tokens}}
+	st := step{sql: s.sql.unclaim, args: []any{p.QueueID, positions, tokens}}
 	if p.ClaimID != (storage.ClaimID{}) {
-		st = step{sql: s.sql.giveBackCall, args: []any{p.QueueID, positions, tokens, [16]byte(p.ClaimID)}}
+		st = step{sql: s.sql.unclaimCall, args: []any{p.QueueID, positions, tokens, [16]byte(p.ClaimID)}}
 	}
 	var (
 		now   time.Time

@@ -19,12 +19,12 @@ const (
 	retainKeyRows = 2000
 	// dropWindow is how long expired rows may wait for their partition to be dropped instead of
 	// being deleted individually. Reads already exclude them.
-	dropIsNear = 3 * time.Hour
+	dropWindow = 3 * time.Hour
 )
 
 // expiredPartition is an hourly partition that is past one queue's retention. If queueID is nil, it
 // has expired for all queues and can be dropped.
-type hour struct {
+type expiredPartition struct {
 	parent, name string
 	from, until  time.Time
 	queueID      *int32
@@ -44,26 +44,26 @@ type retention struct {
 	limit      int
 	statements int
 	out        storage.RetainResult
-	beaten     bool // another replica has the retention lock
+	busy       bool // another replica has the retention lock
 }
 
 func (r *retention) run(ctx context.Context) error {
 	s := r.store
 	for _, sql := range []string{s.sql.retainDead, s.sql.retainCompleted} {
-		if err := r.rows(ctx, sql, true); err != nil || r.beaten {
+		if err := r.rows(ctx, sql, true); err != nil || r.busy {
 			return err
 		}
 	}
-	if err := r.rows(ctx, s.sql.retainSettlement, false); err != nil || r.beaten {
+	if err := r.rows(ctx, s.sql.retainSettlement, false); err != nil || r.busy {
 		return err
 	}
-	hours, err := r.hours(ctx)
+	partitions, err := r.expiredPartitions(ctx)
 	if err != nil {
 		return err
 	}
-	for _, h := range hours {
+	for _, h := range partitions {
 		switch {
-		case r.beaten:
+		case r.busy:
 			return nil
 		case h.queueID == nil:
 			err = r.drop(ctx, h)
@@ -82,7 +82,7 @@ func (r *retention) run(ctx context.Context) error {
 // rows repeats a delete statement until no rows remain or a limit is reached. The statement takes a
 // row limit, a byte limit if sized is set, and then more.
 func (r *retention) rows(ctx context.Context, sql string, sized bool, more ...any) error {
-	for left := true; left && !r.beaten; {
+	for left := true; left && !r.busy; {
 		if r.out.Deleted >= r.limit || r.statements >= retainStatements {
 			r.out.More = true
 			return nil
@@ -93,17 +93,17 @@ func (r *retention) rows(ctx context.Context, sql string, sized bool, more ...an
 			args = append(args, int64(retainBytes))
 		}
 		var (
-			had  bool
-			gone int64
-			now  time.Time
+			acquired bool
+			gone     int64
+			now      time.Time
 		)
 		err := r.store.write(ctx, "retain", step{sql: sql, args: append(args, more...), scan: one(func(rows pgx.Rows) error {
-			return rows.Scan(&now, &had, &gone, &left)
+			return rows.Scan(&now, &acquired, &gone, &left)
 		})})
 		if err != nil {
 			return err
 		}
-		r.beaten = !had
+		r.busy = !acquired
 		r.out.Now = now.UTC()
 		r.out.Deleted += int(gone)
 		// If rows remain but none was deleted, they are locked. Leave them for the next call.
@@ -112,35 +112,35 @@ func (r *retention) rows(ctx context.Context, sql string, sized bool, more ...an
 	return nil
 }
 
-func (r *retention) hours(ctx context.Context) (hours []hour, err error) {
+func (r *retention) expiredPartitions(ctx context.Context) (partitions []expiredPartition, err error) {
 	err = r.store.read(ctx, "retain: list partitions", step{
-		sql: r.store.sql.retainHours, args: []any{dropIsNear.Microseconds()},
-		scan: each(func() { hours = nil }, func(rows pgx.Rows) error {
-			var h hour
+		sql: r.store.sql.retainHours, args: []any{dropWindow.Microseconds()},
+		scan: each(func() { partitions = nil }, func(rows pgx.Rows) error {
+			var h expiredPartition
 			err := rows.Scan(&h.parent, &h.name, &h.from, &h.until, &h.queueID)
-			hours = append(hours, h)
+			partitions = append(partitions, h)
 			return err
 		}),
 	})
-	return hours, err
+	return partitions, err
 }
 
 // drop deletes the idempotency keys of a partition's messages, then drops the partition.
-func (r *retention) drop(ctx context.Context, h hour) error {
+func (r *retention) drop(ctx context.Context, h expiredPartition) error {
 	if h.parent == "completed" {
-		if free, err := r.keys(ctx, h); err != nil || !free || r.beaten {
+		if free, err := r.keys(ctx, h); err != nil || !free || r.busy {
 			return err
 		}
 	}
 	table := pgx.Identifier{"queuebox", h.name}.Sanitize()
-	var had bool
+	var acquired bool
 	err := r.store.transact(ctx, "retain: drop",
 		[]step{
 			// A waiting DROP blocks all completions, so keep the timeout short.
 			{sql: "SELECT set_config('lock_timeout', '50ms', true)"},
-			{sql: onlyOne, scan: one(func(rows pgx.Rows) error { return rows.Scan(&had) })},
+			{sql: tryRetentionLock, scan: one(func(rows pgx.Rows) error { return rows.Scan(&acquired) })},
 		},
-		func() ([]step, bool) { return []step{{sql: "DROP TABLE " + table}}, had },
+		func() ([]step, bool) { return []step{{sql: "DROP TABLE " + table}}, acquired },
 	)
 	switch code(err) {
 	case codeLockNotAvailable, codeUndefinedTable, codeInsufficientPrivilege, codeDeadlockDetected:
@@ -151,8 +151,8 @@ func (r *retention) drop(ctx context.Context, h hour) error {
 	if err != nil {
 		return err
 	}
-	r.beaten = !had
-	if had {
+	r.busy = !acquired
+	if acquired {
 		r.out.PartitionsDropped++
 	}
 	return nil
@@ -160,13 +160,13 @@ func (r *retention) drop(ctx context.Context, h hour) error {
 
 // keyPass tracks the deletion of a partition's idempotency keys across Retain calls.
 type keyPass struct {
-	hour  string
-	after storage.Ref
-	held  bool // a locked key was skipped
+	hour    string
+	after   storage.Ref
+	skipped bool // a locked key was skipped
 }
 
 // keys deletes a partition's idempotency keys and reports whether all of them are gone.
-func (r *retention) keys(ctx context.Context, h hour) (free bool, err error) {
+func (r *retention) keys(ctx context.Context, h expiredPartition) (free bool, err error) {
 	r.store.retainLock.Lock()
 	defer r.store.retainLock.Unlock()
 	pass := &r.store.retainKeys
@@ -180,25 +180,25 @@ func (r *retention) keys(ctx context.Context, h hour) (free bool, err error) {
 		}
 		r.statements++
 		var (
-			had      bool
-			held     int64
+			acquired bool
+			skipped  int64
 			queueID  *int32
 			position *int64
 		)
 		err := r.store.write(ctx, "retain: keys", step{
 			sql: r.store.sql.retainKeys, args: []any{int64(retainKeyRows), h.from, h.until, pass.after.QueueID, pass.after.Position},
-			scan: one(func(rows pgx.Rows) error { return rows.Scan(&had, &held, &queueID, &position) }),
+			scan: one(func(rows pgx.Rows) error { return rows.Scan(&acquired, &skipped, &queueID, &position) }),
 		})
 		if err != nil {
 			return false, err
 		}
-		if !had {
-			r.beaten = true
+		if !acquired {
+			r.busy = true
 			return false, nil
 		}
-		pass.held = pass.held || held > 0
+		pass.skipped = pass.skipped || skipped > 0
 		if queueID == nil {
-			free = !pass.held
+			free = !pass.skipped
 			*pass = keyPass{}
 			return free, nil
 		}
@@ -207,4 +207,4 @@ func (r *retention) keys(ctx context.Context, h hour) (free bool, err error) {
 }
 
 // tryRetentionLock tries the advisory lock that all retention statements use.
-const onlyOne = "SELECT pg_try_advisory_xact_lock(7420742074207423)"
+const tryRetentionLock = "SELECT pg_try_advisory_xact_lock(7420742074207423)"

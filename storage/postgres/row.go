@@ -30,7 +30,7 @@ func raw(r pgx.Rows) row {
 func (r *row) null(i int) bool { return r.values[i] == nil }
 
 // scan decodes column i with pgx.
-func (r *row) usual(i int, into any) {
+func (r *row) scan(i int, into any) {
 	f := &r.fields[i]
 	if err := r.types.Scan(f.DataTypeOID, f.Format, r.values[i], into); err != nil && r.err == nil {
 		r.err = err
@@ -56,7 +56,7 @@ func (r *row) int(i int) int64 {
 		}
 	}
 	var n int64
-	r.usual(i, &n)
+	r.scan(i, &n)
 	return n
 }
 
@@ -72,7 +72,7 @@ func (r *row) bool(i int) bool {
 		return v[0] != 0
 	}
 	var b bool
-	r.usual(i, &b)
+	r.scan(i, &b)
 	return b
 }
 
@@ -93,7 +93,7 @@ func (r *row) time(i int) time.Time {
 		}
 	}
 	var t time.Time
-	r.usual(i, &t)
+	r.scan(i, &t)
 	return t.UTC()
 }
 
@@ -108,7 +108,7 @@ func (r *row) text(i int) string {
 		return string(v) // the binary and text formats are identical
 	}
 	var s string
-	r.usual(i, &s)
+	r.scan(i, &s)
 	return s
 }
 
@@ -130,7 +130,7 @@ func (r *row) bytes(i int) []byte {
 		return append(make([]byte, 0, len(v)), v...)
 	}
 	var b []byte
-	r.usual(i, &b)
+	r.scan(i, &b)
 	return b
 }
 

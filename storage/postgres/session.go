@@ -53,7 +53,7 @@ func setUp(pooled bool) func(context.Context, *pgx.Conn) error {
 		c.TypeMap().RegisterDefaultPgType([][16]byte(nil), "_uuid")
 		c.TypeMap().RegisterDefaultPgType([]*[16]byte(nil), "_uuid")
 		c.TypeMap().RegisterDefaultPgType([16]byte{}, "uuid")
-		quickArrays(c.TypeMap())
+		registerArrayCodecs(c.TypeMap())
 		if pooled {
 			return nil
 		}
@@ -64,16 +64,16 @@ func setUp(pooled bool) func(context.Context, *pgx.Conn) error {
 
 // setLockTimeout returns a step that sets lock_timeout for the rest of the transaction. If wait is
 // zero, it returns no steps.
-func atMost(wait storage.LockWait) []step {
+func setLockTimeout(wait storage.LockWait) []step {
 	if wait <= 0 {
 		return nil
 	}
-	return []step{{sql: lockTimeout, args: []any{waits(wait)}}}
+	return []step{{sql: lockTimeout, args: []any{lockTimeoutArg(wait)}}}
 }
 
 // lockTimeoutArg formats wait for statements that set lock_timeout themselves. The empty string
 // keeps the session's value.
-func waits(wait storage.LockWait) string {
+func lockTimeoutArg(wait storage.LockWait) string {
 	if wait <= 0 {
 		return ""
 	}
@@ -81,20 +81,20 @@ func waits(wait storage.LockWait) string {
 }
 
 // read runs read-only steps. It retries once if the connection breaks.
-func (s *Store) read(ctx context.Context, what string, steps ...step) error {
-	return s.run(ctx, what, false, steps)
+func (s *Store) read(ctx context.Context, op string, steps ...step) error {
+	return s.run(ctx, op, false, steps)
 }
 
 // write runs steps in one transaction, in one round trip.
-func (s *Store) write(ctx context.Context, what string, steps ...step) error {
-	return s.run(ctx, what, true, steps)
+func (s *Store) write(ctx context.Context, op string, steps ...step) error {
+	return s.run(ctx, op, true, steps)
 }
 
-func (s *Store) run(ctx context.Context, what string, write bool, steps []step) error {
+func (s *Store) run(ctx context.Context, op string, write bool, steps []step) error {
 	if s.pooled {
 		steps = slices.Concat(s.beginSteps(begin), steps, []step{{sql: "COMMIT"}})
 	}
-	return s.withConn(ctx, what, write, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })
+	return s.withConn(ctx, op, write, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })
 }
 
 // beginSteps returns the steps that open a transaction with the given BEGIN statement.
@@ -106,15 +106,15 @@ func (s *Store) beginSteps(sql string) []step {
 }
 
 // snapshot runs read-only steps on a single snapshot, in one round trip.
-func (s *Store) snapshot(ctx context.Context, what string, steps ...step) error {
+func (s *Store) snapshot(ctx context.Context, op string, steps ...step) error {
 	steps = slices.Concat(s.beginSteps(beginSnapshot), steps, []step{{sql: "COMMIT"}})
-	return s.withConn(ctx, what, false, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })
+	return s.withConn(ctx, op, false, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })
 }
 
-// transact runs two round trips in one transaction: first, then what next makes of
-// its rows. Next returns commit = false to roll back, which is no error.
-func (s *Store) transact(ctx context.Context, what string, first []step, next func() (steps []step, commit bool)) error {
-	return s.withConn(ctx, what, true, func(conn *pgxpool.Conn, rerun bool) error {
+// transact runs a transaction in two round trips: first, and then the steps that next returns. If
+// next returns false, it rolls back and returns nil.
+func (s *Store) transact(ctx context.Context, op string, first []step, next func() (steps []step, commit bool)) error {
+	return s.withConn(ctx, op, true, func(conn *pgxpool.Conn, rerun bool) error {
 		if err := s.send(ctx, conn, rerun, append(s.beginSteps(begin), first...)); err != nil {
 			return err
 		}
@@ -126,10 +126,10 @@ func (s *Store) transact(ctx context.Context, what string, first []step, next fu
 	})
 }
 
-// converse runs a transaction of as many round trips as f makes. f returns commit = false to
-// roll back, which is no error. It may run again, so it starts from nothing each time.
-func (s *Store) converse(ctx context.Context, what string, f func(send func(...step) error) (commit bool, err error)) error {
-	return s.withConn(ctx, what, true, func(conn *pgxpool.Conn, rerun bool) error {
+// withTx runs f in a transaction, with one round trip per call to send. If f returns false, it
+// rolls back. f must be safe to retry.
+func (s *Store) withTx(ctx context.Context, op string, f func(send func(...step) error) (commit bool, err error)) error {
+	return s.withConn(ctx, op, true, func(conn *pgxpool.Conn, rerun bool) error {
 		before := s.beginSteps(begin)
 		commit, err := f(func(steps ...step) error {
 			steps = append(before, steps...)
@@ -148,34 +148,34 @@ func (s *Store) converse(ctx context.Context, what string, f func(send func(...s
 
 // withConn runs a transaction on a pooled connection, retries it when that is safe (D2, D8) and
 // classifies the final error.
-func (s *Store) withConn(ctx context.Context, what string, write bool, f func(conn *pgxpool.Conn, rerun bool) error) error {
+func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn *pgxpool.Conn, rerun bool) error) error {
 	err := core.RunTx(ctx, func(rerun bool) error {
 		conn, err := s.acquire(ctx)
 		if err != nil {
 			return err
 		}
 		defer conn.Release()
-		if err = f(conn, rerun); !rerun && keyVanished(err) && !conn.Conn().IsClosed() {
+		if err = f(conn, rerun); !rerun && keyConflict(err) && !conn.Conn().IsClosed() {
 			// The transaction that created or removed the key has ended, so no delay is needed.
 			err = f(conn, true)
 		}
 		return err
 	}, func(err error) core.Failure {
 		switch {
-		case again(err):
+		case retryable(err):
 			return core.Conflict
-		case stray(err), !write && !rolledBack(err):
+		case strayCancel(err), !write && !rolledBack(err):
 			return core.Interrupted
 		}
 		return core.Final
 	})
-	return classify(what, err, write)
+	return classify(op, err, write)
 }
 
 // strayCancel reports whether a statement may have been hit by a late cancel request meant for the
 // connection's previous user. Such a statement is retried only once, because a statement timeout
 // has the same SQLSTATE.
-func stray(err error) bool { return code(err) == codeQueryCanceled }
+func strayCancel(err error) bool { return code(err) == codeQueryCanceled }
 
 func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	conn, err := s.pool.Acquire(ctx)

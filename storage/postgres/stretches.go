@@ -17,25 +17,25 @@ import (
 // transaction that stays open longer than rangeLag. A rate-limited recheck finds such rows.
 const (
 	// slowPage is the scan time from which a page's empty ranges are worth recording.
-	costly = 5 * time.Millisecond
+	slowPage = 5 * time.Millisecond
 	// minRangeWidth is the smallest recorded range, in positions. A message uses two positions.
-	wide = 1000
+	minRangeWidth = 1000
 	// maxRanges limits the number of recorded ranges. The widest are kept.
-	maxStretches = 128
+	maxRanges = 128
 	// rangeLag is how long after a position is first seen a range may extend to it, so that nearby
 	// inserts can commit. It is just under the interval between sweeps.
-	stretchLag = 900 * time.Millisecond
+	rangeLag = 900 * time.Millisecond
 	// markInterval is the sampling interval for the highest position.
-	stretchStep = stretchLag / 8
+	markInterval = rangeLag / 8
 	// recheckInterval is the minimum time between rechecks of a range.
-	stretchRest = 10 * time.Second
+	recheckInterval = 10 * time.Second
 	// Each sweep spends about recheckBudget on rechecks, in at most recheckChunks chunks. The chunk
 	// size adapts between minChunk and maxChunk so that a chunk takes about chunkTime.
-	lookTime   = 50 * time.Millisecond
-	lookPieces = 16
-	pieceTime  = 20 * time.Millisecond
-	minPiece   = wide
-	maxPiece   = 1 << 40
+	recheckBudget = 50 * time.Millisecond
+	recheckChunks = 16
+	chunkTime     = 20 * time.Millisecond
+	minChunk      = minRangeWidth
+	maxChunk      = 1 << 40
 	// After a page times out, its width is limited to firstWidth and shrinks to minWidth on further
 	// timeouts.
 	firstWidth = 1 << 18
@@ -43,22 +43,22 @@ const (
 )
 
 // maxRef sorts after every row.
-var lastPlace = storage.Ref{QueueID: math.MaxInt32, Position: math.MaxInt64} //nolint:gochecknoglobals // Never modified.
+var maxRef = storage.Ref{QueueID: math.MaxInt32, Position: math.MaxInt64} //nolint:gochecknoglobals // Never modified.
 
 // successor returns the smallest reference greater than r.
-func behind(r storage.Ref) storage.Ref {
+func successor(r storage.Ref) storage.Ref {
 	return storage.Ref{QueueID: r.QueueID, Position: r.Position + 1}
 }
 
 // indexRange is the half-open range [from, to) of an index.
-type stretch struct{ from, to storage.Ref }
+type indexRange struct{ from, to storage.Ref }
 
-func (s stretch) has(r storage.Ref) bool {
+func (s indexRange) has(r storage.Ref) bool {
 	return core.CompareRefs(s.from, r) <= 0 && core.CompareRefs(r, s.to) < 0
 }
 
 // splitRanges returns ranges as statement arguments.
-func splitStretches(parts []stretch) (fromIDs []int32, from []int64, toIDs []int32, to []int64) {
+func splitRanges(parts []indexRange) (fromIDs []int32, from []int64, toIDs []int32, to []int64) {
 	for _, p := range parts {
 		fromIDs, from = append(fromIDs, p.from.QueueID), append(from, p.from.Position)
 		toIDs, to = append(toIDs, p.to.QueueID), append(to, p.to.Position)
@@ -67,8 +67,8 @@ func splitStretches(parts []stretch) (fromIDs []int32, from []int64, toIDs []int
 }
 
 // emptyRange is a range within one queue that had no live rows when it was last scanned.
-type emptyStretch struct {
-	stretch
+type emptyRange struct {
+	indexRange
 
 	seen time.Time // start time of that scan
 	// The progress, start time and accumulated duration of the current recheck.
@@ -77,7 +77,7 @@ type emptyStretch struct {
 	took  time.Duration
 }
 
-func (e *emptyStretch) width() int64 { return e.to.Position - e.from.Position }
+func (e *emptyRange) width() int64 { return e.to.Position - e.from.Position }
 
 // newestMark records the highest position seen in a time interval.
 type newestMark struct {
@@ -87,47 +87,47 @@ type newestMark struct {
 
 // emptyRanges tracks the sorted empty ranges of one index. For the ordering key index, references
 // have queue 0 and the key id as their position.
-type stretches struct {
+type emptyRanges struct {
 	mu     sync.Mutex
-	empty  []emptyStretch
+	empty  []emptyRange
 	queues map[int32]struct{} // queues in which rows have been seen
 	// newest is the highest live position seen, and stable is its value rangeLag ago. marks holds
 	// the samples in between, oldest first.
-	newest, settled int64
-	marks           []newestMark
+	newest, stable int64
+	marks          []newestMark
 	// chunk is the width of a recheck. width limits the width of a page; 0 means no limit.
-	piece, width int64
-	costly       time.Duration // overridden in tests
+	chunk, width int64
+	slowPage     time.Duration // overridden in tests
 }
 
-func newStretches() *stretches {
-	return &stretches{queues: map[int32]struct{}{}, piece: 20 * wide, costly: costly}
+func newEmptyRanges() *emptyRanges {
+	return &emptyRanges{queues: map[int32]struct{}{}, chunk: 20 * minRangeWidth, slowPage: slowPage}
 }
 
 // toScan returns the ranges that the page after last must scan.
-func (s *stretches) parts(last storage.Ref) []stretch {
+func (s *emptyRanges) toScan(last storage.Ref) []indexRange {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	from := behind(last)
-	var out []stretch
+	from := successor(last)
+	var out []indexRange
 	for _, e := range s.empty {
 		if core.CompareRefs(e.to, from) <= 0 {
 			continue
 		}
 		if core.CompareRefs(from, e.from) < 0 {
-			out = append(out, stretch{from, e.from})
+			out = append(out, indexRange{from, e.from})
 		}
 		from = e.to
 	}
-	to := lastPlace
+	to := maxRef
 	if s.width > 0 && from.Position < math.MaxInt64-s.width {
 		to = storage.Ref{QueueID: from.QueueID, Position: from.Position + s.width}
 	}
-	return append(out, stretch{from, to})
+	return append(out, indexRange{from, to})
 }
 
 // recordTimeout narrows later pages after a page has timed out.
-func (s *stretches) failed() {
+func (s *emptyRanges) recordTimeout() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.width == 0 {
@@ -139,14 +139,14 @@ func (s *stretches) failed() {
 
 // recordPage records a scanned page. rows lists its live rows in order, or is nil if the page was
 // cheap to scan. full means that the scan stopped at the last row.
-func (s *stretches) met(now time.Time, parts []stretch, newest int64, rows []storage.Ref, full bool, took time.Duration) {
+func (s *emptyRanges) recordPage(now time.Time, parts []indexRange, newest int64, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mark(now, newest)
 	switch {
-	case s.width > maxPiece:
+	case s.width > maxChunk:
 		s.width = 0
-	case took < pieceTime:
+	case took < chunkTime:
 		s.width *= 4
 	}
 	if rows == nil {
@@ -158,25 +158,25 @@ func (s *stretches) met(now time.Time, parts []stretch, newest int64, rows []sto
 	for _, p := range parts {
 		from := p.from
 		for len(rows) > 0 && p.has(rows[0]) {
-			s.between(now, from, rows[0])
-			from, rows = behind(rows[0]), rows[1:]
+			s.addGap(now, from, rows[0])
+			from, rows = successor(rows[0]), rows[1:]
 		}
 		if full && len(rows) == 0 {
 			break
 		}
-		s.between(now, from, p.to)
+		s.addGap(now, from, p.to)
 	}
-	s.tidy()
+	s.compact()
 }
 
 // mark samples the highest position and advances stable.
-func (s *stretches) mark(now time.Time, newest int64) {
-	for len(s.marks) > 0 && now.Sub(s.marks[0].to) >= stretchLag {
-		s.settled, s.marks = s.marks[0].newest, s.marks[1:]
+func (s *emptyRanges) mark(now time.Time, newest int64) {
+	for len(s.marks) > 0 && now.Sub(s.marks[0].to) >= rangeLag {
+		s.stable, s.marks = s.marks[0].newest, s.marks[1:]
 	}
 	s.newest = max(s.newest, newest)
 	n := len(s.marks) - 1
-	if n < 0 || now.Sub(s.marks[n].from) >= stretchStep {
+	if n < 0 || now.Sub(s.marks[n].from) >= markInterval {
 		s.marks, n = append(s.marks, newestMark{from: now}), n+1
 	}
 	s.marks[n].to, s.marks[n].newest = now, s.newest
@@ -184,7 +184,7 @@ func (s *stretches) mark(now time.Time, newest int64) {
 
 // addGap records that [from, to) has no live rows. A gap that spans queues is split by queue, so
 // that the end of each queue, where new rows arrive, is still scanned.
-func (s *stretches) between(now time.Time, from, to storage.Ref) {
+func (s *emptyRanges) addGap(now time.Time, from, to storage.Ref) {
 	if from.QueueID == to.QueueID {
 		s.add(now, from, to.Position)
 		return
@@ -195,22 +195,22 @@ func (s *stretches) between(now time.Time, from, to storage.Ref) {
 			s.add(now, storage.Ref{QueueID: id}, math.MaxInt64)
 		}
 	}
-	if to != lastPlace {
+	if to != maxRef {
 		s.add(now, storage.Ref{QueueID: to.QueueID}, to.Position)
 	}
 }
 
-func (s *stretches) add(now time.Time, from storage.Ref, to int64) {
-	if to = min(to, s.settled); to-from.Position >= wide {
-		s.empty = append(s.empty, emptyStretch{
-			stretch: stretch{from, storage.Ref{QueueID: from.QueueID, Position: to}}, seen: now, done: from,
+func (s *emptyRanges) add(now time.Time, from storage.Ref, to int64) {
+	if to = min(to, s.stable); to-from.Position >= minRangeWidth {
+		s.empty = append(s.empty, emptyRange{
+			indexRange: indexRange{from, storage.Ref{QueueID: from.QueueID, Position: to}}, seen: now, done: from,
 		})
 	}
 }
 
 // compact sorts the ranges, merges adjacent ones and keeps the widest maxRanges.
-func (s *stretches) tidy() {
-	slices.SortFunc(s.empty, func(a, b emptyStretch) int { return core.CompareRefs(a.from, b.from) })
+func (s *emptyRanges) compact() {
+	slices.SortFunc(s.empty, func(a, b emptyRange) int { return core.CompareRefs(a.from, b.from) })
 	out := s.empty[:0]
 	for _, e := range s.empty {
 		n := len(out) - 1
@@ -225,7 +225,7 @@ func (s *stretches) tidy() {
 			out[n].seen = e.seen
 		}
 	}
-	for len(out) > maxStretches {
+	for len(out) > maxRanges {
 		narrow := 0
 		for i := range out {
 			if out[i].width() < out[narrow].width() {
@@ -238,10 +238,10 @@ func (s *stretches) tidy() {
 }
 
 // nextRecheck returns the next chunk to recheck, or false if none is due.
-func (s *stretches) again(now time.Time) (piece stretch, ok bool) {
+func (s *emptyRanges) nextRecheck(now time.Time) (chunk indexRange, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var next *emptyStretch
+	var next *emptyRange
 	for i := range s.empty {
 		e := &s.empty[i]
 		if e.done != e.from { // finish a recheck that is in progress
@@ -252,40 +252,40 @@ func (s *stretches) again(now time.Time) (piece stretch, ok bool) {
 			next = e
 		}
 	}
-	if next == nil || next.done == next.from && now.Sub(next.seen) < stretchRest {
-		return stretch{}, false
+	if next == nil || next.done == next.from && now.Sub(next.seen) < recheckInterval {
+		return indexRange{}, false
 	}
 	if next.done == next.from {
 		next.begun, next.took = now, 0
 	}
 	to := next.to
-	to.Position = min(to.Position, next.done.Position+s.piece)
-	return stretch{next.done, to}, true
+	to.Position = min(to.Position, next.done.Position+s.chunk)
+	return indexRange{next.done, to}, true
 }
 
 // recordRecheck records a rechecked chunk and stops skipping the live rows found in it. full means
 // that the scan stopped at the last row.
-func (s *stretches) looked(piece stretch, rows []storage.Ref, full bool, took time.Duration) {
+func (s *emptyRanges) recordRecheck(chunk indexRange, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case took < pieceTime/2:
-		s.piece = min(2*s.piece, maxPiece)
-	case took > 2*pieceTime:
-		s.piece = max(s.piece/2, minPiece)
+	case took < chunkTime/2:
+		s.chunk = min(2*s.chunk, maxChunk)
+	case took > 2*chunkTime:
+		s.chunk = max(s.chunk/2, minChunk)
 	}
-	done := piece.to
+	done := chunk.to
 	if full && len(rows) > 0 {
-		done = behind(rows[len(rows)-1])
+		done = successor(rows[len(rows)-1])
 	}
-	i := slices.IndexFunc(s.empty, func(e emptyStretch) bool { return e.done == piece.from })
+	i := slices.IndexFunc(s.empty, func(e emptyRange) bool { return e.done == chunk.from })
 	if i >= 0 {
 		e := &s.empty[i]
 		e.done = done
 		e.took += took
 		if core.CompareRefs(e.done, e.to) >= 0 {
 			e.done, e.seen = e.from, e.begun
-			if e.took < s.costly {
+			if e.took < s.slowPage {
 				s.empty = slices.Delete(s.empty, i, i+1) // cheap to scan again, so VACUUM has cleaned it
 			}
 		}
@@ -294,23 +294,23 @@ func (s *stretches) looked(piece stretch, rows []storage.Ref, full bool, took ti
 }
 
 // markLive removes the given rows from the skipped ranges.
-func (s *stretches) open(rows ...storage.Ref) {
+func (s *emptyRanges) markLive(rows ...storage.Ref) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.split(rows)
 }
 
-func (s *stretches) split(rows []storage.Ref) {
+func (s *emptyRanges) split(rows []storage.Ref) {
 	for _, r := range rows {
-		i := slices.IndexFunc(s.empty, func(e emptyStretch) bool { return e.has(r) })
+		i := slices.IndexFunc(s.empty, func(e emptyRange) bool { return e.has(r) })
 		if i < 0 {
 			continue
 		}
-		var parts []emptyStretch
-		for _, p := range []stretch{{s.empty[i].from, r}, {behind(r), s.empty[i].to}} {
+		var parts []emptyRange
+		for _, p := range []indexRange{{s.empty[i].from, r}, {successor(r), s.empty[i].to}} {
 			e := s.empty[i]
-			e.stretch = p
-			if e.width() < wide {
+			e.indexRange = p
+			if e.width() < minRangeWidth {
 				continue
 			}
 			if core.CompareRefs(e.done, e.from) < 0 || core.CompareRefs(e.done, e.to) >= 0 {

@@ -35,14 +35,14 @@ func (p *refSet) take(rng *rand.Rand) storage.Ref {
 	return r
 }
 
-func (p refSet) in(s stretch) refSet {
+func (p refSet) in(s indexRange) refSet {
 	from, _ := slices.BinarySearchFunc(p, s.from, core.CompareRefs)
 	to, _ := slices.BinarySearchFunc(p, s.to, core.CompareRefs)
 	return p[from:max(from, to)]
 }
 
 // read returns up to limit live rows in p and a simulated cost of one microsecond per entry.
-func (x *index) read(p stretch, limit int) (rows refSet, took time.Duration) {
+func (x *index) read(p indexRange, limit int) (rows refSet, took time.Duration) {
 	rows = slices.Clone(x.live.in(p))
 	if len(rows) > limit {
 		rows = rows[:limit]
@@ -60,14 +60,14 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 18))
 			var (
-				s        = newStretches()
+				s        = newEmptyRanges()
 				x        index
 				seen     = map[storage.Ref]time.Time{} // insert times of rows that no sweep has seen
 				now      = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 				position int64
 				longest  time.Duration // slowest pass in the second minute
 			)
-			s.costly = time.Millisecond
+			s.slowPage = time.Millisecond
 			live := func(r storage.Ref) {
 				if x.live.add(r) {
 					seen[r] = now
@@ -93,24 +93,24 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 					live(x.dead.take(rng))
 				}
 				var pass time.Duration
-				met := func(rows refSet) {
+				observe := func(rows refSet) {
 					for _, r := range rows {
 						delete(seen, r)
 					}
 				}
-				for spent := time.Duration(0); spent < lookTime; {
-					piece, ok := s.again(now)
+				for spent := time.Duration(0); spent < recheckBudget; {
+					chunk, ok := s.nextRecheck(now)
 					if !ok {
 						break
 					}
-					rows, took := x.read(piece, 10)
-					met(rows)
-					s.looked(piece, rows, len(rows) == 10, took)
-					spent += max(took, lookTime/lookPieces)
+					rows, took := x.read(chunk, 10)
+					observe(rows)
+					s.recordRecheck(chunk, rows, len(rows) == 10, took)
+					spent += max(took, recheckBudget/recheckChunks)
 					pass += took
 				}
 				for last := (storage.Ref{}); ; {
-					parts := s.parts(last)
+					parts := s.toScan(last)
 					var rows refSet
 					var took time.Duration
 					for _, p := range parts {
@@ -120,12 +120,12 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 							break
 						}
 					}
-					met(rows)
+					observe(rows)
 					newest := int64(0)
 					for _, r := range rows {
 						newest = max(newest, r.Position)
 					}
-					s.met(now, parts, newest, rows, len(rows) == 10, took)
+					s.recordPage(now, parts, newest, rows, len(rows) == 10, took)
 					pass += took
 					if len(rows) < 10 {
 						break
@@ -145,7 +145,7 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 			}
 			require.NotEmpty(t, s.empty)
 			t.Logf("%d dead rows, slowest pass %s, %d ranges", len(x.dead), longest, len(s.empty))
-			require.Less(t, longest, lookTime+10*time.Millisecond)
+			require.Less(t, longest, recheckBudget+10*time.Millisecond)
 		})
 	}
 }
@@ -153,27 +153,27 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 // A range must not extend to a position until rangeLag has passed, because rows just below it may
 // be about to commit (C18, W7).
 func TestC18EmptyRangeExcludesRecentPositions(t *testing.T) {
-	s := newStretches()
+	s := newEmptyRanges()
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	met := func(positions ...int64) {
+	observe := func(positions ...int64) {
 		var rows []storage.Ref
 		for _, p := range positions {
 			rows = append(rows, storage.Ref{QueueID: 1, Position: p})
 		}
-		s.met(now, s.parts(storage.Ref{}), positions[len(positions)-1], rows, false, 0)
+		s.recordPage(now, s.toScan(storage.Ref{}), positions[len(positions)-1], rows, false, 0)
 	}
-	met(2)
-	now = now.Add(stretchLag - time.Millisecond)
-	met(2, 10*wide)
+	observe(2)
+	now = now.Add(rangeLag - time.Millisecond)
+	observe(2, 10*minRangeWidth)
 	now = now.Add(time.Millisecond)
-	met(2)
+	observe(2)
 	require.Empty(t, s.empty)
-	now = now.Add(stretchLag - time.Millisecond)
-	met(2)
+	now = now.Add(rangeLag - time.Millisecond)
+	observe(2)
 	require.Empty(t, s.empty)
 	now = now.Add(time.Millisecond)
-	met(2)
+	observe(2)
 	require.NotEmpty(t, s.empty)
-	last := s.empty[len(s.empty)-1].stretch
-	require.Equal(t, stretch{storage.Ref{QueueID: 1, Position: 3}, storage.Ref{QueueID: 1, Position: 10 * wide}}, last)
+	last := s.empty[len(s.empty)-1].indexRange
+	require.Equal(t, indexRange{storage.Ref{QueueID: 1, Position: 3}, storage.Ref{QueueID: 1, Position: 10 * minRangeWidth}}, last)
 }

@@ -32,7 +32,7 @@ func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 	refs := slices.Clone(p.Refs[:min(limit, len(p.Refs))])
 	slices.SortFunc(refs, core.CompareRefs)
 	var sum storage.SweepResult
-	ordered, err := s.sweepNamed(ctx, refs, false, &sum)
+	ordered, err := s.sweepRefs(ctx, refs, false, &sum)
 	if err != nil {
 		return sum, err
 	}
@@ -41,33 +41,33 @@ func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 
 // sweepLive sweeps one page of live messages. Before the first page, it rechecks some skipped
 // ranges.
-func (s *Store) sweepLive(ctx context.Context, behind storage.Ref, limit int64, now time.Time) (sum storage.SweepResult, err error) {
-	for spent := time.Duration(0); behind == (storage.Ref{}) && spent < lookTime; {
-		piece, ok := s.emptyMessages.again(now)
+func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, now time.Time) (sum storage.SweepResult, err error) {
+	for spent := time.Duration(0); after == (storage.Ref{}) && spent < recheckBudget; {
+		chunk, ok := s.emptyMessages.nextRecheck(now)
 		if !ok {
 			break
 		}
-		page, err := s.sweepOnce(ctx, sweepPage{parts: []stretch{piece}, looks: limit})
+		page, err := s.sweepOnce(ctx, sweepPage{parts: []indexRange{chunk}, limit: limit})
 		if err != nil {
 			return sum, err
 		}
-		s.emptyMessages.looked(piece, page.rows, int64(len(page.rows)) >= limit, page.took)
+		s.emptyMessages.recordRecheck(chunk, page.rows, int64(len(page.rows)) >= limit, page.took)
 		if err := s.sweepAdd(ctx, page, &sum); err != nil {
 			return sum, err
 		}
-		spent += max(page.took, lookTime/lookPieces)
+		spent += max(page.took, recheckBudget/recheckChunks)
 	}
-	parts := s.emptyMessages.parts(behind)
-	page, err := s.sweepOnce(ctx, sweepPage{parts: parts, looks: limit, costly: s.emptyMessages.costly})
+	parts := s.emptyMessages.toScan(after)
+	page, err := s.sweepOnce(ctx, sweepPage{parts: parts, limit: limit, slowPage: s.emptyMessages.slowPage})
 	if err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			s.emptyMessages.failed()
+			s.emptyMessages.recordTimeout()
 		}
 		return sum, err
 	}
-	s.emptyMessages.met(now, parts, page.newest, page.rows, page.Next != (storage.Ref{}), page.took)
+	s.emptyMessages.recordPage(now, parts, page.newest, page.rows, page.Next != (storage.Ref{}), page.took)
 	sum.Next = page.Next
-	if end := parts[len(parts)-1].to; sum.Next == (storage.Ref{}) && end != lastPlace {
+	if end := parts[len(parts)-1].to; sum.Next == (storage.Ref{}) && end != maxRef {
 		sum.Next = storage.Ref{QueueID: end.QueueID, Position: end.Position - 1}
 	}
 	return sum, s.sweepAdd(ctx, page, &sum)
@@ -88,8 +88,8 @@ func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.Sweep
 // sweepKeyed terminates keyed messages in batches of sweepRows.
 func (s *Store) sweepKeyed(ctx context.Context, refs []storage.Ref, sum *storage.SweepResult) error {
 	slices.SortFunc(refs, core.CompareRefs)
-	for some := range slices.Chunk(refs, sweepRows) {
-		if _, err := s.sweepNamed(ctx, some, true, sum); err != nil {
+	for batch := range slices.Chunk(refs, sweepRows) {
+		if _, err := s.sweepRefs(ctx, batch, true, sum); err != nil {
 			return err
 		}
 	}
@@ -98,7 +98,7 @@ func (s *Store) sweepKeyed(ctx context.Context, refs []storage.Ref, sum *storage
 
 // sweepRefs sweeps the given sorted messages and adds the counts to sum. It returns the messages
 // that it could not terminate without locking their ordering keys.
-func (s *Store) sweepNamed(ctx context.Context, refs []storage.Ref, ordered bool, sum *storage.SweepResult) (keyed []storage.Ref, err error) {
+func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool, sum *storage.SweepResult) (keyed []storage.Ref, err error) {
 	for {
 		page, err := s.sweepOnce(ctx, sweepPage{refs: refs, ordered: ordered})
 		sum.Dead += page.Dead
@@ -109,7 +109,7 @@ func (s *Store) sweepNamed(ctx context.Context, refs []storage.Ref, ordered bool
 			sum.Now = page.Now
 		}
 		keyed = append(keyed, page.keyed...)
-		if err != nil || !page.cut {
+		if err != nil || !page.truncated {
 			return keyed, err
 		}
 		keyed = slices.DeleteFunc(keyed, func(r storage.Ref) bool { return core.CompareRefs(r, page.Next) > 0 })
@@ -119,19 +119,19 @@ func (s *Store) sweepNamed(ctx context.Context, refs []storage.Ref, ordered bool
 
 // sweepPage selects the rows for one sweep statement, by reference or by range.
 type sweepPage struct {
-	refs    []storage.Ref
-	parts   []stretch
-	looks   int64
-	ordered bool          // refs have ordering keys
-	costly  time.Duration // return the scanned rows if the scan takes this long
+	refs     []storage.Ref
+	parts    []indexRange
+	limit    int64
+	ordered  bool          // refs have ordering keys
+	slowPage time.Duration // return the scanned rows if the scan takes this long
 }
 
 // sweptPage is the result of one sweep statement.
 type sweptPage struct {
 	storage.SweepResult
 
-	cut   bool          // stopped early at the row or byte limit
-	keyed []storage.Ref // messages to terminate under their key locks
+	truncated bool          // stopped early at the row or byte limit
+	keyed     []storage.Ref // messages to terminate under their key locks
 
 	took   time.Duration
 	newest int64         // highest position scanned
@@ -140,13 +140,13 @@ type sweptPage struct {
 
 func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err error) {
 	ids, positions := splitRefs(p.refs)
-	fromIDs, fromPositions, toIDs, toPositions := splitStretches(p.parts)
+	fromIDs, fromPositions, toIDs, toPositions := splitRanges(p.parts)
 	var ready []int32
 	steps := []step{{
 		sql: s.sql.sweep,
 		args: []any{
-			ids, positions, fromIDs, fromPositions, p.looks, int64(sweepRows), int64(sweepBytes), p.ordered,
-			toIDs, toPositions, p.costly.Microseconds(),
+			ids, positions, fromIDs, fromPositions, p.limit, int64(sweepRows), int64(sweepBytes), p.ordered,
+			toIDs, toPositions, p.slowPage.Microseconds(),
 		},
 		scan: one(func(r pgx.Rows) error {
 			var (
@@ -169,11 +169,11 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 			if err != nil {
 				return err
 			}
-			out = sweptPage{cut: is(early), took: time.Duration(us) * time.Microsecond}
+			out = sweptPage{truncated: is(early), took: time.Duration(us) * time.Microsecond}
 			if newest != nil {
 				out.newest = *newest
 			}
-			if out.took >= p.costly {
+			if out.took >= p.slowPage {
 				out.rows = make([]storage.Ref, 0, len(rowIDs))
 			}
 			for i, id := range rowIDs {

@@ -34,56 +34,56 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	var out storage.SweepKeysResult
 	limit := int64(max(p.Limit, 1))
 	since := s.keyUse.since(now, p.IdleFor)
-	for spent := time.Duration(0); p.After == 0 && spent < lookTime; {
+	for spent := time.Duration(0); p.After == 0 && spent < recheckBudget; {
 		// Before the first page, recheck some skipped ranges.
-		piece, ok := s.emptyKeys.again(now)
+		chunk, ok := s.emptyKeys.nextRecheck(now)
 		if !ok {
 			break
 		}
-		page, err := s.lookAtKeys(ctx, []stretch{piece}, limit, since, 0)
+		page, err := s.scanKeys(ctx, []indexRange{chunk}, limit, since, 0)
 		if err != nil {
 			return out, err
 		}
-		s.emptyKeys.looked(piece, page.rows, int64(len(page.rows)) >= limit, page.took)
-		if err := s.putKeysRight(ctx, page, &out); err != nil {
+		s.emptyKeys.recordRecheck(chunk, page.rows, int64(len(page.rows)) >= limit, page.took)
+		if err := s.repairKeys(ctx, page, &out); err != nil {
 			return out, err
 		}
-		spent += max(page.took, lookTime/lookPieces)
+		spent += max(page.took, recheckBudget/recheckChunks)
 	}
-	parts := s.emptyKeys.parts(storage.Ref{Position: p.After})
-	page, err := s.lookAtKeys(ctx, parts, limit, since, s.emptyKeys.costly)
+	parts := s.emptyKeys.toScan(storage.Ref{Position: p.After})
+	page, err := s.scanKeys(ctx, parts, limit, since, s.emptyKeys.slowPage)
 	if err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			s.emptyKeys.failed()
+			s.emptyKeys.recordTimeout()
 		}
 		return out, err
 	}
-	s.emptyKeys.met(now, parts, page.newest, page.rows, page.next != 0, page.took)
-	s.keyUse.saw(now, page.transaction, p.IdleFor)
+	s.emptyKeys.recordPage(now, parts, page.newest, page.rows, page.next != 0, page.took)
+	s.keyUse.record(now, page.transaction, p.IdleFor)
 	out.Next = page.next
-	if end := parts[len(parts)-1].to; out.Next == 0 && end != lastPlace {
+	if end := parts[len(parts)-1].to; out.Next == 0 && end != maxRef {
 		out.Next = end.Position - 1
 	}
-	return out, s.putKeysRight(ctx, page, &out)
+	return out, s.repairKeys(ctx, page, &out)
 }
 
 // keysPage is the result of scanning a page of ordering keys.
 type keysPage struct {
-	now         time.Time
-	queues      []int32
-	next        int64
-	idle, rest  []int64 // keys to delete, and keys with a missing or wrong head
-	transaction int64   // next transaction id
+	now          time.Time
+	queues       []int32
+	next         int64
+	idle, repair []int64 // keys to delete, and keys with a missing or wrong head
+	transaction  int64   // next transaction id
 
 	took   time.Duration
 	newest int64
 	rows   []storage.Ref // scanned rows in order; nil if the scan was cheap
 }
 
-func (s *Store) lookAtKeys(ctx context.Context, parts []stretch, limit, since int64, costly time.Duration) (out keysPage, err error) {
-	_, from, _, to := splitStretches(parts)
+func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since int64, slowPage time.Duration) (out keysPage, err error) {
+	_, from, _, to := splitRanges(parts)
 	err = s.read(ctx, "sweep keys", step{
-		sql: s.sql.keysLook, args: []any{from, limit, since, to, s.keyCost.Microseconds(), costly.Microseconds()},
+		sql: s.sql.keyScan, args: []any{from, limit, since, to, s.keyCost.Microseconds(), slowPage.Microseconds()},
 		scan: each(func() { out = keysPage{} }, func(r pgx.Rows) error {
 			var (
 				next, key, newest *int64
@@ -100,7 +100,7 @@ func (s *Store) lookAtKeys(ctx context.Context, parts []stretch, limit, since in
 			if newest != nil {
 				out.newest = *newest
 			}
-			if out.took = time.Duration(us) * time.Microsecond; out.took >= costly {
+			if out.took = time.Duration(us) * time.Microsecond; out.took >= slowPage {
 				out.rows = make([]storage.Ref, 0, len(rows))
 				for _, id := range rows {
 					out.rows = append(out.rows, storage.Ref{Position: id})
@@ -111,7 +111,7 @@ func (s *Store) lookAtKeys(ctx context.Context, parts []stretch, limit, since in
 			case is(isIdle):
 				out.idle = append(out.idle, *key)
 			default:
-				out.rest = append(out.rest, *key)
+				out.repair = append(out.repair, *key)
 			}
 			return nil
 		}),
@@ -121,17 +121,17 @@ func (s *Store) lookAtKeys(ctx context.Context, parts []stretch, limit, since in
 
 // repairKeys promotes heads and deletes idle keys. Promotions come first, because messages are
 // waiting for them.
-func (s *Store) putKeysRight(ctx context.Context, page keysPage, out *storage.SweepKeysResult) error {
+func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.SweepKeysResult) error {
 	out.Now = page.now.UTC()
 	out.Queues = core.Union(out.Queues, page.queues...)
-	for some := range slices.Chunk(append(page.rest, page.idle...), keysAtOnce) {
+	for batch := range slices.Chunk(append(page.repair, page.idle...), keysAtOnce) {
 		var (
 			removed int64
 			ready   []int32
 		)
 		err := s.write(
 			ctx, "sweep keys",
-			step{sql: s.sql.lockKeyIDs, args: []any{some}},
+			step{sql: s.sql.tryLockKeysByID, args: []any{batch}},
 			step{sql: s.sql.removeKeys, scan: one(func(r pgx.Rows) error { return r.Scan(&removed) })},
 			s.promoteStep(&ready),
 		)
@@ -180,7 +180,7 @@ func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 }
 
 // record samples the next transaction id.
-func (u *keyUse) saw(now time.Time, next int64, idle time.Duration) {
+func (u *keyUse) record(now time.Time, next int64, idle time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if n := len(u.marks); idle > 0 && (n == 0 || now.Sub(u.marks[n-1].at) >= idle/keyMarks) {

@@ -15,21 +15,21 @@ import (
 // minute between autovacuum checks, so replicas run VACUUM themselves if their role allows it.
 const (
 	// vacuumInterval is how often a replica checks the tables.
-	vacuumLook = 5 * time.Second
+	vacuumInterval = 5 * time.Second
 	// A table is due when its dead rows reach both vacuumRows and vacuumShare of its live rows. The
 	// ratio matters because VACUUM scans every index in full.
 	vacuumRows  = 20_000
 	vacuumShare = 0.05
 	// vacuumPauseFactor is the pause after a VACUUM, as a multiple of its duration.
-	vacuumRest = 8
+	vacuumPauseFactor = 8
 	// vacuumMaxBackoff caps the exponential backoff after ineffective vacuums. It applies if the
 	// role cannot see the snapshot that is responsible.
-	vacuumVain = 5 * time.Minute
+	vacuumMaxBackoff = 5 * time.Minute
 	// A snapshot older than oldSnapshotAge triggers a warning, at most once per vacuumWarnInterval.
-	vacuumOld  = 30 * time.Second
-	vacuumWarn = time.Minute
+	oldSnapshotAge     = 30 * time.Second
+	vacuumWarnInterval = time.Minute
 	// vacuumTimeout cancels a long VACUUM and leaves the table to autovacuum.
-	vacuumLongest = 2 * time.Minute
+	vacuumTimeout = 2 * time.Minute
 )
 
 // vacuumed returns the tables that accumulate dead rows fastest.
@@ -39,17 +39,17 @@ func vacuumed() []string {
 
 // vacuumer holds the vacuum loop's state, by table.
 type vacuumer struct {
-	horizon map[string]int64     // oldest visible transaction at the last VACUUM
-	rest    map[string]time.Time // earliest time of the next VACUUM
-	vain    map[string]int       // consecutive vacuums that removed few rows
+	horizon     map[string]int64     // oldest visible transaction at the last VACUUM
+	notBefore   map[string]time.Time // earliest time of the next VACUUM
+	ineffective map[string]int       // consecutive vacuums that removed few rows
 	// These fields suppress repeated log messages. old is oldSnapshotAge except in tests.
-	barred, failing bool
+	denied, failing bool
 	warned          time.Time
 	old             time.Duration
 }
 
 func newVacuumer() *vacuumer {
-	return &vacuumer{old: vacuumOld, horizon: map[string]int64{}, rest: map[string]time.Time{}, vain: map[string]int{}}
+	return &vacuumer{old: oldSnapshotAge, horizon: map[string]int64{}, notBefore: map[string]time.Time{}, ineffective: map[string]int{}}
 }
 
 // vacuums guards the vacuum statistics.
@@ -72,7 +72,7 @@ func (s *Store) Vacuums() storage.VacuumStats {
 }
 
 // startVacuum starts the vacuum loop on its first call. Close stops the loop.
-func (s *Store) keepVacuumed() {
+func (s *Store) startVacuum() {
 	s.vacuumOnce.Do(func() {
 		ctx, cancel := context.WithCancel(context.Background())
 		done := make(chan struct{})
@@ -80,7 +80,7 @@ func (s *Store) keepVacuumed() {
 		go func() {
 			defer close(done)
 			v := newVacuumer()
-			tick := time.NewTicker(vacuumLook)
+			tick := time.NewTicker(vacuumInterval)
 			defer tick.Stop()
 			for {
 				select {
@@ -102,23 +102,23 @@ func (s *Store) keepVacuumed() {
 }
 
 // tableStats holds the statistics that decide whether a table needs VACUUM.
-type deadRows struct {
+type tableStats struct {
 	name                string
 	dead, live, horizon int64
 	// snapshotAge is the age in seconds of the transaction that holds back the horizon. It is 0 if
 	// there is none and negative if unknown.
-	held float64
+	snapshotAge float64
 	// seesAll is set if the role can see every session's snapshot. freshStats is set if the
 	// statistics reflect a VACUUM immediately (PostgreSQL 15 and later).
-	sees, prompt bool
+	seesAll, freshStats bool
 }
 
-func (s *Store) vacuumDue(ctx context.Context, names []string) (tables []deadRows, err error) {
+func (s *Store) vacuumDue(ctx context.Context, names []string) (tables []tableStats, err error) {
 	err = s.read(ctx, "vacuum: read statistics", step{sql: s.sql.vacuumDue, args: []any{names}, scan: each(
 		func() { tables = nil },
 		func(r pgx.Rows) error {
-			var t deadRows
-			if err := r.Scan(&t.name, &t.dead, &t.live, &t.horizon, &t.held, &t.sees, &t.prompt); err != nil {
+			var t tableStats
+			if err := r.Scan(&t.name, &t.dead, &t.live, &t.horizon, &t.snapshotAge, &t.seesAll, &t.freshStats); err != nil {
 				return err
 			}
 			tables = append(tables, t)
@@ -138,16 +138,16 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		st.Tables, st.Dead, st.OldestSnapshot = len(tables), 0, 0
 		for _, t := range tables {
 			st.Dead += t.dead
-			st.OldestSnapshot = max(st.OldestSnapshot, seconds(t.held))
+			st.OldestSnapshot = max(st.OldestSnapshot, seconds(t.snapshotAge))
 		}
 	})
-	if len(tables) == 0 && !v.barred {
+	if len(tables) == 0 && !v.denied {
 		s.log.InfoContext(ctx, "the role cannot vacuum the queuebox tables; relying on autovacuum; see docs/reference/postgres.md")
 	}
-	v.barred = len(tables) == 0
+	v.denied = len(tables) == 0
 	now := time.Now //nolint:forbidigo // Local pacing; never compared with database time.
 	for _, t := range tables {
-		if t.dead < rows || float64(t.dead) < vacuumShare*float64(t.live) || now().Before(v.rest[t.name]) {
+		if t.dead < rows || float64(t.dead) < vacuumShare*float64(t.live) || now().Before(v.notBefore[t.name]) {
 			continue
 		}
 		if last, ok := v.horizon[t.name]; ok && t.horizon <= last {
@@ -157,12 +157,12 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		start := now()
 		err := s.vacuumTable(ctx, t.name)
 		took := now().Sub(start)
-		v.horizon[t.name], v.rest[t.name] = t.horizon, now().Add(vacuumRest*took)
+		v.horizon[t.name], v.notBefore[t.name] = t.horizon, now().Add(vacuumPauseFactor*took)
 		if err != nil {
 			if ctx.Err() == nil {
 				s.vacuums.add(func(st *storage.VacuumStats) {
 					st.Duration += took
-					if took >= vacuumLongest || errors.Is(err, context.DeadlineExceeded) {
+					if took >= vacuumTimeout || errors.Is(err, context.DeadlineExceeded) {
 						st.TimedOut++
 					} else {
 						st.Failed++
@@ -175,50 +175,50 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		if err != nil {
 			return done, err
 		}
-		vain := t.prompt && len(left) == 1 && left[0].dead > t.dead/2
+		ineffective := t.freshStats && len(left) == 1 && left[0].dead > t.dead/2
 		s.vacuums.add(func(st *storage.VacuumStats) {
 			st.Duration += took
-			if vain {
+			if ineffective {
 				st.Ineffective++
 			} else {
 				st.Done++
 				st.Last = now()
 			}
 		})
-		s.vain(ctx, v, t, vain, now())
+		s.updateBackoff(ctx, v, t, ineffective, now())
 		done = append(done, t.name)
-		s.log.DebugContext(ctx, "vacuumed", "table", "queuebox."+t.name, "dead", t.dead, "live", t.live, "took", took, "ineffective", vain)
+		s.log.DebugContext(ctx, "vacuumed", "table", "queuebox."+t.name, "dead", t.dead, "live", t.live, "took", took, "ineffective", ineffective)
 	}
 	return done, nil
 }
 
 // updateBackoff extends a table's backoff after an ineffective VACUUM and resets it otherwise.
-func (s *Store) vain(ctx context.Context, v *vacuumer, t deadRows, vain bool, now time.Time) {
-	if !vain {
-		v.vain[t.name] = 0
+func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, ineffective bool, now time.Time) {
+	if !ineffective {
+		v.ineffective[t.name] = 0
 		return
 	}
-	v.vain[t.name]++
+	v.ineffective[t.name]++
 	s.warnOfSnapshot(ctx, v, t, now)
-	if !t.sees {
+	if !t.seesAll {
 		// A role that sees all sessions needs no backoff: it waits for the horizon to advance.
-		rest := min(vacuumLook<<min(v.vain[t.name], 10), vacuumVain)
-		if at := now.Add(rest); v.rest[t.name].Before(at) {
-			v.rest[t.name] = at
+		rest := min(vacuumInterval<<min(v.ineffective[t.name], 10), vacuumMaxBackoff)
+		if at := now.Add(rest); v.notBefore[t.name].Before(at) {
+			v.notBefore[t.name] = at
 		}
 	}
 }
 
 // warnOfSnapshot logs a rate-limited warning that dead rows cannot be removed, unless the snapshot
 // is known to be recent.
-func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t deadRows, now time.Time) {
-	if t.sees && t.held >= 0 && (t.held == 0 || seconds(t.held) < v.old) || !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarn {
+func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t tableStats, now time.Time) {
+	if t.seesAll && t.snapshotAge >= 0 && (t.snapshotAge == 0 || seconds(t.snapshotAge) < v.old) || !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarnInterval {
 		return
 	}
 	v.warned = now
-	attributes := []any{"table", "queuebox." + t.name, "dead", t.dead, "sees_all_sessions", t.sees}
-	if t.held > 0 {
-		attributes = append(attributes, "oldest_transaction", seconds(t.held).Round(time.Second))
+	attributes := []any{"table", "queuebox." + t.name, "dead", t.dead, "sees_all_sessions", t.seesAll}
+	if t.snapshotAge > 0 {
+		attributes = append(attributes, "oldest_transaction", seconds(t.snapshotAge).Round(time.Second))
 	}
 	s.log.WarnContext(ctx, "vacuum is ineffective because a session, prepared transaction or replication slot holds an old snapshot; "+
 		"see \"Old snapshots\" in docs/reference/postgres.md", attributes...)
@@ -229,7 +229,7 @@ func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Se
 // vacuumTable runs VACUUM outside a transaction. SKIP_LOCKED yields to other replicas and
 // autovacuum. Truncation is disabled because it needs an exclusive lock.
 func (s *Store) vacuumTable(ctx context.Context, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, vacuumLongest)
+	ctx, cancel := context.WithTimeout(ctx, vacuumTimeout)
 	defer cancel()
 	conn, err := s.acquire(ctx)
 	if err != nil {

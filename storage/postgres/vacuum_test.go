@@ -78,7 +78,7 @@ func countLogged(log *bytes.Buffer, text string) int { return strings.Count(log.
 func TestVacuumPrivileges(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
-	q := queue(t, d.store, "rights")
+	q := queue(t, d.store, "privileges")
 	d.addDeadRows(t, q.ID)
 	var log bytes.Buffer
 	as := func(sql string) *postgres.Store {
