@@ -16,23 +16,31 @@ const catalogTTL = time.Second
 // catalog caches queues by name. It does not cache misses, because any replica may create a queue
 // at any time.
 type catalog struct {
-	env    *env
-	store  storage.Queues
-	byName *cache[string, storage.Queue]
+	env   *env
+	store storage.Queues
+	// byName stores pointers because copies in the cache's stack frames would double the stack
+	// of every waiting claim.
+	byName *cache[string, *storage.Queue]
 }
 
 func newCatalog(e *env, store storage.Queues) *catalog {
-	byName := newCache(e.now, catalogTTL, statementTimeout, store.GetQueue)
-	byName.newer = func(a, b storage.Queue) bool { return a.Version > b.Version }
+	byName := newCache(e.now, catalogTTL, statementTimeout, func(ctx context.Context, name string) (*storage.Queue, error) {
+		q, err := store.GetQueue(ctx, name)
+		return &q, err
+	})
+	byName.newer = func(a, b *storage.Queue) bool { return a.Version > b.Version }
 	return &catalog{env: e, store: store, byName: byName}
 }
 
 func (c *catalog) find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
-	q, err = c.byName.get(ctx, name)
+	cached, err := c.byName.get(ctx, name)
 	if errors.Is(err, storage.ErrQueueNotFound) {
 		return q, false, nil
 	}
-	return q, err == nil, err
+	if err != nil {
+		return q, false, err
+	}
+	return *cached, true, nil
 }
 
 // resolver is one caller's view of the catalog. Operations reach queues only through a resolver,
@@ -57,7 +65,7 @@ func (r resolver) direct(ctx context.Context, name string, op func(context.Conte
 	q, err := op(call, r.catalog.store)
 	switch {
 	case err == nil:
-		r.catalog.byName.put(name, q)
+		r.catalog.byName.put(name, new(q))
 	case errors.Is(err, storage.ErrQueueNotFound):
 		err = queueNotFound(name)
 	case errors.Is(err, storage.ErrQueueLimit):
@@ -188,7 +196,11 @@ func (r resolver) ensure(ctx context.Context, name string) (storage.Queue, error
 	q, err := r.direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
 		q, err := store.CreateQueue(ctx, name, e.cfg.QueueDefaults, e.cfg.MaxQueues)
 		if errors.Is(err, storage.ErrQueueExists) {
-			return r.catalog.byName.reload(ctx, name)
+			existing, err := r.catalog.byName.reload(ctx, name)
+			if err != nil {
+				return storage.Queue{}, err
+			}
+			return *existing, nil
 		}
 		created = err == nil
 		return q, err

@@ -117,10 +117,14 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimRe
 		return ClaimResult{}, err
 	}
 
-	got, err := w.claim(ctx, c, dispatch.Request{
+	req := dispatch.Request{
 		Name: r.Queue, LeaseFor: leaseFor("lease_ms", r.Lease), Max: max(1, r.MaxMessages),
 		WorkerID: r.WorkerID, ClaimID: claimID, MaxPayloadBytes: r.MaxBytes, Wait: min(r.Wait, w.cfg.MaxWait),
-	})
+	}
+	if err := w.resolve(ctx, c, &req); err != nil {
+		return ClaimResult{}, err
+	}
+	got, err := w.dispatch.Claim(ctx, req)
 	if err != nil {
 		return ClaimResult{}, err
 	}
@@ -147,20 +151,18 @@ func leaseFor(field string, d time.Duration) func(storage.Queue) (time.Duration,
 	}
 }
 
-// claim resolves the queue and waits for messages. It treats a missing queue as empty.
-func (w *Worker) claim(ctx context.Context, c Caller, r dispatch.Request) (dispatch.Result, error) {
-	q, found, err := w.resolver(c).find(ctx, r.Name)
-	if found {
-		_, err = r.LeaseFor(q)
+// resolve sets r.Queue, which is zero if the queue is missing, and checks the lease against it.
+// It takes a pointer and returns before the wait to keep each waiter's stack within 8 KiB; see
+// TestMemoryOfWaitersAndStreams.
+func (w *Worker) resolve(ctx context.Context, c Caller, r *dispatch.Request) (err error) {
+	var found bool
+	if r.Queue, found, err = w.resolver(c).find(ctx, r.Name); found {
+		_, err = r.LeaseFor(r.Queue)
 	}
-	if err != nil {
-		return dispatch.Result{}, err
-	}
-	r.Queue = q
 	if r.MaxPayloadBytes >= w.cfg.maxResponseBytes() {
 		r.MaxPayloadBytes = 0 // the limit is redundant and would prevent batching
 	}
-	return w.dispatch.Claim(ctx, r)
+	return err
 }
 
 // accept records claims that are about to be delivered.

@@ -37,7 +37,11 @@ func (w *workSession) deliverLoop(ctx context.Context) (err error) {
 	)
 	for w.awaitDemand(ctx, &req, nextSize) {
 		began := w.now()
-		got, err := w.worker.claim(ctx, w.caller, req)
+		var got dispatch.Result
+		err := w.worker.resolve(ctx, w.caller, &req)
+		if err == nil {
+			got, err = w.dispatch.Claim(ctx, req)
+		}
 		if err == nil {
 			failingSince = time.Time{}
 		}
