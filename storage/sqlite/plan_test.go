@@ -122,6 +122,9 @@ var (
 // acceptable because processed rows are deleted.
 var tables = regexp.MustCompile(`SCAN (message|completed|dead|settlement|queue|ordering_key|idempotency_key|m|c|d|s|q)\n`)
 
+// clientTxQuery matches the names of the client transaction statements (E12).
+var clientTxQuery = regexp.MustCompile(`^(client/|ingest_|mark_)`)
+
 // Query plans must hold without statistics, and after ANALYZE on empty, full and fully leased
 // tables.
 func TestC12_Plans(t *testing.T) {
@@ -152,11 +155,11 @@ func checkPlans(t *testing.T, s *Store, when string) {
 		plan := explainPlan(t, s, text)
 		require.Contains(t, plan, plans[name], "%s, %s", name, when)
 		for _, m := range scans.FindAllStringSubmatch(plan, -1) {
-			// Scans of json_each (aliases j and h) and of the subquery named few are bounded.
-			if strings.HasPrefix(string(name), "own_") && !tables.MatchString("SCAN "+m[1]+"\n") || name == qStatsMarked && m[1] == "k" {
+			// Scans of json_each (aliases j and h) and of the subquery named sampled are bounded.
+			if clientTxQuery.MatchString(string(name)) && !tables.MatchString("SCAN "+m[1]+"\n") || name == qStatsMarked && m[1] == "k" {
 				continue // a scan of the statement's parameters or of pending settlement marks
 			}
-			if !slices.Contains([]string{"j", "h", "json_each", "few", "CONSTANT"}, m[1]) && mayScan[name] != m[1] {
+			if !slices.Contains([]string{"j", "h", "json_each", "sampled", "CONSTANT"}, m[1]) && mayScan[name] != m[1] {
 				t.Errorf("%s, %s: scans %s:\n%s", name, when, m[1], plan)
 			}
 		}
