@@ -119,7 +119,7 @@ func TestC12O9OldSnapshotDoesNotSlowKeys(t *testing.T) {
 	for i := range names {
 		names[i] = fmt.Sprint("key-", i)
 	}
-	statements := []string{"CROSS JOIN unnest($1::bigint[], $4::bigint[])", "INSERT INTO queuebox.message", "nexts AS MATERIALIZED"}
+	statements := []string{"CROSS JOIN unnest($1::bigint[], $4::bigint[])", "INSERT INTO queuebox.message", "successors AS MATERIALIZED"}
 	var read [5][]float64
 	for part := range read {
 		d.exec(t, resetStats)
