@@ -150,7 +150,7 @@ func (g *goSource) read(fn *ast.FuncDecl) {
 			for _, statement := range g.statements(fn, c.Args[w.statement]) {
 				out := call{at: g.fset.Position(c.Pos()).String(), method: w.method, names: []string{}, dest: -1}
 				if name == "queryIDs" {
-					out.dest = 1
+					out.dest, out.shared = 1, len(g.statements(fn, c.Args[w.statement])) > 1
 				}
 				for _, e := range c.Args[min(w.args, len(c.Args)):] {
 					g.collect(fn, e, &out, map[string]bool{})
