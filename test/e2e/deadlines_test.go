@@ -30,6 +30,16 @@ type notifyingStore struct {
 	listeners sync.Map // set of chan storage.Notice
 }
 
+// reconnectingStore loses its notification connection at startup and restores it a second later.
+type reconnectingStore struct{ storage.Store }
+
+func (s reconnectingStore) Listen(ctx context.Context, receive func(storage.Notice), up func(bool)) error {
+	up(true)
+	up(false)
+	time.Sleep(time.Second)
+	return s.Store.Listen(ctx, receive, up)
+}
+
 func (s *notifyingStore) Capabilities() storage.Capabilities {
 	c := s.Store.Capabilities()
 	c.Notifications = true
@@ -92,11 +102,14 @@ func serveInProcess(t *testing.T, store storage.Store) *Client {
 func TestW1W5L1T6Deadlines(t *testing.T) {
 	const immediate = 50 * time.Millisecond
 	for name, tc := range map[string]struct {
-		twoReplicas, notifies, connected bool
-		deadline                         time.Duration
+		twoReplicas, notifies, connected  bool
+		workerReconnects, otherReconnects bool
+		deadline                          time.Duration
 	}{
 		"one replica":            {deadline: immediate},
 		"notifications":          {twoReplicas: true, notifies: true, connected: true, deadline: immediate},
+		"receiver reconnected":   {twoReplicas: true, notifies: true, connected: true, workerReconnects: true, deadline: immediate},
+		"sender reconnected":     {twoReplicas: true, notifies: true, connected: true, otherReconnects: true, deadline: immediate},
 		"listen connection down": {twoReplicas: true, notifies: true, deadline: time.Second},
 		"no notifications":       {twoReplicas: true, deadline: time.Second},
 	} {
@@ -106,10 +119,19 @@ func TestW1W5L1T6Deadlines(t *testing.T) {
 				if tc.notifies {
 					store = &notifyingStore{Store: store, connected: tc.connected}
 				}
-				worker := serveInProcess(t, store)
+				serve := func(reconnects bool) *Client {
+					if !reconnects {
+						return serveInProcess(t, store)
+					}
+					synctest.Wait() // any earlier replica is now listening
+					c := serveInProcess(t, reconnectingStore{store})
+					time.Sleep(2 * time.Second)
+					return c
+				}
+				worker := serve(tc.workerReconnects)
 				other := worker
 				if tc.twoReplicas {
-					other = serveInProcess(t, store)
+					other = serve(tc.otherReconnects)
 				}
 				// deliveredAfter makes a change while a claim is waiting, and returns the delivery.
 				deliveredAfter := func(what string, change func()) *queueboxv1.ClaimedMessage {

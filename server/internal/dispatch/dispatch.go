@@ -187,7 +187,10 @@ type Dispatcher struct {
 	waiters   atomic.Int64
 	notifies  bool        // the engine supports notifications
 	listening atomic.Bool // notifications are known to arrive
-	sender    uint64      // identifies this replica's notifications
+	// Notifications carry the id sender+connects. It changes with each connection, so that other
+	// replicas reply again: their earlier replies may have been lost.
+	sender   uint64
+	connects atomic.Uint64
 
 	// draining is written under mu, so no waiter can register after it is set.
 	draining atomic.Bool

@@ -56,6 +56,7 @@ func (d *Dispatcher) connected(up bool) {
 	d.cfg.Metrics.ListenUp(up)
 	d.setListening(false)
 	if up {
+		d.connects.Add(1)
 		signal(d.notify)
 		for _, q := range d.all() {
 			q.missed()
@@ -71,7 +72,7 @@ func (d *Dispatcher) setListening(up bool) {
 }
 
 func (d *Dispatcher) receive(n storage.Notice) {
-	if n.Sender == d.sender {
+	if own := n.Sender-d.sender <= d.connects.Load(); own {
 		if !d.listening.Load() {
 			d.setListening(true)
 		}
@@ -190,7 +191,7 @@ func (d *Dispatcher) takeNotice() storage.Notice {
 	case <-d.notify: // this notice covers everything signalled so far
 	default:
 	}
-	n := storage.Notice{Sender: d.sender, Claims: slices.Collect(maps.Keys(d.claims))}
+	n := storage.Notice{Sender: d.sender + d.connects.Load(), Claims: slices.Collect(maps.Keys(d.claims))}
 	for id, ready := range d.pending {
 		n.Queues = append(n.Queues, storage.QueueReady{QueueID: id, ReadyTime: ready})
 	}
