@@ -64,11 +64,16 @@ func ignoreUnavailable(err error) error {
 	return err
 }
 
-// worstError returns the first error, but prefers ErrOutcomeUnknown: the caller must learn that a
-// transaction may have committed (D8).
+// mayHaveCommitted reports whether err leaves the outcome of a write open. An unclassified error,
+// such as a recovered panic, does not prove a rollback.
+func mayHaveCommitted(err error) bool {
+	return err != nil && !IsClassified(err) || errors.Is(err, storage.ErrOutcomeUnknown)
+}
+
+// worstError returns the first error, but prefers one after which a write may have committed (D8).
 func worstError(errs []error) error {
 	for _, err := range errs {
-		if errors.Is(err, storage.ErrOutcomeUnknown) {
+		if mayHaveCommitted(err) {
 			return err
 		}
 	}

@@ -163,7 +163,7 @@ func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed 
 	}
 	wg.Wait()
 	err := worstError(errs[:])
-	if errors.Is(err, storage.ErrOutcomeUnknown) || len(c.undecided()) == len(c.items) {
+	if mayHaveCommitted(err) || len(c.undecided()) == len(c.items) {
 		return err
 	}
 	return nil

@@ -162,6 +162,7 @@ func TestS13SettleSequence(t *testing.T) {
 			positions: []int64{2}, locks: locks{2: time.Hour}, factsErr: storage.ErrUnavailable, err: storage.ErrUnavailable,
 		},
 		"one group rolls back":     {positions: []int64{2, 3}, fail: failAt(3, storage.ErrUnavailable), want: statuses{applied, unknown}},
+		"one group hits a bug":     {positions: []int64{2, 3}, fail: failAt(2, errors.ErrUnsupported), err: errors.ErrUnsupported},
 		"one group may commit":     {positions: []int64{2, 3}, fail: failAt(3, storage.ErrOutcomeUnknown), err: storage.ErrOutcomeUnknown},
 		"one follow-up rolls back": {positions: []int64{100, 102}, fail: failAt(100, storage.ErrUnavailable), want: statuses{unknown, applied}},
 		"all follow-ups roll back": {positions: []int64{100}, fail: failAt(100, storage.ErrLocked), err: storage.ErrLocked},
@@ -186,6 +187,18 @@ func TestS13SettleSequence(t *testing.T) {
 			})
 		})
 	}
+}
+
+// ErrUnavailable promises that nothing changed, so it must not hide a panic in the other group.
+func TestD8PanicOutranksRollback(t *testing.T) {
+	d := &fakeDriver{fail: func(_ int, position int64) error {
+		if position == 3 {
+			panic("boom")
+		}
+		return storage.ErrUnavailable
+	}}
+	_, err := d.fence(1).Settle(t.Context(), completions(2, 3))
+	require.ErrorContains(t, err, "panic: boom")
 }
 
 func TestS13CallsShareTheLockWaitLimit(t *testing.T) {
