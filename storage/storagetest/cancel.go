@@ -268,6 +268,7 @@ func cancelReplay(t *testing.T, e *env) {
 
 func cancelLockedRow(t *testing.T, e *env) {
 	ref := e.enqueueOne(t)
+	row := e.liveRow(t, ref)
 	release := e.in.LockRow(t, ref, LockOnly)
 	ctx, stop := context.WithTimeout(t.Context(), hangTimeout)
 	defer stop()
@@ -275,6 +276,6 @@ func cancelLockedRow(t *testing.T, e *env) {
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	require.NoError(t, ctx.Err(), "the backend must apply its own lock timeout")
 	release()
-	require.Equal(t, storage.StatePending, e.get(t, ref).State, "the failed call must not take effect later")
+	require.Equal(t, row, e.liveRow(t, ref), "the failed call must not take effect later")
 	require.Equal(t, storage.StateCancelled, e.cancel(t, ref))
 }

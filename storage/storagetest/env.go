@@ -157,11 +157,8 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	ticker := time.NewTicker(pollEvery)
 	defer ticker.Stop()
 	for !ok() {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			require.FailNow(t, "timed out waiting for: "+what)
-		}
+		require.NoError(t, ctx.Err(), "timed out waiting for: %s", what)
+		<-ticker.C
 	}
 }
 

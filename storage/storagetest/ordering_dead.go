@@ -174,6 +174,9 @@ func orderingCancelledHead(t *testing.T, e *env) {
 	require.NoError(t, err)
 	require.Equal(t, storage.StateCancelled, res.State)
 	require.True(t, res.Ready, "cancelling a pending head advances the key")
+	res, err = e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: res.Ref})
+	require.NoError(t, err)
+	require.False(t, res.Ready, "a repeated cancellation does not advance the key again")
 	for _, a := range []storage.Action{storage.ActionRetry, storage.ActionRelease} {
 		ref := refs[1]
 		refs = refs[1:]

@@ -230,7 +230,10 @@ func orderingCancelFollower(t *testing.T, e *env) {
 	c := e.claimExactly(t, refs[0])[0]
 	for _, ref := range []storage.Ref{refs[3], refs[1]} {
 		row := e.liveRow(t, refs[0])
-		require.Equal(t, storage.StateCancelled, e.cancel(t, ref))
+		res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
+		require.NoError(t, err)
+		require.Equal(t, storage.StateCancelled, res.State)
+		require.False(t, res.Ready, "cancelling a parked message does not advance the key")
 		e.requireCancelled(t, ref, 0)
 		require.Equal(t, row, e.liveRow(t, refs[0]), "the head must not change")
 		e.requireEmptyClaim(t)

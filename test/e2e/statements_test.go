@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -36,7 +37,7 @@ func TestStatementsPerCall(t *testing.T) {
 		{"unkeyed Enqueue", nil, func(q string, _ int) error {
 			_, err := c.Enqueue(t.Context(), &queueboxv1.EnqueueRequest{Queue: q, Payload: []byte("x")})
 			return err
-		}, 2},
+		}, 1},
 		{"Claim", func(q string) { enqueueMany(t, c, q, n) }, func(q string, _ int) error {
 			out, err := c.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: q, LeaseMs: 3_600_000})
 			if err == nil && len(out.GetMessages()) != 1 {
@@ -78,6 +79,13 @@ func TestStatementsPerCall(t *testing.T) {
 				}
 			})
 			idle, _ := count.During(t, func() { time.Sleep(time.Since(start)) })
+			// Notifications are coalesced by time, so their number depends on the machine's speed.
+			for query, calls := range each {
+				if strings.Contains(query, "pg_notify") && strings.HasSuffix(tc.name, "Enqueue") {
+					require.LessOrEqual(t, calls, int64(n+1))
+					total -= calls
+				}
+			}
 			perCall := float64(total-idle) / n
 			t.Logf("%.2f statements per call; %d total, %d background: %v", perCall, total, idle, each)
 			// Allow for background statements that fall into only one of the windows.
