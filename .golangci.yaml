@@ -237,6 +237,8 @@ linters:
         - G115
         # Variable file paths. The operator supplies them.
         - G304
+        # Slice bounds: it misreports indexes into parallel slices, which every batch call uses.
+        - G602
     nolintlint:
       require-explanation: true
       require-specific: true

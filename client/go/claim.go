@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// WaitForever, as ClaimOptions.Wait, makes Claim block until a message arrives or its context
+	// WaitForever in ClaimOptions.Wait makes Claim block until a message arrives or its context
 	// is done.
 	WaitForever time.Duration = -1
 

@@ -12,7 +12,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// NoDelay, as RetryOptions.Delay, makes the message claimable immediately. A zero delay selects the
+// NoDelay in RetryOptions.Delay makes the message claimable immediately. A zero delay selects the
 // queue's retry policy instead.
 const NoDelay time.Duration = -1
 

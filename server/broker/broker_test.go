@@ -79,7 +79,7 @@ func TestDerivedFieldsCannotBeForged(t *testing.T) {
 
 	ms[0].Payload = []byte("different content with the old hash")
 	_, err = h.Enqueue(t.Context(), Caller{}, ms)
-	requireReason(t, err, ReasonIdempotencyKeyReused)
+	_ = requireReason(t, err, ReasonIdempotencyKeyReused)
 	require.NoError(t, h.apply(complete(h.take(), NewMessage{Queue: "q", QueueID: other.ID})))
 	require.Len(t, h.snapshot(), 2)
 }
@@ -113,7 +113,7 @@ func TestT6RejectedCompletionKeepsClaimWatched(t *testing.T) {
 	_, err := h.EnqueueOne(t.Context(), Caller{}, NewMessage{Queue: "q", IdempotencyKey: "k"})
 	require.NoError(t, err)
 	m := h.work().roundTrip(&WorkRequest{Credit: 1}).Deliveries.Messages[0]
-	requireReason(t, h.apply(complete(m, NewMessage{Queue: "q", IdempotencyKey: "k", Priority: 1})), ReasonIdempotencyKeyReused)
+	_ = requireReason(t, h.apply(complete(m, NewMessage{Queue: "q", IdempotencyKey: "k", Priority: 1})), ReasonIdempotencyKeyReused)
 	require.Equal(t, 1, h.env.leases.Watched())
 	require.NoError(t, h.apply(complete(m)))
 }

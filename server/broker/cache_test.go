@@ -38,7 +38,7 @@ func TestCache(t *testing.T) {
 		require.EqualValues(t, 2, get(), "the entry expires")
 		for range 2 {
 			_, err = c.get(t.Context(), "panic")
-			requireReason(t, err, ReasonInternal)
+			_ = requireReason(t, err, ReasonInternal)
 		}
 	})
 }

@@ -206,7 +206,7 @@ func (r resolver) ensure(ctx context.Context, name string) (storage.Queue, error
 		return q, err
 	})
 	if created {
-		e.log.InfoContext(ctx, "queue created by its first enqueue", "queue", name, r.caller.logAttr())
+		e.log.InfoContext(ctx, "queue created by its first enqueue", slog.String("queue", name), r.caller.logAttr())
 		e.dispatch.WakeName(name)
 	}
 	return q, err

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"log/slog"
 	"strings"
 
 	"github.com/queuebox/queuebox/storage"
@@ -99,7 +100,8 @@ func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID s
 	o.claimChanged(ref)
 	// Even if this message has ended, it may have unblocked its key or freed an in-flight slot.
 	o.announce(ref.QueueID, began, res.Now)
-	o.log.InfoContext(ctx, "claim revoked", "queue", queue, "message_id", messageID, "worker_id", res.WorkerID, "state", state, c.logAttr())
+	o.log.InfoContext(ctx, "claim revoked", slog.String("queue", queue), slog.String("message_id", messageID),
+		slog.String("worker_id", res.WorkerID), slog.String("state", state), c.logAttr())
 	return res.Message, nil
 }
 

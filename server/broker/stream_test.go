@@ -18,7 +18,7 @@ func flood[R any](t *testing.T, p *pipe[R], req R) (accepted int) {
 		select {
 		case p.requests <- new(req):
 		case err := <-p.result:
-			requireReason(t, err, ReasonTooManyWaiters)
+			_ = requireReason(t, err, ReasonTooManyWaiters)
 			return accepted
 		}
 	}
@@ -57,7 +57,7 @@ func TestD3WorkEndsAfterLongOutageAndKeepsLeases(t *testing.T) {
 
 	h.faults.Inject(faults.Claim, faults.Fault{Refuse: true})
 	p.requests <- &WorkRequest{Credit: 1}
-	requireReason(t, <-p.result, ReasonStorageUnavailable)
+	_ = requireReason(t, <-p.result, ReasonStorageUnavailable)
 	require.GreaterOrEqual(t, time.Since(began), h.claimRetryTimeout)
 	require.Equal(t, before, h.snapshot())
 	require.Zero(t, count(h.env.metrics.workStreams))
@@ -81,8 +81,8 @@ func TestT4LargeRequestsAreRejectedAtMemoryLimit(t *testing.T) {
 
 	work.requests <- &WorkRequest{Sequence: 1, Credit: 1, Settlements: []Settlement{large}}
 	heartbeat.requests <- &HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: slices.Repeat(renewal, 1000)}
-	requireReason(t, <-work.result, ReasonTooManyWaiters)
-	requireReason(t, <-heartbeat.result, ReasonTooManyWaiters)
+	_ = requireReason(t, <-work.result, ReasonTooManyWaiters)
+	_ = requireReason(t, <-heartbeat.result, ReasonTooManyWaiters)
 	require.Equal(t, limit, count(h.env.metrics.streamBytes))
 	require.Equal(t, before, h.snapshot())
 	require.NoError(t, small.roundTrip(&WorkRequest{Sequence: 1, Renewals: renewal}).Renewed.Items[0].Err)

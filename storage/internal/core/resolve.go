@@ -49,7 +49,7 @@ func resolve[I, R any](ctx context.Context, f *Fence, op operation[I, R], items 
 	if err != nil && len(locked) < len(items) {
 		// Some items may be committed, so the call must not report that nothing changed.
 		c.mark(locked, storage.ItemUnknown)
-		return c.out, nil //nolint:nilerr // Reported per item.
+		return c.out, nil // Reported per item.
 	}
 	if err != nil || len(locked) == 0 {
 		return c.out, err
