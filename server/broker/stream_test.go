@@ -107,3 +107,18 @@ func TestT4WorkClaimsNothingAtMemoryLimit(t *testing.T) {
 	other.close()
 	require.Len(t, (<-p.responses).Deliveries.Messages, 3)
 }
+
+// The stream does not see the renewal, and no other worker reclaims the message.
+func TestT3LeaseShortenedOutsideStreamFreesOutstandingBytes(t *testing.T) {
+	h := newHarness(t)
+	_, err := h.EnqueueOne(t.Context(), Caller{}, NewMessage{Queue: "q", Payload: []byte("x")})
+	require.NoError(t, err)
+	p := openPipe(t, h.Work)
+	start := &WorkStart{Queue: "q", Lease: time.Second, MaxOutstandingBytes: 1}
+	m := p.roundTrip(&WorkRequest{Start: start, Credit: 2}).Deliveries.Messages[0]
+	h.eventually("the delivery is recorded", func() bool { return count(h.env.metrics.workDelivered) == 1 })
+	_, err = h.Renew(t.Context(), Caller{}, "q", []Renewal{{Claim: RefOf(m), Lease: time.Millisecond}})
+	require.NoError(t, err)
+	h.eventually("the message is redelivered", func() bool { return p.sends.Load() == 2 })
+	require.EqualValues(t, 2, (<-p.responses).Deliveries.Messages[0].Message.Attempt)
+}

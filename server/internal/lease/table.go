@@ -188,6 +188,13 @@ func (t *Table) popExpired(now time.Time) (expired []Lease) {
 		}
 		e.end = time.Time{}
 		t.dropExpiredClaims(e, e.dbEnd)
+		// A stream does not know that its lease was shortened elsewhere, so its claim expires later.
+		for c := e.claims; c != nil; c = c.sibling {
+			if !c.leaseEnd.IsZero() {
+				t.schedule(e, c.leaseEnd, e.dbEnd, now)
+				break
+			}
+		}
 		t.deactivate(e)
 	}
 	return expired
