@@ -13,6 +13,10 @@ const (
 	maxWatchedTotal = 1 << 18
 )
 
+// maxTokens limits the claims that one stream watches on one message. A message's claims are
+// searched linearly under Table.mu, so renewals with many forged tokens would stall the replica.
+const maxTokens = 4
+
 // claimsPerAlloc is small because one live claim keeps its whole allocation in memory.
 const claimsPerAlloc = 8
 
@@ -43,6 +47,7 @@ type Watch struct {
 	spare     []claim // allocated but unused
 	bytes     int64   // payload bytes of delivered claims
 	keepLimit int
+	closed    bool
 	pending   []Revocation
 	pendingAt time.Time // database time of the latest revocation
 }
@@ -103,7 +108,7 @@ func (w *Watch) Close() {
 	for len(w.claims) > 0 {
 		w.table.drop(w.claims[0])
 	}
-	w.pending = nil
+	w.pending, w.closed = nil, true
 	delete(w.table.watches, w)
 }
 
@@ -224,14 +229,20 @@ func (w *Watch) Revocations() ([]Revocation, time.Time) {
 	return out, w.pendingAt
 }
 
-// add watches a claim. It returns nil if a limit is reached and force is false. Like the
-// functions below, it requires Table.mu.
+// add watches a claim. It returns nil if w is closed, or if a limit is reached and force is
+// false. Like the functions below, it requires Table.mu.
 func (w *Watch) add(ref storage.Ref, token storage.Token, force bool) *claim {
 	t := w.table
-	if c := w.find(ref, token); c != nil {
-		return c
+	tokens := 0
+	for c := t.claimsOn(ref); c != nil; c = c.sibling {
+		if c.watch == w {
+			if c.token == token {
+				return c
+			}
+			tokens++
+		}
 	}
-	if !force && (len(w.claims) >= MaxWatched || t.watched >= maxWatchedTotal) {
+	if w.closed || !force && (tokens >= maxTokens || len(w.claims) >= MaxWatched || t.watched >= maxWatchedTotal) {
 		return nil
 	}
 	e := t.entryFor(ref)

@@ -200,3 +200,26 @@ func TestT3ExpiryFreesOutstandingBytes(t *testing.T) {
 		})
 	}
 }
+
+// A request can still be running when its stream ends.
+func TestClosedWatchAcceptsNoClaims(t *testing.T) {
+	table := newTestTable(t)
+	w := table.Watch(nil)
+	w.Close()
+	renewed(w, claimNumber(1))
+	require.Zero(t, table.Watched())
+}
+
+func TestForgedTokensOnOneMessageAreBounded(t *testing.T) {
+	table := newTestTable(t)
+	valid, forged := claimNumber(0), make([]storage.Renewal, 1000)
+	for i := range forged {
+		forged[i] = storage.Renewal{Ref: valid.Ref, Token: claimNumber(i + 1).Token}
+	}
+	table.Watch(nil).BeforeRenew(forged)
+	require.Less(t, table.Watched(), 10)
+
+	holder := table.Watch(nil)
+	renewed(holder, valid)
+	require.Len(t, holder.Held(), 1, "other streams are unaffected")
+}
