@@ -45,8 +45,15 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		b.metrics.settled(b.queue.Name, storage.ItemKeyReused, storage.OutcomeNone, 1)
 		return false, nil
 	}
+	if b.overLimit > 0 && len(missing) >= b.overLimit {
+		item.Err = b.followUpError(i, missing[0], "queue", queueLimit(s.FollowUps[missing[0]].Queue, b.cfg.MaxQueues))
+		return false, nil
+	}
 	k, err := r.createTargets(ctx, s.FollowUps, missing, queues, &b.queueBudget)
 	if e, ok := errors.AsType[*Error](err); ok {
+		if e.Reason == ReasonQueueLimit {
+			b.overLimit = len(missing)
+		}
 		item.Err = b.followUpError(i, k, "queue", e)
 		return false, nil
 	}

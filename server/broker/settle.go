@@ -139,6 +139,8 @@ type settleBatch struct {
 	limited []int32
 	// queueBudget is the number of queues that the request may still create.
 	queueBudget int
+	// overLimit, if not zero, is a number of new queues that is known to exceed MaxQueues.
+	overLimit int
 }
 
 // settle returns an item for every settlement even if the whole request fails.
