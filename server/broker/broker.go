@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -38,6 +39,14 @@ type Caller struct {
 	FairnessKey any
 	// ReconnectAt, if set, is when the caller's streams are asked to reconnect (T5).
 	ReconnectAt time.Time
+}
+
+// validate rejects a FairnessKey that would cause a panic while a shared mutex is locked.
+func (c Caller) validate() error {
+	if c.FairnessKey != nil && !reflect.ValueOf(c.FairnessKey).Comparable() {
+		return errorf(ReasonInvalidArgument, "Caller.FairnessKey of type %T is not comparable; use a string or a pointer", c.FairnessKey)
+	}
+	return nil
 }
 
 // Broker provides the operations of all its parts. Code that needs only some operations can

@@ -23,6 +23,9 @@ type HeartbeatRequest struct {
 // It returns nil after io.EOF or a reconnect signal, and an error if a request is invalid or the
 // worker stops reading. Errors from the stream are returned unchanged.
 func (s *Streams) Heartbeat(ctx context.Context, c Caller, stream Stream[HeartbeatRequest]) error {
+	if err := c.validate(); err != nil {
+		return err
+	}
 	s.metrics.heartbeatStreams.Inc()
 	defer s.metrics.heartbeatStreams.Dec()
 	h := s.newSession(c, heartbeatQueue, nil)

@@ -48,6 +48,9 @@ type WorkRequest struct {
 // and renewals. Requests run concurrently, so responses may be out of order. It signals and returns
 // like [Streams.Heartbeat], and also fails if claims keep failing for 30 seconds.
 func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]) error {
+	if err := c.validate(); err != nil {
+		return err
+	}
 	s.metrics.workStreams.Inc()
 	defer s.metrics.workStreams.Dec()
 	wake := make(chan struct{}, 1)
