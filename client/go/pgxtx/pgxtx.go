@@ -7,7 +7,6 @@ package pgxtx
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"time"
 
@@ -94,22 +93,11 @@ func Enqueue(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string, m
 	}
 	b := &pgx.Batch{}
 	for i := range ms {
-		m := &ms[i]
-		var attributes *string
-		if m.Attributes != nil {
-			raw, err := json.Marshal(m.Attributes)
-			if err != nil {
-				return err
-			}
-			text := string(raw)
-			attributes = &text
+		args, err := clienttx.EnqueueArgs(sql.Dialect, &ms[i])
+		if err != nil {
+			return err
 		}
-		payload := m.Payload
-		if payload == nil {
-			payload = []byte{}
-		}
-		b.Queue(sql.Enqueue, payload, m.ContentType, attributes, m.IdempotencyKey, m.OrderingKey, m.Priority,
-			clienttx.Milliseconds(m.Delay), nullTime(m.AvailableTime), m.MaxAttempts, nullTime(m.ExpireTime))
+		b.Queue(sql.Enqueue, args...)
 	}
 	return tx.SendBatch(ctx, b).Close()
 }
@@ -123,13 +111,6 @@ func Notify(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string) er
 	}
 	_, err = tx.Exec(ctx, sql.Notify)
 	return err
-}
-
-func nullTime(t time.Time) *time.Time {
-	if t.IsZero() {
-		return nil
-	}
-	return &t
 }
 
 // bytes returns the result as a statement argument, which is NULL if no result was set.

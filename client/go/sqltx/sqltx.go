@@ -10,7 +10,6 @@ package sqltx
 import (
 	"context"
 	"database/sql"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
@@ -93,22 +92,11 @@ func Enqueue(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string, 
 		return err
 	}
 	for i := range ms {
-		m := &ms[i]
-		var attributes any
-		if m.Attributes != nil {
-			raw, err := json.Marshal(m.Attributes)
-			if err != nil {
-				return err
-			}
-			attributes = string(raw)
-		}
-		payload := m.Payload
-		if payload == nil {
-			payload = []byte{}
-		}
-		_, err := tx.ExecContext(ctx, statements.Enqueue, payload, m.ContentType, attributes, m.IdempotencyKey, m.OrderingKey, m.Priority,
-			clienttx.Milliseconds(m.Delay), timeArg(statements.Dialect, m.AvailableTime), m.MaxAttempts, timeArg(statements.Dialect, m.ExpireTime))
+		args, err := clienttx.EnqueueArgs(statements.Dialect, &ms[i])
 		if err != nil {
+			return err
+		}
+		if _, err := tx.ExecContext(ctx, statements.Enqueue, args...); err != nil {
 			return err
 		}
 	}
@@ -124,19 +112,6 @@ func Notify(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string) e
 	}
 	_, err = tx.ExecContext(ctx, statements.Notify)
 	return err
-}
-
-// timeArg converts t to a statement argument: a timestamptz on PostgreSQL, and Unix milliseconds on
-// other engines, whose drivers handle time zones inconsistently.
-func timeArg(dialect string, t time.Time) any {
-	switch {
-	case t.IsZero():
-		return nil
-	case dialect == "postgres":
-		return t
-	default:
-		return t.UnixMilli()
-	}
 }
 
 // bytes returns the result as a statement argument, which is NULL if no result was set.

@@ -4,6 +4,7 @@ package clienttx
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -196,4 +197,37 @@ func Milliseconds(d time.Duration) any {
 		return nil
 	}
 	return (max(d, 0) + time.Millisecond - 1).Milliseconds()
+}
+
+// EnqueueArgs returns the arguments of the enqueue statement for m.
+func EnqueueArgs(dialect string, m *queuebox.NewMessage) ([]any, error) {
+	var attributes any
+	if m.Attributes != nil {
+		raw, err := json.Marshal(m.Attributes)
+		if err != nil {
+			return nil, err
+		}
+		attributes = string(raw)
+	}
+	payload := m.Payload
+	if payload == nil {
+		payload = []byte{} // Drivers send a nil slice as NULL.
+	}
+	return []any{
+		payload, m.ContentType, attributes, m.IdempotencyKey, m.OrderingKey, m.Priority,
+		Milliseconds(m.Delay), timeArg(dialect, m.AvailableTime), m.MaxAttempts, timeArg(dialect, m.ExpireTime),
+	}, nil
+}
+
+// timeArg converts t to a statement argument: a timestamptz on PostgreSQL, and Unix milliseconds on
+// other engines, whose drivers handle time zones inconsistently.
+func timeArg(dialect string, t time.Time) any {
+	switch {
+	case t.IsZero():
+		return nil
+	case dialect == "postgres":
+		return t
+	default:
+		return t.UnixMilli()
+	}
 }
