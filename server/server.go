@@ -124,7 +124,7 @@ func (s *Server) run(ctx context.Context, lis net.Listener) error {
 // RPCs that outlast DrainTimeout.
 func (s *Server) drain(ctx context.Context) {
 	logger := s.cfg.Logger
-	logger.InfoContext(ctx, "draining", "timeout", s.cfg.DrainTimeout)
+	logger.InfoContext(ctx, "draining", "timeout", s.cfg.DrainTimeout.String())
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.DrainTimeout)
 	defer cancel()
 	s.setReadiness(ctx, errDraining)

@@ -152,7 +152,7 @@ func AsError(err error) *Error {
 	case errors.Is(err, storage.ErrQueueNotFound):
 		e = errorf(ReasonQueueNotFound, "queue not found; check the name or create the queue")
 	case errors.Is(err, storage.ErrQueueExists):
-		e = errorf(ReasonQueueExists, "a queue with this name already exists; use UpdateQueue to change it")
+		e = errorf(ReasonQueueExists, "a queue with this name already exists")
 	case errors.Is(err, storage.ErrQueueLimit):
 		e = errorf(ReasonQueueLimit, "queue limit reached; raise --max-queues")
 	case errors.Is(err, storage.ErrVersionMismatch):

@@ -126,14 +126,14 @@ var errNoSetting = UsageError{errors.New("specify at least one setting to change
 
 func limit[N int32 | int64](n N) string {
 	if n == 0 {
-		return "none"
+		return "unlimited"
 	}
 	return count(int64(n))
 }
 
 func rate(r float64) string {
 	if r == 0 {
-		return "none"
+		return "unlimited"
 	}
 	return strconv.FormatFloat(r, 'f', -1, 64) + "/s"
 }

@@ -56,7 +56,7 @@ func TestQueueLimitsAndOrdering(t *testing.T) {
 	require.Contains(t, text, "max claims      2.5/s\n")
 	text = b.ok("queues", "update", "jobs", "--ordering=skip-dead", "--max-in-flight=0")
 	require.Contains(t, text, "ordering        skip-dead\n")
-	require.Contains(t, text, "max in flight   none\n")
+	require.Contains(t, text, "max in flight   unlimited\n")
 	require.Contains(t, text, "max claims      2.5/s\n")
 }
 
