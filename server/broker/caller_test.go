@@ -18,6 +18,8 @@ func TestIncomparableFairnessKeyIsRejected(t *testing.T) {
 		requireReason(t, err, ReasonInvalidArgument)
 		_, _, err = h.SettleOne(ctx, c, complete(m))
 		requireReason(t, err, ReasonInvalidArgument)
+		_, err = h.Settle(ctx, c, []Settlement{complete(m)})
+		requireReason(t, err, ReasonInvalidArgument)
 		requireReason(t, h.Work(ctx, c, nil), ReasonInvalidArgument)
 		requireReason(t, h.Heartbeat(ctx, c, nil), ReasonInvalidArgument)
 	}

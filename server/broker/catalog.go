@@ -55,9 +55,6 @@ func (e *env) resolver(c Caller) resolver { return resolver{e.catalog, c} }
 
 // find returns a queue from the cache, or the zero Queue if it does not exist.
 func (r resolver) find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
-	if err := r.caller.validate(); err != nil {
-		return q, false, err
-	}
 	return r.catalog.find(ctx, name)
 }
 

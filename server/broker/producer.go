@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,7 +45,7 @@ func (p *Producer) enqueue(ctx context.Context, c Caller, list string, ms []NewM
 	defer wrapError(ctx, &err)
 	var v validator
 	v.messages(list, ms, p.cfg.MaxPayloadBytes)
-	if err := v.err(); err != nil {
+	if err := cmp.Or(c.validate(), v.err()); err != nil {
 		return res, err
 	}
 	if len(ms) == 0 {

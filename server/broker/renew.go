@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -39,7 +40,7 @@ func (w *Worker) Renew(ctx context.Context, c Caller, queue string, rs []Renewal
 	var v validator
 	v.queue("queue", queue)
 	v.count("items", len(rs))
-	if err := v.err(); err != nil {
+	if err := cmp.Or(c.validate(), v.err()); err != nil {
 		return res, err
 	}
 	if res, err = w.renew(ctx, c, queue, rs, nil); err == nil {

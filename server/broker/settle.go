@@ -50,7 +50,7 @@ func (w *Worker) Settle(ctx context.Context, c Caller, ss []Settlement) (res Set
 	defer wrapError(ctx, &err)
 	var v validator
 	v.settlementCounts("items", ss)
-	if err := v.err(); err != nil {
+	if err := cmp.Or(c.validate(), v.err()); err != nil {
 		return res, err
 	}
 	if res, err = w.settle(ctx, c, "items", ss); err == nil {
@@ -63,6 +63,9 @@ func (w *Worker) Settle(ctx context.Context, c Caller, ss []Settlement) (res Set
 // rejection, such as [ReasonClaimLost], as its error.
 func (w *Worker) SettleOne(ctx context.Context, c Caller, s Settlement) (_ storage.Settled, now time.Time, err error) {
 	defer wrapError(ctx, &err)
+	if err := c.validate(); err != nil {
+		return storage.Settled{}, now, err
+	}
 	res, err := w.settle(ctx, c, "", []Settlement{s})
 	return res.Items[0].Settled, res.Now, cmp.Or(err, res.Items[0].Err)
 }
