@@ -21,8 +21,8 @@ type retryBackoff struct {
 	failures    int
 }
 
-// next records a failure and returns the delay before the retry. The delay is at least requested,
-// the server's retry hint.
+// next records a failure and returns the delay before the retry. The requested argument is the
+// retry delay that the server asked for; the result is never shorter.
 func (p *retryBackoff) next(requested time.Duration) time.Duration {
 	pause := p.limit
 	if p.failures < 30 {

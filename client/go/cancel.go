@@ -35,8 +35,8 @@ const (
 // Cancel is idempotent and makes up to five attempts if the server is unavailable.
 func (c *Client) Cancel(ctx context.Context, queue string, target CancelTarget) (State, error) {
 	req := &queueboxv1.CancelRequest{Queue: queue}
-	// The server rejects an empty target. It cannot detect two targets, because the request field
-	// is a oneof.
+	// Only the client can detect that both fields are set, because the request stores the target in
+	// a oneof. If neither is set, the server rejects the request.
 	switch {
 	case target.MessageID != "" && target.IdempotencyKey != "":
 		return "", fmt.Errorf("queuebox: cancel: set MessageID or IdempotencyKey, not both: %w", ErrInvalidArgument)

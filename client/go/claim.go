@@ -16,9 +16,10 @@ const (
 	// maxPollWait is the longest wait requested in one RPC. It equals the server's default limit
 	// (W2).
 	maxPollWait = 20 * time.Second
-	// claimSlack is added to the requested wait to get the RPC timeout.
+	// claimSlack is how much longer a Claim RPC's timeout is than the wait_ms that it requests.
 	claimSlack = 20 * time.Second
-	// minPollDuration is the response time below which the server is assumed not to have waited.
+	// minPollDuration detects a server that is not honoring long polls. If an empty response
+	// arrives sooner than this, Claim backs off before it polls again.
 	minPollDuration = 250 * time.Millisecond
 	// maxClaim is the maximum number of messages per Claim RPC.
 	maxClaim = 1000
@@ -39,8 +40,8 @@ type ClaimOptions struct {
 	Wait time.Duration
 	// WorkerID identifies the worker, in at most 255 bytes. It defaults to the client's worker ID.
 	WorkerID string
-	// MaxBytes limits the total payload size, but never excludes the first message. Zero uses the
-	// server's limit.
+	// MaxBytes limits the total payload size of the returned messages. The first message is
+	// returned even if it is larger. Zero uses the server's limit.
 	MaxBytes int64
 }
 
@@ -93,7 +94,8 @@ func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 	}
 }
 
-// remaining returns the wait to request in the next RPC.
+// remaining returns how long the next Claim RPC should wait: the part of o.Wait that has not
+// elapsed since begin, up to maxPollWait.
 func (o *ClaimOptions) remaining(begin time.Time) time.Duration {
 	if o.Wait < 0 {
 		return maxPollWait
@@ -168,7 +170,8 @@ func (c *Client) sleep(ctx context.Context, d time.Duration) error {
 	return c.checkActive(ctx)
 }
 
-// orClosed returns ErrClosed instead of e if the client was closed during the RPC.
+// orClosed returns ErrClosed if the client has been closed, which also fails RPCs in progress.
+// Otherwise it returns e.
 func (c *Client) orClosed(e *Error) error {
 	if c.lifetime.Err() != nil {
 		return ErrClosed

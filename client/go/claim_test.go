@@ -25,7 +25,7 @@ func TestK6_RetryReusesClaimID(t *testing.T) {
 	errTooMany := failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
 	for name, lose := range map[string]func(f *fake, ctx context.Context) error{
 		"unavailable":      func(*fake, context.Context) error { return errDown },
-		"connection":       func(f *fake, _ context.Context) error { f.cut(); return errDown },
+		"connection":       func(f *fake, _ context.Context) error { f.disconnect(); return errDown },
 		"no response":      func(_ *fake, ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
 		"too many waiters": func(*fake, context.Context) error { return errTooMany },
 	} {
@@ -58,7 +58,7 @@ func TestC14_RetryReplaysLostResponse(t *testing.T) {
 		go func() {
 			time.Sleep(5 * time.Second)
 			f.put(3)
-			f.cut() // drop the response in transit
+			f.disconnect() // drop the response in transit
 		}()
 		hs, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Max: 5, Wait: WaitForever})
 		require.NoError(t, err)
@@ -185,12 +185,12 @@ func TestClaim_CopiesMessageFields(t *testing.T) {
 
 func TestE1_EnqueueRetriesOnlyWithKey(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		f.onPut = func(_ context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
+		f.onEnqueue = func(_ context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 			switch n {
 			case 0, 1:
 				return nil, errDown
 			case 2:
-				f.cut()
+				f.disconnect()
 				return nil, errDown
 			case 3:
 				return &queueboxv1.EnqueueResponse{MessageId: "m9", Duplicate: true}, nil
@@ -215,7 +215,7 @@ func TestE1_EnqueueRetriesOnlyWithKey(t *testing.T) {
 
 func TestEnqueue_RejectionIsNotRetried(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		f.onPut = func(context.Context, int, *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
+		f.onEnqueue = func(context.Context, int, *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 			return nil, failure(t, codes.AlreadyExists, ReasonIdempotencyKeyReused, nil)
 		}
 		_, err := c.Enqueue(t.Context(), "q", NewMessage{IdempotencyKey: "k"})
@@ -236,7 +236,7 @@ func TestEnqueue_WaitsForConnection(t *testing.T) {
 		require.Less(t, time.Since(f.began), 13*time.Second, "the reconnect backoff is at most 2 s")
 
 		f.refuse.Store(true)
-		f.cut()
+		f.disconnect()
 		synctest.Wait() // let the client notice the disconnect
 		_, err = c.Enqueue(t.Context(), "q", NewMessage{})
 		require.ErrorIs(t, err, context.DeadlineExceeded, "the default 30 s timeout applies")

@@ -34,14 +34,15 @@ type Client struct {
 	renewers map[string]*renewer
 	tasks    sync.WaitGroup
 
-	// running has an entry for each message whose handler is running (K8). The channel is nil until
-	// another handler waits for the message, and is closed when the first handler returns.
+	// The running map has an entry for each message whose handler is running (K8). If a redelivery
+	// has to wait for that handler, it stores a channel in the entry, and the channel is closed
+	// when the handler returns. Otherwise the entry's value is nil.
 	runningMu sync.Mutex
 	running   map[runningKey]chan struct{}
 
 	settler *settler
-	// separate disables settlement batching.
-	separate bool
+	// batchingDisabled makes each settlement use its own RPC; see WithSeparateSettlements.
+	batchingDisabled bool
 
 	transactions transactions
 }
@@ -70,16 +71,16 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	}
 	lifetime, finish := context.WithCancelCause(context.Background())
 	c := &Client{
-		conn:     conn,
-		worker:   queueboxv1.NewWorkerServiceClient(conn),
-		producer: queueboxv1.NewProducerServiceClient(conn),
-		logger:   s.logger,
-		workerID: s.workerID,
-		lifetime: lifetime,
-		cancel:   finish,
-		renewers: make(map[string]*renewer),
-		running:  make(map[runningKey]chan struct{}),
-		separate: s.separate,
+		conn:             conn,
+		worker:           queueboxv1.NewWorkerServiceClient(conn),
+		producer:         queueboxv1.NewProducerServiceClient(conn),
+		logger:           s.logger,
+		workerID:         s.workerID,
+		lifetime:         lifetime,
+		cancel:           finish,
+		renewers:         make(map[string]*renewer),
+		running:          make(map[runningKey]chan struct{}),
+		batchingDisabled: s.batchingDisabled,
 	}
 	c.settler = newSettler(c)
 	c.start(c.logConnectivity)

@@ -52,7 +52,8 @@ func (c *Client) logConnectivity() {
 }
 
 // connectionFailure returns the reason the connection is down, or "" if it has recovered. gRPC
-// exposes the reason only through a fail-fast RPC, so this sends a health check.
+// reveals the reason only in the error of an RPC that does not wait for a connection, so this
+// function sends a health check with WaitForReady(false).
 func (c *Client) connectionFailure() string {
 	ctx, cancel := context.WithTimeout(c.lifetime, time.Second)
 	defer cancel()

@@ -49,7 +49,7 @@ func TestOutageWarningsAreRateLimited(t *testing.T) {
 		require.Equal(t, 1, log.count(`level=INFO msg="reconnected to server" target=passthrough:///fake`))
 
 		f.refuse.Store(true)
-		f.cut()
+		f.disconnect()
 		go func() {
 			_, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Wait: WaitForever})
 			enqueued <- err

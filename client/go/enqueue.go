@@ -10,8 +10,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// maxProducerAttempts limits the attempts of an idempotent producer RPC. Unlike a worker, a
-// producer usually has a caller waiting, so it must not retry forever.
+// maxProducerAttempts is the maximum number of times that the client sends an idempotent producer
+// RPC. Unlike a worker, a producer usually has a caller waiting, so it must not retry forever.
 const maxProducerAttempts = 5
 
 // NewMessage is a message to enqueue.
@@ -25,8 +25,9 @@ type NewMessage struct {
 	// IdempotencyKey, if set, makes the enqueue safe to retry. While the queue retains a message
 	// with this key, enqueuing it again returns that message (E1). At most 255 bytes.
 	IdempotencyKey string
-	// OrderingKey, if set, serializes the messages that share it. Each is delivered only after the
-	// previous one has finished (O1, O5). At most 255 bytes.
+	// OrderingKey, if set, groups messages that must be processed in order. A message is delivered
+	// only after the previous message with the same ordering key has finished (O1, O5). At most 255
+	// bytes.
 	OrderingKey string
 	// Priority orders ready messages. Larger values are delivered first.
 	Priority int32

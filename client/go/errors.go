@@ -28,7 +28,8 @@ var (
 	ErrMessageNotFound = errors.New("queuebox: message not found")
 	// ErrQueueNotFound means that the queue does not exist.
 	ErrQueueNotFound = errors.New("queuebox: queue not found")
-	// ErrIdempotencyKeyReused means that the key belongs to a message with different content (E3).
+	// ErrIdempotencyKeyReused means that the idempotency key already belongs to a message with
+	// different content (E3).
 	ErrIdempotencyKeyReused = errors.New("queuebox: idempotency key reused")
 	// ErrPayloadTooLarge means that the payload exceeds the server's size limit (C13).
 	ErrPayloadTooLarge = errors.New("queuebox: payload too large")
@@ -52,8 +53,8 @@ var (
 	ErrOutcomeUnknown = errors.New("queuebox: settlement outcome unknown")
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("queuebox: client closed")
-	// ErrStopped is the cancellation cause for handlers that outlast a worker's shutdown grace
-	// period (K7).
+	// ErrStopped is the cause with which a worker cancels the contexts of handlers that are still
+	// running when its shutdown grace period ends (K7).
 	ErrStopped = errors.New("queuebox: worker stopped")
 )
 
@@ -82,9 +83,10 @@ const (
 	ReasonUnimplemented        Reason = "UNIMPLEMENTED"
 )
 
-// Values of Error.Cause, which explains a lost claim. The client itself sets two of them.
-// CauseLocalDeadline means that no renewal succeeded in time (K2). CauseSignal means that the
-// server reported the loss on a stream, which carries no cause (T6).
+// Values of Error.Cause, which explains why a claim was lost. The last two are set by the client
+// rather than the server. CauseLocalDeadline means that no renewal succeeded before the lease
+// expired (K2). CauseSignal means that the server reported the loss on a Work stream, where it does
+// not give a cause (T6).
 const (
 	CauseLeaseExpired  = "LEASE_EXPIRED"
 	CauseSuperseded    = "SUPERSEDED"

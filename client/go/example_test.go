@@ -69,7 +69,8 @@ func ExampleClient_Enqueue() {
 	fmt.Println(result.MessageID, "duplicate:", result.Duplicate)
 }
 
-// This reminder becomes ready in an hour, ahead of lower priorities, and expires after a day.
+// This example enqueues a reminder that becomes claimable in an hour and expires after a day. It is
+// delivered before messages with a lower priority.
 func ExampleClient_Enqueue_scheduled() {
 	_, err := client.Enqueue(ctx, "mail", queuebox.NewMessage{
 		Payload:    []byte("reminder"),
@@ -173,7 +174,8 @@ func ExampleReject() {
 	}
 }
 
-// This completion stores a result and enqueues the next step in the same transaction.
+// This example completes a message, stores a result and enqueues a follow-up, all in one
+// transaction.
 func ExampleHandle_Complete() {
 	next := queuebox.FollowUp{Queue: "shipping", NewMessage: queuebox.NewMessage{Payload: []byte("order-17")}}
 	settled, err := handle.Complete(ctx, queuebox.WithResult([]byte("paid")), queuebox.WithFollowUps(next))
@@ -202,7 +204,8 @@ func ExampleHandle_CancelRequested() {
 			case <-ctx.Done():
 			}
 		}()
-		// After a cancellation request, an error marks the message cancelled.
+		// If the handler returns an error after a cancellation request, the server cancels the
+		// message instead of retrying it.
 		return sendMail(ctx, h.Message())
 	})
 	if err != nil {

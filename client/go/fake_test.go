@@ -39,7 +39,7 @@ type fake struct {
 	listener *bufconn.Listener
 	grpc     *grpc.Server
 	arrived  chan struct{}
-	// refuse makes new connections fail.
+	// While refuse is true, new connection attempts fail.
 	refuse atomic.Bool
 
 	mu     sync.Mutex
@@ -50,20 +50,22 @@ type fake struct {
 	conns  []net.Conn
 	// streams holds a channel of outgoing frames for each Work stream.
 	streams []chan *queueboxv1.WorkResponse
-	// denied names a queue whose settlements fail with PERMISSION_DENIED.
-	denied string
-	// written is the set of settled tokens. claimed maps each claim_id to its messages.
-	written map[string]bool
-	claimed map[string][]*queueboxv1.ClaimedMessage
+	// Settlements for deniedQueue fail with PERMISSION_DENIED.
+	deniedQueue string
+	// settledTokens is the set of claim tokens whose settlement was committed. The claimed map
+	// holds the messages returned for each claim_id, for replay.
+	settledTokens map[string]bool
+	claimed       map[string][]*queueboxv1.ClaimedMessage
 
-	// onWork intercepts a Work stream. If it returns false, the default behavior applies.
+	// onWork, if set, serves a Work stream in place of the fake. If it returns handled == false,
+	// the fake serves the stream as usual.
 	onWork   func(n int, stream workServer) (handled bool, err error)
 	onClaim  func(ctx context.Context, n int, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error)
 	onRenew  func(ctx context.Context, n int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error)
 	onSettle func(ctx context.Context, n int, method string) (write bool, err error)
 	// onBatch overrides the response to a whole BatchSettle.
-	onBatch func(ctx context.Context, n int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error)
-	onPut   func(ctx context.Context, n int, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error)
+	onBatch   func(ctx context.Context, n int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error)
+	onEnqueue func(ctx context.Context, n int, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error)
 }
 
 // withFake runs a test in virtual time against a fake server.
@@ -72,7 +74,7 @@ func withFake(t *testing.T, test func(t *testing.T, f *fake, c *Client), opts ..
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{
 			began: time.Now(), listener: bufconn.Listen(1 << 20), grpc: grpc.NewServer(),
-			arrived: make(chan struct{}, 1), lease: 30 * time.Second, written: make(map[string]bool),
+			arrived: make(chan struct{}, 1), lease: 30 * time.Second, settledTokens: make(map[string]bool),
 			claimed: make(map[string][]*queueboxv1.ClaimedMessage),
 		}
 		queueboxv1.RegisterWorkerServiceServer(f.grpc, f)
@@ -106,8 +108,8 @@ func (f *fake) dial(ctx context.Context, _ string) (net.Conn, error) {
 	return conn, err
 }
 
-// cut closes all open connections.
-func (f *fake) cut() {
+// disconnect closes all open connections to simulate a network failure.
+func (f *fake) disconnect() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, c := range f.conns {
@@ -190,7 +192,7 @@ func (f *fake) Claim(ctx context.Context, req *queueboxv1.ClaimRequest) (*queueb
 		f.mu.Lock()
 		if got := f.claimed[req.GetClaimId()]; got != nil {
 			f.mu.Unlock()
-			return &queueboxv1.ClaimResponse{Messages: got, Replayed: true}, nil // C14
+			return &queueboxv1.ClaimResponse{Messages: got, Replayed: true}, nil // replay the original response (C14)
 		}
 		k := min(len(f.ready), int(max(req.GetMaxMessages(), 1)))
 		got := f.ready[:k:k]
@@ -248,8 +250,8 @@ func lostItem(cause string) *queueboxv1.RenewResult {
 	}}}
 }
 
-// settle records a settlement and reports whether its token was already settled. The onSettle hook
-// decides whether to commit it and which error to return.
+// settle records a settlement request and reports whether its claim token was already settled. The
+// onSettle hook, if set, decides whether the settlement is committed and which error is returned.
 func (f *fake) settle(ctx context.Context, method, token string, req any) (already bool, err error) {
 	n := f.record(method, req)
 	write := true
@@ -258,12 +260,12 @@ func (f *fake) settle(ctx context.Context, method, token string, req any) (alrea
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if q := req.(interface{ GetQueue() string }).GetQueue(); q != "" && q == f.denied {
+	if q := req.(interface{ GetQueue() string }).GetQueue(); q != "" && q == f.deniedQueue {
 		return false, status.Error(codes.PermissionDenied, "denied by proxy")
 	}
-	already = f.written[token]
+	already = f.settledTokens[token]
 	if write {
-		f.written[token] = true
+		f.settledTokens[token] = true
 	}
 	return already, err
 }
@@ -337,15 +339,15 @@ func (f *fake) settleItem(ctx context.Context, item *queueboxv1.SettleItem) *que
 
 func (f *fake) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 	n := f.record("enqueue", req)
-	if f.onPut != nil {
-		if resp, err := f.onPut(ctx, n, req); resp != nil || err != nil {
+	if f.onEnqueue != nil {
+		if resp, err := f.onEnqueue(ctx, n, req); resp != nil || err != nil {
 			return resp, err
 		}
 	}
 	return &queueboxv1.EnqueueResponse{MessageId: "m1"}, nil
 }
 
-// failure builds an error in the server's format.
+// failure builds a gRPC error with the ErrorInfo detail that a real server would attach.
 func failure(t *testing.T, code codes.Code, reason Reason, metadata map[string]string) error {
 	t.Helper()
 	st, err := status.New(code, "injected error").WithDetails(

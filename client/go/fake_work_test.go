@@ -12,8 +12,8 @@ import (
 
 type workServer = grpc.BidiStreamingServer[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
 
-// Work delivers ready messages up to the granted credit and acknowledges frames that have a
-// sequence. Messages that fail to send are requeued.
+// Work delivers ready messages up to the credit that the worker has granted, and responds to each
+// frame with a nonzero sequence number. If a send fails, its messages become ready again.
 func (f *fake) Work(stream workServer) error {
 	n := f.record("work", nil)
 	if f.onWork != nil {
@@ -102,7 +102,8 @@ func (f *fake) signal(resp *queueboxv1.WorkResponse) {
 	}
 }
 
-// requested returns the time and size of every credit grant and Claim RPC.
+// requested lists the client's requests for messages, whether credit grants or Claim RPCs. For each
+// request, it returns the arrival time and the number of messages requested.
 func (f *fake) requested() (at []time.Duration, n []int) {
 	for _, c := range f.seen("frame", "claim") {
 		k := 0

@@ -10,11 +10,11 @@ import (
 type handleState int
 
 const (
-	// held means that the lease is being renewed and the handle can be settled.
+	// In the held state, the lease is being renewed and the handle can be settled.
 	held handleState = iota
-	// settling means that a settlement is in progress and renewal has stopped (K4).
+	// In the settling state, a settlement is in progress and renewal has stopped (K4).
 	settling
-	// finished means that the claim was settled or lost, or the client was closed.
+	// In the finished state, the claim has been settled or lost, or the client has been closed.
 	finished
 )
 
@@ -37,16 +37,18 @@ type Handle struct {
 	cancelPending   bool
 	// lease is the most recently granted lease duration.
 	lease time.Duration
-	// deadline is the lease expiry on the local clock. It is never later than the database's (K2).
+	// deadline is when the lease expires by the local clock. It is conservative: the lease in the
+	// database lasts at least as long (K2).
 	deadline time.Time
-	// due is the time of the next renewal. It is ignored while sending is true.
-	due     time.Time
-	sending bool
-	retries retryBackoff
+	// renewAt is the time of the next renewal. It is ignored while renewalInFlight is true.
+	renewAt         time.Time
+	renewalInFlight bool
+	retries         retryBackoff
 }
 
-// newHandle starts the local lease at the time the message was received. It subtracts a margin,
-// because the server computed the remaining time before sending the response (K2).
+// newHandle returns a handle whose lease deadline is measured from the time the message was
+// received. The deadline is shortened by a margin, because part of the lease elapsed while the
+// response was in transit (K2).
 func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wanted time.Duration, received time.Time) *Handle {
 	remaining := time.Duration(m.GetLeaseRemainingMs()) * time.Millisecond
 	h := &Handle{
@@ -54,18 +56,19 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 		token:    m.GetClaimToken(),
 		renewer:  r,
 		lease:    max(remaining, wanted),
-		deadline: received.Add(remaining - margin(remaining)),
+		deadline: received.Add(remaining - latencyMargin(remaining)),
 	}
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
 	// A replayed claim (C14) may be close to expiry, so schedule the first renewal from the
 	// remaining time rather than the full lease.
-	h.due = received.Add(renewInterval(min(h.lease, remaining)))
+	h.renewAt = received.Add(renewInterval(min(h.lease, remaining)))
 	h.retries = leaseBackoff(h.lease)
 	return h
 }
 
-// margin returns the allowance for network latency in a handle's first deadline.
-func margin(remaining time.Duration) time.Duration {
+// latencyMargin returns how much to subtract from a new claim's remaining lease to allow for
+// network latency.
+func latencyMargin(remaining time.Duration) time.Duration {
 	return min(remaining/10, time.Second)
 }
 
@@ -84,8 +87,8 @@ func leaseBackoff(lease time.Duration) retryBackoff {
 	}
 }
 
-// attemptTimeout returns the timeout for one renewal or settlement RPC. It allows about three
-// attempts per lease.
+// attemptTimeout returns the timeout for one renewal or settlement RPC. The timeout is short enough
+// for the client to try about three times before the lease expires.
 func attemptTimeout(lease time.Duration) time.Duration {
 	return min(max(lease/4, 100*time.Millisecond), 10*time.Second)
 }
@@ -134,7 +137,8 @@ func (h *Handle) abandon(cause error) {
 	}
 }
 
-// requestCancel closes the CancelRequested channel. The caller must hold renewer.mu.
+// requestCancel records a cancellation request and closes the CancelRequested channel, if it
+// exists. The caller must hold renewer.mu.
 func (h *Handle) requestCancel() {
 	if !h.cancelPending && h.cancelRequested != nil {
 		close(h.cancelRequested)

@@ -23,7 +23,7 @@ type Message struct {
 	// IdempotencyKey is the key set by the producer, if any. A message can be delivered twice, so
 	// use Queue and this key to deduplicate external side effects.
 	IdempotencyKey string
-	// OrderingKey is empty for unordered messages.
+	// OrderingKey is the ordering key set by the producer, if any.
 	OrderingKey string
 	// Priority orders ready messages. Larger values are delivered first.
 	Priority int32
@@ -75,8 +75,8 @@ func timeOf(t *timestamppb.Timestamp) time.Time {
 	return t.AsTime()
 }
 
-// milliseconds rounds away from zero, so that a tiny delay stays positive and a negative one is
-// still rejected by the server.
+// milliseconds converts d to milliseconds, rounding away from zero. A tiny positive duration
+// therefore stays positive, and a tiny negative duration is still rejected by the server.
 func milliseconds(d time.Duration) int64 {
 	ms := d.Milliseconds()
 	switch rest := d - time.Duration(ms)*time.Millisecond; {

@@ -35,7 +35,7 @@ type settings struct {
 	logger           *slog.Logger
 	workerID         string
 	maxResponseBytes int
-	separate         bool
+	batchingDisabled bool
 }
 
 // WithTLS enables TLS. A nil config uses the system's root certificates and the target's host name.
@@ -89,18 +89,19 @@ func WithWorkerID(id string) Option {
 	return func(s *settings) { s.workerID = id }
 }
 
-// WithMaxResponseBytes sets the response size limit. It must exceed the server's payload limit by
-// at least 1 MiB. Otherwise large claims fail, and their messages are unavailable until the leases
-// expire.
+// WithMaxResponseBytes sets the response size limit, which must exceed the server's payload limit
+// by at least 1 MiB. Otherwise the client rejects large Claim responses, and the messages in them
+// cannot be claimed again until their leases expire.
 func WithMaxResponseBytes(n int) Option {
 	return func(s *settings) { s.maxResponseBytes = n }
 }
 
-// WithSeparateSettlements sends each settlement as its own RPC with the caller's context, which
-// some interceptors need. By default, concurrent settlements share a much cheaper BatchSettle RPC.
-// A settlement whose context has outgoing gRPC metadata is never batched.
+// WithSeparateSettlements sends each settlement as its own RPC. Use it if a gRPC interceptor needs
+// the context of each caller. By default, concurrent settlements share a BatchSettle RPC, which is
+// much cheaper. Even without this option, a settlement whose context has outgoing gRPC metadata is
+// never batched.
 func WithSeparateSettlements() Option {
-	return func(s *settings) { s.separate = true }
+	return func(s *settings) { s.batchingDisabled = true }
 }
 
 // dialOptions validates the target and credentials and returns the gRPC dial options.
@@ -128,7 +129,7 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 	}
 	if s.token != nil {
 		// Send tokens in plaintext only over loopback or if the caller passed WithInsecure.
-		options = append(options, grpc.WithPerRPCCredentials(bearer{source: s.token, plain: local || s.insecure}))
+		options = append(options, grpc.WithPerRPCCredentials(bearer{source: s.token, allowPlaintext: local || s.insecure}))
 	}
 	for _, c := range s.perRPC {
 		options = append(options, grpc.WithPerRPCCredentials(c))
@@ -145,8 +146,8 @@ const (
 
 // bearer implements credentials.PerRPCCredentials for a TokenSource.
 type bearer struct {
-	source TokenSource
-	plain  bool
+	source         TokenSource
+	allowPlaintext bool
 }
 
 func (b bearer) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
@@ -157,10 +158,10 @@ func (b bearer) GetRequestMetadata(ctx context.Context, _ ...string) (map[string
 	return map[string]string{"authorization": "Bearer " + token}, nil
 }
 
-func (b bearer) RequireTransportSecurity() bool { return !b.plain }
+func (b bearer) RequireTransportSecurity() bool { return !b.allowPlaintext }
 
-// checkTarget rejects common mistakes that gRPC would treat as a host name and try to resolve
-// forever.
+// checkTarget rejects an empty target or an HTTP URL. gRPC would treat either as a host name and
+// keep trying to resolve it.
 func checkTarget(target string) error {
 	scheme, _, found := strings.Cut(target, "://")
 	switch {

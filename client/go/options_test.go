@@ -70,7 +70,7 @@ func TestDial_RemoteTargetWithCredentials(t *testing.T) {
 
 func TestDial_TokenRequiresTLSByDefault(t *testing.T) {
 	token := func(context.Context) (string, error) { return "secret", nil }
-	require.False(t, bearer{source: token, plain: true}.RequireTransportSecurity())
+	require.False(t, bearer{source: token, allowPlaintext: true}.RequireTransportSecurity())
 	require.True(t, bearer{source: token}.RequireTransportSecurity())
 }
 
@@ -85,7 +85,7 @@ func TestDial_SendsATokenWithEveryCall(t *testing.T) {
 	}
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var got []string
-		f.onPut = func(ctx context.Context, _ int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
+		f.onEnqueue = func(ctx context.Context, _ int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 			md, _ := metadata.FromIncomingContext(ctx)
 			got = append(got, md.Get("authorization")...)
 			return nil, nil

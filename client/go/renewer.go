@@ -25,7 +25,8 @@ type renewer struct {
 	mu      sync.Mutex
 	handles map[*Handle]struct{} // handles in the held state
 	running bool
-	// nextWake is the goroutine's next scheduled wake-up.
+	// nextWake is when the renewal goroutine will next check the handles, unless it is woken
+	// earlier.
 	nextWake time.Time
 }
 
@@ -47,7 +48,7 @@ func (r *renewer) add(handles ...*Handle) bool {
 		return true
 	}
 	for _, h := range handles {
-		if h.due.Before(r.nextWake) || h.deadline.Before(r.nextWake) {
+		if h.renewAt.Before(r.nextWake) || h.deadline.Before(r.nextWake) {
 			r.signal()
 			break
 		}
@@ -58,7 +59,8 @@ func (r *renewer) add(handles ...*Handle) bool {
 // signal wakes the renewal goroutine.
 func (r *renewer) signal() { notify(r.wake) }
 
-// stopIfIdle wakes the goroutine so that it exits if no handles remain. The caller must hold r.mu.
+// stopIfIdle wakes the renewal goroutine if no handles remain, so that the goroutine exits. The
+// caller must hold r.mu.
 func (r *renewer) stopIfIdle() {
 	if len(r.handles) == 0 {
 		r.signal()
@@ -97,9 +99,9 @@ func (r *renewer) run() {
 	}
 }
 
-// step ends expired handles, updates nextWake and returns the handles to renew now. If any handle
-// is due, those due within half a renewal interval are included, so that handles claimed at
-// different times converge into one batch.
+// step ends the handles whose leases have expired, updates nextWake and returns the handles to
+// renew now. When one handle needs renewal, step also returns those that will need it within half a
+// renewal interval. Handles claimed at different times thus come to share one BatchRenew RPC.
 func (r *renewer) step(at time.Time) []*Handle {
 	r.nextWake = at.Add(time.Hour)
 	anyDue := false
@@ -108,31 +110,31 @@ func (r *renewer) step(at time.Time) []*Handle {
 			r.lose(h, localLoss("renew"))
 			continue
 		}
-		anyDue = anyDue || !h.sending && !h.due.After(at)
+		anyDue = anyDue || !h.renewalInFlight && !h.renewAt.After(at)
 	}
 	var due []*Handle
 	for h := range r.handles {
-		if anyDue && !h.sending && !h.due.After(at.Add(h.lease/6)) {
-			h.sending = true
+		if anyDue && !h.renewalInFlight && !h.renewAt.After(at.Add(h.lease/6)) {
+			h.renewalInFlight = true
 			due = append(due, h)
 		}
 		r.nextWake = earlier(r.nextWake, h.deadline)
-		if !h.sending {
-			r.nextWake = earlier(r.nextWake, h.due)
+		if !h.renewalInFlight {
+			r.nextWake = earlier(r.nextWake, h.renewAt)
 		}
 	}
 	return due
 }
 
-// renew sends one BatchRenew RPC and applies the results. New deadlines are measured from the send
-// time, so they are never later than the server's (K2).
+// renew sends one BatchRenew RPC and applies the results. It measures the new leases from the time
+// the request was sent, so that they never expire later on the client than on the server (K2).
 func (r *renewer) renew(batch []*Handle) {
 	req := &queueboxv1.BatchRenewRequest{Queue: r.queue, Items: make([]*queueboxv1.RenewItem, len(batch))}
 	timeout := 10 * time.Second
 	r.mu.Lock()
 	for i, h := range batch {
-		// Omitting lease_ms reuses the previous duration, capped at the queue's current maximum, so
-		// it is never out of range (C8).
+		// Omit lease_ms so that the renewal cannot fail with LEASE_OUT_OF_RANGE. The server then
+		// reuses the previous duration, capped at the queue's current maximum (C8).
 		req.Items[i] = &queueboxv1.RenewItem{MessageId: h.message.ID, ClaimToken: h.token}
 		timeout = min(timeout, attemptTimeout(h.lease))
 	}
@@ -152,12 +154,12 @@ func (r *renewer) renew(batch []*Handle) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, h := range batch {
-		h.sending = false
+		h.renewalInFlight = false
 		if h.state != held {
 			continue // ignore a result that arrives after settlement began (S12)
 		}
 		if err != nil {
-			h.due = now().Add(h.retries.next(0))
+			h.renewAt = now().Add(h.retries.next(0))
 			continue
 		}
 		r.applyResult(h, resp.GetResults()[i], sent)
@@ -168,10 +170,10 @@ func (r *renewer) renew(batch []*Handle) {
 // applyResult updates h from its renewal result. The caller must hold r.mu.
 func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent time.Time) {
 	if renewed := result.GetRenewed(); renewed != nil {
-		// The lease may be shorter than before if the queue's maximum was lowered.
+		// The lease may be shorter than before if the queue's max_lease_ms was lowered.
 		h.lease = time.Duration(renewed.GetLeaseRemainingMs()) * time.Millisecond
 		h.deadline = sent.Add(h.lease)
-		h.due = sent.Add(renewInterval(h.lease))
+		h.renewAt = sent.Add(renewInterval(h.lease))
 		h.retries = leaseBackoff(h.lease)
 		if renewed.GetCancelRequested() {
 			h.requestCancel()
@@ -184,12 +186,12 @@ func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent ti
 		r.lose(h, e)
 	default:
 		r.client.logger.Warn("renewal failed; retrying", "queue", r.queue, "message_id", h.message.ID, "error", e)
-		h.due = now().Add(h.retries.next(0))
+		h.renewAt = now().Add(h.retries.next(0))
 	}
 }
 
-// lose ends h with a cause that matches ErrClaimLost, even if e has another reason such as
-// MESSAGE_NOT_FOUND. The caller must hold r.mu.
+// lose ends h because its claim is lost. The cancellation cause wraps e and always matches
+// ErrClaimLost, even if e has another reason such as MESSAGE_NOT_FOUND. The caller must hold r.mu.
 func (r *renewer) lose(h *Handle, e *Error) {
 	var cause error = e
 	if !errors.Is(e, ErrClaimLost) {

@@ -52,7 +52,7 @@ func TestK1_RenewsEveryThirdOfLease(t *testing.T) {
 
 func TestK1_RenewalsAreBatchedPerQueue(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		// Stagger the claims so that their renewals are initially due at different times.
+		// Stagger the claims so that their first renewals are scheduled at different times.
 		for range 5 {
 			f.put(20)
 			claimN(t, c, 20)
@@ -106,7 +106,7 @@ func TestK1_HungRenewalDoesNotDelayOthers(t *testing.T) {
 		<-hangs
 		f.setLease(3 * time.Second)
 		f.put(1)
-		short := claimN(t, c, 1)[0] // due in 1 s, while the first request is still hanging
+		short := claimN(t, c, 1)[0] // needs renewal in 1 s, while the first BatchRenew is still hanging
 		time.Sleep(4 * time.Second)
 		require.NoError(t, short.Context().Err())
 		renewals := f.seen("renew")
@@ -194,7 +194,7 @@ func TestK2_ClaimSurvivesReconnects(t *testing.T) {
 		h := claimN(t, c, 1)[0]
 		for range 20 {
 			time.Sleep(7 * time.Second)
-			f.cut()
+			f.disconnect()
 		}
 		require.NoError(t, h.Context().Err())
 	})
@@ -348,7 +348,7 @@ func TestR6_CancelRequestKeepsClaim(t *testing.T) {
 		case <-time.After(20 * time.Second):
 			require.Fail(t, "the second renewal did not deliver the cancellation request")
 		}
-		time.Sleep(time.Minute) // later renewals repeat the request
+		time.Sleep(time.Minute) // later renewal responses repeat the cancellation request
 		require.NoError(t, h.Context().Err())
 		_, err := h.Complete(t.Context())
 		require.NoError(t, err)

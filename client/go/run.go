@@ -14,7 +14,8 @@ const (
 	// previousHandlerTimeout limits how long a redelivered message waits for its previous handler
 	// to return (K8).
 	previousHandlerTimeout = 30 * time.Second
-	// redeliveryDelay is the release delay after that timeout. It prevents immediate redelivery.
+	// redeliveryDelay is the delay with which a message is released after previousHandlerTimeout,
+	// so that the server does not redeliver it immediately.
 	redeliveryDelay = 5 * time.Second
 )
 
@@ -25,23 +26,25 @@ var errAbandoned = errors.New("queuebox: worker abandoned the message without se
 type run struct {
 	*Worker
 	handler Handler
-	// slots is a semaphore with one entry per message that is requested, waiting or being handled.
+	// slots is a semaphore that enforces WorkerConfig.Concurrency. A slot is occupied from the time
+	// the worker requests a message until the message has been handled and settled.
 	slots chan struct{}
-	// tasks counts unfinished jobs. Goroutines are reused to avoid regrowing their stacks: they
-	// receive from jobs until quit is closed.
+	// tasks counts unfinished jobs. A goroutine that finishes a job waits on the jobs channel for
+	// another, until the quit channel is closed. Reusing goroutines avoids growing a new stack for
+	// each message.
 	tasks sync.WaitGroup
 	jobs  chan job
 	quit  chan struct{}
 
-	// During shutdown, handling is cancelled after the handlers' grace period. settling, which
-	// settlement RPCs use, is cancelled after the full StopTimeout.
-	settling    context.Context //nolint:containedctx // outlives the caller's context during shutdown
-	endSettling context.CancelCauseFunc
-	handling    context.Context //nolint:containedctx // outlives the caller's context during shutdown
-	endHandling context.CancelCauseFunc
+	// settleCtx is the context for settlement RPCs; shutdown cancels it when StopTimeout expires.
+	// Shutdown cancels handlerCtx earlier, when the handlers' grace period ends.
+	settleCtx        context.Context //nolint:containedctx // outlives the caller's context during shutdown
+	cancelSettleCtx  context.CancelCauseFunc
+	handlerCtx       context.Context //nolint:containedctx // outlives the caller's context during shutdown
+	cancelHandlerCtx context.CancelCauseFunc
 
-	mu   sync.Mutex
-	live map[*Handle]context.CancelCauseFunc // cancels the handler of each unfinished job
+	mu             sync.Mutex
+	handlerCancels map[*Handle]context.CancelCauseFunc // one entry per unfinished job
 
 	// released counts the messages released by shutdown.
 	released atomic.Int64
@@ -51,33 +54,34 @@ type run struct {
 type job struct {
 	handle *Handle
 	ctx    context.Context //nolint:containedctx // passes the handler's context to its goroutine
-	// slot is set if the job occupies a slot. late is set if it arrived after shutdown began.
-	slot, late bool
+	// holdsSlot is true if the job occupies an entry in run.slots. afterShutdown is true if the
+	// message arrived after shutdown began.
+	holdsSlot, afterShutdown bool
 }
 
 func newRun(w *Worker, handler Handler) *run {
 	return &run{
-		Worker:  w,
-		handler: handler,
-		slots:   make(chan struct{}, w.config.Concurrency),
-		jobs:    make(chan job),
-		quit:    make(chan struct{}),
-		live:    make(map[*Handle]context.CancelCauseFunc),
+		Worker:         w,
+		handler:        handler,
+		slots:          make(chan struct{}, w.config.Concurrency),
+		jobs:           make(chan job),
+		quit:           make(chan struct{}),
+		handlerCancels: make(map[*Handle]context.CancelCauseFunc),
 	}
 }
 
 // runningKey identifies a message in Client.running.
 type runningKey struct{ queue, id string }
 
-// begin passes h to an idle goroutine or starts a new one. If ctx is done, the message is released
-// without running the handler.
-func (r *run) begin(ctx context.Context, h *Handle, slot bool) {
-	j := job{handle: h, slot: slot, late: ctx.Err() != nil}
+// startJob processes h on an idle goroutine, or on a new goroutine if none is idle. If ctx is done,
+// the message is released without running the handler.
+func (r *run) startJob(ctx context.Context, h *Handle, slot bool) {
+	j := job{handle: h, holdsSlot: slot, afterShutdown: ctx.Err() != nil}
 	// Derive a context so that shutdown can cancel the handler without ending the claim.
 	var cancel context.CancelCauseFunc
 	j.ctx, cancel = context.WithCancelCause(h.Context())
 	r.mu.Lock()
-	r.live[h] = cancel
+	r.handlerCancels[h] = cancel
 	r.mu.Unlock()
 	r.tasks.Add(1)
 	select {
@@ -87,10 +91,11 @@ func (r *run) begin(ctx context.Context, h *Handle, slot bool) {
 	}
 }
 
-// work processes jobs until the run ends or a handler calls runtime.Goexit.
+// work processes j and then further jobs, until Worker.Run returns or a handler calls
+// runtime.Goexit.
 func (r *run) work(j job) {
 	for {
-		r.do(j)
+		r.processJob(j)
 		select {
 		case j = <-r.jobs:
 		case <-r.quit:
@@ -99,22 +104,22 @@ func (r *run) work(j job) {
 	}
 }
 
-// do runs the handler for one message, settles the message and frees its slot.
-func (r *run) do(j job) {
+// processJob runs the handler for one message, settles the message and frees its concurrency slot.
+func (r *run) processJob(j job) {
 	h := j.handle
 	defer func() {
 		h.abandon(errAbandoned)
 		r.mu.Lock()
-		cancel := r.live[h]
-		delete(r.live, h)
+		cancel := r.handlerCancels[h]
+		delete(r.handlerCancels, h)
 		r.mu.Unlock()
 		cancel(nil)
-		if j.slot {
+		if j.holdsSlot {
 			<-r.slots
 		}
 		r.tasks.Done()
 	}()
-	if j.late {
+	if j.afterShutdown {
 		r.release(h, 0)
 		return
 	}
@@ -125,7 +130,8 @@ func (r *run) do(j job) {
 	defer unlock()
 
 	err := errGoexit
-	// Settle in a deferred call to cover panics and runtime.Goexit (for example, from t.Fatal).
+	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
+	// runtime.Goexit (as t.Fatal does).
 	defer func() {
 		if v := recover(); v != nil {
 			err = &panicError{value: v}
@@ -155,7 +161,7 @@ func (r *run) acquire(h *Handle) (unlock func(), ok bool) {
 			}
 		case <-h.Context().Done():
 			return nil, false
-		case <-r.handling.Done():
+		case <-r.handlerCtx.Done():
 			r.release(h, 0)
 			return nil, false
 		case <-timeout.C:
@@ -166,13 +172,14 @@ func (r *run) acquire(h *Handle) (unlock func(), ok bool) {
 	}
 }
 
-// acquire marks a message as running and returns a function that clears the mark. If the message is
-// already running, it instead returns a channel that is closed when that handler returns.
+// acquire records that a handler is processing the message, and returns a function to call when the
+// handler returns. If another handler is already processing the message, acquire instead returns a
+// channel that is closed when that handler returns.
 func (c *Client) acquire(key runningKey) (other <-chan struct{}, unlock func()) {
 	c.runningMu.Lock()
 	defer c.runningMu.Unlock()
 	if ended, ok := c.running[key]; ok {
-		if ended == nil { // first waiter
+		if ended == nil { // no other delivery is waiting for this handler yet
 			ended = make(chan struct{})
 			c.running[key] = ended
 		}
@@ -208,22 +215,22 @@ func (r *run) settle(h *Handle, result error) {
 	)
 	switch {
 	case result == nil:
-		settled, err = h.Complete(r.settling)
+		settled, err = h.Complete(r.settleCtx)
 	case errors.As(result, &reject):
-		settled, err = h.DeadLetter(r.settling, reject.code, result.Error())
+		settled, err = h.DeadLetter(r.settleCtx, reject.code, result.Error())
 	case errors.As(result, &retry):
-		settled, err = h.Retry(r.settling, RetryOptions{Delay: retry.delay, Error: result.Error()})
-	case r.handling.Err() != nil && !errors.As(result, &panicked):
+		settled, err = h.Retry(r.settleCtx, RetryOptions{Delay: retry.delay, Error: result.Error()})
+	case r.handlerCtx.Err() != nil && !errors.As(result, &panicked):
 		// Shutdown interrupted the handler. Release the message so that the attempt is not counted.
-		// This is expected, so stop logs one total instead of a warning per message.
-		settled, err = h.Release(r.settling, 0)
+		// This is expected, so do not log a warning; run.stop logs the number of released messages.
+		settled, err = h.Release(r.settleCtx, 0)
 		if err == nil {
 			r.released.Add(1)
 			r.logger.Debug("handler interrupted by shutdown; message released", "message_id", h.message.ID, "attempt", h.message.Attempt, "error", result)
 			return
 		}
 	default:
-		settled, err = h.Retry(r.settling, RetryOptions{Error: result.Error()})
+		settled, err = h.Retry(r.settleCtx, RetryOptions{Error: result.Error()})
 	}
 	if result != nil {
 		r.logHandlerError(h, result, settled, err)
@@ -232,12 +239,12 @@ func (r *run) settle(h *Handle, result error) {
 		return
 	}
 	r.logSettleError(h, err)
-	if h.done() || r.settling.Err() != nil {
+	if h.done() || r.settleCtx.Err() != nil {
 		return
 	}
 	// The server rejected the settlement, for example because the reason code is too long. Retry
 	// the message rather than leave it until its lease expires.
-	if _, err := h.Retry(r.settling, RetryOptions{Error: err.Error()}); err != nil {
+	if _, err := h.Retry(r.settleCtx, RetryOptions{Error: err.Error()}); err != nil {
 		r.logSettleError(h, err)
 	}
 }
@@ -259,7 +266,7 @@ func (r *run) logHandlerError(h *Handle, result error, settled Settled, err erro
 
 // release returns an unprocessed or interrupted message to the queue.
 func (r *run) release(h *Handle, delay time.Duration) {
-	if _, err := h.Release(r.settling, delay); err != nil {
+	if _, err := h.Release(r.settleCtx, delay); err != nil {
 		r.logSettleError(h, err)
 		return
 	}
@@ -275,8 +282,9 @@ func (r *run) logSettleError(h *Handle, err error) {
 	r.logger.Error("settlement failed", "message_id", h.message.ID, "attempt", h.message.Attempt, "error", err)
 }
 
-// stop shuts the run down within StopTimeout, measured from at (K7). Handlers get 80% of that time
-// to finish and 10% to react to cancellation. The last 10% is for releasing their messages.
+// stop shuts the worker down within StopTimeout of the given time (K7). Handlers get 80% of
+// StopTimeout to finish, and another 10% to return after their contexts are cancelled. In the last
+// 10%, stop releases the messages of handlers that are still running.
 func (r *run) stop(at time.Time) error {
 	budget := r.config.StopTimeout
 	until := func(tenths int) time.Duration { return max(at.Add(budget/10*time.Duration(tenths)).Sub(now()), 0) }
@@ -285,12 +293,12 @@ func (r *run) stop(at time.Time) error {
 		r.tasks.Wait()
 		close(idle)
 	}()
-	end := time.AfterFunc(until(10), func() { r.endSettling(ErrStopped) })
+	end := time.AfterFunc(until(10), func() { r.cancelSettleCtx(ErrStopped) })
 	defer end.Stop()
 
 	// Log the wait so that a slow shutdown does not look like a hang.
 	r.mu.Lock()
-	running := len(r.live)
+	running := len(r.handlerCancels)
 	r.mu.Unlock()
 	if running > 0 {
 		r.logger.Info("worker stopping; waiting for handlers", "handlers", running, "wait", budget/10*8, "within", budget)
@@ -299,9 +307,9 @@ func (r *run) stop(at time.Time) error {
 	if closedWithin(idle, until(8)) {
 		return nil
 	}
-	r.endHandling(ErrStopped)
+	r.cancelHandlerCtx(ErrStopped)
 	r.mu.Lock()
-	for _, cancel := range r.live {
+	for _, cancel := range r.handlerCancels {
 		cancel(ErrStopped)
 	}
 	r.mu.Unlock()
@@ -310,21 +318,21 @@ func (r *run) stop(at time.Time) error {
 	}
 	var releases sync.WaitGroup
 	r.mu.Lock()
-	left := len(r.live)
-	for h := range r.live {
+	left := len(r.handlerCancels)
+	for h := range r.handlerCancels {
 		releases.Go(func() { r.release(h, 0) })
 	}
 	r.mu.Unlock()
 	releases.Wait()
 	r.mu.Lock()
-	for h := range r.live {
+	for h := range r.handlerCancels {
 		h.abandon(ErrStopped) // if the release failed, let the lease expire
 	}
 	r.mu.Unlock()
 	select {
 	case <-idle:
 		return nil
-	case <-r.settling.Done():
+	case <-r.settleCtx.Done():
 		return fmt.Errorf("%w: %d handlers still running after %v", ErrStopped, left, budget)
 	}
 }

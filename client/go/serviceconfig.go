@@ -48,8 +48,8 @@ const serviceConfig = `{
   ]
 }`
 
-// connectParams caps the reconnect backoff at 2 s. Leases would expire during gRPC's default
-// maximum of two minutes.
+// connectParams caps the reconnect backoff at 2 s. With gRPC's default cap of two minutes, leases
+// could expire while the client waited to reconnect.
 func connectParams() grpc.ConnectParams {
 	return grpc.ConnectParams{
 		Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
@@ -57,8 +57,8 @@ func connectParams() grpc.ConnectParams {
 	}
 }
 
-// keepaliveParams detects dead connections. The interval exceeds the longest poll (20 s), so a
-// healthy polling connection is never pinged.
+// keepaliveParams configures the pings that detect a dead connection. The ping interval exceeds the
+// longest Claim wait (20 s), so a healthy connection that is polling is never pinged.
 func keepaliveParams() keepalive.ClientParameters {
 	return keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}
 }

@@ -22,7 +22,8 @@ func TestServiceConfig_MatchesDocumentation(t *testing.T) {
 	require.JSONEq(t, serviceConfig, printed)
 }
 
-// A new RPC must get an explicit retry policy.
+// Every unary worker and producer RPC must appear in serviceConfig, so that adding an RPC forces a
+// decision about its retry policy.
 func TestServiceConfig_CoversEveryUnaryRPC(t *testing.T) {
 	for _, file := range []protoreflect.FileDescriptor{
 		queueboxv1.File_queuebox_v1_worker_service_proto, queueboxv1.File_queuebox_v1_producer_service_proto,

@@ -133,8 +133,8 @@ func (h *Handle) Release(ctx context.Context, delay time.Duration) (Settled, err
 	return h.settle(ctx, "release", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Release{Release: req}})
 }
 
-// settle sends a settlement and retries it until the handle's deadline. The settler may batch each
-// attempt with those of other handles.
+// settle sends a settlement and retries it until the lease expires. Each request may be batched
+// with the settlements of other handles.
 func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleItem) (Settled, error) {
 	if err := ctx.Err(); err != nil {
 		return Settled{}, fmt.Errorf("queuebox: %s: %w", op, err) // the handle remains usable
@@ -151,7 +151,8 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 	pause := leaseBackoff(lease)
 	maybeWritten := false
 	for {
-		// Wait for the response even past the deadline, so that the caller learns the outcome.
+		// Wait for the response even if the lease expires meanwhile, so that the caller learns the
+		// outcome.
 		result := client.settler.try(ctx, st)
 		if result.err == nil {
 			h.finish(ErrAlreadySettled)
@@ -230,7 +231,7 @@ func (h *Handle) beginSettle(op string) (lease time.Duration, deadline time.Time
 	return h.lease, h.deadline, nil
 }
 
-// finish is like end but acquires the lock.
+// finish locks renewer.mu and calls h.end.
 func (h *Handle) finish(cause error) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
@@ -284,8 +285,8 @@ func (e *Error) transient() bool {
 	}
 }
 
-// wireText replaces invalid UTF-8, which protobuf cannot marshal. It also truncates s to save
-// bandwidth; the server applies a lower limit (S9).
+// wireText prepares s for a protobuf string field by replacing invalid UTF-8, which protobuf cannot
+// marshal. It also truncates s to 8 KiB to save bandwidth; the server stores even less (S9).
 func wireText(s string) string {
 	const limit = 8 << 10
 	if len(s) > limit {

@@ -18,15 +18,17 @@ const (
 	// maxSettleCalls is the normal number of concurrent RPCs per lane. Higher values produce
 	// smaller batches without improving throughput.
 	maxSettleCalls = 1
-	// maxSettlements limits both the items and the total follow-ups in one BatchSettle.
+	// maxSettlements is the maximum number of settlements in one BatchSettle RPC, and also the
+	// maximum number of follow-ups in those settlements combined.
 	maxSettlements = 1000
 	// maxSettleBytes keeps a BatchSettle well below the server's request size limit. A larger
 	// settlement is sent by itself.
 	maxSettleBytes = 2 << 20
-	// settleStall is how long a settlement waits behind an RPC before the lane starts an extra one.
-	// This keeps one locked row from blocking every other handle. maxStalled limits the extra RPCs.
-	settleStall = 200 * time.Millisecond
-	maxStalled  = 16
+	// settleStall is how long a settlement waits for the lane's current RPC before the lane starts
+	// an extra, concurrent RPC. Without extra RPCs, one locked message row would delay every
+	// settlement in the lane. maxExtraCalls limits the extra RPCs in flight per lane.
+	settleStall   = 200 * time.Millisecond
+	maxExtraCalls = 16
 )
 
 // settlement is a pending settlement request for one handle.
@@ -41,9 +43,11 @@ type settlement struct {
 	// deadline is the local lease expiry. The request is never sent at or after it.
 	deadline time.Time
 
-	// result receives the result of an attempt that was queued in a lane.
+	// The result channel receives the outcome of the request if the settlement was queued in a
+	// lane.
 	result chan settleResult
-	// sent is guarded by the lane's mutex.
+	// sent is true once the lane has put the settlement into an RPC. It is guarded by the lane's
+	// mutex.
 	sent bool
 }
 
@@ -51,16 +55,16 @@ type settlement struct {
 type settleResult struct {
 	settled Settled
 	err     error
-	// sent is set if the request may have reached the server. logged is set if err was already
-	// logged.
+	// The sent field is true if the request may have reached the server. The logged field is true
+	// if err has already been logged.
 	sent, logged bool
 }
 
-// settler batches a client's settlements without adding a delay. The first settlement is sent
-// immediately, and those that arrive during its RPC form the next BatchSettle.
+// settler batches a client's settlements without waiting for a batch to fill. It sends the first
+// settlement immediately. Settlements that arrive during that RPC form the next BatchSettle.
 //
-// Settlements are grouped into lanes by timeout, so that a short lease does not shorten the RPC
-// timeout of longer ones. Completions with follow-ups are slower and use separate lanes.
+// A batch uses the shortest RPC timeout of its settlements, so settlements are grouped into lanes
+// with similar timeouts. Completions with follow-ups are slower and use separate lanes.
 type settler struct {
 	client *Client
 	lanes  [8][2]settleLane
@@ -87,8 +91,9 @@ func (s *settler) lane(st *settlement) *settleLane {
 
 // try makes one settlement attempt, in a batch if possible.
 func (s *settler) try(ctx context.Context, st *settlement) settleResult {
-	if _, hasMetadata := metadata.FromOutgoingContext(ctx); hasMetadata || s.client.separate {
-		// Metadata may carry credentials, which must not apply to other callers' settlements.
+	if _, hasMetadata := metadata.FromOutgoingContext(ctx); hasMetadata || s.client.batchingDisabled {
+		// Send the settlement by itself. gRPC metadata may carry credentials, which must not apply
+		// to other callers' settlements.
 		return s.client.settleUnary(ctx, st)
 	}
 	return s.lane(st).try(ctx, st)
@@ -100,10 +105,11 @@ type settleLane struct {
 
 	mu      sync.Mutex
 	waiting []*settlement
-	// since is the time at which waiting[0] reached the front of the queue.
-	since time.Time
-	// inFlight counts regular RPCs. stalled counts the extra RPCs started by checkStall.
-	inFlight, stalled int
+	// waitingSince is the time at which waiting[0] reached the front of the lane.
+	waitingSince time.Time
+	// inFlight counts the lane's regular RPCs in progress. extraInFlight counts the additional RPCs
+	// that checkStall started.
+	inFlight, extraInFlight int
 	// stallTimer runs checkStall while settlements are waiting.
 	stallTimer *time.Timer
 	armed      bool
@@ -136,7 +142,7 @@ func (l *settleLane) try(ctx context.Context, st *settlement) settleResult {
 // enqueue adds st to the lane and arms the stall timer. The caller must hold l.mu.
 func (l *settleLane) enqueue(st *settlement) {
 	if len(l.waiting) == 0 {
-		l.since = now()
+		l.waitingSince = now()
 	}
 	l.waiting = append(l.waiting, st)
 	if l.armed {
@@ -150,8 +156,8 @@ func (l *settleLane) enqueue(st *settlement) {
 	}
 }
 
-// withdraw removes a settlement whose context is done. If it was already sent, the RPC continues
-// for the rest of the batch.
+// withdraw removes st from the lane after its caller's context is done. If st was already sent, the
+// RPC continues for the other settlements in its batch.
 func (l *settleLane) withdraw(ctx context.Context, st *settlement) settleResult {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -169,8 +175,8 @@ func (l *settleLane) withdraw(ctx context.Context, st *settlement) settleResult 
 	return settleResult{err: fmt.Errorf("queuebox: %s: %w", st.op, ctx.Err())}
 }
 
-// handOff runs after an RPC made on the caller's goroutine. It passes any waiting settlements to a
-// background goroutine so that the caller can return.
+// handOff is called after a caller has sent its own settlement. If other settlements were queued in
+// the meantime, handOff starts a goroutine to send them, so that the caller can return.
 func (l *settleLane) handOff() {
 	l.mu.Lock()
 	if len(l.waiting) == 0 {
@@ -233,7 +239,7 @@ func (l *settleLane) dequeue() []*settlement {
 	}
 	batch := slices.Clone(l.waiting[:n])
 	l.waiting = slices.Delete(l.waiting, 0, n)
-	l.since = now()
+	l.waitingSince = now()
 	return batch
 }
 
@@ -249,7 +255,8 @@ func (l *settleLane) failExpired(at time.Time) {
 	})
 }
 
-// checkStall starts an extra RPC if the oldest settlement has waited for settleStall.
+// checkStall starts an extra RPC if the settlement at the front of the lane has waited for at least
+// settleStall.
 func (l *settleLane) checkStall() {
 	l.mu.Lock()
 	at := now()
@@ -261,19 +268,19 @@ func (l *settleLane) checkStall() {
 	}
 	pause := settleStall
 	begin := false
-	if waited := at.Sub(l.since); waited < settleStall {
+	if waited := at.Sub(l.waitingSince); waited < settleStall {
 		pause -= waited
-	} else if begin = l.stalled < maxStalled; begin {
-		l.stalled++
+	} else if begin = l.extraInFlight < maxExtraCalls; begin {
+		l.extraInFlight++
 	}
 	l.stallTimer.Reset(pause)
 	l.mu.Unlock()
 	if begin && !l.client.start(l.sendExtra) {
-		l.failClosed(&l.stalled)
+		l.failClosed(&l.extraInFlight)
 	}
 }
 
-// sendExtra sends one batch concurrently with the stalled RPCs.
+// sendExtra sends one batch without waiting for the lane's slow RPCs to finish.
 func (l *settleLane) sendExtra() {
 	l.mu.Lock()
 	batch := l.dequeue()
@@ -282,7 +289,7 @@ func (l *settleLane) sendExtra() {
 		l.client.settleBatch(batch)
 	}
 	l.mu.Lock()
-	l.stalled--
+	l.extraInFlight--
 	l.mu.Unlock()
 }
 

@@ -52,8 +52,8 @@ func (f *fake) delayFirstSettle() {
 	}
 }
 
-// sizes returns the item count of each BatchSettle.
-func (f *fake) sizes() []int {
+// batchSizes returns the number of items in each BatchSettle request received so far.
+func (f *fake) batchSizes() []int {
 	var out []int
 	for _, c := range f.seen("batch-settle") {
 		out = append(out, len(c.req.(*queueboxv1.BatchSettleRequest).GetItems()))
@@ -85,7 +85,7 @@ func TestS11_ConcurrentSettlementsAreBatched(t *testing.T) {
 			require.Equal(t, []Outcome{OutcomeCompleted, OutcomeRetried, OutcomeDead, OutcomeReleased}[i%4], ends[i].Outcome)
 			require.ErrorIs(t, context.Cause(hs[i].Context()), ErrAlreadySettled)
 		}
-		require.Equal(t, []int{1000, 1000, 499}, f.sizes())
+		require.Equal(t, []int{1000, 1000, 499}, f.batchSizes())
 		require.Len(t, f.settlements(), 2500, "each was settled once")
 	})
 }
@@ -97,7 +97,7 @@ func TestS11_SingleSettlementIsUnary(t *testing.T) {
 			_, err := h.Complete(t.Context())
 			require.NoError(t, err)
 		}
-		require.Empty(t, f.sizes())
+		require.Empty(t, f.batchSizes())
 		require.Len(t, f.seen("complete"), 10)
 	})
 }
@@ -139,7 +139,7 @@ func TestS11_RejectedItemDoesNotFailBatch(t *testing.T) {
 				require.NoError(t, err)
 			}
 		}
-		require.Equal(t, []int{99}, f.sizes())
+		require.Equal(t, []int{99}, f.batchSizes())
 		time.Sleep(time.Minute)
 		require.NoError(t, hs[50].Context().Err(), "renewal must resume after a rejected settlement")
 	})
@@ -163,7 +163,7 @@ func TestS5_FailedBatchIsRetriedPerHandle(t *testing.T) {
 			}
 			return nil, nil
 		}
-		f.setLease(3 * time.Second) // expires locally after 2.7 s, before the server recovers at 4 s
+		f.setLease(3 * time.Second) // the client treats this lease as expired after 2.7 s, before the server recovers at 4 s
 		f.put(2)
 		short := claimN(t, c, 2)
 		f.setLease(30 * time.Second)
@@ -258,7 +258,7 @@ func TestSettle_CancellationAffectsOnlyCaller(t *testing.T) {
 				require.NoError(t, err)
 			}
 		}
-		require.Equal(t, []int{4}, f.sizes())
+		require.Equal(t, []int{4}, f.batchSizes())
 		time.Sleep(time.Minute)
 		require.NotEmpty(t, f.seen("renew"), "renewal must resume after an unsent settlement")
 		_, err := hs[2].Retry(t.Context(), RetryOptions{})
@@ -279,7 +279,7 @@ func TestSettle_OversizedBatchIsSplit(t *testing.T) {
 		for _, err := range settleConcurrently(t.Context(), claimN(t, c, 101), complete)() {
 			require.NoError(t, err)
 		}
-		require.Equal(t, []int{100, 50, 25, 25, 50, 25, 25}, f.sizes())
+		require.Equal(t, []int{100, 50, 25, 25, 50, 25, 25}, f.batchSizes())
 		require.Len(t, f.seen("complete"), 101)
 	})
 }
@@ -300,10 +300,10 @@ func TestSettle_FallsBackToUnary(t *testing.T) {
 
 func TestSettle_DeniedQueueDoesNotFailOthers(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		f.denied = "secret"
+		f.deniedQueue = "secret"
 		f.onBatch = func(_ context.Context, _ int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
 			for _, i := range req.GetItems() {
-				if i.GetComplete().GetQueue() == f.denied {
+				if i.GetComplete().GetQueue() == f.deniedQueue {
 					return nil, status.Error(codes.PermissionDenied, "denied by proxy")
 				}
 			}
@@ -361,7 +361,7 @@ func TestSettle_BatchByteAndFollowUpLimits(t *testing.T) {
 		})() {
 			require.NoError(t, err, i)
 		}
-		require.Equal(t, []int{2, 2, 2, 2}, f.sizes(), "at most 1000 follow-ups per batch; the last settlement is unary")
+		require.Equal(t, []int{2, 2, 2, 2}, f.batchSizes(), "at most 1000 follow-ups per batch; the last settlement is unary")
 	})
 }
 
@@ -379,7 +379,7 @@ func TestSettle_StalledRPCDoesNotBlockLane(t *testing.T) {
 		wait := settleConcurrently(t.Context(), hs, complete)
 		time.Sleep(settleStall)
 		synctest.Wait()
-		require.Equal(t, []int{49}, f.sizes())
+		require.Equal(t, []int{49}, f.batchSizes())
 		for _, h := range hs[1:] {
 			require.ErrorIs(t, context.Cause(h.Context()), ErrAlreadySettled)
 		}
@@ -395,8 +395,8 @@ func TestK3_ExpiredSettlementIsNotSent(t *testing.T) {
 			<-ctx.Done()
 			return false, ctx.Err()
 		}
-		f.put(maxStalled + 1)
-		hs := claimN(t, c, maxStalled+1)
+		f.put(maxExtraCalls + 1)
+		hs := claimN(t, c, maxExtraCalls+1)
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		for _, h := range hs {
@@ -448,7 +448,7 @@ func TestSettle_MetadataOrOptionDisablesBatching(t *testing.T) {
 		})() {
 			require.NoError(t, err)
 		}
-		require.Empty(t, f.sizes())
+		require.Empty(t, f.batchSizes())
 	})
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.delayFirstSettle()
@@ -456,7 +456,7 @@ func TestSettle_MetadataOrOptionDisablesBatching(t *testing.T) {
 		for _, err := range settleConcurrently(t.Context(), claimN(t, c, 20), complete)() {
 			require.NoError(t, err)
 		}
-		require.Empty(t, f.sizes())
+		require.Empty(t, f.batchSizes())
 	}, WithSeparateSettlements())
 }
 

@@ -76,7 +76,8 @@ func (c *Client) settleBatch(batch []*settlement) {
 	}
 	if err != nil {
 		if e := fromRPC("settle", err); e.shouldSplit(batch) {
-			// One item or the total size may have caused the rejection. Bisect to isolate it.
+			// A single item or the batch's total size may have caused the rejection. Send each half
+			// separately, so that the valid items succeed.
 			c.settleBatch(batch[:len(batch)/2])
 			c.settleBatch(batch[len(batch)/2:])
 			return
@@ -127,7 +128,7 @@ func (e *Error) shouldSplit(batch []*settlement) bool {
 	}
 	switch e.Code() {
 	case codes.Unauthenticated:
-		return false // every RPC uses the same credentials
+		return false // smaller batches would fail too, because they use the same credentials
 	case codes.PermissionDenied:
 		return slices.ContainsFunc(batch, func(st *settlement) bool { return st.queue != batch[0].queue })
 	default:
@@ -137,7 +138,7 @@ func (e *Error) shouldSplit(batch []*settlement) bool {
 
 // sizeOf estimates an item's encoded size, avoiding proto.Size in the common cases.
 func sizeOf(item *queueboxv1.SettleItem) int {
-	const plain = 1 << 10 // queue name, message ID and token
+	const plain = 1 << 10 // allowance for the queue name, message ID and claim token
 	switch a := item.GetAction().(type) {
 	case *queueboxv1.SettleItem_Complete:
 		if len(a.Complete.GetFollowUps()) > 0 {

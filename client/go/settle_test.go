@@ -111,7 +111,7 @@ func TestK5_OnlyOneConcurrentSettlementIsSent(t *testing.T) {
 func TestS5_LostResponseIsRetriedWithSameToken(t *testing.T) {
 	for name, lose := range map[string]func(f *fake, ctx context.Context) error{
 		"unavailable": func(*fake, context.Context) error { return errDown },
-		"connection":  func(f *fake, _ context.Context) error { f.cut(); return errDown },
+		"connection":  func(f *fake, _ context.Context) error { f.disconnect(); return errDown },
 		"internal":    func(*fake, context.Context) error { return status.Error(codes.Internal, "broken") },
 		"no response": func(_ *fake, ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
 	} {
@@ -150,8 +150,8 @@ func TestS5_OutcomeUnknownAtLocalDeadline(t *testing.T) {
 		require.NotErrorIs(t, err, ErrClaimLost, "it may have been written")
 		calls := f.settlements()
 		last := calls[len(calls)-1].at
-		// The last attempt starts before the 29 s deadline, and gRPC's own retries add less than a
-		// second.
+		// The client starts its last request before the local lease deadline of 29 s. gRPC's
+		// automatic retries of that request add less than a second.
 		require.LessOrEqual(t, last, 30*time.Second)
 		require.Greater(t, last, 20*time.Second, "retries must continue until the deadline")
 		require.ErrorIs(t, context.Cause(h.Context()), ErrOutcomeUnknown)
@@ -305,7 +305,7 @@ func TestK2_SuspendedProcessDoesNotSettleExpiredClaim(t *testing.T) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
 		synctest.Wait()
-		// Simulate a suspended process: expire the deadline without waking the renewer.
+		// Simulate a suspended process: move the lease deadline to now without waking the renewer.
 		h.renewer.mu.Lock()
 		h.deadline = time.Now()
 		h.renewer.mu.Unlock()

@@ -20,9 +20,10 @@ type TransactionSQL struct {
 	Dialect string
 	// Version is the statements' contract version; see TransactionContract.
 	Version int
-	// Enqueue adds a message. Complete, Retry and DeadLetter settle a claim and return one row, or
-	// no row if the claim is lost. Outcome reads a claim's recorded outcome. Notify wakes the
-	// servers; it is empty on engines without notifications.
+	// These fields hold the SQL text of each statement. Enqueue adds a message. Complete, Retry and
+	// DeadLetter settle a claim and return one row, or no row if the claim is lost. Outcome reads a
+	// claim's recorded outcome. Notify wakes the servers; it is empty on engines without
+	// notifications.
 	Enqueue, Complete, Retry, DeadLetter, Outcome, Notify string
 }
 
@@ -36,8 +37,8 @@ type transactions struct {
 }
 
 type cachedSQL struct {
-	sql  TransactionSQL
-	read time.Time
+	sql       TransactionSQL
+	fetchedAt time.Time
 }
 
 // TransactionSQL fetches a queue's statements from the server and caches them for a minute. It
@@ -46,7 +47,7 @@ func (c *Client) TransactionSQL(ctx context.Context, queue string) (TransactionS
 	c.transactions.mu.Lock()
 	cached, ok := c.transactions.byQueue[queue]
 	c.transactions.mu.Unlock()
-	if ok && now().Sub(cached.read) < transactionTTL {
+	if ok && now().Sub(cached.fetchedAt) < transactionTTL {
 		return cached.sql, nil
 	}
 	read := now()
@@ -54,7 +55,7 @@ func (c *Client) TransactionSQL(ctx context.Context, queue string) (TransactionS
 	if err != nil {
 		e := fromRPC("transaction sql", err)
 		if ok && e.transient() && ctx.Err() == nil {
-			return cached.sql, nil // use the stale entry: the database may still be reachable
+			return cached.sql, nil // the server is unavailable but the database may be up, so use the expired cache entry
 		}
 		return TransactionSQL{}, c.orClosed(e)
 	}
@@ -84,7 +85,7 @@ func (c *Client) TransactionSQL(ctx context.Context, queue string) (TransactionS
 	if c.transactions.byQueue == nil {
 		c.transactions.byQueue = make(map[string]cachedSQL)
 	}
-	c.transactions.byQueue[queue] = cachedSQL{sql: sql, read: read}
+	c.transactions.byQueue[queue] = cachedSQL{sql: sql, fetchedAt: read}
 	return sql, nil
 }
 
@@ -98,9 +99,10 @@ type DetachedClaim struct {
 // Detach prepares the claim for settlement in a database transaction (E12). Most programs use pgxtx
 // or sqltx instead of calling it directly.
 //
-// Detach stops lease renewal (K4) and no longer cancels the handle's context at lease expiry,
-// because the transaction's row lock protects the claim. It returns ErrClaimLost if the claim is
-// lost, and ErrAlreadySettled if the handle is already settled or detached.
+// Detach stops lease renewal (K4). Lease expiry then no longer cancels the handle's context,
+// because the transaction's lock on the message row keeps other workers from claiming it. Detach
+// returns ErrClaimLost if the claim is lost, and ErrAlreadySettled if the handle is already settled
+// or detached.
 func (h *Handle) Detach() (*DetachedClaim, error) {
 	if _, _, err := h.beginSettle("detach"); err != nil {
 		return nil, err
@@ -121,11 +123,11 @@ func (s *DetachedClaim) MessageID() string { return s.handle.message.ID }
 // and must not be logged.
 func (s *DetachedClaim) Token() string { return s.handle.token }
 
-// Settled ends the handle after the transaction has committed.
+// Settled records that the transaction committed, and cancels the handle's context.
 func (s *DetachedClaim) Settled() { s.once.Do(func() { s.handle.finish(ErrAlreadySettled) }) }
 
-// Lost ends the handle after the settlement statement matched no row. It returns an error that
-// matches ErrClaimLost.
+// Lost records that the settlement statement matched no row, and cancels the handle's context. It
+// returns an error that matches ErrClaimLost.
 func (s *DetachedClaim) Lost() error {
 	s.once.Do(func() {
 		s.handle.finish(fmt.Errorf("queuebox: client transaction: %w", ErrClaimLost))
@@ -133,8 +135,8 @@ func (s *DetachedClaim) Lost() error {
 	return context.Cause(s.handle.ctx)
 }
 
-// Unknown ends the handle after a commit that could not be confirmed. If the commit failed, the
-// message is redelivered.
+// Unknown records that the commit could not be confirmed, and cancels the handle's context. If the
+// transaction did not commit, the message is redelivered.
 func (s *DetachedClaim) Unknown(err error) {
 	s.once.Do(func() { s.handle.finish(fmt.Errorf("queuebox: client transaction: %w: %w", ErrOutcomeUnknown, err)) })
 }

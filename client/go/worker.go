@@ -51,7 +51,7 @@ type WorkerConfig struct {
 	// WorkerID identifies the worker and should be unique. It is at most 255 bytes and defaults to
 	// the client's worker ID.
 	WorkerID string
-	// Delivery defaults to DeliverStream.
+	// Delivery selects streaming or polling. It defaults to DeliverStream.
 	Delivery Delivery
 	// MaxBytes limits the total payload size per Claim RPC. Zero uses the server's limit. Any other
 	// value implies DeliverPoll.
@@ -148,12 +148,13 @@ var errGoexit = errors.New("handler called runtime.Goexit")
 func (w *Worker) Run(ctx context.Context, handler Handler) error {
 	r := newRun(w, handler)
 	defer close(r.quit)
-	// Handlers and settlements outlive ctx by up to StopTimeout.
+	// Ignore the cancellation of ctx here, because handlers and settlements may continue for up to
+	// StopTimeout after it.
 	detached := context.WithoutCancel(ctx)
-	r.settling, r.endSettling = context.WithCancelCause(detached)
-	defer r.endSettling(ErrStopped)
-	r.handling, r.endHandling = context.WithCancelCause(detached)
-	defer r.endHandling(ErrStopped)
+	r.settleCtx, r.cancelSettleCtx = context.WithCancelCause(detached)
+	defer r.cancelSettleCtx(ErrStopped)
+	r.handlerCtx, r.cancelHandlerCtx = context.WithCancelCause(detached)
+	defer r.cancelHandlerCtx(ErrStopped)
 
 	ended := make(chan time.Time, 1)
 	defer context.AfterFunc(ctx, func() { ended <- now() })()

@@ -8,8 +8,9 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// poll fills free slots with Claim RPCs. It returns when ctx is done, on a permanent error, or at
-// the deadline until, if that is not zero.
+// poll repeatedly claims one message for each free concurrency slot and starts the handlers. It
+// returns when ctx is done or a permanent error occurs. If the until argument is not zero, poll
+// also stops claiming at that time.
 func (r *run) poll(ctx context.Context, until time.Time) error {
 	pause := retryBackoff{base: 100 * time.Millisecond, limit: 5 * time.Second}
 	for until.IsZero() || now().Before(until) {
@@ -29,7 +30,7 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 			<-r.slots
 		}
 		for i, h := range handles {
-			r.begin(ctx, h, i < free || r.extraSlot(ctx))
+			r.startJob(ctx, h, i < free || r.extraSlot(ctx))
 		}
 		switch {
 		case err == nil:
@@ -48,8 +49,8 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 	return nil
 }
 
-// acquireSlots waits for a free slot, takes all free slots up to maxClaim and returns their number.
-// It returns 0 if ctx is done.
+// acquireSlots waits until a concurrency slot is free, then takes all free slots, up to maxClaim.
+// It returns the number taken, or 0 if ctx is done.
 func (r *run) acquireSlots(ctx context.Context) int {
 	select {
 	case <-ctx.Done():
@@ -82,13 +83,14 @@ func isPermanent(err error) bool {
 	case codes.ResourceExhausted:
 		return false
 	default:
-		// An error without a reason comes from a proxy or the token source, and may be temporary.
+		// An error with an empty Reason comes from a proxy or the TokenSource rather than QueueBox,
+		// and may be temporary.
 		return e.rejected() && e.Reason != ""
 	}
 }
 
-// extraSlot waits for a slot if the server returned more messages than requested. It returns false
-// if ctx is done first.
+// extraSlot acquires a concurrency slot for a message that the server returned beyond the number
+// requested. It returns false if ctx is done before a slot is free.
 func (r *run) extraSlot(ctx context.Context) bool {
 	select {
 	case r.slots <- struct{}{}:

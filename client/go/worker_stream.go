@@ -18,15 +18,17 @@ const (
 	// maxCredit limits a stream's outstanding credit, the number of messages requested but not yet
 	// delivered.
 	maxCredit = 50_000
-	// A silent stream is pinged after pingAfter and closed after streamTimeout. The first frame
-	// must be acknowledged within openTimeout, which detects proxies that buffer streams.
+	// If the server sends nothing on a stream, the worker pings it after pingAfter and closes the
+	// stream after streamTimeout. The server must respond to the first frame within openTimeout;
+	// this detects proxies that buffer streams.
 	pingAfter     = 20 * time.Second
 	streamTimeout = 40 * time.Second
 	openTimeout   = 10 * time.Second
 	// minHealthyAge is how long a stream without deliveries must last to count as healthy.
 	minHealthyAge = 5 * time.Second
-	// After maxStreamFailures consecutive failures, the worker falls back to polling. The fallback
-	// period doubles each time, from minFallback to maxFallback.
+	// After maxStreamFailures consecutive stream failures, the worker polls for a period before it
+	// tries a stream again. The period starts at minFallback and doubles each time, up to
+	// maxFallback.
 	maxStreamFailures = 3
 	minFallback       = time.Minute
 	maxFallback       = 16 * time.Minute
@@ -91,7 +93,8 @@ func (r *run) deliver(ctx context.Context) error {
 	}
 }
 
-// waitForSlot blocks until a slot is free, without taking it. It returns false if ctx is done.
+// waitForSlot blocks until a concurrency slot is free, but does not take the slot. It returns false
+// if ctx is done.
 func (r *run) waitForSlot(ctx context.Context) bool {
 	select {
 	case <-ctx.Done():
@@ -106,23 +109,26 @@ func (r *run) waitForSlot(ctx context.Context) bool {
 type session struct {
 	run    *run
 	stream grpc.BidiStreamingClient[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
-	// lastRecv is the arrival time of the latest frame in nanoseconds since began, or 0 if none has
-	// arrived.
+	// The began and ended fields record when the stream opened and closed. lastRecv is when the
+	// latest frame arrived, in nanoseconds since the stream opened, or 0 if no frame has arrived.
 	began, ended time.Time
 	lastRecv     atomic.Int64
 	delivered    bool
-	// credit counts slots offered to the server but not yet filled. reserved counts slots acquired
-	// but not yet offered.
+	// Both fields count concurrency slots that the stream has acquired. A slot is counted in
+	// reserved until the worker requests a message for it, and then in credit until the message
+	// arrives.
 	credit, reserved atomic.Int64
-	// creditUsed wakes the sender to grant more credit. creditGranted wakes the receiver if it is
-	// holding a message that exceeded the credit.
+	// creditUsed wakes the sending goroutine so that it grants more credit. creditGranted wakes the
+	// receiving goroutine if it is waiting to start a message that the server delivered without
+	// credit.
 	creditUsed, creditGranted chan struct{}
-	// draining is closed to make the sender half-close the stream.
+	// The draining channel is closed when the server reports that it is draining. The sending
+	// goroutine then half-closes the stream.
 	draining chan struct{}
 }
 
-// healthy reports whether the stream delivered a message, or responded and lasted for
-// minHealthyAge.
+// healthy reports whether the stream worked before it ended: either it delivered a message, or the
+// server responded and the stream stayed open for at least minHealthyAge.
 func (s *session) healthy() bool {
 	return s.delivered || s.lastRecv.Load() > 0 && s.ended.Sub(s.began) >= minHealthyAge
 }
@@ -130,12 +136,12 @@ func (s *session) healthy() bool {
 // stream opens a Work stream and runs it until it ends. The error is nil if the server closed the
 // stream normally.
 func (r *run) stream(ctx context.Context) (*session, error) {
-	// The stream outlives ctx so that it can be closed gracefully.
+	// Give the stream its own context, so that it can be closed gracefully after ctx is cancelled.
 	lifetime, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 	stopLife := context.AfterFunc(r.client.lifetime, func() { cancel(ErrClosed) }) //nolint:contextcheck // closing the client also ends the stream
 	defer stopLife()
-	// Opening blocks while there is no connection, so ctx must be able to abort this step.
+	// Opening the stream blocks while there is no connection, so abort it if ctx is cancelled.
 	stopOpening := context.AfterFunc(ctx, func() { cancel(ErrStopped) })
 
 	s := &session{run: r, began: now(), creditUsed: make(chan struct{}, 1), creditGranted: make(chan struct{}, 1), draining: make(chan struct{})}
@@ -178,13 +184,14 @@ func (s *session) cause(lifetime context.Context, err error) error {
 	}
 }
 
-// send grants credit for free slots, pings a silent stream, and half-closes the stream on shutdown
-// or drain.
+// send writes all of the stream's outgoing frames. It grants credit as concurrency slots become
+// free, and pings the server if the stream is silent. It half-closes the stream when the worker
+// shuts down or the server drains.
 func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCauseFunc) {
 	r := s.run
 	req := &queueboxv1.WorkRequest{
 		Start:    &queueboxv1.WorkStart{Queue: r.config.Queue, WorkerId: r.config.WorkerID, LeaseMs: milliseconds(r.config.Lease)},
-		Sequence: 1, // a nonzero sequence requests an acknowledgement
+		Sequence: 1, // a nonzero sequence number makes the server respond
 	}
 	sequence := int64(1)
 	watch := time.NewTimer(openTimeout)
@@ -237,8 +244,9 @@ func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCause
 	}
 }
 
-// reserve adds the slot just acquired, and all other free slots, to s.reserved. It yields first so
-// that handlers about to finish can be covered by the same frame.
+// reserve takes all free concurrency slots and adds them, and the slot that the caller just took,
+// to s.reserved. It first yields the processor, so that handlers about to finish can free their
+// slots in time for the same credit grant.
 func (s *session) reserve() {
 	runtime.Gosched()
 	n := int64(1)
@@ -253,8 +261,9 @@ func (s *session) reserve() {
 	s.reserved.Add(n)
 }
 
-// grant returns a frame that turns the reserved slots into credit. To avoid one frame per message,
-// it returns nil while they are fewer than both the outstanding credit and a quarter of all slots.
+// grant converts the reserved slots to credit and returns the frame that grants it to the server.
+// To avoid sending one frame per message, grant returns nil until the number of reserved slots
+// reaches either a quarter of all slots or the server's unused credit.
 func (s *session) grant() *queueboxv1.WorkRequest {
 	n := s.reserved.Load()
 	if n == 0 || 4*n < int64(cap(s.run.slots)) && s.credit.Load() > n {
@@ -298,7 +307,7 @@ func (s *session) receive(ctx context.Context) error {
 			}
 		}
 		for _, revoked := range resp.GetRevocations() {
-			s.run.revoked(revoked)
+			s.run.applyRevocation(revoked)
 		}
 		if resp.GetDraining() && !left {
 			left = true
@@ -307,7 +316,7 @@ func (s *session) receive(ctx context.Context) error {
 	}
 }
 
-// dispatch starts a job for each delivery.
+// dispatch creates a handle for each delivered message and starts processing it.
 func (s *session) dispatch(ctx context.Context, deliveries []*queueboxv1.ClaimedMessage, received time.Time) error {
 	r := s.run
 	handles, err := r.client.newHandles(ctx, ClaimOptions{Queue: r.config.Queue, Lease: r.config.Lease}, deliveries, received)
@@ -315,14 +324,15 @@ func (s *session) dispatch(ctx context.Context, deliveries []*queueboxv1.Claimed
 		return err
 	}
 	for _, h := range handles {
-		r.begin(ctx, h, s.slot(ctx))
+		r.startJob(ctx, h, s.consumeCredit(ctx))
 	}
 	return nil
 }
 
-// slot consumes one credit for a delivered message. If the server exceeded its credit, slot waits
-// for a free slot instead. It returns false if ctx is done first.
-func (s *session) slot(ctx context.Context) bool {
+// consumeCredit uses one credit, and the concurrency slot held for it, for a delivered message. If
+// the server delivered more messages than requested, consumeCredit waits for a free slot instead.
+// It returns false if ctx is done first.
+func (s *session) consumeCredit(ctx context.Context) bool {
 	for {
 		if s.credit.Load() > 0 {
 			left := s.credit.Add(-1) // cannot go negative: only this goroutine decrements
@@ -349,11 +359,12 @@ func notify(c chan struct{}) {
 	}
 }
 
-// revoked forwards a lost-claim or cancellation signal to the matching handle, if any (T6).
-func (r *run) revoked(v *queueboxv1.Revocation) {
+// applyRevocation passes the server's report of a lost claim or a cancellation request to the
+// matching handle, if any (T6).
+func (r *run) applyRevocation(v *queueboxv1.Revocation) {
 	r.mu.Lock()
 	var found *Handle
-	for h := range r.live {
+	for h := range r.handlerCancels {
 		if h.token == v.GetClaimToken() && h.message.ID == v.GetMessageId() {
 			found = h
 			break
@@ -365,13 +376,15 @@ func (r *run) revoked(v *queueboxv1.Revocation) {
 	}
 }
 
-// signal applies a lost-claim signal or, if lost is false, a cancellation request.
+// signal applies a Revocation from the Work stream. If the lost argument is true, it ends the
+// claim. Otherwise it records a cancellation request.
 func (h *Handle) signal(lost bool) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
 	switch {
 	case h.state != held:
-		// The settlement's response determines the outcome.
+		// Ignore the signal. The claim has already ended, or a settlement is in progress and its
+		// response will give the outcome.
 	case lost:
 		h.renewer.lose(h, signalledLoss())
 	default:

@@ -161,7 +161,7 @@ func TestK7_NewStreamGrantsOnlyFreeSlots(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		require.EqualValues(t, 3, running.Load())
 		require.Equal(t, []int{5}, f.credits())
-		f.cut()
+		f.disconnect()
 		time.Sleep(10 * time.Second)
 		require.Equal(t, []int{5, 2}, f.credits())
 		f.put(10)
@@ -202,8 +202,9 @@ func TestK7_CreditIsGrantedBeforeExhaustion(t *testing.T) {
 		})
 		time.Sleep(time.Second)
 		require.Equal(t, []int{100}, f.credits())
-		// Ten credits remain. After five messages, the freed slots equal the remaining credit,
-		// which triggers a grant.
+		// The server has ten credits left. After five more messages, the worker has five free slots
+		// and the server has five credits. Equal numbers make the worker grant the free slots as
+		// new credit.
 		for range 10 {
 			f.put(1)
 			time.Sleep(time.Second)
@@ -228,8 +229,8 @@ func TestK7_BusyWorkerCoalescesCredit(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Len(t, f.seen("complete"), 4000)
 		require.Equal(t, 2000, f.credits()[0])
-		// The exact number of frames depends on scheduling, so require only far fewer than one per
-		// message.
+		// The exact number of credit frames depends on goroutine scheduling, so check only that
+		// there are far fewer frames than messages.
 		require.Less(t, len(f.credits()), 1000)
 		_, err := w.end()
 		require.NoError(t, err)
@@ -246,7 +247,7 @@ func TestK7_ExcessDeliveriesRespectConcurrency(t *testing.T) {
 			}
 			for {
 				if _, err := stream.Recv(); err != nil {
-					return true, nil //nolint:nilerr // half-closed
+					return true, nil //nolint:nilerr // the worker half-closed the stream
 				}
 			}
 		}
@@ -257,7 +258,7 @@ func TestK7_ExcessDeliveriesRespectConcurrency(t *testing.T) {
 			time.Sleep(30 * time.Second)
 			return nil
 		})
-		time.Sleep(45 * time.Second) // two are done, two run, two wait
+		time.Sleep(45 * time.Second) // two messages are completed, two are being handled and two are waiting
 		took, err := w.end()
 		require.NoError(t, err)
 		require.EqualValues(t, 2, peak.Load(), "never more handlers than slots")
@@ -273,7 +274,7 @@ func TestK7_StreamDeliveryDuringShutdownIsReleased(t *testing.T) {
 		f.onWork = func(_ int, stream workServer) (bool, error) {
 			for {
 				if _, err := stream.Recv(); err != nil {
-					break // half-closed
+					break // the worker half-closed the stream
 				}
 			}
 			close(closed)

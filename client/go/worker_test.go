@@ -20,7 +20,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// running controls a worker that runs in the background.
+// The running type lets a test stop a background worker and read the result of Run.
 type running struct {
 	stop  context.CancelFunc
 	ended chan error
@@ -65,7 +65,7 @@ func TestK7_ClaimsUpToConcurrency(t *testing.T) {
 		completed := f.seen("complete")
 		require.Len(t, completed, 50)
 
-		// Requested plus unsettled messages must never exceed the concurrency.
+		// The number of messages requested but not yet settled must never exceed Concurrency.
 		at, requested := f.requested()
 		require.Equal(t, 5, requested[0])
 		for i, n := range requested {
@@ -367,15 +367,15 @@ func TestK7_DeliveryDuringShutdownIsReleased(t *testing.T) {
 			return nil
 		})
 		defer close(r.quit)
-		r.settling, r.endSettling = context.WithCancelCause(t.Context())
-		r.handling, r.endHandling = context.WithCancelCause(t.Context())
-		defer r.endSettling(nil)
-		defer r.endHandling(nil)
+		r.settleCtx, r.cancelSettleCtx = context.WithCancelCause(t.Context())
+		r.handlerCtx, r.cancelHandlerCtx = context.WithCancelCause(t.Context())
+		defer r.cancelSettleCtx(nil)
+		defer r.cancelHandlerCtx(nil)
 		f.put(1)
 		h := claimN(t, c, 1)[0]
 		r.slots <- struct{}{}
 		cancel()
-		r.begin(ctx, h, true)
+		r.startJob(ctx, h, true)
 		r.tasks.Wait()
 		require.False(t, handled.Load())
 		require.Len(t, f.seen("release"), 1)
@@ -457,7 +457,7 @@ func TestK8_RedeliveryWaitsForPreviousHandler(t *testing.T) {
 			mu.Unlock()
 			if h.token == "t1" {
 				<-ctx.Done()
-				time.Sleep(5 * time.Second) // cleans up slowly after the loss
+				time.Sleep(5 * time.Second) // simulate slow cleanup after the claim is lost
 			}
 			mu.Lock()
 			active--
@@ -493,7 +493,8 @@ func TestK8_RedeliveryIsReleasedIfPreviousHandlerHangs(t *testing.T) {
 		hung := make(chan struct{})
 		var runs atomic.Int32
 		f.put(1)
-		// K8 applies across all workers that share a client.
+		// Use two workers: handlers for the same message must not overlap anywhere in one client
+		// (K8).
 		first := runWorker(t, c, WorkerConfig{WorkerID: "one", StopTimeout: time.Second}, func(context.Context, *Handle) error {
 			runs.Add(1)
 			<-hung
@@ -534,7 +535,7 @@ func TestK3_LostClaimCancelsHandler(t *testing.T) {
 		w := runWorker(t, c, WorkerConfig{}, func(ctx context.Context, _ *Handle) error {
 			<-ctx.Done()
 			cause <- context.Cause(ctx)
-			return nil // must not complete the lost claim
+			return nil // the worker must not send Complete, because the claim is lost
 		})
 		requireLost(t, <-cause, CauseSuperseded)
 		_, err := w.end()
@@ -552,12 +553,12 @@ func TestWorker_SurvivesAnOutage(t *testing.T) {
 		})
 		for range 5 {
 			f.refuse.Store(true)
-			f.cut()
+			f.disconnect()
 			synctest.Wait() // let the fake notice the disconnect, so that it does not send on a dead stream
 			f.put(2)
 			time.Sleep(5 * time.Minute)
 			f.refuse.Store(false)
-			time.Sleep(5 * time.Second) // covers the reconnect and claim backoffs of up to 2 s each
+			time.Sleep(5 * time.Second) // wait out the reconnect backoff and the claim backoff, each up to 2 s
 		}
 		require.EqualValues(t, 10, handled.Load())
 		_, err := w.end()

@@ -160,7 +160,7 @@ func TestStorageErrorsHaveRemedyAndHidePassword(t *testing.T) {
 	}
 }
 
-// denied is a storage error that carries its own advice.
+// The denied type is a storage error whose text already tells the operator what to do.
 type denied struct{}
 
 func (denied) Error() string  { return "denied; do this" }

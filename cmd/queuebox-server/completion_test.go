@@ -28,7 +28,7 @@ func completions(t *testing.T, line string, environ ...string) []string {
 func TestCompletion(t *testing.T) {
 	server := e2e.Start(t, e2e.Options{Storage: "sqlite://" + filepath.Join(t.TempDir(), "queuebox.db")})
 	env := "QUEUEBOX_SERVER=" + server.Addr
-	for _, queue := range []string{"jobs", "mail", "j$(date)"} { // the last must never be offered
+	for _, queue := range []string{"jobs", "mail", "j$(date)"} { // the last name is unsafe in a shell and must never be suggested
 		var out bytes.Buffer
 		require.Zero(t, run([]string{"queues", "create", queue}, []string{env}, &out, &out), out.String())
 	}
@@ -61,7 +61,8 @@ func TestCompletionSuppressesErrors(t *testing.T) {
 	}
 }
 
-// Each shell loads its script and completes a line by running the real binary.
+// Each supported shell must be able to load its completion script and complete a command line using
+// the real binary.
 func TestCompletionScripts(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.Symlink(e2e.Binary(t), filepath.Join(dir, "queuebox-server")))

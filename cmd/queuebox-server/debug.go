@@ -6,7 +6,8 @@ import (
 	"runtime"
 )
 
-// Contention profile sampling: one in ten mutex events, and one sample per 10 µs spent blocked.
+// Sampling rates for the mutex and block profiles: one in ten mutex contention events, and one
+// sample per 10 µs spent blocked.
 const (
 	mutexFraction = 10
 	blockRate     = 10_000

@@ -45,7 +45,8 @@ func markedBlocks(page string) []pageBlock {
 	return blocks
 }
 
-// Runs the commands in docs/reference/cli.md in one shell and compares their output with the page.
+// The commands in docs/reference/cli.md, run in order in one shell, must print the output that the
+// page shows.
 func TestCLIReferenceCommands(t *testing.T) {
 	_, blocks := cliPage(t)
 	runBlocks(t, blocks)
@@ -112,8 +113,9 @@ func runBlocks(t *testing.T, blocks []pageBlock) {
 	}
 }
 
-// serveSetup lets the shell script request the setup step named in a block's marker. The script
-// writes the name to descriptor 3 and waits for a line on descriptor 4.
+// serveSetup runs setup steps, such as claiming a message, when the shell script requests them. A
+// code block's clitest comment names the step that it needs. The script writes that name to file
+// descriptor 3, then waits for a line on descriptor 4.
 func serveSetup(t *testing.T, cmd *exec.Cmd, c *e2e.Client) {
 	t.Helper()
 	requestR, requestW, err := os.Pipe()

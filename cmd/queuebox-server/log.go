@@ -9,7 +9,7 @@ import (
 
 func newLogger(w io.Writer, o config.LogOptions) *slog.Logger {
 	var level slog.Level
-	// The flag's enum allows only valid levels.
+	// UnmarshalText cannot fail, because kong has already validated --log-level.
 	_ = level.UnmarshalText([]byte(o.LogLevel))
 	options := &slog.HandlerOptions{Level: level}
 	if o.LogFormat == "json" {

@@ -152,7 +152,8 @@ func (p *process) readBanner(t *testing.T) (text, grpc, metrics string) {
 	return text, find(`gRPC +(\S+)`), find(`metrics +http://([^/]+)/`)
 }
 
-// anyPort selects free ports, because the defaults may be in use.
+// anyPort holds environment variables that make the server listen on free ports, because the
+// default ports may be in use.
 var anyPort = []string{"QUEUEBOX_LISTEN=127.0.0.1:0", "QUEUEBOX_METRICS_LISTEN=127.0.0.1:0"}
 
 func TestServerWithoutFlags(t *testing.T) {

@@ -40,8 +40,8 @@ func (c *serveCmd) Run(a *app) error {
 	defer stop()
 	gctune.Tune(gctune.Headroom)
 	if c.DebugListen == "" {
-		// No profile can be requested, and allocation sampling costs about 3% of CPU with large
-		// batches.
+		// Disable allocation sampling, which costs about 3% of CPU time with large batches. Without
+		// a debug listener, the heap profile cannot be read anyway.
 		runtime.MemProfileRate = 0
 	}
 
@@ -117,8 +117,9 @@ func closeStore(store storage.Store, logger *slog.Logger) {
 	}
 }
 
-// serveSchemaHint returns the remedy for a schema mismatch. SQLite migrates automatically, so there
-// the cause is the wrong file or an older binary.
+// serveSchemaHint returns the advice that the serve command prints for a schema mismatch. SQLite
+// databases migrate automatically, so a mismatch on SQLite means the wrong file or an outdated
+// binary.
 func serveSchemaHint(url string, err error) string {
 	if errors.Is(err, backends.ErrNoSchema) {
 		return "run: queuebox-server migrate (or start with --auto-migrate)"

@@ -18,7 +18,7 @@ import (
 // URL. schemaHint is the remedy for a schema mismatch, which depends on the command.
 func explainStorage(url, schemaHint string, err error) error {
 	if errors.Is(err, backends.ErrURL) {
-		return err // already includes a remedy and no secrets
+		return err // the error already says what to do and contains no password
 	}
 	hint := ""
 	switch {
@@ -64,8 +64,9 @@ func checkStorage(url, listenURL string) error {
 	return nil
 }
 
-// describeStorage formats the storage URL for the banner. Call it before opening the store, so that
-// it can flag a new SQLite file, which may indicate a mistyped path.
+// describeStorage formats the storage URL for the banner. It labels a SQLite file that does not
+// exist yet as "new", to help operators notice a mistyped path. Call it before opening the store,
+// which creates the file.
 func describeStorage(url string) string {
 	shown := config.MaskURL(url)
 	file := backends.File(url)

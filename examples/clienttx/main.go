@@ -59,7 +59,8 @@ type shop struct {
 	client *queuebox.Client
 	db     *sql.DB
 	out    io.Writer
-	// run is a random suffix that keeps idempotency keys unique across runs.
+	// The run field is a random suffix that keeps idempotency keys unique each time the program
+	// runs.
 	run string
 }
 

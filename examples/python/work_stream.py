@@ -37,7 +37,7 @@ class Stream:
         self._running = {}  # token -> message id
         self._unsettled = {}  # sequence -> unacknowledged settlement
         start = pb.WorkStart(queue=name, worker_id=worker_id, lease_ms=LEASE_MS)
-        # Grant one credit per handler. Sequence 0 requests no acknowledgement.
+        # Request one message per handler. Without a sequence number, the frame gets no response.
         self._requests.put(pb.WorkRequest(start=start, credit=slots))
 
     def work(self):
@@ -82,7 +82,7 @@ class Stream:
             self._requests.put(pb.WorkRequest(sequence=self._sequence, **frame))
 
     def _handle(self, claimed):
-        # Settlements default to the stream's queue.
+        # The queue name is omitted because it defaults to the queue of the stream.
         claim = dict(message_id=claimed.message.message_id, claim_token=claimed.claim_token)
         try:
             item = pb.SettleItem(complete=pb.CompleteRequest(result=self._handler(claimed.message) or b"", **claim))

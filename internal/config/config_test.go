@@ -86,7 +86,8 @@ func TestConfigFileFromVariable(t *testing.T) {
 	require.Equal(t, 5*time.Second, o.MaxWait)
 }
 
-// Each option must have the same effect as a flag, a variable and a file key.
+// Each option must have the same effect whether it is set by a flag, an environment variable or the
+// configuration file.
 func TestEveryOptionFromEverySource(t *testing.T) {
 	secret := write(t, "postgres://host/db\n")
 	other := map[string]string{

@@ -15,8 +15,8 @@ import (
 // file is the schema of the configuration file. To add a structured section, add a typed field;
 // the decoder rejects unknown keys inside it.
 type file struct {
-	// Options holds the top-level keys that correspond to flags. Nodes keep the original text, so
-	// kong parses these values exactly as it parses flags.
+	// Options holds the top-level keys that correspond to flags. A yaml.Node keeps a value's
+	// original text, so kong can parse it exactly as it parses a flag.
 	Options map[string]yaml.Node `yaml:",inline"`
 }
 

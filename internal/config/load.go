@@ -177,16 +177,19 @@ func (l *Loader) readEnv() (map[string]string, error) {
 	return values, nil
 }
 
-// Finish loads the secrets named by -file options. Call it once after parsing. c may be nil.
+// Finish reads the URLs from the files named by --storage-file and --listen-url-file. Call it once
+// after parsing. c may be nil.
 func (l *Loader) Finish(s *StorageOptions, c *ConnectionOptions) error {
-	if err := l.secret("storage", &s.Storage, s.StorageFile); err != nil || c == nil {
+	if err := l.readSecretFile("storage", &s.Storage, s.StorageFile); err != nil || c == nil {
 		return err
 	}
-	return l.secret("listen-url", &c.ListenURL, c.ListenURLFile)
+	return l.readSecretFile("listen-url", &c.ListenURL, c.ListenURLFile)
 }
 
-// secret replaces *value with the contents of path if the -file option has the higher precedence.
-func (l *Loader) secret(name string, value *string, path string) error {
+// readSecretFile replaces *value, the value of option NAME, with the contents of the file at path,
+// the value of option NAME-file. If both options are set, the one whose Source has the higher
+// precedence wins; equal precedence is an error.
+func (l *Loader) readSecretFile(name string, value *string, path string) error {
 	file := name + "-file"
 	switch {
 	case path == "" || l.origin[file] < l.origin[name]:
@@ -198,7 +201,7 @@ func (l *Loader) secret(name string, value *string, path string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", file, err)
 	}
-	// Editors and echo add a trailing newline.
+	// Remove the trailing newline that editors and echo add.
 	*value = strings.TrimRight(string(content), "\r\n")
 	if *value == "" {
 		return fmt.Errorf("%s: %s is empty", file, path)

@@ -10,12 +10,12 @@ import "time"
 // EnvPrefix is the prefix of all the server's environment variables.
 const EnvPrefix = "QUEUEBOX_"
 
-// testEnvPrefix marks test configuration. The server ignores these variables instead of rejecting
-// them.
+// testEnvPrefix is the prefix of environment variables that configure tests. The server ignores
+// them instead of rejecting them as unknown.
 const testEnvPrefix = EnvPrefix + "TEST_"
 
-// Options holds all server options. A field tagged "secret" is masked in output and has a matching
-// -file option.
+// Options holds all server options. A field tagged "secret" is masked in output and can also be
+// read from a file: for example, --storage has --storage-file.
 type Options struct {
 	ConfigOption
 	StorageOptions

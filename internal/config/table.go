@@ -22,7 +22,8 @@ type Option struct {
 	Placeholder string
 	// Secret is set if the value must be masked in output.
 	Secret bool
-	// InFile is false for --config and for the options of the operator's commands.
+	// InFile reports whether the configuration file can set the option. It is false for --config
+	// and for ClientOptions.
 	InFile bool
 }
 
@@ -39,7 +40,7 @@ func Table() []Option {
 func ClientTable() []Option { return tableOf(&ClientOptions{}) }
 
 func tableOf(options any) []Option {
-	// This fails only on a malformed struct tag, which is a programming error.
+	// kong.New fails only on a malformed struct tag, which is a programming error.
 	parser, err := kong.New(options, kong.NoDefaultHelp())
 	if err != nil {
 		panic(fmt.Sprintf("config: tags of %T: %v", options, err))

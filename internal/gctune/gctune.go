@@ -17,7 +17,8 @@ import (
 // Headroom is the number of bytes that queuebox-server may allocate between collections.
 const Headroom = 64 << 20
 
-// minPercent is the runtime's default. maxPercent caps the value for a nearly empty heap.
+// Bounds on the GC percentage (GOGC). minPercent is the runtime's default. maxPercent applies when
+// the heap is nearly empty.
 const (
 	minPercent = 100
 	maxPercent = 3200
@@ -42,8 +43,8 @@ type tuner struct {
 	live     []metrics.Sample
 }
 
-// cycle is an unreachable object whose finalizer allocates the next one, giving a callback per GC
-// cycle.
+// cycle lets the tuner run after every garbage collection. tuner.watch allocates an unreferenced
+// cycle with a finalizer, and the finalizer calls watch again.
 type cycle struct{ t *tuner }
 
 func (t *tuner) watch() {
@@ -63,7 +64,8 @@ func (t *tuner) set() {
 	}
 }
 
-// percentFor returns headroom as a clamped percentage of the live heap.
+// percentFor returns the GC percentage that lets the live heap grow by headroom bytes before the
+// next collection, clamped between minPercent and maxPercent.
 func percentFor(live, headroom uint64) int {
 	return int(min(max(headroom*100/max(live, 1), minPercent), maxPercent))
 }

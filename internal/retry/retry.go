@@ -6,8 +6,8 @@
 //		}
 //	}
 //
-// The loop body decides what to retry and keeps the last error. A cancelled context therefore
-// never hides whether a transaction committed.
+// The loop body decides which errors to retry. If ctx is cancelled, the loop ends and the caller
+// still has the last attempt's error, which may indicate whether a transaction committed.
 package retry
 
 import (
@@ -20,8 +20,8 @@ import (
 
 // Policy describes the delays between attempts.
 type Policy struct {
-	// Delay precedes the first retry and must be positive. It doubles with each retry, up to
-	// MaxDelay. If MaxDelay is zero, the delay is constant.
+	// Delay is the wait before the first retry and must be positive. The wait doubles with each
+	// retry, up to MaxDelay. If MaxDelay is zero, the wait is constant.
 	Delay, MaxDelay time.Duration
 	// JitterPercent randomizes each delay by up to this percentage in either direction.
 	JitterPercent uint64
@@ -29,7 +29,8 @@ type Policy struct {
 	MaxRetries int
 }
 
-// Attempts yields 0 immediately, even if ctx is done, and then continues like Retries.
+// Attempts returns an iterator over attempt numbers. It yields 0 immediately, even if ctx is done,
+// and then continues like [Policy.Retries].
 func (p Policy) Attempts(ctx context.Context) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		if yield(0) {
@@ -38,7 +39,8 @@ func (p Policy) Attempts(ctx context.Context) iter.Seq[int] {
 	}
 }
 
-// Retries yields 1, 2, ..., sleeping before each, until MaxRetries is reached or ctx is done.
+// Retries returns an iterator over retry numbers, starting at 1. It sleeps before each retry, and
+// stops after MaxRetries retries or when ctx is done.
 func (p Policy) Retries(ctx context.Context) iter.Seq[int] {
 	return func(yield func(int) bool) { p.run(ctx, yield) }
 }

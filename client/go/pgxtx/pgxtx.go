@@ -149,8 +149,9 @@ func (d *database) Retryable(err error) bool {
 	return ok && (pg.Code == "40001" || pg.Code == "40P01")
 }
 
-// RolledBack treats any PostgreSQL error as proof of rollback, except connection and shutdown
-// errors, which can follow a successful commit.
+// RolledBack reports whether an error from COMMIT proves that the transaction was rolled back. Any
+// error sent by PostgreSQL does, except connection and shutdown errors, which can follow a
+// successful commit.
 func (d *database) RolledBack(err error) bool {
 	if errors.Is(err, pgx.ErrTxCommitRollback) {
 		return true

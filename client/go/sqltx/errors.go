@@ -84,9 +84,10 @@ func (d *database) Retryable(err error) bool {
 		slices.Contains([]int32{mssqlDeadlock, mssqlLockTimeout, mssqlSnapshotConflict}, mssqlNumber(err))
 }
 
-// RolledBack treats any PostgreSQL error as proof of rollback, except connection and shutdown
-// errors. For other engines it accepts only known codes. A false negative is safe, because the
-// retry detects a committed settlement.
+// RolledBack reports whether an error from COMMIT proves that the transaction was rolled back. On
+// PostgreSQL, any server error does, except connection and shutdown errors. On other engines, only
+// specific error codes do. Wrongly returning false is safe, because the retry checks whether the
+// settlement was committed.
 func (d *database) RolledBack(err error) bool {
 	switch state := sqlState(err); state {
 	case "":

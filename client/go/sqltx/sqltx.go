@@ -163,7 +163,8 @@ func (t *transaction) Query(ctx context.Context, text string, args ...any) (*cli
 	return &row, err
 }
 
-// timestamp scans either a native timestamp or Unix milliseconds.
+// timestamp is a sql.Scanner for a time column, which the database returns either as a native
+// timestamp or as Unix milliseconds.
 type timestamp struct{ time.Time }
 
 // Scan implements sql.Scanner.

@@ -18,20 +18,21 @@ type bulkFlags struct {
 
 // bulkOp runs a redrive or purge as a series of batches.
 type bulkOp struct {
-	verb, done string // "redrive", "redriven"
-	queue      string
-	flags      *bulkFlags
-	// mustConfirm requires --yes in a non-interactive session.
+	verb, pastTense string // for example, "redrive" and "redriven"
+	queue           string
+	flags           *bulkFlags
+	// mustConfirm makes the command fail if it cannot prompt the user and --yes was not given.
 	mustConfirm bool
-	// step makes one RPC that affects at most maxCount messages.
-	step func(ctx context.Context, maxCount int32, dryRun bool) (n int64, more bool, err error)
-	// report prints the total as JSON.
+	// runBatch makes one RPC that affects at most maxCount messages.
+	runBatch func(ctx context.Context, maxCount int32, dryRun bool) (n int64, more bool, err error)
+	// report prints, as JSON, the number of messages processed and whether more match.
 	report func(n int64, more bool) error
 }
 
 const (
-	// The batch size doubles after a quick RPC and halves after a slow one. Large batches are more
-	// efficient because each RPC rescans from the oldest message.
+	// The batch size doubles after an RPC faster than quickBatch and halves after one slower than
+	// slowBatch. Large batches are more efficient, because the server starts each RPC's scan at the
+	// oldest message.
 	firstBatch, largestBatch = 1000, 1 << 20
 	quickBatch, slowBatch    = 500 * time.Millisecond, 4 * time.Second
 	// batchTries limits consecutive attempts while the server is unavailable or all remaining rows
@@ -52,7 +53,7 @@ func (b *bulkOp) run(ctx context.Context, s *session) error {
 		if s.json {
 			return b.report(total, !exact)
 		}
-		return s.printLine("%s%s in queue %s would be %s", atLeast(exact), plural(total, "message"), escape(b.queue), b.done)
+		return s.printLine("%s%s in queue %s would be %s", atLeast(exact), plural(total, "message"), escape(b.queue), b.pastTense)
 	}
 	if total == 0 && exact {
 		return b.end(s, 0, false)
@@ -60,12 +61,12 @@ func (b *bulkOp) run(ctx context.Context, s *session) error {
 	if err := b.confirm(s, total, exact); err != nil {
 		return err
 	}
-	p := newProgress(s.Stderr, s.Bar, b.done, total)
+	p := newProgress(s.Stderr, s.ProgressBar, b.pastTense, total)
 	if !exact {
 		p.total = -1
 	}
-	// Stop at the initial count. Redriven messages may fail and match the filter again
-	// indefinitely.
+	// Process no more messages than matched at the start. Otherwise the command might never end,
+	// because redriven messages can fail and match the filter again.
 	maxCount := b.flags.Max
 	if exact && (maxCount == 0 || maxCount > total) {
 		maxCount = total
@@ -76,7 +77,7 @@ func (b *bulkOp) run(ctx context.Context, s *session) error {
 		if p.count > 0 && s.json {
 			err = errors.Join(b.report(p.count, true), err)
 		}
-		return fmt.Errorf("%s: %w; %s %s %s so far", b.verb, err, plural(p.count, "message"), wasOrWere(p.count), b.done)
+		return fmt.Errorf("%s: %w; %s %s %s so far", b.verb, err, plural(p.count, "message"), wasOrWere(p.count), b.pastTense)
 	}
 	return b.end(s, p.count, more)
 }
@@ -84,7 +85,7 @@ func (b *bulkOp) run(ctx context.Context, s *session) error {
 // count returns the number of matching messages, capped at --max. If exact is false, n is a lower
 // bound.
 func (b *bulkOp) count(ctx context.Context) (n int64, exact bool, err error) {
-	n, more, err := b.step(ctx, int32(min(b.flags.Max, 1<<31-1)), true)
+	n, more, err := b.runBatch(ctx, int32(min(b.flags.Max, 1<<31-1)), true)
 	return n, !more || (b.flags.Max > 0 && n >= b.flags.Max), err
 }
 
@@ -131,7 +132,7 @@ func (b *bulkOp) loop(ctx context.Context, s *session, p *progress, maxCount int
 			want = min(want, maxCount-p.count)
 		}
 		begun := time.Now()
-		n, more, err := b.stepWithRetry(ctx, s, int32(want))
+		n, more, err := b.runBatchWithRetry(ctx, s, int32(want))
 		if err != nil {
 			return true, err
 		}
@@ -158,11 +159,11 @@ func (b *bulkOp) loop(ctx context.Context, s *session, p *progress, maxCount int
 	}
 }
 
-// stepWithRetry runs one batch and retries transient errors. Retrying is safe because processed
-// messages no longer match the filter.
-func (b *bulkOp) stepWithRetry(ctx context.Context, s *session, maxCount int32) (n int64, more bool, err error) {
+// runBatchWithRetry runs one batch and retries transient errors. A retry skips the messages that
+// were already processed, because they no longer match the filter.
+func (b *bulkOp) runBatchWithRetry(ctx context.Context, s *session, maxCount int32) (n int64, more bool, err error) {
 	for try := 1; ; try++ {
-		n, more, err = b.step(context.WithoutCancel(ctx), maxCount, false)
+		n, more, err = b.runBatch(context.WithoutCancel(ctx), maxCount, false)
 		rpcErr, ok := errors.AsType[*rpcError](err)
 		if !ok || !transient(rpcErr.code) || try == batchTries || ctx.Err() != nil {
 			return n, more, err
@@ -176,7 +177,7 @@ func (b *bulkOp) end(s *session, n int64, more bool) error {
 	if s.json {
 		return b.report(n, more)
 	}
-	if err := s.printLine("%s in queue %s %s %s", plural(n, "message"), escape(b.queue), wasOrWere(n), b.done); err != nil {
+	if err := s.printLine("%s in queue %s %s %s", plural(n, "message"), escape(b.queue), wasOrWere(n), b.pastTense); err != nil {
 		return err
 	}
 	if more {

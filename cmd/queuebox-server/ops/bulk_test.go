@@ -31,11 +31,13 @@ func errorInfo(reason string, metadata ...string) *errdetails.ErrorInfo {
 	return info
 }
 
-// backlog fakes a server's matching messages and records the requests that are not dry runs.
+// backlog simulates the messages that match a redrive or purge filter on a fake server. It records
+// all requests except dry runs.
 type backlog struct {
 	left     int64
 	requests []*queueboxv1.RedriveMessagesRequest
-	// before can override the response to a request.
+	// The before hook, if set, runs for each recorded request. A non-nil result replaces the normal
+	// response.
 	before func(call int) (*queueboxv1.RedriveMessagesResponse, error)
 }
 
@@ -150,7 +152,7 @@ func TestConfirmationPrompt(t *testing.T) {
 func TestProgressBar(t *testing.T) {
 	h := &backlog{left: 3000}
 	b := h.serve(t)
-	b.env.Bar = true
+	b.env.ProgressBar = true
 	got := b.run("redrive", "jobs", "--all-dead")
 	require.NoError(t, got.err)
 	require.Regexp(t, `^\r\[########\.{16}\] redriven 1,000 of 3,000, [\d,]+/s`, got.stderr)
@@ -202,7 +204,8 @@ func TestLockedRowsHaveRetryLimit(t *testing.T) {
 	require.Len(t, h.requests, batchTries)
 }
 
-// The current batch must finish so that the reported count is accurate.
+// After an interrupt, the command must finish its current batch so that the count it reports is
+// accurate.
 func TestInterruptStopsBetweenBatches(t *testing.T) {
 	h := &backlog{left: 9000}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -213,7 +216,7 @@ func TestInterruptStopsBetweenBatches(t *testing.T) {
 		return nil, nil
 	}
 	b := h.serve(t)
-	b.env.Begin = func() (context.Context, context.CancelFunc) { return ctx, cancel }
+	b.env.NewContext = func() (context.Context, context.CancelFunc) { return ctx, cancel }
 	got := b.run("redrive", "jobs", "--all-dead", "-o", "json")
 	requireFailure(t, got.err, "interrupted; run the command again to continue; 3,000 messages were redriven so far")
 	require.JSONEq(t, `{"messageCount":"3000","more":true}`, got.stdout)

@@ -52,7 +52,7 @@ func Complete(parser *kong.Kong, loader *config.Loader, e *Env) error {
 	if err != nil {
 		return err
 	}
-	// The default command's flags are valid without its name.
+	// Suggest the flags of "serve" at the top level too, because it is the default command.
 	root.Flags = root.Sub[parser.Model.DefaultCmd.Name].GlobalFlags
 	completer := complete.New(parser.Model.Name, root)
 	completer.Out = e.Stdout
@@ -73,13 +73,15 @@ func connectionArgs(words []string) []string {
 	return args
 }
 
-// queueNames fetches up to 1000 queue names. It ignores errors, which would garble the prompt.
+// queueNames fetches up to 1000 queue names for shell completion. It ignores errors, because
+// printing them would garble the user's command line.
 func queueNames(e *Env, options config.ClientOptions) []string {
-	// Bash inserts completions unquoted, and any producer can choose a queue name.
+	// Suggest only names without shell metacharacters. Bash inserts completions unquoted, so a
+	// producer could otherwise inject a command through a queue name.
 	shellSafe := regexp.MustCompile(`^[\pL\pN_][\pL\pN_.:/@+-]*$`)
 	var names []string
 	c := &connection{ClientOptions: options, Timeout: time.Second}
-	_ = c.with(e, func(ctx context.Context, s *session) error {
+	_ = c.withSession(e, func(ctx context.Context, s *session) error {
 		page, err := call(ctx, s, s.admin.ListQueues, &queueboxv1.ListQueuesRequest{PageSize: listPage})
 		for _, q := range page.GetQueues() {
 			if shellSafe.MatchString(q.GetQueue()) {

@@ -80,14 +80,14 @@ func (c *connection) transport() (credentials.TransportCredentials, error) {
 	return credentials.NewTLS(cfg), nil
 }
 
-// with opens a session and calls run with a context that is cancelled on interrupt.
-func (c *connection) with(e *Env, run func(ctx context.Context, s *session) error) error {
+// withSession opens a session and calls run with a context that is cancelled on interrupt.
+func (c *connection) withSession(e *Env, run func(ctx context.Context, s *session) error) error {
 	s, err := c.open(e)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = s.conn.Close() }()
-	ctx, stop := e.Begin()
+	ctx, stop := e.NewContext()
 	defer stop()
 	return run(ctx, s)
 }

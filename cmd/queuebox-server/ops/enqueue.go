@@ -37,7 +37,7 @@ func (c *enqueueCmd) Run(e *Env) error {
 	if err != nil {
 		return err
 	}
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		var now time.Time
 		if c.At.relative() || c.Expire.relative() {
 			if now, err = s.databaseTime(ctx); err != nil {
@@ -62,8 +62,9 @@ func (c *enqueueCmd) Run(e *Env) error {
 	})
 }
 
-// maxBody bounds memory use. It exceeds every server's payload limit, so the server normally
-// reports the actual limit.
+// maxBody limits how many payload bytes the command reads into memory. It exceeds the largest limit
+// that a server can have, so an oversized payload is normally rejected by the server, whose error
+// states the configured limit.
 const maxBody = 34 << 20
 
 func (c *enqueueCmd) body(e *Env) ([]byte, error) {

@@ -19,20 +19,20 @@ type Env struct {
 	Stderr io.Writer
 	// Interactive is set if the user can be prompted on Stderr and Stdin.
 	Interactive bool
-	// Bar is set if Stderr is a terminal that can show a progress bar.
-	Bar bool
+	// ProgressBar is true if Stderr is a terminal that can show a progress bar.
+	ProgressBar bool
 	// Piped is set if Stdin is not a terminal and may supply a payload.
 	Piped bool
-	// Pause is the base of the exponential retry backoff. Zero means 50 ms.
-	Pause time.Duration
-	// Begin returns a context that is cancelled when the command is interrupted.
-	Begin func() (context.Context, context.CancelFunc)
+	// RetryDelay is the base delay of the exponential retry backoff. Zero means 50 ms.
+	RetryDelay time.Duration
+	// NewContext returns a context that is cancelled when the command is interrupted.
+	NewContext func() (context.Context, context.CancelFunc)
 }
 
 // NewEnv returns an Env for the given standard streams.
 func NewEnv(stdin *os.File, stdout, stderr io.Writer) *Env {
 	in, errs := terminal(stdin), terminal(stderr)
-	return &Env{Stdin: stdin, Stdout: stdout, Stderr: stderr, Interactive: in && errs, Bar: errs, Piped: !in, Begin: untilSignal}
+	return &Env{Stdin: stdin, Stdout: stdout, Stderr: stderr, Interactive: in && errs, ProgressBar: errs, Piped: !in, NewContext: untilSignal}
 }
 
 func terminal(w any) bool {
@@ -55,7 +55,7 @@ func (e *Env) prompt(format string, args ...any) {
 
 // pause sleeps before a retry. It returns early if ctx is done.
 func (e *Env) pause(ctx context.Context, try int) {
-	first := e.Pause
+	first := e.RetryDelay
 	if first == 0 {
 		first = 50 * time.Millisecond
 	}

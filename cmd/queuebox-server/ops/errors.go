@@ -51,7 +51,7 @@ func (s *session) explain(err error) error {
 	fields.WriteString(e.reason)
 	for _, key := range slices.Sorted(maps.Keys(info.GetMetadata())) {
 		if key == "field" {
-			continue // already part of the message
+			continue // the error text already names the field
 		}
 		fmt.Fprintf(&fields, ", %s=%s", key, info.GetMetadata()[key])
 	}

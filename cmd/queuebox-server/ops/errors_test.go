@@ -66,12 +66,12 @@ func serveFake(t *testing.T, f *fake, options ...grpc.ServerOption) *fixture {
 		srv.Stop()
 		require.NoError(t, <-served)
 	})
-	return at(t, lis.Addr().String())
+	return newFixture(t, lis.Addr().String())
 }
 
 func TestConnectionRefused(t *testing.T) {
 	lis := listen(t)
-	b := at(t, lis.Addr().String())
+	b := newFixture(t, lis.Addr().String())
 	require.NoError(t, lis.Close())
 	for _, args := range [][]string{
 		{"queues", "list"},
@@ -121,7 +121,7 @@ func TestErrorIncludesReasonAndMetadata(t *testing.T) {
 }
 
 func TestInvalidConnectionFlags(t *testing.T) {
-	b := at(t, "127.0.0.1:1")
+	b := newFixture(t, "127.0.0.1:1")
 	for _, tt := range []struct {
 		args []string
 		want string
@@ -164,7 +164,8 @@ func selfSigned(t *testing.T) (certificate tls.Certificate, ca string) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, ca
 }
 
-// If an admin flag shared a server option's name, the server's environment variable would set it.
+// No admin command flag may have the same name as a server option. Otherwise the environment
+// variable meant for the server would also set the flag.
 func TestFlagsDoNotCollideWithServerOptions(t *testing.T) {
 	p := parser(t, &Env{}, nil)
 	options := map[string]bool{}

@@ -14,7 +14,7 @@ type explainCmd struct {
 
 // Run prints the reasons a message cannot be claimed.
 func (c *explainCmd) Run(e *Env) error {
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.ExplainMessage, &queueboxv1.ExplainMessageRequest{Queue: c.Queue, MessageId: c.ID})
 		if err != nil {
 			return queueError(c.Queue, err)

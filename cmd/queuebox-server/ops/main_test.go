@@ -54,7 +54,7 @@ func serve(t *testing.T) *fixture {
 	cfg.DrainTimeout = 10 * time.Millisecond
 	cfg.Logger = slog.New(slog.DiscardHandler)
 	addr, _ := testserver.Serve(t, cfg, testserver.AnyPort)
-	return at(t, addr)
+	return newFixture(t, addr)
 }
 
 func listen(t *testing.T) net.Listener {
@@ -64,15 +64,15 @@ func listen(t *testing.T) net.Listener {
 	return lis
 }
 
-// at returns a fixture for an existing address.
-func at(t *testing.T, addr string) *fixture {
+// newFixture returns a fixture that connects to addr. It does not start a server.
+func newFixture(t *testing.T, addr string) *fixture {
 	t.Helper()
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, conn.Close()) })
 	return &fixture{
 		WorkerServiceClient: queueboxv1.NewWorkerServiceClient(conn), ProducerServiceClient: queueboxv1.NewProducerServiceClient(conn),
-		t: t, addr: addr, admin: queueboxv1.NewAdminServiceClient(conn), env: Env{Stdin: strings.NewReader(""), Piped: true, Pause: time.Millisecond},
+		t: t, addr: addr, admin: queueboxv1.NewAdminServiceClient(conn), env: Env{Stdin: strings.NewReader(""), Piped: true, RetryDelay: time.Millisecond},
 	}
 }
 
@@ -88,8 +88,8 @@ func (b *fixture) run(args ...string) outcome {
 	var stdout, stderr bytes.Buffer
 	env := b.env
 	env.Stdout, env.Stderr = &stdout, &stderr
-	if env.Begin == nil {
-		env.Begin = func() (context.Context, context.CancelFunc) { return context.WithCancel(b.t.Context()) }
+	if env.NewContext == nil {
+		env.NewContext = func() (context.Context, context.CancelFunc) { return context.WithCancel(b.t.Context()) }
 	}
 	ctx, err := parser(b.t, &env, []string{"QUEUEBOX_SERVER=" + b.addr}).Parse(args)
 	if err != nil {
@@ -135,7 +135,7 @@ func objects(t *testing.T, text string) []map[string]any {
 	return out
 }
 
-// object is like objects but requires exactly one line.
+// object runs a command with -o json and decodes its output, which must be exactly one line.
 func (b *fixture) object(args ...string) map[string]any {
 	b.t.Helper()
 	all := b.objects(args...)
@@ -179,7 +179,7 @@ func (b *fixture) fill(n int) {
 	}
 }
 
-// claim takes the next message of "jobs".
+// claim claims the next message in the queue "jobs".
 func (b *fixture) claim() *queueboxv1.ClaimedMessage {
 	b.t.Helper()
 	out, err := b.Claim(b.t.Context(), &queueboxv1.ClaimRequest{Queue: "jobs", WorkerId: "worker-1", LeaseMs: 60_000})

@@ -9,8 +9,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// The REASON column omits a code that repeats the reason, and shows only the code for a redriven
-// message.
+// The REASON column combines the dead reason and the reason code, but omits a code that repeats the
+// dead reason. A redriven message has no dead reason, so only its code is shown.
 func TestMessageRowReason(t *testing.T) {
 	t.Parallel()
 	for want, m := range map[string]*queueboxv1.Message{

@@ -36,7 +36,7 @@ func (c *messagesListCmd) Run(e *Env) error {
 	if c.Payload && c.Output != "json" {
 		return UsageError{errors.New("--payload: tables cannot show payloads; pass -o json too")}
 	}
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		filter, err := c.filter(ctx, s, c.State)
 		if err != nil {
 			return err
@@ -77,7 +77,7 @@ func (c *messagesListCmd) Run(e *Env) error {
 	})
 }
 
-// show prints a page in one write.
+// show prints a page of messages with a single write to standard output.
 func (c *messagesListCmd) show(s *session, t *table, page []*queueboxv1.Message, now time.Time) error {
 	if !s.json {
 		for _, m := range page {
@@ -112,7 +112,7 @@ func messageRow(m *queueboxv1.Message, now time.Time) []string {
 	}
 	return []string{
 		m.GetMessageId(), stateName(m.GetState()), attempts(m), formatDuration(max(0, now.Sub(m.GetCreateTime().AsTime()))),
-		next(m, now), m.GetOrderingKey(), m.GetWorkerId(), reason, truncate(m.GetLastError(), errorRunes),
+		formatNext(m, now), m.GetOrderingKey(), m.GetWorkerId(), reason, truncate(m.GetLastError(), errorRunes),
 	}
 }
 
@@ -124,8 +124,8 @@ func attempts(m *queueboxv1.Message) string {
 	return text
 }
 
-// next formats the NEXT column: when the message becomes ready or its lease expires.
-func next(m *queueboxv1.Message, now time.Time) string {
+// formatNext formats the NEXT column: when the message becomes ready or its lease expires.
+func formatNext(m *queueboxv1.Message, now time.Time) string {
 	switch m.GetState() {
 	case queueboxv1.MessageState_MESSAGE_STATE_PENDING:
 		if d := m.GetAvailableTime().AsTime().Sub(now); d > 0 {
@@ -151,7 +151,7 @@ type messagesGetCmd struct {
 
 // Run prints a message's details.
 func (c *messagesGetCmd) Run(e *Env) error {
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.GetMessage, &queueboxv1.GetMessageRequest{Queue: c.Queue, MessageId: c.ID, IncludePayload: c.Payload})
 		if err != nil {
 			return queueError(c.Queue, err)
@@ -166,7 +166,7 @@ func (c *messagesGetCmd) Run(e *Env) error {
 		if err := s.printFields(messageFields(resp.GetMessage(), now)...); err != nil || !c.Payload {
 			return err
 		}
-		return s.printLine("\n%s", body(resp.GetMessage().GetPayload()))
+		return s.printLine("\n%s", formatPayload(resp.GetMessage().GetPayload()))
 	})
 }
 
@@ -194,13 +194,13 @@ func messageFields(m *queueboxv1.Message, now time.Time) [][2]string {
 	}
 	fields = append(fields, [2]string{"payload", plural(m.GetPayloadBytes(), "byte")})
 	if len(m.GetResult()) > 0 {
-		fields = append(fields, [2]string{"result", body(m.GetResult())})
+		fields = append(fields, [2]string{"result", formatPayload(m.GetResult())})
 	}
 	return fields
 }
 
-// body returns b as escaped text, or a placeholder if b is not UTF-8.
-func body(b []byte) string {
+// formatPayload returns b as escaped text, or a placeholder if b is not UTF-8.
+func formatPayload(b []byte) string {
 	if !utf8.Valid(b) {
 		return fmt.Sprintf("(%s of binary data; use -o json for base64)", plural(int64(len(b)), "byte"))
 	}
@@ -219,7 +219,7 @@ func (c *messagesCancelCmd) Run(e *Env) error {
 	if (len(c.ID) == 0) == (c.IdempotencyKey == "") {
 		return UsageError{errors.New("messages cancel: specify either message IDs or --idempotency-key")}
 	}
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		if c.IdempotencyKey != "" {
 			return c.cancel(ctx, s, c.IdempotencyKey, &queueboxv1.CancelRequest{
 				Queue: c.Queue, Target: &queueboxv1.CancelRequest_IdempotencyKey{IdempotencyKey: c.IdempotencyKey},
@@ -259,7 +259,7 @@ type messagesRevokeCmd struct {
 
 // Run revokes a claim and prints the updated message.
 func (c *messagesRevokeCmd) Run(e *Env) error {
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.RevokeClaim, &queueboxv1.RevokeClaimRequest{Queue: c.Queue, MessageId: c.ID, RefundAttempt: c.Refund})
 		if err != nil {
 			return queueError(c.Queue, err)

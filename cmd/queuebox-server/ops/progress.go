@@ -10,14 +10,14 @@ import (
 // progress reports a bulk operation's progress, as a bar on a terminal and otherwise as one line
 // per batch.
 type progress struct {
-	w     io.Writer
-	bar   bool
-	done  string // past participle, such as "redriven"
-	total int64  // -1 if unknown
-	count int64
-	begun time.Time
-	drawn time.Time
-	width int // length of the line last drawn
+	w         io.Writer
+	bar       bool
+	pastTense string // for example, "redriven"
+	total     int64  // -1 if unknown
+	count     int64
+	begun     time.Time
+	drawn     time.Time
+	width     int // length of the line last drawn
 }
 
 const (
@@ -26,10 +26,10 @@ const (
 )
 
 func newProgress(w io.Writer, bar bool, done string, total int64) *progress {
-	return &progress{w: w, bar: bar, done: done, total: total, begun: time.Now()}
+	return &progress{w: w, bar: bar, pastTense: done, total: total, begun: time.Now()}
 }
 
-// add records n more messages and updates the display.
+// add records that n more messages were processed and updates the display.
 func (p *progress) add(n int64) {
 	p.count += n
 	now := time.Now()
@@ -59,7 +59,7 @@ func (p *progress) print(text string) {
 
 func (p *progress) text(took time.Duration) string {
 	speed := float64(p.count) / max(took.Seconds(), 0.001)
-	text := fmt.Sprintf("%s %s", p.done, count(p.count))
+	text := fmt.Sprintf("%s %s", p.pastTense, count(p.count))
 	if p.total < 0 {
 		return fmt.Sprintf("%s, %s/s", text, count(int64(speed)))
 	}

@@ -15,9 +15,9 @@ type purgeCmd struct {
 	connection
 }
 
-// Run purges in batches.
+// Run deletes the messages that match the filter, in batches.
 func (c *purgeCmd) Run(e *Env) error {
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		filter, err := c.filter(ctx, s, c.State)
 		if err != nil {
 			return err
@@ -26,8 +26,8 @@ func (c *purgeCmd) Run(e *Env) error {
 			return UsageError{fmt.Errorf("purge: %w, or --state=dead for every dead message", errNoFilter)}
 		}
 		b := &bulkOp{
-			verb: "purge", done: "purged", queue: c.Queue, flags: &c.bulkFlags, mustConfirm: true,
-			step: func(ctx context.Context, maxCount int32, dryRun bool) (int64, bool, error) {
+			verb: "purge", pastTense: "purged", queue: c.Queue, flags: &c.bulkFlags, mustConfirm: true,
+			runBatch: func(ctx context.Context, maxCount int32, dryRun bool) (int64, bool, error) {
 				resp, err := call(ctx, s, s.admin.PurgeMessages, &queueboxv1.PurgeMessagesRequest{
 					Queue: c.Queue, Filter: filter, MaxMessages: maxCount, DryRun: dryRun,
 				})

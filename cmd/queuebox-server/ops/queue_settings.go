@@ -105,7 +105,7 @@ func policy(q *queueboxv1.Queue) *queueboxv1.RetryPolicy {
 	return q.GetRetryPolicy()
 }
 
-// apply copies the given flags to q and returns their update mask paths.
+// apply copies the settings given on the command line to q and returns their update mask paths.
 func (f *settingsFlags) apply(q *queueboxv1.Queue) ([]string, error) {
 	var paths []string
 	for _, s := range settingFlags() {

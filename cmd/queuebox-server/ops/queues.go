@@ -18,7 +18,7 @@ type queuesListCmd struct {
 
 // Run lists all queues, a page at a time.
 func (c *queuesListCmd) Run(e *Env) error {
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		t := newTable(s.Stdout, "QUEUE", "STATE", "LEASE", "ATTEMPTS", "RETRY", "IN FLIGHT", "RATE", "ORDERING", "KEPT", "CREATED")
 		return s.eachQueuePage(ctx, func(page []*queueboxv1.Queue) error {
 			for _, q := range page {
@@ -40,7 +40,8 @@ func (c *queuesListCmd) Run(e *Env) error {
 	})
 }
 
-// eachQueuePage calls f for every page of queues, at least once.
+// eachQueuePage calls f for every page of queues. If there are no queues, it calls f once with an
+// empty page.
 func (s *session) eachQueuePage(ctx context.Context, f func([]*queueboxv1.Queue) error) error {
 	req := &queueboxv1.ListQueuesRequest{PageSize: 1000}
 	for {
@@ -105,7 +106,7 @@ type queuesGetCmd struct {
 
 // Run shows one queue.
 func (c *queuesGetCmd) Run(e *Env) error {
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.GetQueue, &queueboxv1.GetQueueRequest{Queue: c.Queue})
 		if err != nil {
 			return queueError(c.Queue, err)
@@ -131,7 +132,7 @@ func (c *queuesCreateCmd) Run(e *Env) error {
 	if _, err := c.apply(q); err != nil {
 		return err
 	}
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.CreateQueue, &queueboxv1.CreateQueueRequest{Queue: q})
 		if err != nil {
 			return queueError(c.Queue, err)
@@ -147,7 +148,8 @@ type queuesUpdateCmd struct {
 	connection
 }
 
-// updateTries limits attempts when a retry policy update conflicts with a concurrent update.
+// updateTries is how many times the command tries to change a retry policy while concurrent updates
+// keep changing the queue's etag.
 const updateTries = 5
 
 // Run changes settings and shows the queue.
@@ -159,7 +161,7 @@ func (c *queuesUpdateCmd) Run(e *Env) error {
 	if len(paths) == 0 {
 		return errNoSetting
 	}
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		for try := 1; ; try++ {
 			q, err := c.update(ctx, s, paths)
 			if rpcErr, ok := err.(*rpcError); ok && rpcErr.code == codes.Aborted && c.Etag == "" && try < updateTries { //nolint:errorlint // update does not wrap RPC errors
@@ -204,7 +206,7 @@ type queuesPauseCmd struct {
 
 // Run pauses a queue.
 func (c *queuesPauseCmd) Run(e *Env) error {
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.PauseQueue, &queueboxv1.PauseQueueRequest{Queue: c.Queue})
 		if err != nil {
 			return queueError(c.Queue, err)
@@ -223,7 +225,7 @@ type queuesResumeCmd struct {
 
 // Run resumes a paused queue.
 func (c *queuesResumeCmd) Run(e *Env) error {
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.ResumeQueue, &queueboxv1.ResumeQueueRequest{Queue: c.Queue})
 		if err != nil {
 			return queueError(c.Queue, err)

@@ -166,7 +166,7 @@ func TestWatch(t *testing.T) {
 	text := b.ok("watch", "--every=10ms", "--count=2")
 	require.Regexp(t, `^TIME +QUEUE +READY .*\n(\d\d:\d\d:\d\d +jobs +2 .*\n){2}$`, text)
 
-	b.env.Begin = func() (context.Context, context.CancelFunc) {
+	b.env.NewContext = func() (context.Context, context.CancelFunc) {
 		return context.WithTimeout(t.Context(), 100*time.Millisecond)
 	}
 	require.NoError(t, b.run("watch", "--every=10ms").err, "an interrupt is not an error")

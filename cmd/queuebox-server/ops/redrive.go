@@ -18,13 +18,13 @@ type redriveCmd struct {
 	connection
 }
 
-// Run redrives in batches.
+// Run redrives the dead messages that match the filter, in batches.
 func (c *redriveCmd) Run(e *Env) error {
 	spread, err := milliseconds("spread", c.Spread)
 	if err != nil {
 		return err
 	}
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		filter, err := c.filter(ctx, s, nil)
 		if err != nil {
 			return err
@@ -34,8 +34,8 @@ func (c *redriveCmd) Run(e *Env) error {
 		}
 		filter.States = []queueboxv1.MessageState{queueboxv1.MessageState_MESSAGE_STATE_DEAD}
 		b := &bulkOp{
-			verb: "redrive", done: "redriven", queue: c.Queue, flags: &c.bulkFlags,
-			step: func(ctx context.Context, maxCount int32, dryRun bool) (int64, bool, error) {
+			verb: "redrive", pastTense: "redriven", queue: c.Queue, flags: &c.bulkFlags,
+			runBatch: func(ctx context.Context, maxCount int32, dryRun bool) (int64, bool, error) {
 				resp, err := call(ctx, s, s.admin.RedriveMessages, &queueboxv1.RedriveMessagesRequest{
 					Queue: c.Queue, Filter: filter, MaxMessages: maxCount, DryRun: dryRun, SpreadMs: spread, MaxAttempts: c.MaxAttempts,
 				})

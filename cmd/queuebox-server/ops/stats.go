@@ -13,7 +13,7 @@ type queuesStatsCmd struct {
 
 // Run prints the current statistics.
 func (c *queuesStatsCmd) Run(e *Env) error {
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		t := newTable(s.Stdout, statsHeader...)
 		if err := s.eachStats(ctx, c.Queue, func(queue string, st *queueboxv1.GetQueueStatsResponse) error {
 			if s.json {

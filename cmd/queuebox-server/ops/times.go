@@ -36,7 +36,7 @@ func (p *timeFlag) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// ago resolves the flag, treating a duration as time before now.
+// ago returns the flag's timestamp. If the flag is a duration, ago subtracts it from now.
 func (p *timeFlag) ago(now time.Time) *timestamppb.Timestamp {
 	if p.relative() {
 		return timestamppb.New(now.Add(-p.offset))
@@ -44,7 +44,7 @@ func (p *timeFlag) ago(now time.Time) *timestamppb.Timestamp {
 	return p.absolute()
 }
 
-// ahead resolves the flag, treating a duration as time after now.
+// ahead returns the flag's timestamp. If the flag is a duration, ahead adds it to now.
 func (p *timeFlag) ahead(now time.Time) *timestamppb.Timestamp {
 	if p.relative() {
 		return timestamppb.New(now.Add(p.offset))

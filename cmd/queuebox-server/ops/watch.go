@@ -28,7 +28,7 @@ func (c *watchCmd) Run(e *Env) error {
 	if c.Every < 10*time.Millisecond || c.Count < 0 {
 		return UsageError{errors.New("watch: --every must be at least 10ms and --count must not be negative")}
 	}
-	return c.with(e, func(ctx context.Context, s *session) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
 		header := append([]string{"TIME"}, statsHeader...)
 		t := newTable(s.Stdout, slices.Clone(header)...)
 		rows, down := 0, false

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// failures is the number of times the downstream service fails each delivery of an event type.
+// failures maps an event type to the number of times that the downstream service fails each webhook
+// of that type before accepting it.
 var failures = map[string]int{
 	"release":           2,
 	"workflow_run":      1,
@@ -21,7 +22,8 @@ var failures = map[string]int{
 
 const (
 	always = 1 << 30
-	// workTime slows deliveries enough that every worker gets some.
+	// workTime is how long the downstream service takes per request. The delay ensures that every
+	// worker receives some messages.
 	workTime = 60 * time.Millisecond
 )
 
@@ -91,7 +93,8 @@ func deliveryKey(r *http.Request) string {
 	return r.PathValue("queue") + " " + r.Header.Get("X-Github-Delivery")
 }
 
-// hold records the side effect immediately but delays the response until d.release is closed.
+// hold counts the webhook as accepted immediately, but delays the response until d.release is
+// closed.
 func (d *downstream) hold(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err != nil {
 		http.Error(w, "body", http.StatusBadRequest)
@@ -108,7 +111,7 @@ func (d *downstream) hold(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// awaitHeld waits until the named worker is blocked in hold.
+// awaitHeld waits until a request from the named worker is blocked in d.hold.
 func (d *downstream) awaitHeld(ctx context.Context, name string) error {
 	select {
 	case got := <-d.arrived:

@@ -32,7 +32,7 @@ const (
 	queue       = "webhooks"
 	pausedQueue = "webhooks-paused"
 	maxAttempts = 4
-	// timeout limits the run, excluding the build.
+	// timeout limits the demo's running time, not counting the time to build its programs.
 	timeout = 55 * time.Second
 )
 
@@ -236,7 +236,7 @@ func (d *demo) serverInfo(ctx context.Context, server *process) (*queueboxv1.Get
 	return info, nil
 }
 
-// start launches a child process and registers it with stopAll.
+// start launches a child process and records it so that stopAll can stop it.
 func (d *demo) start(name, dir string, show func(string), path string, args ...string) (*process, error) {
 	p, err := start(name, dir, show, path, args...)
 	if err != nil {

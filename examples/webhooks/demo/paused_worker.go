@@ -21,7 +21,8 @@ func (d *demo) pausedWorker(ctx context.Context) error {
 	}
 	d.logf("producer: %s", out)
 
-	// Start C first. A does not renew, so C could otherwise claim A's message after a slow start.
+	// Start worker C first. Worker A does not renew its lease, so if C started second and slowly,
+	// it could claim A's message.
 	client, err := d.startPaused(ctx, "worker-C", "-client")
 	if err != nil {
 		return err
@@ -37,7 +38,7 @@ func (d *demo) pausedWorker(ctx context.Context) error {
 		d.logf("%-8s paused mid-task: SIGSTOP to pid %d", p.name, p.cmd.Process.Pid)
 	}
 
-	// B receives both messages when their leases expire.
+	// Worker B receives both messages when the paused workers' leases expire.
 	b, err := d.start("worker-B", d.root, func(line string) {
 		if line != "ready" {
 			d.logf("worker-B %s", line)

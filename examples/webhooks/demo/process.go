@@ -21,14 +21,14 @@ type process struct {
 	// lines holds the combined standard output and standard error.
 	mu     sync.Mutex
 	lines  []string
-	change chan struct{} // closed and replaced with every line
+	change chan struct{} // closed and replaced whenever a line is added, to wake await
 	exited chan struct{}
 	err    error // result of Wait; valid after exited is closed
 }
 
 // start launches a program and calls show for each line of its output.
 func start(name, dir string, show func(line string), path string, args ...string) (*process, error) {
-	cmd := exec.Command(path, args...) //nolint:noctx,gosec // runs the demo's own programs, which stop shuts down gracefully
+	cmd := exec.Command(path, args...) //nolint:noctx,gosec // runs only the demo's own programs; process.stop ends them, so no context is needed
 	cmd.Dir = dir
 	// Keep the user's QUEUEBOX_ variables from reconfiguring the demo server.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "QUEUEBOX_") })
@@ -89,7 +89,7 @@ func (p *process) await(ctx context.Context, prefix string) (string, error) {
 		select {
 		case <-change:
 		case <-p.exited:
-			return "", fmt.Errorf("%s exited (%v) without printing %q:\n%s", p.name, p.err, prefix, p.output()) //nolint:errorlint // may be nil
+			return "", fmt.Errorf("%s exited (%v) without printing %q:\n%s", p.name, p.err, prefix, p.output()) //nolint:errorlint // p.err may be nil
 		case <-ctx.Done():
 			return "", fmt.Errorf("%s did not print %q: %w\n%s", p.name, prefix, ctx.Err(), p.output())
 		}

@@ -20,7 +20,7 @@ type report struct {
 	failed   []string
 	workers  []string
 	byWorker map[string]int
-	counts   map[string]int // "event repository" -> completed, over all workers
+	counts   map[string]int // completions by all workers, per "<event> <repository>" string
 }
 
 // check records a failure message unless ok is true.

@@ -20,7 +20,7 @@ type workerProcess struct {
 	counts string
 }
 
-// process starts the workers, runs the producer twice and waits for the queue to drain.
+// process starts the workers, runs the producer twice and waits until every message is finished.
 func (d *demo) process(ctx context.Context) error {
 	// Start the workers first so that all of them receive messages.
 	workers, err := d.startWorkers(ctx)
@@ -95,7 +95,7 @@ func (d *demo) startWorkers(ctx context.Context) ([]workerProcess, error) {
 // show returns a callback that prints a worker's failures, or all its output with -v.
 func (d *demo) show(name string) func(string) {
 	return func(line string) {
-		// The Go client's warning repeats the line that the handler has just printed.
+		// Hide the Go client's warning, which repeats the line that the handler has just printed.
 		repeated := strings.Contains(line, "WARN handler failed")
 		if d.verbose || !strings.HasPrefix(line, "completed") && line != "ready" && !repeated {
 			d.logf("%-13s %s", name, line)

@@ -54,7 +54,8 @@ type options struct {
 
 func (o options) logf(format string, args ...any) { fmt.Fprintf(o.out, format+"\n", args...) }
 
-// post calls the downstream service. It has no timeout, so the call survives the pause.
+// post calls the downstream service. It sets no timeout, so the request can still succeed after the
+// demo suspends and resumes this process.
 func (o options) post(ctx context.Context, attributes map[string]string, body []byte) error {
 	d := webhook.Downstream{URL: o.downstream, Client: &http.Client{}}
 	return d.Post(ctx, attributes[webhook.AttributeDelivery], attributes[webhook.AttributeEvent], body)
@@ -112,7 +113,8 @@ func explain(err error) string {
 	return b.String()
 }
 
-// runClient uses a Handle, whose context is cancelled when the lease expires.
+// runClient processes the message with the Go client, which cancels the handle's context when the
+// lease expires.
 //
 //nolint:contextcheck // the handle's context derives from ctx
 func (o options) runClient(ctx context.Context) error {

@@ -79,11 +79,11 @@ type processor struct {
 	out        io.Writer
 
 	mu        sync.Mutex
-	completed map[string]int // "event repository" -> deliveries
+	completed map[string]int // number of completions per "<event> <repository>" string
 }
 
-// handle processes one delivery. Returning nil would complete the message, but it calls Complete
-// explicitly so that it counts only completions that the server accepted.
+// handle processes one webhook. It calls Complete explicitly, instead of just returning nil, so
+// that it can count only the completions that the server accepted.
 func (p *processor) handle(ctx context.Context, h *queuebox.Handle) error {
 	m := h.Message()
 	event, err := webhook.Parse(m.Attributes[webhook.AttributeEvent], m.ContentType, m.Payload)
@@ -96,7 +96,8 @@ func (p *processor) handle(ctx context.Context, h *queuebox.Handle) error {
 		return err
 	}
 	if _, err := h.Complete(ctx); err != nil {
-		// If the claim was lost, the next worker to get the message counts it.
+		// Do not count the message. If the claim was lost, the worker that completes it will count
+		// it.
 		p.logf("not completed %s %s, attempt %d: %v", event.Name, event.Repository, m.Attempt, err)
 		return err
 	}

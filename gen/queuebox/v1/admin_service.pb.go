@@ -31,7 +31,7 @@ const (
 	OrderingMode_ORDERING_MODE_UNSPECIFIED OrderingMode = 0
 	// Delivery continues with the next message. This is the default.
 	OrderingMode_ORDERING_MODE_SKIP_DEAD OrderingMode = 1
-	// The key stays blocked until the dead message is redriven or purged.
+	// Later messages with the same ordering key wait until the dead message is redriven or purged.
 	OrderingMode_ORDERING_MODE_BLOCK_ON_DEAD OrderingMode = 2
 )
 
@@ -128,7 +128,7 @@ type GetServerInfoResponse struct {
 	MaxBatchItems int32 `protobuf:"varint,5,opt,name=max_batch_items,json=maxBatchItems,proto3" json:"max_batch_items,omitempty"`
 	// Maximum time that a Claim waits, in milliseconds.
 	MaxWaitMs int64 `protobuf:"varint,6,opt,name=max_wait_ms,json=maxWaitMs,proto3" json:"max_wait_ms,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -261,9 +261,10 @@ func (x *GetTransactionSqlRequest) GetQueue() string {
 
 // GetTransactionSqlResponse contains the SQL for client transactions.
 //
-// A settlement statement marks one message and returns its outcome. If it returns no row, the claim
-// is lost and the application must roll back, as it must after a serialization failure. After the
-// commit, the server finishes the settlements and ingests the enqueued messages.
+// A settlement statement writes an outcome to one message row and returns that outcome. If it
+// returns no row, the claim is lost and the application must roll back. The application must also
+// roll back after a serialization failure. After the commit, the server applies the settlements and
+// adds the enqueued messages to the queue.
 type GetTransactionSqlResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Version of the SQL interface. It changes whenever a statement or its parameters change.
@@ -335,7 +336,7 @@ type TransactionSql struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// SQL text, in the dialect's placeholder syntax.
 	Sql string `protobuf:"bytes,2,opt,name=sql,proto3" json:"sql,omitempty"`
-	// The parameter for each placeholder, in order.
+	// Names of the statement's parameters, in placeholder order.
 	Parameters    []string `protobuf:"bytes,3,rep,name=parameters,proto3" json:"parameters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -477,7 +478,7 @@ type Queue struct {
 	DefaultLeaseMs int64 `protobuf:"varint,3,opt,name=default_lease_ms,json=defaultLeaseMs,proto3" json:"default_lease_ms,omitempty"`
 	// Minimum lease duration, in milliseconds.
 	MinLeaseMs int64 `protobuf:"varint,4,opt,name=min_lease_ms,json=minLeaseMs,proto3" json:"min_lease_ms,omitempty"`
-	// Maximum duration of one claim or renewal, in milliseconds.
+	// Maximum lease duration that a claim or renewal may request, in milliseconds.
 	MaxLeaseMs int64 `protobuf:"varint,5,opt,name=max_lease_ms,json=maxLeaseMs,proto3" json:"max_lease_ms,omitempty"`
 	// Default maximum number of attempts per message; 0 means unlimited.
 	MaxAttempts int32 `protobuf:"varint,6,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
@@ -487,7 +488,7 @@ type Queue struct {
 	MaxInFlight int32 `protobuf:"varint,8,opt,name=max_in_flight,json=maxInFlight,proto3" json:"max_in_flight,omitempty"`
 	// Maximum number of messages claimed per second across all servers; 0 means unlimited.
 	MaxClaimsPerSecond float64 `protobuf:"fixed64,9,opt,name=max_claims_per_second,json=maxClaimsPerSecond,proto3" json:"max_claims_per_second,omitempty"`
-	// Whether a dead message blocks its ordering key.
+	// Whether a dead message blocks later messages with the same ordering key.
 	OrderingMode OrderingMode `protobuf:"varint,10,opt,name=ordering_mode,json=orderingMode,proto3,enum=queuebox.v1.OrderingMode" json:"ordering_mode,omitempty"`
 	// How long completed and cancelled messages are kept, in milliseconds. At least 10 minutes; 0
 	// uses the server's default.
@@ -1283,9 +1284,9 @@ type GetQueueStatsResponse struct {
 	DeadCount int64 `protobuf:"varint,6,opt,name=dead_count,json=deadCount,proto3" json:"dead_count,omitempty"`
 	// Age of the oldest ready message, in milliseconds.
 	OldestReadyAgeMs int64 `protobuf:"varint,7,opt,name=oldest_ready_age_ms,json=oldestReadyAgeMs,proto3" json:"oldest_ready_age_ms,omitempty"`
-	// Claims waiting on this server. Other replicas are not included.
+	// Number of claim requests waiting for a message on this server. Other replicas are not included.
 	WaitingClaims int32 `protobuf:"varint,8,opt,name=waiting_claims,json=waitingClaims,proto3" json:"waiting_claims,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	// When the counts were taken.
 	AsOfTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=as_of_time,json=asOfTime,proto3" json:"as_of_time,omitempty"`
@@ -1828,10 +1829,10 @@ type ExplainMessageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// True if the message can be claimed now.
 	Claimable bool `protobuf:"varint,1,opt,name=claimable,proto3" json:"claimable,omitempty"`
-	// Human-readable reasons that the message is not claimable. For a claimable message, it may note
-	// an expired lease.
+	// Human-readable reasons that the message is not claimable. If the message is claimable, the list
+	// may instead note that its previous lease has expired.
 	Blockers []string `protobuf:"bytes,2,rep,name=blockers,proto3" json:"blockers,omitempty"`
-	// ID of the message that blocks this one's ordering key, if any.
+	// ID of the earlier message with the same ordering key that this message is waiting for, if any.
 	BlockingMessageId string `protobuf:"bytes,3,opt,name=blocking_message_id,json=blockingMessageId,proto3" json:"blocking_message_id,omitempty"`
 	// When the message is expected to become claimable. Unset if unknown.
 	EarliestClaimTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=earliest_claim_time,json=earliestClaimTime,proto3" json:"earliest_claim_time,omitempty"`
@@ -2027,7 +2028,8 @@ type RedriveMessagesRequest struct {
 	MaxMessages int32 `protobuf:"varint,3,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
 	// If true, count the matching messages without changing them.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Period over which the messages become claimable, in milliseconds; 0 means all at once.
+	// Period, in milliseconds, over which to spread the times at which the redriven messages become
+	// claimable; 0 makes them all claimable at once.
 	SpreadMs int64 `protobuf:"varint,5,opt,name=spread_ms,json=spreadMs,proto3" json:"spread_ms,omitempty"`
 	// Number of additional attempts to allow; 0 uses the queue's max_attempts.
 	MaxAttempts   int32 `protobuf:"varint,6,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`

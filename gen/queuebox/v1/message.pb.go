@@ -309,8 +309,8 @@ type Message struct {
 	Priority int32 `protobuf:"varint,8,opt,name=priority,proto3" json:"priority,omitempty"`
 	// Current state.
 	State MessageState `protobuf:"varint,9,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
-	// Number of attempts so far; 1 on the first delivery. A claim increments it, and Release undoes
-	// the increment.
+	// Number of attempts so far; 1 on the first delivery. Each claim adds one, and Release subtracts
+	// one.
 	Attempt int32 `protobuf:"varint,10,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// Maximum number of attempts; 0 means unlimited.
 	MaxAttempts int32 `protobuf:"varint,11,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`

@@ -171,7 +171,7 @@ type EnqueueResponse struct {
 	Duplicate bool `protobuf:"varint,2,opt,name=duplicate,proto3" json:"duplicate,omitempty"`
 	// Current state of the message.
 	State MessageState `protobuf:"varint,3,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -286,7 +286,7 @@ type BatchEnqueueResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One response per request, in the same order.
 	Responses []*EnqueueResponse `protobuf:"bytes,1,rep,name=responses,proto3" json:"responses,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -438,7 +438,7 @@ type CancelResponse struct {
 	// CANCELLED, or PROCESSING if a worker holds the message and has been asked to stop.
 	// A message that had already finished keeps its state.
 	State MessageState `protobuf:"varint,1,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

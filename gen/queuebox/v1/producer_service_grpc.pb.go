@@ -34,8 +34,9 @@ type ProducerServiceClient interface {
 	Enqueue(ctx context.Context, in *EnqueueRequest, opts ...grpc.CallOption) (*EnqueueResponse, error)
 	// BatchEnqueue stores up to 1000 messages atomically: either all are enqueued or none.
 	BatchEnqueue(ctx context.Context, in *BatchEnqueueRequest, opts ...grpc.CallOption) (*BatchEnqueueResponse, error)
-	// Cancel cancels a pending message. If a worker holds the message, Cancel asks it to stop,
-	// through its stream or next renewal; the worker may still complete the message.
+	// Cancel cancels a pending message. If the message is claimed, the server asks the worker to
+	// stop, either on the worker's stream or in its next renewal response. The worker may still
+	// complete the message.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 }
 
@@ -87,8 +88,9 @@ type ProducerServiceServer interface {
 	Enqueue(context.Context, *EnqueueRequest) (*EnqueueResponse, error)
 	// BatchEnqueue stores up to 1000 messages atomically: either all are enqueued or none.
 	BatchEnqueue(context.Context, *BatchEnqueueRequest) (*BatchEnqueueResponse, error)
-	// Cancel cancels a pending message. If a worker holds the message, Cancel asks it to stop,
-	// through its stream or next renewal; the worker may still complete the message.
+	// Cancel cancels a pending message. If the message is claimed, the server asks the worker to
+	// stop, either on the worker's stream or in its next renewal response. The worker may still
+	// complete the message.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	mustEmbedUnimplementedProducerServiceServer()
 }

@@ -178,8 +178,9 @@ type ClaimRequest struct {
 	WaitMs int64 `protobuf:"varint,4,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	// Worker name, shown to operators. Required if claim_id is set.
 	WorkerId string `protobuf:"bytes,5,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
-	// Optional client-generated UUID. Use a new one for each claim and keep it for retries: a retry
-	// returns the leases still held from the original call, without extending them.
+	// Optional client-generated UUID that makes the request safe to retry. Use a new UUID for each
+	// request and the same UUID for its retries. A retry returns the originally claimed messages
+	// whose leases are still held, and does not extend those leases.
 	ClaimId string `protobuf:"bytes,6,opt,name=claim_id,json=claimId,proto3" json:"claim_id,omitempty"`
 	// Maximum total payload size in bytes; 0 uses the server's limit. The first message is returned
 	// even if it is larger.
@@ -346,12 +347,12 @@ type ClaimResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Claimed messages, ordered by priority (highest first), then available_time, then enqueue order.
 	Messages []*ClaimedMessage `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
-	// Set if messages is empty.
+	// Why no messages were returned. Set only if the `messages` field is empty.
 	EmptyReason EmptyReason `protobuf:"varint,2,opt,name=empty_reason,json=emptyReason,proto3,enum=queuebox.v1.EmptyReason" json:"empty_reason,omitempty"`
-	// True if claim_id matched an earlier claim. messages then lists the leases it still holds, if
-	// any.
+	// True if claim_id matched an earlier request. In that case, the response contains only those
+	// messages from the earlier request whose leases are still held, which may be none.
 	Replayed bool `protobuf:"varint,3,opt,name=replayed,proto3" json:"replayed,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -495,9 +496,10 @@ type RenewResponse struct {
 	LeaseExpireTime *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=lease_expire_time,json=leaseExpireTime,proto3" json:"lease_expire_time,omitempty"`
 	// Milliseconds left on the lease when the response was built.
 	LeaseRemainingMs int64 `protobuf:"varint,2,opt,name=lease_remaining_ms,json=leaseRemainingMs,proto3" json:"lease_remaining_ms,omitempty"`
-	// True if cancellation was requested. The lease is still valid; stop the work and settle.
+	// True if a producer or operator asked to cancel the message. The lease is still valid; the
+	// worker should stop processing and settle the claim.
 	CancelRequested bool `protobuf:"varint,3,opt,name=cancel_requested,json=cancelRequested,proto3" json:"cancel_requested,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -790,7 +792,7 @@ type BatchRenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One result per item, in the same order.
 	Results []*RenewResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -932,7 +934,7 @@ type CompleteResponse struct {
 	CompleteTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=complete_time,json=completeTime,proto3" json:"complete_time,omitempty"`
 	// IDs of the follow-up messages, in request order.
 	FollowUpMessageIds []string `protobuf:"bytes,3,rep,name=follow_up_message_ids,json=followUpMessageIds,proto3" json:"follow_up_message_ids,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1082,13 +1084,13 @@ func (x *RetryRequest) GetError() string {
 // RetryResponse reports whether and when the message will be retried.
 type RetryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// RETRIED, DEAD if no attempts remain, or CANCELLED if cancellation was requested.
+	// Normally RETRIED. It is DEAD if no attempts remain, or CANCELLED if cancellation was requested.
 	Outcome SettleOutcome `protobuf:"varint,1,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
 	// When the message becomes claimable again.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
 	// True if an earlier Retry with this token already took effect.
 	AlreadySettled bool `protobuf:"varint,3,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1239,7 +1241,7 @@ type DeadLetterResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// True if an earlier call with this token already dead-lettered the message.
 	AlreadySettled bool `protobuf:"varint,1,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1371,7 +1373,7 @@ type ReleaseResponse struct {
 	Outcome SettleOutcome `protobuf:"varint,2,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
 	// When the message becomes claimable again.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1716,7 +1718,7 @@ type BatchSettleResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One result per item, in the same order.
 	Results []*SettleResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1840,10 +1842,11 @@ func (x *HeartbeatRequest) GetRenewals() []*RenewItem {
 	return nil
 }
 
-// HeartbeatResponse is either the response to a request or a signal initiated by the server.
+// HeartbeatResponse either answers a request or is sent unprompted to report revocations or
+// draining.
 type HeartbeatResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Sequence number of the request, or 0 for a signal.
+	// Sequence number of the request being answered, or 0 if the server sent this frame unprompted.
 	Sequence int64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// One result per renewal, in the same order.
 	Results []*RenewResult `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`
@@ -1851,7 +1854,7 @@ type HeartbeatResponse struct {
 	Revocations []*Revocation `protobuf:"bytes,3,rep,name=revocations,proto3" json:"revocations,omitempty"`
 	// True if the server is about to close the stream. Open a new one on another connection.
 	Draining bool `protobuf:"varint,4,opt,name=draining,proto3" json:"draining,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1987,11 +1990,11 @@ func (x *Revocation) GetClaimLost() bool {
 	return false
 }
 
-// WorkRequest is a frame sent by the worker. Its fields may be combined. An invalid frame has no
-// effect and ends the stream with INVALID_ARGUMENT.
+// WorkRequest is a frame sent by the worker. One frame may set several fields. An invalid frame has
+// no effect and ends the stream with INVALID_ARGUMENT.
 type WorkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Required in the first frame and not allowed in later ones.
+	// Settings for the stream. Required in the first frame and not allowed in later frames.
 	Start *WorkStart `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
 	// Number of additional messages that the server may deliver. Each delivery uses one credit;
 	// settling does not restore it. Unused credit must not exceed 100000.
@@ -2001,9 +2004,9 @@ type WorkRequest struct {
 	// Leases to renew in the stream's queue, at most 1000. They are applied before this frame's
 	// settlements.
 	Renewals []*RenewItem `protobuf:"bytes,4,rep,name=renewals,proto3" json:"renewals,omitempty"`
-	// Client-chosen, non-negative number that the response echoes. A frame with sequence 0 gets no
-	// response and may contain only start and credit. Any other frame gets exactly one, so an empty
-	// frame is a ping.
+	// Client-chosen, non-negative number that the response echoes. If it is 0, the frame gets no
+	// response and may set only the `start` and `credit` fields. Otherwise the frame gets exactly one
+	// response, so a frame with only a sequence number serves as a ping.
 	//
 	// The server processes up to four frames concurrently, so responses may arrive out of order.
 	// Increment the number for each frame; the server does not check order or uniqueness.
@@ -2090,13 +2093,13 @@ type WorkStart struct {
 	// outstanding until its lease expires or it is settled through this server. If nothing is
 	// outstanding, one message is delivered regardless of its size.
 	MaxOutstandingBytes int64 `protobuf:"varint,4,opt,name=max_outstanding_bytes,json=maxOutstandingBytes,proto3" json:"max_outstanding_bytes,omitempty"`
-	// If true, the stream's leases expire as soon as the client closes it or the connection breaks.
-	// The attempts still count. This covers claims delivered or renewed on the stream, unless another
-	// call has renewed them since. Leases are unaffected if the server ends the stream, has sent
-	// draining, or crashes.
+	// If true, leases expire as soon as the client closes the stream or the connection breaks. The
+	// attempts still count toward max_attempts. This applies to claims delivered or renewed on the
+	// stream, unless another RPC has renewed them since. Leases are unaffected if the server ends the
+	// stream, has reported that it is draining, or crashes.
 	//
-	// Setting this or max_outstanding_bytes limits the stream to 100000 unsettled messages, or to
-	// 16384 while the server's streams hold 262144 claims or more in total.
+	// Setting this field or max_outstanding_bytes limits the stream to 100000 unsettled messages. The
+	// limit drops to 16384 while all streams on the server together hold 262144 claims or more.
 	ReleaseOnClose bool `protobuf:"varint,5,opt,name=release_on_close,json=releaseOnClose,proto3" json:"release_on_close,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2167,10 +2170,12 @@ func (x *WorkStart) GetReleaseOnClose() bool {
 	return false
 }
 
-// WorkResponse is a frame sent by the server: deliveries, the response to a frame, or a signal.
+// WorkResponse is a frame sent by the server. It delivers messages, answers a request frame, or
+// reports revocations or draining.
 type WorkResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Sequence number of the request frame, or 0 for deliveries and signals.
+	// Sequence number of the request frame being answered, or 0 if the server sent this frame
+	// unprompted, as it does for deliveries.
 	Sequence int64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// Newly leased messages. Each uses one credit.
 	Deliveries []*ClaimedMessage `protobuf:"bytes,2,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
@@ -2185,7 +2190,7 @@ type WorkResponse struct {
 	// then the stream ends with OK. Open a new stream on another connection, and back off if that one
 	// also drains immediately.
 	Draining bool `protobuf:"varint,6,opt,name=draining,proto3" json:"draining,omitempty"`
-	// Database time associated with this response.
+	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -62,9 +62,10 @@ type WorkerServiceClient interface {
 	// Heartbeat renews leases over a stream, on which the server also reports revocations,
 	// cancellations and draining. Closing the stream does not affect any lease.
 	Heartbeat(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[HeartbeatRequest, HeartbeatResponse], error)
-	// Work delivers messages as they become claimable, up to the credit that the worker grants, and
-	// accepts settlements and renewals. The stream survives a database outage of up to 30 seconds. To
-	// finish, half-close it: the server stops delivering and responds to the frames already sent.
+	// Work delivers messages as they become claimable, up to the number that the worker has requested
+	// (its credit). The stream also accepts settlements and renewals, and survives a database outage
+	// of up to 30 seconds. To finish, half-close the stream: the server stops delivering and responds
+	// to the frames already sent.
 	Work(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WorkRequest, WorkResponse], error)
 }
 
@@ -213,9 +214,10 @@ type WorkerServiceServer interface {
 	// Heartbeat renews leases over a stream, on which the server also reports revocations,
 	// cancellations and draining. Closing the stream does not affect any lease.
 	Heartbeat(grpc.BidiStreamingServer[HeartbeatRequest, HeartbeatResponse]) error
-	// Work delivers messages as they become claimable, up to the credit that the worker grants, and
-	// accepts settlements and renewals. The stream survives a database outage of up to 30 seconds. To
-	// finish, half-close it: the server stops delivering and responds to the frames already sent.
+	// Work delivers messages as they become claimable, up to the number that the worker has requested
+	// (its credit). The stream also accepts settlements and renewals, and survives a database outage
+	// of up to 30 seconds. To finish, half-close the stream: the server stops delivering and responds
+	// to the frames already sent.
 	Work(grpc.BidiStreamingServer[WorkRequest, WorkResponse]) error
 	mustEmbedUnimplementedWorkerServiceServer()
 }

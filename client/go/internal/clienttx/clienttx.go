@@ -13,17 +13,18 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
-// maxAttempts limits how often a transaction runs after conflicts or unconfirmed commits.
+// maxAttempts is the maximum number of times that Settle runs a transaction. Settle reruns it after
+// a conflict, or after a COMMIT whose outcome is unknown.
 const maxAttempts = 10
 
-// Row is the result of a settlement mark or an outcome query.
+// Row is the row returned by a settlement statement or by the TransactionSQL.Outcome query.
 type Row struct {
 	Outcome, DeadReason string
 	SettleTime          time.Time
 	AvailableTime       time.Time
 }
 
-// Tx adapts a driver's transaction.
+// Tx is a driver-independent database transaction. Packages pgxtx and sqltx implement it.
 type Tx interface {
 	// Query runs a statement that returns at most one row. It returns nil, nil if there is none.
 	Query(ctx context.Context, sql string, args ...any) (*Row, error)
@@ -44,15 +45,18 @@ type DB interface {
 	RolledBack(err error) bool
 }
 
-// Mark selects the statement that settles the claim. Args follow the message ID and claim token.
+// Mark describes the SQL statement that writes a settlement mark. Statement selects the SQL text.
+// Args holds the statement's arguments after the first two, which are the message ID and claim
+// token.
 type Mark struct {
 	Statement func(queuebox.TransactionSQL) string
 	Args      []any
 }
 
-// Settle stops lease renewal, then runs the settlement mark and the application's work in one
-// transaction. The mark runs first so that its row lock protects the claim during the work. If the
-// mark matches no row, Settle rolls back and returns ErrClaimLost.
+// Settle stops lease renewal, then writes the settlement mark and runs the application's callback
+// in one transaction. Writing the mark first locks the message row, so no other worker can claim
+// the message during the callback. If the settlement statement matches no row, Settle rolls back
+// and returns ErrClaimLost.
 func Settle(ctx context.Context, db DB, h *queuebox.Handle, m Mark, notify bool) (queuebox.Settled, error) {
 	s, err := h.Detach()
 	if err != nil {
@@ -88,7 +92,8 @@ func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
 		case err == nil && r.commitErr == nil:
 			return queuebox.Settled{}, r.s.Lost()
 		case err == nil:
-			// The mark matched no row, so either the earlier COMMIT succeeded or the claim is lost.
+			// The settlement statement matched no row, so either the earlier, unconfirmed COMMIT
+			// succeeded or the claim is lost. Read the recorded outcome to find out which.
 			if row, err = r.outcome(ctx); err == nil && row == nil {
 				return queuebox.Settled{}, r.s.Lost()
 			}
@@ -120,7 +125,8 @@ type unknownError struct{ err error }
 func (e *unknownError) Error() string { return "commit: " + e.err.Error() }
 func (e *unknownError) Unwrap() error { return e.err }
 
-// once runs the transaction once. It returns nil, nil if the mark matched no row.
+// once runs the transaction without retrying. It returns nil, nil if the settlement statement
+// matched no row.
 func (r *run) once(ctx context.Context) (row *Row, err error) {
 	tx, err := r.db.Begin(ctx)
 	if err != nil {
@@ -190,8 +196,8 @@ func pause(ctx context.Context, try int) bool {
 	}
 }
 
-// Milliseconds converts a delay to a statement argument, rounding up. Zero becomes NULL, which
-// selects the default.
+// Milliseconds converts a delay to a statement argument in milliseconds, rounding up. Zero becomes
+// NULL, which makes the statement use its default delay.
 func Milliseconds(d time.Duration) any {
 	if d == 0 {
 		return nil

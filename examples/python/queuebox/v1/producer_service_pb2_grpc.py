@@ -51,8 +51,9 @@ class ProducerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Cancel(self, request, context):
-        """Cancel cancels a pending message. If a worker holds the message, Cancel asks it to stop,
-        through its stream or next renewal; the worker may still complete the message.
+        """Cancel cancels a pending message. If the message is claimed, the server asks the worker to
+        stop, either on the worker's stream or in its next renewal response. The worker may still
+        complete the message.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -146,9 +146,10 @@ class WorkerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Work(self, request_iterator, context):
-        """Work delivers messages as they become claimable, up to the credit that the worker grants, and
-        accepts settlements and renewals. The stream survives a database outage of up to 30 seconds. To
-        finish, half-close it: the server stops delivering and responds to the frames already sent.
+        """Work delivers messages as they become claimable, up to the number that the worker has requested
+        (its credit). The stream also accepts settlements and renewals, and survives a database outage
+        of up to 30 seconds. To finish, half-close the stream: the server stops delivering and responds
+        to the frames already sent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
