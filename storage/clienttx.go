@@ -17,8 +17,8 @@ type IngestParams struct {
 // IngestResult is the result of [ClientTx.Ingest].
 type IngestResult struct {
 	// Inserted counts new messages. Duplicates counts rows dropped because their idempotency key
-	// and content match an existing message (E1). Reused counts rows stored as dead messages
-	// because their key belongs to a message with different content (E3).
+	// and content match an existing message (E1). Reused counts rows stored as dead letters because
+	// their idempotency key belongs to a message with different content (E3).
 	Inserted, Duplicates, Reused int
 	// Refused counts rows that can never be ingested, for example because their queue does not
 	// exist. They remain in the table for an operator to inspect, and later calls skip them.
@@ -46,8 +46,8 @@ type FinishParams struct {
 type FinishResult struct {
 	// Finished lists the messages that this call settled.
 	Finished []FinishedMark
-	// Ready lists the queues in which a message was retried or an ordering key advanced. It may
-	// contain false positives.
+	// Ready lists the queues in which a message was retried or an ordering key got a new head. It
+	// may contain false positives.
 	Ready []QueueReady
 	// More reports that marks may remain, so the caller should call again immediately.
 	More bool
@@ -76,8 +76,9 @@ type TransactionSQL struct {
 	Statements []TransactionStatement
 }
 
-// Statement names. The complete, retry and dead_letter statements each mark one message and return
-// one row. If they return no row, the claim is lost and the application MUST roll back.
+// Names of the client transaction statements. The complete, retry and dead_letter statements each
+// write a settlement mark to one message and return one row. If they return no row, the claim is
+// lost and the application MUST roll back.
 const (
 	TransactionEnqueue    = "enqueue"
 	TransactionComplete   = "complete"

@@ -20,12 +20,13 @@ type SweepResult struct {
 	Dead      int // dead with DeadReasonLeaseExpired
 	Expired   int // dead with DeadReasonExpired
 	Cancelled int
-	// Ready lists the queues in which an ordering key advanced. It may contain false positives.
+	// Ready lists the queues in which an ordering key got a new head. It may contain false
+	// positives.
 	Ready []int32
-	// Overdue lists, in no particular order, queues with claimable messages that a scan cursor may
-	// already have passed, each with the earliest such ready time (W7). These are messages with an
-	// expired lease and, if the backend uses [ClaimParams.DueFrom], messages whose delay ended
-	// several seconds ago. A backend may omit Overdue if SweepParams.Refs is set.
+	// Overdue lists, in no particular order, the queues with claimable messages that a scan cursor
+	// may have skipped (W7). Each entry gives the earliest ready time among those messages. A
+	// message qualifies if its lease has expired or, on backends that use [ClaimParams.DueFrom],
+	// its delay ended several seconds ago. A backend may omit Overdue if SweepParams.Refs is set.
 	Overdue []QueueReady
 	// Next is the cursor for the next page, or zero after the last page.
 	Next Ref
@@ -36,18 +37,19 @@ type SweepResult struct {
 type SweepKeysParams struct {
 	// After is Next from the previous page, or 0 for the first page.
 	After int64
-	// Limit is the maximum number of keys to scan; at least 1.
+	// Limit is the maximum number of ordering keys to scan; at least 1.
 	Limit int
-	// IdleFor is roughly how long to keep an unused key's row. Repeatedly deleting and recreating
-	// the row would bloat the indexes of an MVCC database while an old snapshot is open. Backends
-	// without that problem may ignore IdleFor. If it is 0, unused keys MUST be deleted immediately.
+	// IdleFor is roughly how long to keep the row of an unused ordering key. Repeatedly deleting
+	// and recreating the row would bloat the indexes of an MVCC database while an old snapshot is
+	// open. Backends without that problem may ignore IdleFor. If it is 0, unused keys MUST be
+	// deleted immediately.
 	IdleFor time.Duration
 }
 
 // SweepKeysResult is the result of [Maintenance.SweepKeys].
 type SweepKeysResult struct {
 	Removed int
-	// Queues lists the queues that own the scanned keys.
+	// Queues lists the queues that the scanned ordering keys belong to.
 	Queues []int32
 	// Ready lists the queues in which a message became claimable.
 	Ready []int32
@@ -72,7 +74,7 @@ type RetainResult struct {
 	Now  time.Time
 }
 
-// Vacuumer is implemented by backends that vacuum their own tables to remove dead row versions.
+// Vacuumer is implemented by backends that vacuum their own tables to remove obsolete row versions.
 type Vacuumer interface {
 	// Vacuums returns this process's statistics without querying the database.
 	Vacuums() VacuumStats
@@ -80,26 +82,27 @@ type Vacuumer interface {
 
 // VacuumStats describes the table vacuums run by one process.
 type VacuumStats struct {
-	// Vacuum counts by result. A Done vacuum removed most dead rows. An Ineffective one removed
-	// few, because an open snapshot could still see them.
+	// These fields count vacuums by result. Done counts those that removed most obsolete row
+	// versions. Ineffective counts those that removed few, because an open snapshot could still see
+	// them.
 	Done, Ineffective, TimedOut, Failed int64
 	// Duration is the total time spent vacuuming.
 	Duration time.Duration
 	// Last is the host time of the last completed vacuum, or zero if there was none.
 	Last time.Time
-	// Tables is the number of tables that the role may vacuum, and Dead is the number of dead rows
-	// in them, as of the last check.
+	// Tables is the number of tables that the database role may vacuum. Dead is the number of
+	// obsolete row versions in those tables. Both are as of the last check.
 	Tables int
 	Dead   int64
-	// OldestSnapshot is the age of the oldest transaction that prevents dead row removal, as of the
-	// last check. It is 0 if there is none or its age is unknown.
+	// OldestSnapshot is the age, at the last check, of the oldest transaction that prevents the
+	// removal of obsolete row versions. It is 0 if there is none or its age is unknown.
 	OldestSnapshot time.Duration
 }
 
 // CountParams is the input to [Maintenance.Count].
 type CountParams struct {
-	// Queues lists queues to count immediately. If empty, all queues are counted, but only if a
-	// count is due.
+	// Queues lists the queues to count immediately. If it is empty, Count counts all queues,
+	// provided that the pause after the previous full count has elapsed.
 	Queues []int32
 }
 

@@ -22,9 +22,10 @@ type LockWait = time.Duration
 type EnqueueParams struct {
 	Messages []NewMessage
 	LockWait LockWait
-	// FindLocked, together with LockWait, spends an extra statement to check for keys locked by
-	// other sessions (E6). If there are any, nothing is inserted and the affected items report
-	// [EnqueueLocked]. The check is best effort; a lock that it misses is subject to LockWait.
+	// FindLocked makes Enqueue first check whether another session has locked any of the
+	// idempotency or ordering keys (E6). If so, nothing is inserted and the affected items report
+	// [EnqueueLocked]. FindLocked requires a positive LockWait, which still applies to any lock
+	// that the check misses.
 	FindLocked bool
 }
 
@@ -63,8 +64,8 @@ const (
 	// EnqueueKeyReused means that the idempotency key belongs to a message with different content.
 	// No message in the call was inserted (E3).
 	EnqueueKeyReused
-	// EnqueueLocked means that [EnqueueParams.FindLocked] found one of the message's keys locked.
-	// No message in the call was inserted (E6).
+	// EnqueueLocked means that [EnqueueParams.FindLocked] found the message's idempotency or
+	// ordering key locked. No message in the call was inserted (E6).
 	EnqueueLocked
 )
 
@@ -89,8 +90,8 @@ type EnqueueResult struct {
 type ClaimParams struct {
 	QueueID int32
 	Calls   []ClaimCall
-	// MaxWireBytes limits the total [NewMessage.WireBytes] across all calls; 0 means no limit. The
-	// first message is always allowed.
+	// MaxWireBytes limits the total [NewMessage.WireBytes] of the messages claimed for the whole
+	// batch; 0 means no limit. The first message is always allowed.
 	MaxWireBytes int64
 	// ScanFrom holds at most one scan cursor per priority. The scan may start at the cursor and
 	// miss messages before it. Priorities without a cursor are scanned from the beginning.
@@ -136,7 +137,8 @@ type FirstReady struct {
 // in descending order.
 type ProbeReadyResult struct {
 	Priorities []FirstReady
-	// Due is the earliest ready time of any delayed message before DueBelow, or zero.
+	// Due is the earliest ready time among delayed messages, if that time is before
+	// [ProbeReadyParams.DueBelow]. Otherwise it is zero.
 	Due time.Time
 	// Now MUST NOT be later than the snapshot that the probe read.
 	Now time.Time
@@ -168,10 +170,11 @@ type ClaimStatus int
 
 // Status values. Zero is not a valid status.
 const (
-	// ClaimServed means that Messages, which may be empty, are newly leased.
+	// ClaimServed means that the request was processed as a new claim. [ClaimOutcome.Messages]
+	// holds the newly leased messages, if any.
 	ClaimServed ClaimStatus = iota + 1
-	// ClaimReplayed means that the claim id matches an earlier call. Messages contains that call's
-	// claims that are still held, if any (C14).
+	// ClaimReplayed means that the claim id matches an earlier request. [ClaimOutcome.Messages]
+	// holds the messages that are still leased under that request, if any (C14).
 	ClaimReplayed
 	// ClaimIDReused means that the claim id belongs to another worker. Nothing changed (C14).
 	ClaimIDReused
@@ -189,7 +192,7 @@ type Claimed struct {
 	Token   Token
 }
 
-// ClaimResult has one outcome per call, in request order.
+// ClaimResult has one outcome per [ClaimCall], in request order.
 type ClaimResult struct {
 	Calls []ClaimOutcome
 	Now   time.Time
@@ -197,16 +200,16 @@ type ClaimResult struct {
 	// messages became due. Claim again immediately if workers are still waiting.
 	More bool
 	// End reports that no ready message remains at or after ScanFrom, except rows locked by other
-	// sessions. It is false if the queue is paused, a limit truncated the result or the last call
-	// was replayed.
+	// sessions. It is false if the queue is paused, a limit truncated the result or the batch's
+	// last ClaimCall was a replay.
 	End bool
 	// DueEnd reports that no delayed message remains with a ready time between DueFrom and Now,
 	// except rows locked by other sessions.
 	DueEnd bool
 	// NextReady is the earliest ready time of any delayed message, or zero if there is none. It is
-	// valid only if End is set or some call received no messages.
+	// valid only if End is set or some ClaimCall received no messages.
 	NextReady time.Time
-	// Limit is the queue limit, if any, that caused the calls to receive fewer messages than
+	// Limit is the queue limit, if any, that caused the batch to receive fewer messages than
 	// requested (L1, L2). If it is set, More is false.
 	Limit Limit
 	// LimitEnd is when Limit is expected to admit another claim: the next rate limit token or the
@@ -357,17 +360,17 @@ type SettleParams struct {
 type Settled struct {
 	Status ItemStatus
 	Cause  LostCause
-	// Outcome, DeadReason and the times are set for ItemApplied and ItemAlreadySettled. Outcome is
-	// also set for ItemSettled.
+	// Outcome, DeadReason, SettleTime and AvailableTime are set for ItemApplied and
+	// ItemAlreadySettled. Outcome is also set for ItemSettled.
 	Outcome    Outcome
 	DeadReason DeadReason
 	// SettleTime is when the settlement was first applied.
 	SettleTime time.Time
 	// AvailableTime is the next ready time of a message that was retried or released.
 	AvailableTime time.Time
-	// FollowUps identifies a completion's follow-ups in request order, also for ItemAlreadySettled.
-	// For ItemApplied, Duplicates[i] reports that FollowUps[i] is an existing message with the same
-	// idempotency key (E1).
+	// FollowUps identifies a completion's follow-ups in request order. It is set for ItemApplied
+	// and ItemAlreadySettled. For ItemApplied, Duplicates[i] reports that FollowUps[i] is an
+	// existing message with the same idempotency key (E1).
 	FollowUps  []Ref
 	Duplicates []bool
 	// KeyReused is the index of the offending follow-up if Status is ItemKeyReused.
@@ -377,8 +380,8 @@ type Settled struct {
 // SettleResult has one item per settlement, in request order.
 type SettleResult struct {
 	Items []Settled
-	// Ready lists the queues in which an ordering key advanced or a follow-up, possibly delayed,
-	// was enqueued. It may contain false positives.
+	// Ready lists the queues in which an ordering key got a new head or a follow-up, possibly
+	// delayed, was enqueued. It may contain false positives.
 	Ready []int32
 	Now   time.Time
 }

@@ -9,12 +9,12 @@ type Explanation struct {
 	Message Message
 	// Paused reports that the queue is paused.
 	Paused bool
-	// Settling reports that a client transaction settled the message and the server has not yet
-	// finished the mark (E12). Message.State already shows the outcome.
+	// Settling reports that a client transaction settled the message but no replica has finished
+	// the settlement mark yet (E12). Message.State already shows the outcome.
 	Settling bool
 	// Parked reports that the message is waiting behind Head, the head of its ordering key.
-	// HeadState is StateDead if a dead message blocks the key (O7). Head may briefly be zero while
-	// the key advances.
+	// HeadState is StateDead if a dead letter blocks the key (O7). Head may briefly be zero until
+	// the next head is promoted.
 	Parked    bool
 	Head      Ref
 	HeadState State
@@ -84,7 +84,7 @@ type PurgeParams struct {
 type BatchResult struct {
 	Count int
 	// Left counts matching messages that were skipped because their row or ordering key was locked.
-	// Restart from 0 to retry them.
+	// To retry them, start again with After set to 0.
 	Left int
 	// Next is the cursor for the next call with the same filter, or 0 after the last page.
 	Next int64

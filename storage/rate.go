@@ -35,8 +35,8 @@ func (b Bucket) span() int64 { return int64(math.Ceil(float64(time.Second) * max
 func (b Bucket) debt(now time.Time) int64 { return max(0, b.Full-now.UnixNano()) }
 
 // At returns the bucket adjusted to the queue's current rate, preserving the number of spent
-// tokens. A deficit beyond the capacity means that the clock moved backward; At then returns a full
-// bucket so that claims do not stall.
+// tokens. If the bucket appears to lack more tokens than it can hold, the clock has moved backward.
+// At then returns a full bucket so that claims do not stall.
 func (b Bucket) At(rate float64, now time.Time) Bucket {
 	out := Bucket{Rate: rate}
 	if b.Rate <= 0 || b.debt(now) > b.span()+int64(time.Second) {

@@ -172,7 +172,8 @@ type Maintenance interface {
 	Sweep(ctx context.Context, p SweepParams) (SweepResult, error)
 
 	// SweepKeys scans one page of ordering keys. It deletes unused keys and repairs a missing or
-	// incorrect head, which can result from a row being locked while its key advanced (O9).
+	// incorrect head, which can result if a message was locked when it should have been promoted
+	// (O9).
 	SweepKeys(ctx context.Context, p SweepKeysParams) (SweepKeysResult, error)
 
 	// Retain deletes finished messages, with their idempotency keys and history, once the queue's

@@ -155,15 +155,15 @@ type Capabilities struct {
 	// RowLocks reports that the database locks individual rows. If false, a writer locks the whole
 	// database.
 	RowLocks bool
-	// OddKeyed reports that a position is odd exactly if the message has an ordering key. Callers
-	// use this to batch keyed and unkeyed messages separately.
+	// OddKeyed reports that a position is odd if and only if the message has an ordering key.
+	// Callers use this to batch messages with and without ordering keys separately.
 	OddKeyed bool
 	// Durability is a one-line, human-readable description of what a committed write survives.
 	Durability string
 	// Version is the human-readable database version.
 	Version string
 	// MaxPayload is the largest payload or result, in bytes, that the database accepts. It is 0 if
-	// that exceeds any configurable server limit.
+	// the database accepts every size that the server can be configured to allow.
 	MaxPayload int64
 }
 

@@ -57,8 +57,9 @@ func Open(ctx context.Context, storageURL string, o Options) (storage.Store, err
 	if err != nil {
 		return nil, err
 	}
-	// Pre-release builds changed the first migration, so the schema version does not prove that
-	// the columns exist. Looking up a message does.
+	// Pre-release builds edited the first migration in place, so a database can have the right
+	// schema version but lack columns. Look up an arbitrary message to verify that the columns
+	// exist.
 	_, err = s.GetMessage(ctx, storage.Ref{Position: 2}, false)
 	if errors.Is(err, storage.ErrMessageNotFound) || errors.Is(err, storage.ErrUnavailable) {
 		return s, nil

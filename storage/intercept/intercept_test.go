@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage/intercept"
 )
 
-// partialCount returns a result together with err.
+// partialCount is a Store whose Count returns a non-zero result even if it also returns an error.
 type partialCount struct {
 	storage.Store
 

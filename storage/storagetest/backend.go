@@ -42,26 +42,27 @@ type Instance struct {
 	// Dump returns the database contents as text in a stable order, omitting internal bookkeeping.
 	// Tests compare dumps to verify that a call wrote nothing.
 	Dump func(t *testing.T) string
-	// LockRow locks a message's row in another transaction, which release commits. A backend
-	// without row locks takes the database write lock instead.
+	// LockRow locks a message's row in another transaction. The returned function commits that
+	// transaction. A backend without row locks takes the database write lock instead.
 	LockRow func(t *testing.T, ref storage.Ref, how LockKind) (release func())
-	// BeginClaim claims a ready message in another transaction, which stays open until end commits
-	// it or rolls it back (O2).
+	// BeginClaim claims a ready message in another transaction and leaves it open (O2). The
+	// returned function commits or rolls back that transaction.
 	BeginClaim func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) (end func(commit bool))
-	// LockIdempotencyKey inserts the key in another transaction, which stays open until end is
-	// called (E6). Optional: a single-writer database cannot have concurrent inserts.
+	// LockIdempotencyKey inserts an idempotency key in another transaction, which stays open until
+	// the returned function is called (E6). It is optional, because a single-writer database cannot
+	// have concurrent inserts.
 	LockIdempotencyKey func(t *testing.T, queueID int32, key string) (end func(commit bool))
 	// Waiting reports whether a session is currently waiting for a lock. Optional: without it,
 	// tests sleep briefly to let a call reach the lock.
 	Waiting func(t *testing.T) bool
-	// Mark writes a completion mark on a claimed message, as a client transaction would (E12). It
-	// keeps the token and sets the settling state, an infinite lease, the outcome, the action and
-	// the settle time. Optional.
+	// Mark writes a settlement mark that completes a claimed message, as a client transaction would
+	// (E12). It keeps the token and sets StateSettling, an infinite lease, the outcome, the action
+	// and the settle time. Optional.
 	Mark func(t *testing.T, ref storage.Ref, settleTime time.Time)
 	// ClientTx opens client transactions (E12). Optional.
 	ClientTx *ClientSessions
-	// Leased counts, in one snapshot, the queue's messages that are settling or have a live lease
-	// (L1). It is called only on the real clock.
+	// Leased counts, in one snapshot, the queue's messages that have a settlement mark or an
+	// unexpired lease (L1). Only tests on the real clock call it.
 	Leased func(ctx context.Context, queueID int32) (int, error)
 	// Disconnect terminates all of the stores' connections, as a database restart would. Optional.
 	Disconnect func(t *testing.T)

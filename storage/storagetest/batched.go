@@ -90,7 +90,8 @@ func batchedLockedKey(t *testing.T, e *env) {
 	require.Equal(t, storage.EnqueueInserted, res.Items[0].Status)
 }
 
-// batchedFindLocked checks that FindLocked reports exactly the messages whose keys are locked.
+// batchedFindLocked checks that FindLocked reports exactly the messages whose idempotency keys are
+// locked.
 func batchedFindLocked(t *testing.T, e *env) {
 	e.enqueueN(t, 1, idempotent("old", "content"))
 	ends := []func(bool){e.in.LockIdempotencyKey(t, e.queue.ID, "held 1"), e.in.LockIdempotencyKey(t, e.queue.ID, "held 2 \u00e4\"'\\")}

@@ -126,7 +126,8 @@ func claimLeaseEnd(t *testing.T, e *env) {
 	for i, d := range leases {
 		calls = append(calls, call(string(rune('A'+i)), 1, d))
 	}
-	// checkClaim compares each lease end and worker with its call.
+	// claimResult checks that each message has the lease duration and worker id of the request that
+	// received it.
 	res := e.claimResult(t, storage.ClaimParams{Calls: calls})
 	for i, out := range res.Calls {
 		require.Len(t, out.Messages, 1)

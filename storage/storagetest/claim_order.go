@@ -98,7 +98,7 @@ func orderCalls(t *testing.T, e *env) {
 	require.Equal(t, refs[6:], refsOf(res.Calls[3].Messages))
 	require.Equal(t, storage.ClaimServed, res.Calls[4].Status)
 	require.Empty(t, res.Calls[4].Messages)
-	// Each row stores the worker and lease of the call that received it.
+	// Each message's row stores the worker id and lease of the request that received it.
 	for i, want := range []string{"A", "B", "B", "B", "C", "C", "A", "A"} {
 		require.Equal(t, want, e.get(t, refs[i]).WorkerID, "row %d", i)
 	}

@@ -179,14 +179,15 @@ func replayBatched(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimServed, res.Calls[3].Status)
 	require.Equal(t, refs[5:], refsOf(res.Calls[3].Messages))
 
-	// A reused claim id does not affect other calls in the batch.
+	// A request that reuses another worker's claim id does not affect the other requests in the
+	// batch.
 	more := e.enqueueN(t, 1)
 	res = e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
 		{Max: 1, Lease: lease, WorkerID: "Z", ClaimID: claimID(1)}, call("Y", 3, lease),
 	}})
 	require.Equal(t, storage.ClaimIDReused, res.Calls[0].Status)
 	require.Equal(t, more, refsOf(res.Calls[1].Messages))
-	// Each call can be replayed separately.
+	// Each request in the batch can be replayed on its own.
 	require.Equal(t, refs[3:5], refsOf(e.claimWithID(t, "B", claimID(1<<20), 2).Messages))
 	require.Equal(t, refs[5:], refsOf(e.claimWithID(t, "B", claimID(2), 2).Messages))
 }

@@ -86,7 +86,7 @@ func (e *env) begin(t require.TestingT, level string) ClientSession {
 // anyLevel returns the isolation level for tests that do not depend on one.
 func (e *env) anyLevel() string { return e.in.ClientTx.Levels[0] }
 
-// mark runs the client statement for settlement(c, a), without committing.
+// mark settles claim c with the given action inside client transaction s. It does not commit.
 func (e *env) mark(s ClientSession, t require.TestingT, c storage.Claimed, a storage.Action) ([][]string, error) {
 	return e.markAs(s, t, settlement(c, a))
 }
@@ -112,7 +112,8 @@ func markArgs(item storage.Settlement) (name string, args []any) {
 	}
 }
 
-// commitMark settles item in a new client transaction, commits and returns the statement's row.
+// commitMark settles item in a new client transaction and commits it. It returns the result row of
+// the settlement statement.
 func (e *env) commitMark(t *testing.T, item storage.Settlement) []string {
 	t.Helper()
 	s := e.begin(t, e.anyLevel())
@@ -179,7 +180,8 @@ func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	}
 }
 
-// finishMarks calls Finish until no marks remain. Finished includes only the test queue's messages.
+// finishMarks calls Finish until no settlement marks remain and returns the combined results. The
+// Finished field lists only the test queue's messages.
 func (e *env) finishMarks(t *testing.T) (sum storage.FinishResult) {
 	t.Helper()
 	for {
@@ -198,7 +200,8 @@ func (e *env) finishMarks(t *testing.T) (sum storage.FinishResult) {
 	}
 }
 
-// readOutcome returns the row from the outcome statement, or nil if there is none.
+// readOutcome runs the TransactionOutcome statement for claim c and returns its result row, or nil
+// if there is none.
 func (e *env) readOutcome(t *testing.T, c storage.Claimed) []string {
 	t.Helper()
 	s := e.begin(t, e.anyLevel())

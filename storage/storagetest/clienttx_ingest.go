@@ -233,7 +233,7 @@ func clientTxDuplicate(t *testing.T, e *env) {
 	require.NoError(t, err)
 	require.Equal(t, storage.EnqueueDuplicate, res.Items[0].Status, "both have the same content hash")
 	require.NotEqual(t, first, res.Items[0].Ref)
-	// The key can be reused once its message is past retention (E5).
+	// The idempotency key can be reused once its message is past the retention period (E5).
 	e.advance(t, 2*time.Hour)
 	m.IdempotencyKey = "key"
 	e.commitEnqueue(t, m)
@@ -266,7 +266,7 @@ func clientTxReused(t *testing.T, e *env) {
 		require.NotEmpty(t, dead.LastError)
 	}
 	require.Equal(t, first, e.claimOne(t).Message.Ref, "the original message is unaffected")
-	// The key still belongs to the original message, not to the dead ones.
+	// The idempotency key still belongs to the original message, not to the dead letters.
 	res, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 	require.NoError(t, err)
 	require.Equal(t, storage.Enqueued{Status: storage.EnqueueDuplicate, Ref: first, State: storage.StateProcessing}, res.Items[0])

@@ -16,8 +16,9 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// clientTxOpen keeps a transaction open after it has marked one message and enqueued others.
-// Operations on other rows in the same tables and ordering keys must not wait for it.
+// clientTxOpen keeps a client transaction open after it has settled one message and enqueued
+// others. Operations on other messages must not wait for it, even if they use the same ordering
+// keys.
 func clientTxOpen(t *testing.T, e *env) {
 	e.enqueue(t, e.message(ordered("k1")), e.message(ordered("k1")), e.message(ordered("k2")), e.message(ordered("k2")))
 	s := e.begin(t, e.anyLevel()) // connect first, because the lease is short
@@ -63,13 +64,14 @@ type clientTxLoad struct {
 	t     *testing.T
 	table string
 	stop  atomic.Bool
-	// lease is the claim duration. preDelay and holdTime are the longest pauses before and inside a
-	// transaction. Without row locks an open transaction blocks every writer, so holdTime is
-	// shorter and lease is longer.
+	// The lease field is the duration of each claim. preDelay is the longest pause before a client
+	// transaction, and holdTime is the longest pause inside one. Without row locks an open
+	// transaction blocks every writer, so the test uses a shorter holdTime and a longer lease.
 	lease, preDelay, holdTime time.Duration
 
 	mu sync.Mutex
-	// plain counts committed messages without an idempotency key. idem holds the committed keys.
+	// The plain field counts committed messages that have no idempotency key. The idem field is the
+	// set of committed idempotency keys.
 	plain  int
 	idem   map[string]bool
 	counts map[string]int
@@ -96,8 +98,8 @@ func (l *clientTxLoad) fault(format string, args ...any) {
 }
 
 // clientTxRandom runs client transactions at random isolation levels, and randomly delays, rolls
-// back or kills them. Meanwhile two replicas ingest, finish and settle while losing connections. At
-// the end, the messages must match the committed transactions.
+// back or kills them. Meanwhile two replicas call Ingest, Finish and Settle while the test drops
+// their connections. At the end, the stored messages must match the committed transactions.
 func clientTxRandom(t *testing.T, e *env) {
 	set := settings()
 	set.MaxAttempts, set.Retry = 6, storage.RetryPolicy{Min: 5 * time.Millisecond, Max: 50 * time.Millisecond, Multiplier: 2}
@@ -345,7 +347,7 @@ func (l *clientTxLoad) drain() {
 func (l *clientTxLoad) verify() {
 	t := l.t
 	final := map[storage.Ref]storage.Message{}
-	lastOf := map[string]int{} // producer and key -> number of the last message
+	lastOf := map[string]int{} // last sequence number seen, by producer and ordering key
 	var before int64
 	for {
 		res, err := l.store.ListMessages(t.Context(), storage.ListMessagesParams{QueueID: l.queue.ID, Payload: true, Before: before, Limit: 1000})

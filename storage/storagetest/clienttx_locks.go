@@ -9,8 +9,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// clientTxLockedKeyOrder locks a row's idempotency key so that it cannot be ingested. Later rows
-// with the same ordering key must wait for it; other keys must not.
+// clientTxLockedKeyOrder locks an incoming row's idempotency key so that the row cannot be
+// ingested. Later rows with the same ordering key must wait for it, but rows with other ordering
+// keys must not.
 func clientTxLockedKeyOrder(t *testing.T, e *env) {
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	release := sync.OnceFunc(func() { end(false) })
@@ -67,8 +68,8 @@ func clientTxLockedKey(t *testing.T, e *env) {
 	require.Equal(t, 1, e.ingest(t).Inserted)
 }
 
-// requireNoLockWaits repeats round so often that waiting out a lock timeout (one second or more)
-// in each round would exceed hangTimeout.
+// requireNoLockWaits asserts that round does not wait for a lock timeout. It calls round 25 times,
+// so a wait of a second or more in every call would exceed hangTimeout.
 func requireNoLockWaits(t *testing.T, round func()) {
 	t.Helper()
 	left := 25

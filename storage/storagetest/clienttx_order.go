@@ -9,8 +9,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// clientTxOrder checks that sequential transactions keep their order within a key, regardless of
-// which replica ingests them or in what batch sizes.
+// clientTxOrder checks that messages with one ordering key are delivered in the order in which
+// sequential client transactions enqueued them. This must hold for any replica and Ingest batch
+// size.
 func clientTxOrder(t *testing.T, e *env) {
 	var want []string
 	for i := range 4 {
@@ -19,7 +20,7 @@ func clientTxOrder(t *testing.T, e *env) {
 			text := string([]byte{'a' + byte(i), 'a' + byte(k)})
 			m := e.message(ordered("key"), payload([]byte(text)))
 			if k == 1 {
-				m.IdempotencyKey = text // takes a different ingest path
+				m.IdempotencyKey = text // Ingest handles rows with an idempotency key differently
 			}
 			require.NoError(t, e.enqueueInTx(s, t, m))
 			want = append(want, text)
@@ -50,8 +51,8 @@ func clientTxOrder(t *testing.T, e *env) {
 	require.Equal(t, want, got)
 }
 
-// clientTxKeyAdvances checks that a key advances when Finish processes its head's mark, unless the
-// head was retried (O6).
+// clientTxKeyAdvances checks that Finish promotes an ordering key's next message when it applies
+// the head's settlement mark, unless the head was retried (O6).
 func clientTxKeyAdvances(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(ordered("key")), e.message(ordered("key")), e.message(ordered("key")))
 	for i, a := range []storage.Action{storage.ActionComplete, storage.ActionDeadLetter} {
@@ -75,8 +76,8 @@ func clientTxKeyAdvances(t *testing.T, e *env) {
 	require.Equal(t, behind, e.claimOne(t).Message.Ref)
 }
 
-// clientTxBlocks checks OrderingBlockOnDead for a head that is dead-lettered in a client
-// transaction, and for one that is ingested as dead.
+// clientTxBlocks checks that a dead head blocks its ordering key under OrderingBlockOnDead. It
+// covers a head that a client transaction dead-letters and one that Ingest stores as a dead letter.
 func clientTxBlocks(t *testing.T, e *env) {
 	set := settings()
 	set.Ordering = storage.OrderingBlockOnDead
@@ -100,8 +101,8 @@ func clientTxBlocks(t *testing.T, e *env) {
 	e.requireEmptyClaim(t)
 }
 
-// clientTxLateCommit checks that the Ingest and Finish cursors never pass an open transaction, even
-// after later transactions have been processed.
+// clientTxLateCommit checks that Ingest and Finish find the rows of a transaction that commits
+// late, even after they have processed transactions that started after it.
 func clientTxLateCommit(t *testing.T, e *env) {
 	e.enqueueN(t, 12)
 	claimed := e.claimN(t, 12)
@@ -120,7 +121,7 @@ func clientTxLateCommit(t *testing.T, e *env) {
 		require.Equal(t, 1, e.ingest(t).Inserted)
 		require.Len(t, e.finishMarks(t).Finished, 1)
 	}
-	// Empty polls also advance the cursors.
+	// Call Ingest and Finish with nothing to process, because that also advances their cursors.
 	for range 3 {
 		require.Zero(t, e.ingest(t).Inserted)
 		require.Empty(t, e.finishMarks(t).Finished)

@@ -48,7 +48,7 @@ func clientTxSettle(t *testing.T, e *env, level string) {
 	for _, act := range actions[:3] {
 		t.Run(act.name, func(t *testing.T) {
 			e := e.withQueue(e.newQueue(t, settings()))
-			// Settle an identical message through the store, as the expected result.
+			// Settle an identical message with Store.Settle to obtain the expected result.
 			e.enqueueN(t, 2)
 			control, mine := e.claimOne(t), e.claimOne(t)
 			s := e.begin(t, level)
@@ -153,7 +153,7 @@ func clientTxFence(t *testing.T, e *env, level string) {
 			require.NoError(t, s.Rollback())
 		}
 	})
-	// The valid claim can be marked exactly once.
+	// The settlement statement accepts the valid claim exactly once.
 	s := e.begin(t, level)
 	rows, err := e.mark(s, t, c, storage.ActionComplete)
 	require.NoError(t, err)
@@ -373,7 +373,8 @@ func clientTxRetryDelay(t *testing.T, e *env) {
 	e.finishMarks(t)
 	c = e.claimOne(t)
 	e.commitMark(t, retry(c, true, 250*time.Millisecond))
-	// The delay starts at the settlement. If it elapses before Finish, the ready time becomes now.
+	// The retry delay starts when the settlement mark is written. If it elapses before Finish runs,
+	// Finish sets the ready time to the current time.
 	at := e.now
 	e.advance(t, time.Minute)
 	done := e.finishMarks(t)

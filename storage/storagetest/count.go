@@ -54,7 +54,7 @@ func countsKept(t *testing.T, e *env) {
 	require.EqualValues(t, 5, want.Live())
 	sameTime(t, e.now, want.AsOf, "as of")
 
-	// The next count is not yet due on either replica.
+	// Neither replica counts the queues again before CountInterval has elapsed.
 	e.enqueueN(t, 2)
 	e.requireUnchanged(t, func() {
 		require.Zero(t, e.count(t))
@@ -62,7 +62,7 @@ func countsKept(t *testing.T, e *env) {
 	})
 	e.advance(t, storage.CountInterval-e.tick)
 	require.Zero(t, other.count(t))
-	// Once a count is due, any replica may run it.
+	// After the interval, any replica may run the next count.
 	e.advance(t, time.Hour)
 	require.GreaterOrEqual(t, other.count(t), 1)
 	require.EqualValues(t, 6, e.storedStats(t).Ready)
@@ -81,7 +81,8 @@ func countsOfOne(t *testing.T, e *env) {
 	require.False(t, e.withQueue(other).storedStats(t).AsOf.IsZero(), "an empty queue has counts too")
 }
 
-// countsOfMany uses more than one page of rows in each state.
+// countsOfMany checks the statistics of a queue that has more than one page of ready, completed and
+// dead messages.
 func countsOfMany(t *testing.T, e *env) {
 	const n = 1100
 	e.advance(t, time.Hour)
@@ -115,7 +116,7 @@ func countsByOne(t *testing.T, e *env) {
 	if e.settable() {
 		e.advance(t, time.Hour)
 	} else {
-		// Each replica eventually gets to count.
+		// Each replica eventually takes a turn at counting the queues.
 		eventually(t, "it is time to count", func() bool { return e.count(t) > 0 })
 		eventually(t, "it is time to count again", func() bool {
 			e.enqueueOne(t)

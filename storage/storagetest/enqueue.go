@@ -147,7 +147,7 @@ func enqueueReusedBatch(t *testing.T, e *env) {
 			require.NotEqual(t, storage.EnqueueKeyReused, got[[]int{0, 1, 3}[i]].Status)
 		}
 	})
-	// The rejected batch did not reserve its other key.
+	// The rejected batch did not reserve the idempotency key "fresh".
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, e.message(idempotent("fresh", "another")))[0].Status)
 }
 
@@ -167,7 +167,7 @@ func enqueueOtherQueue(t *testing.T, e *env) {
 	require.Equal(t, b, got[0].Ref)
 	require.Equal(t, storage.EnqueueDuplicate, got[1].Status)
 	require.Equal(t, a, got[1].Ref)
-	// Keys are also scoped to their queue within a single batch.
+	// Idempotency keys are scoped to their queue even within a single batch.
 	e.enqueue(t, e.message(idempotent("both", "x")), other.message(idempotent("both", "y")))
 }
 

@@ -131,8 +131,8 @@ func (f *fixture) advanceTo(t *testing.T, to time.Time) {
 	f.advance(t, to.Sub(f.now))
 }
 
-// waitClock returns once the database clock has reached until. It advances a settable clock and
-// polls a real one.
+// waitClock returns once the database clock has reached the given time. It advances a settable
+// clock and polls a real one.
 func (e *env) waitClock(t *testing.T, until time.Time) {
 	t.Helper()
 	if e.settable() {
@@ -228,7 +228,7 @@ func (e *env) enqueueN(t *testing.T, n int, mods ...func(*storage.NewMessage)) [
 	return e.enqueue(t, ms...)
 }
 
-// call returns a request for up to n messages with lease d.
+// call builds a Claim request for up to n messages with lease duration d.
 func call(worker string, n int, d time.Duration) storage.ClaimCall {
 	return storage.ClaimCall{Max: n, Lease: d, WorkerID: worker}
 }
@@ -320,7 +320,7 @@ func (e *env) requireEmptyClaim(t *testing.T) {
 	e.requireUnchanged(t, func() { require.Empty(t, e.claimN(t, 10), "nothing is claimable") })
 }
 
-// requireUnchanged asserts that do does not modify the database.
+// requireUnchanged runs the given function and asserts that the database contents did not change.
 func (e *env) requireUnchanged(t *testing.T, do func()) {
 	t.Helper()
 	before := e.in.Dump(t)
@@ -370,7 +370,8 @@ func (e *env) unclaim(t *testing.T, p storage.UnclaimParams) int {
 	return res.Unclaimed
 }
 
-// settlement returns a settlement for c, with distinctive values for each action.
+// settlement builds a request that settles claim c with the given action. It fills in a sample
+// result, delay or error to suit the action.
 func settlement(c storage.Claimed, a storage.Action) storage.Settlement {
 	return settlementOf(c.Message.Ref, c.Token, a)
 }

@@ -117,7 +117,8 @@ func refsOfMessages(ms []storage.Message) []storage.Ref {
 	return refs
 }
 
-// requireLost asserts that every write with c is rejected with the given cause and changes nothing.
+// requireLost asserts that every attempt to settle or renew claim c is rejected with the given
+// cause and changes nothing.
 func (e *env) requireLost(t *testing.T, c storage.Claimed, cause storage.LostCause) {
 	t.Helper()
 	e.requireUnchanged(t, func() {

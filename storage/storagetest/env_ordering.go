@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// ordered sets an ordering key.
+// ordered returns an option that sets a message's ordering key.
 func ordered(key string) func(*storage.NewMessage) {
 	return func(m *storage.NewMessage) { m.OrderingKey = key }
 }
@@ -42,8 +42,8 @@ func (e *env) completeHead(t *testing.T, c storage.Claimed) {
 	require.True(t, e.settleReady(t, settlement(c, storage.ActionComplete)), "the queue must be reported ready")
 }
 
-// checkKeys asserts that each non-empty ordering key has exactly one head, except for the blocked
-// keys, which must have none.
+// checkKeys asserts that every ordering key with live messages has exactly one head. The keys
+// passed as arguments are expected to be blocked and must have no head.
 func (e *env) checkKeys(t *testing.T, blocked ...string) {
 	t.Helper()
 	live := map[string]int64{}
@@ -65,8 +65,9 @@ func (e *env) checkKeys(t *testing.T, blocked ...string) {
 	require.Equal(t, want, stats.Blocked, "O9: parked message count for keys %v", live)
 }
 
-// drain completes every message except those in stay, waiting out delays and leases, and returns
-// them in delivery order. It fails if a message never becomes claimable (O9).
+// drain claims and completes the queue's messages, waiting out delays and leases, and returns them
+// in delivery order. The messages passed as arguments must remain pending. The test fails if any
+// other message never becomes claimable (O9).
 func (e *env) drain(t *testing.T, stay ...storage.Ref) []storage.Ref {
 	t.Helper()
 	var order []storage.Ref

@@ -12,7 +12,8 @@ import (
 // fencedWrite is an operation that requires a valid claim.
 type fencedWrite struct {
 	name string
-	// fence and expiry are the rule ids for a token mismatch and for an expired lease.
+	// The fence and expiry fields hold the contract rule ids used in test names, for a token
+	// mismatch and an expired lease respectively.
 	fence, expiry string
 	do            func(t *testing.T, e *env, ref storage.Ref, token storage.Token) (storage.ItemStatus, storage.LostCause)
 }
@@ -275,8 +276,8 @@ func invalidClaims() []invalidClaim {
 	}
 }
 
-// fenceTests tries every fenced write with every kind of invalid claim. The write must be rejected,
-// change nothing and leave any valid claim usable.
+// fenceTests tries every kind of settlement and renewal with every kind of invalid claim. The write
+// must be rejected, change nothing and leave any valid claim usable.
 func fenceTests() []testCase {
 	var tests []testCase
 	for _, w := range fencedWrites() {

@@ -90,7 +90,8 @@ func followUps(t *testing.T, e *env) {
 	require.Equal(t, "second", string(second.Message.Payload))
 	require.EqualValues(t, 7, second.Message.MaxAttempts)
 
-	// A follow-up can have its own follow-up, here on the other replica.
+	// Completing a follow-up can enqueue another follow-up. This completion runs on the other
+	// replica.
 	last, _ := e.withStore(e.replica).completeWith(t, got[0], e.message())
 	require.Equal(t, last, refsOf(e.claimN(t, 10)))
 }
@@ -320,7 +321,7 @@ func followUpSameKey(t *testing.T, e *env) {
 	require.Contains(t, ready, e.queue.ID)
 	require.Equal(t, slices.Concat(first[1:], refs), e.drain(t), "existing messages precede the follow-ups")
 
-	// If the key has no other messages, the follow-up becomes its head immediately.
+	// If the ordering key has no other messages, the follow-up becomes its head immediately.
 	e.enqueueOne(t, ordered("b"))
 	refs, _ = e.completeWith(t, e.claimOne(t), e.message(ordered("b")), e.message(ordered("b")))
 	require.Equal(t, refs, e.drain(t))

@@ -58,8 +58,9 @@ func followUpRace(t *testing.T, e *env) {
 	}
 }
 
-// followUpCrossing runs chains of completions on both replicas. Each enqueues into other ordering
-// keys, so the transactions lock overlapping sets of keys.
+// followUpCrossing completes messages on both replicas. Every completion enqueues follow-ups with
+// other ordering keys, so concurrent transactions lock overlapping sets of keys. They must not
+// deadlock.
 func followUpCrossing(t *testing.T, e *env) {
 	const keys, chains, length = 4, 6, 12
 	stores := []storage.Store{e.store, e.replica}
@@ -95,8 +96,8 @@ func followUpCrossing(t *testing.T, e *env) {
 				chain, step := c.Message.Payload[0], c.Message.Payload[1]
 				var next []storage.NewMessage
 				if step+1 < length {
-					// Continue the chain in another key. A second, delayed follow-up adds one more
-					// key lock.
+					// The first follow-up continues the chain under another ordering key. The
+					// second is delayed and only makes the transaction lock one more key.
 					n := int(chain)*3 + int(step)*(1+int(chain)%2)
 					next = append(next,
 						e.message(ordered(name(n+1)), payload([]byte{chain, step + 1})),

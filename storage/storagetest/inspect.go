@@ -77,7 +77,7 @@ func messageUnknown(t *testing.T, e *env) {
 	}
 }
 
-// list returns the messages from all pages.
+// list calls ListMessages for every page and returns all of the messages.
 func (e *env) list(t require.TestingT, p storage.ListMessagesParams) []storage.Message {
 	if h, ok := t.(interface{ Helper() }); ok {
 		h.Helper()

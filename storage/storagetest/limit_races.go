@@ -121,13 +121,14 @@ func inFlightSetUnderLoad(t *testing.T, e *env) {
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	start := time.Now()
-	var claiming sync.RWMutex // read-locked for each claimer's round
+	var claiming sync.RWMutex // read-locked during each call to claimAndEnd
 	setLimit := sync.OnceValue(func() error {
 		time.Sleep(inFlightRun / 4) // let the claimers run without a limit first
 		s := e.queue.QueueSettings
 		s.MaxInFlight = limit
 		_, err := e.store.UpdateQueue(ctx, e.queue.Name, s, 0)
-		// Wait for the rounds that may predate the limit, then for their leases (under 160 ms).
+		// Wait for the claims that may have started before the limit was set, and then for their
+		// leases (under 160 ms) to expire.
 		claiming.Lock()
 		expired := time.After(200 * time.Millisecond)
 		claiming.Unlock()
@@ -204,7 +205,8 @@ func rateRace(t *testing.T, e *env) {
 		slices.SortFunc(got, time.Time.Compare)
 		t.Logf("rate %g: %d claims in %v", rate, len(got), rateRun)
 		require.Greater(t, float64(len(got)), max(1, rate), "rate %g: the load must exceed the initial burst", rate)
-		// The densest window starts and ends at a claim, so checking those windows is enough.
+		// The time window with the highest claim rate starts and ends at a claim, so it is enough
+		// to check the window between each pair of claims.
 		worst := 0.0
 		for i := range got {
 			for j := i; j < len(got); j++ {

@@ -82,7 +82,7 @@ func inFlightRemaining(t *testing.T, e *env) {
 	if e.settable() {
 		sameTime(t, e.now.Add(lease), res.LimitEnd, "the end of the first lease")
 	}
-	// Batched calls share the remaining capacity in request order.
+	// The Claim requests in a batch share the remaining in-flight capacity in request order.
 	e.complete(t, first[0])
 	e.complete(t, rest[0])
 	e.complete(t, rest[1])
@@ -101,7 +101,8 @@ func inFlightUnchanged(t *testing.T, e *env) {
 	done, _ := e.claimLimited(t, 1, 1, storage.LimitNone)
 	e.claimLimited(t, 1, 1, storage.LimitNone)
 	e.requireUnchanged(t, func() { e.claimLimited(t, 10, 0, storage.LimitInFlight) })
-	// A claim on an empty queue also writes nothing, even if slots have been freed.
+	// A claim on an empty queue also writes nothing, even after completions have freed in-flight
+	// capacity.
 	e.complete(t, done[0])
 	got := e.claimOne(t)
 	e.setLimits(t, 10, 0)
@@ -121,8 +122,8 @@ func inFlightEnds(t *testing.T, e *env) {
 		q.claimLimited(t, 1, 1, storage.LimitNone)
 		q.claimLimited(t, 1, 0, storage.LimitInFlight)
 	}
-	// Sweeping a last attempt frees its slot. A cancellation request does not, until the worker
-	// settles.
+	// A message stops counting toward the in-flight limit when Sweep dead-letters it. A message
+	// with a cancellation request still counts until its worker settles it.
 	q := e.withLimits(t, 1, 0)
 	q.enqueueOne(t, maxAttempts(1))
 	q.enqueueN(t, 2)
@@ -252,7 +253,7 @@ func inFlightReplay(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, first.Messages, again.Messages)
 	require.Equal(t, storage.ClaimIDReused, e.claimWithID(t, "B", claimID(1), 2).Status)
-	// Batch a replay with new calls.
+	// Send a claim replay and two new Claim requests in one batch.
 	e.complete(t, full.Messages[0])
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
 		{Max: 2, Lease: lease, WorkerID: "A", ClaimID: claimID(1)},
@@ -295,7 +296,8 @@ func inFlightUncommitted(t *testing.T, e *env) {
 	}
 	release()
 	e.claimLimited(t, 1, 0, storage.LimitInFlight)
-	// If the other session only locks the row, the slot is freed when the lock is released.
+	// If the other session locks the row without renewing, the expired lease stops counting toward
+	// the limit once the lock is released.
 	q := e.withLimits(t, 1, 0)
 	q.enqueueN(t, 2)
 	c = q.claimOneAs(t, "A", time.Second)
@@ -306,8 +308,8 @@ func inFlightUncommitted(t *testing.T, e *env) {
 	q.claimLimited(t, 1, 1, storage.LimitNone)
 }
 
-// inFlightManyRounds holds one long claim through hundreds of short ones, to detect leaked or
-// forgotten slots.
+// inFlightManyRounds holds one long claim during hundreds of short ones, and checks that the
+// backend's count of in-flight messages does not drift.
 func inFlightManyRounds(t *testing.T, e *env) {
 	e = e.withLimits(t, 3, 0)
 	e.enqueueN(t, 500)

@@ -142,8 +142,8 @@ type lockCase struct {
 	late bool
 }
 
-// start claims the messages, locks one row and starts the write in a goroutine. It returns once the
-// write is waiting for the lock.
+// start claims the messages, locks one of their rows and starts the settlement or renewal in a
+// goroutine. It returns once that call is waiting for the lock.
 func (h lockCase) start(t *testing.T, e *env, d time.Duration) *blockedWrite {
 	t.Helper()
 	w := &blockedWrite{e: e, reader: e.replica, done: make(chan error, 1)}
@@ -153,7 +153,8 @@ func (h lockCase) start(t *testing.T, e *env, d time.Duration) *blockedWrite {
 		require.Len(t, w.others, 3)
 	}
 	w.ref = e.enqueueOne(t)
-	// Claim the target last, because on the real clock its short lease starts running now.
+	// Claim the message to be locked last, so that its short lease does not run out during setup on
+	// the real clock.
 	w.target = e.claimOneAs(t, "holder", d)
 	w.release = e.in.LockRow(t, w.ref, h.kind)
 	t.Cleanup(func() { w.unlock() })
@@ -382,7 +383,8 @@ func lockedKeyCommitted(t *testing.T, e *env) {
 	items, done := e.enqueueAsync(t, e.message(idempotent("key", "content")))
 	end(true)
 	require.NoError(t, receive(t, done, "enqueue result"))
-	// The other session's content is unspecified, so accept either a duplicate or a reused key.
+	// LockIdempotencyKey does not specify its message's content, so accept either EnqueueDuplicate
+	// or EnqueueKeyReused.
 	require.NotEqual(t, storage.EnqueueInserted, (*items)[0].Status)
 	require.Subset(t, []storage.Ref{(*items)[0].Ref}, refsOf(e.claimN(t, 10)), "no second message may be inserted")
 }
@@ -396,7 +398,7 @@ func lockedKey(t *testing.T, e *env) {
 		}
 	}()
 	_, done := e.enqueueAsync(t, e.message(idempotent("key", "content")))
-	// Enqueues with a different key, or none, succeed in the meantime.
+	// Enqueues with a different idempotency key, or none, succeed in the meantime.
 	plain := e.enqueueOne(t)
 	other := e.enqueueOne(t, idempotent("another key", "content"))
 	err := receive(t, done, "enqueue result")
@@ -422,7 +424,8 @@ func lockedKeyEnqueue(t *testing.T, e *env) {
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, m)[0].Status)
 }
 
-// lockedKeyFollowUp is like lockedKeyEnqueue, but a completion waits for its follow-up's key.
+// lockedKeyFollowUp checks that a completion waiting for its follow-up's idempotency key does not
+// block other users of its ordering key.
 func lockedKeyFollowUp(t *testing.T, e *env) {
 	e.enqueueOne(t, ordered("order"))
 	c := e.claimOneAs(t, "worker", time.Hour)
@@ -435,8 +438,8 @@ func lockedKeyFollowUp(t *testing.T, e *env) {
 	require.Equal(t, storage.ItemApplied, e.settle(t, it)[0].Status)
 }
 
-// requireProgressDuringWait locks the idempotency key "key" and starts write, which must time out
-// waiting for it. It asserts that other completes several times during that wait.
+// requireProgressDuringWait locks the idempotency key "key" and starts write(), which must time out
+// waiting for it. It asserts that several calls to other() finish during that wait.
 func (e *env) requireProgressDuringWait(t *testing.T, write func() error, other func()) {
 	t.Helper()
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
@@ -444,7 +447,7 @@ func (e *env) requireProgressDuringWait(t *testing.T, write func() error, other 
 	other()
 	done := make(chan error, 1)
 	go func() { done <- write() }()
-	time.Sleep(200 * time.Millisecond) // let write reach the lock, so that earlier rounds do not count
+	time.Sleep(200 * time.Millisecond) // let write() reach the lock before counting calls to other()
 	rounds := 0
 	for other(); len(done) == 0; other() {
 		rounds++

@@ -28,7 +28,8 @@ func sampleMetadata(n int) storage.Metadata {
 
 func withMetadata(m *storage.NewMessage) { m.Metadata = sampleMetadata(0) }
 
-// requireMetadata checks both GetMessage and ListMessages.
+// requireMetadata asserts that GetMessage and ListMessages both return the message with the given
+// state and metadata.
 func (e *env) requireMetadata(t *testing.T, ref storage.Ref, state storage.State, want storage.Metadata) {
 	t.Helper()
 	listed := e.list(t, storage.ListMessagesParams{Positions: []int64{ref.Position}, Limit: 10})
@@ -156,7 +157,7 @@ func metadataMarks(t *testing.T, e *env) {
 
 func metadataIngest(t *testing.T, e *env) {
 	e.commitEnqueue(t, e.message(), e.message(ordered("key")), e.message(idempotent("key", "a")), e.message(idempotent("key", "b"), priority(1)))
-	// The published enqueue statement has no metadata parameter.
+	// The client enqueue statement has no metadata parameter, so set the column directly.
 	table := "incoming"
 	if e.caps.Name == "postgres" || e.caps.Name == "mssql" {
 		table = "queuebox.incoming"

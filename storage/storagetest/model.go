@@ -36,8 +36,8 @@ func randomOperations(t *testing.T, e *env) {
 	ctx, cancel := context.WithTimeout(t.Context(), modelBudget)
 	defer cancel()
 	rapid.Check(t, func(rt *rapid.T) {
-		// rapid's check count is global, so enforce this test's budget here. After a failure, keep
-		// running so that rapid can minimize the sequence.
+		// Package rapid has only a global setting for the number of runs, so enforce this test's
+		// budget here. After a failure, keep running so that rapid can minimize the sequence.
 		if (runs >= modelRuns || ctx.Err() != nil) && !failed {
 			return
 		}
@@ -271,8 +271,8 @@ func (m *model) advance() {
 	m.e.advance(m.t, time.Duration(rapid.IntRange(1, 5000).Draw(m.rt, "ms"))*time.Millisecond)
 }
 
-// sweep checks that Sweep finishes exactly the expired last attempts (C18) and the unheld messages
-// with a cancellation request (S14).
+// sweep checks that Sweep finishes exactly two kinds of message: those whose lease expired on the
+// last attempt (C18), and those with a cancellation request that no worker holds (S14).
 func (m *model) sweep() {
 	if len(m.messages) == 0 {
 		return

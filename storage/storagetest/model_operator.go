@@ -72,7 +72,7 @@ func (m *model) checkClaims() {
 		got := res.Items[i]
 		status, causes := m.expectedStatus(c.m, c)
 		if c.m.claim == c && m.expired(c.m) {
-			status = storage.ItemApplied // expired but not yet superseded
+			status = storage.ItemApplied // CheckClaims reports an expired claim as held until a later write ends it
 		}
 		require.Equal(m.rt, status, got.Status, "claim of %v", c.m.ref)
 		switch status { //nolint:exhaustive // other statuses carry no details
@@ -118,8 +118,8 @@ func (m *model) explainOne() {
 	m.checkAhead(mm, x.Ahead)
 }
 
-// checkAhead compares Ahead with the model. It does nothing if any lease has expired, because the
-// claim order is then ambiguous (C9).
+// checkAhead compares Explanation.Ahead with the model. It does nothing if any lease has expired,
+// because the claim order is then ambiguous (C9).
 func (m *model) checkAhead(mm *modelMessage, got int64) {
 	paused := m.paused
 	m.paused = false

@@ -14,8 +14,8 @@ import (
 type modelOrder struct {
 	mode  storage.OrderingMode
 	heads map[string]*modelMessage
-	// blocked holds each key's recorded dead head. An entry applies only while that message is dead
-	// and the mode is OrderingBlockOnDead.
+	// blocked maps each ordering key to the dead letter recorded as blocking it. An entry applies
+	// only while that message is still dead and the mode is OrderingBlockOnDead.
 	blocked map[string]*modelMessage
 	// promoted lists the messages that became heads during the last operation.
 	promoted []*modelMessage
@@ -37,7 +37,7 @@ func (o *modelOrder) draw(rt *rapid.T) string {
 	return rapid.SampledFrom([]string{"", "", "k", "k", "l", "m"}).Draw(rt, "ordering key")
 }
 
-// blocker returns the dead message that blocks key, or nil (O7).
+// blocker returns the dead letter that blocks the ordering key, or nil (O7).
 func (o *modelOrder) blocker(key string) *modelMessage {
 	if b := o.blocked[key]; b != nil && b.state == storage.StateDead && o.mode == storage.OrderingBlockOnDead {
 		return b
@@ -45,7 +45,8 @@ func (o *modelOrder) blocker(key string) *modelMessage {
 	return nil
 }
 
-// first returns the key's earliest unfinished message other than except, or nil.
+// first returns the ordering key's earliest live message, or nil. It ignores the message passed as
+// its last argument.
 func (o *modelOrder) first(m *model, key string, except *modelMessage) *modelMessage {
 	for _, mm := range m.messages {
 		if mm != except && mm.key == key && (mm.state == storage.StatePending || mm.state == storage.StateProcessing) {
@@ -55,19 +56,21 @@ func (o *modelOrder) first(m *model, key string, except *modelMessage) *modelMes
 	return nil
 }
 
-// add makes a new message the head if its key is otherwise empty and not blocked.
+// add makes a new message the head if its ordering key has no other live messages and is not
+// blocked.
 func (o *modelOrder) add(m *model, mm *modelMessage) {
 	if mm.key != "" && o.first(m, mm.key, mm) == nil && o.blocker(mm.key) == nil {
 		o.heads[mm.key] = mm
 	}
 }
 
-// head reports whether mm is unkeyed or is the head of its key (O1, O5).
+// head reports whether mm is the head of its ordering key or has no ordering key (O1, O5).
 func (o *modelOrder) head(mm *modelMessage) bool {
 	return mm.key == "" || o.heads[mm.key] == mm
 }
 
-// end removes a finished message from its key. Only a dead head can block the key.
+// end updates an ordering key after mm has finished. If mm was the head and is now dead, it blocks
+// the key under OrderingBlockOnDead.
 func (o *modelOrder) end(mm *modelMessage) {
 	if mm.key == "" || o.heads[mm.key] != mm {
 		return
@@ -81,8 +84,9 @@ func (o *modelOrder) end(mm *modelMessage) {
 	}
 }
 
-// promote makes the key's earliest message its head, unless the current head is claimed or the key
-// is blocked (O5, O7). A ready time in the past is moved to now (O6).
+// promote makes the ordering key's earliest message its head, unless the current head is claimed or
+// the key is blocked (O5, O7). If the new head's ready time has passed, promote resets it to the
+// current time (O6).
 func (o *modelOrder) promote(m *model, key string) {
 	if key == "" {
 		return
@@ -115,9 +119,9 @@ func (o *modelOrder) due(m *model, key string) *modelMessage {
 	return first
 }
 
-// needsRepair reports whether any key has a stale block or an overdue promotion. Any operation on
-// such a key may repair it, even a rejected settlement, so claim results are unpredictable until
-// SweepKeys runs.
+// needsRepair reports whether any ordering key has an obsolete block or a message awaiting
+// promotion. The store may repair such a key during any operation, even a rejected settlement, so
+// the model cannot predict claim results until SweepKeys runs.
 func (o *modelOrder) needsRepair(m *model) bool {
 	for key := range o.blocked {
 		if o.blocker(key) == nil {
@@ -137,7 +141,8 @@ func (o *modelOrder) becameReady(m *model) bool {
 	})
 }
 
-// requireReady asserts that ready includes the queue if a claimable message was promoted.
+// requireReady asserts that a result's list of ready queues includes the test queue if the
+// operation promoted a claimable message.
 func (o *modelOrder) requireReady(m *model, ready []int32) {
 	if o.becameReady(m) {
 		require.Contains(m.rt, ready, m.e.queue.ID, "a message became claimable")
@@ -199,7 +204,8 @@ func (m *model) redriveOne() {
 	}
 }
 
-// setMode sets a random ordering mode. Keys that are already blocked advance at their next repair.
+// setMode sets a random ordering mode. An ordering key that is already blocked gets no new head
+// until the store next repairs it.
 func (m *model) setMode() {
 	m.order.mode = drawMode(m.rt)
 	q, err := m.store().GetQueue(m.t.Context(), m.e.queue.Name)
@@ -209,7 +215,7 @@ func (m *model) setMode() {
 	require.NoError(m.rt, err)
 }
 
-// sweepKeys repairs all keys in both the model and the store.
+// sweepKeys repairs all ordering keys in both the model and the store.
 func (m *model) sweepKeys() {
 	for _, mm := range m.messages {
 		m.order.promote(m, mm.key)

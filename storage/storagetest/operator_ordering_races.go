@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// operatorOrderingRaceTests redrives and purges keyed messages while workers process them.
+// operatorOrderingRaceTests redrives and purges messages with ordering keys while workers process
+// them.
 func operatorOrderingRaceTests() []testCase {
 	return []testCase{
 		{name: "O1_O2_O5_redrive_racing_claims_of_its_key", clocks: realClock, run: raceRedriveOrdered},
@@ -22,7 +23,7 @@ func operatorOrderingRaceTests() []testCase {
 	}
 }
 
-// holders tracks how many workers hold each ordering key, from claim until settlement.
+// holders tracks, for each ordering key, how many of its messages are claimed but not yet settled.
 type holders struct {
 	mu    sync.Mutex
 	byKey map[string]int
@@ -49,7 +50,8 @@ func newHolders() *holders {
 	return &holders{byKey: map[string]int{}, order: map[string][]storage.Ref{}}
 }
 
-// work claims and completes messages until a claim is empty and live returns false.
+// work claims and completes messages until a claim returns nothing and live() reports that no
+// messages remain.
 func (e *env) work(ctx context.Context, s storage.Store, h *holders, live func() bool) error {
 	for {
 		out, err := e.rawClaim(ctx, s, call("A", 3, time.Hour))
@@ -75,7 +77,8 @@ func (e *env) work(ctx context.Context, s storage.Store, h *holders, live func()
 		if !live() {
 			return nil
 		}
-		// If a row was locked while its key advanced, only SweepKeys can promote it (O9).
+		// If a message was locked when it should have become the head, only SweepKeys can promote
+		// it (O9).
 		if _, err := s.SweepKeys(ctx, storage.SweepKeysParams{Limit: 1000}); err != nil {
 			return err
 		}
@@ -103,7 +106,7 @@ func raceRedriveOrdered(t *testing.T, e *env) {
 		err := concurrently(3, func(i int) error {
 			if i == 2 {
 				defer redriven.Store(true)
-				// Redrive skips locked keys, so several passes may be needed.
+				// Redrive skips locked ordering keys, so several passes may be needed.
 				for n := 0; n < 2*keys; passes++ {
 					matched, err := e.rawRedrive(ctx, e.store, 1+round%3)
 					if err != nil {
@@ -142,8 +145,8 @@ func raceRedriveOrdered(t *testing.T, e *env) {
 }
 
 func raceOperateOrdered(t *testing.T, e *env) {
-	// Run two producers, two workers, a redrive loop and a purge loop on three keys. After
-	// draining, every message must have been completed or purged.
+	// Run two producers, two workers, a redrive loop and a purge loop on three ordering keys. Once
+	// the queue is empty, every message must have been completed or purged.
 	ctx, cancel := context.WithTimeout(t.Context(), 2*hangTimeout)
 	defer cancel()
 	h := newHolders()

@@ -22,7 +22,8 @@ func operatorRaceTests() []testCase {
 	}
 }
 
-// rawRedrive redrives all pages. It makes no assertions, so any goroutine may call it.
+// rawRedrive redrives all of the queue's dead letters, page by page. It makes no assertions, so any
+// goroutine may call it.
 func (e *env) rawRedrive(ctx context.Context, s storage.Store, limit int) (count int, err error) {
 	p := storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID}, Limit: limit}
 	for {
@@ -35,7 +36,8 @@ func (e *env) rawRedrive(ctx context.Context, s storage.Store, limit int) (count
 	}
 }
 
-// rawPurge purges all pages. It makes no assertions, so any goroutine may call it.
+// rawPurge purges all messages in the given states, page by page. It makes no assertions, so any
+// goroutine may call it.
 func (e *env) rawPurge(ctx context.Context, s storage.Store, limit int, states ...storage.State) (count int, err error) {
 	p := storage.PurgeParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID, States: states}, Limit: limit}
 	for {

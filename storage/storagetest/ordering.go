@@ -52,7 +52,7 @@ func orderingOneLease(t *testing.T, e *env) {
 	c = e.claimExactly(t, refs[2])
 	e.complete(t, c[0])
 	e.requireEmptyClaim(t)
-	// A drained key can be used again.
+	// An ordering key can be used again after all of its messages have finished.
 	last := e.enqueueN(t, 2, ordered("a"))
 	require.Equal(t, last, e.drain(t))
 }

@@ -30,8 +30,8 @@ func orderingDeadTests() []testCase {
 	return tests
 }
 
-// deadCause is one way for a head to become dead. trigger causes it and reports whether the store
-// listed the queue as ready.
+// deadCause is one way for an ordering key's head to become dead. Its trigger function makes that
+// happen and reports whether the store listed the queue as ready.
 type deadCause struct {
 	name, rules string
 	clocks      clock
@@ -117,7 +117,8 @@ func (e *env) withBlockOnDead(t *testing.T) *env {
 	return e.withQueue(e.newQueue(t, s))
 }
 
-// killHead enqueues three messages with one key and makes the first one dead using d.
+// killHead enqueues three messages with the same ordering key and dead-letters the first with
+// d.trigger.
 func (e *env) killHead(t *testing.T, d deadCause) (refs []storage.Ref, ready bool) {
 	t.Helper()
 	var mods []func(*storage.NewMessage)
@@ -157,7 +158,7 @@ func orderingBlocks(t *testing.T, e *env, d deadCause) {
 	e.sweepAll(t, 100)
 	e.sweepKeys(t, 100)
 	e.checkKeys(t, "a")
-	// Cancelling a parked message does not unblock the key.
+	// Cancelling a parked message does not unblock the ordering key.
 	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[1]))
 	for _, c := range e.claimN(t, 10) {
 		require.NotEqual(t, "a", c.Message.OrderingKey, "blocked")
@@ -214,7 +215,8 @@ func orderingModeChange(t *testing.T, e *env) {
 	require.Contains(t, sum.Ready, e.queue.ID)
 	e.checkKeys(t)
 	c := e.claimExactly(t, refs[1])
-	// Switching back does not restore the old block.
+	// Switching back to OrderingBlockOnDead does not make the old dead letter block the ordering
+	// key again.
 	e.setMode(t, storage.OrderingBlockOnDead)
 	e.completeHead(t, c[0])
 	e.claimExactly(t, refs[2])
@@ -237,7 +239,7 @@ func orderingModeLater(t *testing.T, e *env) {
 	e.setMode(t, storage.OrderingBlockOnDead)
 	e.sweepKeys(t, 100)
 	e.completeHead(t, e.claimExactly(t, refs[1])[0])
-	// A head that dies after the change does block the key.
+	// A head that is dead-lettered after the mode change does block the ordering key.
 	e.settle(t, settlement(e.claimExactly(t, refs[2])[0], storage.ActionDeadLetter))
 	e.enqueueOne(t, ordered("a"))
 	e.requireEmptyClaim(t)

@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderingRaceTests concurrently runs the operations that advance ordering keys.
+// orderingRaceTests concurrently runs the operations that change the heads of ordering keys.
 func orderingRaceTests() []testCase {
 	return []testCase{
 		{name: "O1_O3_O5_O9_D5_D12_claims_settlements_cancels_and_sweeps_on_few_keys", clocks: realClock, stage: stageMaintenance, run: raceOrdering},
@@ -42,7 +42,8 @@ func (ts *claimSpans) add(key string, t claimSpan) {
 	ts.byKey[key] = append(ts.byKey[key], t)
 }
 
-// check asserts that each key's spans do not overlap (O1) and follow position order (O5).
+// check asserts that the claims of each ordering key did not overlap in time (O1) and occurred in
+// position order (O5).
 func (ts *claimSpans) check(t *testing.T) {
 	t.Helper()
 	for key, all := range ts.byKey {
@@ -67,7 +68,7 @@ const (
 	raceKeys    = 5
 	raceRounds  = 20 // enqueue calls per producer
 	raceLease   = 200 * time.Millisecond
-	raceAbandon = 8 // one in this many batches is left to expire
+	raceAbandon = 8 // workers let the leases of one in this many batches expire
 )
 
 // orderingRace is the state shared by raceOrdering's goroutines.
@@ -315,7 +316,8 @@ func raceOrderingEnqueue(t *testing.T, e *env) {
 }
 
 func raceOrderingSweepKeys(t *testing.T, e *env) {
-	// One goroutine repeatedly fills and drains a key while two others try to delete it.
+	// One goroutine repeatedly enqueues and completes messages with one ordering key, while two
+	// others run SweepKeys to delete that key.
 	stores := []storage.Store{e.store, e.replica}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*hangTimeout)
 	defer cancel()

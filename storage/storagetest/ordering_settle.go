@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderingSettleTests checks that finishing a keyed message advances its key exactly once, and that
-// the usual settlement rules still apply.
+// orderingSettleTests checks that finishing an ordering key's head promotes exactly one message,
+// and that the usual settlement rules still apply.
 func orderingSettleTests() []testCase {
 	tests := []testCase{
 		{name: "S3_O9_batch_over_many_keys", clocks: bothClocks, run: orderingSettleBatch},
@@ -93,7 +93,8 @@ func orderingSettleBatch(t *testing.T, e *env) {
 	e.checkKeys(t)
 	var want []storage.Ref
 	for i := range keys {
-		// Completing or dead-lettering a head advances its key. Retrying or releasing it does not.
+		// Completing or dead-lettering a head promotes the next message. Retrying or releasing it
+		// does not.
 		if a := actions[i%4].action; a == storage.ActionComplete || a == storage.ActionDeadLetter {
 			want = append(want, refs[keys+i])
 		}

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// uncommittedClaimTests modifies an ordering key while a claim on its head is uncommitted (O2).
+// uncommittedClaimTests enqueues and redrives messages while a claim on the head of their ordering
+// key is uncommitted (O2).
 func uncommittedClaimTests() []testCase {
 	return []testCase{
 		{name: "O2_redrive_during_claim_that_commits", clocks: settable, stage: stageOperator, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, true) }},
@@ -21,7 +22,8 @@ func uncommittedClaimTests() []testCase {
 // openToken is the token used by openClaim.
 var openToken = storage.Token{15: 0x0C}
 
-// openClaim claims ref in another transaction. If end is not called, test cleanup rolls it back.
+// openClaim claims ref in another transaction and returns a function that ends it. Test cleanup
+// rolls the transaction back if it is still open.
 func (e *env) openClaim(t *testing.T, ref storage.Ref) (end func(commit bool)) {
 	t.Helper()
 	finish := e.in.BeginClaim(t, ref, openToken, e.now.Add(lease))
@@ -36,8 +38,9 @@ func (e *env) openClaim(t *testing.T, ref storage.Ref) (end func(commit bool)) {
 	return end
 }
 
-// duringOpenClaim runs write while another transaction is open, then calls end. With row locks,
-// write must finish first; otherwise it finishes after end releases the database lock.
+// duringOpenClaim runs write() while another transaction has an uncommitted claim, and then calls
+// end() to close that transaction. With row locks, write() must finish first. Without them, it
+// finishes after end() releases the database lock.
 func (e *env) duringOpenClaim(t *testing.T, end func(), write func() error) {
 	t.Helper()
 	done := make(chan error, 1)

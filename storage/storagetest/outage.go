@@ -21,8 +21,8 @@ func outageTests() []testCase {
 	}
 }
 
-// retryOutage retries do until it succeeds. Only ErrUnavailable and ErrOutcomeUnknown are
-// tolerated.
+// retryOutage calls the given function until it succeeds. Any error other than ErrUnavailable or
+// ErrOutcomeUnknown fails the test.
 func retryOutage(t *testing.T, what string, do func() error) {
 	t.Helper()
 	eventually(t, what, func() bool {

@@ -11,8 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// outcomeTests compares every way of ending a claim with core.Decide, for every combination of
-// its inputs. PostgreSQL's settle and revoke and all settlement marks repeat that table in SQL.
+// outcomeTests checks that Settle, Revoke and settlement marks agree with core.Decide for every
+// combination of its inputs. This is needed because PostgreSQL's Settle and Revoke, and every
+// engine's client statements, reimplement core.Decide in SQL.
 func outcomeTests() []testCase {
 	return []testCase{
 		{name: "S4_S14_E7_settle_matches_the_outcome_table", clocks: settable, run: settleOutcomes},
@@ -22,7 +23,7 @@ func outcomeTests() []testCase {
 }
 
 // forEachAttempt claims one message for each combination of cancellation request, expiry, attempt
-// limit and ordering key. end must end the claim and return the expected outcome, which
+// limit and ordering key. The callback must end the claim and return the expected outcome, which
 // forEachAttempt compares with the stored message.
 func forEachAttempt(t *testing.T, e *env, end func(*env, storage.Claimed, core.Attempt) (storage.Outcome, storage.DeadReason)) {
 	t.Helper()
@@ -57,7 +58,7 @@ func forEachAttempt(t *testing.T, e *env, end func(*env, storage.Claimed, core.A
 }
 
 func settleOutcomes(t *testing.T, e *env) {
-	items := []storage.Settlement{{Action: storage.ActionComplete}} // no result: a separate statement on PostgreSQL
+	items := []storage.Settlement{{Action: storage.ActionComplete}} // PostgreSQL uses a separate statement for a completion without a result
 	for _, act := range actions {
 		items = append(items, settlement(storage.Claimed{}, act.action))
 	}

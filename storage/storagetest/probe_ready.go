@@ -57,7 +57,7 @@ func probeFinds(t *testing.T, e *env) {
 		t.Helper()
 		got := e.probe(t, below...)
 		for i := range got {
-			got[i].Position = 0 // a backend may report only the time
+			got[i].Position = 0 // a backend may report ReadyTime without Position
 		}
 		return got
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// purgeOrderingTests checks that ordering keys advance when their messages are purged (D6, O7).
+// purgeOrderingTests checks that purging an ordering key's head or blocking dead letter promotes
+// the next message (D6, O7).
 func purgeOrderingTests() []testCase {
 	return []testCase{
 		{name: "O7_O9_purging_head_promotes_next", clocks: bothClocks, run: purgeHead},
@@ -32,7 +33,7 @@ func purgeHead(t *testing.T, e *env) {
 	e.completeHead(t, e.claimBoth(t, refs[1], other))
 	e.claimExactly(t, refs[3])
 
-	// A delayed head holds its key until it is purged.
+	// A delayed head holds back the other messages of its ordering key until it is purged.
 	delayed := e.enqueueOne(t, ordered("d"), delay(time.Hour))
 	next := e.enqueueOne(t, ordered("d"))
 	e.requireEmptyClaim(t)
@@ -40,7 +41,8 @@ func purgeHead(t *testing.T, e *env) {
 	e.claimExactly(t, next)
 }
 
-// claimBoth claims two messages in either order and returns the claim on first.
+// claimBoth claims the two given messages, which may arrive in either order, and returns the claim
+// on the one passed first.
 func (e *env) claimBoth(t *testing.T, first, second storage.Ref) storage.Claimed {
 	t.Helper()
 	cs := e.claimN(t, 10)
@@ -85,7 +87,7 @@ func purgeNoBlocker(t *testing.T, e *env) {
 	e.purge(t, 1, filterRefs(refs[0]))
 	e.requireEmptyClaim(t)
 	e.checkKeys(t, "a")
-	// Purging a parked message does not unblock the key either.
+	// Purging a parked message does not unblock the ordering key either.
 	e.purge(t, 1, filterRefs(refs[2]))
 	e.requireEmptyClaim(t)
 	e.purge(t, 1, filterRefs(refs[1]))

@@ -38,7 +38,8 @@ func contextOf(t any) context.Context {
 	return context.Background()
 }
 
-// concurrently starts n calls to do at the same time, waits for them and joins their errors.
+// concurrently runs do(0) to do(n-1) in goroutines that start together, waits for them and joins
+// their errors.
 func concurrently(n int, do func(i int) error) error {
 	start := make(chan struct{})
 	errs := make([]error, n)
@@ -214,8 +215,9 @@ func raceClaimID(t *testing.T, e *env) {
 		require.Len(t, want, 3)
 		for _, out := range outs {
 			if out.Status == storage.ClaimServed && len(out.Messages) == 0 {
-				// This call found every row locked by uncommitted claims. An empty claim is not
-				// recorded (C11), so it counts as having run first.
+				// This request found every row locked by uncommitted claims. An empty response is
+				// not recorded for replay (C11), so the result is the same as if the request had
+				// run before the others.
 				continue
 			}
 			require.Equal(t, want, out.Messages, "round %d: all calls must return the same leases", round)
@@ -334,7 +336,8 @@ func raceReclaim(t *testing.T, e *env) {
 			ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 			defer cancel()
 			if i == 0 {
-				// Settle close to the lease end, so that either side can win.
+				// Settle close to the lease end, so that either the settlement or worker B's claim
+				// can win.
 				for {
 					now, err := stores[0].Now(ctx)
 					if err != nil {
@@ -580,8 +583,8 @@ func raceQueue(t *testing.T, e *env) {
 }
 
 func raceCancelled(t *testing.T, e *env) {
-	// Cancel claims at various points. Each must return its messages, lease nothing, or report
-	// ErrOutcomeUnknown (D8).
+	// Cancel the contexts of Claim calls at various moments. Every call must return its messages,
+	// lease nothing, or report ErrOutcomeUnknown (D8).
 	const n = 60
 	e.enqueueN(t, n)
 	var mu sync.Mutex

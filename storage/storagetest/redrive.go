@@ -182,7 +182,8 @@ func redriveSpread(t *testing.T, e *env) {
 		e.advance(t, e.tick)
 		require.Equal(t, ref, e.claimOne(t).Message.Ref)
 	}
-	// Steps smaller than a clock tick must accumulate: only the total delay is truncated.
+	// A Step smaller than the clock resolution must still add up across messages, because the
+	// backend may truncate only each message's total delay.
 	many := e.enqueueDead(t, 100)
 	e.redrive(t, 102, storage.RedriveParams{Step: e.tick / 4, Limit: 1000})
 	sameTime(t, e.now, e.get(t, refs[3]).ReadyTime, "the first one")

@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// redriveOrderingTests covers a redriven message's order within its key (O5, O7).
+// redriveOrderingTests covers when a redriven message is delivered relative to others with the same
+// ordering key (O5, O7).
 func redriveOrderingTests() []testCase {
 	return []testCase{
 		{name: "O5_O7_displaces_unclaimed_head", clocks: bothClocks, run: redriveHead},
@@ -31,7 +32,7 @@ func redriveOrderingTests() []testCase {
 	}
 }
 
-// seedDeadHead enqueues three messages with key "a" and dead-letters the first.
+// seedDeadHead enqueues three messages with ordering key "a" and dead-letters the first.
 func (e *env) seedDeadHead(t *testing.T) []storage.Ref {
 	t.Helper()
 	refs := e.enqueueN(t, 3, ordered("a"))
@@ -135,8 +136,8 @@ func redriveLockedHead(t *testing.T, e *env) {
 	}
 }
 
-// A claim may briefly lock rows that it does not lease. Redrive must still displace such a head
-// once the lock is released.
+// A claim may briefly lock an ordering key's head without leasing it. Redrive must still make the
+// redriven message the head once that lock is released.
 func redriveBrieflyLockedHead(t *testing.T, e *env) {
 	refs := e.seedDeadHead(t)
 	release := e.in.LockRow(t, refs[1], LockOnly)
@@ -154,8 +155,8 @@ func redriveBrieflyLockedHead(t *testing.T, e *env) {
 	require.Equal(t, refs[:1], refsOf(e.claimN(t, 10)), "the redriven message must be the head when Redrive returns")
 }
 
-// A retried message must wait behind an earlier one with the same key, even if a lock prevents
-// promoting the earlier one.
+// A retried message must wait behind an earlier one with the same ordering key, even if a lock
+// prevents promoting the earlier one.
 func redriveLockedEarlier(t *testing.T, e *env) {
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.seedDeadHead(t)
@@ -233,7 +234,7 @@ func redriveKeys(t *testing.T, e *env) {
 		return m
 	}
 	for range 6 {
-		// Dead-letter all but the last message of each key.
+		// Dead-letter all but the last message of each ordering key.
 		for _, c := range e.claimN(t, 100) {
 			if i := slices.Index(refs, c.Message.Ref); i < 20 {
 				require.Equal(t, storage.ItemApplied, e.settle(t, settlement(c, storage.ActionDeadLetter))[0].Status)

@@ -205,7 +205,8 @@ func retainKeyReused(t *testing.T, e *env) {
 
 func retainHistory(t *testing.T, e *env) {
 	for i, keep := range []time.Duration{time.Hour, time.Minute} {
-		// History is kept for at least ten minutes, even if retention is shorter.
+		// The settlement history is kept for at least ten minutes, even if the queue's retention
+		// period is shorter.
 		q := e.withQueue(e.newQueue(t, retainSettings(keep, time.Hour)))
 		q.enqueueOne(t)
 		c := q.claimOne(t)

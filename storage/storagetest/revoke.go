@@ -269,7 +269,7 @@ func revokeRemembered(t *testing.T, e *env) {
 	ref := e.enqueueOne(t, maxAttempts(1))
 	c := e.claimOne(t)
 	e.mustRevoke(t, c, false)
-	// After the settlement history expires, the dead row still records the revocation.
+	// After the settlement history expires, the dead letter's row still records the revocation.
 	e.advance(t, time.Hour+time.Second)
 	for {
 		res, err := e.store.Retain(t.Context(), storage.RetainParams{Limit: 1000})
@@ -511,8 +511,8 @@ func revokeOrderedBlocks(t *testing.T, e *env) {
 	e.checkKeys(t, "a")
 }
 
-// revokeOrderedLocked checks that a Revoke waiting for a locked head does not block enqueues to the
-// same key.
+// revokeOrderedLocked checks that a Revoke waiting for a locked head does not block enqueues with
+// the same ordering key.
 func revokeOrderedLocked(t *testing.T, e *env) {
 	ref := e.enqueueOne(t, ordered("a"))
 	c := e.claimOneAs(t, "A", time.Hour)
@@ -533,8 +533,8 @@ func revokeOrderedLocked(t *testing.T, e *env) {
 	e.complete(t, e.claimExactly(t, next)[0])
 }
 
-// raceRevokeOrdered revokes claims while workers on two replicas process ordering keys. Every
-// message must complete exactly once, in key order.
+// raceRevokeOrdered revokes claims while workers on two replicas process messages with ordering
+// keys. Every message must complete exactly once, and in order within its key.
 func raceRevokeOrdered(t *testing.T, e *env) {
 	const keys, each, workers = 4, 12, 3
 	q := settings()

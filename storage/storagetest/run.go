@@ -37,7 +37,7 @@ func RunQueues(t *testing.T, b Backend) {
 }
 
 // RunMessages tests [storage.Messages]. To observe results it also needs GetMessage, ListMessages
-// and QueueStats. It calls Maintain, which may still do nothing.
+// and QueueStats. It calls Maintain too, but a no-op implementation is enough at this stage.
 func RunMessages(t *testing.T, b Backend) {
 	t.Helper()
 	stageMessages.run(t, b)

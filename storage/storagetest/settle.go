@@ -276,7 +276,8 @@ func settleExhausted(t *testing.T, e *env) {
 	e.advance(t, 2*time.Hour)
 	e.requireEmptyClaim(t)
 
-	// A message without its own limit uses the queue's limit as of enqueue time.
+	// A message without its own MaxAttempts uses the value that the queue had when the message was
+	// enqueued.
 	q := settings()
 	q.MaxAttempts = 1
 	other := e.withQueue(e.newQueue(t, q))

@@ -19,7 +19,7 @@ func staleWorkerTests() []testCase {
 }
 
 func staleWorker(t *testing.T, e *env) {
-	// Times are in seconds from the start. A's lease ends at 200.
+	// The at function takes seconds since the start of the test. Worker A's lease ends at 200.
 	start := e.now
 	at := func(s int) time.Time { return start.Add(time.Duration(s) * time.Second) }
 	ref := e.enqueueOne(t, payload([]byte("E-41")))
@@ -58,7 +58,7 @@ func staleWorker(t *testing.T, e *env) {
 	require.Equal(t, storage.StateCompleted, done.State)
 	require.EqualValues(t, 2, done.Attempt)
 
-	// A tries again after B has completed the message.
+	// Worker A tries again after worker B has completed the message.
 	e.requireUnchanged(t, func() {
 		got := e.settle(t, settlement(a, storage.ActionComplete))[0]
 		require.Equal(t, storage.ItemLost, got.Status)

@@ -9,9 +9,9 @@ import (
 type clock int
 
 const (
-	// settable tests advance the clock themselves and compare times exactly.
+	// settable marks tests that advance the database clock themselves and compare times exactly.
 	settable clock = 1 << iota
-	// realClock tests use the production clock and short leases.
+	// realClock marks tests that use the production clock and short leases.
 	realClock
 
 	bothClocks = settable | realClock
@@ -24,7 +24,8 @@ type testCase struct {
 	clocks clock
 	run    func(t *testing.T, e *env)
 	needs  *capability
-	// stage, if set, postpones the test because it uses an interface later than its section's.
+	// stage, if set, runs the test in a later stage than the rest of its section, because it needs
+	// a storage interface from that stage.
 	stage stage
 	// slow tests are skipped with -short. A faster test must cover the same rules.
 	slow bool
@@ -37,8 +38,9 @@ type group struct {
 	needs *capability
 }
 
-// section holds groups that share a database. Creating a database is slow on some engines, but
-// requireUnchanged slows down as one fills up, so put groups that leave many rows last.
+// section holds test groups that share a database, because creating a database is slow on some
+// engines. Put groups that leave many rows last, since requireUnchanged slows down as the database
+// grows.
 type section struct {
 	stage  stage
 	name   string

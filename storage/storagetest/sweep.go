@@ -125,7 +125,8 @@ func sweepEveryAttempt(t *testing.T, e *env) {
 
 func sweepPages(t *testing.T, e *env) {
 	e.sweepAll(t, 100) // clean up after earlier tests
-	// Interleave last attempts in two queues with messages that must not be swept.
+	// In two queues, interleave messages on their last attempt with messages that must not be
+	// swept.
 	other := e.withQueue(e.newQueue(t, settings()))
 	var dead, stay []storage.Ref
 	for _, q := range []*env{e, other} {
@@ -149,8 +150,9 @@ func sweepPages(t *testing.T, e *env) {
 	require.Zero(t, sum.Dead)
 }
 
-// sweepOverdue checks that Sweep reports every reclaimable expired lease and nothing else. Replicas
-// rely on this if the one that granted a lease has died.
+// sweepOverdue checks that SweepResult.Overdue lists a queue only if it has a claimable message
+// with an expired lease. Other replicas rely on this report if the replica that granted the lease
+// has died.
 func sweepOverdue(t *testing.T, e *env) {
 	e.sweepAll(t, 100) // clean up after earlier tests
 	overdue := func(q *env) (ready []time.Time) {

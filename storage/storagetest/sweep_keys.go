@@ -66,7 +66,7 @@ func sweepKeysIdle(t *testing.T, e *env) {
 		sum, _ := e.withStore(e.replica).sweepKeys(t, 100)
 		require.Zero(t, sum.Removed, "once")
 	})
-	// A deleted key is recreated on its next use.
+	// A deleted ordering key is recreated on its next use.
 	again := e.enqueueN(t, 2, ordered("b"))
 	e.completeHead(t, e.claimExactly(t, again[0])[0])
 	e.completeHead(t, cs[0])

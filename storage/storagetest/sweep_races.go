@@ -22,7 +22,7 @@ func sweepRaceTests() []testCase {
 	}
 }
 
-// spinUntilNear polls the database clock until it is within d of at.
+// spinUntilNear polls the database clock until less than d remains before the given time.
 func spinUntilNear(ctx context.Context, s storage.Store, at time.Time, d time.Duration) error {
 	for {
 		now, err := s.Now(ctx)
@@ -33,8 +33,8 @@ func spinUntilNear(ctx context.Context, s storage.Store, at time.Time, d time.Du
 }
 
 func raceSweepClaim(t *testing.T, e *env) {
-	// Three claimers never settle while two sweepers run. Every message must become dead after
-	// exactly three deliveries.
+	// Three workers claim messages but never settle them, while two goroutines run Sweep. Every
+	// message must become dead after exactly three deliveries.
 	const n, attempts = 30, 3
 	refs := e.enqueueN(t, n, maxAttempts(attempts))
 	stores := []storage.Store{e.store, e.replica}

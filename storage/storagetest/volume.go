@@ -85,8 +85,9 @@ func claimDelayed(t *testing.T, e *env) {
 	e.requireEmptyClaim(t)
 }
 
-// orderingLargeKey checks that thousands of parked messages neither hide other keys from a claim
-// nor stop their own key from advancing. Each backend tests the query cost separately.
+// orderingLargeKey parks thousands of messages behind one ordering key. Claims must still find
+// other messages, and the key's own messages must still be promoted in turn. Each backend tests the
+// query cost separately.
 func orderingLargeKey(t *testing.T, e *env) {
 	const n = 3000
 	head := e.enqueueOne(t, ordered("crowd"), priority(9))

@@ -99,7 +99,8 @@ func ParseToken(s string) (storage.Token, error) {
 	return storage.Token(raw[:tokenBytes]), nil
 }
 
-// Read-only lookup tables. values maps a byte to its index in alphabet, or to invalid.
+// Read-only lookup tables. The values table maps a byte to its index in alphabet, or to the
+// constant invalid if it is not in the alphabet.
 var (
 	values     = letterValues()
 	castagnoli = crc32.MakeTable(crc32.Castagnoli)

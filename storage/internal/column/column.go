@@ -59,9 +59,9 @@ func (e Encoded) Decode() (map[string]string, storage.Metadata, error) {
 	return attributes, metadata, nil
 }
 
-// DecodeIncoming completes a message that a client transaction enqueued (E12): it decodes the JSON
-// columns into m and sets the content hash. It rejects text that is not valid UTF-8, which table
-// constraints cannot check on every engine.
+// DecodeIncoming decodes the JSON columns of a row that a client transaction enqueued (E12) into m
+// and sets m.ContentHash. It rejects text that is not valid UTF-8, which table constraints cannot
+// check on every engine.
 func (e Encoded) DecodeIncoming(m *storage.NewMessage) (err error) {
 	for _, text := range []struct{ column, value string }{
 		{"content_type", m.ContentType}, {"idempotency_key", m.IdempotencyKey}, {"ordering_key", m.OrderingKey}, {"attributes", e.Attributes.String},

@@ -12,7 +12,8 @@ import (
 // it does not keep rows locked for long.
 const TxBytes = 4 << 20
 
-// Fit returns how many leading rows fit within both limits. The first row always fits.
+// Fit returns the length of the longest prefix of rows that stays within maxRows and maxBytes. The
+// first row is always included, whatever its size.
 func Fit[T any](rows []T, maxRows int, maxBytes int64, size func(*T) int64) int {
 	var total int64
 	for i := range rows {
@@ -48,7 +49,7 @@ func Map[T, U any](in []T, f func(T) U) []U {
 
 func pick[T any](all []T, indexes []int) []T { return Map(indexes, func(i int) T { return all[i] }) }
 
-// Union appends the values that set does not contain yet.
+// Union appends to set each value that it does not already contain, and returns the result.
 func Union[T comparable](set []T, values ...T) []T {
 	for _, v := range values {
 		if !slices.Contains(set, v) {

@@ -14,12 +14,14 @@ const (
 	MaxAhead = 10_000
 )
 
-// ServedCalls returns the initial outcomes of n claim calls: served, with no messages.
+// ServedCalls returns the initial outcomes for n Claim requests. Each has status ClaimServed and no
+// messages.
 func ServedCalls(n int) []storage.ClaimOutcome {
 	return slices.Repeat([]storage.ClaimOutcome{{Status: storage.ClaimServed}}, n)
 }
 
-// Wanted returns how many messages the calls request, excluding replayed and rejected calls.
+// Wanted returns the total number of messages that a batch of Claim requests asks for. Replayed and
+// rejected requests do not count.
 func Wanted(calls []storage.ClaimCall, outcomes []storage.ClaimOutcome) (n int) {
 	for i := range calls {
 		if outcomes[i].Status == storage.ClaimServed {
@@ -29,8 +31,9 @@ func Wanted(calls []storage.ClaimCall, outcomes []storage.ClaimOutcome) (n int) 
 	return n
 }
 
-// Allow returns how many of the wanted messages a queue's limits admit (L1, L2) and, if that is
-// fewer, which limit applies. A zero maxInFlight or bucket.Rate means no limit.
+// Allow returns how many messages, up to want, a claim may take under the queue's in-flight and
+// rate limits (L1, L2). If that is less than want, it also returns the limit responsible. A zero
+// maxInFlight or bucket.Rate means no limit.
 func Allow(want int, maxInFlight int32, leased int, bucket storage.Bucket, now time.Time) (int, storage.Limit) {
 	allowed, limit := want, storage.LimitNone
 	if bucket.Rate > 0 && bucket.Tokens(now) < want {
@@ -46,7 +49,8 @@ func Allow(want int, maxInFlight int32, leased int, bucket storage.Bucket, now t
 // than the response can carry (C13).
 type ResponseSize struct{ messages, wire, payload int64 }
 
-// Add counts a message and reports whether it fits. The first message always fits.
+// Add adds a message's size to the total and reports whether the response is still within the byte
+// limits in p. The first message always fits.
 func (s *ResponseSize) Add(p *storage.ClaimParams, wireBytes, payloadBytes int64) bool {
 	s.messages, s.wire, s.payload = s.messages+1, s.wire+wireBytes, s.payload+payloadBytes
 	within := func(n, limit int64) bool { return limit <= 0 || n <= limit }

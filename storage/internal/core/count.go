@@ -10,26 +10,32 @@ import (
 )
 
 const (
-	// CountRefresh is the age at which unchanged counts are stored again. Until then, a backend
-	// may skip the write.
+	// CountRefresh is how often a queue's stored statistics are rewritten if they have not changed.
+	// In between, a backend may skip the write.
 	CountRefresh = 5 * time.Second
-	// countRenewal is how often the count lease is renewed. It expires after 6 seconds.
+	// countRenewal is how often the replica that counts the queues renews its lease on that job.
+	// The lease lasts 6 seconds.
 	countRenewal = 2 * time.Second
-	// maxStatementCost caps the cost charged for one statement. Each reads a bounded number of
-	// rows, so a slower one was stalled. Charging for a stall of a few seconds would leave the
-	// counts stale for minutes (L3).
+	// maxStatementCost caps how much one statement adds to the measured duration of a count. Every
+	// statement reads a bounded number of rows, so a longer duration indicates a stall. CountPause
+	// multiplies the duration, so without the cap a short stall would leave the statistics stale
+	// for minutes (L3).
 	maxStatementCost = 250 * time.Millisecond
 )
 
-// CountPause returns how long all replicas pause after a count that took the given time.
+// CountPause returns how long replicas wait before counting the queues again, given how long the
+// last count took.
 func CountPause(cost time.Duration) time.Duration {
 	return max(storage.CountInterval, storage.CountPauseFactor*cost)
 }
 
-// CountAll counts all queues under a lease in the database, so that one replica counts at a time.
-// acquire takes or renews the lease; if it reports false at the start, CountAll does nothing.
-// count must call checkpoint between statements and returns the number of queues. release ends
-// the lease and prevents a new one for the length of the pause.
+// CountAll counts the messages of all queues. It holds a lease in the database so that only one
+// replica counts at a time. The backend supplies three functions:
+//
+// The acquire function takes or renews the lease. If its first call reports false, CountAll does
+// nothing. The count function does the counting, calls checkpoint between statements and returns
+// the number of queues. The release function ends the lease and prevents any replica from taking it
+// until pause has elapsed.
 func CountAll(
 	ctx context.Context,
 	acquire func(ctx context.Context, holder [16]byte) (bool, error),

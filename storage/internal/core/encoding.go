@@ -10,13 +10,15 @@ import (
 )
 
 // Keyed reports whether a message has an ordering key, on backends that store this in the lowest
-// bit of the position. Every write except Claim and Renew must lock such a message's key first.
+// bit of the position. Every write to such a message, except Claim and Renew, must lock the
+// ordering key first.
 func Keyed(ref storage.Ref) bool { return ref.Position&1 == 1 }
 
 // claimBytes is the size of an encoded claim: a big-endian position followed by the token.
 const claimBytes = 8 + len(storage.Token{})
 
-// EncodeClaims encodes the claims granted to a call, to be stored for claim replay (C14).
+// EncodeClaims encodes the positions and tokens granted to one Claim request. Backends store the
+// result for claim replay (C14).
 func EncodeClaims(messages []storage.Claimed) []byte {
 	data := make([]byte, 0, claimBytes*len(messages))
 	for i := range messages {
@@ -60,8 +62,8 @@ func SanitizeText(s string) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "?")
 }
 
-// WithPayload returns m with a payload that is nil exactly if it was not requested. Some drivers
-// read an empty payload as nil.
+// WithPayload returns m with a non-nil Payload if the caller requested the payload, and a nil one
+// otherwise. This is needed because some drivers read an empty payload as nil.
 func WithPayload(m storage.Message, requested bool) storage.Message {
 	if !requested {
 		m.Payload = nil

@@ -39,7 +39,8 @@ func OrderingKeys(messages []storage.NewMessage) (keys []Key) {
 
 // KeyOwner is the message that an idempotency key refers to.
 type KeyOwner struct {
-	// Exists is false if the message is deleted or past its retention, which frees the key (E5).
+	// Exists is false if the message has been deleted or is past its retention period. The
+	// idempotency key can then be used again (E5).
 	Exists   bool
 	Position int64
 	Hash     []byte
@@ -48,19 +49,22 @@ type KeyOwner struct {
 
 // EnqueuePlan says which messages of a batch to insert.
 type EnqueuePlan struct {
-	// Items has one result per message. [EnqueuePlan.Inserted] fills in the new messages.
+	// Items has one result per message. The results for new messages stay zero until
+	// [EnqueuePlan.Inserted] sets them.
 	Items []storage.Enqueued
 	// New lists the indexes of the messages to insert.
 	New []int
-	// Reused reports that a key refers to different content, which rejects the batch (E3).
+	// Reused reports that an idempotency key already belongs to a message with different content,
+	// so the batch must be rejected (E3).
 	Reused bool
 
-	duplicates map[int][]int // later copies of each new message within the batch
+	duplicates map[int][]int // maps a new message's index to the indexes of its duplicates in the batch
 }
 
-// PlanEnqueue applies idempotency keys to a batch (E1, E3). It calls owner for each message with a
-// key, unless an earlier message of the batch has taken that key. If the owner does not exist,
-// message i takes the key, and the backend must store that.
+// PlanEnqueue deduplicates a batch by idempotency key (E1, E3). It calls owner to look up the
+// existing message for message i's idempotency key, unless an earlier message in the batch has
+// already taken that key. If no such message exists, message i becomes the key's owner, and the
+// backend must record the new owner.
 func PlanEnqueue(messages []storage.NewMessage, owner func(i int, k Key) KeyOwner) EnqueuePlan {
 	p := EnqueuePlan{Items: make([]storage.Enqueued, len(messages)), New: make([]int, 0, len(messages)), duplicates: map[int][]int{}}
 	taken := make(map[Key]int)
@@ -98,8 +102,8 @@ func (p *EnqueuePlan) Inserted(i int, ref storage.Ref, ready time.Time) {
 }
 
 // AddFollowUps records the enqueue results of a completion's follow-ups in res and returns the
-// queues that gained a message. If a follow-up reused a key, res becomes ItemKeyReused and the
-// backend must roll the completion back (S10).
+// queues that gained a message. If a follow-up reused an idempotency key with different content,
+// res.Status becomes ItemKeyReused and the backend must roll the completion back (S10).
 func AddFollowUps(res *storage.Settled, items []storage.Enqueued) (ready []int32) {
 	for i, e := range items {
 		if e.Status == storage.EnqueueKeyReused {

@@ -16,10 +16,11 @@ import (
 type Failure int
 
 const (
-	// Final is never retried. A write that may have committed MUST be Final (D8).
+	// Final means that the transaction must not be retried. Any error after which the write may
+	// have committed MUST be classified as Final (D8).
 	Final Failure = iota
-	// Interrupted means that a broken connection or a stray cancel request stopped the
-	// transaction before its commit. It is retried only on the first attempt.
+	// Interrupted means that a broken connection or a stray cancel request stopped the transaction
+	// before its commit. RunTx retries only if this happened on the first attempt.
 	Interrupted
 	// Conflict means that the transaction rolled back after a deadlock or similar race (D2).
 	Conflict
@@ -64,13 +65,14 @@ func ignoreUnavailable(err error) error {
 	return err
 }
 
-// mayHaveCommitted reports whether err leaves the outcome of a write open. An unclassified error,
+// mayHaveCommitted reports whether a write may have committed despite err. An unclassified error,
 // such as a recovered panic, does not prove a rollback.
 func mayHaveCommitted(err error) bool {
 	return err != nil && !IsClassified(err) || errors.Is(err, storage.ErrOutcomeUnknown)
 }
 
-// worstError returns the first error, but prefers one after which a write may have committed (D8).
+// worstError returns the first error after which a write may have committed (D8). If there is no
+// such error, it returns the first non-nil one.
 func worstError(errs []error) error {
 	for _, err := range errs {
 		if mayHaveCommitted(err) {

@@ -6,7 +6,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Record is a stored settlement. Action is zero if there was none.
+// Record is a settlement as stored in the database. A zero Action means that no settlement is
+// stored.
 type Record struct {
 	Action        storage.Action
 	Outcome       storage.Outcome
@@ -16,8 +17,8 @@ type Record struct {
 	FollowUps     []storage.Ref
 }
 
-// Facts is what the database stores about one claim, that is, a message and a token. A backend
-// reads it after a fenced write matched nothing, to find out why.
+// Facts is the stored state of one claim, which is identified by a message and a token. A backend
+// reads it to find out why a settlement or renewal matched no row.
 type Facts struct {
 	// Found reports that the message is live or still retained. Locked reports that its row
 	// could not be read because another transaction has locked it.
@@ -26,8 +27,8 @@ type Facts struct {
 	TokenMatches bool
 	State        storage.State
 	Attempt      int32
-	// Row is the settlement stored in that row: the one that finished the message, or a
-	// settlement mark (E12). History is the token's entry in the settlement history.
+	// Row is the settlement stored in the message's own row: either the one that finished the
+	// message or a settlement mark (E12). History is the token's entry in the settlement history.
 	Row, History Record
 	// OtherTokens reports that the history has entries for other claims of the message.
 	OtherTokens bool
@@ -76,8 +77,9 @@ func (f *Facts) lostCause() storage.LostCause {
 	case f.TokenMatches:
 		return storage.LostLeaseExpired
 	case f.State != storage.StatePending, f.Attempt > 0 && f.OtherTokens:
-		// Expired tokens are not stored, so an invented token gets this cause too. An expired
-		// claim does leave its attempt counted, which rules out Attempt == 0.
+		// Expired tokens are not stored, so they are indistinguishable from tokens that were never
+		// issued, and both get this cause. A pending message with Attempt == 0 is excluded because
+		// an expired claim would have counted as an attempt.
 		return storage.LostSuperseded
 	default:
 		return storage.LostNotClaimed

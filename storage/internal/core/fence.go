@@ -28,13 +28,14 @@ type LockMode struct {
 type ClaimDriver interface {
 	Now(ctx context.Context) (time.Time, error)
 	TryRenew(ctx context.Context, items []storage.Renewal, mode LockMode) (storage.RenewResult, error)
-	// TrySettle receives items without follow-ups. Either all or none of them are [Keyed].
+	// TrySettle applies settlements that have no follow-ups. Either all of the messages have an
+	// ordering key or none does.
 	TrySettle(ctx context.Context, items []storage.Settlement, mode LockMode) (storage.SettleResult, error)
 	// TryComplete atomically completes one message and enqueues its follow-ups (S10).
 	TryComplete(ctx context.Context, item *storage.Settlement, mode LockMode) (storage.SettleResult, error)
 	// WaitRow waits up to LockTimeout until the message is unlocked. It keeps no lock.
 	WaitRow(ctx context.Context, ref storage.Ref) error
-	// ClaimFacts returns the facts of each claim, in order, and the database time.
+	// ClaimFacts returns one [Facts] per claim, in the same order, and the database time.
 	ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]Facts, time.Time, error)
 }
 
@@ -42,16 +43,19 @@ type ClaimDriver interface {
 type FenceConfig struct {
 	// MaxLockWaits limits how many connections of the store wait for locks at once.
 	MaxLockWaits int
-	// If at least MinRetryRows rows of a call are locked, they are retried together after 1, 2,
-	// 4, ... ms: up to Retries times, or BatchedRetries times if the call sets a LockWait.
+	// If a Settle or Renew call finds at least MinRetryRows rows locked, the Fence retries them as
+	// one batch with exponential backoff from 1 ms. Retries limits the number of retries;
+	// BatchedRetries applies instead if the call sets a LockWait.
 	MinRetryRows, Retries, BatchedRetries int
 }
 
-// maxCompletions limits the concurrent transactions of completions with follow-ups.
+// maxCompletions limits how many completions with follow-ups run at once. Each uses its own
+// transaction.
 const maxCompletions = 4
 
-// Fence implements Settle and Renew for databases with row locks. The usual case takes one driver
-// call. Items which that call leaves undecided go through the steps in resolve.go.
+// Fence implements Settle and Renew for databases with row locks. One ClaimDriver call usually
+// handles every item. Items whose row was locked or whose claim did not match go through the
+// further steps in resolve.go.
 type Fence struct {
 	driver                 ClaimDriver
 	config                 FenceConfig
@@ -63,8 +67,8 @@ func NewFence(d ClaimDriver, c FenceConfig) *Fence {
 	return &Fence{driver: d, config: c, lockWaits: make(limiter, c.MaxLockWaits), completions: make(limiter, maxCompletions)}
 }
 
-// Renew implements [storage.Messages]. A claim listed several times is renewed once, as its last
-// item specifies, and all its items get the same result.
+// Renew implements [storage.Messages]. If several items refer to the same claim, only the last is
+// applied, and all of them receive its result.
 func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
 	if len(p.Items) == 0 {
 		now, err := f.driver.Now(ctx)
@@ -109,8 +113,9 @@ func (f *Fence) ExplainLost(ctx context.Context, claims []storage.HeldClaim, los
 
 type settleCall = call[storage.Settlement, storage.Settled]
 
-// Settle implements [storage.Messages]. Unkeyed messages, keyed messages and each completion with
-// follow-ups use separate transactions, so that simple settlements never wait for key locks.
+// Settle implements [storage.Messages]. It uses separate transactions for messages without an
+// ordering key, for messages with one, and for each completion with follow-ups. The first group
+// therefore never waits for a lock on an ordering or idempotency key.
 func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
 	if len(p.Items) == 0 {
 		now, err := f.driver.Now(ctx)
@@ -144,8 +149,8 @@ func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 	return storage.SettleResult(c.out), nil
 }
 
-// settleGroups settles two groups of items concurrently. If one succeeds and the other rolls
-// back, the call as a whole has not failed, and the failed items stay undecided.
+// settleGroups concurrently settles the items without and with ordering keys. If one group commits
+// and the other rolls back, it returns nil and leaves the rolled-back items without a status.
 func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
 	var errs [2]error
 	var wg sync.WaitGroup
@@ -169,8 +174,8 @@ func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed 
 	return nil
 }
 
-// completeEach runs one transaction for each completion with follow-ups. An ErrUnavailable fails
-// the call only if no item at all was decided.
+// completeEach runs one transaction for each completion with follow-ups. It returns ErrUnavailable
+// only if no item in the whole Settle call has a result.
 func (f *Fence) completeEach(ctx context.Context, c *settleCall, indexes []int) error {
 	errs := make([]error, len(c.items))
 	locked := make([]bool, len(c.items))

@@ -19,7 +19,8 @@ import (
 type fakeDriver struct {
 	start     time.Time
 	lockedFor map[int64]time.Duration
-	// fail, if set, can fail the nth write, whose first item is at the given position.
+	// fail, if set, returns the error to inject into the nth write. It also receives the position
+	// of the write's first item.
 	fail     func(n int, position int64) error
 	factsErr error
 
@@ -95,14 +96,16 @@ func (d *fakeDriver) ClaimFacts(_ context.Context, claims []storage.HeldClaim) (
 	return slices.Repeat([]Facts{{Found: true, Locked: true}}, len(claims)), time.Now(), d.factsErr
 }
 
-// completions completes the given positions. Odd ones are keyed; those from 100 have a follow-up.
+// completions builds a request that completes the messages at the given positions. Odd positions
+// have an ordering key, and positions of 100 or more have a follow-up.
 func completions(positions ...int64) storage.SettleParams {
 	return storage.SettleParams{Items: Map(positions, func(p int64) storage.Settlement {
 		return storage.Settlement{Ref: storage.Ref{Position: p}, Action: storage.ActionComplete, FollowUps: make([]storage.NewMessage, p/100)}
 	})}
 }
 
-// failAt fails every write that starts at the given position.
+// failAt returns a fakeDriver.fail hook that fails every write whose first item has the given
+// position.
 func failAt(position int64, err error) func(int, int64) error {
 	return func(_ int, p int64) error {
 		if p == position {
@@ -112,7 +115,7 @@ func failAt(position int64, err error) func(int, int64) error {
 	}
 }
 
-// failRetry fails the second write.
+// failRetry returns a fakeDriver.fail hook that fails the second write, which is the first retry.
 func failRetry(err error) func(int, int64) error {
 	return func(n int, _ int64) error { return failAt(2, err)(0, int64(n)) }
 }
@@ -189,7 +192,8 @@ func TestS13SettleSequence(t *testing.T) {
 	}
 }
 
-// ErrUnavailable promises that nothing changed, so it must not hide a panic in the other group.
+// If one of Settle's transactions rolls back and another panics, Settle must report the panic.
+// ErrUnavailable would wrongly promise that nothing changed.
 func TestD8PanicOutranksRollback(t *testing.T) {
 	d := &fakeDriver{fail: func(_ int, position int64) error {
 		if position == 3 {

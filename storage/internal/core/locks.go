@@ -23,8 +23,9 @@ const (
 // limiter is a semaphore that keeps slow work from occupying the whole connection pool.
 type limiter chan struct{}
 
-// each calls f concurrently for the indexes, one slot each, and waits for the calls to return. It
-// starts no more calls once ctx is done. An error or panic in one call does not stop the others.
+// each calls f concurrently for every index and waits for the calls to return. Every call holds one
+// semaphore slot, and no new call starts once ctx is done. An error or panic in one call does not
+// stop the others.
 func (l limiter) each(ctx context.Context, indexes []int, f func(int) error) error {
 	var wg sync.WaitGroup
 	errs := make([]error, len(indexes))
@@ -51,10 +52,12 @@ func recoverInto(err *error) {
 	}
 }
 
-// WhenUnlocked waits until a message's row is unlocked and then calls try, which may lock keys.
-// The wait is separate because a transaction must not wait for a row while it holds a key (D12).
-// Another transaction can lock the row in between, so this repeats until try reports done, a step
-// fails or ctx ends. The last case returns nil.
+// WhenUnlocked waits until a message's row is unlocked and then calls try. The wait runs in its own
+// transaction because try may lock ordering or idempotency keys, and a transaction must not wait
+// for a row while it holds those locks (D12).
+//
+// Another transaction can lock the row before try does, so both steps repeat until try reports done
+// or a step fails. If ctx ends between attempts, WhenUnlocked returns nil.
 func (f *Fence) WhenUnlocked(ctx context.Context, ref storage.Ref, try func() (done bool, err error)) error {
 	for range (retry.Policy{Delay: 3 * time.Millisecond, JitterPercent: 66}).Attempts(ctx) {
 		if err := f.driver.WaitRow(ctx, ref); err != nil {
@@ -87,9 +90,10 @@ func RetryLocked(ctx context.Context, timeout time.Duration, try func(left time.
 	return err
 }
 
-// RetryPromotion repeats promote for about half a second while it reports a locked head. A
-// redriven message must replace an unclaimed head at once (O7), but a concurrent claim may have
-// locked that head briefly without leasing it. SweepKeys repairs any key that remains.
+// RetryPromotion retries promote for about half a second while it reports that an ordering key's
+// head is locked. A redriven message must replace a newer, unclaimed head at once (O7), but a
+// concurrent claim may have locked that head briefly without leasing it. If the retries run out,
+// SweepKeys corrects the head later.
 func RetryPromotion(ctx context.Context, log *slog.Logger, promote func() (locked bool, err error)) {
 	for range (retry.Policy{Delay: 10 * time.Millisecond, MaxRetries: 50}).Retries(ctx) {
 		locked, err := promote()

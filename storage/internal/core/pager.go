@@ -39,8 +39,8 @@ type Match struct {
 	ID          int64 // positive sort key within the table, such as the position
 	Bytes       int64
 	OrderingKey string
-	BlocksKey   bool      // the message is dead and blocks its ordering key
-	FinishTime  time.Time // set by backends that partition by it
+	BlocksKey   bool      // the message is a dead letter that blocks its ordering key
+	FinishTime  time.Time // set only by backends that partition tables by finish time
 }
 
 // MatchIDs returns the ID of each match.
@@ -63,7 +63,8 @@ func NextIDs(ids []int64, after int64, limit int) []int64 {
 // locks and passes one page of matches to the backend, which rechecks and changes them in one
 // transaction.
 type Pager struct {
-	// TxRows limits the messages changed by one call, DryRunRows those scanned by a dry run.
+	// TxRows is the maximum number of messages that one Redrive or Purge call changes. DryRunRows
+	// is the maximum number that one dry run scans.
 	TxRows, DryRunRows int
 	Now                func(context.Context) (time.Time, error)
 	// Scan reads up to limit messages with IDs greater than after and returns those that match.
@@ -73,7 +74,8 @@ type Pager struct {
 // scanRows limits the messages scanned for one transaction.
 const scanRows = 2000
 
-// Redrive implements [storage.Operator]. move sets Count, Left and Now in its result.
+// Redrive implements [storage.Operator]. The move function redrives one page of matches and must
+// set Count, Left and Now in its result.
 func (g Pager) Redrive(
 	ctx context.Context, p storage.RedriveParams, move func(context.Context, storage.RedriveParams, []Match) (storage.BatchResult, error),
 ) (storage.BatchResult, error) {
@@ -93,8 +95,9 @@ func (g Pager) Redrive(
 	return res, nil
 }
 
-// Purge implements [storage.Operator]. remove sets every field of its result except Next. The
-// cursor holds the table in its two lowest bits and the last ID above them.
+// Purge implements [storage.Operator]. The remove function deletes one page of matches and must set
+// every result field except Next. The page cursor stores the Table in its two lowest bits and the
+// last scanned ID in the remaining bits.
 func (g Pager) Purge(
 	ctx context.Context, p storage.PurgeParams, remove func(context.Context, Table, storage.ListMessagesParams, []Match) (storage.BatchResult, error),
 ) (storage.BatchResult, error) {

@@ -17,7 +17,8 @@ type result[R any] struct {
 	Now   time.Time
 }
 
-// operation adapts settlements or renewals, with item type I and result type R, to resolve.
+// operation lets the resolve function handle both settlements and renewals. I is the type of a
+// request item and R is the type of its result.
 type operation[I, R any] interface {
 	try(ctx context.Context, d ClaimDriver, items []I, mode LockMode) (result[R], error)
 	claim(item *I) storage.HeldClaim
@@ -33,12 +34,13 @@ type call[I, R any] struct {
 	items   []I
 	timeout storage.LockWait
 
-	mu  sync.Mutex // serializes merge
+	mu  sync.Mutex // guards out during concurrent calls to merge
 	out result[R]
 }
 
-// resolve decides every item in up to four steps: try all items while skipping locked rows,
-// diagnose those that did not match, retry the locked ones together, and wait for each of the rest.
+// resolve produces a result for every item in up to four steps. First it writes all items, skipping
+// locked rows. Next it finds out why any items were not applied. It then retries the locked items
+// as a batch, and finally waits separately for each row that is still locked.
 func resolve[I, R any](ctx context.Context, f *Fence, op operation[I, R], items []I, timeout storage.LockWait) (result[R], error) {
 	first, err := op.try(ctx, f.driver, items, LockMode{KeyTimeout: timeout})
 	if err != nil {
@@ -49,7 +51,7 @@ func resolve[I, R any](ctx context.Context, f *Fence, op operation[I, R], items 
 	if err != nil && len(locked) < len(items) {
 		// Some items may be committed, so the call must not report that nothing changed.
 		c.mark(locked, storage.ItemUnknown)
-		return c.out, nil // Reported per item.
+		return c.out, nil // the ItemUnknown statuses report the failure
 	}
 	if err != nil || len(locked) == 0 {
 		return c.out, err
@@ -60,7 +62,7 @@ func resolve[I, R any](ctx context.Context, f *Fence, op operation[I, R], items 
 	return c.out, err
 }
 
-// try runs the fenced write and returns the items that remain undecided.
+// try settles or renews the given items and returns those that still have no result.
 func (c *call[I, R]) try(ctx context.Context, indexes []int, waitForRow bool) ([]int, error) {
 	res, err := c.op.try(ctx, c.fence.driver, pick(c.items, indexes), LockMode{WaitForRow: waitForRow, KeyTimeout: c.timeout})
 	if err != nil {
@@ -69,8 +71,9 @@ func (c *call[I, R]) try(ctx context.Context, indexes []int, waitForRow bool) ([
 	return c.merge(indexes, res), nil
 }
 
-// diagnose decides the items whose claims have ended and returns the others, which were skipped
-// because their rows were locked. On error it returns all of indexes.
+// diagnose finds out why the given items were not applied. It sets the result of each item whose
+// claim has ended and returns the others, whose rows were locked. On error it returns all of
+// indexes.
 func (c *call[I, R]) diagnose(ctx context.Context, indexes []int) ([]int, error) {
 	if len(indexes) == 0 {
 		return nil, nil
@@ -103,7 +106,7 @@ func (c *call[I, R]) retryLocked(ctx context.Context, locked []int) (_ []int, er
 		if locked, err = c.try(ctx, locked, false); err != nil {
 			break
 		}
-		// If the diagnosis fails, wait repeats it.
+		// The error can be ignored because c.wait sets a status for every item that remains.
 		if locked, _ = c.diagnose(ctx, locked); len(locked) < max(config.MinRetryRows, 1) {
 			break
 		}
@@ -143,7 +146,8 @@ func (c *call[I, R]) waitOne(ctx context.Context, i int) error {
 	})
 }
 
-// merge stores the results for the given items and returns those that remain undecided.
+// merge copies the results for the given items into c.out and returns the items that still have no
+// status.
 func (c *call[I, R]) merge(indexes []int, res result[R]) (left []int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -54,7 +54,8 @@ func AddIngested(sum *storage.IngestResult, res storage.IngestResult) {
 	sum.Ready, sum.Now = MergeReady(sum.Ready, res.Ready), Later(sum.Now, res.Now)
 }
 
-// AddSwept counts one message that a sweep ended.
+// AddSwept increments the counter in sum that matches a swept message's final state and dead
+// reason.
 func AddSwept(sum *storage.SweepResult, state storage.State, reason storage.DeadReason) {
 	switch {
 	case state == storage.StateCancelled:

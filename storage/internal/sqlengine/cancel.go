@@ -50,8 +50,8 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	return out, nil
 }
 
-// cancel ends an unclaimed message or requests cancellation from its worker (S14). The row must be
-// locked. out.State stays zero if the message is already settled.
+// cancel cancels an unclaimed message, or asks the worker holding a claimed message to stop (S14).
+// The caller must have locked the row. If the message is already settled, out.State stays zero.
 func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lockedKeys) (txAction, error) {
 	ended, err := c.terminate(ctx, []storage.Ref{out.Ref}, true, keys)
 	if err != nil {
@@ -87,8 +87,9 @@ func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int32, key stri
 }
 
 // withMessageLock runs fn in a transaction that has locked the message's ordering key, if any, and
-// then its row. locked is false if the message is not live. The wait for a locked row happens
-// before the key is locked (D12) and ends with ErrLocked after the lock timeout.
+// then its row. If the message is not live, fn receives locked == false. If another transaction has
+// locked the row, withMessageLock waits before it locks the ordering key (D12), and returns
+// ErrLocked on timeout.
 func (s *Store) withMessageLock(
 	ctx context.Context, op string, ref storage.Ref, fn func(c *session, keys lockedKeys, locked bool) (txAction, error),
 ) error {

@@ -29,7 +29,8 @@ const (
 // short when many become due at once.
 const maxDue = 200
 
-// maxClaimAttempts limits restarts caused by concurrent calls with the same claim id.
+// maxClaimAttempts limits how often Claim starts over because a concurrent request used the same
+// claim id.
 const maxClaimAttempts = 5
 
 // Claim implements storage.Messages. It first probes the queue without locks and returns early if
@@ -76,24 +77,31 @@ type claimer struct {
 	p   storage.ClaimParams
 	res storage.ClaimResult
 
-	// Probe results: the queue's settings, whether delayed messages are due, the segments that
-	// remain from the first claimable message on, and whether a claim id was used before.
+	// The probe method sets the following fields.
+	//
+	//	paused, limited: the queue is paused, or has an in-flight or rate limit
+	//	due:             a delayed message has reached its ready time
+	//	from:            the ranges to scan, starting at the first claimable message
+	//	hasReplay:       one of the claim ids was used before
 	paused, limited bool
 	due             bool
 	from            []segment
 	hasReplay       bool
 
-	// idConflict reports that another call stored one of the claim ids after the probe.
+	// idConflict reports that a concurrent request inserted one of this batch's claim ids after the
+	// probe method checked them.
 	idConflict bool
 	size       core.ResponseSize
-	// moved reports that due messages were moved to the ready set.
+	// moved reports that this transaction moved delayed messages to the ready set.
 	moved bool
-	// reservations inserts the claim ids. It is pipelined with the first locking statement.
+	// reservations holds the pending INSERT of the new claim ids into claim_call. It is sent
+	// together with the first statement that locks messages.
 	reservations []step
 }
 
-// segment is a range of the ready set in claim order. It starts at (negPriority, ready) and
-// includes all negated priorities up to last.
+// segment is a contiguous range of the ready set, which is sorted by negated priority and then
+// ready time. The negPriority and ready fields give the start of the range. The last field is the
+// highest negated priority that it includes.
 type segment struct {
 	negPriority int64
 	ready       time.Time
@@ -123,7 +131,8 @@ func segments(cursors []storage.ScanCursor) []segment {
 	return all
 }
 
-// probe checks for work without locking, and prepares the result to return if there is none.
+// probe checks, without locking, whether the queue has claimable messages or a claim id needs
+// replay. It also fills in k.res, which Claim returns as is if there is nothing to do.
 func (k *claimer) probe(ctx context.Context, c *session) error {
 	p := k.p
 	*k = claimer{c: c, p: p}
@@ -217,8 +226,9 @@ func (k *claimer) run(ctx context.Context) (txAction, error) {
 	return txAction(wrote || k.moved || len(selected) > 0), nil
 }
 
-// serialize takes the locks that precede all others: the engine's per-queue claim lock and, before
-// a claim replay, the queue's limit row. It takes none if there is nothing to claim.
+// serialize takes the queue-wide locks that a claim must acquire before any other lock. These are
+// the engine's ClaimLock and, if a queue with limits has a claim to replay, its claim_limit row. It
+// takes no lock if there is nothing to claim.
 func (k *claimer) serialize(ctx context.Context, hasWork bool) error {
 	if !hasWork {
 		return nil
@@ -263,9 +273,9 @@ func compareCandidates(x, y candidate) int {
 	return cmp.Or(cmp.Compare(x.negPriority, y.negPriority), x.ready.Compare(y.ready), cmp.Compare(x.id, y.id))
 }
 
-// selectCandidates locks messages in claim order and returns up to limit of them, as many as fit in
-// the response (C13). Due delayed messages compete in the same order. Those that are not selected
-// move to the ready set.
+// selectCandidates locks messages in claim order and returns as many as fit in the response (C13),
+// up to limit. It considers both the ready set and messages whose delay has elapsed. Any of the
+// latter that it does not select are moved to the ready set.
 func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate, error) {
 	if limit == 0 {
 		return nil, nil
@@ -315,8 +325,9 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 	return selected, k.moveDue(ctx, unselected)
 }
 
-// lock runs a locking query and appends its rows to into. The first call also reserves the claim
-// ids. If one already exists, it sets idConflict and the transaction must roll back.
+// lock runs a query that locks messages and appends them to *into. The first call also inserts the
+// new claim ids. If a claim id already exists, lock sets k.idConflict and the caller must roll
+// back.
 func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list []Arg) error {
 	reservations := k.reservations
 	k.reservations = nil
@@ -334,8 +345,9 @@ func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list
 	return err
 }
 
-// moveDue moves due messages to the ready set. Scan cursors could hide a message that kept its old
-// ready time, so when they are in use the time is raised to now or to this claim's cursor.
+// moveDue moves messages whose delay has elapsed to the ready set. A message that kept its old
+// ready time could land behind a scan cursor and be missed. If cursors are in use, moveDue
+// therefore raises the ready time to the current time or this claim's cursor, whichever is later.
 // Microsecond offsets preserve the order of the moved messages.
 func (k *claimer) moveDue(ctx context.Context, due []candidate) error {
 	if len(due) == 0 {
@@ -360,8 +372,8 @@ func (k *claimer) moveDue(ctx context.Context, due []candidate) error {
 	return k.c.execExpect(ctx, qClaimMove, len(due), k.c.list(list))
 }
 
-// lease assigns messages to the calls, in call order, and writes their leases. The extra steps run
-// in the same pipeline.
+// lease distributes the selected messages among the batch's Claim requests, in request order, and
+// writes their leases. The extra steps run in the same pipeline.
 func (k *claimer) lease(ctx context.Context, selected []candidate, extra []step) ([]storage.Claimed, error) {
 	if len(selected) == 0 {
 		return nil, k.c.pipeline(ctx, extra...)

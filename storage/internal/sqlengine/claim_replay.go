@@ -19,7 +19,8 @@ const (
 	qClaimReplay       statement = "claim_replay"
 )
 
-// claimIDs lists the claim ids of the calls that include selects, or of all calls if it is nil.
+// claimIDs returns the batch's claim ids as rows for a list argument. If include is not nil, it
+// returns only the ids of requests for which include is true.
 func (k *claimer) claimIDs(include func(i int) bool) [][]any {
 	var list [][]any
 	for i, call := range k.p.Calls {
@@ -39,9 +40,9 @@ type storedCall struct {
 	held     []byte
 }
 
-// replay serves the calls whose claim ids were used before (C14) and reports whether it wrote. It
-// locks their claim_call rows first. A concurrent Unclaim therefore either sees them marked as
-// replayed or has already deleted them, in which case the call counts as new.
+// replay answers the Claim requests whose claim ids were used before (C14) and reports whether it
+// changed any row. It locks their claim_call rows first, so a later Unclaim sees that they were
+// replayed. If Unclaim has already deleted a row, the request is treated as new.
 func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 	if !k.hasReplay {
 		return false, nil
@@ -92,8 +93,8 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 			}
 		}
 	}
-	// Mark the call even if it no longer holds messages: the worker has received a response for
-	// this id.
+	// Flag the claim_call row as replayed even if all of its claims have ended, because the worker
+	// now receives a response for this claim id.
 	received := k.claimIDs(func(i int) bool {
 		return k.res.Calls[i].Status == storage.ClaimReplayed && !calls[k.p.Calls[i].ClaimID].replayed
 	})
@@ -104,8 +105,8 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 }
 
 // reserveClaimIDs prepares the insert of a claim_call row for each new claim id. The primary key
-// serializes concurrent calls with the same id (C14): the second waits, fails with a duplicate key,
-// and finds the row in its next probe.
+// serializes concurrent requests with the same id (C14): the second insert waits and then fails as
+// a duplicate, and that Claim starts over as a replay.
 func (k *claimer) reserveClaimIDs() {
 	var list [][]any
 	for i, call := range k.p.Calls {
@@ -121,8 +122,8 @@ func (k *claimer) reserveClaimIDs() {
 	k.reservations = []step{expectStep(qClaimCallAdd, len(list), arg("queue_id", k.p.QueueID), k.c.list(list))}
 }
 
-// recordCalls stores the claims granted under each claim id. It deletes the reservations of calls
-// that received nothing (C11).
+// recordCalls stores the granted claims in each Claim request's claim_call row. It deletes the rows
+// of requests that received no messages (C11).
 func (k *claimer) recordCalls(ctx context.Context) error {
 	var got, none [][]any
 	for i, call := range k.p.Calls {

@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
-// Segments are contiguous and omit only the rows before each cursor.
+// The segments cover the whole ready set, except for the rows that precede each priority's scan
+// cursor.
 func TestC12SegmentsFollowScanCursors(t *testing.T) {
 	const first, last = math.MinInt32 - 1, math.MaxInt32 + 1
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)

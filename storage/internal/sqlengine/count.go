@@ -29,10 +29,12 @@ const (
 )
 
 const (
-	// The first statement of a count scans up to firstCountRows rows, and later ones countRows.
+	// Page sizes for counting messages: firstCountRows for the first statement, countRows for all
+	// later ones.
 	firstCountRows = 1000
 	countRows      = 20000
-	// One statement reads up to queuesPerRead queues or stores the counts of queuesPerWrite.
+	// queuesPerRead limits the queues that one statement reads. queuesPerWrite limits the queues
+	// whose statistics one statement stores.
 	queuesPerRead  = 500
 	queuesPerWrite = 200
 )
@@ -56,8 +58,8 @@ func (q queueRetention) deadCutoff(now time.Time) time.Time {
 	return now.Add(-q.deadRetention)
 }
 
-// readRetentions reads up to limit queues with ids greater than after. now is zero if there are
-// none.
+// readRetentions returns the retention periods of up to limit queues whose ids exceed after. It
+// also returns the database time, which is zero if no queue matched.
 func (c *session) readRetentions(ctx context.Context, after int32, limit int) (queues []queueRetention, now time.Time, err error) {
 	params := args(arg("after", after), arg("limit", int64(limit)))
 	err = c.each(ctx, qQueueRetention, params, func(rows *sql.Rows) error {
@@ -162,8 +164,8 @@ func (k *counter) countQueue(ctx context.Context, q queueRetention) error {
 
 func (k *counter) nowArg() Arg { return arg("now", k.s.engine.Values.Time(k.now)) }
 
-// addLive adds per-queue rows of {{count_columns}}. It returns the number of messages scanned and
-// the highest id.
+// addLive runs a query that counts live messages per queue (see {{count_columns}}) and adds the
+// counts to k.stats. It returns the number of messages scanned and their highest id.
 func (k *counter) addLive(ctx context.Context, c *session, q statement, params []Arg) (n, last int64, err error) {
 	// A failed read may be retried, so apply the counts only after it succeeds.
 	var pages []func()
@@ -200,8 +202,9 @@ func addStats(st *storage.QueueStats, p storage.QueueStats) {
 	st.OldestReady = core.Earlier(st.OldestReady, p.OldestReady)
 }
 
-// addFinished counts finished messages, many queues per statement. A full page may end in the
-// middle of its last queue, so that queue is counted separately with single.
+// addFinished counts finished messages, covering many queues in each statement. A full page may
+// include only part of its last queue, so addFinished recounts that queue with the function passed
+// as single.
 func (k *counter) addFinished(
 	ctx context.Context, queues []queueRetention, q statement, field func(*storage.QueueStats) *int64, single func(context.Context, queueRetention) error,
 ) error {
@@ -388,8 +391,9 @@ func (s *Store) acquireCountLease(ctx context.Context, holder [16]byte) (acquire
 	return acquired, err
 }
 
-// storeCounts stores the counts in small transactions. It skips a queue whose stored counts are
-// newer, or are equal and younger than idle.
+// storeCounts saves the queue statistics in small transactions. It skips a queue whose stored
+// statistics are newer. It also skips unchanged statistics that were stored within the idle
+// duration.
 func (s *Store) storeCounts(ctx context.Context, k *counter, idle time.Duration) error {
 	ids := slices.Sorted(maps.Keys(k.stats))
 	for chunk := range slices.Chunk(ids, queuesPerWrite) {

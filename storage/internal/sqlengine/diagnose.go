@@ -16,9 +16,9 @@ const (
 	qDiagnoseOthers   statement = "diagnose_others"
 )
 
-// ClaimFacts implements core.ClaimDriver. Each statement covers only the claims that earlier ones
-// left unexplained. They share no snapshot, so the live table is read a second time in case a
-// redrive moved the message back.
+// ClaimFacts implements core.ClaimDriver. It searches the live, history and finished tables in
+// turn, each time only for the claims that are still unexplained. The queries do not share a
+// snapshot, so it reads the live table again in case a redrive moved a message back.
 func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]core.Facts, time.Time, error) {
 	d := diagnosis{claims: claims, facts: make([]core.Facts, len(claims))}
 	unexplained := func(f *core.Facts) bool { return !f.Found && f.History.Action == 0 }
@@ -55,8 +55,9 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim)
 	return d.facts, now, err
 }
 
-// diagnosis scans the diagnose statements, whose rows begin with the index of a claim. They match
-// by id, so a row is ignored if it disagrees with the keyed bit of the claim's position.
+// diagnosis collects the results of the diagnose_* queries, whose first column is an index into
+// claims. The queries match by message id alone, so a message is ignored if it and the claim's
+// position disagree about whether it has an ordering key.
 type diagnosis struct {
 	claims []storage.HeldClaim
 	facts  []core.Facts

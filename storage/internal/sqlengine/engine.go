@@ -17,8 +17,8 @@ type Engine struct {
 	Queries fs.FS
 	// Now is the SQL expression for the current UTC time.
 	Now string
-	// Compile converts a statement with :name parameters to the driver's syntax. bind converts
-	// named arguments to the driver's argument list.
+	// Compile converts a statement with :name parameters to the driver's syntax. The returned bind
+	// function converts named arguments to the driver's argument list.
 	Compile func(text string) (compiled string, bind func([]Arg) []any, err error)
 	// Begin starts a READ COMMITTED transaction regardless of the role's default (D1).
 	Begin func(ctx context.Context, conn *sql.Conn) (Transaction, error)
@@ -108,7 +108,8 @@ type Errors interface {
 // Options configures [New]. In Capabilities, set only Durability, Version and MaxPayload.
 type Options struct {
 	Capabilities storage.Capabilities
-	// Schema is the version that this build requires (D7). SchemaVersion reads the database's.
+	// Schema is the schema version that this build requires (D7). SchemaVersion reads the current
+	// version from the database.
 	Schema        int64
 	SchemaVersion func(ctx context.Context, q Querier) (int64, error)
 }

@@ -15,9 +15,9 @@ const (
 	qEnqueueKeys   statement = "enqueue_keys"
 )
 
-// Enqueue implements storage.Messages. A small batch without keys reads the clock and queue
-// settings and then runs one autocommit INSERT. Any other batch uses a transaction that locks its
-// keys first.
+// Enqueue implements storage.Messages. For a small batch without ordering or idempotency keys, it
+// reads the clock and queue settings and then runs one autocommit INSERT. Any other batch uses a
+// transaction that locks those keys first.
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
 	if len(p.Messages) == 0 {
 		now, err := s.Now(ctx)
@@ -81,7 +81,8 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	return res, nil
 }
 
-// isSingleInsert reports whether the messages have no keys and fit in one INSERT.
+// isSingleInsert reports whether the messages fit in one INSERT and have no ordering or idempotency
+// keys.
 func isSingleInsert(messages []storage.NewMessage, encoded []column.Encoded) bool {
 	rows := make([]MessageRow, len(messages))
 	for i := range messages {
@@ -101,12 +102,14 @@ type batch struct {
 	c        *session
 	messages []storage.NewMessage
 	encoded  []column.Encoded
-	// created holds the creation times of ingested messages. Nil means now.
+	// created holds the creation time of each ingested message. If it is nil, the current database
+	// time is used.
 	created []time.Time
 
-	// noWait makes a locked idempotency key fail at once. It is set if the call has a LockWait,
-	// which is shorter than these engines can time, or has locked ordering keys that other
-	// transactions may need (E6). Calls without a LockWait then use core.RetryLocked.
+	// noWait makes the transaction fail at once if an idempotency key is locked. It is set if the
+	// request has a LockWait, because these engines do not support such short timeouts. It is also
+	// set if the transaction has locked ordering keys, because waiting would block other users of
+	// those keys (E6).
 	noWait bool
 
 	now time.Time
@@ -119,8 +122,8 @@ func (c *session) newBatch(messages []storage.NewMessage) *batch {
 	return &batch{c: c, messages: messages, encoded: column.EncodeAll(messages)}
 }
 
-// insertNew inserts the new messages and their idempotency keys. keys maps ordering keys to their
-// ids. If there are no new messages, it only reads the clock.
+// insertNew inserts the new messages and their idempotency keys. The keys argument maps ordering
+// keys to their ids. If there are no new messages, insertNew only reads the clock.
 func (b *batch) insertNew(ctx context.Context, keys map[core.Key]int64) error {
 	if len(b.New) == 0 {
 		var err error
@@ -178,7 +181,7 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 			row.KeyID = keys[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]
 			parked, ok := occupied[row.KeyID]
 			if !ok {
-				// SweepKeys deleted the key before this transaction locked it.
+				// SweepKeys deleted the ordering key's row before this transaction locked it.
 				return nil, errConflict
 			}
 			if parked {

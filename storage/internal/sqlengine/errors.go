@@ -14,8 +14,8 @@ import (
 // ErrBusy reports a timeout in [Engine.ClaimLock].
 var ErrBusy = fmt.Errorf("%w: concurrent claims hold the queue's claim lock", storage.ErrLocked)
 
-// classify wraps err in the matching sentinel of package storage. unknown means that the
-// transaction may have committed.
+// classify wraps err in the matching sentinel error of package storage. The caller sets unknown if
+// the transaction may have committed.
 func (s *Store) classify(op string, err error, unknown bool) error {
 	if err == nil {
 		return nil

@@ -7,8 +7,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// filterArgs returns the arguments of the {{filter}} fragments. states and dead_reasons are bit
-// sets in which zero matches everything.
+// filterArgs returns the arguments for the {{filter}} SQL fragments. The states and dead_reasons
+// arguments are bit sets; an empty set matches every message.
 func filterArgs(v Values, p storage.ListMessagesParams) ([]Arg, error) {
 	codes, err := rowList(p.ReasonCodes)
 	if err != nil {

@@ -79,8 +79,8 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 	return out, nil
 }
 
-// finishBatch applies the marks that it can lock and returns how many it removed. Marks with locked
-// ordering keys are retried a few times.
+// finishBatch applies and deletes the settlement marks that it can lock, and returns their number.
+// If a message's ordering key is locked, it retries that mark a few times.
 func (s *Store) finishBatch(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, err error) {
 	for range keyRetry().Attempts(ctx) {
 		var n int
@@ -103,8 +103,8 @@ type markedMessage struct {
 	delay   time.Duration
 }
 
-// finishOnce applies marks in one transaction. It returns how many it removed and those it skipped
-// because their ordering keys were locked.
+// finishOnce applies settlement marks in one transaction. It returns the number of marks deleted,
+// and the marks that it skipped because their ordering keys were locked.
 func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, busy []mark, err error) {
 	var res storage.FinishResult
 	err = s.write(ctx, "finish", func(c *session) (txAction, error) {
@@ -150,9 +150,10 @@ func (c *session) lockMarks(ctx context.Context, marks []mark) ([]mark, error) {
 	return slices.DeleteFunc(slices.Clone(marks), func(m mark) bool { return !got[m.seq] }), err
 }
 
-// finish settles the marked messages. cleared lists the marks to delete, including those whose
-// message no longer exists. busy lists those whose ordering key is not in keys. A mark whose
-// message is locked by another transaction is in neither list.
+// finish applies settlement marks to their messages and returns two lists. The first holds the
+// sequence numbers of the marks to delete, including marks whose message no longer exists. The
+// second holds the marks whose ordering key this transaction could not lock. A mark whose message
+// is locked by another transaction is in neither list.
 func (c *session) finish(
 	ctx context.Context, marks []mark, keys lockedKeys, res *storage.FinishResult,
 ) (cleared []int64, busy []mark, err error) {

@@ -46,7 +46,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		if out.Ready = core.AddFollowUps(&out.Items[0], b.Items); err != nil || b.Reused {
 			return rollback, err
 		}
-		// Store the references, so that a retried completion can return them (S5).
+		// Store the follow-ups' references, so that a retried completion can return them (S5).
 		refs := arg("follow_ups", s.engine.Values.List(core.EncodeRefs(out.Items[0].FollowUps)))
 		if err := c.execExpect(ctx, qCompleteFollowUps, 1, arg("queue_id", it.Ref.QueueID), arg("id", idOf(it.Ref.Position)), refs); err != nil {
 			return rollback, err

@@ -16,9 +16,9 @@ const (
 	qMessageStates       statement = "message_states"
 )
 
-// plan locks the existing idempotency keys and decides which messages to insert (E1 to E6). A
-// missing key cannot be locked. If another transaction inserts it first, this one fails on the
-// primary key and is retried.
+// plan locks the existing idempotency keys and decides which messages to insert (E1 to E6). A new
+// idempotency key has no row to lock. If another transaction inserts that row first, this
+// transaction gets a unique violation and is retried.
 func (b *batch) plan(ctx context.Context) error {
 	owners, err := b.lockOwners(ctx)
 	if err != nil {

@@ -37,7 +37,8 @@ type incoming struct {
 func (r incoming) unkeyed() bool { return r.orderingKey == "" && !r.idempotent }
 
 // Ingest implements storage.ClientTx. It scans without locking and then ingests in small
-// transactions. Rows with keys use separate ones, so that a locked key cannot delay the other rows.
+// transactions. Rows with an ordering or idempotency key go in separate transactions, so that a
+// locked key cannot delay the other rows.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	var (
 		out  storage.IngestResult
@@ -127,8 +128,9 @@ func (s *Store) ingestBatch(ctx context.Context, first int64, batch []incoming, 
 	return nil
 }
 
-// ingestOnce runs one ingest transaction. It locks the free ordering keys, then the incoming rows,
-// then their idempotency keys (D12). busy reports that an ordering key was skipped.
+// ingestOnce runs one ingest transaction. It locks the ordering keys, then the incoming rows, then
+// their idempotency keys (D12). It skips ordering keys that another transaction has locked, and
+// returns true if there were any.
 func (s *Store) ingestOnce(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) (busy bool, err error) {
 	var res storage.IngestResult
 	err = s.write(ctx, "ingest", func(c *session) (txAction, error) {
@@ -173,10 +175,10 @@ type incomingMessage struct {
 	invalid error
 }
 
-// lockIncoming locks incoming rows in id order, skipping those that another replica has locked. For
-// each ordering key in keys, it returns every row up to the end of the batch, but stops at the
-// first skipped one to preserve the key's order. Other rows are returned only if they are in the
-// batch.
+// lockIncoming locks and returns incoming rows in id order, skipping those that another replica has
+// locked. Rows without an ordering key come only from batch. For each ordering key in keys, the
+// result also includes earlier rows outside the batch, and it stops at that key's first skipped
+// row. This keeps each key's messages in order.
 func (c *session) lockIncoming(ctx context.Context, first int64, batch []incoming, keys lockedKeys) ([]incomingMessage, error) {
 	inBatch := make(map[int64]bool, len(batch))
 	for _, r := range batch {
@@ -283,8 +285,9 @@ func (c *session) ingestRows(ctx context.Context, rows []incomingMessage, keys l
 	if err := b.plan(ctx); err != nil {
 		return err
 	}
-	// The producer has already committed and cannot receive an error. A row that reuses a key is
-	// therefore inserted in order and dead-lettered at once (E3).
+	// The producer has already committed and cannot receive an error. A row that reuses an
+	// idempotency key with different content is therefore inserted and immediately dead-lettered
+	// (E3).
 	var reused []int
 	for i, item := range b.Items {
 		if item.Status == storage.EnqueueKeyReused {
@@ -314,8 +317,8 @@ func (c *session) ingestRows(ctx context.Context, rows []incomingMessage, keys l
 	return c.execExpect(ctx, qIngestDelete, len(ingested), c.ids(ingested))
 }
 
-// deadLetterReused dead-letters messages that reused an idempotency key. A head blocks its ordering
-// key like any other dead head (O7).
+// deadLetterReused dead-letters messages that reused an idempotency key. If such a message is the
+// head of an ordering key, it can block that key like any other dead letter (O7).
 func (c *session) deadLetterReused(ctx context.Context, now time.Time, moves []deadMove) error {
 	if len(moves) == 0 {
 		return nil

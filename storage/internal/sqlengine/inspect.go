@@ -71,7 +71,8 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 		if err != nil {
 			return m, err
 		}
-		// The query matches by id, so the position's keyed bit must be checked here.
+		// The query matches by id, which omits the position's lowest bit, so compare the full
+		// position here.
 		if m.Ref == ref && ref.Position > 0 {
 			return core.WithPayload(m, payload), nil
 		}
@@ -79,8 +80,9 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 	return storage.Message{}, storage.ErrMessageNotFound
 }
 
-// listSource holds the statements that list one table. page finds an id range and list reads it.
-// Alternatively, ids reads a queue's ids from a secondary index and byIDs fetches them.
+// listSource holds the statements that list one table's messages in either of two ways. The page
+// statement finds an id range, which the list statement reads. Alternatively, the ids statement
+// reads a queue's ids from a secondary index, and byIDs fetches those rows.
 type listSource struct {
 	list, byIDs, page, ids statement
 	scan                   func(c *session, rows *sql.Rows) (storage.Message, error)
@@ -95,7 +97,7 @@ func listSources(p storage.ListMessagesParams) []listSource {
 	finished := func(_ *session, rows *sql.Rows) (storage.Message, error) { return scanFinished(rows) }
 	live := listSource{qListLive, qListLiveByID, qPageLive, qIDsLive, (*session).scanVisible}
 	if !has(storage.StatePending, storage.StateProcessing) || len(p.DeadReasons) > 0 {
-		live.page, live.ids = "", qIDsMarked // only marked live messages can match (E12)
+		live.page, live.ids = "", qIDsMarked // a live message can match only if it has a settlement mark (E12)
 	}
 	all := []listSource{live}
 	if has(storage.StateCompleted) && len(p.DeadReasons) == 0 {
@@ -146,7 +148,8 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	return res, nil
 }
 
-// listTable returns the newest matches in one table: more than p.Limit, if there are that many.
+// listTable returns the newest matching messages in one table. If more than p.Limit match, it
+// returns at least one extra so that the caller can detect a next page.
 func (c *session) listTable(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
 	var ids []int64
 	if len(p.Positions) > 0 {
@@ -228,8 +231,8 @@ func (c *session) listPages(ctx context.Context, k listSource, p storage.ListMes
 	return found, nil
 }
 
-// mergeNewest merges two lists, newest first. A message in both moved between the two reads, so the
-// copy in more wins.
+// mergeNewest merges two message lists, newest first. A message that appears in both moved to
+// another table between the reads, so the copy from the second list is kept.
 func mergeNewest(all, more []storage.Message) []storage.Message {
 	all = append(slices.Clip(more), all...)
 	slices.SortStableFunc(all, func(a, b storage.Message) int { return cmp.Compare(b.Ref.Position, a.Ref.Position) })

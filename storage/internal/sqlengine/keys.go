@@ -39,18 +39,19 @@ const (
 
 // lockedKeys holds the ordering keys that this transaction has locked.
 type lockedKeys struct {
-	// ids lists all key ids in lock order.
+	// ids lists the ids of all locked ordering keys, in lock order.
 	ids []int64
-	// byName holds the ids of the keys requested by name.
+	// byName maps each ordering key that the caller requested by name to its id.
 	byName map[core.Key]int64
-	// byMessage maps message ids to key ids.
+	// byMessage maps message ids to ordering key ids.
 	byMessage map[int64]int64
-	// skipped holds the ids of the messages whose keys could not be locked.
+	// skipped holds the ids of the messages whose ordering keys could not be locked.
 	skipped map[int64]bool
 }
 
-// has reports whether key is locked or NULL. Only then may the transaction end or move the key's
-// message.
+// has reports whether this transaction has locked the given ordering key, which it must do before
+// finishing or moving one of the key's messages. It returns true for NULL, which means no ordering
+// key.
 func (k lockedKeys) has(key sql.NullInt64) bool {
 	return !key.Valid || slices.Contains(k.ids, key.Int64)
 }
@@ -66,7 +67,8 @@ func (c *session) lockNames(ctx context.Context, names []core.Key, policy lockPo
 	return c.lockAll(ctx, nil, names, policy)
 }
 
-// lockAll locks the keys of refs and the named keys in a single sorted pass.
+// lockAll locks the named ordering keys and those of the messages in refs. It sorts them together
+// to keep the lock order.
 func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.Key, policy lockPolicy) (lockedKeys, error) {
 	k := lockedKeys{byName: make(map[core.Key]int64), byMessage: make(map[int64]int64), skipped: make(map[int64]bool)}
 	found := make(map[int64]core.Key)
@@ -97,7 +99,7 @@ func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.
 		return k, nil
 	}
 	if len(k.ids) != len(found) {
-		// SweepKeys deleted an unused key between the lookup and the lock.
+		// SweepKeys deleted an unused ordering key between the lookup and the lock.
 		return k, errConflict
 	}
 	return k, nil
@@ -106,9 +108,10 @@ func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.
 // errKeyLocked reports that a required ordering key was skipped because it is locked.
 var errKeyLocked = fmt.Errorf("%w: an ordering key is locked", storage.ErrLocked)
 
-// withKeyTimeout runs a transaction that locks ordering keys. These engines time lock waits in
-// seconds, so a positive timeout is implemented by polling: run skips locked keys and is repeated
-// for about that long while it returns errKeyLocked.
+// withKeyTimeout calls run, a transaction that locks ordering keys, and limits its wait for those
+// locks. The session's lock timeout is too coarse, so a positive timeout is implemented by polling:
+// run is called with skipLocked until it stops returning errKeyLocked or the timeout has roughly
+// elapsed.
 func (s *Store) withKeyTimeout(ctx context.Context, timeout storage.LockWait, run func(policy lockPolicy) error) error {
 	if timeout <= 0 {
 		return run(waitLocked)
@@ -143,7 +146,8 @@ func (c *session) lockKeyIDs(ctx context.Context, ids []int64, policy lockPolicy
 	return k, c.lockSorted(ctx, found, policy, &k)
 }
 
-// lockSorted locks keys in lock order and sets k.ids to those it acquired.
+// lockSorted locks the given ordering keys in core.CompareKeys order and sets k.ids to those it
+// acquired.
 func (c *session) lockSorted(ctx context.Context, found map[int64]core.Key, policy lockPolicy, k *lockedKeys) (err error) {
 	if len(found) == 0 {
 		return nil
@@ -159,8 +163,9 @@ func (c *session) lockSorted(ctx context.Context, found map[int64]core.Key, poli
 	return err
 }
 
-// ensureKeys adds the ids of the named keys to ids, creating missing keys. If another transaction
-// creates one concurrently, this one is retried.
+// ensureKeys stores the id of each named ordering key in the ids map, creating keys that do not
+// exist. If another transaction creates the same key concurrently, it returns errConflict to retry
+// this transaction.
 func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core.Key]int64) error {
 	if len(names) == 0 {
 		return nil
@@ -228,12 +233,13 @@ func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, byMessage 
 }
 
 // waitRow locks a message, waiting up to the lock timeout, and reports whether it is live. The
-// transaction must not hold an ordering key (D12).
+// transaction must not have locked an ordering key (D12).
 func (c *session) waitRow(ctx context.Context, ref storage.Ref) (bool, error) {
 	return c.selectsMessage(ctx, qMessageLock, ref)
 }
 
-// tryRow locks a message without waiting. live reports whether the row exists.
+// tryRow tries to lock a live message without waiting. It reports whether the row exists and
+// whether it acquired the lock.
 func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked bool, err error) {
 	if locked, err = c.selectsMessage(ctx, qMessageTryLock, ref); err != nil || locked {
 		return locked, locked, err
@@ -242,8 +248,8 @@ func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked boo
 	return live, false, err
 }
 
-// selectsMessage runs a query by message id and reports whether it returned a row that also matches
-// the position's keyed bit.
+// selectsMessage runs a query by message id and reports whether it found the message. The row and
+// ref.Position must also agree on whether the message has an ordering key.
 func (c *session) selectsMessage(ctx context.Context, q statement, ref storage.Ref) (found bool, err error) {
 	err = c.each(ctx, q, args(arg("queue_id", ref.QueueID), arg("id", idOf(ref.Position))), func(rows *sql.Rows) error {
 		var key sql.NullInt64

@@ -32,12 +32,13 @@ func limited(q storage.Queue) bool { return q.MaxInFlight > 0 || q.MaxClaimsPerS
 type limitRow struct {
 	inFlight bool
 	bucket   storage.Bucket
-	// needsBackfill is set while leases granted before the limit took effect may lack slots.
+	// needsBackfill is set while leases granted before the in-flight limit took effect may still
+	// lack claim_slot rows.
 	needsBackfill bool
 }
 
-// lockLimit locks the queue's limit row, which exists if the queue ever had a limit. It must be the
-// transaction's first row lock.
+// lockLimit locks the queue's claim_limit row, which exists if the queue has ever had a limit. This
+// must be the transaction's first row lock.
 func (c *session) lockLimit(ctx context.Context, queueID int32) (row limitRow, found bool, err error) {
 	err = c.one(ctx, qLimitLock, args(arg("queue_id", queueID)), &row.inFlight, &row.bucket.Rate, &row.bucket.Full, &row.needsBackfill)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -46,7 +47,8 @@ func (c *session) lockLimit(ctx context.Context, queueID int32) (row limitRow, f
 	return row, err == nil, err
 }
 
-// syncLimit updates the limit row in the transaction that created or changed the queue.
+// syncLimit makes the claim_limit row match the queue's settings. Call it in the transaction that
+// creates or updates the queue.
 func (c *session) syncLimit(ctx context.Context, q storage.Queue) error {
 	row, found, err := c.lockLimit(ctx, q.ID)
 	inFlight := q.MaxInFlight > 0
@@ -62,21 +64,23 @@ func (c *session) syncLimit(ctx context.Context, q storage.Queue) error {
 	return err
 }
 
-// allowance is what a queue's limits permit one claim to take (L1, L2). The lock on claim_limit
-// serializes the queue's claims across replicas, so each sees the leases of those before it.
+// allowance tracks how many messages one claim may take under a queue's limits (L1, L2). The lock
+// on the claim_limit row serializes the queue's claims across replicas, so every claim sees the
+// leases that earlier claims granted.
 type allowance struct {
 	c *session
-	// queue holds the settings as read under the lock.
+	// queue holds the queue's settings, read after locking its claim_limit row.
 	queue storage.Queue
-	// allowed is the number of messages that the claim may take. If it wanted more, reason is the
-	// limit that applies.
+	// allowed is the number of messages that the claim may take. If the claim requested more, the
+	// reason field names the limit responsible.
 	allowed int
 	reason  storage.Limit
 	// wrote is set if the transaction must commit even if it claims nothing.
 	wrote bool
 
 	bucket storage.Bucket
-	// slots holds all of the queue's slots, and firstEnd the earliest end of an active lease.
+	// slots holds the queue's claim_slot rows. firstEnd is the earliest time at which one of their
+	// active leases expires.
 	slots    []slot
 	firstEnd time.Time
 }
@@ -104,7 +108,7 @@ func (c *session) readAllowance(ctx context.Context, queueID int32, want int) (*
 		return l, nil
 	}
 	if !found {
-		// A limit that was set directly in the database has no row yet.
+		// A limit that was set directly in the database has no claim_limit row yet.
 		if err := c.syncLimit(ctx, l.queue); err != nil {
 			return nil, err
 		}
@@ -145,8 +149,8 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 		return 0, err
 	}
 	if len(expired) > 0 {
-		// An uncommitted transaction may have renewed or marked a lease that appears expired. Treat
-		// it as expired only if its row can be locked.
+		// A lease may only appear expired: an uncommitted transaction may have renewed it or
+		// written a settlement mark. Treat it as expired only if the message's row can be locked.
 		slices.Sort(expired)
 		ended, err := l.c.queryIDSet(ctx, qLimitExpired, l.c.ids(expired))
 		if err != nil {
@@ -164,7 +168,8 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 	return leased, nil
 }
 
-// readSlots loads the slots and returns the messages whose leases appear expired.
+// readSlots loads the queue's claim_slot rows and returns the ids of the messages whose leases
+// appear expired.
 func (l *allowance) readSlots(ctx context.Context) (expired []int64, err error) {
 	l.slots, l.firstEnd = nil, time.Time{}
 	err = l.c.each(ctx, qLimitSlots, args(arg("queue_id", l.queue.ID)), func(rows *sql.Rows) error {
@@ -189,7 +194,8 @@ func (l *allowance) readSlots(ctx context.Context) (expired []int64, err error) 
 	return expired, err
 }
 
-// backfill assigns slots to leases granted before the limit took effect (L1).
+// backfill records in claim_slot the leases that were granted before the in-flight limit took
+// effect (L1).
 func (l *allowance) backfill(ctx context.Context) error {
 	queue := arg("queue_id", l.queue.ID)
 	ids, err := l.c.queryIDs(ctx, qLimitLeased, queue)
@@ -204,8 +210,8 @@ func (l *allowance) backfill(ctx context.Context) error {
 	return err
 }
 
-// assignSlots gives each message a slot. It prefers the message's existing slot, then an inactive
-// one, then a new one.
+// assignSlots gives each message a claim_slot row. A message keeps its row if it has one. Otherwise
+// assignSlots reuses an inactive row or inserts a new one.
 func (l *allowance) assignSlots(ctx context.Context, ids []int64) error {
 	slotByID := make(map[int64]int, len(l.slots))
 	var free []int
@@ -270,7 +276,8 @@ func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *s
 		}
 	}
 	if len(claimed) > 0 && l.queue.MaxClaimsPerSecond > 0 {
-		// Read the clock again, so that time spent waiting before the leases earns no tokens.
+		// Read the clock again. Charging the token bucket at the earlier time would let it refill
+		// while this claim was still running.
 		now, err := l.c.now(ctx)
 		if err != nil {
 			return err

@@ -21,13 +21,13 @@ type lockedClaim struct {
 	leaseEnd time.Time
 }
 
-// claimRow formats a claim as a list row for fenced statements.
+// claimRow formats a claim as one row of a JSON list argument: queue id, message id and token.
 func (c *session) claimRow(h storage.HeldClaim) []any {
 	return []any{h.Ref.QueueID, idOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)}
 }
 
-// lockClaimsStep locks the messages that still carry their claims' tokens and appends them to
-// locked. claims must not be empty.
+// lockClaimsStep returns a step that locks each claim's message, if the token still matches, and
+// appends it to *locked. There must be at least one claim.
 func (c *session) lockClaimsStep(policy lockPolicy, claims []storage.HeldClaim, locked *[]lockedClaim) step {
 	rows := make([][]any, len(claims))
 	for i, h := range claims {

@@ -30,8 +30,8 @@ type oldCall struct {
 	held    []byte
 }
 
-// Maintain implements storage.Maintenance. It deletes expired claim_call rows, oldest first, except
-// those that still hold a message.
+// Maintain implements storage.Maintenance. It deletes claim_call rows older than claimIDRetention,
+// oldest first, but keeps a row while any of its claims is still held.
 func (s *Store) Maintain(ctx context.Context) error {
 	from := oldCall{time: earliest}
 	for range maintainBatches {
@@ -63,7 +63,8 @@ func (s *Store) Maintain(ctx context.Context) error {
 	return nil
 }
 
-// oldCalls reads the next page of calls after from, in time order, up to the given time.
+// oldCalls reads one page of claim_call rows in time order. The from argument is the last row of
+// the previous page, and the until argument is the cutoff time.
 func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) ([]oldCall, error) {
 	v := c.s.engine.Values
 	var calls []oldCall
@@ -78,7 +79,7 @@ func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) (
 	return calls, err
 }
 
-// inactiveCalls returns the calls that no longer hold any message.
+// inactiveCalls returns the claim_call rows whose claims have all ended.
 func (c *session) inactiveCalls(ctx context.Context, calls []oldCall) ([]oldCall, error) {
 	var inactive []oldCall
 	for len(calls) > 0 {
@@ -105,7 +106,8 @@ func (c *session) inactiveCalls(ctx context.Context, calls []oldCall) ([]oldCall
 	return inactive, nil
 }
 
-// removeCalls deletes claim calls. Matching on the time protects ids that were reused meanwhile.
+// removeCalls deletes the given claim_call rows. It also matches on each row's timestamp, so that
+// it does not delete a newer row with the same claim id.
 func (s *Store) removeCalls(ctx context.Context, inactive []oldCall) error {
 	return s.write(ctx, "maintain claim calls", func(c *session) (txAction, error) {
 		rows := make([][]any, len(inactive))

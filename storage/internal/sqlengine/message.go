@@ -20,8 +20,8 @@ func positionOf(id int64, keyed bool) int64 {
 // idOf returns the message id for a position.
 func idOf(position int64) int64 { return position >> 1 }
 
-// scanClaimed scans {{message_columns}} and the payload of a live message. Any further columns go
-// into more.
+// scanClaimed scans {{message_columns}} and the payload of a live message. The variadic arguments
+// receive any additional columns.
 func (c *session) scanClaimed(rows *sql.Rows, more ...any) (storage.Claimed, error) {
 	out, _, err := c.scanLive(rows, more...)
 	out.Message = core.WithPayload(out.Message, true)

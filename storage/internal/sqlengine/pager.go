@@ -21,8 +21,12 @@ const (
 	qPickPending       statement = "pick_pending"
 )
 
-// tableSQL holds the statements for each core.Table: nextIDs lists ids, match filters them,
-// tryLock locks the matching rows that are free, and purge deletes them.
+// tableSQL holds the Redrive and Purge statements for each core.Table.
+//
+//	nextIDs: lists the next page of message ids
+//	match:   applies the filter to those ids
+//	tryLock: locks the matching rows, skipping any that are already locked
+//	purge:   deletes the locked rows
 var tableSQL = [...]struct{ nextIDs, match, tryLock, purge statement }{
 	core.Completed: {qPickPageCompleted, qPickCompleted, qPurgeCompletedLock, qPurgeCompletedDelete},
 	core.Dead:      {qPickPageDead, qPickDead, qPurgeDeadLock, qDeadDelete},
@@ -63,14 +67,18 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 	return out, err
 }
 
-// keyRetry paces operations that lock many ordering keys. They wait between transactions, because
-// waiting inside one would keep its other keys locked.
+// keyRetry returns the retry policy for operations that find some of their ordering keys locked.
+// They wait between transactions, because waiting inside a transaction would keep the keys already
+// acquired locked.
 func keyRetry() retry.Policy { return retry.Policy{Delay: 20 * time.Millisecond, MaxRetries: 4} }
 
-// changePage locks the ordering keys of the rows for which needsKey is true, calls change and
-// promotes the keys' heads, in one transaction. It retries while a key is locked; the last attempt
-// leaves out that key's rows. change returns how many rows it changed. If a locked head prevented
-// a promotion, unpromoted lists the keys to promote again.
+// changePage redrives or purges one page of messages in a transaction. It locks the ordering keys
+// of the rows for which needsKey is true, calls change, and promotes new heads. The change function
+// returns the number of rows that it changed.
+//
+// If an ordering key is locked, changePage retries, and its last attempt omits that key's rows. If
+// a row lock prevented a promotion, it returns the ids of the ordering keys that the caller should
+// promote again.
 func (s *Store) changePage(
 	ctx context.Context, op string, queueID int32, rows []core.Match, needsKey func(core.Match) bool,
 	change func(*session, []core.Match, lockedKeys) (int, error),

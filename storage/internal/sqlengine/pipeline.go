@@ -13,8 +13,8 @@ import (
 type step struct {
 	q    statement
 	args []Arg
-	// A query sets rows, which is called for each row. A write sets changed, which receives the
-	// number of matched rows.
+	// Exactly one callback is set. For a query, the rows callback receives each result row. For a
+	// write, the changed callback receives the number of matched rows.
 	rows    func(rows *sql.Rows) error
 	changed func(n int64) error
 }

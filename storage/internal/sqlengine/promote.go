@@ -23,20 +23,23 @@ const (
 type keyState struct {
 	id      int64
 	queueID int32
-	// blockedBy is the position of the dead message recorded as blocking the key. blocked reports
-	// whether it still does.
+	// blockedBy is the position of the dead letter recorded as blocking the ordering key. The
+	// blocked field reports whether that block is still in effect.
 	blockedBy sql.NullInt64
 	blocked   bool
-	// The ids of the key's head and of its first parked message.
+	// The message ids of the ordering key's head and of its first parked message.
 	head, parked sql.NullInt64
-	// pending reports that the head was unclaimed when read, without a lock.
+	// pending reports that the head was unclaimed. It is read without a row lock and may be out of
+	// date.
 	pending bool
 }
 
-// stale reports that the blocking message is gone or the queue no longer blocks on dead messages.
+// stale reports whether k.blockedBy is obsolete, because the dead letter is gone or the queue no
+// longer blocks on dead letters.
 func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 
-// idle reports that the key's row can be deleted.
+// idle reports whether the ordering key has no live messages and is not blocked, so that its row
+// can be deleted.
 func (k keyState) idle() bool { return !k.head.Valid && !k.parked.Valid && !k.blocked }
 
 // needsPromotion reports whether the first parked message should become the head, because there is
@@ -67,9 +70,10 @@ func (c *session) readKeys(ctx context.Context, ids []int64) ([]keyState, error)
 	return states, err
 }
 
-// promote gives each locked key its correct head and returns the queues that gained one. Call it
-// after all other changes to the keys' messages. incomplete reports that a row lock prevented the
-// replacement of an unclaimed head; the caller may retry after commit with core.RetryPromotion.
+// promote updates the head of each given ordering key and returns the queues that gained a head.
+// Call it with the keys locked, after all other changes to their messages. The incomplete result is
+// true if a row lock prevented the replacement of an unclaimed head; the caller may then retry
+// after commit with core.RetryPromotion.
 func (c *session) promote(ctx context.Context, keys []int64) (ready []int32, incomplete bool, err error) {
 	states, err := c.readKeys(ctx, keys)
 	if err != nil {
@@ -84,8 +88,9 @@ type lockedRow struct {
 	free  bool // not claimed
 }
 
-// updateHeads unblocks keys, parks outdated heads and promotes new ones. It skips locked rows,
-// which SweepKeys repairs later (O9).
+// updateHeads clears obsolete blocks on ordering keys, parks heads that must yield to an older
+// message, and promotes new heads. It skips locked messages; SweepKeys repairs their keys later
+// (O9).
 func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []int32, incomplete bool, err error) {
 	var unblock, rows, park, heads []int64
 	for _, k := range states {
@@ -141,7 +146,7 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 		// Use one ready time for all heads, so that they are claimed in position order (C9).
 		err := c.execExpect(ctx, qKeyPromote, len(heads), c.ids(heads), arg("now", c.s.engine.Values.Time(now)))
 		if err != nil && c.s.engine.Errors.Duplicate(err) {
-			err = errConflict // the key gained a head after it was read
+			err = errConflict // the ordering key gained a head after readKeys ran
 		}
 		if err != nil {
 			return nil, false, err
@@ -172,14 +177,16 @@ func (c *session) lockHeads(ctx context.Context, ids []int64) (locked map[int64]
 	return locked, now, err
 }
 
-// deadHead is the head of an ordering key that this transaction dead-lettered.
+// deadHead is a message that this transaction dead-lettered while it was the head of its ordering
+// key.
 type deadHead struct {
 	keyID int64
 	ref   storage.Ref
 }
 
-// blockKeys blocks the keys of dead heads in queues that block on dead messages (O7). If a key is
-// already blocked, the later of the two messages becomes its blocker.
+// blockKeys blocks the ordering key of each dead-lettered head, if its queue uses
+// OrderingBlockOnDead (O7). If a key is already blocked, the later of the two dead letters is
+// recorded as the blocker.
 func (c *session) blockKeys(ctx context.Context, heads []deadHead) error {
 	if len(heads) == 0 {
 		return nil

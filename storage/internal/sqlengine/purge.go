@@ -28,7 +28,8 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.Batch
 }
 
 func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, rows []core.Match) (storage.BatchResult, error) {
-	// Deleting a pending message, or a dead one that blocks its key, can promote a new head.
+	// Deleting a pending message, or a dead letter that blocks its ordering key, can promote a new
+	// head. Both cases require the lock on the ordering key.
 	needsKey := func(m core.Match) bool {
 		return m.OrderingKey != "" && (t == core.Pending || t == core.Dead && m.BlocksKey)
 	}

@@ -41,7 +41,7 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 	return out, nil
 }
 
-// hasAll reports whether k contains every named key.
+// hasAll reports whether k contains all of the named ordering keys.
 func hasAll(k lockedKeys, names []core.Key) bool {
 	for _, n := range names {
 		if _, ok := k.byName[n]; !ok {

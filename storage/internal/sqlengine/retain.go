@@ -45,13 +45,19 @@ const (
 	minHistoryRetention = 10 * time.Minute
 	// retainSlack is the longest expected delay between a row's timestamp and its commit.
 	retainSlack = time.Minute
-	// watermarkLifetime is how often a replica discards its watermarks and scans from the start.
+	// watermarkLifetime is how long a replica keeps its watermarks cache. After that, Retain scans
+	// each table from the beginning again.
 	watermarkLifetime = time.Hour
 )
 
-// retentionRule holds the statements that delete one kind of expired row. find locks the oldest
-// rows and remove deletes them. keys selects the rows that own an idempotency key, lock locks those
-// keys and free deletes them. oldest reads the earliest remaining timestamp.
+// retentionRule holds the statements that delete one kind of row after its retention period.
+//
+//	find:   locks the oldest expired rows
+//	keys:   selects those that own an idempotency key
+//	lock:   locks their idempotency keys
+//	free:   deletes their idempotency keys
+//	remove: deletes the expired rows
+//	oldest: reads the earliest remaining timestamp
 type retentionRule struct {
 	find, keys, lock, free, remove, oldest statement
 	period                                 func(q queueRetention) (d time.Duration, forever bool)
@@ -96,8 +102,8 @@ type watermarkKey struct {
 }
 
 // Retain implements storage.Maintenance. It deletes the oldest rows first, in small transactions
-// that skip locked rows. Each one locks a row of job_lock, and Retain returns early if another
-// replica holds that lock.
+// that skip locked rows. Every transaction locks a row of job_lock, and Retain returns early if
+// another replica holds that lock.
 func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.RetainResult, error) {
 	if !s.watermarks.mu.TryLock() {
 		now, err := s.Now(ctx) // another Retain is running on this store
@@ -141,7 +147,7 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 // retention holds the state of one Retain call.
 type retention struct {
 	s         *Store
-	left      int // remaining row budget
+	left      int // number of rows that this call may still delete
 	batches   int
 	out       storage.RetainResult
 	contended bool // another replica holds the job lock
@@ -183,8 +189,8 @@ func (r *retention) run(ctx context.Context, queueID int32, k retentionRule, f w
 		if !b.last.IsZero() {
 			from = b.last
 		}
-		// A batch that deleted nothing found only locked rows or keys; leave them for the next
-		// call.
+		// If the batch deleted nothing, its rows or their idempotency keys were locked. Leave them
+		// for the next Retain call.
 		more = b.more && b.deleted > 0
 	}
 	// Search from the old watermark, because locked rows may have been skipped.
@@ -262,7 +268,8 @@ func (r *retention) batch(ctx context.Context, queueID int32, k retentionRule, f
 	return out, err
 }
 
-// lockExpired locks and returns the queue's oldest rows between two times, skipping locked rows.
+// lockExpired locks and returns up to limit of the queue's oldest rows in the given time range,
+// skipping locked rows.
 func (c *session) lockExpired(ctx context.Context, queueID int32, k retentionRule, from, until time.Time, limit int) ([]expiredRow, error) {
 	v := c.s.engine.Values
 	var rows []expiredRow
@@ -277,8 +284,8 @@ func (c *session) lockExpired(ctx context.Context, queueID int32, k retentionRul
 	return rows, err
 }
 
-// expiredList encodes rows as a list of id and token. Only the history's primary key uses the
-// token.
+// expiredList encodes rows as a list of (id, token) pairs. The token matters only for the
+// settlement history, whose primary key includes it.
 func (c *session) expiredList(rows []expiredRow) Arg {
 	list := make([][]any, len(rows))
 	for i, o := range rows {

@@ -191,8 +191,8 @@ func (c *session) queryIDs(ctx context.Context, q statement, args ...Arg) (ids [
 // errConflict makes write roll back and retry the transaction.
 var errConflict = errors.New("rows were modified concurrently")
 
-// transact runs fn in one transaction. unknown reports that a failed commit may have taken effect
-// (D8).
+// transact runs fn in one transaction. The unknown result is true if the commit returned an error
+// but may have taken effect (D8).
 func (s *Store) transact(ctx context.Context, fn func(c *session) (txAction, error)) (unknown bool, err error) {
 	conn, err := s.acquire(ctx)
 	if err != nil {

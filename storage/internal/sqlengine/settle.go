@@ -30,8 +30,9 @@ func (s claimDriver) WaitRow(ctx context.Context, ref storage.Ref) error {
 	})
 }
 
-// TrySettle implements core.ClaimDriver. With a KeyTimeout, it commits the items whose ordering
-// keys are free, briefly retries the others and reports the rest as ItemLocked.
+// TrySettle implements core.ClaimDriver. If mode.KeyTimeout is set, it first commits the items
+// whose ordering keys it can lock. It retries the others briefly and reports ItemLocked for any
+// whose key stays locked.
 func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, mode core.LockMode) (storage.SettleResult, error) {
 	if mode.KeyTimeout <= 0 || !core.Keyed(items[0].Ref) {
 		return s.settleOnce(ctx, items, mode.WaitForRow, waitLocked)
@@ -55,14 +56,16 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 		}
 		return nil
 	})
-	// After a partial commit, a retry that rolled back only leaves its items ItemLocked.
+	// If an earlier attempt committed some items, a retry that rolled back must not fail the whole
+	// call. Its items keep the status ItemLocked.
 	if errors.Is(err, errKeyLocked) || len(pending) < len(items) && !errors.Is(err, storage.ErrOutcomeUnknown) {
 		err = nil
 	}
 	return out, err
 }
 
-// settleOnce settles items in one transaction. Those whose keys were skipped become ItemLocked.
+// settleOnce settles items in one transaction. It reports ItemLocked for items whose ordering key
+// it skipped because of another transaction's lock.
 func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, waitForRow bool, policy lockPolicy) (out storage.SettleResult, err error) {
 	err = s.write(ctx, "settle", func(c *session) (_ txAction, err error) {
 		out = storage.SettleResult{Items: make([]storage.Settled, len(items))}

@@ -40,9 +40,10 @@ type decision struct {
 	available time.Time // next ready time after a retry or release
 }
 
-// settle applies the settlements at the given indexes. Their ordering keys must be locked. It
-// stores a result for each item that it applied or whose lease had expired. An item stays undecided
-// if its row is locked, its token does not match, or an earlier item settled the same message.
+// settle applies the settlements at the given indexes. The caller must have locked their ordering
+// keys. It stores a result for each item that it applied or whose lease had expired. An item gets
+// no result if another transaction has locked its row, its token does not match, or an earlier item
+// settled the same message.
 func (c *session) settle(
 	ctx context.Context, items []storage.Settlement, indexes []int, keys lockedKeys, out *storage.SettleResult,
 ) (txAction, error) {
@@ -56,9 +57,9 @@ func (c *session) settle(
 	for _, f := range found {
 		it := &items[f.item]
 		switch {
-		case f.key.Valid != core.Keyed(it.Ref): // same id, different position
+		case f.key.Valid != core.Keyed(it.Ref): // the id matches, but the position's lowest bit does not
 		case !keys.has(f.key):
-			return rollback, errConflict // redriven after the keys were locked
+			return rollback, errConflict // the message was redriven after the ordering keys were locked
 		case settled[it.Ref]:
 		case it.Action < storage.ActionComplete || it.Action > storage.ActionRelease:
 			return rollback, fmt.Errorf("unknown settlement action %d", it.Action)
@@ -154,8 +155,8 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 	return nil
 }
 
-// apply writes the decisions. Each statement checks the fence again and must match all its rows. If
-// a lease has expired meanwhile, the transaction is retried (S2).
+// apply writes the settlement outcomes to the database. The statements check the fence again, and
+// if a lease has expired in the meantime, the transaction is retried (S2).
 func (c *session) apply(ctx context.Context, items []storage.Settlement, all []decision, now time.Time) error {
 	var (
 		completed, dead, requeued [][]any

@@ -43,8 +43,9 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 		db: db, engine: e, options: o, statements: statements, log: log,
 		incomingCursor: newTableCursor(), markedCursor: newTableCursor(),
 	}
-	// Even one locked row is worth retrying. On MariaDB, a claim keeps every leased row that it
-	// scans locked until it commits: InnoDB unlocks non-matching rows only in primary key scans.
+	// MinRetryRows is 1 because brief row locks are common. On MariaDB, a claim locks every leased
+	// row that it scans until it commits, since InnoDB unlocks non-matching rows only in primary
+	// key scans.
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 4, MinRetryRows: 1, Retries: 6})
 	return s, nil
 }

@@ -21,15 +21,15 @@ const (
 // sweepRows limits the messages that one sweep transaction locks.
 const sweepRows = 200
 
-// sweepCandidate is a message that an unlocked scan selected for termination.
+// sweepCandidate is a message that appeared undeliverable when Sweep read it without a lock.
 type sweepCandidate struct {
 	ref   storage.Ref
 	bytes int64
 }
 
 // Sweep implements storage.Maintenance. It scans without locking and rechecks each candidate under
-// its row lock. Keyed messages use separate transactions that lock their keys first (D12). Locked
-// rows and keys are skipped. Batches that committed before an error remain in effect.
+// its row lock. Messages with ordering keys use separate transactions that lock those keys first
+// (D12). Sweep skips locked rows and keys. Batches that committed before an error remain in effect.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	var (
 		res   storage.SweepResult
@@ -63,7 +63,8 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 	return res, nil
 }
 
-// sweep terminates the eligible messages among refs in one transaction and adds them to res.
+// sweep moves the undeliverable messages among refs to the dead table in one transaction, and
+// counts them in res.
 func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, res *storage.SweepResult) error {
 	var (
 		ended []termination
@@ -128,7 +129,7 @@ func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg
 	return found, err
 }
 
-// sweepRefs returns the candidates among the first limit refs.
+// sweepRefs checks up to limit of the given messages and returns those that appear undeliverable.
 func (c *session) sweepRefs(ctx context.Context, refs []storage.Ref, limit int, now Arg) (found []sweepCandidate, next storage.Ref, err error) {
 	if len(refs) > limit {
 		refs = refs[:limit]
@@ -139,7 +140,7 @@ func (c *session) sweepRefs(ctx context.Context, refs []storage.Ref, limit int, 
 		rows[i] = []any{idOf(ref.Position), ref.QueueID}
 	}
 	found, err = c.querySweepCandidates(ctx, qSweepByID, args(c.list(rows), now))
-	// Drop duplicates, and rows that match a ref's id but not its keyed bit.
+	// Drop duplicates, and rows that match a requested id but not the full position.
 	found = slices.DeleteFunc(found, func(f sweepCandidate) bool { return !slices.Contains(refs, f.ref) })
 	slices.SortFunc(found, func(a, b sweepCandidate) int { return core.CompareRefs(a.ref, b.ref) })
 	return slices.Compact(found), next, err

@@ -15,12 +15,12 @@ const (
 	qBlocked   statement = "blocked"
 )
 
-// keysPerSweep limits the keys that one SweepKeys transaction locks.
+// keysPerSweep limits the ordering keys that one SweepKeys transaction locks.
 const keysPerSweep = 200
 
-// SweepKeys implements storage.Maintenance. It scans a page without locking and writes only if a
-// key needs repair or deletion (C11). Such keys are rechecked under their locks, and locked ones
-// are skipped. Batches that committed before an error remain in effect.
+// SweepKeys implements storage.Maintenance. It scans a page of ordering keys without locking and
+// writes only if a key needs repair or deletion (C11). It locks and rechecks those keys, skipping
+// any that another transaction has locked. Batches that committed before an error remain in effect.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	var (
 		out            storage.SweepKeysResult
@@ -61,7 +61,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	if err != nil {
 		return storage.SweepKeysResult{}, err
 	}
-	// Repair keys with waiting messages before deleting idle ones.
+	// Repair the ordering keys that have waiting messages before deleting unused keys.
 	for chunk := range slices.Chunk(append(outdated, idle...), keysPerSweep) {
 		var (
 			removed int
@@ -80,8 +80,8 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	return out, nil
 }
 
-// repairKeys deletes idle keys and corrects the heads of the others. A transaction that was about
-// to lock a deleted key detects this and is retried.
+// repairKeys deletes unused ordering keys and corrects the heads of the others. A transaction that
+// was about to lock a deleted key detects the deletion and is retried.
 func (c *session) repairKeys(ctx context.Context, keys []int64) (removed int, ready []int32, err error) {
 	locked, err := c.lockKeyIDs(ctx, keys, skipLocked)
 	if err != nil {

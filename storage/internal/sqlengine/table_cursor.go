@@ -19,18 +19,21 @@ const (
 	// cursorAdvanceInterval is how often a cursor advances. It far exceeds the usual delay between
 	// allocating a row's id and inserting the row.
 	cursorAdvanceInterval = 5 * time.Second
-	// fullScanInterval is how often a scan ignores the cursor. This finds rows whose insert took
-	// longer, and rows that reappear after a failover lost commits (W7).
+	// fullScanInterval is how often a scan ignores the cursor and reads the whole table. This finds
+	// rows whose insert took longer than cursorAdvanceInterval, and rows that reappear after a
+	// failover lost commits (W7).
 	fullScanInterval = 30 * time.Second
 )
 
-// tableCursor is the id at which scans of the incoming or marked table start. It skips deleted rows
-// that an old snapshot keeps in the index; 150,000 of them add 20 ms to a scan. Rows can commit out
-// of id order, but an uncommitted row is locked, and the cursor never advances past a locked row.
+// tableCursor tracks the id at which scans of the "incoming" or "marked" table start. It lets scans
+// skip deleted rows that an old snapshot keeps in the index; 150,000 such rows add 20 ms to a scan.
+//
+// Rows can commit out of id order. The cursor does not miss them, because an uncommitted row is
+// locked and the cursor never advances past a locked row.
 type tableCursor struct {
 	mu sync.Mutex
-	// from is the cursor, previous the first id found by the previous probe, and last the highest
-	// id that a scan has returned.
+	// The from field is the id at which scans start. The previous field is the lowest id that the
+	// preceding call to advance saw. The last field is the highest id that any scan has returned.
 	from, previous, last int64
 	moved, rescanned     time.Time
 	now                  func() time.Time
@@ -58,7 +61,8 @@ func (b *tableCursor) observe(first, last int64) {
 	b.from, b.last = min(b.from, first), max(b.last, last)
 }
 
-// due returns the cursor and reports true once per cursorAdvanceInterval.
+// due returns the cursor's current id and reports whether it is time to advance it, which is true
+// once per cursorAdvanceInterval.
 func (b *tableCursor) due() (from int64, due bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -69,8 +73,9 @@ func (b *tableCursor) due() (from int64, due bool) {
 	return b.from, due
 }
 
-// advance moves the cursor to the first existing row or, if none was found, past all observed rows.
-// It lags one probe behind, because a lower id may be allocated but not yet inserted.
+// advance moves the cursor toward the table's first row or, if none was found, past all observed
+// rows. It goes no further than the id that the previous call saw, because a lower id may have been
+// allocated but not yet inserted.
 func (b *tableCursor) advance(first int64, found bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -82,7 +82,7 @@ func TestE12CursorWithRandomCommitOrder(t *testing.T) {
 				}
 				b.observe(id, last)
 			}
-		case 3: // probe; an uncommitted first row stops the cursor
+		case 3: // advance the cursor, unless the first row is uncommitted
 			at = at.Add(time.Second)
 			if _, due := b.due(); due {
 				id, found := lowest(func(*row) bool { return true })

@@ -19,7 +19,7 @@ type deadMove struct {
 	ref    storage.Ref
 	state  storage.State // StateDead or StateCancelled
 	reason storage.DeadReason
-	action storage.Action // zero unless a settlement or revocation ended it
+	action storage.Action // zero unless a settlement or revocation finished the message
 	refund bool           // do not count the last attempt
 }
 

@@ -22,7 +22,8 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 	var res storage.UnclaimResult
 	err := s.write(ctx, "unclaim", func(c *session) (_ txAction, err error) {
 		res = storage.UnclaimResult{}
-		// Lock the keys: an unclaimed head must yield to an older message redriven meanwhile (O7).
+		// Lock the ordering keys, because a head whose claim is undone must yield to any older
+		// message that was redriven in the meantime (O7).
 		keys, err := c.lockKeys(ctx, refs, waitLocked)
 		if err != nil {
 			return rollback, err

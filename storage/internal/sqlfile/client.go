@@ -18,13 +18,14 @@ const EpochMillis = "integer, milliseconds since the epoch"
 // ClientTypes holds an engine's names for the parameter types of client statements.
 type ClientTypes struct{ Bytes, Millis, Time string }
 
-// ClientStatements implements TransactionSQL of [storage.ClientTx]. source returns the rendered
-// statement of a name such as "client/enqueue", or "" if the engine does not have it.
+// ClientStatements implements [storage.ClientTx.TransactionSQL]. The source function returns the
+// SQL for a statement name such as "client/enqueue", or "" if the engine has no such statement.
 func ClientStatements(p storage.TransactionSQLParams, t ClientTypes, source func(name string) string) (storage.TransactionSQL, error) {
 	if p.QueueID <= 0 || p.MaxPayloadBytes < 1 {
 		return storage.TransactionSQL{}, fmt.Errorf("transaction sql: queue id %d and payload limit %d must be positive", p.QueueID, p.MaxPayloadBytes)
 	}
-	// The files contain example values, so that they are valid SQL on their own.
+	// The SQL files contain example values so that they are valid on their own. Replace those with
+	// this queue's values.
 	values := strings.NewReplacer(
 		"0 /* queue_id */", strconv.Itoa(int(p.QueueID)),
 		"3277 /* queue_name */", strconv.Itoa(wireOverhead+len(p.QueueName)),
