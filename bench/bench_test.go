@@ -29,7 +29,7 @@ type batch interface {
 	complete(ctx context.Context) error
 }
 
-// shapes pairs each batch size with a typical number of concurrent callers.
+// shapes lists the combinations of batch size and concurrent callers that BenchmarkCycle measures.
 var shapes = []struct{ batch, callers int }{
 	{1, 1}, {1, 64}, {1, 256}, {10, 16}, {100, 8}, {1000, 4},
 }
@@ -46,7 +46,7 @@ func BenchmarkCycle(b *testing.B) {
 					switch layer {
 					case "grpc":
 						connect = overGRPC
-					case "grpc-unbatched": // one transaction per call
+					case "grpc-unbatched": // one database transaction per RPC
 						connect = func(b *testing.B, db *e2e.Database) func(int) cycler {
 							b.Helper()
 							return serverOver(b, db, "--no-batching")
@@ -85,7 +85,8 @@ func (t *timings) time(call func() error) error {
 	return err
 }
 
-// run distributes b.N cycles among the callers.
+// run distributes b.N enqueue-claim-complete cycles among concurrent callers and reports their
+// throughput and latency.
 func run(b *testing.B, db *e2e.Database, connect func(caller int) cycler, size, callers int) {
 	b.Helper()
 	var (

@@ -13,8 +13,8 @@ import (
 type depth struct {
 	name string
 	fill func(b *testing.B, d *fixture)
-	// cursor starts each claim after the filled rows, as a server's scan cursor would.
-	cursor bool
+	// useCursor makes each claim skip the unclaimable rows with a scan cursor, as a server would.
+	useCursor bool
 }
 
 // fixture is a store with one queue.
@@ -23,8 +23,8 @@ type fixture struct {
 	conn  *sql.DB
 	store storage.Store
 	queue int32
-	// filled is the database time of the last enqueue.
-	filled time.Time
+	// lastEnqueueTime is the database time of the latest call to fixture.enqueue.
+	lastEnqueueTime time.Time
 }
 
 func depths() []depth {
@@ -36,26 +36,26 @@ func depths() []depth {
 		}},
 		{name: "one-key-200k", fill: func(b *testing.B, d *fixture) {
 			b.Helper()
-			// Lease the head, which blocks the key's other messages. They have a higher priority
-			// than the measured messages.
+			// Lease the head of the ordering key, so that its other messages stay parked. Their
+			// priority is higher than that of the messages that the benchmark claims.
 			d.enqueue(b, 200_000, storage.NewMessage{OrderingKey: "one", Priority: 5})
 			d.lease(b, 1)
 		}},
-		{name: "settled-1M", fill: settled},
-		{name: "leased-100k", fill: leased},
-		{name: "leased-100k-cursor", fill: leased, cursor: true},
+		{name: "settled-1M", fill: fillCompleted},
+		{name: "leased-100k", fill: fillLeased},
+		{name: "leased-100k-cursor", fill: fillLeased, useCursor: true},
 	}
 }
 
-func leased(b *testing.B, d *fixture) {
+func fillLeased(b *testing.B, d *fixture) {
 	b.Helper()
 	d.enqueue(b, 100_000, storage.NewMessage{})
 	d.lease(b, 100_000)
 }
 
-// settled inserts a million completed messages directly, because running that many cycles would
-// take too long.
-func settled(b *testing.B, d *fixture) {
+// fillCompleted inserts a million completed messages with SQL, because enqueuing, claiming and
+// completing that many would take too long.
+func fillCompleted(b *testing.B, d *fixture) {
 	b.Helper()
 	d.enqueue(b, 1, storage.NewMessage{})
 	d.claim(b, nil)
@@ -89,7 +89,7 @@ func (d *fixture) enqueue(b *testing.B, n int, m storage.NewMessage) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		d.filled = out.Now
+		d.lastEnqueueTime = out.Now
 		n -= len(p.Messages)
 	}
 }
@@ -135,10 +135,10 @@ func BenchmarkClaimDepth(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(all *testing.B) {
 			for _, c := range depths() {
-				var d *fixture // filled once and reused
+				var d *fixture // set up on first use, because filling the database is slow
 				all.Run("depth="+c.name, func(b *testing.B) {
 					if d == nil {
-						d = newFixture(all, engine) // owned by the parent, so it survives reruns with a larger b.N
+						d = newFixture(all, engine) // owned by the parent benchmark, so it survives reruns with a larger b.N
 						c.fill(b, d)
 						if engine == e2e.EnginePostgres {
 							d.exec(b, `VACUUM ANALYZE`)
@@ -146,7 +146,7 @@ func BenchmarkClaimDepth(b *testing.B) {
 							d.exec(b, `ANALYZE`)
 						}
 					}
-					d.measure(b, c.cursor)
+					d.measure(b, c.useCursor)
 				})
 			}
 		})
@@ -165,7 +165,7 @@ func (d *fixture) measure(b *testing.B, useCursor bool) {
 	b.Helper()
 	var cursor []storage.ScanCursor
 	if useCursor {
-		cursor = []storage.ScanCursor{{Priority: 0, ReadyTime: d.filled.Add(d.store.Capabilities().ClockTick)}}
+		cursor = []storage.ScanCursor{{Priority: 0, ReadyTime: d.lastEnqueueTime.Add(d.store.Capabilities().ClockTick)}}
 	}
 	var all []time.Duration
 	var before reads
@@ -193,10 +193,10 @@ func (d *fixture) measure(b *testing.B, useCursor bool) {
 		b.ReportMetric((after.buffers-before.buffers)/float64(b.N), "buffers/claim")
 		b.ReportMetric((after.rows-before.rows)/float64(b.N), "rows/claim")
 	}
-	b.ReportMetric(0, "ns/op") // suppressed because it includes the completion
+	b.ReportMetric(0, "ns/op") // hide ns/op, which would include the time to complete the message
 }
 
-// reads holds the cumulative reads of claim statements.
+// reads holds the total number of buffers and rows that claim statements have read.
 type reads struct{ buffers, rows float64 }
 
 func (d *fixture) reads(b *testing.B) reads {

@@ -14,7 +14,7 @@ var payload = make([]byte, 100)
 
 const queueName = "bench"
 
-// overGRPC starts a server and returns a cycler for each caller.
+// overGRPC starts a server and returns a function that creates a gRPC cycler for each caller.
 func overGRPC(b *testing.B, db *e2e.Database) func(int) cycler {
 	b.Helper()
 	return serverOver(b, db)

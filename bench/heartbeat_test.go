@@ -74,7 +74,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 			allThen, hotThen := updates()
 			renewed := int64(0)
 			for query, n := range each {
-				if strings.Contains(query, "u.max_us") { // renew.sql
+				if strings.Contains(query, "u.max_us") { // matches the renewal statement, renew.sql
 					renewed += n
 				}
 			}
@@ -145,7 +145,7 @@ func cpuOf(b *testing.B, pid int) time.Duration {
 	if err != nil {
 		need.Missing(b, "linux", "CPU time is read from /proc")
 	}
-	// The second field is the name of the program, in parentheses.
+	// Skip past the second field, the program name in parentheses, because it may contain spaces.
 	_, rest, _ := strings.Cut(string(raw), ") ")
 	fields := strings.Fields(rest)
 	var ticks int

@@ -17,8 +17,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// envHeldDuration sets the duration of BenchmarkHeldSnapshot. The benchmark is opt-in because
-// degradation takes minutes to appear.
+// envHeldDuration names the environment variable that enables BenchmarkHeldSnapshot and sets its
+// duration. The benchmark is opt-in because a slowdown takes minutes to appear.
 const envHeldDuration = "QUEUEBOX_BENCH_HELD"
 
 // BenchmarkHeldSnapshot checks whether claims slow down over time, with and without another session
@@ -82,7 +82,8 @@ func heldSnapshot(b *testing.B, held bool, length time.Duration) {
 	)
 	at := func() int { return min(int(time.Since(start)/slice), len(done)-1) }
 	fail := func(what string, err error) {
-		// The deadline interrupts the last calls, and the server may notice it before ctx does.
+		// Ignore RPCs interrupted by the end of the benchmark. The server may report the deadline
+		// before ctx.Err does.
 		if code := status.Code(err); ctx.Err() == nil && code != codes.DeadlineExceeded && code != codes.Canceled {
 			failed.Do(func() { b.Errorf("%s: %v", what, err) })
 		}

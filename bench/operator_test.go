@@ -22,7 +22,7 @@ const million = 1_000_000
 func BenchmarkOperator(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(all *testing.B) {
-			var server *e2e.Server // filled once and reused
+			var server *e2e.Server // set up on first use, because filling the database is slow
 			for _, c := range []struct {
 				name  string
 				args  []string
@@ -116,14 +116,14 @@ func runCommand(b *testing.B, server *e2e.Server, args []string) *commandResult 
 			}
 			return o
 		case <-time.After(20 * time.Millisecond):
-			o.memory = max(o.memory, peak(cmd.Process.Pid))
+			o.memory = max(o.memory, peakRSS(cmd.Process.Pid))
 		}
 	}
 }
 
-// peak returns a process's peak RSS from /proc, or 0 if unavailable. The rusage returned by wait is
-// unsuitable because it includes the parent's memory at fork.
-func peak(pid int) int64 {
+// peakRSS returns a process's peak resident memory from /proc, or 0 if unavailable. The rusage
+// returned by wait(2) is unsuitable because it includes the parent's memory at fork.
+func peakRSS(pid int) int64 {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0

@@ -17,13 +17,13 @@ import (
 )
 
 // BenchmarkPrice measures the cost per message on PostgreSQL with metrics that are insensitive to
-// machine load: CPU time, WAL, buffers, statements and the share of HOT updates. One caller cycles
-// b.N batches through a constant backlog.
+// machine load: CPU time, WAL, buffers, statements and the share of HOT updates. One caller
+// enqueues, claims and completes b.N batches while the backlog stays constant.
 func BenchmarkPrice(b *testing.B) {
 	for _, keys := range []int{0, 10_000, 8} {
 		for _, size := range []int{1, 25, 100, 1000} {
 			if keys == 8 && size > 25 {
-				continue // a claim cannot return more than one message per key
+				continue // a claim returns at most one message per ordering key
 			}
 			b.Run(fmt.Sprintf("keys=%d/batch=%d", keys, size), func(b *testing.B) {
 				p := newPrice(b, keys, size)
@@ -42,12 +42,13 @@ type price struct {
 	queue int32
 	keys  int
 	size  int
-	next  int // the key of the next message
-	// from is the scan cursor after the last claim. It is unused with ordering keys, because
-	// promoted messages can sort before it.
-	from []storage.ScanCursor
-	pids []int
-	// CPU time per step, for the database sessions and for this process.
+	next  int // counter that selects the next message's ordering key
+	// cursor is the scan cursor for the next claim. It stays nil if messages have ordering keys,
+	// because a promoted message can sort before the cursor.
+	cursor []storage.ScanCursor
+	pids   []int
+	// sessions and process map each step (enqueue, claim, complete) to the CPU time used by
+	// PostgreSQL and by this process, respectively.
 	sessions, process map[string]time.Duration
 }
 
@@ -60,7 +61,7 @@ func newPrice(b *testing.B, keys, size int) *price {
 		p.enqueue(b, 1000)
 	}
 	for range 5 {
-		p.cycle(b) // prepares all statements
+		p.cycle(b) // warm up, so that all statements are prepared
 	}
 	p.exec(b, `VACUUM ANALYZE queuebox.message`)
 	p.exec(b, `VACUUM ANALYZE queuebox.ordering_key`)
@@ -108,7 +109,7 @@ func (p *price) cycle(b *testing.B) int {
 		p.spend("claim", func() {
 			out, err := p.store.Claim(b.Context(), storage.ClaimParams{
 				QueueID: p.queue, Calls: []storage.ClaimCall{{Max: p.size - done, Lease: 30 * time.Second}}, MaxWireBytes: 7 << 19,
-				ScanFrom: p.from,
+				ScanFrom: p.cursor,
 			})
 			if err != nil {
 				b.Fatal(err)
@@ -119,7 +120,7 @@ func (p *price) cycle(b *testing.B) int {
 			b.Fatal("nothing is ready")
 		}
 		if last := held[len(held)-1].Message; p.keys == 0 {
-			p.from = []storage.ScanCursor{{Priority: last.Priority, ReadyTime: last.ReadyTime, Position: last.Ref.Position}}
+			p.cursor = []storage.ScanCursor{{Priority: last.Priority, ReadyTime: last.ReadyTime, Position: last.Ref.Position}}
 		}
 		p.spend("complete", func() {
 			if err := (storeBatch{p.store, held}).complete(b.Context()); err != nil {

@@ -9,10 +9,12 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// BenchmarkRetain deletes 500,000 dead and 500,000 completed messages while one caller runs cycles.
-// On PostgreSQL, half of the completed ones are in a partition that can be dropped. lock-ms is the
-// longest statement, which D6 limits to 100 ms. The cycle-p99 metrics compare the caller's latency
-// before and during retention.
+// BenchmarkRetain deletes 500,000 dead and 500,000 completed messages while one caller keeps
+// enqueuing, claiming and completing. On PostgreSQL, half of the completed messages are in a
+// partition that can be dropped.
+//
+// The "lock-ms" metric is the duration of the longest statement, which D6 limits to 100 ms. The
+// "cycle-p99" metrics are the caller's latency before and during the deletion.
 func BenchmarkRetain(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(b *testing.B) {
@@ -72,7 +74,7 @@ func retain(b *testing.B, d *fixture) {
 		b.Fatalf("only %d rows and %d partitions were removed", deleted, dropped)
 	}
 	milli := func(t time.Duration) float64 { return float64(t.Microseconds()) / 1000 }
-	longest := milli(e2e.Percentile(calls, 1)) // one call is one transaction on SQLite
+	longest := milli(e2e.Percentile(calls, 1)) // on SQLite, each Retain call is one transaction
 	if d.db.Name == e2e.EnginePostgres {
 		if err := d.conn.QueryRowContext(b.Context(), `SELECT max(max_exec_time) FROM pg_stat_statements
 			WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())

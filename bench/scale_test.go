@@ -12,9 +12,9 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// scaleRows sets the queue size for BenchmarkScale. The benchmark is opt-in because ten million
-// rows take minutes and 10 GB of disk.
-const scaleRows = "QUEUEBOX_BENCH_SCALE"
+// envScaleRows names the environment variable that enables BenchmarkScale and sets its queue size.
+// The benchmark is opt-in because ten million rows take minutes and 10 GB of disk.
+const envScaleRows = "QUEUEBOX_BENCH_SCALE"
 
 const (
 	scaleSmall  = 10_000
@@ -25,9 +25,9 @@ const (
 // storage layer with a scan cursor and then through a server. It also measures maintenance on the
 // large queue.
 func BenchmarkScale(b *testing.B) {
-	rows, err := strconv.Atoi(os.Getenv(scaleRows))
+	rows, err := strconv.Atoi(os.Getenv(envScaleRows))
 	if err != nil {
-		b.Skipf("set %s to a row count, such as 10000000", scaleRows)
+		b.Skipf("set %s to a row count, such as 10000000", envScaleRows)
 	}
 	live := func(b *testing.B, d *fixture, n int, shape string) {
 		b.Helper()
@@ -119,7 +119,7 @@ func (d *fixture) claimFrom(b *testing.B, cursor []storage.ScanCursor) (time.Dur
 	return took, []storage.ScanCursor{{Priority: m.Priority, ReadyTime: m.ReadyTime, Position: m.Ref.Position + 1}}
 }
 
-// scaleCycle runs one cycle and returns the claim's latency.
+// scaleCycle enqueues, claims and completes one message, and returns the claim's latency.
 func scaleCycle(b *testing.B, g grpcCycler) time.Duration {
 	b.Helper()
 	if err := g.enqueue(b.Context(), 1); err != nil {
@@ -137,7 +137,8 @@ func scaleCycle(b *testing.B, g grpcCycler) time.Duration {
 	return took
 }
 
-// scaleClaim measures the small and the large queue in alternating order.
+// scaleClaim reports claim latency on the small and the large queue. It alternates between them so
+// that machine noise affects both equally.
 func scaleClaim(b *testing.B, layer string, over [2]func() time.Duration) {
 	b.Helper()
 	var all [2][]time.Duration

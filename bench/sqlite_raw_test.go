@@ -19,8 +19,8 @@ import (
 )
 
 // rawSchema defines the baseline: a minimal SQLite queue with the same driver and durability as
-// QueueBox. One goroutine enqueues, claims and completes K messages in a single transaction. It has
-// no ordering keys, idempotency, limits or expiry.
+// QueueBox. One goroutine enqueues, claims and completes each batch in a single transaction. The
+// baseline has no ordering keys, idempotency, limits or expiry.
 const rawSchema = `
 CREATE TABLE job (
     id        INTEGER PRIMARY KEY,
@@ -43,11 +43,11 @@ CREATE TABLE done (
     payload  BLOB NOT NULL
 );`
 
-// raw is the baseline queue. If kept is set, it retains completed rows.
+// raw is the minimal SQLite queue that serves as the baseline.
 type raw struct {
 	db                                           *sql.DB
 	begin, insert, claim, keep, remove, commitTx *sql.Stmt
-	kept                                         bool
+	keepCompleted                                bool
 }
 
 func openRaw(b *testing.B, kept bool) *raw {
@@ -62,7 +62,7 @@ func openRaw(b *testing.B, kept bool) *raw {
 	if _, err := db.ExecContext(b.Context(), rawSchema); err != nil {
 		b.Fatal(err)
 	}
-	r := &raw{db: db, kept: kept}
+	r := &raw{db: db, keepCompleted: kept}
 	for _, st := range []struct {
 		to   **sql.Stmt
 		text string
@@ -78,7 +78,7 @@ func openRaw(b *testing.B, kept bool) *raw {
 		{&r.remove, "DELETE FROM job WHERE id IN (SELECT value FROM json_each(?1)) AND token = ?2 AND lease_end > ?3"},
 		{&r.commitTx, "COMMIT"},
 	} {
-		if *st.to, err = db.PrepareContext(b.Context(), st.text); err != nil { //nolint:sqlclosecheck // lives as long as db
+		if *st.to, err = db.PrepareContext(b.Context(), st.text); err != nil { //nolint:sqlclosecheck // closing db closes the statement
 			b.Fatal(err)
 		}
 	}
@@ -131,7 +131,7 @@ func (r *raw) claimAndComplete(ctx context.Context, now int64, n int) error {
 		return fmt.Errorf("claimed %d of %d", len(ids), n)
 	}
 	list, _ := json.Marshal(ids)
-	if r.kept {
+	if r.keepCompleted {
 		if _, err := r.keep.ExecContext(ctx, string(list), token, now); err != nil {
 			return err
 		}
@@ -146,8 +146,8 @@ func (r *raw) claimAndComplete(ctx context.Context, now int64, n int) error {
 	return nil
 }
 
-// contender is one implementation under comparison. run cycles batches of k messages until the
-// deadline and returns the number completed.
+// contender is one queue implementation under comparison. Its run function enqueues, claims and
+// completes batches of k messages until the deadline, and returns the number completed.
 type contender struct {
 	name string
 	run  func(b *testing.B, k, callers int, until time.Time) int

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// openQueue opens a store for the duration of b and creates the benchmark queue. kept is the
-// retention for completed messages.
+// openQueue opens a store for the duration of b and creates the benchmark queue. The kept argument
+// is the retention period for completed messages.
 func openQueue(b *testing.B, db *e2e.Database, conns int, kept time.Duration) (storage.Store, int32) {
 	b.Helper()
 	store, err := backends.Open(b.Context(), db.URL, backends.Options{Migrate: true, MaxConns: conns})

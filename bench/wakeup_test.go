@@ -11,8 +11,9 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// BenchmarkWakeUp measures how quickly an idle worker learns of an enqueue (W1) and of a revocation
-// (T6), from the start of the call. With two replicas, the worker and the caller use different ones.
+// BenchmarkWakeUp measures the time from the start of an Enqueue (W1) or RevokeClaim (T6) request
+// until an idle worker receives the delivery or signal. If there are two replicas, the worker
+// connects to one and the requests go to the other.
 func BenchmarkWakeUp(b *testing.B) {
 	for _, engine := range e2e.Engines() {
 		for replicas := 1; replicas <= engine.Servers; replicas++ {

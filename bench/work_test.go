@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// BenchmarkWorkStream completes b.N messages over four Work streams with 512 in flight each, while
-// two producers enqueue batches of 1000.
+// BenchmarkWorkStream completes b.N messages over four Work streams, each of which holds up to 512
+// messages. Two producers concurrently enqueue batches of 1000.
 func BenchmarkWorkStream(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL, e2e.EngineMSSQL} {
 		b.Run("engine="+engine, func(b *testing.B) {

@@ -46,7 +46,7 @@ func BenchmarkWorker(b *testing.B) {
 func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options ...queuebox.Option) {
 	b.Helper()
 	s := db.Start(b)
-	wire := &wire{}
+	wire := &trafficCounter{}
 	c, err := queuebox.Dial(s.Addr, append(options, wire.option(), queuebox.WithLogger(slog.New(slog.NewTextHandler(b.Output(), nil))))...)
 	if err != nil {
 		b.Fatal(err)
@@ -97,7 +97,7 @@ func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options 
 	case <-b.Context().Done():
 	}
 	stop()
-	if err := <-ended; err != nil { // returns after the last settlement
+	if err := <-ended; err != nil { // Run returns after the last settlement
 		b.Fatal(err)
 	}
 	b.StopTimer()
@@ -108,10 +108,10 @@ func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options 
 	b.ReportMetric(float64((cputime.Self()-began).Microseconds())/float64(b.N), "client-µs/msg")
 }
 
-// wire counts unary calls and stream frames.
-type wire struct{ calls, sent, received atomic.Int64 }
+// trafficCounter counts a client's unary RPCs and stream frames.
+type trafficCounter struct{ calls, sent, received atomic.Int64 }
 
-func (w *wire) option() queuebox.Option {
+func (w *trafficCounter) option() queuebox.Option {
 	return queuebox.WithDialOptions(
 		grpc.WithUnaryInterceptor(func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 			w.calls.Add(1)
@@ -124,7 +124,7 @@ func (w *wire) option() queuebox.Option {
 	)
 }
 
-func (w *wire) reset() {
+func (w *trafficCounter) reset() {
 	w.calls.Store(0)
 	w.sent.Store(0)
 	w.received.Store(0)
@@ -132,7 +132,7 @@ func (w *wire) reset() {
 
 type wireStream struct {
 	grpc.ClientStream
-	wire *wire
+	wire *trafficCounter
 }
 
 func (s *wireStream) SendMsg(m any) error {

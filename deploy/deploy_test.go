@@ -132,8 +132,8 @@ func TestComposeFile(t *testing.T) {
 
 func env(c compose, service string) map[string]string { return c.Services[service].Environment }
 
-// Additional engines are opt-in profiles, so a first run does not start SQL Server. Their health
-// checks must run a query.
+// Engines other than PostgreSQL must be opt-in Compose profiles, so that a plain "docker compose
+// up" does not start them. Their health checks must run a query.
 func TestComposeProfiles(t *testing.T) {
 	var c compose
 	decode(t, &c, "docker-compose.yml")

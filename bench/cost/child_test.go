@@ -29,25 +29,27 @@ import (
 const (
 	roleVariable  = "QUEUEBOX_TEST_COST_ROLE"
 	pauseVariable = "QUEUEBOX_TEST_COST_PAUSE"
-	// plainVariable disables garbage collector tuning.
+	// plainVariable names the environment variable that disables garbage collector tuning.
 	plainVariable = "QUEUEBOX_TEST_COST_PLAIN"
-	// profilesVariable names a directory for profiles of the server process.
+	// profilesVariable names the environment variable that selects a directory for the server's
+	// pprof profiles.
 	profilesVariable = "QUEUEBOX_TEST_COST_PROFILES"
 	roleServer       = "server"
 	roleEcho         = "echo"
 )
 
-// addresses is the first line that a child prints.
+// addresses holds a child process's listen addresses, which it prints as JSON on its first line of
+// output.
 type addresses struct{ GRPC, Control string }
 
 // usage is a child process's resource usage.
 type usage struct {
-	CPU     time.Duration // user and system
+	CPU     time.Duration // user plus system time
 	Mallocs uint64
 	Bytes   uint64 // cumulative allocation
 	RSS     int64  // bytes
 	Stacks  uint64
-	Heap    uint64 // in use
+	Heap    uint64 // heap bytes in use
 }
 
 // waiters returns the value of the server's queuebox_waiting_claims gauge.
@@ -222,7 +224,8 @@ func (p *process) fetch(ctx context.Context, path string) ([]byte, error) {
 	return io.ReadAll(resp.Body)
 }
 
-// profile runs load. If profilesVariable is set, it also saves the child's profiles.
+// profile calls load. If QUEUEBOX_TEST_COST_PROFILES is set, it also profiles the child process
+// during that call and saves the profiles.
 func (p *process) profile(tb testing.TB, name string, load func()) {
 	tb.Helper()
 	dir := os.Getenv(profilesVariable)

@@ -64,9 +64,9 @@ func drive(b *testing.B, conns []*grpc.ClientConn, callers, n int, run cycle) ti
 	return time.Since(began)
 }
 
-// BenchmarkCycle alternates between QueueBox cycles and an equal number of echo calls. cpu-µs/msg
-// and echo-µs/msg are the CPU times of the two servers. of-echo is QueueBox's throughput relative
-// to the echo server's.
+// BenchmarkCycle alternately sends the same number of RPCs to QueueBox and to a gRPC echo server.
+// The metrics "cpu-µs/msg" and "echo-µs/msg" are the CPU times of the two servers. "of-echo" is
+// QueueBox's throughput divided by the echo server's.
 func BenchmarkCycle(b *testing.B) {
 	for _, s := range []struct {
 		batch, callers int

@@ -12,8 +12,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// BenchmarkHeartbeat renews 10,000 leases per iteration over Heartbeat streams. core-% is the
-// server's CPU utilization if each lease is renewed every ten seconds.
+// BenchmarkHeartbeat renews 10,000 leases per iteration over Heartbeat streams. The "core-%" metric
+// is the share of one core that the server would use if each lease were renewed every ten seconds.
 func BenchmarkHeartbeat(b *testing.B) {
 	const leases = 10_000
 	for _, streams := range []int{10, 100, 1000} {

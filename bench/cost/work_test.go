@@ -13,8 +13,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// BenchmarkWork completes b.N messages over four Work streams with 512 in flight each, while two
-// producers enqueue batches of 1000.
+// BenchmarkWork completes b.N messages over four Work streams, each of which holds up to 512
+// messages. Two producers concurrently enqueue batches of 1000.
 func BenchmarkWork(b *testing.B) {
 	p := start(b, roleServer, pause)
 	conns := dial(b, p.GRPC)

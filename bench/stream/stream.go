@@ -18,7 +18,7 @@ type Load struct {
 	Queue string
 	// Window is how many messages each stream may hold at a time.
 	Window int
-	// Frames limits the settlement frames per stream that await a response.
+	// Frames is the maximum number of unacknowledged settlement frames on each stream.
 	Frames int
 }
 
@@ -121,8 +121,8 @@ func (s *stream) receive(context.Context) error {
 	}
 }
 
-// settle sends pending completions with matching credit. While the frame limit is reached,
-// completions accumulate into a larger frame.
+// settle sends the pending completions and grants one credit for each. While Load.Frames frames are
+// unacknowledged, it waits and lets completions accumulate.
 func (s *stream) settle(ctx context.Context) error {
 	sequence := int64(0)
 	for {

@@ -107,7 +107,7 @@ func TestT6_StreamSignalsReachHandlers(t *testing.T) {
 			causes <- context.Cause(ctx)
 			return nil
 		}
-		<-h.CancelRequested() // must come from the stream: no renewal is due with a one-hour lease
+		<-h.CancelRequested() // must arrive on the stream, because a one-hour lease is not renewed during the test
 		return nil
 	})
 	<-started

@@ -48,14 +48,15 @@ func list(t *testing.T, args ...string) []pkg {
 	return packages
 }
 
-// within reports whether path is one of trees or a package below one.
+// within reports whether path equals, or is a subpackage of, any import path in trees.
 func within(path string, trees ...string) bool {
 	return slices.ContainsFunc(trees, func(tree string) bool {
 		return path == tree || strings.HasPrefix(path, tree+"/")
 	})
 }
 
-// requireNone fails the test if any of packages depends on one of trees.
+// requireNone fails the test if any of the packages depends on an import path in trees or on one of
+// its subpackages.
 func requireNone(t *testing.T, packages []pkg, why string, trees ...string) {
 	t.Helper()
 	for _, p := range packages {
@@ -176,7 +177,8 @@ func TestComparisonBenchmarkIsASeparateModule(t *testing.T) {
 
 func TestBrokerIsIndependentOfTransports(t *testing.T) {
 	requireNone(t, list(t, "./server/broker"), "transport types belong in grpcapi", "google.golang.org/grpc", ours("gen"))
-	// The Prometheus client uses the protobuf runtime for its own data model. No other dependency may.
+	// Among the broker's dependencies, only the Prometheus client may import protobuf, which it
+	// needs for its own data model.
 	for _, p := range list(t, "-deps", "./server/broker") {
 		if within(p.ImportPath, "github.com/prometheus", "google.golang.org/protobuf") {
 			continue

@@ -119,7 +119,8 @@ func (c call) field(t *testing.T, field string) string {
 	return fmt.Sprint(response[field])
 }
 
-// paste runs lines in bash and returns their grpcurl calls, which a wrapper on PATH records.
+// paste runs shell commands from the documentation and returns the grpcurl invocations that they
+// made. A wrapper script on PATH records each response.
 func paste(t *testing.T, lines, address string) []call {
 	t.Helper()
 	grpcurl := installGrpcurl(t)

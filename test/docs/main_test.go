@@ -41,7 +41,7 @@ func readFile(t *testing.T, name string) string {
 	return string(content)
 }
 
-// snippets concatenates the code blocks of a page that are marked with the given kind.
+// snippets concatenates the code blocks of a page that follow a <!-- doctest: kind --> marker.
 func snippets(t *testing.T, name, kind string) string {
 	t.Helper()
 	page, marker := readFile(t, name), "<!-- doctest: "+kind+" -->"
@@ -118,7 +118,7 @@ func start(t *testing.T, binary, address string, args ...string) (queueboxv1.Adm
 	if err != nil {
 		_ = server.Process.Kill()
 		<-exited
-		return nil, fmt.Errorf("the server did not respond: %w (exit: %v)\n%s", err, exit, log.String()) //nolint:errorlint // one cause is enough
+		return nil, fmt.Errorf("the server did not respond: %w (exit: %v)\n%s", err, exit, log.String()) //nolint:errorlint // only err needs to be wrapped
 	}
 	t.Cleanup(func() {
 		_ = server.Process.Signal(syscall.SIGTERM)

@@ -128,7 +128,7 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 		})
 	}
 
-	// Enqueue.
+	// Invalid Enqueue requests.
 	enqueue(invalid("idempotency_key"), "idempotency_key of 256 bytes", &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: long})
 	enqueue(invalid("idempotency_key"), "idempotency_key with NUL", &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: nul})
 	enqueue(invalid("ordering_key"), "ordering_key of 256 bytes", &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: long})
@@ -159,7 +159,7 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 		return err
 	})
 
-	// Claim.
+	// Invalid Claim requests.
 	claim(leaseOutOfRange, "lease_ms below the limit (C8)", &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: 999})
 	claim(leaseOutOfRange, "lease_ms above the limit (C8)", &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: 12*hour + 1})
 	claim(leaseOutOfRange, "lease_ms overflows", &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: math.MaxInt64})
@@ -173,7 +173,7 @@ func badInputs(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInp
 	claim(invalid("worker_id"), "claim_id without worker_id (C14)", &queueboxv1.ClaimRequest{Queue: "q", ClaimId: newClaimID()})
 	claim(invalid("claim_id"), "claim_id is not a UUID", &queueboxv1.ClaimRequest{Queue: "q", ClaimId: "nonsense", WorkerId: "w"})
 
-	// RPCs that take a claim token.
+	// Invalid requests to the RPCs that take a claim token.
 	flipped := func(s string) string { // changes one character to break the checksum
 		last := byte('0')
 		if s[len(s)-2] == '0' {

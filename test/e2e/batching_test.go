@@ -17,12 +17,13 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// maxBatchedStatements limits the statements per message, including BEGIN and COMMIT, for 256 unary
-// callers. The benchmark target is 0.2; the margin allows for batch sizes that vary with machine
-// load. Without batching, the figure exceeds 2.
+// maxBatchedStatements is the number of SQL statements per message, including BEGIN and COMMIT,
+// that 256 unary callers may cause. It is above the benchmark target of 0.2 because batch sizes
+// vary with machine load. Without batching, a message takes more than 2 statements.
 const maxBatchedStatements = 0.3
 
-// Batching must reduce three unary calls per message to less than one statement.
+// Although each message takes three unary RPCs, batching must keep the average below one SQL
+// statement per message.
 func TestBatchingReducesStatements(t *testing.T) {
 	for name, tc := range map[string]struct {
 		args []string
@@ -136,7 +137,8 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 128 {
 			wg.Go(func() {
-				// Four calls share each key, and one of them has different content.
+				// Four requests share each idempotency key, and one of the four has a different
+				// payload.
 				content := "content"
 				if i%4 == 3 {
 					content = "other content"
@@ -188,8 +190,9 @@ func onRowLockEngines(t *testing.T, test func(t *testing.T, db *Database)) {
 	}
 }
 
-// blockedThreshold separates calls that waited for the 2 s lock timeout from those that did not. It
-// scales with the duration of the same calls without a lock, to tolerate machine load.
+// blockedThreshold returns the latency above which a request is assumed to have waited for the 2 s
+// lock timeout. Its argument is the latency measured without any lock, which adjusts the threshold
+// for machine load.
 func blockedThreshold(alone time.Duration) time.Duration { return 1500*time.Millisecond + 4*alone }
 
 // An idempotency key locked by an open transaction blocks only the request that uses that key.
@@ -271,7 +274,7 @@ func TestE6ManyLockedKeysDoNotBlockOthers(t *testing.T) {
 			held.Go(func() { _ = keyed(ctx, fmt.Sprint("held ", i)) })
 		}
 		first := slowestOf(t, n, func(i int) error { return keyed(callContext(t), fmt.Sprint("key ", i)) })
-		// Allow extra time for the server to discover which keys are locked.
+		// Allow extra time for the server to discover which idempotency keys are locked.
 		require.Less(t, first, 3*blockedThreshold(alone), "requests that arrive together with the locked keys")
 		require.Less(t, slowestOf(t, n, func(i int) error {
 			if i%8 == 0 {

@@ -33,8 +33,9 @@ func openAsClient(t *testing.T, db *Database) *sql.DB {
 	return db.connect(t, true)
 }
 
-// Both replicas see enqueues and completions that client transactions commit. The ordering key
-// advances whether or not the transaction sends a notification.
+// Both replicas must see the enqueues and completions that client transactions commit. Every
+// message of an ordering key must be delivered, whether or not the enqueuing transaction sends a
+// notification.
 func TestE12OverTwoServers(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t, shortLeases).Client(t), db.Start(t, shortLeases).Client(t)

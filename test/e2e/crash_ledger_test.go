@@ -34,7 +34,7 @@ type delivered struct {
 type ledger struct {
 	mu       sync.Mutex
 	ids      map[string]string     // idempotency key -> message id
-	tokens   map[string]*delivered // token, in hex
+	tokens   map[string]*delivered // claim token in hex -> its delivery
 	finished map[string]string     // idempotency key -> the token that completed it
 	problems []string
 	down     []outage
@@ -57,7 +57,8 @@ func (l *ledger) upAgain(at time.Time) {
 	}
 }
 
-// uptime returns the time between from and to, excluding outages. The caller must hold l.mu.
+// uptime returns the length of the interval [from, to], excluding outages. The caller must hold
+// l.mu.
 func (l *ledger) uptime(from, to time.Time) time.Duration {
 	d := to.Sub(from)
 	for _, o := range l.down {
@@ -92,8 +93,8 @@ func (l *ledger) failed() bool {
 	return len(l.problems) > 0
 }
 
-// open counts enqueued messages that have no acknowledged completion.
-func (l *ledger) open() int {
+// backlog counts enqueued messages that have no acknowledged completion.
+func (l *ledger) backlog() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.ids) - len(l.finished)

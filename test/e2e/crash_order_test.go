@@ -35,8 +35,8 @@ func checkOrder(t *testing.T, db *Database) {
 	require.NoError(t, err)
 	defer func() { _ = rows.Close() }()
 	log := history(t, db)
-	keys, claims := map[string]int64{}, 0 // ordering key -> latest finish time so far
-	last := map[string]string{}           // ordering key -> the message that finished then
+	keys, claims := map[string]int64{}, 0 // keys maps each ordering key to its latest finish time so far
+	last := map[string]string{}           // ordering key -> idempotency key of the message that finished last
 	for rows.Next() {
 		var (
 			key, name string

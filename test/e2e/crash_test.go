@@ -44,7 +44,8 @@ type crashRun struct {
 	work    context.Context //nolint:containedctx // cancelled to stop the workers
 }
 
-// call retries do on random replicas until it succeeds, fails permanently or ctx is done.
+// call sends an RPC to a random replica by calling do. It retries until the RPC succeeds, fails
+// permanently or ctx is done.
 func call[T any](ctx context.Context, r *crashRun, rnd *rand.Rand, clients []*Client, do func(ctx context.Context, c *Client) (T, error)) (T, error) {
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -71,7 +72,7 @@ func call[T any](ctx context.Context, r *crashRun, rnd *rand.Rand, clients []*Cl
 func (r *crashRun) producer(n int, clients []*Client) {
 	rnd := rand.New(rand.NewPCG(r.seed, uint64(100+n)))
 	for i := 0; r.produce.Err() == nil; {
-		if r.ledger.open() > maxOpen {
+		if r.ledger.backlog() > maxBacklog {
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
@@ -139,7 +140,7 @@ func (r *crashRun) worker(n int, clients []*Client) {
 
 func (r *crashRun) handle(rnd *rand.Rand, clients []*Client, m *queueboxv1.ClaimedMessage) {
 	id, token := m.GetMessage().GetMessageId(), m.GetClaimToken()
-	// checkLost accepts only CLAIM_LOST, and only if the lease may have expired.
+	// checkLost records a violation unless err is CLAIM_LOST and the lease may have expired.
 	checkLost := func(what string, err error) {
 		if CheckStatus(err, Want{Code: codes.FailedPrecondition, Reason: "CLAIM_LOST"}) != nil {
 			r.ledger.problem("%s of %s: %v", what, m.GetMessage().GetIdempotencyKey(), err)
@@ -253,9 +254,9 @@ func (r *crashRun) waitForProgress(t *testing.T) {
 		"no progress after a kill")
 }
 
-// maxOpen limits the backlog to what the workers can hold at once, so that an expired message is
-// reclaimed promptly.
-const maxOpen = 40
+// maxBacklog limits the backlog to what the workers can hold at once, so that a message is
+// reclaimed promptly after its lease expires.
+const maxBacklog = 40
 
 // TestD4O1O5O9Crash repeatedly kills servers under load, sometimes just after a proxy drops the
 // response to a COMMIT. No message may be lost, duplicated or stuck. Attempt counts must be exact,
@@ -341,10 +342,10 @@ func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would starve te
 		require.False(t, slices.ContainsFunc(servers, func(s *Server) bool { return s.WaitServing(20*time.Second) != nil }))
 		start := time.Now()
 		r.ledger.upAgain(start)
-		for r.ledger.open() > 0 && !r.ledger.failed() && time.Since(start) < 30*time.Second {
+		for r.ledger.backlog() > 0 && !r.ledger.failed() && time.Since(start) < 30*time.Second {
 			time.Sleep(10 * time.Millisecond)
 		}
-		open := r.ledger.open()
+		open := r.ledger.backlog()
 		t.Logf("%d kills, %d after a dropped commit response; backlog drained in %v", kills, inCommit, time.Since(start))
 		// Let workers that are sleeping past their leases attempt their late completions.
 		time.Sleep(1200 * time.Millisecond)

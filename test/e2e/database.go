@@ -176,7 +176,7 @@ func cell(column string, v any) string {
 // Tables lists the tables in the database.
 func (d *Database) Tables(tb testing.TB, conn *sql.DB) []string {
 	tb.Helper()
-	return Rows(tb, conn, d.tables)
+	return Rows(tb, conn, d.listTablesSQL)
 }
 
 // Dump returns the database contents as text, so that a test can assert that nothing changed. It

@@ -146,7 +146,7 @@ func databaseOutage(t *testing.T, db *Database) {
 // restart would, while producers enqueue.
 func TestD3SessionsKilledUnderLoad(t *testing.T) {
 	t.Parallel()
-	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.kill != nil }), sessionsKilled)
+	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.killSessions != nil }), sessionsKilled)
 }
 
 func sessionsKilled(t *testing.T, db *Database) {
@@ -182,7 +182,7 @@ func sessionsKilled(t *testing.T, db *Database) {
 	}
 	for range 12 {
 		time.Sleep(100 * time.Millisecond)
-		db.kill(t, conn)
+		db.killSessions(t, conn)
 	}
 	close(done)
 	wg.Wait()
@@ -236,7 +236,7 @@ func TestD7SchemaVersion(t *testing.T) {
 		s := db.Start(t)
 		c := s.Client(t)
 		conn := db.Open(t)
-		versions := db.Table(db.versions)
+		versions := db.Table(db.versionTable)
 		_, err := conn.ExecContext(t.Context(), "INSERT INTO "+versions+" (version_id, is_applied) VALUES (999, '1')")
 		require.NoError(t, err)
 		eventually(t, "not ready", func() bool { code, _ := s.Get(t, "/readyz"); return code == http.StatusServiceUnavailable })
@@ -316,8 +316,8 @@ func commitCut(t *testing.T, db *Database) {
 	require.NoError(t, err)
 
 	for name, at := range map[string]proxy.Moment{"before the response": proxy.BeforeResponse, "before the request": proxy.BeforeRequest} {
-		// cut runs call and breaks its connection at the commit. It matches only a transaction that
-		// contains text, to avoid hitting background maintenance.
+		// cut runs call and breaks the server's database connection at the commit. It affects only
+		// a transaction whose SQL contains text, so that it does not hit background maintenance.
 		cut := func(t *testing.T, text string, call func() error) error {
 			t.Helper()
 			cutter := p.CutAt(at, func(s proxy.Statement) bool { return s.Commits() && s.Contains(text) })
@@ -330,8 +330,8 @@ func commitCut(t *testing.T, db *Database) {
 			}
 			return err
 		}
-		// If only the response was dropped, the first call committed. If the request was dropped,
-		// the server may have retried it internally.
+		// If the proxy dropped only the database's response, the first RPC committed. If it dropped
+		// the statement, the server may have retried the transaction internally.
 		committed := at == proxy.BeforeResponse
 		check := func(t *testing.T, first error, repeated bool) {
 			t.Helper()

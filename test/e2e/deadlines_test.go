@@ -97,8 +97,8 @@ func serveInProcess(t *testing.T, store storage.Store) *Client {
 	}))
 }
 
-// A change reaches a waiting worker almost immediately within one replica or by notification, and
-// otherwise within one second.
+// Deliveries and signals must reach a waiting worker almost immediately if they originate on the
+// same replica or notifications work. Otherwise they must arrive within one second.
 func TestW1W5L1T6Deadlines(t *testing.T) {
 	const immediate = 50 * time.Millisecond
 	for name, tc := range map[string]struct {
@@ -123,7 +123,7 @@ func TestW1W5L1T6Deadlines(t *testing.T) {
 					if !reconnects {
 						return serveInProcess(t, store)
 					}
-					synctest.Wait() // any earlier replica is now listening
+					synctest.Wait() // wait until any replica started earlier listens for notifications
 					c := serveInProcess(t, reconnectingStore{store})
 					time.Sleep(2 * time.Second)
 					return c
@@ -133,7 +133,8 @@ func TestW1W5L1T6Deadlines(t *testing.T) {
 				if tc.twoReplicas {
 					other = serve(tc.otherReconnects)
 				}
-				// deliveredAfter makes a change while a claim is waiting, and returns the delivery.
+				// deliveredAfter calls change while a Claim request is waiting. It requires a
+				// message to arrive within tc.deadline and returns that message.
 				deliveredAfter := func(what string, change func()) *queueboxv1.ClaimedMessage {
 					result := startClaim(t, worker, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 3_600_000})
 					time.Sleep(100 * time.Millisecond)

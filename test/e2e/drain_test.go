@@ -49,7 +49,7 @@ func TestDrainOnSIGTERM(t *testing.T) {
 				for err == nil {
 					_, err = stream.Recv()
 				}
-				require.True(t, ended(err), "the stream ends OK, got %v", err)
+				require.True(t, endedWithOK(err), "the stream ends OK, got %v", err)
 				code, err := s.ExitCode(20 * time.Second)
 				require.NoError(t, err)
 				require.Zero(t, code)

@@ -36,8 +36,8 @@ type Engine struct {
 	Proxied bool
 	// Schema is the prefix for table names, including the dot.
 	Schema string
-	// versions is the name of the schema version table.
-	versions string
+	// versionTable is the name of the schema version table.
+	versionTable string
 
 	// url creates an empty database and returns its --storage URL. It skips the test if the engine
 	// is unavailable.
@@ -45,10 +45,10 @@ type Engine struct {
 	// open connects to the database. With asClient it uses an application's default settings;
 	// otherwise it uses settings suited to inspection.
 	open func(d *Database, asClient bool) (*sql.DB, error)
-	// tables is a query that lists all tables.
-	tables string
-	// kill terminates the server's database sessions. It is nil for SQLite.
-	kill func(tb testing.TB, conn *sql.DB)
+	// listTablesSQL is a query that returns the names of all tables.
+	listTablesSQL string
+	// killSessions terminates the server's database sessions. It is nil for SQLite.
+	killSessions func(tb testing.TB, conn *sql.DB)
 }
 
 // Engines returns all supported engines.
@@ -68,7 +68,7 @@ func EngineNamed(name string) *Engine {
 
 var sqliteEngine = &Engine{
 	Name:         EngineSQLite,
-	versions:     "goose_db_version",
+	versionTable: "goose_db_version",
 	Servers:      1,
 	AutoMigrates: true,
 	url: func(tb testing.TB) string {
@@ -78,20 +78,20 @@ var sqliteEngine = &Engine{
 	open: func(d *Database, _ bool) (*sql.DB, error) {
 		return sql.Open("sqlite", (&url.URL{Scheme: "file", Path: d.file(), RawQuery: "_pragma=busy_timeout(10000)"}).String())
 	},
-	tables: `SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%' ORDER BY name`,
+	listTablesSQL: `SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%' ORDER BY name`,
 }
 
 // applicationName distinguishes the tests' PostgreSQL sessions from the server's.
 const applicationName = "e2e"
 
 var postgresEngine = &Engine{
-	Name:     EnginePostgres,
-	versions: "goose_db_version",
-	Servers:  2,
-	Notifies: true,
-	Proxied:  true,
-	Schema:   "queuebox.",
-	url:      testdb.Postgres,
+	Name:         EnginePostgres,
+	versionTable: "goose_db_version",
+	Servers:      2,
+	Notifies:     true,
+	Proxied:      true,
+	Schema:       "queuebox.",
+	url:          testdb.Postgres,
 	open: func(d *Database, asClient bool) (*sql.DB, error) {
 		u, err := url.Parse(d.URL)
 		if err != nil {
@@ -106,9 +106,9 @@ var postgresEngine = &Engine{
 		}
 		return sql.Open("pgx", u.String())
 	},
-	tables: `SELECT format('%I.%I', n.nspname, c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+	listTablesSQL: `SELECT format('%I.%I', n.nspname, c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 		WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND n.nspname NOT IN ('pg_catalog', 'information_schema') AND n.nspname NOT LIKE 'pg_toast%' ORDER BY 1`,
-	kill: func(tb testing.TB, conn *sql.DB) {
+	killSessions: func(tb testing.TB, conn *sql.DB) {
 		tb.Helper()
 		Rows(tb, conn, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
 			AND application_name <> '`+applicationName+`' AND backend_type = 'client backend'`)
@@ -116,11 +116,11 @@ var postgresEngine = &Engine{
 }
 
 var mysqlEngine = &Engine{
-	Name:     EngineMySQL,
-	versions: "queuebox_version",
-	Servers:  2,
-	Proxied:  true,
-	url:      testdb.MySQL,
+	Name:         EngineMySQL,
+	versionTable: "queuebox_version",
+	Servers:      2,
+	Proxied:      true,
+	url:          testdb.MySQL,
 	open: func(d *Database, _ bool) (*sql.DB, error) {
 		u, err := url.Parse(d.URL)
 		if err != nil {
@@ -135,32 +135,33 @@ var mysqlEngine = &Engine{
 		}
 		return sql.OpenDB(connector), nil
 	},
-	tables: `SELECT table_name FROM information_schema.tables WHERE table_schema = database() AND table_type = 'BASE TABLE' ORDER BY table_name`,
-	kill: func(tb testing.TB, conn *sql.DB) {
+	listTablesSQL: `SELECT table_name FROM information_schema.tables WHERE table_schema = database() AND table_type = 'BASE TABLE' ORDER BY table_name`,
+	killSessions: func(tb testing.TB, conn *sql.DB) {
 		tb.Helper()
 		killEach(tb, conn, `SELECT id FROM information_schema.processlist WHERE db = database() AND id <> connection_id()`)
 	},
 }
 
 var mssqlEngine = &Engine{
-	Name:     EngineMSSQL,
-	versions: "goose_db_version",
-	Servers:  2,
-	Schema:   "queuebox.",
-	url:      testdb.MSSQL,
+	Name:         EngineMSSQL,
+	versionTable: "goose_db_version",
+	Servers:      2,
+	Schema:       "queuebox.",
+	url:          testdb.MSSQL,
 	open: func(d *Database, asClient bool) (*sql.DB, error) {
 		connector, err := mssql.NewConnector(d.URL)
 		if err != nil {
 			return nil, err
 		}
 		if !asClient {
-			// Locking reads would see inconsistent data and block the server.
+			// Inspect the database with snapshot isolation. Locking reads would see inconsistent
+			// data and block the server.
 			connector.SessionInitSQL = "SET TRANSACTION ISOLATION LEVEL SNAPSHOT"
 		}
 		return sql.OpenDB(connector), nil
 	},
-	tables: `SELECT schema_name(schema_id) + '.' + name FROM sys.tables ORDER BY 1`,
-	kill: func(tb testing.TB, conn *sql.DB) {
+	listTablesSQL: `SELECT schema_name(schema_id) + '.' + name FROM sys.tables ORDER BY 1`,
+	killSessions: func(tb testing.TB, conn *sql.DB) {
 		tb.Helper()
 		killEach(tb, conn, `SELECT session_id FROM sys.dm_exec_sessions WHERE database_id = db_id() AND session_id <> @@SPID`)
 	},

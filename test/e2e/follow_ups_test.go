@@ -46,7 +46,7 @@ func TestS10S5FollowUpsOverTheWire(t *testing.T) {
 		}
 		require.Equal(t, before, db.Dump(t, conn), "S5: nothing is written twice")
 
-		// The follow-up is delivered after the existing message with the same key.
+		// The follow-up must be delivered after the existing message with the same ordering key.
 		for _, id := range []string{earlier, ids[0]} {
 			next := claimOne(t, b, "q", time.Minute)
 			require.Equal(t, id, next.GetMessage().GetMessageId())
@@ -59,7 +59,7 @@ func TestS10S5FollowUpsOverTheWire(t *testing.T) {
 		require.Equal(t, map[string]string{"a": "b"}, mail[0].GetMessage().GetAttributes())
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PENDING, message(t, a, "mail", ids[3]).GetState())
 
-		// A lost claim enqueues nothing.
+		// Completing a lost claim must not enqueue its follow-ups.
 		enqueue(t, a, "q", "lost")
 		m = claimOne(t, a, "q", 200*time.Millisecond)
 		waitForExpiry(t, m)
@@ -76,8 +76,8 @@ const (
 	links  = 40
 )
 
-// chainRun holds the state of TestS10D4S5FollowUpsCrash. Completing one link of a chain enqueues
-// the next as a follow-up.
+// chainRun holds the state of TestS10D4S5FollowUpsCrash. A chain is a sequence of messages (links)
+// in which completing one enqueues the next as a follow-up.
 type chainRun struct {
 	*crashRun
 
@@ -106,8 +106,8 @@ func (r *chainRun) worker(n int, clients []*Client) {
 			}
 			req := completion("chains", m)
 			if link < links {
-				// Without an idempotency key, only the transaction prevents duplicates. Half of the
-				// chains share ordering keys.
+				// The follow-up has no idempotency key, so only the completion's transaction
+				// prevents duplicates. Even-numbered chains also compete for two ordering keys.
 				next := &queueboxv1.EnqueueRequest{Queue: "chains", Payload: fmt.Appendf(nil, "%d/%d", chain, link+1)}
 				if chain%2 == 0 {
 					next.OrderingKey = fmt.Sprint(chain % 4)

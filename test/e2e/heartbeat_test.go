@@ -134,7 +134,8 @@ func TestHeartbeat(t *testing.T) {
 	})
 }
 
-// TestT4SlowReaderIsCutOff sends renewals without reading the responses.
+// The server must close a Heartbeat stream whose client sends renewals but never reads the
+// responses.
 func TestT4SlowReaderIsCutOff(t *testing.T) {
 	need.Slow(t, "waits for the send timeout")
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
@@ -202,12 +203,12 @@ func TestT5StreamsEndBeforeTheConnection(t *testing.T) {
 		_, err = stream.Recv()
 		require.ErrorIs(t, err, io.EOF, "the stream must end with OK")
 		for _, ch := range chans {
-			require.Empty(t, (<-ch).GetMessages()) // startClaim reports errors
+			require.Empty(t, (<-ch).GetMessages()) // startClaim fails the test if Claim returns an error
 		}
 		_, err = complete(t, c, "q", m)
 		require.NoError(t, err)
 	})
 }
 
-// ended reports whether a stream ended with OK.
-func ended(err error) bool { return errors.Is(err, io.EOF) }
+// endedWithOK reports whether err, returned by Recv, means that the stream ended with status OK.
+func endedWithOK(err error) bool { return errors.Is(err, io.EOF) }

@@ -70,8 +70,8 @@ func TestL2EmptyReasonAndWaiters(t *testing.T) {
 	})
 }
 
-// TestL1TwoServersShareTheLimit samples the number of leases in the database while workers claim
-// from two replicas.
+// max_in_flight must hold across replicas. The test samples the number of leases in the database
+// while workers claim from two replicas.
 func TestL1TwoServersShareTheLimit(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const limit, workers, messages = 4, 8, 150

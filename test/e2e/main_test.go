@@ -39,7 +39,7 @@ func raiseParallelism() {
 // shortLeases lowers the minimum lease for tests that wait for expiry.
 const shortLeases = "--queue-min-lease=50ms"
 
-// callContext returns a context whose deadline only a hung call reaches.
+// callContext returns a context for one RPC. Its one-minute timeout only guards against hangs.
 func callContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -138,7 +138,8 @@ func eventually(t *testing.T, what string, condition func() bool) {
 	}
 }
 
-// waiting returns the number of claims that wait for queue on c's replica.
+// waiting returns the number of Claim requests that are waiting for a message from queue on c's
+// replica.
 func waiting(t *testing.T, c *Client, queue string) int {
 	t.Helper()
 	out, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: queue})
@@ -151,8 +152,8 @@ func freshStats(t *testing.T, c *Client) *queueboxv1.GetQueueStatsResponse {
 	t.Helper()
 	first, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 	require.NoError(t, err)
-	// The server pauses for 20 times the duration of each count, which can be long on a busy
-	// machine.
+	// After each statistics refresh, the server pauses for 20 times as long as the refresh took.
+	// That pause can be long on a busy machine.
 	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
 		out, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 		require.NoError(t, err)

@@ -52,7 +52,8 @@ func TestC18PoisonMessageIsDeadLettered(t *testing.T) {
 	})
 }
 
-// A new server must sweep an expired final attempt whose lease a killed server granted.
+// If a server is killed during a message's last attempt, the next server must dead-letter the
+// message when the lease expires.
 func TestC18SweepAfterServerCrash(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first := db.Start(t, shortLeases)

@@ -27,7 +27,7 @@ func TestW1TwoServers(t *testing.T) {
 	a, b := db.Start(t, "--poll-interval=1s"), db.Start(t, "--poll-interval=1s")
 	enqueue(t, b.Client(t), "q", "creates the queue")
 	claimSoon(t, a.Client(t), "q", time.Hour)
-	deliveries(t, b.Client(t), a.Client(t), "q", 200)
+	raceEnqueueAndClaim(t, b.Client(t), a.Client(t), "q", 200)
 	require.LessOrEqual(t, fallbackPolls(t, a), 4, "missed wake-ups")
 }
 
@@ -58,11 +58,11 @@ func TestW1ServersStartedOneAfterTheOther(t *testing.T) {
 		b := db.Start(t, "--poll-interval=1s")
 		second := b.Client(t)
 		polls := fallbackPolls(t, a, b)
-		deliveries(t, first, second, "q", 60)
-		deliveries(t, second, first, "q", 60)
+		raceEnqueueAndClaim(t, first, second, "q", 60)
+		raceEnqueueAndClaim(t, second, first, "q", 60)
 		require.LessOrEqual(t, fallbackPolls(t, a, b)-polls, 4, "missed wake-ups")
 		b.Kill()
-		deliveries(t, first, first, "q", 10)
+		raceEnqueueAndClaim(t, first, first, "q", 10)
 	}
 }
 
@@ -70,7 +70,7 @@ func TestW1ServersStartedOneAfterTheOther(t *testing.T) {
 func TestW1TwoServersWithoutNotifications(t *testing.T) {
 	withoutNotifications(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t), db.Start(t)
-		deliveries(t, b.Client(t), a.Client(t), "q", 5)
+		raceEnqueueAndClaim(t, b.Client(t), a.Client(t), "q", 5)
 	})
 }
 
@@ -81,9 +81,9 @@ func withoutNotifications(t *testing.T, test func(t *testing.T, db *Database)) {
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return !e.Notifies }), test)
 }
 
-// listening returns the backend pids of the LISTEN sessions. Their latest query is either LISTEN or
-// a keepalive ping.
-func listening(t *testing.T, conn *sql.DB) []string {
+// listenerPIDs returns the PostgreSQL process ids of the LISTEN sessions. It recognizes them by
+// their latest query, which is LISTEN or a keepalive ping.
+func listenerPIDs(t *testing.T, conn *sql.DB) []string {
 	t.Helper()
 	return Rows(t, conn, `SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND (query ILIKE 'listen%' OR query LIKE '-- ping%')`)
 }
@@ -103,24 +103,25 @@ func TestW5ListenConnectionDies(t *testing.T) {
 	up := func(t *testing.T) {
 		t.Helper()
 		eventually(t, "the server listens", func() bool {
-			return len(listening(t, conn)) >= 2 && listenUp(t, a) == 1
+			return len(listenerPIDs(t, conn)) >= 2 && listenUp(t, a) == 1
 		})
 	}
-	// served requires three deliveries. TestW1W5L1T6Deadlines checks their deadline.
+	// served checks that three messages reach the worker, calling breakIt (if not nil) before each.
+	// TestW1W5L1T6Deadlines checks how soon messages arrive.
 	served := func(t *testing.T, breakIt func()) {
 		t.Helper()
 		for range 3 {
 			if breakIt != nil {
 				breakIt()
 			}
-			deliveries(t, producer, worker, "q", 1)
+			raceEnqueueAndClaim(t, producer, worker, "q", 1)
 		}
 	}
 
 	up(t)
 	t.Run("killed", func(t *testing.T) {
 		served(t, func() {
-			for _, pid := range listening(t, conn) {
+			for _, pid := range listenerPIDs(t, conn) {
 				Rows(t, conn, `SELECT pg_terminate_backend($1::int)`, pid)
 			}
 		})
@@ -142,7 +143,7 @@ func TestW5ListenConnectionDies(t *testing.T) {
 		up(t)
 	})
 	polls := fallbackPolls(t, a)
-	deliveries(t, producer, worker, "q", 30)
+	raceEnqueueAndClaim(t, producer, worker, "q", 30)
 	require.LessOrEqual(t, fallbackPolls(t, a)-polls, 4, "missed wake-ups")
 }
 
@@ -167,7 +168,7 @@ func TestW6TransactionModePooler(t *testing.T) {
 			s := Start(t, Options{Storage: pooled, Args: args})
 			a := s.Client(t)
 			b := Start(t, Options{Storage: pooled, Args: args}).Client(t)
-			deliveries(t, b, a, name, 10)
+			raceEnqueueAndClaim(t, b, a, name, 10)
 			if args != nil {
 				require.LessOrEqual(t, fallbackPolls(t, s), 4, "missed wake-ups")
 			}

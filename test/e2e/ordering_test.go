@@ -63,7 +63,8 @@ func TestO1O5O6OverTheWire(t *testing.T) {
 		requireEmpty(t, a, orderingBlocked)
 		requireEmpty(t, b, orderingBlocked)
 
-		// The head keeps blocking its key through a delayed retry and a lease expiry (O6).
+		// The head must keep blocking its ordering key while it waits for a retry and after its
+		// lease expires (O6).
 		head := got[0]
 		_, err = a.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: first[0], ClaimToken: head.GetClaimToken(), DelayMs: proto.Int64(700)})
 		require.NoError(t, err)
@@ -87,8 +88,8 @@ func TestO1O5O6OverTheWire(t *testing.T) {
 	})
 }
 
-// Under concurrent load on all replicas, each key's messages are delivered in order and to one
-// worker at a time.
+// Under concurrent load on all replicas, the messages of each ordering key must be delivered in
+// order and to one worker at a time.
 func TestO1O5UnderLoad(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)
@@ -98,7 +99,8 @@ func TestO1O5UnderLoad(t *testing.T) {
 		for k := range keys {
 			producers.Go(func() {
 				for i := range each {
-					// require must not be used outside the test goroutine.
+					// Report failures with t.Errorf, because package require works only in the test
+					// goroutine.
 					_, err := clients[(k+i)%2].Enqueue(t.Context(), &queueboxv1.EnqueueRequest{
 						Queue: "q", OrderingKey: fmt.Sprint("key ", k), Payload: []byte{byte(i)}, Priority: int32(i % 3), DelayMs: int64(i % 4 * 3),
 					})
@@ -144,7 +146,8 @@ func TestO1O5UnderLoad(t *testing.T) {
 					}
 					for _, m := range out.GetMessages() {
 						key, retry := m.GetMessage().GetOrderingKey(), rnd.IntN(4) == 0
-						// Another worker may receive this key as soon as the settlement is sent.
+						// Update the expected state first: another worker may receive a message
+						// with this ordering key as soon as the settlement is sent.
 						mu.Lock()
 						held[key] = false
 						if !retry {
@@ -173,8 +176,8 @@ func TestO1O5UnderLoad(t *testing.T) {
 	})
 }
 
-// Finishing a key's head wakes a claim that waits for the next message, without a fallback poll.
-// This also holds across replicas if the engine has notifications.
+// Finishing the head of an ordering key must wake a waiting claim for the next message, without a
+// fallback poll. This also holds across replicas if the engine has notifications.
 func TestW1PromotionWakesWaiter(t *testing.T) {
 	Each(t, func(t *testing.T, db *Database) {
 		var servers []*Server
@@ -258,8 +261,8 @@ func TestW1PromotionWakesWaiter(t *testing.T) {
 	})
 }
 
-// With BLOCK_ON_DEAD, a dead head blocks its key. Switching to SKIP_DEAD delivers the next message
-// to a claim that is already waiting.
+// With BLOCK_ON_DEAD, a dead-lettered head blocks its ordering key. Switching to SKIP_DEAD must
+// deliver the next message to a claim that is already waiting.
 func TestO7BlockOnDead(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)

@@ -37,8 +37,8 @@ func workerProcess(addr string) int {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	worker, out := queueboxv1.NewWorkerServiceClient(conn), &queueboxv1.ClaimResponse{}
-	// Another replica may have granted the previous lease. W7 allows 30 s to detect its expiry,
-	// which is longer than one wait.
+	// Repeat the Claim until it returns a message. If another replica granted the previous lease,
+	// W7 allows 30 s to detect its expiry, but one Claim waits only 20 s.
 	for err == nil && len(out.GetMessages()) == 0 {
 		out, err = worker.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: 400, WaitMs: 20_000, WorkerId: fmt.Sprint(os.Getpid())})
 	}
@@ -101,8 +101,8 @@ func TestC18O9APoisonMessageThatKillsItsWorkers(t *testing.T) {
 	})
 }
 
-// When the sweep dead-letters a head, the key's next message reaches a waiting claim on any
-// replica.
+// When the sweep dead-letters the head of an ordering key, the next message must reach a waiting
+// claim on any replica.
 func TestW1APoisonMessageWakesTheWaiterOfItsKey(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db, shortLeases)

@@ -79,7 +79,8 @@ func (s *Server) Restart() {
 func (s *Server) start() error {
 	args := []string{"serve", "--storage", s.opts.Storage, "--listen", s.Addr, "--metrics-listen", s.HTTPAddr}
 	if !slices.ContainsFunc(s.opts.Args, func(a string) bool { return strings.HasPrefix(a, "--drain-timeout") }) {
-		// Most tests leave claims unsettled, and shutdown would wait for them.
+		// Shorten the drain, because most tests leave claims unsettled and shutdown would wait for
+		// them.
 		args = append(args, "--drain-timeout=500ms")
 	}
 	args = append(args, s.opts.Args...)

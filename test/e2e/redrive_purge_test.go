@@ -147,8 +147,8 @@ func TestD6PurgeOverTheWire(t *testing.T) {
 	})
 }
 
-// TestO7RedriveAndPurgeOfMany processes 20,000 dead messages, first in calls limited by
-// max_messages and then in two concurrent unlimited calls.
+// TestO7RedriveAndPurgeOfMany creates 20,000 dead letters. It redrives some with requests limited
+// by max_messages, and then runs a redrive and a purge concurrently on the rest.
 func TestO7RedriveAndPurgeOfMany(t *testing.T) {
 	need.Slow(t, "processes 20,000 messages")
 	EachParallel(t, func(t *testing.T, db *Database) {

@@ -11,8 +11,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// A replica must find a message whose lease, granted by another replica, has expired, even though
-// its scan cursor has moved past that message.
+// When a lease granted by another replica expires, this replica must find the message even though
+// its scan cursor has moved past it.
 func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
@@ -28,8 +28,8 @@ func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 				t.Logf("found %s after the lease expired", time.Since(claimed)-lease)
 				return
 			}
-			// The sweep should find the message in about a second. The fallback, the ready probe,
-			// runs after 15 s at the earliest, so it cannot satisfy this bound.
+			// The sweep should find the message in about a second. The ready probe would need at
+			// least 15 s, so this assertion fails if the sweep misses the message.
 			require.Less(t, time.Since(claimed), lease+12*time.Second, "%d claims did not find it", n)
 			enqueue(t, c, "q", "y")
 		}
@@ -46,8 +46,9 @@ func claimCost(t *testing.T, s *Statements) (blocks, claims float64) {
 	return blocks, claims
 }
 
-// costOf returns the mean number of blocks accessed per claim while do runs.
-func costOf(t *testing.T, s *Statements, do func()) float64 {
+// blocksPerClaim calls do and returns the mean number of database blocks that each claim statement
+// accessed meanwhile.
+func blocksPerClaim(t *testing.T, s *Statements, do func()) float64 {
 	t.Helper()
 	blocks, claims := claimCost(t, s)
 	do()
@@ -115,10 +116,10 @@ func TestC12W7ClaimsSkipLeasedRows(t *testing.T) {
 	require.NoError(t, err)
 	_, err = conn.ExecContext(t.Context(), `VACUUM ANALYZE queuebox.message`)
 	require.NoError(t, err)
-	first := costOf(t, counter, func() { claimOne(t, c, "leased", time.Hour) })
-	alone := costOf(t, counter, func() { cycle(t, c, "alone", 30) })
-	behind := costOf(t, counter, func() { cycle(t, c, "leased", 30) })
-	empty := costOf(t, counter, func() {
+	first := blocksPerClaim(t, counter, func() { claimOne(t, c, "leased", time.Hour) })
+	alone := blocksPerClaim(t, counter, func() { cycle(t, c, "alone", 30) })
+	behind := blocksPerClaim(t, counter, func() { cycle(t, c, "leased", 30) })
+	empty := blocksPerClaim(t, counter, func() {
 		for range 20 {
 			require.Empty(t, claim(t, c, "leased", 1, time.Minute))
 		}
@@ -129,8 +130,8 @@ func TestC12W7ClaimsSkipLeasedRows(t *testing.T) {
 	require.LessOrEqual(t, empty, 3*alone)
 }
 
-// While another session holds a snapshot, dead tuples accumulate at the start of the index. The
-// scan cursor must let claims skip them.
+// While another session holds a snapshot, entries for obsolete row versions accumulate at the start
+// of the ready set. The scan cursor must let claims skip them.
 func TestC12W7HeldSnapshotDoesNotSlowClaims(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)
@@ -150,7 +151,7 @@ func TestC12W7HeldSnapshotDoesNotSlowClaims(t *testing.T) {
 	} {
 		var costs []float64
 		for range 5 {
-			costs = append(costs, costOf(t, counter, do))
+			costs = append(costs, blocksPerClaim(t, counter, do))
 		}
 		t.Logf("blocks per claim (%s) in five consecutive rounds: %s", name, fmt.Sprintf("%.0f", costs))
 		require.LessOrEqual(t, costs[4], 2*costs[0]+20)

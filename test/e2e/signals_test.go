@@ -22,7 +22,8 @@ func renewals(ms ...*queueboxv1.ClaimedMessage) []*queueboxv1.RenewItem {
 	return items
 }
 
-// renewOnStream renews claims on stream, which subscribes it to their signals.
+// renewOnStream renews claims on stream. The server then sends their revocation and cancellation
+// signals to that stream.
 func renewOnStream(t *testing.T, stream heartbeat, sequence int64, ms ...*queueboxv1.ClaimedMessage) {
 	t.Helper()
 	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: sequence, Queue: "q", WorkerId: "w", Renewals: renewals(ms...)})
@@ -31,7 +32,8 @@ func renewOnStream(t *testing.T, stream heartbeat, sequence int64, ms ...*queueb
 	}
 }
 
-// nextSignal requires the next frame to be a signal for m.
+// nextSignal requires the next frame to be a signal for m: a revocation if lost is true, and
+// otherwise a cancellation request.
 func nextSignal(t *testing.T, stream heartbeat, m *queueboxv1.ClaimedMessage, lost bool) {
 	t.Helper()
 	out, err := stream.Recv()
@@ -65,8 +67,8 @@ func cancelClaimed(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, out.GetState())
 }
 
-// deliverSignals renews n claims on a stream of holder, then revokes or cancels them through
-// operator. Each signal must arrive once, and only on that stream.
+// deliverSignals renews n claims on a Heartbeat stream of the holder client, then revokes or
+// cancels them with the operator client. Each signal must arrive once, and only on that stream.
 // TestW1W5L1T6Deadlines checks how soon signals arrive.
 func deliverSignals(t *testing.T, holder, operator *Client, n int32) {
 	t.Helper()
@@ -93,13 +95,15 @@ func deliverSignals(t *testing.T, holder, operator *Client, n int32) {
 		_, err = complete(t, holder, "q", held[1])
 		require.NoError(t, err, "S14: Complete must succeed after a cancel request")
 	}
-	// Neither the next poll nor a settlement may repeat a signal.
+	// Wait for the server's next poll. Neither that poll nor the settlements above may cause a
+	// duplicate signal.
 	time.Sleep(1500 * time.Millisecond)
 	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 2, Queue: "q", WorkerId: "w", Renewals: renewals(held[0])})
 	RequireItem(t, out.GetResults()[0].GetError(), lost("REVOKED"))
 }
 
-// RevokeClaim and Cancel on one replica signal the holder's stream on another.
+// RevokeClaim and Cancel must signal the worker's stream even if it is connected to another
+// replica.
 func TestT6SignalsReachAnyServer(t *testing.T) {
 	db := Postgres(t)
 	a, b := db.Start(t), db.Start(t)
@@ -110,7 +114,8 @@ func TestT6SignalsReachAnyServer(t *testing.T) {
 	require.InDelta(t, 20, n, 0)
 }
 
-// Signals within one replica need no notifications.
+// RevokeClaim and Cancel must signal a stream on the same replica, even if the engine has no
+// notifications.
 func TestT6OnTheSameServer(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -144,7 +149,8 @@ func TestT6WithoutTheListenConnection(t *testing.T) {
 	deliverSignals(t, b.Client(t), a.Client(t), 20)
 }
 
-// A stream that renews 25,000 invalid claims must not be subscribed to any of them.
+// If a stream sends 25,000 renewals with wrong tokens, the server must not track any of those
+// claims for signals.
 func TestT6AHostileStreamIsBounded(t *testing.T) {
 	need.Slow(t, "sends 25,000 renewals")
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
@@ -184,7 +190,8 @@ func TestT6AHostileStreamIsBounded(t *testing.T) {
 	})
 }
 
-// A revoked head is redelivered to a worker on another replica before the key's next message.
+// After its claim is revoked, the head of an ordering key must be redelivered before the next
+// message, even to a worker on another replica.
 func TestRevokeClaimOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t).Client(t), db.Start(t).Client(t)

@@ -55,7 +55,8 @@ func (s *Statements) snapshot(tb testing.TB) map[string]int64 {
 	return all
 }
 
-// During counts the statements executed while do runs, in total and by query prefix.
+// During calls do and counts the statements executed meanwhile. It returns the total and a count
+// per query, keyed by the query's first 60 bytes.
 func (s *Statements) During(tb testing.TB, do func()) (total int64, each map[string]int64) {
 	tb.Helper()
 	before := s.snapshot(tb)
@@ -71,7 +72,7 @@ func (s *Statements) During(tb testing.TB, do func()) (total int64, each map[str
 	return total, each
 }
 
-// Percentile returns the p-quantile (0 to 1) of all, or zero if all is empty.
+// Percentile returns the p-quantile (0 to 1) of the durations, or zero if there are none.
 func Percentile(all []time.Duration, p float64) time.Duration {
 	if len(all) == 0 {
 		return 0

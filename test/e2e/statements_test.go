@@ -12,8 +12,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// TestStatementsPerCall limits the PostgreSQL statements per RPC, including BEGIN and COMMIT. A
-// call that makes a message claimable may also send one notification.
+// TestStatementsPerCall checks an upper bound on the PostgreSQL statements per RPC, including BEGIN
+// and COMMIT. An RPC that makes a message claimable may also send one notification.
 func TestStatementsPerCall(t *testing.T) {
 	db := Postgres(t)
 	s := db.Start(t)
@@ -79,7 +79,8 @@ func TestStatementsPerCall(t *testing.T) {
 				}
 			})
 			idle, _ := count.During(t, func() { time.Sleep(time.Since(start)) })
-			// Notifications are coalesced by time, so their number depends on the machine's speed.
+			// Check notifications separately. The server coalesces them over a time interval, so
+			// their number depends on the machine's speed.
 			for query, calls := range each {
 				if strings.Contains(query, "pg_notify") && strings.HasSuffix(tc.name, "Enqueue") {
 					require.LessOrEqual(t, calls, int64(n+1))
@@ -88,7 +89,8 @@ func TestStatementsPerCall(t *testing.T) {
 			}
 			perCall := float64(total-idle) / n
 			t.Logf("%.2f statements per call; %d total, %d background: %v", perCall, total, idle, each)
-			// Allow for background statements that fall into only one of the windows.
+			// Allow a margin, because the number of background statements can differ between the
+			// two measurements.
 			require.LessOrEqual(t, perCall, tc.limit+0.1)
 		})
 	}

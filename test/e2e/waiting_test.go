@@ -40,9 +40,10 @@ func startClaim(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) <-chan *q
 	return ch
 }
 
-// deliveries races an Enqueue against a waiting Claim n times, with varying offsets. The wait is
-// shorter than the ready probe's interval, so only a wake-up or a poll can deliver the message.
-func deliveries(t *testing.T, producer, worker *Client, queue string, n int) {
+// raceEnqueueAndClaim starts a Claim, enqueues a message after a varying delay and requires its
+// delivery, n times. The Claim waits for less than the ready probe's interval, so only a wake-up or
+// a poll can deliver the message.
+func raceEnqueueAndClaim(t *testing.T, producer, worker *Client, queue string, n int) {
 	t.Helper()
 	for i := range n {
 		ch := startClaim(t, worker, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 10_000, LeaseMs: 60_000})
@@ -56,11 +57,12 @@ func deliveries(t *testing.T, producer, worker *Client, queue string, n int) {
 	}
 }
 
-// Each missed wake-up would cost one fallback poll.
+// An enqueue must wake a waiting claim. The test detects missed wake-ups by counting fallback
+// polls.
 func TestW1NoMissedWakeUp(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, "--poll-interval=1s")
-		deliveries(t, s.Client(t), s.Client(t), "q", 300)
+		raceEnqueueAndClaim(t, s.Client(t), s.Client(t), "q", 300)
 		require.LessOrEqual(t, fallbackPolls(t, s), 6, "missed wake-ups")
 	})
 }
@@ -98,7 +100,8 @@ func TestW2EmptyWaitReturnsOK(t *testing.T) {
 	})
 }
 
-// A timer delivers a message when it becomes ready: never earlier, and without a fallback poll.
+// A timer must wake a waiter when a delay or lease expires. The message must not arrive early or
+// need a fallback poll.
 func TestW3TimersWakeWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, shortLeases, "--poll-interval=1s")
@@ -204,7 +207,8 @@ func TestW4WaitersAreServedInOrderAndOneByOne(t *testing.T) {
 	})
 }
 
-// startWaiters starts n claims across queues and ten connections, and returns once all are waiting.
+// startWaiters spreads n Claim requests over the given queues and ten connections. It returns once
+// all of them are waiting.
 func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan *queueboxv1.ClaimResponse {
 	t.Helper()
 	c := s.Client(t)
@@ -236,8 +240,8 @@ func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan *queue
 	return all
 }
 
-// TestW4AThousandWaiters limits the statements that idle waiters cause, then delivers one message
-// to each.
+// TestW4AThousandWaiters checks that 1,000 idle waiters cause few SQL statements, and then delivers
+// one message to each waiter.
 func TestW4AThousandWaiters(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		for _, tc := range []struct {

@@ -22,7 +22,8 @@ import (
 type streamRun struct {
 	clients []*Client
 	seed    uint64
-	// mu guards problems and completed, which maps message ids to acknowledged completion times.
+	// mu guards the two fields below. The completed map holds the acknowledged completion time of
+	// each message id.
 	mu        sync.Mutex
 	completed map[string]time.Time
 	problems  []string
@@ -147,7 +148,7 @@ func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 			err = stream.Send(&queueboxv1.WorkRequest{Credit: 1})
 		}
 	}
-	if halfClosed && ended(err) && len(pending) > 0 {
+	if halfClosed && endedWithOK(err) && len(pending) > 0 {
 		r.problem("T1: the stream ended with OK, but %d frames got no response", len(pending))
 	}
 }

@@ -8,14 +8,16 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// clockSlack is the tolerance for comparing database and client times on the same host.
+// clockSlack is the tolerance for comparing database timestamps with client timestamps from the
+// same host.
 const clockSlack = 5 * time.Millisecond
 
-// repairDeadline is how long a redriven message may take to become head after the current head's
-// lease expires (O9).
+// repairDeadline is how long a redriven message may take to become the head of its ordering key
+// after the current head's lease expires (O9).
 const repairDeadline = 5 * time.Second
 
-// Check returns the contract violations in the history, and the number omitted beyond maxProblems.
+// Check returns up to maxProblems contract violations found in the history, and the number of
+// further violations.
 func (h *History) Check() (problems []string, more int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -45,7 +47,7 @@ func (m *message) earliestEnd(d Delivery) time.Time {
 		}
 	}
 	for _, c := range m.calls {
-		if (c.what == "revoke" || c.what == "close") && c.received.After(d.Sent) && c.sent.Before(end) {
+		if (c.kind == "revoke" || c.kind == "close") && c.received.After(d.Sent) && c.sent.Before(end) {
 			end = c.sent
 		}
 	}
@@ -79,7 +81,7 @@ func (h *History) checkDeliveries(m *message) {
 // refunded reports whether d's attempt may have been refunded.
 func (m *message) refunded(d Delivery) bool {
 	return slices.ContainsFunc(m.settles, func(s Settle) bool { return s.Token == d.Token && s.Action == "release" }) ||
-		slices.ContainsFunc(m.calls, func(c call) bool { return c.what == "revoke" && c.received.After(d.Sent) })
+		slices.ContainsFunc(m.calls, func(c call) bool { return c.kind == "revoke" && c.received.After(d.Sent) })
 }
 
 // checkSettles checks that at most one settlement per token was applied (S7) and that all responses
@@ -110,11 +112,11 @@ func (h *History) checkSettles(m *message) {
 		if s.Status == Settled {
 			continue
 		}
-		if facts, ok := f.facts[s.Action]; ok && facts != s.Facts {
-			h.fail("S5", "%v: %s repeated: %s, then %s", m.ref, s.Action, facts, s.Facts)
+		if facts, ok := f.facts[s.Action]; ok && facts != s.ResponseFields {
+			h.fail("S5", "%v: %s repeated: %s, then %s", m.ref, s.Action, facts, s.ResponseFields)
 			h.addTimeline(m)
 		}
-		f.facts[s.Action] = s.Facts
+		f.facts[s.Action] = s.ResponseFields
 		if len(f.facts) > 1 {
 			h.fail("S7", "%v: two settlements of one token were accepted", m.ref)
 			h.addTimeline(m)
@@ -128,7 +130,8 @@ func (h *History) checkSettles(m *message) {
 	}
 }
 
-// checkKey checks that a key's messages were leased one at a time (O1) and in position order (O5).
+// checkKey checks that the messages of one ordering key were leased one at a time (O1) and in
+// position order (O5).
 func (h *History) checkKey(key string, ms []*message) {
 	type held struct {
 		ref        storage.Ref
@@ -166,32 +169,34 @@ func (h *History) checkKey(key string, ms []*message) {
 	}
 }
 
-// overtook reports whether delivery d of m skipped r, an earlier message that was certainly live at
-// the time.
+// overtook reports whether delivery d of message m was out of order, because the earlier message r
+// with the same ordering key was certainly still live.
 func (h *History) overtook(m *message, d Delivery, r *message) bool {
 	from, redrive, ok := r.liveSince(d.Sent)
-	if !ok || r.mayEnd(from, d.Received, h.blocking[m.ref.QueueID]) {
+	if !ok || r.mayHaveReleasedKey(from, d.Received, h.blocking[m.ref.QueueID]) {
 		return false
 	}
-	return redrive.received.IsZero() || !m.keepsKey(d, redrive)
+	return redrive.received.IsZero() || !m.mayRemainHead(d, redrive)
 }
 
-// liveSince returns the latest time before t at which m was certainly live. If a redrive
-// established that time, it also returns the redrive.
+// liveSince returns the latest time before t at which m is known to have been live. If that time is
+// the end of a redrive, it also returns the redrive's time span.
 func (m *message) liveSince(t time.Time) (from time.Time, redrive span, ok bool) {
-	// The message may be delivered and finished before the redrive response arrives.
+	// early reports whether a delivery overlapped redrive s. If so, the message may have finished
+	// again before the redrive's response arrived.
 	early := func(s span) bool {
 		return slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Received.After(s.sent) && d.Sent.Before(s.received) })
 	}
-	// A message delivered before its enqueue response may already be finished. It may even have
-	// finished before the request was sent, if that request was a retry.
+	// The enqueue response proves that the message was live only if no delivery could have preceded
+	// it. A retried enqueue can even be sent after the message has finished.
 	before := slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Sent.Before(m.enqueued.received) })
 	if got := m.enqueued.received; !got.IsZero() && got.Before(t) && !before {
 		from, ok = got, true
 	}
 	for _, d := range m.deliveries {
 		if d.Received.Before(t) && d.Received.After(from) {
-			// The message was live when claimed. mayEnd checks whether it finished afterwards.
+			// The message was live when it was claimed. mayHaveReleasedKey checks whether it
+			// finished afterwards.
 			from, redrive, ok = d.Sent, span{}, true
 		}
 	}
@@ -203,9 +208,10 @@ func (m *message) liveSince(t time.Time) (from time.Time, redrive span, ok bool)
 	return from, redrive, ok
 }
 
-// mayEnd reports whether m may have released its key between from and to. In a blocking queue, a
-// dead message keeps its key (O7).
-func (m *message) mayEnd(from, to time.Time, blocking bool) bool {
+// mayHaveReleasedKey reports whether m may have stopped blocking its ordering key during [from,
+// to]. blocking is true for a BLOCK_ON_DEAD queue, in which a dead letter keeps blocking the key
+// (O7).
+func (m *message) mayHaveReleasedKey(from, to time.Time, blocking bool) bool {
 	within := func(s span) bool { return s.received.After(from) && s.sent.Before(to) }
 	for _, s := range m.settles {
 		dies := s.Action == "dead_letter" || s.Outcome == "dead"
@@ -215,7 +221,7 @@ func (m *message) mayEnd(from, to time.Time, blocking bool) bool {
 	}
 	// Cancelling a claimed message takes effect later, at settlement or lease expiry.
 	for _, c := range m.calls {
-		if c.what != "close" && c.received.After(from) && c.sent.Before(to) || c.what == "cancel" && c.sent.Before(to) {
+		if c.kind != "close" && c.received.After(from) && c.sent.Before(to) || c.kind == "cancel" && c.sent.Before(to) {
 			return true
 		}
 	}
@@ -241,11 +247,11 @@ func (m *message) latestEnd(d Delivery) time.Time {
 	return end
 }
 
-// keepsKey reports whether m may be delivered ahead of an earlier, redriven message. That is
+// mayRemainHead reports whether m may be delivered ahead of an earlier, redriven message. That is
 // allowed if m was leased during the redrive and has not been settled since (O7).
-func (m *message) keepsKey(d Delivery, redrive span) bool {
-	// A gap in the attempt numbers means that a claim response was lost. That claim may have held
-	// the key during the redrive.
+func (m *message) mayRemainHead(d Delivery, redrive span) bool {
+	// A gap in the attempt numbers means that a claim response was lost. That unrecorded claim may
+	// have been held during the redrive.
 	unseen := d.Attempt > 1 && !slices.ContainsFunc(m.deliveries, func(o Delivery) bool { return o.Attempt == d.Attempt-1 })
 	if unseen && d.Sent.Before(redrive.received.Add(d.Lease+repairDeadline)) {
 		return true

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Each case is a history with either one violation or a legal sequence that resembles one.
+// Each case is a history that either violates one contract rule, or is legal but resembles a
+// violation.
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -19,7 +20,7 @@ func TestCheck(t *testing.T) {
 		h.Delivered([]Delivery{{Ref: ref(p), Key: "k", Token: token, Attempt: attempt, Sent: at(sent), Received: at(got), Lease: time.Second}})
 	}
 	settle := func(h *History, p int64, token, action, result, outcome, facts string, sent, got int) {
-		h.Settled(Settle{Ref: ref(p), Token: token, Action: action, Status: result, Outcome: outcome, Facts: facts, Sent: at(sent), Received: at(got)})
+		h.Settled(Settle{Ref: ref(p), Token: token, Action: action, Status: result, Outcome: outcome, ResponseFields: facts, Sent: at(sent), Received: at(got)})
 	}
 	two := func(h *History) {
 		h.Enqueued(ref(1), "k", at(0), at(1))

@@ -10,15 +10,15 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// History records requests and responses with client-side times. An operation took effect at an
-// unknown point between Sent and Received, so the checks report only violations that hold for every
-// such point.
+// History records when clients sent each request and received its response. An operation takes
+// effect at an unknown moment in between, so Check reports a violation only if no choice of that
+// moment would make the history legal.
 type History struct {
 	mu       sync.Mutex
 	messages map[storage.Ref]*message
 	blocking map[int32]bool
 	problems []string
-	// hasTimeline marks the messages whose timeline is already in problems.
+	// hasTimeline is the set of messages whose events addTimeline has already added to the report.
 	hasTimeline map[storage.Ref]bool
 	dropped     int
 }
@@ -30,9 +30,10 @@ type message struct {
 	enqueued   span // zero if the response was lost
 	deliveries []Delivery
 	settles    []Settle
-	calls      []call // cancels, revokes and closes of release_on_close streams
+	calls      []call // Cancel and RevokeClaim requests, and closures of release_on_close streams
 	redrives   []span
-	// deaths holds the finish times read from the dead table.
+	// deaths holds the times at which the message was dead-lettered or cancelled, according to the
+	// database.
 	deaths []time.Time
 }
 
@@ -41,7 +42,7 @@ type span struct{ sent, received time.Time }
 type call struct {
 	span
 
-	what string
+	kind string
 }
 
 // Delivery is one message in a claim response.
@@ -62,7 +63,7 @@ type Settle struct {
 	// Status is Applied, Already, Settled, Lost or Unknown.
 	Status         string
 	Outcome        string
-	Facts          string // response fields that a retry must reproduce (S5)
+	ResponseFields string // response fields that a retry must reproduce (S5)
 	Sent, Received time.Time
 }
 
@@ -88,7 +89,7 @@ func NewHistory(blocking ...int32) *History {
 	return h
 }
 
-func (h *History) of(ref storage.Ref, key string) *message {
+func (h *History) messageFor(ref storage.Ref, key string) *message {
 	m := h.messages[ref]
 	if m == nil {
 		m = &message{ref: ref}
@@ -104,7 +105,7 @@ func (h *History) of(ref storage.Ref, key string) *message {
 func (h *History) Enqueued(ref storage.Ref, key string, sent, got time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.of(ref, key).enqueued = span{sent, got}
+	h.messageFor(ref, key).enqueued = span{sent, got}
 }
 
 // Delivered records one claim response and checks that no ordering key appears twice in it (O3).
@@ -113,7 +114,7 @@ func (h *History) Delivered(ds []Delivery) {
 	defer h.mu.Unlock()
 	seen := map[string]storage.Ref{}
 	for _, d := range ds {
-		m := h.of(d.Ref, d.Key)
+		m := h.messageFor(d.Ref, d.Key)
 		m.deliveries = append(m.deliveries, d)
 		if d.Key == "" {
 			continue
@@ -130,16 +131,16 @@ func (h *History) Delivered(ds []Delivery) {
 func (h *History) Settled(s Settle) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	m := h.of(s.Ref, "")
+	m := h.messageFor(s.Ref, "")
 	m.settles = append(m.settles, s)
 }
 
-// Called records a "cancel", a "revoke" or the "close" of a release_on_close stream, whether or not
-// it succeeded.
+// Called records an operation that may have ended the message's claim, whether or not it succeeded.
+// The what argument is "cancel", "revoke" or, for the end of a release_on_close stream, "close".
 func (h *History) Called(ref storage.Ref, what string, sent, got time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	m := h.of(ref, "")
+	m := h.messageFor(ref, "")
 	m.calls = append(m.calls, call{span{sent, got}, what})
 }
 
@@ -147,7 +148,7 @@ func (h *History) Called(ref storage.Ref, what string, sent, got time.Time) {
 func (h *History) Redriven(ref storage.Ref, sent, got time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	m := h.of(ref, "")
+	m := h.messageFor(ref, "")
 	m.redrives = append(m.redrives, span{sent, got})
 }
 
@@ -155,7 +156,7 @@ func (h *History) Redriven(ref storage.Ref, sent, got time.Time) {
 func (h *History) SeenDead(ref storage.Ref, finish time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	m := h.of(ref, "")
+	m := h.messageFor(ref, "")
 	if !slices.Contains(m.deaths, finish) {
 		m.deaths = append(m.deaths, finish)
 	}
@@ -201,7 +202,7 @@ func (h *History) addTimeline(m *message) {
 		add(span{s.Sent, s.Received}, "%s %s %s, token %.6s", s.Action, s.Status, s.Outcome, s.Token)
 	}
 	for _, c := range m.calls {
-		add(c.span, "%s", c.what)
+		add(c.span, "%s", c.kind)
 	}
 	for _, r := range m.redrives {
 		add(r, "redriven")

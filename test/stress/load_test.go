@@ -24,7 +24,7 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// run is one stress run.
+// run holds the state of the stress test on one engine.
 type run struct {
 	t       *testing.T
 	engine  *e2e.Engine
@@ -36,7 +36,8 @@ type run struct {
 
 	queueIDs map[string]int32
 
-	// produce controls the producers, disturb the kills and cancels, and work all other goroutines.
+	// Each phase tells a group of goroutines when to stop. The produce phase covers the producers,
+	// the disturb phase covers killer and canceller, and the work phase covers the rest.
 	produce, disturb, work phase
 	workers                sync.WaitGroup
 	draining               atomic.Bool
@@ -218,8 +219,8 @@ func (r *run) canceller() {
 	}
 }
 
-// redriver redrives one dead message per call, so that it knows exactly which ones moved. During
-// the final drain, it redrives only messages that block a key.
+// redriver redrives one dead letter per request, so that it knows exactly which messages were
+// redriven. After the load ends, it redrives only messages that block an ordering key.
 func (r *run) redriver() {
 	rnd := r.random(3, 0)
 	for !r.work.over() {
@@ -316,8 +317,8 @@ func (r *run) claimer(n int) {
 	}
 }
 
-// claim performs one claim. If it has a claim id, it is retried after errors and sometimes replayed
-// after success, on a random replica (C14).
+// claim sends req to a random replica and records the deliveries. A request with a claim id is
+// retried after an error, and sometimes repeated after success to check the replay (C14).
 func (r *run) claim(rnd *rand.Rand, req *queueboxv1.ClaimRequest) []Delivery {
 	sent := time.Now()
 	var first []Delivery
@@ -377,8 +378,8 @@ func (r *run) replayClaim(rnd *rand.Rand, req *queueboxv1.ClaimRequest, first []
 	}
 }
 
-// handle settles or abandons a delivery at random. It uses the stream via, or a unary call if via
-// is nil or closed.
+// handle settles or abandons a delivery at random. It settles over the given Work stream, or with a
+// unary RPC if the stream is nil or closed.
 func (r *run) handle(rnd *rand.Rand, queue string, d Delivery, via *stream) {
 	action := "complete"
 	if !r.draining.Load() {
@@ -424,7 +425,7 @@ func (r *run) followUps(d Delivery) []*queueboxv1.EnqueueRequest {
 		next[i] = &queueboxv1.EnqueueRequest{Queue: skipQueue, OrderingKey: fmt.Sprint("key-", rnd.IntN(keyCount)), Payload: []byte("follow-up")}
 		switch rnd.IntN(4) {
 		case 0:
-			next[i].OrderingKey = d.Key // reuse the completed message's key
+			next[i].OrderingKey = d.Key // reuse the completed message's ordering key
 		case 1:
 			next[i].Queue = blockQueue
 		case 2:
@@ -516,7 +517,7 @@ func (r *run) send(ctx context.Context, c *e2e.Client, queue string, s *Settle, 
 			return nil, err
 		}
 		s.Status, s.Outcome = result(out.GetAlreadySettled()), "completed"
-		s.Facts = fmt.Sprint(out.GetCompleteTime().AsTime(), out.GetFollowUpMessageIds())
+		s.ResponseFields = fmt.Sprint(out.GetCompleteTime().AsTime(), out.GetFollowUpMessageIds())
 		return out.GetFollowUpMessageIds(), nil
 	case "retry":
 		req := &queueboxv1.RetryRequest{Queue: queue, MessageId: id, ClaimToken: s.Token, Error: "stress"}
@@ -525,7 +526,7 @@ func (r *run) send(ctx context.Context, c *e2e.Client, queue string, s *Settle, 
 			return nil, err
 		}
 		s.Status, s.Outcome = result(out.GetAlreadySettled()), outcome(out.GetOutcome())
-		s.Facts = s.Outcome + out.GetAvailableTime().AsTime().String()
+		s.ResponseFields = s.Outcome + out.GetAvailableTime().AsTime().String()
 	case "dead_letter":
 		out, err := c.DeadLetter(ctx, &queueboxv1.DeadLetterRequest{Queue: queue, MessageId: id, ClaimToken: s.Token, ReasonCode: "stress"})
 		if err != nil {
@@ -538,7 +539,7 @@ func (r *run) send(ctx context.Context, c *e2e.Client, queue string, s *Settle, 
 			return nil, err
 		}
 		s.Status, s.Outcome = result(out.GetAlreadySettled()), outcome(out.GetOutcome())
-		s.Facts = s.Outcome + out.GetAvailableTime().AsTime().String()
+		s.ResponseFields = s.Outcome + out.GetAvailableTime().AsTime().String()
 	default:
 		require.Fail(r.t, "unknown action "+s.Action)
 	}

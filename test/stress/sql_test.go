@@ -4,18 +4,20 @@ import "github.com/queuebox/queuebox/test/e2e"
 
 // queries holds one engine's SQL for inspecting the database.
 type queries struct {
-	// conflicts finds keys with two heads or two live leases. stuck finds messages that can never
-	// be claimed. live counts the unfinished messages and left lists them. finals returns every
-	// message's state and finish time.
-	conflicts, stuck, live, left, finals string
-	// dead samples dead messages and their finish times.
+	// The conflicts query finds ordering keys with two heads or two unexpired leases. The stuck
+	// query finds messages that can never be claimed. countLive and listLive cover the unfinished
+	// messages. finalStates returns every message's state and finish time.
+	conflicts, stuck, countLive, listLive, finalStates string
+	// dead is a query for a random sample of dead letters and their finish times.
 	dead string
-	// deadlocks reads the cumulative deadlock count. It is empty if unsupported.
+	// deadlocks is a query for the cumulative deadlock count. It is empty if the test does not
+	// count deadlocks on this engine.
 	deadlocks string
 	// serverWide is true if the deadlock count includes other databases, and thus other tests.
 	serverWide bool
-	// perDeadlock tolerates one deadlock per this many messages. Zero tolerates none.
-	perDeadlock int
+	// messagesPerDeadlock allows the test one deadlock for every so many messages. If it is zero,
+	// any deadlock fails the test.
+	messagesPerDeadlock int
 }
 
 var queriesByEngine = map[string]queries{
@@ -30,10 +32,10 @@ var queriesByEngine = map[string]queries{
 				SELECT 'parked without a key', position, 1 FROM queuebox.message WHERE stage = 2 AND key_id IS NULL
 				UNION ALL
 				SELECT 'delayed past its time', position, 1 FROM queuebox.message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
-		live: `SELECT count(*) FROM queuebox.message`,
-		left: `SELECT m.position, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
+		countLive: `SELECT count(*) FROM queuebox.message`,
+		listLive: `SELECT m.position, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
 				FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.position LIMIT 40`,
-		finals: `SELECT queue_id, position, state::bigint, 0::double precision FROM queuebox.message
+		finalStates: `SELECT queue_id, position, state::bigint, 0::double precision FROM queuebox.message
 				UNION ALL SELECT queue_id, position, 2, extract(epoch FROM finish_time)::double precision FROM queuebox.completed
 				UNION ALL SELECT queue_id, position, state, extract(epoch FROM finish_time)::double precision FROM queuebox.dead`,
 		dead:      `SELECT queue_id, position, extract(epoch FROM finish_time)::double precision FROM queuebox.dead WHERE state = 4 ORDER BY random() LIMIT 20`,
@@ -50,10 +52,10 @@ var queriesByEngine = map[string]queries{
 			SELECT 'parked without a key', position, 1 FROM message WHERE stage = 2 AND key_id IS NULL
 			UNION ALL
 			SELECT 'delayed past its time', position, 1 FROM message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
-		live: `SELECT count(*) FROM message`,
-		left: `SELECT m.position, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.key, k.blocked_by
+		countLive: `SELECT count(*) FROM message`,
+		listLive: `SELECT m.position, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.key, k.blocked_by
 			FROM message m LEFT JOIN ordering_key k ON k.id = m.key_id ORDER BY k.key, m.position LIMIT 40`,
-		finals: `SELECT queue_id, position, state, 0.0 FROM message
+		finalStates: `SELECT queue_id, position, state, 0.0 FROM message
 			UNION ALL SELECT queue_id, position, 2, finish_time / 1000.0 FROM completed
 			UNION ALL SELECT queue_id, position, state, finish_time / 1000.0 FROM dead`,
 		dead: `SELECT queue_id, position, finish_time / 1000.0 FROM dead WHERE state = 4 ORDER BY random() LIMIT 20`,
@@ -69,19 +71,19 @@ var queriesByEngine = map[string]queries{
 			SELECT 'parked without a key', id, 1 FROM message WHERE stage = 2 AND key_id IS NULL
 			UNION ALL
 			SELECT 'delayed past its time', id, 1 FROM message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
-		live: `SELECT count(*) FROM message`,
-		left: `SELECT m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
+		countLive: `SELECT count(*) FROM message`,
+		listLive: `SELECT m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
 			FROM message m LEFT JOIN ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.id LIMIT 40`,
-		finals: `SELECT queue_id, id * 2 + (key_id IS NOT NULL), state, 0e0 FROM message
+		finalStates: `SELECT queue_id, id * 2 + (key_id IS NOT NULL), state, 0e0 FROM message
 			UNION ALL SELECT queue_id, id * 2 + (ordering_key <> ''), 2, timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM completed
 			UNION ALL SELECT queue_id, id * 2 + (ordering_key <> ''), state, timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead`,
 		dead:       `SELECT queue_id, id * 2 + (ordering_key <> ''), timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead WHERE state = 4 ORDER BY rand() LIMIT 20`,
 		deadlocks:  `SELECT count FROM information_schema.innodb_metrics WHERE name = 'lock_deadlocks'`,
 		serverWide: true,
-		// InnoDB locks adjacent entries when it checks a unique index, so promotions of adjacent
-		// keys occasionally deadlock and are retried (D2). A wrong lock order would cause hundreds
-		// of deadlocks.
-		perDeadlock: 500,
+		// InnoDB locks adjacent entries when it checks a unique index, so promotions in adjacent
+		// ordering keys occasionally deadlock and are retried (D2). A wrong lock order would cause
+		// hundreds of deadlocks.
+		messagesPerDeadlock: 500,
 	},
 	e2e.EngineMSSQL: {
 		conflicts: `SELECT 'two heads', key_id, string_agg(CAST(id AS varchar(20)), ',') FROM queuebox.message WHERE stage < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
@@ -94,10 +96,10 @@ var queriesByEngine = map[string]queries{
 			SELECT 'parked without a key', id, 1 FROM queuebox.message WHERE stage = 2 AND key_id IS NULL
 			UNION ALL
 			SELECT 'delayed past its time', id, 1 FROM queuebox.message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
-		live: `SELECT count(*) FROM queuebox.message`,
-		left: `SELECT TOP (40) m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
+		countLive: `SELECT count(*) FROM queuebox.message`,
+		listLive: `SELECT TOP (40) m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
 			FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.id`,
-		finals: `SELECT queue_id, id * 2 + CASE WHEN key_id IS NULL THEN 0 ELSE 1 END, CAST(state AS bigint), 0e0 FROM queuebox.message
+		finalStates: `SELECT queue_id, id * 2 + CASE WHEN key_id IS NULL THEN 0 ELSE 1 END, CAST(state AS bigint), 0e0 FROM queuebox.message
 			UNION ALL SELECT queue_id, id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, 2, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.completed
 			UNION ALL SELECT queue_id, id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, state, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.dead`,
 		dead: `SELECT TOP (20) queue_id, id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.dead WHERE state = 4 ORDER BY newid()`,

@@ -26,11 +26,11 @@ type stream struct {
 	wire   grpc.BidiStreamingClient[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
 	cancel context.CancelFunc
 
-	mu       sync.Mutex
-	sequence int64
-	given    int
-	pending  map[int64]chan *queueboxv1.WorkResponse
-	closed   bool
+	mu          sync.Mutex
+	sequence    int64
+	totalCredit int
+	pending     map[int64]chan *queueboxv1.WorkResponse
+	closed      bool
 	// held contains the unsettled deliveries. It is keyed by token because a message can be
 	// redelivered before the response to its previous settlement arrives.
 	held map[string]storage.Ref
@@ -50,7 +50,7 @@ func (r *run) runStream(rnd *rand.Rand, worker string) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(1+rnd.IntN(6))*time.Second)
 	defer cancel()
 	s := &stream{
-		run: r, queue: skipQueue, cancel: cancel, given: 1 + rnd.IntN(20),
+		run: r, queue: skipQueue, cancel: cancel, totalCredit: 1 + rnd.IntN(20),
 		pending: map[int64]chan *queueboxv1.WorkResponse{}, held: map[string]storage.Ref{},
 	}
 	if rnd.IntN(3) == 0 {
@@ -64,7 +64,7 @@ func (r *run) runStream(rnd *rand.Rand, worker string) {
 	if rnd.IntN(3) == 0 {
 		start.MaxOutstandingBytes = int64(1 + rnd.IntN(60))
 	}
-	if s.wire.Send(&queueboxv1.WorkRequest{Start: start, Credit: int32(s.given)}) != nil {
+	if s.wire.Send(&queueboxv1.WorkRequest{Start: start, Credit: int32(s.totalCredit)}) != nil {
 		return
 	}
 	r.streams.Add(1)
@@ -124,15 +124,15 @@ func (s *stream) delivered(out *queueboxv1.WorkResponse) []Delivery {
 func (s *stream) credit(n int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.given += n
-	return s.given
+	s.totalCredit += n
+	return s.totalCredit
 }
 
 // addCredit requests one more message.
 func (s *stream) addCredit() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.given++; !s.closed {
+	if s.totalCredit++; !s.closed {
 		_ = s.wire.Send(&queueboxv1.WorkRequest{Credit: 1})
 	}
 }
@@ -172,7 +172,8 @@ func (s *stream) close(release bool) {
 // errStreamEnded means that the stream closed before the response arrived.
 var errStreamEnded = status.Error(codes.Unavailable, "the stream has ended")
 
-// send settles over the stream.
+// send sends one settlement over the stream and stores the result in set. It returns the follow-up
+// ids.
 func (s *stream) send(ctx context.Context, _ *e2e.Client, queue string, set *Settle, next []*queueboxv1.EnqueueRequest) ([]string, error) {
 	ch := make(chan *queueboxv1.WorkResponse, 1)
 	s.mu.Lock()
@@ -217,7 +218,8 @@ func settleItem(queue string, set *Settle, next []*queueboxv1.EnqueueRequest) *q
 	return &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Complete{Complete: &queueboxv1.CompleteRequest{MessageId: id, ClaimToken: set.Token, FollowUps: next}}}
 }
 
-// recordResult stores a stream result in set, in the same form as run.send does for unary calls.
+// recordResult copies a settlement result from a Work stream into set, in the form that run.send
+// uses for unary RPCs.
 func recordResult(set *Settle, res *queueboxv1.SettleResult) ([]string, error) {
 	if e := res.GetError(); e != nil {
 		switch reason := strings.TrimPrefix(e.GetReason().String(), "ERROR_REASON_"); reason {
@@ -236,9 +238,9 @@ func recordResult(set *Settle, res *queueboxv1.SettleResult) ([]string, error) {
 	}
 	switch set.Action {
 	case "complete":
-		set.Facts = fmt.Sprint(res.GetCompleteTime().AsTime(), res.GetFollowUpMessageIds())
+		set.ResponseFields = fmt.Sprint(res.GetCompleteTime().AsTime(), res.GetFollowUpMessageIds())
 	case "retry", "release":
-		set.Facts = set.Outcome + res.GetAvailableTime().AsTime().String()
+		set.ResponseFields = set.Outcome + res.GetAvailableTime().AsTime().String()
 	}
 	return res.GetFollowUpMessageIds(), nil
 }

@@ -35,8 +35,8 @@ const (
 	lease     = time.Second
 	// maxPending keeps the backlog small enough to scan every 10 ms.
 	maxPending = 1500
-	// stuckAfter is the deadline of O9. This long after the load ends, every message must be
-	// settled, claimable, delayed or behind exactly one head.
+	// stuckAfter is the time after the load ends by which every message must be settled, claimable,
+	// delayed or parked behind exactly one head (O9).
 	stuckAfter = 5 * time.Second
 	drainLimit = 2 * time.Minute
 )
@@ -47,7 +47,8 @@ const (
 	blockQueue = "stress-block"
 )
 
-// TestStress runs the workload on every engine. `make torture` extends it with the -stress flag.
+// TestStress runs the workload on every engine. `make torture` passes the -stress flag to run it
+// for longer.
 func TestStress(t *testing.T) {
 	need.Slow(t, "random load with server crashes")
 	for _, e := range e2e.Engines() {
@@ -93,9 +94,9 @@ func stress(t *testing.T, db *e2e.Database) {
 		t.Errorf("and %d more", more)
 	}
 	require.Zero(t, finals.live, "messages left")
-	if !r.sql().serverWide || *length > time.Minute { // long runs do not share the database server
+	if !r.sql().serverWide || *length > time.Minute { // a long run has the database server to itself, so all deadlocks are its own
 		limit := 0
-		if per := r.sql().perDeadlock; per > 0 {
+		if per := r.sql().messagesPerDeadlock; per > 0 {
 			limit = (finals.completed + finals.cancelled + finals.dead) / per
 		}
 		require.LessOrEqual(t, finals.deadlocks, limit, "deadlocks")
@@ -157,7 +158,8 @@ func (r *run) load(d time.Duration) {
 	r.ended = time.Now()
 }
 
-// checkNotStuck checks O9 five seconds after the load ended.
+// checkNotStuck checks that no message is permanently unclaimable five seconds after the load ended
+// (O9).
 func (r *run) checkNotStuck() {
 	time.Sleep(time.Until(r.ended.Add(stuckAfter)))
 	for _, line := range r.query(r.sql().stuck) {
@@ -169,13 +171,13 @@ func (r *run) checkNotStuck() {
 func (r *run) drain() {
 	r.draining.Store(true)
 	for end := time.Now().Add(drainLimit); ; time.Sleep(50 * time.Millisecond) {
-		live := r.query(r.sql().live)
+		live := r.query(r.sql().countLive)
 		if len(live) == 1 && live[0] == "0" {
 			break
 		}
 		if time.Now().After(end) {
 			r.history.Fail("O9", "%v after the load: %v messages are live", time.Since(r.ended).Round(time.Second), live)
-			for _, line := range r.query(r.sql().left) {
+			for _, line := range r.query(r.sql().listLive) {
 				r.t.Log("left: " + line)
 			}
 			break
@@ -196,7 +198,7 @@ type finals struct{ completed, dead, cancelled, live, deadlocks int }
 func (r *run) finals() finals {
 	var f finals
 	where := map[[2]int64][]string{}
-	rows, err := r.db.QueryContext(r.t.Context(), r.sql().finals)
+	rows, err := r.db.QueryContext(r.t.Context(), r.sql().finalStates)
 	require.NoError(r.t, err)
 	defer func() { _ = rows.Close() }()
 	for rows.Next() {
@@ -285,7 +287,7 @@ func (r *run) query(text string) []string {
 	return out
 }
 
-// sampler checks every 10 ms that no key has two heads or two live leases (O1).
+// sampler checks every 10 ms that no ordering key has two heads or two unexpired leases (O1).
 func (r *run) sampler() {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()

@@ -5,27 +5,30 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/report"
 )
 
-// contender is a queue system with a specific client configuration.
+// contender is one entry in the comparison: a queue system with a specific client configuration.
 type contender struct {
 	name, title, settings string
-	// system is a key of session.systems, and load names the client program.
+	// system names the queue system (see session.systems). load names the load generator that sends
+	// it traffic.
 	system, load string
-	// keys is the number of ordering keys. A nonzero backlog overrides --backlog.
+	// keys is the number of ordering keys. backlog, if nonzero, overrides the --backlog flag.
 	keys, backlog int
 	rate          int
 	do            string
-	// quick includes the contender in --quick runs.
+	// quick is true if the contender also runs in the --quick smoke test.
 	quick bool
 }
 
-// none is the backlog value for an empty queue.
+// none is the value of contender.backlog that requests an empty queue. Zero would select the
+// default backlog.
 const none = -1
 
-// measure is a group of contenders whose runs are interleaved.
+// measure is one benchmark scenario, such as throughput or latency, and the contenders that it
+// compares.
 type measure struct {
 	name, title string
 	payload     int
-	// A nonzero backlog caps --backlog for this measure.
+	// backlog, if nonzero, is an upper limit on the --backlog flag for this scenario.
 	backlog    int
 	contenders []contender
 }
@@ -53,7 +56,7 @@ func nats() contender {
 	return contender{name: "nats-jetstream", title: "NATS JetStream, double ack", settings: "file storage, work queue; 8 callers publish 100, pull 100 and wait for 100 confirmed acks; no fsync before acknowledging", system: "nats", load: "nats-jetstream", quick: true}
 }
 
-// measures returns all measures in report order.
+// measures returns all benchmark scenarios, in the order in which the report shows them.
 func measures() []measure {
 	return []measure{
 		{
@@ -127,7 +130,8 @@ func measures() []measure {
 	}
 }
 
-// latencyContenders returns the idle-queue contenders at 200 and 1,000 messages per second.
+// latencyContenders returns the contenders of the latency benchmark. Each appears twice, at 200 and
+// at 1,000 messages per second.
 func latencyContenders() []contender {
 	out := make([]contender, 0, 6)
 	for _, at := range []struct {

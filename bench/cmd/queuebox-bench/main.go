@@ -40,7 +40,7 @@ func main() {
 	parsed.FatalIfErrorf(err)
 }
 
-// driveCmd is the subprocess that generates load for one window.
+// driveCmd is the hidden subcommand that generates load for one measurement window.
 type driveCmd struct {
 	Spec string `arg:"" help:"Workload specification as JSON."`
 }

@@ -21,7 +21,8 @@ var nodePrograms embed.FS
 
 const nodeDir = "peers/node"
 
-// nodePeers installs the Node queues. Node itself is installed as a package, to pin its version.
+// nodePeers installs the Node.js queue libraries. Node itself is installed as an npm package, to
+// pin its version.
 type nodePeers struct {
 	session *session
 	// offline disables downloads.
@@ -29,7 +30,8 @@ type nodePeers struct {
 	dir     string
 }
 
-// cache returns the installation directory, which is keyed by the lock file's hash.
+// cache returns the installation directory. Its name contains a hash of package-lock.json, so new
+// dependencies get a new directory.
 func (n *nodePeers) cache() (string, error) {
 	lock, err := nodePrograms.ReadFile(nodeDir + "/package-lock.json")
 	if err != nil {
@@ -43,7 +45,8 @@ func (n *nodePeers) cache() (string, error) {
 	return filepath.Join(base, "queuebox-bench", "node-"+hex.EncodeToString(sum[:6])), nil
 }
 
-// install prepares the packages and programs. After it succeeds, further calls do nothing.
+// install installs the npm packages and the load generator scripts. After it succeeds, further
+// calls do nothing.
 func (n *nodePeers) install(ctx context.Context) error {
 	if n.dir != "" {
 		return nil
@@ -62,7 +65,7 @@ func (n *nodePeers) install(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := n.unpack(dir); err != nil { // the programs may be newer than the packages
+	if err := n.unpack(dir); err != nil { // the scripts may have changed since the packages were installed
 		return err
 	}
 	n.dir = dir

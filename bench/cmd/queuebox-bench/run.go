@@ -97,7 +97,7 @@ func (c *runCmd) Run(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", m.name, err)
 		}
-		// Save after each measure, in case the run is interrupted.
+		// Save the report after each scenario, in case the run is interrupted.
 		r.Put(*taken, order())
 		if c.JSON == "" {
 			continue
@@ -157,7 +157,7 @@ func (c *runCmd) plan() ([]measure, error) {
 	return out, nil
 }
 
-// running holds a contender's state during a measure.
+// running holds a contender's state while a benchmark scenario runs.
 type running struct {
 	contender
 
@@ -167,7 +167,8 @@ type running struct {
 	result   *report.Contender
 }
 
-// take prepares all contenders of a measure and then interleaves their windows.
+// take runs benchmark scenario m. It prepares all contenders and then measures each of them once
+// per round.
 func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Measure, error) {
 	s.payload = m.payload
 	s.logf("%s: %d contenders, %d rounds of %s", m.title, len(m.contenders), c.Rounds, c.Window)
@@ -222,8 +223,8 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 	return out, nil
 }
 
-// turn returns the index of the i-th contender in a round. Odd rounds run in reverse, so that no
-// contender always follows the same one, whose tables autovacuum may still be processing.
+// turn returns the index of the i-th contender to run in a round. Odd rounds run in reverse, so
+// that autovacuum work left by one contender does not always slow down the same successor.
 func turn(i, round, n int) int {
 	if round%2 == 1 {
 		return n - 1 - i
@@ -237,8 +238,8 @@ func (s *session) skip(r *running, reason string) {
 	s.logf("  SKIPPED %s: %s", r.title, reason)
 }
 
-// fail disables a contender and records its error, which fails the run at the end. It returns the
-// error immediately only after an interrupt.
+// fail disables a contender and saves its error to be reported when the run ends. It returns nil,
+// so that the other contenders continue, unless the run was interrupted.
 func (s *session) fail(ctx context.Context, r *running, err error) error {
 	err = fmt.Errorf("%s: %w", r.title, err)
 	if ctx.Err() != nil {
@@ -299,15 +300,15 @@ func (c *runCmd) runClient(ctx context.Context, s *session, spec drive.Spec, r *
 	w, err := s.window(ctx, r.command, spec, &r.instance)
 	if skipped, ok := errors.AsType[*skippedError](err); ok {
 		s.skip(r, skipped.reason)
-		return nil, nil //nolint:nilnil // a skipped contender has no window
+		return nil, nil //nolint:nilnil // a skipped contender has no result
 	}
 	return w, err
 }
 
-// once runs one window.
+// once measures contender r for one round and appends the result to r.result.
 func (c *runCmd) once(ctx context.Context, s *session, m *measure, r *running, round int) error {
 	if r.do == drive.Burn {
-		// Each burn-down starts with a freshly filled database.
+		// drive.Burn empties the queue, so every round needs a newly filled database.
 		r.instance.database = fmt.Sprintf("%s_%s_%d", m.name, strings.ReplaceAll(r.name, "-", "_"), round)
 		if err := c.prepare(ctx, s, m, r); err != nil || r.result.Skipped != "" {
 			return err

@@ -16,7 +16,7 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/host"
 )
 
-// session holds the resources shared by all windows of a run.
+// session holds the resources shared by all measurements of a benchmark run.
 type session struct {
 	dir      string
 	self     string
@@ -86,7 +86,8 @@ func (s *session) logf(format string, args ...any) {
 	_, _ = fmt.Fprintf(s.progress, "%5.0fs  "+format+"\n", append([]any{time.Since(s.begun).Seconds()}, args...)...)
 }
 
-// sourceDir returns named, or else the repository root above the working directory.
+// sourceDir returns its argument if that is not empty. Otherwise it searches upward from the
+// working directory for the repository root.
 func sourceDir(named string) (string, error) {
 	if named != "" {
 		return named, nil

@@ -79,7 +79,7 @@ func TestQuickRun(t *testing.T) {
 	require.Empty(t, left, "a run leaves nothing in the temporary directory")
 }
 
-// TestInterruptLeavesNothing interrupts a run in the middle of a window.
+// An interrupted benchmark run must leave no temporary files or child processes behind.
 func TestInterruptLeavesNothing(t *testing.T) {
 	bench, server := programs(t)
 	dir, temp := t.TempDir(), t.TempDir()

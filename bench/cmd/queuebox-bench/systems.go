@@ -36,8 +36,8 @@ type system interface {
 	version(ctx context.Context) string
 	// prepare creates the database and schema.
 	prepare(ctx context.Context, i *instance) error
-	// start starts the server for one window. Servers are stopped between windows, so that they do
-	// not affect other contenders.
+	// start starts the server for one measurement. Servers are stopped between measurements, so
+	// that they do not affect other contenders.
 	start(ctx context.Context, i *instance) error
 	stop(i *instance)
 }

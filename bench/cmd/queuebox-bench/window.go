@@ -25,7 +25,7 @@ func (e *skippedError) Error() string { return e.reason }
 // CPU time in events, because it may exit before the snapshot is taken.
 type costs struct {
 	server, database float64
-	// machine covers all processes.
+	// machine is the CPU time of all processes on the machine.
 	machine float64
 	count   host.Count
 }
@@ -49,7 +49,8 @@ func (s *session) costs(ctx context.Context, i *instance) (costs, error) {
 	return c, err
 }
 
-// between returns after minus before, or unread if either is unavailable.
+// between returns the difference between two readings, or the sentinel unread if either reading is
+// unavailable.
 func between(before, after float64) float64 {
 	if before == unread || after == unread {
 		return unread
@@ -57,7 +58,7 @@ func between(before, after float64) float64 {
 	return after - before
 }
 
-// loadBefore returns the current load average, or unread if it is unavailable.
+// loadBefore returns the current load average, or the sentinel unread if it is unavailable.
 func loadBefore() float64 {
 	load, err := host.Load()
 	if err != nil {

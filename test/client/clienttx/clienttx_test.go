@@ -278,7 +278,8 @@ func onMSSQL(t *testing.T, test func(t *testing.T, w *fixture)) {
 	})
 }
 
-// onServer builds a fixture in which sqltx uses connector and the test's own queries use other.
+// onServer starts a server on store and returns its fixture. sqltx uses the first connector, and
+// the test's own queries use the second.
 func onServer(t *testing.T, store storage.Store, connector, other driver.Connector) *fixture {
 	t.Helper()
 	config := server.DefaultConfig()
@@ -442,7 +443,8 @@ func lostClaim(t *testing.T, w *fixture) {
 	require.ErrorIs(t, context.Cause(h.Context()), queuebox.ErrClaimLost)
 }
 
-// The row lock protects the claim after the lease expires, so the work's context must stay active.
+// The transaction's row lock protects the claim even after the lease expires, so the client must
+// not cancel the callback's context.
 func TestK2_TransactionMayOutlastLease(t *testing.T) {
 	onAllEngines(t, leaseEnds)
 }
@@ -532,7 +534,7 @@ func TestD8_UnconfirmedCommit(t *testing.T) {
 					return insert(1)(ctx, tx)
 				})
 				require.NoError(t, err)
-				// The work is rerun only if the COMMIT never reached the database.
+				// The callback runs a second time only if the COMMIT never reached the database.
 				require.Equal(t, map[proxy.Moment]int32{proxy.BeforeResponse: 1, proxy.BeforeRequest: 2}[when.point], runs.Load())
 				require.Equal(t, when.point == proxy.BeforeResponse, got.AlreadySettled)
 				require.Equal(t, 1, w.count(t, "invoice"))

@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// recorder panics with the way the test would have ended.
+// recorder is a testing.TB that panics with "fail" or "skip" instead of ending the test.
 type recorder struct{ testing.TB }
 
 func (recorder) Fatalf(string, ...any) { panic("fail") }

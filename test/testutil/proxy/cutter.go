@@ -68,7 +68,8 @@ func keyword(sql string) string {
 	return strings.ToUpper(sql)
 }
 
-// Cutter breaks one connection at a matching statement. [Proxy.CutAt] arms it, and it fires once.
+// Cutter is a one-time trigger that breaks a connection when a matching statement is sent.
+// [Proxy.CutAt] creates and arms it.
 type Cutter struct {
 	at    Moment
 	match func(Statement) bool
@@ -110,8 +111,8 @@ func (p *Proxy) Disarm() {
 	p.cutter = nil
 }
 
-// take returns the armed cutter if it accepts the statement, and disarms it.
-func (p *Proxy) take(st Statement) *Cutter {
+// takeCutter disarms and returns the armed Cutter if it matches st. Otherwise it returns nil.
+func (p *Proxy) takeCutter(st Statement) *Cutter {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if c := p.cutter; c != nil && c.match(st) {
@@ -140,7 +141,8 @@ type tap struct {
 	link  *link
 	wire  protocol
 
-	// Used only by the goroutine that forwards requests.
+	// The next three fields need no lock, because only the goroutine that forwards requests uses
+	// them.
 	pending []byte
 	begun   bool
 	earlier []string
@@ -163,7 +165,7 @@ func (t *tap) request(b []byte) bool {
 		if sql == "" {
 			continue
 		}
-		c := t.proxy.take(Statement{SQL: sql, InTransaction: t.begun, Earlier: t.earlier})
+		c := t.proxy.takeCutter(Statement{SQL: sql, InTransaction: t.begun, Earlier: t.earlier})
 		switch keyword(sql) {
 		case "BEGIN", "START":
 			t.begun, t.earlier = true, nil

@@ -13,7 +13,7 @@ type mysql struct {
 	// preparing is the SQL of a prepare command that awaits its statement id.
 	preparing       string
 	prepared        map[uint32]string
-	prepareResponse []byte // received so far
+	prepareResponse []byte // the bytes received so far
 
 	tail []byte
 }
@@ -85,8 +85,8 @@ func (m *mysql) observe(response []byte) {
 	m.preparing, m.prepareResponse = "", nil
 }
 
-// responseComplete waits for one packet. Statements that commit return no rows, so their response
-// is never longer.
+// responseComplete reports whether one whole packet has arrived. Statements that commit return no
+// rows, so their response is a single packet.
 func (m *mysql) responseComplete(response []byte) bool {
 	m.tail = append(m.tail, response...)
 	_, whole := packet(m.tail)

@@ -27,7 +27,7 @@ type Proxy struct {
 	delay    time.Duration
 	cutter   *Cutter
 	accepted int
-	changed  chan struct{} // closed and replaced whenever hole or closed changes
+	changed  chan struct{} // closed and replaced to wake waitToForward after BlackHole or Close
 }
 
 // link pairs a client connection with its connection to the target.
@@ -166,7 +166,7 @@ func (p *Proxy) Accepted() int {
 	return p.accepted
 }
 
-// signal wakes the goroutines blocked in pass. The caller must hold p.mu.
+// signal wakes the goroutines blocked in waitToForward. The caller must hold p.mu.
 func (p *Proxy) signal() {
 	close(p.changed)
 	p.changed = make(chan struct{})
@@ -225,7 +225,7 @@ func (p *Proxy) copy(dst, src net.Conn, inspect func([]byte) bool, l *link) {
 	for {
 		n, err := src.Read(buf)
 		if n > 0 {
-			if !p.pass() {
+			if !p.waitToForward() {
 				l.cut()
 				return
 			}
@@ -248,8 +248,9 @@ func (p *Proxy) copy(dst, src net.Conn, inspect func([]byte) bool, l *link) {
 	}
 }
 
-// pass applies Delay and blocks while BlackHole is on. It returns false if the proxy is closed.
-func (p *Proxy) pass() bool {
+// waitToForward sleeps for the configured delay and blocks while BlackHole is on. It returns false
+// if the proxy is closed.
+func (p *Proxy) waitToForward() bool {
 	p.mu.Lock()
 	d := p.delay
 	p.mu.Unlock()

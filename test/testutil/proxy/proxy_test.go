@@ -137,8 +137,8 @@ func startup() []byte {
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(body)+4)), body...)
 }
 
-// database starts a fake PostgreSQL server that sends each message to got and responds with
-// ReadyForQuery.
+// database starts a fake PostgreSQL server. The server copies each protocol message to the got
+// channel and responds with ReadyForQuery.
 func database(t *testing.T, got chan<- string) string {
 	t.Helper()
 	return listen(t, func(c net.Conn) {
@@ -248,8 +248,8 @@ func mysqlPacket(count byte, body string) []byte {
 	return append([]byte{byte(len(body)), byte(len(body) >> 8), byte(len(body) >> 16), count}, body...)
 }
 
-// mysqlDatabase starts a fake MySQL server that sends each packet to got and responds as if it had
-// prepared statement 7.
+// mysqlDatabase starts a fake MySQL server. The server copies each packet to the got channel and
+// responds as if it had prepared a statement with id 7.
 func mysqlDatabase(t *testing.T, got chan<- string) string {
 	t.Helper()
 	return listen(t, func(c net.Conn) {

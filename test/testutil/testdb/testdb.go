@@ -25,7 +25,8 @@ const (
 	EnvMSSQL = "QUEUEBOX_TEST_MSSQL"
 )
 
-// server parses the URL in variable, or calls need.Missing if it is unset.
+// server returns the database URL in the named environment variable, or calls need.Missing if the
+// variable is unset.
 func server(t testing.TB, engine, variable, hint string) *url.URL {
 	t.Helper()
 	raw := os.Getenv(variable)

@@ -81,7 +81,7 @@ func (r *report) add(e event) {
 	case e.Action == "pass" && e.Test != "":
 		r.passed++
 	case e.Action == "pass" && len(output) > 0:
-		r.printf("%s", output[len(output)-1]) // "ok  pkg  1.2s"
+		r.printf("%s", output[len(output)-1]) // the package's summary line, such as "ok  pkg  1.2s"
 	case e.Action == "skip" && e.Test != "":
 		reason := skipReason(output)
 		r.skipped[reason] = append(r.skipped[reason], pkg)

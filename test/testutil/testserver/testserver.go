@@ -16,8 +16,8 @@ import (
 // AnyPort selects a free loopback port.
 const AnyPort = "127.0.0.1:0"
 
-// Serve starts a server on the address at, usually [AnyPort], and returns the bound address. stop
-// drains the server and waits for it to exit; it also runs when the test ends.
+// Serve starts a server on the given address, usually [AnyPort], and returns the bound address. The
+// stop function drains the server and waits for it to exit; it also runs when the test ends.
 func Serve(t *testing.T, config server.Config, at string) (addr string, stop func()) {
 	t.Helper()
 	s, err := server.New(config)

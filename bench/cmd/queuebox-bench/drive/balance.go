@@ -6,14 +6,15 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// balance keeps the backlog constant when producers and workers run independently. Each enqueue
-// adds a token that a worker must take, and producers block when they are too far ahead. The
-// measured rate is therefore that of the slower side.
+// balance keeps the backlog constant when producers and workers run independently. Workers may
+// handle only as many messages as producers have added, and producers block when they are too far
+// ahead. The measured rate is therefore that of the slower side.
 type balance struct {
 	room, tokens *semaphore.Weighted
 }
 
-// maxTokens exceeds any possible number of outstanding tokens.
+// maxTokens is the capacity of the balance.tokens semaphore. It is large enough never to be
+// reached.
 const maxTokens = 1 << 30
 
 func newBalance(limit int) *balance {
@@ -25,11 +26,12 @@ func newBalance(limit int) *balance {
 // reserve waits until n more messages may be enqueued.
 func (b *balance) reserve(ctx context.Context, n int) error { return b.room.Acquire(ctx, int64(n)) }
 
-// enqueued adds n tokens.
+// enqueued records n new messages, which allows workers to handle n more.
 func (b *balance) enqueued(n int) { b.tokens.Release(int64(n)) }
 
-// start waits until n messages may be handled.
+// start blocks a worker until producers have enqueued replacements for the n messages that it is
+// about to handle.
 func (b *balance) start(ctx context.Context, n int) error { return b.tokens.Acquire(ctx, int64(n)) }
 
-// completed makes room for n messages.
+// completed records n completions, which allows producers to enqueue n more messages.
 func (b *balance) completed(n int) { b.room.Release(int64(n)) }

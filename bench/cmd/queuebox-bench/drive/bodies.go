@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 )
 
-// Bodies describes the payloads in reports.
+// Bodies is the description of the payload contents that reports print.
 const Bodies = "random text"
 
 // bodies is a pool of payloads generated before measurement starts. They are random so that
@@ -17,7 +17,8 @@ type bodies struct {
 	number atomic.Int64
 }
 
-// bodyStore is the pool size. Compression is per row, so reusing payloads does not help it.
+// bodyStore is the number of pregenerated payloads. PostgreSQL compresses each row separately, so
+// reusing payloads does not make them compressible.
 const bodyStore = 256
 
 // newBodies generates payloads of size bytes and passes each through wrap, if it is not nil.

@@ -25,7 +25,8 @@ func TestBodiesCannotBeCompressed(t *testing.T) {
 	require.Contains(t, newBodies(8, func(s string) string { return "<" + s + ">" }).text(), "<")
 }
 
-// A burn-down window closes at the last message and excludes client shutdown.
+// When a load drains a backlog, measurement must stop at the last completion and exclude client
+// shutdown.
 func TestBurnDownEndsAtLastMessage(t *testing.T) {
 	m, ended := &Meter{}, 0
 	m.Open()

@@ -54,8 +54,8 @@ func skipUnimplemented(err error) error {
 	return err
 }
 
-// callers is a load in which each goroutine enqueues, claims and completes a batch in a loop. A
-// batch size of 1 uses the single-message RPCs.
+// callers is a load generator in which each goroutine repeatedly enqueues, claims and completes a
+// batch. A batch size of 1 uses the single-message RPCs.
 type callers struct {
 	callers, batch int
 
@@ -88,8 +88,8 @@ func (c *callers) fill(ctx context.Context, n int) error {
 func (c *callers) cycle(ctx context.Context, m *Meter) error {
 	return runGroup(ctx, c.callers, func(ctx context.Context, i int) error {
 		s := c.stubs[i%len(c.stubs)]
-		// Finish the current cycle after cancellation. An abandoned lease would block its ordering
-		// key for 30 s, into the next window.
+		// Finish the current cycle even after ctx is cancelled. An abandoned lease would block its
+		// ordering key for 30 s and distort the next measurement.
 		call := context.WithoutCancel(ctx)
 		for ctx.Err() == nil {
 			start := time.Now()

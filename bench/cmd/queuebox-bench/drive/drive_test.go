@@ -60,7 +60,7 @@ func TestBalanceKeepsTheBacklog(t *testing.T) {
 	require.NoError(t, b.start(ctx, 6))
 }
 
-// Messages left over from an earlier window are ignored.
+// The latency measurement must ignore messages that an earlier client process left in the queue.
 func TestStartsMeasureTheirOwnMessages(t *testing.T) {
 	m := &Meter{}
 	m.Open()
@@ -144,7 +144,7 @@ func TestFillEmitsNoEvents(t *testing.T) {
 	require.Empty(t, events(t, Spec{Load: "queuebox-batch-100", Do: Fill, Queue: "q", Count: 1500}))
 }
 
-// A server without Work streams skips the contender instead of failing the run.
+// If the server does not implement Work streams, Run must report a skip instead of an error.
 func TestUnimplementedIsASkip(t *testing.T) {
 	all := events(t, Spec{Load: "queuebox-stream", Do: Cycle, Queue: "q", Warmup: time.Minute})
 	require.Len(t, all, 1)

@@ -12,7 +12,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// echo responds immediately with messages of realistic size. It measures the cost of gRPC alone.
+// echo is a fake QueueBox server that immediately returns responses of realistic size. Benchmarking
+// it shows the cost of gRPC alone.
 type echo struct {
 	queueboxv1.UnimplementedProducerServiceServer
 	queueboxv1.UnimplementedWorkerServiceServer

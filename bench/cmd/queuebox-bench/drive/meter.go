@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The steps of a cycle.
+// Names of the steps whose latency a Meter records.
 const (
 	StepEnqueue  = "enqueue"
 	StepClaim    = "claim"
@@ -43,7 +43,8 @@ func (m *Meter) Close() {
 	}
 }
 
-// countdown returns a function that counts completions. After n of them, it closes m and calls end.
+// countdown returns a function that counts completed messages. When the count reaches n, that
+// function closes m and calls end.
 func countdown(n int, m *Meter, end func()) func(done int) {
 	left := &atomic.Int64{}
 	left.Store(int64(n))

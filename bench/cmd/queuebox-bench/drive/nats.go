@@ -9,8 +9,8 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// natsShape is a load on a JetStream work queue. A message counts as completed once the server has
-// confirmed its acknowledgement ("double ack").
+// natsShape is the load generator for a NATS JetStream work queue. A message counts as completed
+// once the server has confirmed its acknowledgement ("double ack").
 type natsShape struct {
 	spec   Spec
 	conn   *nats.Conn
@@ -23,7 +23,7 @@ const (
 	natsBatch   = 100
 	natsSubject = "bench"
 	natsStream  = "BENCH"
-	// natsTimeout limits each call. It is much longer than a window.
+	// natsTimeout is the timeout of each NATS request. It is much longer than a measurement window.
 	natsTimeout = 30 * time.Second
 )
 
@@ -37,7 +37,8 @@ func (n natsShape) open(_ context.Context, s Spec) (load, error) {
 	if err != nil {
 		return nil, fmt.Errorf("nats: %w", err)
 	}
-	// AddStream and AddConsumer are no-ops after the first window.
+	// AddStream and AddConsumer do nothing if an earlier client process already created the stream
+	// and consumer.
 	_, err = n.stream.AddStream(&nats.StreamConfig{Name: natsStream, Subjects: []string{natsSubject}, Storage: nats.FileStorage, Retention: nats.WorkQueuePolicy})
 	if err != nil {
 		return nil, fmt.Errorf("nats: %w", err)

@@ -20,13 +20,15 @@ const (
 	riverPoll     = 20 * time.Millisecond
 	// riverFastest is the minimum cooldown and poll interval that River accepts.
 	riverFastest = time.Millisecond
-	// riverConns lets inserts, fetches and completions run concurrently.
+	// riverConns is the connection pool size. It is large enough for inserts, fetches and
+	// completions to run concurrently.
 	riverConns = 20
 	// riverInserters is the number of goroutines that insert single jobs.
 	riverInserters = 64
 )
 
-// riverShape is a River load. It inserts with InsertManyFast, or with Insert if single is set.
+// riverShape is the load generator for River. It inserts jobs with InsertManyFast, or with Insert
+// if the single field is true.
 type riverShape struct {
 	single bool
 
@@ -129,7 +131,7 @@ func (r *riverShape) serve(ctx context.Context, cooldown, poll time.Duration, wo
 	for {
 		select {
 		case <-ctx.Done():
-			// The handlers return because ctx is done.
+			// Stop waits for running handlers, which return promptly because ctx is done.
 			stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 			defer cancel()
 			return client.Stop(stop)
@@ -189,7 +191,8 @@ func (r *riverShape) burn(ctx context.Context, n int, begin func(), m *Meter) er
 	return r.serve(ctx, riverCooldown, riverPoll, func(context.Context, riverArgs) error { return nil }, func() { done(1) })
 }
 
-// latency runs River with its minimum cooldown and poll interval.
+// latency measures the time from insert to handler start, using River's minimum cooldown and poll
+// interval.
 func (r *riverShape) latency(ctx context.Context, rate int, m *Meter) error {
 	started := newStarts(m, r.spec.Payload)
 	return runGroup(ctx, 2, func(ctx context.Context, i int) error {

@@ -11,10 +11,10 @@ import (
 	"github.com/queuebox/queuebox/bench/internal/cputime"
 )
 
-// ErrSkip indicates that this server or machine does not support a load.
+// ErrSkip indicates that the server or machine cannot run the requested workload.
 var ErrSkip = errors.New("cannot run here")
 
-// load generates traffic for one contender.
+// load is a load generator, which sends traffic to one queue system.
 type load interface {
 	// fill enqueues n messages.
 	fill(ctx context.Context, n int) error
@@ -23,12 +23,12 @@ type load interface {
 	close()
 }
 
-// burner is a load that can drain an existing backlog.
+// burner is a load generator that can drain an existing backlog.
 type burner interface {
 	burn(ctx context.Context, n int, begin func(), m *Meter) error
 }
 
-// latency is a load that can measure from enqueue to the start of a handler.
+// latency is a load generator that can measure the time from enqueue to handler start.
 type latency interface {
 	latency(ctx context.Context, rate int, m *Meter) error
 }
@@ -45,7 +45,8 @@ func loads() map[string]func(context.Context, Spec) (load, error) {
 		"queuebox-stream":      openStream,
 		"queuebox-worker-256":  workers{handlers: 256}.open,
 		"queuebox-worker-2000": workers{handlers: 2000}.open,
-		// These use unary Enqueue, with as many callers as the contender they are compared with.
+		// The two "-single" Worker loads use unary Enqueue. Each has as many producers as the
+		// contender that it is compared with.
 		"queuebox-worker-256-single":  workers{handlers: 256, single: 256}.open,
 		"queuebox-worker-2000-single": workers{handlers: 2000, single: riverInserters}.open,
 		"river":                       riverShape{}.open,
@@ -110,7 +111,7 @@ func run(ctx context.Context, s Spec, w io.Writer) error {
 	}
 }
 
-// window runs work through the warm-up and the measurement window.
+// window runs the work function for s.Warmup, measures it for s.Window and writes the result to w.
 func window(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func(), work func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -11,7 +11,7 @@ import (
 const (
 	// Fill enqueues Count messages and exits.
 	Fill = "fill"
-	// Cycle enqueues, claims and completes for the length of a window.
+	// Cycle enqueues, claims and completes messages until the measurement window ends.
 	Cycle = "cycle"
 	// Burn completes the Count messages that Fill enqueued and exits.
 	Burn = "burn"
@@ -30,13 +30,13 @@ type Spec struct {
 	Database string `json:"database,omitempty"`
 	Server   string `json:"server,omitempty"`
 	Queue    string `json:"queue"`
-	// Payload is the size of a body in bytes.
+	// Payload is the payload size in bytes.
 	Payload int `json:"payload"`
-	// Keys is the number of ordering keys, 0 for messages without one.
+	// Keys is the number of distinct ordering keys. If it is 0, messages have no ordering key.
 	Keys  int `json:"keys,omitempty"`
 	Count int `json:"count,omitempty"`
 	Rate  int `json:"rate,omitempty"`
-	// Warmup runs before the window and is not measured.
+	// Warmup is how long the load runs before measurement starts.
 	Warmup time.Duration `json:"warmup"`
 	Window time.Duration `json:"window"`
 }
@@ -58,7 +58,7 @@ type Event struct {
 	Reason string  `json:"reason,omitempty"`
 }
 
-// Result holds the measurements of one window.
+// Result holds the throughput and latencies of one measurement window.
 type Result struct {
 	// Messages is the number of completed messages.
 	Messages int64   `json:"messages"`
@@ -67,7 +67,7 @@ type Result struct {
 	Steps map[string]Percentiles `json:"steps,omitempty"`
 }
 
-// Percentiles are in milliseconds.
+// Percentiles summarizes Count latency samples. The latencies are in milliseconds.
 type Percentiles struct {
 	Count int     `json:"count"`
 	P50   float64 `json:"p50"`

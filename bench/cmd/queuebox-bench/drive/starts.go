@@ -14,8 +14,8 @@ import (
 type starts struct {
 	meter  *Meter
 	number atomic.Int64
-	called sync.Map // number -> time.Time
-	// padding fills the rest of each payload.
+	called sync.Map // sequence number -> time of the enqueue call
+	// padding supplies the payload bytes that follow the sequence number.
 	padding *bodies
 }
 
@@ -38,10 +38,10 @@ func (s *starts) handle(body []byte) {
 	digits, _, _ := bytes.Cut(body, []byte{' '})
 	n, err := strconv.ParseInt(string(digits), 10, 64)
 	if err != nil {
-		return // left over from an earlier window
+		return // not a payload that starts.body generated
 	}
 	if at, ok := s.called.LoadAndDelete(n); ok {
-		s.meter.Took(StepStart, at.(time.Time)) //nolint:forcetypeassert // the map holds only times
+		s.meter.Took(StepStart, at.(time.Time)) //nolint:forcetypeassert // the map holds only time.Time values
 	}
 }
 

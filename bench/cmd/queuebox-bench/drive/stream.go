@@ -13,8 +13,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// streams is a load with one Work stream per connection. It responds to each delivery frame with
-// completions and the same amount of new credit. Separate producers call BatchEnqueue.
+// streams is a load generator with one Work stream per connection. It completes every delivered
+// message and grants one new credit for each. Separate producers call BatchEnqueue.
 type streams struct {
 	*callers
 }
@@ -24,8 +24,9 @@ const (
 	producers       = 2
 	producerBatch   = 1000
 	producerBalance = 8000
-	// singleBalance limits how far single-message producers run ahead. It is small enough to be
-	// reached during the warm-up, so enqueues match completions in the window.
+	// singleBalance is the number of messages by which single-message producers may be ahead of the
+	// workers. They reach this limit during the warm-up, so enqueue and completion rates are equal
+	// during the measurement.
 	singleBalance = 2000
 )
 
@@ -80,16 +81,16 @@ func (l *streams) burn(ctx context.Context, n int, begin func(), m *Meter) error
 	})
 }
 
-// work completes the deliveries of one stream. It calls begin before handling a frame and done
-// after its completions are acknowledged. A separate goroutine receives, because begin may block
-// until done is called.
+// work completes the messages delivered on one stream. It calls begin before it handles a frame,
+// and calls done when the server acknowledges the completions. Responses are received in a separate
+// goroutine, because begin may block until done is called.
 func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) error, done func(n int)) error {
 	group, ctx := errgroup.WithContext(ctx) // a failure of either goroutine cancels the stream
 	stream, err := l.start(ctx, i, streamCredit)
 	if err != nil {
 		return err
 	}
-	// Credit bounds the number of pending frames.
+	// Sends on this channel never block, because every frame uses at least one credit.
 	frames := make(chan []*queueboxv1.ClaimedMessage, streamCredit)
 	var mu sync.Mutex
 	sent := map[int64]time.Time{}
@@ -125,7 +126,7 @@ func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) e
 				return context.Cause(ctx)
 			}
 			if deliveries == nil {
-				return nil // the receiver returns the error
+				return nil // the receiving goroutine returns the stream's error
 			}
 			if err := begin(len(deliveries)); err != nil {
 				return err

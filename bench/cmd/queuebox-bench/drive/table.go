@@ -9,8 +9,9 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// tableShape is a load that uses pgmq-style SQL. It reads from one table with FOR UPDATE SKIP
-// LOCKED, then deletes or archives by id. It has no fencing: any caller can delete any message.
+// tableShape is a load generator that uses pgmq-style SQL. It reads from one table with FOR UPDATE
+// SKIP LOCKED, then deletes or archives rows by id. It has no fencing: any caller can delete any
+// message.
 type tableShape struct {
 	callers, batch int
 	archive        bool
@@ -102,7 +103,7 @@ func (t *tableShape) send(ctx context.Context, n int) error {
 	return err
 }
 
-// ids runs a statement that returns identifiers.
+// ids runs a statement and collects the message ids that it returns.
 func (t *tableShape) ids(ctx context.Context, sql string, args ...any) ([]int64, error) {
 	rows, err := t.pool.Query(ctx, sql, args...)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
-// workers is a load that runs the Go client's Worker. Each handler waits for its completion to be
-// acknowledged. Producers use a separate client.
+// workers is a load generator that runs the Go client's Worker. Each handler waits for its
+// completion to be acknowledged. Producers use a separate client.
 type workers struct {
 	handlers int
 	// single is the number of unary Enqueue callers. If it is 0, producers use EnqueueBatch.
@@ -76,11 +76,12 @@ func (w *workers) cycle(ctx context.Context, m *Meter) error {
 		if i == enqueuers {
 			return w.run(ctx, func(_ context.Context, h *queuebox.Handle) error {
 				if b.start(ctx, 1) != nil {
-					_, err := h.Release(context.WithoutCancel(ctx), 0) // the window is over
+					_, err := h.Release(context.WithoutCancel(ctx), 0) // the measurement has ended
 					return err
 				}
 				start := time.Now()
-				// Settling cancels the handle's context, so the call needs a different one.
+				// Do not pass the handle's context to Complete, because settling cancels that
+				// context.
 				if _, err := h.Complete(context.WithoutCancel(ctx)); err != nil {
 					return err
 				}

@@ -22,7 +22,8 @@ func NewCounters(ctx context.Context, p *Postgres) (*Counters, error) {
 
 // Count is a snapshot of the counters.
 type Count struct {
-	// Statements is the database's call count in pg_stat_statements, including BEGIN and COMMIT.
+	// Statements is the number of statements executed in the database according to
+	// pg_stat_statements, including BEGIN and COMMIT.
 	Statements int64
 	// WAL is the server-wide write-ahead log position in bytes.
 	WAL int64

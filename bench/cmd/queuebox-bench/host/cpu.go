@@ -56,7 +56,7 @@ func CPU(pid int) (time.Duration, error) {
 
 // descends reports whether id is root or one of its descendants.
 func descends(all map[int]times, id, root int) bool {
-	for range 64 { // pid reuse could create a cycle
+	for range 64 { // limit the depth, because pid reuse could create a cycle
 		if id == root {
 			return true
 		}

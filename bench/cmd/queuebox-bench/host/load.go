@@ -31,7 +31,7 @@ func Busy() (time.Duration, error) {
 	return busy(string(text))
 }
 
-// busy reads the first line of /proc/stat.
+// busy sums the non-idle CPU times on the first line of /proc/stat.
 func busy(text string) (time.Duration, error) {
 	line, _, _ := strings.Cut(text, "\n")
 	fields := strings.Fields(line)

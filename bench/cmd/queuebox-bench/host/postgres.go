@@ -37,7 +37,7 @@ func Settings() []string {
 	}
 }
 
-// Postgres is a private server in a temporary directory.
+// Postgres is a PostgreSQL server that the benchmark runs in a temporary directory.
 type Postgres struct {
 	// Version is the value of server_version.
 	Version string
@@ -160,8 +160,9 @@ func addSettings(path string) error {
 // account identifies an operating system user.
 type account struct{ uid, gid uint32 }
 
-// unprivileged returns the user that should run PostgreSQL, or nil for the current one. PostgreSQL
-// refuses to run as root, so root transfers dir to the postgres user.
+// unprivileged returns the user that should run PostgreSQL, or nil for the current user. PostgreSQL
+// refuses to run as root, so under root it returns the postgres user and makes that user the owner
+// of dir.
 func unprivileged(dir string) (*account, error) {
 	if os.Getuid() != 0 {
 		return nil, nil //nolint:nilnil // no other user is needed

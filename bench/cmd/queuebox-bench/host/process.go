@@ -78,7 +78,8 @@ func (p *Process) Stop(signal syscall.Signal, timeout time.Duration) {
 	}
 }
 
-// WaitUntil polls ready for up to a minute. It fails if the process exits first.
+// WaitUntil calls ready repeatedly until it returns true. It fails after a minute, or if the
+// process exits first.
 func (p *Process) WaitUntil(ctx context.Context, ready func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()

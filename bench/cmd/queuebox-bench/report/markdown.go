@@ -31,7 +31,7 @@ func (r *Report) Page(path string) error {
 	return Replace(path, []byte(page))
 }
 
-// splice puts a section between the markers.
+// splice returns page with the text between markBegin and markEnd replaced by section.
 func splice(page, section string) (string, error) {
 	head, rest, ok := strings.Cut(page, markBegin)
 	if !ok {
@@ -44,7 +44,7 @@ func splice(page, section string) (string, error) {
 	return head + markBegin + "\n\n" + strings.TrimSpace(section) + "\n\n" + markEnd + foot, nil
 }
 
-// howFormed explains how the figures are aggregated.
+// howFormed is the report paragraph that explains how the results are aggregated.
 const howFormed = `Each figure, including each percentile, is the median over a contender's windows. Ratios are
 computed within each round and shown as median (minimum–maximum), so they can differ from the
 ratio of two table entries. A wide range indicates noise, whether or not the target is met.
@@ -113,7 +113,7 @@ func (m *Measure) conditions() string {
 	seconds, load, others := m.span((*Window).length), m.span((*Window).load), m.span((*Window).Others)
 	windows := Number(m.Window, 1)
 	if m.Name == Published && seconds != "" {
-		windows = seconds // a burn-down lasts until its last message
+		windows = seconds // draining a backlog has no fixed duration
 	}
 	fmt.Fprintf(&s, "; rounds: %d, windows of %s s", m.Rounds, windows)
 	if m.Name == Published {
@@ -135,7 +135,8 @@ func (m *Measure) conditions() string {
 	return s.String()
 }
 
-// middle names the statistic that combines m's windows.
+// middle returns the name of the statistic, such as "median", that summarizes m's measurement
+// windows.
 func (m *Measure) middle() string {
 	switch m.Rounds {
 	case 1:
@@ -155,7 +156,8 @@ func (w *Window) load() float64 {
 	return w.LoadBefore
 }
 
-// span formats the range of f over all windows. It returns "" if f is never known.
+// span formats the minimum and maximum of metric f over all measurement windows. It returns "" if f
+// was never measured.
 func (m *Measure) span(f Figure) string {
 	var all []float64
 	for i := range m.Contenders {

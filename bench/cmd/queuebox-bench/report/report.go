@@ -14,13 +14,14 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/drive"
 )
 
-// Report holds the latest result of each measure. Measures may come from different runs, so ratios
-// are computed only within one measure.
+// Report holds the latest result of each benchmark scenario. The results may come from different
+// runs, so ratios are computed only within one [Measure].
 type Report struct {
 	Measures []Measure `json:"measures"`
 }
 
-// Measure holds the results of contenders that were interleaved on one database server.
+// Measure holds the results of one benchmark scenario, in which the contenders took turns on one
+// database server.
 type Measure struct {
 	Name  string    `json:"name"`
 	Title string    `json:"title"`
@@ -30,7 +31,8 @@ type Measure struct {
 	Machine  string   `json:"machine"`
 	Postgres string   `json:"postgres"`
 	Settings []string `json:"settings"`
-	// Window is the window length in seconds. Each contender runs one window per round.
+	// Window is the length of a measurement window in seconds. Each contender is measured once per
+	// round.
 	Window float64 `json:"window"`
 	Rounds int     `json:"rounds"`
 	// Warmup is the warm-up length in seconds.
@@ -40,7 +42,8 @@ type Measure struct {
 	// Quick marks a smoke test, whose figures are not meaningful.
 	Quick   bool `json:"quick,omitempty"`
 	Payload int  `json:"payload"`
-	// Bodies describes the payloads. It is empty in old reports, which repeated a single letter.
+	// Bodies describes the payload contents. It is empty in old reports, whose payloads were one
+	// repeated letter.
 	Bodies  string `json:"bodies,omitempty"`
 	Backlog int    `json:"backlog"`
 
@@ -58,8 +61,8 @@ type Contender struct {
 	Windows []Window `json:"windows,omitempty"`
 }
 
-// Window holds the results and resource usage of one window. CPU times are in seconds, and -1 means
-// unavailable.
+// Window holds the results and resource usage of one measurement window. CPU times are in seconds,
+// and -1 means unavailable.
 type Window struct {
 	Round int `json:"round"`
 	drive.Result
@@ -67,7 +70,8 @@ type Window struct {
 	ClientCPU   float64 `json:"client_cpu"`
 	ServerCPU   float64 `json:"server_cpu"`
 	DatabaseCPU float64 `json:"database_cpu"`
-	// MachineCPU covers all processes. LoadBefore is the one-minute load average before the window.
+	// MachineCPU is the CPU time of all processes on the machine. LoadBefore is the one-minute load
+	// average before the measurement.
 	MachineCPU float64 `json:"machine_cpu,omitempty"`
 	LoadBefore float64 `json:"load_before,omitempty"`
 	Statements float64 `json:"statements"`
@@ -90,7 +94,7 @@ type Figure func(*Window) float64
 // unknown is the value of a Figure that was not measured.
 const unknown = -1
 
-// Common figures. All but Rate are per message, with CPU time in microseconds.
+// Metrics that the report shows. All except Rate are per message. CPU times are in microseconds.
 var (
 	Rate        Figure = (*Window).Rate
 	ClientCPU   Figure = func(w *Window) float64 { return w.per(w.ClientCPU*1e6, float64(w.Messages)) }
@@ -114,7 +118,7 @@ func (w *Window) Others() float64 {
 	return max(0, w.per(w.MachineCPU-w.ClientCPU-w.ServerCPU-w.DatabaseCPU, w.Seconds))
 }
 
-// Calls returns the sample count behind a step's percentiles.
+// Calls returns a Figure for the number of latency samples recorded for step.
 func Calls(step string) Figure {
 	return func(w *Window) float64 {
 		s, ok := w.Steps[step]
@@ -125,7 +129,7 @@ func Calls(step string) Figure {
 	}
 }
 
-// Percentile returns a step's latency percentile. p must be 50, 95 or 99.
+// Percentile returns a Figure for the p-th latency percentile of step. p must be 50, 95 or 99.
 func Percentile(step string, p int) Figure {
 	return func(w *Window) float64 {
 		s, ok := w.Steps[step]
@@ -143,7 +147,8 @@ func Percentile(step string, p int) Figure {
 	}
 }
 
-// Median returns the median of f over c's windows, or false if f is never known.
+// Median returns the median of metric f over c's measurement windows, or false if f was never
+// measured.
 func (c *Contender) Median(f Figure) (float64, bool) {
 	var all []float64
 	for i := range c.Windows {
@@ -180,7 +185,8 @@ func (r *Report) Measure(name string) *Measure {
 	return nil
 }
 
-// Put adds or replaces m, and sorts the measures by the position of their names in order.
+// Put adds m to the report, replacing any Measure with the same name. The order argument lists the
+// names in the order in which the report shows them.
 func (r *Report) Put(m Measure, order []string) {
 	r.Measures = append(slices.DeleteFunc(r.Measures, func(old Measure) bool { return old.Name == m.Name }), m)
 	slices.SortStableFunc(r.Measures, func(a, b Measure) int {

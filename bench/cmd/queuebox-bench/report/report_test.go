@@ -93,7 +93,8 @@ func TestEvaluate(t *testing.T) {
 	require.Empty(t, (&Report{}).Evaluate())
 }
 
-// The single-caller baseline is the bare statement plus the echo call from the same round.
+// A single caller's latency is compared with the sum of two latencies from the same round: a plain
+// SQL statement and a gRPC echo call.
 func TestSingleCallerTarget(t *testing.T) {
 	at := func(name string, p50 float64) Contender {
 		w := window(1, 10)
@@ -194,7 +195,7 @@ func TestQuickIsNotEvaluated(t *testing.T) {
 	}
 }
 
-// A like-for-like comparison is informational and is neither met nor missed.
+// A like-for-like comparison has no target, so the report must not show it as met or missed.
 func TestLikeForLikeHasNoTarget(t *testing.T) {
 	r := sample()
 	r.Measures[0].Contenders = append(r.Measures[0].Contenders,

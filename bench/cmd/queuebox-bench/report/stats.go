@@ -2,7 +2,7 @@ package report
 
 import "slices"
 
-// median returns the median of all, which must not be empty.
+// median returns the median of a non-empty slice.
 func median(all []float64) float64 {
 	all = slices.Sorted(slices.Values(all))
 	n := len(all)

@@ -27,7 +27,7 @@ func figure(f Figure, digits int) func(*Contender) string {
 	}
 }
 
-// steps shows the three percentiles of a step in milliseconds.
+// steps returns a cell formatter for the p50, p95 and p99 latency of step, in milliseconds.
 func steps(step string) func(*Contender) string {
 	return func(c *Contender) string {
 		var parts []string

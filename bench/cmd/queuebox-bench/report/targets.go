@@ -27,18 +27,18 @@ func (v *Evaluation) Status() string {
 	return "**not met**"
 }
 
-// target is a bound on the ratio between two contenders in one measure.
+// target is a performance goal: a bound on the ratio of contender a's metric to contender b's.
 type target struct {
 	what, measure string
 	a, b          string
 	fa, fb        Figure
-	// least makes bound a minimum; otherwise it is a maximum.
+	// least is true if bound is a minimum, and false if it is a maximum.
 	least   bool
 	bound   float64
 	stretch float64
 }
 
-// Measure names.
+// Names of the benchmark scenarios, as stored in Measure.Name.
 const (
 	Throughput = "throughput"
 	Payload4K  = "payload-4k"
@@ -57,7 +57,7 @@ const (
 	riverOne   = "river-single"
 )
 
-// faster requires a's throughput to be at least bound times b's.
+// faster returns a target that requires throughput(a) >= bound * throughput(b).
 func faster(what, measure, a, b string, bound, stretch float64) target {
 	return target{what: what, measure: measure, a: a, b: b, fa: Rate, fb: Rate, least: true, bound: bound, stretch: stretch}
 }
@@ -67,7 +67,7 @@ func likeForLike(what, a, b string) target {
 	return target{what: "– like for like: " + what, measure: Throughput, a: a, b: b, fa: Rate, fb: Rate}
 }
 
-// atMost requires f(a) to be at most bound times f(b).
+// atMost returns a target that requires f(a) <= bound * f(b).
 func atMost(what, measure, a, b string, f Figure, bound float64) target {
 	return target{what: what, measure: measure, a: a, b: b, fa: f, fb: f, bound: bound}
 }
@@ -172,7 +172,8 @@ func (r *Report) statements() Evaluation {
 	return v
 }
 
-// alone compares a single caller's Complete latency with a bare statement plus an echo call.
+// alone evaluates the single-caller target. It compares the latency of Complete with that of a
+// plain SQL statement plus a gRPC echo call.
 func (r *Report) alone() Evaluation {
 	v := Evaluation{What: "single caller, p50 of Complete against the bare statement plus an echo call", Target: "at most 1.20x", Measured: "–"}
 	m := r.fullMeasure(Alone)

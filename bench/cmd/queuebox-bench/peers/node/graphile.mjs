@@ -49,7 +49,7 @@ async function cycle() {
   );
   for (let i = 0; i < 2; i++) produce().catch(fail);
   await measure(meter);
-  process.exit(0); // jobs that are locked stay so; the next window has enough others
+  process.exit(0); // running jobs stay locked, but the backlog suffices for the next measurement
 }
 
 // burn drains the backlog, as graphile-worker's own performance test does.

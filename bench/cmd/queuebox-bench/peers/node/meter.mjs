@@ -40,7 +40,7 @@ const say = (event) => new Promise((resolve) => process.stdout.write(JSON.string
 
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
-// begin opens the window, end closes it.
+// begin() starts the measurement window, and end() stops it.
 export async function begin(meter) {
   meter.open = true;
   meter.begun = performance.now();

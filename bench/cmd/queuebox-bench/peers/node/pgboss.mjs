@@ -1,4 +1,4 @@
-// pg-boss: each caller inserts a batch, fetches as many and completes them.
+// pg-boss: each caller inserts a batch, fetches the same number of jobs and completes them.
 import { PgBoss } from "pg-boss";
 import { Meter, body, fail, measure, spec } from "./meter.mjs";
 
@@ -42,7 +42,7 @@ try {
   const meter = new Meter();
   for (let i = 0; i < callers; i++) caller(meter).catch(fail);
   await measure(meter);
-  process.exit(0); // what is under way is given back when it expires
+  process.exit(0); // pg-boss retries unfinished jobs when they expire
 } catch (error) {
   fail(error);
 }
