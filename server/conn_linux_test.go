@@ -10,7 +10,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// recordingListener publishes the connections that it accepts.
+// recordingListener sends each connection that it accepts on a channel.
 type recordingListener struct {
 	net.Listener
 	accepted chan net.Conn

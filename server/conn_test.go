@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// Behind a proxy, one connection carries the streams of many clients.
+// Closing a slow stream must not close its connection, which behind a proxy also carries the
+// streams of other clients.
 func TestT4SlowStreamLeavesItsConnectionOpen(t *testing.T) {
 	need.Slow(t, "waits for the 10 s send timeout")
 	h := serve(t)

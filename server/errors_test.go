@@ -20,7 +20,8 @@ func TestD3DatabaseOutage(t *testing.T) {
 	m := h.claim()
 	h.faults.Inject(faults.Any, faults.Fault{Refuse: true})
 	id, token := m.GetMessage().GetMessageId(), m.GetClaimToken()
-	// Queue "q" is cached, so the new queue covers a failing lookup.
+	// Queue "q" is cached, so a case with an uncached queue is needed to test a failing queue
+	// lookup.
 	for name, call := range map[string]func() error{
 		"Enqueue": func() error {
 			_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"})

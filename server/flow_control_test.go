@@ -39,7 +39,7 @@ func (f *frameCounter) Read(p []byte) (int, error) {
 		}
 		f.left = f.left[frameHeader+length:]
 	}
-	return n, err //nolint:wrapcheck // passed through
+	return n, err //nolint:wrapcheck // the caller expects the original network error
 }
 
 func (f *frameCounter) count(kind byte) int {
@@ -64,7 +64,7 @@ func TestSequentialCallsSendNoPing(t *testing.T) {
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 			frames = &frameCounter{Conn: c, seen: map[byte]int{}}
-			return frames, err //nolint:wrapcheck // passed through
+			return frames, err //nolint:wrapcheck // the caller expects the original network error
 		}))
 	require.NoError(t, err)
 	defer func() { _ = conn.Close() }()

@@ -113,7 +113,8 @@ func renewItem(m *queueboxv1.ClaimedMessage) *queueboxv1.RenewItem {
 	return &queueboxv1.RenewItem{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()}
 }
 
-// Clients choose method names, so counting unknown ones would allow unlimited series.
+// Clients can send any method name, so counting unknown methods would let them create unlimited
+// metric series.
 func TestUnknownMethodsAreNotCounted(t *testing.T) {
 	h := serve(t)
 	for _, name := range []string{"/queuebox.v1.WorkerService/Nothing", "/nobody.Knows/It", "/queuebox.v1.AdminService/Nothing"} {

@@ -35,8 +35,8 @@ func (s *notifyingStore) Notify(_ context.Context, n storage.Notice) error {
 	return nil
 }
 
-// A replica that only settles must notice a max_in_flight set through another replica, and wake
-// the claims that the limit holds back there.
+// One replica sets max_in_flight and serves claims, while another only settles. The settling
+// replica must learn of the limit and send a notification when it frees a slot.
 func TestL1SettlementSeesLimitSetByAnotherReplica(t *testing.T) {
 	claiming := serve(t)
 	store := &notifyingStore{Store: claiming.faults}

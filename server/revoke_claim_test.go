@@ -64,7 +64,8 @@ func TestRevokeClaimOfUnclaimedMessage(t *testing.T) {
 	require.Equal(t, before, h.dump())
 }
 
-// A draining server would otherwise wait for the revoked lease.
+// RevokeClaim must remove the lease from the replica's lease table. Otherwise a drain would wait
+// for the revoked claim to be settled.
 func TestRevokeClaimForgetsTheLease(t *testing.T) {
 	h := serve(t)
 	id := h.enqueue("q", "x")

@@ -42,7 +42,8 @@ func (p *heartbeatClient) recv() *queueboxv1.HeartbeatResponse {
 	return out
 }
 
-// beat sends renewals and requires that no signal precedes the response.
+// beat sends renewals and returns the response. The test fails if the server sends anything else
+// first, such as a revocation.
 func (p *heartbeatClient) beat(items ...*queueboxv1.RenewItem) *queueboxv1.HeartbeatResponse {
 	p.t.Helper()
 	p.send("q", items...)
@@ -51,7 +52,7 @@ func (p *heartbeatClient) beat(items ...*queueboxv1.RenewItem) *queueboxv1.Heart
 	return out
 }
 
-// signal requires that the next responses signal exactly these claims.
+// signal asserts that the next responses contain revocations for exactly these claims.
 func (p *heartbeatClient) signal(lost bool, claims ...*queueboxv1.ClaimedMessage) {
 	p.t.Helper()
 	left := map[string]string{}

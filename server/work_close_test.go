@@ -26,7 +26,7 @@ func TestT3ReleaseOnCloseIsBatchedAcrossStreams(t *testing.T) {
 	var first sync.Once
 	waiting := func() int { return h.value(`queuebox_batch_waiting{lane="renew"}`) }
 	h.faults.Inject(faults.Renew, faults.Fault{Strike: func() {
-		renewals++ // one statement at a time
+		renewals++ // no lock needed: the renew lane runs one statement at a time
 		first.Do(func() { h.eventually("the other renewals are queued", func() bool { return waiting() == n-1 }) })
 	}})
 	cancel()
@@ -85,8 +85,9 @@ func TestR5RenewalOvertakesBlockedSettlements(t *testing.T) {
 	}
 }
 
-// A disconnect fails both the read and a queued settlement, and the leases must end whichever
-// failure is seen first. The test uses many streams to cover both orders.
+// A disconnect makes both the stream's Recv and a queued settlement fail. The leases must end
+// regardless of which failure the session sees first. The test uses many streams to cover both
+// orders.
 func TestT3ReleaseOnCloseWithPendingRequest(t *testing.T) {
 	const n = 20
 	h := serve(t)

@@ -64,8 +64,9 @@ func TestT3ReleaseOnClose(t *testing.T) {
 			w := h.work(ctx, 5, func(s *queueboxv1.WorkStart) { s.ReleaseOnClose = true })
 			ms := w.Take(5)
 			w.Ask(worktest.Completions(1, ms[0]))
-			// Message 1 is renewed on the stream and will be released. Messages 2 and 3 are renewed
-			// and completed by unary calls and will not.
+			// Closing the stream must release message 1, which is renewed on the stream. It must
+			// not release message 2, which a unary call renews, or message 3, which a unary call
+			// completes.
 			w.Ask(&queueboxv1.WorkRequest{Sequence: 2, Renewals: []*queueboxv1.RenewItem{renewItem(ms[1])}})
 			_, err := h.Renew(h.ctx(), &queueboxv1.RenewRequest{Queue: "q", MessageId: ms[2].GetMessage().GetMessageId(), ClaimToken: ms[2].GetClaimToken(), LeaseMs: 90_000})
 			require.NoError(t, err)
@@ -136,8 +137,8 @@ func TestT3OutstandingBytes(t *testing.T) {
 	out := w.Ask(worktest.Completions(1, first[0]))
 	require.Nil(t, out.GetSettleResults()[0].GetError())
 	third := w.Take(1)[0]
-	// The next message exceeds the limit, so it is delivered only when nothing is outstanding. A
-	// unary settlement frees bytes too.
+	// The next message is larger than max_outstanding_bytes, so it is delivered only after all
+	// earlier deliveries are settled, whether on the stream or by a unary call.
 	w.Ask(worktest.Completions(2, third))
 	_, err := h.Complete(h.ctx(), completeItem(first[1]).GetComplete())
 	require.NoError(t, err)

@@ -170,7 +170,7 @@ func TestWorkBadFramesEndTheStreamAndChangeNothing(t *testing.T) {
 	})
 }
 
-// The stream kept open after storage failures. The server retries claims, and the worker retries
+// The stream stays open after storage failures. The server retries claims, and the worker retries
 // settlements and renewals.
 func TestWorkSurvivesStorageFailure(t *testing.T) {
 	h := serve(t)

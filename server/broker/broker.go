@@ -41,7 +41,8 @@ type Caller struct {
 	ReconnectAt time.Time
 }
 
-// validate rejects a FairnessKey that would cause a panic while a shared mutex is locked.
+// validate rejects a FairnessKey that is not comparable. Using it as a map key would panic while a
+// mutex shared by all callers is locked.
 func (c Caller) validate() error {
 	if c.FairnessKey != nil && !reflect.ValueOf(c.FairnessKey).Comparable() {
 		return errorf(ReasonInvalidArgument, "Caller.FairnessKey of type %T is not comparable; use a string or a pointer", c.FairnessKey)
@@ -49,8 +50,8 @@ func (c Caller) validate() error {
 	return nil
 }
 
-// Broker provides the operations of all its parts. Code that needs only some operations can
-// depend on a single part or declare its own interface.
+// Broker combines the operations of the types that it embeds. Code that needs only some operations
+// can depend on one of those types or declare its own interface.
 type Broker struct {
 	*Producer
 	*Worker
@@ -64,7 +65,7 @@ type Broker struct {
 	stop        context.CancelFunc
 }
 
-// env holds the dependencies that the parts of a Broker share.
+// env holds the dependencies shared by the types that Broker embeds.
 type env struct {
 	cfg      Config
 	log      *slog.Logger
@@ -102,7 +103,7 @@ func New(cfg Config) (*Broker, error) {
 	e.leases = lease.New(lease.Config{Now: now, CheckClaims: store.CheckClaims, StatementTimeout: statementTimeout, Logger: e.log})
 	e.dispatch = dispatch.New(dispatch.Config{
 		Store: store, Resolve: e.catalog.find,
-		Leases: e.leases, Claims: e.leases.Changed, Listening: e.leases.Listening,
+		Leases: e.leases, OnClaimsChanged: e.leases.Changed, OnListening: e.leases.Listening,
 		ClientTx: func() { b.maintenance.WakeClientTx() },
 		Logger:   e.log, Metrics: e.metrics,
 		PollInterval: cfg.PollInterval, MaxWait: cfg.MaxWait, MaxWaiters: cfg.MaxWaiters,
@@ -181,10 +182,11 @@ func (b *Broker) Drain() {
 // Flush waits, after Drain, until undelivered messages have been unclaimed (C15) or ctx ends.
 func (b *Broker) Flush(ctx context.Context) { b.env.dispatch.Wait(ctx) }
 
-// WaitingClaims returns the number of claims in progress on this replica.
+// WaitingClaims returns the number of claim requests in progress on this replica.
 func (b *Broker) WaitingClaims() int { return b.env.dispatch.Waiters() }
 
-// ActiveLeases returns the number of leases that this replica granted and has not seen end.
+// ActiveLeases returns the number of leases that this replica granted or renewed and that are not
+// known to have ended.
 func (b *Broker) ActiveLeases() int { return b.env.leases.Len() }
 
 // Ready returns nil if the database is reachable and its schema is supported (D7).
@@ -222,8 +224,9 @@ func (e *env) statement(ctx context.Context) (context.Context, context.CancelFun
 	}
 }
 
-// announce wakes a queue's waiting claims on all replicas, after a storage call that started at
-// local time began and returned database time now.
+// announce wakes a queue's waiters on all replicas after a storage call has made messages
+// claimable. The argument began is the local time at which the call started, and now is the
+// database time that it returned.
 func (e *env) announce(queueID int32, began, now time.Time) {
 	e.dispatch.Announce(queueID, maintenance.EarliestStart(now, e.now().Sub(began)))
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// These inputs cannot arrive over gRPC, because protobuf or the request scan rejects them first.
+// These inputs can come only from in-process callers, because the gRPC codec rejects them before
+// they reach the broker.
 func TestInProcessInputIsValidated(t *testing.T) {
 	h := newHarness(t)
 	h.add(1)
@@ -107,7 +108,8 @@ func TestErrorsAreClassified(t *testing.T) {
 	require.Equal(t, context.Canceled, err)
 }
 
-// A completion that a follow-up's key rejects leaves the claim held, so its stream needs signals.
+// If a completion is rejected because a follow-up reuses an idempotency key, the claim is still
+// held. Its stream must therefore keep watching it for revocation.
 func TestT6RejectedCompletionKeepsClaimWatched(t *testing.T) {
 	h := newHarness(t)
 	_, err := h.EnqueueOne(t.Context(), Caller{}, NewMessage{Queue: "q", IdempotencyKey: "k"})

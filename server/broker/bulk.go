@@ -15,9 +15,11 @@ import (
 )
 
 const (
-	// Messages per storage call when modifying and when counting.
+	// A bulk request modifies up to bulkPageSize messages per storage call. A dry run counts up to
+	// bulkCountPageSize.
 	bulkPageSize, bulkCountPageSize = 500, 10_000
-	// bulkTimeout ends a request before the grace period of an aging connection does.
+	// bulkTimeout limits a bulk request. With the default MaxConnectionAge, the request then
+	// responds before the server closes its connection.
 	bulkTimeout = 5 * time.Minute
 	// bulkSlack is the time reserved for returning a partial result before the caller's deadline.
 	bulkSlack = time.Second
@@ -82,7 +84,8 @@ func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res
 		})
 	}
 	if r.Spread > 0 && !r.DryRun {
-		// Count first and redrive no more than that, so that the last message falls within Spread.
+		// Count the matching messages to compute the interval between their ready times. Redrive at
+		// most that many, so that the last ready time falls within Spread.
 		counted, err := job.run(ctx, true)
 		if err != nil {
 			return res, err
@@ -125,7 +128,8 @@ type bulkJob struct {
 	req     BulkRequest
 	filter  storage.ListMessagesParams
 	noMatch bool // the filter lists only ids from other queues
-	// page processes up to limit messages after a cursor. done is the number processed so far.
+	// page processes up to limit messages that follow the cursor. Its done argument is the number
+	// of messages that earlier pages processed.
 	page    func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error)
 	counter prometheus.Counter
 
@@ -197,7 +201,8 @@ func (j *bulkJob) run(ctx context.Context, dryRun bool) (out BulkResult, _ error
 	}
 }
 
-// hasMore reports whether a message after the cursor matches. It returns true if in doubt.
+// hasMore reports whether any message after the cursor matches the filter. It also returns true if
+// the check fails or runs out of time.
 func (j *bulkJob) hasMore(ctx context.Context, after int64) bool {
 	for after != 0 && ctx.Err() == nil && !j.outOfTime() {
 		res, err := j.runPage(ctx, after, 1, 0, true)

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// Using such a key in a map would panic while a mutex shared by all callers is locked.
+// Using an incomparable FairnessKey as a map key would panic while a mutex shared by all callers is
+// locked.
 func TestIncomparableFairnessKeyIsRejected(t *testing.T) {
 	h := newHarness(t)
 	h.add(1)

@@ -10,9 +10,11 @@ import (
 )
 
 const (
-	// deltaResolution is the interval within which depth changes are merged into one entry.
+	// deltaResolution is the interval within which changes to a queue's message count are merged
+	// into one delta.
 	deltaResolution = 20 * time.Millisecond
-	// maxDeltas bounds a queue's history, which is otherwise trimmed only by enqueues.
+	// maxDeltas limits the deltas kept per queue. Only enqueues discard old deltas, so the list
+	// would otherwise keep growing while workers empty the queue.
 	maxDeltas = 1 << 14
 )
 
@@ -25,7 +27,7 @@ type capacity struct {
 	byID map[int32]*depth
 }
 
-// depth holds the changes that a queue's stored statistics do not include yet.
+// depth holds the changes to a queue's message count that its stored statistics do not include yet.
 type depth struct {
 	reserved int64 // messages being inserted
 	deltas   []delta
@@ -39,8 +41,9 @@ type delta struct {
 // reservation maps a queue id to the number of messages that one request has reserved in it.
 type reservation map[int32]int64
 
-// reserve reserves capacity for ms in each limited queue that held does not cover yet. The caller
-// must release held even if reserve fails.
+// reserve reserves room for ms in each queue that has max_messages and records the amounts in
+// *held. It skips queues that are already in *held. The caller must release the reservation even if
+// reserve fails.
 func (c *capacity) reserve(ctx context.Context, held *reservation, queues map[string]storage.Queue, ms []NewMessage) error {
 	for name, q := range queues {
 		if q.MaxMessages == 0 || (*held)[q.ID] > 0 {
@@ -104,7 +107,7 @@ func (c *capacity) finished(queueID int32, at time.Time, n int64) {
 	}
 }
 
-// since returns the net change after asOf and discards older entries.
+// since returns the net change in the message count after asOf. It discards older deltas.
 func (d *depth) since(asOf time.Time) (sum int64) {
 	for len(d.deltas) > 0 && !d.deltas[0].at.After(asOf) {
 		d.deltas = d.deltas[1:]

@@ -43,9 +43,9 @@ func (c *catalog) find(ctx context.Context, name string) (q storage.Queue, found
 	return *cached, true, nil
 }
 
-// resolver is one caller's view of the catalog. Operations reach queues only through a resolver,
-// including queues named in batch items, follow-ups and stream requests. Access control therefore
-// belongs in its three entry points: find, direct and list.
+// resolver looks up queues on behalf of one caller. Every operation reaches its queues through a
+// resolver, including queues named in batch items, follow-ups and stream requests. Access control
+// therefore belongs in resolver.find, resolver.direct and resolver.list.
 type resolver struct {
 	catalog *catalog
 	caller  Caller
@@ -58,7 +58,8 @@ func (r resolver) find(ctx context.Context, name string) (q storage.Queue, found
 	return r.catalog.find(ctx, name)
 }
 
-// direct runs a storage operation that reads or writes the named queue, and caches the result.
+// direct runs op, which reads or writes the named queue in storage, and caches the queue that op
+// returns.
 func (r resolver) direct(ctx context.Context, name string, op func(context.Context, storage.Queues) (storage.Queue, error)) (storage.Queue, error) {
 	call, cancel := r.catalog.env.statement(ctx)
 	defer cancel()
@@ -108,13 +109,14 @@ func (r resolver) message(ctx context.Context, queue, id string) (storage.Ref, e
 	return ref, err
 }
 
-// contains reports whether q exists and ref points into it.
+// contains reports whether queue q exists and ref has its queue id.
 func contains(q storage.Queue, ref storage.Ref) bool { return q.ID != 0 && q.ID == ref.QueueID }
 
-// targets sets the QueueID of each message whose queue exists, and adds that queue to found. For
-// each missing queue it returns the index of the first message. It stops as soon as more queues are
-// missing than one request may create.
-func (r resolver) targets(ctx context.Context, ms []NewMessage, found map[string]storage.Queue) (missing []int, err error) {
+// findTargets looks up the destination queue of each message. If the queue exists, findTargets sets
+// the message's QueueID and adds the queue to the found map. The result has one index into ms for
+// each missing queue: that of its first message. The search stops once more than MaxNewQueues are
+// missing.
+func (r resolver) findTargets(ctx context.Context, ms []NewMessage, found map[string]storage.Queue) (missing []int, err error) {
 	for i := range ms {
 		name := ms[i].Queue
 		q, ok := found[name]
@@ -133,9 +135,10 @@ func (r resolver) targets(ctx context.Context, ms []NewMessage, found map[string
 	return missing, nil
 }
 
-// createTargets creates the queues that targets reported missing and finishes its work. Creation
-// cannot be rolled back, so it first checks that all of them fit the request's remaining budget and
-// MaxQueues. On failure it returns the index of the message concerned.
+// createTargets creates the queues that findTargets reported missing and sets the QueueID of every
+// message. Creation cannot be rolled back, so it first checks the new queues against MaxQueues and
+// against *budget, the number that the request may still create. On failure it returns the index of
+// a message whose queue was not created.
 func (r resolver) createTargets(ctx context.Context, ms []NewMessage, missing []int, found map[string]storage.Queue, budget *int) (int, error) {
 	cfg := &r.catalog.env.cfg
 	if !cfg.CreateQueues {
@@ -190,7 +193,8 @@ func (c *catalog) checkLimit(ctx context.Context, ms []NewMessage, missing []int
 	}
 }
 
-// ensure creates a queue with the default settings, or returns it if another request just did.
+// ensure creates a queue with the default settings. If a concurrent request created the queue
+// first, ensure returns that queue.
 func (r resolver) ensure(ctx context.Context, name string) (storage.Queue, error) {
 	e, created := r.catalog.env, false
 	q, err := r.direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {

@@ -34,14 +34,16 @@ func (s *racingStore) GetQueue(ctx context.Context, _ string) (storage.Queue, er
 	return storage.Queue{}, storage.ErrQueueNotFound
 }
 
-// CreateQueue always loses the race against another creator.
+// CreateQueue blocks until s.created is closed and then reports that another request created the
+// queue first.
 func (s *racingStore) CreateQueue(context.Context, string, storage.QueueSettings, int) (storage.Queue, error) {
 	close(s.creating)
 	<-s.created
 	return storage.Queue{}, storage.ErrQueueExists
 }
 
-// The loser of a creation race must not share a lookup that started before the queue existed.
+// When two requests create the same queue, the one that loses must look up the queue again. It must
+// not reuse a concurrent lookup that started before the queue existed.
 func TestConcurrentlyCreatedQueueIsFound(t *testing.T) {
 	store := &racingStore{lookups: make(chan chan storage.Queue), creating: make(chan struct{}), created: make(chan struct{})}
 	c := testResolver(t, store)

@@ -12,9 +12,11 @@ import (
 )
 
 const (
-	// blockedTTL lets claims that time out together share one Blocked query.
+	// blockedTTL is how long a result of Store.Blocked is cached, so that claim requests that time
+	// out together share one query.
 	blockedTTL = 200 * time.Millisecond
-	// blockedTimeout is short because the query runs after the wait, close to the caller's deadline.
+	// blockedTimeout limits the Store.Blocked query. It is short because the query runs at the end
+	// of a long poll, close to the caller's deadline.
 	blockedTimeout = 100 * time.Millisecond
 )
 
@@ -53,7 +55,8 @@ type ClaimRequest struct {
 	Lease time.Duration
 	// MaxMessages is at most MaxClaimMessages. Zero means 1.
 	MaxMessages int
-	// MaxBytes, if set, limits the total payload size. One message is always allowed.
+	// MaxBytes, if set, limits the total payload size. The first message is returned even if it
+	// exceeds the limit.
 	MaxBytes int64
 	// Wait is how long to wait for the first message, capped at Config.MaxWait.
 	Wait     time.Duration
@@ -144,28 +147,33 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimRe
 	return res, nil
 }
 
-// leaseFor defers the choice of a lease, because the queue may be created while the claim waits.
+// leaseFor returns a function that validates lease duration d for a queue and replaces zero with
+// the queue's default. This cannot be done up front, because the queue may be created while the
+// claim request waits.
 func leaseFor(field string, d time.Duration) func(storage.Queue) (time.Duration, error) {
 	return func(q storage.Queue) (time.Duration, error) {
 		return cmp.Or(d, q.DefaultLease), checkLease(q, field, d)
 	}
 }
 
-// resolve sets r.Queue, which is zero if the queue is missing, and checks the lease against it.
-// It takes a pointer and returns before the wait to keep each waiter's stack within 8 KiB; see
-// TestMemoryOfWaitersAndStreams.
+// resolve looks up the queue, stores it in r.Queue and checks the requested lease against the
+// queue's limits. r.Queue is zero if the queue does not exist.
+//
+// It is a separate function that takes a pointer so that each waiter's stack stays within 8 KiB;
+// see TestMemoryOfWaitersAndStreams.
 func (w *Worker) resolve(ctx context.Context, c Caller, r *dispatch.Request) (err error) {
 	var found bool
 	if r.Queue, found, err = w.resolver(c).find(ctx, r.Name); found {
 		_, err = r.LeaseFor(r.Queue)
 	}
 	if r.MaxPayloadBytes >= w.cfg.maxResponseBytes() {
-		r.MaxPayloadBytes = 0 // the limit is redundant and would prevent batching
+		r.MaxPayloadBytes = 0 // the response limit is stricter, and a byte limit prevents batching
 	}
 	return err
 }
 
-// accept records claims that are about to be delivered.
+// accept converts the dispatcher's result to a ClaimResult. It also updates the database clock
+// estimate and records whether the queue uses ordering keys.
 func (w *Worker) accept(queue string, got dispatch.Result) ClaimResult {
 	w.clock.observe(got.Now, got.Sent)
 	for i := range got.Messages {
@@ -177,7 +185,8 @@ func (w *Worker) accept(queue string, got dispatch.Result) ClaimResult {
 	return ClaimResult{Queue: queue, Messages: got.Messages, Replayed: got.Replayed, Now: got.Now, sent: got.Sent}
 }
 
-// emptyReason ignores storage errors: the claim succeeded, so they only make the reason less exact.
+// emptyReason determines why a claim request received no messages. A storage error makes the reason
+// less specific but does not fail the request.
 func (w *Worker) emptyReason(ctx context.Context, c Caller, queue string, got dispatch.Result) EmptyReason {
 	switch got.Empty {
 	case dispatch.Draining:

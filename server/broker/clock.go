@@ -7,8 +7,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// dbClock estimates the database time for results that ran no statement (D11). It extrapolates the
-// latest reading for up to a second. No lease decision depends on it.
+// dbClock estimates the database time for responses to requests that did not query the database
+// (D11). It extrapolates the latest reading for up to a second. No lease decision depends on it.
 type dbClock struct {
 	latest *cache[struct{}, clockReading]
 }

@@ -18,7 +18,8 @@ const MaxPayloadLimit = 32 << 20
 type Config struct {
 	Store  storage.Store
 	Logger *slog.Logger
-	// Registry receives the metrics. Brokers cannot share one unless it adds distinguishing labels.
+	// Registry receives the metrics. Brokers that share a registry must each wrap it to add a
+	// distinguishing label.
 	Registry prometheus.Registerer
 	// Version is reported by Info and by the queuebox_build_info metric.
 	Version string
@@ -27,7 +28,8 @@ type Config struct {
 	CreateQueues bool
 	// MaxQueues limits the number of queues, however they are created. Zero means no limit.
 	MaxQueues int
-	// QueueDefaults also supplies the settings that a QueueSpec leaves unset.
+	// QueueDefaults holds the settings of implicitly created queues and the defaults for a
+	// QueueSpec.
 	QueueDefaults storage.QueueSettings
 	// MaxPayloadBytes limits a message's payload and a completion's result.
 	MaxPayloadBytes int64
@@ -35,7 +37,7 @@ type Config struct {
 	MaxWait time.Duration
 	// PollInterval is the fallback polling interval for queues with waiting claims, at most 1s.
 	PollInterval time.Duration
-	// MaxWaiters limits concurrent claims.
+	// MaxWaiters limits the number of claim requests in progress.
 	MaxWaiters int
 	// MaxStreamBytes limits the memory used by pending requests and deliveries of all streams.
 	MaxStreamBytes int64

@@ -12,13 +12,16 @@ import (
 // Explanation says whether a message can be claimed now and, if not, why.
 type Explanation struct {
 	Claimable bool
-	// Blockers are phrases for people to read. docs/guides/troubleshoot.md lists them.
+	// Blockers lists the human-readable reasons why the message cannot be claimed. See
+	// docs/guides/troubleshoot.md.
 	Blockers []string
 	// BlockingMessageID is the head of the ordering key, if that is another message.
 	BlockingMessageID string
-	// EarliestClaim is zero if it cannot be predicted.
+	// EarliestClaim is the earliest time at which the message can be claimed, or zero if that
+	// cannot be predicted.
 	EarliestClaim time.Time
-	// Ahead counts the ready messages that would be claimed first, or is -1 above 10,000.
+	// Ahead is the number of ready messages that would be claimed before this one, or -1 if there
+	// are more than 10,000.
 	Ahead int64
 }
 

@@ -26,7 +26,8 @@ func (f *Filter) empty() bool {
 		f.OrderingKey == "" && f.ErrorContains == "" && f.WorkerID == "" && f.MinCreateTime.IsZero() && f.MaxCreateTime.IsZero()
 }
 
-// filter validates f. Pass both results to restrict once the queue is known.
+// filter validates f and converts it to list parameters and parsed message ids. Once the queue is
+// known, the caller passes both to the restrict function.
 func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref) {
 	defer v.qualify(len(v.violations), "filter.")
 	v.count("states", len(f.States))
@@ -60,8 +61,8 @@ func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref)
 	}, refs
 }
 
-// restrict limits p to q and to refs. It returns false if nothing can match because all refs
-// belong to other queues.
+// restrict narrows p to queue q and, if refs is not empty, to those messages. It returns false if
+// nothing can match because all refs belong to other queues.
 func restrict(p *storage.ListMessagesParams, q storage.Queue, refs []storage.Ref) bool {
 	p.QueueID = q.ID
 	for _, ref := range refs {

@@ -8,12 +8,14 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// resolveFollowUps sets the queue ids of item i's follow-ups and reports whether s should go to
-// storage. Queues are created outside the settlement's transaction, so a missing queue is created
-// only after the claim has been verified. Otherwise stale or forged tokens could use up MaxQueues.
+// resolveFollowUps sets the queue ids of the follow-ups of s, which is item i of the request. It
+// reports whether s should be sent to storage.
+//
+// A missing queue is created outside the settlement's transaction, so the claim is verified first.
+// Otherwise stale or forged tokens could create queues until MaxQueues is reached.
 func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Settlement) (bool, error) {
 	r, queues := b.resolver(b.caller), make(map[string]storage.Queue, 1)
-	missing, err := r.targets(ctx, s.FollowUps, queues)
+	missing, err := r.findTargets(ctx, s.FollowUps, queues)
 	if err != nil || len(missing) == 0 {
 		return err == nil, err
 	}
@@ -45,14 +47,14 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		b.metrics.settled(b.queue.Name, storage.ItemKeyReused, storage.OutcomeNone, 1)
 		return false, nil
 	}
-	if b.overLimit > 0 && len(missing) >= b.overLimit {
+	if b.rejectedQueueCount > 0 && len(missing) >= b.rejectedQueueCount {
 		item.Err = b.followUpError(i, missing[0], "queue", queueLimit(s.FollowUps[missing[0]].Queue, b.cfg.MaxQueues))
 		return false, nil
 	}
 	k, err := r.createTargets(ctx, s.FollowUps, missing, queues, &b.queueBudget)
 	if e, ok := errors.AsType[*Error](err); ok {
 		if e.Reason == ReasonQueueLimit {
-			b.overLimit = len(missing)
+			b.rejectedQueueCount = len(missing)
 		}
 		item.Err = b.followUpError(i, k, "queue", e)
 		return false, nil
@@ -80,8 +82,8 @@ func (b *settleBatch) verifyClaim(ctx context.Context, claim storage.HeldClaim) 
 	if err != nil || m.LeaseEnd.After(now) {
 		return res.Items[0], err
 	}
-	// The lease appears to have expired, but a concurrent renewal may be about to commit. Only a
-	// fenced write can decide. Renewing an expired lease changes nothing.
+	// The lease appears to have expired, but a concurrent renewal may be about to commit. Attempt a
+	// renewal to find out: it waits for the row lock, and changes nothing if the lease has expired.
 	res, err = b.renewLeases(call, b.caller, []storage.Renewal{{Ref: claim.Ref, Token: claim.Token, MaxLease: b.queue.MaxLease}})
 	if err != nil {
 		return storage.Renewed{}, err
@@ -89,7 +91,8 @@ func (b *settleBatch) verifyClaim(ctx context.Context, claim storage.HeldClaim) 
 	return res.Items[0], nil
 }
 
-// followUpError attributes e to a field of follow-up k of item i.
+// followUpError returns a copy of e that names the offending field by its full path. i is the index
+// of the settlement and k the index of the follow-up.
 func (b *settleBatch) followUpError(i, k int, field string, e *Error) error {
 	e = e.at(b.path(i) + itemPrefix("follow_ups", k) + field)
 	e.Message += "; the message was not completed and the claim is still held"

@@ -104,7 +104,7 @@ func count(c prometheus.Collector) int {
 type pipe[R any] struct {
 	requests  chan *R
 	responses chan *StreamResponse
-	// recvs and sends count the calls that have started.
+	// recvs and sends count the Recv and Send calls that have started.
 	recvs, sends atomic.Int64
 	done         <-chan struct{}
 	cancel       func()

@@ -46,7 +46,7 @@ func (s *Streams) Heartbeat(ctx context.Context, c Caller, stream Stream[Heartbe
 		case <-grace:
 			return nil
 		case <-h.stalled:
-			return h.slowReader()
+			return h.stalledError()
 		case err := <-sent:
 			if err != nil {
 				return err

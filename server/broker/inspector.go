@@ -11,9 +11,11 @@ import (
 
 const (
 	statsTTL = 500 * time.Millisecond
-	// statsTimeout allows for the first count of a large queue.
+	// statsTimeout limits loading a queue's statistics. It is long because the first load may have
+	// to count the messages of a large queue.
 	statsTimeout = 30 * time.Second
-	// maxPayloadPage is small because payloads are read before the page is trimmed to size.
+	// maxPayloadPage limits the page size when ListMessages includes payloads. It is small because
+	// all payloads are read before the page is trimmed to the response size limit.
 	maxPayloadPage = 50
 )
 
@@ -24,7 +26,8 @@ type Inspector struct {
 	stats *cache[int32, storage.QueueStats]
 }
 
-// GetMessage returns a live or retained message, or fails with [ReasonMessageNotFound].
+// GetMessage returns a message, including a finished one that has not been deleted yet, or fails
+// with [ReasonMessageNotFound].
 func (in *Inspector) GetMessage(ctx context.Context, c Caller, queue, messageID string, withPayload bool) (m storage.Message, err error) {
 	defer wrapError(ctx, &err)
 	ref, err := in.resolver(c).message(ctx, queue, messageID)
@@ -41,12 +44,12 @@ type ListRequest struct {
 	Queue  string
 	Filter Filter
 	Page   Page
-	// IncludePayload also caps the page size at 50.
+	// IncludePayload returns the messages with their payloads and caps the page size at 50.
 	IncludePayload bool
 }
 
-// ListMessages returns a page of messages, newest first. Any page may be short; only an empty
-// token marks the last one.
+// ListMessages returns a page of messages, newest first. Any page may have fewer messages than
+// requested. The last page is the one whose nextToken is empty.
 func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) (_ []storage.Message, nextToken string, err error) {
 	defer wrapError(ctx, &err)
 	var v validator
@@ -105,12 +108,13 @@ func messageBytes(queue string, m *storage.Message) int64 {
 // Stats holds a queue's message counts.
 type Stats struct {
 	storage.QueueStats
-	// WaitingClaims counts only the claims on this replica.
+	// WaitingClaims is the number of claim requests waiting for this queue on this replica.
 	WaitingClaims int
 	Now           time.Time
 }
 
-// QueueStats returns the counts that maintenance last collected, usually a few seconds ago.
+// QueueStats returns a queue's message counts. A background job collects them, so they are usually
+// a few seconds old.
 func (in *Inspector) QueueStats(ctx context.Context, c Caller, queue string) (st Stats, err error) {
 	defer wrapError(ctx, &err)
 	q, err := in.resolver(c).queue(ctx, queue)
@@ -157,8 +161,8 @@ func (in *Inspector) Info(ctx context.Context, _ Caller) (info Info, err error) 
 	return info, err
 }
 
-// TransactionSQL returns the statements that enqueue to and settle in a queue from a client
-// transaction (E12). They embed the queue's id and the payload limit. It fails with
+// TransactionSQL returns the SQL statements that a client transaction uses to enqueue and settle a
+// queue's messages (E12). The statements embed the queue's id and the payload limit. The error has
 // [ReasonUnimplemented] if the backend does not support client transactions.
 func (in *Inspector) TransactionSQL(ctx context.Context, c Caller, queue string) (res storage.TransactionSQL, dialect string, err error) {
 	defer wrapError(ctx, &err)

@@ -38,7 +38,8 @@ type metrics struct {
 	queues         map[string]*queueSeries
 }
 
-// queueSeries caches a queue's counters, because a lookup by label costs several increments.
+// queueSeries caches a queue's counters, because looking up a counter by label is several times
+// slower than incrementing it.
 type queueSeries struct {
 	label string
 
@@ -150,8 +151,8 @@ func (m *metrics) gauge(name, help string) prometheus.Gauge {
 	return g
 }
 
-// queue returns a queue's series. Callers choose queue names, so only the first maxQueueLabels
-// queues get their own.
+// queue returns a queue's counters. To bound metric cardinality, only the first maxQueueLabels
+// queues get their own label; the rest share otherQueues.
 func (m *metrics) queue(name string) *queueSeries {
 	m.mu.RLock()
 	s, full := m.queues[name], len(m.queues) >= m.maxQueueLabels
@@ -207,7 +208,7 @@ func (m *metrics) enqueued(queue string, duplicate bool) {
 }
 
 func (m *metrics) claimed(queue string, n int) {
-	if n > 0 { // an empty claim may name a queue that does not exist
+	if n > 0 { // avoid creating a label for a queue that may not exist
 		m.queue(queue).claimed.Add(float64(n))
 	}
 }

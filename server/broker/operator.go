@@ -8,7 +8,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Operator changes messages without a claim token.
+// Operator cancels, redrives and purges messages and revokes claims. These operations need no claim
+// token.
 type Operator struct {
 	*env
 	store storage.Operator
@@ -98,7 +99,8 @@ func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID s
 	o.metrics.revokes.WithLabelValues(label, state).Inc()
 	o.forgetLeases(ref)
 	o.claimChanged(ref)
-	// Even if this message has ended, it may have unblocked its key or freed an in-flight slot.
+	// Wake waiters even if the message is now finished: the revocation may have unblocked its
+	// ordering key or freed a max_in_flight slot.
 	o.announce(ref.QueueID, began, res.Now)
 	o.log.InfoContext(ctx, "claim revoked", slog.String("queue", queue), slog.String("message_id", messageID),
 		slog.String("worker_id", res.WorkerID), slog.String("state", state), c.logAttr())

@@ -54,7 +54,7 @@ func (p *Producer) enqueue(ctx context.Context, c Caller, list string, ms []NewM
 	}
 
 	queues := make(map[string]storage.Queue, 1)
-	missing, err := p.resolver(c).targets(ctx, ms, queues)
+	missing, err := p.resolver(c).findTargets(ctx, ms, queues)
 	if err != nil {
 		return res, err
 	}
@@ -112,7 +112,7 @@ func conflictingKey(ms []NewMessage) int {
 	seen := map[[2]string][32]byte{}
 	for i := range ms {
 		key := [2]string{ms[i].Queue, ms[i].IdempotencyKey}
-		if hash, ok := seen[key]; ok && hash != ms[i].ContentHash { // the hash is zero without a key
+		if hash, ok := seen[key]; ok && hash != ms[i].ContentHash { // both zero without an idempotency key
 			return i
 		}
 		seen[key] = ms[i].ContentHash
@@ -129,7 +129,8 @@ func batchKeyReused(index, size int) error {
 	return e
 }
 
-// announceEnqueued schedules one wake-up per queue, for the earliest inserted message.
+// announceEnqueued schedules one wake-up of each queue's waiters, at the earliest ready time of the
+// messages inserted into that queue.
 func (e *env) announceEnqueued(ms []NewMessage, res EnqueueResult) {
 	e.clock.observe(res.Now, e.now())
 	earliest := map[int32]time.Time{}

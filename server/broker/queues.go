@@ -17,12 +17,12 @@ type Queues struct{ *env }
 // QueueSpec describes a queue to create or update.
 type QueueSpec struct {
 	Name string
-	// Settings are the requested settings. Zero leases, CompletedRetention, backoffs and Multiplier
-	// take their values from Config.QueueDefaults, and a zero Ordering means OrderingSkipDead. Other
-	// limits are unlimited if zero.
+	// Settings are the requested settings. If a lease duration, a retry backoff, Retry.Multiplier
+	// or CompletedRetention is zero, the value from Config.QueueDefaults is used. A zero Ordering
+	// means OrderingSkipDead. For the other limits, zero means unlimited.
 	Settings storage.QueueSettings
-	// HasRetry distinguishes a zero Settings.Retry, which has no jitter, from an omitted one, which
-	// takes the default jitter.
+	// HasRetry marks Settings.Retry as explicitly set. It matters only if all of Retry's fields are
+	// zero: the queue then gets no jitter instead of the default jitter.
 	HasRetry bool
 	// ETag, if set, makes an update fail with ReasonETagMismatch if the queue has changed.
 	ETag string
@@ -80,7 +80,8 @@ func (qs *Queues) SetPaused(ctx context.Context, c Caller, name string, paused b
 	return q, err
 }
 
-// updateAttempts limits how often an update without an etag is tried against concurrent updates.
+// updateAttempts limits how many times UpdateQueue tries an update without an etag when it
+// conflicts with concurrent updates.
 const updateAttempts = 5
 
 // UpdateQueue changes the settings that mask lists by API name, such as "default_lease_ms". The

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Renewal resets the end of a lease to Lease from now (R1). Zero repeats the previous length.
+// Renewal asks for a claim's lease to end at the current time plus Lease (R1). A zero Lease reuses
+// the claim's previous lease duration.
 type Renewal struct {
 	Claim ClaimRef
 	Lease time.Duration
@@ -49,8 +50,9 @@ func (w *Worker) Renew(ctx context.Context, c Caller, queue string, rs []Renewal
 	return res, err
 }
 
-// renew renews leases and, if watch is not nil, subscribes it to their signals (T6). The result
-// has an item for every renewal even if the whole request fails.
+// renew renews leases. If watch is not nil, the claims are added to it, so that its stream learns
+// of revocations and cancellations (T6). The result has an item for every renewal even if the whole
+// request fails.
 func (w *Worker) renew(ctx context.Context, c Caller, queue string, rs []Renewal, watch *lease.Watch) (RenewResult, error) {
 	if len(rs) == 0 {
 		return RenewResult{}, nil

@@ -129,24 +129,30 @@ func actionName(a storage.Action) string {
 type settleBatch struct {
 	*Worker
 	caller Caller
-	list   string // name of the list in field paths
+	list   string // the request's list field, for error paths such as "items[2]"
 	in     []Settlement
 	out    SettleResult
-	// pending holds the items for the next storage call; pending[k] came from in[index[k]].
+	// pending holds the settlements for the next storage call. index[k] is the index of pending[k]
+	// in the request.
 	pending []storage.Settlement
 	index   []int
-	// postponed lists the items whose claim can be checked only after pending has been applied.
+	// postponed lists the items that would create a queue but use the same claim as an earlier
+	// item. Their claim can be verified only after the earlier item has been applied.
 	postponed []int
-	// queue is the previous item's queue. limited lists the queues that have max_in_flight.
+	// queue caches the most recent queue lookup. The limited field holds the ids of the request's
+	// queues that have max_in_flight.
 	queue   storage.Queue
 	limited []int32
 	// queueBudget is the number of queues that the request may still create.
 	queueBudget int
-	// overLimit, if not zero, is a number of new queues that is known to exceed MaxQueues.
-	overLimit int
+	// rejectedQueueCount is the number of new queues needed by the last item that exceeded
+	// MaxQueues, or zero. Later items that need at least as many are rejected without listing the
+	// queues again.
+	rejectedQueueCount int
 }
 
-// settle returns an item for every settlement even if the whole request fails.
+// settle validates and applies ss. The result has an item for every settlement even if the whole
+// request fails.
 func (w *Worker) settle(ctx context.Context, c Caller, list string, ss []Settlement) (SettleResult, error) {
 	b := settleBatch{
 		Worker: w, caller: c, list: list, in: ss, out: SettleResult{Items: make([]Settled, len(ss))},
@@ -172,7 +178,7 @@ func (w *Worker) settle(ctx context.Context, c Caller, list string, ss []Settlem
 	return b.out, nil
 }
 
-// path returns the prefix of item i's field paths.
+// path returns the prefix of the field paths in item i's errors, such as "items[2].retry.".
 func (b *settleBatch) path(i int) string {
 	if action := actionName(b.in[i].Action); b.list != "" && action != "" {
 		return itemPrefix(b.list, i) + action + "."
@@ -180,8 +186,8 @@ func (b *settleBatch) path(i int) string {
 	return itemPrefix(b.list, i)
 }
 
-// add validates item i and appends it to pending, or records its rejection in the result. It
-// returns an error only if storage fails.
+// add validates item i and appends it to b.pending, or records its rejection in b.out. It returns
+// an error only if the whole request must fail, as after a storage error.
 func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 	var v validator
 	s := v.settlement(&b.in[i], b.cfg.MaxPayloadBytes)
@@ -235,7 +241,8 @@ func (b *settleBatch) flush(ctx context.Context) error {
 		if r.Status == storage.ItemApplied {
 			b.recordFollowUps(sent[k].FollowUps, r.Duplicates)
 		}
-		// Count consecutive equal results together, to avoid taking locks for every item.
+		// Update the metrics and the capacity estimate once per run of equal results, to avoid
+		// locking their mutexes for every item.
 		id := sent[k].Ref.QueueID
 		if run++; k+1 < len(results) && sent[k+1].Ref.QueueID == id && results[k+1].Status == r.Status && results[k+1].Outcome == r.Outcome {
 			continue
@@ -250,7 +257,8 @@ func (b *settleBatch) flush(ctx context.Context) error {
 	return nil
 }
 
-// announceSettled stops tracking the settled leases and wakes the claims that can now proceed.
+// announceSettled stops tracking the settled leases. It wakes waiters if a message will be
+// redelivered or a max_in_flight slot was freed.
 func (b *settleBatch) announceSettled(sent []storage.Settlement, results []storage.Settled, now time.Time) {
 	ended, decided := make([]storage.Ref, 0, len(sent)), make([]storage.HeldClaim, 0, len(sent))
 	for k := range results {

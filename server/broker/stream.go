@@ -26,11 +26,14 @@ var ErrDisconnected = errors.New("worker disconnected")
 type Stream[Request any] interface {
 	// Recv returns the next request, or io.EOF after the last. The session takes ownership of it.
 	Recv() (*Request, error)
-	// Send delivers a response. It must return an error if the response was not handed over.
+	// Send delivers a response. It must return an error if the transport did not accept the
+	// response.
 	Send(*StreamResponse) error
 }
 
-// StreamResponse is a response to a request or, if Sequence is zero, a delivery or signal.
+// StreamResponse is sent to the worker on a stream. It responds to the request with the same
+// Sequence. If Sequence is zero, it instead carries deliveries, revocations or a request to
+// reconnect.
 type StreamResponse struct {
 	Sequence    int64
 	Renewed     RenewResult
@@ -39,12 +42,13 @@ type StreamResponse struct {
 	Revocations []Revocation
 	// Draining asks the worker to open a new stream. This one ends two seconds later.
 	Draining bool
-	// Now is zero if the database is unreachable.
+	// Now is the database time, or zero if the database is unreachable.
 	Now time.Time
 }
 
-// Revocation identifies a claim by Ref and Token. If Lost is set, the claim has ended; otherwise
-// its message was cancelled and the worker should stop (T6).
+// Revocation tells a worker to stop processing the claim identified by Ref and Token (T6). If Lost
+// is set, the claim has ended. Otherwise the claim is still held, but cancellation of its message
+// was requested.
 type Revocation = lease.Revocation
 
 // Streams runs Work and Heartbeat sessions. See docs/reference/work-stream.md for the protocol.
@@ -64,7 +68,8 @@ type session struct {
 	watch     *lease.Watch
 	account   *streamAccount
 	sendQueue chan outgoing
-	// drainSignal bypasses sendQueue, so that the supervising goroutine never blocks on it.
+	// drainSignal carries the response that asks the worker to reconnect. It is separate from
+	// sendQueue so that a full queue cannot block askToReconnect.
 	drainSignal chan *StreamResponse
 	// stalled is closed when a Send exceeds sendTimeout, and senderDone when sendLoop returns.
 	stalled, senderDone chan struct{}
@@ -73,7 +78,7 @@ type session struct {
 type outgoing struct {
 	resp *StreamResponse
 	size int64        // bytes to release from the account after the Send
-	sent chan<- error // optional; must be buffered
+	sent chan<- error // if set, receives the result of Send; must be buffered
 }
 
 func (s *Streams) newSession(c Caller, queueLen int, claimEnded chan<- struct{}) *session {
@@ -166,13 +171,14 @@ func (s *session) reconnectTimer() <-chan time.Time {
 // askToReconnect sends the draining signal. The returned channel fires when the session must end.
 func (s *session) askToReconnect(ctx context.Context) <-chan time.Time {
 	resp := &StreamResponse{Draining: true}
-	_ = s.clock.fill(ctx, &resp.Now) // the signal is sent even without a time
+	_ = s.clock.fill(ctx, &resp.Now) // on failure, send the response with a zero Now
 	s.drainSignal <- resp
 	return time.After(reconnectGrace)
 }
 
-// slowReader counts a stalled stream and returns the error that ends it.
-func (s *session) slowReader() error {
+// stalledError returns the error that ends a stream whose client has stopped reading, and counts
+// the stream in the metrics.
+func (s *session) stalledError() error {
 	s.metrics.slowStreams.Inc()
 	return errorf(ReasonTooManyWaiters, "stream closed: the client did not read a response for %v; open a new stream and keep reading it", s.sendTimeout)
 }
@@ -202,7 +208,7 @@ func (s *session) process(ctx context.Context, sequence int64, queue string, rs 
 		}
 	}
 	resp := &StreamResponse{Sequence: sequence, Renewed: renewed, Settled: settled.Items, Now: cmp.Or(settled.Now, renewed.Now)}
-	_ = s.clock.fill(ctx, &resp.Now) // pings get a response while the database is down
+	_ = s.clock.fill(ctx, &resp.Now) // on failure, still respond, so that pings work during an outage
 	return resp, nil
 }
 

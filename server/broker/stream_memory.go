@@ -19,10 +19,10 @@ const (
 
 // streamMemory limits the memory held by the pending requests and deliveries of all streams.
 //
-// At half the limit, sessions stop reading and claiming, which applies backpressure to workers. The
-// other half is for sessions already blocked in Recv, whose next request has an unknown size. A
-// large request that exceeds the full limit ends its stream. Each fairness key gets half of both
-// thresholds.
+// When usage reaches half the limit, sessions stop reading and claiming, which applies backpressure
+// to workers. The other half is reserved for sessions already blocked in Recv, whose next request
+// has an unknown size. A large request that would take usage above the full limit ends its stream.
+// The streams of one Caller.FairnessKey are also subject to both rules, at half these thresholds.
 type streamMemory struct {
 	limit int64
 	gauge prometheus.Gauge
@@ -98,7 +98,7 @@ func (a *streamAccount) release(n int64) {
 	}
 }
 
-// close releases everything. Later changes to the account are ignored.
+// close releases all of the account's memory. Later changes to the account are ignored.
 func (a *streamAccount) close() {
 	a.pool.mu.Lock()
 	defer a.pool.mu.Unlock()

@@ -39,7 +39,8 @@ func TestT4MemoryBackpressure(t *testing.T) {
 	require.Zero(t, conns)
 }
 
-// The upper half of the limit is for requests that were in transit when backpressure began.
+// Backpressure begins at half the memory limit. Requests that were already in transit are admitted
+// up to the full limit.
 func TestT4MemoryAdmission(t *testing.T) {
 	const mib = 1 << 20
 	b := newStreamMemory(16*mib, prometheus.NewGauge(prometheus.GaugeOpts{Name: "queuebox_x", Help: "Test gauge."}))

@@ -45,7 +45,8 @@ func TestC15UnsentDeliveryIsUnclaimed(t *testing.T) {
 	require.Zero(t, count(h.env.metrics.workDelivered))
 }
 
-// The server ends the stream, so ReleaseOnClose does not apply.
+// After a long database outage, the server ends the Work stream. The leases stay valid, because
+// ReleaseOnClose applies only when the worker ends the stream.
 func TestD3WorkEndsAfterLongOutageAndKeepsLeases(t *testing.T) {
 	h := newHarness(t, func(c *Config) { c.MaxWait = 50 * time.Millisecond })
 	require.Equal(t, 30*time.Second, h.claimRetryTimeout, "documented in docs/reference/work-stream.md")
@@ -65,7 +66,8 @@ func TestD3WorkEndsAfterLongOutageAndKeepsLeases(t *testing.T) {
 	require.NoError(t, h.apply(complete(m)))
 }
 
-// Memory runs out while the sessions are blocked in Recv, too late for backpressure.
+// Stream memory runs out while the sessions are already blocked in Recv. Backpressure cannot stop
+// their next requests, so large ones must be rejected.
 func TestT4LargeRequestsAreRejectedAtMemoryLimit(t *testing.T) {
 	const limit = 16 << 20
 	h := newHarness(t, func(c *Config) { c.MaxStreamBytes = limit })
@@ -108,7 +110,8 @@ func TestT4WorkClaimsNothingAtMemoryLimit(t *testing.T) {
 	require.Len(t, (<-p.responses).Deliveries.Messages, 3)
 }
 
-// The stream does not see the renewal, and no other worker reclaims the message.
+// A unary Renew shortens a lease without the Work stream's knowledge. The payload must still stop
+// counting toward MaxOutstandingBytes, even though no other worker reclaims the message.
 func TestT3LeaseShortenedOutsideStreamFreesOutstandingBytes(t *testing.T) {
 	h := newHarness(t)
 	_, err := h.EnqueueOne(t.Context(), Caller{}, NewMessage{Queue: "q", Payload: []byte("x")})

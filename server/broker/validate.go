@@ -14,7 +14,8 @@ import (
 
 // Request limits. They are the same on every backend (E11).
 const (
-	// MaxNameBytes limits queue names, keys, worker ids, content types and reason codes.
+	// MaxNameBytes limits the length of queue names, idempotency keys, ordering keys, worker ids,
+	// content types and reason codes.
 	MaxNameBytes = 255
 	// MaxAttributes limits the number of attributes of one message.
 	MaxAttributes = 64
@@ -158,8 +159,8 @@ func (v *validator) delay(field string, d time.Duration) {
 	}
 }
 
-// time checks an optional time. It raises times before 1970 to the epoch, which is equally in the
-// past but cannot overflow.
+// time validates an optional time and returns it in UTC. A time before 1970 is replaced by the Unix
+// epoch, which is also in the past but cannot overflow in storage.
 func (v *validator) time(field string, t time.Time) time.Time {
 	switch {
 	case t.IsZero():
@@ -206,7 +207,7 @@ func checkLease(q storage.Queue, field string, d time.Duration) error {
 	return nil
 }
 
-// messages validates new messages and overwrites their derived fields, except QueueID.
+// messages validates new messages, normalizes their times and sets their ContentHash and WireBytes.
 func (v *validator) messages(list string, ms []NewMessage, maxPayload int64) {
 	if !v.count(list, len(ms)) {
 		return
@@ -244,7 +245,8 @@ func (v *validator) message(m *NewMessage, maxPayload int64) {
 	if m.IdempotencyKey != "" {
 		m.ContentHash = storage.ContentHash(m)
 	}
-	// Attempts can add an error text, a reason code and a worker id (C13).
+	// Include room for the error text, reason code and worker id that delivery attempts can add to
+	// the message (C13).
 	m.WireBytes = int64(contentBytes(m) + maxErrorBytes + 2*MaxNameBytes + envelopeBytes)
 }
 

@@ -8,7 +8,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// An error is sent in response headers, whose size clients limit.
+// The number of violations must be bounded, because gRPC sends errors in headers and clients limit
+// the header size.
 func TestViolationsAreBounded(t *testing.T) {
 	c := &validator{}
 	for range 10 * maxViolations {

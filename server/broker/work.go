@@ -23,11 +23,11 @@ type WorkStart struct {
 	WorkerID string
 	// Lease applies to every delivery. Zero selects the queue's default.
 	Lease time.Duration
-	// MaxOutstandingBytes, if set, limits the total payload size of unsettled deliveries. One
-	// message is always allowed.
+	// MaxOutstandingBytes, if set, limits the total payload size of unsettled deliveries. A message
+	// larger than the limit is delivered once no other bytes are outstanding.
 	MaxOutstandingBytes int64
 	// ReleaseOnClose ends the stream's leases when the worker closes it or disconnects. The
-	// attempts still count.
+	// delivery attempts are not refunded.
 	ReleaseOnClose bool
 }
 
@@ -37,7 +37,8 @@ type WorkRequest struct {
 	Start *WorkStart
 	// Credit allows this many additional deliveries.
 	Credit int
-	// Sequence, if positive, requests a response that echoes it. Settlements and Renewals need one.
+	// Sequence, if positive, requests a response with the same Sequence. It must be positive if the
+	// request has Settlements or Renewals.
 	Sequence int64
 	// Settlements with an empty Queue refer to the stream's queue.
 	Settlements []Settlement
@@ -45,8 +46,10 @@ type WorkRequest struct {
 }
 
 // Work runs a session that delivers messages up to the credit granted (T3) and applies settlements
-// and renewals. Requests run concurrently, so responses may be out of order. It signals and returns
-// like [Streams.Heartbeat], and also fails if claims keep failing for 30 seconds.
+// and renewals. Requests run concurrently, so responses may be out of order.
+//
+// Work reports revocations and ends under the same conditions as [Streams.Heartbeat]. It also
+// returns an error if its attempts to claim messages keep failing for 30 seconds.
 func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]) error {
 	if err := c.validate(); err != nil {
 		return err
@@ -70,11 +73,11 @@ func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]
 	stopDelivering()
 	select {
 	case <-w.stopTasks():
-	case <-w.stalled: // running tasks are blocked behind the Send until Work returns
+	case <-w.stalled: // do not wait: the stalled Send blocks the tasks until Work returns
 	}
 	select {
 	case <-w.stalled:
-		return w.slowReader()
+		return w.stalledError()
 	default:
 	}
 	if start := w.start.Load(); closedByWorker && start != nil && start.ReleaseOnClose {
@@ -160,7 +163,8 @@ func (w *workSession) stopTasks() <-chan struct{} {
 	return idle
 }
 
-// readLoop reads requests until the stream ends. The first request starts deliver.
+// readLoop reads requests until the stream ends. On the first request, it starts the deliver
+// function in a goroutine.
 func (w *workSession) readLoop(ctx context.Context, stream Stream[WorkRequest], deliver func() error) error {
 	for {
 		req, err := receive(ctx, w.session, stream)
@@ -237,7 +241,8 @@ func (w *workSession) validate(ctx context.Context, req *WorkRequest) error {
 	return nil
 }
 
-// respond processes one request. It holds the slot and the memory until the response is sent.
+// respond processes one request and sends the response. Only then does it release the request's
+// slot in w.slots and its stream memory.
 func (w *workSession) respond(ctx context.Context, req *WorkRequest, size int64) error {
 	queue := w.start.Load().Queue
 	for i := range req.Settlements {
@@ -247,7 +252,7 @@ func (w *workSession) respond(ctx context.Context, req *WorkRequest, size int64)
 	if err != nil {
 		return err
 	}
-	_ = w.sendAndWait(ctx, resp) // sendLoop reports a failure
+	_ = w.sendAndWait(ctx, resp) // if the send fails, sendLoop ends the session
 	w.account.release(size)
 	<-w.slots
 	return nil

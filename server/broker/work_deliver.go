@@ -61,10 +61,11 @@ func (w *workSession) deliverLoop(ctx context.Context) (err error) {
 				nextSize = max(nextSize, int64(len(got.Messages[i].Message.Payload)))
 			}
 			if len(got.Messages) == 1 && !w.fits(nextSize) {
-				// A claim may exceed the byte limit by returning one message. Wait until it fits.
+				// Storage returns the first message even if it exceeds the byte limit. Unclaim it
+				// and wait until the stream has room for its payload.
 				w.dispatch.Unclaim(got)
 			} else if !w.deliver(ctx, got) {
-				w.dispatch.Unclaim(got) // C15
+				w.dispatch.Unclaim(got) // the worker never received the messages (C15)
 				return nil
 			}
 			continue
@@ -108,14 +109,15 @@ func (w *workSession) fits(size int64) bool {
 	return ok
 }
 
-// deliver sends claimed messages and reports whether they were handed over.
+// deliver sends claimed messages and reports whether the transport accepted them.
 func (w *workSession) deliver(ctx context.Context, got dispatch.Result) bool {
 	res, ms := w.worker.accept(w.start.Load().Queue, got), got.Messages
 	w.credit.Add(-int64(len(ms)))
 	size := deliveryBytes(ms)
 	w.account.acquire(size)
 	defer w.account.release(size)
-	// Watch the claims before sending, so that no signal is missed or precedes its delivery.
+	// Start watching the claims before sending them, so that no revocation is missed. The watch
+	// withholds revocations until AfterSend, so they cannot overtake the delivery.
 	w.watch.BeforeSend(ms)
 	err := w.sendAndWait(ctx, &StreamResponse{Deliveries: res, Now: res.Now})
 	w.watch.AfterSend(ms, got.Now, got.Sent, err)
@@ -137,8 +139,10 @@ func (w *workSession) endLeases(ctx context.Context) {
 	}
 }
 
-// endLeasePage skips a lease whose stored end differs from the one that the stream last saw: it was
-// renewed elsewhere and is still in use. A renewal between that check and the update is overridden.
+// endLeasePage ends the given leases by shortening them to a millisecond. It skips a lease whose
+// end time in the database differs from the one that the stream last saw, because the worker
+// renewed it outside this stream and is still using it. A lease renewed between that check and the
+// update is ended anyway.
 func (w *workSession) endLeasePage(ctx context.Context, held []lease.Held) error {
 	call, cancel := w.statement(ctx)
 	defer cancel()
@@ -169,7 +173,7 @@ func (w *workSession) endLeasePage(ctx context.Context, held []lease.Held) error
 	if err != nil {
 		return err
 	}
-	w.dispatch.LeasesCut(items, res)
+	w.dispatch.LeasesShortened(items, res)
 	for _, r := range res.Items {
 		if r.Status == storage.ItemApplied {
 			w.metrics.workLeasesEnded.Inc()

@@ -1,8 +1,9 @@
-// Package batch combines concurrent enqueue, settle and renew calls into shared statements,
-// because database cost depends more on statements and commits than on rows.
+// Package batch combines concurrent enqueue, settle and renew calls into shared statements, because
+// database cost depends more on statements and commits than on rows.
 //
-// Each kind of call has its own lane, so plain messages never wait for key locks. A call that
-// needs a locked row or key leaves its batch and waits separately. See docs/internals/batching.md.
+// Each kind of call has its own queue, called a lane, so that a locked ordering key or idempotency
+// key never delays messages that have neither. A call that is blocked by another transaction's lock
+// leaves its batch and waits separately. See docs/internals/batching.md.
 package batch
 
 import (
@@ -18,21 +19,24 @@ const (
 	maxQueuedItems = 20_000
 	maxQueuedBytes = 64 << 20
 
-	// batchLockTimeout is how long a batch waits for a key. It outlasts the locks that other
-	// lanes and replicas normally hold.
+	// batchLockTimeout is how long a batch waits for an ordering key or idempotency key that
+	// another transaction has locked. Other lanes and replicas normally release their locks sooner.
 	batchLockTimeout = 200 * time.Millisecond
-	// After a lock timeout, the lane spends about isolateTimeout finding the blocked calls, with
-	// statements that wait for only shortLockTimeout.
+	// After a batch times out on a lock, the lane bisects it for about isolateTimeout to find the
+	// blocked calls. Each statement of the bisection waits at most shortLockTimeout for a lock.
 	isolateTimeout   = 300 * time.Millisecond
 	shortLockTimeout = 20 * time.Millisecond
 	// defaultLockTimeout is what backends use if storage.LockWait is zero.
 	defaultLockTimeout = 2 * time.Second
 
-	// maxLockWaits limits the database connections that wait for locked keys.
+	// maxLockWaits limits the database connections that wait for a locked ordering key or
+	// idempotency key.
 	maxLockWaits = 4
-	// followUpConcurrency applies to completions with follow-ups, which are one transaction each.
+	// followUpConcurrency limits concurrent settle calls with follow-ups. They are not batched,
+	// because each completion needs its own transaction.
 	followUpConcurrency = 4
-	// unbatchedConcurrency applies if batching is disabled. The connection pool is usually smaller.
+	// unbatchedConcurrency limits a lane's concurrent statements if batching is disabled. The
+	// connection pool is usually the tighter limit.
 	unbatchedConcurrency = 64
 )
 
@@ -73,8 +77,8 @@ type Config struct {
 	Now func() time.Time
 }
 
-// Batcher batches storage writes. Its methods take conn, a comparable value that identifies the
-// client connection, to share each batch fairly.
+// Batcher batches storage writes. The conn argument of its methods is a comparable value that
+// identifies the client connection. It is used to divide each batch fairly among connections.
 type Batcher struct {
 	cfg    Config
 	caps   storage.Capabilities
@@ -84,8 +88,9 @@ type Batcher struct {
 	enqueue, enqueueOrdered, enqueueKeyed *lane[*enqueueCall]
 	settle                                [settleKinds]*lane[*settleCall]
 	renew                                 *lane[*renewCall]
-	// lockWait runs calls that wait for a key, one per statement. Waits for message rows do not
-	// need it, because the storage backend limits those.
+	// lockWait runs the calls that are blocked by a locked ordering key or idempotency key, each in
+	// its own statement. Calls that can be blocked only by a message row bypass this lane, because
+	// the backend already limits waits for rows.
 	lockWait   *lane[func() error]
 	lockedKeys lockedKeys
 }

@@ -32,7 +32,8 @@ type fakeStore struct {
 	renewals     []storage.RenewParams
 	reported     int
 	fail         error
-	// lockedOrderingKey is a position whose settlement fails its whole statement, as on PostgreSQL.
+	// lockedOrderingKey is the position of a message whose ordering key is locked. Settling that
+	// message fails the whole statement, as on PostgreSQL.
 	lockedOrderingKey int64
 }
 
@@ -183,7 +184,8 @@ func newBatcher(t *testing.T, f *fakeStore, change ...func(*Config)) *Batcher {
 	return b
 }
 
-// queueBehind starts first, queues calls while its statement is blocked, and then unblocks it.
+// queueBehind runs first() and blocks its statement, starts the other calls so that they queue
+// behind it, and then unblocks the statement.
 func (f *fakeStore) queueBehind(first func(), calls ...func()) (wait func()) {
 	f.gate = make(chan struct{})
 	var wg sync.WaitGroup
@@ -311,7 +313,8 @@ func TestE6LockedKeyDoesNotBlockOtherCalls(t *testing.T) {
 	})
 }
 
-// Calls for 200 locked keys arrive mixed with 200 other calls, twice.
+// 200 enqueues with locked idempotency keys arrive mixed with 200 unrelated enqueues. A second
+// round simulates the clients' retries.
 func TestE6ManyLockedKeysDoNotBlockOtherCalls(t *testing.T) {
 	for name, noFindLocked := range map[string]bool{"with FindLocked": false, "without FindLocked": true} {
 		t.Run(name, func(t *testing.T) {

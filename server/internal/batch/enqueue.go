@@ -34,7 +34,7 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 	}
 	if errors.Is(err, storage.ErrLocked) && ctx.Err() == nil {
 		err = b.lockWait.do(ctx, key, size, func() error {
-			return l.doAlone(call, lockPolicy{timeout: keyTimeout(b.lockWait.queuedCalls())})
+			return l.doAlone(call, lockPolicy{timeout: enqueueLockTimeout(b.lockWait.queuedCalls())})
 		})
 	}
 	if err != nil {
@@ -43,9 +43,10 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 	return call.result, nil
 }
 
-// keyTimeout returns the lock timeout for an enqueue in the lock_wait lane. It shrinks as the
-// backlog grows, so that every queued call gets a turn within a few seconds.
-func keyTimeout(backlog int) storage.LockWait {
+// enqueueLockTimeout returns the lock timeout for an enqueue in the lock_wait lane, or zero for the
+// backend's default. The timeout shrinks as the backlog grows, so that every queued call runs
+// within a few seconds.
+func enqueueLockTimeout(backlog int) storage.LockWait {
 	if backlog <= maxLockWaits {
 		return 0
 	}
@@ -87,9 +88,10 @@ func (b *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p lockPo
 	return nil, nil
 }
 
-// afterKeyReuse handles a batch that was rolled back because an idempotency key was reused (E3).
-// The offending call is done, unless it conflicted with an earlier call of the same batch. That
-// call was not inserted either and may yet fail, so the later one is rerun after it.
+// afterKeyReuse returns the dispositions for a batch that was rolled back because an idempotency
+// key was reused for different content (E3). The offending call keeps its result and the others are
+// rerun. If an earlier call of the batch used the same key, however, the offending call is rerun
+// last: the earlier call may yet fail and leave the key unused.
 func afterKeyReuse(calls []*enqueueCall) []disposition {
 	firstUser := map[idempotencyKey]int{}
 	out := make([]disposition, len(calls))

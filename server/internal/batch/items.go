@@ -18,9 +18,9 @@ type itemsCall[I, R any] struct {
 
 func (c *itemsCall[I, R]) pendingItems() []I { return c.pending }
 
-// finish returns the call's error, given that of its last statement. If some items already have
-// results, the call succeeds and the others become ItemUnknown. An unknown commit outcome always
-// fails the call, so that the client retries it (D8).
+// finish converts the error of the call's last statement to the error of the whole call. If some
+// items already have results, it returns nil and marks the other items ItemUnknown. An unknown
+// commit outcome always fails the call, so that the client retries it (D8).
 func (c *itemsCall[I, R]) finish(err error) error {
 	if err == nil || len(c.pending) == len(c.results) || errors.Is(err, storage.ErrOutcomeUnknown) {
 		return err
@@ -56,7 +56,8 @@ func distribute[I, R any](calls []*itemsCall[I, R], results []R, now time.Time) 
 	return dispositions
 }
 
-// markLocked marks call i of n as locked. If dispositions is nil, the rest are set to others.
+// markLocked sets dispositions[i] to locked and returns the slice. If the slice is nil, it is first
+// created with n copies of the others argument.
 func markLocked(dispositions []disposition, n, i int, others disposition) []disposition {
 	if dispositions == nil {
 		dispositions = slices.Repeat([]disposition{others}, n)

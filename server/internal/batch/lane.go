@@ -21,8 +21,8 @@ var (
 	errQueueTimeout = fmt.Errorf("%w: timed out waiting for earlier requests", storage.ErrUnavailable)
 )
 
-// flowKey identifies the calls of one client connection on one queue. Flows are served round
-// robin, so that none can monopolize a batch.
+// flowKey identifies a flow: the calls from one client connection to one queue. A lane takes calls
+// from its flows in round-robin order, so that no flow can monopolize a batch.
 type flowKey struct {
 	queue int32
 	conn  any
@@ -43,8 +43,8 @@ type disposition int8
 const (
 	done      disposition = iota // the call has its result
 	rerun                        // the call had no effect; batch it again
-	rerunLast                    // the same, but after the rerun calls
-	locked                       // the call needs a locked row or key; return storage.ErrLocked
+	rerunLast                    // like rerun, but in a separate batch that runs afterward
+	locked                       // another transaction's lock blocks the call; return storage.ErrLocked
 )
 
 // lockPolicy controls how a statement handles locks held by other transactions.
@@ -59,9 +59,10 @@ type runFunc[C any] func(ctx context.Context, calls []C, p lockPolicy) ([]dispos
 
 type laneConfig[C any] struct {
 	name string
-	// concurrency is the number of batches in flight. One gives the largest batches.
+	// concurrency limits the batches that run at once. A limit of 1 produces the largest batches.
 	concurrency int
-	// An oversized call is still accepted and runs as a batch of its own.
+	// maxBatch limits the size of a batch, and maxQueued the total size of the queued calls. A call
+	// larger than maxBatch runs as a batch of its own.
 	maxBatch, maxQueued weight
 	// timeout limits each statement and, separately, the time that a call may be queued.
 	timeout   time.Duration
@@ -71,8 +72,9 @@ type laneConfig[C any] struct {
 	metrics   Metrics
 }
 
-// lane batches concurrent calls of one kind. On an idle lane, a call runs immediately on its own
-// goroutine. Calls that arrive in the meantime form the next batch; there is no linger timer.
+// lane batches concurrent calls of one kind. On an idle lane, a call runs immediately on the
+// caller's goroutine. Calls that arrive in the meantime form the next batch. The lane never waits
+// for a batch to fill.
 type lane[C any] struct {
 	laneConfig[C]
 
@@ -84,16 +86,17 @@ type lane[C any] struct {
 	closed  bool
 	running int
 	flows   map[flowKey]*flow
-	order   list.List // of *flow; the front is served next
+	order   list.List // *flow values; the front one is served next
 	queued  weight
 	calls   int            // number of queued calls
-	conns   map[any]weight // queued per connection
+	conns   map[any]weight // total size of each connection's queued calls
 }
 
-// flow holds queued tickets in arrival order. It exists only while it has some.
+// flow holds the queued tickets of one flowKey in arrival order. The lane deletes a flow when it
+// becomes empty.
 type flow struct {
 	tickets list.List
-	elem    *list.Element // in lane.order
+	elem    *list.Element // this flow's element in lane.order
 }
 
 // ticket tracks a call through a lane.
@@ -102,7 +105,7 @@ type ticket[C any] struct {
 	key      flowKey
 	size     weight
 	queuedAt time.Time
-	elem     *list.Element // in flow.tickets; nil once dequeued
+	elem     *list.Element // this ticket's element in flow.tickets; nil once dequeued
 	result   chan error
 }
 
@@ -240,8 +243,9 @@ func (l *lane[C]) next() []*ticket[C] {
 	return batch
 }
 
-// handOff releases the slot of a caller that ran its own statement. If calls are queued, the slot
-// passes to a new goroutine so that the caller can return.
+// handOff releases the concurrency slot after a call has run on its caller's goroutine. If other
+// calls are queued, a new goroutine takes over the slot and runs them, so that the caller can
+// return.
 func (l *lane[C]) handOff() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -266,8 +270,9 @@ func (l *lane[C]) serve() {
 	}
 }
 
-// execute runs a batch and completes its tickets. After a lock timeout, it tries until isolateBy
-// to separate the blocked calls from the rest (E6). isolateBy is zero before the first timeout.
+// execute runs a batch and sends each call its result. If the batch times out on a lock, execute
+// bisects it to separate the blocked calls from the rest (E6). isolateBy is the deadline for that
+// bisection, or zero if no lock timeout has occurred yet.
 func (l *lane[C]) execute(batch []*ticket[C], isolateBy time.Time) {
 	calls, items := make([]C, len(batch)), 0
 	for i, t := range batch {
@@ -301,8 +306,9 @@ func (l *lane[C]) bisect(batch []*ticket[C], isolateBy time.Time) {
 	l.execute(batch[len(batch)/2:], isolateBy)
 }
 
-// isolate bisects a blocked batch in the background, so that later calls do not wait for it. To
-// limit connection use, a second blocked batch is bisected on the lane itself.
+// isolate bisects a batch that timed out on a lock. It works in the background so that later calls
+// are not delayed. If a background bisection is already running, it works synchronously instead, to
+// limit the database connections in use.
 func (l *lane[C]) isolate(batch []*ticket[C]) {
 	deadline := l.now().Add(isolateTimeout)
 	if l.isolating.Swap(true) {

@@ -81,7 +81,8 @@ func newTestLane(t *testing.T, change ...func(*laneConfig[int])) *testLane {
 	return l
 }
 
-// busy blocks the lane with call 0 until free is called.
+// busy occupies the lane with a call numbered 0, which blocks until the returned function is
+// called.
 func (l *testLane) busy(t *testing.T) (free func()) {
 	t.Helper()
 	gate := make(chan struct{})
@@ -422,7 +423,8 @@ func TestE6BlockedCallsLeaveTheBatch(t *testing.T) {
 	})
 }
 
-// Every call in a batch is blocked, so each half times out too.
+// Every call in a batch is blocked by a lock, so every step of the bisection times out. Later calls
+// must not wait for the bisection.
 func TestE6BisectionDoesNotBlockLaterCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)

@@ -12,9 +12,9 @@ const (
 	maxLockedKeys = 50_000
 )
 
-// lockedKeys caches idempotency keys that other transactions recently held (E6). Calls that use
-// one go straight to the lock_wait lane. Otherwise, every client retry would stall a whole batch
-// for batchLockTimeout.
+// lockedKeys caches the idempotency keys that were recently found locked by other transactions
+// (E6). Enqueues with such a key go straight to the lock_wait lane. Otherwise, every client retry
+// would stall a whole batch for batchLockTimeout.
 type lockedKeys struct {
 	now   func() time.Time
 	mu    sync.Mutex

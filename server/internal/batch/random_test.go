@@ -20,9 +20,9 @@ type flakyStore struct {
 
 func (*flakyStore) Capabilities() storage.Capabilities { return storage.Capabilities{OddKeyed: true} }
 
-// roll picks the fate of a statement with n items: an error before it takes effect, locked items,
-// or an error after it takes effect.
-func (s *flakyStore) roll(n int) (before error, isLocked []bool, after error) {
+// randomOutcome chooses how a statement with n items behaves. It may fail before taking effect,
+// find some items locked, or fail after taking effect.
+func (s *flakyStore) randomOutcome(n int) (before error, isLocked []bool, after error) {
 	time.Sleep(time.Duration(rand.IntN(300)) * time.Microsecond)
 	switch rand.IntN(12) {
 	case 0:
@@ -61,7 +61,7 @@ func (s *flakyStore) times(position int64) int {
 }
 
 func (s *flakyStore) Enqueue(_ context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
-	before, isLocked, after := s.roll(len(p.Messages))
+	before, isLocked, after := s.randomOutcome(len(p.Messages))
 	if before != nil {
 		return storage.EnqueueResult{}, before
 	}
@@ -83,7 +83,7 @@ func (s *flakyStore) Enqueue(_ context.Context, p storage.EnqueueParams) (storag
 }
 
 func (s *flakyStore) Settle(_ context.Context, p storage.SettleParams) (storage.SettleResult, error) {
-	before, isLocked, after := s.roll(len(p.Items))
+	before, isLocked, after := s.randomOutcome(len(p.Items))
 	if before != nil {
 		return storage.SettleResult{}, before
 	}
@@ -103,7 +103,7 @@ func (s *flakyStore) Settle(_ context.Context, p storage.SettleParams) (storage.
 }
 
 func (s *flakyStore) Renew(_ context.Context, p storage.RenewParams) (storage.RenewResult, error) {
-	before, isLocked, after := s.roll(len(p.Items))
+	before, isLocked, after := s.randomOutcome(len(p.Items))
 	if before != nil {
 		return storage.RenewResult{}, before
 	}
@@ -164,7 +164,8 @@ func TestD8RandomFailuresAndCancellations(t *testing.T) {
 	}
 }
 
-// checkRandomCall makes a call with n items, numbered from first, and checks its result.
+// checkRandomCall makes a random enqueue, settle or renew call with n consecutively numbered items
+// and checks its result.
 func checkRandomCall(ctx context.Context, t *testing.T, b *Batcher, s *flakyStore, first int64, n int) {
 	t.Helper()
 	statuses := make([]storage.ItemStatus, n)

@@ -41,8 +41,9 @@ func (b *Batcher) Settle(ctx context.Context, conn any, items []storage.Settleme
 	return b.settleMixed(ctx, conn, items, indexes)
 }
 
-// settleMixed settles each kind in its own lane, concurrently. It handles partial failure like
-// itemsCall.finish.
+// settleMixed splits items by kind and settles the parts concurrently, each in its own lane. If
+// only some parts fail, their items get ItemUnknown. An unknown commit outcome fails the whole
+// call.
 func (b *Batcher) settleMixed(
 	ctx context.Context, conn any, items []storage.Settlement, indexes [settleKinds][]int,
 ) ([]storage.Settled, time.Time, error) {
@@ -101,7 +102,7 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 	err := l.do(ctx, key, size, call)
 	switch {
 	case !errors.Is(err, storage.ErrLocked) || ctx.Err() != nil:
-	case kind == plain: // it takes no key lock, so it is waiting for a row
+	case kind == plain: // only a row lock can block it, and the backend limits those waits
 		b.cfg.Metrics.Batched(b.lockWait.name, 1, len(call.pending))
 		err = l.doAlone(call, lockPolicy{})
 	default:

@@ -24,8 +24,8 @@ type row struct {
 	gone     bool
 }
 
-// table is an in-memory queue that honors scan cursors: a claim never finds a row behind one.
-// Several replicas may share it.
+// table is an in-memory queue that honors scan cursors: Claim never returns a row that is behind
+// its cursor. Several replicas may share a table.
 type table struct {
 	mu           sync.Mutex
 	rows         []*row
@@ -45,7 +45,7 @@ type table struct {
 
 func (s *table) now() time.Time { return time.Now().Add(s.skew) }
 
-// add commits a row whose ready time is ago in the past.
+// add commits a row whose ready time is the given duration in the past.
 func (s *table) add(ago time.Duration, change ...func(*row)) *row {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,8 +57,8 @@ func (s *table) add(ago time.Duration, change ...func(*row)) *row {
 	return r
 }
 
-// with runs change under the table's lock.
-func (s *table) with(change func()) {
+// withLock calls change with s.mu held.
+func (s *table) withLock(change func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change()
@@ -223,7 +223,7 @@ func (s *table) Notify(_ context.Context, n storage.Notice) error {
 }
 
 func (s *table) Listen(ctx context.Context, receive func(storage.Notice), up func(bool)) error {
-	s.with(func() { s.receive = append(s.receive, receive) })
+	s.withLock(func() { s.receive = append(s.receive, receive) })
 	up(true)
 	<-ctx.Done()
 	return nil
@@ -243,7 +243,7 @@ func (h *cluster) request(wait time.Duration) Request {
 	return r
 }
 
-// newCluster must be called inside a synctest bubble.
+// newCluster starts two replicas on an empty table. It must be called inside a synctest bubble.
 func newCluster(t *testing.T, notifies bool) *cluster {
 	t.Helper()
 	h := &cluster{table: &table{notifies: notifies}, id: 1}
@@ -262,22 +262,24 @@ func (h *cluster) startReplica(t *testing.T) *Dispatcher {
 	return d
 }
 
-// advance enqueues, claims and settles a message on replica a, which advances its cursor.
-func (h *cluster) advance(t *testing.T) {
+// advanceCursor advances the scan cursor of replica h.a by enqueuing, claiming and settling a
+// message.
+func (h *cluster) advanceCursor(t *testing.T) {
 	t.Helper()
 	r := h.add(0, func(r *row) { r.queue = h.id })
 	h.a.ReadyAt(h.id, r.ready, r.ready)
-	require.Equal(t, r.position, h.find(t, time.Second))
+	require.Equal(t, r.position, h.claimWithin(t, time.Second))
 	h.settle(r)
 }
 
 func (h *cluster) settle(r *row) {
-	h.with(func() { r.gone = true })
+	h.withLock(func() { r.gone = true })
 	h.a.Settled(r.queue, r.position)
 }
 
-// find claims the next message on replica a and fails if that takes longer than within.
-func (h *cluster) find(t *testing.T, within time.Duration) int64 {
+// claimWithin claims the next message on replica h.a and returns its position. The test fails if
+// that takes longer than the given duration.
+func (h *cluster) claimWithin(t *testing.T, within time.Duration) int64 {
 	t.Helper()
 	until := time.Now().Add(within)
 	for {

@@ -7,18 +7,19 @@ import (
 )
 
 const (
-	// maxCursors limits the cursors per queue. The least recently used one is evicted, and its
-	// priority is scanned from the start.
+	// maxCursors limits the cursors per queue. Above the limit, the least recently used cursor is
+	// evicted, and scans read its priority from the start of the ready set.
 	maxCursors = 32
 	maxPins    = 1000
-	// pinTTL is how long scans keep starting at a message whose lease expired. Its row may be
-	// locked briefly, or another replica may have renewed or claimed it.
+	// pinTTL is how long scans keep starting at a message whose lease expired. One scan is not
+	// enough, because the row may be briefly locked. The pin must expire, because another replica
+	// may have renewed or claimed the message.
 	pinTTL = 3 * time.Second
-	// A row commits some time after its ready time was read, so cursors trail the database clock by
-	// nearMargin. To find later commits that are not announced, one scan per lookbackInterval
-	// starts lookbackMargin earlier. Doing so on every scan would be too slow while an old snapshot
-	// retains dead rows.
-	nearMargin       = 50 * time.Millisecond
+	// A message is committed some time after its ready time is assigned, so cursors stay at least
+	// minCursorLag behind the database clock. To find slower commits that are not announced, one
+	// scan per lookbackInterval (a lookback) starts lookbackMargin earlier. Doing so on every scan
+	// would be too slow while an old snapshot retains obsolete row versions.
+	minCursorLag     = 50 * time.Millisecond
 	lookbackMargin   = 2 * time.Second
 	lookbackInterval = 500 * time.Millisecond
 	// cursorTTL is how long the cursors of an idle queue are kept. Ready probes do not run on idle
@@ -47,28 +48,32 @@ func keyOf(m *storage.Message) sortKey {
 	return sortKey{ready: m.ReadyTime.UnixMicro(), position: m.Ref.Position}
 }
 
-// cursors holds a queue's scan cursors, one per priority. A scan starts at the cursor and so skips
-// leased and dead rows (C12). Cursors are hints: an event that makes an earlier message claimable
-// rewinds them, and the ready probe finds messages that were not announced (W7). All methods
-// require queue.mu.
+// cursors holds a queue's scan cursors, one per priority. A scan starts at the cursor, which skips
+// leased rows and obsolete row versions (C12).
+//
+// When a message becomes claimable behind a cursor, its announcement rewinds the cursor. The ready
+// probe finds messages that were not announced (W7). All methods require queue.mu.
 type cursors struct {
 	byPriority map[int32]*cursor
-	turn       uint64
-	// due is the cursor into the delayed messages, or zero if unknown.
+	scanCount  uint64
+	// due is the cursor for delayed messages: the ready time from which a scan searches for elapsed
+	// delays. It is zero if unknown.
 	due time.Time
-	// pins holds, by position, messages behind the cursors that should be claimable.
+	// pins holds the messages whose lease recently expired, by position. Scans start no later than
+	// these messages; see pinTTL.
 	pins         map[int64]pin
 	lastLookback time.Time // database time
 	nextLookback time.Time // local time
-	inLookback   bool      // the running scan is a lookback
-	// claim and probe collect rewinds while the respective statement is running.
+	inLookback   bool      // the running scan starts lookbackMargin early
+	// claim collects the rewinds that arrive during a scan, and probe those that arrive during a
+	// ready probe.
 	claim, probe *pendingRewind
 }
 
 type cursor struct {
 	sortKey
 
-	used uint64 // cursors.turn when this priority last yielded a message
+	lastUsed uint64 // cursors.scanCount when a message of this priority was last claimed
 }
 
 type pin struct {
@@ -77,8 +82,9 @@ type pin struct {
 	until    time.Time // local time
 }
 
-// pendingRewind collects rewinds that arrive during a statement. The statement may not have seen
-// those messages, so its result must not advance a cursor past them.
+// pendingRewind collects the cursor rewinds that arrive while a scan or ready probe is running.
+// That statement may not have seen the messages that caused the rewinds, so its result must not
+// advance a cursor past them.
 type pendingRewind struct {
 	all        *sortKey
 	byPriority map[int32]sortKey
@@ -108,7 +114,7 @@ func (s *pendingRewind) rewindAll(p sortKey) {
 	s.all = &p
 }
 
-// clamp limits a new cursor position to the pending rewinds.
+// clamp returns the proposed cursor p or, if earlier, the point to which its priority was rewound.
 func (s *pendingRewind) clamp(priority int32, p sortKey) sortKey {
 	if s == nil {
 		return p
@@ -139,7 +145,7 @@ func (c *cursors) rewind(priority int32, p sortKey) {
 	c.probe.rewind(priority, p)
 }
 
-// rewindDue moves the delayed-message cursor back to ready.
+// rewindDue moves the delayed-message cursor back to the given ready time.
 func (c *cursors) rewindDue(ready time.Time) {
 	if ready.Before(c.due) {
 		c.due = ready
@@ -149,7 +155,7 @@ func (c *cursors) rewindDue(ready time.Time) {
 	}
 }
 
-// rewindAll moves every cursor back to ready.
+// rewindAll moves every cursor back to the given ready time.
 func (c *cursors) rewindAll(ready time.Time) {
 	p := keyAt(ready)
 	for _, old := range c.byPriority {
@@ -189,8 +195,8 @@ func (c *cursors) pin(position int64, priority int32, p sortKey, until time.Time
 
 func (c *cursors) unpin(position int64) { delete(c.pins, position) }
 
-// snapshot returns the cursors, adjusted for pins. The result is never nil, because storage treats
-// nil as "cursors are not in use".
+// snapshot returns a copy of the cursors, each moved back to the earliest pinned message of its
+// priority. The result is never nil, because storage treats nil as "cursors are not in use".
 func (c *cursors) snapshot(now time.Time) []storage.ScanCursor {
 	low := map[int32]sortKey{}
 	for position, s := range c.pins {
@@ -214,8 +220,10 @@ func (c *cursors) snapshot(now time.Time) []storage.ScanCursor {
 	return out
 }
 
-// begin marks the start of a scan and returns its cursors. If notifications are arriving, only the
-// delayed-message cursor needs a lookback, since delayed messages are never announced.
+// begin marks the start of a scan and returns the cursors for it. Once per lookbackInterval, it
+// returns earlier cursors to find messages that committed late. While notifications are arriving,
+// this applies only to the delayed-message cursor, because other replicas announce all other
+// messages.
 func (c *cursors) begin(now time.Time, listening bool) (from []storage.ScanCursor, due time.Time) {
 	c.claim = &pendingRewind{}
 	from, due = c.snapshot(now), c.due
@@ -240,22 +248,22 @@ func (c *cursors) begin(now time.Time, listening bool) (from []storage.ScanCurso
 
 func (c *cursors) beginProbe() { c.probe = &pendingRewind{} }
 
-// end advances the cursors past the last message that a scan claimed: every earlier message was
-// claimed or unavailable. No cursor gets closer than nearMargin to the database clock.
+// end advances the cursors past the last message that a scan claimed, because every earlier message
+// was claimed or unavailable. The cursors stay at least minCursorLag behind the database clock.
 func (c *cursors) end(res storage.ClaimResult) {
 	pending := c.claim
 	c.claim = nil
 	if c.inLookback || c.lastLookback.IsZero() {
 		c.lastLookback = res.Now
 	}
-	limit := keyAt(res.Now.Add(-nearMargin))
-	if limit := res.Now.Add(-nearMargin); res.DueEnd || limit.Before(c.due) {
+	limit := keyAt(res.Now.Add(-minCursorLag))
+	if limit := res.Now.Add(-minCursorLag); res.DueEnd || limit.Before(c.due) {
 		c.due = limit
 		if pending != nil && !pending.due.IsZero() && pending.due.Before(limit) {
 			c.due = pending.due
 		}
 	}
-	c.turn++
+	c.scanCount++
 	var last *storage.Message
 	for _, call := range res.Calls {
 		if call.Status != storage.ClaimServed {
@@ -309,13 +317,13 @@ func (c *cursors) touch(priority int32) {
 		cur = &cursor{}
 		c.byPriority[priority] = cur
 	}
-	cur.used = c.turn
+	cur.lastUsed = c.scanCount
 	if len(c.byPriority) <= maxCursors {
 		return
 	}
 	oldest := priority
 	for p, o := range c.byPriority {
-		if o.used < c.byPriority[oldest].used {
+		if o.lastUsed < c.byPriority[oldest].lastUsed {
 			oldest = p
 		}
 	}
@@ -331,12 +339,13 @@ func (c *cursors) touch(priority int32) {
 	}
 }
 
-// endProbe rewinds to the messages that a ready probe found and reports whether a cursor hid any.
-// It also creates cursors for priorities that have no claimable messages.
+// endProbe rewinds the cursors to the messages that a ready probe found, and reports whether any of
+// those messages was behind a cursor. It also creates cursors for priorities that have no claimable
+// messages.
 func (c *cursors) endProbe(res storage.ProbeReadyResult) (found bool) {
 	pending := c.probe
 	c.probe = nil
-	limit := keyAt(res.Now.Add(-nearMargin))
+	limit := keyAt(res.Now.Add(-minCursorLag))
 	if !res.Due.IsZero() {
 		found = res.Due.Before(c.due)
 		c.rewindDue(res.Due)

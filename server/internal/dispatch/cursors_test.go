@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// A probe usually finishes during a scan that started past the probe's finding. That scan must not
-// undo the rewind.
+// A ready probe finds a message and rewinds the cursor while a scan that started past that message
+// is still running. When the scan ends, it must not undo the rewind.
 func TestW7ConcurrentScanKeepsProbeRewind(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	f := &cursors{}

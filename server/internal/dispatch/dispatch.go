@@ -35,7 +35,7 @@ var (
 const MinDeadline = 250 * time.Millisecond
 
 const (
-	// maxRows limits both the messages and the calls in one scan.
+	// maxRows limits both the number of messages and the number of waiters in one scan.
 	maxRows = 1000
 	// minBackoff and maxBackoff bound the delay before rescanning after an error or a locked row
 	// (C3).
@@ -44,11 +44,13 @@ const (
 	// minLimitDelay is the minimum delay before rescanning a throttled queue, so that at high rates
 	// one scan uses several rate-limit tokens.
 	minLimitDelay = 10 * time.Millisecond
-	// emptyTTL is how long an empty scan result stays valid after the poller stops.
+	// emptyTTL is how long after its poller stops a queue is still assumed to be empty, if the last
+	// scan left it empty.
 	emptyTTL = 100 * time.Millisecond
 	// minPoll is the shortest adaptive polling interval on engines without notifications.
 	minPoll = 50 * time.Millisecond
-	// reannounceDelay exceeds the remainder of a lease passed to LeasesCut.
+	// reannounceDelay separates the two announcements of LeasesShortened. The shortened leases have
+	// expired by then.
 	reannounceDelay = 10 * time.Millisecond
 )
 
@@ -65,25 +67,27 @@ type Store interface {
 // Config configures a Dispatcher. Fields are required unless noted.
 type Config struct {
 	Store Store
-	// Leases records granted leases. New registers the dispatcher for its expiries.
+	// Leases records the leases that the dispatcher grants. New subscribes to the table, so that an
+	// expired lease wakes waiters.
 	Leases *lease.Table
 	// Resolve looks up a queue by name and reports whether it exists.
 	Resolve func(ctx context.Context, name string) (storage.Queue, bool, error)
 	Logger  *slog.Logger
 	Metrics Metrics
-	// Claims receives messages whose claims another replica revoked or cancelled (T6). Listening
-	// receives whether notifications are arriving. Both are optional and must not block.
-	Claims    func(refs []storage.Ref)
-	Listening func(up bool)
+	// OnClaimsChanged is called with the messages that another replica revoked or cancelled (T6).
+	// OnListening is called when notifications start or stop arriving. Both are optional and must
+	// not block.
+	OnClaimsChanged func(refs []storage.Ref)
+	OnListening     func(up bool)
 	// ClientTx, if set, is called when a client transaction commits (E12). It must not block.
 	ClientTx func()
 	// PollInterval is the maximum time between scans of a queue with waiters.
 	PollInterval time.Duration
 	// MaxWait caps Request.Wait.
 	MaxWait time.Duration
-	// MaxWaiters limits waiting calls across all queues.
+	// MaxWaiters limits the waiting Claim calls across all queues.
 	MaxWaiters int
-	// NoBatching optionally limits each scan to one call.
+	// NoBatching, if set, limits each scan to one waiter.
 	NoBatching bool
 	// StatementTimeout limits each storage call. Callers' deadlines do not apply, because one
 	// statement serves many callers.
@@ -100,7 +104,7 @@ type Config struct {
 type Metrics interface {
 	// Statement records a scan.
 	Statement(cause Cause)
-	// Limited records a scan that a queue limit cut short.
+	// Limited records a scan that reached the queue's in-flight limit or rate limit.
 	Limited(limit storage.Limit)
 	// Unclaimed records claims that were undone because they could not be delivered.
 	Unclaimed(n int, err error)
@@ -129,7 +133,8 @@ func Causes() []Cause { return []Cause{CauseCall, CauseWake, CauseTimer, CauseMo
 // Request holds the parameters of a Claim.
 type Request struct {
 	Name string
-	// Queue is the caller's cached copy of the named queue. Its ID is 0 if it does not exist yet.
+	// Queue is the caller's cached copy of the named queue. Queue.ID is 0 if the queue does not
+	// exist yet.
 	Queue storage.Queue
 	// LeaseFor returns the lease duration. It is a callback because the duration depends on queue
 	// settings, and the queue may be created while the call waits.
@@ -138,7 +143,7 @@ type Request struct {
 	WorkerID        string
 	ClaimID         storage.ClaimID
 	MaxPayloadBytes int64
-	// Wait is the maximum wait for the first message. Zero scans once.
+	// Wait is the maximum wait for the first message. If it is zero, Claim returns after one scan.
 	Wait time.Duration
 }
 
@@ -187,8 +192,9 @@ type Dispatcher struct {
 	waiters   atomic.Int64
 	notifies  bool        // the engine supports notifications
 	listening atomic.Bool // notifications are known to arrive
-	// Notifications carry the id sender+connects. It changes with each connection, so that other
-	// replicas reply again: their earlier replies may have been lost.
+	// This replica's sender id in notifications is the sum of these two fields, so it changes on
+	// every reconnect. Other replicas reply to each new id (see noteSender), which makes up for
+	// replies lost while the connection was down.
 	sender   uint64
 	connects atomic.Uint64
 
@@ -205,9 +211,9 @@ type Dispatcher struct {
 
 	notifyMu sync.Mutex
 	pending  map[int32]time.Time      // queues for the next notification, with their earliest ready time
-	claims   map[storage.Ref]struct{} // changed claims for the next notification
+	claims   map[storage.Ref]struct{} // revoked or cancelled messages for the next notification
 	senders  map[uint64]bool          // other replicas that have sent a notification
-	peerSeen chan struct{}            // closed once senders is not empty
+	peerSeen chan struct{}            // closed on the first notification from another replica
 	notify   chan struct{}
 }
 
@@ -317,9 +323,9 @@ func (d *Dispatcher) retire(q *queue) {
 		return
 	}
 	keep := q.notBefore.Sub(now)
-	// Keep the cursors for workers that poll without waiting.
+	// Keep the cursors for a while, so that workers that claim with a zero wait can reuse them.
 	if q.probing || q.cursors.known() {
-		keep = max(keep, cursorTTL-now.Sub(q.claimed))
+		keep = max(keep, cursorTTL-now.Sub(q.lastScanEnd))
 	}
 	if keep > 0 {
 		if !q.retiring {
@@ -365,9 +371,9 @@ func (d *Dispatcher) WakeName(name string) {
 	}
 }
 
-// Announce wakes the queue's waiters on all replicas. since is a lower bound, in database time, for
-// the ready times of the newly claimable messages; scan cursors rewind to it (W7). Pass zero if
-// only a limit or pause has ended.
+// Announce wakes the queue's waiters on all replicas and rewinds their scan cursors (W7). The since
+// argument is a lower bound, in database time, on the ready times of the newly claimable messages.
+// Pass zero if no rewind is needed, as when a queue is resumed or a limit is raised.
 func (d *Dispatcher) Announce(queueID int32, since time.Time) {
 	if q := d.queue(queueID); q != nil {
 		q.wakeSince(since)
@@ -378,21 +384,21 @@ func (d *Dispatcher) Announce(queueID int32, since time.Time) {
 // Freed notifies other replicas that a lease has ended in a queue with max_in_flight. It does
 // nothing if the local poller has found the queue to be below that limit.
 func (d *Dispatcher) Freed(queueID int32) {
-	if q := d.queue(queueID); q != nil && q.unlimited() {
+	if q := d.queue(queueID); q != nil && q.belowInFlightLimit() {
 		return
 	}
 	d.notifyQueue(queueID, time.Time{})
 }
 
-// ReadyAt wakes waiters for a message that becomes claimable at ready. Both ready and now are in
-// database time.
+// ReadyAt wakes waiters when a message reaches the given ready time. If that time is in the future,
+// only this replica's waiters are woken. Both time arguments are in database time.
 func (d *Dispatcher) ReadyAt(queueID int32, ready, now time.Time) {
 	if !ready.After(now) {
 		d.Announce(queueID, ready)
 		return
 	}
 	if q := d.queue(queueID); q != nil {
-		q.delayed(d.cfg.Now().Add(ready.Sub(now)), ready)
+		q.scheduleDelayed(d.cfg.Now().Add(ready.Sub(now)), ready)
 	}
 }
 
@@ -412,9 +418,10 @@ func (d *Dispatcher) leasesExpired(expired []lease.Lease) {
 	}
 }
 
-// LeasesCut records renewals that shortened leases to a millisecond, and announces their messages.
-// It announces twice, because the first wake-up may arrive just before the leases expire.
-func (d *Dispatcher) LeasesCut(items []storage.Renewal, res storage.RenewResult) {
+// LeasesShortened records renewals that shortened leases to a millisecond, and announces the
+// affected queues. It announces each queue twice, because the first wake-up may arrive just before
+// the leases expire.
+func (d *Dispatcher) LeasesShortened(items []storage.Renewal, res storage.RenewResult) {
 	queues := map[int32]time.Time{}
 	for i, r := range res.Items {
 		if ref := items[i].Ref; r.Status == storage.ItemApplied {
@@ -435,8 +442,8 @@ func earliest(a, b time.Time) time.Time {
 	return a
 }
 
-// Overdue reports that the sweeper found messages with an expired lease or delay, the earliest with
-// the given ready time. Cursors that have passed that time are rewound (W7).
+// Overdue handles the sweep's report that a queue has messages whose lease or delay has expired. It
+// takes their earliest ready time and rewinds the cursors that have passed it (W7).
 func (d *Dispatcher) Overdue(queueID int32, ready time.Time) {
 	if q := d.queue(queueID); q != nil {
 		q.overdueSince(ready)
@@ -451,7 +458,7 @@ func (d *Dispatcher) Settled(queueID int32, positions ...int64) {
 	}
 }
 
-// Waiting returns the number of calls waiting on a queue.
+// Waiting returns the number of Claim calls waiting on a queue.
 func (d *Dispatcher) Waiting(queueID int32) int {
 	if q := d.queue(queueID); q != nil {
 		return q.count()
@@ -459,7 +466,7 @@ func (d *Dispatcher) Waiting(queueID int32) int {
 	return 0
 }
 
-// Waiters returns the number of calls waiting on all queues.
+// Waiters returns the number of Claim calls waiting on all queues.
 func (d *Dispatcher) Waiters() int { return int(d.waiters.Load()) }
 
 func (d *Dispatcher) all() []*queue {
@@ -472,7 +479,8 @@ func (d *Dispatcher) all() []*queue {
 	return out
 }
 
-// Drain makes waiting and future calls return Draining. A running scan still delivers its messages.
+// Drain makes waiting and future Claim calls return an empty result with reason Draining. A running
+// scan still delivers its messages.
 func (d *Dispatcher) Drain() {
 	d.mu.Lock()
 	d.draining.Store(true)
@@ -489,7 +497,7 @@ func (d *Dispatcher) Close() {
 	d.closed = true
 	d.mu.Unlock()
 	d.cancel()
-	d.work.wait(context.Background()) // the store may be closed next
+	d.work.wait(context.Background()) // no timeout, because the caller may close the store next
 }
 
 // Wait blocks until all pollers, probes and unclaims have finished or ctx is done.

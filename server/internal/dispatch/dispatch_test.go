@@ -199,7 +199,8 @@ func TestW3LeaseExpiryWakesWaiter(t *testing.T) {
 	})
 }
 
-// A lease expires while another transaction has its row locked.
+// A lease expires while another transaction has the message's row locked. The poller must rescan
+// with backoff instead of in a busy loop.
 func TestC3TimerDoesNotSpin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -478,8 +479,8 @@ func TestPollAdaptsWithoutNotifications(t *testing.T) {
 	})
 }
 
-// With NoBatching, each waiter gets its own scan in arrival order, but one empty scan still covers
-// all of them (W4).
+// With NoBatching, each waiter gets its own scan in arrival order. Once a scan finds the queue
+// empty, however, the remaining waiters need no scan (W4).
 func TestNoBatching(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, noBatching := range []bool{false, true} {

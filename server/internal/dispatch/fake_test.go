@@ -32,7 +32,7 @@ type fakeStore struct {
 	claims      []storage.Ref
 	failNotify  int
 	dropNotices bool // notifications are not delivered
-	// maxLeases and rate are the queue's limits.
+	// maxLeases and rate simulate max_in_flight and max_claims_per_second.
 	maxLeases int
 	rate      float64
 	bucket    storage.Bucket

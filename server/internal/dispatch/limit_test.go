@@ -47,7 +47,8 @@ func TestL1SettlementDuringScanIsNotMissed(t *testing.T) {
 	})
 }
 
-// The scan result reports when another replica's lease will free a slot.
+// A lease granted by another replica fills max_in_flight. The scan result reports when that lease
+// expires, and the poller must scan again at that time.
 func TestL1RemoteLeaseExpiryWakesWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -62,7 +63,8 @@ func TestL1RemoteLeaseExpiryWakesWaiter(t *testing.T) {
 	})
 }
 
-// The poller scans when the next rate-limit token is due. At high rates it waits for several.
+// The poller scans when the next rate-limit token becomes available. At high rates, it lets several
+// tokens accumulate first.
 func TestL2RateTokenWakesWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -98,7 +100,8 @@ func TestL2RateTokenWakesWaiter(t *testing.T) {
 	})
 }
 
-// An empty result names the limit, even for waiters that had no scan of their own.
+// An empty result reports which queue limit was reached, even to waiters that were not included in
+// a scan.
 func TestC17EmptyResultNamesLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -130,7 +133,8 @@ func TestC17EmptyResultNamesLimit(t *testing.T) {
 	})
 }
 
-// Other replicas are notified of a freed slot unless the queue is known to be below its limit.
+// When a lease ends, other replicas are notified unless the queue is known to be below
+// max_in_flight.
 func TestL1FreedSlotNotifiesReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()

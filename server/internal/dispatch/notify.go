@@ -13,15 +13,16 @@ import (
 )
 
 const (
-	// notifyInterval is the minimum time between notifications. Each one is a commit, so
-	// announcements made in the meantime are merged into the next.
+	// notifyInterval is the minimum time between notifications, each of which costs a database
+	// commit. Announcements made during the interval are merged into the next notification.
 	notifyInterval = 5 * time.Millisecond
-	// soloDelay postpones notifications until another replica has been seen, so that they cost a
-	// lone replica neither throughput nor latency (ADR 7).
-	soloDelay  = 200 * time.Millisecond
-	maxSenders = 10_000
-	// maxPendingClaims limits the changed claims queued for notification. Other replicas find
-	// the rest by polling.
+	// singleReplicaDelay is how long a replica waits before sending each notification, as long as
+	// it has received none from another replica. The delay merges more announcements, which saves
+	// commits when no other replica is listening (ADR 7).
+	singleReplicaDelay = 200 * time.Millisecond
+	maxSenders         = 10_000
+	// maxPendingClaims limits the revoked or cancelled claims queued for the next notification.
+	// Other replicas detect any further ones by polling.
 	maxPendingClaims = 10_000
 )
 
@@ -59,15 +60,15 @@ func (d *Dispatcher) connected(up bool) {
 		d.connects.Add(1)
 		signal(d.notify)
 		for _, q := range d.all() {
-			q.missed()
+			q.recoverLostNotifications()
 		}
 	}
 }
 
 func (d *Dispatcher) setListening(up bool) {
 	d.listening.Store(up)
-	if d.cfg.Listening != nil {
-		d.cfg.Listening(up)
+	if d.cfg.OnListening != nil {
+		d.cfg.OnListening(up)
 	}
 }
 
@@ -83,15 +84,17 @@ func (d *Dispatcher) receive(n storage.Notice) {
 	for _, q := range n.Queues {
 		d.notified(q)
 	}
-	if d.cfg.Claims != nil && len(n.Claims) > 0 {
-		d.cfg.Claims(n.Claims)
+	if d.cfg.OnClaimsChanged != nil && len(n.Claims) > 0 {
+		d.cfg.OnClaimsChanged(n.Claims)
 	}
 	if d.cfg.ClientTx != nil && n.ClientTx {
 		d.cfg.ClientTx()
 	}
 }
 
-// noteSender replies to a replica's first notification, so that both sides stop using soloDelay.
+// noteSender records the sender of a notification. If the sender is new, noteSender triggers a
+// notification in reply, so that both replicas know of each other and stop applying
+// singleReplicaDelay.
 func (d *Dispatcher) noteSender(sender uint64) {
 	d.notifyMu.Lock()
 	defer d.notifyMu.Unlock()
@@ -108,8 +111,9 @@ func (d *Dispatcher) noteSender(sender uint64) {
 	signal(d.notify)
 }
 
-// notified wakes the queue that another replica announced. An id seen for the first time may
-// belong to a new queue, so waiters whose queue did not exist yet are woken too (W1).
+// notified wakes the waiters of a queue that another replica announced. A queue id seen for the
+// first time may belong to a new queue, so waiters whose queue did not exist yet are woken too
+// (W1).
 func (d *Dispatcher) notified(n storage.QueueReady) {
 	if q := d.queue(n.QueueID); q != nil {
 		q.wakeSince(n.ReadyTime)
@@ -128,7 +132,7 @@ func (d *Dispatcher) notified(n storage.QueueReady) {
 	}
 }
 
-// notifyQueue adds a queue to the next notification. See Announce for since.
+// notifyQueue adds a queue to the next notification. The since argument is the same as in Announce.
 func (d *Dispatcher) notifyQueue(queueID int32, since time.Time) {
 	if !d.notifies {
 		return
@@ -160,14 +164,14 @@ func (d *Dispatcher) send(ctx context.Context) {
 		if d.listening.Load() {
 			select {
 			case <-d.peerSeen:
-			case <-time.After(soloDelay):
+			case <-time.After(singleReplicaDelay):
 			case <-ctx.Done():
 				return
 			}
 		}
 		n := d.takeNotice()
-		// A failed notification is retried: listening replicas rarely poll for revoked claims,
-		// and their polls miss messages that are behind a scan cursor.
+		// Retry until the notification is sent. Without it, other replicas would take many seconds
+		// to notice a revoked claim or a message behind a scan cursor.
 		for range (retry.Policy{Delay: time.Second, JitterPercent: 10}).Attempts(ctx) {
 			call, cancel := context.WithTimeout(ctx, d.cfg.StatementTimeout)
 			err := d.store.Notify(call, n)

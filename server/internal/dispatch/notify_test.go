@@ -39,7 +39,7 @@ func TestW4OwnNotificationsCauseNoScan(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		before := f.scans()
 		d.notifyQueue(1, time.Now())
-		time.Sleep(2 * soloDelay)
+		time.Sleep(2 * singleReplicaDelay)
 		require.Equal(t, before, f.scans())
 		time.Sleep(time.Minute)
 		f.mu.Lock()
@@ -112,7 +112,8 @@ func TestNotifications(t *testing.T) {
 	})
 }
 
-// Outgoing claim changes are deduplicated and retried. Incoming ones reach Config.Claims.
+// Outgoing notifications of revoked or cancelled claims are deduplicated and retried. Incoming ones
+// are passed to Config.OnClaimsChanged.
 func TestT6ClaimNotifications(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -120,8 +121,8 @@ func TestT6ClaimNotifications(t *testing.T) {
 		var received []storage.Ref
 		var up []bool
 		d := start(t, f, func(c *Config) {
-			c.Claims = func(refs []storage.Ref) { received = append(received, refs...) }
-			c.Listening = func(is bool) {
+			c.OnClaimsChanged = func(refs []storage.Ref) { received = append(received, refs...) }
+			c.OnListening = func(is bool) {
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				up = append(up, is)
@@ -157,6 +158,6 @@ func TestLoneReplicaNotifiesRarely(t *testing.T) {
 		time.Sleep(time.Second)
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		require.Len(t, f.sent, int(time.Second/soloDelay))
+		require.Len(t, f.sent, int(time.Second/singleReplicaDelay))
 	})
 }

@@ -30,8 +30,8 @@ func (q *queue) run() {
 	}
 }
 
-// stop marks the poller as stopped. It keeps q.empty, so a caller that returns immediately, as a
-// Work stream does after each delivery, causes no extra scan.
+// stop marks the poller as stopped. It keeps q.empty, so that a caller that claims again
+// immediately, as a Work stream does after each delivery, causes no extra scan.
 func (q *queue) stop() {
 	q.running, q.scanWanted, q.unscannedOnly = false, false, false
 	q.stopped = q.d.cfg.Now()
@@ -59,7 +59,8 @@ func (q *queue) sleep(wait time.Duration) {
 	}
 }
 
-// next returns the cause of the next scan and the time until it is due. q.mu must be held.
+// next returns the cause of the next scan and how long to wait before starting it. q.mu must be
+// held.
 func (q *queue) next(now time.Time) (Cause, time.Duration) {
 	if wait := q.notBefore.Sub(now); wait > 0 {
 		return "", wait
@@ -79,14 +80,14 @@ func (q *queue) next(now time.Time) (Cause, time.Duration) {
 	return cause, at.Sub(now)
 }
 
-// pollDelay returns the polling interval less up to 2% jitter, so that queues and replicas do not
-// poll in step.
+// pollDelay returns the polling interval, shortened at random by up to 2% so that queues and
+// replicas do not all poll at the same moment.
 func (q *queue) pollDelay() time.Duration {
 	return q.poll - time.Duration(float64(q.poll)*q.d.cfg.Jitter()/50)
 }
 
-// scanWithRecover fails all waiters if the scan panics. Otherwise they would hang until their
-// deadlines.
+// scanWithRecover runs one scan. If the scan panics, it returns an error to all waiters, which
+// would otherwise hang until their deadlines.
 func (q *queue) scanWithRecover(cause Cause) {
 	defer func() {
 		p := recover()
@@ -103,15 +104,15 @@ func (q *queue) scanWithRecover(cause Cause) {
 
 // scan is one claim statement and the waiters that it serves.
 type scan struct {
-	cause         Cause
-	unscannedOnly bool
-	calls         []*waiter
-	params        storage.ClaimParams
-	sent          time.Time
-	timer         bool   // a delay or lease has expired, so a message is expected
-	retried       bool   // an earlier scan missed an expected message
-	last          uint64 // queue.seq when the scan began
-	freed         uint64 // queue.freed when the scan began
+	cause          Cause
+	unscannedOnly  bool
+	calls          []*waiter
+	params         storage.ClaimParams
+	sent           time.Time
+	expectsMessage bool   // a delay or lease has expired, so a message is expected
+	retried        bool   // an earlier scan missed an expected message
+	lastSeq        uint64 // queue.seq when the scan began
+	freed          uint64 // queue.freed when the scan began
 }
 
 func (q *queue) scanOnce(cause Cause) {
@@ -151,7 +152,7 @@ var ErrStatementTimeout = fmt.Errorf("%w: statement timed out", storage.ErrUnava
 // resolve looks up the queue by name and reports whether it exists.
 func (q *queue) resolve(cause Cause) bool {
 	q.mu.Lock()
-	q.begin()
+	q.clearScanRequest()
 	present := q.all()
 	q.mu.Unlock()
 	ctx, cancel := context.WithTimeoutCause(q.d.base, q.d.cfg.StatementTimeout, ErrStatementTimeout)
@@ -185,8 +186,9 @@ func (q *queue) resolve(cause Cause) bool {
 	return true
 }
 
-// begin clears the scan request, so that any later wake-up causes another scan. q.mu must be held.
-func (q *queue) begin() {
+// clearScanRequest marks the requested scan as started, so that any later wake-up causes another
+// scan. It also schedules the next fallback poll. q.mu must be held.
+func (q *queue) clearScanRequest() {
 	now := q.d.cfg.Now()
 	q.scanWanted, q.unscannedOnly = false, false
 	q.pollAt = now.Add(q.pollDelay())
@@ -201,29 +203,29 @@ func (q *queue) all() []*waiter {
 	return out
 }
 
-// prepare builds a scan from the waiters in arrival order. A call with its own byte limit runs
-// alone, and two calls with the same claim id never share a scan.
+// prepare builds a scan from the waiters in arrival order. A waiter with MaxPayloadBytes gets a
+// scan to itself, and two waiters with the same claim id never share a scan.
 func (q *queue) prepare(cause Cause) *scan {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	now := q.d.cfg.Now()
 	s := &scan{cause: cause, unscannedOnly: q.unscannedOnly}
 	s.params = storage.ClaimParams{QueueID: q.info.ID, MaxWireBytes: q.d.cfg.MaxWireBytes}
-	s.timer, q.expiryPending = q.expiryPending, false
+	s.expectsMessage, q.expiryPending = q.expiryPending, false
 	if !q.due.IsZero() && !q.due.After(now) {
-		s.timer = true
+		s.expectsMessage = true
 	}
 	s.retried = !q.retryAt.IsZero() && !q.retryAt.After(now)
 	// The scan's result, or a concurrent enqueue, sets these timers again.
 	q.due, q.retryAt, q.limitAt = time.Time{}, time.Time{}, time.Time{}
-	q.begin()
-	if q.claimed.Add(cursorTTL).Before(now) {
-		q.cursors.reset() // no probe has verified them recently
+	q.clearScanRequest()
+	if q.lastScanEnd.Add(cursorTTL).Before(now) {
+		q.cursors.reset() // the queue was idle, so no ready probe has checked the cursors
 	}
 	q.maybeProbe(now)
 	s.params.ScanFrom, s.params.DueFrom = q.cursors.begin(now, q.d.listening.Load())
 
-	s.last, s.freed = q.seq, q.freed
+	s.lastSeq, s.freed = q.seq, q.freed
 	rows, ids := 0, map[storage.ClaimID]bool{}
 	for _, w := range q.all() {
 		if !w.deadline.IsZero() && w.deadline.Sub(now) < MinDeadline {
@@ -263,7 +265,8 @@ func (q *queue) prepare(cause Cause) *scan {
 	return s
 }
 
-// finishLate releases a waiter whose deadline is too close for a scan. q.mu must be held.
+// finishLate sends an empty result to a waiter whose deadline is too close for a scan. q.mu must be
+// held.
 func (q *queue) finishLate(w *waiter) {
 	if w.scanned {
 		q.finishEmpty(w, NoneReady)
@@ -278,14 +281,14 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err != nil {
-		// The claim may have committed, or a failover may have lost earlier commits. Either can
-		// leave messages behind the cursors.
+		// Run a ready probe soon. The failed statement may have committed, or a failover may have
+		// lost earlier commits, and either can leave messages behind the cursors.
 		q.probeAt = q.probeSoon(q.d.cfg.Now())
 		q.failStarved()
 		q.fail(s.calls, err)
 		return nil
 	}
-	q.claimed = q.d.cfg.Now()
+	q.lastScanEnd = q.d.cfg.Now()
 	q.cursors.end(res)
 	q.now, q.sent, q.hasDelayed = res.Now, s.sent, !res.NextReady.IsZero()
 	q.errorBackoff, q.notBefore = 0, time.Time{}
@@ -339,14 +342,14 @@ func (q *queue) rescanClaimID(id storage.ClaimID) {
 	q.requestScan(CauseCall)
 }
 
-// scheduleNext plans the next scan, given the number of messages delivered and of waiters that got
-// none. q.mu must be held.
+// scheduleNext decides when to scan again, based on how many messages scan s delivered and how many
+// of its waiters received nothing. q.mu must be held.
 func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserved int) {
 	now := q.d.cfg.Now()
 	if delivered > 0 {
 		q.retryBackoff = 0
 	}
-	q.adapt(s.cause, delivered)
+	q.adaptPollInterval(s.cause, delivered)
 	if q.limit = res.Limit; q.limit != storage.LimitNone {
 		q.scheduleLimited(s, res, now)
 		return
@@ -364,13 +367,13 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 			q.due = at
 		}
 	}
-	// If an expected message was missing, its row is locked or has only just entered the ready set.
-	// Retry with backoff.
+	// If a delay or lease has expired but the scan claimed nothing, the message's row may be locked
+	// or may have only just entered the ready set. Scan again with backoff.
 	overdue := !res.NextReady.IsZero() && !res.NextReady.After(res.Now)
-	if s.timer && !s.retried {
+	if s.expectsMessage && !s.retried {
 		q.retryBackoff = 0
 	}
-	if delivered == 0 && (s.timer || s.retried || overdue || res.More) {
+	if delivered == 0 && (s.expectsMessage || s.retried || overdue || res.More) {
 		q.retryBackoff = min(max(2*q.retryBackoff, minBackoff), maxBackoff)
 		if q.retryBackoff < maxBackoff {
 			q.retryAt = now.Add(q.retryBackoff)
@@ -398,18 +401,19 @@ func (q *queue) scheduleLimited(s *scan, res storage.ClaimResult, now time.Time)
 	}
 	q.markScanned(s)
 	if res.Limit == storage.LimitInFlight && q.freed != s.freed {
-		// A lease ended during the scan, possibly after the leases were counted.
+		// A lease ended during the scan, so the queue may already be below max_in_flight again.
 		q.requestScan(CauseWake)
 	}
 	q.empty = !q.scanWanted
 }
 
-// markScanned applies an empty scan to every waiter that was registered when it began. Waiters with
-// a claim id still need their own scan, because they may be replays. q.mu must be held.
+// markScanned is called when scan s could claim no more messages. It marks the waiters that
+// registered before s began as scanned, even those that s did not include. A waiter with a claim id
+// must still be included in a scan, because its request may be a replay. q.mu must be held.
 func (q *queue) markScanned(s *scan) {
 	again := false
 	for _, w := range q.all() {
-		if w.seq > s.last || w.scanned {
+		if w.seq > s.lastSeq || w.scanned {
 			continue
 		}
 		if w.req.ClaimID == (storage.ClaimID{}) {
@@ -424,9 +428,9 @@ func (q *queue) markScanned(s *scan) {
 	}
 }
 
-// adapt halves the polling interval when a poll finds messages and doubles it otherwise. It applies
-// only to engines without notifications. q.mu must be held.
-func (q *queue) adapt(cause Cause, delivered int) {
+// adaptPollInterval halves the polling interval when a poll finds messages and doubles it
+// otherwise. It applies only to engines without notifications. q.mu must be held.
+func (q *queue) adaptPollInterval(cause Cause, delivered int) {
 	if q.d.notifies || cause != CausePoll {
 		return
 	}
@@ -437,8 +441,8 @@ func (q *queue) adapt(cause Cause, delivered int) {
 	}
 }
 
-// finishExpired releases scanned waiters whose wait has elapsed, or all waiters while draining.
-// q.mu must be held.
+// finishExpired sends an empty result to each waiter that has had a scan and whose wait has
+// elapsed. During a drain, it does so for all waiters. q.mu must be held.
 func (q *queue) finishExpired() {
 	now := q.d.cfg.Now()
 	draining := q.d.draining.Load()
@@ -453,9 +457,9 @@ func (q *queue) finishExpired() {
 	}
 }
 
-// failStarved fails waiters that have had no scan for a whole StatementTimeout. If the database
-// hangs, calls that run alone would otherwise time out one after another, for minutes. q.mu must be
-// held.
+// failStarved returns an error to waiters that have had no scan for a whole StatementTimeout. If
+// the database hangs, waiters that each need a separate scan would otherwise time out one after
+// another, which could take minutes. q.mu must be held.
 func (q *queue) failStarved() {
 	now := q.d.cfg.Now()
 	for _, w := range q.all() {

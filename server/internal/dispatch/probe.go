@@ -10,9 +10,10 @@ import (
 )
 
 const (
-	// The interval between ready probes is bounded below by the statement budget (W4) and above by
-	// the delivery deadline (W7). Within those bounds, it is at least probeIdleFactor times the
-	// last probe's duration, because an old snapshot makes a probe read many dead rows.
+	// minProbeInterval keeps ready probes within the statement rate that W4 allows, and
+	// maxProbeInterval ensures that a skipped message is found by the W7 deadline. Within those
+	// bounds, the interval is at least probeIdleFactor times the last probe's duration, because an
+	// old snapshot makes a probe read many obsolete row versions.
 	minProbeInterval = 15 * time.Second
 	maxProbeInterval = 25 * time.Second
 	probeIdleFactor  = 20
@@ -20,8 +21,8 @@ const (
 	probeRetryDelay = time.Second
 )
 
-// maybeProbe starts a ready probe if one is due. The probe runs concurrently with scans and
-// searches behind the cursors for claimable messages (W7). q.mu must be held.
+// maybeProbe starts a ready probe if q.probeAt has been reached. The probe runs concurrently with
+// scans and searches behind the cursors for claimable messages (W7). q.mu must be held.
 func (q *queue) maybeProbe(now time.Time) {
 	if q.probing || q.info.ID == 0 || q.probeAt.After(now) {
 		return

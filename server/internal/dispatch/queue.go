@@ -42,8 +42,8 @@ type reply struct {
 	err    error
 }
 
-// queue holds the waiters and polling state of one queue. Times are local unless noted; zero means
-// unset.
+// queue holds the waiters and polling state of one queue. Its time fields use the local clock
+// unless noted, and are zero when unset.
 type queue struct {
 	d    *Dispatcher
 	name string
@@ -52,28 +52,28 @@ type queue struct {
 
 	mu      sync.Mutex
 	info    storage.Queue // ID is 0 until the queue is known to exist
-	waiting *list.List    // of *waiter, in order of arrival
+	waiting *list.List    // *waiter values, in order of arrival
 	ids     map[storage.ClaimID]int
 	seq     uint64 // sequence number of the newest waiter
 	running bool
 
-	// scanWanted requests an immediate scan. unscannedOnly restricts it to waiters that have not
-	// had one.
+	// scanWanted requests an immediate scan. unscannedOnly restricts that scan to waiters whose
+	// scanned flag is not set.
 	scanWanted    bool
 	cause         Cause
 	unscannedOnly bool
 	// empty means that the last scan exhausted the ready messages and no wake-up has arrived since.
-	// It stays valid until emptyTTL after stopped.
+	// If the poller has stopped, the flag is trusted only until q.stopped plus emptyTTL.
 	empty   bool
 	stopped time.Time
 
-	due       time.Time // the next delayed message becomes ready
-	retryAt   time.Time // rescan for an expected message that was missing
-	pollAt    time.Time // next fallback poll
-	limitAt   time.Time // the queue's limit may allow more claims
-	probeAt   time.Time // next ready probe
-	notBefore time.Time // end of the error backoff
-	claimed   time.Time // end of the last successful scan
+	due         time.Time // when the next delayed message becomes ready
+	retryAt     time.Time // when to rescan for an expected message that the last scan missed
+	pollAt      time.Time // next fallback poll
+	limitAt     time.Time // when the in-flight or rate limit may allow more claims
+	probeAt     time.Time // next ready probe
+	notBefore   time.Time // end of the error backoff
+	lastScanEnd time.Time // end of the last successful scan
 
 	poll, retryBackoff, errorBackoff time.Duration
 
@@ -84,7 +84,7 @@ type queue struct {
 	probing       bool
 	retiring      bool // a timer will call retire
 
-	// now, sent and hasDelayed describe the last scan; see Result.
+	// These fields hold the last scan's values for Result.Now, Result.Sent and Result.HasDelayed.
 	now, sent  time.Time
 	hasDelayed bool
 }
@@ -112,8 +112,8 @@ func (q *queue) register(w *waiter, waits bool) {
 	if w.req.ClaimID != (storage.ClaimID{}) {
 		q.ids[w.req.ClaimID]++
 	}
-	// A new waiter needs no scan if the queue is known to be empty. A call with a claim id always
-	// gets one, because it may be a replay.
+	// A long poll needs no initial scan if the queue is known to be empty. A request with a claim
+	// id always needs a scan, because it may be a replay.
 	running := q.running
 	if !running {
 		q.start()
@@ -208,7 +208,8 @@ func (q *queue) finishEmpty(w *waiter, why Empty) {
 	q.finish(w, reply{result: a})
 }
 
-// expire ends a wait that has elapsed. A waiter that has not had a scan yet stays for one.
+// expire sends an empty result to a waiter whose wait has elapsed. If the waiter's scan has not run
+// yet or is still running, the poller responds after that scan instead.
 func (q *queue) expire(w *waiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -241,7 +242,7 @@ func (q *queue) abandon(w *waiter) (reply, bool) {
 	return reply{}, false
 }
 
-// drain releases all waiters except those in the running scan.
+// drain sends a Draining result to all waiters except those in the running scan.
 func (q *queue) drain() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -257,7 +258,8 @@ func (q *queue) drain() {
 
 func (q *queue) wake() { q.wakeSince(time.Time{}) }
 
-// wakeSince rewinds the cursors to database time since, unless it is zero, and wakes the poller.
+// wakeSince rewinds the cursors to the given database time, unless it is zero, and wakes the
+// poller.
 func (q *queue) wakeSince(since time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -267,8 +269,8 @@ func (q *queue) wakeSince(since time.Time) {
 	q.invalidate()
 }
 
-// overdueSince is like wakeSince but does nothing unless a cursor has passed ready. This keeps an
-// overdue message in a paused queue from causing a scan on every sweep.
+// overdueSince is like wakeSince but does nothing unless a cursor has passed the given ready time.
+// Otherwise, an expired lease or delay in a paused queue would cause a scan on every sweep.
 func (q *queue) overdueSince(ready time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -278,7 +280,8 @@ func (q *queue) overdueSince(ready time.Time) {
 	}
 }
 
-// invalidate discards the last scan's result and wakes the poller, if any. q.mu must be held.
+// invalidate records that the queue may no longer be empty and wakes the poller, if it is running.
+// q.mu must be held.
 func (q *queue) invalidate() {
 	if q.running {
 		q.requestScan(CauseWake)
@@ -286,17 +289,18 @@ func (q *queue) invalidate() {
 	q.empty = false
 }
 
-// missed recovers from lost notifications with a scan and an early ready probe.
-func (q *queue) missed() {
+// recoverLostNotifications requests a scan and an early ready probe, to find messages that were
+// announced while the notification connection was down.
+func (q *queue) recoverLostNotifications() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.probeAt = q.probeSoon(q.d.cfg.Now())
 	q.invalidate()
 }
 
-// delayed schedules a scan for a delayed message. at and ready are its ready time on the local and
-// database clocks.
-func (q *queue) delayed(at, ready time.Time) {
+// scheduleDelayed schedules a scan for when a delayed message becomes ready. It takes that time on
+// both the local clock (at) and the database clock (ready).
+func (q *queue) scheduleDelayed(at, ready time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.cursors.rewindAll(ready)
@@ -343,8 +347,9 @@ func (q *queue) settled(positions []int64) {
 	}
 }
 
-// unlimited reports whether the poller is running and its last scan did not hit max_in_flight.
-func (q *queue) unlimited() bool {
+// belowInFlightLimit reports whether the poller is running and its last scan did not reach
+// max_in_flight.
+func (q *queue) belowInFlightLimit() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.running && q.limit != storage.LimitInFlight

@@ -38,7 +38,8 @@ func TestC15UnclaimDoesNotDeadlockWithRegister(t *testing.T) {
 	var once atomic.Bool
 	d := New(config(g, func(c *Config) {
 		c.Now = func() time.Time {
-			// The first clock read after the statement is in distribute, under queue.mu.
+			// Pause the poller while it holds queue.mu. Its first clock read after the statement is
+			// in queue.distribute, which holds that mutex.
 			if armed.Load() && once.CompareAndSwap(false, true) {
 				close(distributing)
 				<-proceed
@@ -171,8 +172,8 @@ func TestQueueIsRetiredAfterFailedLookup(t *testing.T) {
 	})
 }
 
-// A probe covers only the range behind the cursors it was given. If they are reset in the meantime,
-// its result must not create a cursor.
+// A ready probe covers only the range behind the cursors that it was given. If the cursors are
+// reset while the probe runs, its result must not create a cursor.
 func TestW7StaleProbeCreatesNoCursor(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	f := &cursors{}

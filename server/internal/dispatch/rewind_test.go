@@ -18,8 +18,8 @@ const (
 	byProbe  = 30 * time.Second
 )
 
-// hiddenRowCases lists the ways in which a row can become claimable behind replica a's cursor. Each
-// case returns the row and the deadline for finding it.
+// hiddenRowCases lists the ways in which a row can become claimable behind the scan cursor of
+// replica h.a. Each case returns the row and the deadline for finding it.
 var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Duration){
 	"late local commit": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(5 * time.Second)
@@ -38,13 +38,13 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 		return r, byWakeUp
 	},
 	"late remote commit with a lost notification": func(_ *testing.T, h *cluster) (*row, time.Duration) {
-		h.with(func() { h.dropNotices = true })
+		h.withLock(func() { h.dropNotices = true })
 		r := h.add(5 * time.Second)
 		h.b.ReadyAt(1, r.ready, h.now())
 		return r, byProbe
 	},
 	"late remote commit with a retried notification": func(_ *testing.T, h *cluster) (*row, time.Duration) {
-		h.with(func() { h.failNotify = 2 })
+		h.withLock(func() { h.failNotify = 2 })
 		r := h.add(5 * time.Second)
 		h.b.ReadyAt(1, r.ready, h.now())
 		return r, 3 * time.Second
@@ -53,8 +53,8 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 		r := claimed(t, h, time.Hour)
 		ready := h.now()
 		time.Sleep(time.Second)
-		h.advance(t)
-		h.with(func() { r.ready, r.leaseEnd = ready, time.Time{} }) // the settlement commits late
+		h.advanceCursor(t)
+		h.withLock(func() { r.ready, r.leaseEnd = ready, time.Time{} }) // the settlement commits late
 		h.a.Settled(1, r.position)
 		h.a.ReadyAt(1, ready, h.now())
 		return r, byWakeUp
@@ -78,16 +78,16 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 	},
 	"local lease expires while its row is locked": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := claimed(t, h, 5*time.Second)
-		h.with(func() { r.locked = true })
+		h.withLock(func() { r.locked = true })
 		time.Sleep(time.Until(r.leaseEnd))
-		h.advance(t) // this scan skips the locked row
+		h.advanceCursor(t) // this scan skips the locked row
 		time.Sleep(400 * time.Millisecond)
-		h.with(func() { r.locked = false })
+		h.withLock(func() { r.locked = false })
 		return r, byPoll
 	},
 	"local lease expires after a local renewal": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := claimed(t, h, 5*time.Second)
-		h.with(func() { r.leaseEnd = h.now().Add(5 * time.Second) })
+		h.withLock(func() { r.leaseEnd = h.now().Add(5 * time.Second) })
 		h.a.Renewed(storage.Ref{QueueID: 1, Position: r.position}, storage.Renewed{LeaseEnd: r.leaseEnd}, h.now())
 		time.Sleep(time.Until(r.leaseEnd))
 		return r, byWakeUp
@@ -98,9 +98,9 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 		require.NoError(t, err)
 		require.Len(t, a.Messages, 1)
 		time.Sleep(time.Second)
-		h.advance(t)
-		h.with(func() { r.leaseEnd = h.now().Add(time.Millisecond) })
-		h.b.LeasesCut([]storage.Renewal{{Ref: a.Messages[0].Message.Ref}}, storage.RenewResult{
+		h.advanceCursor(t)
+		h.withLock(func() { r.leaseEnd = h.now().Add(time.Millisecond) })
+		h.b.LeasesShortened([]storage.Renewal{{Ref: a.Messages[0].Message.Ref}}, storage.RenewResult{
 			Items: []storage.Renewed{{Status: storage.ItemApplied, LeaseEnd: r.leaseEnd}}, Now: h.now(),
 		})
 		time.Sleep(time.Millisecond)
@@ -109,8 +109,8 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 	"remote lease expires after a local renewal": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(0, func(r *row) { r.leaseEnd = h.now().Add(2 * time.Second) })
 		time.Sleep(time.Second)
-		h.advance(t)
-		h.with(func() { r.leaseEnd = h.now().Add(3 * time.Second) })
+		h.advanceCursor(t)
+		h.withLock(func() { r.leaseEnd = h.now().Add(3 * time.Second) })
 		h.a.Renewed(storage.Ref{QueueID: 1, Position: r.position}, storage.Renewed{LeaseEnd: r.leaseEnd}, h.now())
 		time.Sleep(time.Until(r.leaseEnd))
 		return r, 3 * time.Second
@@ -126,21 +126,21 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 	"row was locked": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(0, func(r *row) { r.locked = true })
 		time.Sleep(time.Minute)
-		h.advance(t)
-		h.with(func() { r.locked = false })
+		h.advanceCursor(t)
+		h.withLock(func() { r.locked = false })
 		return r, byProbe
 	},
 	"delayed row becomes due": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(-3*time.Second, func(r *row) { r.delayed = true })
 		time.Sleep(2 * time.Second)
-		h.advance(t)
+		h.advanceCursor(t)
 		time.Sleep(time.Second)
 		return r, byWakeUp
 	},
 	"another replica moves a delayed row to the ready set": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		h.add(-3*time.Second, func(r *row) { r.delayed = true })
 		r := h.add(-3*time.Second, func(r *row) { r.delayed = true })
-		h.advance(t)
+		h.advanceCursor(t)
 		time.Sleep(5 * time.Second)
 		a, err := h.b.Claim(t.Context(), h.request(0))
 		require.NoError(t, err)
@@ -158,15 +158,15 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 	"delayed row was locked": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(-time.Second, func(r *row) { r.delayed, r.locked = true, true })
 		time.Sleep(5 * time.Second)
-		h.advance(t)
-		h.with(func() { r.locked = false })
+		h.advanceCursor(t)
+		h.withLock(func() { r.locked = false })
 		return r, byProbe
 	},
 	"delayed row was locked briefly": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(-time.Second, func(r *row) { r.delayed, r.locked = true, true })
 		time.Sleep(1500 * time.Millisecond)
-		h.advance(t)
-		h.with(func() { r.locked = false })
+		h.advanceCursor(t)
+		h.withLock(func() { r.locked = false })
 		return r, byPoll
 	},
 	"new priority": func(_ *testing.T, h *cluster) (*row, time.Duration) {
@@ -175,18 +175,18 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 		return r, byWakeUp
 	},
 	"enqueue while paused": func(t *testing.T, h *cluster) (*row, time.Duration) {
-		h.with(func() { h.paused = true })
+		h.withLock(func() { h.paused = true })
 		r := h.add(0)
 		for range 5 {
 			_, err := h.a.Claim(t.Context(), h.request(5*time.Second))
 			require.NoError(t, err)
 		}
-		h.with(func() { h.paused = false })
+		h.withLock(func() { h.paused = false })
 		h.a.Announce(1, time.Time{})
 		return r, byWakeUp
 	},
 	"database clock steps back": func(_ *testing.T, h *cluster) (*row, time.Duration) {
-		h.with(func() { h.skew = -time.Minute })
+		h.withLock(func() { h.skew = -time.Minute })
 		return h.add(0), byPoll
 	},
 	"queue is recreated": func(_ *testing.T, h *cluster) (*row, time.Duration) {
@@ -195,15 +195,16 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 	},
 	"failover loses a committed claim": func(t *testing.T, h *cluster) (*row, time.Duration) {
 		r := claimed(t, h, time.Hour)
-		h.with(func() { h.fail = storage.ErrUnavailable })
+		h.withLock(func() { h.fail = storage.ErrUnavailable })
 		_, err := h.a.Claim(t.Context(), h.request(0))
 		require.Error(t, err)
-		h.with(func() { h.fail, r.leaseEnd = nil, time.Time{} })
+		h.withLock(func() { h.fail, r.leaseEnd = nil, time.Time{} })
 		return r, 5 * time.Second
 	},
 }
 
-// claimed returns a row that replica a has leased and whose position its cursor has passed.
+// claimed returns a row that replica h.a has leased and that is now behind that replica's scan
+// cursor.
 func claimed(t *testing.T, h *cluster, lease time.Duration) *row {
 	t.Helper()
 	r := h.add(0)
@@ -215,7 +216,7 @@ func claimed(t *testing.T, h *cluster, lease time.Duration) *row {
 	require.Len(t, a.Messages, 1)
 	require.Equal(t, r.position, a.Messages[0].Message.Ref.Position)
 	time.Sleep(time.Second)
-	h.advance(t)
+	h.advanceCursor(t)
 	return r
 }
 
@@ -226,12 +227,12 @@ func TestW7HiddenRowsAreFound(t *testing.T) {
 				t.Run(kind, func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
 						h := newCluster(t, true)
-						h.advance(t)
+						h.advanceCursor(t)
 						time.Sleep(time.Second)
-						h.advance(t)
+						h.advanceCursor(t)
 						time.Sleep(idle)
 						r, within := hide(t, h)
-						require.Equal(t, r.position, h.find(t, within))
+						require.Equal(t, r.position, h.claimWithin(t, within))
 					})
 				})
 			}
@@ -243,9 +244,9 @@ func TestW7HiddenRowsAreFound(t *testing.T) {
 func TestW7CursorHidesEarlierRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
-		h.advance(t)
+		h.advanceCursor(t)
 		time.Sleep(time.Second)
-		h.advance(t)
+		h.advanceCursor(t)
 		h.add(5 * time.Second)
 		a, err := h.a.Claim(t.Context(), h.request(500*time.Millisecond))
 		require.NoError(t, err)
@@ -258,35 +259,36 @@ func TestW7W1WithoutNotificationsThePollFindsALateCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, false)
 		for range 5 {
-			h.advance(t)
+			h.advanceCursor(t)
 			time.Sleep(time.Second)
 		}
 		r := h.add(900 * time.Millisecond)
-		require.Equal(t, r.position, h.find(t, byPoll))
+		require.Equal(t, r.position, h.claimWithin(t, byPoll))
 		// This also holds if the previous scan left a backlog.
 		h.add(100 * time.Millisecond)
 		h.add(100 * time.Millisecond)
-		require.Equal(t, r.position+1, h.find(t, byPoll))
+		require.Equal(t, r.position+1, h.claimWithin(t, byPoll))
 		r = h.add(900 * time.Millisecond)
-		if got := h.find(t, byPoll); got != r.position {
+		if got := h.claimWithin(t, byPoll); got != r.position {
 			require.Equal(t, r.position-1, got, "the backlog row")
-			require.Equal(t, r.position, h.find(t, byPoll))
+			require.Equal(t, r.position, h.claimWithin(t, byPoll))
 		}
 	})
 }
 
-// Lookback scans are expensive under an old snapshot, so a busy queue runs only two per second.
+// A lookback scan starts before the cursors, which is expensive while an old snapshot retains
+// obsolete row versions. Even a busy queue must run only two per second.
 func TestC12W7LookbackScansAreRare(t *testing.T) {
 	for _, notifies := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			h := newCluster(t, notifies)
-			h.advance(t)
+			h.advanceCursor(t)
 			time.Sleep(5 * time.Second)
-			h.with(func() { h.claims = nil })
+			h.withLock(func() { h.claims = nil })
 			for range 400 {
 				r := h.add(0)
 				h.a.ReadyAt(1, r.ready, h.now())
-				require.Equal(t, r.position, h.find(t, byWakeUp))
+				require.Equal(t, r.position, h.claimWithin(t, byWakeUp))
 				time.Sleep(10 * time.Millisecond)
 			}
 			h.mu.Lock()
@@ -326,16 +328,16 @@ func later(a, b time.Time) time.Time {
 func TestW7LateCommitDuringScanIsFound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
-		h.advance(t)
+		h.advanceCursor(t)
 		time.Sleep(time.Second)
-		h.with(func() { h.slow = 300 * time.Millisecond })
+		h.withLock(func() { h.slow = 300 * time.Millisecond })
 		first := h.add(0)
 		got := begin(t.Context(), h.a, h.request(10*time.Second))
 		synctest.Wait() // the scan has read the table
 		late := h.add(700 * time.Millisecond)
 		h.a.ReadyAt(1, late.ready, h.now())
 		require.Equal(t, first.position, position(t, <-got))
-		require.Equal(t, late.position, h.find(t, time.Second))
+		require.Equal(t, late.position, h.claimWithin(t, time.Second))
 	})
 }
 
@@ -343,8 +345,8 @@ func TestW7LateCommitDuringScanIsFound(t *testing.T) {
 func TestW7C9LimitedScanPreservesOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
-		h.advance(t)
-		h.with(func() { h.maxClaim = 1 })
+		h.advanceCursor(t)
+		h.withLock(func() { h.maxClaim = 1 })
 		var want []int64
 		for i := range 20 {
 			r := h.add(time.Hour-time.Duration(i)*time.Second, func(r *row) { r.priority = int32(3 - i/5) })
@@ -353,20 +355,21 @@ func TestW7C9LimitedScanPreservesOrder(t *testing.T) {
 		h.a.Announce(1, h.now().Add(-2*time.Hour))
 		var got []int64
 		for range want {
-			got = append(got, h.find(t, time.Second))
+			got = append(got, h.claimWithin(t, time.Second))
 		}
 		require.Equal(t, want, got)
 	})
 }
 
-// Cursors survive between non-waiting claims, and ready probes keep their own schedule.
+// Scan cursors are kept between Claim calls that have a zero wait, and those calls trigger no extra
+// ready probes.
 func TestW7C12CursorsSurviveNonWaitingClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		for range 10 {
 			h.add(time.Hour, func(r *row) { r.leaseEnd = time.Now().Add(time.Hour); r.priority = 5 })
 		}
-		h.with(func() { h.probeLatency = 100 * time.Millisecond })
+		h.withLock(func() { h.probeLatency = 100 * time.Millisecond })
 		for range 300 {
 			_, err := h.a.Claim(t.Context(), h.request(0))
 			require.NoError(t, err)
@@ -383,12 +386,13 @@ func TestW7C12CursorsSurviveNonWaitingClaims(t *testing.T) {
 	})
 }
 
-// Slow probes run less often, but still often enough for W7.
+// Slow ready probes run less often, but still often enough to find a skipped message by the W7
+// deadline.
 func TestW7SlowProbesRunLessOften(t *testing.T) {
 	for took, want := range map[time.Duration]int{100 * time.Millisecond: 7, time.Second: 5, 5 * time.Second: 4} {
 		synctest.Test(t, func(t *testing.T) {
 			h := newCluster(t, true)
-			h.with(func() { h.probeLatency = took })
+			h.withLock(func() { h.probeLatency = took })
 			for range 100 {
 				_, err := h.a.Claim(t.Context(), h.request(time.Second))
 				require.NoError(t, err)
@@ -403,7 +407,7 @@ func TestW7SlowProbesRunLessOften(t *testing.T) {
 func TestW7IdleQueueDropsCursors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
-		h.advance(t)
+		h.advanceCursor(t)
 		_, err := h.a.Claim(t.Context(), h.request(0))
 		require.NoError(t, err)
 		require.NotEmpty(t, h.claims[len(h.claims)-1].ScanFrom)
@@ -459,7 +463,7 @@ func TestW7RandomRowsAreFound(t *testing.T) {
 					if announce {
 						time.AfterFunc(late, func() { d.ReadyAt(1, made, now.Add(late)) })
 					}
-					time.AfterFunc(time.Second, func() { h.with(func() { r.locked = false }) })
+					time.AfterFunc(time.Second, func() { h.withLock(func() { r.locked = false }) })
 				default:
 					claim()
 				}

@@ -5,8 +5,9 @@ import (
 	"sync"
 )
 
-// taskGroup counts running tasks. Unlike sync.WaitGroup, it allows a task to start from zero
-// concurrently with wait, as happens when a stream breaks during a drain.
+// taskGroup counts running tasks. Unlike sync.WaitGroup, it allows the count to rise from zero
+// while another goroutine is calling wait. That happens when a stream breaks during a drain and its
+// messages are unclaimed.
 type taskGroup struct {
 	mu   sync.Mutex
 	n    int

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Calls with a byte limit run one statement each, in sequence. If every statement hangs, no call
-// may wait for more than two statement timeouts.
+// Claim calls with a byte limit each need their own statement, and the statements run in sequence.
+// Even if every statement hangs, no call may wait for more than two statement timeouts.
 func TestD3HungDatabaseDoesNotStarveWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()

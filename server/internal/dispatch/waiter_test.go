@@ -32,7 +32,8 @@ func TestC15CancelWhileWaiting(t *testing.T) {
 	})
 }
 
-// The scan completes, its message is unclaimed, and the next waiter receives it.
+// A caller cancels during its scan. The scan still completes, the message is unclaimed, and the
+// next waiter receives it.
 func TestC15CancelDuringScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -125,7 +126,8 @@ func TestC14ReplayOnEmptyQueue(t *testing.T) {
 	})
 }
 
-// The first waiter has a byte limit and runs alone, so the replay needs a separate scan.
+// The first waiter has a byte limit and so cannot share a scan. A claim replay queued behind it
+// must get a separate scan.
 func TestC14ReplayBehindByteLimitedCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -250,7 +252,8 @@ func TestUnknownQueueIsServedWhenItAppears(t *testing.T) {
 			d := start(t, newFake(), resolver(&known, &lookups))
 			for range 9 {
 				begin(t.Context(), d, unknown(3*time.Second))
-				// A call that arrived during a lookup would trigger another one.
+				// Let the queue lookup finish, because a Claim call that arrives during a lookup
+				// triggers a second lookup.
 				synctest.Wait()
 			}
 			c := <-begin(t.Context(), d, unknown(3*time.Second))

@@ -12,11 +12,11 @@ import (
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-// connections holds the Caller of each accepted connection. The key is the pointer that RemoteAddr
-// returns, which gRPC passes to every RPC.
+// connections holds the Caller of each accepted connection. It identifies a connection by the
+// pointer that RemoteAddr returns, which gRPC passes to every RPC.
 //
-// The usual alternatives are worse. Wrapping a *net.TCPConn stops gRPC from setting
-// TCP_USER_TIMEOUT, and any stats.Handler adds about 19 allocations to every RPC.
+// This avoids wrapping the *net.TCPConn, which would stop gRPC from setting TCP_USER_TIMEOUT. It
+// also avoids a stats.Handler, which would add about 19 allocations to every RPC.
 type connections struct {
 	now            func() time.Time
 	reconnectAfter time.Duration
@@ -62,7 +62,8 @@ func (l trackingListener) Accept() (net.Conn, error) {
 	return unique, nil
 }
 
-// uniqueAddrConn gives a distinct address pointer to a connection that may lack one, such as a pipe.
+// uniqueAddrConn makes RemoteAddr return a pointer that is unique to the connection. Non-TCP
+// connections, such as pipes, may otherwise all report the same address.
 type uniqueAddrConn struct {
 	net.Conn
 	addr net.Addr

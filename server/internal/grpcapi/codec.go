@@ -24,10 +24,11 @@ type decodeTarget struct {
 	err error
 }
 
-// requestCodec extends the standard protobuf codec with decodeTarget and the request scan.
+// requestCodec wraps the standard protobuf codec. It checks a request's list sizes before decoding
+// it (see scan.go) and stores errors in a decodeTarget instead of returning them.
 type requestCodec struct {
 	encoding.CodecV2
-	// plans covers every request type. It is read-only after construction.
+	// plans holds the field layout of every request type. It is read-only after construction.
 	plans map[protoreflect.FullName]*plan
 }
 

@@ -163,7 +163,7 @@ func everyMessage(m protoreflect.Message, f func(protoreflect.Message)) {
 	})
 }
 
-// slowCounter is the reference implementation of scan.
+// slowCounter counts list items by reflection. It is the reference implementation of the scan type.
 type slowCounter struct {
 	total int
 	field string // the first list that is too long

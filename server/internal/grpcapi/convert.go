@@ -39,13 +39,14 @@ func invalidField(field, format string, args ...any) error {
 	return broker.InvalidField(broker.ReasonInvalidArgument, field, format, args...)
 }
 
-// fromMillis saturates instead of overflowing.
+// fromMillis converts milliseconds to a Duration, clamping values that would overflow.
 func fromMillis(ms int64) time.Duration {
 	const limit = math.MaxInt64 / int64(time.Millisecond)
 	return time.Duration(min(max(ms, -limit), limit)) * time.Millisecond
 }
 
-// fromEnum narrows an enum without wrapping an invalid number around to a valid one.
+// fromEnum converts a protobuf enum to a 16-bit storage enum. It clamps the number, so that an
+// invalid value cannot wrap around to a valid one.
 func fromEnum[To ~int16, From ~int32](n From) To { return To(min(max(n, -1), math.MaxInt16)) }
 
 func fromTime(ts *timestamppb.Timestamp) time.Time {
@@ -114,7 +115,8 @@ func fromEnqueue(r *queueboxv1.EnqueueRequest) broker.NewMessage {
 	}
 }
 
-// toState reports a message with a settlement mark as processing.
+// toState converts a storage state to its API value. A message with a settlement mark is reported
+// as PROCESSING.
 func toState(s storage.State) queueboxv1.MessageState {
 	switch s {
 	case storage.StatePending:
@@ -192,7 +194,8 @@ func toClaims(res *broker.ClaimResult) []*queueboxv1.ClaimedMessage {
 	return out
 }
 
-// toMessageIDs encodes ids that share one string allocation.
+// toMessageIDs encodes refs as message ids. The ids are substrings of one string, to save
+// allocations.
 func toMessageIDs(refs []storage.Ref) []string {
 	if len(refs) == 0 {
 		return nil

@@ -20,7 +20,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// requestIDHeader carries the request id in both directions.
+// requestIDHeader is the request and response header that carries the request id.
 const requestIDHeader = "x-request-id"
 
 // interceptor pairs the unary and stream forms of one processing step.
@@ -36,7 +36,8 @@ func interceptors(log callLog, metrics *grpcprom.ServerMetrics, m *errorMapper, 
 	recoverWith := recovery.WithRecoveryHandlerContext(func(ctx context.Context, p any) error {
 		return m.status(ctx, recovered(p))
 	})
-	// Unknown methods arrive as streams. Counting them would let clients create unlimited series.
+	// Exclude unknown methods, which gRPC handles as streams, from the metrics. Clients could
+	// otherwise create unlimited metric series.
 	counted := selector.MatchFunc(func(_ context.Context, c grpcmeta.CallMeta) bool { return served(c.Service, c.Method) })
 	return []interceptor{
 		{"request id", requestIDUnary, requestIDStream},

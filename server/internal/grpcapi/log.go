@@ -42,7 +42,7 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 	service, method := methodOf(fullMethod)
 	level := callLevel(code)
 	if service == healthpb.Health_ServiceDesc.ServiceName {
-		level = slog.LevelDebug // probes are too frequent for a higher level
+		level = slog.LevelDebug // health checks are too frequent for a higher level
 	}
 	if !l.log.Enabled(ctx, level) {
 		return
@@ -63,7 +63,7 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 		add("grpc.request.deadline", d.Format(time.RFC3339))
 	}
 	if err != nil {
-		attrs = append(attrs, subject(req)...)
+		attrs = append(attrs, requestAttrs(req)...)
 	}
 	add("grpc.code", code.String())
 	if err != nil {
@@ -74,7 +74,8 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 	l.log.LogAttrs(ctx, level, "finished call", attrs...)
 }
 
-// callLevel logs client errors at info level, overload and outages as warnings, and bugs as errors.
+// callLevel returns the log level for an RPC's status code: debug for success or cancellation, info
+// for client errors, warning for overload and outages, and error for server bugs.
 func callLevel(code codes.Code) slog.Level {
 	switch code {
 	case codes.OK, codes.Canceled, codes.DeadlineExceeded:
@@ -90,8 +91,9 @@ func callLevel(code codes.Code) slog.Level {
 	return slog.LevelInfo
 }
 
-// subject returns the queue, message id and worker id of a request. It omits oversized values.
-func subject(req any) []slog.Attr {
+// requestAttrs returns a request's queue, message id and worker id as log attributes. It omits
+// oversized values.
+func requestAttrs(req any) []slog.Attr {
 	var f []slog.Attr
 	add := func(key, value string) {
 		if value != "" && len(value) <= broker.MaxNameBytes {

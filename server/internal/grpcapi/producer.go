@@ -42,7 +42,8 @@ func (s *producerService) BatchEnqueue(ctx context.Context, req *queueboxv1.Batc
 
 func (s *producerService) Cancel(ctx context.Context, req *queueboxv1.CancelRequest) (*queueboxv1.CancelResponse, error) {
 	if req.GetTarget() != nil && req.GetMessageId() == "" && req.GetIdempotencyKey() == "" {
-		// Only the oneof shows which field the client meant to set.
+		// Report the empty field here, because the broker cannot tell which member of the oneof the
+		// client set.
 		field := "idempotency_key"
 		if _, ok := req.GetTarget().(*queueboxv1.CancelRequest_MessageId); ok {
 			field = "message_id"

@@ -18,7 +18,7 @@ import (
 // attributes each.
 const maxElements = 100_000
 
-// plan describes a message type to the scanner.
+// plan lists the fields of a protobuf message type, so that the scanner needs no reflection.
 type plan struct {
 	// fields is indexed by field number.
 	fields []planField
@@ -31,8 +31,8 @@ type planField struct {
 	typ   protowire.Type
 	// packed marks a repeated numeric field, which may use the packed encoding.
 	packed bool
-	// list is the 1-based index of the field among its message's repeated fields, or 0. limit is
-	// its maximum length.
+	// list numbers the repeated fields of a message from 1, and is 0 for other fields. limit is the
+	// maximum number of items in a repeated field.
 	list, limit int
 	// inner is the plan of a message field. It is nil for maps, whose entries contain only strings.
 	inner *plan

@@ -16,8 +16,8 @@ import (
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-// An empty list item takes two bytes on the wire, so a request within the size limit could
-// otherwise exhaust the server's memory.
+// Oversized lists must be rejected before decoding. An empty item takes only two bytes on the wire,
+// so a request within the size limit could otherwise exhaust the server's memory.
 func TestScanRejectsOversizedLists(t *testing.T) {
 	empty := func(num protowire.Number, n int) []byte {
 		return bytes.Repeat(protowire.AppendBytes(protowire.AppendTag(nil, num, protowire.BytesType), nil), n)

@@ -29,7 +29,8 @@ const (
 	// streamWorkers is the number of reusable handler goroutines, each with about 16 KiB of stack.
 	// Growing a new stack for every call took an eighth of the server's CPU time at 256 clients.
 	streamWorkers = 512
-	// recvHeadroom lets a moderately oversized payload reach the broker, whose error states the limit.
+	// recvHeadroom is added to MaxPayloadBytes to get gRPC's receive limit. A moderately oversized
+	// payload then reaches the broker, whose error states the payload limit.
 	recvHeadroom = 16 << 20
 )
 

@@ -120,7 +120,8 @@ func toStatus(e *broker.Error) error {
 	return st.Err()
 }
 
-// errorMetadata includes the offending field, because item errors have no BadRequest detail.
+// errorMetadata returns e.Metadata plus the path of the offending field. Errors of batch items have
+// no BadRequest detail that could carry the path.
 func errorMetadata(e *broker.Error) map[string]string {
 	if e.Field == "" {
 		return e.Metadata

@@ -76,7 +76,8 @@ func (s workStream) Send(r *broker.StreamResponse) error {
 	}))
 }
 
-// markDisconnect identifies errors caused by a lost client, which trigger release_on_close.
+// markDisconnect wraps err in broker.ErrDisconnected if it means that the client has disconnected,
+// so that the broker applies release_on_close.
 func markDisconnect(err error) error {
 	if c := status.Code(err); c == codes.Canceled || c == codes.DeadlineExceeded || c == codes.Unavailable {
 		return fmt.Errorf("%w: %w", broker.ErrDisconnected, err)

@@ -13,8 +13,9 @@ import (
 const (
 	// pageSize limits the claims in one query and the revocations in one stream frame.
 	pageSize = 1000
-	// pollInterval separates checks of all watched claims (T6). With notifications, a slower poll
-	// is still needed, because a replica can crash before it sends one.
+	// pollInterval is the time between database checks of all watched claims (T6).
+	// pollIntervalListening replaces it while notifications are arriving. Polling is still needed
+	// then, because a replica can crash between revoking a claim and sending the notification.
 	pollInterval          = 700 * time.Millisecond
 	pollIntervalListening = 10 * time.Second
 	// idleFactor is the minimum ratio of idle time to time spent polling.
@@ -53,7 +54,7 @@ func (t *Table) Listening(up bool) {
 // take precedence over the periodic poll.
 func (t *Table) Run(ctx context.Context) {
 	defer t.timer.Stop()
-	var remaining []storage.HeldClaim // of the current poll
+	var remaining []storage.HeldClaim // claims that the current poll has yet to check
 	var spent time.Duration
 	for ctx.Err() == nil {
 		if claims := t.takeChanged(); len(claims) > 0 {
@@ -92,8 +93,8 @@ func (t *Table) takeChanged() []storage.HeldClaim {
 	return slices.Collect(maps.Keys(claims))
 }
 
-// nextPoll returns all watched claims if a poll is due, and otherwise the time to wait. spent is
-// the duration of the poll that has just finished, if any.
+// nextPoll returns all watched claims if it is time to poll, and otherwise how long to wait. The
+// spent argument is the duration of the poll that has just finished, or zero.
 func (t *Table) nextPoll(spent time.Duration) ([]storage.HeldClaim, time.Duration) {
 	now := t.cfg.Now()
 	t.mu.Lock()
@@ -150,7 +151,8 @@ func (t *Table) apply(claims []storage.HeldClaim, res storage.RenewResult) {
 	}
 }
 
-// report queues a revocation unless the worker already knows the status. It requires Table.mu.
+// report queues a Revocation for the claim's stream if s shows that the claim was lost or its
+// message was cancelled. Each event is reported only once. Table.mu must be held.
 func (c *claim) report(s *status) {
 	w := c.watch
 	lost := s.Status == storage.ItemLost || s.Status == storage.ItemNotFound

@@ -24,7 +24,8 @@ const (
 	// periodic full sweep finds leases that did not fit.
 	maxEntries = 1 << 19
 	maxFinal   = 1 << 16
-	// staleSlack is the number of stale heap items tolerated regardless of the table's size.
+	// staleSlack keeps a small heap from being compacted too often. Stale items are removed when
+	// the heap has two items per table entry plus staleSlack.
 	staleSlack = 64
 )
 
@@ -38,7 +39,7 @@ type Config struct {
 	Logger           *slog.Logger
 }
 
-// Lease identifies a leased message and its position in claim order.
+// Lease identifies a leased message and holds the values needed to rewind a scan cursor to it.
 type Lease struct {
 	Ref storage.Ref
 	// Priority and ReadyTime are zero if another replica granted the lease.
@@ -71,15 +72,16 @@ type Table struct {
 	pollAt    time.Time // next check of all watched claims
 }
 
-// entry is the state of one message. It exists while it is active or has watched claims.
+// entry is the lease state of one message. It stays in the table while the lease is active or a
+// stream watches a claim on the message.
 type entry struct {
 	Lease
 
-	end    time.Time // local time; zero if no expiry is scheduled
-	dbEnd  time.Time // the same instant in database time
+	end    time.Time // lease end in local time; zero if no expiry is scheduled
+	dbEnd  time.Time // lease end in database time
 	active bool      // the lease is not known to have ended
-	final  bool      // expiry ends the message
-	claims *claim    // linked by claim.sibling
+	final  bool      // the message cannot be delivered again after this lease expires
+	claims *claim    // watched claims on the message, linked by claim.sibling
 }
 
 // New returns an empty table.
@@ -109,7 +111,7 @@ func (t *Table) Granted(ms []storage.Claimed, dbNow time.Time) {
 		if e == nil {
 			continue
 		}
-		t.dropExpiredClaims(e, dbNow) // a reclaim can precede the previous lease's timer
+		t.dropExpiredClaims(e, dbNow) // the previous lease's expiry timer may not have fired yet
 		e.Priority, e.ReadyTime = m.Priority, m.ReadyTime
 		lastAttempt := m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
 		e.final = e.final || lastAttempt || !m.ExpireTime.IsZero() && !m.ExpireTime.After(m.LeaseEnd)
@@ -188,7 +190,8 @@ func (t *Table) popExpired(now time.Time) (expired []Lease) {
 		}
 		e.end = time.Time{}
 		t.dropExpiredClaims(e, e.dbEnd)
-		// A stream does not know that its lease was shortened elsewhere, so its claim expires later.
+		// If the lease was shortened outside a stream, that stream's claim still has the original,
+		// later end time. Schedule another expiry to drop the claim then.
 		for c := e.claims; c != nil; c = c.sibling {
 			if !c.leaseEnd.IsZero() {
 				t.schedule(e, c.leaseEnd, e.dbEnd, now)
@@ -200,8 +203,9 @@ func (t *Table) popExpired(now time.Time) (expired []Lease) {
 	return expired
 }
 
-// TakeFinal waits for expired leases that end their message (last attempt, cancellation requested
-// or expire time reached) and returns up to limit of them. It returns nil once ctx is done.
+// TakeFinal waits for expired leases whose messages cannot be delivered again, and returns up to
+// limit of those messages. Such a message has used its last attempt, been cancelled or reached its
+// expire time. TakeFinal returns nil once ctx is done.
 func (t *Table) TakeFinal(ctx context.Context, limit int) []storage.Ref {
 	for ctx.Err() == nil {
 		t.mu.Lock()
@@ -218,8 +222,8 @@ func (t *Table) TakeFinal(ctx context.Context, limit int) []storage.Ref {
 	return nil
 }
 
-// activate returns the active entry for ref, or nil if the table is full. Like the methods below,
-// it requires t.mu.
+// activate marks the entry for ref as active, creating it if necessary. It returns nil if the table
+// is full. Like the methods below, it requires t.mu.
 func (t *Table) activate(ref storage.Ref) *entry {
 	if len(t.entries) >= maxEntries && t.entries[ref] == nil {
 		return nil
@@ -252,7 +256,8 @@ func (t *Table) deactivate(e *entry) {
 	}
 }
 
-// schedule sets the expiry of e. dbNow and now are the same instant on the two clocks.
+// schedule makes e expire at database time dbEnd. To convert that to local time, it takes one
+// instant on both the database clock (dbNow) and the local clock (now).
 func (t *Table) schedule(e *entry, dbEnd, dbNow, now time.Time) {
 	end := now.Add(dbEnd.Sub(dbNow))
 	if e.dbEnd = dbEnd; end.Equal(e.end) {

@@ -17,7 +17,8 @@ const (
 // searched linearly under Table.mu, so renewals with many forged tokens would stall the replica.
 const maxTokens = 4
 
-// claimsPerAlloc is small because one live claim keeps its whole allocation in memory.
+// claimsPerAlloc is the number of claim structs allocated together. It is small because one claim
+// in use keeps the whole allocation in memory.
 const claimsPerAlloc = 8
 
 // Revocation notifies a worker that its claim was lost or, if Lost is false, that cancellation
@@ -28,7 +29,8 @@ type Revocation struct {
 	Lost  bool
 }
 
-// Held is a claim with the lease end, in database time, that its stream last reported.
+// Held is a watched claim and the lease end, in database time, that its stream last sent to the
+// worker.
 type Held struct {
 	Claim    storage.HeldClaim
 	LeaseEnd time.Time
@@ -56,11 +58,12 @@ type claim struct {
 	entry   *entry
 	sibling *claim // next watched claim on the same message
 	watch   *Watch
-	index   int // in watch.claims
+	index   int // index of this claim in watch.claims
 	token   storage.Token
 	bytes   int64
-	// leaseEnd is in database time. It is zero until the delivery or first renewal succeeds;
-	// a status read before then waits in deferred.
+	// leaseEnd is in database time. It is zero until the delivery or first renewal succeeds. If a
+	// check reads the claim's status before then, the status is saved in the deferred field and
+	// reported afterward.
 	leaseEnd       time.Time
 	deferred       *status
 	cancelReported bool
@@ -112,8 +115,9 @@ func (w *Watch) Close() {
 	delete(w.table.watches, w)
 }
 
-// KeepDeliveries exempts deliveries from MaxWatched, for streams that count outstanding bytes or
-// release their leases on close. Instead, Room reports false once the watch has limit claims.
+// KeepDeliveries makes the watch track every delivered claim, even beyond MaxWatched. Streams need
+// this to count outstanding bytes or to release their leases on close. To bound memory, Room
+// refuses further deliveries once the number of watched claims reaches limit.
 func (w *Watch) KeepDeliveries(limit int) {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
@@ -177,7 +181,7 @@ func (w *Watch) AfterSend(ms []storage.Claimed, dbNow, claimedAt time.Time, err 
 	defer w.table.mu.Unlock()
 	for i := range ms {
 		switch c := w.find(ms[i].Message.Ref, ms[i].Token); {
-		case c == nil: // already settled, or over the limit
+		case c == nil: // already settled, or never watched because the watch was full
 		case err != nil:
 			w.table.drop(c)
 		default:
@@ -186,8 +190,9 @@ func (w *Watch) AfterSend(ms []storage.Claimed, dbNow, claimedAt time.Time, err 
 	}
 }
 
-// Room returns how many of limit payload bytes are unused, and whether a delivery of need bytes
-// may proceed. A zero limit means unlimited. One message always fits if no bytes are outstanding.
+// Room returns how many payload bytes the stream may still deliver under the given limit, and
+// whether a message whose payload size is need may be delivered. A zero limit means unlimited. A
+// message of any size fits if no bytes are outstanding.
 func (w *Watch) Room(limit, need int64) (int64, bool) {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// testTable is a Table whose database reports every claim as held unless it is in lost.
+// testTable is a Table whose fake database reports every claim as held, except those in the lost
+// map.
 type testTable struct {
 	*Table
 
@@ -201,7 +202,7 @@ func TestT3ExpiryFreesOutstandingBytes(t *testing.T) {
 	}
 }
 
-// A request can still be running when its stream ends.
+// A renewal can still be running when its stream ends. It must not add claims to the closed watch.
 func TestClosedWatchAcceptsNoClaims(t *testing.T) {
 	table := newTestTable(t)
 	w := table.Watch(nil)

@@ -51,7 +51,8 @@ func (s *ingestStore) polls() ([]time.Time, int) {
 	return s.at, s.left
 }
 
-// The job must also poll immediately when woken, continue while rows remain, and survive failures.
+// The ingest job polls at least once a second while idle. It also polls immediately when woken,
+// continues while rows remain, and survives failures.
 func TestE12IngestPollsEverySecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &ingestStore{}

@@ -9,14 +9,15 @@ import (
 
 const (
 	pageSize = 1000
-	// sweepPageSize is larger because the message sweep only reads most rows.
+	// sweepPageSize is larger than pageSize because the message sweep modifies few of the rows that
+	// it reads.
 	sweepPageSize    = 2 * pageSize
 	clientTxPageSize = 500
 
 	// Intervals between complete passes.
 	sweepInterval     = time.Second
 	retentionInterval = 10 * time.Second
-	countInterval     = 2 * storage.CountInterval // keeps idle load within the budget of W4
+	countInterval     = 2 * storage.CountInterval // keeps an idle replica within W4's statement rate
 	backendInterval   = time.Minute
 
 	// countTimeout covers counting all queues, which takes many small statements.
@@ -25,8 +26,8 @@ const (
 	finalLeasePause = 20 * time.Millisecond
 	// keyIdleTime is about how long an ordering key's row outlives its last message.
 	keyIdleTime = time.Minute
-	// Polling for client transactions slows down while idle, but stays within the second that E12
-	// allows.
+	// These constants bound the interval between polls for rows written by client transactions. The
+	// interval grows while polls find nothing, but stays below the one second that E12 allows.
 	minClientTxPoll, maxClientTxPoll = 25 * time.Millisecond, 900 * time.Millisecond
 )
 
@@ -43,10 +44,12 @@ func (r *Runner) jobs() []job {
 	}
 }
 
-// pageFunc processes one page and reports whether the pass has more.
+// pageFunc processes one page of rows and reports whether more pages remain in the current pass.
 type pageFunc func(context.Context) (more bool, err error)
 
-// paged limits a job's share of database time and waits about interval after each complete pass.
+// paged returns a step that processes one page and then pauses in proportion to the time taken,
+// which limits the job's database load. After the last page of a pass, the step pauses for about
+// the given interval.
 func (r *Runner) paged(interval time.Duration, jitterDivisor float64, page pageFunc) step {
 	return func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
@@ -62,7 +65,8 @@ func (r *Runner) paged(interval time.Duration, jitterDivisor float64, page pageF
 	}
 }
 
-// polled runs a job again immediately while it has more work, and doubles the pause while idle.
+// polled returns a step that calls poll. The step repeats immediately while work remains, and
+// doubles its pause each time poll finds nothing.
 func (r *Runner) polled(poll func(context.Context) (found, more bool, err error)) step {
 	pause := maxClientTxPoll
 	return func(ctx context.Context, woken bool) (time.Duration, error) {
@@ -87,8 +91,9 @@ func (r *Runner) polled(poll func(context.Context) (found, more bool, err error)
 	}
 }
 
-// sweepFinalLeases terminates a message promptly when its final lease from this replica expires
-// (C18). If that fails, the periodic sweep finds the message later.
+// sweepFinalLeases finishes a message as soon as a lease tracked by this replica expires and the
+// message cannot be delivered again (C18). If that fails, the periodic sweep finds the message
+// later.
 func (r *Runner) sweepFinalLeases(ctx context.Context) {
 	for ctx.Err() == nil {
 		expired := r.cfg.Leases.TakeFinal(ctx, pageSize)

@@ -42,7 +42,8 @@ func (k *pagedStore) Sweep(_ context.Context, p storage.SweepParams) (storage.Sw
 	return storage.SweepResult{Ready: []int32{9}}, nil
 }
 
-// The test also checks that each kind of sweep wakes waiting claims.
+// The ordering-key sweep reads one page at a time and pauses between pages. Both it and the message
+// sweep wake waiters.
 func TestO9KeySweepIsPagedAndPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waker := &recordingWaker{}
@@ -64,8 +65,8 @@ func TestO9KeySweepIsPagedAndPaced(t *testing.T) {
 		}
 		require.GreaterOrEqual(t, len(k.pages), 6)
 		for i := 1; i < len(k.at); i++ {
-			// The job pauses for 20 times the 10 ms call between pages, and about a second between
-			// passes.
+			// Each page takes 10 ms, and the job then pauses 20 times as long. After the last page
+			// of a pass, it pauses for about a second.
 			pause := 210 * time.Millisecond
 			if i%3 == 0 {
 				pause = 985 * time.Millisecond
@@ -81,7 +82,7 @@ func TestO9KeySweepIsPagedAndPaced(t *testing.T) {
 	})
 }
 
-// hangingStore blocks the first call of each job for the duration hang.
+// hangingStore delays the first storage call of each job by the duration in its hang field.
 type hangingStore struct {
 	idleStore
 
@@ -118,7 +119,8 @@ func (h *hangingStore) Retain(context.Context, storage.RetainParams) (storage.Re
 	return storage.RetainResult{More: true}, nil
 }
 
-// A call that nearly times out must not be followed by a pause 20 times as long.
+// A job normally pauses 20 times as long as its last storage call took. After a call that nearly
+// times out, maxPause must cap that pause.
 func TestO9_C18_JobsResumeSoonAfterHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &hangingStore{hang: statementTimeout - time.Millisecond, calls: map[string][]time.Time{}}

@@ -4,9 +4,9 @@ import (
 	"sync"
 )
 
-// KeyedQueues tracks which queues use ordering keys, so that empty claims on other queues can skip
-// the query for blocked messages (W4). Keys created by another replica appear after the next key
-// sweep. The zero value is ready to use.
+// KeyedQueues tracks which queues use ordering keys. On other queues, a claim request that finds
+// nothing can skip the query for parked messages (W4). Ordering keys created through another
+// replica are discovered by the next pass of sweepKeys. The zero value is ready to use.
 type KeyedQueues struct {
 	mu                sync.Mutex
 	current, previous map[int32]bool
@@ -25,7 +25,8 @@ func (k *KeyedQueues) Add(ids ...int32) {
 	}
 }
 
-// Has reports whether a queue may have ordering keys. Until the first sweep ends, any queue may.
+// Has reports whether a queue may have ordering keys. It returns true for every queue until the
+// first pass of sweepKeys has ended.
 func (k *KeyedQueues) Has(id int32) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -42,9 +42,9 @@ type Waker interface {
 type Config struct {
 	Store Store
 	Waker Waker
-	// Keyed receives the queues in which the key sweep finds ordering keys.
+	// Keyed records the queues in which sweepKeys finds ordering keys.
 	Keyed *KeyedQueues
-	// Leases reports the expired leases that terminate their message.
+	// Leases reports expired leases whose messages cannot be delivered again.
 	Leases *lease.Table
 	// Finished is called for each message whose settlement mark has been processed.
 	Finished func(storage.Ref, storage.Outcome)
@@ -122,8 +122,9 @@ type job struct {
 	wake <-chan struct{}
 }
 
-// step makes one storage call and returns the pause before the next. An error with a zero pause
-// selects exponential backoff. woken reports whether the job's wake channel ended the last pause.
+// step makes one storage call for a job and returns how long to pause before the next call. If it
+// returns an error and a zero pause, the runner backs off exponentially. The woken argument is true
+// if the job's wake channel ended the previous pause.
 type step func(ctx context.Context, woken bool) (pause time.Duration, err error)
 
 func (r *Runner) loop(ctx context.Context, j job) {
@@ -144,7 +145,8 @@ func (r *Runner) loop(ctx context.Context, j job) {
 	}
 }
 
-// report counts every failure and logs the first of a series.
+// report records the result of a job's storage call. It counts every failure, but logs only the
+// first of consecutive failures.
 func (r *Runner) report(ctx context.Context, name string, err error) {
 	previous, _ := r.failing.Swap(name, err != nil)
 	if err == nil || ctx.Err() != nil {
@@ -171,8 +173,9 @@ func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) (woken bo
 	return false
 }
 
-// EarliestStart returns a lower bound, in database time, for the start of a storage call that
-// lasted took and returned now. Messages that the call made claimable are not ready before it (W7).
+// EarliestStart returns a lower bound, in database time, on the start of a storage call. It takes
+// the database time that the call returned and the call's duration. Rewinding scan cursors to the
+// result finds the messages that the call made claimable (W7).
 func EarliestStart(now time.Time, took time.Duration) time.Time {
 	if now.IsZero() {
 		return time.Unix(0, 0) // the call failed before it read the clock
