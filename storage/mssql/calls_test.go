@@ -15,12 +15,12 @@ import (
 
 // call is a call site in package sqlengine that runs a statement.
 type call struct {
-	at     string
-	method string   // exec, one or each
-	names  []string // sorted argument names
-	opaque string   // why the names could not be determined, if so
-	shared bool     // several statements share these arguments and may each use a subset
-	dest   int      // number of scanned values, or -1 if unknown
+	at         string
+	method     string   // the session method that runs it: "exec", "one" or "each"
+	names      []string // sorted argument names
+	unresolved string   // why the argument names could not be determined; empty if they were
+	shared     bool     // several statements share these arguments and may each use a subset
+	scanCount  int      // number of scanned values, or -1 if unknown
 }
 
 // runMethods lists the session methods that run a statement.
@@ -29,18 +29,19 @@ var runMethods = []string{"exec", "one", "each"}
 // steps maps each pipeline step constructor to the equivalent session method.
 var steps = map[string]string{"queryStep": "each", "execStep": "exec", "expectStep": "exec"}
 
-// runBy returns the session method that runs c's statement, or "" if c runs no statement.
-func runBy(c *ast.CallExpr) string {
-	name := called(c)
+// runMethodOf returns the name of the session method that runs c's statement, or "" if c runs no
+// statement.
+func runMethodOf(c *ast.CallExpr) string {
+	name := calleeName(c)
 	if slices.Contains(runMethods, name) {
 		return name
 	}
 	return steps[name]
 }
 
-// isRun reports whether fn is a session method that runs statements or pipeline steps. The analysis
-// skips these and records their callers instead.
-func isRun(fn *ast.FuncDecl) bool {
+// isRunMethod reports whether fn is a session method that runs statements or pipeline steps. The
+// analysis skips these methods and records their callers instead.
+func isRunMethod(fn *ast.FuncDecl) bool {
 	if fn.Recv == nil || !slices.Contains(append([]string{"pipeline", "runSequentially"}, runMethods...), fn.Name.Name) {
 		return false
 	}
@@ -61,7 +62,7 @@ type goSource struct {
 	constants map[string]string // constant name -> statement name
 	functions []*ast.FuncDecl
 	files     []*ast.File
-	calls     map[string][]call // by statement
+	calls     map[string][]call // statement name -> call sites
 }
 
 func readEngineSource(t *testing.T) *goSource {
@@ -83,7 +84,7 @@ func readEngineSource(t *testing.T) *goSource {
 		for _, d := range f.Decls {
 			switch d := d.(type) {
 			case *ast.GenDecl:
-				g.declare(d)
+				g.recordConstants(d)
 			case *ast.FuncDecl:
 				g.functions = append(g.functions, d)
 			}
@@ -93,16 +94,16 @@ func readEngineSource(t *testing.T) *goSource {
 	g.files = parsed
 	for _, f := range parsed {
 		for _, d := range f.Decls {
-			if d, ok := d.(*ast.FuncDecl); ok && d.Body != nil && !isRun(d) && wraps(d) == nil {
-				g.read(d)
+			if d, ok := d.(*ast.FuncDecl); ok && d.Body != nil && !isRunMethod(d) && wraps(d) == nil {
+				g.recordCalls(d)
 			}
 		}
 	}
 	return g
 }
 
-// declare records the constants of type statement.
-func (g *goSource) declare(d *ast.GenDecl) {
+// recordConstants adds d's constants of type statement to g.constants.
+func (g *goSource) recordConstants(d *ast.GenDecl) {
 	if d.Tok != token.CONST {
 		return
 	}
@@ -124,14 +125,14 @@ func (g *goSource) declare(d *ast.GenDecl) {
 	}
 }
 
-// read records the call sites in fn.
-func (g *goSource) read(fn *ast.FuncDecl) {
+// recordCalls adds to g.calls every call site in fn that runs a statement.
+func (g *goSource) recordCalls(fn *ast.FuncDecl) {
 	ast.Inspect(fn.Body, func(n ast.Node) bool {
 		c, ok := n.(*ast.CallExpr)
 		if !ok {
 			return true
 		}
-		name := called(c)
+		name := calleeName(c)
 		if slices.Contains(runMethods, name) && len(c.Args) >= 2 {
 			list := g.statements(fn, c.Args[1])
 			for _, statement := range list {
@@ -148,9 +149,9 @@ func (g *goSource) read(fn *ast.FuncDecl) {
 			}
 		} else if w := g.wrapper(name); w != nil && w.statement < len(c.Args) {
 			for _, statement := range g.statements(fn, c.Args[w.statement]) {
-				out := call{at: g.fset.Position(c.Pos()).String(), method: w.method, names: []string{}, dest: -1}
+				out := call{at: g.fset.Position(c.Pos()).String(), method: w.method, names: []string{}, scanCount: -1}
 				if name == "queryIDs" {
-					out.dest, out.shared = 1, len(g.statements(fn, c.Args[w.statement])) > 1
+					out.scanCount, out.shared = 1, len(g.statements(fn, c.Args[w.statement])) > 1
 				}
 				for _, e := range c.Args[min(w.args, len(c.Args)):] {
 					g.collect(fn, e, &out, map[string]bool{})
@@ -176,7 +177,7 @@ type wrapper struct {
 
 func (g *goSource) wrapper(name string) *wrapper {
 	for _, fn := range g.functions {
-		if fn.Name.Name == name && fn.Body != nil && !isRun(fn) {
+		if fn.Name.Name == name && fn.Body != nil && !isRunMethod(fn) {
 			if w := wraps(fn); w != nil {
 				return w
 			}
@@ -214,8 +215,8 @@ func wraps(fn *ast.FuncDecl) *wrapper {
 		return nil
 	}
 	ast.Inspect(fn.Body, func(n ast.Node) bool {
-		if c, ok := n.(*ast.CallExpr); ok && runBy(c) != "" {
-			w.method = runBy(c)
+		if c, ok := n.(*ast.CallExpr); ok && runMethodOf(c) != "" {
+			w.method = runMethodOf(c)
 		}
 		return true
 	})
@@ -225,11 +226,11 @@ func wraps(fn *ast.FuncDecl) *wrapper {
 	return w
 }
 
-// statements returns the possible values of e, which may be a constant, a local variable, a
-// parameter or a struct field.
+// statements returns the names of the SQL statements that e can refer to. e may be a constant, a
+// local variable, a parameter or a struct field.
 func (g *goSource) statements(fn *ast.FuncDecl, e ast.Expr) []string {
 	if sel, ok := e.(*ast.SelectorExpr); ok {
-		return g.field(fn, sel.Sel.Name)
+		return g.fieldStatements(fn, sel.Sel.Name)
 	}
 	id, ok := e.(*ast.Ident)
 	if !ok {
@@ -239,7 +240,7 @@ func (g *goSource) statements(fn *ast.FuncDecl, e ast.Expr) []string {
 		return []string{s}
 	}
 	var found []string
-	for _, value := range assigned(fn, id.Name) {
+	for _, value := range assignedValues(fn, id.Name) {
 		ast.Inspect(value, func(n ast.Node) bool {
 			if id, ok := n.(*ast.Ident); ok {
 				if s, ok := g.constants[id.Name]; ok {
@@ -250,14 +251,14 @@ func (g *goSource) statements(fn *ast.FuncDecl, e ast.Expr) []string {
 		})
 	}
 	if len(found) == 0 {
-		found = g.passed(fn, id.Name)
+		found = g.passedStatements(fn, id.Name)
 	}
 	return found
 }
 
-// field returns the statements assigned to the named struct field. It searches fn if the struct is
-// declared there, and the whole package otherwise.
-func (g *goSource) field(fn *ast.FuncDecl, name string) []string {
+// fieldStatements returns the SQL statements assigned to the named struct field. It searches fn if
+// the struct is declared there, and the whole package otherwise.
+func (g *goSource) fieldStatements(fn *ast.FuncDecl, name string) []string {
 	var found []string
 	add := func(e ast.Expr) {
 		if id, ok := e.(*ast.Ident); ok && g.constants[id.Name] != "" && !slices.Contains(found, g.constants[id.Name]) {
@@ -322,8 +323,8 @@ func (g *goSource) field(fn *ast.FuncDecl, name string) []string {
 	return found
 }
 
-// passed returns the statements that callers of fn pass for the given parameter.
-func (g *goSource) passed(fn *ast.FuncDecl, parameter string) []string {
+// passedStatements returns the SQL statements that callers of fn pass for the given parameter.
+func (g *goSource) passedStatements(fn *ast.FuncDecl, parameter string) []string {
 	at := parameterAt(fn, parameter)
 	if at < 0 {
 		return nil
@@ -335,7 +336,7 @@ func (g *goSource) passed(fn *ast.FuncDecl, parameter string) []string {
 		}
 		ast.Inspect(other.Body, func(n ast.Node) bool {
 			c, ok := n.(*ast.CallExpr)
-			if !ok || called(c) != fn.Name.Name || len(c.Args) <= at {
+			if !ok || calleeName(c) != fn.Name.Name || len(c.Args) <= at {
 				return true
 			}
 			if id, ok := c.Args[at].(*ast.Ident); ok {
@@ -349,8 +350,8 @@ func (g *goSource) passed(fn *ast.FuncDecl, parameter string) []string {
 	return found
 }
 
-// called returns the name of the function or method that c calls.
-func called(c *ast.CallExpr) string {
+// calleeName returns the name of the function or method that c calls.
+func calleeName(c *ast.CallExpr) string {
 	switch f := c.Fun.(type) {
 	case *ast.Ident:
 		return f.Name
@@ -361,8 +362,8 @@ func called(c *ast.CallExpr) string {
 	}
 }
 
-// assigned returns the expressions that fn assigns to the named variable.
-func assigned(fn *ast.FuncDecl, name string) []ast.Expr {
+// assignedValues returns the expressions that fn assigns to the named variable.
+func assignedValues(fn *ast.FuncDecl, name string) []ast.Expr {
 	var values []ast.Expr
 	ast.Inspect(fn.Body, func(n ast.Node) bool {
 		switch n := n.(type) {
@@ -385,19 +386,19 @@ func assigned(fn *ast.FuncDecl, name string) []ast.Expr {
 }
 
 func (g *goSource) call(fn *ast.FuncDecl, method string, c *ast.CallExpr) call {
-	out := call{at: g.fset.Position(c.Pos()).String(), method: method, names: []string{}, dest: -1}
+	out := call{at: g.fset.Position(c.Pos()).String(), method: method, names: []string{}, scanCount: -1}
 	given := c.Args[2:]
 	switch method {
 	case "one":
 		given = c.Args[2:3]
-		out.dest = len(c.Args) - 3
+		out.scanCount = len(c.Args) - 3
 		if c.Ellipsis.IsValid() {
-			out.dest = -1
+			out.scanCount = -1
 		}
 	case "each":
 		given = c.Args[2:3]
 		if len(c.Args) > 3 {
-			out.dest = scanned(c.Args[3])
+			out.scanCount = countScanArgs(c.Args[3])
 		}
 	}
 	for _, e := range given {
@@ -408,14 +409,14 @@ func (g *goSource) call(fn *ast.FuncDecl, method string, c *ast.CallExpr) call {
 	return out
 }
 
-// step analyzes a pipeline step constructor. Reads take (statement, arguments, scan function);
-// writes take (statement, row count, arguments...).
+// step describes a call to a pipeline step constructor. queryStep takes (statement, arguments, scan
+// function). execStep and expectStep take (statement, row count, arguments...).
 func (g *goSource) step(fn *ast.FuncDecl, name string, c *ast.CallExpr) call {
-	out := call{at: g.fset.Position(c.Pos()).String(), method: steps[name], names: []string{}, dest: -1}
+	out := call{at: g.fset.Position(c.Pos()).String(), method: steps[name], names: []string{}, scanCount: -1}
 	given := c.Args[2:]
 	if name == "queryStep" {
 		given = c.Args[1:2]
-		out.dest = scanned(c.Args[2])
+		out.scanCount = countScanArgs(c.Args[2])
 	}
 	for _, e := range given {
 		g.collect(fn, e, &out, map[string]bool{})
@@ -425,11 +426,11 @@ func (g *goSource) step(fn *ast.FuncDecl, name string, c *ast.CallExpr) call {
 	return out
 }
 
-// scanned returns the number of Scan destinations in a function literal, or -1 if unknown.
-func scanned(fn ast.Expr) int {
+// countScanArgs returns the number of Scan destinations in a function literal, or -1 if unknown.
+func countScanArgs(fn ast.Expr) int {
 	n := -1
 	ast.Inspect(fn, func(node ast.Node) bool {
-		if c, ok := node.(*ast.CallExpr); ok && called(c) == "Scan" {
+		if c, ok := node.(*ast.CallExpr); ok && calleeName(c) == "Scan" {
 			n = len(c.Args)
 			if c.Ellipsis.IsValid() {
 				n = -1
@@ -440,11 +441,11 @@ func scanned(fn ast.Expr) int {
 	return n
 }
 
-// collect adds the names of the arguments that e builds to out.
+// collect finds the SQL arguments that expression e builds and adds their names to out.
 func (g *goSource) collect(fn *ast.FuncDecl, e ast.Expr, out *call, seen map[string]bool) {
 	switch e := e.(type) {
 	case *ast.CallExpr:
-		name := called(e)
+		name := calleeName(e)
 		switch {
 		case name == "arg":
 			g.name(e.Args[0], out)
@@ -455,26 +456,26 @@ func (g *goSource) collect(fn *ast.FuncDecl, e ast.Expr, out *call, seen map[str
 		case g.argBuilder(name) != nil:
 			g.collectBuilt(g.argBuilder(name), e.Args, out)
 		default:
-			out.opaque = "a call of " + name
+			out.unresolved = "a call of " + name
 		}
 	case *ast.Ident:
 		if e.Name == "nil" || seen[fn.Name.Name+" "+e.Name] {
 			return
 		}
 		seen[fn.Name.Name+" "+e.Name] = true
-		values := assigned(fn, e.Name)
+		values := assignedValues(fn, e.Name)
 		for _, v := range values {
 			g.collect(fn, v, out, seen)
 		}
 		if len(values) == 0 && !g.fromCallers(fn, e.Name, out, seen) {
-			out.opaque = e.Name + " comes from outside of " + fn.Name.Name
+			out.unresolved = e.Name + " comes from outside of " + fn.Name.Name
 		}
 	case *ast.CompositeLit:
 		for _, x := range e.Elts {
 			g.collect(fn, x, out, seen)
 		}
 	default:
-		out.opaque = "unsupported expression"
+		out.unresolved = "unsupported expression"
 	}
 }
 
@@ -482,7 +483,7 @@ func (g *goSource) collect(fn *ast.FuncDecl, e ast.Expr, out *call, seen map[str
 func (g *goSource) name(e ast.Expr, out *call) {
 	lit, ok := e.(*ast.BasicLit)
 	if !ok {
-		out.opaque = "the name is not a literal"
+		out.unresolved = "the name is not a literal"
 		return
 	}
 	text, err := strconv.Unquote(lit.Value)
@@ -516,8 +517,8 @@ func makesArgs(fn *ast.FuncDecl) bool {
 	return false
 }
 
-// collectBuilt adds the names of the arguments that fn builds when called with values. A name may
-// itself be one of the values.
+// collectBuilt adds to out the names of the SQL arguments that helper function fn builds. values
+// holds the expressions passed to fn, which may supply some of those names.
 func (g *goSource) collectBuilt(fn *ast.FuncDecl, values []ast.Expr, out *call) {
 	value := func(e ast.Expr) ast.Expr {
 		if id, ok := e.(*ast.Ident); ok {
@@ -532,7 +533,7 @@ func (g *goSource) collectBuilt(fn *ast.FuncDecl, values []ast.Expr, out *call) 
 		if !ok {
 			return true
 		}
-		if name := called(c); name == "arg" {
+		if name := calleeName(c); name == "arg" {
 			g.name(value(c.Args[0]), out)
 		} else if name != fn.Name.Name && g.argBuilder(name) != nil {
 			passed := make([]ast.Expr, len(c.Args))
@@ -575,7 +576,7 @@ func (g *goSource) fromCallers(fn *ast.FuncDecl, parameter string, out *call, se
 		ast.Inspect(other.Body, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.CallExpr:
-				if called(n) == fn.Name.Name && at < len(n.Args) {
+				if calleeName(n) == fn.Name.Name && at < len(n.Args) {
 					direct, found = true, true
 					g.collect(other, n.Args[at], out, seen)
 				}
@@ -587,7 +588,7 @@ func (g *goSource) fromCallers(fn *ast.FuncDecl, parameter string, out *call, se
 		if mentioned && !direct {
 			found = true
 			ast.Inspect(other.Body, func(n ast.Node) bool {
-				if c, ok := n.(*ast.CallExpr); ok && (called(c) == "arg" || g.argBuilder(called(c)) != nil) {
+				if c, ok := n.(*ast.CallExpr); ok && (calleeName(c) == "arg" || g.argBuilder(calleeName(c)) != nil) {
 					g.collect(other, c, out, seen)
 				}
 				return true

@@ -21,7 +21,8 @@ type serverInfo struct {
 	options       int // @@OPTIONS
 }
 
-// EngineEdition values of Azure SQL, which is always current regardless of its ProductVersion.
+// EngineEdition values of Azure SQL. These editions always have the latest features, whatever
+// ProductVersion they report.
 const (
 	editionAzureDatabase = 5
 	editionAzureManaged  = 8
@@ -58,7 +59,7 @@ func readServerInfo(ctx context.Context, db *sql.DB) (serverInfo, error) {
 	return s, err
 }
 
-// checkResult describes a database that passed checkServer.
+// checkResult holds what checkServer found out about a database that it accepted.
 type checkResult struct {
 	// unsafe names the setting that can lose acknowledged writes, if any (D9).
 	unsafe     string

@@ -52,7 +52,7 @@ func TestD9_ForcedDelayedDurability(t *testing.T) {
 		if strings.Contains(r.Text, "SERVERPROPERTY") {
 			return serverRow(forced)
 		}
-		return script(nil)(r)
+		return withStartupChecks(nil)(r)
 	})
 	_, err := Open(t.Context(), Config{URL: s.URL()})
 	require.ErrorIs(t, err, storage.ErrUnsafeDurability)
@@ -70,7 +70,7 @@ func TestOpen_WarnsOnThirdPartyServer(t *testing.T) {
 		if strings.Contains(r.Text, "SERVERPROPERTY") {
 			return serverRow(other)
 		}
-		return script(nil)(r)
+		return withStartupChecks(nil)(r)
 	})
 	var log strings.Builder
 	store, err := Open(t.Context(), Config{URL: s.URL(), Logger: slog.New(slog.NewTextHandler(&log, nil))})
@@ -94,7 +94,7 @@ func TestD7_OpenRefusesOtherSchemas(t *testing.T) {
 				if strings.Contains(r.Text, "goose_db_version") {
 					return c.response
 				}
-				return script(nil)(r)
+				return withStartupChecks(nil)(r)
 			})
 			_, err := Open(t.Context(), Config{URL: s.URL()})
 			require.ErrorIs(t, err, c.want)

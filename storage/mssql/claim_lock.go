@@ -18,8 +18,8 @@ const (
 	lockVictim    = -3
 )
 
-// appLockTimeout limits the wait for an application lock. It is short because each waiter occupies
-// a SQL Server worker thread.
+// appLockTimeout limits the wait for an application lock. It is short because each waiting session
+// occupies a SQL Server worker thread.
 const appLockTimeout = time.Second
 
 // lockError is a failure code from sp_getapplock or sp_releaseapplock. A deadlock victim's
@@ -40,18 +40,19 @@ func (e *lockError) Error() string {
 	return fmt.Sprintf("%s: %s (code %d)", e.procedure, what, e.code)
 }
 
-// gates holds one semaphore per queue, so that a replica has at most one session waiting for that
-// queue's claim lock. The semaphore is released as soon as the lock is acquired.
-type gates struct{ byQueue sync.Map } // int32 -> chan struct{}
+// claimSemaphores holds one semaphore per queue, so that a replica has at most one session waiting
+// for the application lock that serializes the queue's claims. The semaphore is released as soon as
+// that lock is acquired.
+type claimSemaphores struct{ byQueue sync.Map } // queue id (int32) -> chan struct{}
 
-func (g *gates) of(queueID int32) chan struct{} {
+func (g *claimSemaphores) of(queueID int32) chan struct{} {
 	gate, _ := g.byQueue.LoadOrStore(queueID, make(chan struct{}, 1))
-	return gate.(chan struct{}) //nolint:forcetypeassert // Nothing else is stored.
+	return gate.(chan struct{}) //nolint:forcetypeassert // The map holds only channels.
 }
 
 // lock implements sqlengine.Engine.ClaimLock with a transaction-scoped application lock. Claims on
 // a queue are serialized because concurrent READPAST scans do not preserve order.
-func (g *gates) lock(ctx context.Context, tx sqlengine.Transaction, queueID int32) error {
+func (g *claimSemaphores) lock(ctx context.Context, tx sqlengine.Transaction, queueID int32) error {
 	gate := g.of(queueID)
 	timer := time.NewTimer(appLockTimeout)
 	defer timer.Stop()
@@ -68,8 +69,8 @@ func (g *gates) lock(ctx context.Context, tx sqlengine.Transaction, queueID int3
 	}
 	defer func() { <-gate }()
 	code, err := call(ctx, tx, "sys.sp_getapplock",
-		// The name is scoped to the database. It fits the 32 characters that sys.dm_tran_locks
-		// shows.
+		// The lock name is scoped to the database. It fits in the 32 characters that
+		// sys.dm_tran_locks shows.
 		sql.Named("Resource", "queuebox:claim:"+strconv.Itoa(int(queueID))),
 		sql.Named("LockMode", "Exclusive"),
 		sql.Named("LockOwner", "Transaction"),

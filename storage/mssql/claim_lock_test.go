@@ -18,9 +18,9 @@ func TestClaimLock_Parameters(t *testing.T) {
 	_, conn, s := connect(t, nil)
 	tx, err := begin(t.Context(), conn)
 	require.NoError(t, err)
-	g := new(gates)
+	g := new(claimSemaphores)
 	require.NoError(t, g.lock(t.Context(), tx, 7))
-	// A near deadline shortens the lock timeout.
+	// The lock timeout is shortened to end before the context's deadline.
 	ctx, cancel := context.WithTimeout(t.Context(), 1150*time.Millisecond)
 	defer cancel()
 	require.NoError(t, g.lock(ctx, tx, 8))
@@ -67,7 +67,7 @@ func TestClaimLock_Codes(t *testing.T) {
 		})
 		tx, err := begin(t.Context(), conn)
 		require.NoError(t, err)
-		check(t, new(gates).lock(t.Context(), tx, 7))
+		check(t, new(claimSemaphores).lock(t.Context(), tx, 7))
 		require.NoError(t, tx.Rollback(t.Context()), "a deadlock victim's transaction stays open")
 	}
 }
@@ -89,11 +89,11 @@ func TestClaimLock_Cancelled(t *testing.T) {
 		<-running
 		cancel()
 	}()
-	g := new(gates)
+	g := new(claimSemaphores)
 	require.ErrorIs(t, g.lock(ctx, tx, 7), context.Canceled)
 	require.Equal(t, 1, s.Attentions())
 	require.NoError(t, tx.Rollback(t.Context()))
-	// The cancelled call released the semaphore.
+	// The cancelled call must have released the semaphore, so a new call can take the lock.
 	tx, err = begin(t.Context(), conn)
 	require.NoError(t, err)
 	close(hold)
@@ -101,7 +101,8 @@ func TestClaimLock_Cancelled(t *testing.T) {
 	require.NoError(t, tx.Rollback(t.Context()))
 }
 
-// Only one claim per queue waits in the database, and it does not delay other queues.
+// Only one claim per queue waits for the application lock in the database. Claims on other queues
+// are not delayed.
 func TestClaimLock_OneWaiterPerQueue(t *testing.T) {
 	const claims = 8
 	var (
@@ -127,7 +128,7 @@ func TestClaimLock_OneWaiterPerQueue(t *testing.T) {
 	require.NoError(t, err)
 	db := target.pool("")
 	defer func() { require.NoError(t, db.Close()) }()
-	g := new(gates)
+	g := new(claimSemaphores)
 	claim := func(queueID int32) error {
 		conn, err := db.Conn(t.Context())
 		if err != nil {

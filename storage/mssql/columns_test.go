@@ -14,16 +14,16 @@ type source struct {
 	columns []string
 }
 
-// scope holds all names in a statement, including its subqueries. An ambiguous name resolves to
-// every candidate, which is precise enough to find misspellings.
+// scope holds the table names and aliases of a statement, including its subqueries. An ambiguous
+// name resolves to every candidate, which is precise enough to find misspelled columns.
 type scope struct {
 	byName map[string][]source
-	// free holds the column aliases of select lists.
-	free map[string]bool
+	// selectAliases holds the column aliases that select lists define.
+	selectAliases map[string]bool
 }
 
 func (tr tree) scope(s ast.Statement) scope {
-	sc := scope{byName: map[string][]source{}, free: map[string]bool{}}
+	sc := scope{byName: map[string][]source{}, selectAliases: map[string]bool{}}
 	add := func(name string, src source) { sc.byName[name] = append(sc.byName[name], src) }
 	known := aliases(s)
 	walk(s, func(node any) bool {
@@ -69,15 +69,15 @@ func (tr tree) scope(s ast.Statement) scope {
 			}
 		case *ast.SelectScalarExpression:
 			if n.ColumnName != nil {
-				sc.free[n.ColumnName.Value] = true
+				sc.selectAliases[n.ColumnName.Value] = true
 			}
 		}
 		return true
 	})
 	for _, w := range tr.writes() {
 		if w.statement == s {
-			add("inserted", source{table: w.on()})
-			add("deleted", source{table: w.on()})
+			add("inserted", source{table: w.targetTable()})
+			add("deleted", source{table: w.targetTable()})
 		}
 	}
 	return sc
@@ -102,11 +102,12 @@ func (sc scope) find(l dbSchema, m *ast.MultiPartIdentifier) (found []column, kn
 	for _, list := range sc.byName {
 		search(list)
 	}
-	return found, known || sc.free[name]
+	return found, known || sc.selectAliases[name]
 }
 
-// units returns the datepart arguments of DATEADD and DATEDIFF, which parse as columns.
-func units(s ast.Statement) map[any]bool {
+// datepartArgs returns the datepart arguments (such as "second") of DATEADD and DATEDIFF, which the
+// parser mistakes for column references.
+func datepartArgs(s ast.Statement) map[any]bool {
 	list := map[any]bool{}
 	for _, c := range all[*ast.FunctionCall](s) {
 		if c.FunctionName != nil && strings.HasPrefix(strings.ToUpper(c.FunctionName.Value), "DATE") && len(c.Parameters) > 1 {
@@ -120,7 +121,7 @@ func units(s ast.Statement) map[any]bool {
 func columnsExist(f file, _ want, l dbSchema) []string {
 	var found []string
 	for _, s := range f.tree.statements {
-		sc, skip := f.tree.scope(s), units(s)
+		sc, skip := f.tree.scope(s), datepartArgs(s)
 		for _, c := range all[*ast.ColumnReferenceExpression](s) {
 			if c.MultiPartIdentifier == nil || len(c.MultiPartIdentifier.Identifiers) == 0 || skip[any(c)] {
 				continue
@@ -170,9 +171,10 @@ func noTextCompared(f file, _ want, l dbSchema) []string {
 	return found
 }
 
-// lists checks OPENJSON column declarations. Base64 decoding is only known to work for
-// varbinary(max), but a (max) value prevents an index seek, so comparisons must cast it.
-func lists(f file, _ want, _ dbSchema) []string {
+// jsonColumnTypes checks OPENJSON column declarations. Binary columns must be varbinary(max), the
+// only type for which base64 decoding is known to work. Comparisons must cast a (max) column to a
+// fixed size, because it would otherwise prevent an index seek.
+func jsonColumnTypes(f file, _ want, _ dbSchema) []string {
 	var found []string
 	long := map[string]bool{} // columns of type (max)
 	for _, j := range all[*ast.OpenJsonTableReference](f.tree.statements) {

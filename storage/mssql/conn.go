@@ -10,8 +10,8 @@ import (
 	mssqldb "github.com/microsoft/go-mssqldb"
 )
 
-// cancelGrace is how long the database has to acknowledge a cancellation. Without it, the driver
-// blocks the caller for 5 s on an unresponsive network.
+// cancelGrace is how long the database has to acknowledge a cancellation before the socket is
+// closed. Without this limit, the driver blocks the caller for 5 s on an unresponsive network.
 const cancelGrace = time.Second
 
 // watchedConn wraps a driver connection. It closes the socket if a cancellation is not acknowledged
@@ -59,7 +59,8 @@ func (l *watchedConn) watch(ctx context.Context) (done func()) {
 	})
 }
 
-// PrepareContext implements driver.ConnPrepareContext. Every statement goes through it.
+// PrepareContext implements driver.ConnPrepareContext. database/sql calls it for every statement,
+// so every statement is wrapped in a watchedStmt.
 func (l *watchedConn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
 	s, err := l.Conn.PrepareContext(ctx, query)
 	if err != nil {
@@ -82,7 +83,7 @@ func (l *watchedConn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.T
 	return &watchedTx{tx: tx, conn: l, ctx: ctx}, nil
 }
 
-// watchedTx applies watch to Commit and Rollback, which use the context passed to BeginTx.
+// watchedTx runs Commit and Rollback under watchedConn.watch, with the context passed to BeginTx.
 type watchedTx struct {
 	tx   driver.Tx
 	conn *watchedConn
@@ -101,7 +102,7 @@ func (e *watchedTx) Rollback() error {
 	return e.tx.Rollback()
 }
 
-// watchedStmt applies watch to each execution.
+// watchedStmt runs each execution of a statement under watchedConn.watch.
 type watchedStmt struct {
 	*mssqldb.Stmt
 
@@ -119,7 +120,8 @@ func (r *watchedStmt) ExecContext(ctx context.Context, args []driver.NamedValue)
 	return r.Stmt.ExecContext(ctx, args)
 }
 
-// QueryContext implements driver.StmtQueryContext. The watch lasts until the rows are closed.
+// QueryContext implements driver.StmtQueryContext. It watches ctx for cancellation until the rows
+// are closed.
 func (r *watchedStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
 	done := r.conn.watch(ctx)
 	found, err := r.Stmt.QueryContext(ctx, args)
@@ -135,7 +137,7 @@ func (r *watchedStmt) QueryContext(ctx context.Context, args []driver.NamedValue
 	return &watchedRows{Rows: inner, done: done}, nil
 }
 
-// watchedRows ends the watch on Close.
+// watchedRows stops watching the query's context when the rows are closed.
 type watchedRows struct {
 	*mssqldb.Rows
 

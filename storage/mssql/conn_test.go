@@ -36,11 +36,12 @@ func TestWatch(t *testing.T) {
 		cancel()
 		time.Sleep(cancelGrace - time.Nanosecond)
 		done()
-		done() // rows may be closed twice
+		done() // a second call must be safe, because rows may be closed twice
 	}), "the cancellation was acknowledged in time")
 }
 
-// The driver may dial several sockets for one login and keep only one.
+// A connection is alive while any of its sockets is open, because the driver may dial several
+// sockets for one login and keep only one.
 func TestDialer_AliveIfAnySocketIsOpen(t *testing.T) {
 	s := faketds.Start(t, nil)
 	target, err := parseURL(s.URL())

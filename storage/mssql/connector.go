@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// maxIdle is shorter than the idle timeout of the Azure SQL gateway.
+	// maxIdle is how long the pool keeps an idle connection. It is shorter than the idle timeout of
+	// the Azure SQL gateway.
 	maxIdle = 5 * time.Minute
 	// connectTimeout limits one connection attempt, including the login.
 	connectTimeout = 5 * time.Second

@@ -25,9 +25,9 @@ import (
 // testName is the application name that distinguishes test sessions from store sessions.
 const testName = "queuebox-test"
 
-// testClock creates a settable replacement for the database clock. It uses NOLOCK so that open
-// client transactions do not block clock changes, and is not inlined so that plans keep their
-// shape.
+// testClock creates a settable replacement for the database clock. test_now uses NOLOCK so that
+// open client transactions do not block clock changes. Inlining is off so that the clock table does
+// not become part of each query plan.
 var testClock = []string{
 	"CREATE TABLE queuebox.test_clock (id int NOT NULL PRIMARY KEY, now datetime2(6) NOT NULL)",
 	"INSERT INTO queuebox.test_clock (id, now) VALUES (1, '2030-01-02T03:04:05.678901')",
@@ -232,8 +232,8 @@ func (d *database) beginClaim(t require.TestingT, ref storage.Ref, token storage
 		mssqldb.UniqueIdentifier(token), datetime(leaseEnd), ref.QueueID, ref.Position/2)
 }
 
-// lockIdempotencyKey inserts a key and its message in an open transaction. The message is delayed
-// so that the test cannot claim it.
+// lockIdempotencyKey inserts an idempotency key and its message in a transaction that stays open
+// until the returned function is called. The message is delayed so that the test cannot claim it.
 func (d *database) lockIdempotencyKey(t require.TestingT, queueID int32, key string) func(t require.TestingT, commit bool) {
 	return d.transaction(t, "idempotency key not inserted", `
 		INSERT INTO queuebox.message (queue_id, stage, neg_priority, ready_time, create_time, max_attempts, payload_bytes,
@@ -245,15 +245,16 @@ func (d *database) lockIdempotencyKey(t require.TestingT, queueID int32, key str
 		queueID, []byte(key))
 }
 
-// stores is a condition on sys.dm_exec_sessions that selects the stores' sessions.
-const stores = "s.database_id = DB_ID() AND s.is_user_process = 1 AND s.program_name <> N'" + testName + "'"
+// storeSessions is a condition on sys.dm_exec_sessions that selects the sessions opened by stores
+// rather than by the test.
+const storeSessions = "s.database_id = DB_ID() AND s.is_user_process = 1 AND s.program_name <> N'" + testName + "'"
 
 // disconnect kills all store connections and waits for them to end.
 func (d *database) disconnect(t *testing.T) {
 	t.Helper()
 	others := func() []string {
 		var ids []string
-		for _, row := range d.rows(t, "SELECT s.session_id FROM sys.dm_exec_sessions AS s WHERE "+stores) {
+		for _, row := range d.rows(t, "SELECT s.session_id FROM sys.dm_exec_sessions AS s WHERE "+storeSessions) {
 			ids = append(ids, row["session_id"])
 		}
 		return ids
@@ -271,11 +272,11 @@ func (d *database) disconnect(t *testing.T) {
 func (d *database) waiting(t require.TestingT) bool {
 	return len(d.rows(t, `SELECT r.session_id FROM sys.dm_exec_requests AS r
 		INNER JOIN sys.dm_exec_sessions AS s ON s.session_id = r.session_id
-		WHERE r.wait_type LIKE N'LCK%' AND `+stores)) > 0
+		WHERE r.wait_type LIKE N'LCK%' AND `+storeSessions)) > 0
 }
 
-// leased counts live leases. It reads the clock after taking the snapshot, so that two consecutive
-// leases are never counted as overlapping.
+// leased counts a queue's active leases. It reads the clock after taking the snapshot, so that an
+// expired lease and a lease granted after it are never both counted.
 func (d *database) leased(ctx context.Context, queueID int32) (n int, err error) {
 	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSnapshot})
 	if err != nil {

@@ -53,8 +53,8 @@ const (
 	errLoginLocked     = 18486
 	errPasswordExpired = 18487
 	errPasswordChange  = 18488
-	errNoSuchLogin     = 40532 // Azure
-	errFirewall        = 40615 // Azure
+	errNoSuchLogin     = 40532 // Azure SQL only
+	errFirewall        = 40615 // Azure SQL only
 
 	errReadOnly         = 3906
 	errEmergency        = 3908
@@ -76,7 +76,7 @@ const (
 	errMemoryLow        = 8651
 	errLoginTimeout     = 17197
 	errPaused           = 17142
-	errQuota            = 40544 // Azure, like the rest of this group
+	errQuota            = 40544 // this and the remaining errors in the group come from Azure SQL
 	errLongTransaction  = 40549
 	errManyLocks        = 40550
 	errTempdbLimit      = 40551
@@ -247,7 +247,8 @@ func (e *databaseError) Advice() string {
 }
 
 var (
-	// The patterns are greedy because a quoted value can contain quotes.
+	// These patterns match quoted values in error messages. They are greedy because a value can
+	// contain quotes.
 	singleQuoted = regexp.MustCompile(`(?s)'.*'`)
 	doubleQuoted = regexp.MustCompile(`(?s)".*"`)
 	// bracketed matches key values, as in "The duplicate key value is (1, 0x41)."

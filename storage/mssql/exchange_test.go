@@ -18,10 +18,10 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// exchange scripts a fake server by statement name. It records the order of the statements and
-// their parameter declarations.
+// exchange supplies a fake server's responses, chosen by statement name. It also records the
+// statements that the server receives, with their parameter declarations.
 type exchange struct {
-	names     map[string]string // text -> name
+	names     map[string]string // SQL text -> statement name
 	responses map[string]func(r faketds.Request) faketds.Response
 
 	mu   sync.Mutex
@@ -211,7 +211,8 @@ func TestClaim_OnTheWire(t *testing.T) {
 	require.Equal(t, []string{declaredPoll}, x.drain())
 }
 
-// A claim with a claim id stores its claims in a claim_call row.
+// A Claim request with a claim id records the position and token of each claimed message in a
+// claim_call row.
 func TestC14_ClaimIDOnTheWire(t *testing.T) {
 	store, x := openScripted(t, claimResponses())
 	id := storage.ClaimID{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
@@ -232,7 +233,8 @@ func TestC14_ClaimIDOnTheWire(t *testing.T) {
 	require.Len(t, held, 2*(8+16))
 }
 
-// A busy claim lock returns ErrLocked. A deadlock on it is retried.
+// Claim returns ErrLocked if the queue's application lock times out. It retries if the lock request
+// is chosen as a deadlock victim.
 func TestClaim_LockBusy(t *testing.T) {
 	responses := claimResponses()
 	responses["sys.sp_getapplock"] = always(faketds.Response{Return: lockBusy})
@@ -341,7 +343,7 @@ func TestEnqueue_AutocommitErrors(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, storage.Ref{QueueID: 7, Position: 24}, res.Items[0].Ref)
 			}
-			x.drain() // synchronizes with the response function
+			x.drain() // takes the mutex, which makes reading tries safe
 			require.Equal(t, c.tries, tries)
 		})
 	}
@@ -349,8 +351,8 @@ func TestEnqueue_AutocommitErrors(t *testing.T) {
 
 const declaredList = ": @list nvarchar(max)"
 
-// Locks are taken in the order ordering keys, idempotency keys, messages (D12). Keys are sent as
-// bytes.
+// Enqueue locks ordering keys first, then idempotency keys, then messages (D12). It sends both
+// kinds of key as base64-encoded bytes.
 func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 	made := false
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{

@@ -15,19 +15,21 @@ const (
 	rows   = "rows"   // a result set
 )
 
-// want is the expected shape of a statement. Derive it from the contract, not from the SQL.
+// want describes what a SQL file is expected to contain. Write each entry from the contract, not by
+// copying the SQL.
 type want struct {
-	// does lists the statement kinds in order.
-	does string
+	// kinds lists the file's statement types in order, for example "UPDATE SELECT".
+	kinds string
 	// locks lists each referenced table with its hints, in order, for example "message UPDLOCK
 	// READPAST ROWLOCK, ordering_key".
 	locks  string
 	params string
-	gives  string
-	// fenced requires each write of a live message to check id, state, token and lease (S1, S2).
+	result string
+	// If fenced is set, each write of a live message must check id, state, token and lease (S1,
+	// S2).
 	fenced bool
-	// because maps the name of a lint rule to the reason why the statement is exempt.
-	because map[string]string
+	// exemptions maps the name of a lint rule to the reason why it does not apply to the statement.
+	exemptions map[string]string
 }
 
 // rule is a lint check that applies to every statement.
@@ -36,16 +38,16 @@ type rule struct {
 	check func(f file, w want, l dbSchema) []string
 }
 
-// rules lists the lint checks under the names that exemptions use.
+// rules lists the lint checks. Their names are the keys of want.exemptions.
 var rules = []rule{
 	{"constructs", allowedConstructs},
 	{"schema", schemaPrefix},
 	{"hints", hints},
 	{"columns", columnsExist},
 	{"text", noTextCompared},
-	{"lists", lists},
+	{"lists", jsonColumnTypes},
 	{"where", whereOnWrites},
-	{"pinned", pinned},
+	{"pinned", listJoinsSeek},
 	{"bounded", boundedWrites},
 	{"literals", literalStates},
 	{"fence", fences},
@@ -61,8 +63,8 @@ func problems(f file, w want, l dbSchema, calls []call) []string {
 	var found []string
 	report := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
 
-	if got := strings.Join(f.tree.kinds(), " "); got != w.does {
-		report("statement kinds are %s, want %s", got, w.does)
+	if got := strings.Join(f.tree.kinds(), " "); got != w.kinds {
+		report("statement kinds are %s, want %s", got, w.kinds)
 	}
 	locks, expected := locksOf(f.tree), sortedHints(w.locks)
 	if !slices.Equal(locks, expected) {
@@ -73,15 +75,15 @@ func problems(f file, w want, l dbSchema, calls []call) []string {
 	if got := f.tree.parameters(); !slices.Equal(got, params) {
 		report("parameters are %q, not %q", got, params)
 	}
-	ofGo := rule{"go", func(f file, w want, _ dbSchema) []string { return calledBy(f, w, calls) }}
-	for name := range w.because {
+	ofGo := rule{"go", func(f file, w want, _ dbSchema) []string { return matchesCallSites(f, w, calls) }}
+	for name := range w.exemptions {
 		if name != "alike" && name != "go" && !slices.ContainsFunc(rules, func(r rule) bool { return r.name == name }) {
 			report("exemption from unknown rule %q", name)
 		}
 	}
 	for _, r := range append([]rule{ofGo}, rules...) {
 		list := r.check(f, w, l)
-		if w.because[r.name] != "" {
+		if w.exemptions[r.name] != "" {
 			if len(list) == 0 {
 				report("%s: unused exemption", r.name)
 			}
@@ -115,8 +117,9 @@ func sortedHints(text string) []string {
 	return locks
 }
 
-// calledBy compares a statement with the Go code that runs it.
-func calledBy(f file, w want, calls []call) []string {
+// matchesCallSites checks that a statement's parameters and result columns match the Go code that
+// runs it.
+func matchesCallSites(f file, w want, calls []call) []string {
 	var found []string
 	if len(calls) == 0 {
 		return []string{"no Go code runs it"}
@@ -124,19 +127,19 @@ func calledBy(f file, w want, calls []call) []string {
 	params := f.tree.parameters()
 	results := f.tree.results()
 	for _, c := range calls {
-		if (c.method == "exec") != (w.gives == change) {
-			found = append(found, fmt.Sprintf("%s: run with %s, but the result kind is %s", c.at, c.method, w.gives))
+		if (c.method == "exec") != (w.result == change) {
+			found = append(found, fmt.Sprintf("%s: run with %s, but the result kind is %s", c.at, c.method, w.result))
 		}
-		if c.opaque != "" {
-			found = append(found, fmt.Sprintf("%s: cannot determine the arguments: %s", c.at, c.opaque))
+		if c.unresolved != "" {
+			found = append(found, fmt.Sprintf("%s: cannot determine the arguments: %s", c.at, c.unresolved))
 		} else if missing := slices.ContainsFunc(params, func(p string) bool { return !slices.Contains(c.names, p) }); missing || !c.shared && len(c.names) != len(params) {
 			found = append(found, fmt.Sprintf("%s: Go passes %q, the statement takes %q", c.at, c.names, params))
 		}
-		if c.dest >= 0 && len(results) == 1 && len(results[0]) != c.dest {
-			found = append(found, fmt.Sprintf("%s: Go scans %d columns, the statement returns %q", c.at, c.dest, results[0]))
+		if c.scanCount >= 0 && len(results) == 1 && len(results[0]) != c.scanCount {
+			found = append(found, fmt.Sprintf("%s: Go scans %d columns, the statement returns %q", c.at, c.scanCount, results[0]))
 		}
 	}
-	if w.gives == rows && len(results) != 1 {
+	if w.result == rows && len(results) != 1 {
 		found = append(found, fmt.Sprintf("got %d result sets, want 1", len(results)))
 	}
 	return found
@@ -195,7 +198,8 @@ func schemaPrefix(f file, _ want, l dbSchema) []string {
 	return found
 }
 
-// tableHint matches "WITH (" and the preceding character, which is ")" for an OPENJSON schema.
+// tableHint matches "WITH (" and captures the last non-space character before it. If that character
+// is ")", the clause is an OPENJSON column list rather than a table hint.
 var (
 	tableHint = regexp.MustCompile(`(?i)([\w\])])\s+WITH\s*\(`)
 	blanks    = regexp.MustCompile(`\s+`)
@@ -298,8 +302,9 @@ func safeDirtyRead(f file, n *ast.NamedTableReference, l dbSchema) bool {
 	return unique(l, tb.name, conditions)
 }
 
-// dirtyReadable lists the immutable columns that may be read with NOLOCK. All queue columns are
-// allowed, because settings can change immediately after any read.
+// dirtyReadable lists, by table, the immutable columns that may be read with NOLOCK. nil allows
+// every column. That is safe for the queue table, because even a committed read of its settings can
+// be out of date immediately.
 var dirtyReadable = map[string][]string{
 	"queue":        nil,
 	"ordering_key": {"key_id", "queue_id", "name"},
@@ -320,9 +325,10 @@ func whereOnWrites(f file, _ want, _ dbSchema) []string {
 // targetHints lists the hints allowed directly on the target of a write.
 var targetHints = []string{"HOLDLOCK", "NOWAIT", "READCOMMITTEDLOCK", "READPAST", "ROWLOCK", "UPDLOCK", "XLOCK"}
 
-// pinned requires JSON lists to be joined by nested-loop seeks. SQL Server estimates 50 rows per
-// list and might otherwise scan a small table, blocking on unrelated locked rows.
-func pinned(f file, _ want, _ dbSchema) []string {
+// listJoinsSeek requires a table that is joined to a JSON list to be read by index seeks in a
+// nested loop. SQL Server estimates 50 rows per list and might otherwise scan a small table,
+// blocking on unrelated locked rows.
+func listJoinsSeek(f file, _ want, _ dbSchema) []string {
 	var found []string
 	for _, w := range f.tree.writes() {
 		n, ok := w.target.(*ast.NamedTableReference)
@@ -337,7 +343,7 @@ func pinned(f file, _ want, _ dbSchema) []string {
 		if w.where != nil {
 			for _, in := range all[*ast.BooleanInExpression](w.where) {
 				if in.Subquery != nil {
-					found = append(found, "the rows of "+w.on()+" may be found by a scan: "+f.tree.source(in))
+					found = append(found, "the rows of "+w.targetTable()+" may be found by a scan: "+f.tree.source(in))
 				}
 			}
 		}
@@ -385,10 +391,10 @@ func boundedWrites(f file, _ want, l dbSchema) []string {
 			found = append(found, "an INSERT of any number of rows")
 			continue
 		}
-		if w.top != nil || bounded(w.from) || bounded(w.where) || unique(l, w.on(), w.conditions()) {
+		if w.top != nil || bounded(w.from) || bounded(w.where) || unique(l, w.targetTable(), w.conditions()) {
 			continue
 		}
-		found = append(found, w.kind+" of any number of rows of "+w.on())
+		found = append(found, w.kind+" of any number of rows of "+w.targetTable())
 	}
 	return found
 }
@@ -432,7 +438,8 @@ func unique(l dbSchema, table string, conditions []ast.BooleanExpression) bool {
 	})
 }
 
-// literalColumns must be compared with literals, so that filtered indexes can be used.
+// literalColumns lists the columns that must be compared with literals rather than parameters, so
+// that SQL Server can use filtered indexes.
 var literalColumns = []string{"state", "stage"}
 
 func literalStates(f file, _ want, l dbSchema) []string {
@@ -479,7 +486,7 @@ func fences(f file, want want, _ dbSchema) []string {
 			}
 			conditions = write{from: q.FromClause, where: q.WhereClause}.conditions()
 		default:
-			if w.on() != "message" {
+			if w.targetTable() != "message" {
 				continue
 			}
 		}
@@ -565,7 +572,7 @@ func durations(f file, _ want, _ dbSchema) []string {
 
 // countComesLast requires a write to be followed directly by a final SELECT @@ROWCOUNT.
 func countComesLast(f file, w want, _ dbSchema) []string {
-	if w.gives != change {
+	if w.result != change {
 		return nil
 	}
 	s := f.tree.statements

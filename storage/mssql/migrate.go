@@ -24,8 +24,8 @@ const schemaVersion = 1
 // versionTable records the migrations that goose has applied.
 const versionTable = "queuebox.goose_db_version"
 
-// migrateSession initializes migration sessions, because goose's statements do not get the
-// per-statement settings prefix.
+// migrateSession is the SQL that initializes a migration session. It is needed because goose runs
+// its statements without the SET options that compile prepends.
 const migrateSession = "SET XACT_ABORT ON; SET LOCK_TIMEOUT 30000;"
 
 // Migrate updates the schema of an existing database and returns the old and new versions. Each
@@ -77,8 +77,8 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 // spans several transactions.
 const migrationLock = "queuebox:migrate"
 
-// lockMigration acquires migrationLock. It uses repeated short waits, because a waiter occupies a
-// SQL Server worker thread.
+// lockMigration acquires migrationLock. It uses repeated short waits, because a waiting session
+// occupies a SQL Server worker thread.
 func lockMigration(ctx context.Context, conn *sql.Conn) error {
 	for {
 		code, err := call(ctx, conn, "sys.sp_getapplock",

@@ -100,7 +100,7 @@ func engine(c Config) *sqlengine.Engine {
 		Compile:    compile,
 		Begin:      begin,
 		CountByRow: true,
-		ClaimLock:  new(gates).lock,
+		ClaimLock:  new(claimSemaphores).lock,
 		Insert:     insert,
 		Values:     values{},
 		Errors:     classifier{},

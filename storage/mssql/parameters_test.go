@@ -52,13 +52,14 @@ func TestParameters_HaveOneTypeEach(t *testing.T) {
 			at := fset.Position(call.Pos()).String()
 			literal, ok := call.Args[0].(*ast.BasicLit)
 			if !ok {
-				// Only the JSON list helper takes the name from its caller.
+				// Only the JSON list helper in json.go may pass an argument name that is not a
+				// literal.
 				require.Contains(t, at, "json.go", "the argument name is not a literal")
 				return true
 			}
 			name, err := strconv.Unquote(literal.Value)
 			require.NoError(t, err)
-			typ := declaredBy(info, call.Args[1])
+			typ := declaredType(info, call.Args[1])
 			require.NotEmpty(t, typ, "%s: @%s has no declared type: %s", at, name, info.Types[call.Args[1]].Type)
 			if !slices.Contains(declared[name], typ) {
 				declared[name] = append(declared[name], typ)
@@ -81,12 +82,13 @@ func TestParameters_HaveOneTypeEach(t *testing.T) {
 
 // ambiguous lists the argument names whose type differs between statements.
 var ambiguous = map[string][]string{
-	"after": {"bigint", "int", "varbinary(255)"}, // message or key id, queue id, queue name
-	"from":  {"bigint", "datetime2(6)"},          // incoming or marked row id, retention cutoff
+	"after": {"bigint", "int", "varbinary(255)"}, // a message or ordering key id, a queue id, or a queue name
+	"from":  {"bigint", "datetime2(6)"},          // a row id in the incoming or marked table, or the start of a retention scan
 }
 
-// declaredBy returns the SQL type that declare assigns to e, or "" if it would fail.
-func declaredBy(info *types.Info, e ast.Expr) string {
+// declaredType returns the SQL type that the declare function would assign to the value of e, or ""
+// if it would fail.
+func declaredType(info *types.Info, e ast.Expr) string {
 	v := values{}
 	if call, ok := e.(*ast.CallExpr); ok {
 		if method, ok := call.Fun.(*ast.SelectorExpr); ok && isValues(info.Types[method.X].Type) {

@@ -83,9 +83,9 @@ func TestStatementsParse(t *testing.T) {
 			f := readFile(t, name)
 			w, ok := wants[name]
 			if !ok {
-				w = describe(f)
-				t.Errorf("missing entry in wants; review and add\n\t%q: {does: %q, locks: %q, params: %q, gives: %s},",
-					name, w.does, w.locks, w.params, w.gives)
+				w = draftWant(f)
+				t.Errorf("missing entry in wants; review and add\n\t%q: {kinds: %q, locks: %q, params: %q, result: %s},",
+					name, w.kinds, w.locks, w.params, w.result)
 			}
 			for _, problem := range problems(f, w, l, source.calls[name]) {
 				t.Error(problem)
@@ -94,11 +94,12 @@ func TestStatementsParse(t *testing.T) {
 	}
 }
 
-// describe derives an expectation from a statement, as a draft to review.
-func describe(f file) want {
-	w := want{does: strings.Join(f.tree.kinds(), " "), params: strings.Join(f.tree.parameters(), " "), gives: rows}
+// draftWant builds a wants entry from a SQL file. TestStatementsParse prints it as a starting point
+// if the file has no entry.
+func draftWant(f file) want {
+	w := want{kinds: strings.Join(f.tree.kinds(), " "), params: strings.Join(f.tree.parameters(), " "), result: rows}
 	if strings.Contains(f.text, "@@ROWCOUNT AS changed") {
-		w.gives = change
+		w.result = change
 	}
 	w.locks = strings.Join(locksOf(f.tree), ", ")
 	return w
@@ -134,13 +135,13 @@ func TestStatementsMatchMySQL(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			tsql := readFile(t, name)
 			other := readMySQL(t, name)
-			if wants[name].because["alike"] != "" {
+			if wants[name].exemptions["alike"] != "" {
 				require.NotEqual(t, other.parameters, tsql.tree.parameters(), "unused exemption")
 				return
 			}
 			require.Equal(t, other.parameters, tsql.tree.parameters(), "parameters")
 			results := tsql.tree.results()
-			if wants[name].gives == change {
+			if wants[name].result == change {
 				// MySQL reports the row count in the protocol, not as a result set.
 				require.Empty(t, other.columns)
 				require.Equal(t, [][]string{{"changed"}}, results)
@@ -163,7 +164,7 @@ func TestStatementFilesMatchConstants(t *testing.T) {
 	source := readEngineSource(t)
 	require.ElementsMatch(t, slices.Collect(maps.Values(source.constants)), statementNames(t, "queries"))
 	for constant, name := range source.constants {
-		if wants[name].because["go"] == "" {
+		if wants[name].exemptions["go"] == "" {
 			require.NotEmpty(t, source.calls[name], "nothing runs %s", constant)
 		}
 	}

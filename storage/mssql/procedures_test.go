@@ -70,9 +70,9 @@ func TestE12ProceduresParse(t *testing.T) {
 	}
 }
 
-// The settlement procedure must lock the row before it reads the clock for the fence (E12, S13). It
-// must insert into marked before updating the message, because the server finishes only settlements
-// listed there.
+// The settlement procedure must lock the message before it reads the clock for the fence (E12,
+// S13). It must insert into the marked table before updating the message, because replicas finish
+// only the settlements listed in that table.
 func TestE12S13MarkStatementOrder(t *testing.T) {
 	for _, problem := range markProblems(readSchema(t)) {
 		t.Error(problem)
@@ -122,8 +122,8 @@ func TestE12ClientStatementsCallProcedures(t *testing.T) {
 		tr := parseBatch(t, string(raw))
 		kinds := tr.kinds()
 		if name == "enqueue" || name == "complete" {
-			// Binary values are converted in a variable, because EXEC arguments cannot be
-			// expressions.
+			// These statements first convert their binary argument and store it in a variable,
+			// because EXEC arguments cannot be expressions.
 			require.Equal(t, "DECLAREVARIABLE", kinds[0], name)
 			kinds = kinds[1:]
 		}

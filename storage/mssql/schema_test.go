@@ -22,10 +22,11 @@ type column struct {
 
 // dbSchema is the schema that the migrations create.
 type dbSchema struct {
-	columns map[string][]column   // by table
-	indexes map[string]string     // name -> table
+	columns map[string][]column   // table name -> columns
+	indexes map[string]string     // index name -> table name
 	unique  map[string][][]string // the columns of each unique key of a table
-	// trees holds every parsed batch. procedures indexes the CREATE PROCEDURE batches by name.
+	// trees holds every parsed batch. The procedures map holds the CREATE PROCEDURE batches by
+	// procedure name.
 	trees      []tree
 	procedures map[string]tree
 }
@@ -158,8 +159,8 @@ func (l dbSchema) addTable(tr tree, s *ast.CreateTableStatement) {
 	}
 }
 
-// addUnique records a PRIMARY KEY or UNIQUE constraint. A column constraint has no column list and
-// applies to column.
+// addUnique records a PRIMARY KEY or UNIQUE constraint. If the constraint has no column list, it
+// applies to the given column.
 func (l dbSchema) addUnique(table string, u *ast.UniqueConstraintDefinition, column string) {
 	columns := keyColumns(u.Columns)
 	if len(columns) == 0 {

@@ -58,8 +58,8 @@ func kinds(requests []faketds.Request) (out []faketds.Kind) {
 	return out
 }
 
-// Every transaction sets its isolation level and every statement includes the settings, so both
-// survive a session reset.
+// Every transaction sets its isolation level and every statement repeats its SET options, so
+// neither is lost when the pool resets a session.
 func TestD1_SettingsSurviveSessionReset(t *testing.T) {
 	db, conn, s := connect(t, nil)
 	for n := range 3 {
@@ -135,7 +135,7 @@ func TestWire_Types(t *testing.T) {
 		require.Equal(t, "@p "+c.decl, r.Declared)
 		c.want.Name = "p"
 		require.Equal(t, []faketds.Param{c.want}, r.Params)
-		// The protocol stream is still synchronized.
+		// A ping would fail if the value's encoding had corrupted the protocol stream.
 		require.NoError(t, conn.PingContext(t.Context()))
 	}
 }
@@ -147,7 +147,8 @@ func TestWire_MissingArgumentFailsLocally(t *testing.T) {
 	require.NoError(t, conn.PingContext(t.Context()))
 }
 
-// The first three groups of a uniqueidentifier are byte-swapped once in each direction.
+// A token survives a round trip, although the wire format reverses the bytes in the first three
+// groups of a uniqueidentifier.
 func TestWire_TokenRoundTrip(t *testing.T) {
 	wire := faketds.GUID{3, 2, 1, 0, 5, 4, 7, 6, 8, 9, 10, 11, 12, 13, 14, 15}
 	_, conn, s := connect(t, func(faketds.Request) faketds.Response { return rows([]string{"token"}, []any{wire}, []any{nil}) })
@@ -244,8 +245,9 @@ func TestDriverHang(t *testing.T) {
 	require.Equal(t, 1, s.Conns())
 }
 
-// This control for TestDriverHang shows that the driver hangs without XACT_ABORT. Delete it when
-// the driver is fixed. It runs in a subprocess because the hang cannot be interrupted.
+// This test shows that the driver does hang without XACT_ABORT, so TestDriverHang is meaningful.
+// Delete it when the driver is fixed. It runs in a subprocess because the hang cannot be
+// interrupted.
 func TestDriverHang_WithoutXactAbort(t *testing.T) {
 	need.Slow(t, "waits for the driver to hang")
 	t.Parallel()
@@ -494,7 +496,7 @@ func TestRollback_Failure(t *testing.T) {
 	require.Error(t, tx.Rollback(t.Context()))
 }
 
-// call sends an RPC and returns the procedure's return code.
+// The call function sends an RPC and returns the stored procedure's return code.
 func TestCall(t *testing.T) {
 	_, conn, s := connect(t, func(faketds.Request) faketds.Response { return faketds.Response{Return: -999} })
 	code, err := call(t.Context(), conn, "sys.sp_getapplock", sql.Named("Resource", "r"), sql.Named("LockTimeout", int32(5)))

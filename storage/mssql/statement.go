@@ -10,13 +10,15 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// procedure is called explicitly because the driver's own call declares parameters by value length,
-// which caches a separate plan for each length.
+// procedure is the system procedure that runs every statement. This package calls it explicitly
+// because the driver would size each parameter type to its value, and SQL Server would then cache a
+// separate plan for each length.
 const procedure = "sp_executesql"
 
-// settings is prepended to every statement. XACT_ABORT rolls back on any error or cancellation and
-// avoids a driver hang on results that follow an error (microsoft/go-mssqldb#407). Session-level
-// settings would cost a round trip, because the pool resets a session on every checkout.
+// settings is prepended to every statement. XACT_ABORT rolls back on any error or cancellation. It
+// also avoids a driver hang on results that follow an error (microsoft/go-mssqldb#407). Setting
+// these options separately would cost a round trip per operation, because the pool resets a session
+// each time it is reused.
 const settings = "SET NOCOUNT, XACT_ABORT ON; SET LOCK_TIMEOUT 2000;\n"
 
 // variable captures @name. It also matches strings, quoted identifiers and @@functions in order to

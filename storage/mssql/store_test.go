@@ -27,8 +27,8 @@ func queueRow(name string, paused bool) faketds.Response {
 	})
 }
 
-// queues responds to the statements that update a queue.
-func queues(r faketds.Request) faketds.Response {
+// respondToQueueUpdate returns successful responses to the statements that update a queue.
+func respondToQueueUpdate(r faketds.Request) faketds.Response {
 	switch {
 	case strings.Contains(r.Text, "@@ROWCOUNT AS changed"):
 		return rows([]string{"changed"}, []any{int32(1)})
@@ -38,14 +38,15 @@ func queues(r faketds.Request) faketds.Response {
 	return faketds.Response{}
 }
 
-// firstN returns a for the first n matching requests and delegates the rest to queues.
+// firstN returns a handler that gives the supplied response to the first n matching requests. It
+// passes all other requests to respondToQueueUpdate.
 func firstN(n int32, match func(r faketds.Request) bool, a faketds.Response) func(r faketds.Request) faketds.Response {
 	var seen atomic.Int32
 	return func(r faketds.Request) faketds.Response {
 		if match(r) && seen.Add(1) <= n {
 			return a
 		}
-		return queues(r)
+		return respondToQueueUpdate(r)
 	}
 }
 
@@ -63,7 +64,7 @@ func count(s *faketds.Server, kind faketds.Kind) (n int) {
 }
 
 func TestStore_UpdateOnTheWire(t *testing.T) {
-	store, s := open(t, queues)
+	store, s := open(t, respondToQueueUpdate)
 	q, err := store.SetPaused(t.Context(), "a ", true)
 	require.NoError(t, err)
 	require.Equal(t, "a ", q.Name)
@@ -177,7 +178,7 @@ func TestStore_ContextCancelled(t *testing.T) {
 			running <- struct{}{}
 			return faketds.Response{Hold: hold, RolledBack: true}
 		}
-		return queues(r)
+		return respondToQueueUpdate(r)
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -196,7 +197,7 @@ func TestStore_ContextCancelled(t *testing.T) {
 
 // Connections that were closed while idle, as in a failover, are replaced without an error (D3).
 func TestD3_ClosedWhileIdle(t *testing.T) {
-	store, s := open(t, queues)
+	store, s := open(t, respondToQueueUpdate)
 	const calls = 5
 	for range 3 {
 		var many sync.WaitGroup

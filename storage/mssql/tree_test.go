@@ -276,8 +276,8 @@ func (tr tree) writes() []write {
 	return found
 }
 
-// on returns the unqualified name of the target table.
-func (w write) on() string {
+// targetTable returns the unqualified name of the table that w modifies.
+func (w write) targetTable() string {
 	n, ok := w.target.(*ast.NamedTableReference)
 	if !ok {
 		return ""

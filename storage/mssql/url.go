@@ -13,7 +13,8 @@ import (
 // target is a parsed URL.
 type target struct{ config msdsn.Config }
 
-// errURL omits the URL and the parser's error, which could contain a password.
+// errURL reports a malformed URL. It omits the URL and the parser's error, which could contain a
+// password.
 var errURL = errors.New("mssql: invalid URL: want sqlserver://user:password@host:port?database=name; " +
 	"special characters in the user name and password must be percent-encoded (%25 is %, %40 is @, %2F is /, %23 is #, %20 is a space)")
 

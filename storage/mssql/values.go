@@ -25,7 +25,8 @@ type values struct{}
 
 var _ sqlengine.Values = values{}
 
-// The range of storable times. It excludes Go's zero time, which represents NULL.
+// earliest and latest bound the timestamps that can be stored. The range excludes Go's zero time,
+// which represents NULL.
 var (
 	earliest = time.Date(1, 1, 1, 0, 0, 0, 1000, time.UTC)
 	latest   = time.Date(9999, 12, 31, 23, 59, 59, 999999000, time.UTC)
@@ -92,10 +93,12 @@ func (values) List(json []byte) any {
 	return out
 }
 
-// TokenText implements sqlengine.Values: OPENJSON reads it as a uniqueidentifier.
+// TokenText implements sqlengine.Values. It returns the GUID format, which OPENJSON reads as a
+// uniqueidentifier.
 func (values) TokenText(t [16]byte) string { return mssqldb.UniqueIdentifier(t).String() }
 
-// NameText implements sqlengine.Values: OPENJSON decodes base64 for a varbinary.
+// NameText implements sqlengine.Values. It returns base64, which OPENJSON decodes into a varbinary
+// column.
 func (values) NameText(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 
 // ScanToken implements sqlengine.Values.
@@ -141,7 +144,7 @@ func declare(v any) (typed, error) {
 	case reflect.Int16:
 		return typed{"smallint", int16(r.Int())}, nil
 	case reflect.Int8:
-		// tinyint is unsigned.
+		// Use smallint, because tinyint is unsigned.
 		return typed{"smallint", int16(r.Int())}, nil
 	case reflect.Uint8:
 		return typed{"tinyint", uint8(r.Uint())}, nil

@@ -87,7 +87,7 @@ func TestValues_TokensAndNamesInLists(t *testing.T) {
 	require.Equal(t, "YSA=", values{}.NameText("a "))
 	require.Empty(t, values{}.NameText(""))
 
-	// On the wire, the first three groups are little-endian.
+	// On the wire, the first three groups of a uniqueidentifier are little-endian.
 	wire := []byte{0x3, 0x2, 0x1, 0x0, 0x5, 0x4, 0x7, 0x6, 0x8, 0x9, 0xa, 0xb, 0xc, 0xd, 0xe, 0xf}
 	var got [16]byte
 	require.NoError(t, values{}.ScanToken(&got).Scan(wire))

@@ -16,8 +16,9 @@ import (
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
-// script passes Open's startup checks and delegates other requests to fn.
-func script(fn func(r faketds.Request) faketds.Response) func(faketds.Request) faketds.Response {
+// withStartupChecks returns a handler that responds successfully to Open's startup checks and
+// passes other requests to fn.
+func withStartupChecks(fn func(r faketds.Request) faketds.Response) func(faketds.Request) faketds.Response {
 	return func(r faketds.Request) faketds.Response {
 		switch {
 		case strings.Contains(r.Text, "SERVERPROPERTY"):
@@ -52,7 +53,7 @@ func failing(number int32, message string) faketds.Response {
 // open opens a store on a fake server and clears the recorded startup requests.
 func open(t *testing.T, fn func(r faketds.Request) faketds.Response) (*sqlengine.Store, *faketds.Server) {
 	t.Helper()
-	s := faketds.Start(t, script(fn))
+	s := faketds.Start(t, withStartupChecks(fn))
 	store, err := Open(t.Context(), Config{URL: s.URL()})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })

@@ -128,7 +128,7 @@ func parseVersion(version string) (out [3]int) {
 	return out
 }
 
-// checkResult describes a database that passed checkServer.
+// checkResult holds what checkServer found out about a database that it accepted.
 type checkResult struct {
 	// unsafe names the settings that can lose acknowledged writes, if any (D9).
 	unsafe     string
@@ -162,7 +162,7 @@ func checkServer(s serverInfo, t target) (checkResult, error) {
 	}
 	var unsafe []string
 	bad := func(name string) { unsafe = append(unsafe, name+" is "+s.settings[name]) }
-	// MariaDB's value 3 is 1 with an additional flush.
+	// MariaDB also accepts the value 3, which is as durable as 1.
 	if v := s.settings["innodb_flush_log_at_trx_commit"]; v != "1" && v != "3" {
 		bad("innodb_flush_log_at_trx_commit")
 	}
@@ -186,9 +186,9 @@ func checkServer(s serverInfo, t target) (checkResult, error) {
 	return res, nil
 }
 
-// checkCluster rejects multi-writer clusters. Row locks are local to a node, so two replicas could
-// both lock the same ordering key or queue limit. Galera does not report whether it has one writer,
-// so the URL must confirm it.
+// checkCluster rejects multi-writer clusters. Row locks are local to a database node, so QueueBox
+// replicas on different nodes could lock the same row at once. Galera does not report whether only
+// one node takes writes, so the URL must confirm it with cluster=one-writer.
 func (s serverInfo) checkCluster(t target) error {
 	if s.on("wsrep_on") && !t.oneWriter {
 		return errors.New("the database is a Galera node, and row locks are not shared between nodes; " +

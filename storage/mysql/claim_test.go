@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// rowsRead returns the number of rows and index entries that a statement reads. cursor is the scan
-// start as SQL literals: "urgency, ready time".
+// rowsRead returns the number of rows and index entries that the named statement reads. cursor is
+// the scan cursor, written as two SQL literals: "neg_priority, ready_time".
 func (d *database) rowsRead(t testing.TB, name string, queueID int, cursor string) (n int) {
 	t.Helper()
 	text, err := mysql.Statement(name)
@@ -50,8 +50,8 @@ func (d *database) rowsRead(t testing.TB, name string, queueID int, cursor strin
 
 const fromStart = "-9999999999, TIMESTAMP'1970-01-01 00:00:00'"
 
-// A claim reads little more than the rows it takes. It never scans delayed rows, and only its
-// non-locking poll scans past leased rows.
+// A claim reads few rows beyond the messages that it claims. It never scans delayed messages, and
+// only the non-locking claim_poll statement scans past leased messages.
 func TestC12ClaimReadsFewRows(t *testing.T) {
 	d := newDatabase(t, false)
 	for i := range 4 {
@@ -72,7 +72,7 @@ func TestC12ClaimReadsFewRows(t *testing.T) {
 		require.LessOrEqual(t, d.rowsRead(t, "claim_next", 2, fromStart), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 3, "0, TIMESTAMP'1970-01-01 00:00:00'"), few)
 		require.Greater(t, d.rowsRead(t, "claim_poll", 3, fromStart), 5000, "control: the counters must detect a long scan")
-		// Repeat with fresh statistics.
+		// Update the optimizer statistics for the second iteration.
 		d.rows(t, "ANALYZE TABLE message")
 	}
 	for name, index := range map[string]string{"claim_lock": "message_ready", "claim_due": "message_delayed", "claim_next": "message_delayed"} {

@@ -40,7 +40,8 @@ func (d *database) clientPool(t testing.TB) *sql.DB {
 	return db
 }
 
-// clientConn opens an application session and exempts it from disconnect.
+// clientConn opens a connection that acts as an application's session. d.disconnect does not kill
+// it.
 func (d *database) clientConn(t require.TestingT, db *sql.DB) *sql.Conn {
 	ctx := context.Background()
 	conn, err := db.Conn(ctx)

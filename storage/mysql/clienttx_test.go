@@ -51,13 +51,13 @@ func claimOne(t *testing.T, s storage.Store, q storage.Queue, lease time.Duratio
 	return res.Calls[0].Messages[0]
 }
 
-// EXECUTE is enough to use the procedures from another database, and it does not expose tokens or
-// payloads (E12).
+// The EXECUTE privilege is enough to call the client transaction procedures from another database.
+// It does not allow reading claim tokens or payloads (E12).
 func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
-	u, err := url.Parse(role(t, d.url, clientGrants...))
+	u, err := url.Parse(createAccount(t, d.url, clientGrants...))
 	require.NoError(t, err)
 	c := testdb.MySQLConfig(u)
 	c.DBName = "" // the application uses a different database
@@ -106,8 +106,8 @@ func TestE12FenceIgnoresStaleSnapshot(t *testing.T) {
 	ctx := context.Background()
 	for _, c := range []struct {
 		name string
-		// meanwhile runs after the snapshot is taken. marks is whether the settlement should
-		// succeed.
+		// The meanwhile function runs after the client transaction takes its snapshot. The marks
+		// field is true if the transaction should then succeed in writing a settlement mark.
 		meanwhile func(t *testing.T, c storage.Claimed)
 		marks     bool
 	}{
@@ -156,7 +156,8 @@ func TestE12FenceIgnoresStaleSnapshot(t *testing.T) {
 	}
 }
 
-// A locked ordering key delays only its own settlement marks (E12).
+// If an ordering key is locked, Finish skips that key's settlement marks and finishes the others
+// (E12).
 func TestE12FinishSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
@@ -189,12 +190,12 @@ func TestE12FinishSkipsLockedKey(t *testing.T) {
 	require.Len(t, done.Finished, 1)
 }
 
-// A locked ordering key delays ingest only for its own messages (E12).
+// If an ordering key is locked, Ingest skips that key's messages and ingests the others (E12).
 func TestE12IngestSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
-	claimed := claimKeyed(t, d, q, "a")
+	claimed := claimWithOrderingKey(t, d, q, "a")
 	s := d.clientSessions(t).Begin(t, "READ COMMITTED")
 	for _, key := range []any{"a", "b", "a", nil} {
 		_, err := s.Query(clientStatement(t, d.store, q, storage.TransactionEnqueue), []byte("x"), nil, nil, nil, key, nil, nil, nil, nil, nil)
@@ -215,8 +216,9 @@ func TestE12IngestSkipsLockedKey(t *testing.T) {
 	require.Equal(t, []string{"2"}, d.lines(t, "SELECT COUNT(*) FROM message WHERE key_id IS NOT NULL AND stage = 2"), "behind %v", claimed.Message.Ref)
 }
 
-// claimKeyed enqueues and claims a message with an ordering key, which keeps the key's row alive.
-func claimKeyed(t *testing.T, d *database, q storage.Queue, key string) storage.Claimed {
+// claimWithOrderingKey enqueues and claims a message with the given ordering key, so that the key
+// has a row in the ordering_key table.
+func claimWithOrderingKey(t *testing.T, d *database, q storage.Queue, key string) storage.Claimed {
 	t.Helper()
 	_, err := d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, OrderingKey: key}}})
 	require.NoError(t, err)

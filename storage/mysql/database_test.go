@@ -26,8 +26,9 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m)
 }
 
-// testClock creates a settable replacement for the database clock. It uses a locking read to see
-// changes made during a statement. Each change inserts a row, so readers' locks do not block it.
+// testClock creates a settable replacement for the database clock. test_now uses a locking read, so
+// that it sees clock changes made during a statement. setClock inserts a new row instead of
+// updating, so that those read locks do not block it.
 var testClock = []string{
 	"CREATE TABLE test_clock (id INT NOT NULL AUTO_INCREMENT PRIMARY KEY, now DATETIME(6) NOT NULL) ENGINE=InnoDB",
 	"INSERT INTO test_clock (now) VALUES ('2030-01-02 03:04:05.678901')",
@@ -35,7 +36,8 @@ var testClock = []string{
 		RETURN (SELECT now FROM test_clock ORDER BY id DESC LIMIT 1 LOCK IN SHARE MODE)`,
 }
 
-// hangTimeout bounds waits in a failing test. pollEvery is the interval for polling conditions.
+// hangTimeout is how long a test waits for an event before failing. pollEvery is the interval at
+// which it checks for the event.
 const (
 	hangTimeout = 20 * time.Second
 	pollEvery   = 5 * time.Millisecond
@@ -51,7 +53,7 @@ type database struct {
 	clock  bool
 	config mysql.Config
 	store  storage.Store
-	db     *sql.DB // has no default database, so disconnect ignores it
+	db     *sql.DB // has no default database, so d.disconnect does not kill its connections
 
 	connMu sync.Mutex
 	conn   *sql.Conn
@@ -105,7 +107,7 @@ func connectServer(t testing.TB, raw string) *sql.DB {
 	return db
 }
 
-// session opens a test session in the database and exempts it from disconnect.
+// session opens a connection to the test database. d.disconnect does not kill it.
 func (d *database) session(t require.TestingT) *sql.Conn {
 	ctx := context.Background()
 	conn, err := d.db.Conn(ctx)
@@ -293,7 +295,8 @@ func (d *database) beginClaim(t testing.TB, ref storage.Ref, token storage.Token
 	})
 }
 
-// lockIdempotencyKey inserts a key and its message in an open transaction.
+// lockIdempotencyKey inserts an idempotency key and its message in a transaction that stays open
+// until the returned function is called.
 func (d *database) lockIdempotencyKey(t testing.TB, queueID int32, key string) func(bool) {
 	t.Helper()
 	return d.transaction(t, "idempotency key not inserted", func(ctx context.Context, conn *sql.Conn) (int64, error) {

@@ -11,8 +11,9 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// Unkeyed messages are inserted in autocommit mode. If the response is lost, the outcome is unknown
-// and a retry could create duplicates (D8). The preceding queue lookup is safe to retry.
+// Messages without an ordering or idempotency key are inserted in autocommit mode. If the response
+// is lost, the outcome is unknown, and the store must not retry because that could create
+// duplicates (D8). The queue lookup before the insert is safe to retry.
 func TestD8AutocommitInsertIsNotRetried(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
@@ -32,8 +33,9 @@ func TestD8AutocommitInsertIsNotRetried(t *testing.T) {
 	require.Equal(t, "4", stored())
 }
 
-// When the holder of an idempotency key rolls back, InnoDB wakes all waiters at once. One inserts;
-// the others hit a duplicate key or deadlock and retry (E6, E2).
+// When a transaction that inserted an idempotency key rolls back, InnoDB wakes all enqueues that
+// are waiting for that key. One of them inserts its message. The others get a duplicate key error
+// or a deadlock, and retry (E6, E2).
 func TestE6ManyWaitersAfterRollback(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "many")

@@ -208,13 +208,14 @@ func (e *databaseError) Advice() string {
 	return ""
 }
 
-// quoted is greedy because server messages do not escape quotes inside values.
+// quoted matches the quoted values in a server error message. It is greedy because the server does
+// not escape quotes inside values.
 var quoted = regexp.MustCompile(`(?s)'.*'`)
 
 func redact(number int, message string) string {
 	switch number {
 	case errNoSuchTable, errUnknownColumn:
-		return message // quotes only table and column names
+		return message // the message quotes only table and column names
 	case errSyntax:
 		// Keep the statement excerpt up to its first string literal.
 		if before, rest, ok := strings.Cut(message, "near '"); ok {

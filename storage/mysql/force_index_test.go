@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// joined captures a joined table and its FORCE INDEX hint, if any.
-var joined = regexp.MustCompile(`(?i)\b(?:STRAIGHT_JOIN|JOIN)\s+([a-z_]+)\s+(?:AS\s+)?[a-z]+(\s+FORCE INDEX)?`)
+// joinedTable captures the table name of a JOIN and its FORCE INDEX hint, if any.
+var joinedTable = regexp.MustCompile(`(?i)\b(?:STRAIGHT_JOIN|JOIN)\s+([a-z_]+)\s+(?:AS\s+)?[a-z]+(\s+FORCE INDEX)?`)
 
 // Locking statements must force an index on every large table they join. When a table is nearly
 // empty the optimizer prefers a scan, which locks or waits for unrelated rows. EXPLAIN cannot rule
@@ -27,8 +27,8 @@ func TestC12LockingStatementsForceIndexes(t *testing.T) {
 		if strings.HasPrefix(strings.ToUpper(text), "SELECT") && !strings.Contains(text, "FOR UPDATE") {
 			continue
 		}
-		for _, found := range joined.FindAllStringSubmatch(text, -1) {
-			if slices.Contains(large, found[1]) {
+		for _, found := range joinedTable.FindAllStringSubmatch(text, -1) {
+			if slices.Contains(largeTables, found[1]) {
 				seen++
 				require.NotEmpty(t, found[2], "%s: %s", name, found[0])
 			}

@@ -120,7 +120,8 @@ func smokeTest(t *testing.T, s storage.Store, name string) {
 	page, err := s.ListMessages(t.Context(), storage.ListMessagesParams{QueueID: q.ID, Limit: 100})
 	require.NoError(t, err)
 	require.Len(t, page.Messages, 5)
-	// Messages of one key are delivered in order, and the unused key row is then removed.
+	// Messages with the same ordering key are delivered in order. SweepKeys then deletes the unused
+	// ordering_key row.
 	ordered := enqueue(t, s, q.ID, 3, withKey("order"))
 	for _, it := range ordered[:2] {
 		next := completions(claim(t, s, q.ID, 10, time.Minute))
@@ -141,8 +142,8 @@ func smokeTest(t *testing.T, s storage.Store, name string) {
 	require.NoError(t, s.Ready(t.Context()))
 }
 
-// claimConcurrently drains a queue from several goroutines. The claims would conflict at any
-// isolation level above READ COMMITTED.
+// claimConcurrently fills a queue and claims all its messages from several goroutines. The claims
+// would conflict at any isolation level above READ COMMITTED.
 func claimConcurrently(t *testing.T, s storage.Store, name string) {
 	t.Helper()
 	q := queue(t, s, name)

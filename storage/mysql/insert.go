@@ -9,9 +9,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// insert adds all rows in one statement by repeating its VALUES tuple. InnoDB assigns consecutive
-// ids when the row count is known in advance, in every innodb_autoinc_lock_mode, and returns the
-// first.
+// insert inserts all rows in one statement by repeating its VALUES tuple, and returns their ids.
+// InnoDB reports only the first id. The others are consecutive in every innodb_autoinc_lock_mode,
+// because the row count is known in advance.
 func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, rows []sqlengine.MessageRow) ([]int64, error) {
 	const before = "VALUES"
 	at := strings.LastIndex(st.Text, before)

@@ -10,7 +10,7 @@ import (
 )
 
 // JSON_TABLE text columns must declare a character set, because the database default may not cover
-// Unicode. CHAR and LONGTEXT columns hold only hexadecimal data.
+// Unicode. CHAR and LONGTEXT columns are exempt because they hold only hexadecimal or base64 data.
 func TestE11JSONColumnsDeclareCharacterSet(t *testing.T) {
 	bare := regexp.MustCompile(`(?i)\b(VARCHAR\(\d+\)|MEDIUMTEXT|TINYTEXT|TEXT)\s+PATH`)
 	require.True(t, bare.MatchString("name VARCHAR(255) PATH '$[1]'"))
@@ -23,7 +23,7 @@ func TestE11JSONColumnsDeclareCharacterSet(t *testing.T) {
 	}
 }
 
-// NOW() and its synonyms do not advance during a lock wait (S13).
+// Statements must not use NOW() or its synonyms, which do not advance during a lock wait (S13).
 func TestS13StatementsAvoidNow(t *testing.T) {
 	still := regexp.MustCompile(`(?i)\bnow\s*\(|\b(current_timestamp|utc_timestamp|localtime|localtimestamp)\b`)
 	require.True(t, still.MatchString("lease_end > NOW(6)"))

@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// A batched call honors a LockWait shorter than InnoDB's whole-second timeout and reports which
-// items need the locked ordering key (E6).
+// Enqueue and Settle honor a LockWait below one second, although InnoDB's lock timeout is in whole
+// seconds. They report which items of the batch need the locked ordering key (E6).
 func TestE6BatchSkipsLockedOrderingKey(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
@@ -45,7 +45,8 @@ func TestE6BatchSkipsLockedOrderingKey(t *testing.T) {
 	require.NoError(t, err)
 	only, err := s.Settle(t.Context(), storage.SettleParams{Items: items[:1], LockWait: wait})
 	require.NoError(t, err)
-	// No statement may block on the key, and the store must stop polling it after LockWait.
+	// No statement may wait for the ordering key's lock, and the store must stop retrying the lock
+	// after LockWait.
 	attempts := 0
 	for text := range strings.SplitSeq(strings.Join(trips.drain(), ";"), ";") {
 		if strings.Contains(text, "ordering_key") && strings.Contains(text, "FOR UPDATE") {

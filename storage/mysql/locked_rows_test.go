@@ -12,8 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
-// While four settlements fill the slow lane, a fifth whose row is locked only briefly (as by a
-// concurrent claim) must succeed without waiting for a slot.
+// The slow lane lets at most four settlements wait for row locks at once. While it is full, a fifth
+// settlement whose row is locked only briefly must succeed without waiting for the other four.
 func TestS13BriefLockBypassesFullSlowLane(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
@@ -48,7 +48,8 @@ func TestS13BriefLockBypassesFullSlowLane(t *testing.T) {
 		}
 		return all
 	}
-	// On a busy machine the lock may outlast the quick retries, so allow several rounds.
+	// On a busy machine the row may stay locked until the store has used up its non-blocking
+	// retries, so try the scenario several times.
 	for range 5 {
 		if inTime() {
 			return

@@ -29,8 +29,9 @@ func retainAll(t testing.TB, s storage.Store) (deleted int) {
 	}
 }
 
-// completeSome completes n messages with idempotency keys and backdates them past their retention.
-func (d *database) completeSome(t testing.TB, q storage.Queue, n int) {
+// completePastRetention completes n messages with idempotency keys and backdates them so that their
+// retention period has passed.
+func (d *database) completePastRetention(t testing.TB, q storage.Queue, n int) {
 	t.Helper()
 	enqueue(t, d.store, q.ID, n, func(i int, m *storage.NewMessage) {
 		m.IdempotencyKey = fmt.Sprint("key ", i)
@@ -81,7 +82,7 @@ func drain(ctx context.Context, tx *sql.Tx, text string, args ...any) error {
 func TestD6RetentionSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
-	d.completeSome(t, q, 3)
+	d.completePastRetention(t, q, 3)
 	end := d.queryInOpenTx(t, "SELECT * FROM idempotency_key WHERE queue_id = ? AND name = 'key 1' FOR UPDATE", q.ID)
 	require.Equal(t, 2, retainAll(t, d.store))
 	require.Equal(t, []string{"key 1"}, d.lines(t, "SELECT name FROM idempotency_key"))
@@ -96,7 +97,7 @@ func TestD6RetentionSkipsLockedKey(t *testing.T) {
 func TestD6RetentionSkipsLockedRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
-	d.completeSome(t, q, 5)
+	d.completePastRetention(t, q, 5)
 	first := d.lines(t, "SELECT MIN(id) FROM completed")[0]
 	end := d.queryInOpenTx(t, "SELECT * FROM completed WHERE id = ? FOR UPDATE", first)
 	require.Equal(t, 4, retainAll(t, d.store))
@@ -109,16 +110,16 @@ func TestD6RetentionSkipsLockedRow(t *testing.T) {
 func TestD6OneReplicaAtATime(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "alone")
-	d.completeSome(t, q, 3)
+	d.completePastRetention(t, q, 3)
 	end := d.queryInOpenTx(t, "SELECT * FROM job_lock WHERE id = 2 FOR UPDATE")
 	require.Zero(t, retainAll(t, d.store))
 	end()
 	require.Equal(t, 3, retainAll(t, d.store))
 }
 
-// reads returns the buffer pool pages read during fn. It takes the minimum of several runs, because
-// the counter is server-wide.
-func (d *database) reads(t testing.TB, fn func()) int {
+// minPagesRead returns the number of buffer pool pages read during fn. It takes the minimum of
+// several runs, because the counter also includes other sessions' reads.
+func (d *database) minPagesRead(t testing.TB, fn func()) int {
 	t.Helper()
 	least := 0
 	for i := range 5 {
@@ -143,16 +144,16 @@ func (d *database) pagesRead(t testing.TB) int {
 func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "walk")
-	d.completeSome(t, q, 4000)
+	d.completePastRetention(t, q, 4000)
 	defer d.queryInOpenTx(t, "SELECT COUNT(*) FROM completed")()
 	require.Equal(t, 4000, retainAll(t, d.store))
 	enqueue(t, d.store, q.ID, 1)
 	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
 	again := func(s storage.Store) int {
-		return d.reads(t, func() { require.Zero(t, retainAll(t, s)) })
+		return d.minPagesRead(t, func() { require.Zero(t, retainAll(t, s)) })
 	}
 	known := again(d.store)
-	// A new replica has no cursor and scans from the start.
+	// A new replica does not know where the last retention run stopped, so it scans from the start.
 	var cold []int
 	for range 3 {
 		s := open(t, d.config)
@@ -187,7 +188,8 @@ func TestC18SweepSkipsLockedRow(t *testing.T) {
 	require.Empty(t, d.lines(t, "SELECT id FROM message"))
 }
 
-// When the sweep races with renewals and completions, each message ends exactly once (C18, S7).
+// When the sweep races with renewals and completions, each message is either completed or
+// dead-lettered, never both (C18, S7).
 func TestC18SweepRacesWorker(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "race")
@@ -239,7 +241,8 @@ func TestC18SweepRacesWorker(t *testing.T) {
 	require.Len(t, d.lines(t, "SELECT id FROM dead WHERE dead_reason = 3 AND action = 0"), swept)
 }
 
-// Another replica takes over counting exactly when a dead replica's lease on the job expires (L3).
+// If the replica that counts messages crashes, another replica takes over exactly when the job
+// lease expires (L3).
 func TestL3CountFailover(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -262,7 +265,7 @@ func TestL3CountFailover(t *testing.T) {
 	require.EqualValues(t, 3, st.Ready)
 }
 
-// Counts are exact even if queues span page boundaries (L3).
+// Message counts are exact even if a queue's rows span several pages of the scan (L3).
 func TestL3CountsAcrossPages(t *testing.T) {
 	d := newDatabase(t, false)
 	want := make(map[int32]storage.QueueStats)
@@ -286,7 +289,8 @@ func TestL3CountsAcrossPages(t *testing.T) {
 	}
 }
 
-// Row versions kept by an old snapshot must not make claims on a limited queue slower (L1, L2).
+// Obsolete row versions kept by an old snapshot must not slow down claims on a queue with
+// concurrency and rate limits (L1, L2).
 func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	const rounds = 300
 	d := newDatabase(t, false)
@@ -298,7 +302,7 @@ func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	require.Len(t, claim(t, d.store, q.ID, 1, time.Hour), 1)
 	defer d.queryInOpenTx(t, "SELECT COUNT(*) FROM claim_slot")()
 	cost := func() int {
-		return d.reads(t, func() {
+		return d.minPagesRead(t, func() {
 			d.rows(t, "SELECT s.id FROM claim_slot AS s LEFT JOIN message AS m ON m.id = s.id WHERE s.queue_id = ?", q.ID)
 		})
 	}

@@ -50,7 +50,7 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 		return 0, 0, err
 	}
 	defer func() { _ = db.Close() }()
-	// The lock belongs to this connection, so it is released if the process dies.
+	// The migration lock belongs to this connection, so the server releases it if the process dies.
 	lock, err := db.Conn(ctx)
 	if err != nil {
 		return 0, 0, err
@@ -59,7 +59,7 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 	if err := lockMigration(ctx, lock, t.config.DBName); err != nil {
 		return 0, 0, err
 	}
-	if err := refuseForeign(ctx, lock); err != nil {
+	if err := rejectForeignTables(ctx, lock); err != nil {
 		return 0, 0, err
 	}
 	if err := repairVersionTable(ctx, lock); err != nil {
@@ -82,7 +82,8 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 		return 0, 0, err
 	}
 	if from, err = p.GetDBVersion(ctx); err != nil {
-		// If goose cannot insert version 0, it reports only an empty table. Find the real cause.
+		// If goose cannot insert version 0, it reports only that the version table is empty. Repeat
+		// the insert to get the underlying error.
 		if cause := repairVersionTable(ctx, lock); cause != nil {
 			err = cause
 		}
@@ -131,7 +132,7 @@ func createDatabase(ctx context.Context, t target) error {
 func lockMigration(ctx context.Context, conn *sql.Conn, database string) error {
 	sum := sha256.Sum256([]byte(database))
 	name := "queuebox-migrate-" + hex.EncodeToString(sum[:16])
-	// This connection stays idle for the whole migration.
+	// Raise the idle timeout, because this connection stays idle for the whole migration.
 	if _, err := conn.ExecContext(ctx, "SET SESSION wait_timeout = 28800"); err != nil {
 		return err
 	}
@@ -146,8 +147,8 @@ func lockMigration(ctx context.Context, conn *sql.Conn, database string) error {
 	}
 }
 
-// refuseForeign rejects a database that contains another program's tables.
-func refuseForeign(ctx context.Context, conn *sql.Conn) error {
+// rejectForeignTables returns an error if the database contains another program's tables.
+func rejectForeignTables(ctx context.Context, conn *sql.Conn) error {
 	var tables, ours int
 	err := queryRow(ctx, conn, `SELECT COUNT(*), COALESCE(SUM(table_name = '`+versionTable+`'), 0)
 		FROM information_schema.tables WHERE table_schema = DATABASE()`, nil, &tables, &ours)

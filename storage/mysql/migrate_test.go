@@ -97,7 +97,7 @@ func TestD7InterruptedMigration(t *testing.T) {
 	}
 	require.Equal(t, turns, d.lines(t, "SELECT id FROM job_lock ORDER BY id"))
 
-	// Recover from an empty version table, first with and then without the other tables.
+	// Migrate must recover from an empty version table, whether or not the other tables exist.
 	d.exec(t, "DELETE FROM queuebox_version")
 	_, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
@@ -115,10 +115,11 @@ func TestD7InterruptedMigration(t *testing.T) {
 	require.NoError(t, open(t, d.config).Ready(t.Context()))
 }
 
-// An account with CREATE but not INSERT leaves an empty version table, which a later run repairs.
+// Migrating with the CREATE privilege but without INSERT leaves an empty version table. A later
+// migration with enough privileges repairs it.
 func TestD7MigrateAfterMissingPrivilege(t *testing.T) {
 	d := emptyDatabase(t)
-	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: role(t, d.url, "GRANT CREATE, SELECT ON @.* TO %")})
+	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: createAccount(t, d.url, "GRANT CREATE, SELECT ON @.* TO %")})
 	require.ErrorContains(t, err, `see "Privileges" in docs/reference/mysql.md`)
 	require.Equal(t, []string{"queuebox_version"}, d.tables(t))
 	from, to, err := mysql.Migrate(t.Context(), d.config)

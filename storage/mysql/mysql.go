@@ -105,8 +105,9 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 // maxPayload returns the size of the largest payload or result that fits in a packet. The worst
 // case is a result, which is hex-encoded in a JSON list with its message id and token.
 func maxPayload(maxPacket int) int64 {
-	// Leave room for the whole statement. The driver checks the size only up to the last argument,
-	// and fails instead of preparing the statement if the SQL after that overflows the packet.
+	// Reserve room for the statement text. The driver checks the packet size only up to the last
+	// argument. If the SQL after that argument overflows the packet, the driver fails instead of
+	// falling back to a prepared statement.
 	const overhead = 8 << 10
 	return int64(maxPacket-overhead) / 2
 }
@@ -115,7 +116,8 @@ func maxPayload(maxPacket int) int64 {
 func engine(c Config, database string) *sqlengine.Engine {
 	qualifier := ""
 	if plainName.MatchString(database) {
-		// Other characters could be mistaken for placeholders in client SQL.
+		// Qualify client transaction SQL with the database name only if the name is a plain
+		// identifier. A client's driver could mistake other characters for placeholders.
 		qualifier = "`" + database + "`."
 	}
 	return &sqlengine.Engine{

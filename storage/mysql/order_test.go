@@ -96,8 +96,8 @@ func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	})
 }
 
-// Settling a head waits for an open enqueue on the same key, and promotes the new message if that
-// enqueue commits (O9).
+// Settling the head of an ordering key waits for an uncommitted enqueue with the same key. If that
+// enqueue commits, the settlement promotes the new message (O9).
 func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
@@ -129,7 +129,7 @@ func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 	}
 }
 
-// A message enqueued during the settlement of its key's head becomes the new head (O9).
+// A message enqueued while the head of its ordering key is being settled becomes the new head (O9).
 func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "open")
@@ -148,8 +148,8 @@ func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
 	require.Equal(t, []storage.Ref{r.value.Items[0].Ref}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
-// If the sweep deletes an idle key after an enqueue has found it but before it is locked, the
-// enqueue retries and recreates the key.
+// SweepKeys can delete an unused ordering key between an enqueue's lookup of the key and its
+// attempt to lock it. The enqueue must then retry and recreate the key.
 func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 	for _, idempotency := range []string{"", "once"} {
 		t.Run("idempotency key "+idempotency, func(t *testing.T) {
@@ -178,8 +178,8 @@ func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 	}
 }
 
-// If two transactions create the same key, the second waits. It then reuses the row, or inserts it
-// if the first rolled back.
+// If two transactions create the same ordering key, the second waits for the first. It then reuses
+// the row, or inserts the row itself if the first rolled back.
 func TestConcurrentKeyCreation(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
@@ -202,7 +202,8 @@ func TestConcurrentKeyCreation(t *testing.T) {
 	}
 }
 
-// A call must not hold an ordering key's lock while it waits for a message row.
+// Settle, Cancel and Revoke must not keep an ordering key locked while they wait for a message's
+// row lock.
 func TestRowWaitDoesNotLockKey(t *testing.T) {
 	for _, how := range []string{"settle", "settle with a follow-up", "cancel", "revoke"} {
 		t.Run(how, func(t *testing.T) {
@@ -241,8 +242,8 @@ func TestRowWaitDoesNotLockKey(t *testing.T) {
 	}
 }
 
-// A settlement keeps waiting if a second transaction takes the row lock after the first. Giving up
-// would make the worker repeat its work.
+// A settlement keeps waiting if its message's row lock passes from one transaction to another.
+// Giving up would cause the message to be processed again.
 func TestRowWaitSurvivesLockHandover(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
@@ -274,9 +275,9 @@ func TestRowWaitSurvivesLockHandover(t *testing.T) {
 	}
 }
 
-// Keys are locked in a fixed order regardless of request order (D12); otherwise these calls would
-// exhaust their retries. A few deadlocks remain, because InnoDB's uniqueness check on a new head
-// also locks the next index entry.
+// Ordering keys are locked in a fixed order, regardless of their order in the request (D12).
+// Otherwise these operations would deadlock until they ran out of retries. The test allows a few
+// deadlocks, because InnoDB's uniqueness check on message_head also locks the next index entry.
 func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 	const keys, rounds = 40, 20
 	d := newDatabase(t, false)

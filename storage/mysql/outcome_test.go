@@ -196,7 +196,8 @@ func (d *database) tries(t *testing.T) int {
 	return n
 }
 
-// Each error is retried or not, and mapped to a sentinel, as D2 and D8 require.
+// For each database error, the store must retry only if D2 allows it and return the sentinel error
+// that D8 requires.
 func TestD2D8Failures(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "failures")
@@ -229,7 +230,8 @@ func TestD2D8Failures(t *testing.T) {
 		}
 		for _, number := range []int{1317, 1969, 3024} {
 			d.failInserts(t, number, 1000)
-			// An unkeyed insert autocommits, so it may have been interrupted after its commit.
+			// Without an idempotency key the insert autocommits, so the interruption may have come
+			// after the commit.
 			want := storage.ErrOutcomeUnknown
 			if key != "" {
 				want = storage.ErrUnavailable

@@ -36,7 +36,7 @@ const (
 	leasedShape  = "0, 1, SYSDATE(6) - INTERVAL n.i SECOND, SYSDATE(6) + INTERVAL 1 HOUR, UNHEX(LPAD(HEX(n.i), 32, '0')), 1"
 )
 
-// fillFinished inserts n rows into each history and key table.
+// fillFinished replaces a queue's rows with n generated rows in each of the tables listed below.
 func (d *database) fillFinished(t testing.TB, queueID, n int) {
 	t.Helper()
 	for _, table := range []string{"completed", "dead", "settlement", "idempotency_key", "ordering_key", "claim_call"} {
@@ -100,8 +100,8 @@ func withLiterals(t testing.TB, text string) string {
 
 var argument = regexp.MustCompile(`:([a-z][a-z0-9_]*)`)
 
-// large lists the tables that grow with the number of messages.
-var large = []string{
+// largeTables lists the tables that grow with the number of messages.
+var largeTables = []string{
 	"message", "completed", "dead", "settlement", "idempotency_key", "ordering_key", "claim_call", "claim_slot", "incoming", "marked",
 }
 
@@ -151,7 +151,7 @@ func TestC12PlansOfAllStatements(t *testing.T) {
 		}},
 		{"nothing live", true, func() { d.exec(t, "DELETE FROM message") }},
 	}
-	// Control: a real full scan must be detected.
+	// Check that isFullScan detects a statement that is known to scan the table.
 	const scan = "SELECT m.id FROM message AS m WHERE m.wire_bytes = 1 FOR UPDATE"
 	d.fill(t, 1, 4, readyShape)
 	require.True(t, isFullScan(scan, d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+scan)[0]))
@@ -176,12 +176,12 @@ func TestC12PlansOfAllStatements(t *testing.T) {
 // isFullScan reports whether an EXPLAIN row is a full table or index scan of a large table.
 func isFullScan(text string, row map[string]string) bool {
 	return row["select_type"] != "INSERT" && (row["type"] == "ALL" || row["type"] == "index") &&
-		slices.Contains(large, tableOf(text, row["table"]))
+		slices.Contains(largeTables, tableOf(text, row["table"]))
 }
 
 // tableOf resolves a name or alias in a plan to a large table, or returns "".
 func tableOf(text, alias string) string {
-	for _, table := range large {
+	for _, table := range largeTables {
 		if alias == table || regexp.MustCompile(`(?i)\b`+table+`\s+(AS\s+)?`+regexp.QuoteMeta(alias)+`\b`).MatchString(text) {
 			return table
 		}

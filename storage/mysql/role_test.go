@@ -20,9 +20,9 @@ const grants = "GRANT SELECT, INSERT, UPDATE, DELETE ON @.* TO %"
 // migrateGrants holds the additional privileges that Migrate needs.
 const migrateGrants = "GRANT CREATE, ALTER, DROP, INDEX, REFERENCES, CREATE ROUTINE, ALTER ROUTINE, EXECUTE ON @.* TO %"
 
-// role creates an account, runs the GRANT statements and returns the account's URL. In the
-// statements, % is the account and @ the database.
-func role(t *testing.T, raw string, statements ...string) string {
+// createAccount creates a database account, runs the GRANT statements and returns the account's
+// URL. In the statements, % stands for the account and @ for the database.
+func createAccount(t *testing.T, raw string, statements ...string) string {
 	t.Helper()
 	u, err := url.Parse(raw)
 	require.NoError(t, err)
@@ -53,7 +53,7 @@ func inDatabase(text, database string) string { return strings.ReplaceAll(text, 
 // A replica needs only DML privileges if another account runs the migrations (D7).
 func TestD7LeastPrivilegeRole(t *testing.T) {
 	d := emptyDatabase(t)
-	noDDL := role(t, d.url, grants)
+	noDDL := createAccount(t, d.url, grants)
 	u, err := url.Parse(noDDL)
 	require.NoError(t, err)
 	_, _, err = mysql.Migrate(t.Context(), mysql.Config{URL: noDDL})
@@ -61,18 +61,18 @@ func TestD7LeastPrivilegeRole(t *testing.T) {
 	require.ErrorContains(t, err, `see "Privileges" in docs/reference/mysql.md`)
 	require.NotContains(t, err.Error(), "not-a-secret")
 	require.NotContains(t, err.Error(), u.User.Username())
-	_, to, err := mysql.Migrate(t.Context(), mysql.Config{URL: role(t, d.url, grants, migrateGrants)})
+	_, to, err := mysql.Migrate(t.Context(), mysql.Config{URL: createAccount(t, d.url, grants, migrateGrants)})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, to)
-	restricted := mysql.Config{URL: role(t, d.url, grants)}
+	restricted := mysql.Config{URL: createAccount(t, d.url, grants)}
 	from, to, err := mysql.Migrate(t.Context(), restricted)
 	require.NoError(t, err, "a no-op migration must not need DDL privileges")
 	require.Equal(t, from, to)
 	s := open(t, restricted)
 	smokeTest(t, s, "restricted")
-	_, err = mysql.Open(t.Context(), mysql.Config{URL: role(t, d.url)})
+	_, err = mysql.Open(t.Context(), mysql.Config{URL: createAccount(t, d.url)})
 	require.ErrorIs(t, err, storage.ErrUnavailable, "no privileges")
-	reader := open(t, mysql.Config{URL: role(t, d.url, "GRANT SELECT ON @.* TO %")})
+	reader := open(t, mysql.Config{URL: createAccount(t, d.url, "GRANT SELECT ON @.* TO %")})
 	_, err = reader.CreateQueue(t.Context(), "denied", settings(), 0)
 	require.ErrorContains(t, err, `see "Privileges" in docs/reference/mysql.md`)
 }

@@ -120,7 +120,7 @@ func TestD8RoundTripBudgets(t *testing.T) {
 		require.Equal(t, 10, r.Unclaimed)
 		require.False(t, r.Now.IsZero())
 	})
-	enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Delay = time.Microsecond }) // due immediately
+	enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Delay = time.Microsecond }) // the delay elapses before the next claim
 	limit("claim of a delayed message", 5, take(100, 71, storage.ClaimID{}))
 	p.Disarm()
 }
@@ -135,7 +135,7 @@ func TestC13LargeStatementsAreSentSeparately(t *testing.T) {
 	claimed := claim(t, s, q.ID, 3, time.Hour)
 	items := completions(claimed)
 	for i := range items {
-		items[i].Result = make([]byte, 3<<20) // doubles when hex-encoded
+		items[i].Result = make([]byte, 3<<20) // hex encoding doubles the size
 	}
 	var trips roundTrips
 	trips.watch(p)
@@ -162,7 +162,7 @@ func TestD1LargeFirstStatementIsTransactional(t *testing.T) {
 		require.NoError(t, err)
 		tx, err := mysql.Begin(t.Context(), conn)
 		require.NoError(t, err)
-		result, err := tx.ExecContext(t.Context(), "INSERT INTO sizes (n) VALUES (LENGTH(?))", strings.Repeat("'", size)) // doubles when escaped
+		result, err := tx.ExecContext(t.Context(), "INSERT INTO sizes (n) VALUES (LENGTH(?))", strings.Repeat("'", size)) // escaping doubles the size
 		require.NoError(t, err)
 		n, err := result.RowsAffected()
 		require.NoError(t, err)

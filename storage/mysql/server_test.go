@@ -120,8 +120,8 @@ func (p *privateServer) url(database string) string {
 	return u.String()
 }
 
-// set sets global variables.
-func (p *privateServer) set(t *testing.T, text string) {
+// setGlobal runs SET GLOBAL with the given assignment.
+func (p *privateServer) setGlobal(t *testing.T, text string) {
 	t.Helper()
 	db := connectServer(t, p.url("mysql"))
 	_, err := db.ExecContext(t.Context(), "SET GLOBAL "+text)
@@ -140,24 +140,24 @@ func TestD9RealServerSettings(t *testing.T) {
 		{"innodb_flush_log_at_trx_commit = 2", "innodb_flush_log_at_trx_commit = 1", "innodb_flush_log_at_trx_commit is 2"},
 		{"sync_binlog = 0", "sync_binlog = 1", "sync_binlog is 0"},
 	} {
-		p.set(t, s.set)
+		p.setGlobal(t, s.set)
 		_, err := mysql.Open(t.Context(), c)
 		require.ErrorIs(t, err, storage.ErrUnsafeDurability)
 		require.ErrorContains(t, err, s.name)
 		unsafe := c
 		unsafe.AllowUnsafeDurability = true
 		require.Contains(t, open(t, unsafe).Capabilities().Durability, "UNSAFE")
-		p.set(t, s.back)
+		p.setGlobal(t, s.back)
 	}
 	for _, s := range []struct{ set, back, want string }{
 		{"read_only = ON", "read_only = OFF", "read_only is ON"},
 		{"binlog_format = 'STATEMENT'", "binlog_format = 'MIXED'", "binlog_format is STATEMENT"},
 		{"max_allowed_packet = 1048576", "max_allowed_packet = 16777216", "max_allowed_packet is 1048576"},
 	} {
-		p.set(t, s.set)
+		p.setGlobal(t, s.set)
 		_, err := mysql.Open(t.Context(), mysql.Config{URL: c.URL})
 		require.ErrorContains(t, err, s.want)
-		p.set(t, s.back)
+		p.setGlobal(t, s.back)
 	}
 	open(t, c)
 	p.stop(syscall.SIGTERM)
@@ -171,7 +171,8 @@ func TestD9RealServerSettings(t *testing.T) {
 	require.ErrorContains(t, err, "innodb_doublewrite is OFF")
 }
 
-// The store works despite hostile server defaults (D1).
+// The store works even if the server's default session settings are unsuitable, because it
+// overrides them (D1).
 func TestD1OverridesServerDefaults(t *testing.T) {
 	t.Parallel()
 	p := newPrivateServer(t)
@@ -189,7 +190,7 @@ func TestD1OverridesServerDefaults(t *testing.T) {
 	require.NoError(t, connectServer(t, p.url("queuebox")).QueryRowContext(t.Context(),
 		"SELECT engine FROM information_schema.tables WHERE table_schema = 'queuebox' AND table_name = 'queuebox_version'").Scan(&engine))
 	require.Equal(t, "InnoDB", engine, "goose's table must use InnoDB too")
-	s := open(t, mysql.Config{URL: role(t, p.url("queuebox"), grants)})
+	s := open(t, mysql.Config{URL: createAccount(t, p.url("queuebox"), grants)})
 	before := time.Now().Add(-time.Minute)
 	now, err := s.Now(t.Context())
 	require.NoError(t, err)
@@ -230,7 +231,7 @@ func TestD1S13IgnoresGlobalStatementTimeout(t *testing.T) {
 	holder, err := connectServer(t, c.URL).Conn(t.Context()) // connect before setting the timeout
 	require.NoError(t, err)
 	defer func() { require.NoError(t, holder.Close()) }()
-	p.set(t, "max_statement_time = 0.2")
+	p.setGlobal(t, "max_statement_time = 0.2")
 	s := open(t, mysql.Config{URL: c.URL})
 	q := queue(t, s, "limited")
 	enqueue(t, s, q.ID, 1)

@@ -27,12 +27,13 @@ const sessionSettings = `SET NAMES utf8mb4, autocommit = 1, completion_type = 'N
  /*!50708 , max_execution_time = 0 */
  /*M!100300 , max_statement_time = 0, idle_transaction_timeout = 10 */`
 
-// isolation is a separate statement because MySQL and MariaDB name the variable differently.
+// isolation sets the session's isolation level. It is not part of sessionSettings because MySQL and
+// MariaDB have different names for the variable.
 const isolation = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE"
 
 const (
-	// maxIdle is well below wait_timeout, so that the pool closes a connection before the
-	// server does.
+	// maxIdle is how long the pool keeps an idle connection. It is well below wait_timeout, so that
+	// the pool closes the connection before the server does.
 	maxIdle = 30 * time.Second
 	// connectTimeout limits one connection attempt, including login and session setup.
 	connectTimeout = 5 * time.Second
@@ -80,7 +81,8 @@ func (t target) pool(maxPacket int) (*sql.DB, error) {
 	return sql.OpenDB(connector{c}), nil
 }
 
-// transaction sends explicit transaction statements, because sql.Tx.Commit takes no context.
+// transaction implements sqlengine.Transaction by sending START TRANSACTION, COMMIT and ROLLBACK
+// itself. It does not use sql.Tx, whose Commit takes no context.
 type transaction struct {
 	*sql.Conn
 	begun, done bool
@@ -91,8 +93,9 @@ var _ sqlengine.Transaction = (*transaction)(nil)
 // startTransaction specifies READ WRITE in case the session default was changed.
 const startTransaction = "START TRANSACTION READ WRITE"
 
-// maxWithStart limits the argument bytes of a statement sent together with startTransaction. The
-// escaped query must fit in minPacket, because a multi-statement query cannot be prepared.
+// maxWithStart is the largest total argument size, in bytes, of a statement that is sent in one
+// query with startTransaction. The escaped query must fit in minPacket, because the driver cannot
+// fall back to preparing a multi-statement query.
 const maxWithStart = 4 << 20
 
 // begin returns a transaction that starts lazily, in the round trip of its first statement.

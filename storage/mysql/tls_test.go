@@ -36,7 +36,7 @@ func certificate(t *testing.T, dir, name string) (cert, key string) {
 	require.NoError(t, err)
 	cert, key = filepath.Join(dir, name+".crt"), filepath.Join(dir, name+".key")
 	write := func(file, kind string, der []byte) {
-		// The server runs as another user.
+		// Make the file world-readable, because the database server may run as another user.
 		require.NoError(t, os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o644))
 	}
 	write(cert, "CERTIFICATE", der)
@@ -52,7 +52,7 @@ func TestEncryptedConnections(t *testing.T) {
 	p.start(t, "--ssl-cert="+cert, "--ssl-key="+key)
 	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: p.url("queuebox")})
 	require.NoError(t, err)
-	p.set(t, "require_secure_transport = ON")
+	p.setGlobal(t, "require_secure_transport = ON")
 	with := func(parameters ...string) string {
 		u, err := url.Parse(p.url("queuebox"))
 		require.NoError(t, err)

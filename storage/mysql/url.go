@@ -22,7 +22,8 @@ type target struct {
 	oneWriter bool
 }
 
-// errURL omits the URL and the parser's error, which could contain a password.
+// errURL reports a malformed URL. It omits the URL and the parser's error, which could contain a
+// password.
 var errURL = errors.New("mysql: invalid URL: want mysql://user:password@host:port/database; " +
 	"special characters in the user name and password must be percent-encoded (%25 is %, %40 is @, %2F is /, %23 is #, %20 is a space)")
 
@@ -125,9 +126,9 @@ func configureTLS(c *driversql.Config, q url.Values, host string) error {
 			return errors.New("mysql: tls=true over a socket needs server-name in the URL")
 		}
 	case "skip-verify":
-		conf.InsecureSkipVerify = true // explicitly requested
+		conf.InsecureSkipVerify = true // the URL asks for no verification
 	case "", "preferred":
-		conf.InsecureSkipVerify = true // the alternative is plaintext
+		conf.InsecureSkipVerify = true // this mode also accepts plaintext, so verification would add nothing
 		c.AllowFallbackToPlaintext = true
 	case "false":
 		return nil

@@ -1,8 +1,9 @@
 -- The QueueBox schema for SQL Server. Migrate creates the queuebox schema beforehand. Durations are
 -- in microseconds, and times are UTC.
 --
--- Names and keys are stored as UTF-8 in varbinary(255), because text comparison ignores trailing
--- spaces under every collation (E11). To read one, use CAST(name AS varchar(255)).
+-- Queue names, ordering keys and idempotency keys are stored as UTF-8 in varbinary(255), because
+-- text comparison ignores trailing spaces under every collation (E11). To read one, use CAST(name
+-- AS varchar(255)).
 --
 -- READPAST skips only row locks, so page locks and lock escalation are disabled everywhere. An
 -- index without page locks cannot be reorganized; rebuild it instead. There are no foreign keys or
@@ -50,16 +51,16 @@ CREATE TABLE queuebox.ordering_key (
 );
 ALTER TABLE queuebox.ordering_key SET (LOCK_ESCALATION = DISABLE);
 
--- Live (unfinished) messages. The position is 2 * id, plus 1 if the message has an ordering key. No
--- index includes the lease columns that claims and renewals change. neg_priority is the negated
--- priority.
--- state: 0 pending, 1 processing, 3 settling.
+-- Live (unfinished) messages. A message's position is 2 * id, plus 1 if the message has an ordering
+-- key. No index includes the lease columns that claims and renewals change. neg_priority is the
+-- negated priority.
+-- state: 0 pending, 1 processing, 3 settling (has a settlement mark).
 -- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 --
 -- Except for worker_id, the columns that a claim writes have a fixed length, so rows barely grow.
 -- Payloads of up to about 8,000 bytes are stored in the row. If payloads are large, or row
--- versioning copies them on every write (RCSI, the default on Azure SQL), this option keeps rows
--- narrow at the cost of one more page per message:
+-- versioning copies them on every write (RCSI, the default on Azure SQL), the following option
+-- keeps rows narrow at the cost of one more page per message:
 --   EXEC sp_tableoption 'queuebox.message', 'large value types out of row', 1
 CREATE TABLE queuebox.message (
     id                bigint IDENTITY NOT NULL,
@@ -95,7 +96,7 @@ CREATE TABLE queuebox.message (
     content_type      nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL,
     idempotency_key   varbinary(255) NOT NULL,
     attributes        nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
-    -- storage.Metadata as JSON, or NULL if it is empty. Statements only copy it.
+    -- storage.Metadata as JSON, or NULL if it is empty. SQL statements never parse it.
     metadata          nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload           varbinary(max) NOT NULL,
     CONSTRAINT message_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
@@ -117,8 +118,8 @@ CREATE UNIQUE INDEX message_head ON queuebox.message (key_id)
 CREATE INDEX message_key ON queuebox.message (key_id, stage, id)
     WHERE key_id IS NOT NULL WITH (ALLOW_PAGE_LOCKS = OFF);
 
--- Completed messages. Each row keeps its token and so also serves as the settlement history of the
--- completion.
+-- Completed messages. Each row keeps the claim token, so a repeated Complete can be recognized
+-- without a row in the settlement table.
 CREATE TABLE queuebox.completed (
     id               bigint NOT NULL,
     queue_id         int NOT NULL,
@@ -150,8 +151,8 @@ ALTER TABLE queuebox.completed SET (LOCK_ESCALATION = DISABLE);
 -- Lets retention delete the oldest rows first.
 CREATE INDEX completed_finish ON queuebox.completed (queue_id, finish_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 
--- Dead (state 4) and cancelled (state 5) messages. action is 0 if the message ended without a
--- settlement.
+-- Dead (state 4) and cancelled (state 5) messages. The action column is 0 if the message finished
+-- without a settlement.
 CREATE TABLE queuebox.dead (
     id               bigint NOT NULL,
     queue_id         int NOT NULL,
@@ -199,8 +200,7 @@ CREATE TABLE queuebox.settlement (
 ALTER TABLE queuebox.settlement SET (LOCK_ESCALATION = DISABLE);
 CREATE INDEX settlement_time ON queuebox.settlement (queue_id, settle_time) WITH (ALLOW_PAGE_LOCKS = OFF);
 
--- Maps each idempotency key to its message. position is 0 only within the transaction that inserts
--- the row.
+-- Maps each idempotency key to the position of the message that was enqueued with it.
 CREATE TABLE queuebox.idempotency_key (
     queue_id      int NOT NULL,
     name          varbinary(255) NOT NULL,
@@ -211,9 +211,9 @@ CREATE TABLE queuebox.idempotency_key (
 );
 ALTER TABLE queuebox.idempotency_key SET (LOCK_ESCALATION = DISABLE);
 
--- One row per Claim call that had a claim id and received messages, for claim replay (C14). held
--- contains the position (8 bytes, big-endian) and token (16 bytes) of each message. The table is
--- clustered by time, because claim ids are random and Maintain deletes the oldest rows.
+-- One row per Claim call that had a claim id and received messages, for claim replay (C14). The
+-- held column contains the position (8 bytes, big-endian) and token (16 bytes) of each message. The
+-- table is clustered by time, because claim ids are random and Maintain deletes the oldest rows.
 CREATE TABLE queuebox.claim_call (
     queue_id    int NOT NULL,
     claim_id    uniqueidentifier NOT NULL,
@@ -226,10 +226,11 @@ CREATE TABLE queuebox.claim_call (
 ALTER TABLE queuebox.claim_call SET (LOCK_ESCALATION = DISABLE);
 CREATE CLUSTERED INDEX claim_call_time ON queuebox.claim_call (claim_time, queue_id) WITH (ALLOW_PAGE_LOCKS = OFF);
 
--- One row per queue that has ever had a limit (L1, L2). Claims lock the row to serialize limit
--- checks. rate and full_ns are the max_claims_per_second token bucket. in_flight is true if leases
--- have been counted since set_time. fill_time is when a claim next searches for leases granted
--- before that.
+-- One row per queue that has ever set max_in_flight or max_claims_per_second (L1, L2). Claims lock
+-- the row so that they check the limits one at a time.
+--   - rate, full_ns: the token bucket's refill rate, and when it will be full (Unix nanoseconds).
+--   - in_flight: true if claims have recorded their leases in claim_slot since set_time.
+--   - fill_time: when a claim next searches for older leases that are missing from claim_slot.
 CREATE TABLE queuebox.claim_limit (
     queue_id   int NOT NULL,
     in_flight  bit NOT NULL,
@@ -241,8 +242,9 @@ CREATE TABLE queuebox.claim_limit (
 );
 ALTER TABLE queuebox.claim_limit SET (LOCK_ESCALATION = DISABLE);
 
--- Messages that may be leased in a queue with max_in_flight (L1). The message row is authoritative.
--- Stale slots are reused in place, so a queue has no more slots than its peak number of leases.
+-- Tracks the leases that count towards a queue's max_in_flight (L1). Each row (a slot) refers to a
+-- claimed message, whose own row shows whether it is still leased. Claims reuse the slots of ended
+-- leases, so a queue has no more slots than its peak number of leases.
 CREATE TABLE queuebox.claim_slot (
     queue_id  int NOT NULL,
     slot      int NOT NULL,
@@ -305,21 +307,22 @@ CREATE TABLE queuebox.incoming (
 );
 ALTER TABLE queuebox.incoming SET (LOCK_ESCALATION = DISABLE);
 
--- Messages that client transactions have settled and the server has not yet finished (E12).
+-- Messages that client transactions have settled and a replica has not yet finished (E12).
 CREATE TABLE queuebox.marked (
     seq       bigint IDENTITY NOT NULL,
     queue_id  int NOT NULL,
     id        bigint NOT NULL,
-    -- The message's ordering key, which must be locked before the message is read.
+    -- The message's ordering key. It is copied here because a replica must lock the ordering key
+    -- before it reads the message.
     key_id    bigint NULL,
     CONSTRAINT marked_seq PRIMARY KEY CLUSTERED (seq) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
 ALTER TABLE queuebox.marked SET (LOCK_ESCALATION = DISABLE);
 
 -- Procedures for client transactions (E12); see docs/guides/client-transactions.md. Through
--- ownership chaining a client needs only EXECUTE and cannot read other workers' tokens. They work
--- in an open transaction at any isolation level. Table hints make every read lock as in READ
--- COMMITTED, so SERIALIZABLE takes no range locks on other messages.
+-- ownership chaining a client needs only EXECUTE and cannot read other workers' tokens. The
+-- procedures work in an open transaction at any isolation level. Table hints make every read lock
+-- as in READ COMMITTED, so SERIALIZABLE takes no range locks on other messages.
 
 -- Decodes a base32 message id and claim token. The outputs are NULL if either is malformed.
 -- +goose StatementBegin
@@ -340,7 +343,7 @@ BEGIN
         SELECT @value = 0, @n = 1;
         WHILE @n <= 8
         BEGIN
-            -- The alphabet omits i, l, o and u.
+            -- Convert a character to its base32 digit. The alphabet omits i, l, o and u.
             SET @digit = UNICODE(SUBSTRING(@text, @letters + @n, 1));
             SET @digit = CASE
                 WHEN @digit BETWEEN 48 AND 57 THEN @digit - 48
@@ -355,8 +358,8 @@ BEGIN
         END;
         SELECT @bytes = @bytes + SUBSTRING(CAST(@value AS binary(8)), 4, 5), @letters = @letters + 8;
     END;
-    -- Convert through text, because a cast from binary would reverse the bytes of the first three
-    -- groups.
+    -- Convert the token to a uniqueidentifier through text, because a cast from binary would
+    -- reverse the bytes of the first three groups.
     SET @hex = CONVERT(char(32), SUBSTRING(@bytes, 16, 16), 2);
     SELECT @queue_id = CAST(SUBSTRING(@bytes, 1, 4) AS int), @position = CAST(SUBSTRING(@bytes, 5, 8) AS bigint),
         @token = CAST(STUFF(STUFF(STUFF(STUFF(@hex, 21, 0, '-'), 17, 0, '-'), 13, 0, '-'), 9, 0, '-') AS uniqueidentifier);
@@ -366,13 +369,15 @@ END;
 -- Writes a settlement mark. The action is 1 (complete), 2 (retry) or 3 (dead-letter). If no row is
 -- returned, the claim is lost and the client must roll back.
 --
--- It locks the message, reads the clock and then checks the fence: id, state, token and lease
--- (S13). At SNAPSHOT isolation a concurrent change raises error 3960, and the client must retry the
--- transaction. State 3 makes every other fence fail, and the maximal lease end is a second
--- safeguard. The mark stores every value that the server needs to finish the settlement.
+-- The procedure locks the message, reads the clock and then checks the fence: id, state, token and
+-- lease (S13). At SNAPSHOT isolation a concurrent change raises error 3960, and the client must
+-- retry the transaction. Setting state 3 (settling) makes any later use of the claim fail the
+-- fence. As a second safeguard, lease_end is set to the maximum time, so the lease cannot expire.
+-- The mark stores every value that a replica needs to finish the settlement.
 --
--- The marked row is inserted first, in case the client commits after an error. A stray marked row
--- is harmless, but a settling message without one would never be finished.
+-- The procedure inserts into the marked table before it updates the message, in case the client
+-- commits after an error. An extra row in that table is harmless, but a message missing from it
+-- would never be finished.
 --
 -- Indexes: primary keys.
 -- +goose StatementBegin
@@ -437,9 +442,9 @@ BEGIN
             END;
         END;
         SET @available = DATEADD(microsecond, CAST(@delay_us % 1000000 AS int), DATEADD(second, CAST(@delay_us / 1000000 AS int), @now));
-        -- Truncate to 2000 bytes of UTF-8 on a character boundary (S9). A UTF-16 code unit takes at
-        -- most three bytes, so each pass removes a third of the excess. A trailing high surrogate
-        -- is dropped.
+        -- Truncate the error text to 2000 bytes of UTF-8 on a character boundary (S9). A UTF-16
+        -- code unit takes at most three bytes, so each iteration removes one code unit for every
+        -- three excess bytes. A trailing high surrogate is dropped.
         SELECT @over = DATALENGTH(CAST(v.utf8 AS varchar(max))) - 2000
         FROM (SELECT g.error COLLATE Latin1_General_100_BIN2_UTF8 AS utf8
         FROM (SELECT @error AS error) AS g) AS v;
@@ -476,8 +481,8 @@ BEGIN
 END;
 -- +goose StatementEnd
 
--- Returns how a claim was settled, either by a committed mark or through the API. Returns no row if
--- the claim was not settled or its history is past retention.
+-- Returns how a claim was settled, either by a committed client transaction or through the API.
+-- Returns no row if the claim was not settled or its history is past retention.
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.read_outcome
@@ -513,9 +518,9 @@ BEGIN
 END;
 -- +goose StatementEnd
 
--- Appends a message to incoming; the server ingests it after the commit. Only the payload is
--- required, and times are Unix milliseconds. An invalid argument raises an error that names the
--- violated rule.
+-- Appends a message to the incoming table. A replica ingests it after the commit. Only the payload
+-- is required, and the available and expire times are in Unix milliseconds. An invalid argument
+-- raises an error that names the violated rule.
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.enqueue_message

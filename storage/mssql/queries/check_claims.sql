@@ -1,5 +1,5 @@
--- Returns the listed claims that need attention: the message is no longer processing under that
--- token, its row is locked, or its cancellation was requested.
+-- Returns the listed claims whose message is no longer processing under the claim's token, is
+-- locked by another transaction or has a cancellation request.
 -- Index: primary key.
 SELECT j.ord, m.cancel_requested
 FROM OPENJSON(@list) WITH (ord int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j

@@ -1,5 +1,6 @@
--- Deletes calls that received no messages or are being unclaimed, unless they have been replayed
--- (C15). Waits for a replay in progress.
+-- Deletes the claim_call rows of Claim requests that received no messages or are being unclaimed.
+-- Rows that have been replayed are kept (C15). If a replay is in progress, the statement waits for
+-- it.
 -- Index: claim_call_id.
 DELETE c
 FROM OPENJSON(@list) WITH (claim_id uniqueidentifier '$[0]') AS j

@@ -1,5 +1,5 @@
--- Locks and returns earlier calls with the listed claim ids, so that unclaim and replay exclude
--- each other (C15). Waits for uncommitted calls.
+-- Locks and returns the claim_call rows with the listed claim ids, so that a Claim request cannot
+-- be unclaimed and replayed at the same time (C15). Waits for uncommitted rows.
 -- Index: claim_call_id.
 SELECT c.claim_id, c.worker_id, c.replayed, c.held
 FROM OPENJSON(@list) WITH (claim_id uniqueidentifier '$[0]') AS j

@@ -1,4 +1,5 @@
--- Stores the claims of each call in the row that claim_call_add.sql inserted.
+-- Stores the positions and tokens of the messages that each Claim request received, in the row that
+-- claim_call_add.sql inserted.
 -- Index: claim_call_id.
 UPDATE c
 SET held = j.held

@@ -1,5 +1,5 @@
--- Locks the delayed messages that are due, earliest first, and reports whether each is claimable.
--- Skips locked rows. The current time is the one that claim_poll.sql returned.
+-- Locks messages whose delay has elapsed, earliest first, and reports whether each is claimable.
+-- Skips locked rows. @now is the database time that claim_poll.sql returned.
 -- Index: message_delayed.
 SELECT TOP (@limit) m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes,
     CAST(CASE WHEN {{claimable}} THEN 1 ELSE 0 END AS bit) AS claimable

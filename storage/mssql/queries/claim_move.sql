@@ -1,4 +1,5 @@
--- Moves due messages to the ready set with the listed ready times. The caller has locked the rows.
+-- Moves messages whose delay has elapsed to the ready set and gives them the listed ready times.
+-- The caller has locked the rows.
 -- Index: primary key.
 UPDATE m
 SET stage = 0, ready_time = j.ready_time

@@ -1,4 +1,5 @@
--- Returns the earliest ready time among delayed messages that are not yet due. Skips locked rows.
+-- Returns the earliest ready time among messages whose delay has not yet elapsed. Skips locked
+-- rows.
 -- Index: message_delayed.
 SELECT TOP (1) m.ready_time
 FROM queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, INDEX (message_delayed))

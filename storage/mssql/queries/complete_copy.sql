@@ -1,6 +1,6 @@
--- Copies the listed messages that pass the fence to the completed table. The caller has locked the
--- rows in an earlier statement and retries if any row fails the fence. message_delete.sql removes
--- the live rows in the same transaction.
+-- Copies each listed message to the completed table if its claim passes the fence. The caller has
+-- locked the rows in an earlier statement and retries the transaction if any claim fails the fence.
+-- message_delete.sql deletes the original rows in the same transaction.
 -- Index: primary key.
 INSERT INTO queuebox.completed ({{copied_columns}},
     id, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error, reason_code,

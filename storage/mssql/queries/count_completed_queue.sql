@@ -1,5 +1,6 @@
--- Counts up to @limit completed messages of one queue after (@after_time, @after_id), and returns
--- where to continue. Takes no locks. The result may include uncommitted changes.
+-- Counts up to @limit completed messages of one queue, starting after the cursor (@after_time,
+-- @after_id). Also returns the cursor for the next page, which is NULL on the last page. Takes no
+-- locks. The result may include uncommitted changes.
 -- Index: completed_finish.
 SELECT COUNT(*) AS n, MAX(CASE WHEN s.row_num = @limit THEN s.finish_time END) AS last_time,
     MAX(CASE WHEN s.row_num = @limit THEN s.id END) AS last_id

@@ -1,4 +1,5 @@
--- Releases the counting lease. The next count may start in @pause_us microseconds.
+-- Releases the job lease that count_acquire.sql acquired. The next count may start in @pause_us
+-- microseconds.
 -- Index: primary key.
 UPDATE queuebox.job_lock
 SET holder = NULL, held_until = {{now}}, next_time = DATEADD(microsecond, CAST(@pause_us % 1000000 AS int), DATEADD(second, CAST(@pause_us / 1000000 AS int), {{now}}))

@@ -1,6 +1,7 @@
--- Copies messages that end without a settlement to the dead table. The caller has locked and
--- checked the rows. The token is kept so that its claim is reported as lost. message_delete.sql
--- removes the live rows in the same transaction.
+-- Copies messages to the dead table when they finish without a settlement, for example by expiring.
+-- The caller has locked and checked the rows. The claim token is kept so that a worker that still
+-- uses it learns why the claim was lost. message_delete.sql deletes the original rows in the same
+-- transaction.
 -- Index: primary key.
 INSERT INTO queuebox.dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,

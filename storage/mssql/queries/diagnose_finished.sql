@@ -1,5 +1,6 @@
--- Returns how the listed retained messages finished, and whether the given token was their last.
--- Waits for rows that are being written, as diagnose_history.sql does.
+-- For each listed claim whose message is finished and within retention, returns how the message
+-- finished and whether the claim was its last. Waits for rows that are being written, as
+-- diagnose_history.sql does.
 -- Indexes: primary keys.
 SELECT j.i, CAST(CASE WHEN m.ordering_key = 0x THEN 0 ELSE 1 END AS bit) AS keyed, 2 AS state, CAST(CASE WHEN m.token = j.token THEN 1 ELSE 0 END AS bit) AS token_matches,
     1 AS action, 0 AS dead_reason, m.finish_time, m.follow_ups

@@ -1,6 +1,6 @@
--- Returns the retained settlements that were made with the listed tokens (S5, S6). It waits for an
--- uncommitted settlement even with READ_COMMITTED_SNAPSHOT, because diagnose_live.sql already sees
--- that message as deleted.
+-- Returns the settlement history of the listed claims, if it is still within retention (S5, S6). It
+-- waits for an uncommitted settlement even with READ_COMMITTED_SNAPSHOT, because diagnose_live.sql
+-- already sees that message as deleted.
 -- Indexes: primary keys.
 SELECT j.i, s.action, s.outcome, s.dead_reason, s.settle_time, s.available_time
 FROM OPENJSON(@list) WITH (i int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j

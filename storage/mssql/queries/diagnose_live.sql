@@ -1,5 +1,6 @@
--- Returns the current claims and marks of live messages, to explain why claims did not pass the
--- fence. It never waits: a row that is being written is only reported as locked.
+-- Returns the state and settlement mark of each listed claim's live message, and whether the token
+-- matches. The caller uses them to explain why the claim failed the fence. It never waits: a row
+-- that is being written is only reported as locked.
 -- Index: primary key.
 SELECT j.i, o.key_id, CAST(CASE WHEN m.id IS NULL THEN 1 ELSE 0 END AS bit) AS locked,
     COALESCE(m.state, 0) AS state, CAST(CASE WHEN m.token = j.token THEN 1 ELSE 0 END AS bit) AS token_matches,

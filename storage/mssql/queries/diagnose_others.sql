@@ -1,4 +1,5 @@
--- Returns the listed messages that have a retained settlement by a different token (S8).
+-- Returns the listed claims whose message was settled under a different token, according to the
+-- settlement history (S8).
 -- Indexes: primary keys.
 SELECT j.i
 FROM OPENJSON(@list) WITH (i int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j

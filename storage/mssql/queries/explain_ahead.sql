@@ -1,6 +1,6 @@
--- Counts the claimable messages that precede the given one in claim order, up to 10,001. Delayed
--- messages that are due at @now are included. Takes no locks. The result may include uncommitted
--- changes.
+-- Counts the claimable messages that precede the given message in claim order, up to 10,001.
+-- Messages whose delay has elapsed at @now are included. Takes no locks. The result may include
+-- uncommitted changes.
 -- Indexes: message_ready, message_delayed.
 SELECT COUNT(*) AS ahead FROM (
     SELECT TOP (10001) u.one FROM (

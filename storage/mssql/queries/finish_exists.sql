@@ -1,5 +1,5 @@
--- Returns the listed messages that are live, whether locked or not. The caller keeps the marks of
--- locked messages for the next run.
+-- Returns the listed messages that are still live, including locked ones. This lets the caller
+-- distinguish a deleted message from a locked message, whose settlement mark it must finish later.
 -- Index: primary key.
 SELECT m.id
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

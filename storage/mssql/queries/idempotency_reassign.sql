@@ -1,5 +1,5 @@
--- Reassigns idempotency keys whose messages are gone or past retention (E5). The caller has locked
--- the keys.
+-- Points idempotency keys at new messages when their previous messages are deleted or past
+-- retention (E5). The caller has locked the keys.
 -- Index: primary key.
 UPDATE k
 SET position = j.position, content_hash = CAST(j.content_hash AS binary(32)), create_time = {{now}}

@@ -1,5 +1,6 @@
--- Returns up to @limit live message ids of a queue. If there are more, ListMessages scans the table
--- instead. Takes no locks. It may read uncommitted rows, so the caller rechecks the result.
+-- Returns up to @limit live message ids of a queue. ListMessages fetches the messages by id if the
+-- queue has few of them, and otherwise scans the table. Takes no locks. It may read uncommitted
+-- rows, so the caller rechecks the result.
 -- Indexes: message_ready, message_delayed, message_parked.
 SELECT TOP (@limit) s.id
 FROM (

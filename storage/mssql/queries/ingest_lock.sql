@@ -1,4 +1,5 @@
--- Locks and returns the listed incoming rows, skipping those that another replica is processing.
+-- Locks and returns the listed rows of the incoming table, skipping those that another replica is
+-- processing.
 -- Index: primary key.
 SELECT i.id, i.queue_id, i.create_time, i.delay_us, i.available_time, i.expire_time, i.priority, i.max_attempts,
     i.idempotency_key, i.ordering_key, i.wire_bytes, {{content_columns "i"}}, i.payload

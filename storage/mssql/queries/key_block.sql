@@ -1,5 +1,5 @@
--- Records the dead message that blocks each ordering key. If a key is already blocked, the later
--- position wins. The caller has locked the keys.
+-- Records the dead message that blocks each ordering key. If a key is already blocked, blocked_by
+-- keeps the greater position. The caller has locked the keys.
 -- Index: primary key.
 UPDATE k
 SET blocked_by = j.position

@@ -1,5 +1,6 @@
--- Returns the listed (ordering key, dead position) pairs whose queue uses BLOCK_ON_DEAD (O7). Uses
--- NOLOCK so that it never waits for a queue update.
+-- Takes a list of dead messages, as (ordering key id, position) pairs. Returns those that block
+-- their ordering key because the queue uses BLOCK_ON_DEAD (O7). Uses NOLOCK so that it never waits
+-- for a queue update.
 -- Indexes: primary keys.
 SELECT j.key_id, j.position
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]', position bigint '$[1]') AS j

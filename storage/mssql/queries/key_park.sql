@@ -1,5 +1,5 @@
--- Parks the listed heads. Must run before key_promote.sql, because a key can have only one head.
--- The caller has locked the rows.
+-- Parks the listed messages, which are currently the heads of their ordering keys. Must run before
+-- key_promote.sql, because an ordering key can have only one head. The caller has locked the rows.
 -- Index: primary key.
 UPDATE m
 SET stage = 2

@@ -1,5 +1,5 @@
--- Makes the listed messages the heads of their ordering keys. A ready time in the past becomes now
--- (O6). The caller has locked the rows.
+-- Makes the listed messages the heads of their ordering keys. A ready time in the past is advanced
+-- to @now (O6). The caller has locked the rows.
 -- Index: primary key.
 UPDATE m
 SET stage = CASE WHEN m.ready_time > @now THEN 1 ELSE 0 END,

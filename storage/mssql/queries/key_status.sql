@@ -1,8 +1,10 @@
--- Returns, for each ordering key, its blocking position and whether the block still applies, its
--- head and whether that is unleased, and its first parked message. Never waits. The caller must
--- either hold the key lock or recheck the result under it. NOLOCK is safe because adding, finishing
--- or moving a message requires the key lock. A locked head is reported as unleased; key_heads.sql
--- then fails to lock it.
+-- Returns, for each listed ordering key:
+--   - the position of the dead message that blocked it, and whether that block still applies
+--   - its head, and whether the head has no active lease
+--   - its first parked message
+-- Never waits. The caller must lock the ordering key first, or lock it later and recheck the
+-- result. NOLOCK is safe because adding, finishing or moving a message requires that lock. A locked
+-- head is reported as having no lease; key_heads.sql then fails to lock it.
 -- Indexes: primary keys, message_head, message_key.
 SELECT k.key_id, k.queue_id, k.blocked_by,
     CAST(CASE WHEN k.blocked_by IS NOT NULL

@@ -1,4 +1,4 @@
--- Like key_lock.sql, but skips locked keys.
+-- Like key_lock.sql, but skips ordering keys that are already locked.
 -- Index: primary key.
 SELECT k.key_id
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]') AS j

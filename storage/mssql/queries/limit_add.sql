@@ -1,4 +1,4 @@
--- Creates the limit row of a queue if it does not exist. HOLDLOCK prevents a concurrent insert
+-- Creates a queue's claim_limit row if it does not exist. HOLDLOCK prevents a concurrent insert
 -- until the transaction ends.
 -- Index: claim_limit_queue.
 INSERT INTO queuebox.claim_limit (queue_id, in_flight, set_time, fill_time)

@@ -1,5 +1,5 @@
--- Confirms under row locks that the listed leases have expired. A locked row is skipped, because an
--- uncommitted renewal or settlement mark may hold it.
+-- Locks and returns the listed messages whose lease has expired. Skips locked rows, because another
+-- transaction may be renewing or settling them.
 -- Index: message_id.
 SELECT m.id
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

@@ -1,4 +1,5 @@
--- Reassigns free slots to newly leased messages (L1). The caller has locked the limit row.
+-- Reuses the claim_slot rows of ended leases for newly leased messages (L1). The caller has locked
+-- the queue's claim_limit row.
 -- Index: claim_slot_number.
 UPDATE s
 SET id = j.id

@@ -1,5 +1,5 @@
--- Returns up to @limit retained completed messages with ids from @first to @last that match the
--- filter, newest first.
+-- Returns up to @limit completed messages that are within retention and match the filter, newest
+-- first. Scans the ids from @first to @last.
 -- Index: primary key.
 {{snapshot_read}}
 SELECT TOP (@limit) {{finished_columns}},

@@ -1,5 +1,5 @@
--- Returns up to @limit retained dead and cancelled messages with ids from @first to @last that
--- match the filter, newest first.
+-- Returns up to @limit dead and cancelled messages that are within retention and match the filter,
+-- newest first. Scans the ids from @first to @last.
 -- Index: dead_queue.
 {{snapshot_read}}
 SELECT TOP (@limit) {{finished_columns}},

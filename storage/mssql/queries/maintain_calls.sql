@@ -1,4 +1,5 @@
--- Returns the next page of claim calls made up to @until, oldest first. Skips locked rows.
+-- Returns the next page of claim_call rows created at or before @until, oldest first, as candidates
+-- for deletion. Skips locked rows.
 -- Index: claim_call_time.
 SELECT TOP (@limit) c.queue_id, c.claim_id, c.claim_time, c.held
 FROM queuebox.claim_call AS c WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, INDEX (claim_call_time))

@@ -1,5 +1,5 @@
--- Deletes the listed claim calls. Matching on claim_time protects a newer call that has reused the
--- claim id.
+-- Deletes the listed claim_call rows. Matching on claim_time protects the row of a newer Claim
+-- request that has reused the claim id.
 -- Index: primary key.
 DELETE c
 FROM OPENJSON(@list) WITH (queue_id int '$[0]', claim_id uniqueidentifier '$[1]', claim_time datetime2(6) '$[2]') AS j

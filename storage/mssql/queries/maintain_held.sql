@@ -1,4 +1,5 @@
--- Returns the listed claim calls that still have a processing or settling message. Takes no locks.
+-- Reports which of the listed claim_call rows must be kept, because one of their messages is still
+-- processing or has a settlement mark under the same token. Takes no locks.
 -- Index: primary key.
 SELECT DISTINCT j.n
 FROM OPENJSON(@list) WITH (n int '$[0]', id bigint '$[1]', token uniqueidentifier '$[2]') AS j

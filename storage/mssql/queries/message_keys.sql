@@ -1,5 +1,5 @@
 -- Returns the ordering keys of the listed live messages. It needs no locks: a message never changes
--- its key, and the caller rechecks the message after locking the key.
+-- its ordering key, and the caller rechecks the message after locking the key.
 -- Indexes: primary keys.
 SELECT m.id, k.key_id, k.queue_id, k.name
 FROM OPENJSON(@list) WITH (queue_id int '$[0]', id bigint '$[1]') AS j

@@ -1,7 +1,7 @@
--- Returns the visible state of each listed message that is live or within retention. Live rows are
--- read with NOLOCK: the caller has locked the idempotency key, so the message exists and only its
--- state may be uncommitted. The message table is read again at the end, because a concurrent
--- redrive moves a row from the last table to the first.
+-- Returns the state, as the API reports it, of each listed message that is live or within
+-- retention. Live rows are read with NOLOCK: the caller has locked the idempotency key, so the
+-- message exists and only its state may be uncommitted. The message table is read again at the end,
+-- because a concurrent redrive moves a row from the dead table back to the message table.
 -- Indexes: primary keys.
 SELECT m.id, CASE WHEN m.state <> 3 THEN m.state WHEN m.outcome = 1 THEN 2 WHEN m.outcome = 3 THEN 4
     WHEN m.outcome = 5 THEN 5 ELSE 0 END AS state

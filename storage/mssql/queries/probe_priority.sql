@@ -1,4 +1,5 @@
--- Returns the next neg_priority that occurs in a queue's ready set.
+-- Returns the lowest neg_priority at or above @neg_priority in a queue's ready set. The ready probe
+-- uses it to visit each priority in turn.
 -- Index: message_ready.
 SELECT TOP (1) m.neg_priority
 FROM queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, INDEX (message_ready))

@@ -1,5 +1,5 @@
 -- Locks the listed messages that are still pending and still match the filter, and returns their
--- keys. Skips locked rows.
+-- idempotency and ordering keys. Skips locked rows.
 -- Indexes: primary keys.
 SELECT m.id, m.idempotency_key,
     COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK) WHERE k.key_id = m.key_id), 0x) AS ordering_key

@@ -1,6 +1,6 @@
--- Copies the listed dead messages to the message table, each ready delay_us after @now.
--- @max_attempts is the number of additional attempts; 0 uses the queue's setting. The caller has
--- locked the rows.
+-- Copies the listed dead messages to the message table. Each message becomes ready at @now plus its
+-- delay_us. @max_attempts is the number of additional attempts; 0 uses the queue's setting. The
+-- caller has locked the rows.
 --
 -- Messages keep their position and attempt count. An expire time in the past is cleared, because
 -- the message would otherwise expire again at once. The token of a claim that was never settled

@@ -1,6 +1,6 @@
--- Renews the listed claims for lease_us from now (R1, R4). A length of 0 reuses the previous one,
--- capped at max_us. The caller has locked the rows in an earlier statement (S13). Changes no
--- indexed column.
+-- Sets the lease of each listed claim to end lease_us microseconds from now (R1, R4). If lease_us
+-- is 0, the claim's previous lease length is used, capped at max_us. The caller has locked the rows
+-- in an earlier statement (S13). Changes no indexed column.
 -- Index: primary key.
 UPDATE m
 SET lease_end = DATEADD(microsecond, CAST(l.lease_us % 1000000 AS int),

@@ -1,4 +1,5 @@
--- Returns the lease ends after renew.sql, while the rows are still locked.
+-- Returns each listed message's lease_end and cancel_requested. Runs after renew.sql, while the
+-- rows are still locked.
 -- Index: primary key.
 SELECT {{now}} AS now, j.ord, m.lease_end, m.cancel_requested
 FROM OPENJSON(@list) WITH (ord int '$[0]', id bigint '$[1]') AS j

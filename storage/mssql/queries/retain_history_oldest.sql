@@ -1,4 +1,4 @@
--- Returns the time of a queue's oldest settlement from the given time onwards, which determines
+-- Returns the time of a queue's oldest settlement at or after @from. The caller uses it to decide
 -- when retention must next run. Takes no locks.
 -- Index: settlement_time.
 SELECT TOP (1) m.settle_time

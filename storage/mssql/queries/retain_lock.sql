@@ -1,4 +1,4 @@
 -- Locks the row that limits retention to one replica at a time. Returns no row if another replica
--- has it.
+-- has locked it.
 -- Index: primary key.
 SELECT t.id FROM queuebox.job_lock AS t WITH (UPDLOCK, READPAST, ROWLOCK) WHERE t.id = 2;

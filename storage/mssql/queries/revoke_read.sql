@@ -1,5 +1,5 @@
--- Returns the values that decide the outcome of a revocation, or no row if the message has no live
--- lease. The caller has locked the row in an earlier statement.
+-- Returns the message columns that Revoke needs to choose the message's next state, or no row if
+-- the message has no active lease. The caller has locked the row in an earlier statement.
 -- Index: primary key.
 SELECT {{now}} AS now, m.token, m.worker_id, m.key_id, CAST(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END AS bit) AS head,
     m.cancel_requested, CAST(CASE WHEN m.expire_time <= {{now}} THEN 1 ELSE 0 END AS bit) AS expired,

@@ -1,4 +1,5 @@
--- Appends settlements to the history (S5).
+-- Records settlements in the settlement table, so that a repeated request returns the same outcome
+-- (S5).
 INSERT INTO queuebox.settlement (id, token, queue_id, settle_time, available_time, action, outcome, dead_reason)
 SELECT j.id, j.token, j.queue_id, @now, j.available, j.action, j.outcome, j.reason
 FROM OPENJSON(@list) WITH (id bigint '$[0]', token uniqueidentifier '$[1]', queue_id int '$[2]',

@@ -1,6 +1,6 @@
--- Locks the messages of the listed claims and returns the values that decide each outcome. Skips
--- locked rows. The clock is the statement's start time, so the statement that writes checks the
--- lease again (S13).
+-- Locks the messages of the listed claims and returns the columns needed to choose each
+-- settlement's outcome. Skips locked rows. The clock is the statement's start time, so the later
+-- statement that applies the settlement checks the lease again (S13).
 -- Index: primary key.
 SELECT j.i, {{now}} AS now, m.lease_end, m.key_id, CAST(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END AS bit) AS head,
     m.cancel_requested, CAST(CASE WHEN m.expire_time <= {{now}} THEN 1 ELSE 0 END AS bit) AS expired,

@@ -1,4 +1,5 @@
--- Replaces older stored counts. Unchanged counts are rewritten only if they date from @idle_time or
+-- Updates the message counts in queue_stats, unless the stored counts are newer than @as_of. To
+-- save writes, a row whose counts are unchanged is updated only if its as_of is @idle_time or
 -- earlier.
 -- Index: queue_stats_queue.
 UPDATE t

@@ -1,5 +1,5 @@
--- Returns the end of a sweep page: the message at offset @rows among those after id @after. Returns
--- no row on the last page. Takes no locks.
+-- Returns the last message of the sweep's next page, found by skipping @rows messages after id
+-- @after. Returns no row on the last page. Takes no locks.
 -- Index: message_id.
 SELECT m.queue_id, m.id
 FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_id))

@@ -1,9 +1,9 @@
 -- The QueueBox schema for MySQL and MariaDB. Durations are in microseconds, and times are UTC.
 --
--- Migrate replaces two placeholders: "bytes" with the server's binary NO PAD collation, and "utc"
--- with a clock expression that ignores the session time zone. ROW_FORMAT is explicit because older
--- formats cannot index 255 characters. DDL is not transactional, so every statement is safe to
--- rerun after an interrupted migration.
+-- Migrate replaces two placeholders in this file. "bytes" becomes a collation that compares bytes
+-- and does not ignore trailing spaces. "utc" becomes a clock expression that ignores the session
+-- time zone. ROW_FORMAT is explicit because older formats cannot index 255 characters. DDL is not
+-- transactional, so every statement is safe to rerun after an interrupted migration.
 
 -- +goose Up
 CREATE TABLE IF NOT EXISTS queue (
@@ -39,10 +39,10 @@ CREATE TABLE IF NOT EXISTS ordering_key (
     UNIQUE KEY ordering_key_name (queue_id, name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Live (unfinished) messages. The position is 2 * id, plus 1 if the message has an ordering key. No
--- index includes the lease columns that claims and renewals change. neg_priority is the negated
--- priority, because MariaDB before 10.8 has no descending indexes.
--- state: 0 pending, 1 processing, 3 settling.
+-- Live (unfinished) messages. A message's position is 2 * id, plus 1 if the message has an ordering
+-- key. No index includes the lease columns that claims and renewals change. neg_priority is the
+-- negated priority, because MariaDB before 10.8 has no descending indexes.
+-- state: 0 pending, 1 processing, 3 settling (has a settlement mark).
 -- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 CREATE TABLE IF NOT EXISTS message (
     id                BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
@@ -56,7 +56,7 @@ CREATE TABLE IF NOT EXISTS message (
     claim_time        DATETIME(6),
     expire_time       DATETIME(6),
     key_id            BIGINT,
-    -- The ordering key if this message is its head, otherwise NULL.
+    -- key_id if this message is the head of its ordering key, otherwise NULL.
     head_of           BIGINT GENERATED ALWAYS AS (CASE WHEN stage < 2 THEN key_id END) VIRTUAL,
     token             BINARY(16),
     lease_us          BIGINT,
@@ -80,7 +80,7 @@ CREATE TABLE IF NOT EXISTS message (
     content_type      VARCHAR(255) NOT NULL,
     idempotency_key   VARCHAR(255) NOT NULL,
     attributes        MEDIUMTEXT,
-    -- storage.Metadata as JSON, or NULL if it is empty. Statements only copy it.
+    -- storage.Metadata as JSON, or NULL if it is empty. SQL statements never parse it.
     metadata          MEDIUMTEXT,
     payload           LONGBLOB NOT NULL,
     -- Ready messages in claim order.
@@ -93,8 +93,8 @@ CREATE TABLE IF NOT EXISTS message (
     KEY message_key (key_id, stage, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Completed messages. Each row keeps its token and so also serves as the settlement history of the
--- completion.
+-- Completed messages. Each row keeps the claim token, so a repeated Complete can be recognized
+-- without a row in the settlement table.
 CREATE TABLE IF NOT EXISTS completed (
     id               BIGINT NOT NULL PRIMARY KEY,
     queue_id         INT NOT NULL,
@@ -123,8 +123,8 @@ CREATE TABLE IF NOT EXISTS completed (
     KEY completed_finish (queue_id, finish_time, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Dead (state 4) and cancelled (state 5) messages. action is 0 if the message ended without a
--- settlement.
+-- Dead (state 4) and cancelled (state 5) messages. The action column is 0 if the message finished
+-- without a settlement.
 CREATE TABLE IF NOT EXISTS dead (
     id               BIGINT NOT NULL PRIMARY KEY,
     queue_id         INT NOT NULL,
@@ -169,8 +169,7 @@ CREATE TABLE IF NOT EXISTS settlement (
     KEY settlement_time (queue_id, settle_time)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Maps each idempotency key to its message. position is 0 only within the transaction that inserts
--- the row.
+-- Maps each idempotency key to the position of the message that was enqueued with it.
 CREATE TABLE IF NOT EXISTS idempotency_key (
     queue_id      INT NOT NULL,
     name          VARCHAR(255) COLLATE {{bytes}} NOT NULL,
@@ -180,8 +179,8 @@ CREATE TABLE IF NOT EXISTS idempotency_key (
     PRIMARY KEY (queue_id, name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- One row per Claim call that had a claim id and received messages, for claim replay (C14). held
--- contains the position (8 bytes, big-endian) and token (16 bytes) of each message.
+-- One row per Claim call that had a claim id and received messages, for claim replay (C14). The
+-- held column contains the position (8 bytes, big-endian) and token (16 bytes) of each message.
 CREATE TABLE IF NOT EXISTS claim_call (
     queue_id    INT NOT NULL,
     claim_id    BINARY(16) NOT NULL,
@@ -193,10 +192,11 @@ CREATE TABLE IF NOT EXISTS claim_call (
     KEY claim_call_time (claim_time)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- One row per queue that has ever had a limit (L1, L2). Claims lock the row to serialize limit
--- checks. rate and full_ns are the max_claims_per_second token bucket. in_flight is true if leases
--- have been counted since set_time. fill_time is when a claim next searches for leases granted
--- before that.
+-- One row per queue that has ever set max_in_flight or max_claims_per_second (L1, L2). Claims lock
+-- the row so that they check the limits one at a time.
+--   - rate, full_ns: the token bucket's refill rate, and when it will be full (Unix nanoseconds).
+--   - in_flight: true if claims have recorded their leases in claim_slot since set_time.
+--   - fill_time: when a claim next searches for older leases that are missing from claim_slot.
 CREATE TABLE IF NOT EXISTS claim_limit (
     queue_id   INT NOT NULL PRIMARY KEY,
     in_flight  BOOLEAN NOT NULL,
@@ -206,8 +206,9 @@ CREATE TABLE IF NOT EXISTS claim_limit (
     fill_time  DATETIME(6)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Messages that may be leased in a queue with max_in_flight (L1). The message row is authoritative.
--- Stale slots are reused in place, so a queue has no more slots than its peak number of leases.
+-- Tracks the leases that count towards a queue's max_in_flight (L1). Each row (a slot) refers to a
+-- claimed message, whose own row shows whether it is still leased. Claims reuse the slots of ended
+-- leases, so a queue has no more slots than its peak number of leases.
 CREATE TABLE IF NOT EXISTS claim_slot (
     queue_id  INT NOT NULL,
     slot      INT NOT NULL,
@@ -263,18 +264,19 @@ CREATE TABLE IF NOT EXISTS incoming (
     refused          TEXT
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Messages that client transactions have settled and the server has not yet finished (E12).
+-- Messages that client transactions have settled and a replica has not yet finished (E12).
 CREATE TABLE IF NOT EXISTS marked (
     seq       BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id  INT NOT NULL,
     id        BIGINT NOT NULL,
-    -- The message's ordering key, which must be locked before the message is read.
+    -- The message's ordering key. It is copied here because a replica must lock the ordering key
+    -- before it reads the message.
     key_id    BIGINT
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
 -- Procedures for client transactions (E12); see docs/guides/client-transactions.md. They run with
 -- the definer's privileges, so a client needs only EXECUTE and cannot read other workers' tokens.
--- They work in an open transaction at any isolation level and in any session time zone.
+-- The procedures work in an open transaction at any isolation level and in any session time zone.
 
 -- Decodes a base32 message id and claim token. The outputs are NULL if either is malformed.
 DROP PROCEDURE IF EXISTS queuebox_decode_claim;
@@ -314,13 +316,15 @@ END
 -- Writes a settlement mark. The action is 1 (complete), 2 (retry) or 3 (dead-letter). If no row is
 -- returned, the claim is lost and the client must roll back.
 --
--- It locks the message, reads the clock and then checks the fence: id, state, token and lease
--- (S13). A locking read sees the latest committed row, regardless of the transaction's snapshot.
--- State 3 makes every other fence fail, and the maximal lease end is a second safeguard. The mark
--- stores every value that the server needs to finish the settlement.
+-- The procedure locks the message, reads the clock and then checks the fence: id, state, token and
+-- lease (S13). A locking read sees the latest committed row, regardless of the transaction's
+-- snapshot. Setting state 3 (settling) makes any later use of the claim fail the fence. As a second
+-- safeguard, lease_end is set to the maximum time, so the lease cannot expire. The mark stores
+-- every value that a replica needs to finish the settlement.
 --
--- The marked row is inserted first, in case the client commits after an error. A stray marked row
--- is harmless, but a settling message without one would never be finished.
+-- The procedure inserts into the marked table before it updates the message, in case the client
+-- commits after an error. An extra row in that table is harmless, but a message missing from it
+-- would never be finished.
 --
 -- Indexes: primary keys.
 DROP PROCEDURE IF EXISTS queuebox_mark;
@@ -389,7 +393,7 @@ BEGIN
                         q.retry_min_us * EXP(LEAST(600, GREATEST(-600, (v_attempt - 1) * LN(q.retry_multiplier)))))) END
                 FROM queue AS q WHERE q.queue_id = p_queue_id);
         END IF;
-        -- Truncate to 2000 bytes on a character boundary (S9).
+        -- Truncate the error text to 2000 bytes on a character boundary (S9).
         IF OCTET_LENGTH(p_error) > 2000 THEN
             WHILE ASCII(SUBSTRING(CAST(p_error AS BINARY), v_cut + 1, 1)) & 192 = 128 DO
                 SET v_cut = v_cut - 1;
@@ -412,8 +416,8 @@ BEGIN
 END
 -- +goose StatementEnd
 
--- Returns how a claim was settled, either by a committed mark or through the API. Returns no row if
--- the claim was not settled or its history is past retention.
+-- Returns how a claim was settled, either by a committed client transaction or through the API.
+-- Returns no row if the claim was not settled or its history is past retention.
 -- Indexes: primary keys.
 DROP PROCEDURE IF EXISTS queuebox_outcome;
 -- +goose StatementBegin
@@ -454,9 +458,9 @@ BEGIN
 END
 -- +goose StatementEnd
 
--- Appends a message to incoming; the server ingests it after the commit. Only the payload is
--- required, and times are Unix milliseconds. An invalid argument raises an error that names the
--- violated rule.
+-- Appends a message to the incoming table. A replica ingests it after the commit. Only the payload
+-- is required, and the available and expire times are in Unix milliseconds. An invalid argument
+-- raises an error that names the violated rule.
 -- Indexes: primary keys.
 DROP PROCEDURE IF EXISTS queuebox_enqueue;
 -- +goose StatementBegin
@@ -499,7 +503,7 @@ BEGIN
         WHEN p_attributes IS NULL THEN NULL
         WHEN NOT JSON_VALID(p_attributes) THEN 'attributes_not_json'
         -- MariaDB accepts invalid escape sequences. Remove escaped backslashes, then check the
-        -- rest.
+        -- remaining escapes.
         WHEN REPLACE(p_attributes, '\\\\', '') REGEXP '\\\\[^"/bfnrtu]' THEN 'attributes_not_json'
         WHEN JSON_TYPE(p_attributes) <> 'OBJECT' THEN 'attributes_not_string_map'
         WHEN JSON_LENGTH(p_attributes) > 64 THEN 'attributes_too_many'
@@ -508,7 +512,7 @@ BEGIN
         SET v_count = JSON_LENGTH(p_attributes), v_keys = JSON_KEYS(p_attributes), v_values = JSON_EXTRACT(p_attributes, '$.*');
         WHILE v_n < v_count DO
             SET v_text = JSON_UNQUOTE(JSON_EXTRACT(v_keys, CONCAT('$[', v_n, ']')));
-            -- A duplicate key is listed once, and its last value wins.
+            -- JSON_KEYS lists a repeated attribute name once, and its last value wins.
             SET v_bytes = v_bytes + COALESCE(OCTET_LENGTH(v_text), 0);
             IF LOCATE(CHAR(0), CAST(v_text AS BINARY)) > 0 THEN
                 SET v_violation = 'attributes_contain_nul';

@@ -1,5 +1,5 @@
 -- Reports whether the queue has a message parked behind the head of its ordering key. The result is
--- only diagnostic, so the scan stops after 1,000 keys.
+-- only diagnostic, so the scan stops after 1,000 ordering keys.
 -- Indexes: ordering_key_name, message_key.
 SELECT EXISTS (
     SELECT 1

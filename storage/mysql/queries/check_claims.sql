@@ -1,5 +1,5 @@
--- Returns the listed claims that need attention: the message is no longer processing under that
--- token, or its cancellation was requested. Takes no locks.
+-- Returns the listed claims whose message is no longer processing under the claim's token or has a
+-- cancellation request. Takes no locks.
 -- Index: primary key.
 SELECT j.ord, m.cancel_requested
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (ord INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]',

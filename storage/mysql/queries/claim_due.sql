@@ -1,6 +1,6 @@
--- Locks the delayed messages that are due, earliest first, and reports whether each is claimable.
--- Skips locked rows. The current time is the one that claim_poll.sql returned. The clock function
--- cannot bound an index range, so using it would scan all delayed messages (C12).
+-- Locks messages whose delay has elapsed, earliest first, and reports whether each is claimable.
+-- Skips locked rows. :now is the database time that claim_poll.sql returned. SYSDATE cannot bound
+-- an index range, so using it would scan all delayed messages (C12).
 -- Index: message_delayed.
 SELECT m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, {{claimable}}
 FROM message AS m FORCE INDEX (message_delayed)

@@ -1,6 +1,6 @@
 -- Locks up to :limit claimable messages in claim order, starting at the scan cursor (C3, C9, C19).
--- Skips locked rows. It does not read payloads, because the byte limit may still exclude some rows
--- (C13). It needs no sort, so it locks no rows past the limit.
+-- Skips locked rows. Payloads are read later, because the response size limit may still exclude
+-- some messages (C13). The index provides the order, so no more than :limit rows are locked.
 -- Index: message_ready.
 SELECT m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, 1
 FROM message AS m FORCE INDEX (message_ready)

@@ -1,4 +1,5 @@
--- Moves due messages to the ready set with the listed ready times. The caller has locked the rows.
+-- Moves messages whose delay has elapsed to the ready set and gives them the listed ready times.
+-- The caller has locked the rows.
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', ready_time DATETIME(6) PATH '$[1]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

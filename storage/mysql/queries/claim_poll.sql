@@ -1,6 +1,9 @@
--- Checks for work before a claim opens a transaction (C11). Returns the queue's settings, the
--- earliest delayed ready time, the first claimable message from the scan cursor onwards, and how
--- many of :claim_ids are already recorded (C14). Keeps no locks.
+-- Checks for claimable messages before a claim opens a transaction (C11). Returns:
+--   - the database time and the queue's settings
+--   - the earliest ready time of a delayed message
+--   - the priority and ready time of the first claimable message at or after the scan cursor
+--   - how many of :claim_ids already have a claim_call row (C14)
+-- Keeps no locks.
 -- Indexes: primary keys, message_delayed, message_ready.
 SELECT {{now}}, q.paused, q.max_in_flight, q.max_claims_per_second,
     (SELECT d.ready_time FROM message AS d FORCE INDEX (message_delayed)

@@ -1,5 +1,5 @@
--- Acquires or renews the counting lease for :holder. Changes no row if no count is due or another
--- replica holds the lease.
+-- Acquires or renews the job lease that lets replica :holder count messages for queue statistics.
+-- Changes no row if it is too early for the next count or another replica holds the lease.
 -- Index: primary key.
 UPDATE job_lock
 SET holder = :holder, held_until = {{now}} + INTERVAL 6 SECOND

@@ -1,4 +1,5 @@
--- Counts up to :limit live messages after id :after, by queue, as of :now. Takes no locks.
+-- Computes per-queue statistics, as of :now, for the next :limit live messages after id :after.
+-- Takes no locks.
 -- Index: primary key.
 SELECT s.queue_id, {{count_columns}}
 FROM (

@@ -1,4 +1,5 @@
--- Releases the counting lease. The next count may start in :pause_us microseconds.
+-- Releases the job lease that count_acquire.sql acquired. The next count may start in :pause_us
+-- microseconds.
 -- Index: primary key.
 UPDATE job_lock
 SET holder = NULL, held_until = {{now}}, next_time = {{now}} + INTERVAL :pause_us MICROSECOND

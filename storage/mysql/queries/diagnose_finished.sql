@@ -1,4 +1,5 @@
--- Returns how the listed retained messages finished, and whether the given token was their last.
+-- For each listed claim whose message is finished and within retention, returns how the message
+-- finished and whether the claim was its last.
 -- Indexes: primary keys.
 SELECT j.i, m.ordering_key <> '', 2, m.token = UNHEX(j.token), 1, 0, m.finish_time, m.follow_ups
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (

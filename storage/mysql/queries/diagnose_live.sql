@@ -1,5 +1,6 @@
--- Returns the current claims and marks of live messages, to explain why claims did not pass the
--- fence. It reads the last committed version, so the third column (locked) is always 0.
+-- Returns the state and settlement mark of each listed claim's live message, and whether the token
+-- matches. The caller uses them to explain why the claim failed the fence. The statement reads the
+-- last committed row version, so the third column (locked) is always 0.
 -- Index: primary key.
 SELECT j.i, m.key_id, 0, m.state, m.token <=> UNHEX(j.token), m.attempt,
     m.outcome, m.mark_action, m.mark_dead_reason, m.settle_time, m.mark_delay_us

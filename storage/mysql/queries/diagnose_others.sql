@@ -1,4 +1,5 @@
--- Returns the listed messages that have a retained settlement by a different token (S8).
+-- Returns the listed claims whose message was settled under a different token, according to the
+-- settlement history (S8).
 -- Indexes: primary keys.
 SELECT DISTINCT j.i
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (

@@ -1,5 +1,5 @@
--- Counts the claimable messages that precede the given one in claim order, up to 10,001. Delayed
--- messages that are due at :now are included. Takes no locks.
+-- Counts the claimable messages that precede the given message in claim order, up to 10,001.
+-- Messages whose delay has elapsed at :now are included. Takes no locks.
 -- Indexes: message_ready, message_delayed.
 SELECT COUNT(*) FROM (
     SELECT 1 AS one FROM message AS m FORCE INDEX (message_ready)

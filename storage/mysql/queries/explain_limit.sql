@@ -1,5 +1,5 @@
--- Returns a queue's token bucket and its number of live leases at :now (L1, L2), or no row if it
--- has never had a limit. Takes no locks.
+-- Returns a queue's rate limit state and its number of unexpired leases at :now (L1, L2), or no row
+-- if the queue has never had a claim limit. Takes no locks.
 -- Indexes: primary keys.
 SELECT l.rate, l.full_ns, (
     SELECT COUNT(*) FROM claim_slot AS s STRAIGHT_JOIN message AS m ON m.id = s.id

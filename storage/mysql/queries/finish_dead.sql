@@ -1,5 +1,5 @@
--- Copies messages marked as dead or cancelled to the dead table. The caller has locked the rows.
--- message_delete.sql removes the live rows in the same transaction.
+-- Copies messages to the dead table if their settlement mark has the outcome DEAD or CANCELLED. The
+-- caller has locked the rows. message_delete.sql deletes the original rows in the same transaction.
 -- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,

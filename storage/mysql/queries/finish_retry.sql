@@ -1,5 +1,6 @@
--- Returns messages marked for retry to pending, each after the delay in its mark. A ready time is
--- never in the past, where a scan cursor could skip it. The caller has locked the rows.
+-- Makes messages pending again if their settlement mark has the outcome RETRIED. The new ready time
+-- is settle_time plus the mark's delay. It is at least :now, because a scan cursor could skip an
+-- earlier time. The caller has locked the rows.
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

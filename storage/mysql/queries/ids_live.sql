@@ -1,5 +1,5 @@
--- Returns up to :limit live message ids of a queue. If there are more, ListMessages scans the table
--- instead. Takes no locks.
+-- Returns up to :limit live message ids of a queue. ListMessages fetches the messages by id if the
+-- queue has few of them, and otherwise scans the table. Takes no locks.
 -- Index: message_ready.
 SELECT m.id
 FROM message AS m FORCE INDEX (message_ready)

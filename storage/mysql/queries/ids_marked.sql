@@ -1,4 +1,4 @@
--- Returns the newest :limit messages of a queue that have a pending settlement mark (E12). The
+-- Returns the message ids of a queue's newest :limit unfinished settlement marks (E12). The marked
 -- table is small enough to scan.
 -- Index: primary key.
 SELECT m.id

@@ -1,5 +1,5 @@
--- Lists up to :limit committed rows of incoming in ingest order, starting at id :from (E12). Never
--- waits.
+-- Lists up to :limit committed rows of the incoming table in ingest order, starting at id :from
+-- (E12). Never waits.
 -- Index: primary key.
 SELECT i.id, i.queue_id, i.ordering_key, i.idempotency_key <> '', i.wire_bytes
 FROM incoming AS i FORCE INDEX (PRIMARY)

@@ -1,6 +1,6 @@
--- Lists the committed incoming rows from :from to :last that have a key. It runs after the ordering
--- keys are locked (D12), because the rows visible then define the order within each key. Never
--- waits.
+-- Lists the committed rows of the incoming table, from id :from to :last, that have an ordering key
+-- or an idempotency key. The caller locks the ordering keys first (D12), because the rows visible
+-- at that point determine the message order of each key. Never waits.
 -- Index: primary key.
 SELECT i.id, i.queue_id, i.ordering_key
 FROM incoming AS i FORCE INDEX (PRIMARY)

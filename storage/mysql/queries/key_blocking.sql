@@ -1,4 +1,5 @@
--- Returns the listed (ordering key, dead position) pairs whose queue uses BLOCK_ON_DEAD (O7).
+-- Takes a list of dead messages, as (ordering key id, position) pairs. Returns those that block
+-- their ordering key because the queue uses BLOCK_ON_DEAD (O7).
 -- Indexes: primary keys.
 SELECT j.key_id, j.position
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (key_id BIGINT PATH '$[0]', position BIGINT PATH '$[1]')) AS j

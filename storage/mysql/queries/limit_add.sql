@@ -1,4 +1,4 @@
--- Creates the limit row of a queue if it does not exist.
+-- Creates a queue's claim_limit row if it does not exist.
 -- Index: primary key.
 INSERT INTO claim_limit (queue_id, in_flight, set_time, fill_time)
 VALUES (:queue_id, :in_flight, {{now}}, {{now}})

@@ -1,6 +1,6 @@
--- Locks the limit row of a queue, which serializes its claims across replicas. Returns the token
--- bucket and whether a search for uncounted leases is due. Claims never read old versions of this
--- row, so updating it on every claim stays cheap.
+-- Locks a queue's claim_limit row, which serializes the queue's claims across replicas. Returns the
+-- rate limit state and whether it is time to search for leases that have no claim_slot row. Claims
+-- never read old versions of this row, so updating it on every claim stays cheap.
 -- Index: primary key.
 SELECT l.in_flight, l.rate, l.full_ns, COALESCE(l.fill_time <= {{now}}, FALSE) AS due
 FROM claim_limit AS l

@@ -1,5 +1,5 @@
--- Records whether a queue's leases are counted, in the transaction that changed its settings. The
--- next claim searches for existing leases.
+-- Records whether a queue sets max_in_flight. Runs in the transaction that changes the queue's
+-- settings. Resetting fill_time makes the next claim search for leases that have no claim_slot row.
 -- Index: primary key.
 UPDATE claim_limit
 SET in_flight = :in_flight, set_time = {{now}}, fill_time = {{now}}

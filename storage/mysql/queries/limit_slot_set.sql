@@ -1,4 +1,5 @@
--- Reassigns free slots to newly leased messages (L1). The caller has locked the limit row.
+-- Reuses the claim_slot rows of ended leases for newly leased messages (L1). The caller has locked
+-- the queue's claim_limit row.
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (slot INT PATH '$[0]', id BIGINT PATH '$[1]')) AS j
 STRAIGHT_JOIN claim_slot AS s FORCE INDEX (PRIMARY) ON s.queue_id = :queue_id AND s.slot = j.slot

@@ -1,4 +1,5 @@
--- Returns the next page of claim calls made up to :until, oldest first.
+-- Returns the next page of claim_call rows created at or before :until, oldest first, as candidates
+-- for deletion.
 -- Index: claim_call_time.
 SELECT c.queue_id, c.claim_id, c.claim_time, c.held
 FROM claim_call AS c FORCE INDEX (claim_call_time)

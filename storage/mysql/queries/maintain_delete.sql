@@ -1,5 +1,5 @@
--- Deletes the listed claim calls. Matching on claim_time protects a newer call that has reused the
--- claim id.
+-- Deletes the listed claim_call rows. Matching on claim_time protects the row of a newer Claim
+-- request that has reused the claim id.
 -- Index: primary key.
 DELETE c
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', claim_id CHAR(32) PATH '$[1]', claim_time DATETIME(6) PATH '$[2]')) AS j

@@ -1,4 +1,5 @@
--- Deletes settlement marks that this transaction has locked and applied.
+-- Deletes rows of the marked table after this transaction has locked them and finished their
+-- settlements.
 -- Index: primary key.
 DELETE k FROM JSON_TABLE(:list, '$[*]' COLUMNS (seq BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN marked AS k FORCE INDEX (PRIMARY) ON k.seq = j.seq

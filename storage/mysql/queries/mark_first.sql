@@ -1,5 +1,5 @@
--- Returns the first settlement mark from the given sequence number onwards, to advance the scan's
--- lower bound. Fails at once if that row is locked or uncommitted.
+-- Returns the lowest sequence number at or after :from in the marked table. Later scans for
+-- settlement marks can start at that number. Fails at once if that row is locked or uncommitted.
 -- Index: primary key.
 SELECT k.seq FROM marked AS k FORCE INDEX (PRIMARY)
 WHERE k.seq >= :from

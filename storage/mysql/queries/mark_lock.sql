@@ -1,4 +1,4 @@
--- Locks the listed settlement marks, skipping those that another replica is processing.
+-- Locks the listed rows of the marked table, skipping those that another replica is processing.
 -- Index: primary key.
 SELECT k.seq
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (seq BIGINT PATH '$[0]')) AS j

@@ -1,5 +1,5 @@
 -- Returns the ordering keys of the listed live messages. It needs no locks: a message never changes
--- its key, and the caller rechecks the message after locking the key.
+-- its ordering key, and the caller rechecks the message after locking the key.
 -- Indexes: primary keys.
 SELECT m.id, k.key_id, k.queue_id, k.name
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', id BIGINT PATH '$[1]')) AS j

@@ -1,5 +1,5 @@
--- Returns the boundary of a ListMessages scan: the id :rows rows below :last, counting all queues.
--- Returns no row on the last page. Takes no locks.
+-- Returns the id at which a ListMessages scan stops, found by skipping :rows rows backwards from id
+-- :last. Rows of all queues count. Returns no row on the last page. Takes no locks.
 -- Index: primary key.
 SELECT m.id
 FROM completed AS m FORCE INDEX (PRIMARY)

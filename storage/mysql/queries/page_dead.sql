@@ -1,5 +1,5 @@
--- Returns the boundary of a ListMessages scan: the id :rows rows below :last in one queue. Returns
--- no row on the last page. Takes no locks.
+-- Returns the id at which a ListMessages scan stops, found by skipping :rows of the queue's rows
+-- backwards from id :last. Returns no row on the last page. Takes no locks.
 -- Index: dead_queue.
 SELECT m.id
 FROM dead AS m FORCE INDEX (dead_queue)

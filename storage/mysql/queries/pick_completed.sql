@@ -1,5 +1,5 @@
--- Returns the listed completed messages that are retained and match the filter. Keeps no locks, so
--- the statement that changes a message must recheck it.
+-- Returns the listed completed messages that are within retention and match the filter. Keeps no
+-- locks, so the caller must lock and recheck a message before changing it.
 -- Index: primary key.
 SELECT m.id, m.ordering_key, m.payload_bytes, FALSE
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j

@@ -1,5 +1,5 @@
--- Locks the listed completed messages and returns their keys. Skips locked rows. Finished rows
--- never change, so the filter is not rechecked.
+-- Locks the listed completed messages and returns their idempotency and ordering keys. Skips locked
+-- rows. Finished rows never change, so the filter is not rechecked.
 -- Index: primary key.
 SELECT m.id, m.idempotency_key, m.ordering_key
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j

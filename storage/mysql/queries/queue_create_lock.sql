@@ -1,4 +1,5 @@
--- Locks the row that serializes queue creation, so that the queue limit holds across replicas.
+-- Locks the row that serializes queue creation, so that concurrent replicas cannot exceed the
+-- maximum number of queues.
 -- Index: primary key.
 SELECT t.id FROM job_lock AS t WHERE t.id = 3
 FOR UPDATE

@@ -1,6 +1,6 @@
--- Renews the listed claims for lease_us from now (R1, R4). A length of 0 reuses the previous one,
--- capped at max_us. The caller has locked the rows in an earlier statement (S13). Changes no
--- indexed column.
+-- Sets the lease of each listed claim to end lease_us microseconds from now (R1, R4). If lease_us
+-- is 0, the claim's previous lease length is used, capped at max_us. The caller has locked the rows
+-- in an earlier statement (S13). Changes no indexed column.
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]',
     lease_us BIGINT PATH '$[3]', max_us BIGINT PATH '$[4]')) AS j

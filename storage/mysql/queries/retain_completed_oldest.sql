@@ -1,5 +1,5 @@
--- Returns the finish time of a queue's oldest completed message from the given time onwards, which
--- determines when retention must next run. Takes no locks.
+-- Returns the finish time of a queue's oldest completed message at or after :from. The caller uses
+-- it to decide when retention must next run. Takes no locks.
 -- Index: completed_finish.
 SELECT m.finish_time
 FROM completed AS m FORCE INDEX (completed_finish)

@@ -1,5 +1,5 @@
 -- Locks the row that limits retention to one replica at a time. Returns no row if another replica
--- has it.
+-- has locked it.
 -- Index: primary key.
 SELECT t.id FROM job_lock AS t WHERE t.id = 2
 FOR UPDATE SKIP LOCKED

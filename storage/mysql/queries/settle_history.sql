@@ -1,4 +1,5 @@
--- Appends settlements to the history (S5).
+-- Records settlements in the settlement table, so that a repeated request returns the same outcome
+-- (S5).
 INSERT INTO settlement (id, token, queue_id, settle_time, available_time, action, outcome, dead_reason)
 SELECT j.id, UNHEX(j.token), j.queue_id, :now, j.available, j.action, j.outcome, j.reason
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', token CHAR(32) PATH '$[1]', queue_id INT PATH '$[2]',

@@ -1,6 +1,6 @@
--- Locks the messages of the listed claims and returns the values that decide each outcome. Skips
--- locked rows. The clock is read after each row is locked, and the statement that writes checks the
--- lease again (S13).
+-- Locks the messages of the listed claims and returns the columns needed to choose each
+-- settlement's outcome. Skips locked rows. The clock is read after each row is locked, and the
+-- later statement that applies the settlement checks the lease again (S13).
 -- Index: primary key.
 SELECT j.i, {{now}}, m.lease_end, m.key_id, m.stage < 2, m.cancel_requested,
     COALESCE(m.expire_time <= {{now}}, 0), m.attempt, m.max_attempts

@@ -1,4 +1,4 @@
--- Returns the stored counts of a queue, or NULLs if it has never been counted.
+-- Returns the stored message counts of a queue, or NULLs if it has never been counted.
 -- Indexes: primary keys.
 SELECT t.as_of, t.ready, t.delayed_count, t.blocked, t.leased, t.lease_expired, t.completed, t.dead, t.oldest_ready
 FROM queue AS q

@@ -1,4 +1,4 @@
--- Stores the counts of queues that have none yet.
+-- Stores the message counts of the listed queues that have no queue_stats row yet.
 -- Index: primary key.
 INSERT INTO queue_stats (queue_id, as_of, ready, delayed_count, blocked, leased, lease_expired, completed, dead, oldest_ready)
 SELECT j.queue_id, :as_of, j.ready, j.delayed_count, j.blocked, j.leased, j.lease_expired, j.completed, j.dead, j.oldest_ready

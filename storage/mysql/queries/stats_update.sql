@@ -1,4 +1,5 @@
--- Replaces older stored counts. Unchanged counts are rewritten only if they date from :idle_time or
+-- Updates the message counts in queue_stats, unless the stored counts are newer than :as_of. To
+-- save writes, a row whose counts are unchanged is updated only if its as_of is :idle_time or
 -- earlier.
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', ready BIGINT PATH '$[1]', delayed_count BIGINT PATH '$[2]',

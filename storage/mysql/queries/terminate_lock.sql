@@ -1,7 +1,7 @@
--- Locks the listed unleased messages that must move to the dead table, and returns their final
--- state and reason. If :cancel is set, all are cancelled. Otherwise it selects those that have a
--- cancellation request (S14), have expired (E7) or whose final lease has expired (C18). Skips
--- locked rows.
+-- Locks the listed messages that must move to the dead table, and returns their final state and
+-- dead reason. Messages with an active lease are excluded. If :cancel is set, every other listed
+-- message is to be cancelled. Otherwise a message qualifies if it has a cancellation request (S14),
+-- it has expired (E7) or the lease of its last attempt has expired (C18). Skips locked rows.
 -- Index: primary key.
 SELECT m.id, m.queue_id, m.key_id, m.stage < 2,
     IF(:cancel OR m.cancel_requested, 5, 4),

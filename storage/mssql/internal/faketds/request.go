@@ -108,13 +108,13 @@ func parseRPC(s *scanner, r Request) (Request, error) {
 	} else {
 		r.Procedure = fromUCS2(s.take(2 * int(n)))
 	}
-	s.short() // options
+	s.short() // skip the option flags
 	for s.err == nil && len(s.data) > 0 {
 		p := Param{Name: fromUCS2(s.take(2 * int(s.byte())))}
 		if p.Name != "" {
 			p.Name = p.Name[1:]
 		}
-		s.byte() // status
+		s.byte() // skip the status flags
 		p.Type, p.Value = value(s)
 		r.Params = append(r.Params, p)
 	}
@@ -179,7 +179,7 @@ func value(s *scanner) (string, any) {
 		return sized("varbinary", int(size), 1), orNil(raw)
 	case typeVarChar:
 		size := s.short()
-		s.take(5) // collation
+		s.take(5) // skip the collation
 		if raw := readVariable(s, size); raw != nil {
 			return sized("varchar", int(size), 1), string(raw)
 		}

@@ -213,8 +213,8 @@ func (e Error) token() []byte {
 	body := binary.LittleEndian.AppendUint32(nil, uint32(e.Number))
 	body = append(body, e.State, e.Class)
 	body = append(binary.LittleEndian.AppendUint16(body, uint16(len(message)/2)), message...)
-	body = append(body, 0, 0)                        // server and procedure
-	body = binary.LittleEndian.AppendUint32(body, 1) // line
+	body = append(body, 0, 0)                        // empty server and procedure names
+	body = binary.LittleEndian.AppendUint32(body, 1) // line number
 	return append(binary.LittleEndian.AppendUint16([]byte{tokenError}, uint16(len(body))), body...)
 }
 
@@ -230,7 +230,7 @@ func (s Set) tokens() []byte {
 				kinds[i] = row[i]
 			}
 		}
-		out = append(out, 0, 0, 0, 0, 1, 0) // user type, nullable
+		out = append(out, 0, 0, 0, 0, 1, 0) // user type 0 and the nullable flag
 		out = append(out, typeOf(kinds[i])...)
 		out = append(append(out, byte(len(name))), ucs2(name)...)
 	}

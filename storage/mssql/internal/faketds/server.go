@@ -69,7 +69,7 @@ type Server struct {
 	attentions int
 	open       map[net.Conn]bool
 	conns      int
-	next       uint64 // descriptor of the next transaction
+	next       uint64 // most recently assigned transaction descriptor
 }
 
 // Start starts a server that stops when the test ends. It calls respond for each request, possibly
@@ -203,7 +203,7 @@ type connection struct {
 	// incoming is filled by a separate goroutine, so that a cancellation can arrive while a request
 	// is being handled.
 	incoming chan message
-	failed   error // why incoming was closed
+	failed   error // the read error that closed the incoming channel
 }
 
 func (c *connection) serve() error {
@@ -239,7 +239,7 @@ func (c *connection) serve() error {
 func (c *connection) handle(m message) error {
 	switch m.kind {
 	case packetPrelogin:
-		// VERSION, and ENCRYPTION not supported.
+		// Respond with two PRELOGIN options: VERSION, and ENCRYPTION set to "not supported".
 		return c.write([]byte{0, 0, 11, 0, 6, 1, 0, 17, 0, 1, 0xff, 15, 0, 0, 0, 0, 0, 2})
 	case packetAttention:
 		// A cancellation must be acknowledged even if it arrives after the response.

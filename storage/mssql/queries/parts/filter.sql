@@ -1,6 +1,7 @@
--- Applies the ListMessagesParams conditions that are the same for every table to row m.
--- ListMessages, Redrive and Purge share it so that they select the same messages. Text is compared
--- as varbinary because = ignores trailing spaces. CHARINDEX uses the column's binary collation.
+-- True if message m meets the ListMessagesParams conditions that are common to all message tables.
+-- ListMessages, Redrive and Purge share this fragment so that they select the same messages. Text
+-- is compared as varbinary because = ignores trailing spaces. CHARINDEX uses the column's binary
+-- collation.
 (@reason_codes IS NULL OR EXISTS (
         SELECT 1 FROM OPENJSON(@reason_codes) WITH (code nvarchar(255) '$[0]') AS j
         WHERE CAST(j.code AS varbinary(510)) = CAST(m.reason_code AS varbinary(510))))

@@ -1,5 +1,5 @@
--- True if dead or cancelled message m is within the retention of queue q. Cancelled messages use
--- the completed retention, and a dead retention of 0 means forever.
+-- True if dead or cancelled message m is within the retention period of queue q. Cancelled messages
+-- use completed_retention_us. If dead_retention_us is 0, dead messages are kept forever.
 m.finish_time > CASE
         WHEN m.state = 5 THEN DATEADD(microsecond, -CAST(q.completed_retention_us % 1000000 AS int),
             DATEADD(second, -CAST(q.completed_retention_us / 1000000 AS int), {{now}}))
