@@ -12,7 +12,8 @@ import (
 type arrayCodec[T any] struct {
 	*pgtype.ArrayCodec
 
-	// size returns an element's length without its length prefix. put appends prefix and element.
+	// size returns the encoded length of an element, excluding its length prefix. put appends the
+	// length prefix and the element to buf.
 	size func(v T) int
 	put  func(buf []byte, v T) []byte
 }

@@ -34,7 +34,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 		ready       []int32
 	)
 	steps := []step{
-		{sql: s.sql.cancel, args: []any{out.Ref.QueueID, out.Ref.Position}, scan: each(
+		{sql: s.sql.cancel, args: []any{out.Ref.QueueID, out.Ref.Position}, scan: scanEach(
 			func() { live = nil },
 			func(r pgx.Rows) error {
 				var now time.Time
@@ -49,7 +49,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 				return nil
 			},
 		)},
-		{sql: s.sql.messageGet, args: []any{out.Ref.QueueID, out.Ref.Position, false}, scan: each(
+		{sql: s.sql.messageGet, args: []any{out.Ref.QueueID, out.Ref.Position, false}, scan: scanEach(
 			func() { other = nil },
 			func(r pgx.Rows) error {
 				m, err := scanMessage(r)
@@ -57,7 +57,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 				return err
 			},
 		)},
-		{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&out.Now) })},
+		{sql: s.sql.now, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&out.Now) })},
 	}
 	if core.Keyed(out.Ref) {
 		if err := s.waitRow(ctx, "cancel", out.Ref); err != nil {
@@ -85,7 +85,7 @@ func (s *Store) positionOfKey(ctx context.Context, queueID int32, key string) (p
 	if key == "" {
 		return nil, nil //nolint:nilnil // An empty key matches no message.
 	}
-	err = s.read(ctx, "cancel: key", step{sql: s.sql.keyPosition, args: []any{queueID, key}, scan: each(
+	err = s.read(ctx, "cancel: key", step{sql: s.sql.keyPosition, args: []any{queueID, key}, scan: scanEach(
 		func() { position = nil },
 		func(r pgx.Rows) error { return r.Scan(&position) },
 	)})

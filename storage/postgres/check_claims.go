@@ -17,8 +17,8 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 	var now time.Time
 	err := s.read(
 		ctx, "check claims",
-		step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&now) })},
-		step{sql: s.sql.checkClaims, args: claimArgs(claims), scan: each(
+		step{sql: s.sql.now, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now) })},
+		step{sql: s.sql.checkClaims, args: claimArgs(claims), scan: scanEach(
 			func() {
 				gone = gone[:0]
 				for i := range out.Items {
@@ -31,7 +31,7 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 				if err := r.Scan(&ord, &cancelRequested); err != nil {
 					return err
 				}
-				if out.Items[ord-1].CancelRequested = is(cancelRequested); cancelRequested == nil {
+				if out.Items[ord-1].CancelRequested = isTrue(cancelRequested); cancelRequested == nil {
 					gone = append(gone, int(ord-1))
 				}
 				return nil

@@ -15,9 +15,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// segments lists the ranges of the ready index that a claim scans, in claim order. A priority with
-// a scan cursor gets a segment that starts at the cursor. The priority ranges in between start at
-// the zero time.
+// segments lists the ranges of the ready set that a claim scans, in claim order. A priority with a
+// scan cursor gets a segment that starts at the cursor. The ranges of priorities without a cursor
+// are scanned from their beginning.
 type segments struct {
 	highest, lowest []int32
 	from            []time.Time
@@ -67,8 +67,8 @@ type claimRows struct {
 	// rows is sorted by rank. owners[i] describes rows[i].
 	rows   []storage.Claimed
 	owners []rowOwner
-	// limited is set if the queue has a limit, in which case the unlimited statement claims
-	// nothing.
+	// limited is set if the queue has an in-flight or rate limit. claim.sql leases nothing from
+	// such a queue.
 	limited bool
 	// limit is the limit that restricted the claim, if any. limitEnd is when it next allows a
 	// claim.
@@ -76,15 +76,17 @@ type claimRows struct {
 	limitEnd time.Time
 }
 
-// addTo merges the result of a statement that served the calls in todo into out.
+// addTo merges the statement's result into out. todo holds the indexes in p.Calls of the claim
+// calls that the statement served.
 func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimResult) {
 	out.Now, out.NextReady, out.Limit, out.LimitEnd = c.now, c.next, c.limit, c.limitEnd
-	want := int64(wanted(p, todo))
+	want := int64(requestedMessages(p, todo))
 	more := c.picked >= want || c.due >= maxDue || c.picked+c.due > int64(len(c.rows))
 	out.More = (out.More || more) && c.limit == storage.LimitNone
 	out.DueEnd = c.open && c.due < maxDue && c.limit == storage.LimitNone
 	out.End = c.open && !more && c.limit == storage.LimitNone
-	// Each call's rows are contiguous, so it can take a subslice without copying.
+	// The messages of each claim call are contiguous in c.rows, so return subslices instead of
+	// copies.
 	for from := 0; from < len(c.rows); {
 		to := from + 1
 		for to < len(c.rows) && c.owners[to].call == c.owners[from].call {
@@ -100,7 +102,7 @@ func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimR
 	}
 }
 
-func wanted(p storage.ClaimParams, todo []int) int {
+func requestedMessages(p storage.ClaimParams, todo []int) int {
 	want := 0
 	for _, i := range todo {
 		want += max(p.Calls[i].Max, 1)
@@ -108,7 +110,8 @@ func wanted(p storage.ClaimParams, todo []int) int {
 	return want
 }
 
-// rowOwner holds the index of the call that receives a row, and the row's rank in claim order.
+// rowOwner holds the index of the claim call that receives a message, and the message's rank (its
+// 1-based place in claim order).
 type rowOwner struct {
 	call int
 	rank int64
@@ -151,8 +154,8 @@ func (s *Store) claimAll(ctx context.Context, p storage.ClaimParams, todo []int,
 }
 
 // undoClaim unclaims the messages of a partly successful Claim, because a failed claim must leave
-// nothing leased (C10). It returns failed, wrapped in ErrOutcomeUnknown if any message stays
-// leased.
+// nothing leased (C10). It returns the original error, wrapped in ErrOutcomeUnknown if any message
+// stays leased.
 func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storage.ClaimResult, failed error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), core.LockTimeout)
 	defer cancel()
@@ -171,14 +174,15 @@ func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storag
 	return failed
 }
 
-// claimCalls serves the calls in todo and returns those whose claim id already exists. They receive
-// no rows, because the unique index on claim_call would abort the statement.
+// claimCalls claims messages for the claim calls whose indexes are in todo. It returns the indexes
+// of those whose claim id is already recorded in claim_call. They receive no new messages, and the
+// caller must replay them.
 func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (replays []int, err error) {
 	rows, replays, err := s.claimOnce(ctx, p, todo)
 	if hasCode(err, codeUniqueViolation) {
-		// A claim id already exists, so the statement rolled back. Retry without the known
-		// duplicates. If none is known, a concurrent call won the race; run the calls separately to
-		// find which.
+		// A claim id is already recorded, so the statement rolled back. Retry without the claim
+		// calls that are known to be replays. If there are none, a concurrent request has just
+		// recorded one of the ids; run the claim calls separately to find out which.
 		if len(replays) == 0 {
 			return s.claimSingly(ctx, p, todo, out)
 		}
@@ -196,7 +200,7 @@ func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []in
 	return replays, nil
 }
 
-// claimSingly serves each call with a separate statement.
+// claimSingly serves each claim call with a separate statement.
 func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (replays []int, err error) {
 	if len(todo) == 1 {
 		return todo, nil
@@ -211,7 +215,8 @@ func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []i
 	return replays, nil
 }
 
-// replayOrClaim serves a call whose claim id already exists.
+// replayOrClaim replays the claim call p.Calls[i], whose claim id is already recorded. If the
+// record has since been deleted, it claims new messages instead.
 func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int, out *storage.ClaimResult) error {
 	call := p.Calls[i]
 	for range 3 {
@@ -223,7 +228,7 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 			out.Calls[i], out.Now, out.End, out.DueEnd = outcome, now, false, false
 			return nil
 		}
-		// The earlier call has since been unclaimed, so treat this as a new claim.
+		// The original request's messages have since been unclaimed, so treat this as a new claim.
 		out.Calls[i] = storage.ClaimOutcome{Status: storage.ClaimServed}
 		rows, known, err := s.claimOnce(ctx, p, []int{i})
 		if hasCode(err, codeUniqueViolation) || (err == nil && len(known) > 0) {
@@ -238,8 +243,9 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 	return fmt.Errorf("postgres: claim: %w: concurrent calls are using the same claim id; retry", storage.ErrUnavailable)
 }
 
-// claimOnce looks up the claim ids of the calls in todo and claims for those calls. known lists the
-// calls whose claim id exists, even if err is not nil.
+// claimOnce makes one attempt to claim messages for the claim calls whose indexes are in todo. The
+// result known holds the indexes of those whose claim id is already recorded, and is valid even if
+// err is not nil.
 func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	if !s.limited.has(p.QueueID) {
 		out, known, err = s.claimUnlimited(ctx, p, todo)
@@ -254,7 +260,7 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 	}
 	out, more, err := s.claimLimited(ctx, p, todo)
 	if err == nil && !out.limited {
-		// The limit was removed, so switch back to the unlimited statement.
+		// The queue no longer has an in-flight or rate limit, so switch back to claimUnlimited.
 		s.limited.set(p.QueueID, false)
 		out, more, err = s.claimUnlimited(ctx, p, todo)
 		if err == nil && out.limited {
@@ -266,10 +272,10 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 	return out, known, err
 }
 
-// claimUnlimited tries the fast statement if it applies, then the general one. If the queue has a
-// limit, it claims nothing and sets out.limited.
+// claimUnlimited tries claim_ready.sql if it applies, and falls back to claim.sql. If the queue has
+// an in-flight or rate limit, it claims nothing and sets out.limited.
 func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
-	b := bind(p, todo)
+	b := newClaimRequest(p, todo)
 	if b.fastPath() && !s.skipFastPath.has(p.QueueID) {
 		if err := s.write(ctx, "claim", b.readyStep(p, s.sql.claimReady, &out)); err != nil {
 			return claimRows{}, nil, err
@@ -293,19 +299,21 @@ func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo 
 	return out, known, nil
 }
 
-// claimRequest holds the arguments of a claim statement for a set of calls.
+// claimRequest holds the arguments of a claim statement for a batch of claim calls.
 type claimRequest struct {
 	todo []int
 	args []any
-	// byID maps each of claimIDs to the index of its call.
+	// claimIDs lists the claim ids in the batch. byID maps each id to its index in
+	// ClaimParams.Calls.
 	claimIDs [][16]byte
 	byID     map[[16]byte]int
-	// callOf and tokens hold, for each rank, the 1-based index in todo and the token to assign.
+	// The nth message claimed gets the claim token tokens[n] and goes to the claim call callOf[n],
+	// which is a 1-based index into todo.
 	callOf []int32
 	tokens [][16]byte
 }
 
-func bind(p storage.ClaimParams, todo []int) *claimRequest {
+func newClaimRequest(p storage.ClaimParams, todo []int) *claimRequest {
 	var (
 		b         = &claimRequest{todo: todo, byID: make(map[[16]byte]int)}
 		leases    = make([]int64, 0, len(todo))
@@ -350,7 +358,8 @@ func newTokens(n int) [][16]byte {
 	return tokens
 }
 
-// truncate limits the claim to n rows. The last calls lose their rows first.
+// truncate reduces the request to at most n messages, at the expense of the last claim calls in the
+// batch.
 func (b *claimRequest) truncate(n int) {
 	if n < len(b.callOf) {
 		b.callOf, b.tokens = b.callOf[:n], b.tokens[:n]
@@ -358,12 +367,13 @@ func (b *claimRequest) truncate(n int) {
 	}
 }
 
-// findCalls returns the steps that store in known the calls whose claim id already exists.
+// findCalls returns the step, if one is needed, that looks up the batch's claim ids. The step sets
+// *known to the indexes of the claim calls whose id is already recorded.
 func (s *Store) findCalls(p storage.ClaimParams, b *claimRequest, known *[]int) []step {
 	if len(b.claimIDs) == 0 {
 		return nil
 	}
-	return []step{{sql: s.sql.claimCalls, args: []any{p.QueueID, b.claimIDs}, scan: each(
+	return []step{{sql: s.sql.claimCalls, args: []any{p.QueueID, b.claimIDs}, scan: scanEach(
 		func() { *known = nil },
 		func(r pgx.Rows) error {
 			var id [16]byte
@@ -377,10 +387,11 @@ func (s *Store) findCalls(p storage.ClaimParams, b *claimRequest, known *[]int) 
 	)}}
 }
 
-// step returns the claim statement, with any extra arguments that sql takes.
+// step returns a step that runs the claim statement sql and scans its result into out. Any extra
+// arguments are appended to b.args.
 func (b *claimRequest) step(p storage.ClaimParams, sql string, out *claimRows, more ...any) step {
 	args := append(slices.Clone(b.args), more...)
-	return step{sql: sql, args: args, scan: each(
+	return step{sql: sql, args: args, scan: scanEach(
 		func() { *out = claimRows{} },
 		func(r pgx.Rows) error { return out.scan(b, p, r) },
 	)}
@@ -406,7 +417,7 @@ func (c *claimRows) sort() {
 
 // scan reads a row of claim.sql. The first six columns are a summary that every row repeats.
 func (c *claimRows) scan(b *claimRequest, p storage.ClaimParams, r pgx.Rows) error {
-	row := raw(r)
+	row := rawRow(r)
 	if c.rows == nil {
 		c.now, c.next, c.open, c.limited = row.time(0), row.time(5), row.bool(1), row.bool(2)
 		c.picked, c.due = row.int(3), row.int(4)
@@ -417,7 +428,8 @@ func (c *claimRows) scan(b *claimRequest, p storage.ClaimParams, r pgx.Rows) err
 	return c.add(b, p, &row, 6)
 }
 
-// add appends the message whose columns start at index at.
+// add decodes a claimed message from row and appends it to c.rows. The parameter at is the index of
+// the message's first column.
 func (c *claimRows) add(b *claimRequest, p storage.ClaimParams, row *row, at int) error {
 	before := &storage.Message{} // the previous message, whose strings can often be shared
 	if n := len(c.rows); n > 0 {

@@ -20,17 +20,18 @@ type limitState struct {
 	bucket       storage.Bucket
 	leased       int64
 	firstEnd     time.Time // earliest end of a live lease
-	oldest       *int64    // oldest live slot that is kept
-	moved        []int64   // positions of live leases that move to a new slot
-	gone         []int64   // slots to delete
+	oldestSlot   *int64    // seq of the oldest claim_slot row to keep
+	renumbered   []int64   // positions whose claim_slot rows get a new seq
+	staleSlots   []int64   // seq values of the claim_slot rows to delete
 	next         time.Time // earliest ready time of a delayed message
 }
 
 func (l *limitState) limited() bool { return l.maxInFlight > 0 || l.maxPerSecond > 0 }
 
-// claimLimited claims from a queue with a limit (L1, L2) in one transaction. The first round trip
-// locks the claim_limit row and reads the remaining allowance, and the second claims up to that
-// many. If the queue has no limit, it claims nothing and leaves out.limited false.
+// claimLimited claims from a queue with an in-flight or rate limit (L1, L2) in one transaction. The
+// first round trip locks the claim_limit row and reads how many messages the limits allow, and the
+// second claims up to that many. If the queue has no limit, it claims nothing and leaves
+// out.limited false.
 func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	for try := 0; ; try++ {
 		locked, err := s.tryLimited(ctx, p, todo, &out, &known)
@@ -40,7 +41,7 @@ func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []
 		if locked || !out.limited || try > 0 {
 			return out, known, nil
 		}
-		// A limit that was set directly in SQL has no claim_limit row yet.
+		// Create the claim_limit row, which is missing if the limit was set directly in SQL.
 		q, err := s.GetQueueByID(ctx, p.QueueID)
 		if err != nil {
 			return claimRows{}, known, err
@@ -62,32 +63,32 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 		want    int
 	)
 	first := append(make([]step, 0, 4),
-		step{sql: s.sql.limitLock, args: []any{p.QueueID}, scan: each(
+		step{sql: s.sql.limitLock, args: []any{p.QueueID}, scan: scanEach(
 			func() { locked = false },
 			func(pgx.Rows) error { locked = true; return nil },
 		)},
-		step{sql: s.sql.limitFill, args: []any{p.QueueID}, scan: one(func(r pgx.Rows) error { return r.Scan(&filled) })},
-		step{sql: s.sql.limitState, args: []any{p.QueueID}, scan: each(
+		step{sql: s.sql.limitFill, args: []any{p.QueueID}, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&filled) })},
+		step{sql: s.sql.limitState, args: []any{p.QueueID}, scan: scanEach(
 			func() { l = limitState{} },
 			l.scan,
 		)},
 	)
-	first = append(first, s.findCalls(p, bind(p, todo), known)...)
+	first = append(first, s.findCalls(p, newClaimRequest(p, todo), known)...)
 	err = s.transact(ctx, "claim", first, func() ([]step, bool) {
 		*out = claimRows{now: l.now, next: l.next, limited: l.limited()}
 		fresh := without(todo, *known)
 		if !locked || !out.limited || l.paused || len(fresh) == 0 {
 			return nil, false
 		}
-		want = wanted(p, fresh)
+		want = requestedMessages(p, fresh)
 		allowed, reason = core.Allow(want, l.maxInFlight, int(l.leased), l.bucket, l.now)
-		b := bind(p, fresh)
+		b := newClaimRequest(p, fresh)
 		b.truncate(allowed)
 		if allowed == 0 {
-			return nil, filled > 0 // commit any slots that were backfilled
+			return nil, filled > 0 // commit any rows that limit_fill.sql inserted
 		}
 		return []step{b.step(p, s.sql.claimLimited, out,
-			l.bucket.Full, l.maxPerSecond, l.maxInFlight > 0, l.moved, l.oldest, l.gone)}, true
+			l.bucket.Full, l.maxPerSecond, l.maxInFlight > 0, l.renumbered, l.oldestSlot, l.staleSlots)}, true
 	})
 	if err != nil {
 		return locked, err
@@ -95,7 +96,7 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 	out.limited = l.limited()
 	out.sort()
 	if reason != storage.LimitNone && len(out.rows) == allowed {
-		out.limit, out.limitEnd = reason, l.end(reason, out.rows)
+		out.limit, out.limitEnd = reason, l.nextAllowed(reason, out.rows)
 	}
 	return locked, nil
 }
@@ -103,7 +104,7 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 func (l *limitState) scan(r pgx.Rows) error {
 	var end, next *time.Time
 	err := r.Scan(&l.now, &l.paused, &l.maxInFlight, &l.maxPerSecond, &l.bucket.Rate, &l.bucket.Full,
-		&l.leased, &end, &l.oldest, &l.moved, &l.gone, &next)
+		&l.leased, &end, &l.oldestSlot, &l.renumbered, &l.staleSlots, &next)
 	l.now, l.firstEnd, l.next = l.now.UTC(), utc(end), utc(next)
 	if l.maxPerSecond > 0 {
 		l.bucket = l.bucket.At(l.maxPerSecond, l.now)
@@ -113,8 +114,9 @@ func (l *limitState) scan(r pgx.Rows) error {
 	return err
 }
 
-// end returns when the limit will allow another claim, given that rows were just claimed.
-func (l *limitState) end(reason storage.Limit, rows []storage.Claimed) time.Time {
+// nextAllowed returns when the limit will allow another claim, taking into account the messages
+// just claimed.
+func (l *limitState) nextAllowed(reason storage.Limit, rows []storage.Claimed) time.Time {
 	if reason == storage.LimitRate {
 		b := l.bucket
 		if len(rows) > 0 {

@@ -21,21 +21,22 @@ func (s *queueSet) set(id int32, in bool) {
 	}
 }
 
-// fastPath reports whether claim_ready.sql can serve the calls: they have no claim id or payload
-// limit.
+// fastPath reports whether claim_ready.sql can serve the batch, which requires that no claim call
+// has a claim id or a payload limit.
 func (b *claimRequest) fastPath() bool {
 	return len(b.claimIDs) == 0 && b.args[3] == int64(0)
 }
 
-// readyStep runs claim_ready.sql. An empty result does not mean that the queue is empty.
+// readyStep returns a step that runs claim_ready.sql. That statement also returns no rows when it
+// does not apply, so an empty result does not mean that the queue is empty.
 func (b *claimRequest) readyStep(p storage.ClaimParams, sql string, out *claimRows) step {
 	a := b.args
 	return step{
 		sql: sql, args: []any{a[0], a[1], a[2], a[4], a[5], a[6], a[9], a[10], a[11], a[8], a[13], a[14]},
-		scan: each(
+		scan: scanEach(
 			func() { *out = claimRows{open: true} },
 			func(r pgx.Rows) error {
-				row := raw(r)
+				row := rawRow(r)
 				if out.rows == nil {
 					out.now, out.picked, out.next = row.time(0), row.int(1), row.time(2)
 				}

@@ -9,11 +9,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Claims stay correct when the fast statement is tried first but does not apply (C9, C12, C13).
+// Claims stay correct when claim_ready.sql is tried first but does not apply (C9, C12, C13).
 func TestC9FastClaimFallsBack(t *testing.T) {
 	d := newDatabase(t, false)
 	s := d.store
-	// begin enqueues eight messages and claims one through the fast statement.
+	// begin enqueues eight messages and claims one through claim_ready.sql.
 	begin := func(t *testing.T) storage.Queue {
 		t.Helper()
 		q := queue(t, s, t.Name()[len(t.Name())-5:])
@@ -68,7 +68,7 @@ func TestC9FastClaimFallsBack(t *testing.T) {
 	})
 }
 
-// The fast statement skips exactly the locked rows (C19, C1).
+// claim_ready.sql skips the rows that another transaction has locked, and no others (C19, C1).
 func TestC19FastClaimSkipsLockedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")

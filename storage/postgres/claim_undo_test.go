@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// If a claim replay in a batch fails, the messages claimed for the other calls are unclaimed (C10).
+// If a claim replay in a batch fails, the messages claimed for the other claim calls are unclaimed
+// (C10).
 func TestC10PartialFailureLeavesNothingLeased(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)

@@ -6,17 +6,18 @@ import (
 )
 
 const (
-	// rescanInterval is how often the scans of incoming and marked restart from the beginning. A
-	// failover that loses commits can restore already processed rows below the cursor.
+	// rescanInterval is how often the scans of the incoming and marked tables restart from the
+	// beginning. A failover that loses commits can restore already processed rows below the cursor.
 	rescanInterval = 30 * time.Second
-	// Limits for one transaction of Ingest or Finish.
+	// clientTxRows is the maximum number of rows that Ingest or Finish processes in one
+	// transaction.
 	clientTxRows = 500
 	// clientKeyTimeout limits how long Ingest and Finish wait for an ordering key while they have
-	// others locked. They then continue without that key's messages.
+	// other ordering keys locked. After a timeout, they continue without that key's messages.
 	clientKeyTimeout = 100 * time.Millisecond
 )
 
-// xidCursor is the transaction id at which the next scan of incoming or marked starts.
+// xidCursor is the transaction id at which the next scan of the incoming or marked table starts.
 type xidCursor struct {
 	mu    sync.Mutex
 	xid   string
@@ -25,11 +26,12 @@ type xidCursor struct {
 }
 
 func newXIDCursor() *xidCursor {
-	return &xidCursor{xid: "0", now: time.Now} //nolint:forbidigo // Local pacing; never compared with database time.
+	return &xidCursor{xid: "0", now: time.Now} //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
 
-// from returns the start of the next scan.
-func (b *xidCursor) from() string {
+// scanStart returns the transaction id at which the next scan starts. Once per rescanInterval, it
+// resets the cursor to force a full scan.
+func (b *xidCursor) scanStart() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if at := b.now(); !at.Before(b.until) {
@@ -39,7 +41,7 @@ func (b *xidCursor) from() string {
 }
 
 // set stores the cursor that a scan returned. Concurrent scans can move it backward, which only
-// causes some dead rows to be rescanned.
+// causes some obsolete row versions to be rescanned.
 func (b *xidCursor) set(xid string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -53,7 +55,7 @@ func (b *xidCursor) reset() {
 	b.xid = "0"
 }
 
-// rowID identifies a row of incoming or marked.
+// rowID identifies a row of the incoming or marked table.
 type rowID struct {
 	xid string
 	seq int64

@@ -13,7 +13,8 @@ type clientStatements struct {
 	enqueue, complete, retry, deadLetter, outcome, notify                                        string
 }
 
-// fields adds the statements to all, keyed by file name.
+// fields adds a pointer to each statement field to the given map, under the name of its SQL file,
+// and returns the map.
 func (o *clientStatements) fields(all map[string]*string) map[string]*string {
 	maps.Copy(all, map[string]*string{
 		"ingest_scan": &o.ingestScan, "ingest_unkeyed": &o.ingestUnkeyed, "ingest_lock": &o.ingestLock, "ingest_keyed": &o.ingestKeyed, "ingest_reject": &o.ingestReject,

@@ -153,7 +153,8 @@ func TestE12Plans(t *testing.T) {
 			require.LessOrEqual(t, plan.buffers(), 120, name)
 		}
 	}
-	// An open snapshot keeps dead rows, which the cursor must skip.
+	// Open a snapshot so that PostgreSQL retains the rows deleted below. Scans that start at the
+	// transaction id cursor must skip those rows.
 	holder := d.connect(t)
 	_, err = holder.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()")
 	require.NoError(t, err)
@@ -166,19 +167,20 @@ func TestE12Plans(t *testing.T) {
 	d.exec(t, "DELETE FROM queuebox.incoming; DELETE FROM queuebox.marked")
 	_, err = d.conn.Exec(t.Context(), "ANALYZE queuebox.incoming; ANALYZE queuebox.marked")
 	require.NoError(t, err)
-	// The cursor takes effect only when no older transaction is running anywhere in the cluster.
+	// The transaction id cursor takes effect only when no older transaction is running anywhere in
+	// the cluster.
 	require.Eventually(t, func() bool {
 		return d.lines(t, "SELECT (pg_snapshot_xmin(pg_current_snapshot()) >= '"+bound+"'::xid8)::text")[0] == "true"
 	}, time.Minute, 20*time.Millisecond, "an older transaction is still running")
 	for _, name := range []string{"ingest_scan", "mark_scan"} {
 		whole, above := p.explain(t, name, "'0'", "1000"), p.explain(t, name, literal(bound), "1000")
-		pinned(t, name, above)
+		requireIndexPlan(t, name, above)
 		t.Logf("%s: %d buffers from the start, %d from the bound", name, whole.buffers(), above.buffers())
 		require.LessOrEqual(t, above.buffers(), 20, name)
 	}
 	_, err = holder.Exec(t.Context(), "ROLLBACK")
 	require.NoError(t, err)
-	// The statements of Ingest and Finish.
+	// Check the plans of the statements that Ingest and Finish run.
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, wire_bytes, payload_limit, attribute_count,
 		attribute_bytes, create_time, content_type, payload, idempotency_key) SELECT %d, 0, 0, 100, 100, 0, 0, now(), '', 'x', g::text FROM generate_series(1, 5000) g`, q.ID))
 	const batch = 50
@@ -197,7 +199,7 @@ func TestE12Plans(t *testing.T) {
 		"ingest_reject": {literal(row("SELECT xid::text AS x FROM queuebox.incoming")[0]), "1", "'23502'"},
 	} {
 		plan := p.explain(t, name, args...)
-		pinned(t, name, plan)
+		requireIndexPlan(t, name, plan)
 		t.Logf("%s: %d buffers", name, plan.buffers())
 		require.LessOrEqual(t, plan.buffers(), 40*batch, name)
 	}
@@ -206,10 +208,10 @@ func TestE12Plans(t *testing.T) {
 	d.exec(t, "INSERT INTO queuebox.marked (queue_id, position) SELECT queue_id, position FROM queuebox.message WHERE state = 3")
 	marks := names("marked")
 	plan := p.explain(t, "mark_lock", marks...)
-	pinned(t, "mark_lock", plan)
+	requireIndexPlan(t, "mark_lock", plan)
 	plan = p.explain(t, "finish", append(marks, repeat(batch, fmt.Sprint(q.ID)),
 		literal("{"+strings.Join(row("SELECT position::text AS x FROM queuebox.marked"), ",")+"}"))...)
-	pinned(t, "finish", plan)
+	requireIndexPlan(t, "finish", plan)
 	t.Logf("finish: %d buffers", plan.buffers())
 	require.LessOrEqual(t, plan.buffers(), 40*batch, "finish")
 }
@@ -321,7 +323,7 @@ func TestE12MarkStaysHOT(t *testing.T) {
 	conn := d.connect(t)
 	stats := func() (updates, hot int64) {
 		_, err := conn.Exec(t.Context(), "SELECT pg_stat_force_next_flush()")
-		if err != nil { // before version 15
+		if err != nil { // the function does not exist before PostgreSQL 15
 			time.Sleep(time.Second)
 		}
 		require.NoError(t, conn.QueryRow(t.Context(), `SELECT n_tup_upd, n_tup_hot_upd FROM pg_stat_user_tables
@@ -339,7 +341,7 @@ func TestE12MarkStaysHOT(t *testing.T) {
 	require.Greater(t, float64(hot-hotBefore), 0.9*float64(updates-before))
 }
 
-// The guide must list the tested grants and each statement's actual parameters.
+// The client transactions guide must list the tested grants and each statement's actual parameters.
 func TestE12GuideMatchesCode(t *testing.T) {
 	raw, err := os.ReadFile("../../docs/guides/client-transactions.md")
 	require.NoError(t, err)

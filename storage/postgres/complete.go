@@ -8,9 +8,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// completeStep is the fast form of settleStep for plain completions. It sends only the first item
-// for each message and leaves duplicates undecided. If ordered is set, the caller must have locked
-// the ordering keys, and out.Ready receives the queues that gained a new head.
+// completeStep is the fast form of settleStep for completions without a result. It sends only the
+// first item for each message and leaves the status of duplicate items unset. If ordered is set,
+// the caller must have locked the ordering keys, and out.Ready receives the queues that gained a
+// new head.
 func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *storage.SettleResult) step {
 	reset := func() {
 		clear(out.Items)
@@ -21,8 +22,8 @@ func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *stor
 		it := &items[0]
 		return step{
 			sql: s.sql.completeOne, args: []any{it.Ref.QueueID, it.Ref.Position, [16]byte(it.Token)},
-			scan: each(reset, func(r pgx.Rows) error {
-				row := raw(r)
+			scan: scanEach(reset, func(r pgx.Rows) error {
+				row := rawRow(r)
 				out.Now = row.time(0)
 				switch {
 				case !row.null(3):
@@ -65,8 +66,8 @@ func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *stor
 	}
 	return step{
 		sql: sql, args: []any{ids, positions, tokens},
-		scan: each(reset, func(r pgx.Rows) error {
-			row := raw(r)
+		scan: scanEach(reset, func(r pgx.Rows) error {
+			row := rawRow(r)
 			out.Now = row.time(0)
 			if ordered {
 				row.scan(5, &out.Ready)

@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// If a key's next message is locked, a completion neither waits for it nor promotes a later one.
-// The key sweep promotes it afterwards (O5, O9).
+// If an ordering key's next message is locked, a completion neither waits for it nor promotes a
+// later one. SweepKeys promotes the message afterwards (O5, O9).
 func TestO5PromotionStopsAtLockedMessage(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
@@ -32,7 +32,8 @@ func TestO5PromotionStopsAtLockedMessage(t *testing.T) {
 	require.Equal(t, refs[1:2], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
-// A completion promotes the next message unless an earlier dead message still blocks the key (O7).
+// A completion promotes the next message unless an earlier dead message still blocks the ordering
+// key (O7).
 func TestO7CompletionOnBlockedKey(t *testing.T) {
 	for _, c := range []struct {
 		name      string

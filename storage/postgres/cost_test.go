@@ -27,8 +27,9 @@ func newCounter(t *testing.T, d *database) counter {
 	return counter{d: d}
 }
 
-// of runs f and returns the number of statements, including BEGIN and COMMIT, and their WAL bytes.
-func (c counter) of(t *testing.T, f func()) (statements int, wal int) {
+// measure runs f and returns the number of statements executed, including BEGIN and COMMIT, and
+// their WAL bytes.
+func (c counter) measure(t *testing.T, f func()) (statements int, wal int) {
 	t.Helper()
 	c.d.exec(t, "SELECT pg_stat_statements_reset(0, (SELECT oid FROM pg_database WHERE datname = current_database()), 0)")
 	f()
@@ -40,7 +41,8 @@ func (c counter) of(t *testing.T, f func()) (statements int, wal int) {
 	return statements, wal
 }
 
-// Each unkeyed hot-path operation takes one statement. A claim id adds a second.
+// Without ordering or idempotency keys, an enqueue, claim, renewal or completion runs one
+// statement. A claim with a claim id runs two.
 func TestStatementsPerOperation(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
@@ -50,19 +52,19 @@ func TestStatementsPerOperation(t *testing.T) {
 	enqueue(t, s, q.ID, 1)
 	settle(t, s, completions(claim(t, s, q.ID, 1, time.Minute))...)
 
-	n, wal := c.of(t, func() {
+	n, wal := c.measure(t, func() {
 		enqueue(t, s, q.ID, 100, func(_ int, m *storage.NewMessage) { m.Payload = make([]byte, 100) })
 	})
 	require.Equal(t, 1, n, "enqueue")
 	t.Logf("enqueue: %d WAL bytes per message", wal/100)
 
 	var claimed []storage.Claimed
-	n, wal = c.of(t, func() { claimed = claim(t, s, q.ID, 100, time.Minute) })
+	n, wal = c.measure(t, func() { claimed = claim(t, s, q.ID, 100, time.Minute) })
 	require.Len(t, claimed, 100)
 	require.Equal(t, 1, n, "claim")
 	t.Logf("claim: %d WAL bytes per message", wal/100)
 
-	n, wal = c.of(t, func() {
+	n, wal = c.measure(t, func() {
 		items := make([]storage.Renewal, 0, len(claimed))
 		for _, m := range claimed {
 			items = append(items, storage.Renewal{Ref: m.Message.Ref, Token: m.Token, Lease: time.Hour})
@@ -74,12 +76,12 @@ func TestStatementsPerOperation(t *testing.T) {
 	require.Equal(t, 1, n, "renew")
 	t.Logf("renew: %d WAL bytes per message", wal/100)
 
-	n, wal = c.of(t, func() { require.Equal(t, storage.ItemApplied, settle(t, s, completions(claimed)...)[99].Status) })
+	n, wal = c.measure(t, func() { require.Equal(t, storage.ItemApplied, settle(t, s, completions(claimed)...)[99].Status) })
 	require.Equal(t, 1, n, "complete")
 	t.Logf("complete: %d WAL bytes per message", wal/100)
 
 	enqueue(t, s, q.ID, 1)
-	n, _ = c.of(t, func() {
+	n, _ = c.measure(t, func() {
 		r, err := s.Claim(t.Context(), storage.ClaimParams{QueueID: q.ID, Calls: []storage.ClaimCall{
 			{Max: 1, Lease: time.Minute, WorkerID: "w", ClaimID: storage.ClaimID{1}},
 		}})
@@ -88,14 +90,14 @@ func TestStatementsPerOperation(t *testing.T) {
 		claimed = r.Calls[0].Messages
 	})
 	require.Equal(t, 2, n, "claim with a claim id")
-	n, _ = c.of(t, func() { settle(t, s, completions(claimed)...) })
+	n, _ = c.measure(t, func() { settle(t, s, completions(claimed)...) })
 	require.Equal(t, 1, n, "one complete")
 
 	// C11: an empty claim writes nothing.
-	n, wal = c.of(t, func() { require.Empty(t, claim(t, s, q.ID, 10, time.Minute)) })
+	n, wal = c.measure(t, func() { require.Empty(t, claim(t, s, q.ID, 10, time.Minute)) })
 	require.Equal(t, 2, n, "the first empty claim runs the fast and the general statement")
 	require.Zero(t, wal, "an empty claim must write no WAL")
-	n, _ = c.of(t, func() { require.Empty(t, claim(t, s, q.ID, 10, time.Minute)) })
+	n, _ = c.measure(t, func() { require.Empty(t, claim(t, s, q.ID, 10, time.Minute)) })
 	require.Equal(t, 1, n, "later empty claims run only the general statement")
 }
 
@@ -172,8 +174,8 @@ func TestC11EmptyClaimHasNoTransactionID(t *testing.T) {
 	}
 }
 
-// The work of a batched statement must be linear in its items. With hash and merge joins disabled,
-// joining two item sets would be quadratic.
+// The work of a batched statement must be linear in the batch size. With hash and merge joins
+// disabled, joining two batch-sized row sets would be quadratic.
 func TestBatchedStatementsAreLinear(t *testing.T) {
 	const n = 500
 	d := newDatabase(t, false)
@@ -183,7 +185,7 @@ func TestBatchedStatementsAreLinear(t *testing.T) {
 	d.fill(t, q.ID, n, "1, 0, now() - interval '1 second', NULL, NULL, 0")
 	d.exec(t, "ANALYZE queuebox.message")
 	p := newPlanner(t, d)
-	ids, positions, tokens := d.held(t, q.ID, n)
+	ids, positions, tokens := d.heldClaimArgs(t, q.ID, n)
 	nulls := repeat(n, "NULL")
 	check := func(name string, args ...string) {
 		t.Helper()
@@ -216,7 +218,7 @@ func TestBatchedStatementsAreLinear(t *testing.T) {
 	require.NoError(t, err)
 	none := "'{}'"
 	check("enqueue_ordered", "'{1}'", repeat(n, "x"), none, none, none, none, none, none, none, none, repeat(n, "100"), none, serial(n), none, none, none)
-	ids, positions, tokens = d.held(t, q.ID, n)
+	ids, positions, tokens = d.heldClaimArgs(t, q.ID, n)
 	check("lock_keys", ids, positions, "''")
 	check("complete_ordered", ids, positions, tokens)
 }

@@ -23,7 +23,8 @@ const (
 type tally struct {
 	stats storage.QueueStats
 	found bool
-	// The start of the next page in each table, or nil after the last page.
+	// The position after which the next page starts in each table, or nil once that table is fully
+	// counted.
 	live, completed, dead *int64
 }
 
@@ -32,7 +33,7 @@ func newTally() *tally {
 	return &tally{live: &live, completed: &completed, dead: &dead}
 }
 
-func (y *tally) open() bool { return y.live != nil || y.completed != nil || y.dead != nil }
+func (y *tally) hasMorePages() bool { return y.live != nil || y.completed != nil || y.dead != nil }
 
 // countedPage is a row of count_page.sql.
 type countedPage struct {
@@ -51,7 +52,7 @@ func (p *countedPage) targets() []any {
 	}
 }
 
-// add adds a page that has at most limit rows from each table.
+// add adds a page's counts to the tally and advances to the next page. limit is the page size.
 func (y *tally) add(p *countedPage, limit int64) {
 	st := &y.stats
 	if !y.found {
@@ -76,7 +77,8 @@ func nextPage(last *int64, n, limit int64) *int64 {
 	return last
 }
 
-// countAll counts the given queues and calls between before each statement after the first.
+// countAll counts the messages of the given queues, one page at a time. It runs the callback
+// between pages and stops if the callback fails.
 func (s *Store) countAll(ctx context.Context, ids []int32, between func() error) (map[int32]*tally, error) {
 	all := make(map[int32]*tally, len(ids))
 	limit := int64(countSmallPage)
@@ -90,7 +92,7 @@ func (s *Store) countAll(ctx context.Context, ids []int32, between func() error)
 		return nil, err
 	}
 	for _, id := range ids {
-		for y := all[id]; y.found && y.open(); {
+		for y := all[id]; y.found && y.hasMorePages(); {
 			if err := between(); err != nil {
 				return nil, err
 			}
@@ -111,7 +113,7 @@ func (s *Store) countPage(ctx context.Context, ids []int32, all map[int32]*tally
 	var pages []countedPage
 	err := s.read(ctx, "count", step{
 		sql: s.sql.countPage, args: []any{ids, live, completed, dead, limit},
-		scan: each(func() { pages = nil }, func(r pgx.Rows) error {
+		scan: scanEach(func() { pages = nil }, func(r pgx.Rows) error {
 			var p countedPage
 			err := r.Scan(p.targets()...)
 			pages = append(pages, p)
@@ -146,7 +148,7 @@ func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueSt
 	)
 	err := s.read(ctx, "stored stats", step{
 		sql: s.sql.statsGet, args: []any{queueID},
-		scan: each(func() { found = false }, func(r pgx.Rows) error {
+		scan: scanEach(func() { found = false }, func(r pgx.Rows) error {
 			found = true
 			return r.Scan(&asOf, &n[0], &n[1], &n[2], &n[3], &n[4], &n[5], &n[6], &oldest)
 		}),
@@ -195,7 +197,7 @@ func (s *Store) countEveryQueue(ctx context.Context, checkpoint func() error) (t
 }
 
 func (s *Store) countAcquire(ctx context.Context, me [16]byte) (acquired bool, err error) {
-	err = s.write(ctx, "count", step{sql: s.sql.countAcquire, args: []any{me}, scan: each(
+	err = s.write(ctx, "count", step{sql: s.sql.countAcquire, args: []any{me}, scan: scanEach(
 		func() { acquired = false },
 		func(pgx.Rows) error { acquired = true; return nil },
 	)})
@@ -203,7 +205,7 @@ func (s *Store) countAcquire(ctx context.Context, me [16]byte) (acquired bool, e
 }
 
 func (s *Store) queuesToCount(ctx context.Context, from int32) (ids []int32, err error) {
-	err = s.read(ctx, "count", step{sql: s.sql.countQueues, args: []any{from, int64(countQueues)}, scan: each(
+	err = s.read(ctx, "count", step{sql: s.sql.countQueues, args: []any{from, int64(countQueues)}, scan: scanEach(
 		func() { ids = nil },
 		func(r pgx.Rows) error {
 			var id int32

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Another replica takes over counting exactly when a dead replica's lease on the job expires.
+// Another replica takes over counting messages exactly when a crashed replica's lease on the job
+// expires.
 func TestL3CountFailover(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -32,8 +33,8 @@ func TestL3CountFailover(t *testing.T) {
 	require.EqualValues(t, 3, st.Ready)
 }
 
-// The pause between counts is proportional to their cost. A one-second stall must not be charged in
-// full.
+// The pause between runs of Count is proportional to how long a run takes. A one-second wait for a
+// lock must not lengthen the pause as much as a second of counting would.
 func TestL3StallDoesNotExtendCountPause(t *testing.T) {
 	d := newDatabase(t, false)
 	queue(t, d.store, "counted")
@@ -52,17 +53,17 @@ func TestL3StallDoesNotExtendCountPause(t *testing.T) {
 	require.Equal(t, "true", d.lines(t, `SELECT (next_time < clock_timestamp() + interval '15 seconds')::text FROM queuebox.job_lock`)[0])
 }
 
-// Counts use index scans even if they were planned on empty tables.
+// The statements that count messages use index scans even if they were planned on empty tables.
 func TestL3CountPlans(t *testing.T) {
 	d := newDatabase(t, false)
 	q, other := queue(t, d.store, "count"), queue(t, d.store, "other")
 	p := newPlanner(t, d)
 	args := []string{repeat(1, "1"), repeat(1, "0"), repeat(1, "0"), repeat(1, "0"), "1000"}
-	pinned(t, "count_page", p.explain(t, "count_page", args...)) // planned on empty tables
+	requireIndexPlan(t, "count_page", p.explain(t, "count_page", args...)) // planned on empty tables
 	d.fill(t, q.ID, 20000, pendingShape)
 	d.fill(t, other.ID, 20000, pendingShape)
 	plan := p.explain(t, "count_page", args...)
-	pinned(t, "count_page", plan)
+	requireIndexPlan(t, "count_page", plan)
 	t.Logf("a page of 1000 live messages: %d buffers", plan.buffers())
 	require.LessOrEqual(t, plan.buffers(), 2*1000+200)
 	for _, name := range []string{"stats_get", "count_queues"} {
@@ -70,6 +71,6 @@ func TestL3CountPlans(t *testing.T) {
 		if name == "count_queues" {
 			a = append(a, "100")
 		}
-		pinned(t, name, p.explain(t, name, a...))
+		requireIndexPlan(t, name, p.explain(t, name, a...))
 	}
 }

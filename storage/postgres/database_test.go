@@ -47,8 +47,9 @@ func smokeTest(t *testing.T, s storage.Store, name string) {
 	require.Equal(t, 1, runSmokeTest(t, s, name))
 }
 
-// runSmokeTest is smokeTest for concurrent use. It returns the number of keys that its sweep
-// removed, because concurrent runs can remove each other's keys.
+// runSmokeTest is like smokeTest but can run concurrently. It returns the number of ordering keys
+// that SweepKeys removed instead of asserting it, because concurrent runs can remove each other's
+// keys.
 func runSmokeTest(t *testing.T, s storage.Store, name string) int {
 	t.Helper()
 	q := queue(t, s, name)
@@ -94,7 +95,7 @@ func runSmokeTest(t *testing.T, s storage.Store, name string) int {
 	page, err := s.ListMessages(t.Context(), storage.ListMessagesParams{QueueID: q.ID, Limit: 100})
 	require.NoError(t, err)
 	require.Len(t, page.Messages, 5)
-	// Messages of one key are delivered in order, and the unused key row is then removed.
+	// Messages of one ordering key are delivered in order, and the unused key row is then removed.
 	ordered := enqueue(t, s, q.ID, 3, withKey("order"))
 	for _, it := range ordered[:2] {
 		next := completions(claim(t, s, q.ID, 10, time.Minute))
@@ -277,7 +278,8 @@ func openProxied(t *testing.T, d *database) (*postgres.Store, *proxy.Proxy) {
 	return open(t, postgres.Config{URL: proxyURL}), p
 }
 
-// A lost response gives an unknown outcome, which the caller's retry resolves (D8).
+// If the database's response is lost, Settle returns ErrOutcomeUnknown. A retry then reports that
+// the claim was already settled (D8).
 func TestD8LostResponseIsUnknown(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)

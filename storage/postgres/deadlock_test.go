@@ -16,8 +16,8 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// Concurrent enqueues must not deadlock on a mix of existing keys, new keys and keys that another
-// call is creating.
+// Concurrent enqueues must not deadlock on a mix of existing ordering keys, new keys and keys that
+// another enqueue is creating.
 func TestD12NoDeadlockOnKeyCreation(t *testing.T) {
 	const servers, rounds, keys, batch = 6, 40, 60, 25
 	d := newDatabase(t, false)
@@ -60,7 +60,7 @@ func TestD12NoDeadlockOnKeyCreation(t *testing.T) {
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT deadlocks::text FROM pg_stat_database WHERE datname = current_database()"))
 }
 
-// Two replicas must not deadlock while they create, use and delete overlapping keys.
+// Two replicas must not deadlock while they create, use and delete the same ordering keys.
 func TestD12NoDeadlockUnderMixedLoad(t *testing.T) {
 	const rounds = 100
 	d := newDatabase(t, false)

@@ -14,15 +14,16 @@ import (
 func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]core.Facts, time.Time, error) {
 	out := make([]core.Facts, len(claims))
 	var now time.Time
-	err := s.read(ctx, "diagnose claims", step{sql: s.sql.diagnose, args: claimArgs(claims), scan: each(nil, func(r pgx.Rows) error {
-		row := raw(r)
+	err := s.read(ctx, "diagnose claims", step{sql: s.sql.diagnose, args: claimArgs(claims), scan: scanEach(nil, func(r pgx.Rows) error {
+		row := rawRow(r)
 		now, out[row.int(1)-1] = row.time(0), scanFacts(&row)
 		return row.err
 	})})
 	return out, now, err
 }
 
-// scanFacts decodes a row of diagnose.sql. A message is in at most one of the three tables.
+// scanFacts decodes a row of diagnose.sql. A message is in at most one of the message, completed
+// and dead tables.
 func scanFacts(r *row) core.Facts {
 	const live, history, completed, dead = 2, 10, 16, 19 // first column of each group
 	f := core.Facts{Found: true, OtherTokens: r.int(history+5) > 0, History: core.Record{
@@ -67,6 +68,6 @@ func claimArgs(claims []storage.HeldClaim) []any {
 	return []any{ids, positions, tokens}
 }
 
-func is(b *bool) bool { return b != nil && *b }
+func isTrue(b *bool) bool { return b != nil && *b }
 
 func stateIs(n *int16, s storage.State) bool { return n != nil && storage.State(*n) == s }

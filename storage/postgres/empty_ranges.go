@@ -16,28 +16,32 @@ import (
 // Positions only increase, so a row can appear in a skipped range only through a redrive or a
 // transaction that stays open longer than rangeLag. A rate-limited recheck finds such rows.
 const (
-	// slowPage is the scan time from which a page's empty ranges are worth recording.
+	// slowPage is the minimum time that a page must take to scan before the sweep records its empty
+	// ranges.
 	slowPage = 5 * time.Millisecond
-	// minRangeWidth is the smallest recorded range, in positions. A message uses two positions.
+	// minRangeWidth is the width, in positions, of the smallest empty range worth recording.
+	// Positions advance by two per message.
 	minRangeWidth = 1000
-	// maxRanges limits the number of recorded ranges. The widest are kept.
+	// maxRanges limits the number of recorded empty ranges. The widest are kept.
 	maxRanges = 128
-	// rangeLag is how long after a position is first seen a range may extend to it, so that nearby
-	// inserts can commit. It is just under the interval between sweeps.
+	// rangeLag is how long the sweep waits after it first sees a position before an empty range may
+	// extend up to that position. The delay lets inserts with lower positions commit. It is just
+	// under the interval between sweeps.
 	rangeLag = 900 * time.Millisecond
-	// markInterval is the sampling interval for the highest position.
-	markInterval = rangeLag / 8
-	// recheckInterval is the minimum time between rechecks of a range.
+	// sampleInterval is how often emptyRanges samples the highest position seen.
+	sampleInterval = rangeLag / 8
+	// recheckInterval is the minimum time between rechecks of an empty range.
 	recheckInterval = 10 * time.Second
-	// Each sweep spends about recheckBudget on rechecks, in at most recheckChunks chunks. The chunk
-	// size adapts between minChunk and maxChunk so that a chunk takes about chunkTime.
+	// Each sweep spends about recheckBudget on rechecking empty ranges, in at most recheckChunks
+	// chunks. The chunk size adapts between minChunk and maxChunk so that a chunk takes about
+	// chunkTime.
 	recheckBudget = 50 * time.Millisecond
 	recheckChunks = 16
 	chunkTime     = 20 * time.Millisecond
 	minChunk      = minRangeWidth
 	maxChunk      = 1 << 40
-	// After a page times out, its width is limited to firstWidth and shrinks to minWidth on further
-	// timeouts.
+	// After the scan of a page times out, later pages span at most firstWidth positions. Further
+	// timeouts reduce that limit, down to minWidth.
 	firstWidth = 1 << 18
 	minWidth   = 1 << 12
 )
@@ -70,7 +74,7 @@ func splitRanges(parts []indexRange) (fromIDs []int32, from []int64, toIDs []int
 type emptyRange struct {
 	indexRange
 
-	seen time.Time // start time of that scan
+	seen time.Time // when the last scan of the range started
 	// The progress, start time and accumulated duration of the current recheck.
 	done  storage.Ref
 	begun time.Time
@@ -79,8 +83,8 @@ type emptyRange struct {
 
 func (e *emptyRange) width() int64 { return e.to.Position - e.from.Position }
 
-// newestMark records the highest position seen in a time interval.
-type newestMark struct {
+// positionSample records the highest position seen in a time interval.
+type positionSample struct {
 	from, to time.Time
 	newest   int64
 }
@@ -91,11 +95,13 @@ type emptyRanges struct {
 	mu     sync.Mutex
 	empty  []emptyRange
 	queues map[int32]struct{} // queues in which rows have been seen
-	// newest is the highest live position seen, and stable is its value rangeLag ago. marks holds
-	// the samples in between, oldest first.
+	// newest is the highest position of any live row seen so far. stable is the value that newest
+	// had rangeLag ago, and no empty range extends beyond it. samples holds the values in between,
+	// oldest first.
 	newest, stable int64
-	marks          []newestMark
-	// chunk is the width of a recheck. width limits the width of a page; 0 means no limit.
+	samples        []positionSample
+	// chunk is the number of positions that one recheck statement covers. width is the maximum
+	// number of positions that a page spans, or 0 for no limit.
 	chunk, width int64
 	slowPage     time.Duration // overridden in tests
 }
@@ -104,7 +110,8 @@ func newEmptyRanges() *emptyRanges {
 	return &emptyRanges{queues: map[int32]struct{}{}, chunk: 20 * minRangeWidth, slowPage: slowPage}
 }
 
-// toScan returns the ranges that the page after last must scan.
+// toScan returns the index ranges to scan for the page that follows the given row, leaving out the
+// recorded empty ranges.
 func (s *emptyRanges) toScan(last storage.Ref) []indexRange {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,12 +144,13 @@ func (s *emptyRanges) recordTimeout() {
 	}
 }
 
-// recordPage records a scanned page. rows lists its live rows in order, or is nil if the page was
-// cheap to scan. full means that the scan stopped at the last row.
+// recordPage records the gaps between the live rows of a scanned page as empty ranges. rows lists
+// those rows in order, or is nil if the scan was too fast for gaps to matter. full is true if the
+// scan hit its row limit and so covered nothing beyond the last row.
 func (s *emptyRanges) recordPage(now time.Time, parts []indexRange, newest int64, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.mark(now, newest)
+	s.samplePosition(now, newest)
 	switch {
 	case s.width > maxChunk:
 		s.width = 0
@@ -169,17 +177,18 @@ func (s *emptyRanges) recordPage(now time.Time, parts []indexRange, newest int64
 	s.compact()
 }
 
-// mark samples the highest position and advances stable.
-func (s *emptyRanges) mark(now time.Time, newest int64) {
-	for len(s.marks) > 0 && now.Sub(s.marks[0].to) >= rangeLag {
-		s.stable, s.marks = s.marks[0].newest, s.marks[1:]
+// samplePosition records the highest position seen, and advances s.stable to the latest sample that
+// is at least rangeLag old.
+func (s *emptyRanges) samplePosition(now time.Time, newest int64) {
+	for len(s.samples) > 0 && now.Sub(s.samples[0].to) >= rangeLag {
+		s.stable, s.samples = s.samples[0].newest, s.samples[1:]
 	}
 	s.newest = max(s.newest, newest)
-	n := len(s.marks) - 1
-	if n < 0 || now.Sub(s.marks[n].from) >= markInterval {
-		s.marks, n = append(s.marks, newestMark{from: now}), n+1
+	n := len(s.samples) - 1
+	if n < 0 || now.Sub(s.samples[n].from) >= sampleInterval {
+		s.samples, n = append(s.samples, positionSample{from: now}), n+1
 	}
-	s.marks[n].to, s.marks[n].newest = now, s.newest
+	s.samples[n].to, s.samples[n].newest = now, s.newest
 }
 
 // addGap records that [from, to) has no live rows. A gap that spans queues is split by queue, so
@@ -237,7 +246,8 @@ func (s *emptyRanges) compact() {
 	s.empty = out
 }
 
-// nextRecheck returns the next chunk to recheck, or false if none is due.
+// nextRecheck returns the next part of an empty range to scan again. It returns false if every
+// range was checked within recheckInterval.
 func (s *emptyRanges) nextRecheck(now time.Time) (chunk indexRange, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -263,8 +273,8 @@ func (s *emptyRanges) nextRecheck(now time.Time) (chunk indexRange, ok bool) {
 	return indexRange{next.done, to}, true
 }
 
-// recordRecheck records a rechecked chunk and stops skipping the live rows found in it. full means
-// that the scan stopped at the last row.
+// recordRecheck records a rechecked chunk and stops skipping the live rows found in it. full is
+// true if the scan hit its row limit and so covered nothing beyond the last row.
 func (s *emptyRanges) recordRecheck(chunk indexRange, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -286,14 +296,14 @@ func (s *emptyRanges) recordRecheck(chunk indexRange, rows []storage.Ref, full b
 		if core.CompareRefs(e.done, e.to) >= 0 {
 			e.done, e.seen = e.from, e.begun
 			if e.took < s.slowPage {
-				s.empty = slices.Delete(s.empty, i, i+1) // cheap to scan again, so VACUUM has cleaned it
+				s.empty = slices.Delete(s.empty, i, i+1) // a fast recheck means VACUUM has cleaned the range
 			}
 		}
 	}
 	s.split(rows)
 }
 
-// markLive removes the given rows from the skipped ranges.
+// markLive splits the empty ranges around the given rows, so that sweeps no longer skip those rows.
 func (s *emptyRanges) markLive(rows ...storage.Ref) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -65,7 +65,7 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 				seen     = map[storage.Ref]time.Time{} // insert times of rows that no sweep has seen
 				now      = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 				position int64
-				longest  time.Duration // slowest pass in the second minute
+				longest  time.Duration // slowest sweep in the second simulated minute
 			)
 			s.slowPage = time.Millisecond
 			live := func(r storage.Ref) {
@@ -150,8 +150,8 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 	}
 }
 
-// A range must not extend to a position until rangeLag has passed, because rows just below it may
-// be about to commit (C18, W7).
+// An empty range must not extend up to a position until rangeLag after that position is first seen,
+// because rows just below it may be about to commit (C18, W7).
 func TestC18EmptyRangeExcludesRecentPositions(t *testing.T) {
 	s := newEmptyRanges()
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)

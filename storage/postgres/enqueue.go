@@ -88,17 +88,17 @@ func (c columns) args() []any {
 	}
 }
 
-// first returns the arguments of enqueue_one.sql.
-func (c columns) first() []any {
+// singleArgs returns the arguments of enqueue_one.sql.
+func (c columns) singleArgs() []any {
 	return []any{
 		c.queueID[0], c.payload[0], c.contentType[0], firstText(c.attributes), c.priority[0], c.delay[0],
 		c.available[0], c.maxAttempts[0], c.expire[0], c.wireBytes[0], firstText(c.metadata),
 	}
 }
 
-// sparse returns the arguments of enqueue.sql. To save encoding and decoding, it lists each queue
-// once and sends an empty array for a column that has only default values.
-func (c columns) sparse() []any {
+// sparseArgs returns the arguments of enqueue.sql. To save encoding and decoding, it lists each
+// queue once and sends an empty array for a column that has only default values.
+func (c columns) sparseArgs() []any {
 	queues := make([]int32, 0, 1)
 	var which []int32
 	for i, id := range c.queueID {
@@ -142,7 +142,7 @@ func nonNil[T any](values []T) []T {
 	return values
 }
 
-// inserted is a row that an insert returned.
+// inserted is the row that an enqueue statement returns for each new message.
 type inserted struct {
 	position int64
 	ready    time.Time
@@ -150,15 +150,16 @@ type inserted struct {
 }
 
 func scanInserted(into *[]inserted) func(pgx.Rows) error {
-	return each(func() { *into = (*into)[:0] }, func(r pgx.Rows) error {
-		row := raw(r)
+	return scanEach(func() { *into = (*into)[:0] }, func(r pgx.Rows) error {
+		row := rawRow(r)
 		*into = append(*into, inserted{position: row.int(0), ready: row.time(1), created: row.time(2)})
 		return row.err
 	})
 }
 
-// Enqueue implements storage.Messages. A batch without keys takes one statement. If any message has
-// an ordering or idempotency key, the whole batch takes a slower path, because it is atomic (E9).
+// Enqueue implements storage.Messages. It normally runs one statement. If any message has an
+// ordering or idempotency key, the whole batch takes a slower path, because the batch must be
+// atomic (E9).
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
 	if len(p.Messages) == 0 {
 		now, err := s.Now(ctx)
@@ -182,11 +183,11 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	case len(keys) > 0:
 		steps = s.lockOrCreateKeys(keys, p.LockWait)
 		which, behind := keys.indexes(p.Messages)
-		insert.sql, insert.args = s.sql.enqueueOrdered, append(c.sparse(), which, omitZeros(behind), []int64{}, []string{})
+		insert.sql, insert.args = s.sql.enqueueOrdered, append(c.sparseArgs(), which, omitZeros(behind), []int64{}, []string{})
 	case len(p.Messages) == 1:
-		insert.sql, insert.args = s.sql.enqueueOne, c.first()
+		insert.sql, insert.args = s.sql.enqueueOne, c.singleArgs()
 	default:
-		insert.args = c.sparse()
+		insert.args = c.sparseArgs()
 	}
 	if err := s.write(ctx, "enqueue", append(steps, insert)...); err != nil {
 		return storage.EnqueueResult{}, mapMissingQueue("enqueue", err)

@@ -16,8 +16,8 @@ import (
 const keyTries = 3
 
 // briefLockTimeout limits the wait for an idempotency key while ordering keys are locked, so that
-// other users of those keys are not delayed (E6). The caller then retries after releasing its
-// locks.
+// other users of those ordering keys are not delayed (E6). The caller then retries after releasing
+// its locks.
 const briefLockTimeout = 10 * time.Millisecond
 
 // enqueueKeyed inserts a batch that has idempotency keys (E1 to E6). The first round trip locks
@@ -31,9 +31,11 @@ func (s *Store) enqueueKeyed(ctx context.Context, p storage.EnqueueParams) (out 
 	return out, err
 }
 
-// retryKeyed runs a transaction that locks idempotency keys, and repeats it if it reports that
-// retention deleted a key between two statements. If ordered is set, the transaction also locks
-// ordering keys, so it waits for idempotency keys between attempts rather than inside one (E6).
+// retryKeyed runs tx, a transaction that locks idempotency keys. It runs tx again if tx reports
+// that retention deleted one of those keys between two statements.
+//
+// Set ordered if tx also locks ordering keys. retryKeyed then retries after lock timeouts too, so
+// that tx need not keep the ordering keys locked during a long wait for an idempotency key (E6).
 func retryKeyed(ctx context.Context, op string, ordered bool, wait storage.LockWait, tx func(storage.LockWait) (again bool, err error)) error {
 	try := func(wait storage.LockWait) error {
 		for range keyTries {
@@ -65,7 +67,7 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 	}
 	reserved := s.reserve(messages, wait, len(ordering) > 0)
 	first = append(first, reserved.steps...)
-	first = append(first, step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&now) })})
+	first = append(first, step{sql: s.sql.now, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now) })})
 	err = s.transact(ctx, "enqueue", first, func() ([]step, bool) {
 		plan = planKeyed(messages, reserved)
 		again = plan.again
@@ -107,8 +109,10 @@ type reservation struct {
 	records   map[core.Key]core.KeyOwner
 }
 
-// reserve returns a reservation that is filled in when its steps run. If ordering is set, the
-// transaction has locked ordering keys, so the steps use briefLockTimeout and then restore wait.
+// reserve builds the steps that allocate positions for messages and lock their idempotency keys.
+// Running the steps fills in the returned reservation. Set ordering if the transaction has locked
+// ordering keys; the steps then lower a nonzero lock timeout to briefLockTimeout and restore it
+// afterwards.
 func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, ordering bool) *reservation {
 	var (
 		n       = len(messages)
@@ -123,7 +127,7 @@ func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, or
 		ordered[i] = messages[i].OrderingKey != ""
 		hasKeys = hasKeys || t.keys[i] != ""
 	}
-	t.steps = []step{{sql: s.sql.enqueueKeys, args: []any{ids, t.keys, hashes, ordered}, scan: each(nil, func(r pgx.Rows) error {
+	t.steps = []step{{sql: s.sql.enqueueKeys, args: []any{ids, t.keys, hashes, ordered}, scan: scanEach(nil, func(r pgx.Rows) error {
 		var ord, position, reserved int64
 		if err := r.Scan(&ord, &position, &reserved); err != nil {
 			return err
@@ -137,10 +141,10 @@ func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, or
 	t.steps = append(
 		t.steps,
 		step{sql: s.sql.enqueueKeysLock, args: []any{ids, t.keys}},
-		step{sql: s.sql.enqueueKeysRead, args: []any{ids, t.keys}, scan: each(
+		step{sql: s.sql.enqueueKeysRead, args: []any{ids, t.keys}, scan: scanEach(
 			func() { t.records = make(map[core.Key]core.KeyOwner) },
 			func(r pgx.Rows) error {
-				row := raw(r)
+				row := rawRow(r)
 				t.records[core.Key{QueueID: row.int32(0), Name: row.text(1)}] = core.KeyOwner{
 					Position: row.int(2), Hash: row.bytes(3), State: storage.State(row.int(4)), Exists: !row.null(4),
 				}
@@ -155,7 +159,7 @@ func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, or
 }
 
 // insertKeyed returns the steps that reassign expired idempotency keys and insert the plan's new
-// messages. ordering lists the locked ordering keys.
+// messages. The ordering argument lists the locked ordering keys.
 func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, reserved *reservation, ordering namedKeys, rows *[]inserted) []step {
 	if len(plan.New) == 0 {
 		return nil
@@ -173,16 +177,17 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, rese
 	put := step{sql: s.sql.enqueueKeyed, args: append(c.args(), at, named), scan: scanInserted(rows)}
 	if len(ordering) > 0 {
 		which, behind := ordering.indexes(insert)
-		put.sql, put.args = s.sql.enqueueOrdered, append(c.sparse(), which, omitZeros(behind), at, named)
+		put.sql, put.args = s.sql.enqueueOrdered, append(c.sparseArgs(), which, omitZeros(behind), at, named)
 	}
 	return append(steps, put)
 }
 
-// keyedPlan classifies each message of a batch as new, a duplicate or a reused key.
+// keyedPlan classifies each message of a batch as new, a duplicate, or a reuse of an idempotency
+// key with different content.
 type keyedPlan struct {
 	core.EnqueuePlan
-	again bool
-	take  struct {
+	again    bool
+	reassign struct {
 		ids       []int32
 		keys      []string
 		positions []int64
@@ -195,12 +200,12 @@ func planKeyed(messages []storage.NewMessage, reserved *reservation) (p keyedPla
 		owner, found := reserved.records[k]
 		switch {
 		case !found:
-			p.again = true // retention deleted the key between the two statements
+			p.again = true // retention deleted the idempotency key before it was locked
 		case owner.Position == reserved.positions[i]:
-			owner.Exists = false // this transaction inserted the key
+			owner.Exists = false // this transaction inserted the idempotency key
 		case !owner.Exists:
-			p.take.ids, p.take.keys = append(p.take.ids, k.QueueID), append(p.take.keys, k.Name)
-			p.take.positions, p.take.hashes = append(p.take.positions, reserved.positions[i]), append(p.take.hashes, messages[i].ContentHash[:])
+			p.reassign.ids, p.reassign.keys = append(p.reassign.ids, k.QueueID), append(p.reassign.keys, k.Name)
+			p.reassign.positions, p.reassign.hashes = append(p.reassign.positions, reserved.positions[i]), append(p.reassign.hashes, messages[i].ContentHash[:])
 		}
 		return owner
 	})
@@ -214,8 +219,8 @@ func planKeyed(messages []storage.NewMessage, reserved *reservation) (p keyedPla
 
 // reassignKeys returns the step, if any, that points freed idempotency keys at new messages (E5).
 func (s *Store) reassignKeys(p *keyedPlan) []step {
-	if len(p.take.ids) == 0 {
+	if len(p.reassign.ids) == 0 {
 		return nil
 	}
-	return []step{{sql: s.sql.enqueueKeysReassign, args: []any{p.take.ids, p.take.keys, p.take.positions, p.take.hashes}}}
+	return []step{{sql: s.sql.enqueueKeysReassign, args: []any{p.reassign.ids, p.reassign.keys, p.reassign.positions, p.reassign.hashes}}}
 }

@@ -15,13 +15,14 @@ import (
 const (
 	setNames  = `SELECT set_config('queuebox.names', $1, true)`
 	getLocked = `SELECT current_setting('queuebox.locked')`
-	// probeTimeout is the lock timeout for each key that findLocked tests. It is PostgreSQL's
-	// minimum.
+	// probeTimeout is the lock timeout for each ordering or idempotency key that findLocked tests.
+	// It is PostgreSQL's minimum.
 	probeTimeout = time.Millisecond
 )
 
-// findLocked marks messages as storage.EnqueueLocked if another transaction has locked one of their
-// keys. It returns false if there are none or the probe failed, and the enqueue then proceeds.
+// findLocked marks a message as storage.EnqueueLocked if another transaction has locked its
+// ordering or idempotency key. It returns false if no key is locked or the check failed, and the
+// caller then enqueues as usual.
 func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, found bool) {
 	type name struct {
 		Ord      int    `json:"ord"`
@@ -62,9 +63,9 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 	steps := append(setLockTimeout(probeTimeout),
 		step{sql: setNames, args: []any{string(raw)}},
 		step{sql: s.sql.findLocked},
-		step{sql: getLocked, scan: one(func(r pgx.Rows) error { return r.Scan(&locked) })},
-		step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&out.Now) })})
-	// The probe always rolls back.
+		step{sql: getLocked, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&locked) })},
+		step{sql: s.sql.now, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&out.Now) })})
+	// Always roll back, because this transaction only tests for locks.
 	err = s.transact(ctx, "enqueue: find locked keys", steps, func() ([]step, bool) { return nil, false })
 	if err != nil {
 		return out, false

@@ -77,7 +77,7 @@ type connectError struct{ err error }
 func (e *connectError) Error() string { return e.err.Error() }
 func (e *connectError) Unwrap() error { return e.err }
 
-// classify wraps a driver error in the matching storage sentinel. write is whether the operation
+// classify wraps a driver error in the matching storage sentinel error. Set write if the operation
 // could have modified data.
 func classify(op string, err error, write bool) error {
 	if err == nil {

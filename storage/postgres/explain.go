@@ -26,7 +26,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	)
 	err := s.snapshot(
 		ctx, "explain",
-		step{sql: s.sql.messageGet, args: []any{ref.QueueID, ref.Position, false}, scan: each(
+		step{sql: s.sql.messageGet, args: []any{ref.QueueID, ref.Position, false}, scan: scanEach(
 			func() { found = false },
 			func(r pgx.Rows) (err error) {
 				found = true
@@ -34,7 +34,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 				return err
 			},
 		)},
-		step{sql: s.sql.explain, args: []any{ref.QueueID, ref.Position}, scan: one(func(r pgx.Rows) error {
+		step{sql: s.sql.explain, args: []any{ref.QueueID, ref.Position}, scan: scanOne(func(r pgx.Rows) error {
 			return r.Scan(&now, &paused, &stage, &state, &cancelRequested, &head, &headState, &blocked, &ahead,
 				&limits.inFlight, &limits.perSecond, &limits.leased, &limits.rate, &limits.full)
 		})},
@@ -46,7 +46,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		return storage.Explanation{}, fmt.Errorf("postgres: explain: %w", storage.ErrMessageNotFound)
 	}
 	m := &out.Message
-	out.Now, out.Paused, out.CancelRequested = now.UTC(), is(paused), is(cancelRequested)
+	out.Now, out.Paused, out.CancelRequested = now.UTC(), isTrue(paused), isTrue(cancelRequested)
 	out.Settling = stateIs(state, storage.StateSettling)
 	out.LastAttempt = state != nil && m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
 	out.Parked = stage != nil && *stage == 2

@@ -43,8 +43,8 @@ func ConnectCause(err error) error { return connectCause(err) }
 // Vacuumer lets a test drive the vacuum loop one iteration at a time.
 type Vacuumer struct{ v *vacuumer }
 
-// Vacuum runs one iteration with the given dead-row threshold, ignoring any backoff. It returns the
-// tables that it vacuumed.
+// Vacuum runs one iteration of the vacuum loop, ignoring any backoff, and returns the tables that
+// it vacuumed. rows is the minimum number of obsolete row versions that a table must have.
 func (v *Vacuumer) Vacuum(ctx context.Context, s *Store, rows int64) ([]string, error) {
 	if v.v == nil {
 		v.v = newVacuumer()
@@ -54,7 +54,7 @@ func (v *Vacuumer) Vacuum(ctx context.Context, s *Store, rows int64) ([]string, 
 }
 
 // SetOldSnapshotAge sets the snapshot age that triggers a warning.
-func (v *Vacuumer) SetOldSnapshotAge(age time.Duration) { v.v.old = age }
+func (v *Vacuumer) SetOldSnapshotAge(age time.Duration) { v.v.warnAge = age }
 
 // Backoff returns the time until the table may be vacuumed again.
 func (v *Vacuumer) Backoff(table string) time.Duration { return time.Until(v.v.notBefore[table]) }
@@ -69,15 +69,17 @@ func (s *Store) SweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 	return s.sweepAt(ctx, p, now)
 }
 
-// ZeroCostThresholds makes sweeps record every empty range and remove unused keys immediately.
+// ZeroCostThresholds makes sweeps record every empty range and remove unused ordering keys
+// immediately.
 func (s *Store) ZeroCostThresholds() {
-	s.emptyMessages.slowPage, s.emptyKeys.slowPage, s.keyCost = 0, 0, 0
+	s.emptyMessages.slowPage, s.emptyKeys.slowPage, s.slowKeyLookup = 0, 0, 0
 }
 
-// KeepKeys disables the early removal of keys that are slow to check.
-func (s *Store) KeepKeys() { s.keyCost = time.Hour }
+// KeepKeys makes SweepKeys keep unused ordering keys for the whole idle period, even if they are
+// slow to look up.
+func (s *Store) KeepKeys() { s.slowKeyLookup = time.Hour }
 
-// SkippedRanges returns the number of empty ranges that each sweep skips.
+// SkippedRanges returns the number of empty ranges that Sweep and SweepKeys skip.
 func (s *Store) SkippedRanges() (messages, keys int) {
 	return len(s.emptyMessages.empty), len(s.emptyKeys.empty)
 }

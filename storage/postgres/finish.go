@@ -18,8 +18,8 @@ type mark struct {
 	ref storage.Ref
 }
 
-// Finish implements storage.ClientTx. It scans for marks without locking, then locks and applies
-// them in batches.
+// Finish implements storage.ClientTx. It scans for settlement marks without locking, then locks and
+// applies them in batches.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	marks, out, err := s.scanMarks(ctx, int64(max(p.Limit, 1)))
 	if err != nil {
@@ -38,7 +38,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 			return out, err
 		}
 		if done < n {
-			// The remaining rows are locked, so an immediate second call would not help.
+			// The remaining rows are locked, so calling Finish again at once would not help.
 			out.More = false
 		}
 		marks = marks[n:]
@@ -50,8 +50,8 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 func (s *Store) scanMarks(ctx context.Context, limit int64) (marks []mark, out storage.FinishResult, err error) {
 	var bound string
 	err = s.read(ctx, "finish: scan", step{
-		sql: s.sql.client.markScan, args: []any{s.markedCursor.from(), limit},
-		scan: each(func() { marks = marks[:0] }, func(r pgx.Rows) error {
+		sql: s.sql.client.markScan, args: []any{s.markedCursor.scanStart(), limit},
+		scan: scanEach(func() { marks = marks[:0] }, func(r pgx.Rows) error {
 			var (
 				xid      *string
 				seq      *int64
@@ -76,8 +76,8 @@ func (s *Store) scanMarks(ctx context.Context, limit int64) (marks []mark, out s
 	return marks, out, err
 }
 
-// finishOnce applies the marks that it can lock and returns their number. If skipLocked is set, it
-// skips messages whose ordering key is locked instead of waiting.
+// finishOnce applies the settlement marks that it can lock and returns their number. If skipLocked
+// is set, it skips messages whose ordering key is locked instead of waiting.
 func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, out *storage.FinishResult) (done int, err error) {
 	var (
 		xids, seqs = splitRowIDs(marks, func(m mark) rowID { return m.rowID })
@@ -87,7 +87,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 		heads      []int32
 		now        time.Time
 	)
-	first := step{sql: s.sql.client.markLock, args: []any{xids, seqs}, scan: each(
+	first := step{sql: s.sql.client.markLock, args: []any{xids, seqs}, scan: scanEach(
 		func() { taken = taken[:0] },
 		func(r pgx.Rows) error {
 			var m mark
@@ -109,7 +109,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 			refs = append(refs, m.ref)
 		}
 		ids, positions := splitRefs(refs)
-		finish := step{sql: s.sql.client.finish, args: []any{xids, seqs, ids, positions}, scan: each(
+		finish := step{sql: s.sql.client.finish, args: []any{xids, seqs, ids, positions}, scan: scanEach(
 			func() { finished, ready = finished[:0], ready[:0] },
 			func(r pgx.Rows) error {
 				var (

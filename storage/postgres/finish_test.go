@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// A locked ordering key delays only its own settlement marks (E12).
+// A locked ordering key delays only the settlement marks of its own messages (E12).
 func TestE12FinishSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")

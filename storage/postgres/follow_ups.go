@@ -19,8 +19,8 @@ func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mo
 }
 
 // completeOnce completes a message and enqueues its follow-ups in one transaction (S10). The first
-// round trip locks the keys (D12), allocates positions and settles the message. If that succeeds,
-// the second inserts the follow-ups and promotes new heads.
+// round trip locks the ordering and idempotency keys (D12), allocates positions and settles the
+// message. If that succeeds, the second inserts the follow-ups and promotes new heads.
 func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait storage.LockWait) (out storage.SettleResult, again bool, err error) {
 	var (
 		ordering       = orderingKeys(it.FollowUps)
@@ -82,7 +82,7 @@ func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storag
 	}
 	ids, names := followUps.columns()
 	return append(
-		append(keepKeysOnRetry(wait), setLockTimeout(wait)...),
+		append(blockKeyDeletionOnRetry(wait), setLockTimeout(wait)...),
 		step{sql: s.sql.keyCreate, args: []any{ids, names}},
 		step{sql: s.sql.lockCompletion, args: []any{ref.QueueID, ref.Position, ids, names}},
 	)

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// When concurrent enqueues reuse an expired idempotency key, one inserts. The others wait for the
-// key's lock and must then see the new message (E2, E5).
+// When concurrent enqueues reuse an expired idempotency key, exactly one inserts a message. The
+// others wait for the key's lock and must then see the new message (E2, E5).
 func TestE2E5ConcurrentReuseOfExpiredKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "takeover")
@@ -27,7 +27,7 @@ func TestE2E5ConcurrentReuseOfExpiredKey(t *testing.T) {
 	// Expire the completed message.
 	d.exec(t, "UPDATE queuebox.queue SET completed_retention_us = 0 WHERE queue_id = $1", q.ID)
 
-	// Lock the key so that every enqueue takes its snapshot before any can proceed.
+	// Lock the idempotency key so that every enqueue takes its snapshot before any can proceed.
 	held := d.connect(t)
 	tx, err := held.Begin(t.Context())
 	require.NoError(t, err)

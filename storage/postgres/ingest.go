@@ -24,16 +24,17 @@ type incoming struct {
 
 func (r incoming) plain() bool { return r.orderingKey == "" && !r.idempotent }
 
-// name returns the row's ordering key.
-func (r incoming) name() core.Key { return core.Key{QueueID: r.queueID, Name: r.orderingKey} }
+// key returns the row's ordering key.
+func (r incoming) key() core.Key { return core.Key{QueueID: r.queueID, Name: r.orderingKey} }
 
-// ingester holds the state of one Ingest call for either keyed or unkeyed rows.
+// ingester holds the state for ingesting one group of rows. Each Ingest call has two groups: rows
+// with an ordering or idempotency key, and rows with neither.
 type ingester struct {
 	store  *Store
 	out    *storage.IngestResult
 	ingest func(context.Context, []incoming, *storage.IngestResult) error
 	// deferred holds the ordering keys of rows that could not be ingested. Later rows of those keys
-	// also wait for the next call, to preserve their order (O5).
+	// also wait for the next Ingest call, to preserve their order (O5).
 	deferred map[core.Key]bool
 }
 
@@ -73,8 +74,8 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 func (s *Store) scanIncoming(ctx context.Context, limit int64) (rows []incoming, out storage.IngestResult, err error) {
 	var bound string
 	err = s.read(ctx, "ingest: scan", step{
-		sql: s.sql.client.ingestScan, args: []any{s.incomingCursor.from(), limit},
-		scan: each(func() { rows = rows[:0] }, func(r pgx.Rows) error {
+		sql: s.sql.client.ingestScan, args: []any{s.incomingCursor.scanStart(), limit},
+		scan: scanEach(func() { rows = rows[:0] }, func(r pgx.Rows) error {
 			var (
 				xid, key   *string
 				seq, bytes *int64
@@ -86,7 +87,7 @@ func (s *Store) scanIncoming(ctx context.Context, limit int64) (rows []incoming,
 			}
 			if xid != nil {
 				rows = append(rows, incoming{
-					rowID: rowID{xid: *xid, seq: *seq}, queueID: *queueID, orderingKey: text(key), idempotent: is(idempotent), bytes: *bytes,
+					rowID: rowID{xid: *xid, seq: *seq}, queueID: *queueID, orderingKey: text(key), idempotent: isTrue(idempotent), bytes: *bytes,
 				})
 			}
 			return nil
@@ -101,7 +102,7 @@ func (s *Store) scanIncoming(ctx context.Context, limit int64) (rows []incoming,
 
 // ingestOrRefuse ingests a batch. On failure it splits the batch to isolate locked or invalid rows.
 func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
-	batch = slices.DeleteFunc(slices.Clone(batch), func(r incoming) bool { return p.deferred[r.name()] })
+	batch = slices.DeleteFunc(slices.Clone(batch), func(r incoming) bool { return p.deferred[r.key()] })
 	if len(batch) == 0 {
 		return nil
 	}
@@ -110,7 +111,8 @@ func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
 		return nil
 	}
 	if hasCode(err, codeLockNotAvailable) && len(batch) > 1 {
-		// A key is locked. Bisect so that the other rows can proceed.
+		// An ordering or idempotency key is locked. Split the batch in half so that rows that do
+		// not need the key can be ingested.
 		half := len(batch) / 2
 		return errors.Join(p.ingestOrRefuse(ctx, batch[:half]), p.ingestOrRefuse(ctx, batch[half:]))
 	}
@@ -142,7 +144,7 @@ func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
 func (p *ingester) deferKeys(rows []incoming) {
 	for _, r := range rows {
 		if r.orderingKey != "" {
-			p.deferred[r.name()] = true
+			p.deferred[r.key()] = true
 		}
 	}
 }
@@ -156,7 +158,7 @@ func invalidRow(err error) bool {
 	return c != "" && (c[:2] == classData || c[:2] == classIntegrity) && !keyConflict(err)
 }
 
-// ingestPlain ingests rows without keys in one statement.
+// ingestPlain uses one statement to ingest rows that have no ordering or idempotency key.
 func (s *Store) ingestPlain(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
 	xids, seqs := splitRowIDs(batch, func(r incoming) rowID { return r.rowID })
 	var (
@@ -164,7 +166,7 @@ func (s *Store) ingestPlain(ctx context.Context, batch []incoming, out *storage.
 		ingested int64
 		ready    []storage.QueueReady
 	)
-	err := s.write(ctx, "ingest", step{sql: s.sql.client.ingestUnkeyed, args: []any{xids, seqs}, scan: each(
+	err := s.write(ctx, "ingest", step{sql: s.sql.client.ingestUnkeyed, args: []any{xids, seqs}, scan: scanEach(
 		func() { ingested, ready = 0, nil },
 		func(r pgx.Rows) error {
 			var (

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Dispositions of an incoming row, determined by its idempotency key.
+// A disposition tells ingest_keyed.sql what to do with an incoming row, based on the check of its
+// idempotency key.
 const (
 	dispositionInsert    int16 = 1
 	dispositionDuplicate int16 = 2
@@ -24,7 +25,7 @@ const (
 type lockedRow struct {
 	rowID
 
-	message storage.NewMessage // only the queue, the keys and the hash are set
+	message storage.NewMessage // only QueueID, OrderingKey, IdempotencyKey and ContentHash are set
 }
 
 // ingestKeyed ingests rows that have ordering or idempotency keys.
@@ -32,9 +33,9 @@ func (s *Store) ingestKeyed(ctx context.Context, batch []incoming, out *storage.
 	return retryKeyed(ctx, "ingest", false, 0, func(storage.LockWait) (bool, error) { return s.ingestKeyedOnce(ctx, batch, out) })
 }
 
-// ingestKeyedOnce runs one transaction. It locks the ordering keys and then the rows (D12),
-// allocates positions, locks the idempotency keys and inserts the messages. It rolls back and
-// returns true if an idempotency key was deleted concurrently.
+// ingestKeyedOnce runs one transaction. It locks the ordering keys and then the incoming rows
+// (D12), allocates positions, locks the idempotency keys and inserts the messages. It rolls back
+// and returns true if an idempotency key was deleted concurrently.
 func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *storage.IngestResult) (again bool, err error) {
 	var keys []core.Key
 	for _, r := range batch {
@@ -65,7 +66,7 @@ func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *stor
 		}
 		steps := append(setLockTimeout(clientKeyTimeout), s.reassignKeys(&plan)...)
 		xids, seqs := splitRowIDs(rows, func(r lockedRow) rowID { return r.rowID })
-		steps = append(steps, step{sql: s.sql.client.ingestKeyed, args: []any{xids, seqs, locked.positions, decideKeyed(&plan, &res)}, scan: each(nil, func(r pgx.Rows) error {
+		steps = append(steps, step{sql: s.sql.client.ingestKeyed, args: []any{xids, seqs, locked.positions, decideKeyed(&plan, &res)}, scan: scanEach(nil, func(r pgx.Rows) error {
 			var (
 				gone    int64
 				queueID *int32
@@ -93,8 +94,8 @@ func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *stor
 	return false, nil
 }
 
-// lockIncoming locks the ordering keys and then the rows. It returns the rows sorted by transaction
-// id and insertion order.
+// lockIncoming locks the ordering keys and then the batch's rows in the incoming table. It returns
+// the rows sorted by transaction id and insertion order.
 func (s *Store) lockIncoming(send func(...step) error, keys []core.Key, batch []incoming) ([]lockedRow, error) {
 	var (
 		steps      []step
@@ -104,7 +105,7 @@ func (s *Store) lockIncoming(send func(...step) error, keys []core.Key, batch []
 	if len(keys) > 0 {
 		steps = s.lockOrCreateKeys(core.SortKeys(slices.Clone(keys)), clientKeyTimeout)
 	}
-	err := send(append(steps, step{sql: s.sql.client.ingestLock, args: []any{xids, seqs}, scan: each(nil, func(r pgx.Rows) error {
+	err := send(append(steps, step{sql: s.sql.client.ingestLock, args: []any{xids, seqs}, scan: scanEach(nil, func(r pgx.Rows) error {
 		var (
 			row               lockedRow
 			ordering, idemKey *string
@@ -128,7 +129,8 @@ func (s *Store) lockIncoming(send func(...step) error, keys []core.Key, batch []
 	return rows, err
 }
 
-// decideKeyed returns the disposition of each row and counts them in res.
+// decideKeyed returns whether each incoming row is to be inserted, dropped as a duplicate or
+// dead-lettered for reusing an idempotency key. It stores the totals in res.
 func decideKeyed(plan *keyedPlan, res *storage.IngestResult) []int16 {
 	dispositions := slices.Repeat([]int16{dispositionDuplicate}, len(plan.Items))
 	for _, i := range plan.New {

@@ -11,10 +11,10 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// namedKeys is a list of distinct keys in lock order: by queue, then by name bytes (D12).
+// namedKeys is a list of distinct ordering keys in lock order: by queue, then by name bytes (D12).
 type namedKeys []core.Key
 
-// columns returns the keys as statement arguments.
+// columns returns the queue ids and names of the ordering keys as statement arguments.
 func (k namedKeys) columns() (ids []int32, names []string) {
 	ids, names = make([]int32, len(k)), make([]string, len(k))
 	for i := range k {
@@ -23,8 +23,8 @@ func (k namedKeys) columns() (ids []int32, names []string) {
 	return ids, names
 }
 
-// indexes returns, for each message, the 1-based index of its key (0 if it has none) and whether an
-// earlier message in the batch has the same key.
+// indexes returns, for each message, the 1-based index in k of its ordering key (0 if it has none)
+// and whether an earlier message in the batch has the same key.
 func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, behind []bool) {
 	at := make(map[core.Key]int32, len(k))
 	for i, key := range k {
@@ -46,16 +46,16 @@ func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, behind
 // withKeys wraps steps so that the transaction first locks the ordering keys of refs (D12) and
 // finally promotes their heads. If ready is not nil, it receives the queues that gained a new head.
 func (s *Store) withKeys(refs []storage.Ref, wait storage.LockWait, ready *[]int32, steps ...step) []step {
-	return s.locked(s.sql.lockKeys, refs, wait, ready, steps)
+	return s.lockAndPromote(s.sql.lockKeys, refs, wait, ready, steps)
 }
 
-// withFreeKeys is like withKeys but skips locked keys. The steps must touch only messages whose
-// keys are listed in the transaction's queuebox.keys setting.
+// withFreeKeys is like withKeys but skips ordering keys that other transactions have locked. The
+// steps must touch only messages whose keys are listed in the transaction's queuebox.keys setting.
 func (s *Store) withFreeKeys(refs []storage.Ref, ready *[]int32, steps ...step) []step {
-	return s.locked(s.sql.tryLockKeys, refs, 0, ready, steps)
+	return s.lockAndPromote(s.sql.tryLockKeys, refs, 0, ready, steps)
 }
 
-func (s *Store) locked(lock string, refs []storage.Ref, wait storage.LockWait, ready *[]int32, steps []step) []step {
+func (s *Store) lockAndPromote(lock string, refs []storage.Ref, wait storage.LockWait, ready *[]int32, steps []step) []step {
 	all := make([]step, 0, len(steps)+2)
 	all = append(all, lockRefs(lock, refs, wait))
 	all = append(all, steps...)
@@ -74,32 +74,35 @@ func lockRefs(lock string, refs []storage.Ref, wait storage.LockWait) step {
 func (s *Store) lockOrCreateKeys(keys namedKeys, wait storage.LockWait) []step {
 	ids, names := keys.columns()
 	return append(
-		keepKeysOnRetry(wait),
-		step{sql: s.sql.keyCreate, args: []any{ids, names}, rerun: true},
+		blockKeyDeletionOnRetry(wait),
+		step{sql: s.sql.keyCreate, args: []any{ids, names}, retryOnly: true},
 		step{sql: s.sql.keyCreateAndLock, args: []any{ids, names, lockTimeoutArg(wait)}},
 	)
 }
 
-// keepKeys stops the sweep from deleting keys until the transaction ends. The transaction can then
-// create all missing keys before it locks any; interleaving the two could deadlock (D12).
-const keepKeys = "SELECT pg_advisory_xact_lock_shared(7420742074207424)"
+// blockKeyDeletion stops SweepKeys from deleting ordering keys until the transaction ends. The
+// transaction can then create all missing keys before it locks any; interleaving the two could
+// deadlock (D12).
+const blockKeyDeletion = "SELECT pg_advisory_xact_lock_shared(7420742074207424)"
 
-// keepKeysOnRetry returns steps that run keepKeys only when the transaction is retried.
-func keepKeysOnRetry(wait storage.LockWait) []step {
-	steps := append(setLockTimeout(wait), step{sql: keepKeys})
+// blockKeyDeletionOnRetry returns steps that run blockKeyDeletion only when the transaction is
+// retried.
+func blockKeyDeletionOnRetry(wait storage.LockWait) []step {
+	steps := append(setLockTimeout(wait), step{sql: blockKeyDeletion})
 	for i := range steps {
-		steps[i].rerun = true
+		steps[i].retryOnly = true
 	}
 	return steps
 }
 
-// promoteStep gives each key that the transaction has locked its correct head.
+// promoteStep returns a step that gives each ordering key locked by the transaction its correct
+// head. If ready is not nil, it receives the queues that gained a new head.
 func (s *Store) promoteStep(ready *[]int32) step { return s.headsStep(ready, nil) }
 
-// headsStep is like promoteStep, and also reports whether it skipped a pending head that was
-// locked.
+// headsStep is like promoteStep, but also sets *skipped if a locked message row prevented a change
+// of head.
 func (s *Store) headsStep(ready *[]int32, skipped *bool) step {
-	return step{sql: s.sql.promote, scan: each(
+	return step{sql: s.sql.promote, scan: scanEach(
 		func() {
 			if ready != nil {
 				*ready = nil

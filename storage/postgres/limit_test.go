@@ -22,12 +22,12 @@ func limitedQueue(t testing.TB, s storage.Store, name string, inFlight int32, ra
 	return q
 }
 
-// limitedArgs returns the arguments of the claim statement for limited queues.
+// limitedArgs returns the arguments of claim_limited.sql.
 func limitedArgs(queueID int32, n int) []string {
 	return append(claimArgs(queueID, n), "0", "1000", "true", "'{}'", "1", "'{1,2,3,4,5}'")
 }
 
-// The statements for limited queues use index lookups (C12).
+// The statements for queues with an in-flight or rate limit use index lookups (C12).
 func TestL1PlansArePinned(t *testing.T) {
 	const rows, slots = 20000, 100
 	d := newDatabase(t, false)
@@ -53,7 +53,7 @@ func TestL1PlansArePinned(t *testing.T) {
 			check := func(name string, most int, args ...string) {
 				t.Helper()
 				plan := p.explain(t, name, args...)
-				pinned(t, name, plan)
+				requireIndexPlan(t, name, plan)
 				for range 2 {
 					if again := p.explain(t, name, args...); again.buffers() < plan.buffers() {
 						plan = again
@@ -65,18 +65,19 @@ func TestL1PlansArePinned(t *testing.T) {
 			id := fmt.Sprint(q.ID)
 			check("limit_lock", 10, id)
 			check("limit_fill", 10, id)
-			// Allow a slot and a message lookup for each of the 80 leases.
+			// Allow enough buffers to read a claim_slot row and a message row for each of the 80
+			// leases.
 			check("limit_state", 80*8+40, id)
 			check("claim_limited", 10*10+120, limitedArgs(q.ID, 10)...)
 			check("maintain_rates", 200000, "100")
 			check("maintain_slots", 200000, "100")
 			plan := p.explain(t, "limit_fill", fmt.Sprint(other.ID))
-			pinned(t, "limit_fill", plan)
+			requireIndexPlan(t, "limit_fill", plan)
 		})
 	}
 }
 
-// A claim on a limited queue takes four statements.
+// A claim on a queue with in-flight and rate limits runs four statements.
 func TestL1ClaimStatementCount(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
@@ -86,22 +87,23 @@ func TestL1ClaimStatementCount(t *testing.T) {
 	for range 3 {
 		claim(t, d.store, q.ID, 1, time.Minute)
 	}
-	n, wal := c.of(t, func() { require.Len(t, claim(t, d.store, q.ID, 5, time.Minute), 5) })
+	n, wal := c.measure(t, func() { require.Len(t, claim(t, d.store, q.ID, 5, time.Minute), 5) })
 	require.Equal(t, 4, n, "lock, fill, state, claim")
 	t.Logf("limited claim: %d WAL bytes per message", wal/5)
 	require.Len(t, claim(t, d.store, q.ID, 10, time.Minute), 2)
-	n, _ = c.of(t, func() { require.Empty(t, claim(t, d.store, q.ID, 5, time.Minute)) })
+	n, _ = c.measure(t, func() { require.Empty(t, claim(t, d.store, q.ID, 5, time.Minute)) })
 	require.Equal(t, 4, n, "lock, fill, state, ROLLBACK")
 }
 
-// Row versions kept by an old snapshot must not make claims on a limited queue slower.
+// Row versions kept by an old snapshot must not slow down claims on a queue with in-flight and rate
+// limits.
 func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	need.Slow(t, "makes thousands of claims")
 	const rounds = 2000
 	d := newDatabase(t, false)
 	q := limitedQueue(t, d.store, "held", 10, 1e6)
 	enqueue(t, d.store, q.ID, 1)
-	long := claim(t, d.store, q.ID, 1, time.Hour) // would pin the oldest slot if slots were never moved
+	long := claim(t, d.store, q.ID, 1, time.Hour) // scans must not keep starting at this lease's claim_slot row
 	require.Len(t, long, 1)
 	ctx := context.WithoutCancel(t.Context())
 	conn := d.connect(t)

@@ -19,7 +19,7 @@ const (
 	channel = "queuebox"
 	// clientTxPayload is the notification that client transactions send (E12).
 	clientTxPayload = "client_tx"
-	// maxNotify keeps a payload below PostgreSQL's limit of 8000 bytes.
+	// maxNotify keeps a NOTIFY payload below PostgreSQL's limit of 8000 bytes.
 	maxNotify = 7900
 	// pingInterval is how long the LISTEN connection may be idle before a ping, and also the ping's
 	// timeout (W5).
@@ -143,7 +143,8 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 		}
 		up(connected)
 	}
-	// listen reports whether it had connected, which resets the backoff.
+	// listen runs one LISTEN session and reports whether it connected. A successful connection
+	// resets the backoff.
 	listen := func() bool {
 		connected, err := s.listenOnce(ctx, onNotice, restored)
 		if ctx.Err() != nil {
@@ -187,14 +188,15 @@ func (s *Store) listenOnce(ctx context.Context, onNotice func(storage.Notice), u
 	}
 	up(true)
 	for {
-		if err := s.await(ctx, conn, onNotice); err != nil {
+		if err := s.awaitNotification(ctx, conn, onNotice); err != nil {
 			return true, err
 		}
 	}
 }
 
-// await delivers one notification, or pings the database if none arrives within pingInterval.
-func (s *Store) await(ctx context.Context, conn *pgx.Conn, onNotice func(storage.Notice)) error {
+// awaitNotification delivers one notification, or pings the database if none arrives within
+// pingInterval.
+func (s *Store) awaitNotification(ctx context.Context, conn *pgx.Conn, onNotice func(storage.Notice)) error {
 	wait, cancel := context.WithTimeout(ctx, pingInterval)
 	defer cancel()
 	n, err := conn.WaitForNotification(wait)

@@ -15,7 +15,7 @@ import (
 
 func isUnknown(err error) bool { return errors.Is(err, storage.ErrOutcomeUnknown) }
 
-// listener collects the callbacks of Listen.
+// listener collects the values that Listen passes to its callbacks.
 type listener struct {
 	wakes  chan int32
 	claims chan storage.Ref

@@ -25,7 +25,7 @@ func TestS7LockedRowsAreRetriedAsBatch(t *testing.T) {
 			require.Len(t, held, n)
 			ctx := context.WithoutCancel(t.Context())
 			conn := d.connect(t)
-			statements, _ := c.of(t, func() {
+			statements, _ := c.measure(t, func() {
 				tx, err := conn.Begin(ctx)
 				require.NoError(t, err)
 				_, err = tx.Exec(ctx, "SELECT 1 FROM queuebox.message FOR UPDATE")

@@ -18,11 +18,11 @@ const (
 	maintainRateBatches  = 200
 )
 
-// partitioned returns the tables that are partitioned by hour.
-func partitioned() []string { return []string{"completed", "settlement"} }
+// partitionedTables returns the tables that are partitioned by hour.
+func partitionedTables() []string { return []string{"completed", "settlement"} }
 
-// Maintain implements storage.Maintenance. It deletes old claim calls and obsolete limit state and
-// creates upcoming partitions. The first call also starts the vacuum loop.
+// Maintain implements storage.Maintenance. It deletes obsolete rows from claim_call, claim_rate and
+// claim_slot, and creates upcoming partitions. The first call also starts the vacuum loop.
 func (s *Store) Maintain(ctx context.Context) error {
 	s.startVacuum() //nolint:contextcheck // The loop runs until Close.
 	for _, m := range []struct {
@@ -30,7 +30,8 @@ func (s *Store) Maintain(ctx context.Context) error {
 		rows, attempts int
 	}{
 		{s.sql.maintainCalls, maintainBatch, maintainBatches},
-		// Each claim on a limited queue adds a row here, so allow more batches.
+		// Every claim on a queue with an in-flight or rate limit adds a claim_rate row, so allow
+		// more batches for that table.
 		{s.sql.maintainRates, maintainRateBatch, maintainRateBatches},
 		{s.sql.maintainSlots, maintainRateBatch, maintainBatches},
 	} {
@@ -66,9 +67,9 @@ func warnDenied(ctx context.Context, log *slog.Logger) {
 }
 
 // createPartitions creates the missing partitions for the next hours. If the role lacks the
-// privilege, it calls denied and returns nil, and rows go to the default partition.
+// privilege, it runs the denied callback and returns nil, and rows go to the default partition.
 func createPartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int32, log *slog.Logger, denied func()) error {
-	for _, table := range partitioned() {
+	for _, table := range partitionedTables() {
 		rows, err := conn.Query(ctx, list, ahead, table)
 		if err != nil {
 			return err

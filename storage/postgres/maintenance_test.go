@@ -46,7 +46,7 @@ func retainAll(t testing.TB, s storage.Store) (sum storage.RetainResult) {
 
 const expiredShape = "0, 1, now() - interval '1 hour', now() - interval '1 minute', gen_random_uuid(), 0"
 
-// A sweep page reads only its part of the primary key (C12, C18).
+// Sweeping one page of messages reads only that page's ranges of the primary key index (C12, C18).
 func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "plan")
@@ -57,7 +57,7 @@ func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 	id := fmt.Sprint(q.ID)
 	plan := p.explain(t, "sweep", "'{}'", "'{}'", repeat(3, id), "'{0,502,2002}'", "500", "500", "4194304", "false",
 		repeat(3, id), "'{502,502,1000000}'", "0")
-	pinned(t, "sweep", plan)
+	requireIndexPlan(t, "sweep", plan)
 	plan.walk(func(n planNode) {
 		if n.Table == "message" && n.Index != "" {
 			require.Equal(t, "message_pkey", n.Index)
@@ -65,7 +65,7 @@ func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 	})
 	t.Logf("sweep: scanned 500 of 20000 rows, %d buffers", plan.buffers())
 	require.LessOrEqual(t, plan.buffers(), 700)
-	pinned(t, "cancel", p.explain(t, "cancel", fmt.Sprint(q.ID), "5"))
+	requireIndexPlan(t, "cancel", p.explain(t, "cancel", fmt.Sprint(q.ID), "5"))
 	for name, args := range map[string][]string{
 		"retain_dead": {"100", "1000000"}, "retain_completed": {"100", "1000000"}, "retain_settlement": {"100"},
 	} {
@@ -76,8 +76,8 @@ func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 	}
 }
 
-// The sweep skips a locked row, terminates the rest in several statements and handles the skipped
-// row on the next run (C18).
+// The sweep skips a locked row, dead-letters the other messages in several statements and handles
+// the skipped row on the next run (C18).
 func TestC18SweepSkipsLockedRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
@@ -147,8 +147,9 @@ func TestC18SweepRacesWorker(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprint(swept)}, d.lines(t, "SELECT count(*)::text FROM queuebox.dead WHERE dead_reason = 3 AND action = 0"))
 }
 
-// age moves all completed messages into a ten-hour-old partition and returns its name.
-func (d *database) age(t testing.TB) (partition string) {
+// backdateCompleted moves all completed messages into a ten-hour-old partition and returns its
+// name.
+func (d *database) backdateCompleted(t testing.TB) (partition string) {
 	t.Helper()
 	hour := time.Now().UTC().Truncate(time.Hour).Add(-10 * time.Hour)
 	for _, table := range []string{"completed", "settlement"} {
@@ -165,20 +166,20 @@ func keyedMessage(queueID int32, key string) storage.EnqueueParams {
 	}}}
 }
 
-// Retention deletes an expired partition's idempotency keys, drops it and keeps live messages (D6,
-// E5).
+// Retention deletes the idempotency keys of an expired partition and then drops the partition. Live
+// messages are unaffected (D6, E5).
 func TestD6ExpiredPartitionsAreDropped(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "drop")
 	_, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, "k"))
 	require.NoError(t, err)
 	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
-	partition := d.age(t)
+	partition := d.backdateCompleted(t)
 	enqueue(t, d.store, q.ID, 2)
 	require.Len(t, claim(t, d.store, q.ID, 1, time.Minute), 1)
 	d.exec(t, "UPDATE queuebox.message SET create_time = now() - interval '1 year'")
 
-	// One locked idempotency key prevents the drop.
+	// One locked idempotency key prevents its message's partition from being dropped.
 	tx, err := d.conn.Begin(t.Context())
 	require.NoError(t, err)
 	_, err = tx.Exec(t.Context(), "SELECT 1 FROM queuebox.idempotency_key FOR UPDATE")
@@ -197,14 +198,14 @@ func TestD6ExpiredPartitionsAreDropped(t *testing.T) {
 	require.Equal(t, storage.EnqueueInserted, again.Items[0].Status)
 }
 
-// A partition too large for one Retain call is dropped after several (D6).
+// A partition too large for one Retain call is dropped after several calls (D6).
 func TestD6LargePartitionIsDropped(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "large")
 	_, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, "k"))
 	require.NoError(t, err)
 	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
-	partition := d.age(t)
+	partition := d.backdateCompleted(t)
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.completed (queue_id, position, finish_time, create_time, ready_time, token, priority,
 		attempt, max_attempts, payload_bytes, content_type, payload)
 		SELECT queue_id, g - 100000, finish_time, create_time, ready_time, gen_random_uuid(), 0, 1, 1, 0, '', ''
@@ -224,7 +225,7 @@ func TestD6RetentionWithoutDropPrivilege(t *testing.T) {
 		require.NoError(t, err)
 	}
 	settle(t, d.store, completions(claim(t, d.store, q.ID, 2, time.Minute))...)
-	partition := d.age(t)
+	partition := d.backdateCompleted(t)
 	s := open(t, postgres.Config{URL: d.role(t, grants)})
 	_, err := s.Enqueue(t.Context(), keyedMessage(q.ID, "moved"))
 	require.NoError(t, err)
@@ -242,7 +243,7 @@ func TestD6OneReplicaAtATime(t *testing.T) {
 	q := queue(t, d.store, "alone")
 	enqueue(t, d.store, q.ID, 1)
 	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
-	d.age(t)
+	d.backdateCompleted(t)
 	tx, err := d.conn.Begin(t.Context())
 	require.NoError(t, err)
 	_, err = tx.Exec(t.Context(), "SELECT pg_advisory_xact_lock(7420742074207423)")

@@ -44,7 +44,7 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 	)
 	err := s.read(ctx, "get message", step{
 		sql: s.sql.messageGet, args: []any{ref.QueueID, ref.Position, payload},
-		scan: each(func() { found = false }, func(r pgx.Rows) (err error) {
+		scan: scanEach(func() { found = false }, func(r pgx.Rows) (err error) {
 			found = true
 			out, err = scanMessage(r)
 			return err
@@ -70,7 +70,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	err := s.read(ctx, "list messages", step{
 		sql:  s.sql.messageList,
 		args: append(filterArgs(p), before, int64(limit)+1, p.Payload),
-		scan: each(func() { out.Messages = nil }, func(r pgx.Rows) error {
+		scan: scanEach(func() { out.Messages = nil }, func(r pgx.Rows) error {
 			m, err := scanMessage(r)
 			out.Messages = append(out.Messages, m)
 			return err

@@ -69,7 +69,7 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 	db := stdlib.OpenDB(*cfg)
 	defer func() { _ = db.Close() }()
 
-	// Hold the lock in a separate transaction, because session locks do not work behind a
+	// Hold the migration lock in a separate transaction, because session locks do not work behind a
 	// transaction-mode pooler.
 	lock, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	if err != nil {

@@ -39,7 +39,7 @@ func (d *database) sweeper(t *testing.T) *sweeper {
 	return &sweeper{Store: s, now: time.Now()}
 }
 
-// pass advances the clock by four seconds and sweeps all messages and keys.
+// pass advances the clock by four seconds and sweeps all messages and ordering keys.
 func (k *sweeper) pass(t *testing.T) (sum storage.SweepResult) {
 	t.Helper()
 	k.now = k.now.Add(4 * time.Second)
@@ -62,7 +62,7 @@ func (k *sweeper) pass(t *testing.T) (sum storage.SweepResult) {
 	}
 }
 
-// blocks returns the average number of blocks read by statements that contain part.
+// blocks returns the average number of blocks read by statements whose SQL contains the given text.
 func (d *database) blocks(t *testing.T, part string) (blocks float64) {
 	t.Helper()
 	_, err := fmt.Sscan(d.lines(t, `SELECT (sum(shared_blks_hit + shared_blks_read) / sum(calls))::text FROM pg_stat_statements
@@ -101,14 +101,15 @@ func TestC12C18OldSnapshotDoesNotSlowSweep(t *testing.T) {
 	messages, _ := k.SkippedRanges()
 	t.Logf("blocks per statement: %.0f; %d ranges skipped", read, messages)
 	require.Positive(t, messages)
-	// A pass scans the recently deleted rows and rechecks some of the skipped ranges.
+	// Each sweep should read only the recently deleted rows and the parts of the empty ranges that
+	// it rechecks.
 	for _, blocks := range read {
 		require.Less(t, blocks, 2.5*deleted)
 	}
 }
 
-// Under an old snapshot, key sweeps, enqueues and settlements must not slow down as deleted
-// messages of the same keys accumulate (C12, O9).
+// Under an old snapshot, SweepKeys, enqueues and settlements must not slow down as deleted messages
+// of the same ordering keys accumulate (C12, O9).
 func TestC12O9OldSnapshotDoesNotSlowKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
@@ -171,7 +172,7 @@ func TestC18W7RecheckFindsRowsInSkippedRange(t *testing.T) {
 	messages, _ := k.SkippedRanges()
 	require.Positive(t, messages, "test precondition")
 
-	// found runs passes until they have dead-lettered n messages.
+	// found repeats the sweep until it has dead-lettered n messages.
 	found := func(n int) {
 		t.Helper()
 		for passes := 1; ; passes++ {

@@ -10,18 +10,18 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// pager returns the paging driver for Redrive and Purge.
+// pager returns the core.Pager with which Redrive and Purge process messages one page at a time.
 func (s *Store) pager() core.Pager {
 	return core.Pager{TxRows: 500, DryRunRows: 10_000, Now: s.Now, Scan: s.scanTable}
 }
 
-// scanTable implements core.Pager.Scan. IDs are positions.
+// scanTable implements core.Pager.Scan. The ID of each match is the message's position.
 func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessagesParams, after int64, limit int) (out core.Page, err error) {
 	sql := [...]string{core.Completed: s.sql.pickCompleted, core.Dead: s.sql.pickDead, core.Pending: s.sql.pickPending}[t]
 	err = s.read(ctx, "scan messages", step{
 		sql: sql, args: append(filterArgs(f), after, int64(limit)),
-		scan: each(func() { out = core.Page{} }, func(r pgx.Rows) error {
-			row := raw(r)
+		scan: scanEach(func() { out = core.Page{} }, func(r pgx.Rows) error {
+			row := rawRow(r)
 			if matches := row.bool(4); matches {
 				out.Rows = append(out.Rows, core.Match{
 					ID: row.int(0), Bytes: row.int(1), FinishTime: row.time(2), OrderingKey: row.text(3), BlocksKey: row.bool(5),
@@ -54,13 +54,14 @@ func (s *Store) lockNamesSQL(skipLocked bool) string {
 	return s.sql.lockKeysByName
 }
 
-// operatorKeyTimeout keeps lock waits in Redrive and Purge short, because they have other keys
-// locked while they wait.
+// operatorKeyTimeout keeps lock waits in Redrive and Purge short, because they have other ordering
+// keys locked while they wait.
 const operatorKeyTimeout = "SELECT set_config('lock_timeout', '100ms', true)"
 
-// operate locks ordering keys, runs st and promotes new heads. After a lock timeout, it retries
-// with only the unlocked keys. ready and skipped are passed to headsStep.
-func (s *Store) operate(ctx context.Context, op string, lock func(skipLocked bool) []step, ready *[]int32, skipped *bool, st step) error {
+// runWithKeyLocks locks ordering keys, runs st and promotes new heads in one transaction. After a
+// lock timeout, it retries and skips the keys that other transactions have locked. See headsStep
+// for the ready and skipped parameters.
+func (s *Store) runWithKeyLocks(ctx context.Context, op string, lock func(skipLocked bool) []step, ready *[]int32, skipped *bool, st step) error {
 	steps := func(skipLocked bool) []step {
 		all := append([]step{{sql: operatorKeyTimeout}}, lock(skipLocked)...)
 		return append(all, st, s.headsStep(ready, skipped))
@@ -72,9 +73,10 @@ func (s *Store) operate(ctx context.Context, op string, lock func(skipLocked boo
 	return err
 }
 
-// counted returns a scanner for the time and row count that a redrive or purge statement returns.
-func counted(out *storage.BatchResult) func(pgx.Rows) error {
-	return one(func(r pgx.Rows) error {
+// scanBatchResult returns a scanner for the time and row count that a redrive or purge statement
+// returns.
+func scanBatchResult(out *storage.BatchResult) func(pgx.Rows) error {
+	return scanOne(func(r pgx.Rows) error {
 		var n int64
 		err := r.Scan(&out.Now, &n)
 		out.Count, out.Now = int(n), out.Now.UTC()

@@ -28,17 +28,17 @@ func TestC12OperatorsPlansArePinned(t *testing.T) {
 			d.fill(t, q.ID, rows, leasedShape)
 			position := d.lines(t, "SELECT max(position)::text FROM queuebox.message WHERE queue_id = $1 AND state = 1", q.ID)[0]
 			for _, n := range []int{1, 1000} {
-				ids, positions, tokens := d.held(t, q.ID, n)
+				ids, positions, tokens := d.heldClaimArgs(t, q.ID, n)
 				plan := p.explain(t, "check_claims", ids, positions, tokens)
-				pinned(t, "check_claims", plan)
+				requireIndexPlan(t, "check_claims", plan)
 				t.Logf("check claims: %d claims, %d buffers", n, plan.buffers())
 				require.LessOrEqual(t, plan.buffers(), 5*n+10, "check_claims")
 			}
-			// Explain counts the messages ahead, so test both ends of the queue.
+			// Explain counts the messages ahead of the given one, so test both ends of the queue.
 			for _, which := range []string{"min", "max"} {
 				position := d.lines(t, "SELECT "+which+"(position)::text FROM queuebox.message WHERE queue_id = $1 AND state = 0", q.ID)[0]
 				plan := p.explain(t, "explain", fmt.Sprint(q.ID), position)
-				pinned(t, "explain", plan)
+				requireIndexPlan(t, "explain", plan)
 				t.Logf("explain %s: %d buffers", which, plan.buffers())
 				if which == "min" && at != "all leased" {
 					require.LessOrEqual(t, plan.buffers(), 100, "explain")
@@ -46,7 +46,7 @@ func TestC12OperatorsPlansArePinned(t *testing.T) {
 			}
 			for _, refund := range []string{"true", "false"} {
 				plan := p.explain(t, "revoke", fmt.Sprint(q.ID), position, refund)
-				pinned(t, "revoke", plan)
+				requireIndexPlan(t, "revoke", plan)
 				require.LessOrEqual(t, plan.buffers(), 100, "revoke")
 			}
 		})

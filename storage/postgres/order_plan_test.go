@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// fillKeys creates the key "big" with n messages, plus others keys with one leased message each.
+// fillKeys creates the ordering key "big" with n messages. It also creates the given number of
+// other ordering keys, each with one leased message.
 func (d *database) fillKeys(t testing.TB, queueID int32, n, others int) {
 	t.Helper()
 	insert := `INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
@@ -37,8 +38,8 @@ func serial(n int) string {
 	return "'{" + strings.Join(out, ",") + "}'"
 }
 
-// Statements that run under a key lock stay cheap for a key with 200,000 messages, regardless of
-// table statistics (C12, O8).
+// Statements that run while an ordering key is locked stay cheap for a key with 200,000 messages,
+// regardless of table statistics (C12, O8).
 func TestC12OrderedPlansArePinned(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	const followers, batch = 200000, 50
@@ -56,7 +57,7 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 			p := newPlanner(t, d)
 			id := fmt.Sprint(q.ID)
 			// keys sets queuebox.keys for the session, in place of the statement that locks the
-			// keys.
+			// ordering keys.
 			keys := func(sql string) {
 				_, err := p.conn.Exec(t.Context(), "SELECT set_config('queuebox.keys', coalesce(("+sql+"), ''), false)")
 				require.NoError(t, err)
@@ -64,7 +65,7 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 			check := func(name string, items int, limit int, args ...string) {
 				t.Helper()
 				plan := p.explain(t, name, args...)
-				pinned(t, name, plan)
+				requireIndexPlan(t, name, plan)
 				for range 2 {
 					if again := p.explain(t, name, args...); again.buffers() < plan.buffers() {
 						plan = again
@@ -127,10 +128,10 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 				d.exec(t, "UPDATE queuebox.message SET state = 1 WHERE stage = 0")
 				d.exec(t, "VACUUM "+tables)
 			}
-			ids, positions, tokens := d.held(t, q.ID, batch)
+			ids, positions, tokens := d.heldClaimArgs(t, q.ID, batch)
 			all(ids, positions, tokens, names(batch))
-			// Promotion on the large key is cheap, both after its head is deleted and when it is
-			// blocked.
+			// Promotion must read few buffers for the ordering key "big", both after its head is
+			// deleted and when a dead message blocks the key.
 			d.exec(t, "DELETE FROM queuebox.message m USING queuebox.ordering_key k WHERE k.key_id = m.key_id AND k.name = 'big' AND m.stage = 0")
 			keys("SELECT key_id::text FROM queuebox.ordering_key WHERE name = 'big'")
 			check("promote", 1, 60)
@@ -147,15 +148,16 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 	}
 }
 
-// A key with 200,000 messages does not slow down other keys (O8).
+// An ordering key with 200,000 messages does not slow down other keys (O8).
 func TestO8LargeKeyDoesNotSlowOthers(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
 	q := queue(t, d.store, "big")
-	// round processes three messages and returns the statements and pages used.
+	// round processes three messages and returns the number of statements run and database pages
+	// read.
 	round := func() (statements, pages int) {
-		statements, _ = c.of(t, func() {
+		statements, _ = c.measure(t, func() {
 			enqueue(t, d.store, q.ID, 3, withKey("other"))
 			for range 3 {
 				settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)

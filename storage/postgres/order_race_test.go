@@ -80,7 +80,8 @@ type result[T any] struct {
 	err   error
 }
 
-// simulateRedrive locks a key, inserts a parked message at the given position and runs promotion.
+// simulateRedrive locks an ordering key, inserts a parked message at the given position and runs
+// promotion.
 func (d *database) simulateRedrive(t testing.TB, queueID int32, key string, position int64) storage.Ref {
 	t.Helper()
 	s := d.session(t)
@@ -95,8 +96,8 @@ func (d *database) simulateRedrive(t testing.TB, queueID int32, key string, posi
 	return storage.Ref{QueueID: queueID, Position: position}
 }
 
-// An earlier message that appears during an uncommitted claim of its key must not be delivered
-// (O2).
+// If an earlier message of an ordering key is redriven while an uncommitted claim holds the key's
+// head, the earlier message must not be delivered until that claim ends (O2).
 func TestO2EarlierMessageDuringOpenClaim(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
@@ -135,7 +136,8 @@ func TestO2EarlierMessageDuringOpenClaim(t *testing.T) {
 func TestO2ClaimRechecksUnderLock(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "again")
-	// Wrap the clock in an advisory lock to pause the claim after it takes its snapshot.
+	// Replace the clock function with one that waits for an advisory lock, to pause the claim after
+	// it takes its snapshot.
 	d.exec(t, `CREATE SCHEMA gate;
 		CREATE FUNCTION gate.statement_timestamp() RETURNS timestamptz LANGUAGE plpgsql STABLE AS
 		$$ BEGIN PERFORM pg_advisory_xact_lock_shared(4711); RETURN pg_catalog.statement_timestamp(); END $$;`)
@@ -162,8 +164,8 @@ func TestO2ClaimRechecksUnderLock(t *testing.T) {
 	require.Equal(t, []storage.Ref{early}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
-// Settling a head waits for an open enqueue on the same key, and promotes the new message if that
-// enqueue commits (O9).
+// Settling a head waits for an uncommitted enqueue on the same ordering key, and promotes the new
+// message if that enqueue commits (O9).
 func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
@@ -194,7 +196,7 @@ func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 	}
 }
 
-// A message enqueued during the settlement of its key's head becomes the new head (O9).
+// A message enqueued during the settlement of its ordering key's head becomes the new head (O9).
 func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "open")
@@ -224,8 +226,8 @@ func (s *session) enqueueByHand(t testing.TB, queueID int32, key string) {
 		[]*time.Time{}, []int32{}, []*time.Time{}, []int32{1}, []*string{}, []int32{1}, []bool{}, []*int64{}, []string{})
 }
 
-// If the sweep deletes an idle key after an enqueue has found it but before it is locked, the
-// enqueue retries and recreates the key.
+// If SweepKeys deletes an idle ordering key after an enqueue has found it but before it is locked,
+// the enqueue retries and recreates the key.
 func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 	for _, idempotency := range []string{"", "once"} {
 		t.Run("idempotency key "+idempotency, func(t *testing.T) {
@@ -254,7 +256,7 @@ func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 			require.Equal(t, []storage.Ref{r.value.Items[0].Ref, r.value.Items[1].Ref}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 		})
 	}
-	// If the key is missing on every attempt, the call fails with a retryable error.
+	// If the ordering key is missing on every attempt, Enqueue fails with a retryable error.
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "vanish")
 	d.exec(t, `CREATE FUNCTION queuebox.never() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
@@ -264,7 +266,7 @@ func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 	require.NotErrorIs(t, err, storage.ErrQueueNotFound)
 }
 
-// A call must not hold an ordering key's lock while it waits for a message row.
+// Settle must not keep an ordering key locked while it waits for a locked message row.
 func TestRowWaitDoesNotLockKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
@@ -331,7 +333,7 @@ func TestRowWaitSurvivesLockHandover(t *testing.T) {
 	}
 }
 
-// Keys are locked in a fixed order regardless of request order (D12).
+// Ordering keys are locked in a fixed order regardless of request order (D12).
 func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 	const keys, rounds = 40, 40
 	d := newDatabase(t, false)

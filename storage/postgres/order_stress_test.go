@@ -17,7 +17,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// orderChecker verifies that each key has one live lease (O1) and is delivered in order (O5).
+// orderChecker verifies that each ordering key has at most one live lease (O1) and is delivered in
+// order (O5).
 type orderChecker struct {
 	mu         sync.Mutex
 	leases     map[string]map[int64]time.Time // lower bounds on lease ends, in local time
@@ -53,7 +54,7 @@ func (w *orderChecker) recordClaim(claimed []storage.Claimed, sent time.Time, le
 	}
 }
 
-// beforeRedrive exempts positions from the order check.
+// beforeRedrive exempts messages that are about to be redriven from the delivery order check.
 func (w *orderChecker) beforeRedrive(positions []int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -71,8 +72,8 @@ func (w *orderChecker) beforeSettle(claimed []storage.Claimed) {
 	}
 }
 
-// O1 to O9 hold under a random mix of operations and worker crashes on two replicas. At the end, no
-// live message or key row remains.
+// The ordering rules O1 to O9 hold under a random mix of operations and worker crashes on two
+// replicas. At the end, no live message or ordering_key row remains.
 func TestO9RandomLoad(t *testing.T) {
 	need.Slow(t, "ten seconds of load")
 	const (
@@ -126,7 +127,8 @@ func TestO9RandomLoad(t *testing.T) {
 			p := storage.EnqueueParams{}
 			for range 1 + r.IntN(8) {
 				m := storage.NewMessage{QueueID: q.ID, WireBytes: 100}
-				// Key names include the queue, because the checker tracks keys by name only.
+				// Ordering keys include the queue name, because the checker tracks keys by name
+				// only.
 				if n := r.IntN(keys + 1); n < keys {
 					m.OrderingKey = fmt.Sprintf("%s-%d", q.Name, n)
 				}
@@ -220,7 +222,7 @@ func TestO9RandomLoad(t *testing.T) {
 			return err
 		})
 	}
-	// Redrive or delete dead messages to unblock their keys.
+	// Redrive or delete dead messages to unblock their ordering keys.
 	loop(&others, ended, 30*time.Millisecond, func(r *rand.Rand) error {
 		if r.IntN(5) == 0 {
 			d.exec(t, "DELETE FROM queuebox.dead")

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Both forms of Sweep dead-letter a head whose last lease expired. The key then advances or blocks
-// according to the ordering mode (C18, O7).
+// Sweep dead-letters a head whose last lease expired, whether it scans for the message or is given
+// its reference. The ordering key then advances or blocks according to the ordering mode (C18, O7).
 func TestC18SweepAdvancesKey(t *testing.T) {
 	for _, mode := range []storage.OrderingMode{storage.OrderingSkipDead, storage.OrderingBlockOnDead} {
 		for _, named := range []bool{false, true} {
@@ -48,7 +48,7 @@ func TestC18SweepAdvancesKey(t *testing.T) {
 	}
 }
 
-// The sweep skips the messages of a locked key and handles them on the next run.
+// The sweep skips the messages of a locked ordering key and handles them on the next run.
 func TestSweepSkipsLockedKeys(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -76,7 +76,7 @@ func TestSweepSkipsLockedKeys(t *testing.T) {
 	require.Equal(t, 1, r.Expired)
 }
 
-// The key sweep deletes unused keys and completes promotions that a row lock prevented (O9).
+// SweepKeys deletes unused ordering keys and completes promotions that a row lock prevented (O9).
 func TestSweepKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
@@ -105,7 +105,7 @@ func TestSweepKeys(t *testing.T) {
 	require.Equal(t, 3, sweep().Removed)
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.ordering_key"))
 
-	// Lock the key's next message while its head is settled.
+	// Lock the ordering key's next message while its head is settled.
 	a := refsOf(enqueue(t, d.store, q.ID, 2, withKey("a")))
 	head := claim(t, d.store, q.ID, 10, time.Minute)
 	conn := d.connect(t)
@@ -120,7 +120,8 @@ func TestSweepKeys(t *testing.T) {
 	require.Equal(t, []int32{q.ID}, sweep().Ready)
 	require.Equal(t, a[1:], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 
-	// The sweep unblocks a key after its dead message is deleted or the ordering mode changes.
+	// SweepKeys unblocks an ordering key after its dead message is deleted or the ordering mode
+	// changes.
 	for _, lift := range []string{"DELETE FROM queuebox.dead", "UPDATE queuebox.queue SET ordering_mode = 1"} {
 		set := settings()
 		set.Ordering = storage.OrderingBlockOnDead

@@ -33,7 +33,7 @@ func claimedRefs(claimed []storage.Claimed) []storage.Ref {
 	return out
 }
 
-// promote locks a key and runs the promotion statement.
+// promote locks an ordering key and runs the promotion statement.
 func (d *database) promote(t testing.TB, key string) {
 	t.Helper()
 	statements, err := postgres.Statements()
@@ -50,7 +50,8 @@ func (d *database) promote(t testing.TB, key string) {
 	require.NoError(t, tx.Commit(ctx))
 }
 
-// In block-on-dead mode, a dead head blocks its key until it is deleted (O7).
+// In block-on-dead mode, a dead head blocks its ordering key until the dead message is deleted
+// (O7).
 func TestO7DeadHeadBlocksKey(t *testing.T) {
 	d := newDatabase(t, false)
 	s := settings()
@@ -66,7 +67,7 @@ func TestO7DeadHeadBlocksKey(t *testing.T) {
 	require.Empty(t, r.Ready)
 	require.Equal(t, []string{strconv.FormatInt(refs[0].Position, 10)}, d.lines(t, "SELECT blocked_by::text FROM queuebox.ordering_key"))
 	require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute))
-	// New messages of the key are blocked too. Other keys are not.
+	// New messages with the same ordering key are blocked too. Other keys are not.
 	enqueue(t, d.store, q.ID, 1, withKey("a"))
 	b := refsOf(enqueue(t, d.store, q.ID, 1, withKey("b")))
 	require.Equal(t, b, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
@@ -80,7 +81,8 @@ func TestO7DeadHeadBlocksKey(t *testing.T) {
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(blocked_by)::text FROM queuebox.ordering_key"))
 }
 
-// An earlier message replaces an unleased head but waits for a leased one (O7).
+// A redriven earlier message of an ordering key replaces an unleased head but waits for a leased
+// one (O7).
 func TestO7EarlierMessageBecomesHead(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "front")
@@ -92,7 +94,7 @@ func TestO7EarlierMessageBecomesHead(t *testing.T) {
 	held := claim(t, d.store, q.ID, 10, time.Minute)
 	require.Equal(t, refs[:1], claimedRefs(held))
 	require.Equal(t, "2", d.row(t, refs[1])["stage"])
-	// If the head is leased, the earlier message goes next, even if the head is released.
+	// A leased head is not replaced. Once it is released, the earlier message is delivered first.
 	d.exec(t, "UPDATE queuebox.message SET stage = 2, state = 0 WHERE position = $1", refs[0].Position)
 	d.exec(t, "UPDATE queuebox.message SET stage = 0 WHERE position = $1", refs[1].Position)
 	held = claim(t, d.store, q.ID, 10, time.Minute)
@@ -146,7 +148,7 @@ func TestO5MixedKeyKinds(t *testing.T) {
 	require.Equal(t, "a", m.OrderingKey)
 }
 
-// An enqueue that names a missing queue creates no messages or keys (E9).
+// An enqueue that names a missing queue creates no messages or ordering keys (E9).
 func TestFailedEnqueueCreatesNoKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "there")

@@ -38,8 +38,8 @@ func (n planNode) walk(f func(planNode)) {
 	}
 }
 
-// buffers returns the buffers that a statement accessed. It adds unreferenced data-modifying CTEs,
-// which the root node's total omits.
+// buffers returns the number of buffers that a statement accessed. It adds unreferenced
+// data-modifying CTEs, which the root node's total omits.
 func (n planNode) buffers() int {
 	read := map[string]bool{}
 	n.walk(func(c planNode) { read["CTE "+c.CTE] = true })
@@ -93,8 +93,9 @@ func (p *planner) explain(t *testing.T, name string, args ...string) planNode {
 	return out[0].Plan
 }
 
-// pinned fails the test if a plan has a sequential scan, bitmap scan, hash join or merge join.
-func pinned(t *testing.T, name string, plan planNode) {
+// requireIndexPlan fails the test if a plan has a sequential scan, bitmap scan, hash join or merge
+// join.
+func requireIndexPlan(t *testing.T, name string, plan planNode) {
 	t.Helper()
 	plan.walk(func(n planNode) {
 		require.NotEqual(t, "Seq Scan", n.Type, "%s: sequential scan of %s", name, n.Table)
@@ -149,8 +150,8 @@ const (
 	delayedShape = "1, 0, now() + interval '1 hour' + g * interval '1 microsecond', NULL, NULL, 0"
 )
 
-// held returns array literals that identify n claims, for the renew and settle statements.
-func (d *database) held(t testing.TB, queueID int32, n int) (ids, positions, tokens string) {
+// heldClaimArgs returns array literals that identify n claims, for the renew and settle statements.
+func (d *database) heldClaimArgs(t testing.TB, queueID int32, n int) (ids, positions, tokens string) {
 	t.Helper()
 	got := d.lines(t, `SELECT string_agg(position::text, ',') || ' ' || string_agg(token::text, ',') FROM (
 		SELECT position, token FROM queuebox.message WHERE queue_id = $1 AND state = 1
@@ -163,7 +164,8 @@ func (d *database) held(t testing.TB, queueID int32, n int) (ids, positions, tok
 func TestC12PlansArePinned(t *testing.T) {
 	const rows, batch = 20000, 100
 	d := newDatabase(t, false)
-	// Autovacuum's snapshot would keep the rows of rolled-back runs from being pruned.
+	// Disable autovacuum, whose snapshot would keep PostgreSQL from pruning the row versions left
+	// by rolled-back statements.
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
 	q := queue(t, d.store, "plans")
 	other := queue(t, d.store, "other")
@@ -182,12 +184,12 @@ func TestC12PlansArePinned(t *testing.T) {
 			// Add rows that the statistics do not reflect.
 			d.fill(t, q.ID, rows, pendingShape)
 			d.fill(t, other.ID, rows, leasedShape)
-			ids, positions, tokens := d.held(t, other.ID, batch)
+			ids, positions, tokens := d.heldClaimArgs(t, other.ID, batch)
 
 			check := func(name string, items int, args ...string) {
 				t.Helper()
 				plan := p.explain(t, name, args...)
-				pinned(t, name, plan)
+				requireIndexPlan(t, name, plan)
 				// Page splits and pruning add temporary costs, so take the best of several runs.
 				limit := 10*items + 40
 				for n := range 12 {
@@ -214,13 +216,13 @@ func TestC12PlansArePinned(t *testing.T) {
 			got := d.lines(t, "SELECT ("+cursor+")::text")
 			check("claim", batch, cursorArgs(q.ID, batch, "'"+got[0]+"'")...)
 			check("claim_ready", batch, readyArgs(cursorArgs(q.ID, batch, "'"+got[0]+"'"))...)
-			// The ready probe, with and without a scan cursor (W7).
+			// Check the ready probe's plan with and without a scan cursor (W7).
 			at := "ARRAY['" + got[0] + "']::timestamptz[]"
 			for _, args := range [][]string{
 				{"'{5}'", at, "'{0}'", "'{2147483647,4}'", "'{6,-2147483648}'"}, {"'{}'", "'{}'", "'{}'", "'{2147483647}'", "'{-2147483648}'"},
 			} {
 				plan := p.explain(t, "probe_ready", append(append([]string{fmt.Sprint(q.ID)}, args...), "64", "now()")...)
-				pinned(t, "probe_ready", plan)
+				requireIndexPlan(t, "probe_ready", plan)
 				plan.walk(func(n planNode) {
 					require.Contains(t, []string{"", "message_ready", "message_delayed"}, n.Index, "probe_ready")
 				})
@@ -231,35 +233,35 @@ func TestC12PlansArePinned(t *testing.T) {
 				for _, action := range []string{"1", "2", "3", "4"} {
 					plan := p.explain(t, name, ids, positions, tokens, repeat(batch, action), repeat(batch, "NULL"),
 						repeat(batch, "NULL"), repeat(batch, "NULL"), repeat(batch, "NULL"))
-					pinned(t, name, plan)
-					// The budget includes inserting a history row and its index entries.
+					requireIndexPlan(t, name, plan)
+					// The buffer limit allows for inserting a history row and its index entries.
 					t.Logf("%s %s: %d buffers", name, action, plan.buffers())
 					require.LessOrEqual(t, plan.buffers(), 25*batch, "%s %s", name, action)
 				}
 			}
 			complete := p.explain(t, "complete", ids, positions, tokens)
-			pinned(t, "complete", complete)
+			requireIndexPlan(t, "complete", complete)
 			t.Logf("complete: %d buffers", complete.buffers())
 			require.LessOrEqual(t, complete.buffers(), 25*batch, "complete")
 			_, one, _ := strings.Cut(positions, "{")
 			one, _, _ = strings.Cut(one, ",")
 			check("complete_one", 3, fmt.Sprint(other.ID), one, "'6f1c9a52-3b7e-4d0f-9a51-0c2d7be84f13'")
 			plan := p.explain(t, "unclaim", fmt.Sprint(other.ID), positions, tokens)
-			pinned(t, "unclaim", plan)
+			requireIndexPlan(t, "unclaim", plan)
 			require.LessOrEqual(t, plan.buffers(), 20*batch, "unclaim writes the ready index too")
 			plan = p.explain(t, "diagnose", ids, positions, tokens)
-			pinned(t, "diagnose", plan)
+			requireIndexPlan(t, "diagnose", plan)
 			plan = p.explain(t, "enqueue", "'{"+fmt.Sprint(q.ID)+"}'", repeat(batch, "x"), "'{}'", "'{}'", "'{}'", "'{}'", "'{}'", "'{}'",
 				"'{}'", "'{}'", repeat(batch, "100"), "'{}'")
-			pinned(t, "enqueue", plan)
+			requireIndexPlan(t, "enqueue", plan)
 			require.LessOrEqual(t, plan.buffers(), 15*batch, "enqueue")
 			check("enqueue_one", 1, fmt.Sprint(q.ID), "'x'", "''", "NULL", "0", "NULL", "NULL", "0", "NULL", "100", "NULL")
 			plan = p.explain(t, "blocked", fmt.Sprint(q.ID))
-			pinned(t, "blocked", plan)
+			requireIndexPlan(t, "blocked", plan)
 			plan = p.explain(t, "message_get", fmt.Sprint(q.ID), "1", "true")
-			pinned(t, "message_get", plan)
+			requireIndexPlan(t, "message_get", plan)
 			plan = p.explain(t, "message_list", append(anyMessage(q.ID), "9223372036854775807", "101", "false")...)
-			pinned(t, "message_list", plan)
+			requireIndexPlan(t, "message_list", plan)
 			require.LessOrEqual(t, plan.buffers(), 10*101+100, "message_list")
 		})
 	}

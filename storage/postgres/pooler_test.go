@@ -100,7 +100,7 @@ func TestW6PgBouncer(t *testing.T) {
 			})
 		}
 	})
-	// Concurrent sweeps may have skipped locked keys, so sweep once more.
+	// Concurrent sweeps may have skipped locked ordering keys, so sweep once more.
 	for after := int64(0); ; {
 		swept, err := s.SweepKeys(t.Context(), storage.SweepKeysParams{After: after, Limit: 100})
 		require.NoError(t, err)

@@ -56,20 +56,20 @@ type Store struct {
 	log    *slog.Logger
 	caps   storage.Capabilities
 	fence  *core.Fence
-	denied sync.Once // logs the missing partition privilege once
-	// limited holds the queues that had a limit at their last claim. It only selects which
-	// statement to try first; the statements enforce the limits.
+	denied sync.Once // warns only once that the role cannot create partitions
+	// limited holds the queues that had an in-flight or rate limit at their last claim. It only
+	// selects which statement to try first; the statements enforce the limits.
 	limited queueSet
 	// skipFastPath holds the queues for which claim_ready.sql last returned nothing. They use
-	// claim.sql until it returns rows that the fast statement could have claimed.
+	// claim.sql until it returns rows that claim_ready.sql could have claimed.
 	skipFastPath queueSet
 
 	retainLock sync.Mutex // guards retainKeys
-	retainKeys keyPass
+	retainKeys keyDeletion
 
-	keyUse  keyUse
-	keyCost time.Duration // overridden in tests
-	// Index ranges that the message and key sweeps skip.
+	keyUse        keyUse
+	slowKeyLookup time.Duration // overridden in tests
+	// The empty index ranges that Sweep and SweepKeys skip.
 	emptyMessages, emptyKeys *emptyRanges
 
 	incomingCursor, markedCursor *xidCursor
@@ -99,10 +99,11 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 	s := &Store{
 		pooled: t.pooled, log: loggerOf(c),
 		incomingCursor: newXIDCursor(), markedCursor: newXIDCursor(),
-		emptyMessages: newEmptyRanges(), emptyKeys: newEmptyRanges(), keyCost: keyCost,
+		emptyMessages: newEmptyRanges(), emptyKeys: newEmptyRanges(), slowKeyLookup: slowKeyLookup,
 	}
-	// A claim whose snapshot predates a lease briefly locks the leased rows, so even batched
-	// calls retry when many rows are locked.
+	// A claim statement briefly locks rows that another claim leased after its snapshot was taken.
+	// Settlements and renewals can therefore find many rows locked for a moment, so allow retries
+	// even for batched requests.
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 2, MinRetryRows: 5, Retries: 8, BatchedRetries: 3})
 	if s.sql, err = loadStatements(c.TestClock); err != nil {
 		return nil, err
@@ -149,7 +150,7 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 		fsync, pages, commit, unsafe string
 		schema                       bool
 	)
-	err := s.read(ctx, "open", step{sql: s.sql.durability, scan: one(func(r pgx.Rows) error {
+	err := s.read(ctx, "open", step{sql: s.sql.durability, scan: scanOne(func(r pgx.Rows) error {
 		return r.Scan(&number, &version, &encoding, &fsync, &pages, &commit, &schema)
 	})})
 	if err != nil {
@@ -201,14 +202,14 @@ func (s *Store) Capabilities() storage.Capabilities { return s.caps }
 // Now implements storage.Lifecycle.
 func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	var now time.Time
-	err := s.read(ctx, "now", step{sql: s.sql.now, scan: one(func(r pgx.Rows) error { return r.Scan(&now) })})
+	err := s.read(ctx, "now", step{sql: s.sql.now, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now) })})
 	return now.UTC(), err
 }
 
 // Ready implements storage.Lifecycle (D7).
 func (s *Store) Ready(ctx context.Context) error {
 	var version *int64
-	err := s.read(ctx, "ready", step{sql: s.sql.ready, scan: one(func(r pgx.Rows) error { return r.Scan(&version) })})
+	err := s.read(ctx, "ready", step{sql: s.sql.ready, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&version) })})
 	if err != nil {
 		return err
 	}
@@ -225,8 +226,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// one returns a scanner for the first row. It fails if there is no row.
-func one(scan func(pgx.Rows) error) func(pgx.Rows) error {
+// scanOne returns a scanner for the first row. It fails if there is no row.
+func scanOne(scan func(pgx.Rows) error) func(pgx.Rows) error {
 	return func(rows pgx.Rows) error {
 		if !rows.Next() {
 			if err := rows.Err(); err != nil {
@@ -238,9 +239,9 @@ func one(scan func(pgx.Rows) error) func(pgx.Rows) error {
 	}
 }
 
-// each returns a scanner for all rows. It calls reset first, because the transaction may be a
-// retry.
-func each(reset func(), scan func(pgx.Rows) error) func(pgx.Rows) error {
+// scanEach returns a scanner for all rows. The scanner first calls reset, if it is not nil, to
+// discard the results of any earlier attempt of the transaction.
+func scanEach(reset func(), scan func(pgx.Rows) error) func(pgx.Rows) error {
 	return func(rows pgx.Rows) error {
 		if reset != nil {
 			reset()

@@ -29,7 +29,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 	}
 	err := s.read(ctx, "probe ready", step{
 		sql: s.sql.probeReady, args: []any{p.QueueID, priorities, times, positions, highest, lowest, core.MaxProbedPriorities, p.DueBelow},
-		scan: each(
+		scan: scanEach(
 			func() { out = storage.ProbeReadyResult{} },
 			func(r pgx.Rows) error {
 				var priority *int32

@@ -17,7 +17,7 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.Batch
 // dead messages that block their keys, because deleting those can promote a new head.
 func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, rows []core.Match) (out storage.BatchResult, err error) {
 	f.Positions = core.MatchIDs(rows)
-	st := step{scan: counted(&out)}
+	st := step{scan: scanBatchResult(&out)}
 	switch t {
 	case core.Completed:
 		finishTimes := core.Map(rows, func(m core.Match) time.Time { return m.FinishTime })
@@ -31,7 +31,7 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 	if refs, keys := keyedMatches(f.QueueID, rows, t != core.Pending); len(refs) == 0 {
 		err = s.write(ctx, "purge", st)
 	} else {
-		err = s.operate(ctx, "purge", func(skipLocked bool) []step {
+		err = s.runWithKeyLocks(ctx, "purge", func(skipLocked bool) []step {
 			switch {
 			case t == core.Dead:
 				return []step{{sql: s.lockNamesSQL(skipLocked), args: keys}}

@@ -43,7 +43,7 @@ func settingsArgs(s storage.QueueSettings) []any {
 
 // oneQueue returns a scanner for an optional queue row.
 func oneQueue(q *storage.Queue, found *bool) func(pgx.Rows) error {
-	return each(func() { *found = false }, func(r pgx.Rows) (err error) {
+	return scanEach(func() { *found = false }, func(r pgx.Rows) (err error) {
 		*found = true
 		*q, err = scanQueue(r)
 		return err
@@ -103,7 +103,7 @@ func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]stor
 	var out []storage.Queue
 	err := s.read(ctx, "list queues", step{
 		sql: s.sql.queueList, args: []any{after, int64(max(limit, 0))},
-		scan: each(func() { out = nil }, func(r pgx.Rows) error {
+		scan: scanEach(func() { out = nil }, func(r pgx.Rows) error {
 			q, err := scanQueue(r)
 			out = append(out, q)
 			return err

@@ -15,13 +15,13 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match) (out storage.BatchResult, err error) {
 	st := step{sql: s.sql.redrive, args: []any{
 		p.Filter.QueueID, core.MatchIDs(rows), p.Delay.Nanoseconds(), p.Step.Nanoseconds(), p.MaxAttempts,
-	}, scan: counted(&out)}
+	}, scan: scanBatchResult(&out)}
 	var headLocked bool
 	refs, keys := keyedMatches(p.Filter.QueueID, rows, false)
 	if len(refs) == 0 {
 		err = s.write(ctx, "redrive", st)
 	} else {
-		err = s.operate(ctx, "redrive", func(skipLocked bool) []step {
+		err = s.runWithKeyLocks(ctx, "redrive", func(skipLocked bool) []step {
 			return []step{{sql: s.sql.keyCreate, args: keys}, {sql: s.lockNamesSQL(skipLocked), args: keys}}
 		}, nil, &headLocked, st)
 	}

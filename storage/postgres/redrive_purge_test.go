@@ -60,7 +60,7 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 			check := func(name string, buffers int, args ...string) {
 				t.Helper()
 				plan := p.explain(t, name, args...)
-				pinned(t, name, plan)
+				requireIndexPlan(t, name, plan)
 				for range 2 {
 					if again := p.explain(t, name, args...); again.buffers() < plan.buffers() {
 						plan = again
@@ -78,7 +78,7 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 			named := anyMessage(dead.ID)
 			named[9] = some("dead", dead.ID, "position")
 			check("pick_dead", 10*batch, append(named, "0", "2000")...)
-			// The budget includes writing the moved rows and their index entries.
+			// The buffer limit allows for writing the moved rows and their index entries.
 			check("redrive", 30*batch, fmt.Sprint(dead.ID), named[9], "0", "1000", "0")
 			check("purge_dead", 30*batch, fmt.Sprint(dead.ID), named[9])
 			check("purge_completed", 30*batch, fmt.Sprint(done.ID), some("completed", done.ID, "position"), some("completed", done.ID, "finish_time"))
@@ -89,8 +89,8 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 	}
 }
 
-// While an uncommitted claim holds a key's head, a redriven earlier message must not be delivered.
-// It is delivered next (O1, O2).
+// While an uncommitted claim holds an ordering key's head, a redriven earlier message must not be
+// delivered. It is delivered once that claim ends (O1, O2).
 func TestO2RedriveDuringOpenClaim(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {

@@ -30,11 +30,11 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 	out := storage.RenewResult{Items: make([]storage.Renewed, n)}
 	err := s.write(ctx, "renew", step{
 		sql: sql, args: []any{ids, positions, tokens, leases, maxLeases},
-		scan: each(func() { clear(out.Items) }, func(r pgx.Rows) error {
-			row := raw(r)
+		scan: scanEach(func() { clear(out.Items) }, func(r pgx.Rows) error {
+			row := rawRow(r)
 			out.Now = row.time(0)
 			switch i := row.int(1) - 1; {
-			case i < 0: // no item matched
+			case i < 0: // the statement locked none of the messages
 			case row.null(2):
 				out.Items[i] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 			default:

@@ -10,14 +10,14 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// replay returns the live claims of an earlier call with the same claim id (C14). found is false if
-// that call's record no longer exists.
+// replay returns the claims still held from an earlier Claim request with the same claim id (C14).
+// found is false if that request's claim_call row no longer exists.
 func (s *Store) replay(ctx context.Context, queueID int32, call storage.ClaimCall) (out storage.ClaimOutcome, now time.Time, found bool, err error) {
 	id := [16]byte(call.ClaimID)
 	var owner *string
 	err = s.write(
 		ctx, "claim: replay",
-		step{sql: s.sql.claimCalls, args: []any{queueID, [][16]byte{id}}, scan: each(
+		step{sql: s.sql.claimCalls, args: []any{queueID, [][16]byte{id}}, scan: scanEach(
 			func() { owner = nil },
 			func(r pgx.Rows) error {
 				var other [16]byte
@@ -25,18 +25,18 @@ func (s *Store) replay(ctx context.Context, queueID int32, call storage.ClaimCal
 			},
 		)},
 		// This locks the claim_call row, so a concurrent Unclaim waits and then sees the replay.
-		step{sql: s.sql.claimReplayed, args: []any{queueID, id, call.WorkerID}, scan: each(
+		step{sql: s.sql.claimReplayed, args: []any{queueID, id, call.WorkerID}, scan: scanEach(
 			func() { found = false },
 			func(r pgx.Rows) error {
 				found = true
 				return r.Scan(&now)
 			},
 		)},
-		step{sql: s.sql.claimReplay, args: []any{queueID, id}, scan: each(
+		step{sql: s.sql.claimReplay, args: []any{queueID, id}, scan: scanEach(
 			func() { out = storage.ClaimOutcome{Status: storage.ClaimReplayed} },
 			func(r pgx.Rows) error {
 				var token [16]byte
-				row := raw(r)
+				row := rawRow(r)
 				row.scan(0, &token)
 				message := row.claimed(2, queueID, row.text(1), &storage.Message{})
 				out.Messages = append(out.Messages, storage.Claimed{Message: message, Token: storage.Token(token)})
@@ -76,10 +76,11 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 		now   time.Time
 		count int64
 	)
-	st.scan = one(func(r pgx.Rows) error { return r.Scan(&now, &count) })
+	st.scan = scanOne(func(r pgx.Rows) error { return r.Scan(&now, &count) })
 	steps := []step{st}
 	if len(ordered) > 0 {
-		// An unclaimed head must yield to an earlier message that was redriven meanwhile (O7).
+		// Run promotion too: if an earlier message of the ordering key was redriven during the
+		// claim, it must replace the unclaimed message as the head (O7).
 		steps = s.withKeys(ordered, 0, nil, st)
 	}
 	if err := s.write(ctx, "unclaim", steps...); err != nil {

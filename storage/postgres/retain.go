@@ -30,8 +30,8 @@ type expiredPartition struct {
 	queueID      *int32
 }
 
-// Retain implements storage.Maintenance. Each statement is a separate transaction that tries an
-// advisory lock, and the call stops if another replica has it.
+// Retain implements storage.Maintenance. Each statement is a separate transaction that tries to
+// take an advisory lock. Retain stops if another replica has the lock.
 func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.RetainResult, error) {
 	r := retention{store: s, limit: max(p.Limit, 1)}
 	err := r.run(ctx)
@@ -50,11 +50,11 @@ type retention struct {
 func (r *retention) run(ctx context.Context) error {
 	s := r.store
 	for _, sql := range []string{s.sql.retainDead, s.sql.retainCompleted} {
-		if err := r.rows(ctx, sql, true); err != nil || r.busy {
+		if err := r.deleteRows(ctx, sql, true); err != nil || r.busy {
 			return err
 		}
 	}
-	if err := r.rows(ctx, s.sql.retainSettlement, false); err != nil || r.busy {
+	if err := r.deleteRows(ctx, s.sql.retainSettlement, false); err != nil || r.busy {
 		return err
 	}
 	partitions, err := r.expiredPartitions(ctx)
@@ -68,9 +68,9 @@ func (r *retention) run(ctx context.Context) error {
 		case h.queueID == nil:
 			err = r.drop(ctx, h)
 		case h.parent == "completed":
-			err = r.rows(ctx, s.sql.retainCompletedHour, true, *h.queueID, h.from, h.until)
+			err = r.deleteRows(ctx, s.sql.retainCompletedHour, true, *h.queueID, h.from, h.until)
 		default:
-			err = r.rows(ctx, s.sql.retainSettlementHour, false, *h.queueID, h.from, h.until)
+			err = r.deleteRows(ctx, s.sql.retainSettlementHour, false, *h.queueID, h.from, h.until)
 		}
 		if err != nil {
 			return err
@@ -79,9 +79,10 @@ func (r *retention) run(ctx context.Context) error {
 	return nil
 }
 
-// rows repeats a delete statement until no rows remain or a limit is reached. The statement takes a
-// row limit, a byte limit if sized is set, and then more.
-func (r *retention) rows(ctx context.Context, sql string, sized bool, more ...any) error {
+// deleteRows repeats a delete statement until no expired rows remain or the Retain call reaches its
+// row or statement limit. The statement's parameters are a row limit, a byte limit (only if sized
+// is true) and any extra arguments.
+func (r *retention) deleteRows(ctx context.Context, sql string, sized bool, more ...any) error {
 	for left := true; left && !r.busy; {
 		if r.out.Deleted >= r.limit || r.statements >= retainStatements {
 			r.out.More = true
@@ -97,7 +98,7 @@ func (r *retention) rows(ctx context.Context, sql string, sized bool, more ...an
 			gone     int64
 			now      time.Time
 		)
-		err := r.store.write(ctx, "retain", step{sql: sql, args: append(args, more...), scan: one(func(rows pgx.Rows) error {
+		err := r.store.write(ctx, "retain", step{sql: sql, args: append(args, more...), scan: scanOne(func(rows pgx.Rows) error {
 			return rows.Scan(&now, &acquired, &gone, &left)
 		})})
 		if err != nil {
@@ -106,7 +107,8 @@ func (r *retention) rows(ctx context.Context, sql string, sized bool, more ...an
 		r.busy = !acquired
 		r.out.Now = now.UTC()
 		r.out.Deleted += int(gone)
-		// If rows remain but none was deleted, they are locked. Leave them for the next call.
+		// If rows remain but none was deleted, they are locked. Leave them for the next Retain
+		// call.
 		left = left && gone > 0
 	}
 	return nil
@@ -115,7 +117,7 @@ func (r *retention) rows(ctx context.Context, sql string, sized bool, more ...an
 func (r *retention) expiredPartitions(ctx context.Context) (partitions []expiredPartition, err error) {
 	err = r.store.read(ctx, "retain: list partitions", step{
 		sql: r.store.sql.retainHours, args: []any{dropWindow.Microseconds()},
-		scan: each(func() { partitions = nil }, func(rows pgx.Rows) error {
+		scan: scanEach(func() { partitions = nil }, func(rows pgx.Rows) error {
 			var h expiredPartition
 			err := rows.Scan(&h.parent, &h.name, &h.from, &h.until, &h.queueID)
 			partitions = append(partitions, h)
@@ -128,7 +130,7 @@ func (r *retention) expiredPartitions(ctx context.Context) (partitions []expired
 // drop deletes the idempotency keys of a partition's messages, then drops the partition.
 func (r *retention) drop(ctx context.Context, h expiredPartition) error {
 	if h.parent == "completed" {
-		if free, err := r.keys(ctx, h); err != nil || !free || r.busy {
+		if free, err := r.deleteIdempotencyKeys(ctx, h); err != nil || !free || r.busy {
 			return err
 		}
 	}
@@ -138,7 +140,7 @@ func (r *retention) drop(ctx context.Context, h expiredPartition) error {
 		[]step{
 			// A waiting DROP blocks all completions, so keep the timeout short.
 			{sql: "SELECT set_config('lock_timeout', '50ms', true)"},
-			{sql: tryRetentionLock, scan: one(func(rows pgx.Rows) error { return rows.Scan(&acquired) })},
+			{sql: tryRetentionLock, scan: scanOne(func(rows pgx.Rows) error { return rows.Scan(&acquired) })},
 		},
 		func() ([]step, bool) { return []step{{sql: "DROP TABLE " + table}}, acquired },
 	)
@@ -158,20 +160,21 @@ func (r *retention) drop(ctx context.Context, h expiredPartition) error {
 	return nil
 }
 
-// keyPass tracks the deletion of a partition's idempotency keys across Retain calls.
-type keyPass struct {
-	hour    string
-	after   storage.Ref
-	skipped bool // a locked key was skipped
+// keyDeletion tracks the deletion of a partition's idempotency keys across Retain calls.
+type keyDeletion struct {
+	partition string
+	after     storage.Ref
+	skipped   bool // a locked idempotency key was skipped
 }
 
-// keys deletes a partition's idempotency keys and reports whether all of them are gone.
-func (r *retention) keys(ctx context.Context, h expiredPartition) (free bool, err error) {
+// deleteIdempotencyKeys deletes a partition's idempotency keys and reports whether all of them are
+// gone.
+func (r *retention) deleteIdempotencyKeys(ctx context.Context, h expiredPartition) (free bool, err error) {
 	r.store.retainLock.Lock()
 	defer r.store.retainLock.Unlock()
 	pass := &r.store.retainKeys
-	if pass.hour != h.name {
-		*pass = keyPass{hour: h.name}
+	if pass.partition != h.name {
+		*pass = keyDeletion{partition: h.name}
 	}
 	for {
 		if r.statements >= retainStatements {
@@ -187,7 +190,7 @@ func (r *retention) keys(ctx context.Context, h expiredPartition) (free bool, er
 		)
 		err := r.store.write(ctx, "retain: keys", step{
 			sql: r.store.sql.retainKeys, args: []any{int64(retainKeyRows), h.from, h.until, pass.after.QueueID, pass.after.Position},
-			scan: one(func(rows pgx.Rows) error { return rows.Scan(&acquired, &skipped, &queueID, &position) }),
+			scan: scanOne(func(rows pgx.Rows) error { return rows.Scan(&acquired, &skipped, &queueID, &position) }),
 		})
 		if err != nil {
 			return false, err
@@ -199,12 +202,12 @@ func (r *retention) keys(ctx context.Context, h expiredPartition) (free bool, er
 		pass.skipped = pass.skipped || skipped > 0
 		if queueID == nil {
 			free = !pass.skipped
-			*pass = keyPass{}
+			*pass = keyDeletion{}
 			return free, nil
 		}
 		pass.after = storage.Ref{QueueID: *queueID, Position: *position}
 	}
 }
 
-// tryRetentionLock tries the advisory lock that all retention statements use.
+// tryRetentionLock tries to take the advisory lock that all retention statements use.
 const tryRetentionLock = "SELECT pg_try_advisory_xact_lock(7420742074207423)"

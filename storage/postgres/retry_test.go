@@ -37,7 +37,8 @@ func (d *database) tries(t *testing.T) int {
 	return n
 }
 
-// Each error is retried or not, and mapped to a sentinel, as D2 and D8 require.
+// The store retries a transaction only for SQLSTATE codes that make a retry safe, and maps each
+// code to the right storage error (D2, D8).
 func TestD2D8Failures(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "failures")

@@ -14,8 +14,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
-// row decodes wire values directly, avoiding the several allocations per column of Scan.
-// Text-format values, as used behind a pooler, fall back to pgx. err holds the first error.
+// row decodes a result row directly from PostgreSQL's binary format, because pgx's Scan allocates
+// several times per column. Text-format values, as used behind a pooler, fall back to pgx. err
+// holds the first error.
 type row struct {
 	values [][]byte
 	fields []pgconn.FieldDescription
@@ -23,7 +24,7 @@ type row struct {
 	err    error
 }
 
-func raw(r pgx.Rows) row {
+func rawRow(r pgx.Rows) row {
 	return row{values: r.RawValues(), fields: r.FieldDescriptions(), types: r.Conn().TypeMap()}
 }
 
@@ -112,8 +113,9 @@ func (r *row) text(i int) string {
 	return s
 }
 
-// textLike is like text, but avoids an allocation if the value equals before.
-func (r *row) textLike(i int, before string) string {
+// sharedText is like text, but returns the given string instead of allocating a new one if the two
+// are equal.
+func (r *row) sharedText(i int, before string) string {
 	if v := r.values[i]; v != nil && string(v) == before {
 		return before
 	}
@@ -138,8 +140,9 @@ func (r *row) nullText(i int) sql.NullString {
 	return sql.NullString{String: r.text(i), Valid: !r.null(i)}
 }
 
-// claimed reads the message that claim.sql, claim_ready.sql and claim_replay.sql return from column
-// at onwards. Strings that equal those of the previous message are shared with it.
+// claimed reads the message that claim.sql, claim_ready.sql and claim_replay.sql return. The
+// parameter at is the index of the message's first column. Strings that equal those of the previous
+// message are shared with it.
 func (r *row) claimed(at int, queueID int32, workerID string, previous *storage.Message) storage.Message {
 	attributes, metadata, err := column.Encoded{Attributes: r.nullText(at + 4), Metadata: r.nullText(at + 5)}.Decode()
 	if r.err == nil {
@@ -151,7 +154,7 @@ func (r *row) claimed(at int, queueID int32, workerID string, previous *storage.
 		IdempotencyKey: r.text(at + 1),
 		Payload:        payload,
 		PayloadBytes:   int64(len(payload)),
-		ContentType:    r.textLike(at+3, previous.ContentType),
+		ContentType:    r.sharedText(at+3, previous.ContentType),
 		Attributes:     attributes,
 		Metadata:       metadata,
 		Priority:       r.int32(at + 6),
@@ -161,10 +164,10 @@ func (r *row) claimed(at int, queueID int32, workerID string, previous *storage.
 		CreateTime:     r.time(at + 9),
 		ReadyTime:      r.time(at + 10),
 		ExpireTime:     r.time(at + 11),
-		LastError:      r.textLike(at+12, previous.LastError),
-		ReasonCode:     r.textLike(at+13, previous.ReasonCode),
+		LastError:      r.sharedText(at+12, previous.LastError),
+		ReasonCode:     r.sharedText(at+13, previous.ReasonCode),
 		WorkerID:       workerID,
 		LeaseEnd:       r.time(at + 14),
-		OrderingKey:    r.textLike(at+15, previous.OrderingKey),
+		OrderingKey:    r.sharedText(at+15, previous.OrderingKey),
 	}
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // sessionSettings configures each session; transactionSettings replaces it behind a pooler. The
-// planner options pin query plans, which rapidly changing statistics would otherwise flip (C12).
-// The timeouts limit lock waits and release the locks of an unreachable replica.
+// planner options keep query plans stable although table statistics change rapidly (C12). The
+// timeouts limit lock waits and release the locks of an unreachable replica.
 const sessionSettings = `SELECT set_config('default_transaction_isolation', 'read committed', false),
  set_config('plan_cache_mode', 'force_generic_plan', false),
  set_config('enable_seqscan', 'off', false), set_config('enable_bitmapscan', 'off', false),
@@ -42,8 +42,8 @@ type step struct {
 	sql  string
 	args []any
 	scan func(pgx.Rows) error
-	// rerun marks a step that runs only on retries.
-	rerun bool
+	// retryOnly marks a step that is skipped on the transaction's first attempt.
+	retryOnly bool
 }
 
 // setUp returns the hook that configures a new connection.
@@ -111,8 +111,8 @@ func (s *Store) snapshot(ctx context.Context, op string, steps ...step) error {
 	return s.withConn(ctx, op, false, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })
 }
 
-// transact runs a transaction in two round trips: first, and then the steps that next returns. If
-// next returns false, it rolls back and returns nil.
+// transact runs a transaction in two round trips. It sends the given steps, then calls next and
+// sends the steps that next returns. If next returns false, transact rolls back and returns nil.
 func (s *Store) transact(ctx context.Context, op string, first []step, next func() (steps []step, commit bool)) error {
 	return s.withConn(ctx, op, true, func(conn *pgxpool.Conn, rerun bool) error {
 		if err := s.send(ctx, conn, rerun, append(s.beginSteps(begin), first...)); err != nil {
@@ -156,7 +156,8 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 		}
 		defer conn.Release()
 		if err = f(conn, rerun); !rerun && keyConflict(err) && !conn.Conn().IsClosed() {
-			// The transaction that created or removed the key has ended, so no delay is needed.
+			// Retry without a delay, because the transaction that created or deleted the ordering
+			// key has already ended.
 			err = f(conn, true)
 		}
 		return err
@@ -190,7 +191,7 @@ func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 func (s *Store) send(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps []step) error {
 	b := &pgx.Batch{}
 	for _, st := range steps {
-		if st.rerun && !rerun {
+		if st.retryOnly && !rerun {
 			continue
 		}
 		q := b.Queue(st.sql, st.args...)

@@ -23,8 +23,8 @@ func (s claimDriver) WaitRow(ctx context.Context, ref storage.Ref) error {
 	return s.waitRow(ctx, "settle", ref)
 }
 
-// TrySettle implements core.ClaimDriver in one round trip. For keyed messages it locks their
-// ordering keys first and promotes the next heads afterwards.
+// TrySettle implements core.ClaimDriver in one round trip. If the messages have ordering keys, it
+// locks the keys first and promotes the next heads afterwards.
 func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, mode core.LockMode) (storage.SettleResult, error) {
 	out := storage.SettleResult{Items: make([]storage.Settled, len(items))}
 	var keyedRefs []storage.Ref
@@ -65,11 +65,11 @@ func settleStep(sql string, items []storage.Settlement, out *storage.SettleResul
 	}
 	return step{
 		sql: sql, args: []any{ids, positions, tokens, actions, delays, errs, reasons, results},
-		scan: each(func() { clear(out.Items) }, func(r pgx.Rows) error {
-			row := raw(r)
+		scan: scanEach(func() { clear(out.Items) }, func(r pgx.Rows) error {
+			row := rawRow(r)
 			out.Now = row.time(0)
 			switch i := row.int(1) - 1; {
-			case i < 0: // no item matched
+			case i < 0: // the statement locked none of the messages
 			case row.null(2):
 				out.Items[i] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 			default:

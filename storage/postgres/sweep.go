@@ -12,16 +12,17 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Limits for one sweep statement, which copies each terminated message while its row is locked.
+// The maximum rows and payload bytes that one sweep statement moves to the dead table. The rows
+// stay locked while they are copied.
 const (
 	sweepRows  = 500
 	sweepBytes = 4 << 20
 )
 
-// Sweep implements storage.Maintenance. A page takes one statement. Messages with ordering keys are
-// terminated in separate transactions that lock their keys.
+// Sweep implements storage.Maintenance. It sweeps a page of messages with one statement. Messages
+// with ordering keys are finished in separate transactions that lock their keys.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
-	return s.sweepAt(ctx, p, time.Now()) //nolint:forbidigo // Local pacing; never compared with database time.
+	return s.sweepAt(ctx, p, time.Now()) //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
 
 func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Time) (storage.SweepResult, error) {
@@ -39,8 +40,8 @@ func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 	return sum, s.sweepKeyed(ctx, ordered, &sum)
 }
 
-// sweepLive sweeps one page of live messages. Before the first page, it rechecks some skipped
-// ranges.
+// sweepLive sweeps one page of live messages. Before the first page, it rechecks some of the empty
+// index ranges that sweeps skip.
 func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, now time.Time) (sum storage.SweepResult, err error) {
 	for spent := time.Duration(0); after == (storage.Ref{}) && spent < recheckBudget; {
 		chunk, ok := s.emptyMessages.nextRecheck(now)
@@ -73,7 +74,8 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 	return sum, s.sweepAdd(ctx, page, &sum)
 }
 
-// sweepAdd adds a page's counts to sum and terminates its keyed messages.
+// sweepAdd adds a page's counts to sum and finishes the page's undeliverable messages that have
+// ordering keys.
 func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.SweepResult) error {
 	sum.Dead += page.Dead
 	sum.Expired += page.Expired
@@ -85,7 +87,7 @@ func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.Sweep
 	return s.sweepKeyed(ctx, page.keyed, sum)
 }
 
-// sweepKeyed terminates keyed messages in batches of sweepRows.
+// sweepKeyed finishes undeliverable messages that have ordering keys, in batches of sweepRows.
 func (s *Store) sweepKeyed(ctx context.Context, refs []storage.Ref, sum *storage.SweepResult) error {
 	slices.SortFunc(refs, core.CompareRefs)
 	for batch := range slices.Chunk(refs, sweepRows) {
@@ -97,7 +99,7 @@ func (s *Store) sweepKeyed(ctx context.Context, refs []storage.Ref, sum *storage
 }
 
 // sweepRefs sweeps the given sorted messages and adds the counts to sum. It returns the messages
-// that it could not terminate without locking their ordering keys.
+// that it could not finish without locking their ordering keys.
 func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool, sum *storage.SweepResult) (keyed []storage.Ref, err error) {
 	for {
 		page, err := s.sweepOnce(ctx, sweepPage{refs: refs, ordered: ordered})
@@ -131,11 +133,11 @@ type sweptPage struct {
 	storage.SweepResult
 
 	truncated bool          // stopped early at the row or byte limit
-	keyed     []storage.Ref // messages to terminate under their key locks
+	keyed     []storage.Ref // messages to finish once their ordering keys are locked
 
 	took   time.Duration
 	newest int64         // highest position scanned
-	rows   []storage.Ref // scanned rows in order; nil if the scan was cheap
+	rows   []storage.Ref // scanned rows in order; nil if the scan took less than slowPage
 }
 
 func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err error) {
@@ -148,7 +150,7 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 			ids, positions, fromIDs, fromPositions, p.limit, int64(sweepRows), int64(sweepBytes), p.ordered,
 			toIDs, toPositions, p.slowPage.Microseconds(),
 		},
-		scan: one(func(r pgx.Rows) error {
+		scan: scanOne(func(r pgx.Rows) error {
 			var (
 				now                      time.Time
 				dead, expired, cancelled int64
@@ -169,7 +171,7 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 			if err != nil {
 				return err
 			}
-			out = sweptPage{truncated: is(early), took: time.Duration(us) * time.Microsecond}
+			out = sweptPage{truncated: isTrue(early), took: time.Duration(us) * time.Microsecond}
 			if newest != nil {
 				out.newest = *newest
 			}

@@ -15,19 +15,19 @@ import (
 )
 
 const (
-	// keysAtOnce limits the keys that one SweepKeys transaction locks.
-	keysAtOnce = 200
-	// keyCost is the lookup time above which an unused key is deleted early. A slow lookup means
-	// that an old snapshot retains many of the key's deleted messages, and recreating the key under
-	// a new id avoids scanning them. Always deleting unused keys would bloat the name index
-	// instead.
-	keyCost = 50 * time.Microsecond
+	// maxKeysPerTx is the maximum number of ordering keys that one SweepKeys transaction locks.
+	maxKeysPerTx = 200
+	// slowKeyLookup is the lookup time above which SweepKeys deletes an unused ordering key without
+	// waiting for the idle period. A slow lookup means that an old snapshot retains many of the
+	// key's deleted messages, and recreating the key under a new id avoids scanning them. Deleting
+	// every unused key at once would bloat the index on key names instead.
+	slowKeyLookup = 50 * time.Microsecond
 )
 
-// SweepKeys implements storage.Maintenance. It scans a page without locking, then locks only the
-// keys that need deletion or promotion.
+// SweepKeys implements storage.Maintenance. It scans a page of ordering keys without locking, then
+// locks only the keys that need deletion or promotion.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
-	return s.sweepKeysAt(ctx, p, time.Now()) //nolint:forbidigo // Local pacing; never compared with database time.
+	return s.sweepKeysAt(ctx, p, time.Now()) //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
 
 func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now time.Time) (storage.SweepKeysResult, error) {
@@ -35,7 +35,7 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	limit := int64(max(p.Limit, 1))
 	since := s.keyUse.since(now, p.IdleFor)
 	for spent := time.Duration(0); p.After == 0 && spent < recheckBudget; {
-		// Before the first page, recheck some skipped ranges.
+		// Before the first page, recheck some of the empty index ranges that sweeps skip.
 		chunk, ok := s.emptyKeys.nextRecheck(now)
 		if !ok {
 			break
@@ -72,19 +72,19 @@ type keysPage struct {
 	now          time.Time
 	queues       []int32
 	next         int64
-	idle, repair []int64 // keys to delete, and keys with a missing or wrong head
+	idle, repair []int64 // unused ordering keys, and those with a missing or wrong head
 	transaction  int64   // next transaction id
 
 	took   time.Duration
 	newest int64
-	rows   []storage.Ref // scanned rows in order; nil if the scan was cheap
+	rows   []storage.Ref // scanned rows in order; nil if the scan took less than slowPage
 }
 
 func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since int64, slowPage time.Duration) (out keysPage, err error) {
 	_, from, _, to := splitRanges(parts)
 	err = s.read(ctx, "sweep keys", step{
-		sql: s.sql.keyScan, args: []any{from, limit, since, to, s.keyCost.Microseconds(), slowPage.Microseconds()},
-		scan: each(func() { out = keysPage{} }, func(r pgx.Rows) error {
+		sql: s.sql.keyScan, args: []any{from, limit, since, to, s.slowKeyLookup.Microseconds(), slowPage.Microseconds()},
+		scan: scanEach(func() { out = keysPage{} }, func(r pgx.Rows) error {
 			var (
 				next, key, newest *int64
 				isIdle            *bool
@@ -108,7 +108,7 @@ func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since i
 			}
 			switch {
 			case key == nil:
-			case is(isIdle):
+			case isTrue(isIdle):
 				out.idle = append(out.idle, *key)
 			default:
 				out.repair = append(out.repair, *key)
@@ -119,12 +119,12 @@ func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since i
 	return out, err
 }
 
-// repairKeys promotes heads and deletes idle keys. Promotions come first, because messages are
-// waiting for them.
+// repairKeys promotes heads and deletes idle ordering keys. Promotions come first, because messages
+// are waiting for them.
 func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.SweepKeysResult) error {
 	out.Now = page.now.UTC()
 	out.Queues = core.Union(out.Queues, page.queues...)
-	for batch := range slices.Chunk(append(page.repair, page.idle...), keysAtOnce) {
+	for batch := range slices.Chunk(append(page.repair, page.idle...), maxKeysPerTx) {
 		var (
 			removed int64
 			ready   []int32
@@ -132,7 +132,7 @@ func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.Swee
 		err := s.write(
 			ctx, "sweep keys",
 			step{sql: s.sql.tryLockKeysByID, args: []any{batch}},
-			step{sql: s.sql.removeKeys, scan: one(func(r pgx.Rows) error { return r.Scan(&removed) })},
+			step{sql: s.sql.removeKeys, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&removed) })},
 			s.promoteStep(&ready),
 		)
 		if err != nil {
@@ -144,24 +144,26 @@ func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.Swee
 	return nil
 }
 
-// keyUse maps local times to transaction ids. A key's row records the last transaction that locked
-// it, so this shows how long a key has been idle without a write on every use.
+// keyUse maps local times to transaction ids. PostgreSQL records in each ordering_key row the last
+// transaction that locked it. With this mapping, SweepKeys can tell how long a key has been idle
+// without storing a timestamp on every use.
 type keyUse struct {
-	mu    sync.Mutex
-	marks []keyMark // oldest first
+	mu      sync.Mutex
+	samples []xidSample // oldest first
 }
 
-// keyMark records the next transaction id at a point in time.
-type keyMark struct {
+// xidSample records the next transaction id at a point in time.
+type xidSample struct {
 	at   time.Time
 	next int64
 }
 
-// keyMarks is the number of samples per idle period.
-const keyMarks = 8
+// samplesPerIdlePeriod is the number of transaction id samples that keyUse takes per
+// SweepKeysParams.IdleFor.
+const samplesPerIdlePeriod = 8
 
-// since returns the lowest transaction id that counts as recent use of a key. It returns 0, which
-// keeps every key, until the samples span the idle period.
+// since returns the lowest transaction id that counts as recent use of an ordering key. It returns
+// 0, which keeps every key, until the samples span the idle period.
 func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 	if idle <= 0 {
 		return math.MaxInt64
@@ -169,12 +171,12 @@ func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	next := int64(0)
-	for len(u.marks) > 0 && now.Sub(u.marks[0].at) >= idle {
-		next = u.marks[0].next
-		if len(u.marks) == 1 || now.Sub(u.marks[1].at) < idle {
+	for len(u.samples) > 0 && now.Sub(u.samples[0].at) >= idle {
+		next = u.samples[0].next
+		if len(u.samples) == 1 || now.Sub(u.samples[1].at) < idle {
 			break
 		}
-		u.marks = u.marks[1:]
+		u.samples = u.samples[1:]
 	}
 	return next
 }
@@ -183,7 +185,7 @@ func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 func (u *keyUse) record(now time.Time, next int64, idle time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if n := len(u.marks); idle > 0 && (n == 0 || now.Sub(u.marks[n-1].at) >= idle/keyMarks) {
-		u.marks = append(u.marks, keyMark{at: now, next: next})
+	if n := len(u.samples); idle > 0 && (n == 0 || now.Sub(u.samples[n-1].at) >= idle/samplesPerIdlePeriod) {
+		u.samples = append(u.samples, xidSample{at: now, next: next})
 	}
 }

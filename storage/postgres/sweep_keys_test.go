@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// A replica deletes a key only after it has observed the key to be unused for IdleFor (O9).
+// A replica deletes an ordering key only after it has observed the key to be unused for IdleFor
+// (O9).
 func TestO9_SweepKeysKeepsRecentlyUsedKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
@@ -43,7 +44,8 @@ func TestO9_SweepKeysKeepsRecentlyUsedKeys(t *testing.T) {
 	require.Equal(t, 2, sweep(d.store, idle, idle))
 	require.Equal(t, []string{"b", "d"}, rows())
 	require.Zero(t, sweep(d.store, idle+1, idle), "b was used recently")
-	// A deleted key is recreated on use. The second replica's first sample is now old enough.
+	// Using the deleted ordering key "a" recreates it. By the next sweep, the second replica has
+	// observed a whole idle period and can delete keys too.
 	use("a")
 	require.Equal(t, 1, sweep(other, 2*idle, idle), "only b has been unused since this replica's first sweep")
 	require.Equal(t, []string{"a", "d"}, rows())
@@ -51,7 +53,8 @@ func TestO9_SweepKeysKeepsRecentlyUsedKeys(t *testing.T) {
 	require.Empty(t, rows())
 }
 
-// Idle keys are deleted across several pages, even after VACUUM has frozen their rows (O9).
+// Idle ordering keys are deleted across several pages, even after VACUUM has frozen their rows
+// (O9).
 func TestO9_SweepKeysRemovesManyIdleKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")

@@ -11,19 +11,22 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Every claim, renewal and settlement leaves a dead row. A busy queue creates millions in the
-// minute between autovacuum checks, so replicas run VACUUM themselves if their role allows it.
+// Every claim, renewal and settlement leaves an obsolete row version (a dead tuple). A busy queue
+// creates millions in the minute between autovacuum checks, so replicas run VACUUM themselves if
+// their role allows it.
 const (
-	// vacuumInterval is how often a replica checks the tables.
+	// vacuumInterval is how often a replica checks whether any table needs VACUUM.
 	vacuumInterval = 5 * time.Second
-	// A table is due when its dead rows reach both vacuumRows and vacuumShare of its live rows. The
-	// ratio matters because VACUUM scans every index in full.
+	// A table needs VACUUM when its obsolete row versions number at least vacuumRows and at least
+	// the fraction vacuumShare of its live rows. The fraction matters because VACUUM scans every
+	// index in full.
 	vacuumRows  = 20_000
 	vacuumShare = 0.05
 	// vacuumPauseFactor is the pause after a VACUUM, as a multiple of its duration.
 	vacuumPauseFactor = 8
-	// vacuumMaxBackoff caps the exponential backoff after ineffective vacuums. It applies if the
-	// role cannot see the snapshot that is responsible.
+	// vacuumMaxBackoff caps the exponential backoff after a VACUUM that removed few rows. The
+	// backoff applies only if the role cannot see other sessions, and so cannot tell when an old
+	// snapshot ends.
 	vacuumMaxBackoff = 5 * time.Minute
 	// A snapshot older than oldSnapshotAge triggers a warning, at most once per vacuumWarnInterval.
 	oldSnapshotAge     = 30 * time.Second
@@ -32,8 +35,8 @@ const (
 	vacuumTimeout = 2 * time.Minute
 )
 
-// vacuumed returns the tables that accumulate dead rows fastest.
-func vacuumed() []string {
+// vacuumedTables returns the tables that accumulate obsolete row versions fastest.
+func vacuumedTables() []string {
 	return []string{"message", "ordering_key", "claim_call", "incoming", "marked"}
 }
 
@@ -42,14 +45,14 @@ type vacuumer struct {
 	horizon     map[string]int64     // oldest visible transaction at the last VACUUM
 	notBefore   map[string]time.Time // earliest time of the next VACUUM
 	ineffective map[string]int       // consecutive vacuums that removed few rows
-	// These fields suppress repeated log messages. old is oldSnapshotAge except in tests.
+	// These fields suppress repeated log messages. warnAge is oldSnapshotAge except in tests.
 	denied, failing bool
 	warned          time.Time
-	old             time.Duration
+	warnAge         time.Duration
 }
 
 func newVacuumer() *vacuumer {
-	return &vacuumer{old: oldSnapshotAge, horizon: map[string]int64{}, notBefore: map[string]time.Time{}, ineffective: map[string]int{}}
+	return &vacuumer{warnAge: oldSnapshotAge, horizon: map[string]int64{}, notBefore: map[string]time.Time{}, ineffective: map[string]int{}}
 }
 
 // vacuums guards the vacuum statistics.
@@ -105,8 +108,8 @@ func (s *Store) startVacuum() {
 type tableStats struct {
 	name                string
 	dead, live, horizon int64
-	// snapshotAge is the age in seconds of the transaction that holds back the horizon. It is 0 if
-	// there is none and negative if unknown.
+	// snapshotAge is the age in seconds of the oldest transaction whose snapshot keeps VACUUM from
+	// removing rows. It is 0 if there is none and negative if unknown.
 	snapshotAge float64
 	// seesAll is set if the role can see every session's snapshot. freshStats is set if the
 	// statistics reflect a VACUUM immediately (PostgreSQL 15 and later).
@@ -114,7 +117,7 @@ type tableStats struct {
 }
 
 func (s *Store) vacuumDue(ctx context.Context, names []string) (tables []tableStats, err error) {
-	err = s.read(ctx, "vacuum: read statistics", step{sql: s.sql.vacuumDue, args: []any{names}, scan: each(
+	err = s.read(ctx, "vacuum: read statistics", step{sql: s.sql.vacuumDue, args: []any{names}, scan: scanEach(
 		func() { tables = nil },
 		func(r pgx.Rows) error {
 			var t tableStats
@@ -128,9 +131,10 @@ func (s *Store) vacuumDue(ctx context.Context, names []string) (tables []tableSt
 	return tables, err
 }
 
-// vacuum vacuums the tables that are due and returns their names.
+// vacuum runs VACUUM on the tables that need it and returns their names. rows is the minimum number
+// of obsolete row versions that a table must have.
 func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []string, err error) {
-	tables, err := s.vacuumDue(ctx, vacuumed())
+	tables, err := s.vacuumDue(ctx, vacuumedTables())
 	if err != nil {
 		return nil, err
 	}
@@ -145,14 +149,14 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		s.log.InfoContext(ctx, "the role cannot vacuum the queuebox tables; relying on autovacuum; see docs/reference/postgres.md")
 	}
 	v.denied = len(tables) == 0
-	now := time.Now //nolint:forbidigo // Local pacing; never compared with database time.
+	now := time.Now //nolint:forbidigo // Only schedules local work; never compared with database time.
 	for _, t := range tables {
 		if t.dead < rows || float64(t.dead) < vacuumShare*float64(t.live) || now().Before(v.notBefore[t.name]) {
 			continue
 		}
 		if last, ok := v.horizon[t.name]; ok && t.horizon <= last {
 			s.warnOfSnapshot(ctx, v, t, now())
-			continue // the horizon has not advanced, so no more rows are removable
+			continue // the oldest snapshot is unchanged, so VACUUM would remove nothing
 		}
 		start := now()
 		err := s.vacuumTable(ctx, t.name)
@@ -201,7 +205,8 @@ func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, in
 	v.ineffective[t.name]++
 	s.warnOfSnapshot(ctx, v, t, now)
 	if !t.seesAll {
-		// A role that sees all sessions needs no backoff: it waits for the horizon to advance.
+		// This role cannot tell when the old snapshot ends, so back off exponentially. A role that
+		// sees all sessions waits for the snapshot to end instead.
 		rest := min(vacuumInterval<<min(v.ineffective[t.name], 10), vacuumMaxBackoff)
 		if at := now.Add(rest); v.notBefore[t.name].Before(at) {
 			v.notBefore[t.name] = at
@@ -209,10 +214,10 @@ func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, in
 	}
 }
 
-// warnOfSnapshot logs a rate-limited warning that dead rows cannot be removed, unless the snapshot
-// is known to be recent.
+// warnOfSnapshot logs a rate-limited warning that a snapshot keeps VACUUM from removing obsolete
+// row versions, unless the snapshot is known to be recent.
 func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t tableStats, now time.Time) {
-	if t.seesAll && t.snapshotAge >= 0 && (t.snapshotAge == 0 || seconds(t.snapshotAge) < v.old) || !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarnInterval {
+	if t.seesAll && t.snapshotAge >= 0 && (t.snapshotAge == 0 || seconds(t.snapshotAge) < v.warnAge) || !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarnInterval {
 		return
 	}
 	v.warned = now

@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// awaitDeadRows waits until the statistics show at least n dead rows in the message table.
+// awaitDeadRows waits until the statistics show at least n obsolete row versions in the message
+// table.
 func (d *database) awaitDeadRows(t *testing.T, n int) {
 	t.Helper()
 	require.Eventually(t, func() bool {
@@ -23,7 +24,8 @@ func (d *database) awaitDeadRows(t *testing.T, n int) {
 	}, 30*time.Second, 20*time.Millisecond)
 }
 
-// A replica vacuums a table that has enough dead rows, unless an old snapshot makes that useless.
+// A replica vacuums a table that has enough obsolete row versions, unless an old snapshot makes
+// that useless.
 func TestVacuumIsPaced(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
@@ -40,7 +42,7 @@ func TestVacuumIsPaced(t *testing.T) {
 	addDeadRows()
 
 	// Open the snapshot before the first VACUUM. Otherwise transactions in other databases could
-	// advance the horizon in between.
+	// advance the oldest visible transaction id between the two, which would allow a second VACUUM.
 	tx, err := d.connect(t).Begin(ctx)
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
@@ -62,7 +64,7 @@ func TestVacuumIsPaced(t *testing.T) {
 	require.WithinDuration(t, time.Now(), st.Last, time.Minute)
 }
 
-// addDeadRows creates 1,000 dead rows.
+// addDeadRows creates 1,000 obsolete row versions in the message table.
 func (d *database) addDeadRows(t *testing.T, queueID int32) {
 	t.Helper()
 	d.fill(t, queueID, 1000, pendingShape)
@@ -73,8 +75,8 @@ func (d *database) addDeadRows(t *testing.T, queueID int32) {
 // countLogged returns the number of occurrences of text in log.
 func countLogged(log *bytes.Buffer, text string) int { return strings.Count(log.String(), text) }
 
-// Vacuuming requires ownership or, from PostgreSQL 17, MAINTAIN. A role with neither logs this
-// once.
+// Vacuuming requires table ownership or, from PostgreSQL 17, the MAINTAIN privilege. If its role
+// has neither, the store logs that once.
 func TestVacuumPrivileges(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
@@ -112,7 +114,8 @@ func TestVacuumPrivileges(t *testing.T) {
 	require.Equal(t, 1, countLogged(&log, "cannot vacuum"))
 }
 
-// A role that cannot see other sessions detects ineffective vacuums, warns once and backs off.
+// If its role cannot see other sessions, the store still detects that VACUUM removed nothing, warns
+// once and backs off.
 func TestVacuumBacksOffForInvisibleSnapshot(t *testing.T) {
 	d := newDatabase(t, false)
 	if d.lines(t, "SELECT (current_setting('server_version_num')::integer < 150000)::text")[0] == "true" {

@@ -27,8 +27,9 @@ CREATE TABLE queuebox.queue (
     CONSTRAINT queue_name_key UNIQUE (name)
 );
 
--- Positions of all queues. They increase and may have gaps. The sequence yields even numbers, and a
--- message with an ordering key adds one, so the position alone shows whether a key must be locked.
+-- Generates message positions for all queues. Positions increase and may have gaps. The sequence
+-- yields even numbers, and a message with an ordering key adds one, so the position alone shows
+-- whether an ordering key must be locked.
 CREATE SEQUENCE queuebox.message_position AS bigint INCREMENT BY 2 START WITH 2;
 
 -- One row per ordering key in use. Locking the row locks the key. blocked_by is the position of a
@@ -42,7 +43,8 @@ CREATE TABLE queuebox.ordering_key (
 );
 
 -- Live (unfinished) messages. No index or index predicate includes a column that a claim, renewal
--- or settlement mark changes, so those updates are HOT and use the space left by the fillfactor.
+-- or settlement mark changes, so those updates are heap-only tuple (HOT) updates and use the space
+-- left by the fillfactor.
 -- state: 0 pending, 1 processing, 3 settling.
 -- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 CREATE TABLE queuebox.message (
@@ -100,8 +102,8 @@ CREATE INDEX message_ready ON queuebox.message (queue_id, priority DESC, ready_t
 CREATE INDEX message_delayed ON queuebox.message (queue_id, ready_time, position) WHERE stage = 1;
 -- Enforces at most one head per ordering key (O1).
 CREATE UNIQUE INDEX message_head ON queuebox.message (key_id) WHERE stage < 2 AND key_id IS NOT NULL;
--- Parked messages in key order. This index and message_head are disjoint, so the planner cannot
--- choose the wrong one.
+-- The parked messages of each ordering key, in delivery order. This index and message_head are
+-- disjoint, so the planner cannot choose the wrong one.
 CREATE INDEX message_parked ON queuebox.message (key_id, position) WHERE stage = 2;
 
 -- Completed messages, partitioned by the hour of finish_time. Each row keeps its token and so also
@@ -212,9 +214,9 @@ CREATE TABLE queuebox.claim_call (
 -- Lets Maintain delete the oldest rows first.
 CREATE INDEX claim_call_time ON queuebox.claim_call (claim_time);
 
--- One row per queue that has ever had a limit (L1, L2). Claims lock the row to serialize limit
--- checks, but do not normally update it. fill_time is when limit_fill.sql next searches for leases
--- granted before max_in_flight was set.
+-- One row per queue that has ever had max_in_flight or max_claims_per_second set (L1, L2). Claims
+-- lock the row to serialize limit checks, but do not normally update it. fill_time is when
+-- limit_fill.sql next searches for leases granted before max_in_flight was set.
 CREATE TABLE queuebox.claim_limit (
     queue_id   integer PRIMARY KEY,
     in_flight  boolean NOT NULL,
@@ -222,9 +224,10 @@ CREATE TABLE queuebox.claim_limit (
     fill_time  timestamptz
 );
 
--- Messages that may be leased in a queue with max_in_flight (L1). The message row is authoritative.
--- Claims delete stale slots and re-append old live ones, so that scans can start after the dead
--- tuples.
+-- One row, called a slot, per message that may be leased in a queue with max_in_flight (L1). The
+-- message row determines whether the lease is still live. Claims delete the slots of ended leases
+-- and reinsert old slots that are still in use with a new seq. Scans can then start at a recent seq
+-- and skip obsolete row versions.
 CREATE TABLE queuebox.claim_slot (
     queue_id  integer NOT NULL,
     seq       bigint GENERATED ALWAYS AS IDENTITY,
@@ -236,8 +239,8 @@ CREATE TABLE queuebox.claim_slot (
 );
 
 -- Append-only limit state, one row per claim statement on a limited queue. The newest row holds the
--- max_claims_per_second token bucket (L2) and the oldest slot still in use. Maintain deletes the
--- other rows.
+-- max_claims_per_second token bucket (L2) and the seq of the oldest claim_slot row still in use.
+-- Maintain deletes the other rows.
 CREATE TABLE queuebox.claim_rate (
     queue_id  integer NOT NULL,
     seq       bigint GENERATED ALWAYS AS IDENTITY,
@@ -274,10 +277,10 @@ CREATE TABLE queuebox.job_lock (
 ) WITH (fillfactor = 50);
 INSERT INTO queuebox.job_lock (id, next_time, held_until) VALUES (1, '-infinity', '-infinity');
 
--- Messages enqueued by client transactions and not yet ingested (E12). Scans start at a transaction
--- id: no row can appear below the oldest running transaction, so dead tuples there are never
--- rescanned. The constraints repeat the validation of Enqueue, and clients see their names in
--- errors.
+-- Messages enqueued by client transactions and not yet ingested (E12). Rows are indexed by the id
+-- of the inserting transaction (xid), so that ingest_scan.sql can skip the obsolete versions of
+-- rows already ingested. The constraints repeat the validation of Enqueue, and clients see the
+-- constraint names in errors.
 CREATE TABLE queuebox.incoming (
     xid              xid8 NOT NULL DEFAULT pg_current_xact_id(),
     seq              bigint GENERATED ALWAYS AS IDENTITY,

@@ -1,17 +1,20 @@
--- Leases up to $2 messages of queue $1, ordered by priority, ready time and position. It runs when
--- the faster claim_ready.sql does not apply. Up to 200 delayed messages that are due compete with
--- the ready ones; those not leased move to the ready set.
+-- Leases up to $2 messages of queue $1 for a batch of claim calls, ordered by priority, ready time
+-- and position. A message's rank is its place in that order. This statement runs when the faster
+-- claim_ready.sql does not apply. It also considers up to 200 delayed messages that are due, and
+-- moves those it does not lease to the ready set.
 --
 -- The statement skips locked rows and writes nothing if no message is ready (C11). It applies the
 -- byte limits before leasing (C13), and materializes each LIMIT so that it never leases more than
--- it returns (C19). For a queue with limits it leases nothing and returns limited = true; the
--- caller then runs claim_limited.sql.
+-- it returns (C19). If the queue has an in-flight or rate limit, it leases nothing and returns
+-- limited = true; the caller then runs claim_limited.sql.
 --
--- $3, $4: limits on wire and payload bytes, or 0.
--- $5: the call that receives each rank. $6 to $8: lease, worker id and claim id of each call.
--- $9 to $12: the segments to scan (parts/claimable.sql). $13: whether scan cursors are in use.
--- $14: one token per rank. Generating them here would cost more than the rest of the claim.
--- $15: where to start scanning delayed messages.
+-- $3, $4: maximum total wire bytes and payload bytes; 0 means no limit.
+-- $5: for each rank, the 1-based index of the claim call that receives the message.
+-- $6, $7, $8: the lease duration, worker id and claim id of each claim call.
+-- $9 to $12: the segments of the ready set to scan (see parts/claimable.sql).
+-- $13: whether scan cursors are in use.
+-- $14: a claim token for each rank. Generating tokens in SQL would cost more than the claim.
+-- $15: the ready time at which the scan of delayed messages starts.
 --
 -- Indexes: message_ready, message_delayed.
 WITH gate AS MATERIALIZED (
@@ -57,7 +60,8 @@ ranked AS (
     ) c
     WINDOW w AS (ORDER BY c.claimable DESC, c.priority DESC, c.ready_time, c.position ROWS UNBOUNDED PRECEDING)
 ),
--- call is NULL for rows that will not be leased.
+-- Assign each candidate message to a claim call. The "call" column is NULL for messages that will
+-- not be leased.
 taken AS (
     SELECT l.tid, l.rank, l.due,
         CASE WHEN l.claimable AND l.rank <= $2
@@ -94,7 +98,8 @@ written AS (
 leased AS NOT MATERIALIZED (
     SELECT * FROM written w WHERE w.call IS NOT NULL
 ),
--- The primary key rejects a concurrent call with the same claim id (C14).
+-- Record the claim calls that have a claim id, for replay (C14). The primary key of claim_call
+-- rejects a concurrent request with the same claim id.
 calls AS (
     INSERT INTO queuebox.claim_call (queue_id, claim_id, claim_time, worker_id, positions, tokens)
     SELECT $1, ($8::uuid[])[l.call], clock_timestamp(), ($7::text[])[l.call],

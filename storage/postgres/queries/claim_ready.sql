@@ -1,12 +1,16 @@
--- Fast path for claim.sql, which needs no sort and does not materialize its result. It applies if
--- there is no claim id, payload limit, queue limit or due delayed message, and if the selected rows
--- fit in the response. Otherwise it leases nothing, and the caller runs claim.sql. Skips locked
--- rows.
+-- A faster form of claim.sql that avoids sorting and materializing the result. It applies only if
+-- the claim calls have no claim id or payload limit, the queue has no in-flight or rate limit, no
+-- delayed message is due, and the selected messages fit in the response. Otherwise the caller must
+-- run claim.sql. Skips locked rows.
 --
--- $1: queue id. $2: maximum rows. $3: limit on wire bytes, or 0.
--- $4, $11: call and token of each rank. $5, $6: lease and worker id of each call.
--- $7 to $10: the segments to scan (parts/claimable.sql).
--- $12: where to start scanning delayed messages.
+-- $1: queue id.
+-- $2: maximum number of messages.
+-- $3: maximum total wire bytes; 0 means no limit.
+-- $4: for each message in claim order, the 1-based index of the claim call that receives it.
+-- $5, $6: the lease duration and worker id of each claim call.
+-- $7 to $10: the segments of the ready set to scan (see parts/claimable.sql).
+-- $11: a claim token for each message.
+-- $12: the ready time at which the scan of delayed messages starts.
 --
 -- Indexes: message_ready, message_delayed.
 WITH gate AS MATERIALIZED (
@@ -39,7 +43,8 @@ picked AS MATERIALIZED (
     ) r
 )
 -- Rows are addressed by ctid, as in claim.sql, so a row updated after this statement began is not
--- found. Any row may be missing for that reason, so each one repeats the statement-level results.
+-- found. Because any row may be missing, every result row repeats the summary columns: the current
+-- time, the candidate count and the next ready time.
 UPDATE queuebox.message m
 SET state = 1,
     token = ($11::uuid[])[t.rank],

@@ -1,5 +1,5 @@
--- Returns the claims of call $2 on queue $1 that are still held, with their original tokens and
--- lease ends (C14). Runs after claim_replayed.sql in the same transaction.
+-- Returns the claims that were granted to claim id $2 on queue $1 and are still held, with their
+-- original tokens and lease ends (C14). Runs after claim_replayed.sql in the same transaction.
 -- Indexes: claim_call_pkey, message_pkey.
 SELECT m.token, m.worker_id, m.position, m.idempotency_key, m.payload, {{content_columns "m"}},
     m.priority, m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error,

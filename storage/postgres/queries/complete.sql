@@ -2,13 +2,14 @@
 -- positions and tokens.
 --
 -- It locks the rows by id, state and token, skipping locked ones; the CASE forces the planner to
--- start from the ids. It then reads the clock and checks the leases of the locked rows (S2, S13).
--- The copy and the delete each use a single ctid scan. Both miss a row that was updated after this
--- statement began, and the caller retries that item.
+-- start from the message ids. It then reads the clock and checks the leases of the locked rows (S2,
+-- S13). The insert into the completed table and the delete from the message table each use a single
+-- ctid scan. Both miss a row that was updated after this statement began, and the caller retries
+-- that item.
 --
--- Returns one row. If some items were not completed, the row lists the completed positions and
--- those whose lease had expired under the lock, which are definitely lost. The status of any other
--- item is unknown.
+-- Returns one row. If some items were not completed, the row lists the completed positions and the
+-- positions of claims that are lost because their lease had expired. The status of any other item
+-- is unknown.
 --
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (

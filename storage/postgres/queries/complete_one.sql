@@ -2,8 +2,9 @@
 -- cost, and this plan has half as many nodes. The clock is read outside the locking SELECT, whose
 -- select list is evaluated before the lock is taken.
 --
--- Returns no row if the message could not be locked, and its position if it was completed.
--- Otherwise the claim is lost if the lease had expired, and unknown if not.
+-- Returns no row if the message could not be locked. Otherwise the row reports whether the lease
+-- was live and, if the message was completed, its position. A live lease with a NULL position means
+-- that the claim's status is unknown.
 --
 -- Index: message_pkey.
 WITH locked AS MATERIALIZED (

@@ -1,5 +1,5 @@
--- Acquires or renews the counting lease for holder $1. Returns no row if no count is due or another
--- replica holds the lease.
+-- Acquires or renews, for replica $1, the lease on the job that counts messages. Returns no row if
+-- it is too early for the next count or another replica holds the lease.
 -- Index: job_lock_pkey.
 UPDATE queuebox.job_lock t
 SET holder = $1::uuid, held_until = clock_timestamp() + interval '6 seconds'

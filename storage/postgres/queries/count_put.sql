@@ -1,4 +1,4 @@
--- Stores queue counts unless newer ones are already stored.
+-- Stores the message counts of each queue unless newer ones are already stored.
 -- Index: queue_stats_pkey.
 INSERT INTO queuebox.queue_stats AS s (queue_id, as_of, ready, delayed, blocked, leased, lease_expired, completed, dead, oldest_ready)
 SELECT * FROM unnest($1::integer[], $2::timestamptz[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[],

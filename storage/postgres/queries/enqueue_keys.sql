@@ -1,7 +1,7 @@
--- Assigns positions in input order and inserts the idempotency keys that do not exist yet. A
--- message with an ordering key, which the caller has locked, gets an odd position. Waits up to
--- lock_timeout for a key inserted by an open transaction (E6). Keys are inserted in sorted order so
--- that batches cannot deadlock.
+-- Assigns message positions in input order and inserts the idempotency keys that do not exist yet.
+-- A message with an ordering key, which the caller has locked, gets an odd position. Waits up to
+-- lock_timeout for an idempotency key inserted by an open transaction (E6). Keys are inserted in
+-- sorted order so that batches cannot deadlock.
 -- Index: idempotency_key_pkey.
 WITH item AS MATERIALIZED (
     SELECT s.*, nextval('queuebox.message_position') + CASE WHEN s.ordered THEN 1 ELSE 0 END AS position

@@ -1,10 +1,11 @@
--- Like enqueue.sql, but some messages have ordering keys. The caller has locked those with
--- key_create_and_lock.sql or lock_completion.sql. Positions are assigned under the key locks, so
--- within a key they follow commit order (O5).
+-- Like enqueue.sql, but some messages have ordering keys. The caller has locked the ordering keys
+-- with key_create_and_lock.sql or lock_completion.sql. Positions are assigned under the key locks,
+-- so within a key they follow commit order (O5).
 --
--- A message is parked if its key has another message or is blocked by a dead one (O7); otherwise it
--- becomes the head. A concurrently deleted key violates NOT NULL on stage. Keys are checked with
--- scalar subqueries, because the planner may implement EXISTS by hashing all messages.
+-- A message is parked if its key has another message or is blocked by a dead message (O7);
+-- otherwise it becomes the head. If a key was deleted concurrently, the insert fails with a NOT
+-- NULL violation on stage. Keys are checked with scalar subqueries, because the planner may
+-- implement EXISTS by hashing all messages.
 --
 -- $13: each message's 1-based index into the locked keys, or 0 for no key.
 -- $14: whether an earlier message in this batch has the same key.

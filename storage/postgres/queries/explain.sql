@@ -1,6 +1,6 @@
 -- Reports what prevents the message ($1 queue id, $2 position) from being claimed: the head of its
--- key, a blocking dead message, the claimable messages ahead of it (up to 10,001) and the queue's
--- limits. Always returns one row and takes no locks.
+-- ordering key, a blocking dead message, the claimable messages ahead of it (up to 10,001) and the
+-- queue's limits. Always returns one row and takes no locks.
 --
 -- It runs after message_get.sql on the same snapshot. The clock is read after the snapshot was
 -- taken, so no visible change appears to be in the future.

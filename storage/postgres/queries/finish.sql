@@ -1,10 +1,13 @@
--- Applies the settlement marks ($1 to $4) that this transaction has locked, with the same effect as
--- settle.sql. A mark is left for the next run if another transaction has locked its message, or if
--- this transaction has not locked its ordering key. A mark is discarded if its message is gone or
--- no longer settling.
+-- Applies settlement marks that this transaction has locked, with the same effect as settle.sql.
+-- The parameters list rows of the marked table: $1 transaction ids, $2 sequence numbers, $3 queue
+-- ids and $4 positions.
 --
--- Times come from the mark, except that a ready time is never in the past, where a scan cursor
--- could skip it.
+-- A mark is left for the next run if another transaction has locked its message, or if this
+-- transaction has not locked the message's ordering key. A mark is discarded if its message is gone
+-- or no longer settling.
+--
+-- finish_time is the mark's settle_time. A retried message becomes ready at settle_time plus its
+-- delay, but no earlier than now, because a scan cursor could skip a ready time in the past.
 --
 -- Indexes: message_pkey, marked_order.
 WITH taken AS MATERIALIZED (
@@ -67,7 +70,7 @@ dead AS (
     FROM removed r
     WHERE r.decided IN (3, 5)
 ),
--- In a BLOCK_ON_DEAD queue a dead head blocks its key (O7), as in settle.sql.
+-- In a BLOCK_ON_DEAD queue a dead head blocks its ordering key (O7), as in settle.sql.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (

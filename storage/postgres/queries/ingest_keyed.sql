@@ -1,11 +1,14 @@
--- Ingests the locked incoming rows ($1 transaction ids, $2 sequence numbers) at the positions $3.
--- $4 is the result of each idempotency check: 1 inserts the message, 2 drops a duplicate and 3
--- inserts a dead message for a reused key (E3).
+-- Ingests locked incoming rows ($1 transaction ids, $2 sequence numbers) that have ordering or
+-- idempotency keys, and gives them the positions $3. $4 says what to do with each row: 1 inserts
+-- the message, 2 drops it as a duplicate, and 3 dead-letters it because it reuses an idempotency
+-- key with different content (E3).
 --
 -- The caller has locked the ordering keys and runs promote.sql afterwards. Messages are parked as
 -- in enqueue_ordered.sql. In a BLOCK_ON_DEAD queue, a dead message that would have been the head
--- blocks its key (O7). A missing or unlocked key violates NOT NULL on stage, and a missing queue
--- violates it on max_attempts.
+-- blocks its ordering key (O7).
+--
+-- The statement fails with a NOT NULL violation on stage if an ordering key is missing or not
+-- locked, and on max_attempts if a queue is missing.
 --
 -- Indexes: incoming_order, queue_pkey, ordering_key_name_key, message_head, message_parked,
 -- dead_pkey.

@@ -1,10 +1,10 @@
--- Lists up to $2 committed rows of incoming in ingest order: by transaction, then by statement
--- (E12). Takes no locks.
+-- Lists up to $2 committed rows of the incoming table in ingest order: by transaction, then by
+-- statement (E12). Takes no locks.
 --
 -- The scan starts at transaction id $1, or at the oldest running transaction if that is lower, as
 -- after a failover. It also returns the start of the next scan: the lower of the first row's
--- transaction and the oldest running one. No row can appear below that, so dead tuples there are
--- never rescanned.
+-- transaction and the oldest running one. No new row can have a lower transaction id, so later
+-- scans can skip the obsolete row versions there.
 --
 -- Index: incoming_order.
 WITH seen AS MATERIALIZED (

@@ -1,10 +1,10 @@
--- Creates any missing ordering keys among ($1 queue ids, $2 names), then locks the others. The
--- input must be distinct and in the global lock order (D12): by queue, then by name bytes. $3 is
--- the lock timeout in milliseconds, or empty for the session's.
+-- Creates any missing ordering keys among ($1 queue ids, $2 names), then locks those that already
+-- existed. The input must be distinct and in the global lock order (D12): by queue, then by name
+-- bytes. $3 is the lock timeout in milliseconds, or empty to keep the session's timeout.
 --
--- Sets queuebox.keys, in input order, and queuebox.blocked as lock_keys.sql does. A key that was
--- concurrently deleted or created gets no valid id. The statement that needs it then fails, and the
--- caller retries the transaction.
+-- Sets queuebox.keys and queuebox.blocked as lock_keys.sql does, with the key ids in input order. A
+-- key that was concurrently deleted or created gets no valid id. The statement that needs it then
+-- fails, and the caller retries the transaction.
 --
 -- Indexes: ordering_key_name_key, ordering_key_pkey.
 WITH bound AS MATERIALIZED (
@@ -37,7 +37,8 @@ locked AS MATERIALIZED (
         FOR UPDATE
     ) k ON true
 ),
--- If another transaction created one of the keys first, report no keys so that the caller retries.
+-- If another transaction created one of the ordering keys first, report no keys so that the caller
+-- retries.
 taken AS (
     SELECT CASE WHEN (SELECT count(*) FROM created) = (SELECT count(*) FROM requested n WHERE n.new IS NOT NULL)
         THEN string_agg(coalesce(l.key_id, 0)::text, ',' ORDER BY l.ord) ELSE '' END AS keys,

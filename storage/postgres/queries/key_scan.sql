@@ -1,13 +1,13 @@
 -- Scans up to $2 ordering keys in the id ranges [$1, $4) without locks and returns those that need
--- maintenance. The caller rechecks each under its lock. A key needs maintenance if:
+-- maintenance. The caller rechecks each key under its lock. A key needs maintenance if:
 --   - no message uses it;
 --   - its blocking message is gone, or the queue no longer blocks on dead messages;
 --   - it has no head, or its head is unleased and an earlier message is parked.
 --
 -- An unused key is kept if xmin or xmax shows that transaction $3 or a later one created or locked
--- it; age() is maximal for frozen and invalid ids. The exception is a key that took $5 microseconds
--- or more to check. An old snapshot has then preserved many dead index entries, and re-creating the
--- key with a new id avoids them.
+-- it. Frozen and invalid transaction ids count as old. However, an unused key is always returned if
+-- checking it took $5 microseconds or more. An old snapshot has then preserved many obsolete index
+-- entries for it, and re-creating the key with a new id avoids them.
 --
 -- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
 WITH page AS MATERIALIZED (
@@ -54,7 +54,7 @@ SELECT clock_timestamp(), (SELECT array_agg(DISTINCT p.queue_id) FROM page p), r
     pg_snapshot_xmax(pg_current_snapshot())::text::bigint, scanned.newest, scanned.us,
     CASE WHEN scanned.us >= $6::bigint THEN (SELECT array_agg(p.key_id ORDER BY p.key_id) FROM page p) END
 FROM (
-    -- The extent and duration of the scan.
+    -- The highest key id scanned, and the duration of the scan in microseconds.
     SELECT max(p.key_id) AS newest, (extract(epoch FROM clock_timestamp() - statement_timestamp()) * 1000000)::bigint AS us
     FROM page p
 ) scanned

@@ -1,7 +1,7 @@
--- Creates slots for leases of queue $1 that were granted before max_in_flight was set (L1). It acts
--- on the first claim after the change, and again after 1 and 12 seconds, because a claim that
--- started earlier may commit later. No server statement runs longer than that. At other times it
--- does nothing.
+-- Creates claim_slot rows for leases of queue $1 that were granted before max_in_flight was set
+-- (L1). It does so on the first claim after the change, and again 1 and 12 seconds after the
+-- change, because a claim that started earlier may commit later. No server statement runs for more
+-- than 12 seconds. At other times this statement does nothing.
 -- Indexes: claim_limit_pkey, message_ready.
 WITH due AS MATERIALIZED (
     UPDATE queuebox.claim_limit l

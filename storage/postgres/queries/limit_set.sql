@@ -1,5 +1,6 @@
--- Records whether the queue named $1 has limits, in the transaction that changed its settings.
--- Turning max_in_flight on schedules limit_fill.sql.
+-- Creates or updates the claim_limit row of the queue named $1, if the queue has ever had an
+-- in-flight or rate limit. Runs in the transaction that changed the queue's settings. Turning
+-- max_in_flight on sets fill_time, so that limit_fill.sql counts the existing leases.
 -- Index: queue_name_key.
 INSERT INTO queuebox.claim_limit AS l (queue_id, in_flight, set_time, fill_time)
 SELECT q.queue_id, q.max_in_flight > 0, clock_timestamp(), clock_timestamp()

@@ -1,10 +1,11 @@
--- Returns the remaining capacity of queue $1 (L1, L2). The caller has run limit_lock.sql in an
--- earlier statement.
+-- Returns the in-flight and rate limits of queue $1 and their current usage (L1, L2). The caller
+-- has run limit_lock.sql in an earlier statement.
 --
--- A slot is in use while its message is settling or has a live lease. An uncommitted transaction
--- may have renewed or marked a lease that appears expired, so a slot is free only if this statement
--- can lock the message and still finds the lease expired. The result also lists the slots that the
--- claim should delete, and the old live ones that it should re-append.
+-- A slot (a claim_slot row) is in use while its message is settling or has a live lease. An
+-- uncommitted transaction may have renewed or settled a claim whose lease appears expired, so a
+-- slot is free only if this statement can lock the message and still finds the lease expired. The
+-- result also lists the slots that the claim should delete, and the old slots still in use that it
+-- should reinsert with a new seq.
 --
 -- LATERAL with LIMIT forces one lookup per row; a join would depend on the table sizes at planning
 -- time.

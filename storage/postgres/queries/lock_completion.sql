@@ -1,7 +1,7 @@
 -- Locks the ordering keys of a completion with follow-ups, in the global lock order (D12): the key
--- of the message ($1, $2), if any, and the keys of the follow-ups ($3, $4). key_create.sql has
--- created any missing keys. Sets the same settings as key_create_and_lock.sql, with the key of the
--- completed message last.
+-- of the message ($1 queue id, $2 position), if any, and the keys of the follow-ups ($3 queue ids,
+-- $4 key names). key_create.sql has created any missing keys. Sets queuebox.keys and
+-- queuebox.blocked as key_create_and_lock.sql does, with the key of the completed message last.
 -- Indexes: message_pkey, ordering_key_pkey, ordering_key_name_key.
 WITH found AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.name, NULL::integer AS ord

@@ -1,5 +1,5 @@
 -- Locks the ordering keys of the live messages ($1 queue ids, $2 positions) in the global lock
--- order (D12). $3 is the lock timeout in milliseconds, or empty for the session's.
+-- order (D12). $3 is the lock timeout in milliseconds, or empty to keep the session's timeout.
 --
 -- Two transaction-local settings pass the result to later statements without a round trip:
 -- queuebox.keys lists the key ids, and queuebox.blocked is true if a dead message may block any of

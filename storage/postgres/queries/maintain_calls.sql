@@ -1,4 +1,4 @@
--- Deletes up to $1 claim calls that are over an hour old and no longer hold any message. Skips
+-- Deletes up to $1 claim_call rows that are over an hour old and whose claims have all ended. Skips
 -- locked rows.
 -- Indexes: claim_call_time, message_pkey.
 WITH old AS MATERIALIZED (

@@ -1,4 +1,4 @@
--- Deletes up to $1 slots of queues that no longer set max_in_flight.
+-- Deletes up to $1 claim_slot rows of queues that no longer set max_in_flight.
 -- Indexes: claim_slot_pkey, queue_pkey.
 DELETE FROM queuebox.claim_slot s
 USING (

@@ -1,4 +1,5 @@
--- Lists up to $2 committed settlement marks (E12). $1 bounds the scan as in ingest_scan.sql.
+-- Lists up to $2 committed settlement marks (E12). The scan starts at transaction id $1, as
+-- described in ingest_scan.sql.
 -- Index: marked_order.
 WITH seen AS MATERIALIZED (
     SELECT k.xid, k.seq, k.queue_id, k.position

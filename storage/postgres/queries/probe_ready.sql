@@ -1,8 +1,10 @@
--- Finds claimable messages of queue $1 that scan cursors would skip (W7). Takes no locks. Returns:
---   - for each priority in $2, the first claimable message before its cursor ($3, $4);
---   - up to $7 other priorities in the ranges $5 to $6, each with its first claimable message;
---   - the earliest ready time of a delayed message before $8.
--- The cost grows with the number of rows before the cursors.
+-- Finds claimable messages of queue $1 that scan cursors would skip (W7). Takes no locks. The cost
+-- grows with the number of rows before the cursors.
+--
+-- For each scan cursor ($2 priorities, $3 ready times, $4 positions), it returns the first
+-- claimable message before the cursor. It also returns up to $7 priorities from the ranges that
+-- have no cursor ($5 highest, $6 lowest), each with its first claimable message. Every row includes
+-- the earliest ready time, before $8, of a delayed message.
 --
 -- Indexes: message_ready, message_delayed.
 WITH RECURSIVE present (lowest, priority) AS (

@@ -3,12 +3,12 @@
 --
 -- The first parked message becomes the head if the key has none or if it precedes the current head
 -- (O5, O7). A head that is leased, settling or locked is never replaced (O1, O2). No message behind
--- a blocking dead message is promoted. The block is cleared if that message is gone or the queue no
--- longer blocks on dead messages.
+-- a blocking dead message is promoted. blocked_by is cleared if the dead message is gone or the
+-- queue no longer blocks on dead messages.
 --
--- If the earlier message is locked, the head is still parked so that it cannot be delivered first
--- (O5), which leaves the key without a head. SweepKeys repairs every key affected by a locked row
--- (O9).
+-- If the message that should replace the head is locked, the current head is parked anyway so that
+-- it cannot be delivered out of order (O5). The key then has no head. SweepKeys repairs every key
+-- affected by a locked row (O9).
 --
 -- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
@@ -35,7 +35,8 @@ unblocked AS (
     FROM keys s
     WHERE k.ctid = s.tid AND s.blocked_by IS NOT NULL AND NOT s.blocked
 ),
--- tid is NULL if another transaction has locked the row.
+-- Lock the message that should become each ordering key's head. tid is NULL if another transaction
+-- has locked that message.
 successors AS MATERIALIZED (
     SELECT s.queue_id, s.head, (
         SELECT m.ctid FROM queuebox.message m
@@ -45,8 +46,8 @@ successors AS MATERIALIZED (
     FROM keys s
     WHERE (s.head IS NULL OR s.next < s.head) AND (NOT s.blocked OR s.next < s.blocked_by)
 ),
--- The conditions are in the locking subquery so that PostgreSQL rechecks them after a concurrent
--- claim.
+-- Lock the unleased heads that must be replaced. The conditions are in the locking subquery so that
+-- PostgreSQL rechecks them after a concurrent claim.
 heads AS MATERIALIZED (
     SELECT m.tid, n.head, n.tid AS next
     FROM successors n CROSS JOIN LATERAL (
@@ -64,7 +65,8 @@ demoted AS (
     WHERE m.ctid = h.tid
     RETURNING h.next
 ),
--- Reading from demoted ensures that the old head is parked before the new one is promoted.
+-- Reading from the "demoted" CTE ensures that the old head is parked before the new one is
+-- promoted.
 promoted AS (
     UPDATE queuebox.message m
     SET stage = CASE WHEN m.ready_time > clock.now THEN 1 ELSE 0 END,
@@ -77,8 +79,8 @@ promoted AS (
     WHERE m.ctid = p.tid
     RETURNING m.queue_id
 )
--- locked reports that a row lock prevented a change of head. The lock may belong to a claim that
--- ends up leasing other messages.
+-- The "locked" column is true if a row lock prevented a change of head. The lock may belong to a
+-- claim that ends up leasing other messages.
 SELECT DISTINCT p.queue_id, false AS locked FROM promoted p
 UNION ALL
 SELECT NULL, true

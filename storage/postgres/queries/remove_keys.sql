@@ -1,7 +1,7 @@
--- Deletes the locked ordering keys (queuebox.keys) that have no live message and no blocking dead
--- one. A transaction that was about to use a deleted key retries, and during that retry it holds
--- the advisory lock below so that no more keys are deleted. The lock also limits this statement to
--- one transaction at a time.
+-- Deletes the locked ordering keys (queuebox.keys) that have no live message and are not blocked by
+-- a dead message. Deletes nothing unless it gets the advisory lock below. A transaction that
+-- retries because its ordering key was deleted holds that lock in shared mode, so that the key
+-- cannot be deleted again.
 -- Indexes: ordering_key_pkey, message_head, message_parked, queue_pkey, dead_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207424) AS acquired),
 idle AS MATERIALIZED (

@@ -1,6 +1,6 @@
 -- Renews claims ($1 queue ids, $2 positions, $3 tokens) for $4 microseconds, measured after the row
--- is locked (R1, S13). A length of 0 reuses the previous one, capped at $5. Locked rows are
--- skipped, so an item that is not returned is unknown rather than lost. The update is HOT.
+-- is locked (R1, S13). A duration of 0 reuses the previous lease duration, capped at $5. Locked
+-- rows are skipped, so a claim missing from the result is not necessarily lost. The update is HOT.
 -- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.max_us, u.lease_us, m.queue_id, m.position, m.lease_end, m.lease_ms

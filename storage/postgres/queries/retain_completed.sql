@@ -1,4 +1,4 @@
--- Like retain_dead.sql, for the default partition of completed.
+-- Like retain_dead.sql, for the default partition of the completed table.
 -- Indexes: completed_default_finish, completed_position, idempotency_key_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (

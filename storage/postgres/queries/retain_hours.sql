@@ -1,9 +1,10 @@
--- Lists retention work on the hourly partitions of completed and settlement, oldest first. The hour
--- is parsed from the partition name.
+-- Lists retention work on the hourly partitions of the completed and settlement tables, oldest
+-- first. The hour is parsed from the partition name.
 --
 -- A NULL queue_id means that the partition can be dropped: it has been past every queue's retention
 -- for an hour, and this role owns it. Otherwise the rows of that queue must be deleted
--- individually. Such rows are not listed if the much cheaper drop is due within $1 microseconds.
+-- individually. Such rows are not listed if the partition can be dropped within $1 microseconds,
+-- because dropping is much cheaper.
 --
 -- Indexes: the position index, once per queue and partition.
 WITH clock AS MATERIALIZED (SELECT statement_timestamp() AS now),

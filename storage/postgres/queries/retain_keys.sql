@@ -1,6 +1,6 @@
--- Deletes the idempotency keys of completed messages before their partition ($2 to $3) is dropped
--- (E5). It processes $1 messages after ($4 queue id, $5 position). Returns the number of locked
--- keys that it skipped, and where to continue.
+-- Deletes the idempotency keys of completed messages before their partition (the hour from $2 to
+-- $3) is dropped (E5). It processes $1 messages after ($4 queue id, $5 position). Returns the
+-- number of locked keys that it skipped, and where to continue.
 -- Indexes: completed_position, idempotency_key_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 page AS MATERIALIZED (

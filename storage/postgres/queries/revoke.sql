@@ -2,9 +2,9 @@
 -- true. It waits up to lock_timeout for the row and acts only on a live lease.
 --
 -- The message becomes ready (outcome 4), cancelled if that was requested (5), or dead if it has
--- expired or has no attempts left (3). The history records the token with action 5, so that the
--- claim is reported as lost rather than settled. Returns no row if the message is not live, and a
--- NULL outcome if it is not leased.
+-- expired or has no attempts left (3). The history records the token with action 5 (revoke), so
+-- that the claim is reported as lost rather than settled. Returns no row if the message is not
+-- live, and a NULL outcome if it is not leased.
 --
 -- Indexes: message_pkey, queue_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (
@@ -56,8 +56,8 @@ dead AS (
         (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 ),
--- In a BLOCK_ON_DEAD queue a dead head blocks its key (O7), which the caller has locked. If two
--- messages of a key are dead, blocked_by records the later one.
+-- In a BLOCK_ON_DEAD queue a dead head blocks its ordering key (O7). The caller has locked the key.
+-- If two messages of a key are dead, blocked_by records the later one.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (

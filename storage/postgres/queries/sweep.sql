@@ -3,11 +3,16 @@
 -- messages are never moved. end_reason is 5 for a cancellation and otherwise the dead reason. The
 -- result also reports claimable messages that scan cursors may have missed (W7).
 --
--- $1, $2: specific messages to check.
--- $3, $4 to $9, $10: primary key ranges to scan, up to $5 rows.
--- $6, $7: limits on rows and payload bytes moved, which keep locks short.
--- $8: if false, messages with ordering keys are only reported. The caller moves them in a second
--- run, with $8 true, between lock_keys.sql and promote.sql.
+-- $1, $2: the queue ids and positions of specific messages to check.
+-- $3, $4: the queue id and position at which each primary key range to scan starts.
+-- $5: the maximum number of rows to scan in those ranges.
+-- $6, $7: the maximum rows and payload bytes to move, so that rows are locked only briefly.
+-- $8: whether to move messages with ordering keys instead of those without.
+-- $9, $10: the queue id and position at which each range ends (exclusive).
+-- $11: the scan duration, in microseconds, from which the scanned ids are returned.
+--
+-- If $8 is false, messages with ordering keys are only reported. The caller moves them in a second
+-- run, with $8 true, between try_lock_keys.sql and promote.sql.
 --
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH page AS MATERIALIZED (
@@ -77,7 +82,8 @@ removed AS (
     WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.end_reason IS NOT NULL
     RETURNING d.end_reason, d.now, m.*
 ),
--- Keep the last token with action 0, so that its claim is reported as lost.
+-- Keep the last claim token with action 0 (not settled), so that a worker that presents the token
+-- is told that its claim was lost.
 dead AS (
     INSERT INTO queuebox.dead ({{copied_columns}},
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
@@ -88,7 +94,7 @@ dead AS (
         r.last_error, r.reason_code, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 ),
--- In a BLOCK_ON_DEAD queue a dead head blocks its key (O7), as in settle.sql.
+-- In a BLOCK_ON_DEAD queue a dead head blocks its ordering key (O7), as in settle.sql.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (
@@ -117,7 +123,8 @@ CROSS JOIN (
 ) deferred
 LEFT JOIN LATERAL (
     SELECT * FROM (
-        -- If a limit was reached, resume after the last message moved.
+        -- If the row or byte limit was reached, the next sweep resumes after the last message
+        -- moved.
         SELECT e.queue_id, e.position, true AS truncated
         FROM ending e
         WHERE (e.rank = 1 OR (e.rank <= $6::bigint AND e.bytes <= $7::bigint))
@@ -134,7 +141,9 @@ LEFT JOIN LATERAL (
     ) late
     LIMIT 1
 ) resume ON true
--- The extent and duration of the scan, with all scanned ids if it took $11 microseconds or more.
+-- Return the highest position scanned and the duration of the scan. If the scan took $11
+-- microseconds or more, also return every scanned id, so that the caller can find empty ranges to
+-- skip.
 CROSS JOIN LATERAL (
     SELECT n.newest, n.us,
         CASE WHEN n.us >= $11::bigint THEN (SELECT array_agg(p.queue_id ORDER BY p.queue_id, p.position) FROM page p) END AS queue_ids,
@@ -151,7 +160,8 @@ CROSS JOIN (
         SELECT p.queue_id, min(p.ready_time) AS ready_time
         FROM page p
         WHERE (p.state = 1 AND p.stage = 0 AND p.lease_end <= clock_timestamp()
-               -- A claim should have made this message ready, but skipped it while it was locked.
+               -- Also report delayed messages that have been due for 3 seconds. Claims may have
+               -- skipped them while they were locked.
             OR p.state = 0 AND p.stage = 1 AND p.ready_time <= clock_timestamp() - interval '3 seconds')
           AND NOT p.cancel_requested
           AND (p.expire_time IS NULL OR p.expire_time > clock_timestamp()) AND (p.max_attempts = 0 OR p.attempt < p.max_attempts)

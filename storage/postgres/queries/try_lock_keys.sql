@@ -1,2 +1,2 @@
--- Variant of lock_keys.sql that skips keys locked by other transactions.
+-- Variant of lock_keys.sql that skips ordering keys locked by other transactions.
 {{template "lock_keys" "try"}}

@@ -1,5 +1,5 @@
--- Like unclaim.sql, for a call with claim id $4. Does nothing if the call has been replayed (C15).
--- Deleting the claim_call row waits for a replay in progress.
+-- Like unclaim.sql, for a claim call with claim id $4. Does nothing if the call has been replayed
+-- (C15). Deleting the claim_call row waits for a replay in progress.
 -- Indexes: claim_call_pkey, message_pkey.
 WITH deleted AS MATERIALIZED (
     DELETE FROM queuebox.claim_call c

@@ -1,6 +1,7 @@
--- Enqueues a message in a client transaction by appending it to incoming; the server ingests it
--- after the commit (E12). Only $1 is required. A missing queue violates NOT NULL on queue_id, and
--- an invalid value violates a named constraint. Each placeholder appears once, in order.
+-- Enqueues a message in a client transaction by appending it to the incoming table; the server
+-- ingests it after the commit (E12). Only the payload ($1) is required. A missing queue violates
+-- NOT NULL on queue_id, and an invalid value violates a named constraint. Each placeholder appears
+-- once, in order.
 -- Index: queue_pkey.
 WITH params AS MATERIALIZED (
     SELECT CAST($1 AS bytea) AS payload, CAST($2 AS text) AS content_type, CAST(CAST($3 AS text) AS jsonb) AS attributes,

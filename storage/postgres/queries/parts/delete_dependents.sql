@@ -1,7 +1,10 @@
--- Deletes the idempotency keys and settlement history of the messages in the CTE locked. A message
--- is left out of deletable if another transaction has locked its key. The history search covers the
--- message's lifetime plus an hour on each side, in case the clock was adjusted. The key check is a
--- scalar subquery because PostgreSQL 18 evaluates NOT EXISTS under OR by reading all keys.
+-- Deletes the idempotency keys and settlement history of the messages in the CTE named "locked".
+-- The CTE named "deletable" lists the messages that the including statement may then delete. It
+-- omits messages whose idempotency key is locked by another transaction.
+--
+-- The search for history covers the message's lifetime plus an hour on each side, in case the clock
+-- was adjusted. The idempotency key is checked with a scalar subquery, because PostgreSQL 18
+-- evaluates NOT EXISTS under OR by reading all keys.
 keys AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position
     FROM locked l

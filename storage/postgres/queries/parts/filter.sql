@@ -1,5 +1,5 @@
--- Applies the ListMessagesParams filter ($2 to $10) to row a. ListMessages, Redrive and Purge share
--- it so that they select the same messages.
+-- Applies the ListMessagesParams filter ($2 to $10) to the message row with the alias "a".
+-- ListMessages, Redrive and Purge share it so that they select the same messages.
 (cardinality($2::smallint[]) = 0 OR a.state = ANY ($2::smallint[]))
 AND ($3::text = '' OR a.ordering_key = $3::text COLLATE "C")
 AND (cardinality($4::smallint[]) = 0 OR a.dead_reason = ANY ($4::smallint[]))

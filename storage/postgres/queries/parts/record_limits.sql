@@ -1,8 +1,13 @@
--- The CTEs that claim_limited.sql adds to claim.sql (L1, L2). They do nothing unless a message was
--- leased. If leases are counted ($18), they append a slot for each new lease and for each old lease
--- in $19. They delete the slots $21, found by limit_state.sql. Finally they append the new limit
--- state, computed from the time at which the token bucket is full ($16), its rate ($17) and the
--- oldest slot in use ($20).
+-- The CTEs that claim_limited.sql adds to claim.sql to record usage of the queue's limits (L1, L2).
+-- If any message was leased, they update claim_slot and append a claim_rate row. The caller takes
+-- the parameters from the result of limit_state.sql:
+--
+-- $16: the time at which the token bucket will be full, in Unix nanoseconds.
+-- $17: max_claims_per_second.
+-- $18: whether max_in_flight is set, in which case each new lease gets a claim_slot row.
+-- $19: the positions of old leases whose claim_slot rows are reinserted with a new seq.
+-- $20: the seq of the oldest claim_slot row that is kept.
+-- $21: the seq values of the claim_slot rows to delete.
 slots AS (
     INSERT INTO queuebox.claim_slot (queue_id, position)
     SELECT $1, p.position

@@ -1,11 +1,11 @@
 -- Writes a settlement mark (E12). Shared by client/complete.sql, retry.sql and dead_letter.sql,
--- which define params. It runs in a client transaction, at any isolation level and with any
+-- which define the params CTE. It runs in a client transaction, at any isolation level and with any
 -- settings. If it returns no row, the claim is lost and the client must roll back.
 --
 -- It locks the message and then checks the fence (id, state, token, lease) on the row that the lock
--- returned. Checking the outer row instead could accept an expired lease. State 3 makes every other
--- fence fail, and the infinite lease end is a second safeguard. The mark stores every value that
--- finish.sql needs. The update is HOT.
+-- returned. Checking the row version in the statement's snapshot instead could accept an expired
+-- lease. State 3 (settling) makes every other fence fail, and the infinite lease end is a second
+-- safeguard. The mark stores every value that finish.sql needs. The update is HOT.
 --
 -- Each placeholder appears once, in order, and the text has no percent sign, colon or question
 -- mark, so clients can convert it to any placeholder style.
@@ -23,7 +23,8 @@ bits AS MATERIALIZED (
 ),
 decoded AS MATERIALIZED (
     SELECT b.action, CASE WHEN b.delay_ms IS NOT NULL THEN least(greatest(b.delay_ms, 0), 315360000000) * 1000 END AS delay_us,
-        -- An invalid cast raises an error that describes the oversized value.
+        -- Reject an oversized value with a deliberately invalid cast, whose error message describes
+        -- the problem.
         CASE WHEN octet_length(b.result) > 1048576 /* max_payload_bytes */
             THEN CAST('result of ' || octet_length(b.result) || ' bytes is too large' AS integer) ELSE 0 END AS too_large,
         CASE WHEN octet_length(b.reason_code) > 255
@@ -48,7 +49,7 @@ timed AS MATERIALIZED (
 ),
 checked AS MATERIALIZED (
     SELECT t.queue_id, t.position, t.now, t.attempt, n.action, n.delay_us, n.result, n.reason_code,
-        -- Truncate to 2000 bytes on a character boundary (S9).
+        -- Truncate the error text to 2000 bytes on a character boundary (S9).
         CASE WHEN octet_length(n.raw) <= 2000 THEN n.error
             ELSE convert_from(substring(n.raw FROM 1 FOR CASE WHEN get_byte(n.raw, 2000) & 192 <> 128 THEN 2000
                 WHEN get_byte(n.raw, 1999) & 192 <> 128 THEN 1999 WHEN get_byte(n.raw, 1998) & 192 <> 128 THEN 1998
