@@ -19,6 +19,7 @@ func claimReplayTests() []testCase {
 		{name: "C14_shows_renewed_lease", clocks: settable, run: replayRenewed},
 		{name: "C14_empty_if_no_claim_is_held", clocks: settable, run: replayNone},
 		{name: "C14_empty_claim_is_not_recorded", clocks: settable, run: replayEmpty},
+		{name: "C14_empty_claim_batched_with_replay_is_not_recorded", clocks: settable, run: replayWithEmptyClaim, needs: capRowLocks},
 		{name: "C14_different_worker_is_rejected", clocks: settable, run: replayOtherWorker},
 		{name: "C14_claim_id_is_scoped_to_queue", clocks: bothClocks, run: replayOtherQueue},
 		{name: "C14_batched_with_new_claims", clocks: settable, run: replayBatched},
@@ -213,4 +214,23 @@ func replayPaused(t *testing.T, e *env) {
 	got := e.claimWithID(t, "A", claimID(2), 1)
 	require.Equal(t, storage.ClaimServed, got.Status)
 	require.Empty(t, got.Messages)
+}
+
+// The replay makes the transaction commit, although the new claim in the same batch finds only a
+// locked row. The commit must not record the new claim's id.
+func replayWithEmptyClaim(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 2)
+	e.claimWithID(t, "A", claimID(1), 1)
+	release := e.in.LockRow(t, refs[1], LockOnly)
+	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
+		{Max: 1, Lease: lease, WorkerID: "A", ClaimID: claimID(1)},
+		{Max: 1, Lease: lease, WorkerID: "B", ClaimID: claimID(2)},
+	}})
+	release()
+	require.Equal(t, storage.ClaimReplayed, res.Calls[0].Status)
+	require.Empty(t, res.Calls[1].Messages)
+
+	retry := e.claimWithID(t, "B", claimID(2), 1)
+	require.Equal(t, storage.ClaimServed, retry.Status)
+	require.Equal(t, refs[1:], refsOf(retry.Messages))
 }

@@ -213,7 +213,9 @@ func (k *claimer) run(ctx context.Context) (txAction, error) {
 	if err != nil {
 		return rollback, err
 	}
-	if allowed > 0 && (len(selected) > 0 || k.moved) {
+	// If the transaction commits for any reason, it must not keep unused claim id reservations.
+	wrote = wrote || k.moved || len(selected) > 0
+	if allowed > 0 && wrote {
 		if err := k.recordCalls(ctx); err != nil {
 			return rollback, err
 		}
@@ -223,7 +225,7 @@ func (k *claimer) run(ctx context.Context) (txAction, error) {
 			return rollback, err
 		}
 	}
-	return txAction(wrote || k.moved || len(selected) > 0), nil
+	return txAction(wrote), nil
 }
 
 // serialize takes the queue-wide locks that a claim must acquire before any other lock. These are
