@@ -168,6 +168,9 @@ func (b *bulkOp) runBatchWithRetry(ctx context.Context, s *session, maxCount int
 		if !ok || !transient(rpcErr.code) || try == batchTries || ctx.Err() != nil {
 			return n, more, err
 		}
+		if b.flags.Max > 0 {
+			return n, more, fmt.Errorf("%w; the last batch may have been applied and a retry could exceed --max, so check the queue first", err)
+		}
 		s.note("%s; retrying", rpcErr)
 		s.pause(ctx, try)
 	}

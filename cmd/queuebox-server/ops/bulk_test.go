@@ -182,6 +182,20 @@ func TestRedriveSurvivesServerRestart(t *testing.T) {
 	require.Zero(t, h.left)
 }
 
+func TestMaxIsNotExceededAfterLostResponse(t *testing.T) {
+	h := &backlog{left: 100}
+	h.before = func(call int) (*queueboxv1.RedriveMessagesResponse, error) {
+		if call == 1 {
+			h.left -= 10 // The batch commits, but its response is lost.
+			return nil, status.Error(codes.Unavailable, "connection reset")
+		}
+		return nil, nil
+	}
+	got := h.serve(t).run("redrive", "jobs", "--all-dead", "--max=10")
+	require.EqualValues(t, 90, h.left)
+	requireFailure(t, got.err, "a retry could exceed --max")
+}
+
 func TestPartialFailureReportsCount(t *testing.T) {
 	h := &backlog{left: 2000}
 	h.before = func(call int) (*queueboxv1.RedriveMessagesResponse, error) {
