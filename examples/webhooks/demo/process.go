@@ -89,6 +89,11 @@ func (p *process) await(ctx context.Context, prefix string) (string, error) {
 		select {
 		case <-change:
 		case <-p.exited:
+			select {
+			case <-change:
+				continue // The process printed more lines before it exited.
+			default:
+			}
 			return "", fmt.Errorf("%s exited (%v) without printing %q:\n%s", p.name, p.err, prefix, p.output()) //nolint:errorlint // p.err may be nil
 		case <-ctx.Done():
 			return "", fmt.Errorf("%s did not print %q: %w\n%s", p.name, prefix, ctx.Err(), p.output())
