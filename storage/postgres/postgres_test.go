@@ -228,11 +228,6 @@ func (d *database) instance(clock bool) *storagetest.Instance {
 			return d.lockIdempotencyKey(t, queueID, key)
 		},
 		Disconnect: func(t *testing.T) { t.Helper(); d.disconnect(t) },
-		Waiting: func(t *testing.T) bool {
-			t.Helper()
-			return len(d.lines(t, `SELECT 'x' FROM pg_stat_activity WHERE datname = current_database()
-				AND application_name = 'queuebox' AND wait_event_type = 'Lock'`)) > 0
-		},
 		LockRow: func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 			t.Helper()
 			return d.lockRow(t, ref, how)

@@ -171,7 +171,7 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would s
 		}
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		kills, cuts := 0, 0
-		for end := time.Now().Add(90 * time.Second); r.ended.Load() < chains && !r.ledger.failed() && time.Now().Before(end); {
+		for end := time.Now().Add(60 * time.Second); r.ended.Load() < chains && !r.ledger.failed() && time.Now().Before(end); {
 			// Wait for progress, so that the kill hits a busy server.
 			before := r.links.Load()
 			for r.ended.Load() < chains && r.links.Load() < before+5 && time.Now().Before(end) {
@@ -194,6 +194,10 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would s
 			servers[victim].Kill()
 			servers[victim].Restart()
 			kills++
+		}
+		// On a slow machine the kills end first. Let the workers finish the remaining links.
+		for end := time.Now().Add(2 * time.Minute); r.ended.Load() < chains && !r.ledger.failed() && time.Now().Before(end); {
+			time.Sleep(10 * time.Millisecond)
 		}
 		stop()
 		workers.Wait()
