@@ -97,6 +97,8 @@ func (values) List(json []byte) any {
 // uniqueidentifier.
 func (values) TokenText(t [16]byte) string { return mssqldb.UniqueIdentifier(t).String() }
 
+func (values) BytesText(b []byte) string { return base64.StdEncoding.EncodeToString(b) }
+
 // NameText implements sqlengine.Values. It returns base64, which OPENJSON decodes into a varbinary
 // column.
 func (values) NameText(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }

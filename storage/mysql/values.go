@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"database/sql"
+	"encoding/base64"
 	"encoding/hex"
 	"fmt"
 	"time"
@@ -51,6 +52,8 @@ func (values) Text(s string) any {
 
 // Name implements sqlengine.Values.
 func (v values) Name(s string) any { return v.Text(s) }
+
+func (values) BytesText(b []byte) string { return base64.StdEncoding.EncodeToString(b) }
 
 // NameText implements sqlengine.Values.
 func (values) NameText(s string) string { return s }

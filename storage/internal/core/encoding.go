@@ -14,6 +14,18 @@ import (
 // ordering key first.
 func Keyed(ref storage.Ref) bool { return ref.Position&1 == 1 }
 
+// PositionOf returns the position for a message's row id: twice the id, plus one if the message has
+// an ordering key.
+func PositionOf(id int64, keyed bool) int64 {
+	if keyed {
+		return id<<1 | 1
+	}
+	return id << 1
+}
+
+// IDOf returns the row id for a position. It reverses [PositionOf].
+func IDOf(position int64) int64 { return position >> 1 }
+
 // claimBytes is the size of an encoded claim: a big-endian position followed by the token.
 const claimBytes = 8 + len(storage.Token{})
 

@@ -63,7 +63,7 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 		return commit, err
 	}
 	// If the lease has expired since the check above, the sweep will end the message.
-	n, err := c.exec(ctx, qCancelRequest, arg("queue_id", out.Ref.QueueID), arg("id", idOf(out.Ref.Position)))
+	n, err := c.exec(ctx, qCancelRequest, arg("queue_id", out.Ref.QueueID), arg("id", core.IDOf(out.Ref.Position)))
 	if err == nil && n > 0 {
 		out.State = storage.StateProcessing
 	}
@@ -102,7 +102,7 @@ func (s *Store) withMessageLock(
 			return fn(c, lockedKeys{}, locked)
 		})
 	}
-	ctx, cancel := context.WithTimeout(ctx, core.MaxRowWait)
+	ctx, cancel := context.WithTimeout(ctx, s.limits.MessageWait)
 	defer cancel()
 	done := false
 	err := s.fence.WhenUnlocked(ctx, ref, func() (bool, error) {

@@ -27,7 +27,7 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 		}
 		steps := []step{clockStep(&now)}
 		if len(claims) > 0 {
-			steps = append(steps, queryStep(qCheckClaims, args(c.list(list)), func(rows *sql.Rows) error {
+			steps = append(steps, queryStep(qCheckClaims, args(c.list(list)), func(rows Row) error {
 				var i int
 				var cancelRequested sql.NullBool
 				err := rows.Scan(&i, &cancelRequested)

@@ -236,7 +236,7 @@ func (k *claimer) serialize(ctx context.Context, hasWork bool) error {
 		return nil
 	}
 	if lock := k.c.s.engine.ClaimLock; lock != nil {
-		tx, ok := k.c.q.(Transaction)
+		tx, ok := k.c.querier().(Transaction)
 		if !ok {
 			return errors.New("the claim lock requires a transaction")
 		}
@@ -255,7 +255,7 @@ func (k *claimer) serialize(ctx context.Context, hasWork bool) error {
 func (k *claimer) nextReadyStep() step {
 	k.res.NextReady = time.Time{}
 	list := args(arg("queue_id", k.p.QueueID), arg("now", k.c.s.engine.Values.Time(k.res.Now)))
-	return queryStep(qClaimNext, list, func(rows *sql.Rows) error {
+	return queryStep(qClaimNext, list, func(rows Row) error {
 		err := rows.Scan(&k.res.NextReady)
 		k.res.NextReady = k.res.NextReady.UTC()
 		return err
@@ -333,14 +333,14 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list []Arg) error {
 	reservations := k.reservations
 	k.reservations = nil
-	err := k.c.pipeline(ctx, append(reservations, queryStep(q, list, func(rows *sql.Rows) error {
+	err := k.c.pipeline(ctx, append(reservations, queryStep(q, list, func(rows Row) error {
 		var m candidate
 		err := rows.Scan(&m.id, &m.negPriority, &m.ready, &m.payloadBytes, &m.wireBytes, &m.claimable)
 		m.ready = m.ready.UTC()
 		*into = append(*into, m)
 		return err
 	}))...)
-	if err != nil && len(reservations) > 0 && k.c.s.engine.Errors.Duplicate(err) {
+	if err != nil && len(reservations) > 0 && k.c.s.runner.Duplicate(err) {
 		k.idConflict = true
 		return nil
 	}
@@ -407,9 +407,9 @@ func (k *claimer) lease(ctx context.Context, selected []candidate, extra []step)
 	claimed := make([]storage.Claimed, len(selected))
 	err := k.c.pipeline(ctx, append([]step{
 		expectStep(qClaimLease, len(selected), k.c.list(leases), arg("queue_id", k.p.QueueID)),
-		queryStep(qClaimRead, args(k.c.ids(ids)), func(rows *sql.Rows) error {
-			m, err := k.c.scanClaimed(rows)
-			if i, ok := indexByID[idOf(m.Message.Ref.Position)]; ok {
+		queryStep(qClaimRead, args(k.c.ids(ids)), func(rows Row) error {
+			m, err := ScanClaimed(k.c.s.engine.Values, rows)
+			if i, ok := indexByID[core.IDOf(m.Message.Ref.Position)]; ok {
 				claimed[i] = m
 			}
 			return err

@@ -3,7 +3,6 @@ package sqlengine
 import (
 	"cmp"
 	"context"
-	"database/sql"
 	"slices"
 
 	"github.com/queuebox/queuebox/storage"
@@ -48,7 +47,7 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 		return false, nil
 	}
 	calls := make(map[storage.ClaimID]storedCall)
-	err = k.c.each(ctx, qClaimCallLock, args(arg("queue_id", k.p.QueueID), k.c.list(k.claimIDs(nil))), func(rows *sql.Rows) error {
+	err = k.c.each(ctx, qClaimCallLock, args(arg("queue_id", k.p.QueueID), k.c.list(k.claimIDs(nil))), func(rows Row) error {
 		var id storage.ClaimID
 		var call storedCall
 		err := rows.Scan(k.c.s.engine.Values.ScanToken((*[16]byte)(&id)), &call.worker, &call.replayed, &call.held)
@@ -68,14 +67,14 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 		default:
 			k.res.Calls[i].Status = storage.ClaimReplayed
 			for _, h := range core.DecodeClaims(k.p.QueueID, stored.held) {
-				list = append(list, []any{idOf(h.Ref.Position), k.tokenText(h.Token)})
+				list = append(list, []any{core.IDOf(h.Ref.Position), k.tokenText(h.Token)})
 			}
 		}
 	}
 	found := make(map[storage.HeldClaim]storage.Claimed, len(list))
 	if len(list) > 0 {
-		err = k.c.each(ctx, qClaimReplay, args(arg("queue_id", k.p.QueueID), k.c.list(list)), func(rows *sql.Rows) error {
-			m, err := k.c.scanClaimed(rows)
+		err = k.c.each(ctx, qClaimReplay, args(arg("queue_id", k.p.QueueID), k.c.list(list)), func(rows Row) error {
+			m, err := ScanClaimed(k.c.s.engine.Values, rows)
 			found[storage.HeldClaim{Ref: m.Message.Ref, Token: m.Token}] = m
 			return err
 		})

@@ -62,7 +62,7 @@ func (q queueRetention) deadCutoff(now time.Time) time.Time {
 // also returns the database time, which is zero if no queue matched.
 func (c *session) readRetentions(ctx context.Context, after int32, limit int) (queues []queueRetention, now time.Time, err error) {
 	params := args(arg("after", after), arg("limit", int64(limit)))
-	err = c.each(ctx, qQueueRetention, params, func(rows *sql.Rows) error {
+	err = c.each(ctx, qQueueRetention, params, func(rows Row) error {
 		var (
 			q               queueRetention
 			completed, dead int64
@@ -169,7 +169,7 @@ func (k *counter) nowArg() Arg { return arg("now", k.s.engine.Values.Time(k.now)
 func (k *counter) addLive(ctx context.Context, c *session, q statement, params []Arg) (n, last int64, err error) {
 	// A failed read may be retried, so apply the counts only after it succeeds.
 	var pages []func()
-	err = c.each(ctx, q, params, func(rows *sql.Rows) error {
+	err = c.each(ctx, q, params, func(rows Row) error {
 		var (
 			p       storage.QueueStats
 			id      int32
@@ -218,7 +218,7 @@ func (k *counter) addFinished(
 		err := k.page(ctx, func(c *session, limit int64) error {
 			var n int64
 			retained, last = make(map[int32]int64), after
-			err := c.each(ctx, q, args(arg("after", after), arg("limit", limit)), func(rows *sql.Rows) error {
+			err := c.each(ctx, q, args(arg("after", after), arg("limit", limit)), func(rows Row) error {
 				var scanned, count int64
 				err := rows.Scan(&last, &scanned, &count)
 				retained[last] = count
@@ -411,7 +411,7 @@ func (s *Store) storeCounts(ctx context.Context, k *counter, idle time.Duration)
 			if err == nil && n < int64(len(rows)) {
 				_, err = c.exec(ctx, qStatsInsert, c.list(rows), asOf)
 			}
-			if err != nil && s.engine.Errors.Duplicate(err) {
+			if err != nil && s.runner.Duplicate(err) {
 				err = errConflict // another replica inserted counts for the same queue
 			}
 			return commit, err

@@ -64,7 +64,7 @@ type diagnosis struct {
 }
 
 func (d diagnosis) readLive(c *session, list [][]any) step {
-	return queryStep(qDiagnoseLive, args(c.list(list)), func(rows *sql.Rows) error {
+	return queryStep(qDiagnoseLive, args(c.list(list)), func(rows Row) error {
 		var (
 			i                       int
 			key, delay              sql.NullInt64
@@ -91,7 +91,7 @@ func (d diagnosis) readLive(c *session, list [][]any) step {
 }
 
 func (d diagnosis) readHistory(c *session, list [][]any) step {
-	return queryStep(qDiagnoseHistory, args(c.list(list)), func(rows *sql.Rows) error {
+	return queryStep(qDiagnoseHistory, args(c.list(list)), func(rows Row) error {
 		var i int
 		var r core.Record
 		var settled, available sql.NullTime
@@ -103,7 +103,7 @@ func (d diagnosis) readHistory(c *session, list [][]any) step {
 }
 
 func (d diagnosis) readFinished(c *session, list [][]any) step {
-	return queryStep(qDiagnoseFinished, args(c.list(list)), func(rows *sql.Rows) error {
+	return queryStep(qDiagnoseFinished, args(c.list(list)), func(rows Row) error {
 		var (
 			i         int
 			hasKey    bool
@@ -123,7 +123,7 @@ func (d diagnosis) readFinished(c *session, list [][]any) step {
 }
 
 func (d diagnosis) readOthers(c *session, list [][]any) step {
-	return queryStep(qDiagnoseOthers, args(c.list(list)), func(rows *sql.Rows) error {
+	return queryStep(qDiagnoseOthers, args(c.list(list)), func(rows Row) error {
 		var i int
 		err := rows.Scan(&i)
 		d.facts[i].OtherTokens = true

@@ -3,6 +3,9 @@
 // reads and then writes. This package defines those steps. An [Engine] supplies the SQL, parameter
 // types and error codes. Tests on MariaDB therefore cover the same Go code that runs on SQL Server.
 //
+// SQLite uses this package for queue management, inspection, operator calls, sweeps and client
+// transactions. It supplies a [Runner] instead of an Engine; see [NewWithRunner].
+//
 // # Statements
 //
 // Each statement is a file in the engine's queries directory, rendered by package sqlfile. It has
@@ -37,6 +40,6 @@
 //
 // # Reads
 //
-// Reads run outside transactions, so each statement sees the latest committed rows. Messages move
+// Reads need not share a snapshot, so each statement may see newly committed rows. Messages move
 // between tables, and a lookup that finds nothing therefore checks the live table again.
 package sqlengine

@@ -79,6 +79,8 @@ type Values interface {
 	TokenText(t [16]byte) string
 	// NameText formats a name for a JSON list. Engines with binary names use base64.
 	NameText(s string) string
+	// BytesText formats a content hash for a JSON list.
+	BytesText(b []byte) string
 	// ScanToken returns a scanner for a token column. NULL becomes the zero token.
 	ScanToken(into *[16]byte) sql.Scanner
 }

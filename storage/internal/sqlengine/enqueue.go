@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -206,7 +205,7 @@ func (b *batch) readMaxAttempts(ctx context.Context) (map[int32]int32, error) {
 		}
 	}
 	clear(attemptLimits)
-	err := b.c.each(ctx, qEnqueueQueues, args(b.c.list(list)), func(rows *sql.Rows) error {
+	err := b.c.each(ctx, qEnqueueQueues, args(b.c.list(list)), func(rows Row) error {
 		var id, maxAttempts int32
 		err := rows.Scan(&b.now, &id, &maxAttempts)
 		attemptLimits[id] = maxAttempts
@@ -235,7 +234,7 @@ func (b *batch) occupiedKeys(ctx context.Context, keys map[core.Key]int64) (map[
 		return occupied, nil
 	}
 	clear(occupied)
-	err := b.c.each(ctx, qEnqueueKeys, args(b.c.ids(list)), func(rows *sql.Rows) error {
+	err := b.c.each(ctx, qEnqueueKeys, args(b.c.ids(list)), func(rows Row) error {
 		var id int64
 		var parked bool
 		err := rows.Scan(&id, &parked)
@@ -247,7 +246,7 @@ func (b *batch) occupiedKeys(ctx context.Context, keys map[core.Key]int64) (map[
 
 func (b *batch) recordInserted(rows []MessageRow, ids []int64) {
 	for n, i := range b.New {
-		b.Inserted(i, storage.Ref{QueueID: rows[n].QueueID, Position: positionOf(ids[n], rows[n].KeyID != 0)}, rows[n].ReadyTime)
+		b.Inserted(i, storage.Ref{QueueID: rows[n].QueueID, Position: core.PositionOf(ids[n], rows[n].KeyID != 0)}, rows[n].ReadyTime)
 	}
 }
 

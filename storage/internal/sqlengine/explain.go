@@ -44,7 +44,7 @@ func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) erro
 		v               = c.s.engine.Values
 		now             = arg("now", v.Time(x.Now))
 		queue           = arg("queue_id", m.Ref.QueueID)
-		id              = arg("id", idOf(m.Ref.Position))
+		id              = arg("id", core.IDOf(m.Ref.Position))
 		stage, state    int
 		negPriority     int64
 		readyTime       time.Time
@@ -73,7 +73,7 @@ func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) erro
 	x.Parked = stage == stageParked
 	switch {
 	case head.Valid:
-		x.Head = storage.Ref{QueueID: m.Ref.QueueID, Position: positionOf(head.Int64, true)}
+		x.Head = storage.Ref{QueueID: m.Ref.QueueID, Position: core.PositionOf(head.Int64, true)}
 		x.HeadState = storage.State(headState.Int16)
 	case blockedBy.Valid:
 		x.Head, x.HeadState = storage.Ref{QueueID: m.Ref.QueueID, Position: blockedBy.Int64}, storage.StateDead

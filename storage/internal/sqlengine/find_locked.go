@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -22,7 +21,7 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 				continue
 			}
 			list := c.list([][]any{{name.QueueID, c.s.engine.Values.NameText(name.Name)}})
-			err := c.each(ctx, qIdempotencyTryLock, args(list), func(*sql.Rows) error { return nil })
+			err := c.each(ctx, qIdempotencyTryLock, args(list), func(Row) error { return nil })
 			if locked[name] = err != nil; err != nil && !s.engine.Errors.LockTimeout(err) {
 				return err
 			}
@@ -54,7 +53,7 @@ func (c *session) findLockedOrderingKeys(ctx context.Context, names []core.Key, 
 		return nil
 	}
 	byID := make(map[int64]core.Key)
-	err := c.each(ctx, qKeyIDs, args(c.names(core.SortKeys(names))), func(rows *sql.Rows) error {
+	err := c.each(ctx, qKeyIDs, args(c.names(core.SortKeys(names))), func(rows Row) error {
 		var id int64
 		var n core.Key
 		err := rows.Scan(&id, &n.QueueID, &n.Name)
@@ -68,7 +67,7 @@ func (c *session) findLockedOrderingKeys(ctx context.Context, names []core.Key, 
 	for id := range byID {
 		ids = append(ids, id)
 	}
-	return c.each(ctx, qKeyTryLock, args(c.ids(ids)), func(rows *sql.Rows) error {
+	return c.each(ctx, qKeyTryLock, args(c.ids(ids)), func(rows Row) error {
 		var id int64
 		err := rows.Scan(&id)
 		delete(locked, byID[id])

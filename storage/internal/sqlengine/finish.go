@@ -31,7 +31,7 @@ type mark struct {
 }
 
 func (m mark) ref() storage.Ref {
-	return storage.Ref{QueueID: m.queueID, Position: positionOf(m.id, m.key.Valid)}
+	return storage.Ref{QueueID: m.queueID, Position: core.PositionOf(m.id, m.key.Valid)}
 }
 
 // Finish implements storage.ClientTx. It scans for settlement marks without locking and applies
@@ -46,7 +46,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 	from := s.markedCursor.start()
 	err := s.read(ctx, "finish: scan", func(c *session) error {
 		marks = nil
-		err := c.each(ctx, qMarkScan, args(arg("from", from), arg("limit", limit)), func(r *sql.Rows) error {
+		err := c.each(ctx, qMarkScan, args(arg("from", from), arg("limit", limit)), func(r Row) error {
 			var m mark
 			err := r.Scan(&m.seq, &m.queueID, &m.id, &m.key)
 			marks = append(marks, m)
@@ -228,7 +228,7 @@ func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int
 		rows[i] = []any{m.id, m.queueID}
 	}
 	locked := make(map[int64]markedMessage, len(marks))
-	err := c.each(ctx, qFinishLock, args(c.list(rows)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qFinishLock, args(c.list(rows)), func(rows Row) error {
 		var (
 			m       markedMessage
 			outcome sql.NullInt16

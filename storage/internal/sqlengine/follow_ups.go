@@ -48,7 +48,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		}
 		// Store the follow-ups' references, so that a retried completion can return them (S5).
 		refs := arg("follow_ups", s.engine.Values.List(core.EncodeRefs(out.Items[0].FollowUps)))
-		if err := c.execExpect(ctx, qCompleteFollowUps, 1, arg("queue_id", it.Ref.QueueID), arg("id", idOf(it.Ref.Position)), refs); err != nil {
+		if err := c.execExpect(ctx, qCompleteFollowUps, 1, arg("queue_id", it.Ref.QueueID), arg("id", core.IDOf(it.Ref.Position)), refs); err != nil {
 			return rollback, err
 		}
 		ready, _, err := c.promote(ctx, keys.ids)

@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -56,19 +55,19 @@ func (b *batch) lockOwners(ctx context.Context) (map[core.Key]core.KeyOwner, err
 	if b.noWait {
 		lock = qIdempotencyTryLock
 	}
-	err := b.c.each(ctx, lock, args(b.c.names(core.SortKeys(names))), func(rows *sql.Rows) error {
+	err := b.c.each(ctx, lock, args(b.c.names(core.SortKeys(names))), func(rows Row) error {
 		var k core.Key
 		var h core.KeyOwner
 		err := rows.Scan(&k.QueueID, &k.Name, &h.Position, &h.Hash)
 		owners[k] = h
-		messages = append(messages, []any{k.QueueID, idOf(h.Position)})
+		messages = append(messages, []any{k.QueueID, core.IDOf(h.Position)})
 		return err
 	})
 	if err != nil || len(owners) == 0 {
 		return owners, err
 	}
 	states := make(map[int64]storage.State, len(messages))
-	err = b.c.each(ctx, qMessageStates, args(b.c.list(messages)), func(rows *sql.Rows) error {
+	err = b.c.each(ctx, qMessageStates, args(b.c.list(messages)), func(rows Row) error {
 		var id int64
 		var state storage.State
 		err := rows.Scan(&id, &state)
@@ -78,7 +77,7 @@ func (b *batch) lockOwners(ctx context.Context) (map[core.Key]core.KeyOwner, err
 		return err
 	})
 	for k, h := range owners {
-		h.State, h.Exists = states[idOf(h.Position)]
+		h.State, h.Exists = states[core.IDOf(h.Position)]
 		owners[k] = h
 	}
 	return owners, err
@@ -95,7 +94,7 @@ func (b *batch) storeKeys(ctx context.Context) error {
 		return nil
 	}
 	_, err := b.c.exec(ctx, qIdempotencyAdd, b.keyList(b.insertKeys))
-	if err != nil && b.c.s.engine.Errors.Duplicate(err) {
+	if err != nil && b.c.s.runner.Duplicate(err) {
 		return errConflict
 	}
 	return err
@@ -114,7 +113,7 @@ func (b *batch) keyList(indexes []int) Arg {
 		i := indexByKey[name]
 		list[n] = []any{
 			name.QueueID, b.c.s.engine.Values.NameText(name.Name), b.Items[i].Ref.Position,
-			b.messages[i].ContentHash[:],
+			b.c.s.engine.Values.BytesText(b.messages[i].ContentHash[:]),
 		}
 	}
 	return b.c.list(list)

@@ -49,7 +49,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	from := s.incomingCursor.start()
 	err := s.read(ctx, "ingest: scan", func(c *session) error {
 		rows = nil
-		err := c.each(ctx, qIngestScan, args(arg("from", from), arg("limit", limit)), func(r *sql.Rows) error {
+		err := c.each(ctx, qIngestScan, args(arg("from", from), arg("limit", limit)), func(r Row) error {
 			var row incoming
 			err := r.Scan(&row.id, &row.queueID, &row.orderingKey, &row.idempotent, &row.bytes)
 			rows = append(rows, row)
@@ -197,7 +197,7 @@ func (c *session) lockIncoming(ctx context.Context, first int64, batch []incomin
 			rows = append(rows, seen{id: r.id})
 		}
 	} else {
-		err := c.each(ctx, qIngestScanKeyed, args(arg("from", first), arg("last", batch[len(batch)-1].id)), func(r *sql.Rows) error {
+		err := c.each(ctx, qIngestScanKeyed, args(arg("from", first), arg("last", batch[len(batch)-1].id)), func(r Row) error {
 			var row seen
 			err := r.Scan(&row.id, &row.key.QueueID, &row.key.Name)
 			_, locked := keys.byName[row.key]
@@ -217,7 +217,7 @@ func (c *session) lockIncoming(ctx context.Context, first int64, batch []incomin
 		return nil, nil
 	}
 	locked := make(map[int64]incomingMessage, len(list))
-	err := c.each(ctx, qIngestLock, args(c.ids(list)), func(r *sql.Rows) error {
+	err := c.each(ctx, qIngestLock, args(c.ids(list)), func(r Row) error {
 		row, err := scanIncoming(r)
 		locked[row.id] = row
 		return err
@@ -241,7 +241,7 @@ func (c *session) lockIncoming(ctx context.Context, first int64, batch []incomin
 	return out, nil
 }
 
-func scanIncoming(r *sql.Rows) (incomingMessage, error) {
+func scanIncoming(r Row) (incomingMessage, error) {
 	var (
 		m                 incomingMessage
 		delay             sql.NullInt64
@@ -325,13 +325,13 @@ func (c *session) deadLetterReused(ctx context.Context, now time.Time, moves []d
 	}
 	ids := make([]int64, len(moves))
 	for i, b := range moves {
-		ids[i] = idOf(b.ref.Position)
+		ids[i] = core.IDOf(b.ref.Position)
 	}
 	if err := c.execExpect(ctx, qIngestReused, len(ids), c.ids(ids)); err != nil {
 		return err
 	}
 	var heads []deadHead
-	err := c.each(ctx, qIngestReusedHeads, args(c.ids(ids)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qIngestReusedHeads, args(c.ids(ids)), func(rows Row) error {
 		var (
 			id int64
 			d  deadHead

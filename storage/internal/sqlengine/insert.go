@@ -50,14 +50,10 @@ const (
 
 // insert inserts messages and returns their ids, which increase in row order.
 func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error) {
-	st, err := c.statement(qMessageInsert)
-	if err != nil {
-		return nil, err
-	}
 	ids := make([]int64, 0, len(rows))
 	for len(rows) > 0 {
 		n := rowsPerInsert(rows)
-		inserted, err := c.s.engine.Insert(ctx, c.q, Statement{Text: st.text, Bind: st.bind}, rows[:n:n])
+		inserted, err := c.conn.Insert(ctx, rows[:n:n])
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", qMessageInsert, err)
 		}

@@ -3,7 +3,6 @@ package sqlengine
 import (
 	"cmp"
 	"context"
-	"database/sql"
 	"fmt"
 	"math"
 	"slices"
@@ -31,11 +30,8 @@ const (
 	qIDsMarked         statement = "ids_marked"
 )
 
-// One ListMessages statement scans up to listScanRows rows or fetches up to listFetchRows by id.
-const (
-	listScanRows  = 5000
-	listFetchRows = 500
-)
+// listScanRows limits the rows that one ListMessages statement scans.
+const listScanRows = 5000
 
 // GetMessage implements storage.Inspector.
 func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
@@ -53,10 +49,10 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 // message reads a live or retained message, or returns ErrMessageNotFound. It checks the live table
 // again at the end in case a concurrent redrive moved the message back (O7).
 func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
-	params := args(arg("id", idOf(ref.Position)), arg("queue_id", ref.QueueID), arg("payload", payload))
+	params := args(arg("id", core.IDOf(ref.Position)), arg("queue_id", ref.QueueID), arg("payload", payload))
 	for _, lookup := range []struct {
 		q    statement
-		scan func(rows *sql.Rows) (storage.Message, error)
+		scan func(rows Row) (storage.Message, error)
 	}{
 		{qMessageLive, c.scanVisible},
 		{qMessageCompleted, scanFinished},
@@ -64,7 +60,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 		{qMessageLive, c.scanVisible},
 	} {
 		var m storage.Message
-		err := c.each(ctx, lookup.q, params, func(rows *sql.Rows) (err error) {
+		err := c.each(ctx, lookup.q, params, func(rows Row) (err error) {
 			m, err = lookup.scan(rows)
 			return err
 		})
@@ -85,7 +81,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 // reads a queue's ids from a secondary index, and byIDs fetches those rows.
 type listSource struct {
 	list, byIDs, page, ids statement
-	scan                   func(c *session, rows *sql.Rows) (storage.Message, error)
+	scan                   func(c *session, rows Row) (storage.Message, error)
 }
 
 // listSources returns the tables that can match the filter, in the order in which messages move
@@ -94,7 +90,7 @@ func listSources(p storage.ListMessagesParams) []listSource {
 	has := func(states ...storage.State) bool {
 		return len(p.States) == 0 || slices.ContainsFunc(p.States, func(s storage.State) bool { return slices.Contains(states, s) })
 	}
-	finished := func(_ *session, rows *sql.Rows) (storage.Message, error) { return scanFinished(rows) }
+	finished := func(_ *session, rows Row) (storage.Message, error) { return scanFinished(rows) }
 	live := listSource{qListLive, qListLiveByID, qPageLive, qIDsLive, (*session).scanVisible}
 	if !has(storage.StatePending, storage.StateProcessing) || len(p.DeadReasons) > 0 {
 		live.page, live.ids = "", qIDsMarked // a live message can match only if it has a settlement mark (E12)
@@ -155,7 +151,7 @@ func (c *session) listTable(ctx context.Context, k listSource, p storage.ListMes
 	if len(p.Positions) > 0 {
 		for _, position := range p.Positions {
 			if position > 0 {
-				ids = append(ids, idOf(position))
+				ids = append(ids, core.IDOf(position))
 			}
 		}
 		return c.listByIDs(ctx, k, p, filters, ids)
@@ -179,12 +175,12 @@ func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMes
 	ids = slices.Compact(ids)
 	slices.Reverse(ids)
 	var found []storage.Message
-	for chunk := range slices.Chunk(ids, listFetchRows) {
-		if chunk[len(chunk)-1] > idOf(p.Before) {
+	for chunk := range slices.Chunk(ids, c.s.limits.FetchRows) {
+		if chunk[len(chunk)-1] > core.IDOf(p.Before) {
 			continue
 		}
 		params := append(args(c.ids(chunk), arg("payload", p.Payload)), filters...)
-		err := c.each(ctx, k.byIDs, params, func(rows *sql.Rows) error {
+		err := c.each(ctx, k.byIDs, params, func(rows Row) error {
 			m, err := k.scan(c, rows)
 			requested := len(p.Positions) == 0 || slices.Contains(p.Positions, m.Ref.Position)
 			if m.Ref.Position < p.Before && requested {
@@ -203,16 +199,16 @@ func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMes
 // the end.
 func (c *session) listPages(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
 	var found []storage.Message
-	add := func(rows *sql.Rows) error {
+	add := func(rows Row) error {
 		m, err := k.scan(c, rows)
 		if m.Ref.Position < p.Before {
 			found = append(found, m)
 		}
 		return err
 	}
-	for last := idOf(p.Before); last > 0 && len(found) <= p.Limit; {
+	for last := core.IDOf(p.Before); last > 0 && len(found) <= p.Limit; {
 		var first int64
-		err := c.each(ctx, k.page, args(arg("queue_id", p.QueueID), arg("last", last), arg("rows", int64(listScanRows-1))), func(rows *sql.Rows) error {
+		err := c.each(ctx, k.page, args(arg("queue_id", p.QueueID), arg("last", last), arg("rows", int64(listScanRows-1))), func(rows Row) error {
 			return rows.Scan(&first)
 		})
 		if err != nil {

@@ -22,6 +22,6 @@ func TestListReportsFailedIDQuery(t *testing.T) {
 	p := storage.ListMessagesParams{Limit: 1}
 	live := listSources(p)[0]
 	store := &Store{statements: map[statement]compiled{live.ids: {bind: func([]Arg) []any { return nil }}}}
-	_, err := (&session{s: store, q: failingQuerier{}}).listTable(t.Context(), live, p, nil)
+	_, err := (&session{store, poolConn{store, failingQuerier{}}}).listTable(t.Context(), live, p, nil)
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// list encodes rows as the :list argument, a JSON array of arrays. Byte slices become base64. The
-// caller formats tokens with Values.TokenText, names with Values.NameText and times with jsonTime.
+// list encodes rows as the :list argument, a JSON array of arrays. The caller formats times with
+// jsonTime, and tokens, names and hashes with the methods of Values.
 func (c *session) list(rows [][]any) Arg { return c.namedList("list", rows) }
 
 // ids encodes a :list argument with one id per row.

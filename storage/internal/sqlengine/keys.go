@@ -133,7 +133,7 @@ func (c *session) lockKeyIDs(ctx context.Context, ids []int64, policy lockPolicy
 	if len(ids) == 0 {
 		return k, nil
 	}
-	err := c.each(ctx, qKeyNames, args(c.ids(ids)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qKeyNames, args(c.ids(ids)), func(rows Row) error {
 		var id int64
 		var n core.Key
 		err := rows.Scan(&id, &n.QueueID, &n.Name)
@@ -172,7 +172,7 @@ func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core
 	}
 	names = core.SortKeys(slices.Clone(names))
 	find := func(names []core.Key) error {
-		return c.each(ctx, qKeyIDs, args(c.names(names)), func(rows *sql.Rows) error {
+		return c.each(ctx, qKeyIDs, args(c.names(names)), func(rows Row) error {
 			var id int64
 			var n core.Key
 			err := rows.Scan(&id, &n.QueueID, &n.Name)
@@ -190,7 +190,7 @@ func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core
 	want := len(ids) + len(missing)
 	_, err := c.exec(ctx, qKeyAdd, c.names(missing))
 	switch {
-	case err != nil && c.s.engine.Errors.Duplicate(err):
+	case err != nil && c.s.runner.Duplicate(err):
 		return errConflict
 	case err != nil:
 		return err
@@ -217,13 +217,13 @@ func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, byMessage 
 	var rows [][]any
 	for _, ref := range refs {
 		if core.Keyed(ref) {
-			rows = append(rows, []any{ref.QueueID, idOf(ref.Position)})
+			rows = append(rows, []any{ref.QueueID, core.IDOf(ref.Position)})
 		}
 	}
 	if len(rows) == 0 {
 		return nil
 	}
-	return c.each(ctx, qMessageKeys, args(c.list(rows)), func(rows *sql.Rows) error {
+	return c.each(ctx, qMessageKeys, args(c.list(rows)), func(rows Row) error {
 		var message, id int64
 		var n core.Key
 		err := rows.Scan(&message, &id, &n.QueueID, &n.Name)
@@ -251,7 +251,7 @@ func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked boo
 // selectsMessage runs a query by message id and reports whether it found the message. The row and
 // ref.Position must also agree on whether the message has an ordering key.
 func (c *session) selectsMessage(ctx context.Context, q statement, ref storage.Ref) (found bool, err error) {
-	err = c.each(ctx, q, args(arg("queue_id", ref.QueueID), arg("id", idOf(ref.Position))), func(rows *sql.Rows) error {
+	err = c.each(ctx, q, args(arg("queue_id", ref.QueueID), arg("id", core.IDOf(ref.Position))), func(rows Row) error {
 		var key sql.NullInt64
 		err := rows.Scan(&key)
 		found = key.Valid == core.Keyed(ref)

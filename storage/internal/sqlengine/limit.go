@@ -172,7 +172,7 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 // appear expired.
 func (l *allowance) readSlots(ctx context.Context) (expired []int64, err error) {
 	l.slots, l.firstEnd = nil, time.Time{}
-	err = l.c.each(ctx, qLimitSlots, args(arg("queue_id", l.queue.ID)), func(rows *sql.Rows) error {
+	err = l.c.each(ctx, qLimitSlots, args(arg("queue_id", l.queue.ID)), func(rows Row) error {
 		var (
 			s          slot
 			leaseState int
@@ -268,7 +268,7 @@ func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *s
 	if len(claimed) > 0 && l.queue.MaxInFlight > 0 {
 		ids := make([]int64, len(claimed))
 		for i, m := range claimed {
-			ids[i] = idOf(m.Message.Ref.Position)
+			ids[i] = core.IDOf(m.Message.Ref.Position)
 			l.firstEnd = core.Earlier(l.firstEnd, m.Message.LeaseEnd)
 		}
 		if err := l.assignSlots(ctx, ids); err != nil {

@@ -2,11 +2,11 @@ package sqlengine
 
 import (
 	"cmp"
-	"database/sql"
 	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -23,7 +23,7 @@ type lockedClaim struct {
 
 // claimRow formats a claim as one row of a JSON list argument: queue id, message id and token.
 func (c *session) claimRow(h storage.HeldClaim) []any {
-	return []any{h.Ref.QueueID, idOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)}
+	return []any{h.Ref.QueueID, core.IDOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)}
 }
 
 // lockClaimsStep returns a step that locks each claim's message, if the token still matches, and
@@ -39,7 +39,7 @@ func (c *session) lockClaimsStep(policy lockPolicy, claims []storage.HeldClaim, 
 	if policy == waitLocked {
 		q = qLeaseLock
 	}
-	return queryStep(q, args(c.list(rows)), func(rows *sql.Rows) error {
+	return queryStep(q, args(c.list(rows)), func(rows Row) error {
 		var l lockedClaim
 		err := rows.Scan(&l.item, &l.leaseEnd)
 		l.leaseEnd = l.leaseEnd.UTC()

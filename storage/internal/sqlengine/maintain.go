@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 	"time"
 
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -69,7 +68,7 @@ func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) (
 	v := c.s.engine.Values
 	var calls []oldCall
 	params := args(arg("after_time", v.Time(from.time)), arg("after_queue_id", from.queueID), arg("until", v.Time(until)), arg("limit", int64(maintainBatch)))
-	err := c.each(ctx, qMaintainCalls, params, func(rows *sql.Rows) error {
+	err := c.each(ctx, qMaintainCalls, params, func(rows Row) error {
 		var k oldCall
 		err := rows.Scan(&k.queueID, v.ScanToken(&k.claimID), &k.time, &k.held)
 		k.time = k.time.UTC()
@@ -88,7 +87,7 @@ func (c *session) inactiveCalls(ctx context.Context, calls []oldCall) ([]oldCall
 		var rows [][]any
 		for n < len(calls) && (n == 0 || len(rows) < 1000) {
 			for _, h := range core.DecodeClaims(calls[n].queueID, calls[n].held) {
-				rows = append(rows, []any{n, idOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)})
+				rows = append(rows, []any{n, core.IDOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)})
 			}
 			n++
 		}

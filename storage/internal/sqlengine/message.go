@@ -9,27 +9,16 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// positionOf returns the position for a message id. It is odd if the message has an ordering key.
-func positionOf(id int64, keyed bool) int64 {
-	if keyed {
-		return id<<1 | 1
-	}
-	return id << 1
-}
-
-// idOf returns the message id for a position.
-func idOf(position int64) int64 { return position >> 1 }
-
-// scanClaimed scans {{message_columns}} and the payload of a live message. The variadic arguments
-// receive any additional columns.
-func (c *session) scanClaimed(rows *sql.Rows, more ...any) (storage.Claimed, error) {
-	out, _, err := c.scanLive(rows, more...)
+// ScanClaimed scans {{message_columns}} and the payload of a live message. Any further columns go
+// into more.
+func ScanClaimed(v Values, rows Row, more ...any) (storage.Claimed, error) {
+	out, _, err := scanLive(v, rows, more...)
 	out.Message = core.WithPayload(out.Message, true)
 	return out, err
 }
 
-// scanLive is like scanClaimed but also returns the stored state, which may be StateSettling.
-func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, state storage.State, err error) {
+// scanLive is like ScanClaimed but also returns the stored state, which may be StateSettling.
+func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state storage.State, err error) {
 	var (
 		id, negPriority        int64
 		key                    sql.NullInt64
@@ -40,14 +29,14 @@ func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, st
 		m                      = &out.Message
 	)
 	into := append(make([]any, 0, 24+len(more)),
-		&id, &m.Ref.QueueID, &key, c.s.engine.Values.ScanToken((*[16]byte)(&out.Token)), &state, &outcome, &negPriority,
+		&id, &m.Ref.QueueID, &key, v.ScanToken((*[16]byte)(&out.Token)), &state, &outcome, &negPriority,
 		&m.Attempt, &m.MaxAttempts, &m.PayloadBytes, &m.IdempotencyKey, &m.ContentType, &encoded.Attributes, &encoded.Metadata, &orderingKey,
 		&m.CreateTime, &m.ReadyTime, &expire, &leaseEnd, &lastError, &m.ReasonCode, &m.WorkerID, &m.Payload,
 	)
 	if err := rows.Scan(append(into, more...)...); err != nil {
 		return out, state, err
 	}
-	m.Ref.Position = positionOf(id, key.Valid)
+	m.Ref.Position = core.PositionOf(id, key.Valid)
 	m.Priority = int32(-negPriority)
 	m.OrderingKey, m.LastError, m.ReasonCode = orderingKey.String, core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
@@ -61,7 +50,7 @@ func (c *session) scanLive(rows *sql.Rows, more ...any) (out storage.Claimed, st
 
 // scanVisible scans {{message_columns}}, the payload and {{mark_columns}}. It returns a message
 // with a settlement mark as if it were already settled (E12).
-func (c *session) scanVisible(rows *sql.Rows) (storage.Message, error) {
+func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	var (
 		reason              sql.NullInt16
 		settled             sql.NullTime
@@ -69,7 +58,7 @@ func (c *session) scanVisible(rows *sql.Rows) (storage.Message, error) {
 		failure, reasonCode sql.NullString
 		result              []byte
 	)
-	out, state, err := c.scanLive(rows, &reason, &settled, &delay, &failure, &reasonCode, &result)
+	out, state, err := scanLive(c.s.engine.Values, rows, &reason, &settled, &delay, &failure, &reasonCode, &result)
 	m := out.Message
 	if err != nil || state != storage.StateSettling {
 		return m, err
@@ -87,7 +76,7 @@ func (c *session) scanVisible(rows *sql.Rows) (storage.Message, error) {
 }
 
 // scanFinished scans {{finished_columns}} followed by the state, dead reason, result and payload.
-func scanFinished(rows *sql.Rows) (storage.Message, error) {
+func scanFinished(rows Row) (storage.Message, error) {
 	var (
 		m         storage.Message
 		id        int64
@@ -101,7 +90,7 @@ func scanFinished(rows *sql.Rows) (storage.Message, error) {
 	if err != nil {
 		return m, err
 	}
-	m.Ref.Position = positionOf(id, m.OrderingKey != "")
+	m.Ref.Position = core.PositionOf(id, m.OrderingKey != "")
 	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.CreateTime, m.ReadyTime, m.FinishTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), m.FinishTime.UTC(), utc(expire)
 	m.Attributes, m.Metadata, err = encoded.Decode()

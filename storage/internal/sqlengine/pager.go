@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"slices"
 	"time"
@@ -45,7 +44,7 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 	}
 	err = s.read(ctx, "scan messages", func(c *session) (err error) {
 		out = core.Page{}
-		ids := core.NextIDs(core.Map(f.Positions, idOf), after, limit)
+		ids := core.NextIDs(core.Map(f.Positions, core.IDOf), after, limit)
 		if len(f.Positions) == 0 {
 			ids, err = c.queryIDs(ctx, tableSQL[t].nextIDs, arg("queue_id", f.QueueID), arg("after", after), arg("limit", limit))
 		}
@@ -55,10 +54,10 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 		if len(ids) == limit {
 			out.Last = ids[limit-1]
 		}
-		return c.each(ctx, tableSQL[t].match, append(filter, c.ids(ids)), func(rows *sql.Rows) error {
+		return c.each(ctx, tableSQL[t].match, append(filter, c.ids(ids)), func(rows Row) error {
 			var m core.Match
 			err := rows.Scan(&m.ID, &m.OrderingKey, &m.Bytes, &m.BlocksKey)
-			if len(f.Positions) == 0 || slices.Contains(f.Positions, positionOf(m.ID, m.OrderingKey != "")) {
+			if len(f.Positions) == 0 || slices.Contains(f.Positions, core.PositionOf(m.ID, m.OrderingKey != "")) {
 				out.Rows = append(out.Rows, m)
 			}
 			return err
@@ -90,7 +89,7 @@ func (s *Store) changePage(
 		}
 	}
 	for n := range keyRetry().Attempts(ctx) {
-		err = s.write(ctx, op, func(c *session) (txAction, error) {
+		err = s.writeBulk(ctx, op, func(c *session) (txAction, error) {
 			out, unpromoted = storage.BatchResult{}, nil
 			keys, err := c.lockNames(ctx, names, skipLocked)
 			if err != nil {

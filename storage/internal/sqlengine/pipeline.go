@@ -15,12 +15,12 @@ type step struct {
 	args []Arg
 	// Exactly one callback is set. For a query, the rows callback receives each result row. For a
 	// write, the changed callback receives the number of matched rows.
-	rows    func(rows *sql.Rows) error
+	rows    func(rows Row) error
 	changed func(n int64) error
 }
 
 // queryStep returns a step that calls rows for each result row.
-func queryStep(q statement, args []Arg, rows func(rows *sql.Rows) error) step {
+func queryStep(q statement, args []Arg, rows func(rows Row) error) step {
 	return step{q: q, args: args, rows: rows}
 }
 
@@ -44,7 +44,7 @@ func expectStep(q statement, rows int, args ...Arg) step {
 
 // clockStep returns a step that reads the database clock.
 func clockStep(now *time.Time) step {
-	return queryStep(qNow, nil, func(rows *sql.Rows) error {
+	return queryStep(qNow, nil, func(rows Row) error {
 		err := rows.Scan(now)
 		*now = now.UTC()
 		return err
@@ -59,7 +59,8 @@ const maxPipelineBytes = 4 << 20
 // separate statement with its own snapshot, exactly as if sent alone. If a step's callback fails,
 // later steps may already have run, so the caller must roll back.
 func (c *session) pipeline(ctx context.Context, steps ...step) error {
-	if len(steps) < 2 || c.s.engine.MatchedRows == "" {
+	conn, pooled := c.conn.(poolConn)
+	if !pooled || len(steps) < 2 || c.s.engine.MatchedRows == "" {
 		return c.runSequentially(ctx, steps)
 	}
 	var (
@@ -68,7 +69,7 @@ func (c *session) pipeline(ctx context.Context, steps ...step) error {
 		bytes int
 	)
 	for i, st := range steps {
-		compiled, err := c.statement(st.q)
+		compiled, err := conn.statement(st.q)
 		if err != nil {
 			return err
 		}
@@ -88,7 +89,7 @@ func (c *session) pipeline(ctx context.Context, steps ...step) error {
 	if bytes > maxPipelineBytes {
 		return c.runSequentially(ctx, steps)
 	}
-	rows, err := c.q.QueryContext(ctx, text.String(), all...)
+	rows, err := conn.q.QueryContext(ctx, text.String(), all...)
 	if err != nil {
 		return fmt.Errorf("pipeline starting with %s: %w", steps[0].q, err)
 	}

@@ -51,7 +51,7 @@ func (k keyState) needsPromotion() bool {
 	case k.head.Valid:
 		return k.parked.Int64 < k.head.Int64
 	default:
-		return !k.blocked || positionOf(k.parked.Int64, true) < k.blockedBy.Int64
+		return !k.blocked || core.PositionOf(k.parked.Int64, true) < k.blockedBy.Int64
 	}
 }
 
@@ -61,7 +61,7 @@ func (c *session) readKeys(ctx context.Context, ids []int64) ([]keyState, error)
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	err := c.each(ctx, qKeyStatus, args(c.ids(ids)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qKeyStatus, args(c.ids(ids)), func(rows Row) error {
 		var k keyState
 		err := rows.Scan(&k.id, &k.queueID, &k.blockedBy, &k.blocked, &k.head, &k.pending, &k.parked)
 		states = append(states, k)
@@ -145,7 +145,7 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 	if len(heads) > 0 {
 		// Use one ready time for all heads, so that they are claimed in position order (C9).
 		err := c.execExpect(ctx, qKeyPromote, len(heads), c.ids(heads), arg("now", c.s.engine.Values.Time(now)))
-		if err != nil && c.s.engine.Errors.Duplicate(err) {
+		if err != nil && c.s.runner.Duplicate(err) {
 			err = errConflict // the ordering key gained a head after readKeys ran
 		}
 		if err != nil {
@@ -161,7 +161,7 @@ func (c *session) lockHeads(ctx context.Context, ids []int64) (locked map[int64]
 	if len(ids) == 0 {
 		return locked, now, nil
 	}
-	err = c.each(ctx, qKeyHeads, args(c.ids(ids)), func(rows *sql.Rows) error {
+	err = c.each(ctx, qKeyHeads, args(c.ids(ids)), func(rows Row) error {
 		var (
 			id int64
 			r  lockedRow
@@ -196,7 +196,7 @@ func (c *session) blockKeys(ctx context.Context, heads []deadHead) error {
 	for i, d := range heads {
 		rows[i] = []any{d.keyID, d.ref.Position}
 	}
-	err := c.each(ctx, qKeyBlocking, args(c.list(rows)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qKeyBlocking, args(c.list(rows)), func(rows Row) error {
 		var keyID, position int64
 		err := rows.Scan(&keyID, &position)
 		blocking = append(blocking, []any{keyID, position})

@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 	"fmt"
 	"slices"
 
@@ -53,11 +52,11 @@ func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessage
 		return 0, err
 	}
 	var rows []purgeRow
-	err = c.each(ctx, tableSQL[t].tryLock, append(filter, c.ids(ids)), func(r *sql.Rows) error {
+	err = c.each(ctx, tableSQL[t].tryLock, append(filter, c.ids(ids)), func(r Row) error {
 		var m purgeRow
 		var orderingKey string
 		err := r.Scan(&m.id, &m.idempotencyKey, &orderingKey)
-		m.position = positionOf(m.id, orderingKey != "")
+		m.position = core.PositionOf(m.id, orderingKey != "")
 		rows = append(rows, m)
 		return err
 	})

@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"time"
 
@@ -21,8 +20,8 @@ const (
 	qQueuePause      statement = "queue_pause"
 )
 
-// scanQueue scans {{queue_columns}}.
-func scanQueue(rows *sql.Rows) (storage.Queue, error) {
+// ScanQueue scans {{queue_columns}}.
+func ScanQueue(rows Row) (storage.Queue, error) {
 	var (
 		q                                                 storage.Queue
 		lease, lower, upper, first, last, completed, dead int64
@@ -57,9 +56,9 @@ func settingsArgs(s storage.QueueSettings) []Arg {
 func (c *session) queueBy(ctx context.Context, q statement, key Arg) (storage.Queue, error) {
 	var out storage.Queue
 	found := false
-	err := c.each(ctx, q, args(key), func(rows *sql.Rows) (err error) {
+	err := c.each(ctx, q, args(key), func(rows Row) (err error) {
 		found = true
-		out, err = scanQueue(rows)
+		out, err = ScanQueue(rows)
 		return err
 	})
 	if err == nil && !found {
@@ -105,7 +104,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 			}
 		}
 		_, err = c.exec(ctx, qQueueInsert, append(args(arg("name", s.engine.Values.Name(name))), settingsArgs(settings)...)...)
-		if s.engine.Errors.Duplicate(err) {
+		if s.runner.Duplicate(err) {
 			return rollback, storage.ErrQueueExists
 		}
 		if err != nil {
@@ -150,8 +149,8 @@ func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]stor
 	params := args(arg("after", s.engine.Values.Name(after)), arg("limit", int64(max(limit, 0))))
 	err := s.read(ctx, "list queues", func(c *session) error {
 		out = nil
-		return c.each(ctx, qQueueList, params, func(rows *sql.Rows) error {
-			q, err := scanQueue(rows)
+		return c.each(ctx, qQueueList, params, func(rows Row) error {
+			q, err := ScanQueue(rows)
 			out = append(out, q)
 			return err
 		})

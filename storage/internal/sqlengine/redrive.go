@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 	"fmt"
 	"time"
 
@@ -59,7 +58,7 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []c
 		return 0, nil
 	}
 	locked := make(map[int64]bool, len(ids))
-	err := c.each(ctx, qRedriveLock, args(arg("queue_id", p.Filter.QueueID), c.ids(ids)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qRedriveLock, args(arg("queue_id", p.Filter.QueueID), c.ids(ids)), func(rows Row) error {
 		var (
 			id   int64
 			name string

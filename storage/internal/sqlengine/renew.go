@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -45,10 +44,10 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			it := &items[l.item]
 			before[l.item] = l.leaseEnd
 			renewals[n] = append(c.claimRow(claims[l.item]), ceilDuration(it.Lease).Microseconds(), it.MaxLease.Microseconds())
-			leases[n] = []any{l.item, idOf(it.Ref.Position)}
+			leases[n] = []any{l.item, core.IDOf(it.Ref.Position)}
 		}
 		var n int64
-		err = c.pipeline(ctx, execStep(qRenew, &n, c.list(renewals)), queryStep(qRenewed, args(c.list(leases)), func(rows *sql.Rows) error {
+		err = c.pipeline(ctx, execStep(qRenew, &n, c.list(renewals)), queryStep(qRenewed, args(c.list(leases)), func(rows Row) error {
 			var (
 				k               int
 				end             time.Time

@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 	"sync"
 	"time"
 
@@ -206,7 +205,7 @@ func (r *retention) updateWatermark(ctx context.Context, queueID int32, k retent
 		}
 		next := now.Add(-retainSlack)
 		params := args(arg("queue_id", queueID), arg("from", c.s.engine.Values.Time(from)))
-		err = c.each(ctx, k.oldest, params, func(rows *sql.Rows) error {
+		err = c.each(ctx, k.oldest, params, func(rows Row) error {
 			var oldest time.Time
 			err := rows.Scan(&oldest)
 			if oldest = oldest.UTC(); oldest.Before(next) {
@@ -232,7 +231,7 @@ type retentionBatch struct {
 func (r *retention) batch(ctx context.Context, queueID int32, k retentionRule, from time.Time) (out retentionBatch, err error) {
 	err = r.s.write(ctx, "retain", func(c *session) (txAction, error) {
 		out = retentionBatch{contended: true}
-		err := c.each(ctx, qRetainLock, nil, func(*sql.Rows) error { out.contended = false; return nil })
+		err := c.each(ctx, qRetainLock, nil, func(Row) error { out.contended = false; return nil })
 		if err != nil || out.contended {
 			return rollback, err
 		}
@@ -274,7 +273,7 @@ func (c *session) lockExpired(ctx context.Context, queueID int32, k retentionRul
 	v := c.s.engine.Values
 	var rows []expiredRow
 	params := args(arg("queue_id", queueID), arg("from", v.Time(from)), arg("until", v.Time(until)), arg("limit", int64(limit)))
-	err := c.each(ctx, k.find, params, func(r *sql.Rows) error {
+	err := c.each(ctx, k.find, params, func(r Row) error {
 		var o expiredRow
 		err := r.Scan(&o.id, v.ScanToken(&o.token), &o.time, &o.bytes)
 		o.time = o.time.UTC()
@@ -331,7 +330,7 @@ func (c *session) freeKeys(ctx context.Context, k retentionRule, rows []expiredR
 // queryIDSet is like queryIDs but returns a set.
 func (c *session) queryIDSet(ctx context.Context, q statement, list Arg) (map[int64]bool, error) {
 	ids := make(map[int64]bool)
-	err := c.each(ctx, q, args(list), func(rows *sql.Rows) error {
+	err := c.each(ctx, q, args(list), func(rows Row) error {
 		var id int64
 		err := rows.Scan(&id)
 		ids[id] = true

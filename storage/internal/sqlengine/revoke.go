@@ -53,7 +53,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 		attempt core.Attempt
 		now     time.Time
 	)
-	err := c.one(ctx, qRevokeRead, args(arg("queue_id", p.Ref.QueueID), arg("id", idOf(p.Ref.Position))),
+	err := c.one(ctx, qRevokeRead, args(arg("queue_id", p.Ref.QueueID), arg("id", core.IDOf(p.Ref.Position))),
 		&now, c.s.engine.Values.ScanToken(&token), &out.WorkerID, &key, &head,
 		&attempt.CancelRequested, &attempt.Expired, &attempt.Number, &attempt.Max)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -72,7 +72,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 	var available any
 	if outcome == storage.OutcomeReleased {
 		available = jsonTime(out.Now)
-		err = c.execExpect(ctx, qRevokeRequeue, 1, arg("queue_id", p.Ref.QueueID), arg("id", idOf(p.Ref.Position)),
+		err = c.execExpect(ctx, qRevokeRequeue, 1, arg("queue_id", p.Ref.QueueID), arg("id", core.IDOf(p.Ref.Position)),
 			arg("token", c.s.engine.Values.Token(token)), arg("refund", p.Refund), clock)
 	} else {
 		err = c.moveToDead(ctx, out.Now, []deadMove{end})
@@ -84,7 +84,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 		return rollback, err
 	}
 	history := [][]any{{
-		idOf(p.Ref.Position), c.s.engine.Values.TokenText(token), p.Ref.QueueID, available,
+		core.IDOf(p.Ref.Position), c.s.engine.Values.TokenText(token), p.Ref.QueueID, available,
 		storage.ActionRevoke, outcome, end.reason,
 	}}
 	if err := c.execExpect(ctx, qSettleHistory, 1, c.list(history), clock); err != nil {

@@ -80,7 +80,7 @@ func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, wait
 		}
 		free := make([]int, 0, len(items))
 		for i := range items {
-			if keys.skipped[idOf(items[i].Ref.Position)] {
+			if keys.skipped[core.IDOf(items[i].Ref.Position)] {
 				out.Items[i].Status = storage.ItemLocked
 			} else {
 				free = append(free, i)

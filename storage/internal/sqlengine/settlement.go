@@ -95,13 +95,13 @@ func (c *session) lockSettleRows(ctx context.Context, items []storage.Settlement
 	rows := make([][]any, len(indexes))
 	for k, i := range indexes {
 		it := &items[i]
-		rows[k] = []any{i, it.Ref.QueueID, idOf(it.Ref.Position), c.s.engine.Values.TokenText(it.Token)}
+		rows[k] = []any{i, it.Ref.QueueID, core.IDOf(it.Ref.Position), c.s.engine.Values.TokenText(it.Token)}
 	}
 	var (
 		found []settleRow
 		now   time.Time
 	)
-	err := c.each(ctx, qSettleLock, args(c.list(rows)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qSettleLock, args(c.list(rows)), func(rows Row) error {
 		var f settleRow
 		var at, end sql.NullTime
 		err := rows.Scan(&f.item, &at, &end, &f.key, &f.head, &f.attempt.CancelRequested, &f.attempt.Expired, &f.attempt.Number, &f.attempt.Max)
@@ -126,7 +126,7 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 	}
 	policies := make(map[int32]storage.RetryPolicy, len(queues))
 	if len(queues) > 0 {
-		err := c.each(ctx, qSettlePolicy, args(c.ids(queues)), func(rows *sql.Rows) error {
+		err := c.each(ctx, qSettlePolicy, args(c.ids(queues)), func(rows Row) error {
 			var (
 				id           int32
 				lower, upper int64
@@ -167,7 +167,7 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 	)
 	for _, d := range all {
 		it := &items[d.item]
-		id, token := idOf(it.Ref.Position), c.s.engine.Values.TokenText(it.Token)
+		id, token := core.IDOf(it.Ref.Position), c.s.engine.Values.TokenText(it.Token)
 		switch d.outcome {
 		case storage.OutcomeCompleted:
 			completed = append(completed, []any{id, it.Ref.QueueID, token, resultText(it.Result)})

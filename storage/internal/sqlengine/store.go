@@ -14,7 +14,9 @@ import (
 
 // Store implements storage.Store for an [Engine].
 type Store struct {
-	db         *sql.DB
+	db         *sql.DB // nil after NewWithRunner
+	runner     Runner
+	limits     Limits
 	engine     *Engine
 	options    Options
 	statements map[statement]compiled
@@ -39,15 +41,21 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	}
 	o.Capabilities.Name, o.Capabilities.ClockTick = e.Name, time.Microsecond
 	o.Capabilities.RowLocks, o.Capabilities.OddKeyed = true, true
+	s := newStore(e, Limits{SweepRows: 200, FetchRows: 500, MessageWait: core.MaxRowWait}, log)
+	s.db, s.runner, s.options, s.statements = db, pool{s}, o, statements
+	return s, nil
+}
+
+func newStore(e *Engine, limits Limits, log *slog.Logger) *Store {
 	s := &Store{
-		db: db, engine: e, options: o, statements: statements, log: log,
+		engine: e, limits: limits, log: log,
 		incomingCursor: newTableCursor(), markedCursor: newTableCursor(),
 	}
 	// MinRetryRows is 1 because brief row locks are common. On MariaDB, a claim locks every leased
 	// row that it scans until it commits, since InnoDB unlocks non-matching rows only in primary
 	// key scans.
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 4, MinRetryRows: 1, Retries: 6})
-	return s, nil
+	return s
 }
 
 // GoString keeps statements and addresses out of logs.
@@ -69,7 +77,7 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 // Ready implements storage.Lifecycle by checking the schema version (D7).
 func (s *Store) Ready(ctx context.Context) error {
 	return s.read(ctx, "ready", func(c *session) error {
-		have, err := s.options.SchemaVersion(ctx, c.q)
+		have, err := s.options.SchemaVersion(ctx, c.querier())
 		if err != nil {
 			return err
 		}

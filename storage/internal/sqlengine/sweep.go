@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -18,8 +19,17 @@ const (
 	qSweepByID statement = "sweep_by_id"
 )
 
-// sweepRows limits the messages that one sweep transaction locks.
-const sweepRows = 200
+// sweepPacer returns a function to call before each transaction of a sweep. Every call except the
+// first pauses for Limits.SweepPause.
+func (s *Store) sweepPacer(ctx context.Context) func() {
+	var pause time.Duration
+	return func() {
+		if pause > 0 {
+			_ = retry.Sleep(ctx, pause) // the transaction reports a cancelled context
+		}
+		pause = s.limits.SweepPause
+	}
+}
 
 // sweepCandidate is a message that appeared undeliverable when Sweep read it without a lock.
 type sweepCandidate struct {
@@ -45,16 +55,18 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		if len(p.Refs) > 0 {
 			found, res.Next, err = c.sweepRefs(ctx, p.Refs, limit, now)
 		} else {
-			found, err = c.sweepPage(ctx, idOf(p.After.Position), limit, now, &res)
+			found, err = c.sweepPage(ctx, core.IDOf(p.After.Position), limit, now, &res)
 		}
 		return err
 	})
 	if err != nil {
 		return storage.SweepResult{}, err
 	}
+	pace := s.sweepPacer(ctx)
 	for _, withKeys := range []bool{false, true} {
 		group := slices.DeleteFunc(slices.Clone(found), func(f sweepCandidate) bool { return core.Keyed(f.ref) != withKeys })
-		for batch := range core.Batches(group, sweepRows, func(f *sweepCandidate) int64 { return f.bytes }) {
+		for batch := range core.Batches(group, s.limits.SweepRows, func(f *sweepCandidate) int64 { return f.bytes }) {
+			pace()
 			if err := s.sweep(ctx, core.Map(batch, func(f sweepCandidate) storage.Ref { return f.ref }), withKeys, &res); err != nil {
 				return res, err
 			}
@@ -70,7 +82,7 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 		ended []termination
 		ready []int32
 	)
-	err := s.write(ctx, "sweep", func(c *session) (txAction, error) {
+	err := s.writeBulk(ctx, "sweep", func(c *session) (txAction, error) {
 		ended, ready = nil, nil
 		var keys lockedKeys
 		var err error
@@ -104,12 +116,12 @@ func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg
 	err = c.one(ctx, qSweepLast, args(arg("after", after), arg("rows", int64(limit-1))), &res.Next.QueueID, &last)
 	switch {
 	case err == nil:
-		res.Next.Position = positionOf(last, false)
+		res.Next.Position = core.PositionOf(last, false)
 	case !errors.Is(err, sql.ErrNoRows):
 		return nil, err
 	}
 	list := args(arg("after", after), arg("last", last), now)
-	err = c.each(ctx, qSweepPage, list, func(rows *sql.Rows) error {
+	err = c.each(ctx, qSweepPage, list, func(rows Row) error {
 		var (
 			f     sweepCandidate
 			id    int64
@@ -118,7 +130,7 @@ func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg
 			ends  bool
 		)
 		err := rows.Scan(&id, &f.ref.QueueID, &key, &f.bytes, &ready, &ends)
-		f.ref.Position = positionOf(id, key.Valid)
+		f.ref.Position = core.PositionOf(id, key.Valid)
 		if ends {
 			found = append(found, f)
 		} else {
@@ -137,7 +149,7 @@ func (c *session) sweepRefs(ctx context.Context, refs []storage.Ref, limit int, 
 	}
 	rows := make([][]any, len(refs))
 	for i, ref := range refs {
-		rows[i] = []any{idOf(ref.Position), ref.QueueID}
+		rows[i] = []any{core.IDOf(ref.Position), ref.QueueID}
 	}
 	found, err = c.querySweepCandidates(ctx, qSweepByID, args(c.list(rows), now))
 	// Drop duplicates, and rows that match a requested id but not the full position.
@@ -148,14 +160,14 @@ func (c *session) sweepRefs(ctx context.Context, refs []storage.Ref, limit int, 
 
 func (c *session) querySweepCandidates(ctx context.Context, q statement, params []Arg) ([]sweepCandidate, error) {
 	var found []sweepCandidate
-	err := c.each(ctx, q, params, func(rows *sql.Rows) error {
+	err := c.each(ctx, q, params, func(rows Row) error {
 		var (
 			f   sweepCandidate
 			id  int64
 			key sql.NullInt64
 		)
 		err := rows.Scan(&id, &f.ref.QueueID, &key, &f.bytes)
-		f.ref.Position = positionOf(id, key.Valid)
+		f.ref.Position = core.PositionOf(id, key.Valid)
 		found = append(found, f)
 		return err
 	})

@@ -2,7 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
 	"slices"
 
 	"github.com/queuebox/queuebox/storage"
@@ -14,9 +13,6 @@ const (
 	qKeyDelete statement = "key_delete"
 	qBlocked   statement = "blocked"
 )
-
-// keysPerSweep limits the ordering keys that one SweepKeys transaction locks.
-const keysPerSweep = 200
 
 // SweepKeys implements storage.Maintenance. It scans a page of ordering keys without locking and
 // writes only if a key needs repair or deletion (C11). It locks and rechecks those keys, skipping
@@ -33,7 +29,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 			return err
 		}
 		var page []int64
-		err = c.each(ctx, qKeyPage, args(arg("after", p.After), arg("limit", limit)), func(rows *sql.Rows) error {
+		err = c.each(ctx, qKeyPage, args(arg("after", p.After), arg("limit", limit)), func(rows Row) error {
 			var id int64
 			var queueID int32
 			err := rows.Scan(&id, &queueID)
@@ -61,13 +57,15 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	if err != nil {
 		return storage.SweepKeysResult{}, err
 	}
+	pace := s.sweepPacer(ctx)
 	// Repair the ordering keys that have waiting messages before deleting unused keys.
-	for chunk := range slices.Chunk(append(outdated, idle...), keysPerSweep) {
+	for chunk := range slices.Chunk(append(outdated, idle...), s.limits.SweepRows) {
+		pace()
 		var (
 			removed int
 			ready   []int32
 		)
-		err := s.write(ctx, "sweep keys", func(c *session) (_ txAction, err error) {
+		err := s.writeBulk(ctx, "sweep keys", func(c *session) (_ txAction, err error) {
 			removed, ready, err = c.repairKeys(ctx, chunk)
 			return commit, err
 		})

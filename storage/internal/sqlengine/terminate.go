@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -36,7 +37,7 @@ func (c *session) moveToDead(ctx context.Context, now time.Time, moves []deadMov
 		if b.refund {
 			refund = 1
 		}
-		ids[i] = idOf(b.ref.Position)
+		ids[i] = core.IDOf(b.ref.Position)
 		rows[i] = []any{ids[i], b.ref.QueueID, b.state, b.reason, b.action, refund}
 	}
 	return c.pipeline(
@@ -70,7 +71,7 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 	}
 	rows := make([][]any, len(refs))
 	for i, ref := range refs {
-		rows[i] = []any{idOf(ref.Position), ref.QueueID}
+		rows[i] = []any{core.IDOf(ref.Position), ref.QueueID}
 	}
 	var (
 		ended []termination
@@ -78,7 +79,7 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 		heads []deadHead
 		now   time.Time
 	)
-	err := c.each(ctx, qTerminateLock, args(c.list(rows), arg("cancel", cancel)), func(rows *sql.Rows) error {
+	err := c.each(ctx, qTerminateLock, args(c.list(rows), arg("cancel", cancel)), func(rows Row) error {
 		var (
 			id   int64
 			key  sql.NullInt64
@@ -93,7 +94,7 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 		if at.After(now) {
 			now = at
 		}
-		e.ref.Position = positionOf(id, key.Valid)
+		e.ref.Position = core.PositionOf(id, key.Valid)
 		ended = append(ended, e)
 		moves = append(moves, deadMove{ref: e.ref, state: e.state, reason: e.reason})
 		if head && key.Valid && e.state == storage.StateDead {

@@ -1,0 +1,60 @@
+package sqlengine
+
+import (
+	"context"
+	"log/slog"
+	"time"
+)
+
+// Runner provides connections and transactions. Read and Write return errors that are prefixed with
+// op and wrap the matching sentinel of package storage. They may call fn more than once.
+type Runner interface {
+	// Read calls fn to run read-only statements.
+	Read(ctx context.Context, op string, fn func(Conn) error) error
+	// Write calls fn in a transaction. bulk is set if fn changes a page of rows and may be slow.
+	Write(ctx context.Context, op string, bulk bool, fn TxFunc) error
+	// Duplicate reports whether a statement failed because a concurrent transaction inserted the
+	// same unique key.
+	Duplicate(err error) bool
+}
+
+// TxFunc is the body of a transaction. Its changes are committed only if it returns true and nil.
+type TxFunc func(Conn) (commit bool, err error)
+
+// Conn runs statements, identified by name, on one connection. Unused arguments are ignored.
+type Conn interface {
+	// Exec runs an INSERT, UPDATE or DELETE and returns the number of rows it matched.
+	Exec(ctx context.Context, name string, args []Arg) (int64, error)
+	// Query calls fn for every result row.
+	Query(ctx context.Context, name string, args []Arg, fn func(Row) error) error
+	// Insert inserts messages and returns their ids, which MUST increase in row order.
+	Insert(ctx context.Context, rows []MessageRow) ([]int64, error)
+}
+
+// Row is the current row of a query result.
+type Row interface {
+	// Scan copies the columns into dest, like sql.Rows.Scan.
+	Scan(dest ...any) error
+}
+
+// Limits holds the sizes and durations that depend on the cost of a database's locks and round
+// trips. All except SweepPause must be positive.
+type Limits struct {
+	// SweepRows limits the messages or ordering keys in one Sweep or SweepKeys transaction.
+	SweepRows int
+	// SweepPause separates those transactions.
+	SweepPause time.Duration
+	// FetchRows limits the messages that one ListMessages statement fetches by id.
+	FetchRows int
+	// MessageWait is the timeout for an operator call on a message with an ordering key.
+	MessageWait time.Duration
+}
+
+// NewWithRunner returns a store for a backend that manages its own connections and statements. The
+// backend must implement storage.Lifecycle, storage.Messages and TransactionSQL itself. It may call
+// any other method for which it provides the statements.
+func NewWithRunner(name string, r Runner, v Values, limits Limits, log *slog.Logger) *Store {
+	s := newStore(&Engine{Name: name, Values: v}, limits, log)
+	s.runner = r
+	return s
+}
