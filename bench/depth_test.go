@@ -65,7 +65,7 @@ func fillCompleted(b *testing.B, d *fixture) {
 	if d.db.Name == e2e.EngineSQLite {
 		columns += `, worker_id, last_error, reason_code, idempotency_key, ordering_key`
 		text = `WITH RECURSIVE g (n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM g WHERE n < 1000000)
-			INSERT INTO completed (position, ` + columns + `) SELECT -n, ` + columns + ` FROM completed, g`
+			INSERT INTO completed (id, ` + columns + `) SELECT -n, ` + columns + ` FROM completed, g`
 	}
 	d.exec(b, text)
 }

@@ -67,7 +67,7 @@ func insertDead(b *testing.B, d *fixture) {
 	columns := `queue_id, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes, content_type, payload`
 	if d.db.Name == e2e.EngineSQLite {
 		columns += `, worker_id, reason_code, idempotency_key, ordering_key`
-		d.exec(b, `INSERT INTO dead (position, finish_time, state, action, dead_reason, wire_bytes, last_error, `+columns+`)
+		d.exec(b, `INSERT INTO dead (id, finish_time, state, action, dead_reason, wire_bytes, last_error, `+columns+`)
 			SELECT 10 + 2 * n, finish_time, 4, 3, 1, 300, 'connection refused', `+columns+` FROM (SELECT * FROM completed LIMIT 1),
 			(WITH RECURSIVE g (n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM g WHERE n < 1000000) SELECT n FROM g)`)
 		return

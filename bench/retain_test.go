@@ -108,9 +108,9 @@ func insertExpired(b *testing.B, d *fixture) {
 	if d.db.Name == e2e.EngineSQLite {
 		text := `, worker_id, last_error, reason_code, idempotency_key, ordering_key`
 		from := ` FROM (SELECT * FROM completed LIMIT 1), (WITH RECURSIVE g (n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM g WHERE n < 500000) SELECT n FROM g)`
-		d.exec(b, `INSERT INTO dead (position, finish_time, state, action, dead_reason, wire_bytes, `+dead+text+`)
+		d.exec(b, `INSERT INTO dead (id, finish_time, state, action, dead_reason, wire_bytes, `+dead+text+`)
 			SELECT -n, finish_time - 86400000, 4, 3, 1, 300, `+dead+text+from)
-		d.exec(b, `INSERT INTO completed (position, finish_time, `+completed+text+`)
+		d.exec(b, `INSERT INTO completed (id, finish_time, `+completed+text+`)
 			SELECT -n - 500000, finish_time - 86400000, `+completed+text+from)
 		return
 	}

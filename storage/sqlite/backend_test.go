@@ -19,6 +19,7 @@ import (
 	driversqlite "modernc.org/sqlite"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/storage/storagetest"
 	"github.com/queuebox/queuebox/test/testutil/leaktest"
@@ -101,7 +102,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 	in.Mark = func(t *testing.T, ref storage.Ref, settleTime time.Time) {
 		t.Helper()
 		_, err := outside.ExecContext(t.Context(), `UPDATE message SET state = 3, lease_end = ?3, outcome = 1, mark_action = 1, settle_time = ?4
-			WHERE position = ?2 AND queue_id = ?1 AND state = 1`, ref.QueueID, ref.Position, int64(math.MaxInt64), settleTime.UnixMilli())
+			WHERE id = ?2 AND queue_id = ?1 AND state = 1`, ref.QueueID, core.IDOf(ref.Position), int64(math.MaxInt64), settleTime.UnixMilli())
 		require.NoError(t, err)
 	}
 	return in
@@ -118,7 +119,7 @@ func openOutside(t *testing.T, path string) *sql.DB {
 
 func readRow(t *testing.T, db *sql.DB, ref storage.Ref) map[string]string {
 	t.Helper()
-	names, rows := queryText(t, db, "SELECT * FROM message WHERE position = ? AND queue_id = ?", ref.Position, ref.QueueID)
+	names, rows := queryText(t, db, "SELECT * FROM message WHERE id = ? AND queue_id = ?", core.IDOf(ref.Position), ref.QueueID)
 	if len(rows) == 0 {
 		return nil
 	}
@@ -186,8 +187,8 @@ func beginClaim(t *testing.T, db *sql.DB, ref storage.Ref, token storage.Token, 
 	_, err = conn.ExecContext(ctx, "BEGIN IMMEDIATE")
 	require.NoError(t, err)
 	res, err := conn.ExecContext(ctx, `UPDATE message SET state = 1, token = ?3, lease_end = ?4, lease = 1000, claim_time = ?4,
-		worker_id = 'other', attempt = attempt + 1 WHERE queue_id = ?1 AND position = ?2 AND state = 0 AND stage = 0`,
-		ref.QueueID, ref.Position, token[:], leaseEnd.UnixMilli())
+		worker_id = 'other', attempt = attempt + 1 WHERE queue_id = ?1 AND id = ?2 AND state = 0 AND stage = 0`,
+		ref.QueueID, core.IDOf(ref.Position), token[:], leaseEnd.UnixMilli())
 	require.NoError(t, err)
 	n, err := res.RowsAffected()
 	require.NoError(t, err)
@@ -214,11 +215,11 @@ func lockFile(t *testing.T, db *sql.DB, ref storage.Ref, how storagetest.LockKin
 	_, err = conn.ExecContext(ctx, "BEGIN IMMEDIATE")
 	require.NoError(t, err)
 	if how == storagetest.LockAndUpdate {
-		_, err = conn.ExecContext(ctx, "UPDATE message SET wire_bytes = wire_bytes WHERE position = ? AND queue_id = ?", ref.Position, ref.QueueID)
+		_, err = conn.ExecContext(ctx, "UPDATE message SET wire_bytes = wire_bytes WHERE id = ? AND queue_id = ?", core.IDOf(ref.Position), ref.QueueID)
 		require.NoError(t, err)
 	}
 	if how == storagetest.LockAndExtend {
-		_, err = conn.ExecContext(ctx, "UPDATE message SET lease_end = lease_end + 3600000 WHERE position = ? AND queue_id = ?", ref.Position, ref.QueueID)
+		_, err = conn.ExecContext(ctx, "UPDATE message SET lease_end = lease_end + 3600000 WHERE id = ? AND queue_id = ?", core.IDOf(ref.Position), ref.QueueID)
 		require.NoError(t, err)
 	}
 	return func() {

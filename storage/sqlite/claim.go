@@ -11,7 +11,9 @@ import (
 	"strconv"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // dueLimit caps the delayed messages that one claim moves to the ready set, so that the transaction
@@ -75,7 +77,7 @@ func (s *Store) precheck(ctx context.Context, p storage.ClaimParams) (storage.Cl
 				return err
 			}
 		}
-		q, err := c.queueBy(ctx, qQueueGetByID, p.QueueID)
+		q, err := c.queue(ctx, p.QueueID)
 		if err != nil {
 			return err
 		}
@@ -132,7 +134,7 @@ func (k *claimTx) run(ctx, txCtx context.Context) (txAction, error) {
 	if k.res.Now, err = k.c.now(txCtx); err != nil {
 		return rollback, err
 	}
-	q, err := k.c.queueBy(txCtx, qQueueGetByID, k.p.QueueID)
+	q, err := k.c.queue(txCtx, k.p.QueueID)
 	if err != nil {
 		return rollback, err
 	}
@@ -216,8 +218,7 @@ func (k *claimTx) replay(ctx context.Context, i int, call storage.ClaimCall) (bo
 	out.Status = storage.ClaimReplayed
 	for _, h := range core.DecodeClaims(k.p.QueueID, held) {
 		err := k.c.each(ctx, qClaimReplay, args(k.p.QueueID, h.Ref.Position, h.Token[:]), func(rows *row) error {
-			m, err := scanLive(rows)
-			m.Message = core.WithPayload(m.Message, true)
+			m, err := sqlengine.ScanClaimed(engineValues{}, rows)
 			out.Messages = append(out.Messages, m)
 			return err
 		})
@@ -284,6 +285,30 @@ func (k *claimTx) scan(ctx context.Context, limit int) (found []storage.Claimed,
 	return found, more, nil
 }
 
+// scanClaimable scans a claim_scan row and also returns the message's wire size.
+func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
+	var (
+		encoded                              column.Encoded
+		idempotency, ordering, failure, code sql.NullString
+		id, create, ready                    int64
+		expire                               sql.NullInt64
+	)
+	m := &c.Message
+	err = r.Scan(&id, &wire, &m.PayloadBytes, &m.ContentType,
+		&encoded.Attributes, &encoded.Metadata, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
+		&idempotency, &ordering, &failure, &code, &m.Payload)
+	if err != nil {
+		return c, wire, err
+	}
+	m.Ref.Position = core.PositionOf(id, ordering.Valid)
+	m.IdempotencyKey, m.OrderingKey = idempotency.String, ordering.String
+	m.LastError, m.ReasonCode = core.SanitizeText(failure.String), core.SanitizeText(code.String)
+	m.CreateTime, m.ReadyTime = fromMillis(create), fromMillis(ready)
+	m.ExpireTime = fromNullMillis(expire)
+	m.Attributes, m.Metadata, err = encoded.Decode()
+	return c, wire, err
+}
+
 // distribute leases the messages to the calls in request order.
 func (k *claimTx) distribute(ctx, txCtx context.Context, found []storage.Claimed) error {
 	for i, call := range k.p.Calls {
@@ -312,13 +337,13 @@ func (k *claimTx) lease(ctx context.Context, call storage.ClaimCall, messages []
 	now, length := k.res.Now.UnixMilli(), toMillis(call.Lease)
 	for from := 0; from < len(messages); {
 		to := endOfRun(messages, from)
-		first, last := messages[from].Message.Ref.Position, messages[to-1].Message.Ref.Position
+		first, last := core.IDOf(messages[from].Message.Ref.Position), core.IDOf(messages[to-1].Message.Ref.Position)
 		n, err := k.c.exec(ctx, qClaimLease, first, tokens[tokenBytes*from:tokenBytes*to], now, length, call.WorkerID, last)
 		if err != nil {
 			return err
 		}
 		if n != int64(to-from) {
-			return fmt.Errorf("leasing %d messages starting at position %d updated %d rows", to-from, first, n)
+			return fmt.Errorf("leasing %d messages starting at id %d updated %d rows", to-from, first, n)
 		}
 		from = to
 	}
@@ -340,11 +365,11 @@ func (k *claimTx) lease(ctx context.Context, call storage.ClaimCall, messages []
 	return err
 }
 
-// endOfRun returns the index just past the run of consecutive positions that starts at from.
+// endOfRun returns the index just past the run of consecutive ids that starts at from.
 // Messages enqueued together are usually claimed together, so one range update can lease them.
 func endOfRun(messages []storage.Claimed, from int) int {
 	to := from + 1
-	for to < len(messages) && messages[to].Message.Ref.Position == messages[to-1].Message.Ref.Position+1 {
+	for to < len(messages) && core.IDOf(messages[to].Message.Ref.Position) == core.IDOf(messages[to-1].Message.Ref.Position)+1 {
 		to++
 	}
 	return to

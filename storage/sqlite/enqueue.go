@@ -8,6 +8,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -52,9 +53,6 @@ type enqueueBatch struct {
 	inserted int
 	// pending buffers rows for a multi-row INSERT.
 	pending []enqueueRow
-	// created is the create time, in Unix milliseconds, of a message being ingested from a client
-	// transaction (E12). 0 means now.
-	created int64
 }
 
 func newEnqueueBatch(c *session) *enqueueBatch {
@@ -68,16 +66,16 @@ func (b *enqueueBatch) run(ctx, txCtx context.Context, messages []storage.NewMes
 		return res, err
 	}
 	var last int64
-	if err := b.c.one(txCtx, qEnqueuePositions, args(len(messages)), &last); err != nil {
+	if err := b.c.one(txCtx, qEnqueueIDs, args(len(messages)), &last); err != nil {
 		return res, err
 	}
-	position := last - int64(len(messages))
+	id := last - int64(len(messages))
 	for i := range messages {
 		if err := ctx.Err(); err != nil {
 			return res, err
 		}
-		position++
-		if res.Items[i], err = b.add(txCtx, &messages[i], encoded[i], position, res.Now.UnixMilli()); err != nil {
+		id++
+		if res.Items[i], err = b.add(txCtx, &messages[i], encoded[i], id, res.Now.UnixMilli()); err != nil {
 			return res, err
 		}
 	}
@@ -87,7 +85,7 @@ func (b *enqueueBatch) run(ctx, txCtx context.Context, messages []storage.NewMes
 	if b.reused {
 		// The batch will be rolled back, so clear every result that refers to one of its rows.
 		for i := range res.Items {
-			if res.Items[i].Status == storage.EnqueueInserted || res.Items[i].Ref.Position > last-int64(len(messages)) {
+			if res.Items[i].Status == storage.EnqueueInserted || core.IDOf(res.Items[i].Ref.Position) > last-int64(len(messages)) {
 				res.Items[i] = storage.Enqueued{Status: keepReused(res.Items[i].Status)}
 			}
 		}
@@ -103,7 +101,7 @@ func keepReused(st storage.EnqueueStatus) storage.EnqueueStatus {
 	return 0
 }
 
-func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, encoded column.Encoded, position, now int64) (storage.Enqueued, error) {
+func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, encoded column.Encoded, id, now int64) (storage.Enqueued, error) {
 	maxAttempts, err := b.queue(ctx, m.QueueID)
 	if err != nil {
 		return storage.Enqueued{}, err
@@ -133,29 +131,25 @@ func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, encoded c
 	if behind {
 		stage = stageParked
 	}
-	created := now
-	if b.created != 0 {
-		created = b.created
-	}
 	if m.IdempotencyKey == "" && !keyID.Valid {
 		err = b.buffer(ctx, enqueueRow{
-			shared:   enqueueShared{m.QueueID, stage, m.Priority, ready, maxAttempts, created, toInstant(m.ExpireTime), m.ContentType, encoded.Metadata},
-			position: position, wireBytes: m.WireBytes, attributes: nullText(encoded.Attributes), payload: m.Payload,
+			shared: enqueueShared{m.QueueID, stage, m.Priority, ready, maxAttempts, now, toInstant(m.ExpireTime), m.ContentType, encoded.Metadata},
+			id:     id, wireBytes: m.WireBytes, attributes: nullText(encoded.Attributes), payload: m.Payload,
 		})
 	} else {
 		if err = b.flush(ctx, 1); err != nil {
 			return storage.Enqueued{}, err
 		}
-		_, err = b.c.exec(ctx, qEnqueueInsert, position, m.QueueID, stage, ready, m.Priority, maxAttempts, created,
+		_, err = b.c.exec(ctx, qEnqueueInsert, id, m.QueueID, stage, ready, m.Priority, maxAttempts, now,
 			toInstant(m.ExpireTime), m.WireBytes, m.ContentType, m.IdempotencyKey, keyID, nullText(encoded.Attributes),
 			len(m.Payload), blob(m.Payload), nullText(encoded.Metadata))
 	}
 	if err != nil {
 		return storage.Enqueued{}, err
 	}
-	ref := storage.Ref{QueueID: m.QueueID, Position: position}
+	ref := storage.Ref{QueueID: m.QueueID, Position: core.PositionOf(id, keyID.Valid)}
 	if m.IdempotencyKey != "" {
-		if _, err := b.c.exec(ctx, qIdempotencyPut, m.QueueID, m.IdempotencyKey, position, m.ContentHash[:]); err != nil {
+		if _, err := b.c.exec(ctx, qIdempotencyPut, m.QueueID, m.IdempotencyKey, ref.Position, m.ContentHash[:]); err != nil {
 			return storage.Enqueued{}, err
 		}
 	}
@@ -173,7 +167,7 @@ func (b *enqueueBatch) queue(ctx context.Context, id int32) (int32, error) {
 	if n, ok := b.maxAttempts[id]; ok {
 		return n, nil
 	}
-	q, err := b.c.queueBy(ctx, qQueueGetByID, id)
+	q, err := b.c.queue(ctx, id)
 	if err != nil {
 		return 0, err
 	}

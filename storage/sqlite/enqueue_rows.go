@@ -11,7 +11,7 @@ import (
 // enqueueRow is a buffered message that has no idempotency key or ordering key.
 type enqueueRow struct {
 	shared     enqueueShared
-	position   int64
+	id         int64
 	wireBytes  int64
 	attributes any
 	payload    []byte
@@ -35,7 +35,7 @@ var insertSizes = []int{32, 8, 1}
 
 // buffer adds r to the pending multi-row INSERT, flushing first if r cannot share it.
 func (b *enqueueBatch) buffer(ctx context.Context, r enqueueRow) error {
-	if n := len(b.pending); n > 0 && (b.pending[0].shared != r.shared || b.pending[n-1].position+1 != r.position) {
+	if n := len(b.pending); n > 0 && (b.pending[0].shared != r.shared || b.pending[n-1].id+1 != r.id) {
 		if err := b.flush(ctx, 1); err != nil {
 			return err
 		}
@@ -61,12 +61,12 @@ func (b *enqueueBatch) flush(ctx context.Context, atLeast int) error {
 	return nil
 }
 
-// insertRows inserts rows that have consecutive positions and identical shared columns. It binds
+// insertRows inserts rows that have consecutive ids and identical shared columns. It binds
 // the shared columns once, because binding a value costs about as much as writing it.
 func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 	s := rows[0].shared
 	args := append(make([]any, 0, sharedColumns+perRowColumns*len(rows)),
-		rows[0].position, s.queueID, s.stage, s.priority, s.ready, s.maxAttempts, s.created, s.expire, s.contentType, nullText(s.metadata))
+		rows[0].id, s.queueID, s.stage, s.priority, s.ready, s.maxAttempts, s.created, s.expire, s.contentType, nullText(s.metadata))
 	for i := range rows {
 		r := &rows[i]
 		args = append(args, r.wireBytes, r.attributes, len(r.payload), blob(r.payload))
@@ -97,7 +97,7 @@ const (
 // insertRowsText returns the INSERT statement that insertRows uses for n rows.
 func insertRowsText(n int) string {
 	var b strings.Builder
-	b.WriteString(`INSERT INTO message (position, queue_id, stage, priority, ready_time, max_attempts, create_time, expire_time,
+	b.WriteString(`INSERT INTO message (id, queue_id, stage, priority, ready_time, max_attempts, create_time, expire_time,
 	content_type, metadata, idempotency_key, wire_bytes, attributes, payload_bytes, payload) VALUES`)
 	for i := range n {
 		if i > 0 {

@@ -56,6 +56,6 @@ func (c *session) followUp(ctx, txCtx context.Context, it storage.Settlement, en
 	if b.reused {
 		return nil, nil
 	}
-	_, err = c.exec(txCtx, qCompleteFollowUps, it.Ref.Position, string(core.EncodeRefs(res.FollowUps)))
+	_, err = c.exec(txCtx, qCompleteFollowUps, core.IDOf(it.Ref.Position), string(core.EncodeRefs(res.FollowUps)))
 	return queues, err
 }

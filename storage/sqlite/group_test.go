@@ -74,7 +74,7 @@ func (g *blockedWriter) arrived() uint64 {
 // creates returns a write that creates the named queue.
 func creates(name string) writeFunc {
 	return func(txCtx context.Context, c *session) (txAction, error) {
-		_, err := c.exec(txCtx, qQueueInsert, append(args(name), settingsArgs(storage.QueueSettings{})...)...)
+		err := insertQueue(txCtx, c, name)
 		return commit, err
 	}
 }
@@ -103,7 +103,7 @@ func TestE10_GroupOfCallsIsOneTransaction(t *testing.T) {
 	g := newBlockedWriter(t)
 	first := g.call(t.Context(), creates("first"))
 	last := g.call(t.Context(), createsThen("last", func(txCtx context.Context, c *session) (txAction, error) {
-		q, err := c.queueBy(txCtx, qQueueGet, "first")
+		q, err := c.queue(txCtx, 1)
 		assert.Equal(t, "first", q.Name, "the calls must share a transaction: %v", err)
 		assert.False(t, g.has("first"), "the first call must not be committed yet")
 		assert.Empty(t, first, "the first call must not have returned yet")

@@ -1,7 +1,9 @@
 package sqlite
 
 import (
+	"context"
 	"database/sql"
+	"slices"
 	"sync"
 	"testing"
 
@@ -73,4 +75,11 @@ func scaled(n int) int {
 		return n / 20
 	}
 	return n
+}
+
+// insertQueue creates a queue with zero settings in the session's transaction.
+func insertQueue(ctx context.Context, c *session, name string) error {
+	const settings = 15
+	_, err := c.exec(ctx, "queue_insert", append(args(name), slices.Repeat(args(0), settings)...)...)
+	return err
 }

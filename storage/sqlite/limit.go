@@ -50,7 +50,7 @@ func (k *claimTx) chargeLimits(ctx context.Context, q storage.Queue, allowed int
 			return err
 		}
 		for _, m := range taken {
-			if _, err := k.c.exec(ctx, qLimitSlot, q.ID, m.Message.Ref.Position); err != nil {
+			if _, err := k.c.exec(ctx, qLimitSlot, q.ID, core.IDOf(m.Message.Ref.Position)); err != nil {
 				return err
 			}
 			if end := m.Message.LeaseEnd; k.res.Limit == storage.LimitInFlight &&

@@ -37,12 +37,12 @@ func fillCompleted(t *testing.T, s *Store, queueID int32, n int, age time.Durati
 	t.Helper()
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `
 		WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
-		INSERT INTO completed (position, queue_id, finish_time, token, attempt, max_attempts, priority, ready_time, create_time, worker_id,
+		INSERT INTO completed (id, queue_id, finish_time, token, attempt, max_attempts, priority, ready_time, create_time, worker_id,
 		                       last_error, reason_code, content_type, idempotency_key, ordering_key, payload_bytes, payload)
-		SELECT (SELECT last FROM position_sequence) + i, ?2, `+clockExpr+` - ?3, x'00', 1, 1, 0, 0, 0, '', '', '', '', 'k' || i, '', 100, zeroblob(100)
+		SELECT (SELECT last FROM message_sequence) + i, ?2, `+clockExpr+` - ?3, x'00', 1, 1, 0, 0, 0, '', '', '', '', 'k' || i, '', 100, zeroblob(100)
 		FROM n`, n, queueID, age.Milliseconds())
 	require.NoError(t, err)
-	_, err = openDB(t, s, false).ExecContext(t.Context(), "UPDATE position_sequence SET last = last + ?", n)
+	_, err = openDB(t, s, false).ExecContext(t.Context(), "UPDATE message_sequence SET last = last + ?", n)
 	require.NoError(t, err)
 }
 
@@ -60,13 +60,13 @@ func TestC18_E7_S14_SweepOutcomes(t *testing.T) {
 	}
 	wants := map[int64]want{}
 	var sum storage.SweepResult
-	position := int64(0)
+	id := int64(0)
 	for _, state := range []storage.State{storage.StatePending, storage.StateProcessing, storage.StateSettling} {
 		for _, leaseEnd := range []int64{past, future} {
 			for _, cancel := range []bool{false, true} {
 				for _, expire := range []any{nil, past, future} {
 					for _, attempts := range [][2]int{{1, 0}, {1, 1}, {1, 2}} {
-						position++
+						id++
 						w := want{state: state}
 						used := state == storage.StateProcessing && attempts[1] > 0 && attempts[0] >= attempts[1]
 						held := state == storage.StateSettling || state == storage.StateProcessing && leaseEnd == future
@@ -82,12 +82,12 @@ func TestC18_E7_S14_SweepOutcomes(t *testing.T) {
 							w = want{storage.StateDead, storage.DeadReasonLeaseExpired}
 							sum.Dead++
 						}
-						wants[position] = w
+						wants[id] = w
 						_, err := openDB(t, s, false).ExecContext(t.Context(), `
-							INSERT INTO message (position, queue_id, stage, priority, ready_time, state, token, lease_end, attempt, max_attempts,
+							INSERT INTO message (id, queue_id, stage, priority, ready_time, state, token, lease_end, attempt, max_attempts,
 							                     cancel_requested, create_time, expire_time, wire_bytes, content_type, idempotency_key, payload_bytes, payload)
 							VALUES (?1, ?2, 0, 0, 0, ?3, zeroblob(16), ?4, ?5, ?6, ?7, 0, ?8, 0, '', '', 0, x'')`,
-							position, q.ID, state, leaseEnd, attempts[0], attempts[1], cancel, expire)
+							id, q.ID, state, leaseEnd, attempts[0], attempts[1], cancel, expire)
 						require.NoError(t, err)
 					}
 				}
@@ -106,16 +106,16 @@ func TestC18_E7_S14_SweepOutcomes(t *testing.T) {
 	}
 	require.Equal(t, sum, got)
 	require.Equal(t, len(wants)/10, pages, "Limit must bound the page size")
-	for position, w := range wants {
+	for id, w := range wants {
 		var g want
-		live := count(t, s, "SELECT count(*) FROM message WHERE position = ?", position)
+		live := count(t, s, "SELECT count(*) FROM message WHERE id = ?", id)
 		if live == 1 {
-			require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(), "SELECT state FROM message WHERE position = ?", position).Scan(&g.state))
+			require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(), "SELECT state FROM message WHERE id = ?", id).Scan(&g.state))
 		} else {
-			require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(), "SELECT state, dead_reason FROM dead WHERE position = ? AND action = 0", position).
+			require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(), "SELECT state, dead_reason FROM dead WHERE id = ? AND action = 0", id).
 				Scan(&g.state, &g.reason))
 		}
-		require.Equal(t, w, g, "position %d", position)
+		require.Equal(t, w, g, "id %d", id)
 	}
 	require.Equal(t, len(wants), count(t, s, "SELECT (SELECT count(*) FROM message) + (SELECT count(*) FROM dead)"))
 }
@@ -157,7 +157,7 @@ func TestC11_IdleMaintenanceTakesNoWriteLock(t *testing.T) {
 	require.False(t, retained.More)
 
 	// A sweep that finds work does need the lock.
-	_, err = lock.ExecContext(t.Context(), "UPDATE message SET expire_time = 1 WHERE position = 1")
+	_, err = lock.ExecContext(t.Context(), "UPDATE message SET expire_time = 1 WHERE id = 1")
 	require.NoError(t, err)
 	_, err = lock.ExecContext(t.Context(), "COMMIT")
 	require.NoError(t, err)
@@ -219,8 +219,8 @@ func TestD6_RetainDoesNotStarveWriters(t *testing.T) {
 func TestD6_Batches(t *testing.T) {
 	batches := func(found []candidate) [][]int64 {
 		var got [][]int64
-		require.NoError(t, inBatches(t.Context(), found, func(positions []int64) error {
-			got = append(got, slices.Clone(positions))
+		require.NoError(t, inBatches(t.Context(), found, func(ids []int64) error {
+			got = append(got, slices.Clone(ids))
 			return nil
 		}))
 		return got
@@ -228,7 +228,7 @@ func TestD6_Batches(t *testing.T) {
 	require.Empty(t, batches(nil))
 	small := make([]candidate, 2*maintenanceRows+1)
 	for i := range small {
-		small[i].position = int64(i)
+		small[i].id = int64(i)
 	}
 	got := batches(small)
 	require.Len(t, got, 3)
@@ -250,13 +250,13 @@ func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "keys")
 	fillCompleted(t, s, q.ID, 2, 90*time.Minute)
-	_, err := openDB(t, s, false).ExecContext(t.Context(), `INSERT INTO idempotency_key (queue_id, key, position, content_hash, create_time)
-		VALUES (?1, 'k1', 1, x'', 0), (?1, 'k2', 77, x'', 0)`, q.ID)
+	_, err := openDB(t, s, false).ExecContext(t.Context(), `INSERT INTO idempotency_key (queue_id, name, position, content_hash, create_time)
+		VALUES (?1, 'k1', 2, x'', 0), (?1, 'k2', 77, x'', 0)`, q.ID)
 	require.NoError(t, err)
 
-	deleteMessages := func(positions ...int64) (n int) {
+	deleteMessages := func(ids ...int64) (n int) {
 		require.NoError(t, s.write(t.Context(), "test", func(txCtx context.Context, c *session) (_ txAction, err error) {
-			n, err = c.deleteMessages(txCtx, qRetainCompletedDelete, positions)
+			n, err = c.deleteMessages(txCtx, qRetainCompletedDelete, ids)
 			return commit, err
 		}))
 		return n
@@ -277,8 +277,8 @@ func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1, res.Deleted)
 	require.False(t, res.More)
-	require.Zero(t, count(t, s, "SELECT count(*) FROM idempotency_key WHERE key = 'k1'"))
-	require.Equal(t, 1, count(t, s, "SELECT count(*) FROM idempotency_key WHERE key = 'k2'"), "the key belongs to another message")
+	require.Zero(t, count(t, s, "SELECT count(*) FROM idempotency_key WHERE name = 'k1'"))
+	require.Equal(t, 1, count(t, s, "SELECT count(*) FROM idempotency_key WHERE name = 'k2'"), "the key belongs to another message")
 }
 
 // Settlement history is kept for at least ten minutes, and its deletion respects Limit.
@@ -291,7 +291,7 @@ func TestD6_S5_HistoryIsDeletedInBatches(t *testing.T) {
 	add := func(queueID int32, from, n int, age time.Duration) {
 		_, err := openDB(t, s, false).ExecContext(t.Context(), `
 			WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?3)
-			INSERT INTO settlement (position, token, queue_id, action, outcome, dead_reason, settle_time)
+			INSERT INTO settlement (id, token, queue_id, action, outcome, dead_reason, settle_time)
 			SELECT ?2 + i, zeroblob(16), ?1, 2, 2, 0, `+clockExpr+` - ?4 FROM n`, queueID, from, n, age.Milliseconds())
 		require.NoError(t, err)
 	}

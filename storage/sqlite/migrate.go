@@ -102,7 +102,7 @@ func checkOwnership(ctx context.Context, db *sql.DB) error {
 	err := db.QueryRowContext(ctx, `
 		SELECT count(*) FROM sqlite_schema
 		WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name <> 'goose_db_version'
-		  AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'position_sequence')`).Scan(&foreign)
+		  AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'message_sequence')`).Scan(&foreign)
 	if notADatabase(err) {
 		return fmt.Errorf("%w: the file is not a SQLite database: %w", storage.ErrSchema, err)
 	}

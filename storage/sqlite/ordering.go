@@ -3,6 +3,7 @@ package sqlite
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -24,17 +25,17 @@ func (k keySet) sorted() []int64 { return slices.Sorted(maps.Keys(k)) }
 
 // keyedRow is an unfinished message that has an ordering key.
 type keyedRow struct {
-	keyID    int64
-	position int64
-	head     bool
+	keyID int64
+	id    int64
+	head  bool
 }
 
-// keyedRows returns the messages that have an ordering key, given a JSON array of positions.
+// keyedRows returns the messages that have an ordering key, given the output of idList.
 func (c *session) keyedRows(ctx context.Context, list string) ([]keyedRow, error) {
 	var keyed []keyedRow
 	err := c.each(ctx, qKeyRows, args(list), func(rows *row) error {
 		var r keyedRow
-		err := rows.Scan(&r.keyID, &r.position, &r.head)
+		err := rows.Scan(&r.keyID, &r.id, &r.head)
 		keyed = append(keyed, r)
 		return err
 	})
@@ -48,7 +49,7 @@ func (c *session) block(ctx context.Context, died []keyedRow) error {
 		if !r.head {
 			continue
 		}
-		if _, err := c.exec(ctx, qKeyBlock, r.keyID, r.position); err != nil {
+		if _, err := c.exec(ctx, qKeyBlock, fmt.Sprintf("[[%d,%d]]", r.keyID, core.PositionOf(r.id, true))); err != nil {
 			return err
 		}
 	}
@@ -63,42 +64,40 @@ type keyState struct {
 	// message still blocks it.
 	blockedBy sql.NullInt64
 	blocked   bool
-	// first is the position of the earliest unfinished message, and head that of the current head.
-	// held reports whether a worker holds the head.
-	first, head sql.NullInt64
-	held        bool
+	// head and parked are the ids of the key's head and its first parked message. unleased reports
+	// that no worker holds the head.
+	head, parked sql.NullInt64
+	unleased     bool
 }
 
 // stale reports whether the recorded block no longer applies, because the dead message is gone or
 // the queue's ordering mode changed.
 func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 
-// idle reports whether the key's row can be deleted.
-func (k keyState) idle() bool { return !k.first.Valid && !k.blocked }
-
-// next reports whether k.first should become the head and whether the current head must be parked.
+// next reports whether k.parked should become the head and whether the current head must be parked.
 // A dead message blocks only messages with later positions.
 func (k keyState) next() (promote, park bool) {
 	switch {
-	case !k.first.Valid || k.first == k.head:
+	case !k.parked.Valid:
 		return false, false
 	case k.head.Valid:
-		return !k.held, !k.held
+		displaced := k.unleased && k.parked.Int64 < k.head.Int64
+		return displaced, displaced
 	default:
-		return !k.blocked || k.first.Int64 < k.blockedBy.Int64, false
+		return !k.blocked || k.parked.Int64 < core.IDOf(k.blockedBy.Int64), false
 	}
 }
 
 // loadKeys reads the state of the given ordering keys.
 func (c *session) loadKeys(ctx context.Context, keyIDs []int64) ([]keyState, error) {
-	list, err := toJSON(keyIDs)
+	list, err := idList(keyIDs)
 	if err != nil {
 		return nil, err
 	}
 	states := make([]keyState, 0, len(keyIDs))
 	err = c.each(ctx, qKeyStatus, args(list), func(rows *row) error {
 		var k keyState
-		err := rows.Scan(&k.id, &k.queueID, &k.blockedBy, &k.blocked, &k.first, &k.head, &k.held)
+		err := rows.Scan(&k.id, &k.queueID, &k.blockedBy, &k.blocked, &k.head, &k.unleased, &k.parked)
 		states = append(states, k)
 		return err
 	})
@@ -131,7 +130,7 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) ([]int32, 
 			park = append(park, k.head.Int64)
 		}
 		if promote {
-			heads = append(heads, k.first.Int64)
+			heads = append(heads, k.parked.Int64)
 			ready = core.Union(ready, k.queueID)
 		}
 	}
@@ -142,7 +141,7 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) ([]int32, 
 		if len(step.on) == 0 {
 			continue
 		}
-		list, err := toJSON(step.on)
+		list, err := idList(step.on)
 		if err != nil {
 			return nil, err
 		}

@@ -16,38 +16,39 @@ import (
 // keyRow describes a keyed message that a test inserts directly, to build states that are hard or
 // impossible to reach through the API.
 type keyRow struct {
-	position, stage int
-	state           storage.State
-	leased          bool // has a live lease
+	id, stage int
+	state     storage.State
+	leased    bool // has a live lease
 }
 
-// writeKey inserts an ordering key with the given messages and returns its id.
+// writeKey inserts an ordering key with the given messages and returns its id. blockedBy is the id
+// of a dead message, or nil.
 func writeKey(t *testing.T, s *Store, queueID int32, key string, blockedBy any, rows ...keyRow) int64 {
 	t.Helper()
 	var id int64
 	require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(),
-		"INSERT INTO ordering_key (queue_id, key, blocked_by) VALUES (?, ?, ?) RETURNING id", queueID, key, blockedBy).Scan(&id))
+		"INSERT INTO ordering_key (queue_id, name, blocked_by) VALUES (?, ?, 2 * ? + 1) RETURNING key_id", queueID, key, blockedBy).Scan(&id))
 	for _, r := range rows {
 		end := -1
 		if r.leased {
 			end = 1
 		}
 		_, err := openDB(t, s, false).ExecContext(t.Context(), `
-			INSERT INTO message (position, queue_id, stage, priority, ready_time, state, token, lease_end, attempt, max_attempts, key_id,
+			INSERT INTO message (id, queue_id, stage, priority, ready_time, state, token, lease_end, attempt, max_attempts, key_id,
 			                     create_time, wire_bytes, content_type, idempotency_key, payload_bytes, payload)
 			VALUES (?1, ?2, ?3, 0, 0, ?4, zeroblob(16), `+clockExpr+` + ?5 * 3600000, 1, 0, ?6, 0, 0, '', '', 0, x'')`,
-			r.position, queueID, r.stage, r.state, end, id)
+			r.id, queueID, r.stage, r.state, end, id)
 		require.NoError(t, err)
 	}
 	return id
 }
 
-func writeDead(t *testing.T, s *Store, queueID int32, position int, state storage.State) {
+func writeDead(t *testing.T, s *Store, queueID int32, id int, state storage.State) {
 	t.Helper()
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `
-		INSERT INTO dead (position, queue_id, state, finish_time, action, dead_reason, attempt, max_attempts, priority, ready_time, create_time,
+		INSERT INTO dead (id, queue_id, state, finish_time, action, dead_reason, attempt, max_attempts, priority, ready_time, create_time,
 		                  worker_id, last_error, reason_code, content_type, idempotency_key, ordering_key, wire_bytes, payload_bytes, payload)
-		VALUES (?1, ?2, ?3, `+clockExpr+`, 0, 1, 1, 0, 0, 0, 0, '', '', '', '', '', '', 0, 0, x'')`, position, queueID, state)
+		VALUES (?1, ?2, ?3, `+clockExpr+`, 0, 1, 1, 0, 0, 0, 0, '', '', '', '', '', '', 0, 0, x'')`, id, queueID, state)
 	require.NoError(t, err)
 }
 
@@ -62,31 +63,31 @@ func orderedQueue(t *testing.T, s *Store, name string, mode storage.OrderingMode
 func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "heads", storage.OrderingSkipDead)
-	writeKey(t, s, q.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, stage: stageParked})
+	writeKey(t, s, q.ID, "a", nil, keyRow{id: 1}, keyRow{id: 2, stage: stageParked})
 	for _, stage := range []int{stageReady, stageDelayed} {
-		_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET stage = ? WHERE position = 2", stage)
+		_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET stage = ? WHERE id = 2", stage)
 		require.ErrorContains(t, err, "UNIQUE constraint failed")
 	}
-	_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET stage = 1 WHERE position = 1")
+	_, err := openDB(t, s, false).ExecContext(t.Context(), "UPDATE message SET stage = 1 WHERE id = 1")
 	require.NoError(t, err, "the head itself may be delayed")
 }
 
 // For each possible key state, check the head and the key row after SweepKeys.
 func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 	const gone, none = -1, 0
-	live := func(stage int) keyRow { return keyRow{position: 20, stage: stage} }
-	behind := keyRow{position: 30, stage: stageParked}
-	processing := func(position int, leased bool) keyRow {
-		return keyRow{position: position, state: storage.StateProcessing, leased: leased}
+	live := func(stage int) keyRow { return keyRow{id: 20, stage: stage} }
+	behind := keyRow{id: 30, stage: stageParked}
+	processing := func(id int, leased bool) keyRow {
+		return keyRow{id: id, state: storage.StateProcessing, leased: leased}
 	}
 	skip, block := storage.OrderingSkipDead, storage.OrderingBlockOnDead
 	for _, c := range []struct {
 		name      string
 		mode      storage.OrderingMode
 		blockedBy any
-		dead      storage.State // state of the message at position 10; 0 if absent
+		dead      storage.State // state of the message at id 10; 0 if absent
 		rows      []keyRow
-		head      int // expected head position, none, or gone if the key is deleted
+		head      int // expected head id, none, or gone if the key is deleted
 		blocked   bool
 	}{
 		{name: "correct head", mode: skip, rows: []keyRow{live(stageReady), behind}, head: 20},
@@ -94,14 +95,14 @@ func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 		{name: "idle", mode: skip, head: gone},
 		{name: "idle after a dead message", mode: skip, dead: storage.StateDead, head: gone},
 		{name: "no head", mode: skip, rows: []keyRow{live(stageParked), behind}, head: 20},
-		{name: "wrong head", mode: skip, rows: []keyRow{live(stageParked), {position: 30}}, head: 20},
+		{name: "wrong head", mode: skip, rows: []keyRow{live(stageParked), {id: 30}}, head: 20},
 		{name: "wrong head with expired lease", mode: skip, rows: []keyRow{live(stageParked), processing(30, false)}, head: 20},
 		{name: "wrong head with live lease", mode: skip, rows: []keyRow{live(stageParked), processing(30, true)}, head: 30},
-		{name: "wrong head with settlement mark", mode: skip, rows: []keyRow{live(stageParked), {position: 30, state: storage.StateSettling}}, head: 30},
-		{name: "parked message with expired lease", mode: skip, rows: []keyRow{{position: 20, stage: stageParked, state: storage.StateProcessing}, behind}, head: 20},
+		{name: "wrong head with settlement mark", mode: skip, rows: []keyRow{live(stageParked), {id: 30, state: storage.StateSettling}}, head: 30},
+		{name: "parked message with expired lease", mode: skip, rows: []keyRow{{id: 20, stage: stageParked, state: storage.StateProcessing}, behind}, head: 20},
 		{name: "blocked", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{live(stageParked), behind}, head: none, blocked: true},
 		{name: "blocked and empty", mode: block, blockedBy: 10, dead: storage.StateDead, head: none, blocked: true},
-		{name: "message precedes blocker", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{{position: 5, stage: stageParked}, behind}, head: 5, blocked: true},
+		{name: "message precedes blocker", mode: block, blockedBy: 10, dead: storage.StateDead, rows: []keyRow{{id: 5, stage: stageParked}, behind}, head: 5, blocked: true},
 		{name: "blocker deleted", mode: block, blockedBy: 10, rows: []keyRow{live(stageParked), behind}, head: 20},
 		{name: "blocker cancelled", mode: block, blockedBy: 10, dead: storage.StateCancelled, rows: []keyRow{live(stageParked)}, head: 20},
 		{name: "blocker redriven", mode: block, blockedBy: 20, rows: []keyRow{live(stageParked), behind}, head: 20},
@@ -113,14 +114,14 @@ func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 			s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 			q := orderedQueue(t, s, "repaired", c.mode)
 			right := orderedQueue(t, s, "right", c.mode)
-			writeKey(t, s, right.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, stage: stageParked})
+			writeKey(t, s, right.ID, "a", nil, keyRow{id: 1}, keyRow{id: 2, stage: stageParked})
 			if c.dead != 0 {
 				writeDead(t, s, q.ID, 10, c.dead)
 			}
 			before := none
 			for _, r := range c.rows {
 				if r.stage != stageParked {
-					before = r.position
+					before = r.id
 				}
 			}
 			id := writeKey(t, s, q.ID, "a", c.blockedBy, c.rows...)
@@ -134,13 +135,13 @@ func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 			require.Zero(t, res.Next)
 			if c.head == gone {
 				require.Equal(t, 1, res.Removed)
-				require.Zero(t, count(t, s, "SELECT count(*) FROM ordering_key WHERE id = ?", id))
+				require.Zero(t, count(t, s, "SELECT count(*) FROM ordering_key WHERE key_id = ?", id))
 				return
 			}
 			require.Zero(t, res.Removed)
-			require.Equal(t, c.head, count(t, s, "SELECT coalesce(max(position), 0) FROM message WHERE key_id = ? AND stage < 2", id))
+			require.Equal(t, c.head, count(t, s, "SELECT coalesce(max(id), 0) FROM message WHERE key_id = ? AND stage < 2", id))
 			require.Equal(t, len(c.rows), count(t, s, "SELECT count(*) FROM message WHERE key_id = ?", id))
-			require.Equal(t, c.blocked, count(t, s, "SELECT blocked_by IS NOT NULL FROM ordering_key WHERE id = ?", id) == 1)
+			require.Equal(t, c.blocked, count(t, s, "SELECT blocked_by IS NOT NULL FROM ordering_key WHERE key_id = ?", id) == 1)
 			res, err = s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 10})
 			require.NoError(t, err)
 			require.Empty(t, res.Ready, "a second sweep must find nothing")
@@ -154,14 +155,14 @@ func TestC11_IdleSweepKeysTakesNoWriteLock(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	q := orderedQueue(t, s, "idle", storage.OrderingSkipDead)
-	writeKey(t, s, q.ID, "a", nil, keyRow{position: 1}, keyRow{position: 2, stage: stageParked})
+	writeKey(t, s, q.ID, "a", nil, keyRow{id: 1}, keyRow{id: 2, stage: stageParked})
 	lock, err := openDB(t, openAt(t, path), false).Conn(t.Context())
 	require.NoError(t, err)
 	_, err = lock.ExecContext(t.Context(), "BEGIN IMMEDIATE")
 	require.NoError(t, err)
 	_, err = s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 10})
 	require.NoError(t, err)
-	_, err = lock.ExecContext(t.Context(), "DELETE FROM message WHERE position = 1")
+	_, err = lock.ExecContext(t.Context(), "DELETE FROM message WHERE id = 1")
 	require.NoError(t, err)
 	_, err = lock.ExecContext(t.Context(), "COMMIT")
 	require.NoError(t, err)
@@ -185,7 +186,7 @@ func TestO9_SweepKeysInBatches(t *testing.T) {
 	for i := range n {
 		writeKey(t, s, q.ID, fmt.Sprint(i), nil)
 	}
-	writeKey(t, s, q.ID, "used", nil, keyRow{position: 1, stage: stageParked})
+	writeKey(t, s, q.ID, "used", nil, keyRow{id: 1, stage: stageParked})
 	res, err := s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: n + 1})
 	require.NoError(t, err)
 	require.Equal(t, n, res.Removed)
@@ -199,7 +200,7 @@ func fillKey(t *testing.T, s *Store, queueID int32, key string, n int) {
 	_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: queueID, OrderingKey: key, Delay: time.Hour}}})
 	require.NoError(t, err)
 	fill(t, s, queueID, n, 0)
-	_, err = openDB(t, s, false).ExecContext(t.Context(), `UPDATE message SET stage = 2, key_id = (SELECT id FROM ordering_key WHERE queue_id = ?1 AND key = ?2)
+	_, err = openDB(t, s, false).ExecContext(t.Context(), `UPDATE message SET stage = 2, key_id = (SELECT key_id FROM ordering_key WHERE queue_id = ?1 AND name = ?2)
 		WHERE queue_id = ?1 AND stage = 0`, queueID, key)
 	require.NoError(t, err)
 }
@@ -218,7 +219,7 @@ func TestO8_CostOfAnotherKey(t *testing.T) {
 	moved := make([]int, 11)
 	for i := range moved {
 		var head int64
-		require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(), "SELECT min(position) FROM message").Scan(&head))
+		require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(), "SELECT 2 * min(id) + 1 FROM message").Scan(&head))
 		moved[i] = pagesRead(t, s, func() {
 			res, err := s.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: storage.Ref{QueueID: q.ID, Position: head}})
 			require.NoError(t, err)

@@ -23,12 +23,12 @@ var plans = map[query]string{
 	qClaimDue:          "message_delayed (queue_id=? AND ready_time<?)",
 	qClaimNextReady:    "message_delayed",
 	qClaimLease:        "SEARCH message USING INTEGER PRIMARY KEY",
-	qClaimReplay:       "SEARCH message USING INTEGER PRIMARY KEY",
+	qClaimReplay:       "SEARCH m USING INTEGER PRIMARY KEY",
 	qClaimCallGet:      "sqlite_autoindex_claim_call",
 	qRenew:             "SEARCH message USING INTEGER PRIMARY KEY",
 	qUnclaim:           "SEARCH message USING INTEGER PRIMARY KEY",
 	qCompleteCopy:      "SEARCH m USING INTEGER PRIMARY KEY",
-	qCompleteDelete:    "SEARCH message USING INTEGER PRIMARY KEY",
+	qMessageDelete:     "SEARCH message USING INTEGER PRIMARY KEY",
 	qCompleteCopyRun:   "SEARCH m USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
 	qCompleteDeleteRun: "SEARCH message USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
 	qSettleRead:        "SEARCH m USING INTEGER PRIMARY KEY",
@@ -38,48 +38,46 @@ var plans = map[query]string{
 	qDiagnoseHistory:   "SEARCH settlement USING PRIMARY KEY",
 	qDiagnoseOthers:    "SEARCH settlement USING PRIMARY KEY",
 	qIdempotencyGet:    "SEARCH idempotency_key USING PRIMARY KEY",
-	qListDead:          "dead_queue (queue_id=? AND rowid>? AND rowid<?)",
-	qSweepPage:         "SEARCH message USING INTEGER PRIMARY KEY (rowid>?)",
-	qSweepFind:         "SEARCH message USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
-	qSweepFindRefs:     "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"list_dead":        "dead_queue (queue_id=? AND rowid>? AND rowid<?)",
+	"sweep_last":       "SEARCH message USING INTEGER PRIMARY KEY (rowid>?)",
+	"sweep_page":       "SEARCH m USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
+	"sweep_by_id":      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyRows:           "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyStatus:         "SEARCH h USING INDEX message_head (key_id=?)",
-	qKeyPage:           "SEARCH ordering_key USING INTEGER PRIMARY KEY (rowid>?)",
+	"key_page":         "SEARCH ordering_key USING INTEGER PRIMARY KEY (rowid>?)",
 	qKeyPark:           "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyPromote:        "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyBlock:          "SEARCH ordering_key USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyUnblock:        "SEARCH ordering_key USING INTEGER PRIMARY KEY (rowid=?)",
-	qKeyDelete:         "SEARCH ordering_key USING INTEGER PRIMARY KEY (rowid=?)",
+	"key_delete":       "SEARCH ordering_key USING INTEGER PRIMARY KEY (rowid=?)",
 	qOrderingKeyGet:    "SEARCH m USING COVERING INDEX message_key (key_id=?)",
-	qTerminateCopy:     "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qCancelRequest:     "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
-	qExplainMessage:    "SEARCH m USING INTEGER PRIMARY KEY",
-	qExplainAhead:      "message_ready (queue_id=? AND priority=? AND ready_time<?)",
+	"terminate_lock":   "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"cancel_request":   "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
+	"explain_message":  "SEARCH m USING INTEGER PRIMARY KEY",
+	"explain_ahead":    "message_ready (queue_id=? AND priority=? AND ready_time<?)",
 	qCheckClaims:       "SEARCH m USING INTEGER PRIMARY KEY",
-	qRevokeRead:        "SEARCH message USING INTEGER PRIMARY KEY",
-	qRevokeRequeue:     "SEARCH message USING INTEGER PRIMARY KEY",
-	qRevokeDead:        "SEARCH message USING INTEGER PRIMARY KEY",
+	"revoke_read":      "SEARCH message USING INTEGER PRIMARY KEY",
+	"revoke_requeue":   "SEARCH message USING INTEGER PRIMARY KEY",
+	"dead_copy":        "SEARCH m USING INTEGER PRIMARY KEY",
 
 	qRetainCompletedFind:   "completed_finish (queue_id=? AND finish_time<?)",
 	qRetainCompletedDelete: "SEARCH completed USING INTEGER PRIMARY KEY (rowid=?)",
 	qRetainDeadFind:        "dead_finish (queue_id=? AND state=? AND finish_time<?)",
 	qRetainDeadDelete:      "SEARCH dead USING INTEGER PRIMARY KEY (rowid=?)",
-	qRetainKeyDelete:       "SEARCH idempotency_key USING PRIMARY KEY (queue_id=? AND key=?)",
+	qRetainKeyDelete:       "SEARCH idempotency_key USING PRIMARY KEY (queue_id=? AND name=?)",
 	qRetainHistoryFind:     "settlement_time (queue_id=? AND settle_time<?)",
 	qRetainHistoryDelete:   "settlement_time (queue_id=? AND settle_time<?)",
 
-	qPageDead:             "dead_queue (queue_id=? AND rowid>?)",
-	qPageCompleted:        "SEARCH completed USING INTEGER PRIMARY KEY (rowid>?)",
-	qPagePending:          "SEARCH message USING INTEGER PRIMARY KEY (rowid>?)",
-	qPickDead:             "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qPickCompleted:        "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qPickPending:          "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qRedriveCopy:          "SEARCH d USING INTEGER PRIMARY KEY (rowid=?)",
-	qRedriveDelete:        "SEARCH dead USING INTEGER PRIMARY KEY (rowid=?)",
-	qPurgePendingDelete:   "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
-	qPurgeCompletedDelete: "SEARCH completed USING INTEGER PRIMARY KEY (rowid=?)",
-	qPurgeDeadDelete:      "SEARCH dead USING INTEGER PRIMARY KEY (rowid=?)",
-	qPurgeHistoryDelete:   "SEARCH settlement USING PRIMARY KEY (position=?)",
+	"pick_page_dead":         "dead_queue (queue_id=? AND rowid>?)",
+	"pick_page_completed":    "SEARCH completed USING INTEGER PRIMARY KEY (rowid>?)",
+	"pick_page_pending":      "SEARCH message USING INTEGER PRIMARY KEY (rowid>?)",
+	"pick_dead":              "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"pick_completed":         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"pick_pending":           "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"redrive_copy":           "SEARCH d USING INTEGER PRIMARY KEY (rowid=?)",
+	"dead_delete":            "SEARCH dead USING INTEGER PRIMARY KEY (rowid=?)",
+	"purge_completed_delete": "SEARCH completed USING INTEGER PRIMARY KEY (rowid=?)",
+	"purge_history":          "SEARCH settlement USING PRIMARY KEY (id=?)",
 
 	qStatsFinished: "completed_finish (queue_id=? AND finish_time>?)",
 	qStatsDelayed:  "COVERING INDEX message_delayed",
@@ -88,23 +86,53 @@ var plans = map[query]string{
 
 	qCompleteFollowUps: "SEARCH completed USING INTEGER PRIMARY KEY",
 
-	qBlocked: "message_key (key_id=?)",
+	"blocked": "message_key (key_id=?)",
 
-	qClientComplete:   "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qClientRetry:      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qClientDeadLetter: "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qClientOutcome:    "SEARCH s USING PRIMARY KEY (position=?)",
-	qMarkScan:         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qFinishComplete:   "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	qFinishDead:       "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
-	qFinishRetry:      "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
-	qStatsMarked:      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"client/complete":    "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"client/retry":       "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"client/dead_letter": "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"client/outcome":     "SEARCH s USING PRIMARY KEY (id=?)",
+	"finish_lock":        "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"finish_complete":    "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"finish_dead":        "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"finish_retry":       "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
+	qStatsMarked:         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+
+	"message_live":         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"message_completed":    "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"message_dead":         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"list_live_by_id":      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"list_completed_by_id": "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"list_dead_by_id":      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"message_lock":         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"message_keys":         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"message_states":       "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"key_heads":            "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"redrive_lock":         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"purge_pending_lock":   "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"purge_completed_lock": "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"purge_dead_lock":      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"finish_exists":        "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"finish_history":       "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"ingest_reused_heads":  "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"explain_limit":        "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"ids_live":             "message_key (key_id=?)",
+	"ids_completed":        "completed_finish (queue_id=?)",
+	"page_dead":            "dead_queue (queue_id=? AND rowid<?)",
+	"enqueue_keys":         "message_key (key_id=?)",
+	"ingest_lock":          "SEARCH i USING INTEGER PRIMARY KEY (rowid=?)",
+	"mark_lock":            "SEARCH k USING INTEGER PRIMARY KEY (rowid=?)",
+	"key_ids":              "(queue_id=? AND name=?)",
+	"key_position":         "(queue_id=? AND name=?)",
+	"idempotency_lock":     "(queue_id=? AND name=?)",
+	"purge_keys_lock":      "(queue_id=? AND name=?)",
+	"purge_keys_delete":    "(queue_id=? AND name=?)",
 }
 
 // mayScan maps a statement to the small table, or alias, that it may scan in full. Retention scans
 // the queue table because each queue has its own retention period.
 var mayScan = map[query]string{
-	qQueueCount: "queue", qSchemaVersion: "goose_db_version",
+	"queue_count": "queue", qSchemaVersion: "goose_db_version", "ids_marked": "marked",
 	qRetainCompletedFind: "q", qRetainDeadFind: "q", qRetainHistoryFind: "q", qRetainHistoryDelete: "q",
 }
 
@@ -113,8 +141,8 @@ var mayScan = map[query]string{
 var (
 	scans = regexp.MustCompile(`\bSCAN (\w+)`)
 	sorts = []query{
-		qClaimScan, qClaimPriority, qClaimNextReady, qClaimDue, qListLive, qListCompleted, qListDead, qMaintainCalls, qQueueList, qSweepPage, qSweepFind,
-		qPageDead, qPageCompleted, qPagePending,
+		qClaimScan, qClaimPriority, qClaimNextReady, qClaimDue, "list_live", "list_completed", "list_dead", qMaintainCalls, "queue_list", "sweep_last", "sweep_page",
+		"pick_page_dead", "pick_page_completed", "pick_page_pending", "page_live", "page_completed", "page_dead",
 	}
 )
 
@@ -151,6 +179,9 @@ func TestC12_Plans(t *testing.T) {
 
 func checkPlans(t *testing.T, s *Store, when string) {
 	t.Helper()
+	for name := range plans {
+		require.NotEmpty(t, s.queries[name], "no statement %s", name)
+	}
 	for name, text := range s.queries {
 		plan := explainPlan(t, s, text)
 		require.Contains(t, plan, plans[name], "%s, %s", name, when)
@@ -171,13 +202,13 @@ func checkPlans(t *testing.T, s *Store, when string) {
 
 func explainPlan(t *testing.T, s *Store, text string) string {
 	t.Helper()
-	values := make([]any, 20)
+	values := make([]any, 32)
 	n := 0
 	for n < len(values) && strings.Contains(text, fmt.Sprintf("?%d", n+1)) {
 		n++
 	}
 	if n == 0 {
-		n = strings.Count(text, "?") // client transaction statements use unnumbered placeholders
+		n = strings.Count(text, "?") // client and sqlengine statements use unnumbered placeholders
 	}
 	rows, err := openDB(t, s, false).QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+text, values[:n]...)
 	require.NoError(t, err, text)
@@ -216,18 +247,18 @@ func fill(t *testing.T, s *Store, queueID int32, n int, delay time.Duration) {
 	}
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `
 		WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
-		INSERT INTO message (position, queue_id, stage, priority, ready_time, max_attempts, create_time, wire_bytes,
+		INSERT INTO message (id, queue_id, stage, priority, ready_time, max_attempts, create_time, wire_bytes,
 		                     content_type, idempotency_key, payload_bytes, payload)
-		SELECT (SELECT last FROM position_sequence) + i, ?2, ?3, 0, `+clockExpr+` + ?4, 0, `+clockExpr+`, 200, '', '', 100, zeroblob(100)
+		SELECT (SELECT last FROM message_sequence) + i, ?2, ?3, 0, `+clockExpr+` + ?4, 0, `+clockExpr+`, 200, '', '', 100, zeroblob(100)
 		FROM n`, n, queueID, stage, delay.Milliseconds())
 	require.NoError(t, err)
-	_, err = openDB(t, s, false).ExecContext(t.Context(), "UPDATE position_sequence SET last = last + ?", n)
+	_, err = openDB(t, s, false).ExecContext(t.Context(), "UPDATE message_sequence SET last = last + ?", n)
 	require.NoError(t, err)
 }
 
 // Statements must read the clock through {{now}} so that tests can replace it.
 func TestQueriesShareTheClock(t *testing.T) {
-	queries, err := loadQueries("42")
+	queries, _, err := loadQueries("42")
 	require.NoError(t, err)
 	for name, text := range queries {
 		require.NotContains(t, text, "unixepoch", "%s reads the clock directly", name)

@@ -4,9 +4,60 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
+
+// Limits for one maintenance transaction. Bytes are limited as well as rows because a 1 MiB payload
+// costs as much as a thousand small ones. One message is always allowed.
+const (
+	maintenanceRows  = 100
+	maintenanceBytes = 4 << 20
+)
+
+// maintenancePause separates maintenance transactions. It exceeds the longest lock polling interval
+// (1.5 * maxBusyPause), so that other processes can take the write lock.
+const maintenancePause = 5 * time.Millisecond
+
+// candidate is a row found on a snapshot, to be rechecked under the write lock.
+type candidate struct {
+	id    int64
+	bytes int64
+}
+
+// find runs a query that returns candidates.
+func (c *session) find(ctx context.Context, q query, a []any) ([]candidate, error) {
+	var found []candidate
+	err := c.each(ctx, q, a, func(rows *row) error {
+		var f candidate
+		err := rows.Scan(&f.id, &f.bytes)
+		found = append(found, f)
+		return err
+	})
+	return found, err
+}
+
+// inBatches calls fn for each transaction-sized batch of candidates, stopping at the first error.
+func inBatches(ctx context.Context, found []candidate, fn func(ids []int64) error) error {
+	for first := true; len(found) > 0; first = false {
+		if !first {
+			if err := pauseMaintenance(ctx); err != nil {
+				return err
+			}
+		}
+		n := core.Fit(found, maintenanceRows, maintenanceBytes, func(f *candidate) int64 { return f.bytes })
+		if err := fn(core.Map(found[:n], func(f candidate) int64 { return f.id })); err != nil {
+			return err
+		}
+		found = found[n:]
+	}
+	return nil
+}
+
+func pauseMaintenance(ctx context.Context) error { return classify(retry.Sleep(ctx, maintenancePause)) }
 
 // Retain implements [storage.Maintenance]. It deletes completed messages, then dead and cancelled
 // ones, then settlement history, up to Limit rows in total. Deleted counts only messages. It takes
@@ -54,11 +105,11 @@ func (s *Store) retainMessages(ctx context.Context, find, remove query, limit in
 	if err != nil {
 		return 0, 0, err
 	}
-	err = inBatches(ctx, old, func(positions []int64) error {
+	err = inBatches(ctx, old, func(ids []int64) error {
 		n := 0
 		err := s.writeAlone(ctx, "retain", func(txCtx context.Context, c *session) (txAction, error) {
 			var err error
-			n, err = c.deleteMessages(txCtx, remove, positions)
+			n, err = c.deleteMessages(txCtx, remove, ids)
 			return txAction(n > 0), err
 		})
 		if err == nil {
@@ -70,8 +121,8 @@ func (s *Store) retainMessages(ctx context.Context, find, remove query, limit in
 }
 
 // deleteMessages deletes messages using q, frees their idempotency keys and returns their number.
-func (c *session) deleteMessages(ctx context.Context, q query, positions []int64) (int, error) {
-	list, err := toJSON(positions)
+func (c *session) deleteMessages(ctx context.Context, q query, ids []int64) (int, error) {
+	list, err := toJSON(ids)
 	if err != nil {
 		return 0, err
 	}

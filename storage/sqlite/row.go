@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // row is one result row. The driver copies byte slices, so callers may retain them.
@@ -75,6 +76,17 @@ func fromValue(dest any, v driver.Value) error {
 		s, ok := v.(string)
 		if ok || v == nil {
 			*d = sql.NullString{String: s, Valid: ok}
+			return nil
+		}
+	case *time.Time:
+		if ms, ok := v.(int64); ok {
+			*d = fromMillis(ms)
+			return nil
+		}
+	case *sql.NullTime:
+		ms, ok := v.(int64)
+		if ok || v == nil {
+			*d = sql.NullTime{Time: fromNullMillis(sql.NullInt64{Int64: ms, Valid: ok}), Valid: ok}
 			return nil
 		}
 	case sql.Scanner:

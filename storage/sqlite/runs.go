@@ -26,10 +26,10 @@ func (t *claimList) part(r run) claimList {
 	return claimList{t.positions[r.from:r.to], t.tokens[tokenBytes*r.from : tokenBytes*r.to]}
 }
 
-// run is the range [from, to) in a list of positions.
+// run is the range [from, to) in a list of ids.
 type run struct {
 	from, to int
-	// contiguous reports that the run has every position from first to last. A primary key range
+	// contiguous reports that the run has every id from first to last. A primary key range
 	// costs about half as much as a list of keys.
 	contiguous  bool
 	first, last int64
@@ -39,22 +39,22 @@ type run struct {
 // statement per run.
 const minRun = 4
 
-// runsOf splits positions into contiguous runs, which are common because messages enqueued together
+// runsOf splits ids into contiguous runs, which are common because messages enqueued together
 // tend to be completed together. If the runs are too short, it returns a single non-contiguous run.
-func runsOf(positions []int64) []run {
-	if len(positions) == 0 {
+func runsOf(ids []int64) []run {
+	if len(ids) == 0 {
 		return nil
 	}
 	var runs []run
-	for from, i := 0, 1; i <= len(positions); i++ {
-		if i < len(positions) && positions[i] == positions[i-1]+1 {
+	for from, i := 0, 1; i <= len(ids); i++ {
+		if i < len(ids) && ids[i] == ids[i-1]+1 {
 			continue
 		}
-		runs = append(runs, run{from: from, to: i, contiguous: true, first: positions[from], last: positions[i-1]})
+		runs = append(runs, run{from: from, to: i, contiguous: true, first: ids[from], last: ids[i-1]})
 		from = i
 	}
-	if len(runs) > 1 && len(runs)*minRun > len(positions) {
-		return []run{{from: 0, to: len(positions)}}
+	if len(runs) > 1 && len(runs)*minRun > len(ids) {
+		return []run{{from: 0, to: len(ids)}}
 	}
 	return runs
 }

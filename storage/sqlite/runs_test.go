@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 func TestRunsOf(t *testing.T) {
@@ -60,7 +61,7 @@ func TestS1_RunsAndLists(t *testing.T) {
 	var p storage.SettleParams
 	for _, call := range c.Calls {
 		for _, m := range call.Messages {
-			require.Equal(t, []byte{byte(m.Message.Ref.Position - first)}, m.Message.Payload)
+			require.Equal(t, []byte{byte(core.IDOf(m.Message.Ref.Position - first))}, m.Message.Payload)
 			require.EqualValues(t, 1, m.Message.Attempt)
 			p.Items = append(p.Items, storage.Settlement{Ref: m.Message.Ref, Token: m.Token, Action: storage.ActionComplete})
 		}
@@ -75,7 +76,7 @@ func TestS1_RunsAndLists(t *testing.T) {
 	for i, it := range res.Items {
 		m, err := s.GetMessage(t.Context(), p.Items[i].Ref, true)
 		require.NoError(t, err)
-		require.Equal(t, []byte{byte(m.Ref.Position - first)}, m.Payload)
+		require.Equal(t, []byte{byte(core.IDOf(m.Ref.Position - first))}, m.Payload)
 		if i%25 == 0 {
 			require.Equal(t, storage.ItemLost, it.Status)
 			require.Equal(t, storage.StateProcessing, m.State)
@@ -112,7 +113,7 @@ func TestE9_MultiRowInsert(t *testing.T) {
 		e, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: messages})
 		require.NoError(t, err)
 		for i, it := range e.Items {
-			require.Equal(t, e.Items[0].Ref.Position+int64(i), it.Ref.Position)
+			require.Equal(t, core.PositionOf(core.IDOf(e.Items[0].Ref.Position)+int64(i), messages[i].OrderingKey != ""), it.Ref.Position)
 			m, err := s.GetMessage(t.Context(), it.Ref, true)
 			require.NoError(t, err)
 			want := messages[i]

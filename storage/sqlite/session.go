@@ -8,6 +8,9 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // session is a connection and its prepared statements. It is not safe for concurrent use. It calls
@@ -207,6 +210,18 @@ func (c *session) now(ctx context.Context) (time.Time, error) {
 		return time.Time{}, err
 	}
 	return fromMillis(ms), nil
+}
+
+// queue returns a queue, or ErrQueueNotFound.
+func (c *session) queue(ctx context.Context, id int32) (q storage.Queue, err error) {
+	err = c.each(ctx, qQueueGetByID, args(id), func(r *row) (err error) {
+		q, err = sqlengine.ScanQueue(r)
+		return err
+	})
+	if err == nil && q.ID == 0 {
+		err = storage.ErrQueueNotFound
+	}
+	return q, err
 }
 
 func args(a ...any) []any { return a }

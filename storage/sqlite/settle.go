@@ -74,14 +74,14 @@ func (c *session) beginSettle(ctx context.Context) (time.Time, keySet, error) {
 func (c *session) completeAll(ctx context.Context, now time.Time, keys keySet, items []storage.Settlement, out []storage.Settled) error {
 	index := make(map[int64]int, len(items))
 	for i, it := range items {
-		if _, ok := index[it.Ref.Position]; ok {
+		if _, ok := index[core.IDOf(it.Ref.Position)]; ok {
 			i = -1 // appears more than once
 		}
-		index[it.Ref.Position] = i
+		index[core.IDOf(it.Ref.Position)] = i
 	}
 	queues := make(map[int32]*claimList, 1)
 	for i, it := range items {
-		if it.Action != storage.ActionComplete || len(it.Result) > 0 || len(it.FollowUps) > 0 || index[it.Ref.Position] != i {
+		if it.Action != storage.ActionComplete || len(it.Result) > 0 || len(it.FollowUps) > 0 || index[core.IDOf(it.Ref.Position)] != i {
 			continue
 		}
 		q := queues[it.Ref.QueueID]
@@ -98,8 +98,8 @@ func (c *session) completeAll(ctx context.Context, now time.Time, keys keySet, i
 		if err != nil {
 			return err
 		}
-		for _, position := range done {
-			out[index[position]] = completedAt(now)
+		for _, id := range done {
+			out[index[id]] = completedAt(now)
 		}
 	}
 	return nil
@@ -109,7 +109,7 @@ func completedAt(t time.Time) storage.Settled {
 	return storage.Settled{Status: storage.ItemApplied, Outcome: storage.OutcomeCompleted, SettleTime: t}
 }
 
-// complete moves messages with valid claims to the completed table and returns their positions.
+// complete moves messages with valid claims to the completed table and returns their ids.
 func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queueID int32, claims claimList, result []byte) ([]int64, error) {
 	done, err := c.copyCompleted(ctx, now, queueID, claims, result)
 	if err != nil || len(done) == 0 {
@@ -123,33 +123,38 @@ func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queu
 	return done, err
 }
 
-// copyCompleted copies messages with valid claims to the completed table. It queries which ones
-// were copied only if the row count shows that some were not.
+// copyCompleted copies messages with valid claims to the completed table and returns their ids. It
+// queries which ones were copied only if the row count shows that some were not.
 func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int32, claims claimList, result []byte) ([]int64, error) {
 	var done []int64
-	for _, r := range runsOf(claims.positions) {
-		part := claims.part(r)
-		list, err := toJSON(part.positions)
-		if err != nil {
-			return nil, err
-		}
-		var n int64
+	ids := core.Map(claims.positions, core.IDOf)
+	for _, r := range runsOf(ids) {
+		var (
+			part = claims.part(r)
+			n    int64
+			list string
+			err  error
+		)
 		if r.contiguous {
-			n, err = c.exec(ctx, qCompleteCopyRun, queueID, r.first, part.tokens, now.UnixMilli(), nullBlob(result), r.last)
-		} else {
+			keyed := core.Map(part.positions, func(position int64) byte { return byte(position & 1) })
+			n, err = c.exec(ctx, qCompleteCopyRun, queueID, r.first, part.tokens, now.UnixMilli(), nullBlob(result), r.last, keyed)
+		} else if list, err = toJSON(part.positions); err == nil {
 			n, err = c.exec(ctx, qCompleteCopy, queueID, list, part.tokens, now.UnixMilli(), nullBlob(result))
 		}
 		if err != nil {
 			return nil, err
 		}
 		if n == int64(len(part.positions)) {
-			done = append(done, part.positions...)
+			done = append(done, ids[r.from:r.to]...)
 			continue
 		}
+		if list, err = idList(ids[r.from:r.to]); err != nil {
+			return nil, err
+		}
 		err = c.each(ctx, qCompleteCopied, args(list), func(rows *row) error {
-			var position int64
-			err := rows.Scan(&position)
-			done = append(done, position)
+			var id int64
+			err := rows.Scan(&id)
+			done = append(done, id)
 			return err
 		})
 		if err != nil {
@@ -161,8 +166,8 @@ func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int3
 
 // remove deletes already copied rows from the message table. It returns those with an ordering key
 // so that the caller can promote their successors.
-func (c *session) remove(ctx context.Context, positions []int64) ([]keyedRow, error) {
-	list, err := toJSON(positions)
+func (c *session) remove(ctx context.Context, ids []int64) ([]keyedRow, error) {
+	list, err := idList(ids)
 	if err != nil {
 		return nil, err
 	}
@@ -170,20 +175,20 @@ func (c *session) remove(ctx context.Context, positions []int64) ([]keyedRow, er
 	if err != nil {
 		return nil, err
 	}
-	return gone, c.drop(ctx, positions)
+	return gone, c.drop(ctx, ids)
 }
 
 // drop is like remove but does not look up ordering keys.
-func (c *session) drop(ctx context.Context, positions []int64) error {
-	for _, r := range runsOf(positions) {
+func (c *session) drop(ctx context.Context, ids []int64) error {
+	for _, r := range runsOf(ids) {
 		var n int64
 		var err error
 		if r.contiguous {
 			n, err = c.exec(ctx, qCompleteDeleteRun, r.first, r.last)
 		} else {
 			var list string
-			if list, err = toJSON(positions[r.from:r.to]); err == nil {
-				n, err = c.exec(ctx, qCompleteDelete, list)
+			if list, err = idList(ids[r.from:r.to]); err == nil {
+				n, err = c.exec(ctx, qMessageDelete, list)
 			}
 		}
 		if err == nil && n != int64(r.to-r.from) {
@@ -221,7 +226,7 @@ func (c *session) settle(ctx context.Context, now time.Time, keys keySet, it sto
 	return facts.Settled(it.Action), err
 }
 
-// claimState holds the fields that determine the outcome of a retry, release or revocation.
+// claimState holds the fields that determine the outcome of a retry or release.
 type claimState struct {
 	core.Attempt
 	policy storage.RetryPolicy
@@ -282,7 +287,7 @@ func (c *session) requeue(ctx context.Context, it storage.Settlement, q query, o
 	if err != nil {
 		return storage.Settled{}, err
 	}
-	_, err = c.exec(ctx, qSettleHistory, it.Ref.QueueID, it.Ref.Position, it.Token[:], it.Action, outcome,
+	_, err = c.exec(ctx, qSettleRecord, it.Ref.QueueID, it.Ref.Position, it.Token[:], it.Action, outcome,
 		storage.DeadReasonNone, now, ready)
 	return storage.Settled{
 		Status:        storage.ItemApplied,
@@ -303,7 +308,7 @@ func (c *session) moveToDead(ctx context.Context, keys keySet, it storage.Settle
 	if err != nil {
 		return storage.Settled{}, err
 	}
-	gone, err := c.remove(ctx, []int64{it.Ref.Position})
+	gone, err := c.remove(ctx, []int64{core.IDOf(it.Ref.Position)})
 	if err != nil {
 		return storage.Settled{}, err
 	}
@@ -314,7 +319,7 @@ func (c *session) moveToDead(ctx context.Context, keys keySet, it storage.Settle
 		}
 	}
 	outcome := core.OutcomeOf(state)
-	_, err = c.exec(ctx, qSettleHistory, it.Ref.QueueID, it.Ref.Position, it.Token[:], it.Action, outcome,
+	_, err = c.exec(ctx, qSettleRecord, it.Ref.QueueID, it.Ref.Position, it.Token[:], it.Action, outcome,
 		reason, now, nil)
 	return storage.Settled{
 		Status:     storage.ItemApplied,

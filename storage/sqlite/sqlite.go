@@ -52,9 +52,12 @@ type Config struct {
 
 // Store is a storage.Store on one SQLite file.
 type Store struct {
+	shared
+
 	cfg     Config
 	log     *slog.Logger
 	queries map[query]string
+	binders map[query]binder
 	schema  int64
 	// file identifies the opened file, to detect that it has been moved or replaced.
 	file fs.FileInfo
@@ -93,7 +96,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if _, err := Migrate(ctx, cfg); err != nil {
 		return nil, err
 	}
-	queries, err := loadQueries(cfg.ClockExpr)
+	queries, binders, err := loadQueries(cfg.ClockExpr)
 	if err != nil {
 		return nil, err
 	}
@@ -106,9 +109,11 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 		cfg:     cfg,
 		log:     cfg.Logger,
 		queries: queries,
+		binders: binders,
 		readers: make(chan *session, cfg.Readers),
 	}
 	s.writer = newWriter(s)
+	s.shared = newShared(runner{s}, cfg)
 	if s.schema, err = latestSchema(); err != nil {
 		return nil, err
 	}
@@ -211,6 +216,7 @@ func (s *Store) verifySettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// OddKeyed stays unset: with a single writer, batching keyed messages separately gains nothing.
 	s.caps = storage.Capabilities{
 		Name:       "sqlite",
 		ClockTick:  time.Millisecond,

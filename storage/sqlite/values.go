@@ -64,6 +64,9 @@ func toJSON(v any) (string, error) {
 	return string(text), nil
 }
 
+// idList encodes ids as the argument of {{listed_ids}}.
+func idList(ids []int64) (string, error) { return toJSON([][]int64{ids}) }
+
 // nullText converts s to a value that binds without reflection.
 func nullText(s sql.NullString) any {
 	if !s.Valid {

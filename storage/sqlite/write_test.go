@@ -33,7 +33,7 @@ func TestD8_CancelWhileRunning(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	ctx, cancel := context.WithCancel(t.Context())
 	err := s.write(ctx, "test", func(txCtx context.Context, c *session) (txAction, error) {
-		_, err := c.exec(txCtx, qQueueInsert, append(args("gone"), settingsArgs(storage.QueueSettings{})...)...)
+		err := insertQueue(txCtx, c, "gone")
 		cancel()
 		return commit, err
 	})

@@ -93,7 +93,7 @@ func TestBackendsAreIndependent(t *testing.T) {
 	wire := []string{ours("gen"), ours("server"), ours("storage/backends"), "google.golang.org/grpc", "google.golang.org/protobuf"}
 	own := map[string][]string{
 		"postgres": {"github.com/jackc/pgx"},
-		"sqlite":   {"modernc.org/sqlite"},
+		"sqlite":   {"modernc.org/sqlite", ours("storage/internal/sqlengine")},
 		"mysql":    {"github.com/go-sql-driver/mysql", ours("storage/internal/sqlengine")},
 		"mssql":    {"github.com/microsoft/go-mssqldb", ours("storage/internal/sqlengine")},
 	}
@@ -113,7 +113,7 @@ func TestBackendsAreIndependent(t *testing.T) {
 	requireNone(t, list(t, "./storage/internal/core/..."), "this package must be independent of the database",
 		append(append(wire, drivers()...), "database/sql", ours("storage/mysql"), ours("storage/mssql"), ours("storage/postgres"), ours("storage/internal/sqlengine"))...)
 	for _, p := range list(t, "./...") {
-		if !within(p.ImportPath, ours("storage/mysql"), ours("storage/mssql"), ours("storage/internal/sqlengine")) {
+		if !within(p.ImportPath, ours("storage/sqlite"), ours("storage/mysql"), ours("storage/mssql"), ours("storage/internal/sqlengine")) {
 			require.NotContains(t, p.Imports, ours("storage/internal/sqlengine"), p.ImportPath)
 		}
 	}

@@ -42,23 +42,23 @@ var queriesByEngine = map[string]queries{
 		deadlocks: `SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()`,
 	},
 	e2e.EngineSQLite: {
-		conflicts: `SELECT 'two heads', key_id, group_concat(position) FROM message WHERE stage < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
+		conflicts: `SELECT 'two heads', key_id, group_concat(id) FROM message WHERE stage < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
 			UNION ALL
-			SELECT 'two leases', key_id, group_concat(position) FROM message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > unixepoch('subsec') * 1000 GROUP BY key_id HAVING count(*) > 1`,
-		stuck: `SELECT 'no head', k.id, count(*) FROM ordering_key k JOIN message m ON m.key_id = k.id
-			WHERE NOT EXISTS (SELECT 1 FROM dead d WHERE d.queue_id = k.queue_id AND d.position = k.blocked_by AND d.state = 4)
-			GROUP BY k.id HAVING count(*) FILTER (WHERE m.stage < 2) <> 1
+			SELECT 'two leases', key_id, group_concat(id) FROM message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > unixepoch('subsec') * 1000 GROUP BY key_id HAVING count(*) > 1`,
+		stuck: `SELECT 'no head', k.key_id, count(*) FROM ordering_key k JOIN message m ON m.key_id = k.key_id
+			WHERE NOT EXISTS (SELECT 1 FROM dead d WHERE d.queue_id = k.queue_id AND d.id = k.blocked_by / 2 AND d.state = 4)
+			GROUP BY k.key_id HAVING count(*) FILTER (WHERE m.stage < 2) <> 1
 			UNION ALL
-			SELECT 'parked without a key', position, 1 FROM message WHERE stage = 2 AND key_id IS NULL
+			SELECT 'parked without a key', id, 1 FROM message WHERE stage = 2 AND key_id IS NULL
 			UNION ALL
-			SELECT 'delayed past its time', position, 1 FROM message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
+			SELECT 'delayed past its time', id, 1 FROM message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
 		countLive: `SELECT count(*) FROM message`,
-		listLive: `SELECT m.position, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.key, k.blocked_by
-			FROM message m LEFT JOIN ordering_key k ON k.id = m.key_id ORDER BY k.key, m.position LIMIT 40`,
-		finalStates: `SELECT queue_id, position, state, 0.0 FROM message
-			UNION ALL SELECT queue_id, position, 2, finish_time / 1000.0 FROM completed
-			UNION ALL SELECT queue_id, position, state, finish_time / 1000.0 FROM dead`,
-		dead: `SELECT queue_id, position, finish_time / 1000.0 FROM dead WHERE state = 4 ORDER BY random() LIMIT 20`,
+		listLive: `SELECT m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
+			FROM message m LEFT JOIN ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.id LIMIT 40`,
+		finalStates: `SELECT queue_id, id * 2 + (key_id IS NOT NULL), state, 0.0 FROM message
+			UNION ALL SELECT queue_id, id * 2 + (ordering_key <> ''), 2, finish_time / 1000.0 FROM completed
+			UNION ALL SELECT queue_id, id * 2 + (ordering_key <> ''), state, finish_time / 1000.0 FROM dead`,
+		dead: `SELECT queue_id, id * 2 + (ordering_key <> ''), finish_time / 1000.0 FROM dead WHERE state = 4 ORDER BY random() LIMIT 20`,
 	},
 	e2e.EngineMySQL: {
 		conflicts: `SELECT 'two heads', key_id, group_concat(id) FROM message WHERE stage < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1

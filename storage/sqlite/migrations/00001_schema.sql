@@ -1,9 +1,10 @@
 -- The QueueBox schema for SQLite. See docs/internals/adr/0003-sqlite.md for the design. Times are
--- Unix milliseconds, and text is compared by bytes.
+-- Unix milliseconds, and text is compared by bytes. A message's position is twice its id, plus one
+-- if it has an ordering key.
 
 -- +goose Up
 CREATE TABLE queue (
-    id                     INTEGER PRIMARY KEY AUTOINCREMENT,
+    queue_id               INTEGER PRIMARY KEY AUTOINCREMENT,
     name                   TEXT    NOT NULL UNIQUE,
     create_time            INTEGER NOT NULL,
     version                INTEGER NOT NULL,
@@ -18,29 +19,29 @@ CREATE TABLE queue (
     retry_jitter           REAL    NOT NULL,
     max_in_flight          INTEGER NOT NULL,
     max_claims_per_second  REAL    NOT NULL,
-    ordering               INTEGER NOT NULL,
+    ordering_mode          INTEGER NOT NULL,
     completed_retention    INTEGER NOT NULL,
     dead_retention         INTEGER NOT NULL,
     max_messages           INTEGER NOT NULL
 ) STRICT;
 
--- The last position assigned. Unlike AUTOINCREMENT, this costs one update per batch and yields the
--- positions before the rows are inserted.
-CREATE TABLE position_sequence (
+-- The last message id used. Unlike AUTOINCREMENT, this costs one update per batch and yields the
+-- ids before the rows are inserted.
+CREATE TABLE message_sequence (
     id   INTEGER PRIMARY KEY CHECK (id = 1),
     last INTEGER NOT NULL
 ) STRICT;
 
-INSERT INTO position_sequence (id, last) VALUES (1, 0);
+INSERT INTO message_sequence (id, last) VALUES (1, 0);
 
 -- One row per ordering key in use. blocked_by is the position of a dead message that blocks the key
 -- (O7). It has an effect only while that message is dead and the queue uses BLOCK_ON_DEAD.
 CREATE TABLE ordering_key (
-    id         INTEGER PRIMARY KEY AUTOINCREMENT,
+    key_id     INTEGER PRIMARY KEY AUTOINCREMENT,
     queue_id   INTEGER NOT NULL,
-    key        TEXT    NOT NULL,
+    name       TEXT    NOT NULL,
     blocked_by INTEGER,
-    UNIQUE (queue_id, key)
+    UNIQUE (queue_id, name)
 ) STRICT;
 
 -- Live (unfinished) messages. The payload is the last column so that the columns used by claims,
@@ -48,7 +49,7 @@ CREATE TABLE ordering_key (
 -- state: 0 pending, 1 processing, 3 settling.
 -- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 CREATE TABLE message (
-    position         INTEGER PRIMARY KEY,
+    id               INTEGER PRIMARY KEY,
     queue_id         INTEGER NOT NULL,
     stage            INTEGER NOT NULL,
     priority         INTEGER NOT NULL,
@@ -86,7 +87,7 @@ CREATE TABLE message (
     payload          BLOB    NOT NULL
 ) STRICT;
 
--- Ready messages in claim order; the position (the rowid) is the implicit last column. No index or
+-- Ready messages in claim order; the id (the rowid) is the implicit last column. No index or
 -- index predicate includes a column that a claim or renewal changes.
 CREATE INDEX message_ready ON message (queue_id, priority DESC, ready_time) WHERE stage = 0;
 CREATE INDEX message_delayed ON message (queue_id, ready_time) WHERE stage = 1;
@@ -97,7 +98,7 @@ CREATE UNIQUE INDEX message_head ON message (key_id) WHERE stage < 2 AND key_id 
 -- Completed messages. Each row keeps its token and so also serves as the settlement history of the
 -- completion.
 CREATE TABLE completed (
-    position        INTEGER PRIMARY KEY,
+    id              INTEGER PRIMARY KEY,
     queue_id        INTEGER NOT NULL,
     finish_time     INTEGER NOT NULL,
     token           BLOB    NOT NULL,
@@ -127,7 +128,7 @@ CREATE INDEX completed_finish ON completed (queue_id, finish_time);
 -- Dead (state 4) and cancelled (state 5) messages, with the token of their last claim. action is 0
 -- if the message ended without a settlement.
 CREATE TABLE dead (
-    position        INTEGER PRIMARY KEY,
+    id              INTEGER PRIMARY KEY,
     queue_id        INTEGER NOT NULL,
     state           INTEGER NOT NULL,
     finish_time     INTEGER NOT NULL,
@@ -158,7 +159,7 @@ CREATE INDEX dead_queue ON dead (queue_id);
 
 -- History of all settlements except completions (S5).
 CREATE TABLE settlement (
-    position    INTEGER NOT NULL,
+    id          INTEGER NOT NULL,
     token       BLOB    NOT NULL,
     queue_id    INTEGER NOT NULL,
     action      INTEGER NOT NULL,
@@ -166,18 +167,18 @@ CREATE TABLE settlement (
     dead_reason INTEGER NOT NULL,
     settle_time INTEGER NOT NULL,
     ready_time  INTEGER,
-    PRIMARY KEY (position, token)
+    PRIMARY KEY (id, token)
 ) STRICT, WITHOUT ROWID;
 
 CREATE INDEX settlement_time ON settlement (queue_id, settle_time);
 
 CREATE TABLE idempotency_key (
     queue_id     INTEGER NOT NULL,
-    key          TEXT    NOT NULL,
+    name         TEXT    NOT NULL,
     position     INTEGER NOT NULL,
     content_hash BLOB    NOT NULL,
     create_time  INTEGER NOT NULL,
-    PRIMARY KEY (queue_id, key)
+    PRIMARY KEY (queue_id, name)
 ) STRICT, WITHOUT ROWID;
 
 -- One row per Claim call that had a claim id and received messages, for claim replay (C14). held
@@ -198,16 +199,27 @@ CREATE TABLE claim_call (
 -- and claims delete stale slots.
 CREATE TABLE claim_slot (
     queue_id INTEGER NOT NULL,
-    position INTEGER NOT NULL,
-    PRIMARY KEY (queue_id, position)
+    id       INTEGER NOT NULL,
+    PRIMARY KEY (queue_id, id)
 ) STRICT, WITHOUT ROWID;
 
--- The max_claims_per_second token bucket (L2): its refill rate and the time, in nanoseconds, at
--- which it is full.
-CREATE TABLE claim_rate (
-    queue_id INTEGER PRIMARY KEY,
-    rate     REAL    NOT NULL,
-    full_ns  INTEGER NOT NULL
+-- Creates slots for the leases that were granted before max_in_flight was set (L1).
+-- +goose StatementBegin
+CREATE TRIGGER queue_limited AFTER UPDATE OF max_in_flight ON queue WHEN old.max_in_flight = 0 AND new.max_in_flight > 0
+BEGIN
+    INSERT OR IGNORE INTO claim_slot (queue_id, id)
+    SELECT queue_id, id FROM message INDEXED BY message_ready
+    WHERE queue_id = new.queue_id AND stage = 0 AND state IN (1, 3);
+END;
+-- +goose StatementEnd
+
+-- One row per queue that has ever had a limit. in_flight is set while the queue uses claim_slot. The
+-- max_claims_per_second token bucket (L2) refills at rate and is full at full_ns, in nanoseconds.
+CREATE TABLE claim_limit (
+    queue_id  INTEGER PRIMARY KEY,
+    in_flight INTEGER NOT NULL DEFAULT 0,
+    rate      REAL    NOT NULL DEFAULT 0,
+    full_ns   INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 
 -- The most recent message counts of each queue.
@@ -288,9 +300,10 @@ END;
 
 -- Messages that client transactions have settled and the server has not yet finished (E12).
 CREATE TABLE marked (
-    id       INTEGER PRIMARY KEY AUTOINCREMENT,
+    seq      INTEGER PRIMARY KEY AUTOINCREMENT,
     queue_id INTEGER NOT NULL,
-    position INTEGER NOT NULL
+    id       INTEGER NOT NULL,
+    key_id   INTEGER
 ) STRICT;
 
 -- Adds each marked message to the marked table. This needs a trigger because SQLite does not allow
@@ -301,6 +314,6 @@ BEGIN
     SELECT RAISE(ABORT, 'CHECK constraint failed: reason_code_too_long') WHERE length(CAST(new.mark_reason_code AS BLOB)) > 255;
     SELECT RAISE(ABORT, 'CHECK constraint failed: reason_code_contains_nul') WHERE instr(CAST(new.mark_reason_code AS BLOB), x'00') > 0;
     SELECT RAISE(ABORT, 'CHECK constraint failed: result_too_large') WHERE length(new.mark_result) > 33554432;
-    INSERT INTO marked (queue_id, position) VALUES (new.queue_id, new.position);
+    INSERT INTO marked (queue_id, id, key_id) VALUES (new.queue_id, new.id, new.key_id);
 END;
 -- +goose StatementEnd

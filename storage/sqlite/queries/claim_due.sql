@@ -4,8 +4,8 @@
 -- Index: message_delayed.
 UPDATE message
 SET stage = 0, ready_time = max(ready_time, coalesce((SELECT h.value FROM json_each(?3) AS h WHERE h.key = CAST(message.priority AS TEXT)), ready_time))
-WHERE position IN (
-    SELECT position FROM message
+WHERE id IN (
+    SELECT id FROM message
     WHERE queue_id = ?1 AND stage = 1 AND ready_time <= ?4
     ORDER BY ready_time
     LIMIT ?2)

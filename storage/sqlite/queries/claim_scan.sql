@@ -7,9 +7,9 @@
 -- overwrites and returns NULL for empty strings. It needs no sort, so the caller can stop early.
 --
 -- Index: message_ready.
-SELECT position, wire_bytes, payload_bytes, {{content_columns}}, attempt, max_attempts, create_time, ready_time, expire_time,
+SELECT id, wire_bytes, payload_bytes, {{content_columns}}, attempt, max_attempts, create_time, ready_time, expire_time,
        nullif(idempotency_key, ''),
-       CASE WHEN key_id IS NOT NULL THEN (SELECT k.key FROM ordering_key AS k WHERE k.id = key_id) END,
+       CASE WHEN key_id IS NOT NULL THEN (SELECT k.name FROM ordering_key AS k WHERE k.key_id = message.key_id) END,
        nullif(last_error, ''), nullif(reason_code, ''), payload
 FROM message
 WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time >= ?3 AND ready_time <= ?5
@@ -19,5 +19,5 @@ WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time >= ?3 AND rea
   AND (max_attempts = 0 OR attempt < max_attempts)
   AND NOT cancel_requested
   AND (expire_time IS NULL OR expire_time > ?5)
-ORDER BY ready_time, position
+ORDER BY ready_time, id
 LIMIT ?4

@@ -1,15 +1,17 @@
--- Like complete_copy.sql, for the consecutive positions ?2 to ?6.
+-- Like complete_copy.sql, for the consecutive ids ?2 to ?6. ?7 has one byte per message: the
+-- lowest bit of its position.
 -- Index: primary key.
 INSERT INTO completed ({{copied_columns}},
-    position, finish_time, token, attempt, max_attempts, priority, ready_time, expire_time, last_error,
+    id, finish_time, token, attempt, max_attempts, priority, ready_time, expire_time, last_error,
     reason_code, ordering_key, result)
 SELECT {{copied_columns "m"}},
-    m.position, ?4, m.token, m.attempt, m.max_attempts, m.priority, m.ready_time, m.expire_time, m.last_error,
+    m.id, ?4, m.token, m.attempt, m.max_attempts, m.priority, m.ready_time, m.expire_time, m.last_error,
     m.reason_code,
-    CASE WHEN m.key_id IS NULL THEN '' ELSE coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = m.key_id), '') END,
+    CASE WHEN m.key_id IS NULL THEN '' ELSE coalesce((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), '') END,
     ?5
 FROM message AS m
-WHERE m.position BETWEEN ?2 AND ?6 AND m.queue_id = ?1
+WHERE m.id BETWEEN ?2 AND ?6 AND m.queue_id = ?1
+  AND substr(?7, 1 + m.id - ?2, 1) = iif(m.key_id IS NULL, x'00', x'01')
   AND m.state = 1
-  AND m.token = substr(?3, 1 + 16 * (m.position - ?2), 16)
+  AND m.token = substr(?3, 1 + 16 * (m.id - ?2), 16)
   AND m.lease_end > {{now}}

@@ -1,3 +1,3 @@
 -- Returns the next page of queue ids to count.
 -- Index: primary key.
-SELECT id FROM queue WHERE id > ?1 ORDER BY id LIMIT ?2
+SELECT queue_id FROM queue WHERE queue_id > ?1 ORDER BY queue_id LIMIT ?2

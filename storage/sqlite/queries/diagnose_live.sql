@@ -3,4 +3,4 @@
 SELECT state, token, attempt,
        outcome, mark_action, settle_time, settle_time + mark_delay, coalesce(mark_dead_reason, 0)
 FROM message
-WHERE position = ?2 AND queue_id = ?1
+WHERE {{matches_ref}}

@@ -2,6 +2,6 @@
 -- unary plus stops the planner from using settlement_time.
 -- Indexes: primary keys.
 SELECT 1 FROM settlement
-WHERE position = ?2 AND token <> ?3 AND +queue_id = ?1
-  AND EXISTS (SELECT 1 FROM message WHERE position = ?2 AND attempt > 0)
+WHERE id = ?2 >> 1 AND token <> ?3 AND +queue_id = ?1
+  AND EXISTS (SELECT 1 FROM message WHERE id = ?2 >> 1 AND attempt > 0)
 LIMIT 1

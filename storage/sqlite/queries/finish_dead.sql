@@ -1,12 +1,13 @@
--- Copies the marked message ?1 to the dead table with state ?2. The caller deletes the live row in
--- the same transaction.
+-- Copies messages marked as dead or cancelled to the dead table. The caller deletes the live rows
+-- in the same transaction.
 -- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
-    position, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
-    expire_time, last_error, reason_code, ordering_key, wire_bytes)
-SELECT {{copied_columns}},
-    position, ?2, settle_time, token, mark_action, mark_dead_reason, attempt, max_attempts, priority,
-    ready_time, expire_time, coalesce(mark_error, ''), coalesce(mark_reason_code, ''),
-    coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = key_id), ''), wire_bytes
-FROM message
-WHERE position = ?1 AND state = 3
+  id, token, max_attempts, priority, ready_time, expire_time, wire_bytes, ordering_key,
+  state, dead_reason, action, attempt, finish_time, last_error, reason_code)
+SELECT {{copied_columns "m"}},
+  m.id, m.token, m.max_attempts, m.priority, m.ready_time, m.expire_time, m.wire_bytes, {{key_name}},
+  iif(m.outcome = 5, 5, 4), m.mark_dead_reason, m.mark_action, m.attempt, m.settle_time,
+  coalesce(m.mark_error, ''), coalesce(m.mark_reason_code, '')
+FROM {{listed_ids}}
+CROSS JOIN message AS m ON m.id = j.value
+WHERE m.state = 3

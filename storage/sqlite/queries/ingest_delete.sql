@@ -1,3 +1,3 @@
--- Deletes an incoming row after it has been ingested or found to be a duplicate.
+-- Deletes incoming rows that have been ingested or found to be duplicates.
 -- Index: primary key.
-DELETE FROM incoming WHERE id = ?1
+DELETE FROM incoming WHERE id IN (SELECT j.value FROM {{listed_ids}})

@@ -1,2 +1,3 @@
 -- Records why an incoming row cannot be ingested, so that later scans skip it.
-UPDATE incoming SET refused = ?2 WHERE id = ?1
+-- Index: primary key.
+UPDATE incoming SET refused = :reason WHERE id = :id AND refused IS NULL

@@ -1,8 +1,7 @@
--- Returns up to ?1 messages enqueued by client transactions, in commit order (E12).
+-- Lists up to :limit incoming rows in commit order, starting at id :from (E12).
 -- Index: primary key.
-SELECT id, queue_id, create_time, delay, available_time, expire_time, priority, max_attempts, idempotency_key,
-       ordering_key, wire_bytes, {{content_columns}}, payload
+SELECT id, queue_id, ordering_key, idempotency_key <> '', wire_bytes
 FROM incoming
-WHERE refused IS NULL
+WHERE id >= :from AND refused IS NULL
 ORDER BY id
-LIMIT ?1
+LIMIT :limit

@@ -1,3 +1,3 @@
--- Deletes the ordering keys ?1. The caller has checked under the write lock that they are unused.
+-- Deletes the listed ordering keys. The caller has checked that they are unused.
 -- Index: primary key.
-DELETE FROM ordering_key WHERE id IN (SELECT value FROM json_each(?1))
+DELETE FROM ordering_key WHERE key_id IN (SELECT j.value FROM {{listed_ids}})

@@ -1,3 +1,3 @@
--- Returns up to ?2 ordering key ids after ?1.
+-- Returns up to :limit ordering keys after id :after.
 -- Index: primary key.
-SELECT id FROM ordering_key WHERE id > ?1 ORDER BY id LIMIT ?2
+SELECT key_id, queue_id FROM ordering_key WHERE key_id > :after ORDER BY key_id LIMIT :limit

@@ -1,3 +1,3 @@
 -- Parks the listed heads. Must run before key_promote.sql, because a key can have only one head.
 -- Index: primary key.
-UPDATE message SET stage = 2 WHERE position IN (SELECT value FROM json_each(?1))
+UPDATE message SET stage = 2 WHERE id IN (SELECT j.value FROM {{listed_ids}})

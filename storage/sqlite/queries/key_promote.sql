@@ -4,4 +4,4 @@
 UPDATE message
 SET stage = CASE WHEN ready_time > {{now}} THEN 1 ELSE 0 END,
     ready_time = max(ready_time, {{now}})
-WHERE position IN (SELECT value FROM json_each(?1))
+WHERE id IN (SELECT j.value FROM {{listed_ids}})

@@ -1,15 +1,12 @@
--- Returns, for each ordering key in ?1, its blocking position and whether the block still applies,
--- its first message, its head and whether the head is leased or settling.
+-- Returns, for each listed ordering key, its blocking position and whether the block still applies,
+-- its head and whether that is unleased, and its first parked message. Every message except the
+-- head is parked, so message_key covers that search.
 -- Indexes: primary keys, message_key, message_head.
-SELECT k.id, k.queue_id, k.blocked_by,
-       q.ordering = 2 AND EXISTS (SELECT 1 FROM dead AS d WHERE d.position = k.blocked_by AND d.state = 4),
-       (SELECT m.position FROM message AS m WHERE m.key_id = k.id ORDER BY m.position LIMIT 1),
-       h.position,
-       CASE h.state WHEN 1 THEN h.lease_end > {{now}}
-                    WHEN 3 THEN 1
-                    ELSE 0 END
-FROM json_each(?1) AS j
-CROSS JOIN ordering_key AS k
-CROSS JOIN queue AS q
-LEFT JOIN message AS h ON h.key_id = k.id AND h.stage < 2
-WHERE k.id = j.value AND q.id = k.queue_id
+SELECT k.key_id, k.queue_id, k.blocked_by,
+  q.ordering_mode = 2 AND EXISTS (SELECT 1 FROM dead AS d WHERE d.id = k.blocked_by >> 1 AND d.state = 4),
+  h.id, CASE h.state WHEN 0 THEN 1 WHEN 1 THEN h.lease_end <= {{now}} ELSE 0 END,
+  (SELECT m.id FROM message AS m WHERE m.key_id = k.key_id AND m.id IS NOT h.id ORDER BY m.id LIMIT 1)
+FROM {{listed_ids}}
+CROSS JOIN ordering_key AS k ON k.key_id = j.value
+CROSS JOIN queue AS q ON q.queue_id = k.queue_id
+LEFT JOIN message AS h ON h.key_id = k.key_id AND h.stage < 2

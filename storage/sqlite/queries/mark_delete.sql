@@ -1,3 +1,3 @@
--- Deletes a settlement mark after it has been applied.
+-- Deletes settlement marks that have been applied.
 -- Index: primary key.
-DELETE FROM marked WHERE id = ?1
+DELETE FROM marked WHERE seq IN (SELECT j.value FROM {{listed_ids}})

@@ -1,4 +1,4 @@
--- Returns the next ?2 completed positions after ?1. It does not filter by queue, so that the limit
--- bounds the rows scanned.
+-- Returns the boundary of a ListMessages scan: the id :rows rows below :last, counting all queues.
+-- Returns no row on the last page.
 -- Index: primary key.
-SELECT position FROM completed WHERE position > ?1 ORDER BY position LIMIT ?2
+SELECT id FROM completed WHERE id <= :last ORDER BY id DESC LIMIT 1 OFFSET :rows

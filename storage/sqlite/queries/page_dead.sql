@@ -1,3 +1,4 @@
--- Returns the next ?2 dead or cancelled positions of queue ?3 after ?1.
+-- Returns the boundary of a ListMessages scan: the id :rows rows below :last in one queue. Returns
+-- no row on the last page.
 -- Index: dead_queue.
-SELECT position FROM dead WHERE queue_id = ?3 AND position > ?1 ORDER BY position LIMIT ?2
+SELECT id FROM dead WHERE queue_id = :queue_id AND id <= :last ORDER BY id DESC LIMIT 1 OFFSET :rows

@@ -1,14 +1,11 @@
--- Returns the retained dead and cancelled messages among ?10, after position ?2, that match the
--- filter.
--- Index: primary key.
-SELECT m.position, m.payload_bytes, m.ordering_key
-FROM json_each(?10) AS j CROSS JOIN dead AS m CROSS JOIN queue AS q ON q.id = m.queue_id
-WHERE m.position = j.value AND m.queue_id = ?1 AND m.position > ?2
-  AND CASE WHEN m.state = 5 THEN m.finish_time + q.completed_retention > {{now}}
-           WHEN q.dead_retention = 0 THEN 1
-           ELSE m.finish_time + q.dead_retention > {{now}} END
-  AND (json_array_length(?3) = 0 OR m.state IN (SELECT value FROM json_each(?3)))
-  AND (json_array_length(?11) = 0 OR m.dead_reason IN (SELECT value FROM json_each(?11)))
-  AND (?4 = '' OR m.ordering_key = ?4)
-  AND {{filter}}
-ORDER BY m.position
+-- Returns the listed dead or cancelled messages that are within retention and match the filter, and
+-- whether each blocks its ordering key.
+-- Indexes: primary keys.
+SELECT m.id, m.ordering_key, m.payload_bytes,
+  m.ordering_key <> '' AND EXISTS (
+    SELECT 1 FROM ordering_key AS k WHERE k.queue_id = m.queue_id AND k.name = m.ordering_key AND k.blocked_by = 2 * m.id + 1)
+FROM {{listed_ids}}
+CROSS JOIN dead AS m ON m.id = j.value
+CROSS JOIN queue AS q ON q.queue_id = m.queue_id
+WHERE m.queue_id = :queue_id AND {{retained_dead}} AND {{filter_dead}}
+ORDER BY m.id

@@ -1,12 +1,7 @@
--- Returns the pending messages among ?10, after position ?2, that match the filter. A processing
--- message is excluded even if its lease has expired.
--- Index: primary key.
-SELECT m.position, m.payload_bytes, coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = m.key_id), '')
-FROM json_each(?10) AS j CROSS JOIN message AS m
-WHERE m.position = j.value AND m.queue_id = ?1 AND m.position > ?2
-  AND m.state = 0
-  AND (json_array_length(?3) = 0 OR 0 IN (SELECT value FROM json_each(?3)))
-  AND (?4 = '' OR m.key_id = (SELECT k.id FROM ordering_key AS k WHERE k.queue_id = ?1 AND k.key = ?4))
-  AND {{filter}}
-  AND json_array_length(?11) = 0
-ORDER BY m.position
+-- Returns the listed pending messages that match the filter.
+-- Indexes: primary keys.
+SELECT m.id, {{key_name}}, m.payload_bytes, FALSE
+FROM {{listed_ids}}
+CROSS JOIN message AS m ON m.id = j.value
+WHERE m.queue_id = :queue_id AND m.state = 0 AND {{filter_live}}
+ORDER BY m.id

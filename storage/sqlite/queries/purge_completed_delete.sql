@@ -1,4 +1,3 @@
--- Deletes the completed messages ?1, which the caller selected under the write lock.
+-- Deletes the listed completed messages.
 -- Index: primary key.
-DELETE FROM completed WHERE position IN (SELECT value FROM json_each(?1))
-RETURNING queue_id, position, idempotency_key
+DELETE FROM completed WHERE id IN (SELECT j.value FROM {{listed_ids}})

@@ -2,4 +2,4 @@
 -- Index: unique (name).
 SELECT {{queue_columns}}
 FROM queue
-WHERE name = ?1
+WHERE name = :name

@@ -2,4 +2,4 @@
 -- Index: primary key.
 SELECT {{queue_columns}}
 FROM queue
-WHERE id = ?1
+WHERE queue_id = :queue_id

@@ -2,6 +2,6 @@
 -- Index: unique (name).
 SELECT {{queue_columns}}
 FROM queue
-WHERE name > ?1
+WHERE name > coalesce(:after, '')
 ORDER BY name
-LIMIT ?2
+LIMIT :limit

@@ -4,7 +4,7 @@
 UPDATE message
 SET lease_end = {{now}} + CASE WHEN ?4 > 0 THEN ?4 ELSE min(lease, ?5) END,
     lease = CASE WHEN ?4 > 0 THEN ?4 ELSE min(lease, ?5) END
-WHERE position = ?2 AND queue_id = ?1
+WHERE {{matches_ref}}
   AND state = 1
   AND token = ?3
   AND lease_end > {{now}}

@@ -1,12 +1,12 @@
 -- Returns up to ?1 dead and cancelled messages that are past retention. Cancelled messages use the
 -- completed retention, and a dead retention of 0 means forever.
 -- Index: dead_finish.
-SELECT d.position, d.payload_bytes
+SELECT d.id, d.payload_bytes
 FROM queue AS q
 CROSS JOIN json_each('[4,5]') AS j
 CROSS JOIN dead AS d
 WHERE (j.value = 5 OR q.dead_retention > 0)
-  AND d.queue_id = q.id AND d.state = j.value
+  AND d.queue_id = q.queue_id AND d.state = j.value
   AND d.finish_time <= {{now}}
       - CASE j.value WHEN 5 THEN q.completed_retention ELSE q.dead_retention END
 LIMIT ?1

@@ -2,10 +2,10 @@
 -- retention (S5).
 -- Index: settlement_time.
 DELETE FROM settlement
-WHERE (position, token) IN (
-    SELECT s.position, s.token
+WHERE (id, token) IN (
+    SELECT s.id, s.token
     FROM queue AS q
     CROSS JOIN settlement AS s
-    WHERE s.queue_id = q.id
+    WHERE s.queue_id = q.queue_id
       AND s.settle_time <= {{now}} - max(q.completed_retention, 600000)
     LIMIT ?1)

@@ -2,6 +2,6 @@
 SELECT 1
 FROM queue AS q
 CROSS JOIN settlement AS s
-WHERE s.queue_id = q.id
+WHERE s.queue_id = q.queue_id
   AND s.settle_time <= {{now}} - max(q.completed_retention, 600000)
 LIMIT 1

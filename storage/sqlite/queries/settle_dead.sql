@@ -2,14 +2,14 @@
 -- code ?6, action ?7 and state ?8. A release (action 4) keeps the previous error and reason code.
 -- The caller deletes the live row in the same transaction.
 INSERT INTO dead ({{copied_columns}},
-    position, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
+    id, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
     expire_time, last_error, reason_code, ordering_key, wire_bytes)
 SELECT {{copied_columns}},
-    position, ?8, {{now}}, token, ?7, ?4, attempt, max_attempts, priority, ready_time, expire_time,
+    id, ?8, {{now}}, token, ?7, ?4, attempt, max_attempts, priority, ready_time, expire_time,
     iif(?7 = 4, last_error, ?5), iif(?7 = 4, reason_code, ?6),
-    coalesce((SELECT k.key FROM ordering_key AS k WHERE k.id = key_id), ''), wire_bytes
+    coalesce((SELECT k.name FROM ordering_key AS k WHERE k.key_id = message.key_id), ''), wire_bytes
 FROM message
-WHERE position = ?2 AND queue_id = ?1
+WHERE {{matches_ref}}
   AND state = 1
   AND token = ?3
   AND lease_end > {{now}}

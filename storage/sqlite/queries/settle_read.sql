@@ -2,8 +2,8 @@
 -- policy, or no row if the claim does not pass the fence. The caller holds the write lock.
 SELECT m.cancel_requested, coalesce(m.expire_time <= {{now}}, 0),
        m.attempt, m.max_attempts, q.retry_min, q.retry_max, q.retry_multiplier, q.retry_jitter, m.key_id
-FROM message AS m CROSS JOIN queue AS q ON q.id = m.queue_id
-WHERE m.position = ?2 AND m.queue_id = ?1
+FROM message AS m CROSS JOIN queue AS q ON q.queue_id = m.queue_id
+WHERE m.id = ?2 >> 1 AND (m.key_id IS NOT NULL) = ?2 & 1 AND m.queue_id = ?1
   AND m.state = 1
   AND m.token = ?3
   AND m.lease_end > {{now}}

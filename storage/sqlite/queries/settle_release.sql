@@ -2,7 +2,7 @@
 UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL, attempt = attempt - 1,
     stage = CASE WHEN ?4 > 0 THEN 1 ELSE 0 END, ready_time = {{now}} + ?4
-WHERE position = ?2 AND queue_id = ?1
+WHERE {{matches_ref}}
   AND state = 1
   AND token = ?3
   AND lease_end > {{now}}

@@ -3,7 +3,7 @@ UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL,
     stage = CASE WHEN ?4 > 0 THEN 1 ELSE 0 END, ready_time = {{now}} + ?4,
     last_error = ?5, reason_code = ?6
-WHERE position = ?2 AND queue_id = ?1
+WHERE {{matches_ref}}
   AND state = 1
   AND token = ?3
   AND lease_end > {{now}}

@@ -1,7 +1,7 @@
 -- Counts the retained completed and dead messages of queue ?1.
 -- Indexes: completed_finish, dead_finish.
-SELECT (SELECT count(*) FROM completed WHERE queue_id = q.id AND finish_time > {{now}} - q.completed_retention),
-       (SELECT count(*) FROM dead WHERE queue_id = q.id AND state = 4
+SELECT (SELECT count(*) FROM completed WHERE queue_id = q.queue_id AND finish_time > {{now}} - q.completed_retention),
+       (SELECT count(*) FROM dead WHERE queue_id = q.queue_id AND state = 4
            AND finish_time > CASE WHEN q.dead_retention = 0 THEN -1 ELSE {{now}} - q.dead_retention END)
 FROM queue AS q
-WHERE q.id = ?1
+WHERE q.queue_id = ?1

@@ -4,4 +4,4 @@ SELECT count(*) FILTER (WHERE m.outcome = 1), count(*) FILTER (WHERE m.outcome =
        count(*) FILTER (WHERE m.outcome = 2 AND m.settle_time + m.mark_delay <= {{now}}),
        count(*) FILTER (WHERE m.outcome = 2 AND m.settle_time + m.mark_delay > {{now}})
 FROM marked AS k CROSS JOIN message AS m
-WHERE m.position = k.position AND k.queue_id = ?1 AND m.state = 3
+WHERE m.id = k.id AND k.queue_id = ?1 AND m.state = 3

@@ -1,4 +1,7 @@
--- Returns the end of a sweep page: the position at offset ?2 among the live messages after ?1.
--- Returns no row on the last page.
+-- Scans the ids in (:after, :last] for unleased messages that can no longer be claimed (terminal),
+-- and for claimable messages whose lease has expired (W7).
 -- Index: primary key.
-SELECT position FROM message WHERE position > ?1 ORDER BY position LIMIT 1 OFFSET ?2
+SELECT m.id, m.queue_id, m.key_id, m.payload_bytes, m.ready_time, {{terminal}} AS terminal
+FROM message AS m
+WHERE m.id > :after AND m.id <= :last AND {{unleased}} AND (terminal OR m.state = 1 AND m.stage = 0)
+ORDER BY m.id

@@ -3,7 +3,7 @@
 UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL, attempt = attempt - 1,
     stage = 0, ready_time = {{now}}
-WHERE position = ?2 AND queue_id = ?1
+WHERE {{matches_ref}}
   AND state = 1
   AND token = ?3
   AND lease_end > {{now}}

@@ -11,7 +11,7 @@ WITH params AS (
         CAST(coalesce(?, '') AS TEXT) AS idempotency_key, CAST(coalesce(?, '') AS TEXT) AS ordering_key,
         coalesce(?, 0) AS priority, ? AS delay_ms, ? AS available_time, coalesce(?, 0) AS max_attempts, ? AS expire_time
 )
-SELECT (SELECT id FROM queue WHERE id = 0 /* queue_id */), {{client_now}}, delay_ms, available_time, expire_time,
+SELECT (SELECT queue_id FROM queue WHERE queue_id = 0 /* queue_id */), {{client_now}}, delay_ms, available_time, expire_time,
     priority, max_attempts, idempotency_key, ordering_key,
     length(payload) + 3277 /* queue_name */ + length(CAST(content_type AS BLOB)) + length(CAST(idempotency_key AS BLOB))
         + length(CAST(ordering_key AS BLOB))

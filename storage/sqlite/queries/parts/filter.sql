@@ -1,7 +1,7 @@
--- Applies the ListMessagesParams conditions that are the same for every table (?5 to ?9) to row m.
+-- Applies the ListMessagesParams conditions that are the same for every table to row m.
 -- ListMessages, Redrive and Purge share it so that they select the same messages.
-  (json_array_length(?5) = 0 OR m.reason_code IN (SELECT value FROM json_each(?5)))
-  AND (?6 = '' OR instr(m.last_error, ?6) > 0)
-  AND (?7 = '' OR m.worker_id = ?7)
-  AND (?8 IS NULL OR m.create_time >= ?8)
-  AND (?9 IS NULL OR m.create_time < ?9)
+(:reason_codes IS NULL OR m.reason_code IN (SELECT value ->> 0 FROM json_each(:reason_codes)))
+  AND (:error_contains IS NULL OR instr(m.last_error, :error_contains) > 0)
+  AND (:worker_id IS NULL OR m.worker_id = :worker_id)
+  AND (:min_create_time IS NULL OR m.create_time >= :min_create_time)
+  AND (:max_create_time IS NULL OR m.create_time < :max_create_time)

@@ -4,7 +4,7 @@
 -- to the marked table. If no row is returned, the claim is lost and the client must roll back.
 {{decode_claim}},
 checked AS (
-    SELECT m.position AS at, m.attempt, n.action, n.delay_ms, n.error, n.reason_code, n.result, {{client_now}} AS now,
+    SELECT m.id AS at, m.attempt, n.action, n.delay_ms, n.error, n.reason_code, n.result, {{client_now}} AS now,
            CASE WHEN n.action = 1 THEN 1 WHEN n.action = 3 THEN 3 WHEN m.cancel_requested THEN 5
                 WHEN m.expire_time <= {{client_now}} THEN 3
                 WHEN m.max_attempts > 0 AND m.attempt >= m.max_attempts THEN 3 ELSE 2 END AS outcome,
@@ -12,20 +12,20 @@ checked AS (
                 WHEN m.expire_time <= {{client_now}} THEN 4
                 WHEN m.max_attempts > 0 AND m.attempt >= m.max_attempts THEN 2 ELSE 0 END AS dead_reason
     FROM decoded AS n CROSS JOIN message AS m
-    WHERE m.position = n.position AND m.queue_id = 0 /* queue_id */
+    WHERE m.id = n.position >> 1 AND (m.key_id IS NOT NULL) = n.position & 1 AND m.queue_id = 0 /* queue_id */
       AND m.state = 1 AND hex(m.token) = n.token AND m.lease_end > {{client_now}}
 ),
 -- The queue's retry policy: min * multiplier ^ (attempt - 1), capped at max.
 backoff (n, v) AS (
-    SELECT 1, CAST(retry_min AS REAL) FROM queue WHERE id = 0 /* queue_id */
+    SELECT 1, CAST(retry_min AS REAL) FROM queue WHERE queue_id = 0 /* queue_id */
     UNION ALL
-    SELECT n + 1, v * (SELECT retry_multiplier FROM queue WHERE id = 0 /* queue_id */)
-    FROM backoff WHERE n < (SELECT attempt FROM checked) AND n < 1000 AND v < (SELECT retry_max FROM queue WHERE id = 0 /* queue_id */)
+    SELECT n + 1, v * (SELECT retry_multiplier FROM queue WHERE queue_id = 0 /* queue_id */)
+    FROM backoff WHERE n < (SELECT attempt FROM checked) AND n < 1000 AND v < (SELECT retry_max FROM queue WHERE queue_id = 0 /* queue_id */)
 ),
 policy AS (
     SELECT CAST(min(q.retry_max, (SELECT v FROM backoff ORDER BY n DESC LIMIT 1))
         * (1 - q.retry_jitter * (random() & 9007199254740991) / 9007199254740992.0) AS INTEGER) AS delay
-    FROM queue AS q WHERE q.id = 0 /* queue_id */
+    FROM queue AS q WHERE q.queue_id = 0 /* queue_id */
 ),
 decided AS (
     SELECT j.*,
@@ -42,7 +42,7 @@ decided AS (
 UPDATE message
 SET (state, lease_end, outcome, mark_action, mark_dead_reason, settle_time, mark_delay, mark_error, mark_reason_code, mark_result) =
     (SELECT 3, 9223372036854775807, d.outcome, d.action, d.dead_reason, d.now, d.wait, d.truncated_error, d.reason_code, d.result FROM decided AS d)
-WHERE position = (SELECT at FROM checked)
+WHERE id = (SELECT at FROM checked)
 RETURNING CASE outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
     CASE mark_dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END AS dead_reason,
     settle_time, settle_time + mark_delay AS available_time

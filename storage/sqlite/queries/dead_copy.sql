@@ -1,0 +1,12 @@
+-- Copies messages that end without a settlement to the dead table. The token is kept so that its
+-- claim is reported as lost. Each list row is [id, queue id, state, dead reason, action, refunded
+-- attempts].
+-- Index: primary key.
+INSERT INTO dead ({{copied_columns}},
+  id, token, max_attempts, priority, ready_time, expire_time, wire_bytes, ordering_key,
+  state, dead_reason, action, attempt, finish_time, last_error, reason_code)
+SELECT {{copied_columns "m"}},
+  m.id, m.token, m.max_attempts, m.priority, m.ready_time, m.expire_time, m.wire_bytes, {{key_name}},
+  j.value ->> 2, j.value ->> 3, j.value ->> 4, m.attempt - (j.value ->> 5), :now, m.last_error, m.reason_code
+FROM json_each(:list) AS j
+CROSS JOIN message AS m ON m.id = j.value ->> 0 AND m.queue_id = j.value ->> 1

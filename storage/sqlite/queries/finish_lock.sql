@@ -1,0 +1,6 @@
+-- Returns the settlement marks of live messages, with their delays in microseconds. Each list row
+-- is [id, queue id].
+-- Index: primary key.
+SELECT m.id, m.key_id, m.stage < 2, m.state, m.outcome, m.settle_time, 1000 * m.mark_delay
+FROM json_each(:list) AS j
+CROSS JOIN message AS m ON m.id = j.value ->> 0 AND m.queue_id = j.value ->> 1

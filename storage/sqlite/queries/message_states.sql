@@ -1,0 +1,18 @@
+-- Returns the visible state of messages that are live or within retention. Each list row is [queue
+-- id, id].
+-- Indexes: primary keys.
+SELECT m.id, {{visible_state}}
+FROM json_each(:list) AS j
+CROSS JOIN message AS m ON m.id = j.value ->> 1 AND m.queue_id = j.value ->> 0
+UNION ALL
+SELECT m.id, 2
+FROM json_each(:list) AS j
+CROSS JOIN completed AS m ON m.id = j.value ->> 1 AND m.queue_id = j.value ->> 0
+CROSS JOIN queue AS q ON q.queue_id = m.queue_id
+WHERE {{retained_completed}}
+UNION ALL
+SELECT m.id, m.state
+FROM json_each(:list) AS j
+CROSS JOIN dead AS m ON m.id = j.value ->> 1 AND m.queue_id = j.value ->> 0
+CROSS JOIN queue AS q ON q.queue_id = m.queue_id
+WHERE {{retained_dead}}

@@ -1,0 +1,7 @@
+-- Returns the idempotency keys that still refer to their messages. Each list row is [queue id,
+-- name, position].
+-- Index: primary key.
+SELECT k.position
+FROM json_each(:list) AS j
+CROSS JOIN idempotency_key AS k ON k.queue_id = j.value ->> 0 AND k.name = {{listed_name}}
+WHERE k.position = j.value ->> 2
