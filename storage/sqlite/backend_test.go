@@ -58,7 +58,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 	cfg := sqlite.Config{Path: path}
 	in := &storagetest.Instance{}
 	if testClock {
-		// Skip fsync for speed. The real-clock run uses the production setting.
+		// Skip fsync for speed. Tests that use the real clock keep the production setting.
 		cfg.Synchronous, cfg.AllowUnsafeDurability = "OFF", true
 		n := lastClock.Add(1)
 		ms := new(atomic.Int64)
@@ -205,8 +205,8 @@ func beginClaim(t *testing.T, db *sql.DB, ref storage.Ref, token storage.Token, 
 	}
 }
 
-// lockFile takes the database write lock, updates the row if how asks for it, and returns a
-// function that commits.
+// lockFile takes the database write lock and, depending on the LockKind, updates the message's row.
+// It returns a function that commits and so releases the lock.
 func lockFile(t *testing.T, db *sql.DB, ref storage.Ref, how storagetest.LockKind) func() {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())

@@ -59,8 +59,9 @@ func (s *Store) noteBusy(queueID int32, res storage.ClaimResult) {
 	s.busy.Delete(queueID)
 }
 
-// precheck reports whether the claim needs no write because there is nothing to lease, no delayed
-// message is due and no call is a replay. If so, it also returns the claim's result.
+// precheck uses a read connection to report whether Claim can skip the write transaction. That is
+// the case if no message can be leased, no delay has elapsed and no request is a replay. It then
+// also returns the result for Claim.
 func (s *Store) precheck(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, bool, error) {
 	var res storage.ClaimResult
 	empty := false
@@ -109,7 +110,7 @@ func (s *Store) precheck(ctx context.Context, p storage.ClaimParams) (storage.Cl
 	return res, empty, err
 }
 
-// claimTx holds the state of one Claim call.
+// claimTx holds the state of one call to Store.Claim, which may serve several Claim requests.
 type claimTx struct {
 	c       *session
 	p       storage.ClaimParams
@@ -180,7 +181,7 @@ func (k *claimTx) run(ctx, txCtx context.Context) (txAction, error) {
 	return txAction(wrote), nil
 }
 
-// known reports whether the call's claim id has been used before.
+// known reports whether the request's claim id is already recorded in the claim_call table.
 func (k *claimTx) known(ctx context.Context, call storage.ClaimCall) (bool, error) {
 	if call.ClaimID == (storage.ClaimID{}) {
 		return false, nil
@@ -193,7 +194,7 @@ func (k *claimTx) known(ctx context.Context, call storage.ClaimCall) (bool, erro
 	return known, err
 }
 
-// replay fills in the result for a call whose claim id has been used before (C14). It reports
+// replay fills in the result of request i if its claim id has been used before (C14). It reports
 // whether it wrote to the database.
 func (k *claimTx) replay(ctx context.Context, i int, call storage.ClaimCall) (bool, error) {
 	if call.ClaimID == (storage.ClaimID{}) {
@@ -233,7 +234,7 @@ func (k *claimTx) replay(ctx context.Context, i int, call storage.ClaimCall) (bo
 	return true, err
 }
 
-// moveDue moves due delayed messages to the ready set and returns their number.
+// moveDue moves messages whose delay has elapsed to the ready set and returns how many it moved.
 func (k *claimTx) moveDue(ctx context.Context) (int64, error) {
 	cursors := make(map[string]int64, len(k.cursors))
 	for priority, ms := range k.cursors {
@@ -309,7 +310,7 @@ func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 	return c, wire, err
 }
 
-// distribute leases the messages to the calls in request order.
+// distribute divides the messages among the Claim requests, in request order, and leases them.
 func (k *claimTx) distribute(ctx, txCtx context.Context, found []storage.Claimed) error {
 	for i, call := range k.p.Calls {
 		if k.res.Calls[i].Status != storage.ClaimServed || len(found) == 0 {
@@ -328,7 +329,8 @@ func (k *claimTx) distribute(ctx, txCtx context.Context, found []storage.Claimed
 	return nil
 }
 
-// lease claims messages for one call and updates them in place with their tokens and leases.
+// lease claims messages for one Claim request and updates them in place with their tokens and
+// leases.
 func (k *claimTx) lease(ctx context.Context, call storage.ClaimCall, messages []storage.Claimed) error {
 	tokens := make([]byte, tokenBytes*len(messages))
 	if _, err := rand.Read(tokens); err != nil {
@@ -365,7 +367,7 @@ func (k *claimTx) lease(ctx context.Context, call storage.ClaimCall, messages []
 	return err
 }
 
-// endOfRun returns the index just past the run of consecutive ids that starts at from.
+// endOfRun returns the index just past the run of consecutive ids that starts at messages[from].
 // Messages enqueued together are usually claimed together, so one range update can lease them.
 func endOfRun(messages []storage.Claimed, from int) int {
 	to := from + 1

@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// claimFacts reads why a claim is not held. It runs under the write lock or on the snapshot of
-// the statement that rejected the claim, so it sees the same rows.
+// claimFacts reads the rows that explain why a claim is not held. Call it in the transaction that
+// rejected the claim, so that it sees the same data.
 func (c *session) claimFacts(ctx context.Context, ref storage.Ref, token storage.Token) (f core.Facts, err error) {
 	var (
 		rowToken        []byte

@@ -118,9 +118,9 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 	}
 	pause := core.CountPause(time.Since(began))
 	if len(counts) == 0 && pause <= storage.CountInterval {
-		// Skip the write: nothing changed, and the caller waits at least CountInterval anyway. The
-		// statistics may match only because another replica has just saved them, in which case this
-		// call must not report a count.
+		// Skip the write, because the statistics are unchanged and the caller's normal interval
+		// already delays the next count enough. Check the schedule again first: if another replica
+		// has just saved a count, only that replica should report it.
 		if all {
 			if due, err := s.countDue(ctx); err != nil || !due {
 				return storage.CountResult{}, err
@@ -153,8 +153,8 @@ func (s *Store) queuesToCount(ctx context.Context) (ids []int32, err error) {
 	return ids, err
 }
 
-// saveCounts stores statistics. If all is set, it also schedules the next count, or does nothing if
-// another replica finished counting first.
+// saveCounts stores queue statistics. If they come from a count of all queues, it also schedules
+// the next count, and it stores nothing if another replica finished counting first.
 func (s *Store) saveCounts(ctx context.Context, counts map[int32]storage.QueueStats, all bool, pause time.Duration) (saved bool, err error) {
 	err = s.write(ctx, "count", func(txCtx context.Context, c *session) (txAction, error) {
 		if saved = true; all {

@@ -158,7 +158,7 @@ func killWriter(t *testing.T, path string, lines int, acknowledged map[string]ma
 		what, number, ok := strings.Cut(sc.Text(), " ")
 		position, err := strconv.ParseInt(number, 10, 64)
 		if !ok || err != nil {
-			continue // truncated by the kill
+			continue // the process was killed in the middle of this line
 		}
 		acknowledged[what][position] = true
 	}

@@ -28,15 +28,17 @@ func newShared(r sqlengine.Runner, cfg Config) *sqlengine.Store {
 	return sqlengine.NewWithRunner("sqlite", r, engineValues{}, sqlengine.Limits{
 		SweepRows:  maintenanceRows,
 		SweepPause: maintenancePause,
-		// Statements need no round trip, and small fetches read few payloads beyond the page.
+		// Use small batches, because SQLite has no network round trips to save and a large batch
+		// would read payloads that do not fit in the requested page.
 		FetchRows: 16,
-		// The call takes the write lock twice, and BusyTimeout should be what ends each wait.
+		// Cancel and Revoke take the write lock twice for a message with an ordering key. Allow a
+		// full BusyTimeout for each wait.
 		MessageWait: 2*cfg.BusyTimeout + core.MaxRowWait,
 	}, cfg.Logger)
 }
 
-// aliases maps sqlengine statements to the files that also implement them. Most differ only in row
-// locking on other engines; under the write lock, every lock statement is a plain SELECT.
+// aliases maps each sqlengine statement that has no SQL file of its own to an equivalent file. On
+// other engines, most of these pairs differ only in row locking, which SQLite does not have.
 var aliases = map[string]query{
 	"idempotency_reassign": "idempotency_add",
 	"idempotency_try_lock": "idempotency_lock",
@@ -71,15 +73,15 @@ func (r runner) Write(ctx context.Context, op string, bulk bool, fn sqlengine.Tx
 func (runner) Duplicate(error) bool { return false }
 
 // engineConn implements sqlengine.Conn. It ignores cancellation in a write transaction, because
-// interrupting a statement could roll back the other calls in its group.
+// interrupting a statement could roll back other callers' writes in the same transaction.
 type engineConn struct {
 	s       *Store
 	c       *session
 	writing bool
 }
 
-// bind returns the file that implements a statement, and its positional arguments. If there is no
-// such file, running the query reports the error.
+// bind returns the name of the SQL file that implements a sqlengine statement, and converts the
+// named arguments to positional ones. A missing file is reported later, when the query runs.
 func (e engineConn) bind(name string, named []sqlengine.Arg) (query, []any) {
 	q := cmp.Or(aliases[name], query(name))
 	if bind, ok := e.s.binders[q]; ok {
@@ -148,7 +150,8 @@ func (t *tokenScanner) Scan(v any) error {
 	return err
 }
 
-// orNull returns v if valid is set, and otherwise NULL. sqlengine rejects an untyped nil.
+// orNull returns v if valid is true, and otherwise a typed NULL, because sqlengine rejects an
+// untyped nil.
 func orNull(v any, valid bool) any {
 	if !valid {
 		return sql.NullString{}

@@ -63,8 +63,8 @@ func TestC11_IdleIngestAndFinishTakeNoWriteLock(t *testing.T) {
 	require.Zero(t, s.writer.arrived)
 }
 
-// Two positions map to each id. The one with the wrong ordering key bit must not match the message,
-// even with a valid token.
+// A position's lowest bit says whether the message has an ordering key. A position with that bit
+// flipped has the same row id, but must not match the message even with a valid token.
 func TestS1_PositionWithWrongKeyBit(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "q", storage.OrderingSkipDead)
@@ -75,7 +75,7 @@ func TestS1_PositionWithWrongKeyBit(t *testing.T) {
 	c, err := s.Claim(t.Context(), storage.ClaimParams{QueueID: q.ID, Calls: []storage.ClaimCall{{Max: 3, Lease: time.Hour}}})
 	require.NoError(t, err)
 	for _, action := range []storage.Action{storage.ActionComplete, storage.ActionRetry, storage.ActionDeadLetter} {
-		for _, indexes := range [][]int{{0, 1}, {0, 2}} { // a range and a list
+		for _, indexes := range [][]int{{0, 1}, {0, 2}} { // consecutive and non-consecutive ids use different SQL
 			res, err := s.Settle(t.Context(), storage.SettleParams{Items: core.Map(indexes, func(i int) storage.Settlement {
 				m := c.Calls[0].Messages[i]
 				m.Message.Ref.Position ^= 1

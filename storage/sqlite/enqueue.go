@@ -93,7 +93,7 @@ func (b *enqueueBatch) run(ctx, txCtx context.Context, messages []storage.NewMes
 	return res, nil
 }
 
-// keepReused clears any status other than EnqueueKeyReused.
+// keepReused returns st if it is EnqueueKeyReused, and otherwise the zero status.
 func keepReused(st storage.EnqueueStatus) storage.EnqueueStatus {
 	if st == storage.EnqueueKeyReused {
 		return st
@@ -175,8 +175,9 @@ func (b *enqueueBatch) queue(ctx context.Context, id int32) (int32, error) {
 	return q.MaxAttempts, nil
 }
 
-// orderingKey returns the row id of m's ordering key, creating the row if needed, or NULL if m has
-// no key. behind reports whether m must wait for an earlier message.
+// orderingKey returns the row id of m's ordering key, creating the row if needed. The id is NULL if
+// m has no ordering key. The boolean result reports whether m must be parked behind an earlier
+// message.
 func (b *enqueueBatch) orderingKey(ctx context.Context, m *storage.NewMessage) (id sql.NullInt64, behind bool, err error) {
 	if m.OrderingKey == "" {
 		return id, false, nil

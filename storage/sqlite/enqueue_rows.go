@@ -33,7 +33,8 @@ type enqueueShared struct {
 // insertSizes lists the row counts of the prepared INSERT statements, largest first.
 var insertSizes = []int{32, 8, 1}
 
-// buffer adds r to the pending multi-row INSERT, flushing first if r cannot share it.
+// buffer adds r to the rows awaiting a multi-row INSERT. It inserts the buffered rows first if r
+// has different shared columns or does not have the next id.
 func (b *enqueueBatch) buffer(ctx context.Context, r enqueueRow) error {
 	if n := len(b.pending); n > 0 && (b.pending[0].shared != r.shared || b.pending[n-1].id+1 != r.id) {
 		if err := b.flush(ctx, 1); err != nil {
@@ -46,7 +47,8 @@ func (b *enqueueBatch) buffer(ctx context.Context, r enqueueRow) error {
 	return b.flush(ctx, insertSizes[0])
 }
 
-// flush inserts pending rows using statements of atLeast rows or more. Any remainder stays pending.
+// flush inserts the buffered rows in batches of the sizes in insertSizes, skipping sizes below
+// atLeast. Rows that do not fill a batch stay in the buffer.
 func (b *enqueueBatch) flush(ctx context.Context, atLeast int) error {
 	rows := b.pending
 	for _, n := range insertSizes {

@@ -9,9 +9,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// completeWith atomically completes a message and enqueues its follow-ups (S10), and returns the
-// queues that received one. If a follow-up reuses an idempotency key (E3), a savepoint undoes this
-// item without affecting the rest of the batch.
+// completeWith atomically completes a message and enqueues its follow-ups (S10). It returns the
+// queues that received a follow-up. If a follow-up reuses an idempotency key with different content
+// (E3), a savepoint undoes this completion without affecting the rest of the batch.
 func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, []int32, error) {
 	encoded := column.EncodeAll(it.FollowUps)
 	if err := c.control(txCtx, "SAVEPOINT completion"); err != nil {

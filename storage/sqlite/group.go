@@ -12,12 +12,13 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Group commit limits. They are checked between calls, so a single call may exceed them.
+// Limits on the writes that share one transaction (group commit). They are checked between writes,
+// so one slow write can exceed the time limit.
 const (
-	// groupTime is how long a transaction accepts more calls. It limits both the first call's wait
-	// for COMMIT and another process's wait for the write lock.
+	// groupTime is how long a transaction keeps accepting more writes. It limits both the first
+	// caller's wait for COMMIT and another process's wait for the write lock.
 	groupTime = 10 * time.Millisecond
-	// groupCalls is the maximum number of calls that share one COMMIT.
+	// groupCalls is the maximum number of writes that share one COMMIT.
 	groupCalls = 1000
 )
 
@@ -27,11 +28,11 @@ const (
 // cancellable context. Long statements and loops should check the caller's context instead.
 type writeFunc func(txCtx context.Context, c *session) (txAction, error)
 
-// writer serializes a store's writes and commits them in groups. Calls that arrive during one
-// commit share the next transaction; an idle writer starts immediately. Savepoints make each call
-// atomic, and calls succeed only once COMMIT is durable (E10).
+// writer serializes a store's writes and commits them in groups. Writes that arrive during a commit
+// share the next transaction; an idle writer starts immediately. Savepoints make each write atomic,
+// and a write succeeds only after its COMMIT is durable (E10).
 //
-// The writer goroutine runs only while calls are queued, and is the only user of the session.
+// The writer goroutine runs only while writes are queued, and is the only user of the session.
 type writer struct {
 	s *Store
 	// Group commit limits, overridden in tests.
@@ -41,14 +42,14 @@ type writer struct {
 	mu      sync.Mutex
 	idle    sync.Cond // signaled when running becomes false
 	queue   []*call   // in arrival order
-	arrived uint64    // total calls submitted
+	arrived uint64    // number of writes submitted so far
 	running bool
 
 	session *session
 	peers   peerTracker
 }
 
-// callState is a call's progress through the writer.
+// callState records how far the writer has processed a submitted write.
 type callState int
 
 const (
@@ -65,11 +66,11 @@ type call struct {
 	ctx   context.Context //nolint:containedctx // the caller is blocked in writer.do
 	fn    writeFunc
 	alone bool
-	// number is the call's sequence number.
+	// number is this write's place in arrival order, starting at 1.
 	number uint64
-	// state and ended are guarded by writer.mu. A caller that is cancelled while fn is running
-	// creates ended and waits for it to close, because fn may still write to the caller's
-	// variables.
+	// The state and ended fields are guarded by writer.mu. A caller that is cancelled while fn is
+	// running creates the ended channel and waits for the writer to close it, because fn may still
+	// modify the caller's variables.
 	state callState
 	ended chan struct{}
 	// result receives at most one value.
@@ -131,7 +132,7 @@ func (w *writer) abandon(k *call) error {
 	}
 }
 
-// run executes transactions until the queue is empty.
+// run executes transactions until no writes are waiting.
 func (w *writer) run() {
 	for first := true; ; first = false {
 		w.mu.Lock()
@@ -151,7 +152,7 @@ func (w *writer) run() {
 	}
 }
 
-// drop removes abandoned calls from the front of the queue. The caller holds w.mu.
+// drop removes cancelled writes from the front of w.queue. The caller must hold w.mu.
 func (w *writer) drop() {
 	n := 0
 	for n < len(w.queue) && w.queue[n].state == abandoned {
@@ -160,7 +161,7 @@ func (w *writer) drop() {
 	w.queue = slices.Delete(w.queue, 0, n)
 }
 
-// hasWaiters reports whether any queued call is still waiting.
+// hasWaiters reports whether any caller is still waiting for its write to start.
 func (w *writer) hasWaiters() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -168,7 +169,8 @@ func (w *writer) hasWaiters() bool {
 	return len(w.queue) > 0
 }
 
-// stop waits for the writer to become idle and closes its session. No call to do may follow.
+// stop waits for the writer to become idle and closes its session. No write may be submitted
+// afterwards.
 func (w *writer) stop() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -181,8 +183,9 @@ func (w *writer) stop() error {
 	return w.session.close()
 }
 
-// transact runs one transaction. If it cannot begin, it fails the calls numbered up to last, which
-// were queued before the attempt. Later calls get a new attempt.
+// transact runs queued writes in one transaction. The last argument is the sequence number of the
+// newest write queued so far. If the transaction cannot begin, writes up to that number fail, and
+// newer writes stay queued for another attempt.
 func (w *writer) transact(last uint64) {
 	ctx := context.Background()
 	if err := w.begin(ctx); err != nil {
@@ -228,7 +231,8 @@ func (w *writer) discard(ctx context.Context) {
 	w.session, w.peers.version = nil, 0
 }
 
-// failWaiting returns err to the waiting calls numbered up to last.
+// failWaiting dequeues the writes whose sequence number is at most last and returns err to their
+// callers.
 func (w *writer) failWaiting(last uint64, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -242,22 +246,22 @@ func (w *writer) failWaiting(last uint64, err error) {
 	w.queue = slices.Delete(w.queue, 0, n)
 }
 
-// group is one transaction, shared by one or more calls.
+// group is one transaction, shared by the writes of one or more callers.
 type group struct {
 	w     *writer
 	c     *session
 	began time.Time
-	// calls have run and are waiting for the transaction to end.
+	// calls holds the writes that have run and are waiting for the transaction to end.
 	calls []*call
 	// dirty is set once there are changes to commit.
 	dirty bool
-	// closed is set once the group accepts no more calls.
+	// closed is set once the transaction accepts no more writes.
 	closed bool
 	// abortErr is the error that aborted the whole transaction, if any.
 	abortErr error
 }
 
-// next dequeues the next call for this group, or returns nil if the group should end.
+// next dequeues the next write for this transaction, or returns nil if the transaction should end.
 func (g *group) next() *call {
 	if g.closed || len(g.calls) >= g.w.groupCalls || len(g.calls) > 0 && time.Since(g.began) > g.w.groupTime {
 		return nil
@@ -270,7 +274,7 @@ func (g *group) next() *call {
 	}
 	k := g.w.queue[0]
 	if k.alone {
-		// Commit first, so that earlier calls do not wait for a slow one.
+		// This write may be slow, so commit the earlier writes before starting it.
 		if len(g.calls) > 0 {
 			return nil
 		}
@@ -283,9 +287,9 @@ func (g *group) next() *call {
 
 const savepoint = "call"
 
-// run executes k and undoes its changes if it fails or requests a rollback. A savepoint is needed
-// only to protect earlier calls' changes. Without those, run ends the group so that the whole
-// transaction rolls back.
+// run executes the write k and undoes its changes if it fails or requests a rollback. If the
+// transaction already contains changes, run protects them with a savepoint. Otherwise it undoes k
+// by having the whole transaction roll back.
 func (g *group) run(ctx context.Context, k *call) {
 	useSavepoint := g.dirty
 	if useSavepoint {
@@ -312,7 +316,7 @@ func (g *group) run(ctx context.Context, k *call) {
 	g.w.mu.Lock()
 	k.state = ran
 	if ctxErr != nil {
-		// A cancelled call's changes are not committed, so it need not wait for the group.
+		// A cancelled write is rolled back, so its caller need not wait for the commit.
 		k.result <- k.err
 	} else {
 		g.calls = append(g.calls, k)
@@ -323,12 +327,12 @@ func (g *group) run(ctx context.Context, k *call) {
 	g.w.mu.Unlock()
 }
 
-// call runs k.fn, converting a panic into an error for that call only.
+// call runs k.fn and converts a panic into an error, so that only this write fails.
 func (g *group) call(k *call) (v txAction, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			g.w.s.log.ErrorContext(k.ctx, "panic in write transaction", "panic", p, "stack", string(debug.Stack()))
-			// The connection's state is unknown, so do not reuse it after this group.
+			// The connection's state is unknown, so do not reuse it after this transaction.
 			g.c.broken, g.closed = true, true
 			v, err = rollback, fmt.Errorf("panic: %v", p)
 		}
@@ -351,7 +355,7 @@ func (g *group) endSavepoint(ctx context.Context, keep bool) {
 	}
 }
 
-// fail aborts the group, so that none of its calls commit.
+// fail aborts the transaction, so that none of its writes are committed.
 func (g *group) fail(err error) {
 	g.abortErr, g.closed = err, true
 	g.c.broken = true
@@ -396,6 +400,6 @@ func (k *call) outcome(end error) error {
 	}
 }
 
-// sawData reports whether k's result, which may be an error such as ErrQueueExists, depends on the
-// data it read.
+// sawData reports whether k's result may depend on data that it read in the transaction. This is
+// true of success and of errors such as ErrQueueExists, but not of ErrUnavailable.
 func (k *call) sawData() bool { return !errors.Is(k.err, storage.ErrUnavailable) }

@@ -16,8 +16,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// blockedWriter is a store whose write lock is held by the test. Calls submitted before release
-// therefore share one transaction.
+// blockedWriter wraps a store whose write lock is held by the test. Writes queue up until the test
+// releases the lock, and then share one transaction.
 type blockedWriter struct {
 	t       *testing.T
 	s       *Store
@@ -50,7 +50,7 @@ func (g *blockedWriter) hold() {
 	}
 }
 
-// call submits a write and waits until it is queued, which fixes the arrival order.
+// call submits a write and waits until it is queued, so that writes arrive in a known order.
 func (g *blockedWriter) call(ctx context.Context, fn writeFunc) <-chan error {
 	return g.submit(&call{ctx: ctx, fn: fn, result: make(chan error, 1)})
 }
@@ -98,7 +98,7 @@ func (g *blockedWriter) has(name string) bool {
 	return err == nil
 }
 
-// No call returns, and no change is visible, before the shared COMMIT.
+// When writes share a transaction, none of them returns or becomes visible before the COMMIT.
 func TestE10_GroupOfCallsIsOneTransaction(t *testing.T) {
 	g := newBlockedWriter(t)
 	first := g.call(t.Context(), creates("first"))
@@ -182,8 +182,8 @@ func TestD8_CancelWhileQueued(t *testing.T) {
 	require.False(t, g.has("gone"))
 }
 
-// A call that is cancelled while waiting for COMMIT returns ErrOutcomeUnknown immediately. The
-// group still commits.
+// A write that is cancelled while waiting for COMMIT returns ErrOutcomeUnknown immediately. The
+// shared transaction still commits.
 func TestD8_CancelBeforeCommit(t *testing.T) {
 	g := newBlockedWriter(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -238,7 +238,8 @@ func TestD8_TransactionAborts(t *testing.T) {
 	require.False(t, g.has("first"))
 }
 
-// A group ends at the call limit, at the time limit, and before and after a writeAlone call.
+// A shared transaction ends when it reaches groupCalls writes or groupTime elapses. A write
+// submitted by writeAlone gets its own transaction.
 func TestE10_GroupIsBounded(t *testing.T) {
 	for name, bound := range map[string]func(g *blockedWriter){
 		"calls": func(g *blockedWriter) { g.s.writer.groupCalls = 1 },
@@ -295,7 +296,7 @@ func TestO1_GroupRunsInArrivalOrder(t *testing.T) {
 	}
 }
 
-// A group without changes does not commit, so the WAL does not grow.
+// If every write rolls back, the writer commits nothing and the WAL does not grow.
 func TestC11_EmptyGroupDoesNotCommit(t *testing.T) {
 	g := newBlockedWriter(t)
 	frames := func() (n int) {
@@ -371,7 +372,7 @@ func TestD5_WriterDetectsPeer(t *testing.T) {
 	require.True(t, wrote())
 }
 
-// Close lets the current group commit, even if a caller has stopped waiting for it.
+// Close lets the transaction in progress commit, even if a caller has stopped waiting for it.
 func TestD8_CloseWaitsForTheWriter(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path})

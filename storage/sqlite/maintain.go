@@ -8,8 +8,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Maintain deletes in small transactions to keep the write lock available. Anything beyond
-// maintainBatches is left for the next run.
+// Maintain deletes rows in small transactions so that it holds the write lock only briefly. It
+// stops after maintainBatches transactions and leaves the remaining rows for its next run.
 const (
 	maintainBatch   = 500
 	maintainBatches = 20

@@ -32,7 +32,8 @@ func count(t *testing.T, s *Store, text string, a ...any) int {
 	return n
 }
 
-// fillCompleted directly inserts n messages that completed age ago.
+// fillCompleted inserts n completed messages with plain SQL. Their finish time is the current time
+// minus age.
 func fillCompleted(t *testing.T, s *Store, queueID int32, n int, age time.Duration) {
 	t.Helper()
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `
@@ -46,8 +47,8 @@ func fillCompleted(t *testing.T, s *Store, queueID int32, n int, age time.Durati
 	require.NoError(t, err)
 }
 
-// Compare Sweep with an independent statement of the rules, for every combination of state, lease,
-// cancellation, expiry and attempts.
+// Sweep must give the expected outcome for every combination of state, lease, cancellation, expiry
+// and attempts.
 func TestC18_E7_S14_SweepOutcomes(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "mix")
@@ -244,8 +245,8 @@ func TestD6_Batches(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrUnavailable, "cancellation is checked between batches")
 }
 
-// Retain frees only the keys of messages that it deletes, and rechecks the retention period when it
-// deletes them.
+// Retain frees an idempotency key only if it still belongs to the deleted message. It also checks
+// the retention period again at the time of deletion.
 func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "keys")

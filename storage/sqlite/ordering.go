@@ -10,8 +10,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// keySet holds the ids of ordering keys whose head may have changed. Code that finishes or requeues
-// a keyed message adds its key, and the transaction calls promote before it commits.
+// keySet holds the ids of ordering keys that may need a new head. A transaction adds a message's
+// ordering key when it finishes or requeues the message, and passes the set to promote before it
+// commits.
 type keySet map[int64]struct{}
 
 func (k keySet) add(rows []keyedRow) {
@@ -20,7 +21,7 @@ func (k keySet) add(rows []keyedRow) {
 	}
 }
 
-// sorted returns the key ids in ascending order.
+// sorted returns the ordering key ids in ascending order.
 func (k keySet) sorted() []int64 { return slices.Sorted(maps.Keys(k)) }
 
 // keyedRow is an unfinished message that has an ordering key.
@@ -30,7 +31,8 @@ type keyedRow struct {
 	head  bool
 }
 
-// keyedRows returns the messages that have an ordering key, given the output of idList.
+// keyedRows returns those of the listed messages that have an ordering key. The list argument holds
+// message ids encoded by idList.
 func (c *session) keyedRows(ctx context.Context, list string) ([]keyedRow, error) {
 	var keyed []keyedRow
 	err := c.each(ctx, qKeyRows, args(list), func(rows *row) error {
@@ -42,8 +44,8 @@ func (c *session) keyedRows(ctx context.Context, list string) ([]keyedRow, error
 	return keyed, err
 }
 
-// block marks an ordering key as blocked if its head just died and the queue uses
-// OrderingBlockOnDead (O7). A message that dies while parked does not block its key.
+// block blocks the ordering keys of messages that were just dead-lettered, if their queue uses
+// OrderingBlockOnDead (O7). Only a head blocks its ordering key; a parked message does not.
 func (c *session) block(ctx context.Context, died []keyedRow) error {
 	for _, r := range died {
 		if !r.head {
@@ -60,18 +62,18 @@ func (c *session) block(ctx context.Context, died []keyedRow) error {
 type keyState struct {
 	id      int64
 	queueID int32
-	// blockedBy is the position of the dead head recorded for the key. blocked reports whether that
-	// message still blocks it.
+	// blockedBy is the position of the dead letter recorded as blocking the ordering key. The
+	// blocked field reports whether that block is still in effect.
 	blockedBy sql.NullInt64
 	blocked   bool
-	// head and parked are the ids of the key's head and its first parked message. unleased reports
-	// that no worker holds the head.
+	// The message ids of the ordering key's head and of its first parked message. The unleased
+	// field is true if no worker holds a claim on the head.
 	head, parked sql.NullInt64
 	unleased     bool
 }
 
-// stale reports whether the recorded block no longer applies, because the dead message is gone or
-// the queue's ordering mode changed.
+// stale reports whether k.blockedBy is obsolete, because the dead letter is gone or the queue no
+// longer blocks on dead letters.
 func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 
 // next reports whether k.parked should become the head and whether the current head must be parked.
@@ -104,8 +106,8 @@ func (c *session) loadKeys(ctx context.Context, keyIDs []int64) ([]keyState, err
 	return states, err
 }
 
-// promote gives each key its correct head and returns the queues in which a head changed. Call it
-// under the write lock, after modifying the keys' messages.
+// promote updates the head of each given ordering key and returns the queues that gained a new
+// head. Call it under the write lock, after all other changes to those keys' messages.
 func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int32, error) {
 	if len(keyIDs) == 0 {
 		return nil, nil
@@ -117,7 +119,8 @@ func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int32, error) 
 	return c.updateHeads(ctx, states)
 }
 
-// updateHeads clears stale blocks, parks displaced heads and promotes new ones.
+// updateHeads clears obsolete blocks on ordering keys, parks heads that must yield to an older
+// message, and promotes new heads.
 func (c *session) updateHeads(ctx context.Context, states []keyState) ([]int32, error) {
 	var unblock, park, heads []int64
 	var ready []int32

@@ -13,12 +13,12 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// keyRow describes a keyed message that a test inserts directly, to build states that are hard or
-// impossible to reach through the API.
+// keyRow describes a message with an ordering key. Tests insert it with plain SQL to build states
+// that are hard or impossible to reach through the API.
 type keyRow struct {
 	id, stage int
 	state     storage.State
-	leased    bool // has a live lease
+	leased    bool // the lease has not expired
 }
 
 // writeKey inserts an ordering key with the given messages and returns its id. blockedBy is the id
@@ -59,7 +59,7 @@ func orderedQueue(t *testing.T, s *Store, name string, mode storage.OrderingMode
 	return q
 }
 
-// A unique index enforces one head per key, even for direct SQL.
+// A unique index allows only one head per ordering key, even if SQL bypasses the store.
 func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "heads", storage.OrderingSkipDead)
@@ -72,7 +72,8 @@ func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 	require.NoError(t, err, "the head itself may be delayed")
 }
 
-// For each possible key state, check the head and the key row after SweepKeys.
+// From each initial state of an ordering key, SweepKeys must choose the correct head, clear an
+// obsolete block and delete the key if it is unused.
 func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 	const gone, none = -1, 0
 	live := func(stage int) keyRow { return keyRow{id: 20, stage: stage} }
@@ -87,7 +88,7 @@ func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 		blockedBy any
 		dead      storage.State // state of the message at id 10; 0 if absent
 		rows      []keyRow
-		head      int // expected head id, none, or gone if the key is deleted
+		head      int // expected head id, or the constant none (no head) or gone (ordering key deleted)
 		blocked   bool
 	}{
 		{name: "correct head", mode: skip, rows: []keyRow{live(stageReady), behind}, head: 20},
@@ -178,7 +179,7 @@ func TestC11_IdleSweepKeysTakesNoWriteLock(t *testing.T) {
 	require.Equal(t, []int32{q.ID}, res.Ready)
 }
 
-// One SweepKeys call handles more keys than fit in a single transaction.
+// One SweepKeys call handles more ordering keys than fit in a single transaction.
 func TestO9_SweepKeysInBatches(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "batches", storage.OrderingSkipDead)
@@ -205,7 +206,8 @@ func fillKey(t *testing.T, s *Store, queueID int32, key string, n int) {
 	require.NoError(t, err)
 }
 
-// A key with many parked messages at most triples the pages read to process another key's message.
+// A large backlog on one ordering key must not slow down other keys. Processing their messages may
+// read at most three times as many database pages as in an empty queue.
 func TestO8_CostOfAnotherKey(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "cost", storage.OrderingSkipDead)
@@ -215,7 +217,7 @@ func TestO8_CostOfAnotherKey(t *testing.T) {
 	t.Logf("pages per cycle: empty %d, with a large key %d", empty, parked)
 	require.LessOrEqual(t, parked, 3*empty)
 
-	// Advancing the large key itself is just as cheap.
+	// Promoting the next message of the backlogged ordering key must be just as cheap.
 	moved := make([]int, 11)
 	for i := range moved {
 		var head int64
@@ -233,7 +235,8 @@ func TestO8_CostOfAnotherKey(t *testing.T) {
 	require.EqualValues(t, scaled(200_000)-11, st.Blocked)
 }
 
-// costOfKey returns the fewest pages read by an enqueue, claim and complete of one keyed message.
+// costOfKey returns the number of database pages read to enqueue, claim and complete one message
+// with an ordering key. It reports the minimum of several runs.
 func costOfKey(t *testing.T, s *Store, queueID int32) int {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())

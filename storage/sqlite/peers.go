@@ -8,9 +8,11 @@ import (
 // A busy writer frees the write lock for only microseconds between transactions, while other
 // processes poll for it every few milliseconds. To avoid starving them, it pauses periodically.
 const (
-	// yieldFor is how long to keep yielding after another process's last commit.
+	// yieldFor is how long the writer continues its periodic pauses after it detects a commit by
+	// another process.
 	yieldFor = 10 * time.Second
-	// The writer pauses for yieldPause every yieldEvery. The pause exceeds the polling interval.
+	// The writer pauses for yieldPause once per yieldEvery. The pause is longer than the interval
+	// at which other processes poll for the write lock.
 	yieldEvery = 25 * time.Millisecond
 	yieldPause = 2 * maxBusyPause
 )
@@ -20,8 +22,7 @@ type peerTracker struct {
 	// version is the last PRAGMA data_version seen, or 0. Only other connections' commits change
 	// it.
 	version int64
-	// wrote is when another process's commit was last detected. yielded is the time of the last
-	// pause.
+	// The times at which the writer last detected another process's commit and last paused.
 	wrote, yielded time.Time
 }
 
@@ -46,8 +47,8 @@ func (n *peerTracker) check(ctx context.Context, c *session) error {
 	return nil
 }
 
-// yield pauses if another process has written recently and a pause is due. It must be called
-// outside a transaction.
+// yield pauses so that another process can take the write lock. It does so at most once per
+// yieldEvery, and only if another process has written recently. Call it outside a transaction.
 func (n *peerTracker) yield() {
 	if time.Since(n.wrote) > yieldFor || time.Since(n.yielded) < yieldEvery {
 		return

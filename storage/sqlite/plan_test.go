@@ -136,8 +136,8 @@ var mayScan = map[query]string{
 	qRetainCompletedFind: "q", qRetainDeadFind: "q", qRetainHistoryFind: "q", qRetainHistoryDelete: "q",
 }
 
-// scans matches a full scan in a query plan. sorts lists the statements that must get their order
-// from an index.
+// The scans pattern matches a full scan in a query plan. The sorts list names the statements that
+// must get their row order from an index instead of sorting.
 var (
 	scans = regexp.MustCompile(`\bSCAN (\w+)`)
 	sorts = []query{
@@ -146,15 +146,15 @@ var (
 	}
 )
 
-// tables matches a full scan of a potentially large table. Scanning incoming and marked is
-// acceptable because processed rows are deleted.
+// tables matches a full scan of a potentially large table. It omits the incoming and marked tables,
+// which stay small because their rows are deleted once processed.
 var tables = regexp.MustCompile(`SCAN (message|completed|dead|settlement|queue|ordering_key|idempotency_key|m|c|d|s|q)\n`)
 
 // clientTxQuery matches the names of the client transaction statements (E12).
 var clientTxQuery = regexp.MustCompile(`^(client/|ingest_|mark_)`)
 
-// Query plans must hold without statistics, and after ANALYZE on empty, full and fully leased
-// tables.
+// Every statement must use its expected query plan, both without planner statistics and after
+// ANALYZE on a queue that is empty, full or fully leased.
 func TestC12_Plans(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "plans", storage.QueueSettings{CompletedRetention: time.Hour}, 0)

@@ -104,15 +104,18 @@ const (
 	qMaintainLiveToken  query = "maintain_live_token"
 )
 
-// clientClockExpr is clockExpr for applications, whose SQLite may predate the subsec modifier.
+// clientClockExpr replaces clockExpr in client transaction statements, because an application's
+// SQLite library may be too old to support the subsec modifier.
 const clientClockExpr = "CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)"
 
 // binder converts the named arguments of a statement to positional ones.
 type binder func([]sqlengine.Arg) []any
 
-// loadQueries renders the embedded statements with the given clock expression. Statements that
-// sqlengine runs have :name parameters, which are replaced with ?; the others use ?N. A statement
-// that both packages run has at most one parameter, so this package needs no binder for it.
+// loadQueries renders the embedded statements with the given clock expression.
+//
+// Statements that sqlengine runs use :name parameters, which loadQueries replaces with ?.
+// Statements that only this package runs use ?N. A statement that both packages run must have at
+// most one parameter, because this package passes its arguments by position.
 func loadQueries(clock string) (map[query]string, map[query]binder, error) {
 	vars := map[string]string{"now": clock, "client_now": clock}
 	if clock == clockExpr {

@@ -12,7 +12,7 @@ import (
 )
 
 // Limits for one maintenance transaction. Bytes are limited as well as rows because a 1 MiB payload
-// costs as much as a thousand small ones. One message is always allowed.
+// costs as much as a thousand small ones. A message above the byte limit gets its own transaction.
 const (
 	maintenanceRows  = 100
 	maintenanceBytes = 4 << 20
@@ -22,13 +22,14 @@ const (
 // (1.5 * maxBusyPause), so that other processes can take the write lock.
 const maintenancePause = 5 * time.Millisecond
 
-// candidate is a row found on a snapshot, to be rechecked under the write lock.
+// candidate is a message that was past retention when read without the write lock. Retain checks it
+// again before deleting it.
 type candidate struct {
 	id    int64
 	bytes int64
 }
 
-// find runs a query that returns candidates.
+// find runs a query that returns the ids and payload sizes of messages past retention.
 func (c *session) find(ctx context.Context, q query, a []any) ([]candidate, error) {
 	var found []candidate
 	err := c.each(ctx, q, a, func(rows *row) error {
@@ -94,8 +95,9 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 	return res, nil
 }
 
-// retainMessages deletes up to limit messages from one table. deleted is less than found if, for
-// example, the retention period was extended between the search and the delete.
+// retainMessages deletes up to limit messages that are past retention from one table. It returns
+// how many it found and how many it deleted. The two differ if, for example, the retention period
+// was extended after the search.
 func (s *Store) retainMessages(ctx context.Context, find, remove query, limit int) (found, deleted int, err error) {
 	var old []candidate
 	err = s.read(ctx, "retain", func(c *session) (err error) {
@@ -120,7 +122,8 @@ func (s *Store) retainMessages(ctx context.Context, find, remove query, limit in
 	return len(old), deleted, err
 }
 
-// deleteMessages deletes messages using q, frees their idempotency keys and returns their number.
+// deleteMessages deletes messages with statement q and frees their idempotency keys. It returns the
+// number of messages deleted.
 func (c *session) deleteMessages(ctx context.Context, q query, ids []int64) (int, error) {
 	list, err := toJSON(ids)
 	if err != nil {

@@ -26,17 +26,17 @@ func (t *claimList) part(r run) claimList {
 	return claimList{t.positions[r.from:r.to], t.tokens[tokenBytes*r.from : tokenBytes*r.to]}
 }
 
-// run is the range [from, to) in a list of ids.
+// run describes ids[from:to], a part of a list of message ids that one statement processes.
 type run struct {
 	from, to int
-	// contiguous reports that the run has every id from first to last. A primary key range
-	// costs about half as much as a list of keys.
+	// contiguous is true if the ids are consecutive. A statement can then use a primary key range,
+	// which costs about half as much as looking up each id.
 	contiguous  bool
 	first, last int64
 }
 
-// minRun is the average run length below which one list statement is cheaper than one range
-// statement per run.
+// minRun is the minimum average length at which runs of consecutive ids are worth one statement
+// each. For shorter runs, a single statement that lists all ids is cheaper.
 const minRun = 4
 
 // runsOf splits ids into contiguous runs, which are common because messages enqueued together

@@ -36,7 +36,8 @@ func TestClaimListSortKeepsTokensAligned(t *testing.T) {
 	}
 }
 
-// Both the range and the list form of a batch completion must check each message's own token.
+// A batch completion must check each message's own token, whether it selects the messages by id
+// range or from a list.
 func TestS1_RunsAndLists(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "q", storage.QueueSettings{MaxAttempts: 9, CompletedRetention: time.Hour}, 0)
@@ -46,7 +47,7 @@ func TestS1_RunsAndLists(t *testing.T) {
 		messages[i] = storage.NewMessage{QueueID: q.ID, Payload: []byte{byte(i)}, WireBytes: int64(i)}
 		switch {
 		case i%10 == 3:
-			messages[i].Priority = 1 // claimed first, so that there are gaps
+			messages[i].Priority = 1 // claimed first, which leaves gaps in the remaining ids
 		case i > 90:
 			messages[i].Attributes = map[string]string{"i": "x"}
 		}

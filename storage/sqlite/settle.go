@@ -58,8 +58,8 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 	return res, nil
 }
 
-// beginSettle reads the clock and returns an empty keySet. The set is nil if the database has no
-// ordering keys, which lets unkeyed workloads skip key handling.
+// beginSettle returns the database time and an empty keySet. The set is nil if the database has no
+// ordering keys, which lets Settle skip its ordering key lookups.
 func (c *session) beginSettle(ctx context.Context) (time.Time, keySet, error) {
 	var ms int64
 	var exists bool
@@ -69,13 +69,13 @@ func (c *session) beginSettle(ctx context.Context) (time.Time, keySet, error) {
 	return fromMillis(ms), make(keySet), nil
 }
 
-// completeAll applies simple completions in bulk, one queue at a time. It leaves a zero status in
-// out for every item that it does not apply.
+// completeAll applies, in bulk for each queue, the completions that have no result or follow-ups.
+// If it does not apply items[i], out[i].Status stays zero.
 func (c *session) completeAll(ctx context.Context, now time.Time, keys keySet, items []storage.Settlement, out []storage.Settled) error {
 	index := make(map[int64]int, len(items))
 	for i, it := range items {
 		if _, ok := index[core.IDOf(it.Ref.Position)]; ok {
-			i = -1 // appears more than once
+			i = -1 // the batch settles this message more than once
 		}
 		index[core.IDOf(it.Ref.Position)] = i
 	}
@@ -164,8 +164,8 @@ func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int3
 	return done, nil
 }
 
-// remove deletes already copied rows from the message table. It returns those with an ordering key
-// so that the caller can promote their successors.
+// remove deletes live messages that have been copied to the completed or dead table. It returns
+// those with an ordering key so that the caller can promote their successors.
 func (c *session) remove(ctx context.Context, ids []int64) ([]keyedRow, error) {
 	list, err := idList(ids)
 	if err != nil {

@@ -24,8 +24,8 @@ import (
 // DefaultBusyTimeout is the default for [Config.BusyTimeout].
 const DefaultBusyTimeout = 5 * time.Second
 
-// defaultReaders covers admin calls and claim prechecks. More readers would only compete with the
-// writer for CPU.
+// defaultReaders is the default number of read connections. It is enough for admin requests and for
+// polling idle queues; more would only compete with the writer for CPU.
 const defaultReaders = 4
 
 // Config configures [Open] and [Migrate].
@@ -70,11 +70,12 @@ type Store struct {
 	// readers is the pool of read-only sessions. A nil entry is opened on first use.
 	readers chan *session
 
-	// busy is the set of queue ids whose last claim found messages. Claim skips its precheck for
-	// them.
+	// busy is the set of ids of queues whose last claim found messages. For these queues, Claim
+	// takes the write lock without first checking for messages on a read connection.
 	busy sync.Map
 
-	// open is read-locked by every call and write-locked by Close.
+	// open makes Close wait for operations in progress: they hold it for reading, and Close locks
+	// it for writing.
 	open   sync.RWMutex
 	closed bool
 }
@@ -171,7 +172,8 @@ func (c Config) dsn(readOnly bool) string {
 		"busy_timeout(" + strconv.FormatInt(c.BusyTimeout.Milliseconds(), 10) + ")",
 		"journal_mode(WAL)",
 		"synchronous(" + c.Synchronous + ")",
-		// On macOS, plain fsync does not flush the drive cache. Other systems ignore these.
+		// On macOS, plain fsync does not flush the drive cache. Other systems ignore these two
+		// settings.
 		"fullfsync(ON)",
 		"checkpoint_fullfsync(ON)",
 		"temp_store(MEMORY)",
@@ -216,7 +218,8 @@ func (s *Store) verifySettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// OddKeyed stays unset: with a single writer, batching keyed messages separately gains nothing.
+	// Leave OddKeyed unset. It makes callers batch messages with ordering keys separately, which
+	// gains nothing with a single writer.
 	s.caps = storage.Capabilities{
 		Name:       "sqlite",
 		ClockTick:  time.Millisecond,

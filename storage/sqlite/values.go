@@ -64,7 +64,7 @@ func toJSON(v any) (string, error) {
 	return string(text), nil
 }
 
-// idList encodes ids as the argument of {{listed_ids}}.
+// idList encodes ids as the :list parameter of queries/parts/listed_ids.sql.
 func idList(ids []int64) (string, error) { return toJSON([][]int64{ids}) }
 
 // nullText converts s to a value that binds without reflection.

@@ -73,8 +73,9 @@ func (s *Store) begin(ctx context.Context, c *session, hasWaiters func() bool) e
 	return err
 }
 
-// rollback rolls back the transaction. That fails if SQLite has already done so; replacing the
-// connection is simpler than distinguishing this from a real failure.
+// rollback rolls back the transaction and marks the session as broken if that fails. ROLLBACK also
+// fails harmlessly if SQLite has already rolled back, but reconnecting is simpler than detecting
+// that case.
 func (c *session) rollback(txCtx context.Context) {
 	if err := c.control(txCtx, "ROLLBACK"); err != nil {
 		c.broken = true
@@ -143,8 +144,8 @@ func (s *Store) withReader(ctx context.Context, fn func(c *session) error) error
 	return fn(c)
 }
 
-// openWriter opens the writer's session. It disables the busy handler because begin does the
-// polling.
+// openWriter opens the writer's session. It disables SQLite's busy handler because Store.begin
+// polls for the write lock itself.
 func (s *Store) openWriter(ctx context.Context) (*session, error) {
 	c, err := openSession(ctx, s.writeConnector, s.queries)
 	if err != nil {

@@ -25,8 +25,8 @@ CREATE TABLE queue (
     max_messages           INTEGER NOT NULL
 ) STRICT;
 
--- The last message id used. Unlike AUTOINCREMENT, this costs one update per batch and yields the
--- ids before the rows are inserted.
+-- Holds the last message id assigned. Unlike AUTOINCREMENT, this counter needs only one update per
+-- batch and provides the ids before the rows are inserted.
 CREATE TABLE message_sequence (
     id   INTEGER PRIMARY KEY CHECK (id = 1),
     last INTEGER NOT NULL
@@ -81,22 +81,23 @@ CREATE TABLE message (
     content_type     TEXT    NOT NULL,
     idempotency_key  TEXT    NOT NULL,
     attributes       TEXT,
-    -- storage.Metadata as JSON, or NULL if it is empty. Statements only copy it.
+    -- storage.Metadata as JSON, or NULL if it is empty. SQL statements copy this value but never
+    -- parse it.
     metadata         TEXT,
     payload_bytes    INTEGER NOT NULL,
     payload          BLOB    NOT NULL
 ) STRICT;
 
--- Ready messages in claim order; the id (the rowid) is the implicit last column. No index or
--- index predicate includes a column that a claim or renewal changes.
+-- The ready set, in claim order. SQLite appends the id (the rowid) to every index entry. Leasing a
+-- message or renewing its lease updates no index, because the lease columns are not indexed.
 CREATE INDEX message_ready ON message (queue_id, priority DESC, ready_time) WHERE stage = 0;
 CREATE INDEX message_delayed ON message (queue_id, ready_time) WHERE stage = 1;
 CREATE INDEX message_key ON message (key_id) WHERE key_id IS NOT NULL;
 -- Enforces at most one head per ordering key (O1).
 CREATE UNIQUE INDEX message_head ON message (key_id) WHERE stage < 2 AND key_id IS NOT NULL;
 
--- Completed messages. Each row keeps its token and so also serves as the settlement history of the
--- completion.
+-- Completed messages. Each row keeps its claim token, so that a retried Complete request can be
+-- recognized without a row in the settlement table.
 CREATE TABLE completed (
     id              INTEGER PRIMARY KEY,
     queue_id        INTEGER NOT NULL,
@@ -125,8 +126,8 @@ CREATE TABLE completed (
 
 CREATE INDEX completed_finish ON completed (queue_id, finish_time);
 
--- Dead (state 4) and cancelled (state 5) messages, with the token of their last claim. action is 0
--- if the message ended without a settlement.
+-- Dead (state 4) and cancelled (state 5) messages, with the token of their last claim. The action
+-- column is 0 unless a settlement or revocation finished the message.
 CREATE TABLE dead (
     id              INTEGER PRIMARY KEY,
     queue_id        INTEGER NOT NULL,
@@ -181,9 +182,9 @@ CREATE TABLE idempotency_key (
     PRIMARY KEY (queue_id, name)
 ) STRICT, WITHOUT ROWID;
 
--- One row per Claim call that had a claim id and received messages, for claim replay (C14). held
--- contains the position (8 bytes, big-endian) and token (16 bytes) of each message. Rows are
--- appended in time order, so finding the oldest needs no index.
+-- One row per Claim request that had a claim id and received messages, for claim replay (C14). The
+-- held column contains the position (8 bytes, big-endian) and token (16 bytes) of each message.
+-- Rows are appended in time order, so the oldest can be found without an index on claim_time.
 CREATE TABLE claim_call (
     id         INTEGER PRIMARY KEY AUTOINCREMENT,
     queue_id   INTEGER NOT NULL,
@@ -195,15 +196,15 @@ CREATE TABLE claim_call (
     UNIQUE (queue_id, claim_id)
 ) STRICT;
 
--- Messages that may be leased in a queue with max_in_flight (L1). The message row is authoritative,
--- and claims delete stale slots.
+-- Tracks the leased messages of queues that set max_in_flight, so that a claim can count them
+-- cheaply (L1). A row can outlive its lease, so claims check the message and delete obsolete rows.
 CREATE TABLE claim_slot (
     queue_id INTEGER NOT NULL,
     id       INTEGER NOT NULL,
     PRIMARY KEY (queue_id, id)
 ) STRICT, WITHOUT ROWID;
 
--- Creates slots for the leases that were granted before max_in_flight was set (L1).
+-- When max_in_flight is enabled, records the queue's existing leases in claim_slot (L1).
 -- +goose StatementBegin
 CREATE TRIGGER queue_limited AFTER UPDATE OF max_in_flight ON queue WHEN old.max_in_flight = 0 AND new.max_in_flight > 0
 BEGIN
@@ -213,8 +214,10 @@ BEGIN
 END;
 -- +goose StatementEnd
 
--- One row per queue that has ever had a limit. in_flight is set while the queue uses claim_slot. The
--- max_claims_per_second token bucket (L2) refills at rate and is full at full_ns, in nanoseconds.
+-- One row per queue that has ever had an in-flight or rate limit.
+--   in_flight: whether the queue currently sets max_in_flight
+--   rate:      refill rate of the max_claims_per_second token bucket (L2)
+--   full_ns:   time at which that bucket will be full, in Unix nanoseconds
 CREATE TABLE claim_limit (
     queue_id  INTEGER PRIMARY KEY,
     in_flight INTEGER NOT NULL DEFAULT 0,
@@ -236,7 +239,8 @@ CREATE TABLE queue_stats (
     oldest_ready  INTEGER
 ) STRICT;
 
--- The time at which the next message count is due.
+-- Holds the time at which the queue statistics should next be recounted. All replicas share this
+-- schedule.
 CREATE TABLE job_lock (
     id        INTEGER PRIMARY KEY CHECK (id = 1),
     next_time INTEGER NOT NULL
@@ -306,8 +310,8 @@ CREATE TABLE marked (
     key_id   INTEGER
 ) STRICT;
 
--- Adds each marked message to the marked table. This needs a trigger because SQLite does not allow
--- UPDATE in a CTE. Only settlement marks set outcome, so other statements are unaffected.
+-- Lists a message in the marked table when a client transaction writes its settlement mark. The
+-- client's statement cannot write both tables, because SQLite does not allow UPDATE in a CTE.
 -- +goose StatementBegin
 CREATE TRIGGER message_marked AFTER UPDATE OF outcome ON message WHEN new.state = 3 AND old.state = 1
 BEGIN

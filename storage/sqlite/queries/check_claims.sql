@@ -1,6 +1,5 @@
--- Returns the listed claims that need attention: the message is no longer processing under that
--- token, or its cancellation was requested. Takes no locks. ?1 lists the positions, and ?2 is their
--- concatenated tokens.
+-- Returns the listed claims whose message has a cancellation request or is no longer processing
+-- under the claim's token. ?1 is a JSON array of positions, and ?2 holds the concatenated tokens.
 -- Index: primary key.
 SELECT j.key, m.cancel_requested
 FROM json_each(?1) AS j

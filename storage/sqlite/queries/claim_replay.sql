@@ -1,4 +1,5 @@
--- Returns the message (?1 queue id, ?2 position) if token ?3 still passes the fence (C14).
+-- Returns the message at position ?2 of queue ?1 for a claim replay, if the claim with token ?3 is
+-- still held (C14).
 SELECT {{message_columns}}, m.payload
 FROM message AS m
 WHERE {{matches_ref}}

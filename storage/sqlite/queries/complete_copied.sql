@@ -1,5 +1,5 @@
--- Returns the listed ids that complete_copy.sql has copied. Until message_delete.sql runs,
--- they exist in both tables.
+-- Returns the ids of the listed messages that this transaction has just copied to the completed
+-- table. Only those messages exist in both tables, because their live rows are not yet deleted.
 -- Indexes: primary keys.
 SELECT m.id
 FROM {{listed_ids}}

@@ -1,6 +1,9 @@
--- Copies the messages of queue ?1 that pass the fence to the completed table. ?2 lists the
--- positions, ?3 is their concatenated tokens, ?4 the transaction's clock and ?5 the result (for a
--- single message only).
+-- Copies messages whose claims pass the fence to the completed table.
+--   ?1: queue id
+--   ?2: JSON array of positions
+--   ?3: concatenated claim tokens
+--   ?4: finish time
+--   ?5: the worker's result, which is set only when completing a single message
 -- Index: primary key.
 INSERT INTO completed ({{copied_columns}},
     id, finish_time, token, attempt, max_attempts, priority, ready_time, expire_time, last_error,

@@ -1,5 +1,6 @@
--- Like complete_copy.sql, for the consecutive ids ?2 to ?6. ?7 has one byte per message: the
--- lowest bit of its position.
+-- Like complete_copy.sql, but for the messages with ids from ?2 through ?6. ?7 holds one byte per
+-- message: 1 if the requested position implies an ordering key, and otherwise 0. A message that
+-- disagrees with its byte is not copied.
 -- Index: primary key.
 INSERT INTO completed ({{copied_columns}},
     id, finish_time, token, attempt, max_attempts, priority, ready_time, expire_time, last_error,

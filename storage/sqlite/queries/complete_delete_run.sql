@@ -1,3 +1,4 @@
--- Deletes the consecutive ids ?1 to ?2 after complete_copy_run.sql has copied them.
+-- Deletes the live messages with ids from ?1 through ?2, after they have been copied to the
+-- completed or dead table.
 -- Index: primary key.
 DELETE FROM message WHERE id BETWEEN ?1 AND ?2

@@ -1,2 +1,2 @@
--- Reports whether a count is due.
+-- Reports whether it is time to recount the queue statistics.
 SELECT next_time <= {{now}} FROM job_lock WHERE id = 1

@@ -1,4 +1,4 @@
--- Stores queue counts unless newer ones are already stored.
+-- Stores a queue's statistics unless newer statistics are already stored.
 -- Index: primary key.
 INSERT INTO queue_stats (queue_id, as_of, ready, delayed, blocked, leased, lease_expired, completed, dead, oldest_ready)
 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)

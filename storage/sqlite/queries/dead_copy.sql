@@ -1,6 +1,6 @@
--- Copies messages that end without a settlement to the dead table. The token is kept so that its
--- claim is reported as lost. Each list row is [id, queue id, state, dead reason, action, refunded
--- attempts].
+-- Copies messages that finish without a settlement to the dead table. The claim token is kept so
+-- that the last worker can be told why it lost its claim.
+-- Each row of :list is [message id, queue id, state, dead reason, action, refunded attempts].
 -- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
   id, token, max_attempts, priority, ready_time, expire_time, wire_bytes, ordering_key,

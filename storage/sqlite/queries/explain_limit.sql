@@ -1,5 +1,5 @@
--- Returns a queue's token bucket and its number of live leases at :now (L1, L2), or no row if it
--- has never had a limit.
+-- Returns a queue's token bucket and its number of in-flight messages at :now (L1, L2). Returns no
+-- row if the queue has never had an in-flight or rate limit.
 -- Indexes: primary keys.
 SELECT l.rate, l.full_ns, (
   SELECT count(*) FROM claim_slot AS s CROSS JOIN message AS m ON m.id = s.id

@@ -1,4 +1,4 @@
--- Returns the listed messages that are live.
+-- Returns the ids of the listed messages that are still in the message table.
 -- Index: primary key.
 SELECT m.id
 FROM {{listed_ids}}

@@ -1,5 +1,5 @@
--- Returns messages marked for retry to pending, each after the delay in its mark and no earlier
--- than :now.
+-- Makes messages pending again after a client transaction retried them. The ready time is the
+-- settlement time plus the retry delay, or :now if that is later.
 -- Index: primary key.
 UPDATE message
 SET state = 0, token = NULL, lease_end = NULL, lease = NULL, claim_time = NULL,

@@ -1,3 +1,3 @@
--- Returns the newest :limit messages of a queue that have a settlement mark (E12). The table is
--- small enough to scan.
+-- Returns the ids of up to :limit messages of a queue that have a settlement mark, newest mark
+-- first (E12). The marked table is small enough to scan in full.
 SELECT id FROM marked WHERE queue_id = :queue_id ORDER BY seq DESC LIMIT :limit

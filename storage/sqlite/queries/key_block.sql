@@ -1,5 +1,6 @@
--- Blocks ordering keys in queues that use BLOCK_ON_DEAD (O7). Each list row is [key id, dead
--- position]. If a key is already blocked, the later position wins.
+-- Blocks the listed ordering keys if their queue uses BLOCK_ON_DEAD (O7). Each row of :list is
+-- [ordering key id, position of the dead letter]. A key that is already blocked keeps the higher of
+-- the two positions.
 -- Indexes: primary keys.
 UPDATE ordering_key
 SET blocked_by = max(coalesce(blocked_by, 0), j.value ->> 1)

@@ -1,3 +1,3 @@
--- Returns the listed [key id, dead position] pairs unchanged, because key_block.sql checks the
--- ordering mode itself.
+-- Returns the rows of :list unchanged. On other engines, this statement selects the ordering keys
+-- whose queue uses BLOCK_ON_DEAD. On SQLite, key_block.sql makes that check.
 SELECT j.value ->> 0, j.value ->> 1 FROM json_each(:list) AS j

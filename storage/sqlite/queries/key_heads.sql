@@ -1,4 +1,5 @@
--- Returns the stage of each listed message and whether it is unleased.
+-- Reads the current and prospective heads of ordering keys before a promotion. Returns each listed
+-- message's stage, whether it is unleased, and the database time.
 -- Index: primary key.
 SELECT m.id, m.stage, {{unleased}}, {{now}}
 FROM {{listed_ids}}

@@ -1,6 +1,8 @@
--- Returns, for each listed ordering key, its blocking position and whether the block still applies,
--- its head and whether that is unleased, and its first parked message. Every message except the
--- head is parked, so message_key covers that search.
+-- Returns the state of each listed ordering key:
+--   - the position of the dead letter recorded as blocking it, and whether that block still applies
+--   - the id of its head, and whether the head is unleased
+--   - the id of its first parked message
+-- Every message except the head is parked, so the last lookup needs only the message_key index.
 -- Indexes: primary keys, message_key, message_head.
 SELECT k.key_id, k.queue_id, k.blocked_by,
   q.ordering_mode = 2 AND EXISTS (SELECT 1 FROM dead AS d WHERE d.id = k.blocked_by >> 1 AND d.state = 4),

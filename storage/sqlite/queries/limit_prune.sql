@@ -1,4 +1,5 @@
--- Deletes the slots of messages that are no longer leased or settling.
+-- Deletes the claim_slot rows of messages that no longer count toward max_in_flight, because they
+-- have neither an unexpired lease nor a settlement mark.
 -- Indexes: primary keys.
 DELETE FROM claim_slot
 WHERE queue_id = ?1

@@ -1,3 +1,4 @@
--- Returns the first settlement mark at or after :from, to advance the scan cursor.
+-- Returns the first sequence number in the marked table, starting at :from. Finish uses it to
+-- choose where later scans begin.
 -- Index: primary key.
 SELECT seq FROM marked WHERE seq >= :from ORDER BY seq LIMIT 1

@@ -1,4 +1,5 @@
--- Returns the visible state of a live or retained message, or no row if there is no such message.
+-- Returns the state that clients see for a live or retained message, or no row if there is no such
+-- message.
 -- Indexes: primary keys.
 SELECT CASE WHEN state = 3
             THEN CASE outcome WHEN 1 THEN 2 WHEN 3 THEN 4 WHEN 5 THEN 5 ELSE 0 END

@@ -1,5 +1,5 @@
--- Returns the visible state of messages that are live or within retention. Each list row is [queue
--- id, id].
+-- Returns the state that clients see for each listed message that is live or within retention. Each
+-- row of :list is [queue id, message id].
 -- Indexes: primary keys.
 SELECT m.id, {{visible_state}}
 FROM json_each(:list) AS j

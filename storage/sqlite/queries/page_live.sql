@@ -1,4 +1,4 @@
--- Returns the boundary of a ListMessages scan: the id :rows rows below :last, counting all queues.
--- Returns no row on the last page.
+-- Returns the lowest id that the next ListMessages scan should read. It skips :rows messages of any
+-- queue, going down from id :last. Returns no row if it reaches the start of the table.
 -- Index: primary key.
 SELECT id FROM message WHERE id <= :last ORDER BY id DESC LIMIT 1 OFFSET :rows

@@ -1,5 +1,5 @@
--- Rechecks the listed completed messages under the write lock, and returns the keys of those that
--- still match the filter.
+-- Returns the listed completed messages that still match the filter, with their idempotency and
+-- ordering keys. Purge runs this under the write lock before deleting them.
 -- Indexes: primary keys.
 SELECT m.id, m.idempotency_key, m.ordering_key
 FROM {{listed_ids}}

@@ -1,5 +1,5 @@
--- Returns the idempotency keys that still refer to their messages. Each list row is [queue id,
--- name, position].
+-- Returns the positions of the listed messages that still own their idempotency keys. Each row of
+-- :list is [queue id, idempotency key, position].
 -- Index: primary key.
 SELECT k.position
 FROM json_each(:list) AS j

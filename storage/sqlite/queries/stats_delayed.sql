@@ -1,5 +1,5 @@
--- Counts the delayed messages of queue ?1 that are not yet due and those that are, and returns the
--- earliest ready time of the latter.
+-- Counts the delayed messages of queue ?1 in two groups: those still waiting and those whose delay
+-- has elapsed. Also returns the earliest ready time in the second group.
 -- Index: message_delayed.
 SELECT count(*) FILTER (WHERE ready_time > {{now}}),
        count(*) FILTER (WHERE ready_time <= {{now}}),

@@ -1,5 +1,5 @@
--- Counts the ready set of queue ?1 as ready, delayed, leased and lease expired. An expired message
--- does not count as ready (E7).
+-- Counts the messages in the ready set of queue ?1 in four groups: ready, delayed, leased, and
+-- those whose lease has expired. A message past its expire time does not count as ready (E7).
 -- Index: message_ready.
 SELECT count(*) FILTER (WHERE state = 0 AND (expire_time IS NULL OR expire_time > {{now}}) AND ready_time <= {{now}}),
        count(*) FILTER (WHERE state = 0 AND ready_time > {{now}}),

@@ -1,5 +1,6 @@
--- Scans the ids in (:after, :last] for unleased messages that can no longer be claimed (terminal),
--- and for claimable messages whose lease has expired (W7).
+-- Scans the messages with ids in (:after, :last]. Returns unleased messages that can never be
+-- claimed again, for which the terminal column is true. Also returns claimable messages whose lease
+-- has expired (W7).
 -- Index: primary key.
 SELECT m.id, m.queue_id, m.key_id, m.payload_bytes, m.ready_time, {{terminal}} AS terminal
 FROM message AS m

@@ -1,5 +1,6 @@
--- Returns the unleased messages that must move to the dead table, with their final state and dead
--- reason. If :cancel is set, all unleased ones are cancelled. Each list row is [id, queue id].
+-- Returns the listed messages that are unleased and can never be claimed again, with the state and
+-- dead reason to give them. If :cancel is set, it returns every listed message that is unleased,
+-- with the cancelled state. Each row of :list is [message id, queue id].
 -- Index: primary key.
 SELECT m.id, m.queue_id, m.key_id, m.stage < 2, iif(:cancel OR m.cancel_requested, 5, 4),
   CASE WHEN :cancel OR m.cancel_requested THEN 0 WHEN m.expire_time <= {{now}} THEN 4 ELSE 3 END, {{now}}
