@@ -110,7 +110,7 @@ func checkOwnership(ctx context.Context, db *sql.DB) error {
 		return classify(err)
 	}
 	if foreign > 0 {
-		return fmt.Errorf("%w: the database belongs to another program; choose a different file", storage.ErrSchema)
+		return fmt.Errorf("%w: the database belongs to another program or to an earlier development build; choose a different file", storage.ErrSchema)
 	}
 	return nil
 }
