@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -181,4 +183,36 @@ func TestClose(t *testing.T) {
 	_, err = s.GetQueue(t.Context(), "x")
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	require.ErrorIs(t, s.Listen(t.Context(), nil, nil), storage.ErrNotSupported)
+}
+
+// Splitting a batch cannot avoid the file's write lock, so Ingest must wait for it only once.
+func TestE12_IngestDoesNotSplitOnLockedFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "q.db")
+	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path, BusyTimeout: 50 * time.Millisecond})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.Close()) })
+	q, err := s.CreateQueue(t.Context(), "q", settings(), 0)
+	require.NoError(t, err)
+	client, err := s.TransactionSQL(storage.TransactionSQLParams{QueueID: q.ID, QueueName: q.Name, MaxPayloadBytes: 1})
+	require.NoError(t, err)
+	enqueue := client.Statements[slices.IndexFunc(client.Statements, func(s storage.TransactionStatement) bool {
+		return s.Name == storage.TransactionEnqueue
+	})]
+	args := make([]any, len(enqueue.Parameters))
+	args[0] = []byte("x")
+	db := openOutside(t, path)
+	for range 4 {
+		_, err := db.ExecContext(t.Context(), enqueue.SQL, args...)
+		require.NoError(t, err)
+	}
+
+	release := lockFile(t, db, storage.Ref{}, 0)
+	_, err = s.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	release()
+	require.ErrorIs(t, err, storage.ErrLocked)
+	require.Equal(t, 1, strings.Count(err.Error(), storage.ErrLocked.Error()), "lock timeouts")
+
+	res, err := s.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	require.NoError(t, err)
+	require.Equal(t, 4, res.Inserted)
 }

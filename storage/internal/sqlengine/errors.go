@@ -11,6 +11,10 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
+// ErrDatabaseLocked reports a timeout on a lock that covers the whole database. Unlike a row lock,
+// such a lock cannot be avoided by retrying part of a batch.
+var ErrDatabaseLocked = fmt.Errorf("%w", storage.ErrLocked)
+
 // ErrBusy reports a timeout in [Engine.ClaimLock].
 var ErrBusy = fmt.Errorf("%w: concurrent claims hold the queue's claim lock", storage.ErrLocked)
 

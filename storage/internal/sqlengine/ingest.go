@@ -91,7 +91,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 func (s *Store) ingestOrSplit(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	err := s.ingestBatch(ctx, first, batch, out)
 	switch {
-	case err == nil, ctx.Err() != nil, errors.Is(err, storage.ErrOutcomeUnknown):
+	case err == nil, ctx.Err() != nil, errors.Is(err, storage.ErrOutcomeUnknown), errors.Is(err, ErrDatabaseLocked):
 		return err
 	case errors.Is(err, storage.ErrUnavailable) && !errors.Is(err, storage.ErrLocked):
 		return err
