@@ -77,8 +77,8 @@ func TestO7RedriveWakesAWaiter(t *testing.T) {
 	require.NotContains(t, h.log.String(), "broken")
 }
 
-// Ready times are spread evenly across pages. If max_messages truncates the request, the redriven
-// messages still cover the whole period.
+// Ready times must be spread evenly even if the redrive takes several storage calls. If
+// max_messages truncates the request, the redriven messages still cover the whole period.
 func TestRedriveSpread(t *testing.T) {
 	h := serve(t)
 	const n = 600
@@ -148,7 +148,8 @@ func (h *harness) bulk(ctx context.Context, method faults.Method, dryRun bool) (
 	return out.GetMessageCount(), out.GetMore(), err
 }
 
-// A failure on the first page is an error. A later failure returns the count so far.
+// A redrive or purge returns an error if its first storage call fails. If a later call fails, it
+// returns the number of messages processed so far.
 func TestD3BulkReportsProgressAfterFailure(t *testing.T) {
 	for _, method := range []faults.Method{faults.Redrive, faults.Purge} {
 		t.Run(string(method), func(t *testing.T) {

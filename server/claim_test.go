@@ -60,7 +60,8 @@ func TestC17EmptyReasons(t *testing.T) {
 	require.Equal(t, "a", got.GetMessages()[0].GetMessage().GetOrderingKey())
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED, reason(&queueboxv1.ClaimRequest{Queue: "ordered", WaitMs: 50}))
-	// The reason falls back to NONE_READY if the Blocked query fails or a delayed message exists.
+	// The reason falls back to NONE_READY if the query for blocked messages fails or a delayed
+	// message exists.
 	h.faults.Inject(faults.Blocked, faults.Fault{Refuse: true, Times: 1})
 	time.Sleep(200 * time.Millisecond) // until the cached result expires
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
@@ -106,8 +107,8 @@ func TestC8LeaseIsCheckedWhenQueueIsCreated(t *testing.T) {
 	requireReason(t, c.err, codes.InvalidArgument, "LEASE_OUT_OF_RANGE")
 }
 
-// The client cancels during the claim statement. The message becomes ready with its attempt
-// refunded.
+// The client cancels during the claim statement. The message must become ready again, and the claim
+// must not count as a delivery attempt.
 func TestC15CancelledClaimIsUnclaimed(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")

@@ -21,7 +21,8 @@ func TestT4SlowStreamLeavesItsConnectionOpen(t *testing.T) {
 	neighbor.beat()
 	slow, err := h.Heartbeat(h.ctx())
 	require.NoError(t, err)
-	// Responses echo the token, so they soon fill the flow-control window.
+	// Each response echoes the 1 MiB claim token, so unread responses soon fill the HTTP/2
+	// flow-control window.
 	req := &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []*queueboxv1.RenewItem{{ClaimToken: strings.Repeat("x", 1<<20)}}}
 	go func() {
 		for slow.Send(req) == nil {

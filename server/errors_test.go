@@ -65,7 +65,8 @@ func TestD3DatabaseOutage(t *testing.T) {
 	require.NoError(t, err, "the lease is still valid")
 }
 
-// After a lost commit acknowledgement, a retry reports the result of the first attempt.
+// If a request commits but the database's acknowledgment is lost, a retry returns the result of the
+// original request.
 func TestD8OutcomeUnknown(t *testing.T) {
 	h := serve(t)
 	enqueue := &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: "k"}
@@ -143,7 +144,8 @@ func TestTransportErrors(t *testing.T) {
 	})
 }
 
-// rawMessage is sent without encoding.
+// rawMessage holds protobuf wire bytes that rawCodec sends unchanged, so that tests can send
+// malformed requests.
 type rawMessage []byte
 
 type rawCodec struct{}

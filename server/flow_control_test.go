@@ -34,7 +34,7 @@ func (f *frameCounter) Read(p []byte) (int, error) {
 			break
 		}
 		kind, flags := f.left[3], f.left[4]
-		if kind != framePing || flags&flagAck == 0 { // ignore acknowledgements of the client's pings
+		if kind != framePing || flags&flagAck == 0 { // ignore acknowledgments of the client's pings
 			f.seen[kind]++
 		}
 		f.left = f.left[frameHeader+length:]

@@ -130,7 +130,7 @@ func (h *harness) claim() *queueboxv1.ClaimedMessage {
 	return out.GetMessages()[0]
 }
 
-// scrape returns the metrics page.
+// scrape returns the response body of /metrics.
 func (h *harness) scrape() string {
 	h.t.Helper()
 	code, body := h.get("/metrics")

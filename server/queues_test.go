@@ -191,7 +191,7 @@ func TestStatsCount(t *testing.T) {
 	require.EqualValues(t, 1, st.GetDelayedCount())
 	require.Zero(t, st.GetWaitingClaims())
 	require.NotNil(t, st.GetAsOfTime())
-	// Requests read the stored statistics and do not trigger a count.
+	// GetQueueStats reads the stored statistics and does not recount the queue's messages.
 	counts := h.faults.Calls(faults.QueueStats)
 	for range 50 {
 		_, err := h.GetQueueStats(h.ctx(), &queueboxv1.GetQueueStatsRequest{Queue: "q"})

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// The broker updates its metrics once per run of equal settlement results. The counts must still be
-// exact for a batch that mixes queues and outcomes.
+// The broker combines consecutive settlements with the same result into one metrics update. The
+// counts must still be exact for a batch that mixes queues and outcomes.
 func TestS11MixedBatchIsCountedExactly(t *testing.T) {
 	h := serve(t)
 	var items []*queueboxv1.SettleItem

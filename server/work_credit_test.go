@@ -14,8 +14,9 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// Credit granted in many small requests is combined into few claim statements. A stream with
-// release_on_close may hold more than lease.MaxWatched deliveries.
+// A worker asks for deliveries in many small requests, which the server must combine into few claim
+// statements. The test also checks that a stream with release_on_close can hold more than
+// lease.MaxWatched deliveries.
 func TestT3IncrementalCreditIsBatched(t *testing.T) {
 	need.Slow(t, "delivers 18,000 messages")
 	const n = lease.MaxWatched + 2000

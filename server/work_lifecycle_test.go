@@ -48,7 +48,7 @@ func TestT5WorkEndsBeforeMaxConnectionAge(t *testing.T) {
 	require.NoError(t, err, "a worker that was asked to reconnect keeps its lease")
 }
 
-// Closing the stream ends its leases without refunding the attempts.
+// Closing the stream ends its leases. The deliveries still count toward max_attempts.
 func TestT3ReleaseOnClose(t *testing.T) {
 	for name, leave := range map[string]func(w worktest.Stream, cancel func()){
 		"half-close": func(w worktest.Stream, _ func()) {

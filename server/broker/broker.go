@@ -27,15 +27,16 @@ import (
 	"github.com/queuebox/queuebox/storage/observe"
 )
 
-// statementTimeout limits one storage call.
+// statementTimeout limits the duration of one storage call.
 const statementTimeout = 10 * time.Second
 
 // Caller identifies the origin of a request. The zero value is an anonymous caller.
 type Caller struct {
 	// Principal is the caller's identity, if known. It appears in logs.
 	Principal string
-	// FairnessKey groups requests that share one allowance of batch capacity and stream memory,
-	// such as the requests of one connection. It must be usable as a map key.
+	// FairnessKey identifies a group of requests, such as those of one connection. The broker
+	// limits each group's share of write batches and stream memory, so that one group cannot starve
+	// the others. The value must be usable as a map key.
 	FairnessKey any
 	// ReconnectAt, if set, is when the caller's streams are asked to reconnect (T5).
 	ReconnectAt time.Time
@@ -156,9 +157,10 @@ func New(cfg Config) (*Broker, error) {
 	return b, nil
 }
 
-// Run performs notifications and maintenance until ctx ends, then aborts running storage calls and
-// waits for the broker's goroutines. It must be called exactly once and does not close the store.
-// For a graceful stop, call [Broker.Drain] and [Broker.Flush] before ending ctx.
+// Run exchanges notifications with other replicas and runs the maintenance jobs until ctx ends. It
+// then aborts running storage calls and waits for the broker's goroutines. It must be called
+// exactly once and does not close the store. For a graceful stop, call [Broker.Drain] and
+// [Broker.Flush] before ending ctx.
 func (b *Broker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { b.env.dispatch.Run(ctx) })
@@ -179,7 +181,8 @@ func (b *Broker) Drain() {
 	b.env.drainOnce.Do(func() { close(b.env.draining) })
 }
 
-// Flush waits, after Drain, until undelivered messages have been unclaimed (C15) or ctx ends.
+// Flush waits until messages that were claimed but never delivered are back in their queues (C15),
+// or until ctx ends. Call it after Drain.
 func (b *Broker) Flush(ctx context.Context) { b.env.dispatch.Wait(ctx) }
 
 // WaitingClaims returns the number of claim requests in progress on this replica.
@@ -197,8 +200,8 @@ func (b *Broker) Ready(ctx context.Context) error {
 	return nil
 }
 
-// Recovered counts a panic that a transport recovered and converts it to an error. Call it from the
-// deferred function, so that the error includes the stack of the panic.
+// Recovered converts a panic that a transport recovered to an error and increments the panic
+// metric. Call it from the deferred function, so that the error includes the stack of the panic.
 func (b *Broker) Recovered(value any) error { return b.env.recovered(value) }
 
 func (e *env) recovered(value any) error {
@@ -214,7 +217,7 @@ func (e *env) catch(err *error) {
 }
 
 // statement returns the context for one storage call. It ignores the caller's cancellation because
-// cancelling a statement discards its database connection.
+// interrupting a SQL statement closes its database connection.
 func (e *env) statement(ctx context.Context) (context.Context, context.CancelFunc) {
 	call, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), statementTimeout, dispatch.ErrStatementTimeout)
 	stop := context.AfterFunc(e.life, cancel)

@@ -18,8 +18,8 @@ const (
 	// A bulk request modifies up to bulkPageSize messages per storage call. A dry run counts up to
 	// bulkCountPageSize.
 	bulkPageSize, bulkCountPageSize = 500, 10_000
-	// bulkTimeout limits a bulk request. With the default MaxConnectionAge, the request then
-	// responds before the server closes its connection.
+	// bulkTimeout limits the duration of a redrive or purge. With the default MaxConnectionAge, it
+	// is short enough that the response is sent before the server closes the connection.
 	bulkTimeout = 5 * time.Minute
 	// bulkSlack is the time reserved for returning a partial result before the caller's deadline.
 	bulkSlack = time.Second
@@ -39,7 +39,8 @@ type BulkRequest struct {
 // RedriveRequest selects dead messages and schedules their redelivery.
 type RedriveRequest struct {
 	BulkRequest
-	// MaxAttempts is the number of additional attempts. Zero selects the queue's setting.
+	// MaxAttempts is the number of additional delivery attempts that each message gets. Zero
+	// selects the queue's setting.
 	MaxAttempts int32
 	// Spread distributes the ready times evenly over this period.
 	Spread time.Duration
@@ -122,14 +123,15 @@ func (o *Operator) Purge(ctx context.Context, c Caller, r BulkRequest) (res Bulk
 	return res, err
 }
 
-// bulkJob pages through the messages of one bulk request.
+// bulkJob holds the state of one redrive or purge request. It processes the matching messages in
+// batches, called pages, with one storage call per page.
 type bulkJob struct {
 	*env
 	req     BulkRequest
 	filter  storage.ListMessagesParams
 	noMatch bool // the filter lists only ids from other queues
-	// page processes up to limit messages that follow the cursor. Its done argument is the number
-	// of messages that earlier pages processed.
+	// page redrives or purges up to limit messages, resuming from the cursor passed as after. Its
+	// done argument is the number of messages that earlier calls processed.
 	page    func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error)
 	counter prometheus.Counter
 
@@ -161,7 +163,8 @@ func (o *Operator) newBulkJob(ctx context.Context, c Caller, v *validator, r Bul
 	return j, nil
 }
 
-// outOfTime reports whether the broker is draining or another page could miss the deadline.
+// outOfTime reports whether the job must stop, either because the broker is draining or because
+// another storage call might not finish before the deadline.
 func (j *bulkJob) outOfTime() bool {
 	select {
 	case <-j.draining:

@@ -10,16 +10,17 @@ import (
 )
 
 const (
-	// deltaResolution is the interval within which changes to a queue's message count are merged
-	// into one delta.
+	// deltaResolution is the time resolution at which changes to a queue's message count are
+	// recorded. Changes that are closer together share one entry in depth.deltas.
 	deltaResolution = 20 * time.Millisecond
-	// maxDeltas limits the deltas kept per queue. Only enqueues discard old deltas, so the list
-	// would otherwise keep growing while workers empty the queue.
+	// maxDeltas limits the number of message-count changes recorded per queue. Only enqueues
+	// discard old entries, so the list would otherwise keep growing while workers empty the queue.
 	maxDeltas = 1 << 14
 )
 
-// capacity enforces max_messages (L3). It estimates a queue's depth from the stored statistics plus
-// the messages that this replica has inserted and finished since they were collected.
+// capacity enforces max_messages (L3). To estimate a queue's message count, it starts from the
+// stored statistics. It then adds the messages that this replica has inserted since the statistics
+// were collected and subtracts those it has finished.
 type capacity struct {
 	stats *cache[int32, storage.QueueStats]
 
@@ -41,9 +42,9 @@ type delta struct {
 // reservation maps a queue id to the number of messages that one request has reserved in it.
 type reservation map[int32]int64
 
-// reserve reserves room for ms in each queue that has max_messages and records the amounts in
-// *held. It skips queues that are already in *held. The caller must release the reservation even if
-// reserve fails.
+// reserve reserves room for the messages ms in each queue that has a max_messages limit. It records
+// the number reserved per queue in *held and skips queues that are already recorded there. The
+// caller must release the reservation even if reserve fails.
 func (c *capacity) reserve(ctx context.Context, held *reservation, queues map[string]storage.Queue, ms []NewMessage) error {
 	for name, q := range queues {
 		if q.MaxMessages == 0 || (*held)[q.ID] > 0 {

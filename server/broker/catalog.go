@@ -18,8 +18,8 @@ const catalogTTL = time.Second
 type catalog struct {
 	env   *env
 	store storage.Queues
-	// byName stores pointers because copies in the cache's stack frames would double the stack
-	// of every waiting claim.
+	// byName stores pointers because storage.Queue is large. Passing it by value through the cache
+	// would double the goroutine stack size of every waiting claim request.
 	byName *cache[string, *storage.Queue]
 }
 
@@ -113,9 +113,9 @@ func (r resolver) message(ctx context.Context, queue, id string) (storage.Ref, e
 func contains(q storage.Queue, ref storage.Ref) bool { return q.ID != 0 && q.ID == ref.QueueID }
 
 // findTargets looks up the destination queue of each message. If the queue exists, findTargets sets
-// the message's QueueID and adds the queue to the found map. The result has one index into ms for
-// each missing queue: that of its first message. The search stops once more than MaxNewQueues are
-// missing.
+// the message's QueueID and adds the queue to the found map. For each queue that does not exist, it
+// returns the index of the first message addressed to that queue. It stops once more than
+// MaxNewQueues queues are missing.
 func (r resolver) findTargets(ctx context.Context, ms []NewMessage, found map[string]storage.Queue) (missing []int, err error) {
 	for i := range ms {
 		name := ms[i].Queue
@@ -136,9 +136,9 @@ func (r resolver) findTargets(ctx context.Context, ms []NewMessage, found map[st
 }
 
 // createTargets creates the queues that findTargets reported missing and sets the QueueID of every
-// message. Creation cannot be rolled back, so it first checks the new queues against MaxQueues and
-// against *budget, the number that the request may still create. On failure it returns the index of
-// a message whose queue was not created.
+// message. *budget is the number of queues that the request may still create. Queue creation cannot
+// be rolled back, so createTargets checks *budget and MaxQueues first. On failure it returns the
+// index of a message whose queue was not created.
 func (r resolver) createTargets(ctx context.Context, ms []NewMessage, missing []int, found map[string]storage.Queue, budget *int) (int, error) {
 	cfg := &r.catalog.env.cfg
 	if !cfg.CreateQueues {
@@ -216,7 +216,8 @@ func (r resolver) ensure(ctx context.Context, name string) (storage.Queue, error
 	return q, err
 }
 
-// logAttr returns the principal as a log attribute. Handlers omit it for an anonymous caller.
+// logAttr returns the principal as a log attribute. For an anonymous caller it returns the zero
+// Attr, which slog omits.
 func (c Caller) logAttr() slog.Attr {
 	if c.Principal == "" {
 		return slog.Attr{}

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// blockedTTL is how long a result of Store.Blocked is cached, so that claim requests that time
-	// out together share one query.
+	// blockedTTL is how long the broker caches whether a queue has messages blocked by an ordering
+	// key. Claim requests that time out together then share one Store.Blocked query.
 	blockedTTL = 200 * time.Millisecond
 	// blockedTimeout limits the Store.Blocked query. It is short because the query runs at the end
 	// of a long poll, close to the caller's deadline.
@@ -26,7 +26,8 @@ type Worker struct {
 	store    claimReader
 	batcher  *batch.Batcher
 	capacity *capacity
-	// blocked caches whether a queue has messages waiting behind an ordering key (C17).
+	// blocked caches, by queue id, whether any message is waiting for an earlier message with the
+	// same ordering key (C17).
 	blocked *cache[int32, bool]
 }
 
@@ -133,7 +134,7 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimRe
 	}
 	res := w.accept(r.Queue, got)
 	if len(res.Messages) == 0 {
-		res.Now = time.Time{} // the last statement may be a whole polling interval old
+		res.Now = time.Time{} // discard the database time, which may date from the previous poll
 		if err := w.clock.fill(ctx, &res.Now); err != nil {
 			return ClaimResult{}, err
 		}
@@ -159,15 +160,15 @@ func leaseFor(field string, d time.Duration) func(storage.Queue) (time.Duration,
 // resolve looks up the queue, stores it in r.Queue and checks the requested lease against the
 // queue's limits. r.Queue is zero if the queue does not exist.
 //
-// It is a separate function that takes a pointer so that each waiter's stack stays within 8 KiB;
-// see TestMemoryOfWaitersAndStreams.
+// Keeping this code out of Claim and passing r by pointer keeps the goroutine stack of each waiting
+// request within 8 KiB; see TestMemoryOfWaitersAndStreams.
 func (w *Worker) resolve(ctx context.Context, c Caller, r *dispatch.Request) (err error) {
 	var found bool
 	if r.Queue, found, err = w.resolver(c).find(ctx, r.Name); found {
 		_, err = r.LeaseFor(r.Queue)
 	}
 	if r.MaxPayloadBytes >= w.cfg.maxResponseBytes() {
-		r.MaxPayloadBytes = 0 // the response limit is stricter, and a byte limit prevents batching
+		r.MaxPayloadBytes = 0 // drop the redundant byte limit, which would prevent batching
 	}
 	return err
 }

@@ -43,7 +43,8 @@ type Config struct {
 	MaxStreamBytes int64
 	// Batching combines concurrent requests of the same kind into one storage call.
 	Batching bool
-	// QueueLabels is the number of queues that get their own metric label.
+	// QueueLabels is the maximum number of queues that metrics report by name. Any further queues
+	// share the label value "(other)".
 	QueueLabels int
 }
 

@@ -15,7 +15,8 @@ type Explanation struct {
 	// Blockers lists the human-readable reasons why the message cannot be claimed. See
 	// docs/guides/troubleshoot.md.
 	Blockers []string
-	// BlockingMessageID is the head of the ordering key, if that is another message.
+	// BlockingMessageID identifies the message with the same ordering key that this message is
+	// waiting for, if any.
 	BlockingMessageID string
 	// EarliestClaim is the earliest time at which the message can be claimed, or zero if that
 	// cannot be predicted.

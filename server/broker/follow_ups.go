@@ -8,11 +8,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// resolveFollowUps sets the queue ids of the follow-ups of s, which is item i of the request. It
-// reports whether s should be sent to storage.
+// resolveFollowUps looks up or creates the destination queue of each follow-up message in s, which
+// is item i of the request. It reports whether s should be sent to storage.
 //
-// A missing queue is created outside the settlement's transaction, so the claim is verified first.
-// Otherwise stale or forged tokens could create queues until MaxQueues is reached.
+// Queues are created outside the settlement's transaction, so the claim is verified before any is
+// created. Otherwise stale or forged tokens could create queues until MaxQueues is reached.
 func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Settlement) (bool, error) {
 	r, queues := b.resolver(b.caller), make(map[string]storage.Queue, 1)
 	missing, err := r.findTargets(ctx, s.FollowUps, queues)
@@ -32,7 +32,8 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 	switch state.Status {
 	case storage.ItemApplied:
 	case storage.ItemSettled, storage.ItemAlreadySettled:
-		// The claim cannot be settled again. Storage returns the recorded result (S5, S6).
+		// The claim is already settled, so no queue is needed. Send the settlement without its
+		// follow-ups to get the recorded result from storage (S5, S6).
 		s.FollowUps = nil
 		return true, nil
 	default:

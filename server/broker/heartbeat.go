@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// heartbeatQueue is the number of unsent responses at which a session stops reading (T4).
+// heartbeatQueue is the number of unsent responses that a Heartbeat stream buffers. While the
+// buffer is full, the server stops reading requests from the stream (T4).
 const heartbeatQueue = 4
 
 // HeartbeatRequest renews leases in one queue. A request without renewals is a ping.
@@ -17,11 +18,13 @@ type HeartbeatRequest struct {
 	Renewals []Renewal
 }
 
-// Heartbeat runs a session that responds to each request in order (T1) and signals the revocation
-// or cancellation of the claims it has renewed (T6). Ending the session changes no lease (T2).
+// Heartbeat serves a stream of lease renewals and responds to each request in order (T1). It also
+// notifies the worker if a claim renewed on the stream is revoked or its message is cancelled (T6).
+// Ending the stream does not affect any lease (T2).
 //
-// It returns nil after io.EOF or a reconnect signal, and an error if a request is invalid or the
-// worker stops reading. Errors from the stream are returned unchanged.
+// Heartbeat returns nil after Recv returns io.EOF or shortly after asking the worker to reconnect.
+// It returns an error if a request is invalid or the worker stops reading. Errors from the stream
+// are returned unchanged.
 func (s *Streams) Heartbeat(ctx context.Context, c Caller, stream Stream[HeartbeatRequest]) error {
 	if err := c.validate(); err != nil {
 		return err

@@ -14,8 +14,9 @@ const (
 	// statsTimeout limits loading a queue's statistics. It is long because the first load may have
 	// to count the messages of a large queue.
 	statsTimeout = 30 * time.Second
-	// maxPayloadPage limits the page size when ListMessages includes payloads. It is small because
-	// all payloads are read before the page is trimmed to the response size limit.
+	// maxPayloadPage is the maximum number of messages that ListMessages returns with payloads. It
+	// is small because all payloads are read before the result is trimmed to the response size
+	// limit.
 	maxPayloadPage = 50
 )
 
@@ -135,7 +136,7 @@ func newStatsCache(store storage.Store, now func() time.Time) *cache[int32, stor
 		if err != nil || !st.AsOf.IsZero() {
 			return st, err
 		}
-		// Maintenance has not counted this queue yet.
+		// The background job has not collected statistics for this queue yet, so collect them now.
 		if _, err := store.Count(ctx, storage.CountParams{Queues: []int32{id}}); err != nil {
 			return st, err
 		}

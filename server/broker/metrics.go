@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// otherQueues is the label shared by the queues beyond Config.QueueLabels.
+// otherQueues is the metric label value for all further queues once Config.QueueLabels queues have
+// their own.
 const otherQueues = "(other)"
 
 // metrics holds the broker's metrics, which docs/reference/metrics.md describes. Its exported
@@ -132,7 +133,8 @@ func (m *metrics) vec(name, help string, labels ...string) *prometheus.CounterVe
 	return c
 }
 
-// enum adds a counter whose series all start at zero, so that rate() sees the first increment.
+// enum adds a counter with one label and a fixed set of label values. It initializes each series to
+// zero, so that the Prometheus rate function sees the first increment.
 func (m *metrics) enum(name, help, label string, values ...string) *prometheus.CounterVec {
 	c := m.vec(name, help, label)
 	for _, v := range values {

@@ -107,7 +107,8 @@ func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID s
 	return res.Message, nil
 }
 
-// claimChanged makes every replica recheck the message's claim and signal its worker (T6).
+// claimChanged makes every replica reread the message's claim from the database, so that the
+// replica serving the worker's stream reports the revocation or cancellation (T6).
 func (o *Operator) claimChanged(ref storage.Ref) {
 	o.leases.Changed([]storage.Ref{ref})
 	o.dispatch.AnnounceClaim(ref)

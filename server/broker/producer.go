@@ -112,7 +112,7 @@ func conflictingKey(ms []NewMessage) int {
 	seen := map[[2]string][32]byte{}
 	for i := range ms {
 		key := [2]string{ms[i].Queue, ms[i].IdempotencyKey}
-		if hash, ok := seen[key]; ok && hash != ms[i].ContentHash { // both zero without an idempotency key
+		if hash, ok := seen[key]; ok && hash != ms[i].ContentHash { // both hashes are zero if there is no idempotency key
 			return i
 		}
 		seen[key] = ms[i].ContentHash

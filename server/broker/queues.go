@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Queues creates, reads and configures queues. Its reads bypass the cache.
+// Queues creates, reads and configures queues. It always reads settings from the database, not from
+// the broker's cache.
 type Queues struct{ *env }
 
 // QueueSpec describes a queue to create or update.
@@ -151,7 +152,7 @@ func (qs *Queues) ListQueues(ctx context.Context, c Caller, p Page) (_ []storage
 	if err := v.err(); err != nil {
 		return nil, "", err
 	}
-	list, err := qs.resolver(c).list(ctx, string(after), size+1) // the extra row reveals a next page
+	list, err := qs.resolver(c).list(ctx, string(after), size+1) // one extra row shows whether more queues follow
 	if len(list) > size {
 		return list[:size], queuePageToken(list[size-1].Name), err
 	}

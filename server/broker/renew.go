@@ -50,9 +50,9 @@ func (w *Worker) Renew(ctx context.Context, c Caller, queue string, rs []Renewal
 	return res, err
 }
 
-// renew renews leases. If watch is not nil, the claims are added to it, so that its stream learns
-// of revocations and cancellations (T6). The result has an item for every renewal even if the whole
-// request fails.
+// renew renews leases. A stream passes a non-nil watch, to which renew adds the claims so that the
+// stream is notified if they are revoked or cancelled (T6). The result has an item for every
+// renewal even if the whole request fails.
 func (w *Worker) renew(ctx context.Context, c Caller, queue string, rs []Renewal, watch *lease.Watch) (RenewResult, error) {
 	if len(rs) == 0 {
 		return RenewResult{}, nil

@@ -136,8 +136,9 @@ type settleBatch struct {
 	// in the request.
 	pending []storage.Settlement
 	index   []int
-	// postponed lists the items that would create a queue but use the same claim as an earlier
-	// item. Their claim can be verified only after the earlier item has been applied.
+	// postponed holds the indexes of settlements to apply after the rest. Each has a follow-up that
+	// needs a new queue, so its claim must be verified first. That has to wait because an earlier
+	// item in the request settles the same claim.
 	postponed []int
 	// queue caches the most recent queue lookup. The limited field holds the ids of the request's
 	// queues that have max_in_flight.
@@ -145,9 +146,9 @@ type settleBatch struct {
 	limited []int32
 	// queueBudget is the number of queues that the request may still create.
 	queueBudget int
-	// rejectedQueueCount is the number of new queues needed by the last item that exceeded
-	// MaxQueues, or zero. Later items that need at least as many are rejected without listing the
-	// queues again.
+	// rejectedQueueCount avoids repeating the expensive MaxQueues check. When an item fails that
+	// check, this field records how many new queues the item needed. Later items that need at least
+	// as many are rejected immediately.
 	rejectedQueueCount int
 }
 
@@ -241,8 +242,8 @@ func (b *settleBatch) flush(ctx context.Context) error {
 		if r.Status == storage.ItemApplied {
 			b.recordFollowUps(sent[k].FollowUps, r.Duplicates)
 		}
-		// Update the metrics and the capacity estimate once per run of equal results, to avoid
-		// locking their mutexes for every item.
+		// Consecutive items with the same queue and result share one update of the metrics and of
+		// the queue's estimated message count. This avoids locking a mutex for every item.
 		id := sent[k].Ref.QueueID
 		if run++; k+1 < len(results) && sent[k+1].Ref.QueueID == id && results[k+1].Status == r.Status && results[k+1].Outcome == r.Outcome {
 			continue

@@ -21,10 +21,12 @@ const (
 // ErrDisconnected is the error that a [Stream] returns, or wraps, when its connection is lost.
 var ErrDisconnected = errors.New("worker disconnected")
 
-// Stream connects a session to a worker. One goroutine calls Recv and another calls Send. Either
-// may still be blocked when the session returns, and the caller must then unblock it.
+// Stream is a bidirectional connection to a worker, used by [Streams.Work] and [Streams.Heartbeat].
+// One goroutine calls Recv and another calls Send. Either call may still be blocked when Work or
+// Heartbeat returns, and the caller must then unblock it.
 type Stream[Request any] interface {
-	// Recv returns the next request, or io.EOF after the last. The session takes ownership of it.
+	// Recv returns the next request, or io.EOF if there are no more. The broker may keep and modify
+	// the request.
 	Recv() (*Request, error)
 	// Send delivers a response. It must return an error if the transport did not accept the
 	// response.
@@ -60,7 +62,7 @@ type Streams struct {
 	sendTimeout, claimRetryTimeout time.Duration
 }
 
-// session holds the state common to Work and Heartbeat sessions.
+// session holds the server's state for one open Work or Heartbeat stream.
 type session struct {
 	*Streams
 	caller Caller
@@ -77,7 +79,7 @@ type session struct {
 
 type outgoing struct {
 	resp *StreamResponse
-	size int64        // bytes to release from the account after the Send
+	size int64        // bytes of stream memory to release after the Send
 	sent chan<- error // if set, receives the result of Send; must be buffered
 }
 
@@ -106,7 +108,8 @@ func (s *session) spawn(f func() error) <-chan error {
 	return done
 }
 
-// sendLoop sends responses and signals until sendQueue is closed, ctx ends or a send fails.
+// sendLoop sends responses, revocations and reconnect requests to the worker until sendQueue is
+// closed, ctx ends or a send fails.
 func (s *session) sendLoop(ctx context.Context, send func(*StreamResponse) error) error {
 	defer close(s.senderDone)
 	timeout := time.AfterFunc(s.sendTimeout, sync.OnceFunc(func() { close(s.stalled) }))
@@ -168,7 +171,8 @@ func (s *session) reconnectTimer() <-chan time.Time {
 	return time.After(s.caller.ReconnectAt.Sub(s.now()))
 }
 
-// askToReconnect sends the draining signal. The returned channel fires when the session must end.
+// askToReconnect asks the worker to open a new stream. The returned channel fires when the grace
+// period is over and this stream must end.
 func (s *session) askToReconnect(ctx context.Context) <-chan time.Time {
 	resp := &StreamResponse{Draining: true}
 	_ = s.clock.fill(ctx, &resp.Now) // on failure, send the response with a zero Now

@@ -10,19 +10,23 @@ import (
 )
 
 const (
-	// Estimated memory overhead of one item with its result, and of one request in progress.
+	// Estimated memory overhead in bytes: itemOverhead for each renewal, settlement or delivery,
+	// and requestOverhead for each request in progress.
 	itemOverhead, requestOverhead = 1 << 10, 4 << 10
-	// smallRequest is the size up to which a request is always admitted. The transport buffers
-	// about this much per stream anyway.
+	// smallRequest is the size in bytes up to which a request is accepted even at the memory limit.
+	// The transport buffers about this much per stream anyway.
 	smallRequest = 256 << 10
 )
 
 // streamMemory limits the memory held by the pending requests and deliveries of all streams.
 //
-// When usage reaches half the limit, sessions stop reading and claiming, which applies backpressure
-// to workers. The other half is reserved for sessions already blocked in Recv, whose next request
-// has an unknown size. A large request that would take usage above the full limit ends its stream.
-// The streams of one Caller.FairnessKey are also subject to both rules, at half these thresholds.
+// When usage reaches half the limit, streams stop reading requests and claiming messages, which
+// applies backpressure to workers. The other half is reserved for streams already blocked in Recv,
+// whose next request has an unknown size. A large request that would take usage above the full
+// limit ends its stream.
+//
+// Streams with the same Caller.FairnessKey also share lower thresholds: backpressure starts at a
+// quarter of the limit, and large requests are rejected at half.
 type streamMemory struct {
 	limit int64
 	gauge prometheus.Gauge
@@ -37,7 +41,8 @@ func newStreamMemory(limit int64, gauge prometheus.Gauge) *streamMemory {
 	return &streamMemory{limit: limit, gauge: gauge, byKey: map[any]int64{}}
 }
 
-// streamAccount is one stream's share of a streamMemory, whose mutex guards it.
+// streamAccount tracks how many bytes of the shared memory limit one stream uses. It is guarded by
+// pool.mu.
 type streamAccount struct {
 	pool   *streamMemory
 	key    any
@@ -72,8 +77,9 @@ func (a *streamAccount) hasRoomLocked() bool {
 	return a.pool.used < max(1, a.pool.limit/2) && a.pool.byKey[a.key] < max(1, a.pool.limit/4)
 }
 
-// admit acquires n bytes for a received request or rejects it. Below the backpressure threshold it
-// admits a request of any size.
+// admit reserves n bytes for a received request, or returns an error if that would exceed the
+// memory limit. It always accepts small requests, and accepts any request while usage is below the
+// backpressure threshold.
 func (a *streamAccount) admit(n int64) error {
 	m := a.pool
 	m.mu.Lock()

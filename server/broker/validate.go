@@ -23,7 +23,8 @@ const (
 	MaxAttributeBytes = 64 << 10
 	// MaxMetadataBytes limits the encoded size of one message's metadata.
 	MaxMetadataBytes = 4 << 10
-	// MaxBatchItems limits each list in a request, and a request's follow-ups in total.
+	// MaxBatchItems limits the number of items in each list of a request. It also limits the total
+	// number of follow-up messages in a request.
 	MaxBatchItems = 1000
 	// MaxClaimMessages limits the messages returned by one claim.
 	MaxClaimMessages = 1000
@@ -36,13 +37,15 @@ const (
 	// maxDelay and maxUnixTime (the start of 2200) keep time arithmetic in range on every backend.
 	maxDelay    = 10 * 365 * 24 * time.Hour
 	maxUnixTime = 7_258_118_400
-	// maxViolations keeps an error small enough for response headers.
+	// maxViolations limits the number of invalid fields listed in one error, so that the error fits
+	// in gRPC response headers.
 	maxViolations   = 20
 	defaultPageSize = 100
 	maxPageSize     = 1000
 )
 
-// validator collects the violations of one request or item. It allocates nothing for valid input.
+// validator collects the invalid fields of one request or batch item. It allocates nothing for
+// valid input.
 type validator struct {
 	violations []Violation
 }

@@ -13,7 +13,8 @@ const (
 	// maxConcurrentRequests limits the requests in progress on one Work stream. It is high so that
 	// settlements waiting for row locks do not delay a later renewal.
 	maxConcurrentRequests = 256
-	// MaxCredit limits the unused credit of a Work stream.
+	// MaxCredit limits the number of deliveries that a worker has requested on a Work stream but
+	// not yet received.
 	MaxCredit = 100_000
 )
 
@@ -24,10 +25,10 @@ type WorkStart struct {
 	// Lease applies to every delivery. Zero selects the queue's default.
 	Lease time.Duration
 	// MaxOutstandingBytes, if set, limits the total payload size of unsettled deliveries. A message
-	// larger than the limit is delivered once no other bytes are outstanding.
+	// larger than the limit is delivered only when that total is zero.
 	MaxOutstandingBytes int64
 	// ReleaseOnClose ends the stream's leases when the worker closes it or disconnects. The
-	// delivery attempts are not refunded.
+	// deliveries still count toward each message's maximum attempts.
 	ReleaseOnClose bool
 }
 
@@ -45,11 +46,12 @@ type WorkRequest struct {
 	Renewals    []Renewal
 }
 
-// Work runs a session that delivers messages up to the credit granted (T3) and applies settlements
-// and renewals. Requests run concurrently, so responses may be out of order.
+// Work serves a stream that delivers as many messages as the worker has requested (T3) and applies
+// the worker's settlements and renewals. Requests run concurrently, so responses may be out of
+// order.
 //
 // Work reports revocations and ends under the same conditions as [Streams.Heartbeat]. It also
-// returns an error if its attempts to claim messages keep failing for 30 seconds.
+// returns an error if claiming messages keeps failing for 30 seconds.
 func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]) error {
 	if err := c.validate(); err != nil {
 		return err
@@ -96,7 +98,7 @@ type workSession struct {
 	slots chan struct{}
 	// wake notifies deliverLoop that credit was granted or a claim ended.
 	wake chan struct{}
-	// failed receives the first error from a task.
+	// failed receives the first error from a goroutine started by startTask.
 	failed chan error
 
 	mu      sync.Mutex
@@ -104,8 +106,9 @@ type workSession struct {
 	tasks   sync.WaitGroup
 }
 
-// supervise waits for a reason to end the session. closedByWorker is false if the worker was asked
-// to reconnect, because it then continues its work on another stream.
+// supervise blocks until the stream must end. closedByWorker reports whether the worker closed the
+// stream or disconnected. It is false once the server has asked the worker to reconnect, because
+// the worker then continues processing its messages on another stream.
 func (w *workSession) supervise(ctx context.Context, read, sent <-chan error, stopDelivering func()) (closedByWorker bool, err error) {
 	var grace <-chan time.Time
 	aged, draining := w.reconnectTimer(), w.draining
@@ -150,7 +153,8 @@ func (w *workSession) startTask(f func() error) (started bool) {
 	return true
 }
 
-// stopTasks prevents new tasks. The returned channel is closed when the running ones have ended.
+// stopTasks prevents startTask from starting more goroutines. The returned channel is closed when
+// the running ones have returned.
 func (w *workSession) stopTasks() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -234,7 +238,8 @@ func (w *workSession) validate(ctx context.Context, req *WorkRequest) error {
 	if err := v.err(); err != nil || !first {
 		return err
 	}
-	// If the queue is missing or the database is down, the first claim checks the lease instead.
+	// Check the lease duration against the queue's limits. If the queue is missing or the database
+	// is down, this check happens when the stream first claims messages.
 	if q, found, _ := w.resolver(w.caller).find(ctx, start.Queue); found {
 		return checkLease(q, "start.lease_ms", start.Lease)
 	}

@@ -16,8 +16,8 @@ import (
 const (
 	// Backoff after a claim that failed or returned empty immediately.
 	minClaimBackoff, maxClaimBackoff = 50 * time.Millisecond, 2 * time.Second
-	// claimRetryTimeout is how long claims may fail before the stream ends, which lets the worker
-	// try another replica.
+	// claimRetryTimeout is how long a Work stream retries failing claim requests. The stream then
+	// ends, so that the worker can try another replica.
 	claimRetryTimeout = 30 * time.Second
 	// releasePageSize is the number of leases that one storage call ends for ReleaseOnClose.
 	releasePageSize = 500
@@ -79,8 +79,9 @@ func (w *workSession) deliverLoop(ctx context.Context) (err error) {
 	return nil
 }
 
-// awaitDemand waits for credit and for room for a payload of nextSize bytes, and then sets the
-// limits of req. It returns false when ctx ends.
+// awaitDemand waits until the worker has requested more messages and the stream has room for a
+// payload of nextSize bytes. It then sets req's message and byte limits to what the stream can
+// accept. It returns false when ctx ends.
 func (w *workSession) awaitDemand(ctx context.Context, req *dispatch.Request, nextSize int64) bool {
 	for ctx.Err() == nil {
 		if w.credit.Load() > 0 {
@@ -129,7 +130,8 @@ func (w *workSession) deliver(ctx context.Context, got dispatch.Result) bool {
 	return true
 }
 
-// endLeases implements ReleaseOnClose (T3). On failure the leases simply expire.
+// endLeases ends the leases that the stream still holds, as ReleaseOnClose requires (T3). If that
+// fails, the leases expire at their normal time.
 func (w *workSession) endLeases(ctx context.Context) {
 	for page := range slices.Chunk(w.watch.Held(), releasePageSize) {
 		if err := w.endLeasePage(ctx, page); err != nil {
@@ -162,7 +164,7 @@ func (w *workSession) endLeasePage(ctx context.Context, held []lease.Held) error
 	var items []storage.Renewal
 	for _, h := range held {
 		if leaseEnds[h.Claim.Ref].Equal(h.LeaseEnd) {
-			// Use the shortest lease, because zero would repeat the previous length.
+			// Request the shortest lease, because zero would reuse the previous lease duration.
 			items = append(items, storage.Renewal{Ref: h.Claim.Ref, Token: h.Claim.Token, Lease: leaseFloor, MaxLease: leaseFloor})
 		}
 	}

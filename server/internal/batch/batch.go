@@ -1,9 +1,10 @@
 // Package batch combines concurrent enqueue, settle and renew calls into shared statements, because
 // database cost depends more on statements and commits than on rows.
 //
-// Each kind of call has its own queue, called a lane, so that a locked ordering key or idempotency
-// key never delays messages that have neither. A call that is blocked by another transaction's lock
-// leaves its batch and waits separately. See docs/internals/batching.md.
+// Each kind of call waits in its own in-memory queue, called a lane. Separate lanes ensure that a
+// lock on an ordering key or idempotency key never delays messages without such keys. A call that
+// is blocked by another transaction's lock leaves its batch and waits separately. See
+// docs/internals/batching.md.
 package batch
 
 import (
@@ -22,8 +23,9 @@ const (
 	// batchLockTimeout is how long a batch waits for an ordering key or idempotency key that
 	// another transaction has locked. Other lanes and replicas normally release their locks sooner.
 	batchLockTimeout = 200 * time.Millisecond
-	// After a batch times out on a lock, the lane bisects it for about isolateTimeout to find the
-	// blocked calls. Each statement of the bisection waits at most shortLockTimeout for a lock.
+	// A batch that times out on a lock is repeatedly split in half and rerun to find the blocked
+	// calls. isolateTimeout is the approximate time limit for that search, and shortLockTimeout is
+	// the lock timeout of each rerun.
 	isolateTimeout   = 300 * time.Millisecond
 	shortLockTimeout = 20 * time.Millisecond
 	// defaultLockTimeout is what backends use if storage.LockWait is zero.
@@ -48,7 +50,7 @@ type Store interface {
 	Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error)
 }
 
-// Metrics receives events, labelled with one of LaneNames.
+// Metrics receives batching events. Each lane argument is one of the values from LaneNames.
 type Metrics interface {
 	// Batched records a statement and its size.
 	Batched(lane string, calls, items int)
@@ -88,9 +90,9 @@ type Batcher struct {
 	enqueue, enqueueOrdered, enqueueKeyed *lane[*enqueueCall]
 	settle                                [settleKinds]*lane[*settleCall]
 	renew                                 *lane[*renewCall]
-	// lockWait runs the calls that are blocked by a locked ordering key or idempotency key, each in
-	// its own statement. Calls that can be blocked only by a message row bypass this lane, because
-	// the backend already limits waits for rows.
+	// lockWait limits how many calls wait in the database for a locked ordering key or idempotency
+	// key. Each call runs in its own statement. Calls that can be blocked only by a lock on a
+	// message row bypass this lane, because the backend already limits those waits.
 	lockWait   *lane[func() error]
 	lockedKeys lockedKeys
 }

@@ -494,8 +494,8 @@ func TestLaneNames(t *testing.T) {
 	require.ElementsMatch(t, LaneNames(), names)
 }
 
-// Blocked enqueues fill the lock_wait lane. A settlement with a locked ordering key must wait for
-// a slot, but the rest of its batch must not.
+// Blocked enqueues use up the limit on concurrent lock waits. A settlement whose ordering key is
+// locked must queue behind them, but the other calls in its batch must not be delayed.
 func TestE6KeyWaitsShareOneLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeStore()

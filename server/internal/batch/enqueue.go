@@ -43,9 +43,9 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 	return call.result, nil
 }
 
-// enqueueLockTimeout returns the lock timeout for an enqueue in the lock_wait lane, or zero for the
-// backend's default. The timeout shrinks as the backlog grows, so that every queued call runs
-// within a few seconds.
+// enqueueLockTimeout returns the lock timeout for retrying an enqueue that a lock blocked, or zero
+// for the backend's default. backlog is the number of other blocked calls waiting for a retry. The
+// timeout shrinks as the backlog grows, so that each of them runs within a few seconds.
 func enqueueLockTimeout(backlog int) storage.LockWait {
 	if backlog <= maxLockWaits {
 		return 0
@@ -88,10 +88,10 @@ func (b *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p lockPo
 	return nil, nil
 }
 
-// afterKeyReuse returns the dispositions for a batch that was rolled back because an idempotency
-// key was reused for different content (E3). The offending call keeps its result and the others are
-// rerun. If an earlier call of the batch used the same key, however, the offending call is rerun
-// last: the earlier call may yet fail and leave the key unused.
+// afterKeyReuse decides which calls to rerun after a batch was rolled back because an idempotency
+// key was reused for different content (E3). Normally the offending call fails and the others are
+// rerun. If an earlier call in the batch used the same idempotency key, the offending call is
+// instead rerun last, because the earlier call may still fail and leave the key unused.
 func afterKeyReuse(calls []*enqueueCall) []disposition {
 	firstUser := map[idempotencyKey]int{}
 	out := make([]disposition, len(calls))

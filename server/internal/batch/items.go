@@ -33,8 +33,8 @@ func (c *itemsCall[I, R]) finish(err error) error {
 	return nil
 }
 
-// distribute assigns a batch's results to the pending items of its calls. Locked items stay
-// pending.
+// distribute copies a batch's results to the calls that submitted the items. An item that another
+// transaction's lock blocked gets no result and stays pending for a retry.
 func distribute[I, R any](calls []*itemsCall[I, R], results []R, now time.Time) []disposition {
 	var dispositions []disposition
 	for n, c := range calls {
@@ -56,8 +56,8 @@ func distribute[I, R any](calls []*itemsCall[I, R], results []R, now time.Time) 
 	return dispositions
 }
 
-// markLocked sets dispositions[i] to locked and returns the slice. If the slice is nil, it is first
-// created with n copies of the others argument.
+// markLocked records that a lock blocked call i of a batch of n calls, and returns the updated
+// slice. If dispositions is nil, it is allocated with every other element set to others.
 func markLocked(dispositions []disposition, n, i int, others disposition) []disposition {
 	if dispositions == nil {
 		dispositions = slices.Repeat([]disposition{others}, n)

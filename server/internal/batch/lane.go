@@ -50,7 +50,7 @@ const (
 // lockPolicy controls how a statement handles locks held by other transactions.
 type lockPolicy struct {
 	timeout    storage.LockWait // zero uses the backend's default
-	findLocked bool             // see storage.EnqueueParams.FindLocked
+	findLocked bool             // report which idempotency or ordering keys are locked
 }
 
 // runFunc executes calls as one batch and stores the results in them. It returns a disposition
@@ -92,14 +92,14 @@ type lane[C any] struct {
 	conns   map[any]weight // total size of each connection's queued calls
 }
 
-// flow holds the queued tickets of one flowKey in arrival order. The lane deletes a flow when it
-// becomes empty.
+// flow holds the waiting calls from one client connection to one queue, in arrival order. The lane
+// deletes a flow when it becomes empty.
 type flow struct {
 	tickets list.List
 	elem    *list.Element // this flow's element in lane.order
 }
 
-// ticket tracks a call through a lane.
+// ticket holds a call submitted to a lane and the channel on which its caller awaits the result.
 type ticket[C any] struct {
 	call     C
 	key      flowKey
@@ -113,8 +113,8 @@ func newLane[C any](base context.Context, cfg laneConfig[C]) *lane[C] {
 	return &lane[C]{laneConfig: cfg, base: base, flows: map[flowKey]*flow{}, conns: map[any]weight{}}
 }
 
-// do runs call in a batch. Cancelling ctx withdraws the call only while it is queued. After that,
-// do waits for the batch, so that the caller learns the outcome.
+// do runs call in a batch. If ctx ends while the call is still queued, the call is withdrawn. Once
+// its batch has started, do waits for the batch regardless, so that the caller learns the outcome.
 func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) error {
 	t := &ticket[C]{call: call, key: key, size: size, result: make(chan error, 1)}
 	l.mu.Lock()
@@ -167,8 +167,9 @@ func (l *lane[C]) doAlone(call C, p lockPolicy) error {
 	return err
 }
 
-// admits reports whether the queue has room for a call. One connection may use at most half of
-// the queue, except that its first call may have any size. l.mu must be held.
+// admits reports whether the lane has room to queue a call. One connection may use at most half of
+// the lane's capacity, but a connection with nothing queued may add a call of any size unless the
+// lane is full. l.mu must be held.
 func (l *lane[C]) admits(key flowKey, size weight) bool {
 	conn := l.conns[key.conn]
 	if conn.items == 0 && l.queued.items < l.maxQueued.items && l.queued.bytes < l.maxQueued.bytes {
@@ -213,8 +214,9 @@ func (l *lane[C]) account(t *ticket[C], sign int) {
 	}
 }
 
-// next dequeues a batch, taking about a tenth of the batch limit from each flow in turn. If the
-// queue is empty, it releases the caller's concurrency slot and returns nil.
+// next dequeues the calls for the next batch. For fairness, it takes about a tenth of the batch
+// limit at a time from each flow (a connection and queue pair). If no calls are waiting, it
+// decrements l.running and returns nil.
 func (l *lane[C]) next() []*ticket[C] {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -243,9 +245,9 @@ func (l *lane[C]) next() []*ticket[C] {
 	return batch
 }
 
-// handOff releases the concurrency slot after a call has run on its caller's goroutine. If other
-// calls are queued, a new goroutine takes over the slot and runs them, so that the caller can
-// return.
+// handOff is called after a call has run on its caller's goroutine. If other calls were queued in
+// the meantime, it starts a goroutine to run them, so that the caller can return. Otherwise it
+// decrements the count of running batches.
 func (l *lane[C]) handOff() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -306,9 +308,10 @@ func (l *lane[C]) bisect(batch []*ticket[C], isolateBy time.Time) {
 	l.execute(batch[len(batch)/2:], isolateBy)
 }
 
-// isolate bisects a batch that timed out on a lock. It works in the background so that later calls
-// are not delayed. If a background bisection is already running, it works synchronously instead, to
-// limit the database connections in use.
+// isolate finds the blocked calls in a batch that timed out on a lock, by rerunning each half
+// separately. It works in the background so that later calls are not delayed. If another batch is
+// already being split in the background, it works synchronously to limit the database connections
+// in use.
 func (l *lane[C]) isolate(batch []*ticket[C]) {
 	deadline := l.now().Add(isolateTimeout)
 	if l.isolating.Swap(true) {
@@ -321,13 +324,14 @@ func (l *lane[C]) isolate(batch []*ticket[C]) {
 	})
 }
 
-// splittable reports whether err proves a rollback and may have been caused by a single call
-// (D8). After any other error, a rerun could apply calls twice or would fail in the same way.
+// splittable reports whether a batch that failed with err can be split and rerun. That requires an
+// error that guarantees a rollback and that a single call may have caused (D8). After any other
+// error, a rerun could apply calls twice or would fail in the same way.
 func splittable(err error) bool {
 	return errors.Is(err, storage.ErrRefused) || errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrQueueNotFound)
 }
 
-// route completes or reruns each ticket according to its disposition.
+// route returns a result to each call in the batch or reruns the call, as dispositions specifies.
 func (l *lane[C]) route(batch []*ticket[C], dispositions []disposition, isolateBy time.Time) {
 	var groups [locked + 1][]*ticket[C]
 	for i, d := range dispositions {

@@ -423,8 +423,8 @@ func TestE6BlockedCallsLeaveTheBatch(t *testing.T) {
 	})
 }
 
-// Every call in a batch is blocked by a lock, so every step of the bisection times out. Later calls
-// must not wait for the bisection.
+// Every call in a batch is blocked by a lock, so each part times out again when the lane splits and
+// reruns the batch. Later calls must not wait for those reruns.
 func TestE6BisectionDoesNotBlockLaterCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)

@@ -13,8 +13,8 @@ const (
 )
 
 // lockedKeys caches the idempotency keys that were recently found locked by other transactions
-// (E6). Enqueues with such a key go straight to the lock_wait lane. Otherwise, every client retry
-// would stall a whole batch for batchLockTimeout.
+// (E6). An enqueue with such a key skips batching and waits for the lock separately. Otherwise,
+// every client retry would stall a whole batch for batchLockTimeout.
 type lockedKeys struct {
 	now   func() time.Time
 	mu    sync.Mutex

@@ -24,8 +24,8 @@ type row struct {
 	gone     bool
 }
 
-// table is an in-memory queue that honors scan cursors: Claim never returns a row that is behind
-// its cursor. Several replicas may share a table.
+// table is an in-memory queue that honors scan cursors: Claim never returns a row that sorts before
+// the cursor it is given. Several replicas may share a table.
 type table struct {
 	mu           sync.Mutex
 	rows         []*row
@@ -229,7 +229,7 @@ func (s *table) Listen(ctx context.Context, receive func(storage.Notice), up fun
 	return nil
 }
 
-// cluster is two replicas that share a table.
+// cluster simulates two replicas that share one in-memory store.
 type cluster struct {
 	*table
 

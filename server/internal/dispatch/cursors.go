@@ -7,23 +7,25 @@ import (
 )
 
 const (
-	// maxCursors limits the cursors per queue. Above the limit, the least recently used cursor is
-	// evicted, and scans read its priority from the start of the ready set.
+	// maxCursors limits the number of scan cursors per queue; each message priority has one. Above
+	// the limit, the least recently used cursor is evicted, and scans for that priority start from
+	// its first message.
 	maxCursors = 32
 	maxPins    = 1000
 	// pinTTL is how long scans keep starting at a message whose lease expired. One scan is not
-	// enough, because the row may be briefly locked. The pin must expire, because another replica
-	// may have renewed or claimed the message.
+	// enough, because the row may be briefly locked. The period is limited because another replica
+	// may have renewed the lease or claimed the message.
 	pinTTL = 3 * time.Second
-	// A message is committed some time after its ready time is assigned, so cursors stay at least
-	// minCursorLag behind the database clock. To find slower commits that are not announced, one
-	// scan per lookbackInterval (a lookback) starts lookbackMargin earlier. Doing so on every scan
-	// would be too slow while an old snapshot retains obsolete row versions.
+	// A message is committed some time after its ready time is assigned, so a cursor could pass it
+	// before it becomes visible. Cursors therefore stay at least minCursorLag behind the database
+	// clock. To catch slower commits, one scan per lookbackInterval starts lookbackMargin earlier.
+	// Doing so on every scan would be too slow while a long-running transaction prevents the
+	// cleanup of old row versions.
 	minCursorLag     = 50 * time.Millisecond
 	lookbackMargin   = 2 * time.Second
 	lookbackInterval = 500 * time.Millisecond
-	// cursorTTL is how long the cursors of an idle queue are kept. Ready probes do not run on idle
-	// queues, so older cursors cannot be trusted (W7).
+	// cursorTTL is how long the scan cursors of an idle queue are kept. Nothing checks an idle
+	// queue for messages that its cursors skipped, so older cursors cannot be trusted (W7).
 	cursorTTL = 20 * time.Second
 )
 
@@ -48,25 +50,27 @@ func keyOf(m *storage.Message) sortKey {
 	return sortKey{ready: m.ReadyTime.UnixMicro(), position: m.Ref.Position}
 }
 
-// cursors holds a queue's scan cursors, one per priority. A scan starts at the cursor, which skips
-// leased rows and obsolete row versions (C12).
+// cursors holds a queue's scan cursors, one per priority. A cursor is the point in the index at
+// which the next claim query (a scan) starts. Starting there avoids rereading leased rows and
+// obsolete row versions (C12).
 //
-// When a message becomes claimable behind a cursor, its announcement rewinds the cursor. The ready
-// probe finds messages that were not announced (W7). All methods require queue.mu.
+// A message can become claimable after a cursor has passed it. If the message is announced, the
+// cursor is moved back. Otherwise a periodic query, the ready probe, finds the message (W7). All
+// methods must be called with queue.mu held.
 type cursors struct {
 	byPriority map[int32]*cursor
 	scanCount  uint64
-	// due is the cursor for delayed messages: the ready time from which a scan searches for elapsed
-	// delays. It is zero if unknown.
+	// due is the cursor for delayed messages. A scan starts at this ready time when it searches for
+	// messages whose delay has elapsed. It is zero if unknown.
 	due time.Time
-	// pins holds the messages whose lease recently expired, by position. Scans start no later than
-	// these messages; see pinTTL.
+	// pins holds the messages whose lease recently expired, keyed by position. For pinTTL after the
+	// expiry, every scan starts early enough to include them.
 	pins         map[int64]pin
 	lastLookback time.Time // database time
 	nextLookback time.Time // local time
 	inLookback   bool      // the running scan starts lookbackMargin early
-	// claim collects the rewinds that arrive during a scan, and probe those that arrive during a
-	// ready probe.
+	// These fields record how far the cursors were moved back while a query was running: claim for
+	// the current claim scan, and probe for the current ready probe.
 	claim, probe *pendingRewind
 }
 
@@ -82,9 +86,9 @@ type pin struct {
 	until    time.Time // local time
 }
 
-// pendingRewind collects the cursor rewinds that arrive while a scan or ready probe is running.
-// That statement may not have seen the messages that caused the rewinds, so its result must not
-// advance a cursor past them.
+// pendingRewind records how far the cursors were moved back while a scan or ready probe was
+// running. That query may have missed the newly claimable messages, so its result must not advance
+// a cursor past them.
 type pendingRewind struct {
 	all        *sortKey
 	byPriority map[int32]sortKey
@@ -114,7 +118,8 @@ func (s *pendingRewind) rewindAll(p sortKey) {
 	s.all = &p
 }
 
-// clamp returns the proposed cursor p or, if earlier, the point to which its priority was rewound.
+// clamp keeps a cursor from advancing past a recorded rewind. It returns the earlier of the
+// proposed cursor p and the earliest point to which this priority was rewound.
 func (s *pendingRewind) clamp(priority int32, p sortKey) sortKey {
 	if s == nil {
 		return p
@@ -128,8 +133,8 @@ func (s *pendingRewind) clamp(priority int32, p sortKey) sortKey {
 	return p
 }
 
-// reset discards all cursors. It also stops a running probe from creating any, since that probe
-// covers only the range behind the old cursors.
+// reset discards all cursors. It also prevents a running ready probe from creating new ones,
+// because that probe checks only the messages that sort before the old cursors.
 func (c *cursors) reset() {
 	c.byPriority, c.pins, c.due, c.lastLookback, c.probe = nil, nil, time.Time{}, time.Time{}, nil
 }
@@ -166,7 +171,8 @@ func (c *cursors) rewindAll(ready time.Time) {
 	c.probe.rewindAll(p)
 }
 
-// hides reports whether any cursor has passed the given ready time.
+// hides reports whether a scan could skip a message with the given ready time because a cursor has
+// already passed that time.
 func (c *cursors) hides(ready time.Time) bool {
 	if ready.Before(c.due) {
 		return true
@@ -180,8 +186,8 @@ func (c *cursors) hides(ready time.Time) bool {
 	return false
 }
 
-// pin rewinds to a message and keeps scans starting there until it is claimed or the pin expires. A
-// single rewind would miss a row that is briefly locked.
+// pin moves a cursor back to the message at p. Scans keep starting there until the message is
+// claimed or the given time passes, because a single scan would miss a row that is briefly locked.
 func (c *cursors) pin(position int64, priority int32, p sortKey, until time.Time) {
 	c.rewind(priority, p)
 	if len(c.pins) >= maxPins {
@@ -195,8 +201,9 @@ func (c *cursors) pin(position int64, priority int32, p sortKey, until time.Time
 
 func (c *cursors) unpin(position int64) { delete(c.pins, position) }
 
-// snapshot returns a copy of the cursors, each moved back to the earliest pinned message of its
-// priority. The result is never nil, because storage treats nil as "cursors are not in use".
+// snapshot returns the starting point of a scan for each priority. That is the priority's cursor,
+// or its earliest message in c.pins if that comes first. The result is never nil, because storage
+// treats nil as "cursors are not in use".
 func (c *cursors) snapshot(now time.Time) []storage.ScanCursor {
 	low := map[int32]sortKey{}
 	for position, s := range c.pins {
@@ -220,10 +227,10 @@ func (c *cursors) snapshot(now time.Time) []storage.ScanCursor {
 	return out
 }
 
-// begin marks the start of a scan and returns the cursors for it. Once per lookbackInterval, it
-// returns earlier cursors to find messages that committed late. While notifications are arriving,
-// this applies only to the delayed-message cursor, because other replicas announce all other
-// messages.
+// begin marks the start of a scan and returns its starting points for ready and delayed messages.
+// Once per lookbackInterval, it returns earlier points to find messages that committed late. If
+// listening is true, only the point for delayed messages moves back, because other replicas send
+// notifications for ready messages.
 func (c *cursors) begin(now time.Time, listening bool) (from []storage.ScanCursor, due time.Time) {
 	c.claim = &pendingRewind{}
 	from, due = c.snapshot(now), c.due
@@ -292,7 +299,7 @@ func (c *cursors) end(res storage.ClaimResult) {
 			p.position++
 		}
 		if p.before(cur.sortKey) {
-			p = cur.sortKey // the last message was a pinned one, behind the cursor
+			p = cur.sortKey // the scan stopped before reaching the cursor; do not move it back
 		}
 		cur.sortKey = pending.clamp(priority, p.min(limit))
 	}
@@ -339,9 +346,9 @@ func (c *cursors) touch(priority int32) {
 	}
 }
 
-// endProbe rewinds the cursors to the messages that a ready probe found, and reports whether any of
-// those messages was behind a cursor. It also creates cursors for priorities that have no claimable
-// messages.
+// endProbe applies the result of a ready probe. It moves the cursors back to the claimable messages
+// that the probe found, and reports whether a cursor had skipped any of them. It also creates
+// cursors for priorities that have no claimable messages.
 func (c *cursors) endProbe(res storage.ProbeReadyResult) (found bool) {
 	pending := c.probe
 	c.probe = nil

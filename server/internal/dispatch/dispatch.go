@@ -30,8 +30,9 @@ var (
 	ErrClaimIDReused = errors.New("dispatch: claim id belongs to another worker")
 )
 
-// MinDeadline is the time that must remain before a caller's deadline for a claim to start. With
-// less, the messages would probably have to be unclaimed again (C15).
+// MinDeadline is the time that must remain before a caller's deadline for a claim query to start.
+// With less time, the caller would probably time out before receiving the messages, and the claims
+// would have to be undone (C15).
 const MinDeadline = 250 * time.Millisecond
 
 const (
@@ -41,16 +42,16 @@ const (
 	// (C3).
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = time.Second
-	// minLimitDelay is the minimum delay before rescanning a throttled queue, so that at high rates
-	// one scan uses several rate-limit tokens.
+	// minLimitDelay is the minimum delay before rescanning a throttled queue. With a high rate
+	// limit, the delay lets each scan claim several messages instead of one.
 	minLimitDelay = 10 * time.Millisecond
-	// emptyTTL is how long after its poller stops a queue is still assumed to be empty, if the last
-	// scan left it empty.
+	// emptyTTL is how long a queue that was found empty is still assumed to be empty after its last
+	// waiter leaves. A long poll that arrives within this time needs no initial scan.
 	emptyTTL = 100 * time.Millisecond
 	// minPoll is the shortest adaptive polling interval on engines without notifications.
 	minPoll = 50 * time.Millisecond
-	// reannounceDelay separates the two announcements of LeasesShortened. The shortened leases have
-	// expired by then.
+	// reannounceDelay is how long LeasesShortened waits before waking waiters a second time. The
+	// shortened leases have expired by then.
 	reannounceDelay = 10 * time.Millisecond
 )
 
@@ -87,12 +88,13 @@ type Config struct {
 	MaxWait time.Duration
 	// MaxWaiters limits the waiting Claim calls across all queues.
 	MaxWaiters int
-	// NoBatching, if set, limits each scan to one waiter.
+	// NoBatching, if set, makes each claim query serve only one Claim call.
 	NoBatching bool
 	// StatementTimeout limits each storage call. Callers' deadlines do not apply, because one
 	// statement serves many callers.
 	StatementTimeout time.Duration
-	// MaxWireBytes optionally limits the size of a scan's result (C13).
+	// MaxWireBytes, if set, limits the encoded size of the messages that one claim query returns
+	// (C13).
 	MaxWireBytes int64
 	// Now is the local clock. It is never compared with database time.
 	Now func() time.Time
@@ -102,7 +104,7 @@ type Config struct {
 
 // Metrics receives dispatcher events.
 type Metrics interface {
-	// Statement records a scan.
+	// Statement records one claim query and what triggered it.
 	Statement(cause Cause)
 	// Limited records a scan that reached the queue's in-flight limit or rate limit.
 	Limited(limit storage.Limit)
@@ -115,7 +117,7 @@ type Metrics interface {
 	ListenUp(up bool)
 }
 
-// Cause is the trigger of a scan.
+// Cause is the event that triggered a scan for claimable messages. It is used as a metric label.
 type Cause string
 
 // Scan causes.
@@ -192,9 +194,9 @@ type Dispatcher struct {
 	waiters   atomic.Int64
 	notifies  bool        // the engine supports notifications
 	listening atomic.Bool // notifications are known to arrive
-	// This replica's sender id in notifications is the sum of these two fields, so it changes on
-	// every reconnect. Other replicas reply to each new id (see noteSender), which makes up for
-	// replies lost while the connection was down.
+	// Notifications identify this replica by sender + connects, so its id changes on every
+	// reconnect. Other replicas reply to each id that is new to them (see noteSender). This replica
+	// therefore discovers them even if their earlier replies were lost while it was disconnected.
 	sender   uint64
 	connects atomic.Uint64
 
@@ -287,8 +289,8 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 	}
 }
 
-// enter registers w before its first scan, so that no wake-up is missed (W1). It returns false
-// while draining.
+// enter adds w to its queue's list of waiters. This happens before the database is queried for w,
+// so that no wake-up is missed (W1). It returns false if the dispatcher is draining or closed.
 func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
 	if int(d.waiters.Add(1)) > d.cfg.MaxWaiters {
 		d.waiters.Add(-1)
@@ -323,7 +325,8 @@ func (d *Dispatcher) retire(q *queue) {
 		return
 	}
 	keep := q.notBefore.Sub(now)
-	// Keep the cursors for a while, so that workers that claim with a zero wait can reuse them.
+	// Keep the scan cursors for a while. Workers that do not long-poll leave the queue idle between
+	// calls and would otherwise always scan from the start.
 	if q.probing || q.cursors.known() {
 		keep = max(keep, cursorTTL-now.Sub(q.lastScanEnd))
 	}
@@ -442,8 +445,9 @@ func earliest(a, b time.Time) time.Time {
 	return a
 }
 
-// Overdue handles the sweep's report that a queue has messages whose lease or delay has expired. It
-// takes their earliest ready time and rewinds the cursors that have passed it (W7).
+// Overdue is called when the maintenance sweep finds messages whose lease or delay has expired. The
+// ready argument is their earliest ready time. Scan cursors that have passed that time are moved
+// back, so that the messages can be claimed (W7).
 func (d *Dispatcher) Overdue(queueID int32, ready time.Time) {
 	if q := d.queue(queueID); q != nil {
 		q.overdueSince(ready)
@@ -504,7 +508,8 @@ func (d *Dispatcher) Close() {
 func (d *Dispatcher) Wait(ctx context.Context) { d.work.wait(ctx) }
 
 // Unclaim asynchronously undoes the claims of a result that could not be delivered (C15). Messages
-// that a claim replay has returned stay claimed.
+// stay claimed if a retry with the same claim id has returned them, because the worker may be
+// processing them.
 func (d *Dispatcher) Unclaim(a Result) {
 	if len(a.Messages) == 0 || a.Replayed {
 		return

@@ -316,8 +316,8 @@ func TestW4ManyQueues(t *testing.T) {
 	})
 }
 
-// A worker that claims again immediately, as a Work stream does, causes no empty scan but misses no
-// event between its calls.
+// A worker empties the queue and immediately claims again, as a Work stream does. The second call
+// must not scan needlessly, but must still find a message that became ready between the calls.
 func TestW4ReturningCallerCausesNoExtraScan(t *testing.T) {
 	wide := func() Request {
 		r := request(20 * time.Second)

@@ -110,7 +110,7 @@ func (f *fakeStore) Claim(_ context.Context, p storage.ClaimParams) (storage.Cla
 	return res, nil
 }
 
-// allowance returns how many messages the queue's limits permit.
+// allowance returns how many messages may be claimed now under the in-flight and rate limits.
 func (f *fakeStore) allowance(now time.Time, res *storage.ClaimResult) int {
 	left := 1 << 30
 	if f.maxLeases > 0 {

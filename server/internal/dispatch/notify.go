@@ -50,9 +50,9 @@ func (d *Dispatcher) listen(ctx context.Context) {
 	}
 }
 
-// connected handles a state change of the notification connection. A transaction pooler accepts
-// LISTEN but delivers nothing, so a new connection is trusted only after one of this replica's
-// own notifications has come back over it.
+// connected is called when the notification connection goes up or down. A connection pooler in
+// transaction mode accepts LISTEN but delivers no notifications. The replica therefore relies on a
+// new connection only after receiving one of its own notifications on it.
 func (d *Dispatcher) connected(up bool) {
 	d.cfg.Metrics.ListenUp(up)
 	d.setListening(false)
@@ -132,7 +132,8 @@ func (d *Dispatcher) notified(n storage.QueueReady) {
 	}
 }
 
-// notifyQueue adds a queue to the next notification. The since argument is the same as in Announce.
+// notifyQueue adds a queue to the next notification for other replicas. They will rewind their scan
+// cursors to the database time since, unless it is zero.
 func (d *Dispatcher) notifyQueue(queueID int32, since time.Time) {
 	if !d.notifies {
 		return
@@ -192,7 +193,7 @@ func (d *Dispatcher) takeNotice() storage.Notice {
 	d.notifyMu.Lock()
 	defer d.notifyMu.Unlock()
 	select {
-	case <-d.notify: // this notice covers everything signalled so far
+	case <-d.notify: // clear the pending signal, because n includes all queued changes
 	default:
 	}
 	n := storage.Notice{Sender: d.sender + d.connects.Load(), Claims: slices.Collect(maps.Keys(d.claims))}

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// run is the queue's poller. It returns when no waiters remain.
+// run is the queue's poller goroutine. It claims messages on behalf of the waiting Claim calls and
+// returns when none remain.
 func (q *queue) run() {
 	defer q.d.work.end()
 	for {
@@ -30,8 +31,8 @@ func (q *queue) run() {
 	}
 }
 
-// stop marks the poller as stopped. It keeps q.empty, so that a caller that claims again
-// immediately, as a Work stream does after each delivery, causes no extra scan.
+// stop marks the poller as stopped. It leaves q.empty set to avoid a needless scan when a caller
+// claims again immediately, as a Work stream does after each delivery.
 func (q *queue) stop() {
 	q.running, q.scanWanted, q.unscannedOnly = false, false, false
 	q.stopped = q.d.cfg.Now()
@@ -121,7 +122,7 @@ func (q *queue) scanOnce(cause Cause) {
 			return
 		}
 	}
-	q.d.cfg.Leases.Expire() // C3: rewind the cursors even if the expiry timer is late
+	q.d.cfg.Leases.Expire() // let this scan see expired leases even if their timer is late (C3)
 	s := q.prepare(cause)
 	if len(s.calls) == 0 {
 		return
@@ -203,8 +204,9 @@ func (q *queue) all() []*waiter {
 	return out
 }
 
-// prepare builds a scan from the waiters in arrival order. A waiter with MaxPayloadBytes gets a
-// scan to itself, and two waiters with the same claim id never share a scan.
+// prepare selects the waiters for the next claim query, in arrival order, and builds its
+// parameters. A waiter with MaxPayloadBytes needs a query of its own, and two waiters with the same
+// claim id never share one.
 func (q *queue) prepare(cause Cause) *scan {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -216,7 +218,8 @@ func (q *queue) prepare(cause Cause) *scan {
 		s.expectsMessage = true
 	}
 	s.retried = !q.retryAt.IsZero() && !q.retryAt.After(now)
-	// The scan's result, or a concurrent enqueue, sets these timers again.
+	// Clear the times of the scheduled scans. This scan's result, or a concurrent enqueue, sets
+	// them again.
 	q.due, q.retryAt, q.limitAt = time.Time{}, time.Time{}, time.Time{}
 	q.clearScanRequest()
 	if q.lastScanEnd.Add(cursorTTL).Before(now) {
@@ -258,8 +261,8 @@ func (q *queue) prepare(cause Cause) *scan {
 		}
 	}
 	if len(s.calls) == 0 && q.waiting.Len() > 0 {
-		// The waiters that this scan was for are gone. The timers were cleared above, so the
-		// remaining waiters need a scan to restore them.
+		// The waiters that needed this scan have left, so it will not run. Request another for the
+		// remaining waiters, because only a scan result restores the wake-up times cleared above.
 		q.requestScan(CauseMore)
 	}
 	return s
@@ -281,8 +284,8 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err != nil {
-		// Run a ready probe soon. The failed statement may have committed, or a failover may have
-		// lost earlier commits, and either can leave messages behind the cursors.
+		// Check soon for claimable messages that the cursors have skipped. There may be some if the
+		// failed statement actually committed or if a failover lost earlier commits.
 		q.probeAt = q.probeSoon(q.d.cfg.Now())
 		q.failStarved()
 		q.fail(s.calls, err)
@@ -314,7 +317,8 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 			if w.cancelled {
 				cancelled = append(cancelled, a)
 			}
-			// Other waiters with this claim id can now get a replay.
+			// Other waiters with this claim id are retries of the same request. Scan again so that
+			// they receive the same messages.
 			if q.ids[w.req.ClaimID] > 0 {
 				q.rescanClaimID(w.req.ClaimID)
 			}
@@ -385,8 +389,8 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 	q.empty = !q.scanWanted
 }
 
-// scheduleLimited plans the next scan for when the queue's limit may allow more claims. q.mu must
-// be held.
+// scheduleLimited handles a scan that reached the queue's in-flight or rate limit. It schedules the
+// next scan for when the limit may allow more claims. q.mu must be held.
 func (q *queue) scheduleLimited(s *scan, res storage.ClaimResult, now time.Time) {
 	q.d.cfg.Metrics.Limited(res.Limit)
 	switch wait := res.LimitEnd.Sub(res.Now); {
@@ -395,7 +399,8 @@ func (q *queue) scheduleLimited(s *scan, res storage.ClaimResult, now time.Time)
 		q.retryBackoff = 0
 		q.limitAt = now.Add(max(wait, minLimitDelay))
 	default:
-		// An expired lease still counts toward the limit while its row is locked.
+		// The limit should no longer apply, but an expired lease still counts toward it while the
+		// message's row is locked. Retry with backoff.
 		q.retryBackoff = min(max(2*q.retryBackoff, minBackoff), maxBackoff)
 		q.limitAt = now.Add(q.retryBackoff)
 	}
@@ -407,9 +412,10 @@ func (q *queue) scheduleLimited(s *scan, res storage.ClaimResult, now time.Time)
 	q.empty = !q.scanWanted
 }
 
-// markScanned is called when scan s could claim no more messages. It marks the waiters that
-// registered before s began as scanned, even those that s did not include. A waiter with a claim id
-// must still be included in a scan, because its request may be a replay. q.mu must be held.
+// markScanned is called when scan s could claim no more messages. Waiters that arrived before s
+// began would also have received nothing, so it marks them as scanned even if s did not include
+// them. A waiter with a claim id still needs a scan, because it may be retrying a request that
+// already claimed messages. q.mu must be held.
 func (q *queue) markScanned(s *scan) {
 	again := false
 	for _, w := range q.all() {

@@ -10,10 +10,11 @@ import (
 )
 
 const (
-	// minProbeInterval keeps ready probes within the statement rate that W4 allows, and
-	// maxProbeInterval ensures that a skipped message is found by the W7 deadline. Within those
-	// bounds, the interval is at least probeIdleFactor times the last probe's duration, because an
-	// old snapshot makes a probe read many obsolete row versions.
+	// These constants set the interval between ready probes, which search for messages that a scan
+	// cursor skipped. The minimum limits database load (W4), and the maximum limits how long a
+	// skipped message waits (W7). Within those bounds, the interval is at least probeIdleFactor
+	// times the last probe's duration, because probes are slow while a long-running transaction
+	// prevents the cleanup of old row versions.
 	minProbeInterval = 15 * time.Second
 	maxProbeInterval = 25 * time.Second
 	probeIdleFactor  = 20
@@ -21,13 +22,14 @@ const (
 	probeRetryDelay = time.Second
 )
 
-// maybeProbe starts a ready probe if q.probeAt has been reached. The probe runs concurrently with
-// scans and searches behind the cursors for claimable messages (W7). q.mu must be held.
+// maybeProbe starts a ready probe if one is due. The probe runs in the background and searches for
+// claimable messages that the scan cursors have skipped (W7). q.mu must be held.
 func (q *queue) maybeProbe(now time.Time) {
 	if q.probing || q.info.ID == 0 || q.probeAt.After(now) {
 		return
 	}
-	// If probeAt is lowered while this probe runs, runProbe keeps the earlier time.
+	// Schedule the next probe provisionally. runProbe sets the final time, but honors any request
+	// for an earlier probe that arrives in the meantime.
 	q.probing, q.probeAt = true, now.Add(maxProbeInterval)
 	scheduled := q.probeAt
 	p := storage.ProbeReadyParams{QueueID: q.info.ID, Below: q.cursors.snapshot(now), DueBelow: q.cursors.due}

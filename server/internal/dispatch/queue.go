@@ -57,13 +57,13 @@ type queue struct {
 	seq     uint64 // sequence number of the newest waiter
 	running bool
 
-	// scanWanted requests an immediate scan. unscannedOnly restricts that scan to waiters whose
-	// scanned flag is not set.
+	// scanWanted requests an immediate scan. unscannedOnly restricts that scan to waiters that have
+	// not had one yet.
 	scanWanted    bool
 	cause         Cause
 	unscannedOnly bool
-	// empty means that the last scan exhausted the ready messages and no wake-up has arrived since.
-	// If the poller has stopped, the flag is trusted only until q.stopped plus emptyTTL.
+	// empty means that the last scan left no ready messages and no wake-up has arrived since. The
+	// flag stays valid for emptyTTL after the poller stops; stopped records when that happened.
 	empty   bool
 	stopped time.Time
 
@@ -113,7 +113,7 @@ func (q *queue) register(w *waiter, waits bool) {
 		q.ids[w.req.ClaimID]++
 	}
 	// A long poll needs no initial scan if the queue is known to be empty. A request with a claim
-	// id always needs a scan, because it may be a replay.
+	// id always needs one, because it may be retrying a request that already claimed messages.
 	running := q.running
 	if !running {
 		q.start()
@@ -269,8 +269,9 @@ func (q *queue) wakeSince(since time.Time) {
 	q.invalidate()
 }
 
-// overdueSince is like wakeSince but does nothing unless a cursor has passed the given ready time.
-// Otherwise, an expired lease or delay in a paused queue would cause a scan on every sweep.
+// overdueSince rewinds the cursors to the given ready time and wakes the poller, but only if a
+// cursor has passed that time. Without this condition, an expired lease or delay in a paused queue
+// would cause a scan after every maintenance sweep.
 func (q *queue) overdueSince(ready time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -319,8 +320,9 @@ func (q *queue) renewed(position int64) {
 	q.cursors.unpin(position)
 }
 
-// leaseExpired rewinds the cursor to the message and wakes the poller (W3). If the message's
-// ready time is unknown, a ready probe has to find it.
+// leaseExpired makes the next scan include the message whose lease expired, and wakes the poller
+// (W3). Rewinding the cursor requires the message's ready time. If that is unknown, leaseExpired
+// schedules an early ready probe to find the message.
 func (q *queue) leaseExpired(l lease.Lease) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

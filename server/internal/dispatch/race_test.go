@@ -73,8 +73,8 @@ func TestC15UnclaimDoesNotDeadlockWithRegister(t *testing.T) {
 	d.Close()
 }
 
-// A scan is dropped because its only caller's deadline is too close. The timer for the next delayed
-// message must survive.
+// A scan is skipped because its only caller's deadline is too close. Another waiter must still be
+// woken when the next delayed message becomes ready.
 func TestW3DroppedScanKeepsTimers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -103,8 +103,8 @@ func TestW3DroppedScanKeepsTimers(t *testing.T) {
 	})
 }
 
-// A lease expires or a scan fails, and the next call arrives within emptyTTL. It must not reuse the
-// earlier empty result.
+// After a scan finds the queue empty, a lease expires or another scan fails. The next Claim call
+// must not assume that the queue is still empty, even though it arrives within emptyTTL.
 func TestW3EventBetweenCallsIsNotMissed(t *testing.T) {
 	short := func(wait time.Duration) Request {
 		r := request(wait)
@@ -154,7 +154,7 @@ func TestW3EventBetweenCallsIsNotMissed(t *testing.T) {
 	})
 }
 
-// A failed lookup must not leak the queue's state.
+// The dispatcher must discard its in-memory state for a queue even if looking up the queue fails.
 func TestQueueIsRetiredAfterFailedLookup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := start(t, newFake(), func(c *Config) {
@@ -172,8 +172,9 @@ func TestQueueIsRetiredAfterFailedLookup(t *testing.T) {
 	})
 }
 
-// A ready probe covers only the range behind the cursors that it was given. If the cursors are
-// reset while the probe runs, its result must not create a cursor.
+// A ready probe checks only the messages that sort before the cursors it was given. If the cursors
+// are reset while the probe runs, its result must not create a cursor, which could skip unchecked
+// messages.
 func TestW7StaleProbeCreatesNoCursor(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	f := &cursors{}

@@ -12,14 +12,15 @@ import (
 )
 
 const (
-	// W7 deadlines for messages found by a wake-up, a fallback poll and a ready probe.
+	// Time limits for finding a message that a scan cursor skipped (W7). The limit depends on
+	// whether a wake-up, a fallback poll or a ready probe finds the message.
 	byWakeUp = 20 * time.Millisecond
 	byPoll   = 1100 * time.Millisecond
 	byProbe  = 30 * time.Second
 )
 
-// hiddenRowCases lists the ways in which a row can become claimable behind the scan cursor of
-// replica h.a. Each case returns the row and the deadline for finding it.
+// hiddenRowCases lists the ways in which a row can become claimable after the scan cursor of
+// replica h.a has passed it. Each case returns the row and the time limit for finding it.
 var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Duration){
 	"late local commit": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(5 * time.Second)
@@ -264,7 +265,7 @@ func TestW7W1WithoutNotificationsThePollFindsALateCommit(t *testing.T) {
 		}
 		r := h.add(900 * time.Millisecond)
 		require.Equal(t, r.position, h.claimWithin(t, byPoll))
-		// This also holds if the previous scan left a backlog.
+		// A poll must also find a late commit if the previous scan left ready messages unclaimed.
 		h.add(100 * time.Millisecond)
 		h.add(100 * time.Millisecond)
 		require.Equal(t, r.position+1, h.claimWithin(t, byPoll))
@@ -276,8 +277,9 @@ func TestW7W1WithoutNotificationsThePollFindsALateCommit(t *testing.T) {
 	})
 }
 
-// A lookback scan starts before the cursors, which is expensive while an old snapshot retains
-// obsolete row versions. Even a busy queue must run only two per second.
+// A lookback scan starts before the cursors to find late commits. It is expensive while a
+// long-running transaction prevents the cleanup of old row versions, so even a busy queue must run
+// only two per second.
 func TestC12W7LookbackScansAreRare(t *testing.T) {
 	for _, notifies := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -341,7 +343,7 @@ func TestW7LateCommitDuringScanIsFound(t *testing.T) {
 	})
 }
 
-// Cursors must not pass rows that a scan left behind because of a limit.
+// If a rate limit stops a scan early, the cursors must not advance past the unclaimed rows.
 func TestW7C9LimitedScanPreservesOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)

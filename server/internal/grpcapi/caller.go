@@ -33,7 +33,8 @@ func (c *connections) caller(ctx context.Context) broker.Caller {
 	return broker.Caller{}
 }
 
-// track registers a connection until it is garbage collected.
+// track creates the broker.Caller for a new connection and stores it under addr. The entry is
+// removed when conn is garbage collected.
 func track[T any](c *connections, conn *T, addr net.Addr) {
 	caller := broker.Caller{FairnessKey: addr}
 	if c.reconnectAfter > 0 {

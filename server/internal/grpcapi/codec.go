@@ -16,9 +16,9 @@ import (
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-// decodeTarget receives a request or its decoding error. gRPC reports a codec error as INTERNAL and
-// bypasses the interceptors. Returning the error from the handler instead gets it counted, logged
-// and mapped like any other.
+// decodeTarget receives a decoded request or its decoding error. If the codec returned the error,
+// gRPC would report INTERNAL and bypass the interceptors. The handler returns the stored error
+// instead, so that the metrics, logging and error-mapping interceptors see it.
 type decodeTarget struct {
 	msg proto.Message
 	err error

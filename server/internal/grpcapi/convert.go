@@ -115,8 +115,8 @@ func fromEnqueue(r *queueboxv1.EnqueueRequest) broker.NewMessage {
 	}
 }
 
-// toState converts a storage state to its API value. A message with a settlement mark is reported
-// as PROCESSING.
+// toState converts a storage state to its API value. A message that a client transaction has
+// settled is reported as PROCESSING until a replica applies that settlement.
 func toState(s storage.State) queueboxv1.MessageState {
 	switch s {
 	case storage.StatePending:

@@ -29,7 +29,8 @@ func TestWireBytesBoundsEncodedSize(t *testing.T) {
 		Message: toMessage("q", &m), ClaimToken: string(make([]byte, 33)), LeaseExpireTime: timestamppb.New(m.LeaseEnd), LeaseRemainingMs: 1 << 40,
 	}
 
-	// Enqueue sets WireBytes in place.
+	// Enqueue through a real broker, which stores its size estimate in the message's WireBytes
+	// field.
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
 	require.NoError(t, err)
 	cfg := broker.DefaultConfig()

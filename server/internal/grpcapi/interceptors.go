@@ -23,15 +23,15 @@ import (
 // requestIDHeader is the request and response header that carries the request id.
 const requestIDHeader = "x-request-id"
 
-// interceptor pairs the unary and stream forms of one processing step.
+// interceptor pairs the unary and stream versions of one gRPC interceptor.
 type interceptor struct {
 	name   string
 	unary  grpc.UnaryServerInterceptor
 	stream grpc.StreamServerInterceptor
 }
 
-// interceptors returns the steps from outermost to innermost. Metrics and logging wrap recovery and
-// error mapping, so they see the status that the client receives.
+// interceptors returns the interceptor chain from outermost to innermost. Metrics and logging run
+// outside panic recovery and error mapping, so they see the status that the client receives.
 func interceptors(log callLog, metrics *grpcprom.ServerMetrics, m *errorMapper, recovered func(any) error) []interceptor {
 	recoverWith := recovery.WithRecoveryHandlerContext(func(ctx context.Context, p any) error {
 		return m.status(ctx, recovered(p))

@@ -9,16 +9,17 @@ import (
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-// Each request is scanned before it is decoded. An empty list item takes two bytes on the wire but
-// hundreds in memory, so a request of a few megabytes could decode to gigabytes. The scan rejects
-// oversized lists first. It also detects unknown fields, so that only requests that have one need
-// the expensive reflection walk.
+// This file checks the wire bytes of each request before it is decoded. An empty list item takes
+// two bytes on the wire but hundreds in memory, so a request of a few megabytes could decode to
+// gigabytes. The scanner rejects such oversized lists. It also detects unknown fields, so that the
+// slow, reflection-based search for them can be skipped for all other requests.
 
 // maxElements limits the list and map entries of a whole request. It allows 1000 messages with 64
 // attributes each.
 const maxElements = 100_000
 
-// plan lists the fields of a protobuf message type, so that the scanner needs no reflection.
+// plan describes the fields of a protobuf message type, so that encoded requests can be checked
+// without reflection.
 type plan struct {
 	// fields is indexed by field number.
 	fields []planField
@@ -31,18 +32,21 @@ type planField struct {
 	typ   protowire.Type
 	// packed marks a repeated numeric field, which may use the packed encoding.
 	packed bool
-	// list numbers the repeated fields of a message from 1, and is 0 for other fields. limit is the
-	// maximum number of items in a repeated field.
+	// list is this field's 1-based index among the message's repeated fields, or 0 if it is not
+	// repeated. limit is the maximum number of items in a repeated field.
 	list, limit int
-	// inner is the plan of a message field. It is nil for maps, whose entries contain only strings.
+	// inner describes the field's type if it is a nested message. It is nil for maps, whose entries
+	// contain only strings.
 	inner *plan
 	name  protoreflect.Name
 }
 
-// maxPlanned limits the field numbers in a plan. The scanner treats higher numbers as unknown.
+// maxPlanned bounds the length of plan.fields. The scanner treats protobuf field numbers of
+// maxPlanned or more as unknown.
 const maxPlanned = 256
 
-// stackLists is the number of repeated fields per message that can be counted without allocating.
+// stackLists is the number of repeated fields per protobuf message whose item counters fit on the
+// stack. A message type with more needs a heap allocation.
 const stackLists = 8
 
 func newPlan(desc protoreflect.MessageDescriptor, plans map[protoreflect.FullName]*plan) *plan {
@@ -93,7 +97,7 @@ func wireType(k protoreflect.Kind) protowire.Type {
 	return protowire.VarintType
 }
 
-// scan holds the result of scanning one request.
+// scan holds the result of checking one encoded request for oversized lists and unknown fields.
 type scan struct {
 	total int
 	field string // path of the oversized list
@@ -113,7 +117,8 @@ func (s *scan) err() error {
 	return nil
 }
 
-// message scans one message and reports whether scanning should continue.
+// message checks one encoded protobuf message and its nested messages. It returns false if the data
+// is malformed or has too many list items.
 func (s *scan) message(data []byte, p *plan) bool {
 	seen := make([]int, stackLists+1)
 	if p.lists > stackLists {

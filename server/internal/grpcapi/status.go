@@ -91,7 +91,8 @@ func (m *errorMapper) status(ctx context.Context, err error) error {
 	return toStatus(m.report(ctx, err))
 }
 
-// withErrorInfo adds details to a status from gRPC or an interceptor if its code implies a reason.
+// withErrorInfo adds an ErrorInfo detail to an INVALID_ARGUMENT or UNIMPLEMENTED status that has no
+// details, such as one from gRPC or an interceptor. Other statuses are returned unchanged.
 func withErrorInfo(st *status.Status) error {
 	for _, r := range []broker.Reason{broker.ReasonInvalidArgument, broker.ReasonUnimplemented} {
 		if st.Code() == codeOf(r) && len(st.Details()) == 0 {

@@ -11,14 +11,16 @@ import (
 )
 
 const (
-	// pageSize limits the claims in one query and the revocations in one stream frame.
+	// pageSize limits the number of claims checked by one query and the number of revocations sent
+	// in one stream response.
 	pageSize = 1000
 	// pollInterval is the time between database checks of all watched claims (T6).
 	// pollIntervalListening replaces it while notifications are arriving. Polling is still needed
 	// then, because a replica can crash between revoking a claim and sending the notification.
 	pollInterval          = 700 * time.Millisecond
 	pollIntervalListening = 10 * time.Second
-	// idleFactor is the minimum ratio of idle time to time spent polling.
+	// idleFactor limits the database load of polling. The pause after a poll is at least idleFactor
+	// times as long as the poll took.
 	idleFactor = 3
 )
 
@@ -29,7 +31,8 @@ type status struct {
 	dbNow time.Time
 }
 
-// Changed requests an immediate check of the watched claims on these messages.
+// Changed reports that the claims on these messages may have been revoked or cancelled. Run
+// immediately checks those that a stream is watching against the database.
 func (t *Table) Changed(refs []storage.Ref) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -116,8 +119,9 @@ func (t *Table) nextPoll(spent time.Duration) ([]storage.HeldClaim, time.Duratio
 	return claims, 0
 }
 
-// check reads and applies the status of claims, retrying until it succeeds or ctx is done. It
-// returns the duration of the successful attempt.
+// check reads the status of claims from the database and notifies their streams of any that were
+// lost or cancelled. It retries until the query succeeds or ctx is done, and returns how long the
+// successful query took.
 func (t *Table) check(ctx context.Context, claims []storage.HeldClaim) time.Duration {
 	policy := retry.Policy{Delay: 50 * time.Millisecond, MaxDelay: time.Second, JitterPercent: 10}
 	for attempt := range policy.Attempts(ctx) {

@@ -1,8 +1,8 @@
 // Package lease tracks the leases that this replica granted or renewed.
 //
-// One table serves three consumers. When a lease expires, the dispatcher wakes waiting claims
-// (W3) and, if the message cannot be delivered again, the sweeper ends it (C18). Streams use a
-// [Watch] to learn that a claim was lost or cancelled (T6).
+// The leases are kept in an in-memory [Table]. When a lease expires, the dispatcher wakes waiting
+// claim requests (W3). If the message cannot be delivered again, a maintenance job moves it to a
+// final state (C18). Streams use a [Watch] to learn that a claim was lost or cancelled (T6).
 //
 // The table is only a hint; the database decides who holds a claim. A lease that was renewed or
 // settled through another replica leaves a stale entry, which causes a spurious wake-up.
@@ -20,12 +20,13 @@ import (
 )
 
 const (
-	// maxEntries limits the table, and maxFinal the expired leases queued for the sweeper. The
-	// periodic full sweep finds leases that did not fit.
+	// maxEntries limits the number of leases in a Table. maxFinal limits the number of expired
+	// leases waiting for TakeFinal. Leases beyond either limit are left to the periodic sweep of
+	// the database.
 	maxEntries = 1 << 19
 	maxFinal   = 1 << 16
-	// staleSlack keeps a small heap from being compacted too often. Stale items are removed when
-	// the heap has two items per table entry plus staleSlack.
+	// staleSlack keeps a small expiry heap from being compacted too often. Items for renewed or
+	// ended leases are removed once the heap size reaches 2*len(entries) + staleSlack.
 	staleSlack = 64
 )
 
@@ -54,7 +55,8 @@ type Table struct {
 	finalReady chan struct{}
 	checkNow   chan struct{}
 
-	// expiring serializes Expire, including its callback. It is acquired before mu.
+	// expiring serializes calls to Expire, including the onExpiry callback. It is acquired before
+	// mu.
 	expiring sync.Mutex
 
 	mu      sync.Mutex
@@ -133,8 +135,8 @@ func (t *Table) Renewed(ref storage.Ref, r storage.Renewed, dbNow time.Time) Lea
 	return e.Lease
 }
 
-// Ended removes leases that were settled, revoked or unclaimed. Their claims stay watched,
-// because the worker may not know yet; see Unwatch.
+// Ended removes leases that were settled, revoked or unclaimed. Streams keep watching the claims,
+// because a worker may still need to be notified that its claim has ended; see Unwatch.
 func (t *Table) Ended(queueID int32, positions ...int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -190,8 +192,9 @@ func (t *Table) popExpired(now time.Time) (expired []Lease) {
 		}
 		e.end = time.Time{}
 		t.dropExpiredClaims(e, e.dbEnd)
-		// If the lease was shortened outside a stream, that stream's claim still has the original,
-		// later end time. Schedule another expiry to drop the claim then.
+		// If another request shortened the lease, a stream may still be watching the claim with the
+		// original, later end time. Schedule another expiry to stop watching the claim at that
+		// time.
 		for c := e.claims; c != nil; c = c.sibling {
 			if !c.leaseEnd.IsZero() {
 				t.schedule(e, c.leaseEnd, e.dbEnd, now)
@@ -204,8 +207,8 @@ func (t *Table) popExpired(now time.Time) (expired []Lease) {
 }
 
 // TakeFinal waits for expired leases whose messages cannot be delivered again, and returns up to
-// limit of those messages. Such a message has used its last attempt, been cancelled or reached its
-// expire time. TakeFinal returns nil once ctx is done.
+// limit of those messages. Such a message has used its last delivery attempt, been cancelled or
+// expired. TakeFinal returns nil once ctx is done.
 func (t *Table) TakeFinal(ctx context.Context, limit int) []storage.Ref {
 	for ctx.Err() == nil {
 		t.mu.Lock()
@@ -256,8 +259,8 @@ func (t *Table) deactivate(e *entry) {
 	}
 }
 
-// schedule makes e expire at database time dbEnd. To convert that to local time, it takes one
-// instant on both the database clock (dbNow) and the local clock (now).
+// schedule makes e expire at database time dbEnd. The arguments dbNow and now are simultaneous
+// readings of the database and local clocks, used to convert dbEnd to local time.
 func (t *Table) schedule(e *entry, dbEnd, dbNow, now time.Time) {
 	end := now.Add(dbEnd.Sub(dbNow))
 	if e.dbEnd = dbEnd; end.Equal(e.end) {

@@ -6,15 +6,17 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// MaxWatched limits the claims watched by one stream, and maxWatchedTotal those of all streams.
-// A worker learns the status of an unwatched claim from its next renewal.
+// MaxWatched limits the number of claims that one stream watches for revocation. maxWatchedTotal is
+// the limit for all streams together. Beyond these limits, a worker learns of a revocation only
+// when it next renews the lease.
 const (
 	MaxWatched      = 1 << 14
 	maxWatchedTotal = 1 << 18
 )
 
-// maxTokens limits the claims that one stream watches on one message. A message's claims are
-// searched linearly under Table.mu, so renewals with many forged tokens would stall the replica.
+// maxTokens limits the number of claim tokens that one stream watches for the same message. A
+// message's claims are searched linearly with Table.mu held, so without a limit, renewals with many
+// forged tokens would stall the replica.
 const maxTokens = 4
 
 // claimsPerAlloc is the number of claim structs allocated together. It is small because one claim
@@ -29,16 +31,16 @@ type Revocation struct {
 	Lost  bool
 }
 
-// Held is a watched claim and the lease end, in database time, that its stream last sent to the
-// worker.
+// Held describes a claim that a stream's worker holds. LeaseEnd is the expiry time, on the database
+// clock, that the stream last sent to the worker.
 type Held struct {
 	Claim    storage.HeldClaim
 	LeaseEnd time.Time
 }
 
-// Watch is the set of claims that one stream delivered or renewed. It receives revocations only
-// for those, so a token never reaches a stream that did not already have it (T6). A claim leaves
-// the set when it is settled or lost, or when its lease expires.
+// Watch monitors the claims that one stream delivered or renewed, and collects their revocations. A
+// revocation contains the secret claim token, so a stream receives none for other claims (T6). A
+// claim is watched until it is settled or lost, or its lease expires.
 type Watch struct {
 	table *Table
 	ready chan struct{}
@@ -116,8 +118,8 @@ func (w *Watch) Close() {
 }
 
 // KeepDeliveries makes the watch track every delivered claim, even beyond MaxWatched. Streams need
-// this to count outstanding bytes or to release their leases on close. To bound memory, Room
-// refuses further deliveries once the number of watched claims reaches limit.
+// this to total the payload sizes of unsettled messages or to release their leases on close. To
+// bound memory, Room refuses further deliveries once the number of watched claims reaches limit.
 func (w *Watch) KeepDeliveries(limit int) {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
@@ -137,8 +139,8 @@ func (w *Watch) BeforeRenew(items []storage.Renewal) {
 	}
 }
 
-// AfterRenew keeps the claims that were renewed and drops those that were refused. It does
-// nothing on a nil watch.
+// AfterRenew records the results of a renewal. It keeps watching the claims that were renewed and
+// stops watching those whose renewal was rejected. It does nothing on a nil watch.
 func (w *Watch) AfterRenew(items []storage.Renewal, res storage.RenewResult, err error) {
 	if w == nil {
 		return
@@ -174,8 +176,8 @@ func (w *Watch) BeforeSend(ms []storage.Claimed) {
 	}
 }
 
-// AfterSend confirms a delivery, or drops its claims if err is not nil. dbNow and claimedAt are
-// the database time and the local time of the claim statement.
+// AfterSend records that the messages were delivered or, if err is not nil, stops watching their
+// claims. dbNow and claimedAt are the database time and the local time at which they were claimed.
 func (w *Watch) AfterSend(ms []storage.Claimed, dbNow, claimedAt time.Time, err error) {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
@@ -190,9 +192,9 @@ func (w *Watch) AfterSend(ms []storage.Claimed, dbNow, claimedAt time.Time, err 
 	}
 }
 
-// Room returns how many payload bytes the stream may still deliver under the given limit, and
-// whether a message whose payload size is need may be delivered. A zero limit means unlimited. A
-// message of any size fits if no bytes are outstanding.
+// Room checks a stream's limit on the total payload size of unsettled deliveries. It returns the
+// bytes left under limit and whether another payload of need bytes may be delivered. A zero limit
+// means unlimited. While the total is zero, a payload of any size fits.
 func (w *Watch) Room(limit, need int64) (int64, bool) {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
@@ -219,7 +221,7 @@ func (w *Watch) Held() []Held {
 	return out
 }
 
-// Ready returns a channel that is signalled when Revocations may have something to return.
+// Ready returns a channel that is signaled when Revocations may have something to return.
 func (w *Watch) Ready() <-chan struct{} { return w.ready }
 
 // Revocations removes and returns up to 1000 pending revocations, with the database time at which
@@ -276,7 +278,8 @@ func (t *Table) claimsOn(ref storage.Ref) *claim {
 	return nil
 }
 
-// confirm records the lease end that the worker received and reports any deferred status.
+// confirm records the lease end after a successful delivery or renewal. It then reports any
+// revocation that was detected while that operation was in progress.
 func (c *claim) confirm(leaseEnd, dbNow, now time.Time) {
 	c.leaseEnd = leaseEnd
 	if e := c.entry; e.end.IsZero() || e.dbEnd.Before(leaseEnd) {
@@ -288,8 +291,8 @@ func (c *claim) confirm(leaseEnd, dbNow, now time.Time) {
 	}
 }
 
-// dropExpiredClaims drops the claims on e that expired by dbNow. Their workers know the lease
-// end, so they need no revocation.
+// dropExpiredClaims stops watching the claims on e whose leases expired by dbNow. It sends no
+// revocations, because workers already know when their leases expire.
 func (t *Table) dropExpiredClaims(e *entry, dbNow time.Time) {
 	for c := e.claims; c != nil; c = c.sibling {
 		if !c.leaseEnd.IsZero() && !c.leaseEnd.After(dbNow) {

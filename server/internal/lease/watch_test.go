@@ -99,7 +99,8 @@ func TestT6WatchedClaimsAreBounded(t *testing.T) {
 	require.Empty(t, table.entries)
 }
 
-// Claims are polled in pages of 1000: every 700 ms, or every 10 s while notifications arrive.
+// The table checks all watched claims every 700 ms, or every 10 s while notifications are arriving.
+// Each query checks up to 1000 claims.
 func TestT6PollRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := newTestTable(t)
@@ -155,12 +156,13 @@ func TestT6RevocationDuringRenewal(t *testing.T) {
 	require.True(t, revocations(w)[0].Lost, "revoked after it was renewed")
 	require.Zero(t, table.Watched())
 
-	// After a failed renewal, only the previously confirmed claim stays watched.
+	// After a renewal fails with a storage error, only the claim that was successfully renewed
+	// before stays watched.
 	renewed(w, item)
 	w.BeforeRenew([]storage.Renewal{item, claimNumber(2)})
 	w.AfterRenew([]storage.Renewal{item, claimNumber(2)}, storage.RenewResult{}, storage.ErrUnavailable)
 	require.Equal(t, 1, table.Watched())
-	// The same token on another message is another claim.
+	// Losing a claim with the same token on a different message must not revoke this claim.
 	table.apply([]storage.HeldClaim{{Ref: storage.Ref{QueueID: 1, Position: 5}, Token: item.Token}}, lost)
 	require.Nil(t, revocations(w))
 	table.apply([]storage.HeldClaim{held}, lost)

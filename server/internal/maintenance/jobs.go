@@ -9,22 +9,25 @@ import (
 
 const (
 	pageSize = 1000
-	// sweepPageSize is larger than pageSize because the message sweep modifies few of the rows that
-	// it reads.
+	// sweepPageSize is the number of messages that one sweep call reads. It is larger than pageSize
+	// because the sweep modifies few of those rows.
 	sweepPageSize    = 2 * pageSize
 	clientTxPageSize = 500
 
-	// Intervals between complete passes.
+	// How long each job pauses after it has processed all of its rows.
 	sweepInterval     = time.Second
 	retentionInterval = 10 * time.Second
-	countInterval     = 2 * storage.CountInterval // keeps an idle replica within W4's statement rate
+	countInterval     = 2 * storage.CountInterval // limits an idle replica's database load (W4)
 	backendInterval   = time.Minute
 
-	// countTimeout covers counting all queues, which takes many small statements.
+	// countTimeout is the time limit for collecting the statistics of all queues, which takes many
+	// small statements.
 	countTimeout = 5 * time.Minute
-	// finalLeasePause lets leases that expire close together share one sweep.
+	// finalLeasePause is the pause between the storage calls of sweepFinalLeases. It lets one call
+	// handle leases that expire close together.
 	finalLeasePause = 20 * time.Millisecond
-	// keyIdleTime is about how long an ordering key's row outlives its last message.
+	// keyIdleTime is roughly how long an ordering key's row is kept after the key's last message
+	// has finished.
 	keyIdleTime = time.Minute
 	// These constants bound the interval between polls for rows written by client transactions. The
 	// interval grows while polls find nothing, but stays below the one second that E12 allows.
@@ -44,12 +47,12 @@ func (r *Runner) jobs() []job {
 	}
 }
 
-// pageFunc processes one page of rows and reports whether more pages remain in the current pass.
+// pageFunc processes a job's next batch of rows and reports whether more rows remain.
 type pageFunc func(context.Context) (more bool, err error)
 
-// paged returns a step that processes one page and then pauses in proportion to the time taken,
-// which limits the job's database load. After the last page of a pass, the step pauses for about
-// the given interval.
+// paged returns a job step that processes one batch of rows by calling page. To limit database
+// load, the job then pauses in proportion to the time taken. After the last batch, it pauses for
+// about the given interval before starting over.
 func (r *Runner) paged(interval time.Duration, jitterDivisor float64, page pageFunc) step {
 	return func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
@@ -91,9 +94,9 @@ func (r *Runner) polled(poll func(context.Context) (found, more bool, err error)
 	}
 }
 
-// sweepFinalLeases finishes a message as soon as a lease tracked by this replica expires and the
-// message cannot be delivered again (C18). If that fails, the periodic sweep finds the message
-// later.
+// sweepFinalLeases waits for leases tracked by this replica to expire. If a message cannot be
+// delivered again, it is moved to its final state immediately (C18). If that fails, the periodic
+// sweep finds the message later.
 func (r *Runner) sweepFinalLeases(ctx context.Context) {
 	for ctx.Err() == nil {
 		expired := r.cfg.Leases.TakeFinal(ctx, pageSize)
@@ -108,7 +111,9 @@ func (r *Runner) sweepFinalLeases(ctx context.Context) {
 	}
 }
 
-// sweepMessages scans all live messages, including those leased by replicas that have stopped.
+// sweepMessages returns a function that scans all unfinished messages, one batch per call, and
+// finishes those that can no longer be delivered. This includes messages leased through replicas
+// that have since stopped.
 func (r *Runner) sweepMessages() pageFunc {
 	var cursor storage.Ref
 	return func(ctx context.Context) (bool, error) {
@@ -133,7 +138,8 @@ func (r *Runner) sweep(ctx context.Context, p storage.SweepParams) (next storage
 	return res.Next, err
 }
 
-// sweepKeys scans all ordering keys, repairing their heads and removing unused keys (O9).
+// sweepKeys returns a function that scans all ordering keys, one batch per call. It unblocks the
+// next message of any key that failed to advance and deletes unused keys (O9).
 func (r *Runner) sweepKeys() pageFunc {
 	var cursor int64
 	return func(ctx context.Context) (bool, error) {
@@ -187,7 +193,7 @@ func (r *Runner) ingest(ctx context.Context) (found, more bool, err error) {
 	return res.Inserted+res.Duplicates+res.Reused+res.Refused > 0, res.More, err
 }
 
-// finish processes the settlement marks that client transactions wrote (E12).
+// finish applies the settlements that client transactions recorded on message rows (E12).
 func (r *Runner) finish(ctx context.Context) (found, more bool, err error) {
 	res, err := r.cfg.Store.Finish(ctx, storage.FinishParams{Limit: clientTxPageSize})
 	for _, f := range res.Finished {

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// pagedStore has three pages of ordering keys. Every sweep makes a message claimable.
+// pagedStore needs three SweepKeys calls to cover all of its ordering keys. Every sweep reports
+// that it made a message claimable.
 type pagedStore struct {
 	idleStore
 
@@ -42,8 +43,8 @@ func (k *pagedStore) Sweep(_ context.Context, p storage.SweepParams) (storage.Sw
 	return storage.SweepResult{Ready: []int32{9}}, nil
 }
 
-// The ordering-key sweep reads one page at a time and pauses between pages. Both it and the message
-// sweep wake waiters.
+// The ordering-key sweep reads one batch of keys at a time and pauses between batches. Both it and
+// the message sweep wake waiting claim requests.
 func TestO9KeySweepIsPagedAndPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waker := &recordingWaker{}
@@ -65,8 +66,8 @@ func TestO9KeySweepIsPagedAndPaced(t *testing.T) {
 		}
 		require.GreaterOrEqual(t, len(k.pages), 6)
 		for i := 1; i < len(k.at); i++ {
-			// Each page takes 10 ms, and the job then pauses 20 times as long. After the last page
-			// of a pass, it pauses for about a second.
+			// Each batch takes 10 ms, and the job then pauses 20 times as long. After the third and
+			// last batch, it pauses for about a second before starting over.
 			pause := 210 * time.Millisecond
 			if i%3 == 0 {
 				pause = 985 * time.Millisecond

@@ -5,8 +5,8 @@ import (
 )
 
 // KeyedQueues tracks which queues use ordering keys. On other queues, a claim request that finds
-// nothing can skip the query for parked messages (W4). Ordering keys created through another
-// replica are discovered by the next pass of sweepKeys. The zero value is ready to use.
+// nothing need not query whether an ordering key is blocking messages (W4). The periodic sweepKeys
+// job discovers ordering keys created through other replicas. The zero value is ready to use.
 type KeyedQueues struct {
 	mu                sync.Mutex
 	current, previous map[int32]bool
@@ -33,7 +33,8 @@ func (k *KeyedQueues) Has(id int32) bool {
 	return !k.swept || k.current[id] || k.previous[id]
 }
 
-// endPass forgets the queues that were not added during the sweep that just ended.
+// endPass is called after each full scan of the ordering keys. It forgets the queues that have not
+// been passed to Add since the previous call.
 func (k *KeyedQueues) endPass() {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -17,9 +17,11 @@ import (
 )
 
 const (
-	// After a storage call, a paging job pauses pauseFactor times as long as the call took.
+	// pauseFactor limits the database load of jobs that process rows in batches. After each batch,
+	// the job pauses pauseFactor times as long as the batch took.
 	pauseFactor = 20
-	// maxPause caps that pause, so that one stalled call does not suspend a job for minutes (O9, C18).
+	// maxPause caps the pause between batches, so that one stalled storage call does not suspend a
+	// job for minutes (O9, C18).
 	maxPause = 3 * time.Second
 	// maxBackoff caps the pause after consecutive failures.
 	maxBackoff = 10 * time.Second
@@ -46,7 +48,8 @@ type Config struct {
 	Keyed *KeyedQueues
 	// Leases reports expired leases whose messages cannot be delivered again.
 	Leases *lease.Table
-	// Finished is called for each message whose settlement mark has been processed.
+	// Finished is called for each message after a client transaction's settlement of it has been
+	// applied.
 	Finished func(storage.Ref, storage.Outcome)
 
 	StatementTimeout time.Duration
@@ -80,7 +83,7 @@ func New(cfg Config) *Runner {
 		deleted:  counter("queuebox_retention_deleted_total", "Rows deleted after their retention period.").WithLabelValues(),
 		dropped:  counter("queuebox_partitions_dropped_total", "Partitions dropped after their retention period.").WithLabelValues(),
 	}
-	// Start every series at zero.
+	// Initialize every metric series to zero, so that it is exported before its first increment.
 	r.countSwept(storage.SweepResult{})
 	r.countIngested(storage.IngestResult{})
 	for _, j := range r.jobs() {
