@@ -11,8 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Cancel implements storage.Operator. One statement cancels a live message. A second, with a newer
-// snapshot, reads the state of a message that had already finished. They share a round trip.
+// Cancel implements storage.Operator. It sends two statements in one round trip. The first cancels
+// the message if it is live. The second reads the message's state in case it had already finished,
+// and also sees changes that committed while the first was running.
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
 	out := storage.CancelResult{Ref: p.Ref}
 	notFound := fmt.Errorf("postgres: cancel: %w", storage.ErrMessageNotFound)

@@ -15,9 +15,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// segments lists the ranges of the ready set that a claim scans, in claim order. A priority with a
-// scan cursor gets a segment that starts at the cursor. The ranges of priorities without a cursor
-// are scanned from their beginning.
+// segments lists the ranges of the ready set that a claim scans, in claim order, as parallel
+// slices. A priority that has a scan cursor gets its own range, which starts at the cursor. All
+// other priorities are scanned from their first message.
 type segments struct {
 	highest, lowest []int32
 	from            []time.Time
@@ -60,18 +60,19 @@ func segmentsOf(cursors []storage.ScanCursor) segments {
 // claimRows is the result of one claim statement.
 type claimRows struct {
 	now    time.Time
-	picked int64 // candidate rows from the ready set
-	due    int64 // delayed rows that became ready
+	picked int64 // number of candidate messages found in the ready set
+	due    int64 // number of delayed messages that became ready
 	open   bool  // the queue is not paused
 	next   time.Time
-	// rows is sorted by rank. owners[i] describes rows[i].
+	// rows holds the claimed messages in claim order. owners[i] identifies the claim call that
+	// receives rows[i].
 	rows   []storage.Claimed
 	owners []rowOwner
 	// limited is set if the queue has an in-flight or rate limit. claim.sql leases nothing from
 	// such a queue.
 	limited bool
-	// limit is the limit that restricted the claim, if any. limitEnd is when it next allows a
-	// claim.
+	// limit says whether the queue's in-flight or rate limit reduced the number of messages
+	// claimed. limitEnd is the time at which that limit next allows a claim.
 	limit    storage.Limit
 	limitEnd time.Time
 }
@@ -117,7 +118,8 @@ type rowOwner struct {
 	rank int64
 }
 
-// maxDue must match claim.sql's limit on the delayed rows it moves to the ready set.
+// maxDue is the maximum number of delayed messages that one claim statement moves to the ready set.
+// It must match the LIMIT in claim.sql.
 const maxDue = 200
 
 // Claim implements storage.Messages. It normally takes one round trip with one statement, or two
@@ -243,9 +245,9 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 	return fmt.Errorf("postgres: claim: %w: concurrent calls are using the same claim id; retry", storage.ErrUnavailable)
 }
 
-// claimOnce makes one attempt to claim messages for the claim calls whose indexes are in todo. The
-// result known holds the indexes of those whose claim id is already recorded, and is valid even if
-// err is not nil.
+// claimOnce claims messages for the claim calls whose indexes are in todo, without retrying if a
+// claim id is a duplicate. It also returns the indexes of the calls whose claim id is already in
+// the claim_call table. That list is valid even if err is not nil.
 func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	if !s.limited.has(p.QueueID) {
 		out, known, err = s.claimUnlimited(ctx, p, todo)
@@ -358,8 +360,8 @@ func newTokens(n int) [][16]byte {
 	return tokens
 }
 
-// truncate reduces the request to at most n messages, at the expense of the last claim calls in the
-// batch.
+// truncate reduces the number of messages requested to at most n. The last claim calls in the batch
+// lose their share first.
 func (b *claimRequest) truncate(n int) {
 	if n < len(b.callOf) {
 		b.callOf, b.tokens = b.callOf[:n], b.tokens[:n]
@@ -397,7 +399,7 @@ func (b *claimRequest) step(p storage.ClaimParams, sql string, out *claimRows, m
 	)}
 }
 
-// sort orders the rows by rank. They usually arrive sorted.
+// sort puts the claimed messages in claim order. They usually arrive sorted.
 func (c *claimRows) sort() {
 	byRank := func(a, b rowOwner) int { return cmp.Compare(a.rank, b.rank) }
 	if slices.IsSortedFunc(c.owners, byRank) {

@@ -20,9 +20,9 @@ type limitState struct {
 	bucket       storage.Bucket
 	leased       int64
 	firstEnd     time.Time // earliest end of a live lease
-	oldestSlot   *int64    // seq of the oldest claim_slot row to keep
-	renumbered   []int64   // positions whose claim_slot rows get a new seq
-	staleSlots   []int64   // seq values of the claim_slot rows to delete
+	oldestSlot   *int64    // sequence number of the oldest claim_slot row to keep
+	renumbered   []int64   // positions of messages whose claim_slot rows are reinserted
+	staleSlots   []int64   // sequence numbers of the claim_slot rows to delete
 	next         time.Time // earliest ready time of a delayed message
 }
 

@@ -46,7 +46,8 @@ func (b *claimRequest) readyStep(p storage.ClaimParams, sql string, out *claimRo
 	}
 }
 
-// suitsFastPath reports whether claim_ready.sql would have claimed the same nonempty set of rows.
+// suitsFastPath reports whether messages were claimed and the faster claim_ready.sql would have
+// claimed the same ones.
 func (c *claimRows) suitsFastPath() bool {
 	return len(c.rows) > 0 && c.due == 0 && c.picked == int64(len(c.rows))
 }

@@ -91,8 +91,9 @@ func TestC19FastClaimSkipsLockedRows(t *testing.T) {
 	require.Equal(t, []string{"5"}, d.lines(t, "SELECT count(*)::text FROM queuebox.message WHERE state = 1"))
 }
 
-// A claim moves the due messages that it does not lease into the ready set. It may advance their
-// ready times only if the caller uses scan cursors, which could otherwise hide them (C9).
+// When delayed messages become due, a claim moves those that it does not lease into the ready set.
+// It may advance their ready times only if the caller uses scan cursors, which could otherwise skip
+// them (C9).
 func TestC9ClaimWithoutCursorsKeepsReadyTimes(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)

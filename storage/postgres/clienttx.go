@@ -6,8 +6,9 @@ import (
 )
 
 const (
-	// rescanInterval is how often the scans of the incoming and marked tables restart from the
-	// beginning. A failover that loses commits can restore already processed rows below the cursor.
+	// rescanInterval is how often the "incoming" and "marked" tables are scanned from the beginning
+	// instead of from a cursor. A database failover that loses commits can bring back rows that the
+	// cursor has already passed.
 	rescanInterval = 30 * time.Second
 	// clientTxRows is the maximum number of rows that Ingest or Finish processes in one
 	// transaction.
@@ -17,7 +18,8 @@ const (
 	clientKeyTimeout = 100 * time.Millisecond
 )
 
-// xidCursor is the transaction id at which the next scan of the incoming or marked table starts.
+// xidCursor holds the transaction id at which the next scan for rows written by client transactions
+// starts. The "incoming" and "marked" tables each have one cursor.
 type xidCursor struct {
 	mu    sync.Mutex
 	xid   string
@@ -55,7 +57,7 @@ func (b *xidCursor) reset() {
 	b.xid = "0"
 }
 
-// rowID identifies a row of the incoming or marked table.
+// rowID identifies a row that a client transaction wrote to the "incoming" or "marked" table.
 type rowID struct {
 	xid string
 	seq int64

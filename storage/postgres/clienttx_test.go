@@ -153,8 +153,8 @@ func TestE12Plans(t *testing.T) {
 			require.LessOrEqual(t, plan.buffers(), 120, name)
 		}
 	}
-	// Open a snapshot so that PostgreSQL retains the rows deleted below. Scans that start at the
-	// transaction id cursor must skip those rows.
+	// Keep a REPEATABLE READ transaction open so that PostgreSQL retains the rows deleted below.
+	// Scans that start at a later transaction id must skip those rows.
 	holder := d.connect(t)
 	_, err = holder.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()")
 	require.NoError(t, err)
@@ -167,8 +167,8 @@ func TestE12Plans(t *testing.T) {
 	d.exec(t, "DELETE FROM queuebox.incoming; DELETE FROM queuebox.marked")
 	_, err = d.conn.Exec(t.Context(), "ANALYZE queuebox.incoming; ANALYZE queuebox.marked")
 	require.NoError(t, err)
-	// The transaction id cursor takes effect only when no older transaction is running anywhere in
-	// the cluster.
+	// A scan never starts later than the oldest running transaction in the cluster, so wait for
+	// older transactions to end.
 	require.Eventually(t, func() bool {
 		return d.lines(t, "SELECT (pg_snapshot_xmin(pg_current_snapshot()) >= '"+bound+"'::xid8)::text")[0] == "true"
 	}, time.Minute, 20*time.Millisecond, "an older transaction is still running")
@@ -314,7 +314,8 @@ func TestE12InvalidRowDoesNotBlockIngest(t *testing.T) {
 	require.Equal(t, 1, res.Inserted)
 }
 
-// A settlement mark writes no indexed column, so it is a HOT update (E12).
+// Settling a message in a client transaction changes no indexed column, so PostgreSQL can use a
+// heap-only tuple (HOT) update (E12).
 func TestE12MarkStaysHOT(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "hot")

@@ -8,10 +8,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// completeStep is the fast form of settleStep for completions without a result. It sends only the
-// first item for each message and leaves the status of duplicate items unset. If ordered is set,
-// the caller must have locked the ordering keys, and out.Ready receives the queues that gained a
-// new head.
+// completeStep is a faster form of settleStep for completions that store no result payload. If
+// several items refer to one message, it sends the first and leaves the status of the others unset.
+// Set ordered if the messages have ordering keys, which the caller must lock first. out.Ready then
+// receives the queues in which a parked message was promoted.
 func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *storage.SettleResult) step {
 	reset := func() {
 		clear(out.Items)

@@ -10,7 +10,7 @@ import (
 )
 
 // If an ordering key's next message is locked, a completion neither waits for it nor promotes a
-// later one. SweepKeys promotes the message afterwards (O5, O9).
+// later one. SweepKeys promotes the message afterward (O5, O9).
 func TestO5PromotionStopsAtLockedMessage(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
@@ -55,7 +55,8 @@ func TestO7CompletionOnBlockedKey(t *testing.T) {
 			require.NoError(t, err)
 			refs := refsOf(enqueue(t, d.store, q.ID, 4, withKey("a")))
 			held := claim(t, d.store, q.ID, 10, time.Minute)
-			// Simulate the state after a redrive, in which the head precedes the blocking message.
+			// Simulate the state after a redrive, in which the ordering key's head comes before the
+			// dead message that blocks the key.
 			at := refs[c.blockedBy].Position
 			if c.dead {
 				d.exec(t, `INSERT INTO queuebox.dead (queue_id, position, finish_time, create_time, ready_time, priority, attempt,

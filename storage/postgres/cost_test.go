@@ -117,8 +117,8 @@ func TestClaimsAndRenewalsStayHOT(t *testing.T) {
 		require.NoError(t, err)
 		return updates, hot
 	}
-	// share returns the fraction of f's updates that were HOT. It uses a separate store, because
-	// closing the sessions flushes their statistics.
+	// share returns the fraction of f's updates that were heap-only tuple (HOT) updates. It uses a
+	// separate store, because closing the sessions flushes their statistics.
 	share := func(f func(storage.Store)) float64 {
 		s := open(t, d.config)
 		updates, hot := counts()

@@ -12,18 +12,19 @@ import (
 )
 
 const (
-	// One statement counts up to countSmallPage rows in each of countQueues queues. Larger queues
-	// are then counted separately, countLargePage rows at a time.
+	// Messages are counted in batches. One statement covers up to countQueues queues and reads at
+	// most countSmallPage rows per queue and table. Queues with more rows are then counted one by
+	// one, countLargePage rows at a time.
 	countQueues    = 100
 	countSmallPage = 1000
 	countLargePage = 20000
 )
 
-// tally accumulates a queue's counts across pages.
+// tally accumulates a queue's message counts over several runs of count_page.sql.
 type tally struct {
 	stats storage.QueueStats
 	found bool
-	// The position after which the next page starts in each table, or nil once that table is fully
+	// The position of the last message counted in each table, or nil once that table is fully
 	// counted.
 	live, completed, dead *int64
 }
@@ -35,7 +36,7 @@ func newTally() *tally {
 
 func (y *tally) hasMorePages() bool { return y.live != nil || y.completed != nil || y.dead != nil }
 
-// countedPage is a row of count_page.sql.
+// countedPage holds the counts for one batch of a queue's messages, as returned by count_page.sql.
 type countedPage struct {
 	id                                                                  int32
 	now                                                                 time.Time
@@ -52,7 +53,8 @@ func (p *countedPage) targets() []any {
 	}
 }
 
-// add adds a page's counts to the tally and advances to the next page. limit is the page size.
+// add adds the counts for one batch of messages to the tally and records where the next batch
+// starts. limit is the batch size in rows.
 func (y *tally) add(p *countedPage, limit int64) {
 	st := &y.stats
 	if !y.found {
@@ -69,7 +71,8 @@ func (y *tally) add(p *countedPage, limit int64) {
 	y.live, y.completed, y.dead = nextPage(p.last, p.n, limit), nextPage(p.doneLast, p.doneN, limit), nextPage(p.deadLast, p.deadN, limit)
 }
 
-// nextPage returns the start of the next page, or nil if this page was not full.
+// nextPage returns the position after which counting continues. It returns nil if the last query
+// read fewer than limit rows and so reached the end.
 func nextPage(last *int64, n, limit int64) *int64 {
 	if n < limit {
 		return nil
@@ -77,8 +80,8 @@ func nextPage(last *int64, n, limit int64) *int64 {
 	return last
 }
 
-// countAll counts the messages of the given queues, one page at a time. It runs the callback
-// between pages and stops if the callback fails.
+// countAll counts the messages of the given queues in batches. It runs the callback between batches
+// and stops if the callback fails.
 func (s *Store) countAll(ctx context.Context, ids []int32, between func() error) (map[int32]*tally, error) {
 	all := make(map[int32]*tally, len(ids))
 	limit := int64(countSmallPage)
@@ -168,7 +171,8 @@ func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueSt
 	}, nil
 }
 
-// Count implements storage.Maintenance. A lease in job_lock lets one replica count at a time.
+// Count implements storage.Maintenance. A lease in the job_lock table ensures that only one replica
+// at a time counts the messages of all queues.
 func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
 	if len(p.Queues) > 0 {
 		n, err := s.countAndStore(ctx, p.Queues, func() error { return nil })

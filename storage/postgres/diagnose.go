@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// ClaimFacts implements core.ClaimDriver with one statement, and therefore one snapshot.
+// ClaimFacts implements core.ClaimDriver. It uses one statement, so it sees all tables at the same
+// point in time.
 func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]core.Facts, time.Time, error) {
 	out := make([]core.Facts, len(claims))
 	var now time.Time
@@ -25,7 +26,7 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim)
 // scanFacts decodes a row of diagnose.sql. A message is in at most one of the message, completed
 // and dead tables.
 func scanFacts(r *row) core.Facts {
-	const live, history, completed, dead = 2, 10, 16, 19 // first column of each group
+	const live, history, completed, dead = 2, 10, 16, 19 // index of the first column from each table
 	f := core.Facts{Found: true, OtherTokens: r.int(history+5) > 0, History: core.Record{
 		Action: storage.Action(r.int(history)), Outcome: storage.Outcome(r.int(history + 1)),
 		DeadReason: storage.DeadReason(r.int(history + 2)), SettleTime: r.time(history + 3), AvailableTime: r.time(history + 4),

@@ -10,43 +10,47 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// While an old snapshot is open, an index keeps the entries of deleted rows, and every sweep would
-// rescan all of them. Sweeps therefore record wide ranges that have no live rows and skip them.
+// While a long-running transaction holds an old snapshot, PostgreSQL keeps the index entries of
+// deleted rows, and every sweep would rescan all of them. Sweeps therefore record wide index ranges
+// that contain only deleted rows, and skip these "empty ranges".
 //
-// Positions only increase, so a row can appear in a skipped range only through a redrive or a
-// transaction that stays open longer than rangeLag. A rate-limited recheck finds such rows.
+// Message positions only increase, so a row can appear in an empty range only through a redrive or
+// a transaction that stays open longer than rangeLag. To find such rows, sweeps occasionally scan
+// ("recheck") each empty range again.
 const (
-	// slowPage is the minimum time that a page must take to scan before the sweep records its empty
-	// ranges.
+	// slowPage is how long a sweep query must take before the empty index ranges that it crossed
+	// are recorded for later sweeps to skip.
 	slowPage = 5 * time.Millisecond
 	// minRangeWidth is the width, in positions, of the smallest empty range worth recording.
 	// Positions advance by two per message.
 	minRangeWidth = 1000
 	// maxRanges limits the number of recorded empty ranges. The widest are kept.
 	maxRanges = 128
-	// rangeLag is how long the sweep waits after it first sees a position before an empty range may
-	// extend up to that position. The delay lets inserts with lower positions commit. It is just
-	// under the interval between sweeps.
+	// rangeLag is how long a sweep waits after it first sees a message position before it may treat
+	// the index range just below that position as empty. The delay gives inserts with lower
+	// positions time to commit. It is just under the interval between sweeps.
 	rangeLag = 900 * time.Millisecond
-	// sampleInterval is how often emptyRanges samples the highest position seen.
+	// sampleInterval is how often emptyRanges records the highest message position that sweeps have
+	// seen.
 	sampleInterval = rangeLag / 8
-	// recheckInterval is the minimum time between rechecks of an empty range.
+	// recheckInterval is the minimum time before an index range that was found empty is scanned
+	// again.
 	recheckInterval = 10 * time.Second
-	// Each sweep spends about recheckBudget on rechecking empty ranges, in at most recheckChunks
-	// chunks. The chunk size adapts between minChunk and maxChunk so that a chunk takes about
-	// chunkTime.
+	// Each sweep spends about recheckBudget, in at most recheckChunks queries, on checking that the
+	// index ranges it skips are still empty. Each query covers between minChunk and maxChunk
+	// positions. That number is adjusted so that a query takes about chunkTime.
 	recheckBudget = 50 * time.Millisecond
 	recheckChunks = 16
 	chunkTime     = 20 * time.Millisecond
 	minChunk      = minRangeWidth
 	maxChunk      = 1 << 40
-	// After the scan of a page times out, later pages span at most firstWidth positions. Further
+	// After a sweep query times out, later queries scan at most firstWidth positions each. Further
 	// timeouts reduce that limit, down to minWidth.
 	firstWidth = 1 << 18
 	minWidth   = 1 << 12
 )
 
-// maxRef sorts after every row.
+// maxRef is greater than the reference of any row. It marks the end of an unbounded index range.
 var maxRef = storage.Ref{QueueID: math.MaxInt32, Position: math.MaxInt64} //nolint:gochecknoglobals // Never modified.
 
 // successor returns the smallest reference greater than r.
@@ -75,7 +79,8 @@ type emptyRange struct {
 	indexRange
 
 	seen time.Time // when the last scan of the range started
-	// The progress, start time and accumulated duration of the current recheck.
+	// A range is rescanned in several queries. These fields record how far the current rescan has
+	// gotten, when it started and how long its queries have taken.
 	done  storage.Ref
 	begun time.Time
 	took  time.Duration
@@ -89,8 +94,9 @@ type positionSample struct {
 	newest   int64
 }
 
-// emptyRanges tracks the sorted empty ranges of one index. For the ordering key index, references
-// have queue 0 and the key id as their position.
+// emptyRanges tracks the ranges of one index that contain only deleted rows, so that sweeps can
+// skip them. The ranges are sorted. For the ordering key index, each storage.Ref has QueueID 0 and
+// the ordering key's id as its Position.
 type emptyRanges struct {
 	mu     sync.Mutex
 	empty  []emptyRange
@@ -100,8 +106,8 @@ type emptyRanges struct {
 	// oldest first.
 	newest, stable int64
 	samples        []positionSample
-	// chunk is the number of positions that one recheck statement covers. width is the maximum
-	// number of positions that a page spans, or 0 for no limit.
+	// chunk is the number of positions that one query covers when it rescans an empty range. width
+	// is the maximum number of positions that a regular sweep query covers, or 0 for no limit.
 	chunk, width int64
 	slowPage     time.Duration // overridden in tests
 }
@@ -110,8 +116,8 @@ func newEmptyRanges() *emptyRanges {
 	return &emptyRanges{queues: map[int32]struct{}{}, chunk: 20 * minRangeWidth, slowPage: slowPage}
 }
 
-// toScan returns the index ranges to scan for the page that follows the given row, leaving out the
-// recorded empty ranges.
+// toScan returns the index ranges that the next sweep query should scan. They start after the given
+// row and leave out the ranges known to be empty.
 func (s *emptyRanges) toScan(last storage.Ref) []indexRange {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,7 +139,7 @@ func (s *emptyRanges) toScan(last storage.Ref) []indexRange {
 	return append(out, indexRange{from, to})
 }
 
-// recordTimeout narrows later pages after a page has timed out.
+// recordTimeout reduces the range of positions that each sweep query scans after a query times out.
 func (s *emptyRanges) recordTimeout() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,9 +150,10 @@ func (s *emptyRanges) recordTimeout() {
 	}
 }
 
-// recordPage records the gaps between the live rows of a scanned page as empty ranges. rows lists
-// those rows in order, or is nil if the scan was too fast for gaps to matter. full is true if the
-// scan hit its row limit and so covered nothing beyond the last row.
+// recordPage records the gaps between the rows that a sweep query found, so that later sweeps skip
+// them. rows lists those rows in order, or is nil if the query was so fast that skipping is not
+// worthwhile. full is true if the query hit its row limit and so covered nothing beyond the last
+// row.
 func (s *emptyRanges) recordPage(now time.Time, parts []indexRange, newest int64, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -217,7 +224,8 @@ func (s *emptyRanges) add(now time.Time, from storage.Ref, to int64) {
 	}
 }
 
-// compact sorts the ranges, merges adjacent ones and keeps the widest maxRanges.
+// compact sorts the empty ranges and merges adjacent ones. If more than maxRanges remain, it drops
+// the narrowest.
 func (s *emptyRanges) compact() {
 	slices.SortFunc(s.empty, func(a, b emptyRange) int { return core.CompareRefs(a.from, b.from) })
 	out := s.empty[:0]
@@ -273,8 +281,9 @@ func (s *emptyRanges) nextRecheck(now time.Time) (chunk indexRange, ok bool) {
 	return indexRange{next.done, to}, true
 }
 
-// recordRecheck records a rechecked chunk and stops skipping the live rows found in it. full is
-// true if the scan hit its row limit and so covered nothing beyond the last row.
+// recordRecheck records the result of rescanning chunk, which is part of an empty range. Later
+// sweeps no longer skip the rows found there. full is true if the scan hit its row limit and so
+// covered nothing beyond the last row.
 func (s *emptyRanges) recordRecheck(chunk indexRange, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

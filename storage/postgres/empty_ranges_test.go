@@ -53,8 +53,8 @@ func (x *index) read(p indexRange, limit int) (rows refSet, took time.Duration) 
 	return rows, time.Duration(len(x.dead.in(p))+len(rows)) * time.Microsecond
 }
 
-// Simulate random inserts, deletes and redrives under an old snapshot. Sweeps must see every live
-// row within a minute, and their cost must stay bounded (C18).
+// Simulate random inserts, deletes and redrives on an index that keeps the entries of deleted rows.
+// Sweeps must see every live row within a minute, and their cost must stay bounded (C18).
 func TestC18EmptyRangesSimulation(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -150,8 +150,8 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 	}
 }
 
-// An empty range must not extend up to a position until rangeLag after that position is first seen,
-// because rows just below it may be about to commit (C18, W7).
+// Sweeps must not skip the index range just below a newly seen position until rangeLag has passed,
+// because inserts in that range may be about to commit (C18, W7).
 func TestC18EmptyRangeExcludesRecentPositions(t *testing.T) {
 	s := newEmptyRanges()
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)

@@ -123,7 +123,7 @@ func (c columns) sparseArgs() []any {
 	}
 }
 
-// omitZeros returns an empty slice if all values are zero, and values otherwise.
+// omitZeros returns an empty slice if every element is zero. Otherwise it returns its argument.
 func omitZeros[T comparable](values []T) []T {
 	var zero T
 	for _, v := range values {

@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// keyTries limits the attempts of a transaction whose idempotency key is deleted concurrently.
+// keyTries is the maximum number of times that a transaction runs if its idempotency keys keep
+// being deleted concurrently.
 const keyTries = 3
 
 // briefLockTimeout limits the wait for an idempotency key while ordering keys are locked, so that
@@ -111,8 +112,8 @@ type reservation struct {
 
 // reserve builds the steps that allocate positions for messages and lock their idempotency keys.
 // Running the steps fills in the returned reservation. Set ordering if the transaction has locked
-// ordering keys; the steps then lower a nonzero lock timeout to briefLockTimeout and restore it
-// afterwards.
+// ordering keys. If wait is nonzero, the steps then wait at most briefLockTimeout for each
+// idempotency key.
 func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, ordering bool) *reservation {
 	var (
 		n       = len(messages)
@@ -217,7 +218,8 @@ func planKeyed(messages []storage.NewMessage, reserved *reservation) (p keyedPla
 	return p
 }
 
-// reassignKeys returns the step, if any, that points freed idempotency keys at new messages (E5).
+// reassignKeys returns the step, if one is needed, that assigns existing idempotency keys to new
+// messages because the original messages are no longer retained (E5).
 func (s *Store) reassignKeys(p *keyedPlan) []step {
 	if len(p.reassign.ids) == 0 {
 		return nil

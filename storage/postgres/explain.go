@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Explain implements storage.Inspector. It reads everything from one snapshot.
+// Explain implements storage.Inspector. It reads the message and the state of its queue from one
+// consistent database snapshot.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {
 	var (
 		out                     storage.Explanation

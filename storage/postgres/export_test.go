@@ -53,7 +53,7 @@ func (v *Vacuumer) Vacuum(ctx context.Context, s *Store, rows int64) ([]string, 
 	return s.vacuum(ctx, v.v, rows)
 }
 
-// SetOldSnapshotAge sets the snapshot age that triggers a warning.
+// SetOldSnapshotAge sets the age at which a transaction that hinders VACUUM triggers a warning.
 func (v *Vacuumer) SetOldSnapshotAge(age time.Duration) { v.v.warnAge = age }
 
 // Backoff returns the time until the table may be vacuumed again.

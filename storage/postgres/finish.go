@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// mark is a settlement mark: a row of the marked table.
+// mark is a row of the "marked" table. It identifies a message that a client transaction has
+// settled.
 type mark struct {
 	rowID
 

@@ -20,7 +20,8 @@ func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mo
 
 // completeOnce completes a message and enqueues its follow-ups in one transaction (S10). The first
 // round trip locks the ordering and idempotency keys (D12), allocates positions and settles the
-// message. If that succeeds, the second inserts the follow-ups and promotes new heads.
+// message. If that succeeds, the second inserts the follow-ups and promotes the next message of
+// each ordering key.
 func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait storage.LockWait) (out storage.SettleResult, again bool, err error) {
 	var (
 		ordering       = orderingKeys(it.FollowUps)
@@ -88,7 +89,8 @@ func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storag
 	)
 }
 
-// fromFollowUps decodes the queue id and position pairs stored with a completed message.
+// fromFollowUps converts a completed message's follow_ups column, which holds alternating queue ids
+// and positions, to message references.
 func fromFollowUps(pairs []int64) []storage.Ref {
 	var refs []storage.Ref
 	for i := 0; i+1 < len(pairs); i += 2 {

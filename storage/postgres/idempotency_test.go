@@ -27,7 +27,8 @@ func TestE2E5ConcurrentReuseOfExpiredKey(t *testing.T) {
 	// Expire the completed message.
 	d.exec(t, "UPDATE queuebox.queue SET completed_retention_us = 0 WHERE queue_id = $1", q.ID)
 
-	// Lock the idempotency key so that every enqueue takes its snapshot before any can proceed.
+	// Lock the idempotency key so that every enqueue starts, and sees the expired key, before any
+	// can proceed.
 	held := d.connect(t)
 	tx, err := held.Begin(t.Context())
 	require.NoError(t, err)

@@ -140,7 +140,8 @@ func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
 	return nil
 }
 
-// deferKeys records the ordering keys of rows that were not ingested.
+// deferKeys records the ordering keys of rows that were not ingested, so that later rows with the
+// same keys are not ingested ahead of them.
 func (p *ingester) deferKeys(rows []incoming) {
 	for _, r := range rows {
 		if r.orderingKey != "" {

@@ -43,8 +43,9 @@ func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, behind
 	return which, behind
 }
 
-// withKeys wraps steps so that the transaction first locks the ordering keys of refs (D12) and
-// finally promotes their heads. If ready is not nil, it receives the queues that gained a new head.
+// withKeys adds two steps around the given ones. The first locks the ordering keys of the messages
+// in refs (D12), and the last updates the head of each of those keys. If ready is not nil, it
+// receives the queues in which a parked message was promoted.
 func (s *Store) withKeys(refs []storage.Ref, wait storage.LockWait, ready *[]int32, steps ...step) []step {
 	return s.lockAndPromote(s.sql.lockKeys, refs, wait, ready, steps)
 }
@@ -95,12 +96,13 @@ func blockKeyDeletionOnRetry(wait storage.LockWait) []step {
 	return steps
 }
 
-// promoteStep returns a step that gives each ordering key locked by the transaction its correct
-// head. If ready is not nil, it receives the queues that gained a new head.
+// promoteStep returns a step that updates the head (the one claimable message) of each ordering key
+// that the transaction has locked. If ready is not nil, it receives the queues in which a parked
+// message was promoted.
 func (s *Store) promoteStep(ready *[]int32) step { return s.headsStep(ready, nil) }
 
-// headsStep is like promoteStep, but also sets *skipped if a locked message row prevented a change
-// of head.
+// headsStep is like promoteStep, but also sets *skipped if an ordering key's head could not be
+// changed because another transaction had locked a message row.
 func (s *Store) headsStep(ready *[]int32, skipped *bool) step {
 	return step{sql: s.sql.promote, scan: scanEach(
 		func() {
@@ -142,8 +144,9 @@ func splitRefs(refs []storage.Ref) (ids []int32, positions []int64) {
 	return ids, positions
 }
 
-// keyConflict reports whether an insert failed because its ordering key was created or deleted
-// concurrently. The statement signals this with a null stage.
+// keyConflict reports whether a message insert failed because its ordering key was created or
+// deleted concurrently. The insert signals this by deliberately violating the NOT NULL constraint
+// on the stage column.
 func keyConflict(err error) bool { return nullColumn(err) == "stage" }
 
 // nullColumn returns the column of a NOT NULL violation, or "" for any other error.

@@ -95,8 +95,8 @@ func TestL1ClaimStatementCount(t *testing.T) {
 	require.Equal(t, 4, n, "lock, fill, state, ROLLBACK")
 }
 
-// Row versions kept by an old snapshot must not slow down claims on a queue with in-flight and rate
-// limits.
+// Obsolete row versions that a long-running transaction preserves must not slow down claims on a
+// queue with in-flight and rate limits.
 func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	need.Slow(t, "makes thousands of claims")
 	const rounds = 2000

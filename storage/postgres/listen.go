@@ -31,8 +31,10 @@ const (
 	warnEvery = 15
 )
 
-// Notify implements storage.Notifier. Each payload is a comma-separated list of s<sender in hex>,
-// <queue id>[@<ready time in microseconds>] and, for changed claims, c<queue id>:<position>.
+// Notify implements storage.Notifier. Each NOTIFY payload is a comma-separated list of entries.
+// "s<id in hex>" identifies the sender. "<queue id>" announces a queue and may be followed by
+// "@<ready time in Unix microseconds>". "c<queue id>:<position>" identifies a message whose claim
+// has changed.
 func (s *Store) Notify(ctx context.Context, n storage.Notice) error {
 	if s.listen == nil {
 		return nil
@@ -112,7 +114,8 @@ func parseNotice(payload string) storage.Notice {
 	return n
 }
 
-// parseQueueReady decodes a queue entry of a payload.
+// parseQueueReady decodes a NOTIFY payload entry that consists of a queue id, optionally followed
+// by "@" and a ready time in Unix microseconds.
 func parseQueueReady(entry string) (storage.QueueReady, bool) {
 	queue, at, timed := strings.Cut(entry, "@")
 	id, err := strconv.ParseInt(queue, 10, 32)
@@ -135,7 +138,7 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 	if s.listen == nil {
 		return fmt.Errorf("postgres: listen: %w: LISTEN does not work through a transaction-mode pooler; set --listen-url to a direct address", storage.ErrNotSupported)
 	}
-	failures := 0 // consecutive failed attempts
+	failures := 0 // consecutive connection failures
 	restored := func(connected bool) {
 		if failures > 0 {
 			s.log.InfoContext(ctx, "notification connection restored", "tries", failures)

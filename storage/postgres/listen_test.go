@@ -81,7 +81,7 @@ func TestNotificationsReachOtherReplica(t *testing.T) {
 	for _, id := range many {
 		require.Equal(t, id, await(t, l.wakes, "one of many"))
 	}
-	// A notice with many claims is split across payloads.
+	// A notice that lists many claims is split across several NOTIFY payloads.
 	refs := make([]storage.Ref, 600)
 	for i := range refs {
 		refs[i] = storage.Ref{QueueID: 2000000000, Position: 1<<62 + int64(i)}

@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
-// sweepAll sweeps every page and returns the totals.
+// sweepAll calls Sweep until it has scanned every message, and returns the totals.
 func sweepAll(t testing.TB, s storage.Store, limit int) (sum storage.SweepResult) {
 	t.Helper()
 	for {
@@ -46,7 +46,7 @@ func retainAll(t testing.TB, s storage.Store) (sum storage.RetainResult) {
 
 const expiredShape = "0, 1, now() - interval '1 hour', now() - interval '1 minute', gen_random_uuid(), 0"
 
-// Sweeping one page of messages reads only that page's ranges of the primary key index (C12, C18).
+// A sweep query reads only the requested ranges of the primary key index (C12, C18).
 func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "plan")

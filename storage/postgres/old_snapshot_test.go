@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// snapshot keeps a snapshot open in another session until end is called.
+// snapshot keeps a transaction open in another session, so that PostgreSQL cannot clean up deleted
+// rows. The returned function ends the transaction.
 func (d *database) snapshot(t *testing.T) (end func()) {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())
@@ -74,8 +75,8 @@ func (d *database) blocks(t *testing.T, part string) (blocks float64) {
 
 const resetStats = "SELECT pg_stat_statements_reset(0, (SELECT oid FROM pg_database WHERE datname = current_database()), 0)"
 
-// An old snapshot keeps deleted messages in the indexes. The cost of a sweep must not grow with
-// their number (C12, C18).
+// A long-running transaction keeps deleted messages in the indexes. The cost of a sweep must not
+// grow with their number (C12, C18).
 func TestC12C18OldSnapshotDoesNotSlowSweep(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
@@ -101,15 +102,15 @@ func TestC12C18OldSnapshotDoesNotSlowSweep(t *testing.T) {
 	messages, _ := k.SkippedRanges()
 	t.Logf("blocks per statement: %.0f; %d ranges skipped", read, messages)
 	require.Positive(t, messages)
-	// Each sweep should read only the recently deleted rows and the parts of the empty ranges that
-	// it rechecks.
+	// Each sweep should read only the recently deleted rows and a small part of the index ranges
+	// that earlier sweeps found empty.
 	for _, blocks := range read {
 		require.Less(t, blocks, 2.5*deleted)
 	}
 }
 
-// Under an old snapshot, SweepKeys, enqueues and settlements must not slow down as deleted messages
-// of the same ordering keys accumulate (C12, O9).
+// A long-running transaction keeps deleted messages in the indexes. SweepKeys, enqueues and
+// settlements must not slow down as those messages accumulate for an ordering key (C12, O9).
 func TestC12O9OldSnapshotDoesNotSlowKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
@@ -141,8 +142,8 @@ func TestC12O9OldSnapshotDoesNotSlowKeys(t *testing.T) {
 	}
 }
 
-// A late commit or a redrive can put a row into a range that the sweep skips. The periodic recheck
-// must find it within 30 seconds (C18, W7).
+// A late commit or a redrive can put a message into an index range that the sweep skips as empty.
+// The periodic rescan of such ranges must find the message within 30 seconds (C18, W7).
 func TestC18W7RecheckFindsRowsInSkippedRange(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// pager returns the core.Pager with which Redrive and Purge process messages one page at a time.
+// pager returns the core.Pager with which Redrive and Purge process messages in batches.
 func (s *Store) pager() core.Pager {
 	return core.Pager{TxRows: 500, DryRunRows: 10_000, Now: s.Now, Scan: s.scanTable}
 }
@@ -35,8 +35,9 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 	return out, err
 }
 
-// keyedMatches returns the matches that have ordering keys, and those keys as statement arguments.
-// With blocking set, it returns only dead messages that block their keys.
+// keyedMatches returns the messages in rows that have ordering keys. It also returns those ordering
+// keys as statement arguments. If blocking is true, it includes only dead messages that block their
+// ordering keys.
 func keyedMatches(queueID int32, rows []core.Match, blocking bool) (refs []storage.Ref, keys []any) {
 	var names []string
 	for _, m := range rows {
@@ -58,9 +59,9 @@ func (s *Store) lockNamesSQL(skipLocked bool) string {
 // keys locked while they wait.
 const operatorKeyTimeout = "SELECT set_config('lock_timeout', '100ms', true)"
 
-// runWithKeyLocks locks ordering keys, runs st and promotes new heads in one transaction. After a
-// lock timeout, it retries and skips the keys that other transactions have locked. See headsStep
-// for the ready and skipped parameters.
+// runWithKeyLocks locks ordering keys, runs st and updates the head of each key, all in one
+// transaction. After a lock timeout, it retries and skips the keys that other transactions have
+// locked. See headsStep for the ready and skipped parameters.
 func (s *Store) runWithKeyLocks(ctx context.Context, op string, lock func(skipLocked bool) []step, ready *[]int32, skipped *bool, st step) error {
 	steps := func(skipLocked bool) []step {
 		all := append([]step{{sql: operatorKeyTimeout}}, lock(skipLocked)...)

@@ -132,12 +132,13 @@ func TestO2EarlierMessageDuringOpenClaim(t *testing.T) {
 	}
 }
 
-// A claim must not lease a head that was parked between the claim's snapshot and its row lock (O2).
+// A claim statement must not lease a message that was parked after the statement started but before
+// it locked the row (O2).
 func TestO2ClaimRechecksUnderLock(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "again")
-	// Replace the clock function with one that waits for an advisory lock, to pause the claim after
-	// it takes its snapshot.
+	// Replace the clock function with one that waits for an advisory lock. This pauses the claim
+	// statement after it has started but before it locks any row.
 	d.exec(t, `CREATE SCHEMA gate;
 		CREATE FUNCTION gate.statement_timestamp() RETURNS timestamptz LANGUAGE plpgsql STABLE AS
 		$$ BEGIN PERFORM pg_advisory_xact_lock_shared(4711); RETURN pg_catalog.statement_timestamp(); END $$;`)
@@ -256,7 +257,7 @@ func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 			require.Equal(t, []storage.Ref{r.value.Items[0].Ref, r.value.Items[1].Ref}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 		})
 	}
-	// If the ordering key is missing on every attempt, Enqueue fails with a retryable error.
+	// If the ordering key is still missing after every retry, Enqueue fails with a retryable error.
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "vanish")
 	d.exec(t, `CREATE FUNCTION queuebox.never() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
@@ -397,8 +398,9 @@ func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 	require.Empty(t, d.lines(t, "SELECT key_id::text FROM queuebox.message WHERE key_id IS NOT NULL GROUP BY key_id HAVING min(stage) = 2"), "keys without a head")
 }
 
-// An ordering key is deleted and recreated while an enqueue waits for an idempotency key. That
-// enqueue must allocate a new position under the new key's lock (O1, O5).
+// An ordering key is deleted and recreated while an enqueue waits for an idempotency key. The
+// enqueue must lock the recreated ordering key and then allocate a new position for its message
+// (O1, O5).
 func TestO5KeyRecreatedDuringEnqueue(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "came back")

@@ -11,8 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Sweep dead-letters a head whose last lease expired, whether it scans for the message or is given
-// its reference. The ordering key then advances or blocks according to the ordering mode (C18, O7).
+// Sweep dead-letters an ordering key's head when the lease of its last delivery attempt expires,
+// whether Sweep scans for the message or is given its reference. The queue's ordering mode then
+// decides whether the key's next message is delivered or blocked (C18, O7).
 func TestC18SweepAdvancesKey(t *testing.T) {
 	for _, mode := range []storage.OrderingMode{storage.OrderingSkipDead, storage.OrderingBlockOnDead} {
 		for _, named := range []bool{false, true} {
@@ -76,7 +77,8 @@ func TestSweepSkipsLockedKeys(t *testing.T) {
 	require.Equal(t, 1, r.Expired)
 }
 
-// SweepKeys deletes unused ordering keys and completes promotions that a row lock prevented (O9).
+// SweepKeys deletes unused ordering keys. It also promotes a parked message that could not be
+// promoted earlier because its row was locked (O9).
 func TestSweepKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")

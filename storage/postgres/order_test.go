@@ -74,15 +74,15 @@ func TestO7DeadHeadBlocksKey(t *testing.T) {
 	stats, err := d.store.QueueStats(t.Context(), q.ID)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, stats.Blocked)
-	// After the dead message is deleted, the next promotion clears the block.
+	// After the dead message is deleted, the next run of promote.sql unblocks the ordering key.
 	d.exec(t, "DELETE FROM queuebox.dead")
 	d.promote(t, "a")
 	require.Equal(t, refs[1:], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(blocked_by)::text FROM queuebox.ordering_key"))
 }
 
-// A redriven earlier message of an ordering key replaces an unleased head but waits for a leased
-// one (O7).
+// A redriven message that precedes the head of its ordering key becomes the new head. If the
+// current head is leased, the redriven message waits until that claim ends (O7).
 func TestO7EarlierMessageBecomesHead(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "front")

@@ -190,7 +190,8 @@ func TestC12PlansArePinned(t *testing.T) {
 				t.Helper()
 				plan := p.explain(t, name, args...)
 				requireIndexPlan(t, name, plan)
-				// Page splits and pruning add temporary costs, so take the best of several runs.
+				// Index page splits and the pruning of old row versions occasionally touch extra
+				// buffers, so take the best of several runs.
 				limit := 10*items + 40
 				for n := range 12 {
 					if n > 1 && plan.buffers() <= limit {

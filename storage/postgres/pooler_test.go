@@ -23,7 +23,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// The store works without session state (W6).
+// The store works with pooler=transaction, in which it uses no session settings or prepared
+// statements (W6).
 func TestW6TransactionModeWithoutPooler(t *testing.T) {
 	d := newDatabase(t, false)
 	smokeTest(t, open(t, postgres.Config{URL: d.url + "&pooler=transaction"}), "sessionless")
@@ -110,7 +111,7 @@ func TestW6PgBouncer(t *testing.T) {
 		}
 	}
 	require.EqualValues(t, runs, removed.Load(), "each run's key must be removed exactly once")
-	// Cancelling running statements must not break the pooler.
+	// Canceling running statements must not break the pooler.
 	q := queue(t, s, "leaving")
 	enqueue(t, s, q.ID, 50)
 	var wg sync.WaitGroup

@@ -60,8 +60,9 @@ type Store struct {
 	// limited holds the queues that had an in-flight or rate limit at their last claim. It only
 	// selects which statement to try first; the statements enforce the limits.
 	limited queueSet
-	// skipFastPath holds the queues for which claim_ready.sql last returned nothing. They use
-	// claim.sql until it returns rows that claim_ready.sql could have claimed.
+	// skipFastPath holds the queues for which the fast claim statement, claim_ready.sql, last
+	// returned nothing. Claims on these queues go straight to claim.sql until it finds messages
+	// that the fast statement could have claimed.
 	skipFastPath queueSet
 
 	retainLock sync.Mutex // guards retainKeys
@@ -101,7 +102,7 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 		incomingCursor: newXIDCursor(), markedCursor: newXIDCursor(),
 		emptyMessages: newEmptyRanges(), emptyKeys: newEmptyRanges(), slowKeyLookup: slowKeyLookup,
 	}
-	// A claim statement briefly locks rows that another claim leased after its snapshot was taken.
+	// A claim statement can briefly lock messages that a concurrent claim has just leased.
 	// Settlements and renewals can therefore find many rows locked for a moment, so allow retries
 	// even for batched requests.
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 2, MinRetryRows: 5, Retries: 8, BatchedRetries: 3})
@@ -226,7 +227,7 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// scanOne returns a scanner for the first row. It fails if there is no row.
+// scanOne returns a function that calls scan for the first result row, or fails if there is no row.
 func scanOne(scan func(pgx.Rows) error) func(pgx.Rows) error {
 	return func(rows pgx.Rows) error {
 		if !rows.Next() {
@@ -239,8 +240,8 @@ func scanOne(scan func(pgx.Rows) error) func(pgx.Rows) error {
 	}
 }
 
-// scanEach returns a scanner for all rows. The scanner first calls reset, if it is not nil, to
-// discard the results of any earlier attempt of the transaction.
+// scanEach returns a function that calls scan for every result row. That function first calls
+// reset, if it is not nil, so that a retried transaction discards its earlier results.
 func scanEach(reset func(), scan func(pgx.Rows) error) func(pgx.Rows) error {
 	return func(rows pgx.Rows) error {
 		if reset != nil {

@@ -13,8 +13,9 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.Batch
 	return s.pager().Purge(ctx, p, s.purge)
 }
 
-// purge deletes a page of messages. It first locks the ordering keys of pending messages and of
-// dead messages that block their keys, because deleting those can promote a new head.
+// purge deletes a batch of messages. Deleting a pending message, or a dead message that blocks its
+// ordering key, can make the key's next message claimable. purge therefore locks those ordering
+// keys first.
 func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, rows []core.Match) (out storage.BatchResult, err error) {
 	f.Positions = core.MatchIDs(rows)
 	st := step{scan: scanBatchResult(&out)}

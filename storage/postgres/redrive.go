@@ -28,7 +28,8 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 	if err != nil {
 		return out, err
 	}
-	// Redriven messages keep their positions, which may lie in ranges that the sweep skips.
+	// Redriven messages keep their positions, which may lie in index ranges that the sweep skips as
+	// empty. Make the sweep scan those positions again.
 	for _, m := range rows {
 		s.emptyMessages.markLive(storage.Ref{QueueID: p.Filter.QueueID, Position: m.ID})
 	}

@@ -28,8 +28,8 @@ func (d *database) finishAll(t testing.TB, queueID int32, table string) {
 		SELECT queue_id, position, token, finish_time, 3, 3, 1 FROM queuebox.%s WHERE queue_id = %d`, table, queueID))
 }
 
-// Redrive and purge use index lookups and read a bounded number of pages, regardless of table
-// statistics (C12, D6).
+// Redrive and purge use index lookups and read a bounded number of database buffers, regardless of
+// table statistics (C12, D6).
 func TestC12RedriveAndPurgePlans(t *testing.T) {
 	const rows, batch = 20000, 100
 	for _, at := range []string{"empty", "full"} {

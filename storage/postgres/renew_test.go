@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Duplicate items in a batch must all be applied, not mistaken for locked rows (R5).
+// If a batch renews the same claim many times, every renewal must succeed. The duplicates must not
+// be mistaken for locked rows (R5).
 func TestR5ManyDuplicateRenewals(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "twice")

@@ -79,8 +79,8 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 	st.scan = scanOne(func(r pgx.Rows) error { return r.Scan(&now, &count) })
 	steps := []step{st}
 	if len(ordered) > 0 {
-		// Run promotion too: if an earlier message of the ordering key was redriven during the
-		// claim, it must replace the unclaimed message as the head (O7).
+		// Also update the head of each ordering key. If an earlier message was redriven while the
+		// claim was held, it must be delivered before the unclaimed message (O7).
 		steps = s.withKeys(ordered, 0, nil, st)
 	}
 	if err := s.write(ctx, "unclaim", steps...); err != nil {

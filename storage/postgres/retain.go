@@ -10,20 +10,23 @@ import (
 )
 
 const (
-	// retainRows and retainBytes limit what one statement deletes.
+	// retainRows and retainBytes are the maximum number of rows and payload bytes that one
+	// retention statement deletes.
 	retainRows  = 1000
 	retainBytes = 16 << 20
 	// retainStatements limits the number of statements per Retain call.
 	retainStatements = 20
-	// retainKeyRows is the page size for deleting a partition's idempotency keys.
+	// retainKeyRows is the number of messages whose idempotency keys one statement deletes before
+	// their partition is dropped.
 	retainKeyRows = 2000
 	// dropWindow is how long expired rows may wait for their partition to be dropped instead of
 	// being deleted individually. Reads already exclude them.
 	dropWindow = 3 * time.Hour
 )
 
-// expiredPartition is an hourly partition that is past one queue's retention. If queueID is nil, it
-// has expired for all queues and can be dropped.
+// expiredPartition is an hourly partition that is older than the retention period of the queue
+// identified by queueID. If queueID is nil, the partition has expired for all queues and can be
+// dropped.
 type expiredPartition struct {
 	parent, name string
 	from, until  time.Time

@@ -87,7 +87,7 @@ func TestD2D8Failures(t *testing.T) {
 	d.exec(t, "DROP TRIGGER broken ON queuebox.message")
 }
 
-// When a call's context ends during a lock wait, its statement is cancelled and has no later
+// When a call's context ends during a lock wait, its statement is canceled and has no later
 // effect.
 func TestCancelledCallHasNoEffect(t *testing.T) {
 	d := newDatabase(t, false)

@@ -36,20 +36,21 @@ const (
 	beginSnapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 )
 
-// step is one statement of a transaction. scan must reset its results, because the transaction may
-// be retried.
+// step is one statement of a transaction. Its scan function runs again if the transaction is
+// retried, so it must first discard any earlier results.
 type step struct {
 	sql  string
 	args []any
 	scan func(pgx.Rows) error
-	// retryOnly marks a step that is skipped on the transaction's first attempt.
+	// retryOnly marks a step that runs only when the transaction is retried.
 	retryOnly bool
 }
 
 // setUp returns the hook that configures a new connection.
 func setUp(pooled bool) func(context.Context, *pgx.Conn) error {
 	return func(ctx context.Context, c *pgx.Conn) error {
-		// pgx cannot infer these types behind a pooler, where it does not describe statements.
+		// Behind a connection pooler, pgx does not ask the server for parameter types, so register
+		// the UUID types explicitly.
 		c.TypeMap().RegisterDefaultPgType([][16]byte(nil), "_uuid")
 		c.TypeMap().RegisterDefaultPgType([]*[16]byte(nil), "_uuid")
 		c.TypeMap().RegisterDefaultPgType([16]byte{}, "uuid")
@@ -105,7 +106,8 @@ func (s *Store) beginSteps(sql string) []step {
 	return []step{{sql: sql}}
 }
 
-// snapshot runs read-only steps on a single snapshot, in one round trip.
+// snapshot runs read-only steps in one round trip. It uses a REPEATABLE READ transaction so that
+// all steps see the same data.
 func (s *Store) snapshot(ctx context.Context, op string, steps ...step) error {
 	steps = slices.Concat(s.beginSteps(beginSnapshot), steps, []step{{sql: "COMMIT"}})
 	return s.withConn(ctx, op, false, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })

@@ -24,14 +24,14 @@ func (s claimDriver) WaitRow(ctx context.Context, ref storage.Ref) error {
 }
 
 // TrySettle implements core.ClaimDriver in one round trip. If the messages have ordering keys, it
-// locks the keys first and promotes the next heads afterwards.
+// locks the keys first and promotes each key's next message afterward.
 func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, mode core.LockMode) (storage.SettleResult, error) {
 	out := storage.SettleResult{Items: make([]storage.Settled, len(items))}
 	var keyedRefs []storage.Ref
 	if core.Keyed(items[0].Ref) {
 		keyedRefs = core.Map(items, func(it storage.Settlement) storage.Ref { return it.Ref })
 	}
-	// Completions without a result have a much cheaper statement of their own.
+	// A batch that has only completions without a result payload can use a much cheaper statement.
 	simple := !slices.ContainsFunc(items, func(it storage.Settlement) bool { return it.Action != storage.ActionComplete || it.Result != nil })
 	var steps []step
 	switch {
@@ -50,7 +50,8 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 	return out, err
 }
 
-// settleStep runs a variant of settle.sql and stores a result for each item whose row it locked.
+// settleStep returns a step that runs sql, a variant of settle.sql. The step stores a result in out
+// for each settlement whose message row it was able to lock.
 func settleStep(sql string, items []storage.Settlement, out *storage.SettleResult) step {
 	n := len(items)
 	ids, positions, tokens, actions := make([]int32, n), make([]int64, n), make([][16]byte, n), make([]int16, n)

@@ -19,8 +19,9 @@ const (
 	sweepBytes = 4 << 20
 )
 
-// Sweep implements storage.Maintenance. It sweeps a page of messages with one statement. Messages
-// with ordering keys are finished in separate transactions that lock their keys.
+// Sweep implements storage.Maintenance. One statement scans a batch of messages and moves the
+// undeliverable ones to the dead table. Messages with ordering keys are moved in separate
+// transactions that lock those keys.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	return s.sweepAt(ctx, p, time.Now()) //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
@@ -40,8 +41,8 @@ func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 	return sum, s.sweepKeyed(ctx, ordered, &sum)
 }
 
-// sweepLive sweeps one page of live messages. Before the first page, it rechecks some of the empty
-// index ranges that sweeps skip.
+// sweepLive sweeps up to limit live messages that follow the given reference. When it starts from
+// the beginning of the table, it first rescans some of the index ranges that sweeps skip as empty.
 func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, now time.Time) (sum storage.SweepResult, err error) {
 	for spent := time.Duration(0); after == (storage.Ref{}) && spent < recheckBudget; {
 		chunk, ok := s.emptyMessages.nextRecheck(now)
@@ -74,8 +75,8 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 	return sum, s.sweepAdd(ctx, page, &sum)
 }
 
-// sweepAdd adds a page's counts to sum and finishes the page's undeliverable messages that have
-// ordering keys.
+// sweepAdd adds the counts from one sweep statement to sum. It then finishes the undeliverable
+// messages that the statement left because they have ordering keys.
 func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.SweepResult) error {
 	sum.Dead += page.Dead
 	sum.Expired += page.Expired
@@ -119,7 +120,8 @@ func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool,
 	}
 }
 
-// sweepPage selects the rows for one sweep statement, by reference or by range.
+// sweepPage specifies the messages that one sweep statement checks, either as a list of references
+// or as index ranges.
 type sweepPage struct {
 	refs     []storage.Ref
 	parts    []indexRange

@@ -17,15 +17,16 @@ import (
 const (
 	// maxKeysPerTx is the maximum number of ordering keys that one SweepKeys transaction locks.
 	maxKeysPerTx = 200
-	// slowKeyLookup is the lookup time above which SweepKeys deletes an unused ordering key without
-	// waiting for the idle period. A slow lookup means that an old snapshot retains many of the
-	// key's deleted messages, and recreating the key under a new id avoids scanning them. Deleting
-	// every unused key at once would bloat the index on key names instead.
+	// slowKeyLookup is a threshold on the time taken to look up an ordering key's messages. Above
+	// it, SweepKeys deletes an unused key without waiting for the idle period. A slow lookup means
+	// that a long-running transaction is keeping many of the key's deleted messages in the index.
+	// The key's next use recreates it with a new id, which avoids those entries. Other unused keys
+	// are kept for a while, because constantly recreating them would bloat the index on key names.
 	slowKeyLookup = 50 * time.Microsecond
 )
 
-// SweepKeys implements storage.Maintenance. It scans a page of ordering keys without locking, then
-// locks only the keys that need deletion or promotion.
+// SweepKeys implements storage.Maintenance. It scans a batch of ordering keys without locking, then
+// locks only the keys that are unused or need a new head.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	return s.sweepKeysAt(ctx, p, time.Now()) //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
@@ -35,7 +36,8 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	limit := int64(max(p.Limit, 1))
 	since := s.keyUse.since(now, p.IdleFor)
 	for spent := time.Duration(0); p.After == 0 && spent < recheckBudget; {
-		// Before the first page, recheck some of the empty index ranges that sweeps skip.
+		// When starting from the first ordering key, rescan some of the index ranges that sweeps
+		// skip as empty.
 		chunk, ok := s.emptyKeys.nextRecheck(now)
 		if !ok {
 			break
@@ -67,7 +69,7 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	return out, s.repairKeys(ctx, page, &out)
 }
 
-// keysPage is the result of scanning a page of ordering keys.
+// keysPage is the result of scanning one batch of ordering keys with key_scan.sql.
 type keysPage struct {
 	now          time.Time
 	queues       []int32
@@ -119,8 +121,8 @@ func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since i
 	return out, err
 }
 
-// repairKeys promotes heads and deletes idle ordering keys. Promotions come first, because messages
-// are waiting for them.
+// repairKeys fixes ordering keys that have a missing or wrong head, and deletes unused ordering
+// keys. It fixes heads first, because messages cannot be delivered until then.
 func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.SweepKeysResult) error {
 	out.Now = page.now.UTC()
 	out.Queues = core.Union(out.Queues, page.queues...)
@@ -162,8 +164,9 @@ type xidSample struct {
 // SweepKeysParams.IdleFor.
 const samplesPerIdlePeriod = 8
 
-// since returns the lowest transaction id that counts as recent use of an ordering key. It returns
-// 0, which keeps every key, until the samples span the idle period.
+// since returns the transaction id that was current one idle period ago. An ordering key counts as
+// recently used if that transaction or a later one locked it. If no sample is old enough yet, since
+// returns 0, so that every key counts as recently used.
 func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 	if idle <= 0 {
 		return math.MaxInt64
@@ -181,7 +184,8 @@ func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 	return next
 }
 
-// record samples the next transaction id.
+// record stores the database's next transaction id with the current time, at most
+// samplesPerIdlePeriod times per idle period.
 func (u *keyUse) record(now time.Time, next int64, idle time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -53,8 +53,8 @@ func TestO9_SweepKeysKeepsRecentlyUsedKeys(t *testing.T) {
 	require.Empty(t, rows())
 }
 
-// Idle ordering keys are deleted across several pages, even after VACUUM has frozen their rows
-// (O9).
+// SweepKeys deletes idle ordering keys even if that takes several calls and VACUUM has frozen their
+// rows (O9).
 func TestO9_SweepKeysRemovesManyIdleKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")

@@ -25,10 +25,11 @@ const (
 	// vacuumPauseFactor is the pause after a VACUUM, as a multiple of its duration.
 	vacuumPauseFactor = 8
 	// vacuumMaxBackoff caps the exponential backoff after a VACUUM that removed few rows. The
-	// backoff applies only if the role cannot see other sessions, and so cannot tell when an old
-	// snapshot ends.
+	// backoff applies only if the database role cannot see other sessions, and so cannot tell when
+	// the long-running transaction that hinders VACUUM ends.
 	vacuumMaxBackoff = 5 * time.Minute
-	// A snapshot older than oldSnapshotAge triggers a warning, at most once per vacuumWarnInterval.
+	// The store logs a warning if a transaction older than oldSnapshotAge keeps VACUUM from
+	// removing rows. It does so at most once per vacuumWarnInterval.
 	oldSnapshotAge     = 30 * time.Second
 	vacuumWarnInterval = time.Minute
 	// vacuumTimeout cancels a long VACUUM and leaves the table to autovacuum.
@@ -45,7 +46,8 @@ type vacuumer struct {
 	horizon     map[string]int64     // oldest visible transaction at the last VACUUM
 	notBefore   map[string]time.Time // earliest time of the next VACUUM
 	ineffective map[string]int       // consecutive vacuums that removed few rows
-	// These fields suppress repeated log messages. warnAge is oldSnapshotAge except in tests.
+	// These fields suppress repeated log messages. warnAge is the age at which a transaction that
+	// hinders VACUUM triggers a warning; tests override it.
 	denied, failing bool
 	warned          time.Time
 	warnAge         time.Duration
@@ -111,8 +113,8 @@ type tableStats struct {
 	// snapshotAge is the age in seconds of the oldest transaction whose snapshot keeps VACUUM from
 	// removing rows. It is 0 if there is none and negative if unknown.
 	snapshotAge float64
-	// seesAll is set if the role can see every session's snapshot. freshStats is set if the
-	// statistics reflect a VACUUM immediately (PostgreSQL 15 and later).
+	// seesAll is set if the database role can see the transactions of all sessions. freshStats is
+	// set if the statistics reflect a VACUUM immediately (PostgreSQL 15 and later).
 	seesAll, freshStats bool
 }
 
@@ -196,7 +198,8 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 	return done, nil
 }
 
-// updateBackoff extends a table's backoff after an ineffective VACUUM and resets it otherwise.
+// updateBackoff lengthens the delay before a table's next VACUUM if the last one removed few rows.
+// Otherwise it resets the backoff.
 func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, ineffective bool, now time.Time) {
 	if !ineffective {
 		v.ineffective[t.name] = 0
@@ -205,8 +208,9 @@ func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, in
 	v.ineffective[t.name]++
 	s.warnOfSnapshot(ctx, v, t, now)
 	if !t.seesAll {
-		// This role cannot tell when the old snapshot ends, so back off exponentially. A role that
-		// sees all sessions waits for the snapshot to end instead.
+		// This database role cannot see when the transaction that hinders VACUUM ends, so back off
+		// exponentially. With a role that sees all sessions, the store waits for that transaction
+		// instead.
 		rest := min(vacuumInterval<<min(v.ineffective[t.name], 10), vacuumMaxBackoff)
 		if at := now.Add(rest); v.notBefore[t.name].Before(at) {
 			v.notBefore[t.name] = at
@@ -214,8 +218,8 @@ func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, in
 	}
 }
 
-// warnOfSnapshot logs a rate-limited warning that a snapshot keeps VACUUM from removing obsolete
-// row versions, unless the snapshot is known to be recent.
+// warnOfSnapshot logs a rate-limited warning that another transaction's snapshot keeps VACUUM from
+// removing obsolete row versions. It logs nothing if that transaction is known to be recent.
 func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t tableStats, now time.Time) {
 	if t.seesAll && t.snapshotAge >= 0 && (t.snapshotAge == 0 || seconds(t.snapshotAge) < v.warnAge) || !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarnInterval {
 		return

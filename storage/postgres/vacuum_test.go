@@ -24,8 +24,8 @@ func (d *database) awaitDeadRows(t *testing.T, n int) {
 	}, 30*time.Second, 20*time.Millisecond)
 }
 
-// A replica vacuums a table that has enough obsolete row versions, unless an old snapshot makes
-// that useless.
+// A replica vacuums a table that has enough obsolete row versions, unless a long-running
+// transaction would keep VACUUM from removing them.
 func TestVacuumIsPaced(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
@@ -41,8 +41,9 @@ func TestVacuumIsPaced(t *testing.T) {
 	require.Empty(t, vacuum(d.store), "nothing is dead")
 	addDeadRows()
 
-	// Open the snapshot before the first VACUUM. Otherwise transactions in other databases could
-	// advance the oldest visible transaction id between the two, which would allow a second VACUUM.
+	// Start the long-running transaction before the first VACUUM. If it started later, activity in
+	// other databases could advance the oldest visible transaction id in the meantime, and the
+	// store would run a second VACUUM.
 	tx, err := d.connect(t).Begin(ctx)
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
@@ -149,7 +150,8 @@ func TestVacuumBacksOffForInvisibleSnapshot(t *testing.T) {
 	require.Less(t, v.Backoff("message"), 9*time.Second)
 }
 
-// An old snapshot appears in the statistics and in a rate-limited warning that includes its age.
+// The store reports the age of a transaction that hinders VACUUM, both in its statistics and in a
+// rate-limited warning.
 func TestVacuumReportsOldSnapshot(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")

@@ -106,8 +106,8 @@ CREATE UNIQUE INDEX message_head ON queuebox.message (key_id) WHERE stage < 2 AN
 -- disjoint, so the planner cannot choose the wrong one.
 CREATE INDEX message_parked ON queuebox.message (key_id, position) WHERE stage = 2;
 
--- Completed messages, partitioned by the hour of finish_time. Each row keeps its token and so also
--- serves as the settlement history of the completion.
+-- Completed messages, partitioned by the hour of finish_time. Each row keeps its claim token, so a
+-- repeated Complete request can be recognized without a row in the settlement table.
 CREATE TABLE queuebox.completed (
     queue_id         integer NOT NULL,
     position         bigint NOT NULL,
@@ -139,7 +139,7 @@ CREATE TABLE queuebox.completed_default PARTITION OF queuebox.completed DEFAULT;
 -- dropped whole, or all rows of a queue in them are deleted together.
 CREATE INDEX completed_default_finish ON queuebox.completed_default (queue_id, finish_time);
 
--- Dead (state 4) and cancelled (state 5) messages. action is 0 if the message ended without a
+-- Dead (state 4) and canceled (state 5) messages. action is 0 if the message ended without a
 -- settlement.
 CREATE TABLE queuebox.dead (
     queue_id         integer NOT NULL,
@@ -224,10 +224,10 @@ CREATE TABLE queuebox.claim_limit (
     fill_time  timestamptz
 );
 
--- One row, called a slot, per message that may be leased in a queue with max_in_flight (L1). The
--- message row determines whether the lease is still live. Claims delete the slots of ended leases
--- and reinsert old slots that are still in use with a new seq. Scans can then start at a recent seq
--- and skip obsolete row versions.
+-- Tracks leases so that claims can enforce max_in_flight (L1). Each row, called a slot, refers to a
+-- message that was leased; the message row shows whether it still is. Claims delete the slots of
+-- ended leases. They also reinsert the slots of long-running leases with a new sequence number
+-- (seq), so that scans can start at a recent number and skip obsolete row versions.
 CREATE TABLE queuebox.claim_slot (
     queue_id  integer NOT NULL,
     seq       bigint GENERATED ALWAYS AS IDENTITY,
@@ -238,9 +238,9 @@ CREATE TABLE queuebox.claim_slot (
     autovacuum_vacuum_cost_delay = 0
 );
 
--- Append-only limit state, one row per claim statement on a limited queue. The newest row holds the
--- max_claims_per_second token bucket (L2) and the seq of the oldest claim_slot row still in use.
--- Maintain deletes the other rows.
+-- The state of each queue's in-flight and rate limits. Claims append a row instead of updating one.
+-- A queue's newest row holds the max_claims_per_second token bucket (L2) and the sequence number of
+-- the oldest claim_slot row still in use. Maintain deletes the other rows.
 CREATE TABLE queuebox.claim_rate (
     queue_id  integer NOT NULL,
     seq       bigint GENERATED ALWAYS AS IDENTITY,

@@ -1,7 +1,7 @@
 -- Cancels the live message ($1 queue id, $2 position) (S14), waiting up to lock_timeout for its
 -- row. An unleased message moves to the dead table with its last claim token and action 0 (not
--- settled). A leased message gets cancel_requested (a HOT update) and stays with its worker. A
--- settling message is unchanged.
+-- settled). A leased message stays with its worker and has cancel_requested set (a HOT update). A
+-- settling message, which a client transaction has already settled, is unchanged.
 --
 -- Returns the new state, NULL for a settling message, or no row if the message is not live.
 --

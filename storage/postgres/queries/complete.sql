@@ -1,8 +1,8 @@
 -- Fast path for settle.sql when every item is a completion. $1 to $3 are queue ids, distinct
 -- positions and tokens.
 --
--- It locks the rows by id, state and token, skipping locked ones; the CASE forces the planner to
--- start from the message ids. It then reads the clock and checks the leases of the locked rows (S2,
+-- It locks the rows by id, state and token, skipping locked ones; the CASE makes the planner look
+-- up each message by its id. It then reads the clock and checks the leases of the locked rows (S2,
 -- S13). The insert into the completed table and the delete from the message table each use a single
 -- ctid scan. Both miss a row that was updated after this statement began, and the caller retries
 -- that item.

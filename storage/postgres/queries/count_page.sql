@@ -1,7 +1,7 @@
--- Counts one page of messages for each queue in $1. It reads up to $5 rows from each of the
--- message, completed and dead tables, starting after the positions in $2, $3 and $4 respectively. A
--- NULL position skips that table. A message with a settlement mark is counted as if the mark had
--- been applied, and an expired message is not counted as ready (E7). Takes no locks.
+-- Counts one batch of messages, by state, for each queue in $1. It reads up to $5 rows from each of
+-- the message, completed and dead tables, starting after the positions in $2, $3 and $4
+-- respectively. A NULL position skips that table. A message with a settlement mark is counted as if
+-- the mark had been applied, and an expired message is not counted as ready (E7). Takes no locks.
 -- Indexes: message_pkey, completed_position, dead_pkey.
 WITH c AS MATERIALIZED (SELECT clock_timestamp() AS now)
 SELECT u.queue_id, c.now,

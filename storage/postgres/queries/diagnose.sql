@@ -1,6 +1,6 @@
--- Collects the facts that explain why claims ($1 queue ids, $2 positions, $3 tokens) did not pass
--- the fence: the live row, the settlement history and any finished row. Reads one snapshot and
--- takes no locks.
+-- Returns the data that explains why claims ($1 queue ids, $2 positions, $3 tokens) could not be
+-- renewed or settled. For each claim, it reads the message's settlement history and its row in the
+-- message, completed or dead table. Takes no locks.
 -- Indexes: the position index of each message table.
 SELECT clock_timestamp(), u.ord,
     live.state, live.token_matches, live.attempt, live.outcome, live.mark_action, live.mark_dead_reason, live.settle_time,

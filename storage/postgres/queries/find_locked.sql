@@ -1,8 +1,8 @@
 -- Finds which of the idempotency and ordering keys in the setting queuebox.names are locked by
--- other sessions, and stores their ordinals in queuebox.locked. Each key is locked in a
--- subtransaction that rolls back at once, so the block never holds one key while waiting for
--- another. A key counts as locked if lock_timeout expires. An uncommitted key is invisible and can
--- be detected only by trying to insert it.
+-- other sessions, and stores their list indexes in the setting queuebox.locked. Each key is locked
+-- in a subtransaction that rolls back at once, so this statement never holds one key while waiting
+-- for another. A key counts as locked if lock_timeout expires. An uncommitted key is invisible and
+-- can be detected only by trying to insert it.
 -- Indexes: idempotency_key_pkey, ordering_key_name_key.
 DO LANGUAGE plpgsql $find$
 DECLARE

@@ -70,7 +70,8 @@ dead AS (
     FROM removed r
     WHERE r.decided IN (3, 5)
 ),
--- In a BLOCK_ON_DEAD queue a dead head blocks its ordering key (O7), as in settle.sql.
+-- In a BLOCK_ON_DEAD queue, dead-lettering the head of an ordering key blocks the key's later
+-- messages (O7), as in settle.sql.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (

@@ -3,7 +3,7 @@
 -- the message, 2 drops it as a duplicate, and 3 dead-letters it because it reuses an idempotency
 -- key with different content (E3).
 --
--- The caller has locked the ordering keys and runs promote.sql afterwards. Messages are parked as
+-- The caller has locked the ordering keys and runs promote.sql afterward. Messages are parked as
 -- in enqueue_ordered.sql. In a BLOCK_ON_DEAD queue, a dead message that would have been the head
 -- blocks its ordering key (O7).
 --

@@ -6,8 +6,8 @@
 --
 -- An unused key is kept if xmin or xmax shows that transaction $3 or a later one created or locked
 -- it. Frozen and invalid transaction ids count as old. However, an unused key is always returned if
--- checking it took $5 microseconds or more. An old snapshot has then preserved many obsolete index
--- entries for it, and re-creating the key with a new id avoids them.
+-- checking it took $5 microseconds or more. A long-running transaction has then preserved many
+-- obsolete index entries for it, and re-creating the key with a new id avoids them.
 --
 -- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
 WITH page AS MATERIALIZED (

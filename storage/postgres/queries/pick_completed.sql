@@ -1,4 +1,4 @@
--- Like pick_dead.sql, for completed messages.
+-- Selects completed messages to purge. The parameters and result are as in pick_dead.sql.
 -- Index: completed_position.
 WITH retention AS MATERIALIZED (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention

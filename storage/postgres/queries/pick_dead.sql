@@ -1,4 +1,4 @@
--- Selects dead and cancelled messages of queue $1 to redrive or purge. It scans up to $12 rows
+-- Selects dead and canceled messages of queue $1 to redrive or purge. It scans up to $12 rows
 -- after position $11, restricted to the positions $10 if any are given. It returns those that match
 -- the filter, and whether each blocks its ordering key. If more rows may remain, a final row holds
 -- the last position scanned. Takes no locks, so the statement that changes a message must recheck

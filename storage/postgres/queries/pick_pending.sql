@@ -1,5 +1,5 @@
--- Like pick_dead.sql, for pending messages. A processing message is excluded even if its lease has
--- expired.
+-- Selects pending messages to purge. The parameters and result are as in pick_dead.sql. A claimed
+-- message is excluded even if its lease has expired.
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH page AS MATERIALIZED (
     SELECT * FROM (

@@ -1,5 +1,6 @@
--- Gives each ordering key in queuebox.keys (see lock_keys.sql) its correct head, and returns the
--- queues that have a new head. Runs as a separate statement after all other changes to those keys.
+-- Gives each ordering key that this transaction has locked (see lock_keys.sql) its correct head,
+-- which is the one message of the key that can be claimed. Returns the queues in which a head
+-- changed. Runs as a separate statement after all other changes to those keys.
 --
 -- The first parked message becomes the head if the key has none or if it precedes the current head
 -- (O5, O7). A head that is leased, settling or locked is never replaced (O1, O2). No message behind
@@ -79,8 +80,9 @@ promoted AS (
     WHERE m.ctid = p.tid
     RETURNING m.queue_id
 )
--- The "locked" column is true if a row lock prevented a change of head. The lock may belong to a
--- claim that ends up leasing other messages.
+-- The "locked" column is true if an ordering key's head could not be changed because another
+-- transaction had locked a message. That transaction may be a claim that does not end up leasing
+-- the message.
 SELECT DISTINCT p.queue_id, false AS locked FROM promoted p
 UNION ALL
 SELECT NULL, true

@@ -1,4 +1,5 @@
--- Like purge_dead.sql, for completed messages. The finish times $3 select the partitions.
+-- Deletes the completed messages of queue $1 at positions $2, with their idempotency keys and
+-- settlement history. Their finish times $3 select the partitions. Skips locked rows.
 -- Indexes: completed_position, idempotency_key_pkey, settlement_position.
 WITH locked AS MATERIALIZED (
     SELECT c.queue_id, c.position, c.finish_time, c.create_time, c.idempotency_key

@@ -1,4 +1,4 @@
--- Deletes the dead and cancelled messages $2 of queue $1 with their idempotency keys and history,
+-- Deletes the dead and canceled messages $2 of queue $1 with their idempotency keys and history,
 -- skipping locked rows. Finished rows never change, so the filter is not rechecked. A message that
 -- blocks an ordering key is deleted only if this transaction has locked the key; promote.sql then
 -- unblocks it (O7).

@@ -1,4 +1,4 @@
--- Returns the next page of queues in byte order of their names.
+-- Returns up to $2 queues whose names follow $1, in byte order of their names.
 -- Index: queue_name_key.
 SELECT {{queue_columns}}
 FROM queuebox.queue q WHERE q.name > $1::text ORDER BY q.name LIMIT $2::bigint

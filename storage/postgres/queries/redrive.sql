@@ -1,6 +1,6 @@
 -- Moves the dead messages $2 of queue $1 back to the message table, skipping locked rows. The first
 -- is ready in $3 nanoseconds, and each further one $4 nanoseconds later. $5 is the number of
--- additional attempts; 0 uses the queue's setting.
+-- additional delivery attempts; 0 uses the queue's setting.
 --
 -- Messages keep their position and attempt count. An expire time in the past is cleared, because
 -- the message would otherwise expire again at once. The token of a claim that was never settled

@@ -1,6 +1,7 @@
 -- Renews claims ($1 queue ids, $2 positions, $3 tokens) for $4 microseconds, measured after the row
 -- is locked (R1, S13). A duration of 0 reuses the previous lease duration, capped at $5. Locked
--- rows are skipped, so a claim missing from the result is not necessarily lost. The update is HOT.
+-- rows are skipped, so a claim missing from the result is not necessarily lost. The update changes
+-- no indexed column, so it can be a heap-only tuple (HOT) update.
 -- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.max_us, u.lease_us, m.queue_id, m.position, m.lease_end, m.lease_ms

@@ -1,3 +1,3 @@
--- Variant of renew.sql that waits for locked rows, up to lock_timeout. Sharing the text keeps the
--- fence identical.
+-- Variant of renew.sql that waits for locked rows, up to lock_timeout. Both use one template, so
+-- they validate claims identically.
 {{template "renew" "wait"}}

@@ -1,4 +1,5 @@
--- Like retain_dead.sql, for the default partition of the completed table.
+-- Deletes completed messages whose retention period has ended from the default partition. The
+-- parameters and locking are as in retain_dead.sql.
 -- Indexes: completed_default_finish, completed_position, idempotency_key_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (

@@ -1,5 +1,6 @@
--- Like retain_completed.sql, for queue $3 in the hourly partition from $4 to $5. The caller has
--- checked that the whole hour is past the queue's retention.
+-- Deletes completed messages of queue $3 from the hourly partition that spans $4 to $5, up to $1
+-- rows and about $2 payload bytes. The caller has checked that the whole partition is older than
+-- the queue's retention period.
 -- Indexes: completed_position, idempotency_key_pkey.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (

@@ -1,4 +1,4 @@
--- Deletes dead and cancelled messages that are past retention, oldest first, along with their
+-- Deletes dead and canceled messages that are past retention, oldest first, along with their
 -- idempotency keys (D6, E5). It deletes at most $1 rows and about $2 payload bytes, and skips
 -- locked rows. An advisory lock limits retention to one replica at a time.
 -- Indexes: dead_finish, dead_pkey, idempotency_key_pkey.

@@ -1,4 +1,4 @@
--- Lists retention work on the hourly partitions of the completed and settlement tables, oldest
+-- Lists the hourly partitions of the completed and settlement tables that hold expired rows, oldest
 -- first. The hour is parsed from the partition name.
 --
 -- A NULL queue_id means that the partition can be dropped: it has been past every queue's retention

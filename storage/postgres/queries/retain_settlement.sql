@@ -1,5 +1,5 @@
--- Like retain_completed.sql, for settlement history. History is kept as long as completed messages,
--- but at least ten minutes (S5).
+-- Deletes up to $1 expired rows of settlement history from the default partition. History is kept
+-- as long as completed messages, but at least ten minutes (S5).
 -- Indexes: settlement_default_time, settlement_position.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (

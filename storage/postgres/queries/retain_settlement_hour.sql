@@ -1,5 +1,6 @@
--- Like retain_settlement.sql, for queue $2 in the hourly partition from $3 to $4. The caller has
--- checked that the whole hour is past the queue's retention.
+-- Deletes up to $1 rows of settlement history of queue $2 from the hourly partition that spans $3
+-- to $4. The caller has checked that the whole partition is older than the queue's retention
+-- period.
 -- Index: settlement_position.
 WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS acquired),
 old AS MATERIALIZED (

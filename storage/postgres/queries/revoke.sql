@@ -1,7 +1,8 @@
--- Revokes the claim on the message ($1 queue id, $2 position) (S8), refunding the attempt if $3 is
--- true. It waits up to lock_timeout for the row and acts only on a live lease.
+-- Revokes the claim on the message ($1 queue id, $2 position) (S8). If $3 is true, the delivery
+-- attempt is not counted. The statement waits up to lock_timeout for the row and acts only on a
+-- live lease.
 --
--- The message becomes ready (outcome 4), cancelled if that was requested (5), or dead if it has
+-- The message becomes ready (outcome 4), canceled if that was requested (5), or dead if it has
 -- expired or has no attempts left (3). The history records the token with action 5 (revoke), so
 -- that the claim is reported as lost rather than settled. Returns no row if the message is not
 -- live, and a NULL outcome if it is not leased.
@@ -56,8 +57,9 @@ dead AS (
         (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 ),
--- In a BLOCK_ON_DEAD queue a dead head blocks its ordering key (O7). The caller has locked the key.
--- If two messages of a key are dead, blocked_by records the later one.
+-- In a BLOCK_ON_DEAD queue, dead-lettering the head of an ordering key blocks the key's later
+-- messages (O7). The caller has locked the key. If two of its messages are dead, blocked_by records
+-- the later one.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (

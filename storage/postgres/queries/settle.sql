@@ -1,12 +1,12 @@
 -- Applies a batch of settlements, passed as parallel arrays with one element per settlement. It
 -- locks each row by id, state and token, and then checks the lease of the locked row (S2, S13). The
--- CASE forces the planner to start from the message ids. Locked rows are skipped, so a claim
+-- CASE makes the planner look up each message by its id. Locked rows are skipped, so a claim
 -- missing from the result is not necessarily lost. If two settlements refer to one message, the
 -- first is applied. For messages with ordering keys, this runs between lock_keys.sql and
 -- promote.sql.
 --
 -- Actions: 1 complete, 2 retry, 3 dead-letter, 4 release.
--- Outcomes: 1 completed, 2 retried, 3 dead, 4 released, 5 cancelled.
+-- Outcomes: 1 completed, 2 retried, 3 dead, 4 released, 5 canceled.
 --
 -- Indexes: message_pkey, queue_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (
@@ -96,8 +96,9 @@ dead AS (
     FROM removed r
     WHERE r.decided IN (3, 5)
 ),
--- In a BLOCK_ON_DEAD queue a dead head blocks its ordering key (O7). The caller has locked the key.
--- If two messages of a key are dead, blocked_by records the later one.
+-- In a BLOCK_ON_DEAD queue, dead-lettering the head of an ordering key blocks the key's later
+-- messages (O7). The caller has locked the key. If two of its messages are dead, blocked_by records
+-- the later one.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (

@@ -1,4 +1,4 @@
--- Returns the stored counts of a queue, or NULLs if it has never been counted.
+-- Returns the stored message counts of a queue, or NULLs if its messages have never been counted.
 -- Indexes: queue_pkey, queue_stats_pkey.
 SELECT s.as_of, s.ready, s.delayed, s.blocked, s.leased, s.lease_expired, s.completed, s.dead, s.oldest_ready
 FROM queuebox.queue q LEFT JOIN LATERAL (

@@ -9,7 +9,7 @@
 -- $6, $7: the maximum rows and payload bytes to move, so that rows are locked only briefly.
 -- $8: whether to move messages with ordering keys instead of those without.
 -- $9, $10: the queue id and position at which each range ends (exclusive).
--- $11: the scan duration, in microseconds, from which the scanned ids are returned.
+-- $11: if the scan takes at least this many microseconds, the scanned message ids are returned.
 --
 -- If $8 is false, messages with ordering keys are only reported. The caller moves them in a second
 -- run, with $8 true, between try_lock_keys.sql and promote.sql.
@@ -94,7 +94,8 @@ dead AS (
         r.last_error, r.reason_code, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)
     FROM removed r
 ),
--- In a BLOCK_ON_DEAD queue a dead head blocks its ordering key (O7), as in settle.sql.
+-- In a BLOCK_ON_DEAD queue, dead-lettering the head of an ordering key blocks the key's later
+-- messages (O7), as in settle.sql.
 blocking AS MATERIALIZED (
     SELECT k.tid, r.position
     FROM removed r CROSS JOIN LATERAL (
@@ -133,7 +134,7 @@ LEFT JOIN LATERAL (
     ) early
     UNION ALL
     SELECT * FROM (
-        -- Otherwise, if the page was full, resume after the last message scanned.
+        -- Otherwise, if the scan reached its row limit, resume after the last message scanned.
         SELECT p.queue_id, p.position, false
         FROM page p
         WHERE $5::bigint > 0 AND (SELECT count(*) FROM page) >= $5::bigint
@@ -142,8 +143,8 @@ LEFT JOIN LATERAL (
     LIMIT 1
 ) resume ON true
 -- Return the highest position scanned and the duration of the scan. If the scan took $11
--- microseconds or more, also return every scanned id, so that the caller can find empty ranges to
--- skip.
+-- microseconds or more, also return the id of every message scanned, so that later sweeps can skip
+-- the gaps between them.
 CROSS JOIN LATERAL (
     SELECT n.newest, n.us,
         CASE WHEN n.us >= $11::bigint THEN (SELECT array_agg(p.queue_id ORDER BY p.queue_id, p.position) FROM page p) END AS queue_ids,

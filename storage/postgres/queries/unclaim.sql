@@ -1,5 +1,6 @@
 -- Undoes claims ($2 positions, $3 tokens) on queue $1 that never reached their worker (C15). The
--- attempt is refunded, the message is ready at once and no history is written. Skips locked rows.
+-- delivery attempt is not counted, the message is ready at once and no history is written. Skips
+-- locked rows.
 -- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.lease_end

@@ -1,5 +1,6 @@
--- Like unclaim.sql, for a claim call with claim id $4. Does nothing if the call has been replayed
--- (C15). Deleting the claim_call row waits for a replay in progress.
+-- Undoes claims as unclaim.sql does, for a Claim request that had claim id $4. Does nothing if a
+-- retry of that request has since received the claims (C15). Deleting the claim_call row waits for
+-- any such retry that is in progress.
 -- Indexes: claim_call_pkey, message_pkey.
 WITH deleted AS MATERIALIZED (
     DELETE FROM queuebox.claim_call c

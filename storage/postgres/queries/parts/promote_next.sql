@@ -2,8 +2,9 @@
 -- its ordering key, so the first parked message becomes the head (O5), unless a dead message blocks
 -- the key (O7). The caller has locked the keys with lock_keys.sql.
 --
--- The successor is chosen first and locked afterwards, so SKIP LOCKED can never promote a later
--- message instead. SweepKeys repairs keys whose successor was locked and clears stale blocks (O9).
+-- The successor is chosen first and locked afterward, so SKIP LOCKED can never promote a later
+-- message instead. SweepKeys later promotes a successor that was locked, and unblocks keys whose
+-- dead message is gone (O9).
 --
 -- Indexes: message_parked, ordering_key_pkey, queue_pkey, dead_pkey.
 successors AS MATERIALIZED (

@@ -4,8 +4,9 @@
 --
 -- It locks the message and then checks the fence (id, state, token, lease) on the row that the lock
 -- returned. Checking the row version in the statement's snapshot instead could accept an expired
--- lease. State 3 (settling) makes every other fence fail, and the infinite lease end is a second
--- safeguard. The mark stores every value that finish.sql needs. The update is HOT.
+-- lease. State 3 (settling) makes every later write that uses the claim fail, and the infinite
+-- lease end is a second safeguard. The mark stores every value that finish.sql needs. The update is
+-- HOT.
 --
 -- Each placeholder appears once, in order, and the text has no percent sign, colon or question
 -- mark, so clients can convert it to any placeholder style.
