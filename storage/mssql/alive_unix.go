@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// alive reports whether an idle connection is still open, without a round trip. It peeks rather
-// than reads, because pending bytes may belong to TLS.
+// alive reports whether an idle connection is still open, without a round trip. It peeks at the
+// socket, because a read could consume bytes that the TLS layer needs.
 func alive(conn net.Conn) bool {
 	s, ok := conn.(syscall.Conn)
 	if !ok {

@@ -23,14 +23,15 @@ type call struct {
 	scanCount  int      // number of scanned values, or -1 if unknown
 }
 
-// runMethods lists the session methods that run a statement.
+// runMethods lists the methods of sqlengine's session type that run a SQL statement.
 var runMethods = []string{"exec", "one", "each"}
 
-// steps maps each pipeline step constructor to the equivalent session method.
+// steps maps each sqlengine function that builds a pipelined statement to the session method that
+// would run the same statement on its own.
 var steps = map[string]string{"queryStep": "each", "execStep": "exec", "expectStep": "exec"}
 
-// runMethodOf returns the name of the session method that runs c's statement, or "" if c runs no
-// statement.
+// runMethodOf reports how the call c runs a SQL statement. It returns one of runMethods, or "" if c
+// runs no statement.
 func runMethodOf(c *ast.CallExpr) string {
 	name := calleeName(c)
 	if slices.Contains(runMethods, name) {
@@ -39,8 +40,8 @@ func runMethodOf(c *ast.CallExpr) string {
 	return steps[name]
 }
 
-// isRunMethod reports whether fn is a session method that runs statements or pipeline steps. The
-// analysis skips these methods and records their callers instead.
+// isRunMethod reports whether fn is one of the sqlengine session methods that run any SQL statement
+// passed to them. goSource skips these methods and records their callers instead.
 func isRunMethod(fn *ast.FuncDecl) bool {
 	if fn.Recv == nil || !slices.Contains(append([]string{"pipeline", "runSequentially"}, runMethods...), fn.Name.Name) {
 		return false
@@ -53,9 +54,9 @@ func isRunMethod(fn *ast.FuncDecl) bool {
 	return ok && id.Name == "session"
 }
 
-// goSource is a static analysis of package sqlengine. It finds the call sites of each constant of
-// type statement and the argument names passed there, following variables and helper functions
-// within the package.
+// goSource analyzes the source code of package sqlengine to find where each SQL statement is run
+// and which named arguments it receives. It follows variables and helper functions within that
+// package.
 type goSource struct {
 	t         *testing.T
 	fset      *token.FileSet
@@ -102,7 +103,7 @@ func readEngineSource(t *testing.T) *goSource {
 	return g
 }
 
-// recordConstants adds d's constants of type statement to g.constants.
+// recordConstants adds to g.constants each constant in d that names a SQL statement.
 func (g *goSource) recordConstants(d *ast.GenDecl) {
 	if d.Tok != token.CONST {
 		return
@@ -168,7 +169,8 @@ func (g *goSource) recordCalls(fn *ast.FuncDecl) {
 	})
 }
 
-// wrapper describes a function that takes a statement and its arguments and runs it.
+// wrapper describes a helper function in sqlengine that receives a SQL statement and its arguments
+// as parameters and runs the statement.
 type wrapper struct {
 	method          string
 	statement, args int // parameter indexes
@@ -409,8 +411,9 @@ func (g *goSource) call(fn *ast.FuncDecl, method string, c *ast.CallExpr) call {
 	return out
 }
 
-// step describes a call to a pipeline step constructor. queryStep takes (statement, arguments, scan
-// function). execStep and expectStep take (statement, row count, arguments...).
+// step returns the call site details of c, which calls one of the sqlengine functions that build a
+// pipelined statement. queryStep takes (statement, arguments, scan function). execStep and
+// expectStep take (statement, row count, arguments...).
 func (g *goSource) step(fn *ast.FuncDecl, name string, c *ast.CallExpr) call {
 	out := call{at: g.fset.Position(c.Pos()).String(), method: steps[name], names: []string{}, scanCount: -1}
 	given := c.Args[2:]
@@ -479,7 +482,8 @@ func (g *goSource) collect(fn *ast.FuncDecl, e ast.Expr, out *call, seen map[str
 	}
 }
 
-// name records an argument name, which must be a string literal.
+// name adds the SQL argument name e to out. If e is not a string literal, it marks out as
+// unresolved.
 func (g *goSource) name(e ast.Expr, out *call) {
 	lit, ok := e.(*ast.BasicLit)
 	if !ok {
@@ -491,7 +495,8 @@ func (g *goSource) name(e ast.Expr, out *call) {
 	out.names = append(out.names, text)
 }
 
-// argBuilder returns the named function if it returns statement arguments, and nil otherwise.
+// argBuilder returns the declaration of the named function if that function builds SQL arguments,
+// and nil otherwise.
 func (g *goSource) argBuilder(name string) *ast.FuncDecl {
 	for _, fn := range g.functions {
 		if fn.Name.Name == name && makesArgs(fn) {
@@ -560,8 +565,9 @@ func parameterAt(fn *ast.FuncDecl, parameter string) int {
 	return -1
 }
 
-// fromCallers collects the arguments that callers pass for a parameter of fn. If a caller uses fn
-// as a function value, every argument built in that caller is included.
+// fromCallers adds to out the names of the SQL arguments that fn's callers pass in the given
+// parameter. If a caller uses fn as a function value, every SQL argument built in that caller is
+// included.
 func (g *goSource) fromCallers(fn *ast.FuncDecl, parameter string, out *call, seen map[string]bool) bool {
 	at := parameterAt(fn, parameter)
 	if at < 0 {

@@ -18,12 +18,13 @@ const (
 	lockVictim    = -3
 )
 
-// appLockTimeout limits the wait for an application lock. It is short because each waiting session
-// occupies a SQL Server worker thread.
+// appLockTimeout limits how long sp_getapplock waits for a lock. It is short because each waiting
+// session occupies a SQL Server worker thread.
 const appLockTimeout = time.Second
 
-// lockError is a failure code from sp_getapplock or sp_releaseapplock. A deadlock victim's
-// transaction stays open, so the caller must roll back. Code -999 means an invalid call.
+// lockError holds a failure code from sp_getapplock or sp_releaseapplock. If the code reports a
+// deadlock, the transaction is still open and the caller must roll it back. Code -999 means an
+// invalid call.
 type lockError struct {
 	procedure string
 	code      int
@@ -40,9 +41,9 @@ func (e *lockError) Error() string {
 	return fmt.Sprintf("%s: %s (code %d)", e.procedure, what, e.code)
 }
 
-// claimSemaphores holds one semaphore per queue, so that a replica has at most one session waiting
-// for the application lock that serializes the queue's claims. The semaphore is released as soon as
-// that lock is acquired.
+// claimSemaphores holds one semaphore per queue. A claim holds the semaphore only while it waits in
+// sp_getapplock for the lock that serializes the queue's claims. A replica therefore has at most
+// one database session waiting for each queue.
 type claimSemaphores struct{ byQueue sync.Map } // queue id (int32) -> chan struct{}
 
 func (g *claimSemaphores) of(queueID int32) chan struct{} {

@@ -147,7 +147,7 @@ func TestClaimLock_OneWaiterPerQueue(t *testing.T) {
 	}
 	<-asked
 	require.NoError(t, claim(8))
-	// Claims that time out on the semaphore return ErrBusy.
+	// The other claims wait for the queue's in-process semaphore until they time out with ErrBusy.
 	for range claims - 1 {
 		require.ErrorIs(t, <-failed, sqlengine.ErrBusy)
 	}

@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Each client statement calls one procedure with the right number of arguments (E12).
+// Each statement in queries/client must call one stored procedure with the right number of
+// arguments (E12).
 func TestE12ClientStatementsParse(t *testing.T) {
 	migration, err := os.ReadFile("migrations/00001_schema.sql")
 	require.NoError(t, err)

@@ -83,7 +83,8 @@ func (tr tree) scope(s ast.Statement) scope {
 	return sc
 }
 
-// find returns the table columns that m may refer to and reports whether m resolves at all.
+// find returns the table columns that the column reference m may refer to. known reports whether
+// the name is defined, either by a table or by the statement itself.
 func (sc scope) find(l dbSchema, m *ast.MultiPartIdentifier) (found []column, known bool) {
 	name := last(m)
 	search := func(list []source) {

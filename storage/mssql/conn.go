@@ -83,7 +83,8 @@ func (l *watchedConn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.T
 	return &watchedTx{tx: tx, conn: l, ctx: ctx}, nil
 }
 
-// watchedTx runs Commit and Rollback under watchedConn.watch, with the context passed to BeginTx.
+// watchedTx wraps a transaction. It closes the socket if Commit or Rollback is still running
+// cancelGrace after the context passed to BeginTx ends.
 type watchedTx struct {
 	tx   driver.Tx
 	conn *watchedConn
@@ -102,7 +103,8 @@ func (e *watchedTx) Rollback() error {
 	return e.tx.Rollback()
 }
 
-// watchedStmt runs each execution of a statement under watchedConn.watch.
+// watchedStmt wraps a statement. It closes the socket if an execution is still running cancelGrace
+// after its context ends.
 type watchedStmt struct {
 	*mssqldb.Stmt
 

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// The socket is closed only if a request outlives its context by cancelGrace.
+// watch must close the socket only if a request is still running cancelGrace after its context
+// ends.
 func TestWatch(t *testing.T) {
 	watched := func(t *testing.T, do func(cancel, done func())) (abort time.Duration) {
 		t.Helper()

@@ -249,7 +249,7 @@ func (d *database) lockIdempotencyKey(t require.TestingT, queueID int32, key str
 // rather than by the test.
 const storeSessions = "s.database_id = DB_ID() AND s.is_user_process = 1 AND s.program_name <> N'" + testName + "'"
 
-// disconnect kills all store connections and waits for them to end.
+// disconnect kills the store's database connections and waits for them to close.
 func (d *database) disconnect(t *testing.T) {
 	t.Helper()
 	others := func() []string {
@@ -275,8 +275,8 @@ func (d *database) waiting(t require.TestingT) bool {
 		WHERE r.wait_type LIKE N'LCK%' AND `+storeSessions)) > 0
 }
 
-// leased counts a queue's active leases. It reads the clock after taking the snapshot, so that an
-// expired lease and a lease granted after it are never both counted.
+// leased counts a queue's active leases. It reads the clock after its transaction has taken a
+// snapshot, so that it never counts both an expired lease and a lease granted after that expiry.
 func (d *database) leased(ctx context.Context, queueID int32) (n int, err error) {
 	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSnapshot})
 	if err != nil {

@@ -251,7 +251,8 @@ var (
 	// contain quotes.
 	singleQuoted = regexp.MustCompile(`(?s)'.*'`)
 	doubleQuoted = regexp.MustCompile(`(?s)".*"`)
-	// bracketed matches key values, as in "The duplicate key value is (1, 0x41)."
+	// bracketed matches parenthesized row values in an error message, as in "The duplicate key
+	// value is (1, 0x41)."
 	bracketed = regexp.MustCompile(`(?s)\(.*\)`)
 )
 
@@ -265,7 +266,8 @@ func redact(e mssqldb.Error) string {
 	return bracketed.ReplaceAllString(text, "(…)")
 }
 
-// wrapError wraps an error from Open or Migrate in the matching storage sentinel.
+// wrapError adds the failed step to an error from Open or Migrate, along with the matching storage
+// error, such as storage.ErrUnavailable.
 func wrapError(what string, err error) error {
 	m := classifier{}
 	n := errorNumber(err)

@@ -19,7 +19,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// Each error number maps to exactly the listed classes. Unclassified errors are internal errors.
+// For each SQL Server error number, exactly the listed classifier methods must return true. An
+// error that matches none of them is treated as an internal error.
 func TestD8_ErrorClassification(t *testing.T) {
 	const (
 		rolledBack = 1 << iota

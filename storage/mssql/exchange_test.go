@@ -31,8 +31,9 @@ type exchange struct {
 
 var fakeNow = time.Date(2031, 2, 3, 4, 5, 6, 789123000, time.UTC)
 
-// openScripted opens a store on a fake server with the given responses. By default a write reports
-// one changed row per list element, and a query returns no rows.
+// openScripted opens a store on a fake server with the given responses, keyed by statement name. By
+// default a write reports one changed row per element of its JSON list parameter, and a query
+// returns no rows.
 func openScripted(t *testing.T, responses map[string]func(r faketds.Request) faketds.Response) (*sqlengine.Store, *exchange) {
 	t.Helper()
 	x := &exchange{names: map[string]string{}, responses: responses, last: map[string]faketds.Request{}}
@@ -183,8 +184,8 @@ const (
 	declaredTaken = "claim_read: @list nvarchar(max)"
 )
 
-// A claim first polls outside a transaction (C11). If messages are ready, it begins a transaction
-// and takes the queue's claim lock (C1).
+// Claim first checks for ready messages outside a transaction (C11). If there are any, it begins a
+// transaction and takes the lock that serializes the queue's claims (C1).
 func TestClaim_OnTheWire(t *testing.T) {
 	store, x := openScripted(t, claimResponses())
 	res, err := store.Claim(t.Context(), storage.ClaimParams{
@@ -202,7 +203,7 @@ func TestClaim_OnTheWire(t *testing.T) {
 	require.Equal(t, values{}.TokenText(res.Calls[0].Messages[0].Token), leased[0][1], "the token must round-trip")
 	require.Equal(t, values{}.TokenText(res.Calls[1].Messages[0].Token), leased[1][1])
 
-	// An empty claim runs one statement and no transaction.
+	// A claim that finds no messages runs one statement and starts no transaction.
 	x.on("claim_poll", always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "next_ready", "neg_priority", "ready_time", "known"},
 		[]any{fakeNow, false, int32(0), 0.0, fakeNow.Add(time.Second), nil, nil, int32(0)})))
 	res, err = store.Claim(t.Context(), storage.ClaimParams{QueueID: 7, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Second, WorkerID: "me"}}})
@@ -448,8 +449,8 @@ func TestSettle_OnTheWire(t *testing.T) {
 	require.Equal(t, "00010203-0405-0607-0809-0A0B0C0D0E0F", list(x.sent("complete_copy"), "list")[0][2])
 	require.Equal(t, "0001", list(x.sent("complete_copy"), "list")[0][3])
 
-	// If the fence fails in the writing statement, the transaction rolls back and is retried (S2,
-	// S13).
+	// If the write changes no row because the claim is no longer valid, the store rolls back and
+	// retries the transaction (S2, S13).
 	x.drain()
 	tries := 0
 	x.on("complete_copy", func(faketds.Request) faketds.Response {

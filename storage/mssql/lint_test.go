@@ -9,7 +9,7 @@ import (
 	"github.com/sqlc-dev/teesql/ast"
 )
 
-// Result kinds of a statement.
+// Values of want.result, which describes what a statement returns.
 const (
 	change = "change" // the number of changed rows
 	rows   = "rows"   // a result set
@@ -105,7 +105,8 @@ func locksOf(tr tree) []string {
 	return locks
 }
 
-// sortedHints converts want.locks to the format of locksOf.
+// sortedHints splits a want.locks string into one entry per table and sorts each table's hints, so
+// that the result can be compared with that of locksOf.
 func sortedHints(text string) []string {
 	var locks []string
 	for part := range strings.SplitSeq(text, ",") {
@@ -205,7 +206,8 @@ var (
 	blanks    = regexp.MustCompile(`\s+`)
 )
 
-// textHints extracts table hints from raw SQL, in the format of hintWord.
+// textHints extracts table hints from SQL text without using the parser. It returns them in upper
+// case without spaces.
 func textHints(text string) []string {
 	var words []string
 	for _, at := range tableHint.FindAllStringSubmatchIndex(text, -1) {
@@ -230,8 +232,8 @@ func textHints(text string) []string {
 	return words
 }
 
-// hints checks for unsafe hint combinations. It also compares the text with the syntax tree,
-// because the parser silently drops unknown hints.
+// hints reports unsafe combinations of table hints. It also checks that every hint in the SQL text
+// appears in the syntax tree, because the parser silently drops unknown hints.
 func hints(f file, _ want, l dbSchema) []string {
 	var found, onTree []string
 	for _, n := range all[*ast.NamedTableReference](f.tree.statements) {
@@ -399,7 +401,8 @@ func boundedWrites(f file, _ want, l dbSchema) []string {
 	return found
 }
 
-// bounded reports whether v contains OPENJSON or TOP.
+// bounded reports whether the syntax node v limits its row count with a JSON list (OPENJSON) or
+// TOP.
 func bounded(v any) bool {
 	return len(all[*ast.OpenJsonTableReference](v)) > 0 || len(all[*ast.TopRowFilter](v)) > 0
 }
@@ -462,8 +465,8 @@ func literalStates(f file, _ want, l dbSchema) []string {
 	return found
 }
 
-// fences requires the complete fence on each statement that modifies a claimed message or copies it
-// to a table of finished messages.
+// fences checks statements that modify a claimed message or copy it to a table of finished
+// messages. Each must test the message's id, state, token and lease (the fence).
 func fences(f file, want want, _ dbSchema) []string {
 	if !want.fenced {
 		return nil
@@ -537,8 +540,9 @@ func topHasOrder(f file, _ want, _ dbSchema) []string {
 	return found
 }
 
-// durations checks clock use and date arithmetic. DATEADD takes an int, so microseconds must be
-// split into seconds and a remainder.
+// durations checks how a statement reads the clock and adds durations to times. DATEADD takes a
+// 32-bit int, so a duration in microseconds must be split into seconds and a remainder to avoid
+// overflow.
 func durations(f file, _ want, _ dbSchema) []string {
 	var found []string
 	for _, c := range all[*ast.FunctionCall](f.tree.statements) {

@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// database is the migration state of a fake server.
+// database holds the schema and lock state that a fake server reports to Migrate.
 type database struct {
 	schema, ours, others int64
 	version              int64

@@ -17,7 +17,8 @@ var queries embed.FS
 //go:embed checks/*.sql
 var checks embed.FS
 
-// clockExpr reads the database clock; see the package documentation.
+// clockExpr is the SQL expression for the current time. Unlike NOW, SYSDATE keeps advancing while a
+// statement waits for a lock.
 const clockExpr = "CAST(SYSUTCDATETIME() AS datetime2(6))"
 
 // Config configures Open and Migrate.
@@ -91,7 +92,8 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	return s, nil
 }
 
-// engine returns this package's dialect for sqlengine.
+// engine returns the statements and database-specific functions that sqlengine needs to implement
+// the store.
 func engine(c Config) *sqlengine.Engine {
 	return &sqlengine.Engine{
 		Name:       "mssql",

@@ -26,7 +26,8 @@ const clock = "SYSUTCDATETIME()"
 type file struct {
 	name, raw, text string
 	tree            tree
-	// clock is the expression that the fence must compare lease_end with.
+	// clock is the SQL expression for the current time. Lease checks must compare lease_end with
+	// it.
 	clock string
 }
 
@@ -37,7 +38,7 @@ func readFile(t *testing.T, name string) file {
 	return newFile(t, name, string(raw))
 }
 
-// newFile renders raw as the store would and parses the result.
+// newFile expands the SQL template raw as the store would and parses the result.
 func newFile(t *testing.T, name, raw string) file {
 	t.Helper()
 	files := fstest.MapFS{"queries/" + name + ".sql": {Data: []byte(raw)}}
@@ -94,8 +95,8 @@ func TestStatementsParse(t *testing.T) {
 	}
 }
 
-// draftWant builds a wants entry from a SQL file. TestStatementsParse prints it as a starting point
-// if the file has no entry.
+// draftWant describes a SQL file in the format of the wants table. If the table has no entry for
+// the file, TestStatementsParse prints this description as a starting point.
 func draftWant(f file) want {
 	w := want{kinds: strings.Join(f.tree.kinds(), " "), params: strings.Join(f.tree.parameters(), " "), result: rows}
 	if strings.Contains(f.text, "@@ROWCOUNT AS changed") {
@@ -159,7 +160,8 @@ func TestStatementsMatchMySQL(t *testing.T) {
 	}
 }
 
-// Every statement constant must have a file, and every file must be used.
+// Every statement constant in package sqlengine must have a SQL file, and Go code must run every
+// SQL file.
 func TestStatementFilesMatchConstants(t *testing.T) {
 	source := readEngineSource(t)
 	require.ElementsMatch(t, slices.Collect(maps.Values(source.constants)), statementNames(t, "queries"))

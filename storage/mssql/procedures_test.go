@@ -70,8 +70,8 @@ func TestE12ProceduresParse(t *testing.T) {
 	}
 }
 
-// The settlement procedure must lock the message before it reads the clock for the fence (E12,
-// S13). It must insert into the marked table before updating the message, because replicas finish
+// The settlement procedure must lock the message before it reads the clock to check the lease (E12,
+// S13). It must insert into the marked table before updating the message, because replicas apply
 // only the settlements listed in that table.
 func TestE12S13MarkStatementOrder(t *testing.T) {
 	for _, problem := range markProblems(readSchema(t)) {

@@ -25,8 +25,8 @@ type dbSchema struct {
 	columns map[string][]column   // table name -> columns
 	indexes map[string]string     // index name -> table name
 	unique  map[string][][]string // the columns of each unique key of a table
-	// trees holds every parsed batch. The procedures map holds the CREATE PROCEDURE batches by
-	// procedure name.
+	// trees holds the syntax tree of every statement in the migrations. procedures holds the trees
+	// of the CREATE PROCEDURE statements, keyed by procedure name.
 	trees      []tree
 	procedures map[string]tree
 }

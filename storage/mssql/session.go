@@ -28,7 +28,8 @@ type transaction struct {
 
 var _ sqlengine.Transaction = (*transaction)(nil)
 
-// begin starts a READ COMMITTED transaction. The same round trip resets the pooled session.
+// begin starts a READ COMMITTED transaction. If the connection is reused from the pool, the driver
+// resets its session state in the same round trip.
 func begin(ctx context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
 	txCtx, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, end)

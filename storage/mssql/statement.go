@@ -15,14 +15,14 @@ import (
 // separate plan for each length.
 const procedure = "sp_executesql"
 
-// settings is prepended to every statement. XACT_ABORT rolls back on any error or cancellation. It
-// also avoids a driver hang on results that follow an error (microsoft/go-mssqldb#407). Setting
-// these options separately would cost a round trip per operation, because the pool resets a session
-// each time it is reused.
+// settings holds the SET options that are prepended to every statement. XACT_ABORT rolls back the
+// transaction on any error or cancellation. It also avoids a driver hang on result sets that follow
+// an error (microsoft/go-mssqldb#407). Setting these options separately would cost a round trip per
+// operation, because the pool resets a session each time it is reused.
 const settings = "SET NOCOUNT, XACT_ABORT ON; SET LOCK_TIMEOUT 2000;\n"
 
-// variable captures @name. It also matches strings, quoted identifiers and @@functions in order to
-// skip them.
+// variable captures the name of a T-SQL variable or parameter (@name). It also matches strings,
+// quoted identifiers and @@functions, so that an @ in them is not mistaken for a variable.
 var variable = regexp.MustCompile(`'[^']*'|"[^"]*"|\[[^\]]*\]|@@\w+|@(\w+)`)
 
 // declaration matches a local variable declaration.

@@ -293,7 +293,8 @@ func (w write) targetTable() string {
 	return tb.name
 }
 
-// conditions returns the conjuncts of the WHERE clause and of all inner joins.
+// conditions returns the conditions of w's WHERE clause and inner joins, split at each top-level
+// AND.
 func (w write) conditions() []ast.BooleanExpression {
 	var list []ast.BooleanExpression
 	if w.where != nil {
@@ -329,7 +330,7 @@ func columnsOf(elements []ast.SelectElement) []string {
 	return names
 }
 
-// query returns the SELECT that determines the column names. For a UNION, that is the first.
+// query returns the SELECT that determines e's column names. For a UNION, that is the first SELECT.
 func query(e ast.QueryExpression) *ast.QuerySpecification {
 	switch e := e.(type) {
 	case *ast.QuerySpecification:

@@ -10,7 +10,7 @@ import (
 	"github.com/microsoft/go-mssqldb/msdsn"
 )
 
-// target is a parsed URL.
+// target holds the connection settings parsed from a database URL.
 type target struct{ config msdsn.Config }
 
 // errURL reports a malformed URL. It omits the URL and the parser's error, which could contain a

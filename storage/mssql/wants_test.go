@@ -38,9 +38,9 @@ var wants = map[string]want{
 		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},
 	},
 
-	// Statements that explain why a claim failed the fence (S5, S6, S8). They skip a live message
-	// that is being written, but wait for writes to the settlement history and to finished
-	// messages.
+	// Statements that explain why an operation on a claim was rejected (S5, S6, S8). They skip a
+	// live message that is being written, but wait for writes to the settlement history and to
+	// finished messages.
 	"diagnose_live":     {kinds: "SELECT", locks: "message NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list", result: rows},
 	"diagnose_history":  {kinds: "SELECT", locks: "settlement READCOMMITTEDLOCK, queue NOLOCK", params: "list", result: rows},
 	"diagnose_finished": {kinds: "SELECT", locks: "completed READCOMMITTEDLOCK, queue NOLOCK, dead READCOMMITTEDLOCK, queue NOLOCK", params: "list", result: rows},
@@ -55,7 +55,8 @@ var wants = map[string]want{
 	"message_try_lock": {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "queue_id id", result: rows},
 	"message_exists":   {kinds: "SELECT", locks: "message NOLOCK", params: "queue_id id", result: rows},
 
-	// Settlement. Rows are locked without waiting, and each write rechecks the fence (S1, S2, S13).
+	// Settle locks message rows without waiting. Each write of a message then checks again that the
+	// claim is still held (S1, S2, S13).
 	"settle_lock":         {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
 	"settle_policy":       {kinds: "SELECT", locks: "queue NOLOCK", params: "list", result: rows},
 	"complete_copy":       {kinds: "INSERT SELECT", locks: "ordering_key, message ROWLOCK, completed", params: "list now", result: change, fenced: true},
@@ -94,7 +95,8 @@ var wants = map[string]want{
 		kinds: "SELECT", params: "queue_id neg_priority ready_time last_neg_priority claim_ids", result: rows,
 		locks: "claim_call, queue NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_DELAYED), message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)",
 	},
-	// The ready probe (W7) skips rows that are being written.
+	// The periodic search for messages that claims have missed (W7) skips rows that are being
+	// written.
 	"probe_ready":         {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time", result: rows},
 	"probe_priority":      {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority", result: rows},
 	"claim_lock":          {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time last_neg_priority limit", result: rows},
@@ -110,7 +112,8 @@ var wants = map[string]want{
 	"claim_call_record":   {kinds: "UPDATE SELECT", locks: "claim_call ROWLOCK", params: "queue_id list", result: change},
 	"claim_call_drop":     {kinds: "DELETE SELECT", locks: "claim_call ROWLOCK", params: "queue_id list", result: change},
 
-	// Unclaim and Renew lock first and check the fence in a later statement (S13).
+	// Unclaim and Renew first lock the message rows. A later statement checks that the claims are
+	// still held (S13).
 	"lease_try_lock": {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
 	"lease_lock":     {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK", params: "list", result: rows},
 	"unclaim":        {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},
@@ -129,7 +132,8 @@ var wants = map[string]want{
 	"queue_update":      {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages", result: change},
 	"queue_pause":       {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused", result: change},
 
-	// GetMessage and ListMessages read committed data. Only page boundaries use NOLOCK.
+	// GetMessage and ListMessages return committed data. The statements that only choose which ids
+	// to scan use NOLOCK.
 	"message_live":         {kinds: snapshotRead, locks: "databases, ordering_key NOLOCK, message", params: "id queue_id payload", result: rows},
 	"message_completed":    {kinds: snapshotRead, locks: "databases, completed, queue", params: "id queue_id payload", result: rows},
 	"message_dead":         {kinds: snapshotRead, locks: "databases, dead, queue", params: "id queue_id payload", result: rows},
@@ -163,8 +167,8 @@ var wants = map[string]want{
 	"stats_get":             {kinds: "SELECT", locks: "queue, queue_stats", params: "queue_id", result: rows},
 	"stats_insert":          {kinds: "INSERT SELECT", locks: "queue_stats, queue_stats", params: "list as_of", result: change},
 	"stats_update":          {kinds: "UPDATE SELECT", locks: "queue_stats ROWLOCK", params: "list as_of idle_time", result: change},
-	// A job_lock row determines which replica counts messages. One UPDATE acquires the job and
-	// another releases it.
+	// Only the replica that holds a lease in the job_lock table counts messages. One UPDATE
+	// acquires the lease and another releases it.
 	"count_acquire": {kinds: "UPDATE SELECT", locks: "job_lock", params: "holder", result: change},
 	"count_release": {kinds: "UPDATE SELECT", locks: "job_lock", params: "holder pause_us", result: change},
 
@@ -197,8 +201,8 @@ var wants = map[string]want{
 	},
 	"maintain_delete": {kinds: "DELETE SELECT", locks: "claim_call ROWLOCK", params: "list", result: change},
 
-	// The sweep finds candidates without waiting and rechecks them under the row lock (C18, E7,
-	// S14).
+	// The sweep searches for undeliverable messages without waiting for locks. It checks each
+	// message again after locking its row (C18, E7, S14).
 	"sweep_last":  {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "after rows", result: rows, exemptions: map[string]string{"hints": pageBounds}},
 	"sweep_page":  {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "after last now", result: rows},
 	"sweep_by_id": {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list now", result: rows},
@@ -234,8 +238,8 @@ var wants = map[string]want{
 		exemptions: map[string]string{"bounded": "at most max_in_flight rows, protected by the claim_limit lock; lock escalation is disabled"},
 	},
 
-	// Redrive and Purge find candidates without waiting and recheck them under the lock. Purge
-	// skips a message whose idempotency key is locked.
+	// Redrive and Purge search for matching messages without waiting for locks, and check each
+	// message again after locking its row. Purge skips a message whose idempotency key is locked.
 	"pick_page_completed": {kinds: "SELECT", locks: "completed NOLOCK", params: "after limit", result: rows, exemptions: map[string]string{"hints": rechecked}},
 	"pick_page_dead":      {kinds: "SELECT", locks: "dead NOLOCK INDEX(DEAD_QUEUE)", params: "queue_id after limit", result: rows, exemptions: map[string]string{"hints": rechecked}},
 	"pick_page_pending":   {kinds: "SELECT", locks: "message NOLOCK", params: "after limit", result: rows, exemptions: map[string]string{"hints": rechecked}},
@@ -302,8 +306,8 @@ const (
 	// filterParams lists the filter parameters of ListMessages, Redrive and Purge.
 	filterParams = "states dead_reasons ordering_key reason_codes error_contains worker_id min_create_time max_create_time"
 
-	// snapshotRead is the want.kinds value of a query that includes snapshot_read.sql. Such a query
-	// uses SNAPSHOT isolation if available, so that it does not wait for long transactions.
+	// snapshotRead lists the statement types in a query that includes snapshot_read.sql. Such a
+	// query uses SNAPSHOT isolation if available, so that it does not wait for long transactions.
 	snapshotRead = "IF SETTRANSACTIONISOLATIONLEVEL SELECT SETTRANSACTIONISOLATIONLEVEL"
 
 	rechecked      = "candidates are rechecked and locked before they are modified"

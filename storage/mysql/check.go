@@ -34,13 +34,14 @@ var (
 // the default --max-payload-bytes.
 const minPacket = 16 << 20
 
-// watchedSettings reads the variables that checkServer uses. Some exist only on certain servers.
+// watchedSettings is the query for the server variables that checkServer validates. Some of the
+// variables exist only on certain servers.
 const watchedSettings = `SHOW GLOBAL VARIABLES WHERE Variable_name IN (
  'max_allowed_packet', 'read_only', 'super_read_only', 'innodb_read_only', 'log_bin', 'binlog_format', 'sync_binlog',
  'innodb_flush_log_at_trx_commit', 'innodb_doublewrite', 'innodb_flush_method',
  'wsrep_on', 'group_replication_single_primary_mode', 'group_replication_group_name')`
 
-// inspectServer calls readServerInfo on a temporary connection.
+// inspectServer reads the server's version and settings over a temporary connection.
 func inspectServer(ctx context.Context, t target) (serverInfo, error) {
 	db, err := t.pool(0)
 	if err != nil {
@@ -59,7 +60,8 @@ func readServerInfo(ctx context.Context, conn *sql.Conn) (serverInfo, error) {
 	s := serverInfo{settings: map[string]string{}}
 	var before, after time.Time
 	var slept int
-	// The select list is evaluated left to right, so SLEEP separates the two clock readings.
+	// Read SYSDATE twice to detect whether it advances during a statement. The select list is
+	// evaluated left to right, so SLEEP runs between the two readings.
 	err := queryRow(ctx, conn, "SELECT VERSION(), SYSDATE(6), SLEEP(0.002), SYSDATE(6)", nil, &s.version, &before, &slept, &after)
 	if err != nil {
 		return s, err

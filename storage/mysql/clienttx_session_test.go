@@ -16,8 +16,9 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// procedureClock creates the test clock for client transactions. A MyISAM table shows the latest
-// value at any isolation level without holding row locks.
+// procedureClock holds the statements that create a settable clock for the client transaction
+// procedures. The table uses MyISAM, so that readers see the latest time at any isolation level and
+// take no row locks.
 var procedureClock = []string{
 	"CREATE TABLE test_client_clock (now DATETIME(6) NOT NULL) ENGINE=MyISAM",
 	"INSERT INTO test_client_clock (now) VALUES ('2030-01-02 03:04:05.678901')",

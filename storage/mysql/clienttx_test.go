@@ -96,8 +96,8 @@ func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
 	}
 }
 
-// The fence must check the current row, not the transaction's older snapshot. A serialization
-// conflict is also acceptable (E12, S13).
+// A client transaction must validate its claim against the current message row, not the older
+// version in its snapshot. Failing with a serialization conflict is also acceptable (E12, S13).
 func TestE12FenceIgnoresStaleSnapshot(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
@@ -106,8 +106,8 @@ func TestE12FenceIgnoresStaleSnapshot(t *testing.T) {
 	ctx := context.Background()
 	for _, c := range []struct {
 		name string
-		// The meanwhile function runs after the client transaction takes its snapshot. The marks
-		// field is true if the transaction should then succeed in writing a settlement mark.
+		// meanwhile runs after the client transaction has taken its snapshot and before it settles
+		// the message. marks is true if the settlement should succeed.
 		meanwhile func(t *testing.T, c storage.Claimed)
 		marks     bool
 	}{
@@ -156,8 +156,8 @@ func TestE12FenceIgnoresStaleSnapshot(t *testing.T) {
 	}
 }
 
-// If an ordering key is locked, Finish skips that key's settlement marks and finishes the others
-// (E12).
+// Finish applies the settlements that client transactions have committed. It must skip a message
+// whose ordering key is locked and still process the others (E12).
 func TestE12FinishSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)

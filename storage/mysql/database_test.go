@@ -43,7 +43,7 @@ const (
 	pollEvery   = 5 * time.Millisecond
 )
 
-// infinity is the lease end of a message with a settlement mark.
+// infinity is the lease_end value of a message that a client transaction has settled.
 const infinity = "9999-12-31 23:59:59"
 
 // database is a test database with a store and a separate connection pool for the test.
@@ -315,7 +315,7 @@ func (d *database) lockIdempotencyKey(t testing.TB, queueID int32, key string) f
 	})
 }
 
-// disconnect kills all store connections and waits for them to end.
+// disconnect kills the store's database connections and waits for them to close.
 func (d *database) disconnect(t testing.TB) {
 	t.Helper()
 	ctx := context.Background()

@@ -243,7 +243,8 @@ func connectCause(err error) error {
 	return cmp.Or(core.NetworkCause(err, "check the URL's host, ca and server-name: see docs/reference/mysql.md"), err)
 }
 
-// wrapError wraps an error from Open or Migrate in the matching storage sentinel.
+// wrapError adds the failed step to an error from Open or Migrate, along with the matching storage
+// error, such as storage.ErrUnavailable.
 func wrapError(what string, err error) error {
 	m := classifier{}
 	switch {

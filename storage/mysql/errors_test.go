@@ -62,7 +62,8 @@ func TestErrorClassification(t *testing.T) {
 	}
 }
 
-// An unencoded password must be reported as an encoding error, not as a missing database.
+// If special characters in the URL's password are not percent-encoded, the error must say so
+// instead of reporting a missing database.
 func TestUnencodedPassword(t *testing.T) {
 	for _, password := range []string{"se#cret", "se@cr#et/x", "se/cret", "se?cret", "se cret", "se%cret"} {
 		err := mysql.CheckURL("mysql://u:" + password + "@db/q")

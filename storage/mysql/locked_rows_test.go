@@ -12,8 +12,9 @@ import (
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
-// The slow lane lets at most four settlements wait for row locks at once. While it is full, a fifth
-// settlement whose row is locked only briefly must succeed without waiting for the other four.
+// The store lets at most four settlements wait for row locks at once (the slow lane). While four
+// are waiting, a fifth settlement whose row is locked only briefly must succeed without waiting for
+// them.
 func TestS13BriefLockBypassesFullSlowLane(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")

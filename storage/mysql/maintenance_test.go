@@ -139,8 +139,8 @@ func (d *database) pagesRead(t testing.TB) int {
 	return n
 }
 
-// An old snapshot keeps deleted rows in the indexes. Retention must not rescan them on every run
-// (D6).
+// Deleted rows stay in the indexes while a long-running transaction can still see them. Retain must
+// not scan those rows again on every run (D6).
 func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "walk")
@@ -241,8 +241,8 @@ func TestC18SweepRacesWorker(t *testing.T) {
 	require.Len(t, d.lines(t, "SELECT id FROM dead WHERE dead_reason = 3 AND action = 0"), swept)
 }
 
-// If the replica that counts messages crashes, another replica takes over exactly when the job
-// lease expires (L3).
+// If the replica that counts messages crashes, another replica takes over exactly when the first
+// one's lease in the job_lock table expires (L3).
 func TestL3CountFailover(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -265,7 +265,8 @@ func TestL3CountFailover(t *testing.T) {
 	require.EqualValues(t, 3, st.Ready)
 }
 
-// Message counts are exact even if a queue's rows span several pages of the scan (L3).
+// Message counts are exact even if a queue has so many rows that counting them takes several
+// queries (L3).
 func TestL3CountsAcrossPages(t *testing.T) {
 	d := newDatabase(t, false)
 	want := make(map[int32]storage.QueueStats)
@@ -289,8 +290,8 @@ func TestL3CountsAcrossPages(t *testing.T) {
 	}
 }
 
-// Obsolete row versions kept by an old snapshot must not slow down claims on a queue with
-// concurrency and rate limits (L1, L2).
+// A long-running transaction makes InnoDB keep obsolete row versions. They must not slow down
+// claims on a queue with concurrency and rate limits (L1, L2).
 func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	const rounds = 300
 	d := newDatabase(t, false)

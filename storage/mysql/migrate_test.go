@@ -27,7 +27,7 @@ func emptyDatabase(t testing.TB) *database {
 	return d
 }
 
-// The schema version is checked at Open and while running (D7).
+// The store checks the schema version both in Open and while it is running (D7).
 func TestD7SchemaVersion(t *testing.T) {
 	d := emptyDatabase(t)
 	_, err := mysql.Open(t.Context(), d.config)

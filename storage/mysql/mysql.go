@@ -17,7 +17,8 @@ import (
 //go:embed queries
 var queries embed.FS
 
-// clockExpr reads the database clock; see the package documentation.
+// clockExpr is the SQL expression for the current time. Unlike NOW, SYSDATE keeps advancing while a
+// statement waits for a lock.
 const clockExpr = "SYSDATE(6)"
 
 // procedureClockExpr is SYSDATE(6) in UTC. The client transaction procedures (E12) need it because
@@ -102,8 +103,9 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	return s, nil
 }
 
-// maxPayload returns the size of the largest payload or result that fits in a packet. The worst
-// case is a result, which is hex-encoded in a JSON list with its message id and token.
+// maxPayload returns the size, in bytes, of the largest message payload or completion result that
+// fits in a packet of maxPacket bytes. A result needs the most room, because it is hex-encoded,
+// which doubles its size.
 func maxPayload(maxPacket int) int64 {
 	// Reserve room for the statement text. The driver checks the packet size only up to the last
 	// argument. If the SQL after that argument overflows the packet, the driver fails instead of
@@ -112,7 +114,8 @@ func maxPayload(maxPacket int) int64 {
 	return int64(maxPacket-overhead) / 2
 }
 
-// engine returns this package's dialect for sqlengine.
+// engine returns the statements and database-specific functions that sqlengine needs to implement
+// the store.
 func engine(c Config, database string) *sqlengine.Engine {
 	qualifier := ""
 	if plainName.MatchString(database) {

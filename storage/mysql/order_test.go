@@ -83,7 +83,8 @@ func claimedRefs(claimed []storage.Claimed) []storage.Ref {
 	return refs
 }
 
-// A unique index rejects a second head for an ordering key (O1).
+// A unique index ensures that an ordering key has at most one head, the message that can be claimed
+// next (O1).
 func TestO1TwoHeadsAreImpossible(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "heads")
@@ -97,7 +98,7 @@ func TestO1TwoHeadsAreImpossible(t *testing.T) {
 }
 
 // Settling the head of an ordering key waits for an uncommitted enqueue with the same key. If that
-// enqueue commits, the settlement promotes the new message (O9).
+// enqueue commits, its message becomes the new head (O9).
 func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {

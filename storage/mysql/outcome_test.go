@@ -37,8 +37,8 @@ func awaitCut(t *testing.T, cut *proxy.Cutter) {
 
 func isCommit(st proxy.Statement) bool { return strings.HasPrefix(st.SQL, "COMMIT") }
 
-// A lost COMMIT response gives an unknown outcome whether or not the commit happened. The store
-// does not retry, and the caller's retry reveals the outcome (D8).
+// If the response to COMMIT is lost, the store returns ErrOutcomeUnknown and does not retry. The
+// caller learns whether the commit happened by repeating its request (D8).
 func TestD8LostCommitResponseIsUnknown(t *testing.T) {
 	d := newDatabase(t, false)
 	for _, c := range []struct {
@@ -128,8 +128,8 @@ func TestD3BlackHoleHonorsContext(t *testing.T) {
 	require.Equal(t, "0", d.lines(t, "SELECT COUNT(*) FROM message")[0])
 }
 
-// A call cancelled during COMMIT still succeeds if the response arrives within the grace period
-// (D8).
+// A call whose context ends during COMMIT still succeeds if the database responds within
+// commitGrace (D8).
 func TestD8CancelDuringCommit(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
@@ -173,8 +173,8 @@ func TestCancelledCallHasNoEffect(t *testing.T) {
 	}, hangTimeout, pollEvery)
 }
 
-// failInserts makes the next n message inserts fail with the given error number. The counter is a
-// MyISAM table so that it survives rollbacks.
+// failInserts makes the next n message inserts fail with the given error number. It counts the
+// inserts in a MyISAM table, so that a rollback does not undo the count.
 func (d *database) failInserts(t *testing.T, number, n int) {
 	t.Helper()
 	d.exec(t, "CREATE TABLE IF NOT EXISTS broken_tries (n INT NOT NULL) ENGINE=MyISAM")
@@ -196,8 +196,8 @@ func (d *database) tries(t *testing.T) int {
 	return n
 }
 
-// For each database error, the store must retry only if D2 allows it and return the sentinel error
-// that D8 requires.
+// The store must retry only the database errors that are safe to retry (D2). For the others, it
+// must return a storage error that shows whether the write could have committed (D8).
 func TestD2D8Failures(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "failures")

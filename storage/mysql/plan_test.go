@@ -21,8 +21,9 @@ func series(n int) string {
 		digit, n)
 }
 
-// fill inserts n live messages. columns holds SQL expressions for the stage, state, ready time,
-// lease end, token and attempt; they can use the row number n.i.
+// fill inserts n live messages. columns holds comma-separated SQL expressions for the stage, state,
+// ready time, lease end, token and attempt count. The expressions can refer to the row number as
+// n.i.
 func (d *database) fill(t testing.TB, queueID, n int, columns string) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`INSERT INTO message (queue_id, stage, state, ready_time, lease_end, token, attempt, neg_priority, create_time, max_attempts,
@@ -179,7 +180,8 @@ func isFullScan(text string, row map[string]string) bool {
 		slices.Contains(largeTables, tableOf(text, row["table"]))
 }
 
-// tableOf resolves a name or alias in a plan to a large table, or returns "".
+// tableOf returns the entry of largeTables that alias refers to in the SQL text, or "" if there is
+// none. alias may also be the table's own name.
 func tableOf(text, alias string) string {
 	for _, table := range largeTables {
 		if alias == table || regexp.MustCompile(`(?i)\b`+table+`\s+(AS\s+)?`+regexp.QuoteMeta(alias)+`\b`).MatchString(text) {

@@ -43,8 +43,8 @@ func (r *roundTrips) of(call func()) []string {
 	return r.drain()
 }
 
-// Each operation stays within its round-trip budget. COMMIT is always sent alone, so that its
-// response is unambiguous (D8).
+// Each operation must stay within a fixed number of database round trips. COMMIT is always sent
+// alone, so that its response cannot be confused with another statement's (D8).
 func TestD8RoundTripBudgets(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
@@ -125,8 +125,8 @@ func TestD8RoundTripBudgets(t *testing.T) {
 	p.Disarm()
 }
 
-// Statements too large to interpolate are sent separately. The driver falls back to preparing them,
-// and a multi-statement query cannot be prepared.
+// Statements with very large arguments must be sent one per query. The driver prepares such
+// statements instead of inlining the arguments, and a multi-statement query cannot be prepared.
 func TestC13LargeStatementsAreSentSeparately(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)

@@ -21,7 +21,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// privateServer is a MariaDB server that one test can configure, stop and kill.
+// privateServer is a MariaDB server dedicated to one test, which can configure, stop and kill it.
 type privateServer struct {
 	dir  string
 	port int
@@ -29,7 +29,8 @@ type privateServer struct {
 	done chan struct{}
 }
 
-// newPrivateServer initializes a data directory. It requires the MariaDB binaries.
+// newPrivateServer creates the data directory for a MariaDB server but does not start the server.
+// It requires the MariaDB binaries.
 func newPrivateServer(t *testing.T) *privateServer {
 	t.Helper()
 	bin := os.Getenv("QUEUEBOX_TEST_MARIADBD")

@@ -98,7 +98,8 @@ const startTransaction = "START TRANSACTION READ WRITE"
 // fall back to preparing a multi-statement query.
 const maxWithStart = 4 << 20
 
-// begin returns a transaction that starts lazily, in the round trip of its first statement.
+// begin returns a transaction without contacting the database. START TRANSACTION is sent with the
+// first statement, which saves a round trip.
 func begin(_ context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
 	return &transaction{Conn: conn}, nil
 }

@@ -15,10 +15,11 @@ import (
 	driversql "github.com/go-sql-driver/mysql"
 )
 
-// target is a parsed URL.
+// target holds the connection settings parsed from a database URL.
 type target struct {
 	config *driversql.Config
-	// oneWriter is set if the URL confirms that all replicas use the same cluster node.
+	// oneWriter is true if the URL has cluster=one-writer, by which the operator confirms that all
+	// QueueBox replicas connect to the same database node.
 	oneWriter bool
 }
 

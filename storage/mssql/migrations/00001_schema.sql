@@ -39,8 +39,9 @@ CREATE TABLE queuebox.queue (
 );
 ALTER TABLE queuebox.queue SET (LOCK_ESCALATION = DISABLE);
 
--- One row per ordering key in use. Locking the row locks the key. blocked_by is the position of a
--- dead message that blocks the key (O7); it has no effect once that message is gone.
+-- One row per ordering key in use. A transaction locks an ordering key by locking its row.
+-- blocked_by is the position of a dead message that prevents delivery of the key's later messages
+-- (O7). It has no effect once that message has been redriven or deleted.
 CREATE TABLE queuebox.ordering_key (
     key_id      bigint IDENTITY NOT NULL,
     queue_id    int NOT NULL,
@@ -60,7 +61,7 @@ ALTER TABLE queuebox.ordering_key SET (LOCK_ESCALATION = DISABLE);
 -- Except for worker_id, the columns that a claim writes have a fixed length, so rows barely grow.
 -- Payloads of up to about 8,000 bytes are stored in the row. If payloads are large, or row
 -- versioning copies them on every write (RCSI, the default on Azure SQL), the following option
--- keeps rows narrow at the cost of one more page per message:
+-- keeps rows narrow at the cost of one more disk page per message:
 --   EXEC sp_tableoption 'queuebox.message', 'large value types out of row', 1
 CREATE TABLE queuebox.message (
     id                bigint IDENTITY NOT NULL,
@@ -148,7 +149,7 @@ CREATE TABLE queuebox.completed (
     CONSTRAINT completed_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
 ALTER TABLE queuebox.completed SET (LOCK_ESCALATION = DISABLE);
--- Lets retention delete the oldest rows first.
+-- Lets the retention job delete the oldest rows first.
 CREATE INDEX completed_finish ON queuebox.completed (queue_id, finish_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 
 -- Dead (state 4) and cancelled (state 5) messages. The action column is 0 if the message finished
@@ -181,7 +182,7 @@ CREATE TABLE queuebox.dead (
     CONSTRAINT dead_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
 ALTER TABLE queuebox.dead SET (LOCK_ESCALATION = DISABLE);
--- Lets retention delete the oldest rows first.
+-- Lets the retention job delete the oldest rows first.
 CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 CREATE INDEX dead_queue ON queuebox.dead (queue_id, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 
@@ -211,9 +212,10 @@ CREATE TABLE queuebox.idempotency_key (
 );
 ALTER TABLE queuebox.idempotency_key SET (LOCK_ESCALATION = DISABLE);
 
--- One row per Claim call that had a claim id and received messages, for claim replay (C14). The
--- held column contains the position (8 bytes, big-endian) and token (16 bytes) of each message. The
--- table is clustered by time, because claim ids are random and Maintain deletes the oldest rows.
+-- One row per Claim call that had a claim id and received messages, so that a retry of the call can
+-- return the same messages (C14). The held column contains the position (8 bytes, big-endian) and
+-- token (16 bytes) of each message. The table is clustered by time, because claim ids are random
+-- and Maintain deletes the oldest rows.
 CREATE TABLE queuebox.claim_call (
     queue_id    int NOT NULL,
     claim_id    uniqueidentifier NOT NULL,
@@ -242,7 +244,7 @@ CREATE TABLE queuebox.claim_limit (
 );
 ALTER TABLE queuebox.claim_limit SET (LOCK_ESCALATION = DISABLE);
 
--- Tracks the leases that count towards a queue's max_in_flight (L1). Each row (a slot) refers to a
+-- Tracks the leases that count toward a queue's max_in_flight (L1). Each row (a slot) refers to a
 -- claimed message, whose own row shows whether it is still leased. Claims reuse the slots of ended
 -- leases, so a queue has no more slots than its peak number of leases.
 CREATE TABLE queuebox.claim_slot (
@@ -269,9 +271,9 @@ CREATE TABLE queuebox.queue_stats (
 );
 ALTER TABLE queuebox.queue_stats SET (LOCK_ESCALATION = DISABLE);
 
--- Limits jobs to one replica at a time. Row 1 is a lease for counting messages, which expires after
--- a few seconds unless renewed. Rows 2 (retention) and 3 (queue creation) are used only as row
--- locks.
+-- Each row ensures that only one replica at a time runs a particular job. Row 1 is a lease on the
+-- job that counts messages for queue statistics. The lease expires after a few seconds unless
+-- renewed. Rows 2 (retention) and 3 (queue creation) are used only as row locks.
 CREATE TABLE queuebox.job_lock (
     id          int NOT NULL,
     next_time   datetime2(6) NOT NULL,
@@ -284,7 +286,8 @@ INSERT INTO queuebox.job_lock (id, next_time, held_until)
 VALUES (1, '1970-01-01T00:00:00', '1970-01-01T00:00:00'), (2, '1970-01-01T00:00:00', '1970-01-01T00:00:00'),
     (3, '1970-01-01T00:00:00', '1970-01-01T00:00:00');
 
--- Messages enqueued by client transactions and not yet ingested (E12).
+-- Messages enqueued by client transactions that a replica has not yet moved to the message table
+-- (E12).
 CREATE TABLE queuebox.incoming (
     id               bigint IDENTITY NOT NULL,
     queue_id         int NOT NULL,
@@ -301,13 +304,14 @@ CREATE TABLE queuebox.incoming (
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
-    -- The reason that ingest rejected the row, or NULL if it has not been rejected.
+    -- Why a replica could not turn this row into a message, or NULL if it has not been rejected.
     refused          nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     CONSTRAINT incoming_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
 ALTER TABLE queuebox.incoming SET (LOCK_ESCALATION = DISABLE);
 
--- Messages that client transactions have settled and a replica has not yet finished (E12).
+-- One row per message that a client transaction has settled (E12). A replica deletes the row once
+-- it has applied the outcome, for example by moving the message to the completed table.
 CREATE TABLE queuebox.marked (
     seq       bigint IDENTITY NOT NULL,
     queue_id  int NOT NULL,
@@ -366,8 +370,9 @@ BEGIN
 END;
 -- +goose StatementEnd
 
--- Writes a settlement mark. The action is 1 (complete), 2 (retry) or 3 (dead-letter). If no row is
--- returned, the claim is lost and the client must roll back.
+-- Records the outcome of a claim in the message's row (a settlement mark). The action is 1
+-- (complete), 2 (retry) or 3 (dead-letter). If no row is returned, the claim is lost and the client
+-- must roll back.
 --
 -- The procedure locks the message, reads the clock and then checks the fence: id, state, token and
 -- lease (S13). At SNAPSHOT isolation a concurrent change raises error 3960, and the client must
@@ -482,7 +487,7 @@ END;
 -- +goose StatementEnd
 
 -- Returns how a claim was settled, either by a committed client transaction or through the API.
--- Returns no row if the claim was not settled or its history is past retention.
+-- Returns no row if the claim was not settled or the retention period of the settlement has ended.
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.read_outcome
@@ -518,9 +523,9 @@ BEGIN
 END;
 -- +goose StatementEnd
 
--- Appends a message to the incoming table. A replica ingests it after the commit. Only the payload
--- is required, and the available and expire times are in Unix milliseconds. An invalid argument
--- raises an error that names the violated rule.
+-- Appends a message to the incoming table. A replica moves it to the message table after the
+-- commit. Only the payload is required, and the available and expire times are in Unix
+-- milliseconds. An invalid argument raises an error that names the violated rule.
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.enqueue_message
@@ -562,8 +567,9 @@ BEGIN
         FROM (SELECT @content_type AS content_type, @idempotency_key AS idempotency_key, @ordering_key AS ordering_key) AS g) AS v;
     IF @violation IS NULL AND @attributes IS NOT NULL
     BEGIN
-        -- OPENJSON cannot tell a top-level array from an object, so nest the value and read its
-        -- type (1 string, 4 array, 5 object).
+        -- Check that the attributes are a JSON object. OPENJSON reports only the types of nested
+        -- values, so wrap the attributes in another object and read their type (1 string, 4 array,
+        -- 5 object).
         SET @violation = CASE WHEN 5 <> (SELECT w.[type] FROM OPENJSON(N'{"a":' + @attributes + N'}') AS w) THEN N'attributes_not_string_map' END;
         SELECT @count = COUNT(*), @texts = COUNT(CASE WHEN a.[type] = 1 THEN 1 END),
             @bytes = COALESCE(SUM(CAST(DATALENGTH(CAST(a.key_utf8 AS varchar(max))) AS bigint)

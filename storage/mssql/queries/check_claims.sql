@@ -1,5 +1,6 @@
--- Returns the listed claims whose message is no longer processing under the claim's token, is
--- locked by another transaction or has a cancellation request.
+-- Returns each listed claim that may have ended or whose message has a cancellation request. A
+-- claim may have ended if its message is no longer processing, has a different token or is locked
+-- by another transaction.
 -- Index: primary key.
 SELECT j.ord, m.cancel_requested
 FROM OPENJSON(@list) WITH (ord int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j

@@ -1,6 +1,6 @@
--- Deletes the claim_call rows of Claim requests that received no messages or are being unclaimed.
--- Rows that have been replayed are kept (C15). If a replay is in progress, the statement waits for
--- it.
+-- Deletes the claim_call rows of Claim requests that received no messages or are being undone
+-- because the worker disconnected. A row is kept if a retry of the request has already received its
+-- messages (C15). If such a retry is in progress, the statement waits for it.
 -- Index: claim_call_id.
 DELETE c
 FROM OPENJSON(@list) WITH (claim_id uniqueidentifier '$[0]') AS j

@@ -1,5 +1,6 @@
--- Locks and returns the claim_call rows with the listed claim ids, so that a Claim request cannot
--- be unclaimed and replayed at the same time (C15). Waits for uncommitted rows.
+-- Locks and returns the claim_call rows with the listed claim ids. The lock prevents one
+-- transaction from undoing a Claim request while another returns its messages to a retry (C15).
+-- Waits for uncommitted rows.
 -- Index: claim_call_id.
 SELECT c.claim_id, c.worker_id, c.replayed, c.held
 FROM OPENJSON(@list) WITH (claim_id uniqueidentifier '$[0]') AS j

@@ -1,5 +1,5 @@
--- Marks the listed claim_call rows as replayed, after which their messages cannot be unclaimed
--- (C15). The caller has locked the rows.
+-- Marks the listed claim_call rows as replayed: a retry of the Claim request has received their
+-- messages, so the claims must no longer be undone (C15). The caller has locked the rows.
 -- Index: claim_call_id.
 UPDATE c
 SET replayed = 1

@@ -1,7 +1,7 @@
 -- Locks up to @limit claimable messages in claim order, starting at the scan cursor (C3, C9, C19).
 -- Skips locked rows. Payloads are read later, because the response size limit may still exclude
--- some messages (C13). The index provides the order, so no more than @limit rows are locked. An
--- application lock serializes the claims of each queue.
+-- some messages (C13). The index provides the order, so no more than @limit rows are locked. A
+-- separate lock (sp_getapplock) serializes the claims of each queue.
 -- Index: message_ready.
 SELECT TOP (@limit) m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, CAST(1 AS bit) AS claimable
 FROM queuebox.message AS m WITH (UPDLOCK, READPAST, ROWLOCK, INDEX (message_ready))

@@ -1,5 +1,5 @@
--- Returns the messages of the listed claims that still pass the fence (C14). Waits for rows that
--- are being written.
+-- Returns the messages of the listed claims that are still held, so that a retried Claim request
+-- receives them again (C14). Waits for rows that are being written.
 -- Index: primary key.
 SELECT {{message_columns}}, m.payload
 FROM OPENJSON(@list) WITH (id bigint '$[0]', token uniqueidentifier '$[1]') AS j

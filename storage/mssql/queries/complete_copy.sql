@@ -1,5 +1,5 @@
--- Copies each listed message to the completed table if its claim passes the fence. The caller has
--- locked the rows in an earlier statement and retries the transaction if any claim fails the fence.
+-- Copies each listed message to the completed table if its claim is still held. The caller has
+-- locked the rows in an earlier statement and retries the transaction if any claim has been lost.
 -- message_delete.sql deletes the original rows in the same transaction.
 -- Index: primary key.
 INSERT INTO queuebox.completed ({{copied_columns}},

@@ -1,4 +1,5 @@
--- Records the follow-ups of a message that this transaction completed (S10).
+-- Stores, in a completed message's row, references to the follow-up messages that this transaction
+-- enqueued with the completion (S10).
 -- Index: primary key.
 UPDATE queuebox.completed WITH (ROWLOCK)
 SET follow_ups = @follow_ups

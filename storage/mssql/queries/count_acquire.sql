@@ -1,5 +1,6 @@
--- Acquires or renews the job lease that lets replica @holder count messages for queue statistics.
--- Changes no row if it is too early for the next count or another replica holds the lease.
+-- Acquires or renews a lease that makes replica @holder the only one that counts messages for queue
+-- statistics. Changes no row if it is too early for the next count or another replica holds the
+-- lease.
 -- Index: primary key.
 UPDATE queuebox.job_lock
 SET holder = @holder, held_until = DATEADD(second, 6, {{now}})

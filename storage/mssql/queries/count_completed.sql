@@ -1,6 +1,6 @@
 -- Scans up to @limit completed messages in queues whose id is greater than @after. Returns, per
--- queue, how many messages were scanned and how many are within retention. Takes no locks. The
--- result may include uncommitted changes.
+-- queue, how many messages were scanned and how many are still retained. Takes no locks. The result
+-- may include uncommitted changes.
 -- Index: completed_finish.
 SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN {{retained_completed}} THEN 1 END) AS retained
 FROM (

@@ -1,5 +1,5 @@
 -- Scans up to @limit dead and cancelled messages in queues whose id is greater than @after.
--- Returns, per queue, how many messages were scanned and how many are dead and within retention.
+-- Returns, per queue, how many messages were scanned and how many are dead and still retained.
 -- Takes no locks. The result may include uncommitted changes.
 -- Index: dead_finish.
 SELECT m.queue_id, COUNT(*) AS n, COUNT(CASE WHEN m.state = 4 AND {{retained_dead}} THEN 1 END) AS retained

@@ -1,6 +1,6 @@
 -- Counts up to @limit dead messages of one queue, starting after the cursor (@after_time,
--- @after_id). Also returns the cursor for the next page, which is NULL on the last page. Takes no
--- locks. The result may include uncommitted changes.
+-- @after_id). Also returns the cursor at which to continue counting, or NULL if no messages remain.
+-- Takes no locks. The result may include uncommitted changes.
 -- Index: dead_finish.
 SELECT COUNT(*) AS n, MAX(CASE WHEN s.row_num = @limit THEN s.finish_time END) AS last_time,
     MAX(CASE WHEN s.row_num = @limit THEN s.id END) AS last_id

@@ -1,6 +1,6 @@
--- For each listed claim whose message is finished and within retention, returns how the message
--- finished and whether the claim was its last. Waits for rows that are being written, as
--- diagnose_history.sql does.
+-- Looks up the message of each listed claim among the finished messages that are still retained.
+-- Returns the message's final state and whether the token matches the message's last claim. If
+-- another transaction is writing a row, the statement waits for that transaction to end.
 -- Indexes: primary keys.
 SELECT j.i, CAST(CASE WHEN m.ordering_key = 0x THEN 0 ELSE 1 END AS bit) AS keyed, 2 AS state, CAST(CASE WHEN m.token = j.token THEN 1 ELSE 0 END AS bit) AS token_matches,
     1 AS action, 0 AS dead_reason, m.finish_time, m.follow_ups

@@ -1,5 +1,5 @@
--- Returns the settlement history of the listed claims, if it is still within retention (S5, S6). It
--- waits for an uncommitted settlement even with READ_COMMITTED_SNAPSHOT, because diagnose_live.sql
+-- Returns the settlement history of the listed claims, if it is still retained (S5, S6). It waits
+-- for an uncommitted settlement even with READ_COMMITTED_SNAPSHOT, because diagnose_live.sql
 -- already sees that message as deleted.
 -- Indexes: primary keys.
 SELECT j.i, s.action, s.outcome, s.dead_reason, s.settle_time, s.available_time

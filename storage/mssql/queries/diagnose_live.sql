@@ -1,6 +1,7 @@
--- Returns the state and settlement mark of each listed claim's live message, and whether the token
--- matches. The caller uses them to explain why the claim failed the fence. It never waits: a row
--- that is being written is only reported as locked.
+-- Looks up each listed claim in the message table, so that the caller can explain why an operation
+-- on the claim was rejected. Returns the message's state, its settlement mark and whether its token
+-- matches the claim's. The statement never waits. If another transaction is writing a row, it
+-- reports the row as locked instead.
 -- Index: primary key.
 SELECT j.i, o.key_id, CAST(CASE WHEN m.id IS NULL THEN 1 ELSE 0 END AS bit) AS locked,
     COALESCE(m.state, 0) AS state, CAST(CASE WHEN m.token = j.token THEN 1 ELSE 0 END AS bit) AS token_matches,

@@ -1,7 +1,8 @@
--- Reports, for each ordering key, whether a new message must be parked because the key has a live
--- message or is blocked by a dead message (O7). The caller has locked the ordering keys in an
--- earlier statement, so no other transaction can add or finish their messages. NOLOCK is therefore
--- safe, and it avoids waiting for claims.
+-- Reports, for each ordering key, whether a new message must be parked (held back from delivery)
+-- because the key has a live message or is blocked by a dead message (O7). The caller has locked
+-- the ordering keys in an earlier statement, so no other transaction can add or finish their
+-- messages. NOLOCK is therefore safe, and it avoids waiting for rows that claim transactions have
+-- locked.
 -- Indexes: primary keys, message_key.
 SELECT k.key_id,
     CAST(CASE WHEN EXISTS (SELECT 1 FROM queuebox.message AS m WITH (NOLOCK) WHERE m.key_id = k.key_id) THEN 1

@@ -1,5 +1,5 @@
--- Returns the database clock and the default max_attempts of each listed queue that exists. Uses
--- NOLOCK so that it never waits for a queue update.
+-- Returns the current database time and the default max_attempts of each listed queue that exists.
+-- Uses NOLOCK so that it never waits for a queue update.
 -- Index: primary key.
 SELECT {{now}} AS now, q.queue_id, q.max_attempts
 FROM OPENJSON(@list) WITH (queue_id int '$[0]') AS j

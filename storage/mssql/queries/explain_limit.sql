@@ -1,6 +1,6 @@
 -- Returns a queue's rate limit state and its number of unexpired leases at @now (L1, L2), or no row
--- if the queue has never had a claim limit. Takes no locks. The result may include uncommitted
--- changes.
+-- if the queue has never set max_in_flight or max_claims_per_second. Takes no locks. The result may
+-- include uncommitted changes.
 -- Indexes: primary keys.
 SELECT l.rate, l.full_ns, (
     SELECT COUNT(*) FROM queuebox.claim_slot AS s WITH (NOLOCK)

@@ -1,6 +1,7 @@
--- Reports what prevents a live message from being claimed at @now: its stage, the head of its
--- ordering key and any dead message that blocks the key. Returns no row if the message is not live.
--- Takes no locks. The result may include uncommitted changes.
+-- Returns the data that explains why a live message cannot be claimed at @now: its stage (ready,
+-- delayed or parked), the head of its ordering key and any dead message that blocks the key.
+-- Returns no row if the message is not live. Takes no locks. The result may include uncommitted
+-- changes.
 -- Indexes: primary keys, message_head.
 SELECT m.stage, m.state, m.cancel_requested, m.neg_priority, m.ready_time,
     h.id AS head, CASE h.state WHEN 3 THEN 1 ELSE h.state END AS head_state,

@@ -1,5 +1,6 @@
--- Copies messages to the dead table if their settlement mark has the outcome DEAD or CANCELLED. The
--- caller has locked the rows. message_delete.sql deletes the original rows in the same transaction.
+-- Copies messages to the dead table if a client transaction settled them with the outcome DEAD or
+-- CANCELLED. The caller has locked the rows. message_delete.sql deletes the original rows in the
+-- same transaction.
 -- Index: primary key.
 INSERT INTO queuebox.dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,

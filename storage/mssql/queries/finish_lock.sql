@@ -1,4 +1,5 @@
--- Locks the listed messages and returns their settlement marks. Skips locked rows.
+-- Locks the listed messages and returns the outcomes that client transactions recorded on them
+-- (their settlement marks). Skips locked rows.
 -- Index: primary key.
 SELECT m.id, m.key_id, CAST(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END AS bit) AS head, m.state, m.outcome, m.settle_time, m.mark_delay_us
 FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id int '$[1]') AS j

@@ -1,6 +1,6 @@
--- Locks the listed idempotency keys that exist. The list must be sorted in lock order to avoid
--- deadlocks. If an open transaction has inserted one of the keys, the statement waits for it (E6).
--- No range lock is taken for a missing key, so inserts of adjacent keys are not blocked.
+-- Locks the listed idempotency keys that exist. To avoid deadlocks, every caller must sort the list
+-- in the same order. If an open transaction has inserted one of the keys, the statement waits for
+-- it (E6). No range lock is taken for a missing key, so inserts of adjacent keys are not blocked.
 -- Index: primary key.
 SELECT k.queue_id, k.name, k.position, k.content_hash
 FROM OPENJSON(@list) WITH (queue_id int '$[0]', name varbinary(max) '$[1]') AS j

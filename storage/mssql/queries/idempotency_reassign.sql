@@ -1,5 +1,5 @@
--- Points idempotency keys at new messages when their previous messages are deleted or past
--- retention (E5). The caller has locked the keys.
+-- Assigns each listed idempotency key to a new message, because the message that last used the key
+-- has been deleted or its retention period has ended (E5). The caller has locked the keys.
 -- Index: primary key.
 UPDATE k
 SET position = j.position, content_hash = CAST(j.content_hash AS binary(32)), create_time = {{now}}

@@ -1,5 +1,5 @@
--- Like idempotency_lock.sql, but fails at once if an idempotency key is locked, so that one locked
--- key cannot delay a batch of requests (E6).
+-- Locks the listed idempotency keys that exist. Unlike idempotency_lock.sql, it fails at once if
+-- any of them is already locked, so that one locked key cannot delay a batch of requests (E6).
 -- Index: primary key.
 SELECT k.queue_id, k.name, k.position, k.content_hash
 FROM OPENJSON(@list) WITH (queue_id int '$[0]', name varbinary(max) '$[1]') AS j

@@ -1,5 +1,6 @@
--- Returns the message ids of a queue's newest @limit unfinished settlement marks (E12). The marked
--- table is small enough to scan. Skips uncommitted marks.
+-- Returns the ids of up to @limit messages of a queue that client transactions have settled but
+-- whose outcomes no replica has applied yet (E12), most recently settled first. The marked table is
+-- small enough to scan. Skips uncommitted rows.
 -- Index: marked_seq.
 SELECT TOP (@limit) m.id
 FROM queuebox.marked AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK)

@@ -1,5 +1,6 @@
--- Sets the error on newly ingested messages whose idempotency key is used by a message with
--- different content (E3). The same transaction moves them to the dead table.
+-- Records an error on messages that a client transaction enqueued with an idempotency key that
+-- already belongs to a message with different content (E3). The same transaction moves them to the
+-- dead table.
 -- Index: primary key.
 UPDATE m
 SET reason_code = N'IDEMPOTENCY_KEY_REUSED', last_error = N'the idempotency key is already used by a message with different content'

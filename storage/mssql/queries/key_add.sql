@@ -1,4 +1,4 @@
--- Inserts the listed ordering keys, which the caller has sorted in lock order. If another
+-- Inserts the listed ordering keys, which the caller has sorted to avoid deadlocks. If another
 -- transaction creates the same key, this statement waits and then violates the unique index
 -- ordering_key_name. The caller then retries.
 INSERT INTO queuebox.ordering_key (queue_id, name)

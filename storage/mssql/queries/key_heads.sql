@@ -1,6 +1,7 @@
 -- Locks messages that are, or are about to become, the heads of their ordering keys. Returns each
--- message's stage and whether it has no active lease. Skips locked rows. The clock is fixed at the
--- start of the statement, which is accurate enough because the statement never waits.
+-- message's stage and whether the message is free, meaning that it is pending or its lease has
+-- expired. Skips locked rows. The clock is fixed at the start of the statement, which is accurate
+-- enough because the statement never waits.
 -- Index: primary key.
 SELECT m.id, m.stage,
     CAST(CASE WHEN m.state = 0 OR (m.state = 1 AND m.lease_end <= {{now}}) THEN 1 ELSE 0 END AS bit) AS free,

@@ -1,6 +1,7 @@
--- Locks the listed ordering keys, waiting if necessary, and returns those that still exist. The
--- list must be in the global lock order: by queue, then by name (D12). The loop join preserves that
--- order. FORCESEEK ensures that every transaction locks the row in the same index.
+-- Locks the listed ordering keys, waiting if necessary, and returns those that still exist. To
+-- avoid deadlocks, the list must be sorted by queue, then by name (D12). The loop join preserves
+-- that order. FORCESEEK ensures that every transaction locks the row through the same index, so
+-- that their locks conflict.
 -- Index: primary key.
 SELECT k.key_id
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]') AS j

@@ -1,5 +1,6 @@
--- Returns the queue and name of each listed ordering key, so that the caller can sort the keys in
--- lock order. Takes no locks. It may read uncommitted rows, so the caller rechecks the result.
+-- Returns the queue and name of each listed ordering key, so that the caller can lock the keys in
+-- sorted order and avoid deadlocks. Takes no locks. It may read uncommitted rows, so the caller
+-- rechecks the result.
 -- Index: primary key.
 SELECT k.key_id, k.queue_id, k.name
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]') AS j

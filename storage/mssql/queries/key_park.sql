@@ -1,5 +1,6 @@
--- Parks the listed messages, which are currently the heads of their ordering keys. Must run before
--- key_promote.sql, because an ordering key can have only one head. The caller has locked the rows.
+-- Parks the listed messages, so that they stop being the heads of their ordering keys and cannot be
+-- claimed. Must run before key_promote.sql, because an ordering key can have only one head. The
+-- caller has locked the rows.
 -- Index: primary key.
 UPDATE m
 SET stage = 2

@@ -2,9 +2,10 @@
 --   - the position of the dead message that blocked it, and whether that block still applies
 --   - its head, and whether the head has no active lease
 --   - its first parked message
--- Never waits. The caller must lock the ordering key first, or lock it later and recheck the
--- result. NOLOCK is safe because adding, finishing or moving a message requires that lock. A locked
--- head is reported as having no lease; key_heads.sql then fails to lock it.
+-- Never waits for locks. The caller must lock the ordering key first, or lock it later and recheck
+-- the result. NOLOCK is safe because adding, finishing or moving a message requires that lock. If
+-- another transaction has locked the head's row, the head is reported as having no lease. That is
+-- harmless, because key_heads.sql skips locked rows.
 -- Indexes: primary keys, message_head, message_key.
 SELECT k.key_id, k.queue_id, k.blocked_by,
     CAST(CASE WHEN k.blocked_by IS NOT NULL

@@ -1,4 +1,5 @@
--- Like key_lock.sql, but skips ordering keys that are already locked.
+-- Locks the listed ordering keys and returns their ids. Unlike key_lock.sql, it skips keys that are
+-- already locked.
 -- Index: primary key.
 SELECT k.key_id
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]') AS j

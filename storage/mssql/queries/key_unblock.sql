@@ -1,4 +1,5 @@
--- Unblocks the listed ordering keys. The caller has locked the keys.
+-- Records that the listed ordering keys are no longer blocked by a dead message. The caller has
+-- locked the keys.
 -- Index: primary key.
 UPDATE k
 SET blocked_by = NULL

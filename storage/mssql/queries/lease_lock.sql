@@ -1,4 +1,5 @@
--- Like lease_try_lock.sql, but waits for locked rows up to the session's lock timeout.
+-- Locks the messages of the listed claims. Unlike lease_try_lock.sql, it waits for locked rows up
+-- to the session's lock timeout.
 -- Index: primary key.
 SELECT j.ord, m.lease_end
 FROM OPENJSON(@list) WITH (ord int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j

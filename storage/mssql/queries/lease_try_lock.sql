@@ -1,5 +1,5 @@
 -- Locks the messages of the listed claims. Locked rows are skipped, so a claim that is not returned
--- may still be held. A later statement checks the lease (S13).
+-- may still be held. A later statement checks that the lease has not expired (S13).
 -- Index: primary key.
 SELECT j.ord, m.lease_end
 FROM OPENJSON(@list) WITH (ord int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j

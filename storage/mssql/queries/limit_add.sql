@@ -1,5 +1,5 @@
--- Creates a queue's claim_limit row if it does not exist. HOLDLOCK prevents a concurrent insert
--- until the transaction ends.
+-- Creates the row that holds the state of a queue's concurrency and rate limits, if it does not
+-- exist. HOLDLOCK prevents a concurrent insert until the transaction ends.
 -- Index: claim_limit_queue.
 INSERT INTO queuebox.claim_limit (queue_id, in_flight, set_time, fill_time)
 SELECT @queue_id, @in_flight, {{now}}, {{now}}

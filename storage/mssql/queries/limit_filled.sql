@@ -1,6 +1,6 @@
--- Schedules the next search for leases granted before max_in_flight was set (L1). The search is
--- repeated 1 and 12 seconds after the change, because a claim that started earlier may commit
--- later. No QueueBox statement runs for more than 12 seconds.
+-- Schedules the next search for leases that must count toward max_in_flight but were granted before
+-- the limit was set (L1). The search is repeated 1 and 12 seconds after the limit is set, because a
+-- claim that started earlier may commit later. No QueueBox statement runs for more than 12 seconds.
 -- Index: claim_limit_queue.
 UPDATE queuebox.claim_limit
 SET fill_time = CASE

@@ -1,7 +1,7 @@
 -- Returns a queue's messages that are processing or have a settlement mark, so that the caller can
--- add their missing claim_slot rows (L1). It scans the whole ready set, but runs only three times
--- after max_in_flight is set. Takes no locks. It may include uncommitted claims; the next claim
--- frees any surplus slot.
+-- count them toward max_in_flight by adding any missing claim_slot rows (L1). It scans the whole
+-- ready set, but runs only three times after max_in_flight is set. Takes no locks. The result may
+-- include claims that later roll back. The next claim treats their claim_slot rows as free.
 -- Index: message_ready.
 SELECT m.id
 FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_ready))

@@ -1,5 +1,5 @@
--- Reuses the claim_slot rows of ended leases for newly leased messages (L1). The caller has locked
--- the queue's claim_limit row.
+-- Counts newly leased messages toward max_in_flight by assigning them the claim_slot rows of leases
+-- that have ended (L1). The caller has locked the queue's claim_limit row.
 -- Index: claim_slot_number.
 UPDATE s
 SET id = j.id

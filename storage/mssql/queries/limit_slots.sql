@@ -1,8 +1,8 @@
--- Returns a queue's claim_slot rows. The held column is 2 if the slot's message is leased or has a
--- settlement mark, 1 if its lease appears to have expired, and 0 if the slot is free. The caller
--- has locked the queue's claim_limit row. A locked message counts as leased, so the statement never
--- waits for a client transaction. It waits only for a row that a replica is deleting, which is
--- brief.
+-- Returns a queue's claim_slot rows, each of which tracks one lease for the max_in_flight limit.
+-- The held column is 2 if the slot's message is leased or has a settlement mark, 1 if its lease
+-- appears to have expired, and 0 if the slot is free. The caller has locked the queue's claim_limit
+-- row. A locked message counts as leased, so the statement never waits for a client transaction. It
+-- waits only for a row that a replica is deleting, which is brief.
 -- Indexes: claim_slot_number, message_id.
 SELECT s.slot, s.id,
     CASE WHEN m.id IS NULL AND (o.id IS NOT NULL OR w.id IS NOT NULL) THEN 2

@@ -1,4 +1,4 @@
--- Returns the listed completed messages that are within retention and match the filter.
+-- Returns the listed completed messages that are still retained and match the filter.
 -- Index: primary key.
 {{snapshot_read}}
 SELECT {{finished_columns}},

@@ -1,4 +1,4 @@
--- Returns up to @limit dead and cancelled messages that are within retention and match the filter,
+-- Returns up to @limit dead and cancelled messages that are still retained and match the filter,
 -- newest first. Scans the ids from @first to @last.
 -- Index: dead_queue.
 {{snapshot_read}}

@@ -1,4 +1,4 @@
--- Returns the listed dead and cancelled messages that are within retention and match the filter.
+-- Returns the listed dead and cancelled messages that are still retained and match the filter.
 -- Index: primary key.
 {{snapshot_read}}
 SELECT {{finished_columns}},

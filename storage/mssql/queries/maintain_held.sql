@@ -1,5 +1,6 @@
--- Reports which of the listed claim_call rows must be kept, because one of their messages is still
--- processing or has a settlement mark under the same token. Takes no locks.
+-- Reports which of the listed claim_call rows must be kept. A row is kept while any of its messages
+-- still has the token recorded in the row and is either processing or has a settlement mark. Takes
+-- no locks.
 -- Index: primary key.
 SELECT DISTINCT j.n
 FROM OPENJSON(@list) WITH (n int '$[0]', id bigint '$[1]', token uniqueidentifier '$[2]') AS j

@@ -1,5 +1,5 @@
--- Deletes rows of the marked table after this transaction has locked them and finished their
--- settlements.
+-- Deletes rows of the marked table once this transaction has locked them and applied the client
+-- transaction settlements that they refer to.
 -- Index: primary key.
 DELETE k FROM OPENJSON(@list) WITH (seq bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.marked AS k WITH (ROWLOCK) ON k.seq = j.seq

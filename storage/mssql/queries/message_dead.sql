@@ -1,4 +1,4 @@
--- Returns a dead or cancelled message if it is within retention.
+-- Returns a dead or cancelled message if it is still retained.
 -- Indexes: primary keys.
 {{snapshot_read}}
 SELECT {{finished_columns}},

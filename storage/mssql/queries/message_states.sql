@@ -1,5 +1,5 @@
--- Returns the state, as the API reports it, of each listed message that is live or within
--- retention. Live rows are read with NOLOCK: the caller has locked the idempotency key, so the
+-- Returns the state, as the API reports it, of each listed message that is live, or finished but
+-- still retained. Live rows are read with NOLOCK: the caller has locked the idempotency key, so the
 -- message exists and only its state may be uncommitted. The message table is read again at the end,
 -- because a concurrent redrive moves a row from the dead table back to the message table.
 -- Indexes: primary keys.

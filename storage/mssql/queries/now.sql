@@ -1,2 +1,2 @@
--- Returns the database clock in UTC.
+-- Returns the current database time in UTC.
 SELECT {{now}} AS now

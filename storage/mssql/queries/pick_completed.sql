@@ -1,5 +1,5 @@
--- Returns the listed completed messages that are within retention and match the filter. Keeps no
--- locks, so the caller must lock and recheck a message before changing it. Skips locked rows.
+-- Returns the listed completed messages that are still retained and match the filter. Leaves no
+-- rows locked, so the caller must lock and recheck a message before changing it. Skips locked rows.
 -- Index: primary key.
 SELECT m.id, m.ordering_key, m.payload_bytes, CAST(0 AS bit) AS blocks
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

@@ -1,6 +1,6 @@
--- Returns the listed dead and cancelled messages that are within retention and match the filter,
--- and whether each blocks its ordering key. Keeps no locks, so the caller must lock and recheck a
--- message before changing it. Skips locked rows.
+-- Returns the listed dead and cancelled messages that are still retained and match the filter, and
+-- whether each blocks its ordering key. Leaves no rows locked, so the caller must lock and recheck
+-- a message before changing it. Skips locked rows.
 -- Indexes: primary keys, ordering_key_name.
 SELECT m.id, m.ordering_key, m.payload_bytes,
     CAST(CASE WHEN m.ordering_key <> 0x AND EXISTS (SELECT 1 FROM queuebox.ordering_key AS k WITH (NOLOCK)

@@ -1,6 +1,6 @@
 -- Returns the listed pending messages that match the filter. A processing message is excluded even
--- if its lease has expired. Keeps no locks, so the caller must lock and recheck a message before
--- changing it. Skips locked rows.
+-- if its lease has expired. Leaves no rows locked, so the caller must lock and recheck a message
+-- before changing it. Skips locked rows.
 -- Indexes: primary keys.
 SELECT m.id, COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK) WHERE k.key_id = m.key_id), 0x) AS ordering_key,
     m.payload_bytes, CAST(0 AS bit) AS blocks

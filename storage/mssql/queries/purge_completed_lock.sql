@@ -1,5 +1,6 @@
 -- Locks the listed completed messages and returns their idempotency and ordering keys. Skips locked
--- rows. Finished rows never change, so the filter is not rechecked.
+-- rows. Finished messages never change, so there is no need to check again that they match the
+-- Purge filter.
 -- Index: primary key.
 SELECT m.id, m.idempotency_key, m.ordering_key
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

@@ -1,4 +1,4 @@
--- Returns the next page of queues in byte order of their names.
+-- Returns the next @limit queues in byte order of their names.
 -- Index: queue_name.
 SELECT TOP (@limit) {{queue_columns}}
 FROM queuebox.queue AS q

@@ -1,5 +1,5 @@
--- Locks up to @limit cancelled messages of a queue for deletion, oldest first, from time @from to
--- the retention cutoff @until. Skips locked rows.
+-- Locks up to @limit cancelled messages of a queue for deletion, oldest first. Selects messages
+-- that finished between @from and the retention cutoff @until. Skips locked rows.
 -- Index: dead_finish.
 SELECT TOP (@limit) m.id, m.token, m.finish_time, m.payload_bytes
 FROM queuebox.dead AS m WITH (UPDLOCK, READPAST, ROWLOCK, INDEX (dead_finish))

@@ -1,5 +1,5 @@
 -- Returns the finish time of a queue's oldest completed message at or after @from. The caller uses
--- it to decide when retention must next run. Takes no locks.
+-- it to decide when the retention job must next run. Takes no locks.
 -- Index: completed_finish.
 SELECT TOP (1) m.finish_time
 FROM queuebox.completed AS m WITH (NOLOCK, INDEX (completed_finish))

@@ -1,5 +1,5 @@
--- Locks up to @limit settlements of a queue for deletion, oldest first, from time @from to the
--- retention cutoff @until. Skips locked rows.
+-- Locks up to @limit rows of a queue's settlement history for deletion, oldest first. Selects
+-- settlements made between @from and the retention cutoff @until. Skips locked rows.
 -- Index: settlement_time.
 SELECT TOP (@limit) m.id, m.token, m.settle_time, 0 AS payload_bytes
 FROM queuebox.settlement AS m WITH (UPDLOCK, READPAST, ROWLOCK, INDEX (settlement_time))

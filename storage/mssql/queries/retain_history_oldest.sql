@@ -1,5 +1,5 @@
 -- Returns the time of a queue's oldest settlement at or after @from. The caller uses it to decide
--- when retention must next run. Takes no locks.
+-- when the retention job must next run. Takes no locks.
 -- Index: settlement_time.
 SELECT TOP (1) m.settle_time
 FROM queuebox.settlement AS m WITH (NOLOCK, INDEX (settlement_time))

@@ -1,6 +1,6 @@
--- Makes each listed message pending again if its claim passes the fence. A retry (action 2) records
--- the error and reason code, and a release (action 4) refunds the attempt. The caller has locked
--- the rows in an earlier statement and retries the transaction if any claim fails the fence.
+-- Makes each listed message pending again if its claim is still held. A retry (action 2) records
+-- the error and reason code, and a release (action 4) decrements the attempt count. The caller has
+-- locked the rows in an earlier statement and retries the transaction if any claim has been lost.
 -- Index: primary key.
 UPDATE m
 SET state = 0, stage = CASE WHEN j.available > @now THEN 1 ELSE 0 END, ready_time = j.available,

@@ -1,5 +1,6 @@
--- Returns the listed messages that the sweep must finish: at @now, they have no active lease and
--- can never be claimed again. Keeps no locks. Locked rows are left for the next sweep.
+-- Returns the listed messages that the sweep must move to the dead table: at @now, they have no
+-- active lease and can never be claimed again. Leaves no rows locked. Locked rows are left for the
+-- next sweep.
 -- Index: primary key.
 SELECT m.id, m.queue_id, m.key_id, m.payload_bytes
 FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id int '$[1]') AS j

@@ -1,9 +1,9 @@
 -- Locks the listed messages that must move to the dead table, and returns their final state and
--- dead reason. Messages with an active lease are excluded. If @cancel is set, every other listed
--- message is to be cancelled. Otherwise a message qualifies if it has a cancellation request (S14),
--- it has expired (E7) or the lease of its last attempt has expired (C18). Skips locked rows. The
--- clock is fixed at the start of the statement, which is accurate enough because the statement
--- never waits.
+-- dead reason. Messages with an active lease are excluded. If @cancel is set, all the remaining
+-- messages qualify and their final state is cancelled. Otherwise a message qualifies if it has a
+-- cancellation request (S14), it has expired (E7) or the lease of its last delivery attempt has
+-- expired (C18). Skips locked rows. The clock is fixed at the start of the statement, which is
+-- accurate enough because the statement never waits.
 -- Index: primary key.
 SELECT m.id, m.queue_id, m.key_id, CAST(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END AS bit) AS head,
     CASE WHEN @cancel = 1 OR m.cancel_requested = 1 THEN 5 ELSE 4 END AS state,

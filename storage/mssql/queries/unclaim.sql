@@ -1,5 +1,5 @@
--- Undoes claims that never reached their worker (C15). The attempt is refunded, the message is
--- ready at once and no settlement is recorded. The caller has locked the rows.
+-- Undoes claims that never reached their worker (C15). The delivery does not count as an attempt,
+-- the message is ready at once and no settlement is recorded. The caller has locked the rows.
 -- Index: primary key.
 UPDATE m
 SET state = 0, stage = 0, ready_time = {{now}}, attempt = m.attempt - 1,

@@ -29,8 +29,9 @@ CREATE TABLE IF NOT EXISTS queue (
     UNIQUE KEY queue_name (name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- One row per ordering key in use. Locking the row locks the key. blocked_by is the position of a
--- dead message that blocks the key (O7); it has no effect once that message is gone.
+-- One row per ordering key in use. A transaction locks an ordering key by locking its row.
+-- blocked_by is the position of a dead message that prevents delivery of the key's later messages
+-- (O7). It has no effect once that message has been redriven or deleted.
 CREATE TABLE IF NOT EXISTS ordering_key (
     key_id      BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id    INT NOT NULL,
@@ -150,7 +151,7 @@ CREATE TABLE IF NOT EXISTS dead (
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
-    -- Lets retention delete the oldest rows first.
+    -- Lets the retention job delete the oldest rows first.
     KEY dead_finish (queue_id, state, finish_time, id),
     KEY dead_queue (queue_id, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
@@ -179,8 +180,9 @@ CREATE TABLE IF NOT EXISTS idempotency_key (
     PRIMARY KEY (queue_id, name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- One row per Claim call that had a claim id and received messages, for claim replay (C14). The
--- held column contains the position (8 bytes, big-endian) and token (16 bytes) of each message.
+-- One row per Claim call that had a claim id and received messages, so that a retry of the call can
+-- return the same messages (C14). The held column contains the position (8 bytes, big-endian) and
+-- token (16 bytes) of each message.
 CREATE TABLE IF NOT EXISTS claim_call (
     queue_id    INT NOT NULL,
     claim_id    BINARY(16) NOT NULL,
@@ -206,7 +208,7 @@ CREATE TABLE IF NOT EXISTS claim_limit (
     fill_time  DATETIME(6)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Tracks the leases that count towards a queue's max_in_flight (L1). Each row (a slot) refers to a
+-- Tracks the leases that count toward a queue's max_in_flight (L1). Each row (a slot) refers to a
 -- claimed message, whose own row shows whether it is still leased. Claims reuse the slots of ended
 -- leases, so a queue has no more slots than its peak number of leases.
 CREATE TABLE IF NOT EXISTS claim_slot (
@@ -230,9 +232,9 @@ CREATE TABLE IF NOT EXISTS queue_stats (
     oldest_ready   DATETIME(6)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Limits jobs to one replica at a time. Row 1 is a lease for counting messages, which expires after
--- a few seconds unless renewed. Rows 2 (retention) and 3 (queue creation) are used only as row
--- locks.
+-- Each row ensures that only one replica at a time runs a particular job. Row 1 is a lease on the
+-- job that counts messages for queue statistics. The lease expires after a few seconds unless
+-- renewed. Rows 2 (retention) and 3 (queue creation) are used only as row locks.
 CREATE TABLE IF NOT EXISTS job_lock (
     id          INT NOT NULL PRIMARY KEY,
     next_time   DATETIME(6) NOT NULL,
@@ -243,7 +245,8 @@ INSERT INTO job_lock (id, next_time, held_until)
 VALUES (1, '1970-01-01', '1970-01-01'), (2, '1970-01-01', '1970-01-01'), (3, '1970-01-01', '1970-01-01')
 ON DUPLICATE KEY UPDATE id = job_lock.id;
 
--- Messages enqueued by client transactions and not yet ingested (E12).
+-- Messages enqueued by client transactions that a replica has not yet moved to the message table
+-- (E12).
 CREATE TABLE IF NOT EXISTS incoming (
     id               BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id         INT NOT NULL,
@@ -260,11 +263,12 @@ CREATE TABLE IF NOT EXISTS incoming (
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
-    -- The reason that ingest rejected the row, or NULL if it has not been rejected.
+    -- Why a replica could not turn this row into a message, or NULL if it has not been rejected.
     refused          TEXT
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Messages that client transactions have settled and a replica has not yet finished (E12).
+-- One row per message that a client transaction has settled (E12). A replica deletes the row once
+-- it has applied the outcome, for example by moving the message to the completed table.
 CREATE TABLE IF NOT EXISTS marked (
     seq       BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id  INT NOT NULL,
@@ -313,8 +317,9 @@ BEGIN
 END
 -- +goose StatementEnd
 
--- Writes a settlement mark. The action is 1 (complete), 2 (retry) or 3 (dead-letter). If no row is
--- returned, the claim is lost and the client must roll back.
+-- Records the outcome of a claim in the message's row (a settlement mark). The action is 1
+-- (complete), 2 (retry) or 3 (dead-letter). If no row is returned, the claim is lost and the client
+-- must roll back.
 --
 -- The procedure locks the message, reads the clock and then checks the fence: id, state, token and
 -- lease (S13). A locking read sees the latest committed row, regardless of the transaction's
@@ -417,7 +422,7 @@ END
 -- +goose StatementEnd
 
 -- Returns how a claim was settled, either by a committed client transaction or through the API.
--- Returns no row if the claim was not settled or its history is past retention.
+-- Returns no row if the claim was not settled or the retention period of the settlement has ended.
 -- Indexes: primary keys.
 DROP PROCEDURE IF EXISTS queuebox_outcome;
 -- +goose StatementBegin
@@ -458,9 +463,9 @@ BEGIN
 END
 -- +goose StatementEnd
 
--- Appends a message to the incoming table. A replica ingests it after the commit. Only the payload
--- is required, and the available and expire times are in Unix milliseconds. An invalid argument
--- raises an error that names the violated rule.
+-- Appends a message to the incoming table. A replica moves it to the message table after the
+-- commit. Only the payload is required, and the available and expire times are in Unix
+-- milliseconds. An invalid argument raises an error that names the violated rule.
 -- Indexes: primary keys.
 DROP PROCEDURE IF EXISTS queuebox_enqueue;
 -- +goose StatementBegin

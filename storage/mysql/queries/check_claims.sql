@@ -1,5 +1,5 @@
--- Returns the listed claims whose message is no longer processing under the claim's token or has a
--- cancellation request. Takes no locks.
+-- Returns each listed claim that has ended or whose message has a cancellation request. A claim has
+-- ended if its message is no longer processing or has a different token. Takes no locks.
 -- Index: primary key.
 SELECT j.ord, m.cancel_requested
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (ord INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]',

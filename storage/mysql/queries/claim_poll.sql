@@ -3,7 +3,7 @@
 --   - the earliest ready time of a delayed message
 --   - the priority and ready time of the first claimable message at or after the scan cursor
 --   - how many of :claim_ids already have a claim_call row (C14)
--- Keeps no locks.
+-- Leaves no rows locked.
 -- Indexes: primary keys, message_delayed, message_ready.
 SELECT {{now}}, q.paused, q.max_in_flight, q.max_claims_per_second,
     (SELECT d.ready_time FROM message AS d FORCE INDEX (message_delayed)

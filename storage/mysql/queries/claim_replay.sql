@@ -1,4 +1,5 @@
--- Returns the messages of the listed claims that still pass the fence (C14).
+-- Returns the messages of the listed claims that are still held, so that a retried Claim request
+-- receives them again (C14).
 -- Index: primary key.
 SELECT {{message_columns}}, m.payload
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', token CHAR(32) PATH '$[1]')) AS j

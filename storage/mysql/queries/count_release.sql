@@ -1,5 +1,5 @@
--- Releases the job lease that count_acquire.sql acquired. The next count may start in :pause_us
--- microseconds.
+-- Releases a replica's lease on the job that counts messages for queue statistics. The next count
+-- may start in :pause_us microseconds.
 -- Index: primary key.
 UPDATE job_lock
 SET holder = NULL, held_until = {{now}}, next_time = {{now}} + INTERVAL :pause_us MICROSECOND

@@ -1,5 +1,5 @@
--- For each listed claim whose message is finished and within retention, returns how the message
--- finished and whether the claim was its last.
+-- Looks up the message of each listed claim among the finished messages that are still retained.
+-- Returns the message's final state and whether the token matches the message's last claim.
 -- Indexes: primary keys.
 SELECT j.i, m.ordering_key <> '', 2, m.token = UNHEX(j.token), 1, 0, m.finish_time, m.follow_ups
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (

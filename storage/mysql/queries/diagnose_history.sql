@@ -1,4 +1,4 @@
--- Returns the settlement history of the listed claims, if it is still within retention (S5, S6).
+-- Returns the settlement history of the listed claims, if it is still retained (S5, S6).
 -- Indexes: primary keys.
 SELECT j.i, s.action, s.outcome, s.dead_reason, s.settle_time, s.available_time
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (

@@ -1,6 +1,7 @@
--- Returns the state and settlement mark of each listed claim's live message, and whether the token
--- matches. The caller uses them to explain why the claim failed the fence. The statement reads the
--- last committed row version, so the third column (locked) is always 0.
+-- Looks up each listed claim in the message table, so that the caller can explain why an operation
+-- on the claim was rejected. Returns the message's state, its settlement mark and whether its token
+-- matches the claim's. The statement reads the last committed row version, so the third column
+-- (locked) is always 0.
 -- Index: primary key.
 SELECT j.i, m.key_id, 0, m.state, m.token <=> UNHEX(j.token), m.attempt,
     m.outcome, m.mark_action, m.mark_dead_reason, m.settle_time, m.mark_delay_us

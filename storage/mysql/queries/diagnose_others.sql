@@ -1,4 +1,4 @@
--- Returns the listed claims whose message was settled under a different token, according to the
+-- Returns the listed claims whose message was settled by a different claim, according to the
 -- settlement history (S8).
 -- Indexes: primary keys.
 SELECT DISTINCT j.i

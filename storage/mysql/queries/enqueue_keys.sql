@@ -1,6 +1,7 @@
--- Reports, for each ordering key, whether a new message must be parked because the key has a live
--- message or is blocked by a dead message (O7). The caller has locked the ordering keys in an
--- earlier statement, so no other transaction can add or finish their messages.
+-- Reports, for each ordering key, whether a new message must be parked (held back from delivery)
+-- because the key has a live message or is blocked by a dead message (O7). The caller has locked
+-- the ordering keys in an earlier statement, so no other transaction can add or finish their
+-- messages.
 -- Indexes: primary keys, message_key.
 SELECT k.key_id,
     CASE WHEN EXISTS (SELECT 1 FROM message AS m FORCE INDEX (message_key) WHERE m.key_id = k.key_id) THEN 1

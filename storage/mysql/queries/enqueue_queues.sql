@@ -1,4 +1,4 @@
--- Returns the database clock and the default max_attempts of each listed queue that exists.
+-- Returns the current database time and the default max_attempts of each listed queue that exists.
 -- Index: primary key.
 SELECT {{now}}, q.queue_id, q.max_attempts
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]')) AS j

@@ -1,5 +1,6 @@
--- Copies messages to the completed table if their settlement mark has the outcome COMPLETED. The
--- caller has locked the rows. message_delete.sql deletes the original rows in the same transaction.
+-- Copies messages to the completed table if a client transaction settled them with the outcome
+-- COMPLETED. The caller has locked the rows. message_delete.sql deletes the original rows in the
+-- same transaction.
 -- Index: primary key.
 INSERT INTO completed ({{copied_columns}},
     id, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error, reason_code,

@@ -1,5 +1,6 @@
--- Returns the listed messages that are still live, including locked ones. This lets the caller
--- distinguish a deleted message from a locked message, whose settlement mark it must finish later.
+-- Returns the listed messages that are still live, including locked ones. If the caller failed to
+-- lock a message that still exists, it must try again later to apply the outcome that a client
+-- transaction recorded.
 -- Index: primary key.
 SELECT m.id
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j

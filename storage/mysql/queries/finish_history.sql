@@ -1,5 +1,6 @@
--- Copies the settlement marks of the listed messages to the settlement table (S5). Completions are
--- omitted because the completed table records them. The caller has locked the rows.
+-- Copies the outcomes that client transactions recorded on the listed messages to the settlement
+-- table (S5). Completions are omitted because the completed table records them. The caller has
+-- locked the rows.
 -- Index: primary key.
 INSERT INTO settlement (id, token, queue_id, settle_time, available_time, action, outcome, dead_reason)
 SELECT m.id, m.token, m.queue_id, m.settle_time, m.settle_time + INTERVAL m.mark_delay_us MICROSECOND, m.mark_action, m.outcome,

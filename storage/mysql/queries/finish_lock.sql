@@ -1,4 +1,5 @@
--- Locks the listed messages and returns their settlement marks. Skips locked rows.
+-- Locks the listed messages and returns the outcomes that client transactions recorded on them
+-- (their settlement marks). Skips locked rows.
 -- Index: primary key.
 SELECT m.id, m.key_id, m.stage < 2, m.state, m.outcome, m.settle_time, m.mark_delay_us
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id INT PATH '$[1]')) AS j

@@ -1,6 +1,7 @@
--- Makes messages pending again if their settlement mark has the outcome RETRIED. The new ready time
--- is settle_time plus the mark's delay. It is at least :now, because a scan cursor could skip an
--- earlier time. The caller has locked the rows.
+-- Makes messages pending again if a client transaction settled them with the outcome RETRIED. The
+-- new ready time is settle_time plus the retry delay, but no earlier than :now. Claims resume
+-- scanning where they last stopped, so they could miss a message with an earlier ready time. The
+-- caller has locked the rows.
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

@@ -1,5 +1,5 @@
--- Points idempotency keys at new messages when their previous messages are deleted or past
--- retention (E5). The caller has locked the keys.
+-- Assigns each listed idempotency key to a new message, because the message that last used the key
+-- has been deleted or its retention period has ended (E5). The caller has locked the keys.
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', name VARCHAR(255) CHARACTER SET utf8mb4 PATH '$[1]', position BIGINT PATH '$[2]',
     content_hash VARCHAR(64) CHARACTER SET utf8mb4 PATH '$[3]')) AS j

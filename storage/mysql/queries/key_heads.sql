@@ -1,5 +1,6 @@
 -- Locks messages that are, or are about to become, the heads of their ordering keys. Returns each
--- message's stage and whether it has no active lease. Skips locked rows.
+-- message's stage and whether the message is free, meaning that it is pending or its lease has
+-- expired. Skips locked rows.
 -- Index: primary key.
 SELECT m.id, m.stage, COALESCE(m.state = 0 OR (m.state = 1 AND m.lease_end <= {{now}}), 0) AS free, {{now}}
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j

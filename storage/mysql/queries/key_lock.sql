@@ -1,5 +1,5 @@
--- Locks the listed ordering keys, waiting if necessary, and returns those that still exist. The
--- list must be in the global lock order: by queue, then by name (D12).
+-- Locks the listed ordering keys, waiting if necessary, and returns those that still exist. To
+-- avoid deadlocks, the list must be sorted by queue, then by name (D12).
 -- Index: primary key.
 SELECT k.key_id
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (key_id BIGINT PATH '$[0]')) AS j

@@ -1,5 +1,5 @@
--- Returns the queue and name of each listed ordering key, so that the caller can sort the keys in
--- lock order. Takes no locks.
+-- Returns the queue and name of each listed ordering key, so that the caller can lock the keys in
+-- sorted order and avoid deadlocks. Takes no locks.
 -- Index: primary key.
 SELECT k.key_id, k.queue_id, k.name
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (key_id BIGINT PATH '$[0]')) AS j

@@ -2,8 +2,8 @@
 --   - the position of the dead message that blocked it, and whether that block still applies
 --   - its head, and whether the head has no active lease
 --   - its first parked message
--- Never waits. The caller must lock the ordering key first, or lock it later and recheck the
--- result.
+-- Never waits for locks. The caller must lock the ordering key first, or lock it later and recheck
+-- the result.
 -- Indexes: primary keys, message_head, message_key.
 SELECT k.key_id, k.queue_id, k.blocked_by,
     k.blocked_by IS NOT NULL

@@ -1,4 +1,5 @@
--- Like lease_try_lock.sql, but waits for locked rows up to the session's lock timeout.
+-- Locks the messages of the listed claims. Unlike lease_try_lock.sql, it waits for locked rows up
+-- to the session's lock timeout.
 -- Index: primary key.
 SELECT j.ord, m.lease_end
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (ord INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]',

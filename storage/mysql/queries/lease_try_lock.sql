@@ -1,5 +1,5 @@
 -- Locks the messages of the listed claims. Locked rows are skipped, so a claim that is not returned
--- may still be held. A later statement checks the lease (S13).
+-- may still be held. A later statement checks that the lease has not expired (S13).
 -- Index: primary key.
 SELECT j.ord, m.lease_end
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (ord INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]',

@@ -1,4 +1,5 @@
--- Creates a queue's claim_limit row if it does not exist.
+-- Creates the row that holds the state of a queue's concurrency and rate limits, if it does not
+-- exist.
 -- Index: primary key.
 INSERT INTO claim_limit (queue_id, in_flight, set_time, fill_time)
 VALUES (:queue_id, :in_flight, {{now}}, {{now}})

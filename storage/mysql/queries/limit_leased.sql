@@ -1,6 +1,6 @@
 -- Returns a queue's messages that are processing or have a settlement mark, so that the caller can
--- add their missing claim_slot rows (L1). It scans the whole ready set, but runs only three times
--- after max_in_flight is set. Takes no locks.
+-- count them toward max_in_flight by adding any missing claim_slot rows (L1). It scans the whole
+-- ready set, but runs only three times after max_in_flight is set. Takes no locks.
 -- Index: message_ready.
 SELECT m.id
 FROM message AS m FORCE INDEX (message_ready)

@@ -1,4 +1,4 @@
--- Returns up to :limit completed messages that are within retention and match the filter, newest
+-- Returns up to :limit completed messages that are still retained and match the filter, newest
 -- first. Scans the ids from :first to :last.
 -- Index: primary key.
 SELECT {{finished_columns}},

@@ -1,4 +1,4 @@
--- Returns the listed completed messages that are within retention and match the filter.
+-- Returns the listed completed messages that are still retained and match the filter.
 -- Index: primary key.
 SELECT {{finished_columns}},
     2 AS state, 0 AS dead_reason, m.result, CASE WHEN :payload THEN m.payload END AS payload

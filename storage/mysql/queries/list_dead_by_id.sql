@@ -1,4 +1,4 @@
--- Returns the listed dead and cancelled messages that are within retention and match the filter.
+-- Returns the listed dead and cancelled messages that are still retained and match the filter.
 -- Index: primary key.
 SELECT {{finished_columns}},
     m.state, m.dead_reason, NULL AS result, CASE WHEN :payload THEN m.payload END AS payload

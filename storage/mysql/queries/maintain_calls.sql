@@ -1,4 +1,4 @@
--- Returns the next page of claim_call rows created at or before :until, oldest first, as candidates
+-- Returns the next :limit claim_call rows created at or before :until, oldest first, as candidates
 -- for deletion.
 -- Index: claim_call_time.
 SELECT c.queue_id, c.claim_id, c.claim_time, c.held

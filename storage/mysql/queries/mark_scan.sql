@@ -1,5 +1,5 @@
--- Lists up to :limit committed settlement marks with their ordering keys, starting at sequence
--- number :from (E12). Never waits.
+-- Lists up to :limit messages that committed client transactions have settled, with their ordering
+-- keys. The scan starts at sequence number :from (E12). Never waits for locks.
 -- Index: primary key.
 SELECT k.seq, k.queue_id, k.id, k.key_id
 FROM marked AS k FORCE INDEX (PRIMARY)

@@ -1,4 +1,4 @@
--- Returns a completed message if it is within retention.
+-- Returns a completed message if it is still retained.
 -- Indexes: primary keys.
 SELECT {{finished_columns}},
     2 AS state, 0 AS dead_reason, m.result, CASE WHEN :payload THEN m.payload END AS payload

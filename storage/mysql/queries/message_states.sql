@@ -1,5 +1,5 @@
--- Returns the state, as the API reports it, of each listed message that is live or within
--- retention.
+-- Returns the state, as the API reports it, of each listed message that is live, or finished but
+-- still retained.
 -- Indexes: primary keys.
 SELECT m.id, CASE WHEN m.state <> 3 THEN m.state WHEN m.outcome = 1 THEN 2 WHEN m.outcome = 3 THEN 4 WHEN m.outcome = 5 THEN 5 ELSE 0 END
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', id BIGINT PATH '$[1]')) AS j

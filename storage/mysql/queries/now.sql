@@ -1,3 +1,3 @@
--- Returns the database clock. The clock is SYSDATE, because NOW returns the statement's start time
--- even after a lock wait.
+-- Returns the current database time. It uses SYSDATE, because NOW returns the statement's start
+-- time even after a lock wait.
 SELECT {{now}}

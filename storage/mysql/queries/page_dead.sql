@@ -1,5 +1,6 @@
--- Returns the id at which a ListMessages scan stops, found by skipping :rows of the queue's rows
--- backwards from id :last. Returns no row on the last page. Takes no locks.
+-- Returns the id at which a ListMessages query must stop, to limit the number of rows that it
+-- scans. Finds the id by skipping :rows of the queue's rows backward from id :last. Returns no row
+-- if no older rows remain. Takes no locks.
 -- Index: dead_queue.
 SELECT m.id
 FROM dead AS m FORCE INDEX (dead_queue)

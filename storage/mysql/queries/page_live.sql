@@ -1,5 +1,6 @@
--- Returns the id at which a ListMessages scan stops, found by skipping :rows rows backwards from id
--- :last. Rows of all queues count. Returns no row on the last page. Takes no locks.
+-- Returns the id at which a ListMessages query must stop, to limit the number of rows that it
+-- scans. Finds the id by skipping :rows rows, of any queue, backward from id :last. Returns no row
+-- if it reaches the start of the table. Takes no locks.
 -- Index: primary key.
 SELECT m.id
 FROM message AS m FORCE INDEX (PRIMARY)

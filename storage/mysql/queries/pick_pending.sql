@@ -1,6 +1,6 @@
 -- Returns the listed pending messages that match the filter. A processing message is excluded even
--- if its lease has expired. Keeps no locks, so the caller must lock and recheck a message before
--- changing it.
+-- if its lease has expired. Leaves no rows locked, so the caller must lock and recheck a message
+-- before changing it.
 -- Indexes: primary keys.
 SELECT m.id, COALESCE((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), ''), m.payload_bytes, FALSE
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j

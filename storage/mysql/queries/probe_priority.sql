@@ -1,5 +1,6 @@
--- Returns the lowest neg_priority at or above :neg_priority in a queue's ready set. The ready probe
--- uses it to visit each priority in turn.
+-- Returns the lowest neg_priority at or above :neg_priority in a queue's ready set. The periodic
+-- search for messages that claims have missed (the ready probe) uses it to visit each priority in
+-- turn.
 -- Index: message_ready.
 SELECT m.neg_priority
 FROM message AS m FORCE INDEX (message_ready)

@@ -1,6 +1,7 @@
--- Returns the ready time of the first claimable message of one priority, if it is before
--- :ready_time. The ready probe uses it to find messages that a scan cursor has skipped (W7). The
--- cost grows with the number of rows before that message.
+-- Returns the ready time of the first claimable message with the given priority, if that time is
+-- before :ready_time. A replica runs this periodically to find messages that claims miss because
+-- their scans start at a later ready time (W7). The cost grows with the number of rows before that
+-- message.
 -- Index: message_ready.
 SELECT m.ready_time
 FROM message AS m FORCE INDEX (message_ready)

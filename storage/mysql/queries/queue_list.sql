@@ -1,4 +1,4 @@
--- Returns the next page of queues in byte order of their names.
+-- Returns the next :limit queues in byte order of their names.
 -- Index: queue_name.
 SELECT {{queue_columns}}
 FROM queue AS q

@@ -1,4 +1,4 @@
--- Returns the next page of queues with their retention settings and the database clock.
+-- Returns the next :limit queues with their retention settings and the current database time.
 -- Index: primary key.
 SELECT q.queue_id, q.completed_retention_us, q.dead_retention_us, {{now}} AS now
 FROM queue AS q

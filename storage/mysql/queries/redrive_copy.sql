@@ -1,11 +1,11 @@
 -- Copies the listed dead messages to the message table. Each message becomes ready at :now plus its
--- delay_us. :max_attempts is the number of additional attempts; 0 uses the queue's setting. The
--- caller has locked the rows.
+-- delay_us. :max_attempts is the number of additional delivery attempts; 0 uses the queue's
+-- setting. The caller has locked the rows.
 --
 -- Messages keep their position and attempt count. An expire time in the past is cleared, because
 -- the message would otherwise expire again at once. The token of a claim that was never settled
 -- (action 0) is kept, so that its worker is told that the lease expired. A message with an ordering
--- key is parked until it is promoted (O7).
+-- key is parked until it becomes the head of that key (O7).
 --
 -- Indexes: primary keys.
 INSERT INTO message ({{copied_columns}},

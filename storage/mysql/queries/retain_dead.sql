@@ -1,5 +1,5 @@
--- Locks up to :limit dead messages of a queue for deletion, oldest first, from time :from to the
--- retention cutoff :until. Skips locked rows.
+-- Locks up to :limit dead messages of a queue for deletion, oldest first. Selects messages that
+-- finished between :from and the retention cutoff :until. Skips locked rows.
 -- Index: dead_finish.
 SELECT m.id, m.token, m.finish_time, m.payload_bytes
 FROM dead AS m FORCE INDEX (dead_finish)

@@ -1,5 +1,5 @@
 -- Returns the finish time of a queue's oldest dead message at or after :from. The caller uses it to
--- decide when retention must next run. Takes no locks.
+-- decide when the retention job must next run. Takes no locks.
 -- Index: dead_finish.
 SELECT m.finish_time
 FROM dead AS m FORCE INDEX (dead_finish)

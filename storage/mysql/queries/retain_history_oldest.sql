@@ -1,5 +1,5 @@
 -- Returns the time of a queue's oldest settlement at or after :from. The caller uses it to decide
--- when retention must next run. Takes no locks.
+-- when the retention job must next run. Takes no locks.
 -- Index: settlement_time.
 SELECT m.settle_time
 FROM settlement AS m FORCE INDEX (settlement_time)

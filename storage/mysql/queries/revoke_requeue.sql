@@ -1,4 +1,5 @@
--- Makes a revoked message ready now, refunding the attempt if :refund is set.
+-- Makes a message claimable again at once after an operator revokes its claim. If :refund is set,
+-- the delivery does not count as an attempt.
 -- Index: primary key.
 UPDATE message
 SET state = 0, stage = 0, ready_time = :now, attempt = attempt - IF(:refund, 1, 0),

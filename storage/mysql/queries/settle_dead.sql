@@ -1,7 +1,7 @@
--- Copies each listed message to the dead table if its claim passes the fence, and records the
--- worker's action, error and reason code. A release (action 4) keeps the previous error and reason
--- code. The caller has locked the rows in an earlier statement and retries the transaction if any
--- claim fails the fence. message_delete.sql deletes the original rows in the same transaction.
+-- Copies each listed message to the dead table if its claim is still held, and records the worker's
+-- action, error and reason code. A release (action 4) keeps the previous error and reason code. The
+-- caller has locked the rows in an earlier statement and retries the transaction if any claim has
+-- been lost. message_delete.sql deletes the original rows in the same transaction.
 -- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,

@@ -1,6 +1,6 @@
--- Makes each listed message pending again if its claim passes the fence. A retry (action 2) records
--- the error and reason code, and a release (action 4) refunds the attempt. The caller has locked
--- the rows in an earlier statement and retries the transaction if any claim fails the fence.
+-- Makes each listed message pending again if its claim is still held. A retry (action 2) records
+-- the error and reason code, and a release (action 4) decrements the attempt count. The caller has
+-- locked the rows in an earlier statement and retries the transaction if any claim has been lost.
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id INT PATH '$[1]', token CHAR(32) PATH '$[2]',
     available DATETIME(6) PATH '$[3]', action INT PATH '$[4]', error TEXT CHARACTER SET utf8mb4 PATH '$[5]',

@@ -1,5 +1,5 @@
--- Returns the listed messages that the sweep must finish: at :now, they have no active lease and
--- can never be claimed again. Keeps no locks.
+-- Returns the listed messages that the sweep must move to the dead table: at :now, they have no
+-- active lease and can never be claimed again. Leaves no rows locked.
 -- Index: primary key.
 SELECT m.id, m.queue_id, m.key_id, m.payload_bytes
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id INT PATH '$[1]')) AS j

@@ -1,7 +1,7 @@
 -- Scans the message ids in (:after, :last] for the sweep. Returns two kinds of message, as of :now:
 --   - terminal = 1: the message has no active lease and can never be claimed again
 --   - terminal = 0: the message is claimable because its lease has expired (W7)
--- Keeps no locks.
+-- Leaves no rows locked.
 -- Index: primary key.
 SELECT p.id, p.queue_id, p.key_id, p.payload_bytes, p.ready_time, p.terminal
 FROM (

@@ -1,7 +1,8 @@
 -- Locks the listed messages that must move to the dead table, and returns their final state and
--- dead reason. Messages with an active lease are excluded. If :cancel is set, every other listed
--- message is to be cancelled. Otherwise a message qualifies if it has a cancellation request (S14),
--- it has expired (E7) or the lease of its last attempt has expired (C18). Skips locked rows.
+-- dead reason. Messages with an active lease are excluded. If :cancel is set, all the remaining
+-- messages qualify and their final state is cancelled. Otherwise a message qualifies if it has a
+-- cancellation request (S14), it has expired (E7) or the lease of its last delivery attempt has
+-- expired (C18). Skips locked rows.
 -- Index: primary key.
 SELECT m.id, m.queue_id, m.key_id, m.stage < 2,
     IF(:cancel OR m.cancel_requested, 5, 4),

@@ -1,5 +1,5 @@
--- Undoes claims that never reached their worker (C15). The attempt is refunded, the message is
--- ready at once and no settlement is recorded. The caller has locked the rows.
+-- Undoes claims that never reached their worker (C15). The delivery does not count as an attempt,
+-- the message is ready at once and no settlement is recorded. The caller has locked the rows.
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

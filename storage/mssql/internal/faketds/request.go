@@ -60,7 +60,8 @@ func parse(m message) (Request, error) {
 	switch m.kind {
 	case packetLogin:
 		r.Kind = Login
-		// The offset/length table starts at byte 36. Its ninth entry is the database name.
+		// From byte 36, a login packet lists the offset and length of each variable-length field.
+		// The ninth field is the database name.
 		at := s.data[36+8*4:]
 		offset, length := int(binary.LittleEndian.Uint16(at)), int(binary.LittleEndian.Uint16(at[2:]))
 		r.Text = fromUCS2(s.data[offset : offset+2*length])
@@ -89,7 +90,8 @@ func parse(m message) (Request, error) {
 	return r, fmt.Errorf("unsupported message type %d", m.kind)
 }
 
-// headers reads ALL_HEADERS and returns the transaction descriptor.
+// headers reads the ALL_HEADERS section of a TDS request and returns the descriptor that identifies
+// the request's transaction.
 func headers(s *scanner) uint64 {
 	all := &scanner{data: s.take(int(s.long()) - 4)}
 	all.take(4 + 2)
@@ -138,7 +140,7 @@ func parseRPC(s *scanner, r Request) (Request, error) {
 	return r, nil
 }
 
-// value reads a parameter with its type.
+// value reads an RPC parameter and returns its SQL type and its value.
 func value(s *scanner) (string, any) {
 	switch kind := s.byte(); kind {
 	case typeNull:
@@ -207,7 +209,8 @@ func readFixed(s *scanner) any {
 	return nil
 }
 
-// readVariable reads a variable-length value, possibly of a (max) type. It returns nil for NULL.
+// readVariable reads a variable-length value and returns nil for NULL. size is the declared maximum
+// length in bytes, or 0xffff for a type such as varbinary(max).
 func readVariable(s *scanner, size uint16) []byte {
 	if size != 0xffff {
 		if n := s.short(); n != 0xffff {

@@ -301,7 +301,8 @@ func encode(kind, v any) []byte {
 	panic(fmt.Sprintf("unsupported value type %T", v))
 }
 
-// encodePLP encodes a value of a (max) type in the partially length-prefixed format.
+// encodePLP encodes raw in the TDS partially length-prefixed (PLP) format, which is used for types
+// such as varbinary(max).
 func encodePLP(raw []byte) []byte {
 	out := binary.LittleEndian.AppendUint64(nil, uint64(len(raw)))
 	if len(raw) > 0 {

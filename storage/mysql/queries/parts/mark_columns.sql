@@ -1,2 +1,3 @@
--- The settlement mark of live message m (E12), which sqlengine scans after the payload.
+-- The columns of live message m in which a client transaction records its settlement (E12).
+-- sqlengine expects them after the payload column.
 m.mark_dead_reason, m.settle_time, m.mark_delay_us, m.mark_error, m.mark_reason_code, m.mark_result
