@@ -163,7 +163,7 @@ func queryText(t *testing.T, db *sql.DB, query string, args ...any) (names []str
 	return names, found
 }
 
-// dump returns every table except the migration log, in a stable order.
+// dump returns the rows of every table except the migration log, as text in a stable order.
 func dump(t *testing.T, db *sql.DB) string {
 	t.Helper()
 	_, tables := queryText(t, db, `SELECT name FROM sqlite_schema WHERE type = 'table' AND name <> 'goose_db_version' ORDER BY name`)

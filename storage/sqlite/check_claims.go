@@ -8,8 +8,8 @@ import (
 )
 
 // CheckClaims implements [storage.Messages] (T6). One query, which usually returns no rows, finds
-// the claims that ended or have a cancellation request. Ended claims are then diagnosed on the same
-// snapshot.
+// the claims that have ended or have a cancellation request. The same read transaction then looks
+// up the reason for each claim that ended.
 func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
 	res := storage.RenewResult{Items: make([]storage.Renewed, len(claims))}
 	positions := make([]int64, len(claims))

@@ -24,8 +24,9 @@ const tokenBytes = len(storage.Token{})
 
 // Claim implements storage.Messages.
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
-	// Check a snapshot first so that an empty claim does not take the write lock. Skip the check if
-	// the previous claim found messages, since this one probably will too.
+	// Look for messages on a read connection first, so that polling an empty queue does not take
+	// the write lock. Skip the check if the previous claim found messages, since this one probably
+	// will too.
 	if _, ok := s.busy.Load(p.QueueID); !ok {
 		res, empty, err := s.precheck(ctx, p)
 		if err != nil {

@@ -20,7 +20,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueSta
 	return st, err
 }
 
-// count computes a queue's statistics from the session's snapshot.
+// count computes a queue's statistics in the session's read transaction.
 func (c *session) count(ctx context.Context, queueID int32) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := c.one(ctx, qStatsFinished, args(queueID), &st.Completed, &st.Dead)
@@ -81,9 +81,9 @@ func (c *session) stored(ctx context.Context, queueID int32) (storage.QueueStats
 	}, err
 }
 
-// Count implements [storage.Maintenance]. It counts each queue on a separate snapshot without
-// blocking the writer, then saves the changes in one write. The time of the next count is stored in
-// the database so that replicas share one schedule.
+// Count implements [storage.Maintenance]. It counts each queue's messages in a separate read
+// transaction, which does not block the writer, and then saves the changed statistics in one write.
+// The time of the next count is stored in the database so that replicas share one schedule.
 func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
 	began := time.Now() //nolint:forbidigo // measures how long the count takes
 	ids, all := p.Queues, len(p.Queues) == 0
@@ -118,9 +118,9 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 	}
 	pause := core.CountPause(time.Since(began))
 	if len(counts) == 0 && pause <= storage.CountInterval {
-		// Skip the write, because the statistics are unchanged and the caller's normal interval
-		// already delays the next count enough. Check the schedule again first: if another replica
-		// has just saved a count, only that replica should report it.
+		// There is nothing to write: the statistics are unchanged, and the next count need not be
+		// postponed beyond the normal interval. Return an empty result if another replica has saved
+		// a count in the meantime, so that only one replica reports it.
 		if all {
 			if due, err := s.countDue(ctx); err != nil || !due {
 				return storage.CountResult{}, err
@@ -135,7 +135,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 	return res, nil
 }
 
-// countDue reports whether it is time to count all queues.
+// countDue reports whether it is time to recompute the statistics of all queues.
 func (s *Store) countDue(ctx context.Context) (due bool, err error) {
 	err = s.read(ctx, "count", func(c *session) error { return c.one(ctx, qCountDue, nil, &due) })
 	return due, err

@@ -28,8 +28,8 @@ func newShared(r sqlengine.Runner, cfg Config) *sqlengine.Store {
 	return sqlengine.NewWithRunner("sqlite", r, engineValues{}, sqlengine.Limits{
 		SweepRows:  maintenanceRows,
 		SweepPause: maintenancePause,
-		// Use small batches, because SQLite has no network round trips to save and a large batch
-		// would read payloads that do not fit in the requested page.
+		// ListMessages fetches few rows at a time. SQLite has no network round trips to save, and a
+		// large batch would read the payloads of more messages than the caller requested.
 		FetchRows: 16,
 		// Cancel and Revoke take the write lock twice for a message with an ordering key. Allow a
 		// full BusyTimeout for each wait.

@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// pacedRunner counts writes and checks that each is a bulk write that follows a pause.
+// pacedRunner counts write transactions. It checks that each has the bulk flag set and that the
+// store pauses between them.
 type pacedRunner struct {
 	runner
 

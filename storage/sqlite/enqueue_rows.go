@@ -47,8 +47,8 @@ func (b *enqueueBatch) buffer(ctx context.Context, r enqueueRow) error {
 	return b.flush(ctx, insertSizes[0])
 }
 
-// flush inserts the buffered rows in batches of the sizes in insertSizes, skipping sizes below
-// atLeast. Rows that do not fill a batch stay in the buffer.
+// flush inserts the buffered rows with the fixed-size INSERT statements listed in insertSizes. It
+// uses only statements of atLeast rows or more, and leaves any remaining rows in the buffer.
 func (b *enqueueBatch) flush(ctx context.Context, atLeast int) error {
 	rows := b.pending
 	for _, n := range insertSizes {

@@ -183,9 +183,9 @@ func (w *writer) stop() error {
 	return w.session.close()
 }
 
-// transact runs queued writes in one transaction. The last argument is the sequence number of the
-// newest write queued so far. If the transaction cannot begin, writes up to that number fail, and
-// newer writes stay queued for another attempt.
+// transact runs queued writes in one transaction. The argument is the sequence number of the newest
+// write queued so far. If the transaction cannot begin, writes up to that number fail, and newer
+// writes stay queued for the next transaction.
 func (w *writer) transact(last uint64) {
 	ctx := context.Background()
 	if err := w.begin(ctx); err != nil {
@@ -340,9 +340,9 @@ func (g *group) call(k *call) (v txAction, err error) {
 	return k.fn(context.WithoutCancel(k.ctx), g.c)
 }
 
-// endSavepoint releases the current call's savepoint, rolling back to it first unless keep is set.
-// Some errors make SQLite roll back the whole transaction; the savepoint is then missing and the
-// group fails.
+// endSavepoint releases the current write's savepoint, rolling back to it first unless keep is set.
+// Some errors make SQLite roll back the whole transaction. The savepoint then no longer exists, and
+// every write in the transaction fails.
 func (g *group) endSavepoint(ctx context.Context, keep bool) {
 	if !keep {
 		if err := g.c.control(ctx, "ROLLBACK TO "+savepoint); err != nil {
@@ -361,9 +361,10 @@ func (g *group) fail(err error) {
 	g.c.broken = true
 }
 
-// end commits the group and delivers results in arrival order. Calls that wrote nothing also wait
-// for the commit, because they may have read uncommitted changes. If the file has been moved or
-// deleted, end rolls back: the changes would be lost on restart (E10).
+// end commits the transaction and sends each caller its result, in arrival order. Callers that
+// changed nothing also wait for the commit, because they may have read uncommitted changes. If the
+// database file has been moved or deleted, end rolls back instead, because the changes would be
+// lost on restart (E10).
 func (g *group) end(ctx context.Context) {
 	var outcome error
 	if g.abortErr == nil && g.dirty {
@@ -400,6 +401,6 @@ func (k *call) outcome(end error) error {
 	}
 }
 
-// sawData reports whether k's result may depend on data that it read in the transaction. This is
-// true of success and of errors such as ErrQueueExists, but not of ErrUnavailable.
+// sawData reports whether this write's result may depend on data that it read in the transaction.
+// This is true of success and of errors such as ErrQueueExists, but not of ErrUnavailable.
 func (k *call) sawData() bool { return !errors.Is(k.err, storage.ErrUnavailable) }

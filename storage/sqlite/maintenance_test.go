@@ -157,7 +157,7 @@ func TestC11_IdleMaintenanceTakesNoWriteLock(t *testing.T) {
 	require.Zero(t, retained.Deleted)
 	require.False(t, retained.More)
 
-	// A sweep that finds work does need the lock.
+	// A sweep that finds an expired message must take the write lock.
 	_, err = lock.ExecContext(t.Context(), "UPDATE message SET expire_time = 1 WHERE id = 1")
 	require.NoError(t, err)
 	_, err = lock.ExecContext(t.Context(), "COMMIT")
@@ -211,7 +211,8 @@ func TestD6_RetainDoesNotStarveWriters(t *testing.T) {
 		require.Positive(t, w.writes, "each writer must make progress")
 		writes += w.writes
 	}
-	// Which writer runs between two batches depends on scheduling, so check the total.
+	// Scheduling decides which store writes between two Retain transactions, so check the combined
+	// number of writes.
 	require.Greater(t, writes, rows/maintenanceRows/4, "writes between batches")
 	require.Equal(t, 7, count(t, s, "SELECT count(*) FROM completed"), "messages within retention must remain")
 }

@@ -76,8 +76,9 @@ type keyState struct {
 // longer blocks on dead letters.
 func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 
-// next reports whether k.parked should become the head and whether the current head must be parked.
-// A dead message blocks only messages with later positions.
+// next reports whether the ordering key's first parked message should become its head, and whether
+// the current head must be parked to make room. A dead letter that blocks the key holds back only
+// messages enqueued after it.
 func (k keyState) next() (promote, park bool) {
 	switch {
 	case !k.parked.Valid:
@@ -119,8 +120,8 @@ func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int32, error) 
 	return c.updateHeads(ctx, states)
 }
 
-// updateHeads clears obsolete blocks on ordering keys, parks heads that must yield to an older
-// message, and promotes new heads.
+// updateHeads makes the oldest eligible message of each ordering key its head, and parks the head
+// that it replaces. It also unblocks keys whose dead letter no longer blocks them.
 func (c *session) updateHeads(ctx context.Context, states []keyState) ([]int32, error) {
 	var unblock, park, heads []int64
 	var ready []int32

@@ -72,8 +72,8 @@ func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 	require.NoError(t, err, "the head itself may be delayed")
 }
 
-// From each initial state of an ordering key, SweepKeys must choose the correct head, clear an
-// obsolete block and delete the key if it is unused.
+// For each initial state of an ordering key, SweepKeys must choose the correct head, unblock the
+// key if its dead letter no longer blocks it, and delete the key if it is unused.
 func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 	const gone, none = -1, 0
 	live := func(stage int) keyRow { return keyRow{id: 20, stage: stage} }

@@ -186,7 +186,8 @@ func checkPlans(t *testing.T, s *Store, when string) {
 		plan := explainPlan(t, s, text)
 		require.Contains(t, plan, plans[name], "%s, %s", name, when)
 		for _, m := range scans.FindAllStringSubmatch(plan, -1) {
-			// Scans of json_each (aliases j and h) and of the subquery named sampled are bounded.
+			// Allow full scans of json_each (aliases j and h) and of the subquery named sampled,
+			// because they read a limited number of rows.
 			if clientTxQuery.MatchString(string(name)) && !tables.MatchString("SCAN "+m[1]+"\n") || name == qStatsMarked && m[1] == "k" {
 				continue // a scan of the statement's parameters or of pending settlement marks
 			}
@@ -265,8 +266,8 @@ func TestQueriesShareTheClock(t *testing.T) {
 	}
 }
 
-// A claim among many delayed or leased messages reads at most three times as many pages as one on
-// an empty table.
+// Claiming from a queue with many delayed or leased messages reads at most three times as many
+// database pages as claiming from an otherwise empty queue.
 func TestC12_CostOfAClaim(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "cost", storage.QueueSettings{CompletedRetention: time.Hour}, 0)
@@ -280,7 +281,7 @@ func TestC12_CostOfAClaim(t *testing.T) {
 		_, err = s.Claim(t.Context(), storage.ClaimParams{QueueID: q.ID, Calls: []storage.ClaimCall{{Max: 1000, Lease: time.Hour}}})
 		require.NoError(t, err)
 	}
-	time.Sleep(2 * time.Millisecond) // the cursor must be later than the leased rows
+	time.Sleep(2 * time.Millisecond) // the scan cursor must be later than the leased messages' ready times
 	now, err := s.Now(t.Context())
 	require.NoError(t, err)
 	noCursor := costOfClaim(t, s, q.ID, nil)
@@ -291,7 +292,7 @@ func TestC12_CostOfAClaim(t *testing.T) {
 	require.LessOrEqual(t, leased, 3*empty)
 }
 
-// costOfClaim returns the median number of pages read by a single-message claim.
+// costOfClaim returns the median number of database pages read to claim one message.
 func costOfClaim(t *testing.T, s *Store, queueID int32, cursors []storage.ScanCursor) int {
 	t.Helper()
 	var pages []int

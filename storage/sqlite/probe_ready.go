@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// ProbeReady implements [storage.Messages] using a single snapshot (W7).
+// ProbeReady implements [storage.Messages] in a single read transaction (W7).
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	var res storage.ProbeReadyResult
 	below := cursorTimes(p.Below)

@@ -60,9 +60,10 @@ func inBatches(ctx context.Context, found []candidate, fn func(ids []int64) erro
 
 func pauseMaintenance(ctx context.Context) error { return classify(retry.Sleep(ctx, maintenancePause)) }
 
-// Retain implements [storage.Maintenance]. It deletes completed messages, then dead and cancelled
-// ones, then settlement history, up to Limit rows in total. Deleted counts only messages. It takes
-// the write lock only if a snapshot shows work to do. An error does not undo earlier batches.
+// Retain implements [storage.Maintenance]. It deletes up to p.Limit rows that are past retention:
+// completed messages, then dead and cancelled ones, then settlement history. The result's Deleted
+// field counts only messages. Retain takes the write lock only after a read finds rows to delete.
+// An error does not undo earlier batches.
 func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.RetainResult, error) {
 	var res storage.RetainResult
 	var err error

@@ -178,7 +178,8 @@ func (c *session) remove(ctx context.Context, ids []int64) ([]keyedRow, error) {
 	return gone, c.drop(ctx, ids)
 }
 
-// drop is like remove but does not look up ordering keys.
+// drop deletes the given rows from the message table. Unlike remove, it does not look up their
+// ordering keys.
 func (c *session) drop(ctx context.Context, ids []int64) error {
 	for _, r := range runsOf(ids) {
 		var n int64
@@ -277,7 +278,8 @@ func backoff(p storage.RetryPolicy, attempt int32, draw float64) int64 {
 	return p.Backoff(attempt, draw).Milliseconds()
 }
 
-// requeue returns a message to pending using q and records the settlement.
+// requeue runs statement q, which makes the message pending again, and records the settlement in
+// the history.
 func (c *session) requeue(ctx context.Context, it storage.Settlement, q query, outcome storage.Outcome, a []any) (storage.Settled, error) {
 	var ready, now int64
 	err := c.one(ctx, q, a, &ready, &now)

@@ -178,7 +178,8 @@ func (c Config) dsn(readOnly bool) string {
 		"checkpoint_fullfsync(ON)",
 		"temp_store(MEMORY)",
 		"cache_size(-32768)",
-		// Checkpoint every 16 MiB, so that a page modified by many commits is copied only once.
+		// Checkpoint only after 16 MiB of WAL, so that a database page modified by many commits is
+		// copied to the main file only once.
 		"wal_autocheckpoint(4000)",
 		"journal_size_limit(67108864)",
 		"trusted_schema(OFF)",
@@ -218,8 +219,8 @@ func (s *Store) verifySettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Leave OddKeyed unset. It makes callers batch messages with ordering keys separately, which
-	// gains nothing with a single writer.
+	// Leave the OddKeyed capability unset. It would make the server put messages with ordering keys
+	// in separate batches, which gains nothing because SQLite runs one write at a time.
 	s.caps = storage.Capabilities{
 		Name:       "sqlite",
 		ClockTick:  time.Millisecond,
@@ -230,7 +231,8 @@ func (s *Store) verifySettings(ctx context.Context) error {
 }
 
 // checkDurability describes the durability of the settings, and rejects unsafe ones unless allow is
-// set (D9). In a power failure test, FULL kept 300 of 300 writes and NORMAL kept none.
+// set (D9). In a power failure test, all 300 committed writes survived with synchronous=FULL and
+// none with synchronous=NORMAL.
 func checkDurability(journal string, synchronous int, allow bool) (string, error) {
 	const full = 2
 	var unsafe []string

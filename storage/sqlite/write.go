@@ -93,7 +93,8 @@ func (c *session) commit(txCtx context.Context) error {
 	return nil
 }
 
-// read runs fn on a snapshot, concurrently with the writer.
+// read runs fn in a read-only transaction, which sees a consistent view of the database and does
+// not block the writer.
 func (s *Store) read(ctx context.Context, op string, fn func(c *session) error) error {
 	err := s.withReader(ctx, func(c *session) error {
 		if err := c.control(ctx, "BEGIN"); err != nil {

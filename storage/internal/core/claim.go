@@ -8,9 +8,11 @@ import (
 )
 
 const (
-	// MaxProbedPriorities limits how many priorities without a scan cursor ProbeReady reports.
+	// MaxProbedPriorities is the maximum number of priority levels that ProbeReady checks in
+	// addition to those that have a scan cursor.
 	MaxProbedPriorities = 64
-	// MaxAhead limits how many messages Explain counts ahead of a message.
+	// MaxAhead is the point at which Explain stops counting the messages that precede a given
+	// message in claim order.
 	MaxAhead = 10_000
 )
 

@@ -10,21 +10,22 @@ import (
 )
 
 const (
-	// CountRefresh is how often a queue's stored statistics are rewritten if they have not changed.
-	// In between, a backend may skip the write.
+	// CountRefresh is how often a queue's stored statistics are rewritten even if they have not
+	// changed. A backend may skip writing unchanged statistics that it stored more recently than
+	// this.
 	CountRefresh = 5 * time.Second
-	// countRenewal is how often the replica that counts the queues renews its lease on that job.
-	// The lease lasts 6 seconds.
+	// countRenewal is how often a replica renews the 6-second lease that gives it the exclusive
+	// right to recompute queue statistics.
 	countRenewal = 2 * time.Second
-	// maxStatementCost caps how much one statement adds to the measured duration of a count. Every
-	// statement reads a bounded number of rows, so a longer duration indicates a stall. CountPause
-	// multiplies the duration, so without the cap a short stall would leave the statistics stale
-	// for minutes (L3).
+	// maxStatementCost caps the time that one statement contributes when CountAll measures how long
+	// counting messages took. Every statement reads a bounded number of rows, so a slower one
+	// indicates a stall. The pause before the next count is a multiple of the measured time, so
+	// without the cap a short stall would leave the statistics stale for minutes (L3).
 	maxStatementCost = 250 * time.Millisecond
 )
 
-// CountPause returns how long replicas wait before counting the queues again, given how long the
-// last count took.
+// CountPause returns how long replicas wait before recomputing queue statistics. The cost argument
+// is how long the previous computation took.
 func CountPause(cost time.Duration) time.Duration {
 	return max(storage.CountInterval, storage.CountPauseFactor*cost)
 }

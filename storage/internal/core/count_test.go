@@ -11,8 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// simulateCount runs CountAll with statements of the given durations and returns the resulting
-// pause. The grants argument is the number of times that acquiring or renewing the lease succeeds.
+// simulateCount runs CountAll with simulated statements of the given durations and returns the
+// pause before the next count. The grants argument is the number of times that acquiring or
+// renewing the lease succeeds.
 func simulateCount(ctx context.Context, grants int, statements ...time.Duration) (pause time.Duration, err error) {
 	_, err = CountAll(ctx, func(context.Context, [16]byte) (bool, error) {
 		grants--

@@ -16,7 +16,8 @@ type Key struct {
 	Name    string
 }
 
-// CompareKeys defines the order in which all transactions lock keys (D12).
+// CompareKeys defines the order in which transactions lock ordering and idempotency keys. Using one
+// order everywhere prevents deadlocks (D12).
 func CompareKeys(a, b Key) int {
 	return cmp.Or(cmp.Compare(a.QueueID, b.QueueID), strings.Compare(a.Name, b.Name))
 }
@@ -61,10 +62,10 @@ type EnqueuePlan struct {
 	duplicates map[int][]int // maps a new message's index to the indexes of its duplicates in the batch
 }
 
-// PlanEnqueue deduplicates a batch by idempotency key (E1, E3). It calls owner to look up the
-// existing message for message i's idempotency key, unless an earlier message in the batch has
-// already taken that key. If no such message exists, message i becomes the key's owner, and the
-// backend must record the new owner.
+// PlanEnqueue deduplicates a batch by idempotency key (E1, E3). The owner function returns the
+// stored message, if any, that uses message i's idempotency key. It is not called if a new message
+// earlier in the batch has taken that key. For each message that the plan lists as new, the backend
+// must store the idempotency key along with the message.
 func PlanEnqueue(messages []storage.NewMessage, owner func(i int, k Key) KeyOwner) EnqueuePlan {
 	p := EnqueuePlan{Items: make([]storage.Enqueued, len(messages)), New: make([]int, 0, len(messages)), duplicates: map[int][]int{}}
 	taken := make(map[Key]int)

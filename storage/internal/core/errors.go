@@ -19,15 +19,16 @@ const (
 	// Final means that the transaction must not be retried. Any error after which the write may
 	// have committed MUST be classified as Final (D8).
 	Final Failure = iota
-	// Interrupted means that a broken connection or a stray cancel request stopped the transaction
-	// before its commit. RunTx retries only if this happened on the first attempt.
+	// Interrupted means that a broken connection or a stray query cancellation stopped the
+	// transaction before its commit. RunTx retries only if this was the transaction's first run.
 	Interrupted
 	// Conflict means that the transaction rolled back after a deadlock or similar race (D2).
 	Conflict
 )
 
-// RunTx runs a transaction up to five times and returns its last error. The delays are jittered
-// so that conflicting transactions do not collide again.
+// RunTx runs a transaction and retries it if classify reports a transient failure. It stops after
+// five runs and returns the last error. The delays between runs are jittered so that conflicting
+// transactions do not collide again.
 func RunTx(ctx context.Context, run func(rerun bool) error, classify func(error) Failure) (err error) {
 	policy := retry.Policy{Delay: 20 * time.Millisecond, MaxDelay: 70 * time.Millisecond, JitterPercent: 50, MaxRetries: 4}
 	for n := range policy.Attempts(ctx) {

@@ -40,9 +40,10 @@ func (f *Facts) Held() bool {
 	return f.Locked || f.State == storage.StateProcessing && f.TokenMatches
 }
 
-// Settled returns the result of a settlement that the fence rejected. A retry of a recorded
-// settlement gets the original result (S5); a different action gets only the outcome (S6).
-// Otherwise the result says why the claim was lost (S8).
+// Settled returns the result for a settlement that failed the token and lease check. If the claim
+// was already settled with the same action, it returns the original result (S5). If the claim was
+// settled with a different action, it reports only that settlement's outcome (S6). Otherwise it
+// reports why the claim was lost (S8).
 func (f *Facts) Settled(action storage.Action) storage.Settled {
 	rec := f.History
 	if rec.Action == 0 && f.TokenMatches {
@@ -64,7 +65,7 @@ func (f *Facts) Settled(action storage.Action) storage.Settled {
 	}
 }
 
-// Renewed returns the result of a renewal that the fence rejected (S8, S12).
+// Renewed returns the result for a renewal that failed the token and lease check (S8, S12).
 func (f *Facts) Renewed() storage.Renewed {
 	s := f.Settled(0)
 	return storage.Renewed{Status: s.Status, Cause: s.Cause, Outcome: s.Outcome}
@@ -77,9 +78,9 @@ func (f *Facts) lostCause() storage.LostCause {
 	case f.TokenMatches:
 		return storage.LostLeaseExpired
 	case f.State != storage.StatePending, f.Attempt > 0 && f.OtherTokens:
-		// Expired tokens are not stored, so they are indistinguishable from tokens that were never
-		// issued, and both get this cause. A pending message with Attempt == 0 is excluded because
-		// an expired claim would have counted as an attempt.
+		// The token may belong to an expired claim or may never have been issued. Expired tokens
+		// are not stored, so both cases report LostSuperseded. This does not apply to a pending
+		// message with Attempt == 0, because an expired claim would have incremented Attempt.
 		return storage.LostSuperseded
 	default:
 		return storage.LostNotClaimed

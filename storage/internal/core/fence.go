@@ -12,12 +12,13 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// LockMode controls how a fenced write treats locks held by other transactions.
+// LockMode controls how a settlement or renewal treats locks held by other transactions.
 type LockMode struct {
 	// WaitForRow waits for a locked message instead of skipping it. It is set only for a single
 	// item, and never for a settlement that locks an ordering key.
 	WaitForRow bool
-	// KeyTimeout limits the wait for an ordering or idempotency key. Zero means [LockTimeout].
+	// KeyTimeout limits the wait for a lock on an ordering or idempotency key. Zero means
+	// [LockTimeout].
 	KeyTimeout storage.LockWait
 }
 
@@ -43,9 +44,9 @@ type ClaimDriver interface {
 type FenceConfig struct {
 	// MaxLockWaits limits how many connections of the store wait for locks at once.
 	MaxLockWaits int
-	// If a Settle or Renew call finds at least MinRetryRows rows locked, the Fence retries them as
-	// one batch with exponential backoff from 1 ms. Retries limits the number of retries;
-	// BatchedRetries applies instead if the call sets a LockWait.
+	// If a Settle or Renew call finds at least MinRetryRows rows locked, the Fence retries them
+	// together, with exponential backoff from 1 ms. The maximum number of retries is BatchedRetries
+	// if the call sets its own lock timeout (storage.LockWait), and Retries otherwise.
 	MinRetryRows, Retries, BatchedRetries int
 }
 
@@ -92,8 +93,8 @@ func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 	return storage.RenewResult{Items: res.Items, Now: res.Now}, err
 }
 
-// ExplainLost finishes a CheckClaims call. It fills in res for the claims at the given indexes,
-// which the backend found to be no longer held.
+// ExplainLost looks up why claims have ended and stores the reasons in res, for CheckClaims. The
+// lost argument holds the indexes of the claims that the backend found to be no longer held.
 func (f *Fence) ExplainLost(ctx context.Context, claims []storage.HeldClaim, lost []int, res storage.RenewResult) (storage.RenewResult, error) {
 	if len(lost) == 0 {
 		return res, nil
@@ -149,8 +150,9 @@ func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 	return storage.SettleResult(c.out), nil
 }
 
-// settleGroups concurrently settles the items without and with ordering keys. If one group commits
-// and the other rolls back, it returns nil and leaves the rolled-back items without a status.
+// settleGroups runs two concurrent transactions: one settles the items that have no ordering key,
+// and the other settles the rest. If one commits and the other rolls back, it returns nil and
+// leaves the rolled-back items without a status.
 func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
 	var errs [2]error
 	var wg sync.WaitGroup

@@ -70,9 +70,9 @@ func (f *Fence) WhenUnlocked(ctx context.Context, ref storage.Ref, try func() (d
 	return nil
 }
 
-// RetryLocked calls try every 20 to 100 ms while it fails with ErrLocked, for at most timeout. It
-// lets a transaction wait for an idempotency key without holding its ordering keys meanwhile (E6).
-// try receives the remaining time, which is always positive.
+// RetryLocked calls try every 20 to 100 ms while it fails with ErrLocked, for at most timeout. A
+// caller can thus wait for a locked idempotency key between transactions, when it holds no locks on
+// ordering keys (E6). The try function receives the remaining time, which is always positive.
 func RetryLocked(ctx context.Context, timeout time.Duration, try func(left time.Duration) error) error {
 	deadline := time.Now().Add(timeout) //nolint:forbidigo // Local timeout.
 	err := try(timeout)

@@ -9,11 +9,12 @@ type Attempt struct {
 	Number, Max     int32 // Max is 0 if attempts are unlimited
 }
 
-// Decide returns the outcome of settling a valid claim. Complete and DeadLetter always take
-// effect. Retry and Release end the message instead if cancellation was requested (S14) or it has
-// expired (E7), and so does a Retry of the last attempt (S4).
+// Decide returns the outcome of settling a valid claim. Complete and DeadLetter always take effect.
+// Retry and Release normally requeue the message, but they cancel it if cancellation was requested
+// (S14) and dead-letter it if it has expired (E7). Retry also dead-letters a message that has no
+// delivery attempts left (S4).
 //
-// Some statements repeat this table in SQL. The conformance suite checks them against it.
+// Some SQL statements repeat these rules. The conformance suite checks them against Decide.
 func Decide(action storage.Action, a Attempt) (storage.Outcome, storage.DeadReason) {
 	switch {
 	case action == storage.ActionComplete:
@@ -33,8 +34,8 @@ func Decide(action storage.Action, a Attempt) (storage.Outcome, storage.DeadReas
 	}
 }
 
-// DecideRevoke returns the outcome of revoking a claim. It acts like a Release, except that
-// revoking the last attempt without a refund dead-letters the message.
+// DecideRevoke returns the outcome of revoking a claim. The outcome is the same as for Release,
+// except that a message on its last delivery attempt is dead-lettered unless refund is set.
 func DecideRevoke(refund bool, a Attempt) (storage.Outcome, storage.DeadReason) {
 	if refund {
 		return Decide(storage.ActionRelease, a)

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Table is a group of messages that a backend stores together.
+// Table identifies a category of messages that Redrive or Purge can scan: completed, dead or
+// pending.
 type Table int64
 
 // Purge visits the tables in this order. Finished messages come first, so that a message that
@@ -59,9 +60,9 @@ func NextIDs(ids []int64, after int64, limit int) []int64 {
 	return ids[first:min(len(ids), first+limit)]
 }
 
-// Pager implements the cursors, limits and dry runs of Redrive and Purge. Each call scans without
-// locks and passes one page of matches to the backend, which rechecks and changes them in one
-// transaction.
+// Pager implements pagination, limits and dry runs for Redrive and Purge. Each call scans for
+// matching messages without locks and passes one batch to the backend. The backend rechecks and
+// changes those messages in one transaction.
 type Pager struct {
 	// TxRows is the maximum number of messages that one Redrive or Purge call changes. DryRunRows
 	// is the maximum number that one dry run scans.
@@ -71,11 +72,12 @@ type Pager struct {
 	Scan func(ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int) (Page, error)
 }
 
-// scanRows limits the messages scanned for one transaction.
+// scanRows limits how many messages one Redrive or Purge call scans for matches, except in a dry
+// run.
 const scanRows = 2000
 
-// Redrive implements [storage.Operator]. The move function redrives one page of matches and must
-// set Count, Left and Now in its result.
+// Redrive implements [storage.Operator]. The move function redrives one batch of matching messages
+// and must set Count, Left and Now in its result.
 func (g Pager) Redrive(
 	ctx context.Context, p storage.RedriveParams, move func(context.Context, storage.RedriveParams, []Match) (storage.BatchResult, error),
 ) (storage.BatchResult, error) {
@@ -95,9 +97,9 @@ func (g Pager) Redrive(
 	return res, nil
 }
 
-// Purge implements [storage.Operator]. The remove function deletes one page of matches and must set
-// every result field except Next. The page cursor stores the Table in its two lowest bits and the
-// last scanned ID in the remaining bits.
+// Purge implements [storage.Operator]. The remove function deletes one batch of matching messages
+// and must set every result field except Next. The pagination cursor stores the Table in its two
+// lowest bits and the last scanned ID in the remaining bits.
 func (g Pager) Purge(
 	ctx context.Context, p storage.PurgeParams, remove func(context.Context, Table, storage.ListMessagesParams, []Match) (storage.BatchResult, error),
 ) (storage.BatchResult, error) {
@@ -134,7 +136,8 @@ func (g Pager) unchanged(ctx context.Context, count int, next int64) (storage.Ba
 	return storage.BatchResult{Count: count, Next: next, Now: now}, err
 }
 
-// page scans a page and truncates it to the matches that one call may change or count.
+// page returns the next messages that match the filter, limited to as many as one Redrive or Purge
+// call may change or, in a dry run, count.
 func (g Pager) page(ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int, dryRun bool) (Page, error) {
 	scan, maxRows, maxBytes := scanRows, min(limit, g.TxRows), int64(TxBytes)
 	if dryRun {

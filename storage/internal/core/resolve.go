@@ -38,9 +38,9 @@ type call[I, R any] struct {
 	out result[R]
 }
 
-// resolve produces a result for every item in up to four steps. First it writes all items, skipping
-// locked rows. Next it finds out why any items were not applied. It then retries the locked items
-// as a batch, and finally waits separately for each row that is still locked.
+// resolve settles or renews the items and returns a result for each. It first tries to update all
+// of their rows, skipping locked ones, and looks up the reason for any failures. It then retries
+// the locked rows as a batch. Finally, it waits separately for each row that is still locked.
 func resolve[I, R any](ctx context.Context, f *Fence, op operation[I, R], items []I, timeout storage.LockWait) (result[R], error) {
 	first, err := op.try(ctx, f.driver, items, LockMode{KeyTimeout: timeout})
 	if err != nil {
@@ -114,8 +114,9 @@ func (c *call[I, R]) retryLocked(ctx context.Context, locked []int) (_ []int, er
 	return locked, ignoreUnavailable(err)
 }
 
-// wait waits for each locked item separately. Items still locked after MaxRowWait become
-// ItemUnknown. A call with a LockWait never waits for rows, and its items become ItemLocked.
+// wait waits separately for each item's row lock and then applies the item. Items whose rows are
+// still locked after MaxRowWait get the status ItemUnknown. If the caller set its own lock timeout
+// (c.timeout), wait instead reports ItemLocked for every item at once.
 func (c *call[I, R]) wait(ctx context.Context, locked []int) error {
 	if c.timeout > 0 || len(locked) == 0 {
 		c.mark(locked, storage.ItemLocked)

@@ -71,7 +71,8 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams) (*claimer,
 	return k, err
 }
 
-// claimer holds the state of one Claim attempt.
+// claimer holds the working state of a Store.Claim call. The state is reset if the call starts
+// over.
 type claimer struct {
 	c   *session
 	p   storage.ClaimParams
@@ -131,8 +132,9 @@ func segments(cursors []storage.ScanCursor) []segment {
 	return all
 }
 
-// probe checks, without locking, whether the queue has claimable messages or a claim id needs
-// replay. It also fills in k.res, which Claim returns as is if there is nothing to do.
+// probe checks, without locking, whether the queue has claimable messages and whether any request
+// repeats an earlier claim id. It also fills in k.res, which Claim returns unchanged if neither is
+// the case.
 func (k *claimer) probe(ctx context.Context, c *session) error {
 	p := k.p
 	*k = claimer{c: c, p: p}
@@ -213,7 +215,8 @@ func (k *claimer) run(ctx context.Context) (txAction, error) {
 	if err != nil {
 		return rollback, err
 	}
-	// If the transaction commits for any reason, it must not keep unused claim id reservations.
+	// A claim_call row was inserted in advance for each new claim id. Before committing, fill in
+	// those rows, or delete them for requests that received no messages.
 	wrote = wrote || k.moved || len(selected) > 0
 	if allowed > 0 && wrote {
 		if err := k.recordCalls(ctx); err != nil {
@@ -228,9 +231,9 @@ func (k *claimer) run(ctx context.Context) (txAction, error) {
 	return txAction(wrote), nil
 }
 
-// serialize takes the queue-wide locks that a claim must acquire before any other lock. These are
-// the engine's ClaimLock and, if a queue with limits has a claim to replay, its claim_limit row. It
-// takes no lock if there is nothing to claim.
+// serialize takes the queue-wide locks that must precede all other locks in a claim transaction. It
+// calls Engine.ClaimLock, if set. If a request is a replay and the queue has an in-flight or rate
+// limit, it also locks the queue's claim_limit row. It takes no lock if there is nothing to claim.
 func (k *claimer) serialize(ctx context.Context, hasWork bool) error {
 	if !hasWork {
 		return nil
@@ -375,7 +378,7 @@ func (k *claimer) moveDue(ctx context.Context, due []candidate) error {
 }
 
 // lease distributes the selected messages among the batch's Claim requests, in request order, and
-// writes their leases. The extra steps run in the same pipeline.
+// writes their leases. The statements in extra are sent together with the lease update.
 func (k *claimer) lease(ctx context.Context, selected []candidate, extra []step) ([]storage.Claimed, error) {
 	if len(selected) == 0 {
 		return nil, k.c.pipeline(ctx, extra...)

@@ -29,8 +29,8 @@ const (
 )
 
 const (
-	// Page sizes for counting messages: firstCountRows for the first statement, countRows for all
-	// later ones.
+	// When counting messages, the first statement reads at most firstCountRows rows and each later
+	// statement reads at most countRows.
 	firstCountRows = 1000
 	countRows      = 20000
 	// queuesPerRead limits the queues that one statement reads. queuesPerWrite limits the queues
@@ -45,8 +45,8 @@ type queueRetention struct {
 	completedRetention, deadRetention time.Duration
 }
 
-// completedCutoff and deadCutoff return the finish time at or before which a message has passed its
-// retention.
+// completedCutoff and deadCutoff return the start of the retention period. A message that finished
+// at or before that time is no longer retained.
 func (q queueRetention) completedCutoff(now time.Time) time.Time {
 	return now.Add(-q.completedRetention)
 }
@@ -91,14 +91,14 @@ func (c *session) allQueues(ctx context.Context) (queues []queueRetention, now t
 	}
 }
 
-// counter accumulates queue statistics. Its statements share no snapshot, so the counts of a large,
-// busy queue are approximate.
+// counter accumulates queue statistics over several queries. Messages can change between the
+// queries, so the counts of a large, busy queue are approximate.
 type counter struct {
 	s          *Store
 	now        time.Time
-	checkpoint func() error // called before each page
+	checkpoint func() error // called before each batch of rows is counted
 	stats      map[int32]*storage.QueueStats
-	// statements is the number of pages read so far.
+	// statements is the number of row-limited count queries run so far.
 	statements int
 }
 
@@ -111,7 +111,7 @@ func (k *counter) statsFor(id int32) *storage.QueueStats {
 	return &storage.QueueStats{}
 }
 
-// page calls fn to count one page of up to limit rows.
+// page calls fn to count the next batch of messages, passing it the maximum number of rows to read.
 func (k *counter) page(ctx context.Context, fn func(c *session, limit int64) error) error {
 	if err := k.checkpoint(); err != nil {
 		return err
@@ -123,7 +123,7 @@ func (k *counter) page(ctx context.Context, fn func(c *session, limit int64) err
 	return k.s.read(ctx, "count", func(c *session) error { return fn(c, limit) })
 }
 
-// countAll counts every queue in one pass over each table.
+// countAll counts the messages of every queue in one pass over each table.
 func (k *counter) countAll(ctx context.Context, queues []queueRetention) error {
 	last, more := int64(0), true
 	for more {
@@ -146,8 +146,8 @@ func (k *counter) countAll(ctx context.Context, queues []queueRetention) error {
 	return k.addFinished(ctx, queues, qCountDead, dead, k.addDead)
 }
 
-// countQueue counts one queue. Its live messages are not paged, because callers normally use this
-// only for new queues that have no stored counts yet.
+// countQueue counts the messages of one queue. It reads all live messages in a single query,
+// because it is normally used only for new queues that have no stored statistics yet.
 func (k *counter) countQueue(ctx context.Context, q queueRetention) error {
 	err := k.s.read(ctx, "count", func(c *session) error {
 		_, _, err := k.addLive(ctx, c, qCountLiveQueue, args(arg("queue_id", q.id), k.nowArg()))
@@ -202,9 +202,9 @@ func addStats(st *storage.QueueStats, p storage.QueueStats) {
 	st.OldestReady = core.Earlier(st.OldestReady, p.OldestReady)
 }
 
-// addFinished counts finished messages, covering many queues in each statement. A full page may
-// include only part of its last queue, so addFinished recounts that queue with the function passed
-// as single.
+// addFinished counts finished messages, covering many queues in each query. A query that reaches
+// its row limit may have read only part of its last queue, so addFinished calls the function named
+// single to recount that queue.
 func (k *counter) addFinished(
 	ctx context.Context, queues []queueRetention, q statement, field func(*storage.QueueStats) *int64, single func(context.Context, queueRetention) error,
 ) error {
@@ -257,7 +257,8 @@ func (k *counter) addDead(ctx context.Context, q queueRetention) error {
 	return k.addFinishedInQueue(ctx, q, qCountDeadQueue, q.deadCutoff(k.now), &k.statsFor(q.id).Dead)
 }
 
-// addFinishedInQueue adds to sum the queue's messages that finished after the given time.
+// addFinishedInQueue counts the queue's messages that finished after the given time and adds the
+// count to *sum.
 func (k *counter) addFinishedInQueue(ctx context.Context, q queueRetention, st statement, after time.Time, sum *int64) error {
 	lastID := int64(math.MaxInt64)
 	for {
@@ -283,7 +284,7 @@ func (k *counter) addFinishedInQueue(ctx context.Context, q queueRetention, st s
 	}
 }
 
-// count counts the given queues, or all queues if ids is empty.
+// count computes the statistics of the given queues, or of all queues if ids is empty.
 func (s *Store) count(ctx context.Context, ids []int32, checkpoint func() error) (*counter, error) {
 	k := &counter{s: s, checkpoint: checkpoint, stats: make(map[int32]*storage.QueueStats)}
 	var queues []queueRetention
@@ -357,8 +358,8 @@ func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueSt
 	return st, nil
 }
 
-// Count implements storage.Maintenance. A row of job_lock serves as the lease that elects one
-// replica to count all queues.
+// Count implements storage.Maintenance. A lease, stored in the job_lock table, ensures that only
+// one replica at a time recomputes the statistics of all queues.
 func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
 	if len(p.Queues) > 0 {
 		k, err := s.count(ctx, p.Queues, func() error { return nil })
@@ -381,7 +382,8 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 	})
 }
 
-// acquireCountLease takes or renews the count lease and reports whether it succeeded.
+// acquireCountLease takes or renews the lease that lets this replica recompute the statistics of
+// all queues. It reports whether it succeeded.
 func (s *Store) acquireCountLease(ctx context.Context, holder [16]byte) (acquired bool, err error) {
 	err = s.write(ctx, "count", func(c *session) (txAction, error) {
 		n, err := c.exec(ctx, qCountAcquire, arg("holder", s.engine.Values.Token(holder)))
@@ -392,8 +394,8 @@ func (s *Store) acquireCountLease(ctx context.Context, holder [16]byte) (acquire
 }
 
 // storeCounts saves the queue statistics in small transactions. It skips a queue whose stored
-// statistics are newer. It also skips unchanged statistics that were stored within the idle
-// duration.
+// statistics are newer. It also skips a queue whose stored statistics are identical, unless their
+// age exceeds the idle argument.
 func (s *Store) storeCounts(ctx context.Context, k *counter, idle time.Duration) error {
 	ids := slices.Sorted(maps.Keys(k.stats))
 	for chunk := range slices.Chunk(ids, queuesPerWrite) {

@@ -16,9 +16,10 @@ const (
 	qDiagnoseOthers   statement = "diagnose_others"
 )
 
-// ClaimFacts implements core.ClaimDriver. It searches the live, history and finished tables in
-// turn, each time only for the claims that are still unexplained. The queries do not share a
-// snapshot, so it reads the live table again in case a redrive moved a message back.
+// ClaimFacts implements core.ClaimDriver. It looks for each claim among live messages, then in the
+// settlement history, then among finished messages, stopping once it knows the claim's state. A
+// redrive can move a message between these queries, so it checks the live messages again at the
+// end.
 func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]core.Facts, time.Time, error) {
 	d := diagnosis{claims: claims, facts: make([]core.Facts, len(claims))}
 	unexplained := func(f *core.Facts) bool { return !f.Found && f.History.Action == 0 }
@@ -55,9 +56,9 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim)
 	return d.facts, now, err
 }
 
-// diagnosis collects the results of the diagnose_* queries, whose first column is an index into
-// claims. The queries match by message id alone, so a message is ignored if it and the claim's
-// position disagree about whether it has an ordering key.
+// diagnosis collects the stored state of claims from the diagnose_* queries. The first column of
+// each row is an index into claims. The queries match by message id, which omits the position's
+// lowest bit (set if the message has an ordering key), so that bit is checked in Go.
 type diagnosis struct {
 	claims []storage.HeldClaim
 	facts  []core.Facts

@@ -27,13 +27,14 @@ type Engine struct {
 	// MatchedRows is a query that returns the number of rows matched by the preceding statement.
 	// Setting it enables pipelining, which requires multi-statement support in the driver.
 	MatchedRows string
-	// ClaimLock serializes a queue's claims until the transaction ends, or fails with [ErrBusy]
-	// after a timeout. It is nil if row locks suffice.
+	// ClaimLock takes a lock that excludes other Claim transactions on the queue until tx ends. It
+	// returns [ErrBusy] on timeout. ClaimLock is nil if the engine's row locks suffice.
 	ClaimLock func(ctx context.Context, tx Transaction, queueID int32) error
 	// Insert runs message_insert and returns the generated ids, which MUST increase in row order.
 	Insert func(ctx context.Context, q Querier, st Statement, rows []MessageRow) ([]int64, error)
-	// Qualifier prefixes the procedure names in client statements (E12), so that sessions using
-	// another database on the same server can call them. It may be empty.
+	// Qualifier prefixes the stored procedure names in the SQL that applications run in their own
+	// transactions (E12). It lets a session that uses another database on the same server call the
+	// procedures. It may be empty.
 	Qualifier string
 	Values    Values
 	Errors    Errors
@@ -70,14 +71,16 @@ type Values interface {
 	Token(t [16]byte) any
 	Bytes(b []byte) any
 	Text(s string) any // at most 2000 bytes
-	// Name converts a queue or key name, which compares bytewise, including trailing spaces (E11).
-	// SQL Server uses varbinary(255) because its text comparisons ignore those spaces.
+	// Name converts a queue name, ordering key or idempotency key. These compare bytewise,
+	// including trailing spaces (E11). SQL Server uses varbinary(255) because its text comparisons
+	// ignore those spaces.
 	Name(s string) any
 	// List converts JSON text of any length.
 	List(json []byte) any
 	// TokenText formats a token for a JSON list.
 	TokenText(t [16]byte) string
-	// NameText formats a name for a JSON list. Engines with binary names use base64.
+	// NameText formats an ordering or idempotency key for a JSON list. Engines that store these
+	// keys in binary columns use base64.
 	NameText(s string) string
 	// BytesText formats a content hash for a JSON list.
 	BytesText(b []byte) string

@@ -106,9 +106,9 @@ type batch struct {
 	created []time.Time
 
 	// noWait makes the transaction fail at once if an idempotency key is locked. It is set if the
-	// request has a LockWait, because these engines do not support such short timeouts. It is also
-	// set if the transaction has locked ordering keys, because waiting would block other users of
-	// those keys (E6).
+	// request has its own lock timeout (LockWait), because the databases cannot enforce timeouts
+	// that short. It is also set if the transaction has locked ordering keys, because waiting would
+	// block other transactions that need them (E6).
 	noWait bool
 
 	now time.Time
@@ -215,7 +215,8 @@ func (b *batch) readMaxAttempts(ctx context.Context) (map[int32]int32, error) {
 	return attemptLimits, err
 }
 
-// occupiedKeys reports, by ordering key id, whether a new message must be parked.
+// occupiedKeys reports, by ordering key id, whether the key has a live message or is blocked by a
+// dead letter. A new message with such a key must be parked.
 func (b *batch) occupiedKeys(ctx context.Context, keys map[core.Key]int64) (map[int64]bool, error) {
 	occupied := make(map[int64]bool, len(keys))
 	var list []int64

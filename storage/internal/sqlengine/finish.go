@@ -22,7 +22,8 @@ const (
 	qFinishRetry    statement = "finish_retry"
 )
 
-// mark is a row of the marked table, which lists the messages with settlement marks.
+// mark is a row of the table named "marked". That table lists the messages that client transactions
+// have settled and that Finish has yet to process.
 type mark struct {
 	seq     int64
 	queueID int32
@@ -143,7 +144,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Finis
 	return done, busy, nil
 }
 
-// lockMarks locks and returns the marks that no other replica is processing.
+// lockMarks locks and returns the settlement marks that no other replica is processing.
 func (c *session) lockMarks(ctx context.Context, marks []mark) ([]mark, error) {
 	seqs := core.Map(marks, func(m mark) int64 { return m.seq })
 	got, err := c.queryIDSet(ctx, qMarkLock, c.ids(seqs))
@@ -221,7 +222,8 @@ func (c *session) finish(
 	return cleared, busy, c.blockKeys(ctx, heads)
 }
 
-// lockMarkedMessages locks the marks' messages, skipping locked rows, and returns them by id.
+// lockMarkedMessages locks the messages that the settlement marks refer to and returns them by id.
+// It skips rows that another transaction has locked.
 func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int64]markedMessage, error) {
 	rows := make([][]any, len(marks))
 	for i, m := range marks {
@@ -249,7 +251,8 @@ func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int
 	return locked, err
 }
 
-// liveMessages returns the ids of the marked messages that still exist, locked or not.
+// liveMessages returns the ids of the given settlement marks' messages that are still in the
+// message table, including any that another transaction has locked.
 func (c *session) liveMessages(ctx context.Context, marks []mark) (map[int64]bool, error) {
 	ids := core.Map(marks, func(m mark) int64 { return m.id })
 	return c.queryIDSet(ctx, qFinishExists, c.ids(ids))

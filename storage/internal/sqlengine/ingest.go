@@ -25,7 +25,8 @@ const (
 // clientTxRows limits the rows that one transaction of Ingest or Finish processes.
 const clientTxRows = 200
 
-// incoming summarizes a row of the incoming table.
+// incoming summarizes a row of the incoming table, which holds the messages that client
+// transactions have enqueued until they are ingested.
 type incoming struct {
 	id          int64
 	queueID     int32
@@ -64,8 +65,8 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 		return out, err
 	}
 	s.incomingCursor.observe(rows[0].id, rows[len(rows)-1].id)
-	// Every batch rescans from this id, so that it cannot overtake rows of the same ordering key
-	// that an earlier batch failed to ingest.
+	// Every batch rescans the incoming table from this id to find rows that an earlier batch failed
+	// to ingest. This keeps messages with the same ordering key in order.
 	first := rows[0].id
 	var unkeyed, keyed []incoming
 	for _, r := range rows {
@@ -86,8 +87,9 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	return out, err
 }
 
-// ingestOrSplit ingests a batch. After a lock timeout or an invalid row, it bisects the batch so
-// that the other rows proceed. A row whose queue does not exist is rejected.
+// ingestOrSplit ingests a batch. After a row lock timeout or an invalid row, it retries each half
+// of the batch separately, so that one row cannot hold up the others. A row whose queue does not
+// exist is rejected.
 func (s *Store) ingestOrSplit(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	err := s.ingestBatch(ctx, first, batch, out)
 	switch {
@@ -175,10 +177,10 @@ type incomingMessage struct {
 	invalid error
 }
 
-// lockIncoming locks and returns incoming rows in id order, skipping those that another replica has
-// locked. Rows without an ordering key come only from batch. For each ordering key in keys, the
-// result also includes earlier rows outside the batch, and it stops at that key's first skipped
-// row. This keeps each key's messages in order.
+// lockIncoming locks and returns the batch's rows of the incoming table in id order, skipping any
+// that another replica has locked. Two rules keep the messages of each ordering key in order. The
+// result includes the key's earlier rows even if they are not in the batch, and once a row is
+// skipped, all later rows with that key are omitted.
 func (c *session) lockIncoming(ctx context.Context, first int64, batch []incoming, keys lockedKeys) ([]incomingMessage, error) {
 	inBatch := make(map[int64]bool, len(batch))
 	for _, r := range batch {
@@ -254,7 +256,7 @@ func scanIncoming(r Row) (incomingMessage, error) {
 	}
 	m.created, m.AvailableTime, m.ExpireTime = m.created.UTC(), utc(available), utc(expire)
 	if delay.Valid {
-		// The delay runs from the client's enqueue statement.
+		// Measure the delay from the time at which the client enqueued the message.
 		m.AvailableTime = m.created.Add(microseconds(delay.Int64))
 	}
 	m.invalid = m.encoded.DecodeIncoming(&m.NewMessage)

@@ -42,7 +42,8 @@ type Statement struct {
 	Bind func([]Arg) []any
 }
 
-// These limits keep an INSERT within the database's packet size and its latches short-lived.
+// These limits keep an INSERT within the database's maximum packet size and prevent it from holding
+// internal page latches for long.
 const (
 	maxInsertRows  = 500
 	maxInsertBytes = 1 << 20

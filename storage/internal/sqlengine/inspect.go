@@ -76,9 +76,13 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 	return storage.Message{}, storage.ErrMessageNotFound
 }
 
-// listSource holds the statements that list one table's messages in either of two ways. The page
-// statement finds an id range, which the list statement reads. Alternatively, the ids statement
-// reads a queue's ids from a secondary index, and byIDs fetches those rows.
+// listSource holds the statements with which ListMessages reads one table. It reads either by id
+// range or by a list of ids.
+//
+//	page:  finds the lower bound of the next id range
+//	list:  reads the messages in that range
+//	ids:   reads a queue's message ids from a secondary index
+//	byIDs: reads the messages with the given ids
 type listSource struct {
 	list, byIDs, page, ids statement
 	scan                   func(c *session, rows Row) (storage.Message, error)
@@ -105,9 +109,9 @@ func listSources(p storage.ListMessagesParams) []listSource {
 	return all
 }
 
-// ListMessages implements storage.Inspector. It uses a table's queue index if the queue has few
-// rows there, and otherwise scans by descending id in bounded steps. The results are merged by
-// position, which never changes, so pages are stable.
+// ListMessages implements storage.Inspector. If the queue has few rows in a table, it finds them
+// through an index on the queue id. Otherwise it scans the table by descending id, one range at a
+// time. Results are sorted by position, which never changes, so pagination is stable.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	p.Limit = max(p.Limit, 1)
 	if p.Before <= 0 {
@@ -170,7 +174,7 @@ func (c *session) listTable(ctx context.Context, k listSource, p storage.ListMes
 
 // listByIDs returns the matching messages among ids, newest first.
 func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg, ids []int64) ([]storage.Message, error) {
-	// Two positions can map to the same id.
+	// Remove duplicates, because positions that differ only in their lowest bit have the same id.
 	slices.Sort(ids)
 	ids = slices.Compact(ids)
 	slices.Reverse(ids)
@@ -195,8 +199,8 @@ func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMes
 	return mergeNewest(nil, found), nil
 }
 
-// listPages scans a table downwards from p.Before until it has more than p.Limit matches or reaches
-// the end.
+// listPages scans a table in descending id order, starting at position p.Before. It stops when it
+// has more than p.Limit matching messages or no rows remain.
 func (c *session) listPages(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
 	var found []storage.Message
 	add := func(rows Row) error {

@@ -67,8 +67,8 @@ func (c *session) lockNames(ctx context.Context, names []core.Key, policy lockPo
 	return c.lockAll(ctx, nil, names, policy)
 }
 
-// lockAll locks the named ordering keys and those of the messages in refs. It sorts them together
-// to keep the lock order.
+// lockAll locks the named ordering keys and those of the messages in refs. It sorts both sets
+// together, because all transactions must lock ordering keys in the same order to avoid deadlocks.
 func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.Key, policy lockPolicy) (lockedKeys, error) {
 	k := lockedKeys{byName: make(map[core.Key]int64), byMessage: make(map[int64]int64), skipped: make(map[int64]bool)}
 	found := make(map[int64]core.Key)

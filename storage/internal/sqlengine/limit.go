@@ -75,7 +75,8 @@ type allowance struct {
 	// reason field names the limit responsible.
 	allowed int
 	reason  storage.Limit
-	// wrote is set if the transaction must commit even if it claims nothing.
+	// wrote is set if checking the limits changed any rows. The transaction must then commit even
+	// if it claims no messages.
 	wrote bool
 
 	bucket storage.Bucket
@@ -93,8 +94,9 @@ type slot struct {
 	active bool
 }
 
-// readAllowance locks the queue's limit row and computes how many of the wanted messages the claim
-// may take. The result holds until commit. The claim must call spend after leasing.
+// readAllowance locks the queue's claim_limit row and computes how many of the wanted messages may
+// be claimed. The result is valid until the transaction ends. After leasing messages, the caller
+// must record them with allowance.spend.
 func (c *session) readAllowance(ctx context.Context, queueID int32, want int) (*allowance, error) {
 	row, found, err := c.lockLimit(ctx, queueID)
 	if err != nil {
@@ -137,7 +139,8 @@ func (c *session) readAllowance(ctx context.Context, queueID int32, want int) (*
 	return l, nil
 }
 
-// countLeases returns the number of active leases.
+// countLeases returns the number of active leases in the queue. If fill is set, it first adds
+// claim_slot rows for leases that predate the in-flight limit.
 func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err error) {
 	expired, err := l.readSlots(ctx)
 	if err == nil && fill {
@@ -259,8 +262,8 @@ func (l *allowance) assignSlots(ctx context.Context, ids []int64) error {
 	return nil
 }
 
-// spend charges the leased messages against the limits and records in res which limit, if any,
-// restricted the claim.
+// spend counts the newly leased messages toward the queue's in-flight and rate limits. It records
+// in res which limit, if any, reduced the number of messages claimed.
 func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *storage.ClaimResult) error {
 	if len(claimed) < l.allowed {
 		l.reason = storage.LimitNone // the queue ran out of messages before the limit applied

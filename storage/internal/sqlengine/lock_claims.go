@@ -17,7 +17,8 @@ const (
 // lockedClaim is a claim whose row this transaction has locked.
 type lockedClaim struct {
 	item int // index in the request
-	// leaseEnd may have passed; a later statement checks it (S13).
+	// leaseEnd is the lease's expiry time. It may be in the past, because expiry is checked by a
+	// later statement (S13).
 	leaseEnd time.Time
 }
 

@@ -62,8 +62,8 @@ func (s *Store) Maintain(ctx context.Context) error {
 	return nil
 }
 
-// oldCalls reads one page of claim_call rows in time order. The from argument is the last row of
-// the previous page, and the until argument is the cutoff time.
+// oldCalls reads the next batch of claim_call rows, oldest first. The from argument is the last row
+// of the previous batch. Rows newer than the until argument are excluded.
 func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) ([]oldCall, error) {
 	v := c.s.engine.Values
 	var calls []oldCall

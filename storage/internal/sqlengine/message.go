@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// ScanClaimed scans {{message_columns}} and the payload of a live message. Any further columns go
-// into more.
+// ScanClaimed scans a live message from a row that holds the columns of the message_columns SQL
+// fragment followed by the payload. Any further columns are scanned into more.
 func ScanClaimed(v Values, rows Row, more ...any) (storage.Claimed, error) {
 	out, _, err := scanLive(v, rows, more...)
 	out.Message = core.WithPayload(out.Message, true)
@@ -48,8 +48,9 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 	return out, state, err
 }
 
-// scanVisible scans {{message_columns}}, the payload and {{mark_columns}}. It returns a message
-// with a settlement mark as if it were already settled (E12).
+// scanVisible scans a live message as clients should see it: a message with a settlement mark
+// appears already settled (E12). The row holds the message_columns SQL fragment, the payload and
+// the mark_columns fragment.
 func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	var (
 		reason              sql.NullInt16
@@ -75,7 +76,8 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	return m, nil
 }
 
-// scanFinished scans {{finished_columns}} followed by the state, dead reason, result and payload.
+// scanFinished scans a completed, dead or cancelled message. The row holds the columns of the
+// finished_columns SQL fragment, followed by the state, dead reason, result and payload.
 func scanFinished(rows Row) (storage.Message, error) {
 	var (
 		m         storage.Message

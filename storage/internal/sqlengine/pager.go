@@ -71,13 +71,13 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 // acquired locked.
 func keyRetry() retry.Policy { return retry.Policy{Delay: 20 * time.Millisecond, MaxRetries: 4} }
 
-// changePage redrives or purges one page of messages in a transaction. It locks the ordering keys
-// of the rows for which needsKey is true, calls change, and promotes new heads. The change function
-// returns the number of rows that it changed.
+// changePage redrives or purges one batch of messages in a transaction. It locks the ordering keys
+// of the rows for which needsKey is true, calls change, and then updates the heads of those keys.
+// The change function returns the number of rows that it changed.
 //
-// If an ordering key is locked, changePage retries, and its last attempt omits that key's rows. If
-// a row lock prevented a promotion, it returns the ids of the ordering keys that the caller should
-// promote again.
+// If another transaction has locked an ordering key, changePage retries a few times and then
+// proceeds without that key's messages. If a locked message prevented a head from being updated,
+// the unpromoted result lists the ordering keys that the caller should pass to promote again.
 func (s *Store) changePage(
 	ctx context.Context, op string, queueID int32, rows []core.Match, needsKey func(core.Match) bool,
 	change func(*session, []core.Match, lockedKeys) (int, error),

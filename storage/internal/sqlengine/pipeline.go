@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// step is one statement of a pipeline.
+// step is one statement in a pipeline, a sequence of statements that can be sent to the database in
+// one round trip.
 type step struct {
 	q    statement
 	args []Arg
@@ -32,7 +33,8 @@ func execStep(q statement, n *int64, args ...Arg) step {
 	}}
 }
 
-// expectStep is the pipeline form of execExpect.
+// expectStep returns a write step that fails with errConflict unless it matches exactly the given
+// number of rows.
 func expectStep(q statement, rows int, args ...Arg) step {
 	return step{q: q, args: args, changed: func(n int64) error {
 		if n != int64(rows) {
@@ -55,9 +57,9 @@ func clockStep(now *time.Time) step {
 // the arguments falls back to a prepared statement, which cannot contain multiple statements.
 const maxPipelineBytes = 4 << 20
 
-// pipeline runs steps in order, in one round trip if the engine supports it. Each remains a
-// separate statement with its own snapshot, exactly as if sent alone. If a step's callback fails,
-// later steps may already have run, so the caller must roll back.
+// pipeline runs steps in order, in one round trip if the engine supports it. Each step remains a
+// separate statement that sees the data committed before it starts, exactly as if sent alone. If a
+// step's callback fails, later steps may already have run, so the caller must roll back.
 func (c *session) pipeline(ctx context.Context, steps ...step) error {
 	conn, pooled := c.conn.(poolConn)
 	if !pooled || len(steps) < 2 || c.s.engine.MatchedRows == "" {

@@ -171,7 +171,7 @@ func (s *Store) transact(ctx context.Context, fn TxFunc) (unknown bool, err erro
 	}
 	ended := false
 	defer func() {
-		if !ended { // also on panic: the connection's next user could commit the open transaction
+		if !ended { // even after a panic, or the connection's next user could commit the open transaction
 			Discard(conn)
 		}
 		_ = conn.Close()

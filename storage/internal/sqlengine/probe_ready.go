@@ -34,7 +34,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 		hasCursor := map[int64]bool{}
 		for _, part := range segments(p.Below) {
 			if part.negPriority < -math.MaxInt32 {
-				continue // the leading segment has no cursor
+				continue // this range covers the priorities above the first scan cursor
 			}
 			hasCursor[part.negPriority] = true
 			if err := add(part.negPriority, part.ready); err != nil {

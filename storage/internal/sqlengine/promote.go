@@ -42,8 +42,9 @@ func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 // can be deleted.
 func (k keyState) idle() bool { return !k.head.Valid && !k.parked.Valid && !k.blocked }
 
-// needsPromotion reports whether the first parked message should become the head, because there is
-// no head or the head is newer (O5, O7). A dead message blocks only newer messages.
+// needsPromotion reports whether the ordering key's first parked message should become its head,
+// because there is no head or the head was enqueued later (O5, O7). A dead letter that blocks the
+// key prevents this only for messages enqueued after it.
 func (k keyState) needsPromotion() bool {
 	switch {
 	case !k.parked.Valid:
@@ -82,15 +83,16 @@ func (c *session) promote(ctx context.Context, keys []int64) (ready []int32, inc
 	return c.updateHeads(ctx, states)
 }
 
-// lockedRow is a current or future head that this transaction has locked.
+// lockedRow is a message that this transaction has locked because it is, or is about to become, the
+// head of its ordering key.
 type lockedRow struct {
 	stage int
 	free  bool // not claimed
 }
 
-// updateHeads clears obsolete blocks on ordering keys, parks heads that must yield to an older
-// message, and promotes new heads. It skips locked messages; SweepKeys repairs their keys later
-// (O9).
+// updateHeads makes the oldest eligible message of each ordering key its head, and parks the head
+// that it replaces. It also unblocks keys whose dead letter no longer blocks them. It skips
+// messages that another transaction has locked; SweepKeys corrects their ordering keys later (O9).
 func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []int32, incomplete bool, err error) {
 	var unblock, rows, park, heads []int64
 	for _, k := range states {
@@ -121,8 +123,8 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 			if !headLocked || !head.free || head.stage == stageParked || ok && next.stage != stageParked {
 				continue
 			}
-			// Park the head even if the older message is locked, so that it is not delivered first
-			// (O5).
+			// Park the current head even if its older replacement could not be locked. Otherwise
+			// the newer message could be delivered first (O5).
 			park = append(park, k.head.Int64)
 			incomplete = incomplete || !ok
 		}

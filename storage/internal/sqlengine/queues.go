@@ -20,7 +20,7 @@ const (
 	qQueuePause      statement = "queue_pause"
 )
 
-// ScanQueue scans {{queue_columns}}.
+// ScanQueue scans a queue from a row that holds the columns of the queue_columns SQL fragment.
 func ScanQueue(rows Row) (storage.Queue, error) {
 	var (
 		q                                                 storage.Queue
@@ -52,7 +52,8 @@ func settingsArgs(s storage.QueueSettings) []Arg {
 	)
 }
 
-// queueBy runs a query for one row of {{queue_columns}}, or returns ErrQueueNotFound.
+// queueBy runs a query that selects one queue by name or id. It returns ErrQueueNotFound if there
+// is no match.
 func (c *session) queueBy(ctx context.Context, q statement, key Arg) (storage.Queue, error) {
 	var out storage.Queue
 	found := false

@@ -70,7 +70,7 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []c
 	if err != nil || len(locked) == 0 {
 		return 0, err
 	}
-	// Read the clock once, after locking, so that all delays share the same base.
+	// Read the clock once, after locking, so that every message's delay starts at the same time.
 	now, err := c.now(ctx)
 	if err != nil {
 		return 0, err

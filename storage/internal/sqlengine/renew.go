@@ -59,7 +59,8 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			now, end = now.UTC(), end.UTC()
 			results[k] = storage.Renewed{Status: storage.ItemApplied, LeaseEnd: end, CancelRequested: cancelRequested}
 			if int(n) < len(locked) && end.Equal(before[k]) && !end.After(now) {
-				// The lease was found expired under the row lock, so the loss is certain.
+				// The lease has expired and this transaction has locked the row, so no concurrent
+				// renewal can extend it. The claim is lost.
 				results[k] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 			}
 			return nil

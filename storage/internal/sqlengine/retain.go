@@ -44,8 +44,8 @@ const (
 	minHistoryRetention = 10 * time.Minute
 	// retainSlack is the longest expected delay between a row's timestamp and its commit.
 	retainSlack = time.Minute
-	// watermarkLifetime is how long a replica keeps its watermarks cache. After that, Retain scans
-	// each table from the beginning again.
+	// watermarkLifetime is how long Retain remembers where to resume scanning each table (see
+	// watermarks). After that, it scans from the beginning again.
 	watermarkLifetime = time.Hour
 )
 
@@ -86,9 +86,9 @@ func retentionRules() []retentionRule {
 	}
 }
 
-// watermarks caches, per queue and rule, a time before which no rows remain. Retain uses it to skip
-// queues that have nothing to delete and to avoid scanning the index entries of deleted rows. It is
-// only a hint and is reset hourly.
+// watermarks caches, for each queue and retentionRule, a time before which all rows have been
+// deleted. Retain uses it to skip queues that have nothing to delete and to avoid scanning the
+// index entries of deleted rows. It is only a hint and is reset hourly.
 type watermarks struct {
 	mu    sync.Mutex
 	since time.Time
@@ -160,8 +160,8 @@ type expiredRow struct {
 	bytes int64
 }
 
-// run applies one rule to one queue until no expired rows remain or a limit is reached, and then
-// updates the watermark.
+// run deletes one queue's rows that are past retention under rule k, until none remain or the call
+// reaches its row or transaction limit. It then records where the next scan should start.
 func (r *retention) run(ctx context.Context, queueID int32, k retentionRule, f watermarkKey) error {
 	start := r.s.watermarks.times[f]
 	if start.Before(earliest) {
@@ -192,11 +192,13 @@ func (r *retention) run(ctx context.Context, queueID int32, k retentionRule, f w
 		// for the next Retain call.
 		more = b.more && b.deleted > 0
 	}
-	// Search from the old watermark, because locked rows may have been skipped.
+	// Look for the oldest remaining row from where this scan began, because the scan may have
+	// skipped locked rows.
 	return r.updateWatermark(ctx, queueID, k, f, start)
 }
 
-// updateWatermark records the timestamp of the oldest remaining row.
+// updateWatermark records the timestamp of the oldest remaining row, so that the next Retain call
+// can start scanning there.
 func (r *retention) updateWatermark(ctx context.Context, queueID int32, k retentionRule, f watermarkKey, from time.Time) error {
 	return r.s.read(ctx, "retain", func(c *session) error {
 		now, err := c.now(ctx)

@@ -43,8 +43,9 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 	return out, nil
 }
 
-// revoke ends the message's current claim, if any, and applies core.DecideRevoke. The history
-// records the token with ActionRevoke, so that its worker gets LostRevoked.
+// revoke ends the message's current claim, if any, and requeues or finishes the message as
+// core.DecideRevoke directs. It records the claim's token in the settlement history, so that the
+// worker's next call reports LostRevoked.
 func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *storage.RevokeResult, keys lockedKeys) (txAction, error) {
 	var (
 		token   [16]byte

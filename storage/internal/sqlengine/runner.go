@@ -11,7 +11,8 @@ import (
 type Runner interface {
 	// Read calls fn to run read-only statements.
 	Read(ctx context.Context, op string, fn func(Conn) error) error
-	// Write calls fn in a transaction. bulk is set if fn changes a page of rows and may be slow.
+	// Write calls fn in a transaction. The bulk argument is true if fn changes many rows and may be
+	// slow.
 	Write(ctx context.Context, op string, bulk bool, fn TxFunc) error
 	// Duplicate reports whether a statement failed because a concurrent transaction inserted the
 	// same unique key.
@@ -42,11 +43,12 @@ type Row interface {
 type Limits struct {
 	// SweepRows limits the messages or ordering keys in one Sweep or SweepKeys transaction.
 	SweepRows int
-	// SweepPause separates those transactions.
+	// SweepPause is the delay between consecutive transactions of Sweep or SweepKeys.
 	SweepPause time.Duration
 	// FetchRows limits the messages that one ListMessages statement fetches by id.
 	FetchRows int
-	// MessageWait is the timeout for an operator call on a message with an ordering key.
+	// MessageWait limits how long Cancel or Revoke waits to lock a message that has an ordering
+	// key.
 	MessageWait time.Duration
 }
 

@@ -72,7 +72,7 @@ func (s *Store) write(ctx context.Context, op string, fn func(c *session) (txAct
 	return s.runner.Write(ctx, op, false, s.txFunc(fn))
 }
 
-// writeBulk is like write, for a transaction that changes a page of rows and may be slow.
+// writeBulk is like write, for a transaction that changes many rows and may be slow.
 func (s *Store) writeBulk(ctx context.Context, op string, fn func(c *session) (txAction, error)) error {
 	return s.runner.Write(ctx, op, true, s.txFunc(fn))
 }

@@ -13,8 +13,9 @@ import (
 // claimDriver implements core.ClaimDriver without adding its methods to the API of Store.
 type claimDriver struct{ *Store }
 
-// batchKeyTimeout limits how long a batched call retries locked ordering keys. It outlasts most
-// transactions without noticeably delaying the rest of the batch.
+// batchKeyTimeout caps how long a Settle call that sets LockWait retries items whose ordering keys
+// are locked. It is long enough for most transactions to release their locks, but does not
+// noticeably delay the other items.
 const batchKeyTimeout = 40 * time.Millisecond
 
 // Settle implements storage.Messages.
@@ -56,8 +57,8 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 		}
 		return nil
 	})
-	// If an earlier attempt committed some items, a retry that rolled back must not fail the whole
-	// call. Its items keep the status ItemLocked.
+	// If an earlier transaction committed some items, a retry that rolled back must not fail the
+	// whole call. The retried items keep the status ItemLocked.
 	if errors.Is(err, errKeyLocked) || len(pending) < len(items) && !errors.Is(err, storage.ErrOutcomeUnknown) {
 		err = nil
 	}

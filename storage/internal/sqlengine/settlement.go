@@ -64,7 +64,8 @@ func (c *session) settle(
 		case it.Action < storage.ActionComplete || it.Action > storage.ActionRelease:
 			return rollback, fmt.Errorf("unknown settlement action %d", it.Action)
 		case !f.leaseEnd.After(now):
-			// The lease was found expired under the row lock, so the loss is certain.
+			// The lease has expired and this transaction has locked the row, so no concurrent
+			// renewal can extend it. The claim is lost.
 			out.Items[f.item] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 		default:
 			settled[it.Ref] = true
@@ -155,8 +156,8 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 	return nil
 }
 
-// apply writes the settlement outcomes to the database. The statements check the fence again, and
-// if a lease has expired in the meantime, the transaction is retried (S2).
+// apply writes the settlement outcomes to the database. The statements check each claim's token and
+// lease again. If a lease has expired in the meantime, the transaction is retried (S2).
 func (c *session) apply(ctx context.Context, items []storage.Settlement, all []decision, now time.Time) error {
 	var (
 		completed, dead, requeued [][]any

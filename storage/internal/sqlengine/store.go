@@ -58,7 +58,8 @@ func newStore(e *Engine, limits Limits, log *slog.Logger) *Store {
 	return s
 }
 
-// GoString keeps statements and addresses out of logs.
+// GoString returns only the store's name, so that formatting it with %#v does not log SQL text or
+// addresses.
 func (s *Store) GoString() string { return s.engine.Name + ".Store" }
 
 // Capabilities implements storage.Lifecycle.

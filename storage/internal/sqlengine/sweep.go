@@ -109,8 +109,9 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 	return nil
 }
 
-// sweepPage scans up to limit messages of all queues in id order. It returns the candidates and
-// reports in res.Overdue the queues that have claimable messages with expired leases.
+// sweepPage scans up to limit messages of all queues in id order and returns those that appear
+// undeliverable. It also records in res.Overdue the queues that have claimable messages with
+// expired leases.
 func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg, res *storage.SweepResult) (found []sweepCandidate, err error) {
 	last := int64(math.MaxInt64)
 	err = c.one(ctx, qSweepLast, args(arg("after", after), arg("rows", int64(limit-1))), &res.Next.QueueID, &last)

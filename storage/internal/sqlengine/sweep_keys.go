@@ -14,9 +14,10 @@ const (
 	qBlocked   statement = "blocked"
 )
 
-// SweepKeys implements storage.Maintenance. It scans a page of ordering keys without locking and
-// writes only if a key needs repair or deletion (C11). It locks and rechecks those keys, skipping
-// any that another transaction has locked. Batches that committed before an error remain in effect.
+// SweepKeys implements storage.Maintenance. It scans a batch of ordering keys without locking and
+// writes only if a key is unused or its head or blocked state is out of date (C11). It locks and
+// rechecks those keys, skipping any that another transaction has locked. Transactions that
+// committed before an error remain in effect.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	var (
 		out            storage.SweepKeysResult

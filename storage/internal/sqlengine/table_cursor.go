@@ -26,7 +26,8 @@ const (
 )
 
 // tableCursor tracks the id at which scans of the "incoming" or "marked" table start. It lets scans
-// skip deleted rows that an old snapshot keeps in the index; 150,000 such rows add 20 ms to a scan.
+// skip deleted rows, which stay in the index while a long-running transaction can still see them.
+// Reading past 150,000 such rows takes 20 ms.
 //
 // Rows can commit out of id order. The cursor does not miss them, because an uncommitted row is
 // locked and the cursor never advances past a locked row.
@@ -73,9 +74,9 @@ func (b *tableCursor) due() (from int64, due bool) {
 	return b.from, due
 }
 
-// advance moves the cursor toward the table's first row or, if none was found, past all observed
-// rows. It goes no further than the id that the previous call saw, because a lower id may have been
-// allocated but not yet inserted.
+// advance moves the cursor toward the id of the table's first row or, if there is none, past every
+// id seen so far. The cursor lags one call behind: it moves no further than the previous call's
+// target. This allows time for a row whose id is already allocated to be inserted.
 func (b *tableCursor) advance(first int64, found bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -88,7 +89,8 @@ func (b *tableCursor) advance(first int64, found bool) {
 	b.previous = first
 }
 
-// advanceCursor probes for the first row and advances the cursor, unless that row is locked.
+// advanceCursor periodically looks up the table's first remaining row with query q and moves cursor
+// b toward it. The cursor does not move if another transaction has locked that row.
 func (s *Store) advanceCursor(ctx context.Context, op string, b *tableCursor, q statement) {
 	from, due := b.due()
 	if !due {

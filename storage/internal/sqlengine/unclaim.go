@@ -22,8 +22,8 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 	var res storage.UnclaimResult
 	err := s.write(ctx, "unclaim", func(c *session) (_ txAction, err error) {
 		res = storage.UnclaimResult{}
-		// Lock the ordering keys, because a head whose claim is undone must yield to any older
-		// message that was redriven in the meantime (O7).
+		// Lock the ordering keys, because their heads may change. If an older message was redriven
+		// while the head was claimed, it becomes the head once the claim is undone (O7).
 		keys, err := c.lockKeys(ctx, refs, waitLocked)
 		if err != nil {
 			return rollback, err

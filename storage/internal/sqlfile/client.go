@@ -8,14 +8,16 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// wireOverhead is the part of a message's wire size reserved for fields that later attempts set,
-// such as the last error. It must match the broker's estimate for Enqueue.
+// wireOverhead is the number of bytes added to a message's estimated size in a response, for fields
+// that are set after enqueue, such as the last error. It must match the broker's estimate for
+// Enqueue.
 const wireOverhead = 2000 + 2*255 + 512
 
 // EpochMillis describes a time parameter on engines that take times as integers.
 const EpochMillis = "integer, milliseconds since the epoch"
 
-// ClientTypes holds an engine's names for the parameter types of client statements.
+// ClientTypes holds the engine-specific type names that describe the parameters of the SQL that
+// applications run in their own transactions.
 type ClientTypes struct{ Bytes, Millis, Time string }
 
 // ClientStatements implements [storage.ClientTx.TransactionSQL]. The source function returns the

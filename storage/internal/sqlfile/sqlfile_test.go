@@ -23,8 +23,8 @@ var engines = []string{"postgres", "sqlite", "mysql", "mssql"}
 
 func engineFiles(engine string) fs.FS { return os.DirFS(filepath.Join("..", "..", engine)) }
 
-// TestGolden shows reviewers every statement that a template change affects. The clock expressions
-// are left as placeholders.
+// TestGolden compares the rendered SQL with golden files, so that a diff shows every statement that
+// a template change affects. The clock expressions are left as placeholders.
 func TestGolden(t *testing.T) {
 	for _, engine := range engines {
 		t.Run(engine, func(t *testing.T) {

@@ -44,8 +44,8 @@ CREATE TABLE ordering_key (
     UNIQUE (queue_id, name)
 ) STRICT;
 
--- Live (unfinished) messages. The payload is the last column so that the columns used by claims,
--- renewals and fences never spill to an overflow page.
+-- Live (unfinished) messages. The payload is the last column so that a large one cannot push the
+-- columns needed to claim, renew and settle onto a SQLite overflow page.
 -- state: 0 pending, 1 processing, 3 settling.
 -- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 CREATE TABLE message (

@@ -1,4 +1,4 @@
--- Copies messages whose claims pass the fence to the completed table.
+-- Copies messages whose claims are still held to the completed table.
 --   ?1: queue id
 --   ?2: JSON array of positions
 --   ?3: concatenated claim tokens

@@ -1,6 +1,6 @@
 -- Like complete_copy.sql, but for the messages with ids from ?2 through ?6. ?7 holds one byte per
--- message: 1 if the requested position implies an ordering key, and otherwise 0. A message that
--- disagrees with its byte is not copied.
+-- message: the lowest bit of the position that the caller supplied. That bit must be 1 for a
+-- message with an ordering key and 0 otherwise, or the message is not copied.
 -- Index: primary key.
 INSERT INTO completed ({{copied_columns}},
     id, finish_time, token, attempt, max_attempts, priority, ready_time, expire_time, last_error,

@@ -1,4 +1,5 @@
--- Returns how a retained message finished, to explain why a claim did not pass the fence.
+-- Returns the final state, last claim token and settlement details of a message that has finished
+-- and is still retained. The caller uses them to explain why a claim is no longer held.
 SELECT 2, c.token, c.finish_time, 1, 0, c.follow_ups FROM completed AS c CROSS JOIN queue AS q ON q.queue_id = c.queue_id
 WHERE c.id = ?2 >> 1 AND (c.ordering_key <> '') = ?2 & 1 AND c.queue_id = ?1
   AND c.finish_time + q.completed_retention > {{now}}

@@ -1,5 +1,5 @@
--- Copies messages marked as completed to the completed table. The caller deletes the live rows in
--- the same transaction.
+-- Copies messages that client transactions have completed to the completed table. The caller
+-- deletes the live rows in the same transaction.
 -- Index: primary key.
 INSERT INTO completed ({{copied_columns}},
   id, finish_time, token, attempt, max_attempts, priority, ready_time, expire_time, last_error, reason_code, ordering_key, result)

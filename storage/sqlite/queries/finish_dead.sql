@@ -1,5 +1,5 @@
--- Copies messages marked as dead or cancelled to the dead table. The caller deletes the live rows
--- in the same transaction.
+-- Copies the listed messages to the dead table after a settlement in a client transaction left them
+-- dead or cancelled. The caller deletes the live rows in the same transaction.
 -- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
   id, token, max_attempts, priority, ready_time, expire_time, wire_bytes, ordering_key,

@@ -1,5 +1,5 @@
--- Returns the settlement marks of live messages, with their delays in microseconds. Each list row
--- is [id, queue id].
+-- Returns the settlement marks of the listed live messages, with their retry delays in
+-- microseconds. Each list row is [message id, queue id].
 -- Index: primary key.
 SELECT m.id, m.key_id, m.stage < 2, m.state, m.outcome, m.settle_time, 1000 * m.mark_delay
 FROM json_each(:list) AS j

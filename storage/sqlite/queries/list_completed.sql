@@ -1,4 +1,4 @@
--- Returns up to :limit completed messages with ids from :first to :last that are within retention
+-- Returns up to :limit completed messages with ids from :first to :last that are still retained
 -- and match the filter, newest first. The unary plus stops the planner from choosing an index that
 -- needs a sort.
 -- Index: primary key.

@@ -1,4 +1,4 @@
--- Returns the listed completed messages that are within retention and match the filter.
+-- Returns the listed completed messages that are still retained and match the filter.
 -- Indexes: primary keys.
 SELECT {{finished_columns}}, 2, 0, m.result, iif(:payload, m.payload, NULL)
 FROM {{listed_ids}}

@@ -1,4 +1,4 @@
--- Returns the listed dead or cancelled messages that are within retention and match the filter.
+-- Returns the listed dead or cancelled messages that are still retained and match the filter.
 -- Indexes: primary keys.
 SELECT {{finished_columns}}, m.state, m.dead_reason, NULL, iif(:payload, m.payload, NULL)
 FROM {{listed_ids}}

@@ -1,4 +1,4 @@
--- Returns a row if the claim still passes the fence.
+-- Returns a row if the claim with token ?3 is still held and its lease has not expired.
 SELECT 1 FROM message
 WHERE {{matches_ref}}
   AND state = 1

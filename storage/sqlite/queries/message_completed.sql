@@ -1,4 +1,4 @@
--- Returns a completed message if it is within retention.
+-- Returns a completed message if it is still retained.
 -- Indexes: primary keys.
 SELECT {{finished_columns}}, 2, 0, m.result, iif(:payload, m.payload, NULL)
 FROM completed AS m

@@ -1,4 +1,4 @@
--- Returns a dead or cancelled message if it is within retention.
+-- Returns a dead or cancelled message if it is still retained.
 -- Indexes: primary keys.
 SELECT {{finished_columns}}, m.state, m.dead_reason, NULL, iif(:payload, m.payload, NULL)
 FROM dead AS m

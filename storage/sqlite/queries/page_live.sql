@@ -1,4 +1,4 @@
--- Returns the lowest id that the next ListMessages scan should read. It skips :rows messages of any
--- queue, going down from id :last. Returns no row if it reaches the start of the table.
+-- Returns the lower bound of the next id range that ListMessages reads: the id that is :rows rows
+-- below id :last, counting messages of all queues. Returns no row if too few messages remain.
 -- Index: primary key.
 SELECT id FROM message WHERE id <= :last ORDER BY id DESC LIMIT 1 OFFSET :rows

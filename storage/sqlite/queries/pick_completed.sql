@@ -1,4 +1,4 @@
--- Returns the listed completed messages that are within retention and match the filter.
+-- Returns the listed completed messages that are still retained and match the filter.
 -- Indexes: primary keys.
 SELECT m.id, m.ordering_key, m.payload_bytes, FALSE
 FROM {{listed_ids}}

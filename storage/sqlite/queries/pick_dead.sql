@@ -1,4 +1,4 @@
--- Returns the listed dead or cancelled messages that are within retention and match the filter, and
+-- Returns the listed dead or cancelled messages that are still retained and match the filter, and
 -- whether each blocks its ordering key.
 -- Indexes: primary keys.
 SELECT m.id, m.ordering_key, m.payload_bytes,

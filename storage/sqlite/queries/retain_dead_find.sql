@@ -1,5 +1,5 @@
--- Returns up to ?1 dead and cancelled messages that are past retention. Cancelled messages use the
--- completed retention, and a dead retention of 0 means forever.
+-- Returns up to ?1 dead and cancelled messages whose retention period has ended. Cancelled messages
+-- use completed_retention. A dead_retention of 0 keeps dead messages forever.
 -- Index: dead_finish.
 SELECT d.id, d.payload_bytes
 FROM queue AS q

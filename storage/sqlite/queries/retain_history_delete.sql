@@ -1,5 +1,5 @@
--- Deletes up to ?1 settlements that are older than both ten minutes and their queue's completed
--- retention (S5).
+-- Deletes up to ?1 settlement history rows that are older than both ten minutes and their queue's
+-- retention period for completed messages (S5).
 -- Index: settlement_time.
 DELETE FROM settlement
 WHERE (id, token) IN (

@@ -1,6 +1,6 @@
--- Copies a message that passes the fence to the dead table, with dead reason ?4, error ?5, reason
--- code ?6, action ?7 and state ?8. A release (action 4) keeps the previous error and reason code.
--- The caller deletes the live row in the same transaction.
+-- Copies a message to the dead table if its claim is still held, with dead reason ?4, error ?5,
+-- reason code ?6, action ?7 and state ?8. A release (action 4) keeps the previous error and reason
+-- code. The caller deletes the live row in the same transaction.
 INSERT INTO dead ({{copied_columns}},
     id, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
     expire_time, last_error, reason_code, ordering_key, wire_bytes)

@@ -1,5 +1,6 @@
--- Returns the values that decide the outcome of a retry or release, including the queue's retry
--- policy, or no row if the claim does not pass the fence. The caller holds the write lock.
+-- Returns the message fields and the queue's retry policy, which decide the outcome of a retry or
+-- release. Returns no row if the claim with token ?3 is no longer held. The caller holds the write
+-- lock.
 SELECT m.cancel_requested, coalesce(m.expire_time <= {{now}}, 0),
        m.attempt, m.max_attempts, q.retry_min, q.retry_max, q.retry_multiplier, q.retry_jitter, m.key_id
 FROM message AS m CROSS JOIN queue AS q ON q.queue_id = m.queue_id

@@ -1,5 +1,6 @@
--- Counts the parked messages of queue ?1: pending ones, and former heads whose lease had expired
--- when an earlier message was redriven (O7).
+-- Counts the parked messages of queue ?1 in two groups: pending messages and those with an expired
+-- lease. The latter were heads of their ordering keys until an older, redriven message replaced
+-- them (O7).
 -- Indexes: unique (queue_id, name), message_key.
 SELECT count(*) FILTER (WHERE m.state = 0),
        count(*) FILTER (WHERE m.state = 1)

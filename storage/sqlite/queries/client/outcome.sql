@@ -1,6 +1,6 @@
--- Returns how a claim was settled, either by a committed mark or through the API (E12). Returns no
--- row if the claim was not settled or its history is past retention. Actions 0 (none) and 5
--- (revoke) are not settlements. Each placeholder appears once, in order.
+-- Returns how a claim was settled, whether by a committed client transaction or through the API
+-- (E12). Returns no row if the claim was not settled or the settlement is no longer retained.
+-- Actions 0 (none) and 5 (revoke) are not settlements. Each placeholder appears once, in order.
 -- Indexes: primary keys.
 WITH RECURSIVE params AS (
     SELECT ? AS message_id, ? AS claim_token
