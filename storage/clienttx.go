@@ -10,7 +10,8 @@ const TransactionContract = 1
 
 // IngestParams is the input to [ClientTx.Ingest].
 type IngestParams struct {
-	// Limit is the maximum number of rows to process; at least 1.
+	// Limit is the maximum number of rows to read from the incoming table, where client
+	// transactions enqueue. It must be at least 1.
 	Limit int
 }
 
@@ -20,10 +21,11 @@ type IngestResult struct {
 	// and content match an existing message (E1). Reused counts rows stored as dead letters because
 	// their idempotency key belongs to a message with different content (E3).
 	Inserted, Duplicates, Reused int
-	// Refused counts rows that can never be ingested, for example because their queue does not
-	// exist. They remain in the table for an operator to inspect, and later calls skip them.
+	// Refused counts rows that can never become messages, for example because their queue does not
+	// exist. They remain in the incoming table for an operator to inspect, and later calls skip
+	// them.
 	Refused int
-	// Ready lists the queues that received messages, including delayed ones.
+	// Ready lists the queues that received messages, even if those messages are delayed.
 	Ready []QueueReady
 	// More reports that rows may remain, so the caller should call again immediately.
 	More bool
@@ -46,10 +48,11 @@ type FinishParams struct {
 type FinishResult struct {
 	// Finished lists the messages that this call settled.
 	Finished []FinishedMark
-	// Ready lists the queues in which a message was retried or an ordering key got a new head. It
-	// may contain false positives.
+	// Ready lists the queues in which a message was retried or became the head of its ordering key.
+	// It may also include queues in which neither happened.
 	Ready []QueueReady
-	// More reports that marks may remain, so the caller should call again immediately.
+	// More reports that settlement marks may remain, so the caller should call Finish again
+	// immediately.
 	More bool
 	Now  time.Time
 }
@@ -77,8 +80,8 @@ type TransactionSQL struct {
 }
 
 // Names of the client transaction statements. The complete, retry and dead_letter statements each
-// write a settlement mark to one message and return one row. If they return no row, the claim is
-// lost and the application MUST roll back.
+// record the outcome in the message's row (a settlement mark) and return one result row. If they
+// return no row, the claim is lost and the application MUST roll back.
 const (
 	TransactionEnqueue    = "enqueue"
 	TransactionComplete   = "complete"

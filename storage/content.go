@@ -6,10 +6,11 @@ import (
 	"slices"
 )
 
-// ContentHash returns the hash that distinguishes a retried enqueue from a reused idempotency key
-// (E3), including for messages enqueued in a client transaction (E12). It covers the payload,
-// content type, attributes, ordering key, priority and attempt limit. Variable-length fields are
-// length-prefixed so that the encoding is unambiguous.
+// ContentHash hashes a message's payload, content type, attributes, ordering key, priority and
+// attempt limit. If two enqueues share an idempotency key, equal hashes indicate a retry and
+// different hashes indicate a conflict (E3). This also applies to messages enqueued in a client
+// transaction (E12). Variable-length fields are length-prefixed so that the encoding is
+// unambiguous.
 func ContentHash(m *NewMessage) [sha256.Size]byte {
 	h := sha256.New()
 	var n [8]byte

@@ -6,10 +6,11 @@ import (
 
 // SweepParams is the input to [Maintenance.Sweep].
 type SweepParams struct {
-	// Refs lists the messages to check. If empty, Sweep scans a page of unfinished messages in Ref
-	// order.
+	// Refs lists the messages to check. If it is empty, Sweep scans up to Limit unfinished messages
+	// in Ref order.
 	Refs []Ref
-	// After is Next from the previous page, or zero for the first page.
+	// After resumes the scan. Set it to the previous call's [SweepResult.Next], or to zero to start
+	// from the beginning.
 	After Ref
 	// Limit is the maximum number of rows to scan; at least 1.
 	Limit int
@@ -17,32 +18,33 @@ type SweepParams struct {
 
 // SweepResult is the result of [Maintenance.Sweep].
 type SweepResult struct {
-	Dead      int // dead with DeadReasonLeaseExpired
-	Expired   int // dead with DeadReasonExpired
+	Dead      int // messages dead-lettered with DeadReasonLeaseExpired
+	Expired   int // messages dead-lettered with DeadReasonExpired
 	Cancelled int
-	// Ready lists the queues in which an ordering key got a new head. It may contain false
-	// positives.
+	// Ready lists the queues in which a message may have become the head of its ordering key.
 	Ready []int32
 	// Overdue lists, in no particular order, the queues with claimable messages that a scan cursor
-	// may have skipped (W7). Each entry gives the earliest ready time among those messages. A
-	// message qualifies if its lease has expired or, on backends that use [ClaimParams.DueFrom],
-	// its delay ended several seconds ago. A backend may omit Overdue if SweepParams.Refs is set.
+	// may have skipped (W7). These are messages whose lease has expired. Backends that use
+	// [ClaimParams.DueFrom] also include messages whose delay ended several seconds ago. Each entry
+	// gives the earliest ready time among such messages in the queue. A backend may omit Overdue if
+	// SweepParams.Refs is set.
 	Overdue []QueueReady
-	// Next is the cursor for the next page, or zero after the last page.
+	// Next is the [SweepParams.After] value that continues the scan, or zero if the scan is done.
 	Next Ref
 	Now  time.Time
 }
 
 // SweepKeysParams is the input to [Maintenance.SweepKeys].
 type SweepKeysParams struct {
-	// After is Next from the previous page, or 0 for the first page.
+	// After resumes the scan. Set it to the previous call's [SweepKeysResult.Next], or to 0 to
+	// start from the beginning.
 	After int64
 	// Limit is the maximum number of ordering keys to scan; at least 1.
 	Limit int
 	// IdleFor is roughly how long to keep the row of an unused ordering key. Repeatedly deleting
-	// and recreating the row would bloat the indexes of an MVCC database while an old snapshot is
-	// open. Backends without that problem may ignore IdleFor. If it is 0, unused keys MUST be
-	// deleted immediately.
+	// and recreating the row would bloat the indexes of an MVCC database while a long-running
+	// transaction prevents cleanup. Backends without that problem may ignore IdleFor. If it is 0,
+	// unused ordering keys MUST be deleted immediately.
 	IdleFor time.Duration
 }
 
@@ -53,7 +55,7 @@ type SweepKeysResult struct {
 	Queues []int32
 	// Ready lists the queues in which a message became claimable.
 	Ready []int32
-	// Next is the cursor for the next page, or 0 after the last page.
+	// Next is the [SweepKeysParams.After] value that continues the scan, or 0 if the scan is done.
 	Next int64
 	Now  time.Time
 }
@@ -76,14 +78,15 @@ type RetainResult struct {
 
 // Vacuumer is implemented by backends that vacuum their own tables to remove obsolete row versions.
 type Vacuumer interface {
-	// Vacuums returns this process's statistics without querying the database.
+	// Vacuums returns statistics on the vacuums run by this process. It does not query the
+	// database.
 	Vacuums() VacuumStats
 }
 
 // VacuumStats describes the table vacuums run by one process.
 type VacuumStats struct {
-	// These fields count vacuums by result. Done counts those that removed most obsolete row
-	// versions. Ineffective counts those that removed few, because an open snapshot could still see
+	// These fields count vacuums by result. A vacuum is Done if it removed most obsolete row
+	// versions. It is Ineffective if it removed few, because an open transaction could still see
 	// them.
 	Done, Ineffective, TimedOut, Failed int64
 	// Duration is the total time spent vacuuming.
@@ -91,31 +94,35 @@ type VacuumStats struct {
 	// Last is the host time of the last completed vacuum, or zero if there was none.
 	Last time.Time
 	// Tables is the number of tables that the database role may vacuum. Dead is the number of
-	// obsolete row versions in those tables. Both are as of the last check.
+	// obsolete row versions in those tables. Both date from the backend's last check for tables
+	// that need vacuuming.
 	Tables int
 	Dead   int64
-	// OldestSnapshot is the age, at the last check, of the oldest transaction that prevents the
-	// removal of obsolete row versions. It is 0 if there is none or its age is unknown.
+	// OldestSnapshot is the age, when last measured, of the oldest transaction that prevents the
+	// removal of obsolete row versions. It is 0 if there is no such transaction or its age is
+	// unknown.
 	OldestSnapshot time.Duration
 }
 
 // CountParams is the input to [Maintenance.Count].
 type CountParams struct {
-	// Queues lists the queues to count immediately. If it is empty, Count counts all queues,
-	// provided that the pause after the previous full count has elapsed.
+	// Queues lists the queues whose statistics to refresh immediately. If it is empty, Count
+	// refreshes every queue, unless that was done too recently (see [CountInterval] and
+	// [CountPauseFactor]).
 	Queues []int32
 }
 
-// CountResult reports how many queues were counted.
+// CountResult reports the number of queues whose statistics were refreshed.
 type CountResult struct {
 	Counted int
 }
 
-// Pacing for [Maintenance.Count].
+// These constants limit how often [Maintenance.Count] refreshes the statistics of all queues.
 const (
-	// CountInterval is the minimum time between counts of all queues.
+	// CountInterval is the minimum time between two refreshes of all queues' statistics.
 	CountInterval = 2 * time.Second
-	// CountPauseFactor is the pause after a count, as a multiple of the count's duration.
+	// CountPauseFactor is the pause after a statistics refresh, as a multiple of the time that the
+	// refresh took.
 	CountPauseFactor = 20
 )
 

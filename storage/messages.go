@@ -9,13 +9,14 @@ import (
 // LockWait is the lock timeout for a write that batches several callers' requests. Zero selects the
 // backend's default of about two seconds.
 //
-// A positive value limits each wait for an idempotency key (E6) or ordering key; on timeout the
-// call returns [ErrLocked]. A backend may round the value, even to no wait. If it cannot set a
-// per-statement timeout, it may use its default for ordering keys.
+// A positive value limits each wait for the lock on an idempotency key (E6) or ordering key. On
+// timeout the call returns [ErrLocked]. A backend may round the value, even down to not waiting at
+// all. A backend that cannot set a per-statement timeout may use its default timeout for ordering
+// key locks.
 //
-// With a positive value the backend MUST NOT wait for message rows, although it may retry for a few
-// milliseconds if many are locked. It reports them as [ItemLocked], and the caller retries those
-// items separately with a zero LockWait.
+// With a positive value the backend MUST NOT wait for locked message rows, although it may retry
+// for a few milliseconds if many are locked. It reports them as [ItemLocked], and the caller
+// retries those items separately with a zero LockWait.
 type LockWait = time.Duration
 
 // EnqueueParams is the input to [Messages.Enqueue].
@@ -93,37 +94,41 @@ type ClaimParams struct {
 	// MaxWireBytes limits the total [NewMessage.WireBytes] of the messages claimed for the whole
 	// batch; 0 means no limit. The first message is always allowed.
 	MaxWireBytes int64
-	// ScanFrom holds at most one scan cursor per priority. The scan may start at the cursor and
-	// miss messages before it. Priorities without a cursor are scanned from the beginning.
+	// ScanFrom tells the backend where it may start scanning for ready messages, with at most one
+	// cursor per priority. The scan may miss messages before a cursor. Priorities without a cursor
+	// are scanned from the beginning.
 	//
-	// If ScanFrom is non-nil, even if empty, delayed messages that the claim moves to the ready set
-	// get the current time as their ready time. Otherwise they could land behind another replica's
-	// cursor.
+	// A claim also moves messages whose delay has ended into the ready set, the index that claims
+	// scan. If ScanFrom is non-nil, even if empty, those messages get the current time as their
+	// ready time. With their original ready time, they could sort before another replica's cursor
+	// and be skipped.
 	ScanFrom []ScanCursor
-	// DueFrom is the scan cursor for delayed messages: the caller knows of none with an earlier
-	// ready time. A backend may ignore it.
+	// DueFrom is the ready time at which the scan of delayed messages may start. The caller knows
+	// of no delayed message with an earlier ready time. A backend may ignore DueFrom.
 	DueFrom time.Time
 }
 
-// ScanCursor is an inclusive lower bound, in claim order, on the ready messages of one priority. It
-// lets a claim skip index entries that the caller has already scanned. A backend may ignore
-// Position.
+// ScanCursor is the point, inclusive, at which a claim starts scanning the ready messages of one
+// priority. It lets the claim skip index entries that earlier claims have already scanned. A
+// backend may ignore Position.
 type ScanCursor struct {
 	Priority  int32
 	ReadyTime time.Time
 	Position  int64
 }
 
-// ProbeReadyParams is the input to [Messages.ProbeReady]. Below holds at most one cursor per
-// priority.
+// ProbeReadyParams is the input to [Messages.ProbeReady]. Below holds the caller's scan cursors, at
+// most one per priority. ProbeReady looks for claimable messages that sort before them.
 type ProbeReadyParams struct {
 	QueueID int32
 	Below   []ScanCursor
-	// DueBelow is the caller's current [ClaimParams.DueFrom].
+	// DueBelow makes ProbeReady look for delayed messages with a ready time before this one.
+	// Callers pass their current [ClaimParams.DueFrom].
 	DueBelow time.Time
 }
 
-// FirstReady is the probe result for one priority.
+// FirstReady identifies the first claimable message that [Messages.ProbeReady] found at one
+// priority.
 type FirstReady struct {
 	Priority int32
 	// Found reports whether a claimable message exists (before the cursor, if one was given). If
@@ -133,14 +138,16 @@ type FirstReady struct {
 	Position  int64
 }
 
-// ProbeReadyResult lists every requested priority, and possibly other priorities in the ready set,
-// in descending order.
+// ProbeReadyResult is the result of [Messages.ProbeReady]. Priorities has an entry for every
+// requested priority, in descending order. It may also include other priorities that have ready
+// messages.
 type ProbeReadyResult struct {
 	Priorities []FirstReady
 	// Due is the earliest ready time among delayed messages, if that time is before
 	// [ProbeReadyParams.DueBelow]. Otherwise it is zero.
 	Due time.Time
-	// Now MUST NOT be later than the snapshot that the probe read.
+	// Now is the database time. It MUST NOT be later than the moment at which the probe's query
+	// took its snapshot of the database.
 	Now time.Time
 }
 
@@ -199,9 +206,9 @@ type ClaimResult struct {
 	// More reports that further messages may be ready, because a batch limit was reached or delayed
 	// messages became due. Claim again immediately if workers are still waiting.
 	More bool
-	// End reports that no ready message remains at or after ScanFrom, except rows locked by other
-	// sessions. It is false if the queue is paused, a limit truncated the result or the batch's
-	// last ClaimCall was a replay.
+	// End reports that the scan ran out of ready messages: none remains at or after
+	// [ClaimParams.ScanFrom], except in rows locked by other sessions. End is false if the queue is
+	// paused, a limit truncated the result or the batch's last ClaimCall was a replay.
 	End bool
 	// DueEnd reports that no delayed message remains with a ready time between DueFrom and Now,
 	// except rows locked by other sessions.
@@ -212,8 +219,9 @@ type ClaimResult struct {
 	// Limit is the queue limit, if any, that caused the batch to receive fewer messages than
 	// requested (L1, L2). If it is set, More is false.
 	Limit Limit
-	// LimitEnd is when Limit is expected to admit another claim: the next rate limit token or the
-	// earliest lease expiry. A settlement may free capacity sooner. It is zero if unknown.
+	// LimitEnd is when Limit is expected to allow another claim, or zero if that is unknown. For
+	// the rate limit, it is when the token bucket next has a token. For the in-flight limit, it is
+	// the earliest lease expiry, although a settlement may free capacity sooner.
 	LimitEnd time.Time
 }
 
@@ -238,11 +246,12 @@ type UnclaimResult struct {
 
 // Notice is a notification sent between replicas.
 type Notice struct {
-	// Queues lists queues that may have newly claimable messages, with a lower bound on their ready
-	// time. The time is zero for other changes, such as freed capacity under a limit.
+	// Queues lists queues that may have newly claimable messages. Each ReadyTime is a lower bound
+	// on the ready times of those messages. It is zero if the notice has another cause, such as a
+	// queue dropping below its in-flight limit.
 	Queues []QueueReady
 	// Claims lists messages whose claim may have been revoked or whose cancellation was requested
-	// (T6). Tokens are never sent.
+	// (T6). A notice never contains claim tokens.
 	Claims []Ref
 	// ClientTx reports that a client transaction committed work for Ingest or Finish (E12).
 	// Applications send it with [TransactionNotify]; replicas only receive it.
@@ -338,15 +347,16 @@ type Settlement struct {
 	// is set, and otherwise uses the queue's [RetryPolicy].
 	Delay    time.Duration
 	HasDelay bool
-	// Error and ReasonCode describe a retry or dead-letter. The caller MUST remove NUL bytes and
-	// truncate to 2000 bytes (S9).
+	// Error and ReasonCode say why the message is retried or dead-lettered. The caller MUST remove
+	// NUL bytes from the text and truncate it to 2000 bytes (S9).
 	Error      string
 	ReasonCode string
 	// Result is stored with a completed message.
 	Result []byte
-	// FollowUps are enqueued atomically with a completion (S10). The caller MUST validate them as
-	// for Enqueue. A duplicate resolves to the existing message (E1); a reused idempotency key
-	// fails the settlement with [ItemKeyReused] (E3).
+	// FollowUps are messages to enqueue atomically with a completion (S10). The caller MUST
+	// validate them as for Enqueue. If a follow-up's idempotency key and content match an existing
+	// message, the result refers to that message (E1). If only the key matches, the settlement
+	// fails with [ItemKeyReused] (E3).
 	FollowUps []NewMessage
 }
 
@@ -373,15 +383,16 @@ type Settled struct {
 	// existing message with the same idempotency key (E1).
 	FollowUps  []Ref
 	Duplicates []bool
-	// KeyReused is the index of the offending follow-up if Status is ItemKeyReused.
+	// KeyReused is the index of the follow-up whose idempotency key conflicts with another message.
+	// It is valid only if Status is ItemKeyReused.
 	KeyReused int
 }
 
 // SettleResult has one item per settlement, in request order.
 type SettleResult struct {
 	Items []Settled
-	// Ready lists the queues in which an ordering key got a new head or a follow-up, possibly
-	// delayed, was enqueued. It may contain false positives.
+	// Ready lists the queues in which a message became the head of its ordering key or a follow-up
+	// was enqueued, even with a delay. It may also include queues in which neither happened.
 	Ready []int32
 	Now   time.Time
 }
@@ -418,7 +429,8 @@ type ListMessagesParams struct {
 	MaxCreateTime time.Time // exclusive
 	Positions     []int64   // empty matches all
 	Payload       bool
-	// Before is Next from the previous page, or 0 to start with the newest message.
+	// Before resumes the listing. Set it to the previous call's [ListMessagesResult.Next], or to 0
+	// to start with the newest message.
 	Before int64
 	Limit  int
 }

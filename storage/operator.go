@@ -9,8 +9,8 @@ type Explanation struct {
 	Message Message
 	// Paused reports that the queue is paused.
 	Paused bool
-	// Settling reports that a client transaction settled the message but no replica has finished
-	// the settlement mark yet (E12). Message.State already shows the outcome.
+	// Settling reports that a client transaction settled the message but [ClientTx.Finish] has not
+	// processed that settlement yet (E12). Message.State already shows the outcome.
 	Settling bool
 	// Parked reports that the message is waiting behind Head, the head of its ordering key.
 	// HeadState is StateDead if a dead letter blocks the key (O7). Head may briefly be zero until
@@ -24,8 +24,8 @@ type Explanation struct {
 	// If CancelRequested or LastAttempt is set, the message is not redelivered after its lease
 	// expires.
 	CancelRequested, LastAttempt bool
-	// Ahead is the number of messages that would be claimed first. It is -1 if there are more than
-	// 10,000, and 0 if the message is not ready.
+	// Ahead is the number of messages that would be claimed before this one. It is -1 if there are
+	// more than 10,000, and 0 if the message is not ready.
 	Ahead int64
 	Now   time.Time
 }
@@ -55,7 +55,8 @@ type RevokeResult struct {
 type RedriveParams struct {
 	// Filter selects dead messages. Its States, Payload, Before and Limit are ignored.
 	Filter ListMessagesParams
-	// After is Next from the previous call, or 0 to start with the oldest message.
+	// After resumes the redrive. Set it to the previous call's [BatchResult.Next], or to 0 to start
+	// with the oldest message.
 	After int64
 	// Limit is the maximum number of messages to redrive; at least 1.
 	Limit int
@@ -63,8 +64,8 @@ type RedriveParams struct {
 	DryRun bool
 	// The i-th redriven message, counting from 0, becomes ready after Delay + i*Step.
 	Delay, Step time.Duration
-	// MaxAttempts is the number of additional attempts to allow. 0 uses the queue's setting, which
-	// may be unlimited.
+	// MaxAttempts is the number of additional deliveries to allow for each message. 0 uses the
+	// queue's setting, which may be unlimited.
 	MaxAttempts int32
 }
 
@@ -72,7 +73,8 @@ type RedriveParams struct {
 type PurgeParams struct {
 	// Filter selects messages. Its Payload, Before and Limit are ignored.
 	Filter ListMessagesParams
-	// After is Next from the previous call, or 0 for the first call.
+	// After resumes the purge. Set it to the previous call's [BatchResult.Next], or to 0 for the
+	// first call.
 	After int64
 	// Limit is the maximum number of messages to delete; at least 1.
 	Limit int
@@ -86,7 +88,8 @@ type BatchResult struct {
 	// Left counts matching messages that were skipped because their row or ordering key was locked.
 	// To retry them, start again with After set to 0.
 	Left int
-	// Next is the cursor for the next call with the same filter, or 0 after the last page.
+	// Next is the value to pass as After, with the same filter, to continue the operation. It is 0
+	// if no messages remain to be scanned.
 	Next int64
 	// Ready reports that a message may have become claimable.
 	Ready bool

@@ -35,8 +35,8 @@ func (b Bucket) span() int64 { return int64(math.Ceil(float64(time.Second) * max
 func (b Bucket) debt(now time.Time) int64 { return max(0, b.Full-now.UnixNano()) }
 
 // At returns the bucket adjusted to the queue's current rate, preserving the number of spent
-// tokens. If the bucket appears to lack more tokens than it can hold, the clock has moved backward.
-// At then returns a full bucket so that claims do not stall.
+// tokens. If refilling would take over a second longer than it does for an empty bucket, the clock
+// must have moved backward. In that case the result is a full bucket, so that claims do not stall.
 func (b Bucket) At(rate float64, now time.Time) Bucket {
 	out := Bucket{Rate: rate}
 	if b.Rate <= 0 || b.debt(now) > b.span()+int64(time.Second) {

@@ -32,7 +32,7 @@ func TestL2RateHoldsInEveryWindow(t *testing.T) {
 				}
 			}
 			n := min(b.Tokens(now), 1+rnd.IntN(20))
-			// The claim happens slightly after the token check.
+			// Simulate the short delay between counting the available tokens and claiming.
 			now = now.Add(time.Duration(rnd.IntN(3)) * time.Microsecond)
 			if n == 0 {
 				continue

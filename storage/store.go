@@ -24,7 +24,7 @@ type Store interface {
 	ClientTx
 }
 
-// Lifecycle describes, probes and closes a backend.
+// Lifecycle reports a backend's capabilities, time and health, and closes the backend.
 type Lifecycle interface {
 	// Capabilities describes the backend. The result MUST NOT change while the store is open.
 	Capabilities() Capabilities
@@ -48,20 +48,20 @@ type Messages interface {
 	// names, sizes and ranges first.
 	Enqueue(ctx context.Context, p EnqueueParams) (EnqueueResult, error)
 
-	// Claim leases ready messages from one queue, filling each call up to its Max before serving
-	// the next. A paused queue yields no messages.
+	// Claim leases ready messages from one queue. It serves the requests in p.Calls in order,
+	// giving each up to its Max messages. A paused queue yields no messages.
 	//
 	// Claim MUST NOT wait for messages or locked rows, lease more rows than it returns (C19), write
 	// if nothing is ready (C11), or change anything if it fails (C10).
 	//
 	// It MUST enforce MaxInFlight (L1) and MaxClaimsPerSecond (L2) in the database, across all
-	// replicas. Replayed calls count toward neither limit. Unclaim does not refund rate limit
-	// tokens.
+	// replicas. Replayed requests count toward neither limit. A claim that Unclaim undoes still
+	// counts toward the rate limit.
 	Claim(ctx context.Context, p ClaimParams) (ClaimResult, error)
 
-	// Unclaim undoes claims that never reached their worker. It refunds the attempt and makes the
-	// messages claimable immediately (C15). If the claim id has been replayed in the meantime,
-	// Unclaim MUST NOT change any of them.
+	// Unclaim undoes claims that never reached their worker. It restores each message's attempt
+	// count and makes the message claimable immediately (C15). If the worker has since retried with
+	// the same claim id, it may have received the claims, so Unclaim MUST NOT change any of them.
 	Unclaim(ctx context.Context, p UnclaimParams) (UnclaimResult, error)
 
 	// Renew resets each lease to end at the database time plus its duration (R1 to R7). A lost
@@ -72,10 +72,13 @@ type Messages interface {
 	// message, it MUST NOT apply more than one.
 	Settle(ctx context.Context, p SettleParams) (SettleResult, error)
 
-	// CheckClaims returns the status of each claim without modifying it (T6). Statuses match
-	// Renew's, with [ItemApplied] meaning still held; LeaseEnd is not set. An expired claim that no
-	// later write has ended MUST be reported as held, because a renewal may be about to commit.
-	// Every other status is final. The call should be cheap if all claims are held.
+	// CheckClaims returns the status of each claim without modifying it (T6). It uses the same
+	// statuses as Renew, with [ItemApplied] meaning that the claim is still held. LeaseEnd is not
+	// set.
+	//
+	// A claim whose lease has expired MUST be reported as held until another write ends the claim,
+	// because a renewal may be about to commit. Any status other than ItemApplied is final. The
+	// call should be cheap if all claims are held.
 	CheckClaims(ctx context.Context, claims []HeldClaim) (RenewResult, error)
 
 	// ProbeReady finds claimable messages that scan cursors would skip (W7). For each cursor in
@@ -126,7 +129,8 @@ type Inspector interface {
 	Explain(ctx context.Context, ref Ref) (Explanation, error)
 
 	// Blocked reports whether any message in the queue is waiting behind the head of its ordering
-	// key. The scan is bounded, so a queue with very many keys may yield a false negative.
+	// key. It scans a limited number of rows, so it may wrongly return false for a queue with very
+	// many ordering keys.
 	Blocked(ctx context.Context, queueID int32) (bool, error)
 
 	// QueueStats counts a queue's messages, using several short statements for a large queue. Its
@@ -171,9 +175,9 @@ type Maintenance interface {
 	//   - If it is past its expire time with no live lease, it is dead with DeadReasonExpired (E7).
 	Sweep(ctx context.Context, p SweepParams) (SweepResult, error)
 
-	// SweepKeys scans one page of ordering keys. It deletes unused keys and repairs a missing or
-	// incorrect head, which can result if a message was locked when it should have been promoted
-	// (O9).
+	// SweepKeys scans up to p.Limit ordering keys and deletes the unused ones. It also repairs any
+	// key whose head (its one claimable message) is missing or wrong. That can happen if a
+	// message's row was locked when the message should have become the head (O9).
 	SweepKeys(ctx context.Context, p SweepKeysParams) (SweepKeysResult, error)
 
 	// Retain deletes finished messages, with their idempotency keys and history, once the queue's
@@ -182,8 +186,9 @@ type Maintenance interface {
 	Retain(ctx context.Context, p RetainParams) (RetainResult, error)
 
 	// Count computes queue statistics and saves them for [Inspector.StoredStats]. Only one replica
-	// at a time counts all queues, paced by [CountInterval] and [CountPauseFactor]; on the others
-	// the call does nothing. If that replica dies, another MUST take over within seconds.
+	// at a time refreshes the statistics of all queues; the same request on other replicas does
+	// nothing. If that replica dies, another MUST take over within seconds. [CountInterval] and
+	// [CountPauseFactor] limit how often this refresh runs.
 	Count(ctx context.Context, p CountParams) (CountResult, error)
 
 	// Maintain performs backend-specific housekeeping, such as deleting old claim replay records
@@ -215,8 +220,8 @@ type ClientTx interface {
 	// ready times and applies idempotency and ordering keys.
 	Ingest(ctx context.Context, p IngestParams) (IngestResult, error)
 
-	// Finish applies the settlement marks left by committed client transactions. The effect MUST
-	// match that of [Messages.Settle].
+	// Finish applies settlement marks: the outcomes that committed client transactions wrote to
+	// message rows. The effect MUST match that of [Messages.Settle].
 	Finish(ctx context.Context, p FinishParams) (FinishResult, error)
 
 	// TransactionSQL returns the statements for one queue without querying the database. It returns

@@ -52,8 +52,8 @@ const (
 	ActionRetry      Action = 2
 	ActionDeadLetter Action = 3
 	ActionRelease    Action = 4
-	// ActionRevoke appears only in the settlement history, to record a revoked claim. Its token is
-	// reported as lost rather than settled (S8).
+	// ActionRevoke appears only in the settlement history, to record a revoked claim. A later
+	// request with that claim's token is reported as lost rather than already settled (S8).
 	ActionRevoke Action = 5
 )
 
@@ -80,9 +80,11 @@ const (
 	OrderingBlockOnDead OrderingMode = 2
 )
 
-// RetryPolicy is the exponential backoff for retries without an explicit delay. The base delay is d
-// = min(Max, Min * Multiplier^(attempt-1)). The actual delay is random in [(1-Jitter)*d, d], with
-// Jitter between 0 and 1.
+// RetryPolicy is the exponential backoff for retries without an explicit delay. The base delay is
+//
+//	d = min(Max, Min * Multiplier^(attempt-1))
+//
+// The actual delay is random in [(1-Jitter)*d, d], with Jitter between 0 and 1.
 type RetryPolicy struct {
 	Min        time.Duration
 	Max        time.Duration
@@ -158,7 +160,8 @@ type Capabilities struct {
 	// OddKeyed reports that a position is odd if and only if the message has an ordering key.
 	// Callers use this to batch messages with and without ordering keys separately.
 	OddKeyed bool
-	// Durability is a one-line, human-readable description of what a committed write survives.
+	// Durability is a one-line, human-readable description of the failures that a committed write
+	// survives.
 	Durability string
 	// Version is the human-readable database version.
 	Version string

@@ -160,8 +160,9 @@ func scheme(storageURL string) string {
 	return strings.ToLower(s)
 }
 
-// unknownScheme reports only the scheme, because the rest of the URL may contain a password. A bare
-// file name is a common mistake and is safe to echo, so it gets a specific hint.
+// unknownScheme returns the error for a URL with a missing or unsupported scheme. The error quotes
+// only the scheme, because the rest of the URL may contain a password. A bare SQLite file name is
+// safe to quote, so in that case the error suggests the correct URL.
 func unknownScheme(storageURL string) error {
 	if scheme(storageURL) == "" && !strings.ContainsAny(storageURL, " @=?") {
 		switch filepath.Ext(storageURL) {

@@ -11,10 +11,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// A Hook runs around one call. The method argument is the Go method name, such as "Enqueue".
-// The hook invokes call to forward the request, or returns an error without doing so. If it
-// replaces the error from call with an unrelated one, the caller receives a zero result.
-// A Hook must be safe for concurrent use.
+// A Hook runs around one Store method call, whose Go name (such as "Enqueue") is given by method.
+// The hook either invokes call() to forward the request or returns an error without forwarding it.
+// If the hook returns an error that does not match the one from call(), the caller receives a zero
+// result. A Hook must be safe for concurrent use.
 type Hook func(ctx context.Context, method string, call func() error) error
 
 // Wrap returns a Store that forwards to next and runs hook around each of [Methods].
@@ -31,7 +31,8 @@ func Methods() []string {
 	return names
 }
 
-// store does not embed next, so that a new Store method cannot silently bypass the hook.
+// store is the Store that Wrap returns. It does not embed the wrapped Store, so a method added to
+// the interface causes a compile error instead of bypassing the hook.
 type store struct {
 	next storage.Store
 	hook Hook

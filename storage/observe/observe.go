@@ -35,7 +35,8 @@ func New(next storage.Store, reg prometheus.Registerer) (storage.Store, error) {
 	if err := reg.Register(newVacuum(next)); err != nil {
 		return nil, err
 	}
-	// Resolve the series up front: a lookup by label costs more than the observation.
+	// Look up the histogram for each method and result once, here. Looking it up by label on every
+	// call would cost more than recording the duration.
 	series := map[string]map[string]prometheus.Observer{}
 	for _, m := range intercept.Methods() {
 		if m == "Listen" { // runs for the lifetime of the server

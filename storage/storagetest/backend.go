@@ -55,14 +55,14 @@ type Instance struct {
 	// Waiting reports whether a session is currently waiting for a lock. Optional: without it,
 	// tests sleep briefly to let a call reach the lock.
 	Waiting func(t *testing.T) bool
-	// Mark writes a settlement mark that completes a claimed message, as a client transaction would
-	// (E12). It keeps the token and sets StateSettling, an infinite lease, the outcome, the action
-	// and the settle time. Optional.
+	// Mark records a completion in a claimed message's row, as a client transaction would (E12). It
+	// keeps the claim token and sets StateSettling, an infinite lease, the outcome, the action and
+	// the settle time. This hook is optional.
 	Mark func(t *testing.T, ref storage.Ref, settleTime time.Time)
 	// ClientTx opens client transactions (E12). Optional.
 	ClientTx *ClientSessions
-	// Leased counts, in one snapshot, the queue's messages that have a settlement mark or an
-	// unexpired lease (L1). Only tests on the real clock call it.
+	// Leased counts the queue's messages that have a settlement mark or an unexpired lease (L1),
+	// using a single consistent read. Only tests on the real clock call it.
 	Leased func(ctx context.Context, queueID int32) (int, error)
 	// Disconnect terminates all of the stores' connections, as a database restart would. Optional.
 	Disconnect func(t *testing.T)

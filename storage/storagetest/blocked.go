@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// blockedTests covers Blocked, which the server uses to explain an empty claim (C17).
+// blockedTests covers Blocked, which the server uses to explain why a claim returned no messages
+// (C17).
 func blockedTests() []testCase {
 	return []testCase{
 		{name: "C17_reports_parked_messages", clocks: bothClocks, run: blocked},

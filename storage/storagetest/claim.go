@@ -109,7 +109,8 @@ func claimTokens(t *testing.T, e *env) {
 		}
 		e.advance(t, lease)
 	}
-	// A token based on a counter or the time could be guessed, or reissued after a failover.
+	// Check that the claim tokens look random. A token based on a counter or the time could be
+	// guessed, or reissued after a failover.
 	firsts := map[byte]bool{}
 	lasts := map[byte]bool{}
 	for token := range seen {
@@ -307,7 +308,8 @@ func claimPayloadBytes(t *testing.T, e *env) {
 			require.Equal(t, rows[ref], e.liveRow(t, ref), "a row that did not fit must not change")
 		}
 	}
-	// The claim stops at the first message that does not fit, even if a later one would (C9).
+	// The claim stops at the first message that would exceed the byte limit, even if a later
+	// message would fit (C9).
 	res := claim(200)
 	require.Equal(t, refs[:2], refsOf(res.Calls[0].Messages), "exactly the limit fits")
 	require.True(t, res.More)

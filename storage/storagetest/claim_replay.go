@@ -89,8 +89,8 @@ func replayPart(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, first.Messages[4:], again.Messages, "settled claims are omitted")
 
-	// Renew one claim and let the other expire. The replay omits the expired one, even after the
-	// same worker reclaims that message.
+	// Renew one claim and let the other expire. Retrying with the same claim id must omit the
+	// expired claim, even after the same worker claims that message again.
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(first.Messages[5], time.Hour))[0].Status)
 	e.advance(t, lease)
 	again = e.claimWithID(t, "A", claimID(1), 6)
@@ -216,8 +216,9 @@ func replayPaused(t *testing.T, e *env) {
 	require.Empty(t, got.Messages)
 }
 
-// The replay makes the transaction commit, although the new claim in the same batch finds only a
-// locked row. The commit must not record the new claim's id.
+// replayWithEmptyClaim batches a replayed request with a new request that receives nothing, because
+// the only ready row is locked. The replay makes the transaction commit, but the new request's
+// claim id must not be recorded.
 func replayWithEmptyClaim(t *testing.T, e *env) {
 	refs := e.enqueueN(t, 2)
 	e.claimWithID(t, "A", claimID(1), 1)

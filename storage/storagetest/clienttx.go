@@ -61,7 +61,7 @@ func clientTxTests() []testCase {
 	return tests
 }
 
-// clientTxPayload is the payload limit passed to TransactionSQL.
+// clientTxPayload is the maximum payload size, in bytes, that tests pass to TransactionSQL.
 const clientTxPayload = 1 << 20
 
 // sqlOf returns the named client transaction statement for the test queue.

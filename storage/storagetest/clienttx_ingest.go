@@ -51,7 +51,8 @@ func clientTxEnqueue(t *testing.T, e *env) {
 	require.Zero(t, e.ingest(t).Inserted, "once")
 	got := e.listAll(t)
 	require.Len(t, got, 3)
-	// The result must match the same messages sent through Enqueue to another queue.
+	// For comparison, send the same messages to another queue with Enqueue. The ingested messages
+	// must match them.
 	control := e.withQueue(e.newQueue(t, settings()))
 	for i := range ms {
 		ms[i].QueueID = control.queue.ID
@@ -214,8 +215,8 @@ func clientTxDuplicate(t *testing.T, e *env) {
 		m.Attributes = map[string]string{"b": "1", "a": "2", "": "3", "ü": "ß", "B": "\n", "aa": ""}
 	})
 	m.ContentHash = storage.ContentHash(&m)
-	// Duplicates of an enqueued message are dropped within one transaction, across transactions and
-	// after the message has completed.
+	// Ingest drops duplicates of an existing message, whether they come from one client transaction
+	// or several, and even after the original has completed.
 	first := e.enqueue(t, m)[0]
 	e.commitEnqueue(t, m, m)
 	e.commitEnqueue(t, m)
@@ -225,7 +226,7 @@ func clientTxDuplicate(t *testing.T, e *env) {
 	e.complete(t, e.claimOne(t))
 	e.commitEnqueue(t, m)
 	require.Equal(t, 1, e.ingest(t).Duplicates)
-	// Conversely, Enqueue recognizes an ingested message as a duplicate.
+	// Enqueue also detects a duplicate if the original came from a client transaction.
 	m.IdempotencyKey = "other"
 	e.commitEnqueue(t, m)
 	require.Equal(t, 1, e.ingest(t).Inserted)

@@ -126,7 +126,8 @@ func clientTxRandom(t *testing.T, e *env) {
 	}
 	jobs.Go(func() { l.check(&stopJobs) })
 	cases := []string{"mark committed", "mark rolled back", "mark killed", "mark lost", "enqueue rolled back"}
-	// Run for 8 s, or longer on a slow machine until every case has occurred.
+	// Run for 8 seconds. On a slow machine, continue for up to 60 seconds until each event listed
+	// in cases has occurred.
 	for i := 0; i < 8 || i < 60 && slices.ContainsFunc(cases, l.missing); i++ {
 		time.Sleep(time.Second) // let the load run between disconnects
 		if e.in.Disconnect != nil {
@@ -294,7 +295,8 @@ func (l *clientTxLoad) serve(store storage.Store, stop *atomic.Bool) {
 	}
 }
 
-// check polls for ordering keys that have more than one live lease (O1).
+// check polls the queue until stop is set, and records a failure if two messages with the same
+// ordering key have unexpired leases (O1).
 func (l *clientTxLoad) check(stop *atomic.Bool) {
 	for !stop.Load() {
 		res, err := l.replica.ListMessages(l.t.Context(), storage.ListMessagesParams{

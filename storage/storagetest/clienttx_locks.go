@@ -35,8 +35,8 @@ func clientTxLockedKeyOrder(t *testing.T, e *env) {
 	}
 }
 
-// clientTxLockedKey checks that Ingest does not monopolize a row's ordering key while it keeps
-// retrying a locked idempotency key.
+// clientTxLockedKey makes Ingest repeatedly retry a row whose idempotency key is locked. Those
+// retries must not block other operations on the row's ordering key.
 func clientTxLockedKey(t *testing.T, e *env) {
 	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
 	release := sync.OnceFunc(func() { end(false) })
@@ -68,8 +68,8 @@ func clientTxLockedKey(t *testing.T, e *env) {
 	require.Equal(t, 1, e.ingest(t).Inserted)
 }
 
-// requireNoLockWaits asserts that round does not wait for a lock timeout. It calls round 25 times,
-// so a wait of a second or more in every call would exceed hangTimeout.
+// requireNoLockWaits asserts that round() does not block until a lock timeout. It calls round() 25
+// times, so a wait of a second or more in every call would exceed hangTimeout.
 func requireNoLockWaits(t *testing.T, round func()) {
 	t.Helper()
 	left := 25

@@ -51,8 +51,8 @@ func clientTxOrder(t *testing.T, e *env) {
 	require.Equal(t, want, got)
 }
 
-// clientTxKeyAdvances checks that Finish promotes an ordering key's next message when it applies
-// the head's settlement mark, unless the head was retried (O6).
+// clientTxKeyAdvances settles the head of an ordering key in a client transaction. Finish must then
+// make the key's next message claimable, unless the settlement was a retry (O6).
 func clientTxKeyAdvances(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(ordered("key")), e.message(ordered("key")), e.message(ordered("key")))
 	for i, a := range []storage.Action{storage.ActionComplete, storage.ActionDeadLetter} {
@@ -89,7 +89,8 @@ func clientTxBlocks(t *testing.T, e *env) {
 	e.commitEnqueue(t, e.message(ordered("key")), e.message(ordered("free")))
 	require.Equal(t, 2, e.ingest(t).Inserted)
 	require.Equal(t, "free", e.claimOne(t).Message.OrderingKey, "other keys are unaffected")
-	// A reused idempotency key creates a dead head on an otherwise empty ordering key.
+	// Reuse an idempotency key with different content, so that Ingest stores the message as a dead
+	// letter. It is the first message of its ordering key, so it blocks the next one.
 	m := e.message(payload([]byte("first")), func(m *storage.NewMessage) { m.IdempotencyKey = "idem" })
 	m.ContentHash = storage.ContentHash(&m)
 	e.enqueue(t, m)
@@ -121,7 +122,8 @@ func clientTxLateCommit(t *testing.T, e *env) {
 		require.Equal(t, 1, e.ingest(t).Inserted)
 		require.Len(t, e.finishMarks(t).Finished, 1)
 	}
-	// Call Ingest and Finish with nothing to process, because that also advances their cursors.
+	// Call Ingest and Finish with nothing to process, because even those calls advance the point at
+	// which their next scan starts.
 	for range 3 {
 		require.Zero(t, e.ingest(t).Inserted)
 		require.Empty(t, e.finishMarks(t).Finished)

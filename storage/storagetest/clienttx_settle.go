@@ -106,7 +106,8 @@ func clientTxMarkRolledBack(t *testing.T, e *env, level string) {
 	e.complete(t, c)
 }
 
-// clientTxFence violates each fence condition in turn: id, state, token and lease.
+// clientTxFence checks that the client settlement statements reject a claim with the wrong message
+// id, state or token, or with an expired lease.
 func clientTxFence(t *testing.T, e *env, level string) {
 	other := e.withQueue(e.newQueue(t, settings()))
 	other.enqueueOne(t)
@@ -164,8 +165,8 @@ func clientTxFence(t *testing.T, e *env, level string) {
 	require.NoError(t, s.Commit())
 }
 
-// requireSkipsLocked asserts that a claim is empty while a client transaction is open. It does
-// nothing without row locks, because the claim would block.
+// requireSkipsLocked asserts that Claim returns no messages while a client transaction is open. It
+// does nothing on a backend without row locks, because Claim would block.
 func (e *env) requireSkipsLocked(t *testing.T, why string) {
 	t.Helper()
 	if e.caps.RowLocks {

@@ -29,7 +29,8 @@ func (e *env) storedStats(t *testing.T) storage.QueueStats {
 	return st
 }
 
-// count counts the given queues, or all queues if none is given, and returns how many it counted.
+// count refreshes the statistics of the given queues, or of all queues if none is given. It returns
+// the number of queues refreshed.
 func (e *env) count(t *testing.T, queues ...int32) int {
 	t.Helper()
 	res, err := e.store.Count(t.Context(), storage.CountParams{Queues: queues})
@@ -54,7 +55,7 @@ func countsKept(t *testing.T, e *env) {
 	require.EqualValues(t, 5, want.Live())
 	sameTime(t, e.now, want.AsOf, "as of")
 
-	// Neither replica counts the queues again before CountInterval has elapsed.
+	// Neither replica refreshes the statistics again before CountInterval has elapsed.
 	e.enqueueN(t, 2)
 	e.requireUnchanged(t, func() {
 		require.Zero(t, e.count(t))
@@ -62,7 +63,7 @@ func countsKept(t *testing.T, e *env) {
 	})
 	e.advance(t, storage.CountInterval-e.tick)
 	require.Zero(t, other.count(t))
-	// After the interval, any replica may run the next count.
+	// After CountInterval, any replica may refresh the statistics.
 	e.advance(t, time.Hour)
 	require.GreaterOrEqual(t, other.count(t), 1)
 	require.EqualValues(t, 6, e.storedStats(t).Ready)
@@ -81,8 +82,8 @@ func countsOfOne(t *testing.T, e *env) {
 	require.False(t, e.withQueue(other).storedStats(t).AsOf.IsZero(), "an empty queue has counts too")
 }
 
-// countsOfMany checks the statistics of a queue that has more than one page of ready, completed and
-// dead messages.
+// countsOfMany checks the statistics of a queue with so many ready, completed and dead messages
+// that a backend needs several queries to count each kind.
 func countsOfMany(t *testing.T, e *env) {
 	const n = 1100
 	e.advance(t, time.Hour)
@@ -116,7 +117,7 @@ func countsByOne(t *testing.T, e *env) {
 	if e.settable() {
 		e.advance(t, time.Hour)
 	} else {
-		// Each replica eventually takes a turn at counting the queues.
+		// Each replica eventually gets a turn to refresh the statistics.
 		eventually(t, "it is time to count", func() bool { return e.count(t) > 0 })
 		eventually(t, "it is time to count again", func() bool {
 			e.enqueueOne(t)

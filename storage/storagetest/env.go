@@ -24,7 +24,7 @@ const (
 	pollEvery = 5 * time.Millisecond
 )
 
-// fixture is a database shared by the tests in one section.
+// fixture is a database and its clock, shared by all of the tests in one section of the suite.
 type fixture struct {
 	in   *Instance
 	caps storage.Capabilities
@@ -32,7 +32,7 @@ type fixture struct {
 	second storage.Store
 	// tick is the resolution of the database clock.
 	tick time.Duration
-	// now is the settable clock's current time, or zero on the real clock.
+	// now is the time that the tests last set on the database clock, or zero on the real clock.
 	now    time.Time
 	queues int
 }

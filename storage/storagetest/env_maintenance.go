@@ -32,7 +32,8 @@ func (e *env) sweep(t *testing.T, refs ...storage.Ref) storage.SweepResult {
 	return res
 }
 
-// sweepAll runs Sweep over all pages and returns the totals.
+// sweepAll calls Sweep until it has scanned every message. It returns the totals and the number of
+// calls.
 func (e *env) sweepAll(t *testing.T, limit int) (sum storage.SweepResult, pages int) {
 	t.Helper()
 	var after storage.Ref
@@ -117,7 +118,7 @@ func refsOfMessages(ms []storage.Message) []storage.Ref {
 	return refs
 }
 
-// requireLost asserts that every attempt to settle or renew claim c is rejected with the given
+// requireLost asserts that every request to settle or renew claim c is rejected with the given
 // cause and changes nothing.
 func (e *env) requireLost(t *testing.T, c storage.Claimed, cause storage.LostCause) {
 	t.Helper()

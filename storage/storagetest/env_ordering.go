@@ -23,8 +23,8 @@ func (e *env) claimExactly(t *testing.T, want ...storage.Ref) []storage.Claimed 
 	return got
 }
 
-// settleReady settles items, asserts success and reports whether the result lists the test queue as
-// ready.
+// settleReady settles items, asserts success and reports whether SettleResult.Ready includes the
+// test queue.
 func (e *env) settleReady(t *testing.T, items ...storage.Settlement) bool {
 	t.Helper()
 	res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: items})
@@ -36,14 +36,16 @@ func (e *env) settleReady(t *testing.T, items ...storage.Settlement) bool {
 	return slices.Contains(res.Ready, e.queue.ID)
 }
 
-// completeHead completes c and asserts that the result lists the test queue as ready.
+// completeHead completes c, the head of an ordering key. It asserts that SettleResult.Ready
+// includes the test queue, which signals that the key's next message may be claimable.
 func (e *env) completeHead(t *testing.T, c storage.Claimed) {
 	t.Helper()
 	require.True(t, e.settleReady(t, settlement(c, storage.ActionComplete)), "the queue must be reported ready")
 }
 
-// checkKeys asserts that every ordering key with live messages has exactly one head. The keys
-// passed as arguments are expected to be blocked and must have no head.
+// checkKeys asserts that every ordering key with unfinished messages has exactly one head. The
+// ordering keys passed as arguments are expected to be blocked by a dead letter and must have no
+// head.
 func (e *env) checkKeys(t *testing.T, blocked ...string) {
 	t.Helper()
 	live := map[string]int64{}

@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// explainTests covers Explain. Each test is named after the rule that holds the message back.
+// explainTests covers Explain. Each test is named after the contract rule that determines when its
+// message can be claimed.
 func explainTests() []testCase {
 	return []testCase{
 		{name: "C2_ready_message", clocks: bothClocks, run: explainReady},
@@ -220,7 +221,8 @@ func explainBlocked(t *testing.T, e *env) {
 	e.requireExplanation(t, refs[2], storage.Explanation{Parked: true, Head: refs[0], HeadState: storage.StateDead})
 }
 
-// explainAhead compares Ahead with the actual claim order.
+// explainAhead checks that Explanation.Ahead equals the number of messages that are actually
+// claimed first.
 func explainAhead(t *testing.T, e *env) {
 	at := e.now.Add(time.Hour)
 	var ms []storage.NewMessage

@@ -12,8 +12,8 @@ import (
 // fencedWrite is an operation that requires a valid claim.
 type fencedWrite struct {
 	name string
-	// The fence and expiry fields hold the contract rule ids used in test names, for a token
-	// mismatch and an expired lease respectively.
+	// These fields hold contract rule ids for use in test names. The fence rule rejects a wrong
+	// token, and the expiry rule rejects an expired lease.
 	fence, expiry string
 	do            func(t *testing.T, e *env, ref storage.Ref, token storage.Token) (storage.ItemStatus, storage.LostCause)
 }
@@ -54,7 +54,8 @@ type invalidClaim struct {
 	name   string
 	expiry bool // the claim is invalid because its lease expired
 	clocks clock
-	// setup returns the invalid reference and token, and the message's valid claim if there is one.
+	// setup prepares a message and returns the reference and token that the store must reject. It
+	// also returns the message's valid claim, if there is one.
 	setup  func(t *testing.T, e *env) (ref storage.Ref, token storage.Token, holder *storage.Claimed)
 	status storage.ItemStatus
 	causes []storage.LostCause
@@ -296,8 +297,9 @@ func fenceTests() []testCase {
 		testCase{name: "E12_S1_S2_settlement_mark_fences_all_writes", clocks: settable, run: fenceSettling, needs: capMark})
 }
 
-// fenceSettling checks that a settlement mark ends the claim. The row keeps its token and has an
-// infinite lease, so only the state check can reject further writes.
+// fenceSettling checks that a claim cannot be used after a client transaction has settled it. The
+// message's row keeps its token and has an infinite lease, so only the check of its state can
+// reject further writes.
 func fenceSettling(t *testing.T, e *env) {
 	ref := e.enqueueOne(t)
 	c := e.claimWithID(t, "A", claimID(1), 1).Messages[0]

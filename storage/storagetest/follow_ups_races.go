@@ -96,8 +96,9 @@ func followUpCrossing(t *testing.T, e *env) {
 				chain, step := c.Message.Payload[0], c.Message.Payload[1]
 				var next []storage.NewMessage
 				if step+1 < length {
-					// The first follow-up continues the chain under another ordering key. The
-					// second is delayed and only makes the transaction lock one more key.
+					// The first follow-up is the next message to process, under another ordering
+					// key. The second is delayed and exists only to make the transaction lock one
+					// more ordering key.
 					n := int(chain)*3 + int(step)*(1+int(chain)%2)
 					next = append(next,
 						e.message(ordered(name(n+1)), payload([]byte{chain, step + 1})),

@@ -232,7 +232,7 @@ func listStable(t *testing.T, e *env) {
 			break
 		}
 		p.Before = res.Next
-		// Enqueue, claim and settle messages between pages.
+		// Enqueue, claim and settle messages between ListMessages calls.
 		e.enqueueN(t, 3)
 		cs := e.claimN(t, 2)
 		e.complete(t, cs[0])

@@ -113,8 +113,8 @@ func inFlightRace(t *testing.T, e *env) {
 	require.Greater(t, got, 3*limit, "slots must be reused")
 }
 
-// inFlightSetUnderLoad sets a limit while claims are running. The limit must hold once the leases
-// granted before the change have ended.
+// inFlightSetUnderLoad sets MaxInFlight while claims are running. The limit must hold once the
+// leases granted before the change have ended.
 func inFlightSetUnderLoad(t *testing.T, e *env) {
 	const limit, claimers = 5, 6
 	e.enqueueN(t, 500)

@@ -58,7 +58,8 @@ func (e *env) setLimits(t *testing.T, inFlight int32, rate float64) {
 	require.NoError(t, err)
 }
 
-// claimLimited requests n messages and asserts the number received and the reported limit.
+// claimLimited requests n messages. It asserts how many it receives and which queue limit, if any,
+// ClaimResult.Limit reports.
 func (e *env) claimLimited(t *testing.T, n, want int, limit storage.Limit) ([]storage.Claimed, storage.ClaimResult) {
 	t.Helper()
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{call("worker", n, lease)}})
@@ -195,11 +196,12 @@ func inFlightSetLate(t *testing.T, e *env) {
 	require.Equal(t, refs[5:6], refsOf(got))
 	e.setLimits(t, 0, 0)
 	e.claimLimited(t, 2, 2, storage.LimitNone)
-	// Leases granted while the limit was off count once it is set again.
+	// Leases granted while the queue had no in-flight limit count toward a limit that is set later.
 	e.setLimits(t, 6, 0)
 	e.claimLimited(t, 10, 1, storage.LimitInFlight)
 	if e.settable() {
-		// Rescanning for existing leases must not count any twice.
+		// A backend may scan for existing leases again as time passes. It must not count a lease
+		// twice toward the in-flight limit.
 		for range 3 {
 			e.advance(t, 5*time.Second)
 			require.Equal(t, storage.ItemApplied, e.renew(t, renewal(got[0], time.Minute))[0].Status)

@@ -138,7 +138,7 @@ type lockCase struct {
 	write   batchWrite
 	kind    LockKind
 	batched bool
-	// late starts the write only after the lease has ended.
+	// If late is set, the test starts the write only after the lease has expired.
 	late bool
 }
 
@@ -153,8 +153,8 @@ func (h lockCase) start(t *testing.T, e *env, d time.Duration) *blockedWrite {
 		require.Len(t, w.others, 3)
 	}
 	w.ref = e.enqueueOne(t)
-	// Claim the message to be locked last, so that its short lease does not run out during setup on
-	// the real clock.
+	// Claim the target message just before locking its row, so that its short lease does not expire
+	// during setup on the real clock.
 	w.target = e.claimOneAs(t, "holder", d)
 	w.release = e.in.LockRow(t, w.ref, h.kind)
 	t.Cleanup(func() { w.unlock() })
@@ -197,8 +197,8 @@ func (w *blockedWrite) unlock() {
 	}
 }
 
-// untilWaiting returns once the call is waiting for a lock or has finished. Without
-// Instance.Waiting, it sleeps briefly instead.
+// untilWaiting returns once the background write is waiting for a lock or has finished. If the
+// backend has no Instance.Waiting hook, it sleeps briefly instead.
 func (w *blockedWrite) untilWaiting(t *testing.T) {
 	t.Helper()
 	timeout := 150 * time.Millisecond
@@ -224,7 +224,8 @@ func (w *blockedWrite) untilWaiting(t *testing.T) {
 	}
 }
 
-// requireOthersApplied asserts that the other items commit while the row is still locked.
+// requireOthersApplied asserts that the rest of the batch commits while the target message's row is
+// still locked.
 func (w *blockedWrite) requireOthersApplied(t *testing.T) {
 	t.Helper()
 	if !w.e.caps.RowLocks {
@@ -248,8 +249,8 @@ func (w *blockedWrite) requireOthersApplied(t *testing.T) {
 	}
 }
 
-// result waits for the call, asserts that the other items succeeded and returns the locked item's
-// result.
+// result waits for the background write and returns its result for the message whose row was
+// locked. It asserts that the rest of the batch succeeded.
 func (w *blockedWrite) result(t *testing.T) itemResult {
 	t.Helper()
 	err := receive(t, w.done, "write result")
@@ -299,8 +300,9 @@ func (h lockCase) unlockedInTime(t *testing.T, e *env) {
 	require.NotEqual(t, storage.StateProcessing, m.State)
 }
 
-// extended lets the lease expire while another session has an uncommitted renewal. The write must
-// wait for the lock and see the renewal, rather than trust the expired lease in its snapshot.
+// extended lets the lease expire while another session has an uncommitted renewal. The write under
+// test must wait for the row lock and see the renewal, rather than rely on the expired lease in the
+// last committed row version.
 func (h lockCase) extended(t *testing.T, e *env) {
 	w := h.start(t, e, 10*time.Second)
 	w.requireOthersApplied(t)
@@ -409,8 +411,8 @@ func lockedKey(t *testing.T, e *env) {
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, e.message(idempotent("key", "content")))[0].Status)
 }
 
-// lockedKeyEnqueue checks that an enqueue waiting for an idempotency key does not block other users
-// of its ordering key.
+// lockedKeyEnqueue makes an enqueue wait for a locked idempotency key. The wait must not block
+// other operations on the message's ordering key.
 func lockedKeyEnqueue(t *testing.T, e *env) {
 	m := e.message(idempotent("key", "content"), ordered("order"))
 	other := e.withStore(e.replica)
@@ -424,8 +426,8 @@ func lockedKeyEnqueue(t *testing.T, e *env) {
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, m)[0].Status)
 }
 
-// lockedKeyFollowUp checks that a completion waiting for its follow-up's idempotency key does not
-// block other users of its ordering key.
+// lockedKeyFollowUp makes a completion wait because its follow-up's idempotency key is locked. The
+// wait must not block other operations on the message's ordering key.
 func lockedKeyFollowUp(t *testing.T, e *env) {
 	e.enqueueOne(t, ordered("order"))
 	c := e.claimOneAs(t, "worker", time.Hour)

@@ -41,7 +41,8 @@ func (e *env) requireMetadata(t *testing.T, ref storage.Ref, state storage.State
 }
 
 func metadataEnqueue(t *testing.T, e *env) {
-	// Backends choose a different insert statement for each of these.
+	// Backends use a different insert statement for each of these cases, and every statement must
+	// store the metadata.
 	for _, tc := range []struct {
 		name                            string
 		n                               int

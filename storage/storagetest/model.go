@@ -37,7 +37,8 @@ func randomOperations(t *testing.T, e *env) {
 	defer cancel()
 	rapid.Check(t, func(rt *rapid.T) {
 		// Package rapid has only a global setting for the number of runs, so enforce this test's
-		// budget here. After a failure, keep running so that rapid can minimize the sequence.
+		// run and time limits here. After a failure, keep running so that rapid can minimize the
+		// sequence.
 		if (runs >= modelRuns || ctx.Err() != nil) && !failed {
 			return
 		}
@@ -255,7 +256,8 @@ func (m *model) enqueue() {
 }
 
 func (m *model) advance() {
-	// Favor boundaries: a ready time or lease end, or one tick before it.
+	// Prefer to move the clock to a boundary: a message's ready time or lease end, or one clock
+	// tick before it.
 	var boundaries []time.Time
 	for _, mm := range m.messages {
 		for _, at := range []time.Time{mm.ready, mm.leaseEnd} {
@@ -272,7 +274,7 @@ func (m *model) advance() {
 }
 
 // sweep checks that Sweep finishes exactly two kinds of message: those whose lease expired on the
-// last attempt (C18), and those with a cancellation request that no worker holds (S14).
+// last attempt (C18), and those that are no longer held after a cancellation request (S14).
 func (m *model) sweep() {
 	if len(m.messages) == 0 {
 		return

@@ -95,8 +95,9 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 	return claims
 }
 
-// checkOrder verifies claim order (C9). A message with an expired lease may use its old ready time
-// or a new one, so only its priority is checked.
+// checkOrder verifies the order of the claimed messages (C9). A backend may sort a message with an
+// expired lease by its old ready time or a new one, so only the priority of such a message is
+// checked.
 func (m *model) checkOrder(ready, got []*modelMessage) {
 	taken := map[*modelMessage]bool{}
 	last := map[bool]*modelMessage{}
@@ -256,7 +257,7 @@ func (m *model) unclaim() {
 		mm := c.m
 		mm.state, mm.claim, mm.leaseEnd = storage.StatePending, nil, time.Time{}
 		mm.attempt--
-		// The backend may keep the old ready time or reset it to now.
+		// After Unclaim, the backend may keep the message's old ready time or reset it to now.
 		stored, err := m.store().GetMessage(m.t.Context(), mm.ref, false)
 		require.NoError(m.rt, err)
 		require.True(m.rt, stored.ReadyTime.Equal(m.now()) || stored.ReadyTime.Equal(mm.ready),

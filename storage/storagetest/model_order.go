@@ -105,7 +105,7 @@ func (o *modelOrder) promote(m *model, key string) {
 	}
 }
 
-// due returns the message that should be promoted to head, or nil.
+// due returns the message that should become the ordering key's new head, or nil if there is none.
 func (o *modelOrder) due(m *model, key string) *modelMessage {
 	first, head, blocker := o.first(m, key, nil), o.heads[key], o.blocker(key)
 	switch {
@@ -119,9 +119,10 @@ func (o *modelOrder) due(m *model, key string) *modelMessage {
 	return first
 }
 
-// needsRepair reports whether any ordering key has an obsolete block or a message awaiting
-// promotion. The store may repair such a key during any operation, even a rejected settlement, so
-// the model cannot predict claim results until SweepKeys runs.
+// needsRepair reports whether any ordering key is still recorded as blocked when it no longer is,
+// or has a message that should become its head. The store may repair such a key during any
+// operation, even a rejected settlement, so the model cannot predict claim results until SweepKeys
+// runs.
 func (o *modelOrder) needsRepair(m *model) bool {
 	for key := range o.blocked {
 		if o.blocker(key) == nil {
@@ -131,8 +132,8 @@ func (o *modelOrder) needsRepair(m *model) bool {
 	return slices.ContainsFunc(m.messages, func(mm *modelMessage) bool { return mm.key != "" && o.due(m, mm.key) != nil })
 }
 
-// becameReady reports whether the last operation promoted a claimable message, and resets the list
-// of promotions.
+// becameReady reports whether the last operation gave an ordering key a new head that is claimable.
+// It also clears o.promoted.
 func (o *modelOrder) becameReady(m *model) bool {
 	promoted := o.promoted
 	o.promoted = nil
@@ -141,8 +142,8 @@ func (o *modelOrder) becameReady(m *model) bool {
 	})
 }
 
-// requireReady asserts that a result's list of ready queues includes the test queue if the
-// operation promoted a claimable message.
+// requireReady asserts that ready includes the test queue if the last operation gave an ordering
+// key a new head that is claimable.
 func (o *modelOrder) requireReady(m *model, ready []int32) {
 	if o.becameReady(m) {
 		require.Contains(m.rt, ready, m.e.queue.ID, "a message became claimable")
@@ -204,8 +205,8 @@ func (m *model) redriveOne() {
 	}
 }
 
-// setMode sets a random ordering mode. An ordering key that is already blocked gets no new head
-// until the store next repairs it.
+// setMode sets a random ordering mode. The change alone does not give a blocked ordering key a new
+// head; a later operation such as SweepKeys does.
 func (m *model) setMode() {
 	m.order.mode = drawMode(m.rt)
 	q, err := m.store().GetQueue(m.t.Context(), m.e.queue.Name)
@@ -215,7 +216,8 @@ func (m *model) setMode() {
 	require.NoError(m.rt, err)
 }
 
-// sweepKeys repairs all ordering keys in both the model and the store.
+// sweepKeys gives every ordering key its correct head in the model, and calls SweepKeys to do the
+// same in the store.
 func (m *model) sweepKeys() {
 	for _, mm := range m.messages {
 		m.order.promote(m, mm.key)

@@ -132,7 +132,7 @@ func (m *model) settle() {
 	case storage.ActionRelease:
 		s.Delay = time.Duration(rapid.IntRange(0, 9).Draw(m.rt, "delay")) * time.Second
 	case storage.ActionRevoke:
-		// Not a worker action.
+		// Workers cannot settle with ActionRevoke.
 	}
 	res, err := m.store().Settle(m.t.Context(), storage.SettleParams{Items: []storage.Settlement{s}})
 	require.NoError(m.rt, err)
@@ -208,7 +208,7 @@ func (m *model) apply(mm *modelMessage, s storage.Settlement) storage.Settled {
 		want.Outcome, want.AvailableTime = storage.OutcomeRetried, mm.ready
 		m.order.promote(m, mm.key)
 	case storage.ActionRevoke:
-		// Not a worker action.
+		// Workers cannot settle with ActionRevoke.
 	}
 	return want
 }

@@ -19,7 +19,8 @@ func operatorVolumeTests() []testCase {
 	}
 }
 
-// allPages calls a paged operation until Next is 0, validates each page and returns the totals.
+// allPages repeats a Redrive or Purge call until BatchResult.Next is 0. It validates each result
+// and returns the totals.
 func (e *env) allPages(t *testing.T, limit int, call func(after int64) (storage.BatchResult, error)) (sum storage.BatchResult) {
 	t.Helper()
 	var after int64

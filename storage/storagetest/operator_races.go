@@ -22,7 +22,7 @@ func operatorRaceTests() []testCase {
 	}
 }
 
-// rawRedrive redrives all of the queue's dead letters, page by page. It makes no assertions, so any
+// rawRedrive redrives all of the queue's dead letters in batches. It makes no assertions, so any
 // goroutine may call it.
 func (e *env) rawRedrive(ctx context.Context, s storage.Store, limit int) (count int, err error) {
 	p := storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID}, Limit: limit}
@@ -36,7 +36,7 @@ func (e *env) rawRedrive(ctx context.Context, s storage.Store, limit int) (count
 	}
 }
 
-// rawPurge purges all messages in the given states, page by page. It makes no assertions, so any
+// rawPurge purges all messages in the given states in batches. It makes no assertions, so any
 // goroutine may call it.
 func (e *env) rawPurge(ctx context.Context, s storage.Store, limit int, states ...storage.State) (count int, err error) {
 	p := storage.PurgeParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID, States: states}, Limit: limit}

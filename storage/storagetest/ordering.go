@@ -289,8 +289,8 @@ func orderingDuplicate(t *testing.T, e *env) {
 	e.complete(t, c[0])
 	e.requireEmptyClaim(t)
 
-	// A duplicate must not block the new message after it, whether the original is old or in the
-	// same batch.
+	// A duplicate is not inserted, so it must not block the next message with its ordering key.
+	// This holds whether the original was enqueued earlier or in the same batch.
 	second := e.message(ordered("b"), idempotent("2", "content"))
 	got := e.enqueueResult(t, first, e.message(ordered("a")), second, second, e.message(ordered("b")))
 	require.Equal(t, []storage.EnqueueStatus{

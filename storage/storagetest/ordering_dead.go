@@ -30,8 +30,8 @@ func orderingDeadTests() []testCase {
 	return tests
 }
 
-// deadCause is one way for an ordering key's head to become dead. Its trigger function makes that
-// happen and reports whether the store listed the queue as ready.
+// deadCause is one way for an ordering key's head to become a dead letter. Its trigger function
+// makes that happen and reports whether the Ready field of the store's result included the queue.
 type deadCause struct {
 	name, rules string
 	clocks      clock

@@ -273,7 +273,8 @@ func (r *orderingRace) sweepKeys(ctx context.Context, s storage.Store, _ *rand.R
 	return nil
 }
 
-// rawSweepKeys runs SweepKeys over all pages. Any goroutine may call it.
+// rawSweepKeys calls SweepKeys until it has scanned every ordering key. It makes no assertions, so
+// any goroutine may call it.
 func rawSweepKeys(ctx context.Context, s storage.Store) error {
 	for after := int64(0); ; {
 		res, err := s.SweepKeys(ctx, storage.SweepKeysParams{After: after, Limit: 20})

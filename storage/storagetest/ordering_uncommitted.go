@@ -39,8 +39,8 @@ func (e *env) openClaim(t *testing.T, ref storage.Ref) (end func(commit bool)) {
 }
 
 // duringOpenClaim runs write() while another transaction has an uncommitted claim, and then calls
-// end() to close that transaction. With row locks, write() must finish first. Without them, it
-// finishes after end() releases the database lock.
+// end() to close that transaction. On a backend with row locks, write() must finish before end() is
+// called. On other backends, it finishes after end() releases the database lock.
 func (e *env) duringOpenClaim(t *testing.T, end func(), write func() error) {
 	t.Helper()
 	done := make(chan error, 1)

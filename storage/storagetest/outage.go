@@ -90,7 +90,8 @@ func disconnectUnderLoad(t *testing.T, e *env) {
 			}
 		}
 	}
-	// Unbuffered, so that the load cannot finish before the disconnects happen.
+	// The channel is unbuffered so that the worker goroutine cannot finish before the test has
+	// dropped its connections.
 	step := make(chan int)
 	go func() {
 		work <- func() error {

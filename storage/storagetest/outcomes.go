@@ -11,9 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// outcomeTests checks that Settle, Revoke and settlement marks agree with core.Decide for every
-// combination of its inputs. This is needed because PostgreSQL's Settle and Revoke, and every
-// engine's client statements, reimplement core.Decide in SQL.
+// outcomeTests checks that Settle, Revoke and client transactions agree with core.Decide, the Go
+// function that chooses a settlement's outcome, for every combination of its inputs. PostgreSQL's
+// Settle and Revoke, and every engine's client statements, reimplement that function in SQL.
 func outcomeTests() []testCase {
 	return []testCase{
 		{name: "S4_S14_E7_settle_matches_the_outcome_table", clocks: settable, run: settleOutcomes},

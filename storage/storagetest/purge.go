@@ -37,7 +37,7 @@ func (e *env) purgeAll(t *testing.T, p storage.PurgeParams) storage.BatchResult 
 	})
 }
 
-// purge purges the messages that match p and asserts their number.
+// purge deletes the messages that match p and asserts how many were deleted.
 func (e *env) purge(t *testing.T, want int, p storage.ListMessagesParams) {
 	t.Helper()
 	sum := e.purgeAll(t, storage.PurgeParams{Filter: p})

@@ -94,7 +94,8 @@ func raceClaimers(t *testing.T, e *env) {
 			if err != nil || all {
 				return err
 			}
-			// An empty claim is valid while other claimers have the remaining rows locked.
+			// Keep trying. A claim may return nothing while other claimers have the remaining rows
+			// locked.
 		}
 	})
 	require.NoError(t, err)
@@ -107,8 +108,8 @@ func raceClaimers(t *testing.T, e *env) {
 }
 
 func raceExpiring(t *testing.T, e *env) {
-	// Leases are short enough to expire during the test. Every claim must get a distinct attempt
-	// number, and only the last one may complete the message.
+	// Leases are short enough to expire during the test. Every claim of a message must get a
+	// distinct attempt number, and only the last claim may complete the message.
 	const n, claimers = 40, 6
 	q := settings()
 	q.MaxAttempts = 0

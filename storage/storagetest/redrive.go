@@ -67,7 +67,7 @@ func (e *env) redriveAll(t *testing.T, p storage.RedriveParams) storage.BatchRes
 	})
 }
 
-// redrive redrives the messages that match p and asserts their number.
+// redrive requeues the dead letters that match p and asserts how many were requeued.
 func (e *env) redrive(t *testing.T, want int, p storage.RedriveParams) {
 	t.Helper()
 	sum := e.redriveAll(t, p)
@@ -182,8 +182,8 @@ func redriveSpread(t *testing.T, e *env) {
 		e.advance(t, e.tick)
 		require.Equal(t, ref, e.claimOne(t).Message.Ref)
 	}
-	// A Step smaller than the clock resolution must still add up across messages, because the
-	// backend may truncate only each message's total delay.
+	// A Step smaller than the clock resolution must still add up across messages. The backend may
+	// truncate each message's total delay, but not Step itself.
 	many := e.enqueueDead(t, 100)
 	e.redrive(t, 102, storage.RedriveParams{Step: e.tick / 4, Limit: 1000})
 	sameTime(t, e.now, e.get(t, refs[3]).ReadyTime, "the first one")
@@ -312,7 +312,8 @@ func redriveRetained(t *testing.T, e *env) {
 }
 
 func redriveFilters(t *testing.T, e *env) {
-	// Seed once to get the case names. Each case then runs on a new queue.
+	// This call to seedFilterCases only collects the case names. Each case then runs on a new
+	// queue.
 	var names []string
 	for name := range seedFilterCases(t, e) {
 		names = append(names, name)

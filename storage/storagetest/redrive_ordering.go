@@ -116,7 +116,8 @@ func redriveBeforeExpired(t *testing.T, e *env) {
 }
 
 func redriveLockedHead(t *testing.T, e *env) {
-	// A locked row is indistinguishable from an uncommitted claim, so it must remain the head.
+	// If the head's row is locked, an uncommitted claim may hold the lock. Redrive therefore must
+	// not replace that head with the redriven message.
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.seedDeadHead(t)
 		release := e.in.LockRow(t, refs[1], how)
@@ -155,8 +156,8 @@ func redriveBrieflyLockedHead(t *testing.T, e *env) {
 	require.Equal(t, refs[:1], refsOf(e.claimN(t, 10)), "the redriven message must be the head when Redrive returns")
 }
 
-// A retried message must wait behind an earlier one with the same ordering key, even if a lock
-// prevents promoting the earlier one.
+// A retried message must wait behind an earlier message with the same ordering key, even if the
+// earlier message cannot become the head yet because its row is locked.
 func redriveLockedEarlier(t *testing.T, e *env) {
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.seedDeadHead(t)

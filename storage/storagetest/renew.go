@@ -146,7 +146,7 @@ func renewQueues(t *testing.T, e *env) {
 	require.Equal(t, storage.ItemApplied, got[0].Status)
 	require.Equal(t, storage.ItemApplied, got[1].Status)
 	require.True(t, got[0].LeaseEnd.After(got[1].LeaseEnd))
-	// A valid position with another queue's id is not found.
+	// A Ref that combines a real message's position with another queue's id matches no message.
 	cross := storage.Renewal{
 		Ref:   storage.Ref{QueueID: e.newQueue(t, settings()).ID, Position: a.Message.Ref.Position},
 		Token: a.Token, Lease: time.Hour, MaxLease: maxLease,

@@ -9,8 +9,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// retentionTests checks that a message past retention is hidden and its idempotency key is
-// reusable, even before Retain deletes it (E5, D6).
+// retentionTests checks that reads omit a message once its retention period has elapsed, and that
+// its idempotency key can then be reused. Both must hold even before Retain deletes the message
+// (E5, D6).
 func retentionTests() []testCase {
 	return []testCase{
 		{name: "E5_D6_completed_message_past_its_retention", clocks: settable, run: func(t *testing.T, e *env) {

@@ -74,7 +74,8 @@ func RunClientTx(t *testing.T, b Backend) {
 	stageClientTx.run(t, b)
 }
 
-// stage identifies a storage interface. Stages are in the order that a new backend implements them.
+// stage is the part of the suite that tests one storage interface. Stages are numbered in the order
+// in which a new backend implements the interfaces.
 type stage int
 
 const (
@@ -113,8 +114,8 @@ func stageOf(method string) stage {
 	}))
 }
 
-// restrict wraps store so that calling a method from a later stage fails the test. This keeps
-// each stage runnable on a partly implemented backend.
+// restrict wraps store so that the test fails if it calls a method that belongs to a later stage
+// than s. This keeps each stage runnable on a partly implemented backend.
 func (s stage) restrict(t *testing.T, store storage.Store) storage.Store {
 	t.Helper()
 	return intercept.Wrap(store, func(_ context.Context, method string, call func() error) error {

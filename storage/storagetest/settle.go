@@ -396,7 +396,8 @@ func settleSameTwice(t *testing.T, e *env) {
 	for _, got := range e.settle(t, complete, stale, complete, settlement(c, storage.ActionRetry), complete) {
 		statuses[got.Status]++
 	}
-	// The backend may choose which item to apply, but must apply exactly one.
+	// The batch settles one claim several times. The backend may choose which of those settlements
+	// to apply, but must apply exactly one.
 	require.Equal(t, 1, statuses[storage.ItemApplied])
 	require.Equal(t, 1, statuses[storage.ItemLost])
 	require.Equal(t, 3, statuses[storage.ItemAlreadySettled]+statuses[storage.ItemSettled])

@@ -24,8 +24,8 @@ type testCase struct {
 	clocks clock
 	run    func(t *testing.T, e *env)
 	needs  *capability
-	// stage, if set, runs the test in a later stage than the rest of its section, because it needs
-	// a storage interface from that stage.
+	// stage, if set, postpones the test to the given stage of the suite. Set it if the test needs a
+	// storage interface that backends implement later than the one that its section covers.
 	stage stage
 	// slow tests are skipped with -short. A faster test must cover the same rules.
 	slow bool

@@ -310,7 +310,7 @@ func expireDelayed(t *testing.T, e *env) {
 	e.advance(t, time.Minute)
 	require.Equal(t, 1, e.sweep(t, ref).Expired, "a delayed message can expire")
 	e.requireDead(t, ref, storage.DeadReasonExpired, 0)
-	// This message becomes due and then expires before any claim moves it to the ready set.
+	// This message's delay ends, and then the message expires, before any Claim call sees it.
 	ref = e.enqueueOne(t, delay(time.Second), expires(e.now.Add(time.Minute)))
 	e.advance(t, time.Minute)
 	require.Empty(t, e.claimN(t, 10))

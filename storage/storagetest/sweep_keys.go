@@ -21,7 +21,8 @@ func sweepKeysTests() []testCase {
 	}
 }
 
-// sweepKeys runs SweepKeys over all pages and returns the totals.
+// sweepKeys calls SweepKeys until it has scanned every ordering key. It returns the totals and the
+// number of calls.
 func (e *env) sweepKeys(t *testing.T, limit int) (sum storage.SweepKeysResult, pages int) {
 	t.Helper()
 	var after int64

@@ -74,8 +74,8 @@ func replayAfterUnclaim(t *testing.T, e *env) {
 	first := e.claimWithID(t, "A", claimID(1), 2)
 	require.Len(t, first.Messages, 2)
 	require.Equal(t, 2, e.unclaim(t, storage.UnclaimParams{ClaimID: claimID(1), Claims: heldClaims(first.Messages...)}))
-	// The backend may return an empty replay or make a new claim, but must not return the old
-	// tokens.
+	// Retry the request whose claims were undone. The backend may report a replay with no messages
+	// or make a new claim, but must not return the old tokens.
 	again := e.claimWithID(t, "A", claimID(1), 2)
 	if again.Status == storage.ClaimReplayed {
 		require.Empty(t, again.Messages)

@@ -68,8 +68,8 @@ func settleThousand(t *testing.T, e *env) {
 }
 
 func claimDelayed(t *testing.T, e *env) {
-	// A claim may move only some of the due messages to the ready set, but claiming until More is
-	// false must find them all.
+	// If many delays end at once, one Claim call may make only some of the messages ready. Claiming
+	// until ClaimResult.More is false must still find them all.
 	const n = 2500
 	e.enqueueN(t, n, delay(time.Second))
 	e.advance(t, time.Second)
@@ -85,9 +85,9 @@ func claimDelayed(t *testing.T, e *env) {
 	e.requireEmptyClaim(t)
 }
 
-// orderingLargeKey parks thousands of messages behind one ordering key. Claims must still find
-// other messages, and the key's own messages must still be promoted in turn. Each backend tests the
-// query cost separately.
+// orderingLargeKey enqueues thousands of messages with one ordering key. Claims must still find
+// other messages, and the key's own messages must still become claimable one at a time. Each
+// backend tests the query cost separately.
 func orderingLargeKey(t *testing.T, e *env) {
 	const n = 3000
 	head := e.enqueueOne(t, ordered("crowd"), priority(9))

@@ -20,8 +20,8 @@ import (
 // secret.
 var ErrMalformed = errors.New("wireid: malformed")
 
-// The kind is the string's first character. The checksum covers it, so a token never parses as a
-// message id.
+// The first character of an encoded string says whether it is a message id or a claim token. The
+// checksum covers that character, so a token never parses as a message id.
 const (
 	kindMessage = 'm'
 	kindToken   = 't'
@@ -39,8 +39,8 @@ const (
 	TokenLen   = 1 + ((tokenBytes+sumBytes)*8+4)/5
 )
 
-// alphabet is Crockford's base32 in lower case. It is in ASCII order, so a queue's ids sort by
-// position.
+// alphabet is Crockford's base32 in lower case. It is in ASCII order, so the message ids within a
+// queue sort by position.
 const alphabet = "0123456789abcdefghjkmnpqrstvwxyz"
 
 // Message returns the message id for ref.

@@ -105,7 +105,8 @@ func flip(s string, i int) string {
 	return s[:i] + string(c) + s[i+1:]
 }
 
-// Issued ids must stay valid, so the format is pinned to a reference implementation.
+// Ids that clients already hold must stay valid, so the encoding must never change. This test
+// compares it with an independent implementation built on the standard library.
 func TestEncodingMatchesBase32(t *testing.T) {
 	plain := func(kind byte, raw []byte) string {
 		sum := crc32.Checksum(append([]byte{kind}, raw...), crc32.MakeTable(crc32.Castagnoli))
