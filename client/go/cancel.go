@@ -32,7 +32,7 @@ const (
 // StateCancelled. A claimed message stays StateProcessing: its worker is notified through
 // [Handle.CancelRequested] and may still complete it. A finished message keeps its state.
 //
-// Cancel is idempotent and makes up to five attempts if the server is unavailable.
+// Cancel is idempotent. If the server is unavailable, it sends the request up to five times.
 func (c *Client) Cancel(ctx context.Context, queue string, target CancelTarget) (State, error) {
 	req := &queueboxv1.CancelRequest{Queue: queue}
 	// Only the client can detect that both fields are set, because the request stores the target in

@@ -18,8 +18,9 @@ const (
 	maxPollWait = 20 * time.Second
 	// claimSlack is how much longer a Claim RPC's timeout is than the wait_ms that it requests.
 	claimSlack = 20 * time.Second
-	// minPollDuration detects a server that is not honoring long polls. If an empty response
-	// arrives sooner than this, Claim backs off before it polls again.
+	// minPollDuration keeps Claim from busy-looping if the server responds without waiting for a
+	// message. If an empty response arrives sooner than this, Claim backs off before it polls
+	// again.
 	minPollDuration = 250 * time.Millisecond
 	// maxClaim is the maximum number of messages per Claim RPC.
 	maxClaim = 1000
@@ -45,16 +46,17 @@ type ClaimOptions struct {
 	MaxBytes int64
 }
 
-// Claim leases up to o.Max messages and returns their handles in claim order. It returns as soon as
-// one message is available (C16). If none arrives within o.Wait, it returns nil, nil.
+// Claim leases up to o.Max messages and returns their handles in the order that they were claimed.
+// It returns as soon as one message is available (C16). If none arrives within o.Wait, it returns
+// nil, nil.
 //
 // Each lease is renewed until the handle is settled, the claim is lost or the client is closed, so
 // the caller must settle every handle. Handle contexts inherit the values of ctx but not its
 // cancellation.
 //
 // If the server is unavailable, Claim retries with the same claim_id until ctx is done, regardless
-// of o.Wait (K6, C14). It then returns the context's error, and the server unclaims any messages it
-// could not deliver (C15).
+// of o.Wait (K6, C14). It then returns the context's error. If the server claimed messages for the
+// request but could not deliver them, it returns them to the queue (C15).
 func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 	req := &queueboxv1.ClaimRequest{
 		Queue:       o.Queue,
@@ -103,7 +105,8 @@ func (o *ClaimOptions) remaining(begin time.Time) time.Duration {
 	return max(min(o.Wait-now().Sub(begin), maxPollWait), 0)
 }
 
-// claimOnce generates a claim_id and retries the RPC with it until the server responds.
+// claimOnce sends a Claim RPC and retries it until the server responds. All retries use the same
+// claim_id, so the server repeats a lost response instead of claiming more messages.
 func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o ClaimOptions, begin time.Time) (*queueboxv1.ClaimResponse, error) {
 	req.ClaimId = newUUID()
 	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
@@ -170,8 +173,8 @@ func (c *Client) sleep(ctx context.Context, d time.Duration) error {
 	return c.checkActive(ctx)
 }
 
-// orClosed returns ErrClosed if the client has been closed, which also fails RPCs in progress.
-// Otherwise it returns e.
+// orClosed chooses the error to report for a failed RPC. It returns ErrClosed if the client has
+// been closed, because closing the client aborts its RPCs. Otherwise it returns e.
 func (c *Client) orClosed(e *Error) error {
 	if c.lifetime.Err() != nil {
 		return ErrClosed

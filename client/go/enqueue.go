@@ -23,13 +23,15 @@ type NewMessage struct {
 	// Attributes are application-defined headers, limited to 64 entries and 64 KiB in total.
 	Attributes map[string]string
 	// IdempotencyKey, if set, makes the enqueue safe to retry. While the queue retains a message
-	// with this key, enqueuing it again returns that message (E1). At most 255 bytes.
+	// with this key, another enqueue with the same key returns that message's ID and adds nothing
+	// (E1). The key is limited to 255 bytes.
 	IdempotencyKey string
 	// OrderingKey, if set, groups messages that must be processed in order. A message is delivered
 	// only after the previous message with the same ordering key has finished (O1, O5). At most 255
 	// bytes.
 	OrderingKey string
-	// Priority orders ready messages. Larger values are delivered first.
+	// Priority determines which claimable message is delivered next. Messages with larger values
+	// are delivered first.
 	Priority int32
 	// Delay postpones delivery. It is rounded up to milliseconds and measured by the database
 	// clock.
@@ -55,7 +57,7 @@ type Enqueued struct {
 // Enqueue adds a message to a queue. When it returns without error, the message is durable (E10).
 //
 // If the server is unavailable, a message with an IdempotencyKey is sent up to five times, and a
-// message without one is sent once. Each attempt times out after 30 seconds. After an error that
+// message without one is sent once. Each request times out after 30 seconds. After an error that
 // matches ErrUnavailable, context.DeadlineExceeded or context.Canceled, the message may or may not
 // have been enqueued.
 func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enqueued, error) {

@@ -48,13 +48,14 @@ var (
 	// ErrAlreadySettled is returned when a handle is settled a second time (K5). It is also the
 	// cancellation cause of Handle.Context after a successful settlement.
 	ErrAlreadySettled = errors.New("queuebox: handle already settled")
-	// ErrOutcomeUnknown means that a settlement got no response before the lease expired or the
-	// context was done. If the settlement was not committed, the message is redelivered.
+	// ErrOutcomeUnknown means that the client does not know whether a settlement was committed. It
+	// stopped waiting for a response because the lease expired or the context was done. If the
+	// settlement was not committed, the message is redelivered.
 	ErrOutcomeUnknown = errors.New("queuebox: settlement outcome unknown")
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("queuebox: client closed")
-	// ErrStopped is the cause with which a worker cancels the contexts of handlers that are still
-	// running when its shutdown grace period ends (K7).
+	// ErrStopped means that a handler was still running when its worker's shutdown grace period
+	// ended (K7). It is the cancellation cause of that handler's context.
 	ErrStopped = errors.New("queuebox: worker stopped")
 )
 
@@ -231,7 +232,8 @@ func reasonOf(r queueboxv1.ErrorReason) Reason {
 	return Reason(name)
 }
 
-// signalledLoss returns the error for a lost claim reported on a stream (T6).
+// signalledLoss returns the error to use when the server reports on a Work stream that a claim is
+// lost (T6).
 func signalledLoss() *Error {
 	return lossOf("work", CauseSignal, "the server reported the loss on the Work stream")
 }

@@ -131,7 +131,8 @@ func ExampleClient_Conn() {
 	fmt.Println(resp.GetQueues())
 }
 
-// After an interrupt, handlers get 48 seconds to finish and Run returns within a minute.
+// After an interrupt, handlers get 80% of StopTimeout (48 seconds) to finish, and Run returns
+// within a minute.
 func ExampleWorker_Run_gracefulShutdown() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -185,7 +186,8 @@ func ExampleHandle_Complete() {
 	fmt.Println(settled.FollowUpIDs)
 }
 
-// Release postpones a message without using an attempt, for example after hitting a rate limit.
+// Release postpones a message without counting the delivery toward its attempt limit. This is
+// useful after hitting a rate limit, for example.
 func ExampleHandle_Release() {
 	_, err := handle.Release(ctx, 30*time.Second)
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// call records a request to the fake server and its virtual arrival time.
+// call records a request to the fake server and its arrival time on the synctest clock.
 type call struct {
 	method string
 	at     time.Duration
@@ -53,7 +53,8 @@ type fake struct {
 	// Settlements for deniedQueue fail with PERMISSION_DENIED.
 	deniedQueue string
 	// settledTokens is the set of claim tokens whose settlement was committed. The claimed map
-	// holds the messages returned for each claim_id, for replay.
+	// holds the messages returned for each claim_id, so that a retried Claim gets the same
+	// messages.
 	settledTokens map[string]bool
 	claimed       map[string][]*queueboxv1.ClaimedMessage
 

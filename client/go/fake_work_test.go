@@ -12,8 +12,9 @@ import (
 
 type workServer = grpc.BidiStreamingServer[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
 
-// Work delivers ready messages up to the credit that the worker has granted, and responds to each
-// frame with a nonzero sequence number. If a send fails, its messages become ready again.
+// Work serves a Work stream. It delivers at most as many messages as the worker has requested, and
+// responds to every request that has a nonzero sequence number. Messages that it fails to send
+// become claimable again.
 func (f *fake) Work(stream workServer) error {
 	n := f.record("work", nil)
 	if f.onWork != nil {
@@ -102,8 +103,8 @@ func (f *fake) signal(resp *queueboxv1.WorkResponse) {
 	}
 }
 
-// requested lists the client's requests for messages, whether credit grants or Claim RPCs. For each
-// request, it returns the arrival time and the number of messages requested.
+// requested returns when the client asked for messages and how many it asked for each time. It
+// covers both Claim RPCs and requests on a Work stream.
 func (f *fake) requested() (at []time.Duration, n []int) {
 	for _, c := range f.seen("frame", "claim") {
 		k := 0

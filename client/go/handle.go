@@ -59,8 +59,9 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 		deadline: received.Add(remaining - latencyMargin(remaining)),
 	}
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
-	// A replayed claim (C14) may be close to expiry, so schedule the first renewal from the
-	// remaining time rather than the full lease.
+	// If the server repeated an earlier response to a retried Claim (C14), the lease may be about
+	// to expire. Schedule the first renewal from the remaining time rather than the full lease
+	// duration.
 	h.renewAt = received.Add(renewInterval(min(h.lease, remaining)))
 	h.retries = leaseBackoff(h.lease)
 	return h
@@ -72,8 +73,9 @@ func latencyMargin(remaining time.Duration) time.Duration {
 	return min(remaining/10, time.Second)
 }
 
-// renewInterval returns about a third of the lease, which leaves time to retry failed renewals.
-// Jitter keeps processes from renewing in lockstep (K1).
+// renewInterval returns how long to wait before renewing a lease: about a third of its duration,
+// which leaves time to retry a failed renewal. Jitter keeps processes from renewing in lockstep
+// (K1).
 func renewInterval(lease time.Duration) time.Duration {
 	return jittered(lease/3, 0.1)
 }

@@ -25,7 +25,8 @@ type Message struct {
 	IdempotencyKey string
 	// OrderingKey is the ordering key set by the producer, if any.
 	OrderingKey string
-	// Priority orders ready messages. Larger values are delivered first.
+	// Priority determines which claimable message is delivered next. Messages with larger values
+	// are delivered first.
 	Priority int32
 	// Attempt is the delivery number, starting at 1. Released deliveries are not counted.
 	Attempt int32

@@ -14,16 +14,16 @@ import (
 // maxRenewals is the maximum number of items per BatchRenew RPC.
 const maxRenewals = 1000
 
-// renewer renews the leases of one queue's handles (K1). Its goroutine runs only while there are
-// handles. RPCs run in separate goroutines, so a slow response cannot delay other renewals or
-// deadlines.
+// renewer renews the leases of all messages that the client has claimed from one queue (K1). Its
+// goroutine runs only while there are leases to renew. Each RPC runs in a separate goroutine, so a
+// slow response cannot delay other renewals or the detection of an expired lease.
 type renewer struct {
 	client *Client
 	queue  string
 	wake   chan struct{}
 
 	mu      sync.Mutex
-	handles map[*Handle]struct{} // handles in the held state
+	handles map[*Handle]struct{} // handles whose leases are being renewed
 	running bool
 	// nextWake is when the renewal goroutine will next check the handles, unless it is woken
 	// earlier.
@@ -99,9 +99,9 @@ func (r *renewer) run() {
 	}
 }
 
-// step ends the handles whose leases have expired, updates nextWake and returns the handles to
-// renew now. When one handle needs renewal, step also returns those that will need it within half a
-// renewal interval. Handles claimed at different times thus come to share one BatchRenew RPC.
+// step returns the handles to renew now. If any handle is due for renewal, the result includes
+// those due within half a renewal interval, so that they all share one BatchRenew RPC. It also
+// marks claims with expired leases as lost and updates nextWake.
 func (r *renewer) step(at time.Time) []*Handle {
 	r.nextWake = at.Add(time.Hour)
 	anyDue := false

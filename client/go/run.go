@@ -14,8 +14,9 @@ const (
 	// previousHandlerTimeout limits how long a redelivered message waits for its previous handler
 	// to return (K8).
 	previousHandlerTimeout = 30 * time.Second
-	// redeliveryDelay is the delay with which a message is released after previousHandlerTimeout,
-	// so that the server does not redeliver it immediately.
+	// redeliveryDelay applies when the worker releases a message because its previous handler is
+	// still running after previousHandlerTimeout. The server waits this long before it delivers the
+	// message again.
 	redeliveryDelay = 5 * time.Second
 )
 
@@ -36,8 +37,8 @@ type run struct {
 	jobs  chan job
 	quit  chan struct{}
 
-	// settleCtx is the context for settlement RPCs; shutdown cancels it when StopTimeout expires.
-	// Shutdown cancels handlerCtx earlier, when the handlers' grace period ends.
+	// Shutdown cancels these contexts in two stages. It cancels handlerCtx when the handlers' grace
+	// period ends. It cancels settleCtx, which settlement RPCs use, when StopTimeout expires.
 	settleCtx        context.Context //nolint:containedctx // outlives the caller's context during shutdown
 	cancelSettleCtx  context.CancelCauseFunc
 	handlerCtx       context.Context //nolint:containedctx // outlives the caller's context during shutdown
@@ -54,8 +55,8 @@ type run struct {
 type job struct {
 	handle *Handle
 	ctx    context.Context //nolint:containedctx // passes the handler's context to its goroutine
-	// holdsSlot is true if the job occupies an entry in run.slots. afterShutdown is true if the
-	// message arrived after shutdown began.
+	// holdsSlot is true if the job has acquired the run.slots semaphore and must release it.
+	// afterShutdown is true if the message arrived after shutdown began.
 	holdsSlot, afterShutdown bool
 }
 
@@ -221,8 +222,9 @@ func (r *run) settle(h *Handle, result error) {
 	case errors.As(result, &retry):
 		settled, err = h.Retry(r.settleCtx, RetryOptions{Delay: retry.delay, Error: result.Error()})
 	case r.handlerCtx.Err() != nil && !errors.As(result, &panicked):
-		// Shutdown interrupted the handler. Release the message so that the attempt is not counted.
-		// This is expected, so do not log a warning; run.stop logs the number of released messages.
+		// Shutdown interrupted the handler. Release the message so that this delivery does not
+		// count toward its attempt limit. This is expected, so do not log a warning; run.stop logs
+		// the number of released messages.
 		settled, err = h.Release(r.settleCtx, 0)
 		if err == nil {
 			r.released.Add(1)
@@ -271,13 +273,13 @@ func (r *run) release(h *Handle, delay time.Duration) {
 		return
 	}
 	if delay == 0 {
-		r.released.Add(1) // only shutdown releases without a delay
+		r.released.Add(1) // a zero delay means that the message was released because of shutdown
 	}
 }
 
 func (r *run) logSettleError(h *Handle, err error) {
 	if errors.Is(err, ErrAlreadySettled) {
-		return // the handler and shutdown raced to settle
+		return // the handler and the shutdown code both tried to settle the message, which is harmless
 	}
 	r.logger.Error("settlement failed", "message_id", h.message.ID, "attempt", h.message.Attempt, "error", err)
 }

@@ -30,9 +30,9 @@ const (
 
 // Settled describes a successful settlement.
 type Settled struct {
-	// Outcome is the recorded outcome, which can differ from the requested one. A retry with no
-	// attempts left is DEAD (S4). A retry or release after a cancellation request is CANCELLED
-	// (S14).
+	// Outcome is the outcome that the server recorded, which can differ from the requested one.
+	// Retry results in OutcomeDead if the message has no delivery attempts left (S4). Retry and
+	// Release result in OutcomeCancelled after a cancellation request (S14).
 	Outcome Outcome
 	// AlreadySettled reports that an earlier request committed this settlement but its response was
 	// lost (S5). It is not an error.
@@ -42,8 +42,8 @@ type Settled struct {
 	AvailableTime time.Time
 	// CompleteTime is the database time of completion. It is zero for other outcomes.
 	CompleteTime time.Time
-	// FollowUpIDs lists the follow-ups' message IDs in input order. For a duplicate idempotency key
-	// it contains the existing message's ID (E1).
+	// FollowUpIDs lists the IDs of the messages passed to WithFollowUps, in the same order. If a
+	// follow-up's idempotency key already existed, its entry is the existing message's ID (E1).
 	FollowUpIDs []string
 }
 
@@ -80,8 +80,8 @@ func WithFollowUps(followUps ...FollowUp) CompleteOption {
 
 // RetryOptions configures [Handle.Retry].
 type RetryOptions struct {
-	// Delay is the time until the next attempt, rounded up to milliseconds. Zero uses the queue's
-	// retry policy. NoDelay, or any negative value, retries immediately.
+	// Delay is the time until the message can be redelivered, rounded up to milliseconds. Zero uses
+	// the queue's retry policy. NoDelay, or any negative value, allows immediate redelivery.
 	Delay time.Duration
 	// Error is stored with the message. The server truncates it to 2000 bytes (S9).
 	Error string
@@ -104,8 +104,8 @@ func (h *Handle) Complete(ctx context.Context, opts ...CompleteOption) (Settled,
 	return h.settle(ctx, "complete", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Complete{Complete: req}})
 }
 
-// Retry schedules another attempt, or dead-letters the message if no attempts remain (S4). See
-// [Handle.Complete] for errors.
+// Retry schedules the message for redelivery, or dead-letters it if it has no delivery attempts
+// left (S4). See [Handle.Complete] for errors.
 func (h *Handle) Retry(ctx context.Context, o RetryOptions) (Settled, error) {
 	req := &queueboxv1.RetryRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token, Error: wireText(o.Error)}
 	if o.Delay != 0 {
@@ -231,14 +231,15 @@ func (h *Handle) beginSettle(op string) (lease time.Duration, deadline time.Time
 	return h.lease, h.deadline, nil
 }
 
-// finish locks renewer.mu and calls h.end.
+// finish stops renewing the handle and cancels its context. Unlike h.end, it locks renewer.mu
+// itself.
 func (h *Handle) finish(cause error) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
 	h.end(cause)
 }
 
-// resume returns the handle to the held state and restarts renewal.
+// resume undoes beginSettle: it restarts lease renewal and allows the handle to be settled again.
 func (h *Handle) resume() {
 	h.renewer.mu.Lock()
 	h.state = held

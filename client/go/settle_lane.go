@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxSettleCalls is the normal number of concurrent RPCs per lane. Higher values produce
-	// smaller batches without improving throughput.
+	// maxSettleCalls is the number of RPCs that a settleLane (a queue of settlements to batch)
+	// normally has in flight. Higher values produce smaller batches without improving throughput.
 	maxSettleCalls = 1
 	// maxSettlements is the maximum number of settlements in one BatchSettle RPC, and also the
 	// maximum number of follow-ups in those settlements combined.
@@ -24,9 +24,9 @@ const (
 	// maxSettleBytes keeps a BatchSettle well below the server's request size limit. A larger
 	// settlement is sent by itself.
 	maxSettleBytes = 2 << 20
-	// settleStall is how long a settlement waits for the lane's current RPC before the lane starts
-	// an extra, concurrent RPC. Without extra RPCs, one locked message row would delay every
-	// settlement in the lane. maxExtraCalls limits the extra RPCs in flight per lane.
+	// settleStall is how long a queued settlement waits behind a slow RPC before the client starts
+	// an extra, concurrent RPC. Without extra RPCs, one locked message row would delay every queued
+	// settlement. maxExtraCalls limits the extra RPCs in flight per settleLane.
 	settleStall   = 200 * time.Millisecond
 	maxExtraCalls = 16
 )
@@ -40,18 +40,18 @@ type settlement struct {
 	bytes     int
 	followUps int
 	timeout   time.Duration
-	// deadline is the local lease expiry. The request is never sent at or after it.
+	// deadline is when the lease expires by the local clock. The client sends the request only
+	// before that time.
 	deadline time.Time
 
-	// The result channel receives the outcome of the request if the settlement was queued in a
-	// lane.
+	// If the settlement is queued for batching, its caller waits on this channel for the outcome.
 	result chan settleResult
-	// sent is true once the lane has put the settlement into an RPC. It is guarded by the lane's
-	// mutex.
+	// sent is true once the settlement has been removed from the batching queue to be sent. It is
+	// guarded by settleLane.mu.
 	sent bool
 }
 
-// settleResult is the result of one settlement attempt.
+// settleResult is the result of one try at sending a settlement to the server.
 type settleResult struct {
 	settled Settled
 	err     error
@@ -63,8 +63,9 @@ type settleResult struct {
 // settler batches a client's settlements without waiting for a batch to fill. It sends the first
 // settlement immediately. Settlements that arrive during that RPC form the next BatchSettle.
 //
-// A batch uses the shortest RPC timeout of its settlements, so settlements are grouped into lanes
-// with similar timeouts. Completions with follow-ups are slower and use separate lanes.
+// Settlements wait in separate queues, called lanes. Each lane holds settlements with similar RPC
+// timeouts, because a batch must use the shortest timeout among its items. Completions that also
+// enqueue follow-up messages are slower, so they have their own lanes.
 type settler struct {
 	client *Client
 	lanes  [8][2]settleLane
@@ -80,7 +81,8 @@ func newSettler(c *Client) *settler {
 	return s
 }
 
-// lane selects the lane for st. Timeouts within a lane differ by less than a factor of two.
+// lane returns the queue in which st waits to be batched. Settlements share a queue only if their
+// RPC timeouts differ by less than a factor of two.
 func (s *settler) lane(st *settlement) *settleLane {
 	i := min(bits.Len64(uint64(st.timeout/(100*time.Millisecond))), len(s.lanes)-1)
 	if st.followUps > 0 {
@@ -89,7 +91,8 @@ func (s *settler) lane(st *settlement) *settleLane {
 	return &s.lanes[i][0]
 }
 
-// try makes one settlement attempt, in a batch if possible.
+// try sends a settlement, in a batch if possible, and returns the result. Retrying is left to the
+// caller.
 func (s *settler) try(ctx context.Context, st *settlement) settleResult {
 	if _, hasMetadata := metadata.FromOutgoingContext(ctx); hasMetadata || s.client.batchingDisabled {
 		// Send the settlement by itself. gRPC metadata may carry credentials, which must not apply
@@ -105,12 +108,13 @@ type settleLane struct {
 
 	mu      sync.Mutex
 	waiting []*settlement
-	// waitingSince is the time at which waiting[0] reached the front of the lane.
+	// waitingSince is the time at which waiting[0] became the first settlement in the queue.
 	waitingSince time.Time
-	// inFlight counts the lane's regular RPCs in progress. extraInFlight counts the additional RPCs
-	// that checkStall started.
+	// inFlight counts the regular RPCs in progress. extraInFlight counts the additional RPCs that
+	// were started because a regular RPC was slow.
 	inFlight, extraInFlight int
-	// stallTimer runs checkStall while settlements are waiting.
+	// stallTimer calls checkStall to detect settlements that have waited too long behind a slow
+	// RPC.
 	stallTimer *time.Timer
 	armed      bool
 }
@@ -139,7 +143,8 @@ func (l *settleLane) try(ctx context.Context, st *settlement) settleResult {
 	}
 }
 
-// enqueue adds st to the lane and arms the stall timer. The caller must hold l.mu.
+// enqueue queues st for a later batch and starts the timer that detects a long wait. The caller
+// must hold l.mu.
 func (l *settleLane) enqueue(st *settlement) {
 	if len(l.waiting) == 0 {
 		l.waitingSince = now()
@@ -190,7 +195,7 @@ func (l *settleLane) handOff() {
 	}
 }
 
-// drain sends batches until the lane is empty.
+// drain sends batches until no settlements are waiting.
 func (l *settleLane) drain() {
 	for {
 		batch := l.nextBatch()
@@ -201,7 +206,8 @@ func (l *settleLane) drain() {
 	}
 }
 
-// nextBatch returns the next batch. If there is none, it decrements inFlight and returns nil.
+// nextBatch dequeues the settlements for the next RPC. If none are waiting, it returns nil and
+// decrements inFlight, because the calling goroutine will stop sending.
 func (l *settleLane) nextBatch() []*settlement {
 	if l.client.lifetime.Err() != nil {
 		l.failClosed(&l.inFlight)
@@ -255,8 +261,8 @@ func (l *settleLane) failExpired(at time.Time) {
 	})
 }
 
-// checkStall starts an extra RPC if the settlement at the front of the lane has waited for at least
-// settleStall.
+// checkStall keeps a slow RPC from blocking the queued settlements. It starts an extra RPC if a
+// settlement has been first in the queue for at least settleStall.
 func (l *settleLane) checkStall() {
 	l.mu.Lock()
 	at := now()

@@ -403,7 +403,8 @@ func TestK3_ExpiredSettlementIsNotSent(t *testing.T) {
 			wg.Go(func() { _, _ = h.Complete(ctx) })
 			time.Sleep(settleStall + time.Millisecond)
 		}
-		// All of the lane's RPCs now hang. Add a claim that uses the same lane but expires soon.
+		// The client has reached its limit of concurrent settlement RPCs, and all of them hang.
+		// Claim a message whose lease will expire while its settlement is queued behind them.
 		f.setLease(2 * time.Second)
 		f.put(1)
 		short, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Lease: 30 * time.Second})

@@ -18,7 +18,8 @@ const TransactionContract = 1
 type TransactionSQL struct {
 	// Dialect names the database engine, such as "postgres" or "sqlite".
 	Dialect string
-	// Version is the statements' contract version; see TransactionContract.
+	// Version is the version of the statements' parameter and result format. It must equal
+	// TransactionContract.
 	Version int
 	// These fields hold the SQL text of each statement. Enqueue adds a message. Complete, Retry and
 	// DeadLetter settle a claim and return one row, or no row if the claim is lost. Outcome reads a
@@ -41,7 +42,8 @@ type cachedSQL struct {
 	fetchedAt time.Time
 }
 
-// TransactionSQL fetches a queue's statements from the server and caches them for a minute. It
+// TransactionSQL returns the SQL statements that enqueue and settle a queue's messages inside an
+// application's transaction. It fetches them from the server and caches them for a minute. It
 // returns ErrUnimplemented if the storage engine does not support client transactions.
 func (c *Client) TransactionSQL(ctx context.Context, queue string) (TransactionSQL, error) {
 	c.transactions.mu.Lock()

@@ -26,13 +26,14 @@ type Handler func(ctx context.Context, h *Handle) error
 type Delivery int
 
 const (
-	// DeliverStream receives messages, cancellation requests and lost-claim signals over one Work
-	// stream, which is reopened as needed. If the server or a proxy does not support streams, the
-	// worker polls and periodically tries a stream again. A message in transit when the connection
-	// breaks is redelivered after its lease expires, and that attempt is counted.
+	// DeliverStream receives messages, cancellation requests and reports of lost claims over one
+	// Work stream, which is reopened as needed. If the server or a proxy does not support streams,
+	// the worker polls and periodically tries a stream again. If the connection breaks while a
+	// message is in transit, the message is redelivered after its lease expires. The lost delivery
+	// counts toward its attempt limit.
 	DeliverStream Delivery = iota
-	// DeliverPoll long-polls with unary Claim RPCs. The server replays a lost response (C14), so a
-	// broken connection does not use up an attempt.
+	// DeliverPoll long-polls with unary Claim RPCs. If a response is lost, the client retries and
+	// receives the same messages (C14), so a broken connection does not use up a delivery attempt.
 	DeliverPoll
 )
 
@@ -94,7 +95,8 @@ func (e *retryAfterError) Error() string { return e.err.Error() }
 func (e *retryAfterError) Unwrap() error { return e.err }
 
 // RetryAfter wraps a handler's error so that the message is retried after delay, overriding the
-// queue's backoff. A delay of zero or less retries immediately. The attempt is counted.
+// queue's backoff. A delay of zero or less retries immediately. The failed delivery counts toward
+// the message's attempt limit.
 func RetryAfter(err error, delay time.Duration) error {
 	if err == nil {
 		err = errors.New("retry requested")

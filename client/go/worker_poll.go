@@ -89,8 +89,8 @@ func isPermanent(err error) bool {
 	}
 }
 
-// extraSlot acquires a concurrency slot for a message that the server returned beyond the number
-// requested. It returns false if ctx is done before a slot is free.
+// extraSlot enforces the concurrency limit if the server returns more messages than requested. It
+// acquires a concurrency slot for one such message, or returns false if ctx is done first.
 func (r *run) extraSlot(ctx context.Context) bool {
 	select {
 	case r.slots <- struct{}{}:

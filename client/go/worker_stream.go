@@ -24,7 +24,8 @@ const (
 	pingAfter     = 20 * time.Second
 	streamTimeout = 40 * time.Second
 	openTimeout   = 10 * time.Second
-	// minHealthyAge is how long a stream without deliveries must last to count as healthy.
+	// minHealthyAge is the minimum lifetime of a working stream. A stream that breaks sooner
+	// without delivering a message counts as a failure.
 	minHealthyAge = 5 * time.Second
 	// After maxStreamFailures consecutive stream failures, the worker polls for a period before it
 	// tries a stream again. The period starts at minFallback and doubles each time, up to
@@ -32,7 +33,8 @@ const (
 	maxStreamFailures = 3
 	minFallback       = time.Minute
 	maxFallback       = 16 * time.Minute
-	// closeTimeout limits the wait for the server to end a half-closed stream.
+	// closeTimeout is how long the worker waits for the server to end a stream after the worker has
+	// closed its sending side.
 	closeTimeout = 2 * time.Second
 )
 
@@ -114,16 +116,16 @@ type session struct {
 	began, ended time.Time
 	lastRecv     atomic.Int64
 	delivered    bool
-	// Both fields count concurrency slots that the stream has acquired. A slot is counted in
-	// reserved until the worker requests a message for it, and then in credit until the message
-	// arrives.
+	// The worker acquires one concurrency slot for each message that it will request. The reserved
+	// field counts slots whose messages have not been requested yet. The credit field counts
+	// messages that have been requested but not yet delivered.
 	credit, reserved atomic.Int64
-	// creditUsed wakes the sending goroutine so that it grants more credit. creditGranted wakes the
-	// receiving goroutine if it is waiting to start a message that the server delivered without
-	// credit.
+	// creditUsed wakes the sending goroutine when it should request more messages. creditGranted
+	// signals that it has done so. The receiving goroutine waits for that signal if the server
+	// delivered more messages than requested.
 	creditUsed, creditGranted chan struct{}
-	// The draining channel is closed when the server reports that it is draining. The sending
-	// goroutine then half-closes the stream.
+	// The draining channel is closed when the server reports that it is shutting down. The worker
+	// then closes its sending side of the stream.
 	draining chan struct{}
 }
 
@@ -184,9 +186,9 @@ func (s *session) cause(lifetime context.Context, err error) error {
 	}
 }
 
-// send writes all of the stream's outgoing frames. It grants credit as concurrency slots become
-// free, and pings the server if the stream is silent. It half-closes the stream when the worker
-// shuts down or the server drains.
+// send writes all of the stream's outgoing frames. It requests more messages as concurrency slots
+// become free, and pings the server if the stream is silent. It closes the sending side of the
+// stream when the worker or the server shuts down.
 func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCauseFunc) {
 	r := s.run
 	req := &queueboxv1.WorkRequest{
@@ -244,9 +246,9 @@ func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCause
 	}
 }
 
-// reserve takes all free concurrency slots and adds them, and the slot that the caller just took,
-// to s.reserved. It first yields the processor, so that handlers about to finish can free their
-// slots in time for the same credit grant.
+// reserve collects concurrency slots for the next request for messages. The caller has already
+// taken one slot; reserve takes the other free slots and adds the total to s.reserved. It yields
+// the processor first, so that handlers that are about to finish can free their slots too.
 func (s *session) reserve() {
 	runtime.Gosched()
 	n := int64(1)
@@ -261,9 +263,9 @@ func (s *session) reserve() {
 	s.reserved.Add(n)
 }
 
-// grant converts the reserved slots to credit and returns the frame that grants it to the server.
-// To avoid sending one frame per message, grant returns nil until the number of reserved slots
-// reaches either a quarter of all slots or the server's unused credit.
+// grant returns a frame that requests one message for each reserved concurrency slot. To avoid
+// sending one frame per message, it returns nil until enough slots are reserved: a quarter of all
+// slots, or as many as there are requested but undelivered messages (s.credit).
 func (s *session) grant() *queueboxv1.WorkRequest {
 	n := s.reserved.Load()
 	if n == 0 || 4*n < int64(cap(s.run.slots)) && s.credit.Load() > n {
@@ -329,9 +331,9 @@ func (s *session) dispatch(ctx context.Context, deliveries []*queueboxv1.Claimed
 	return nil
 }
 
-// consumeCredit uses one credit, and the concurrency slot held for it, for a delivered message. If
-// the server delivered more messages than requested, consumeCredit waits for a free slot instead.
-// It returns false if ctx is done first.
+// consumeCredit assigns a concurrency slot to a delivered message. Normally it uses the slot that
+// was acquired when the message was requested. If the server delivered more messages than
+// requested, it waits for a free slot, and returns false if ctx is done first.
 func (s *session) consumeCredit(ctx context.Context) bool {
 	for {
 		if s.credit.Load() > 0 {

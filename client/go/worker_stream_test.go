@@ -16,7 +16,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// credits returns the size of each credit grant.
+// credits returns the number of messages that the worker asked for in each request.
 func (f *fake) credits() []int {
 	_, n := f.requested()
 	return n
@@ -115,7 +115,8 @@ func TestT5_ADrainingStreamIsReplaced(t *testing.T) {
 			if err := stream.Send(&queueboxv1.WorkResponse{Draining: true}); err != nil {
 				return true, err
 			}
-			// A draining stream still delivers messages that were already claimed.
+			// A server that is shutting down still delivers the messages that it has already
+			// claimed for the stream.
 			if err := stream.Send(f.delivery("late")); err != nil {
 				return true, err
 			}
@@ -202,9 +203,8 @@ func TestK7_CreditIsGrantedBeforeExhaustion(t *testing.T) {
 		})
 		time.Sleep(time.Second)
 		require.Equal(t, []int{100}, f.credits())
-		// The server has ten credits left. After five more messages, the worker has five free slots
-		// and the server has five credits. Equal numbers make the worker grant the free slots as
-		// new credit.
+		// Ten requested messages are still undelivered. After the worker handles five of them, it
+		// has as many free slots as undelivered messages, which makes it request five more.
 		for range 10 {
 			f.put(1)
 			time.Sleep(time.Second)
@@ -229,8 +229,8 @@ func TestK7_BusyWorkerCoalescesCredit(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Len(t, f.seen("complete"), 4000)
 		require.Equal(t, 2000, f.credits()[0])
-		// The exact number of credit frames depends on goroutine scheduling, so check only that
-		// there are far fewer frames than messages.
+		// The exact number of requests for more messages depends on goroutine scheduling, so check
+		// only that there are far fewer requests than messages.
 		require.Less(t, len(f.credits()), 1000)
 		_, err := w.end()
 		require.NoError(t, err)
@@ -324,7 +324,7 @@ func TestK7_ShutdownDoesNotWaitForConnection(t *testing.T) {
 func TestWorker_FallsBackToPolling(t *testing.T) {
 	cases := map[string]struct {
 		onWork  func(f *fake, n int, stream workServer) error
-		streams int // streams opened before the fallback
+		streams int // number of streams that the worker opens before it falls back to polling
 		within  time.Duration
 	}{
 		"an older server": {func(*fake, int, workServer) error { return status.Error(codes.Unimplemented, "no such method") }, 1, time.Second},

@@ -55,7 +55,7 @@ func TestK7_ClaimsUpToConcurrency(t *testing.T) {
 			n := now.Add(1)
 			for m := peak.Load(); n > m && !peak.CompareAndSwap(m, n); m = peak.Load() {
 			}
-			// Vary the duration so that slots are freed one at a time.
+			// Vary the duration so that the handlers finish one at a time.
 			time.Sleep(time.Duration(len(h.Message().ID)+int(h.Message().ID[1]))*time.Second + time.Minute)
 			now.Add(-1)
 			return nil

@@ -22,8 +22,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// pageBlock is a Markdown code block marked with a clitest comment. It holds commands or expected
-// output.
+// pageBlock is a code block from a Markdown document, holding shell commands or their expected
+// output. An HTML comment that starts with "clitest" marks each block to be tested.
 type pageBlock struct {
 	mark, kind, text string
 }

@@ -153,7 +153,7 @@ func helpFor(root *kong.Node, args []string) string {
 	return words.String() + "--help"
 }
 
-// usageError marks invalid input and selects exitUsage.
+// usageError wraps an error caused by invalid input, so that the program exits with code exitUsage.
 type usageError struct{ error }
 
 // printError prints err on one line and returns code. Some driver errors span several lines.

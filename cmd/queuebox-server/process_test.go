@@ -25,10 +25,11 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// hangTimeout bounds waits that normally finish quickly.
+// hangTimeout is how long a test waits before it assumes that an operation has hung.
 const hangTimeout = 30 * time.Second
 
-// If this variable is set, the test binary imitates a server whose drain never finishes.
+// asSignalHelper names an environment variable. If it is set, the test binary imitates a server
+// whose graceful shutdown never finishes.
 const asSignalHelper = "QUEUEBOX_TEST_SIGNAL_HELPER"
 
 func TestMain(m *testing.M) {
@@ -364,7 +365,8 @@ func TestMigrateTwice(t *testing.T) {
 	require.Regexp(t, `^sqlite://queuebox\.db: schema version [1-9]\d*, nothing to do$`, second.line(t))
 }
 
-// The server must refuse an empty database and suggest migrate, then start after migrate has run.
+// On an empty database, the server must refuse to start and suggest the migrate command. It must
+// start once that command has run.
 func TestServerRequiresMigration(t *testing.T) {
 	for engine, database := range map[string]func(testing.TB) string{
 		"postgres": testdb.Postgres, "mysql": testdb.MySQL, "mssql": testdb.MSSQL,

@@ -24,7 +24,7 @@ type serveCmd struct {
 	config.Options
 }
 
-// Run serves until it receives a signal, then drains.
+// Run runs the server until the process receives a signal, then shuts it down gracefully.
 func (c *serveCmd) Run(a *app) error {
 	if err := a.loader.Finish(&c.StorageOptions, &c.ConnectionOptions); err != nil {
 		return usageError{err}
@@ -146,8 +146,8 @@ type webPort struct {
 	handler http.Handler
 }
 
-// serve runs all listeners until the drain finishes. The HTTP listeners stay open during the drain
-// so that /readyz can report it.
+// serve runs the gRPC and HTTP servers until graceful shutdown finishes. The HTTP listeners stay
+// open during shutdown so that /readyz can report that the server is not ready.
 func serve(ctx context.Context, srv *server.Server, lis net.Listener, ports []webPort, logger *slog.Logger) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

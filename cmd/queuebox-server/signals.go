@@ -8,8 +8,9 @@ import (
 	"syscall"
 )
 
-// untilSignal returns a context that the first SIGINT or SIGTERM cancels. A second signal exits
-// without waiting for the drain. That is safe because abandoned leases expire.
+// untilSignal returns a context that the first SIGINT or SIGTERM cancels. A second signal exits the
+// process without waiting for graceful shutdown. That loses no messages, because unsettled messages
+// are redelivered when their leases expire.
 func untilSignal(logger *slog.Logger) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	signals := make(chan os.Signal, 2)

@@ -1,13 +1,15 @@
 // Command clienttx shows how to enqueue and complete messages inside an application's transaction
-// (E12). It stores each order together with its message, and each shipment together with the
-// completion. Some claims are revoked along the way, yet every order ships exactly once.
+// (E12). One transaction inserts an order and enqueues its message. Another inserts the shipment
+// and completes the message. The program revokes some claims to show that every order still ships
+// exactly once.
 //
 //	go run ./cmd/queuebox-server --storage sqlite:///tmp/shop.db
 //	go run ./examples/clienttx --database /tmp/shop.db
 //
 // On PostgreSQL and SQL Server, --database is the URL of the QueueBox database. On MySQL and
-// MariaDB it can be any database on the same instance. The program drops and recreates the tables
-// purchase and shipment there. It also needs the privileges in docs/guides/client-transactions.md.
+// MariaDB it can be any database on the same instance. The program drops and recreates the
+// "purchase" and "shipment" tables there. It also needs the privileges in
+// docs/guides/client-transactions.md.
 package main
 
 import (

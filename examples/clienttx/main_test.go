@@ -13,7 +13,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 
-// A lost claim must not leave a shipment row (E12).
+// If a worker loses its claim, its transaction must not insert a shipment row (E12).
 func TestEachOrderIsShippedOnce(t *testing.T) {
 	e2e.Each(t, func(t *testing.T, db *e2e.Database) {
 		server := db.Start(t)

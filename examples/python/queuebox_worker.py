@@ -147,7 +147,7 @@ class Worker:
         self._stopped.set()
         waiting = self._waiting
         if waiting is not None:
-            # The server unclaims any messages it had claimed for a cancelled call (C15).
+            # If the server already claimed messages for this call, it requeues them (C15).
             waiting.cancel()
 
     def run(self, handler, settled):
@@ -183,7 +183,7 @@ class Worker:
                 if error.code() not in RETRYABLE:
                     raise
                 self._stopped.wait(0.2)
-                continue  # Reusing claim_id replays any leases already granted.
+                continue  # With the same claim_id, the server resends any messages it claimed.
             finally:
                 self._waiting = None
             return [Claim(self, claimed) for claimed in response.messages]

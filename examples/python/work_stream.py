@@ -90,7 +90,7 @@ class Stream:
             item = pb.SettleItem(retry=pb.RetryRequest(error=repr(e), **claim))
         with self._lock:
             self._running.pop(claimed.claim_token)
-        # Settling does not restore credit, so request the next message explicitly.
+        # The server sends only as many messages as requested (credit), so request another.
         self._send(settlements=[item], credit=1)
 
     def _renew(self, stopped):

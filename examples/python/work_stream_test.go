@@ -23,7 +23,8 @@ func TestT3WorkStreamInPython(t *testing.T) {
 	f.requireMessage(queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, 1, "")
 }
 
-// Ctrl-C half-closes the stream, so settlements already sent are still acknowledged.
+// On Ctrl-C the worker closes only its sending side of the stream, so it still receives the
+// responses to settlements that it has sent.
 func TestT3WorkStreamInPythonStopsAtCtrlC(t *testing.T) {
 	f := newFixture(t)
 	cmd := exec.CommandContext(t.Context(), f.python, "work_stream.py", f.server.Addr, "python")

@@ -48,8 +48,8 @@ func TestSlowHandlerKeepsItsClaim(t *testing.T) {
 	f.requireMessage(queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, 1, "")
 }
 
-// The first response to each RPC is dropped. The worker must retry with the same claim_id (C14) and
-// token (S5), and complete the message on its first attempt.
+// The test drops the first response from each RPC method. The worker must retry with the same
+// claim_id (C14) or claim token (S5), and complete the message without a redelivery.
 func TestLostResponsesAreRetried(t *testing.T) {
 	need.Slow(t, "runs a handler for longer than its lease")
 	f := newFixture(t)
@@ -74,8 +74,8 @@ func TestExceptionRetries(t *testing.T) {
 	f.requireMessage(queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, 2, "")
 }
 
-// A worker is suspended past its lease while another completes the message. When it resumes, it
-// must report a lost claim (K2, K3, S2).
+// One worker is suspended until its lease expires, and a second worker completes the message. When
+// the first worker resumes, it must report a lost claim (K2, K3, S2).
 func TestStoppedWorkerLosesItsClaim(t *testing.T) {
 	f := newFixture(t)
 	p := f.start("stopped")

@@ -25,7 +25,8 @@ type RangeError struct {
 
 func (e *RangeError) Error() string { return e.Name + ": want " + e.Want }
 
-// Check calls o.Check. It extends a RangeError with the value and source of each option involved.
+// Check validates o. If an option is out of range, the error gives the value of each option
+// involved and where it was set.
 func (l *Loader) Check(o *Options) error {
 	err := o.Check()
 	rangeErr, ok := errors.AsType[*RangeError](err)

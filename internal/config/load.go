@@ -96,8 +96,8 @@ func (l *Loader) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag) (any,
 	return value, nil
 }
 
-// checkValue parses value before kong does, so that an error can name the variable or file key
-// instead of the flag.
+// checkValue validates a value from the environment or the configuration file before kong parses
+// it. Kong's own error would name the command-line flag, which the user did not set.
 func (l *Loader) checkValue(flag *kong.Flag, value string) error {
 	scratch := reflect.New(flag.Target.Type()).Elem()
 	if err := flag.Parse(kong.Scan().PushTyped(value, kong.FlagValueToken), scratch); err != nil {
@@ -112,8 +112,8 @@ func (l *Loader) checkValue(flag *kong.Flag, value string) error {
 	return nil
 }
 
-// load reads the environment and the file on first use. Unknown names are errors, so a typo cannot
-// silently leave an option at its default.
+// load reads the environment and the configuration file on first use. Unknown option names are
+// errors, so a typo cannot silently leave an option at its default.
 func (l *Loader) load(ctx *kong.Context) {
 	if l.loaded {
 		return
@@ -186,9 +186,9 @@ func (l *Loader) Finish(s *StorageOptions, c *ConnectionOptions) error {
 	return l.readSecretFile("listen-url", &c.ListenURL, c.ListenURLFile)
 }
 
-// readSecretFile replaces *value, the value of option NAME, with the contents of the file at path,
-// the value of option NAME-file. If both options are set, the one whose Source has the higher
-// precedence wins; equal precedence is an error.
+// readSecretFile loads a secret option, such as --storage, into *value from the file named by its
+// companion option, such as --storage-file. If both options are set, a flag overrides the
+// environment, which overrides the configuration file. Setting both in the same place is an error.
 func (l *Loader) readSecretFile(name string, value *string, path string) error {
 	file := name + "-file"
 	switch {

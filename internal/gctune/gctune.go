@@ -2,9 +2,9 @@
 // high allocation rate. With the default GOGC, a 5 MiB heap that allocates 200 MiB/s is collected
 // 40 times a second.
 //
-// A larger fixed GOGC would waste gigabytes once the heap grows. Instead, [Tune] adjusts the
-// percentage after each cycle to allow a fixed amount of allocation, the headroom. Heaps larger
-// than the headroom use the default percentage.
+// A larger fixed GOGC would waste gigabytes once the heap grows. Instead, [Tune] adjusts GOGC after
+// each collection so that the process can allocate a fixed number of bytes, called the headroom,
+// before the next one. If the live heap is larger than the headroom, Tune uses the default GOGC.
 package gctune
 
 import (
@@ -24,8 +24,9 @@ const (
 	maxPercent = 3200
 )
 
-// Tune adjusts the GC percentage for the rest of the process's life. If GOGC is set, it does
-// nothing and returns false. GOMEMLIMIT still applies.
+// Tune keeps adjusting the GC percentage so that the process can allocate about headroom bytes
+// between collections. If the GOGC environment variable is set, Tune does nothing and returns
+// false. GOMEMLIMIT still applies.
 func Tune(headroom uint64) bool {
 	if os.Getenv("GOGC") != "" {
 		return false
@@ -43,8 +44,8 @@ type tuner struct {
 	live     []metrics.Sample
 }
 
-// cycle lets the tuner run after every garbage collection. tuner.watch allocates an unreferenced
-// cycle with a finalizer, and the finalizer calls watch again.
+// cycle is a dummy object whose finalizer runs the tuner after a garbage collection. The finalizer
+// allocates another such object, so the tuner also runs after the next collection.
 type cycle struct{ t *tuner }
 
 func (t *tuner) watch() {

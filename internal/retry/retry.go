@@ -18,14 +18,15 @@ import (
 	goretry "github.com/sethvargo/go-retry"
 )
 
-// Policy describes the delays between attempts.
+// Policy describes how many times to retry an operation and how long to wait before each retry.
 type Policy struct {
 	// Delay is the wait before the first retry and must be positive. The wait doubles with each
 	// retry, up to MaxDelay. If MaxDelay is zero, the wait is constant.
 	Delay, MaxDelay time.Duration
 	// JitterPercent randomizes each delay by up to this percentage in either direction.
 	JitterPercent uint64
-	// MaxRetries limits the attempts after the first. Zero means no limit.
+	// MaxRetries is the maximum number of retries, not counting the initial try. Zero means no
+	// limit.
 	MaxRetries int
 }
 

@@ -60,8 +60,8 @@ func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ..
 	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// Retry is like [Complete] but schedules another attempt. The outcome is DEAD if no attempts
-// remain, and CANCELLED if cancellation was requested.
+// Retry is like [Complete] but schedules the message for redelivery. The outcome is DEAD if the
+// message has no delivery attempts left, and CANCELLED if its cancellation was requested.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
 	mark := clienttx.Mark{
@@ -81,8 +81,8 @@ func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errT
 	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// Enqueue adds messages to an existing queue in tx. The server ingests them within a second of the
-// commit, or immediately if tx also calls [Notify].
+// Enqueue adds messages to an existing queue as part of tx. The server picks them up within a
+// second of the commit, or immediately if tx also calls [Notify].
 //
 // Idempotency keys are checked after the commit. The server drops a duplicate, and dead-letters a
 // message that reuses a key with different content.
@@ -102,8 +102,9 @@ func Enqueue(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string, m
 	return tx.SendBatch(ctx, b).Close()
 }
 
-// Notify wakes the servers when tx commits. Call it last in a transaction that enqueues. Complete,
-// Retry and DeadLetter notify automatically.
+// Notify makes the QueueBox servers check for new messages as soon as tx commits. Call it as the
+// last step of a transaction that calls [Enqueue]. Complete, Retry and DeadLetter notify the
+// servers automatically.
 func Notify(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string) error {
 	sql, err := c.TransactionSQL(ctx, queue)
 	if err != nil || sql.Notify == "" {
@@ -113,7 +114,8 @@ func Notify(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string) er
 	return err
 }
 
-// bytes returns the result as a statement argument, which is NULL if no result was set.
+// bytes returns the value passed to WithResult as a SQL argument. It returns nil (NULL) if no
+// result was set.
 func (o *options) bytes() any {
 	if o.result == nil {
 		return nil
@@ -149,9 +151,9 @@ func (d *database) Retryable(err error) bool {
 	return ok && (pg.Code == "40001" || pg.Code == "40P01")
 }
 
-// RolledBack reports whether an error from COMMIT proves that the transaction was rolled back. Any
-// error sent by PostgreSQL does, except connection and shutdown errors, which can follow a
-// successful commit.
+// RolledBack reports whether an error from COMMIT proves that the transaction was rolled back. Most
+// errors sent by PostgreSQL prove it. Connection and shutdown errors do not, because they can
+// follow a successful commit.
 func (d *database) RolledBack(err error) bool {
 	if errors.Is(err, pgx.ErrTxCommitRollback) {
 		return true

@@ -85,9 +85,9 @@ func (d *database) Retryable(err error) bool {
 }
 
 // RolledBack reports whether an error from COMMIT proves that the transaction was rolled back. On
-// PostgreSQL, any server error does, except connection and shutdown errors. On other engines, only
-// specific error codes do. Wrongly returning false is safe, because the retry checks whether the
-// settlement was committed.
+// PostgreSQL, it returns true for server errors other than connection and shutdown errors. On other
+// engines, it returns true only for specific error codes. A false result is always safe, because
+// the caller then checks whether the settlement was committed.
 func (d *database) RolledBack(err error) bool {
 	switch state := sqlState(err); state {
 	case "":

@@ -60,8 +60,8 @@ func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ..
 	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// Retry is like [Complete] but schedules another attempt. The outcome is DEAD if no attempts
-// remain, and CANCELLED if cancellation was requested.
+// Retry is like [Complete] but schedules the message for redelivery. The outcome is DEAD if the
+// message has no delivery attempts left, and CANCELLED if its cancellation was requested.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
 	mark := clienttx.Mark{
@@ -81,8 +81,8 @@ func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errT
 	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
-// Enqueue adds messages to an existing queue in tx. The server ingests them within a second of the
-// commit; see also [Notify].
+// Enqueue adds messages to an existing queue as part of tx. The server picks them up within a
+// second of the commit; [Notify] can shorten that delay.
 //
 // Idempotency keys are checked after the commit. The server drops a duplicate, and dead-letters a
 // message that reuses a key with different content.
@@ -103,8 +103,9 @@ func Enqueue(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string, 
 	return nil
 }
 
-// Notify wakes the servers when tx commits. It does nothing on engines without notifications.
-// Complete, Retry and DeadLetter notify automatically.
+// Notify makes the QueueBox servers check for new messages as soon as tx commits. It does nothing
+// if the database does not support notifications. Complete, Retry and DeadLetter notify the servers
+// automatically.
 func Notify(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string) error {
 	statements, err := c.TransactionSQL(ctx, queue)
 	if err != nil || statements.Notify == "" {
@@ -114,7 +115,8 @@ func Notify(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string) e
 	return err
 }
 
-// bytes returns the result as a statement argument, which is NULL if no result was set.
+// bytes returns the value passed to WithResult as a SQL argument. It returns nil (NULL) if no
+// result was set.
 func (o *options) bytes() any {
 	if o.result == nil {
 		return nil

@@ -30,13 +30,13 @@ type bulkOp struct {
 }
 
 const (
-	// The batch size doubles after an RPC faster than quickBatch and halves after one slower than
-	// slowBatch. Large batches are more efficient, because the server starts each RPC's scan at the
-	// oldest message.
+	// A batch starts at firstBatch messages. Its size doubles, up to largestBatch, after an RPC
+	// faster than quickBatch, and halves after one slower than slowBatch. Large batches are more
+	// efficient, because the server starts each RPC's scan at the oldest message.
 	firstBatch, largestBatch = 1000, 1 << 20
 	quickBatch, slowBatch    = 500 * time.Millisecond, 4 * time.Second
-	// batchTries limits consecutive attempts while the server is unavailable or all remaining rows
-	// are locked.
+	// batchTries is how many times the command sends a batch before giving up, if the server is
+	// unavailable or other transactions have locked all remaining messages.
 	batchTries = 8
 )
 
@@ -119,8 +119,8 @@ func (b *bulkOp) confirm(s *session, total int64, exact bool) error {
 	return fmt.Errorf("%s: aborted", b.verb)
 }
 
-// loop runs the batches. After an interrupt it finishes the current RPC so that the reported count
-// is accurate.
+// loop processes the matching messages in batches. After an interrupt, it waits for the current RPC
+// so that it can report an accurate number of processed messages.
 func (b *bulkOp) loop(ctx context.Context, s *session, p *progress, maxCount int64) (more bool, err error) {
 	size := int64(firstBatch)
 	for idle := 0; ; {

@@ -16,7 +16,8 @@ import (
 	"github.com/queuebox/queuebox/internal/config"
 )
 
-// maxResponseBytes fits the largest configurable payload plus overhead.
+// maxResponseBytes is the gRPC response size limit. It fits the largest payload that a server can
+// be configured to accept, plus overhead.
 const maxResponseBytes = 36 << 20
 
 // connection holds the flags shared by all commands that contact a server.

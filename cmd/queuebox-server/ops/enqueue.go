@@ -62,9 +62,9 @@ func (c *enqueueCmd) Run(e *Env) error {
 	})
 }
 
-// maxBody limits how many payload bytes the command reads into memory. It exceeds the largest limit
-// that a server can have, so an oversized payload is normally rejected by the server, whose error
-// states the configured limit.
+// maxBody limits how many payload bytes the command reads into memory. It is larger than any
+// server's payload limit. This lets the server reject most oversized payloads, with an error that
+// states its actual limit.
 const maxBody = 34 << 20
 
 func (c *enqueueCmd) body(e *Env) ([]byte, error) {

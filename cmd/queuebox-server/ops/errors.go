@@ -79,7 +79,7 @@ func (s *session) transportError(st *status.Status) string {
 	what := escape(st.Message())
 	switch st.Code() {
 	case codes.Unavailable:
-		// Strip gRPC's nested prefixes from the dial error.
+		// Keep only the underlying dial error, without the text that gRPC wraps around it.
 		if _, cause, ok := strings.Cut(what, "Error while dialing: "); ok {
 			what = strings.TrimSuffix(cause, `"`)
 		}
@@ -100,7 +100,8 @@ func (s *session) transportError(st *status.Status) string {
 	}
 }
 
-// flagOf formats a request field as "--flag (field)" if a flag sets it.
+// flagOf names a request field in an error message. It returns "--flag (field)" if a command-line
+// flag sets the field, and otherwise just the field name.
 func flagOf(field string) string {
 	name := strings.TrimPrefix(strings.TrimPrefix(field, "queue."), "filter.")
 	name, _, _ = strings.Cut(name, "[")

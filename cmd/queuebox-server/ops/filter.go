@@ -27,8 +27,8 @@ type stateFlag struct {
 	State []string `group:"Filter" placeholder:"STATE" enum:"pending,processing,completed,dead,cancelled" help:"Match any of these states: pending, processing, completed, dead, cancelled."`
 }
 
-// filter builds the request filter. Relative times are resolved once, so every page or batch uses
-// the same bounds.
+// filter converts the flags to a MessageFilter. It converts relative times such as --since=2h to
+// timestamps once, so that all of the command's RPCs use the same time range.
 func (f *filterFlags) filter(ctx context.Context, s *session, states []string) (*queueboxv1.MessageFilter, error) {
 	var now time.Time
 	if f.Since.relative() || f.Before.relative() {

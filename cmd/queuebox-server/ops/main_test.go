@@ -38,7 +38,8 @@ type fixture struct {
 	t     *testing.T
 	addr  string
 	admin queueboxv1.AdminServiceClient
-	// env defaults to a non-interactive session with empty standard input.
+	// env is the environment in which commands run. By default it is non-interactive and standard
+	// input is empty.
 	env Env
 }
 

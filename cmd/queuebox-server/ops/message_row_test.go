@@ -9,8 +9,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// The REASON column combines the dead reason and the reason code, but omits a code that repeats the
-// dead reason. A redriven message has no dead reason, so only its code is shown.
+// The REASON column shows a message's DeadReason and ReasonCode, but omits the code if both say the
+// same thing. Redriving a message clears its DeadReason, so the column then shows only the code.
 func TestMessageRowReason(t *testing.T) {
 	t.Parallel()
 	for want, m := range map[string]*queueboxv1.Message{

@@ -25,10 +25,11 @@ type messagesListCmd struct {
 	connection
 }
 
-// listPage is the server's maximum page size.
+// listPage is the maximum number of results that the server returns from one list RPC.
 const listPage = 1000
 
-// Run lists messages page by page; no more than one page is in memory.
+// Run lists the matching messages. To limit memory use, it prints each page of results before it
+// fetches the next.
 func (c *messagesListCmd) Run(e *Env) error {
 	if c.Limit <= 0 {
 		return UsageError{fmt.Errorf("--limit: want 1 or more, got %d", c.Limit)}
@@ -101,7 +102,8 @@ func (c *messagesListCmd) show(s *session, t *table, page []*queueboxv1.Message,
 const errorRunes = 60
 
 func messageRow(m *queueboxv1.Message, now time.Time) []string {
-	// A redriven message keeps its reason code but has no dead reason.
+	// A message can have a ReasonCode without a DeadReason, because redriving it clears only the
+	// DeadReason.
 	reason := deadName(m.GetDeadReason())
 	switch code := m.GetReasonCode(); {
 	case code == "" || strings.EqualFold(strings.ReplaceAll(reason, "-", "_"), code):

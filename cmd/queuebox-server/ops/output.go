@@ -32,7 +32,7 @@ func jsonLine(m proto.Message) ([]byte, error) {
 	return line.Bytes(), nil
 }
 
-// print writes a message as one line of JSON.
+// print writes m to standard output as one line of JSON.
 func (s *session) print(m proto.Message) error {
 	line, err := jsonLine(m)
 	if err != nil {

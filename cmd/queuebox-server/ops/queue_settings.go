@@ -27,7 +27,8 @@ type settingsFlags struct {
 	MaxMessages        *int64         `group:"Settings" placeholder:"N" help:"Maximum number of unfinished messages. 0 means unlimited."`
 }
 
-// setting links a flag to its Queue field and update mask path.
+// setting describes one queue setting: its command-line flag, the Queue field that the flag sets,
+// and that field's path in the UpdateQueue field mask.
 type setting struct {
 	flag  string
 	field string

@@ -148,8 +148,8 @@ type queuesUpdateCmd struct {
 	connection
 }
 
-// updateTries is how many times the command tries to change a retry policy while concurrent updates
-// keep changing the queue's etag.
+// updateTries is how many times the command tries to update a queue's retry policy. It tries again
+// if another client changed the queue after the command read the current policy.
 const updateTries = 5
 
 // Run changes settings and shows the queue.

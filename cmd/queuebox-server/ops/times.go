@@ -11,7 +11,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// timeFlag is an RFC 3339 timestamp or a duration, such as 2h, relative to the database clock.
+// timeFlag is a flag value that specifies a time. It is either an RFC 3339 timestamp or an offset,
+// such as 2h, from the database's current time.
 type timeFlag struct {
 	text   string
 	at     time.Time

@@ -63,7 +63,8 @@ func startDownstream(ctx context.Context) (*downstream, error) {
 
 func (d *downstream) close() { _ = d.server.Close() }
 
-// handle accepts or fails a delivery according to the failures table.
+// handle responds to a webhook request. It fails each webhook as many times as the failures map
+// specifies for its event type, and then accepts it.
 func (d *downstream) handle(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err != nil {
 		http.Error(w, "body", http.StatusBadRequest)
@@ -88,7 +89,8 @@ func (d *downstream) handle(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// deliveryKey combines the queue and idempotency key. A real service would deduplicate on this key.
+// deliveryKey identifies a webhook by its queue name and X-GitHub-Delivery header. A real service
+// would use this value to detect duplicates.
 func deliveryKey(r *http.Request) string {
 	return r.PathValue("queue") + " " + r.Header.Get("X-Github-Delivery")
 }
@@ -124,7 +126,7 @@ func (d *downstream) awaitHeld(ctx context.Context, name string) error {
 	}
 }
 
-// duplicates counts a queue's deliveries that were accepted more than once.
+// duplicates returns how many webhooks from the queue the service accepted more than once.
 func (d *downstream) duplicates(queue string) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,10 +1,10 @@
 // Command demo starts a server on a temporary SQLite file and processes sample webhooks. It shows
-// deduplication, retries, dead letters, and the fencing of workers that are paused past their
-// leases. It verifies every outcome and cleans up afterwards.
+// deduplication, retries and dead letters. It also shows that a paused worker cannot complete a
+// message after its lease has expired. It verifies every outcome and cleans up afterward.
 //
 //	go run ./examples/webhooks/demo
 //
-// Only Go is required. A Python worker joins in if grpcio is installed; see ../README.md.
+// Only Go is required. A Python worker also runs if grpcio is installed; see ../README.md.
 package main
 
 import (

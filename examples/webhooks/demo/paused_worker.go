@@ -10,10 +10,10 @@ import (
 	"github.com/queuebox/queuebox/examples/webhooks/internal/webhook"
 )
 
-// pausedWorker demonstrates fencing. Workers A and C each claim a message and are suspended past
-// their leases, so worker B claims and completes both messages. A uses raw stubs and sends a stale
-// Complete, which the server rejects. C uses the Go client, which detects the expiry and sends
-// nothing.
+// pausedWorker shows that a worker cannot complete a message after losing its claim. Workers A and
+// C each claim a message and are suspended until their leases expire. Worker B then claims and
+// completes both messages. Worker A uses the generated gRPC stubs and sends a late Complete, which
+// the server rejects. Worker C uses the Go client, which detects the expiry and sends nothing.
 func (d *demo) pausedWorker(ctx context.Context) error {
 	out, err := run(ctx, d.root, filepath.Join(d.tmp, "producer"), "-server", d.address, "-queue", pausedQueue, "-event", "pull_request", "-limit", "2")
 	if err != nil {
@@ -21,8 +21,8 @@ func (d *demo) pausedWorker(ctx context.Context) error {
 	}
 	d.logf("producer: %s", out)
 
-	// Start worker C first. Worker A does not renew its lease, so if C started second and slowly,
-	// it could claim A's message.
+	// Start worker C first. Worker A does not renew its lease, so in the opposite order A's lease
+	// could expire while C was starting, and C would claim A's message.
 	client, err := d.startPaused(ctx, "worker-C", "-client")
 	if err != nil {
 		return err
@@ -93,7 +93,8 @@ func (d *demo) startPaused(ctx context.Context, name string, args ...string) (*p
 	return p, d.downstream.awaitHeld(ctx, name)
 }
 
-// expected returns the outcome that a delivery in the main queue should reach.
+// expected returns the final state, number of delivery attempts and dead-letter reason code that a
+// sample webhook should have in the "webhooks" queue.
 func expected(delivery webhook.Delivery) (outcome string, attempts int32, code string) {
 	if _, err := webhook.Parse(delivery.Event, delivery.ContentType, delivery.Body); err != nil {
 		return "dead: rejected", 1, strings.SplitN(err.Error(), ":", 2)[0]

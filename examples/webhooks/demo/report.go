@@ -14,7 +14,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// report accumulates worker totals and check results.
+// report collects the number of messages that each worker completed and the results of the demo's
+// checks.
 type report struct {
 	checks   int
 	failed   []string
@@ -31,7 +32,8 @@ func (r *report) check(ok bool, format string, args ...any) {
 	}
 }
 
-// count merges one worker's counts into the report and returns their sum.
+// count adds one worker's completion counts to the report and returns the number of messages that
+// the worker completed.
 func (r *report) count(worker string, counts map[string]int) int {
 	if r.counts == nil {
 		r.counts, r.byWorker = map[string]int{}, map[string]int{}
@@ -111,7 +113,8 @@ func outcomeOf(m *queueboxv1.Message) (outcome, lastError string) {
 	}
 }
 
-// printCounts prints the workers' counts and checks them against wanted.
+// printCounts prints the number of completed webhooks for each repository and event type, and
+// checks the numbers against wanted.
 func (d *demo) printCounts(wanted map[string]int) {
 	events := map[string][]string{}
 	for key, n := range d.report.counts {

@@ -14,7 +14,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// workerProcess is a running worker. It writes its totals to the counts file on exit.
+// workerProcess is a running worker. On exit, it writes its completion counts to the file named by
+// the counts field.
 type workerProcess struct {
 	*process
 	counts string
@@ -134,7 +135,8 @@ func (d *demo) awaitFinished(ctx context.Context, name string, n int) error {
 	}
 }
 
-// messages lists a queue's messages, oldest first. The samples fit in one page.
+// messages lists a queue's messages, oldest first. The demo has few enough messages for one
+// ListMessages call.
 func (d *demo) messages(ctx context.Context, name string) ([]*queueboxv1.Message, error) {
 	page, err := d.admin.ListMessages(ctx, &queueboxv1.ListMessagesRequest{Queue: name, PageSize: 1000})
 	if err != nil {

@@ -1,6 +1,7 @@
-// Command pausedworker claims, processes and completes one message. The demo suspends it past its
-// lease to show fencing. By default it uses the generated stubs and ignores the lease, so its stale
-// Complete reaches the server. With -client it uses the Go client, which detects the expiry.
+// Command pausedworker claims, processes and completes one message. The demo suspends it until its
+// lease expires, to show that it can then no longer complete the message. By default it uses the
+// generated gRPC stubs and sends Complete anyway, which the server rejects. With -client it uses
+// the Go client, which detects the expiry and sends nothing.
 package main
 
 import (

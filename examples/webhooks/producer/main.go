@@ -1,4 +1,4 @@
-// Command producer enqueues the sample webhooks. It uses each delivery ID as the idempotency key,
+// Command producer enqueues the sample webhooks. It uses each webhook's ID as the idempotency key,
 // so running it again creates no duplicates (E1).
 package main
 

@@ -73,7 +73,7 @@ func run(ctx context.Context, o options, out io.Writer) error {
 	return p.save(o.counts)
 }
 
-// processor holds the handler's dependencies and counts.
+// processor handles webhook messages and counts those that it completes.
 type processor struct {
 	downstream webhook.Downstream
 	out        io.Writer

@@ -45,24 +45,25 @@ type DB interface {
 	RolledBack(err error) bool
 }
 
-// Mark describes the SQL statement that writes a settlement mark. Statement selects the SQL text.
-// Args holds the statement's arguments after the first two, which are the message ID and claim
-// token.
+// Mark describes the SQL statement that settles a claim by recording the outcome in the message's
+// row. Statement selects the SQL text. The statement's first two arguments are always the message
+// ID and claim token; Args holds the rest.
 type Mark struct {
 	Statement func(queuebox.TransactionSQL) string
 	Args      []any
 }
 
-// Settle stops lease renewal, then writes the settlement mark and runs the application's callback
-// in one transaction. Writing the mark first locks the message row, so no other worker can claim
-// the message during the callback. If the settlement statement matches no row, Settle rolls back
-// and returns ErrClaimLost.
+// Settle stops lease renewal, then runs the settlement statement m and the application's callback
+// in one transaction. The statement runs first and locks the message row, so no other worker can
+// claim the message during the callback. If the statement matches no row, Settle rolls back and
+// returns ErrClaimLost.
 func Settle(ctx context.Context, db DB, h *queuebox.Handle, m Mark, notify bool) (queuebox.Settled, error) {
 	s, err := h.Detach()
 	if err != nil {
 		return queuebox.Settled{}, err
 	}
-	// Resume renewal if the callback panics.
+	// Resume lease renewal if the callback panics. Resume does nothing once a result has been
+	// recorded.
 	defer s.Resume()
 	sql, err := s.Client().TransactionSQL(ctx, s.Queue())
 	if err != nil {

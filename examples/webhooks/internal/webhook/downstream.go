@@ -8,14 +8,14 @@ import (
 	"net/http"
 )
 
-// Downstream is a client for the service that receives the webhooks. Delivery is at least once, so
-// each request includes the delivery ID for deduplication.
+// Downstream is a client for the service that receives the webhooks. A webhook may be posted more
+// than once, so each request includes the webhook's ID for deduplication.
 type Downstream struct {
 	URL    string
 	Client *http.Client
 }
 
-// Post forwards one delivery. Any status other than 204 is an error.
+// Post forwards one webhook to the service. Any HTTP status other than 204 is an error.
 func (d Downstream) Post(ctx context.Context, id, event string, body []byte) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, d.URL, bytes.NewReader(body))
 	if err != nil {

@@ -29,7 +29,8 @@ func Samples() []Delivery {
 		valid("star", repository, `"action": "created"`)
 	}
 
-	// The demo's downstream service fails these event types one or more times.
+	// The demo's downstream service returns an error at least once for each of these event types,
+	// which causes retries.
 	valid("workflow_run", "acme/api", `"action": "completed", "workflow_run": {"conclusion": "success"}`)
 	valid("release", "acme/api", `"action": "published", "release": {"tag_name": "v1.4.0"}`)
 	valid("deployment_status", "acme/web", `"deployment_status": {"state": "success"}`)

@@ -1,5 +1,4 @@
-// Package webhook provides the sample deliveries, parser and HTTP client shared by the demo
-// programs.
+// Package webhook provides the sample webhooks, parser and HTTP client shared by the demo programs.
 package webhook
 
 import (
@@ -9,7 +8,7 @@ import (
 	"mime"
 )
 
-// Message attributes that carry the delivery's HTTP headers.
+// Names of the message attributes that carry a webhook's HTTP headers.
 const (
 	AttributeEvent    = "x-github-event"
 	AttributeDelivery = "x-github-delivery"
@@ -23,7 +22,7 @@ const (
 	CodeMissingRepository = "missing_repository"
 )
 
-// Event is a parsed delivery.
+// Event is a parsed webhook.
 type Event struct {
 	Name       string
 	Repository string
@@ -40,7 +39,7 @@ func (e *RejectError) Error() string { return e.Code + ": " + e.Err.Error() }
 // Unwrap returns the cause.
 func (e *RejectError) Unwrap() error { return e.Err }
 
-// Parse validates a delivery and extracts its repository. Every error is a *RejectError.
+// Parse validates a webhook and extracts its repository name. Every error is a *RejectError.
 func Parse(name, contentType string, body []byte) (Event, error) {
 	reject := func(code string, err error) (Event, error) {
 		return Event{}, &RejectError{Code: code, Err: err}
