@@ -16,14 +16,15 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 
-// cycler enqueues and claims messages through one layer, storage or gRPC.
+// cycler enqueues and claims messages. It lets the same benchmark call either the storage layer or
+// the gRPC API.
 type cycler interface {
 	enqueue(ctx context.Context, n int) error
 	// claim claims up to n messages.
 	claim(ctx context.Context, n int) (claimed batch, err error)
 }
 
-// batch is the result of one claim.
+// batch holds the messages that one claim request returned.
 type batch interface {
 	size() int
 	complete(ctx context.Context) error
@@ -107,7 +108,8 @@ func run(b *testing.B, db *e2e.Database, connect func(caller int) cycler, size, 
 				fail("enqueue", err)
 				return
 			}
-			// Callers claim each other's messages, so a claim may return a partial batch.
+			// Other callers may claim some of these messages. Keep claiming until this caller has
+			// received a full batch.
 			for left := size; left > 0; {
 				var got batch
 				err := claim.time(func() (err error) {

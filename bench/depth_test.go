@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// depth describes a large set of unclaimable messages that must not slow down claims (C12, O8).
+// depth is one case of BenchmarkClaimDepth. It fills a queue with messages that cannot be claimed,
+// which must not slow down claims of other messages (C12, O8).
 type depth struct {
 	name string
 	fill func(b *testing.B, d *fixture)
@@ -36,8 +37,8 @@ func depths() []depth {
 		}},
 		{name: "one-key-200k", fill: func(b *testing.B, d *fixture) {
 			b.Helper()
-			// Lease the head of the ordering key, so that its other messages stay parked. Their
-			// priority is higher than that of the messages that the benchmark claims.
+			// Claim the first message of the ordering key, so that all the others stay blocked
+			// behind it. They have a higher priority than the messages that the benchmark claims.
 			d.enqueue(b, 200_000, storage.NewMessage{OrderingKey: "one", Priority: 5})
 			d.lease(b, 1)
 		}},
@@ -94,7 +95,7 @@ func (d *fixture) enqueue(b *testing.B, n int, m storage.NewMessage) {
 	}
 }
 
-// lease claims n messages for ten hours.
+// lease claims n messages with a ten-hour lease.
 func (d *fixture) lease(b *testing.B, n int) {
 	b.Helper()
 	for n > 0 {

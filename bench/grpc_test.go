@@ -14,7 +14,8 @@ var payload = make([]byte, 100)
 
 const queueName = "bench"
 
-// overGRPC starts a server and returns a function that creates a gRPC cycler for each caller.
+// overGRPC starts a server and returns a function that creates a gRPC benchmark client for each
+// caller.
 func overGRPC(b *testing.B, db *e2e.Database) func(int) cycler {
 	b.Helper()
 	return serverOver(b, db)
@@ -26,7 +27,8 @@ func serverOver(b *testing.B, db *e2e.Database, args ...string) func(int) cycler
 	return callersOf(b, db.Start(b, args...))
 }
 
-// callersOf returns cyclers that share four connections to s.
+// callersOf returns a function that creates a benchmark client for each caller. The clients share
+// four connections to s.
 func callersOf(b *testing.B, s *e2e.Server) func(int) cycler {
 	b.Helper()
 	conns := make([]*e2e.Client, 4)

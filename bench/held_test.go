@@ -21,10 +21,10 @@ import (
 // duration. The benchmark is opt-in because a slowdown takes minutes to appear.
 const envHeldDuration = "QUEUEBOX_BENCH_HELD"
 
-// BenchmarkHeldSnapshot checks whether claims slow down over time, with and without another session
-// holding a snapshot. It sends 3,000 messages per second through a server; 40% of them use one of
-// 400 ordering keys. For each interval it logs throughput, claim latency and the most expensive
-// statements.
+// BenchmarkHeldSnapshot checks whether claims slow down over time, with and without a long-running
+// transaction that keeps PostgreSQL from removing old row versions. It sends 3,000 messages per
+// second through a server; 40% of them use one of 400 ordering keys. It periodically logs
+// throughput, claim latency and the most expensive statements.
 func BenchmarkHeldSnapshot(b *testing.B) {
 	length, err := time.ParseDuration(os.Getenv(envHeldDuration))
 	if err != nil {

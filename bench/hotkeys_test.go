@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// BenchmarkHotKeys drains eight ordering keys with eight unary workers, with and without request
-// batching. At most eight messages can be in flight.
+// BenchmarkHotKeys processes messages that share only eight ordering keys, so at most eight can be
+// claimed at once. It runs eight workers that use unary RPCs, with and without request batching.
 func BenchmarkHotKeys(b *testing.B) {
 	const keys = 8
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL} {

@@ -18,7 +18,7 @@ import (
 const million = 1_000_000
 
 // BenchmarkOperator runs CLI commands against a queue with a million dead messages. client-MB is
-// the command's peak memory, and server-MB is the server's memory afterwards.
+// the command's peak memory, and server-MB is the server's memory afterward.
 func BenchmarkOperator(b *testing.B) {
 	for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
 		b.Run("engine="+engine, func(all *testing.B) {

@@ -43,8 +43,9 @@ type price struct {
 	keys  int
 	size  int
 	next  int // counter that selects the next message's ordering key
-	// cursor is the scan cursor for the next claim. It stays nil if messages have ordering keys,
-	// because a promoted message can sort before the cursor.
+	// cursor is the index position at which the next claim starts scanning. It stays nil if
+	// messages have ordering keys, because a newly unblocked message can sort before the cursor and
+	// would be skipped.
 	cursor []storage.ScanCursor
 	pids   []int
 	// sessions and process map each step (enqueue, claim, complete) to the CPU time used by

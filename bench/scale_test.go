@@ -97,7 +97,8 @@ func (d *fixture) insertChunks(b *testing.B, n int, text string) {
 	}
 }
 
-// claimFrom is like claim, but also returns the next scan cursor.
+// claimFrom is like claim, but also returns the cursor at which the next claim should start
+// scanning.
 func (d *fixture) claimFrom(b *testing.B, cursor []storage.ScanCursor) (time.Duration, []storage.ScanCursor) {
 	b.Helper()
 	start := time.Now()
@@ -158,7 +159,8 @@ func scaleClaim(b *testing.B, layer string, over [2]func() time.Duration) {
 	}
 }
 
-// scaleMaintenance reports the latency of sweeps, retention and counting.
+// scaleMaintenance reports the latency of three background jobs: sweeping undeliverable messages,
+// deleting messages past their retention and counting messages.
 func scaleMaintenance(b *testing.B, d *fixture) {
 	b.Helper()
 	timed := func(do func(ctx context.Context) error) time.Duration {

@@ -31,7 +31,8 @@ func openQueue(b *testing.B, db *e2e.Database, conns int, kept time.Duration) (s
 	return store, q.ID
 }
 
-// overStorage returns cyclers that call the store directly, without gRPC or request batching.
+// overStorage returns a function that creates a benchmark client for each caller. The clients call
+// the store directly, without gRPC or request batching.
 func overStorage(b *testing.B, db *e2e.Database) func(int) cycler {
 	b.Helper()
 	store, queue := openQueue(b, db, 16, time.Hour)

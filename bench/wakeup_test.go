@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// BenchmarkWakeUp measures the time from the start of an Enqueue (W1) or RevokeClaim (T6) request
-// until an idle worker receives the delivery or signal. If there are two replicas, the worker
+// BenchmarkWakeUp measures how soon an idle worker receives a message after Enqueue is called (W1),
+// and a revocation signal after RevokeClaim is called (T6). If there are two replicas, the worker
 // connects to one and the requests go to the other.
 func BenchmarkWakeUp(b *testing.B) {
 	for _, engine := range e2e.Engines() {
@@ -46,7 +46,8 @@ func wakeUp(b *testing.B, worker, caller *e2e.Client) {
 		require.NoError(b, stream.Send(&queueboxv1.WorkRequest{Credit: 1}))
 		time.Sleep(5 * time.Millisecond) // let the server find the queue empty
 		start := time.Now()
-		// With one attempt, the revocation dead-letters the message and leaves the queue empty.
+		// MaxAttempts is 1, so revoking the claim dead-letters the message and leaves the queue
+		// empty.
 		out, err := caller.Enqueue(b.Context(), &queueboxv1.EnqueueRequest{Queue: queueName, Payload: payload, MaxAttempts: 1})
 		require.NoError(b, err)
 		require.Len(b, receive("delivery", start).GetDeliveries(), 1)

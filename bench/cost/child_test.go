@@ -167,7 +167,8 @@ type process struct {
 	addresses
 }
 
-// start starts a child with the given role. The child exits when the test ends.
+// start runs the test binary as a child process that serves QueueBox or the echo service, depending
+// on role. The child exits when the test ends.
 func start(tb testing.TB, role string, pause time.Duration) *process {
 	tb.Helper()
 	self, err := os.Executable()
@@ -251,7 +252,7 @@ func (p *process) profile(tb testing.TB, name string, load func()) {
 	}
 }
 
-// heap saves the child's heap profile if profilesVariable is set.
+// heap saves the child process's heap profile if QUEUEBOX_TEST_COST_PROFILES is set.
 func (p *process) heap(tb testing.TB, name string) {
 	tb.Helper()
 	if dir := os.Getenv(profilesVariable); dir != "" {

@@ -19,7 +19,8 @@ import (
 const (
 	connections = 4
 	queueName   = "bench"
-	// pause approximates the duration of a batched statement on a local database.
+	// pause is the simulated latency of the in-memory store. It approximates a batched statement on
+	// a local database.
 	pause = time.Millisecond
 )
 
@@ -42,7 +43,7 @@ func dial(tb testing.TB, addr string) []*grpc.ClientConn {
 // cycle is one iteration of a caller's workload.
 type cycle func(ctx context.Context, conn *grpc.ClientConn) error
 
-// drive distributes n cycles among the callers and returns the elapsed time.
+// drive calls run a total of n times from concurrent goroutines and returns the elapsed time.
 func drive(b *testing.B, conns []*grpc.ClientConn, callers, n int, run cycle) time.Duration {
 	b.Helper()
 	var (

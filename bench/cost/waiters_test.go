@@ -21,8 +21,8 @@ const (
 	maxRSS  = 250_000_000
 )
 
-// The server's resident memory must stay below 250 MB with 1,000 Heartbeat streams and 10,000
-// waiting claims, 1,000 of which are Work streams.
+// The server's resident memory must stay below 250 MB while it serves 1,000 Heartbeat streams,
+// 1,000 idle Work streams and 9,000 waiting Claim requests.
 func TestMemoryOfWaitersAndStreams(t *testing.T) {
 	need.Slow(t, "opens 11,000 concurrent calls")
 	if runtime.GOOS != "linux" {

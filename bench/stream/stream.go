@@ -18,12 +18,12 @@ type Load struct {
 	Queue string
 	// Window is how many messages each stream may hold at a time.
 	Window int
-	// Frames is the maximum number of unacknowledged settlement frames on each stream.
+	// Frames is the maximum number of settlement requests that may await a response on each stream.
 	Frames int
 }
 
 // Run opens one stream per connection and completes n messages. It returns the mean number of
-// deliveries and of settlements per frame.
+// deliveries per stream response and of settlements per stream request.
 func (l Load) Run(ctx context.Context, conns []*grpc.ClientConn, n int) (deliveries, settlements float64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -121,8 +121,8 @@ func (s *stream) receive(context.Context) error {
 	}
 }
 
-// settle sends the pending completions and grants one credit for each. While Load.Frames frames are
-// unacknowledged, it waits and lets completions accumulate.
+// settle sends the pending completions and requests one new message for each. When the number of
+// unacknowledged requests reaches Load.Frames, it waits and lets completions accumulate.
 func (s *stream) settle(ctx context.Context) error {
 	sequence := int64(0)
 	for {

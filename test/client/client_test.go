@@ -213,7 +213,8 @@ func TestK2_PartitionedWorkerLosesClaim(t *testing.T) {
 	w.proxy.BlackHole(true)
 
 	h2 := claimOne(t, other, 10*time.Second)
-	// The K2 tests in client/go check the exact deadline in virtual time.
+	// Check only that the handle's context is eventually canceled. The tests for rule K2 in
+	// client/go check the exact deadline with a fake clock.
 	require.Eventually(t, func() bool { return h.Context().Err() != nil }, hangTimeout, 10*time.Millisecond)
 	require.ErrorIs(t, context.Cause(h.Context()), queuebox.ErrClaimLost)
 	var e *queuebox.Error

@@ -9,8 +9,8 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
-// The connection drops between the commit and the response. The retry must return the original
-// follow-up IDs without enqueuing duplicates.
+// The connection drops after a completion commits but before its response arrives. The retried
+// request must return the IDs of the original follow-up messages without enqueuing duplicates.
 func TestS10_RetryDoesNotDuplicateFollowUps(t *testing.T) {
 	w := newFixture(t)
 	c := w.dial(t, w.proxy.Addr())

@@ -44,7 +44,7 @@ func (h *hooks) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 	return r, err
 }
 
-// onClaim calls f once, after the next non-empty claim.
+// onClaim arranges for f to be called once, after the next claim that returns messages.
 func (h *hooks) onClaim(f func([]storage.Claimed)) {
 	var done atomic.Bool
 	hook := func(r storage.ClaimResult) {
@@ -57,7 +57,7 @@ func (h *hooks) onClaim(f func([]storage.Claimed)) {
 	h.claimed.Store(&hook)
 }
 
-// onSettle calls f once, after the next committed settlement.
+// onSettle arranges for f to be called once, after the next settlement commits.
 func (h *hooks) onSettle(f func()) {
 	var done atomic.Bool
 	hook := func(r storage.SettleResult) {

@@ -134,8 +134,8 @@ func TestK7_StreamShutdownUsesNoAttempt(t *testing.T) {
 	w := newFixture(t)
 	c := w.dial(t, w.addr)
 	var ids []string
-	// Stop each worker while messages are in transit. With one-hour leases, the queue drains only
-	// if every shutdown releases its messages.
+	// Stop each worker while the server is still sending it messages. Leases last an hour, so the
+	// test can finish only if each worker releases its unhandled messages at shutdown.
 	for i := range 5 {
 		ids = append(ids, w.fill(t, c, 200)...)
 		var seen atomic.Int32

@@ -20,7 +20,8 @@ var (
 	citedPage    = regexp.MustCompile(`\bdocs/[\w/-]+\.md`)
 )
 
-// TestLinksResolve checks relative links in Markdown files and the pages that source files cite.
+// TestLinksResolve checks that relative links in Markdown files, and documentation paths mentioned
+// in source files, point to existing targets.
 func TestLinksResolve(t *testing.T) {
 	repo, checked := os.DirFS(root), 0
 	check := func(from, target, anchor string) {
@@ -57,7 +58,7 @@ func TestLinksResolve(t *testing.T) {
 	require.Positive(t, checked)
 }
 
-// anchors returns the URL fragments of a page's headings.
+// anchors returns the URL fragment of each heading in a Markdown document.
 func anchors(page string) []string {
 	var fragments []string
 	for _, h := range heading.FindAllStringSubmatch(page, -1) {

@@ -41,7 +41,8 @@ func readFile(t *testing.T, name string) string {
 	return string(content)
 }
 
-// snippets concatenates the code blocks of a page that follow a <!-- doctest: kind --> marker.
+// snippets concatenates the code blocks that follow a <!-- doctest: kind --> marker in the named
+// Markdown file.
 func snippets(t *testing.T, name, kind string) string {
 	t.Helper()
 	page, marker := readFile(t, name), "<!-- doctest: "+kind+" -->"

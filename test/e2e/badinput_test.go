@@ -25,7 +25,8 @@ type badInput struct {
 	want Want
 }
 
-// invalid expects an INVALID_ARGUMENT error whose BadRequest detail names field.
+// invalid describes an expected INVALID_ARGUMENT error whose BadRequest detail names the given
+// field.
 func invalid(field string) Want {
 	return Want{Code: codes.InvalidArgument, Reason: "INVALID_ARGUMENT", Field: field}
 }
@@ -466,8 +467,8 @@ func badAdminInputs(c *Client, id string) []badInput {
 	return all
 }
 
-// badFollowUps returns completions that contain an invalid follow-up. The server must reject the
-// whole completion and leave the claim held (S10).
+// badFollowUps returns completion requests that try to enqueue an invalid follow-up message. The
+// server must reject the whole request, and the worker must keep its claim (S10).
 func badFollowUps(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []badInput {
 	var all []badInput
 	for name, tc := range map[string]struct {

@@ -17,9 +17,9 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// maxBatchedStatements is the number of SQL statements per message, including BEGIN and COMMIT,
-// that 256 unary callers may cause. It is above the benchmark target of 0.2 because batch sizes
-// vary with machine load. Without batching, a message takes more than 2 statements.
+// maxBatchedStatements is the maximum average number of SQL statements per message, including BEGIN
+// and COMMIT, with 256 concurrent unary callers. It is above the benchmark target of 0.2 because
+// batch sizes vary with machine load. Without batching, a message takes more than 2 statements.
 const maxBatchedStatements = 0.3
 
 // Although each message takes three unary RPCs, batching must keep the average below one SQL
@@ -80,8 +80,8 @@ func TestBatchingReducesStatements(t *testing.T) {
 	}
 }
 
-// Among 100 concurrent completions, a stale, an unknown and a malformed request each get their own
-// error. The rest succeed.
+// Three of 100 concurrent Complete requests are invalid: one has a stale token, one names an
+// unknown message and one is malformed. Each must get its own error, and the rest must succeed.
 func TestS11ConcurrentCallersGetIndependentResults(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -123,8 +123,8 @@ func TestS11ConcurrentCallersGetIndependentResults(t *testing.T) {
 
 var reusedKey = Want{Code: codes.AlreadyExists, Reason: "IDEMPOTENCY_KEY_REUSED"}
 
-// A reused idempotency key fails only its own request, even when that request is batched with valid
-// ones.
+// An Enqueue request that reuses an idempotency key with a different payload must fail, without
+// affecting the valid requests in the same batch.
 func TestE3AmongConcurrentCallers(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)

@@ -117,7 +117,7 @@ func TestClaim(t *testing.T) {
 			seen := map[string]bool{}
 			var mu sync.Mutex
 			var wg sync.WaitGroup
-			for range 4 { // the limit must also hold for batched claims
+			for range 4 { // the response size limit must also hold when concurrent claims are batched
 				wg.Go(func() {
 					for {
 						out, err := c.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: "c13", MaxMessages: 1000, LeaseMs: 3_600_000, WaitMs: 500})
@@ -240,7 +240,8 @@ func TestC15DisconnectedCaller(t *testing.T) {
 			out *queueboxv1.ClaimResponse
 			err error
 		}
-		// leave starts a Claim on a new connection and returns two ways to abandon it.
+		// leave starts a Claim RPC on a new connection. It returns a function that cancels the RPC,
+		// a function that closes the connection, and a channel for the result.
 		leave := func(queue string) (cancel, disconnect func(), responses <-chan response) {
 			leaver := Dial(t, s.Addr)
 			ctx, stop := context.WithCancel(t.Context())

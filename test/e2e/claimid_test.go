@@ -12,7 +12,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// sameClaims fails the test unless both responses contain the same leases.
+// sameClaims fails the test unless both responses contain the same messages, claim tokens and lease
+// expiry times.
 func sameClaims(t *testing.T, want, got *queueboxv1.ClaimResponse) {
 	t.Helper()
 	require.Len(t, got.GetMessages(), len(want.GetMessages()))
@@ -136,8 +137,8 @@ func TestC14ClaimID(t *testing.T) {
 				enqueue(t, c, "unclaim", "x")
 				out := claimWith(t, c, req)
 				if out.GetReplayed() && len(out.GetMessages()) == 0 {
-					// The server unclaimed the message before the replay arrived, so claim it
-					// again.
+					// The server undid the canceled request's claim before the retry arrived. Claim
+					// the message again with a new claim id.
 					req.ClaimId = newClaimID()
 					out = claimWith(t, c, req)
 				}
@@ -152,7 +153,8 @@ func TestC14ClaimID(t *testing.T) {
 	})
 }
 
-// A claim can be replayed on another replica after the original one is killed.
+// After a replica is killed, retrying a Claim request with the same claim id on another replica
+// must return the original claims.
 func TestC14ReplayOnAnotherReplica(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)

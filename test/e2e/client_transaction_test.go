@@ -14,7 +14,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// clientTxStatements returns the client transaction SQL for queue "q", by statement name.
+// clientTxStatements returns the SQL that an application runs in its own transaction to enqueue or
+// settle messages in queue "q". The map is keyed by statement name.
 func clientTxStatements(t *testing.T, c *Client) map[string]*queueboxv1.TransactionSql {
 	t.Helper()
 	got, err := c.Admin.GetTransactionSql(callContext(t), &queueboxv1.GetTransactionSqlRequest{Queue: "q"})
@@ -88,8 +89,8 @@ func TestE12OverTwoServers(t *testing.T) {
 	})
 }
 
-// A client transaction that commits while no server is running is processed by the next server to
-// start.
+// An application may commit queue operations in its own transaction while no server is running. The
+// next server to start must process them.
 func TestD4AKilledServerLeavesMarksForTheNextOne(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first := db.Start(t, shortLeases)

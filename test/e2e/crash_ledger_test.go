@@ -13,7 +13,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// The acknowledged outcomes of a delivery.
+// Values of delivered.did, which records the settlement that the server acknowledged for a
+// delivery.
 const (
 	didNothing = iota // the claim was abandoned or lost
 	didComplete
@@ -153,11 +154,12 @@ func (l *ledger) settled(m *queueboxv1.ClaimedMessage, did int, at time.Time) {
 	l.finished[d.key] = token
 }
 
-// tokenAlphabet is the wire encoding of claim tokens. A token is "t" followed by 16 encoded bytes
-// and a checksum.
+// tokenAlphabet is the base32 encoding that the API uses for claim tokens. A token is "t" followed
+// by 16 encoded bytes and a checksum.
 var tokenAlphabet = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
 
-// rawToken converts a wire token to the stored bytes, in hex.
+// rawToken decodes a claim token from the API and returns the bytes that the database stores, in
+// hex.
 func rawToken(wire string) string {
 	raw, err := tokenAlphabet.DecodeString(wire[1:])
 	if err != nil || len(raw) < 16 {
@@ -220,7 +222,8 @@ var auditTriggers = map[string][]string{
 // audited reports whether the engine supports the audit trigger.
 func (e *Engine) audited() bool { return auditTriggers[e.Name] != nil }
 
-// history returns the audit log, grouped by idempotency key.
+// history returns the row updates that the audit trigger logged, grouped by the message's
+// idempotency key.
 func history(t *testing.T, db *Database) map[string][]change {
 	t.Helper()
 	rows, err := db.Open(t).QueryContext(t.Context(), `SELECT name, at_ms, state, coalesce(token, ''), coalesce(old_token, ''), attempt, old_attempt, coalesce(lease_ms, 0) FROM crash_log ORDER BY seq`)
@@ -239,7 +242,8 @@ func history(t *testing.T, db *Database) map[string][]change {
 	return all
 }
 
-// finishedRows returns the attempt and token of each completed row, by idempotency key.
+// finishedRows returns the attempt number and claim token of each completed message, keyed by
+// idempotency key.
 func finishedRows(t *testing.T, db *Database) map[string][]string {
 	t.Helper()
 	query := db.SQL(t, map[string]string{
@@ -264,7 +268,8 @@ func finishedRows(t *testing.T, db *Database) map[string][]string {
 	return all
 }
 
-// check compares the ledger with the database after the load has stopped.
+// check verifies that the responses recorded in l agree with the database. Call it after the
+// producers and workers have stopped.
 func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 	t.Helper()
 	l.mu.Lock()

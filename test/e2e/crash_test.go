@@ -35,7 +35,8 @@ func envUint(t *testing.T, name string, fallback uint64) uint64 {
 
 const crashQueue = "crash"
 
-// crashRun is one run of the crash test.
+// crashRun holds the state that producers and workers share while a test repeatedly kills the
+// servers.
 type crashRun struct {
 	ledger *ledger
 	seed   uint64
@@ -68,7 +69,7 @@ func call[T any](ctx context.Context, r *crashRun, rnd *rand.Rand, clients []*Cl
 	}
 }
 
-// producer enqueues messages until r.produce is cancelled, retrying failed calls.
+// producer enqueues messages until r.produce is canceled, retrying failed calls.
 func (r *crashRun) producer(n int, clients []*Client) {
 	rnd := rand.New(rand.NewPCG(r.seed, uint64(100+n)))
 	for i := 0; r.produce.Err() == nil; {
@@ -84,7 +85,8 @@ func (r *crashRun) producer(n int, clients []*Client) {
 			})
 			i++
 		}
-		// Use r.work, which outlives r.produce, so that the last call gets a response.
+		// Use the workers' context, which is canceled later than the producers', so that the last
+		// enqueue gets a response.
 		if len(req.GetRequests()) == 1 {
 			out, err := call(r.work, r, rnd, clients, func(ctx context.Context, c *Client) (*queueboxv1.EnqueueResponse, error) {
 				return c.Enqueue(ctx, req.GetRequests()[0])
@@ -109,7 +111,7 @@ func (r *crashRun) producer(n int, clients []*Client) {
 	}
 }
 
-// worker claims and settles messages until r.work is cancelled. It abandons some claims and settles
+// worker claims and settles messages until r.work is canceled. It abandons some claims and settles
 // others after their leases expire.
 func (r *crashRun) worker(n int, clients []*Client) {
 	rnd := rand.New(rand.NewPCG(r.seed, uint64(200+n)))
@@ -140,7 +142,8 @@ func (r *crashRun) worker(n int, clients []*Client) {
 
 func (r *crashRun) handle(rnd *rand.Rand, clients []*Client, m *queueboxv1.ClaimedMessage) {
 	id, token := m.GetMessage().GetMessageId(), m.GetClaimToken()
-	// checkLost records a violation unless err is CLAIM_LOST and the lease may have expired.
+	// checkLost checks the error from a renewal or settlement. Only CLAIM_LOST is acceptable, and
+	// only if the lease may have expired. Anything else is recorded as a contract violation.
 	checkLost := func(what string, err error) {
 		if CheckStatus(err, Want{Code: codes.FailedPrecondition, Reason: "CLAIM_LOST"}) != nil {
 			r.ledger.problem("%s of %s: %v", what, m.GetMessage().GetIdempotencyKey(), err)
@@ -245,8 +248,8 @@ func (r *crashRun) completeAll(rnd *rand.Rand, clients []*Client, ms []*queuebox
 	}
 }
 
-// waitForProgress waits until completions resume, so that the next kill hits a busy server rather
-// than one that is starting.
+// waitForProgress waits until workers are completing messages again, so that the test next kills a
+// busy server rather than one that is starting.
 func (r *crashRun) waitForProgress(t *testing.T) {
 	t.Helper()
 	before := r.ledger.progress()
@@ -347,7 +350,8 @@ func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would starve te
 		}
 		open := r.ledger.backlog()
 		t.Logf("%d kills, %d after a dropped commit response; backlog drained in %v", kills, inCommit, time.Since(start))
-		// Let workers that are sleeping past their leases attempt their late completions.
+		// Some workers deliberately sleep until their leases expire. Give them time to wake up and
+		// call Complete.
 		time.Sleep(1200 * time.Millisecond)
 		stopWorkers()
 		workers.Wait()

@@ -37,7 +37,7 @@ func health(t *testing.T, c *Client) healthpb.HealthCheckResponse_ServingStatus 
 	return out.GetStatus()
 }
 
-// During a database outage, calls return UNAVAILABLE. Afterwards, the server recovers with messages
+// During a database outage, calls return UNAVAILABLE. Afterward, the server recovers with messages
 // and leases intact.
 func TestD3DatabaseOutage(t *testing.T) {
 	t.Parallel()
@@ -316,8 +316,9 @@ func commitCut(t *testing.T, db *Database) {
 	require.NoError(t, err)
 
 	for name, at := range map[string]proxy.Moment{"before the response": proxy.BeforeResponse, "before the request": proxy.BeforeRequest} {
-		// cut runs call and breaks the server's database connection at the commit. It affects only
-		// a transaction whose SQL contains text, so that it does not hit background maintenance.
+		// cut runs call and breaks the server's database connection when its transaction commits.
+		// The text argument is a SQL fragment that distinguishes that transaction from background
+		// maintenance.
 		cut := func(t *testing.T, text string, call func() error) error {
 			t.Helper()
 			cutter := p.CutAt(at, func(s proxy.Statement) bool { return s.Commits() && s.Contains(text) })

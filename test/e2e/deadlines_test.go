@@ -19,11 +19,11 @@ import (
 	"github.com/queuebox/queuebox/storage/backends"
 )
 
-// The tests in this file check the contract's deadlines in virtual time, so machine load cannot
-// affect them. Their servers run in this process on SQLite. The database clock stays real, so they
-// cannot test lease expiry or delays.
+// The tests in this file check the contract's deadlines with the fake clock of testing/synctest, so
+// machine load cannot affect them. Their servers run in this process on SQLite. The database uses
+// the real clock, so they cannot test lease expiry or delayed messages.
 
-// notifyingStore adds in-memory notifications to a store that replicas share.
+// notifyingStore simulates PostgreSQL's LISTEN/NOTIFY in memory, for replicas that share one store.
 type notifyingStore struct {
 	storage.Store
 	connected bool
@@ -97,8 +97,9 @@ func serveInProcess(t *testing.T, store storage.Store) *Client {
 	}))
 }
 
-// Deliveries and signals must reach a waiting worker almost immediately if they originate on the
-// same replica or notifications work. Otherwise they must arrive within one second.
+// A waiting worker must receive messages and claim signals almost immediately if they originate on
+// its own replica, or if notifications between replicas work. Otherwise it must receive them within
+// one second.
 func TestW1W5L1T6Deadlines(t *testing.T) {
 	const immediate = 50 * time.Millisecond
 	for name, tc := range map[string]struct {

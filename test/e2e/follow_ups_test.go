@@ -106,8 +106,9 @@ func (r *chainRun) worker(n int, clients []*Client) {
 			}
 			req := completion("chains", m)
 			if link < links {
-				// The follow-up has no idempotency key, so only the completion's transaction
-				// prevents duplicates. Even-numbered chains also compete for two ordering keys.
+				// The follow-up message has no idempotency key, so the only protection against
+				// duplicates is that it commits together with the completion. Even-numbered chains
+				// share two ordering keys, to add lock contention.
 				next := &queueboxv1.EnqueueRequest{Queue: "chains", Payload: fmt.Appendf(nil, "%d/%d", chain, link+1)}
 				if chain%2 == 0 {
 					next.OrderingKey = fmt.Sprint(chain % 4)
@@ -133,9 +134,10 @@ func (r *chainRun) worker(n int, clients []*Client) {
 	}
 }
 
-// TestS10D4S5FollowUpsCrash repeatedly kills the server while each completion enqueues the next
-// link of a chain. A lost follow-up would end a chain, and a duplicate would fork it. A proxy drops
-// commit responses, so that workers retry completions that have already committed.
+// TestS10D4S5FollowUpsCrash repeatedly kills the server while workers process chains of messages,
+// in which completing one message enqueues the next. No message in a chain may be lost or
+// duplicated. A proxy drops commit responses, so that workers retry completions that have already
+// committed.
 func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would starve tests that use short leases
 	need.Slow(t, "kills the server repeatedly")
 	seed := envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
@@ -172,7 +174,7 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would s
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		kills, cuts := 0, 0
 		for end := time.Now().Add(60 * time.Second); r.ended.Load() < chains && !r.ledger.failed() && time.Now().Before(end); {
-			// Wait for progress, so that the kill hits a busy server.
+			// Wait for a few more completions, so that the server is busy when it is killed.
 			before := r.links.Load()
 			for r.ended.Load() < chains && r.links.Load() < before+5 && time.Now().Before(end) {
 				time.Sleep(time.Millisecond)
@@ -195,7 +197,8 @@ func TestS10D4S5FollowUpsCrash(t *testing.T) { // not parallel: its load would s
 			servers[victim].Restart()
 			kills++
 		}
-		// On a slow machine the kills end first. Let the workers finish the remaining links.
+		// On a slow machine, messages may remain after the last server kill. Wait for the workers
+		// to complete them.
 		for end := time.Now().Add(2 * time.Minute); r.ended.Load() < chains && !r.ledger.failed() && time.Now().Before(end); {
 			time.Sleep(10 * time.Millisecond)
 		}

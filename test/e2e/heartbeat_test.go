@@ -180,8 +180,8 @@ func TestT4SlowReaderIsCutOff(t *testing.T) {
 	})
 }
 
-// Before a connection reaches its maximum age, its streams receive a draining signal and end with
-// OK. Waiting claims are not interrupted.
+// Before a connection reaches --max-connection-age, the server must warn its streams that they are
+// about to close, and then end them with status OK. Waiting Claim requests must not be interrupted.
 func TestT5StreamsEndBeforeTheConnection(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, "--max-connection-age=3s")

@@ -11,20 +11,20 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// lost expects a CLAIM_LOST error with the given cause.
+// lost describes an expected CLAIM_LOST error with the given cause.
 func lost(cause string) Want {
 	return Want{Code: codes.FailedPrecondition, Reason: "CLAIM_LOST", Metadata: map[string]string{"cause": cause}}
 }
 
-// settledAs expects a CLAIM_SETTLED error with the given outcome.
+// settledAs describes an expected CLAIM_SETTLED error with the given outcome.
 func settledAs(outcome string) Want {
 	return Want{Code: codes.FailedPrecondition, Reason: "CLAIM_SETTLED", Metadata: map[string]string{"outcome": outcome}}
 }
 
 var messageNotFound = Want{Code: codes.NotFound, Reason: "MESSAGE_NOT_FOUND"}
 
-// TestCase1StaleWorkerIsRefused runs the contract's basic fencing scenario over gRPC with the real
-// clock.
+// TestCase1StaleWorkerIsRefused lets worker A's lease expire and has worker B claim the same
+// message. The server must reject A's completion and accept B's.
 func TestCase1StaleWorkerIsRefused(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
@@ -320,7 +320,8 @@ func TestMessageLifecycle(t *testing.T) {
 	})
 }
 
-// Renewals and settlements report why the caller does not hold the claim.
+// If the caller does not hold the claim, a renewal or settlement must fail with an error that gives
+// the cause.
 func TestS8R3CausesOnTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)

@@ -26,8 +26,8 @@ func setLimits(t *testing.T, c *Client, q *queueboxv1.Queue, paths ...string) {
 	require.NotEmpty(t, out.GetQueue().GetEtag())
 }
 
-// Claims respect max_in_flight and report CONCURRENCY_LIMIT. A settlement frees a slot for a
-// waiting claim.
+// When a queue reaches max_in_flight, Claim must return no messages and report CONCURRENCY_LIMIT.
+// Settling a message must let a waiting Claim request proceed.
 func TestL1EmptyReasonAndWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
@@ -47,7 +47,7 @@ func TestL1EmptyReasonAndWaiters(t *testing.T) {
 		require.NoError(t, err)
 		got := <-ch
 		require.Len(t, got.GetMessages(), 1)
-		// An expired lease also frees its slot, and the message is redelivered.
+		// An expired lease no longer counts toward max_in_flight, so its message is redelivered.
 		again := claimSoon(t, c, "q", time.Minute)
 		require.Equal(t, got.GetMessages()[0].GetMessage().GetMessageId(), again.GetMessage().GetMessageId())
 		setLimits(t, c, &queueboxv1.Queue{}, "max_in_flight")

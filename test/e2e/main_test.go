@@ -184,8 +184,9 @@ func leaseLength(l lease) time.Duration {
 	return l.GetLeaseExpireTime().AsTime().Sub(l.GetServerTime().AsTime())
 }
 
-// requireLease checks a lease's duration. It allows a tolerance because the database reads the
-// clock separately for the statement and for the row.
+// requireLease checks that the lease expiry in a response is about want after the response's server
+// time. The match is approximate because the two timestamps come from separate readings of the
+// database clock.
 func requireLease(t *testing.T, want time.Duration, l lease) {
 	t.Helper()
 	require.InDelta(t, want.Seconds(), leaseLength(l).Seconds(), 0.5)

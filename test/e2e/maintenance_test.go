@@ -31,7 +31,7 @@ func waitForState(t *testing.T, c *Client, id string, want queueboxv1.MessageSta
 	return m
 }
 
-// The sweep dead-letters a message after max_attempts leases have expired.
+// Background maintenance must dead-letter a message once its lease has expired max_attempts times.
 func TestC18PoisonMessageIsDeadLettered(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
@@ -52,8 +52,8 @@ func TestC18PoisonMessageIsDeadLettered(t *testing.T) {
 	})
 }
 
-// If a server is killed during a message's last attempt, the next server must dead-letter the
-// message when the lease expires.
+// If a server is killed during a message's last allowed delivery, the next server must dead-letter
+// the message when the lease expires.
 func TestC18SweepAfterServerCrash(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first := db.Start(t, shortLeases)
@@ -83,7 +83,8 @@ func TestE7ExpiredMessagesAreDeadLettered(t *testing.T) {
 		require.True(t, again.GetDuplicate())
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_DEAD, again.GetState())
 
-		// A lease may outlast expire_time, but a retry after that time dead-letters the message.
+		// A lease may outlast the message's expire_time, but calling Retry after that time
+		// dead-letters the message.
 		_, err = c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", ExpireTime: timestamppb.New(time.Now().Add(1500 * time.Millisecond))})
 		require.NoError(t, err)
 		m := claimOne(t, c, "q", time.Minute)

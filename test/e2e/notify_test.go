@@ -21,7 +21,7 @@ import (
 
 var tooManyWaiters = Want{Code: codes.ResourceExhausted, Reason: "TOO_MANY_WAITERS"}
 
-// An enqueue on one replica wakes a claim that waits on another.
+// An enqueue on one replica must wake a Claim request that is waiting on another replica.
 func TestW1TwoServers(t *testing.T) {
 	db := Postgres(t)
 	a, b := db.Start(t, "--poll-interval=1s"), db.Start(t, "--poll-interval=1s")
@@ -31,8 +31,8 @@ func TestW1TwoServers(t *testing.T) {
 	require.LessOrEqual(t, fallbackPolls(t, a), 4, "missed wake-ups")
 }
 
-// A claim that waits on an unknown queue is served when another replica creates the queue by
-// enqueuing.
+// A Claim request may wait on a queue that does not exist yet. It must receive the message when an
+// enqueue on another replica creates the queue.
 func TestW1QueueCreatedByAnotherReplica(t *testing.T) {
 	db := Postgres(t)
 	s := db.Start(t, "--poll-interval=1s")

@@ -63,8 +63,8 @@ func TestO1O5O6OverTheWire(t *testing.T) {
 		requireEmpty(t, a, orderingBlocked)
 		requireEmpty(t, b, orderingBlocked)
 
-		// The head must keep blocking its ordering key while it waits for a retry and after its
-		// lease expires (O6).
+		// The first message of an ordering key must keep blocking the later ones, both during its
+		// retry delay and after its lease expires (O6).
 		head := got[0]
 		_, err = a.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: first[0], ClaimToken: head.GetClaimToken(), DelayMs: proto.Int64(700)})
 		require.NoError(t, err)
@@ -176,8 +176,9 @@ func TestO1O5UnderLoad(t *testing.T) {
 	})
 }
 
-// Finishing the head of an ordering key must wake a waiting claim for the next message, without a
-// fallback poll. This also holds across replicas if the engine has notifications.
+// When the first message of an ordering key finishes, a waiting Claim request must receive the next
+// one without relying on periodic polling. This also holds across replicas if the engine has
+// notifications.
 func TestW1PromotionWakesWaiter(t *testing.T) {
 	Each(t, func(t *testing.T, db *Database) {
 		var servers []*Server
@@ -261,8 +262,8 @@ func TestW1PromotionWakesWaiter(t *testing.T) {
 	})
 }
 
-// With BLOCK_ON_DEAD, a dead-lettered head blocks its ordering key. Switching to SKIP_DEAD must
-// deliver the next message to a claim that is already waiting.
+// With BLOCK_ON_DEAD, a dead letter blocks the later messages of its ordering key. Switching to
+// SKIP_DEAD must deliver the next message to a Claim request that is already waiting.
 func TestO7BlockOnDead(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)

@@ -21,7 +21,8 @@ import (
 // the tests.
 const envWorkerServer = "E2E_WORKER_SERVER"
 
-// delivery is the message that a worker process reports on standard output.
+// delivery describes a claimed message. A worker process prints it on standard output for the test
+// to read.
 type delivery struct {
 	ID      string
 	Payload string
@@ -37,8 +38,8 @@ func workerProcess(addr string) int {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	worker, out := queueboxv1.NewWorkerServiceClient(conn), &queueboxv1.ClaimResponse{}
-	// Repeat the Claim until it returns a message. If another replica granted the previous lease,
-	// W7 allows 30 s to detect its expiry, but one Claim waits only 20 s.
+	// Repeat the Claim until it returns a message. One Claim waits only 20 s, but a replica may
+	// take 30 s to notice the expiry of a lease that another replica granted (W7).
 	for err == nil && len(out.GetMessages()) == 0 {
 		out, err = worker.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "q", LeaseMs: 400, WaitMs: 20_000, WorkerId: fmt.Sprint(os.Getpid())})
 	}
@@ -101,8 +102,8 @@ func TestC18O9APoisonMessageThatKillsItsWorkers(t *testing.T) {
 	})
 }
 
-// When the sweep dead-letters the head of an ordering key, the next message must reach a waiting
-// claim on any replica.
+// When background maintenance dead-letters the first message of an ordering key, the next message
+// must reach a waiting Claim request on any replica.
 func TestW1APoisonMessageWakesTheWaiterOfItsKey(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db, shortLeases)

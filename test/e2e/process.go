@@ -79,8 +79,8 @@ func (s *Server) Restart() {
 func (s *Server) start() error {
 	args := []string{"serve", "--storage", s.opts.Storage, "--listen", s.Addr, "--metrics-listen", s.HTTPAddr}
 	if !slices.ContainsFunc(s.opts.Args, func(a string) bool { return strings.HasPrefix(a, "--drain-timeout") }) {
-		// Shorten the drain, because most tests leave claims unsettled and shutdown would wait for
-		// them.
+		// Shorten graceful shutdown, which would otherwise wait for the claims that most tests
+		// leave unsettled.
 		args = append(args, "--drain-timeout=500ms")
 	}
 	args = append(args, s.opts.Args...)

@@ -59,8 +59,8 @@ func purgeAll(t *testing.T, c *Client, req *queueboxv1.PurgeMessagesRequest) int
 	return out.GetMessageCount()
 }
 
-// Redrive makes dead messages pending again. It preserves the attempt count and the recorded
-// settlement of the old token.
+// Redrive must make a dead message pending again and preserve its attempt count. Repeating the
+// original DeadLetter request must still report that the claim is already settled.
 func TestO7RedriveOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
@@ -101,7 +101,7 @@ func TestO7RedriveOverTheWire(t *testing.T) {
 	})
 }
 
-// A redrive on one replica must wake a worker that waits on another.
+// A redrive on one replica must wake a worker that is waiting on another replica.
 func TestW1RedriveOnAnotherServerWakesAWaiter(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		operator, worker := db.Start(t).Client(t), db.Start(t).Client(t)

@@ -11,8 +11,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// When a lease granted by another replica expires, this replica must find the message even though
-// its scan cursor has moved past it.
+// Each replica resumes scanning for messages where its previous claim stopped. It must still find
+// an earlier message when a lease that another replica granted expires.
 func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
@@ -28,15 +28,17 @@ func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 				t.Logf("found %s after the lease expired", time.Since(claimed)-lease)
 				return
 			}
-			// The sweep should find the message in about a second. The ready probe would need at
-			// least 15 s, so this assertion fails if the sweep misses the message.
+			// The maintenance sweep should notice the expired lease in about a second. The fallback
+			// scan for skipped messages would need at least 15 s, so this assertion fails if the
+			// sweep misses the message.
 			require.Less(t, time.Since(claimed), lease+12*time.Second, "%d claims did not find it", n)
 			enqueue(t, c, "q", "y")
 		}
 	})
 }
 
-// claimCost returns the cumulative block accesses and call count of the claim statements.
+// claimCost returns the total number of PostgreSQL blocks that claim statements have accessed, and
+// how many such statements have run.
 func claimCost(t *testing.T, s *Statements) (blocks, claims float64) {
 	t.Helper()
 	require.NoError(t, s.conn.QueryRowContext(t.Context(), `
@@ -101,7 +103,8 @@ func cycleDelayed(t *testing.T, c *Client, queue string, rounds int) {
 	}
 }
 
-// After a replica's first claim, 100,000 leased messages must not make claims more expensive.
+// Claims must not become more expensive when the queue holds 100,000 leased messages. Only a
+// replica's first claim may scan those rows.
 func TestC12W7ClaimsSkipLeasedRows(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)
@@ -130,8 +133,9 @@ func TestC12W7ClaimsSkipLeasedRows(t *testing.T) {
 	require.LessOrEqual(t, empty, 3*alone)
 }
 
-// While another session holds a snapshot, entries for obsolete row versions accumulate at the start
-// of the ready set. The scan cursor must let claims skip them.
+// A long-running transaction keeps PostgreSQL from removing old row versions, so obsolete entries
+// accumulate at the start of the index that claims scan. Claims must skip those entries by resuming
+// from the scan cursor.
 func TestC12W7HeldSnapshotDoesNotSlowClaims(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)

@@ -32,8 +32,8 @@ func renewOnStream(t *testing.T, stream heartbeat, sequence int64, ms ...*queueb
 	}
 }
 
-// nextSignal requires the next frame to be a signal for m: a revocation if lost is true, and
-// otherwise a cancellation request.
+// nextSignal requires the next response on the stream to be a signal about m. It expects a
+// revocation if lost is true, and otherwise a cancellation request.
 func nextSignal(t *testing.T, stream heartbeat, m *queueboxv1.ClaimedMessage, lost bool) {
 	t.Helper()
 	out, err := stream.Recv()
@@ -67,9 +67,10 @@ func cancelClaimed(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, out.GetState())
 }
 
-// deliverSignals renews n claims on a Heartbeat stream of the holder client, then revokes or
-// cancels them with the operator client. Each signal must arrive once, and only on that stream.
-// TestW1W5L1T6Deadlines checks how soon signals arrive.
+// deliverSignals checks that a worker is notified when its claims are revoked or canceled. The
+// holder client renews n claims on a Heartbeat stream, and the operator client revokes or cancels
+// them. Each signal must arrive once, and only on that stream. TestW1W5L1T6Deadlines checks how
+// soon signals arrive.
 func deliverSignals(t *testing.T, holder, operator *Client, n int32) {
 	t.Helper()
 	enqueueMany(t, operator, "q", int(n)+1)
@@ -123,14 +124,16 @@ func TestT6OnTheSameServer(t *testing.T) {
 	})
 }
 
-// On engines without notifications, polling delivers signals across replicas.
+// On engines without notifications, a replica must poll for revocations and cancellations made on
+// other replicas, and signal its workers.
 func TestT6TwoServersWithoutNotifications(t *testing.T) {
 	withoutNotifications(t, func(t *testing.T, db *Database) {
 		deliverSignals(t, db.Start(t).Client(t), db.Start(t).Client(t), 6)
 	})
 }
 
-// Polling delivers signals while the LISTEN connection is down.
+// While its LISTEN connection is down, a replica must poll for revocations and cancellations, and
+// signal its workers.
 func TestT6WithoutTheListenConnection(t *testing.T) {
 	db := Postgres(t)
 	target, err := url.Parse(db.URL)
@@ -149,8 +152,8 @@ func TestT6WithoutTheListenConnection(t *testing.T) {
 	deliverSignals(t, b.Client(t), a.Client(t), 20)
 }
 
-// If a stream sends 25,000 renewals with wrong tokens, the server must not track any of those
-// claims for signals.
+// The server remembers each claim that a stream renews, so that it can report a revocation.
+// Renewals with wrong tokens must not be remembered, or a client could exhaust the server's memory.
 func TestT6AHostileStreamIsBounded(t *testing.T) {
 	need.Slow(t, "sends 25,000 renewals")
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
@@ -190,8 +193,8 @@ func TestT6AHostileStreamIsBounded(t *testing.T) {
 	})
 }
 
-// After its claim is revoked, the head of an ordering key must be redelivered before the next
-// message, even to a worker on another replica.
+// After its claim is revoked, a message must be redelivered before the next message with the same
+// ordering key, even to a worker on another replica.
 func TestRevokeClaimOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t).Client(t), db.Start(t).Client(t)

@@ -71,7 +71,8 @@ func TestStatementsPerCall(t *testing.T) {
 			if tc.prepare != nil {
 				tc.prepare(tc.name)
 			}
-			// Subtract background statements, measured over an idle window of the same length.
+			// Exclude background statements by subtracting the number that an idle server runs in
+			// the same length of time.
 			start := time.Now()
 			total, each := count.During(t, func() {
 				for i := range n {

@@ -12,9 +12,9 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// fallbackPolls returns how often the servers have polled a queue because no wake-up or timer
-// fired. Every claim statement restarts the poll interval, so the count stays constant while
-// wake-ups work, unless the machine stalls for a whole interval.
+// fallbackPolls returns the number of claim statements that the servers ran only because the poll
+// interval elapsed. Tests use it to detect missed wake-ups. Every claim statement restarts the
+// interval, so the count rises only if a wake-up is missed or the machine stalls.
 func fallbackPolls(t *testing.T, servers ...*Server) int {
 	t.Helper()
 	total := 0
@@ -40,9 +40,9 @@ func startClaim(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) <-chan *q
 	return ch
 }
 
-// raceEnqueueAndClaim starts a Claim, enqueues a message after a varying delay and requires its
-// delivery, n times. The Claim waits for less than the ready probe's interval, so only a wake-up or
-// a poll can deliver the message.
+// raceEnqueueAndClaim starts a Claim request, enqueues a message after a varying delay and requires
+// its delivery. It does this n times. Each request times out sooner than the periodic scan for
+// skipped messages would run, so that scan cannot hide a failure.
 func raceEnqueueAndClaim(t *testing.T, producer, worker *Client, queue string, n int) {
 	t.Helper()
 	for i := range n {
@@ -57,8 +57,8 @@ func raceEnqueueAndClaim(t *testing.T, producer, worker *Client, queue string, n
 	}
 }
 
-// An enqueue must wake a waiting claim. The test detects missed wake-ups by counting fallback
-// polls.
+// An enqueue must wake a waiting Claim request. The test detects missed wake-ups by counting how
+// often the server had to poll instead.
 func TestW1NoMissedWakeUp(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, "--poll-interval=1s")
@@ -100,8 +100,8 @@ func TestW2EmptyWaitReturnsOK(t *testing.T) {
 	})
 }
 
-// A timer must wake a waiter when a delay or lease expires. The message must not arrive early or
-// need a fallback poll.
+// A timer must wake a waiting Claim request when a message's delay or lease expires. The message
+// must not arrive early, and its delivery must not depend on periodic polling.
 func TestW3TimersWakeWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, shortLeases, "--poll-interval=1s")
@@ -240,8 +240,8 @@ func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan *queue
 	return all
 }
 
-// TestW4AThousandWaiters checks that 1,000 idle waiters cause few SQL statements, and then delivers
-// one message to each waiter.
+// TestW4AThousandWaiters checks that 1,000 Claim requests waiting on empty queues cause few SQL
+// statements. It then delivers one message to each request.
 func TestW4AThousandWaiters(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		for _, tc := range []struct {

@@ -68,7 +68,7 @@ func (r *streamRun) worker(ctx context.Context, n int) {
 	}
 }
 
-// stream processes the frames of one stream sequentially.
+// stream opens a Work stream to a random replica and handles its responses one at a time.
 func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
@@ -174,8 +174,8 @@ func (r *streamRun) checkResults(items []*queueboxv1.SettleItem, results []*queu
 	}
 }
 
-// Despite disconnects and server crashes, no stream receives more messages than its credit, and
-// every message completes once.
+// Despite disconnects and server crashes, no stream may receive more messages than it requested,
+// and every message must be completed exactly once.
 func TestT3RandomWorkStreams(t *testing.T) {
 	need.Slow(t, "random load with server crashes")
 	EachParallel(t, func(t *testing.T, db *Database) {
@@ -195,7 +195,7 @@ func TestT3RandomWorkStreams(t *testing.T) {
 		}
 		kills := 0
 		for end := time.Now().Add(90 * time.Second); r.finished(t) < n && time.Now().Before(end); {
-			// Kill a server after each quarter of the messages.
+			// Kill a server each time another quarter of the messages has been completed.
 			if r.count() > (kills+1)*n/4 && kills < 3 {
 				s := servers[kills%len(servers)]
 				s.Kill()

@@ -208,8 +208,8 @@ func TestT4SlowReaderOfDeliveriesIsCutOff(t *testing.T) {
 	})
 }
 
-// A Work stream receives a draining signal before its connection reaches the maximum age, and can
-// still renew afterwards.
+// Before a connection reaches --max-connection-age, the server must warn its Work streams that they
+// are about to close. A stream must still be able to renew leases after the warning.
 func TestT5WorkStreamsReceiveDraining(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-connection-age=3s").Client(t)
@@ -241,7 +241,8 @@ func TestT6RevocationsReachOnlyTheHolder(t *testing.T) {
 		require.Len(t, out.GetRevocations(), 1)
 		require.Equal(t, m.GetClaimToken(), out.GetRevocations()[0].GetClaimToken())
 		require.True(t, out.GetRevocations()[0].GetClaimLost())
-		// The stream that has credit receives the message with a new token.
+		// When the other stream requests a message, it receives the revoked one with a new claim
+		// token.
 		other.Write(&queueboxv1.WorkRequest{Credit: 1})
 		again := other.Take(1)[0]
 		require.Equal(t, m.GetMessage().GetMessageId(), again.GetMessage().GetMessageId())

@@ -25,9 +25,9 @@ type workerLog struct {
 	done                  int
 }
 
-// The server is killed repeatedly under a Go worker with 200 handlers, in both delivery modes. No
-// message may be lost, completed twice or handled twice concurrently (K8), and the worker must stop
-// cleanly.
+// The test repeatedly kills the server while a Go worker runs 200 handlers, once with a Work stream
+// and once with Claim RPCs. No message may be lost, completed twice or handled twice concurrently
+// (K8), and the worker must stop cleanly.
 func TestD4_K7_KillUnderAWorkerWith200Handlers(t *testing.T) {
 	need.Slow(t, "kills the server under load")
 	t.Parallel()

@@ -12,8 +12,9 @@ import (
 // same host.
 const clockSlack = 5 * time.Millisecond
 
-// repairDeadline is how long a redriven message may take to become the head of its ordering key
-// after the current head's lease expires (O9).
+// repairDeadline is the time that the server has to restore the order of an ordering key after a
+// redrive. If a later message was claimed during the redrive, the redriven message must be first
+// again within this time after that lease expires (O9).
 const repairDeadline = 5 * time.Second
 
 // Check returns up to maxProblems contract violations found in the history, and the number of
@@ -78,7 +79,8 @@ func (h *History) checkDeliveries(m *message) {
 	}
 }
 
-// refunded reports whether d's attempt may have been refunded.
+// refunded reports whether delivery d may have been released or revoked, in which case it need not
+// count toward the message's attempt number.
 func (m *message) refunded(d Delivery) bool {
 	return slices.ContainsFunc(m.settles, func(s Settle) bool { return s.Token == d.Token && s.Action == "release" }) ||
 		slices.ContainsFunc(m.calls, func(c call) bool { return c.kind == "revoke" && c.received.After(d.Sent) })
@@ -131,7 +133,7 @@ func (h *History) checkSettles(m *message) {
 }
 
 // checkKey checks that the messages of one ordering key were leased one at a time (O1) and in
-// position order (O5).
+// enqueue order (O5).
 func (h *History) checkKey(key string, ms []*message) {
 	type held struct {
 		ref        storage.Ref
@@ -169,8 +171,8 @@ func (h *History) checkKey(key string, ms []*message) {
 	}
 }
 
-// overtook reports whether delivery d of message m was out of order, because the earlier message r
-// with the same ordering key was certainly still live.
+// overtook reports whether delivery d of message m was out of order. That is the case if r, an
+// earlier message with the same ordering key, was certainly unfinished at the time.
 func (h *History) overtook(m *message, d Delivery, r *message) bool {
 	from, redrive, ok := r.liveSince(d.Sent)
 	if !ok || r.mayHaveReleasedKey(from, d.Received, h.blocking[m.ref.QueueID]) {
@@ -179,24 +181,24 @@ func (h *History) overtook(m *message, d Delivery, r *message) bool {
 	return redrive.received.IsZero() || !m.mayRemainHead(d, redrive)
 }
 
-// liveSince returns the latest time before t at which m is known to have been live. If that time is
-// the end of a redrive, it also returns the redrive's time span.
+// liveSince returns the latest time before t at which m is known to have been unfinished. If a
+// redrive is the evidence, it also returns the times of that redrive's request and response.
 func (m *message) liveSince(t time.Time) (from time.Time, redrive span, ok bool) {
 	// early reports whether a delivery overlapped redrive s. If so, the message may have finished
 	// again before the redrive's response arrived.
 	early := func(s span) bool {
 		return slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Received.After(s.sent) && d.Sent.Before(s.received) })
 	}
-	// The enqueue response proves that the message was live only if no delivery could have preceded
-	// it. A retried enqueue can even be sent after the message has finished.
+	// The message was certainly unfinished when the enqueue response arrived, unless a worker could
+	// have claimed it by then. A retried enqueue can even be sent after the message has finished.
 	before := slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Sent.Before(m.enqueued.received) })
 	if got := m.enqueued.received; !got.IsZero() && got.Before(t) && !before {
 		from, ok = got, true
 	}
 	for _, d := range m.deliveries {
 		if d.Received.Before(t) && d.Received.After(from) {
-			// The message was live when it was claimed. mayHaveReleasedKey checks whether it
-			// finished afterwards.
+			// The message was unfinished when it was claimed. mayHaveReleasedKey checks whether it
+			// finished afterward.
 			from, redrive, ok = d.Sent, span{}, true
 		}
 	}
@@ -219,7 +221,7 @@ func (m *message) mayHaveReleasedKey(from, to time.Time, blocking bool) bool {
 			return true
 		}
 	}
-	// Cancelling a claimed message takes effect later, at settlement or lease expiry.
+	// Canceling a claimed message takes effect later, at settlement or lease expiry.
 	for _, c := range m.calls {
 		if c.kind != "close" && c.received.After(from) && c.sent.Before(to) || c.kind == "cancel" && c.sent.Before(to) {
 			return true

@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Each case is a history that either violates one contract rule, or is legal but resembles a
-// violation.
+// Each case is a sequence of requests and responses that either violates one contract rule, or is
+// legal but resembles a violation.
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)

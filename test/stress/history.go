@@ -177,7 +177,7 @@ func (h *History) fail(rule, format string, args ...any) {
 	h.problems = append(h.problems, rule+": "+fmt.Sprintf(format, args...))
 }
 
-// maxTimelines limits the number of message timelines in a report.
+// maxTimelines is the maximum number of messages whose events a failure report lists in full.
 const maxTimelines = 6
 
 // addTimeline appends m's events to the report in chronological order.

@@ -36,8 +36,8 @@ type run struct {
 
 	queueIDs map[string]int32
 
-	// Each phase tells a group of goroutines when to stop. The produce phase covers the producers,
-	// the disturb phase covers killer and canceller, and the work phase covers the rest.
+	// These fields tell goroutines when to stop. The produce field stops the producers, disturb
+	// stops the goroutines that kill servers and cancel messages, and work stops the rest.
 	produce, disturb, work phase
 	workers                sync.WaitGroup
 	draining               atomic.Bool
@@ -318,7 +318,8 @@ func (r *run) claimer(n int) {
 }
 
 // claim sends req to a random replica and records the deliveries. A request with a claim id is
-// retried after an error, and sometimes repeated after success to check the replay (C14).
+// retried after an error. It is sometimes also repeated after success, to check that the server
+// returns the same claims (C14).
 func (r *run) claim(rnd *rand.Rand, req *queueboxv1.ClaimRequest) []Delivery {
 	sent := time.Now()
 	var first []Delivery
@@ -411,8 +412,8 @@ func (r *run) handle(rnd *rand.Rand, queue string, d Delivery, via *stream) {
 	}
 }
 
-// followUps returns the follow-ups for completing d, usually none (S10). They are derived from the
-// token, so that every retry sends the same ones (S5).
+// followUps returns the messages to enqueue together with d's completion, usually none (S10). The
+// claim token seeds the random choice, so that a retried request sends the same messages (S5).
 func (r *run) followUps(d Delivery) []*queueboxv1.EnqueueRequest {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(d.Token))
@@ -435,7 +436,7 @@ func (r *run) followUps(d Delivery) []*queueboxv1.EnqueueRequest {
 	return next
 }
 
-// recordFollowUps records the follow-ups of an acknowledged completion.
+// recordFollowUps adds the messages that a successful completion enqueued to the history.
 func (r *run) recordFollowUps(next []*queueboxv1.EnqueueRequest, ids []string, sent time.Time) {
 	if len(next) == 0 || len(ids) != len(next) {
 		return

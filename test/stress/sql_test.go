@@ -4,9 +4,10 @@ import "github.com/queuebox/queuebox/test/e2e"
 
 // queries holds one engine's SQL for inspecting the database.
 type queries struct {
-	// The conflicts query finds ordering keys with two heads or two unexpired leases. The stuck
-	// query finds messages that can never be claimed. countLive and listLive cover the unfinished
-	// messages. finalStates returns every message's state and finish time.
+	// The conflicts query finds ordering keys that have two unblocked messages or two unexpired
+	// leases. The stuck query finds messages that can never be claimed. countLive and listLive
+	// count and list the unfinished messages. finalStates returns every message's state and finish
+	// time.
 	conflicts, stuck, countLive, listLive, finalStates string
 	// dead is a query for a random sample of dead letters and their finish times.
 	dead string
@@ -15,8 +16,8 @@ type queries struct {
 	deadlocks string
 	// serverWide is true if the deadlock count includes other databases, and thus other tests.
 	serverWide bool
-	// messagesPerDeadlock allows the test one deadlock for every so many messages. If it is zero,
-	// any deadlock fails the test.
+	// messagesPerDeadlock sets the tolerated deadlock rate: 500 allows one deadlock per 500
+	// messages. If it is zero, any deadlock fails the test.
 	messagesPerDeadlock int
 }
 
@@ -80,9 +81,9 @@ var queriesByEngine = map[string]queries{
 		dead:       `SELECT queue_id, id * 2 + (ordering_key <> ''), timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead WHERE state = 4 ORDER BY rand() LIMIT 20`,
 		deadlocks:  `SELECT count FROM information_schema.innodb_metrics WHERE name = 'lock_deadlocks'`,
 		serverWide: true,
-		// InnoDB locks adjacent entries when it checks a unique index, so promotions in adjacent
-		// ordering keys occasionally deadlock and are retried (D2). A wrong lock order would cause
-		// hundreds of deadlocks.
+		// InnoDB locks adjacent entries when it checks a unique index. Transactions that unblock
+		// messages of adjacent ordering keys therefore deadlock occasionally and are retried (D2).
+		// A wrong lock order would cause hundreds of deadlocks.
 		messagesPerDeadlock: 500,
 	},
 	e2e.EngineMSSQL: {

@@ -101,7 +101,8 @@ func (r *run) runStream(rnd *rand.Rand, worker string) {
 	handlers.Wait()
 }
 
-// delivered records a frame's deliveries. It derives the claim time from the lease expiry.
+// delivered records the deliveries in one stream response. It derives the time of each claim from
+// its lease expiry.
 func (s *stream) delivered(out *queueboxv1.WorkResponse) []Delivery {
 	now := time.Now()
 	ds := make([]Delivery, len(out.GetDeliveries()))
@@ -120,7 +121,7 @@ func (s *stream) delivered(out *queueboxv1.WorkResponse) []Delivery {
 	return ds
 }
 
-// credit adds n to the total credit granted and returns the total.
+// credit adds n to the count of messages that the stream has requested, and returns the new count.
 func (s *stream) credit(n int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -158,7 +159,8 @@ func (s *stream) close(release bool) {
 	now := time.Now()
 	if release {
 		for _, ref := range s.held {
-			// The server may have noticed the end of the stream a moment before this client did.
+			// Record a wide time range, because the server may notice the end of the stream before
+			// or after this client does.
 			s.run.history.Called(ref, "close", now.Add(-lease), now.Add(lease))
 		}
 	}

@@ -33,10 +33,12 @@ const (
 	producers = 3
 	keyCount  = 50
 	lease     = time.Second
-	// maxPending keeps the backlog small enough to scan every 10 ms.
+	// maxPending limits the number of unfinished messages, so that the test can scan them all every
+	// 10 ms.
 	maxPending = 1500
-	// stuckAfter is the time after the load ends by which every message must be settled, claimable,
-	// delayed or parked behind exactly one head (O9).
+	// stuckAfter is how long the test waits after the load ends before it checks for stuck
+	// messages. By then, every message must be settled, claimable, delayed or waiting behind the
+	// one unblocked message of its ordering key (O9).
 	stuckAfter = 5 * time.Second
 	drainLimit = 2 * time.Minute
 )
@@ -134,7 +136,8 @@ func (r *run) createQueues() {
 	r.history = NewHistory(ids[blockQueue])
 }
 
-// load starts all goroutines and returns when the producers stop after d. The workers keep running.
+// load starts the workload, runs the producers for duration d and returns. The workers keep
+// running.
 func (r *run) load(d time.Duration) {
 	end := time.Now().Add(d)
 	r.produce.until(end)
@@ -287,7 +290,8 @@ func (r *run) query(text string) []string {
 	return out
 }
 
-// sampler checks every 10 ms that no ordering key has two heads or two unexpired leases (O1).
+// sampler checks every 10 ms that no ordering key has two unblocked messages or two unexpired
+// leases (O1).
 func (r *run) sampler() {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()

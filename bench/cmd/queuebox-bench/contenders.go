@@ -11,7 +11,8 @@ type contender struct {
 	// system names the queue system (see session.systems). load names the load generator that sends
 	// it traffic.
 	system, load string
-	// keys is the number of ordering keys. backlog, if nonzero, overrides the --backlog flag.
+	// keys is the number of ordering keys. backlog is the number of messages to enqueue in advance;
+	// zero selects the default.
 	keys, backlog int
 	rate          int
 	do            string
@@ -130,8 +131,8 @@ func measures() []measure {
 	}
 }
 
-// latencyContenders returns the contenders of the latency benchmark. Each appears twice, at 200 and
-// at 1,000 messages per second.
+// latencyContenders returns the queue configurations that the latency benchmark compares. Each
+// appears twice, at 200 and at 1,000 messages per second.
 func latencyContenders() []contender {
 	out := make([]contender, 0, 6)
 	for _, at := range []struct {

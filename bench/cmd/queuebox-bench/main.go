@@ -1,5 +1,5 @@
-// Command queuebox-bench compares QueueBox with other queues by interleaving the same workload on
-// one temporary PostgreSQL server. Run it with `make bench-peers`; see
+// Command queuebox-bench compares QueueBox with other queues. The queues take turns running the
+// same workload on one temporary PostgreSQL server. Run it with `make bench-peers`; see
 // docs/internals/benchmarks.md.
 package main
 

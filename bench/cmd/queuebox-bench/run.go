@@ -37,7 +37,7 @@ type Output struct {
 	Charts   string `help:"Directory that the SVG charts are written to." placeholder:"DIR"`
 }
 
-// write prints the report and updates the requested page and charts.
+// write prints the report and, if the flags request them, updates the Markdown file and the charts.
 func (o *Output) write(r *report.Report) error {
 	if err := r.Table(os.Stdout); err != nil {
 		return err
@@ -132,7 +132,8 @@ func commandLine() string {
 	return strings.Join(line, " ")
 }
 
-// plan returns the measures and contenders that the flags select.
+// plan returns the benchmark scenarios that the flags select, each with only the selected queue
+// configurations.
 func (c *runCmd) plan() ([]measure, error) {
 	for _, name := range c.Measures {
 		if !slices.Contains(order(), name) {
@@ -223,8 +224,9 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 	return out, nil
 }
 
-// turn returns the index of the i-th contender to run in a round. Odd rounds run in reverse, so
-// that autovacuum work left by one contender does not always slow down the same successor.
+// turn returns the index of the queue configuration that runs i-th of n in a round. Odd rounds run
+// in reverse order. Otherwise, the autovacuum work that one configuration leaves behind would
+// always slow down the same successor.
 func turn(i, round, n int) int {
 	if round%2 == 1 {
 		return n - 1 - i
@@ -238,8 +240,8 @@ func (s *session) skip(r *running, reason string) {
 	s.logf("  SKIPPED %s: %s", r.title, reason)
 }
 
-// fail disables a contender and saves its error to be reported when the run ends. It returns nil,
-// so that the other contenders continue, unless the run was interrupted.
+// fail excludes r from further measurements and saves err to be reported at the end. It returns nil
+// so that the benchmark continues, unless ctx is done.
 func (s *session) fail(ctx context.Context, r *running, err error) error {
 	err = fmt.Errorf("%s: %w", r.title, err)
 	if ctx.Err() != nil {
@@ -270,7 +272,8 @@ func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running
 	return err
 }
 
-// backlogFor returns --backlog, capped by m's limit.
+// backlogFor returns the number of messages to enqueue before scenario m starts. This is the
+// --backlog flag, capped at m.backlog if that is set.
 func (c *runCmd) backlogFor(m *measure) int {
 	if m.backlog > 0 {
 		return min(m.backlog, c.Backlog)
@@ -290,7 +293,8 @@ func (c *runCmd) spec(s *session, m *measure, r *running) drive.Spec {
 	return spec
 }
 
-// runClient starts the contender's server, runs one client process and stops the server.
+// runClient starts r's queue server, runs one load generator process against it and stops the
+// server.
 func (c *runCmd) runClient(ctx context.Context, s *session, spec drive.Spec, r *running) (*report.Window, error) {
 	if err := r.system.start(ctx, &r.instance); err != nil {
 		return nil, err

@@ -29,7 +29,7 @@ type session struct {
 	progress io.Writer
 	begun    time.Time
 	node     *nodePeers
-	// failures holds the errors of failed contenders.
+	// failures holds the error of each queue configuration that failed to run.
 	failures []error
 }
 

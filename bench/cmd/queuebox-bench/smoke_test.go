@@ -35,7 +35,8 @@ func programs(t *testing.T) (bench, server string) {
 	return bench, server
 }
 
-// TestQuickRun runs the installed --quick contenders and checks the report and the cleanup.
+// TestQuickRun runs the benchmark with --quick on the queue systems that are installed. It checks
+// the report and that the benchmark cleans up after itself.
 func TestQuickRun(t *testing.T) {
 	bench, server := programs(t)
 	dir, temp := t.TempDir(), t.TempDir()
@@ -115,7 +116,7 @@ func TestInterruptLeavesNothing(t *testing.T) {
 	}
 }
 
-// Each contender runs once per round, and the order alternates.
+// Every queue configuration must run once per round, and the order must reverse between rounds.
 func TestTurns(t *testing.T) {
 	var forth, back []int
 	for i := range 3 {

@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/host"
 )
 
-// instance is one contender's database and, if it has one, its server.
+// instance holds the database and the optional server process of one queue under test.
 type instance struct {
 	// database is the database name.
 	database string

@@ -21,8 +21,8 @@ type skippedError struct{ reason string }
 
 func (e *skippedError) Error() string { return e.reason }
 
-// costs is a snapshot of cumulative CPU seconds and database counters. The client reports its own
-// CPU time in events, because it may exit before the snapshot is taken.
+// costs holds cumulative CPU seconds and database counters at one point in time. It omits the load
+// generator, which may already have exited and therefore reports its own CPU time.
 type costs struct {
 	server, database float64
 	// machine is the CPU time of all processes on the machine.
@@ -49,8 +49,8 @@ func (s *session) costs(ctx context.Context, i *instance) (costs, error) {
 	return c, err
 }
 
-// between returns the difference between two readings, or the sentinel unread if either reading is
-// unavailable.
+// between returns the difference between two readings of a counter. If either reading is
+// unavailable, it returns the constant unread.
 func between(before, after float64) float64 {
 	if before == unread || after == unread {
 		return unread

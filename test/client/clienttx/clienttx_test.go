@@ -43,7 +43,7 @@ type tx interface {
 	exec(ctx context.Context, sql string) error
 }
 
-// helper lets the same test run against pgxtx and sqltx.
+// helper wraps either the pgxtx or the sqltx package, so that the same test can run against both.
 type helper struct {
 	name    string
 	settle  func(ctx context.Context, h *queuebox.Handle, a action, work func(context.Context, tx) error) (queuebox.Settled, error)
@@ -514,8 +514,8 @@ func TestE12_LockTimeoutRerunsWork(t *testing.T) {
 	})
 }
 
-// Whether or not the interrupted COMMIT succeeded, the rows and the settlement must be written
-// exactly once.
+// The connection breaks during COMMIT. Whether or not that COMMIT succeeded, the application's rows
+// and the settlement must be written exactly once.
 func TestD8_UnconfirmedCommit(t *testing.T) {
 	for _, when := range []struct {
 		name  string
@@ -563,7 +563,7 @@ func enqueues(t *testing.T, w *fixture) {
 	}
 	require.NoError(t, w.enqueue(t.Context(), w.client, false, full), "rolled back")
 	require.NoError(t, w.enqueue(t.Context(), w.client, true, full, queuebox.NewMessage{}))
-	// The messages are ingested separately, so either may be claimed first.
+	// The server adds the two messages to the queue separately, so either may be claimed first.
 	h, other := w.claim(t, time.Minute), w.claim(t, time.Minute)
 	if len(h.Message().Payload) == 0 {
 		h, other = other, h

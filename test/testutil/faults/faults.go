@@ -79,10 +79,11 @@ type Fault struct {
 	// DelayAfter sleeps after forwarding the call. If the context is done first, a successful
 	// call returns ErrOutcomeUnknown.
 	DelayAfter time.Duration
-	// Lose forwards the call, discards its result and returns ErrOutcomeUnknown.
+	// Lose simulates a lost response. The wrapped store executes the call, but the caller gets
+	// ErrOutcomeUnknown.
 	Lose bool
-	// Cut returns ErrOutcomeUnknown without forwarding the call. Callers cannot distinguish it
-	// from Lose.
+	// Cut simulates a lost request. The wrapped store is not called, and the caller gets
+	// ErrOutcomeUnknown, as with Lose.
 	Cut bool
 	// Strike, if set, runs at the start of each affected call. Tests use it to synchronize with
 	// the call instead of sleeping.

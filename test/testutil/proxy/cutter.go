@@ -78,7 +78,7 @@ type Cutter struct {
 	sql   string
 }
 
-// Done returns a channel that is closed when the cutter fires.
+// Done returns a channel that is closed once c has broken a connection.
 func (c *Cutter) Done() <-chan struct{} { return c.done }
 
 // Fired reports whether the cutter has broken a connection.
@@ -91,11 +91,12 @@ func (c *Cutter) Fired() bool {
 	}
 }
 
-// SQL returns the matched statement. It is valid after the cutter fires.
+// SQL returns the statement that caused c to break the connection. Call it only after Done is
+// closed.
 func (c *Cutter) SQL() string { return c.sql }
 
-// CutAt breaks the next connection that sends a statement accepted by match. It replaces any armed
-// cutter.
+// CutAt arranges to break the next connection that sends a statement for which match returns true.
+// It replaces any earlier CutAt that is still pending.
 func (p *Proxy) CutAt(at Moment, match func(Statement) bool) *Cutter {
 	c := &Cutter{at: at, match: match, done: make(chan struct{})}
 	p.mu.Lock()
@@ -104,14 +105,15 @@ func (p *Proxy) CutAt(at Moment, match func(Statement) bool) *Cutter {
 	return c
 }
 
-// Disarm removes the armed cutter, if any.
+// Disarm cancels a pending [Proxy.CutAt], if any.
 func (p *Proxy) Disarm() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.cutter = nil
 }
 
-// takeCutter disarms and returns the armed Cutter if it matches st. Otherwise it returns nil.
+// takeCutter removes and returns the pending Cutter if it matches statement st. Otherwise it
+// returns nil.
 func (p *Proxy) takeCutter(st Statement) *Cutter {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -135,7 +137,8 @@ type protocol interface {
 	responseComplete(response []byte) bool
 }
 
-// tap inspects the traffic of one connection.
+// tap parses the traffic of one connection to find the statement at which [Proxy.CutAt] should
+// break it.
 type tap struct {
 	proxy *Proxy
 	link  *link

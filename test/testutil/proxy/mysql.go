@@ -10,7 +10,8 @@ import (
 // not.
 type mysql struct {
 	mu sync.Mutex
-	// preparing is the SQL of a prepare command that awaits its statement id.
+	// preparing is the SQL that the client has asked to prepare, until the server responds with a
+	// statement id.
 	preparing       string
 	prepared        map[uint32]string
 	prepareResponse []byte // the bytes received so far
@@ -30,7 +31,7 @@ const (
 const headerSize = 4
 
 // packet returns the size of the first packet in b, including its header, and whether b contains
-// all of it.
+// the whole packet.
 func packet(b []byte) (size int, whole bool) {
 	if len(b) < headerSize {
 		return 0, false

@@ -113,7 +113,8 @@ func (r *report) fail(name string, output []string) {
 	r.failed = append(r.failed, strings.Join(excerpt, "\n      "))
 }
 
-// skipReason returns the last message that a skipped test logged. Slow tests share one reason.
+// skipReason returns the last message that a skipped test logged. It returns the same text for all
+// tests skipped as slow, so that the summary groups them.
 func skipReason(output []string) string {
 	var reason string
 	for _, line := range output {

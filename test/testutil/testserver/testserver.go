@@ -24,7 +24,7 @@ func Serve(t *testing.T, config server.Config, at string) (addr string, stop fun
 	require.NoError(t, err)
 	lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", at)
 	require.NoError(t, err)
-	// t.Context is cancelled before cleanup functions run, and they may still need the server.
+	// t.Context is canceled before cleanup functions run, and they may still need the server.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(ctx, lis) }()

@@ -1,4 +1,5 @@
-// Package worktest drives a Work stream frame by frame in tests.
+// Package worktest lets tests send and receive the individual gRPC messages (frames) of a Work
+// stream.
 package worktest
 
 import (
@@ -18,7 +19,8 @@ type Stream struct {
 	tb testing.TB
 }
 
-// Open opens a stream and sends the start frame with the given credit.
+// Open opens a Work stream and sends the start request. The credit argument is the number of
+// messages to ask for.
 func Open(ctx context.Context, tb testing.TB, c queueboxv1.WorkerServiceClient, start *queueboxv1.WorkStart, credit int32) Stream {
 	tb.Helper()
 	stream, err := c.Work(ctx)
@@ -81,7 +83,8 @@ func (s Stream) Ends() {
 	require.ErrorIs(s.tb, err, io.EOF, "%v", out)
 }
 
-// Completions builds a frame that completes ms. It omits the queue, which defaults to the stream's.
+// Completions builds a stream request that completes the messages in ms. It omits the queue name,
+// so the server uses the stream's queue.
 func Completions(sequence int64, ms ...*queueboxv1.ClaimedMessage) *queueboxv1.WorkRequest {
 	req := &queueboxv1.WorkRequest{Sequence: sequence}
 	for _, m := range ms {

@@ -23,14 +23,14 @@ func newBalance(limit int) *balance {
 	return b
 }
 
-// reserve waits until n more messages may be enqueued.
+// reserve blocks a producer until the backlog has room for n more messages.
 func (b *balance) reserve(ctx context.Context, n int) error { return b.room.Acquire(ctx, int64(n)) }
 
 // enqueued records n new messages, which allows workers to handle n more.
 func (b *balance) enqueued(n int) { b.tokens.Release(int64(n)) }
 
-// start blocks a worker until producers have enqueued replacements for the n messages that it is
-// about to handle.
+// start blocks a worker that is about to handle n messages until producers have enqueued n new
+// ones. This keeps the backlog from shrinking.
 func (b *balance) start(ctx context.Context, n int) error { return b.tokens.Acquire(ctx, int64(n)) }
 
 // completed records n completions, which allows producers to enqueue n more messages.

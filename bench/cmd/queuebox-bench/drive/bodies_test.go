@@ -8,8 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Payloads must not contain repetition, which PostgreSQL would compress. Entropy coding still
-// reduces base64 text to 75%, but PostgreSQL does not use it.
+// Payloads must not contain repeated sequences, because PostgreSQL would compress them. A
+// general-purpose compressor can still shrink random base64 text to 75% by entropy coding, which
+// PostgreSQL does not use.
 func TestBodiesCannotBeCompressed(t *testing.T) {
 	b := newBodies(4096, nil)
 	first, second := b.bytes(), b.bytes()
@@ -25,8 +26,8 @@ func TestBodiesCannotBeCompressed(t *testing.T) {
 	require.Contains(t, newBodies(8, func(s string) string { return "<" + s + ">" }).text(), "<")
 }
 
-// When a load drains a backlog, measurement must stop at the last completion and exclude client
-// shutdown.
+// When a benchmark empties a prefilled queue, timing must stop at the last completion, so that it
+// excludes client shutdown.
 func TestBurnDownEndsAtLastMessage(t *testing.T) {
 	m, ended := &Meter{}, 0
 	m.Open()

@@ -88,7 +88,7 @@ func (c *callers) fill(ctx context.Context, n int) error {
 func (c *callers) cycle(ctx context.Context, m *Meter) error {
 	return runGroup(ctx, c.callers, func(ctx context.Context, i int) error {
 		s := c.stubs[i%len(c.stubs)]
-		// Finish the current cycle even after ctx is cancelled. An abandoned lease would block its
+		// Finish the current cycle even after ctx is canceled. An abandoned lease would block its
 		// ordering key for 30 s and distort the next measurement.
 		call := context.WithoutCancel(ctx)
 		for ctx.Err() == nil {

@@ -43,7 +43,8 @@ func TestMeterCountsWithinTheWindow(t *testing.T) {
 	require.Equal(t, 1, r.Steps[StepEnqueue].Count)
 }
 
-// Producers wait for completions, and workers wait for enqueues.
+// To keep the backlog constant, producers must block until workers complete messages, and workers
+// must block until producers enqueue more.
 func TestBalanceKeepsTheBacklog(t *testing.T) {
 	b := newBalance(10)
 	ctx := t.Context()

@@ -10,7 +10,7 @@ import (
 )
 
 // natsShape is the load generator for a NATS JetStream work queue. A message counts as completed
-// once the server has confirmed its acknowledgement ("double ack").
+// once the server has confirmed its acknowledgment ("double ack").
 type natsShape struct {
 	spec   Spec
 	conn   *nats.Conn
@@ -86,7 +86,8 @@ func (n *natsShape) cycle(ctx context.Context, m *Meter) error {
 		if err != nil {
 			return fmt.Errorf("nats: subscribe: %w", err)
 		}
-		// Use one inbox for all confirmations, so that a batch's acks are pipelined.
+		// Receive the server's replies to all acks on one subscription, so that a batch of acks can
+		// be sent without waiting for each reply.
 		inbox := nats.NewInbox()
 		confirmed, err := n.conn.SubscribeSync(inbox)
 		if err != nil {

@@ -18,7 +18,8 @@ const (
 	riverWorkers  = 2000
 	riverCooldown = 2 * time.Millisecond
 	riverPoll     = 20 * time.Millisecond
-	// riverFastest is the minimum cooldown and poll interval that River accepts.
+	// riverFastest is the smallest value that River accepts for FetchCooldown and
+	// FetchPollInterval.
 	riverFastest = time.Millisecond
 	// riverConns is the connection pool size. It is large enough for inserts, fetches and
 	// completions to run concurrently.
@@ -191,8 +192,8 @@ func (r *riverShape) burn(ctx context.Context, n int, begin func(), m *Meter) er
 	return r.serve(ctx, riverCooldown, riverPoll, func(context.Context, riverArgs) error { return nil }, func() { done(1) })
 }
 
-// latency measures the time from insert to handler start, using River's minimum cooldown and poll
-// interval.
+// latency measures the time from inserting a job until its handler starts. It configures River to
+// fetch jobs as often as possible.
 func (r *riverShape) latency(ctx context.Context, rate int, m *Meter) error {
 	started := newStarts(m, r.spec.Payload)
 	return runGroup(ctx, 2, func(ctx context.Context, i int) error {

@@ -23,7 +23,7 @@ type load interface {
 	close()
 }
 
-// burner is a load generator that can drain an existing backlog.
+// burner is a load generator that can measure the time to empty a prefilled queue.
 type burner interface {
 	burn(ctx context.Context, n int, begin func(), m *Meter) error
 }
@@ -45,8 +45,9 @@ func loads() map[string]func(context.Context, Spec) (load, error) {
 		"queuebox-stream":      openStream,
 		"queuebox-worker-256":  workers{handlers: 256}.open,
 		"queuebox-worker-2000": workers{handlers: 2000}.open,
-		// The two "-single" Worker loads use unary Enqueue. Each has as many producers as the
-		// contender that it is compared with.
+		// The two "-single" loads enqueue one message per RPC. For a fair comparison, they use as
+		// many producers as the 256-caller unary load and the single-insert River load,
+		// respectively.
 		"queuebox-worker-256-single":  workers{handlers: 256, single: 256}.open,
 		"queuebox-worker-2000-single": workers{handlers: 2000, single: riverInserters}.open,
 		"river":                       riverShape{}.open,
@@ -83,7 +84,7 @@ func run(ctx context.Context, s Spec, w io.Writer) error {
 	m := &Meter{}
 	begin := func() {
 		m.Open()
-		// A write fails only if the parent process has exited.
+		// Ignore the error: the write fails only if the parent process has exited.
 		_ = Emit(w, Event{Event: EventBegin, CPU: cputime.Self().Seconds()})
 	}
 	switch s.Do {
@@ -145,7 +146,7 @@ func window(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func(), wo
 	return <-ended
 }
 
-// runGroup runs n goroutines and cancels all of them when one fails. Cancelling ctx is not an
+// runGroup runs n goroutines and cancels all of them when one fails. Canceling ctx is not an
 // error.
 func runGroup(ctx context.Context, n int, work func(ctx context.Context, i int) error) error {
 	inner, cancel := context.WithCancelCause(ctx)

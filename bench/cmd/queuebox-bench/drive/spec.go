@@ -26,7 +26,8 @@ type Spec struct {
 	Load string `json:"load"`
 	// Do is Fill, Cycle, Burn or Latency.
 	Do string `json:"do"`
-	// Database is the PostgreSQL URL. Server is the address of the contender's server, if any.
+	// Database is the PostgreSQL URL. Server is the address of the queue server under test, if
+	// there is one.
 	Database string `json:"database,omitempty"`
 	Server   string `json:"server,omitempty"`
 	Queue    string `json:"queue"`
@@ -45,7 +46,7 @@ type Spec struct {
 const (
 	EventBegin = "begin"
 	EventEnd   = "end"
-	// EventSkip reports that the contender cannot run. Event.Reason says why.
+	// EventSkip reports that the requested workload cannot run. Event.Reason says why.
 	EventSkip = "skip"
 )
 
@@ -63,7 +64,7 @@ type Result struct {
 	// Messages is the number of completed messages.
 	Messages int64   `json:"messages"`
 	Seconds  float64 `json:"seconds"`
-	// Steps holds call latencies by step name.
+	// Steps maps an operation name, such as [StepEnqueue], to its latency percentiles.
 	Steps map[string]Percentiles `json:"steps,omitempty"`
 }
 

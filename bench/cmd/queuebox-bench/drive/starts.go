@@ -21,7 +21,8 @@ type starts struct {
 
 func newStarts(m *Meter, size int) *starts { return &starts{meter: m, padding: newBodies(size, nil)} }
 
-// body returns the next payload and starts its timer. The caller must enqueue it immediately.
+// body returns the next payload and records the current time as its enqueue time. The caller must
+// enqueue it immediately.
 func (s *starts) body(size int) []byte {
 	n := s.number.Add(1)
 	text := strconv.AppendInt(nil, n, 10)
@@ -33,7 +34,8 @@ func (s *starts) body(size int) []byte {
 	return text
 }
 
-// handle records that a handler has started for body.
+// handle records the time elapsed since the payload body was enqueued. Handlers call it when they
+// start.
 func (s *starts) handle(body []byte) {
 	digits, _, _ := bytes.Cut(body, []byte{' '})
 	n, err := strconv.ParseInt(string(digits), 10, 64)
@@ -45,8 +47,8 @@ func (s *starts) handle(body []byte) {
 	}
 }
 
-// pacers is the maximum number of concurrent enqueues. Concurrency keeps a slow call from delaying
-// the schedule.
+// pacers is the number of goroutines that enqueue in the paced function. With several goroutines,
+// one slow call does not lower the enqueue rate.
 const pacers = 32
 
 // paced calls enqueue rate times per second until ctx is done.

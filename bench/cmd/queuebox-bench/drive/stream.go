@@ -14,7 +14,7 @@ import (
 )
 
 // streams is a load generator with one Work stream per connection. It completes every delivered
-// message and grants one new credit for each. Separate producers call BatchEnqueue.
+// message and requests another in its place. Separate producers call BatchEnqueue.
 type streams struct {
 	*callers
 }
@@ -24,9 +24,9 @@ const (
 	producers       = 2
 	producerBatch   = 1000
 	producerBalance = 8000
-	// singleBalance is the number of messages by which single-message producers may be ahead of the
-	// workers. They reach this limit during the warm-up, so enqueue and completion rates are equal
-	// during the measurement.
+	// singleBalance is the number of messages by which producers may get ahead of the workers when
+	// they enqueue one message per call. It is small enough to be reached during the warm-up, so
+	// enqueue and completion rates are equal during the measurement.
 	singleBalance = 2000
 )
 
@@ -81,16 +81,17 @@ func (l *streams) burn(ctx context.Context, n int, begin func(), m *Meter) error
 	})
 }
 
-// work completes the messages delivered on one stream. It calls begin before it handles a frame,
-// and calls done when the server acknowledges the completions. Responses are received in a separate
-// goroutine, because begin may block until done is called.
+// work completes the messages delivered on one stream. It calls begin before it handles each group
+// of n deliveries, and done when the server acknowledges their completion. Responses are received
+// in a separate goroutine, because begin may block until done is called.
 func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) error, done func(n int)) error {
 	group, ctx := errgroup.WithContext(ctx) // a failure of either goroutine cancels the stream
 	stream, err := l.start(ctx, i, streamCredit)
 	if err != nil {
 		return err
 	}
-	// Sends on this channel never block, because every frame uses at least one credit.
+	// Sends on this channel never block. Each element holds at least one message, and at most
+	// streamCredit messages are outstanding.
 	frames := make(chan []*queueboxv1.ClaimedMessage, streamCredit)
 	var mu sync.Mutex
 	sent := map[int64]time.Time{}
@@ -148,7 +149,7 @@ func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) e
 	return group.Wait()
 }
 
-// produce enqueues batches as fast as b allows.
+// produce enqueues batches continuously. It blocks on b when it gets too far ahead of the workers.
 func (l *streams) produce(ctx context.Context, s stubs, b *balance, m *Meter) error {
 	for {
 		if err := b.reserve(ctx, producerBatch); err != nil {

@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// tableShape is a load generator that uses pgmq-style SQL. It reads from one table with FOR UPDATE
-// SKIP LOCKED, then deletes or archives rows by id. It has no fencing: any caller can delete any
-// message.
+// tableShape is a load generator for a plain SQL queue in the style of the pgmq extension. It reads
+// from one table with FOR UPDATE SKIP LOCKED, then deletes or archives rows by id. It does not
+// check ownership, so any caller can delete any message.
 type tableShape struct {
 	callers, batch int
 	archive        bool
@@ -55,7 +55,7 @@ INSERT INTO a (msg_id, vt, read_ct, enqueued_at, message) SELECT msg_id, vt, rea
 RETURNING msg_id`
 )
 
-// PrepareTable creates the tables for the raw SQL contenders.
+// PrepareTable creates the tables of the plain SQL queue that serves as a baseline.
 func PrepareTable(ctx context.Context, url string) error {
 	pool, err := pgxpool.New(ctx, url)
 	if err != nil {

@@ -13,7 +13,8 @@ import (
 // completion to be acknowledged. Producers use a separate client.
 type workers struct {
 	handlers int
-	// single is the number of unary Enqueue callers. If it is 0, producers use EnqueueBatch.
+	// single is the number of producers that enqueue one message per RPC. If it is 0, producers use
+	// EnqueueBatch.
 	single int
 
 	spec              Spec

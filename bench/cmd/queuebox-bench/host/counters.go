@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Counters reads cumulative PostgreSQL statistics. It connects to the postgres database, so that
-// its queries are not attributed to a contender.
+// Counters reads cumulative PostgreSQL statistics. It connects to the "postgres" database, so that
+// its own queries are not counted in the database under test.
 type Counters struct{ conn *pgx.Conn }
 
 // NewCounters connects to p.
@@ -20,7 +20,7 @@ func NewCounters(ctx context.Context, p *Postgres) (*Counters, error) {
 	return &Counters{conn: conn}, nil
 }
 
-// Count is a snapshot of the counters.
+// Count holds PostgreSQL's cumulative statistics at one point in time.
 type Count struct {
 	// Statements is the number of statements executed in the database according to
 	// pg_stat_statements, including BEGIN and COMMIT.

@@ -21,8 +21,9 @@ import (
 // ErrNoPostgres indicates that the PostgreSQL binaries were not found.
 var ErrNoPostgres = errors.New("PostgreSQL not found: install it (Debian: postgresql) or set QUEUEBOX_PG_BIN to the directory that contains initdb")
 
-// Settings returns the lines appended to postgresql.conf. They keep the default durability and
-// postpone checkpoints, which would penalize whichever contender was running.
+// Settings returns the lines appended to postgresql.conf. They keep the default durability. They
+// also postpone checkpoints, because a checkpoint would slow down whichever queue was being
+// measured.
 func Settings() []string {
 	return []string{
 		"fsync = on",

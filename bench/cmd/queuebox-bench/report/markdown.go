@@ -9,13 +9,13 @@ import (
 	"strings"
 )
 
-// Markers that delimit the generated section of a page.
+// Markers that delimit the generated section of a Markdown file.
 const (
 	markBegin = "<!-- Begin queuebox-bench output. Do not edit. -->"
 	markEnd   = "<!-- End queuebox-bench output. -->"
 )
 
-// ErrNoMarkers indicates that a page has no generated section to replace.
+// ErrNoMarkers indicates that a Markdown file has no generated section to replace.
 var ErrNoMarkers = errors.New("the page must contain the queuebox-bench begin and end markers, in that order")
 
 // Page replaces the generated section of the Markdown file at path.
@@ -135,8 +135,8 @@ func (m *Measure) conditions() string {
 	return s.String()
 }
 
-// middle returns the name of the statistic, such as "median", that summarizes m's measurement
-// windows.
+// middle returns the label that tells readers how the results of m's rounds were combined, such as
+// "median".
 func (m *Measure) middle() string {
 	switch m.Rounds {
 	case 1:
@@ -177,7 +177,8 @@ func (m *Measure) span(f Figure) string {
 	return least + "–" + most
 }
 
-// ratios writes a table that compares each QueueBox contender with each other queue.
+// ratios writes a table that compares each QueueBox configuration with each of the other queue
+// systems.
 func (m *Measure) ratios(s *strings.Builder) {
 	if m.Name != Throughput && m.Name != Payload4K {
 		return

@@ -20,8 +20,8 @@ type Report struct {
 	Measures []Measure `json:"measures"`
 }
 
-// Measure holds the results of one benchmark scenario, in which the contenders took turns on one
-// database server.
+// Measure holds the results of one benchmark scenario, such as throughput or latency, for all the
+// queues that it compares.
 type Measure struct {
 	Name  string    `json:"name"`
 	Title string    `json:"title"`
@@ -31,8 +31,8 @@ type Measure struct {
 	Machine  string   `json:"machine"`
 	Postgres string   `json:"postgres"`
 	Settings []string `json:"settings"`
-	// Window is the length of a measurement window in seconds. Each contender is measured once per
-	// round.
+	// Window is the length of one measurement in seconds. Rounds is the number of times that each
+	// queue configuration was measured.
 	Window float64 `json:"window"`
 	Rounds int     `json:"rounds"`
 	// Warmup is the warm-up length in seconds.
@@ -61,8 +61,8 @@ type Contender struct {
 	Windows []Window `json:"windows,omitempty"`
 }
 
-// Window holds the results and resource usage of one measurement window. CPU times are in seconds,
-// and -1 means unavailable.
+// Window holds the results and resource usage of one timed run. CPU times are in seconds, and -1
+// means unavailable.
 type Window struct {
 	Round int `json:"round"`
 	drive.Result
@@ -88,7 +88,7 @@ func (*Window) per(a, b float64) float64 {
 	return a / b
 }
 
-// Figure extracts one metric from a window.
+// Figure extracts one metric, such as messages per second, from the results of a timed run.
 type Figure func(*Window) float64
 
 // unknown is the value of a Figure that was not measured.
@@ -162,7 +162,7 @@ func (c *Contender) Median(f Figure) (float64, bool) {
 	return median(all), true
 }
 
-// Contender returns the named contender, or nil if it did not run.
+// Contender returns the results of the named queue configuration, or nil if it did not run.
 func (m *Measure) Contender(name string) *Contender {
 	if m == nil {
 		return nil
@@ -175,7 +175,7 @@ func (m *Measure) Contender(name string) *Contender {
 	return nil
 }
 
-// Measure returns the named measure, or nil if the report lacks it.
+// Measure returns the results of the named benchmark scenario, or nil if the report has none.
 func (r *Report) Measure(name string) *Measure {
 	for i := range r.Measures {
 		if r.Measures[i].Name == name {

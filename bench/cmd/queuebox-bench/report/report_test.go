@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/drive"
 )
 
-// window returns a one-second window with the given number of messages.
+// window returns the results of a one-second measurement that completed the given number of
+// messages.
 func window(round int, messages int64) Window {
 	return Window{
 		Round: round,
@@ -42,8 +43,8 @@ func TestMedian(t *testing.T) {
 	require.InDelta(t, 7, median([]float64{7}), 0)
 }
 
-// Ratios are computed per round, which cancels out changes in machine speed such as the fast second
-// round here.
+// Each ratio must compare two results from the same round, so that changes in machine speed cancel
+// out. In the sample report, the machine is faster in the second round.
 func TestRatiosArePerRound(t *testing.T) {
 	m := sample().Measure(Throughput)
 	r, ok := Compare(m.Contender(batch1000), m.Contender(rivers), Rate)
@@ -93,8 +94,8 @@ func TestEvaluate(t *testing.T) {
 	require.Empty(t, (&Report{}).Evaluate())
 }
 
-// A single caller's latency is compared with the sum of two latencies from the same round: a plain
-// SQL statement and a gRPC echo call.
+// The latency target for a single caller is relative to a baseline. The baseline is the latency of
+// a plain SQL statement plus that of a gRPC echo call, measured in the same round.
 func TestSingleCallerTarget(t *testing.T) {
 	at := func(name string, p50 float64) Contender {
 		w := window(1, 10)
@@ -157,7 +158,8 @@ func TestMarkdown(t *testing.T) {
 	}
 }
 
-// The page states the command, machine load, sample counts and actual window lengths.
+// The Markdown report must state the command, machine load, sample counts and actual duration of
+// the measurements.
 func TestPageStatesConditions(t *testing.T) {
 	r := sample()
 	m := &r.Measures[0]
@@ -180,7 +182,7 @@ func TestPageStatesConditions(t *testing.T) {
 	require.Contains(t, r.Markdown(), "mean of two")
 }
 
-// Results of --quick are never evaluated against targets.
+// The results of a --quick smoke test must not be checked against the performance targets.
 func TestQuickIsNotEvaluated(t *testing.T) {
 	r := sample()
 	r.Measures[0].Quick = true
@@ -195,7 +197,8 @@ func TestQuickIsNotEvaluated(t *testing.T) {
 	}
 }
 
-// A like-for-like comparison has no target, so the report must not show it as met or missed.
+// Comparisons labeled "like for like" are informational. They have no performance target, so the
+// report must not show them as met or missed.
 func TestLikeForLikeHasNoTarget(t *testing.T) {
 	r := sample()
 	r.Measures[0].Contenders = append(r.Measures[0].Contenders,

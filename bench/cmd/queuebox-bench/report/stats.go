@@ -12,17 +12,18 @@ func median(all []float64) float64 {
 	return (all[n/2-1] + all[n/2]) / 2
 }
 
-// Ratio summarizes the per-round ratios between two contenders. The windows of a round run close
-// together, so background load affects both similarly.
+// Ratio summarizes the ratio between two queues' results, computed separately for each benchmark
+// round. The measurements in a round run close together, so background load affects both similarly.
 type Ratio struct {
 	Median, Min, Max float64
 	Rounds           int
 }
 
-// Compare computes f(a)/f(b) for each round. It returns false if no round has both values.
+// Compare divides a's value of metric f by b's value, for each benchmark round. It returns false if
+// no round has both values.
 func Compare(a, b *Contender, f Figure) (Ratio, bool) { return CompareTwo(a, f, b, f) }
 
-// CompareTwo is like [Compare] with a different figure for each contender.
+// CompareTwo is like [Compare], but divides metric fa of a by metric fb of b.
 func CompareTwo(a *Contender, fa Figure, b *Contender, fb Figure) (Ratio, bool) {
 	if a == nil || b == nil {
 		return Ratio{}, false

@@ -25,7 +25,7 @@ const (
 	headHeight  = 44
 )
 
-// Charts writes an SVG file to dir for each measure that has results.
+// Charts writes an SVG file to dir for each benchmark scenario that has results.
 func (r *Report) Charts(dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("charts: %w", err)
@@ -43,7 +43,7 @@ func (r *Report) Charts(dir string) error {
 	return nil
 }
 
-// chart plots m's main figure, which is either throughput or latency.
+// chart returns an SVG bar chart of m's main metric, which is either throughput or latency.
 func (m *Measure) chart() string {
 	f, unit, digits := Rate, "messages/s, median of the windows", 0
 	switch m.Name {

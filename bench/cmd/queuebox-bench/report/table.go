@@ -42,7 +42,8 @@ func steps(step string) func(*Contender) string {
 	}
 }
 
-// calls formats each step's sample count, which shows how reliable its percentiles are.
+// calls formats the number of latency samples for each operation. The numbers show how reliable the
+// percentiles are.
 func calls(c *Contender) string {
 	var parts []string
 	for _, step := range []string{drive.StepEnqueue, drive.StepClaim, drive.StepComplete, drive.StepStart} {
@@ -83,7 +84,7 @@ func (r Ratio) String() string {
 	return fmt.Sprintf("%s (%s–%s)", Number(r.Median, 2), Number(r.Min, 2), Number(r.Max, 2))
 }
 
-// columns returns the columns for which at least one contender has a value.
+// columns returns the columns of m's results table, omitting those that would be empty.
 func (m *Measure) columns() []column {
 	all := []column{
 		{"messages/s", figure(Rate, 0)},

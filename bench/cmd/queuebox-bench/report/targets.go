@@ -10,7 +10,7 @@ import (
 type Evaluation struct {
 	What, Target, Measured string
 	Known, Met             bool
-	// Informational marks a like-for-like comparison that has no target.
+	// Informational is true if the comparison is shown for reference and has no target to meet.
 	Informational bool
 }
 
@@ -27,7 +27,8 @@ func (v *Evaluation) Status() string {
 	return "**not met**"
 }
 
-// target is a performance goal: a bound on the ratio of contender a's metric to contender b's.
+// target is a performance goal. It bounds the ratio between the results of the queue configurations
+// named a and b.
 type target struct {
 	what, measure string
 	a, b          string
@@ -72,7 +73,7 @@ func atMost(what, measure, a, b string, f Figure, bound float64) target {
 	return target{what: what, measure: measure, a: a, b: b, fa: f, fb: f, bound: bound}
 }
 
-// targets returns the performance targets that are ratios between two contenders.
+// targets returns the performance targets that compare one queue configuration with another.
 func targets() []target {
 	all := []target{
 		faster("batch 1000, messages/s, against River", Throughput, batch1000, rivers, 4, 5),
@@ -109,7 +110,8 @@ func targets() []target {
 	return all
 }
 
-// fullMeasure returns the named measure, or nil if it is missing or came from --quick.
+// fullMeasure returns the results of the named benchmark scenario, or nil if they are missing or
+// came from a --quick smoke test.
 func (r *Report) fullMeasure(name string) *Measure {
 	if m := r.Measure(name); m != nil && !m.Quick {
 		return m
@@ -117,7 +119,8 @@ func (r *Report) fullMeasure(name string) *Measure {
 	return nil
 }
 
-// Evaluate checks every target. A target whose contenders did not run is reported as not measured.
+// Evaluate checks the results against every performance target. A target whose benchmarks did not
+// run is reported as not measured.
 func (r *Report) Evaluate() []Evaluation {
 	if !slices.ContainsFunc(r.Measures, func(m Measure) bool { return !m.Quick }) {
 		return nil
@@ -159,7 +162,8 @@ func (t *target) evaluate(r *Report) Evaluation {
 	return v
 }
 
-// statements evaluates the target for statements per message with unary calls.
+// statements checks the number of SQL statements per message against its target, for the benchmark
+// with 256 unary callers.
 func (r *Report) statements() Evaluation {
 	v := Evaluation{What: "statements per message, unary, 256 callers", Target: "at most 0.2", Measured: "–"}
 	c := r.fullMeasure(Throughput).Contender(unary256)
@@ -172,8 +176,8 @@ func (r *Report) statements() Evaluation {
 	return v
 }
 
-// alone evaluates the single-caller target. It compares the latency of Complete with that of a
-// plain SQL statement plus a gRPC echo call.
+// alone checks the latency of Complete with a single caller against its target. The baseline is the
+// latency of a plain SQL statement plus that of a gRPC echo call.
 func (r *Report) alone() Evaluation {
 	v := Evaluation{What: "single caller, p50 of Complete against the bare statement plus an echo call", Target: "at most 1.20x", Measured: "–"}
 	m := r.fullMeasure(Alone)

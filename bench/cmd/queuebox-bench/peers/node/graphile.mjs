@@ -6,7 +6,7 @@ const batch = 1000;
 const quiet = new Logger(() => () => {});
 const worker = {
   connectionString: spec.database,
-  // Its performance page recommends 24 concurrent jobs and a pool of 25.
+  // The graphile-worker documentation recommends 24 concurrent jobs and a pool of 25.
   concurrentJobs: 24,
   maxPoolSize: 25,
 };

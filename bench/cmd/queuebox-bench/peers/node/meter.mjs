@@ -1,4 +1,4 @@
-// The Node counterpart of package drive. It measures a window, keeps the backlog constant and
+// The Node counterpart of the Go package drive. It times a run, keeps the backlog constant and
 // reports events as JSON lines.
 
 import { randomBytes } from "node:crypto";
@@ -61,7 +61,7 @@ export async function measure(meter) {
   await end(meter);
 }
 
-// Semaphore grants units in request order.
+// Semaphore is a counting semaphore that serves callers in the order of their requests.
 class Semaphore {
   waiting = [];
   constructor(units) {
@@ -99,7 +99,7 @@ let bodyNumber = 0;
 // body returns the next payload.
 export const body = () => bodies[bodyNumber++ % bodies.length];
 
-// fail exits the process, because an error invalidates the window.
+// fail exits the process, because an error invalidates the measurement.
 export function fail(error) {
   process.stderr.write(`${error?.stack ?? error}\n`);
   process.exit(1);
