@@ -183,7 +183,7 @@ func TestBulkStopsOnDrain(t *testing.T) {
 	h := serve(t, func(c *Config) { c.DrainTimeout = 20 * time.Second })
 	h.addDead(1500)
 	arrived := make(chan struct{}, 100)
-	h.faults.Inject(faults.Redrive, faults.Fault{DelayAfter: 300 * time.Millisecond, Strike: func() { arrived <- struct{}{} }})
+	h.faults.Inject(faults.Redrive, faults.Fault{DelayAfter: 300 * time.Millisecond, OnCall: func() { arrived <- struct{}{} }})
 	type result struct {
 		count int64
 		more  bool

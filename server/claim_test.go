@@ -113,7 +113,7 @@ func TestC15CancelledClaimIsUnclaimed(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	struck := make(chan struct{})
-	h.faults.Inject(faults.Claim, faults.Fault{Times: 1, Strike: func() { close(struck) }, DelayAfter: 200 * time.Millisecond})
+	h.faults.Inject(faults.Claim, faults.Fault{Times: 1, OnCall: func() { close(struck) }, DelayAfter: 200 * time.Millisecond})
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
 		<-struck

@@ -72,7 +72,7 @@ func TestD8OutcomeUnknown(t *testing.T) {
 	enqueue := &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: "k"}
 	h.enqueue("q", "creates the queue")
 	h.claim()
-	h.faults.Inject(faults.Enqueue, faults.Fault{Lose: true, Times: 1})
+	h.faults.Inject(faults.Enqueue, faults.Fault{DropResponse: true, Times: 1})
 	_, err := h.Enqueue(h.ctx(), enqueue)
 	require.Equal(t, "unknown", requireReason(t, err, codes.Unavailable, "STORAGE_UNAVAILABLE").metadata["outcome"])
 	out, err := h.Enqueue(h.ctx(), enqueue)
@@ -80,7 +80,7 @@ func TestD8OutcomeUnknown(t *testing.T) {
 	require.True(t, out.GetDuplicate())
 
 	claim := &queueboxv1.ClaimRequest{Queue: "q", ClaimId: "6f1c3c7a-25c6-4a53-9a94-4a54be1c5ab9", WorkerId: "w"}
-	h.faults.Inject(faults.Claim, faults.Fault{Lose: true, Times: 1})
+	h.faults.Inject(faults.Claim, faults.Fault{DropResponse: true, Times: 1})
 	_, err = h.Claim(h.ctx(), claim)
 	requireReason(t, err, codes.Unavailable, "STORAGE_UNAVAILABLE")
 	got, err := h.Claim(h.ctx(), claim)
@@ -90,7 +90,7 @@ func TestD8OutcomeUnknown(t *testing.T) {
 	require.EqualValues(t, 1, got.GetMessages()[0].GetMessage().GetAttempt())
 
 	complete := completeItem(got.GetMessages()[0]).GetComplete()
-	h.faults.Inject(faults.Settle, faults.Fault{Lose: true, Times: 1})
+	h.faults.Inject(faults.Settle, faults.Fault{DropResponse: true, Times: 1})
 	_, err = h.Complete(h.ctx(), complete)
 	requireReason(t, err, codes.Unavailable, "STORAGE_UNAVAILABLE")
 	done, err := h.Complete(h.ctx(), complete)

@@ -21,7 +21,7 @@ func TestInterceptorOrder(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
-	h.faults.Inject(faults.Settle, faults.Fault{Strike: func() { panic("a secret cause") }, Times: 1})
+	h.faults.Inject(faults.Settle, faults.Fault{OnCall: func() { panic("a secret cause") }, Times: 1})
 	var header metadata.MD
 	ctx := metadata.AppendToOutgoingContext(h.ctx(), "x-request-id", "req-77")
 	_, err := h.Complete(ctx, &queueboxv1.CompleteRequest{
@@ -52,7 +52,7 @@ func TestPanicInAStreamIsCaught(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
-	h.faults.Inject(faults.Renew, faults.Fault{Strike: func() { panic("a secret cause") }, Times: 1})
+	h.faults.Inject(faults.Renew, faults.Fault{OnCall: func() { panic("a secret cause") }, Times: 1})
 	stream, err := h.Heartbeat(h.ctx())
 	require.NoError(t, err)
 	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []*queueboxv1.RenewItem{renewItem(m)}}))

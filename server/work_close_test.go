@@ -25,7 +25,7 @@ func TestT3ReleaseOnCloseIsBatchedAcrossStreams(t *testing.T) {
 	renewals := 0
 	var first sync.Once
 	waiting := func() int { return h.value(`queuebox_batch_waiting{lane="renew"}`) }
-	h.faults.Inject(faults.Renew, faults.Fault{Strike: func() {
+	h.faults.Inject(faults.Renew, faults.Fault{OnCall: func() {
 		renewals++ // no lock needed: the renew lane runs one statement at a time
 		first.Do(func() { h.eventually("the other renewals are queued", func() bool { return waiting() == n-1 }) })
 	}})
@@ -46,7 +46,7 @@ func TestD8DisconnectLogsNoInternalError(t *testing.T) {
 	w := h.work(ctx, 2, func(*queueboxv1.WorkStart) {})
 	ms := w.Take(2)
 	gate := make(chan struct{})
-	h.faults.Inject(faults.Settle, faults.Fault{Strike: func() { <-gate }})
+	h.faults.Inject(faults.Settle, faults.Fault{OnCall: func() { <-gate }})
 	w.Write(worktest.Completions(1, ms[0]))
 	h.eventually("the first settlement is running", func() bool { return h.faults.Calls(faults.Settle) > 0 })
 	w.Write(worktest.Completions(2, ms[1]))
@@ -69,7 +69,7 @@ func TestR5RenewalOvertakesBlockedSettlements(t *testing.T) {
 	gate := make(chan struct{})
 	open := sync.OnceFunc(func() { close(gate) })
 	t.Cleanup(open)
-	h.faults.Inject(faults.Settle, faults.Fault{Strike: func() { <-gate }})
+	h.faults.Inject(faults.Settle, faults.Fault{OnCall: func() { <-gate }})
 	for i := range held {
 		w.Write(worktest.Completions(int64(10+i), ms[i]))
 	}
@@ -97,7 +97,7 @@ func TestT3ReleaseOnCloseWithPendingRequest(t *testing.T) {
 	open := sync.OnceFunc(func() { close(gate) })
 	t.Cleanup(open)
 	waiting := func() int { return h.value(`queuebox_batch_waiting{lane="settle"}`) }
-	h.faults.Inject(faults.Settle, faults.Fault{Strike: func() { <-gate }})
+	h.faults.Inject(faults.Settle, faults.Fault{OnCall: func() { <-gate }})
 	for i := range n {
 		h.enqueueMany(2)
 		w := h.work(ctx, 2, func(s *queueboxv1.WorkStart) { s.ReleaseOnClose = true })

@@ -25,7 +25,7 @@ func TestT3IncrementalCreditIsBatched(t *testing.T) {
 		h.enqueueMany(min(left, 1000))
 	}
 	var claims atomic.Int64
-	h.faults.Inject(faults.Claim, faults.Fault{Strike: func() { claims.Add(1) }})
+	h.faults.Inject(faults.Claim, faults.Fault{OnCall: func() { claims.Add(1) }})
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // allow for a loaded machine
 	defer cancel()
 	w := h.work(ctx, 0, func(s *queueboxv1.WorkStart) {

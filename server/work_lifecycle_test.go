@@ -177,7 +177,7 @@ func TestWorkReportsStoragePanicPerItem(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(1)
 	m := h.claim()
-	h.faults.Inject(faults.Settle, faults.Fault{Times: 1, Strike: func() { panic("on purpose") }})
+	h.faults.Inject(faults.Settle, faults.Fault{Times: 1, OnCall: func() { panic("on purpose") }})
 	w := h.work(h.ctx(), 5)
 	out := w.Ask(worktest.Completions(1, m))
 	require.Equal(t, queueboxv1.ErrorReason_ERROR_REASON_INTERNAL, out.GetSettleResults()[0].GetError().GetReason())

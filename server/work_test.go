@@ -214,7 +214,7 @@ func TestWorkBacksOffAfterEmptyClaim(t *testing.T) {
 	h.enqueue("q", "x")
 	h.claim()
 	var claims atomic.Int64
-	h.faults.Inject(faults.Claim, faults.Fault{Strike: func() { claims.Add(1) }})
+	h.faults.Inject(faults.Claim, faults.Fault{OnCall: func() { claims.Add(1) }})
 	h.work(h.ctx(), 1)
 	h.eventually("the first claim has run", func() bool { return claims.Load() > 0 })
 	start, before := time.Now(), claims.Load()

@@ -55,7 +55,7 @@ func TestResultLabels(t *testing.T) {
 	require.EqualValues(t, 1, count(t, reg, "GetQueue", "refused"))
 	for result, fault := range map[string]faults.Fault{
 		"unavailable": {Refuse: true, Times: 1},
-		"unknown":     {Cut: true, Times: 1},
+		"unknown":     {DropRequest: true, Times: 1},
 		"error":       {Err: errors.New("a defect"), Times: 1},
 	} {
 		faulty.Inject(faults.Settle, fault)

@@ -223,9 +223,9 @@ func followUpLost(t *testing.T, e *env) {
 		key := fmt.Sprint("round ", round)
 		s := completionOf(c, e.message(), e.message(idempotent(key, key)))
 		if round%2 == 0 {
-			broken.Inject(faults.Settle, faults.Fault{Lose: true, Times: 1})
+			broken.Inject(faults.Settle, faults.Fault{DropResponse: true, Times: 1})
 		} else {
-			broken.Inject(faults.Settle, faults.Fault{Cut: true, Times: 1})
+			broken.Inject(faults.Settle, faults.Fault{DropRequest: true, Times: 1})
 		}
 		_, err := broken.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{s}})
 		require.ErrorIs(t, err, storage.ErrOutcomeUnknown)

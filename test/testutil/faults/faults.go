@@ -2,7 +2,7 @@
 // lost commit response or a slow call. For example,
 //
 //	s := faults.Wrap(inner)
-//	s.Inject(faults.Settle, faults.Fault{Lose: true, Times: 1})
+//	s.Inject(faults.Settle, faults.Fault{DropResponse: true, Times: 1})
 //
 // makes the next Settle commit and then return [storage.ErrOutcomeUnknown], as if the connection
 // had dropped during COMMIT.
@@ -79,15 +79,15 @@ type Fault struct {
 	// DelayAfter sleeps after forwarding the call. If the context is done first, a successful
 	// call returns ErrOutcomeUnknown.
 	DelayAfter time.Duration
-	// Lose simulates a lost response. The wrapped store executes the call, but the caller gets
+	// DropResponse simulates a lost response. The wrapped store executes the call, but the caller gets
 	// ErrOutcomeUnknown.
-	Lose bool
-	// Cut simulates a lost request. The wrapped store is not called, and the caller gets
-	// ErrOutcomeUnknown, as with Lose.
-	Cut bool
-	// Strike, if set, runs at the start of each affected call. Tests use it to synchronize with
+	DropResponse bool
+	// DropRequest simulates a lost request. The wrapped store is not called, and the caller gets
+	// ErrOutcomeUnknown, as with DropResponse.
+	DropRequest bool
+	// OnCall, if set, runs at the start of each affected call. Tests use it to synchronize with
 	// the call instead of sleeping.
-	Strike func()
+	OnCall func()
 }
 
 // Store is a [storage.Store] that applies injected faults. It is safe for concurrent use.
@@ -171,8 +171,8 @@ func (s *Store) hook(ctx context.Context, method string, call func() error) erro
 	if !ok {
 		return call()
 	}
-	if f.Strike != nil {
-		f.Strike()
+	if f.OnCall != nil {
+		f.OnCall()
 	}
 	if err := wait(ctx, f.Delay); err != nil {
 		return unavailable(m, err)
@@ -185,7 +185,7 @@ func (s *Store) hook(ctx context.Context, method string, call func() error) erro
 		return fmt.Errorf("%s: injected: %w", m, f.Err)
 	case f.Refuse:
 		return fmt.Errorf("%s: injected: %w", m, storage.ErrUnavailable)
-	case f.Cut:
+	case f.DropRequest:
 		return fmt.Errorf("%s: injected: %w", m, storage.ErrOutcomeUnknown)
 	}
 	err := call()
@@ -193,7 +193,7 @@ func (s *Store) hook(ctx context.Context, method string, call func() error) erro
 		// The call committed, but the caller gave up before receiving the result.
 		return fmt.Errorf("%s: injected: %w: %w", m, storage.ErrOutcomeUnknown, waitErr)
 	}
-	if f.Lose {
+	if f.DropResponse {
 		return fmt.Errorf("%s: injected: %w", m, storage.ErrOutcomeUnknown)
 	}
 	return err

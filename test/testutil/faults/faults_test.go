@@ -65,10 +65,10 @@ func TestRefuseDoesNotForward(t *testing.T) {
 
 func TestLoseForwardsAndCutDoesNot(t *testing.T) {
 	s, q := open(t)
-	s.Inject(faults.Enqueue, faults.Fault{Lose: true})
+	s.Inject(faults.Enqueue, faults.Fault{DropResponse: true})
 	require.ErrorIs(t, enqueue(t.Context(), s, q), storage.ErrOutcomeUnknown)
 	require.EqualValues(t, 1, ready(t, s, q), "the enqueue committed")
-	s.Inject(faults.Enqueue, faults.Fault{Cut: true})
+	s.Inject(faults.Enqueue, faults.Fault{DropRequest: true})
 	require.ErrorIs(t, enqueue(t.Context(), s, q), storage.ErrOutcomeUnknown)
 	require.EqualValues(t, 1, ready(t, s, q))
 	s.Clear(faults.Enqueue)
@@ -93,7 +93,7 @@ func TestErrWithAfterAndAny(t *testing.T) {
 func TestHangEndsOnCancel(t *testing.T) {
 	s, q := open(t)
 	arrived := make(chan struct{})
-	s.Inject(faults.Settle, faults.Fault{Hang: true, Strike: func() { close(arrived) }})
+	s.Inject(faults.Settle, faults.Fault{Hang: true, OnCall: func() { close(arrived) }})
 	ctx, cancel := context.WithCancelCause(t.Context())
 	gone := errors.New("caller disconnected")
 	done := make(chan error, 1)
