@@ -33,7 +33,7 @@ var (
 	// ErrMessageNotFound means that the message never existed or has been deleted.
 	ErrMessageNotFound = errors.New("storage: message not found")
 	// ErrSchema means that this build does not support the database's schema version (D7).
-	ErrSchema = errors.New("storage: schema version")
+	ErrSchema = errors.New("storage: schema check failed")
 	// ErrNoSchema wraps [ErrSchema]. The database has no QueueBox tables and must be migrated.
 	ErrNoSchema = fmt.Errorf("%w: the database has no QueueBox schema", ErrSchema)
 	// ErrUnsafeDurability means that the database is configured so that a crash can lose committed

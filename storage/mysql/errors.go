@@ -251,7 +251,7 @@ func wrapError(what string, err error) error {
 	case errors.Is(err, storage.ErrSchema), errors.Is(err, storage.ErrUnavailable), errors.Is(err, storage.ErrUnsafeDurability):
 		return fmt.Errorf("mysql: %s: %w", what, err)
 	case errorNumber(err) == errUnknownDatabase:
-		return fmt.Errorf("mysql: %s: %w: the database in the URL does not exist", what, storage.ErrNoSchema)
+		return fmt.Errorf("mysql: %s: the database in the URL does not exist (%w)", what, storage.ErrNoSchema)
 	case m.Schema(err):
 		return fmt.Errorf("mysql: %s: %w: %w", what, storage.ErrSchema, m.Redact(err))
 	case errorNumber(err) == 0, m.LockTimeout(err), m.Retryable(err), m.Unavailable(err):
