@@ -32,11 +32,11 @@ def parse(message):
         raise Reject("wrong_type", "the body is not an object")
     repository = payload.get("repository")
     if repository is None:
-        raise Reject("missing_repository", "no repository.full_name")
+        raise Reject("missing_repository", "required field repository.full_name is missing")
     if not isinstance(repository, dict) or not isinstance(repository.get("full_name", ""), str):
         raise Reject("wrong_type", 'field "repository" is not an object')
     if not repository.get("full_name"):
-        raise Reject("missing_repository", "no repository.full_name")
+        raise Reject("missing_repository", "required field repository.full_name is missing")
     return message.attributes["x-github-event"], repository["full_name"]
 
 

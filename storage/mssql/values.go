@@ -133,7 +133,7 @@ func declare(v any) (typed, error) {
 	case []byte:
 		return typed{"varbinary(max)", v}, nil
 	case nil:
-		return typed{}, errors.New("a bare nil has no type")
+		return typed{}, errors.New("cannot bind an untyped nil parameter; use a typed null such as sql.NullString")
 	}
 	r := reflect.ValueOf(v)
 	switch r.Kind() {
@@ -155,6 +155,6 @@ func declare(v any) (typed, error) {
 	case reflect.Float64:
 		return typed{"float", r.Float()}, nil
 	default:
-		return typed{}, fmt.Errorf("a %T has no declared type", v)
+		return typed{}, fmt.Errorf("cannot bind a parameter of Go type %T: it has no declared SQL type", v)
 	}
 }

@@ -31,9 +31,9 @@ func TestCompile_RejectsUntypedArguments(t *testing.T) {
 	_, bind, err := compile("SELECT @a")
 	require.NoError(t, err)
 	for want, args := range map[string][]sqlengine.Arg{
-		"@a has no argument":         {{Name: "b", Value: 1}},
-		"@a: a bare nil has no type": {{Name: "a"}},
-		"@a: a []int has no":         {{Name: "a", Value: []int{1}}},
+		"@a has no argument": {{Name: "b", Value: 1}},
+		"@a: cannot bind an untyped nil parameter; use a typed null such as sql.NullString": {{Name: "a"}},
+		"@a: cannot bind a parameter of Go type []int":                                      {{Name: "a", Value: []int{1}}},
 	} {
 		bound := bind(args)
 		require.Len(t, bound, 1)

@@ -199,7 +199,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		return storage.EnqueueResult{}, fmt.Errorf("postgres: enqueue: %w", storage.ErrQueueNotFound)
 	}
 	if len(rows) != len(p.Messages) {
-		return out, fmt.Errorf("postgres: enqueue: %d rows for %d messages", len(rows), len(p.Messages))
+		return out, fmt.Errorf("postgres: enqueue: the database returned %d rows, expected %d", len(rows), len(p.Messages))
 	}
 	for i, row := range rows {
 		out.Items[i] = storage.Enqueued{

@@ -95,7 +95,7 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 	for _, i := range plan.New {
 		at, ok := ready[reserved.positions[i]]
 		if !ok {
-			return out, false, fmt.Errorf("postgres: enqueue: no row for position %d", reserved.positions[i])
+			return out, false, fmt.Errorf("postgres: enqueue: the database returned no row for the message at position %d", reserved.positions[i])
 		}
 		out.Items[i].ReadyTime = at
 	}

@@ -346,7 +346,7 @@ func (k *claimTx) lease(ctx context.Context, call storage.ClaimCall, messages []
 			return err
 		}
 		if n != int64(to-from) {
-			return fmt.Errorf("leasing %d messages starting at id %d updated %d rows", to-from, first, n)
+			return fmt.Errorf("lease messages: expected to update %d rows starting at id %d, but updated %d", to-from, first, n)
 		}
 		from = to
 	}

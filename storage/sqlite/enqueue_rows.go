@@ -85,7 +85,7 @@ func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 	}
 	n, err := c.exec(ctx, name, args...)
 	if err == nil && n != int64(len(rows)) {
-		err = fmt.Errorf("%d of %d messages were inserted", n, len(rows))
+		err = fmt.Errorf("insert messages: inserted %d rows, expected %d", n, len(rows))
 	}
 	return err
 }

@@ -193,7 +193,7 @@ func (c *session) drop(ctx context.Context, ids []int64) error {
 			}
 		}
 		if err == nil && n != int64(r.to-r.from) {
-			err = fmt.Errorf("%d of %d copied messages were removed", n, r.to-r.from)
+			err = fmt.Errorf("delete finished messages from the message table: deleted %d rows, expected %d", n, r.to-r.from)
 		}
 		if err != nil {
 			return err

@@ -118,11 +118,11 @@ func (d *downstream) awaitHeld(ctx context.Context, name string) error {
 	select {
 	case got := <-d.arrived:
 		if got != name {
-			return fmt.Errorf("%s called the downstream, not %s", got, name)
+			return fmt.Errorf("the downstream service was called by %s, expected %s", got, name)
 		}
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("%s never called the downstream: %w", name, ctx.Err())
+		return fmt.Errorf("%s never called the downstream service: %w", name, ctx.Err())
 	}
 }
 

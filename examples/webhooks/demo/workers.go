@@ -130,7 +130,7 @@ func (d *demo) awaitFinished(ctx context.Context, name string, n int) error {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			return fmt.Errorf("%d of %d messages of %s finished: %w", finished, n, name, ctx.Err())
+			return fmt.Errorf("only %d of %d messages in queue %s finished: %w", finished, n, name, ctx.Err())
 		}
 	}
 }

@@ -59,7 +59,7 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 			return nil, fmt.Errorf("%s: %w", qMessageInsert, err)
 		}
 		if len(inserted) != n {
-			return nil, fmt.Errorf("%s: got %d ids for %d messages", qMessageInsert, len(inserted), n)
+			return nil, fmt.Errorf("%s: the database returned %d message ids, expected %d", qMessageInsert, len(inserted), n)
 		}
 		ids, rows = append(ids, inserted...), rows[n:]
 	}

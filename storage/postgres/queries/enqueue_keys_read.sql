@@ -1,6 +1,7 @@
--- Returns the position, content hash and visible state of the message that owns each idempotency
+-- Returns the position, content hash and state of the message that owns each idempotency
 -- key. The state is NULL if the message is gone or past retention, which frees the key (E5). The
 -- caller has locked the keys in an earlier statement, so each key is consistent with its message.
+-- For a message with a settlement mark, the state is the one that the settlement will produce.
 -- Indexes: idempotency_key_pkey and the position index of each message table.
 WITH wanted AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.key COLLATE "C" AS key

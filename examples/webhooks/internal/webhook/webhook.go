@@ -60,7 +60,7 @@ func Parse(name, contentType string, body []byte) (Event, error) {
 		return reject(CodeMalformedJSON, err)
 	}
 	if payload.Repository == nil || payload.Repository.FullName == "" {
-		return reject(CodeMissingRepository, errors.New("no repository.full_name"))
+		return reject(CodeMissingRepository, errors.New("required field repository.full_name is missing"))
 	}
 	return Event{Name: name, Repository: payload.Repository.FullName}, nil
 }

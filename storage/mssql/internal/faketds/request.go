@@ -40,7 +40,7 @@ type scanner struct {
 func (s *scanner) take(n int) []byte {
 	if s.err != nil || n < 0 || n > len(s.data) {
 		if s.err == nil {
-			s.err = fmt.Errorf("%d bytes wanted, %d left", n, len(s.data))
+			s.err = fmt.Errorf("truncated TDS request: need %d bytes, have %d", n, len(s.data))
 		}
 		return make([]byte, max(n, 0)&0xffff)
 	}
@@ -81,7 +81,7 @@ func parse(m message) (Request, error) {
 		case 8:
 			r.Kind = Rollback
 		default:
-			return r, fmt.Errorf("transaction request %d", kind)
+			return r, fmt.Errorf("unsupported transaction request type %d", kind)
 		}
 		return r, s.err
 	case packetRPC:
@@ -133,7 +133,7 @@ func parseRPC(s *scanner, r Request) (Request, error) {
 		}
 		text, ok := r.Params[0].Value.(string)
 		if !ok {
-			return r, fmt.Errorf("parameter %d of sp_executesql is a %s", i+1, r.Params[0].Type)
+			return r, fmt.Errorf("parameter %d of sp_executesql has unexpected type %s", i+1, r.Params[0].Type)
 		}
 		*into, r.Params = text, r.Params[1:]
 	}

@@ -272,7 +272,7 @@ func read(r io.Reader) (message, error) {
 		}
 		size := int(binary.BigEndian.Uint16(h[2:]))
 		if size < headerSize || h[0] != m.kind {
-			return m, fmt.Errorf("a packet of type %d and %d bytes in a message of type %d", h[0], size, m.kind)
+			return m, fmt.Errorf("invalid TDS packet: got type %d and length %d; want type %d and a complete header", h[0], size, m.kind)
 		}
 		body := make([]byte, size-headerSize)
 		if _, err := io.ReadFull(r, body); err != nil {
