@@ -134,7 +134,7 @@ func TestW6PgBouncer(t *testing.T) {
 // so it requires QUEUEBOX_TEST_POOLER_SUITE.
 func TestConformancePgBouncer(t *testing.T) {
 	if os.Getenv("QUEUEBOX_TEST_POOLER_SUITE") == "" {
-		t.Skip("slow: set QUEUEBOX_TEST_POOLER_SUITE to repeat the suite behind PgBouncer")
+		t.Skip("optional: set QUEUEBOX_TEST_POOLER_SUITE to repeat the suite behind PgBouncer")
 	}
 	storagetest.Run(t, storagetest.Backend{
 		New: func(t *testing.T, clock bool) *storagetest.Instance {
