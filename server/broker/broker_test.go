@@ -129,8 +129,8 @@ func TestS10QueueLimitIsCheckedOnceForRejectedItems(t *testing.T) {
 	res, err := h.Settle(t.Context(), Caller{}, append(tooMany, complete(m, NewMessage{Queue: "a"})))
 	require.NoError(t, err)
 	for i := range tooMany {
-		requireReason(t, res.Items[i].Err, ReasonQueueLimit)
+		_ = requireReason(t, res.Items[i].Err, ReasonQueueLimit)
 	}
 	require.NoError(t, res.Items[len(tooMany)].Err, "one more queue fits")
-	require.EqualValues(t, 1, h.faults.Calls("ListQueues"))
+	require.Equal(t, 1, h.faults.Calls("ListQueues"))
 }

@@ -14,14 +14,14 @@ func TestIncomparableFairnessKeyIsRejected(t *testing.T) {
 	for _, key := range []any{net.IPv6loopback, struct{ addr any }{net.IPv6loopback}} {
 		c := Caller{FairnessKey: key}
 		_, err := h.EnqueueOne(ctx, c, NewMessage{Queue: "q"})
-		requireReason(t, err, ReasonInvalidArgument)
+		_ = requireReason(t, err, ReasonInvalidArgument)
 		_, err = h.Renew(ctx, c, "q", []Renewal{{Claim: RefOf(m)}})
-		requireReason(t, err, ReasonInvalidArgument)
+		_ = requireReason(t, err, ReasonInvalidArgument)
 		_, _, err = h.SettleOne(ctx, c, complete(m))
-		requireReason(t, err, ReasonInvalidArgument)
+		_ = requireReason(t, err, ReasonInvalidArgument)
 		_, err = h.Settle(ctx, c, []Settlement{complete(m)})
-		requireReason(t, err, ReasonInvalidArgument)
-		requireReason(t, h.Work(ctx, c, nil), ReasonInvalidArgument)
-		requireReason(t, h.Heartbeat(ctx, c, nil), ReasonInvalidArgument)
+		_ = requireReason(t, err, ReasonInvalidArgument)
+		_ = requireReason(t, h.Work(ctx, c, nil), ReasonInvalidArgument)
+		_ = requireReason(t, h.Heartbeat(ctx, c, nil), ReasonInvalidArgument)
 	}
 }
