@@ -1,6 +1,6 @@
--- Locks the ordering keys ($1 queue ids, $2 names) and stores their ids in queuebox.keys (see
--- lock_keys.sql). A key is missing only if SweepKeys deleted it after key_create.sql ran. The
--- insert that needs it then fails, and the caller retries the transaction.
+-- Locks the ordering keys ($1 queue ids, $2 names) and stores their ids in the transaction-local
+-- setting queuebox.keys (see lock_keys.sql). A key is missing only if SweepKeys deleted it after
+-- key_create.sql ran. The insert that needs it then fails, and the caller retries the transaction.
 -- Index: ordering_key_name_key.
 WITH requested AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.name COLLATE "C" AS name

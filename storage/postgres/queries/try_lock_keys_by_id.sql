@@ -1,5 +1,5 @@
--- Locks the ordering keys with ids $1, skipping locked ones, and stores the ids it locked in
--- queuebox.keys (see lock_keys.sql).
+-- Locks the ordering keys with ids $1, skipping locked ones, and stores the ids it locked in the
+-- transaction-local setting queuebox.keys (see lock_keys.sql).
 -- Index: ordering_key_pkey.
 WITH found AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.name
