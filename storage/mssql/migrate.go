@@ -89,7 +89,7 @@ func lockMigration(ctx context.Context, conn *sql.Conn) error {
 		}
 		if err != nil {
 			sqlengine.Discard(conn) // the lock may have been granted despite the error
-			return fmt.Errorf("wait for another migration: %w", err)
+			return fmt.Errorf("acquire migration lock: %w", err)
 		}
 		if code >= 0 {
 			return nil

@@ -139,7 +139,7 @@ func lockMigration(ctx context.Context, conn *sql.Conn, database string) error {
 	for {
 		var got sql.NullInt64
 		if err := queryRow(ctx, conn, "SELECT GET_LOCK(?, 2)", []any{name}, &got); err != nil {
-			return fmt.Errorf("wait for another migration: %w", err)
+			return fmt.Errorf("acquire migration lock: %w", err)
 		}
 		if got.Int64 == 1 {
 			return nil

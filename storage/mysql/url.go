@@ -93,7 +93,7 @@ func parseURL(raw string) (target, error) {
 	case "one-writer":
 		t.oneWriter = true
 	default:
-		return target{}, errors.New("mysql: URL parameter cluster must be one-writer")
+		return target{}, errors.New(`mysql: URL parameter "cluster" must be "one-writer" or omitted`)
 	}
 	c.Timeout = connectTimeout
 	c.ParseTime = true

@@ -77,7 +77,7 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 	}
 	defer func() { _ = lock.Rollback() }()
 	if _, err := lock.ExecContext(ctx, "SELECT pg_advisory_xact_lock($1)", int64(migrateLock)); err != nil {
-		return 0, 0, fmt.Errorf("wait for another migration: %w", err)
+		return 0, 0, fmt.Errorf("acquire migration lock: %w", err)
 	}
 	var exists bool
 	if err := db.QueryRowContext(ctx, "SELECT to_regnamespace('queuebox') IS NOT NULL").Scan(&exists); err != nil {

@@ -23,7 +23,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// The code of each reason must agree with the proto comments and docs/reference/errors.md.
+// The gRPC status code of each error reason must match the one documented in message.proto and
+// docs/reference/errors.md.
 func TestEveryReasonIsDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/errors.md")
 	require.NoError(t, err)
