@@ -24,8 +24,8 @@ type testCase struct {
 	clocks clock
 	run    func(t *testing.T, e *env)
 	needs  *capability
-	// stage, if set, postpones the test to the given stage of the suite. Set it if the test needs a
-	// storage interface that backends implement later than the one that its section covers.
+	// stage, if set, postpones the test to the given stage of the suite. Each stage tests one
+	// storage interface. Set this field if the test also needs the interface of a later stage.
 	stage stage
 	// slow tests are skipped with -short. A faster test must cover the same rules.
 	slow bool

@@ -190,7 +190,8 @@ func (m *message) liveSince(t time.Time) (from time.Time, redrive span, ok bool)
 		return slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Received.After(s.sent) && d.Sent.Before(s.received) })
 	}
 	// The message was certainly unfinished when the enqueue response arrived, unless a worker could
-	// have claimed it by then. A retried enqueue can even be sent after the message has finished.
+	// have claimed it by then. The request's send time is not a safe substitute, because a producer
+	// can retry an enqueue after the message has finished.
 	before := slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Sent.Before(m.enqueued.received) })
 	if got := m.enqueued.received; !got.IsZero() && got.Before(t) && !before {
 		from, ok = got, true
