@@ -1,7 +1,9 @@
 -- Scans the message ids in (@after, @last] for the sweep. Returns two kinds of message, as of @now:
--- - terminal = 1: the message has no active lease and can never be claimed again - terminal = 0:
--- the message is claimable because its lease has expired (W7) Leaves no rows locked. Skips rows
--- that other transactions have locked; the next sweep checks them. Index: primary key.
+--   - terminal = 1: the message has no active lease and can never be claimed again
+--   - terminal = 0: the message is claimable because its lease has expired (W7)
+-- Holds no row locks after it returns. Skips rows that other transactions have locked; the next
+-- sweep checks them.
+-- Index: primary key.
 SELECT p.id, p.queue_id, p.key_id, p.payload_bytes, p.ready_time, p.terminal
 FROM (
     SELECT m.id, m.queue_id, m.key_id, m.payload_bytes, m.ready_time, m.state, m.stage,
