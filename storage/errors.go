@@ -42,3 +42,17 @@ var (
 	// ErrNotSupported means that the backend lacks an optional feature; see [Capabilities].
 	ErrNotSupported = errors.New("storage: not supported by this backend")
 )
+
+// CauseError adds a public explanation to an error that wraps [ErrUnavailable] or [ErrSchema]. The
+// server shows Cause to clients and in /readyz. It only logs the text of Err.
+type CauseError struct {
+	// Cause says what is wrong and what to do, such as "the database is read-only; connect to the
+	// primary". It MUST NOT contain hosts, user names, row values or text from the driver.
+	Cause string
+	Err   error
+}
+
+func (e *CauseError) Error() string { return e.Err.Error() + ": " + e.Cause }
+
+// Unwrap returns Err.
+func (e *CauseError) Unwrap() error { return e.Err }

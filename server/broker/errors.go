@@ -129,12 +129,15 @@ func violationError(vs []Violation) *Error {
 // [ReasonInternal]. err must not be nil.
 func AsError(err error) *Error {
 	e, ok := errors.AsType[*Error](err)
+	explained, hasCause := errors.AsType[*storage.CauseError](err)
 	switch {
 	case ok:
 		return e
 	case errors.Is(err, storage.ErrOutcomeUnknown):
 		e = errorf(ReasonStorageUnavailable, "commit outcome unknown: the database did not confirm it; "+
 			"retry with the same idempotency_key, claim_id or claim_token").with("outcome", "unknown")
+	case hasCause:
+		e = errorf(ReasonStorageUnavailable, "%s", explained.Cause)
 	case errors.Is(err, storage.ErrLocked):
 		e = errorf(ReasonStorageUnavailable, "timed out waiting for a lock held by another transaction; nothing changed; retry, or end that transaction")
 	case errors.Is(err, storage.ErrUnavailable):

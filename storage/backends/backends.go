@@ -114,6 +114,28 @@ func Migrate(ctx context.Context, storageURL string, o Options) (MigrateResult, 
 	}
 }
 
+// Diagnose examines the database at storageURL without changing it (D21). It returns at least one
+// finding for each check. A database that is unreachable, or that [Open] would refuse, yields a
+// finding with [storage.SeverityFault]. An error means that the URL or the options are invalid.
+func Diagnose(ctx context.Context, storageURL string, o Options) ([]storage.Finding, error) {
+	switch scheme(storageURL) {
+	case "sqlite":
+		cfg, err := sqliteConfig(storageURL, o)
+		if err != nil {
+			return nil, err
+		}
+		return sqlite.Diagnose(ctx, cfg)
+	case "postgres", "postgresql":
+		return postgres.Diagnose(ctx, postgresConfig(storageURL, o))
+	case "mysql", "mariadb":
+		return mysql.Diagnose(ctx, mysqlConfig(storageURL, o))
+	case "sqlserver":
+		return mssql.Diagnose(ctx, mssqlConfig(storageURL, o))
+	default:
+		return nil, unknownScheme(storageURL)
+	}
+}
+
 // Check validates storageURL without connecting. Any error wraps [ErrURL].
 func Check(storageURL string) error {
 	switch scheme(storageURL) {

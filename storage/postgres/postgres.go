@@ -93,6 +93,24 @@ var ErrNoSchema = storage.ErrNoSchema
 
 // Open connects to the database and checks its version, encoding, schema (D7) and durability (D9).
 func Open(ctx context.Context, c Config) (*Store, error) {
+	if c.Migrate {
+		if _, _, err := Migrate(ctx, c); err != nil {
+			return nil, err
+		}
+	}
+	s, err := newStore(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.preflight(ctx, c.AllowUnsafeDurability); err != nil {
+		s.pool.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// newStore returns a store without checking the database.
+func newStore(ctx context.Context, c Config) (*Store, error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
 		return nil, err
@@ -118,11 +136,6 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 	if !listen.pooled {
 		s.listen = listen.connConfig()
 	}
-	if c.Migrate {
-		if _, _, err := Migrate(ctx, c); err != nil {
-			return nil, err
-		}
-	}
 	t.config.MaxConns = defaultMaxConns
 	if c.MaxConns > 0 {
 		t.config.MaxConns = int32(c.MaxConns)
@@ -135,10 +148,6 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 	}
 	if s.pool, err = pgxpool.NewWithConfig(ctx, t.config); err != nil {
 		return nil, classify("open", &connectError{err: err}, false)
-	}
-	if err := s.preflight(ctx, c.AllowUnsafeDurability); err != nil {
-		s.pool.Close()
-		return nil, err
 	}
 	return s, nil
 }

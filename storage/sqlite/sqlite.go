@@ -166,7 +166,7 @@ func (c Config) withDefaults() (Config, error) {
 	return c, nil
 }
 
-// dsn returns the connection string. The path is escaped because SQLite parses it as a URI.
+// dsn returns the connection string.
 func (c Config) dsn(readOnly bool) string {
 	pragmas := []string{
 		"busy_timeout(" + strconv.FormatInt(c.BusyTimeout.Milliseconds(), 10) + ")",
@@ -187,11 +187,24 @@ func (c Config) dsn(readOnly bool) string {
 	if readOnly {
 		pragmas = append(pragmas, "query_only(ON)")
 	}
+	return c.uri(url.Values{"_pragma": pragmas})
+}
+
+// inspectDSN returns a connection string that neither creates the file nor changes its contents.
+// It avoids mode=ro, because a read-only connection leaves the -wal and -shm files behind.
+func (c Config) inspectDSN() string {
+	return c.uri(url.Values{"mode": {"rw"}, "_pragma": {
+		"busy_timeout(" + strconv.FormatInt(c.BusyTimeout.Milliseconds(), 10) + ")", "query_only(ON)",
+	}})
+}
+
+// uri returns the file's URI with the given parameters.
+func (c Config) uri(params url.Values) string {
 	segments := strings.Split(filepath.ToSlash(c.Path), "/")
 	for i, seg := range segments {
 		segments[i] = url.PathEscape(seg)
 	}
-	return "file:" + strings.Join(segments, "/") + "?" + url.Values{"_pragma": pragmas}.Encode()
+	return "file:" + strings.Join(segments, "/") + "?" + params.Encode()
 }
 
 // verifySettings opens the writer session and reads back the effective settings. SQLite can

@@ -1,0 +1,67 @@
+// Package doctor runs the checks that diagnose a database (D21). Each backend lists its checks in
+// its doctor.go. This package holds the rules that do not depend on the database.
+package doctor
+
+import (
+	"context"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// checkTimeout limits the duration of one check.
+const checkTimeout = time.Minute
+
+// Check examines one aspect of a database.
+type Check struct {
+	// Name becomes the Check field of the findings.
+	Name string
+	// Run returns the problems that it found, and an error if it could not finish. It MUST NOT
+	// change the database. The error is shown to the operator, so it MUST NOT contain credentials.
+	Run func(ctx context.Context) ([]storage.Finding, error)
+}
+
+// Fault returns a finding with [storage.SeverityFault].
+func Fault(problem, remedy string) storage.Finding {
+	return storage.Finding{Severity: storage.SeverityFault, Problem: problem, Remedy: remedy}
+}
+
+// Warning returns a finding with [storage.SeverityWarning].
+func Warning(problem, remedy string) storage.Finding {
+	return storage.Finding{Severity: storage.SeverityWarning, Problem: problem, Remedy: remedy}
+}
+
+// Skipped returns a finding with [storage.SeveritySkipped].
+func Skipped(problem, remedy string) storage.Finding {
+	return storage.Finding{Severity: storage.SeveritySkipped, Problem: problem, Remedy: remedy}
+}
+
+// Run runs the checks in order and returns at least one finding for each. The first check MUST
+// connect to the database. If it returns an error, Run reports a fault and skips the other checks.
+func Run(ctx context.Context, checks []Check) []storage.Finding {
+	var all []storage.Finding
+	connected := true
+	for i, check := range checks {
+		found := []storage.Finding{Skipped("no connection to the database", "correct the connection and run doctor again")}
+		var err error
+		if connected {
+			call, cancel := context.WithTimeout(ctx, checkTimeout)
+			found, err = check.Run(call)
+			cancel()
+		}
+		switch {
+		case err != nil && i == 0:
+			connected = false
+			found = append(found, Fault(err.Error(), "check that the database is available and that --storage is correct"))
+		case err != nil:
+			found = append(found, Skipped("the check could not run: "+err.Error(), "correct that error and run doctor again"))
+		case len(found) == 0:
+			found = []storage.Finding{{Severity: storage.SeverityOK}}
+		}
+		for _, f := range found {
+			f.Check = check.Name
+			all = append(all, f)
+		}
+	}
+	return all
+}

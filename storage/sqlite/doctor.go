@@ -1,0 +1,28 @@
+package sqlite
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/doctor"
+)
+
+// Diagnose examines the database without changing it (D21). It also accepts a database that Open
+// would refuse. It returns an error only if c is invalid.
+func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
+	c, err := c.withDefaults()
+	if err != nil {
+		return nil, err
+	}
+	db, err := sql.Open("sqlite", c.inspectDSN())
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = db.Close() }()
+	return doctor.Run(ctx, []doctor.Check{
+		{Name: "connection", Run: func(ctx context.Context) ([]storage.Finding, error) {
+			return nil, classify(db.PingContext(ctx))
+		}},
+	}), nil
+}
