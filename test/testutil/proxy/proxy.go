@@ -14,12 +14,12 @@ import (
 
 // Proxy forwards connections from a free port of 127.0.0.1 to one target.
 type Proxy struct {
-	target   string
 	protocol func() protocol
 	lis      net.Listener
 	done     sync.WaitGroup
 
 	mu       sync.Mutex
+	target   string
 	closed   bool
 	links    map[*link]struct{}
 	refuse   bool
@@ -126,6 +126,14 @@ func (p *Proxy) Cut() {
 	}
 }
 
+// Retarget sends new connections to target ("host:port"), like a DNS change. Open connections stay
+// with the old target; use Cut to reset them.
+func (p *Proxy) Retarget(target string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.target = target
+}
+
 // Refuse sets whether new connections are reset immediately. It does not affect open connections;
 // use Cut for those.
 func (p *Proxy) Refuse(on bool) {
@@ -191,19 +199,23 @@ func (p *Proxy) accept() {
 }
 
 func (p *Proxy) serve(client net.Conn) {
-	server, err := new(net.Dialer).DialContext(context.Background(), "tcp", p.target)
+	p.mu.Lock()
+	target := p.target
+	p.mu.Unlock()
+	server, err := new(net.Dialer).DialContext(context.Background(), "tcp", target)
 	if err != nil {
 		(&link{client: client, server: client}).cut()
 		return
 	}
 	l := &link{client: client, server: server}
 	p.mu.Lock()
-	closed, t := p.closed, newTap(p, l)
-	if !closed {
+	// If Retarget or Refuse was called during the dial, a following Cut has missed this connection.
+	reject, t := p.closed || p.refuse || p.target != target, newTap(p, l)
+	if !reject {
 		p.links[l] = struct{}{}
 	}
 	p.mu.Unlock()
-	if closed {
+	if reject {
 		l.cut()
 		return
 	}

@@ -1,0 +1,103 @@
+package dbserver
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// nobody is the user and group id of servers in a test that runs as root. They refuse to be root.
+const nobody = 65534
+
+// processAttributes drops root privileges. It also makes the kernel send onParentExit to the
+// process if the test binary exits without cleaning up.
+func processAttributes(onParentExit syscall.Signal) *syscall.SysProcAttr {
+	attr := &syscall.SysProcAttr{Pdeathsig: onParentExit}
+	if os.Geteuid() == 0 {
+		attr.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
+	}
+	return attr
+}
+
+// chown gives a file to the user that runs the servers.
+func chown(path string) error {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	return os.Chown(path, nobody, nobody)
+}
+
+// tempRoot returns the parent of all data directories. It prefers a memory file system.
+func tempRoot() string {
+	var fs syscall.Statfs_t
+	if syscall.Statfs("/dev/shm", &fs) == nil && fs.Bavail*uint64(fs.Bsize) > 4<<30 {
+		return "/dev/shm"
+	}
+	return os.TempDir()
+}
+
+// killTree kills a process and its children, and waits for the children to exit. Signaling the
+// process group is not enough, because each PostgreSQL process starts its own group.
+func killTree(parent *os.Process) {
+	// Suspend the parent so that it starts no more children.
+	if parent.Signal(syscall.SIGSTOP) != nil {
+		return
+	}
+	waitForState(parent.Pid, "TZX")
+	var children []int
+	entries, _ := os.ReadDir("/proc")
+	for _, entry := range entries {
+		pid, _ := strconv.Atoi(entry.Name())
+		if _, ppid := processStatus(pid); ppid == parent.Pid {
+			children = append(children, pid)
+		}
+	}
+	for _, pid := range children {
+		_ = syscall.Kill(pid, syscall.SIGKILL)
+	}
+	for _, pid := range children {
+		waitForState(pid, "ZX")
+	}
+	_ = parent.Kill()
+}
+
+// waitForState waits until the process has one of the given state letters.
+func waitForState(pid int, states string) {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		if state, _ := processStatus(pid); strings.Contains(states, state) {
+			return
+		}
+	}
+}
+
+// processStatus returns the state letter and the parent of a process, as described in proc(5). The
+// state is "X" if the process does not exist.
+func processStatus(pid int) (state string, ppid int) {
+	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	if len(fields) < 2 {
+		return "X", 0
+	}
+	ppid, _ = strconv.Atoi(fields[1])
+	return fields[0], ppid
+}
+
+// removeSharedMemory removes what libfaketime and PostgreSQL leave behind when they are killed.
+func removeSharedMemory(pid int, dataDir string) {
+	_ = os.Remove("/dev/shm/faketime_shm_" + strconv.Itoa(pid))
+	_ = os.Remove("/dev/shm/sem.faketime_sem_" + strconv.Itoa(pid))
+	// Line 7 of postmaster.pid holds the key and the id of a System V segment.
+	lockFile := filepath.Join(dataDir, "postmaster.pid")
+	text, _ := os.ReadFile(lockFile)
+	if lines := strings.Split(string(text), "\n"); len(lines) > 6 && lines[0] == strconv.Itoa(pid) {
+		if segment := strings.Fields(lines[6]); len(segment) == 2 {
+			_ = exec.Command("ipcrm", "-m", segment[1]).Run()
+		}
+		_ = os.Remove(lockFile)
+	}
+}
