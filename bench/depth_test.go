@@ -23,7 +23,7 @@ type fixture struct {
 	db    *e2e.Database
 	conn  *sql.DB
 	store storage.Store
-	queue int32
+	queue int64
 	// lastEnqueueTime is the database time of the latest call to fixture.enqueue.
 	lastEnqueueTime time.Time
 }

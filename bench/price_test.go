@@ -39,7 +39,7 @@ type price struct {
 	db    *e2e.Database
 	conn  *sql.DB
 	store storage.Store
-	queue int32
+	queue int64
 	keys  int
 	size  int
 	next  int // counter that selects the next message's ordering key

@@ -204,7 +204,7 @@ func scaleMaintenance(b *testing.B, d *fixture) {
 	}
 	d.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements; SELECT pg_stat_statements_reset()`)
 	b.ReportMetric(timed(func(ctx context.Context) error {
-		_, err := d.store.Count(ctx, storage.CountParams{Queues: []int32{d.queue}})
+		_, err := d.store.Count(ctx, storage.CountParams{Queues: []int64{d.queue}})
 		return err
 	}).Seconds(), "count-s")
 	var longest float64

@@ -13,7 +13,7 @@ import (
 
 // openQueue opens a store for the duration of b and creates the benchmark queue. The kept argument
 // is the retention period for completed messages.
-func openQueue(b *testing.B, db *e2e.Database, conns int, kept time.Duration) (storage.Store, int32) {
+func openQueue(b *testing.B, db *e2e.Database, conns int, kept time.Duration) (storage.Store, int64) {
 	b.Helper()
 	store, err := backends.Open(b.Context(), db.URL, backends.Options{Migrate: true, MaxConns: conns})
 	if err != nil {
@@ -41,7 +41,7 @@ func overStorage(b *testing.B, db *e2e.Database) func(int) cycler {
 
 type storeCycler struct {
 	store storage.Store
-	queue int32
+	queue int64
 }
 
 func (s storeCycler) enqueue(ctx context.Context, n int) error {

@@ -34,7 +34,7 @@ type IngestResult struct {
 
 // QueueReady reports that a queue has a message that becomes claimable at ReadyTime.
 type QueueReady struct {
-	QueueID   int32
+	QueueID   int64
 	ReadyTime time.Time
 }
 
@@ -65,7 +65,7 @@ type FinishedMark struct {
 
 // TransactionSQLParams identifies the queue to generate statements for.
 type TransactionSQLParams struct {
-	QueueID int32
+	QueueID int64
 	// The enqueue statement uses QueueName to compute [NewMessage.WireBytes] and rejects payloads
 	// larger than MaxPayloadBytes.
 	QueueName       string

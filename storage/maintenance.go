@@ -22,7 +22,7 @@ type SweepResult struct {
 	Expired   int // messages dead-lettered with DeadReasonExpired
 	Cancelled int
 	// Ready lists the queues in which a message may have become the head of its ordering key.
-	Ready []int32
+	Ready []int64
 	// Overdue lists, in no particular order, the queues with claimable messages that a scan cursor
 	// may have skipped (W7). These are messages whose lease has expired. Backends that use
 	// [ClaimParams.DueFrom] also include messages whose delay ended several seconds ago. Each entry
@@ -52,9 +52,9 @@ type SweepKeysParams struct {
 type SweepKeysResult struct {
 	Removed int
 	// Queues lists the queues that the scanned ordering keys belong to.
-	Queues []int32
+	Queues []int64
 	// Ready lists the queues in which a message became claimable.
-	Ready []int32
+	Ready []int64
 	// Next is the [SweepKeysParams.After] value that continues the scan, or 0 if the scan is done.
 	Next int64
 	Now  time.Time
@@ -109,7 +109,7 @@ type CountParams struct {
 	// Queues lists the queues whose statistics to refresh immediately. If it is empty, Count
 	// refreshes every queue, unless that was done too recently (see [CountInterval] and
 	// [CountPauseFactor]).
-	Queues []int32
+	Queues []int64
 }
 
 // CountResult reports the number of queues whose statistics were refreshed.
@@ -128,7 +128,7 @@ const (
 
 // CancelParams identifies a message by Ref or, if Ref is zero, by IdempotencyKey.
 type CancelParams struct {
-	QueueID        int32
+	QueueID        int64
 	Ref            Ref
 	IdempotencyKey string
 }

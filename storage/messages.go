@@ -35,7 +35,7 @@ type EnqueueParams struct {
 type NewMessage struct {
 	// Queue is the name that the broker resolves to QueueID. Backends ignore it.
 	Queue          string
-	QueueID        int32
+	QueueID        int64
 	Payload        []byte
 	ContentType    string
 	Attributes     map[string]string
@@ -89,7 +89,7 @@ type EnqueueResult struct {
 
 // ClaimParams is a batch of claim requests for one queue.
 type ClaimParams struct {
-	QueueID int32
+	QueueID int64
 	Calls   []ClaimCall
 	// MaxWireBytes limits the total [NewMessage.WireBytes] of the messages claimed for the whole
 	// batch; 0 means no limit. The first message is always allowed.
@@ -120,7 +120,7 @@ type ScanCursor struct {
 // ProbeReadyParams is the input to [Messages.ProbeReady]. Below holds the caller's scan cursors, at
 // most one per priority. ProbeReady looks for claimable messages that sort before them.
 type ProbeReadyParams struct {
-	QueueID int32
+	QueueID int64
 	Below   []ScanCursor
 	// DueBelow makes ProbeReady look for delayed messages with a ready time before this one.
 	// Callers pass their current [ClaimParams.DueFrom].
@@ -233,7 +233,7 @@ type HeldClaim struct {
 
 // UnclaimParams lists the undelivered claims from one [ClaimCall].
 type UnclaimParams struct {
-	QueueID int32
+	QueueID int64
 	ClaimID ClaimID // zero if the call had no claim id
 	Claims  []HeldClaim
 }
@@ -393,7 +393,7 @@ type SettleResult struct {
 	Items []Settled
 	// Ready lists the queues in which a message became the head of its ordering key or a follow-up
 	// was enqueued, even with a delay. It may also include queues in which neither happened.
-	Ready []int32
+	Ready []int64
 	Now   time.Time
 }
 
@@ -418,7 +418,7 @@ func (s QueueStats) Live() int64 {
 // ListMessagesParams filters the messages in one queue. A message must match every filter that is
 // set.
 type ListMessagesParams struct {
-	QueueID       int32
+	QueueID       int64
 	States        []State // empty matches all
 	OrderingKey   string
 	DeadReasons   []DeadReason

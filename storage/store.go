@@ -100,7 +100,7 @@ type Queues interface {
 	GetQueue(ctx context.Context, name string) (Queue, error)
 
 	// GetQueueByID returns the queue with the given id or [ErrQueueNotFound].
-	GetQueueByID(ctx context.Context, id int32) (Queue, error)
+	GetQueueByID(ctx context.Context, id int64) (Queue, error)
 
 	// ListQueues returns up to limit queues whose names sort after the given name, in byte order.
 	ListQueues(ctx context.Context, after string, limit int) ([]Queue, error)
@@ -131,15 +131,15 @@ type Inspector interface {
 	// Blocked reports whether any message in the queue is waiting behind the head of its ordering
 	// key. It scans a limited number of rows, so it may wrongly return false for a queue with very
 	// many ordering keys.
-	Blocked(ctx context.Context, queueID int32) (bool, error)
+	Blocked(ctx context.Context, queueID int64) (bool, error)
 
 	// QueueStats counts a queue's messages, using several short statements for a large queue. Its
 	// cost grows with the queue, so request handlers should use StoredStats instead.
-	QueueStats(ctx context.Context, queueID int32) (QueueStats, error)
+	QueueStats(ctx context.Context, queueID int64) (QueueStats, error)
 
 	// StoredStats returns the statistics last saved by [Maintenance.Count], or [ErrQueueNotFound].
 	// AsOf is zero if the queue has not been counted yet.
-	StoredStats(ctx context.Context, queueID int32) (QueueStats, error)
+	StoredStats(ctx context.Context, queueID int64) (QueueStats, error)
 }
 
 // Operator changes messages without a claim token. No method waits for a lease to end.

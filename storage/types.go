@@ -2,9 +2,12 @@ package storage
 
 import "time"
 
+// MaxQueueID is the largest queue id. Ids up to this value are exact as JSON numbers.
+const MaxQueueID int64 = 1<<53 - 1
+
 // Ref uniquely identifies a message by its queue and position.
 type Ref struct {
-	QueueID  int32
+	QueueID  int64
 	Position int64
 }
 
@@ -114,7 +117,7 @@ type QueueSettings struct {
 type Queue struct {
 	QueueSettings
 
-	ID         int32
+	ID         int64
 	Name       string
 	CreateTime time.Time
 	Version    int64

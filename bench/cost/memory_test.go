@@ -21,14 +21,14 @@ type memory struct {
 	mu       sync.Mutex
 	queues   map[string]storage.Queue
 	position int64
-	ready    map[int32][]storage.Message
+	ready    map[int64][]storage.Message
 	held     map[storage.Ref]storage.Token
 }
 
 func newMemory(pause time.Duration) *memory {
 	return &memory{
 		pause: pause, queues: map[string]storage.Queue{},
-		ready: map[int32][]storage.Message{}, held: map[storage.Ref]storage.Token{},
+		ready: map[int64][]storage.Message{}, held: map[storage.Ref]storage.Token{},
 	}
 }
 
@@ -154,7 +154,7 @@ func (m *memory) CreateQueue(_ context.Context, name string, s storage.QueueSett
 	if _, ok := m.queues[name]; ok {
 		return storage.Queue{}, storage.ErrQueueExists
 	}
-	q := storage.Queue{QueueSettings: s, ID: int32(len(m.queues) + 1), Name: name, CreateTime: time.Now(), Version: 1}
+	q := storage.Queue{QueueSettings: s, ID: int64(len(m.queues) + 1), Name: name, CreateTime: time.Now(), Version: 1}
 	m.queues[name] = q
 	return q, nil
 }
@@ -169,10 +169,10 @@ func (m *memory) GetQueue(_ context.Context, name string) (storage.Queue, error)
 	return q, nil
 }
 
-func (m *memory) StoredStats(context.Context, int32) (storage.QueueStats, error) {
+func (m *memory) StoredStats(context.Context, int64) (storage.QueueStats, error) {
 	return storage.QueueStats{}, nil
 }
-func (m *memory) Blocked(context.Context, int32) (bool, error) { return false, nil }
+func (m *memory) Blocked(context.Context, int64) (bool, error) { return false, nil }
 
 func (m *memory) Sweep(context.Context, storage.SweepParams) (storage.SweepResult, error) {
 	return storage.SweepResult{Now: time.Now()}, nil

@@ -132,7 +132,7 @@ func New(cfg Config) (*Broker, error) {
 		Recovered: e.recovered, Metrics: e.metrics, Now: now,
 	})
 	counts := newStatsCache(store, now)
-	room := &capacity{stats: counts, byID: map[int32]*depth{}}
+	room := &capacity{stats: counts, byID: map[int64]*depth{}}
 
 	b.Producer = &Producer{env: e, batcher: batcher, capacity: room}
 	b.Worker = &Worker{
@@ -230,6 +230,6 @@ func (e *env) statement(ctx context.Context) (context.Context, context.CancelFun
 // announce wakes a queue's waiters on all replicas after a storage call has made messages
 // claimable. The argument began is the local time at which the call started, and now is the
 // database time that it returned.
-func (e *env) announce(queueID int32, began, now time.Time) {
+func (e *env) announce(queueID int64, began, now time.Time) {
 	e.dispatch.Announce(queueID, maintenance.EarliestStart(now, e.now().Sub(began)))
 }

@@ -22,10 +22,10 @@ const (
 // stored statistics. It then adds the messages that this replica has inserted since the statistics
 // were collected and subtracts those it has finished.
 type capacity struct {
-	stats *cache[int32, storage.QueueStats]
+	stats *cache[int64, storage.QueueStats]
 
 	mu   sync.Mutex
-	byID map[int32]*depth
+	byID map[int64]*depth
 }
 
 // depth holds the changes to a queue's message count that its stored statistics do not include yet.
@@ -40,7 +40,7 @@ type delta struct {
 }
 
 // reservation maps a queue id to the number of messages that one request has reserved in it.
-type reservation map[int32]int64
+type reservation map[int64]int64
 
 // reserve reserves room for the messages ms in each queue that has a max_messages limit. It records
 // the number reserved per queue in *held and skips queues that are already recorded there. The
@@ -100,7 +100,7 @@ func (c *capacity) release(held reservation, ms []NewMessage, res EnqueueResult)
 }
 
 // finished records that n messages reached a final state at the given database time.
-func (c *capacity) finished(queueID int32, at time.Time, n int64) {
+func (c *capacity) finished(queueID int64, at time.Time, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if d := c.byID[queueID]; d != nil {

@@ -28,7 +28,7 @@ type Worker struct {
 	capacity *capacity
 	// blocked caches, by queue id, whether any message is waiting for an earlier message with the
 	// same ordering key (C17).
-	blocked *cache[int32, bool]
+	blocked *cache[int64, bool]
 }
 
 // claimReader is the part of the store that a Worker calls without batching.

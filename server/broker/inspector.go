@@ -24,7 +24,7 @@ const (
 type Inspector struct {
 	*env
 	store storage.Inspector
-	stats *cache[int32, storage.QueueStats]
+	stats *cache[int64, storage.QueueStats]
 }
 
 // GetMessage returns a message, including a finished one that has not been deleted yet, or fails
@@ -130,14 +130,14 @@ func (in *Inspector) QueueStats(ctx context.Context, c Caller, queue string) (st
 	return st, err
 }
 
-func newStatsCache(store storage.Store, now func() time.Time) *cache[int32, storage.QueueStats] {
-	return newCache(now, statsTTL, statsTimeout, func(ctx context.Context, id int32) (storage.QueueStats, error) {
+func newStatsCache(store storage.Store, now func() time.Time) *cache[int64, storage.QueueStats] {
+	return newCache(now, statsTTL, statsTimeout, func(ctx context.Context, id int64) (storage.QueueStats, error) {
 		st, err := store.StoredStats(ctx, id)
 		if err != nil || !st.AsOf.IsZero() {
 			return st, err
 		}
 		// The background job has not collected statistics for this queue yet, so collect them now.
-		if _, err := store.Count(ctx, storage.CountParams{Queues: []int32{id}}); err != nil {
+		if _, err := store.Count(ctx, storage.CountParams{Queues: []int64{id}}); err != nil {
 			return st, err
 		}
 		return store.StoredStats(ctx, id)

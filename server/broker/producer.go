@@ -133,7 +133,7 @@ func batchKeyReused(index, size int) error {
 // messages inserted into that queue.
 func (e *env) announceEnqueued(ms []NewMessage, res EnqueueResult) {
 	e.clock.observe(res.Now, e.now())
-	earliest := map[int32]time.Time{}
+	earliest := map[int64]time.Time{}
 	for i, item := range res.Items {
 		if item.Status != storage.EnqueueInserted {
 			continue

@@ -143,7 +143,7 @@ type settleBatch struct {
 	// queue caches the most recent queue lookup. The limited field holds the ids of the request's
 	// queues that have max_in_flight.
 	queue   storage.Queue
-	limited []int32
+	limited []int64
 	// queueBudget is the number of queues that the request may still create.
 	queueBudget int
 	// rejectedQueueCount avoids repeating the expensive MaxQueues check. When an item fails that
@@ -274,7 +274,7 @@ func (b *settleBatch) announceSettled(sent []storage.Settlement, results []stora
 	b.forgetLeases(ended...)
 	b.leases.Unwatch(decided)
 
-	var freed []int32
+	var freed []int64
 	for k := range results {
 		r, id := &results[k], sent[k].Ref.QueueID
 		if r.Status != storage.ItemApplied {

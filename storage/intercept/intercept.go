@@ -118,7 +118,7 @@ func (s *store) GetQueue(ctx context.Context, name string) (storage.Queue, error
 	return forward(ctx, s, "GetQueue", func() (storage.Queue, error) { return s.next.GetQueue(ctx, name) })
 }
 
-func (s *store) GetQueueByID(ctx context.Context, id int32) (storage.Queue, error) {
+func (s *store) GetQueueByID(ctx context.Context, id int64) (storage.Queue, error) {
 	return forward(ctx, s, "GetQueueByID", func() (storage.Queue, error) { return s.next.GetQueueByID(ctx, id) })
 }
 
@@ -134,15 +134,15 @@ func (s *store) SetPaused(ctx context.Context, name string, paused bool) (storag
 	return forward(ctx, s, "SetPaused", func() (storage.Queue, error) { return s.next.SetPaused(ctx, name, paused) })
 }
 
-func (s *store) QueueStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+func (s *store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
 	return forward(ctx, s, "QueueStats", func() (storage.QueueStats, error) { return s.next.QueueStats(ctx, queueID) })
 }
 
-func (s *store) Blocked(ctx context.Context, queueID int32) (bool, error) {
+func (s *store) Blocked(ctx context.Context, queueID int64) (bool, error) {
 	return forward(ctx, s, "Blocked", func() (bool, error) { return s.next.Blocked(ctx, queueID) })
 }
 
-func (s *store) StoredStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+func (s *store) StoredStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
 	return forward(ctx, s, "StoredStats", func() (storage.QueueStats, error) { return s.next.StoredStats(ctx, queueID) })
 }
 

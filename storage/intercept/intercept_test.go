@@ -24,7 +24,7 @@ func (s partialCount) Count(_ context.Context, p storage.CountParams) (storage.C
 
 func TestResultIsDiscardedOnlyIfHookReplacesError(t *testing.T) {
 	for _, storeErr := range []error{nil, storage.ErrUnavailable} {
-		next, params := partialCount{err: storeErr}, storage.CountParams{Queues: []int32{1, 2}}
+		next, params := partialCount{err: storeErr}, storage.CountParams{Queues: []int64{1, 2}}
 		res, err := intercept.Wrap(next, func(_ context.Context, _ string, call func() error) error {
 			return call()
 		}).Count(t.Context(), params)

@@ -44,16 +44,16 @@ func (e *lockError) Error() string {
 // claimSemaphores holds one semaphore per queue. A claim holds the semaphore only while it waits in
 // sp_getapplock for the lock that serializes the queue's claims. A replica therefore has at most
 // one database session waiting for each queue.
-type claimSemaphores struct{ byQueue sync.Map } // queue id (int32) -> chan struct{}
+type claimSemaphores struct{ byQueue sync.Map } // queue id (int64) -> chan struct{}
 
-func (g *claimSemaphores) of(queueID int32) chan struct{} {
+func (g *claimSemaphores) of(queueID int64) chan struct{} {
 	gate, _ := g.byQueue.LoadOrStore(queueID, make(chan struct{}, 1))
 	return gate.(chan struct{}) //nolint:forcetypeassert // The map holds only channels.
 }
 
 // lock implements sqlengine.Engine.ClaimLock with a transaction-scoped application lock. Claims on
 // a queue are serialized because concurrent READPAST scans do not preserve order.
-func (g *claimSemaphores) lock(ctx context.Context, tx sqlengine.Transaction, queueID int32) error {
+func (g *claimSemaphores) lock(ctx context.Context, tx sqlengine.Transaction, queueID int64) error {
 	gate := g.of(queueID)
 	timer := time.NewTimer(appLockTimeout)
 	defer timer.Stop()
@@ -72,7 +72,7 @@ func (g *claimSemaphores) lock(ctx context.Context, tx sqlengine.Transaction, qu
 	code, err := call(ctx, tx, "sys.sp_getapplock",
 		// The lock name is scoped to the database. It fits in the 32 characters that
 		// sys.dm_tran_locks shows.
-		sql.Named("Resource", "queuebox:claim:"+strconv.Itoa(int(queueID))),
+		sql.Named("Resource", "queuebox:claim:"+strconv.FormatInt(queueID, 10)),
 		sql.Named("LockMode", "Exclusive"),
 		sql.Named("LockOwner", "Transaction"),
 		sql.Named("LockTimeout", int32(capToDeadline(ctx, appLockTimeout).Milliseconds())))

@@ -129,7 +129,7 @@ func TestClaimLock_OneWaiterPerQueue(t *testing.T) {
 	db := target.pool("")
 	defer func() { require.NoError(t, db.Close()) }()
 	g := new(claimSemaphores)
-	claim := func(queueID int32) error {
+	claim := func(queueID int64) error {
 		conn, err := db.Conn(t.Context())
 		if err != nil {
 			return err

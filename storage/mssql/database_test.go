@@ -234,7 +234,7 @@ func (d *database) beginClaim(t require.TestingT, ref storage.Ref, token storage
 
 // lockIdempotencyKey inserts an idempotency key and its message in a transaction that stays open
 // until the returned function is called. The message is delayed so that the test cannot claim it.
-func (d *database) lockIdempotencyKey(t require.TestingT, queueID int32, key string) func(t require.TestingT, commit bool) {
+func (d *database) lockIdempotencyKey(t require.TestingT, queueID int64, key string) func(t require.TestingT, commit bool) {
 	return d.transaction(t, "idempotency key not inserted", `
 		INSERT INTO queuebox.message (queue_id, stage, neg_priority, ready_time, create_time, max_attempts, payload_bytes,
 			wire_bytes, content_type, idempotency_key, payload)
@@ -277,7 +277,7 @@ func (d *database) waiting(t require.TestingT) bool {
 
 // leased counts a queue's active leases. It reads the clock after its transaction has taken a
 // snapshot, so that it never counts both an expired lease and a lease granted after that expiry.
-func (d *database) leased(ctx context.Context, queueID int32) (n int, err error) {
+func (d *database) leased(ctx context.Context, queueID int64) (n int, err error) {
 	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSnapshot})
 	if err != nil {
 		return 0, err
@@ -318,7 +318,7 @@ func (d *database) instance() *storagetest.Instance {
 		t.Helper()
 		return ends(t, d.beginClaim(t, ref, token, leaseEnd))
 	}
-	in.LockIdempotencyKey = func(t *testing.T, queueID int32, key string) func(bool) {
+	in.LockIdempotencyKey = func(t *testing.T, queueID int64, key string) func(bool) {
 		t.Helper()
 		return ends(t, d.lockIdempotencyKey(t, queueID, key))
 	}

@@ -138,7 +138,7 @@ func always(a faketds.Response) func(faketds.Request) faketds.Response {
 // messageRow returns a row that matches messageColumns.
 func messageRow(id int64, key any, token faketds.GUID, payload string) []any {
 	return []any{
-		id, int32(7), key, token, int32(1), nil, int64(-5), int32(1), int32(3), int32(len(payload)),
+		id, int64(7), key, token, int32(1), nil, int64(-5), int32(1), int32(3), int32(len(payload)),
 		[]byte{},
 		"text/plain", nil, nil,
 		[]byte("k "), fakeNow, fakeNow, nil, fakeNow.Add(30 * time.Second), nil, "", "me", []byte(payload),
@@ -178,9 +178,9 @@ func claimResponses() map[string]func(r faketds.Request) faketds.Response {
 }
 
 const (
-	declaredPoll  = "claim_poll: @claim_ids nvarchar(max), @queue_id int, @neg_priority bigint, @last_neg_priority bigint, @ready_time datetime2(6)"
-	declaredLock  = "claim_lock: @limit bigint, @queue_id int, @neg_priority bigint, @last_neg_priority bigint, @ready_time datetime2(6)"
-	declaredLease = "claim_lease: @list nvarchar(max), @queue_id int"
+	declaredPoll  = "claim_poll: @claim_ids nvarchar(max), @queue_id bigint, @neg_priority bigint, @last_neg_priority bigint, @ready_time datetime2(6)"
+	declaredLock  = "claim_lock: @limit bigint, @queue_id bigint, @neg_priority bigint, @last_neg_priority bigint, @ready_time datetime2(6)"
+	declaredLease = "claim_lease: @list nvarchar(max), @queue_id bigint"
 	declaredTaken = "claim_read: @list nvarchar(max)"
 )
 
@@ -222,8 +222,8 @@ func TestC14_ClaimIDOnTheWire(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.Equal(t, []string{
-		declaredPoll, "begin", "sys.sp_getapplock", "claim_call_add: @queue_id int, @list nvarchar(max)",
-		declaredLock, declaredLease, declaredTaken, "claim_call_record: @list nvarchar(max), @queue_id int", "commit",
+		declaredPoll, "begin", "sys.sp_getapplock", "claim_call_add: @queue_id bigint, @list nvarchar(max)",
+		declaredLock, declaredLease, declaredTaken, "claim_call_record: @list nvarchar(max), @queue_id bigint", "commit",
 	}, x.drain())
 	require.Equal(t, [][]any{{"00010203-0405-0607-0809-0A0B0C0D0E0F"}}, list(x.sent("claim_poll"), "claim_ids"))
 	require.Equal(t, [][]any{{"00010203-0405-0607-0809-0A0B0C0D0E0F", "me"}}, list(x.sent("claim_call_add"), "list"))
@@ -281,7 +281,7 @@ func TestRenew_OnTheWire(t *testing.T) {
 
 func TestEnqueue_OnTheWire(t *testing.T) {
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
-		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int32(7), int32(3)})),
+		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int64(7), int32(3)})),
 		// OUTPUT returns ids in no particular order.
 		"message_insert": always(rows([]string{"id"}, []any{int64(12)}, []any{int64(10)}, []any{int64(11)})),
 	})
@@ -311,7 +311,7 @@ func TestEnqueue_OnTheWire(t *testing.T) {
 // a deadlock is retried (D2).
 func TestEnqueue_AutocommitErrors(t *testing.T) {
 	responses := map[string]func(r faketds.Request) faketds.Response{
-		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int32(7), int32(3)})),
+		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int64(7), int32(3)})),
 	}
 	store, x := openScripted(t, responses)
 	p := storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: 7, Payload: []byte("one")}}}
@@ -357,13 +357,13 @@ const declaredList = ": @list nvarchar(max)"
 func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 	made := false
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
-		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int32(7), int32(3)})),
+		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int64(7), int32(3)})),
 		"key_ids": func(faketds.Request) faketds.Response {
 			if !made {
 				made = true
 				return faketds.Response{}
 			}
-			return rows([]string{"key_id", "queue_id", "name"}, []any{int64(5), int32(7), []byte("k ")})
+			return rows([]string{"key_id", "queue_id", "name"}, []any{int64(5), int64(7), []byte("k ")})
 		},
 		"key_lock":       always(rows([]string{"key_id"}, []any{int64(5)})),
 		"enqueue_keys":   always(rows([]string{"key_id", "behind"}, []any{int64(5), false})),
@@ -399,10 +399,10 @@ func settleResponses() map[string]func(r faketds.Request) faketds.Response {
 			}
 			return rows([]string{"i", "now", "lease_end", "key_id", "head", "cancel_requested", "expired", "attempt", "max_attempts"}, out...)
 		},
-		"message_keys": always(rows([]string{"id", "key_id", "queue_id", "name"}, []any{int64(11), int64(5), int32(7), []byte("k")})),
+		"message_keys": always(rows([]string{"id", "key_id", "queue_id", "name"}, []any{int64(11), int64(5), int64(7), []byte("k")})),
 		"key_lock":     always(rows([]string{"key_id"}, []any{int64(5)})),
 		"key_status": always(rows([]string{"key_id", "queue_id", "blocked_by", "blocked", "head", "pending", "parked"},
-			[]any{int64(5), int32(7), nil, false, nil, false, int64(12)})),
+			[]any{int64(5), int64(7), nil, false, nil, false, int64(12)})),
 		"key_heads": always(rows([]string{"id", "stage", "free", "now"}, []any{int64(12), int32(2), true, fakeNow})),
 	}
 }
@@ -477,7 +477,7 @@ func TestC15_UnclaimOnTheWire(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1, res.Unclaimed)
 	require.Equal(t, []string{
-		"begin", "now", "claim_call_drop: @list nvarchar(max), @queue_id int", "lease_try_lock" + declaredList, "unclaim" + declaredList, "commit",
+		"begin", "now", "claim_call_drop: @list nvarchar(max), @queue_id bigint", "lease_try_lock" + declaredList, "unclaim" + declaredList, "commit",
 	}, x.drain())
 	require.Equal(t, [][]any{{"01000000-0000-0000-0000-000000000000"}}, list(x.sent("claim_call_drop"), "list"))
 }

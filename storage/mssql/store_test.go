@@ -22,7 +22,7 @@ func queueRow(name string, paused bool) faketds.Response {
 		"max_attempts", "retry_min_us", "retry_max_us", "retry_multiplier", "retry_jitter", "max_in_flight",
 		"max_claims_per_second", "ordering_mode", "completed_retention_us", "dead_retention_us", "max_messages",
 	}, []any{
-		int32(7), []byte(name), int64(1), time.Unix(0, 0), paused, int64(1e6), int64(1e6), int64(1e6),
+		int64(7), []byte(name), int64(1), time.Unix(0, 0), paused, int64(1e6), int64(1e6), int64(1e6),
 		int32(3), int64(1e6), int64(1e6), 2.0, 0.5, int32(0), 0.0, int32(1), int64(1e6), int64(1e6), int64(0),
 	})
 }
@@ -80,7 +80,7 @@ func TestStore_UpdateOnTheWire(t *testing.T) {
 	require.Equal(t, "@name varbinary(255)", named.Declared)
 	require.Equal(t, []faketds.Param{{Name: "name", Type: "varbinary(2)", Value: []byte("a ")}}, named.Params)
 	pause := sent[index(sent, "SET version = version + 1")]
-	require.Equal(t, "@paused bit, @queue_id int", pause.Declared)
+	require.Equal(t, "@paused bit, @queue_id bigint", pause.Declared)
 }
 
 // A deadlock victim is retried in a new transaction, a limited number of times.

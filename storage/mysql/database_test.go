@@ -297,7 +297,7 @@ func (d *database) beginClaim(t testing.TB, ref storage.Ref, token storage.Token
 
 // lockIdempotencyKey inserts an idempotency key and its message in a transaction that stays open
 // until the returned function is called.
-func (d *database) lockIdempotencyKey(t testing.TB, queueID int32, key string) func(bool) {
+func (d *database) lockIdempotencyKey(t testing.TB, queueID int64, key string) func(bool) {
 	t.Helper()
 	return d.transaction(t, "idempotency key not inserted", func(ctx context.Context, conn *sql.Conn) (int64, error) {
 		// Delay the message so that the test cannot claim it.
@@ -390,11 +390,11 @@ func (d *database) instance(t testing.TB) *storagetest.Instance {
 		t.Helper()
 		return d.beginClaim(t, ref, token, leaseEnd)
 	}
-	in.LockIdempotencyKey = func(t *testing.T, queueID int32, key string) func(bool) {
+	in.LockIdempotencyKey = func(t *testing.T, queueID int64, key string) func(bool) {
 		t.Helper()
 		return d.lockIdempotencyKey(t, queueID, key)
 	}
-	in.Leased = func(ctx context.Context, queueID int32) (n int, err error) {
+	in.Leased = func(ctx context.Context, queueID int64) (n int, err error) {
 		err = d.db.QueryRowContext(ctx, `SELECT COUNT(*) FROM `+d.name+`.message WHERE queue_id = ?
 			AND (state = 3 OR state = 1 AND lease_end > SYSDATE(6))`, queueID).Scan(&n)
 		return n, err

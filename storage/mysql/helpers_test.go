@@ -27,7 +27,7 @@ func queue(t testing.TB, s storage.Store, name string) storage.Queue {
 }
 
 // enqueue inserts n small messages.
-func enqueue(t testing.TB, s storage.Store, queueID int32, n int, change ...func(int, *storage.NewMessage)) []storage.Enqueued {
+func enqueue(t testing.TB, s storage.Store, queueID int64, n int, change ...func(int, *storage.NewMessage)) []storage.Enqueued {
 	t.Helper()
 	p := storage.EnqueueParams{Messages: make([]storage.NewMessage, n)}
 	for i := range p.Messages {
@@ -48,7 +48,7 @@ func withKey(key string) func(int, *storage.NewMessage) {
 	return func(_ int, m *storage.NewMessage) { m.OrderingKey = key }
 }
 
-func claim(t testing.TB, s storage.Store, queueID int32, n int, lease time.Duration) []storage.Claimed {
+func claim(t testing.TB, s storage.Store, queueID int64, n int, lease time.Duration) []storage.Claimed {
 	t.Helper()
 	r, err := s.Claim(t.Context(), storage.ClaimParams{
 		QueueID: queueID, Calls: []storage.ClaimCall{{Max: n, Lease: lease, WorkerID: "w"}},

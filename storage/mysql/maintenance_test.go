@@ -269,7 +269,7 @@ func TestL3CountFailover(t *testing.T) {
 // queries (L3).
 func TestL3CountsAcrossPages(t *testing.T) {
 	d := newDatabase(t, false)
-	want := make(map[int32]storage.QueueStats)
+	want := make(map[int64]storage.QueueStats)
 	for i, n := range []int{3, 900, 0, 2500, 1, 1200} {
 		q := queue(t, d.store, fmt.Sprint("queue ", i))
 		d.fill(t, int(q.ID), n, readyShape)
@@ -281,7 +281,7 @@ func TestL3CountsAcrossPages(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, len(want), res.Counted)
 	for id, w := range want {
-		for _, read := range []func(context.Context, int32) (storage.QueueStats, error){d.store.StoredStats, d.store.QueueStats} {
+		for _, read := range []func(context.Context, int64) (storage.QueueStats, error){d.store.StoredStats, d.store.QueueStats} {
 			st, err := read(t.Context(), id)
 			require.NoError(t, err)
 			st.AsOf, st.OldestReady = time.Time{}, time.Time{}

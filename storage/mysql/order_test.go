@@ -35,7 +35,7 @@ func (o *testTx) run(t testing.TB, text string, args ...any) {
 }
 
 // lockKey locks the row of an ordering key.
-func (o *testTx) lockKey(t testing.TB, queueID int32, name string) (id int64) {
+func (o *testTx) lockKey(t testing.TB, queueID int64, name string) (id int64) {
 	t.Helper()
 	err := o.conn.QueryRowContext(context.WithoutCancel(t.Context()),
 		"SELECT key_id FROM ordering_key WHERE queue_id = ? AND name = ? FOR UPDATE", queueID, name).Scan(&id)
@@ -120,7 +120,7 @@ func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 			require.Equal(t, storage.ItemApplied, r.value.Items[0].Status)
 			next := claim(t, d.store, q.ID, 10, time.Minute)
 			if end == "COMMIT" {
-				require.Equal(t, []int32{q.ID}, r.value.Ready)
+				require.Equal(t, []int64{q.ID}, r.value.Ready)
 				require.Len(t, next, 1)
 				return
 			}
@@ -230,7 +230,7 @@ func TestRowWaitDoesNotLockKey(t *testing.T) {
 					items[0].FollowUps = []storage.NewMessage{{QueueID: q.ID, WireBytes: 100, OrderingKey: "a"}}
 				}
 				r, err := d.store.Settle(ctx, storage.SettleParams{Items: items})
-				return err == nil && r.Items[0].Status == storage.ItemApplied && slices.Equal(r.Ready, []int32{q.ID}), err
+				return err == nil && r.Items[0].Status == storage.ItemApplied && slices.Equal(r.Ready, []int64{q.ID}), err
 			})
 			d.awaitWaiters(t, 1, "the call waits for the row")
 			enqueue(t, d.store, q.ID, 1, withKey("a"))

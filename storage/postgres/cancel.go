@@ -32,7 +32,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	}
 	var (
 		live, other *storage.State
-		ready       []int32
+		ready       []int64
 	)
 	steps := []step{
 		{sql: s.sql.cancel, args: []any{out.Ref.QueueID, out.Ref.Position}, scan: scanEach(
@@ -82,7 +82,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 }
 
 // positionOfKey returns the position of the message with an idempotency key, or nil if none has it.
-func (s *Store) positionOfKey(ctx context.Context, queueID int32, key string) (position *int64, err error) {
+func (s *Store) positionOfKey(ctx context.Context, queueID int64, key string) (position *int64, err error) {
 	if key == "" {
 		return nil, nil //nolint:nilnil // An empty key matches no message.
 	}

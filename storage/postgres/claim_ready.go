@@ -11,9 +11,9 @@ import (
 // queueSet is a concurrency-safe set of queue ids.
 type queueSet struct{ ids sync.Map }
 
-func (s *queueSet) has(id int32) bool { _, ok := s.ids.Load(id); return ok }
+func (s *queueSet) has(id int64) bool { _, ok := s.ids.Load(id); return ok }
 
-func (s *queueSet) set(id int32, in bool) {
+func (s *queueSet) set(id int64, in bool) {
 	if in {
 		s.ids.Store(id, true)
 	} else {

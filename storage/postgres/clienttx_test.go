@@ -279,7 +279,7 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 func TestE12InvalidRowDoesNotBlockIngest(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "well")
-	put := func(queueID int32, keys string) {
+	put := func(queueID int64, keys string) {
 		d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, wire_bytes, payload_limit, attribute_count,
 			attribute_bytes, create_time, content_type, payload, ordering_key, idempotency_key)
 			VALUES (%d, 0, 0, 100, 100, 0, 0, now(), '', 'x', %s)`, queueID, keys))

@@ -37,7 +37,7 @@ func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *stor
 	}
 	var (
 		n         = len(items)
-		ids       = make([]int32, 0, n)
+		ids       = make([]int64, 0, n)
 		positions = make([]int64, 0, n)
 		tokens    = make([][16]byte, 0, n)
 		of        = make([]int, 0, n) // index in items of each array element

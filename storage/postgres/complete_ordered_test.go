@@ -28,7 +28,7 @@ func TestO5PromotionStopsAtLockedMessage(t *testing.T) {
 	s.exec(t, "ROLLBACK")
 	swept, err := d.store.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 100})
 	require.NoError(t, err)
-	require.Equal(t, []int32{q.ID}, swept.Ready)
+	require.Equal(t, []int64{q.ID}, swept.Ready)
 	require.Equal(t, refs[1:2], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
@@ -75,7 +75,7 @@ func TestO7CompletionOnBlockedKey(t *testing.T) {
 				require.Empty(t, next)
 				return
 			}
-			require.Equal(t, []int32{q.ID}, r.Ready)
+			require.Equal(t, []int64{q.ID}, r.Ready)
 			require.Len(t, next, 1)
 		})
 	}

@@ -38,7 +38,7 @@ func (y *tally) hasMorePages() bool { return y.live != nil || y.completed != nil
 
 // countedPage holds the counts for one batch of a queue's messages, as returned by count_page.sql.
 type countedPage struct {
-	id                                                                  int32
+	id                                                                  int64
 	now                                                                 time.Time
 	n, ready, delayed, blocked, leased, expired, completed, dead, doneN int64
 	kept, deadN, keptDead                                               int64
@@ -82,8 +82,8 @@ func nextPage(last *int64, n, limit int64) *int64 {
 
 // countAll counts the messages of the given queues in batches. It runs the callback between batches
 // and stops if the callback fails.
-func (s *Store) countAll(ctx context.Context, ids []int32, between func() error) (map[int32]*tally, error) {
-	all := make(map[int32]*tally, len(ids))
+func (s *Store) countAll(ctx context.Context, ids []int64, between func() error) (map[int64]*tally, error) {
+	all := make(map[int64]*tally, len(ids))
 	limit := int64(countSmallPage)
 	if len(ids) == 1 {
 		limit = countLargePage
@@ -99,7 +99,7 @@ func (s *Store) countAll(ctx context.Context, ids []int32, between func() error)
 			if err := between(); err != nil {
 				return nil, err
 			}
-			if err := s.countPage(ctx, []int32{id}, all, countLargePage); err != nil {
+			if err := s.countPage(ctx, []int64{id}, all, countLargePage); err != nil {
 				return nil, err
 			}
 		}
@@ -107,7 +107,7 @@ func (s *Store) countAll(ctx context.Context, ids []int32, between func() error)
 	return all, nil
 }
 
-func (s *Store) countPage(ctx context.Context, ids []int32, all map[int32]*tally, limit int64) error {
+func (s *Store) countPage(ctx context.Context, ids []int64, all map[int64]*tally, limit int64) error {
 	live, completed, dead := make([]*int64, 0, len(ids)), make([]*int64, 0, len(ids)), make([]*int64, 0, len(ids))
 	for _, id := range ids {
 		y := all[id]
@@ -130,8 +130,8 @@ func (s *Store) countPage(ctx context.Context, ids []int32, all map[int32]*tally
 }
 
 // QueueStats implements storage.Inspector.
-func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
-	all, err := s.countAll(ctx, []int32{queueID}, func() error { return nil })
+func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
+	all, err := s.countAll(ctx, []int64{queueID}, func() error { return nil })
 	if err != nil {
 		return storage.QueueStats{}, err
 	}
@@ -142,7 +142,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueSta
 }
 
 // StoredStats implements storage.Inspector.
-func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+func (s *Store) StoredStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
 	var (
 		out          storage.QueueStats
 		found        bool
@@ -184,7 +184,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 }
 
 func (s *Store) countEveryQueue(ctx context.Context, checkpoint func() error) (total int, err error) {
-	for from := int32(0); ; {
+	for from := int64(0); ; {
 		if err := checkpoint(); err != nil {
 			return total, err
 		}
@@ -208,11 +208,11 @@ func (s *Store) countAcquire(ctx context.Context, me [16]byte) (acquired bool, e
 	return acquired, err
 }
 
-func (s *Store) queuesToCount(ctx context.Context, from int32) (ids []int32, err error) {
+func (s *Store) queuesToCount(ctx context.Context, from int64) (ids []int64, err error) {
 	err = s.read(ctx, "count", step{sql: s.sql.countQueues, args: []any{from, int64(countQueues)}, scan: scanEach(
 		func() { ids = nil },
 		func(r pgx.Rows) error {
-			var id int32
+			var id int64
 			err := r.Scan(&id)
 			ids = append(ids, id)
 			return err
@@ -221,13 +221,13 @@ func (s *Store) queuesToCount(ctx context.Context, from int32) (ids []int32, err
 	return ids, err
 }
 
-func (s *Store) countAndStore(ctx context.Context, ids []int32, between func() error) (int, error) {
+func (s *Store) countAndStore(ctx context.Context, ids []int64, between func() error) (int, error) {
 	all, err := s.countAll(ctx, ids, between)
 	if err != nil {
 		return 0, err
 	}
 	var (
-		kept   []int32
+		kept   []int64
 		asOf   []time.Time
 		oldest []*time.Time
 		n      [7][]int64

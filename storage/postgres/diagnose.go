@@ -62,7 +62,7 @@ func scanFacts(r *row) core.Facts {
 
 // claimArgs returns the claims as three arrays: queue ids, positions and tokens.
 func claimArgs(claims []storage.HeldClaim) []any {
-	ids, positions, tokens := make([]int32, len(claims)), make([]int64, len(claims)), make([][16]byte, len(claims))
+	ids, positions, tokens := make([]int64, len(claims)), make([]int64, len(claims)), make([][16]byte, len(claims))
 	for i, c := range claims {
 		ids[i], positions[i], tokens[i] = c.Ref.QueueID, c.Ref.Position, c.Token
 	}

@@ -51,7 +51,7 @@ const (
 )
 
 // maxRef is greater than the reference of any row. It marks the end of an unbounded index range.
-var maxRef = storage.Ref{QueueID: math.MaxInt32, Position: math.MaxInt64} //nolint:gochecknoglobals // Never modified.
+var maxRef = storage.Ref{QueueID: math.MaxInt64, Position: math.MaxInt64} //nolint:gochecknoglobals // Never modified.
 
 // successor returns the smallest reference greater than r.
 func successor(r storage.Ref) storage.Ref {
@@ -66,7 +66,7 @@ func (s indexRange) has(r storage.Ref) bool {
 }
 
 // splitRanges returns ranges as statement arguments.
-func splitRanges(parts []indexRange) (fromIDs []int32, from []int64, toIDs []int32, to []int64) {
+func splitRanges(parts []indexRange) (fromIDs []int64, from []int64, toIDs []int64, to []int64) {
 	for _, p := range parts {
 		fromIDs, from = append(fromIDs, p.from.QueueID), append(from, p.from.Position)
 		toIDs, to = append(toIDs, p.to.QueueID), append(to, p.to.Position)
@@ -100,7 +100,7 @@ type positionSample struct {
 type emptyRanges struct {
 	mu     sync.Mutex
 	empty  []emptyRange
-	queues map[int32]struct{} // queues in which rows have been seen
+	queues map[int64]struct{} // queues in which rows have been seen
 	// newest is the highest position of any live row seen so far. stable is the value that newest
 	// had rangeLag ago, and no empty range extends beyond it. samples holds the values in between,
 	// oldest first.
@@ -113,7 +113,7 @@ type emptyRanges struct {
 }
 
 func newEmptyRanges() *emptyRanges {
-	return &emptyRanges{queues: map[int32]struct{}{}, chunk: 20 * minRangeWidth, slowPage: slowPage}
+	return &emptyRanges{queues: map[int64]struct{}{}, chunk: 20 * minRangeWidth, slowPage: slowPage}
 }
 
 // toScan returns the index ranges that the next sweep query should scan. They start after the given

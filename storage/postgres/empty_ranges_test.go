@@ -77,7 +77,7 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 				now = now.Add(time.Second)
 				for range 200 {
 					position += 2
-					r := storage.Ref{QueueID: 1 + rng.Int32N(3), Position: position}
+					r := storage.Ref{QueueID: 1 + rng.Int64N(3), Position: position}
 					if rng.IntN(100) == 0 {
 						live(r)
 					} else {

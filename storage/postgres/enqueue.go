@@ -17,18 +17,19 @@ import (
 
 // columns holds a batch of messages as one array per column, for use with unnest.
 type columns struct {
-	queueID, priority, maxAttempts, wireBytes []int32
-	payload                                   [][]byte
-	contentType                               []string
-	attributes, metadata                      []*string
-	delay                                     []*int64
-	available, expire                         []*time.Time
+	queueID                          []int64
+	priority, maxAttempts, wireBytes []int32
+	payload                          [][]byte
+	contentType                      []string
+	attributes, metadata             []*string
+	delay                            []*int64
+	available, expire                []*time.Time
 }
 
 func columnsOf(messages []storage.NewMessage) columns {
 	n := len(messages)
 	c := columns{
-		queueID: make([]int32, 0, n), priority: make([]int32, 0, n), maxAttempts: make([]int32, 0, n),
+		queueID: make([]int64, 0, n), priority: make([]int32, 0, n), maxAttempts: make([]int32, 0, n),
 		wireBytes: make([]int32, 0, n), payload: make([][]byte, 0, n), contentType: make([]string, 0, n),
 		attributes: []*string{}, metadata: []*string{}, delay: make([]*int64, 0, n),
 		available: make([]*time.Time, 0, n), expire: make([]*time.Time, 0, n),
@@ -99,7 +100,7 @@ func (c columns) singleArgs() []any {
 // sparseArgs returns the arguments of enqueue.sql. To save encoding and decoding, it lists each
 // queue once and sends an empty array for a column that has only default values.
 func (c columns) sparseArgs() []any {
-	queues := make([]int32, 0, 1)
+	queues := make([]int64, 0, 1)
 	var which []int32
 	for i, id := range c.queueID {
 		at := slices.Index(queues, id)

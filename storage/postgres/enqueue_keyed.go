@@ -118,7 +118,7 @@ func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, or
 	var (
 		n       = len(messages)
 		t       = &reservation{keys: make([]string, n), positions: make([]int64, n)}
-		ids     = make([]int32, n)
+		ids     = make([]int64, n)
 		hashes  = make([][]byte, n)
 		ordered = make([]bool, n)
 		hasKeys bool
@@ -146,7 +146,7 @@ func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, or
 			func() { t.records = make(map[core.Key]core.KeyOwner) },
 			func(r pgx.Rows) error {
 				row := rawRow(r)
-				t.records[core.Key{QueueID: row.int32(0), Name: row.text(1)}] = core.KeyOwner{
+				t.records[core.Key{QueueID: row.int(0), Name: row.text(1)}] = core.KeyOwner{
 					Position: row.int(2), Hash: row.bytes(3), State: storage.State(row.int(4)), Exists: !row.null(4),
 				}
 				return row.err
@@ -189,7 +189,7 @@ type keyedPlan struct {
 	core.EnqueuePlan
 	again    bool
 	reassign struct {
-		ids       []int32
+		ids       []int64
 		keys      []string
 		positions []int64
 		hashes    [][]byte

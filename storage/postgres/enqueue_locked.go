@@ -26,7 +26,7 @@ const (
 func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, found bool) {
 	type name struct {
 		Ord      int    `json:"ord"`
-		QueueID  int32  `json:"queue_id"`
+		QueueID  int64  `json:"queue_id"`
 		Name     string `json:"name"`
 		Ordering bool   `json:"ordering"`
 	}

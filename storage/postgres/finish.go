@@ -56,7 +56,7 @@ func (s *Store) scanMarks(ctx context.Context, limit int64) (marks []mark, out s
 			var (
 				xid      *string
 				seq      *int64
-				queueID  *int32
+				queueID  *int64
 				position *int64
 			)
 			if err := r.Scan(&out.Now, &bound, &xid, &seq, &queueID, &position); err != nil {
@@ -85,7 +85,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 		taken      []mark
 		finished   []storage.FinishedMark
 		ready      []storage.QueueReady
-		heads      []int32
+		heads      []int64
 		now        time.Time
 	)
 	first := step{sql: s.sql.client.markLock, args: []any{xids, seqs}, scan: scanEach(
@@ -115,7 +115,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 			func(r pgx.Rows) error {
 				var (
 					cleared  int64
-					queueID  *int32
+					queueID  *int64
 					position *int64
 					outcome  *int16
 					at       *time.Time

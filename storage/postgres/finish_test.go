@@ -24,7 +24,7 @@ func TestE12FinishSkipsLockedKey(t *testing.T) {
 		INSERT INTO queuebox.marked (queue_id, position) SELECT queue_id, position FROM m`)
 	s := d.session(t)
 	s.exec(t, "BEGIN")
-	s.run(t, "lock_keys_by_name", []int32{q.ID}, []string{"a"})
+	s.run(t, "lock_keys_by_name", []int64{q.ID}, []string{"a"})
 	finished := func() (refs []storage.Ref) {
 		r, err := d.store.(storage.ClientTx).Finish(context.WithoutCancel(t.Context()), storage.FinishParams{Limit: 100})
 		require.NoError(t, err)

@@ -30,7 +30,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		reserved       = s.reserve(it.FollowUps, wait, promotes)
 		plan           keyedPlan
 		rows           []inserted
-		followUpQueues []int32
+		followUpQueues []int64
 	)
 	out.Items = make([]storage.Settled, 1)
 	settled := &out.Items[0]
@@ -51,7 +51,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		steps := s.insertKeyed(it.FollowUps, &plan, reserved, ordering, &rows)
 		refs := make([]int64, 0, 2*len(settled.FollowUps))
 		for _, ref := range settled.FollowUps {
-			refs = append(refs, int64(ref.QueueID), ref.Position)
+			refs = append(refs, ref.QueueID, ref.Position)
 		}
 		steps = append(steps, step{
 			sql: s.sql.completeFollowUps, args: []any{it.Ref.QueueID, it.Ref.Position, settled.SettleTime, refs},
@@ -94,7 +94,7 @@ func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storag
 func fromFollowUps(pairs []int64) []storage.Ref {
 	var refs []storage.Ref
 	for i := 0; i+1 < len(pairs); i += 2 {
-		refs = append(refs, storage.Ref{QueueID: int32(pairs[i]), Position: pairs[i+1]})
+		refs = append(refs, storage.Ref{QueueID: pairs[i], Position: pairs[i+1]})
 	}
 	return refs
 }

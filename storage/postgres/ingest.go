@@ -16,7 +16,7 @@ import (
 type incoming struct {
 	rowID
 
-	queueID     int32
+	queueID     int64
 	orderingKey string
 	idempotent  bool
 	bytes       int64
@@ -79,7 +79,7 @@ func (s *Store) scanIncoming(ctx context.Context, limit int64) (rows []incoming,
 			var (
 				xid, key   *string
 				seq, bytes *int64
-				queueID    *int32
+				queueID    *int64
 				idempotent *bool
 			)
 			if err := r.Scan(&out.Now, &bound, &xid, &seq, &queueID, &key, &idempotent, &bytes); err != nil {
@@ -171,7 +171,7 @@ func (s *Store) ingestPlain(ctx context.Context, batch []incoming, out *storage.
 		func() { ingested, ready = 0, nil },
 		func(r pgx.Rows) error {
 			var (
-				queueID *int32
+				queueID *int64
 				at      *time.Time
 				n       *int64
 			)

@@ -45,7 +45,7 @@ func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *stor
 	}
 	var (
 		res   storage.IngestResult
-		heads []int32
+		heads []int64
 	)
 	err = s.withTx(ctx, "ingest", func(send func(...step) error) (bool, error) {
 		res, heads, again = storage.IngestResult{}, nil, false
@@ -69,7 +69,7 @@ func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *stor
 		steps = append(steps, step{sql: s.sql.client.ingestKeyed, args: []any{xids, seqs, locked.positions, decideKeyed(&plan, &res)}, scan: scanEach(nil, func(r pgx.Rows) error {
 			var (
 				gone    int64
-				queueID *int32
+				queueID *int64
 				at      *time.Time
 			)
 			if err := r.Scan(&res.Now, &gone, &queueID, &at); err != nil {

@@ -15,8 +15,8 @@ import (
 type namedKeys []core.Key
 
 // columns returns the queue ids and names of the ordering keys as statement arguments.
-func (k namedKeys) columns() (ids []int32, names []string) {
-	ids, names = make([]int32, len(k)), make([]string, len(k))
+func (k namedKeys) columns() (ids []int64, names []string) {
+	ids, names = make([]int64, len(k)), make([]string, len(k))
 	for i := range k {
 		ids[i], names[i] = k[i].QueueID, k[i].Name
 	}
@@ -46,17 +46,17 @@ func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, behind
 // withKeys adds two steps around the given ones. The first locks the ordering keys of the messages
 // in refs (D12), and the last updates the head of each of those keys. If ready is not nil, it
 // receives the queues in which a parked message was promoted.
-func (s *Store) withKeys(refs []storage.Ref, wait storage.LockWait, ready *[]int32, steps ...step) []step {
+func (s *Store) withKeys(refs []storage.Ref, wait storage.LockWait, ready *[]int64, steps ...step) []step {
 	return s.lockAndPromote(s.sql.lockKeys, refs, wait, ready, steps)
 }
 
 // withFreeKeys is like withKeys but skips ordering keys that other transactions have locked. The
 // steps must touch only messages whose keys are listed in the transaction's queuebox.keys setting.
-func (s *Store) withFreeKeys(refs []storage.Ref, ready *[]int32, steps ...step) []step {
+func (s *Store) withFreeKeys(refs []storage.Ref, ready *[]int64, steps ...step) []step {
 	return s.lockAndPromote(s.sql.tryLockKeys, refs, 0, ready, steps)
 }
 
-func (s *Store) lockAndPromote(lock string, refs []storage.Ref, wait storage.LockWait, ready *[]int32, steps []step) []step {
+func (s *Store) lockAndPromote(lock string, refs []storage.Ref, wait storage.LockWait, ready *[]int64, steps []step) []step {
 	all := make([]step, 0, len(steps)+2)
 	all = append(all, lockRefs(lock, refs, wait))
 	all = append(all, steps...)
@@ -99,11 +99,11 @@ func blockKeyDeletionOnRetry(wait storage.LockWait) []step {
 // promoteStep returns a step that updates the head (the one claimable message) of each ordering key
 // that the transaction has locked. If ready is not nil, it receives the queues in which a parked
 // message was promoted.
-func (s *Store) promoteStep(ready *[]int32) step { return s.headsStep(ready, nil) }
+func (s *Store) promoteStep(ready *[]int64) step { return s.headsStep(ready, nil) }
 
 // headsStep is like promoteStep, but also sets *skipped if an ordering key's head could not be
 // changed because another transaction had locked a message row.
-func (s *Store) headsStep(ready *[]int32, skipped *bool) step {
+func (s *Store) headsStep(ready *[]int64, skipped *bool) step {
 	return step{sql: s.sql.promote, scan: scanEach(
 		func() {
 			if ready != nil {
@@ -115,7 +115,7 @@ func (s *Store) headsStep(ready *[]int32, skipped *bool) step {
 		},
 		func(r pgx.Rows) error {
 			var (
-				id     *int32
+				id     *int64
 				locked bool
 			)
 			err := r.Scan(&id, &locked)
@@ -136,8 +136,8 @@ func (s *Store) waitRow(ctx context.Context, op string, ref storage.Ref) error {
 	return s.write(ctx, op+": wait", step{sql: s.sql.waitRow, args: []any{ref.QueueID, ref.Position}})
 }
 
-func splitRefs(refs []storage.Ref) (ids []int32, positions []int64) {
-	ids, positions = make([]int32, 0, len(refs)), make([]int64, 0, len(refs))
+func splitRefs(refs []storage.Ref) (ids []int64, positions []int64) {
+	ids, positions = make([]int64, 0, len(refs)), make([]int64, 0, len(refs))
 	for _, r := range refs {
 		ids, positions = append(ids, r.QueueID), append(positions, r.Position)
 	}

@@ -68,7 +68,7 @@ func payloads(n storage.Notice) []string {
 		b.WriteString(entry)
 	}
 	for _, q := range n.Queues {
-		entry := strconv.Itoa(int(q.QueueID))
+		entry := strconv.FormatInt(q.QueueID, 10)
 		if !q.ReadyTime.IsZero() {
 			entry += "@" + strconv.FormatInt(q.ReadyTime.UnixMicro(), 10)
 		}
@@ -94,10 +94,10 @@ func parseNotice(payload string) storage.Notice {
 		}
 		if claim, ok := strings.CutPrefix(entry, "c"); ok {
 			queue, position, _ := strings.Cut(claim, ":")
-			id, err := strconv.ParseInt(queue, 10, 32)
+			id, err := strconv.ParseInt(queue, 10, 64)
 			at, err2 := strconv.ParseInt(position, 10, 64)
 			if err == nil && err2 == nil {
-				n.Claims = append(n.Claims, storage.Ref{QueueID: int32(id), Position: at})
+				n.Claims = append(n.Claims, storage.Ref{QueueID: id, Position: at})
 			}
 			continue
 		}
@@ -118,11 +118,11 @@ func parseNotice(payload string) storage.Notice {
 // by "@" and a ready time in Unix microseconds.
 func parseQueueReady(entry string) (storage.QueueReady, bool) {
 	queue, at, timed := strings.Cut(entry, "@")
-	id, err := strconv.ParseInt(queue, 10, 32)
+	id, err := strconv.ParseInt(queue, 10, 64)
 	if err != nil {
 		return storage.QueueReady{}, false
 	}
-	q := storage.QueueReady{QueueID: int32(id)}
+	q := storage.QueueReady{QueueID: id}
 	if timed {
 		us, err := strconv.ParseInt(at, 10, 64)
 		if err != nil {

@@ -17,14 +17,14 @@ func isUnknown(err error) bool { return errors.Is(err, storage.ErrOutcomeUnknown
 
 // listener collects the values that Listen passes to its callbacks.
 type listener struct {
-	wakes  chan int32
+	wakes  chan int64
 	claims chan storage.Ref
 	ups    chan bool
 }
 
 func listen(t *testing.T, s storage.Store) listener {
 	t.Helper()
-	l := listener{wakes: make(chan int32, 1000), claims: make(chan storage.Ref, 2000), ups: make(chan bool, 100)}
+	l := listener{wakes: make(chan int64, 1000), claims: make(chan storage.Ref, 2000), ups: make(chan bool, 100)}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -46,7 +46,7 @@ func listen(t *testing.T, s storage.Store) listener {
 	return l
 }
 
-func queues(ids ...int32) storage.Notice {
+func queues(ids ...int64) storage.Notice {
 	var n storage.Notice
 	for _, id := range ids {
 		n.Queues = append(n.Queues, storage.QueueReady{QueueID: id})
@@ -73,9 +73,9 @@ func TestNotificationsReachOtherReplica(t *testing.T) {
 	require.NoError(t, d.store.Notify(t.Context(), queues(3, 5)))
 	require.EqualValues(t, 3, await(t, l.wakes, "3"))
 	require.EqualValues(t, 5, await(t, l.wakes, "5"))
-	many := make([]int32, 1200)
+	many := make([]int64, 1200)
 	for i := range many {
-		many[i] = int32(2000000000 + i)
+		many[i] = int64(2000000000 + i)
 	}
 	require.NoError(t, d.store.Notify(t.Context(), queues(many...)))
 	for _, id := range many {

@@ -160,7 +160,7 @@ func (d *database) backdateCompleted(t testing.TB) (partition string) {
 	return "completed_" + hour.Format("2006010215")
 }
 
-func keyedMessage(queueID int32, key string) storage.EnqueueParams {
+func keyedMessage(queueID int64, key string) storage.EnqueueParams {
 	return storage.EnqueueParams{Messages: []storage.NewMessage{{
 		QueueID: queueID, Payload: []byte(key), WireBytes: 100, IdempotencyKey: key, ContentHash: sha256.Sum256([]byte(key)),
 	}}}

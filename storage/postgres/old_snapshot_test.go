@@ -88,7 +88,7 @@ func TestC12C18OldSnapshotDoesNotSlowSweep(t *testing.T) {
 	const deleted, parts = 2000, 20
 	var read [parts]float64
 	for part := range read {
-		for _, id := range []int32{q.ID, other.ID} {
+		for _, id := range []int64{q.ID, other.ID} {
 			d.fill(t, id, deleted, pendingShape)
 			d.exec(t, "DELETE FROM queuebox.message WHERE stage = 0")
 			enqueue(t, d.store, id, 1, later) // a live row between the deleted ones

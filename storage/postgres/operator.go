@@ -38,14 +38,14 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 // keyedMatches returns the messages in rows that have ordering keys. It also returns those ordering
 // keys as statement arguments. If blocking is true, it includes only dead messages that block their
 // ordering keys.
-func keyedMatches(queueID int32, rows []core.Match, blocking bool) (refs []storage.Ref, keys []any) {
+func keyedMatches(queueID int64, rows []core.Match, blocking bool) (refs []storage.Ref, keys []any) {
 	var names []string
 	for _, m := range rows {
 		if ref := (storage.Ref{QueueID: queueID, Position: m.ID}); core.Keyed(ref) && (m.BlocksKey || !blocking) {
 			refs, names = append(refs, ref), append(names, m.OrderingKey)
 		}
 	}
-	return refs, []any{slices.Repeat([]int32{queueID}, len(names)), names}
+	return refs, []any{slices.Repeat([]int64{queueID}, len(names)), names}
 }
 
 func (s *Store) lockNamesSQL(skipLocked bool) string {
@@ -62,7 +62,7 @@ const operatorKeyTimeout = "SELECT set_config('lock_timeout', '100ms', true)"
 // runWithKeyLocks locks ordering keys, runs st and updates the head of each key, all in one
 // transaction. After a lock timeout, it retries and skips the keys that other transactions have
 // locked. See headsStep for the ready and skipped parameters.
-func (s *Store) runWithKeyLocks(ctx context.Context, op string, lock func(skipLocked bool) []step, ready *[]int32, skipped *bool, st step) error {
+func (s *Store) runWithKeyLocks(ctx context.Context, op string, lock func(skipLocked bool) []step, ready *[]int64, skipped *bool, st step) error {
 	steps := func(skipLocked bool) []step {
 		all := append([]step{{sql: operatorKeyTimeout}}, lock(skipLocked)...)
 		return append(all, st, s.headsStep(ready, skipped))

@@ -15,7 +15,7 @@ import (
 
 // fillKeys creates the ordering key "big" with n messages. It also creates the given number of
 // other ordering keys, each with one leased message.
-func (d *database) fillKeys(t testing.TB, queueID int32, n, others int) {
+func (d *database) fillKeys(t testing.TB, queueID int64, n, others int) {
 	t.Helper()
 	insert := `INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
 		wire_bytes, content_type, payload, ready_time, priority, key_id, stage, state, token, lease_end, lease_ms)

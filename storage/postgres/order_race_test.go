@@ -47,7 +47,7 @@ func (s *session) exec(t testing.TB, how string) {
 }
 
 // claimByHand claims one message in the session's current transaction.
-func (s *session) claimByHand(t testing.TB, queueID int32) {
+func (s *session) claimByHand(t testing.TB, queueID int64) {
 	t.Helper()
 	call := "EXECUTE claim(" + strings.Join(claimArgs(queueID, 1), ", ") + ")"
 	_, err := s.Prepare(t.Context(), "claim", s.statements["claim"])
@@ -82,11 +82,11 @@ type result[T any] struct {
 
 // simulateRedrive locks an ordering key, inserts a parked message at the given position and runs
 // promotion.
-func (d *database) simulateRedrive(t testing.TB, queueID int32, key string, position int64) storage.Ref {
+func (d *database) simulateRedrive(t testing.TB, queueID int64, key string, position int64) storage.Ref {
 	t.Helper()
 	s := d.session(t)
 	s.exec(t, "BEGIN")
-	s.run(t, "lock_keys_by_name", []int32{queueID}, []string{key})
+	s.run(t, "lock_keys_by_name", []int64{queueID}, []string{key})
 	_, err := s.Exec(t.Context(), `INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, priority,
 		max_attempts, payload_bytes, wire_bytes, stage, content_type, payload)
 		SELECT queue_id, $1, key_id, now(), now(), 0, 20, 1, 100, 2, '', 'x' FROM queuebox.ordering_key WHERE name = $2`, position, key)
@@ -123,7 +123,7 @@ func TestO2EarlierMessageDuringOpenClaim(t *testing.T) {
 			}
 			r, err := d.store.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 100})
 			require.NoError(t, err)
-			require.Equal(t, []int32{q.ID}, r.Ready)
+			require.Equal(t, []int64{q.ID}, r.Ready)
 			held := claim(t, d.store, q.ID, 10, time.Minute)
 			require.Equal(t, []storage.Ref{early}, claimedRefs(held))
 			settle(t, d.store, completions(held)...)
@@ -187,7 +187,7 @@ func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 			require.Equal(t, storage.ItemApplied, r.value.Items[0].Status)
 			next := claim(t, d.store, q.ID, 10, time.Minute)
 			if end == "COMMIT" {
-				require.Equal(t, []int32{q.ID}, r.value.Ready)
+				require.Equal(t, []int64{q.ID}, r.value.Ready)
 				require.Len(t, next, 1)
 				return
 			}
@@ -206,7 +206,7 @@ func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
 	ref := held[0].Message.Ref
 	s := d.session(t)
 	s.exec(t, "BEGIN")
-	s.run(t, "lock_keys", []int32{ref.QueueID}, []int64{ref.Position}, "")
+	s.run(t, "lock_keys", []int64{ref.QueueID}, []int64{ref.Position}, "")
 	_, err := s.Exec(t.Context(), "DELETE FROM queuebox.message WHERE position = $1", ref.Position)
 	require.NoError(t, err)
 	s.run(t, "promote")
@@ -220,10 +220,10 @@ func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
 	require.Equal(t, []storage.Ref{r.value.Items[0].Ref}, claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 
-func (s *session) enqueueByHand(t testing.TB, queueID int32, key string) {
+func (s *session) enqueueByHand(t testing.TB, queueID int64, key string) {
 	t.Helper()
-	s.run(t, "key_create_and_lock", []int32{queueID}, []string{key}, "")
-	s.run(t, "enqueue_ordered", []int32{queueID}, [][]byte{{}}, []int32{}, []string{}, []*string{}, []int32{}, []*int64{},
+	s.run(t, "key_create_and_lock", []int64{queueID}, []string{key}, "")
+	s.run(t, "enqueue_ordered", []int64{queueID}, [][]byte{{}}, []int32{}, []string{}, []*string{}, []int32{}, []*int64{},
 		[]*time.Time{}, []int32{}, []*time.Time{}, []int32{1}, []*string{}, []int32{1}, []bool{}, []*int64{}, []string{})
 }
 
@@ -239,7 +239,7 @@ func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 			old := d.lines(t, "SELECT key_id::text FROM queuebox.ordering_key")
 			s := d.session(t)
 			s.exec(t, "BEGIN")
-			s.run(t, "lock_keys_by_name", []int32{q.ID}, []string{"a"})
+			s.run(t, "lock_keys_by_name", []int64{q.ID}, []string{"a"})
 			done := background(func() (storage.EnqueueResult, error) {
 				return d.store.Enqueue(context.WithoutCancel(t.Context()), storage.EnqueueParams{Messages: []storage.NewMessage{
 					{QueueID: q.ID, OrderingKey: "a", IdempotencyKey: idempotency}, {QueueID: q.ID}, {QueueID: q.ID, OrderingKey: "a"},
@@ -288,7 +288,7 @@ func TestRowWaitDoesNotLockKey(t *testing.T) {
 	r := await(t, settled, "the settlement")
 	require.NoError(t, r.err)
 	require.Equal(t, storage.ItemApplied, r.value.Items[0].Status)
-	require.Equal(t, []int32{q.ID}, r.value.Ready)
+	require.Equal(t, []int64{q.ID}, r.value.Ready)
 }
 
 // A settlement keeps waiting if a second transaction takes the row lock after the first. Giving up

@@ -42,7 +42,7 @@ func TestC18SweepAdvancesKey(t *testing.T) {
 					require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute))
 					return
 				}
-				require.Equal(t, []int32{q.ID}, r.Ready)
+				require.Equal(t, []int64{q.ID}, r.Ready)
 				require.Equal(t, refs[1:2], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 			})
 		}
@@ -119,7 +119,7 @@ func TestSweepKeys(t *testing.T) {
 	require.Empty(t, sweep().Ready, "still locked")
 	require.NoError(t, tx.Rollback(t.Context()))
 	require.Empty(t, claim(t, d.store, q.ID, 10, time.Minute), "test precondition")
-	require.Equal(t, []int32{q.ID}, sweep().Ready)
+	require.Equal(t, []int64{q.ID}, sweep().Ready)
 	require.Equal(t, a[1:], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 
 	// SweepKeys unblocks an ordering key after its dead message is deleted or the ordering mode
@@ -139,7 +139,7 @@ func TestSweepKeys(t *testing.T) {
 		require.Empty(t, r.Ready)
 		d.exec(t, lift)
 		r = sweep()
-		require.Equal(t, []int32{q.ID}, r.Ready)
+		require.Equal(t, []int64{q.ID}, r.Ready)
 		require.Equal(t, 1, r.Removed, "the key without a message")
 		require.Equal(t, refs[1:], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 	}

@@ -43,7 +43,7 @@ func (d *database) promote(t testing.TB, key string) {
 	defer d.mu.Unlock()
 	tx, err := d.conn.Begin(ctx)
 	require.NoError(t, err)
-	_, err = tx.Exec(ctx, statements["lock_keys_by_name"], []int32{1}, []string{key})
+	_, err = tx.Exec(ctx, statements["lock_keys_by_name"], []int64{1}, []string{key})
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, statements["promote"])
 	require.NoError(t, err)
@@ -105,7 +105,7 @@ func TestO7EarlierMessageBecomesHead(t *testing.T) {
 	back[0].Action = storage.ActionRelease
 	r, err := d.store.Settle(t.Context(), storage.SettleParams{Items: back})
 	require.NoError(t, err)
-	require.Equal(t, []int32{q.ID}, r.Ready)
+	require.Equal(t, []int64{q.ID}, r.Ready)
 	require.Equal(t, refs[:1], claimedRefs(claim(t, d.store, q.ID, 10, time.Minute)))
 }
 

@@ -109,7 +109,7 @@ func repeat(n int, value string) string {
 	return "'{" + strings.TrimSuffix(strings.Repeat(value+",", n), ",") + "}'"
 }
 
-func claimArgs(queueID int32, n int) []string {
+func claimArgs(queueID int64, n int) []string {
 	return []string{
 		fmt.Sprint(queueID), fmt.Sprint(n), "0", "0", repeat(n, "1"), "'{30000000}'", "'{w}'", "'{NULL}'", "'{0}'",
 		"'{2147483647}'", "'{-2147483648}'", "'{-infinity}'", "false",
@@ -117,7 +117,7 @@ func claimArgs(queueID int32, n int) []string {
 	}
 }
 
-func cursorArgs(queueID int32, n int, cursor string) []string {
+func cursorArgs(queueID int64, n int, cursor string) []string {
 	a := claimArgs(queueID, n)
 	a[8] = "'{0,0,0}'"
 	a[9], a[10], a[11], a[12] = "'{2147483647,0,-1}'", "'{1,0,-2147483648}'", "ARRAY['-infinity',"+cursor+",'-infinity']::timestamptz[]", "true"
@@ -130,13 +130,13 @@ func readyArgs(a []string) []string {
 }
 
 // anyMessage returns filter arguments that match every message in a queue.
-func anyMessage(queueID int32) []string {
+func anyMessage(queueID int64) []string {
 	return []string{fmt.Sprint(queueID), "'{}'", "''", "'{}'", "'{}'", "''", "''", "NULL", "NULL", "'{}'"}
 }
 
 // fill inserts n messages directly. shape holds SQL expressions for the stage, state, ready time,
 // lease end, token and priority.
-func (d *database) fill(t testing.TB, queueID int32, n int, shape string) {
+func (d *database) fill(t testing.TB, queueID int64, n int, shape string) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
 		wire_bytes, content_type, payload, stage, state, ready_time, lease_end, token, priority, lease_ms, attempt)
@@ -151,7 +151,7 @@ const (
 )
 
 // heldClaimArgs returns array literals that identify n claims, for the renew and settle statements.
-func (d *database) heldClaimArgs(t testing.TB, queueID int32, n int) (ids, positions, tokens string) {
+func (d *database) heldClaimArgs(t testing.TB, queueID int64, n int) (ids, positions, tokens string) {
 	t.Helper()
 	got := d.lines(t, `SELECT string_agg(position::text, ',') || ' ' || string_agg(token::text, ',') FROM (
 		SELECT position, token FROM queuebox.message WHERE queue_id = $1 AND state = 1
@@ -285,7 +285,7 @@ func TestC12ClaimCost(t *testing.T) {
 	t.Logf("three due among 300k delayed: %d buffers", due)
 	require.LessOrEqual(t, due, base+100)
 	d.exec(t, "DELETE FROM queuebox.message WHERE stage = 1 AND ready_time <= now()")
-	for _, q := range []int32{empty.ID, delayed.ID, leased.ID} {
+	for _, q := range []int64{empty.ID, delayed.ID, leased.ID} {
 		d.fill(t, q, 1, "0, 0, now(), NULL, NULL, 0")
 	}
 	base = p.explain(t, "claim", claimArgs(empty.ID, 1)...).buffers()
@@ -296,7 +296,7 @@ func TestC12ClaimCost(t *testing.T) {
 	hasCursor := p.explain(t, "claim", cursorArgs(leased.ID, 1, "now() - interval '5 minutes'")...).buffers()
 	t.Logf("one ready message behind 100k leased: %d buffers without a cursor, %d with one", fromStart, hasCursor)
 	require.LessOrEqual(t, hasCursor, 3*base)
-	for _, q := range []int32{empty.ID, delayed.ID} {
+	for _, q := range []int64{empty.ID, delayed.ID} {
 		ready := p.explain(t, "claim_ready", readyArgs(claimArgs(q, 1))...).buffers()
 		require.LessOrEqual(t, ready, base+10, "claim_ready of one message")
 	}

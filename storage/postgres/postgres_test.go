@@ -184,7 +184,7 @@ func (d *database) beginClaim(t testing.TB, ref storage.Ref, token storage.Token
 	}
 }
 
-func (d *database) lockIdempotencyKey(t testing.TB, queueID int32, key string) func(bool) {
+func (d *database) lockIdempotencyKey(t testing.TB, queueID int64, key string) func(bool) {
 	t.Helper()
 	conn := d.connect(t)
 	ctx := context.WithoutCancel(t.Context())
@@ -223,7 +223,7 @@ func (d *database) instance(clock bool) *storagetest.Instance {
 		OpenReplica: func(t *testing.T) storage.Store { t.Helper(); return open(t, d.config) },
 		Row:         func(t *testing.T, ref storage.Ref) map[string]string { t.Helper(); return d.row(t, ref) },
 		Dump:        func(t *testing.T) string { t.Helper(); return d.dump(t) },
-		LockIdempotencyKey: func(t *testing.T, queueID int32, key string) func(bool) {
+		LockIdempotencyKey: func(t *testing.T, queueID int64, key string) func(bool) {
 			t.Helper()
 			return d.lockIdempotencyKey(t, queueID, key)
 		},
@@ -238,7 +238,7 @@ func (d *database) instance(clock bool) *storagetest.Instance {
 		return d.beginClaim(t, ref, token, leaseEnd)
 	}
 	in.ClientTx = d.clientSessions()
-	in.Leased = func(ctx context.Context, queueID int32) (n int, err error) {
+	in.Leased = func(ctx context.Context, queueID int64) (n int, err error) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		err = d.conn.QueryRow(ctx, `SELECT count(*) FROM queuebox.message WHERE queue_id = $1
@@ -276,7 +276,7 @@ func queue(t testing.TB, s storage.Store, name string) storage.Queue {
 }
 
 // enqueue inserts n small messages.
-func enqueue(t testing.TB, s storage.Store, queueID int32, n int, change ...func(int, *storage.NewMessage)) []storage.Enqueued {
+func enqueue(t testing.TB, s storage.Store, queueID int64, n int, change ...func(int, *storage.NewMessage)) []storage.Enqueued {
 	t.Helper()
 	p := storage.EnqueueParams{Messages: make([]storage.NewMessage, n)}
 	for i := range p.Messages {
@@ -292,7 +292,7 @@ func enqueue(t testing.TB, s storage.Store, queueID int32, n int, change ...func
 	return r.Items
 }
 
-func claim(t testing.TB, s storage.Store, queueID int32, n int, lease time.Duration) []storage.Claimed {
+func claim(t testing.TB, s storage.Store, queueID int64, n int, lease time.Duration) []storage.Claimed {
 	t.Helper()
 	r, err := s.Claim(t.Context(), storage.ClaimParams{
 		QueueID: queueID, Calls: []storage.ClaimCall{{Max: n, Lease: lease, WorkerID: "w"}},

@@ -28,7 +28,7 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 	default:
 		st.sql, st.args = s.sql.purgePending, filterArgs(f)
 	}
-	var ready []int32
+	var ready []int64
 	if refs, keys := keyedMatches(f.QueueID, rows, t != core.Pending); len(refs) == 0 {
 		err = s.write(ctx, "purge", st)
 	} else {

@@ -82,7 +82,7 @@ func (s *Store) GetQueue(ctx context.Context, name string) (storage.Queue, error
 }
 
 // GetQueueByID implements storage.Queues.
-func (s *Store) GetQueueByID(ctx context.Context, id int32) (storage.Queue, error) {
+func (s *Store) GetQueueByID(ctx context.Context, id int64) (storage.Queue, error) {
 	return s.getQueue(ctx, step{sql: s.sql.queueGetByID, args: []any{id}})
 }
 

@@ -12,7 +12,7 @@ import (
 )
 
 // finishAll moves all of a queue's messages directly into the dead or completed table.
-func (d *database) finishAll(t testing.TB, queueID int32, table string) {
+func (d *database) finishAll(t testing.TB, queueID int64, table string) {
 	t.Helper()
 	columns := `queue_id, position, finish_time, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes,
 		content_type, payload`
@@ -42,7 +42,7 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 			if at == "empty" {
 				analyse()
 			}
-			for _, q := range []int32{dead.ID, done.ID, live.ID} {
+			for _, q := range []int64{dead.ID, done.ID, live.ID} {
 				d.fill(t, q, rows, pendingShape)
 			}
 			d.finishAll(t, dead.ID, "dead")
@@ -52,7 +52,7 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 				analyse()
 			}
 			p := newPlanner(t, d)
-			some := func(table string, queueID int32, column string) string {
+			some := func(table string, queueID int64, column string) string {
 				return "'{" + strings.Join(d.lines(t, fmt.Sprintf(
 					`SELECT '"' || %s::text || '"' FROM queuebox.%s WHERE queue_id = $1 ORDER BY position OFFSET 10000 LIMIT %d`, column, table, batch,
 				), queueID), ",") + "}'"
@@ -69,7 +69,7 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 				t.Logf("%s: %d buffers", name, plan.buffers())
 				require.LessOrEqual(t, plan.buffers(), buffers, name)
 			}
-			for kind, q := range map[string]int32{"pick_pending": live.ID, "pick_completed": done.ID, "pick_dead": dead.ID} {
+			for kind, q := range map[string]int64{"pick_pending": live.ID, "pick_completed": done.ID, "pick_dead": dead.ID} {
 				check(kind, 2*2000, append(anyMessage(q), "500", "2000")...)
 				few := anyMessage(q)
 				few[4], few[5] = "'{NO}'", "'no such text'"

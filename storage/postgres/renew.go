@@ -17,7 +17,7 @@ func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 // TryRenew implements core.ClaimDriver with one statement.
 func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode core.LockMode) (storage.RenewResult, error) {
 	n := len(items)
-	ids, positions, tokens := make([]int32, n), make([]int64, n), make([][16]byte, n)
+	ids, positions, tokens := make([]int64, n), make([]int64, n), make([][16]byte, n)
 	leases, maxLeases := make([]int64, n), make([]int64, n)
 	for i, it := range items {
 		ids[i], positions[i], tokens[i] = it.Ref.QueueID, it.Ref.Position, it.Token

@@ -12,7 +12,7 @@ import (
 
 // replay returns the claims still held from an earlier Claim request with the same claim id (C14).
 // found is false if that request's claim_call row no longer exists.
-func (s *Store) replay(ctx context.Context, queueID int32, call storage.ClaimCall) (out storage.ClaimOutcome, now time.Time, found bool, err error) {
+func (s *Store) replay(ctx context.Context, queueID int64, call storage.ClaimCall) (out storage.ClaimOutcome, now time.Time, found bool, err error) {
 	id := [16]byte(call.ClaimID)
 	var owner *string
 	err = s.write(

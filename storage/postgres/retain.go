@@ -30,7 +30,7 @@ const (
 type expiredPartition struct {
 	parent, name string
 	from, until  time.Time
-	queueID      *int32
+	queueID      *int64
 }
 
 // Retain implements storage.Maintenance. Each statement is a separate transaction that tries to
@@ -188,7 +188,7 @@ func (r *retention) deleteIdempotencyKeys(ctx context.Context, h expiredPartitio
 		var (
 			acquired bool
 			skipped  int64
-			queueID  *int32
+			queueID  *int64
 			position *int64
 		)
 		err := r.store.write(ctx, "retain: keys", step{

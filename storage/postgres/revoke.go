@@ -19,7 +19,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 		outcome *int16
 		worker  *string
 		found   bool
-		ready   []int32
+		ready   []int64
 		now     time.Time
 	)
 	steps := []step{{sql: s.sql.revoke, args: []any{p.Ref.QueueID, p.Ref.Position, p.Refund}, scan: scanEach(

@@ -143,7 +143,7 @@ func (r *row) nullText(i int) sql.NullString {
 // claimed reads the message that claim.sql, claim_ready.sql and claim_replay.sql return. The
 // parameter at is the index of the message's first column. Strings that equal those of the previous
 // message are shared with it.
-func (r *row) claimed(at int, queueID int32, workerID string, previous *storage.Message) storage.Message {
+func (r *row) claimed(at int, queueID int64, workerID string, previous *storage.Message) storage.Message {
 	attributes, metadata, err := column.Encoded{Attributes: r.nullText(at + 4), Metadata: r.nullText(at + 5)}.Decode()
 	if r.err == nil {
 		r.err = err

@@ -54,7 +54,7 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 // for each settlement whose message row it was able to lock.
 func settleStep(sql string, items []storage.Settlement, out *storage.SettleResult) step {
 	n := len(items)
-	ids, positions, tokens, actions := make([]int32, n), make([]int64, n), make([][16]byte, n), make([]int16, n)
+	ids, positions, tokens, actions := make([]int64, n), make([]int64, n), make([][16]byte, n), make([]int16, n)
 	delays, errs, reasons, results := make([]*int64, n), make([]*string, n), make([]*string, n), make([][]byte, n)
 	for i := range items {
 		it := &items[i]

@@ -145,7 +145,7 @@ type sweptPage struct {
 func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err error) {
 	ids, positions := splitRefs(p.refs)
 	fromIDs, fromPositions, toIDs, toPositions := splitRanges(p.parts)
-	var ready []int32
+	var ready []int64
 	steps := []step{{
 		sql: s.sql.sweep,
 		args: []any{
@@ -156,16 +156,16 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 			var (
 				now                      time.Time
 				dead, expired, cancelled int64
-				keyedIDs                 []int32
+				keyedIDs                 []int64
 				keyedPositions           []int64
-				queueID                  *int32
+				queueID                  *int64
 				position                 *int64
 				early                    *bool
 				newest                   *int64
 				us                       int64
-				rowIDs                   []int32
+				rowIDs                   []int64
 				rowPositions             []int64
-				overdueIDs               []int32
+				overdueIDs               []int64
 				overdueTimes             []time.Time
 			)
 			err := r.Scan(&now, &dead, &expired, &cancelled, &keyedIDs, &keyedPositions, &queueID, &position, &early,

@@ -72,7 +72,7 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 // keysPage is the result of scanning one batch of ordering keys with key_scan.sql.
 type keysPage struct {
 	now          time.Time
-	queues       []int32
+	queues       []int64
 	next         int64
 	idle, repair []int64 // unused ordering keys, and those with a missing or wrong head
 	transaction  int64   // next transaction id
@@ -129,7 +129,7 @@ func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.Swee
 	for batch := range slices.Chunk(append(page.repair, page.idle...), maxKeysPerTx) {
 		var (
 			removed int64
-			ready   []int32
+			ready   []int64
 		)
 		err := s.write(
 			ctx, "sweep keys",

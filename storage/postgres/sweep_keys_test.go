@@ -60,7 +60,7 @@ func TestO9_SweepKeysRemovesManyIdleKeys(t *testing.T) {
 	q := queue(t, d.store, "keys")
 	d.store.(*postgres.Store).KeepKeys()
 	const n = 5000
-	d.exec(t, "INSERT INTO queuebox.ordering_key (queue_id, name) SELECT "+strconv.Itoa(int(q.ID))+", 'k' || g FROM generate_series(1, 5000) g")
+	d.exec(t, "INSERT INTO queuebox.ordering_key (queue_id, name) SELECT "+strconv.FormatInt(q.ID, 10)+", 'k' || g FROM generate_series(1, 5000) g")
 	d.exec(t, "SELECT 1 FROM queuebox.ordering_key FOR UPDATE")
 	began := time.Now()
 	pass := func(at time.Duration) (removed int) {

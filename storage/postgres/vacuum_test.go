@@ -66,7 +66,7 @@ func TestVacuumIsPaced(t *testing.T) {
 }
 
 // addDeadRows creates 1,000 obsolete row versions in the message table.
-func (d *database) addDeadRows(t *testing.T, queueID int32) {
+func (d *database) addDeadRows(t *testing.T, queueID int64) {
 	t.Helper()
 	d.fill(t, queueID, 1000, pendingShape)
 	d.exec(t, "DELETE FROM queuebox.message")

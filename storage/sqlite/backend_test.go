@@ -89,7 +89,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 		t.Helper()
 		return lockFile(t, outside, ref, how)
 	}
-	in.Leased = func(ctx context.Context, queueID int32) (n int, err error) {
+	in.Leased = func(ctx context.Context, queueID int64) (n int, err error) {
 		err = outside.QueryRowContext(ctx, `SELECT count(*) FROM message WHERE queue_id = ?1
 			AND (state = 3 OR state = 1 AND lease_end > CAST(round(unixepoch('subsec') * 1000) AS INTEGER))`, queueID).Scan(&n)
 		return n, err

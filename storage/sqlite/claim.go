@@ -50,7 +50,7 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	return res, nil
 }
 
-func (s *Store) noteBusy(queueID int32, res storage.ClaimResult) {
+func (s *Store) noteBusy(queueID int64, res storage.ClaimResult) {
 	for _, call := range res.Calls {
 		if len(call.Messages) > 0 {
 			s.busy.Store(queueID, true)

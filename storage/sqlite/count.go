@@ -11,7 +11,7 @@ import (
 )
 
 // QueueStats implements storage.Inspector.
-func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := s.read(ctx, "queue stats", func(c *session) (err error) {
 		st, err = c.count(ctx, queueID)
@@ -21,7 +21,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueSta
 }
 
 // count computes a queue's statistics in the session's read transaction.
-func (c *session) count(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+func (c *session) count(ctx context.Context, queueID int64) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := c.one(ctx, qStatsFinished, args(queueID), &st.Completed, &st.Dead)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -58,7 +58,7 @@ func (c *session) count(ctx context.Context, queueID int32) (storage.QueueStats,
 }
 
 // StoredStats implements storage.Inspector.
-func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+func (s *Store) StoredStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := s.read(ctx, "stored stats", func(c *session) (err error) {
 		st, err = c.stored(ctx, queueID)
@@ -68,7 +68,7 @@ func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueSt
 }
 
 // stored reads a queue's saved statistics. AsOf is zero if there are none.
-func (c *session) stored(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+func (c *session) stored(ctx context.Context, queueID int64) (storage.QueueStats, error) {
 	var asOf, oldest sql.NullInt64
 	var n [7]sql.NullInt64
 	err := c.one(ctx, qStatsStored, args(queueID), &asOf, &n[0], &n[1], &n[2], &n[3], &n[4], &n[5], &n[6], &oldest)
@@ -97,7 +97,7 @@ func (s *Store) Count(ctx context.Context, p storage.CountParams) (storage.Count
 		}
 	}
 	var res storage.CountResult
-	counts := map[int32]storage.QueueStats{}
+	counts := map[int64]storage.QueueStats{}
 	for _, id := range ids {
 		err := s.read(ctx, "count", func(c *session) error {
 			st, err := c.count(ctx, id)
@@ -141,10 +141,10 @@ func (s *Store) countDue(ctx context.Context) (due bool, err error) {
 	return due, err
 }
 
-func (s *Store) queuesToCount(ctx context.Context) (ids []int32, err error) {
+func (s *Store) queuesToCount(ctx context.Context) (ids []int64, err error) {
 	err = s.read(ctx, "count", func(c *session) error {
 		return c.each(ctx, qCountQueues, args(0, -1), func(rows *row) error {
-			var id int32
+			var id int64
 			err := rows.Scan(&id)
 			ids = append(ids, id)
 			return err
@@ -155,7 +155,7 @@ func (s *Store) queuesToCount(ctx context.Context) (ids []int32, err error) {
 
 // saveCounts stores queue statistics. If they come from a count of all queues, it also schedules
 // the next count, and it stores nothing if another replica finished counting first.
-func (s *Store) saveCounts(ctx context.Context, counts map[int32]storage.QueueStats, all bool, pause time.Duration) (saved bool, err error) {
+func (s *Store) saveCounts(ctx context.Context, counts map[int64]storage.QueueStats, all bool, pause time.Duration) (saved bool, err error) {
 	err = s.write(ctx, "count", func(txCtx context.Context, c *session) (txAction, error) {
 		if saved = true; all {
 			if err := c.one(txCtx, qCountDue, nil, &saved); err != nil || !saved {

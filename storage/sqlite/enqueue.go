@@ -38,7 +38,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 
 // orderingKey identifies an ordering key within a queue.
 type orderingKey struct {
-	queueID int32
+	queueID int64
 	key     string
 }
 
@@ -46,7 +46,7 @@ type orderingKey struct {
 type enqueueBatch struct {
 	c *session
 	// maxAttempts caches each queue's MaxAttempts setting.
-	maxAttempts map[int32]int32
+	maxAttempts map[int64]int32
 	// keys holds the row id of each ordering key that this batch has added a message to.
 	keys     map[orderingKey]int64
 	reused   bool
@@ -56,7 +56,7 @@ type enqueueBatch struct {
 }
 
 func newEnqueueBatch(c *session) *enqueueBatch {
-	return &enqueueBatch{c: c, maxAttempts: make(map[int32]int32), keys: make(map[orderingKey]int64)}
+	return &enqueueBatch{c: c, maxAttempts: make(map[int64]int32), keys: make(map[orderingKey]int64)}
 }
 
 func (b *enqueueBatch) run(ctx, txCtx context.Context, messages []storage.NewMessage, encoded []column.Encoded) (storage.EnqueueResult, error) {
@@ -163,7 +163,7 @@ func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, encoded c
 }
 
 // queue returns the queue's MaxAttempts setting, or ErrQueueNotFound.
-func (b *enqueueBatch) queue(ctx context.Context, id int32) (int32, error) {
+func (b *enqueueBatch) queue(ctx context.Context, id int64) (int32, error) {
 	if n, ok := b.maxAttempts[id]; ok {
 		return n, nil
 	}

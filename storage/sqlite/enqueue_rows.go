@@ -19,7 +19,7 @@ type enqueueRow struct {
 
 // enqueueShared holds the columns that are usually identical across a batch.
 type enqueueShared struct {
-	queueID     int32
+	queueID     int64
 	stage       int
 	priority    int32
 	ready       int64

@@ -12,7 +12,7 @@ import (
 // completeWith atomically completes a message and enqueues its follow-ups (S10). It returns the
 // queues that received a follow-up. If a follow-up reuses an idempotency key with different content
 // (E3), a savepoint undoes this completion without affecting the rest of the batch.
-func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, []int32, error) {
+func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, []int64, error) {
 	encoded := column.EncodeAll(it.FollowUps)
 	if err := c.control(txCtx, "SAVEPOINT completion"); err != nil {
 		return storage.Settled{}, nil, err
@@ -25,7 +25,7 @@ func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys k
 	if err != nil {
 		return storage.Settled{}, nil, err
 	}
-	var queues []int32
+	var queues []int64
 	if res.Status == storage.ItemApplied {
 		if queues, err = c.followUp(ctx, txCtx, it, encoded, &res); err != nil {
 			return storage.Settled{}, nil, err
@@ -46,7 +46,7 @@ func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys k
 
 // followUp enqueues a completed message's follow-ups and stores their references with it, so that a
 // retried completion returns the same ids (S5).
-func (c *session) followUp(ctx, txCtx context.Context, it storage.Settlement, encoded []column.Encoded, res *storage.Settled) ([]int32, error) {
+func (c *session) followUp(ctx, txCtx context.Context, it storage.Settlement, encoded []column.Encoded, res *storage.Settled) ([]int64, error) {
 	b := newEnqueueBatch(c)
 	out, err := b.run(ctx, txCtx, it.FollowUps, encoded)
 	if err != nil {

@@ -20,7 +20,7 @@ const (
 func (s *Store) Maintain(ctx context.Context) error {
 	type call struct {
 		id      int64
-		queueID int32
+		queueID int64
 		held    []byte
 	}
 	last := int64(0)
@@ -62,7 +62,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 	return nil
 }
 
-func (c *session) anyHeld(ctx context.Context, queueID int32, held []byte) (bool, error) {
+func (c *session) anyHeld(ctx context.Context, queueID int64, held []byte) (bool, error) {
 	for _, h := range core.DecodeClaims(queueID, held) {
 		var one int
 		err := c.one(ctx, qMaintainLiveToken, args(queueID, h.Ref.Position, h.Token[:]), &one)

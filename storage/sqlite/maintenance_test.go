@@ -34,7 +34,7 @@ func count(t *testing.T, s *Store, text string, a ...any) int {
 
 // fillCompleted inserts n completed messages with plain SQL. Their finish time is the current time
 // minus age.
-func fillCompleted(t *testing.T, s *Store, queueID int32, n int, age time.Duration) {
+func fillCompleted(t *testing.T, s *Store, queueID int64, n int, age time.Duration) {
 	t.Helper()
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `
 		WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
@@ -290,7 +290,7 @@ func TestD6_S5_HistoryIsDeletedInBatches(t *testing.T) {
 	require.NoError(t, err)
 	long := retentionQueue(t, s, "long")
 	const old = 2*maintenanceRows + 10
-	add := func(queueID int32, from, n int, age time.Duration) {
+	add := func(queueID int64, from, n int, age time.Duration) {
 		_, err := openDB(t, s, false).ExecContext(t.Context(), `
 			WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?3)
 			INSERT INTO settlement (id, token, queue_id, action, outcome, dead_reason, settle_time)

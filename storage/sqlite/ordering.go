@@ -61,7 +61,7 @@ func (c *session) block(ctx context.Context, died []keyedRow) error {
 // keyState is the current state of an ordering key.
 type keyState struct {
 	id      int64
-	queueID int32
+	queueID int64
 	// blockedBy is the position of the dead letter recorded as blocking the ordering key. The
 	// blocked field reports whether that block is still in effect.
 	blockedBy sql.NullInt64
@@ -109,7 +109,7 @@ func (c *session) loadKeys(ctx context.Context, keyIDs []int64) ([]keyState, err
 
 // promote updates the head of each given ordering key and returns the queues that gained a new
 // head. Call it under the write lock, after all other changes to those keys' messages.
-func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int32, error) {
+func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int64, error) {
 	if len(keyIDs) == 0 {
 		return nil, nil
 	}
@@ -122,9 +122,9 @@ func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int32, error) 
 
 // updateHeads makes the oldest eligible message of each ordering key its head, and parks the head
 // that it replaces. It also unblocks keys whose dead letter no longer blocks them.
-func (c *session) updateHeads(ctx context.Context, states []keyState) ([]int32, error) {
+func (c *session) updateHeads(ctx context.Context, states []keyState) ([]int64, error) {
 	var unblock, park, heads []int64
-	var ready []int32
+	var ready []int64
 	for _, k := range states {
 		if k.stale() {
 			unblock = append(unblock, k.id)

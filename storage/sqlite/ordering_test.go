@@ -23,7 +23,7 @@ type keyRow struct {
 
 // writeKey inserts an ordering key with the given messages and returns its id. blockedBy is the id
 // of a dead message, or nil.
-func writeKey(t *testing.T, s *Store, queueID int32, key string, blockedBy any, rows ...keyRow) int64 {
+func writeKey(t *testing.T, s *Store, queueID int64, key string, blockedBy any, rows ...keyRow) int64 {
 	t.Helper()
 	var id int64
 	require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(),
@@ -43,7 +43,7 @@ func writeKey(t *testing.T, s *Store, queueID int32, key string, blockedBy any, 
 	return id
 }
 
-func writeDead(t *testing.T, s *Store, queueID int32, id int, state storage.State) {
+func writeDead(t *testing.T, s *Store, queueID int64, id int, state storage.State) {
 	t.Helper()
 	_, err := openDB(t, s, false).ExecContext(t.Context(), `
 		INSERT INTO dead (id, queue_id, state, finish_time, action, dead_reason, attempt, max_attempts, priority, ready_time, create_time,
@@ -128,9 +128,9 @@ func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 			id := writeKey(t, s, q.ID, "a", c.blockedBy, c.rows...)
 			res, err := s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 10})
 			require.NoError(t, err)
-			wantReady := []int32(nil)
+			wantReady := []int64(nil)
 			if c.head > 0 && c.head != before {
-				wantReady = []int32{q.ID}
+				wantReady = []int64{q.ID}
 			}
 			require.Equal(t, wantReady, res.Ready)
 			require.Zero(t, res.Next)
@@ -176,7 +176,7 @@ func TestC11_IdleSweepKeysTakesNoWriteLock(t *testing.T) {
 	require.NoError(t, lock.Close())
 	res, err := s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 10})
 	require.NoError(t, err)
-	require.Equal(t, []int32{q.ID}, res.Ready)
+	require.Equal(t, []int64{q.ID}, res.Ready)
 }
 
 // One SweepKeys call handles more ordering keys than fit in a single transaction.
@@ -191,12 +191,12 @@ func TestO9_SweepKeysInBatches(t *testing.T) {
 	res, err := s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: n + 1})
 	require.NoError(t, err)
 	require.Equal(t, n, res.Removed)
-	require.Equal(t, []int32{q.ID}, res.Ready)
+	require.Equal(t, []int64{q.ID}, res.Ready)
 	require.Equal(t, 1, count(t, s, "SELECT count(*) FROM ordering_key"))
 }
 
 // fillKey inserts n parked messages behind a delayed head.
-func fillKey(t *testing.T, s *Store, queueID int32, key string, n int) {
+func fillKey(t *testing.T, s *Store, queueID int64, key string, n int) {
 	t.Helper()
 	_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: queueID, OrderingKey: key, Delay: time.Hour}}})
 	require.NoError(t, err)
@@ -237,7 +237,7 @@ func TestO8_CostOfAnotherKey(t *testing.T) {
 
 // costOfKey returns the number of database pages read to enqueue, claim and complete one message
 // with an ordering key. It reports the minimum of several runs.
-func costOfKey(t *testing.T, s *Store, queueID int32) int {
+func costOfKey(t *testing.T, s *Store, queueID int64) int {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())
 	var pages []int

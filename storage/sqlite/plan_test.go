@@ -240,7 +240,7 @@ func openAt(t *testing.T, path string) *Store {
 }
 
 // fill inserts messages with plain SQL, which is faster than Enqueue.
-func fill(t *testing.T, s *Store, queueID int32, n int, delay time.Duration) {
+func fill(t *testing.T, s *Store, queueID int64, n int, delay time.Duration) {
 	t.Helper()
 	stage := stageReady
 	if delay > 0 {
@@ -293,7 +293,7 @@ func TestC12_CostOfAClaim(t *testing.T) {
 }
 
 // costOfClaim returns the median number of database pages read to claim one message.
-func costOfClaim(t *testing.T, s *Store, queueID int32, cursors []storage.ScanCursor) int {
+func costOfClaim(t *testing.T, s *Store, queueID int64, cursors []storage.ScanCursor) int {
 	t.Helper()
 	var pages []int
 	for range 11 {

@@ -213,7 +213,7 @@ func (c *session) now(ctx context.Context) (time.Time, error) {
 }
 
 // queue returns a queue, or ErrQueueNotFound.
-func (c *session) queue(ctx context.Context, id int32) (q storage.Queue, err error) {
+func (c *session) queue(ctx context.Context, id int64) (q storage.Queue, err error) {
 	err = c.each(ctx, qQueueGetByID, args(id), func(r *row) (err error) {
 		q, err = sqlengine.ScanQueue(r)
 		return err

@@ -34,7 +34,7 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 					return rollback, err
 				}
 				if len(it.FollowUps) > 0 {
-					var queues []int32
+					var queues []int64
 					res.Items[i], queues, err = c.completeWith(ctx, txCtx, res.Now, keys, it)
 					res.Ready = core.Union(res.Ready, queues...)
 				} else {
@@ -79,7 +79,7 @@ func (c *session) completeAll(ctx context.Context, now time.Time, keys keySet, i
 		}
 		index[core.IDOf(it.Ref.Position)] = i
 	}
-	queues := make(map[int32]*claimList, 1)
+	queues := make(map[int64]*claimList, 1)
 	for i, it := range items {
 		if it.Action != storage.ActionComplete || len(it.Result) > 0 || len(it.FollowUps) > 0 || index[core.IDOf(it.Ref.Position)] != i {
 			continue
@@ -110,7 +110,7 @@ func completedAt(t time.Time) storage.Settled {
 }
 
 // complete moves messages with valid claims to the completed table and returns their ids.
-func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queueID int32, claims claimList, result []byte) ([]int64, error) {
+func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queueID int64, claims claimList, result []byte) ([]int64, error) {
 	done, err := c.copyCompleted(ctx, now, queueID, claims, result)
 	if err != nil || len(done) == 0 {
 		return nil, err
@@ -125,7 +125,7 @@ func (c *session) complete(ctx context.Context, now time.Time, keys keySet, queu
 
 // copyCompleted copies messages with valid claims to the completed table and returns their ids. It
 // queries which ones were copied only if the row count shows that some were not.
-func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int32, claims claimList, result []byte) ([]int64, error) {
+func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int64, claims claimList, result []byte) ([]int64, error) {
 	var done []int64
 	ids := core.Map(claims.positions, core.IDOf)
 	for _, r := range runsOf(ids) {

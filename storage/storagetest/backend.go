@@ -51,7 +51,7 @@ type Instance struct {
 	// LockIdempotencyKey inserts an idempotency key in another transaction, which stays open until
 	// the returned function is called (E6). It is optional, because a single-writer database cannot
 	// have concurrent inserts.
-	LockIdempotencyKey func(t *testing.T, queueID int32, key string) (end func(commit bool))
+	LockIdempotencyKey func(t *testing.T, queueID int64, key string) (end func(commit bool))
 	// Waiting reports whether a session is currently waiting for a lock. Optional: without it,
 	// tests sleep briefly to let a call reach the lock.
 	Waiting func(t *testing.T) bool
@@ -63,7 +63,7 @@ type Instance struct {
 	ClientTx *ClientSessions
 	// Leased counts the queue's messages that have a settlement mark or an unexpired lease (L1),
 	// using a single consistent read. Only tests on the real clock call it.
-	Leased func(ctx context.Context, queueID int32) (int, error)
+	Leased func(ctx context.Context, queueID int64) (int, error)
 	// Disconnect terminates all of the stores' connections, as a database restart would. Optional.
 	Disconnect func(t *testing.T)
 }

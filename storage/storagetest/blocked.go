@@ -74,7 +74,7 @@ func blockedQueues(t *testing.T, e *env) {
 	}
 	other.enqueueOne(t, ordered("b"))
 	plain.enqueueOne(t)
-	named := map[int32]bool{}
+	named := map[int64]bool{}
 	for p := (storage.SweepKeysParams{Limit: 2}); ; {
 		res, err := e.store.SweepKeys(t.Context(), p)
 		require.NoError(t, err)

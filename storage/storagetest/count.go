@@ -31,7 +31,7 @@ func (e *env) storedStats(t *testing.T) storage.QueueStats {
 
 // count refreshes the statistics of the given queues, or of all queues if none is given. It returns
 // the number of queues refreshed.
-func (e *env) count(t *testing.T, queues ...int32) int {
+func (e *env) count(t *testing.T, queues ...int64) int {
 	t.Helper()
 	res, err := e.store.Count(t.Context(), storage.CountParams{Queues: queues})
 	require.NoError(t, err)

@@ -49,7 +49,7 @@ func completionOf(c storage.Claimed, followUps ...storage.NewMessage) storage.Se
 
 // completeWith completes c and asserts success. It returns the follow-ups' references and the
 // queues reported as ready.
-func (e *env) completeWith(t *testing.T, c storage.Claimed, followUps ...storage.NewMessage) ([]storage.Ref, []int32) {
+func (e *env) completeWith(t *testing.T, c storage.Claimed, followUps ...storage.NewMessage) ([]storage.Ref, []int64) {
 	t.Helper()
 	res, err := e.store.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{completionOf(c, followUps...)}})
 	require.NoError(t, err)

@@ -144,7 +144,7 @@ func (o *modelOrder) becameReady(m *model) bool {
 
 // requireReady asserts that ready includes the test queue if the last operation gave an ordering
 // key a new head that is claimable.
-func (o *modelOrder) requireReady(m *model, ready []int32) {
+func (o *modelOrder) requireReady(m *model, ready []int64) {
 	if o.becameReady(m) {
 		require.Contains(m.rt, ready, m.e.queue.ID, "a message became claimable")
 	}
@@ -223,7 +223,7 @@ func (m *model) sweepKeys() {
 		m.order.promote(m, mm.key)
 	}
 	work := len(m.order.promoted) > 0
-	var ready []int32
+	var ready []int64
 	for after := int64(0); ; {
 		res, err := m.store().SweepKeys(m.t.Context(), storage.SweepKeysParams{After: after, Limit: 200})
 		require.NoError(m.rt, err)

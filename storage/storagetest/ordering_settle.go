@@ -185,7 +185,7 @@ func orderingSweepPages(t *testing.T, e *env) {
 	}
 	require.Len(t, e.claimAs(t, "A", 100, time.Second), keys)
 	e.advance(t, 2*time.Second)
-	var ready []int32
+	var ready []int64
 	var after storage.Ref
 	dead := 0
 	for {

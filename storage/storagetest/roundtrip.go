@@ -147,7 +147,7 @@ func roundTripResults(t *testing.T, e *env) {
 
 func roundTripNames(t *testing.T, e *env) {
 	names := confusableStrings()
-	ids := map[string]int32{}
+	ids := map[string]int64{}
 	for _, name := range names {
 		q, err := e.store.CreateQueue(t.Context(), name, settings(), 0)
 		require.NoError(t, err, "%q must be a distinct name", name)

@@ -28,7 +28,8 @@ const (
 )
 
 const (
-	messageBytes = 4 + 8
+	queueBytes   = 7 // queue ids are below 2^53
+	messageBytes = queueBytes + 8
 	tokenBytes   = 16
 	sumBytes     = 4
 )
@@ -52,8 +53,8 @@ func Message(ref storage.Ref) string {
 // AppendMessage appends the message id for ref to dst.
 func AppendMessage(dst []byte, ref storage.Ref) []byte {
 	var raw [messageBytes + sumBytes]byte
-	binary.BigEndian.PutUint32(raw[0:4], uint32(ref.QueueID))
-	binary.BigEndian.PutUint64(raw[4:12], uint64(ref.Position))
+	binary.BigEndian.PutUint64(raw[:], uint64(ref.QueueID)<<8)
+	binary.BigEndian.PutUint64(raw[queueBytes:], uint64(ref.Position))
 	return encode(dst, kindMessage, raw[:])
 }
 
@@ -64,10 +65,10 @@ func ParseMessage(id string) (storage.Ref, error) {
 		return storage.Ref{}, ErrMalformed
 	}
 	ref := storage.Ref{
-		QueueID:  int32(binary.BigEndian.Uint32(raw[0:4])),
-		Position: int64(binary.BigEndian.Uint64(raw[4:12])),
+		QueueID:  int64(binary.BigEndian.Uint64(raw[:]) >> 8),
+		Position: int64(binary.BigEndian.Uint64(raw[queueBytes:])),
 	}
-	if ref.QueueID < 0 || ref.Position < 0 {
+	if ref.QueueID > storage.MaxQueueID || ref.Position < 0 {
 		return storage.Ref{}, ErrMalformed
 	}
 	return ref, nil

@@ -19,7 +19,7 @@ func TestMessageRoundTrip(t *testing.T) {
 		{},
 		{QueueID: 1, Position: 1},
 		{QueueID: 7, Position: 1 << 40},
-		{QueueID: math.MaxInt32, Position: math.MaxInt64},
+		{QueueID: storage.MaxQueueID, Position: math.MaxInt64},
 	} {
 		id := Message(ref)
 		require.True(t, strings.HasPrefix(id, "m"))
@@ -115,8 +115,8 @@ func TestEncodingMatchesBase32(t *testing.T) {
 	}
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 1000 {
-		ref := storage.Ref{QueueID: random.Int32(), Position: random.Int64()}
-		raw := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(nil, uint32(ref.QueueID)), uint64(ref.Position))
+		ref := storage.Ref{QueueID: random.Int64N(storage.MaxQueueID), Position: random.Int64()}
+		raw := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(ref.QueueID))[1:], uint64(ref.Position))
 		require.Equal(t, plain('m', raw), Message(ref))
 		var token storage.Token
 		for i := range token {

@@ -27,7 +27,7 @@ func TestCheck(t *testing.T) {
 		h.Enqueued(ref(2), "k", at(0), at(1))
 	}
 	cases := map[string]struct {
-		blocking []int32
+		blocking []int64
 		run      func(h *History)
 		want     string
 	}{
@@ -140,7 +140,7 @@ func TestCheck(t *testing.T) {
 			h.SeenDead(ref(1), at(1020))
 			deliver(h, 2, "b", 1, 1030, 1040)
 		}},
-		"blocking dead head is skipped": {want: "O5", blocking: []int32{1}, run: func(h *History) {
+		"blocking dead head is skipped": {want: "O5", blocking: []int64{1}, run: func(h *History) {
 			two(h)
 			deliver(h, 1, "a", 1, 10, 20)
 			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)

@@ -16,7 +16,7 @@ import (
 type History struct {
 	mu       sync.Mutex
 	messages map[storage.Ref]*message
-	blocking map[int32]bool
+	blocking map[int64]bool
 	problems []string
 	// hasTimeline is the set of messages whose events addTimeline has already added to the report.
 	hasTimeline map[storage.Ref]bool
@@ -81,8 +81,8 @@ const (
 const maxProblems = 200
 
 // NewHistory returns an empty history. blocking lists the ids of the BLOCK_ON_DEAD queues (O7).
-func NewHistory(blocking ...int32) *History {
-	h := &History{messages: map[storage.Ref]*message{}, blocking: map[int32]bool{}, hasTimeline: map[storage.Ref]bool{}}
+func NewHistory(blocking ...int64) *History {
+	h := &History{messages: map[storage.Ref]*message{}, blocking: map[int64]bool{}, hasTimeline: map[storage.Ref]bool{}}
 	for _, id := range blocking {
 		h.blocking[id] = true
 	}

@@ -34,7 +34,7 @@ type run struct {
 	db      *sql.DB
 	history *History
 
-	queueIDs map[string]int32
+	queueIDs map[string]int64
 
 	// These fields tell goroutines when to stop. The produce field stops the producers, disturb
 	// stops the goroutines that kill servers and cancel messages, and work stops the rest.
@@ -62,7 +62,7 @@ func (p *phase) until(t time.Time) { p.end.Store(t.UnixNano()) }
 func (p *phase) stop()             { p.stopped.Store(true) }
 func (p *phase) over() bool        { return p.stopped.Load() || time.Now().UnixNano() > p.end.Load() }
 
-func ref(queueID int32, position int64) storage.Ref {
+func ref(queueID int64, position int64) storage.Ref {
 	return storage.Ref{QueueID: queueID, Position: position}
 }
 

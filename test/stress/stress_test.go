@@ -116,7 +116,7 @@ func stress(t *testing.T, db *e2e.Database) {
 
 func (r *run) createQueues() {
 	r.t.Helper()
-	ids := map[string]int32{}
+	ids := map[string]int64{}
 	for name, mode := range map[string]queueboxv1.OrderingMode{
 		skipQueue:  queueboxv1.OrderingMode_ORDERING_MODE_SKIP_DEAD,
 		blockQueue: queueboxv1.OrderingMode_ORDERING_MODE_BLOCK_ON_DEAD,
@@ -206,7 +206,7 @@ func (r *run) finals() finals {
 	defer func() { _ = rows.Close() }()
 	for rows.Next() {
 		var (
-			queueID         int32
+			queueID         int64
 			position, state int64
 			finish          float64
 		)
@@ -214,7 +214,7 @@ func (r *run) finals() finals {
 		at := time.UnixMicro(int64(finish * 1e6))
 		ref := ref(queueID, position)
 		name := map[int64]string{0: "live", 1: "live", 3: "live", 2: "completed", 4: "dead", 5: "cancelled"}[state]
-		where[[2]int64{int64(queueID), position}] = append(where[[2]int64{int64(queueID), position}], name)
+		where[[2]int64{queueID, position}] = append(where[[2]int64{queueID, position}], name)
 		switch name {
 		case "completed":
 			f.completed++
@@ -230,7 +230,7 @@ func (r *run) finals() finals {
 	}
 	require.NoError(r.t, rows.Err())
 	for _, ref := range r.history.Acknowledged() {
-		got := where[[2]int64{int64(ref.QueueID), ref.Position}]
+		got := where[[2]int64{ref.QueueID, ref.Position}]
 		switch {
 		case len(got) == 0:
 			r.history.Fail("E10", "%v was acknowledged but is missing", ref)

@@ -24,7 +24,7 @@ var (
 // flowKey identifies a flow: the calls from one client connection to one queue. A lane takes calls
 // from its flows in round-robin order, so that no flow can monopolize a batch.
 type flowKey struct {
-	queue int32
+	queue int64
 	conn  any
 }
 

@@ -208,7 +208,7 @@ func TestQueueLimits(t *testing.T) {
 		l := newTestLane(t, func(c *laneConfig[int]) { c.maxQueued = weight{items: 10, bytes: 100} })
 		free := l.busy(t)
 		for i := range 5 {
-			l.call(t.Context(), flowKey{conn: "a", queue: int32(i)}, one(1), i+1)
+			l.call(t.Context(), flowKey{conn: "a", queue: int64(i)}, one(1), i+1)
 		}
 		require.ErrorIs(t, <-l.call(t.Context(), flowKey{conn: "a"}, one(1), 6), ErrLaneFull)
 		b := l.call(t.Context(), flowKey{conn: "b"}, weight{items: 1, bytes: 95}, 7)
@@ -498,7 +498,7 @@ func TestConcurrentCallsRunAtMostOnce(t *testing.T) {
 				if i%5 == 0 {
 					go cancel()
 				}
-				err := l.do(ctx, flowKey{conn: caller % 8, queue: int32(i % 3)}, one(int64(i)), n)
+				err := l.do(ctx, flowKey{conn: caller % 8, queue: int64(i % 3)}, one(int64(i)), n)
 				cancel()
 				mu.Lock()
 				results[n] = err

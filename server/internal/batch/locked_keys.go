@@ -22,7 +22,7 @@ type lockedKeys struct {
 }
 
 type idempotencyKey struct {
-	queue int32
+	queue int64
 	key   string
 }
 

@@ -174,7 +174,7 @@ func checkRandomCall(ctx context.Context, t *testing.T, b *Batcher, s *flakyStor
 	case 0:
 		ms := make([]storage.NewMessage, n)
 		for k := range ms {
-			ms[k] = storage.NewMessage{QueueID: int32(rand.IntN(3)), Priority: int32(first) + int32(k)}
+			ms[k] = storage.NewMessage{QueueID: rand.Int64N(3), Priority: int32(first) + int32(k)}
 			if rand.IntN(3) == 0 {
 				ms[k].IdempotencyKey = fmt.Sprint(first, k)
 			}

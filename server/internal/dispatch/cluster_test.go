@@ -14,7 +14,7 @@ import (
 
 type row struct {
 	position int64
-	queue    int32
+	queue    int64
 	priority int32
 	ready    time.Time
 	commit   time.Time // the row is invisible until then
@@ -234,7 +234,7 @@ type cluster struct {
 	*table
 
 	a, b *Dispatcher
-	id   int32 // queue id used in requests
+	id   int64 // queue id used in requests
 }
 
 func (h *cluster) request(wait time.Duration) Request {

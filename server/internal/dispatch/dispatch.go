@@ -176,7 +176,7 @@ type Result struct {
 	// Sent is the local time at which the scan started.
 	Sent time.Time
 
-	queueID int32
+	queueID int64
 	claimID storage.ClaimID
 }
 
@@ -207,12 +207,12 @@ type Dispatcher struct {
 	mu     sync.Mutex
 	closed bool
 	byName map[string]*queue
-	byID   map[int32]*queue
+	byID   map[int64]*queue
 	// announced holds every queue id received in a notification.
-	announced map[int32]struct{}
+	announced map[int64]struct{}
 
 	notifyMu sync.Mutex
-	pending  map[int32]time.Time      // queues for the next notification, with their earliest ready time
+	pending  map[int64]time.Time      // queues for the next notification, with their earliest ready time
 	claims   map[storage.Ref]struct{} // revoked or cancelled messages for the next notification
 	senders  map[uint64]bool          // other replicas that have sent a notification
 	peerSeen chan struct{}            // closed on the first notification from another replica
@@ -228,9 +228,9 @@ func New(cfg Config) *Dispatcher {
 		notifies:  cfg.Store.Capabilities().Notifications,
 		sender:    rand.Uint64() | 1, //nolint:gosec // not a secret
 		byName:    map[string]*queue{},
-		byID:      map[int32]*queue{},
-		announced: map[int32]struct{}{},
-		pending:   map[int32]time.Time{},
+		byID:      map[int64]*queue{},
+		announced: map[int64]struct{}{},
+		pending:   map[int64]time.Time{},
 		claims:    map[storage.Ref]struct{}{},
 		senders:   map[uint64]bool{},
 		peerSeen:  make(chan struct{}),
@@ -351,14 +351,14 @@ func (d *Dispatcher) retireLater(q *queue) {
 }
 
 // queue returns a queue's state, or nil if it has had no recent claims.
-func (d *Dispatcher) queue(id int32) *queue {
+func (d *Dispatcher) queue(id int64) *queue {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.byID[id]
 }
 
 // Wake triggers a scan of the queue on this replica, without rewinding its cursors.
-func (d *Dispatcher) Wake(queueID int32) {
+func (d *Dispatcher) Wake(queueID int64) {
 	if q := d.queue(queueID); q != nil {
 		q.wake()
 	}
@@ -377,7 +377,7 @@ func (d *Dispatcher) WakeName(name string) {
 // Announce wakes the queue's waiters on all replicas and rewinds their scan cursors (W7). The since
 // argument is a lower bound, in database time, on the ready times of the newly claimable messages.
 // Pass zero if no rewind is needed, as when a queue is resumed or a limit is raised.
-func (d *Dispatcher) Announce(queueID int32, since time.Time) {
+func (d *Dispatcher) Announce(queueID int64, since time.Time) {
 	if q := d.queue(queueID); q != nil {
 		q.wakeSince(since)
 	}
@@ -386,7 +386,7 @@ func (d *Dispatcher) Announce(queueID int32, since time.Time) {
 
 // Freed notifies other replicas that a lease has ended in a queue with max_in_flight. It does
 // nothing if the local poller has found the queue to be below that limit.
-func (d *Dispatcher) Freed(queueID int32) {
+func (d *Dispatcher) Freed(queueID int64) {
 	if q := d.queue(queueID); q != nil && q.belowInFlightLimit() {
 		return
 	}
@@ -395,7 +395,7 @@ func (d *Dispatcher) Freed(queueID int32) {
 
 // ReadyAt wakes waiters when a message reaches the given ready time. If that time is in the future,
 // only this replica's waiters are woken. Both time arguments are in database time.
-func (d *Dispatcher) ReadyAt(queueID int32, ready, now time.Time) {
+func (d *Dispatcher) ReadyAt(queueID int64, ready, now time.Time) {
 	if !ready.After(now) {
 		d.Announce(queueID, ready)
 		return
@@ -425,7 +425,7 @@ func (d *Dispatcher) leasesExpired(expired []lease.Lease) {
 // affected queues. It announces each queue twice, because the first wake-up may arrive just before
 // the leases expire.
 func (d *Dispatcher) LeasesShortened(items []storage.Renewal, res storage.RenewResult) {
-	queues := map[int32]time.Time{}
+	queues := map[int64]time.Time{}
 	for i, r := range res.Items {
 		if ref := items[i].Ref; r.Status == storage.ItemApplied {
 			queues[ref.QueueID] = earliest(queues[ref.QueueID], d.cfg.Leases.Renewed(ref, r, res.Now).ReadyTime)
@@ -448,14 +448,14 @@ func earliest(a, b time.Time) time.Time {
 // Overdue is called when the maintenance sweep finds messages whose lease or delay has expired. The
 // ready argument is their earliest ready time. Scan cursors that have passed that time are moved
 // back, so that the messages can be claimed (W7).
-func (d *Dispatcher) Overdue(queueID int32, ready time.Time) {
+func (d *Dispatcher) Overdue(queueID int64, ready time.Time) {
 	if q := d.queue(queueID); q != nil {
 		q.overdueSince(ready)
 	}
 }
 
 // Settled records that the leases on these messages have ended.
-func (d *Dispatcher) Settled(queueID int32, positions ...int64) {
+func (d *Dispatcher) Settled(queueID int64, positions ...int64) {
 	d.cfg.Leases.Ended(queueID, positions...)
 	if q := d.queue(queueID); q != nil {
 		q.settled(positions)
@@ -463,7 +463,7 @@ func (d *Dispatcher) Settled(queueID int32, positions ...int64) {
 }
 
 // Waiting returns the number of Claim calls waiting on a queue.
-func (d *Dispatcher) Waiting(queueID int32) int {
+func (d *Dispatcher) Waiting(queueID int64) int {
 	if q := d.queue(queueID); q != nil {
 		return q.count()
 	}

@@ -295,7 +295,7 @@ func TestW4ManyQueues(t *testing.T) {
 					for ctx.Err() == nil {
 						r := request(20 * time.Second)
 						r.Name = string(rune('a' + i))
-						r.Queue.ID = int32(i + 1)
+						r.Queue.ID = int64(i + 1)
 						_, _ = d.Claim(ctx, r)
 					}
 				}()

@@ -28,7 +28,7 @@ type fakeStore struct {
 	statements  []storage.ClaimParams
 	at          []time.Time
 	unclaimed   []storage.UnclaimParams
-	sent        [][]int32
+	sent        [][]int64
 	claims      []storage.Ref
 	failNotify  int
 	dropNotices bool // notifications are not delivered
@@ -42,7 +42,7 @@ type fakeStore struct {
 	panics    bool
 	running   int
 	overlap   bool
-	wake      func(int32)
+	wake      func(int64)
 	receive   func(storage.Notice)
 	up        func(bool)
 }
@@ -223,7 +223,7 @@ func (f *fakeStore) Notify(_ context.Context, n storage.Notice) error {
 		f.failNotify--
 		return storage.ErrUnavailable
 	}
-	var ids []int32
+	var ids []int64
 	for _, q := range n.Queues {
 		ids = append(ids, q.QueueID)
 	}
@@ -235,7 +235,7 @@ func (f *fakeStore) Notify(_ context.Context, n storage.Notice) error {
 func (f *fakeStore) Listen(ctx context.Context, receive func(storage.Notice), up func(bool)) error {
 	f.mu.Lock()
 	f.receive, f.up = receive, up
-	f.wake = func(id int32) { receive(storage.Notice{Queues: []storage.QueueReady{{QueueID: id}}}) }
+	f.wake = func(id int64) { receive(storage.Notice{Queues: []storage.QueueReady{{QueueID: id}}}) }
 	f.mu.Unlock()
 	up(true)
 	<-ctx.Done()

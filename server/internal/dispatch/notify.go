@@ -134,7 +134,7 @@ func (d *Dispatcher) notified(n storage.QueueReady) {
 
 // notifyQueue adds a queue to the next notification for other replicas. They will rewind their scan
 // cursors to the database time since, unless it is zero.
-func (d *Dispatcher) notifyQueue(queueID int32, since time.Time) {
+func (d *Dispatcher) notifyQueue(queueID int64, since time.Time) {
 	if !d.notifies {
 		return
 	}

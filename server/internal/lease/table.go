@@ -137,7 +137,7 @@ func (t *Table) Renewed(ref storage.Ref, r storage.Renewed, dbNow time.Time) Lea
 
 // Ended removes leases that were settled, revoked or unclaimed. Streams keep watching the claims,
 // because a worker may still need to be notified that its claim has ended; see Unwatch.
-func (t *Table) Ended(queueID int32, positions ...int64) {
+func (t *Table) Ended(queueID int64, positions ...int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, position := range positions {

@@ -157,7 +157,7 @@ func (r *Runner) sweepKeys() pageFunc {
 	}
 }
 
-func (r *Runner) announce(queueIDs []int32, began, now time.Time) {
+func (r *Runner) announce(queueIDs []int64, began, now time.Time) {
 	for _, id := range queueIDs {
 		r.cfg.Waker.Announce(id, EarliestStart(now, r.cfg.Now().Sub(began)))
 	}

@@ -29,7 +29,7 @@ func (k *pagedStore) SweepKeys(_ context.Context, p storage.SweepKeysParams) (st
 	k.pages = append(k.pages, p.After)
 	k.at = append(k.at, time.Now())
 	time.Sleep(10 * time.Millisecond)
-	res := storage.SweepKeysResult{Next: p.After + 1000, Ready: []int32{7}, Queues: []int32{int32(p.After)}}
+	res := storage.SweepKeysResult{Next: p.After + 1000, Ready: []int64{7}, Queues: []int64{int64(p.After)}}
 	if p.After == 2000 {
 		res.Next = 0
 	}
@@ -38,9 +38,9 @@ func (k *pagedStore) SweepKeys(_ context.Context, p storage.SweepKeysParams) (st
 
 func (k *pagedStore) Sweep(_ context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	if len(p.Refs) > 0 {
-		return storage.SweepResult{Dead: 1, Ready: []int32{8}}, nil
+		return storage.SweepResult{Dead: 1, Ready: []int64{8}}, nil
 	}
-	return storage.SweepResult{Ready: []int32{9}}, nil
+	return storage.SweepResult{Ready: []int64{9}}, nil
 }
 
 // The ordering-key sweep reads one batch of keys at a time and pauses between batches. Both it and
@@ -74,10 +74,10 @@ func TestO9KeySweepIsPagedAndPaced(t *testing.T) {
 			}
 			require.Equal(t, pause, k.at[i].Sub(k.at[i-1]), "page %d", i)
 		}
-		for id, has := range map[int32]bool{0: true, 1000: true, 2000: true, 3000: false} {
+		for id, has := range map[int64]bool{0: true, 1000: true, 2000: true, 3000: false} {
 			require.Equal(t, has, u.cfg.Keyed.Has(id), "keys of queue %d", id)
 		}
-		for _, id := range []int32{7, 8, 9} {
+		for _, id := range []int64{7, 8, 9} {
 			require.True(t, slices.Contains(waker.woken, id), "queue %d", id)
 		}
 	})

@@ -9,16 +9,16 @@ import (
 // job discovers ordering keys created through other replicas. The zero value is ready to use.
 type KeyedQueues struct {
 	mu                sync.Mutex
-	current, previous map[int32]bool
+	current, previous map[int64]bool
 	swept             bool
 }
 
 // Add records that the queues have ordering keys.
-func (k *KeyedQueues) Add(ids ...int32) {
+func (k *KeyedQueues) Add(ids ...int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.current == nil {
-		k.current = map[int32]bool{}
+		k.current = map[int64]bool{}
 	}
 	for _, id := range ids {
 		k.current[id] = true
@@ -27,7 +27,7 @@ func (k *KeyedQueues) Add(ids ...int32) {
 
 // Has reports whether a queue may have ordering keys. It returns true for every queue until the
 // first pass of sweepKeys has ended.
-func (k *KeyedQueues) Has(id int32) bool {
+func (k *KeyedQueues) Has(id int64) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return !k.swept || k.current[id] || k.previous[id]

@@ -27,10 +27,10 @@ func newRunner(s Store, w Waker, jitter float64) *Runner {
 type recordingWaker struct {
 	Waker
 	mu    sync.Mutex
-	woken []int32
+	woken []int64
 }
 
-func (w *recordingWaker) Announce(id int32, _ time.Time) {
+func (w *recordingWaker) Announce(id int64, _ time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.woken = append(w.woken, id)

@@ -35,9 +35,9 @@ type Store interface {
 
 // Waker wakes waiting claims when a job makes messages claimable. The dispatcher implements it.
 type Waker interface {
-	Announce(queueID int32, since time.Time)
-	ReadyAt(queueID int32, ready, now time.Time)
-	Overdue(queueID int32, ready time.Time)
+	Announce(queueID int64, since time.Time)
+	ReadyAt(queueID int64, ready, now time.Time)
+	Overdue(queueID int64, ready time.Time)
 }
 
 // Config configures a Runner. All fields are required.

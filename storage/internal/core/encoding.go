@@ -41,7 +41,7 @@ func EncodeClaims(messages []storage.Claimed) []byte {
 }
 
 // DecodeClaims reverses [EncodeClaims].
-func DecodeClaims(queueID int32, data []byte) (claims []storage.HeldClaim) {
+func DecodeClaims(queueID int64, data []byte) (claims []storage.HeldClaim) {
 	for ; len(data) >= claimBytes; data = data[claimBytes:] {
 		ref := storage.Ref{QueueID: queueID, Position: int64(binary.BigEndian.Uint64(data))}
 		claims = append(claims, storage.HeldClaim{Ref: ref, Token: storage.Token(data[8:])})
@@ -52,7 +52,7 @@ func DecodeClaims(queueID int32, data []byte) (claims []storage.HeldClaim) {
 // EncodeRefs encodes refs as a JSON array of [queue id, position] pairs.
 func EncodeRefs(refs []storage.Ref) []byte {
 	// Marshaling integers cannot fail.
-	text, _ := json.Marshal(Map(refs, func(r storage.Ref) [2]int64 { return [2]int64{int64(r.QueueID), r.Position} }))
+	text, _ := json.Marshal(Map(refs, func(r storage.Ref) [2]int64 { return [2]int64{r.QueueID, r.Position} }))
 	return text
 }
 
@@ -65,7 +65,7 @@ func DecodeRefs(text string) ([]storage.Ref, error) {
 	if err := json.Unmarshal([]byte(text), &pairs); err != nil {
 		return nil, fmt.Errorf("decode message references: %w", err)
 	}
-	return Map(pairs, func(p [2]int64) storage.Ref { return storage.Ref{QueueID: int32(p[0]), Position: p[1]} }), nil
+	return Map(pairs, func(p [2]int64) storage.Ref { return storage.Ref{QueueID: p[0], Position: p[1]} }), nil
 }
 
 // SanitizeText removes NUL bytes (S9) and replaces invalid UTF-8, both of which a client

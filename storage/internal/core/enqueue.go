@@ -12,7 +12,7 @@ import (
 
 // Key identifies an ordering key or an idempotency key.
 type Key struct {
-	QueueID int32
+	QueueID int64
 	Name    string
 }
 
@@ -105,7 +105,7 @@ func (p *EnqueuePlan) Inserted(i int, ref storage.Ref, ready time.Time) {
 // AddFollowUps records the enqueue results of a completion's follow-ups in res and returns the
 // queues that gained a message. If a follow-up reused an idempotency key with different content,
 // res.Status becomes ItemKeyReused and the backend must roll the completion back (S10).
-func AddFollowUps(res *storage.Settled, items []storage.Enqueued) (ready []int32) {
+func AddFollowUps(res *storage.Settled, items []storage.Enqueued) (ready []int64) {
 	for i, e := range items {
 		if e.Status == storage.EnqueueKeyReused {
 			*res = storage.Settled{Status: storage.ItemKeyReused, KeyReused: i}

@@ -13,7 +13,7 @@ import (
 // result is the common shape of storage.SettleResult and storage.RenewResult.
 type result[R any] struct {
 	Items []R
-	Ready []int32
+	Ready []int64
 	Now   time.Time
 }
 

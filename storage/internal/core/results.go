@@ -25,7 +25,7 @@ func Earlier(a, b time.Time) time.Time {
 
 // AddReady records that each queue has a message ready at the given time. The list keeps one
 // entry per queue, with the earliest time.
-func AddReady(list []storage.QueueReady, at time.Time, queueIDs ...int32) []storage.QueueReady {
+func AddReady(list []storage.QueueReady, at time.Time, queueIDs ...int64) []storage.QueueReady {
 	for _, id := range queueIDs {
 		i := slices.IndexFunc(list, func(r storage.QueueReady) bool { return r.QueueID == id })
 		if i < 0 {

@@ -71,7 +71,7 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 }
 
 // refByIdempotencyKey returns the message that an idempotency key refers to.
-func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int32, key string) (storage.Ref, error) {
+func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
 	ref := storage.Ref{QueueID: queueID}
 	err := s.read(ctx, "cancel: key", func(c *session) error {
 		if key == "" {

@@ -41,7 +41,7 @@ const (
 
 // queueRetention holds a queue's retention periods.
 type queueRetention struct {
-	id                                int32
+	id                                int64
 	completedRetention, deadRetention time.Duration
 }
 
@@ -60,7 +60,7 @@ func (q queueRetention) deadCutoff(now time.Time) time.Time {
 
 // readRetentions returns the retention periods of up to limit queues whose ids exceed after. It
 // also returns the database time, which is zero if no queue matched.
-func (c *session) readRetentions(ctx context.Context, after int32, limit int) (queues []queueRetention, now time.Time, err error) {
+func (c *session) readRetentions(ctx context.Context, after int64, limit int) (queues []queueRetention, now time.Time, err error) {
 	params := args(arg("after", after), arg("limit", int64(limit)))
 	err = c.each(ctx, qQueueRetention, params, func(rows Row) error {
 		var (
@@ -77,7 +77,7 @@ func (c *session) readRetentions(ctx context.Context, after int32, limit int) (q
 
 // allQueues reads the retention periods of all queues, ordered by id.
 func (c *session) allQueues(ctx context.Context) (queues []queueRetention, now time.Time, err error) {
-	for after := int32(0); ; {
+	for after := int64(0); ; {
 		chunk, at, err := c.readRetentions(ctx, after, queuesPerRead)
 		if err != nil {
 			return nil, now, err
@@ -97,14 +97,14 @@ type counter struct {
 	s          *Store
 	now        time.Time
 	checkpoint func() error // called before each batch of rows is counted
-	stats      map[int32]*storage.QueueStats
+	stats      map[int64]*storage.QueueStats
 	// statements is the number of row-limited count queries run so far.
 	statements int
 }
 
 // statsFor returns a queue's counts, or a throwaway value if the queue was created after the count
 // began.
-func (k *counter) statsFor(id int32) *storage.QueueStats {
+func (k *counter) statsFor(id int64) *storage.QueueStats {
 	if st := k.stats[id]; st != nil {
 		return st
 	}
@@ -172,7 +172,7 @@ func (k *counter) addLive(ctx context.Context, c *session, q statement, params [
 	err = c.each(ctx, q, params, func(rows Row) error {
 		var (
 			p       storage.QueueStats
-			id      int32
+			id      int64
 			scanned int64
 			until   int64
 			oldest  sql.NullTime
@@ -208,16 +208,16 @@ func addStats(st *storage.QueueStats, p storage.QueueStats) {
 func (k *counter) addFinished(
 	ctx context.Context, queues []queueRetention, q statement, field func(*storage.QueueStats) *int64, single func(context.Context, queueRetention) error,
 ) error {
-	after := int32(0)
+	after := int64(0)
 	for {
 		var (
-			retained map[int32]int64
-			last     int32
+			retained map[int64]int64
+			last     int64
 			full     bool
 		)
 		err := k.page(ctx, func(c *session, limit int64) error {
 			var n int64
-			retained, last = make(map[int32]int64), after
+			retained, last = make(map[int64]int64), after
 			err := c.each(ctx, q, args(arg("after", after), arg("limit", limit)), func(rows Row) error {
 				var scanned, count int64
 				err := rows.Scan(&last, &scanned, &count)
@@ -285,8 +285,8 @@ func (k *counter) addFinishedInQueue(ctx context.Context, q queueRetention, st s
 }
 
 // count computes the statistics of the given queues, or of all queues if ids is empty.
-func (s *Store) count(ctx context.Context, ids []int32, checkpoint func() error) (*counter, error) {
-	k := &counter{s: s, checkpoint: checkpoint, stats: make(map[int32]*storage.QueueStats)}
+func (s *Store) count(ctx context.Context, ids []int64, checkpoint func() error) (*counter, error) {
+	k := &counter{s: s, checkpoint: checkpoint, stats: make(map[int64]*storage.QueueStats)}
 	var queues []queueRetention
 	err := s.read(ctx, "count", func(c *session) (err error) {
 		if len(ids) == 0 {
@@ -323,8 +323,8 @@ func (s *Store) count(ctx context.Context, ids []int32, checkpoint func() error)
 }
 
 // QueueStats implements storage.Inspector.
-func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
-	k, err := s.count(ctx, []int32{queueID}, func() error { return nil })
+func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
+	k, err := s.count(ctx, []int64{queueID}, func() error { return nil })
 	if err != nil {
 		return storage.QueueStats{}, err
 	}
@@ -335,7 +335,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int32) (storage.QueueSta
 }
 
 // StoredStats implements storage.Inspector.
-func (s *Store) StoredStats(ctx context.Context, queueID int32) (storage.QueueStats, error) {
+func (s *Store) StoredStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := s.read(ctx, "stored stats", func(c *session) error {
 		var (

@@ -29,7 +29,7 @@ type Engine struct {
 	MatchedRows string
 	// ClaimLock takes a lock that excludes other Claim transactions on the queue until tx ends. It
 	// returns [ErrBusy] on timeout. ClaimLock is nil if the engine's row locks suffice.
-	ClaimLock func(ctx context.Context, tx Transaction, queueID int32) error
+	ClaimLock func(ctx context.Context, tx Transaction, queueID int64) error
 	// Insert runs message_insert and returns the generated ids, which MUST increase in row order.
 	Insert func(ctx context.Context, q Querier, st Statement, rows []MessageRow) ([]int64, error)
 	// Qualifier prefixes the stored procedure names in the SQL that applications run in their own

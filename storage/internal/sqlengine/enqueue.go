@@ -194,8 +194,8 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 }
 
 // readMaxAttempts returns the default attempt limit of each target queue and sets b.now.
-func (b *batch) readMaxAttempts(ctx context.Context) (map[int32]int32, error) {
-	attemptLimits := make(map[int32]int32, 1)
+func (b *batch) readMaxAttempts(ctx context.Context) (map[int64]int32, error) {
+	attemptLimits := make(map[int64]int32, 1)
 	var list [][]any
 	for _, i := range b.New {
 		id := b.messages[i].QueueID
@@ -206,7 +206,10 @@ func (b *batch) readMaxAttempts(ctx context.Context) (map[int32]int32, error) {
 	}
 	clear(attemptLimits)
 	err := b.c.each(ctx, qEnqueueQueues, args(b.c.list(list)), func(rows Row) error {
-		var id, maxAttempts int32
+		var (
+			id          int64
+			maxAttempts int32
+		)
 		err := rows.Scan(&b.now, &id, &maxAttempts)
 		attemptLimits[id] = maxAttempts
 		return err

@@ -26,7 +26,7 @@ const (
 // have settled and that Finish has yet to process.
 type mark struct {
 	seq     int64
-	queueID int32
+	queueID int64
 	id      int64
 	key     sql.NullInt64
 }

@@ -29,7 +29,7 @@ const clientTxRows = 200
 // transactions have enqueued until they are ingested.
 type incoming struct {
 	id          int64
-	queueID     int32
+	queueID     int64
 	orderingKey string
 	idempotent  bool
 	bytes       int64
@@ -111,7 +111,7 @@ func (s *Store) ingestOrSplit(ctx context.Context, first int64, batch []incoming
 }
 
 // reject flags an incoming row so that later scans skip it, and returns the number of rows flagged.
-func (c *session) reject(ctx context.Context, id int64, queueID int32, reason string) (int, error) {
+func (c *session) reject(ctx context.Context, id int64, queueID int64, reason string) (int, error) {
 	n, err := c.exec(ctx, qIngestReject, arg("id", id), arg("reason", c.s.engine.Values.Text(reason)))
 	if err == nil && n > 0 {
 		c.s.log.ErrorContext(ctx, "rejected an invalid row in the incoming table", "id", id, "queue_id", queueID, "error", reason)

@@ -22,7 +22,7 @@ const (
 type MessageRow struct {
 	column.Encoded
 
-	QueueID        int32
+	QueueID        int64
 	Stage          int8
 	Priority       int32
 	ReadyTime      time.Time

@@ -39,7 +39,7 @@ type limitRow struct {
 
 // lockLimit locks the queue's claim_limit row, which exists if the queue has ever had a limit. This
 // must be the transaction's first row lock.
-func (c *session) lockLimit(ctx context.Context, queueID int32) (row limitRow, found bool, err error) {
+func (c *session) lockLimit(ctx context.Context, queueID int64) (row limitRow, found bool, err error) {
 	err = c.one(ctx, qLimitLock, args(arg("queue_id", queueID)), &row.inFlight, &row.bucket.Rate, &row.bucket.Full, &row.needsBackfill)
 	if errors.Is(err, sql.ErrNoRows) {
 		return row, false, nil
@@ -97,7 +97,7 @@ type slot struct {
 // readAllowance locks the queue's claim_limit row and computes how many of the wanted messages may
 // be claimed. The result is valid until the transaction ends. After leasing messages, the caller
 // must record them with allowance.spend.
-func (c *session) readAllowance(ctx context.Context, queueID int32, want int) (*allowance, error) {
+func (c *session) readAllowance(ctx context.Context, queueID int64, want int) (*allowance, error) {
 	row, found, err := c.lockLimit(ctx, queueID)
 	if err != nil {
 		return nil, err

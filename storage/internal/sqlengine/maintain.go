@@ -23,7 +23,7 @@ const (
 
 // oldCall is a claim_call row older than claimIDRetention.
 type oldCall struct {
-	queueID int32
+	queueID int64
 	claimID [16]byte
 	time    time.Time
 	held    []byte

@@ -79,7 +79,7 @@ func keyRetry() retry.Policy { return retry.Policy{Delay: 20 * time.Millisecond,
 // proceeds without that key's messages. If a locked message prevented a head from being updated,
 // the unpromoted result lists the ordering keys that the caller should pass to promote again.
 func (s *Store) changePage(
-	ctx context.Context, op string, queueID int32, rows []core.Match, needsKey func(core.Match) bool,
+	ctx context.Context, op string, queueID int64, rows []core.Match, needsKey func(core.Match) bool,
 	change func(*session, []core.Match, lockedKeys) (int, error),
 ) (out storage.BatchResult, unpromoted []int64, err error) {
 	var names []core.Key

@@ -65,7 +65,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 }
 
 // nextPriority returns the smallest negated priority in the ready set that is at least from.
-func (c *session) nextPriority(ctx context.Context, queueID int32, from int64) (negPriority int64, found bool, err error) {
+func (c *session) nextPriority(ctx context.Context, queueID int64, from int64) (negPriority int64, found bool, err error) {
 	list := args(arg("queue_id", queueID), arg("neg_priority", from))
 	err = c.each(ctx, qProbePriority, list, func(rows Row) error {
 		found = true
@@ -75,7 +75,7 @@ func (c *session) nextPriority(ctx context.Context, queueID int32, from int64) (
 }
 
 // firstReady finds a priority's first claimable message that became ready before the given time.
-func (c *session) firstReady(ctx context.Context, queueID int32, negPriority int64, before time.Time) (storage.FirstReady, error) {
+func (c *session) firstReady(ctx context.Context, queueID int64, negPriority int64, before time.Time) (storage.FirstReady, error) {
 	f := storage.FirstReady{Priority: int32(-negPriority)}
 	list := args(arg("queue_id", queueID), arg("neg_priority", negPriority), arg("ready_time", c.s.engine.Values.Time(before)))
 	err := c.each(ctx, qProbeReady, list, func(rows Row) error {

@@ -22,7 +22,7 @@ const (
 // keyState is the current state of an ordering key.
 type keyState struct {
 	id      int64
-	queueID int32
+	queueID int64
 	// blockedBy is the position of the dead letter recorded as blocking the ordering key. The
 	// blocked field reports whether that block is still in effect.
 	blockedBy sql.NullInt64
@@ -75,7 +75,7 @@ func (c *session) readKeys(ctx context.Context, ids []int64) ([]keyState, error)
 // Call it with the keys locked, after all other changes to their messages. The incomplete result is
 // true if a row lock prevented the replacement of an unclaimed head; the caller may then retry
 // after commit with core.RetryPromotion.
-func (c *session) promote(ctx context.Context, keys []int64) (ready []int32, incomplete bool, err error) {
+func (c *session) promote(ctx context.Context, keys []int64) (ready []int64, incomplete bool, err error) {
 	states, err := c.readKeys(ctx, keys)
 	if err != nil {
 		return nil, false, err
@@ -93,7 +93,7 @@ type lockedRow struct {
 // updateHeads makes the oldest eligible message of each ordering key its head, and parks the head
 // that it replaces. It also unblocks keys whose dead letter no longer blocks them. It skips
 // messages that another transaction has locked; SweepKeys corrects their ordering keys later (O9).
-func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []int32, incomplete bool, err error) {
+func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []int64, incomplete bool, err error) {
 	var unblock, rows, park, heads []int64
 	for _, k := range states {
 		if k.stale() {

@@ -80,7 +80,7 @@ func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessage
 // purgeIdempotencyKeys deletes the messages' idempotency keys and returns the messages that can now
 // be deleted. It skips locked keys, because a transaction that has locked messages must not wait
 // for a key (D12).
-func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int32, rows []purgeRow) ([]purgeRow, error) {
+func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int64, rows []purgeRow) ([]purgeRow, error) {
 	var list [][]any
 	for _, m := range rows {
 		if m.idempotencyKey != "" {

@@ -72,7 +72,7 @@ func (c *session) queueByName(ctx context.Context, name string) (storage.Queue, 
 	return c.queueBy(ctx, qQueueGet, arg("name", c.s.engine.Values.Name(name)))
 }
 
-func (c *session) queueByID(ctx context.Context, id int32) (storage.Queue, error) {
+func (c *session) queueByID(ctx context.Context, id int64) (storage.Queue, error) {
 	return c.queueBy(ctx, qQueueGetByID, arg("queue_id", id))
 }
 
@@ -128,7 +128,7 @@ func (s *Store) GetQueue(ctx context.Context, name string) (storage.Queue, error
 }
 
 // GetQueueByID implements storage.Queues.
-func (s *Store) GetQueueByID(ctx context.Context, id int32) (storage.Queue, error) {
+func (s *Store) GetQueueByID(ctx context.Context, id int64) (storage.Queue, error) {
 	return s.getQueue(ctx, func(c *session) (storage.Queue, error) { return c.queueByID(ctx, id) })
 }
 

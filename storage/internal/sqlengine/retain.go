@@ -96,7 +96,7 @@ type watermarks struct {
 }
 
 type watermarkKey struct {
-	queueID int32
+	queueID int64
 	kind    int
 }
 
@@ -162,7 +162,7 @@ type expiredRow struct {
 
 // run deletes one queue's rows that are past retention under rule k, until none remain or the call
 // reaches its row or transaction limit. It then records where the next scan should start.
-func (r *retention) run(ctx context.Context, queueID int32, k retentionRule, f watermarkKey) error {
+func (r *retention) run(ctx context.Context, queueID int64, k retentionRule, f watermarkKey) error {
 	start := r.s.watermarks.times[f]
 	if start.Before(earliest) {
 		start = earliest
@@ -199,7 +199,7 @@ func (r *retention) run(ctx context.Context, queueID int32, k retentionRule, f w
 
 // updateWatermark records the timestamp of the oldest remaining row, so that the next Retain call
 // can start scanning there.
-func (r *retention) updateWatermark(ctx context.Context, queueID int32, k retentionRule, f watermarkKey, from time.Time) error {
+func (r *retention) updateWatermark(ctx context.Context, queueID int64, k retentionRule, f watermarkKey, from time.Time) error {
 	return r.s.read(ctx, "retain", func(c *session) error {
 		now, err := c.now(ctx)
 		if err != nil {
@@ -230,7 +230,7 @@ type retentionBatch struct {
 	last      time.Time // timestamp of the last row examined
 }
 
-func (r *retention) batch(ctx context.Context, queueID int32, k retentionRule, from time.Time) (out retentionBatch, err error) {
+func (r *retention) batch(ctx context.Context, queueID int64, k retentionRule, from time.Time) (out retentionBatch, err error) {
 	err = r.s.write(ctx, "retain", func(c *session) (txAction, error) {
 		out = retentionBatch{contended: true}
 		err := c.each(ctx, qRetainLock, nil, func(Row) error { out.contended = false; return nil })
@@ -271,7 +271,7 @@ func (r *retention) batch(ctx context.Context, queueID int32, k retentionRule, f
 
 // lockExpired locks and returns up to limit of the queue's oldest rows in the given time range,
 // skipping locked rows.
-func (c *session) lockExpired(ctx context.Context, queueID int32, k retentionRule, from, until time.Time, limit int) ([]expiredRow, error) {
+func (c *session) lockExpired(ctx context.Context, queueID int64, k retentionRule, from, until time.Time, limit int) ([]expiredRow, error) {
 	v := c.s.engine.Values
 	var rows []expiredRow
 	params := args(arg("queue_id", queueID), arg("from", v.Time(from)), arg("until", v.Time(until)), arg("limit", int64(limit)))

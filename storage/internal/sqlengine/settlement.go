@@ -122,14 +122,14 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 	var queues []int64
 	for _, d := range all {
 		if it := &items[d.item]; d.outcome == storage.OutcomeRetried && !it.HasDelay {
-			queues = core.Union(queues, int64(it.Ref.QueueID))
+			queues = core.Union(queues, it.Ref.QueueID)
 		}
 	}
-	policies := make(map[int32]storage.RetryPolicy, len(queues))
+	policies := make(map[int64]storage.RetryPolicy, len(queues))
 	if len(queues) > 0 {
 		err := c.each(ctx, qSettlePolicy, args(c.ids(queues)), func(rows Row) error {
 			var (
-				id           int32
+				id           int64
 				lower, upper int64
 				p            storage.RetryPolicy
 			)

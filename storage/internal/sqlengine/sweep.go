@@ -80,7 +80,7 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, res *storage.SweepResult) error {
 	var (
 		ended []termination
-		ready []int32
+		ready []int64
 	)
 	err := s.writeBulk(ctx, "sweep", func(c *session) (txAction, error) {
 		ended, ready = nil, nil

@@ -32,7 +32,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		var page []int64
 		err = c.each(ctx, qKeyPage, args(arg("after", p.After), arg("limit", limit)), func(rows Row) error {
 			var id int64
-			var queueID int32
+			var queueID int64
 			err := rows.Scan(&id, &queueID)
 			page = append(page, id)
 			out.Queues = core.Union(out.Queues, queueID)
@@ -64,7 +64,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		pace()
 		var (
 			removed int
-			ready   []int32
+			ready   []int64
 		)
 		err := s.writeBulk(ctx, "sweep keys", func(c *session) (_ txAction, err error) {
 			removed, ready, err = c.repairKeys(ctx, chunk)
@@ -81,7 +81,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 
 // repairKeys deletes unused ordering keys and corrects the heads of the others. A transaction that
 // was about to lock a deleted key detects the deletion and is retried.
-func (c *session) repairKeys(ctx context.Context, keys []int64) (removed int, ready []int32, err error) {
+func (c *session) repairKeys(ctx context.Context, keys []int64) (removed int, ready []int64, err error) {
 	locked, err := c.lockKeyIDs(ctx, keys, skipLocked)
 	if err != nil {
 		return 0, nil, err
@@ -106,7 +106,7 @@ func (c *session) repairKeys(ctx context.Context, keys []int64) (removed int, re
 }
 
 // Blocked implements storage.Inspector.
-func (s *Store) Blocked(ctx context.Context, queueID int32) (blocked bool, err error) {
+func (s *Store) Blocked(ctx context.Context, queueID int64) (blocked bool, err error) {
 	err = s.read(ctx, "blocked", func(c *session) error {
 		return c.one(ctx, qBlocked, args(arg("queue_id", queueID)), &blocked)
 	})

@@ -29,7 +29,7 @@ func ClientStatements(p storage.TransactionSQLParams, t ClientTypes, source func
 	// The SQL files contain example values so that they are valid on their own. Replace those with
 	// this queue's values.
 	values := strings.NewReplacer(
-		"0 /* queue_id */", strconv.Itoa(int(p.QueueID)),
+		"0 /* queue_id */", strconv.FormatInt(p.QueueID, 10),
 		"3277 /* queue_name */", strconv.Itoa(wireOverhead+len(p.QueueName)),
 		"1048576 /* max_payload_bytes */", strconv.FormatInt(p.MaxPayloadBytes, 10),
 	)

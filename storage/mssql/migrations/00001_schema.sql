@@ -15,7 +15,7 @@
 
 -- +goose Up
 CREATE TABLE queuebox.queue (
-    queue_id                int IDENTITY NOT NULL,
+    queue_id                bigint IDENTITY NOT NULL,
     name                    varbinary(255) NOT NULL,
     version                 bigint NOT NULL CONSTRAINT queue_version_one DEFAULT 1,
     create_time             datetime2(6) NOT NULL,
@@ -44,7 +44,7 @@ ALTER TABLE queuebox.queue SET (LOCK_ESCALATION = DISABLE);
 -- (O7). It has no effect once that message has been redriven or deleted.
 CREATE TABLE queuebox.ordering_key (
     key_id      bigint IDENTITY NOT NULL,
-    queue_id    int NOT NULL,
+    queue_id    bigint NOT NULL,
     blocked_by  bigint NULL,
     name        varbinary(255) NOT NULL,
     CONSTRAINT ordering_key_key PRIMARY KEY CLUSTERED (key_id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON),
@@ -65,7 +65,7 @@ ALTER TABLE queuebox.ordering_key SET (LOCK_ESCALATION = DISABLE);
 --   EXEC sp_tableoption 'queuebox.message', 'large value types out of row', 1
 CREATE TABLE queuebox.message (
     id                bigint IDENTITY NOT NULL,
-    queue_id          int NOT NULL,
+    queue_id          bigint NOT NULL,
     stage             tinyint NOT NULL,
     state             tinyint NOT NULL CONSTRAINT message_state_pending DEFAULT 0,
     neg_priority      bigint NOT NULL,
@@ -123,7 +123,7 @@ CREATE INDEX message_key ON queuebox.message (key_id, stage, id)
 -- without a row in the settlement table.
 CREATE TABLE queuebox.completed (
     id               bigint NOT NULL,
-    queue_id         int NOT NULL,
+    queue_id         bigint NOT NULL,
     finish_time      datetime2(6) NOT NULL,
     create_time      datetime2(6) NOT NULL,
     ready_time       datetime2(6) NOT NULL,
@@ -156,7 +156,7 @@ CREATE INDEX completed_finish ON queuebox.completed (queue_id, finish_time, id) 
 -- without a settlement.
 CREATE TABLE queuebox.dead (
     id               bigint NOT NULL,
-    queue_id         int NOT NULL,
+    queue_id         bigint NOT NULL,
     state            tinyint NOT NULL,
     finish_time      datetime2(6) NOT NULL,
     create_time      datetime2(6) NOT NULL,
@@ -190,7 +190,7 @@ CREATE INDEX dead_queue ON queuebox.dead (queue_id, id) WITH (ALLOW_PAGE_LOCKS =
 CREATE TABLE queuebox.settlement (
     id              bigint NOT NULL,
     token           uniqueidentifier NOT NULL,
-    queue_id        int NOT NULL,
+    queue_id        bigint NOT NULL,
     settle_time     datetime2(6) NOT NULL,
     available_time  datetime2(6) NULL,
     action          smallint NOT NULL,
@@ -203,7 +203,7 @@ CREATE INDEX settlement_time ON queuebox.settlement (queue_id, settle_time) WITH
 
 -- Maps each idempotency key to the position of the message that was enqueued with it.
 CREATE TABLE queuebox.idempotency_key (
-    queue_id      int NOT NULL,
+    queue_id      bigint NOT NULL,
     name          varbinary(255) NOT NULL,
     position      bigint NOT NULL,
     create_time   datetime2(6) NOT NULL,
@@ -217,7 +217,7 @@ ALTER TABLE queuebox.idempotency_key SET (LOCK_ESCALATION = DISABLE);
 -- token (16 bytes) of each message. The table is clustered by time, because claim ids are random
 -- and Maintain deletes the oldest rows.
 CREATE TABLE queuebox.claim_call (
-    queue_id    int NOT NULL,
+    queue_id    bigint NOT NULL,
     claim_id    uniqueidentifier NOT NULL,
     claim_time  datetime2(6) NOT NULL,
     replayed    bit NOT NULL CONSTRAINT claim_call_replayed_no DEFAULT 0,
@@ -234,7 +234,7 @@ CREATE CLUSTERED INDEX claim_call_time ON queuebox.claim_call (claim_time, queue
 --   - in_flight: true if claims have recorded their leases in claim_slot since set_time.
 --   - fill_time: when a claim next searches for older leases that are missing from claim_slot.
 CREATE TABLE queuebox.claim_limit (
-    queue_id   int NOT NULL,
+    queue_id   bigint NOT NULL,
     in_flight  bit NOT NULL,
     rate       float NOT NULL CONSTRAINT claim_limit_rate_none DEFAULT 0,
     full_ns    bigint NOT NULL CONSTRAINT claim_limit_full_none DEFAULT 0,
@@ -248,7 +248,7 @@ ALTER TABLE queuebox.claim_limit SET (LOCK_ESCALATION = DISABLE);
 -- claimed message, whose own row shows whether it is still leased. Claims reuse the slots of ended
 -- leases, so a queue has no more slots than its peak number of leases.
 CREATE TABLE queuebox.claim_slot (
-    queue_id  int NOT NULL,
+    queue_id  bigint NOT NULL,
     slot      int NOT NULL,
     id        bigint NOT NULL,
     CONSTRAINT claim_slot_number PRIMARY KEY CLUSTERED (queue_id, slot) WITH (ALLOW_PAGE_LOCKS = OFF)
@@ -257,7 +257,7 @@ ALTER TABLE queuebox.claim_slot SET (LOCK_ESCALATION = DISABLE);
 
 -- The most recent message counts of each queue.
 CREATE TABLE queuebox.queue_stats (
-    queue_id       int NOT NULL,
+    queue_id       bigint NOT NULL,
     as_of          datetime2(6) NOT NULL,
     ready          bigint NOT NULL,
     delayed_count  bigint NOT NULL,
@@ -290,7 +290,7 @@ VALUES (1, '1970-01-01T00:00:00', '1970-01-01T00:00:00'), (2, '1970-01-01T00:00:
 -- (E12).
 CREATE TABLE queuebox.incoming (
     id               bigint IDENTITY NOT NULL,
-    queue_id         int NOT NULL,
+    queue_id         bigint NOT NULL,
     priority         int NOT NULL,
     max_attempts     int NOT NULL,
     wire_bytes       bigint NOT NULL,
@@ -314,7 +314,7 @@ ALTER TABLE queuebox.incoming SET (LOCK_ESCALATION = DISABLE);
 -- it has applied the outcome, for example by moving the message to the completed table.
 CREATE TABLE queuebox.marked (
     seq       bigint IDENTITY NOT NULL,
-    queue_id  int NOT NULL,
+    queue_id  bigint NOT NULL,
     id        bigint NOT NULL,
     -- The message's ordering key. It is copied here because a replica must lock the ordering key
     -- before it reads the message.
@@ -338,7 +338,7 @@ BEGIN
     SET NOCOUNT ON;
     DECLARE @text nvarchar(64), @bytes varbinary(40), @letters int, @n int, @digit int, @value bigint, @hex char(32);
     SELECT @queue_id = NULL, @position = NULL, @token = NULL, @bytes = 0x, @letters = 0;
-    IF @message_id IS NULL OR @claim_token IS NULL OR DATALENGTH(@message_id) <> 54 OR DATALENGTH(@claim_token) <> 66
+    IF @message_id IS NULL OR @claim_token IS NULL OR DATALENGTH(@message_id) <> 64 OR DATALENGTH(@claim_token) <> 66
         OR UNICODE(@message_id) <> 109 OR UNICODE(@claim_token) <> 116
         RETURN;
     SET @text = SUBSTRING(@message_id, 2, 24) + SUBSTRING(@claim_token, 2, 32);
@@ -365,7 +365,7 @@ BEGIN
     -- Convert the token to a uniqueidentifier through text, because a cast from binary would
     -- reverse the bytes of the first three groups.
     SET @hex = CONVERT(char(32), SUBSTRING(@bytes, 16, 16), 2);
-    SELECT @queue_id = CAST(SUBSTRING(@bytes, 1, 4) AS int), @position = CAST(SUBSTRING(@bytes, 5, 8) AS bigint),
+    SELECT @queue_id = CAST(0x00 + SUBSTRING(@bytes, 1, 7) AS bigint), @position = CAST(SUBSTRING(@bytes, 8, 8) AS bigint),
         @token = CAST(STUFF(STUFF(STUFF(STUFF(@hex, 21, 0, '-'), 17, 0, '-'), 13, 0, '-'), 9, 0, '-') AS uniqueidentifier);
 END;
 -- +goose StatementEnd
@@ -387,7 +387,7 @@ END;
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.mark_settlement
-    @queue_id int, @action int, @max_result bigint, @message_id nvarchar(max), @claim_token nvarchar(max),
+    @queue_id bigint, @action int, @max_result bigint, @message_id nvarchar(max), @claim_token nvarchar(max),
     @delay_ms bigint, @reason_code nvarchar(max), @error nvarchar(max), @result varbinary(max)
 AS
 BEGIN
@@ -491,7 +491,7 @@ END;
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.read_outcome
-    @queue_id int, @message_id nvarchar(max), @claim_token nvarchar(max)
+    @queue_id bigint, @message_id nvarchar(max), @claim_token nvarchar(max)
 AS
 BEGIN
     SET NOCOUNT ON;
@@ -529,7 +529,7 @@ END;
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.enqueue_message
-    @queue_id int, @overhead bigint, @max_payload bigint, @payload varbinary(max), @content_type nvarchar(max),
+    @queue_id bigint, @overhead bigint, @max_payload bigint, @payload varbinary(max), @content_type nvarchar(max),
     @attributes nvarchar(max), @idempotency_key nvarchar(max), @ordering_key nvarchar(max), @priority bigint, @delay_ms bigint,
     @available_time bigint, @max_attempts bigint, @expire_time bigint
 AS

@@ -3,7 +3,7 @@
 -- by another transaction.
 -- Index: primary key.
 SELECT j.ord, m.cancel_requested
-FROM OPENJSON(@list) WITH (ord int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
+FROM OPENJSON(@list) WITH (ord int '$[0]', queue_id bigint '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
 LEFT OUTER LOOP JOIN queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK)
     ON m.id = j.id AND m.queue_id = j.queue_id AND m.state = 1 AND m.token = j.token
 WHERE m.id IS NULL OR m.cancel_requested = 1

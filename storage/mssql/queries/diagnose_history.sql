@@ -3,7 +3,7 @@
 -- already sees that message as deleted.
 -- Indexes: primary keys.
 SELECT j.i, s.action, s.outcome, s.dead_reason, s.settle_time, s.available_time
-FROM OPENJSON(@list) WITH (i int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
+FROM OPENJSON(@list) WITH (i int '$[0]', queue_id bigint '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
 INNER LOOP JOIN queuebox.settlement AS s WITH (READCOMMITTEDLOCK)
     ON s.id = j.id AND s.token = j.token AND s.queue_id = j.queue_id
 INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = s.queue_id

@@ -2,7 +2,7 @@
 -- settlement history (S8).
 -- Indexes: primary keys.
 SELECT j.i
-FROM OPENJSON(@list) WITH (i int '$[0]', queue_id int '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
+FROM OPENJSON(@list) WITH (i int '$[0]', queue_id bigint '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
 INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = j.queue_id
 WHERE EXISTS (SELECT 1 FROM queuebox.settlement AS s WITH (READCOMMITTEDLOCK)
     WHERE s.id = j.id AND s.token <> j.token AND s.queue_id = j.queue_id

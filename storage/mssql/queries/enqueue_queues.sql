@@ -2,5 +2,5 @@
 -- Uses NOLOCK so that it never waits for a queue update.
 -- Index: primary key.
 SELECT {{now}} AS now, q.queue_id, q.max_attempts
-FROM OPENJSON(@list) WITH (queue_id int '$[0]') AS j
+FROM OPENJSON(@list) WITH (queue_id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = j.queue_id

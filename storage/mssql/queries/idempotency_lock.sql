@@ -3,7 +3,7 @@
 -- it (E6). No range lock is taken for a missing key, so inserts of adjacent keys are not blocked.
 -- Index: primary key.
 SELECT k.queue_id, k.name, k.position, k.content_hash
-FROM OPENJSON(@list) WITH (queue_id int '$[0]', name varbinary(max) '$[1]') AS j
+FROM OPENJSON(@list) WITH (queue_id bigint '$[0]', name varbinary(max) '$[1]') AS j
 INNER LOOP JOIN queuebox.idempotency_key AS k WITH (UPDLOCK, ROWLOCK, FORCESEEK)
     ON k.queue_id = j.queue_id AND k.name = CAST(j.name AS varbinary(255))
 OPTION (FORCE ORDER, MAXDOP 1)

@@ -7,7 +7,7 @@ OUTPUT inserted.id
 SELECT j.queue_id, j.stage, j.neg_priority, j.ready_time, j.create_time, j.expire_time, j.key_id, j.max_attempts,
     j.payload_bytes, j.wire_bytes, j.content_type, CAST(j.idempotency_key AS varbinary(255)), j.attributes, j.metadata,
     SUBSTRING(@payloads, j.payload_start, j.payload_bytes)
-FROM OPENJSON(@list) WITH (i int '$[0]', queue_id int '$[1]', stage tinyint '$[2]', neg_priority bigint '$[3]',
+FROM OPENJSON(@list) WITH (i int '$[0]', queue_id bigint '$[1]', stage tinyint '$[2]', neg_priority bigint '$[3]',
     ready_time datetime2(6) '$[4]', create_time datetime2(6) '$[5]', expire_time datetime2(6) '$[6]',
     key_id bigint '$[7]', max_attempts int '$[8]', payload_start bigint '$[9]', payload_bytes int '$[10]',
     wire_bytes bigint '$[11]', content_type nvarchar(255) '$[12]', idempotency_key varbinary(max) '$[13]',

@@ -6,7 +6,7 @@ UPDATE m
 SET lease_end = DATEADD(microsecond, CAST(l.lease_us % 1000000 AS int),
         DATEADD(second, CAST(l.lease_us / 1000000 AS int), {{now}})),
     lease_us = l.lease_us
-FROM OPENJSON(@list) WITH (queue_id int '$[0]', id bigint '$[1]', token uniqueidentifier '$[2]',
+FROM OPENJSON(@list) WITH (queue_id bigint '$[0]', id bigint '$[1]', token uniqueidentifier '$[2]',
     lease_us bigint '$[3]', max_us bigint '$[4]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id
 CROSS APPLY (SELECT CASE WHEN j.lease_us > 0 THEN j.lease_us

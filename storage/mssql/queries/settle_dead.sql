@@ -11,7 +11,7 @@ SELECT {{copied_columns "m"}},
     m.max_attempts, m.wire_bytes, CASE WHEN j.action = 4 THEN m.last_error ELSE j.error END,
     CASE WHEN j.action = 4 THEN m.reason_code ELSE j.reason_code END,
     COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WHERE k.key_id = m.key_id), 0x)
-FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id int '$[1]', token uniqueidentifier '$[2]', state int '$[3]',
+FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id bigint '$[1]', token uniqueidentifier '$[2]', state int '$[3]',
     reason int '$[4]', action int '$[5]', error nvarchar(2000) '$[6]', reason_code nvarchar(255) '$[7]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id AND m.queue_id = j.queue_id
 WHERE m.state = 1 AND m.token = j.token AND m.lease_end > {{now}}

@@ -5,7 +5,7 @@
 UPDATE t
 SET ready = j.ready, delayed_count = j.delayed_count, blocked = j.blocked, leased = j.leased,
     lease_expired = j.lease_expired, completed = j.completed, dead = j.dead, oldest_ready = j.oldest_ready, as_of = @as_of
-FROM OPENJSON(@list) WITH (queue_id int '$[0]', ready bigint '$[1]', delayed_count bigint '$[2]', blocked bigint '$[3]',
+FROM OPENJSON(@list) WITH (queue_id bigint '$[0]', ready bigint '$[1]', delayed_count bigint '$[2]', blocked bigint '$[3]',
     leased bigint '$[4]', lease_expired bigint '$[5]', completed bigint '$[6]', dead bigint '$[7]',
     oldest_ready datetime2(6) '$[8]') AS j
 INNER LOOP JOIN queuebox.queue_stats AS t WITH (ROWLOCK) ON t.queue_id = j.queue_id

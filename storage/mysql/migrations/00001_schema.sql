@@ -7,7 +7,7 @@
 
 -- +goose Up
 CREATE TABLE IF NOT EXISTS queue (
-    queue_id                INT NOT NULL AUTO_INCREMENT PRIMARY KEY,
+    queue_id                BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     name                    VARCHAR(255) COLLATE {{bytes}} NOT NULL,
     version                 BIGINT NOT NULL DEFAULT 1,
     create_time             DATETIME(6) NOT NULL,
@@ -34,7 +34,7 @@ CREATE TABLE IF NOT EXISTS queue (
 -- (O7). It has no effect once that message has been redriven or deleted.
 CREATE TABLE IF NOT EXISTS ordering_key (
     key_id      BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
-    queue_id    INT NOT NULL,
+    queue_id    BIGINT NOT NULL,
     blocked_by  BIGINT,
     name        VARCHAR(255) COLLATE {{bytes}} NOT NULL,
     UNIQUE KEY ordering_key_name (queue_id, name)
@@ -47,7 +47,7 @@ CREATE TABLE IF NOT EXISTS ordering_key (
 -- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 CREATE TABLE IF NOT EXISTS message (
     id                BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
-    queue_id          INT NOT NULL,
+    queue_id          BIGINT NOT NULL,
     stage             TINYINT NOT NULL,
     state             TINYINT NOT NULL DEFAULT 0,
     neg_priority      BIGINT NOT NULL,
@@ -98,7 +98,7 @@ CREATE TABLE IF NOT EXISTS message (
 -- without a row in the settlement table.
 CREATE TABLE IF NOT EXISTS completed (
     id               BIGINT NOT NULL PRIMARY KEY,
-    queue_id         INT NOT NULL,
+    queue_id         BIGINT NOT NULL,
     finish_time      DATETIME(6) NOT NULL,
     create_time      DATETIME(6) NOT NULL,
     ready_time       DATETIME(6) NOT NULL,
@@ -128,7 +128,7 @@ CREATE TABLE IF NOT EXISTS completed (
 -- without a settlement.
 CREATE TABLE IF NOT EXISTS dead (
     id               BIGINT NOT NULL PRIMARY KEY,
-    queue_id         INT NOT NULL,
+    queue_id         BIGINT NOT NULL,
     state            TINYINT NOT NULL,
     finish_time      DATETIME(6) NOT NULL,
     create_time      DATETIME(6) NOT NULL,
@@ -160,7 +160,7 @@ CREATE TABLE IF NOT EXISTS dead (
 CREATE TABLE IF NOT EXISTS settlement (
     id              BIGINT NOT NULL,
     token           BINARY(16) NOT NULL,
-    queue_id        INT NOT NULL,
+    queue_id        BIGINT NOT NULL,
     settle_time     DATETIME(6) NOT NULL,
     available_time  DATETIME(6),
     action          SMALLINT NOT NULL,
@@ -172,7 +172,7 @@ CREATE TABLE IF NOT EXISTS settlement (
 
 -- Maps each idempotency key to the position of the message that was enqueued with it.
 CREATE TABLE IF NOT EXISTS idempotency_key (
-    queue_id      INT NOT NULL,
+    queue_id      BIGINT NOT NULL,
     name          VARCHAR(255) COLLATE {{bytes}} NOT NULL,
     position      BIGINT NOT NULL,
     create_time   DATETIME(6) NOT NULL,
@@ -184,7 +184,7 @@ CREATE TABLE IF NOT EXISTS idempotency_key (
 -- return the same messages (C14). The held column contains the position (8 bytes, big-endian) and
 -- token (16 bytes) of each message.
 CREATE TABLE IF NOT EXISTS claim_call (
-    queue_id    INT NOT NULL,
+    queue_id    BIGINT NOT NULL,
     claim_id    BINARY(16) NOT NULL,
     claim_time  DATETIME(6) NOT NULL,
     replayed    BOOLEAN NOT NULL DEFAULT FALSE,
@@ -200,7 +200,7 @@ CREATE TABLE IF NOT EXISTS claim_call (
 --   - in_flight: true if claims have recorded their leases in claim_slot since set_time.
 --   - fill_time: when a claim next searches for older leases that are missing from claim_slot.
 CREATE TABLE IF NOT EXISTS claim_limit (
-    queue_id   INT NOT NULL PRIMARY KEY,
+    queue_id   BIGINT NOT NULL PRIMARY KEY,
     in_flight  BOOLEAN NOT NULL,
     rate       DOUBLE NOT NULL DEFAULT 0,
     full_ns    BIGINT NOT NULL DEFAULT 0,
@@ -212,7 +212,7 @@ CREATE TABLE IF NOT EXISTS claim_limit (
 -- claimed message, whose own row shows whether it is still leased. Claims reuse the slots of ended
 -- leases, so a queue has no more slots than its peak number of leases.
 CREATE TABLE IF NOT EXISTS claim_slot (
-    queue_id  INT NOT NULL,
+    queue_id  BIGINT NOT NULL,
     slot      INT NOT NULL,
     id        BIGINT NOT NULL,
     PRIMARY KEY (queue_id, slot)
@@ -220,7 +220,7 @@ CREATE TABLE IF NOT EXISTS claim_slot (
 
 -- The most recent message counts of each queue.
 CREATE TABLE IF NOT EXISTS queue_stats (
-    queue_id       INT NOT NULL PRIMARY KEY,
+    queue_id       BIGINT NOT NULL PRIMARY KEY,
     as_of          DATETIME(6) NOT NULL,
     ready          BIGINT NOT NULL,
     delayed_count  BIGINT NOT NULL,
@@ -249,7 +249,7 @@ ON DUPLICATE KEY UPDATE id = job_lock.id;
 -- (E12).
 CREATE TABLE IF NOT EXISTS incoming (
     id               BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
-    queue_id         INT NOT NULL,
+    queue_id         BIGINT NOT NULL,
     priority         INT NOT NULL,
     max_attempts     INT NOT NULL,
     wire_bytes       BIGINT NOT NULL,
@@ -271,7 +271,7 @@ CREATE TABLE IF NOT EXISTS incoming (
 -- it has applied the outcome, for example by moving the message to the completed table.
 CREATE TABLE IF NOT EXISTS marked (
     seq       BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
-    queue_id  INT NOT NULL,
+    queue_id  BIGINT NOT NULL,
     id        BIGINT NOT NULL,
     -- The message's ordering key. It is copied here because a replica must lock the ordering key
     -- before it reads the message.
@@ -294,24 +294,24 @@ BEGIN
     DECLARE v_text VARCHAR(64) CHARACTER SET utf8mb4 COLLATE {{bytes}};
     DECLARE v_hex VARCHAR(80) CHARACTER SET ascii;
     SET o_queue_id = NULL, o_position = NULL, o_token = NULL;
-    IF CHAR_LENGTH(p_message_id) = 27 AND CHAR_LENGTH(p_claim_token) = 33
-        AND p_message_id REGEXP '^m[0-9a-hjkmnp-tv-z]{26}$' AND p_claim_token REGEXP '^t[0-9a-hjkmnp-tv-z]{32}$' THEN
+    IF CHAR_LENGTH(p_message_id) = 32 AND CHAR_LENGTH(p_claim_token) = 33
+        AND p_message_id REGEXP '^m[0-9a-hjkmnp-tv-z]{31}$' AND p_claim_token REGEXP '^t[0-9a-hjkmnp-tv-z]{32}$' THEN
         -- Map the id alphabet, which omits i, l, o and u, to the digits 0-9 and a-v that CONV uses.
-        SET v_text = CONCAT(SUBSTRING(p_message_id, 2), SUBSTRING(p_claim_token, 2));
+        SET v_text = CONCAT(SUBSTRING(p_message_id, 2, 24), SUBSTRING(p_claim_token, 2));
         SET v_text = REPLACE(REPLACE(REPLACE(v_text, 'j', 'i'), 'k', 'j'), 'm', 'k');
         SET v_text = REPLACE(REPLACE(REPLACE(v_text, 'n', 'l'), 'p', 'm'), 'q', 'n');
         SET v_text = REPLACE(REPLACE(REPLACE(v_text, 'r', 'o'), 's', 'p'), 't', 'q');
         SET v_text = REPLACE(REPLACE(REPLACE(v_text, 'v', 'r'), 'w', 's'), 'x', 't');
         SET v_text = REPLACE(REPLACE(v_text, 'y', 'u'), 'z', 'v');
-        -- Eight characters encode five bytes. The id starts with the queue id (4 bytes) and
+        -- Eight characters encode five bytes. The id starts with the queue id (7 bytes) and
         -- position (8 bytes).
         SET v_hex = CONCAT(
             LPAD(CONV(SUBSTRING(v_text, 1, 8), 32, 16), 10, '0'), LPAD(CONV(SUBSTRING(v_text, 9, 8), 32, 16), 10, '0'),
-            LPAD(CONV(SUBSTRING(v_text, 17, 8), 32, 16), 10, '0'), LPAD(CONV(SUBSTRING(v_text, 27, 8), 32, 16), 10, '0'),
-            LPAD(CONV(SUBSTRING(v_text, 35, 8), 32, 16), 10, '0'), LPAD(CONV(SUBSTRING(v_text, 43, 8), 32, 16), 10, '0'),
-            LPAD(CONV(SUBSTRING(v_text, 51, 8), 32, 16), 10, '0'));
-        SET o_queue_id = CAST(CONV(SUBSTRING(v_hex, 1, 8), 16, 10) AS UNSIGNED),
-            o_position = CAST(CONV(SUBSTRING(v_hex, 9, 16), 16, 10) AS UNSIGNED),
+            LPAD(CONV(SUBSTRING(v_text, 17, 8), 32, 16), 10, '0'), LPAD(CONV(SUBSTRING(v_text, 25, 8), 32, 16), 10, '0'),
+            LPAD(CONV(SUBSTRING(v_text, 33, 8), 32, 16), 10, '0'), LPAD(CONV(SUBSTRING(v_text, 41, 8), 32, 16), 10, '0'),
+            LPAD(CONV(SUBSTRING(v_text, 49, 8), 32, 16), 10, '0'));
+        SET o_queue_id = CAST(CONV(SUBSTRING(v_hex, 1, 14), 16, 10) AS UNSIGNED),
+            o_position = CAST(CONV(SUBSTRING(v_hex, 15, 16), 16, 10) AS UNSIGNED),
             o_token = UNHEX(SUBSTRING(v_hex, 31, 32));
     END IF;
 END
@@ -335,7 +335,7 @@ END
 DROP PROCEDURE IF EXISTS queuebox_mark;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_mark(
-    IN p_queue_id INT, IN p_action INT, IN p_max_result BIGINT,
+    IN p_queue_id BIGINT, IN p_action INT, IN p_max_result BIGINT,
     IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_delay_ms BIGINT,
@@ -427,7 +427,7 @@ END
 DROP PROCEDURE IF EXISTS queuebox_outcome;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_outcome(
-    IN p_queue_id INT,
+    IN p_queue_id BIGINT,
     IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}})
     READS SQL DATA SQL SECURITY DEFINER
@@ -470,7 +470,7 @@ END
 DROP PROCEDURE IF EXISTS queuebox_enqueue;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_enqueue(
-    IN p_queue_id INT, IN p_overhead BIGINT, IN p_max_payload BIGINT,
+    IN p_queue_id BIGINT, IN p_overhead BIGINT, IN p_max_payload BIGINT,
     IN p_payload LONGBLOB,
     IN p_content_type LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_attributes LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},

@@ -10,6 +10,6 @@ SELECT {{copied_columns "m"}},
     m.reason_code, COALESCE((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), ''),
     UNHEX(j.result)
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (
-    id BIGINT PATH '$[0]', queue_id INT PATH '$[1]', token CHAR(32) PATH '$[2]', result LONGTEXT PATH '$[3]')) AS j
+    id BIGINT PATH '$[0]', queue_id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]', result LONGTEXT PATH '$[3]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id AND m.queue_id = j.queue_id
 WHERE m.state = 1 AND m.token = UNHEX(j.token) AND m.lease_end > {{now}}

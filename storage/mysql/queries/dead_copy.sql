@@ -10,6 +10,6 @@ SELECT {{copied_columns "m"}},
     m.id, j.state, :now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.neg_priority,
     m.attempt - j.refund, m.max_attempts, m.wire_bytes, m.last_error, m.reason_code,
     COALESCE((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), '')
-FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id INT PATH '$[1]', state INT PATH '$[2]',
+FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id BIGINT PATH '$[1]', state INT PATH '$[2]',
     reason INT PATH '$[3]', action INT PATH '$[4]', refund INT PATH '$[5]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id AND m.queue_id = j.queue_id

@@ -6,5 +6,5 @@
 SELECT j.i, m.key_id, 0, m.state, m.token <=> UNHEX(j.token), m.attempt,
     m.outcome, m.mark_action, m.mark_dead_reason, m.settle_time, m.mark_delay_us
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (
-    i INT PATH '$[0]', queue_id INT PATH '$[1]', id BIGINT PATH '$[2]', token CHAR(32) PATH '$[3]')) AS j
+    i INT PATH '$[0]', queue_id BIGINT PATH '$[1]', id BIGINT PATH '$[2]', token CHAR(32) PATH '$[3]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id AND m.queue_id = j.queue_id

@@ -2,7 +2,7 @@
 -- is 0, the claim's previous lease length is used, capped at max_us. The caller has locked the rows
 -- in an earlier statement (S13). Changes no indexed column.
 -- Index: primary key.
-UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]',
+UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id BIGINT PATH '$[0]', id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]',
     lease_us BIGINT PATH '$[3]', max_us BIGINT PATH '$[4]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 SET m.lease_end = {{now}} + INTERVAL (CASE WHEN j.lease_us > 0 THEN j.lease_us

@@ -11,7 +11,7 @@ SELECT {{copied_columns "m"}},
     m.max_attempts, m.wire_bytes, IF(j.action = 4, m.last_error, j.error),
     IF(j.action = 4, m.reason_code, j.reason_code),
     COALESCE((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), '')
-FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id INT PATH '$[1]', token CHAR(32) PATH '$[2]',
+FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]',
     state INT PATH '$[3]', reason INT PATH '$[4]', action INT PATH '$[5]', error TEXT CHARACTER SET utf8mb4 PATH '$[6]',
     reason_code VARCHAR(255) CHARACTER SET utf8mb4 PATH '$[7]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id AND m.queue_id = j.queue_id

@@ -2,7 +2,7 @@
 -- the error and reason code, and a release (action 4) decrements the attempt count. The caller has
 -- locked the rows in an earlier statement and retries the transaction if any claim has been lost.
 -- Index: primary key.
-UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id INT PATH '$[1]', token CHAR(32) PATH '$[2]',
+UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id BIGINT PATH '$[1]', token CHAR(32) PATH '$[2]',
     available DATETIME(6) PATH '$[3]', action INT PATH '$[4]', error TEXT CHARACTER SET utf8mb4 PATH '$[5]',
     reason_code VARCHAR(255) CHARACTER SET utf8mb4 PATH '$[6]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id AND m.queue_id = j.queue_id

@@ -2,7 +2,7 @@
 -- save writes, a row whose counts are unchanged is updated only if its as_of is :idle_time or
 -- earlier.
 -- Index: primary key.
-UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id INT PATH '$[0]', ready BIGINT PATH '$[1]', delayed_count BIGINT PATH '$[2]',
+UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (queue_id BIGINT PATH '$[0]', ready BIGINT PATH '$[1]', delayed_count BIGINT PATH '$[2]',
     blocked BIGINT PATH '$[3]', leased BIGINT PATH '$[4]', lease_expired BIGINT PATH '$[5]', completed BIGINT PATH '$[6]',
     dead BIGINT PATH '$[7]', oldest_ready DATETIME(6) PATH '$[8]')) AS j
 STRAIGHT_JOIN queue_stats AS t FORCE INDEX (PRIMARY) ON t.queue_id = j.queue_id

@@ -5,7 +5,7 @@
 
 -- Queues and their settings. Durations are in microseconds.
 CREATE TABLE queuebox.queue (
-    queue_id                integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    queue_id                bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     name                    text COLLATE "C" NOT NULL,
     version                 bigint NOT NULL DEFAULT 1,
     create_time             timestamptz NOT NULL,
@@ -36,7 +36,7 @@ CREATE SEQUENCE queuebox.message_position AS bigint INCREMENT BY 2 START WITH 2;
 -- dead message that blocks the key (O7); it has no effect once that message is gone.
 CREATE TABLE queuebox.ordering_key (
     key_id      bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
-    queue_id    integer NOT NULL,
+    queue_id    bigint NOT NULL,
     blocked_by  bigint,
     name        text COLLATE "C" NOT NULL,
     CONSTRAINT ordering_key_name_key UNIQUE (queue_id, name)
@@ -48,7 +48,7 @@ CREATE TABLE queuebox.ordering_key (
 -- state: 0 pending, 1 processing, 3 settling.
 -- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
 CREATE TABLE queuebox.message (
-    queue_id          integer NOT NULL,
+    queue_id          bigint NOT NULL,
     position          bigint NOT NULL,
     ready_time        timestamptz NOT NULL,
     create_time       timestamptz NOT NULL,
@@ -109,7 +109,7 @@ CREATE INDEX message_parked ON queuebox.message (key_id, position) WHERE stage =
 -- Completed messages, partitioned by the hour of finish_time. Each row keeps its claim token, so a
 -- repeated Complete request can be recognized without a row in the settlement table.
 CREATE TABLE queuebox.completed (
-    queue_id         integer NOT NULL,
+    queue_id         bigint NOT NULL,
     position         bigint NOT NULL,
     finish_time      timestamptz NOT NULL,
     create_time      timestamptz NOT NULL,
@@ -142,7 +142,7 @@ CREATE INDEX completed_default_finish ON queuebox.completed_default (queue_id, f
 -- Dead (state 4) and canceled (state 5) messages. action is 0 if the message ended without a
 -- settlement.
 CREATE TABLE queuebox.dead (
-    queue_id         integer NOT NULL,
+    queue_id         bigint NOT NULL,
     position         bigint NOT NULL,
     finish_time      timestamptz NOT NULL,
     create_time      timestamptz NOT NULL,
@@ -173,7 +173,7 @@ CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time);
 
 -- History of all settlements except completions (S5), partitioned by hour.
 CREATE TABLE queuebox.settlement (
-    queue_id        integer NOT NULL,
+    queue_id        bigint NOT NULL,
     position        bigint NOT NULL,
     token           uuid NOT NULL,
     settle_time     timestamptz NOT NULL,
@@ -188,7 +188,7 @@ CREATE INDEX settlement_default_time ON queuebox.settlement_default (queue_id, s
 
 -- Maps each idempotency key to its message.
 CREATE TABLE queuebox.idempotency_key (
-    queue_id      integer NOT NULL,
+    queue_id      bigint NOT NULL,
     key           text COLLATE "C" NOT NULL,
     position      bigint NOT NULL,
     create_time   timestamptz NOT NULL,
@@ -198,7 +198,7 @@ CREATE TABLE queuebox.idempotency_key (
 
 -- One row per Claim call that had a claim id and received messages, for claim replay (C14).
 CREATE TABLE queuebox.claim_call (
-    queue_id    integer NOT NULL,
+    queue_id    bigint NOT NULL,
     claim_id    uuid NOT NULL,
     claim_time  timestamptz NOT NULL,
     replayed    boolean NOT NULL DEFAULT false,
@@ -218,7 +218,7 @@ CREATE INDEX claim_call_time ON queuebox.claim_call (claim_time);
 -- lock the row to serialize limit checks, but do not normally update it. fill_time is when
 -- limit_fill.sql next searches for leases granted before max_in_flight was set.
 CREATE TABLE queuebox.claim_limit (
-    queue_id   integer PRIMARY KEY,
+    queue_id   bigint PRIMARY KEY,
     in_flight  boolean NOT NULL,
     set_time   timestamptz NOT NULL,
     fill_time  timestamptz
@@ -229,7 +229,7 @@ CREATE TABLE queuebox.claim_limit (
 -- ended leases. They also reinsert the slots of long-running leases with a new sequence number
 -- (seq), so that scans can start at a recent number and skip obsolete row versions.
 CREATE TABLE queuebox.claim_slot (
-    queue_id  integer NOT NULL,
+    queue_id  bigint NOT NULL,
     seq       bigint GENERATED ALWAYS AS IDENTITY,
     position  bigint NOT NULL,
     CONSTRAINT claim_slot_pkey PRIMARY KEY (queue_id, seq)
@@ -242,7 +242,7 @@ CREATE TABLE queuebox.claim_slot (
 -- A queue's newest row holds the max_claims_per_second token bucket (L2) and the sequence number of
 -- the oldest claim_slot row still in use. Maintain deletes the other rows.
 CREATE TABLE queuebox.claim_rate (
-    queue_id  integer NOT NULL,
+    queue_id  bigint NOT NULL,
     seq       bigint GENERATED ALWAYS AS IDENTITY,
     rate      double precision NOT NULL,
     full_ns   bigint NOT NULL,
@@ -255,7 +255,7 @@ CREATE TABLE queuebox.claim_rate (
 
 -- The most recent message counts of each queue.
 CREATE TABLE queuebox.queue_stats (
-    queue_id       integer PRIMARY KEY,
+    queue_id       bigint PRIMARY KEY,
     as_of          timestamptz NOT NULL,
     ready          bigint NOT NULL,
     delayed        bigint NOT NULL,
@@ -284,7 +284,7 @@ INSERT INTO queuebox.job_lock (id, next_time, held_until) VALUES (1, '-infinity'
 CREATE TABLE queuebox.incoming (
     xid              xid8 NOT NULL DEFAULT pg_current_xact_id(),
     seq              bigint GENERATED ALWAYS AS IDENTITY,
-    queue_id         integer NOT NULL,
+    queue_id         bigint NOT NULL,
     priority         integer NOT NULL,
     max_attempts     integer NOT NULL,
     wire_bytes       integer NOT NULL,
@@ -326,7 +326,7 @@ CREATE INDEX incoming_order ON queuebox.incoming (xid, seq) WHERE refused IS NUL
 CREATE TABLE queuebox.marked (
     xid       xid8 NOT NULL DEFAULT pg_current_xact_id(),
     seq       bigint GENERATED ALWAYS AS IDENTITY,
-    queue_id  integer NOT NULL,
+    queue_id  bigint NOT NULL,
     position  bigint NOT NULL
 ) WITH (
     autovacuum_vacuum_scale_factor = 0.02,

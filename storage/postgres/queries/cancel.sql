@@ -9,7 +9,7 @@
 WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.cancel_requested
     FROM queuebox.message m
-    WHERE m.queue_id = $1::integer AND m.position = $2::bigint
+    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
     FOR UPDATE
 ),
 -- Read the clock once per row, after the row is locked.

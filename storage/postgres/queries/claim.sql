@@ -21,14 +21,14 @@ WITH gate AS MATERIALIZED (
     SELECT clock_timestamp() AS now, NOT q.paused{{if ne . "limited"}} AND NOT q.limited{{end}} AS open, q.limited
     FROM (SELECT 1) one
     LEFT JOIN (SELECT g.paused, g.max_in_flight > 0 OR g.max_claims_per_second > 0 AS limited
-        FROM queuebox.queue g WHERE g.queue_id = $1::integer) q ON true
+        FROM queuebox.queue g WHERE g.queue_id = $1::bigint) q ON true
 ),
 due AS MATERIALIZED (
     SELECT m.ctid AS tid, m.position, m.priority, m.ready_time, m.payload_bytes, m.wire_bytes,
         NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
         AND (m.expire_time IS NULL OR m.expire_time > clock_timestamp()) AS claimable
     FROM queuebox.message m
-    WHERE m.queue_id = $1::integer AND m.stage = 1 AND m.ready_time <= statement_timestamp() AND m.ready_time >= $15::timestamptz
+    WHERE m.queue_id = $1::bigint AND m.stage = 1 AND m.ready_time <= statement_timestamp() AND m.ready_time >= $15::timestamptz
       AND m.state = 0
       AND (SELECT g.open FROM gate g)
     ORDER BY m.ready_time, m.position

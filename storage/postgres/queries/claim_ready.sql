@@ -20,11 +20,11 @@ WITH gate AS MATERIALIZED (
     LEFT JOIN LATERAL (
         SELECT m.ready_time
         FROM queuebox.message m
-        WHERE m.queue_id = $1::integer AND m.stage = 1 AND m.ready_time >= $12::timestamptz
+        WHERE m.queue_id = $1::bigint AND m.stage = 1 AND m.ready_time >= $12::timestamptz
         ORDER BY m.ready_time, m.position
         LIMIT 1
     ) d ON true
-    WHERE q.queue_id = $1::integer
+    WHERE q.queue_id = $1::bigint
 ),
 picked AS MATERIALIZED (
     SELECT array_agg(r.tid) AS tids, sum(r.wire_bytes) AS wire, count(*) AS n

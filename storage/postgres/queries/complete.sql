@@ -15,7 +15,7 @@
 WITH locked AS MATERIALIZED (
     SELECT u.position, m.tid, m.lease_end
     FROM (
-        SELECT unnest($1::integer[]) AS queue_id, unnest($2::bigint[]) AS position, unnest($3::uuid[]) AS token
+        SELECT unnest($1::bigint[]) AS queue_id, unnest($2::bigint[]) AS position, unnest($3::uuid[]) AS token
     ) u
     CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, m.lease_end

@@ -3,4 +3,4 @@
 -- Index: completed_position.
 UPDATE queuebox.completed c
 SET follow_ups = $4::bigint[]
-WHERE c.queue_id = $1::integer AND c.position = $2::bigint AND c.finish_time = $3::timestamptz
+WHERE c.queue_id = $1::bigint AND c.position = $2::bigint AND c.finish_time = $3::timestamptz

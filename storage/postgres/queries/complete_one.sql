@@ -12,7 +12,7 @@ WITH locked AS MATERIALIZED (
     FROM (
         SELECT m.ctid AS tid, m.lease_end
         FROM queuebox.message m
-        WHERE m.queue_id = $1::integer AND m.position = $2::bigint
+        WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
           AND CASE WHEN m.token = $3::uuid THEN m.state = 1 ELSE false END
         FOR UPDATE SKIP LOCKED
     ) h

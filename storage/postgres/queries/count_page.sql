@@ -8,7 +8,7 @@ SELECT u.queue_id, c.now,
     live.n, live.last, live.ready, live.delayed, live.blocked, live.leased, live.expired, live.completed, live.dead, live.oldest,
     completed_row.n, completed_row.last, completed_row.retained, dead_row.n, dead_row.last, dead_row.retained
 FROM c
-CROSS JOIN unnest($1::integer[], $2::bigint[], $3::bigint[], $4::bigint[]) AS u (queue_id, live_after, completed_after, dead_after)
+CROSS JOIN unnest($1::bigint[], $2::bigint[], $3::bigint[], $4::bigint[]) AS u (queue_id, live_after, completed_after, dead_after)
 CROSS JOIN LATERAL (
     SELECT g.completed_retention_us * interval '1 microsecond' AS completed_retention,
         g.dead_retention_us * interval '1 microsecond' AS dead_retention

@@ -9,7 +9,7 @@ SELECT clock_timestamp(), u.ord,
     history.others,
     completed_row.token_matches, completed_row.finish_time, completed_row.follow_ups,
     dead_row.token_matches, dead_row.state, dead_row.action, dead_row.dead_reason, dead_row.finish_time
-FROM unnest($1::integer[], $2::bigint[], $3::uuid[]) WITH ORDINALITY AS u (queue_id, position, token, ord)
+FROM unnest($1::bigint[], $2::bigint[], $3::uuid[]) WITH ORDINALITY AS u (queue_id, position, token, ord)
 LEFT JOIN LATERAL (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention,
         q.dead_retention_us * interval '1 microsecond' AS dead_retention

@@ -6,7 +6,7 @@
 WITH shared AS MATERIALIZED (
     SELECT clock_timestamp() AS now, ARRAY(
         SELECT (SELECT q.max_attempts FROM queuebox.queue q WHERE q.queue_id = u.queue_id)
-        FROM unnest($1::integer[]) WITH ORDINALITY AS u (queue_id, ord)
+        FROM unnest($1::bigint[]) WITH ORDINALITY AS u (queue_id, ord)
         ORDER BY u.ord
     ) AS attempts
 ),
@@ -24,7 +24,7 @@ item AS (
 )
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
     max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload)
-SELECT ($1::integer[])[coalesce(i.queue, 1)], nextval('queuebox.message_position'), i.ready_time, i.now, i.expire_time,
+SELECT ($1::bigint[])[coalesce(i.queue, 1)], nextval('queuebox.message_position'), i.ready_time, i.now, i.expire_time,
     coalesce(i.priority, 0), CASE WHEN i.max_attempts > 0 AND i.attempts IS NOT NULL THEN i.max_attempts ELSE i.attempts END,
     length(i.payload), i.wire_bytes, CASE WHEN i.ready_time > i.now THEN 1 ELSE 0 END,
     coalesce(i.content_type, ''), i.attributes::jsonb, i.metadata, i.payload

@@ -5,7 +5,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 item AS (
     SELECT u.*, clock.now,
         greatest(clock.now, coalesce(u.available_time, clock.now + u.delay_us * interval '1 microsecond')) AS ready_time
-    FROM clock, unnest($1::integer[], $2::bytea[], $3::text[], $4::text[], $5::integer[], $6::bigint[],
+    FROM clock, unnest($1::bigint[], $2::bytea[], $3::text[], $4::text[], $5::integer[], $6::bigint[],
         $7::timestamptz[], $8::integer[], $9::timestamptz[], $10::integer[], $11::text[], $12::bigint[], $13::text[])
         WITH ORDINALITY AS u (queue_id, payload, content_type, attributes, priority, delay_us,
         available_time, max_attempts, expire_time, wire_bytes, metadata, position, idempotency_key, ord)

@@ -6,7 +6,7 @@
 WITH item AS MATERIALIZED (
     SELECT s.*, nextval('queuebox.message_position') + CASE WHEN s.ordered THEN 1 ELSE 0 END AS position
     FROM (
-        SELECT u.* FROM unnest($1::integer[], $2::text[], $3::bytea[], $4::boolean[])
+        SELECT u.* FROM unnest($1::bigint[], $2::text[], $3::bytea[], $4::boolean[])
             WITH ORDINALITY AS u (queue_id, key, content_hash, ordered, ord)
         ORDER BY u.ord
     ) s

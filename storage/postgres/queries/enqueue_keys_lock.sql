@@ -5,7 +5,7 @@
 SELECT 1
 FROM (
     SELECT DISTINCT u.queue_id, u.key COLLATE "C" AS key
-    FROM unnest($1::integer[], $2::text[]) AS u (queue_id, key)
+    FROM unnest($1::bigint[], $2::text[]) AS u (queue_id, key)
     WHERE u.key <> ''
     ORDER BY 1, 2
 ) w

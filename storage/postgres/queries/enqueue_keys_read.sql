@@ -5,7 +5,7 @@
 -- Indexes: idempotency_key_pkey and the position index of each message table.
 WITH wanted AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.key COLLATE "C" AS key
-    FROM unnest($1::integer[], $2::text[]) AS u (queue_id, key)
+    FROM unnest($1::bigint[], $2::text[]) AS u (queue_id, key)
     WHERE u.key <> ''
 ),
 locked AS MATERIALIZED (

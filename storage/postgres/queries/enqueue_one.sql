@@ -11,7 +11,7 @@ FROM (
         CASE WHEN $7::timestamptz IS NULL AND $6::bigint IS NULL THEN c.now
             ELSE greatest(c.now, coalesce($7, c.now + $6 * interval '1 microsecond')) END AS ready_time
     FROM (SELECT clock_timestamp() AS now OFFSET 0) c, queuebox.queue q
-    WHERE q.queue_id = $1::integer
+    WHERE q.queue_id = $1::bigint
     OFFSET 0
 ) i
 RETURNING position, ready_time, create_time

@@ -15,7 +15,7 @@
 WITH shared AS MATERIALIZED (
     SELECT clock_timestamp() AS now, ARRAY(
         SELECT (SELECT q.max_attempts FROM queuebox.queue q WHERE q.queue_id = u.queue_id)
-        FROM unnest($1::integer[]) WITH ORDINALITY AS u (queue_id, ord)
+        FROM unnest($1::bigint[]) WITH ORDINALITY AS u (queue_id, ord)
         ORDER BY u.ord
     ) AS attempts,
     string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS keys,
@@ -36,7 +36,7 @@ item AS (
 )
 INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, expire_time, priority,
     max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload, idempotency_key)
-SELECT ($1::integer[])[coalesce(i.queue, 1)],
+SELECT ($1::bigint[])[coalesce(i.queue, 1)],
     coalesce(i.position, nextval('queuebox.message_position') + CASE WHEN i.key > 0 THEN 1 ELSE 0 END),
     i.key_id, i.ready_time, i.now, i.expire_time, coalesce(i.priority, 0),
     CASE WHEN i.max_attempts > 0 AND i.attempts IS NOT NULL THEN i.max_attempts ELSE i.attempts END,

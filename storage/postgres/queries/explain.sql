@@ -11,7 +11,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 live AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.stage, m.state, m.key_id, m.priority, m.ready_time, m.lease_end, m.cancel_requested
     FROM queuebox.message m
-    WHERE m.queue_id = $1::integer AND m.position = $2::bigint
+    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
 )
 SELECT clock.now, q.paused, l.stage, l.state, l.cancel_requested, head.position, head.state, blocked.position, ahead.count,
     q.max_in_flight, q.max_claims_per_second, slots.leased, rate_state.rate, rate_state.full_ns

@@ -12,7 +12,7 @@ BEGIN
     FOR item IN
         SELECT i.ord, i.queue_id, i.name COLLATE "C" AS name, i.ordering
         FROM json_to_recordset(current_setting('queuebox.names')::json)
-            AS i (ord integer, queue_id integer, name text, ordering boolean)
+            AS i (ord integer, queue_id bigint, name text, ordering boolean)
     LOOP
         BEGIN
             IF item.ordering THEN

@@ -11,7 +11,7 @@
 --
 -- Indexes: message_pkey, marked_order.
 WITH taken AS MATERIALIZED (
-    SELECT * FROM unnest($1::text[], $2::bigint[], $3::integer[], $4::bigint[]) AS u (xid, seq, queue_id, position)
+    SELECT * FROM unnest($1::text[], $2::bigint[], $3::bigint[], $4::bigint[]) AS u (xid, seq, queue_id, position)
 ),
 keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids

@@ -14,7 +14,7 @@ requested AS MATERIALIZED (
     SELECT u.ord, u.queue_id, u.name, k.key_id AS old,
         CASE WHEN k.key_id IS NULL THEN nextval('queuebox.ordering_key_key_id_seq') END AS new
     FROM (
-        SELECT unnest($1::integer[]) AS queue_id, unnest($2::text[]) AS name, generate_subscripts($2::text[], 1) AS ord
+        SELECT unnest($1::bigint[]) AS queue_id, unnest($2::text[]) AS name, generate_subscripts($2::text[], 1) AS ord
     ) u
     LEFT JOIN LATERAL (
         SELECT k.key_id FROM queuebox.ordering_key k

@@ -9,7 +9,7 @@ WITH due AS MATERIALIZED (
         WHEN clock_timestamp() < l.set_time + interval '1 second' THEN l.set_time + interval '1 second'
         WHEN clock_timestamp() < l.set_time + interval '12 seconds' THEN l.set_time + interval '12 seconds'
     END
-    WHERE l.queue_id = $1::integer AND l.fill_time <= clock_timestamp()
+    WHERE l.queue_id = $1::bigint AND l.fill_time <= clock_timestamp()
     RETURNING l.queue_id
 ),
 filled AS (

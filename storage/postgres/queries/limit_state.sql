@@ -13,7 +13,7 @@
 -- Indexes: queue_pkey, claim_rate_pkey, claim_slot_pkey, message_pkey, message_delayed.
 WITH q AS MATERIALIZED (
     SELECT clock_timestamp() AS now, g.paused, g.max_in_flight, g.max_claims_per_second
-    FROM queuebox.queue g WHERE g.queue_id = $1::integer
+    FROM queuebox.queue g WHERE g.queue_id = $1::bigint
 ),
 rate_state AS MATERIALIZED (
     SELECT p.rate, p.full_ns, p.slot_from

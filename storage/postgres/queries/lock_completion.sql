@@ -7,7 +7,7 @@ WITH found AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.name, NULL::integer AS ord
     FROM (
         SELECT m.key_id FROM queuebox.message m
-        WHERE m.queue_id = $1::integer AND m.position = $2::bigint AND m.key_id IS NOT NULL
+        WHERE m.queue_id = $1::bigint AND m.position = $2::bigint AND m.key_id IS NOT NULL
         LIMIT 1
     ) m CROSS JOIN LATERAL (
         SELECT k.key_id, k.queue_id, k.name FROM queuebox.ordering_key k WHERE k.key_id = m.key_id LIMIT 1
@@ -15,7 +15,7 @@ WITH found AS MATERIALIZED (
     UNION ALL
     SELECT k.key_id, u.queue_id, u.name COLLATE "C", u.ord
     FROM (
-        SELECT unnest($3::integer[]) AS queue_id, unnest($4::text[]) AS name, generate_subscripts($4::text[], 1) AS ord
+        SELECT unnest($3::bigint[]) AS queue_id, unnest($4::text[]) AS name, generate_subscripts($4::text[], 1) AS ord
     ) u
     LEFT JOIN LATERAL (
         SELECT k.key_id FROM queuebox.ordering_key k

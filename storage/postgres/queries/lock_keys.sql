@@ -12,7 +12,7 @@ WITH bound AS MATERIALIZED (
 ),
 requested AS MATERIALIZED (
     SELECT DISTINCT m.key_id
-    FROM (SELECT unnest($1::integer[]) AS queue_id, unnest($2::bigint[]) AS position) u
+    FROM (SELECT unnest($1::bigint[]) AS queue_id, unnest($2::bigint[]) AS position) u
     CROSS JOIN LATERAL (
         SELECT m.key_id FROM queuebox.message m
         WHERE m.queue_id = u.queue_id AND m.position = u.position AND m.key_id IS NOT NULL

@@ -4,7 +4,7 @@
 -- Index: ordering_key_name_key.
 WITH requested AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.name COLLATE "C" AS name
-    FROM unnest($1::integer[], $2::text[]) AS u (queue_id, name)
+    FROM unnest($1::bigint[], $2::text[]) AS u (queue_id, name)
     WHERE u.name <> ''
     ORDER BY 1, 2
 ),

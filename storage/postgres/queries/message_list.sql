@@ -20,7 +20,7 @@ FROM (
             m.worker_id, CASE WHEN m.state = 1 THEN m.lease_end END AS lease_end,
             CASE WHEN m.state = 3 AND m.outcome IN (1, 3, 5) THEN m.settle_time END AS finish_time, m.mark_result AS result
             FROM queuebox.message m
-            WHERE m.queue_id = $1::integer AND m.position < $11::bigint
+            WHERE m.queue_id = $1::bigint AND m.position < $11::bigint
         ) a
         WHERE {{filter}}
         ORDER BY a.position DESC LIMIT $12::bigint
@@ -32,7 +32,7 @@ FROM (
             c.ordering_key, c.priority, 2::smallint AS state, c.attempt, c.max_attempts, c.create_time, c.ready_time, c.expire_time,
             c.last_error, 0::smallint AS dead_reason, c.reason_code, c.worker_id, NULL::timestamptz, c.finish_time, c.result
             FROM queuebox.completed c JOIN queuebox.queue q ON q.queue_id = c.queue_id
-            WHERE c.queue_id = $1::integer AND c.position < $11::bigint
+            WHERE c.queue_id = $1::bigint AND c.position < $11::bigint
               AND c.finish_time + q.completed_retention_us * interval '1 microsecond' > clock_timestamp()
         ) a
         WHERE {{filter}}
@@ -45,7 +45,7 @@ FROM (
             d.ordering_key, d.priority, d.state, d.attempt, d.max_attempts, d.create_time, d.ready_time, d.expire_time,
             d.last_error, d.dead_reason, d.reason_code, d.worker_id, NULL::timestamptz, d.finish_time, NULL::bytea
             FROM queuebox.dead d JOIN queuebox.queue q ON q.queue_id = d.queue_id
-            WHERE d.queue_id = $1::integer AND d.position < $11::bigint
+            WHERE d.queue_id = $1::bigint AND d.position < $11::bigint
               AND CASE WHEN d.state = 5 THEN d.finish_time + q.completed_retention_us * interval '1 microsecond' > clock_timestamp()
                   ELSE q.dead_retention_us = 0 OR d.finish_time + q.dead_retention_us * interval '1 microsecond' > clock_timestamp() END
         ) a

@@ -2,14 +2,14 @@
 -- Index: completed_position.
 WITH retention AS MATERIALIZED (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention
-    FROM queuebox.queue q WHERE q.queue_id = $1::integer
+    FROM queuebox.queue q WHERE q.queue_id = $1::bigint
 ),
 page AS MATERIALIZED (
     SELECT * FROM (
         SELECT c.position, 2::smallint AS state, 0::smallint AS dead_reason, c.ordering_key, c.reason_code, c.last_error, c.worker_id,
             c.create_time, c.finish_time, c.payload_bytes
         FROM queuebox.completed c
-        WHERE c.queue_id = $1::integer AND c.position > $11::bigint AND cardinality($10::bigint[]) = 0
+        WHERE c.queue_id = $1::bigint AND c.position > $11::bigint AND cardinality($10::bigint[]) = 0
         ORDER BY c.position LIMIT $12::bigint
     ) by_range
     UNION ALL
@@ -17,7 +17,7 @@ page AS MATERIALIZED (
         SELECT c.position, 2::smallint, 0::smallint, c.ordering_key, c.reason_code, c.last_error, c.worker_id,
             c.create_time, c.finish_time, c.payload_bytes
         FROM (SELECT DISTINCT u.position FROM unnest($10::bigint[]) AS u (position)) u
-        JOIN queuebox.completed c ON c.queue_id = $1::integer AND c.position = u.position
+        JOIN queuebox.completed c ON c.queue_id = $1::bigint AND c.position = u.position
         WHERE c.position > $11::bigint
         ORDER BY c.position LIMIT $12::bigint
     ) by_position

@@ -7,14 +7,14 @@
 WITH retention AS MATERIALIZED (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention,
         q.dead_retention_us * interval '1 microsecond' AS dead_retention
-    FROM queuebox.queue q WHERE q.queue_id = $1::integer
+    FROM queuebox.queue q WHERE q.queue_id = $1::bigint
 ),
 page AS MATERIALIZED (
     SELECT * FROM (
         SELECT d.position, d.state, d.dead_reason, d.ordering_key, d.reason_code, d.last_error, d.worker_id,
             d.create_time, d.finish_time, d.payload_bytes
         FROM queuebox.dead d
-        WHERE d.queue_id = $1::integer AND d.position > $11::bigint AND cardinality($10::bigint[]) = 0
+        WHERE d.queue_id = $1::bigint AND d.position > $11::bigint AND cardinality($10::bigint[]) = 0
         ORDER BY d.position LIMIT $12::bigint
     ) by_range
     UNION ALL
@@ -22,7 +22,7 @@ page AS MATERIALIZED (
         SELECT d.position, d.state, d.dead_reason, d.ordering_key, d.reason_code, d.last_error, d.worker_id,
             d.create_time, d.finish_time, d.payload_bytes
         FROM (SELECT DISTINCT u.position FROM unnest($10::bigint[]) AS u (position)) u
-        JOIN queuebox.dead d ON d.queue_id = $1::integer AND d.position = u.position
+        JOIN queuebox.dead d ON d.queue_id = $1::bigint AND d.position = u.position
         WHERE d.position > $11::bigint
         ORDER BY d.position LIMIT $12::bigint
     ) by_position
@@ -36,7 +36,7 @@ matched AS (
 )
 SELECT m.position, m.payload_bytes, m.finish_time, m.ordering_key, true,
     EXISTS (SELECT 1 FROM queuebox.ordering_key k
-        WHERE k.queue_id = $1::integer AND k.name = m.ordering_key AND k.blocked_by = m.position)
+        WHERE k.queue_id = $1::bigint AND k.name = m.ordering_key AND k.blocked_by = m.position)
 FROM (SELECT * FROM matched ORDER BY matched.position) m
 UNION ALL
 SELECT max(p.position), 0, NULL, NULL, false, false FROM page p HAVING count(*) >= $12::bigint

@@ -9,7 +9,7 @@
 -- Indexes: message_ready, message_delayed.
 WITH RECURSIVE present (lowest, priority) AS (
     SELECT g.lowest, (SELECT m.priority FROM queuebox.message m
-        WHERE m.queue_id = $1::integer AND m.stage = 0 AND m.priority <= g.highest AND m.priority >= g.lowest
+        WHERE m.queue_id = $1::bigint AND m.stage = 0 AND m.priority <= g.highest AND m.priority >= g.lowest
         ORDER BY m.priority DESC LIMIT 1)
     FROM unnest($5::integer[], $6::integer[]) AS g (highest, lowest)
     UNION ALL

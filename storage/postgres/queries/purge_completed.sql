@@ -4,7 +4,7 @@
 WITH locked AS MATERIALIZED (
     SELECT c.queue_id, c.position, c.finish_time, c.create_time, c.idempotency_key
     FROM unnest($2::bigint[], $3::timestamptz[]) AS u (position, finish_time)
-    JOIN queuebox.completed c ON c.queue_id = $1::integer AND c.position = u.position AND c.finish_time = u.finish_time
+    JOIN queuebox.completed c ON c.queue_id = $1::bigint AND c.position = u.position AND c.finish_time = u.finish_time
     FOR UPDATE OF c SKIP LOCKED
 ),
 {{delete_dependents}}

@@ -9,7 +9,7 @@ WITH locked_keys AS MATERIALIZED (
 locked AS MATERIALIZED (
     SELECT d.queue_id, d.position, d.create_time, d.idempotency_key
     FROM unnest($2::bigint[]) AS u (position)
-    JOIN queuebox.dead d ON d.queue_id = $1::integer AND d.position = u.position
+    JOIN queuebox.dead d ON d.queue_id = $1::bigint AND d.position = u.position
     WHERE d.ordering_key IS NULL
        OR (SELECT k.blocked_by = d.position AND NOT coalesce(k.key_id = ANY ((SELECT m.ids FROM locked_keys m)::bigint[]), false)
            FROM queuebox.ordering_key k

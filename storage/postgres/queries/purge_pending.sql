@@ -8,7 +8,7 @@ WITH locked_keys AS MATERIALIZED (
 locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.create_time, m.idempotency_key
     FROM unnest($10::bigint[]) AS u (position)
-    JOIN queuebox.message m ON m.queue_id = $1::integer AND m.position = u.position
+    JOIN queuebox.message m ON m.queue_id = $1::bigint AND m.position = u.position
     CROSS JOIN LATERAL (
         SELECT m.position, m.state, 0::smallint AS dead_reason,
             (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = m.key_id) AS ordering_key,

@@ -15,7 +15,7 @@ WITH keys AS MATERIALIZED (
 locked AS MATERIALIZED (
     SELECT d.queue_id, d.position
     FROM unnest($2::bigint[]) AS u (position)
-    JOIN queuebox.dead d ON d.queue_id = $1::integer AND d.position = u.position AND d.state = 4
+    JOIN queuebox.dead d ON d.queue_id = $1::bigint AND d.position = u.position AND d.state = 4
     WHERE d.ordering_key IS NULL
        OR (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = d.queue_id AND k.name = d.ordering_key)
            = ANY ((SELECT k.ids FROM keys k)::bigint[])

@@ -5,7 +5,7 @@
 -- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.max_us, u.lease_us, m.queue_id, m.position, m.lease_end, m.lease_ms
-    FROM unnest($1::integer[], $2::bigint[], $3::uuid[], $4::bigint[], $5::bigint[])
+    FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::bigint[], $5::bigint[])
         WITH ORDINALITY AS u (queue_id, position, token, lease_us, max_us, ord)
     JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END

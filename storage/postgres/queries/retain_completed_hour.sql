@@ -6,7 +6,7 @@ WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS
 old AS MATERIALIZED (
     SELECT c.queue_id, c.position, c.token, c.idempotency_key, c.payload_bytes
     FROM queuebox.completed c
-    WHERE c.queue_id = $3::integer AND c.finish_time >= $4::timestamptz AND c.finish_time < $5::timestamptz
+    WHERE c.queue_id = $3::bigint AND c.finish_time >= $4::timestamptz AND c.finish_time < $5::timestamptz
       AND (SELECT acquired FROM lock)
     LIMIT $1::bigint
     FOR UPDATE OF c SKIP LOCKED

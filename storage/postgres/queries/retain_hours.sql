@@ -30,7 +30,7 @@ hour AS MATERIALIZED (
       AND p.relnamespace = (SELECT n.oid FROM pg_catalog.pg_namespace n WHERE n.nspname = 'queuebox')
       AND s.start IS NOT NULL
 )
-SELECT h.parent, h.name, h.start, h.until, NULL::integer AS queue_id
+SELECT h.parent, h.name, h.start, h.until, NULL::bigint AS queue_id
 FROM hour h, clock
 WHERE h.may_drop AND h.drop_time <= clock.now
 UNION ALL

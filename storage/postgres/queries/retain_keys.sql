@@ -7,7 +7,7 @@ page AS MATERIALIZED (
     SELECT c.queue_id, c.position, c.idempotency_key
     FROM queuebox.completed c
     WHERE c.finish_time >= $2::timestamptz AND c.finish_time < $3::timestamptz
-      AND (c.queue_id, c.position) > ($4::integer, $5::bigint)
+      AND (c.queue_id, c.position) > ($4::bigint, $5::bigint)
       AND (SELECT acquired FROM lock)
     ORDER BY c.queue_id, c.position
     LIMIT $1::bigint

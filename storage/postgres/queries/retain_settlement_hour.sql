@@ -6,7 +6,7 @@ WITH lock AS MATERIALIZED (SELECT pg_try_advisory_xact_lock(7420742074207423) AS
 old AS MATERIALIZED (
     SELECT s.queue_id, s.position, s.token
     FROM queuebox.settlement s
-    WHERE s.queue_id = $2::integer AND s.settle_time >= $3::timestamptz AND s.settle_time < $4::timestamptz
+    WHERE s.queue_id = $2::bigint AND s.settle_time >= $3::timestamptz AND s.settle_time < $4::timestamptz
       AND (SELECT acquired FROM lock)
     LIMIT $1::bigint
     FOR UPDATE OF s SKIP LOCKED

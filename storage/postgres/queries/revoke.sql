@@ -12,7 +12,7 @@ WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.token, m.lease_end, m.expire_time, m.attempt, m.max_attempts,
         m.cancel_requested, m.worker_id
     FROM queuebox.message m
-    WHERE m.queue_id = $1::integer AND m.position = $2::bigint
+    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
     FOR UPDATE
 ),
 -- Read the clock once per row, after the row is locked.

@@ -12,7 +12,7 @@
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.token, u.action, u.delay_us, u.error, u.reason_code, u.result,
         m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested
-    FROM unnest($1::integer[], $2::bigint[], $3::uuid[], $4::smallint[], $5::bigint[], $6::text[], $7::text[], $8::bytea[])
+    FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::smallint[], $5::bigint[], $6::text[], $7::text[], $8::bytea[])
         WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result, ord)
     JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END

@@ -4,4 +4,4 @@ SELECT s.as_of, s.ready, s.delayed, s.blocked, s.leased, s.lease_expired, s.comp
 FROM queuebox.queue q LEFT JOIN LATERAL (
     SELECT * FROM queuebox.queue_stats r WHERE r.queue_id = q.queue_id LIMIT 1
 ) s ON true
-WHERE q.queue_id = $1::integer
+WHERE q.queue_id = $1::bigint

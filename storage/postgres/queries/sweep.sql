@@ -18,12 +18,12 @@
 WITH page AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
         m.payload_bytes, m.stage, m.ready_time
-    FROM (SELECT DISTINCT u.queue_id, u.position FROM unnest($1::integer[], $2::bigint[]) AS u (queue_id, position)) u
+    FROM (SELECT DISTINCT u.queue_id, u.position FROM unnest($1::bigint[], $2::bigint[]) AS u (queue_id, position)) u
     JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
     UNION ALL
     SELECT * FROM (
         SELECT m.*
-        FROM unnest($3::integer[], $4::bigint[], $9::integer[], $10::bigint[]) AS s (from_queue, from_position, to_queue, to_position)
+        FROM unnest($3::bigint[], $4::bigint[], $9::bigint[], $10::bigint[]) AS s (from_queue, from_position, to_queue, to_position)
         CROSS JOIN LATERAL (
             SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
                 m.payload_bytes, m.stage, m.ready_time

@@ -2,4 +2,4 @@
 -- transaction must not wait while holding an ordering key lock, so callers run this before locking
 -- the key.
 -- Index: message_pkey.
-SELECT 1 FROM queuebox.message m WHERE m.queue_id = $1::integer AND m.position = $2::bigint FOR UPDATE
+SELECT 1 FROM queuebox.message m WHERE m.queue_id = $1::bigint AND m.position = $2::bigint FOR UPDATE

@@ -9,15 +9,15 @@ bits AS MATERIALIZED (
     SELECT
         (SELECT string_agg(CAST(CAST(strpos('0123456789abcdefghjkmnpqrstvwxyz', c) - 1 AS bit(5)) AS text), '' ORDER BY n)
             FROM unnest(string_to_array(substr(g.message_id, 2), NULL)) WITH ORDINALITY AS u (c, n)
-            WHERE length(g.message_id) = 27 AND left(g.message_id, 1) = 'm') AS message_bits,
+            WHERE length(g.message_id) = 32 AND left(g.message_id, 1) = 'm') AS message_bits,
         (SELECT string_agg(CAST(CAST(strpos('0123456789abcdefghjkmnpqrstvwxyz', c) - 1 AS bit(5)) AS text), '' ORDER BY n)
             FROM unnest(string_to_array(substr(g.claim_token, 2), NULL)) WITH ORDINALITY AS u (c, n)
             WHERE length(g.claim_token) = 33 AND left(g.claim_token, 1) = 't') AS token_bits
     FROM params g
 ),
 decoded AS MATERIALIZED (
-    SELECT CAST(CAST(substr(b.message_bits, 1, 32) AS bit(32)) AS integer) AS queue_id,
-        CAST(CAST(substr(b.message_bits, 33, 64) AS bit(64)) AS bigint) AS position,
+    SELECT CAST(CAST(substr(b.message_bits, 1, 56) AS bit(56)) AS bigint) AS queue_id,
+        CAST(CAST(substr(b.message_bits, 57, 64) AS bit(64)) AS bigint) AS position,
         CAST(lpad(to_hex(CAST(CAST(substr(b.token_bits, 1, 64) AS bit(64)) AS bigint)), 16, '0')
             || lpad(to_hex(CAST(CAST(substr(b.token_bits, 65, 64) AS bit(64)) AS bigint)), 16, '0') AS uuid) AS token
     FROM bits b

@@ -1,9 +1,9 @@
--- Decodes the base32 message id and claim token in params. The position is bits 32 to 95 of the id,
+-- Decodes the base32 message id and claim token in params. The position is bits 56 to 119 of the id,
 -- and the token is returned in hexadecimal. Malformed input yields no row.
 position_bits (n, v) AS (
-    SELECT 6, (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(message_id, 8, 1)) - 1) & 7 FROM params
+    SELECT 11, (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(message_id, 13, 1)) - 1) & 15 FROM params
     UNION ALL
-    SELECT n + 1, (v << 5) | (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(message_id, n + 3, 1)) - 1) FROM position_bits, params WHERE n < 18
+    SELECT n + 1, (v << 5) | (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(message_id, n + 3, 1)) - 1) FROM position_bits, params WHERE n < 23
 ),
 token_digits (n, v) AS (
     SELECT 0, ''
@@ -13,9 +13,9 @@ token_digits (n, v) AS (
     FROM token_digits, params WHERE n < 32
 ),
 decoded AS (
-    SELECT g.*, (p.v << 1) | ((instr('0123456789abcdefghjkmnpqrstvwxyz', substr(g.message_id, 21, 1)) - 1) >> 4) AS position, t.v AS token
+    SELECT g.*, p.v AS position, t.v AS token
     FROM params AS g CROSS JOIN position_bits AS p CROSS JOIN token_digits AS t
-    WHERE p.n = 18 AND t.n = 32
-      AND length(CAST(g.message_id AS BLOB)) = 27 AND g.message_id GLOB 'm*' AND g.message_id NOT GLOB '*[^0-9a-hjkmnp-tv-z]*'
+    WHERE p.n = 23 AND t.n = 32
+      AND length(CAST(g.message_id AS BLOB)) = 32 AND g.message_id GLOB 'm*' AND g.message_id NOT GLOB '*[^0-9a-hjkmnp-tv-z]*'
       AND length(CAST(g.claim_token AS BLOB)) = 33 AND g.claim_token GLOB 't*' AND g.claim_token NOT GLOB '*[^0-9a-hjkmnp-tv-z]*'
 )
