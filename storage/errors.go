@@ -16,6 +16,12 @@ var (
 	// ErrLocked wraps [ErrUnavailable]. The database is healthy, but another session, such as a
 	// client transaction (E12), held a required lock for longer than the lock timeout.
 	ErrLocked = fmt.Errorf("%w: timed out waiting for a lock", ErrUnavailable)
+	// ErrReadOnly wraps [ErrUnavailable]. The database responds but cannot commit writes, for
+	// example because it became a standby in a switchover (D15).
+	ErrReadOnly = fmt.Errorf("%w: it does not accept writes", ErrUnavailable)
+	// ErrConnectionLimit wraps [ErrUnavailable]. The database or its connection pooler refused a
+	// new connection, and no existing connection was available (D15).
+	ErrConnectionLimit = fmt.Errorf("%w: no connection is available", ErrUnavailable)
 	// ErrRefused means that the database rejected the input, for example a value that does not fit
 	// its column. Nothing changed, so the caller may split a batch and retry its parts (D8).
 	ErrRefused = errors.New("storage: refused by the database")

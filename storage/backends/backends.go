@@ -6,6 +6,8 @@
 //	postgres://user:password@host:port/database (or postgresql://)
 //	mysql://user:password@host:port/database (or mariadb://)
 //	sqlserver://user:password@host:port?database=name
+//
+// On PostgreSQL and SQL Server, the parameter schema=name selects a schema other than queuebox.
 package backends
 
 import (
@@ -72,6 +74,9 @@ func Open(ctx context.Context, storageURL string, o Options) (storage.Store, err
 }
 
 func open(ctx context.Context, storageURL string, o Options) (storage.Store, error) {
+	if o.ListenURL != "" && !strings.HasPrefix(scheme(storageURL), "postgres") {
+		return nil, fmt.Errorf("%w: only PostgreSQL uses a listen URL; remove --listen-url", ErrURL)
+	}
 	switch scheme(storageURL) {
 	case "sqlite":
 		cfg, err := sqliteConfig(storageURL, o)
@@ -246,7 +251,13 @@ func sqliteConfig(storageURL string, o Options) (sqlite.Config, error) {
 	if err != nil {
 		return sqlite.Config{}, fmt.Errorf("%w: parameters: %w", ErrURL, err)
 	}
-	for key := range query {
+	for key, values := range query {
+		if key == "schema" {
+			return sqlite.Config{}, fmt.Errorf("%w: sqlite has no schemas; give each installation its own file", ErrURL)
+		}
+		if len(values) > 1 {
+			return sqlite.Config{}, fmt.Errorf("%w: parameter %q is set more than once", ErrURL, key)
+		}
 		if key != "synchronous" {
 			return sqlite.Config{}, fmt.Errorf("%w: unknown parameter %q; sqlite supports only synchronous", ErrURL, key)
 		}

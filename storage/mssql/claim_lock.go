@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // Failure codes of sp_getapplock. A code of 0 or more means that the lock was granted.
@@ -44,7 +45,10 @@ func (e *lockError) Error() string {
 // claimSemaphores holds one semaphore per queue. A claim holds the semaphore only while it waits in
 // sp_getapplock for the lock that serializes the queue's claims. A replica therefore has at most
 // one database session waiting for each queue.
-type claimSemaphores struct{ byQueue sync.Map } // queue id (int64) -> chan struct{}
+type claimSemaphores struct {
+	schema  sqlfile.Schema
+	byQueue sync.Map // queue id (int64) -> chan struct{}
+}
 
 func (g *claimSemaphores) of(queueID int64) chan struct{} {
 	gate, _ := g.byQueue.LoadOrStore(queueID, make(chan struct{}, 1))
@@ -70,9 +74,8 @@ func (g *claimSemaphores) lock(ctx context.Context, tx sqlengine.Transaction, qu
 	}
 	defer func() { <-gate }()
 	code, err := call(ctx, tx, "sys.sp_getapplock",
-		// The lock name is scoped to the database. It fits in the 32 characters that
-		// sys.dm_tran_locks shows.
-		sql.Named("Resource", "queuebox:claim:"+strconv.FormatInt(queueID, 10)),
+		// Lock names are scoped to the database.
+		sql.Named("Resource", string(g.schema)+":claim:"+strconv.FormatInt(queueID, 10)),
 		sql.Named("LockMode", "Exclusive"),
 		sql.Named("LockOwner", "Transaction"),
 		sql.Named("LockTimeout", int32(capToDeadline(ctx, appLockTimeout).Milliseconds())))

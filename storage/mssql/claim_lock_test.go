@@ -18,7 +18,7 @@ func TestClaimLock_Parameters(t *testing.T) {
 	_, conn, s := connect(t, nil)
 	tx, err := begin(t.Context(), conn)
 	require.NoError(t, err)
-	g := new(claimSemaphores)
+	g := &claimSemaphores{schema: "queuebox"}
 	require.NoError(t, g.lock(t.Context(), tx, 7))
 	// The lock timeout is shortened to end before the context's deadline.
 	ctx, cancel := context.WithTimeout(t.Context(), 1150*time.Millisecond)
@@ -89,7 +89,7 @@ func TestClaimLock_Cancelled(t *testing.T) {
 		<-running
 		cancel()
 	}()
-	g := new(claimSemaphores)
+	g := &claimSemaphores{schema: "queuebox"}
 	require.ErrorIs(t, g.lock(ctx, tx, 7), context.Canceled)
 	require.Equal(t, 1, s.Attentions())
 	require.NoError(t, tx.Rollback(t.Context()))
@@ -128,7 +128,7 @@ func TestClaimLock_OneWaiterPerQueue(t *testing.T) {
 	require.NoError(t, err)
 	db := target.pool("")
 	defer func() { require.NoError(t, db.Close()) }()
-	g := new(claimSemaphores)
+	g := &claimSemaphores{schema: "queuebox"}
 	claim := func(queueID int64) error {
 		conn, err := db.Conn(t.Context())
 		if err != nil {

@@ -37,7 +37,7 @@ var fakeNow = time.Date(2031, 2, 3, 4, 5, 6, 789123000, time.UTC)
 func openScripted(t *testing.T, responses map[string]func(r faketds.Request) faketds.Response) (*sqlengine.Store, *exchange) {
 	t.Helper()
 	x := &exchange{names: map[string]string{}, responses: responses, last: map[string]faketds.Request{}}
-	rendered, err := engine(Config{}).Render()
+	rendered, err := engine(Config{}, "queuebox").Render()
 	require.NoError(t, err)
 	for _, name := range slices.Sorted(maps.Keys(rendered)) {
 		x.names[settings+rendered[name]] = name

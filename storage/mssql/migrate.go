@@ -44,7 +44,7 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 func migrate(ctx context.Context, t target) (from, to int64, err error) {
 	db := t.pool(migrateSession)
 	defer func() { err = errors.Join(err, db.Close()) }()
-	files, err := fs.Sub(migrationFiles, "migrations")
+	files, err := fs.Sub(t.schema.FS(migrationFiles), "migrations")
 	if err != nil {
 		return 0, 0, err
 	}
@@ -55,14 +55,14 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 		return 0, 0, err
 	}
 	defer func() { _ = conn.Close() }()
-	if err := lockMigration(ctx, conn); err != nil {
+	if err := t.lockMigration(ctx, conn); err != nil {
 		return 0, 0, err
 	}
-	defer unlockMigration(ctx, conn)
-	if from, err = prepare(ctx, conn); err != nil {
+	defer t.unlockMigration(ctx, conn)
+	if from, err = t.prepare(ctx, conn); err != nil {
 		return 0, 0, err
 	}
-	p, err := goose.NewProvider(goose.DialectMSSQL, db, files, goose.WithTableName(versionTable),
+	p, err := goose.NewProvider(goose.DialectMSSQL, db, files, goose.WithTableName(t.schema.Rewrite(versionTable)),
 		goose.WithLogger(goose.NopLogger()), goose.WithDisableGlobalRegistry(true))
 	if err != nil {
 		return 0, 0, err
@@ -75,14 +75,14 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 
 // migrationLock names the application lock that serializes Migrate. It is session-scoped because it
 // spans several transactions.
-const migrationLock = "queuebox:migrate"
+func (t target) migrationLock() string { return string(t.schema) + ":migrate" }
 
 // lockMigration acquires migrationLock. It uses repeated short waits, because a waiting session
 // occupies a SQL Server worker thread.
-func lockMigration(ctx context.Context, conn *sql.Conn) error {
+func (t target) lockMigration(ctx context.Context, conn *sql.Conn) error {
 	for {
 		code, err := call(ctx, conn, "sys.sp_getapplock",
-			sql.Named("Resource", migrationLock), sql.Named("LockMode", "Exclusive"),
+			sql.Named("Resource", t.migrationLock()), sql.Named("LockMode", "Exclusive"),
 			sql.Named("LockOwner", "Session"), sql.Named("LockTimeout", int32(appLockTimeout.Milliseconds())))
 		if err == nil && code < lockBusy {
 			err = &lockError{procedure: "sp_getapplock", code: code}
@@ -99,43 +99,43 @@ func lockMigration(ctx context.Context, conn *sql.Conn) error {
 
 // unlockMigration releases migrationLock. On failure it closes the connection, which would
 // otherwise keep the lock while idle in the pool.
-func unlockMigration(ctx context.Context, conn *sql.Conn) {
+func (t target) unlockMigration(ctx context.Context, conn *sql.Conn) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), connectTimeout)
 	defer cancel()
-	code, err := call(ctx, conn, "sys.sp_releaseapplock", sql.Named("Resource", migrationLock), sql.Named("LockOwner", "Session"))
+	code, err := call(ctx, conn, "sys.sp_releaseapplock", sql.Named("Resource", t.migrationLock()), sql.Named("LockOwner", "Session"))
 	if err != nil || code < 0 {
 		sqlengine.Discard(conn)
 	}
 }
 
-// prepare creates the queuebox schema if needed and returns its version. It rejects a schema that
+// prepare creates the schema if needed and returns its version. It rejects a schema that
 // is newer than this build or belongs to another program.
-func prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
+func (t target) prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
 	var schema, ours, others int
-	err = queryRow(ctx, conn, `
+	err = queryRow(ctx, conn, t.schema.Rewrite(`
 		SELECT CASE WHEN SCHEMA_ID(N'queuebox') IS NULL THEN 0 ELSE 1 END AS present,
 		    COALESCE(SUM(CASE WHEN o.name = N'goose_db_version' THEN 1 ELSE 0 END), 0) AS ours,
 		    COALESCE(SUM(CASE WHEN o.name = N'goose_db_version' THEN 0 ELSE 1 END), 0) AS others
 		FROM sys.objects AS o
-		WHERE o.schema_id = SCHEMA_ID(N'queuebox') AND o.type IN ('U', 'V', 'P', 'FN', 'SN')`, &schema, &ours, &others)
+		WHERE o.schema_id = SCHEMA_ID(N'queuebox') AND o.type IN ('U', 'V', 'P', 'FN', 'SN')`), &schema, &ours, &others)
 	if err != nil {
 		return 0, fmt.Errorf("inspect schema: %w", err)
 	}
 	switch {
 	case schema == 0:
 		// CREATE SCHEMA must be the first statement in its batch.
-		if _, err := conn.ExecContext(ctx, "CREATE SCHEMA queuebox"); err != nil {
+		if _, err := conn.ExecContext(ctx, t.schema.Rewrite("CREATE SCHEMA queuebox")); err != nil {
 			return 0, fmt.Errorf("create schema: %w", err)
 		}
 	case ours > 0:
-		if version, err = readVersion(ctx, conn); err != nil {
+		if version, err = t.readVersion(ctx, conn); err != nil {
 			return 0, fmt.Errorf("read version: %w", err)
 		}
 		if version > schemaVersion {
 			return 0, core.CheckSchema(version, schemaVersion)
 		}
 	case others > 0:
-		return 0, fmt.Errorf("%w: schema queuebox contains objects from another program; use a different database", storage.ErrSchema)
+		return 0, fmt.Errorf("%w: schema %s contains objects from another program; select a different one with schema=NAME in the URL", storage.ErrSchema, t.schema)
 	}
 	return version, nil
 }

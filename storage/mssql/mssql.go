@@ -9,6 +9,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 //go:embed queries
@@ -75,10 +76,10 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 			c.log().WarnContext(ctx, "the database is not Microsoft SQL Server; QueueBox's guarantees, "+
 				"including exclusive claims, are unverified on it", "version", found.version)
 		}
-		s, err := sqlengine.New(db, engine(c), sqlengine.Options{
+		s, err := sqlengine.New(db, engine(c, t.schema), sqlengine.Options{
 			Capabilities:  storage.Capabilities{Durability: res.durability, Version: found.product},
 			Schema:        schemaVersion,
-			SchemaVersion: readVersion,
+			SchemaVersion: t.readVersion,
 		}, c.log())
 		if err != nil {
 			return nil, err
@@ -94,15 +95,15 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 
 // engine returns the statements and database-specific functions that sqlengine needs to implement
 // the store.
-func engine(c Config) *sqlengine.Engine {
+func engine(c Config, schema sqlfile.Schema) *sqlengine.Engine {
 	return &sqlengine.Engine{
 		Name:       "mssql",
-		Queries:    queries,
+		Queries:    schema.FS(queries),
 		Now:        cmp.Or(c.ClockExpr, clockExpr),
 		Compile:    compile,
 		Begin:      begin,
 		CountByRow: true,
-		ClaimLock:  new(claimSemaphores).lock,
+		ClaimLock:  (&claimSemaphores{schema: schema}).lock,
 		Insert:     insert,
 		Values:     values{},
 		Errors:     classifier{},
@@ -110,12 +111,12 @@ func engine(c Config) *sqlengine.Engine {
 }
 
 // readVersion returns the schema version, or storage.ErrNoSchema.
-func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err error) {
+func (t target) readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err error) {
 	text, err := checks.ReadFile("checks/schema.sql")
 	if err != nil {
 		return 0, err
 	}
-	err = queryRow(ctx, q, string(text), &version)
+	err = queryRow(ctx, q, t.schema.Rewrite(string(text)), &version)
 	if errorNumber(err) == errNoTable {
 		return 0, storage.ErrNoSchema
 	}

@@ -8,10 +8,15 @@ import (
 	"strings"
 
 	"github.com/microsoft/go-mssqldb/msdsn"
+
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // target holds the connection settings parsed from a database URL.
-type target struct{ config msdsn.Config }
+type target struct {
+	config msdsn.Config
+	schema sqlfile.Schema
+}
 
 // errURL reports a malformed URL. It omits the URL and the parser's error, which could contain a
 // password.
@@ -23,7 +28,7 @@ var errURL = errors.New("mssql: invalid URL: want sqlserver://user:password@host
 var parameters = []string{
 	msdsn.Database, msdsn.Encrypt, msdsn.TrustServerCertificate, msdsn.Certificate, msdsn.ServerCertificate,
 	msdsn.HostNameInCertificate, msdsn.TLSMin, msdsn.AppName, msdsn.KeepAlive, msdsn.PacketSize, msdsn.WorkstationID,
-	msdsn.MultiSubnetFailover, msdsn.FailoverPartner, msdsn.FailOverPort,
+	msdsn.MultiSubnetFailover, msdsn.FailoverPartner, msdsn.FailOverPort, "schema",
 }
 
 // CheckURL validates a URL without connecting. The error never contains credentials.
@@ -80,5 +85,14 @@ func parseURL(raw string) (target, error) {
 		return target{}, errors.New("mssql: the URL sets a certificate option, but verification is off; add encrypt=true " +
 			"and remove trustservercertificate")
 	}
-	return target{config: config}, nil
+	if config.FailOverPort != 0 && config.FailOverPartner == "" {
+		return target{}, errors.New("mssql: URL parameter failoverport requires failoverpartner")
+	}
+	schema := sqlfile.DefaultSchema
+	if name, ok := config.Parameters["schema"]; ok {
+		if schema, err = sqlfile.ParseSchema(name); err != nil {
+			return target{}, fmt.Errorf("mssql: %w", err)
+		}
+	}
+	return target{config: config, schema: schema}, nil
 }

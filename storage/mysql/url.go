@@ -47,6 +47,9 @@ func parseURL(raw string) (target, error) {
 		return target{}, errURL
 	}
 	for name, values := range q {
+		if name == "schema" {
+			return target{}, errors.New("mysql: URL parameter schema is not supported; give each installation its own database: mysql://user:password@host:port/database")
+		}
 		if !slices.Contains(parameters, name) {
 			return target{}, fmt.Errorf("mysql: unknown URL parameter %q; supported parameters are %s", name, strings.Join(parameters, ", "))
 		}

@@ -12,7 +12,7 @@ const SessionSettings = sessionSettings
 
 // Statements returns the rendered statements by name.
 func Statements() (map[string]string, error) {
-	s, err := loadStatements("")
+	s, err := loadStatements("queuebox", "")
 	return map[string]string{
 		"ingest_scan": s.client.ingestScan, "ingest_unkeyed": s.client.ingestUnkeyed, "ingest_lock": s.client.ingestLock, "ingest_keyed": s.client.ingestKeyed,
 		"ingest_reject": s.client.ingestReject, "mark_scan": s.client.markScan, "mark_lock": s.client.markLock, "finish": s.client.finish,

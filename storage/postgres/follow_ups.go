@@ -83,7 +83,7 @@ func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storag
 	}
 	ids, names := followUps.columns()
 	return append(
-		append(blockKeyDeletionOnRetry(wait), setLockTimeout(wait)...),
+		append(s.blockKeyDeletionOnRetry(wait), setLockTimeout(wait)...),
 		step{sql: s.sql.keyCreate, args: []any{ids, names}},
 		step{sql: s.sql.lockCompletion, args: []any{ref.QueueID, ref.Position, ids, names}},
 	)

@@ -134,7 +134,7 @@ func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
 		p.deferKeys(batch)
 		return err
 	}
-	s.log.ErrorContext(ctx, "cannot ingest a row of queuebox.incoming; it is marked as refused, so inspect and delete it",
+	s.log.ErrorContext(ctx, "cannot ingest a row of the incoming table; it is marked as refused, so inspect and delete it",
 		"xid", batch[0].xid, "seq", batch[0].seq, "queue_id", batch[0].queueID, "error", err)
 	p.out.Refused++
 	return nil

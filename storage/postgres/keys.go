@@ -75,21 +75,16 @@ func lockRefs(lock string, refs []storage.Ref, wait storage.LockWait) step {
 func (s *Store) lockOrCreateKeys(keys namedKeys, wait storage.LockWait) []step {
 	ids, names := keys.columns()
 	return append(
-		blockKeyDeletionOnRetry(wait),
+		s.blockKeyDeletionOnRetry(wait),
 		step{sql: s.sql.keyCreate, args: []any{ids, names}, retryOnly: true},
 		step{sql: s.sql.keyCreateAndLock, args: []any{ids, names, lockTimeoutArg(wait)}},
 	)
 }
 
-// blockKeyDeletion stops SweepKeys from deleting ordering keys until the transaction ends. The
-// transaction can then create all missing keys before it locks any; interleaving the two could
-// deadlock (D12).
-const blockKeyDeletion = "SELECT pg_advisory_xact_lock_shared(7420742074207424)"
-
-// blockKeyDeletionOnRetry returns steps that run blockKeyDeletion only when the transaction is
-// retried.
-func blockKeyDeletionOnRetry(wait storage.LockWait) []step {
-	steps := append(setLockTimeout(wait), step{sql: blockKeyDeletion})
+// blockKeyDeletionOnRetry returns steps that run block_key_deletion.sql only when the transaction
+// is retried.
+func (s *Store) blockKeyDeletionOnRetry(wait storage.LockWait) []step {
+	steps := append(setLockTimeout(wait), step{sql: s.sql.blockKeyDeletion})
 	for i := range steps {
 		steps[i].retryOnly = true
 	}

@@ -16,7 +16,6 @@ import (
 )
 
 const (
-	channel = "queuebox"
 	// clientTxPayload is the notification that client transactions send (E12).
 	clientTxPayload = "client_tx"
 	// maxNotify keeps a NOTIFY payload below PostgreSQL's limit of 8000 bytes.
@@ -133,7 +132,8 @@ func parseQueueReady(entry string) (storage.QueueReady, bool) {
 	return q, true
 }
 
-// Listen implements storage.Notifier. It uses a dedicated connection.
+// Listen implements storage.Notifier. It uses a dedicated connection. The channel has the same name
+// as the schema.
 func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up func(bool)) error {
 	if s.listen == nil {
 		return fmt.Errorf("postgres: listen: %w: LISTEN does not work through a transaction-mode pooler; set --listen-url to a direct address", storage.ErrNotSupported)
@@ -186,7 +186,7 @@ func (s *Store) listenOnce(ctx context.Context, onNotice func(storage.Notice), u
 		defer cancel()
 		_ = conn.Close(ctx)
 	}()
-	if _, err := conn.Exec(ctx, "LISTEN "+channel); err != nil {
+	if _, err := conn.Exec(ctx, "LISTEN "+string(s.schema)); err != nil {
 		return false, err
 	}
 	up(true)

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 const (
@@ -55,7 +57,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 		return classify("maintain", err, false)
 	}
 	defer conn.Release()
-	err = createPartitions(ctx, conn.Conn(), s.sql.partitions, partitionsAheadServe, s.log, func() {
+	err = createPartitions(ctx, conn.Conn(), s.schema, s.sql.partitions, partitionsAheadServe, s.log, func() {
 		s.denied.Do(func() { warnDenied(ctx, s.log) })
 	})
 	return classify("maintain: partitions", err, true)
@@ -68,7 +70,7 @@ func warnDenied(ctx context.Context, log *slog.Logger) {
 
 // createPartitions creates the missing partitions for the next hours. If the role lacks the
 // privilege, it runs the denied callback and returns nil, and rows go to the default partition.
-func createPartitions(ctx context.Context, conn *pgx.Conn, list string, ahead int32, log *slog.Logger, denied func()) error {
+func createPartitions(ctx context.Context, conn *pgx.Conn, schema sqlfile.Schema, list string, ahead int32, log *slog.Logger, denied func()) error {
 	for _, table := range partitionedTables() {
 		rows, err := conn.Query(ctx, list, ahead, table)
 		if err != nil {
@@ -85,7 +87,7 @@ func createPartitions(ctx context.Context, conn *pgx.Conn, list string, ahead in
 			return err
 		}
 		for _, p := range missing {
-			err := createPartition(ctx, conn, table, p.name, p.from, p.to)
+			err := createPartition(ctx, conn, schema, table, p.name, p.from, p.to)
 			switch code(err) {
 			case codeInsufficientPrivilege:
 				denied()
@@ -106,9 +108,9 @@ func createPartitions(ctx context.Context, conn *pgx.Conn, list string, ahead in
 
 // createPartition creates a table and attaches it in one transaction. Attaching blocks only the
 // default partition, whereas CREATE TABLE ... PARTITION OF would block all writers.
-func createPartition(ctx context.Context, conn *pgx.Conn, table, name string, from, to time.Time) error {
-	full := pgx.Identifier{"queuebox", name}.Sanitize()
-	parent := pgx.Identifier{"queuebox", table}.Sanitize()
+func createPartition(ctx context.Context, conn *pgx.Conn, schema sqlfile.Schema, table, name string, from, to time.Time) error {
+	full := pgx.Identifier{string(schema), name}.Sanitize()
+	parent := pgx.Identifier{string(schema), table}.Sanitize()
 	const stamp = "2006-01-02 15:04:05+00"
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 	if err != nil {
@@ -118,7 +120,7 @@ func createPartition(ctx context.Context, conn *pgx.Conn, table, name string, fr
 	for _, sql := range []string{
 		"SET LOCAL lock_timeout = '100ms'",
 		// Serialize replicas to avoid catalog conflicts.
-		"SELECT pg_advisory_xact_lock(7420742074207422)",
+		schema.Rewrite("SELECT pg_advisory_xact_lock(7420742074207422)"),
 		fmt.Sprintf("CREATE TABLE %s (LIKE %s INCLUDING ALL)", full, parent),
 		fmt.Sprintf("ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM ('%s') TO ('%s')",
 			parent, full, from.UTC().Format(stamp), to.UTC().Format(stamp)),

@@ -22,8 +22,8 @@ const schemaVersion = 1
 // versionTable records the migrations that goose has applied.
 const versionTable = "queuebox.goose_db_version"
 
-// migrateLock is the advisory lock that serializes migrations. Its value is arbitrary.
-const migrateLock = 7420742074207420
+// migrateLock takes the advisory lock that serializes migrations.
+const migrateLock = "SELECT pg_advisory_xact_lock(7420742074207420)"
 
 // partitionsAheadMigrate is how many hours ahead Migrate creates partitions. Replicas without DDL
 // privileges rely on them.
@@ -45,12 +45,12 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 		return 0, 0, classify("migrate: connect", err, false)
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
-	queries, err := loadStatements("")
+	queries, err := loadStatements(t.schema, "")
 	if err != nil {
 		return 0, 0, err
 	}
 	log := loggerOf(c)
-	if err := createPartitions(ctx, conn, queries.partitions, partitionsAheadMigrate, log, func() { warnDenied(ctx, log) }); err != nil {
+	if err := createPartitions(ctx, conn, t.schema, queries.partitions, partitionsAheadMigrate, log, func() { warnDenied(ctx, log) }); err != nil {
 		return 0, 0, classify("migrate: create partitions", err, false)
 	}
 	return from, to, nil
@@ -76,25 +76,25 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 		return 0, 0, err
 	}
 	defer func() { _ = lock.Rollback() }()
-	if _, err := lock.ExecContext(ctx, "SELECT pg_advisory_xact_lock($1)", int64(migrateLock)); err != nil {
+	if _, err := lock.ExecContext(ctx, t.schema.Rewrite(migrateLock)); err != nil {
 		return 0, 0, fmt.Errorf("acquire migration lock: %w", err)
 	}
 	var exists bool
-	if err := db.QueryRowContext(ctx, "SELECT to_regnamespace('queuebox') IS NOT NULL").Scan(&exists); err != nil {
+	if err := db.QueryRowContext(ctx, t.schema.Rewrite("SELECT to_regnamespace('queuebox') IS NOT NULL")).Scan(&exists); err != nil {
 		return 0, 0, err
 	}
 	if !exists {
 		// IF NOT EXISTS would require the CREATE privilege even if the schema exists.
-		if _, err := db.ExecContext(ctx, "CREATE SCHEMA queuebox"); err != nil {
+		if _, err := db.ExecContext(ctx, t.schema.Rewrite("CREATE SCHEMA queuebox")); err != nil {
 			return 0, 0, fmt.Errorf("create schema: %w", err)
 		}
 	}
-	files, err := fs.Sub(migrationFiles, "migrations")
+	files, err := fs.Sub(t.schema.FS(migrationFiles), "migrations")
 	if err != nil {
 		return 0, 0, err
 	}
 	p, err := goose.NewProvider(goose.DialectPostgres, db, files,
-		goose.WithTableName(versionTable), goose.WithLogger(goose.NopLogger()), goose.WithDisableGlobalRegistry(true))
+		goose.WithTableName(t.schema.Rewrite(versionTable)), goose.WithLogger(goose.NopLogger()), goose.WithDisableGlobalRegistry(true))
 	if err != nil {
 		return 0, 0, err
 	}

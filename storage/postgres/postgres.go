@@ -19,6 +19,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // Config configures Open and Migrate.
@@ -50,6 +51,7 @@ const (
 // Store implements [storage.Store] on PostgreSQL.
 type Store struct {
 	pool   *pgxpool.Pool
+	schema sqlfile.Schema
 	sql    statements
 	pooled bool
 	listen *pgx.ConnConfig // nil if LISTEN is unavailable
@@ -116,7 +118,7 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		pooled: t.pooled, log: loggerOf(c),
+		schema: t.schema, pooled: t.pooled, log: loggerOf(c),
 		incomingCursor: newXIDCursor(), markedCursor: newXIDCursor(),
 		emptyMessages: newEmptyRanges(), emptyKeys: newEmptyRanges(), slowKeyLookup: slowKeyLookup,
 	}
@@ -124,13 +126,16 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 	// Settlements and renewals can therefore find many rows locked for a moment, so allow retries
 	// even for batched requests.
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 2, MinRetryRows: 5, Retries: 8, BatchedRetries: 3})
-	if s.sql, err = loadStatements(c.TestClock); err != nil {
+	if s.sql, err = loadStatements(t.schema, c.TestClock); err != nil {
 		return nil, err
 	}
 	listen := t
 	if c.ListenURL != "" {
 		if listen, err = parseURL(c.ListenURL); err != nil {
 			return nil, fmt.Errorf("listen URL: %w", err)
+		}
+		if listen.schema != sqlfile.DefaultSchema && listen.schema != t.schema {
+			return nil, fmt.Errorf("postgres: the listen URL has schema=%s, but the storage URL selects %s; set the schema in the storage URL", listen.schema, t.schema)
 		}
 	}
 	if !listen.pooled {

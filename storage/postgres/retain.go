@@ -137,13 +137,13 @@ func (r *retention) drop(ctx context.Context, h expiredPartition) error {
 			return err
 		}
 	}
-	table := pgx.Identifier{"queuebox", h.name}.Sanitize()
+	table := pgx.Identifier{string(r.store.schema), h.name}.Sanitize()
 	var acquired bool
 	err := r.store.transact(ctx, "retain: drop",
 		[]step{
 			// A waiting DROP blocks all completions, so keep the timeout short.
 			{sql: "SELECT set_config('lock_timeout', '50ms', true)"},
-			{sql: tryRetentionLock, scan: scanOne(func(rows pgx.Rows) error { return rows.Scan(&acquired) })},
+			{sql: r.store.schema.Rewrite(tryRetentionLock), scan: scanOne(func(rows pgx.Rows) error { return rows.Scan(&acquired) })},
 		},
 		func() ([]step, bool) { return []step{{sql: "DROP TABLE " + table}}, acquired },
 	)

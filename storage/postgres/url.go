@@ -1,9 +1,12 @@
 package postgres
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"net/url"
+	"regexp"
 	"strings"
 	"time"
 
@@ -11,6 +14,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // connectTimeout is the default for the URL's connect_timeout.
@@ -19,6 +24,7 @@ const connectTimeout = 5 * time.Second
 // target is a parsed URL.
 type target struct {
 	config *pgxpool.Config
+	schema sqlfile.Schema
 	// pooled is set behind a transaction-mode pooler, which rules out prepared statements, session
 	// settings and LISTEN.
 	pooled bool
@@ -34,34 +40,35 @@ func CheckURL(raw string) error {
 	return err
 }
 
-// parseURL extracts the pooler parameter and passes the rest of the URL to pgx.
+// parseURL extracts the schema and pooler parameters and passes the rest of the URL to pgx.
 func parseURL(raw string) (target, error) {
 	u, err := url.Parse(raw)
 	if err != nil || (u.Scheme != "postgres" && u.Scheme != "postgresql") {
 		return target{}, errURL
 	}
-	var t target
-	q := u.Query()
-	if q.Has("pooler") {
-		switch mode := q.Get("pooler"); mode {
-		case "transaction":
-			t.pooled = true
-		case "session", "none":
-		default:
-			return target{}, fmt.Errorf("postgres: pooler=%q in the URL: want transaction, session or none", mode)
-		}
-		// Edit the raw query, because re-encoding could change the other parameters.
-		var kept []string
-		for part := range strings.SplitSeq(u.RawQuery, "&") {
-			if !strings.HasPrefix(part, "pooler=") {
-				kept = append(kept, part)
-			}
-		}
-		u.RawQuery = strings.Join(kept, "&")
-	}
 	c, err := pgxpool.ParseConfig(u.String())
 	if err != nil {
 		return target{}, errURL
+	}
+	t := target{schema: sqlfile.DefaultSchema}
+	// pgx sends the parameters that it does not know to PostgreSQL as settings.
+	settings := c.ConnConfig.RuntimeParams
+	if name, ok := settings["schema"]; ok {
+		if t.schema, err = sqlfile.ParseSchema(name); err != nil {
+			return target{}, fmt.Errorf("postgres: %w", err)
+		}
+	}
+	switch mode := settings["pooler"]; mode {
+	case "transaction":
+		t.pooled = true
+	case "", "session", "none":
+	default:
+		return target{}, fmt.Errorf("postgres: pooler=%q in the URL: want transaction, session or none", mode)
+	}
+	delete(settings, "schema")
+	delete(settings, "pooler")
+	if err := cmp.Or(checkParameters(u.Query()), checkSettings(settings, t.schema)); err != nil {
+		return target{}, fmt.Errorf("postgres: %w", err)
 	}
 	if c.ConnConfig.ConnectTimeout == 0 {
 		c.ConnConfig.ConnectTimeout = connectTimeout
@@ -79,6 +86,46 @@ func parseURL(raw string) (target, error) {
 	}
 	t.config = c
 	return t, nil
+}
+
+// checkParameters rejects the driver parameters that would have no effect.
+func checkParameters(query url.Values) error {
+	for name, values := range query {
+		if len(values) > 1 {
+			return fmt.Errorf("URL parameter %q is set more than once", name)
+		}
+		switch name {
+		case "pool_max_conns":
+			return errors.New("URL parameter pool_max_conns is not supported; use --max-conns")
+		case "pool_ping_timeout", "default_query_exec_mode", "statement_cache_capacity", "description_cache_capacity":
+			return fmt.Errorf("QueueBox chooses %s itself; remove it from the URL", name)
+		case "target_session_attrs":
+			if values[0] != "read-write" && values[0] != "primary" {
+				return fmt.Errorf("target_session_attrs=%s can select a server that does not accept writes; remove it from the URL", values[0])
+			}
+		}
+	}
+	return nil
+}
+
+// optionSetting matches "-c name=value" and "--name=value" in the options parameter.
+var optionSetting = regexp.MustCompile(`(?:-c|--)[\s+]*([\w.-]+)=(\S*)`)
+
+// checkSettings rejects the PostgreSQL settings that would have no effect.
+func checkSettings(settings map[string]string, schema sqlfile.Schema) error {
+	all := maps.Clone(settings)
+	for _, option := range optionSetting.FindAllStringSubmatch(settings["options"], -1) {
+		all[strings.ReplaceAll(option[1], "-", "_")] = option[2]
+	}
+	for name, value := range all {
+		switch name = strings.ToLower(name); {
+		case (name == "search_path" || name == "currentschema") && value != string(schema):
+			return fmt.Errorf("%s=%s does not select QueueBox's schema; remove it from the URL or PGOPTIONS, and add schema=NAME to the URL", name, value)
+		case strings.Contains(sessionSettings, "set_config('"+name+"'"):
+			return fmt.Errorf("QueueBox sets %s itself; remove it from the URL or PGOPTIONS", name)
+		}
+	}
+	return nil
 }
 
 // connConfig returns the configuration for a connection outside the pool.

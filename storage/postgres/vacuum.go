@@ -193,7 +193,7 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		})
 		s.updateBackoff(ctx, v, t, ineffective, now())
 		done = append(done, t.name)
-		s.log.DebugContext(ctx, "vacuumed", "table", "queuebox."+t.name, "dead", t.dead, "live", t.live, "took", took, "ineffective", ineffective)
+		s.log.DebugContext(ctx, "vacuumed", "table", string(s.schema)+"."+t.name, "dead", t.dead, "live", t.live, "took", took, "ineffective", ineffective)
 	}
 	return done, nil
 }
@@ -225,7 +225,7 @@ func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t tableStats, n
 		return
 	}
 	v.warned = now
-	attributes := []any{"table", "queuebox." + t.name, "dead", t.dead, "sees_all_sessions", t.seesAll}
+	attributes := []any{"table", string(s.schema) + "." + t.name, "dead", t.dead, "sees_all_sessions", t.seesAll}
 	if t.snapshotAge > 0 {
 		attributes = append(attributes, "oldest_transaction", seconds(t.snapshotAge).Round(time.Second))
 	}
@@ -245,6 +245,6 @@ func (s *Store) vacuumTable(ctx context.Context, name string) error {
 		return classify("vacuum", err, false)
 	}
 	defer conn.Release()
-	_, err = conn.Exec(ctx, "VACUUM (SKIP_LOCKED, TRUNCATE FALSE) "+pgx.Identifier{"queuebox", name}.Sanitize(), pgx.QueryExecModeExec)
+	_, err = conn.Exec(ctx, "VACUUM (SKIP_LOCKED, TRUNCATE FALSE) "+pgx.Identifier{string(s.schema), name}.Sanitize(), pgx.QueryExecModeExec)
 	return classify("vacuum", err, true)
 }
