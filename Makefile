@@ -46,7 +46,8 @@ test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.
 # The first command runs the two tests that do not work well under the race detector.
 test-all: ## Run all tests with the race detector on every installed engine. Needs a C compiler.
 	code=0; $(GO) test -count=1 -run 'Memory|OtherPlatforms' ./bench/cost ./test/deps || code=1; \
-		$(WITH) scripts/test $(RACE) -timeout=40m -skip 'TestMemoryOfWaiters|OtherPlatforms' $(TESTFLAGS) && exit $$code
+		$(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
+			-skip 'TestMemoryOfWaiters|OtherPlatforms' $(TESTFLAGS) && exit $$code
 
 torture: ## Run random load with server crashes for DURATION (10m) on each engine.
 	$(WITH) $(GO) test -count=1 -timeout=0 -v -run TestStress ./test/stress -stress=$(DURATION)

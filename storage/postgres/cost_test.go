@@ -105,6 +105,8 @@ func TestStatementsPerOperation(t *testing.T) {
 func TestClaimsAndRenewalsStayHOT(t *testing.T) {
 	const rows = 2000
 	d := newDatabase(t, false)
+	// Renewals reuse the space of pruned row versions. An autovacuum snapshot would prevent pruning.
+	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
 	q := queue(t, d.store, "hot")
 	for range rows / 500 {
 		// The table's fillfactor was tuned for this payload size.
