@@ -46,6 +46,7 @@ test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.
 # The first command runs the two tests that do not work well under the race detector.
 test-all: ## Run all tests with the race detector on every installed engine. Needs a C compiler.
 	code=0; $(GO) test -count=1 -run 'Memory|OtherPlatforms' ./bench/cost ./test/deps || code=1; \
+		$(if $(WITH),scripts/test-versions $(TESTFLAGS) || code=1;) \
 		$(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
 			-skip 'TestMemoryOfWaiters|OtherPlatforms' $(TESTFLAGS) && exit $$code
 

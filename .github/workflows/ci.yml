@@ -25,7 +25,8 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
-      - run: sudo .ci/run packages
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo env "PATH=$PATH" .ci/run packages
       - run: .ci/run
 
   # What a new contributor runs: no root, no database server, no C compiler.
