@@ -204,3 +204,32 @@ func jsonColumnTypes(f file, _ want, _ dbSchema) []string {
 	}
 	return found
 }
+
+// listTextCollated requires COLLATE on a text column of a JSON list inside CASE, COALESCE or a
+// concatenation. The column has the database's collation, which conflicts with that of the table
+// columns (error 451; see "Collation precedence" in the SQL Server manual).
+func listTextCollated(f file, _ want, _ dbSchema) []string {
+	text := map[string]bool{}
+	for _, j := range all[*ast.OpenJsonTableReference](f.tree.statements) {
+		for _, item := range j.SchemaDeclarationItems {
+			if c := item.ColumnDefinition; j.Alias != nil && strings.Contains(f.tree.source(c.DataType), "char") {
+				text[j.Alias.Value+"."+c.ColumnIdentifier.Value] = true
+			}
+		}
+	}
+	var found []string
+	for _, e := range all[ast.ScalarExpression](f.tree.statements) {
+		switch e.(type) {
+		case *ast.SearchedCaseExpression, *ast.SimpleCaseExpression, *ast.CoalesceExpression, *ast.BinaryExpression:
+			walk(e, func(node any) bool {
+				if c, ok := node.(*ast.ColumnReferenceExpression); ok && text[f.tree.source(c)] {
+					found = append(found, f.tree.source(c)+" needs COLLATE Latin1_General_100_BIN2")
+				}
+				// Inside an expression, the parser accepts COLLATE after a CAST but not after a column.
+				cast, ok := node.(*ast.CastCall)
+				return !ok || cast.Collation == nil
+			})
+		}
+	}
+	return found
+}

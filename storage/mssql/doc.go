@@ -22,6 +22,9 @@
 // A write ends with SELECT @@ROWCOUNT AS changed; protocol row counts are ignored. Always read
 // results to the end: closing them early cancels the statement and aborts the transaction.
 //
+// Every table in a join or correlated subquery has the hints FORCESEEK and INDEX. Without them, SQL
+// Server may scan a nearly empty table and wait for locks on unrelated rows.
+//
 // The clock is cast to datetime2(6) so that it rounds like stored times. It is constant within a
 // statement, so a lock that may block must be acquired in an earlier statement than the lease check
 // (S13).

@@ -385,6 +385,30 @@ func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 	require.Equal(t, []any{5.0, base64.StdEncoding.EncodeToString([]byte("ä "))}, []any{row[7], row[13]})
 }
 
+// If enqueue_keys misses the head of an ordering key, the insert violates the index message_head.
+// Enqueue must retry and park the new message.
+func TestO1_EnqueueRetriesSecondHead(t *testing.T) {
+	reads := 0
+	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
+		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts"}, []any{fakeNow, int64(7), int32(3)})),
+		"key_ids":        always(rows([]string{"key_id", "queue_id", "name"}, []any{int64(5), int64(7), []byte("k")})),
+		"key_lock":       always(rows([]string{"key_id"}, []any{int64(5)})),
+		"enqueue_keys": func(faketds.Request) faketds.Response {
+			reads++
+			return rows([]string{"key_id", "behind"}, []any{int64(5), reads > 1})
+		},
+		"message_insert": func(faketds.Request) faketds.Response {
+			if reads == 1 {
+				return failing(errDuplicateIndex, "Cannot insert duplicate key row with unique index 'message_head'.")
+			}
+			return rows([]string{"id"}, []any{int64(10)})
+		},
+	})
+	_, err := store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: 7, OrderingKey: "k"}}})
+	require.NoError(t, err)
+	require.EqualValues(t, 2, list(x.sent("message_insert"), "list")[0][2], "the stage must be parked")
+}
+
 func settleResponses() map[string]func(r faketds.Request) faketds.Response {
 	return map[string]func(r faketds.Request) faketds.Response{
 		"settle_lock": func(r faketds.Request) faketds.Response {

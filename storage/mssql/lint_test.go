@@ -47,7 +47,9 @@ var rules = []rule{
 	{"text", noTextCompared},
 	{"lists", jsonColumnTypes},
 	{"where", whereOnWrites},
-	{"pinned", listJoinsSeek},
+	{"pinned", listDrivesJoin},
+	{"seek", lookupsSeek},
+	{"collation", listTextCollated},
 	{"bounded", boundedWrites},
 	{"literals", literalStates},
 	{"fence", fences},
@@ -96,10 +98,14 @@ func problems(f file, w want, l dbSchema, calls []call) []string {
 	return found
 }
 
-// locksOf returns each referenced table with its sorted hints.
+// locksOf returns each referenced table with its sorted hints. It omits FORCESEEK and the INDEX
+// hint that accompanies it, which lookupsSeek checks.
 func locksOf(tr tree) []string {
 	var locks []string
 	for _, tb := range tr.tables() {
+		if slices.Contains(tb.hints, "FORCESEEK") {
+			tb.hints = slices.DeleteFunc(tb.hints, func(h string) bool { return h == "FORCESEEK" || strings.HasPrefix(h, "INDEX(") })
+		}
 		locks = append(locks, strings.Join(append([]string{tb.name}, tb.hints...), " "))
 	}
 	return locks
@@ -327,10 +333,9 @@ func whereOnWrites(f file, _ want, _ dbSchema) []string {
 // targetHints lists the hints allowed directly on the target of a write.
 var targetHints = []string{"HOLDLOCK", "NOWAIT", "READCOMMITTEDLOCK", "READPAST", "ROWLOCK", "UPDLOCK", "XLOCK"}
 
-// listJoinsSeek requires a table that is joined to a JSON list to be read by index seeks in a
-// nested loop. SQL Server estimates 50 rows per list and might otherwise scan a small table,
-// blocking on unrelated locked rows.
-func listJoinsSeek(f file, _ want, _ dbSchema) []string {
+// listDrivesJoin requires a JSON list to be the outer input of a nested loop, so that rows are
+// locked in list order.
+func listDrivesJoin(f file, _ want, _ dbSchema) []string {
 	var found []string
 	for _, w := range f.tree.writes() {
 		n, ok := w.target.(*ast.NamedTableReference)
@@ -356,8 +361,8 @@ func listJoinsSeek(f file, _ want, _ dbSchema) []string {
 		switch n, table := j.SecondTableReference.(*ast.NamedTableReference); {
 		case second:
 			found = append(found, "the list comes second: "+f.tree.source(j))
-		case first && table && !strings.EqualFold(j.JoinHint, "loop") && !slices.Contains(namedTable(n).hints, "FORCESEEK"):
-			found = append(found, namedTable(n).name+" may be scanned: "+f.tree.source(j))
+		case first && table && !strings.EqualFold(j.JoinHint, "loop"):
+			found = append(found, namedTable(n).name+" needs a LOOP JOIN: "+f.tree.source(j))
 		}
 	}
 	if n := len(regexp.MustCompile(`(?i)\bLOOP\s+JOIN\b`).FindAllString(f.text, -1)); n > 0 {

@@ -52,7 +52,7 @@ func TestE12ProceduresParse(t *testing.T) {
 				if r.name == "order" && name == "read_outcome" {
 					continue // every row that TOP (1) could choose is equivalent
 				}
-				if slices.Contains([]string{"schema", "hints", "columns", "text", "where", "pinned", "bounded", "literals", "order", "insert"}, r.name) {
+				if slices.Contains([]string{"schema", "hints", "columns", "text", "where", "pinned", "seek", "bounded", "literals", "order", "insert"}, r.name) {
 					require.Empty(t, r.check(f, wants[name], l), r.name)
 				}
 			}

@@ -22,9 +22,9 @@ type column struct {
 
 // dbSchema is the schema that the migrations create.
 type dbSchema struct {
-	columns map[string][]column   // table name -> columns
-	indexes map[string]string     // index name -> table name
-	unique  map[string][][]string // the columns of each unique key of a table
+	columns map[string][]column        // table name -> columns
+	indexes map[string]indexDefinition // by index name
+	unique  map[string][][]string      // the columns of each unique key of a table
 	// trees holds the syntax tree of every statement in the migrations. procedures holds the trees
 	// of the CREATE PROCEDURE statements, keyed by procedure name.
 	trees      []tree
@@ -103,7 +103,7 @@ func migrations(t *testing.T) string {
 // parseSchema returns the schema that the migration text creates.
 func parseSchema(t *testing.T, text string) dbSchema {
 	t.Helper()
-	l := dbSchema{columns: map[string][]column{}, indexes: map[string]string{}, unique: map[string][][]string{}, procedures: map[string]tree{}}
+	l := dbSchema{columns: map[string][]column{}, indexes: map[string]indexDefinition{}, unique: map[string][][]string{}, procedures: map[string]tree{}}
 	require.NotContains(t, text, "+goose NO TRANSACTION", "migrations must be atomic")
 	for _, batch := range batches(text) {
 		tr := parseBatch(t, batch)
@@ -114,7 +114,11 @@ func parseSchema(t *testing.T, text string) dbSchema {
 			l.addTable(tr, s)
 		case *ast.CreateIndexStatement:
 			name := s.OnName.BaseIdentifier.Value
-			l.indexes[s.Name.Value] = name
+			index := indexDefinition{table: name, columns: keyColumns(s.Columns)}
+			for _, c := range conjuncts(s.FilterPredicate) {
+				index.filter = append(index.filter, tr.source(c))
+			}
+			l.indexes[s.Name.Value] = index
 			if s.Unique {
 				l.unique[name] = append(l.unique[name], keyColumns(s.Columns))
 			}
@@ -168,7 +172,7 @@ func (l dbSchema) addUnique(table string, u *ast.UniqueConstraintDefinition, col
 	}
 	l.unique[table] = append(l.unique[table], columns)
 	if u.ConstraintIdentifier != nil {
-		l.indexes[u.ConstraintIdentifier.Value] = table
+		l.indexes[u.ConstraintIdentifier.Value] = indexDefinition{table: table, columns: columns, primary: u.IsPrimaryKey}
 	}
 }
 

@@ -11,16 +11,16 @@ var wants = map[string]want{
 
 	// Ordering keys. A transaction locks a key by locking its ordering_key row (D12). It looks the
 	// key up without a lock and rechecks it after locking.
-	"key_ids":      {kinds: "SELECT", locks: "ordering_key NOLOCK FORCESEEK", params: "list", result: rows},
+	"key_ids":      {kinds: "SELECT", locks: "ordering_key NOLOCK", params: "list", result: rows},
 	"key_names":    {kinds: "SELECT", locks: "ordering_key NOLOCK", params: "list", result: rows},
 	"message_keys": {kinds: "SELECT", locks: "message NOLOCK, ordering_key NOLOCK", params: "list", result: rows},
-	"key_lock":     {kinds: "SELECT", locks: "ordering_key UPDLOCK ROWLOCK FORCESEEK", params: "list", result: rows},
-	"key_try_lock": {kinds: "SELECT", locks: "ordering_key UPDLOCK READPAST ROWLOCK FORCESEEK", params: "list", result: rows},
+	"key_lock":     {kinds: "SELECT", locks: "ordering_key UPDLOCK ROWLOCK", params: "list", result: rows},
+	"key_try_lock": {kinds: "SELECT", locks: "ordering_key UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
 	"key_add":      {kinds: "INSERT SELECT", locks: "ordering_key", params: "list", result: change},
 	"key_status": {
 		kinds: "SELECT", params: "list", result: rows,
 		locks:      "queue NOLOCK, dead NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK, ordering_key NOLOCK, message NOLOCK, message NOLOCK",
-		exemptions: map[string]string{"hints": "only the holder of the key lock adds, removes or moves the key's messages; unlocked reads are rechecked"},
+		exemptions: map[string]string{"hints": "only the holder of the key lock adds, removes or parks the key's messages; later statements detect a missed head"},
 	},
 	"key_heads":    {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
 	"key_park":     {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
@@ -32,7 +32,7 @@ var wants = map[string]want{
 		kinds: "SELECT", locks: "ordering_key NOLOCK", params: "after limit", result: rows,
 		exemptions: map[string]string{"hints": "results are rechecked under the key lock"},
 	},
-	"key_delete": {kinds: "DELETE SELECT", locks: "ordering_key ROWLOCK", params: "list", result: change},
+	"key_delete": {kinds: "DELETE SELECT", locks: "ordering_key ROWLOCK, message NOLOCK", params: "list", result: change},
 	"blocked": {
 		kinds: "SELECT", locks: "ordering_key NOLOCK, message NOLOCK", params: "queue_id", result: rows,
 		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},
@@ -79,10 +79,10 @@ var wants = map[string]want{
 		kinds: "SELECT", locks: "message NOLOCK, queue NOLOCK, dead NOLOCK, ordering_key", params: "list", result: rows,
 		exemptions: map[string]string{"hints": "only the holder of the key lock adds or removes the key's messages"},
 	},
-	"idempotency_lock":     {kinds: "SELECT", locks: "idempotency_key UPDLOCK ROWLOCK FORCESEEK", params: "list", result: rows},
+	"idempotency_lock":     {kinds: "SELECT", locks: "idempotency_key UPDLOCK ROWLOCK", params: "list", result: rows},
 	"idempotency_add":      {kinds: "INSERT SELECT", locks: "idempotency_key", params: "list", result: change},
 	"idempotency_reassign": {kinds: "UPDATE SELECT", locks: "idempotency_key ROWLOCK", params: "list", result: change},
-	"idempotency_try_lock": {kinds: "SELECT", locks: "idempotency_key FORCESEEK NOWAIT ROWLOCK UPDLOCK", params: "list", result: rows},
+	"idempotency_try_lock": {kinds: "SELECT", locks: "idempotency_key NOWAIT ROWLOCK UPDLOCK", params: "list", result: rows},
 	"message_states": {
 		kinds: "SELECT", params: "list", result: rows,
 		locks:      "message NOLOCK, completed READCOMMITTEDLOCK, queue NOLOCK, dead READCOMMITTEDLOCK, queue NOLOCK, message NOLOCK",
@@ -106,7 +106,7 @@ var wants = map[string]want{
 	"claim_lease":         {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "queue_id list", result: change},
 	"claim_read":          {kinds: "SELECT", locks: "ordering_key NOLOCK, message", params: "list", result: rows},
 	"claim_replay":        {kinds: "SELECT", locks: "ordering_key NOLOCK, message READCOMMITTEDLOCK", params: "queue_id list", result: rows},
-	"claim_call_lock":     {kinds: "SELECT", locks: "claim_call UPDLOCK ROWLOCK FORCESEEK", params: "queue_id list", result: rows},
+	"claim_call_lock":     {kinds: "SELECT", locks: "claim_call UPDLOCK ROWLOCK", params: "queue_id list", result: rows},
 	"claim_call_add":      {kinds: "INSERT SELECT", locks: "claim_call", params: "queue_id list", result: change},
 	"claim_call_replayed": {kinds: "UPDATE SELECT", locks: "claim_call ROWLOCK", params: "queue_id list", result: change},
 	"claim_call_record":   {kinds: "UPDATE SELECT", locks: "claim_call ROWLOCK", params: "queue_id list", result: change},

@@ -3,6 +3,7 @@ package sqlengine
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/storage/internal/column"
@@ -36,6 +37,9 @@ type MessageRow struct {
 	Payload        []byte
 }
 
+// isHead reports whether the message becomes the head of an ordering key.
+func (r MessageRow) isHead() bool { return r.KeyID != 0 && r.Stage != stageParked }
+
 // Statement is the output of [Engine.Compile].
 type Statement struct {
 	Text string
@@ -55,6 +59,10 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 	for len(rows) > 0 {
 		n := rowsPerInsert(rows)
 		inserted, err := c.conn.Insert(ctx, rows[:n:n])
+		if err != nil && c.s.runner.Duplicate(err) && slices.ContainsFunc(rows[:n], MessageRow.isHead) {
+			// The ordering key may already have a head that enqueue_keys did not see.
+			err = fmt.Errorf("%w: %w", errConflict, err)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", qMessageInsert, err)
 		}

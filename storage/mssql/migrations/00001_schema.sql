@@ -115,8 +115,9 @@ CREATE INDEX message_parked ON queuebox.message (queue_id, id)
 -- Enforces at most one head per ordering key (O1).
 CREATE UNIQUE INDEX message_head ON queuebox.message (key_id)
     WHERE key_id IS NOT NULL AND stage < 2 WITH (ALLOW_PAGE_LOCKS = OFF);
--- The messages of each ordering key, in order.
-CREATE INDEX message_key ON queuebox.message (key_id, stage, id)
+-- The messages of each ordering key, in order. The index omits stage so that a claim never moves an
+-- entry: a NOLOCK read could miss an entry while it moves.
+CREATE INDEX message_key ON queuebox.message (key_id, id)
     WHERE key_id IS NOT NULL WITH (ALLOW_PAGE_LOCKS = OFF);
 
 -- Completed messages. Each row keeps the claim token, so a repeated Complete can be recognized

@@ -5,5 +5,6 @@ SELECT CAST(CASE WHEN EXISTS (
     SELECT 1
     FROM (SELECT TOP (1000) k.key_id FROM queuebox.ordering_key AS k WITH (NOLOCK)
         WHERE k.queue_id = @queue_id ORDER BY k.name) AS sampled
-    INNER LOOP JOIN queuebox.message AS m WITH (NOLOCK) ON m.key_id = sampled.key_id AND m.stage = 2
+    INNER LOOP JOIN queuebox.message AS m WITH (NOLOCK, FORCESEEK, INDEX (message_key))
+        ON m.key_id = sampled.key_id AND m.key_id IS NOT NULL AND m.stage = 2
 ) THEN 1 ELSE 0 END AS bit) AS blocked

@@ -4,6 +4,7 @@
 -- Index: claim_call_id.
 DELETE c
 FROM OPENJSON(@list) WITH (claim_id uniqueidentifier '$[0]') AS j
-INNER LOOP JOIN queuebox.claim_call AS c WITH (ROWLOCK) ON c.queue_id = @queue_id AND c.claim_id = j.claim_id
+INNER LOOP JOIN queuebox.claim_call AS c WITH (ROWLOCK, FORCESEEK, INDEX (claim_call_id))
+    ON c.queue_id = @queue_id AND c.claim_id = j.claim_id
 WHERE c.replayed = 0;
 SELECT @@ROWCOUNT AS changed;

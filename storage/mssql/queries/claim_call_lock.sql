@@ -4,6 +4,6 @@
 -- Index: claim_call_id.
 SELECT c.claim_id, c.worker_id, c.replayed, c.held
 FROM OPENJSON(@list) WITH (claim_id uniqueidentifier '$[0]') AS j
-INNER LOOP JOIN queuebox.claim_call AS c WITH (UPDLOCK, ROWLOCK, FORCESEEK)
+INNER LOOP JOIN queuebox.claim_call AS c WITH (UPDLOCK, ROWLOCK, FORCESEEK, INDEX (claim_call_id))
     ON c.queue_id = @queue_id AND c.claim_id = j.claim_id
 OPTION (FORCE ORDER, MAXDOP 1)

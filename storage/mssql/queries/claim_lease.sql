@@ -9,6 +9,6 @@ SET state = 1, stage = 0, token = j.token,
     lease_us = j.lease_us, claim_time = {{now}}, worker_id = j.worker_id, attempt = m.attempt + 1
 FROM OPENJSON(@list) WITH (id bigint '$[0]', token uniqueidentifier '$[1]', lease_us bigint '$[2]',
     worker_id nvarchar(255) '$[3]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 WHERE m.queue_id = @queue_id AND m.stage < 2 AND m.state IN (0, 1);
 SELECT @@ROWCOUNT AS changed;

@@ -4,6 +4,6 @@
 UPDATE m
 SET stage = 0, ready_time = j.ready_time
 FROM OPENJSON(@list) WITH (id bigint '$[0]', ready_time datetime2(6) '$[1]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 WHERE m.stage = 1;
 SELECT @@ROWCOUNT AS changed;

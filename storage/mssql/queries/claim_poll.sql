@@ -8,7 +8,8 @@
 SELECT {{now}} AS now, q.paused, q.max_in_flight, q.max_claims_per_second,
     n.ready_time AS next_ready, f.neg_priority, f.ready_time,
     (SELECT COUNT(*) FROM OPENJSON(@claim_ids) WITH (claim_id uniqueidentifier '$[0]') AS j
-        INNER LOOP JOIN queuebox.claim_call AS c ON c.queue_id = @queue_id AND c.claim_id = j.claim_id) AS known
+        INNER LOOP JOIN queuebox.claim_call AS c WITH (FORCESEEK, INDEX (claim_call_id))
+            ON c.queue_id = @queue_id AND c.claim_id = j.claim_id) AS known
 FROM queuebox.queue AS q WITH (NOLOCK)
 OUTER APPLY (
     SELECT TOP (1) d.ready_time

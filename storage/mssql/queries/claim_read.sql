@@ -2,4 +2,4 @@
 -- Index: primary key.
 SELECT {{message_columns}}, m.payload
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.message AS m ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (FORCESEEK, INDEX (message_id)) ON m.id = j.id

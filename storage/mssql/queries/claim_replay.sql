@@ -3,7 +3,7 @@
 -- Index: primary key.
 SELECT {{message_columns}}, m.payload
 FROM OPENJSON(@list) WITH (id bigint '$[0]', token uniqueidentifier '$[1]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (READCOMMITTEDLOCK) ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (READCOMMITTEDLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 WHERE m.queue_id = @queue_id
   AND m.state = 1
   AND m.token = j.token

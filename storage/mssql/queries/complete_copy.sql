@@ -7,11 +7,13 @@ INSERT INTO queuebox.completed ({{copied_columns}},
     ordering_key, result)
 SELECT {{copied_columns "m"}},
     m.id, @now, m.ready_time, m.expire_time, m.token, -m.neg_priority, m.attempt, m.max_attempts, m.last_error,
-    m.reason_code, COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WHERE k.key_id = m.key_id), 0x),
+    m.reason_code, COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (FORCESEEK, INDEX (ordering_key_key))
+        WHERE k.key_id = m.key_id), 0x),
     CONVERT(varbinary(max), j.result, 2)
 FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id bigint '$[1]', token uniqueidentifier '$[2]',
     result nvarchar(max) '$[3]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id AND m.queue_id = j.queue_id
+INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id))
+    ON m.id = j.id AND m.queue_id = j.queue_id
 WHERE m.state = 1 AND m.token = j.token AND m.lease_end > {{now}}
 OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;

@@ -9,6 +9,6 @@ FROM (
     WHERE c.queue_id > @after
     ORDER BY c.queue_id, c.finish_time, c.id
 ) AS m
-INNER JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = m.queue_id
+INNER JOIN queuebox.queue AS q WITH (NOLOCK, FORCESEEK, INDEX (queue_key)) ON q.queue_id = m.queue_id
 GROUP BY m.queue_id
 ORDER BY m.queue_id;

@@ -9,9 +9,11 @@ INSERT INTO queuebox.dead ({{copied_columns}},
 SELECT {{copied_columns "m"}},
     m.id, j.state, @now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.neg_priority,
     m.attempt - j.refund, m.max_attempts, m.wire_bytes, m.last_error, m.reason_code,
-    COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WHERE k.key_id = m.key_id), 0x)
+    COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (FORCESEEK, INDEX (ordering_key_key))
+        WHERE k.key_id = m.key_id), 0x)
 FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id bigint '$[1]', state int '$[2]', reason int '$[3]',
     action int '$[4]', refund int '$[5]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id AND m.queue_id = j.queue_id
+INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id))
+    ON m.id = j.id AND m.queue_id = j.queue_id
 OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;

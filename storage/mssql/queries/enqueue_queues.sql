@@ -3,4 +3,4 @@
 -- Index: primary key.
 SELECT {{now}} AS now, q.queue_id, q.max_attempts
 FROM OPENJSON(@list) WITH (queue_id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = j.queue_id
+INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK, FORCESEEK, INDEX (queue_key)) ON q.queue_id = j.queue_id

@@ -4,6 +4,6 @@
 -- Indexes: primary keys.
 SELECT l.rate, l.full_ns, (
     SELECT COUNT(*) FROM queuebox.claim_slot AS s WITH (NOLOCK)
-    INNER JOIN queuebox.message AS m WITH (NOLOCK) ON m.id = s.id
-    WHERE s.queue_id = l.queue_id AND m.queue_id = s.queue_id AND (m.state = 3 OR (m.state = 1 AND m.lease_end > @now))) AS leased
+    INNER JOIN queuebox.message AS m WITH (NOLOCK, FORCESEEK, INDEX (message_id)) ON m.id = s.id
+    WHERE s.queue_id = @queue_id AND m.queue_id = @queue_id AND (m.state = 3 OR (m.state = 1 AND m.lease_end > @now))) AS leased
 FROM queuebox.claim_limit AS l WITH (NOLOCK) WHERE l.queue_id = @queue_id

@@ -8,10 +8,11 @@ INSERT INTO queuebox.completed ({{copied_columns}},
 SELECT {{copied_columns "m"}},
     m.id, m.settle_time, m.ready_time, m.expire_time, m.token, -m.neg_priority, m.attempt, m.max_attempts,
     m.last_error, m.reason_code,
-    COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK) WHERE k.key_id = m.key_id), 0x),
+    COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_key))
+        WHERE k.key_id = m.key_id), 0x),
     m.mark_result
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.message AS m ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (FORCESEEK, INDEX (message_id)) ON m.id = j.id
 WHERE m.state = 3 AND m.outcome = 1
 OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;

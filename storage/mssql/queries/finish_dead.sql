@@ -9,9 +9,10 @@ SELECT {{copied_columns "m"}},
     m.id, CASE m.outcome WHEN 5 THEN 5 ELSE 4 END, m.settle_time, m.ready_time, m.expire_time, m.token,
     m.mark_action, COALESCE(m.mark_dead_reason, 0), -m.neg_priority, m.attempt, m.max_attempts, m.wire_bytes,
     m.mark_error, COALESCE(m.mark_reason_code, N''),
-    COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK) WHERE k.key_id = m.key_id), 0x)
+    COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_key))
+        WHERE k.key_id = m.key_id), 0x)
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.message AS m ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (FORCESEEK, INDEX (message_id)) ON m.id = j.id
 WHERE m.state = 3 AND m.outcome IN (3, 5)
 OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;

@@ -4,5 +4,5 @@
 -- Index: primary key.
 SELECT m.id
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (NOLOCK) ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (NOLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 OPTION (FORCE ORDER)

@@ -10,7 +10,7 @@ SET stage = CASE WHEN a.at > @now THEN 1 ELSE 0 END, ready_time = CASE WHEN a.at
     outcome = NULL, mark_action = NULL, mark_dead_reason = NULL, settle_time = NULL, mark_delay_us = NULL,
     mark_error = NULL, mark_reason_code = NULL, mark_result = NULL
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 CROSS APPLY (SELECT DATEADD(microsecond, CAST(m.mark_delay_us % 1000000 AS int),
     DATEADD(second, CAST(m.mark_delay_us / 1000000 AS int), m.settle_time)) AS at) AS a
 WHERE m.state = 3 AND m.outcome = 2

@@ -2,6 +2,6 @@
 -- duplicates. The caller has locked the rows.
 -- Index: primary key.
 DELETE i FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.incoming AS i WITH (ROWLOCK) ON i.id = j.id
+INNER LOOP JOIN queuebox.incoming AS i WITH (ROWLOCK, FORCESEEK, INDEX (incoming_id)) ON i.id = j.id
 OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;

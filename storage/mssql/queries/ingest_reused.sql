@@ -5,6 +5,6 @@
 UPDATE m
 SET reason_code = N'IDEMPOTENCY_KEY_REUSED', last_error = N'the idempotency key is already used by a message with different content'
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;

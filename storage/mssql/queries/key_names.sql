@@ -4,5 +4,5 @@
 -- Index: primary key.
 SELECT k.key_id, k.queue_id, k.name
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.ordering_key AS k WITH (NOLOCK) ON k.key_id = j.key_id
+INNER LOOP JOIN queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_key)) ON k.key_id = j.key_id
 OPTION (FORCE ORDER)

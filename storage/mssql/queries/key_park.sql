@@ -5,5 +5,5 @@
 UPDATE m
 SET stage = 2
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id;
+INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id;
 SELECT @@ROWCOUNT AS changed;

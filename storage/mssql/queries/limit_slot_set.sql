@@ -4,6 +4,7 @@
 UPDATE s
 SET id = j.id
 FROM OPENJSON(@list) WITH (slot int '$[0]', id bigint '$[1]') AS j
-INNER LOOP JOIN queuebox.claim_slot AS s WITH (ROWLOCK) ON s.queue_id = @queue_id AND s.slot = j.slot
+INNER LOOP JOIN queuebox.claim_slot AS s WITH (ROWLOCK, FORCESEEK, INDEX (claim_slot_number))
+    ON s.queue_id = @queue_id AND s.slot = j.slot
 OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;

@@ -12,10 +12,12 @@ SELECT s.slot, s.id,
         ELSE 0 END AS held,
     CASE m.state WHEN 1 THEN m.lease_end END AS lease_end
 FROM queuebox.claim_slot AS s
-LEFT OUTER LOOP JOIN queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK) ON m.id = s.id
+LEFT OUTER LOOP JOIN queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, FORCESEEK, INDEX (message_id))
+    ON m.id = s.id
 OUTER APPLY (
-    SELECT TOP (1) d.id FROM queuebox.message AS d WITH (NOLOCK) WHERE d.id = s.id AND m.id IS NULL) AS o
+    SELECT TOP (1) d.id FROM queuebox.message AS d WITH (NOLOCK, FORCESEEK, INDEX (message_id))
+        WHERE d.id = s.id AND m.id IS NULL) AS o
 OUTER APPLY (
-    SELECT TOP (1) d.id FROM queuebox.message AS d WITH (READCOMMITTEDLOCK, ROWLOCK)
+    SELECT TOP (1) d.id FROM queuebox.message AS d WITH (READCOMMITTEDLOCK, ROWLOCK, FORCESEEK, INDEX (message_id))
     WHERE d.id = s.id AND m.id IS NULL AND o.id IS NULL) AS w
 WHERE s.queue_id = @queue_id;

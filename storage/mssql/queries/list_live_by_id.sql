@@ -4,7 +4,7 @@
 SELECT {{message_columns}},
     CASE WHEN @payload = 1 THEN m.payload END AS payload, {{mark_columns}}
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.message AS m ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (FORCESEEK, INDEX (message_id)) ON m.id = j.id
 WHERE m.queue_id = @queue_id
     AND {{filter_live}};
 SET TRANSACTION ISOLATION LEVEL READ COMMITTED;

@@ -4,6 +4,6 @@
 -- Index: primary key.
 SELECT DISTINCT j.n
 FROM OPENJSON(@list) WITH (n int '$[0]', id bigint '$[1]', token uniqueidentifier '$[2]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (NOLOCK) ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (NOLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 WHERE m.state IN (1, 3) AND m.token = j.token
 OPTION (FORCE ORDER);

@@ -2,6 +2,6 @@
 -- transaction settlements that they refer to.
 -- Index: primary key.
 DELETE k FROM OPENJSON(@list) WITH (seq bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.marked AS k WITH (ROWLOCK) ON k.seq = j.seq
+INNER LOOP JOIN queuebox.marked AS k WITH (ROWLOCK, FORCESEEK, INDEX (marked_seq)) ON k.seq = j.seq
 OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;

@@ -2,5 +2,5 @@
 -- Index: primary key.
 SELECT k.seq
 FROM OPENJSON(@list) WITH (seq bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.marked AS k WITH (UPDLOCK, READPAST, ROWLOCK) ON k.seq = j.seq
+INNER LOOP JOIN queuebox.marked AS k WITH (UPDLOCK, READPAST, ROWLOCK, FORCESEEK, INDEX (marked_seq)) ON k.seq = j.seq
 OPTION (FORCE ORDER)

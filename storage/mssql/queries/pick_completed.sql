@@ -3,8 +3,9 @@
 -- Index: primary key.
 SELECT m.id, m.ordering_key, m.payload_bytes, CAST(0 AS bit) AS blocks
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.completed AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK) ON m.id = j.id
-INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = m.queue_id
+INNER LOOP JOIN queuebox.completed AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, FORCESEEK, INDEX (completed_id))
+    ON m.id = j.id
+INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK, FORCESEEK, INDEX (queue_key)) ON q.queue_id = m.queue_id
 WHERE m.queue_id = @queue_id
   AND {{retained_completed}}
   AND {{filter_completed}}

@@ -4,6 +4,7 @@
 -- Index: primary key.
 SELECT m.id, m.idempotency_key, m.ordering_key
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.completed AS m WITH (UPDLOCK, READPAST, ROWLOCK) ON m.id = j.id
+INNER LOOP JOIN queuebox.completed AS m WITH (UPDLOCK, READPAST, ROWLOCK, FORCESEEK, INDEX (completed_id))
+    ON m.id = j.id
 WHERE m.queue_id = @queue_id
 OPTION (FORCE ORDER)

@@ -21,8 +21,8 @@ SELECT {{copied_columns "d"}},
     CASE WHEN a.allowed = 0 THEN 0 WHEN d.attempt + a.allowed > 2147483647 THEN 2147483647 ELSE d.attempt + a.allowed END,
     d.wire_bytes, d.last_error, d.reason_code
 FROM OPENJSON(@list) WITH (id bigint '$[0]', delay_us bigint '$[1]', key_id bigint '$[2]') AS j
-INNER LOOP JOIN queuebox.dead AS d ON d.id = j.id
-INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = d.queue_id
+INNER LOOP JOIN queuebox.dead AS d WITH (FORCESEEK, INDEX (dead_id)) ON d.id = j.id
+INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK, FORCESEEK, INDEX (queue_key)) ON q.queue_id = d.queue_id
 CROSS APPLY (SELECT CAST(CASE WHEN @max_attempts > 0 THEN @max_attempts ELSE q.max_attempts END AS bigint) AS allowed) AS a
 OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;

@@ -3,6 +3,6 @@
 -- Index: primary key.
 SELECT d.id, d.ordering_key
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.dead AS d WITH (UPDLOCK, READPAST, ROWLOCK) ON d.id = j.id
+INNER LOOP JOIN queuebox.dead AS d WITH (UPDLOCK, READPAST, ROWLOCK, FORCESEEK, INDEX (dead_id)) ON d.id = j.id
 WHERE d.queue_id = @queue_id AND d.state = 4
 OPTION (FORCE ORDER)

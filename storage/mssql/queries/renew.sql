@@ -8,7 +8,7 @@ SET lease_end = DATEADD(microsecond, CAST(l.lease_us % 1000000 AS int),
     lease_us = l.lease_us
 FROM OPENJSON(@list) WITH (queue_id bigint '$[0]', id bigint '$[1]', token uniqueidentifier '$[2]',
     lease_us bigint '$[3]', max_us bigint '$[4]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK) ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 CROSS APPLY (SELECT CASE WHEN j.lease_us > 0 THEN j.lease_us
     WHEN j.max_us > 0 AND j.max_us < m.lease_us THEN j.max_us
     ELSE m.lease_us END AS lease_us) AS l

@@ -3,4 +3,4 @@
 -- Index: primary key.
 SELECT {{now}} AS now, j.ord, m.lease_end, m.cancel_requested
 FROM OPENJSON(@list) WITH (ord int '$[0]', id bigint '$[1]') AS j
-INNER LOOP JOIN queuebox.message AS m ON m.id = j.id
+INNER LOOP JOIN queuebox.message AS m WITH (FORCESEEK, INDEX (message_id)) ON m.id = j.id

@@ -3,5 +3,5 @@
 -- Index: primary key.
 SELECT q.queue_id, q.retry_min_us, q.retry_max_us, q.retry_multiplier, q.retry_jitter
 FROM OPENJSON(@list) WITH (queue_id bigint '$[0]') AS j
-INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK) ON q.queue_id = j.queue_id
+INNER LOOP JOIN queuebox.queue AS q WITH (NOLOCK, FORCESEEK, INDEX (queue_key)) ON q.queue_id = j.queue_id
 OPTION (FORCE ORDER)

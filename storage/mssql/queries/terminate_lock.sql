@@ -10,7 +10,8 @@ SELECT m.id, m.queue_id, m.key_id, CAST(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END 
     CASE WHEN @cancel = 1 OR m.cancel_requested = 1 THEN 0 WHEN m.expire_time <= {{now}} THEN 4 ELSE 3 END AS reason,
     {{now}} AS now
 FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id bigint '$[1]') AS j
-INNER LOOP JOIN queuebox.message AS m WITH (UPDLOCK, READPAST, ROWLOCK) ON m.id = j.id AND m.queue_id = j.queue_id
+INNER LOOP JOIN queuebox.message AS m WITH (UPDLOCK, READPAST, ROWLOCK, FORCESEEK, INDEX (message_id))
+    ON m.id = j.id AND m.queue_id = j.queue_id
 WHERE (m.state = 0 OR (m.state = 1 AND m.lease_end <= {{now}}))
   AND (@cancel = 1 OR m.cancel_requested = 1 OR m.expire_time <= {{now}}
     OR (m.state = 1 AND m.max_attempts > 0 AND m.attempt >= m.max_attempts))

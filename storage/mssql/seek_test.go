@@ -1,0 +1,193 @@
+package mssql_test
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/sqlc-dev/teesql/ast"
+	"github.com/stretchr/testify/require"
+)
+
+// indexDefinition describes an index or a key constraint.
+type indexDefinition struct {
+	table   string
+	columns []string
+	filter  []string // the conditions of a filtered index
+	primary bool
+}
+
+// access describes how a statement selects the rows of one table.
+type access struct {
+	table
+	conditions []string // the WHERE and ON conditions, split at each top-level AND
+	equal      []string // the table's columns that those conditions test for equality
+	// lookup is set if the table is read once for each row of a list or of another table.
+	lookup bool
+}
+
+// index returns the index that the table's INDEX hint names, or "".
+func (tb table) index() string {
+	for _, h := range tb.hints {
+		if name, ok := strings.CutPrefix(h, "INDEX("); ok {
+			return strings.ToLower(strings.TrimSuffix(name, ")"))
+		}
+	}
+	return ""
+}
+
+var equality = regexp.MustCompile(`^(\w+)\.(\w+) = (\w+\.)?`)
+
+// accesses returns one entry for each QueueBox table in a FROM clause. It recognizes an equality
+// only if the table's column is on the left.
+func (tr tree) accesses() []access {
+	var found []access
+	var visit func(ref ast.TableReference, conditions []ast.BooleanExpression, joined bool)
+	visit = func(ref ast.TableReference, conditions []ast.BooleanExpression, joined bool) {
+		switch ref := ref.(type) {
+		case *ast.QualifiedJoin:
+			visit(ref.FirstTableReference, conditions, false)
+			visit(ref.SecondTableReference, slices.Concat(conditions, conjuncts(ref.SearchCondition)), true)
+		case *ast.UnqualifiedJoin:
+			visit(ref.FirstTableReference, conditions, false)
+			visit(ref.SecondTableReference, conditions, false)
+		case *ast.NamedTableReference:
+			a := access{table: namedTable(ref), lookup: joined}
+			for _, c := range conditions {
+				a.conditions = append(a.conditions, tr.source(c))
+				if m := equality.FindStringSubmatch(tr.source(c)); m != nil && m[1] == a.alias {
+					a.equal = append(a.equal, m[2])
+					a.lookup = a.lookup || m[3] != ""
+				}
+			}
+			if a.schema == "queuebox" {
+				found = append(found, a)
+			}
+		}
+	}
+	clauses := tr.writes()
+	for _, q := range all[*ast.QuerySpecification](tr.statements) {
+		clauses = append(clauses, write{from: q.FromClause, where: q.WhereClause})
+	}
+	for _, c := range clauses {
+		if c.from != nil {
+			for _, ref := range c.from.TableReferences {
+				visit(ref, write{where: c.where}.conditions(), false)
+			}
+		}
+	}
+	return found
+}
+
+// lookupsSeek requires FORCESEEK and an INDEX hint on every table in a join or correlated subquery.
+// LOOP JOIN selects only the join algorithm. SQL Server may still scan a nearly empty table, cache
+// that plan and then wait for locks on unrelated rows.
+//
+// It also checks that each hinted index can serve the statement. SQL Server otherwise rejects the
+// statement with error 8622.
+func lookupsSeek(f file, _ want, l dbSchema) []string {
+	var found []string
+	for _, a := range f.tree.accesses() {
+		report := func(format string, args ...any) {
+			found = append(found, a.name+" AS "+a.alias+": "+fmt.Sprintf(format, args...))
+		}
+		name := a.index()
+		if a.lookup && (name == "" || !slices.Contains(a.hints, "FORCESEEK")) {
+			report("add the hints FORCESEEK, INDEX (name)")
+		}
+		if name == "" {
+			continue
+		}
+		index := l.indexes[name]
+		if index.table != a.name {
+			report("the table has no index %s", name)
+			continue
+		}
+		for _, condition := range index.filter {
+			if !slices.Contains(a.conditions, a.alias+"."+condition) {
+				report("repeat the filter of %s: %s", name, condition)
+			}
+		}
+		if !a.lookup {
+			continue
+		}
+		unbound := func(column string) bool { return !slices.Contains(a.equal, column) }
+		if n := slices.IndexFunc(index.columns, unbound); n == 0 || n == 1 && index.columns[0] == "queue_id" {
+			report("a seek on %s needs a value for %s", name, index.columns[n])
+		}
+		// Two locks on a row conflict only if they are taken through the same index.
+		for other, key := range l.indexes {
+			if key.primary && key.table == a.name && other != name && !slices.ContainsFunc(key.columns, unbound) {
+				report("use the primary key %s", other)
+			}
+		}
+	}
+	return found
+}
+
+// A claim does not lock the ordering key, and a NOLOCK read can miss an index entry while it moves.
+// Statements that decide whether a key has messages must use an index that no UPDATE changes.
+func TestO1_KeyOccupancyUsesStableIndex(t *testing.T) {
+	l := readSchema(t)
+	for _, name := range []string{"enqueue_keys", "key_delete"} {
+		tables := readFile(t, name).tree.tables()
+		at := slices.IndexFunc(tables, func(tb table) bool { return tb.name == "message" })
+		require.NotEqual(t, -1, at, "%s does not check for messages", name)
+		index := l.indexes[tables[at].index()]
+		require.Equal(t, []string{"key_id", "id"}, index.columns, name)
+		require.Equal(t, []string{"key_id IS NOT NULL"}, index.filter, name)
+	}
+}
+
+// Every statement must compile on a real SQL Server, and no statement that takes a list may scan a
+// table. The tables are empty, which makes a scan most attractive to the optimizer.
+func TestPlans_ListsNeverScan(t *testing.T) {
+	d, l := newDatabase(t, false), readSchema(t)
+	conn, err := d.db.Conn(t.Context())
+	require.NoError(t, err)
+	defer func() { _ = conn.Close() }()
+	_, err = conn.ExecContext(t.Context(), "SET SHOWPLAN_TEXT ON")
+	require.NoError(t, err)
+	for _, name := range statementNames(t, "queries") {
+		t.Run(name, func(t *testing.T) {
+			f := readFile(t, name)
+			var batch strings.Builder
+			for _, p := range f.tree.parameters() {
+				fmt.Fprintf(&batch, "DECLARE @%s %s;\n", p, parameterType(l, name, p))
+			}
+			result, err := conn.QueryContext(t.Context(), batch.String()+f.text)
+			require.NoError(t, err)
+			plan, err := collect(result)
+			require.NoError(t, err)
+			if strings.Contains(f.text, "FORCESEEK") {
+				require.Contains(t, fmt.Sprint(plan), "Index Seek(")
+			}
+			if slices.Contains(f.tree.parameters(), "list") {
+				require.NotRegexp(t, `Scan\(OBJECT:\(\[\w+\]\.\[queuebox\]`, fmt.Sprint(plan))
+			}
+		})
+	}
+}
+
+// parameterType returns a SQL type with which a statement's parameter compiles.
+func parameterType(l dbSchema, statement, name string) string {
+	switch {
+	case slices.Contains([]string{"list", "claim_ids", "reason_codes", "error_contains", "reason"}, name):
+		return "nvarchar(max)"
+	case name == "now", name == "until", strings.HasSuffix(name, "_time"), name == "from" && strings.HasPrefix(statement, "retain_"):
+		return "datetime2(6)"
+	case name == "payloads", name == "after" && statement == "queue_list":
+		return "varbinary(255)"
+	case name == "payload":
+		return "bit"
+	}
+	for _, table := range slices.Sorted(maps.Keys(l.columns)) {
+		if c, ok := l.column(table, name); ok {
+			return c.typ
+		}
+	}
+	return "bigint"
+}
