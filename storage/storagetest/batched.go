@@ -27,6 +27,7 @@ func batchedTests() []testCase {
 	return append(
 		tests,
 		testCase{name: "E6_E9_enqueue_times_out_on_locked_key", clocks: bothClocks, run: batchedLockedKey, needs: capKeyLocks},
+		testCase{name: "E2_enqueue_waits_for_locked_key", clocks: settable, run: batchedWaitsForKey, needs: capKeyLocks},
 		testCase{name: "E6_E9_enqueue_reports_locked_keys", clocks: bothClocks, run: batchedFindLocked, needs: capKeyLocks},
 		testCase{name: "S10_E6_follow_up_times_out_on_locked_key", clocks: bothClocks, run: batchedLockedFollowUp, needs: capKeyLocks},
 		testCase{name: "O1_position_parity_shows_ordering_key", clocks: settable, run: oddKeyed, needs: capOddKeyed},
@@ -88,6 +89,20 @@ func batchedLockedKey(t *testing.T, e *env) {
 	res, err = e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms[2:], LockWait: batchLockWait})
 	require.NoError(t, err)
 	require.Equal(t, storage.EnqueueInserted, res.Items[0].Status)
+}
+
+func batchedWaitsForKey(t *testing.T, e *env) {
+	end := e.in.LockIdempotencyKey(t, e.queue.ID, "key")
+	done := make(chan error, 1)
+	go func() {
+		ms := []storage.NewMessage{e.message(idempotent("key", "content"))}
+		_, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: time.Minute})
+		done <- err
+	}()
+	<-time.After(300 * time.Millisecond) // let Enqueue reach the lock
+	end(false)
+	require.NoError(t, receive(t, done, "enqueue result"))
+	e.claimOne(t)
 }
 
 // batchedFindLocked checks that FindLocked reports exactly the messages whose idempotency keys are

@@ -20,6 +20,8 @@ import (
 // queue behind them.
 type fakeStore struct {
 	gate chan struct{}
+	// unlocked holds channels that are closed to end the waits for an idempotency key.
+	unlocked map[string]chan struct{}
 
 	mu           sync.Mutex
 	next         int64
@@ -59,11 +61,11 @@ func (f *fakeStore) Enqueue(ctx context.Context, p storage.EnqueueParams) (stora
 	}
 	f.mu.Lock()
 	found := storage.EnqueueResult{Items: make([]storage.Enqueued, len(p.Messages))}
-	blocked := 0
+	blocked, lockedKey := 0, ""
 	for i, m := range p.Messages {
 		if m.IdempotencyKey != "" && f.lockedKeys[m.IdempotencyKey] {
 			found.Items[i].Status = storage.EnqueueLocked
-			blocked++
+			blocked, lockedKey = blocked+1, m.IdempotencyKey
 		}
 	}
 	f.mu.Unlock()
@@ -72,12 +74,11 @@ func (f *fakeStore) Enqueue(ctx context.Context, p storage.EnqueueParams) (stora
 		return found, nil
 	}
 	if blocked > 0 {
-		wait := 2 * time.Second
-		if p.LockWait > 0 {
-			wait = p.LockWait
+		select {
+		case <-f.unlocked[lockedKey]:
+		case <-time.After(cmp.Or(p.LockWait, defaultLockTimeout)):
+			return storage.EnqueueResult{}, fmt.Errorf("fake: %w", storage.ErrLocked)
 		}
-		time.Sleep(wait)
-		return storage.EnqueueResult{}, fmt.Errorf("fake: %w", storage.ErrLocked)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -527,5 +528,45 @@ func TestE6KeyWaitsShareOneLimit(t *testing.T) {
 			require.NoError(t, errs[i])
 			require.Less(t, took[i], batchLockTimeout+isolateTimeout)
 		}
+	})
+}
+
+// Another replica takes a second to commit the first of many enqueues with one idempotency key.
+func TestE2DuplicatesOutlastASlowCommit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFakeStore()
+		f.unlocked = map[string]chan struct{}{"other": make(chan struct{}), "key": make(chan struct{})}
+		f.lockedKeys["other"], f.lockedKeys["key"] = true, true
+		b := newBatcher(t, f)
+		var wg sync.WaitGroup
+		errs := make(chan error, maxLockWaits+100)
+		enqueue := func(key string, calls int) {
+			m := message(key, 1)
+			b.lockedKeys.add(&m)
+			for i := range calls {
+				wg.Go(func() {
+					_, err := b.Enqueue(t.Context(), i, []storage.NewMessage{m})
+					errs <- err
+				})
+			}
+			synctest.Wait()
+		}
+		unlock := func(key string) {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			f.lockedKeys[key], f.enqueues = false, nil
+			close(f.unlocked[key])
+		}
+		enqueue("other", maxLockWaits) // the next calls form a backlog, which shortens their timeouts
+		enqueue("key", 100)
+		unlock("other")
+		time.Sleep(time.Second + time.Millisecond)
+		unlock("key")
+		wg.Wait()
+		for range cap(errs) {
+			require.NoError(t, <-errs)
+		}
+		alone := slices.DeleteFunc(f.enqueues, func(p storage.EnqueueParams) bool { return p.LockWait == batchLockTimeout })
+		require.LessOrEqual(t, len(alone), 2*maxLockWaits, "the calls are batched again once the key is free")
 	})
 }

@@ -32,15 +32,40 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 	if l != b.enqueueKeyed || !b.lockedKeys.containsAny(ms) {
 		err = l.do(ctx, key, size, call)
 	}
-	if errors.Is(err, storage.ErrLocked) && ctx.Err() == nil {
-		err = b.lockWait.do(ctx, key, size, func() error {
-			return l.doAlone(call, lockPolicy{timeout: enqueueLockTimeout(b.lockWait.queuedCalls())})
-		})
+	if errors.Is(err, storage.ErrLocked) {
+		err = b.retryEnqueue(ctx, l, key, size, call)
 	}
 	if err != nil {
 		return storage.EnqueueResult{}, err
 	}
 	return call.result, nil
+}
+
+// retryEnqueue retries a call that a lock blocked in lane l. The call runs alone, taking turns with
+// other blocked calls. It fails only after it has been blocked for defaultLockTimeout.
+//
+// If another call succeeds with the same idempotency key, this call is batched again. Duplicates
+// that ran alone would keep locking the key against each other (E2).
+func (b *Batcher) retryEnqueue(ctx context.Context, l *lane[*enqueueCall], key flowKey, size weight, call *enqueueCall) error {
+	began, err := b.cfg.Now(), storage.ErrLocked
+	deadline := began.Add(defaultLockTimeout)
+	for last := false; !last && errors.Is(err, storage.ErrLocked) && ctx.Err() == nil; {
+		wasLocked, released := b.lockedKeys.containsAny(call.messages), false
+		err = b.lockWait.do(ctx, key, size, func() error {
+			now := b.cfg.Now()
+			if released = wasLocked && now.Sub(began) < b.cfg.StatementTimeout && !b.lockedKeys.containsAny(call.messages); released {
+				return nil
+			}
+			timeout := enqueueLockTimeout(b.lockWait.queuedCalls())
+			last = timeout == 0 || !now.Add(timeout).Before(deadline)
+			return l.doAlone(call, lockPolicy{timeout: timeout})
+		})
+		if released {
+			deadline = b.cfg.Now().Add(defaultLockTimeout)
+			err = l.do(ctx, key, size, call)
+		}
+	}
+	return err
 }
 
 // enqueueLockTimeout returns the lock timeout for retrying an enqueue that a lock blocked, or zero

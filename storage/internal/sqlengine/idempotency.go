@@ -63,6 +63,9 @@ func (b *batch) lockOwners(ctx context.Context) (map[core.Key]core.KeyOwner, err
 		messages = append(messages, []any{k.QueueID, core.IDOf(h.Position)})
 		return err
 	})
+	if e := b.c.s.engine.Errors; err != nil && b.noWait && e != nil && e.LockTimeout(err) {
+		return nil, errKeyLocked
+	}
 	if err != nil || len(owners) == 0 {
 		return owners, err
 	}

@@ -105,11 +105,11 @@ func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.
 	return k, nil
 }
 
-// errKeyLocked reports that a required ordering key was skipped because it is locked.
-var errKeyLocked = fmt.Errorf("%w: an ordering key is locked", storage.ErrLocked)
+// errKeyLocked reports that another transaction has locked a required ordering or idempotency key.
+var errKeyLocked = fmt.Errorf("%w: an ordering or idempotency key is locked", storage.ErrLocked)
 
-// withKeyTimeout calls run, a transaction that locks ordering keys, and limits its wait for those
-// locks. The session's lock timeout is too coarse, so a positive timeout is implemented by polling:
+// withKeyTimeout calls run, a transaction that locks keys, and limits its wait for those locks.
+// The session's lock timeout is too coarse, so a positive timeout is implemented by polling:
 // run is called with skipLocked until it stops returning errKeyLocked or the timeout has roughly
 // elapsed.
 func (s *Store) withKeyTimeout(ctx context.Context, timeout storage.LockWait, run func(policy lockPolicy) error) error {
