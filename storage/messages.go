@@ -10,9 +10,8 @@ import (
 // backend's default of about two seconds.
 //
 // A positive value limits each wait for the lock on an idempotency key (E6) or ordering key. On
-// timeout the call returns [ErrLocked]. A backend may round the value, even down to not waiting at
-// all. A backend that cannot set a per-statement timeout may use its default timeout for ordering
-// key locks.
+// timeout the call returns [ErrLocked]. A backend may round the value. For a settlement, it may
+// also not wait at all, or use its default timeout for ordering key locks.
 //
 // With a positive value the backend MUST NOT wait for locked message rows, although it may retry
 // for a few milliseconds if many are locked. It reports them as [ItemLocked], and the caller
@@ -202,7 +201,8 @@ type Claimed struct {
 // ClaimResult has one outcome per [ClaimCall], in request order.
 type ClaimResult struct {
 	Calls []ClaimOutcome
-	Now   time.Time
+	// Now is the database time of the scan. The new leases may begin slightly later.
+	Now time.Time
 	// More reports that further messages may be ready, because a batch limit was reached or delayed
 	// messages became due. Claim again immediately if workers are still waiting.
 	More bool

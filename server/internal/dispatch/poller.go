@@ -306,10 +306,13 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 		case out.Status == storage.ClaimIDReused:
 			q.finish(w, reply{err: ErrClaimIDReused})
 		case a.Replayed, len(out.Messages) > 0:
-			q.d.cfg.Leases.Granted(out.Messages, res.Now)
 			if !a.Replayed {
 				delivered += len(out.Messages)
+				// Storage may read res.Now before it locks the rows, when the previous lease has
+				// not ended yet. Report the clock reading that granted the new lease (D11).
+				a.Now = lastLeaseEnd(out.Messages).Add(-w.lease)
 			}
+			q.d.cfg.Leases.Granted(out.Messages, a.Now)
 			if len(out.Messages) == 0 {
 				a.Empty = NoneReady
 			}
@@ -334,6 +337,15 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	q.scheduleNext(s, res, delivered, unserved)
 	q.finishExpired()
 	return cancelled
+}
+
+func lastLeaseEnd(ms []storage.Claimed) (last time.Time) {
+	for i := range ms {
+		if end := ms[i].Message.LeaseEnd; end.After(last) {
+			last = end
+		}
+	}
+	return last
 }
 
 // rescanClaimID requests another scan for the waiters with this claim id. q.mu must be held.

@@ -73,11 +73,12 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 	}
 	found := make(map[storage.HeldClaim]storage.Claimed, len(list))
 	if len(list) > 0 {
-		err = k.c.each(ctx, qClaimReplay, args(arg("queue_id", k.p.QueueID), k.c.list(list)), func(rows Row) error {
+		// Read the clock again, because the original request may have committed since probe ran.
+		err = k.c.pipeline(ctx, clockStep(&k.res.Now), queryStep(qClaimReplay, args(arg("queue_id", k.p.QueueID), k.c.list(list)), func(rows Row) error {
 			m, err := ScanClaimed(k.c.s.engine.Values, rows)
 			found[storage.HeldClaim{Ref: m.Message.Ref, Token: m.Token}] = m
 			return err
-		})
+		}))
 	}
 	if err != nil {
 		return false, err
