@@ -62,6 +62,9 @@ type Messages interface {
 	// Unclaim undoes claims that never reached their worker. It restores each message's attempt
 	// count and makes the message claimable immediately (C15). If the worker has since retried with
 	// the same claim id, it may have received the claims, so Unclaim MUST NOT change any of them.
+	//
+	// If one of the messages is locked, Unclaim MUST change nothing and return [ErrLocked]. The
+	// claims can then still be replayed, and the caller can retry.
 	Unclaim(ctx context.Context, p UnclaimParams) (UnclaimResult, error)
 
 	// Renew resets each lease to end at the database time plus its duration (R1 to R7). A lost

@@ -492,8 +492,8 @@ func TestSettle_OnTheWire(t *testing.T) {
 func TestC15_UnclaimOnTheWire(t *testing.T) {
 	token := storage.Token{15: 1}
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
-		"now":            always(rows([]string{"now"}, []any{fakeNow})),
-		"lease_try_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
+		"now":          always(rows([]string{"now"}, []any{fakeNow})),
+		"unclaim_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
 	})
 	res, err := store.Unclaim(t.Context(), storage.UnclaimParams{
 		QueueID: 7, ClaimID: storage.ClaimID{1}, Claims: []storage.HeldClaim{{Ref: storage.Ref{QueueID: 7, Position: 20}, Token: token}},
@@ -501,7 +501,7 @@ func TestC15_UnclaimOnTheWire(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1, res.Unclaimed)
 	require.Equal(t, []string{
-		"begin", "now", "claim_call_drop: @list nvarchar(max), @queue_id bigint", "lease_try_lock" + declaredList, "unclaim" + declaredList, "commit",
+		"begin", "now", "claim_call_drop: @list nvarchar(max), @queue_id bigint", "unclaim_lock" + declaredList, "unclaim" + declaredList, "commit",
 	}, x.drain())
 	require.Equal(t, [][]any{{"01000000-0000-0000-0000-000000000000"}}, list(x.sent("claim_call_drop"), "list"))
 }

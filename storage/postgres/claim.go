@@ -169,7 +169,12 @@ func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storag
 		for _, m := range call.Messages {
 			back.Claims = append(back.Claims, storage.HeldClaim{Ref: m.Message.Ref, Token: m.Token})
 		}
-		if r, err := s.Unclaim(ctx, back); err != nil || r.Unclaimed != len(back.Claims) {
+		var r storage.UnclaimResult
+		err := core.RetryLocked(ctx, core.LockTimeout, func(time.Duration) (err error) {
+			r, err = s.Unclaim(ctx, back)
+			return err
+		})
+		if err != nil || r.Unclaimed != len(back.Claims) {
 			failed = fmt.Errorf("postgres: claim: %w: some messages stay leased: %w", storage.ErrOutcomeUnknown, failed)
 		}
 	}

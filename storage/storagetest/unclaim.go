@@ -19,6 +19,7 @@ func unclaimTests() []testCase {
 		{name: "C15_each_item_is_fenced", clocks: settable, run: unclaimFence},
 		{name: "C15_expired_lease_is_unchanged", clocks: settable, run: unclaimLate},
 		{name: "C15_token_is_invalidated", clocks: settable, run: unclaimToken},
+		{name: "C14_C15_locked_row_is_not_skipped", clocks: settable, run: unclaimLocked, needs: capRowLocks},
 	}
 }
 
@@ -136,4 +137,20 @@ func unclaimToken(t *testing.T, e *env) {
 	again := e.claimOne(t)
 	require.Equal(t, ref, again.Message.Ref)
 	require.NotEqual(t, c.Token, again.Token)
+}
+
+func unclaimLocked(t *testing.T, e *env) {
+	for _, id := range []storage.ClaimID{{}, claimID(1)} {
+		refs := e.enqueue(t, e.message(), e.message(ordered("key")))
+		p := storage.UnclaimParams{QueueID: e.queue.ID, ClaimID: id, Claims: heldClaims(e.claimWithID(t, "A", id, 2).Messages...)}
+		for _, ref := range refs {
+			e.requireUnchanged(t, func() {
+				defer e.in.LockRow(t, ref, LockOnly)()
+				_, err := e.store.Unclaim(t.Context(), p)
+				require.ErrorIs(t, err, storage.ErrLocked)
+			})
+		}
+		require.Equal(t, 2, e.unclaim(t, p), "a retry undoes both claims")
+		require.ElementsMatch(t, refs, e.drain(t))
+	}
 }

@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -53,6 +54,8 @@ const (
 	// reannounceDelay is how long LeasesShortened waits before waking waiters a second time. The
 	// shortened leases have expired by then.
 	reannounceDelay = 10 * time.Millisecond
+	// drainRetries limits the retries of an unclaim during a shutdown, which waits for it.
+	drainRetries = 3
 )
 
 // Store is the part of storage.Store that a Dispatcher uses.
@@ -171,7 +174,8 @@ type Result struct {
 	Empty    Empty
 	// HasDelayed is set on an empty result if the last scan saw a delayed message.
 	HasDelayed bool
-	// Now is the database time of the scan, or zero if none ran.
+	// Now is the database time at which the new leases began. Without new leases it is the time of
+	// the scan, or zero if none ran.
 	Now time.Time
 	// Sent is the local time at which the scan started.
 	Sent time.Time
@@ -527,15 +531,14 @@ func (d *Dispatcher) Unclaim(a Result) {
 	if closed {
 		return // the leases will expire
 	}
+	length := lastLeaseEnd(a.Messages).Sub(a.Now)
 	go func() {
 		defer d.work.end()
-		ctx, cancel := context.WithTimeout(d.base, d.cfg.StatementTimeout)
-		defer cancel()
 		began := d.cfg.Now()
-		res, err := d.store.Unclaim(ctx, p)
+		res, err := d.retryUnclaim(p, length)
 		d.cfg.Metrics.Unclaimed(res.Unclaimed, err)
 		if err != nil {
-			d.log.WarnContext(ctx, "unclaiming undelivered messages failed; their leases will expire",
+			d.log.WarnContext(d.base, "unclaiming undelivered messages failed; their leases will expire",
 				"queue_id", p.QueueID, "claims", len(p.Claims), "error", err)
 			return
 		}
@@ -546,4 +549,21 @@ func (d *Dispatcher) Unclaim(a Result) {
 			d.Announce(p.QueueID, res.Now.Add(-d.cfg.Now().Sub(began)))
 		}
 	}()
+}
+
+// retryUnclaim calls Store.Unclaim. While a row is locked or the database is unavailable, it
+// retries for the length of the lease. It does not retry after an unknown outcome, because the
+// worker may since have made a new claim with the same claim id.
+func (d *Dispatcher) retryUnclaim(p storage.UnclaimParams, length time.Duration) (res storage.UnclaimResult, err error) {
+	leased, stop := context.WithTimeout(d.base, length)
+	defer stop()
+	for n := range (retry.Policy{Delay: minBackoff, MaxDelay: maxBackoff, JitterPercent: 20}).Attempts(leased) {
+		ctx, cancel := context.WithTimeout(d.base, d.cfg.StatementTimeout)
+		res, err = d.store.Unclaim(ctx, p)
+		cancel()
+		if !errors.Is(err, storage.ErrUnavailable) || d.draining.Load() && n >= drainRetries {
+			break
+		}
+	}
+	return res, err
 }

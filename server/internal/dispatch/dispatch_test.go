@@ -511,3 +511,14 @@ func TestNoBatching(t *testing.T) {
 		}
 	})
 }
+
+func TestD11ClaimReportsTheStartOfTheLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake()
+		f.grantLag = 4 * time.Millisecond
+		f.add(0)
+		got, err := start(t, f).Claim(t.Context(), request(0))
+		require.NoError(t, err)
+		require.Equal(t, 30*time.Second, got.Messages[0].Message.LeaseEnd.Sub(got.Now))
+	})
+}

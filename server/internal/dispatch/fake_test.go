@@ -31,7 +31,9 @@ type fakeStore struct {
 	sent        [][]int64
 	claims      []storage.Ref
 	failNotify  int
-	dropNotices bool // notifications are not delivered
+	unclaimErrs []error       // results of the next Unclaim calls
+	grantLag    time.Duration // how much ClaimResult.Now precedes the start of the leases
+	dropNotices bool          // notifications are not delivered
 	// maxLeases and rate simulate max_in_flight and max_claims_per_second.
 	maxLeases int
 	rate      float64
@@ -88,7 +90,7 @@ func (f *fakeStore) Claim(_ context.Context, p storage.ClaimParams) (storage.Cla
 		return storage.ClaimResult{}, f.fail
 	}
 	now := time.Now()
-	res := storage.ClaimResult{Now: now}
+	res := storage.ClaimResult{Now: now.Add(-f.grantLag)}
 	left := f.allowance(now, &res)
 	for _, c := range p.Calls {
 		c.Max = max(0, min(c.Max, left))
@@ -203,6 +205,10 @@ func (f *fakeStore) Unclaim(_ context.Context, p storage.UnclaimParams) (storage
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.unclaimed = append(f.unclaimed, p)
+	if errs := f.unclaimErrs; len(errs) > 0 {
+		f.unclaimErrs = errs[1:]
+		return storage.UnclaimResult{}, errs[0]
+	}
 	for _, c := range p.Claims {
 		f.taken[c.Ref.Position] = false
 		f.leases[c.Ref.Position] = time.Time{}

@@ -28,18 +28,15 @@ func (c *session) claimRow(h storage.HeldClaim) []any {
 }
 
 // lockClaimsStep returns a step that locks each claim's message, if the token still matches, and
-// appends it to *locked. There must be at least one claim.
-func (c *session) lockClaimsStep(policy lockPolicy, claims []storage.HeldClaim, locked *[]lockedClaim) step {
+// appends it to *locked. Statement q decides how to treat locked rows. There must be at least one
+// claim.
+func (c *session) lockClaimsStep(q statement, claims []storage.HeldClaim, locked *[]lockedClaim) step {
 	rows := make([][]any, len(claims))
 	for i, h := range claims {
 		rows[i] = append([]any{i}, c.claimRow(h)...)
 	}
 	// Lock in id order (D12).
 	slices.SortFunc(rows, func(a, b []any) int { return cmp.Compare(a[2].(int64), b[2].(int64)) })
-	q := qLeaseTryLock
-	if policy == waitLocked {
-		q = qLeaseLock
-	}
 	return queryStep(q, args(c.list(rows)), func(rows Row) error {
 		var l lockedClaim
 		err := rows.Scan(&l.item, &l.leaseEnd)

@@ -21,16 +21,16 @@ func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 // TryRenew implements core.ClaimDriver. It locks the rows, extends the leases and reads them back.
 func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode core.LockMode) (storage.RenewResult, error) {
 	claims := core.Map(items, func(it storage.Renewal) storage.HeldClaim { return storage.HeldClaim{Ref: it.Ref, Token: it.Token} })
-	policy := skipLocked
+	lock := qLeaseTryLock
 	if mode.WaitForRow {
-		policy = waitLocked
+		lock = qLeaseLock
 	}
 	results := make([]storage.Renewed, len(items))
 	var now time.Time
 	err := s.write(ctx, "renew", func(c *session) (txAction, error) {
 		clear(results)
 		var locked []lockedClaim
-		err := c.pipeline(ctx, c.lockClaimsStep(policy, claims, &locked))
+		err := c.pipeline(ctx, c.lockClaimsStep(lock, claims, &locked))
 		if err != nil {
 			return rollback, err
 		}

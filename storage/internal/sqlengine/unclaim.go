@@ -6,10 +6,13 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-const qUnclaim statement = "unclaim"
+const (
+	qUnclaim     statement = "unclaim"
+	qUnclaimLock statement = "unclaim_lock"
+)
 
 // Unclaim implements storage.Messages. It races with a claim replay for the claim_call row, and
-// only the first to lock it takes effect (C15). Locked messages are skipped.
+// only the first to lock it takes effect (C15).
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	var claims []storage.HeldClaim
 	var refs []storage.Ref
@@ -39,7 +42,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			))
 		}
 		if len(claims) > 0 {
-			steps = append(steps, c.lockClaimsStep(skipLocked, claims, &locked))
+			steps = append(steps, c.lockClaimsStep(qUnclaimLock, claims, &locked))
 		}
 		if err := c.pipeline(ctx, steps...); err != nil || calls == 0 {
 			return rollback, err

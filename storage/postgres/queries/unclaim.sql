@@ -1,13 +1,16 @@
 -- Undoes claims ($2 positions, $3 tokens) on queue $1 that never reached their worker (C15). The
--- delivery attempt is not counted, the message is ready at once and no history is written. Skips
--- locked rows.
+-- delivery attempt is not counted, the message is ready at once and no history is written.
+--
+-- Fails if a row is locked. Skipping the row would leave it leased to nobody, and waiting could
+-- deadlock with a retry of the claim.
+--
 -- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.lease_end
     FROM unnest($2::bigint[], $3::uuid[]) AS u (position, token)
     JOIN queuebox.message m ON m.queue_id = $1 AND m.position = u.position
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END
-    FOR UPDATE OF m SKIP LOCKED
+    FOR UPDATE OF m NOWAIT
 ),
 released AS (
     UPDATE queuebox.message m

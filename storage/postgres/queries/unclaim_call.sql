@@ -13,7 +13,7 @@ locked AS MATERIALIZED (
     JOIN queuebox.message m ON m.queue_id = $1 AND m.position = u.position
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END
     WHERE EXISTS (SELECT 1 FROM deleted)
-    FOR UPDATE OF m SKIP LOCKED
+    FOR UPDATE OF m NOWAIT
 ),
 released AS (
     UPDATE queuebox.message m
