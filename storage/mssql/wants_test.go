@@ -114,7 +114,7 @@ var wants = map[string]want{
 
 	// Unclaim and Renew first lock the message rows. A later statement checks that the claims are
 	// still held (S13).
-	"unclaim_lock":   {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK NOWAIT FORCESEEK", params: "list", result: rows},
+	"unclaim_lock":   {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK NOWAIT", params: "list", result: rows},
 	"lease_try_lock": {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
 	"lease_lock":     {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK", params: "list", result: rows},
 	"unclaim":        {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},

@@ -27,21 +27,25 @@ func (c *session) claimRow(h storage.HeldClaim) []any {
 	return []any{h.Ref.QueueID, core.IDOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)}
 }
 
-// lockClaimsStep returns a step that locks each claim's message, if the token still matches, and
-// appends it to *locked. Statement q decides how to treat locked rows. There must be at least one
-// claim.
-func (c *session) lockClaimsStep(q statement, claims []storage.HeldClaim, locked *[]lockedClaim) step {
+// claimsToLock returns the list argument of the statements that lock each claim's message if the
+// token still matches. There must be at least one claim.
+func (c *session) claimsToLock(claims []storage.HeldClaim) [][]any {
 	rows := make([][]any, len(claims))
 	for i, h := range claims {
 		rows[i] = append([]any{i}, c.claimRow(h)...)
 	}
 	// Lock in id order (D12).
 	slices.SortFunc(rows, func(a, b []any) int { return cmp.Compare(a[2].(int64), b[2].(int64)) })
-	return queryStep(q, args(c.list(rows)), func(rows Row) error {
+	return rows
+}
+
+// scanLockedClaims returns a function that appends a result row to *locked.
+func scanLockedClaims(locked *[]lockedClaim) func(Row) error {
+	return func(rows Row) error {
 		var l lockedClaim
 		err := rows.Scan(&l.item, &l.leaseEnd)
 		l.leaseEnd = l.leaseEnd.UTC()
 		*locked = append(*locked, l)
 		return err
-	})
+	}
 }

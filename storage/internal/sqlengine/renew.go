@@ -30,7 +30,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 	err := s.write(ctx, "renew", func(c *session) (txAction, error) {
 		clear(results)
 		var locked []lockedClaim
-		err := c.pipeline(ctx, c.lockClaimsStep(lock, claims, &locked))
+		err := c.pipeline(ctx, queryStep(lock, args(c.list(c.claimsToLock(claims))), scanLockedClaims(&locked)))
 		if err != nil {
 			return rollback, err
 		}

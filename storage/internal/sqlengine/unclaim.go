@@ -42,7 +42,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			))
 		}
 		if len(claims) > 0 {
-			steps = append(steps, c.lockClaimsStep(qUnclaimLock, claims, &locked))
+			steps = append(steps, queryStep(qUnclaimLock, args(c.list(c.claimsToLock(claims))), scanLockedClaims(&locked)))
 		}
 		if err := c.pipeline(ctx, steps...); err != nil || calls == 0 {
 			return rollback, err
