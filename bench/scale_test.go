@@ -204,12 +204,12 @@ func scaleMaintenance(b *testing.B, d *fixture) {
 	}
 	d.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements; SELECT pg_stat_statements_reset()`)
 	b.ReportMetric(timed(func(ctx context.Context) error {
-		_, err := d.store.Count(ctx, storage.CountParams{Queues: []int64{d.queue}})
+		_, err := d.store.QueueStats(ctx, d.queue)
 		return err
 	}).Seconds(), "count-s")
 	var longest float64
 	if err := d.conn.QueryRowContext(b.Context(), `SELECT coalesce(max(max_exec_time), 0) FROM pg_stat_statements
-		WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND query LIKE '%live_after%'`).Scan(&longest); err != nil {
+		WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND query LIKE '%AS oldest%'`).Scan(&longest); err != nil {
 		b.Fatal(err)
 	}
 	b.ReportMetric(longest, "count-page-max-ms")

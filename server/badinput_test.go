@@ -374,7 +374,7 @@ func (h *harness) dump() string {
 	ctx := h.t.Context()
 	var tables string
 	require.NoError(h.t, db.QueryRowContext(ctx,
-		"SELECT group_concat(name ORDER BY name) FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite_%' AND name NOT IN ('job_lock', 'queue_stats')").Scan(&tables))
+		"SELECT group_concat(name ORDER BY name) FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite_%'").Scan(&tables))
 	var out strings.Builder
 	for table := range strings.SplitSeq(tables, ",") {
 		fmt.Fprintln(&out, table)

@@ -185,20 +185,18 @@ func TestStatsCount(t *testing.T) {
 	require.Eventually(t, func() bool {
 		st, err = h.GetQueueStats(h.ctx(), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 		return err == nil && st.GetReadyCount()+st.GetLeasedCount()+st.GetDelayedCount() == 4
-	}, 20*time.Second, 50*time.Millisecond, "maintenance refreshes the statistics every few seconds")
+	}, 20*time.Second, 50*time.Millisecond, "the statistics must include all messages")
 	require.EqualValues(t, 2, st.GetReadyCount())
 	require.EqualValues(t, 1, st.GetLeasedCount())
 	require.EqualValues(t, 1, st.GetDelayedCount())
 	require.Zero(t, st.GetWaitingClaims())
 	require.NotNil(t, st.GetAsOfTime())
-	// GetQueueStats reads the stored statistics and does not recount the queue's messages.
-	counts := h.faults.Calls(faults.QueueStats)
+	counts, began := h.faults.Calls(faults.QueueStats), time.Now()
 	for range 50 {
 		_, err := h.GetQueueStats(h.ctx(), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 		require.NoError(t, err)
 	}
-	require.Equal(t, counts, h.faults.Calls(faults.QueueStats))
-	require.LessOrEqual(t, h.faults.Calls(faults.StoredStats), 10, "reads are cached")
+	require.LessOrEqual(t, h.faults.Calls(faults.QueueStats)-counts, 1+int(2*time.Since(began).Seconds()), "at most two counts per second")
 }
 
 func TestE7PastTimesMeanNow(t *testing.T) {

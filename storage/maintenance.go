@@ -104,28 +104,6 @@ type VacuumStats struct {
 	OldestSnapshot time.Duration
 }
 
-// CountParams is the input to [Maintenance.Count].
-type CountParams struct {
-	// Queues lists the queues whose statistics to refresh immediately. If it is empty, Count
-	// refreshes every queue, unless that was done too recently (see [CountInterval] and
-	// [CountPauseFactor]).
-	Queues []int64
-}
-
-// CountResult reports the number of queues whose statistics were refreshed.
-type CountResult struct {
-	Counted int
-}
-
-// These constants limit how often [Maintenance.Count] refreshes the statistics of all queues.
-const (
-	// CountInterval is the minimum time between two refreshes of all queues' statistics.
-	CountInterval = 2 * time.Second
-	// CountPauseFactor is the pause after a statistics refresh, as a multiple of the time that the
-	// refresh took.
-	CountPauseFactor = 20
-)
-
 // CancelParams identifies a message by Ref or, if Ref is zero, by IdempotencyKey.
 type CancelParams struct {
 	QueueID        int64

@@ -397,6 +397,10 @@ type SettleResult struct {
 	Now   time.Time
 }
 
+// MaxFinishedCount is the number at which [Inspector.QueueStats] stops counting a queue's completed
+// or dead messages. The limit keeps the cost of statistics independent of the retention period.
+const MaxFinishedCount = 1_000_000
+
 // QueueStats holds a queue's message counts at database time AsOf.
 type QueueStats struct {
 	Ready        int64 // claimable now
@@ -404,8 +408,8 @@ type QueueStats struct {
 	Blocked      int64 // pending behind the head of their ordering key
 	Leased       int64 // processing, lease live
 	LeaseExpired int64 // processing, lease expired
-	Completed    int64 // not yet deleted by retention
-	Dead         int64 // not yet deleted by retention
+	Completed    int64 // within the retention period; see MaxFinishedCount
+	Dead         int64 // within the retention period; see MaxFinishedCount
 	OldestReady  time.Time
 	AsOf         time.Time
 }

@@ -136,13 +136,14 @@ type Inspector interface {
 	// many ordering keys.
 	Blocked(ctx context.Context, queueID int64) (bool, error)
 
-	// QueueStats counts a queue's messages, using several short statements for a large queue. Its
-	// cost grows with the queue, so request handlers should use StoredStats instead.
+	// QueueStats counts a queue's messages, or returns [ErrQueueNotFound]. It MUST NOT write (D18).
+	// It reads every unfinished message, so callers should cache the result. It MUST stop counting
+	// completed and dead messages at [MaxFinishedCount] each (D16).
 	QueueStats(ctx context.Context, queueID int64) (QueueStats, error)
 
-	// StoredStats returns the statistics last saved by [Maintenance.Count], or [ErrQueueNotFound].
-	// AsOf is zero if the queue has not been counted yet.
-	StoredStats(ctx context.Context, queueID int64) (QueueStats, error)
+	// CountLive returns [QueueStats.Live] without reading finished messages. An unknown queue has
+	// no messages.
+	CountLive(ctx context.Context, queueID int64) (int64, error)
 }
 
 // Operator changes messages without a claim token. No method waits for a lease to end.
@@ -187,12 +188,6 @@ type Maintenance interface {
 	// retention period has elapsed since they finished. It MUST NOT delete unfinished messages
 	// (D6).
 	Retain(ctx context.Context, p RetainParams) (RetainResult, error)
-
-	// Count computes queue statistics and saves them for [Inspector.StoredStats]. Only one replica
-	// at a time refreshes the statistics of all queues; the same request on other replicas does
-	// nothing. If that replica dies, another MUST take over within seconds. [CountInterval] and
-	// [CountPauseFactor] limit how often this refresh runs.
-	Count(ctx context.Context, p CountParams) (CountResult, error)
 
 	// Maintain performs backend-specific housekeeping, such as deleting old claim replay records
 	// and creating partitions in advance. The server calls it about once a minute.

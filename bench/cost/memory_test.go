@@ -169,9 +169,6 @@ func (m *memory) GetQueue(_ context.Context, name string) (storage.Queue, error)
 	return q, nil
 }
 
-func (m *memory) StoredStats(context.Context, int64) (storage.QueueStats, error) {
-	return storage.QueueStats{}, nil
-}
 func (m *memory) Blocked(context.Context, int64) (bool, error) { return false, nil }
 
 func (m *memory) Sweep(context.Context, storage.SweepParams) (storage.SweepResult, error) {
@@ -184,10 +181,6 @@ func (m *memory) Retain(context.Context, storage.RetainParams) (storage.RetainRe
 
 func (m *memory) SweepKeys(context.Context, storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	return storage.SweepKeysResult{}, nil
-}
-
-func (m *memory) Count(context.Context, storage.CountParams) (storage.CountResult, error) {
-	return storage.CountResult{}, nil
 }
 
 func (m *memory) Ingest(context.Context, storage.IngestParams) (storage.IngestResult, error) {

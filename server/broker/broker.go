@@ -132,7 +132,7 @@ func New(cfg Config) (*Broker, error) {
 		Recovered: e.recovered, Metrics: e.metrics, Now: now,
 	})
 	counts := newStatsCache(store, now)
-	room := &capacity{stats: counts, byID: map[int64]*depth{}}
+	room := newCapacity(store, now)
 
 	b.Producer = &Producer{env: e, batcher: batcher, capacity: room}
 	b.Worker = &Worker{

@@ -9,34 +9,46 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-const (
-	// deltaResolution is the time resolution at which changes to a queue's message count are
-	// recorded. Changes that are closer together share one entry in depth.deltas.
-	deltaResolution = 20 * time.Millisecond
-	// maxDeltas limits the number of message-count changes recorded per queue. Only enqueues
-	// discard old entries, so the list would otherwise keep growing while workers empty the queue.
-	maxDeltas = 1 << 14
-)
+// depthTTL is the minimum time between two counts of a queue that has a max_messages limit.
+const depthTTL = 3 * time.Second
 
-// capacity enforces max_messages (L3). To estimate a queue's message count, it starts from the
-// stored statistics. It then adds the messages that this replica has inserted since the statistics
-// were collected and subtracts those it has finished.
+// capacity enforces max_messages (L3). To estimate a queue's size, it starts from a cached count.
+// It adds the messages that this replica has inserted since the count began and subtracts those it
+// has finished.
 type capacity struct {
-	stats *cache[int64, storage.QueueStats]
+	counts *cache[int64, depthCount]
 
 	mu   sync.Mutex
 	byID map[int64]*depth
 }
 
-// depth holds the changes to a queue's message count that its stored statistics do not include yet.
+// depth holds this replica's changes to a queue's size.
 type depth struct {
 	reserved int64 // messages being inserted
-	deltas   []delta
+	net      int64 // running total of messages inserted minus messages finished
 }
 
-type delta struct {
-	at time.Time // database clock
-	n  int64
+// depthCount is a count of a queue's unfinished messages.
+type depthCount struct {
+	live int64
+	net  int64 // the value of depth.net when the count began
+}
+
+func newCapacity(store storage.Inspector, now func() time.Time) *capacity {
+	c := &capacity{byID: map[int64]*depth{}}
+	c.counts = newCache(now, depthTTL, countTimeout, func(ctx context.Context, id int64) (n depthCount, err error) {
+		c.mu.Lock()
+		if d := c.byID[id]; d != nil {
+			n.net = d.net
+		}
+		c.mu.Unlock()
+		n.live, err = store.CountLive(ctx, id)
+		return n, err
+	})
+	c.counts.lifetime = func(n depthCount, took time.Duration) (ttl, grace time.Duration) {
+		return countLifetime(depthTTL, n.live, took)
+	}
+	return c
 }
 
 // reservation maps a queue id to the number of messages that one request has reserved in it.
@@ -63,7 +75,7 @@ func (c *capacity) reserve(ctx context.Context, held *reservation, queues map[st
 }
 
 func (c *capacity) reserveIn(ctx context.Context, q storage.Queue, n int64) error {
-	st, err := c.stats.get(ctx, q.ID)
+	count, err := c.counts.get(ctx, q.ID)
 	if err != nil {
 		return err
 	}
@@ -74,7 +86,7 @@ func (c *capacity) reserveIn(ctx context.Context, q storage.Queue, n int64) erro
 		d = &depth{}
 		c.byID[q.ID] = d
 	}
-	have := max(0, st.Live()+d.since(st.AsOf)) + d.reserved
+	have := max(0, count.live+d.net-count.net) + d.reserved
 	if have+n > q.MaxMessages {
 		return queueFull(q.Name, have, q.MaxMessages)
 	}
@@ -94,36 +106,17 @@ func (c *capacity) release(held reservation, ms []NewMessage, res EnqueueResult)
 	}
 	for i := range res.Items {
 		if id := ms[i].QueueID; held[id] > 0 && res.Items[i].Status == storage.EnqueueInserted {
-			c.byID[id].add(res.Now, 1)
+			c.byID[id].net++
 		}
 	}
 }
 
-// finished records that n messages reached a final state at the given database time.
-func (c *capacity) finished(queueID int64, at time.Time, n int64) {
+// finished records that n messages reached a final state.
+func (c *capacity) finished(queueID, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if d := c.byID[queueID]; d != nil {
-		d.add(at, -n)
-	}
-}
-
-// since returns the net change in the message count after asOf. It discards older deltas.
-func (d *depth) since(asOf time.Time) (sum int64) {
-	for len(d.deltas) > 0 && !d.deltas[0].at.After(asOf) {
-		d.deltas = d.deltas[1:]
-	}
-	for _, x := range d.deltas {
-		sum += x.n
-	}
-	return sum
-}
-
-func (d *depth) add(at time.Time, n int64) {
-	if last := len(d.deltas) - 1; last >= 0 && at.Sub(d.deltas[last].at) < deltaResolution {
-		d.deltas[last].n += n
-	} else if d.deltas = append(d.deltas, delta{at, n}); len(d.deltas) > maxDeltas {
-		d.deltas = d.deltas[1:]
+		d.net -= n
 	}
 }
 

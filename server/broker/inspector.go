@@ -9,16 +9,9 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-const (
-	statsTTL = 500 * time.Millisecond
-	// statsTimeout limits loading a queue's statistics. It is long because the first load may have
-	// to count the messages of a large queue.
-	statsTimeout = 30 * time.Second
-	// maxPayloadPage is the maximum number of messages that ListMessages returns with payloads. It
-	// is small because all payloads are read before the result is trimmed to the response size
-	// limit.
-	maxPayloadPage = 50
-)
+// maxPayloadPage is the maximum number of messages that ListMessages returns with payloads. It is
+// small because all payloads are read before the result is trimmed to the response size limit.
+const maxPayloadPage = 50
 
 // Inspector provides read-only access to messages, statistics and server information.
 type Inspector struct {
@@ -114,8 +107,8 @@ type Stats struct {
 	Now           time.Time
 }
 
-// QueueStats returns a queue's message counts. A background job collects them, so they are usually
-// a few seconds old.
+// QueueStats returns a queue's message counts. They are counted on request and cached for at least
+// half a second, or longer for a large queue. AsOf is the time of the count.
 func (in *Inspector) QueueStats(ctx context.Context, c Caller, queue string) (st Stats, err error) {
 	defer wrapError(ctx, &err)
 	q, err := in.resolver(c).queue(ctx, queue)
@@ -128,20 +121,6 @@ func (in *Inspector) QueueStats(ctx context.Context, c Caller, queue string) (st
 	st.WaitingClaims = in.dispatch.Waiting(q.ID)
 	err = in.clock.fill(ctx, &st.Now)
 	return st, err
-}
-
-func newStatsCache(store storage.Store, now func() time.Time) *cache[int64, storage.QueueStats] {
-	return newCache(now, statsTTL, statsTimeout, func(ctx context.Context, id int64) (storage.QueueStats, error) {
-		st, err := store.StoredStats(ctx, id)
-		if err != nil || !st.AsOf.IsZero() {
-			return st, err
-		}
-		// The background job has not collected statistics for this queue yet, so collect them now.
-		if _, err := store.Count(ctx, storage.CountParams{Queues: []int64{id}}); err != nil {
-			return st, err
-		}
-		return store.StoredStats(ctx, id)
-	})
 }
 
 // Info describes a broker and its configurable limits.

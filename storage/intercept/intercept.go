@@ -142,12 +142,8 @@ func (s *store) Blocked(ctx context.Context, queueID int64) (bool, error) {
 	return forward(ctx, s, "Blocked", func() (bool, error) { return s.next.Blocked(ctx, queueID) })
 }
 
-func (s *store) StoredStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
-	return forward(ctx, s, "StoredStats", func() (storage.QueueStats, error) { return s.next.StoredStats(ctx, queueID) })
-}
-
-func (s *store) Count(ctx context.Context, p storage.CountParams) (storage.CountResult, error) {
-	return forward(ctx, s, "Count", func() (storage.CountResult, error) { return s.next.Count(ctx, p) })
+func (s *store) CountLive(ctx context.Context, queueID int64) (int64, error) {
+	return forward(ctx, s, "CountLive", func() (int64, error) { return s.next.CountLive(ctx, queueID) })
 }
 
 func (s *store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {

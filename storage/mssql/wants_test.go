@@ -158,20 +158,10 @@ var wants = map[string]want{
 
 	// Counts use NOLOCK, because a locking scan of 20,000 rows would constantly conflict with
 	// writers.
-	"count_live":            {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "after limit now", result: rows, exemptions: map[string]string{"hints": counts}},
-	"count_live_queue":      {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_READY), message NOLOCK INDEX(MESSAGE_DELAYED), message NOLOCK INDEX(MESSAGE_PARKED)", params: "queue_id now", result: rows, exemptions: map[string]string{"hints": counts}},
-	"count_completed":       {kinds: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_FINISH), queue NOLOCK", params: "after limit", result: rows, exemptions: map[string]string{"hints": counts}},
-	"count_completed_queue": {kinds: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_FINISH)", params: "queue_id after_time after_id limit", result: rows, exemptions: map[string]string{"hints": counts}},
-	"count_dead":            {kinds: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH), queue NOLOCK", params: "after limit", result: rows, exemptions: map[string]string{"hints": counts}},
-	"count_dead_queue":      {kinds: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id after_time after_id limit", result: rows, exemptions: map[string]string{"hints": counts}},
-	"queue_retention":       {kinds: "SELECT", locks: "queue", params: "after limit", result: rows},
-	"stats_get":             {kinds: "SELECT", locks: "queue, queue_stats", params: "queue_id", result: rows},
-	"stats_insert":          {kinds: "INSERT SELECT", locks: "queue_stats, queue_stats", params: "list as_of", result: change},
-	"stats_update":          {kinds: "UPDATE SELECT", locks: "queue_stats ROWLOCK", params: "list as_of idle_time", result: change},
-	// Only the replica that holds a lease in the job_lock table counts messages. One UPDATE
-	// acquires the lease and another releases it.
-	"count_acquire": {kinds: "UPDATE SELECT", locks: "job_lock", params: "holder", result: change},
-	"count_release": {kinds: "UPDATE SELECT", locks: "job_lock", params: "holder pause_us", result: change},
+	"count_live":      {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_READY), message NOLOCK INDEX(MESSAGE_DELAYED), message NOLOCK INDEX(MESSAGE_PARKED)", params: "queue_id now", result: rows, exemptions: map[string]string{"hints": counts}},
+	"count_completed": {kinds: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_FINISH)", params: "queue_id after limit", result: rows, exemptions: map[string]string{"hints": counts}},
+	"count_dead":      {kinds: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id after limit", result: rows, exemptions: map[string]string{"hints": counts}},
+	"queue_retention": {kinds: "SELECT", locks: "queue", params: "after limit", result: rows},
 
 	// Retention locks messages and their idempotency keys without waiting, then deletes them (D6).
 	"retain_lock":      {kinds: "SELECT", locks: "job_lock UPDLOCK READPAST ROWLOCK", result: rows},

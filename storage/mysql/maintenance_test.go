@@ -241,33 +241,8 @@ func TestC18SweepRacesWorker(t *testing.T) {
 	require.Len(t, d.lines(t, "SELECT id FROM dead WHERE dead_reason = 3 AND action = 0"), swept)
 }
 
-// If the replica that counts messages crashes, another replica takes over exactly when the first
-// one's lease in the job_lock table expires (L3).
-func TestL3CountFailover(t *testing.T) {
-	d := newDatabase(t, true)
-	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
-	d.setClock(t, now)
-	q := queue(t, d.store, "counted")
-	enqueue(t, d.store, q.ID, 3)
-	d.exec(t, "UPDATE job_lock SET holder = UNHEX(REPEAT('a', 32)), held_until = ? WHERE id = 1", now.Add(6*time.Second))
-	count := func() int {
-		t.Helper()
-		res, err := d.store.Count(t.Context(), storage.CountParams{})
-		require.NoError(t, err)
-		return res.Counted
-	}
-	d.setClock(t, now.Add(6*time.Second-time.Microsecond))
-	require.Zero(t, count(), "another replica still holds the job")
-	d.setClock(t, now.Add(6*time.Second))
-	require.Equal(t, 1, count())
-	st, err := d.store.StoredStats(t.Context(), q.ID)
-	require.NoError(t, err)
-	require.EqualValues(t, 3, st.Ready)
-}
-
-// Message counts are exact even if a queue has so many rows that counting them takes several
-// queries (L3).
-func TestL3CountsAcrossPages(t *testing.T) {
+// Each queue's statistics include only its own messages (L3).
+func TestL3CountsByQueue(t *testing.T) {
 	d := newDatabase(t, false)
 	want := make(map[int64]storage.QueueStats)
 	for i, n := range []int{3, 900, 0, 2500, 1, 1200} {
@@ -277,16 +252,11 @@ func TestL3CountsAcrossPages(t *testing.T) {
 		d.fillFinished(t, int(q.ID), n)
 		want[q.ID] = storage.QueueStats{Ready: int64(n), Leased: int64(n / 2), Completed: int64(n), Dead: int64(n / 2)}
 	}
-	res, err := d.store.Count(t.Context(), storage.CountParams{})
-	require.NoError(t, err)
-	require.Equal(t, len(want), res.Counted)
 	for id, w := range want {
-		for _, read := range []func(context.Context, int64) (storage.QueueStats, error){d.store.StoredStats, d.store.QueueStats} {
-			st, err := read(t.Context(), id)
-			require.NoError(t, err)
-			st.AsOf, st.OldestReady = time.Time{}, time.Time{}
-			require.Equal(t, w, st)
-		}
+		st, err := d.store.QueueStats(t.Context(), id)
+		require.NoError(t, err)
+		st.AsOf, st.OldestReady = time.Time{}, time.Time{}
+		require.Equal(t, w, st)
 	}
 }
 

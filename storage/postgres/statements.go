@@ -31,7 +31,7 @@ type statements struct {
 	queueLock, queueCreate, queueGet, queueGetByID, queueList, queueUpdate                  string
 	queuePause, blocked, messageGet, messageList, notify, now, ready, durability            string
 	// Counts, limits, maintenance and follow-ups.
-	countPage, countAcquire, countRelease, countQueues, countPut, statsGet    string
+	countLive, countFinished                                                  string
 	claimLimited, limitLock, limitFill, limitState, limitSet                  string
 	maintainRates, maintainSlots                                              string
 	maintainCalls, partitions, vacuumDue                                      string
@@ -61,8 +61,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"claim_replayed": &s.claimReplayed, "unclaim": &s.unclaim, "unclaim_call": &s.unclaimCall,
 		"claim_limited": &s.claimLimited, "limit_lock": &s.limitLock, "limit_fill": &s.limitFill,
 		"limit_state": &s.limitState, "limit_set": &s.limitSet,
-		"count_page": &s.countPage, "count_acquire": &s.countAcquire, "count_release": &s.countRelease,
-		"count_queues": &s.countQueues, "count_put": &s.countPut, "stats_get": &s.statsGet,
+		"count_live": &s.countLive, "count_finished": &s.countFinished,
 		"maintain_rates": &s.maintainRates, "maintain_slots": &s.maintainSlots,
 		"renew": &s.renew, "settle": &s.settle, "complete": &s.complete, "complete_one": &s.completeOne, "diagnose": &s.diagnose,
 		"enqueue": &s.enqueue, "enqueue_one": &s.enqueueOne, "enqueue_keys": &s.enqueueKeys, "enqueue_keys_lock": &s.enqueueKeysLock,

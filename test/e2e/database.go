@@ -179,15 +179,11 @@ func (d *Database) Tables(tb testing.TB, conn *sql.DB) []string {
 	return Rows(tb, conn, d.listTablesSQL)
 }
 
-// Dump returns the database contents as text, so that a test can assert that nothing changed. It
-// omits the statistics tables, which the server updates in the background.
+// Dump returns the database contents as text, so that a test can assert that nothing changed.
 func (d *Database) Dump(tb testing.TB, conn *sql.DB) string {
 	tb.Helper()
 	var out strings.Builder
 	for _, table := range d.Tables(tb, conn) {
-		if strings.HasSuffix(table, "queue_stats") || strings.HasSuffix(table, "job_lock") {
-			continue
-		}
 		rows := Rows(tb, conn, "SELECT * FROM "+table)
 		sort.Strings(rows)
 		fmt.Fprintf(&out, "%s (%d)\n", table, len(rows))

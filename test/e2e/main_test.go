@@ -152,8 +152,7 @@ func freshStats(t *testing.T, c *Client) *queueboxv1.GetQueueStatsResponse {
 	t.Helper()
 	first, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 	require.NoError(t, err)
-	// After each statistics refresh, the server pauses for 20 times as long as the refresh took.
-	// That pause can be long on a busy machine.
+	// The server caches statistics for longer if counting was slow, as on a busy machine.
 	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
 		out, err := c.Admin.GetQueueStats(callContext(t), &queueboxv1.GetQueueStatsRequest{Queue: "q"})
 		require.NoError(t, err)

@@ -67,6 +67,17 @@ func statsRow(queue string, st *queueboxv1.GetQueueStatsResponse) []string {
 	}
 	return []string{
 		queue, count(st.GetReadyCount()), count(st.GetDelayedCount()), count(st.GetBlockedCount()), count(st.GetLeasedCount()),
-		count(st.GetLeaseExpiredCount()), count(st.GetCompletedCount()), count(st.GetDeadCount()), oldest, count(int64(st.GetWaitingClaims())),
+		count(st.GetLeaseExpiredCount()), finishedCount(st.GetCompletedCount()), finishedCount(st.GetDeadCount()), oldest,
+		count(int64(st.GetWaitingClaims())),
 	}
+}
+
+// finishedCount formats a number of completed or dead messages. It appends a plus sign if the
+// server stopped counting at its limit.
+func finishedCount(n int64) string {
+	const limit = 1_000_000 // see GetQueueStatsResponse
+	if n >= limit {
+		return count(n) + "+"
+	}
+	return count(n)
 }

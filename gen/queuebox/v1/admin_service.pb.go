@@ -1278,9 +1278,9 @@ type GetQueueStatsResponse struct {
 	LeasedCount int64 `protobuf:"varint,3,opt,name=leased_count,json=leasedCount,proto3" json:"leased_count,omitempty"`
 	// Messages whose lease has expired and that have not been claimed again.
 	LeaseExpiredCount int64 `protobuf:"varint,4,opt,name=lease_expired_count,json=leaseExpiredCount,proto3" json:"lease_expired_count,omitempty"`
-	// Completed messages that are still retained.
+	// Completed messages that are still retained. Counting stops at 1,000,000.
 	CompletedCount int64 `protobuf:"varint,5,opt,name=completed_count,json=completedCount,proto3" json:"completed_count,omitempty"`
-	// Dead messages that are still retained.
+	// Dead messages that are still retained. Counting stops at 1,000,000.
 	DeadCount int64 `protobuf:"varint,6,opt,name=dead_count,json=deadCount,proto3" json:"dead_count,omitempty"`
 	// Age of the oldest ready message, in milliseconds.
 	OldestReadyAgeMs int64 `protobuf:"varint,7,opt,name=oldest_ready_age_ms,json=oldestReadyAgeMs,proto3" json:"oldest_ready_age_ms,omitempty"`

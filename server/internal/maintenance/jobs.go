@@ -17,12 +17,8 @@ const (
 	// How long each job pauses after it has processed all of its rows.
 	sweepInterval     = time.Second
 	retentionInterval = 10 * time.Second
-	countInterval     = 2 * storage.CountInterval // limits an idle replica's database load (W4)
 	backendInterval   = time.Minute
 
-	// countTimeout is the time limit for collecting the statistics of all queues, which takes many
-	// small statements.
-	countTimeout = 5 * time.Minute
 	// finalLeasePause is the pause between the storage calls of sweepFinalLeases. It lets one call
 	// handle leases that expire close together.
 	finalLeasePause = 20 * time.Millisecond
@@ -40,7 +36,6 @@ func (r *Runner) jobs() []job {
 		{name: "sweep", timeout: timeout, step: r.paged(sweepInterval, 20, r.sweepMessages())},
 		{name: "keys", timeout: timeout, step: r.paged(sweepInterval, 20, r.sweepKeys())},
 		{name: "retention", timeout: timeout, step: r.paged(retentionInterval, 5, r.retain)},
-		{name: "count", timeout: countTimeout, step: r.count},
 		{name: "backend", timeout: backendInterval, step: r.maintainBackend},
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
@@ -171,12 +166,6 @@ func (r *Runner) retain(ctx context.Context) (bool, error) {
 		r.dropped.Add(float64(res.PartitionsDropped))
 	}
 	return res.More, err
-}
-
-// count refreshes the queue statistics. The backend lets only one replica count at a time.
-func (r *Runner) count(ctx context.Context, _ bool) (time.Duration, error) {
-	_, err := r.cfg.Store.Count(ctx, storage.CountParams{})
-	return r.jitter(countInterval*11/10, 11), err
 }
 
 func (r *Runner) maintainBackend(ctx context.Context, _ bool) (time.Duration, error) {

@@ -53,10 +53,6 @@ func (idleStore) Retain(context.Context, storage.RetainParams) (storage.RetainRe
 	return storage.RetainResult{}, nil
 }
 
-func (idleStore) Count(context.Context, storage.CountParams) (storage.CountResult, error) {
-	return storage.CountResult{}, nil
-}
-
 func (idleStore) Ingest(context.Context, storage.IngestParams) (storage.IngestResult, error) {
 	return storage.IngestResult{}, nil
 }

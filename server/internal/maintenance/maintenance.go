@@ -1,6 +1,6 @@
 // Package maintenance runs the periodic jobs: ending expired messages, repairing ordering keys,
-// enforcing retention, collecting statistics and processing client transactions. Every replica
-// runs every job; the storage methods are safe to call concurrently.
+// enforcing retention and processing client transactions. Every replica runs every job; the
+// storage methods are safe to call concurrently.
 package maintenance
 
 import (

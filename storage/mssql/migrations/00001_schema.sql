@@ -256,36 +256,15 @@ CREATE TABLE queuebox.claim_slot (
 );
 ALTER TABLE queuebox.claim_slot SET (LOCK_ESCALATION = DISABLE);
 
--- The most recent message counts of each queue.
-CREATE TABLE queuebox.queue_stats (
-    queue_id       bigint NOT NULL,
-    as_of          datetime2(6) NOT NULL,
-    ready          bigint NOT NULL,
-    delayed_count  bigint NOT NULL,
-    blocked        bigint NOT NULL,
-    leased         bigint NOT NULL,
-    lease_expired  bigint NOT NULL,
-    completed      bigint NOT NULL,
-    dead           bigint NOT NULL,
-    oldest_ready   datetime2(6) NULL,
-    CONSTRAINT queue_stats_queue PRIMARY KEY CLUSTERED (queue_id) WITH (ALLOW_PAGE_LOCKS = OFF)
-);
-ALTER TABLE queuebox.queue_stats SET (LOCK_ESCALATION = DISABLE);
-
--- Each row ensures that only one replica at a time runs a particular job. Row 1 is a lease on the
--- job that counts messages for queue statistics. The lease expires after a few seconds unless
--- renewed. Rows 2 (retention) and 3 (queue creation) are used only as row locks.
+-- A transaction locks one of these rows so that only one replica at a time runs a job. Row 2 is for
+-- retention, and row 3 is for queue creation.
 CREATE TABLE queuebox.job_lock (
     id          int NOT NULL,
-    next_time   datetime2(6) NOT NULL,
-    holder      uniqueidentifier NULL,
-    held_until  datetime2(6) NOT NULL,
     CONSTRAINT job_lock_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
 ALTER TABLE queuebox.job_lock SET (LOCK_ESCALATION = DISABLE);
-INSERT INTO queuebox.job_lock (id, next_time, held_until)
-VALUES (1, '1970-01-01T00:00:00', '1970-01-01T00:00:00'), (2, '1970-01-01T00:00:00', '1970-01-01T00:00:00'),
-    (3, '1970-01-01T00:00:00', '1970-01-01T00:00:00');
+INSERT INTO queuebox.job_lock (id)
+VALUES (2), (3);
 
 -- Messages enqueued by client transactions that a replica has not yet moved to the message table
 -- (E12).

@@ -1,12 +1,17 @@
--- Computes per-queue statistics, as of @now, for the next @limit live messages after id @after.
--- Takes no locks. The result may include uncommitted changes.
--- Index: primary key.
-SELECT s.queue_id, {{count_columns}}
+-- Counts the live messages of one queue as of @now. Takes no locks. The result may include
+-- uncommitted changes.
+-- Indexes: message_ready, message_delayed, message_parked.
+SELECT {{count_columns}}
 FROM (
-    SELECT TOP (@limit) {{count_rows}}
-    FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_id))
-    WHERE m.id > @after
-    ORDER BY m.id
-) AS s
-GROUP BY s.queue_id
-ORDER BY s.queue_id;
+    SELECT {{count_rows}}
+    FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_ready))
+    WHERE m.queue_id = @queue_id AND m.stage = 0
+    UNION ALL
+    SELECT {{count_rows}}
+    FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_delayed))
+    WHERE m.queue_id = @queue_id AND m.stage = 1
+    UNION ALL
+    SELECT {{count_rows}}
+    FROM queuebox.message AS m WITH (NOLOCK, INDEX (message_parked))
+    WHERE m.queue_id = @queue_id AND m.stage = 2
+) AS s;

@@ -218,31 +218,13 @@ CREATE TABLE IF NOT EXISTS claim_slot (
     PRIMARY KEY (queue_id, slot)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- The most recent message counts of each queue.
-CREATE TABLE IF NOT EXISTS queue_stats (
-    queue_id       BIGINT NOT NULL PRIMARY KEY,
-    as_of          DATETIME(6) NOT NULL,
-    ready          BIGINT NOT NULL,
-    delayed_count  BIGINT NOT NULL,
-    blocked        BIGINT NOT NULL,
-    leased         BIGINT NOT NULL,
-    lease_expired  BIGINT NOT NULL,
-    completed      BIGINT NOT NULL,
-    dead           BIGINT NOT NULL,
-    oldest_ready   DATETIME(6)
-) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
-
--- Each row ensures that only one replica at a time runs a particular job. Row 1 is a lease on the
--- job that counts messages for queue statistics. The lease expires after a few seconds unless
--- renewed. Rows 2 (retention) and 3 (queue creation) are used only as row locks.
+-- A transaction locks one of these rows so that only one replica at a time runs a job. Row 2 is for
+-- retention, and row 3 is for queue creation.
 CREATE TABLE IF NOT EXISTS job_lock (
-    id          INT NOT NULL PRIMARY KEY,
-    next_time   DATETIME(6) NOT NULL,
-    holder      BINARY(16),
-    held_until  DATETIME(6) NOT NULL
+    id          INT NOT NULL PRIMARY KEY
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
-INSERT INTO job_lock (id, next_time, held_until)
-VALUES (1, '1970-01-01', '1970-01-01'), (2, '1970-01-01', '1970-01-01'), (3, '1970-01-01', '1970-01-01')
+INSERT INTO job_lock (id)
+VALUES (2), (3)
 ON DUPLICATE KEY UPDATE id = job_lock.id;
 
 -- Messages enqueued by client transactions that a replica has not yet moved to the message table

@@ -1,13 +1,8 @@
--- Computes per-queue statistics, as of :now, for the next :limit live messages after id :after.
--- Takes no locks.
--- Index: primary key.
-SELECT s.queue_id, {{count_columns}}
+-- Counts the live messages of one queue as of :now. Takes no locks.
+-- Index: message_ready.
+SELECT {{count_columns}}
 FROM (
     SELECT {{count_rows}}
-    FROM message AS m FORCE INDEX (PRIMARY)
-    WHERE m.id > :after
-    ORDER BY m.id
-    LIMIT :limit
+    FROM message AS m FORCE INDEX (message_ready)
+    WHERE m.queue_id = :queue_id
 ) AS s
-GROUP BY s.queue_id
-ORDER BY s.queue_id

@@ -253,30 +253,6 @@ CREATE TABLE queuebox.claim_rate (
     autovacuum_vacuum_cost_delay = 0
 );
 
--- The most recent message counts of each queue.
-CREATE TABLE queuebox.queue_stats (
-    queue_id       bigint PRIMARY KEY,
-    as_of          timestamptz NOT NULL,
-    ready          bigint NOT NULL,
-    delayed        bigint NOT NULL,
-    blocked        bigint NOT NULL,
-    leased         bigint NOT NULL,
-    lease_expired  bigint NOT NULL,
-    completed      bigint NOT NULL,
-    dead           bigint NOT NULL,
-    oldest_ready   timestamptz
-) WITH (fillfactor = 50);
-
--- A lease that lets one replica at a time count messages. It expires after a few seconds unless the
--- holder renews it.
-CREATE TABLE queuebox.job_lock (
-    id         smallint PRIMARY KEY CHECK (id = 1),
-    next_time  timestamptz NOT NULL,
-    holder     uuid,
-    held_until timestamptz NOT NULL
-) WITH (fillfactor = 50);
-INSERT INTO queuebox.job_lock (id, next_time, held_until) VALUES (1, '-infinity', '-infinity');
-
 -- Messages enqueued by client transactions and not yet ingested (E12). Rows are indexed by the id
 -- of the inserting transaction (xid), so that ingest_scan.sql can skip the obsolete versions of
 -- rows already ingested. The constraints repeat the validation of Enqueue, and clients see the

@@ -225,29 +225,6 @@ CREATE TABLE claim_limit (
     full_ns   INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 
--- The most recent message counts of each queue.
-CREATE TABLE queue_stats (
-    queue_id      INTEGER PRIMARY KEY,
-    as_of         INTEGER NOT NULL,
-    ready         INTEGER NOT NULL,
-    delayed       INTEGER NOT NULL,
-    blocked       INTEGER NOT NULL,
-    leased        INTEGER NOT NULL,
-    lease_expired INTEGER NOT NULL,
-    completed     INTEGER NOT NULL,
-    dead          INTEGER NOT NULL,
-    oldest_ready  INTEGER
-) STRICT;
-
--- Holds the time at which the queue statistics should next be recounted. All replicas share this
--- schedule.
-CREATE TABLE job_lock (
-    id        INTEGER PRIMARY KEY CHECK (id = 1),
-    next_time INTEGER NOT NULL
-) STRICT;
-
-INSERT INTO job_lock (id, next_time) VALUES (1, 0);
-
 -- Messages enqueued by client transactions and not yet ingested (E12). The constraints repeat the
 -- validation of Enqueue, and clients see their names in errors.
 CREATE TABLE incoming (

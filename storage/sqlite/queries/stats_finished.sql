@@ -1,7 +1,9 @@
--- Counts the retained completed and dead messages of queue ?1.
+-- Counts the retained completed and dead messages of queue ?1, up to ?2 each.
 -- Indexes: completed_finish, dead_finish.
-SELECT (SELECT count(*) FROM completed WHERE queue_id = q.queue_id AND finish_time > {{now}} - q.completed_retention),
-       (SELECT count(*) FROM dead WHERE queue_id = q.queue_id AND state = 4
-           AND finish_time > CASE WHEN q.dead_retention = 0 THEN -1 ELSE {{now}} - q.dead_retention END)
+SELECT (SELECT count(*) FROM (
+           SELECT 1 FROM completed WHERE queue_id = q.queue_id AND finish_time > {{now}} - q.completed_retention LIMIT ?2)),
+       (SELECT count(*) FROM (
+           SELECT 1 FROM dead WHERE queue_id = q.queue_id AND state = 4
+               AND finish_time > CASE WHEN q.dead_retention = 0 THEN -1 ELSE {{now}} - q.dead_retention END LIMIT ?2))
 FROM queue AS q
 WHERE q.queue_id = ?1

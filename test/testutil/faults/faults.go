@@ -44,8 +44,6 @@ const (
 	UpdateQueue  Method = "UpdateQueue"
 	SetPaused    Method = "SetPaused"
 	QueueStats   Method = "QueueStats"
-	StoredStats  Method = "StoredStats"
-	Count        Method = "Count"
 	Blocked      Method = "Blocked"
 	GetMessage   Method = "GetMessage"
 	ListMessages Method = "ListMessages"

@@ -1,8 +1,7 @@
 -- Aggregates the output of count_rows.sql (alias s) into queue statistics. A message that a client
 -- transaction has settled is counted as if a replica had already applied the outcome (E12). An
 -- expired message does not count as ready (E7).
-COUNT(*) AS n, MAX(s.id) AS last_id,
-    COUNT(CASE WHEN s.pending = 1 AND s.stage <> 2 AND s.ready_time <= @now THEN 1 END) AS ready,
+COUNT(CASE WHEN s.pending = 1 AND s.stage <> 2 AND s.ready_time <= @now THEN 1 END) AS ready,
     COUNT(CASE WHEN s.pending = 1 AND s.stage <> 2 AND s.ready_time > @now THEN 1 END) AS delayed_count,
     COUNT(CASE WHEN s.pending = 1 AND s.stage = 2 THEN 1 END) AS blocked,
     COUNT(CASE WHEN s.state = 1 AND s.lease_end > @now THEN 1 END) AS leased,
