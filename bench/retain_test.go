@@ -10,8 +10,7 @@ import (
 )
 
 // BenchmarkRetain deletes 500,000 dead and 500,000 completed messages while one caller keeps
-// enqueuing, claiming and completing. On PostgreSQL, half of the completed messages are in a
-// partition that can be dropped.
+// enqueuing, claiming and completing.
 //
 // The "lock-ms" metric is the duration of the longest statement, which D6 limits to 100 ms. The
 // "cycle-p99" metrics are the caller's latency before and during the deletion.
@@ -56,7 +55,7 @@ func retain(b *testing.B, d *fixture) {
 		d.exec(b, `CREATE EXTENSION IF NOT EXISTS pg_stat_statements; SELECT pg_stat_statements_reset()`)
 	}
 	var calls []time.Duration
-	deleted, dropped := 0, 0
+	deleted := 0
 	b.StartTimer()
 	for more := true; more; {
 		start := time.Now()
@@ -65,26 +64,25 @@ func retain(b *testing.B, d *fixture) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		deleted, dropped, more = deleted+out.Deleted, dropped+out.PartitionsDropped, out.More
+		deleted, more = deleted+out.Deleted, out.More
 	}
 	b.StopTimer()
 	close(stop)
 	wg.Wait()
-	if deleted+dropped*250_000 < 1_000_000 {
-		b.Fatalf("only %d rows and %d partitions were removed", deleted, dropped)
+	if deleted < 1_000_000 {
+		b.Fatalf("only %d rows were removed", deleted)
 	}
 	milli := func(t time.Duration) float64 { return float64(t.Microseconds()) / 1000 }
-	longest := milli(e2e.Percentile(calls, 1)) // on SQLite, each Retain call is one transaction
+	longest := milli(e2e.Percentile(calls, 1)) // on SQLite, no transaction is longer than its Retain call
 	if d.db.Name == e2e.EnginePostgres {
 		if err := d.conn.QueryRowContext(b.Context(), `SELECT max(max_exec_time) FROM pg_stat_statements
 			WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
-			  AND (query LIKE '%pg_try_advisory_xact_lock%' OR query LIKE 'DROP TABLE%')`).Scan(&longest); err != nil {
+			  AND query LIKE '%AS fits%'`).Scan(&longest); err != nil {
 			b.Fatal(err)
 		}
 	}
 	b.ReportMetric(longest, "lock-ms")
 	b.ReportMetric(float64(deleted)/b.Elapsed().Seconds(), "rows/s")
-	b.ReportMetric(float64(dropped), "partitions")
 	b.ReportMetric(milli(e2e.Percentile(before, 0.99)), "cycle-p99-before-ms")
 	b.ReportMetric(milli(e2e.Percentile(during, 0.99)), "cycle-p99-during-ms")
 }
@@ -117,12 +115,6 @@ func insertExpired(b *testing.B, d *fixture) {
 	d.exec(b, `INSERT INTO queuebox.dead (position, finish_time, state, action, dead_reason, wire_bytes, `+dead+`)
 		SELECT -2 * g, finish_time - interval '1 day', 4, 3, 1, 300, `+dead+` FROM (SELECT * FROM queuebox.completed LIMIT 1) c, generate_series(1, 500000) g`)
 	d.exec(b, `INSERT INTO queuebox.completed (position, finish_time, `+completed+`)
-		SELECT -2 * g, finish_time - interval '1 day', `+completed+` FROM (SELECT * FROM queuebox.completed LIMIT 1) c, generate_series(500001, 750000) g`)
-	d.exec(b, `DO $$ DECLARE h timestamptz := date_trunc('hour', now() - interval '30 hours'); BEGIN
-		EXECUTE format('CREATE TABLE queuebox.%I PARTITION OF queuebox.completed FOR VALUES FROM (%L) TO (%L)',
-			'completed_' || to_char(h AT TIME ZONE 'UTC', 'YYYYMMDDHH24'), h, h + interval '1 hour'); END $$`)
-	d.exec(b, `INSERT INTO queuebox.completed (position, finish_time, `+completed+`)
-		SELECT -2 * g, date_trunc('hour', now() - interval '30 hours') + interval '5 minutes', `+completed+`
-		FROM (SELECT * FROM queuebox.completed WHERE position > 0 LIMIT 1) c, generate_series(750001, 1000000) g`)
+		SELECT -2 * g, finish_time - interval '1 day', `+completed+` FROM (SELECT * FROM queuebox.completed LIMIT 1) c, generate_series(500001, 1000000) g`)
 	d.exec(b, `VACUUM ANALYZE`)
 }

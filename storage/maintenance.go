@@ -4,6 +4,20 @@ import (
 	"time"
 )
 
+// StepError is the failure of one step of a maintenance call. The call continues with its other
+// steps and queues, and combines their errors with [errors.Join] (D19).
+type StepError struct {
+	// Step is a short, fixed name such as "completed", for use in logs and metric labels.
+	Step string
+	// QueueID identifies the affected queue. It is 0 if the step covers all queues.
+	QueueID int64
+	Err     error
+}
+
+func (e *StepError) Error() string { return "step " + e.Step + ": " + e.Err.Error() }
+
+func (e *StepError) Unwrap() error { return e.Err }
+
 // SweepParams is the input to [Maintenance.Sweep].
 type SweepParams struct {
 	// Refs lists the messages to check. If it is empty, Sweep scans up to Limit unfinished messages
@@ -62,16 +76,19 @@ type SweepKeysResult struct {
 
 // RetainParams is the input to [Maintenance.Retain].
 type RetainParams struct {
-	// Limit is the maximum number of rows to delete; at least 1. Rows in dropped partitions do not
-	// count toward it.
+	// Limit is the maximum number of rows to delete; at least 1.
 	Limit int
+	// SearchPause limits the load of searching for queues with expired rows, which is slow while a
+	// long-running transaction can still see deleted rows. A search is not repeated for SearchPause
+	// times its duration. Meanwhile, Retain continues with the queues that it has already found.
+	SearchPause int
 }
 
-// RetainResult is the result of [Maintenance.Retain].
+// RetainResult is the result of [Maintenance.Retain]. It is also valid with a [StepError].
 type RetainResult struct {
-	Deleted           int
-	PartitionsDropped int
-	// More reports that the limit was reached, so the caller should call again soon.
+	// Deleted is the number of messages and settlement records deleted.
+	Deleted int
+	// More reports that work may remain, so the caller should call again soon.
 	More bool
 	Now  time.Time
 }

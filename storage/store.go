@@ -171,7 +171,8 @@ type Operator interface {
 }
 
 // Maintenance holds the periodic jobs. Every method is safe to run on all replicas at once, uses
-// short transactions (under 100 ms) and leaves locked rows for the next run.
+// short transactions (under 100 ms) and leaves locked rows for the next run. A method that has
+// nothing to change MUST NOT write (D18). See [StepError] for partial failures.
 type Maintenance interface {
 	// Sweep finishes messages that can no longer be claimed, without refunding attempts:
 	//   - If the lease expired after a cancellation request, the message is cancelled (S14).
@@ -189,8 +190,8 @@ type Maintenance interface {
 	// (D6).
 	Retain(ctx context.Context, p RetainParams) (RetainResult, error)
 
-	// Maintain performs backend-specific housekeeping, such as deleting old claim replay records
-	// and creating partitions in advance. The server calls it about once a minute.
+	// Maintain performs backend-specific housekeeping, such as deleting old claim replay records.
+	// It continues until no work remains or ctx ends. The server calls it about once a minute.
 	Maintain(ctx context.Context) error
 }
 

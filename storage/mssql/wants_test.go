@@ -161,7 +161,7 @@ var wants = map[string]want{
 	"count_live":      {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_READY), message NOLOCK INDEX(MESSAGE_DELAYED), message NOLOCK INDEX(MESSAGE_PARKED)", params: "queue_id now", result: rows, exemptions: map[string]string{"hints": counts}},
 	"count_completed": {kinds: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_FINISH)", params: "queue_id after limit", result: rows, exemptions: map[string]string{"hints": counts}},
 	"count_dead":      {kinds: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id after limit", result: rows, exemptions: map[string]string{"hints": counts}},
-	"queue_retention": {kinds: "SELECT", locks: "queue", params: "after limit", result: rows},
+	"queue_retention": {kinds: "SELECT", locks: "queue", params: "queue_id", result: rows},
 
 	// Retention locks messages and their idempotency keys without waiting, then deletes them (D6).
 	"retain_lock":      {kinds: "SELECT", locks: "job_lock UPDLOCK READPAST ROWLOCK", result: rows},
@@ -179,13 +179,13 @@ var wants = map[string]want{
 	"retain_completed_delete": {kinds: "DELETE SELECT", locks: "completed ROWLOCK", params: "list", result: change},
 	"retain_dead_delete":      {kinds: "DELETE SELECT", locks: "dead ROWLOCK", params: "list", result: change},
 	"retain_history_delete":   {kinds: "DELETE SELECT", locks: "settlement ROWLOCK", params: "list", result: change},
-	"retain_completed_oldest": {kinds: "SELECT", locks: "completed NOLOCK INDEX(COMPLETED_FINISH)", params: "queue_id from", result: rows, exemptions: map[string]string{"hints": cursorOnly}},
-	"retain_dead_oldest":      {kinds: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id from", result: rows, exemptions: map[string]string{"hints": cursorOnly}},
-	"retain_cancelled_oldest": {kinds: "SELECT", locks: "dead NOLOCK INDEX(DEAD_FINISH)", params: "queue_id from", result: rows, exemptions: map[string]string{"hints": cursorOnly}},
-	"retain_history_oldest":   {kinds: "SELECT", locks: "settlement NOLOCK INDEX(SETTLEMENT_TIME)", params: "queue_id from", result: rows, exemptions: map[string]string{"hints": cursorOnly}},
+	"retain_completed_oldest": {kinds: "SELECT", locks: "queue, completed NOLOCK", result: rows, exemptions: map[string]string{"hints": cursorOnly, "seek": firstEntry}},
+	"retain_dead_oldest":      {kinds: "SELECT", locks: "queue, dead NOLOCK", result: rows, exemptions: map[string]string{"hints": cursorOnly}},
+	"retain_cancelled_oldest": {kinds: "SELECT", locks: "queue, dead NOLOCK", result: rows, exemptions: map[string]string{"hints": cursorOnly}},
+	"retain_history_oldest":   {kinds: "SELECT", locks: "queue, settlement NOLOCK", result: rows, exemptions: map[string]string{"hints": cursorOnly, "seek": firstEntry}},
 
 	// Old claim_call rows are deleted once none of their messages is still claimed.
-	"maintain_calls": {kinds: "SELECT", locks: "claim_call READPAST READCOMMITTEDLOCK ROWLOCK INDEX(CLAIM_CALL_TIME)", params: "after_time after_queue_id until limit", result: rows},
+	"maintain_calls": {kinds: "SELECT", locks: "claim_call READPAST READCOMMITTEDLOCK ROWLOCK INDEX(CLAIM_CALL_TIME)", params: "after_time after_queue_id after_claim_id until limit", result: rows},
 	"maintain_held": {
 		kinds: "SELECT", locks: "message NOLOCK", params: "list", result: rows,
 		exemptions: map[string]string{"hints": "an old call gains no new leases, so a stale read only delays deletion"},
@@ -304,7 +304,8 @@ const (
 	rechecked      = "candidates are rechecked and locked before they are modified"
 	diagnosticOnly = "diagnostic output may be approximate"
 	lockedNext     = "results are locked and rechecked before deletion"
-	cursorOnly     = "only a cursor for the next call; a full scan runs hourly"
+	cursorOnly     = "only selects where to delete; the rows are checked again under locks"
+	firstEntry     = "reads only the first index entry of each queue"
 	counts         = "counts are approximate and may include uncommitted rows"
 	pageBounds     = "ids are immutable, and a dirty read only changes the page size"
 )

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/mysql"
 )
 
 // retainAll calls Retain until it has no more work.
@@ -21,7 +22,6 @@ func retainAll(t testing.TB, s storage.Store) (deleted int) {
 	for {
 		r, err := s.Retain(t.Context(), storage.RetainParams{Limit: 10000})
 		require.NoError(t, err)
-		require.Zero(t, r.PartitionsDropped)
 		deleted += r.Deleted
 		if !r.More {
 			return deleted
@@ -139,30 +139,29 @@ func (d *database) pagesRead(t testing.TB) int {
 	return n
 }
 
-// Deleted rows stay in the indexes while a long-running transaction can still see them. Retain must
-// not scan those rows again on every run (D6).
-func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
+// The search for expired rows reads a few index entries per queue, however many rows are retained
+// (D16).
+func TestD16RetentionSearchSkipsRetainedRows(t *testing.T) {
 	d := newDatabase(t, false)
-	q := queue(t, d.store, "walk")
-	d.completePastRetention(t, q, 4000)
-	defer d.queryInOpenTx(t, "SELECT COUNT(*) FROM completed")()
-	require.Equal(t, 4000, retainAll(t, d.store))
-	enqueue(t, d.store, q.ID, 1)
-	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
-	again := func(s storage.Store) int {
-		return d.minPagesRead(t, func() { require.Zero(t, retainAll(t, s)) })
+	for id := 1; id <= 2; id++ {
+		d.fillFinished(t, id, 2000)
 	}
-	known := again(d.store)
-	// A new replica does not know where the last retention run stopped, so it scans from the start.
-	var cold []int
-	for range 3 {
-		s := open(t, d.config)
-		before := d.pagesRead(t)
-		require.Zero(t, retainAll(t, s))
-		cold = append(cold, d.pagesRead(t)-before)
+	queue(t, d.store, "any")
+	d.rows(t, "ANALYZE TABLE completed, dead, settlement")
+	conn := d.session(t)
+	defer func() { _ = conn.Close() }()
+	entriesRead := func() (n int) {
+		require.NoError(t, conn.QueryRowContext(t.Context(), "SHOW SESSION STATUS LIKE 'Handler_read_next'").Scan(new(string), &n))
+		return n
 	}
-	t.Logf("pages read: %d with a cursor, %v without", known, cold)
-	require.Less(t, 3*known, min(cold[0], cold[1], cold[2]))
+	for _, kind := range []string{"completed", "dead", "cancelled", "history"} {
+		text, err := mysql.Statement("retain_" + kind + "_oldest")
+		require.NoError(t, err)
+		before := entriesRead()
+		_, err = conn.ExecContext(t.Context(), text)
+		require.NoError(t, err)
+		require.Less(t, entriesRead()-before, 20, kind)
+	}
 }
 
 // The sweep skips a locked row and handles it on the next run (C18).

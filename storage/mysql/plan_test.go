@@ -66,7 +66,7 @@ var literals = map[string]string{
 	"list": "'[]'", "states": "'[0, 1]'", "dead_reasons": "'[1]'", "reason_codes": `'["x"]'`,
 	"limit": "100", "rows": "100", "after": "0", "first": "0", "last": "9223372036854775807",
 	"name": "'name'", "ordering_key": "'key'", "error_contains": "'x'", "worker_id": "'w'", "reason_code": "'r'",
-	"token": "UNHEX('000102030405060708090a0b0c0d0e0f')", "claim_id": "UNHEX('000102030405060708090a0b0c0d0e0f')", "holder": "UNHEX('000102030405060708090a0b0c0d0e0f')",
+	"token": "UNHEX('000102030405060708090a0b0c0d0e0f')", "claim_id": "UNHEX('000102030405060708090a0b0c0d0e0f')", "after_claim_id": "UNHEX('000102030405060708090a0b0c0d0e0f')",
 	"content_hash": "UNHEX('000102030405060708090a0b0c0d0e0f000102030405060708090a0b0c0d0e0f')",
 }
 

@@ -144,7 +144,7 @@ func TestE12Plans(t *testing.T) {
 			session.statements[name] = statement(t, d.store, q, name)
 			plan := session.explain(t, name, args...)
 			plan.walk(func(n planNode) {
-				// With default settings, a sequential scan of an empty partition is expected.
+				// With default settings, a sequential scan of an empty table is expected.
 				if n.Table == "message" {
 					require.NotEqual(t, "Seq Scan", n.Type, "%s: %s", name, n.Table)
 				}

@@ -158,36 +158,13 @@ func TestD1RoleDefaultsDoNotMatter(t *testing.T) {
 	require.Equal(t, 200, sum)
 }
 
-// A replica works without DDL privileges. Rows that have no partition go to the default one.
+// A replica works without DDL privileges.
 func TestLeastPrivilegeRole(t *testing.T) {
 	d := newDatabase(t, false)
-	for _, table := range []string{"completed", "settlement"} {
-		for _, p := range d.lines(t, `SELECT inhrelid::regclass::text FROM pg_inherits
-			WHERE inhparent = ('queuebox.' || $1)::regclass AND inhrelid::regclass::text NOT LIKE '%default'`, table) {
-			d.exec(t, "DROP TABLE "+p)
-		}
-	}
 	s := open(t, postgres.Config{URL: d.role(t, grants)})
 	smokeTest(t, s, "restricted")
-	require.Equal(t, []string{"4"}, d.lines(t, "SELECT count(*)::text FROM queuebox.completed_default"))
-	// The owner can still create partitions for hours that have no rows in the default partition.
-	require.NoError(t, d.store.Maintain(t.Context()))
-	created := d.lines(t, `SELECT count(*)::text FROM pg_inherits WHERE inhparent = 'queuebox.completed'::regclass`)
-	require.NotEqual(t, []string{"1"}, created)
-	smokeTest(t, s, "still works")
-}
-
-func TestPartitionsAreCreatedAhead(t *testing.T) {
-	d := newDatabase(t, false)
-	count := func() []string {
-		return d.lines(t, `SELECT count(*)::text FROM pg_inherits WHERE inhparent = 'queuebox.completed'::regclass`)
-	}
-	created := count()
-	require.NoError(t, d.store.Maintain(t.Context()))
-	require.Equal(t, created, count(), "nothing to do")
-	smokeTest(t, d.store, "partitions")
-	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.completed_default"))
-	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM queuebox.settlement_default"))
+	d.backdateCompleted(t)
+	require.Equal(t, 4, retainAll(t, s).Deleted)
 }
 
 // The schema version is checked at Open and while running (D7).

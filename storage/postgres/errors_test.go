@@ -91,20 +91,6 @@ func TestMissingSchemaDiffersFromWrongVersion(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrSchema)
 }
 
-func TestPartitionPrivilegeWarningIsLoggedOnce(t *testing.T) {
-	d := newDatabase(t, false)
-	for _, p := range d.lines(t, `SELECT inhrelid::regclass::text FROM pg_inherits
-		WHERE inhparent = 'queuebox.completed'::regclass AND inhrelid::regclass::text NOT LIKE '%default'`) {
-		d.exec(t, "DROP TABLE "+p)
-	}
-	var log logText
-	s := open(t, postgres.Config{URL: d.role(t, grants), Logger: log.logger()})
-	require.NoError(t, s.Maintain(t.Context()))
-	require.NoError(t, s.Maintain(t.Context()))
-	require.Equal(t, 1, log.count("level=WARN"))
-	require.Equal(t, 1, log.count("run 'queuebox-server migrate' daily"))
-}
-
 // A notification outage is logged when it starts and ends, with retries at debug level (W5).
 func TestW5NotificationOutageLogging(t *testing.T) {
 	d := newDatabase(t, false)

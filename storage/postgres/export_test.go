@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // SessionSettings is the statement that configures the store's sessions.
@@ -30,7 +31,8 @@ func Statements() (map[string]string, error) {
 		"claim_limited": s.claimLimited, "limit_lock": s.limitLock, "limit_fill": s.limitFill, "limit_state": s.limitState,
 		"maintain_rates": s.maintainRates, "maintain_slots": s.maintainSlots,
 		"maintain_calls": s.maintainCalls, "sweep": s.sweep, "cancel": s.cancel,
-		"retain_dead": s.retainDead, "retain_completed": s.retainCompleted, "retain_settlement": s.retainSettlement,
+		"retain_search": s.retainSearch, "retain_completed": s.retain[core.CompletedRows], "retain_dead": s.retain[core.DeadRows],
+		"retain_cancelled": s.retain[core.CancelledRows], "retain_history": s.retain[core.HistoryRows],
 		"lock_completion": s.lockCompletion, "complete_follow_ups": s.completeFollowUps,
 		"revoke": s.revoke, "explain": s.explain, "check_claims": s.checkClaims,
 		"pick_pending": s.pickPending, "pick_completed": s.pickCompleted, "pick_dead": s.pickDead, "redrive": s.redrive,

@@ -54,7 +54,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 			refs = append(refs, ref.QueueID, ref.Position)
 		}
 		steps = append(steps, step{
-			sql: s.sql.completeFollowUps, args: []any{it.Ref.QueueID, it.Ref.Position, settled.SettleTime, refs},
+			sql: s.sql.completeFollowUps, args: []any{it.Ref.QueueID, it.Ref.Position, refs},
 		})
 		if promotes {
 			steps = append(steps, s.promoteStep(&out.Ready))

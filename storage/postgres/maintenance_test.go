@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/postgres"
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
@@ -37,7 +36,6 @@ func retainAll(t testing.TB, s storage.Store) (sum storage.RetainResult) {
 		r, err := s.Retain(t.Context(), storage.RetainParams{Limit: 100})
 		require.NoError(t, err)
 		sum.Deleted += r.Deleted
-		sum.PartitionsDropped += r.PartitionsDropped
 		if !r.More {
 			return sum
 		}
@@ -66,14 +64,6 @@ func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 	t.Logf("sweep: scanned 500 of 20000 rows, %d buffers", plan.buffers())
 	require.LessOrEqual(t, plan.buffers(), 700)
 	requireIndexPlan(t, "cancel", p.explain(t, "cancel", fmt.Sprint(q.ID), "5"))
-	for name, args := range map[string][]string{
-		"retain_dead": {"100", "1000000"}, "retain_completed": {"100", "1000000"}, "retain_settlement": {"100"},
-	} {
-		p.explain(t, name, args...).walk(func(n planNode) {
-			// Only the small queue table may be scanned.
-			require.False(t, n.Type == "Seq Scan" && n.Table != "queue", "%s: sequential scan of %s", name, n.Table)
-		})
-	}
 }
 
 // The sweep skips a locked row, dead-letters the other messages in several statements and handles
@@ -147,17 +137,10 @@ func TestC18SweepRacesWorker(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprint(swept)}, d.lines(t, "SELECT count(*)::text FROM queuebox.dead WHERE dead_reason = 3 AND action = 0"))
 }
 
-// backdateCompleted moves all completed messages into a ten-hour-old partition and returns its
-// name.
-func (d *database) backdateCompleted(t testing.TB) (partition string) {
+// backdateCompleted makes all completed messages ten hours older.
+func (d *database) backdateCompleted(t testing.TB) {
 	t.Helper()
-	hour := time.Now().UTC().Truncate(time.Hour).Add(-10 * time.Hour)
-	for _, table := range []string{"completed", "settlement"} {
-		d.exec(t, fmt.Sprintf("CREATE TABLE queuebox.%[1]s_%[2]s PARTITION OF queuebox.%[1]s FOR VALUES FROM ('%[3]s') TO ('%[4]s')",
-			table, hour.Format("2006010215"), hour.Format(time.RFC3339), hour.Add(time.Hour).Format(time.RFC3339)))
-	}
-	d.exec(t, "UPDATE queuebox.completed SET finish_time = $1", hour.Add(time.Minute))
-	return "completed_" + hour.Format("2006010215")
+	d.exec(t, "UPDATE queuebox.completed SET finish_time = finish_time - interval '10 hours'")
 }
 
 func keyedMessage(queueID int64, key string) storage.EnqueueParams {
@@ -166,90 +149,37 @@ func keyedMessage(queueID int64, key string) storage.EnqueueParams {
 	}}}
 }
 
-// Retention deletes the idempotency keys of an expired partition and then drops the partition. Live
-// messages are unaffected (D6, E5).
-func TestD6ExpiredPartitionsAreDropped(t *testing.T) {
+// Retention skips a message whose row or idempotency key is locked, and deletes both later (D6, E5).
+func TestD6RetentionSkipsLockedRows(t *testing.T) {
 	d := newDatabase(t, false)
-	q := queue(t, d.store, "drop")
-	_, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, "k"))
-	require.NoError(t, err)
-	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
-	partition := d.backdateCompleted(t)
-	enqueue(t, d.store, q.ID, 2)
-	require.Len(t, claim(t, d.store, q.ID, 1, time.Minute), 1)
-	d.exec(t, "UPDATE queuebox.message SET create_time = now() - interval '1 year'")
-
-	// One locked idempotency key prevents its message's partition from being dropped.
-	tx, err := d.conn.Begin(t.Context())
-	require.NoError(t, err)
-	_, err = tx.Exec(t.Context(), "SELECT 1 FROM queuebox.idempotency_key FOR UPDATE")
-	require.NoError(t, err)
-	r := retainAll(t, d.store)
-	require.Equal(t, 1, r.PartitionsDropped, "only the settlement partition may be dropped")
-	require.NoError(t, tx.Rollback(t.Context()))
-
-	r = retainAll(t, d.store)
-	require.Equal(t, 1, r.PartitionsDropped)
-	require.Equal(t, []string{"0"}, d.lines(t, "SELECT count(*)::text FROM pg_class WHERE relname = $1", partition))
-	require.Empty(t, d.lines(t, "SELECT key FROM queuebox.idempotency_key"))
-	require.Len(t, d.lines(t, "SELECT 'x' FROM queuebox.message"), 2, "pending and processing rows stay")
-	again, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, "k"))
-	require.NoError(t, err)
-	require.Equal(t, storage.EnqueueInserted, again.Items[0].Status)
-}
-
-// A partition too large for one Retain call is dropped after several calls (D6).
-func TestD6LargePartitionIsDropped(t *testing.T) {
-	d := newDatabase(t, false)
-	q := queue(t, d.store, "large")
-	_, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, "k"))
-	require.NoError(t, err)
-	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
-	partition := d.backdateCompleted(t)
-	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.completed (queue_id, position, finish_time, create_time, ready_time, token, priority,
-		attempt, max_attempts, payload_bytes, content_type, payload)
-		SELECT queue_id, g - 100000, finish_time, create_time, ready_time, gen_random_uuid(), 0, 1, 1, 0, '', ''
-		FROM queuebox.%s, generate_series(1, 45000) g`, partition))
-	r := retainAll(t, d.store)
-	require.Equal(t, 2, r.PartitionsDropped, "completed messages and their history")
-	require.Empty(t, d.lines(t, "SELECT key FROM queuebox.idempotency_key"), "the last row's key must be deleted")
-}
-
-// A role that cannot drop partitions deletes rows and their idempotency keys instead. A key that
-// has been reused for a new message is kept (D6).
-func TestD6RetentionWithoutDropPrivilege(t *testing.T) {
-	d := newDatabase(t, false)
-	q := queue(t, d.store, "restricted")
-	for _, key := range []string{"k", "moved"} {
+	q := queue(t, d.store, "locked")
+	for _, key := range []string{"locked key", "locked row", "free"} {
 		_, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, key))
 		require.NoError(t, err)
+		settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
 	}
-	settle(t, d.store, completions(claim(t, d.store, q.ID, 2, time.Minute))...)
-	partition := d.backdateCompleted(t)
-	s := open(t, postgres.Config{URL: d.role(t, grants)})
-	_, err := s.Enqueue(t.Context(), keyedMessage(q.ID, "moved"))
-	require.NoError(t, err)
-	r := retainAll(t, s)
-	require.Zero(t, r.PartitionsDropped)
-	require.Equal(t, 2, r.Deleted)
-	require.Equal(t, []string{"1"}, d.lines(t, "SELECT count(*)::text FROM pg_class WHERE relname = $1", partition))
-	require.Empty(t, d.lines(t, "SELECT 'x' FROM queuebox.completed"))
-	require.Equal(t, []string{"moved"}, d.lines(t, "SELECT key FROM queuebox.idempotency_key"))
+	d.backdateCompleted(t)
+	d.exec(t, `BEGIN; SELECT FROM queuebox.idempotency_key WHERE key = 'locked key' FOR UPDATE;
+		SELECT FROM queuebox.completed WHERE idempotency_key = 'locked row' FOR UPDATE`)
+	require.Equal(t, 1, retainAll(t, d.store).Deleted)
+	d.exec(t, "ROLLBACK")
+	require.Equal(t, []string{"locked key", "locked row"}, d.lines(t, "SELECT key FROM queuebox.idempotency_key ORDER BY key"))
+	require.Equal(t, 2, retainAll(t, d.store).Deleted)
+	require.Empty(t, d.lines(t, "SELECT key FROM queuebox.idempotency_key"))
 }
 
-// While one replica runs retention, Retain on another returns without deleting anything (D6).
-func TestD6OneReplicaAtATime(t *testing.T) {
+// Each statement stops at its byte limit, and the next one continues with the remaining rows (D6).
+func TestD6RetentionLimitsBytes(t *testing.T) {
 	d := newDatabase(t, false)
-	q := queue(t, d.store, "alone")
-	enqueue(t, d.store, q.ID, 1)
-	settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
+	q := queue(t, d.store, "large")
+	enqueue(t, d.store, q.ID, 5)
+	settle(t, d.store, completions(claim(t, d.store, q.ID, 5, time.Minute))...)
 	d.backdateCompleted(t)
-	tx, err := d.conn.Begin(t.Context())
-	require.NoError(t, err)
-	_, err = tx.Exec(t.Context(), "SELECT pg_advisory_xact_lock(7420742074207423)")
-	require.NoError(t, err)
-	r := retainAll(t, d.store)
-	require.Zero(t, r.Deleted+r.PartitionsDropped)
-	require.NoError(t, tx.Rollback(t.Context()))
-	require.Equal(t, 2, retainAll(t, d.store).PartitionsDropped)
+	d.exec(t, `UPDATE queuebox.completed SET payload_bytes = 10 << 20;
+		CREATE TABLE deletion (xid xid8);
+		CREATE FUNCTION record_deletion() RETURNS trigger LANGUAGE plpgsql AS
+			$$ BEGIN INSERT INTO public.deletion VALUES (pg_current_xact_id()); RETURN OLD; END $$;
+		CREATE TRIGGER record_deletion AFTER DELETE ON queuebox.completed FOR EACH ROW EXECUTE FUNCTION record_deletion()`)
+	retainAll(t, d.store)
+	require.Equal(t, []string{"2", "2", "1"}, d.lines(t, "SELECT count(*)::text FROM deletion GROUP BY xid ORDER BY xid"))
 }

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"log/slog"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
 )
@@ -25,12 +24,8 @@ const versionTable = "queuebox.goose_db_version"
 // migrateLock takes the advisory lock that serializes migrations.
 const migrateLock = "SELECT pg_advisory_xact_lock(7420742074207420)"
 
-// partitionsAheadMigrate is how many hours ahead Migrate creates partitions. Replicas without DDL
-// privileges rely on them.
-const partitionsAheadMigrate = 24
-
-// Migrate updates the schema, creates the next day's partitions and returns the old and new schema
-// versions. It is safe to call while replicas or other migrations are running.
+// Migrate updates the schema and returns the old and new schema versions. It is safe to call while
+// replicas or other migrations are running.
 func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
@@ -39,19 +34,6 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	from, to, err = migrate(ctx, t)
 	if err != nil {
 		return 0, 0, classify("migrate", err, false)
-	}
-	conn, err := pgx.ConnectConfig(ctx, t.connConfig())
-	if err != nil {
-		return 0, 0, classify("migrate: connect", err, false)
-	}
-	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
-	queries, err := loadStatements(t.schema, "")
-	if err != nil {
-		return 0, 0, err
-	}
-	log := loggerOf(c)
-	if err := createPartitions(ctx, conn, t.schema, queries.partitions, partitionsAheadMigrate, log, func() { warnDenied(ctx, log) }); err != nil {
-		return 0, 0, classify("migrate: create partitions", err, false)
 	}
 	return from, to, nil
 }

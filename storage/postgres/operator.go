@@ -22,9 +22,9 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 		sql: sql, args: append(filterArgs(f), after, int64(limit)),
 		scan: scanEach(func() { out = core.Page{} }, func(r pgx.Rows) error {
 			row := rawRow(r)
-			if matches := row.bool(4); matches {
+			if matches := row.bool(3); matches {
 				out.Rows = append(out.Rows, core.Match{
-					ID: row.int(0), Bytes: row.int(1), FinishTime: row.time(2), OrderingKey: row.text(3), BlocksKey: row.bool(5),
+					ID: row.int(0), Bytes: row.int(1), OrderingKey: row.text(2), BlocksKey: row.bool(4),
 				})
 			} else {
 				out.Last = row.int(0)

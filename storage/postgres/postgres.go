@@ -58,7 +58,6 @@ type Store struct {
 	log    *slog.Logger
 	caps   storage.Capabilities
 	fence  *core.Fence
-	denied sync.Once // warns only once that the role cannot create partitions
 	// limited holds the queues that had an in-flight or rate limit at their last claim. It only
 	// selects which statement to try first; the statements enforce the limits.
 	limited queueSet
@@ -67,8 +66,7 @@ type Store struct {
 	// that the fast statement could have claimed.
 	skipFastPath queueSet
 
-	retainLock sync.Mutex // guards retainKeys
-	retainKeys keyDeletion
+	retention core.Retention
 
 	keyUse        keyUse
 	slowKeyLookup time.Duration // overridden in tests
@@ -122,6 +120,7 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 		incomingCursor: newXIDCursor(), markedCursor: newXIDCursor(),
 		emptyMessages: newEmptyRanges(), emptyKeys: newEmptyRanges(), slowKeyLookup: slowKeyLookup,
 	}
+	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
 	// A claim statement can briefly lock messages that a concurrent claim has just leased.
 	// Settlements and renewals can therefore find many rows locked for a moment, so allow retries
 	// even for batched requests.

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -21,8 +20,7 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 	st := step{scan: scanBatchResult(&out)}
 	switch t {
 	case core.Completed:
-		finishTimes := core.Map(rows, func(m core.Match) time.Time { return m.FinishTime })
-		st.sql, st.args = s.sql.purgeCompleted, []any{f.QueueID, f.Positions, finishTimes}
+		st.sql, st.args = s.sql.purgeCompleted, []any{f.QueueID, f.Positions}
 	case core.Dead:
 		st.sql, st.args = s.sql.purgeDead, []any{f.QueueID, f.Positions}
 	default:

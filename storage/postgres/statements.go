@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
@@ -31,14 +32,14 @@ type statements struct {
 	queueLock, queueCreate, queueGet, queueGetByID, queueList, queueUpdate                  string
 	queuePause, blocked, messageGet, messageList, notify, now, ready, durability            string
 	// Counts, limits, maintenance and follow-ups.
-	countLive, countFinished                                                  string
-	claimLimited, limitLock, limitFill, limitState, limitSet                  string
-	maintainRates, maintainSlots                                              string
-	maintainCalls, partitions, vacuumDue                                      string
-	sweep, cancel, keyPosition                                                string
-	retainDead, retainCompleted, retainCompletedHour, retainHours, retainKeys string
-	retainSettlement, retainSettlementHour                                    string
-	lockCompletion, completeFollowUps                                         string
+	countLive, countFinished                                 string
+	claimLimited, limitLock, limitFill, limitState, limitSet string
+	maintainRates, maintainSlots                             string
+	maintainCalls, vacuumDue                                 string
+	sweep, cancel, keyPosition                               string
+	retainSearch                                             string
+	retain                                                   [core.RowKinds]string
+	lockCompletion, completeFollowUps                        string
 }
 
 var clockCall = regexp.MustCompile(`\b(clock_timestamp|statement_timestamp)\(\)`)
@@ -77,11 +78,10 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"queue_pause": &s.queuePause, "blocked": &s.blocked,
 		"message_get": &s.messageGet, "message_list": &s.messageList,
 		"notify": &s.notify, "now": &s.now, "ready": &s.ready, "durability": &s.durability,
-		"maintain_calls": &s.maintainCalls, "partitions": &s.partitions, "vacuum_due": &s.vacuumDue,
+		"maintain_calls": &s.maintainCalls, "vacuum_due": &s.vacuumDue,
 		"sweep": &s.sweep, "cancel": &s.cancel, "key_position": &s.keyPosition, "revoke": &s.revoke, "explain": &s.explain, "check_claims": &s.checkClaims,
-		"retain_dead": &s.retainDead, "retain_completed": &s.retainCompleted, "retain_settlement": &s.retainSettlement,
-		"retain_completed_hour": &s.retainCompletedHour, "retain_settlement_hour": &s.retainSettlementHour,
-		"retain_hours": &s.retainHours, "retain_keys": &s.retainKeys,
+		"retain_search": &s.retainSearch, "retain_completed": &s.retain[core.CompletedRows], "retain_dead": &s.retain[core.DeadRows],
+		"retain_cancelled": &s.retain[core.CancelledRows], "retain_history": &s.retain[core.HistoryRows],
 		"pick_pending": &s.pickPending, "pick_completed": &s.pickCompleted, "pick_dead": &s.pickDead, "redrive": &s.redrive,
 		"purge_pending": &s.purgePending, "purge_completed": &s.purgeCompleted, "purge_dead": &s.purgeDead,
 		"renew_wait": &s.renewWait, "settle_wait": &s.settleWait, "try_lock_keys": &s.tryLockKeys, "try_lock_keys_by_name": &s.tryLockKeysByName,

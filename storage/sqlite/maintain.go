@@ -8,12 +8,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Maintain deletes rows in small transactions so that it holds the write lock only briefly. It
-// stops after maintainBatches transactions and leaves the remaining rows for its next run.
-const (
-	maintainBatch   = 500
-	maintainBatches = 20
-)
+// maintainBatch limits the rows per transaction, so that Maintain holds the write lock only briefly.
+const maintainBatch = 500
 
 // Maintain implements [storage.Maintenance]. It deletes claim replay records that are over an hour
 // old, oldest first, and skips those that still have a held claim.
@@ -24,7 +20,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 		held    []byte
 	}
 	last := int64(0)
-	for range maintainBatches {
+	return core.RunSteps(ctx, core.Step{Name: "claim_call", Batch: func(ctx context.Context) (bool, error) {
 		var calls []call
 		err := s.read(ctx, "maintain claim calls", func(c *session) error {
 			return c.each(ctx, qMaintainCalls, args(last, maintainBatch), func(rows *row) error {
@@ -35,7 +31,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 			})
 		})
 		if err != nil || len(calls) == 0 {
-			return err
+			return false, err
 		}
 		err = s.writeAlone(ctx, "maintain claim calls", func(txCtx context.Context, c *session) (txAction, error) {
 			v := rollback
@@ -55,11 +51,8 @@ func (s *Store) Maintain(ctx context.Context) error {
 			}
 			return v, nil
 		})
-		if err != nil || len(calls) < maintainBatch {
-			return err
-		}
-	}
-	return nil
+		return len(calls) == maintainBatch, err
+	}})
 }
 
 func (c *session) anyHeld(ctx context.Context, queueID int64, held []byte) (bool, error) {

@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // retentionQueue creates a queue that retains completed messages for one hour and dead ones for
@@ -213,37 +213,23 @@ func TestD6_RetainDoesNotStarveWriters(t *testing.T) {
 	}
 	// Scheduling decides which store writes between two Retain transactions, so check the combined
 	// number of writes.
-	require.Greater(t, writes, rows/maintenanceRows/4, "writes between batches")
+	require.Greater(t, writes, rows/retainRows/4, "writes between batches")
 	require.Equal(t, 7, count(t, s, "SELECT count(*) FROM completed"), "messages within retention must remain")
 }
 
-// Maintenance batches are limited by both rows and bytes.
+// Retention batches are limited by both rows and bytes.
 func TestD6_Batches(t *testing.T) {
-	batches := func(found []candidate) [][]int64 {
-		var got [][]int64
-		require.NoError(t, inBatches(t.Context(), found, func(ids []int64) error {
-			got = append(got, slices.Clone(ids))
-			return nil
-		}))
-		return got
+	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
+	q := retentionQueue(t, s, "batches")
+	fillCompleted(t, s, q.ID, retainRows+10, 2*time.Hour)
+	db := openDB(t, s, false)
+	for _, tt := range []struct{ bytes, rows int }{{1, retainRows}, {maintenanceBytes / 2, 2}, {10 * maintenanceBytes, 1}} {
+		_, err := db.ExecContext(t.Context(), "UPDATE completed SET payload_bytes = ?", tt.bytes)
+		require.NoError(t, err)
+		b, err := s.deleteExpired(t.Context(), core.CompletedRows, q.ID, time.Time{}, 10_000)
+		require.NoError(t, err)
+		require.Equal(t, core.DeletedBatch{Rows: tt.rows, More: true}, b)
 	}
-	require.Empty(t, batches(nil))
-	small := make([]candidate, 2*maintenanceRows+1)
-	for i := range small {
-		small[i].id = int64(i)
-	}
-	got := batches(small)
-	require.Len(t, got, 3)
-	require.Len(t, got[0], maintenanceRows)
-	require.Equal(t, []int64{2 * maintenanceRows}, got[2])
-	require.Equal(t, [][]int64{{1}, {2, 3}, {4}},
-		batches([]candidate{{1, 10 * maintenanceBytes}, {2, 1}, {3, maintenanceBytes - 1}, {4, 1}}), "an oversized message gets its own batch")
-
-	err := inBatches(t.Context(), small, func([]int64) error { return storage.ErrUnavailable })
-	require.ErrorIs(t, err, storage.ErrUnavailable)
-	ctx, cancel := context.WithCancel(t.Context())
-	err = inBatches(ctx, small, func([]int64) error { cancel(); return nil })
-	require.ErrorIs(t, err, storage.ErrUnavailable, "cancellation is checked between batches")
 }
 
 // Retain frees an idempotency key only if it still belongs to the deleted message. It also checks
@@ -256,18 +242,13 @@ func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 		VALUES (?1, 'k1', 2, x'', 0), (?1, 'k2', 77, x'', 0)`, q.ID)
 	require.NoError(t, err)
 
-	deleteMessages := func(ids ...int64) (n int) {
-		require.NoError(t, s.write(t.Context(), "test", func(txCtx context.Context, c *session) (_ txAction, err error) {
-			n, err = c.deleteMessages(txCtx, qRetainCompletedDelete, ids)
-			return commit, err
-		}))
-		return n
-	}
 	longer := q.QueueSettings
 	longer.CompletedRetention = 3 * time.Hour
 	_, err = s.UpdateQueue(t.Context(), q.Name, longer, 0)
 	require.NoError(t, err)
-	require.Zero(t, deleteMessages(1, 2), "retention was extended after the search")
+	b, err := s.deleteExpired(t.Context(), core.CompletedRows, q.ID, time.Time{}, 10)
+	require.NoError(t, err)
+	require.Zero(t, b.Rows, "retention was extended after the search")
 	_, err = s.UpdateQueue(t.Context(), q.Name, q.QueueSettings, 0)
 	require.NoError(t, err)
 
@@ -289,7 +270,7 @@ func TestD6_S5_HistoryIsDeletedInBatches(t *testing.T) {
 	brief, err := s.CreateQueue(t.Context(), "brief", storage.QueueSettings{CompletedRetention: time.Minute}, 0)
 	require.NoError(t, err)
 	long := retentionQueue(t, s, "long")
-	const old = 2*maintenanceRows + 10
+	const old = 2*retainRows + 10
 	add := func(queueID int64, from, n int, age time.Duration) {
 		_, err := openDB(t, s, false).ExecContext(t.Context(), `
 			WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?3)
@@ -299,12 +280,12 @@ func TestD6_S5_HistoryIsDeletedInBatches(t *testing.T) {
 	}
 	add(brief.ID, 0, 5, 9*time.Minute)
 	add(brief.ID, 1000, old, 11*time.Minute)
-	add(long.ID, 2000, 5, 50*time.Minute)
+	add(long.ID, 3000, 5, 50*time.Minute)
 	left := func() int { return count(t, s, "SELECT count(*) FROM settlement") }
 
 	res, err := s.Retain(t.Context(), storage.RetainParams{Limit: old - 20})
 	require.NoError(t, err)
-	require.Zero(t, res.Deleted, "no message")
+	require.Equal(t, old-20, res.Deleted)
 	require.True(t, res.More)
 	require.Equal(t, 30, left())
 	res, err = s.Retain(t.Context(), storage.RetainParams{Limit: old})

@@ -60,13 +60,11 @@ var plans = map[query]string{
 	"revoke_requeue":   "SEARCH message USING INTEGER PRIMARY KEY",
 	"dead_copy":        "SEARCH m USING INTEGER PRIMARY KEY",
 
-	qRetainCompletedFind:   "completed_finish (queue_id=? AND finish_time<?)",
-	qRetainCompletedDelete: "SEARCH completed USING INTEGER PRIMARY KEY (rowid=?)",
-	qRetainDeadFind:        "dead_finish (queue_id=? AND state=? AND finish_time<?)",
-	qRetainDeadDelete:      "SEARCH dead USING INTEGER PRIMARY KEY (rowid=?)",
-	qRetainKeyDelete:       "SEARCH idempotency_key USING PRIMARY KEY (queue_id=? AND name=?)",
-	qRetainHistoryFind:     "settlement_time (queue_id=? AND settle_time<?)",
-	qRetainHistoryDelete:   "settlement_time (queue_id=? AND settle_time<?)",
+	qRetainCompleted: "completed_finish (queue_id=? AND finish_time<?)",
+	qRetainDead:      "dead_finish (queue_id=? AND state=? AND finish_time<?)",
+	qRetainKeyDelete: "SEARCH idempotency_key USING PRIMARY KEY (queue_id=? AND name=?)",
+	qRetainSearch:    "settlement_time (queue_id=? AND settle_time<?)",
+	qRetainHistory:   "settlement_time (queue_id=? AND settle_time<?)",
 
 	"pick_page_dead":         "dead_queue (queue_id=? AND rowid>?)",
 	"pick_page_completed":    "SEARCH completed USING INTEGER PRIMARY KEY (rowid>?)",
@@ -133,7 +131,7 @@ var plans = map[query]string{
 // the queue table because each queue has its own retention period.
 var mayScan = map[query]string{
 	"queue_count": "queue", qSchemaVersion: "goose_db_version", "ids_marked": "marked",
-	qRetainCompletedFind: "q", qRetainDeadFind: "q", qRetainHistoryFind: "q", qRetainHistoryDelete: "q",
+	qRetainSearch: "q",
 }
 
 // The scans pattern matches a full scan in a query plan. The sorts list names the statements that

@@ -80,13 +80,12 @@ const (
 
 	qCompleteFollowUps query = "complete_follow_ups"
 
-	qRetainCompletedFind   query = "retain_completed_find"
-	qRetainCompletedDelete query = "retain_completed_delete"
-	qRetainDeadFind        query = "retain_dead_find"
-	qRetainDeadDelete      query = "retain_dead_delete"
-	qRetainKeyDelete       query = "retain_key_delete"
-	qRetainHistoryDelete   query = "retain_history_delete"
-	qRetainHistoryFind     query = "retain_history_find"
+	qRetainSearch    query = "retain_search"
+	qRetainCompleted query = "retain_completed"
+	qRetainDead      query = "retain_dead"
+	qRetainCancelled query = "retain_cancelled"
+	qRetainHistory   query = "retain_history"
+	qRetainKeyDelete query = "retain_key_delete"
 
 	qStatsLive     query = "stats_live"
 	qStatsDelayed  query = "stats_delayed"

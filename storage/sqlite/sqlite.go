@@ -78,6 +78,8 @@ type Store struct {
 	// it for writing.
 	open   sync.RWMutex
 	closed bool
+
+	retention core.Retention
 }
 
 var (
@@ -115,6 +117,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	}
 	s.writer = newWriter(s)
 	s.shared = newShared(runner{s}, cfg)
+	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
 	if s.schema, err = latestSchema(); err != nil {
 		return nil, err
 	}

@@ -36,7 +36,6 @@ func (e *env) retainAll(t *testing.T) (sum storage.RetainResult) {
 		require.NoError(t, err, "retain")
 		e.checkNow(t, res.Now)
 		sum.Deleted += res.Deleted
-		sum.PartitionsDropped += res.PartitionsDropped
 		if !res.More {
 			return sum
 		}
@@ -88,7 +87,7 @@ func retainFinished(t *testing.T, e *env) {
 	require.True(t, e.dumpContains(t, trace))
 	e.advance(t, 48*time.Hour)
 	sum := e.retainAll(t)
-	require.Positive(t, sum.Deleted+sum.PartitionsDropped)
+	require.Positive(t, sum.Deleted)
 	require.False(t, e.dumpContains(t, trace), "rows and idempotency keys must be deleted")
 	for _, ref := range refs {
 		_, err := e.store.GetMessage(t.Context(), ref, true)

@@ -19,6 +19,10 @@ const (
 	retentionInterval = 10 * time.Second
 	backendInterval   = time.Minute
 
+	// backendTimeout limits one Maintain call, which runs many small statements.
+	backendTimeout = time.Hour
+	// retentionCatchUp is how long retention may have a backlog before it stops pausing.
+	retentionCatchUp = time.Minute
 	// finalLeasePause is the pause between the storage calls of sweepFinalLeases. It lets one call
 	// handle leases that expire close together.
 	finalLeasePause = 20 * time.Millisecond
@@ -35,8 +39,8 @@ func (r *Runner) jobs() []job {
 	return []job{
 		{name: "sweep", timeout: timeout, step: r.paged(sweepInterval, 20, r.sweepMessages())},
 		{name: "keys", timeout: timeout, step: r.paged(sweepInterval, 20, r.sweepKeys())},
-		{name: "retention", timeout: timeout, step: r.paged(retentionInterval, 5, r.retain)},
-		{name: "backend", timeout: backendInterval, step: r.maintainBackend},
+		{name: "retention", timeout: timeout, step: r.retain()},
+		{name: "backend", timeout: backendTimeout, step: r.maintainBackend},
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
 	}
@@ -158,14 +162,24 @@ func (r *Runner) announce(queueIDs []int64, began, now time.Time) {
 	}
 }
 
-// retain deletes finished messages whose retention period has ended (D6).
-func (r *Runner) retain(ctx context.Context) (bool, error) {
-	res, err := r.cfg.Store.Retain(ctx, storage.RetainParams{Limit: pageSize})
-	if err == nil {
+// retain returns the step that deletes rows whose retention period has ended (D6). It must keep up
+// with the workers, so it pauses between batches only for as long as a batch took.
+func (r *Runner) retain() step {
+	caughtUp := r.cfg.Now()
+	return func(ctx context.Context, _ bool) (time.Duration, error) {
+		began := r.cfg.Now()
+		res, err := r.cfg.Store.Retain(ctx, storage.RetainParams{Limit: pageSize, SearchPause: pauseFactor})
 		r.deleted.Add(float64(res.Deleted))
-		r.dropped.Add(float64(res.PartitionsDropped))
+		switch now := r.cfg.Now(); {
+		case !res.More:
+			caughtUp = now
+			return r.jitter(retentionInterval, 5), err
+		case err == nil && now.Sub(caughtUp) > retentionCatchUp:
+			return 0, nil
+		default:
+			return min(now.Sub(began), maxPause), err
+		}
 	}
-	return res.More, err
 }
 
 func (r *Runner) maintainBackend(ctx context.Context, _ bool) (time.Duration, error) {

@@ -67,7 +67,7 @@ type Runner struct {
 	failing sync.Map
 
 	failures, swept, ingested *prometheus.CounterVec
-	deleted, dropped          prometheus.Counter
+	deleted                   prometheus.Counter
 }
 
 // New returns a Runner. The caller registers its [Runner.Collectors].
@@ -81,7 +81,6 @@ func New(cfg Config) *Runner {
 		swept:    counter("queuebox_swept_total", "Messages ended by the sweeper, by outcome.", "outcome"),
 		ingested: counter("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result"),
 		deleted:  counter("queuebox_retention_deleted_total", "Rows deleted after their retention period.").WithLabelValues(),
-		dropped:  counter("queuebox_partitions_dropped_total", "Partitions dropped after their retention period.").WithLabelValues(),
 	}
 	// Initialize every metric series to zero, so that it is exported before its first increment.
 	r.countSwept(storage.SweepResult{})
@@ -94,7 +93,7 @@ func New(cfg Config) *Runner {
 
 // Collectors returns the Runner's metrics.
 func (r *Runner) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{r.failures, r.swept, r.ingested, r.deleted, r.dropped}
+	return []prometheus.Collector{r.failures, r.swept, r.ingested, r.deleted}
 }
 
 // WakeClientTx reports that a client transaction has committed. It does not block.

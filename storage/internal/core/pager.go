@@ -40,8 +40,7 @@ type Match struct {
 	ID          int64 // positive sort key within the table, such as the position
 	Bytes       int64
 	OrderingKey string
-	BlocksKey   bool      // the message is a dead letter that blocks its ordering key
-	FinishTime  time.Time // set only by backends that partition tables by finish time
+	BlocksKey   bool // the message is a dead letter that blocks its ordering key
 }
 
 // MatchIDs returns the ID of each match.

@@ -3,6 +3,7 @@ package sqlengine
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -15,12 +16,8 @@ const (
 	qQueueRetention statement = "queue_retention"
 )
 
-// queuesPerRead limits the queues that one statement reads.
-const queuesPerRead = 500
-
 // queueRetention holds a queue's retention periods.
 type queueRetention struct {
-	id                                int64
 	completedRetention, deadRetention time.Duration
 }
 
@@ -37,50 +34,24 @@ func (q queueRetention) deadCutoff(now time.Time) time.Time {
 	return now.Add(-q.deadRetention)
 }
 
-// readRetentions returns the retention periods of up to limit queues whose ids exceed after. It
-// also returns the database time, which is zero if no queue matched.
-func (c *session) readRetentions(ctx context.Context, after int64, limit int) (queues []queueRetention, now time.Time, err error) {
-	params := args(arg("after", after), arg("limit", int64(limit)))
-	err = c.each(ctx, qQueueRetention, params, func(rows Row) error {
-		var (
-			q               queueRetention
-			completed, dead int64
-		)
-		err := rows.Scan(&q.id, &completed, &dead, &now)
-		q.completedRetention, q.deadRetention = microseconds(completed), microseconds(dead)
-		queues = append(queues, q)
-		return err
-	})
-	return queues, now.UTC(), err
-}
-
-// allQueues reads the retention periods of all queues, ordered by id.
-func (c *session) allQueues(ctx context.Context) (queues []queueRetention, now time.Time, err error) {
-	for after := int64(0); ; {
-		chunk, at, err := c.readRetentions(ctx, after, queuesPerRead)
-		if err != nil {
-			return nil, now, err
-		}
-		if queues = append(queues, chunk...); len(chunk) > 0 {
-			after, now = chunk[len(chunk)-1].id, at
-		}
-		if len(chunk) < queuesPerRead {
-			return queues, now, nil
-		}
+// readRetention returns a queue's retention periods and the database time, or
+// storage.ErrQueueNotFound.
+func (c *session) readRetention(ctx context.Context, queueID int64) (q queueRetention, now time.Time, err error) {
+	var completed, dead int64
+	err = c.one(ctx, qQueueRetention, args(arg("queue_id", queueID)), &completed, &dead, &now)
+	if errors.Is(err, sql.ErrNoRows) {
+		err = storage.ErrQueueNotFound
 	}
+	return queueRetention{microseconds(completed), microseconds(dead)}, now.UTC(), err
 }
 
 // QueueStats implements storage.Inspector.
 func (s *Store) QueueStats(ctx context.Context, queueID int64) (st storage.QueueStats, err error) {
 	err = s.read(ctx, "queue stats", func(c *session) error {
-		queues, now, err := c.readRetentions(ctx, queueID-1, 1)
+		q, now, err := c.readRetention(ctx, queueID)
 		if err != nil {
 			return err
 		}
-		if len(queues) == 0 || queues[0].id != queueID {
-			return storage.ErrQueueNotFound
-		}
-		q := queues[0]
 		if st, err = c.liveStats(ctx, queueID, now); err != nil {
 			return err
 		}

@@ -13,10 +13,9 @@ const (
 	qMaintainDelete statement = "maintain_delete"
 )
 
-// Maintain deletes in small transactions and leaves any remainder for its next run.
 const (
-	maintainBatch   = 200
-	maintainBatches = 50
+	// maintainBatch is the number of claim_call rows that one transaction deletes.
+	maintainBatch = 200
 	// claimIDRetention is how long a claim id remains available for replay (C14).
 	claimIDRetention = time.Hour
 )
@@ -33,7 +32,7 @@ type oldCall struct {
 // oldest first, but keeps a row while any of its claims is still held.
 func (s *Store) Maintain(ctx context.Context) error {
 	from := oldCall{time: earliest}
-	for range maintainBatches {
+	return core.RunSteps(ctx, core.Step{Name: "claim_call", Batch: func(ctx context.Context) (bool, error) {
 		var calls, inactive []oldCall
 		err := s.read(ctx, "maintain claim calls", func(c *session) error {
 			now, err := c.now(ctx)
@@ -46,20 +45,15 @@ func (s *Store) Maintain(ctx context.Context) error {
 			inactive, err = c.inactiveCalls(ctx, calls)
 			return err
 		})
-		if err != nil {
-			return err
+		if err == nil && len(inactive) > 0 {
+			err = s.removeCalls(ctx, inactive)
 		}
-		if len(inactive) > 0 {
-			if err := s.removeCalls(ctx, inactive); err != nil {
-				return err
-			}
-		}
-		if len(calls) < maintainBatch {
-			return nil
+		if err != nil || len(calls) < maintainBatch {
+			return false, err
 		}
 		from = calls[len(calls)-1]
-	}
-	return nil
+		return true, nil
+	}})
 }
 
 // oldCalls reads the next batch of claim_call rows, oldest first. The from argument is the last row
@@ -67,7 +61,8 @@ func (s *Store) Maintain(ctx context.Context) error {
 func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) ([]oldCall, error) {
 	v := c.s.engine.Values
 	var calls []oldCall
-	params := args(arg("after_time", v.Time(from.time)), arg("after_queue_id", from.queueID), arg("until", v.Time(until)), arg("limit", int64(maintainBatch)))
+	params := args(arg("after_time", v.Time(from.time)), arg("after_queue_id", from.queueID), arg("after_claim_id", v.Token(from.claimID)),
+		arg("until", v.Time(until)), arg("limit", int64(maintainBatch)))
 	err := c.each(ctx, qMaintainCalls, params, func(rows Row) error {
 		var k oldCall
 		err := rows.Scan(&k.queueID, v.ScanToken(&k.claimID), &k.time, &k.held)

@@ -22,7 +22,7 @@ type Store struct {
 	statements map[statement]compiled
 	log        *slog.Logger
 	fence      *core.Fence
-	watermarks watermarks
+	retention  core.Retention
 
 	// Scan cursors for the tables that client transactions write to.
 	incomingCursor, markedCursor *tableCursor
@@ -51,6 +51,7 @@ func newStore(e *Engine, limits Limits, log *slog.Logger) *Store {
 		engine: e, limits: limits, log: log,
 		incomingCursor: newTableCursor(), markedCursor: newTableCursor(),
 	}
+	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
 	// MinRetryRows is 1 because brief row locks are common. On MariaDB, a claim locks every leased
 	// row that it scans until it commits, since InnoDB unlocks non-matching rows only in primary
 	// key scans.

@@ -227,7 +227,7 @@ CREATE TABLE queuebox.claim_call (
     CONSTRAINT claim_call_id PRIMARY KEY NONCLUSTERED (queue_id, claim_id) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
 ALTER TABLE queuebox.claim_call SET (LOCK_ESCALATION = DISABLE);
-CREATE CLUSTERED INDEX claim_call_time ON queuebox.claim_call (claim_time, queue_id) WITH (ALLOW_PAGE_LOCKS = OFF);
+CREATE UNIQUE CLUSTERED INDEX claim_call_time ON queuebox.claim_call (claim_time, queue_id, claim_id) WITH (ALLOW_PAGE_LOCKS = OFF);
 
 -- One row per queue that has ever set max_in_flight or max_claims_per_second (L1, L2). Claims lock
 -- the row so that they check the limits one at a time.

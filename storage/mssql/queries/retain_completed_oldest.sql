@@ -1,7 +1,13 @@
--- Returns the finish time of a queue's oldest completed message at or after @from. The caller uses
--- it to decide when the retention job must next run. Takes no locks.
--- Index: completed_finish.
-SELECT TOP (1) m.finish_time
-FROM queuebox.completed AS m WITH (NOLOCK, INDEX (completed_finish))
-WHERE m.queue_id = @queue_id AND m.finish_time >= @from
-ORDER BY m.finish_time;
+-- Lists the queues that have expired completed messages, with the time of the oldest one.
+-- Takes no locks.
+-- Index: completed_finish, once per queue.
+SELECT q.queue_id, o.oldest
+FROM queuebox.queue AS q
+CROSS APPLY (
+    SELECT TOP (1) m.finish_time AS oldest
+    FROM queuebox.completed AS m WITH (NOLOCK, FORCESEEK, INDEX (completed_finish))
+    WHERE m.queue_id = q.queue_id
+    ORDER BY m.finish_time
+) AS o
+WHERE o.oldest <= DATEADD(microsecond, -CAST(q.completed_retention_us % 1000000 AS int),
+    DATEADD(second, -CAST(q.completed_retention_us / 1000000 AS int), {{now}}));

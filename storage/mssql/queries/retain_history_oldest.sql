@@ -1,7 +1,14 @@
--- Returns the time of a queue's oldest settlement at or after @from. The caller uses it to decide
--- when the retention job must next run. Takes no locks.
--- Index: settlement_time.
-SELECT TOP (1) m.settle_time
-FROM queuebox.settlement AS m WITH (NOLOCK, INDEX (settlement_time))
-WHERE m.queue_id = @queue_id AND m.settle_time >= @from
-ORDER BY m.settle_time;
+-- Lists the queues that have expired settlement records, with the time of the oldest one.
+-- Takes no locks.
+-- Index: settlement_time, once per queue.
+SELECT q.queue_id, o.oldest
+FROM queuebox.queue AS q
+CROSS APPLY (
+    SELECT TOP (1) m.settle_time AS oldest
+    FROM queuebox.settlement AS m WITH (NOLOCK, FORCESEEK, INDEX (settlement_time))
+    WHERE m.queue_id = q.queue_id
+    ORDER BY m.settle_time
+) AS o
+WHERE o.oldest <= DATEADD(microsecond, -CAST(q.completed_retention_us % 1000000 AS int),
+    DATEADD(second, -CAST(q.completed_retention_us / 1000000 AS int), {{now}}))
+    AND o.oldest <= DATEADD(second, -600, {{now}});

@@ -4,6 +4,7 @@
 SELECT c.queue_id, c.claim_id, c.claim_time, c.held
 FROM claim_call AS c FORCE INDEX (claim_call_time)
 WHERE c.claim_time >= :after_time AND c.claim_time <= :until
-    AND (c.claim_time > :after_time OR c.queue_id > :after_queue_id)
-ORDER BY c.claim_time, c.queue_id
+    AND (c.claim_time > :after_time OR c.queue_id > :after_queue_id
+        OR (c.queue_id = :after_queue_id AND c.claim_id > :after_claim_id))
+ORDER BY c.claim_time, c.queue_id, c.claim_id
 LIMIT :limit

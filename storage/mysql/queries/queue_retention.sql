@@ -1,7 +1,5 @@
--- Returns the next :limit queues with their retention settings and the current database time.
+-- Returns a queue's retention settings and the current database time.
 -- Index: primary key.
-SELECT q.queue_id, q.completed_retention_us, q.dead_retention_us, {{now}} AS now
+SELECT q.completed_retention_us, q.dead_retention_us, {{now}} AS now
 FROM queue AS q
-WHERE q.queue_id > :after
-ORDER BY q.queue_id
-LIMIT :limit
+WHERE q.queue_id = :queue_id

@@ -1,8 +1,11 @@
--- Returns the finish time of a queue's oldest completed message at or after :from. The caller uses
--- it to decide when the retention job must next run. Takes no locks.
--- Index: completed_finish.
-SELECT m.finish_time
-FROM completed AS m FORCE INDEX (completed_finish)
-WHERE m.queue_id = :queue_id AND m.finish_time >= :from
-ORDER BY m.finish_time
-LIMIT 1
+-- Lists the queues that have expired completed messages, with the time of the oldest one.
+-- Takes no locks.
+-- Index: completed_finish, with a loose index scan that reads one entry per queue.
+SELECT q.queue_id, o.oldest
+FROM (
+    SELECT m.queue_id, MIN(m.finish_time) AS oldest
+    FROM completed AS m FORCE INDEX (completed_finish)
+    GROUP BY m.queue_id
+) AS o
+STRAIGHT_JOIN queue AS q FORCE INDEX (PRIMARY) ON q.queue_id = o.queue_id
+WHERE o.oldest <= {{now}} - INTERVAL q.completed_retention_us MICROSECOND

@@ -1,8 +1,11 @@
--- Returns the finish time of a queue's oldest dead message at or after :from. The caller uses it to
--- decide when the retention job must next run. Takes no locks.
--- Index: dead_finish.
-SELECT m.finish_time
-FROM dead AS m FORCE INDEX (dead_finish)
-WHERE m.queue_id = :queue_id AND m.state = 4 AND m.finish_time >= :from
-ORDER BY m.finish_time
-LIMIT 1
+-- Lists the queues that have expired dead messages, with the time of the oldest one.
+-- Takes no locks.
+-- Index: dead_finish, with a loose index scan that reads one entry per queue.
+SELECT q.queue_id, o.oldest
+FROM (
+    SELECT m.queue_id, m.state, MIN(m.finish_time) AS oldest
+    FROM dead AS m FORCE INDEX (dead_finish)
+    GROUP BY m.queue_id, m.state
+) AS o
+STRAIGHT_JOIN queue AS q FORCE INDEX (PRIMARY) ON q.queue_id = o.queue_id
+WHERE o.state = 4 AND q.dead_retention_us > 0 AND o.oldest <= {{now}} - INTERVAL q.dead_retention_us MICROSECOND

@@ -106,8 +106,8 @@ CREATE UNIQUE INDEX message_head ON queuebox.message (key_id) WHERE stage < 2 AN
 -- disjoint, so the planner cannot choose the wrong one.
 CREATE INDEX message_parked ON queuebox.message (key_id, position) WHERE stage = 2;
 
--- Completed messages, partitioned by the hour of finish_time. Each row keeps its claim token, so a
--- repeated Complete request can be recognized without a row in the settlement table.
+-- Completed messages. Each row keeps its claim token, so a repeated Complete request can be
+-- recognized without a row in the settlement table.
 CREATE TABLE queuebox.completed (
     queue_id         bigint NOT NULL,
     position         bigint NOT NULL,
@@ -131,13 +131,15 @@ CREATE TABLE queuebox.completed (
     result           bytea,
     -- The follow-ups enqueued by the completion (S10), as alternating queue ids and positions.
     follow_ups       bigint[],
-    payload          bytea NOT NULL
-) PARTITION BY RANGE (finish_time);
-CREATE INDEX completed_position ON queuebox.completed (queue_id, position);
-CREATE TABLE queuebox.completed_default PARTITION OF queuebox.completed DEFAULT;
--- Lets retention delete the oldest rows first. Hourly partitions do not need this index: they are
--- dropped whole, or all rows of a queue in them are deleted together.
-CREATE INDEX completed_default_finish ON queuebox.completed_default (queue_id, finish_time);
+    payload          bytea NOT NULL,
+    CONSTRAINT completed_pkey PRIMARY KEY (queue_id, position)
+) WITH (
+    autovacuum_vacuum_cost_delay = 0,
+    toast.autovacuum_vacuum_cost_delay = 0
+);
+-- Serves retention and statistics. The predicate is always true, and only queries that repeat it
+-- can use the index. This keeps the planner from choosing it for lookups by position.
+CREATE INDEX completed_finish ON queuebox.completed (queue_id, finish_time) WHERE finish_time > '-infinity';
 
 -- Dead (state 4) and canceled (state 5) messages. action is 0 if the message ended without a
 -- settlement.
@@ -171,7 +173,7 @@ CREATE TABLE queuebox.dead (
 -- Lets retention delete the oldest rows first.
 CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time);
 
--- History of all settlements except completions (S5), partitioned by hour.
+-- History of all settlements except completions (S5).
 CREATE TABLE queuebox.settlement (
     queue_id        bigint NOT NULL,
     position        bigint NOT NULL,
@@ -180,11 +182,11 @@ CREATE TABLE queuebox.settlement (
     available_time  timestamptz,
     action          smallint NOT NULL,
     outcome         smallint NOT NULL,
-    dead_reason     smallint NOT NULL
-) PARTITION BY RANGE (settle_time);
-CREATE INDEX settlement_position ON queuebox.settlement (queue_id, position);
-CREATE TABLE queuebox.settlement_default PARTITION OF queuebox.settlement DEFAULT;
-CREATE INDEX settlement_default_time ON queuebox.settlement_default (queue_id, settle_time);
+    dead_reason     smallint NOT NULL,
+    CONSTRAINT settlement_pkey PRIMARY KEY (queue_id, position, token)
+) WITH (autovacuum_vacuum_cost_delay = 0);
+-- Serves retention. See completed_finish for the predicate.
+CREATE INDEX settlement_time ON queuebox.settlement (queue_id, settle_time) WHERE settle_time > '-infinity';
 
 -- Maps each idempotency key to its message.
 CREATE TABLE queuebox.idempotency_key (
@@ -279,6 +281,7 @@ CREATE TABLE queuebox.incoming (
     payload          bytea NOT NULL,
     -- The reason that ingest rejected the row, or NULL if it has not been rejected.
     refused          text,
+    CONSTRAINT incoming_pkey PRIMARY KEY (xid, seq),
     CONSTRAINT payload_too_large CHECK (octet_length(payload) <= payload_limit),
     CONSTRAINT content_type_too_long CHECK (octet_length(content_type) <= 255),
     CONSTRAINT idempotency_key_too_long CHECK (octet_length(idempotency_key) <= 255),
@@ -296,16 +299,15 @@ CREATE TABLE queuebox.incoming (
     autovacuum_vacuum_scale_factor = 0.02,
     autovacuum_vacuum_cost_delay = 0
 );
-CREATE INDEX incoming_order ON queuebox.incoming (xid, seq) WHERE refused IS NULL;
 
 -- Messages that client transactions have settled and the server has not yet finished (E12).
 CREATE TABLE queuebox.marked (
     xid       xid8 NOT NULL DEFAULT pg_current_xact_id(),
     seq       bigint GENERATED ALWAYS AS IDENTITY,
     queue_id  bigint NOT NULL,
-    position  bigint NOT NULL
+    position  bigint NOT NULL,
+    CONSTRAINT marked_pkey PRIMARY KEY (xid, seq)
 ) WITH (
     autovacuum_vacuum_scale_factor = 0.02,
     autovacuum_vacuum_cost_delay = 0
 );
-CREATE INDEX marked_order ON queuebox.marked (xid, seq);

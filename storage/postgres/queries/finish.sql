@@ -9,7 +9,7 @@
 -- finish_time is the mark's settle_time. A retried message becomes ready at settle_time plus its
 -- delay, but no earlier than now, because a scan cursor could skip a ready time in the past.
 --
--- Indexes: message_pkey, marked_order.
+-- Indexes: message_pkey, marked_pkey.
 WITH taken AS MATERIALIZED (
     SELECT * FROM unnest($1::text[], $2::bigint[], $3::bigint[], $4::bigint[]) AS u (xid, seq, queue_id, position)
 ),

@@ -10,7 +10,7 @@
 -- The statement fails with a NOT NULL violation on stage if an ordering key is missing or not
 -- locked, and on max_attempts if a queue is missing.
 --
--- Indexes: incoming_order, queue_pkey, ordering_key_name_key, message_head, message_parked,
+-- Indexes: incoming_pkey, queue_pkey, ordering_key_name_key, message_head, message_parked,
 -- dead_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 locked AS MATERIALIZED (

@@ -1,7 +1,7 @@
 -- Locks incoming rows ($1 transaction ids, $2 sequence numbers), skipping locked ones, and returns
 -- their ordering keys, idempotency keys and content hashes. The hash must match
 -- storage.ContentHash. The caller has locked the ordering keys in an earlier statement.
--- Index: incoming_order.
+-- Index: incoming_pkey.
 SELECT i.xid::text, i.seq, i.queue_id, i.ordering_key, i.idempotency_key,
     CASE WHEN i.idempotency_key IS NOT NULL THEN sha256(
         int8send(1) || int8send(octet_length(i.payload)::bigint) || i.payload

@@ -6,7 +6,7 @@
 -- transaction and the oldest running one. No new row can have a lower transaction id, so later
 -- scans can skip the obsolete row versions there.
 --
--- Index: incoming_order.
+-- Index: incoming_pkey.
 WITH seen AS MATERIALIZED (
     SELECT i.xid, i.seq, i.queue_id, i.ordering_key, i.idempotency_key, octet_length(i.payload) AS payload_bytes
     FROM queuebox.incoming i

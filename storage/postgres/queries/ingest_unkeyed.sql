@@ -1,7 +1,7 @@
 -- Ingests incoming rows ($1 transaction ids, $2 sequence numbers) that have no idempotency or
 -- ordering key, skipping locked ones. Positions follow the row order, and a ready time in the past
 -- becomes now. A missing queue violates NOT NULL on max_attempts.
--- Indexes: incoming_order, queue_pkey.
+-- Indexes: incoming_pkey, queue_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 locked AS MATERIALIZED (
     SELECT i.xid, i.seq

@@ -1,6 +1,6 @@
 -- Lists up to $2 committed settlement marks (E12). The scan starts at transaction id $1, as
 -- described in ingest_scan.sql.
--- Index: marked_order.
+-- Index: marked_pkey.
 WITH seen AS MATERIALIZED (
     SELECT k.xid, k.seq, k.queue_id, k.position
     FROM queuebox.marked k

@@ -1,7 +1,7 @@
 -- Returns the live or retained message ($1 queue id, $2 position), with its payload if $3 is true.
 -- All tables are read on one snapshot, so a message moving between them is never missed. A message
 -- with a settlement mark appears as if the mark had been applied.
--- Indexes: message_pkey, completed_position, dead_pkey.
+-- Indexes: message_pkey, completed_pkey, dead_pkey.
 SELECT a.queue_id, a.position, a.idempotency_key, CASE WHEN $3::boolean THEN a.payload END, a.payload_bytes, {{content_columns "a"}},
     a.ordering_key, a.priority, a.state, a.attempt, a.max_attempts, a.create_time, a.ready_time, a.expire_time,
     a.last_error, a.dead_reason, a.reason_code, a.worker_id, a.lease_end, a.finish_time, a.result

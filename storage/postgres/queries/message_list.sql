@@ -1,7 +1,7 @@
 -- Returns up to $12 messages of queue $1 below position $11 that match parts/filter.sql, newest
 -- first, with payloads if $13 is true. Positions never change, so an unchanged message appears on
 -- exactly one page. A message with a settlement mark appears as if the mark had been applied.
--- Indexes: message_pkey, completed_position, dead_pkey.
+-- Indexes: message_pkey, completed_pkey, dead_pkey.
 SELECT s.queue_id, s.position, s.idempotency_key, CASE WHEN $13::boolean THEN s.payload END, s.payload_bytes, {{content_columns "s"}},
     s.ordering_key, s.priority, s.state, s.attempt, s.max_attempts, s.create_time, s.ready_time, s.expire_time,
     s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time, s.result

@@ -1,5 +1,5 @@
 -- Selects completed messages to purge. The parameters and result are as in pick_dead.sql.
--- Index: completed_position.
+-- Index: completed_pkey.
 WITH retention AS MATERIALIZED (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention
     FROM queuebox.queue q WHERE q.queue_id = $1::bigint
@@ -23,12 +23,12 @@ page AS MATERIALIZED (
     ) by_position
 ),
 matched AS (
-    SELECT a.position, a.payload_bytes, a.finish_time, a.ordering_key
+    SELECT a.position, a.payload_bytes, a.ordering_key
     FROM retention k CROSS JOIN page a
     WHERE a.finish_time + k.completed_retention > clock_timestamp()
       AND {{filter}}
 )
-SELECT m.position, m.payload_bytes, m.finish_time, m.ordering_key, true, false
+SELECT m.position, m.payload_bytes, m.ordering_key, true, false
 FROM (SELECT * FROM matched ORDER BY matched.position) m
 UNION ALL
-SELECT max(p.position), 0, NULL, NULL, false, false FROM page p HAVING count(*) >= $12::bigint
+SELECT max(p.position), 0, NULL, false, false FROM page p HAVING count(*) >= $12::bigint

@@ -27,7 +27,7 @@ matched AS (
     ) a
     WHERE {{filter}}
 )
-SELECT m.position, m.payload_bytes, NULL::timestamptz, m.ordering_key, true, false
+SELECT m.position, m.payload_bytes, m.ordering_key, true, false
 FROM (SELECT * FROM matched ORDER BY matched.position) m
 UNION ALL
-SELECT max(p.position), 0, NULL, NULL, false, false FROM page p HAVING count(*) >= $12::bigint
+SELECT max(p.position), 0, NULL, false, false FROM page p HAVING count(*) >= $12::bigint

@@ -2,7 +2,7 @@
 -- skipping locked rows. Finished rows never change, so the filter is not rechecked. A message that
 -- blocks an ordering key is deleted only if this transaction has locked the key; promote.sql then
 -- unblocks it (O7).
--- Indexes: dead_pkey, ordering_key_name_key, idempotency_key_pkey, settlement_position.
+-- Indexes: dead_pkey, ordering_key_name_key, idempotency_key_pkey, settlement_pkey.
 WITH locked_keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),

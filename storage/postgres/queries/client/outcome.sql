@@ -1,7 +1,7 @@
 -- Returns how a claim was settled, either by a committed settlement mark or through the API (E12).
 -- Returns no row if the claim was not settled or its history is past retention. Actions 0 (none)
 -- and 5 (revoke) are not settlements. Each placeholder appears once, in order.
--- Indexes: message_pkey, settlement_position, completed_position, dead_pkey.
+-- Indexes: message_pkey, settlement_pkey, completed_pkey, dead_pkey.
 WITH params AS MATERIALIZED (
     SELECT CAST($1 AS text) AS message_id, CAST($2 AS text) AS claim_token
 ),

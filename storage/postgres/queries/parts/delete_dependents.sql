@@ -2,9 +2,8 @@
 -- The CTE named "deletable" lists the messages that the including statement may then delete. It
 -- omits messages whose idempotency key is locked by another transaction.
 --
--- The search for history covers the message's lifetime plus an hour on each side, in case the clock
--- was adjusted. The idempotency key is checked with a scalar subquery, because PostgreSQL 18
--- evaluates NOT EXISTS under OR by reading all keys.
+-- The idempotency key is checked with a scalar subquery, because PostgreSQL 18 evaluates NOT EXISTS
+-- under OR by reading all keys.
 keys AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position
     FROM locked l
@@ -24,6 +23,5 @@ freed AS (
 ),
 history AS (
     DELETE FROM queuebox.settlement s USING deletable g
-    WHERE s.queue_id = g.queue_id AND s.position = g.position AND s.settle_time >= g.create_time - interval '1 hour'
-      AND s.settle_time <= statement_timestamp() + interval '1 hour'
+    WHERE s.queue_id = g.queue_id AND s.position = g.position
 ),

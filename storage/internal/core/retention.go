@@ -1,0 +1,148 @@
+package core
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// RowKind is a category of rows that has its own retention rule.
+type RowKind int
+
+// RowKind values.
+const (
+	CompletedRows RowKind = iota
+	DeadRows
+	CancelledRows
+	HistoryRows // the settlement table
+	// RowKinds is the number of kinds.
+	RowKinds
+)
+
+func (k RowKind) String() string { return [...]string{"completed", "dead", "cancelled", "history"}[k] }
+
+const (
+	// retentionTasks limits the searches and batches of one Retain call.
+	retentionTasks = 50
+	// searchInterval is how often Retain looks for more expired rows while it has a backlog.
+	searchInterval = 10 * time.Second
+)
+
+// DeletedBatch is the result of one retention transaction.
+type DeletedBatch struct {
+	Rows int
+	More bool      // the batch reached its row or byte limit
+	Last time.Time // timestamp of the newest row in the batch, or zero if it was empty
+}
+
+// Retention implements [storage.Maintenance.Retain] with functions that a backend supplies. It
+// deletes one batch from each queue in turn, so that a large or failing queue does not hold up the
+// others (D19). A queue without expired rows costs no statement (D18).
+type Retention struct {
+	Now func(context.Context) (time.Time, error)
+	// Search maps the id of each queue with expired rows to the timestamp of its oldest row. It must
+	// not write or lock.
+	Search func(ctx context.Context, k RowKind) (map[int64]time.Time, error)
+	// Delete removes up to limit expired rows, oldest first, starting at timestamp from. It must
+	// apply the queue's current retention period and skip locked rows.
+	Delete func(ctx context.Context, k RowKind, queueID int64, from time.Time, limit int) (DeletedBatch, error)
+
+	mu       sync.Mutex
+	tasks    []retentionTask // first in, first out; kept between calls
+	pending  map[retentionTask]bool
+	searched time.Time // database time at which searches were last scheduled
+	kinds    [RowKinds]retentionState
+}
+
+// retentionTask is the deletion of one batch or, if queueID is 0, a search.
+type retentionTask struct {
+	kind    RowKind
+	queueID int64
+}
+
+type retentionState struct {
+	// cursors maps a queue id to the timestamp at which its next batch starts. Each search replaces
+	// the map, so a cursor does not hide rows after a restore or a clock change.
+	cursors    map[int64]time.Time
+	searchEnd  time.Time // local clock
+	searchTook time.Duration
+}
+
+// Retain deletes up to p.Limit expired rows.
+func (r *Retention) Retain(ctx context.Context, p storage.RetainParams) (out storage.RetainResult, err error) {
+	if out.Now, err = r.Now(ctx); err != nil || !r.mu.TryLock() {
+		return out, err
+	}
+	defer r.mu.Unlock()
+	if len(r.tasks) == 0 || out.Now.Sub(r.searched).Abs() >= searchInterval {
+		r.searched = out.Now
+		for k := range RowKinds {
+			r.schedule(retentionTask{kind: k})
+		}
+	}
+	var errs []error
+	limit := max(p.Limit, 1)
+	for n := 0; n < retentionTasks && len(r.tasks) > 0 && out.Deleted < limit && ctx.Err() == nil; n++ {
+		t, deleted := r.tasks[0], 0
+		r.tasks = r.tasks[1:]
+		delete(r.pending, t)
+		if t.queueID == 0 {
+			err = r.search(ctx, t.kind, p.SearchPause)
+		} else {
+			deleted, err = r.deleteBatch(ctx, t, limit-out.Deleted)
+		}
+		out.Deleted += deleted
+		errs = append(errs, stepError(t.kind.String(), t.queueID, err))
+	}
+	out.More = len(r.tasks) > 0
+	return out, errors.Join(errs...)
+}
+
+func (r *Retention) schedule(t retentionTask) {
+	if r.pending == nil {
+		r.pending = map[retentionTask]bool{}
+	}
+	if !r.pending[t] {
+		r.pending[t], r.tasks = true, append(r.tasks, t)
+	}
+}
+
+// search schedules a batch for each queue with expired rows. If the search fails or is postponed,
+// it uses the queues from the previous search.
+func (r *Retention) search(ctx context.Context, k RowKind, pause int) (err error) {
+	st := &r.kinds[k]
+	began := time.Now() //nolint:forbidigo // Measures a local duration.
+	if began.Sub(st.searchEnd) >= time.Duration(pause)*st.searchTook {
+		var found map[int64]time.Time
+		if found, err = r.Search(ctx, k); err == nil {
+			st.cursors = found
+		}
+		st.searchTook = time.Since(began)
+		st.searchEnd = began.Add(st.searchTook)
+	}
+	for id := range st.cursors {
+		r.schedule(retentionTask{k, id})
+	}
+	return err
+}
+
+func (r *Retention) deleteBatch(ctx context.Context, t retentionTask, limit int) (int, error) {
+	cursors := r.kinds[t.kind].cursors
+	from, ok := cursors[t.queueID]
+	if !ok {
+		return 0, nil // a later search found no expired rows in this queue
+	}
+	b, err := r.Delete(ctx, t.kind, t.queueID, from, limit)
+	if err != nil {
+		return 0, err
+	}
+	cursors[t.queueID] = Later(from, b.Last)
+	// If a full batch deleted nothing, its idempotency keys are locked. Leave it for the next search.
+	if b.More && b.Rows > 0 {
+		r.schedule(t)
+	}
+	return b.Rows, nil
+}
