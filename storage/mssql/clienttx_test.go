@@ -3,7 +3,6 @@ package mssql_test
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
 	"errors"
 	"fmt"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	mssqldb "github.com/microsoft/go-mssqldb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/storage/mssql"
 	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
@@ -108,7 +108,7 @@ func (s *clientSession) Rollback() error {
 
 // Kill closes the connection without ending the transaction.
 func (s *clientSession) Kill() {
-	_ = s.conn.Raw(func(conn any) error { return conn.(driver.Conn).Close() }) //nolint:forcetypeassert // Raw passes a driver.Conn.
-	_ = s.tx.Rollback()                                                        // releases the sql.Tx
+	_ = mssql.CloseSocket(s.conn)
+	_ = s.tx.Rollback() // releases the sql.Tx
 	_ = s.conn.Close()
 }

@@ -86,7 +86,7 @@ func sessions(t require.TestingT, raw string) *sql.DB {
 	query := u.Query()
 	query.Set("app name", testName)
 	u.RawQuery = query.Encode()
-	db, err := sql.Open("sqlserver", u.String())
+	db, err := mssql.OpenPool(u.String())
 	require.NoError(t, err)
 	return db
 }
@@ -268,11 +268,11 @@ func (d *database) disconnect(t *testing.T) {
 	}, 20*time.Second, 5*time.Millisecond, "killed connections are still open")
 }
 
-// waiting reports whether a store session is waiting for a lock.
+// waiting reports whether any session of the database is waiting for a lock.
 func (d *database) waiting(t require.TestingT) bool {
 	return len(d.rows(t, `SELECT r.session_id FROM sys.dm_exec_requests AS r
 		INNER JOIN sys.dm_exec_sessions AS s ON s.session_id = r.session_id
-		WHERE r.wait_type LIKE N'LCK%' AND `+storeSessions)) > 0
+		WHERE r.wait_type LIKE N'LCK%' AND s.database_id = DB_ID()`)) > 0
 }
 
 // leased counts a queue's active leases. It reads the clock after its transaction has taken a

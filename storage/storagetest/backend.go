@@ -52,8 +52,8 @@ type Instance struct {
 	// the returned function is called (E6). It is optional, because a single-writer database cannot
 	// have concurrent inserts.
 	LockIdempotencyKey func(t *testing.T, queueID int64, key string) (end func(commit bool))
-	// Waiting reports whether a session is currently waiting for a lock. Optional: without it,
-	// tests sleep briefly to let a call reach the lock.
+	// Waiting reports whether any session of the database, including a client transaction, is
+	// waiting for a lock. Optional: without it, tests sleep briefly to let a call reach the lock.
 	Waiting func(t *testing.T) bool
 	// Mark records a completion in a claimed message's row, as a client transaction would (E12). It
 	// keeps the claim token and sets StateSettling, an infinite lease, the outcome, the action and
