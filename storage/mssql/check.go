@@ -3,6 +3,7 @@ package mssql
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -44,6 +45,10 @@ const (
 	optionsBad    = 2 | 8192                 // IMPLICIT_TRANSACTIONS, NUMERIC_ROUNDABORT
 )
 
+var errBabelfish = errors.New("the database is Babelfish, which ignores the lock hints that keep claims exclusive and is not supported; " +
+	"use the PostgreSQL backend with a postgres:// URL for the same server")
+
+// readServerInfo reads the database's version and settings. It returns errBabelfish for Babelfish.
 func readServerInfo(ctx context.Context, db *sql.DB) (serverInfo, error) {
 	var s serverInfo
 	text, err := checks.ReadFile("checks/server.sql")
@@ -56,6 +61,9 @@ func readServerInfo(ctx context.Context, db *sql.DB) (serverInfo, error) {
 	}
 	defer func() { _ = conn.Close() }()
 	err = queryRow(ctx, conn, string(text), &s.edition, &s.product, &s.version, &s.compatibility, &s.delayed, &s.readOnly, &s.options)
+	if s.version == "Babelfish" {
+		return s, errBabelfish
+	}
 	return s, err
 }
 

@@ -65,7 +65,7 @@ func TestD9_ForcedDelayedDurability(t *testing.T) {
 
 func TestOpen_WarnsOnThirdPartyServer(t *testing.T) {
 	other := goodServer
-	other.version, other.product = "Babelfish for PostgreSQL", "12.0.2000.8"
+	other.version, other.product = "Another TDS server", "12.0.2000.8"
 	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 		if strings.Contains(r.Text, "SERVERPROPERTY") {
 			return serverRow(other)
@@ -78,6 +78,31 @@ func TestOpen_WarnsOnThirdPartyServer(t *testing.T) {
 	require.NoError(t, store.Close())
 	require.Contains(t, log.String(), "not Microsoft")
 	require.Contains(t, log.String(), "level=WARN")
+}
+
+func TestBabelfishIsRefused(t *testing.T) {
+	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
+		// An administrator can change @@VERSION on Babelfish, but not this property.
+		if strings.Contains(r.Text, "SERVERPROPERTY('Babelfish')") {
+			info := goodServer
+			info.version = "Babelfish"
+			return serverRow(info)
+		}
+		return withStartupChecks(nil)(r)
+	})
+	const want = "Babelfish.*not supported.*postgres://"
+	c := Config{URL: s.URL()}
+	_, openErr := Open(t.Context(), c)
+	_, _, migrateErr := Migrate(t.Context(), c)
+	for _, err := range []error{openErr, migrateErr} {
+		require.Regexp(t, want, err)
+		require.NotErrorIs(t, err, storage.ErrUnavailable, "a retry cannot succeed")
+	}
+	require.Equal(t, -1, index(s.Requests(), "CREATE "))
+	found, err := Diagnose(t.Context(), c)
+	require.NoError(t, err)
+	require.Equal(t, storage.SeverityFault, found[0].Severity)
+	require.Regexp(t, want, found[0].Problem)
 }
 
 func TestD7_OpenRefusesOtherSchemas(t *testing.T) {

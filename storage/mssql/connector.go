@@ -1,6 +1,7 @@
 package mssql
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -9,24 +10,35 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	mssqldb "github.com/microsoft/go-mssqldb"
-	"github.com/microsoft/go-mssqldb/msdsn"
 )
 
 const (
 	// maxIdle is how long the pool keeps an idle connection. It is shorter than the idle timeout of
 	// the Azure SQL gateway.
 	maxIdle = 5 * time.Minute
-	// connectTimeout limits one connection attempt, including the login.
+	// connectTimeout is the default limit for connecting and logging in to one host.
 	connectTimeout = 5 * time.Second
+	// entraTimeout replaces connectTimeout for Entra ID, whose login also fetches an access token.
+	entraTimeout = 15 * time.Second
 )
 
-// connector adds a login timeout. The driver limits only the dial and would wait forever for a
-// server that accepts the connection but never responds.
+// hosts holds the driver's connectors for the primary and, if there is one, its failover partner.
+type hosts struct {
+	connectors []*mssqldb.Connector
+	timeout    time.Duration // for each host
+	// first is the index of the host to try first. It advances when that host fails, so that a
+	// silent host does not delay every new connection.
+	first atomic.Int32
+}
+
+// connector adds a login timeout for each host. The driver limits only the dial and would wait
+// forever for a server that accepts the connection but never responds.
 type connector struct {
-	config  msdsn.Config
+	target
 	session string // SQL run at the start of each session; used only by migrations
 }
 
@@ -34,22 +46,36 @@ var _ driver.Connector = (*connector)(nil)
 
 // Connect implements driver.Connector.
 func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	var failures error
+	n, i := int32(len(c.hosts.connectors)), c.hosts.first.Load()
+	for range n {
+		conn, err := c.login(ctx, *c.hosts.connectors[i])
+		if err == nil || errors.Is(ctx.Err(), context.Canceled) {
+			return conn, err
+		}
+		failures = errors.Join(failures, err)
+		i = (i + 1) % n
+		c.hosts.first.Store(i)
+		// The dial can notice the deadline just before ctx does.
+		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
+			break
+		}
+	}
+	return nil, failures
+}
+
+// login connects to one host. It takes a copy of the driver's connector, because each connection
+// needs its own dialer.
+func (c *connector) login(ctx context.Context, host mssqldb.Connector) (driver.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.hosts.timeout)
 	defer cancel()
 	d := &dialer{keepAlive: c.config.KeepAlive}
 	stop := context.AfterFunc(ctx, d.abort)
-	inner := mssqldb.NewConnectorConfig(c.config)
-	inner.Dialer, inner.SessionInitSQL = d, c.session
-	conn, err := inner.Connect(ctx)
-	if err == nil && !stop() {
-		err = conn.Close()
-	}
-	if ctx.Err() != nil {
-		return nil, ctx.Err()
-	}
-	stop()
-	if err != nil {
-		return nil, err
+	host.Dialer, host.SessionInitSQL = d, c.session
+	conn, err := host.Connect(ctx)
+	if !stop() || err != nil {
+		d.abort()
+		return nil, cmp.Or(ctx.Err(), err)
 	}
 	driverConn, ok := conn.(*mssqldb.Conn)
 	if !ok {
@@ -59,7 +85,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 }
 
 // Driver implements driver.Connector.
-func (c *connector) Driver() driver.Driver { return mssqldb.NewConnectorConfig(c.config).Driver() }
+func (c *connector) Driver() driver.Driver { return c.hosts.connectors[0].Driver() }
 
 // dialer tracks the sockets opened for one login so that they can be closed forcibly.
 type dialer struct {
@@ -106,5 +132,5 @@ func (d *dialer) abort() {
 
 // pool returns a connection pool that runs the given SQL at the start of each session.
 func (t target) pool(session string) *sql.DB {
-	return sql.OpenDB(&connector{config: t.config, session: session})
+	return sql.OpenDB(&connector{target: t, session: session})
 }

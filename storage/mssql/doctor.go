@@ -18,7 +18,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 	defer func() { _ = db.Close() }()
 	return doctor.Run(ctx, []doctor.Check{
 		{Name: "connection", Run: func(ctx context.Context) ([]storage.Finding, error) {
-			if err := db.PingContext(ctx); err != nil {
+			if _, err := readServerInfo(ctx, db); err != nil {
 				return nil, wrapError("connect", err)
 			}
 			return nil, nil

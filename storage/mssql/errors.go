@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 
 	mssqldb "github.com/microsoft/go-mssqldb"
 
@@ -48,6 +49,8 @@ const (
 	errNoAccess       = 916
 
 	errNoDatabase      = 4060 // also returned if the login has no access
+	errUsingDefault    = 4063 // like 4060, but the login's default database is accessible
+	errNoDefault       = 4064 // the login's default database cannot be opened
 	errLoginFailed     = 18456
 	errLoginUntrusted  = 18452
 	errLoginLocked     = 18486
@@ -111,6 +114,14 @@ func errorNumber(err error) int {
 		return int(e.Number)
 	}
 	return -1
+}
+
+// hasError reports whether a response contained an error with one of the given numbers. A response
+// can contain several errors, and errorNumber returns only the last.
+func hasError(err error, numbers ...int32) bool {
+	matches := func(e mssqldb.Error) bool { return slices.Contains(numbers, e.Number) }
+	e, ok := errors.AsType[mssqldb.Error](err)
+	return ok && (matches(e) || slices.ContainsFunc(e.All, matches))
 }
 
 // rolledBackError is returned by Commit if it rolled back without sending COMMIT.
@@ -192,7 +203,8 @@ func (m classifier) Unavailable(err error) bool {
 	}
 	switch errorNumber(err) {
 	case errNone, errNoTransaction, errNoRollback, errUncommittable, errUncommittableLeft,
-		errNoDatabase, errNoAccess, errLoginFailed, errLoginUntrusted, errLoginLocked, errPasswordExpired, errPasswordChange,
+		errNoDatabase, errUsingDefault, errNoDefault, errNoAccess,
+		errLoginFailed, errLoginUntrusted, errLoginLocked, errPasswordExpired, errPasswordChange,
 		errNoSuchLogin, errFirewall, errLoginTimeout, errPaused,
 		errReadOnly, errEmergency, errSingleUser, errDatabaseOffline, errDatabaseClosed, errTransition,
 		errSecondary, errSecondaryIntent, errSecondaryRole, errReplicaRole,
@@ -272,9 +284,10 @@ func wrapError(what string, err error) error {
 	m := classifier{}
 	n := errorNumber(err)
 	switch {
-	case errors.Is(err, storage.ErrSchema), errors.Is(err, storage.ErrUnavailable), errors.Is(err, storage.ErrUnsafeDurability):
+	case errors.Is(err, storage.ErrSchema), errors.Is(err, storage.ErrUnavailable), errors.Is(err, storage.ErrUnsafeDurability),
+		errors.Is(err, errBabelfish):
 		return fmt.Errorf("mssql: %s: %w", what, err)
-	case n == errNoDatabase:
+	case hasError(err, errNoDatabase, errUsingDefault, errNoDefault):
 		return fmt.Errorf("mssql: %s: %w: the database in the URL does not exist or the login cannot open it; "+
 			"run CREATE DATABASE or grant the login access", what, storage.ErrUnavailable)
 	case n == -1, m.LockTimeout(err), m.Retryable(err), m.Unavailable(err):

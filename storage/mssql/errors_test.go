@@ -55,7 +55,7 @@ func TestD8_ErrorClassification(t *testing.T) {
 		207: schema, 208: schema,
 		229:  0,
 		3902: rolledBack | unavailable, 3930: rolledBack | unavailable, 3998: rolledBack | unavailable, 3903: unavailable,
-		4060: unavailable, 18456: unavailable, 18452: unavailable, 18486: unavailable, 916: unavailable, 40615: unavailable,
+		4060: unavailable, 4063: unavailable, 4064: unavailable, 18456: unavailable, 18452: unavailable, 18486: unavailable, 916: unavailable, 40615: unavailable,
 		10928: unavailable, 10929: unavailable, 10936: unavailable, 40501: unavailable, 40613: unavailable,
 		49918: unavailable, 49919: unavailable, 49920: unavailable,
 		1105: unavailable, 9002: unavailable, 1101: unavailable, 701: unavailable, 1204: unavailable, 40544: unavailable,

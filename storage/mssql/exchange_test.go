@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -504,4 +505,18 @@ func TestC15_UnclaimOnTheWire(t *testing.T) {
 		"begin", "now", "claim_call_drop: @list nvarchar(max), @queue_id bigint", "unclaim_lock" + declaredList, "unclaim" + declaredList, "commit",
 	}, x.drain())
 	require.Equal(t, [][]any{{"01000000-0000-0000-0000-000000000000"}}, list(x.sent("claim_call_drop"), "list"))
+}
+
+// The lock timeout is shorter than the interval of SQL Server's deadlock monitor, so a deadlock can
+// end as a timeout. The store rolls back and leaves the retry to its caller, as documented.
+func TestD2_DeadlockMayEndAsLockTimeout(t *testing.T) {
+	responses := claimResponses()
+	responses["claim_lease"] = always(failing(errLockTimeout, "Lock request time out period exceeded."))
+	store, x := openScripted(t, responses)
+	_, err := store.Claim(t.Context(), storage.ClaimParams{QueueID: 7, Calls: []storage.ClaimCall{{Max: 2, Lease: time.Second, WorkerID: "me"}}})
+	require.ErrorIs(t, err, storage.ErrLocked)
+	require.Equal(t, []string{declaredPoll, "begin", "sys.sp_getapplock", declaredLock, declaredLease}, x.drain())
+	page, err := os.ReadFile("../../docs/reference/sqlserver.md")
+	require.NoError(t, err)
+	require.Regexp(t, `(?s)deadlock.*lock timeout`, string(page))
 }

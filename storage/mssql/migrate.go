@@ -44,6 +44,9 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 func migrate(ctx context.Context, t target) (from, to int64, err error) {
 	db := t.pool(migrateSession)
 	defer func() { err = errors.Join(err, db.Close()) }()
+	if _, err := readServerInfo(ctx, db); err != nil {
+		return 0, 0, err
+	}
 	files, err := fs.Sub(t.schema.FS(migrationFiles), "migrations")
 	if err != nil {
 		return 0, 0, err

@@ -23,6 +23,8 @@ type database struct {
 
 func (d *database) respond(r faketds.Request) faketds.Response {
 	switch {
+	case strings.Contains(r.Text, "SERVERPROPERTY"):
+		return serverRow(goodServer)
 	case r.Procedure == "sys.sp_getapplock":
 		if d.busy.Add(-1) >= 0 {
 			return faketds.Response{Return: lockBusy}
@@ -121,17 +123,19 @@ func TestMigrate_Refuses(t *testing.T) {
 }
 
 func TestMigrate_MissingDatabase(t *testing.T) {
-	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
-		if r.Kind == faketds.Login {
-			return faketds.Response{Error: faketds.Error{Number: errNoDatabase, Message: `Cannot open database "queuebox" requested by the login. The login failed.`}}
-		}
-		return faketds.Response{}
-	})
-	_, _, err := Migrate(t.Context(), Config{URL: s.URL()})
-	require.ErrorIs(t, err, storage.ErrUnavailable)
-	require.ErrorContains(t, err, "CREATE DATABASE")
-	_, err = Open(t.Context(), Config{URL: s.URL()})
-	require.ErrorContains(t, err, "CREATE DATABASE")
+	for _, response := range []faketds.Response{
+		{Error: faketds.Error{Number: 4060}},
+		{Error: faketds.Error{Number: 4063}},
+		{Error: faketds.Error{Number: 4064}},
+		{Earlier: []faketds.Error{{Number: 4060}}, Error: faketds.Error{Number: errLoginFailed}},
+	} {
+		s := faketds.Start(t, always(response))
+		_, _, err := Migrate(t.Context(), Config{URL: s.URL()})
+		require.ErrorIs(t, err, storage.ErrUnavailable)
+		require.ErrorContains(t, err, "CREATE DATABASE")
+		_, err = Open(t.Context(), Config{URL: s.URL()})
+		require.ErrorContains(t, err, "CREATE DATABASE")
+	}
 }
 
 // If the migration lock cannot be released, its connection is closed.

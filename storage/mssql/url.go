@@ -1,12 +1,16 @@
 package mssql
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
+	"github.com/microsoft/go-mssqldb/azuread"
 	"github.com/microsoft/go-mssqldb/msdsn"
 
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
@@ -16,6 +20,7 @@ import (
 type target struct {
 	config msdsn.Config
 	schema sqlfile.Schema
+	hosts  *hosts
 }
 
 // errURL reports a malformed URL. It omits the URL and the parser's error, which could contain a
@@ -24,11 +29,26 @@ var errURL = errors.New("mssql: invalid URL: want sqlserver://user:password@host
 	"special characters in the user name and password must be percent-encoded (%25 is %, %40 is @, %2F is /, %23 is #, %20 is a space)")
 
 // parameters lists the driver parameters allowed in a URL. Others could change value encoding (guid
-// conversion, timezone) or timeouts.
+// conversion, timezone) or statement timeouts.
 var parameters = []string{
 	msdsn.Database, msdsn.Encrypt, msdsn.TrustServerCertificate, msdsn.Certificate, msdsn.ServerCertificate,
 	msdsn.HostNameInCertificate, msdsn.TLSMin, msdsn.AppName, msdsn.KeepAlive, msdsn.PacketSize, msdsn.WorkstationID,
-	msdsn.MultiSubnetFailover, msdsn.FailoverPartner, msdsn.FailOverPort, "schema",
+	msdsn.MultiSubnetFailover, msdsn.FailoverPartner, msdsn.FailOverPort, msdsn.DialTimeout, "schema",
+	paramFedAuth, paramResourceID, paramClientCert,
+}
+
+// Parameters of the driver's azuread package.
+const (
+	paramFedAuth    = "fedauth"
+	paramResourceID = "resource id"
+	paramClientCert = "clientcertpath"
+)
+
+// entraMethods lists the accepted values of fedauth. They need no interactive login and no secret
+// in a URL parameter. Case matters: the driver treats other spellings as ActiveDirectoryDefault.
+var entraMethods = []string{
+	azuread.ActiveDirectoryManagedIdentity, azuread.ActiveDirectoryWorkloadIdentity, azuread.ActiveDirectoryServicePrincipal,
+	azuread.ActiveDirectoryAzCli, azuread.ActiveDirectoryDefault,
 }
 
 // CheckURL validates a URL without connecting. The error never contains credentials.
@@ -46,34 +66,38 @@ func parseURL(raw string) (target, error) {
 	if err != nil {
 		return target{}, errURL
 	}
-	var database string
+	params := url.Values{} // with lowercase names
 	for name, given := range q {
 		if !slices.Contains(parameters, strings.ToLower(name)) {
 			return target{}, fmt.Errorf("mssql: unknown URL parameter %q; supported parameters are %s", name, strings.Join(parameters, ", "))
 		}
-		if len(given) > 1 {
+		if len(given) > 1 || params.Has(strings.ToLower(name)) {
 			return target{}, fmt.Errorf("mssql: URL parameter %q is set more than once", name)
 		}
-		if strings.EqualFold(name, msdsn.Database) {
-			database = given[0]
-		}
+		params[strings.ToLower(name)] = given
 	}
+	entra := params.Has(paramFedAuth)
 	switch {
 	case u.Hostname() == "":
 		return target{}, errors.New("mssql: the URL has no host; want sqlserver://user:password@host:port?database=name")
-	case u.User.Username() == "":
-		return target{}, errors.New("mssql: the URL has no user; want sqlserver://user:password@host:port?database=name")
-	case database == "":
+	case entra && !slices.Contains(entraMethods, params.Get(paramFedAuth)):
+		return target{}, fmt.Errorf("mssql: unsupported fedauth %q; supported values are %s", params.Get(paramFedAuth), strings.Join(entraMethods, ", "))
+	case !entra && (params.Has(paramResourceID) || params.Has(paramClientCert)):
+		return target{}, errors.New("mssql: URL parameters resource id and clientcertpath require fedauth")
+	case !entra && u.User.Username() == "":
+		return target{}, errors.New("mssql: the URL has no user; want sqlserver://user:password@host:port?database=name, " +
+			"or the fedauth parameter for Microsoft Entra ID")
+	case params.Get(msdsn.Database) == "":
 		return target{}, errors.New("mssql: the URL has no database; add ?database=name " +
 			"(the URL path names an instance, not a database)")
 	}
-	if _, set := q[msdsn.AppName]; !set {
-		add := url.QueryEscape(msdsn.AppName) + "=queuebox"
-		if u.RawQuery != "" {
-			add = "&" + add
-		}
-		u.RawQuery += add
+	if !params.Has(msdsn.AppName) {
+		params.Set(msdsn.AppName, "queuebox")
 	}
+	if entra && !params.Has(msdsn.Encrypt) {
+		params.Set(msdsn.Encrypt, "true") // anyone who intercepts an access token can use it
+	}
+	u.RawQuery = params.Encode()
 	config, err := msdsn.Parse(u.String())
 	if err != nil {
 		// Omit the driver's error, which could contain the password.
@@ -94,5 +118,42 @@ func parseURL(raw string) (target, error) {
 			return target{}, fmt.Errorf("mssql: %w", err)
 		}
 	}
-	return target{config: config, schema: schema}, nil
+	h, err := newHosts(*u, config)
+	return target{config: config, schema: schema, hosts: h}, err
+}
+
+// newHosts creates a separate driver connector for each host in u, whose parsed form is config.
+func newHosts(u url.URL, config msdsn.Config) (*hosts, error) {
+	h := &hosts{timeout: connectTimeout}
+	params := u.Query()
+	switch {
+	case params.Has(msdsn.DialTimeout):
+		if h.timeout = config.DialTimeout; h.timeout <= 0 {
+			return nil, errors.New("mssql: URL parameter dial timeout must be at least 1 (seconds)")
+		}
+	case params.Has(paramFedAuth):
+		h.timeout = entraTimeout
+	}
+	addresses := []string{u.Host}
+	if partner := config.FailOverPartner; partner != "" {
+		if port := cmp.Or(config.FailOverPort, config.Port); port != 0 {
+			partner = net.JoinHostPort(partner, strconv.FormatUint(port, 10))
+		}
+		addresses = append(addresses, partner)
+	}
+	params.Del(msdsn.FailoverPartner)
+	u.RawQuery = params.Encode()
+	for i, address := range addresses {
+		u.Host = address
+		// Without fedauth, this returns an ordinary connector. Its error could contain the password.
+		c, err := azuread.NewConnector(u.String())
+		switch {
+		case err != nil && i > 0:
+			return nil, errors.New("mssql: invalid failoverpartner; give only a host name, and put its port in failoverport")
+		case err != nil:
+			return nil, errors.New("mssql: a service principal needs a client id as the URL's user, and a password or clientcertpath")
+		}
+		h.connectors = append(h.connectors, c)
+	}
+	return h, nil
 }

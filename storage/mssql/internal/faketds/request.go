@@ -66,6 +66,10 @@ func parse(m message) (Request, error) {
 		offset, length := int(binary.LittleEndian.Uint16(at)), int(binary.LittleEndian.Uint16(at[2:]))
 		r.Text = fromUCS2(s.data[offset : offset+2*length])
 		return r, nil
+	case packetToken:
+		s.long() // skip the total length
+		r.Kind, r.Text = Token, fromUCS2(s.take(int(s.long())))
+		return r, s.err
 	case packetBatch:
 		r.Kind = Batch
 		r.Transaction = headers(s)

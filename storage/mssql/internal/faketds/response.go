@@ -13,6 +13,10 @@ type Response struct {
 	Sets []Set
 	// Error is sent after Sets if its Number is nonzero.
 	Error Error
+	// Earlier holds errors that are sent before Error.
+	Earlier []Error
+	// TokenResource makes a login ask the driver for an Entra ID access token for this resource.
+	TokenResource string
 	// More holds result sets sent after Error, as happens without XACT_ABORT.
 	More []Set
 	// Return is the return code of a procedure.
@@ -60,6 +64,7 @@ const (
 	tokenLoginAck     = 0xad
 	tokenRow          = 0xd1
 	tokenEnvChange    = 0xe3
+	tokenFedAuthInfo  = 0xee
 	tokenDone         = 0xfd
 	tokenDoneProc     = 0xfe
 	tokenDoneInProc   = 0xff
@@ -133,7 +138,7 @@ func (c *connection) reply(r Request, a Response) error {
 	if a.Drop {
 		return errDropped
 	}
-	if r.Kind == Login {
+	if r.Kind == Login || r.Kind == Token {
 		return c.write(login(a))
 	}
 	return c.write(c.tokens(r, a))
@@ -141,7 +146,10 @@ func (c *connection) reply(r Request, a Response) error {
 
 func login(a Response) []byte {
 	if a.Error.Number != 0 {
-		return append(a.Error.token(), done(tokenDone, doneError, 0)...)
+		return append(a.errorTokens(), done(tokenDone, doneError, 0)...)
+	}
+	if a.TokenResource != "" {
+		return fedAuthInfo("https://login.invalid/tenant", a.TokenResource)
 	}
 	name := ucs2("Microsoft SQL Server")
 	body := append([]byte{1, 0x74, 0, 0, 4, byte(len(name) / 2)}, name...)
@@ -169,7 +177,7 @@ func (c *connection) tokens(r Request, a Response) []byte {
 		out = append(out, done(between, doneMore|doneCount, len(set.Rows))...)
 	}
 	if failed {
-		out = append(out, a.Error.token()...)
+		out = append(out, a.errorTokens()...)
 	}
 	if a.RolledBack && c.tran != 0 {
 		out = append(out, transaction(changeRollback, c.tran)...)
@@ -184,7 +192,7 @@ func (c *connection) tokens(r Request, a Response) []byte {
 	}
 	if !failed {
 		switch r.Kind {
-		case Login, Batch, RPC:
+		case Login, Token, Batch, RPC:
 		case Begin:
 			c.mu.Lock()
 			c.next++
@@ -203,6 +211,27 @@ func (c *connection) tokens(r Request, a Response) []byte {
 		out = binary.LittleEndian.AppendUint32(append(out, tokenReturnStatus), uint32(a.Return))
 	}
 	return append(out, done(last, status, 0)...)
+}
+
+// fedAuthInfo encodes the FEDAUTHINFO token, which says where to get an access token.
+func fedAuthInfo(authority, resource string) []byte {
+	const header = 4 + 2*9 // the option count, then the id, length and offset of each option
+	body := binary.LittleEndian.AppendUint32(nil, 2)
+	var data []byte
+	for i, option := range [][]byte{ucs2(authority), ucs2(resource)} {
+		body = binary.LittleEndian.AppendUint32(append(body, byte(i+1)), uint32(len(option)))
+		body = binary.LittleEndian.AppendUint32(body, uint32(header+len(data)))
+		data = append(data, option...)
+	}
+	body = append(body, data...)
+	return append(binary.LittleEndian.AppendUint32([]byte{tokenFedAuthInfo}, uint32(len(body))), body...)
+}
+
+func (a Response) errorTokens() (out []byte) {
+	for _, e := range a.Earlier {
+		out = append(out, e.token()...)
+	}
+	return append(out, a.Error.token()...)
 }
 
 func (e Error) token() []byte {

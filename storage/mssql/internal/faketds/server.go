@@ -21,6 +21,7 @@ type Kind string
 // Request kinds.
 const (
 	Login    Kind = "login"
+	Token    Kind = "token"
 	Batch    Kind = "batch"
 	RPC      Kind = "rpc"
 	Begin    Kind = "begin"
@@ -36,7 +37,8 @@ type Request struct {
 	Reset bool
 	// Transaction is the descriptor of the transaction that the request belongs to, 0 if none.
 	Transaction uint64
-	// Text is the SQL of a batch or sp_executesql call, or the database name of a login.
+	// Text is the SQL of a batch or sp_executesql call, the database name of a login, or an
+	// Entra ID access token.
 	Text string
 	// Procedure is the RPC name. Declared holds the parameter declarations of sp_executesql.
 	Procedure string
@@ -174,6 +176,7 @@ const (
 	packetRPC         = 3
 	packetReply       = 4
 	packetAttention   = 6
+	packetToken       = 8
 	packetTransaction = 14
 	packetLogin       = 16
 	packetPrelogin    = 18
@@ -239,8 +242,9 @@ func (c *connection) serve() error {
 func (c *connection) handle(m message) error {
 	switch m.kind {
 	case packetPrelogin:
-		// Respond with two PRELOGIN options: VERSION, and ENCRYPTION set to "not supported".
-		return c.write([]byte{0, 0, 11, 0, 6, 1, 0, 17, 0, 1, 0xff, 15, 0, 0, 0, 0, 0, 2})
+		// Respond with three PRELOGIN options: VERSION, ENCRYPTION set to "not supported", and
+		// FEDAUTHREQUIRED set to "optional".
+		return c.write([]byte{0, 0, 16, 0, 6, 1, 0, 22, 0, 1, 6, 0, 23, 0, 1, 0xff, 15, 0, 0, 0, 0, 0, 2, 0})
 	case packetAttention:
 		// A cancellation must be acknowledged even if it arrives after the response.
 		return c.ackAttention()
