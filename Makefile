@@ -27,10 +27,10 @@ BENCHSTAT := .tools/bin/benchstat
 RESULTS := docs/internals/benchmarks
 
 .DEFAULT_GOAL := help
-.PHONY: help build test test-all torture check generate lint fmt demo bench bench-peers tools clean
+.PHONY: help build test test-all test-sqlserver torture check generate lint fmt demo bench bench-peers tools clean
 
 help: ## List the targets.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## Build a static bin/queuebox-server.
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/queuebox-server ./cmd/queuebox-server
@@ -49,6 +49,10 @@ test-all: ## Run all tests with the race detector on every installed engine. Nee
 		$(if $(WITH),scripts/test-versions $(TESTFLAGS) || code=1;) \
 		$(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
 			-skip 'TestMemoryOfWaiters|OtherPlatforms' $(TESTFLAGS) && exit $$code
+
+test-sqlserver: ## Run all tests on the SQL Server in QUEUEBOX_TEST_MSSQL, or on the Compose service.
+	QUEUEBOX_TEST_REQUIRE=mssql scripts/with-sqlserver \
+		scripts/test $(RACE) -count=1 -timeout=100m -skip 'TestMemoryOfWaiters|OtherPlatforms' $(TESTFLAGS)
 
 torture: ## Run random load with server crashes for DURATION (10m) on each engine.
 	$(WITH) $(GO) test -count=1 -timeout=0 -v -run TestStress ./test/stress -stress=$(DURATION)

@@ -229,7 +229,12 @@ func TestDockerfileAndWorkflow(t *testing.T) {
 			runs = append(runs, step.Run)
 		}
 		all := strings.Join(runs, "\n")
-		for _, what := range []string{"./storage/" + dir + "/...", "-run '/" + dir + "' ./test/e2e", "-run 'TestStress/" + dir + "' ./test/stress"} {
+		suites := []string{"./storage/mysql/...", "-run '/mysql' ./test/e2e"}
+		if engine == "sqlserver" {
+			suites = []string{"make test-sqlserver"}
+			require.NotContains(t, all, "-race", "only the Makefile exempts the driver from the race detector")
+		}
+		for _, what := range append(suites, "-run 'TestStress/"+dir+"' ./test/stress") {
 			require.Contains(t, all, what)
 		}
 	}

@@ -162,8 +162,7 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
-      - run: go test -race -count=1 -timeout=75m ./storage/mssql/...
-      - run: go test -race -count=1 -timeout=40m -run '/mssql' ./test/e2e
+      - run: make test-sqlserver
       - run: go test -count=1 -timeout=20m -v -run 'TestStress/mssql' ./test/stress -stress=2m
 
   image:
