@@ -23,6 +23,7 @@ func claimReplayTests() []testCase {
 		{name: "C14_different_worker_is_rejected", clocks: settable, run: replayOtherWorker},
 		{name: "C14_claim_id_is_scoped_to_queue", clocks: bothClocks, run: replayOtherQueue},
 		{name: "C14_batched_with_new_claims", clocks: settable, run: replayBatched},
+		{name: "C14_old_claim_id_is_kept_only_while_held", clocks: settable, run: replayOld, stage: stageMaintenance},
 		{name: "C14_ignores_new_max", clocks: settable, run: replayMax},
 		{name: "C14_works_on_paused_queue", clocks: settable, run: replayPaused},
 	}
@@ -234,4 +235,17 @@ func replayWithEmptyClaim(t *testing.T, e *env) {
 	retry := e.claimWithID(t, "B", claimID(2), 1)
 	require.Equal(t, storage.ClaimServed, retry.Status)
 	require.Equal(t, refs[1:], refsOf(retry.Messages))
+}
+
+func replayOld(t *testing.T, e *env) {
+	refs := e.enqueueN(t, 3)
+	held := e.claimWithID(t, "A", claimID(1), 1).Messages[0]
+	e.complete(t, e.claimWithID(t, "A", claimID(2), 1).Messages[0])
+	for range 3 {
+		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(held, time.Hour))[0].Status)
+		e.advance(t, 50*time.Minute)
+	}
+	require.NoError(t, e.store.Maintain(t.Context()))
+	require.Equal(t, refs[:1], refsOf(e.claimWithID(t, "A", claimID(1), 1).Messages), "a held claim is replayed")
+	require.Equal(t, refs[2:], refsOf(e.claimWithID(t, "A", claimID(2), 1).Messages), "a deleted claim id starts a new claim")
 }

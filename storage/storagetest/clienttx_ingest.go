@@ -302,3 +302,23 @@ func clientTxIngestedOnce(t *testing.T, e *env) {
 	}
 	require.Len(t, seen, transactions*each)
 }
+
+// incomingTable returns the name by which a client session refers to the incoming table.
+func (e *env) incomingTable() string {
+	if e.caps.Name == "postgres" || e.caps.Name == "mssql" {
+		return "queuebox.incoming"
+	}
+	return "incoming"
+}
+
+func clientTxNoQueue(t *testing.T, e *env) {
+	e.commitEnqueue(t, e.message(), e.message(priority(77)), e.message())
+	e.in.ClientTx.Exec(t, "UPDATE "+e.incomingTable()+" SET queue_id = -1 WHERE priority = 77")
+	defer e.in.ClientTx.Exec(t, "DELETE FROM "+e.incomingTable()+" WHERE queue_id = -1")
+	for _, refused := range []int{1, 0} {
+		res, err := e.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+		require.NoError(t, err)
+		require.Equal(t, refused, res.Refused)
+		require.Len(t, e.listAll(t), 2, "the other rows become messages")
+	}
+}

@@ -159,11 +159,7 @@ func metadataMarks(t *testing.T, e *env) {
 func metadataIngest(t *testing.T, e *env) {
 	e.commitEnqueue(t, e.message(), e.message(ordered("key")), e.message(idempotent("key", "a")), e.message(idempotent("key", "b"), priority(1)))
 	// The client enqueue statement has no metadata parameter, so set the column directly.
-	table := "incoming"
-	if e.caps.Name == "postgres" || e.caps.Name == "mssql" {
-		table = "queuebox.incoming"
-	}
-	e.in.ClientTx.Exec(t, "UPDATE "+table+` SET metadata = '{"traceparent":"p"}'`)
+	e.in.ClientTx.Exec(t, "UPDATE "+e.incomingTable()+` SET metadata = '{"traceparent":"p"}'`)
 	require.Equal(t, 1, e.ingest(t).Reused)
 	ms := e.listAll(t)
 	require.Len(t, ms, 4)

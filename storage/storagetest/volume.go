@@ -110,3 +110,34 @@ func orderingLargeKey(t *testing.T, e *env) {
 		c = e.claimExactly(t, ref)[0]
 	}
 }
+
+func listVolumeTests() []testCase {
+	return []testCase{{name: "list_pages_through_a_large_queue", clocks: settable, run: listLargeQueue, slow: true}}
+}
+
+// listLargeQueue lists more than 5,000 messages. Above that size, some backends scan ranges of the
+// table instead of fetching the messages by id.
+func listLargeQueue(t *testing.T, e *env) {
+	const batches, size = 6, 850
+	other := e.withQueue(e.newQueue(t, settings()))
+	refs := e.enqueueN(t, 1, ordered("oldest"))
+	for range batches {
+		refs = append(refs, e.enqueueN(t, size)...)
+		other.enqueueOne(t)
+	}
+	check := func(state storage.State) {
+		p := storage.ListMessagesParams{States: []storage.State{state}, Limit: 1000}
+		require.Equal(t, newest(refs...), messageRefs(e.list(t, p)))
+		p.OrderingKey = "oldest"
+		require.Equal(t, refs[:1], messageRefs(e.list(t, p)), "the only match follows 5,100 other messages")
+	}
+	check(storage.StatePending)
+	for range batches {
+		items := make([]storage.Settlement, 0, size+1)
+		for _, c := range e.claimN(t, size+1) {
+			items = append(items, settlement(c, storage.ActionComplete))
+		}
+		e.settle(t, items...)
+	}
+	check(storage.StateCompleted)
+}
