@@ -111,8 +111,10 @@ func New(cfg Config) (*Broker, error) {
 		NoBatching: !cfg.Batching, StatementTimeout: statementTimeout, MaxWireBytes: cfg.maxResponseBytes(),
 		Now: now, Jitter: rand.Float64,
 	})
+	counts := newStatsCache(e, store)
 	b.maintenance = maintenance.New(maintenance.Config{
 		Store: store, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
+		LargeQueue: counts.prefetch,
 		Finished: func(ref storage.Ref, o storage.Outcome) {
 			e.forgetLeases(ref)
 			e.metrics.clientTxFinished.WithLabelValues(outcomeLabel(o)).Inc()
@@ -131,8 +133,7 @@ func New(cfg Config) (*Broker, error) {
 		Renewed:   func(res storage.RenewResult) { e.clock.observe(res.Now, now()) },
 		Recovered: e.recovered, Metrics: e.metrics, Now: now,
 	})
-	counts := newStatsCache(store, now)
-	room := newCapacity(store, now)
+	room := newCapacity(e, store)
 
 	b.Producer = &Producer{env: e, batcher: batcher, capacity: room}
 	b.Worker = &Worker{

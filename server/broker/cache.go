@@ -17,20 +17,16 @@ type cache[K comparable, V any] struct {
 	load         func(context.Context, K) (V, error)
 	// newer, if set, reports whether a is more recent than b. It stops a slow load from
 	// overwriting a more recent value.
-	newer func(a, b V) bool
-	// lifetime, if set, replaces ttl with a period that depends on the value and on how long it took
-	// to load. For the grace period after that, get returns the old value while it loads a new one.
-	lifetime func(v V, took time.Duration) (ttl, grace time.Duration)
-	flights  singleflight.Group
+	newer   func(a, b V) bool
+	flights singleflight.Group
 
 	mu      sync.RWMutex
 	entries map[K]cacheEntry[V]
 }
 
 type cacheEntry[V any] struct {
-	value      V
-	stored     time.Time
-	ttl, grace time.Duration
+	value  V
+	stored time.Time
 }
 
 func newCache[K comparable, V any](now func() time.Time, ttl, timeout time.Duration, load func(context.Context, K) (V, error)) *cache[K, V] {
@@ -41,10 +37,7 @@ func (c *cache[K, V]) get(ctx context.Context, key K) (V, error) {
 	c.mu.RLock()
 	e, ok := c.entries[key]
 	c.mu.RUnlock()
-	if age := c.now().Sub(e.stored); ok && age < e.ttl+e.grace {
-		if age >= e.ttl {
-			c.startLoad(ctx, key)
-		}
+	if ok && c.now().Sub(e.stored) < c.ttl {
 		return e.value, nil
 	}
 	return c.fetch(ctx, key)
@@ -57,19 +50,7 @@ func (c *cache[K, V]) reload(ctx context.Context, key K) (V, error) {
 }
 
 func (c *cache[K, V]) fetch(ctx context.Context, key K) (V, error) {
-	select {
-	case r := <-c.startLoad(ctx, key):
-		v, _ := r.Val.(V)
-		return v, r.Err
-	case <-ctx.Done():
-		var zero V
-		return zero, context.Cause(ctx)
-	}
-}
-
-// startLoad loads a value in the background, unless a load of that key is already running.
-func (c *cache[K, V]) startLoad(ctx context.Context, key K) <-chan singleflight.Result {
-	return c.flights.DoChan(fmt.Sprint(key), func() (_ any, err error) {
+	done := c.flights.DoChan(fmt.Sprint(key), func() (_ any, err error) {
 		defer func() {
 			if p := recover(); p != nil {
 				err = panicError(p)
@@ -78,26 +59,27 @@ func (c *cache[K, V]) startLoad(ctx context.Context, key K) <-chan singleflight.
 		// The load is shared, so one caller's cancellation must not fail it.
 		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.timeout)
 		defer cancel()
-		began := c.now()
 		v, err := c.load(call, key)
 		if err != nil {
 			return nil, err
 		}
-		c.putLoaded(key, v, c.now().Sub(began))
+		c.put(key, v)
 		return v, nil
 	})
+	select {
+	case r := <-done:
+		v, _ := r.Val.(V)
+		return v, r.Err
+	case <-ctx.Done():
+		var zero V
+		return zero, context.Cause(ctx)
+	}
 }
 
-func (c *cache[K, V]) put(key K, v V) { c.putLoaded(key, v, 0) }
-
-func (c *cache[K, V]) putLoaded(key K, v V, took time.Duration) {
-	e := cacheEntry[V]{value: v, stored: c.now(), ttl: c.ttl}
-	if c.lifetime != nil {
-		e.ttl, e.grace = c.lifetime(v, took)
-	}
+func (c *cache[K, V]) put(key K, v V) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if old, ok := c.entries[key]; !ok || c.newer == nil || !c.newer(old.value, v) {
-		c.entries[key] = e
+		c.entries[key] = cacheEntry[V]{v, c.now()}
 	}
 }

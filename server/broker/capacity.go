@@ -16,7 +16,7 @@ const depthTTL = 3 * time.Second
 // It adds the messages that this replica has inserted since the count began and subtracts those it
 // has finished.
 type capacity struct {
-	counts *cache[int64, depthCount]
+	counts *countCache[depthCount]
 
 	mu   sync.Mutex
 	byID map[int64]*depth
@@ -34,19 +34,16 @@ type depthCount struct {
 	net  int64 // the value of depth.net when the count began
 }
 
-func newCapacity(store storage.Inspector, now func() time.Time) *capacity {
-	c := &capacity{byID: map[int64]*depth{}}
-	c.counts = newCache(now, depthTTL, countTimeout, func(ctx context.Context, id int64) (n depthCount, err error) {
+func newCapacity(e *env, store storage.Inspector) *capacity {
+	c := &capacity{byID: map[int64]*depth{}, counts: &countCache[depthCount]{env: e, minTTL: depthTTL, zeroOK: true}}
+	c.counts.count = func(ctx context.Context, id int64) (n depthCount, rows int64, err error) {
 		c.mu.Lock()
 		if d := c.byID[id]; d != nil {
 			n.net = d.net
 		}
 		c.mu.Unlock()
 		n.live, err = store.CountLive(ctx, id)
-		return n, err
-	})
-	c.counts.lifetime = func(n depthCount, took time.Duration) (ttl, grace time.Duration) {
-		return countLifetime(depthTTL, n.live, took)
+		return n, n.live, err
 	}
 	return c
 }

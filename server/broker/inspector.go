@@ -17,7 +17,7 @@ const maxPayloadPage = 50
 type Inspector struct {
 	*env
 	store storage.Inspector
-	stats *cache[int64, storage.QueueStats]
+	stats *countCache[storage.QueueStats]
 }
 
 // GetMessage returns a message, including a finished one that has not been deleted yet, or fails

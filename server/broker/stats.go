@@ -1,6 +1,9 @@
 package broker
 
 import (
+	"context"
+	"maps"
+	"sync"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -11,30 +14,127 @@ const (
 	statsTTL = 500 * time.Millisecond
 	// countTimeout limits one count. It is long because a queue can have millions of messages.
 	countTimeout = 5 * time.Minute
+	// countWait is how long requests wait for a running count before they use the previous one.
+	countWait = time.Second
 	// A count is cached for countTTLFactor times as long as it took, which limits database load.
 	countTTLFactor = 20
 	// maxCountTime and maxCountTimePerRow bound the expected duration of a count. Any further time
 	// is treated as a database stall and does not extend the caching period.
 	maxCountTime, maxCountTimePerRow = 250 * time.Millisecond, 2 * time.Microsecond
-	// backgroundCountRows is the queue size from which counts are refreshed in the background.
-	backgroundCountRows = 10_000
+	// largeQueueRows is the size from which a queue in steady use is recounted without delaying
+	// requests.
+	largeQueueRows = 10_000
+	// prefetchInterval is how often a large queue is counted if nobody asks for its statistics.
+	prefetchInterval = 10 * time.Minute
+	// countEviction is the age at which a count is dropped from memory.
+	countEviction = time.Hour
 )
 
-// countLifetime returns how long to cache a count of the given number of rows. See cache.lifetime.
-func countLifetime(minTTL time.Duration, rows int64, took time.Duration) (ttl, grace time.Duration) {
-	ttl = max(minTTL, countTTLFactor*min(took, maxCountTime+time.Duration(rows)*maxCountTimePerRow))
-	if rows < backgroundCountRows {
-		return ttl, 0
-	}
-	return ttl, ttl
+// countCache caches the result of counting a queue's messages. Counts are not stored in the
+// database, so an idle replica writes nothing (D18).
+type countCache[V any] struct {
+	*env
+	minTTL time.Duration
+	// count returns a new value and the number of rows that it read.
+	count func(ctx context.Context, queueID int64) (v V, rows int64, err error)
+	// zeroOK makes get return the zero value if a queue's first count takes longer than countWait.
+	zeroOK bool
+
+	mu      sync.Mutex
+	entries map[int64]countEntry[V]
+	evicted time.Time
 }
 
-// newStatsCache returns a cache of statistics by queue id. Messages are counted only on request, so
-// queues that nobody asks about cause no database load (D18).
-func newStatsCache(store storage.Inspector, now func() time.Time) *cache[int64, storage.QueueStats] {
-	c := newCache(now, statsTTL, countTimeout, store.QueueStats)
-	c.lifetime = func(st storage.QueueStats, took time.Duration) (ttl, grace time.Duration) {
-		return countLifetime(statsTTL, st.Live()+st.Completed+st.Dead, took)
+type countEntry[V any] struct {
+	value   V
+	counted time.Time // zero until a count has succeeded
+	ttl     time.Duration
+	large   bool
+	running *runningCount[V]
+}
+
+type runningCount[V any] struct {
+	began time.Time
+	done  chan struct{} // closed after value and err are set
+	value V
+	err   error
+}
+
+func newStatsCache(e *env, store storage.Inspector) *countCache[storage.QueueStats] {
+	return &countCache[storage.QueueStats]{env: e, minTTL: statsTTL, count: func(ctx context.Context, id int64) (storage.QueueStats, int64, error) {
+		st, err := store.QueueStats(ctx, id)
+		return st, st.Live() + st.Completed + st.Dead, err
+	}}
+}
+
+// get returns a recent count, or the previous count if a new one takes longer than countWait.
+func (c *countCache[V]) get(ctx context.Context, id int64) (V, error) {
+	e := c.refresh(ctx, id, 0)
+	if e.running == nil || e.large && c.now().Sub(e.counted) < 2*e.ttl {
+		return e.value, nil
 	}
-	return c
+	var timeout <-chan time.Time
+	if c.zeroOK || !e.counted.IsZero() {
+		timeout = time.After(countWait - c.now().Sub(e.running.began))
+	}
+	select {
+	case <-e.running.done:
+		return e.running.value, e.running.err
+	case <-timeout:
+		return e.value, nil
+	case <-ctx.Done():
+		return e.value, context.Cause(ctx)
+	}
+}
+
+// prefetch counts a large queue in the background, so that get has a previous count to return.
+func (c *countCache[V]) prefetch(ctx context.Context, id int64) { c.refresh(ctx, id, prefetchInterval) }
+
+// refresh returns a queue's entry. It starts a count if the entry has expired and is older than
+// minAge.
+func (c *countCache[V]) refresh(ctx context.Context, id int64, minAge time.Duration) countEntry[V] {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e, now := c.entries[id], c.now()
+	if e.running != nil || now.Sub(e.counted) < max(e.ttl, minAge) {
+		return e
+	}
+	if c.entries == nil {
+		c.entries = map[int64]countEntry[V]{}
+	}
+	if now.Sub(c.evicted) > countEviction {
+		c.evicted = now
+		maps.DeleteFunc(c.entries, func(_ int64, old countEntry[V]) bool {
+			return old.running == nil && now.Sub(old.counted) > countEviction
+		})
+	}
+	e.running = &runningCount[V]{began: now, done: make(chan struct{})}
+	c.entries[id] = e
+	go c.run(ctx, id, e)
+	return e
+}
+
+// run performs the count that e.running describes and caches its result.
+func (c *countCache[V]) run(ctx context.Context, id int64, e countEntry[V]) {
+	r := e.running
+	defer func() {
+		if p := recover(); p != nil {
+			r.err = panicError(p)
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		e.running = nil
+		c.entries[id] = e
+		close(r.done)
+	}()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), countTimeout)
+	defer cancel()
+	// The count is shared, so it ends with the broker and not with the request that started it.
+	defer context.AfterFunc(c.life, cancel)()
+	var rows int64
+	if r.value, rows, r.err = c.count(ctx, id); r.err == nil {
+		e.value, e.counted, e.large = r.value, c.now(), rows >= largeQueueRows
+		took := min(e.counted.Sub(r.began), maxCountTime+time.Duration(rows)*maxCountTimePerRow)
+		e.ttl = max(c.minTTL, countTTLFactor*took)
+	}
 }

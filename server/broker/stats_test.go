@@ -36,14 +36,14 @@ func TestL3StatisticsAreCachedByCost(t *testing.T) {
 		took, ttl, wait time.Duration
 	}{
 		"small queue":    {rows: 5, took: time.Millisecond, ttl: statsTTL, wait: time.Millisecond},
-		"large queue":    {rows: 1e6, took: time.Second, ttl: 20 * time.Second},
-		"database stall": {took: time.Minute, ttl: 5 * time.Second, wait: time.Minute},
+		"large queue":    {rows: 1e6, took: time.Second / 2, ttl: 10 * time.Second},
+		"database stall": {took: time.Minute, ttl: 5 * time.Second, wait: countWait},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				store := &slowCounter{took: tt.took}
 				store.ready.Store(tt.rows)
-				c := newStatsCache(store, time.Now)
+				c := newStatsCache(&env{now: time.Now, life: t.Context()}, store)
 				asOf := func() time.Time {
 					st, err := c.get(t.Context(), 1)
 					require.NoError(t, err)
@@ -61,7 +61,9 @@ func TestL3StatisticsAreCachedByCost(t *testing.T) {
 
 				time.Sleep(time.Hour)
 				asked := time.Now()
-				require.Equal(t, asked, asOf(), "an old count must not be returned")
+				if tt.took < countWait {
+					require.Equal(t, asked, asOf(), "an old count must not be returned")
+				}
 			})
 		})
 	}
@@ -71,7 +73,7 @@ func TestL3LocalChangesAreCountedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &slowCounter{}
 		store.ready.Store(10)
-		c := newCapacity(store, time.Now)
+		c := newCapacity(&env{now: time.Now, life: t.Context()}, store)
 		q := storage.Queue{ID: 1, QueueSettings: storage.QueueSettings{MaxMessages: 10}}
 		require.Error(t, c.reserveIn(t.Context(), q, 1))
 		store.ready.Store(7)
@@ -80,5 +82,24 @@ func TestL3LocalChangesAreCountedOnce(t *testing.T) {
 		time.Sleep(depthTTL)
 		require.Error(t, c.reserveIn(t.Context(), q, 3))
 		require.NoError(t, c.reserveIn(t.Context(), q, 2))
+	})
+}
+
+func TestL3SlowCountDoesNotDelayRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, e := &slowCounter{took: 20 * time.Second}, &env{now: time.Now, life: t.Context()}
+		store.ready.Store(1e7)
+		room, stats, began := newCapacity(e, store), newStatsCache(e, store), time.Now()
+		q := storage.Queue{ID: 1, QueueSettings: storage.QueueSettings{MaxMessages: 1e7}}
+		stats.prefetch(t.Context(), q.ID)
+		for range 3 {
+			require.NoError(t, room.reserveIn(t.Context(), q, 1))
+		}
+		require.Equal(t, countWait, time.Since(began))
+		time.Sleep(store.took)
+		require.Error(t, room.reserveIn(t.Context(), q, 1), "the limit applies once the count is known")
+		st, err := stats.get(t.Context(), q.ID)
+		require.NoError(t, err)
+		require.Equal(t, began, st.AsOf, "the prefetched count is used")
 	})
 }

@@ -20,7 +20,8 @@ func newRunner(s Store, w Waker, jitter float64) *Runner {
 	return New(Config{
 		Store: s, Waker: w, Keyed: &KeyedQueues{}, Leases: lease.New(lease.Config{Now: time.Now}),
 		StatementTimeout: statementTimeout, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
-		Jitter: func() float64 { return jitter },
+		LargeQueue: func(context.Context, int64) {},
+		Jitter:     func() float64 { return jitter },
 	})
 }
 

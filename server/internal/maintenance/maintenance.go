@@ -51,6 +51,8 @@ type Config struct {
 	// Finished is called for each message after a client transaction's settlement of it has been
 	// applied.
 	Finished func(storage.Ref, storage.Outcome)
+	// LargeQueue is called during a sweep for queues that have many unfinished messages.
+	LargeQueue func(ctx context.Context, queueID int64)
 
 	StatementTimeout time.Duration
 	Logger           *slog.Logger
