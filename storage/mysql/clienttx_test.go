@@ -51,6 +51,27 @@ func claimOne(t *testing.T, s storage.Store, q storage.Queue, lease time.Duratio
 	return res.Calls[0].Messages[0]
 }
 
+// An application may insert a row, call a procedure, and then use LAST_INSERT_ID() to refer to its row.
+func TestD14ProceduresKeepLastInsertID(t *testing.T) {
+	d := newDatabase(t, false)
+	q := queue(t, d.store, "q")
+	c := claimOne(t, d.store, q, time.Hour)
+	app := d.clientSessions(t).Begin(t, "READ COMMITTED")
+	defer app.Kill()
+	for name, args := range map[string][]any{
+		storage.TransactionEnqueue:  {[]byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil},
+		storage.TransactionComplete: {wireid.Message(c.Message.Ref), wireid.Token(c.Token), nil},
+	} {
+		_, err := app.Query("DO LAST_INSERT_ID(4711)")
+		require.NoError(t, err)
+		_, err = app.Query(clientStatement(t, d.store, q, name), args...)
+		require.NoError(t, err)
+		got, err := app.Query("SELECT LAST_INSERT_ID()")
+		require.NoError(t, err)
+		require.Equal(t, [][]string{{"4711"}}, got, name)
+	}
+}
+
 // The EXECUTE privilege is enough to call the client transaction procedures from another database.
 // It does not allow reading claim tokens or payloads (E12).
 func TestE12WorkerNeedsOnlyExecute(t *testing.T) {

@@ -326,6 +326,8 @@ CREATE PROCEDURE queuebox_mark(
     IN p_result LONGBLOB)
     MODIFIES SQL DATA SQL SECURITY DEFINER
 BEGIN
+    -- The INSERT below changes the caller's LAST_INSERT_ID(), so save the value and restore it.
+    DECLARE v_last_insert_id BIGINT UNSIGNED DEFAULT LAST_INSERT_ID();
     DECLARE v_queue_id BIGINT;
     DECLARE v_position BIGINT UNSIGNED;
     DECLARE v_token BINARY(16);
@@ -388,6 +390,7 @@ BEGIN
             SET p_error = CONVERT(SUBSTRING(CAST(p_error AS BINARY), 1, v_cut) USING utf8mb4);
         END IF;
         INSERT INTO marked (queue_id, id, key_id) VALUES (p_queue_id, v_position DIV 2, v_key_id);
+        DO LAST_INSERT_ID(v_last_insert_id);
         UPDATE message AS m
             SET m.state = 3, m.lease_end = '9999-12-31 23:59:59.999999', m.outcome = v_outcome, m.mark_action = p_action,
                 m.mark_dead_reason = v_dead_reason, m.settle_time = v_now, m.mark_delay_us = v_delay_us,
@@ -461,6 +464,8 @@ CREATE PROCEDURE queuebox_enqueue(
     IN p_priority BIGINT, IN p_delay_ms BIGINT, IN p_available_time BIGINT, IN p_max_attempts BIGINT, IN p_expire_time BIGINT)
     MODIFIES SQL DATA SQL SECURITY DEFINER
 BEGIN
+    -- The INSERT below changes the caller's LAST_INSERT_ID(), so save the value and restore it.
+    DECLARE v_last_insert_id BIGINT UNSIGNED DEFAULT LAST_INSERT_ID();
     DECLARE v_violation VARCHAR(64) CHARACTER SET utf8mb4;
     DECLARE v_keys LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
     DECLARE v_values LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
@@ -531,5 +536,6 @@ BEGIN
         p_delay_ms * 1000, TIMESTAMP('1970-01-01') + INTERVAL p_available_time * 1000 MICROSECOND,
         TIMESTAMP('1970-01-01') + INTERVAL p_expire_time * 1000 MICROSECOND, {{utc}},
         p_content_type, p_ordering_key, p_idempotency_key, p_attributes, p_payload);
+    DO LAST_INSERT_ID(v_last_insert_id);
 END
 -- +goose StatementEnd
