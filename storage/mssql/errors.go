@@ -78,6 +78,7 @@ const (
 	errMemoryWait       = 8645
 	errMemoryLow        = 8651
 	errLoginTimeout     = 17197
+	errUserConnections  = 17809
 	errPaused           = 17142
 	errQuota            = 40544 // this and the remaining errors in the group come from Azure SQL
 	errLongTransaction  = 40549
@@ -205,7 +206,7 @@ func (m classifier) Unavailable(err error) bool {
 	case errNone, errNoTransaction, errNoRollback, errUncommittable, errUncommittableLeft,
 		errNoDatabase, errUsingDefault, errNoDefault, errNoAccess,
 		errLoginFailed, errLoginUntrusted, errLoginLocked, errPasswordExpired, errPasswordChange,
-		errNoSuchLogin, errFirewall, errLoginTimeout, errPaused,
+		errNoSuchLogin, errFirewall, errLoginTimeout, errPaused, errUserConnections,
 		errReadOnly, errEmergency, errSingleUser, errDatabaseOffline, errDatabaseClosed, errTransition,
 		errSecondary, errSecondaryIntent, errSecondaryRole, errReplicaRole,
 		errNoSpaceOnDisk, errNoSpace, errLogFull, errNoLocks, errNoMemory, errNoBuffers, errMemoryWait, errMemoryLow,
@@ -215,6 +216,24 @@ func (m classifier) Unavailable(err error) bool {
 		return true
 	}
 	return m.Broken(err)
+}
+
+// ReadOnly implements sqlengine.Errors.
+func (classifier) ReadOnly(err error) bool {
+	switch errorNumber(err) {
+	case errReadOnly, errSecondary, errSecondaryIntent:
+		return true
+	}
+	return false
+}
+
+// ConnectionLimit implements sqlengine.Errors.
+func (classifier) ConnectionLimit(err error) bool {
+	switch errorNumber(err) {
+	case errUserConnections, errResourceLimit, errResourceMinimum, errManyRequests:
+		return true
+	}
+	return false
 }
 
 // Redact implements sqlengine.Errors.

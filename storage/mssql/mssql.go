@@ -107,6 +107,8 @@ func engine(c Config, schema sqlfile.Schema) *sqlengine.Engine {
 		Insert:     insert,
 		Values:     values{},
 		Errors:     classifier{},
+
+		CheckWritable: checkWritable,
 	}
 }
 

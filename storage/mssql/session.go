@@ -9,6 +9,7 @@ import (
 
 	mssqldb "github.com/microsoft/go-mssqldb"
 
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
@@ -97,6 +98,19 @@ func (t *transaction) Rollback(ctx context.Context) error {
 		return err
 	}
 	return nil
+}
+
+// checkWritable implements sqlengine.Engine.CheckWritable.
+func checkWritable(ctx context.Context, q sqlengine.Querier) error {
+	text, err := checks.ReadFile("checks/writable.sql")
+	if err != nil {
+		return err
+	}
+	var updateability string
+	if err := queryRow(ctx, q, string(text), &updateability); err != nil || updateability != "READ_ONLY" {
+		return err
+	}
+	return core.ReadOnly(errors.New("the database is a secondary replica or is set to READ_ONLY"))
 }
 
 // queryRow runs a query and scans its single row.

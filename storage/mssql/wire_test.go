@@ -25,6 +25,8 @@ func withStartupChecks(fn func(r faketds.Request) faketds.Response) func(faketds
 			return serverRow(goodServer)
 		case strings.Contains(r.Text, "goose_db_version"):
 			return rows([]string{"version"}, []any{int64(schemaVersion)})
+		case strings.Contains(r.Text, "AS updateability"):
+			return rows([]string{"updateability"}, []any{"READ_WRITE"})
 		case fn == nil:
 			return faketds.Response{}
 		}

@@ -163,6 +163,24 @@ func (m classifier) Unavailable(err error) bool {
 	return m.Broken(err)
 }
 
+// ReadOnly implements sqlengine.Errors.
+func (classifier) ReadOnly(err error) bool {
+	switch errorNumber(err) {
+	case errReadOnlyOption, errReadOnlyMode, errReadOnlyTransaction:
+		return true
+	}
+	return false
+}
+
+// ConnectionLimit implements sqlengine.Errors.
+func (classifier) ConnectionLimit(err error) bool {
+	switch errorNumber(err) {
+	case errTooManyConnections, errUserConnections, errUserLimit:
+		return true
+	}
+	return false
+}
+
 // Redact implements sqlengine.Errors.
 func (classifier) Redact(err error) error {
 	if e, ok := errors.AsType[*driversql.MySQLError](err); ok {

@@ -135,6 +135,8 @@ func engine(c Config, database string) *sqlengine.Engine {
 		Qualifier:   qualifier,
 		Values:      values{},
 		Errors:      classifier{},
+
+		CheckWritable: checkWritable,
 	}
 }
 

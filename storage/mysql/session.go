@@ -5,10 +5,12 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
+	"fmt"
 	"time"
 
 	driversql "github.com/go-sql-driver/mysql"
 
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
@@ -66,6 +68,26 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 		}
 	}
 	return conn, nil
+}
+
+// checkWritable implements sqlengine.Engine.CheckWritable. MySQL's super_read_only implies
+// read_only. MariaDB 12 reports read_only as a word instead of a number.
+func checkWritable(ctx context.Context, q sqlengine.Querier) error {
+	rows, err := q.QueryContext(ctx, "SELECT @@global.read_only, @@global.innodb_read_only")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = rows.Close() }()
+	for rows.Next() {
+		var server, innodb string
+		if err := rows.Scan(&server, &innodb); err != nil {
+			return err
+		}
+		if server != "0" && server != "OFF" || innodb != "0" {
+			return core.ReadOnly(fmt.Errorf("read_only is %s and innodb_read_only is %s", server, innodb))
+		}
+	}
+	return rows.Err()
 }
 
 // pool returns a connection pool. maxPacket is the server's max_allowed_packet, or 0 if unknown.

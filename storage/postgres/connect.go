@@ -2,10 +2,173 @@ package postgres
 
 import (
 	"context"
+	"errors"
+	"net"
 	"strconv"
+	"sync/atomic"
+	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
+
+// poolerMode is the value of the URL's optional pooler parameter.
+type poolerMode string
+
+const (
+	// detectPooler treats a connection as shared unless isDirect proves otherwise.
+	detectPooler poolerMode = ""
+	// transactionPooler treats every connection as shared.
+	transactionPooler poolerMode = "transaction"
+	// sessionPooler is the operator's promise that every connection has a session to itself.
+	sessionPooler poolerMode = "session"
+)
+
+const (
+	// cancelTimeout limits a cancel request and the wait for the cancelled statement's result.
+	cancelTimeout = 2 * time.Second
+	// poolerWait is how long a caller waits for a pooler before it looks for an open connection.
+	poolerWait = 100 * time.Millisecond
+)
+
+var (
+	errPoolerDetected = errors.New("a pooler was detected on a connection that uses prepared statements")
+	errPoolerFull     = errors.New("the login succeeded, but no database session was assigned in time")
+	errNoCancel       = errors.New("cancel requests are not sent to a pooler")
+)
+
+// openPool creates the connection pool without connecting.
+func (s *Store) openPool(ctx context.Context, t target, maxConns int) (err error) {
+	t.config.MaxConns = defaultMaxConns
+	if maxConns > 0 {
+		t.config.MaxConns = int32(maxConns)
+	}
+	t.config.PingTimeout = time.Second
+	t.config.BeforeConnect = func(_ context.Context, c *pgx.ConnConfig) error {
+		s.configure(c, t.pooler)
+		return nil
+	}
+	t.config.AfterConnect, t.config.BeforeClose = registerTypes, s.beforeClose
+	s.conns = core.NewAcquirer(core.Pool[*pgxpool.Conn]{Get: s.getConn, Size: s.poolSize, Refused: connectionLimit}, s.log)
+	s.pool, err = pgxpool.NewWithConfig(ctx, t.config)
+	return err
+}
+
+// configure sets up one connection of the pool. The connection gets prepared statements and session
+// settings only if no other client can use its session (D14).
+func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
+	// pgx fixes the query mode before it connects, so assume that this connection is like the
+	// earlier ones. AfterConnect rejects the connection if that is unsafe.
+	stateful := !s.pooled.Load()
+	c.OnNotice, c.BuildContextWatcherHandler = noteWarning, finishOnContext
+	if stateful {
+		c.DefaultQueryExecMode, c.BuildContextWatcherHandler = pgx.QueryExecModeCacheStatement, cancelOnContext
+	}
+	dial := &dialer{dial: c.DialFunc}
+	c.DialFunc = dial.dialContext
+	c.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		dial.loggedIn.Store(true)
+		ctx, cancel := context.WithTimeout(ctx, c.ConnectTimeout)
+		defer cancel()
+		direct, err := isDirect(ctx, conn)
+		switch {
+		case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
+			s.conns.Warn(ctx)
+			return errPoolerFull
+		case err != nil:
+			return err
+		}
+		dial.direct.Store(direct)
+		if !direct {
+			s.proxied.Store(true)
+		}
+		switch {
+		case !stateful:
+			return nil
+		case mode.shared(direct):
+			s.pooled.Store(true)
+			_ = conn.Close(ctx)
+			return errPoolerDetected
+		}
+		return conn.Exec(ctx, sessionSettings).Close()
+	}
+}
+
+// shared reports whether other clients may use a connection's session, given the result of isDirect.
+func (m poolerMode) shared(direct bool) bool {
+	return m == transactionPooler || m == detectPooler && !direct
+}
+
+// dialer opens the sockets of one connection. After the login, pgx dials only to send a cancel
+// request, which it also does whenever a connection times out.
+type dialer struct {
+	dial             pgconn.DialFunc
+	loggedIn, direct atomic.Bool
+}
+
+func (d *dialer) dialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	if !d.loggedIn.Load() {
+		return d.dial(ctx, network, address)
+	}
+	if !d.direct.Load() {
+		// A cancel request can crash PgBouncer 1.18 ("bad client state").
+		return nil, errNoCancel
+	}
+	ctx, cancel := context.WithTimeout(ctx, cancelTimeout)
+	defer cancel()
+	socket, err := d.dial(ctx, network, address)
+	if err == nil {
+		time.AfterFunc(cancelTimeout, func() { _ = socket.Close() })
+	}
+	return socket, err
+}
+
+// finishOnContext lets a statement run for one second after its context ends, then closes the
+// connection.
+func finishOnContext(c *pgconn.PgConn) ctxwatch.Handler {
+	return &pgconn.DeadlineContextWatcherHandler{Conn: c.Conn(), DeadlineDelay: time.Second}
+}
+
+// cancelOnContext sends a cancel request when the context ends and waits for the statement's
+// result. Closing the connection instead would leave a write's outcome unknown.
+func cancelOnContext(c *pgconn.PgConn) ctxwatch.Handler {
+	return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: cancelTimeout}
+}
+
+// getConn returns an idle connection or opens a new one.
+func (s *Store) getConn(ctx context.Context) (*pgxpool.Conn, error) {
+	if !s.proxied.Load() {
+		if conn, err := s.pool.Acquire(ctx); !errors.Is(err, errPoolerDetected) {
+			return conn, err
+		}
+	}
+	// A pooler that has no free session makes a new connection wait instead of refusing it. The
+	// pool finishes an abandoned connection in the background, so try again for an open one.
+	for {
+		attempt, cancel := context.WithCancel(ctx)
+		timer := time.AfterFunc(poolerWait, func() {
+			if idle, busy := s.poolSize(); idle+busy > 0 {
+				cancel()
+			}
+		})
+		conn, err := s.pool.Acquire(attempt)
+		timer.Stop()
+		again := err != nil && attempt.Err() != nil || errors.Is(err, errPoolerDetected)
+		cancel()
+		if !again || ctx.Err() != nil {
+			return conn, err
+		}
+	}
+}
+
+func (s *Store) poolSize() (idle, busy int) {
+	stat := s.pool.Stat()
+	return int(stat.IdleConns()), int(stat.AcquiredConns())
+}
 
 // isDirect reports whether the connection has a PostgreSQL session to itself. PostgreSQL sends the
 // session's process id at login. A pooler sends an id of its own, because it must route cancel

@@ -20,5 +20,6 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 			_, err := s.Now(ctx)
 			return nil, err
 		}},
+		{Name: "pooler", Run: s.checkPooler},
 	}), nil
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -26,6 +27,8 @@ const (
 	codeUndefinedTable             = "42P01"
 	codeUndefinedColumn            = "42703"
 	codeInvalidSchemaName          = "3F000"
+	codeTooManyConnections         = "53300"
+	codeProtocolViolation          = "08P01"
 	codeLockNotAvailable           = "55P03"
 	codeQueryCanceled              = "57014"
 	codeAdminShutdown              = "57P01"
@@ -69,6 +72,19 @@ func retryable(err error) bool {
 	return c == codeSerializationFailure || c == codeDeadlockDetected || keyConflict(err)
 }
 
+// connectionLimit reports whether a connection failed because of a limit of the server, database,
+// role or pooler.
+func connectionLimit(err error) bool {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
+		// PgBouncer uses one SQLSTATE for all of its errors, so only the text identifies a limit.
+		return pg.Code == codeTooManyConnections || pg.Code == codeProtocolViolation && poolerLimit.MatchString(pg.Message)
+	}
+	return errors.Is(err, errPoolerFull)
+}
+
+// poolerLimit matches the names of PgBouncer's connection limits.
+var poolerLimit = regexp.MustCompile(`max_\w*client_conn|query_wait_timeout`)
+
 // connectError marks an error that happened before anything was sent.
 type connectError struct{ err error }
 
@@ -87,7 +103,13 @@ func classify(op string, err error, write bool) error {
 	if core.IsClassified(err) {
 		return fmt.Errorf("postgres: %s: %w", op, err)
 	}
-	if _, ok := errors.AsType[*connectError](err); ok {
+	_, connecting := errors.AsType[*connectError](err)
+	switch {
+	case connectionLimit(err) && (connecting || !write):
+		return fmt.Errorf("postgres: %s: %w", op, core.ConnectionLimit(redact(err)))
+	case errors.Is(err, errReadOnly), hasCode(err, codeReadOnlyTransaction):
+		return fmt.Errorf("postgres: %s: %w", op, core.ReadOnly(redact(err)))
+	case connecting:
 		return wrap(storage.ErrUnavailable)
 	}
 	c := code(err)
@@ -103,7 +125,7 @@ func classify(op string, err error, write bool) error {
 		return fmt.Errorf("postgres: %s: %w; grant the missing privileges: see \"Privileges\" in docs/reference/postgres.md", op, redact(err))
 	case codeLockNotAvailable:
 		return wrap(storage.ErrLocked)
-	case codeSerializationFailure, codeDeadlockDetected, codeQueryCanceled, codeReadOnlyTransaction,
+	case codeSerializationFailure, codeDeadlockDetected, codeQueryCanceled,
 		// The server closed the session before it ran this statement.
 		codeIdleInTransactionTimeout, codeIdleSessionTimeout:
 		return wrap(storage.ErrUnavailable)
@@ -142,6 +164,11 @@ func redact(err error) error {
 // connectCause describes a connection failure by its error type, because the error text contains
 // the user and database names.
 func connectCause(err error) error {
+	for _, cause := range []error{errReadOnly, errPoolerFull} {
+		if errors.Is(err, cause) {
+			return cause
+		}
+	}
 	return cmp.Or(core.NetworkCause(err, "check the URL's host and sslrootcert: see docs/reference/postgres.md"), errors.New("connection failed"))
 }
 

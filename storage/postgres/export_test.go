@@ -40,6 +40,14 @@ func Statements() (map[string]string, error) {
 	}, err
 }
 
+func (s *Store) VacuumTable(ctx context.Context, name string) error { return s.vacuumTable(ctx, name) }
+
+// PreparedStatements returns the number of prepared statements in one of the store's sessions.
+func (s *Store) PreparedStatements(ctx context.Context) (n int, err error) {
+	err = s.pool.QueryRow(ctx, "SELECT count(*) FROM pg_prepared_statements").Scan(&n)
+	return n, err
+}
+
 func ConnectCause(err error) error { return connectCause(err) }
 
 // Vacuumer lets a test drive the vacuum loop one iteration at a time.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/doctor"
 )
 
 const (
@@ -30,12 +31,37 @@ const (
 	warnEvery = 15
 )
 
+const (
+	pollingProblem = "notifications are off because LISTEN is unsafe through a connection pooler, so replicas find each other's messages by polling"
+	pollingRemedy  = "set --listen-url to PostgreSQL's own address, or add pooler=session to the URL of a session-mode pooler"
+)
+
+var errListenPooled = fmt.Errorf("postgres: listen: %w: %s; %s", storage.ErrNotSupported, pollingProblem, pollingRemedy)
+
+func (s *Store) warnOfPolling(ctx context.Context) {
+	s.log.WarnContext(ctx, pollingProblem, "remedy", pollingRemedy)
+}
+
+// checkPooler reports a pooler or another fault that prevents notifications.
+func (s *Store) checkPooler(ctx context.Context) ([]storage.Finding, error) {
+	conn, err := s.connectListener(ctx)
+	switch {
+	case err == nil:
+		return nil, conn.Close(ctx)
+	case errors.Is(err, errListenPooled):
+		return []storage.Finding{doctor.Warning(pollingProblem, pollingRemedy)}, nil
+	case s.hasListenURL:
+		return []storage.Finding{doctor.Fault(classify("listen", err, false).Error(), "correct --listen-url")}, nil
+	}
+	return nil, classify("listen", err, false)
+}
+
 // Notify implements storage.Notifier. Each NOTIFY payload is a comma-separated list of entries.
 // "s<id in hex>" identifies the sender. "<queue id>" announces a queue and may be followed by
 // "@<ready time in Unix microseconds>". "c<queue id>:<position>" identifies a message whose claim
 // has changed.
 func (s *Store) Notify(ctx context.Context, n storage.Notice) error {
-	if s.listen == nil {
+	if !s.caps.Notifications {
 		return nil
 	}
 	for _, payload := range payloads(n) {
@@ -135,9 +161,11 @@ func parseQueueReady(entry string) (storage.QueueReady, bool) {
 // Listen implements storage.Notifier. It uses a dedicated connection. The channel has the same name
 // as the schema.
 func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up func(bool)) error {
-	if s.listen == nil {
-		return fmt.Errorf("postgres: listen: %w: LISTEN does not work through a transaction-mode pooler; set --listen-url to a direct address", storage.ErrNotSupported)
+	if !s.caps.Notifications {
+		return errListenPooled
 	}
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
 	failures := 0 // consecutive connection failures
 	restored := func(connected bool) {
 		if failures > 0 {
@@ -150,6 +178,10 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 	// resets the backoff.
 	listen := func() bool {
 		connected, err := s.listenOnce(ctx, onNotice, restored)
+		if errors.Is(err, errListenPooled) {
+			s.warnOfPolling(ctx)
+			stop(err)
+		}
 		if ctx.Err() != nil {
 			return connected
 		}
@@ -172,27 +204,62 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 			}
 		}
 	}
+	if err := context.Cause(ctx); errors.Is(err, errListenPooled) {
+		return err
+	}
 	return nil
 }
 
-// listenOnce listens until the connection breaks.
-func (s *Store) listenOnce(ctx context.Context, onNotice func(storage.Notice), up func(bool)) (connected bool, err error) {
-	conn, err := pgx.ConnectConfig(ctx, s.listen.Copy())
+// connectListener opens a connection for LISTEN. It returns errListenPooled if the session may be
+// shared, because the pooler's other clients would then receive the notifications (D14).
+func (s *Store) connectListener(ctx context.Context) (*pgx.Conn, error) {
+	config := s.listen.Copy()
+	dial := &dialer{dial: config.DialFunc}
+	config.DialFunc = dial.dialContext
+	conn, err := pgx.ConnectConfig(ctx, config)
 	if err != nil {
-		return false, &connectError{err: err}
+		return nil, &connectError{err: err}
+	}
+	dial.loggedIn.Store(true)
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	direct, err := isDirect(ctx, conn.PgConn())
+	switch {
+	case err != nil:
+	case s.listenPooler.shared(direct):
+		err = errListenPooled
+	case reportsReadOnly(conn.PgConn()):
+		err = errReadOnly
+	default:
+		return conn, nil
+	}
+	_ = conn.Close(ctx)
+	return nil, err
+}
+
+// listenOnce listens until the connection breaks or the database becomes read-only.
+func (s *Store) listenOnce(ctx context.Context, onNotice func(storage.Notice), up func(bool)) (connected bool, err error) {
+	conn, err := s.connectListener(ctx)
+	if err != nil {
+		return false, err
 	}
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pingInterval)
 		defer cancel()
 		_ = conn.Close(ctx)
 	}()
-	if _, err := conn.Exec(ctx, "LISTEN "+string(s.schema)); err != nil {
+	start, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	if _, err := conn.Exec(start, "LISTEN "+string(s.schema)); err != nil {
 		return false, err
 	}
 	up(true)
 	for {
 		if err := s.awaitNotification(ctx, conn, onNotice); err != nil {
 			return true, err
+		}
+		if reportsReadOnly(conn.PgConn()) {
+			return true, errReadOnly
 		}
 	}
 }

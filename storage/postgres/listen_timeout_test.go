@@ -19,23 +19,25 @@ func TestW5HalfOpenListenerFailsWithinOneSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer func() { _ = server.Close() }()
-		// Accept the login and LISTEN, then stop responding.
+		// Accept the login, the pooler detection and LISTEN, then stop responding.
 		go func() {
 			b := pgproto3.NewBackend(server, server)
 			_, _ = b.ReceiveStartupMessage()
 			b.Send(&pgproto3.AuthenticationOk{})
 			b.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
 			_ = b.Flush()
-			_, _ = b.Receive()
-			b.Send(&pgproto3.CommandComplete{CommandTag: []byte("LISTEN")})
-			b.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
-			_ = b.Flush()
+			for _, tag := range []string{"SELECT 0", "LISTEN"} {
+				_, _ = b.Receive()
+				b.Send(&pgproto3.CommandComplete{CommandTag: []byte(tag)})
+				b.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
+				_ = b.Flush()
+			}
 			_, _ = io.Copy(io.Discard, server)
 		}()
 		config, err := pgx.ParseConfig("postgres://user@127.0.0.1/db?sslmode=disable")
 		require.NoError(t, err)
 		config.DialFunc = func(context.Context, string, string) (net.Conn, error) { return client, nil }
-		s := &Store{listen: config}
+		s := &Store{listen: config, listenPooler: sessionPooler}
 
 		start := time.Now()
 		connected, err := s.listenOnce(t.Context(), func(storage.Notice) {}, func(bool) {})

@@ -1,95 +1,130 @@
 package postgres_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
-	"net"
-	"net/url"
+	"log/slog"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"strconv"
+	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
 	"github.com/queuebox/queuebox/storage/storagetest"
-	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/dbserver"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// The store works with pooler=transaction, in which it uses no session settings or prepared
-// statements (W6).
-func TestW6TransactionModeWithoutPooler(t *testing.T) {
-	d := newDatabase(t, false)
-	smokeTest(t, open(t, postgres.Config{URL: d.url + "&pooler=transaction"}), "sessionless")
+// pgbouncer starts a pooler with the given mode and number of database sessions, and returns its URL.
+func pgbouncer(t *testing.T, d *database, mode, sessions string) string {
+	t.Helper()
+	return dbserver.StartPgBouncer(t, d.url, dbserver.Options{Settings: map[string]string{"pool_mode": mode, "default_pool_size": sessions}}).URL()
 }
 
-// pgbouncer starts a transaction-mode pooler with three server connections and returns its URL.
-func pgbouncer(t *testing.T, d *database) string {
+// sessionState returns the state that a client of the pooler finds in its database session.
+func sessionState(t *testing.T, pooler string) []string {
 	t.Helper()
-	binary := need.Program(t, "pgbouncer")
-	u, err := url.Parse(d.url)
+	conn, err := pgx.Connect(t.Context(), pooler)
 	require.NoError(t, err)
-	dir := t.TempDir()
-	if os.Getuid() == 0 {
-		// PgBouncer cannot run as root, so its unprivileged user needs access to the directory.
-		for at := dir; at != os.TempDir() && len(at) > 1; at = filepath.Dir(at) {
-			_ = os.Chmod(at, 0o755)
-		}
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	defer func() { _ = conn.Close(t.Context()) }()
+	rows, err := conn.Query(t.Context(), `
+		SELECT name || '=' || setting FROM pg_settings WHERE setting <> reset_val AND source = 'session' AND name <> 'application_name'
+		UNION ALL SELECT 'prepared ' || statement FROM pg_prepared_statements
+		UNION ALL SELECT 'listening to ' || pg_listening_channels()
+		UNION ALL SELECT 'lock ' || objid FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()`, pgx.QueryExecModeSimpleProtocol)
 	require.NoError(t, err)
-	port := l.Addr().(*net.TCPAddr).Port
-	require.NoError(t, l.Close())
-	config := filepath.Join(dir, "pgbouncer.ini")
-	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, `[databases]
-* = host=%s port=%s user=%s
-[pgbouncer]
-listen_addr = 127.0.0.1
-listen_port = %d
-unix_socket_dir =
-auth_type = any
-pool_mode = transaction
-default_pool_size = 3
-max_client_conn = 200
-ignore_startup_parameters = extra_float_digits
-`, u.Hostname(), u.Port(), u.User.Username(), port), 0o644))
-	args := []string{config}
-	if os.Getuid() == 0 {
-		args = []string{"-u", "nobody", config}
+	state, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	require.NoError(t, err)
+	return state
+}
+
+// The pooler has a single database session, so its other clients see any state that the store leaves.
+func TestD14PoolerSessionStaysClean(t *testing.T) {
+	d := newDatabase(t, false)
+	d.exec(t, `DO $$ BEGIN
+		EXECUTE format('ALTER DATABASE %1$I SET DateStyle = German; ALTER DATABASE %1$I SET bytea_output = escape', current_database());
+	END $$`)
+	pooler := pgbouncer(t, d, "transaction", "1")
+	var log bytes.Buffer
+	c := postgres.Config{URL: pooler, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	s := open(t, c)
+	require.Empty(t, sessionState(t, pooler))
+	require.False(t, s.Capabilities().Notifications)
+	require.Contains(t, log.String(), "--listen-url")
+	smokeTest(t, s, "pooled")
+	findings, err := postgres.Diagnose(t.Context(), c)
+	require.NoError(t, err)
+	require.True(t, slices.ContainsFunc(findings, func(f storage.Finding) bool {
+		return f.Check == "pooler" && f.Severity == storage.SeverityWarning
+	}), "%v", findings)
+	require.NoError(t, s.VacuumTable(t.Context(), "message"))
+	mistaken := open(t, postgres.Config{URL: d.url, ListenURL: pooler})
+	require.ErrorIs(t, mistaken.Listen(t.Context(), nil, nil), storage.ErrNotSupported)
+	require.Empty(t, sessionState(t, pooler))
+}
+
+// Direct connections keep their prepared statements until the address starts to lead to a pooler.
+func TestD14PoolerAppearsWhileRunning(t *testing.T) {
+	d := newDatabase(t, false)
+	pooler := dbserver.StartPgBouncer(t, d.url, dbserver.Options{Settings: map[string]string{"default_pool_size": "1"}})
+	endpoint, through := proxy.ForURL(t, d.url)
+	s := open(t, postgres.Config{URL: through, MaxConns: 1})
+	prepared, err := s.PreparedStatements(t.Context())
+	require.NoError(t, err)
+	require.Positive(t, prepared)
+	endpoint.Retarget(pooler.Addr())
+	endpoint.Cut()
+	require.NoError(t, s.Ready(t.Context()))
+	smokeTest(t, s, "moved")
+	require.Empty(t, sessionState(t, pooler.URL()))
+}
+
+func TestD14SessionPoolerCarriesNotificationsOnRequest(t *testing.T) {
+	s := open(t, postgres.Config{URL: pgbouncer(t, newDatabase(t, false), "session", "20") + "&pooler=session"})
+	l := listen(t, s)
+	require.True(t, await(t, l.ups, "up"))
+	require.NoError(t, s.Notify(t.Context(), queues(4)))
+	require.EqualValues(t, 4, await(t, l.wakes, "notification"))
+}
+
+// Calls share the open connections if the pooler allows fewer than the store would open.
+func TestD15PoolerLimits(t *testing.T) {
+	d := newDatabase(t, false)
+	for name, settings := range map[string]map[string]string{
+		"sessions": {"pool_mode": "session", "default_pool_size": "2"},
+		"clients":  {"max_client_conn": "4"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			network, through := proxy.ForURL(t, dbserver.StartPgBouncer(t, d.url, dbserver.Options{Settings: settings}).URL())
+			s := open(t, postgres.Config{URL: through + "&connect_timeout=600"})
+			smokeTest(t, s, name)
+			network.Delay(5 * time.Millisecond)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			var wg sync.WaitGroup
+			for range 20 {
+				wg.Go(func() {
+					_, err := s.Now(ctx)
+					assert.NoError(t, err)
+				})
+			}
+			wg.Wait()
+		})
 	}
-	command := exec.CommandContext(t.Context(), binary, args...)
-	command.Cancel = func() error { return command.Process.Signal(syscall.SIGTERM) }
-	require.NoError(t, command.Start())
-	t.Cleanup(func() {
-		_ = command.Process.Kill()
-		_ = command.Wait()
-	})
-	address := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
-	require.Eventually(t, func() bool {
-		c, err := net.Dial("tcp", address)
-		if err == nil {
-			_ = c.Close()
-		}
-		return err == nil
-	}, 20*time.Second, 20*time.Millisecond, "pgbouncer does not listen")
-	u.Host = address
-	q := u.Query()
-	q.Set("pooler", "transaction")
-	u.RawQuery = q.Encode()
-	return u.String()
 }
 
 // The store works behind a real pooler with more clients than server connections (W6).
 func TestW6PgBouncer(t *testing.T) {
 	d := newDatabase(t, false)
-	s := open(t, postgres.Config{URL: pgbouncer(t, d), MaxConns: 20})
+	s := open(t, postgres.Config{URL: pgbouncer(t, d, "transaction", "3"), MaxConns: 20})
 	const runs = 8
 	var removed atomic.Int64
 	t.Run("at once", func(t *testing.T) {
@@ -125,9 +160,6 @@ func TestW6PgBouncer(t *testing.T) {
 	wg.Wait()
 	require.NoError(t, s.Ready(t.Context()))
 	smokeTest(t, s, "after cancellation")
-	// Migrate also works through the pooler.
-	_, _, err := postgres.Migrate(t.Context(), postgres.Config{URL: pgbouncer(t, d)})
-	require.NoError(t, err)
 }
 
 // TestConformancePgBouncer runs the conformance suite behind the pooler. It doubles the test time,
@@ -140,7 +172,7 @@ func TestConformancePgBouncer(t *testing.T) {
 		New: func(t *testing.T, clock bool) *storagetest.Instance {
 			t.Helper()
 			d := newDatabase(t, clock)
-			d.config.URL, d.config.ListenURL, d.config.Migrate = pgbouncer(t, d), d.url, false
+			d.config.URL, d.config.ListenURL, d.config.Migrate = pgbouncer(t, d, "transaction", "3"), d.url, false
 			d.store = open(t, d.config)
 			return d.instance(clock)
 		},

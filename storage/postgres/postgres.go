@@ -2,9 +2,9 @@
 // of its logic is in SQL: start with queries/claim.sql and queries/settle.sql. The schema is
 // explained in docs/internals/adr/0002-postgres-layout.md.
 //
-// The role's defaults have no effect. Statements qualify all objects with the schema queuebox, and
+// The role's defaults have no effect. Statements qualify all objects with the schema name, and
 // the store sets the isolation level and planner options for each session or, behind a
-// transaction-mode pooler, for each transaction.
+// connection pooler, for each transaction.
 package postgres
 
 import (
@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -24,8 +25,8 @@ import (
 
 // Config configures Open and Migrate.
 type Config struct {
-	// URL has the form postgres://user:password@host:port/database. Add pooler=transaction if it
-	// points to a transaction-mode pooler.
+	// URL has the form postgres://user:password@host:port/database. It may point to a pooler.
+	// docs/reference/postgres.md lists its parameters, such as schema.
 	URL string
 	// ListenURL is a direct connection for LISTEN that bypasses the pooler. The default is URL.
 	ListenURL string
@@ -53,8 +54,18 @@ type Store struct {
 	pool   *pgxpool.Pool
 	schema sqlfile.Schema
 	sql    statements
-	pooled bool
-	listen *pgx.ConnConfig // nil if LISTEN is unavailable
+	conns  *core.Acquirer[*pgxpool.Conn]
+	// proxied is set once a connection has led to a pooler or proxy instead of to PostgreSQL.
+	proxied atomic.Bool
+	// pooled is set once a connection may have shared its session with other clients. The store
+	// then creates no more session state (D14).
+	pooled      atomic.Bool
+	reconnected core.Cooldown
+
+	listen       *pgx.ConnConfig
+	listenPooler poolerMode
+	hasListenURL bool
+
 	log    *slog.Logger
 	caps   storage.Capabilities
 	fence  *core.Fence
@@ -106,6 +117,9 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 		s.pool.Close()
 		return nil, err
 	}
+	if !s.caps.Notifications {
+		s.warnOfPolling(ctx)
+	}
 	return s, nil
 }
 
@@ -116,7 +130,7 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		schema: t.schema, pooled: t.pooled, log: loggerOf(c),
+		schema: t.schema, log: loggerOf(c),
 		incomingCursor: newXIDCursor(), markedCursor: newXIDCursor(),
 		emptyMessages: newEmptyRanges(), emptyKeys: newEmptyRanges(), slowKeyLookup: slowKeyLookup,
 	}
@@ -137,20 +151,8 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 			return nil, fmt.Errorf("postgres: the listen URL has schema=%s, but the storage URL selects %s; set the schema in the storage URL", listen.schema, t.schema)
 		}
 	}
-	if !listen.pooled {
-		s.listen = listen.connConfig()
-	}
-	t.config.MaxConns = defaultMaxConns
-	if c.MaxConns > 0 {
-		t.config.MaxConns = int32(c.MaxConns)
-	}
-	t.config.AfterConnect = setUp(t.pooled)
-	t.config.PingTimeout = time.Second
-	t.config.ConnConfig.BuildContextWatcherHandler = cancelOnContext
-	if t.pooled {
-		t.config.ConnConfig.BuildContextWatcherHandler = finishOnContext
-	}
-	if s.pool, err = pgxpool.NewWithConfig(ctx, t.config); err != nil {
+	s.listen, s.listenPooler, s.hasListenURL = listen.connConfig(), listen.pooler, c.ListenURL != ""
+	if err := s.openPool(ctx, t, c.MaxConns); err != nil {
 		return nil, classify("open", &connectError{err: err}, false)
 	}
 	return s, nil
@@ -195,7 +197,7 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 	s.caps = storage.Capabilities{
 		Name:          "postgres",
 		ClockTick:     time.Microsecond,
-		Notifications: s.listen != nil,
+		Notifications: s.hasListenURL || !s.pooled.Load(),
 		RowLocks:      true,
 		OddKeyed:      true,
 		Durability:    "durable: acknowledged writes survive a database crash or power loss (fsync on, synchronous_commit " + commit + ")",
@@ -222,6 +224,9 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 
 // Ready implements storage.Lifecycle (D7).
 func (s *Store) Ready(ctx context.Context) error {
+	if err := s.checkWritable(ctx); err != nil {
+		return err
+	}
 	var version *int64
 	err := s.read(ctx, "ready", step{sql: s.sql.ready, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&version) })})
 	if err != nil {

@@ -1,7 +1,9 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 	"time"
@@ -23,11 +25,13 @@ const sessionSettings = `SELECT set_config('default_transaction_isolation', 'rea
  set_config('jit', 'off', false), set_config('lock_timeout', '2s', false),
  set_config('idle_in_transaction_session_timeout', '10s', false)`
 
+// transactionSettings also fixes the output formats, because results arrive as text behind a pooler.
 const transactionSettings = `SELECT set_config('plan_cache_mode', 'force_generic_plan', true),
  set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true),
  set_config('enable_hashjoin', 'off', true), set_config('enable_mergejoin', 'off', true),
  set_config('jit', 'off', true), set_config('lock_timeout', '2s', true),
- set_config('idle_in_transaction_session_timeout', '10s', true)`
+ set_config('idle_in_transaction_session_timeout', '10s', true),
+ set_config('bytea_output', 'hex', true), set_config('extra_float_digits', '1', true)`
 
 const lockTimeout = `SELECT set_config('lock_timeout', $1, true)`
 
@@ -46,21 +50,15 @@ type step struct {
 	retryOnly bool
 }
 
-// setUp returns the hook that configures a new connection.
-func setUp(pooled bool) func(context.Context, *pgx.Conn) error {
-	return func(ctx context.Context, c *pgx.Conn) error {
-		// Behind a connection pooler, pgx does not ask the server for parameter types, so register
-		// the UUID types explicitly.
-		c.TypeMap().RegisterDefaultPgType([][16]byte(nil), "_uuid")
-		c.TypeMap().RegisterDefaultPgType([]*[16]byte(nil), "_uuid")
-		c.TypeMap().RegisterDefaultPgType([16]byte{}, "uuid")
-		registerArrayCodecs(c.TypeMap())
-		if pooled {
-			return nil
-		}
-		_, err := c.Exec(ctx, sessionSettings, pgx.QueryExecModeExec)
-		return err
-	}
+// registerTypes configures the encoding of parameters on a new connection.
+func registerTypes(_ context.Context, c *pgx.Conn) error {
+	// Behind a connection pooler, pgx does not ask the server for parameter types, so register the
+	// UUID types explicitly.
+	c.TypeMap().RegisterDefaultPgType([][16]byte(nil), "_uuid")
+	c.TypeMap().RegisterDefaultPgType([]*[16]byte(nil), "_uuid")
+	c.TypeMap().RegisterDefaultPgType([16]byte{}, "uuid")
+	registerArrayCodecs(c.TypeMap())
+	return nil
 }
 
 // setLockTimeout returns a step that sets lock_timeout for the rest of the transaction. If wait is
@@ -92,15 +90,23 @@ func (s *Store) write(ctx context.Context, op string, steps ...step) error {
 }
 
 func (s *Store) run(ctx context.Context, op string, write bool, steps []step) error {
-	if s.pooled {
-		steps = slices.Concat(s.beginSteps(begin), steps, []step{{sql: "COMMIT"}})
-	}
-	return s.withConn(ctx, op, write, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })
+	return s.withConn(ctx, op, write, func(conn *pgxpool.Conn, rerun bool) error {
+		if s.pooled.Load() {
+			return s.send(ctx, conn, rerun, s.inTransaction(begin, steps))
+		}
+		return s.send(ctx, conn, rerun, steps)
+	})
 }
 
-// beginSteps returns the steps that open a transaction with the given BEGIN statement.
+// inTransaction puts steps between the given BEGIN statement and a COMMIT.
+func (s *Store) inTransaction(sql string, steps []step) []step {
+	return slices.Concat(s.beginSteps(sql), steps, []step{{sql: "COMMIT"}})
+}
+
+// beginSteps returns the steps that open a transaction with the given BEGIN statement. Call it
+// after acquiring the connection, because connecting can reveal a pooler.
 func (s *Store) beginSteps(sql string) []step {
-	if s.pooled {
+	if s.pooled.Load() {
 		return []step{{sql: sql}, {sql: transactionSettings}}
 	}
 	return []step{{sql: sql}}
@@ -109,8 +115,9 @@ func (s *Store) beginSteps(sql string) []step {
 // snapshot runs read-only steps in one round trip. It uses a REPEATABLE READ transaction so that
 // all steps see the same data.
 func (s *Store) snapshot(ctx context.Context, op string, steps ...step) error {
-	steps = slices.Concat(s.beginSteps(beginSnapshot), steps, []step{{sql: "COMMIT"}})
-	return s.withConn(ctx, op, false, func(conn *pgxpool.Conn, rerun bool) error { return s.send(ctx, conn, rerun, steps) })
+	return s.withConn(ctx, op, false, func(conn *pgxpool.Conn, rerun bool) error {
+		return s.send(ctx, conn, rerun, s.inTransaction(beginSnapshot, steps))
+	})
 }
 
 // transact runs a transaction in two round trips. It sends the given steps, then calls next and
@@ -164,10 +171,11 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 		}
 		return err
 	}, func(err error) core.Failure {
+		_, connecting := errors.AsType[*connectError](err)
 		switch {
 		case retryable(err):
 			return core.Conflict
-		case strayCancel(err), !write && !rolledBack(err):
+		case strayCancel(err), hasCode(err, codeReadOnlyTransaction), !write && (!rolledBack(err) || !connecting && code(err) == ""):
 			return core.Interrupted
 		}
 		return core.Final
@@ -181,7 +189,7 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 func strayCancel(err error) bool { return code(err) == codeQueryCanceled }
 
 func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
-	conn, err := s.pool.Acquire(ctx)
+	conn, err := s.conns.Acquire(ctx)
 	if err != nil {
 		return nil, &connectError{err: err}
 	}
@@ -202,10 +210,12 @@ func (s *Store) send(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps 
 		}
 	}
 	err := conn.SendBatch(ctx, b).Close()
-	if err == nil {
+	if err = cmp.Or(checkReplicated(conn.Conn().PgConn()), err); err == nil {
 		return nil
 	}
 	switch code(err) {
+	case codeReadOnlyTransaction:
+		s.reconnect()
 	case codeAdminShutdown, codeCrashShutdown:
 		// The other pooled connections are broken too, so discard them now.
 		s.pool.Reset()

@@ -15,7 +15,7 @@ var queryFiles embed.FS
 // statements holds the rendered SQL, with one field per file in queries/.
 type statements struct {
 	client                       clientStatements
-	blockKeyDeletion             string
+	blockKeyDeletion, writable   string
 	checkClaims, explain, revoke string
 	// Ordering keys.
 	enqueueOrdered, keyCreateAndLock, completeOrdered, keyCreate, lockKeysByName, tryLockKeysByName, lockKeys, tryLockKeys, promote, waitRow string
@@ -69,7 +69,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"enqueue_keys_read":     &s.enqueueKeysRead,
 		"enqueue_keys_reassign": &s.enqueueKeysReassign, "enqueue_keyed": &s.enqueueKeyed,
 		"enqueue_ordered": &s.enqueueOrdered, "key_create_and_lock": &s.keyCreateAndLock, "complete_ordered": &s.completeOrdered,
-		"block_key_deletion": &s.blockKeyDeletion, "key_create": &s.keyCreate, "lock_keys_by_name": &s.lockKeysByName,
+		"writable": &s.writable, "block_key_deletion": &s.blockKeyDeletion, "key_create": &s.keyCreate, "lock_keys_by_name": &s.lockKeysByName,
 		"find_locked": &s.findLocked, "lock_completion": &s.lockCompletion, "complete_follow_ups": &s.completeFollowUps,
 		"lock_keys": &s.lockKeys, "promote": &s.promote, "wait_row": &s.waitRow,
 		"key_scan": &s.keyScan, "try_lock_keys_by_id": &s.tryLockKeysByID, "remove_keys": &s.removeKeys,

@@ -7,12 +7,12 @@ import (
 	"maps"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
@@ -25,9 +25,7 @@ const connectTimeout = 5 * time.Second
 type target struct {
 	config *pgxpool.Config
 	schema sqlfile.Schema
-	// pooled is set behind a transaction-mode pooler, which rules out prepared statements, session
-	// settings and LISTEN.
-	pooled bool
+	pooler poolerMode
 }
 
 // errURL omits the URL and the parser's error, which could contain a password.
@@ -58,12 +56,10 @@ func parseURL(raw string) (target, error) {
 			return target{}, fmt.Errorf("postgres: %w", err)
 		}
 	}
-	switch mode := settings["pooler"]; mode {
-	case "transaction":
-		t.pooled = true
-	case "", "session", "none":
+	switch t.pooler = poolerMode(settings["pooler"]); t.pooler {
+	case detectPooler, transactionPooler, sessionPooler:
 	default:
-		return target{}, fmt.Errorf("postgres: pooler=%q in the URL: want transaction, session or none", mode)
+		return target{}, fmt.Errorf("postgres: pooler=%q in the URL: want transaction or session, or omit it to detect a pooler", t.pooler)
 	}
 	delete(settings, "schema")
 	delete(settings, "pooler")
@@ -76,13 +72,12 @@ func parseURL(raw string) (target, error) {
 	if _, ok := c.ConnConfig.RuntimeParams["application_name"]; !ok {
 		c.ConnConfig.RuntimeParams["application_name"] = "queuebox"
 	}
-	if t.pooled {
-		c.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec
-		c.ConnConfig.StatementCacheCapacity = 0
-		c.ConnConfig.DescriptionCacheCapacity = 0
-	} else {
-		c.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeCacheStatement
-		c.ConnConfig.StatementCacheCapacity = 256
+	// This mode is safe behind any pooler. It returns results as text, so it needs ISO timestamps.
+	// Poolers keep track of each client's DateStyle.
+	c.ConnConfig.DefaultQueryExecMode, settings["DateStyle"] = pgx.QueryExecModeExec, "ISO"
+	otherHost := func(f *pgconn.FallbackConfig) bool { return f.Host != c.ConnConfig.Host || f.Port != c.ConnConfig.Port }
+	if c.ConnConfig.ValidateConnect != nil || slices.ContainsFunc(c.ConnConfig.Fallbacks, otherHost) {
+		c.ConnConfig.ValidateConnect = requireWritable
 	}
 	t.config = c
 	return t, nil
@@ -121,25 +116,13 @@ func checkSettings(settings map[string]string, schema sqlfile.Schema) error {
 		switch name = strings.ToLower(name); {
 		case (name == "search_path" || name == "currentschema") && value != string(schema):
 			return fmt.Errorf("%s=%s does not select QueueBox's schema; remove it from the URL or PGOPTIONS, and add schema=NAME to the URL", name, value)
-		case strings.Contains(sessionSettings, "set_config('"+name+"'"):
+		case name == "datestyle", strings.Contains(sessionSettings, "set_config('"+name+"'"):
 			return fmt.Errorf("QueueBox sets %s itself; remove it from the URL or PGOPTIONS", name)
 		}
 	}
 	return nil
 }
 
-// connConfig returns the configuration for a connection outside the pool.
+// connConfig returns the configuration for a connection outside the pool. The connection may
+// lead to a pooler, so the caller must not create session state on it (D14).
 func (t target) connConfig() *pgx.ConnConfig { return t.config.ConnConfig.Copy() }
-
-// finishOnContext lets a statement run for one second after its context ends, then closes the
-// connection. It replaces cancelOnContext behind a pooler, because cancel requests can crash
-// PgBouncer 1.18 ("bad client state").
-func finishOnContext(c *pgconn.PgConn) ctxwatch.Handler {
-	return &pgconn.DeadlineContextWatcherHandler{Conn: c.Conn(), DeadlineDelay: time.Second}
-}
-
-// cancelOnContext sends a cancel request when the context ends and waits up to two seconds for the
-// statement's result. Closing the connection instead would leave a write's outcome unknown.
-func cancelOnContext(c *pgconn.PgConn) ctxwatch.Handler {
-	return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: 2 * time.Second}
-}

@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"database/sql/driver"
 	"errors"
@@ -288,7 +289,7 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 // Ready implements [storage.Lifecycle]. It checks that the file is still at its path, is readable
 // and has the expected schema version (D7).
 func (s *Store) Ready(ctx context.Context) error {
-	if err := s.checkPath(); err != nil {
+	if err := cmp.Or(s.checkPath(), s.checkWritable()); err != nil {
 		return fmt.Errorf("ready: %w", err)
 	}
 	return s.read(ctx, "ready", func(c *session) error {
@@ -298,6 +299,18 @@ func (s *Store) Ready(ctx context.Context) error {
 		}
 		return core.CheckSchema(have, s.schema)
 	})
+}
+
+// checkWritable returns an error if the database file is read-only (D15). SQLite opens such a file
+// without an error.
+func (s *Store) checkWritable() error {
+	if err := writeAccess(s.cfg.Path); err != nil {
+		return &storage.CauseError{
+			Cause: "the database file is read-only; correct its permissions or remount its volume, then restart the server",
+			Err:   fmt.Errorf("%w: %w", storage.ErrReadOnly, err),
+		}
+	}
+	return nil
 }
 
 // checkPath returns an error if the open file has been moved, deleted or replaced. SQLite would

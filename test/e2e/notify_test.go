@@ -4,10 +4,6 @@ import (
 	"database/sql"
 	"fmt"
 	"net/url"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -15,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/dbserver"
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
@@ -157,9 +153,8 @@ func listenUp(t *testing.T, s *Server) float64 {
 
 // TestW6TransactionModePooler runs the server through PgBouncer.
 func TestW6TransactionModePooler(t *testing.T) {
-	path := need.Program(t, "pgbouncer")
 	db := Postgres(t)
-	pooled := startPgBouncer(t, path, db)
+	pooled := dbserver.StartPgBouncer(t, db.URL, dbserver.Options{Settings: map[string]string{"default_pool_size": "5"}}).URL()
 	for name, args := range map[string][]string{
 		"alone":                    nil,
 		"with a direct listen URL": {"--listen-url=" + db.URL},
@@ -184,58 +179,4 @@ func TestW6TransactionModePooler(t *testing.T) {
 			}
 		})
 	}
-}
-
-// startPgBouncer starts a transaction-mode pooler for db and returns its URL.
-func startPgBouncer(t *testing.T, path string, db *Database) string {
-	t.Helper()
-	u, err := url.Parse(db.URL)
-	require.NoError(t, err)
-	addr := FreeAddr(t)
-	_, port, _ := strings.Cut(addr, ":")
-	dir := t.TempDir()
-	// When started as root, PgBouncer switches to an unprivileged user, which needs access to the
-	// parent directories.
-	for d := dir; strings.HasPrefix(d, os.TempDir()) && d != os.TempDir(); d = filepath.Dir(d) {
-		require.NoError(t, os.Chmod(d, 0o755))
-	}
-	ini := filepath.Join(dir, "pgbouncer.ini")
-	require.NoError(t, os.WriteFile(ini, []byte(strings.Join([]string{
-		"[databases]",
-		"* = host=" + u.Hostname() + " port=" + u.Port() + " user=" + u.User.Username(),
-		"[pgbouncer]",
-		"listen_addr = 127.0.0.1",
-		"listen_port = " + port,
-		"unix_socket_dir =",
-		"auth_type = any",
-		"pool_mode = transaction",
-		"default_pool_size = 5",
-		"max_client_conn = 200",
-	}, "\n")+"\n"), 0o644))
-	args := []string{ini}
-	if os.Geteuid() == 0 {
-		args = []string{"-u", "nobody", ini}
-	}
-	cmd := exec.Command(path, args...)
-	out := &logs{}
-	cmd.Stdout, cmd.Stderr = out, out
-	require.NoError(t, cmd.Start())
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-		if t.Failed() {
-			t.Logf("PgBouncer log:\n%s", out)
-		}
-	})
-	u.Host = addr
-	query := u.Query()
-	query.Set("pooler", "transaction")
-	u.RawQuery = query.Encode()
-	direct := *u
-	query.Del("pooler") // a QueueBox parameter that the driver does not know
-	direct.RawQuery = query.Encode()
-	pooled := &Database{Engine: db.Engine, URL: direct.String()}
-	conn := pooled.Open(t)
-	eventually(t, "PgBouncer accepts connections", func() bool { return conn.PingContext(t.Context()) == nil })
-	return u.String()
 }

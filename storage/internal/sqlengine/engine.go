@@ -22,6 +22,9 @@ type Engine struct {
 	Compile func(text string) (compiled string, bind func([]Arg) []any, err error)
 	// Begin starts a READ COMMITTED transaction regardless of the role's default (D1).
 	Begin func(ctx context.Context, conn *sql.Conn) (Transaction, error)
+	// CheckWritable returns an error from core.ReadOnly if the database is read-only (D15). It MUST
+	// NOT write.
+	CheckWritable func(ctx context.Context, q Querier) error
 	// CountByRow is set if writes return their row count as a result row, as on SQL Server.
 	CountByRow bool
 	// MatchedRows is a query that returns the number of rows matched by the preceding statement.
@@ -106,6 +109,10 @@ type Errors interface {
 	// Unavailable reports a database that responds but cannot serve: it is read-only, full, out of
 	// connections, shutting down or rejecting the login.
 	Unavailable(err error) bool
+	// ReadOnly reports that the database rejected a write because it is read-only.
+	ReadOnly(err error) bool
+	// ConnectionLimit reports that a login was refused because of a connection limit.
+	ConnectionLimit(err error) bool
 	// Redact removes details that must not be logged, such as row values and user names.
 	Redact(err error) error
 }

@@ -38,6 +38,10 @@ func (s *Store) classify(op string, err error, unknown bool) error {
 		return wrap(storage.ErrOutcomeUnknown)
 	case core.IsClassified(err):
 		return fmt.Errorf("%s: %s: %w", s.engine.Name, op, err)
+	case e.ReadOnly(err):
+		return fmt.Errorf("%s: %s: %w", s.engine.Name, op, core.ReadOnly(redacted))
+	case connecting && e.ConnectionLimit(err):
+		return fmt.Errorf("%s: %s: %w", s.engine.Name, op, core.ConnectionLimit(redacted))
 	case e.LockTimeout(err):
 		return wrap(storage.ErrLocked)
 	case e.Schema(err):

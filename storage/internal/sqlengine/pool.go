@@ -209,7 +209,7 @@ func (e *connectError) Error() string { return e.err.Error() }
 func (e *connectError) Unwrap() error { return e.err }
 
 func (s *Store) acquire(ctx context.Context) (*sql.Conn, error) {
-	conn, err := s.db.Conn(ctx)
+	conn, err := s.conns.Acquire(ctx)
 	if err != nil {
 		return nil, &connectError{err: err}
 	}
@@ -226,6 +226,9 @@ func Discard(conn *sql.Conn) {
 func (s *Store) discardIfUnavailable(conn *sql.Conn, err error) {
 	if err != nil && s.engine.Errors.Unavailable(err) {
 		Discard(conn)
+		if s.engine.Errors.ReadOnly(err) {
+			s.closeIdle()
+		}
 	}
 }
 

@@ -76,14 +76,16 @@ func (c *countedConn) Close() error                        { c.all.closed++; ret
 
 type unclassifiedErrors struct{}
 
-func (unclassifiedErrors) RolledBack(error) bool  { return false }
-func (unclassifiedErrors) Retryable(error) bool   { return false }
-func (unclassifiedErrors) Duplicate(error) bool   { return false }
-func (unclassifiedErrors) LockTimeout(error) bool { return false }
-func (unclassifiedErrors) Broken(error) bool      { return false }
-func (unclassifiedErrors) Schema(error) bool      { return false }
-func (unclassifiedErrors) Unavailable(error) bool { return false }
-func (unclassifiedErrors) Redact(err error) error { return err }
+func (unclassifiedErrors) RolledBack(error) bool      { return false }
+func (unclassifiedErrors) Retryable(error) bool       { return false }
+func (unclassifiedErrors) Duplicate(error) bool       { return false }
+func (unclassifiedErrors) LockTimeout(error) bool     { return false }
+func (unclassifiedErrors) Broken(error) bool          { return false }
+func (unclassifiedErrors) Schema(error) bool          { return false }
+func (unclassifiedErrors) Unavailable(error) bool     { return false }
+func (unclassifiedErrors) ReadOnly(error) bool        { return false }
+func (unclassifiedErrors) ConnectionLimit(error) bool { return false }
+func (unclassifiedErrors) Redact(err error) error     { return err }
 
 // A missing or untyped nil argument must become a value that drivers reject.
 func TestPositionalBindsByName(t *testing.T) {

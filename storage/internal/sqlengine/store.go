@@ -15,6 +15,8 @@ import (
 // Store implements storage.Store for an [Engine].
 type Store struct {
 	db         *sql.DB // nil after NewWithRunner
+	conns      *core.Acquirer[*sql.Conn]
+	switchover core.Cooldown
 	runner     Runner
 	limits     Limits
 	engine     *Engine
@@ -43,6 +45,10 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	o.Capabilities.RowLocks, o.Capabilities.OddKeyed = true, true
 	s := newStore(e, Limits{SweepRows: 200, FetchRows: 500, MessageWait: core.MaxRowWait}, log)
 	s.db, s.runner, s.options, s.statements = db, pool{s}, o, statements
+	s.conns = core.NewAcquirer(core.Pool[*sql.Conn]{Get: db.Conn, Refused: e.Errors.ConnectionLimit, Size: func() (idle, busy int) {
+		stats := db.Stats()
+		return stats.Idle, stats.InUse
+	}}, log)
 	return s, nil
 }
 
@@ -78,6 +84,9 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 
 // Ready implements storage.Lifecycle by checking the schema version (D7).
 func (s *Store) Ready(ctx context.Context) error {
+	if err := s.checkWritable(ctx); err != nil {
+		return err
+	}
 	return s.read(ctx, "ready", func(c *session) error {
 		have, err := s.options.SchemaVersion(ctx, c.querier())
 		if err != nil {
@@ -102,7 +111,7 @@ func (s *Store) Close() error {
 }
 
 // ConfigurePool sizes the connection pool; a maxConns below 1 means 10. Connections are closed
-// after maxIdle without use, and recycled every 30 minutes so that they follow DNS changes.
+// after maxIdle without use.
 func ConfigurePool(db *sql.DB, maxConns int, maxIdle time.Duration) {
 	if maxConns < 1 {
 		maxConns = 10
@@ -110,5 +119,5 @@ func ConfigurePool(db *sql.DB, maxConns int, maxIdle time.Duration) {
 	db.SetMaxOpenConns(maxConns)
 	db.SetMaxIdleConns(maxConns)
 	db.SetConnMaxIdleTime(maxIdle)
-	db.SetConnMaxLifetime(30 * time.Minute)
+	db.SetConnMaxLifetime(connLifetime)
 }

@@ -1,0 +1,116 @@
+package core
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// ReadOnly returns the error for a database that rejects writes (D15). detail is logged but not
+// shown to clients.
+func ReadOnly(detail error) error {
+	return &storage.CauseError{
+		Cause: "the database is read-only; connect to the primary",
+		Err:   fmt.Errorf("%w: %w", storage.ErrReadOnly, detail),
+	}
+}
+
+// ConnectionLimit returns the error for a connection that was refused because of a limit (D15).
+// detail is logged but not shown to clients.
+func ConnectionLimit(detail error) error {
+	return &storage.CauseError{
+		Cause: "the database or its pooler has no free connection; lower --max-conns or raise the connection limit",
+		Err:   fmt.Errorf("%w: %w", storage.ErrConnectionLimit, detail),
+	}
+}
+
+// Cooldown is a flag that clears itself after a period. The zero value is inactive.
+type Cooldown struct{ active atomic.Bool }
+
+// Start activates c for the duration d. If c is already active, Start does nothing and returns
+// false.
+func (c *Cooldown) Start(d time.Duration) bool {
+	started := c.active.CompareAndSwap(false, true)
+	if started {
+		time.AfterFunc(d, func() { c.active.Store(false) })
+	}
+	return started
+}
+
+// Active reports whether the period is still running.
+func (c *Cooldown) Active() bool { return c.active.Load() }
+
+// Pool describes a driver's pool of connections of type C.
+type Pool[C any] struct {
+	// Get returns an idle connection or opens a new one.
+	Get func(context.Context) (C, error)
+	// Size returns the number of idle connections and the number of connections in use.
+	Size func() (idle, busy int)
+	// Refused reports whether an error from Get means that a connection limit was reached.
+	Refused func(error) bool
+}
+
+// Acquirer gets connections from a pool. If the database refuses another connection, a driver's
+// pool returns an error. An Acquirer waits for one of the open connections instead (D15).
+type Acquirer[C any] struct {
+	pool    Pool[C]
+	log     *slog.Logger
+	limited Cooldown // active while the pool should not try to grow
+	warned  Cooldown
+	turn    chan struct{} // serves waiting callers in arrival order
+}
+
+// NewAcquirer returns an Acquirer that logs refused connections to log.
+func NewAcquirer[C any](pool Pool[C], log *slog.Logger) *Acquirer[C] {
+	return &Acquirer[C]{pool: pool, log: log, turn: make(chan struct{}, 1)}
+}
+
+// Acquire returns a connection. It returns the database's refusal only if no connection is open.
+func (a *Acquirer[C]) Acquire(ctx context.Context) (conn C, err error) {
+	if !a.limited.Active() {
+		if conn, err = a.pool.Get(ctx); !a.refused(ctx, err) {
+			return conn, err
+		}
+	}
+	select {
+	case a.turn <- struct{}{}:
+		defer func() { <-a.turn }()
+	case <-ctx.Done():
+		return conn, ctx.Err()
+	}
+	// Poll, because neither driver can wait for an idle connection without opening a new one.
+	for range (retry.Policy{Delay: time.Millisecond, JitterPercent: 10}).Attempts(ctx) {
+		idle, busy := a.pool.Size()
+		if idle == 0 && busy > 0 && a.limited.Active() {
+			continue
+		}
+		if conn, err = a.pool.Get(ctx); !a.refused(ctx, err) || idle+busy == 0 {
+			return conn, err
+		}
+	}
+	return conn, ctx.Err()
+}
+
+// refused reports whether err is a refusal. If so, it stops the pool from growing for a second.
+func (a *Acquirer[C]) refused(ctx context.Context, err error) bool {
+	if err == nil || !a.pool.Refused(err) {
+		return false
+	}
+	a.limited.Start(time.Second)
+	a.Warn(ctx)
+	return true
+}
+
+// Warn logs that the pool could not grow, at most once a minute. It logs nothing if no connection
+// is open, because callers then receive the error.
+func (a *Acquirer[C]) Warn(ctx context.Context) {
+	if idle, busy := a.pool.Size(); idle+busy > 0 && a.warned.Start(time.Minute) {
+		a.log.WarnContext(ctx, "the database or its pooler has no free connection; continuing with the open ones; "+
+			"lower --max-conns or raise the connection limit", "open", idle+busy)
+	}
+}

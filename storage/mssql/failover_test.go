@@ -1,0 +1,35 @@
+package mssql
+
+import (
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
+)
+
+func TestD15_ReadyReportsReadOnlyAndConnectionLimit(t *testing.T) {
+	var readOnly, full atomic.Bool
+	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
+		switch {
+		case full.Load() && r.Kind == faketds.Login:
+			return faketds.Response{Error: faketds.Error{Number: errResourceLimit, Message: "The session limit has been reached."}}
+		case readOnly.Load() && strings.Contains(r.Text, "AS updateability"):
+			return rows([]string{"updateability"}, []any{"READ_ONLY"})
+		}
+		return withStartupChecks(nil)(r)
+	})
+	store, err := Open(t.Context(), Config{URL: s.URL()})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, store.Close()) }()
+	readOnly.Store(true)
+	require.ErrorIs(t, store.Ready(t.Context()), storage.ErrReadOnly)
+	readOnly.Store(false)
+	full.Store(true)
+	require.ErrorIs(t, store.Ready(t.Context()), storage.ErrConnectionLimit, "the read-only connection must not be reused")
+	full.Store(false)
+	require.NoError(t, store.Ready(t.Context()))
+}

@@ -1,0 +1,92 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+)
+
+var (
+	errReadOnly      = errors.New("the server is a standby, or default_transaction_read_only is on")
+	errNotReplicated = errors.New("the synchronous standby did not confirm the commit in time")
+)
+
+// checkWritable returns an error that wraps storage.ErrReadOnly if writes cannot commit (D15).
+func (s *Store) checkWritable(ctx context.Context) error {
+	var readOnly, noStandby bool
+	err := s.read(ctx, "ready", step{sql: s.sql.writable, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&readOnly, &noStandby) })})
+	if err != nil || !readOnly && !noStandby {
+		return err
+	}
+	s.reconnect()
+	if readOnly {
+		return classify("ready", core.ReadOnly(errReadOnly), false)
+	}
+	return classify("ready", &storage.CauseError{
+		Cause: "commits wait for a synchronous standby, but none is connected; start the standby or change synchronous_standby_names",
+		Err:   storage.ErrReadOnly,
+	}, false)
+}
+
+// reconnect replaces all connections, because new ones may reach a new primary. Running
+// transactions finish first. It acts at most once a second, so that a database that stays read-only
+// is not flooded with logins.
+func (s *Store) reconnect() {
+	if s.reconnected.Start(time.Second) {
+		s.pool.Reset()
+	}
+}
+
+// beforeClose runs when the pool discards a connection. If the connection failed, the others have
+// probably failed too. On a silent network, testing each of them would take seconds.
+func (s *Store) beforeClose(conn *pgx.Conn) {
+	if !conn.IsClosed() {
+		return
+	}
+	s.reconnect()
+	// pgx waits up to 15 s for the server to close the socket, and occupies a pool slot meanwhile.
+	socket := conn.PgConn().Conn()
+	time.AfterFunc(time.Second, func() { _ = socket.Close() })
+}
+
+// requireWritable makes pgx skip a read-only host and try the next one in the URL.
+func requireWritable(ctx context.Context, conn *pgconn.PgConn) error {
+	readOnly, err := queryText(ctx, conn, "SHOW transaction_read_only")
+	if readOnly == "on" {
+		return errReadOnly
+	}
+	return err
+}
+
+// reportsReadOnly reports whether the session was read-only after its last statement. It needs no
+// query, because PostgreSQL 14 and later send changes of these two settings to the client.
+func reportsReadOnly(conn *pgconn.PgConn) bool {
+	return conn.ParameterStatus("default_transaction_read_only") == "on" || conn.ParameterStatus("in_hot_standby") == "on"
+}
+
+// notReplicated is the key in a connection's CustomData that noteWarning sets.
+const notReplicated = "not replicated"
+
+// noteWarning records that a commit was cancelled while it waited for a synchronous standby.
+// PostgreSQL then reports success with a warning, although a failover could lose the transaction.
+// The warning has no SQLSTATE of its own, so it is identified by its source function in syncrep.c.
+func noteWarning(conn *pgconn.PgConn, n *pgconn.Notice) {
+	if n.Routine == "SyncRepWaitForLSN" {
+		conn.CustomData()[notReplicated] = true
+	}
+}
+
+// checkReplicated returns an error if noteWarning recorded a warning since the last call.
+func checkReplicated(conn *pgconn.PgConn) error {
+	if conn.CustomData()[notReplicated] == nil {
+		return nil
+	}
+	delete(conn.CustomData(), notReplicated)
+	return errNotReplicated
+}
