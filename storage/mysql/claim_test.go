@@ -54,9 +54,7 @@ const fromStart = "-9999999999, TIMESTAMP'1970-01-01 00:00:00'"
 // only the non-locking claim_poll statement scans past leased messages.
 func TestC12ClaimReadsFewRows(t *testing.T) {
 	d := newDatabase(t, false)
-	for i := range 4 {
-		queue(t, d.store, fmt.Sprint("queue ", i))
-	}
+	d.numberedQueues(t, 4)
 	d.fill(t, 1, 5000, readyShape)
 	d.fill(t, 2, 5000, delayedShape)
 	d.fill(t, 3, 5000, leasedShape)

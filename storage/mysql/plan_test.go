@@ -21,6 +21,14 @@ func series(n int) string {
 		digit, n)
 }
 
+// numberedQueues creates n queues and changes their ids to 1 through n.
+func (d *database) numberedQueues(t *testing.T, n int) {
+	t.Helper()
+	for i := range n {
+		d.exec(t, "UPDATE queue SET queue_id = ? WHERE queue_id = ?", i+1, queue(t, d.store, fmt.Sprint("queue ", i)).ID)
+	}
+}
+
 // fill inserts n live messages. columns holds comma-separated SQL expressions for the stage, state,
 // ready time, lease end, token and attempt count. The expressions can refer to the row number as
 // n.i.
@@ -46,12 +54,12 @@ func (d *database) fillFinished(t testing.TB, queueID, n int) {
 	for _, text := range []string{
 		`INSERT INTO completed (id, queue_id, finish_time, create_time, ready_time, token, priority, attempt, max_attempts, payload_bytes,
 			worker_id, reason_code, content_type, ordering_key, idempotency_key, payload)
-			SELECT 1000000 + %[1]d * 100000 + n.i, %[1]d, SYSDATE(6), SYSDATE(6), SYSDATE(6), UNHEX(LPAD(HEX(n.i), 32, '0')), 0, 1, 20, 4, 'w', '', '', '', '', 'load' FROM %[2]s`,
+			SELECT 1000000 + %[1]d %% 1000000000000 * 100000 + n.i, %[1]d, SYSDATE(6), SYSDATE(6), SYSDATE(6), UNHEX(LPAD(HEX(n.i), 32, '0')), 0, 1, 20, 4, 'w', '', '', '', '', 'load' FROM %[2]s`,
 		`INSERT INTO dead (id, queue_id, state, finish_time, create_time, ready_time, action, dead_reason, priority, attempt, max_attempts,
 			payload_bytes, wire_bytes, worker_id, reason_code, content_type, ordering_key, idempotency_key, payload)
-			SELECT 2000000 + %[1]d * 100000 + n.i, %[1]d, 4 + n.i %% 2, SYSDATE(6), SYSDATE(6), SYSDATE(6), 3, 1, 0, 1, 20, 4, 100, 'w', '', '', '', '', 'load' FROM %[2]s`,
+			SELECT 2000000 + %[1]d %% 1000000000000 * 100000 + n.i, %[1]d, 4 + n.i %% 2, SYSDATE(6), SYSDATE(6), SYSDATE(6), 3, 1, 0, 1, 20, 4, 100, 'w', '', '', '', '', 'load' FROM %[2]s`,
 		`INSERT INTO settlement (id, token, queue_id, settle_time, action, outcome, dead_reason)
-			SELECT 2000000 + %[1]d * 100000 + n.i, UNHEX(LPAD(HEX(n.i), 32, '0')), %[1]d, SYSDATE(6), 3, 1, 1 FROM %[2]s`,
+			SELECT 2000000 + %[1]d %% 1000000000000 * 100000 + n.i, UNHEX(LPAD(HEX(n.i), 32, '0')), %[1]d, SYSDATE(6), 3, 1, 1 FROM %[2]s`,
 		`INSERT INTO idempotency_key (queue_id, name, position, create_time, content_hash)
 			SELECT %[1]d, CONCAT('key ', n.i), 2 * n.i, SYSDATE(6), UNHEX(SHA2(n.i, 256)) FROM %[2]s`,
 		`INSERT INTO ordering_key (queue_id, name) SELECT %[1]d, CONCAT('key ', n.i) FROM %[2]s`,
@@ -121,9 +129,7 @@ func TestC12PlansOfAllStatements(t *testing.T) {
 	if !strings.Contains(d.store.Capabilities().Version, "MariaDB") {
 		t.Skip("this test parses MariaDB's EXPLAIN output")
 	}
-	for i := range 3 {
-		queue(t, d.store, fmt.Sprint("queue ", i))
-	}
+	d.numberedQueues(t, 3)
 	shapes := []struct {
 		name string
 		full bool

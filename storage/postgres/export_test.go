@@ -8,6 +8,17 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
+// RenumberQueue gives a new queue the next id in the series 1, 2, 3. Query costs depend on the order
+// of queues in an index, so random ids would make measurements vary between runs.
+func (s *Store) RenumberQueue(ctx context.Context, name string) (storage.Queue, error) {
+	const sql = `UPDATE queuebox.queue SET queue_id = (SELECT coalesce(max(queue_id), 0) + 1 FROM queuebox.queue WHERE queue_id < 100000)
+		WHERE name = $1::text`
+	if err := s.write(ctx, "renumber queue", step{sql: s.sql.queueLock}, step{sql: s.schema.Rewrite(sql), args: []any{name}}); err != nil {
+		return storage.Queue{}, err
+	}
+	return s.GetQueue(ctx, name)
+}
+
 // SessionSettings is the statement that configures the store's sessions.
 const SessionSettings = sessionSettings
 

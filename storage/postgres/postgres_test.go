@@ -272,6 +272,10 @@ func queue(t testing.TB, s storage.Store, name string) storage.Queue {
 	t.Helper()
 	q, err := s.CreateQueue(t.Context(), name, settings(), 0)
 	require.NoError(t, err)
+	if s, ok := s.(*postgres.Store); ok {
+		q, err = s.RenumberQueue(t.Context(), name)
+		require.NoError(t, err)
+	}
 	return q
 }
 

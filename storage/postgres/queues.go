@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 func us(d int64) time.Duration { return time.Duration(d) * time.Microsecond }
@@ -60,7 +61,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 	err := s.write(
 		ctx, "create queue",
 		step{sql: s.sql.queueLock},
-		step{sql: s.sql.queueCreate, args: args, scan: oneQueue(&created, &isCreated)},
+		step{sql: s.sql.queueCreate, args: append(args, core.NewQueueID()), scan: oneQueue(&created, &isCreated)},
 		step{sql: s.sql.limitSet, args: []any{name}},
 		step{sql: s.sql.queueGet, args: []any{name}, scan: oneQueue(&old, &existed)},
 	)

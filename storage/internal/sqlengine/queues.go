@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
@@ -104,7 +105,8 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 				return rollback, storage.ErrQueueLimit
 			}
 		}
-		_, err = c.exec(ctx, qQueueInsert, append(args(arg("name", s.engine.Values.Name(name))), settingsArgs(settings)...)...)
+		id := arg("queue_id", core.NewQueueID())
+		_, err = c.exec(ctx, qQueueInsert, append(settingsArgs(settings), id, arg("name", s.engine.Values.Name(name)))...)
 		if s.runner.Duplicate(err) {
 			return rollback, storage.ErrQueueExists
 		}

@@ -15,7 +15,7 @@
 
 -- +goose Up
 CREATE TABLE queuebox.queue (
-    queue_id                bigint IDENTITY NOT NULL,
+    queue_id                bigint NOT NULL,
     name                    varbinary(255) NOT NULL,
     version                 bigint NOT NULL CONSTRAINT queue_version_one DEFAULT 1,
     create_time             datetime2(6) NOT NULL,

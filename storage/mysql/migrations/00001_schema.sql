@@ -7,7 +7,7 @@
 
 -- +goose Up
 CREATE TABLE IF NOT EXISTS queue (
-    queue_id                BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
+    queue_id                BIGINT NOT NULL PRIMARY KEY,
     name                    VARCHAR(255) COLLATE {{bytes}} NOT NULL,
     version                 BIGINT NOT NULL DEFAULT 1,
     create_time             DATETIME(6) NOT NULL,

@@ -5,7 +5,7 @@
 
 -- Queues and their settings. Durations are in microseconds.
 CREATE TABLE queuebox.queue (
-    queue_id                bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    queue_id                bigint PRIMARY KEY,
     name                    text COLLATE "C" NOT NULL,
     version                 bigint NOT NULL DEFAULT 1,
     create_time             timestamptz NOT NULL,

@@ -4,7 +4,7 @@
 
 -- +goose Up
 CREATE TABLE queue (
-    queue_id               INTEGER PRIMARY KEY AUTOINCREMENT,
+    queue_id               INTEGER PRIMARY KEY,
     name                   TEXT    NOT NULL UNIQUE,
     create_time            INTEGER NOT NULL,
     version                INTEGER NOT NULL,

@@ -1,11 +1,11 @@
 -- Creates a queue at version 1, rounding durations up to milliseconds. The caller has checked that
 -- the name is unused.
-INSERT INTO queue (name, create_time, version,
+INSERT INTO queue (queue_id, name, create_time, version,
   paused, default_lease, min_lease, max_lease,
   max_attempts, retry_min, retry_max, retry_multiplier,
   retry_jitter, max_in_flight, max_claims_per_second, ordering_mode,
   completed_retention, dead_retention, max_messages)
-VALUES (:name, {{now}}, 1,
+VALUES (:queue_id, :name, {{now}}, 1,
   :paused, (:default_lease_us + 999) / 1000, (:min_lease_us + 999) / 1000, (:max_lease_us + 999) / 1000,
   :max_attempts, (:retry_min_us + 999) / 1000, (:retry_max_us + 999) / 1000, :retry_multiplier,
   :retry_jitter, :max_in_flight, :max_claims_per_second, :ordering_mode,
