@@ -65,10 +65,10 @@ type FinishedMark struct {
 
 // TransactionSQLParams identifies the queue to generate statements for.
 type TransactionSQLParams struct {
-	QueueID int64
-	// The enqueue statement uses QueueName to compute [NewMessage.WireBytes] and rejects payloads
-	// larger than MaxPayloadBytes.
-	QueueName       string
+	// QueueName is looked up each time a statement runs, so saved statements stay valid if the queue
+	// is re-created (I2).
+	QueueName string
+	// MaxPayloadBytes is the largest payload that the statements accept.
 	MaxPayloadBytes int64
 }
 

@@ -32,6 +32,8 @@ var (
 	ErrQueueNotFound = errors.New("storage: queue not found")
 	// ErrQueueExists is returned by CreateQueue if the name is taken.
 	ErrQueueExists = errors.New("storage: queue exists")
+	// ErrQueueNotEmpty is returned by DeleteQueue if the queue still has messages.
+	ErrQueueNotEmpty = errors.New("storage: queue not empty")
 	// ErrQueueLimit is returned by CreateQueue if the maximum number of queues already exists.
 	ErrQueueLimit = errors.New("storage: queue limit reached")
 	// ErrVersionMismatch is returned by UpdateQueue if the given version is not current.

@@ -287,6 +287,9 @@ const (
 	// ItemLocked means that the row was locked and was skipped because [LockWait] is set. Retry the
 	// item with a zero LockWait.
 	ItemLocked
+	// ItemQueueNotFound means that the queue of a follow-up does not exist. The item was not applied
+	// and the claim is still held (I2).
+	ItemQueueNotFound
 )
 
 // LostCause is the reason that a claim was lost (S8).

@@ -46,11 +46,12 @@ type Lifecycle interface {
 type Messages interface {
 	// Enqueue MUST insert all messages or none (E9), assigning increasing positions in request
 	// order. If any item reports [EnqueueKeyReused], nothing was inserted. The caller MUST validate
-	// names, sizes and ranges first.
+	// names, sizes and ranges first. Enqueue returns [ErrQueueNotFound] if a queue does not exist.
 	Enqueue(ctx context.Context, p EnqueueParams) (EnqueueResult, error)
 
 	// Claim leases ready messages from one queue. It serves the requests in p.Calls in order,
-	// giving each up to its Max messages. A paused queue yields no messages.
+	// giving each up to its Max messages. A paused queue yields no messages. It returns
+	// [ErrQueueNotFound] if the queue does not exist.
 	//
 	// Claim MUST NOT wait for messages or locked rows, lease more rows than it returns (C19), write
 	// if nothing is ready (C11), or change anything if it fails (C10).
@@ -96,8 +97,8 @@ type Messages interface {
 
 // Queues stores queues and their settings.
 type Queues interface {
-	// CreateQueue creates a queue. It returns [ErrQueueExists] if the name is taken, and
-	// [ErrQueueLimit] if maxQueues is positive and that many queues already exist.
+	// CreateQueue creates a queue with a random id (I1). It returns [ErrQueueExists] if the name is
+	// taken, and [ErrQueueLimit] if maxQueues is positive and that many queues already exist.
 	CreateQueue(ctx context.Context, name string, s QueueSettings, maxQueues int) (Queue, error)
 
 	// GetQueue returns the named queue or [ErrQueueNotFound]. Names MUST compare bytewise (E11).
@@ -116,6 +117,14 @@ type Queues interface {
 	// SetPaused pauses or resumes a queue, incrementing the version only if the setting changes. It
 	// returns [ErrQueueNotFound] for an unknown queue.
 	SetPaused(ctx context.Context, name string, paused bool) (Queue, error)
+
+	// DeleteQueue deletes a queue and returns it, or returns [ErrQueueNotFound]. The name is free at
+	// once. [Maintenance.ClearDeleted] removes the queue's rows later.
+	//
+	// Unless force is set, it returns [ErrQueueNotEmpty] if the queue has a message that is
+	// unfinished, dead or not yet ingested. It MUST first wait for transactions that are adding
+	// messages to the queue (I3). It returns [ErrLocked] if that wait times out.
+	DeleteQueue(ctx context.Context, name string, force bool) (Queue, error)
 }
 
 // Inspector reads messages and statistics without modifying them.
@@ -190,6 +199,11 @@ type Maintenance interface {
 	// retention period has elapsed since they finished. It MUST NOT delete unfinished messages
 	// (D6).
 	Retain(ctx context.Context, p RetainParams) (RetainResult, error)
+
+	// ClearDeleted removes up to limit rows per table that belong to deleted queues. It reports
+	// whether more work may remain. Unlike the other jobs, it may wait for a locked row until the
+	// lock timeout. It may leave rows that Finish, SweepKeys or Maintain will remove.
+	ClearDeleted(ctx context.Context, limit int) (more bool, err error)
 
 	// Maintain performs backend-specific housekeeping, such as deleting old claim replay records.
 	// It continues until no work remains or ctx ends. The server calls it about once a minute.

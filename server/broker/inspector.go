@@ -151,7 +151,7 @@ func (in *Inspector) TransactionSQL(ctx context.Context, c Caller, queue string)
 		return res, "", err
 	}
 	dialect = in.cfg.Store.Capabilities().Name
-	res, err = in.cfg.Store.TransactionSQL(storage.TransactionSQLParams{QueueID: q.ID, QueueName: q.Name, MaxPayloadBytes: in.cfg.MaxPayloadBytes})
+	res, err = in.cfg.Store.TransactionSQL(storage.TransactionSQLParams{QueueName: q.Name, MaxPayloadBytes: in.cfg.MaxPayloadBytes})
 	if errors.Is(err, storage.ErrNotSupported) {
 		err = errorf(ReasonUnimplemented, "the %s backend does not support client transactions; enqueue and settle through the API", dialect)
 	}

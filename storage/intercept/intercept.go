@@ -118,6 +118,14 @@ func (s *store) GetQueue(ctx context.Context, name string) (storage.Queue, error
 	return forward(ctx, s, "GetQueue", func() (storage.Queue, error) { return s.next.GetQueue(ctx, name) })
 }
 
+func (s *store) DeleteQueue(ctx context.Context, name string, force bool) (storage.Queue, error) {
+	return forward(ctx, s, "DeleteQueue", func() (storage.Queue, error) { return s.next.DeleteQueue(ctx, name, force) })
+}
+
+func (s *store) ClearDeleted(ctx context.Context, limit int) (bool, error) {
+	return forward(ctx, s, "ClearDeleted", func() (bool, error) { return s.next.ClearDeleted(ctx, limit) })
+}
+
 func (s *store) GetQueueByID(ctx context.Context, id int64) (storage.Queue, error) {
 	return forward(ctx, s, "GetQueueByID", func() (storage.Queue, error) { return s.next.GetQueueByID(ctx, id) })
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
@@ -48,10 +49,18 @@ func (e *lockError) Error() string {
 type claimSemaphores struct {
 	schema  sqlfile.Schema
 	byQueue sync.Map // queue id (int64) -> chan struct{}
+	created atomic.Int64
 }
 
+// maxSemaphores limits the memory that the semaphores of deleted queues can use. Discarding a
+// semaphore that is in use is safe: one more session may then wait for the database lock.
+const maxSemaphores = 100_000
+
 func (g *claimSemaphores) of(queueID int64) chan struct{} {
-	gate, _ := g.byQueue.LoadOrStore(queueID, make(chan struct{}, 1))
+	gate, loaded := g.byQueue.LoadOrStore(queueID, make(chan struct{}, 1))
+	if !loaded && g.created.Add(1)%maxSemaphores == 0 {
+		g.byQueue.Clear()
+	}
 	return gate.(chan struct{}) //nolint:forcetypeassert // The map holds only channels.
 }
 

@@ -7,12 +7,21 @@ import (
 	"slices"
 	"time"
 
+	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
+
+// nullViolation is the number of the server error "Cannot insert the value NULL into column".
+const nullViolation = 515
 
 // insert implements sqlengine.Engine.Insert. It sends the rows as one JSON list and the
 // concatenated payloads as a separate binary parameter.
 func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, rows []sqlengine.MessageRow) (ids []int64, err error) {
+	defer func() {
+		if errorNumber(err) == nullViolation {
+			ids, err = nil, storage.ErrQueueNotFound
+		}
+	}()
 	v := values{}
 	list := make([][]any, len(rows))
 	payloads := []byte{}

@@ -17,16 +17,16 @@ import (
 var procedures = map[string]struct{ parameters, locks string }{
 	"decode_claim": {parameters: "message_id claim_token queue_id position token"},
 	"mark_settlement": {
-		parameters: "queue_id action max_result message_id claim_token delay_ms reason_code error result",
-		locks:      "message UPDLOCK ROWLOCK READCOMMITTEDLOCK, queue READCOMMITTEDLOCK, marked, message ROWLOCK",
+		parameters: "queue action max_result message_id claim_token delay_ms reason_code error result",
+		locks:      "queue_guard READCOMMITTEDLOCK, message UPDLOCK ROWLOCK READCOMMITTEDLOCK, queue READCOMMITTEDLOCK, marked, message ROWLOCK",
 	},
 	"read_outcome": {
-		parameters: "queue_id message_id claim_token",
-		locks:      "message READCOMMITTEDLOCK, settlement READCOMMITTEDLOCK, completed READCOMMITTEDLOCK, dead READCOMMITTEDLOCK",
+		parameters: "queue message_id claim_token",
+		locks:      "queue_guard READCOMMITTEDLOCK, message READCOMMITTEDLOCK, settlement READCOMMITTEDLOCK, completed READCOMMITTEDLOCK, dead READCOMMITTEDLOCK",
 	},
 	"enqueue_message": {
-		parameters: "queue_id overhead max_payload payload content_type attributes idempotency_key ordering_key priority delay_ms available_time max_attempts expire_time",
-		locks:      "queue READCOMMITTEDLOCK, incoming",
+		parameters: "queue overhead max_payload payload content_type attributes idempotency_key ordering_key priority delay_ms available_time max_attempts expire_time",
+		locks:      "queue_guard READCOMMITTEDLOCK, queue_guard REPEATABLEREAD ROWLOCK INDEX(QUEUE_GUARD_NAME), incoming",
 	},
 }
 

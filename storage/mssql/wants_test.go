@@ -133,6 +133,22 @@ var wants = map[string]want{
 	"queue_update":      {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages", result: change},
 	"queue_pause":       {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused", result: change},
 
+	// DeleteQueue (I3) and the removal of a deleted queue's rows.
+	"tombstone_add":    {kinds: "INSERT SELECT", locks: "deleted_queue", params: "queue_id", result: change},
+	"tombstone_delete": {kinds: "DELETE SELECT", locks: "deleted_queue", params: "queue_id", result: change},
+	"queue_delete":     {kinds: "DELETE SELECT", locks: "queue", params: "queue_id", result: change},
+	"guard_add":        {kinds: "INSERT SELECT", locks: "queue_guard", params: "name queue_id", result: change},
+	"guard_delete":     {kinds: "DELETE SELECT", locks: "queue_guard", params: "name", result: change},
+	"tombstone_list":   {kinds: "SELECT", locks: "deleted_queue", params: "limit", result: rows},
+	"ids_incoming":     {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit queue_id", result: rows},
+	"queue_in_use":     {kinds: "SELECT", locks: "message HOLDLOCK, message HOLDLOCK, message HOLDLOCK, dead HOLDLOCK", params: "queue_id", result: rows},
+	"clear_dead":       {kinds: "DELETE SELECT", locks: "dead ROWLOCK", params: "limit queue_id", result: change},
+	"clear_completed":  {kinds: "DELETE SELECT", locks: "completed ROWLOCK", params: "limit queue_id", result: change},
+	"clear_history":    {kinds: "DELETE SELECT", locks: "settlement ROWLOCK", params: "limit queue_id", result: change},
+	"clear_keys":       {kinds: "DELETE SELECT", locks: "idempotency_key ROWLOCK", params: "limit queue_id", result: change},
+	"clear_slots":      {kinds: "DELETE SELECT", locks: "claim_slot ROWLOCK", params: "limit queue_id", result: change},
+	"clear_limit":      {kinds: "DELETE SELECT", locks: "claim_limit", params: "queue_id", result: change},
+
 	// GetMessage and ListMessages return committed data. The statements that only choose which ids
 	// to scan use NOLOCK.
 	"message_live":         {kinds: snapshotRead, locks: "databases, ordering_key NOLOCK, message", params: "id queue_id payload", result: rows},
@@ -199,7 +215,7 @@ var wants = map[string]want{
 	"sweep_by_id": {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list now", result: rows},
 
 	"message_insert": {
-		kinds: "INSERT", locks: "message", params: "list payloads", result: rows,
+		kinds: "INSERT", locks: "queue_guard REPEATABLEREAD ROWLOCK, message", params: "list payloads", result: rows,
 		exemptions: map[string]string{
 			"go":    "this package's insert function runs it",
 			"alike": "MySQL binds each row's values as separate parameters",

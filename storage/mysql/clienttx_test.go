@@ -27,7 +27,7 @@ var clientGrants = []string{
 // clientStatement returns the named client transaction statement for a queue.
 func clientStatement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
 	t.Helper()
-	got, err := s.TransactionSQL(storage.TransactionSQLParams{QueueID: q.ID, QueueName: q.Name, MaxPayloadBytes: 1 << 20})
+	got, err := s.TransactionSQL(storage.TransactionSQLParams{QueueName: q.Name, MaxPayloadBytes: 1 << 20})
 	require.NoError(t, err)
 	for _, st := range got.Statements {
 		if st.Name == name {

@@ -6,8 +6,12 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
+
+// nullViolation is the number of the server error ER_BAD_NULL_ERROR.
+const nullViolation = 1048
 
 // insert inserts all rows in one statement by repeating its VALUES tuple, and returns their ids.
 // InnoDB reports only the first id. The others are consecutive in every innodb_autoinc_lock_mode,
@@ -20,6 +24,9 @@ func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, ro
 	}
 	at += len(before)
 	list := st.Text[at:]
+	// The first value is a subquery that locks the queue. Only a queue's first row needs it.
+	_, otherValues, _ := strings.Cut(list, ",")
+	locked := make(map[int64]bool, 1)
 	var (
 		b    strings.Builder
 		args []any
@@ -29,10 +36,19 @@ func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, ro
 		if i > 0 {
 			b.WriteByte(',')
 		}
-		b.WriteString(list)
+		if id := rows[i].QueueID; locked[id] {
+			b.WriteString("(?,")
+			b.WriteString(otherValues)
+		} else {
+			locked[id] = true
+			b.WriteString(list)
+		}
 		args = append(args, st.Bind(rowArgs(&rows[i]))...)
 	}
 	res, err := q.ExecContext(ctx, b.String(), args...)
+	if errorNumber(err) == nullViolation {
+		return nil, storage.ErrQueueNotFound
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -66,7 +66,7 @@ func resultOf(err error) string {
 		return resultUnknown
 	case errors.Is(err, storage.ErrUnavailable):
 		return resultUnavailable
-	case errors.Is(err, storage.ErrQueueNotFound), errors.Is(err, storage.ErrQueueExists),
+	case errors.Is(err, storage.ErrQueueNotFound), errors.Is(err, storage.ErrQueueExists), errors.Is(err, storage.ErrQueueNotEmpty),
 		errors.Is(err, storage.ErrQueueLimit), errors.Is(err, storage.ErrVersionMismatch),
 		errors.Is(err, storage.ErrMessageNotFound), errors.Is(err, storage.ErrNotSupported):
 		return resultRefused

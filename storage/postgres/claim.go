@@ -64,6 +64,8 @@ type claimRows struct {
 	due    int64 // number of delayed messages that became ready
 	open   bool  // the queue is not paused
 	next   time.Time
+	// missing is set if the queue does not exist.
+	missing bool
 	// rows holds the claimed messages in claim order. owners[i] identifies the claim call that
 	// receives rows[i].
 	rows   []storage.Claimed
@@ -302,6 +304,10 @@ func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo 
 	if err := s.write(ctx, "claim", append(steps, b.step(p, s.sql.claim, &out))...); err != nil {
 		return claimRows{}, known, err
 	}
+	if out.missing {
+		s.forgetQueue(p.QueueID)
+		return claimRows{}, nil, fmt.Errorf("postgres: claim: %w", storage.ErrQueueNotFound)
+	}
 	out.sort()
 	return out, known, nil
 }
@@ -427,7 +433,7 @@ func (c *claimRows) scan(b *claimRequest, p storage.ClaimParams, r pgx.Rows) err
 	row := rawRow(r)
 	if c.rows == nil {
 		c.now, c.next, c.open, c.limited = row.time(0), row.time(5), row.bool(1), row.bool(2)
-		c.picked, c.due = row.int(3), row.int(4)
+		c.picked, c.due, c.missing = row.int(3), row.int(4), row.null(1)
 	}
 	if row.null(6) {
 		return row.err

@@ -98,7 +98,7 @@ func (s *clientSession) Kill() { _ = s.conn.PgConn().Conn().Close() }
 // statement returns the named client transaction statement for a queue.
 func statement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
 	t.Helper()
-	got, err := s.TransactionSQL(storage.TransactionSQLParams{QueueID: q.ID, QueueName: q.Name, MaxPayloadBytes: 1 << 20})
+	got, err := s.TransactionSQL(storage.TransactionSQLParams{QueueName: q.Name, MaxPayloadBytes: 1 << 20})
 	require.NoError(t, err)
 	for _, st := range got.Statements {
 		if st.Name == name {
@@ -221,7 +221,7 @@ func TestE12Plans(t *testing.T) {
 const clientGrants = `
 GRANT USAGE ON SCHEMA queuebox TO %;
 GRANT INSERT ON queuebox.incoming, queuebox.marked TO %;
-GRANT SELECT (queue_id, retry_min_us, retry_max_us, retry_multiplier, retry_jitter) ON queuebox.queue TO %;
+GRANT SELECT (queue_id, name, retry_min_us, retry_max_us, retry_multiplier, retry_jitter) ON queuebox.queue TO %;
 GRANT SELECT (queue_id, position, state, token, lease_end, attempt, max_attempts, expire_time, cancel_requested,
     outcome, mark_dead_reason, settle_time, mark_delay_us) ON queuebox.message TO %;
 GRANT UPDATE (state, lease_end, outcome, mark_action, mark_dead_reason, settle_time, mark_delay_us, mark_error,
@@ -349,7 +349,7 @@ func TestE12GuideMatchesCode(t *testing.T) {
 	page := string(raw)
 	require.Contains(t, page, "```sql"+strings.ReplaceAll(clientGrants, "%", "worker")+"\n```")
 	d := newDatabase(t, false)
-	got, err := d.store.TransactionSQL(storage.TransactionSQLParams{QueueID: 1, QueueName: "q", MaxPayloadBytes: 1})
+	got, err := d.store.TransactionSQL(storage.TransactionSQLParams{QueueName: "q", MaxPayloadBytes: 1})
 	require.NoError(t, err)
 	for _, s := range got.Statements {
 		names := make([]string, len(s.Parameters))

@@ -158,7 +158,7 @@ func scanInserted(into *[]inserted) func(pgx.Rows) error {
 	})
 }
 
-// Enqueue implements storage.Messages. It normally runs one statement. If any message has an
+// Enqueue implements storage.Messages. It normally takes one round trip. If any message has an
 // ordering or idempotency key, the whole batch takes a slower path, because the batch must be
 // atomic (E9).
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
@@ -190,7 +190,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	default:
 		insert.args = c.sparseArgs()
 	}
-	if err := s.write(ctx, "enqueue", append(steps, insert)...); err != nil {
+	if err := s.write(ctx, "enqueue", append(steps, s.blockQueueDeletion(c.queueID), insert)...); err != nil {
 		return storage.EnqueueResult{}, mapMissingQueue("enqueue", err)
 	}
 	// RETURNING has no guaranteed order, but positions increase in message order.

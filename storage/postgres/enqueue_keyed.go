@@ -180,7 +180,7 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, rese
 		which, behind := ordering.indexes(insert)
 		put.sql, put.args = s.sql.enqueueOrdered, append(c.sparseArgs(), which, omitZeros(behind), at, named)
 	}
-	return append(steps, put)
+	return append(steps, s.blockQueueDeletion(c.queueID), put)
 }
 
 // keyedPlan classifies each message of a batch as new, a duplicate, or a reuse of an idempotency

@@ -30,6 +30,7 @@ type statements struct {
 	enqueue, enqueueOne, enqueueKeys, enqueueKeysLock, enqueueKeysRead, enqueueKeysReassign string
 	enqueueKeyed, findLocked                                                                string
 	queueLock, queueCreate, queueGet, queueGetByID, queueList, queueUpdate                  string
+	enqueueLock, queueDeleteLock, queueDelete, queueClear, tombstoneList, tombstoneDelete   string
 	queuePause, blocked, messageGet, messageList, notify, now, ready, durability            string
 	// Counts, limits, maintenance and follow-ups.
 	countLive, countFinished                                 string
@@ -75,6 +76,8 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"key_scan": &s.keyScan, "try_lock_keys_by_id": &s.tryLockKeysByID, "remove_keys": &s.removeKeys,
 		"queue_lock": &s.queueLock, "queue_create": &s.queueCreate, "queue_get": &s.queueGet,
 		"queue_get_by_id": &s.queueGetByID, "queue_list": &s.queueList, "queue_update": &s.queueUpdate,
+		"enqueue_lock": &s.enqueueLock, "queue_delete_lock": &s.queueDeleteLock, "queue_delete": &s.queueDelete,
+		"queue_clear": &s.queueClear, "tombstone_list": &s.tombstoneList, "tombstone_delete": &s.tombstoneDelete,
 		"queue_pause": &s.queuePause, "blocked": &s.blocked,
 		"message_get": &s.messageGet, "message_list": &s.messageList,
 		"notify": &s.notify, "now": &s.now, "ready": &s.ready, "durability": &s.durability,

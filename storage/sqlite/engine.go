@@ -20,6 +20,7 @@ type shared interface {
 	storage.Operator
 	Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error)
 	SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error)
+	ClearDeleted(ctx context.Context, limit int) (bool, error)
 	Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error)
 	Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error)
 }
@@ -40,6 +41,8 @@ func newShared(r sqlengine.Runner, cfg Config) *sqlengine.Store {
 // aliases maps each sqlengine statement that has no SQL file of its own to an equivalent file. On
 // other engines, most of these pairs differ only in row locking, which SQLite does not have.
 var aliases = map[string]query{
+	"guard_add":            "queue_create_lock",
+	"guard_delete":         "queue_create_lock",
 	"idempotency_reassign": "idempotency_add",
 	"idempotency_try_lock": "idempotency_lock",
 	"key_try_lock":         "key_lock",

@@ -2,6 +2,7 @@ package sqlite
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -10,8 +11,8 @@ import (
 )
 
 // completeWith atomically completes a message and enqueues its follow-ups (S10). It returns the
-// queues that received a follow-up. If a follow-up reuses an idempotency key with different content
-// (E3), a savepoint undoes this completion without affecting the rest of the batch.
+// queues that received a follow-up. If a follow-up is rejected, a savepoint undoes this completion
+// without affecting the rest of the batch.
 func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, []int64, error) {
 	encoded := column.EncodeAll(it.FollowUps)
 	if err := c.control(txCtx, "SAVEPOINT completion"); err != nil {
@@ -27,11 +28,14 @@ func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys k
 	}
 	var queues []int64
 	if res.Status == storage.ItemApplied {
-		if queues, err = c.followUp(ctx, txCtx, it, encoded, &res); err != nil {
+		queues, err = c.followUp(ctx, txCtx, it, encoded, &res)
+		if errors.Is(err, storage.ErrQueueNotFound) {
+			res = storage.Settled{Status: storage.ItemQueueNotFound}
+		} else if err != nil {
 			return storage.Settled{}, nil, err
 		}
 	}
-	if res.Status == storage.ItemKeyReused {
+	if res.Status == storage.ItemKeyReused || res.Status == storage.ItemQueueNotFound {
 		if err := c.control(txCtx, "ROLLBACK TO completion"); err != nil {
 			return storage.Settled{}, nil, err
 		}

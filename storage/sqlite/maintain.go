@@ -14,6 +14,7 @@ const maintainBatch = 500
 // Maintain implements [storage.Maintenance]. It deletes claim replay records that are over an hour
 // old, oldest first, and skips those that still have a held claim.
 func (s *Store) Maintain(ctx context.Context) error {
+	s.busy.Clear() // forgets deleted queues; the next claim adds a busy queue again
 	type call struct {
 		id      int64
 		queueID int64

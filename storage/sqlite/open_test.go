@@ -193,7 +193,7 @@ func TestE12_IngestDoesNotSplitOnLockedFile(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	q, err := s.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
-	client, err := s.TransactionSQL(storage.TransactionSQLParams{QueueID: q.ID, QueueName: q.Name, MaxPayloadBytes: 1})
+	client, err := s.TransactionSQL(storage.TransactionSQLParams{QueueName: q.Name, MaxPayloadBytes: 1})
 	require.NoError(t, err)
 	enqueue := client.Statements[slices.IndexFunc(client.Statements, func(s storage.TransactionStatement) bool {
 		return s.Name == storage.TransactionEnqueue

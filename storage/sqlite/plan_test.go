@@ -131,7 +131,7 @@ var plans = map[query]string{
 // the queue table because each queue has its own retention period.
 var mayScan = map[query]string{
 	"queue_count": "queue", qSchemaVersion: "goose_db_version", "ids_marked": "marked",
-	qRetainSearch: "q",
+	qRetainSearch: "q", "ids_incoming": "i", "tombstone_list": "t",
 }
 
 // The scans pattern matches a full scan in a query plan. The sorts list names the statements that

@@ -68,7 +68,7 @@ const clientTxPayload = 1 << 20
 // sqlOf returns the named client transaction statement for the test queue.
 func (e *env) sqlOf(t require.TestingT, name string) string {
 	got, err := e.store.TransactionSQL(storage.TransactionSQLParams{
-		QueueID: e.queue.ID, QueueName: e.queue.Name, MaxPayloadBytes: clientTxPayload,
+		QueueName: e.queue.Name, MaxPayloadBytes: clientTxPayload,
 	})
 	require.NoError(t, err)
 	for _, s := range got.Statements {
@@ -217,7 +217,7 @@ func (e *env) readOutcome(t *testing.T, c storage.Claimed) []string {
 }
 
 func clientTxPlaceholders(t *testing.T, e *env) {
-	got, err := e.store.TransactionSQL(storage.TransactionSQLParams{QueueID: e.queue.ID, QueueName: e.queue.Name, MaxPayloadBytes: 1})
+	got, err := e.store.TransactionSQL(storage.TransactionSQLParams{QueueName: e.queue.Name, MaxPayloadBytes: 1})
 	require.NoError(t, err)
 	require.Equal(t, storage.TransactionContract, got.Version)
 	names := make([]string, 0, len(got.Statements))

@@ -165,7 +165,7 @@ func clientTxLimits(t *testing.T, e *env) {
 			require.True(t, e.in.ClientTx.Refused(err), "%s: %v", attributes, err)
 			require.NoError(t, s.Rollback())
 		}
-		gone, err := e.store.TransactionSQL(storage.TransactionSQLParams{QueueID: 1 << 30, QueueName: "gone", MaxPayloadBytes: 10})
+		gone, err := e.store.TransactionSQL(storage.TransactionSQLParams{QueueName: "gone", MaxPayloadBytes: 10})
 		require.NoError(t, err)
 		s := e.begin(t, e.anyLevel())
 		_, err = s.Query(gone.Statements[0].SQL, []byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil)

@@ -378,8 +378,7 @@ func followUpNoQueue(t *testing.T, e *env) {
 			{QueueID: 1 << 30, WireBytes: 100, OrderingKey: "a"},
 			{QueueID: 1 << 30, WireBytes: 100, IdempotencyKey: "k"},
 		} {
-			_, err := e.store.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{completionOf(c, e.message(), m)}})
-			require.ErrorIs(t, err, storage.ErrQueueNotFound)
+			require.Equal(t, storage.ItemQueueNotFound, e.settle(t, completionOf(c, e.message(), m))[0].Status)
 		}
 	})
 	e.complete(t, c)

@@ -149,6 +149,9 @@ func suite() []section {
 		{stageClientTx, "transactions", []group{
 			{name: "client_tx", tests: clientTxTests(), needs: capClientTx},
 		}},
+		{stageClientTx, "queue_deletion", []group{
+			{name: "delete_queue", tests: deleteQueueTests(), needs: capClientTx},
+		}},
 	}
 }
 

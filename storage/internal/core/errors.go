@@ -48,7 +48,7 @@ func IsClassified(err error) bool {
 	return slices.ContainsFunc([]error{
 		storage.ErrUnavailable, storage.ErrOutcomeUnknown, storage.ErrQueueNotFound, storage.ErrQueueExists,
 		storage.ErrQueueLimit, storage.ErrVersionMismatch, storage.ErrMessageNotFound, storage.ErrSchema,
-		storage.ErrUnsafeDurability, storage.ErrNotSupported, storage.ErrRefused,
+		storage.ErrUnsafeDurability, storage.ErrNotSupported, storage.ErrRefused, storage.ErrQueueNotEmpty,
 	}, func(sentinel error) bool { return errors.Is(err, sentinel) })
 }
 

@@ -1,7 +1,9 @@
 package core
 
 import (
+	"cmp"
 	"math/rand/v2"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
 )
@@ -10,4 +12,37 @@ import (
 // values after a restore or failover.
 func NewQueueID() int64 {
 	return 1 + rand.Int64N(storage.MaxQueueID) //nolint:gosec // An id is not a secret.
+}
+
+const (
+	// TombstonePage is the number of deleted queues that one ClearDeleted call visits.
+	TombstonePage = 100
+	// tombstoneTTL is the minimum time for which a deleted queue's id is kept. A settlement or
+	// redrive that overlaps the deletion can still write rows, and a later call must remove them.
+	tombstoneTTL = 2 * time.Minute
+)
+
+// Tombstone is a row of the deleted_queue table.
+type Tombstone struct {
+	QueueID int64
+	// Now is the database time at which the row was read.
+	DeleteTime, Now time.Time
+}
+
+// ClearDeleted implements [storage.Maintenance]. The clearRows function removes one batch of a
+// queue's rows and reports whether it found any. The drop function removes the tombstone. An error
+// in one queue does not stop the others.
+func ClearDeleted(page []Tombstone, clearRows func(id int64) (bool, error), drop func(id int64) error) (more bool, firstErr error) {
+	for _, t := range page {
+		found, err := clearRows(t.QueueID)
+		switch {
+		case err != nil:
+		case found:
+			return true, firstErr
+		case t.Now.Sub(t.DeleteTime) >= tombstoneTTL:
+			more, err = true, drop(t.QueueID)
+		}
+		firstErr = cmp.Or(firstErr, err)
+	}
+	return more, firstErr
 }

@@ -2,6 +2,7 @@ package core
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -183,6 +184,11 @@ type settlements struct{}
 func (settlements) try(ctx context.Context, d ClaimDriver, items []storage.Settlement, mode LockMode) (result[storage.Settled], error) {
 	if len(items[0].FollowUps) > 0 {
 		res, err := d.TryComplete(ctx, &items[0], mode)
+		if errors.Is(err, storage.ErrQueueNotFound) {
+			// Fail only this item, because others in the call may have committed.
+			res = storage.SettleResult{Items: []storage.Settled{{Status: storage.ItemQueueNotFound}}}
+			res.Now, err = d.Now(ctx)
+		}
 		return result[storage.Settled](res), err
 	}
 	res, err := d.TrySettle(ctx, items, mode)

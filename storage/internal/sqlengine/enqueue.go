@@ -61,7 +61,9 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 				if err := b.plan(ctx); err != nil {
 					return rollback, err
 				}
-				if !b.Reused {
+				if b.Reused {
+					_, err = b.readMaxAttempts(ctx) // the key may belong to a deleted queue
+				} else {
 					err = b.insertNew(ctx, keys.byName)
 				}
 				res = storage.EnqueueResult{Items: b.Items, Now: b.now}
@@ -122,15 +124,10 @@ func (c *session) newBatch(messages []storage.NewMessage) *batch {
 }
 
 // insertNew inserts the new messages and their idempotency keys. The keys argument maps ordering
-// keys to their ids. If there are no new messages, insertNew only reads the clock.
+// keys to their ids. If there are no new messages, insertNew only reads the clock and the queues.
 func (b *batch) insertNew(ctx context.Context, keys map[core.Key]int64) error {
-	if len(b.New) == 0 {
-		var err error
-		b.now, err = b.c.now(ctx)
-		return err
-	}
 	rows, err := b.buildRows(ctx, keys)
-	if err != nil {
+	if err != nil || len(rows) == 0 {
 		return err
 	}
 	ids, err := b.c.insert(ctx, rows)
@@ -144,7 +141,7 @@ func (b *batch) insertNew(ctx context.Context, keys map[core.Key]int64) error {
 // buildRows returns the rows to insert for the new messages.
 func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow, error) {
 	attemptLimits, err := b.readMaxAttempts(ctx)
-	if err != nil {
+	if err != nil || len(b.New) == 0 {
 		return nil, err
 	}
 	occupied, err := b.occupiedKeys(ctx, keys)
@@ -154,10 +151,7 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 	rows := make([]MessageRow, 0, len(b.New))
 	for _, i := range b.New {
 		m := &b.messages[i]
-		maxAttempts, ok := attemptLimits[m.QueueID]
-		if !ok {
-			return nil, storage.ErrQueueNotFound
-		}
+		maxAttempts := attemptLimits[m.QueueID]
 		if m.MaxAttempts != 0 {
 			maxAttempts = m.MaxAttempts
 		}
@@ -193,11 +187,12 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 	return rows, nil
 }
 
-// readMaxAttempts returns the default attempt limit of each target queue and sets b.now.
+// readMaxAttempts returns the default attempt limit of each target queue and sets b.now. It
+// returns ErrQueueNotFound if a queue is missing, even if its messages are all duplicates (I2).
 func (b *batch) readMaxAttempts(ctx context.Context) (map[int64]int32, error) {
 	attemptLimits := make(map[int64]int32, 1)
 	var list [][]any
-	for _, i := range b.New {
+	for i := range b.messages {
 		id := b.messages[i].QueueID
 		if _, ok := attemptLimits[id]; !ok {
 			attemptLimits[id] = 0
@@ -215,6 +210,9 @@ func (b *batch) readMaxAttempts(ctx context.Context) (map[int64]int32, error) {
 		return err
 	})
 	b.now = b.now.UTC()
+	if err == nil && len(attemptLimits) < len(list) {
+		err = storage.ErrQueueNotFound
+	}
 	return attemptLimits, err
 }
 

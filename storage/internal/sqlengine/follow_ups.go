@@ -40,7 +40,9 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		if action, err := c.settle(ctx, []storage.Settlement{*it}, []int{0}, keys, &out); err != nil || action == rollback {
 			return rollback, err
 		}
-		if !b.Reused {
+		if b.Reused {
+			_, err = b.readMaxAttempts(ctx) // the key may belong to a deleted queue
+		} else {
 			err = b.insertNew(ctx, keys.byName)
 		}
 		if out.Ready = core.AddFollowUps(&out.Items[0], b.Items); err != nil || b.Reused {

@@ -113,6 +113,9 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		if err != nil {
 			return rollback, err
 		}
+		if _, err := c.exec(ctx, qGuardAdd, id, arg("name", s.engine.Values.Name(name))); err != nil {
+			return rollback, err
+		}
 		if q, err = c.queueByName(ctx, name); err != nil {
 			return rollback, err
 		}

@@ -1,6 +1,7 @@
 package sqlfile
 
 import (
+	"encoding/hex"
 	"fmt"
 	"strconv"
 	"strings"
@@ -23,13 +24,16 @@ type ClientTypes struct{ Bytes, Millis, Time string }
 // ClientStatements implements [storage.ClientTx.TransactionSQL]. The source function returns the
 // SQL for a statement name such as "client/enqueue", or "" if the engine has no such statement.
 func ClientStatements(p storage.TransactionSQLParams, t ClientTypes, source func(name string) string) (storage.TransactionSQL, error) {
-	if p.QueueID <= 0 || p.MaxPayloadBytes < 1 {
-		return storage.TransactionSQL{}, fmt.Errorf("transaction sql: queue id %d and payload limit %d must be positive", p.QueueID, p.MaxPayloadBytes)
+	if p.QueueName == "" || p.MaxPayloadBytes < 1 {
+		return storage.TransactionSQL{}, fmt.Errorf("transaction sql: need a queue name and a positive payload limit, got %q and %d", p.QueueName, p.MaxPayloadBytes)
 	}
 	// The SQL files contain example values so that they are valid on their own. Replace those with
-	// this queue's values.
+	// this queue's values. The name is in hexadecimal, so it needs no escaping and cannot be mistaken
+	// for a placeholder.
+	name := hex.EncodeToString([]byte(p.QueueName))
 	values := strings.NewReplacer(
-		"0 /* queue_id */", strconv.FormatInt(p.QueueID, 10),
+		"'71' /* queue */", "'"+name+"'",
+		"0x71 /* queue */", "0x"+name,
 		"3277 /* queue_name */", strconv.Itoa(wireOverhead+len(p.QueueName)),
 		"1048576 /* max_payload_bytes */", strconv.FormatInt(p.MaxPayloadBytes, 10),
 	)

@@ -39,6 +39,24 @@ CREATE TABLE queuebox.queue (
 );
 ALTER TABLE queuebox.queue SET (LOCK_ESCALATION = DISABLE);
 
+-- One row per queue. A transaction that adds a message holds a shared lock on the row, so
+-- DeleteQueue waits for it (I3). Locking the queue row instead would block changes of settings.
+CREATE TABLE queuebox.queue_guard (
+    name      varbinary(255) NOT NULL,
+    queue_id  bigint NOT NULL,
+    CONSTRAINT queue_guard_name PRIMARY KEY CLUSTERED (name) WITH (ALLOW_PAGE_LOCKS = OFF),
+    CONSTRAINT queue_guard_id UNIQUE NONCLUSTERED (queue_id) WITH (ALLOW_PAGE_LOCKS = OFF)
+);
+ALTER TABLE queuebox.queue_guard SET (LOCK_ESCALATION = DISABLE);
+
+-- Deleted queues whose rows maintenance has yet to remove from the other tables.
+CREATE TABLE queuebox.deleted_queue (
+    queue_id     bigint NOT NULL,
+    delete_time  datetime2(6) NOT NULL,
+    CONSTRAINT deleted_queue_key PRIMARY KEY CLUSTERED (queue_id) WITH (ALLOW_PAGE_LOCKS = OFF)
+);
+ALTER TABLE queuebox.deleted_queue SET (LOCK_ESCALATION = DISABLE);
+
 -- One row per ordering key in use. A transaction locks an ordering key by locking its row.
 -- blocked_by is the position of a dead message that prevents delivery of the key's later messages
 -- (O7). It has no effect once that message has been redriven or deleted.
@@ -367,13 +385,13 @@ END;
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.mark_settlement
-    @queue_id bigint, @action int, @max_result bigint, @message_id nvarchar(max), @claim_token nvarchar(max),
+    @queue varbinary(255), @action int, @max_result bigint, @message_id nvarchar(max), @claim_token nvarchar(max),
     @delay_ms bigint, @reason_code nvarchar(max), @error nvarchar(max), @result varbinary(max)
 AS
 BEGIN
     SET NOCOUNT ON;
     SET XACT_ABORT ON;
-    DECLARE @violation nvarchar(200), @decoded_queue bigint, @position bigint, @id bigint, @token uniqueidentifier, @now datetime2(6),
+    DECLARE @violation nvarchar(200), @queue_id bigint, @decoded_queue bigint, @position bigint, @id bigint, @token uniqueidentifier, @now datetime2(6),
         @state int, @row_token uniqueidentifier, @lease_end datetime2(6), @expire_time datetime2(6), @attempt int,
         @max_attempts int, @cancel bit, @key_id bigint, @outcome int, @dead_reason int, @delay_us bigint, @available datetime2(6),
         @retry_min float, @retry_max float, @multiplier float, @jitter float, @power float, @over int, @cut int, @marked int;
@@ -388,6 +406,7 @@ BEGIN
     BEGIN;
         THROW 50000, @violation, 1;
     END;
+    SELECT @queue_id = g.queue_id FROM queuebox.queue_guard AS g WITH (READCOMMITTEDLOCK) WHERE g.name = @queue;
     EXEC queuebox.decode_claim @message_id, @claim_token, @decoded_queue OUTPUT, @position OUTPUT, @token OUTPUT;
     SET @id = @position / 2;
     IF @decoded_queue = @queue_id
@@ -471,11 +490,12 @@ END;
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.read_outcome
-    @queue_id bigint, @message_id nvarchar(max), @claim_token nvarchar(max)
+    @queue varbinary(255), @message_id nvarchar(max), @claim_token nvarchar(max)
 AS
 BEGIN
     SET NOCOUNT ON;
-    DECLARE @decoded_queue bigint, @position bigint, @id bigint, @token uniqueidentifier;
+    DECLARE @queue_id bigint, @decoded_queue bigint, @position bigint, @id bigint, @token uniqueidentifier;
+    SELECT @queue_id = g.queue_id FROM queuebox.queue_guard AS g WITH (READCOMMITTEDLOCK) WHERE g.name = @queue;
     EXEC queuebox.decode_claim @message_id, @claim_token, @decoded_queue OUTPUT, @position OUTPUT, @token OUTPUT;
     SET @id = CASE WHEN @decoded_queue = @queue_id THEN @position / 2 END;
     SELECT TOP (1) CASE f.outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' WHEN 4 THEN 'RELEASED' ELSE 'CANCELLED' END AS outcome,
@@ -509,7 +529,7 @@ END;
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.enqueue_message
-    @queue_id bigint, @overhead bigint, @max_payload bigint, @payload varbinary(max), @content_type nvarchar(max),
+    @queue varbinary(255), @overhead bigint, @max_payload bigint, @payload varbinary(max), @content_type nvarchar(max),
     @attributes nvarchar(max), @idempotency_key nvarchar(max), @ordering_key nvarchar(max), @priority bigint, @delay_ms bigint,
     @available_time bigint, @max_attempts bigint, @expire_time bigint
 AS
@@ -527,7 +547,7 @@ BEGIN
     FROM (SELECT g.content_type COLLATE Latin1_General_100_BIN2_UTF8 AS content_type, g.idempotency_key COLLATE Latin1_General_100_BIN2_UTF8 AS idempotency_key, g.ordering_key COLLATE Latin1_General_100_BIN2_UTF8 AS ordering_key
         FROM (SELECT @content_type AS content_type, @idempotency_key AS idempotency_key, @ordering_key AS ordering_key) AS g) AS v;
     SELECT @violation = CASE
-        WHEN NOT EXISTS (SELECT 1 FROM queuebox.queue AS q WITH (READCOMMITTEDLOCK) WHERE q.queue_id = @queue_id) THEN N'queue_not_found'
+        WHEN NOT EXISTS (SELECT 1 FROM queuebox.queue_guard AS g WITH (READCOMMITTEDLOCK) WHERE g.name = @queue) THEN N'queue_not_found'
         WHEN @payload IS NULL THEN N'payload_is_null'
         WHEN DATALENGTH(@payload) > @max_payload THEN N'payload_too_large'
         WHEN @type_bytes > 255 THEN N'content_type_too_long'
@@ -572,7 +592,8 @@ BEGIN
     END;
     INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, wire_bytes, delay_us, available_time, expire_time, create_time,
         content_type, ordering_key, idempotency_key, attributes, payload)
-    VALUES (@queue_id, @priority, @max_attempts,
+    VALUES ((SELECT g.queue_id FROM queuebox.queue_guard AS g WITH (REPEATABLEREAD, ROWLOCK, INDEX (queue_guard_name)) WHERE g.name = @queue),
+        @priority, @max_attempts,
         DATALENGTH(@payload) + @overhead + @type_bytes + DATALENGTH(@idempotency) + DATALENGTH(@ordering) + @bytes + 16 * @count,
         @delay_ms * 1000,
         DATEADD(millisecond, CAST(@available_time % 1000 AS int), DATEADD(second, CAST(@available_time / 1000 % 86400 AS int),

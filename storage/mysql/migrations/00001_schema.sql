@@ -29,6 +29,20 @@ CREATE TABLE IF NOT EXISTS queue (
     UNIQUE KEY queue_name (name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
+-- One row per queue. A transaction that adds a message holds a shared lock on the row, so
+-- DeleteQueue waits for it (I3). Locking the queue row instead would block changes of settings.
+CREATE TABLE IF NOT EXISTS queue_guard (
+    name      VARCHAR(255) COLLATE {{bytes}} NOT NULL PRIMARY KEY,
+    queue_id  BIGINT NOT NULL,
+    UNIQUE KEY queue_guard_id (queue_id)
+) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
+
+-- Deleted queues whose rows maintenance has yet to remove from the other tables.
+CREATE TABLE IF NOT EXISTS deleted_queue (
+    queue_id     BIGINT NOT NULL PRIMARY KEY,
+    delete_time  DATETIME(6) NOT NULL
+) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
+
 -- One row per ordering key in use. A transaction locks an ordering key by locking its row.
 -- blocked_by is the position of a dead message that prevents delivery of the key's later messages
 -- (O7). It has no effect once that message has been redriven or deleted.
@@ -317,7 +331,8 @@ END
 DROP PROCEDURE IF EXISTS queuebox_mark;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_mark(
-    IN p_queue_id BIGINT, IN p_action INT, IN p_max_result BIGINT,
+    IN p_queue VARCHAR(255) CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_action INT, IN p_max_result BIGINT,
     IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_delay_ms BIGINT,
@@ -329,6 +344,7 @@ BEGIN
     -- The INSERT below changes the caller's LAST_INSERT_ID(), so save the value and restore it.
     DECLARE v_last_insert_id BIGINT UNSIGNED DEFAULT LAST_INSERT_ID();
     DECLARE v_queue_id BIGINT;
+    DECLARE v_decoded_queue BIGINT;
     DECLARE v_position BIGINT UNSIGNED;
     DECLARE v_token BINARY(16);
     DECLARE v_now DATETIME(6);
@@ -356,11 +372,12 @@ BEGIN
     IF LOCATE(CHAR(0), CAST(p_reason_code AS BINARY)) > 0 THEN
         SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'queuebox: reason_code_contains_nul';
     END IF;
-    CALL queuebox_decode_claim(p_message_id, p_claim_token, v_queue_id, v_position, v_token);
-    IF v_queue_id = p_queue_id THEN
+    SELECT MAX(g.queue_id) INTO v_queue_id FROM queue_guard AS g FORCE INDEX (PRIMARY) WHERE g.name = p_queue LOCK IN SHARE MODE;
+    CALL queuebox_decode_claim(p_message_id, p_claim_token, v_decoded_queue, v_position, v_token);
+    IF v_decoded_queue = v_queue_id THEN
         SELECT m.state, m.token, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested, m.key_id
             INTO v_state, v_row_token, v_lease_end, v_attempt, v_max_attempts, v_expire_time, v_cancel, v_key_id
-            FROM message AS m WHERE m.id = v_position DIV 2 AND m.queue_id = p_queue_id FOR UPDATE;
+            FROM message AS m WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id FOR UPDATE;
     END IF;
     SET v_now = {{utc}};
     IF v_state = 1 AND v_row_token = v_token AND v_lease_end > v_now AND v_position MOD 2 = (v_key_id IS NOT NULL) THEN
@@ -380,7 +397,7 @@ BEGIN
                 SELECT CASE WHEN q.retry_min_us <= 0 OR q.retry_multiplier <= 0 THEN 0
                     ELSE ROUND((1 - q.retry_jitter * RAND()) * LEAST(q.retry_max_us,
                         q.retry_min_us * EXP(LEAST(600, GREATEST(-600, (v_attempt - 1) * LN(q.retry_multiplier)))))) END
-                FROM queue AS q WHERE q.queue_id = p_queue_id);
+                FROM queue AS q WHERE q.queue_id = v_queue_id);
         END IF;
         -- Truncate the error text to 2000 bytes on a character boundary (S9).
         IF OCTET_LENGTH(p_error) > 2000 THEN
@@ -389,13 +406,13 @@ BEGIN
             END WHILE;
             SET p_error = CONVERT(SUBSTRING(CAST(p_error AS BINARY), 1, v_cut) USING utf8mb4);
         END IF;
-        INSERT INTO marked (queue_id, id, key_id) VALUES (p_queue_id, v_position DIV 2, v_key_id);
+        INSERT INTO marked (queue_id, id, key_id) VALUES (v_queue_id, v_position DIV 2, v_key_id);
         DO LAST_INSERT_ID(v_last_insert_id);
         UPDATE message AS m
             SET m.state = 3, m.lease_end = '9999-12-31 23:59:59.999999', m.outcome = v_outcome, m.mark_action = p_action,
                 m.mark_dead_reason = v_dead_reason, m.settle_time = v_now, m.mark_delay_us = v_delay_us,
                 m.mark_error = p_error, m.mark_reason_code = p_reason_code, m.mark_result = p_result
-            WHERE m.id = v_position DIV 2 AND m.queue_id = p_queue_id AND m.state = 1 AND m.token = v_token AND m.lease_end > v_now;
+            WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id AND m.state = 1 AND m.token = v_token AND m.lease_end > v_now;
         SET v_marked = ROW_COUNT();
     END IF;
     SELECT CASE v_outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
@@ -412,15 +429,17 @@ END
 DROP PROCEDURE IF EXISTS queuebox_outcome;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_outcome(
-    IN p_queue_id BIGINT,
+    IN p_queue VARCHAR(255) CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}})
     READS SQL DATA SQL SECURITY DEFINER
 BEGIN
     DECLARE v_queue_id BIGINT;
+    DECLARE v_decoded_queue BIGINT;
     DECLARE v_position BIGINT UNSIGNED;
     DECLARE v_token BINARY(16);
-    CALL queuebox_decode_claim(p_message_id, p_claim_token, v_queue_id, v_position, v_token);
+    SELECT MAX(g.queue_id) INTO v_queue_id FROM queue_guard AS g FORCE INDEX (PRIMARY) WHERE g.name = p_queue LOCK IN SHARE MODE;
+    CALL queuebox_decode_claim(p_message_id, p_claim_token, v_decoded_queue, v_position, v_token);
     SELECT CASE f.outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' WHEN 4 THEN 'RELEASED' ELSE 'CANCELLED' END AS outcome,
         CASE f.dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END AS dead_reason,
         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', f.settle_time) DIV 1000 AS settle_time,
@@ -429,21 +448,21 @@ BEGIN
         SELECT m.outcome, m.mark_dead_reason AS dead_reason, m.settle_time,
             m.settle_time + INTERVAL m.mark_delay_us MICROSECOND AS available_time
         FROM message AS m
-        WHERE m.id = v_position DIV 2 AND m.queue_id = p_queue_id AND m.state = 3 AND m.token = v_token
+        WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id AND m.state = 3 AND m.token = v_token
         UNION ALL
         SELECT s.outcome, s.dead_reason, s.settle_time, s.available_time
         FROM settlement AS s
-        WHERE s.id = v_position DIV 2 AND s.token = v_token AND s.queue_id = p_queue_id AND s.action <> 5
+        WHERE s.id = v_position DIV 2 AND s.token = v_token AND s.queue_id = v_queue_id AND s.action <> 5
         UNION ALL
         SELECT 1, 0, c.finish_time, NULL
         FROM completed AS c
-        WHERE c.id = v_position DIV 2 AND c.queue_id = p_queue_id AND c.token = v_token
+        WHERE c.id = v_position DIV 2 AND c.queue_id = v_queue_id AND c.token = v_token
         UNION ALL
         SELECT CASE d.state WHEN 5 THEN 5 ELSE 3 END, d.dead_reason, d.finish_time, NULL
         FROM dead AS d
-        WHERE d.id = v_position DIV 2 AND d.queue_id = p_queue_id AND d.token = v_token AND d.action NOT IN (0, 5)
+        WHERE d.id = v_position DIV 2 AND d.queue_id = v_queue_id AND d.token = v_token AND d.action NOT IN (0, 5)
     ) AS f
-    WHERE v_queue_id = p_queue_id
+    WHERE v_decoded_queue = v_queue_id
     LIMIT 1;
 END
 -- +goose StatementEnd
@@ -455,7 +474,8 @@ END
 DROP PROCEDURE IF EXISTS queuebox_enqueue;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_enqueue(
-    IN p_queue_id BIGINT, IN p_overhead BIGINT, IN p_max_payload BIGINT,
+    IN p_queue VARCHAR(255) CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_overhead BIGINT, IN p_max_payload BIGINT,
     IN p_payload LONGBLOB,
     IN p_content_type LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_attributes LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
@@ -466,6 +486,7 @@ CREATE PROCEDURE queuebox_enqueue(
 BEGIN
     -- The INSERT below changes the caller's LAST_INSERT_ID(), so save the value and restore it.
     DECLARE v_last_insert_id BIGINT UNSIGNED DEFAULT LAST_INSERT_ID();
+    DECLARE v_queue_id BIGINT;
     DECLARE v_violation VARCHAR(64) CHARACTER SET utf8mb4;
     DECLARE v_keys LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
     DECLARE v_values LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
@@ -476,8 +497,9 @@ BEGIN
 
     SET p_content_type = COALESCE(p_content_type, ''), p_idempotency_key = COALESCE(p_idempotency_key, ''),
         p_ordering_key = COALESCE(p_ordering_key, ''), p_priority = COALESCE(p_priority, 0), p_max_attempts = COALESCE(p_max_attempts, 0);
+    SELECT MAX(g.queue_id) INTO v_queue_id FROM queue_guard AS g FORCE INDEX (PRIMARY) WHERE g.name = p_queue LOCK IN SHARE MODE;
     SET v_violation = CASE
-        WHEN NOT EXISTS (SELECT 1 FROM queue AS q WHERE q.queue_id = p_queue_id) THEN 'queue_not_found'
+        WHEN v_queue_id IS NULL THEN 'queue_not_found'
         WHEN p_payload IS NULL THEN 'payload_is_null'
         WHEN OCTET_LENGTH(p_payload) > p_max_payload THEN 'payload_too_large'
         WHEN OCTET_LENGTH(p_content_type) > 255 THEN 'content_type_too_long'
@@ -528,9 +550,11 @@ BEGIN
         SET v_violation = CONCAT('queuebox: ', v_violation);
         SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = v_violation;
     END IF;
+    -- Lock the guard row again, because autocommit mode has released the first lock.
     INSERT INTO incoming (queue_id, priority, max_attempts, wire_bytes, delay_us, available_time, expire_time, create_time,
         content_type, ordering_key, idempotency_key, attributes, payload)
-    VALUES (p_queue_id, p_priority, p_max_attempts,
+    VALUES ((SELECT g.queue_id FROM queue_guard AS g FORCE INDEX (PRIMARY) WHERE g.name = p_queue LOCK IN SHARE MODE),
+        p_priority, p_max_attempts,
         OCTET_LENGTH(p_payload) + p_overhead + OCTET_LENGTH(p_content_type) + OCTET_LENGTH(p_idempotency_key)
             + OCTET_LENGTH(p_ordering_key) + v_bytes + 16 * v_count,
         p_delay_ms * 1000, TIMESTAMP('1970-01-01') + INTERVAL p_available_time * 1000 MICROSECOND,

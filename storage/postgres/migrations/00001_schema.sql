@@ -32,6 +32,37 @@ CREATE TABLE queuebox.queue (
 -- whether an ordering key must be locked.
 CREATE SEQUENCE queuebox.message_position AS bigint INCREMENT BY 2 START WITH 2;
 
+-- Deleted queues whose rows maintenance has yet to remove from the other tables.
+CREATE TABLE queuebox.deleted_queue (
+    queue_id     bigint PRIMARY KEY,
+    delete_time  timestamptz NOT NULL
+);
+
+-- Returns the id of a queue and blocks its deletion until the client transaction ends (I3).
+-- At READ COMMITTED it takes an advisory lock, which writes nothing, and then checks that the queue
+-- still exists. At stricter levels that check would use an old snapshot, so it locks the row.
+-- SECURITY DEFINER spares clients the UPDATE privilege that a row lock requires.
+-- +goose StatementBegin
+CREATE FUNCTION queuebox.lock_queue(queue_name text) RETURNS bigint
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    id bigint := (SELECT q.queue_id FROM queuebox.queue q WHERE q.name = queue_name);
+BEGIN
+    PERFORM pg_advisory_xact_lock_shared(id);
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM FROM queuebox.queue q WHERE q.queue_id = id;
+    ELSE
+        PERFORM FROM queuebox.queue q WHERE q.queue_id = id FOR KEY SHARE;
+    END IF;
+    IF NOT FOUND THEN
+        RAISE check_violation USING CONSTRAINT = 'queue_not_found',
+            MESSAGE = format('queue_not_found: queue %L does not exist; create it first', queue_name);
+    END IF;
+    RETURN id;
+END
+$$;
+-- +goose StatementEnd
+
 -- One row per ordering key in use. Locking the row locks the key. blocked_by is the position of a
 -- dead message that blocks the key (O7); it has no effect once that message is gone.
 CREATE TABLE queuebox.ordering_key (

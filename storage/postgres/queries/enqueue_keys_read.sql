@@ -20,6 +20,8 @@ LEFT JOIN LATERAL (
         ELSE m.state END AS state
     FROM queuebox.message m
     WHERE m.queue_id = h.queue_id AND m.position = h.position
+      -- A leftover message of a deleted queue does not count as a duplicate (I2).
+      AND (SELECT true FROM queuebox.queue q WHERE q.queue_id = h.queue_id)
 ) live ON true
 LEFT JOIN LATERAL (
     SELECT 2 AS state

@@ -34,6 +34,12 @@ CREATE TABLE message_sequence (
 
 INSERT INTO message_sequence (id, last) VALUES (1, 0);
 
+-- Deleted queues whose rows maintenance has yet to remove from the other tables.
+CREATE TABLE deleted_queue (
+    queue_id    INTEGER PRIMARY KEY,
+    delete_time INTEGER NOT NULL
+) STRICT;
+
 -- One row per ordering key in use. blocked_by is the position of a dead message that blocks the key
 -- (O7). It has an effect only while that message is dead and the queue uses BLOCK_ON_DEAD.
 CREATE TABLE ordering_key (
@@ -229,7 +235,7 @@ CREATE TABLE claim_limit (
 -- validation of Enqueue, and clients see their names in errors.
 CREATE TABLE incoming (
     id              INTEGER PRIMARY KEY AUTOINCREMENT,
-    queue_id        INTEGER NOT NULL,
+    queue_id        INTEGER CONSTRAINT queue_not_found CHECK (queue_id IS NOT NULL),
     create_time     INTEGER NOT NULL,
     delay           INTEGER,
     available_time  INTEGER,

@@ -1,2 +1,2 @@
--- Does nothing, because the write lock already serializes queue creation.
+-- Does nothing, because the write lock already serializes queue creation and deletion.
 SELECT 1

@@ -39,6 +39,8 @@ const (
 	Maintain     Method = "Maintain"
 	CreateQueue  Method = "CreateQueue"
 	GetQueue     Method = "GetQueue"
+	DeleteQueue  Method = "DeleteQueue"
+	ClearDeleted Method = "ClearDeleted"
 	GetQueueByID Method = "GetQueueByID"
 	ListQueues   Method = "ListQueues"
 	UpdateQueue  Method = "UpdateQueue"

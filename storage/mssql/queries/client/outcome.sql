@@ -1,2 +1,2 @@
 -- Returns how a claim was settled (E12).
-EXEC queuebox.read_outcome 0 /* queue_id */, @p1, @p2
+EXEC queuebox.read_outcome 0x71 /* queue */, @p1, @p2

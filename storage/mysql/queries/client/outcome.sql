@@ -1,2 +1,2 @@
 -- Returns how a claim was settled (E12).
-CALL queuebox_outcome(0 /* queue_id */, ?, ?)
+CALL queuebox_outcome(0x71 /* queue */, ?, ?)

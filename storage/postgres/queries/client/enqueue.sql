@@ -1,8 +1,8 @@
 -- Enqueues a message in a client transaction by appending it to the incoming table; the server
--- ingests it after the commit (E12). Only the payload ($1) is required. A missing queue violates
--- NOT NULL on queue_id, and an invalid value violates a named constraint. Each placeholder appears
+-- ingests it after the commit (E12). Only the payload ($1) is required. A missing queue raises
+-- queue_not_found, and an invalid value violates a named constraint. Each placeholder appears
 -- once, in order.
--- Index: queue_pkey.
+-- Index: queue_name_key.
 WITH params AS MATERIALIZED (
     SELECT CAST($1 AS bytea) AS payload, CAST($2 AS text) AS content_type, CAST(CAST($3 AS text) AS jsonb) AS attributes,
         CAST($4 AS text) AS idempotency_key, CAST($5 AS text) AS ordering_key, CAST($6 AS integer) AS priority,
@@ -18,7 +18,7 @@ sized AS MATERIALIZED (
 )
 INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, delay_us, available_time, expire_time, create_time,
     content_type, ordering_key, idempotency_key, wire_bytes, payload_limit, attribute_count, attribute_bytes, attributes, payload)
-SELECT (SELECT q.queue_id FROM queuebox.queue q WHERE q.queue_id = 0 /* queue_id */),
+SELECT queuebox.lock_queue(convert_from(decode('71' /* queue */, 'hex'), 'UTF8')),
     coalesce(s.priority, 0), coalesce(s.max_attempts, 0), s.delay_ms * 1000, s.available_time, s.expire_time, clock_timestamp(),
     coalesce(s.content_type, ''), nullif(s.ordering_key, ''), nullif(s.idempotency_key, ''),
     octet_length(s.payload) + 3277 /* queue_name */ + coalesce(octet_length(s.content_type), 0)

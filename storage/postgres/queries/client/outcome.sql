@@ -26,26 +26,26 @@ found AS MATERIALIZED (
     SELECT m.outcome, m.mark_dead_reason AS dead_reason, m.settle_time,
         m.settle_time + m.mark_delay_us * interval '1 microsecond' AS available_time
     FROM queuebox.message m
-    WHERE m.queue_id = 0 /* queue_id */
-      AND m.position = (SELECT n.position FROM decoded n WHERE n.queue_id = 0 /* queue_id */)
+    WHERE m.queue_id = {{client_queue}}
+      AND m.position = (SELECT n.position FROM decoded n WHERE n.queue_id = {{client_queue}})
       AND m.state = 3 AND m.token = (SELECT n.token FROM decoded n)
     UNION ALL
     SELECT s.outcome, s.dead_reason, s.settle_time, s.available_time
     FROM queuebox.settlement s
-    WHERE s.queue_id = 0 /* queue_id */
-      AND s.position = (SELECT n.position FROM decoded n WHERE n.queue_id = 0 /* queue_id */)
+    WHERE s.queue_id = {{client_queue}}
+      AND s.position = (SELECT n.position FROM decoded n WHERE n.queue_id = {{client_queue}})
       AND s.token = (SELECT n.token FROM decoded n) AND s.action <> 5
     UNION ALL
     SELECT 1, 0, c.finish_time, NULL
     FROM queuebox.completed c
-    WHERE c.queue_id = 0 /* queue_id */
-      AND c.position = (SELECT n.position FROM decoded n WHERE n.queue_id = 0 /* queue_id */)
+    WHERE c.queue_id = {{client_queue}}
+      AND c.position = (SELECT n.position FROM decoded n WHERE n.queue_id = {{client_queue}})
       AND c.token = (SELECT n.token FROM decoded n)
     UNION ALL
     SELECT CASE d.state WHEN 5 THEN 5 ELSE 3 END, d.dead_reason, d.finish_time, NULL
     FROM queuebox.dead d
-    WHERE d.queue_id = 0 /* queue_id */
-      AND d.position = (SELECT n.position FROM decoded n WHERE n.queue_id = 0 /* queue_id */)
+    WHERE d.queue_id = {{client_queue}}
+      AND d.position = (SELECT n.position FROM decoded n WHERE n.queue_id = {{client_queue}})
       AND d.token = (SELECT n.token FROM decoded n) AND d.action NOT IN (0, 5)
 )
 SELECT CASE f.outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' WHEN 4 THEN 'RELEASED' ELSE 'CANCELLED' END AS outcome,

@@ -40,8 +40,8 @@ decoded AS MATERIALIZED (
 locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.token, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested
     FROM queuebox.message m
-    WHERE m.queue_id = 0 /* queue_id */
-      AND m.position = (SELECT n.position + n.too_large + n.too_long FROM decoded n WHERE n.queue_id = 0 /* queue_id */)
+    WHERE m.queue_id = {{client_queue}}
+      AND m.position = (SELECT n.position + n.too_large + n.too_long FROM decoded n WHERE n.queue_id = {{client_queue}})
     FOR UPDATE
 ),
 -- Read the clock once per row, after the row is locked.
@@ -77,7 +77,7 @@ decided AS MATERIALIZED (
             SELECT CASE WHEN q.retry_min_us <= 0 OR q.retry_multiplier <= 0 THEN 0
                 ELSE round((1 - q.retry_jitter * random()) * least(q.retry_max_us,
                     q.retry_min_us * exp(least(600, greatest(-600, (j.attempt - 1) * ln(q.retry_multiplier)))))) END
-            FROM queuebox.queue q WHERE q.queue_id = 0 /* queue_id */
+            FROM queuebox.queue q WHERE q.queue_id = {{client_queue}}
         )) END AS wait_us
     FROM checked j
 ),

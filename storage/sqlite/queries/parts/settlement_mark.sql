@@ -12,20 +12,20 @@ checked AS (
                 WHEN m.expire_time <= {{client_now}} THEN 4
                 WHEN m.max_attempts > 0 AND m.attempt >= m.max_attempts THEN 2 ELSE 0 END AS dead_reason
     FROM decoded AS n CROSS JOIN message AS m
-    WHERE m.id = n.position >> 1 AND (m.key_id IS NOT NULL) = n.position & 1 AND m.queue_id = 0 /* queue_id */
+    WHERE m.id = n.position >> 1 AND (m.key_id IS NOT NULL) = n.position & 1 AND m.queue_id = {{client_queue}}
       AND m.state = 1 AND hex(m.token) = n.token AND m.lease_end > {{client_now}}
 ),
 -- The queue's retry policy: min * multiplier ^ (attempt - 1), capped at max.
 backoff (n, v) AS (
-    SELECT 1, CAST(retry_min AS REAL) FROM queue WHERE queue_id = 0 /* queue_id */
+    SELECT 1, CAST(retry_min AS REAL) FROM queue WHERE queue_id = {{client_queue}}
     UNION ALL
-    SELECT n + 1, v * (SELECT retry_multiplier FROM queue WHERE queue_id = 0 /* queue_id */)
-    FROM backoff WHERE n < (SELECT attempt FROM checked) AND n < 1000 AND v < (SELECT retry_max FROM queue WHERE queue_id = 0 /* queue_id */)
+    SELECT n + 1, v * (SELECT retry_multiplier FROM queue WHERE queue_id = {{client_queue}})
+    FROM backoff WHERE n < (SELECT attempt FROM checked) AND n < 1000 AND v < (SELECT retry_max FROM queue WHERE queue_id = {{client_queue}})
 ),
 policy AS (
     SELECT CAST(min(q.retry_max, (SELECT v FROM backoff ORDER BY n DESC LIMIT 1))
         * (1 - q.retry_jitter * (random() & 9007199254740991) / 9007199254740992.0) AS INTEGER) AS delay
-    FROM queue AS q WHERE q.queue_id = 0 /* queue_id */
+    FROM queue AS q WHERE q.queue_id = {{client_queue}}
 ),
 decided AS (
     SELECT j.*,

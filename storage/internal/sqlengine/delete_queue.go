@@ -1,0 +1,118 @@
+package sqlengine
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+)
+
+const (
+	qGuardAdd        statement = "guard_add"
+	qGuardDelete     statement = "guard_delete"
+	qQueueInUse      statement = "queue_in_use"
+	qQueueDelete     statement = "queue_delete"
+	qTombstoneAdd    statement = "tombstone_add"
+	qTombstoneList   statement = "tombstone_list"
+	qTombstoneDelete statement = "tombstone_delete"
+	qIDsIncoming     statement = "ids_incoming"
+	qClearDead       statement = "clear_dead"
+	qClearCompleted  statement = "clear_completed"
+	qClearHistory    statement = "clear_history"
+	qClearKeys       statement = "clear_keys"
+	qClearSlots      statement = "clear_slots"
+	qClearLimit      statement = "clear_limit"
+)
+
+// DeleteQueue implements storage.Queues.
+func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q storage.Queue, err error) {
+	err = s.write(ctx, "delete queue", func(c *session) (_ txAction, err error) {
+		if q, err = c.queueByName(ctx, name); err != nil {
+			return rollback, err
+		}
+		if _, err := c.exec(ctx, qGuardDelete, arg("name", s.engine.Values.Name(name))); err != nil {
+			return rollback, err
+		}
+		if !force {
+			if err := c.checkEmpty(ctx, q.ID); err != nil {
+				return rollback, err
+			}
+		}
+		if n, err := c.exec(ctx, qQueueDelete, arg("queue_id", q.ID)); err != nil || n == 0 {
+			return rollback, cmp.Or(err, storage.ErrQueueNotFound)
+		}
+		_, err = c.exec(ctx, qTombstoneAdd, arg("queue_id", q.ID))
+		return commit, err
+	})
+	if err != nil {
+		return storage.Queue{}, err
+	}
+	return q, nil
+}
+
+// checkEmpty returns ErrQueueNotEmpty if a message is unfinished, dead or not yet ingested. The
+// caller has deleted the queue's guard row, so no transaction can add or ingest a message.
+func (c *session) checkEmpty(ctx context.Context, queueID int64) error {
+	ids, err := c.queryIDs(ctx, qIDsIncoming, arg("queue_id", queueID), arg("limit", 1))
+	inUse := len(ids) > 0
+	if err == nil && !inUse {
+		err = c.one(ctx, qQueueInUse, args(arg("queue_id", queueID)), &inUse)
+	}
+	if inUse {
+		return storage.ErrQueueNotEmpty
+	}
+	return err
+}
+
+// ClearDeleted implements storage.Maintenance.
+func (s *Store) ClearDeleted(ctx context.Context, limit int) (bool, error) {
+	const op = "clear deleted queues"
+	var page []core.Tombstone
+	err := s.read(ctx, op, func(c *session) error {
+		page = nil
+		return c.each(ctx, qTombstoneList, args(arg("limit", core.TombstonePage)), func(r Row) error {
+			var t core.Tombstone
+			err := r.Scan(&t.QueueID, &t.DeleteTime, &t.Now)
+			page = append(page, t)
+			return err
+		})
+	})
+	if err != nil {
+		return false, err
+	}
+	return core.ClearDeleted(page, func(id int64) (found bool, err error) {
+		err = s.writeBulk(ctx, op, func(c *session) (_ txAction, err error) {
+			found, err = c.clearRows(ctx, id, limit)
+			return txAction(found), err
+		})
+		return found, err
+	}, func(id int64) error {
+		return s.write(ctx, op, func(c *session) (txAction, error) {
+			_, err := c.exec(ctx, qTombstoneDelete, arg("queue_id", id))
+			return commit, err
+		})
+	})
+}
+
+// clearRows removes up to limit rows of a deleted queue from the first table that has any.
+func (c *session) clearRows(ctx context.Context, queueID int64, limit int) (found bool, err error) {
+	params := args(arg("queue_id", queueID), arg("limit", limit))
+	// Find these rows without locking, because clients may have locked rows of other queues nearby.
+	for _, table := range []struct{ listIDs, deleteIDs statement }{{qIDsIncoming, qIngestDelete}, {qIDsLive, qMessageDelete}} {
+		ids, err := c.queryIDs(ctx, table.listIDs, params...)
+		if err != nil {
+			return false, err
+		}
+		if len(ids) > 0 {
+			_, err = c.exec(ctx, table.deleteIDs, c.ids(ids))
+			return true, err
+		}
+	}
+	for _, table := range []struct{ batch statement }{{qClearDead}, {qClearCompleted}, {qClearHistory}, {qClearKeys}, {qClearSlots}, {qClearLimit}} {
+		if n, err := c.exec(ctx, table.batch, params...); err != nil || n > 0 {
+			return n > 0, err
+		}
+	}
+	return false, nil
+}

@@ -1,0 +1,4 @@
+-- Deletes a queue's name and settings.
+-- Index: primary key.
+DELETE FROM queuebox.queue WHERE queue_id = @queue_id;
+SELECT @@ROWCOUNT AS changed;

@@ -1,0 +1,2 @@
+-- Creates the row that enqueues lock to block the deletion of a queue (I3).
+INSERT INTO queue_guard (name, queue_id) VALUES (:name, :queue_id)

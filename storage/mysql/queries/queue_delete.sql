@@ -1,0 +1,3 @@
+-- Deletes a queue's name and settings.
+-- Index: primary key.
+DELETE FROM queue WHERE queue_id = :queue_id

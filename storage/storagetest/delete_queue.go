@@ -1,0 +1,210 @@
+package storagetest
+
+import (
+	"errors"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+func deleteQueueTests() []testCase {
+	return []testCase{
+		{name: "I3_refuses_queue_with_messages", clocks: settable, run: deleteNotEmpty},
+		{name: "I3_force_removes_all_rows_in_batches", clocks: settable, run: deleteForced},
+		{name: "I3_concurrent_enqueue_is_not_lost", clocks: settable, run: deleteDuringEnqueue},
+		{name: "I3_waits_for_client_transaction", clocks: settable, run: deleteDuringClientTx, needs: capRowLocks},
+		{name: "I3_old_snapshot_cannot_enqueue", clocks: settable, run: deleteAfterSnapshot, needs: capRowLocks},
+		{name: "I1_I2_old_id_is_rejected", clocks: settable, run: deleteOldID},
+		{name: "I2_saved_SQL_follows_the_name", clocks: settable, run: deleteSavedSQL},
+	}
+}
+
+func (e *env) deleteQueue(t *testing.T, force bool) error {
+	t.Helper()
+	_, err := e.store.DeleteQueue(t.Context(), e.queue.Name, force)
+	return err
+}
+
+func (e *env) withNewQueue(t *testing.T, name string) *env {
+	t.Helper()
+	q, err := e.store.CreateQueue(t.Context(), name, settings(), 0)
+	require.NoError(t, err)
+	return e.withQueue(q)
+}
+
+func deleteNotEmpty(t *testing.T, e *env) {
+	refused := func(state string) {
+		e.requireUnchanged(t, func() { require.ErrorIs(t, e.deleteQueue(t, false), storage.ErrQueueNotEmpty, state) })
+	}
+	e.commitEnqueue(t, e.message())
+	refused("not ingested")
+	e.ingest(t)
+	refused("ready")
+	c := e.claimOne(t)
+	refused("claimed")
+	e.complete(t, c)
+	ref := e.enqueueOne(t, delay(time.Hour))
+	refused("delayed")
+	e.cancel(t, ref)
+	require.NoError(t, e.deleteQueue(t, false), "completed and cancelled messages do not count")
+	require.ErrorIs(t, e.deleteQueue(t, true), storage.ErrQueueNotFound)
+
+	e = e.withNewQueue(t, e.queue.Name)
+	e.enqueueOne(t)
+	e.settle(t, settlement(e.claimOne(t), storage.ActionDeadLetter))
+	refused("dead")
+}
+
+func deleteForced(t *testing.T, e *env) {
+	e = e.withLimits(t, 100, 1e6)
+	e.advance(t, time.Second) // fills the rate limit's bucket
+	for i := range 20 {
+		e.enqueueOne(t, ordered(strconv.Itoa(i%10)), idempotent(strconv.Itoa(i), ""))
+	}
+	request := call("w", 10, time.Minute)
+	request.ClaimID = storage.ClaimID{1}
+	cs := e.claimResult(t, storage.ClaimParams{QueueID: e.queue.ID, Calls: []storage.ClaimCall{request}}).Calls[0].Messages
+	e.settle(t, settlement(cs[0], storage.ActionComplete), settlement(cs[1], storage.ActionDeadLetter), settlement(cs[2], storage.ActionRetry))
+	e.commitMark(t, settlement(cs[3], storage.ActionComplete))
+	e.enqueueOne(t, expires(e.now.Add(time.Minute)))
+	e.commitEnqueue(t, e.message())
+	id := strconv.FormatInt(e.queue.ID, 10)
+	require.Contains(t, e.in.Dump(t), id)
+
+	require.NoError(t, e.deleteQueue(t, true))
+	successor := e.withNewQueue(t, e.queue.Name)
+	kept := successor.enqueueOne(t, ordered("0"), idempotent("0", ""))
+	e.advance(t, 24*time.Hour)
+	otherJobs := func() {
+		e.ingest(t)
+		e.finishMarks(t)
+		e.sweepAll(t, 1000)
+		_, err := e.store.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 1000})
+		require.NoError(t, err)
+		require.NoError(t, e.store.Maintain(t.Context()))
+	}
+	otherJobs() // they must tolerate rows without a queue
+	replica, calls := e.in.OpenReplica(t), 0
+	for more := true; more; calls++ {
+		var err error
+		more, err = replica.ClearDeleted(t.Context(), 2)
+		require.NoError(t, err)
+		require.Less(t, calls, 1000)
+	}
+	require.Greater(t, calls, 10, "20 messages need at least 10 batches")
+	otherJobs()
+	require.NotContains(t, e.in.Dump(t), id)
+	successor.claimExactly(t, kept)
+}
+
+// Exactly one of an enqueue and a concurrent deletion succeeds.
+func deleteDuringEnqueue(t *testing.T, e *env) {
+	replica := e.in.OpenReplica(t)
+	for i := range 30 {
+		e := e.withQueue(e.newQueue(t, settings()))
+		// A large payload keeps the enqueue running while the deletion checks the queue.
+		ms := []storage.NewMessage{e.message(payload(make([]byte, 256<<10)))}
+		switch i % 3 {
+		case 1:
+			ms = append(ms, e.message(ordered("k")))
+		case 2:
+			ms = append(ms, e.message(idempotent("k", "")))
+		}
+		var wg sync.WaitGroup
+		var enqueueErr error
+		wg.Go(func() { _, enqueueErr = replica.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms}) })
+		time.Sleep(time.Duration(i) * 100 * time.Microsecond) // varies the overlap
+		deleteErr := e.deleteQueue(t, false)
+		wg.Wait()
+		switch {
+		case errors.Is(errors.Join(enqueueErr, deleteErr), storage.ErrLocked): // a slow machine
+		case enqueueErr == nil:
+			require.ErrorIs(t, deleteErr, storage.ErrQueueNotEmpty)
+		default:
+			require.ErrorIs(t, enqueueErr, storage.ErrQueueNotFound)
+			require.NoError(t, deleteErr)
+		}
+		if deleteErr != nil {
+			require.NoError(t, e.deleteQueue(t, true))
+		}
+	}
+	eventually(t, "the large payloads are removed", func() bool {
+		more, err := e.store.ClearDeleted(t.Context(), 1000)
+		require.NoError(t, err)
+		return !more
+	})
+}
+
+func deleteDuringClientTx(t *testing.T, e *env) {
+	s := e.begin(t, e.anyLevel())
+	require.NoError(t, e.enqueueInTx(s, t, e.message()))
+	require.ErrorIs(t, e.deleteQueue(t, false), storage.ErrLocked)
+	_, err := e.store.UpdateQueue(t.Context(), e.queue.Name, settings(), 0)
+	require.NoError(t, err, "the transaction must not block a change of settings")
+	require.NoError(t, e.withQueue(e.newQueue(t, settings())).deleteQueue(t, false), "it must not block other queues")
+	require.NoError(t, s.Commit())
+	e.ingest(t)
+	e.claimOne(t)
+}
+
+func deleteAfterSnapshot(t *testing.T, e *env) {
+	for _, level := range e.in.ClientTx.Levels {
+		deleted := e.withQueue(e.newQueue(t, settings()))
+		s := e.begin(t, level)
+		require.NoError(t, e.enqueueInTx(s, t, e.message())) // takes the snapshot
+		require.NoError(t, deleted.deleteQueue(t, false), level)
+		err := deleted.enqueueInTx(s, t, deleted.message())
+		require.Error(t, err, level)
+		require.True(t, e.in.ClientTx.Refused(err) || e.in.ClientTx.Conflict(err), "%s: %v", level, err)
+		require.NoError(t, s.Rollback())
+	}
+}
+
+func deleteOldID(t *testing.T, e *env) {
+	for _, old := range []*env{e, e.withLimits(t, 10, 0)} {
+		old.enqueueN(t, 2)
+		old.claimOne(t)
+		old.enqueueOne(t, idempotent("used", ""))
+		require.NoError(t, old.deleteQueue(t, true))
+		current := e.withNewQueue(t, old.queue.Name)
+		current.enqueueOne(t)
+		c := current.claimOne(t)
+		e.requireUnchanged(t, func() {
+			for i, ms := range [][]storage.NewMessage{
+				{old.message()},
+				{current.message(), old.message()},
+				{old.message(ordered("k"))},
+				{old.message(idempotent("new", ""))},
+				{old.message(idempotent("used", ""))},
+				{old.message(idempotent("used", "other content"))},
+			} {
+				_, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms})
+				require.ErrorIs(t, err, storage.ErrQueueNotFound, "batch %d", i)
+				require.Equal(t, storage.ItemQueueNotFound, e.settle(t, completionOf(c, ms...))[0].Status, "batch %d", i)
+			}
+			_, err := e.store.Claim(t.Context(), storage.ClaimParams{QueueID: old.queue.ID, Calls: []storage.ClaimCall{call("w", 1, time.Minute)}})
+			require.ErrorIs(t, err, storage.ErrQueueNotFound)
+		})
+	}
+}
+
+func deleteSavedSQL(t *testing.T, e *env) {
+	old := e.withNewQueue(t, `it's 100% \ ? :a $1 é`)
+	require.NoError(t, old.deleteQueue(t, false))
+	s := e.begin(t, e.anyLevel())
+	require.ErrorContains(t, old.enqueueInTx(s, t, old.message()), "queue_not_found")
+	require.NoError(t, s.Rollback())
+
+	current := e.withNewQueue(t, old.queue.Name)
+	old.commitEnqueue(t, old.message())
+	e.ingest(t)
+	c := current.claimOne(t)
+	old.commitMark(t, settlement(c, storage.ActionComplete))
+	require.Equal(t, "COMPLETED", old.readOutcome(t, c)[0])
+	e.finishMarks(t)
+}
