@@ -103,7 +103,7 @@ func New(cfg Config) (*Broker, error) {
 	e.catalog = newCatalog(e, store)
 	e.leases = lease.New(lease.Config{Now: now, CheckClaims: store.CheckClaims, StatementTimeout: statementTimeout, Logger: e.log})
 	e.dispatch = dispatch.New(dispatch.Config{
-		Store: store, Resolve: e.catalog.find,
+		Store: store, Resolve: e.catalog.find, Forget: e.catalog.byName.forget,
 		Leases: e.leases, OnClaimsChanged: e.leases.Changed, OnListening: e.leases.Listening,
 		ClientTx: func() { b.maintenance.WakeClientTx() },
 		Logger:   e.log, Metrics: e.metrics,

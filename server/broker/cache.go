@@ -3,30 +3,37 @@ package broker
 import (
 	"context"
 	"fmt"
+	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/singleflight"
 )
 
 // cache is a read-through cache whose entries expire after ttl. Concurrent misses for a key share
-// one load, and errors are not cached. It never evicts, so the set of keys must be bounded.
+// one load, and errors are not cached. Expired entries are evicted at most once a minute.
 type cache[K comparable, V any] struct {
 	now          func() time.Time
 	ttl, timeout time.Duration
 	load         func(context.Context, K) (V, error)
-	// newer, if set, reports whether a is more recent than b. It stops a slow load from
-	// overwriting a more recent value.
+	// newer, if set, reports whether a is more recent than b. It replaces the comparison of
+	// sequence numbers.
 	newer   func(a, b V) bool
 	flights singleflight.Group
 
 	mu      sync.RWMutex
 	entries map[K]cacheEntry[V]
+	evicted time.Time
+	// sequence numbers each put and the start of each load. It stops a slow load from overwriting a
+	// more recent value.
+	sequence atomic.Uint64
 }
 
 type cacheEntry[V any] struct {
-	value  V
-	stored time.Time
+	value    V
+	stored   time.Time
+	sequence uint64
 }
 
 func newCache[K comparable, V any](now func() time.Time, ttl, timeout time.Duration, load func(context.Context, K) (V, error)) *cache[K, V] {
@@ -59,11 +66,12 @@ func (c *cache[K, V]) fetch(ctx context.Context, key K) (V, error) {
 		// The load is shared, so one caller's cancellation must not fail it.
 		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.timeout)
 		defer cancel()
+		sequence := c.sequence.Add(1)
 		v, err := c.load(call, key)
 		if err != nil {
 			return nil, err
 		}
-		c.put(key, v)
+		c.store(key, v, sequence)
 		return v, nil
 	})
 	select {
@@ -76,10 +84,32 @@ func (c *cache[K, V]) fetch(ctx context.Context, key K) (V, error) {
 	}
 }
 
-func (c *cache[K, V]) put(key K, v V) {
+func (c *cache[K, V]) put(key K, v V) { c.store(key, v, c.sequence.Add(1)) }
+
+func (c *cache[K, V]) store(key K, v V, sequence uint64) {
+	e := cacheEntry[V]{value: v, stored: c.now(), sequence: sequence}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if old, ok := c.entries[key]; !ok || c.newer == nil || !c.newer(old.value, v) {
-		c.entries[key] = cacheEntry[V]{v, c.now()}
+	old, ok := c.entries[key]
+	replace := sequence > old.sequence
+	if ok && c.newer != nil {
+		replace = !c.newer(old.value, v)
+	}
+	if replace {
+		c.entries[key] = e
+	}
+	if now := e.stored; now.Sub(c.evicted) >= time.Minute {
+		c.evicted = now
+		maps.DeleteFunc(c.entries, func(_ K, e cacheEntry[V]) bool { return now.Sub(e.stored) > c.ttl })
+	}
+}
+
+// forget makes the next get start a new load.
+func (c *cache[K, V]) forget(key K) {
+	c.flights.Forget(fmt.Sprint(key))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, ok := c.entries[key]; ok {
+		c.entries[key] = cacheEntry[V]{sequence: c.sequence.Add(1)} // expired, but newer than any running load
 	}
 }

@@ -20,7 +20,6 @@ func TestCache(t *testing.T) {
 			}
 			return loads.Add(1), ctx.Err()
 		})
-		c.newer = func(a, b int64) bool { return a > b }
 		get := func() int64 {
 			v, err := c.get(t.Context(), "k")
 			require.NoError(t, err)
@@ -32,10 +31,16 @@ func TestCache(t *testing.T) {
 		_, err := c.get(cancelled, "k")
 		require.ErrorIs(t, err, context.Canceled)
 		require.EqualValues(t, 1, get(), "the cancelled caller's load is shared")
-		c.put("k", 0)
-		require.EqualValues(t, 1, get(), "an older value does not replace the cached one")
+		c.put("unused", 0)
 		time.Sleep(time.Minute)
 		require.EqualValues(t, 2, get(), "the entry expires")
+		require.NotContains(t, c.entries, "unused", "expired entries are evicted")
+
+		_, _ = c.reload(cancelled, "k")
+		synctest.Wait()
+		c.put("k", 0)
+		time.Sleep(2 * time.Second)
+		require.Zero(t, get(), "a slow load does not replace a more recent value")
 		for range 2 {
 			_, err = c.get(t.Context(), "panic")
 			_ = requireReason(t, err, ReasonInternal)

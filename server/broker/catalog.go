@@ -15,6 +15,9 @@ const catalogTTL = time.Second
 
 // catalog caches queues by name. It does not cache misses, because any replica may create a queue
 // at any time.
+//
+// A cached queue may have been deleted or lost in a restore. Its id then matches no queue (I1), and
+// storage rejects it. The broker reacts by looking up the name again (I2).
 type catalog struct {
 	env   *env
 	store storage.Queues
@@ -28,7 +31,6 @@ func newCatalog(e *env, store storage.Queues) *catalog {
 		q, err := store.GetQueue(ctx, name)
 		return &q, err
 	})
-	byName.newer = func(a, b *storage.Queue) bool { return a.Version > b.Version }
 	return &catalog{env: e, store: store, byName: byName}
 }
 
@@ -58,6 +60,29 @@ func (r resolver) find(ctx context.Context, name string) (q storage.Queue, found
 	return r.catalog.find(ctx, name)
 }
 
+// refresh is like find, but it reads the queue from the database.
+func (r resolver) refresh(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
+	r.catalog.byName.forget(name)
+	return r.find(ctx, name)
+}
+
+// forgetTargets removes the destination queues of ms from the cache.
+func (c *catalog) forgetTargets(ms []NewMessage) {
+	for i := range ms {
+		c.byName.forget(ms[i].Queue)
+	}
+}
+
+// owner returns the named queue, or the zero Queue if it does not exist. If ref has another queue
+// id, the cache may be out of date, so owner reads the database.
+func (r resolver) owner(ctx context.Context, name string, ref storage.Ref) (storage.Queue, error) {
+	q, found, err := r.find(ctx, name)
+	if found && !contains(q, ref) {
+		q, _, err = r.refresh(ctx, name)
+	}
+	return q, err
+}
+
 // direct runs op, which reads or writes the named queue in storage, and caches the queue that op
 // returns.
 func (r resolver) direct(ctx context.Context, name string, op func(context.Context, storage.Queues) (storage.Queue, error)) (storage.Queue, error) {
@@ -68,6 +93,7 @@ func (r resolver) direct(ctx context.Context, name string, op func(context.Conte
 	case err == nil:
 		r.catalog.byName.put(name, new(q))
 	case errors.Is(err, storage.ErrQueueNotFound):
+		r.catalog.byName.forget(name)
 		err = queueNotFound(name)
 	case errors.Is(err, storage.ErrQueueLimit):
 		err = queueLimit(name, r.catalog.env.cfg.MaxQueues)
@@ -82,12 +108,12 @@ func (r resolver) list(ctx context.Context, after string, limit int) ([]storage.
 	return r.catalog.store.ListQueues(call, after, limit)
 }
 
-// queue is like find, but a missing queue is an error.
+// queue is like refresh, but a missing queue is an error.
 func (r resolver) queue(ctx context.Context, name string) (storage.Queue, error) {
 	if err := validateQueue(name); err != nil {
 		return storage.Queue{}, err
 	}
-	q, found, err := r.find(ctx, name)
+	q, found, err := r.refresh(ctx, name)
 	if err == nil && !found {
 		err = queueNotFound(name)
 	}
@@ -102,7 +128,7 @@ func (r resolver) message(ctx context.Context, queue, id string) (storage.Ref, e
 	if err := v.err(); err != nil {
 		return ref, err
 	}
-	q, _, err := r.find(ctx, queue)
+	q, err := r.owner(ctx, queue, ref)
 	if err == nil && !contains(q, ref) {
 		err = messageNotFound()
 	}
@@ -172,23 +198,29 @@ func (r resolver) createTargets(ctx context.Context, ms []NewMessage, missing []
 func (c *catalog) checkLimit(ctx context.Context, ms []NewMessage, missing []int) error {
 	call, cancel := c.env.statement(ctx)
 	defer cancel()
-	names := map[string]bool{} // a set, because another request may be creating the same queues
-	for _, i := range missing {
-		names[ms[i].Queue] = true
+	names, err := c.ids(call)
+	if err != nil {
+		return err
 	}
+	for _, i := range missing {
+		names[ms[i].Queue] = 0 // another request may have just created the queue, so count each name once
+	}
+	if len(names) > c.env.cfg.MaxQueues {
+		return queueLimit(ms[missing[0]].Queue, c.env.cfg.MaxQueues)
+	}
+	return nil
+}
+
+// ids reads the id of every queue from the database, by name.
+func (c *catalog) ids(ctx context.Context) (map[string]int64, error) {
+	ids := map[string]int64{}
 	for after := ""; ; {
-		page, err := c.store.ListQueues(call, after, maxPageSize)
-		if err != nil {
-			return err
-		}
+		page, err := c.store.ListQueues(ctx, after, maxPageSize)
 		for _, q := range page {
-			names[q.Name], after = true, q.Name
+			ids[q.Name], after = q.ID, q.Name
 		}
-		if len(names) > c.env.cfg.MaxQueues {
-			return queueLimit(ms[missing[0]].Queue, c.env.cfg.MaxQueues)
-		}
-		if len(page) < maxPageSize {
-			return nil
+		if err != nil || len(page) < maxPageSize {
+			return ids, err
 		}
 	}
 }

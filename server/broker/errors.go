@@ -217,6 +217,8 @@ func itemError(status storage.ItemStatus, cause storage.LostCause, outcome stora
 		return claimLost(cause)
 	case storage.ItemNotFound:
 		return messageNotFound()
+	case storage.ItemQueueNotFound:
+		return errorf(ReasonStorageUnavailable, "the queue of a follow-up was deleted during the request; nothing changed; retry the request")
 	case storage.ItemUnknown, storage.ItemLocked:
 		return errorf(ReasonStorageUnavailable, "the message is locked by another transaction; nothing changed; retry the request")
 	default:

@@ -142,7 +142,7 @@ func (in *Inspector) Info(ctx context.Context, _ Caller) (info Info, err error) 
 }
 
 // TransactionSQL returns the SQL statements that a client transaction uses to enqueue and settle a
-// queue's messages (E12). The statements embed the queue's id and the payload limit. The error has
+// queue's messages (E12). The statements embed the queue's name and the payload limit. The error has
 // [ReasonUnimplemented] if the backend does not support client transactions.
 func (in *Inspector) TransactionSQL(ctx context.Context, c Caller, queue string) (res storage.TransactionSQL, dialect string, err error) {
 	defer wrapError(ctx, &err)

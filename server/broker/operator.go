@@ -38,11 +38,11 @@ func (o *Operator) Cancel(ctx context.Context, c Caller, r CancelRequest) (res s
 	if err := v.err(); err != nil {
 		return res, err
 	}
-	q, found, err := o.resolver(c).find(ctx, r.Queue)
+	q, err := o.resolver(c).owner(ctx, r.Queue, p.Ref)
 	if err != nil {
 		return res, err
 	}
-	if !found || r.MessageID != "" && !contains(q, p.Ref) {
+	if q.ID == 0 || r.MessageID != "" && !contains(q, p.Ref) {
 		return res, messageNotFound()
 	}
 	p.QueueID = q.ID

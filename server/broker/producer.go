@@ -52,7 +52,20 @@ func (p *Producer) enqueue(ctx context.Context, c Caller, list string, ms []NewM
 		err = p.clock.fill(ctx, &res.Now)
 		return res, err
 	}
+	for try := 1; ; try++ {
+		res, err = p.insert(ctx, c, list, ms)
+		if !errors.Is(err, storage.ErrQueueNotFound) || try == enqueueAttempts {
+			return res, err
+		}
+		p.catalog.forgetTargets(ms)
+	}
+}
 
+// enqueueAttempts limits how often an enqueue looks up its queues if storage rejects their ids (I2).
+const enqueueAttempts = 3
+
+// insert looks up or creates the queues of ms and inserts the messages.
+func (p *Producer) insert(ctx context.Context, c Caller, list string, ms []NewMessage) (res EnqueueResult, err error) {
 	queues := make(map[string]storage.Queue, 1)
 	missing, err := p.resolver(c).findTargets(ctx, ms, queues)
 	if err != nil {

@@ -2,8 +2,11 @@ package broker
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/base64"
+	"encoding/binary"
 	"errors"
+	"fmt"
 	"strconv"
 	"strings"
 	"time"
@@ -29,8 +32,14 @@ type QueueSpec struct {
 	ETag string
 }
 
-// ETag returns the opaque version of a queue's settings.
-func ETag(q storage.Queue) string { return "v" + strconv.FormatInt(q.Version, 10) }
+// ETag returns the opaque version of a queue's settings. It is a hash, because a version number can
+// repeat after a restore or after the queue is re-created.
+func ETag(q storage.Queue) string {
+	sum := sha256.Sum256(fmt.Append(nil, q.ID, q.Version, q.QueueSettings))
+	return formatETag(1 + binary.BigEndian.Uint64(sum[:])>>16)
+}
+
+func formatETag(n uint64) string { return "v" + strconv.FormatUint(n, 10) }
 
 // CreateQueue creates a queue. It fails with [ReasonQueueExists] or [ReasonQueueLimit].
 func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q storage.Queue, err error) {
@@ -92,8 +101,8 @@ func (qs *Queues) UpdateQueue(ctx context.Context, c Caller, spec QueueSpec, mas
 	var v validator
 	v.queue("queue.queue", spec.Name)
 	if spec.ETag != "" {
-		version, _ := strconv.ParseInt(spec.ETag[1:], 10, 64)
-		if version < 1 || ETag(storage.Queue{Version: version}) != spec.ETag {
+		n, _ := strconv.ParseUint(spec.ETag[1:], 10, 64)
+		if n == 0 || formatETag(n) != spec.ETag {
 			v.malformed("queue.etag")
 		}
 	}

@@ -61,13 +61,21 @@ func (w *Worker) renew(ctx context.Context, c Caller, queue string, rs []Renewal
 	for i := range rs {
 		out.Items[i].Claim = rs[i].Claim
 	}
-	q, _, err := w.resolver(c).find(ctx, queue)
+	q, mayBeStale, err := w.resolver(c).find(ctx, queue)
 	if err != nil {
 		return out, err
 	}
 	valid := make([]storage.Renewal, 0, len(rs))
 	for i := range rs {
 		r, err := parseRenewal(q, rs[i])
+		if err != nil && mayBeStale && AsError(err).Reason == ReasonMessageNotFound {
+			// The message may belong to a newer queue with the same name (I2).
+			if q, _, err = w.resolver(c).refresh(ctx, queue); err != nil {
+				return out, err
+			}
+			mayBeStale = false
+			r, err = parseRenewal(q, rs[i])
+		}
 		if out.Items[i].Err = err; err == nil {
 			valid = append(valid, r)
 		}

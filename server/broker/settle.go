@@ -136,14 +136,18 @@ type settleBatch struct {
 	// in the request.
 	pending []storage.Settlement
 	index   []int
-	// postponed holds the indexes of settlements to apply after the rest. Each has a follow-up that
-	// needs a new queue, so its claim must be verified first. That has to wait because an earlier
-	// item in the request settles the same claim.
+	// postponed holds the indexes of settlements to apply after the rest, for one of two reasons:
+	//   - A follow-up needs a new queue, so the claim must be verified first, but an earlier item in
+	//     the request settles the same claim.
+	//   - Storage rejected the cached id of a follow-up's queue (I2).
 	postponed []int
 	// queue caches the most recent queue lookup. The limited field holds the ids of the request's
 	// queues that have max_in_flight.
 	queue   storage.Queue
 	limited []int64
+	// queueIsCurrent is set if a mismatched message id caused queue to be read from the database.
+	// Further mismatches then need no query.
+	queueIsCurrent bool
 	// queueBudget is the number of queues that the request may still create.
 	queueBudget int
 	// rejectedQueueCount avoids repeating the expensive MaxQueues check. When an item fails that
@@ -197,10 +201,11 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 		b.out.Items[i].Err = v.err()
 		return nil
 	}
-	if name := b.in[i].Queue; name != b.queue.Name {
-		if b.queue, _, err = b.resolver(b.caller).find(ctx, name); err != nil {
+	if name := b.in[i].Queue; name != b.queue.Name || !contains(b.queue, s.Ref) && !b.queueIsCurrent {
+		if b.queue, err = b.resolver(b.caller).owner(ctx, name, s.Ref); err != nil {
 			return err
 		}
+		b.queueIsCurrent = !contains(b.queue, s.Ref)
 		if b.queue.MaxInFlight > 0 && !slices.Contains(b.limited, b.queue.ID) {
 			b.limited = append(b.limited, b.queue.ID)
 		}
@@ -239,6 +244,10 @@ func (b *settleBatch) flush(ctx context.Context) error {
 		} else {
 			item.Err = itemError(r.Status, r.Cause, r.Outcome)
 		}
+		if r.Status == storage.ItemQueueNotFound {
+			b.catalog.forgetTargets(sent[k].FollowUps)
+			b.postponed = append(b.postponed, i)
+		}
 		if r.Status == storage.ItemApplied {
 			b.recordFollowUps(sent[k].FollowUps, r.Duplicates)
 		}
@@ -264,7 +273,7 @@ func (b *settleBatch) announceSettled(sent []storage.Settlement, results []stora
 	ended, decided := make([]storage.Ref, 0, len(sent)), make([]storage.HeldClaim, 0, len(sent))
 	for k := range results {
 		s, status := &sent[k], results[k].Status
-		if status != storage.ItemUnknown && status != storage.ItemKeyReused {
+		if status != storage.ItemUnknown && status != storage.ItemKeyReused && status != storage.ItemQueueNotFound {
 			decided = append(decided, storage.HeldClaim{Ref: s.Ref, Token: s.Token})
 		}
 		if status == storage.ItemApplied || status == storage.ItemSettled || status == storage.ItemNotFound {

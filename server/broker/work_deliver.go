@@ -133,7 +133,16 @@ func (w *workSession) deliver(ctx context.Context, got dispatch.Result) bool {
 // endLeases ends the leases that the stream still holds, as ReleaseOnClose requires (T3). If that
 // fails, the leases expire at their normal time.
 func (w *workSession) endLeases(ctx context.Context) {
-	for page := range slices.Chunk(w.watch.Held(), releasePageSize) {
+	// The claims have several queue ids if the queue was re-created while the stream was open.
+	byQueue := map[int64][]lease.Held{}
+	for _, h := range w.watch.Held() {
+		byQueue[h.Claim.Ref.QueueID] = append(byQueue[h.Claim.Ref.QueueID], h)
+	}
+	var pages [][]lease.Held
+	for _, held := range byQueue {
+		pages = slices.AppendSeq(pages, slices.Chunk(held, releasePageSize))
+	}
+	for _, page := range pages {
 		if err := w.endLeasePage(ctx, page); err != nil {
 			w.log.WarnContext(ctx, "cannot end the leases of a closed Work stream; they will expire", "error", err)
 			return
@@ -148,7 +157,7 @@ func (w *workSession) endLeases(ctx context.Context) {
 func (w *workSession) endLeasePage(ctx context.Context, held []lease.Held) error {
 	call, cancel := w.statement(ctx)
 	defer cancel()
-	queueID := held[0].Claim.Ref.QueueID // a stream delivers and renews in one queue only
+	queueID := held[0].Claim.Ref.QueueID
 	p := storage.ListMessagesParams{QueueID: queueID, States: []storage.State{storage.StateProcessing}, Limit: len(held)}
 	for _, h := range held {
 		p.Positions = append(p.Positions, h.Claim.Ref.Position)

@@ -39,6 +39,9 @@ const MinDeadline = 250 * time.Millisecond
 const (
 	// maxRows limits both the number of messages and the number of waiters in one scan.
 	maxRows = 1000
+	// maxAnnounced limits the memory used by the ids of deleted queues. Forgetting an id only causes
+	// an extra wake-up.
+	maxAnnounced = 100_000
 	// minBackoff and maxBackoff bound the delay before rescanning after an error or a locked row
 	// (C3).
 	minBackoff = 50 * time.Millisecond
@@ -76,6 +79,9 @@ type Config struct {
 	Leases *lease.Table
 	// Resolve looks up a queue by name and reports whether it exists.
 	Resolve func(ctx context.Context, name string) (storage.Queue, bool, error)
+	// Forget is called when storage rejects a queue's id. The next Resolve must then read the
+	// database.
+	Forget  func(name string)
 	Logger  *slog.Logger
 	Metrics Metrics
 	// OnClaimsChanged is called with the messages that another replica revoked or cancelled (T6).
@@ -212,7 +218,7 @@ type Dispatcher struct {
 	closed bool
 	byName map[string]*queue
 	byID   map[int64]*queue
-	// announced holds every queue id received in a notification.
+	// announced holds up to maxAnnounced queue ids received in notifications.
 	announced map[int64]struct{}
 
 	notifyMu sync.Mutex
@@ -312,7 +318,7 @@ func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
 		d.byName[w.req.Name] = q
 	}
 	if id := w.req.Queue.ID; id != 0 {
-		d.byID[id] = q
+		d.index(q, id)
 	}
 	q.register(w, waits)
 	return q, true, nil
@@ -342,9 +348,15 @@ func (d *Dispatcher) retire(q *queue) {
 		return
 	}
 	delete(d.byName, q.name)
-	if d.byID[q.info.ID] == q {
-		delete(d.byID, q.info.ID)
+	delete(d.byID, q.indexedID)
+}
+
+// index makes q reachable by the given queue id instead of its previous one. d.mu must be held.
+func (d *Dispatcher) index(q *queue, id int64) {
+	if q.indexedID != id {
+		delete(d.byID, q.indexedID)
 	}
+	d.byID[id], q.indexedID = q, id
 }
 
 func (d *Dispatcher) retireLater(q *queue) {

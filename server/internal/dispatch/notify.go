@@ -119,6 +119,9 @@ func (d *Dispatcher) notified(n storage.QueueReady) {
 		q.wakeSince(n.ReadyTime)
 	}
 	d.mu.Lock()
+	if len(d.announced) >= maxAnnounced {
+		clear(d.announced)
+	}
 	_, seen := d.announced[n.QueueID]
 	d.announced[n.QueueID] = struct{}{}
 	d.mu.Unlock()

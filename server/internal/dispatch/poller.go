@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"runtime/debug"
 	"time"
@@ -132,12 +133,34 @@ func (q *queue) scanOnce(cause Cause) {
 	q.d.cfg.Metrics.Statement(s.cause)
 	s.sent = q.d.cfg.Now()
 	res, err := q.d.store.Claim(ctx, s.params)
+	if errors.Is(err, storage.ErrQueueNotFound) {
+		q.forgetID(s)
+		return
+	}
 	if err == nil && len(res.Calls) != len(s.calls) {
 		err = fmt.Errorf("claim: storage returned %d results for %d calls", len(res.Calls), len(s.calls))
 	}
 	for _, a := range q.distribute(s, res, err) {
 		q.d.Unclaim(a) // acquires Dispatcher.mu, so q.mu must not be held
 	}
+}
+
+// forgetID handles a scan whose queue no longer exists. The waiters keep waiting, and the poller
+// looks up the name again (I2).
+func (q *queue) forgetID(s *scan) {
+	q.d.cfg.Forget(q.name)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, w := range s.calls {
+		w.state = stateWaiting
+		if w.cancelled {
+			q.remove(w)
+			w.state = stateDone
+		}
+	}
+	q.info = storage.Queue{}
+	q.notBefore = q.d.cfg.Now().Add(minBackoff) // avoids a busy loop if the lookup returns the same id
+	q.requestScan(CauseCall)
 }
 
 func (q *queue) known() bool {
@@ -162,7 +185,7 @@ func (q *queue) resolve(cause Cause) bool {
 
 	if ok && err == nil {
 		q.d.mu.Lock()
-		q.d.byID[info.ID] = q
+		q.d.index(q, info.ID)
 		q.d.mu.Unlock()
 	}
 	q.mu.Lock()
@@ -293,6 +316,9 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	}
 	q.lastScanEnd = q.d.cfg.Now()
 	q.cursors.end(res)
+	if s.params.QueueID != q.info.ID {
+		q.cursors.reset() // the queue was replaced during the scan
+	}
 	q.now, q.sent, q.hasDelayed = res.Now, s.sent, !res.NextReady.IsZero()
 	q.errorBackoff, q.notBefore = 0, time.Time{}
 	delivered, unserved := 0, 0
@@ -300,7 +326,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 		out := res.Calls[i]
 		a := Result{
 			Messages: out.Messages, Replayed: out.Status == storage.ClaimReplayed, Now: res.Now, Sent: s.sent,
-			queueID: q.info.ID, claimID: w.req.ClaimID,
+			queueID: s.params.QueueID, claimID: w.req.ClaimID,
 		}
 		switch {
 		case out.Status == storage.ClaimIDReused:

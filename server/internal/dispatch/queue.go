@@ -49,6 +49,8 @@ type queue struct {
 	name string
 	// signal interrupts the poller's sleep.
 	signal chan struct{}
+	// indexedID is the queue's key in Dispatcher.byID. Dispatcher.mu guards it.
+	indexedID int64
 
 	mu      sync.Mutex
 	info    storage.Queue // ID is 0 until the queue is known to exist
@@ -129,21 +131,20 @@ func (q *queue) register(w *waiter, waits bool) {
 	}
 }
 
-// setInfo updates the queue's settings. If the queue has just appeared, it also resolves the lease
-// duration of each waiter. q.mu must be held.
+// setInfo updates the queue's settings. If the name has a new id, it also discards the scan state
+// and resolves the lease duration of each waiter again. q.mu must be held.
 func (q *queue) setInfo(info storage.Queue) {
-	unknown := q.info.ID == 0
-	if q.info.ID != info.ID {
-		q.cursors.reset()
-		q.probeAt = time.Time{}
-	}
+	changed := q.info.ID != info.ID
 	q.info = info
-	if !unknown {
+	if !changed {
 		return
 	}
-	q.empty = false // the new queue has not been scanned
+	q.cursors.reset()
+	q.probeAt, q.empty = time.Time{}, false
 	for _, w := range q.all() {
-		q.setLease(w)
+		if w.state == stateWaiting {
+			q.setLease(w)
+		}
 	}
 }
 
